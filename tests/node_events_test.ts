@@ -24,6 +24,8 @@ async function remembered({ client }: ClusterNode): Promise<string[]> {
 Deno.test("every node tells of a leader that is lost and of the next one, and a node that comes back of nothing old", () =>
   withCluster({}, async (cluster) => {
     const first = await cluster.leader();
+    // A node records no event for an entry that was committed before its first linearizable read.
+    for (const node of cluster.nodes) valueOf(await node.client.get("k"));
     valueOf(await first.client.request("POST", "/v1/pause", {}));
     await first.kill();
     const next = await cluster.leader();
