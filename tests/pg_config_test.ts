@@ -1,9 +1,7 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { join } from "node:path";
 import { until } from "./nodes/mod.ts";
 import { type PgNode, withPgCluster } from "./postgres/mod.ts";
 import {
-  CHANGE_TIMEOUT_MS,
   CLONE_FROM_STANDBY,
   order,
   post,
@@ -11,6 +9,7 @@ import {
   runScenarios,
   type Scenario,
 } from "./pg_test_kit.ts";
+import { HBA_SCENARIOS } from "./pg_hba_steps.ts";
 
 async function set(
   node: PgNode,
@@ -316,32 +315,7 @@ const SCENARIOS: readonly Scenario[] = [
       await untilFrom(primary);
     },
   ],
-  [
-    "a rule for pg_hba that PostgreSQL refuses locks no client out at a change of primary",
-    async (blow) => {
-      const { cluster, ledger, reign: { primary, epoch } } = blow;
-      const [standby] = await cluster.standbys();
-      assert(standby);
-      const path = join(cluster.root, "pgraft.conf");
-      const wrong = "office = host shop app 10.0.0.0/33 scram-sha-256";
-      const text = await Deno.readTextFile(path);
-      await Deno.writeTextFile(path, text.replace("hba]", `hba]\n${wrong}`));
-      await standby.agent.terminate();
-      standby.agent.restart();
-      await until(async () => {
-        const { members } = await config(primary);
-        const fault = members.find(({ id }) => id === standby.id)?.fault ?? "";
-        return /"office" is wrong: invalid CIDR mask/.test(fault) || null;
-      }, { what: "it says what is wrong with its rules" });
-      await cluster.settled();
-      await until(async () => {
-        // On a slow machine another one may be ahead, and win.
-        await post(standby, "/v1/switchover", { target: standby.id });
-        return (await cluster.opened(epoch)).primary === standby || null;
-      }, { what: "it is the primary", timeoutMs: CHANGE_TIMEOUT_MS });
-      await ledger.untilAcknowledged(ROWS);
-    },
-  ],
+  ...HBA_SCENARIOS,
 ];
 
 Deno.test("PostgreSQL's parameters and orders under clients that write", async (t) => {

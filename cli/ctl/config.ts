@@ -1,4 +1,9 @@
-import { CLUSTER_SETTING_NAMES } from "../../server/config/mod.ts";
+import {
+  CLUSTER_SETTING_NAMES,
+  HBA_ORDER,
+  HBA_PREFIX,
+  hbaAsSettings,
+} from "../../server/config/mod.ts";
 import { type Command, type Group, group } from "../command.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
 import { list, optional, quote, required, rest, value } from "../options.ts";
@@ -47,9 +52,15 @@ const HIDDEN = "(only administrators see it)";
 /** The cluster's settings first; in versions from before they were kept there are none. */
 function settingsAt(config: Shape): [string, string][] {
   const cluster = config["cluster"] ? shape(config["cluster"]) : {};
-  return [cluster, shape(config["parameters"])].flatMap((some) =>
-    Object.entries(some)
-  ).map(([name, text]) => [name, text === null ? HIDDEN : String(text)]);
+  const rules = shapesAt(config, "hba").map((one) => ({
+    name: shown(one, "name"),
+    rule: textAt(one, "rule"),
+  }));
+  return [cluster, shape(config["parameters"]), hbaAsSettings(rules)].flatMap((
+    some,
+  ) => Object.entries(some)).map((
+    [name, text],
+  ) => [name, text === null ? HIDDEN : String(text)]);
 }
 
 function lineOf([name, text]: [string, string]): string {
@@ -130,7 +141,7 @@ const GET: Command = ctlCommand({
   options: {},
   args: { name: required(NAME_TYPE, "The parameter or setting") },
   run: async ({ args: { name } }, session) => {
-    const key = name.toLowerCase();
+    const key = name.startsWith(HBA_PREFIX) ? name : name.toLowerCase();
     const config = await show(session, null);
     const found = new Map(settingsAt(config)).get(key);
     if (found === undefined) {
@@ -211,13 +222,34 @@ function changeLine(one: Shape): string {
   return oneLine(`~ ${name} = ${to} (was ${from})`);
 }
 
+/** Sorts assignments into the fields of `POST /v1/config`. */
+function changeBody(given: readonly [string, string | null][]): Shape {
+  const body: {
+    parameters: Record<string, string | null>;
+    cluster: Record<string, string>;
+    hba?: Record<string, string | null>;
+    hba_order?: string[];
+  } = { parameters: {}, cluster: {} };
+  for (const [name, text] of given) {
+    if (name.startsWith(HBA_PREFIX)) {
+      body.hba = { ...body.hba, [name.slice(HBA_PREFIX.length)]: text };
+    } else if (text !== null && name === HBA_ORDER) {
+      body.hba_order = text.split(",").map((one) => one.trim());
+    } else if (text !== null && isOfCluster(name)) body.cluster[name] = text;
+    else body.parameters[name] = text;
+  }
+  return body;
+}
+
 const SET: Command = ctlCommand({
   path: "ctl config set",
-  summary: "Set PostgreSQL's parameters, and the cluster's settings",
+  summary:
+    "Set PostgreSQL's parameters and pg_hba rules, and the cluster's settings",
   about: [
     `The settings of the cluster are ${
       CLUSTER_SETTING_NAMES.join(" and ")
     }; they count at once, and can't be unset.`,
+    "hba.NAME is a pg_hba rule. A new rule goes last; hba_order=NAME,... moves the named rules to the top.",
     "PostgreSQL is asked first whether it takes the values. What can change while it runs counts at " +
     "once, the rest after a restart.",
   ],
@@ -229,6 +261,11 @@ const SET: Command = ctlCommand({
     {
       line: "pgraft ctl config set synchronous_mode=strict",
       does: "Have commits wait rather than be on one disk only",
+    },
+    {
+      line:
+        "pgraft ctl config set hba.office='host shop app 10.0.0.0/8 scram-sha-256'",
+      does: "Add or change a pg_hba rule on all nodes",
     },
     {
       line: "pgraft ctl config set --unset work_mem",
@@ -248,19 +285,12 @@ const SET: Command = ctlCommand({
       ...args.parameters.map(readAssignment),
       ...options.unset.map((name): [string, null] => [name, null]),
     ];
-    const [cluster, parameters] = [true, false].map((wanted) =>
-      Object.fromEntries(
-        given.filter(([name, text]) =>
-          (text !== null && isOfCluster(name)) === wanted
-        ),
-      )
-    );
     if (given.length === 0) {
       throw new CommandFailure("Nothing is to be set", EXIT.usage, [
         "Write NAME=VALUE, or --unset NAME",
       ]);
     }
-    const body = { parameters, cluster };
+    const body = changeBody(given);
     return await change(session, "/v1/config", body, options);
   },
 });

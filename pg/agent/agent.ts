@@ -83,6 +83,7 @@ export async function startAgent(options: AgentOptions): Promise<Agent> {
   const own = await ownPassword(directory);
   const body = createBody(options, await readSaved(directory), own);
   body.config = { ...body.config, proven: await readProven(directory) };
+  body.lettingIn.inForce = await instance.acceptedRules();
   const files = await readFiles(directory);
   body.files = files ?? body.files;
   // An earlier version's files let in, and name, another role.

@@ -32,6 +32,7 @@ export async function announceFounding(
       ]),
     ),
     maximumLagBytes: body.options.maximumLagBytes,
+    hba: body.options.hba,
     timeline: await instance.newestTimeline() + 1,
     isAdopted: body.saved.adopted === data.systemId,
     atMs: ports.wallMs(),

@@ -4,7 +4,14 @@ import {
   type MemberId,
   PLACEHOLDER_LIST,
 } from "../cluster/mod.ts";
-import type { Drift, Guard, RulesFault, Upstream } from "../instance/mod.ts";
+import type {
+  Drift,
+  Guard,
+  HbaRuleSet,
+  LoginCheck,
+  RulesFault,
+  Upstream,
+} from "../instance/mod.ts";
 import { type Lateness, PUNCTUAL } from "./lateness.ts";
 import type {
   CopyProgress,
@@ -127,17 +134,23 @@ export interface AppliedConfig {
 export interface LettingIn {
   /** Whether PostgreSQL is being asked about them. */
   isAsking: boolean;
-  /** When it is asked about those that are wanted; infinite once it has answered. */
-  settleAtMs: number;
+  /** The version of the configuration whose rules PostgreSQL has parsed last; null before the first. */
+  checkedVersion: number | null;
+  /** When the rules may be checked again after a check that could not run. */
+  retryAtMs: number;
+  /** The rules by which the server admits clients; null until PostgreSQL has accepted a set. */
+  inForce: HbaRuleSet | null;
   /** Whether the server may not have read yet those that count. */
   mustReload: boolean;
   /** Why those that are wanted do not count; null while they do. */
   refused: RulesFault | null;
   /** Why the server can't read its file of rules; null while it can. */
   unread: string | null;
-  /** Whether it could since it was closed last. */
-  wasRead: boolean;
-  lookedAtMs: number;
+  /** The password of the role that checks logins; null until this primary has set one. */
+  password: string | null;
+  login: LoginCheck;
+  /** When logins are checked next. */
+  loginCheckAtMs: number;
 }
 
 /** What the server's files say. */
@@ -288,12 +301,15 @@ export function createBody(
 function createLettingIn(): LettingIn {
   return {
     isAsking: false,
-    settleAtMs: -Infinity,
+    checkedVersion: null,
+    retryAtMs: -Infinity,
+    inForce: null,
     mustReload: false,
     refused: null,
     unread: null,
-    wasRead: false,
-    lookedAtMs: -Infinity,
+    password: null,
+    login: { kind: "ok" },
+    loginCheckAtMs: -Infinity,
   };
 }
 

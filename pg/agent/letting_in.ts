@@ -1,97 +1,100 @@
 import { messageOf } from "../../base/mod.ts";
+import { clusterSettings, newestConfig } from "../cluster/mod.ts";
 import type { Body } from "./body.ts";
+import { checkClientLogins, wantedHbaRules } from "./login_checks.ts";
 import { render } from "./standby_steps.ts";
 
-/** How often it is looked whether the server can read its rules. */
-const LOOK_INTERVAL_MS = 5000;
-/** How long that question may take. */
-const LOOK_TIMEOUT_MS = 1000;
-/** When PostgreSQL is asked again about the rules that are wanted, where it could not be asked. */
-const RETRY_MS = 10_000;
+/** The delay before the rules are checked or proposed again after an attempt that failed. */
+const RETRY_MS = 2000;
 
 /**
- * Has clients get in by the rules that are wanted once PostgreSQL has taken them all, and by those before until then.
- * It is asked beside everything else: neither a change of primary nor anything else waits for an answer.
+ * Puts the cluster's pg_hba rules in force once this node's PostgreSQL has accepted all of them, and checks that
+ * clients can log in. The checks run in the background, so no change of primary waits for them.
  */
 export async function keepLettingIn(body: Body): Promise<void> {
-  const { lettingIn, view, rendered, options: { instance, clock } } = body;
-  const isUp = view?.server.kind === "primary" ||
-    view?.server.kind === "standby";
-  const isOpen = isUp && rendered.hba === "open";
-  if (isOpen && lettingIn.mustReload) {
-    lettingIn.mustReload = false;
-    await render(body, {});
-    await instance.reload({ settle: false });
-  }
+  const { lettingIn, options: { instance, log, clock } } = body;
   if (lettingIn.isAsking) return;
-  const nowMs = clock.nowMs();
-  const hasData = view?.data.kind === "present" && body.job === null;
-  if (hasData && nowMs >= lettingIn.settleAtMs) return ask(body, settle);
-  const isDue = nowMs - lettingIn.lookedAtMs >= LOOK_INTERVAL_MS;
-  if (isOpen && isDue) ask(body, look);
-}
-
-function ask(body: Body, question: (body: Body) => Promise<void>): void {
-  const { lettingIn } = body;
+  if (lettingIn.mustReload) {
+    if (isOpen(body)) {
+      await render(body, {});
+      await instance.reload({ settle: false });
+    }
+    lettingIn.mustReload = false;
+    lettingIn.inForce = await instance.acceptedRules();
+  }
+  const task = nextTask(body);
+  if (task === null) return;
   lettingIn.isAsking = true;
-  body.askingEnded = question(body).finally(() => {
+  body.askingEnded = task(body).catch((error) => {
+    log("warning", messageOf(error));
+    lettingIn.retryAtMs = clock.nowMs() + RETRY_MS;
+  }).finally(() => {
     lettingIn.isAsking = false;
+    if (lettingIn.mustReload) body.waker.poke();
   });
 }
 
-async function settle(body: Body): Promise<void> {
-  const { lettingIn, options: { instance, clock, log } } = body;
-  lettingIn.settleAtMs = Infinity;
-  try {
-    const fault = await instance.settleRules();
-    lettingIn.refused = fault;
-    // Where there are none before, those that it refuses may stand in its file.
-    lettingIn.mustReload = fault?.isShut !== false;
-    if (fault === null) return;
-    const instead = fault.isShut
-      ? "No client can log in"
-      : "The rules before stay in force";
-    log("error", `${fault.why}. ${instead}: correct it, and restart pgraft`);
-  } catch (error) {
-    log("warning", messageOf(error));
-    lettingIn.settleAtMs = clock.nowMs() + RETRY_MS;
-  } finally {
-    body.waker.poke();
+function isOpen({ view, rendered }: Body): boolean {
+  const kind = view?.server.kind;
+  return (kind === "primary" || kind === "standby") && rendered.hba === "open";
+}
+
+function nextTask(body: Body): ((body: Body) => Promise<void>) | null {
+  const { lettingIn, view, job, options: { clock, ports } } = body;
+  if (view?.data.kind !== "present" || job !== null) return null;
+  const nowMs = clock.nowMs();
+  const mayTry = nowMs >= lettingIn.retryAtMs;
+  const { version } = wantedHbaRules(body);
+  if (mayTry && version !== lettingIn.checkedVersion) return checkWantedRules;
+  if (!isOpen(body)) return null;
+  const mustSeed = version === 0 && view.server.kind === "primary" &&
+    ports.knowsOwnRoles();
+  if (mayTry && mustSeed) return seedClusterRules;
+  return nowMs >= lettingIn.loginCheckAtMs ? checkClientLogins : null;
+}
+
+async function checkWantedRules(body: Body): Promise<void> {
+  const { lettingIn, options: { instance, log, hba } } = body;
+  const wanted = wantedHbaRules(body);
+  const isFirst = lettingIn.checkedVersion === null;
+  if (
+    isFirst && hba.length > 0 &&
+    JSON.stringify(hba) !== JSON.stringify(wanted.rules)
+  ) {
+    log(
+      "warning",
+      "[postgresql.hba] differs from the cluster's rules and is ignored: see pgraft ctl config show",
+    );
   }
+  await instance.wantRules(wanted);
+  const fault = await instance.settleRules();
+  lettingIn.checkedVersion = wanted.version;
+  lettingIn.refused = fault;
+  lettingIn.mustReload = true;
+  if (fault === null) return;
+  const effect = fault.isShut
+    ? "No client can log in"
+    : "The previous rules stay in force";
+  log(
+    "error",
+    `${fault.why}. ${effect}: correct the rule with pgraft ctl config set`,
+  );
 }
 
-/** A file that the server can't read leaves it with the rules that it had: after a change of role those of nobody. */
-async function look({ lettingIn, options }: Body): Promise<void> {
-  const { instance, clock, log } = options;
-  lettingIn.lookedAtMs = clock.nowMs();
-  try {
-    const why = await instance.findRulesFault({ timeoutMs: LOOK_TIMEOUT_MS });
-    if (why === null) {
-      // It has not read again yet what was mended.
-      if (lettingIn.unread !== null) lettingIn.mustReload = true;
-      lettingIn.wasRead = true;
-    } else if (lettingIn.unread === null) {
-      log("error", `PostgreSQL can't read its pg_hba.conf: ${why}`);
-    }
-    lettingIn.unread = why;
-  } catch (error) {
-    log("debug", `Its rules could not be looked at: ${messageOf(error)}`);
-  }
-}
-
-/** What is wrong with the rules by which clients get in, for operators; null for nothing. */
-export function rulesFault(
-  { lettingIn: { refused, unread } }: Body,
-): string | null {
-  if (refused !== null) return refused.why;
-  return unread === null
-    ? null
-    : `PostgreSQL can't read its pg_hba.conf: ${unread}`;
-}
-
-/** Why no client can log in here, as far as the rules tell; null while they can. */
-export function whyShut(body: Body): string | null {
-  const { refused, unread, wasRead } = body.lettingIn;
-  const isShut = refused?.isShut === true || (unread !== null && !wasRead);
-  return isShut ? rulesFault(body) : null;
+/** A cluster of pgraft 0.1.0 has no rules of its own. It takes the primary's once all members are upgraded. */
+async function seedClusterRules({ lettingIn, options }: Body): Promise<void> {
+  const { ports, id, clock } = options;
+  lettingIn.retryAtMs = clock.nowMs() + RETRY_MS;
+  const config = newestConfig(ports.state());
+  if (config === null) return;
+  await ports.propose({
+    type: "configure",
+    after: config.version,
+    parameters: config.parameters,
+    cluster: clusterSettings(ports.state()),
+    hba: lettingIn.inForce?.rules ?? options.hba,
+    author: `node ${id}`,
+    comment: "The primary's pg_hba rules at the end of the upgrade",
+    atMs: ports.wallMs(),
+  });
 }

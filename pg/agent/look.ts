@@ -26,7 +26,7 @@ import {
 } from "../policy/mod.ts";
 import type { Body, Watch } from "./body.ts";
 import { noteHeard } from "./hearing.ts";
-import { rulesFault, whyShut } from "./letting_in.ts";
+import { describeHbaFault, whyLoginsFail } from "./login_checks.ts";
 import { hearEnd } from "./orphans.ts";
 import { isRefused } from "./refusal.ts";
 import { tell } from "./telling.ts";
@@ -126,7 +126,7 @@ function viewOf(
     failures: body.failures,
     failure: body.failure,
     config: configView(body),
-    loginsRefused: whyShut(body),
+    loginsRefused: whyLoginsFail(body),
     cascade: cascadeOf(body, state),
     mustClone: body.mustClone,
     lonelyMs: nowMs - watch.leaderSeenAtMs,
@@ -148,7 +148,7 @@ function configView(body: Body): LocalView["config"] {
     version,
     pendingRestart,
     pendingPrimary,
-    fault: fault ?? rulesFault(body),
+    fault: fault ?? describeHbaFault(body),
   };
 }
 

@@ -6,6 +6,7 @@ import type {
   Epoch,
   Lsn,
   MemberId,
+  NamedHbaRule,
   SyncMode,
 } from "../cluster/mod.ts";
 import type { FirstContent, Instance, InstanceLog } from "../instance/mod.ts";
@@ -69,6 +70,8 @@ export interface AgentOptions {
   readonly maximumLagBytes: number;
   /** This node's own parameters for PostgreSQL; they count at the founding only. */
   readonly parameters: ReadonlyMap<string, string>;
+  /** The pg_hba rules of this node's file. They count until the cluster has its own. */
+  readonly hba: readonly NamedHbaRule[];
   /** Whether a database that is there shall be the cluster's first one. */
   readonly adopt: boolean;
   /** Reads what this node's file wants in a database that it makes. */

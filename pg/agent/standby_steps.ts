@@ -18,6 +18,7 @@ import { type Body, NO_LOG } from "./body.ts";
 import { configureStart, fallBack } from "./configuring.ts";
 import { keepFiles } from "./files_file.ts";
 import { loginOf } from "./login.ts";
+import { resetLoginCheck, wantedHbaRules } from "./login_checks.ts";
 import { until } from "./until.ts";
 import { writeSaved } from "./saved_file.ts";
 
@@ -72,6 +73,7 @@ export async function render(
     hba: change.hba ?? former.hba,
   };
   const login = loginOf(body);
+  await instance.wantRules(wantedHbaRules(body));
   const changed = await instance.render({
     ...login,
     upstream: files.upstream,
@@ -79,12 +81,7 @@ export async function render(
     hba: files.hba,
     owned: new Map(),
   });
-  if (files.hba !== former.hba) {
-    // The server is yet to read this one.
-    body.lettingIn.wasRead = false;
-    body.lettingIn.unread = null;
-    body.lettingIn.lookedAtMs = -Infinity;
-  }
+  if (files.hba !== former.hba) resetLoginCheck(body);
   body.files = files;
   body.login = login.replicationPassword;
   body.watch.renderedAtMs = body.options.clock.nowMs();

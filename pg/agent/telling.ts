@@ -13,11 +13,14 @@ export function tell(body: Body, state: ClusterState, view: LocalView): void {
   const lateMs = noteLateness(body);
   const { boot, sequence, copy } = body;
   const { lsn } = body.watch.oldestLog;
+  const { inForce, login } = body.lettingIn;
   const report = {
     ...reportOf(state, view),
     ...copy === null ? {} : { copy },
     ...lsn === null ? {} : { oldestLsn: lsn },
     ...lateMs === 0 ? {} : { lateMs },
+    ...inForce && { hbaVersion: inForce.version },
+    ...login.kind === "full" && { isFull: true },
     boot,
     sequence,
   };

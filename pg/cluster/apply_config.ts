@@ -22,14 +22,14 @@ export function newestConfig({ configs }: ClusterState): ConfigVersion | null {
 /** Takes a new version of the configuration, unless another came first; the policy changes the rule after it. */
 export function configure(
   state: ClusterState,
-  { after, parameters, cluster, author, comment, atMs }: ConfigureCommand,
+  { after, parameters, cluster, hba, author, comment, atMs }: ConfigureCommand,
 ): Change {
   const newest = newestConfig(state);
   if (!newest) return "There is no database yet";
   if (newest.version !== after) {
     return `The configuration has version ${newest.version} by now, not ${after}`;
   }
-  const known = cluster ? { cluster } : {};
+  const known = { ...cluster && { cluster }, ...hba && { hba } };
   return addConfig(state, { parameters, ...known, author, comment, atMs });
 }
 

@@ -57,10 +57,11 @@ export function found(state: ClusterState, command: FoundCommand): Change {
     [...state.members].map(([id, one]) => [id, { ...one, counted: true }]),
   );
   members.set(founder, { ...member, incarnation, counted: true });
-  const { parameters, maximumLagBytes } = command;
+  const { parameters, maximumLagBytes, hba } = command;
   const next: ClusterState = {
     ...addConfig(state, {
       parameters,
+      ...hba && { hba },
       ...maximumLagBytes === undefined
         ? {}
         : { cluster: { synchronousMode: state.mode, maximumLagBytes } },

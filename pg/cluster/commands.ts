@@ -8,6 +8,7 @@ import type {
   LossReason,
   Lsn,
   MemberId,
+  NamedHbaRule,
   OrderKind,
   OrderOutcome,
   Rule,
@@ -57,6 +58,8 @@ export interface FoundCommand {
   readonly parameters: Readonly<Record<string, string>>;
   /** What its file says that mode `off` may lose; absent in entries that are older than its being kept here. */
   readonly maximumLagBytes?: number;
+  /** The founder's pg_hba rules. Absent in entries of pgraft 0.1.0. */
+  readonly hba?: readonly NamedHbaRule[];
   /** The one that it shall reign on, above all that its files know; absent for the second. */
   readonly timeline?: Timeline;
   /** Whether it was there before. */
@@ -235,6 +238,8 @@ export interface ConfigureCommand {
   readonly parameters: Readonly<Record<string, string>>;
   /** Absent in entries that are older than its being kept here: then it stays as it is. */
   readonly cluster?: ClusterSettings;
+  /** All pg_hba rules. Absent while a member runs pgraft 0.1.0. */
+  readonly hba?: readonly NamedHbaRule[];
   readonly author: string;
   readonly comment: string;
   readonly atMs: number;

@@ -116,6 +116,14 @@ export interface ClusterSettings {
   readonly maximumLagBytes: number | null;
 }
 
+/** One line of pg_hba.conf that an operator has written. */
+export interface NamedHbaRule {
+  /** The name by which operators change the rule. */
+  readonly name: string;
+  /** The line, in the syntax of pg_hba.conf. */
+  readonly rule: string;
+}
+
 /** The configuration of the whole cluster, as it was from one change to the next. */
 export interface ConfigVersion {
   /** Counts from 1. */
@@ -124,6 +132,8 @@ export interface ConfigVersion {
   readonly parameters: Readonly<Record<string, string>>;
   /** Absent in versions that are older than its being kept here. */
   readonly cluster?: ClusterSettings;
+  /** The pg_hba rules of all members, in order. Absent in versions that pgraft 0.1.0 made. */
+  readonly hba?: readonly NamedHbaRule[];
   /** Who made it, as they call themselves. */
   readonly author: string;
   readonly comment: string;

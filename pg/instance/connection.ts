@@ -1,5 +1,6 @@
+import { createConnection } from "node:net";
 import postgres from "postgres";
-import type { Clock } from "../../base/mod.ts";
+import type { Clock, HostPort } from "../../base/mod.ts";
 import { messageOf } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
 import { within } from "./wait.ts";
@@ -66,6 +67,11 @@ const LOST_CODES: readonly string[] = [
   "57P02",
 ];
 
+/** The address and password of a login over TCP. */
+export interface TcpLogin extends HostPort {
+  readonly password: string;
+}
+
 /** A connection of its own, to be ended by who opened it. */
 export interface OwnConnection {
   /** The server's process behind it. */
@@ -104,6 +110,8 @@ export interface Connections {
     readonly database?: string;
     /** @default {the superuser} */
     readonly user?: string;
+    /** @default {the local socket, without a password} */
+    readonly tcp?: TcpLogin;
     /**
      * Whether it is for statements of users: it begins with the `search_path` that a login of its role has, so
      * that the agent must set one before its own statements, and it is ended when clients are.
@@ -140,6 +148,7 @@ interface Target {
   readonly clock: Clock;
   readonly socketPath: string;
   readonly user: string;
+  readonly tcp?: TcpLogin;
   /** Is told when a kept connection has ended. */
   readonly onLost: () => void;
   /** Frees places of a server that has none left; returns whether it could. */
@@ -156,11 +165,15 @@ function connect(
   settings: Readonly<Record<string, string>>,
   database = "postgres",
 ): Link {
+  const { tcp } = target;
   const sql = postgres({
-    path: target.socketPath,
+    // The library would split an IPv6 address in `host` at its colons, so it gets a socket.
+    ...tcp
+      ? { socket: () => createConnection({ host: tcp.host, port: tcp.port }) }
+      : { path: target.socketPath },
     user: target.user,
     database,
-    pass: "",
+    pass: tcp?.password ?? "",
     max: 1,
     prepare: true,
     fetch_types: false,
@@ -332,16 +345,21 @@ export function createConnections(target: Target): Connections {
         site,
         () => runKept(site, kept, name, { text, params, timeoutMs }),
       ),
-    open: ({ timeoutMs, settings, database, user, isForUsers = false }) =>
-      withRoom(site, () => {
+    open: (
+      { timeoutMs, settings, database, user, tcp, isForUsers = false },
+    ) => {
+      const open = (): Promise<OwnConnection> => {
         const link = connect(
-          { ...target, user: user ?? target.user },
+          { ...target, user: user ?? target.user, ...tcp && { tcp } },
           { ...settings, ...isForUsers ? {} : OWN_SETTINGS },
           database,
         );
         if (!isForUsers) site.links.add(link);
         return openOwn(site, link, timeoutMs);
-      }),
+      };
+      // A login over TCP stands for a client, and takes no slot away from others.
+      return tcp ? open() : withRoom(site, open);
+    },
     drop: () => kept.drop(),
   };
 }

@@ -12,6 +12,9 @@ const MAP = "pgraft";
  */
 export const OPERATION_ROLE = "pgraft_operation";
 
+/** The role with which the agent checks that clients can log in. It has no privilege. */
+export const LOGIN_CHECK_ROLE = "pgraft_login_check";
+
 /** The extension's role for marking operations, as which nobody logs in. */
 const EXECUTOR_ROLE = "pgraft_executor";
 
@@ -52,6 +55,8 @@ export function formatHba(
     lines.push(`local all ${EXECUTOR_ROLE} reject`);
     lines.push(`host all ${OPERATION_ROLE} all reject`);
     lines.push(`host all ${EXECUTOR_ROLE} all reject`);
+    lines.push(`host postgres ${LOGIN_CHECK_ROLE} all scram-sha-256`);
+    lines.push(`host all ${LOGIN_CHECK_ROLE} all reject`);
     for (const { name, rule } of options.hbaRules) {
       lines.push(...formatRule(name, rule));
     }

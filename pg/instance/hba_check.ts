@@ -1,5 +1,5 @@
+import type { NamedHbaRule } from "../cluster/mod.ts";
 import { lastLines } from "./faults.ts";
-import type { HbaRule } from "./hba_types.ts";
 import { startInVain, type StartSite } from "./vain_start.ts";
 
 /** A rule that PostgreSQL refuses. */
@@ -21,7 +21,7 @@ export interface HbaFault {
  */
 export async function checkHbaRules(
   site: StartSite,
-  rules: readonly HbaRule[],
+  rules: readonly NamedHbaRule[],
   dataDir: string,
 ): Promise<HbaFault[]> {
   if (rules.length === 0) return [];
@@ -36,7 +36,7 @@ export async function checkHbaRules(
 }
 
 /** Whether it is one rule, and not several or none under one name. */
-export function isOneLine({ rule }: HbaRule): boolean {
+export function isOneLine({ rule }: NamedHbaRule): boolean {
   return !/[\r\n]/.test(rule);
 }
 
@@ -48,7 +48,7 @@ function withPaths(rule: string, dataDir: string): string {
 const FAULT =
   / LOG: +(.*)\n(?:.* (?:DETAIL|HINT): .*\n)*.* CONTEXT: +line (\d+) of /g;
 
-function faultsIn(said: string, rules: readonly HbaRule[]): HbaFault[] {
+function faultsIn(said: string, rules: readonly NamedHbaRule[]): HbaFault[] {
   const faults = [...said.matchAll(FAULT)].flatMap(([, why = "", line]) => {
     // A rule for TLS where there is none only matches nobody.
     if (why.includes("cannot match because")) return [];

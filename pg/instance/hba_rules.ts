@@ -1,9 +1,10 @@
 import { join } from "node:path";
 import type { Clock } from "../../base/mod.ts";
+import type { NamedHbaRule } from "../cluster/mod.ts";
 import { InstanceError } from "./errors.ts";
 import { readIfThere, writeDurably } from "./files.ts";
 import { checkHbaRules, describeFaults, isOneLine } from "./hba_check.ts";
-import type { HbaRule, RulesFault, UserRules } from "./hba_types.ts";
+import type { HbaRuleSet, RulesFault, UserRules } from "./hba_types.ts";
 import type { InstanceOptions } from "./types.ts";
 import { modelIn } from "./vain_start.ts";
 
@@ -19,10 +20,9 @@ interface Site {
 /** Where the newest set is kept that PostgreSQL took as a whole. */
 const ACCEPTED_FILE = "hba_rules.json";
 
-interface Accepted {
+interface Accepted extends HbaRuleSet {
   /** The major version that took it. */
   readonly major: number;
-  readonly rules: readonly HbaRule[];
 }
 
 /** Reads which rules were in force, so that they stay so over restarts. */
@@ -32,8 +32,8 @@ export async function readRules(
 ): Promise<UserRules> {
   const text = await readIfThere(join(runDir, ACCEPTED_FILE));
   const kept: Accepted | null = text === null ? null : JSON.parse(text);
-  const accepted = kept?.major === binaries.major ? kept.rules : null;
-  return { wanted: hbaRules, accepted, fault: null };
+  const accepted = kept?.major === binaries.major ? kept : null;
+  return { wanted: { version: 0, rules: hbaRules }, accepted, fault: null };
 }
 
 /**
@@ -41,31 +41,41 @@ export async function readRules(
  * it takes as a whole is kept durably and counts from the next time on that files are written, and one that it refuses
  * changes nothing.
  *
- * @param place The instance.
+ * @param site The instance.
  * @param like Where data is that PostgreSQL can be asked with.
  * @returns What is wrong with them; null for nothing.
  */
 export async function settleRules(
-  { rules, runDir, options: { binaries }, clock, dataDir }: Site,
-  like: string = dataDir,
+  site: Site,
+  like: string = site.dataDir,
 ): Promise<RulesFault | null> {
-  const { wanted } = rules;
-  if (JSON.stringify(rules.accepted) === JSON.stringify(wanted)) return null;
-  const model = await modelIn(like, binaries);
-  const site = { binaries, clock, runDir, model };
-  const faults = await checkHbaRules(site, wanted, dataDir);
-  if (faults.length > 0) {
-    rules.fault = {
-      why: `PostgreSQL refuses [postgresql.hba]: ${describeFaults(faults)}`,
-      isShut: rules.accepted === null,
-    };
-    return rules.fault;
-  }
-  const kept: Accepted = { major: binaries.major, rules: wanted };
+  const { rules, runDir, options: { binaries } } = site;
+  const { wanted, accepted } = rules;
+  const isSame =
+    JSON.stringify(accepted?.rules) === JSON.stringify(wanted.rules);
+  const why = isSame ? null : await checkRules(site, wanted.rules, like);
+  rules.fault = why === null ? null : {
+    why: `PostgreSQL refuses the pg_hba rules: ${why}`,
+    isShut: accepted === null,
+  };
+  if (rules.fault !== null) return rules.fault;
+  if (isSame && accepted?.version === wanted.version) return null;
+  const kept: Accepted = { ...wanted, major: binaries.major };
   await writeDurably(join(runDir, ACCEPTED_FILE), `${JSON.stringify(kept)}\n`);
   rules.accepted = wanted;
-  rules.fault = null;
   return null;
+}
+
+/** Returns why PostgreSQL would refuse the rules, or null. */
+export async function checkRules(
+  { runDir, options: { binaries }, clock, dataDir }: Site,
+  rules: readonly NamedHbaRule[],
+  like: string = dataDir,
+): Promise<string | null> {
+  const model = await modelIn(like, binaries);
+  const site = { binaries, clock, runDir, model };
+  const faults = await checkHbaRules(site, rules, dataDir);
+  return faults.length === 0 ? null : describeFaults(faults);
 }
 
 /** Refuses to make a database that nobody could log in to. */
@@ -87,7 +97,7 @@ export async function refuseBadRules(
  */
 export function rulesToOpen(
   { accepted, fault, wanted }: UserRules,
-): readonly HbaRule[] {
-  if (accepted !== null) return accepted;
-  return fault === null && wanted.every(isOneLine) ? wanted : [];
+): readonly NamedHbaRule[] {
+  if (accepted !== null) return accepted.rules;
+  return fault === null && wanted.rules.every(isOneLine) ? wanted.rules : [];
 }

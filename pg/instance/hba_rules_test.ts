@@ -1,19 +1,23 @@
+import type { NamedHbaRule } from "../cluster/mod.ts";
 import { assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { checkGiven } from "./given_check.ts";
 import { ALONE, type Kit, PROGRAMS, withKit } from "./instance_test_kit.ts";
 import { withoutPasswords } from "./hba_check.ts";
 import { rulesToOpen } from "./hba_rules.ts";
-import type { HbaRule, UserRules } from "./hba_types.ts";
+import type { UserRules } from "./hba_types.ts";
 
-const GOOD: HbaRule = { name: "all", rule: "host all all 127.0.0.1/32 trust" };
-const TLS: HbaRule = { name: "tls", rule: "hostssl all all all reject" };
-const BAD: HbaRule = {
+const GOOD: NamedHbaRule = {
+  name: "all",
+  rule: "host all all 127.0.0.1/32 trust",
+};
+const TLS: NamedHbaRule = { name: "tls", rule: "hostssl all all all reject" };
+const BAD: NamedHbaRule = {
   name: "office",
   rule: "host shop app 10.0.0.0/33 scram-sha-256",
 };
 
 /** The users' rules in the file of a server that clients may use. */
-async function rendered(kit: Kit, hbaRules: HbaRule[]): Promise<{
+async function rendered(kit: Kit, hbaRules: NamedHbaRule[]): Promise<{
   readonly rules: string[];
   readonly fault: Awaited<ReturnType<typeof settled>>;
 }> {
@@ -48,12 +52,22 @@ Deno.test("the last whole set of rules that PostgreSQL accepted counts, over res
 
 Deno.test("a new primary opens without an answer of PostgreSQL's", () => {
   const fault = { why: "", isShut: true };
-  const of = (rules: Partial<UserRules>): readonly HbaRule[] =>
-    rulesToOpen({ wanted: [GOOD], accepted: null, fault: null, ...rules });
+  const of = (rules: Partial<UserRules>): readonly NamedHbaRule[] =>
+    rulesToOpen({
+      wanted: { version: 2, rules: [GOOD] },
+      accepted: null,
+      fault: null,
+      ...rules,
+    });
   assertEquals(of({}), [GOOD]);
-  assertEquals(of({ accepted: [TLS] }), [TLS]);
+  assertEquals(of({ accepted: { version: 1, rules: [TLS] } }), [TLS]);
   assertEquals(of({ fault }), []);
-  assertEquals(of({ wanted: [{ name: "two", rule: "local\nlocal" }] }), []);
+  assertEquals(
+    of({
+      wanted: { version: 2, rules: [{ name: "two", rule: "local\nlocal" }] },
+    }),
+    [],
+  );
 });
 
 Deno.test("what is said of a rule shows no password that it holds", () => {

@@ -1,10 +1,18 @@
-/** A line of the users' own for pg_hba.conf. */
-export interface HbaRule {
-  /** What the rule is called; it stands above the line as a comment. */
-  readonly name: string;
-  /** One line as pg_hba.conf has it. */
-  readonly rule: string;
+import type { NamedHbaRule } from "../cluster/mod.ts";
+
+/** A whole set of pg_hba rules. */
+export interface HbaRuleSet {
+  /** The version of the cluster's configuration that has these rules; 0 for the node's own file. */
+  readonly version: number;
+  readonly rules: readonly NamedHbaRule[];
 }
+
+/** The result of one login over TCP. */
+export type LoginCheck =
+  | { readonly kind: "ok" }
+  /** All connection slots for clients are taken. */
+  | { readonly kind: "full" }
+  | { readonly kind: "refused"; readonly why: string };
 
 /** Why PostgreSQL does not take the users' rules for pg_hba. */
 export interface RulesFault {
@@ -17,9 +25,32 @@ export interface RulesFault {
 /** The users' rules for pg_hba. */
 export interface UserRules {
   /** Those that shall count. */
-  readonly wanted: readonly HbaRule[];
+  wanted: HbaRuleSet;
   /** The newest set that PostgreSQL took as a whole; null for none. */
-  accepted: readonly HbaRule[] | null;
+  accepted: HbaRuleSet | null;
   /** Why it does not take those that are wanted; null while it does, or has not been asked. */
   fault: RulesFault | null;
+}
+
+/** The part of an instance that decides and checks whether clients can log in. */
+export interface ClientAccess {
+  /** Sets the pg_hba rules that shall be in force. They replace accepted rules only after `settleRules`. */
+  wantRules(rules: HbaRuleSet): Promise<void>;
+  /**
+   * Has PostgreSQL parse the wanted rules. An accepted set is stored durably, and the next `render` writes it. If
+   * PostgreSQL refuses one rule, the previous set stays in force.
+   */
+  settleRules(): Promise<RulesFault | null>;
+  /** Returns the newest set that PostgreSQL accepted, or null. */
+  acceptedRules(): Promise<HbaRuleSet | null>;
+  /** Returns why PostgreSQL would refuse the rules, or null. Needs no running server. */
+  checkRules(rules: readonly NamedHbaRule[]): Promise<string | null>;
+  /** Returns the first error in `pg_hba_file_rules`, or null. */
+  findRulesFault(
+    options: { readonly timeoutMs: number },
+  ): Promise<string | null>;
+  /** On a primary: creates or repairs the role of `checkLogin`, and returns its new password. */
+  resetLoginCheckRole(): Promise<string>;
+  /** Logs in as a client does: over TCP, with a password, without any privilege. */
+  checkLogin(password: string): Promise<LoginCheck>;
 }

@@ -15,9 +15,11 @@ import { diskFreeBytes } from "./disk.ts";
 import { untilEnded } from "./end_watch.ts";
 import { countGivenUp } from "./given_up.ts";
 import { startGuard } from "./guard.ts";
-import { settleRules } from "./hba_rules.ts";
+import { checkRules, settleRules } from "./hba_rules.ts";
+import type { ClientAccess } from "./hba_types.ts";
 import { initialize } from "./initialize.ts";
 import { inspect } from "./inspect.ts";
+import { checkLogin, resetLoginCheckRole } from "./login_check.ts";
 import { observe } from "./observe.ts";
 import { mayReceive } from "./receiving.ts";
 import { type Place, prepare } from "./place.ts";
@@ -85,8 +87,7 @@ export function createInstance(options: InstanceOptions): Instance {
     settingsToLower: at(settingsToLower),
     endSessions: at(endSessions),
     endWalSenders: at(endWalSenders),
-    settleRules: at((here) => settleRules(here)),
-    findRulesFault: at(findRulesFault),
+    ...clientAccess(place),
     configure: at(configure),
     checkParameters: at(checkParameters),
     viewConfiguration: at(viewConfiguration),
@@ -118,6 +119,20 @@ export function createInstance(options: InstanceOptions): Instance {
     setPlaceholders: at(setPlaceholders),
     open: at((here, how) => here.connections.open(how)),
     close: at((here) => here.connections.drop()),
+  };
+}
+
+function clientAccess(place: () => Promise<Place>): ClientAccess {
+  return {
+    wantRules: async (rules) => {
+      (await place()).rules.wanted = rules;
+    },
+    settleRules: async () => settleRules(await place()),
+    acceptedRules: async () => (await place()).rules.accepted,
+    checkRules: async (rules) => checkRules(await place(), rules),
+    findRulesFault: async (options) => findRulesFault(await place(), options),
+    resetLoginCheckRole: async () => resetLoginCheckRole(await place()),
+    checkLogin: async (password) => checkLogin(await place(), password),
   };
 }
 

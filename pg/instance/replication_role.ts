@@ -18,7 +18,7 @@ const REWIND_FUNCTIONS: readonly string[] = [
 const CLOSED = "NOLOGIN NOREPLICATION PASSWORD NULL";
 
 /** A statement that fails, or any, may be logged with its text, and this one holds a password's verifier. */
-const QUIET_SETTINGS = {
+export const QUIET_SETTINGS = {
   log_statement: "none",
   log_min_error_statement: "panic",
   log_min_duration_statement: "-1",

@@ -1,8 +1,9 @@
 import type { Clock, HostPort, Lsn } from "../../base/mod.ts";
+import type { NamedHbaRule } from "../cluster/mod.ts";
 import type { Binaries } from "./binaries.ts";
 import type { OwnConnection } from "./connection.ts";
 import type { ControlState } from "./control_file.ts";
-import type { HbaRule, RulesFault } from "./hba_types.ts";
+import type { ClientAccess } from "./hba_types.ts";
 import type { ReplicationLogin, ReplicationRoles } from "./login_types.ts";
 
 /** Takes a line for the log. */
@@ -57,7 +58,7 @@ export interface InstanceOptions {
   /** The users' own parameters. */
   readonly parameters: ReadonlyMap<string, string>;
   /** The users' own lines for pg_hba.conf, in order. */
-  readonly hbaRules: readonly HbaRule[];
+  readonly hbaRules: readonly NamedHbaRule[];
   /** Takes a line for the log. */
   readonly log: InstanceLog;
 }
@@ -315,7 +316,7 @@ export interface FirstContent {
 }
 
 /** One local PostgreSQL. */
-export interface Instance {
+export interface Instance extends ClientAccess {
   /** Says what the data directory is, without starting anything. */
   inspect(): Promise<DataState>;
   /** Makes a new cluster; a crash in between leaves no directory that looks whole. */
@@ -391,13 +392,6 @@ export interface Instance {
   endSessions(options: Timeout): Promise<number>;
   /** Ends the walsenders of these application names. */
   endWalSenders(names: readonly string[]): Promise<void>;
-  /**
-   * Has PostgreSQL look at the users' rules for pg_hba. A set that it takes as a whole is kept durably, and written by
-   * the next `render`; until then, and when it refuses one, the set before counts.
-   */
-  settleRules(): Promise<RulesFault | null>;
-  /** What a running server finds wrong with its pg_hba.conf as it is now; null for nothing. */
-  findRulesFault(options: Timeout): Promise<string | null>;
   /** Takes other parameters of the users; returns whether the files changed. A reload is the caller's. */
   configure(parameters: ReadonlyMap<string, string>): Promise<boolean>;
   /** Why PostgreSQL would not take parameters, in its own words; null when it would. Needs no server. */

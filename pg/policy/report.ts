@@ -121,6 +121,10 @@ export interface Report {
   readonly lostMs: number;
   /** Why no client can log in though it is open; absent while they can. No loss of a primary's reign. */
   readonly loginsRefused?: string;
+  /** Set while all connection slots for clients are taken. Open sessions go on, so the node stays ready. */
+  readonly isFull?: boolean;
+  /** The version of the configuration whose pg_hba rules are in force; 0 for the node's own file. */
+  readonly hbaVersion?: number;
   readonly primary: PrimaryReport | null;
   readonly following: FollowReport | null;
   /** How the users' command for its newest role went; absent for none. */

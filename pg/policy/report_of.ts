@@ -68,7 +68,7 @@ export function reportOf(
     lostEpoch: loss?.epoch ?? 0,
     lostDetail: hideValues(state, loss?.detail ?? null) ?? "",
     lostMs: loss ? view.lostMs : 0,
-    ...loginsRefusedOf(view),
+    ...loginsRefusedOf(state, view),
     primary: primaryReport(state, view),
     following: followReport(view),
     ...isAdopting(state, view) ? { adopts: true } : {},
@@ -80,8 +80,10 @@ export function reportOf(
 }
 
 function loginsRefusedOf(
-  { rendered, loginsRefused: why = null }: LocalView,
+  state: ClusterState,
+  { rendered, loginsRefused = null }: LocalView,
 ): Pick<Report, "loginsRefused"> {
+  const why = hideValues(state, loginsRefused);
   return rendered.hba !== "open" || why === null ? {} : { loginsRefused: why };
 }
 

@@ -155,7 +155,14 @@ function withPrimary(
     return stopped(
       "logins_refused",
       `Node ${id} is the primary, and no client can log in: ${loginsRefused}`,
-      `Correct [postgresql.hba] of node ${id}, try it with pgraft serve --check, and restart pgraft there`,
+      "See pgraft ctl config show, and correct it: pgraft ctl config set hba.NAME=RULE",
+    );
+  }
+  if (seen.report?.isFull) {
+    return stopped(
+      "logins_refused",
+      `Node ${id} is the primary, and no further client can log in: all connection slots are taken`,
+      "End idle sessions, or raise max_connections",
     );
   }
   const rule = newestRule(state);

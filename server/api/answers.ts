@@ -391,6 +391,7 @@ const CONFIG_FIELDS = {
   ...CONFIG_HEAD,
   parameters: v.record(TEXT, v.nullable(TEXT)),
   cluster: v.nullable(v.record(TEXT, TEXT)),
+  hba: v.nullable(v.array(v.object({ name: TEXT, rule: v.nullable(TEXT) }))),
   members: v.array(v.looseObject({ id: COUNT, version: COUNT })),
 };
 const CHANGES = v.array(v.looseObject({ name: TEXT }));

@@ -7,6 +7,7 @@ import {
   configVersionsToJson,
   type ConfigWish,
   diffParameters,
+  type HbaChange,
   type HighAvailability,
   type ParameterChanges,
   readClusterChanges,
@@ -58,6 +59,8 @@ const CHANGE_BODY = v.strictObject({
     v.record(v.string(), v.union([v.string(), v.number()])),
     {},
   ),
+  hba: v.optional(v.record(v.string(), v.nullable(v.string()))),
+  hba_order: v.optional(v.array(v.string())),
   ...DECIDED_BY,
 });
 const ROLLBACK_BODY = v.strictObject({
@@ -133,7 +136,8 @@ function show(
   if (mayDo(identity, "administer")) return jsonAnswer(json);
   const names = Object.keys(config.parameters);
   const parameters = Object.fromEntries(names.map((name) => [name, null]));
-  return jsonAnswer({ ...json, parameters });
+  const hba = config.hba?.map(({ name }) => ({ name, rule: null })) ?? null;
+  return jsonAnswer({ ...json, parameters, hba });
 }
 
 function showHistory(ha: HighAvailability, identity: Identity): Answer {
@@ -168,7 +172,10 @@ async function set(
       ]),
     ),
   );
-  return await put(ha, { parameters, replaces: false, cluster }, body);
+  const hba: HbaChange | null = body.hba || body.hba_order
+    ? { kind: "edit", rules: body.hba ?? {}, order: body.hba_order ?? [] }
+    : null;
+  return await put(ha, { parameters, replaces: false, cluster, hba }, body);
 }
 
 async function rollback(
@@ -177,9 +184,13 @@ async function rollback(
 ): Promise<Answer> {
   await ha.confirm();
   // What an old version does not say of the cluster stays.
-  const { parameters, cluster = {} } = configOf(ha.state(), body.version);
+  const { parameters, cluster = {}, hba: rules } = configOf(
+    ha.state(),
+    body.version,
+  );
+  const hba: HbaChange | null = rules ? { kind: "replace", rules } : null;
   const comment = body.comment || `Back to version ${body.version}`;
-  return await put(ha, { parameters, replaces: true, cluster }, {
+  return await put(ha, { parameters, replaces: true, cluster, hba }, {
     ...body,
     comment,
   });
@@ -187,7 +198,7 @@ async function rollback(
 
 async function put(
   ha: HighAvailability,
-  wish: Pick<ConfigWish, "parameters" | "replaces" | "cluster">,
+  wish: Pick<ConfigWish, "parameters" | "replaces" | "cluster" | "hba">,
   { by, author, comment, expected_version: expected }: By & {
     readonly author: string;
     readonly comment: string;

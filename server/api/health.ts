@@ -1,10 +1,14 @@
 import type { Report } from "../../pg/policy/mod.ts";
+import { whyPrimaryRefusesLogins } from "../ha/mod.ts";
 import { type Answer, jsonAnswer, type Route } from "../http/mod.ts";
 import * as answers from "./answers.ts";
 import type { NodeContext } from "./context.ts";
 
 /** Entries that may be committed but not yet applied while a node still counts as ready. */
 const READY_LAG_ENTRIES = 10_000;
+
+const NO_LOGINS =
+  "No client can log in to PostgreSQL; pgraft ctl status says why";
 
 /** The open routes: whether the node lives, serves, and what it measured. */
 export function healthRoutes(
@@ -92,14 +96,16 @@ export function databaseReason(
     return "PostgreSQL is the primary and closed to clients";
   }
   if (loginsRefused !== undefined) {
-    return "No client can log in to PostgreSQL; pgraft ctl status says why";
+    return NO_LOGINS;
   }
   if (primary !== null || state === "streaming") return null;
   return `PostgreSQL is ${state}; pgraft ctl status says more`;
 }
 
 function health(context: NodeContext): Answer {
-  const reason = notReadyReason(context);
+  const ha = context.ha();
+  const isLockedOut = ha !== null && whyPrimaryRefusesLogins(ha) !== null;
+  const reason = notReadyReason(context) ?? (isLockedOut ? NO_LOGINS : null);
   return reason === null
     ? jsonAnswer({ health: "true", reason: "" })
     : jsonAnswer({ health: "false", reason }, 503);

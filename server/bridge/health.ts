@@ -1,7 +1,11 @@
 import type { Clock, Timer } from "../../base/mod.ts";
 import { currentPrimary } from "../../pg/cluster/mod.ts";
 import type { NodeContext } from "../api/mod.ts";
-import { memberPostgresToJson, syncToJson } from "../ha/mod.ts";
+import {
+  memberPostgresToJson,
+  syncToJson,
+  whyPrimaryRefusesLogins,
+} from "../ha/mod.ts";
 import type { Health, HealthWatch } from "./context.ts";
 
 /** What a member with PostgreSQL does when all is well. */
@@ -41,6 +45,11 @@ export function healthOf(node: NodeContext): Health {
   if (hasNoPrimary) {
     isCritical = true;
     errors.push("No primary is open");
+  }
+  const lockedOut = ha && whyPrimaryRefusesLogins(ha);
+  if (lockedOut) {
+    isCritical = true;
+    errors.unshift(`No client can log in: ${lockedOut}`);
   }
   if (state?.paused) warnings.push("Failover is paused");
   if (ha && syncToJson(ha)?.degraded === true) {

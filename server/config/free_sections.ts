@@ -16,7 +16,30 @@ const HBA_KINDS = [
   "hostnogssenc",
 ];
 
-function refuseRule(_key: string, rule: string): string | null {
+/** The prefix of a pg_hba rule's name among the settings of the cluster's configuration. */
+export const HBA_PREFIX = "hba.";
+
+/** The name under which the order of the pg_hba rules is shown and set. */
+export const HBA_ORDER = "hba_order";
+
+/** Lists pg_hba rules as settings: each rule, then their order, because the first match decides. */
+export function hbaAsSettings<T>(
+  rules: readonly { readonly name: string; readonly rule: T }[],
+): Record<string, T | string> {
+  return {
+    ...Object.fromEntries(
+      rules.map(({ name, rule }) => [HBA_PREFIX + name, rule]),
+    ),
+    ...rules.length > 1 &&
+      { [HBA_ORDER]: rules.map(({ name }) => name).join(",") },
+  };
+}
+
+/** Returns why a text is not exactly one pg_hba rule, or null. PostgreSQL checks the rest. */
+export function whyNoHbaRule(rule: string): string | null {
+  if (/[\0\r\n]|\\$/.test(rule)) {
+    return "must be one line, without a backslash at its end";
+  }
   // No more than the first word is shown: a rule may hold a password further on.
   const first = rule.split(/\s+/, 1)[0] ?? "";
   if (HBA_KINDS.includes(first)) return null;
@@ -44,8 +67,8 @@ export const FREE_SECTIONS: readonly FreeSection[] = [
   {
     name: "postgresql.hba",
     help:
-      "Rules of pg_hba.conf, in this order, after pgraft's own; the key names are free",
-    refuse: refuseRule,
+      "Rules of pg_hba.conf, in this order, after pgraft's own; the key names are free; they seed the first formation",
+    refuse: (_key, rule) => whyNoHbaRule(rule),
     aliases: [],
   },
 ];

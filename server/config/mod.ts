@@ -27,7 +27,6 @@ export {
 export {
   configValue,
   type FreeValues,
-  type HbaRule,
   type NodeConfig,
 } from "./node_config.ts";
 export {
@@ -60,3 +59,9 @@ export {
   type Range,
   type ValueType,
 } from "./value_types.ts";
+export {
+  HBA_ORDER,
+  HBA_PREFIX,
+  hbaAsSettings,
+  whyNoHbaRule,
+} from "./free_sections.ts";

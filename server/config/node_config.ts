@@ -1,3 +1,4 @@
+import type { NamedHbaRule } from "../../pg/cluster/mod.ts";
 import type { SectionName } from "./names.ts";
 import type { SectionTable, SectionValues } from "./setting.ts";
 import type {
@@ -13,18 +14,12 @@ import type {
 import { SECTIONS } from "./settings.ts";
 import type { SettledValues } from "./values.ts";
 
-/** A rule of pg_hba.conf under the name that the file gives it. */
-export interface HbaRule {
-  readonly name: string;
-  readonly rule: string;
-}
-
 /** The entries of the sections with free keys, in their order. */
 export interface FreeValues {
   /** PostgreSQL's parameters by name. */
   readonly parameters: ReadonlyMap<string, string>;
   /** Rules of pg_hba.conf, to follow pgraft's own. */
-  readonly hba: readonly HbaRule[];
+  readonly hba: readonly NamedHbaRule[];
 }
 
 /** The configuration of a node; what each value means stands in the table of settings. */

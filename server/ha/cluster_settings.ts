@@ -2,6 +2,7 @@ import type { ClusterSettings, ConfigVersion } from "../../pg/cluster/mod.ts";
 import {
   CLUSTER_SETTING_NAMES,
   CLUSTER_SETTINGS,
+  hbaAsSettings,
   type ValueType,
 } from "../config/mod.ts";
 import { Problem } from "../http/mod.ts";
@@ -65,7 +66,14 @@ export function clusterToText(
 
 /** Everything that a version says, by name: no parameter of PostgreSQL is named as a setting of the cluster. */
 export function textOf(
-  { parameters, cluster }: Pick<ConfigVersion, "parameters" | "cluster">,
+  { parameters, cluster, hba = [] }: Pick<
+    ConfigVersion,
+    "parameters" | "cluster" | "hba"
+  >,
 ): Record<string, string> {
-  return { ...parameters, ...cluster ? clusterToText(cluster) : {} };
+  return {
+    ...parameters,
+    ...cluster ? clusterToText(cluster) : {},
+    ...hbaAsSettings(hba),
+  };
 }

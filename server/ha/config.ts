@@ -7,10 +7,11 @@ import {
   type SyncMode,
 } from "../../pg/cluster/mod.ts";
 import { ownedReason } from "../../pg/instance/mod.ts";
-import { CLUSTER_SETTING_NAMES } from "../config/mod.ts";
+import { CLUSTER_SETTING_NAMES, HBA_PREFIX } from "../config/mod.ts";
 import { Problem } from "../http/mod.ts";
 import { textOf } from "./cluster_settings.ts";
 import type { HighAvailability } from "./ha.ts";
+import { changeHbaRules, type HbaChange } from "./hba_changes.ts";
 import { refuseSyncRaces } from "./sync_races.ts";
 import { proposeWish } from "./wish.ts";
 
@@ -30,6 +31,8 @@ export interface ConfigWish {
   readonly replaces: boolean;
   /** Those of the cluster that change. */
   readonly cluster: Partial<ClusterSettings>;
+  /** Null leaves the pg_hba rules as they are. */
+  readonly hba: HbaChange | null;
   readonly author: string;
   readonly comment: string;
   /** The version that it was decided on; null for whatever is in force. */
@@ -98,23 +101,22 @@ export async function changeConfig(
       { extra: { version: current.version } },
     );
   }
-  const parameters = parametersOf(wish, current);
   const cluster = { ...current.cluster, ...wish.cluster };
-  const changes = diffParameters(
-    textOf(current),
-    textOf({ parameters, cluster }),
-  );
-  if (changes.length === 0) return current;
-  const isOfPostgres =
-    diffParameters(current.parameters, parameters).length > 0;
-  if (isOfPostgres) await refuseUnfit(ha, parameters);
+  const next = {
+    parameters: parametersOf(wish, current),
+    cluster,
+    ...hbaAfter(wish, current),
+  };
+  if (diffParameters(textOf(current), textOf(next)).length === 0) {
+    return current;
+  }
+  await refuseUnfit(ha, current, next);
   if (cluster.synchronousMode !== "off") refuseSyncRaces(state);
   const { author, comment } = wish;
   await proposeWish(ha, {
     type: "configure",
     after: current.version,
-    parameters,
-    cluster,
+    ...next,
     author,
     comment,
     atMs: Date.now(),
@@ -134,6 +136,7 @@ export async function setMode(
       parameters: {},
       replaces: false,
       cluster: { synchronousMode: mode },
+      hba: null,
       ...by,
       expectedVersion: null,
     });
@@ -142,6 +145,18 @@ export async function setMode(
   // The first version will say it.
   if (mode !== "off") refuseSyncRaces(ha.state());
   await proposeWish(ha, { type: "mode", mode });
+}
+
+function hbaAfter(
+  { hba: change }: ConfigWish,
+  { hba }: ConfigVersion,
+): Pick<ConfigVersion, "hba"> {
+  if (hba) return { hba: change ? changeHbaRules(hba, change) : hba };
+  if (change === null) return {};
+  throw new Problem(
+    "conflict",
+    "Each node uses the pg_hba rules of its own file until the last one is upgraded from 0.1.0: finish the upgrade first",
+  );
 }
 
 function parametersOf(
@@ -179,6 +194,9 @@ function faultOf(name: string, value: string | null): string | null {
     return `${name} is no parameter of PostgreSQL but a setting of the cluster, which has a value always`;
   }
   if (value === null) return null;
+  if (name.startsWith(HBA_PREFIX)) {
+    return `${name} is a pg_hba rule: send it in "hba", not in "parameters"`;
+  }
   if (value.length > MAX_VALUE_CHARS) {
     return `${name}: a value has at most ${MAX_VALUE_CHARS} characters`;
   }
@@ -191,9 +209,26 @@ function faultOf(name: string, value: string | null): string | null {
 /** PostgreSQL knows best what it takes, and is asked before anything is changed. */
 async function refuseUnfit(
   ha: HighAvailability,
-  parameters: Readonly<Record<string, string>>,
+  current: ConfigVersion,
+  { parameters, hba }: Pick<ConfigVersion, "parameters" | "hba">,
 ): Promise<void> {
-  const why = await ha.checkParameters(new Map(Object.entries(parameters)));
-  if (why === null) return;
+  const hasNewParameters =
+    diffParameters(current.parameters, parameters).length > 0;
+  const hasNewRules = hba !== undefined && hba !== current.hba;
+  if (!hasNewParameters && !hasNewRules) return;
+  if (ha.checker === null) {
+    throw new Problem(
+      "conflict",
+      "A witness has no PostgreSQL to check parameters and pg_hba rules with: send the change to a node that has one",
+    );
+  }
+  const faults = await Promise.all([
+    hasNewParameters
+      ? ha.checker.checkParameters(new Map(Object.entries(parameters)))
+      : null,
+    hasNewRules ? ha.checker.checkRules(hba) : null,
+  ]);
+  const why = faults.filter((fault) => fault !== null).join("; ");
+  if (why === "") return;
   throw new Problem("bad_request", `PostgreSQL refuses this: ${why}`);
 }

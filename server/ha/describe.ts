@@ -98,6 +98,12 @@ export function memberPostgresToJson(
   };
 }
 
+/** Returns why no client can log in on the primary, or null. */
+export function whyPrimaryRefusesLogins(ha: HighAvailability): string | null {
+  const id = currentPrimary(ha.state())?.id ?? 0;
+  return ha.watch.report(id)?.loginsRefused ?? null;
+}
+
 /** Whether a primary is open and clients can log in there. */
 function letsClientsIn(report: Report | null): boolean {
   return report?.primary?.open === true && report.loginsRefused === undefined;
@@ -141,6 +147,7 @@ export function configToJson(
   return {
     ...configHeadToJson(config),
     parameters: config.parameters,
+    hba: config.hba ?? null,
     cluster: config.cluster ? clusterToText(config.cluster) : null,
     members: members.map((id) => ({
       id,

@@ -63,10 +63,8 @@ export interface HighAvailability {
   confirm(options?: CallOptions): Promise<void>;
   /** Calls `listener` after changes; returns how to end that. */
   onChange(listener: () => void): () => void;
-  /** Why this node's PostgreSQL would not take parameters; null when it would, or when there is none here. */
-  checkParameters(
-    parameters: ReadonlyMap<string, string>,
-  ): Promise<string | null>;
+  /** This node's PostgreSQL, which checks parameters and pg_hba rules; null on a witness. */
+  readonly checker: Pick<Instance, "checkParameters" | "checkRules"> | null;
   /** Copies this member's data for a peer; null where there is none, or no room for another. */
   backup(): Promise<Feed | null>;
   /** Takes what a peer's agent told. */
@@ -296,8 +294,7 @@ export async function startHa(options: HaOptions): Promise<HighAvailability> {
     state,
     confirm: (patience) => raft.read(() => {}, patience),
     onChange,
-    checkParameters: async (parameters) =>
-      await options.local?.instance.checkParameters(parameters) ?? null,
+    checker: options.local?.instance ?? null,
     backup: createBackups(options.local?.instance ?? null),
     takeNote: (data) => watch.heard(decodeReport(data)),
     presence(id, present): void {
@@ -354,6 +351,7 @@ async function beginAgent(
     mode: config.cluster.synchronousMode,
     maximumLagBytes: config.cluster.maximumLagBytes,
     parameters: config.postgresql.parameters,
+    hba: config.postgresql.hba,
     adopt: config.cluster.adopt,
     firstContent: () => readFirstContent(config.postgresql),
     directory: join(dataDir, "ha"),

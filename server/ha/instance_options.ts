@@ -44,12 +44,15 @@ export function hbaOptions({ postgresql }: NodeConfig): HbaOptions {
 }
 
 /** The pg_hba.conf of a node's PostgreSQL while clients may get in, and the roles that have no business elsewhere. */
-export function accessOf(
-  config: NodeConfig,
-): { readonly hba: string; readonly guarded: readonly string[] } {
+export function accessOf(config: NodeConfig): {
+  readonly hba: string;
+  readonly guarded: readonly string[];
+  readonly ownHba: string;
+} {
   const options = hbaOptions(config);
   return {
-    hba: formatHba(options, "open"),
+    ownHba: formatHba({ ...options, hbaRules: [] }, "open"),
+    hba: options.hbaRules.map(({ rule }) => rule).join("\n"),
     guarded: [options.superuser, options.replicationUser],
   };
 }

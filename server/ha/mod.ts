@@ -36,6 +36,7 @@ export {
   syncToJson,
   tagsToJson,
   type VersionJson,
+  whyPrimaryRefusesLogins,
 } from "./describe.ts";
 export {
   changeConfig,
@@ -65,3 +66,4 @@ export {
 export type { Leading } from "./leading.ts";
 export { createProposer, type Proposer } from "./proposing.ts";
 export type { Watch } from "./watch.ts";
+export type { HbaChange } from "./hba_changes.ts";

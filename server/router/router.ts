@@ -16,7 +16,12 @@ import type {
   LoopStats,
 } from "./loop/mod.ts";
 import { createNames, type Names } from "./names.ts";
-import { EMPTY_TABLE, routesOf, type RouteTable } from "./routes/mod.ts";
+import {
+  EMPTY_TABLE,
+  hbaTextsOf,
+  routesOf,
+  type RouteTable,
+} from "./routes/mod.ts";
 
 /** What a router asks of its node. */
 export interface RouterPorts {
@@ -247,7 +252,11 @@ function look(life: Life): void {
   const text = JSON.stringify(table);
   if (text === life.table) return;
   life.table = text;
-  crew.order({ kind: "table", table });
+  crew.order({
+    kind: "table",
+    table,
+    hba: hbaTextsOf(state, table.hbaVersions),
+  });
 }
 
 /** Routes with addresses in place of names; whose name is not known yet is left out. */

@@ -9,6 +9,7 @@ import {
   WELCOME_BYTES,
   type Wire,
 } from "./router_test_kit.ts";
+import { primaryTells, seenOf } from "./routes/routes_test_kit.ts";
 
 const FOREIGN = [10, 9, 9, 9];
 
@@ -131,4 +132,48 @@ Deno.test("a rule for everybody lets the superuser in from nowhere else", async 
   await serverOf(scene, 1).next();
   const passed = await serverOf(scene, 1).next();
   await passed.take(startupPacket(undefined, "user\0postgres\0\0").length);
+});
+
+Deno.test("a router applies the cluster's newest rules, and the older ones for as long as the server has them", async () => {
+  await using scene = await openBehindBalancer("host all all all trust");
+  const local = "host all all 127.0.0.1/32 trust";
+  const configure = async (
+    hbaVersion: number,
+    ...rules: string[]
+  ): Promise<string> => {
+    const { report, ...seen } = primaryTells(1, 1);
+    scene.know({
+      seen: seenOf([1, {
+        ...seen,
+        report: report && { ...report, hbaVersion },
+      }]),
+      configs: rules.map((rule, at) => ({
+        version: at + 1,
+        parameters: {},
+        hba: [{ name: "a", rule }],
+        author: "",
+        comment: "",
+        atMs: 0,
+      })),
+    });
+    return (await scene.router.stats()).why;
+  };
+  const login = async (): Promise<Wire> => {
+    const client = await dialFrom(scene, FOREIGN);
+    await client.send(startupPacket());
+    return client;
+  };
+  const password = "host all all all scram-sha-256";
+  for (const rules of [[password, local], [local, password]]) {
+    await configure(0);
+    await configure(1, ...rules);
+    const client = await login();
+    assertEquals(await (await serverOf(scene, 1).next()).rest(), "");
+    assertStringIncludes(await client.rest(), "no pg_hba.conf entry");
+  }
+  assertStringIncludes(await configure(3, local, password), "not known here");
+  await configure(2, local, password);
+  const client = await login();
+  await serverOf(scene, 1).session();
+  await client.take(WELCOME_BYTES);
 });

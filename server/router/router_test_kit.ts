@@ -42,6 +42,7 @@ export interface Knowledge {
   readonly phase: Phase;
   readonly grant: { readonly winner: number; readonly epoch: number };
   readonly seen: Observations;
+  readonly configs: ClusterState["configs"];
   /** Whether a majority answers. */
   readonly hasContact: boolean;
   /** Whether statements wait for standbys. */
@@ -130,6 +131,7 @@ export const WELL: Knowledge = {
     [2, standbyTells(2, 1)],
     [3, standbyTells(3, 1)],
   ),
+  configs: [],
   hasContact: true,
   waits: false,
 };
@@ -172,10 +174,10 @@ export async function openScene(
   }, {
     clock: systemClock(),
     state: () => {
-      const { phase, grant } = now.known;
+      const { phase, grant, configs } = now.known;
       if (cache.of !== now.known) cache.state = null;
       cache.of = now.known;
-      return cache.state ??= stateOf(phase, grant, members);
+      return cache.state ??= { ...stateOf(phase, grant, members), configs };
     },
     observations: () => now.known.seen,
     confirm: () => {

@@ -14,7 +14,9 @@ import type { Login } from "../wire/mod.ts";
 
 /** Who may connect to the servers, as their rules say. */
 export interface AccessSettings {
-  /** The pg_hba.conf of this node, which stands for that of all. */
+  /** pgraft's own pg_hba lines, which come before the users' rules. */
+  readonly ownHba?: string;
+  /** The rules of this node's file. They count until the cluster has its own. */
   readonly hba: string;
   /** The superuser, and roles of pgraft's own. */
   readonly guarded: readonly string[];
@@ -27,6 +29,8 @@ export interface Passage {
   /** The address that the server sees, and its own. */
   readonly seen: string;
   readonly server: string;
+  /** The versions of the rules that the server may apply; null if they are not known. */
+  readonly hbaVersions: readonly number[] | null;
   readonly encryption: Detour["encryption"];
   /** Null where it can't be read. */
   readonly login: Login | null;
@@ -34,6 +38,8 @@ export interface Passage {
 
 /** Holds clients' own addresses against the servers' rules: PostgreSQL sees the router's. */
 export interface Access {
+  /** Takes the cluster's rules, by version. */
+  setRules(texts: ReadonlyMap<number, string>): void;
   /**
    * Whether whoever connects from one address may tell that a client is at another. Clients on this machine are
    * let through as such, so no other machine may speak of one.
@@ -59,28 +65,13 @@ const MAX_ANSWERS = 1000;
  *
  * @param settings The rules.
  */
-export function createAccess({ hba, guarded }: AccessSettings): Access {
-  const rules = parseHba(hba);
-  const answers = new Map<string, Objection | null>();
+export function createAccess(settings: AccessSettings): Access {
+  const ofFile = createRuleCheck(settings, settings.hba);
+  let checks = new Map<number, RuleCheck>();
   const own: { interfaces: readonly Interface[]; untilMs: number } = {
     interfaces: [],
     untilMs: -Infinity,
   };
-
-  function hidden(
-    detour: Omit<Detour, "login" | "guarded">,
-  ): Objection | null {
-    const key =
-      [detour.client, detour.seen].flatMap((origin) =>
-        rules.map(({ address }) => fitsAddress(address, origin)[0])
-      ).join("") + detour.encryption;
-    const known = answers.get(key);
-    if (known !== undefined) return known;
-    const answer = objectionToHidden(rules, detour);
-    if (answers.size >= MAX_ANSWERS) answers.clear();
-    answers.set(key, answer);
-    return answer;
-  }
 
   function interfacesAt(nowMs: number): readonly Interface[] {
     if (nowMs >= own.untilMs) {
@@ -91,6 +82,12 @@ export function createAccess({ hba, guarded }: AccessSettings): Access {
   }
 
   return {
+    setRules: (texts) => {
+      checks = new Map([...texts].map(([version, text]) => [
+        version,
+        checks.get(version) ?? createRuleCheck(settings, text),
+      ]));
+    },
     mayTell: (teller, client, nowMs) => {
       const interfaces = interfacesAt(nowMs);
       const isHere = (host: string): boolean =>
@@ -103,13 +100,46 @@ export function createAccess({ hba, guarded }: AccessSettings): Access {
       const seen = originOf(passage.seen, passage.server, interfaces);
       // Who is on this machine may come to the server from its address too.
       if (!client || !seen || isOwn(client.address, interfaces)) return null;
-      const { encryption, login } = passage;
-      const detour = { client, seen, encryption };
-      const objection = login === null
-        ? hidden(detour)
-        : objectionTo(rules, { ...detour, login, guarded });
-      return objection && wordsOf(objection, passage);
+      const { encryption, login, hbaVersions } = passage;
+      if (hbaVersions === null) {
+        return "the pg_hba rules of the server are changing: try again";
+      }
+      for (const version of hbaVersions) {
+        const check = checks.get(version) ?? ofFile;
+        const objection = check({ client, seen, encryption }, login);
+        if (objection) return wordsOf(objection, passage);
+      }
+      return null;
     },
+  };
+}
+
+/** Checks a client against one set of rules. The login is null if it is encrypted. */
+type RuleCheck = (
+  detour: Omit<Detour, "login" | "guarded">,
+  login: Login | null,
+) => Objection | null;
+
+function createRuleCheck(
+  { ownHba = "", guarded }: AccessSettings,
+  text: string,
+): RuleCheck {
+  const rules = parseHba(`${ownHba}\n${text}`);
+  const answers = new Map<string, Objection | null>();
+  return (detour, login) => {
+    if (login !== null) {
+      return objectionTo(rules, { ...detour, login, guarded });
+    }
+    const key =
+      [detour.client, detour.seen].flatMap((origin) =>
+        rules.map(({ address }) => fitsAddress(address, origin)[0])
+      ).join("") + detour.encryption;
+    const known = answers.get(key);
+    if (known !== undefined) return known;
+    const answer = objectionToHidden(rules, detour);
+    if (answers.size >= MAX_ANSWERS) answers.clear();
+    answers.set(key, answer);
+    return answer;
   };
 }
 

@@ -188,6 +188,7 @@ function mayPass(
     client: host,
     seen,
     server: target.host,
+    hbaVersions: loop.table.hbaVersions[target.member] ?? null,
     encryption,
     login,
   };

@@ -153,6 +153,7 @@ function obey(loop: Loop, order: LoopOrder): void {
   switch (order.kind) {
     case "table":
       loop.table = order.table;
+      loop.access.setRules(order.hba);
       for (const session of loop.waiting) session.retryMs = 0;
       endOldSessions(loop);
       dropOldCancels(loop);

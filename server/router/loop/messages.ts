@@ -63,7 +63,12 @@ export interface Sought {
 /** What the node tells a loop of its router. */
 export type LoopOrder =
   /** Routes, with addresses in place of names. */
-  | { readonly kind: "table"; readonly table: RouteTable }
+  | {
+    readonly kind: "table";
+    readonly table: RouteTable;
+    /** The pg_hba rules that the table names, by version. */
+    readonly hba: ReadonlyMap<number, string>;
+  }
   | ({ readonly kind: "lease" } & Lease)
   | { readonly kind: "drain"; readonly isDrained: boolean }
   /** What is known of the statement that a cancel request aims at. */

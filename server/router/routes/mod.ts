@@ -3,4 +3,5 @@
  *
  * @module
  */
+export * from "./member_hba.ts";
 export * from "./table.ts";

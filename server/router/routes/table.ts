@@ -6,6 +6,7 @@ import {
   type MemberId,
 } from "../../../pg/cluster/mod.ts";
 import type { Observations, Report } from "../../../pg/policy/mod.ts";
+import { hbaVersionsOf, type MemberHbaVersions } from "./member_hba.ts";
 
 /** Where a session is led. */
 export interface Target {
@@ -32,6 +33,7 @@ export interface RouteTable {
   readonly readers: readonly MemberId[];
   /** How many sessions this router may be logging in at servers at once. */
   readonly maxLogins: number;
+  readonly hbaVersions: MemberHbaVersions;
 }
 
 /** The table before anything is known. */
@@ -43,6 +45,7 @@ export const EMPTY_TABLE: RouteTable = {
   fallback: null,
   readers: [],
   maxLogins: 0,
+  hbaVersions: {},
 };
 
 /** What the operator set. */
@@ -82,16 +85,26 @@ export function routesOf(
   const readers = [...members.keys()].filter((id) => id !== winner);
   const epoch = phase.kind === "open" ? phase.epoch : 0;
   const maxLogins = rules.maxLogins > 0 ? rules.maxLogins : shareOf(state);
+  const hbaVersions = hbaVersionsOf(state, seen);
   const member = members.get(winner);
   if (epoch === 0 || !member) {
-    return { ...EMPTY_TABLE, readers, maxLogins, why: whyClosed(state) };
+    return {
+      ...EMPTY_TABLE,
+      readers,
+      maxLogins,
+      hbaVersions,
+      why: whyClosed(state),
+    };
   }
   const report = seen.get(winner)?.report ?? null;
   const isOpen = report?.primary?.epoch === epoch && report.primary.open;
-  const primary = isOpen ? targetOf(member, epoch) : null;
+  const primary = isOpen && winner in hbaVersions
+    ? targetOf(member, epoch)
+    : null;
   const flushLsn = report?.primary?.flushLsn ?? 0;
   const standbys = [...members.values()].filter((one) => {
     if (one.id === winner || isKeptFree(one)) return false;
+    if (!(one.id in hbaVersions)) return false;
     const about = seen.get(one.id);
     return about?.agent === "alive" && about.report !== null &&
       mayRead(about.report, epoch, flushLsn - rules.maxLagBytes);
@@ -99,11 +112,16 @@ export function routesOf(
   return {
     epoch,
     primary,
-    why: primary ? "" : `Node ${winner} has not opened yet`,
+    why: primary
+      ? ""
+      : isOpen
+      ? `The pg_hba rules of node ${winner} are not known here`
+      : `Node ${winner} has not opened yet`,
     standbys: standbys.map((one) => targetOf(one, 0)),
     fallback: rules.readOnlyFallback ? primary : null,
     readers,
     maxLogins,
+    hbaVersions,
   };
 }
 
