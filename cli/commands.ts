@@ -2,6 +2,7 @@ import { type Command, type Group, group } from "./command.ts";
 import { CTL_COMMANDS } from "./ctl/commands.ts";
 import { DEMO } from "./demo/demo.ts";
 import { GENERAL_COMMANDS } from "./general.ts";
+import { LOCAL_COMMANDS } from "./local_commands.ts";
 import { RECOVER } from "./recover.ts";
 import { SERVE } from "./serve.ts";
 
@@ -28,6 +29,7 @@ export const COMMANDS: readonly (Command | Group)[] = [
     options: {},
   }),
   SERVE,
+  ...LOCAL_COMMANDS,
   RECOVER,
   DEMO,
   ...CTL_COMMANDS,

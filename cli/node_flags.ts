@@ -1,13 +1,16 @@
 import {
+  checkReport,
   type Environment,
   FILE_VARIABLE,
   loadConfiguration,
   type LoadResult,
+  type NodeConfig,
   readFileIfThere,
   SETTINGS,
   settingsHelp,
 } from "../server/config/mod.ts";
 import type { Context, OwnFlags } from "./command.ts";
+import { CommandFailure, EXIT } from "./exit_codes.ts";
 import { listNodes } from "./tree.ts";
 
 /** A node's settings as flags of commands. */
@@ -79,4 +82,24 @@ export async function loadAsNode(
   // What this user can't read is said now, and not when it is needed.
   const again = await load();
   return again.ok ? await checkHost(again, { withSecrets }) : again;
+}
+
+/**
+ * Loads the configuration for a command that works on this machine's node. Root becomes the node's user first.
+ *
+ * @param context What the command is handed.
+ * @param args The flags that are the node's.
+ */
+export async function loadLocalConfig(
+  context: Context,
+  args: readonly string[],
+): Promise<NodeConfig> {
+  const loaded = await loadAsNode(configurationOf(context, args), {
+    isRoot: context.io.isRoot,
+    runs: false,
+    withSecrets: false,
+  });
+  if (loaded.ok) return loaded.config;
+  await context.io.err(checkReport(loaded));
+  throw new CommandFailure("Nothing was done", EXIT.usage);
 }

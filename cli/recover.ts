@@ -1,15 +1,11 @@
 import { messageOf } from "../base/mod.ts";
-import { checkReport } from "../server/config/mod.ts";
 import { type Command, command, type Context } from "./command.ts";
 import { NODE_ID_TYPE } from "./ctl/node_names.ts";
 import { EXIT } from "./exit_codes.ts";
 import type { Io } from "./io.ts";
-import { configurationOf, loadAsNode, NODE_FLAGS } from "./node_flags.ts";
+import { loadLocalConfig, NODE_FLAGS } from "./node_flags.ts";
 import { list, rest } from "./options.ts";
 import { manyLines } from "./style.ts";
-
-const DONE =
-  "Done: start this node, and it becomes the primary. New nodes need the cluster's new secret: pgraft ctl secret show\n";
 
 /** Has a person type the nodes; null where nobody is there, or what was typed names none. */
 async function askForLost(
@@ -33,18 +29,11 @@ async function recover(
   context: Context,
 ): Promise<number> {
   const { io } = context;
-  const loaded = await loadAsNode(configurationOf(context, args), {
-    isRoot: io.isRoot,
-    runs: false,
-    withSecrets: false,
-  });
-  if (!loaded.ok) {
-    await io.err(checkReport(loaded));
-    return EXIT.usage;
-  }
+  const config = await loadLocalConfig(context, args);
   const { openRecovery } = await import("../server/mod.ts");
+  let done: string;
   try {
-    await using recovery = await openRecovery(loaded.config);
+    await using recovery = await openRecovery(config);
     const { lines, lost } = recovery;
     await io.err(
       `${manyLines(lines.join("\n"))}\n` +
@@ -59,12 +48,15 @@ async function recover(
       );
       return named === null ? EXIT.usage : EXIT.failure;
     }
-    await recovery.goOn();
+    const { secret } = await recovery.goOn();
+    const next = recovery.wasRunning ? "this node" : "start this node, and it";
+    done =
+      `Done: ${next} becomes the primary. On each other machine, run pgraft rejoin with this secret:\n${secret}\n`;
   } catch (error) {
     await io.err(`Nothing was done. ${messageOf(error)}\n`);
     return EXIT.failure;
   }
-  await io.out(DONE);
+  await io.out(done);
   return EXIT.ok;
 }
 
@@ -73,8 +65,8 @@ export const RECOVER: Command = command({
   path: "recover",
   summary: "Go on with one node when the majority is lost for good",
   about: [
-    "Run it on the survivor with the best data, whose service is stopped. It shows what may be lost and asks. " +
-    "The node is then the only member of its cluster; others join anew, with empty directories.",
+    "Run it on the survivor with the best data; its service may run. It shows what may be lost and asks. " +
+    "The node is then the only member of its cluster; pgraft rejoin brings the others back.",
   ],
   examples: [
     {

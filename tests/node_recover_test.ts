@@ -6,7 +6,7 @@ import {
 } from "@std/assert";
 import { until, withCluster } from "./nodes/mod.ts";
 import { statusOf, untilWritten, valueOf } from "./node_test_kit.ts";
-import { recoveryOf } from "./recover_kit.ts";
+import { localCommandOf } from "./recover_kit.ts";
 
 Deno.test("two of three nodes are lost for good: the third goes on alone, and they stay out, also where they meet without it", () =>
   withCluster({}, async (cluster) => {
@@ -16,7 +16,7 @@ Deno.test("two of three nodes are lost for good: the third goes on alone, and th
     const lost = cluster.nodes.filter((node) => node !== survivor);
     const ids = lost.map(({ id }) => id);
     valueOf(await survivor.client.put("kept", "1"));
-    const recover = await recoveryOf(survivor);
+    const run = await localCommandOf(survivor);
 
     await Promise.all(lost.map((node) => node.kill()));
 
@@ -37,7 +37,7 @@ Deno.test("two of three nodes are lost for good: the third goes on alone, and th
     assertStringIncludes(failover.detail, "pgraft recover");
 
     await survivor.terminate();
-    const { code, text } = await recover(`--lost=${ids}`);
+    const { code, text } = await run(`recover --lost=${ids}`);
     assertEquals(code, 0, text);
     survivor.restart();
     await survivor.ready();

@@ -45,3 +45,20 @@ Deno.test("SIGHUP has a node read its configuration again and say what changed, 
     await node.ready();
   });
 });
+
+Deno.test("SIGHUP has a node open its log file again after a rotation", () =>
+  withCluster({
+    size: 1,
+    ownFlags: ({ directory }) => ({ "log-file": `${directory}.log` }),
+  }, async (cluster) => {
+    const node = cluster.node(1);
+    const path = `${node.directory}.log`;
+    await Deno.rename(path, `${path}.1`);
+    node.process().signal("SIGHUP");
+    await until(
+      async () =>
+        (await Deno.readTextFile(path)).includes("read again") || null,
+      { what: "the new file gets lines" },
+    );
+    assert((await Deno.readTextFile(`${path}.1`)).includes("Serving the API"));
+  }));

@@ -220,6 +220,13 @@ Deno.test({
         assertEquals(rows, [[EXTENSION_VERSION, "t"]]);
         return true;
       }, { what: "the functions are those of this version" });
+      await until(async () => {
+        const config = valueOf(
+          await primary.agent.client.request("GET", "/v1/config"),
+        );
+        return JSON.stringify(config).includes('"hba":[{"name":"tests"') ||
+          null;
+      }, { what: "the primary's pg_hba rules are the cluster's" });
       await ledger.untilAcknowledged(ROWS);
       assertSound(await checkLedger(cluster, ledger));
     });

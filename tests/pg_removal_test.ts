@@ -11,7 +11,7 @@ import {
   type Scenario,
 } from "./pg_test_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "./postgres/mod.ts";
-import { handOutSecret, recoveryOf } from "./recover_kit.ts";
+import { handOutSecret, localCommandOf } from "./recover_kit.ts";
 
 /** A member's role and password, as whoever has its machine can read them. */
 async function passwordOf(
@@ -51,21 +51,16 @@ async function remove(from: PgNode, { id }: PgNode): Promise<void> {
   assert(answer.kind === "ok", JSON.stringify(answer));
 }
 
-/** Puts what a removed node has aside, as docs/node.md says, so that it can join anew. */
-async function putAside({ agent, dataDir }: PgNode): Promise<void> {
-  await agent.kill();
-  const suffix = `removed-${crypto.randomUUID()}`;
-  await Deno.rename(agent.directory, `${agent.directory}.${suffix}`);
-  await Deno.rename(dataDir, `${dataDir}.${suffix}`);
+async function isThere(path: string): Promise<boolean> {
+  return await Deno.stat(path).then(() => true, () => false);
 }
 
-async function comeBack(cluster: PgCluster, node: PgNode): Promise<void> {
-  await putAside(node);
-  const member = cluster.nodes.find((one) => one !== node);
-  assert(member);
-  await handOutSecret(member.agent);
-  node.restart();
-  await cluster.settled();
+/** Has a removed node that runs join again, and checks that its data is kept. */
+async function rejoin(node: PgNode, secret: string): Promise<void> {
+  const { text } = await (await localCommandOf(node.agent))("rejoin", secret);
+  assertMatch(text, /has joined/);
+  const [, aside] = /database is kept in (.*)/.exec(text) ?? [];
+  assert(await isThere(`${aside}/global/pg_control`), text);
 }
 
 const REMOVED: Scenario = [
@@ -96,7 +91,9 @@ const REMOVED: Scenario = [
 
     standby.agent.thaw();
     await standby.stopped();
-    await comeBack(cluster, standby);
+    await handOutSecret(primary.agent);
+    await rejoin(standby, "");
+    await cluster.settled();
     await primary.query("drop table after_removal");
   },
 ];
@@ -106,12 +103,43 @@ const REMOVED_WHILE_DOWN: Scenario = [
   async ({ cluster, reign: { primary } }) => {
     const [standby] = await cluster.standbys();
     assert(standby);
+    const run = await localCommandOf(standby.agent);
+    assertMatch((await run("wipe --yes")).text, /nothing was deleted/);
+    assertMatch(
+      (await run("rejoin --force")).text,
+      /member of a working cluster/,
+    );
     await standby.kill();
     await remove(primary, standby);
     standby.restart();
     await untilSaid(standby, /The node was removed/);
     assertEquals(standby.postmaster(), null);
-    await comeBack(cluster, standby);
+
+    assertMatch((await run("wipe --yes")).text, /is deleted/);
+    assertEquals(await isThere(standby.dataDir), false);
+    await standby.agent.process().ended;
+    standby.restart();
+    await untilSaid(standby, /was wiped/);
+    await standby.agent.process().ended;
+    await handOutSecret(primary.agent);
+    assertMatch((await run("rejoin")).text, /Start node/);
+    standby.restart();
+    await cluster.settled();
+  },
+];
+
+const STOPPED: Scenario = [
+  "pgraft stop --postgres stops the primary, which switches over first",
+  async (blow) => {
+    const { cluster, reign: { primary } } = blow;
+    const run = await localCommandOf(primary.agent);
+    assertMatch((await run("stop --postgres")).text, /has stopped/);
+    assertEquals(primary.processes(), []);
+    assertEquals((await primary.agent.process().ended).code, 0);
+    await overcome(blow);
+    assert((await cluster.history()).some(({ kind }) => kind === "switchover"));
+    primary.restart();
+    await cluster.settled();
   },
 ];
 
@@ -156,26 +184,28 @@ async function loseMajority(cluster: PgCluster): Promise<void> {
   await until(async () => `${await countKept(survivor)}` === "50" || null, {
     what: "the survivor has all rows",
   });
-  const recover = await recoveryOf(survivor.agent);
-  assertMatch((await recover()).text, /runs: stop its service first/);
+  const run = await localCommandOf(survivor.agent);
+  assertMatch((await run("recover")).text, /The cluster has a majority/);
 
   await Promise.all([primary.kill(), other.kill()]);
-  await survivor.agent.terminate();
+  await until(
+    async () => await survivor.agent.client.leaderId() === 0 || null,
+    { what: "the survivor knows no leader" },
+  );
   const both = `${primary.id},${other.id}`;
   {
     const [hostname = "", port] = other.agent.raft.split(":");
     using _listener = Deno.listen({ hostname, port: Number(port) });
-    const early = await recover("--lost", both);
+    const early = await run(`recover --lost ${both}`);
     assertEquals(early.code, 1, early.text);
     assertMatch(early.text, /Something still answers for node \d/);
   }
-  const asked = await recover(`--lost=${other.id}`);
+  const asked = await run(`recover --lost=${other.id}`);
   assertEquals(asked.code, 1, asked.text);
   assertMatch(asked.text, /Commits that were acknowledged may be missing/);
-  const done = await recover("--lost", both);
+  const done = await run(`recover --lost ${both}`);
   assertEquals(done.code, 0, done.text);
 
-  survivor.restart();
   const next = await cluster.opened(epoch);
   assertEquals(next.primary, survivor);
   // A server lets clients in a moment after the cluster knows that it may.
@@ -188,10 +218,8 @@ async function loseMajority(cluster: PgCluster): Promise<void> {
   for (const node of lost) {
     await untilSaid(node, /The node was removed/);
     await node.stopped();
-    await putAside(node);
+    await rejoin(node, done.text.trim().split("\n").at(-1) ?? "");
   }
-  await handOutSecret(survivor.agent);
-  for (const node of lost) node.restart();
   const whole = await cluster.settled();
   assertEquals(whole.primary, survivor);
   for (const node of cluster.nodes) {
@@ -201,7 +229,7 @@ async function loseMajority(cluster: PgCluster): Promise<void> {
 
 Deno.test("no acknowledged row is lost when", (t) =>
   withPgCluster({}, async (cluster) => {
-    const scenarios = [...PASSWORDS, REMOVED, REMOVED_WHILE_DOWN];
+    const scenarios = [...PASSWORDS, STOPPED, REMOVED, REMOVED_WHILE_DOWN];
     await runScenarios(t, cluster, scenarios);
     await t.step(
       "two of three nodes are lost for good: the third goes on with all it has, and the cluster is made whole",

@@ -2,28 +2,32 @@ import { assert } from "@std/assert";
 import { join } from "node:path";
 import type { ClusterNode } from "./nodes/mod.ts";
 
-/** What `pgraft recover` came to. */
+/** The exit code and the output of a command. */
 export interface Said {
   readonly code: number;
   readonly text: string;
 }
 
+/** Runs a command such as `stop --postgres` with a node's configuration. */
+export type LocalCommand = (line: string, input?: string) => Promise<Said>;
+
 /**
- * Makes what runs `pgraft recover` with the configuration that a node runs with now.
+ * Returns a function that runs commands with the configuration that a node runs with now.
  *
- * @param node The node; it runs.
+ * @param node A running node.
  */
-export async function recoveryOf(
-  node: ClusterNode,
-): Promise<(...more: string[]) => Promise<Said>> {
-  const line = await Deno.readTextFile(`/proc/${node.process().pid}/cmdline`);
-  const [program = "", ...words] = line.split("\0").slice(0, -1);
-  const args = words.map((word) => word === "serve" ? "recover" : word);
-  return async (...more) => {
-    const { code, stdout, stderr } = await new Deno.Command(program, {
-      args: [...args, ...more],
-      stdin: "null",
-    }).output();
+export async function localCommandOf(node: ClusterNode): Promise<LocalCommand> {
+  const serve = await Deno.readTextFile(`/proc/${node.process().pid}/cmdline`);
+  const [program = "", ...words] = serve.split("\0").slice(0, -1);
+  return async (line, input = "") => {
+    const child = new Deno.Command(program, {
+      args: words.flatMap((word) => word === "serve" ? line.split(" ") : word),
+      stdin: "piped",
+      stdout: "piped",
+      stderr: "piped",
+    }).spawn();
+    await new Blob([input]).stream().pipeTo(child.stdin);
+    const { code, stdout, stderr } = await child.output();
     const decoder = new TextDecoder();
     return { code, text: `${decoder.decode(stderr)}${decoder.decode(stdout)}` };
   };

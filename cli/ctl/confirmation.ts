@@ -35,7 +35,7 @@ function interruption(signal: AbortSignal): Promise<never> {
  * @throws {CommandFailure} When the answer is not yes, or nobody is there to ask.
  */
 export async function askFirst(
-  { io, signal }: Session,
+  { io, signal }: Pick<Session, "io" | "signal">,
   { lines, yes }: Question,
 ): Promise<void> {
   if (yes) return;

@@ -99,8 +99,8 @@ export async function startAgent(options: AgentOptions): Promise<Agent> {
   const registering = keepRegistered(body);
   return {
     poke: () => body.waker.poke(),
-    async stop(): Promise<void> {
-      await takeLeave(body);
+    async stop(onStop): Promise<void> {
+      await takeLeave(body, onStop);
       forget();
       body.stopping.abort();
       body.waker.poke();
@@ -118,16 +118,17 @@ export async function startAgent(options: AgentOptions): Promise<Agent> {
           body.contactEnded,
         ]),
       );
-      await end(body);
+      await end(body, onStop);
     },
   };
 }
 
-async function end(body: Body): Promise<void> {
-  const { instance, keepOnStop } = body.options;
-  if (keepOnStop) await releaseGuard(body);
-  else if (await instance.postmaster()) await instance.stop("fast");
-  if (!keepOnStop) await releaseGuard(body);
+async function end(body: Body, onStop: "keep" | "stop"): Promise<void> {
+  const { instance } = body.options;
+  if (onStop === "stop" && await instance.postmaster()) {
+    await instance.stop("fast");
+  }
+  await releaseGuard(body);
   await instance.close();
 }
 

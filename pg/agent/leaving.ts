@@ -16,11 +16,12 @@ const RETIRED_LOOK_MS = 1000;
  * A primary that goes on without this agent must not be taken for lost (R8); one that is stopped with it
  * hands its reign over first.
  */
-export async function takeLeave(body: Body): Promise<void> {
+export async function takeLeave(
+  body: Body,
+  onStop: "keep" | "stop",
+): Promise<void> {
   if (body.view?.server.kind !== "primary") return;
-  const leaving = body.options.keepOnStop
-    ? setAway(body, true)
-    : handOver(body);
+  const leaving = onStop === "keep" ? setAway(body, true) : handOver(body);
   const bounded = leaving.catch((error) => {
     body.options.log("info", `Going without a word: ${messageOf(error)}`);
   });

@@ -81,8 +81,6 @@ export interface AgentOptions {
   readonly electionTimeoutMs: number;
   /** How long PostgreSQL may run without an agent (R8). */
   readonly agentGraceMs: number;
-  /** Whether PostgreSQL runs on when the agent is stopped. */
-  readonly keepOnStop: boolean;
   readonly clock: Clock;
   readonly random: Random;
   readonly log: InstanceLog;
@@ -92,6 +90,6 @@ export interface AgentOptions {
 export interface Agent {
   /** Has it look at once. */
   poke(): void;
-  /** Ends it in order; PostgreSQL stays or stops as configured. */
-  stop(): Promise<void>;
+  /** Ends it in order; `onStop` says whether PostgreSQL keeps running. */
+  stop(onStop: "keep" | "stop"): Promise<void>;
 }

@@ -263,6 +263,15 @@ export async function dropOld(place: Place): Promise<void> {
   await removeCopy(place, oldDir(place));
 }
 
+/** Deletes the data directory, and what clones and rewinds have left beside it. */
+export async function removeData(place: Place): Promise<void> {
+  checkStopped(place, "directory is deleted");
+  await clearStaging(place);
+  await dropOld(place);
+  await removeCopy(place, place.dataDir);
+  await removeIfThere(rewindMarker(place.dataDir));
+}
+
 /** Renames the data directory, with what says that it was half rewound. */
 export async function moveAside(place: Place, suffix: string): Promise<string> {
   checkStopped(place, "directory is moved");

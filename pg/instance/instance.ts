@@ -2,7 +2,7 @@ import { backup } from "./backup_source.ts";
 import { present } from "../../base/mod.ts";
 import { adopt } from "./adopt.ts";
 import { barrier, seenWaiting } from "./barrier.ts";
-import { clone, dropOld, moveAside } from "./clone.ts";
+import { clone, dropOld, moveAside, removeData } from "./clone.ts";
 import {
   checkParameters,
   configure,
@@ -106,6 +106,7 @@ export function createInstance(options: InstanceOptions): Instance {
     rewind: at(rewind),
     countGivenUp: at(countGivenUp),
     moveAside: at(moveAside),
+    removeData: at(removeData),
     startGuard: at(startGuard),
     writeMark: at(writeMark),
     readMark: at(readMark),

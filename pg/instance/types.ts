@@ -453,6 +453,8 @@ export interface Instance extends ClientAccess {
   ): Promise<{ readonly bytes: number; readonly commits: number } | null>;
   /** Renames the data directory; returns its new path. */
   moveAside(suffix: string): Promise<string>;
+  /** Deletes the data of a stopped server. */
+  removeData(): Promise<void>;
   /** R8: starts the guard, which takes over from any earlier one. */
   startGuard(options: { readonly graceMs: number }): Promise<Guard>;
   /** Writes which copy the data directory is; the mark goes wherever the data goes (R3). */

@@ -201,9 +201,8 @@ export const INERT_KEYS: readonly InertKeys[] = [
   },
   {
     reason:
-      "pgraft logs to standard error and leaves files and rotation to what starts it",
+      "pgraft logs to standard error or to log.file, and leaves rotation to logrotate",
     names: [
-      "log_file",
       "log_to_syslog",
       "log_to_console",
       "log_rotation_*",

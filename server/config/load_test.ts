@@ -171,7 +171,7 @@ const SAMPLE_CONFIG = {
     proxyProtocol: false,
   },
   bridge: { createExtension: true, listen: null },
-  log: { level: "info", format: "text", audit: "control" },
+  log: { level: "info", format: "text", file: null, audit: "control" },
 };
 
 Deno.test("loadConfiguration() reads the sample file whole", async () => {

@@ -65,3 +65,4 @@ export {
   hbaAsSettings,
   whyNoHbaRule,
 } from "./free_sections.ts";
+export { LOG_SETTINGS } from "./log_settings.ts";

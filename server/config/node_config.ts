@@ -1,11 +1,11 @@
 import type { NamedHbaRule } from "../../pg/cluster/mod.ts";
 import type { SectionName } from "./names.ts";
 import type { SectionTable, SectionValues } from "./setting.ts";
+import type { LOG_SETTINGS } from "./log_settings.ts";
 import type {
   API_SETTINGS,
   BRIDGE_SETTINGS,
   CLUSTER_SETTINGS,
-  LOG_SETTINGS,
   NODE_SETTINGS,
   POSTGRESQL_SETTINGS,
   RAFT_SETTINGS,

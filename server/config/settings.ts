@@ -3,6 +3,7 @@ import {
   membersFromPeers,
   modeFromBoolean,
 } from "./rewrites.ts";
+import { LOG_SETTINGS } from "./log_settings.ts";
 import { POSTGRESQL_SETTINGS } from "./postgresql_settings.ts";
 import { setting } from "./setting.ts";
 import {
@@ -452,38 +453,6 @@ export const BRIDGE_SETTINGS = {
     default: "",
     help:
       "Where psql may call the functions of this node over TCP, with a token of the HTTP interface as password",
-  }),
-};
-
-/** `[log]`: what this node writes about itself. */
-export const LOG_SETTINGS = {
-  level: setting({
-    key: "level",
-    type: wordType(["debug", "info", "warning", "error", "fatal"], {
-      "0": "debug",
-      "1": "info",
-      "2": "warning",
-      "3": "error",
-      notice: "info",
-      warn: "warning",
-    }),
-    default: "info",
-    help: "The least severe messages that are logged",
-    aliases: ["log_level", "raft_log_level", "pgraft.log_level"],
-  }),
-  format: setting({
-    key: "format",
-    type: wordType(["text", "json"]),
-    default: "text",
-    help: "The form of log lines",
-    aliases: ["log_format"],
-  }),
-  audit: setting({
-    key: "audit",
-    type: wordType(["control", "all", "off"]),
-    default: "control",
-    help:
-      "Which changing calls are logged: of cluster, nodes and configuration, those of keys and entries as well, or none",
   }),
 };
 

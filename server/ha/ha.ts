@@ -71,7 +71,7 @@ export interface HighAvailability {
   takeNote(data: Uint8Array): void;
   /** Takes that a peer's process is gone, or there. */
   presence(id: NodeId, present: boolean): void;
-  stop(): Promise<void>;
+  stop(onStop: NodeConfig["postgresql"]["onStop"]): Promise<void>;
 }
 
 /** What it is made of. */
@@ -301,9 +301,9 @@ export async function startHa(options: HaOptions): Promise<HighAvailability> {
       watch.presence(id, present);
       if (!present) parts.agent?.poke();
     },
-    async stop(): Promise<void> {
-      await parts.agent?.stop();
-      await hook.stop(config.postgresql.onStop === "stop");
+    async stop(onStop): Promise<void> {
+      await parts.agent?.stop(onStop);
+      await hook.stop(onStop === "stop");
       forget();
       await leading.stop();
     },
@@ -341,7 +341,7 @@ async function beginAgent(
   const { config, raft, clock, local, http, state } = options;
   if (!local) return null;
   const { id, dataDir } = config.node;
-  const { advertise, onStop } = config.postgresql;
+  const { advertise } = config.postgresql;
   return await startAgent({
     id,
     instance: local.instance,
@@ -359,7 +359,6 @@ async function beginAgent(
       return options.electionTimeoutMs();
     },
     agentGraceMs: AGENT_GRACE_MS,
-    keepOnStop: onStop === "keep",
     clock,
     random: systemRandom(),
     log: (level, message, fields) => LOG[level](message, fields),

@@ -7,13 +7,14 @@
 export type { Feed } from "./backups.ts";
 export { type AdoptionReport, reportAdoption } from "./adoption.ts";
 export {
+  binariesOf,
   type SharedPostgres,
   sharePostgres,
   type SharingOptions,
 } from "./binaries.ts";
 export { refusedByPostgres, type SettingFault } from "./given.ts";
 export { withEnd } from "./call_end.ts";
-export { accessOf } from "./instance_options.ts";
+export { accessOf, instanceOptions } from "./instance_options.ts";
 export {
   BACKUP_FEED,
   findPostgres,

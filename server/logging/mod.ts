@@ -1,5 +1,5 @@
 /**
- * What a node writes about itself: one event, one line, on stderr.
+ * What a node writes about itself: one event, one line, on stderr or in a file.
  *
  * @module
  */
@@ -18,3 +18,4 @@ export {
   logger,
   type LogLevel,
 } from "./logger.ts";
+export { type LogFile, openLogFile } from "./log_file.ts";

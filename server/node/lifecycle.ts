@@ -74,7 +74,7 @@ export interface RunningNode {
   /** Resolves when the node has ended, with the error that ended it, or null. */
   readonly ended: Promise<Error | null>;
   /** Hands leadership over, ends all streams and lets go of everything. */
-  stop(): Promise<void>;
+  stop(options?: { readonly withPostgres: boolean }): Promise<void>;
 }
 
 /**
@@ -117,11 +117,12 @@ async function startWith(
     takePart(node, { ...surface, teller }, outcome)
   );
   const ended = Promise.withResolvers<Error | null>();
+  let { onStop } = config.postgresql;
   const end = async (error: Error | null): Promise<void> => {
     node.stopping.abort();
     await listening.catch(() => {});
     await Promise.all([api.stop(), surface.stop()]);
-    await stopParts(node);
+    await stopParts(node, onStop);
     await closeKeys(keys);
     node.metrics.stop();
     ended.resolve(error);
@@ -139,7 +140,8 @@ async function startWith(
     api: { hostname: api.hostname, port: api.port },
     logLevel,
     ended: ended.promise,
-    async stop(): Promise<void> {
+    async stop(options): Promise<void> {
+      if (options?.withPostgres) onStop = "stop";
       node.stopping.abort();
       // A founding is not cut in half; everything after it ends with the Raft part.
       await entering.catch(() => {});
@@ -188,10 +190,13 @@ async function beginServing(
   }
 }
 
-async function stopParts(node: Node): Promise<void> {
+async function stopParts(
+  node: Node,
+  onStop = node.config.postgresql.onStop,
+): Promise<void> {
   await node.router?.stop();
   // While the group can still be told that PostgreSQL stays without its agent.
-  await node.ha?.stop();
+  await node.ha?.stop(onStop);
   await node.raft.stop({ timeoutMs: HAND_OVER_TIMEOUT_MS });
   // A node that never took part has a transport that its Raft part never started.
   await node.relay.http().stop();

@@ -3,6 +3,12 @@
  *
  * @module
  */
+export {
+  rejoinLocalNode,
+  type RejoinOptions,
+  wipeLocalNode,
+} from "./former_member.ts";
+export { stopLocalNode } from "./local_node.ts";
 export { checkHost, type GoodConfig } from "./host.ts";
 export { leaveRoot, type RootOptions } from "./leave_root.ts";
 export { type RunningNode, startNode } from "./lifecycle.ts";

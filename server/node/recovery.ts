@@ -11,6 +11,8 @@ import {
   type NodeMachine,
 } from "../machine/mod.ts";
 import { openKeyRing } from "./key_ring.ts";
+import { lockLocalNode, readLocalStatus } from "./local_node.ts";
+import { signalNode } from "./process_control.ts";
 import {
   describeSurvey,
   isAllOthers,
@@ -39,39 +41,50 @@ export interface Recovery extends AsyncDisposable {
    *
    * @throws {Error} When a member has come back meanwhile.
    */
-  goOn(): Promise<void>;
+  goOn(): Promise<{ readonly secret: string }>;
+  /** Whether the node was running. It then starts again by itself when this object is disposed of. */
+  readonly wasRunning: boolean;
 }
 
 /**
- * Looks at a survivor that does not run.
+ * Examines a survivor. A running one is suspended until the result is disposed of.
  *
  * @param config Its configuration.
- * @throws {Error} When it runs, or must not go on without the others.
+ * @throws {Error} When the node must not go on without the others.
  */
 export async function openRecovery(config: NodeConfig): Promise<Recovery> {
+  await using held = new AsyncDisposableStack();
+  held.use(await lockLocalNode(config));
+  const status = await readLocalStatus(config);
+  if (status?.raft?.leader_id) {
+    throw new Error(
+      `The cluster has a majority: node ${status.raft.leader_id} is its leader`,
+    );
+  }
+  const wasRunning = await signalNode(config.node.dataDir, "suspend");
   const machine = createNodeMachine();
   const group = await openGroup(config, machine);
-  try {
-    // Its state is whole once it has applied what it leads with.
-    await group.raft.read(() => {}, { timeoutMs: APPLY_TIMEOUT_MS });
-    const survey = await surveyOf(config, group, machine);
-    refuse(survey);
-    return {
-      lines: describeSurvey(survey),
-      lost: othersOf(survey),
-      isLost: (named) => isAllOthers(survey, named),
-      goOn: async () => {
-        // Somebody may have taken long to answer.
-        refuse(await surveyOf(config, group, machine));
-        await decide(config, group, survey);
-        await group.keep();
-      },
-      [Symbol.asyncDispose]: () => group.close(),
-    };
-  } catch (error) {
-    await group.close();
-    throw error;
-  }
+  held.defer(() => group.close());
+  // The state is complete once the node has applied the first entry of its own term.
+  await group.raft.read(() => {}, { timeoutMs: APPLY_TIMEOUT_MS });
+  const survey = await surveyOf(config, group, machine);
+  refuse(survey);
+  const kept = held.move();
+  return {
+    wasRunning,
+    lines: describeSurvey(survey),
+    lost: othersOf(survey),
+    isLost: (named) => isAllOthers(survey, named),
+    goOn: async () => {
+      // A member may have come back while the operator was answering.
+      refuse(await surveyOf(config, group, machine));
+      const secret = drawSecret();
+      await decide(config, group, survey, secret);
+      await group.keep();
+      return { secret };
+    },
+    [Symbol.asyncDispose]: () => kept.disposeAsync(),
+  };
 }
 
 function refuse(survey: Survey): void {
@@ -136,6 +149,7 @@ async function decide(
   { node: { id, dataDir } }: NodeConfig,
   { raft, former }: LoneGroup,
   survey: Survey,
+  secret: string,
 ): Promise<void> {
   // By the old one, which it keeps, former members believe it that they are out.
   const keys = await openKeyRing(dataDir);
@@ -144,7 +158,7 @@ async function decide(
   const data = encodePartOperation({
     part: "settings",
     once: null,
-    data: encodeSecret(drawSecret()),
+    data: encodeSecret(secret),
   });
   await raft.proposeOperation({ kind: "config_change", data });
   const proposer = createProposer(raft);

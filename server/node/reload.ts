@@ -10,6 +10,10 @@ import { type LevelControl, logger } from "../logging/mod.ts";
 /** The settings that a node takes over while it runs. */
 const LIVE: ReadonlySet<string> = new Set(["log.level"]);
 
+/** The settings that count only at the founding. After it, not even a restart applies them. */
+const SEEDS_ONLY =
+  /^postgresql\.(?:hba|parameters)\.|^cluster\.(?:synchronous_mode|maximum_lag_on_failover)$/;
+
 const LOG = logger("node");
 
 /** What reads a node's configuration again. */
@@ -44,7 +48,10 @@ export function createReload(
       return;
     }
     const changed = changedSettings(inForce, loaded.config);
-    const waiting = changed.filter((name) => !LIVE.has(name));
+    const ignored = changed.filter((name) => SEEDS_ONLY.test(name));
+    const waiting = changed.filter((name) =>
+      !LIVE.has(name) && !SEEDS_ONLY.test(name)
+    );
     const taken = changed.filter((name) => LIVE.has(name));
     const { level } = loaded.config.log;
     inForce = { ...inForce, log: { ...inForce.log, level } };
@@ -56,6 +63,9 @@ export function createReload(
       {
         ...taken.length === 0 ? {} : { in_force: taken.join(", ") },
         ...waiting.length === 0 ? {} : { needs_restart: waiting.join(", ") },
+        ...ignored.length === 0
+          ? {}
+          : { needs_ctl_config_set: ignored.join(", ") },
       },
     );
   }

@@ -8,7 +8,7 @@ import type { PeerRelay } from "../peers/mod.ts";
 const LOG = logger("node");
 
 /** Is there once the node has heard that it was removed. */
-const FILE = "removed.json";
+export const REMOVAL_FILE = "removed.json";
 
 interface Removal {
   readonly incarnation: number;
@@ -16,7 +16,7 @@ interface Removal {
 
 /** What a removed node says of itself. */
 export const REMOVED =
-  "The node was removed; give it an empty directory and let it join to bring it back";
+  "The node was removed: on its machine, pgraft rejoin makes it a new member and pgraft wipe deletes its data";
 
 /**
  * Returns how a node starts; one that was removed says so and speaks to nobody.
@@ -36,7 +36,7 @@ export async function stageAtStart(
   if (log.isEmpty) {
     return { stage: "founding", waitingFor: "The node has just started" };
   }
-  const text = await readIfThere(join(directory, FILE));
+  const text = await readIfThere(join(directory, REMOVAL_FILE));
   const removal: Removal | null = text === null ? null : JSON.parse(text);
   if (removal?.incarnation === log.identity.incarnation) {
     LOG.warning(REMOVED);
@@ -58,5 +58,8 @@ export async function writeRemoval(
   incarnation: number,
 ): Promise<void> {
   const removal: Removal = { incarnation };
-  await writePrivate(join(directory, FILE), `${JSON.stringify(removal)}\n`);
+  await writePrivate(
+    join(directory, REMOVAL_FILE),
+    `${JSON.stringify(removal)}\n`,
+  );
 }

@@ -4,9 +4,16 @@ import {
   type LoadResult,
   type NodeConfig,
 } from "../config/mod.ts";
-import { configureLogging, logger } from "../logging/mod.ts";
+import { configureLogging, logger, openLogFile } from "../logging/mod.ts";
+import { refuseWipedNode } from "./former_member.ts";
 import { type RunningNode, startNode } from "./lifecycle.ts";
 import { raisePriority } from "./priority.ts";
+import {
+  holdPidFile,
+  lockDataDirectory,
+  STOP_SIGNALS,
+  type StopRequest,
+} from "./process_control.ts";
 import { createReload } from "./reload.ts";
 import type { NodeHost } from "./surface.ts";
 
@@ -26,8 +33,15 @@ export interface RunOptions {
 
 const LOG = logger("node");
 
-/** The signals that end a node. */
-const SIGNALS = ["SIGTERM", "SIGINT"] as const;
+/** What the signals of this process have requested. */
+interface SignalState {
+  /** Aborts when the process is to exit. */
+  readonly exit: AbortController;
+  /** Resolves at the next request to stop or suspend the node. */
+  request: PromiseWithResolvers<StopRequest>;
+  /** Reads the configuration again; does nothing while no node runs. */
+  reload: () => void;
+}
 
 /**
  * Runs a node until it is told to stop: the first signal stops it in order, the second at once.
@@ -40,63 +54,104 @@ export async function runNode(
   { config, warnings }: Loaded,
   options: RunOptions,
 ): Promise<number> {
+  const { level, format, file: path } = config.log;
+  using file = path === null ? null : await openLogFile(path);
   const logging = await configureLogging({
-    level: config.log.level,
-    format: config.log.format,
+    level,
+    format,
     node: { id: config.node.id, name: config.node.name },
+    ...file && { output: file },
   });
   for (const warning of warnings) LOG.warning(formatProblem(warning));
   raisePriority(config.node.nice);
-  const stop = Promise.withResolvers<void>();
-  let signals = 0;
-  const onSignal = (): void => {
-    signals += 1;
-    if (signals > 1) Deno.exit(130);
-    stop.resolve();
+  const signals: SignalState = {
+    exit: new AbortController(),
+    request: Promise.withResolvers(),
+    reload: () => {},
   };
-  for (const signal of SIGNALS) Deno.addSignalListener(signal, onSignal);
+  using _listeners = listenForSignals(signals, async () => {
+    await file?.reopen().catch((error) =>
+      LOG.error(`The log file cannot be opened again: ${messageOf(error)}`)
+    );
+    signals.reload();
+  });
+  const host: NodeHost = {
+    recentLogs: () => logging.recent(),
+    setLevel: (level) => logging.setLevel(level),
+  };
   try {
-    return await runUntil(config, options, stop.promise, {
-      recentLogs: () => logging.recent(),
-      setLevel: (level) => logging.setLevel(level),
-    });
+    for (let current = config;;) {
+      const code = await runOnce(current, options, signals, host);
+      if (code !== "suspended") return code;
+      // The command that suspended the node has checked the file as it is now.
+      const loaded = await options.load();
+      if (!loaded.ok) {
+        throw new Error(loaded.errors.map(formatProblem).join("; "));
+      }
+      current = loaded.config;
+      if (signals.exit.signal.aborted) return 0;
+      signals.request = Promise.withResolvers();
+    }
   } catch (error) {
     LOG.fatal(`The node can't run: ${messageOf(error)}`);
     return 1;
   } finally {
-    for (const signal of SIGNALS) Deno.removeSignalListener(signal, onSignal);
     await logging.dispose();
   }
 }
 
-async function runUntil(
-  config: NodeConfig,
-  { version, load }: RunOptions,
-  stop: Promise<void>,
-  host: NodeHost,
-): Promise<number> {
-  // Until the node has started, its configuration has just been read. A closed terminal sends the signal too.
-  let onHangUp = (): void => {};
-  const hear = (): void => onHangUp();
-  Deno.addSignalListener("SIGHUP", hear);
-  try {
-    const node = await startNode(config, version, host);
-    onHangUp = createReload({ config, load, logLevel: node.logLevel });
-    return await follow(node, stop);
-  } finally {
-    Deno.removeSignalListener("SIGHUP", hear);
-  }
+function listenForSignals(
+  state: SignalState,
+  onHangUp: () => void,
+): Disposable {
+  const listeners = new DisposableStack();
+  const listen = (signal: Deno.Signal, listener: () => void): void => {
+    Deno.addSignalListener(signal, listener);
+    listeners.defer(() => Deno.removeSignalListener(signal, listener));
+  };
+  const exit = (request: StopRequest): void => {
+    if (state.exit.signal.aborted) Deno.exit(130);
+    state.exit.abort();
+    state.request.resolve(request);
+  };
+  listen("SIGINT", () => exit("stop"));
+  listen(STOP_SIGNALS.stop, () => exit("stop"));
+  listen(STOP_SIGNALS.stop_postgres, () => exit("stop_postgres"));
+  listen(STOP_SIGNALS.suspend, () => state.request.resolve("suspend"));
+  // A closed terminal sends this one too.
+  listen("SIGHUP", onHangUp);
+  return listeners;
 }
 
-async function follow(node: RunningNode, stop: Promise<void>): Promise<number> {
-  const told = stop.then(() => "told" as const);
-  const first = await Promise.race([told, node.ended]);
-  if (first === "told") {
-    LOG.info("Stopping");
-    await node.stop();
-    return 0;
+/** Runs the node from one start to the next stop, and returns the exit code. */
+async function runOnce(
+  config: NodeConfig,
+  { version, load }: RunOptions,
+  signals: SignalState,
+  host: NodeHost,
+): Promise<number | "suspended"> {
+  const { dataDir } = config.node;
+  using held = new DisposableStack();
+  let node: RunningNode;
+  {
+    using _lock = await lockDataDirectory(dataDir, signals.exit.signal);
+    await refuseWipedNode(dataDir);
+    node = await startNode(config, version, host);
+    held.use(await holdPidFile(dataDir));
   }
-  if (first === null) return 0;
-  LOG.fatal(`The node has ended: ${messageOf(first)}`);
-  return 1;
+  signals.reload = createReload({ config, load, logLevel: node.logLevel });
+  held.defer(() => signals.reload = () => {});
+  const end = await Promise.race([signals.request.promise, node.ended]);
+  if (end === null) return 0;
+  if (typeof end !== "string") {
+    LOG.fatal(`The node has ended: ${messageOf(end)}`);
+    return 1;
+  }
+  LOG.info(
+    end === "suspend"
+      ? "Stopping until a local command has finished"
+      : "Stopping",
+  );
+  await node.stop({ withPostgres: end === "stop_postgres" });
+  return end === "suspend" ? "suspended" : 0;
 }

@@ -5,6 +5,8 @@ import { logger } from "../logging/mod.ts";
 
 /** The secret of a cluster that was founded by one node, in its directory. */
 const FILE = "secret";
+/** The secret that `pgraft rejoin` was given. It wins over `secret_file`, which the node may not write. */
+export const JOIN_SECRET_FILE = "join_secret";
 const SECRET_BYTES = 32;
 
 const LOG = logger("node");
@@ -24,6 +26,8 @@ export function drawSecret(): string {
 export async function readOwnSecret(
   { cluster, node }: NodeConfig,
 ): Promise<string> {
+  const given = await readIfThere(join(node.dataDir, JOIN_SECRET_FILE));
+  if (given !== null) return given.trim();
   if (cluster.secretFile !== null) {
     return await readSecretFile(cluster.secretFile);
   }

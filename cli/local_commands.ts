@@ -1,0 +1,96 @@
+import { type Command, command } from "./command.ts";
+import { askFirst, YES } from "./ctl/confirmation.ts";
+import { EXIT } from "./exit_codes.ts";
+import type { Io } from "./io.ts";
+import { loadLocalConfig, NODE_FLAGS } from "./node_flags.ts";
+import { flag, rest } from "./options.ts";
+import { manyLines } from "./style.ts";
+
+const NODE_ARGUMENTS = {
+  args: { settings: rest("SETTING", "The settings of this node, as flags") },
+  ownFlags: NODE_FLAGS,
+};
+
+async function printResult(io: Io, lines: readonly string[]): Promise<number> {
+  await io.out(`${manyLines(lines.join("\n"))}\n`);
+  return EXIT.ok;
+}
+
+const STOP: Command = command({
+  path: "stop",
+  summary: "Stop the node on this machine",
+  about: [
+    "It waits until the node has stopped. With --postgres a primary switches over first.",
+  ],
+  examples: [{
+    line: "pgraft stop --postgres",
+    does: "Stop the node and its PostgreSQL",
+  }],
+  options: {
+    postgres: flag({
+      help:
+        "Stop PostgreSQL whatever on_stop says, also if the node is not running",
+    }),
+  },
+  ...NODE_ARGUMENTS,
+  run: async ({ options, args }, context) => {
+    const config = await loadLocalConfig(context, args.settings);
+    const { stopLocalNode } = await import("../server/mod.ts");
+    return await printResult(context.io, await stopLocalNode(config, options));
+  },
+});
+
+const REJOIN: Command = command({
+  path: "rejoin",
+  summary: "Make the removed node on this machine a new member",
+  about: [
+    "The node's data is moved aside, not deleted. A running node joins at once, a stopped one at its next start.",
+    "The command reads the cluster's secret from standard input; pgraft ctl secret show prints it on a member. " +
+    "With an empty line the node uses its secret_file.",
+  ],
+  examples: [{ line: "pgraft rejoin", does: "Ask for the secret, and join" }],
+  options: {
+    force: flag({ help: "Accept a node that has not heard of its removal" }),
+  },
+  ...NODE_ARGUMENTS,
+  run: async ({ options: { force }, args }, context) => {
+    const { io } = context;
+    const config = await loadLocalConfig(context, args.settings);
+    if (io.inIsTerminal) {
+      await io.err("The cluster's secret (empty for secret_file): ");
+    }
+    const secret = (await io.readLine())?.trim() || null;
+    const { rejoinLocalNode } = await import("../server/mod.ts");
+    return await printResult(
+      io,
+      await rejoinLocalNode(config, { secret, force }),
+    );
+  },
+});
+
+const WIPE: Command = command({
+  path: "wipe",
+  summary: "Delete the data of the removed node on this machine",
+  about: [
+    "The node stops, and does not start again until pgraft rejoin. A member is refused.",
+  ],
+  examples: [{ line: "pgraft wipe --yes", does: "Delete without a question" }],
+  options: { yes: YES },
+  ...NODE_ARGUMENTS,
+  run: async ({ options: { yes }, args }, context) => {
+    const { io } = context;
+    const config = await loadLocalConfig(context, args.settings);
+    const lines = [
+      `The database and the Raft log of node ${config.node.id} will be deleted.`,
+    ];
+    await askFirst({ io, signal: new AbortController().signal }, {
+      lines,
+      yes,
+    });
+    const { wipeLocalNode } = await import("../server/mod.ts");
+    return await printResult(io, await wipeLocalNode(config));
+  },
+});
+
+/** The commands that work on the process and the files of this machine's node. */
+export const LOCAL_COMMANDS: readonly Command[] = [STOP, REJOIN, WIPE];

@@ -1,0 +1,178 @@
+import { join } from "node:path";
+import { pause, systemClock, writePrivate } from "../../base/mod.ts";
+import type { NodeConfig } from "../config/mod.ts";
+import {
+  lockLocalNode,
+  readLocalStatus,
+  stopLocalPostgres,
+} from "./local_node.ts";
+import { signalNode } from "./process_control.ts";
+import { REMOVAL_FILE } from "./removal.ts";
+import { JOIN_SECRET_FILE } from "./secret.ts";
+
+/** Keeps a node from starting: after a wipe, and while only a part of its files has been moved. */
+const WIPED_FILE = "wiped";
+/** What makes a node a member. Other files in its data directory may be the operator's. */
+const MEMBER_FILES = [
+  "ha",
+  "run",
+  "raft",
+  "member_keys.json",
+  "founding.json",
+  JOIN_SECRET_FILE,
+  REMOVAL_FILE,
+];
+const JOIN_TIMEOUT_MS = 30_000;
+const JOIN_POLL_MS = 100;
+
+/** Options of {@linkcode rejoinLocalNode}. */
+export interface RejoinOptions {
+  /** The cluster's current secret; null for the one in `secret_file`. */
+  readonly secret: string | null;
+  /** Accept a node that has not heard of its removal. */
+  readonly force: boolean;
+}
+
+/** Refuses to start a wiped node. Otherwise a service manager would restart it, and it would ask to join. */
+export async function refuseWipedNode(directory: string): Promise<void> {
+  if (!await hasFile(directory, WIPED_FILE)) return;
+  throw new Error(
+    `The node in ${directory} was wiped: disable its service, or run pgraft rejoin`,
+  );
+}
+
+async function hasFile(directory: string, name: string): Promise<boolean> {
+  return await Deno.lstat(join(directory, name)).then(() => true, () => false);
+}
+
+async function wasRemoved(directory: string): Promise<boolean> {
+  return await hasFile(directory, REMOVAL_FILE) ||
+    await hasFile(directory, WIPED_FILE);
+}
+
+/**
+ * Stops a removed node and deletes its data.
+ *
+ * @param config The node's configuration.
+ * @returns What was done, one sentence for each line.
+ * @throws {Error} When the node has not been removed.
+ */
+export async function wipeLocalNode(config: NodeConfig): Promise<string[]> {
+  const { id, dataDir } = config.node;
+  using _lock = await lockLocalNode(config);
+  if (!await wasRemoved(dataDir)) {
+    throw new Error(
+      `Node ${id} knows of no removal, so nothing was deleted: run pgraft ctl nodes remove ${id}, and let the node hear of it`,
+    );
+  }
+  await signalNode(dataDir, "stop");
+  await writePrivate(join(dataDir, WIPED_FILE), "");
+  const lines: string[] = [];
+  const instance = await stopLocalPostgres(config, (line) => lines.push(line));
+  await instance?.removeData();
+  for (const name of MEMBER_FILES) {
+    if (await hasFile(dataDir, name)) {
+      await Deno.remove(join(dataDir, name), { recursive: true });
+    }
+  }
+  return [...lines, `The data of node ${id} is deleted. Disable its service`];
+}
+
+/**
+ * Moves a former member's data aside, and has the node join as a new member.
+ *
+ * @param config The node's configuration.
+ * @param options The secret to join with.
+ * @returns What was done, one sentence for each line.
+ * @throws {Error} When the node is still a member, or the cluster does not admit it.
+ */
+export async function rejoinLocalNode(
+  config: NodeConfig,
+  { secret, force }: RejoinOptions,
+): Promise<string[]> {
+  const { id, dataDir } = config.node;
+  const lines: string[] = [];
+  {
+    using _lock = await lockLocalNode(config);
+    await refuseRejoin(config, force);
+    const wasRunning = await signalNode(dataDir, "suspend");
+    await writePrivate(join(dataDir, WIPED_FILE), "");
+    lines.push(...await moveMemberAside(config));
+    if (secret !== null) {
+      await writePrivate(join(dataDir, JOIN_SECRET_FILE), `${secret}\n`);
+    }
+    await Deno.remove(join(dataDir, WIPED_FILE));
+    if (!wasRunning) {
+      return [...lines, `Start node ${id}, and it joins the cluster`];
+    }
+  }
+  const why = await waitForMembership(config);
+  if (why === null) {
+    return [
+      ...lines,
+      `Node ${id} has joined: pgraft ctl status shows how far its copy is`,
+    ];
+  }
+  throw new Error(
+    [
+      ...lines,
+      `Node ${id} has not joined yet, and keeps trying: ${why}`,
+      "If the secret was wrong, run pgraft rejoin again",
+    ].join(". "),
+  );
+}
+
+async function refuseRejoin(config: NodeConfig, force: boolean): Promise<void> {
+  const { node: { id, dataDir }, cluster } = config;
+  if (
+    cluster.join.length === 0 &&
+    cluster.members.every((member) => member.id === id)
+  ) {
+    throw new Error(
+      `Node ${id} knows no other node, and would found a new cluster: replace members in [cluster] by join`,
+    );
+  }
+  if (await wasRemoved(dataDir) || !await hasFile(dataDir, "raft")) return;
+  const status = await readLocalStatus(config);
+  if (status !== null && status.state !== "running") return;
+  if (status?.raft?.leader_id) {
+    throw new Error(
+      `Node ${id} is a member of a working cluster: pgraft ctl reinit ${id} gives it a new copy of the data`,
+    );
+  }
+  if (force) return;
+  throw new Error(
+    `Node ${id} knows of no removal, and the cluster may need its data: if it was removed, add --force`,
+  );
+}
+
+async function moveMemberAside(config: NodeConfig): Promise<string[]> {
+  const { dataDir } = config.node;
+  const suffix = `aside-${Date.now()}`;
+  const lines: string[] = [];
+  const instance = await stopLocalPostgres(config, (line) => lines.push(line));
+  if (instance !== null && (await instance.inspect()).kind !== "empty") {
+    lines.push(
+      `The former database is kept in ${await instance.moveAside(suffix)}`,
+    );
+  }
+  const aside = join(dataDir, suffix);
+  await Deno.mkdir(aside, { mode: 0o700 });
+  for (const name of MEMBER_FILES) {
+    if (await hasFile(dataDir, name)) {
+      await Deno.rename(join(dataDir, name), join(aside, name));
+    }
+  }
+  return [...lines, `The node's former files are kept in ${aside}`];
+}
+
+/** Returns null once the node is a member, or what it still waits for at the deadline. */
+async function waitForMembership(config: NodeConfig): Promise<string | null> {
+  const signal = AbortSignal.timeout(JOIN_TIMEOUT_MS);
+  for (;;) {
+    const status = await readLocalStatus(config);
+    if (status?.state === "running") return null;
+    if (signal.aborted) return status?.waiting_for ?? "see its log";
+    await pause(systemClock(), JOIN_POLL_MS, signal);
+  }
+}

@@ -1,0 +1,111 @@
+/**
+ * How commands on a node's machine work beside the node's process.
+ *
+ * A command locks the data directory for as long as it works. A node needs the same lock to start, so a service
+ * manager cannot start the node in between. A running node holds a second lock, on its pid file. The kernel releases
+ * both locks when their holder dies.
+ *
+ * @module
+ */
+import { join } from "node:path";
+import { pause, statOf, systemClock, writeAll } from "../../base/mod.ts";
+
+/** The signal for each thing that a command can request of a running node. */
+export const STOP_SIGNALS = {
+  /** Exit. PostgreSQL stops or keeps running as `on_stop` says. */
+  stop: "SIGTERM",
+  /** Hand the primary role over, stop PostgreSQL, and exit. */
+  stop_postgres: "SIGQUIT",
+  /** Close the data directory, and start again in the same process once the directory is unlocked. */
+  suspend: "SIGUSR2",
+} as const;
+
+/** A key of {@linkcode STOP_SIGNALS}. */
+export type StopRequest = keyof typeof STOP_SIGNALS;
+
+const PID_FILE = "pgraft.pid";
+const LOCK_POLL_MS = 20;
+/** Covers a fast shutdown of PostgreSQL, which may take a minute. */
+const STOP_TIMEOUT_MS = 90_000;
+
+async function waitForLock(
+  file: Deno.FsFile,
+  signal: AbortSignal,
+): Promise<boolean> {
+  while (!await file.tryLock(true)) {
+    if (signal.aborted) return false;
+    await pause(systemClock(), LOCK_POLL_MS, signal);
+  }
+  return true;
+}
+
+/**
+ * Locks a node's data directory.
+ *
+ * @param directory The data directory.
+ * @param signal Ends the wait for another holder.
+ * @returns The lock; null if the directory cannot be opened, as before a node's first start.
+ */
+export async function lockDataDirectory(
+  directory: string,
+  signal: AbortSignal,
+): Promise<Disposable | null> {
+  const file = await Deno.open(directory).catch(() => null);
+  if (file === null || await waitForLock(file, signal)) return file;
+  file.close();
+  throw new Error(
+    `Another pgraft command is working in ${directory}: let it finish first`,
+  );
+}
+
+/** Records this process as the running node until the result is disposed of. The caller holds the Raft log's lock. */
+export async function holdPidFile(directory: string): Promise<Disposable> {
+  // The file is overwritten in place, so that a node can start on a full disk.
+  const file = await Deno.open(join(directory, PID_FILE), {
+    write: true,
+    create: true,
+    mode: 0o600,
+  });
+  try {
+    await file.lock(true);
+    const text = `${Deno.pid}\n${statOf(Deno.pid)?.startTime}\n`;
+    await writeAll(file, new TextEncoder().encode(text));
+    await file.truncate(text.length);
+    return file;
+  } catch (error) {
+    file.close();
+    throw error;
+  }
+}
+
+/**
+ * Signals the running node, and waits until it has closed its files. The caller holds the data directory's lock.
+ *
+ * @returns Whether a node was running.
+ */
+export async function signalNode(
+  directory: string,
+  request: StopRequest,
+): Promise<boolean> {
+  const path = join(directory, PID_FILE);
+  using file = await Deno.open(path).catch((error) => {
+    if (error instanceof Deno.errors.NotFound) return null;
+    throw error;
+  });
+  if (file === null || await file.tryLock(true)) return false;
+  const [pid, startTime] = (await Deno.readTextFile(path)).split("\n");
+  if (!startTime || statOf(Number(pid))?.startTime !== startTime) {
+    throw new Error(
+      `The node in ${directory} runs in another container or on another machine: run this command there`,
+    );
+  }
+  Deno.kill(Number(pid), STOP_SIGNALS[request]);
+  if (await waitForLock(file, AbortSignal.timeout(STOP_TIMEOUT_MS))) {
+    return true;
+  }
+  throw new Error(
+    `The node (process ${pid}) did not stop within ${
+      STOP_TIMEOUT_MS / 1000
+    } s: see its log`,
+  );
+}
