@@ -57,7 +57,8 @@ export function createExpected(): Expected {
     },
     possible: () =>
       new Map(
-        [...known].map((
+        // Without one sure answer, a thing may still have its first value, which nobody has noted.
+        [...known].filter(([, { values }]) => values.size > 0).map((
           [name, { values, late }],
         ) => [name, values.union(late)]),
       ),

@@ -1,7 +1,7 @@
 /**
  * `deno task operators`: two operators do random things to a live cluster while nodes die and clients write.
  *
- * - `--minutes N` for how long (1)
+ * - `--minutes N` for how long (1); a hundred operations at least
  * - `--seed N` draws the same operations again; what they meet depends on time
  * - `--verbose` tells each operation as it is answered, not only after a failure
  *
@@ -12,6 +12,7 @@ import { randomBelow, seededRandom, systemRandom } from "../../base/mod.ts";
 import { withPgCluster } from "../postgres/mod.ts";
 import { play } from "./play.ts";
 
+const MIN_OPERATIONS = 100;
 const MINUTE_MS = 60_000;
 
 function print(text: string): void {
@@ -34,7 +35,7 @@ async function main(): Promise<void> {
       const count = await play({
         cluster,
         random: seededRandom(seed),
-        goesOn: () => performance.now() < endMs,
+        goesOn: (done) => done < MIN_OPERATIONS || performance.now() < endMs,
         tell: (line) => {
           const time = new Date().toISOString().slice(11, 23);
           lines.push(`${time} ${line}`);

@@ -74,6 +74,12 @@ export const OPERATIONS: readonly [Operation, ...Operation[]] = [
     const path = "/v1/synchronous-mode";
     return { method: "PUT", path, body: { mode }, sets: { mode } };
   },
+  (random) => {
+    const rule = `host shop app 10.${nodeOf(random)}.0.0/16 scram-sha-256`;
+    return plain("/v1/config", { hba: { office: rule } }, {
+      "hba office": rule,
+    })(random);
+  },
   plain("/v1/pause", {}, { paused: "true" }),
   plain("/v1/resume", {}, { paused: "false" }),
   plain("/v1/resume", {}, { paused: "false" }),
@@ -114,6 +120,9 @@ export const OPERATIONS: readonly [Operation, ...Operation[]] = [
   wrong("POST", "/v1/config", { parameters: { max_conections: "5" } }),
   wrong("POST", "/v1/config", {
     parameters: { synchronous_standby_names: "" },
+  }),
+  wrong("POST", "/v1/config", {
+    hba: { office: "host all all 10.0.0.0/33 trust" },
   }),
   wrong("POST", "/v1/config/rollback", { version: 9999 }),
   wrong("PUT", "/v1/synchronous-mode", { mode: "fast" }),

@@ -213,6 +213,12 @@ async function valueOf(game: Game, name: string): Promise<string> {
     };
     return parameters[one] ?? "";
   }
+  if (kind === "hba") {
+    const { hba } = await read(game, "/v1/config") as {
+      hba: { name: string; rule: string }[];
+    };
+    return hba.find(({ name }) => name === one)?.rule ?? "";
+  }
   if (kind === "key") {
     const found = await read(game, `/v1/kv/${one}`) as { value?: string };
     return found.value ?? "";
@@ -228,7 +234,6 @@ async function valueOf(game: Game, name: string): Promise<string> {
 
 async function checkAnswers(game: Game): Promise<void> {
   for (const [name, values] of game.expected.possible()) {
-    if (values.size === 0) continue;
     const value = await valueOf(game, name);
     if (values.has(value)) continue;
     throw new Error(
