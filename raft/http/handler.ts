@@ -35,13 +35,17 @@ import {
 } from "./claim.ts";
 import { decodeFrame } from "./decode.ts";
 import type { HelloFrame } from "./frame.ts";
+import type { MemberKeys } from "./keys.ts";
 import type { HttpTransportLimits } from "./limits.ts";
+import { feedWhile } from "./member_feed.ts";
 import { beginOn, bodyOf, type Outlet } from "./outlet.ts";
 
 /** Options for {@linkcode createHandler}. */
 export interface HandlerOptions {
   readonly self: Self;
   readonly authenticator: Authenticator;
+  /** Who the members are; null where they know each other by the secret alone. */
+  readonly keys: Pick<MemberKeys, "memberOf"> | null;
   /** The names under which this node is called, beside IP addresses. */
   readonly names: ReadonlySet<string>;
   readonly limits: HttpTransportLimits;
@@ -375,6 +379,13 @@ async function serveCall(
   });
 }
 
+/** Version 0.1.0 lists members without their incarnations. */
+function isListed(claim: Claim, { keys }: HandlerOptions): boolean {
+  if (keys === null) return true;
+  const listed = keys.memberOf(claim.from)?.incarnation;
+  return listed === 0 || listed === claim.incarnation;
+}
+
 /** As with a stream, the proof is of who answers, not of what follows. */
 async function serveFeed(
   claim: Claim,
@@ -388,7 +399,9 @@ async function serveFeed(
       `There is no ${claim.method} ${claim.path}, or no room for another`,
     );
   }
-  return new Response(body, {
+  const isAllowed = (): boolean =>
+    options.isServing() && isListed(claim, options);
+  return new Response(feedWhile(body, isAllowed, options.clock), {
     headers: {
       "content-type": "application/octet-stream",
       "cache-control": "no-store",
@@ -425,13 +438,16 @@ function refusePage(
  */
 export function createHandler(options: HandlerOptions): RawHandler {
   const { authenticator, limits } = options;
-  let served = 0;
+  // Counted by address, so that a stranger's unfinished requests take no place from members.
+  const servedByHost = new Map<string, number>();
   return async (request, info) => {
     if (!options.isServing()) {
       return refuse("unavailable", "The node does not serve now");
     }
     const refusal = refusePage(request, options.names);
     if (refusal !== null) return refusal;
+    const host = "hostname" in info.remoteAddr ? info.remoteAddr.hostname : "";
+    const served = servedByHost.get(host) ?? 0;
     if (served >= limits.maxServedRequests) {
       return refuse("unavailable", "Too many requests at once; try again");
     }
@@ -446,11 +462,13 @@ export function createHandler(options: HandlerOptions): RawHandler {
         },
       });
     }
-    served += 1;
+    servedByHost.set(host, served + 1);
     try {
       return await serve(request, options, info);
     } finally {
-      served -= 1;
+      const left = (servedByHost.get(host) ?? 0) - 1;
+      if (left > 0) servedByHost.set(host, left);
+      else servedByHost.delete(host);
     }
   };
 }

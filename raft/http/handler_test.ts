@@ -1,4 +1,4 @@
-import { assert, assertEquals } from "@std/assert";
+import { assert, assertEquals, assertRejects } from "@std/assert";
 import { seededRandom, systemClock } from "../../base/mod.ts";
 import type { Message } from "../core/mod.ts";
 import {
@@ -22,7 +22,7 @@ import {
 } from "./claim.ts";
 import { encodeFrames } from "./encode.ts";
 import { FRAME_HEADER_BYTES, type HelloFrame } from "./frame.ts";
-import { createHandler } from "./handler.ts";
+import { createHandler, type HandlerOptions } from "./handler.ts";
 import { createKeyPair, type MemberKeys, signWith } from "./keys.ts";
 import { limitsFrom } from "./limits.ts";
 import { createOutlet, type Outlet } from "./outlet.ts";
@@ -61,7 +61,10 @@ function outletOf(hello: HelloFrame): Outlet {
   });
 }
 
-function fixture(authenticator = authenticatorOf(TEST_SECRET)): Fixture {
+function fixture(
+  authenticator = authenticatorOf(TEST_SECRET),
+  more: Partial<HandlerOptions> = {},
+): Fixture {
   const messages: Message[] = [];
   const opened: string[] = [];
   const handler = createHandler({
@@ -81,6 +84,8 @@ function fixture(authenticator = authenticatorOf(TEST_SECRET)): Fixture {
     onFeed: (name) =>
       Promise.resolve(name === "much" ? feedOf(["a", "bc"]) : null),
     onMessage: (message) => messages.push(message),
+    keys: null,
+    ...more,
   });
   return { handler, authenticator, messages, opened };
 }
@@ -321,3 +326,50 @@ Deno.test("who only says that it was a member learns nothing of the secret, and 
   assertEquals(isBelieved(claim), true);
   assertEquals(isBelieved({ ...claim, configurationIndex: 50 }), false);
 });
+
+Deno.test("createHandler() serves a member while another address holds all the requests it may", async () => {
+  const node = fixture();
+  const stranger: Deno.ServeHandlerInfo = {
+    ...HERE,
+    remoteAddr: { transport: "tcp", hostname: "10.9.9.9", port: 1 },
+  };
+  const held = Array.from({ length: LIMITS.maxServedRequests }, () => {
+    const init = { method: "POST", body: new ReadableStream() };
+    return node.handler(new Request("http://node2/", init), stranger);
+  });
+  const claim = await claimBy(node);
+  const answer = await ask(node, claim, node.authenticator.prove(claim));
+  await Promise.all(held);
+  assertEquals(answer, [200, null]);
+});
+
+for (
+  const [what, later] of [["removed", null], ["replaced", {
+    incarnation: 6,
+  }]] as const
+) {
+  Deno.test(`createHandler() ends the open feed of a member that is ${what}`, async () => {
+    let listed: { incarnation: number } | null = { incarnation: 5 };
+    const cancelled = Promise.withResolvers<void>();
+    const feed = new ReadableStream<Uint8Array<ArrayBuffer>>({
+      pull: (controller) => controller.enqueue(new Uint8Array(1)),
+      cancel: () => cancelled.resolve(),
+    });
+    const node = fixture(undefined, {
+      keys: { memberOf: () => listed },
+      onFeed: () => Promise.resolve(feed),
+    });
+    const [method, path] = ["POST", `${FEED_PATH}backup`];
+    const claim = await claimBy(node, { method, path });
+    const headers = claimHeaders(claim, node.authenticator.prove(claim));
+    const request = new Request(`http://node2${path}`, { method, headers });
+    const reader = (await node.handler(request, HERE)).body?.getReader();
+    assert(reader);
+    assertEquals((await reader.read()).done, false);
+    listed = later;
+    // The source also ends while nobody reads.
+    if (what === "replaced") await cancelled.promise;
+    await assertRejects(() => reader.read(), Error, "was removed");
+    await cancelled.promise;
+  });
+}

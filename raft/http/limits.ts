@@ -22,7 +22,7 @@ export interface HttpTransportLimits {
   readonly maxRequestBytes: number;
   /** How many requests may be under way to one peer. @default {4} */
   readonly maxRequestsInFlight: number;
-  /** How many requests are served at once, streams that stand not counted. @default {256} */
+  /** How many requests of one address are served at once, streams that stand not counted. @default {256} */
   readonly maxServedRequests: number;
   /** How many nodes that are no known peers may hold a stream. @default {32} */
   readonly maxStrangers: number;
