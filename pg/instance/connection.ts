@@ -33,6 +33,8 @@ const OWN_SETTINGS: Readonly<Record<string, string>> = {
   local_preload_libraries: " ",
   // A standby refuses every statement under "serializable".
   default_transaction_isolation: "read committed",
+  // With jit_above_cost = 0 each health check takes seconds, and a healthy primary counts as hung.
+  jit: "off",
 };
 
 /** R9: the probe never waits for standbys. */

@@ -2,6 +2,7 @@ import { type Lsn, parseLsn } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
 import type { Place } from "./place.ts";
 import { mustStopPosing, posesAsMember } from "./posing.ts";
+import { IS_SESSION } from "./sessions.ts";
 import { OWNED_NAMES } from "./settings.ts";
 import type {
   Drift,
@@ -41,7 +42,7 @@ select pg_catalog.json_build_object(
     where slot_type = 'physical' and not temporary and wal_status is distinct from 'lost'),
   'activity', (select pg_catalog.json_build_object(
       'sessions', pg_catalog.count(*) filter (
-        where backend_type = 'client backend' and pid <> pg_catalog.pg_backend_pid()
+        where ${IS_SESSION} and pid <> pg_catalog.pg_backend_pid()
           and pid <> all (pg_catalog.string_to_array($1, ',')::int[])),
       'replicationUsers', coalesce(pg_catalog.json_agg(distinct usename) filter (
         where usename = $3 or usename ~ ('^' || $3 || '_[0-9]+$')

@@ -14,6 +14,21 @@ const SLOT_PREFIX = "pgraft_";
 const UNLISTED_HELPERS =
   /^postgres: (?:.*: )?(?:logger|stats collector|archiver.*)\s*$/;
 
+/** A client's title has its address. The rest of it, role and database, may read like a helper's. */
+const CLIENT_ADDRESS = /\(\d+\)|\[local\]/;
+
+function isUnlistedHelper(title: string): boolean {
+  return UNLISTED_HELPERS.test(title) && !CLIENT_ADDRESS.test(title);
+}
+
+/**
+ * In SQL, about a row of `pg_stat_activity`: whether it can run a client's statements. A walsender that is connected
+ * to a database can, except while it streams.
+ */
+export const IS_SESSION =
+  `(backend_type = 'client backend' or (backend_type = 'walsender' and datid is not null
+  and pid in (select w.pid from pg_catalog.pg_stat_get_wal_senders() as w where w.state = 'startup')))`;
+
 interface Listed {
   readonly pid: number;
   readonly isSession: boolean;
@@ -25,7 +40,7 @@ async function listActivity(
 ): Promise<Listed[]> {
   const listed = await place.connections.run<Listed>(
     "work",
-    `select pid, backend_type = 'client backend' as "isSession"
+    `select pid, ${IS_SESSION} as "isSession"
        from pg_catalog.pg_stat_activity`,
     [],
     timeoutMs,
@@ -59,7 +74,7 @@ async function listArrivals(
     (await listActivity(place, timeoutMs)).map(({ pid }) => pid),
   );
   return before.filter((pid) =>
-    !listed.has(pid) && !UNLISTED_HELPERS.test(titleOf(pid))
+    !listed.has(pid) && !isUnlistedHelper(titleOf(pid))
   );
 }
 

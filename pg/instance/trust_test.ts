@@ -11,10 +11,14 @@ import {
   withKit,
 } from "./instance_test_kit.ts";
 import { InstanceError } from "./mod.ts";
+import { pidsIn, titleOf } from "./processes.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
 const RULES = {
-  hbaRules: [{ name: "all", rule: "host all all 127.0.0.1/32 trust" }],
+  hbaRules: [{
+    name: "asked",
+    rule: "host all archiver 127.0.0.1/32 scram-sha-256",
+  }, { name: "all", rule: "host all all 127.0.0.1/32 trust" }],
 };
 
 /** A session of somebody who may log in, and nothing else. */
@@ -23,6 +27,7 @@ async function loginAs(
   made: Made,
   user: string,
   database = "postgres",
+  connection: Record<string, string> = {},
 ): Promise<postgres.Sql> {
   await made.instance.render({ ...ALONE, hba: "open" });
   await made.instance.reload();
@@ -31,6 +36,7 @@ async function loginAs(
     port: made.port,
     user,
     database,
+    connection,
     pass: "",
     max: 1,
     fetch_types: false,
@@ -118,6 +124,8 @@ Deno.test("the owner of the database postgres does not keep the agent out, on no
     const dave = await loginAs(kit, a, "dave");
     await dave.unsafe(
       `alter database postgres set local_preload_libraries = 'nowhere';
+       alter database postgres set jit = on;
+       alter database postgres set jit_above_cost = 0;
        alter database postgres set idle_session_timeout = 1;
        alter database postgres set default_transaction_isolation = serializable`,
     );
@@ -128,6 +136,9 @@ Deno.test("the owner of the database postgres does not keep the agent out, on no
         // Longer than a session that is idle would live.
         await instance.query("select pg_catalog.pg_sleep(0.05)");
         await session.run("select", [], LIMIT_MS);
+        assertEquals(await session.run("show jit", [], LIMIT_MS), [{
+          jit: "off",
+        }]);
       } finally {
         await session.end();
       }
@@ -172,7 +183,7 @@ Deno.test("a role with REPLICATION does not take the names of members' slots (T2
     assertEquals((await a.instance.observe(LIMIT)).slots.toSorted(), names);
   }));
 
-Deno.test("endSessions() ends a client that calls itself as the agent's sessions do (R22)", () =>
+Deno.test("endSessions() ends a client that calls itself as the agent's sessions do (R22)", (t) =>
   withKit(async (kit) => {
     const a = await kit.primary("a", RULES);
     await a.instance.query("create role mallory login");
@@ -189,4 +200,39 @@ Deno.test("endSessions() ends a client that calls itself as the agent's sessions
     await a.instance.reload();
     assertEquals(await a.instance.endSessions(LIMIT), 0);
     assertEquals(["57P01", "CONNECTION_CLOSED"].includes(await busy), true);
+    await t.step(
+      "and one that runs SQL in a replication connection",
+      () => endsWalSenderWithSql(kit, a),
+    );
+    await t.step(
+      "and a login whose process has a helper's title",
+      () => endsLoginAsArchiver(a),
+    );
   }));
+
+async function endsWalSenderWithSql(kit: Kit, a: Made): Promise<void> {
+  await a.instance.query("create role cdc login replication");
+  const cdc = await loginAs(kit, a, "cdc", "postgres", {
+    replication: "database",
+  });
+  await cdc.unsafe("create temp table written ()");
+  assertEquals((await a.instance.observe(LIMIT)).sessions, 1);
+  assertEquals(await a.instance.endSessions(LIMIT), 0);
+  assertEquals((await a.instance.observe(LIMIT)).replication, []);
+}
+
+async function endsLoginAsArchiver(a: Made): Promise<void> {
+  using conn = await Deno.connect({ hostname: "127.0.0.1", port: a.port });
+  const words = new TextEncoder().encode("user\0archiver\0\0");
+  await conn.write(
+    Uint8Array.of(0, 0, 0, 8 + words.length, 0, 3, 0, 0, ...words),
+  );
+  // The server asks for the password.
+  await conn.read(new Uint8Array(100));
+  const logins = (): number =>
+    pidsIn(a.dataDir).filter((pid) => /authentication/.test(titleOf(pid)))
+      .length;
+  assertEquals(logins(), 1);
+  assertEquals(await a.instance.endSessions(LIMIT), 0);
+  assertEquals(logins(), 0);
+}
