@@ -227,6 +227,22 @@ async function showsNoPassword(cluster: PgCluster): Promise<void> {
   );
 }
 
+/** PostgreSQL quotes the value at which a statement fails. */
+async function showsNoPasswordInErrors(cluster: PgCluster): Promise<void> {
+  const { primary } = await cluster.settled();
+  const password = `hunter2-${crypto.randomUUID()}`;
+  const answer = await primary.agent.client.request("POST", "/v1/sql", {
+    sql: `alter role app2 encrypted '${password}'`,
+  });
+  assert(answer.kind === "ok");
+  const { raft_index: index } = answer.value as { raft_index: number };
+  const sql = `select error from pgraft_execute_result(${index})`;
+  assertEquals([
+    await valueOf(primary, sql, { role: "reader" }),
+    primary.serverLog().includes(password),
+  ], [`syntax error at or near "'...'"`, false]);
+}
+
 /** Nothing that can be read in the database lets anybody submit for others. */
 async function hasNoSecret(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
@@ -323,6 +339,7 @@ Deno.test("replicated SQL", async (t) => {
       ["is not held up by errors of a lost server", isNotHeldUpByErrors],
       ["sees what a login of its role sees", seesWhatALoginSees],
       ["shows no password, also while it runs", showsNoPassword],
+      ["shows no password of a mistyped statement", showsNoPasswordInErrors],
       ["has no secret in the database", hasNoSecret],
       ["runs nothing that the owner of a database left there", trustsNoOwner],
     ];

@@ -26,6 +26,8 @@ const QUIET_SETTINGS = [
   "log_min_duration_sample=-1",
   "log_transaction_sample_rate=0",
   "log_error_verbosity=terse",
+  // An error quotes the value at which it occurred. The operation's result has the error.
+  "log_min_messages=log",
 ];
 
 const LOG = logger("execute");

@@ -10,6 +10,7 @@ import { RAFT_OPERATION_KINDS } from "../../raft/mod.ts";
 import { logger } from "../logging/mod.ts";
 import type { SqlOperation, SqlOutcome } from "../machine/mod.ts";
 import { makeOperationRole, removeOperationRole } from "./operation_role.ts";
+import { errorWithoutValues } from "./statements.ts";
 
 /** How long the statements of one operation may take. */
 const STATEMENT_TIMEOUT_MS = 30_000;
@@ -86,7 +87,10 @@ function failureBy(error: unknown, { index }: SqlOperation): Verdict {
   const sqlState = sqlStateOf(error);
   const text = messageOf(error).replace(/^PostgreSQL refused: /, "")
     .replace(` (SQLSTATE ${sqlState})`, "");
-  return failed(sqlState || GIVEN_UP, text || `Operation ${index} failed`);
+  return failed(
+    sqlState || GIVEN_UP,
+    errorWithoutValues(text) || `Operation ${index} failed`,
+  );
 }
 
 async function withConnection<T>(

@@ -134,6 +134,18 @@ export function withoutValues(sql: string): string {
   return shown.trim();
 }
 
+/**
+ * Returns an error of PostgreSQL's without the string constant that it quotes, as a syntax error does.
+ *
+ * @param message The error's message.
+ */
+export function errorWithoutValues(message: string): string {
+  return message.replace(
+    /(?<=\s)"(?:(?:[eE]|[uU]&)?'|\$\w*\$)[^]*/,
+    `"${NO_VALUE}"`,
+  );
+}
+
 /** What can't run in a transaction, or would end it: the first words, `*` for any one word. */
 const REFUSED: readonly string[] = [
   "VACUUM",
