@@ -15,6 +15,8 @@ export type CutReason =
 
 /** A connection, as far as its bounds go. */
 export interface Guest {
+  /** The caller's address. */
+  readonly host: string;
   readonly sinceMs: number;
   /** Whether a request has ever come. */
   hasAsked: boolean;
@@ -54,15 +56,17 @@ export function createBook(limits: FrontLimits): Book {
  * @param book The book.
  * @param nowMs The time.
  * @param cut Ends the connection.
+ * @param host The caller's address.
  * @returns The connection; null where there is no place, and it was cut.
  */
 export function admit(
   book: Book,
   nowMs: number,
   cut: () => void,
+  host: string,
 ): Guest | null {
   if (book.guests.size >= book.limits.maxConnections) {
-    const guest = leastWanted(book);
+    const guest = displacedBy(host, book);
     if (guest === null) {
       book.cuts.full += 1;
       cut();
@@ -71,6 +75,7 @@ export function admit(
     end(book, guest, "displaced");
   }
   const guest: Guest = {
+    host,
     sinceMs: nowMs,
     hasAsked: false,
     active: 0,
@@ -114,8 +119,31 @@ function overstays(
   return active === 0 && nowMs - quietSinceMs > idleMs ? "idle" : null;
 }
 
+/**
+ * An address with more than half of all places displaces only its own connections. It loses one to any other
+ * address, if need be one with a request under way.
+ */
+function displacedBy(host: string, { guests }: Book): Guest | null {
+  const crowd = majorityOf(guests);
+  const last = crowd.at(-1) ?? null;
+  if (last?.host === host) return leastWanted(crowd);
+  return leastWanted(crowd) ?? leastWanted(guests) ?? last;
+}
+
+/** Returns the connections of the address that has more than half of all, by Boyer and Moore's vote. */
+function majorityOf(guests: ReadonlySet<Guest>): Guest[] {
+  let candidate = "";
+  let lead = 0;
+  for (const { host } of guests) {
+    if (lead === 0) candidate = host;
+    lead += host === candidate ? 1 : -1;
+  }
+  const own = [...guests].filter(({ host }) => host === candidate);
+  return 2 * own.length > guests.size ? own : [];
+}
+
 /** Connections stand in the order in which they came. */
-function leastWanted({ guests }: Book): Guest | null {
+function leastWanted(guests: Iterable<Guest>): Guest | null {
   let idlest: Guest | null = null;
   for (const guest of guests) {
     if (!guest.hasAsked) return guest;

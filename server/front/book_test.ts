@@ -16,8 +16,9 @@ function enter(
   gone: string[],
   name: string,
   atMs: number,
+  host = "10.0.0.1",
 ): ReturnType<typeof admit> {
-  return admit(book, atMs, () => gone.push(name));
+  return admit(book, atMs, () => gone.push(name), host);
 }
 
 type Happening = "ask" | "answer" | "stall" | "move";
@@ -112,4 +113,17 @@ Deno.test("when all places are taken, whoever has asked nothing goes first, then
     2,
     1,
   ]);
+});
+
+Deno.test("an address that keeps all places busy loses one to another address, and can't take it back", () => {
+  const book = createBook({ ...LIMITS, maxConnections: 4 });
+  const gone: string[] = [];
+  for (const name of ["a", "b", "c", "d"]) {
+    const guest = enter(book, gone, name, 0, "10.9.9.9");
+    if (guest) begin(guest);
+  }
+  enter(book, gone, "balancer", 1);
+  assertEquals(gone, ["d"]);
+  enter(book, gone, "e", 2, "10.9.9.9");
+  assertEquals(gone, ["d", "e"]);
 });

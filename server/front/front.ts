@@ -227,9 +227,10 @@ function take(state: State, raw: net.Socket): void {
   const { book, door, shakingHands, options } = state;
   const cut = (): void => void raw.destroy();
   raw.on("error", cut);
-  const guest = admit(book, options.clock.nowMs(), cut);
+  const remote = remoteOf(raw);
+  const guest = admit(book, options.clock.nowMs(), cut, remote.hostname);
   if (!guest) return;
-  const place = { remote: remoteOf(raw), guest };
+  const place = { remote, guest };
   const ends = endsOf(raw);
   raw.once("close", () => {
     book.guests.delete(guest);
