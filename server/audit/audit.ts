@@ -63,14 +63,45 @@ const TURNED_AWAY: ReadonlySet<string> = new Set([
   "42501",
 ]);
 
+/** How many calls without a valid token are logged in a second: anybody can make them. */
+const MAX_ANONYMOUS_PER_S = 10;
+/** How much of such a call's method and path is logged. */
+const MAX_ANONYMOUS_CHARS = 200;
+
 const LOG = logger("audit");
+
+/** The function returns null for a line over the limit, else how many were over it since the last line. */
+function createLimit(nowMs: () => number): () => number | null {
+  let untilMs = -Infinity;
+  let logged = 0;
+  let skipped = 0;
+  return () => {
+    if (nowMs() >= untilMs) {
+      untilMs = nowMs() + 1000;
+      logged = 0;
+    }
+    if (logged === MAX_ANONYMOUS_PER_S) {
+      skipped += 1;
+      return null;
+    }
+    logged += 1;
+    const before = skipped;
+    skipped = 0;
+    return before;
+  };
+}
 
 /**
  * Makes what writes changing calls into the node's log, each on a line of the category `audit`.
  *
  * @param mode Which.
+ * @param nowMs The time.
  */
-export function createAudit(mode: AuditMode): Audit {
+export function createAudit(
+  mode: AuditMode,
+  nowMs: () => number = () => performance.now(),
+): Audit {
+  const limit = createLimit(nowMs);
   const wants = (kind: AuditKind): boolean =>
     mode === "all" || (mode === "control" && kind === "control");
   return {
@@ -79,15 +110,19 @@ export function createAudit(mode: AuditMode): Audit {
       const isRefused = TURNED_AWAY.has(entry.outcome);
       if (mode === "off" || !(wants(entry.kind) || isRefused)) return;
       const { caller, from, call, outcome, tookMs, requestId = null } = entry;
+      const isAnonymous = caller === "nobody";
+      const notLogged = isAnonymous ? limit() : 0;
+      if (notLogged === null) return;
       const request = summaryOf(entry.request);
       LOG[isRefused ? "warning" : "info"]("A changing call was answered", {
         caller,
         from,
-        call,
+        call: isAnonymous ? call.slice(0, MAX_ANONYMOUS_CHARS) : call,
         ...(request === null ? {} : { request }),
         outcome,
         ms: Number(tookMs.toFixed(3)),
         ...(requestId === null ? {} : { requestId }),
+        ...(notLogged === 0 ? {} : { notLogged }),
       });
     },
   };

@@ -32,8 +32,12 @@ async function linesOf(
       writeSync: (bytes: Uint8Array) => bytes.length,
     },
   });
-  const audit = createAudit(mode);
-  for (const call of calls) audit.tell({ ...CALL, ...call });
+  let nowMs = 0;
+  const audit = createAudit(mode, () => nowMs);
+  for (const call of calls) {
+    nowMs += call.tookMs ?? 0;
+    audit.tell({ ...CALL, ...call });
+  }
   await logging.dispose();
   const text = written.map((one) => new TextDecoder().decode(one)).join("");
   return text.split("\n").filter((line) => line !== "").map((line) =>
@@ -94,3 +98,16 @@ for (const [request, want] of SUMMARIES) {
     assertEquals(summaryOf(request), want);
   });
 }
+
+Deno.test("callers without a token can't fill the log, and hide no call of others", async () => {
+  const call = { ...TURNED_AWAY, call: `PUT /v1/kv/${"x".repeat(10_000)}` };
+  const flood = Array.from({ length: 100 }, () => call);
+  const lines = await linesOf("control", ...flood, {}, {
+    ...call,
+    tookMs: 1000,
+  });
+  assertEquals(lines.length, 12);
+  assertEquals(lines.filter((line) => line.length > 500), []);
+  assertEquals(lines[10]?.includes("/v1/switchover"), true);
+  assertEquals(lines[11]?.includes("notLogged=90"), true);
+});
