@@ -118,7 +118,7 @@ export function objectionToHidden(
   const databases = namesIn((rule) => rule.databases);
   const isSame = databases.some((name) => name.startsWith("same"));
   // Nobody has the empty name: it stands for all that no rule names.
-  const allUsers = new Set(["", ...users]);
+  const allUsers = new Set(["", ...users, ...isSame ? databases : []]);
   const allDatabases = new Set([" ", ...databases, ...isSame ? allUsers : []]);
   if (2 * allUsers.size * allDatabases.size > MAX_LOGINS) {
     return { kind: "differs", asked: "unknown", seen: "unknown" };

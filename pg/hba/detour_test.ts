@@ -167,6 +167,10 @@ const HIDDEN: readonly (readonly [string, string])[] = [
     "no_entry",
   ],
   ["hostssl replication all 10.0.0.0/24 trust", "no_entry"],
+  [
+    "hostssl sameuser all 10.9.0.0/16 reject\nhostssl shop all all scram-sha-256",
+    "rejected",
+  ],
 ];
 
 for (const [text, expected] of HIDDEN) {

@@ -177,3 +177,13 @@ Deno.test("a router applies the cluster's newest rules, and the older ones for a
   await serverOf(scene, 1).session();
   await client.take(WELCOME_BYTES);
 });
+
+Deno.test("a login that is sent along with a request for TLS reaches no server", async () => {
+  await using scene = await openScene();
+  const client = await scene.dial();
+  await client.send(Uint8Array.of(...ASK_TLS, ...startupPacket()));
+  const server = serverOf(scene, 1);
+  await scene.until(({ refused }) => refused.bad_startup + server.count() > 0);
+  assertEquals(server.count(), 0);
+  assertStringIncludes(await client.rest(), "data follows");
+});

@@ -15,6 +15,7 @@ import {
 
 /** So many clients may be about to say who they are, beside the sessions. */
 export const MAX_OPENING = 1000;
+const ENCRYPTION_REQUEST_BYTES = 8;
 
 /** Takes a client in that was counted here, and has said nothing yet. */
 export function admit(
@@ -153,6 +154,14 @@ function takeOpening(loop: Loop, session: Session): void {
       return;
     case "bad":
       return refuse(loop, session, "bad_startup", opening.why);
+  }
+  // What follows would reach the server before the router has checked the login.
+  if (
+    opening.kind === "encryption" &&
+    session.held.length > ENCRYPTION_REQUEST_BYTES
+  ) {
+    const why = "data follows its request for encryption";
+    return refuse(loop, session, "bad_startup", why);
   }
   leaveOpening(loop, session);
   switch (opening.kind) {
