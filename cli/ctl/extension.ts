@@ -1,4 +1,6 @@
+import { resolve } from "node:path";
 import { plainSql, putFiles } from "../../server/extension/mod.ts";
+import { follow, ROOT } from "../../server/os_user/mod.ts";
 import { type Command, command, type Group, group } from "../command.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
 import { required, valueOr } from "../options.ts";
@@ -35,6 +37,18 @@ function words(answer: ReturnType<typeof shape>): string {
   return `The extension pgraft${version} ${
     ACTIONS.get(action) ?? action
   }${form} in the database ${shown(answer, "database")}\n${put}`;
+}
+
+/** Its owner could replace a new file by a link, and root would change the mode of the link's target. */
+async function refuseOthersDirectory(directory: string): Promise<void> {
+  if (Deno.uid() !== 0) return;
+  const way = await follow(resolve(directory), ROOT);
+  if (way.kind !== "others") return;
+  throw new CommandFailure(
+    `The files can't be put into ${directory}: users other than root can change ${way.path}; ` +
+      "run this as the directory's owner, or let only root write there",
+    EXIT.failure,
+  );
 }
 
 /** Commands about the extension. */
@@ -102,6 +116,7 @@ export const EXTENSION: readonly (Command | Group)[] = [
       directory: required(FILE_TYPE, "Where the server's extensions are"),
     },
     run: async ({ args: { directory } }, { io }) => {
+      await refuseOthersDirectory(directory);
       const done = await putFiles(directory);
       if (done.kind === "not_writable") {
         throw new CommandFailure(

@@ -81,3 +81,26 @@ Deno.test("ctl extension sql prints the functions and asks no node", async () =>
   assertEquals(code, 0);
   assert(out.includes("CREATE OR REPLACE FUNCTION public.pgraft_is_leader()"));
 });
+
+Deno.test({
+  name:
+    "ctl extension files writes nothing as root into a directory that another user can change",
+  ignore: Deno.uid() !== 0,
+  fn: async () => {
+    const directory = await Deno.makeTempDir({ prefix: "pgraft-extension-" });
+    try {
+      await Deno.chown(directory, 65_534, null);
+      const { code, err } = await runMain([
+        "ctl",
+        "extension",
+        "files",
+        directory,
+      ]);
+      assertEquals(code, 1);
+      assertMatch(err, /users other than root can change/);
+      assertEquals(await Array.fromAsync(Deno.readDir(directory)), []);
+    } finally {
+      await Deno.remove(directory, { recursive: true });
+    }
+  },
+});
