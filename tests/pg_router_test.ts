@@ -129,6 +129,7 @@ const STEPS: readonly Step[] = [
   ["a cancel request for a commit that waits for standbys is held", holdCancel],
   ["a success after a cancelled wait reaches no client", cutCancelledWait],
   ["a router that is cut off from the quorum lets writers wait", waitAlone],
+  ["a primary without a majority answers /primary with 503", denyPrimary],
   [
     "clients write again after the primary's server was killed",
     (cluster) =>
@@ -257,6 +258,24 @@ async function waitAlone(cluster: PgCluster): Promise<void> {
   }
   const { isStandby } = await led;
   assertEquals(isStandby, false);
+}
+
+async function denyPrimary(cluster: PgCluster): Promise<void> {
+  const { primary } = await cluster.settled();
+  const others = await cluster.standbys();
+  const untilStatus = (status: number): Promise<boolean> =>
+    until(async () => {
+      const response = await fetch(`http://${primary.agent.api}/primary`);
+      await response.body?.cancel();
+      return response.status === status || null;
+    }, { what: `/primary answers ${status}` });
+  await untilStatus(200);
+  for (const { agent } of others) agent.freeze();
+  try {
+    await untilStatus(503);
+  } finally {
+    for (const { agent } of others) agent.thaw();
+  }
 }
 
 async function drain(cluster: PgCluster): Promise<void> {
