@@ -117,7 +117,7 @@ const CASES: readonly Case[] = [
     what: "a foreign certificate",
     files: ({ theirs }) => theirs.issue("foreign"),
     says:
-      /CN=foreign in .* is foreign: CN=theirs, who signed it, is not in .*, which holds CN=ours; use one/,
+      /CN=foreign in .* is not trusted: its issuer CN=theirs is not in .*, which holds CN=ours; use one/,
   },
   {
     what: "a certificate for another address",
@@ -129,7 +129,7 @@ const CASES: readonly Case[] = [
   {
     what: "a certificate that names nobody",
     files: ({ ours }) => ours.issue("127.0.0.1", { names: "" }),
-    says: /names nobody among its subject alternative names, and others/,
+    says: /has no subject alternative names, and others/,
   },
   {
     what: "a certificate for servers only",
@@ -183,7 +183,7 @@ Deno.test("a chain over an intermediate authority is followed, and its parts may
     await assertRejects(
       () => check(filesOf(ground, leaf)),
       TlsError,
-      "foreign",
+      "not trusted",
     );
 
     const [own, between, root] = await Promise.all(

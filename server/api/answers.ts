@@ -143,14 +143,14 @@ export const ONE_NODE = one("The member", NODE);
 
 /** A member was added. */
 export const ADDED = one(
-  "It was added",
+  "The member was added",
   v.looseObject({ id: COUNT, added: FLAG }),
   201,
 );
 
 /** A member was removed. */
 export const REMOVED = one(
-  "It was removed",
+  "The member was removed",
   v.looseObject({ id: COUNT, removed: FLAG }),
 );
 
@@ -159,57 +159,57 @@ export const SECRET = one("The secret", v.looseObject({ secret: TEXT }));
 
 /** A learner was promoted. */
 export const PROMOTED = one(
-  "It votes",
+  "The learner is now a voter",
   v.looseObject({ id: COUNT, promoted: FLAG }),
 );
 
 /** A member has a new key. */
 export const REKEYED = one(
-  "The others know it by a new key",
+  "The member has a new key",
   v.looseObject({ id: COUNT, renewed: FLAG }),
 );
 
 /** Who leads now. */
-export const NEW_LEADER = one("Who leads now", LEADER);
+export const NEW_LEADER = one("The new leader", LEADER);
 
 /** A snapshot was begun. */
 export const STARTED = one(
-  "It was begun",
+  "The snapshot was started",
   v.looseObject({ started: FLAG }),
   202,
 );
 
 /** The process lives. */
-export const LIVE = one("It lives", v.looseObject({ live: FLAG }));
+export const LIVE = one("The process is alive", v.looseObject({ live: FLAG }));
 
 const READINESS = v.looseObject({ ready: FLAG, reason: v.optional(TEXT) });
 
 /** Whether the node can serve. */
 export const READY: AnswerShapes = {
-  ...one("It can serve", READINESS),
-  ...one("It can't, and why", READINESS, 503),
+  ...one("The node is ready", READINESS),
+  ...one("The check failed, with the reason", READINESS, 503),
 };
 
 const ROLE_STATE = v.looseObject({ ok: FLAG });
 
 /** Whether a node has a role. */
 export const ROLE: AnswerShapes = {
-  ...one("It is so", ROLE_STATE),
-  ...one("It is not", ROLE_STATE, 503),
+  ...one("The node has this role", ROLE_STATE),
+  ...one("The node does not have this role", ROLE_STATE, 503),
 };
 
 const ETCD_HEALTH = v.looseObject({ health: TEXT, reason: TEXT });
 
 /** Whether the cluster can commit, as etcd says it. */
 export const HEALTH: AnswerShapes = {
-  ...one("It can", ETCD_HEALTH),
-  ...one("It can't, and why", ETCD_HEALTH, 503),
+  ...one("The cluster can commit", ETCD_HEALTH),
+  ...one("The check failed, with the reason", ETCD_HEALTH, 503),
 };
 
 /** Measurements. */
 export const METRICS: AnswerShapes = {
   200: {
-    summary: "Measurements in Prometheus's text format",
+    summary: "Metrics in Prometheus's text format",
     contentType: "text/plain; version=0.0.4; charset=utf-8",
     schema: null,
   },
@@ -223,7 +223,7 @@ const LOG_ENTRY = v.looseObject({
 
 /** An entry was committed. */
 export const APPENDED = one(
-  "Its position, once it is committed",
+  "The index of the committed entry",
   v.looseObject({ index: COUNT }),
   201,
 );
@@ -233,7 +233,7 @@ export const ENTRY = one("The entry", LOG_ENTRY);
 
 /** Entries. */
 export const ENTRIES = one(
-  "The entries, and which there are",
+  "The entries, and the retained range",
   v.looseObject({
     entries: v.array(LOG_ENTRY),
     first_index: COUNT,
@@ -243,7 +243,7 @@ export const ENTRIES = one(
 
 /** An entry has come. */
 export const ARRIVED = one(
-  "It is committed and applied here",
+  "The entry is committed and applied on this node",
   v.looseObject({ index: COUNT, last_index: COUNT }),
 );
 
@@ -321,7 +321,7 @@ const HISTORY_RECORD = v.looseObject({
 
 /** Why things are as they are. */
 export const EXPLAINED = one(
-  "Why things are as they are",
+  "An explanation of the cluster state",
   v.looseObject({
     service: SERVICE,
     phase: TEXT,
@@ -358,26 +358,26 @@ export const NEW_PRIMARY = one(
 );
 
 /** Whether failover is suspended. */
-export const PAUSED = one("As asked", v.looseObject({ paused: FLAG }));
+export const PAUSED = one("The new value", v.looseObject({ paused: FLAG }));
 
 /** Who must hold commits. */
-export const MODE = one("As asked", v.looseObject({ mode: TEXT }));
+export const MODE = one("The new value", v.looseObject({ mode: TEXT }));
 
 /** Tags of a member. */
 export const TAGS = one(
-  "All of its tags",
+  "All tags of the member",
   v.looseObject({ id: COUNT, tags: ANY_OBJECT }),
 );
 
 /** Whether work is done on a member. */
 export const MAINTENANCE = one(
-  "As asked",
+  "The new value",
   v.looseObject({ id: COUNT, maintenance: FLAG }),
 );
 
 /** An order was given. */
 export const ORDERED = one(
-  "The order's number; its outcome stands in GET /v1/cluster",
+  "The task's number; GET /v1/cluster shows its outcome",
   v.looseObject({ id: COUNT, kind: TEXT, order: COUNT }),
 );
 
@@ -423,24 +423,24 @@ const TOKEN_FIELDS = {
 };
 /** A token that was made. */
 export const TOKEN_MADE: AnswerShapes = one(
-  "The token, which is told this once",
+  "The token, which is shown only once",
   v.looseObject({ ...TOKEN_FIELDS, token: TEXT }),
   201,
 );
 /** Tokens with names. */
 export const TOKENS: AnswerShapes = one(
-  "The tokens, also those that have expired; not what they are",
+  "All tokens, including expired ones, without their secrets",
   v.looseObject({ tokens: v.array(v.looseObject(TOKEN_FIELDS)) }),
 );
 /** A token that counts no more. */
 export const TOKEN_REVOKED: AnswerShapes = one(
-  "It is revoked",
+  "The token is revoked",
   v.looseObject({ name: TEXT, revoked: FLAG }),
 );
 
 /** What became of a change. */
 export const CHANGE: AnswerShapes = one(
-  "What is known of it",
+  "The state of the change",
   v.looseObject({
     id: TEXT,
     state: v.picklist([
@@ -464,7 +464,7 @@ export const SQL_SUBMITTED: AnswerShapes = one(
 );
 /** The same, asked for later. */
 export const SQL_OPERATION: AnswerShapes = one(
-  "What became of the statements",
+  "The state of the statements",
   SQL_STATE,
 );
 /** The extension that was installed. */

@@ -14,7 +14,7 @@ import { readAs } from "./reading.ts";
 
 /** The first protocol whose members commit a change under its caller's key. */
 const KEYS_PROTOCOL = 2;
-const ID = { id: anyText("The Idempotency-Key that it came with") };
+const ID = { id: anyText("The Idempotency-Key of the change") };
 
 /** The routes by which a caller learns what became of a change that had no answer. */
 export function changeRoutes(context: NodeContext): Route[] {
@@ -23,7 +23,7 @@ export function changeRoutes(context: NodeContext): Route[] {
       method: "GET",
       path: "/v1/changes/:id",
       access: "read",
-      summary: "What became of a change",
+      summary: "The outcome of a change",
       params: ID,
       answers: answers.CHANGE,
       handle: ({ params }) => tell(context, params.id),
@@ -32,7 +32,7 @@ export function changeRoutes(context: NodeContext): Route[] {
       method: "DELETE",
       path: "/v1/changes/:id",
       access: "operate",
-      summary: "Have a change never happen, unless it is committed already",
+      summary: "Cancel a change that is not committed yet",
       params: ID,
       answers: answers.CHANGE,
       handle: ({ params }, { end }) => cancel(context, params.id, end),
@@ -63,7 +63,7 @@ async function cancel(
   if (commonProtocol(told, members) < KEYS_PROTOCOL) {
     throw new Problem(
       "conflict",
-      "Members of version 0.1.0 commit changes without their keys, which nobody can cancel: look whether it happened",
+      "Members of version 0.1.0 commit changes without idempotency keys, so the change cannot be cancelled: check whether it happened",
     );
   }
   await cancelChange(proposeTo(raft), digestOf(id), end);

@@ -53,7 +53,7 @@ export function clusterRoutes(context: NodeContext): Route[] {
       access: "read",
       summary: "Whether a node may be restarted now",
       query: {
-        node: wholeOr(null, "The node that is meant; else any one", {
+        node: wholeOr(null, "The node to restart; any node if omitted", {
           min: 1,
           max: 1000,
         }),

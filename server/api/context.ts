@@ -134,7 +134,7 @@ export function raftStatus(context: NodeContext): RaftStatus {
 export function haOf(context: NodeContext): HighAvailability {
   const ha = context.ha();
   if (ha) return ha;
-  throw new Problem("no_quorum", "The node takes no part yet");
+  throw new Problem("no_quorum", "The node has not joined the cluster yet");
 }
 
 /** The same for a call that changes something: nothing of it begins after its end. */
@@ -147,7 +147,7 @@ export function haFor(context: NodeContext, { end }: Call): HighAvailability {
 export function requirePart({ stage, waitingFor }: Progress): void {
   const now = stage();
   if (now !== "founding" && now !== "joining") return;
-  const detail = waitingFor() ?? "The node does not take part yet";
+  const detail = waitingFor() ?? "The node has not joined the cluster yet";
   throw new Problem("no_quorum", detail);
 }
 
@@ -176,7 +176,7 @@ export async function propose(
   await refuseCancelled(commit, call.end);
   throw new Problem(
     "key_reused",
-    "The Idempotency-Key came with another request before; take a new one",
+    "The Idempotency-Key was already used for a different request; use a new one",
   );
 }
 

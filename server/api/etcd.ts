@@ -115,7 +115,7 @@ export function etcdRoutes(context: NodeContext): Route[] {
       isData: true,
       summary: "Set a key, as etcd does",
       fields: PUT,
-      answers: etcdAnswer("It is set", { prev_kv: RECORD }),
+      answers: etcdAnswer("The key is set", { prev_kv: RECORD }),
       handle: put,
     }),
     etcdRoute(context, {
@@ -136,7 +136,7 @@ export function etcdRoutes(context: NodeContext): Route[] {
       isData: true,
       summary: "Delete keys, as etcd does",
       fields: DELETE,
-      answers: etcdAnswer("They are gone", {
+      answers: etcdAnswer("The keys are deleted", {
         deleted: TEXT,
         prev_kvs: v.array(RECORD),
       }),

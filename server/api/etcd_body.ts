@@ -41,7 +41,7 @@ export const KEY: Field<string> = {
   read(name, value): string {
     const key = BYTES.read(name, value);
     if (key !== "") return key;
-    throw bad(name, "a key is not empty");
+    throw bad(name, "a key must not be empty");
   },
 };
 
@@ -82,7 +82,7 @@ export function inert(...accepted: readonly unknown[]): Field<null> {
     schema: { enum: accepted },
     read(name, value): null {
       if (value === undefined || accepted.includes(value)) return null;
-      throw bad(name, "this node does not do that; leave it out");
+      throw bad(name, "this option is not supported; leave it out");
     },
   };
 }
@@ -162,7 +162,7 @@ export function oneOf<const T extends string>(
     read(name, value = names[0]): T {
       const found = names.find((one, at) => one === value || at === value);
       if (found !== undefined) return found;
-      throw bad(name, `this is none of ${names.join(", ")}`);
+      throw bad(name, `send one of ${names.join(", ")}`);
     },
   };
 }

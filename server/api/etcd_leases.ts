@@ -37,7 +37,7 @@ export function etcdLeaseRoutes(context: NodeContext): Route[] {
       isData: true,
       summary: "Make a lease, as etcd does",
       fields: { TTL: NATURAL, ...ID },
-      answers: etcdAnswer("Its number and time to live in seconds", {
+      answers: etcdAnswer("The lease's ID and TTL in seconds", {
         ID: TEXT,
         TTL: TEXT,
       }),
@@ -49,18 +49,18 @@ export function etcdLeaseRoutes(context: NodeContext): Route[] {
       isData: true,
       summary: "End a lease and its keys, as etcd does",
       fields: ID,
-      answers: etcdAnswer("It has ended"),
+      answers: etcdAnswer("The lease is revoked"),
       handle: (context, { ID }, call) => revoke(context, ID, call),
     }),
     etcdRoute(context, {
       path: "/v3/lease/keepalive",
       access: "operate",
       isData: true,
-      summary: "Give a lease its full time again, as etcd does",
+      summary: "Renew a lease, as etcd does",
       fields: ID,
       answers: {
         200: answerOf(
-          "Its time to live, none when it has ended",
+          "The lease's TTL; absent if it has expired",
           v.looseObject({
             result: v.looseObject({ ID: TEXT, TTL: v.optional(TEXT) }),
           }),
@@ -72,10 +72,10 @@ export function etcdLeaseRoutes(context: NodeContext): Route[] {
     etcdRoute(context, {
       path: "/v3/kv/compaction",
       access: "operate",
-      summary: "Forget changes up to a revision, as etcd does",
+      summary: "Compact the history up to a revision, as etcd does",
       // What is forgotten is gone at once, so there is nothing more to wait for.
       fields: { revision: NATURAL, physical: inert(false, true) },
-      answers: etcdAnswer("They are forgotten"),
+      answers: etcdAnswer("The history is compacted"),
       handle: (context, { revision }, call) => compact(context, revision, call),
     }),
   ];
@@ -86,9 +86,9 @@ function readRoutes(context: NodeContext): Route[] {
     etcdRoute(context, {
       path: "/v3/lease/timetolive",
       access: "read",
-      summary: "How long a lease has to live, as etcd tells it",
+      summary: "The remaining TTL of a lease, as in etcd",
       fields: { ...ID, keys: FLAG },
-      answers: etcdAnswer("Its seconds; a TTL of -1 when there is none", {
+      answers: etcdAnswer("The TTL in seconds; -1 if there is no such lease", {
         ID: TEXT,
         TTL: TEXT,
         grantedTTL: TEXT,
@@ -101,7 +101,7 @@ function readRoutes(context: NodeContext): Route[] {
       access: "read",
       summary: "All leases, as etcd lists them",
       fields: {},
-      answers: etcdAnswer("Their numbers", {
+      answers: etcdAnswer("The lease IDs", {
         leases: v.array(v.looseObject({ ID: TEXT })),
       }),
       handle: list,

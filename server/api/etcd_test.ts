@@ -117,10 +117,10 @@ Deno.test("etcd's status has etcd's fields", () =>
 Deno.test("etcd's routes refuse what etcd does, and what they can't do", () =>
   withNode(async ({ ask }) => {
     const cases: [route: string, request: unknown, detail: RegExp][] = [
-      ["put", { value: ONE }, /^key: a key is not empty/],
-      ["range", {}, /^key: a key is not empty/],
-      ["range", "", /^key: a key is not empty/],
-      ["deleterange", {}, /^key: a key is not empty/],
+      ["put", { value: ONE }, /^key: a key must not be empty/],
+      ["range", {}, /^key: a key must not be empty/],
+      ["range", "", /^key: a key must not be empty/],
+      ["deleterange", {}, /^key: a key must not be empty/],
       ["range", { key: "*" }, /^key: this is not base64/],
       ["range", { key: 1 }, /^key: send base64/],
       ["range", "{", /not JSON/],
@@ -268,7 +268,10 @@ Deno.test("a transaction that etcd refuses is refused with its error", () =>
       [{ success: [{}] }, /^success\[0\]: send request_put/],
       [{ success: [{ ...put, request_range: { key: "YQ==" } }] }, /send one/],
       [{ success: [{ request_txn: {} }] }, /^success\[0\].request_txn: /],
-      [{ success: [{ request_put: {} }] }, /request_put.key: a key is not/],
+      [
+        { success: [{ request_put: {} }] },
+        /request_put.key: a key must not be empty/,
+      ],
       [{ compare: [{ key: "YQ==", target: "LEASE" }] }, /^compare\[0\].target/],
     ];
     for (const [request, detail] of ours) {

@@ -79,9 +79,9 @@ export function etcdTransactionRoutes(context: NodeContext): Route[] {
       path: "/v3/kv/txn",
       access: "operate",
       isData: true,
-      summary: "Do one of two lists of steps, in one revision, as etcd does",
+      summary: "Run a transaction, as etcd does",
       fields: TRANSACTION,
-      answers: etcdAnswer("What the list that was taken came to", {
+      answers: etcdAnswer("The results of the branch that ran", {
         succeeded: v.boolean(),
         responses: v.array(v.looseObject({
           response_put: v.optional(v.looseObject({})),
@@ -101,7 +101,7 @@ function noTransaction(): Field<null> {
       if (value === undefined || value === null) return null;
       throw new Problem(
         "bad_request",
-        `${name}: a transaction within a transaction is not done here; name its steps`,
+        `${name}: nested transactions are not supported; list their steps instead`,
       );
     },
   };

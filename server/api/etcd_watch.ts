@@ -62,7 +62,7 @@ export function etcdWatchRoutes(context: NodeContext, hub: WatchHub): Route[] {
       fields: WATCH,
       answers: {
         200: {
-          summary: "Lines of JSON, until one of both ends it",
+          summary: "Lines of JSON, until the client or the node ends the watch",
           schema: jsonSchemaOf(RESULT),
         },
       },

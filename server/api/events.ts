@@ -34,11 +34,13 @@ export function eventRoutes(context: EventContext): Route[] {
     query: {
       last: wholeOr(
         0,
-        "How many of the remembered events come first. The header Last-Event-ID says the last one that is known, and goes first",
+        "How many past events are sent first. The Last-Event-ID header takes precedence",
         { max: MAX_EVENTS },
       ),
-      kinds: anyText("The kinds that are told, with commas; all when empty"),
-      once: yesOrNo("Ends after what is remembered"),
+      kinds: anyText(
+        "The kinds of events to send, separated by commas; all when empty",
+      ),
+      once: yesOrNo("End the stream after the past events"),
     },
     answers: {
       200: {
@@ -136,7 +138,7 @@ function placeOf(
   if (boot === undefined || number === undefined) {
     throw new Problem(
       "bad_request",
-      `Last-Event-ID "${id}" is no id of an event; leave it out to begin anew`,
+      `Last-Event-ID "${id}" is not an event ID; leave it out to start over`,
     );
   }
   const after = Number(number);
@@ -147,7 +149,7 @@ function placeOf(
 
 function lostText(count: number | null): string {
   return count === null
-    ? "The last event that is known is of another node, or of an earlier start of this one; what happened in between is not known here"
+    ? "Last-Event-ID is from another node or from an earlier start of this one, so events may be missing"
     : `${count} events are not remembered any more`;
 }
 

@@ -91,7 +91,7 @@ export function haRoutes(context: NodeContext): Route[] {
       "operate",
       "POST",
       "/v1/switchover",
-      "Change the primary in order",
+      "Switch over to another primary",
       bodyOf(SWITCHOVER_BODY),
       answers.NEW_PRIMARY,
       toSwitch,
@@ -100,7 +100,7 @@ export function haRoutes(context: NodeContext): Route[] {
       "administer",
       "POST",
       "/v1/failover",
-      "Have another take over",
+      "Fail over to a standby",
       bodyOf(FAILOVER_BODY),
       answers.NEW_PRIMARY,
       async (ha, body) => {
@@ -121,7 +121,7 @@ export function haRoutes(context: NodeContext): Route[] {
       "operate",
       "POST",
       "/v1/resume",
-      "Take failover up again",
+      "Resume failover",
       EMPTY_BODY,
       answers.PAUSED,
       (ha) => pause(ha, false),
@@ -130,7 +130,7 @@ export function haRoutes(context: NodeContext): Route[] {
       "administer",
       "PUT",
       "/v1/synchronous-mode",
-      "Set who must hold commits",
+      "Set the synchronous mode",
       bodyOf(MODE_BODY),
       answers.MODE,
       setSync,
@@ -157,7 +157,7 @@ function readRoutes(context: NodeContext): Route[] {
   return [
     read(
       "/v1/explain",
-      "Why things are as they are",
+      "Explain the cluster's state",
       answers.EXPLAINED,
       (ha) => ({
         service: serviceOf(context, raftStatus(context)),
@@ -175,8 +175,8 @@ function readRoutes(context: NodeContext): Route[] {
 
 /** What a member is told to do, where there is nothing more to say. */
 const ORDERS = [
-  ["operate", "reload", "Have a member's PostgreSQL do a reload"],
-  ["administer", "reinit", "Have a member's PostgreSQL do a reinit"],
+  ["operate", "reload", "Reload a member's PostgreSQL"],
+  ["administer", "reinit", "Reinitialize a member's PostgreSQL"],
   [
     "administer",
     "password",
@@ -220,7 +220,7 @@ function memberRoutes(context: NodeContext): Route[] {
       "operate",
       "PUT",
       "maintenance",
-      "Begin or end work on a member",
+      "Start or end maintenance of a member",
       bodyOf(MAINTENANCE_BODY),
       answers.MAINTENANCE,
       putMaintenance,
@@ -229,7 +229,7 @@ function memberRoutes(context: NodeContext): Route[] {
       "operate",
       "POST",
       "restart",
-      "Have a member's PostgreSQL do a restart",
+      "Restart a member's PostgreSQL",
       bodyOf(RESTART_BODY),
       answers.ORDERED,
       (ha, id, { in_place: inPlace = false }) =>

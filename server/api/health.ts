@@ -20,7 +20,7 @@ export function healthRoutes(
       method: "GET",
       path: "/livez",
       access: "open",
-      summary: "Whether the process turns",
+      summary: "Whether the process is alive",
       answers: answers.LIVE,
       handle: () => jsonAnswer({ live: true }),
     },
@@ -36,7 +36,7 @@ export function healthRoutes(
       method: "GET",
       path: "/health",
       access: "open",
-      summary: "Whether the cluster can commit, as etcd says it",
+      summary: "Whether the cluster can commit, in etcd's format",
       answers: answers.HEALTH,
       handle: () => health(context),
     },
@@ -44,7 +44,7 @@ export function healthRoutes(
       method: "GET",
       path: "/metrics",
       access: context.metricsNeedToken ? "read" : "open",
-      summary: "Measurements for Prometheus",
+      summary: "Metrics for Prometheus",
       answers: answers.METRICS,
       handle: async () => metrics(await renderMetrics()),
     },
@@ -67,7 +67,9 @@ export function notReadyReason(context: NodeContext): string | null {
   if (context.isStopping()) return "The node is stopping";
   const stage = context.stage();
   if (stage === "removed") return "The node was removed from the cluster";
-  if (stage !== "running") return context.waitingFor() ?? `It is ${stage}`;
+  if (stage !== "running") {
+    return context.waitingFor() ?? `The node is ${stage}`;
+  }
   const { leaderId, commitIndex, appliedIndex } = context.raft.status();
   if (leaderId === 0) return "No leader is known";
   const lag = commitIndex - appliedIndex;

@@ -36,7 +36,7 @@ const PUT_BODY = v.strictObject({
   if_value_base64: v.optional(v.string()),
 });
 
-const KEY = { key: anyText("The key; slashes may stand as they are") };
+const KEY = { key: anyText("The key; slashes need no escaping") };
 const STALE = { stale: yesOrNo("Reads this node's own copy") };
 
 /** The routes of the key-value store. */
@@ -48,7 +48,7 @@ export function kvRoutes(context: NodeContext): Route[] {
       access: "read",
       summary: "List keys by prefix",
       query: {
-        prefix: anyText("How they begin"),
+        prefix: anyText("The key prefix"),
         limit: wholeOr(DEFAULT_LIST, "How many at most; 0 only counts", {
           max: MAX_LIST,
         }),
@@ -86,7 +86,9 @@ export function kvRoutes(context: NodeContext): Route[] {
       summary: "Delete a key, always or under a condition",
       params: KEY,
       query: {
-        if_revision: wholeOr(null, "Only if that last changed it", { min: 1 }),
+        if_revision: wholeOr(null, "Only if this is the key's mod_revision", {
+          min: 1,
+        }),
       },
       answers: answers.DELETED,
       handle: ({ params, query }, call) =>
@@ -213,8 +215,8 @@ export async function change(
   throw new Problem(
     "precondition_failed",
     current
-      ? "The key is not as expected; decide anew on what it is"
-      : "The key does not exist; decide anew",
+      ? "The key does not match the condition; check its current value and retry"
+      : "The key does not exist, so the condition failed",
     { extra },
   );
 }

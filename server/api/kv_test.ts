@@ -146,7 +146,7 @@ Deno.test("malformed requests of the store are refused, and name their field", (
     const puts: [body: unknown, detail: RegExp][] = [
       ["", /value/],
       ["{", /not JSON/],
-      ["[]", /no JSON object/],
+      ["[]", /not a JSON object/],
       [{}, /^value: send value or value_base64/],
       [{ value: 1 }, /^value: /],
       [{ value: "1", value_base64: "MQ==" }, /^value and value_base64 exclude/],

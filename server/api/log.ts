@@ -67,7 +67,7 @@ export function logRoutes(context: NodeContext): Route[] {
       access: "read",
       summary: "Wait until an entry is committed",
       query: {
-        index: whole("Its position", { min: 1 }),
+        index: whole("The entry's index", { min: 1 }),
         timeout_ms: wholeOr(DEFAULT_WAIT_MS, "How long at most", {
           max: MAX_WAIT_MS,
         }),
@@ -80,7 +80,7 @@ export function logRoutes(context: NodeContext): Route[] {
       path: "/v1/log/:index",
       access: "read",
       summary: "Read an entry",
-      params: { index: whole("Its position", { min: 1 }) },
+      params: { index: whole("The entry's index", { min: 1 }) },
       query: STALE,
       answers: answers.ENTRY,
       handle: ({ params, query }) => read(context, params.index, query.stale),

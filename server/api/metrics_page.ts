@@ -40,7 +40,7 @@ export function createMetricsPage(
       if (page.answers <= MAX_ANSWERS) return page.text;
       throw new Problem(
         "busy",
-        `More than ${MAX_ANSWERS} have asked for the measurements within a second`,
+        `More than ${MAX_ANSWERS} requests for /metrics arrived within a second`,
         { headers: { "retry-after": "1" } },
       );
     },

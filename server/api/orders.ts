@@ -76,9 +76,11 @@ export function orderRoutes(context: OrderContext): Route[] {
       summary: "Remove a member",
       params: { id: MEMBER_ID },
       query: {
-        force: yesOrNo("Although too few would be left alive"),
+        force: yesOrNo(
+          "Remove the member even if too few live members would remain",
+        ),
         keep_secret: yesOrNo(
-          "Whether the cluster's secret, which the member knows, goes on to let nodes in",
+          "Keep the cluster secret valid, although the removed member knows it",
         ),
       },
       answers: answers.REMOVED,
@@ -103,7 +105,7 @@ export function orderRoutes(context: OrderContext): Route[] {
       method: "POST",
       path: "/v1/nodes/:id/key",
       access: "administer",
-      summary: "Have a member prove itself by a new key",
+      summary: "Rotate a member's key",
       params: { id: MEMBER_ID },
       answers: answers.REKEYED,
       handle: ({ params }, { end }) => renewKey(context, params.id, end),
@@ -131,7 +133,7 @@ function secretRoutes(context: OrderContext): Route[] {
       method: "POST",
       path: "/v1/secret",
       access: "administer",
-      summary: "Give the cluster another secret",
+      summary: "Rotate the cluster secret",
       body: EMPTY_BODY,
       answers: answers.SECRET,
       handle: async (_input, { end }) => {
@@ -158,7 +160,7 @@ function leadershipRoutes(context: OrderContext): Route[] {
       method: "POST",
       path: "/v1/election",
       access: "operate",
-      summary: "Have this node lead",
+      summary: "Start an election on this node",
       body: EMPTY_BODY,
       answers: answers.NEW_LEADER,
       handle: () => election(context),
@@ -306,6 +308,6 @@ export async function newLeader(
   if (holds()) return jsonAnswer({ leader_id: leaderId, term });
   throw new Problem(
     "outcome_unknown",
-    "No such leader was seen in time; look at /v1/cluster",
+    "The requested leader was not seen in time; check /v1/cluster",
   );
 }

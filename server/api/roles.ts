@@ -27,12 +27,12 @@ export function roleRoutes(context: NodeContext): Route[] {
     ),
     role(
       "/replica",
-      "Whether it is a standby that clients may read",
+      "Whether this node is a readable standby",
       isReplica,
     ),
     role(
       "/read-only",
-      "Whether clients may read there",
+      "Whether clients may read from this node",
       (context) => isPrimary(context) || isReplica(context),
     ),
   ];

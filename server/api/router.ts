@@ -22,7 +22,7 @@ export function routerRoutes(context: NodeContext): Route[] {
       method: "GET",
       path: "/v1/router",
       access: "read",
-      summary: "What this node's router does and did",
+      summary: "The state and statistics of this node's router",
       answers: answers.ROUTER,
       handle: () => answer(context, (router) => router.stats()),
     }),

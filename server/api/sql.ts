@@ -40,7 +40,7 @@ export function sqlRoutes(context: NodeContext): Route[] {
       method: "POST",
       path: "/v1/sql",
       access: "administer",
-      summary: "Have the primary run statements, once",
+      summary: "Run statements once on the primary",
       body: bodyOf(SQL_BODY),
       answers: answers.SQL_SUBMITTED,
       handle: ({ body }, call) => submit(context, body, call),
@@ -49,8 +49,8 @@ export function sqlRoutes(context: NodeContext): Route[] {
       method: "GET",
       path: "/v1/sql/:index",
       access: "administer",
-      summary: "What became of them",
-      params: { index: whole("Where they stand in the log", { min: 1 }) },
+      summary: "The outcome of submitted statements",
+      params: { index: whole("The Raft index of the statements", { min: 1 }) },
       answers: answers.SQL_OPERATION,
       handle: ({ params }) => read(context, params.index),
     }),
@@ -91,7 +91,7 @@ async function read(context: NodeContext, index: number): Promise<Answer> {
   if (operation) return jsonAnswer(operationToJson(operation));
   throw new Problem(
     "not_found",
-    `There is no operation ${index}, or it is too long ago`,
+    `There is no operation ${index}, or its result is no longer kept`,
   );
 }
 

@@ -45,7 +45,7 @@ export function tokenRoutes(context: NodeContext): Route[] {
       method: "POST",
       path: "/v1/tokens",
       access: "administer",
-      summary: "Make a token by which somebody may call over TCP",
+      summary: "Create an API token",
       body: bodyOf(CREATE_BODY),
       answers: answers.TOKEN_MADE,
       handle: ({ body }, { end }) => create(context, body, end),
@@ -54,7 +54,7 @@ export function tokenRoutes(context: NodeContext): Route[] {
       method: "GET",
       path: "/v1/tokens",
       access: "administer",
-      summary: "Whose tokens there are, and what they may do",
+      summary: "List the tokens and their rights",
       answers: answers.TOKENS,
       handle: () => list(context),
     }),
@@ -63,7 +63,7 @@ export function tokenRoutes(context: NodeContext): Route[] {
       path: "/v1/tokens/:name",
       access: "administer",
       summary: "Revoke a token",
-      params: { name: anyText("Its name") },
+      params: { name: anyText("The token's name") },
       answers: answers.TOKEN_REVOKED,
       handle: ({ params }, call) => revoke(context, params.name, call),
     }),
@@ -132,7 +132,7 @@ async function requireKnown(context: NodeContext): Promise<void> {
   if (isKnown) return;
   throw new Problem(
     "conflict",
-    "Members of version 0.1.0 know no tokens with names: upgrade all nodes first",
+    "Members of version 0.1.0 do not support named tokens: upgrade all nodes first",
   );
 }
 

@@ -29,7 +29,7 @@ export function upkeepRoutes(context: UpkeepContext): Route[] {
       method: "GET",
       path: "/v1/log-level",
       access: "read",
-      summary: "How much this node logs",
+      summary: "This node's log level",
       answers: answers.LOG_LEVEL,
       handle: () => levelAnswer(context),
     }),
@@ -47,7 +47,7 @@ export function upkeepRoutes(context: UpkeepContext): Route[] {
       method: "POST",
       path: "/v1/metrics/reset",
       access: "operate",
-      summary: "Have this node's own counts and histograms begin at 0",
+      summary: "Reset this node's counters and histograms",
       body: EMPTY_BODY,
       answers: answers.RESET,
       handle: () => reset(context),
@@ -81,7 +81,7 @@ function reset({ resetMetrics, journal }: UpkeepContext): Answer {
   resetMetrics();
   journal.tell({
     kind: "metrics_reset",
-    text: "This node's counts began at 0",
+    text: "This node's metrics were reset",
     fields: {},
   });
   return jsonAnswer({ reset: true });

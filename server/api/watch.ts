@@ -26,14 +26,14 @@ export function watchRoutes(context: NodeContext, hub: WatchHub): Route[] {
       access: "read",
       summary: "Watch keys by server-sent events, from a revision",
       query: {
-        prefix: anyText("How the keys begin"),
-        key: anyText("The key, for one alone"),
+        prefix: anyText("The key prefix"),
+        key: anyText("A single key to watch"),
         from: wholeOr(
           null,
-          "The first revision; later ones than now when left out. The header Last-Event-ID says the one before it, and goes first",
+          "The first revision; the next one if omitted. The Last-Event-ID header names the revision before it and takes precedence",
           { min: 1 },
         ),
-        previous: yesOrNo("Also tells what there was before each change"),
+        previous: yesOrNo("Include the previous value of each changed key"),
       },
       answers: {
         200: {
@@ -122,7 +122,7 @@ function compactedProblem(oldest: number): Problem {
 }
 
 function compactedText(oldest: number): string {
-  return `Changes before revision ${oldest} are forgotten here; read the keys, and watch from the revision of that answer`;
+  return `Changes before revision ${oldest} are compacted on this node; read the keys, and watch from the revision of that response`;
 }
 
 function eventFormat(

@@ -89,7 +89,7 @@ function readSetFlag(flag: Flag, reading: Reading): void {
   const pair = takeValue(flag, reading) ?? "";
   const equals = pair.indexOf("=");
   if (equals <= 0) {
-    return refuse(reading, flag.name, "It is followed by section.key=value");
+    return refuse(reading, flag.name, "The flag needs section.key=value");
   }
   const name = pair.slice(0, equals).trim();
   const origin = { kind: "flag", flag: `${flag.name} ${name}` } as const;

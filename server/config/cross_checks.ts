@@ -118,10 +118,8 @@ function whyNotReached(
   { host, port }: HostPort,
   isHttp: boolean,
 ): string | null {
-  if (isUnspecified(host)) return "where nobody can connect to";
-  return isHttp && isBlockedPort(port)
-    ? "whose port clients of HTTP refuse"
-    : null;
+  if (isUnspecified(host)) return "which is a wildcard address";
+  return isHttp && isBlockedPort(port) ? "whose port HTTP clients block" : null;
 }
 
 function checkMemberAddresses(values: SettledValues): ConfigProblem[] {
@@ -189,7 +187,7 @@ function checkSecret(values: SettledValues): ConfigProblem[] {
   return [problem(
     values,
     isDefault ? joins ? join : members : secretFile,
-    `Nodes know each other by a secret, and ${missing}; ${mend}`,
+    `Nodes authenticate with a shared secret, and ${missing}; ${mend}`,
   )];
 }
 
@@ -313,7 +311,7 @@ function checkApiFiles(values: SettledValues): ConfigProblem[] {
       values,
       readTokenFile,
       `${words(values, readTokenFile)}, the same as api.token_file; ` +
-        "allowed: a file of its own, or everyone who may read may change",
+        "allowed: a file of its own, or the read token would allow changes too",
     ));
   }
   return problems;

@@ -42,7 +42,7 @@ FILE:1: raft_node_id (node.id) is "0"; allowed: a whole number from 1 to 1000
 FILE:3: node.nam is no setting; did you mean node.name
 FILE:4: node.data_dir is "var/lib"; allowed: an absolute path
 FILE:6: cluster.name is "my cluster"; allowed: 1 to 63 letters, digits, _ . - of ASCII, the first a letter or digit
-FILE:7: cluster.members is "1@10.0.0.1:7400, 1@10.0.0.2:7400": id 1 stands there twice; allowed: a list like 1@10.0.0.1:7400, 2@10.0.0.2:7400 with ids from 1 to 1000
+FILE:7: cluster.members is "1@10.0.0.1:7400, 1@10.0.0.2:7400": id 1 is listed twice; allowed: a list like 1@10.0.0.1:7400, 2@10.0.0.2:7400 with ids from 1 to 1000
 FILE:8: cluster.secret_file is a text that is not shown; allowed: an absolute path, or empty for none
 FILE:9: cluster.synchronous_mode is "sometimes"; allowed: quorum, strict, off
 FILE:11: raft.listen is "::1:7400"; allowed: host:port, with IPv6 in brackets and a port from 1 to 65535
@@ -62,7 +62,7 @@ FILE:32: loging.level is no setting; did you mean log.level
 env PGRAFT_LOG_LEVEL: log.level is "loud"; allowed: debug, info, warning, error, fatal
 --raft-election-timout: There is no such flag; did you mean --raft-election-timeout
 extra: No such argument is expected here
---set: It is followed by section.key=value
+--set: The flag needs section.key=value
 --api-listen: A value is missing after it; allowed: host:port, with IPv6 in brackets and a port from 1 to 65535
 `;
 
@@ -121,7 +121,7 @@ const FROM_FLAGS: readonly (readonly [string[], string[]])[] = [
     "--api-listen: raft.listen is 127.0.0.1:7400 (--raft-listen) and api.listen is 0.0.0.0:7400 (--api-listen); allowed: a port of its own for each",
   ]],
   [["--api-listen=127.0.0.1:6000"], [
-    "api.advertise is 127.0.0.1:6000 (default, from api.listen), whose port clients of HTTP refuse; set api.advertise to the address at which others reach this node",
+    "api.advertise is 127.0.0.1:6000 (default, from api.listen), whose port HTTP clients block; set api.advertise to the address at which others reach this node",
   ]],
   [["--api-listen=127.0.0.1:6000", "--api-advertise=127.0.0.1:8008"], []],
   [["--postgresql-listen=127.0.0.1:6000", "--router-read-only="], []],
@@ -169,7 +169,7 @@ const FROM_FLAGS: readonly (readonly [string[], string[]])[] = [
   ]],
   [["--api-trust-loopback=true", "--api-listen=127.0.0.1:8008"], []],
   [["--api-token-file=/t", "--api-read-token-file=/t"], [
-    "--api-read-token-file: api.read_token_file is /t (--api-read-token-file), the same as api.token_file; allowed: a file of its own, or everyone who may read may change",
+    "--api-read-token-file: api.read_token_file is /t (--api-read-token-file), the same as api.token_file; allowed: a file of its own, or the read token would allow changes too",
   ]],
   [["--api-token-file=/t", "--api-read-token-file=/r"], []],
   [["--postgresql-data-dir=/var/lib"], [
@@ -233,17 +233,17 @@ const FROM_SCRATCH: readonly (readonly [string[], string[]])[] = [
   // Who founds alone makes the secret.
   [["--node-id=1", "--cluster-members=1@a:7400"], []],
   [["--node-id=1", "--cluster-members=1@127.0.0.1:7400, 2@127.0.0.1:7401"], [
-    "--cluster-members: Nodes know each other by a secret, and cluster.secret_file is not set, nor is there /etc/pgraft/secret; make one for all of them: openssl rand -hex 32, in a file of mode 600 that belongs to the user who runs pgraft",
+    "--cluster-members: Nodes authenticate with a shared secret, and cluster.secret_file is not set, nor is there /etc/pgraft/secret; make one for all of them: openssl rand -hex 32, in a file of mode 600 that belongs to the user who runs pgraft",
   ]],
   [[
     "--node-id=1",
     "--cluster-members=1@a:7400, 2@b:7400",
     "--cluster-secret-file=",
   ], [
-    "--cluster-secret-file: Nodes know each other by a secret, and cluster.secret_file is empty (--cluster-secret-file); make one for all of them: openssl rand -hex 32, in a file of mode 600 that belongs to the user who runs pgraft",
+    "--cluster-secret-file: Nodes authenticate with a shared secret, and cluster.secret_file is empty (--cluster-secret-file); make one for all of them: openssl rand -hex 32, in a file of mode 600 that belongs to the user who runs pgraft",
   ]],
   [["--node-id=4", "--cluster-join=a:7400", "--raft-advertise=d:7400"], [
-    "--cluster-join: Nodes know each other by a secret, and cluster.secret_file is not set, nor is there /etc/pgraft/secret; copy the secret of a member: its cluster.secret_file, or the file secret in its node.data_dir",
+    "--cluster-join: Nodes authenticate with a shared secret, and cluster.secret_file is not set, nor is there /etc/pgraft/secret; copy the secret of a member: its cluster.secret_file, or the file secret in its node.data_dir",
   ]],
   [
     ["--node-id=1", "--cluster-members=1@a:7400", "--cluster-secret-file=/s"],
@@ -254,17 +254,17 @@ const FROM_SCRATCH: readonly (readonly [string[], string[]])[] = [
     "--cluster-members=1@0.0.0.0:7400",
     "--cluster-secret-file=/s",
   ], [
-    "--cluster-members: cluster.members has 1@0.0.0.0:7400, where nobody can connect to; allowed: the address at which the peers reach the member",
+    "--cluster-members: cluster.members has 1@0.0.0.0:7400, which is a wildcard address; allowed: the address at which the peers reach the member",
   ]],
   [[
     "--node-id=1",
     "--cluster-members=1@127.0.0.1:10080",
     "--cluster-secret-file=/s",
   ], [
-    "--cluster-members: cluster.members has 1@127.0.0.1:10080, whose port clients of HTTP refuse; allowed: the address at which the peers reach the member",
+    "--cluster-members: cluster.members has 1@127.0.0.1:10080, whose port HTTP clients block; allowed: the address at which the peers reach the member",
   ]],
   [["--node-id=1", "--cluster-join=a:7400", "--cluster-secret-file=/s"], [
-    "raft.advertise is 0.0.0.0:7400 (default, from raft.listen), where nobody can connect to; set raft.advertise to the address at which others reach this node",
+    "raft.advertise is 0.0.0.0:7400 (default, from raft.listen), which is a wildcard address; set raft.advertise to the address at which others reach this node",
   ]],
 ];
 
@@ -283,7 +283,7 @@ Deno.test("loadConfiguration() reports a file that cannot be read or is none", a
     ],
     [
       () => Promise.resolve("x".repeat(2 ** 21)),
-      "/f: The file is over 1 MB and no configuration",
+      "/f: The file is over 1 MB, too large for a configuration",
     ],
   ];
   for (const [readFile, message] of table) {
@@ -306,7 +306,7 @@ Deno.test("loadConfiguration() warns of keys without meaning and never shows the
   assertEquals(warnings, [
     `${TEST_FILE}:1: database_password has no meaning here: pgraft uses the database postgres, and passwords do not belong into this file`,
     "env PGRAFT_CLUSTER_SIZE: cluster_size has no meaning here: the members are those of cluster.members, later those of the Raft log",
-    "--daemonize: daemonize has no meaning here: pgraft runs in the foreground, and what starts it sets user, directory and limits",
-    "--pid-file: pid_file has no meaning here: pgraft runs in the foreground, and what starts it sets user, directory and limits",
+    "--daemonize: daemonize has no meaning here: pgraft runs in the foreground, and the service manager sets user, directory and limits",
+    "--pid-file: pid_file has no meaning here: pgraft runs in the foreground, and the service manager sets user, directory and limits",
   ]);
 });

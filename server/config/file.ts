@@ -66,7 +66,7 @@ export async function readFileLayer(options: FileLayerOptions): Promise<Layer> {
       : failed(path, "There is no such file");
   }
   if (text.length > MAX_FILE_LENGTH) {
-    return failed(path, "The file is over 1 MB and no configuration");
+    return failed(path, "The file is over 1 MB, too large for a configuration");
   }
   return parseLayer(path, text);
 }

@@ -53,7 +53,7 @@ export const FREE_SECTIONS: readonly FreeSection[] = [
   {
     name: "postgresql.parameters",
     help:
-      "PostgreSQL's own parameters; they seed the first formation, from then on Raft's values rule",
+      "PostgreSQL's own parameters; used at bootstrap only, after which the replicated values apply",
     refuse: (key) =>
       /^[A-Za-z_][A-Za-z0-9_$]*(\.[A-Za-z_][A-Za-z0-9_$]*)*$/.test(key)
         ? null

@@ -89,7 +89,7 @@ export const INERT_KEYS: readonly InertKeys[] = [
   },
   {
     reason:
-      "who must hold a commit follows from the members and cluster.synchronous_mode",
+      "the synchronous standbys follow from the members and cluster.synchronous_mode",
     names: [
       "sync_standby_names",
       "num_sync_standbys",
@@ -162,7 +162,7 @@ export const INERT_KEYS: readonly InertKeys[] = [
     ],
   },
   {
-    reason: "PostgreSQL's ssl_* parameters stand in [postgresql.parameters]",
+    reason: "PostgreSQL's ssl_* parameters belong in [postgresql.parameters]",
     names: [
       "ssl_cert_file",
       "ssl_key_file",
@@ -173,7 +173,7 @@ export const INERT_KEYS: readonly InertKeys[] = [
     ],
   },
   {
-    reason: "client authentication stands in [postgresql.hba]",
+    reason: "client authentication belongs in [postgresql.hba]",
     names: [
       "kerberos_service",
       "ldap_server",
@@ -220,7 +220,7 @@ export const INERT_KEYS: readonly InertKeys[] = [
   },
   {
     reason:
-      "pgraft runs in the foreground, and what starts it sets user, directory and limits",
+      "pgraft runs in the foreground, and the service manager sets user, directory and limits",
     names: [
       "pid_file",
       "daemonize",

@@ -128,7 +128,7 @@ export const POSTGRESQL_SETTINGS = {
     key: "server_log_size",
     type: byteSizeType({ min: 64 * KB, max: 16 * 1024 * MB }),
     default: "16MB",
-    help: "How large PostgreSQL's own log grows before it is put aside",
+    help: "How large PostgreSQL's own log grows before it is rotated",
   }),
   serverLogFiles: setting({
     key: "server_log_files",
@@ -140,7 +140,7 @@ export const POSTGRESQL_SETTINGS = {
     key: "initdb_locale",
     type: optionalType(USER_TYPE, "C.UTF-8, or C where there is none"),
     default: "",
-    help: "The locale of the database that this node makes as founder",
+    help: "The locale of the database that this node creates at bootstrap",
   }),
   initdbOptions: setting({
     key: "initdb_options",
@@ -154,13 +154,13 @@ export const POSTGRESQL_SETTINGS = {
     default: "",
     leadsToSecret: true,
     help:
-      "The file of the password that the founder gives the superuser, in one line",
+      "The file with the superuser's password, in one line; set at bootstrap",
   }),
   firstUser: setting({
     key: "first_user",
     type: optionalType(USER_TYPE, "none"),
     default: "",
-    help: "The role that the founder makes, which may log in",
+    help: "A login role that is created at bootstrap",
   }),
   firstUserPasswordFile: setting({
     key: "first_user_password_file",
@@ -173,13 +173,13 @@ export const POSTGRESQL_SETTINGS = {
     key: "first_database",
     type: optionalType(USER_TYPE, "none"),
     default: "",
-    help: "The database that the founder makes, owned by first_user",
+    help: "A database that is created at bootstrap, owned by first_user",
   }),
   firstSqlFile: setting({
     key: "first_sql_file",
     type: optionalType(PATH_TYPE, "none"),
     default: "",
     help:
-      "The file of SQL that the founder runs once, in one transaction, in first_database or postgres",
+      "An SQL file that is run once at bootstrap, in one transaction, in first_database or postgres",
   }),
 };

@@ -152,7 +152,7 @@ Deno.test("checkReport() lists errors and warnings and counts the errors", async
   assertEquals(
     checkReport(one),
     'error: --log-level: log.level is "loud"; allowed: debug, info, warning, error, fatal\n' +
-      "; warning: --daemonize: daemonize has no meaning here: pgraft runs in the foreground, and what starts it sets user, directory and limits\n" +
+      "; warning: --daemonize: daemonize has no meaning here: pgraft runs in the foreground, and the service manager sets user, directory and limits\n" +
       "; 1 error in the configuration\n",
   );
   const two = await loadFrom({

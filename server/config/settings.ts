@@ -34,7 +34,7 @@ export const NODE_SETTINGS = {
   id: setting({
     key: "id",
     type: integerType(MEMBER_IDS),
-    help: "The number of this node, its own in the cluster for ever",
+    help: "The ID of this node, unique in the cluster and permanent",
     aliases: ["node_id", "raft_node_id", "pgraft.node_id"],
   }),
   name: setting({
@@ -57,7 +57,7 @@ export const NODE_SETTINGS = {
     type: integerType(NICE),
     default: "-19",
     help:
-      "How far this node runs before others, as nice(1) counts, where it may; PostgreSQL does not",
+      "The nice(1) value of pgraft, if it is permitted to set it; PostgreSQL does not inherit it",
   }),
 };
 
@@ -103,7 +103,7 @@ export const CLUSTER_SETTINGS = {
     type: BOOLEAN_TYPE,
     default: "false",
     help:
-      "Whether the first database is the one that a member has already, the same on all that found the cluster",
+      "Whether bootstrap adopts a member's existing database; the same on all initial members",
   }),
   secretFile: setting({
     key: "secret_file",
@@ -112,14 +112,14 @@ export const CLUSTER_SETTINGS = {
     defaultIfThere: true,
     leadsToSecret: true,
     help:
-      "The file of the secret by which nodes are let into the cluster, the same on all of them; who founds alone makes one in data_dir",
+      "The file with the secret that nodes need to join, the same on all of them; a node that bootstraps alone creates one in data_dir",
   }),
   synchronousMode: setting({
     key: "synchronous_mode",
     type: wordType(["quorum", "strict", "off"]),
     default: "quorum",
     help:
-      "Who must hold a commit; seeds the first formation, from then on Raft's value rules",
+      "How standbys must confirm a commit; used at bootstrap only, after which the replicated value applies",
     aliases: [{ name: "synchronous_replication", rewrite: modeFromBoolean }],
   }),
   maximumLagBytes: setting({
@@ -127,7 +127,7 @@ export const CLUSTER_SETTINGS = {
     type: byteSizeType({ min: 0, max: 1024 * 1024 * MB }),
     default: "1MB",
     help:
-      "What synchronous_mode = off may lose when another member takes over by itself; seeds the first formation, from then on Raft's value rules",
+      "How much WAL an automatic failover may lose with synchronous_mode = off; used at bootstrap only, after which the replicated value applies",
   }),
 };
 
@@ -143,7 +143,7 @@ export const RAFT_SETTINGS = {
     key: "listen",
     type: ADDRESS_TYPE,
     default: "0.0.0.0:7400",
-    help: "Where this node takes in its peers",
+    help: "Where this node listens for its peers",
     aliases: [
       "raft.listen_addr",
       { name: "pgraft.listen_peer_urls", rewrite: addressFromUrl },
@@ -170,7 +170,7 @@ export const RAFT_SETTINGS = {
     key: "heartbeat_interval",
     type: durationType({ min: 10, max: MINUTE_MS }, "ms"),
     default: "100ms",
-    help: "How often a leader tells its peers that it is there",
+    help: "The interval between the leader's heartbeats",
     aliases: [
       "heartbeat_interval",
       "heartbeat_interval_ms",
@@ -220,7 +220,7 @@ export const RAFT_SETTINGS = {
     type: optionalType(PATH_TYPE, "no TLS"),
     default: "",
     help:
-      "The certificate chain that this node shows its peers, and they it, PEM; all between them is over TLS then",
+      "The certificate chain for mutual TLS with peers, PEM; all peer traffic then uses TLS",
     aliases: ["peer_cert_file", "pgraft.peer_cert_file"],
   }),
   tlsKey: setting({
@@ -243,7 +243,7 @@ export const RAFT_SETTINGS = {
     type: BOOLEAN_TYPE,
     default: "false",
     help:
-      "Whether peers without TLS are taken in and reached too, while a running cluster turns it on",
+      "Whether plaintext peer connections are allowed too, while a running cluster migrates to TLS",
   }),
 };
 
@@ -370,14 +370,14 @@ export const ROUTER_SETTINGS = {
     type: integerType({ min: 1, max: 1_000_000 }),
     default: "10000",
     help:
-      "How many sessions the router takes at most, those that wait among them",
+      "How many sessions the router accepts at most, including waiting ones",
   }),
   maxWaiting: setting({
     key: "max_waiting",
     type: integerType({ min: 0, max: 1_000_000 }),
     default: "2000",
     help:
-      "How many sessions may wait to be led to a node, half of them from one address",
+      "How many sessions may wait for a node, half of them from one address",
   }),
   maxLogins: setting({
     key: "max_logins",
@@ -396,13 +396,14 @@ export const ROUTER_SETTINGS = {
     key: "startup_timeout",
     type: durationType({ min: 100, max: HOUR_MS }, "ms"),
     default: "10s",
-    help: "How long a client may take until it has said who it is",
+    help: "How long a client may take to send its startup message",
   }),
   connectTimeoutMs: setting({
     key: "connect_timeout",
     type: durationType({ min: 10, max: 5 * MINUTE_MS }, "ms"),
     default: "2s",
-    help: "How long a node may take to take a session before another is tried",
+    help:
+      "How long a node may take to accept a session before another is tried",
   }),
   idleTimeoutMs: setting({
     key: "idle_timeout",
@@ -414,8 +415,7 @@ export const ROUTER_SETTINGS = {
     key: "stall_timeout",
     type: durationType({ min: 0, max: DAY_MS }, "ms"),
     default: "15min",
-    help:
-      "How long one side may take nothing that the other has sent; 0 is for ever",
+    help: "How long one side may leave the other's data unread; 0 is no limit",
   }),
   maxLagBytes: setting({
     key: "max_lag",
@@ -445,7 +445,7 @@ export const BRIDGE_SETTINGS = {
     type: BOOLEAN_TYPE,
     default: "true",
     help:
-      "Whether the extension pgraft is made in the database postgres, and upgraded, by itself",
+      "Whether the extension pgraft is created and upgraded automatically in the database postgres",
   }),
   listen: setting({
     key: "listen",

@@ -295,9 +295,9 @@ function repeats(
 ): string | null {
   const address = formatHostPort(member.address);
   for (const other of earlier) {
-    if (other.id === member.id) return `id ${member.id} stands there twice`;
+    if (other.id === member.id) return `id ${member.id} is listed twice`;
     if (formatHostPort(other.address) === address) {
-      return `${address} stands there twice`;
+      return `${address} is listed twice`;
     }
   }
   return null;

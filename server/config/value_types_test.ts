@@ -156,8 +156,8 @@ for (const [name, { type, allowed, refused }] of Object.entries(ROWS)) {
 Deno.test("the members type says which member is wrong", () => {
   const table: readonly (readonly [string, string])[] = [
     ["1@a:1, 2@", '"2@" is no member'],
-    ["1@a:1, 1@b:1", "id 1 stands there twice"],
-    ["1@a:1, 2@a:1", "a:1 stands there twice"],
+    ["1@a:1, 1@b:1", "id 1 is listed twice"],
+    ["1@a:1, 2@a:1", "a:1 is listed twice"],
   ];
   for (const [text, reason] of table) {
     assertEquals(MEMBERS_TYPE.parse(text), { ok: false, reason });

@@ -83,7 +83,7 @@ function identityOf(
   if (identity !== null) return identity;
   const what = authorization === null
     ? "A call over TCP needs a token, also from this machine"
-    : "The token does not count here";
+    : "The token is not valid on this node";
   throw new Problem("unauthorized", `${what}; ${rules.wayIn}`, {
     headers: {
       "www-authenticate": authorization === null

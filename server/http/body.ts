@@ -85,7 +85,7 @@ export function parseObject(text: string): Record<string, unknown> {
     throw new Problem("bad_request", "The body is not JSON");
   }
   if (!isObject(value)) {
-    throw new Problem("bad_request", "The body is no JSON object");
+    throw new Problem("bad_request", "The body is not a JSON object");
   }
   return value;
 }

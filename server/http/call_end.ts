@@ -81,7 +81,7 @@ export function requireTime(end: CallEnd): void {
   if (end.leftMs() > 0) return;
   throw new Problem(
     "no_quorum",
-    "The caller's time was over before this could begin; nothing happened",
+    "The client's timeout expired before the change could start; nothing happened",
   );
 }
 
@@ -102,7 +102,7 @@ export function problemOfCall(problem: Problem, end: CallEnd): Problem {
   if (!end.goesOn() || !NOTHING_HAPPENED.has(problem.code)) return problem;
   return new Problem(
     "outcome_unknown",
-    "Only the first step of this is committed: no leader took the next one. Look what there is, and repeat it",
+    "Only the first step of the change is committed: no leader accepted the next one. Check the cluster's state and repeat the request",
     { cause: problem },
   );
 }

@@ -162,7 +162,8 @@ async function answer(
   }
   if (match.kind === "other_methods") {
     const allow = match.allow.join(", ");
-    const detail = `The route does not know ${request.method}, but ${allow}`;
+    const detail =
+      `The route does not support ${request.method}; allowed: ${allow}`;
     throw new Problem("method_not_allowed", detail, { headers: { allow } });
   }
   const { route, params } = match;

@@ -81,7 +81,7 @@ function isEmpty(queue: Queue): boolean {
 
 /** A write that takes nothing would be tried for ever. */
 function advance(at: number, count: number): number {
-  if (count <= 0) throw new Error("The log's output takes nothing");
+  if (count <= 0) throw new Error("The log output accepted no bytes");
   return at + count;
 }
 

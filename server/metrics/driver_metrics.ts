@@ -7,7 +7,7 @@ function defineWork(
 ): Pick<Required<DriverObserver>, "persisted" | "applied" | "committed"> {
   const persist = registry.histogram({
     name: "pgraft_persist_duration_seconds",
-    help: "Time from a batch's handing over until it was on disk",
+    help: "Time to write a batch to disk",
     bounds: DISK_SECONDS,
   });
   const persisted = registry.counter({

@@ -28,7 +28,7 @@ function connections(peers: PeersStats): Reading[] {
 const METRICS: readonly ReadMetric<PeersStats>[] = [
   {
     name: "pgraft_peer_connected",
-    help: "Whether the stream from the peer (in) or to it (out) stands",
+    help: "Whether the stream from the peer (in) or to it (out) is established",
     type: "gauge",
     read: connections,
   },

@@ -28,12 +28,12 @@ function gauge(
 const METRICS: readonly ReadMetric<PostgresStatus>[] = [
   gauge(
     "pgraft_postgresql_epoch",
-    "The newest reign that was granted",
+    "The newest epoch that was granted",
     ({ epoch }) => epoch,
   ),
   gauge(
     "pgraft_postgresql_role",
-    "1 for what this node's PostgreSQL is",
+    "1 for the role of this node's PostgreSQL",
     ({ role }) =>
       ROLES.map((one) => ({ labels: { role: one }, value: +(one === role) })),
   ),
@@ -64,7 +64,7 @@ const METRICS: readonly ReadMetric<PostgresStatus>[] = [
   ),
   gauge(
     "pgraft_postgresql_last_gap_seconds",
-    "How long the last change of primary kept writers out",
+    "Write downtime of the last change of primary",
     ({ lastGapMs }) => lastGapMs === null ? null : lastGapMs / 1000,
   ),
 ];

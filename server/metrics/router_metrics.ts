@@ -37,7 +37,7 @@ const METRICS: readonly ReadMetric<LoopStats>[] = [
   metric(
     "gauge",
     "pgraft_router_opening",
-    "Clients that have not said yet who they are",
+    "Clients that have not sent their startup message yet",
     ({ opening }) => opening,
   ),
   metric(
@@ -50,13 +50,13 @@ const METRICS: readonly ReadMetric<LoopStats>[] = [
   metric(
     "gauge",
     "pgraft_router_longest_wait_seconds",
-    "How long the client waits that waits longest",
+    "Wait time of the longest-waiting client",
     ({ longestWaitMs }) => longestWaitMs / 1000,
   ),
   metric(
     "gauge",
     "pgraft_router_in_contact",
-    "Whether this node leads writers: it had contact with a majority an election timeout ago at most",
+    "Whether this node routes writers: it had contact with a majority within the election timeout",
     ({ isTrusted }) => +isTrusted,
   ),
   metric(
@@ -68,7 +68,7 @@ const METRICS: readonly ReadMetric<LoopStats>[] = [
   metric(
     "counter",
     "pgraft_router_accepted_total",
-    "Clients that have come",
+    "Accepted client connections",
     ({ accepted }) => accepted,
   ),
   metric(

@@ -15,7 +15,7 @@ const METRICS: readonly ReadMetric<readonly ServerView[]>[] = [
   {
     name: "pgraft_server_connections",
     help:
-      "Connections that are held to bounds: those of ports that others can reach, or that speak TLS",
+      "Open connections of listeners with limits: those that other machines can reach, or that use TLS",
     type: "gauge",
     read: (servers) =>
       servers.flatMap(({ name, stats }): Reading[] =>
@@ -26,7 +26,7 @@ const METRICS: readonly ReadMetric<readonly ServerView[]>[] = [
   },
   {
     name: "pgraft_server_connections_cut_total",
-    help: "Connections that were ended because they were over a bound",
+    help: "Connections that were closed for exceeding a limit",
     type: "counter",
     read: (servers) =>
       servers.flatMap(({ name, stats }): Reading[] =>
@@ -38,7 +38,7 @@ const METRICS: readonly ReadMetric<readonly ServerView[]>[] = [
   },
   {
     name: "pgraft_certificate_expiry_timestamp_seconds",
-    help: "When the certificate in use ends, as a Unix time",
+    help: "When the certificate in use expires, as a Unix time",
     type: "gauge",
     read: (servers) =>
       servers.flatMap(({ name, expiresAt }): Reading[] =>

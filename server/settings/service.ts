@@ -134,7 +134,7 @@ function enqueue(memory: Memory, run: () => Promise<void>): void {
   memory.work = memory.work.then(async () => {
     if (!memory.isStopped) await run();
   }).catch((error) => {
-    LOG.info("Settings could not be taken over yet", {
+    LOG.info("The pgraft.* settings could not be applied yet", {
       reason: messageOf(error),
     });
     if (!memory.isStopped) scheduleRead(memory, BUSY_DELAY_MS);
@@ -218,7 +218,7 @@ function reasonAgainst({ change }: SettingRow): string {
     case "inert":
       return change.why;
     default:
-      return "it can't be taken over";
+      return "it can't be applied";
   }
 }
 
@@ -292,7 +292,7 @@ function adopt(memory: Memory, cluster: ClusterSettings): void {
     electionTimeoutMs === live.electionTimeoutMs;
   if (isAsBefore) return;
   memory.live = { ...live, heartbeatIntervalMs, electionTimeoutMs };
-  LOG.info("All nodes have these times from now on", {
+  LOG.info("The Raft timing changed for all nodes", {
     heartbeatIntervalMs,
     electionTimeoutMs,
   });
@@ -382,5 +382,5 @@ function laterReason(
   const isRead = row.change.take(text, wish) === null;
   const shown = shownValue(row.value({ ...sourceOf(memory), live: wish }));
   if (isRead && shown === setting) return null;
-  return `"${text}" stands in this server's files, and all nodes have ${setting}: it was set elsewhere or later`;
+  return `"${text}" is set in this server's files, and all nodes have ${setting}: it was set elsewhere or later`;
 }

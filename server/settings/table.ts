@@ -76,7 +76,7 @@ const LIVE_ROWS: readonly SettingRow[] = [
       ),
     },
     value: ({ live }) => live.heartbeatIntervalMs,
-    description: "How often a leader tells its peers that it is there",
+    description: "The interval between the leader's heartbeats",
   },
   {
     name: "election_timeout",
@@ -125,13 +125,13 @@ const LIVE_ROWS: readonly SettingRow[] = [
       ),
     },
     value: ({ live }) => live.healthPeriodMs,
-    description: "How often the agent looks at the cluster's health",
+    description: "How often the agent checks the cluster's health",
   },
   {
     name: "health_verbose",
     change: { kind: "live", take: taking(BOOLEAN_TYPE, "healthVerbose") },
     value: ({ live }) => live.healthVerbose,
-    description: "Whether each of these looks is logged, not only news",
+    description: "Whether every health check is logged, not only changes",
   },
   {
     name: "metrics_enabled",
@@ -150,7 +150,7 @@ const LIVE_ROWS: readonly SettingRow[] = [
     change: { kind: "live", take: taking(BOOLEAN_TYPE, "forwardWrites") },
     value: ({ live }) => live.forwardWrites,
     description:
-      "Whether a write on another node than the leader is handed on to it, in place of an error",
+      "Whether a follower forwards writes to the leader instead of returning an error",
   },
 ];
 
@@ -222,7 +222,7 @@ const FILE_ROWS: readonly SettingRow[] = [
     "listen_peer_urls",
     "listen in [raft]",
     ({ config: { raft } }) => urlOf(raft, raft.listen),
-    "Where this node takes in its peers",
+    "Where this node listens for its peers",
   ),
   fromFile(
     "initial_advertise_peer_urls",
@@ -281,7 +281,7 @@ const SHOWN_ROWS: readonly SettingRow[] = [
   ),
   shown(
     "enabled",
-    "what switches pgraft off is pgraft ctl pause, or stopping its service",
+    "to switch pgraft off, use pgraft ctl pause or stop its service",
     () => true,
     "Always on",
   ),
@@ -296,7 +296,7 @@ function inert(
     name,
     change: { kind: "inert", why },
     value: () => value,
-    description: "A name of old",
+    description: "A legacy setting without effect",
   };
 }
 
@@ -314,7 +314,7 @@ const INERT_ROWS: readonly SettingRow[] = [
   inert(
     "initial_cluster_state",
     "new",
-    "[cluster] members founds, and join joins",
+    "set members in [cluster] to bootstrap a cluster, or join to join one",
   ),
   inert("max_log_entries", 10_000, "the log is cut by snapshot_count"),
   inert(

@@ -46,7 +46,11 @@ export function checkTls(
 ): X509Certificate {
   const chain = certificatesIn(material.cert);
   const [own] = chain;
-  if (!own) throw new TlsError(`${files.section}.tls_cert: there is none`);
+  if (!own) {
+    throw new TlsError(
+      `${files.section}.tls_cert: the file holds no certificate`,
+    );
+  }
   checkKey(files, own, material.key);
   checkDates(files, own, now);
   if (material.ca !== null) {
@@ -128,7 +132,7 @@ function checkChain(
   throw new TlsError(
     `${section}.tls_cert: the certificate of ${
       subjectOf(own)
-    } in ${cert} is foreign: ${issuer}, who signed it, is not in ${ca}, which holds ${
+    } in ${cert} is not trusted: its issuer ${issuer} is not in ${ca}, which holds ${
       authorities.map(subjectOf).join(" and ")
     }; use one that an authority there has signed, or add what is missing to one of the files`,
   );
@@ -164,7 +168,7 @@ function checkName(
   if (isNamed) return;
   const names = own.subjectAltName ?? "";
   const whom = names === ""
-    ? "names nobody among its subject alternative names"
+    ? "has no subject alternative names"
     : `is for ${names.replaceAll("IP Address:", "IP:")}`;
   throw new TlsError(
     `${section}.tls_cert: the certificate in ${cert} ${whom}, and others reach this node as ${host} (${setting}); issue one for ${

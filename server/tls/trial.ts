@@ -30,7 +30,7 @@ export async function tryTls(
     await shakeHands(server, material, isCaller);
   } catch (error) {
     throw new TlsError(
-      `${section}.tls_cert: the certificate in ${cert} would not be accepted by who trusts ${ca} (${
+      `${section}.tls_cert: the certificate in ${cert} would not be accepted by a client that trusts ${ca} (${
         messageOf(error)
       }); issue one anew, with a key and a signature that TLS 1.2 takes`,
       { cause: error },
@@ -59,7 +59,7 @@ async function shakeHands(
   const address = server.address();
   const port = typeof address === "object" ? address?.port ?? 0 : 0;
   const timer = setTimeout(
-    () => greeted.reject(new Error("no answer came")),
+    () => greeted.reject(new Error("the handshake timed out")),
     TRIAL_TIMEOUT_MS,
   );
   try {
