@@ -135,12 +135,12 @@ Deno.test("a node with another secret, name or directory is turned away, and say
       [
         "secret",
         { "cluster-secret-file": secret },
-        /Asking \S+ to be let in: .*the secrets of the two differ/,
+        /Requesting to join through \S+: .*the secrets of the two differ/,
       ],
       [
         "name",
         { "cluster-name": "another" },
-        /Asking \S+ to be let in: .*it belongs to another cluster/,
+        /Requesting to join through \S+: .*it belongs to another cluster/,
       ],
     ];
     for (const [at, [what, flags, pattern]] of cases.entries()) {

@@ -22,7 +22,7 @@ const RELEASED = "1cef3f5";
 const REPOSITORY = join(import.meta.dirname ?? ".", "..");
 /** How long nodes may take to start of a program that Deno has never run before. */
 const READY_TIMEOUT_MS = 60_000;
-const KNOWN = /The members know this node by a new key/;
+const KNOWN = /This node's member key was rotated/;
 
 async function run(program: string, ...args: string[]): Promise<boolean> {
   const command = new Deno.Command(program, {

@@ -60,7 +60,7 @@ const SCENARIOS: readonly Scenario[] = [
     ({ reign: { primary } }) => {
       const { agent, dataDir } = primary;
       const nice = niceOf(agent.process().pid);
-      const isTold = /may not run before others.*CAP_SYS_NICE/.test(
+      const isTold = /may not raise its scheduling priority.*CAP_SYS_NICE/.test(
         agent.output(),
       );
       assertEquals([nice, isTold], isTold ? [0, true] : [-19, false]);

@@ -67,7 +67,7 @@ export async function answer(
     return await answerSelect(context, statement, caller);
   }
   if (caller.asker !== "extension") {
-    throw new SqlProblem("42501", "Only the extension calls so");
+    throw new SqlProblem("42501", "Only the extension may use CALL");
   }
   const { operation } = statement;
   const known = { operation, changes: CHANGING.has(operation) };

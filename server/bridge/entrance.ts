@@ -152,7 +152,7 @@ async function readFirst(line: Line, maxBytes: number): Promise<First | null> {
       minor: code & 0xffff,
     };
   }
-  throw new LineError("The client asks for encryption again and again");
+  throw new LineError("The client sent too many encryption requests");
 }
 
 async function checkPassword(

@@ -53,7 +53,7 @@ export function healthOf(node: NodeContext): Health {
   }
   if (state?.paused) warnings.push("Failover is paused");
   if (ha && syncToJson(ha)?.degraded === true) {
-    warnings.push("Commits wait for nobody");
+    warnings.push("Replication is degraded: commits wait for no standby");
   }
   const unhealthy = new Set(
     errors.flatMap((text) => /node (\d+)/i.exec(text)?.[1] ?? []),

@@ -108,7 +108,9 @@ export function createLine(conn: Deno.Conn): Line {
     try {
       return await run();
     } catch (error) {
-      if (isLate) throw new LineError(`Nothing came in ${timeoutMs} ms`);
+      if (isLate) {
+        throw new LineError(`The client timed out after ${timeoutMs} ms`);
+      }
       throw error;
     } finally {
       clearTimeout(timer);

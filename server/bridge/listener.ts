@@ -40,7 +40,9 @@ export function takeIn(
     } catch (error) {
       // A client that goes in the middle is everyday.
       if (error instanceof LineError) {
-        LOG.info("A client was let go", { reason: messageOf(error) });
+        LOG.info("The SQL listener disconnected a client", {
+          reason: messageOf(error),
+        });
       }
     } finally {
       connections.now -= 1;
@@ -61,7 +63,7 @@ export function takeIn(
     }
   })().catch((error) => {
     if (!isStopping) {
-      LOG.error("The bridge takes nobody in any more", {
+      LOG.error("The SQL listener stopped accepting connections", {
         reason: messageOf(error),
       });
     }

@@ -220,7 +220,7 @@ async function outcomeOf(
     case "empty":
       return { kind, messages: [emptyQuery()], json: null, encoding: null };
     case "answer":
-      throw new SqlProblem("55000", "No call was brought along");
+      throw new SqlProblem("55000", "The startup message contained no call");
     case "set_encoding": {
       const encoding = statement.encoding.toUpperCase();
       if (asker !== "extension" && encoding !== "UTF8") {

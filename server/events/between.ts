@@ -76,7 +76,7 @@ function memberEvents(before: Picture, after: Picture): EventDraft[] {
     return old && (old.role !== one.role || old.address !== one.address);
   });
   const parts = [
-    ...added.map(({ id, role }) => `node ${id} came in as a ${role}`),
+    ...added.map(({ id, role }) => `node ${id} joined as a ${role}`),
     ...removed.map(({ id }) => `node ${id} was removed`),
     ...changed.map(({ id, role, address }) =>
       `node ${id} is a ${role} at ${address}`

@@ -175,7 +175,7 @@ function oneMemberEvents(
     events.push(
       is.away
         ? dataMember(id, "away", "was stopped and left its PostgreSQL running")
-        : dataMember(id, "back", "is back at its PostgreSQL"),
+        : dataMember(id, "back", "manages its PostgreSQL again"),
     );
   }
   if (!was?.leaving && is.leaving) {
@@ -183,7 +183,7 @@ function oneMemberEvents(
   }
   const tags = tagsToJson(is.tags);
   if (was && JSON.stringify(tagsToJson(was.tags)) !== JSON.stringify(tags)) {
-    const text = `Node ${id} has other tags`;
+    const text = `The tags of node ${id} changed`;
     events.push({ kind: "tags", text, fields: { id, tags } });
   }
   if ((was?.maintenance ?? false) !== is.maintenance) {

@@ -125,7 +125,7 @@ const CASES: readonly Case[] = [
       ],
     },
     want: [
-      "members: The members changed: node 4 came in as a learner, node 2 was removed, node 1 is a voter at 10.0.0.9:7400",
+      "members: The members changed: node 4 joined as a learner, node 2 was removed, node 1 is a voter at 10.0.0.9:7400",
     ],
   },
   {
@@ -196,7 +196,7 @@ const CASES: readonly Case[] = [
     })),
     want: [
       "data_member: Node 2 was stopped and left its PostgreSQL running",
-      "tags: Node 2 has other tags",
+      "tags: The tags of node 2 changed",
       "maintenance: Node 2 is under maintenance",
       "order: The restart of node 2 is refused: It is the primary",
     ],

@@ -96,7 +96,9 @@ async function drain(memory: Memory): Promise<void> {
     memory.retryMs = MIN_RETRY_MS;
   } catch (error) {
     if (memory.isStopped) return;
-    LOG.info("An operation is tried again", { reason: messageOf(error) });
+    LOG.info("Retrying a replicated SQL operation", {
+      reason: messageOf(error),
+    });
     memory.timer = memory.options.clock.after(memory.retryMs, () => {
       memory.timer = null;
       poke(memory);

@@ -73,7 +73,7 @@ async function endFormerRuns(own: OwnConnection): Promise<void> {
   // It says no both of one that goes on and of one that had just ended.
   const left = await own.run(FORMER_RUNS, [], TIMEOUT_MS);
   if (left.length === 0) return;
-  throw new Error("A session of a former try has not ended yet");
+  throw new Error("The session of an earlier attempt has not terminated yet");
 }
 
 /**

@@ -156,7 +156,7 @@ async function runOver(run: Run): Promise<Verdict> {
     } finally {
       await removeOperationRole(own).catch((error) => {
         // The next run begins with it.
-        LOG.debug("The role of an operation stays", {
+        LOG.debug("Could not drop the login role of an SQL operation", {
           reason: messageOf(error),
         });
       });

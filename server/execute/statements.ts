@@ -200,7 +200,7 @@ export function refusalOf(sql: string): string | null {
     if (pattern !== undefined) {
       return `${
         pattern.replace(" * ", " … ")
-      } can't run in a transaction of its own with what records it; run it on the primary itself`;
+      } can't run in a transaction that pgraft controls; run it on the primary itself`;
     }
     if (words[0] === "CLUSTER" && words.length === 1) {
       return "CLUSTER of all tables can't run in a transaction; name one";

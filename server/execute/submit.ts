@@ -69,7 +69,9 @@ export function submissionCommand(
 export function submissionIndex(result: Uint8Array): number {
   const answer: SqlResult = JSON.parse(new TextDecoder().decode(result));
   if (answer.kind === "queued") return answer.index;
-  const why = answer.kind === "refused" ? answer.why : "It was not taken";
+  const why = answer.kind === "refused"
+    ? answer.why
+    : "The SQL operation was not queued";
   throw new Problem("busy", why);
 }
 

@@ -59,7 +59,9 @@ export function keepExtension(options: KeeperOptions): ExtensionKeeper {
         instance,
         CONTROL_DATABASE,
       );
-      if (action === "standby") throw new Error("The server is a standby yet");
+      if (action === "standby") {
+        throw new Error("The server is still a standby");
+      }
       if (action === "created" || action === "upgraded") {
         LOG.info(`The extension was ${action}`, {
           version,
@@ -72,7 +74,7 @@ export function keepExtension(options: KeeperOptions): ExtensionKeeper {
       retryMs = MIN_RETRY_MS;
     } catch (error) {
       const reason = messageOf(error);
-      LOG.warning("The extension could not be made yet", { reason });
+      LOG.warning("Could not install the extension; retrying", { reason });
       plan(retryMs);
       retryMs = Math.min(2 * retryMs, MAX_RETRY_MS);
     }
@@ -103,20 +105,22 @@ async function putFiles(instance: Instance): Promise<boolean> {
   try {
     const { kind, directory, version } = await installFilesOf(instance);
     if (kind === "not_writable") {
-      const way = `root does with pgraft ctl extension files ${directory}`;
+      const way = `as root, run pgraft ctl extension files ${directory}`;
       if (version === null) {
         LOG.info(
-          `The functions are made as plain SQL: this node may not put the extension's files in place, which ${way}`,
+          `The functions are made as plain SQL: this node may not put the extension's files in place; ${way}`,
         );
       } else {
         LOG.warning(
-          `The extension's files are of version ${version}, and this node may not replace them by those of ${EXTENSION_VERSION}, which ${way}`,
+          `The extension's files are of version ${version}, and this node may not replace them by those of ${EXTENSION_VERSION}; ${way}`,
         );
       }
     }
     return true;
   } catch (error) {
-    LOG.debug("The extension's files wait", { reason: messageOf(error) });
+    LOG.debug("Could not install the extension's files yet", {
+      reason: messageOf(error),
+    });
     return false;
   }
 }

@@ -162,7 +162,7 @@ async function refuseBadCommand(path: string | null): Promise<void> {
   if (info?.isFile && ((info.mode ?? 0) & 0o111) !== 0) return;
   throw new InstanceError(
     "bad_setting",
-    `on_role_change in [postgresql] is ${path}, which is no program: chmod +x it, or correct the path`,
+    `on_role_change in [postgresql] is ${path}, which is not an executable file: chmod +x it, or correct the path`,
   );
 }
 

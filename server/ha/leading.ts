@@ -132,7 +132,7 @@ async function decideOnce(memory: Memory): Promise<void> {
     forward: false,
   });
   if (result.kind === "refused") {
-    LOG.info(`The state has passed a decision: ${result.why}`);
+    LOG.info(`The state machine refused a policy decision: ${result.why}`);
   }
   memory.poked = true;
 }

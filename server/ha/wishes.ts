@@ -248,7 +248,7 @@ async function whenReigning(
   if (phase.epoch === since) {
     throw new Problem(
       "conflict",
-      "The switchover was given up before the primary stopped; see /v1/explain",
+      "The switchover was cancelled before the primary stopped; see /v1/explain",
     );
   }
   const record = state.history.find(({ epoch }) => epoch === phase.epoch) ??
@@ -307,12 +307,12 @@ function whyNotOut(state: ClusterState, id: MemberId): string | null {
   const member = state.members.get(id);
   if (!member) return null;
   if (!isLeft(state, member)) {
-    return `Commits still count on node ${id}; see /v1/explain`;
+    return `Node ${id} is still part of a sync rule; see /v1/explain`;
   }
   // Before the last member is upgraded from pgraft 0.1.0 all know the same password.
   const isSure = member.excluded || state.systemId === null ||
     state.replicationPassword !== null;
   return isSure
     ? null
-    : `The primary has not put node ${id} out yet, which could go on to stream; see /v1/explain, or remove it with force`;
+    : `The primary has not cut off replication to node ${id} yet; see /v1/explain, or remove it with force`;
 }

@@ -133,7 +133,7 @@ async function open(
         const details = { subject, until: expiresAt.toISOString() };
         if (isOver) {
           LOG.error(
-            `The certificate for ${whose} has expired: connections that stand go on, new ones fail; put a renewed one in its place`,
+            `The certificate for ${whose} has expired: established connections continue, new ones fail; put a renewed one in its place`,
             details,
           );
         } else {
@@ -170,7 +170,7 @@ export function createTlsTeller(
       untold += 1;
       return;
     }
-    LOG.info(`A caller of ${whose} failed to begin TLS`, {
+    LOG.info(`An incoming TLS handshake for ${whose} failed`, {
       reason: why,
       ...untold === 0 ? {} : { more: untold },
     });

@@ -161,10 +161,12 @@ export async function joinCluster(
     if (!where) break;
     try {
       entry.hear(await askToJoin(http, where, order, signal));
-      entry.progress(`Let in by ${where}; waiting to hear from the leader`);
+      entry.progress(`Join accepted by ${where}; waiting for the leader`);
     } catch (error) {
       if (signal.aborted) break;
-      entry.progress(`Asking ${where} to be let in: ${messageOf(error)}`);
+      entry.progress(
+        `Requesting to join through ${where}: ${messageOf(error)}`,
+      );
     }
     await pause(clock, JOIN_INTERVAL_MS, signal);
   }

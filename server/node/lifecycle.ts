@@ -423,7 +423,7 @@ async function introduce(node: Node): Promise<void> {
       await raft.proposeOperation({ kind: "config_change", data });
       return;
     } catch (error) {
-      LOG.debug("Could not tell the others about this node yet", {
+      LOG.debug("Could not publish this node's member info yet", {
         reason: messageOf(error),
       });
       await whenChanged(node, INTRODUCE_INTERVAL_MS);
@@ -445,7 +445,7 @@ async function announceAddress(node: Node): Promise<void> {
     incarnation,
     address,
   }, NO_END);
-  LOG.info("Told the others where this node is now", { address });
+  LOG.info("Published this node's new address", { address });
 }
 
 /** Waits for a change in the group, a while at most. */

@@ -51,7 +51,7 @@ export function markRemoved(node: MemberNode): void {
   writeRemoval(node.config.node.dataDir, node.identity.incarnation).catch((
     error,
   ) =>
-    LOG.warning("Could not keep that the node was removed", {
+    LOG.warning("Could not save this node's removal to disk", {
       reason: messageOf(error),
     })
   );
@@ -70,7 +70,7 @@ export async function registerKey(node: MemberNode): Promise<void> {
     try {
       if (knowsKeys(node)) await renewOwnKey(node, NO_END);
     } catch (error) {
-      LOG.debug("Could not have this node's key listed yet", {
+      LOG.debug("Could not register this node's key yet", {
         reason: messageOf(error),
       });
     }
@@ -127,7 +127,7 @@ async function renewOwnKey(node: MemberNode, end: CallEnd): Promise<void> {
   const key = await node.access.keyRing().next(listedKey(node));
   const order = { kind: "rekey", id, key } as const;
   await giveOrder(node.relay.http(), node.raft, id, order, end);
-  LOG.info("The members know this node by a new key");
+  LOG.info("This node's member key was rotated");
 }
 
 /**
@@ -169,7 +169,7 @@ async function letNewcomersIn(node: MemberNode): Promise<void> {
   } catch (error) {
     // This node may be the one that is out.
     LOG.warning(
-      "The cluster lets no new node in: run pgraft ctl secret rotate on a member",
+      "Joins to the cluster are still blocked: run pgraft ctl secret rotate on a member",
       { reason: messageOf(error) },
     );
   }

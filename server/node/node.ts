@@ -268,7 +268,7 @@ function observerOf(
       kind: "snapshot",
       text: what === "taken"
         ? `A snapshot of ${sizeBytes} bytes was taken`
-        : `The leader's snapshot of ${sizeBytes} bytes was taken in`,
+        : `The leader's snapshot of ${sizeBytes} bytes was installed`,
       fields: { what, size_bytes: sizeBytes },
     });
   return {
@@ -325,7 +325,7 @@ function makeTransport(node: Node): HttpTransport {
       }
       // Until it has heard of this node: it founds the cluster, or is a moment behind.
       if (reason === "unknown_member") return;
-      LOG.warning("A node refuses this one", { peer, reason });
+      LOG.warning("A peer refused this node's connection", { peer, reason });
     },
     onTrouble: (peer, what) => LOG.info(what, { peer }),
     onNote: (_peer, data) => node.ha?.takeNote(data),

@@ -112,7 +112,7 @@ async function search(
     try {
       const roster = await askMembers(relay.http(), member, signal);
       if (roster.index <= index) continue;
-      LOG.info("The members have changed, as one of them says", {
+      LOG.info("A peer reported a newer member list", {
         peer: member.id,
         members: roster.members.map(({ id }) => id).join(", "),
       });
@@ -120,7 +120,7 @@ async function search(
       break;
     } catch (error) {
       const reason = messageOf(error);
-      LOG.debug("Could not ask who the members are", {
+      LOG.debug("Could not fetch the member list from a peer", {
         peer: member.id,
         reason,
       });

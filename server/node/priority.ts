@@ -14,7 +14,7 @@ export function raisePriority(nice: number): void {
   const refused = setNice(nice);
   if (refused !== null) {
     return LOG.info(
-      "This node may not run before others, so PostgreSQL's sessions can delay it: " +
+      "This node may not raise its scheduling priority, so PostgreSQL's sessions can delay it: " +
         "grant it CAP_SYS_NICE, or set nice = 0 in [node]",
       { why: refused },
     );

@@ -101,7 +101,7 @@ export function describeSurvey(survey: Survey): string[] {
   }
   if (lostVoters > voters.length / 2) {
     lines.push(
-      `What ${lost} did without it, if they went on, is given up`,
+      `Any writes that ${lost} committed without node ${id} will be discarded`,
     );
   }
   return lines;

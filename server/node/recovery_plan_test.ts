@@ -99,7 +99,7 @@ Deno.test("all others must be named, and nobody else", () => {
 Deno.test("what the others may have is said before anything is done", () => {
   const standby = describeSurvey(survey()).join("\n");
   assertMatch(standby, /may be missing here: node 1 needs 1 of 2, 3/);
-  assertMatch(standby, /What nodes 1, 3 did without it/);
+  assertMatch(standby, /writes that nodes 1, 3 committed without node/);
   const primary = describeSurvey(survey({ id: 1 })).join("\n");
   assertMatch(primary, /it has every commit/);
 });

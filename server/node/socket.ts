@@ -89,7 +89,7 @@ async function clearWay(path: string): Promise<void> {
   }
   if (!found.isSocket) {
     throw new Error(
-      `api.socket is ${path}, where something else is: move it away, or choose another path`,
+      `api.socket is ${path}, which exists and is not a socket: move it away, or choose another path`,
     );
   }
   const owner = await whoListens(path);

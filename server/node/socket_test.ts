@@ -72,7 +72,7 @@ Deno.test("what is no socket is left where it is", () =>
     await assertRejects(
       () => serveSocket(configOf(path, null), answer),
       Error,
-      "where something else is",
+      "which exists and is not a socket",
     );
     assertEquals(await Deno.readTextFile(path), "somebody's");
   }));

@@ -351,6 +351,6 @@ function tcpOf(
   throw new Error(
     `bridge.listen is ${
       formatHostPort(listen)
-    }, and there is no api.token_file whose token would let anybody in`,
+    }, and there is no api.token_file to authenticate its clients`,
   );
 }

@@ -48,7 +48,7 @@ export async function openTokens(
     take: (found) => {
       tokens = found;
       for (const listener of listeners) listener();
-      LOG.info("New tokens are in use; the old ones are not taken any more");
+      LOG.info("New tokens are in use; the old ones are no longer accepted");
     },
     failed: (why) => LOG.error(`${why}; the tokens read before stay in use`),
   });

@@ -75,7 +75,7 @@ export async function follow(path: string, trusted: Trusted): Promise<Way> {
     at = next;
     left = rest;
   }
-  throw new Error(`"${path}" leads through links in a circle: correct them`);
+  throw new Error(`"${path}" contains a loop of symbolic links: correct them`);
 }
 
 function partsOf(path: string): string[] {

@@ -262,7 +262,7 @@ async function serve(
     return await takeOrder(service, decodeJson(body) as OrderCall, caller);
   }
   if (!caller.isMember) {
-    const detail = `Node ${caller.id} is no member: it may only ask to be one`;
+    const detail = `Node ${caller.id} is not a member: it may only ask to join`;
     throw new Problem("forbidden", detail);
   }
   switch (name) {
@@ -296,7 +296,7 @@ async function takeOrder(
   const end = endOf(call);
   refuseForOthers(order, caller);
   const raft = service.raft();
-  if (!raft) throw new Problem("no_quorum", "The node takes no part yet");
+  if (!raft) throw new Problem("no_quorum", "The node has not joined yet");
   const leads = raft.status().leaderId === service.id;
   if (leads || !mayForward) await executeOrder(raft, order, end);
   else await giveOrder(service.http(), raft, service.id, order, end);

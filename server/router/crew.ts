@@ -205,7 +205,7 @@ async function grow(life: Life): Promise<void> {
       listen: { read_write: null, read_only: null },
     });
   } catch (error) {
-    LOG.warning("The router gets no further thread", {
+    LOG.warning("The router could not start another thread", {
       reason: messageOf(error),
     });
   }

@@ -14,7 +14,9 @@ import {
  */
 export function mergeStats(parts: readonly LoopStats[]): LoopStats {
   const [first] = parts;
-  if (first === undefined) throw new Error("A router has a loop");
+  if (first === undefined) {
+    throw new Error("There are no router statistics to merge");
+  }
   const sum = (of: (part: LoopStats) => number): number =>
     parts.reduce((total, part) => total + of(part), 0);
   const most = (of: (part: LoopStats) => number): number =>

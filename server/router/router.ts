@@ -157,7 +157,11 @@ export async function startRouter(
     setDrained: (isDrained) => {
       life.isDrained = isDrained;
       life.crew?.order({ kind: "drain", isDrained });
-      LOG.info(isDrained ? "Takes no new sessions" : "Takes sessions again");
+      LOG.info(
+        isDrained
+          ? "The router is drained and accepts no new sessions"
+          : "The router accepts sessions again",
+      );
       return askStats(life);
     },
     stop: async () => {
@@ -184,7 +188,9 @@ async function begin(life: Life): Promise<LoopPorts> {
   void crew.ended.then((why) => {
     life.crew = null;
     if (life.isStopping) return;
-    LOG.error("The router has ended and is started again", { reason: why });
+    LOG.error("The router stopped unexpectedly and is restarting", {
+      reason: why,
+    });
     beginAgain(life);
   });
   return crew.ports;
@@ -307,7 +313,7 @@ function isLive({ ports, isStopping }: Life, epoch: Epoch): boolean {
 async function askStats(life: Life): Promise<LoopStats> {
   const { crew, askers, ports } = life;
   if (!crew || askers.size >= MAX_ASKERS) {
-    throw new Error("The router does not run; it is started again");
+    throw new Error("The router is restarting or overloaded; try again");
   }
   const { promise, resolve, reject } = Promise.withResolvers<LoopStats>();
   const sequence = ++life.sequence;

@@ -46,7 +46,7 @@ function indexOf(args: readonly Argument[]): number {
 function unknown(index: number): SqlProblem {
   return new SqlProblem(
     "P0002",
-    `There is no operation ${index}, or it is too long ago`,
+    `There is no operation ${index}, or it is no longer retained`,
   );
 }
 

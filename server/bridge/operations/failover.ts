@@ -19,7 +19,10 @@ import { nameOf } from "./state.ts";
 export function haOf({ node }: BridgeContext): HighAvailability {
   const ha = node.ha();
   if (ha) return ha;
-  throw new Problem("no_quorum", node.waitingFor() ?? "The node takes no part");
+  throw new Problem(
+    "no_quorum",
+    node.waitingFor() ?? "The node has not joined the cluster yet",
+  );
 }
 
 function recordRow(record: HistoryRecord): Record<string, unknown> {

@@ -62,7 +62,7 @@ function requireOwn(
     `This is node ${node.id} at ${node.raftAddress}, not node ${id} at ${
       formatHostPort(given)
     }`,
-    "What a node is stands in its pgraft.conf; restart pgraft serve after a change.",
+    "A node's id and address are set in its pgraft.conf; restart pgraft serve after a change.",
   );
 }
 
@@ -145,7 +145,7 @@ async function identityOf(
     throw new SqlProblem(
       "08001",
       `No node ${id} answers at ${address}: ${messageOf(error)}`,
-      "Start pgraft serve there first, with join naming a member of this cluster; it then comes in by itself.",
+      "Start pgraft serve there first, with join naming a member of this cluster; the node then joins automatically.",
     );
   }
 }

@@ -292,7 +292,7 @@ export function refuse(
 ): void {
   loop.counters.refused[reason] += 1;
   const refusal = refusalOf(loop, session, reason, detail);
-  logLine(loop, "info", "A client was turned away", {
+  logLine(loop, "info", "The router refused a client", {
     client: session.from,
     door: session.door,
     reason,
@@ -394,12 +394,12 @@ function refusalOf(
         code: "28000",
         message: detail,
         hint:
-          "The router holds the client's own address against the rules in [postgresql.hba] of its node.",
+          "The router checks the client's own address against the rules in [postgresql.hba] of its node.",
       };
     case "bad_startup":
       return {
         code: "08P01",
-        message: `pgraft: this is no client of PostgreSQL: ${detail}`,
+        message: `pgraft: not a PostgreSQL client: ${detail}`,
         hint: "",
       };
     case "startup_timeout":

@@ -252,7 +252,12 @@ function takeHanded(loop: Loop): void {
 function pauseAccepting(loop: Loop): void {
   loop.pausedUntilMs = loop.nowMs + PAUSE_MS;
   for (const fd of loop.listeners.keys()) loop.poller.change(fd, 0);
-  logLine(loop, "warning", "No more files may be open: clients wait", {});
+  logLine(
+    loop,
+    "warning",
+    "Too many open files: the router pauses accepting clients",
+    {},
+  );
 }
 
 function resumeAccepting(loop: Loop): void {

@@ -206,7 +206,7 @@ function listenAt(
   const { call } = libc;
   const where = `${address.host} port ${address.port}`;
   const bytes = encodeAddress(address);
-  if (bytes === null) throw new ListenError(`${where} is no address`);
+  if (bytes === null) throw new ListenError(`${where} is not an IP address`);
   const fd = open(bytes);
   set(fd, SOL_SOCKET, SO_REUSEADDR, 1);
   const isBound = call.bind(fd, bytes, bytes.length) === 0;

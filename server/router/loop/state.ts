@@ -330,7 +330,7 @@ export function cutSession(
   const { from, target, door } = session;
   endSession(loop, session);
   const level = reason === "cancelled_wait" ? "warning" : "debug";
-  logLine(loop, level, "A session was ended", {
+  logLine(loop, level, "The router terminated a session", {
     client: from,
     door,
     member: target?.member ?? 0,

@@ -40,7 +40,7 @@ export interface RouteTable {
 export const EMPTY_TABLE: RouteTable = {
   epoch: 0,
   primary: null,
-  why: "This node takes no part in its cluster yet",
+  why: "This node has not joined its cluster yet",
   standbys: [],
   fallback: null,
   readers: [],

@@ -33,21 +33,23 @@ export function readOpening(bytes: Uint8Array): Opening {
   if (bytes[0] === TLS_HANDSHAKE) return { kind: "tls" };
   if (bytes.length < 8) {
     const isOdd = bytes.length >= 2 && (bytes[0] !== 0 || bytes[1] !== 0);
-    return isOdd ? bad("it is no startup packet") : { kind: "partial" };
+    return isOdd ? bad("invalid startup packet") : { kind: "partial" };
   }
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
   const size = view.getUint32(0);
   const code = view.getUint32(4);
   if (size < 8 || size > MAX_STARTUP_BYTES) {
-    return bad(`a startup packet of ${size} bytes is none`);
+    return bad(`invalid startup packet length: ${size} bytes`);
   }
   switch (code) {
     case SSL_REQUEST:
     case GSS_REQUEST:
-      return size === 8 ? { kind: "encryption" } : bad("its length is wrong");
+      return size === 8
+        ? { kind: "encryption" }
+        : bad("invalid request length");
     case CANCEL_REQUEST:
       if (size < MIN_CANCEL_BYTES || size > MAX_CANCEL_BYTES) {
-        return bad("its length is wrong");
+        return bad("invalid request length");
       }
       if (bytes.length < size) return { kind: "partial" };
       return {
