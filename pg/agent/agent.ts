@@ -180,7 +180,7 @@ async function watchAlone(body: Body): Promise<void> {
     if (!isOpen || !isFenced(body.options.ports.state(), view)) return;
     body.options.log(
       "warning",
-      "Closing: nobody acknowledges, no leader is known",
+      "Closing PostgreSQL to clients: no standby confirms commits and there is no Raft leader",
     );
     await closeServer(body);
   } catch (error) {

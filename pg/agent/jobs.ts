@@ -155,7 +155,10 @@ export function endStaleJob(body: Body): void {
   if (job === null || jobAbort.signal.aborted) return;
   const stillMs = clock.nowMs() - jobMovedAtMs;
   if (!isJobStale(ports.state(), job, stillMs)) return;
-  log("warning", `Ending a ${job.kind} that stands still: another reigns now`);
+  log(
+    "warning",
+    `Ending a ${job.kind} that has stalled: a newer epoch has begun`,
+  );
   jobAbort.abort();
 }
 
@@ -226,8 +229,8 @@ async function noteLoss(
   log(
     "warning",
     given
-      ? "Giving up what nobody else has"
-      : "Giving up what nobody else has; how much could not be counted",
+      ? "Discarding WAL that the new primary does not have"
+      : "Discarding WAL that the new primary does not have; how much could not be counted",
     { bytes, commits },
   );
   await ports.propose({ type: "gave_up", id, epoch, bytes, commits });

@@ -23,7 +23,10 @@ export async function takeLeave(
   if (body.view?.server.kind !== "primary") return;
   const leaving = onStop === "keep" ? setAway(body, true) : handOver(body);
   const bounded = leaving.catch((error) => {
-    body.options.log("info", `Going without a word: ${messageOf(error)}`);
+    body.options.log(
+      "info",
+      `Could not announce the shutdown: ${messageOf(error)}`,
+    );
   });
   await Promise.race([bounded, pauseFor(body, LEAVE_TIMEOUT_MS)]);
 }
@@ -45,7 +48,7 @@ async function handOver(body: Body): Promise<void> {
     atMs: wallMs,
   });
   await until(body, {
-    what: "another member reigns",
+    what: "another member is the primary",
     timeoutMs: LEAVE_TIMEOUT_MS,
     everyMs: LEAVE_POLL_MS,
     holds: () => Promise.resolve(ports.state().phase.kind === "open"),

@@ -281,7 +281,8 @@ async function lookAtServer(body: Body): Promise<ServerView> {
       return { kind: "hung", detail };
     }
     if (isUnseenStandby(error) && !body.isLowering) {
-      const detail = "A promotion was cut short, and it lets nobody in";
+      const detail =
+        "A promotion was interrupted, and PostgreSQL accepts no connections";
       return { kind: "hung", detail };
     }
     if (watch.failing?.reason === "postmaster_hung") {

@@ -26,7 +26,10 @@ export async function promoteLowered(
   await configureStart(body);
   const names = await instance.settingsToLower();
   if (names.length === 0) return false;
-  log("info", `Starting anew on the way, to lower ${names.join(", ")}`);
+  log(
+    "info",
+    `Restarting PostgreSQL during the promotion to lower ${names.join(", ")}`,
+  );
   body.isLowering = true;
   try {
     await instance.promoteLowered({ timeline, timeoutMs: LOWER_TIMEOUT_MS });

@@ -62,11 +62,11 @@ function whyNot(
   { kind, inPlace, atMs }: MemberOrder,
 ): string | null {
   if (ports.wallMs() - atMs > MAX_AGE_MS) {
-    return "It was asked for too long ago; ask again";
+    return "The task has expired; request it again";
   }
   if (view?.server.kind !== "primary") return null;
   if (kind === "reinit") {
-    return "It is the primary, whose data is what others copy";
+    return "The primary cannot be reinitialized: it is the source of all clones";
   }
   return kind === "restart" && !inPlace
     ? "It is the primary by now; ask again"

@@ -17,7 +17,7 @@ export async function until(
   const deadlineMs = clock.nowMs() + timeoutMs;
   while (!await holds()) {
     if (stopping.signal.aborted || clock.nowMs() > deadlineMs) {
-      throw new Error(`Not so after ${timeoutMs} ms: ${what}`);
+      throw new Error(`Timed out after ${timeoutMs} ms waiting until ${what}`);
     }
     const { promise, resolve } = Promise.withResolvers<void>();
     clock.after(everyMs, resolve);

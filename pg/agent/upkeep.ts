@@ -57,7 +57,7 @@ export async function liftShortage(body: Body): Promise<void> {
     if (!view.server.streaming) await resumeReplay(body);
     return;
   }
-  const why = `Its primary has more of ${short.join(", ")}`;
+  const why = `The primary has higher values of ${short.join(", ")}`;
   await stopServer(body, "fast", why);
 }
 

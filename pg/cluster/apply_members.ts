@@ -59,8 +59,10 @@ function retireShared(state: ClusterState): ClusterState {
 export function enter(state: ClusterState, command: EnterCommand): Change {
   const { id, incarnation, replaces, epoch } = command;
   const member = state.members.get(id);
-  if (!member) return "It is no member";
-  if (member.incarnation !== replaces) return "It has another copy by now";
+  if (!member) return "The node is not a member";
+  if (member.incarnation !== replaces) {
+    return "The member's data directory has changed meanwhile";
+  }
   const { phase } = state;
   const isReigning = phase.kind === "granted" || phase.kind === "open";
   if (!isReigning || phase.epoch !== epoch) return "That epoch is over";
@@ -71,14 +73,16 @@ export function enter(state: ClusterState, command: EnterCommand): Change {
 /** Has a member count for n. */
 export function count(state: ClusterState, { id }: CountCommand): Change {
   const member = state.members.get(id);
-  if (!member || member.counted) return "It counts already, or is no member";
+  if (!member || member.counted) {
+    return "The node is already in the quorum or is not a member";
+  }
   return patchMember(state, id, { ...member, counted: true });
 }
 
 /** Prepares the removal of a member. */
 export function leave(state: ClusterState, { id }: LeaveCommand): Change {
   const member = state.members.get(id);
-  if (!member) return "It is no member";
+  if (!member) return "The node is not a member";
   if (currentPrimary(state)?.id === id) {
     return "It is the primary; switch over first";
   }
@@ -88,7 +92,7 @@ export function leave(state: ClusterState, { id }: LeaveCommand): Change {
 /** Removes a member, once no rule names it. */
 export function forget(state: ClusterState, { id }: ForgetCommand): Change {
   const member = state.members.get(id);
-  if (!member) return "It is no member";
+  if (!member) return "The node is not a member";
   const { incarnation } = member;
   if (incarnation !== null && isNamed(state, { id, incarnation })) {
     return "A rule still names it";
@@ -101,8 +105,12 @@ export function forget(state: ClusterState, { id }: ForgetCommand): Change {
 /** Notes that a member that is to leave has no way to the data any more. */
 export function exclude(state: ClusterState, { id }: ExcludeCommand): Change {
   const member = state.members.get(id);
-  if (!member || member.excluded) return "It is no member, or excluded";
-  if (!isLeft(state, member)) return "It does not leave, or a rule names it";
+  if (!member || member.excluded) {
+    return "The node is not a member or is already excluded";
+  }
+  if (!isLeft(state, member)) {
+    return "The member is not leaving, or a sync rule still names it";
+  }
   return patchMember(state, id, { ...member, excluded: true });
 }
 
@@ -112,14 +120,14 @@ export function away(
   { id, away: isAway }: AwayCommand,
 ): Change {
   const member = state.members.get(id);
-  if (!member) return "It is no member";
+  if (!member) return "The node is not a member";
   return patchMember(state, id, { ...member, away: isAway });
 }
 
 /** Takes an operator's word on a member. */
 export function tags(state: ClusterState, command: TagsCommand): Change {
   const member = state.members.get(command.id);
-  if (!member) return "It is no member";
+  if (!member) return "The node is not a member";
   const why = whyNoCascade(state, command);
   if (why !== null) return why;
   return patchMember(state, command.id, { ...member, tags: command.tags });
@@ -138,7 +146,7 @@ function whyNoCascade(
   const isChained = source.tags.cascadeFrom !== null ||
     [...members.values()].some(({ tags }) => tags.cascadeFrom === id);
   return isChained
-    ? "Who streams from another standby must be streamed from by none"
+    ? "A standby with cascade_from cannot be the source of another standby: clear cascade_from on one of them"
     : null;
 }
 
@@ -169,7 +177,7 @@ export function maintenance(
   command: MaintenanceCommand,
 ): Change {
   const member = state.members.get(command.id);
-  if (!member) return "It is no member";
+  if (!member) return "The node is not a member";
   if (command.maintenance && currentPrimary(state)?.id === command.id) {
     return "It is the primary; switch over first";
   }
@@ -183,7 +191,7 @@ export function order(
   { id, kind, inPlace, atMs }: OrderCommand,
 ): Change {
   const member = state.members.get(id);
-  if (!member) return "It is no member";
+  if (!member) return "The node is not a member";
   const number = state.lastOrder + 1;
   const next = { number, kind, inPlace, atMs, outcome: null };
   return {
@@ -199,7 +207,7 @@ export function fulfil(
 ): Change {
   const member = state.members.get(id);
   if (!member?.order || member.order.number !== number) {
-    return "It was asked for something else by now";
+    return "A newer task has replaced this one";
   }
   const done = { ...member.order, outcome };
   return patchMember(state, id, { ...member, order: done });

@@ -34,24 +34,24 @@ Deno.test("a member leaves by steps: no rule names it, then it is forgotten (R18
   const forget = { type: "forget", id: 3 } as const;
   assertMatch(refused(openState(), forget), /still names/);
   assertMatch(refused(openState(), { type: "leave", id: 1 }), /switch over/);
-  assertMatch(refused(openState(), { type: "leave", id: 9 }), /no member/);
+  assertMatch(refused(openState(), { type: "leave", id: 9 }), /not a member/);
   const leaving = done(openState(), { type: "leave", id: 3 });
   assertEquals(leaving.members.get(3)?.leaving, true);
   assertMatch(refused(leaving, forget), /still names/);
   const free = done(openState({ rules: [rule([2], 1)] }), forget);
   assertEquals([...free.members.keys()], [1, 2]);
-  assertMatch(refused(free, forget), /no member/);
+  assertMatch(refused(free, forget), /not a member/);
 });
 
 Deno.test("a member is put out when it is to leave and no rule names it (R18)", () => {
   const exclude = { type: "exclude", id: 3 } as const;
-  assertMatch(refused(openState({ rules: [] }), exclude), /does not leave/);
+  assertMatch(refused(openState({ rules: [] }), exclude), /is not leaving/);
   const leaving = done(openState(), { type: "leave", id: 3 });
-  assertMatch(refused(leaving, exclude), /a rule names it/);
+  assertMatch(refused(leaving, exclude), /rule still names it/);
   const free = done({ ...leaving, rules: [rule([2], 1)] }, exclude);
   assertEquals(free.members.get(3)?.excluded, true);
   assertMatch(refused(free, exclude), /excluded/);
-  assertMatch(refused(free, { ...exclude, id: 9 }), /no member/);
+  assertMatch(refused(free, { ...exclude, id: 9 }), /not a member/);
 });
 
 Deno.test("the password that all share counts until every member has its own", () => {
@@ -105,7 +105,7 @@ Deno.test("words on members need the member", () => {
     { type: "order", id: 9, kind: "reload", inPlace: false, atMs: 0 },
   ];
   for (const command of commands) {
-    assertMatch(refused(openState(), command), /no member/);
+    assertMatch(refused(openState(), command), /not a member/);
   }
   assertMatch(refused(openState(), { type: "count", id: 1 }), /already/);
   const away = done(openState(), { type: "away", id: 1, away: true });
@@ -136,7 +136,7 @@ Deno.test("a member has one order at a time, and an outcome belongs to its order
     atMs: 5,
     outcome: null,
   });
-  assertMatch(refused(asked, fulfil(1)), /something else/);
+  assertMatch(refused(asked, fulfil(1)), /newer task/);
   const carriedOut = done(asked, fulfil(2));
   assertEquals(carriedOut.members.get(2)?.order?.outcome, outcome);
 });

@@ -252,7 +252,7 @@ function refuseUncovered(
     case "forced":
       return phase.kind === "sealing" && phase.attempt.kind === "forced"
         ? null
-        : "Nobody gave leave to lose data";
+        : "No operator has allowed data loss";
   }
 }
 

@@ -158,8 +158,8 @@ Deno.test("data may be given up in mode off and by a forced attempt only (R30, R
   const time = grantCommand({ coverage: "time", sealed: [] });
   const forced = grantCommand({ coverage: "forced", sealed: [] });
   assertMatch(refused(sealingState(), time), /Mode off only/);
-  assertMatch(refused(sealingState(), forced), /Nobody gave leave/);
-  assertMatch(refused(sealingState({ mode: "off" }), forced), /Nobody/);
+  assertMatch(refused(sealingState(), forced), /allowed data loss/);
+  assertMatch(refused(sealingState({ mode: "off" }), forced), /No operator/);
   const off = done(sealingState({ mode: "off" }), time);
   assertEquals(off.rules.length, 2);
   const given = done(

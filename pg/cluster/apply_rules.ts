@@ -41,7 +41,7 @@ export function retireRules(
   }
   const granted = grantOf(state, epoch);
   if (!granted || !isSameCopy(granted.winner, primary)) {
-    return "Another is primary";
+    return "Another member is the primary";
   }
   if (newestRule(state)?.number !== rule) return "The rule has changed again";
   return { ...state, rules: state.rules.slice(-1) };

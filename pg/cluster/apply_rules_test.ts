@@ -80,10 +80,10 @@ Deno.test("a new copy enters in the reign that it was told of, and never for the
   assertEquals(state.members.get(3), member(3, { incarnation: 31 }));
   // The rule goes on to name the old one, and the new one does not cover it.
   assertEquals(state.rules, openState().rules);
-  assertMatch(refused(state, enter), /another copy/);
+  assertMatch(refused(state, enter), /data directory has changed/);
   assertMatch(refused(openState(), { ...enter, epoch: 2 }), /epoch is over/);
   assertMatch(refused(sealingState(), enter), /epoch is over/);
-  assertMatch(refused(openState(), { ...enter, id: 9 }), /no member/);
+  assertMatch(refused(openState(), { ...enter, id: 9 }), /not a member/);
   assertMatch(
     refused(openState(), { ...enter, id: 1, replaces: 10 }),
     /the primary/,

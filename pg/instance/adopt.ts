@@ -135,6 +135,6 @@ async function single(
   throw commandFailed(
     `Preparing the database in "${place.dataDir}"`,
     { ...result, stdout: "" },
-    "Mend that; it is tried again",
+    "Fix the cause; pgraft will retry",
   );
 }

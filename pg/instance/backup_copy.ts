@@ -177,7 +177,9 @@ async function take(
   if (copy.failure !== null) throw copy.failure;
   const isEarly = ["begin", "failed", "wait"].includes(frame.type);
   if (!copy.hasBegun && !isEarly) {
-    throw new BackupFormatError("It does not begin as a backup does");
+    throw new BackupFormatError(
+      "The backup stream does not start with a begin frame",
+    );
   }
   switch (frame.type) {
     case "wait":
@@ -277,7 +279,9 @@ export async function writeBackup(
       isWhole = true;
       return;
     }
-    throw new BackupFormatError("It ended before its end");
+    throw new BackupFormatError(
+      "The backup stream ended before its last frame",
+    );
   } catch (error) {
     throw asDiskFull(error, staging);
   } finally {

@@ -112,5 +112,7 @@ export async function* decodeBackup(
     }
     held = joined.subarray(at);
   }
-  if (held.length > 0) throw new BackupFormatError("It ends within a frame");
+  if (held.length > 0) {
+    throw new BackupFormatError("The backup stream ends within a frame");
+  }
 }

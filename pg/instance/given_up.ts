@@ -77,7 +77,7 @@ export async function countGivenUp(
     const isUnreadable = /could not (open|locate|find file|read)/.test(stderr);
     return isUnreadable && count.bytes === 0 ? null : count;
   } catch (error) {
-    log("warning", "What is given up cannot be counted", {
+    log("warning", "The discarded WAL cannot be counted", {
       error: messageOf(error),
     });
     return null;

@@ -131,7 +131,7 @@ export async function observe(
   if (text === undefined) {
     throw new InstanceError(
       "query_failed",
-      "PostgreSQL gave no view of itself: see its log",
+      "PostgreSQL returned no row for the status query: see its log",
     );
   }
   const { activity, ...raw }: RawView = JSON.parse(text);

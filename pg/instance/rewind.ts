@@ -126,7 +126,8 @@ async function recover(place: Place, options: RewindOptions): Promise<void> {
 function notBelieved(): RewindResult {
   return {
     kind: "failed",
-    why: "pg_rewind saw nothing to take back, which cannot be: clone",
+    why:
+      "pg_rewind found nothing to rewind although the data has diverged: a clone is needed",
   };
 }
 

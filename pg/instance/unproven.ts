@@ -26,7 +26,7 @@ export async function endUnproven(
   for (const pid of pids) sendSignal(pid, "SIGTERM");
   log(
     "warning",
-    "PostgreSQL had no place left: logins that had not given a password were ended",
+    "PostgreSQL had no free connection slot: unauthenticated connections were terminated",
     { logins: pids.length },
   );
   await new Promise<void>((resolve) => clock.after(LEAVE_MS, resolve));

@@ -38,7 +38,10 @@ Deno.test("the agent gets in where strangers have begun logins at all places of 
     const own = await instance.open({ timeoutMs: LIMIT_MS });
     assert(own.pid > 0);
     await own.end();
-    assertMatch(made.log.join("\n"), /had not given a password were ended/);
+    assertMatch(
+      made.log.join("\n"),
+      /unauthenticated connections were terminated/,
+    );
   });
 });
 

@@ -94,7 +94,7 @@ export async function startInVain(
     throw commandFailed(
       "Asking PostgreSQL about rules or certificates",
       result,
-      "Mend that; it is tried again",
+      "Fix the cause; pgraft will retry",
     );
   } finally {
     await removeIfThere(directory);
@@ -114,7 +114,11 @@ async function prepare(
       { clock, timeoutMs: CHECK_TIMEOUT_MS },
     );
     if (result.code !== 0) {
-      throw commandFailed("initdb for a look at rules", result, "Mend that");
+      throw commandFailed(
+        "initdb for the configuration check",
+        result,
+        "Fix the cause",
+      );
     }
   }
   for (const name of DIRECTORIES) await makePrivate(join(directory, name));

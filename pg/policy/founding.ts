@@ -39,7 +39,7 @@ export function decideFounding(
     return say("No data member with an empty directory has registered yet");
   }
   if (unheard && input.phaseMs < GATHER_MS) {
-    return say("Waiting for the members to tell about themselves");
+    return say("Waiting for the members to report");
   }
   return appoint(first);
 }
@@ -66,7 +66,7 @@ function decideAdoption(state: ClusterState, input: PolicyInput): Decision {
     return seen?.agent !== "alive" || seen.report === null;
   });
   if (isUnheard && input.phaseMs < ADOPTION_GATHER_MS) {
-    return say("Waiting for the members to tell about themselves");
+    return say("Waiting for the members to report");
   }
   const [founder] = ableFounders(state, input).filter((id) =>
     having.includes(id)

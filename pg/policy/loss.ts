@@ -30,7 +30,7 @@ export function assessPrimary(
   input: PolicyInput,
 ): Assessment {
   const primary = currentPrimary(state);
-  if (!primary) return { kind: "fine", why: "Nobody reigns" };
+  if (!primary) return { kind: "fine", why: "There is no primary" };
   const seen = input.observations.get(primary.id);
   if (seen?.agent === "alive") return assessAlive(state, primary, seen);
   return assessUnheard(state, primary, seen ?? null, input);
@@ -60,7 +60,7 @@ function assessAlive(
       ? {
         kind: "lost",
         reason: "postmaster_gone",
-        detail: `Node ${primary.id} has another data directory than reigned`,
+        detail: `Node ${primary.id} no longer has the primary's data directory`,
         lostMs: reportMs,
       }
       : { kind: "watch", why: `Node ${primary.id} has not reported yet` };

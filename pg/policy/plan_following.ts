@@ -146,7 +146,7 @@ function planStandby(
   if (relation.kind === "prefix") {
     return { kind: "follow", epoch, upstream };
   }
-  if (!server.replayDone) return idle("Replaying what it has");
+  if (!server.replayDone) return idle("Replaying the local WAL");
   return relation.kind === "diverged"
     ? planRejoin(state, reigning, view, relation)
     : planClone(state, reigning, view);

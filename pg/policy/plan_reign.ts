@@ -34,7 +34,7 @@ export function planReign(
     case "leftovers":
       // A reign that was begun ends by an attempt, in which this copy seals like all others.
       return hasReigned(reigning, view)
-        ? idle("The reign is lost; waiting for the next epoch")
+        ? idle("The primary has failed; waiting for the next epoch")
         : endUseless(server);
     case "stopped":
       // What has reigned starts in the attempt that follows; a pause puts that off (R24, R33).
@@ -44,7 +44,7 @@ export function planReign(
     case "standby":
       return hasReigned(reigning, view) ||
           isPastTakeover(state, reigning, view, server)
-        ? idle("The reign is lost; waiting for the next epoch")
+        ? idle("The primary has failed; waiting for the next epoch")
         : takeOver(state, reigning, view, server);
     case "primary":
       return reign(state, reigning, view, server);

@@ -29,9 +29,11 @@ export function planSealing(
   switch (server.kind) {
     case "starting":
       // One that was rewound streams before it can be looked at: only its end shows that it has stopped (R12).
-      return view.saved.upstream === null
-        ? idle("PostgreSQL starts")
-        : { kind: "stop", mode: "immediate", why: "It streams, unseen" };
+      return view.saved.upstream === null ? idle("PostgreSQL starts") : {
+        kind: "stop",
+        mode: "immediate",
+        why: "The standby must seal, but streams and accepts no queries yet",
+      };
     case "hung":
     case "leftovers":
       return endUseless(server);
@@ -46,7 +48,7 @@ export function planSealing(
       if (isInCatchUp(phase, view)) return { kind: "start" };
       if (isSealed(state, view)) return idle("Sealed, stopped in order");
       return mayWait(state, view)
-        ? idle("Leaving the disk to those who are up")
+        ? idle("Delaying crash recovery while the standbys seal")
         : { kind: "start" };
     case "standby":
       return sealStandby(state, phase, view, server);

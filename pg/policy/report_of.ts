@@ -191,7 +191,7 @@ export function lossOf(state: ClusterState, view: LocalView): Loss | null {
     isPastTakeover(state, reigning, view, server);
   if (isPast || failures >= MAX_TAKEOVER_FAILURES) {
     const detail = isPast
-      ? "It is not any more where the grant found it"
+      ? "The winner's WAL position no longer matches the grant"
       : `It can't take over: ${failure}`;
     return { epoch, reason: "takeover_failed", detail };
   }

@@ -245,7 +245,7 @@ function catchUpFor(
       runner !== null && comparePositions(position, runner.position) === 0
     ),
   );
-  if (!target) return say("no_candidate", "Nobody may win");
+  if (!target) return say("no_candidate", "No member is eligible as primary");
   const text = `Node ${target.member.id} streams from node ` +
     `${best.member.id} what it lacks before it can win`;
   // A target that streams is not sealed meanwhile; to name another in turn would bring neither there.

@@ -44,7 +44,10 @@ function outputOf({ agent }: PgNode): string {
 /** When a winner is to be met: once it has said so, or its server runs. */
 const MOMENTS:
   readonly (readonly [string, (node: PgNode, said: string) => boolean])[] = [
-    ["stops", (_, said) => said.includes("Starting anew on the way")],
+    [
+      "stops",
+      (_, said) => said.includes("Restarting PostgreSQL during the promotion"),
+    ],
     ["has started without hot standby", isUnseen],
     ["has promoted", (_, said) => said.includes("Promoted to timeline")],
   ];
