@@ -24,7 +24,7 @@ export function appendOwn(
   kind: EntryKind,
   data: Uint8Array,
 ): Entry {
-  invariant(core.role === "leader", `a ${core.role} can't append of its own`);
+  invariant(core.role === "leader", `a ${core.role} can't create entries`);
   const entry = appendNew(core.log, core.term, kind, data);
   leader.uncommittedBytes += sizeOf(entry);
   noteConfiguration(core, entry);

@@ -14,7 +14,7 @@ export function askMachine<T>(what: string, run: () => T): T {
     return run();
   } catch (cause) {
     const message = `The state machine failed ${what}: ${messageOf(cause)}; ` +
-      "mend the machine and start the node again";
+      "fix the state machine and restart the node";
     throw new RaftError("apply_failed", message, { cause });
   }
 }

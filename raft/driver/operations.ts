@@ -42,13 +42,14 @@ export interface Operations {
 export const MAX_PENDING_OPERATIONS = 64;
 
 const REFUSALS: Readonly<Record<ChangeRefusal, string>> = {
-  not_leader: "this node does not lead; ask the leader",
+  not_leader: "this node is not the leader; ask the leader",
   not_ready: "the leader has not committed an entry of its term yet; try again",
   change_pending: "another change is under way; try again when it is committed",
   transferring: "leadership is being handed over; ask the next leader",
-  stale: "the membership has changed since; look at it and decide anew",
+  stale: "another change came first; check the members and try again",
   duplicate_member: "a member with this id exists; remove it first",
-  too_many_members: `there are ${MAX_MEMBERS} already; remove one first`,
+  too_many_members:
+    `there are ${MAX_MEMBERS} members already; remove one first`,
   unknown_member: "no member has this id; look at the list of members",
   not_a_learner: "the member votes already",
   not_caught_up: "the learner is too far behind; wait until it has caught up",
@@ -123,17 +124,17 @@ function transferError(
     case "not_leader":
       return new RaftError(
         "not_leader",
-        "Only the leader hands leadership over; ask the leader",
+        "Only the leader can transfer leadership; ask the leader",
       );
     case "no_target":
       return new RaftError(
         "membership",
-        "No such voter can take leadership over; name one that is alive",
+        "There is no such voter to transfer leadership to; name one that is alive",
       );
     case "failed":
       return new RaftError(
         "busy",
-        "The other member did not take leadership over in time; this leader goes on",
+        "The leadership transfer timed out; check which member is the leader",
       );
   }
 }

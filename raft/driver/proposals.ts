@@ -273,7 +273,7 @@ function refusalError(reason: Refusal, waiter: Waiter): RaftError {
     return new RaftError("too_large", message);
   }
   const message =
-    "The leader has too much that is not committed yet; try again later";
+    "The leader has too many uncommitted entries; try again later";
   return new RaftError("busy", message);
 }
 

@@ -60,7 +60,8 @@ export function addRead(
   done: ReadDone,
 ): void {
   if (reads.waiting >= MAX_PENDING_READS) {
-    const message = `${MAX_PENDING_READS} reads of this node wait; try again`;
+    const message =
+      `${MAX_PENDING_READS} reads are pending on this node; try again`;
     done(new RaftError("busy", message));
     return;
   }

@@ -18,7 +18,7 @@ export class CorruptLogError extends Error {
   constructor(file: string, offset: number, what: string) {
     super(
       `File "${file}" is damaged at byte ${offset}: ${what}. Nothing was changed; ` +
-        "restore the file, or wipe the directory and let the member join anew",
+        "restore the file, or wipe the directory and let the member join again",
     );
     this.file = file;
     this.offset = offset;
@@ -95,6 +95,6 @@ export class SnapshotGoneError extends Error {
    * @param index The snapshot's index.
    */
   constructor(index: number) {
-    super(`Snapshot at index ${index} is not kept: take the newest`);
+    super(`Snapshot at index ${index} is not stored: use the newest`);
   }
 }

@@ -147,7 +147,7 @@ async function mendTail(
       `File "${segment.name}" ends in a torn write at byte ${tail.end}: ${tail.cut}; ` +
         `${
           tail.usedEnd - tail.end
-        } bytes that no later write vouches for are cut`,
+        } bytes after the last valid record are truncated`,
     );
   }
   const bytes = segment.bytes.slice(tail.durable, tail.usedEnd);
@@ -180,7 +180,9 @@ async function tidy(
       await supply.adopt(sequence);
     } else {
       if (lastUsed(bytes, 0) > 0) {
-        settings.warn(`File "${name}" was never begun whole and is removed`);
+        settings.warn(
+          `File "${name}" has an incomplete segment header and is removed`,
+        );
       }
       await settings.files.remove(segmentName(sequence));
     }

@@ -129,12 +129,12 @@ async function readHead(
     throw new Damage(0, "it does not begin as a snapshot");
   }
   const length = view.getUint32(12, true);
-  if (length > MAX_META_BYTES) throw new Damage(12, "its head is too long");
+  if (length > MAX_META_BYTES) throw new Damage(12, "its header is too long");
   const bytes = await readPart(file, 0, PREFIX_BYTES + length);
   const json = bytes.subarray(PREFIX_BYTES);
   const crc = crc32(json, crc32(bytes.subarray(0, 16)));
   if (crc !== view.getUint32(16, true)) {
-    throw new Damage(PREFIX_BYTES, "wrong checksum of its head");
+    throw new Damage(PREFIX_BYTES, "wrong checksum of its header");
   }
   const version = view.getUint32(8, true);
   if (version > FORMAT_VERSION) {

@@ -67,7 +67,7 @@ export async function findSnapshots(
     } catch (error) {
       if (!(error instanceof CorruptLogError)) throw error;
       damaged.push(error);
-      warn(`A snapshot is passed over. ${error.message}`);
+      warn(`Skipping a damaged snapshot. ${error.message}`);
     }
   }
   const owner = kept[0]?.clusterId ?? clusterId;

@@ -139,7 +139,7 @@ export function takeBoolean(reader: ByteReader): boolean {
 /** Reads the id of a node. */
 export function takeNodeId(reader: ByteReader): number {
   const value = takeNodeIdOrNone(reader);
-  if (value === 0) throw new FrameError("Frame has no node where one must be");
+  if (value === 0) throw new FrameError("Frame lacks a required node id");
   return value;
 }
 
@@ -214,7 +214,7 @@ export function takeJson(reader: ByteReader): unknown {
   try {
     return JSON.parse(TEXT_DECODER.decode(bytes));
   } catch (cause) {
-    throw new FrameError("Frame has bytes that are no JSON", { cause });
+    throw new FrameError("Frame has invalid JSON", { cause });
   }
 }
 

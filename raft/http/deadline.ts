@@ -18,7 +18,7 @@ export async function withDeadline<T>(
   const controller = new AbortController();
   const stop = (): void => controller.abort(parent.reason);
   const timer = clock.after(timeoutMs, () => {
-    const message = `Nothing came within ${timeoutMs} ms`;
+    const message = `Timed out after ${timeoutMs} ms`;
     controller.abort(new DOMException(message, "TimeoutError"));
   });
   if (parent.aborted) stop();

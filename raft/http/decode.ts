@@ -48,7 +48,9 @@ function takeProposals(reader: ByteReader): Proposal[] {
   for (let at = 0; at < count; at++) {
     const id = takeCount(reader);
     const kind = takeName(reader, ENTRY_KINDS);
-    if (kind !== "command") throw new FrameError(`Nobody proposes a ${kind}`);
+    if (kind !== "command") {
+      throw new FrameError(`Frame proposes a ${kind} entry`);
+    }
     proposals.push({ id, kind, data: takeBytes(reader) });
   }
   return proposals;

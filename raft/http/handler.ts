@@ -275,7 +275,7 @@ function serveStream(
   if (outlet === null) {
     return refuse(
       "unavailable",
-      "Too many nodes that are no members have a stream; try again",
+      "Too many non-members have a stream; try again",
     );
   }
   const headers = {
@@ -302,7 +302,7 @@ function serveMessage(
     if (!fits) {
       return refuse(
         "malformed",
-        "The body is no message from the caller to this node",
+        "The body is not a message from the caller to this node",
       );
     }
     options.onMessage(frame.message);
@@ -331,12 +331,12 @@ async function serve(
   if (body === null) {
     return refuse(
       "malformed",
-      `The body is late, torn or over ${options.limits.maxRequestBytes} bytes`,
+      `The request body timed out, is incomplete or exceeds ${options.limits.maxRequestBytes} bytes`,
     );
   }
   const claim = claimOf(request, body);
   if (claim === null) {
-    return refuse("malformed", "The request does not say who asks");
+    return refuse("malformed", "The request does not identify its sender");
   }
   const standing = examine(claim, proofIn(request.headers), options);
   if (standing instanceof Response) return standing;
@@ -349,7 +349,7 @@ async function serve(
     return await serveCall(claim, body, isMember, options);
   }
   if (!isMember) {
-    return refuse("unknown_member", "Only members are served with that");
+    return refuse("unknown_member", "Only members may use this path");
   }
   if (claim.method !== "POST") return serveStream(claim, options, info);
   if (claim.path === MESSAGE_PATH) return serveMessage(claim, body, options);
@@ -442,7 +442,7 @@ export function createHandler(options: HandlerOptions): RawHandler {
   const servedByHost = new Map<string, number>();
   return async (request, info) => {
     if (!options.isServing()) {
-      return refuse("unavailable", "The node does not serve now");
+      return refuse("unavailable", "The node is not accepting requests now");
     }
     const refusal = refusePage(request, options.names);
     if (refusal !== null) return refusal;

@@ -113,7 +113,7 @@ export function limitsFrom(
   );
   invariant(
     limits.silenceMs >= 2 * limits.pingIntervalMs,
-    "one late ping is not a silence",
+    "silenceMs is at least twice pingIntervalMs",
   );
   return limits;
 }

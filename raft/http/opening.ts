@@ -65,7 +65,7 @@ export async function openStream(
   const { signal } = abort;
   const held: { line: StreamLine | null } = { line: null };
   const timer = clock.after(limits.openTimeoutMs, () => {
-    const why = `It did not answer within ${limits.openTimeoutMs} ms`;
+    const why = `The peer did not answer within ${limits.openTimeoutMs} ms`;
     abort.abort(new DOMException(why, "AbortError"));
   });
   try {
@@ -142,13 +142,22 @@ async function readHello(
 
 function checkHello(call: PeerCall, claim: Claim, hello: HelloFrame): void {
   if (hello.clusterId !== call.self.clusterId) {
-    throw new OpeningRefusedError("foreign_cluster", "Its cluster is another");
+    throw new OpeningRefusedError(
+      "foreign_cluster",
+      "The peer belongs to another cluster",
+    );
   }
   if (hello.nodeId !== call.peer) {
-    throw new OpeningRefusedError("wrong_node", `It is node ${hello.nodeId}`);
+    throw new OpeningRefusedError(
+      "wrong_node",
+      `The peer is node ${hello.nodeId}`,
+    );
   }
   const { proof: mac, signature } = hello;
   if (!call.authenticator.checkAnswer(claim, hello, { mac, signature })) {
-    throw new OpeningRefusedError("unproven", "Its hello proves nothing");
+    throw new OpeningRefusedError(
+      "unproven",
+      "The peer's hello failed authentication",
+    );
   }
 }

@@ -172,7 +172,7 @@ function takeEnd(receiver: Receiver, end: StreamEnd): void {
     noteTurnedAway(receiver, end.reason, end.why);
   }
   if (end.kind !== "broken") return;
-  context.onTrouble(peer, `Its stream broke: ${end.why}`);
+  context.onTrouble(peer, `The stream from the peer broke: ${end.why}`);
 }
 
 function takeFrame(receiver: Receiver, frame: Frame): void {

@@ -87,11 +87,11 @@ export function tickStream(stream: StreamIn): void {
   stream.ticksSinceBytes += 1;
   stream.ticksSinceMessage += 1;
   if (stream.ticksSinceBytes > Math.ceil(silenceMs / pingIntervalMs)) {
-    end(stream, "Nothing came for too long");
+    end(stream, "The peer sent no data within the timeout");
   }
   if (lane !== "bulk") return;
   if (stream.ticksSinceMessage > Math.ceil(bulkIdleMs / pingIntervalMs)) {
-    end(stream, "No message came for long");
+    end(stream, "The bulk stream was idle");
   }
 }
 

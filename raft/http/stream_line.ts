@@ -48,7 +48,9 @@ export function createStreamLine(
   return {
     async ask(path, { headers }, signal): Promise<Response> {
       signal.throwIfAborted();
-      if (isStreaming) throw new FrameError("The last answer has not ended");
+      if (isStreaming) {
+        throw new FrameError("The previous response has not ended");
+      }
       signal.addEventListener("abort", close, { once: true });
       await writeAll(conn, headOf(path, headers, formatAddress(address)));
       const [head, filled] = await readHead(conn, buffer);
@@ -92,27 +94,31 @@ async function readHead(
   let text = "";
   while (text.length < buffer.length) {
     const count = await conn.read(buffer.subarray(text.length));
-    if (count === null) throw new FrameError("The answer ended in its head");
+    if (count === null) {
+      throw new FrameError("The response ended within its headers");
+    }
     const from = text.length;
     text += decoder.decode(buffer.subarray(from, from + count));
     const end = text.indexOf(HEAD_END, Math.max(0, from - HEAD_END.length));
     if (end >= 0) return [text.slice(0, end + HEAD_END.length), text.length];
   }
-  throw new FrameError(`The answer's head exceeds ${buffer.length} bytes`);
+  throw new FrameError(`The response headers exceed ${buffer.length} bytes`);
 }
 
 function responseOf(head: string): Response {
   const [first = "", ...lines] = head.trimEnd().split(LINE_END);
   const status = Number(STATUS_LINE.exec(first)?.[1]);
-  if (Number.isNaN(status)) throw new FrameError("The answer is not of HTTP/1");
+  if (Number.isNaN(status)) throw new FrameError("The response is not HTTP/1");
   const headers = new Headers();
   for (const line of lines) {
     const colon = line.indexOf(":");
-    if (colon < 1) throw new FrameError("The answer has a header without name");
+    if (colon < 1) {
+      throw new FrameError("The response has a header without a name");
+    }
     headers.append(line.slice(0, colon), line.slice(colon + 1));
   }
   if (headers.has("transfer-encoding")) {
-    throw new FrameError("The answer is encoded, which nobody asked for");
+    throw new FrameError("The response has an unexpected Transfer-Encoding");
   }
   return new Response(null, { status, headers });
 }

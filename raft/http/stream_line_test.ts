@@ -136,7 +136,10 @@ const BAD_ANSWERS: readonly [what: string, text: string][] = [
   ["ends in its head", "HTTP/1.1 200 OK\r\na: b\r\n"],
   ["is of another protocol", "SSH-2.0-x\r\n\r\n"],
   ["has no status", "HTTP/1.1 OK\r\n\r\n"],
-  ["is encoded", "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n"],
+  [
+    "Transfer-Encoding",
+    "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n",
+  ],
   ["has a header without a name", "HTTP/1.1 200 OK\r\nnonsense\r\n\r\n"],
   ["has a head without an end", "x".repeat(65_536)],
 ];

@@ -119,7 +119,7 @@ export function createCounterMachine(): CounterMachine {
   }
 
   function createSnapshot(): Iterable<Uint8Array> {
-    invariant(!snapshotOpen, "a second snapshot is begun beside the first");
+    invariant(!snapshotOpen, "another snapshot is still in progress");
     snapshotOpen = true;
     let piece: Uint8Array | null = tagged(SNAPSHOT_FORMAT, value);
     return lazyPieces({
@@ -136,7 +136,7 @@ export function createCounterMachine(): CounterMachine {
     value: () => value,
     digest: () => digestNumber(DIGEST_START, value),
     applyOperation: (operation, index) => {
-      invariant(index > lastApplied, "an operation is applied out of turn");
+      invariant(index > lastApplied, "an operation is applied out of order");
       const result = apply(operation.data);
       lastApplied = index;
       return result;

@@ -113,7 +113,7 @@ export function createKvMachine(options: KvMachineOptions = {}): KvMachine {
   let snapshotOpen = false;
 
   function createSnapshot(): Iterable<Uint8Array> {
-    invariant(!snapshotOpen, "a second snapshot is begun beside the first");
+    invariant(!snapshotOpen, "another snapshot is still in progress");
     snapshotOpen = true;
     const source = snapshotKvState(state);
     return lazyPieces({
@@ -142,7 +142,7 @@ export function createKvMachine(options: KvMachineOptions = {}): KvMachine {
     sizeBytes: () => state.sizeBytes,
     digest: () => digestState(state),
     applyOperation: ({ data }, index) => {
-      invariant(index > lastApplied, "an operation is applied out of turn");
+      invariant(index > lastApplied, "an operation is applied out of order");
       const operation = decodeKvOperation(data);
       const result = performKvOperation(state, operation, maxSizeBytes);
       lastApplied = index;

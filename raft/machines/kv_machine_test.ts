@@ -153,11 +153,11 @@ Deno.test("createSnapshot() refuses a second one until the first has ended or wa
   const begin = (): Iterator<Uint8Array> =>
     machine.createSnapshot(1)[Symbol.iterator]();
   const untouched = begin();
-  assert(throwsMessage(begin).includes("second snapshot"));
+  assert(throwsMessage(begin).includes("another snapshot"));
   untouched.return?.();
   const begun = begin();
   begun.next();
-  assert(throwsMessage(begin).includes("second snapshot"));
+  assert(throwsMessage(begin).includes("another snapshot"));
   begun.return?.();
   assertEquals(begun.next().done, true);
   assertEquals([...machine.createSnapshot(1)].length, 2);
@@ -190,8 +190,8 @@ Deno.test("restoreFromSnapshot() refuses damaged snapshots and leaves the state 
   const cases: [string, Uint8Array[], string][] = [
     ["nothing", [], "-1 keys"],
     ["the last piece is missing", pieces.slice(0, -1), "of 100 keys"],
-    ["no header", [first], "no place"],
-    ["a second header", [header, header], "no place"],
+    ["no header", [first], "unexpected type"],
+    ["a second header", [header, header], "unexpected type"],
     ["a piece twice", [header, first, first], "out of order"],
     ["swapped pieces", [header, second, first], "out of order"],
     ["a cut piece", [header, first.slice(0, -1)], "damaged"],

@@ -164,7 +164,9 @@ export function restoreKvState(
       if (count === -1 && data[0] === HEADER) takeHeader(data);
       else if (count !== -1 && data[0] === LEASES) takeLeases(data);
       else if (count !== -1 && data[0] === RECORDS) takeRecords(data);
-      else throw badSnapshot("a piece has no place in a key-value store");
+      else {throw badSnapshot(
+          "a piece has an unexpected type for a key-value store",
+        );}
     },
     done: () => {
       state.history = createKvHistory(state.revision);

@@ -105,7 +105,7 @@ export function createLogMachine(options: LogMachineOptions = {}): LogMachine {
   }
 
   function createSnapshot(): Iterable<Uint8Array> {
-    invariant(!snapshotOpen, "a second snapshot is begun beside the first");
+    invariant(!snapshotOpen, "another snapshot is still in progress");
     snapshotOpen = true;
     const source = snapshotLogState(state);
     return lazyPieces({
@@ -141,7 +141,7 @@ export function createLogMachine(options: LogMachineOptions = {}): LogMachine {
     sizeBytes: () => state.sizeBytes,
     digest: () => digestLog(state),
     applyOperation: (operation, index) => {
-      invariant(index > lastApplied, "an operation is applied out of turn");
+      invariant(index > lastApplied, "an operation is applied out of order");
       const result = append(operation.data);
       lastApplied = index;
       return result;

@@ -163,7 +163,7 @@ Deno.test("restoreFromSnapshot() refuses damaged logs and leaves the log as it w
   const cases: [string, Uint8Array[], string][] = [
     ["nothing", [], "ends before"],
     ["the last piece is missing", pieces.slice(0, -1), "ends before"],
-    ["no header", [first], "no place"],
+    ["no header", [first], "unexpected type"],
     ["swapped pieces", [header, second, first], "out of order"],
     ["a cut piece", [header, first.slice(0, -1)], "damaged"],
     ["another format", [new Uint8Array([1, 9, 1, 0])], "header"],

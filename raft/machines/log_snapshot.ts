@@ -76,7 +76,7 @@ export function restoreLogState(
     piece: (data) => {
       if (state === null && data[0] === HEADER) takeHeader(data);
       else if (state !== null && data[0] === ENTRIES) takeEntries(state, data);
-      else throw badSnapshot("a piece has no place in a log");
+      else throw badSnapshot("a piece has an unexpected type for a log");
     },
     done: () => {
       if (state?.last !== last) {

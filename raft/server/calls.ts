@@ -33,7 +33,8 @@ export function propose(
   const { proposals, ports, core } = driver;
   checkOperation(node, operation);
   if (!forward && core.role !== "leader") {
-    const message = "This node does not lead; send the operation to the leader";
+    const message =
+      "This node is not the leader; send the operation to the leader";
     const error = new RaftError("not_leader", message);
     return Promise.reject(withLeader(driver, error));
   }

@@ -23,7 +23,7 @@ const SNAPSHOT_READ_BYTES = 1 << 20;
 const SNAPSHOT_MIN_LOG_BYTES = 16 << 20;
 
 const STOPPED_MESSAGE =
-  "The node was stopped; make another on its store, or ask another member";
+  "The node was stopped; create a new server on its store, or ask another member";
 
 /** Opens the store. */
 export async function initialize(
@@ -49,7 +49,10 @@ export async function bootstrap(
 ): Promise<void> {
   const { phase, options } = node;
   if (phase.kind !== "open") {
-    throw new RaftError("bad_call", "Only a node that does not run is founded");
+    throw new RaftError(
+      "bad_call",
+      "Call bootstrap after initialize and before start",
+    );
   }
   if (!isEmpty(phase.stored)) {
     const message = "The node's store holds a cluster already; " +
@@ -94,7 +97,7 @@ export async function start(node: ServerNode): Promise<void> {
   if (applied !== 0) {
     const message =
       `The state machine has applied ${applied} entries before; ` +
-      "give every start a new machine, which snapshot and log fill again";
+      "start with a new state machine; the node rebuilds it from snapshot and log";
     throw new RaftError("bad_call", message);
   }
   const transport = typeof options.transport === "function"

@@ -9,8 +9,8 @@ export function memberProblem(
   const problem = idsProblem([id]);
   if (problem) return problem;
   if (Number.isSafeInteger(incarnation) && incarnation > 0) return null;
-  return `Incarnation ${incarnation} of member ${id} is none; ` +
-    "give the one that its initialize() tells";
+  return `Incarnation ${incarnation} of member ${id} is invalid; ` +
+    "use the one that its initialize() returns";
 }
 
 /** What is wrong with the members that found a cluster, or null. */

@@ -179,12 +179,15 @@ Deno.test("changes of membership that make no sense are refused, and change noth
       [() => server.addMember(member(1)), /id exists; remove it first/],
       [() => server.addMember(member(0)), /not a whole number from 1 to 1000/],
       [() => server.addMember(member(1.5)), /not a whole number/],
-      [() => server.addMember(member(4, 0)), /initialize\(\) tells/],
+      [() => server.addMember(member(4, 0)), /initialize\(\) returns/],
       [() => server.removeMember(9), /no member has this id; look/],
       [() => server.promoteMember(9), /no member has this id/],
       [() => server.promoteMember(1), /votes already/],
       [() => server.moveMember(9, "x"), /no member has this id/],
-      [() => server.removeMember(2, { expectedIndex: 999 }), /decide anew/],
+      [
+        () => server.removeMember(2, { expectedIndex: 999 }),
+        /another change came first/,
+      ],
       [() => server.transferLeadership(9), /name one that is alive/],
     ];
     for (const [call, says] of table) {
@@ -241,7 +244,11 @@ Deno.test("a group takes as many members as it can, and refuses one more", async
       await server.addMember(learner(id));
     }
     const work = server.addMember(learner(MAX_MEMBERS + 1));
-    await assertRefused(work, "membership", /31 already; remove one first/);
+    await assertRefused(
+      work,
+      "membership",
+      /31 members already; remove one first/,
+    );
   });
 });
 
@@ -263,7 +270,7 @@ Deno.test("stop() ends every call that waits, and refuses every later one", asyn
 
     for (const error of await Promise.all(waiting)) {
       assertEquals(error.code, "stopped");
-      assertMatch(error.message, /make another on its store/);
+      assertMatch(error.message, /create a new server on its store/);
     }
     for (
       const call of [
@@ -329,7 +336,7 @@ Deno.test("bootstrap() refuses founding members that would never make a group", 
     [[], /Node 1 is not among/],
     [[member(2)], /Node 1 is not among the founding members; add it/],
     [[member(1), member(1)], /Member id 1 is given twice/],
-    [[member(1, 0)], /initialize\(\) tells/],
+    [[member(1, 0)], /initialize\(\) returns/],
     [[learner], /make one a voter/],
   ];
   for (const [members, says] of table) {
@@ -344,7 +351,11 @@ Deno.test("bootstrap() refuses founding members that would never make a group", 
 Deno.test("calls in the wrong order are refused, and say what comes first", async () => {
   const server = loneServer();
   await assertRefused(server.proposeOperation(put("k")), "bad_call", /start/);
-  await assertRefused(server.bootstrap([member(1)]), "bad_call", /founded/);
+  await assertRefused(
+    server.bootstrap([member(1)]),
+    "bad_call",
+    /Call bootstrap/,
+  );
   const { identity } = await server.initialize();
   const founders = [member(1, identity.incarnation)];
   await server.bootstrap(founders);
@@ -366,7 +377,7 @@ Deno.test("start() refuses a machine that has applied entries in another life", 
     await stopAll(group);
 
     const again = loneServer(1, {}, { stateMachine: used.machine });
-    await assertRefused(again.start(), "bad_call", /give every start a new/);
+    await assertRefused(again.start(), "bad_call", /start with a new/);
     await again.stop();
   });
 });
