@@ -164,4 +164,6 @@ export function reject(
 function clearInflight(progress: Progress): void {
   progress.inflight.length = 0;
   progress.inflightBytes = 0;
+  // Only a streaming follower gathers. A deadline left in the past would wake the leader without end.
+  progress.gatherDueMs = Infinity;
 }

@@ -21,6 +21,7 @@ import {
   termsOf,
   type TestCluster,
 } from "./cluster_test_kit.ts";
+import { nextDeadlineMs } from "./time.ts";
 import { latestConfiguration } from "./configuration.ts";
 import { COMMIT_NEWS_DELAY_MS } from "./limits.ts";
 import { lastIndex } from "./log.ts";
@@ -359,4 +360,15 @@ Deno.test("an append from before the compacted log is answered with what is comm
   assertEquals(answersOf(cluster), ["ok 3"]);
   pass(cluster, append([2, 2], [2, 2]));
   assertEquals(answersOf(cluster), ["ok 3", "ok 4"]);
+});
+
+Deno.test("a leader does not spin when a follower dies while a batch for it is gathering", () => {
+  const cluster = startCluster("1 2 3");
+  elect(cluster, 1);
+  propose(cluster, 1);
+  propose(cluster, 1);
+  isolate(cluster, 3);
+  input(cluster, 1, { kind: "peer_gone", peer: 3 });
+  elapse(cluster, 50);
+  assert(nextDeadlineMs(coreAt(cluster, 1)) > cluster.nowMs);
 });
