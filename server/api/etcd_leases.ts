@@ -1,3 +1,4 @@
+import { createHash } from "node:crypto";
 import * as v from "valibot";
 import {
   decodeKvResult,
@@ -116,7 +117,7 @@ async function grant(
   call: Call,
 ): Promise<Answer> {
   const seconds = Math.max(ttlSeconds, MIN_TTL_SECONDS);
-  const id = wanted === 0 ? randomId() : wanted;
+  const id = wanted === 0 ? leaseIdFor(call) : wanted;
   const ttlMs = seconds * 1000;
   if (!Number.isSafeInteger(ttlMs)) {
     throw etcdProblem("etcdserver: too large lease TTL");
@@ -127,9 +128,13 @@ async function grant(
   return jsonAnswer({ header, ID: String(id), TTL: String(seconds) });
 }
 
-/** Many clients choose at once and none asks the others, so it is drawn from many. */
-function randomId(): number {
-  const bytes = crypto.getRandomValues(new Uint8Array(ID_BYTES));
+/** A retry gets the first attempt's result, so the same Idempotency-Key must lead to the same ID. */
+function leaseIdFor({ end }: Call): number {
+  const seed = end.key() ?? crypto.randomUUID();
+  const bytes = createHash("sha256").update(seed).digest().subarray(
+    0,
+    ID_BYTES,
+  );
   return 1 + bytes.reduce((number, byte) => number * 256 + byte, 0);
 }
 

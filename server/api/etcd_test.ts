@@ -418,3 +418,11 @@ Deno.test("leases and compactions that etcd refuses are refused with its error",
     const watch = await ask("GET", "/v1/watch?from=2");
     assertEquals([watch.status, watch.body.oldest_revision], [410, 3]);
   }));
+
+Deno.test("a repeated grant with an Idempotency-Key names the lease that was granted", () =>
+  withNode(async ({ ask }) => {
+    const once = { "idempotency-key": "grant" };
+    const first = await ask("POST", "/v3/lease/grant", { TTL: 600 }, once);
+    const again = await ask("POST", "/v3/lease/grant", { TTL: 600 }, once);
+    assertEquals(again.body.ID, first.body.ID);
+  }));
