@@ -195,3 +195,21 @@ Deno.test({
       assertEquals((await check(place, low)).code, 0);
     }),
 });
+
+Deno.test({
+  name:
+    "root reads no configuration through a link that the node's user could have made",
+  ignore: !IS_ROOT,
+  fn: () =>
+    inPlace(async (place) => {
+      const theirs = join(place.root, "theirs");
+      const config = join(theirs, "pgraft.conf");
+      await Deno.writeTextFile(place.secret, "hunter2=");
+      await Deno.mkdir(theirs);
+      await Deno.symlink(place.secret, config);
+      await giveToNodes(theirs);
+      const { said } = await check({ ...place, config });
+      assertEquals(said.includes("hunter2"), false, said);
+      assertMatch(said, /root follows no link/);
+    }),
+});

@@ -1,4 +1,5 @@
 import { howToRead, messageOf } from "../../base/mod.ts";
+import { readTextAsRoot } from "../os_user/mod.ts";
 
 /** The fewest characters of a secret or token. */
 export const MIN_SECRET_LENGTH = 16;
@@ -19,7 +20,9 @@ const ROOTS_OTHERS_MODE = 0o037;
  */
 export async function readFileIfThere(path: string): Promise<string | null> {
   try {
-    return await Deno.readTextFile(path);
+    return await (Deno.uid() === 0
+      ? readTextAsRoot(path)
+      : Deno.readTextFile(path));
   } catch (error) {
     if (error instanceof Deno.errors.NotFound) return null;
     throw error;

@@ -7,4 +7,5 @@
 export { becomeUser, type KeptRights } from "./become.ts";
 export { give, handOver, makeDirectoryFor } from "./directories.ts";
 export { allowFiles } from "./limits.ts";
+export { readTextAsRoot } from "./read_as_root.ts";
 export { follow, ROOT, type Trusted, type Way } from "./way.ts";
