@@ -70,7 +70,7 @@ async function* eventsOf(
       if (event) yield event;
     }
     if (text.length > MAX_EVENT_CHARACTERS) {
-      throw new RangeError("An event of the stream does not end");
+      throw new RangeError("An event in the stream is too large");
     }
   }
 }

@@ -68,7 +68,7 @@ export function freePorts(
   }
   if (ports.length === count) return ports;
   throw new Error(
-    `No ${count} free ports were found from ${LOWEST_FREE_PORT} to ${HIGHEST_FREE_PORT}: stop something that listens there`,
+    `Could not find ${count} free ports from ${LOWEST_FREE_PORT} to ${HIGHEST_FREE_PORT}: free some ports in that range`,
   );
 }
 

@@ -53,7 +53,7 @@ Deno.test("freePorts() ends where there are none", () => {
   assertThrows(
     () => freePorts(1, { isTaken: () => true }),
     Error,
-    "No 1 free ports were found",
+    "Could not find 1 free ports",
   );
 });
 

@@ -77,7 +77,7 @@ async function readInputFrom(
   const bytes = await readBounded(stream, MAX_INPUT_BYTES);
   if (bytes !== null) return bytes;
   throw new CommandFailure(
-    `${name} holds more than ${MAX_INPUT_BYTES} bytes, the largest entry that can be`,
+    `${name} holds more than ${MAX_INPUT_BYTES} bytes, the maximum size of an entry`,
     EXIT.failure,
   );
 }

@@ -75,7 +75,8 @@ export const RECOVER: Command = command({
     },
     {
       line: "pgraft recover --lost 2,3",
-      does: "Ask nothing: nodes 2 and 3 never start again with their old data",
+      does:
+        "Skip the prompt: nodes 2 and 3 never start again with their old data",
     },
   ],
   options: {

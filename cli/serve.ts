@@ -79,7 +79,7 @@ export const SERVE: Command = command({
     },
     {
       line: "pgraft serve --config node1.conf --adopt --dry-run",
-      does: "Say what making its database the cluster's first one would change",
+      does: "Show what adopting the node's existing database would change",
     },
     {
       line: "pgraft serve --node-id 1 --cluster-members 1@127.0.0.1:7400 " +
@@ -94,11 +94,11 @@ export const SERVE: Command = command({
     }),
     adopt: flag({
       help:
-        "Found the cluster with the database that one member has already, for all that found it; the same as --cluster-adopt=true",
+        "Bootstrap the cluster from one member's existing database; set it on all initial members; the same as --cluster-adopt=true",
     }),
     dryRun: flag({
       help:
-        "With --adopt: print what would change, or stands against it, and change nothing",
+        "With --adopt: print what would change, or what prevents adoption, and change nothing",
     }),
   },
   args: { settings: rest("SETTING", "The settings below, as flags") },

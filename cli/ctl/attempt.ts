@@ -84,7 +84,10 @@ async function readAnswer(response: Response): Promise<Outcome> {
   }
   if (text === "") return { kind: "answer", body: {} };
   return body === undefined
-    ? { kind: "broken", reason: "the answer is no JSON; is it pgraft's API" }
+    ? {
+      kind: "broken",
+      reason: "the response is not JSON; check that this is pgraft's API",
+    }
     : { kind: "answer", body };
 }
 

@@ -9,17 +9,19 @@ import { type Shape, shape, shown } from "./shape.ts";
 function wordsFor(id: string, answer: Shape): string {
   switch (answer["state"]) {
     case "committed":
-      return "It was committed: it happened, and what it began goes on without its caller (pgraft ctl status)";
+      return "The change was committed; any work that it started continues (pgraft ctl status)";
     case "begun":
-      return "It was begun: pgraft ctl nodes list shows whether it happened";
+      return "The change was started: pgraft ctl nodes list shows whether it was applied";
     case "refused":
-      return `It was refused, and changed nothing: ${shown(answer, "why")}`;
+      return `The change was refused and had no effect: ${
+        shown(answer, "why")
+      }`;
     case "cancelled":
-      return "It was cancelled: it did not happen, and never will";
+      return "The change was cancelled: it was not applied, and never will be";
     case "over":
-      return "It won't happen any more. Whether it did is not remembered, as too many changes came since: look";
+      return "The change is too old for its outcome to be known, and can no longer be applied: check the current state";
     default:
-      return `Nothing is known of it, and it may happen yet: pgraft ctl change ${id} --cancel makes sure`;
+      return `The change is unknown and may still be applied: pgraft ctl change ${id} --cancel prevents that`;
   }
 }
 
@@ -45,25 +47,30 @@ async function tell(
 /** `pgraft ctl change`. */
 export const CHANGE: Command = ctlCommand({
   path: "ctl change",
-  summary: "Say what became of a change that had no sure answer, or cancel it",
+  summary: "Look up or cancel a change whose outcome is unknown",
   about: [
     "A command that can't know whether its change happened prints the change's ID and exits with 4. " +
-    "The cluster remembers the last 100 000 changes that came with a key, as those of this program do.",
+    "The cluster remembers the last 100 000 changes that had an idempotency key. pgraft ctl always sends one.",
   ],
   examples: [
     {
       line: "pgraft ctl change 3f0c6a52-6f0e-4f0c-9d0c-2f8f2f5f7a11",
-      does: "Ask whether it happened",
+      does: "Check whether the change was applied",
     },
     {
       line: "pgraft ctl change 3f0c6a52-6f0e-4f0c-9d0c-2f8f2f5f7a11 --cancel",
-      does: "Make sure: it happened already, or never will",
+      does: "Cancel the change, unless it was already applied",
     },
   ],
   options: {
-    cancel: flag({ help: "Have it never happen, unless it is committed" }),
+    cancel: flag({ help: "Cancel the change, unless it is committed" }),
   },
-  args: { id: required(textType("ID"), "What the command printed") },
+  args: {
+    id: required(
+      textType("ID"),
+      "The change ID that the failed command printed",
+    ),
+  },
   run: ({ args: { id }, options: { cancel } }, session) =>
     tell(session, id, cancel),
 });

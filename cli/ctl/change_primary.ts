@@ -20,7 +20,7 @@ const TIMEOUT: OptionSpec<number> = valueOr(
   CHANGE_TIMEOUT_MS,
   {
     short: "t",
-    help: "How long it may take",
+    help: "How long to wait for the new primary",
     fallback: "default 75s",
   },
 );
@@ -106,8 +106,8 @@ function warnings(explained: Shape, allowDataLoss: boolean): string[] {
     ...away.map((one) => textAt(one, "text") ?? ""),
     ...(allowDataLoss
       ? [
-        "Acknowledged commits may be lost for good: of these rules, those are given up that no",
-        "node which can be reached covers, and data which followed them is barred until it is",
+        "Acknowledged commits may be lost for good. Each sync rule below is given up unless",
+        "the reachable nodes cover it. Copies that followed such a rule cannot rejoin until they are",
         "rewound or cloned:",
         ...rulesAt(explained).map((rule) => `  ${rule}`),
       ]
@@ -128,7 +128,7 @@ const UNSEALABLE: ReadonlySet<string> = new Set([
 export const SWITCHOVER: Command = ctlCommand({
   path: "ctl switchover",
   aliases: ["ctl cluster switchover"],
-  summary: "Change the primary in order, without losing a commit",
+  summary: "Switch to another primary without losing a commit",
   about: [
     "The target is checked first: it must stream, be close behind, and not be tagged nofailover. " +
     "Sessions of the old primary are ended; it comes back as a standby. Returns once the new " +
@@ -143,7 +143,7 @@ export const SWITCHOVER: Command = ctlCommand({
   args: {
     target: optional(
       TARGET_TYPE,
-      "The node that is to be the primary; else the best is chosen",
+      "The new primary; by default the best standby",
     ),
   },
   run: async ({ args: { target } }, session) => {
@@ -157,10 +157,10 @@ export const SWITCHOVER: Command = ctlCommand({
 export const FAILOVER: Command = ctlCommand({
   path: "ctl failover",
   aliases: ["ctl cluster failover"],
-  summary: "Have another node take over, whatever becomes of the primary",
+  summary: "Promote another node, even if the primary does not respond",
   about: [
-    "For a primary that does not do its work though pgraft takes it for alive, or a cluster that " +
-    "does not become writable by itself. Where acknowledged commits could be lost it is refused, " +
+    "Use this if the primary is broken but pgraft considers it alive, or if the cluster " +
+    "does not become writable by itself. If acknowledged commits could be lost, the failover is refused, " +
     "and the nodes and rules are named; --allow-data-loss gives those rules up and records it in " +
     "the history. Try pgraft ctl switchover first.",
   ],
@@ -168,7 +168,7 @@ export const FAILOVER: Command = ctlCommand({
     { line: "pgraft ctl failover", does: "Let the best standby take over" },
     {
       line: "pgraft ctl failover 2 --yes",
-      does: "Let node 2 take over, without a question",
+      does: "Let node 2 take over, without confirmation",
     },
     {
       line: "pgraft ctl failover 3 --allow-data-loss",
@@ -179,7 +179,7 @@ export const FAILOVER: Command = ctlCommand({
   options: {
     allowDataLoss: flag({
       help:
-        "Give up commits that no node which can be reached is known to hold",
+        "Accept the loss of commits that no reachable node is known to hold",
     }),
     yes: YES,
     timeout: TIMEOUT,
@@ -187,7 +187,7 @@ export const FAILOVER: Command = ctlCommand({
   args: {
     target: optional(
       TARGET_TYPE,
-      "The node that is to be the primary; else the best is chosen",
+      "The new primary; by default the best standby",
     ),
   },
   run: async ({ options, args: { target } }, session) => {

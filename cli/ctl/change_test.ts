@@ -2,12 +2,12 @@ import { assertEquals, assertStringIncludes } from "@std/assert";
 import { ctl, routes } from "./ctl_test_kit.ts";
 
 const ANSWERS: [Record<string, string>, number, string][] = [
-  [{ state: "unknown" }, 4, "pgraft ctl change a/1 --cancel makes sure"],
-  [{ state: "committed" }, 0, "It was committed"],
+  [{ state: "unknown" }, 4, "pgraft ctl change a/1 --cancel prevents that"],
+  [{ state: "committed" }, 0, "The change was committed"],
   [{ state: "begun" }, 4, "pgraft ctl nodes list shows"],
-  [{ state: "refused", why: "It is taken" }, 0, "changed nothing: It is taken"],
-  [{ state: "cancelled" }, 0, "did not happen, and never will"],
-  [{ state: "over" }, 4, "won't happen any more"],
+  [{ state: "refused", why: "It is taken" }, 0, "had no effect: It is taken"],
+  [{ state: "cancelled" }, 0, "was not applied, and never will"],
+  [{ state: "over" }, 4, "can no longer be applied"],
 ];
 
 for (const [answer, expected, words] of ANSWERS) {

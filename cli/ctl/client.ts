@@ -144,7 +144,7 @@ function outcomeWords(outcome: Outcome): string {
 const SOCKET_ADVICE: readonly string[] = [
   "Is the node running? Name its configuration with --config FILE, or its socket with --api PATH",
   "The socket is for the OS user that runs the node, and the group of api.socket_group",
-  "Over TCP a node is asked with --api HOST:PORT and --token-file FILE",
+  "To connect over TCP, use --api HOST:PORT and --token-file FILE",
 ];
 
 function unreachableFailure(calling: Calling): CommandFailure {
@@ -197,7 +197,7 @@ function uncertainFailure(calling: Calling): CommandFailure {
     `${place}: ${outcomeWords(outcome)}`
   );
   return new CommandFailure(
-    "There was no sure answer, so it is not known whether this happened",
+    "No node gave a definite response, so it is not known whether this happened",
     EXIT.unknown,
     [...places, lookWords(calling.request), ...changeWords(calling)],
   );
@@ -207,11 +207,13 @@ function uncertainFailure(calling: Calling): CommandFailure {
 function changeWords({ request, headers }: Calling): string[] {
   if (request.method === "GET" || request.isLocal) return [];
   const command = `pgraft ctl change ${headers["idempotency-key"]}`;
-  return [`Whether it happened: ${command} (--cancel: it can't happen later)`];
+  return [
+    `Whether it happened: ${command} (--cancel prevents it from happening later)`,
+  ];
 }
 
 function lookWords({ lookWith }: ApiRequest): string {
-  const look = "Look before you repeat it";
+  const look = "Check the result before you retry";
   return lookWith === undefined ? look : `${look}: ${lookWith}`;
 }
 
@@ -219,7 +221,7 @@ function interruption(calling: Calling): CommandFailure {
   const { request } = calling;
   const isRead = request.method === "GET";
   return new CommandFailure(
-    isRead ? "Interrupted" : "Interrupted; it may have happened",
+    isRead ? "Interrupted" : "Interrupted; the change may have been applied",
     EXIT.interrupted,
     [
       ...(request.lookWith === undefined ? [] : [lookWords(request)]),

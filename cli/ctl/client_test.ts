@@ -81,14 +81,14 @@ const final: Array<[string, string[], () => Response, number, string]> = [
     PUT,
     () => problem(412, "precondition_failed", { current: { value: "x" } }),
     1,
-    'There is {"value":"x"}',
+    'Current value: {"value":"x"}',
   ],
   [
     "a change of members of unknown outcome",
     ADD,
     () => problem(504, "outcome_unknown"),
     4,
-    "look before you repeat it",
+    "check before you retry",
   ],
   [
     "a change of members while the node stops",
@@ -102,7 +102,7 @@ const final: Array<[string, string[], () => Response, number, string]> = [
     GET,
     () => new Response("<html>", { status: 404 }),
     1,
-    "no explanation (404)",
+    "no details (404)",
   ],
 ];
 
@@ -160,7 +160,7 @@ Deno.test("ctl names the leader, the node that spoke and the request, also when 
   const { err } = await runMain(["ctl", "--api", node.api, "-t0.1", ...GET]);
 
   assertStringIncludes(err, "Node 2 leads; try --api 10.0.0.2:8008");
-  assertStringIncludes(err, `Said by ${node.api}, request c0ffee`);
+  assertStringIncludes(err, `Reported by ${node.api}, request c0ffee`);
 });
 
 Deno.test("ctl tells once that it is trying on, unless --quiet", async () => {
@@ -168,7 +168,7 @@ Deno.test("ctl tells once that it is trying on, unless --quiet", async () => {
     await using node = standIn(after(3, () => problem(503, "no_quorum")));
     const { err } = await runMain(["ctl", "--api", node.api, ...flags, ...GET]);
 
-    assertEquals(err.split("trying on").length - 1, times);
+    assertEquals(err.split("retrying").length - 1, times);
   }
 });
 

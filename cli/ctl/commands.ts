@@ -28,14 +28,14 @@ export const CTL_COMMANDS: readonly (Command | Group)[] = [
       "See and change a running cluster, over the HTTP API of any of its nodes",
     about: [
       "Data goes to standard output, messages to standard error. While there is no leader, a call " +
-      "is repeated until --timeout; a change is repeated under one key, so that it happens once.",
+      "is retried until --timeout. Retries use one idempotency key, so a change is applied once.",
       [
         "Exit codes:",
-        "  0    It was done",
-        "  1    It failed or was refused",
+        "  0    Success",
+        "  1    The command failed or was refused",
         "  2    The command line is wrong, and nothing was tried",
         "  3    There is no leader or no quorum, and nothing happened",
-        "  4    It timed out, or it is not known whether it happened",
+        "  4    The command timed out, or its outcome is unknown",
         "  130  Ctrl-C",
       ].join("\n"),
     ],

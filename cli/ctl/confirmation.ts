@@ -6,7 +6,7 @@ import type { Session } from "./session.ts";
 /** `--yes`. */
 export const YES: OptionSpec<boolean> = flag({
   short: "y",
-  help: "Ask nothing; needed where standard input is no terminal",
+  help: "Skip the confirmation; required if standard input is not a terminal",
 });
 
 /** What is to be done, for {@linkcode askFirst}. */
@@ -41,7 +41,7 @@ export async function askFirst(
   if (yes) return;
   if (!io.inIsTerminal) {
     throw new CommandFailure(
-      "Standard input is no terminal, so nobody can be asked; give --yes",
+      "Standard input is not a terminal, so pgraft cannot ask for confirmation; give --yes",
       EXIT.usage,
       lines,
     );

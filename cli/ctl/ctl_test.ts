@@ -365,8 +365,15 @@ Deno.test("kv list says that there is more", async () => {
 const usage: Array<[string, string[]]> = [
   ["VALUE is missing", ["kv", "put", "k"]],
   ["Both VALUE and --file", ["kv", "put", "k", "v", "--file", "bin"]],
-  ["no base64", ["kv", "put", "k", "%%", "--base64"]],
-  ["no address of a node", ["nodes", "add", "4", "h", "--incarnation", "1"]],
+  ["not valid base64", ["kv", "put", "k", "%%", "--base64"]],
+  ["not a valid node address", [
+    "nodes",
+    "add",
+    "4",
+    "h",
+    "--incarnation",
+    "1",
+  ]],
 ];
 
 for (const [want, line] of usage) {

@@ -66,8 +66,8 @@ export const EVENTS: Command = ctlCommand({
   path: "ctl events",
   summary: "Follow what happens on a node and in its cluster",
   about: [
-    "Each node tells what it learns itself, when it learns of it. When the stream breaks it is " +
-    "opened again behind the last event; what another node does not know of is said to be lost. " +
+    "Each node reports events as it observes them. If the stream breaks, it is " +
+    "resumed after the last event; events that the next node does not have are reported as lost. " +
     "With --json: a line of JSON for each event.",
     `Kinds: ${EVENT_KINDS.join(", ")}.`,
   ],
@@ -79,20 +79,20 @@ export const EVENTS: Command = ctlCommand({
     },
     {
       line: "pgraft ctl events --last 1000 --once",
-      does: "Print what the node remembers, and end",
+      does: "Print the stored events and exit",
     },
   ],
   options: {
     last: valueOr(wholeNumberType("N", 0, MAX_EVENTS), DEFAULT_LAST, {
       short: "n",
-      help: "How many that have happened come first",
+      help: "How many past events to print first",
       fallback: `default ${DEFAULT_LAST}`,
     }),
     kind: list(wordType("KIND", EVENT_KINDS), {
       help: "Only events of this kind; may be given more than once",
       fallback: "default all",
     }),
-    once: flag({ help: "End after what has happened already" }),
+    once: flag({ help: "Exit after the past events" }),
   },
   args: {},
   run: ({ options: { last, kind, once } }, session) => {

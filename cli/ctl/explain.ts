@@ -18,9 +18,9 @@ import { show, type View, WATCH } from "./watch.ts";
 /** What the phases mean. */
 const PHASE_WORDS: ReadonlyMap<string, string> = new Map([
   ["unformed", "there is no database yet"],
-  ["founding", "a member makes the database"],
+  ["founding", "a member creates the database"],
   ["sealing", "all members seal, then one is chosen"],
-  ["granted", "the chosen one promotes and proves its first commit"],
+  ["granted", "the chosen member promotes and commits its barrier"],
   ["open", "a primary was chosen and opened"],
 ]);
 
@@ -71,7 +71,7 @@ function ofNode(answer: Shape, node: number): Shape {
   const members = shapesAt(answer, "members").filter(isOf);
   if (members.length === 0) {
     throw new CommandFailure(
-      `Node ${node} is no member with PostgreSQL`,
+      `Node ${node} is not a member with PostgreSQL`,
       EXIT.failure,
       ["pgraft ctl status shows which members are there"],
     );
@@ -104,17 +104,17 @@ async function look(session: Session, node: number | null): Promise<View> {
 /** `pgraft ctl explain`. */
 export const EXPLAIN: Command = ctlCommand({
   path: "ctl explain",
-  summary: "Tell why things are as they are, and why a node is not the primary",
+  summary: "Explain the cluster's state, and why a node is not the primary",
   about: [
-    "What the node that is asked knows, and what it would do next if it led. With NODE: only what " +
-    "concerns that one.",
+    "Shows what the contacted node knows, and what it would do next as the leader. With NODE: only what " +
+    "concerns that node.",
   ],
   examples: [
     { line: "pgraft ctl explain", does: "Why is there no primary?" },
     { line: "pgraft ctl explain 3", does: "Why is node 3 not the primary?" },
   ],
   options: { watch: WATCH },
-  args: { node: optional(NODE_TYPE, "The node that is meant") },
+  args: { node: optional(NODE_TYPE, "The node's ID or name") },
   run: ({ options: { watch }, args: { node } }, session) =>
     show(session, watch, () => look(session, node)),
 });

@@ -58,13 +58,14 @@ export const EXTENSION: readonly (Command | Group)[] = [
     summary: "The SQL functions of pgraft in a database",
     examples: [{
       line: "pgraft ctl extension install --database app",
-      does: "Make them in the database app",
+      does: "Install the functions in the database app",
     }],
     options: {},
   }),
   ctlCommand({
     path: "ctl extension install",
-    summary: "Put the extension's files in place, and make or upgrade it",
+    summary:
+      "Install the extension's files, and create or upgrade the extension",
     about: [
       "Ask the node of the primary. A standby puts only the files in place. Where the server's " +
       "extension directory can't be written, the functions are made as plain SQL.",
@@ -72,16 +73,16 @@ export const EXTENSION: readonly (Command | Group)[] = [
     examples: [
       {
         line: "pgraft ctl extension install",
-        does: "Make it in the database postgres",
+        does: "Create the extension in the database postgres",
       },
       {
         line: "pgraft ctl extension install --database app",
-        does: "Make it in the database app",
+        does: "Create the extension in the database app",
       },
     ],
     options: {
       database: valueOr(DATABASE_TYPE, "postgres", {
-        help: "Where it is made",
+        help: "The database to install into",
         fallback: "default postgres",
       }),
     },
@@ -105,7 +106,7 @@ export const EXTENSION: readonly (Command | Group)[] = [
     summary: "Put the extension's files where PostgreSQL looks for them",
     about: [
       "Run it as root on each machine with PostgreSQL: a node runs as the database's user, who may not write " +
-      "there. Without them a node makes the functions as plain SQL. It asks no node.",
+      "there. Without them a node makes the functions as plain SQL. This command contacts no node.",
     ],
     examples: [{
       line: 'pgraft ctl extension files "$(pg_config --sharedir)/extension"',
@@ -135,7 +136,7 @@ export const EXTENSION: readonly (Command | Group)[] = [
     summary: "Print the functions as plain SQL, to be run by a superuser",
     examples: [{
       line: "pgraft ctl extension sql | psql -1 -d app",
-      does: "Make them without a node's help",
+      does: "Create the functions without contacting a node",
     }],
     options: {},
     args: {},

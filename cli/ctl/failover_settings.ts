@@ -32,7 +32,7 @@ const PAUSE: Command = ctlCommand({
   path: "ctl pause",
   summary: "Suspend failover: replace no primary, change no rule",
   about: [
-    "A primary that is lost meanwhile is not replaced, and commits wait for whom they waited for. " +
+    "A primary that is lost meanwhile is not replaced, and commits keep waiting for the same standbys. " +
     "Switchover and failover by command still work; standbys are still kept streaming.",
   ],
   examples: [{ line: "pgraft ctl pause", does: "Before work on the machines" }],
@@ -43,7 +43,7 @@ const PAUSE: Command = ctlCommand({
 
 const RESUME: Command = ctlCommand({
   path: "ctl resume",
-  summary: "Take failover up again after a pause",
+  summary: "Resume automatic failover after a pause",
   examples: [{ line: "pgraft ctl resume", does: "After work on the machines" }],
   options: {},
   args: {},
@@ -67,20 +67,24 @@ async function showMode(session: Session): Promise<number> {
 
 const MODE: Command = ctlCommand({
   path: "ctl mode",
-  summary: "Show or set who must hold a commit before it is acknowledged",
+  summary:
+    "Show or set how many standbys must flush a commit before it is acknowledged",
   about: [
     [
       "quorum  Half of the other members with PostgreSQL, rounded so that the primary and they are",
       "        a majority. Of two, one may go on alone when the other is lost; it is then degraded",
-      "strict  The same, but where nobody else is there, commits wait",
-      "off     Nobody: a failover may lose what was acknowledged last",
+      "strict  Like quorum, but commits wait if no standby is available",
+      "off     No standby: a failover may lose the latest acknowledged commits",
     ].join("\n"),
-    "The synchronous_mode of the configuration files counts at the founding only. A change is a version " +
+    "The synchronous_mode of the configuration files applies only at bootstrap. A change is a version " +
     "of the configuration (pgraft ctl config history).",
   ],
   examples: [
     { line: "pgraft ctl mode", does: "Show it" },
-    { line: "pgraft ctl mode strict", does: "Rather wait than commit alone" },
+    {
+      line: "pgraft ctl mode strict",
+      does: "Block commits while no standby is available",
+    },
   ],
   options: {},
   args: { mode: optional(wordType("MODE", MODES), "quorum, strict or off") },
@@ -123,7 +127,7 @@ const TRUTHS: ReadonlyMap<string, boolean> = new Map([
 
 function badTag(text: string): CommandFailure {
   return new CommandFailure(
-    `${quote(text)} is no tag; write KEY=VALUE`,
+    `${quote(text)} is not a valid tag; write KEY=VALUE`,
     EXIT.usage,
     [
       `${[...FLAGS].join(", ")}: true or false`,
@@ -172,7 +176,7 @@ async function showTags(session: Session, node: number): Promise<number> {
   const tags = shape(member?.["tags"]);
   if (Object.keys(tags).length === 0) {
     throw new CommandFailure(
-      `Node ${node} is no member with PostgreSQL`,
+      `Node ${node} is not a member with PostgreSQL`,
       EXIT.failure,
       ["pgraft ctl status shows which members are there"],
     );
@@ -186,17 +190,17 @@ const TAGS: Command = ctlCommand({
   summary: "Show or set what a node with PostgreSQL may be used for",
   about: [
     [
-      "nofailover         Is never the primary; holds commits and is a source",
+      "nofailover         Is never promoted, but still confirms commits and serves WAL",
       "noloadbalance      Gets no readers from the routers",
-      "nosync             Holds no commits for others",
+      "nosync             Is never a synchronous standby",
       "clonefrom          While it streams, others copy from it rather than from the primary",
-      "cascade_from       A standby that it streams from to spare the primary; it then holds no commits",
-      "failover_priority  0 to 1000, 100 at first: of nodes with the same data the highest wins",
+      "cascade_from       The standby to stream from; the node is then not a synchronous standby",
+      "failover_priority  0 to 1000, default 100: among nodes with the same data the highest wins",
     ].join("\n"),
     "Tags that are not named stay as they are.",
   ],
   examples: [
-    { line: "pgraft ctl tags 3", does: "Show those of node 3" },
+    { line: "pgraft ctl tags 3", does: "Show the tags of node 3" },
     {
       line: "pgraft ctl tags 3 nofailover=true",
       does: "Node 3 shall never be the primary",
@@ -208,7 +212,7 @@ const TAGS: Command = ctlCommand({
   ],
   options: {},
   args: {
-    node: required(NODE_TYPE, "The node that is meant"),
+    node: required(NODE_TYPE, "The node's ID or name"),
     tags: rest("KEY=VALUE", "Tags to set; else they are shown"),
   },
   run: async ({ args: { node, tags } }, session) => {

@@ -94,7 +94,7 @@ for (const line of wrong) {
 Deno.test("tags of a node without PostgreSQL are refused with where to look", async () => {
   const { code, err } = await ctl(["tags", "4"], NODE);
   assertEquals(code, 1);
-  assertStringIncludes(err, "Node 4 is no member with PostgreSQL");
+  assertStringIncludes(err, "Node 4 is not a member with PostgreSQL");
 });
 
 Deno.test("pause is repeated when its outcome is not known: twice is as once", async () => {

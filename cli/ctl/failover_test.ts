@@ -150,7 +150,7 @@ Deno.test("failover that could lose commits names the nodes and the rules", asyn
     err,
     "Would be given up: node 1 needs 1 of 2, 3 (epoch 3)",
   );
-  assertStringIncludes(err, "Said by 127.0.0.1");
+  assertStringIncludes(err, "Reported by 127.0.0.1");
 });
 
 for (const verb of ["switchover", "failover"]) {
@@ -175,7 +175,7 @@ Deno.test("switchover that is interrupted says where to look", async () => {
   const { code, err } = await interruptedSwitchover();
 
   assertEquals(code, 130);
-  assertStringIncludes(err, "it may have happened");
+  assertStringIncludes(err, "the change may have been applied");
   assertStringIncludes(err, "pgraft ctl history");
 });
 
@@ -293,7 +293,7 @@ Deno.test("explain NODE tells only what concerns it", async () => {
 
   const none = await ctl(["explain", "9"], NODE);
   assertEquals(none.code, 1);
-  assertStringIncludes(none.err, "Node 9 is no member with PostgreSQL");
+  assertStringIncludes(none.err, "Node 9 is not a member with PostgreSQL");
 });
 
 Deno.test("explain lets no text act on a terminal", async () => {

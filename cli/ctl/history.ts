@@ -101,14 +101,14 @@ export const HISTORY: Command = ctlCommand({
   about: [
     "GAP is how long no write was acknowledged, as the nodes' own probes saw it; the columns " +
     "from DETECT to OPEN are its phases. All in milliseconds. TO is empty while nobody was " +
-    "granted the epoch. GIVEN UP names what members had beyond the point from which the new " +
-    "primary went on, and rules that a forced failover gave up.",
+    "granted the epoch. GIVEN UP shows the WAL that members discarded to follow the new " +
+    "primary, and sync rules that a forced failover gave up.",
   ],
   examples: [
-    { line: "pgraft ctl history", does: "List the last of them" },
+    { line: "pgraft ctl history", does: "List the latest changes" },
     {
       line: "pgraft ctl history --limit 1 --json",
-      does: "All that is known of the last one",
+      does: "Print all details of the latest change",
     },
   ],
   options: {

@@ -113,7 +113,7 @@ const PUT: Command = ctlCommand({
     },
     {
       line: "pgraft ctl kv put -- -key -value",
-      does: "What follows -- is no option",
+      does: "Store a key and a value that start with a hyphen",
     },
   ],
   options: {
@@ -148,7 +148,7 @@ const CAS: Command = ctlCommand({
   summary:
     "Change the value of a key if it is what is expected (compare and set)",
   about: [
-    "Exits 1 and tells what there is where the value is another. To compare revisions, see " +
+    "If the value differs, prints the current one and exits 1. To compare revisions, see " +
     "--if-revision of pgraft ctl kv put.",
   ],
   examples: [{
@@ -217,7 +217,7 @@ const COMPACT: Command = ctlCommand({
   path: "ctl kv compact",
   summary: "Forget all changes up to a revision, on all members",
   about: [
-    "Watchers that are not that far yet have to read the keys anew. What the keys hold is not changed.",
+    "Watchers that are behind this revision must read the keys again. Current values do not change.",
   ],
   examples: [{
     line: "pgraft ctl kv compact 1200",
@@ -262,14 +262,14 @@ const LIST: Command = ctlCommand({
   options: {
     limit: valueOr(wholeNumberType("N", 1), DEFAULT_LIMIT, {
       short: "n",
-      help: "The most that are listed",
+      help: "The maximum number of keys",
       fallback: `default ${DEFAULT_LIMIT}`,
     }),
     keys: flag({ help: "Print the keys alone, one a line" }),
     stale: STALE,
     base64: TO_BASE64,
   },
-  args: { prefix: optional(textType("PREFIX"), "How the keys begin") },
+  args: { prefix: optional(textType("PREFIX"), "The key prefix") },
   run: async ({ options, args }, session) => {
     const { limit, stale, keys, base64 } = options;
     const query = queryOf({

@@ -40,7 +40,7 @@ export const LEADERSHIP: readonly Command[] = [
     args: {
       target: optional(
         TARGET_TYPE,
-        "The node that is to lead; else the leader chooses",
+        "The new leader; by default the current leader chooses",
       ),
     },
     run: ({ args }, session) =>
@@ -53,10 +53,10 @@ export const LEADERSHIP: readonly Command[] = [
   ctlCommand({
     path: "ctl election",
     aliases: ["ctl force-election"],
-    summary: "Let the node that is asked stand for leadership now",
+    summary: "Start a Raft election on the contacted node",
     examples: [{
       line: "pgraft ctl --api 10.0.0.2:8008 election",
-      does: "Let the node at 10.0.0.2 stand",
+      does: "Make the node at 10.0.0.2 a candidate",
     }],
     options: {},
     args: {},
@@ -64,7 +64,7 @@ export const LEADERSHIP: readonly Command[] = [
   }),
   ctlCommand({
     path: "ctl snapshot",
-    summary: "Let the node that is asked take a snapshot of its state now",
+    summary: "Take a Raft snapshot on the contacted node",
     examples: [{
       line: "pgraft ctl snapshot",
       does: "Take one on this machine's node",

@@ -36,7 +36,7 @@ const APPEND: Command = ctlCommand({
     {
       line:
         "index=$(pgraft ctl log append hello) && pgraft ctl log wait $index",
-      does: "Append, then wait until the node that is asked has it",
+      does: "Append, then wait until the contacted node has it",
     },
   ],
   options: { file: FILE_OPTION, base64: FROM_BASE64 },
@@ -96,12 +96,12 @@ const READ: Command = ctlCommand({
   ],
   options: {
     from: valueOr(INDEX_TYPE, 1, {
-      help: "The first entry, where none is named",
+      help: "The first entry, if no INDEX is given",
       fallback: "default 1",
     }),
     limit: valueOr(wholeNumberType("N", 1), DEFAULT_LIMIT, {
       short: "n",
-      help: "The most entries, where none is named",
+      help: "The maximum number of entries, if no INDEX is given",
       fallback: `default ${DEFAULT_LIMIT}`,
     }),
     stale: STALE,
@@ -133,7 +133,7 @@ const READ: Command = ctlCommand({
 
 const TAIL: Command = ctlCommand({
   path: "ctl log tail",
-  summary: "Print the last entries of the log, and on request those to come",
+  summary: "Print the last entries of the log, and optionally follow it",
   about: ["With --json: a line of JSON for each entry."],
   examples: [
     { line: "pgraft ctl log tail", does: "Print the last 10" },
@@ -148,7 +148,7 @@ const TAIL: Command = ctlCommand({
       help: "How many of the last entries",
       fallback: `default ${DEFAULT_TAIL}`,
     }),
-    follow: flag({ short: "f", help: "Go on with what is appended" }),
+    follow: flag({ short: "f", help: "Keep printing new entries" }),
     base64: TO_BASE64,
   },
   args: {},
@@ -157,9 +157,8 @@ const TAIL: Command = ctlCommand({
 
 const WAIT: Command = ctlCommand({
   path: "ctl log wait",
-  summary:
-    "Wait until an entry is committed and applied on the node that is asked",
-  about: ["Exits 4 where that is not so within --timeout."],
+  summary: "Wait until an entry is committed and applied on the contacted node",
+  about: ["Exits 4 if the entry is not applied within --timeout."],
   examples: [{
     line: "pgraft ctl log wait 42 --timeout 1min",
     does: "Wait for entry 42 for up to a minute",

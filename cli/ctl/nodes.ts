@@ -92,7 +92,7 @@ async function look({ client, paint }: Session): Promise<View> {
 const LIST: Command = ctlCommand({
   path: "ctl nodes list",
   aliases: ["ctl nodes ls", "ctl show nodes", "ctl list-nodes"],
-  summary: "List the members with their addresses and how far they are",
+  summary: "List the members with their addresses and replication progress",
   about: [
     "With --json: the answer of /v1/nodes, and the members of /v1/cluster, which show PostgreSQL.",
   ],
@@ -119,7 +119,7 @@ function raftAddress(address: string, port: number | null): string {
     : { host, port };
   if (place !== null) return formatHostPort(place);
   throw new CommandFailure(
-    `"${address}" is no address of a node; write HOST:PORT, such as 10.0.0.4:7400`,
+    `"${address}" is not a valid node address; write HOST:PORT, such as 10.0.0.4:7400`,
     EXIT.usage,
   );
 }
@@ -138,10 +138,11 @@ const ADD: Command = ctlCommand({
   }],
   options: {
     incarnation: requiredValue(wholeNumberType("N", 1), {
-      help: "Which life of the node's disk is meant, as that node itself says",
+      help:
+        "The incarnation of the node's data directory, as the node reports it",
     }),
     role: value(wordType("ROLE", ["voter", "witness", "learner"]), {
-      help: "What it will be: voter, witness or learner",
+      help: "The member's role: voter, witness or learner",
     }),
     expectedConfiguration: value(wholeNumberType("INDEX", 0), {
       help: "Only if the members are still those of this configuration_index",
@@ -155,7 +156,7 @@ const ADD: Command = ctlCommand({
     ),
     port: optional(
       wholeNumberType("PORT", 1, MAX_PORT),
-      "The port, when it does not stand in the address",
+      "The port, if the address has none",
     ),
   },
   run: async ({ options, args }, session) => {
@@ -185,7 +186,7 @@ const REMOVE: Command = ctlCommand({
   aliases: ["ctl nodes rm", "ctl remove-node"],
   summary: "Remove a member",
   about: [
-    "What it knows opens nothing any more: its key goes, and the cluster's secret is changed.",
+    "The member loses all access: its key is revoked, and the cluster's secret is rotated.",
   ],
   examples: [
     { line: "pgraft ctl nodes remove 4", does: "Remove node 4" },
@@ -200,12 +201,11 @@ const REMOVE: Command = ctlCommand({
       help: "Remove it although too few members would be left alive",
     }),
     keepSecret: flag({
-      help:
-        "Let the cluster's secret, which the node knows, go on to admit new nodes",
+      help: "Keep the cluster's secret, although the removed node knows it",
     }),
     yes: YES,
   },
-  args: { id: required(NODE_TYPE, "The node that is meant") },
+  args: { id: required(NODE_TYPE, "The node's ID or name") },
   run: async ({ options, args }, session) => {
     const { force, keepSecret, yes } = options;
     const lines = [
@@ -228,7 +228,7 @@ const REMOVE: Command = ctlCommand({
     await confirm(
       session,
       body,
-      `Node ${args.id} is no member any more${rest}`,
+      `Node ${args.id} is no longer a member${rest}`,
     );
     return EXIT.ok;
   },
@@ -236,13 +236,13 @@ const REMOVE: Command = ctlCommand({
 
 const PROMOTE: Command = ctlCommand({
   path: "ctl nodes promote",
-  summary: "Make a voter of a learner",
+  summary: "Promote a learner to a voter",
   examples: [{
     line: "pgraft ctl nodes promote 4",
     does: "Let node 4 vote, once it has caught up",
   }],
   options: {},
-  args: { id: required(NODE_TYPE, "The node that is meant") },
+  args: { id: required(NODE_TYPE, "The node's ID or name") },
   run: async ({ args }, session) => {
     const body = await session.client.call({
       method: "POST",
@@ -257,9 +257,9 @@ const PROMOTE: Command = ctlCommand({
 
 const ROTATE_KEY: Command = ctlCommand({
   path: "ctl nodes rotate-key",
-  summary: "Have members prove themselves by new keys",
+  summary: "Rotate the keys with which members authenticate",
   about: [
-    "For a key that somebody else may have read. Members know each other by keys of their own; " +
+    "Use this if a key may have leaked. Each member has its own key; " +
     "no connection ends and no write waits.",
   ],
   examples: [
@@ -270,7 +270,9 @@ const ROTATE_KEY: Command = ctlCommand({
     },
   ],
   options: {},
-  args: { id: optional(NODE_TYPE, "The node that is meant; else all") },
+  args: {
+    id: optional(NODE_TYPE, "The node's ID or name; by default all nodes"),
+  },
   run: async ({ args }, session) => {
     const { client } = session;
     const list = {

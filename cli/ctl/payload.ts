@@ -12,22 +12,22 @@ const STANDARD_INPUT = "-";
 /** `--file`. */
 export const FILE_OPTION: OptionSpec<string | null> = value(FILE_TYPE, {
   short: "f",
-  help: "Take it from this file instead, byte for byte",
+  help: "Read the data from this file instead, byte for byte",
 });
 
 /** `--base64` of what is sent. */
 export const FROM_BASE64: OptionSpec<boolean> = flag({
-  help: "What is given is base64 of what is meant",
+  help: "Decode the input from base64",
 });
 
 /** `--base64` of what is shown. */
 export const TO_BASE64: OptionSpec<boolean> = flag({
-  help: "Print base64 of it",
+  help: "Print the data as base64",
 });
 
 /** `--stale`. */
 export const STALE: OptionSpec<boolean> = flag({
-  help: "Read the copy of the node that is asked, which may be behind",
+  help: "Read the contacted node's local state, which may be behind",
 });
 
 /** Where a payload comes from. */
@@ -71,7 +71,7 @@ function decodeBase64(text: string, name: string): Uint8Array {
   const isWhole = bytes.toString("base64").replace(/=+$/, "") ===
     bare.replace(/=+$/, "");
   if (isWhole) return bytes;
-  throw new CommandFailure(`${name} is no base64`, EXIT.usage);
+  throw new CommandFailure(`${name} is not valid base64`, EXIT.usage);
 }
 
 function utf8OrNull(bytes: Uint8Array): string | null {
@@ -176,7 +176,10 @@ export async function printPayload(
   if (!io.outIsTerminal) return await io.out(bytes);
   const text = textAt(from, name);
   if (text === null) {
-    await note(session, "It is no UTF-8, so here is base64 of it");
+    await note(
+      session,
+      "The data is not valid UTF-8, so it is printed as base64",
+    );
   }
   await io.out(`${manyLines(shownPayload(from, name, false))}\n`);
 }

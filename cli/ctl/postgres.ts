@@ -167,7 +167,7 @@ function syncWords(cluster: Shape): string[] {
   if (mode === null) return [];
   const required = numberAt(sync, "required") ?? 0;
   const held = required === 0
-    ? "commits wait for nobody"
+    ? "commits wait for no standby"
     : `commits need ${required} of ${
       syncIds(cluster).join(", ") || "nobody yet"
     }`;
@@ -195,7 +195,7 @@ export function postgresLine(
   const words = [
     ...(id === null ? ["no open primary; pgraft ctl explain tells why"] : [
       `primary ${shown(member, "name")} (${id})`,
-      ...(isHeard ? [] : ["NOT HEARD OF; pgraft ctl explain tells why"]),
+      ...(isHeard ? [] : ["NOT REPORTING; pgraft ctl explain tells why"]),
       `epoch ${shown(primary, "epoch")}`,
       `timeline ${shown(primary, "timeline")}`,
     ]),

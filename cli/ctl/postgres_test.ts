@@ -79,7 +79,7 @@ const lines: Array<[string, unknown, string, string]> = [
   [
     "a primary whose node does not answer",
     { members: [{ ...PRIMARY, role: "none" }, STANDBY] },
-    "primary node1 (1), NOT HEARD OF; pgraft ctl explain tells why, epoch 3, timeline 2, " +
+    "primary node1 (1), NOT REPORTING; pgraft ctl explain tells why, epoch 3, timeline 2, " +
     "mode quorum, commits need 1 of 2",
     "red",
   ],
@@ -88,7 +88,7 @@ const lines: Array<[string, unknown, string, string]> = [
     {
       sync: { mode: "quorum", standbys: [], required: 0, degraded: true },
     },
-    "primary node1 (1), epoch 3, timeline 2, mode quorum, commits wait for nobody, DEGRADED",
+    "primary node1 (1), epoch 3, timeline 2, mode quorum, commits wait for no standby, DEGRADED",
     "yellow",
   ],
   [

@@ -39,7 +39,10 @@ const ADVICE: ReadonlyMap<string, string> = new Map([
   ["busy", "Try again in a moment"],
   ["not_leader", "pgraft ctl status shows which members are there"],
   ["no_quorum", "pgraft ctl status shows which members are there"],
-  ["outcome_unknown", "It may have happened: look before you repeat it"],
+  [
+    "outcome_unknown",
+    "The change may have been applied: check before you retry",
+  ],
 ]);
 
 function leaderWords(body: Shape): string | null {
@@ -66,7 +69,7 @@ export function readProblem(status: number, body: unknown): Problem {
   return {
     status,
     code,
-    detail: said ?? `The answer was ${status} and no explanation`,
+    detail: said ?? `The response had status ${status} and no details`,
     requestId: textAt(fields, "request_id"),
     leader: leaderWords(fields),
     body: fields,
@@ -111,7 +114,7 @@ export function failureOf(problem: Problem, address: string): ApiFailure {
 
 function currentWords(body: Shape): string[] {
   return "current" in body
-    ? [`There is ${JSON.stringify(body["current"])}`]
+    ? [`Current value: ${JSON.stringify(body["current"])}`]
     : [];
 }
 
@@ -141,7 +144,7 @@ export class ApiFailure extends CommandFailure {
       ...more,
       ...(leader === null ? [] : [leader]),
       ...(advice === undefined ? [] : [advice]),
-      `Said by ${address}${trace}`,
+      `Reported by ${address}${trace}`,
     ]);
     this.problem = problem;
     this.#address = address;

@@ -34,9 +34,11 @@ function reasonsText(counts: Shape): string {
 }
 
 function stateText(router: Shape): string {
-  if (router["drained"] === true) return "Drained: it takes no new sessions";
+  if (router["drained"] === true) {
+    return "Drained: the router accepts no new sessions";
+  }
   const why = textAt(router, "why_waiting");
-  return why === null ? "It takes sessions" : `Writers wait: ${why}`;
+  return why === null ? "The router accepts sessions" : `Writers wait: ${why}`;
 }
 
 function routerText(
@@ -96,11 +98,11 @@ async function drain(
 export const ROUTER: readonly (Command | Group)[] = [
   group({
     path: "ctl router",
-    summary: "See and drain the router of the node that is asked",
+    summary: "See and drain the router of the contacted node",
     examples: [
       {
         line: "pgraft ctl router status",
-        does: "See where this machine's sessions lead",
+        does: "See where this machine's sessions are routed",
       },
       {
         line: "pgraft ctl --api 10.0.0.2:8008 router drain",
@@ -111,10 +113,10 @@ export const ROUTER: readonly (Command | Group)[] = [
   }),
   ctlCommand({
     path: "ctl router status",
-    summary: "Show sessions by node and epoch, who waits, and who was refused",
+    summary: "Show sessions by node and epoch, and waiting and refused clients",
     examples: [{
       line: "pgraft ctl router status --watch",
-      does: "Look again and again",
+      does: "Refresh until Ctrl-C",
     }],
     options: { watch: WATCH },
     args: {},
@@ -123,7 +125,7 @@ export const ROUTER: readonly (Command | Group)[] = [
   }),
   ctlCommand({
     path: "ctl router drain",
-    summary: "Take no new sessions on this node; those that stand go on",
+    summary: "Stop accepting sessions on this node; existing sessions continue",
     about: [
       "Its ports refuse connections until it is resumed or the node restarts, so that clients and " +
       "balancers go to other nodes.",
@@ -138,7 +140,7 @@ export const ROUTER: readonly (Command | Group)[] = [
   }),
   ctlCommand({
     path: "ctl router resume",
-    summary: "Take sessions on this node again",
+    summary: "Accept sessions on this node again",
     examples: [{
       line: "pgraft ctl router resume",
       does: "When the machine is back",

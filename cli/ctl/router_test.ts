@@ -54,8 +54,8 @@ read_only   3     standby  -      4
 
 for (
   const [what, drained, want] of [
-    ["drain", true, "Drained: it takes no new sessions\n"],
-    ["resume", false, "It takes sessions\n"],
+    ["drain", true, "Drained: the router accepts no new sessions\n"],
+    ["resume", false, "The router accepts sessions\n"],
   ] as const
 ) {
   Deno.test(`ctl router ${what} says what became of it`, async () => {

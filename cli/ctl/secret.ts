@@ -44,7 +44,7 @@ export const SECRET: readonly (Command | Group)[] = [
     path: "ctl secret rotate",
     summary: "Give the cluster another secret, and print it",
     about: [
-      "The old one lets nobody in any more. Members do not need it: no connection ends and no write waits. " +
+      "Nodes can no longer join with the old secret. Members do not need it: no connection ends and no write waits. " +
       "Write the new one into the secret_file of nodes that may have to join again with an empty disk.",
     ],
     examples: [{ line: "pgraft ctl secret rotate", does: "Change it" }],

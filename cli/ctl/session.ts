@@ -71,7 +71,7 @@ export const CTL_OPTIONS = {
   }),
   timeout: valueOr(secondsType("TIME", 1, HOUR_MS), DEFAULT_TIMEOUT_MS, {
     short: "t",
-    help: "How long a call may take, with all repetitions",
+    help: "How long a call may take, including all retries",
     fallback: "default 10s",
   }),
   json: flag({ short: "j", help: "Print JSON, as the API answers it" }),
@@ -165,7 +165,7 @@ async function addressesOf(
     return [{ socket }];
   } catch (error) {
     throw new CommandFailure(messageOf(error), EXIT.failure, [
-      "It says where the socket of the node on this machine is; without it name a node with --api",
+      "The configuration is needed to find the local node's socket; otherwise name a node with --api",
     ]);
   }
 }
@@ -234,7 +234,7 @@ async function openSession(
     timeoutMs: timeout,
     signal,
     onRepeat: (why) =>
-      note({ io, quiet }, `${oneLine(why)}; trying on until --timeout`),
+      note({ io, quiet }, `${oneLine(why)}; retrying until --timeout`),
   });
   const paint = painter(io.color);
   return { io, client, json, quiet, timeoutMs: timeout, signal, paint };

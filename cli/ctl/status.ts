@@ -163,9 +163,9 @@ async function look(session: Session): Promise<View> {
 export const STATUS: Command = ctlCommand({
   path: "ctl status",
   aliases: ["ctl show status", "ctl show cluster", "ctl cluster status"],
-  summary: "Show the cluster and the node that was asked",
+  summary: "Show the cluster and the contacted node",
   about: [
-    "SYNC tells whether commits count on a standby. Exits 3 while the cluster has no leader or no " +
+    "SYNC shows whether a standby is synchronous. Exits 3 while the cluster has no leader or no " +
     "quorum, whether or not there is a primary. With --json: the answers of " +
     "/v1/cluster and /v1/status as cluster and node.",
   ],
@@ -175,7 +175,7 @@ export const STATUS: Command = ctlCommand({
       line: "pgraft ctl --api 10.0.0.1:8008,10.0.0.2:8008 status",
       does: "Ask the first of two nodes that answers",
     },
-    { line: "pgraft ctl status --watch", does: "Keep looking" },
+    { line: "pgraft ctl status --watch", does: "Refresh until Ctrl-C" },
   ],
   options: { watch: WATCH },
   args: {},

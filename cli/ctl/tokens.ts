@@ -25,7 +25,7 @@ const MAX_LIFE_MS = 36_500 * 86_400_000;
 
 const NAME = required(
   textType("NAME"),
-  "Whose it is: letters, digits, dots and hyphens",
+  "The token's name: letters, digits, dots and hyphens",
 );
 
 function timeText(token: Shape, key: string): string | null {
@@ -35,10 +35,10 @@ function timeText(token: Shape, key: string): string | null {
 
 const CREATE: Command = ctlCommand({
   path: "ctl token create",
-  summary: "Make a token by which somebody may call the API over TCP",
+  summary: "Create a token for calling the API over TCP",
   about: [
-    "The token alone goes to standard output, this once: the cluster keeps its hash only. It counts on " +
-    "every node, for --token-file here and as Authorization: Bearer elsewhere. Its name stands in the " +
+    "The token alone goes to standard output, this once: the cluster keeps its hash only. It is valid on " +
+    "every node, for --token-file here and as Authorization: Bearer elsewhere. Its name appears in the " +
     "audit log and in the history of configuration.",
     "The right to operate includes that to read, and the right to administer includes both.",
   ],
@@ -50,7 +50,7 @@ const CREATE: Command = ctlCommand({
     },
     {
       line: "pgraft ctl token create grafana --right read --expires 90d",
-      does: "Make one that ends by itself",
+      does: "Create a token that expires",
     },
   ],
   options: {
@@ -58,7 +58,8 @@ const CREATE: Command = ctlCommand({
       help: "What its bearer may do: read, operate or administer",
     }),
     expires: value(secondsType("TIME", MIN_LIFE_MS, MAX_LIFE_MS), {
-      help: "How long it counts, such as 90d; else until it is revoked",
+      help:
+        "How long the token is valid, such as 90d; else until it is revoked",
     }),
   },
   args: { name: NAME },
@@ -118,8 +119,8 @@ async function list(session: Session): Promise<number> {
 const LIST: Command = ctlCommand({
   path: "ctl token list",
   aliases: ["ctl token ls"],
-  summary: "List whose tokens there are, what they may do and until when",
-  about: ["Those of the nodes' files (api.token_file) are not among them."],
+  summary: "List the tokens with their rights and expiry",
+  about: ["Tokens from api.token_file are not listed."],
   examples: [{ line: "pgraft ctl token list", does: "List them" }],
   options: {},
   args: {},
@@ -129,10 +130,10 @@ const LIST: Command = ctlCommand({
 const REVOKE: Command = ctlCommand({
   path: "ctl token revoke",
   aliases: ["ctl token rm"],
-  summary: "Have a token count no more, on any node",
+  summary: "Revoke a token on all nodes",
   examples: [{
     line: "pgraft ctl token revoke deploy",
-    does: "Turn away whoever shows it",
+    does: "Revoke the token named deploy",
   }],
   options: {},
   args: { name: NAME },

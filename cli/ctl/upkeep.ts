@@ -40,9 +40,9 @@ async function levelOf(
 export const UPKEEP: readonly (Command | Group)[] = [
   ctlCommand({
     path: "ctl log-level",
-    summary: "See or set how much the node that is asked logs",
+    summary: "Show or set the contacted node's log level",
     about: [
-      "A level that is set counts until the node's process ends, whatever the configuration says; " +
+      "The level applies until the node's process ends, whatever the configuration says; " +
       "`configured` goes back to that.",
     ],
     examples: [
@@ -61,7 +61,7 @@ export const UPKEEP: readonly (Command | Group)[] = [
   }),
   group({
     path: "ctl metrics",
-    summary: "Measurements of the node that is asked",
+    summary: "Metrics of the contacted node",
     examples: [{
       line: "pgraft ctl metrics reset",
       does: "Count from 0",
@@ -70,9 +70,9 @@ export const UPKEEP: readonly (Command | Group)[] = [
   }),
   ctlCommand({
     path: "ctl metrics reset",
-    summary: "Have the node's own counts and histograms begin at 0",
+    summary: "Reset the node's counters and histograms to 0",
     about: [
-      "What shows a state stays as it is, and so does what is counted by others: Raft's indexes, " +
+      "Gauges are not reset, nor are the values of other components: Raft's indexes, " +
       "the router's sessions, the process.",
     ],
     examples: [{
@@ -89,7 +89,7 @@ export const UPKEEP: readonly (Command | Group)[] = [
         happensOnce: true,
         isLocal: true,
       });
-      await confirm(session, answer, "The node's counts began at 0");
+      await confirm(session, answer, "The node's counters were reset");
       return EXIT.ok;
     },
   }),

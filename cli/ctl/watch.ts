@@ -30,7 +30,7 @@ export const WATCH: OptionSpec<number | null> = maybeValue(
   {
     short: "w",
     help:
-      "Show it again every 2 s or SECONDS until Ctrl-C: anew on a terminal, else as lines of JSON",
+      "Refresh every 2 s or SECONDS until Ctrl-C; prints lines of JSON if the output is not a terminal",
   },
 );
 

@@ -85,8 +85,8 @@ export const WATCH_KEYS: Command = ctlCommand({
   summary: "Print changes of keys as they come, each once and in order",
   about: [
     "A line is revision, put or delete, key and value; with --json, all that a revision changed is " +
-    "a line of JSON. When a node goes away, the next that answers goes on where this one was. " +
-    "Exits 1 when changes were missed because nobody remembers them any more.",
+    "a line of JSON. If a node fails, the watch resumes on the next node. " +
+    "Exits 1 when changes were missed because they were compacted.",
   ],
   examples: [
     { line: "pgraft ctl watch", does: "Watch all keys from now on" },
@@ -100,14 +100,14 @@ export const WATCH_KEYS: Command = ctlCommand({
     },
   ],
   options: {
-    exact: flag({ help: "Only the key of this very name" }),
+    exact: flag({ help: "Watch exactly this key instead of a prefix" }),
     from: value(wholeNumberType("N", 1), {
-      help: "The first revision; without it, what comes from now on",
+      help: "The first revision; by default the next one",
     }),
-    previous: flag({ help: "With --json: also what there was before" }),
+    previous: flag({ help: "With --json: include the previous values" }),
     base64: TO_BASE64,
   },
-  args: { prefix: optional(textType("PREFIX"), "How the keys begin") },
+  args: { prefix: optional(textType("PREFIX"), "The key prefix") },
   run: ({ options: { exact, from, previous, base64 }, args }, session) => {
     const query = {
       [exact ? "key" : "prefix"]: args.prefix,

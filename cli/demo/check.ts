@@ -211,14 +211,14 @@ export function reportLines(
       `node ${report.killed} started until it streamed again`,
       seconds(report.back_ms),
     ],
-    ["all of it", seconds(report.total_ms)],
+    ["total time", seconds(report.total_ms)],
     ["rows acknowledged", String(report.rows_acknowledged)],
     [
-      "rows without an answer, there or not",
+      "rows with an unknown outcome",
       String(report.rows_doubtful),
     ],
     ["acknowledged rows lost", String(report.rows_lost)],
-    ["rows there twice", String(report.rows_twice)],
+    ["duplicate rows", String(report.rows_twice)],
   ];
   const verdict = report.ok
     ? paint(

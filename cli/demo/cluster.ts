@@ -171,9 +171,11 @@ export async function awaitView(
     if (view !== null && holds(view)) return view;
     const hasEnded = nodes.some((node) => node.condition() === "ended");
     if (hasEnded || performance.now() > deadlineMs) {
-      const why = hasEnded ? "a node has ended" : `within ${timeoutMs} ms`;
+      const why = hasEnded
+        ? "A node exited"
+        : `Timed out after ${timeoutMs} ms`;
       throw new DemoFailure(
-        `This did not come about, ${why}: ${what}. The nodes wrote\n${await lastWords(
+        `${why} while waiting until ${what}. The nodes logged\n${await lastWords(
           nodes,
         )}`,
       );

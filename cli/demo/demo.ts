@@ -75,15 +75,15 @@ export const DEMO: Command = command({
     "freeze it, bring it back or switch over, and the time without writes is shown. PostgreSQL " +
     "comes from npm where none is installed. Ports are free ones, everything is in a directory " +
     "of its own, and all of it is gone at the end.",
-    "Where standard input is no terminal, the same words are read as lines: kill, freeze, thaw, " +
+    "If standard input is not a terminal, the same words are read as lines: kill, freeze, thaw, " +
     "back, switchover, quit.",
   ],
   examples: [
-    { line: "pgraft demo", does: "See it, and break it" },
+    { line: "pgraft demo", does: "Run the interactive demo" },
     {
       line: "pgraft demo --check",
       does:
-        "Kill the primary and verify that nothing is lost, without a person; exits 0 or 1",
+        "Kill the primary and verify that nothing is lost, unattended; exits 0 or 1",
     },
     {
       line: "pgraft demo --check --json --postgres 17",

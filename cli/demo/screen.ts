@@ -130,7 +130,7 @@ function quorumLines(
   const up = nodes.filter(({ condition }) => condition === "running").length;
   if (up > nodes.length / 2) return [];
   const text =
-    `Only ${up} of ${nodes.length} nodes are there, so nobody may take writes: bring back, or thaw`;
+    `Only ${up} of ${nodes.length} nodes are running, so writes are blocked: bring back or thaw a node`;
   return [paint("yellow", text)];
 }
 

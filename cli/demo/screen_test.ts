@@ -96,7 +96,7 @@ Deno.test("pictureLines() says when nobody answers, rows are lost, or nothing is
   }));
   assertEquals(
     shown({ nodes: gone })[9],
-    "Only 1 of 3 nodes are there, so nobody may take writes: bring back, or thaw",
+    "Only 1 of 3 nodes are running, so writes are blocked: bring back or thaw a node",
   );
   assertEquals(
     shown({ lost: null })[7],

@@ -101,7 +101,9 @@ async function begin(root: string, options: DemoOptions): Promise<Demo> {
   await say(`Starting three nodes with ${words}, in ${root}`);
   const cluster = await startDemoCluster(root, programs);
   try {
-    await say("Waiting for them to agree, and for the first database");
+    await say(
+      "Waiting for the nodes to elect a leader and create the database",
+    );
     const patience = { timeoutMs: FOUND_TIMEOUT_MS, signal };
     const view = await awaitView(
       cluster,

@@ -52,7 +52,7 @@ async function runDeno(directory: string, pin: Pin): Promise<string> {
   } catch (error) {
     if (!(error instanceof Deno.errors.NotFound)) throw error;
     throw new EmbeddedError(
-      `${pin.specifier} could not be fetched, since there is no deno in PATH to do it`,
+      `There is no deno in PATH: install Deno to download ${pin.specifier}`,
     );
   } finally {
     clearTimeout(timer);
