@@ -11,10 +11,10 @@ function canEnter(directory: string): boolean {
 }
 
 /**
- * Says how to let this process's user read a file, and nobody else but root.
+ * Explains how to make a file readable for this process's user and root only.
  *
- * @param path The file, which the user may not read now.
- * @returns What stands in the way, and the command that mends it.
+ * @param path The file that the user cannot read.
+ * @returns The missing permission, and the command that grants it.
  *
  * @example Usage
  * ```ts

@@ -2,7 +2,7 @@
 export interface Account {
   readonly name: string;
   readonly uid: number;
-  /** The number of the user's own group. */
+  /** The ID of the user's primary group. */
   readonly gid: number;
   readonly home: string;
 }
@@ -16,7 +16,7 @@ const SYMBOLS = {
 
 type Calls = Deno.DynamicLibrary<typeof SYMBOLS>["symbols"];
 
-/** Where the fields of `struct passwd` and `struct group` stand, the same on all 64-bit Linux. */
+/** Field offsets in `struct passwd` and `struct group`. They are the same on all 64-bit Linux systems. */
 const FIELDS = { name: 0, uid: 16, gid: 20, home: 32 } as const;
 const GROUP_NUMBER = 16;
 
@@ -35,9 +35,9 @@ function textAt(view: Deno.UnsafePointerView, offset: number): string {
 }
 
 /**
- * Finds a user, also one that a directory service knows and /etc/passwd does not.
+ * Looks up a user in /etc/passwd or a directory service.
  *
- * @param who The name or the number.
+ * @param who The user name or uid.
  * @returns The user; null when there is none.
  */
 export function findAccount(who: string | number): Account | null {
@@ -57,10 +57,10 @@ export function findAccount(who: string | number): Account | null {
 }
 
 /**
- * Finds a group, also one that a directory service knows and /etc/group does not.
+ * Looks up a group in /etc/group or a directory service.
  *
- * @param name Its name.
- * @returns Its number; null when there is none.
+ * @param name The group name.
+ * @returns The gid, or null if there is no such group.
  */
 export function findGroup(name: string): number | null {
   return ask((call) => {
@@ -71,7 +71,7 @@ export function findGroup(name: string): number | null {
   });
 }
 
-/** Says who this process is: the user's name, and the group's; their numbers where they have none. */
+/** Returns the names of this process's user and group, or their IDs if they have no names. */
 export function ownNames(): { readonly user: string; readonly group: string } {
   const [uid, gid] = [Deno.uid() ?? 0, Deno.gid() ?? 0];
   const group = ask((call) => {

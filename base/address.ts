@@ -1,4 +1,4 @@
-/** Where something listens or is reached. */
+/** A TCP address. */
 export interface HostPort {
   /** A name or an IP address in lower case; IPv6 in its short form, without brackets. */
   readonly host: string;
@@ -22,10 +22,10 @@ function isIpv4(host: string): boolean {
 }
 
 /**
- * Reads a host: a name, an IPv4 address, or an IPv6 address with or without brackets.
+ * Parses a host: a name, an IPv4 address, or an IPv6 address with or without brackets.
  *
- * @param text What was written.
- * @returns The host as in {@linkcode HostPort}, or null when it is none.
+ * @param text The text to parse.
+ * @returns The host as in {@linkcode HostPort}, or null if it is invalid.
  */
 export function parseHost(text: string): string | null {
   if (text.startsWith("[") && text.endsWith("]")) {
@@ -40,10 +40,10 @@ export function parseHost(text: string): string | null {
 }
 
 /**
- * Reads a port.
+ * Parses a port.
  *
- * @param text What was written.
- * @returns 1 to 65535, or null when it is none.
+ * @param text The text to parse.
+ * @returns 1 to 65535, or null if the port is invalid.
  */
 export function parsePort(text: string): number | null {
   if (!/^\d{1,5}$/.test(text)) return null;
@@ -52,10 +52,10 @@ export function parsePort(text: string): number | null {
 }
 
 /**
- * Reads `host:port`; an IPv6 address stands in brackets.
+ * Parses `host:port`. An IPv6 address must be in brackets.
  *
- * @param text What was written, such as `10.0.0.1:7400` or `[::1]:7400`.
- * @returns The address, or null when it is none.
+ * @param text For example `10.0.0.1:7400` or `[::1]:7400`.
+ * @returns The address, or null if it is invalid.
  *
  * @example Usage
  * ```ts
@@ -70,7 +70,7 @@ export function parseHostPort(text: string): HostPort | null {
   const colon = text.lastIndexOf(":");
   if (colon < 0) return null;
   const written = text.slice(0, colon);
-  // Without brackets nobody can say where an IPv6 address ends and the port begins.
+  // Without brackets, the port cannot be distinguished from the last group of an IPv6 address.
   if (written.includes(":") && !written.startsWith("[")) return null;
   const host = parseHost(written);
   const port = parsePort(text.slice(colon + 1));
@@ -78,7 +78,7 @@ export function parseHostPort(text: string): HostPort | null {
 }
 
 /**
- * Writes an address.
+ * Formats an address.
  *
  * @param address The address.
  * @returns `host:port`, with an IPv6 address in brackets.
@@ -89,14 +89,14 @@ export function formatHostPort(address: HostPort): string {
 }
 
 /**
- * Tells whether only this machine can reach a host.
+ * Checks whether a host is a loopback address.
  *
  * @param host A host as in {@linkcode HostPort}.
  * @returns Whether it is `localhost`, 127.0.0.0/8 or `::1`. A server on `::` sees callers from 127.0.0.1
  * as `::ffff:127.0.0.1`.
  */
 export function isLoopback(host: string): boolean {
-  // By far the most are this one.
+  // Fast path for the most common case.
   if (host === "127.0.0.1") return true;
   const plain = host.startsWith("::ffff:") ? host.slice(7) : host;
   return host === "localhost" || host === "::1" ||
@@ -104,7 +104,7 @@ export function isLoopback(host: string): boolean {
 }
 
 /**
- * Tells whether a host stands for every interface, which nobody can connect to by that name.
+ * Checks whether a host is the wildcard address, which a server can listen on but not advertise.
  *
  * @param host A host as in {@linkcode HostPort}.
  * @returns Whether it is `0.0.0.0` or `::`.

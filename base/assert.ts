@@ -4,10 +4,10 @@ export class InvariantError extends Error {
 }
 
 /**
- * Asserts what must hold if the program is right.
+ * Asserts an invariant of the program.
  *
- * @param condition What must be true.
- * @param message What it means, as a sentence fragment that names the values.
+ * @param condition The invariant.
+ * @param message A sentence fragment that describes the invariant and names the values.
  * @throws {InvariantError} When `condition` is false.
  *
  * @example Usage
@@ -26,11 +26,11 @@ export function invariant(
 }
 
 /**
- * Returns `value`, which must be there.
+ * Asserts that `value` is neither null nor undefined.
  *
- * @param value What an earlier check or the data's shape guarantees.
- * @param what Its name, for the error.
- * @returns The value, no longer possibly absent.
+ * @param value A value that an earlier check or the data's structure guarantees.
+ * @param what The value's name, for the error message.
+ * @returns The value, with a non-nullable type.
  * @throws {InvariantError} When it is absent.
  */
 export function present<T>(value: T | null | undefined, what: string): T {

@@ -1,10 +1,10 @@
-/** A running timer, or the right to stop it. */
+/** The handle of a running timer. */
 export interface Timer {
   /** Stops the timer; nothing happens when it has already run. */
   cancel(): void;
 }
 
-/** Monotonic time and timers, handed in so that a test can own time. */
+/** Monotonic time and timers. The clock is injected, so that a test can control time. */
 export interface Clock {
   /** Returns milliseconds since some fixed moment; never goes back. */
   nowMs(): number;
@@ -13,9 +13,9 @@ export interface Clock {
 }
 
 /**
- * Makes the clock of this machine.
+ * Creates the real clock.
  *
- * @returns A clock over `performance.now()`, which no change of the date moves.
+ * @returns A clock based on `performance.now()`, which changes of the system time do not affect.
  */
 export function systemClock(): Clock {
   return {

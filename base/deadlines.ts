@@ -1,29 +1,29 @@
 import type { Clock, Timer } from "./clock.ts";
 
-/** Something that must be over within the time that its {@linkcode Deadlines} give. */
+/** The deadline of one operation, created by {@linkcode Deadlines}. */
 export interface Deadline {
-  /** It is over: nothing will happen to it. */
+  /** Marks the operation as finished, so that the deadline does not expire. */
   met(): void;
 }
 
-/** Deadlines of one length, all on one timer. */
+/** Deadlines that have the same timeout and share one timer. */
 export interface Deadlines {
   readonly timeoutMs: number;
-  /** Begins one; `expire` is called once, unless it is met before. */
+  /** Starts a deadline. `expire` is called once, unless the deadline is met first. */
   begin(expire: () => void): Deadline;
-  /** Lets go of the timer; nothing expires any more. */
+  /** Cancels the timer and all pending deadlines. */
   stop(): void;
 }
 
 /**
- * Makes deadlines that cost nothing to meet.
+ * Creates a queue of deadlines that are cheap to start and to meet.
  *
- * A timer for each, set and cleared, costs a request a tenth of its time. The one that is kept here runs
- * out at the deadline of the oldest, met or not, and looks for what has not been met.
+ * Setting and clearing a timer for each request takes a tenth of the request's time. Here one timer fires at the
+ * oldest deadline, met or not, and expires those that are overdue.
  *
- * @param clock Where time comes from.
- * @param timeoutMs How long each is.
- * @returns The deadlines, none of them begun.
+ * @param clock The time source.
+ * @param timeoutMs The timeout of each deadline.
+ * @returns An empty queue.
  *
  * @example Usage
  * ```ts no-assert
@@ -83,8 +83,8 @@ interface Open {
 }
 
 /**
- * The open deadlines stand in a ring, in the order in which they end, around one link that has none. A set would
- * do as well, but for what {@linkcode createNumbered} says of maps.
+ * Pending deadlines form a circular list with one sentinel link, in order of expiry. A `Set` would have the garbage
+ * collection cost that {@linkcode createNumbered} describes for maps.
  */
 interface Link {
   open: Open | null;
@@ -106,7 +106,7 @@ function putLast(ring: Link, open: Open): Link {
   return link;
 }
 
-/** Takes a link out, which then leads nowhere: one that is no more must not keep those that came after it. */
+/** Removes a link and clears its pointers, so that a removed link does not keep its successors in memory. */
 function takeOut(link: Link): void {
   link.before.after = link.after;
   link.after.before = link.before;

@@ -1,8 +1,8 @@
 /**
- * Says what an error is, for a message that wraps it.
+ * Returns the message of an error.
  *
  * @param error Anything that was thrown.
- * @returns Its message, or its text.
+ * @returns The `message` of an `Error`; any other value as a string.
  */
 export function messageOf(error: unknown): string {
   return error instanceof Error ? error.message : String(error);

@@ -1,32 +1,32 @@
-/** The largest event that is taken in. */
+/** The maximum size of an event. */
 const MAX_EVENT_CHARACTERS = 64 * 1024 * 1024;
 
-/** One event of a stream, as a server sent it. */
+/** A server-sent event. */
 export interface StreamEvent {
-  /** Its type; `message` where it names none. */
+  /** The event type; `message` by default. */
   readonly event: string;
-  /** What a client names when it comes back; null where it names none. */
+  /** The ID from which a client resumes after reconnecting; null if the event has none. */
   readonly id: string | null;
-  /** Its lines of data. */
+  /** The data lines, joined by line feeds. */
   readonly data: string;
 }
 
 /** Options of {@linkcode readEvents}. */
 export interface ReadEventsOptions {
   /**
-   * Aborted to leave the stream, which then ends.
+   * Cancels the stream and ends the iteration.
    *
-   * @default {nothing ends it but the server}
+   * @default {only the server ends the stream}
    */
   readonly signal?: AbortSignal;
 }
 
 /**
- * Reads server-sent events; comments and fields without a meaning here are left out. A signal that was
- * given to `fetch` does not do to leave: once garbage was collected Deno 2.9 may not hear it any more.
+ * Reads server-sent events, skipping comments and unused fields. Passing a signal to `fetch` is not enough to cancel
+ * the stream: Deno 2.9 may ignore that signal after a garbage collection.
  *
  * @param body The body of a `text/event-stream`.
- * @param options What ends it.
+ * @param options The abort signal.
  * @returns The events, until the stream ends.
  * @throws {RangeError} When an event does not end within 64 Mi characters.
  *
@@ -75,7 +75,7 @@ async function* eventsOf(
   }
 }
 
-/** An empty line, by whichever line ends the server writes. */
+/** Finds the empty line that ends an event, with any style of line ending. */
 function endOfEvent(text: string): { at: number; length: number } | null {
   const match = /\n\n|\r\n\r\n|\r\r/.exec(text);
   return match ? { at: match.index, length: match[0].length } : null;

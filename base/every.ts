@@ -4,14 +4,14 @@ import type { Clock, Timer } from "./clock.ts";
 const EARLY_MS = 1;
 
 /**
- * Says how long to wait for the next moment at which a period of the clock begins.
+ * Returns the delay until the next multiple of a period.
  *
- * To wake an idle process costs more than most of what it then does. So all that is done now and again is
- * done at multiples of its period, and periods that divide each other share their wakes.
+ * Waking an idle process costs more than most periodic tasks do. So every task runs at multiples of its period, and
+ * tasks whose periods divide each other share a wake-up.
  *
  * @param nowMs The time.
  * @param periodMs The period.
- * @returns More than nothing, and at most a period.
+ * @returns A positive delay of at most one period plus `EARLY_MS`.
  *
  * @example Usage
  * ```ts
@@ -27,11 +27,11 @@ export function delayToBeat(nowMs: number, periodMs: number): number {
 }
 
 /**
- * Calls something again and again, until the timer is cancelled.
+ * Calls a function periodically until the timer is cancelled.
  *
- * @param clock Where time comes from.
- * @param periodMs How often; the first call comes with the next period of the clock.
- * @param run What.
+ * @param clock The time source.
+ * @param periodMs The period. The first call is at its next multiple.
+ * @param run The function to call.
  */
 export function every(
   clock: Clock,

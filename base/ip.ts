@@ -3,10 +3,10 @@ import { isIPv4, isIPv6 } from "node:net";
 const V6_WORDS = 8;
 
 /**
- * Returns the bytes of an IP address: 4, or 16 of IPv6.
+ * Returns the bytes of an IP address: 4 for IPv4, 16 for IPv6.
  *
- * @param host The address as text, without brackets; one of IPv6 may have a zone, which is left out.
- * @returns Null for what is no address.
+ * @param host The address without brackets. An IPv6 zone is ignored.
+ * @returns The bytes, or null if the text is not an IP address.
  *
  * @example Usage
  * ```ts
@@ -29,8 +29,8 @@ export function ipBytes(host: string): Uint8Array | null {
 }
 
 /**
- * Writes an address as text. One of IPv4 that came in the clothes of IPv6, as a socket or balancer for both has it,
- * is the one of IPv4: rules and bounds are for that.
+ * Formats an IP address. Access rules and limits are written for plain IPv4, so an IPv4-mapped address (from a
+ * dual-stack socket or load balancer) is formatted as IPv4.
  *
  * @param bytes Its 4 or 16 bytes.
  *
@@ -56,7 +56,7 @@ export function ipText(bytes: Uint8Array): string {
     : words.map((word) => word.toString(16)).join(":");
 }
 
-/** The eight words of an IPv6 address, whose longest run of zeros may be left out. */
+/** Expands an IPv6 address, which may contain `::`, to its eight 16-bit groups. */
 function wordsOf(host: string): number[] {
   const plain = host.replace(/%.*$/, "").replace(
     /(\d+)\.(\d+)\.(\d+)\.(\d+)$/,

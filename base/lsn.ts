@@ -1,18 +1,18 @@
 /**
  * A position in PostgreSQL's write-ahead log, in bytes.
  *
- * A plain number: it is exact up to 8 PiB, which a cluster that writes 100 MB/s reaches after almost
- * three years; beyond, {@linkcode parseLsn} says null rather than something inexact.
+ * A plain number is exact up to 8 PiB, which a cluster that writes 100 MB/s reaches after almost three years. Beyond
+ * that, {@linkcode parseLsn} returns null instead of an inexact value.
  */
 export type Lsn = number;
 
 const LOW = 2 ** 32;
 
 /**
- * Reads a position as PostgreSQL writes it.
+ * Parses an LSN in PostgreSQL's format.
  *
  * @param text Two hexadecimal halves, such as `16/B374D848`.
- * @returns The position, or null when the text is none or beyond what a number holds exactly.
+ * @returns The LSN, or null if the text is invalid or the value is not a safe integer.
  *
  * @example Usage
  * ```ts
@@ -31,7 +31,7 @@ export function parseLsn(text: string): Lsn | null {
 }
 
 /**
- * Writes a position as PostgreSQL does.
+ * Formats an LSN as PostgreSQL does.
  *
  * @param lsn The position.
  * @returns Its text, such as `16/B374D848`.

@@ -1,8 +1,7 @@
 /**
- * The leaf: assertions, clocks, deadlines, pauses, random numbers, units, addresses, ports, log positions, near
- * names, small arrays, private files, streams of events, users of the system and what they may read, how nice a thread is and
- * what the kernel says of a process.
- * Imports nothing of ours.
+ * Basic utilities: assertions, clocks, deadlines, waiting, random numbers, units, addresses, ports, LSNs, spelling
+ * suggestions, small buffers, files, server-sent events, OS users and permissions, thread priority and process
+ * statistics. This module imports no other module of pgraft.
  *
  * @module
  */

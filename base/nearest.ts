@@ -29,7 +29,7 @@ export function editDistance(a: string, b: string): number {
 }
 
 /**
- * Says how far a known word may be from a mistyped one to be worth naming.
+ * Returns how much a known word may differ from a mistyped word and still be suggested.
  *
  * @param word The mistyped word.
  * @returns The greatest edit distance.
@@ -41,8 +41,8 @@ export function worthNaming(word: string): number {
 /**
  * Finds the known word that a mistyped one was probably meant to be.
  *
- * @param word What was written.
- * @param known The words to choose from; of equally near ones the first wins.
+ * @param word The mistyped word.
+ * @param known The candidates. In a tie the first wins.
  * @returns The nearest, or null when none is near enough.
  *
  * @example Usage

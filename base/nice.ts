@@ -1,15 +1,15 @@
 import { getPriority, setPriority } from "node:os";
 import { messageOf } from "./errors.ts";
 
-/** What has no claim to the processor before others, as nice(1) counts. */
+/** The default nice value. */
 const ORDINARY = 0;
 
 /**
- * Sets how nice one thread is to others; those that it starts from then on begin like it.
+ * Sets the nice value of one thread. Threads that it starts later inherit the value.
  *
- * @param nice From -20, which hardly waits for others, to 19.
- * @param threadId Which thread; 0 for the one that calls.
- * @returns Why that is not so; null where it is.
+ * @param nice From -20 (highest priority) to 19 (lowest).
+ * @param threadId The thread; 0 for the calling thread.
+ * @returns The error message, or null on success.
  */
 export function setNice(nice: number, threadId = 0): string | null {
   try {
@@ -20,7 +20,7 @@ export function setNice(nice: number, threadId = 0): string | null {
   }
 }
 
-/** Gives up the calling thread's claim before others, where it has one. */
+/** Resets the calling thread to normal priority if its priority was raised. */
 export function becomeOrdinary(): void {
   if (getPriority(0) < ORDINARY) setNice(ORDINARY);
 }
@@ -32,13 +32,13 @@ export interface CommandLine {
 }
 
 /**
- * Says how to start a program without the calling thread's claim before others. The program gives it up by itself:
- * a thread that did would not get it back, unless it may raise its claim.
+ * Builds a command line that runs a program without the calling thread's raised priority. An unprivileged thread
+ * cannot raise its priority again after lowering it, so the child lowers its own, with nice(1).
  *
  * @param program The program.
  * @param args Its arguments.
- * @returns What to start in its place.
- * @throws {Deno.errors.NotFound} When the program is named by a path and is not there.
+ * @returns The command line to run instead.
+ * @throws {Deno.errors.NotFound} When the program is a path that does not exist.
  */
 export function asOrdinary(
   program: string,

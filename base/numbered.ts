@@ -1,38 +1,33 @@
-/** How many values there is room for at first. */
+/** The initial capacity. */
 const LEAST_ROOM = 64;
-/** Room beyond this is given back once nothing is held. */
+/** A larger capacity is released when the map becomes empty. */
 const KEPT_ROOM = 1024;
 
-/** Values by their numbers, which lie close together and rise: those of what is under way. */
+/** A map whose keys are dense, increasing sequence numbers, such as those of requests in flight. */
 export interface Numbered<T extends object> {
-  /** How many values there are. */
   readonly size: number;
-  /** The lowest number that has a value, or undefined. */
+  /** The lowest key, or undefined if the map is empty. */
   readonly lowest: number | undefined;
-  /** The value of a number, or undefined. */
   get(number: number): T | undefined;
-  /** Gives a number its value. */
   set(number: number, value: T): void;
-  /** Lets go of a number's value. */
   delete(number: number): void;
-  /** Lets go of the values of all numbers below one. */
+  /** Deletes all entries with a key below `number`. */
   dropBelow(number: number): void;
-  /** Numbers and values, by rising numbers; values may be let go of meanwhile. */
+  /** Iterates in key order. Entries may be deleted during the iteration. */
   [Symbol.iterator](): IterableIterator<[number, T]>;
 }
 
-/** Each value stands in the slot of its number, counted around. */
+/** A ring buffer. The slot of a value is its key modulo the capacity. */
 type Slots<T> = (T | undefined)[];
 
 /**
- * Makes values by numbers.
+ * Creates a map keyed by sequence numbers.
  *
- * A `Map` of which each entry is soon deleted again makes a new table every few times, and each table knows the
- * next. Once one of them has got old, all that follow outlive the collections of young garbage, and are copied
- * by two of them, until all of the heap is collected. Here the values stand in a ring that stays: it has room
- * for as many as lie between the lowest number and the highest.
+ * A `Map` with short-lived entries often allocates a new table, and each table points to its successor. Once one
+ * table reaches V8's old generation, all later tables survive minor collections, are copied twice, and stay until a
+ * full collection. This map reuses one ring buffer that covers the range from the lowest key to the highest.
  *
- * @returns The values, none yet.
+ * @returns An empty map.
  *
  * @example Usage
  * ```ts
@@ -48,11 +43,11 @@ type Slots<T> = (T | undefined)[];
 export function createNumbered<T extends object>(): Numbered<T> {
   let slots = makeSlots<T>(LEAST_ROOM);
   let size = 0;
-  // All values are of numbers from here up to, and without, the other.
+  // All keys are in the range [first, end).
   let first = 0;
   let end = 0;
 
-  /** Leaves no number without a value at the lower end. */
+  /** Advances `first` past empty slots. */
   function trim(): void {
     if (size > 0) {
       while (slots[first % slots.length] === undefined) first++;
@@ -109,7 +104,7 @@ export function createNumbered<T extends object>(): Numbered<T> {
   };
 }
 
-/** The values of some numbers in slots with more room. */
+/** Copies the entries into a larger ring buffer. */
 function moved<T>(
   former: Slots<T>,
   first: number,

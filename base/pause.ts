@@ -1,10 +1,10 @@
 import type { Clock } from "./clock.ts";
 
 /**
- * Waits, unless a signal ends the wait. Nothing of it stays with the signal, which may live long.
+ * Waits for a delay or until the signal is aborted. Leaves no listener on the signal, which may be long-lived.
  *
- * @param clock Whose time counts.
- * @param delayMs How long.
+ * @param clock The time source.
+ * @param delayMs The delay.
  * @param signal Ends the wait at once, without an error.
  */
 export function pause(

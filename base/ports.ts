@@ -1,9 +1,9 @@
 import { type Random, randomBelow, systemRandom } from "./random.ts";
 
-/** The lowest port that is handed out; below it live the services of the machine. */
+/** The lowest port to allocate. The machine's services use lower ports. */
 export const LOWEST_FREE_PORT = 10_000;
 
-/** The highest port that is handed out; the kernel gives those above it to outgoing connections. */
+/** The highest port to allocate. The kernel uses higher ports for outgoing connections. */
 export const HIGHEST_FREE_PORT = 32_767;
 
 const MAX_TRIES = 1000;
@@ -21,31 +21,31 @@ const BLOCKED_PORTS: ReadonlySet<number> = new Set(
 );
 
 /**
- * Tells whether `fetch` refuses to ask on a port, whoever listens there.
+ * Checks whether `fetch` refuses to connect to a port.
  *
  * @param port The port.
- * @returns Whether it does; browsers do the same.
+ * @returns True if the port is blocked. Browsers block the same ports.
  */
 export function isBlockedPort(port: number): boolean {
   return BLOCKED_PORTS.has(port);
 }
 
-/** How free ports are looked for. */
+/** Options of {@linkcode freePorts}. */
 export interface FreePortsOptions {
-  /** Where to begin to look; others look for ports at the same time. */
+  /** Picks the candidates. Other processes may search for ports at the same time. */
   readonly random?: Random;
-  /** Ports to pass over, though nobody listens on them. */
+  /** Ports to skip even if they are free. */
   readonly isTaken?: (port: number) => boolean;
 }
 
 /**
- * Finds free ports on loopback by binding them all before any is let go. They are drawn by lot, so that who
- * looks at the same time finds others, and `fetch` asks on each of them.
+ * Finds free loopback ports by binding them all before releasing any. Candidates are random, so that concurrent
+ * searches find different ports. Ports that `fetch` blocks are skipped.
  *
- * @param count How many.
- * @param options How they are looked for.
- * @returns Ports that nobody listens on.
- * @throws {Error} When they are not found in many tries.
+ * @param count The number of ports.
+ * @param options The random source, and ports to skip.
+ * @returns The free ports.
+ * @throws {Error} When `MAX_TRIES` attempts do not find enough ports.
  */
 export function freePorts(
   count: number,
@@ -75,8 +75,8 @@ export function freePorts(
 /**
  * Finds one free port on loopback.
  *
- * @returns A port that nobody listens on.
- * @throws {Error} When none is found in many tries.
+ * @returns The port.
+ * @throws {Error} When `MAX_TRIES` attempts find no port.
  */
 export function freePort(): number {
   const [port] = freePorts(1);

@@ -1,10 +1,10 @@
 import { dirname } from "node:path";
 
 /**
- * Reads a file.
+ * Reads a text file that may be missing.
  *
  * @param path Its path.
- * @returns Its text; null where there is none.
+ * @returns The text, or null if the file does not exist.
  */
 export async function readIfThere(path: string): Promise<string | null> {
   try {
@@ -16,10 +16,10 @@ export async function readIfThere(path: string): Promise<string | null> {
 }
 
 /**
- * Writes all of it: on a disk that is nearly full, a single write takes a part and says how much.
+ * Writes the whole buffer. On a nearly full disk, a single `write()` may write only a part.
  *
  * @param file An open file.
- * @param data What is written where the file stands.
+ * @param data The bytes to write at the current position.
  */
 export async function writeAll(
   file: Pick<Deno.FsFile, "write">,
@@ -29,14 +29,14 @@ export async function writeAll(
 }
 
 /**
- * Writes a file that only its owner can use, whole or not at all, synced before it returns.
+ * Atomically replaces a file, with mode 0600, and syncs the file and its directory.
  *
  * @param path Its path.
- * @param text What it holds.
+ * @param text The content.
  */
 export async function writePrivate(path: string, text: string): Promise<void> {
   const draft = `${path}.new`;
-  // One that is left of an earlier attempt could have another mode.
+  // A temporary file left by an earlier attempt could have another mode.
   await Deno.remove(draft).catch(() => {});
   {
     using file = await Deno.open(draft, {

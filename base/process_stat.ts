@@ -1,26 +1,26 @@
-/** What the kernel says of a process in /proc/PID/stat. */
+/** Fields of /proc/PID/stat. */
 export interface ProcessStat {
-  /** Its state's letter, such as `T` for stopped and `Z` for a zombie. */
+  /** The state, such as `T` for stopped and `Z` for a zombie. */
   readonly state: string;
   readonly parent: number;
-  /** The leader of its session. */
+  /** The PID of the session leader. */
   readonly session: number;
   /** User and system time, in the kernel's ticks. */
   readonly cpuTicks: number;
-  /** How nice its first thread is. */
+  /** The nice value of the main thread. */
   readonly nice: number;
-  /** When it began, by the kernel's count: with its number that names it for ever. */
+  /** The start time in ticks since boot. Together with the PID it identifies the process. */
   readonly startTime: string;
 }
 
 /**
- * Reads /proc/PID/stat.
+ * Parses /proc/PID/stat.
  *
  * @param text The file's text.
- * @returns What it says.
+ * @returns The fields.
  */
 export function parseProcessStat(text: string): ProcessStat {
-  // The name stands in parentheses and may hold anything, so count from the last one.
+  // The command name is in parentheses and may contain any character, so count from the last ")".
   const fields = text.slice(text.lastIndexOf(")") + 2).split(" ");
   const number = (at: number): number => Number(fields[at]);
   return {
@@ -34,10 +34,10 @@ export function parseProcessStat(text: string): ProcessStat {
 }
 
 /**
- * Says what the kernel knows of a process.
+ * Reads /proc/PID/stat.
  *
  * @param pid The process.
- * @returns That; null when there is no such process.
+ * @returns The fields, or null if there is no such process.
  */
 export function statOf(pid: number): ProcessStat | null {
   try {

@@ -1,4 +1,4 @@
-/** A source of random numbers, handed in so that a seed replays a run. */
+/** A source of random numbers. It is injected, so that a seed can replay a run. */
 export interface Random {
   /** Returns a number from 0 (inclusive) to 1 (exclusive). */
   next(): number;
@@ -24,7 +24,7 @@ export function draw(random: RandomState): number {
 }
 
 /**
- * Makes a source of random numbers that a seed determines.
+ * Creates a deterministic random source from a seed.
  *
  * @param seed Any whole number.
  * @returns The source.

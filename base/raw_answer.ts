@@ -1,33 +1,33 @@
-/** The connection that a raw answer goes onto. */
+/** The connection to which a raw response body is written. */
 export interface RawLine {
-  /** Writes; returns whether there is room for more. Where there was none, {@linkcode RawAnswer.hasRoom} says when. */
+  /** Writes bytes. Returns false if the buffer is full; {@linkcode RawAnswer.hasRoom} is called when it drains. */
   write(bytes: Uint8Array): boolean;
-  /** Ends the connection, once all of it is written. */
+  /** Closes the connection after flushing the buffer. */
   end(): void;
 }
 
-/** What is told to whoever writes a raw answer. */
+/** The callbacks of the writer of a raw response. */
 export interface RawAnswer {
-  /** There is room: at first, and again after there was none. */
+  /** Called when the connection is writable: at the start, and after a full buffer has drained. */
   hasRoom(): void;
-  /** The connection has ended, whoever ended it. */
+  /** Called when either side has closed the connection. */
   ended(): void;
 }
 
-/** Begins to answer on a connection, which may have ended already. */
+/** Starts a raw response. The connection may be closed already. */
 export type BeginRawAnswer = (line: RawLine) => RawAnswer;
 
 /**
- * A request's surroundings, where the server can let go of its connection: a body that never ends then comes in
- * small pieces without the platform's streams, which cost more than sending them.
+ * Handler info of a server that can hand over the connection. A handler can then write an endless body in small
+ * chunks without web streams, which cost more than sending the chunks.
  */
 export interface RawInfo<A extends Deno.Addr = Deno.Addr>
   extends Deno.ServeHandlerInfo<A> {
-  /** Has what follows the response's head, whose body is null, written by `begin`. Absent where that can't be. */
+  /** Lets `begin` write the body after the headers. The `Response` must have a null body. Absent if unsupported. */
   readonly answerRaw?: (begin: BeginRawAnswer) => void;
 }
 
-/** Answers requests, on a server that may or may not let go of connections. */
+/** A request handler for servers with or without raw responses. */
 export type RawHandler<A extends Deno.Addr = Deno.Addr> = (
   request: Request,
   info: RawInfo<A>,

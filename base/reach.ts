@@ -1,25 +1,25 @@
 import { messageOf } from "./errors.ts";
 
-/** What a bare connection showed about a port. */
+/** The result of probing a TCP port. */
 export type Reach =
-  /** Something listens. */
+  /** The connection was accepted. */
   | { readonly kind: "listening" }
-  /** The machine answered that nothing listens there. */
+  /** The connection was refused: nothing listens on the port. */
   | { readonly kind: "refused" }
-  /** Nothing is proven. */
+  /** The probe was inconclusive. */
   | { readonly kind: "unknown"; readonly why: string };
 
-/** Where something may listen. */
+/** The TCP address to connect to. */
 export interface PortAddress {
   readonly hostname: string;
   readonly port: number;
 }
 
 /**
- * Connects.
+ * Opens a TCP connection.
  *
- * @param address Where.
- * @param signal Ends the attempt.
+ * @param address The server's address.
+ * @param signal Aborts the attempt.
  * @returns The connection.
  */
 export async function connectTo(
@@ -27,8 +27,8 @@ export async function connectTo(
   signal: AbortSignal,
 ): Promise<Deno.TcpConn> {
   const ending = new AbortController();
-  // A turn later: Deno loses a connection, and never closes it, that comes about in the very turn in which
-  // its signal is aborted. By then it is here, or has not come.
+  // Deno leaks a connection that is established in the same event loop turn in which its signal is aborted. So abort
+  // one turn later, when such a connection has been returned.
   const end = (): void => void setImmediate(() => ending.abort(signal.reason));
   signal.throwIfAborted();
   signal.addEventListener("abort", end, { once: true });
@@ -40,11 +40,11 @@ export async function connectTo(
 }
 
 /**
- * Connects and hangs up, to tell a process that is gone from one that does not answer.
+ * Connects and disconnects, to distinguish a dead process from an unresponsive one.
  *
- * @param address Where.
- * @param signal Ends the attempt, which then shows nothing.
- * @returns What was seen.
+ * @param address The address to probe.
+ * @param signal Aborts the probe, with the result `unknown`.
+ * @returns The state of the port.
  */
 export async function reach(
   address: PortAddress,

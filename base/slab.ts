@@ -1,23 +1,23 @@
 import { Buffer } from "node:buffer";
 
-/** How large the arrays are that a slab cuts from. */
+/** The size of a slab's backing buffers. */
 const SLAB_BYTES = 16 * 1024;
-/** What is larger gets an array of its own. */
+/** A larger allocation gets its own buffer. */
 const MAX_CUT_BYTES = SLAB_BYTES / 8;
 
-/** Cuts small arrays out of larger ones, side by side, so that those which live equally long share one. */
+/** Allocates small arrays one after another from large buffers, so that arrays of similar lifetime share a buffer. */
 export interface Slab {
   /** Returns an array of zeros. */
   cut(sizeBytes: number): Uint8Array<ArrayBuffer>;
 }
 
 /**
- * Makes a slab.
+ * Creates a slab allocator.
  *
- * An array with a buffer of its own costs more than a microsecond, however small it is, and again when it is
- * collected; a piece of another one costs a tenth of that. A piece keeps the whole in memory.
+ * An array with its own buffer costs more than a microsecond to allocate, however small it is, and again to collect.
+ * A subarray costs a tenth of that, but keeps its whole buffer in memory.
  *
- * @returns The slab, with nothing cut yet.
+ * @returns The allocator.
  *
  * @example Usage
  * ```ts
@@ -47,10 +47,10 @@ export function createSlab(): Slab {
 }
 
 /**
- * Makes a small array for what soon goes elsewhere: a piece of one that everybody shares.
+ * Allocates a small, short-lived array from the shared `Buffer` pool.
  *
  * @param sizeBytes Its size.
- * @returns An array of whatever was there before; every byte of it must be written.
+ * @returns An uninitialized array. The caller must write every byte.
  */
 export function shortLivedBytes(sizeBytes: number): Uint8Array<ArrayBuffer> {
   const { buffer, byteOffset } = Buffer.allocUnsafe(sizeBytes);

@@ -1,21 +1,21 @@
 import { basename, dirname } from "node:path";
 
-/** The kernel's bound on a socket's path is 108 bytes with its closing zero. */
+/** The kernel limits a socket path to 108 bytes, including the terminating zero. */
 const MAX_SOCKET_PATH_BYTES = 107;
-/** Where a process sees its open files as links. */
+/** The directory with a symlink for each open file descriptor. */
 const OPEN_FILES = "/proc/self/fd";
 
-/** A name of a socket that the kernel takes. */
+/** A Unix socket path that is within the kernel's length limit. */
 export interface SocketPath extends Disposable {
   readonly path: string;
 }
 
 /**
- * Names a socket so that the kernel takes it, however long its path is: one that is too long goes by its
- * directory, which is held open until the name is disposed of.
+ * Returns a usable path for a Unix socket. A path that is too long is reached through a file descriptor of its
+ * directory, which stays open until the result is disposed of.
  *
- * @param path The socket's path; its directory must be there.
- * @returns A name for it, in this process only.
+ * @param path The socket's path. Its directory must exist.
+ * @returns A path that is valid in this process only.
  *
  * @example Usage
  * ```ts
@@ -44,7 +44,7 @@ export function openSocketPath(path: string): SocketPath {
   );
 }
 
-/** The list of open files has the one that listed them, which is gone by now. */
+/** Returns null for a closed descriptor, such as the one that was used to list the directory. */
 function targetOf(link: string): string | null {
   try {
     return Deno.readLinkSync(link);

@@ -21,7 +21,7 @@ const DURATION_UNITS_MS: Readonly<Record<DurationUnit, number>> = {
 /** Options of {@linkcode parseDurationMs}. */
 export interface ParseDurationOptions {
   /**
-   * What a number without a unit counts.
+   * The unit of a number without a suffix.
    *
    * @default {"ms"}
    */
@@ -34,7 +34,7 @@ function splitQuantity(text: string): { count: number; unit: string } | null {
   return { count: Number(match[1]), unit: match[2] ?? "" };
 }
 
-/** Fractions of a unit count only where they come to a whole number (`1.5kB`). */
+/** A fraction is accepted only if the result is an integer (`1.5kB`). */
 function wholeOrNull(value: number): number | null {
   return Number.isSafeInteger(value) ? value : null;
 }
@@ -44,11 +44,10 @@ function isDurationUnit(unit: string): unit is DurationUnit {
 }
 
 /**
- * Reads a size. The units are PostgreSQL's: B, kB, MB, GB and TB, each 1024 of the one before; upper
- * and lower case are the same.
+ * Parses a size in PostgreSQL's units: B, kB, MB, GB and TB, with a factor of 1024. Case is ignored.
  *
- * @param text What was written, such as `1MB` or `65536`.
- * @returns The bytes, or null when the text is no size or not a whole number of bytes.
+ * @param text For example `1MB` or `65536`.
+ * @returns The bytes, or null if the text is invalid or not a whole number of bytes.
  *
  * @example Usage
  * ```ts
@@ -65,7 +64,7 @@ export function parseByteSize(text: string): number | null {
 }
 
 /**
- * Writes a size in the largest unit that leaves a whole number.
+ * Formats a size in the largest unit that gives an integer.
  *
  * @param bytes The size.
  * @returns Text that {@linkcode parseByteSize} reads back as the same size.
@@ -81,11 +80,11 @@ export function formatByteSize(bytes: number): string {
 }
 
 /**
- * Reads a duration. The units are PostgreSQL's: ms, s, min, h and d, in lower case.
+ * Parses a duration in PostgreSQL's units: ms, s, min, h and d, in lower case.
  *
- * @param text What was written, such as `500ms`, `5s` or `1min`.
- * @param options What a plain number means.
- * @returns The milliseconds, or null when the text is no duration or not a whole number of them.
+ * @param text For example `500ms`, `5s` or `1min`.
+ * @param options The default unit.
+ * @returns The milliseconds, or null if the text is invalid or not a whole number of milliseconds.
  *
  * @example Usage
  * ```ts
@@ -107,7 +106,7 @@ export function parseDurationMs(
 }
 
 /**
- * Writes a duration in the largest unit that leaves a whole number.
+ * Formats a duration in the largest unit that gives an integer.
  *
  * @param durationMs The duration.
  * @returns Text that {@linkcode parseDurationMs} reads back as the same duration.

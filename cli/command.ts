@@ -6,60 +6,60 @@ import type {
   OptionValues,
 } from "./options.ts";
 
-/** A command line to learn from. */
+/** An example in the help text. */
 export interface Example {
-  /** What to type, from `pgraft` on. */
+  /** The command line, starting with `pgraft`. */
   readonly line: string;
-  /** What it does. */
+  /** The description. */
   readonly does: string;
 }
 
-/** What all commands are handed. */
+/** The context that every command receives. */
 export interface Context {
   readonly io: Io;
-  /** All commands. */
+  /** The root of the command tree. */
   readonly root: TreeNode;
 }
 
-/** What commands and groups have in common. */
+/** The fields shared by commands and groups. */
 interface Row {
   /** The words after `pgraft`; none for the whole program. */
   readonly path: string;
-  /** Other words that mean the same. */
+  /** Alternative paths. */
   readonly aliases?: readonly string[];
   /** One line, without a period. */
   readonly summary: string;
-  /** More about it: paragraphs, or lines with their indentation. */
+  /** The long description: paragraphs, or preformatted lines. */
   readonly about?: readonly string[];
   readonly examples: readonly Example[];
 }
 
-/** Words under which there are commands. */
+/** A group of subcommands. */
 export interface Group extends Row {
   readonly kind: "group";
   /** Options of all commands below. */
   readonly options: OptionTable;
-  /** Not listed in help: it only holds other names. */
+  /** Omits the group from the help. Used for groups that hold only aliases. */
   readonly hidden?: boolean;
 }
 
-/** A row in its place: the table of commands as a tree. */
+/** A node of the command tree. */
 export interface TreeNode {
   readonly row: Command | Group;
   readonly parent: TreeNode | null;
-  /** What is below, by its word. */
+  /** The subcommands by name. */
   readonly children: ReadonlyMap<string, TreeNode>;
-  /** Other words for what is here or elsewhere. */
+  /** The aliases at this level. An alias may point anywhere in the tree. */
   readonly aliases: ReadonlyMap<string, TreeNode>;
 }
 
-/** What the caller of a command gave, read. */
+/** The parsed options and arguments of a command, untyped. */
 export interface RawValues {
   readonly options: Readonly<Record<string, unknown>>;
   readonly args: Readonly<Record<string, unknown>>;
 }
 
-/** A command that reads its own flags. */
+/** Flags that a command parses itself. */
 export interface OwnFlags {
   /** Their names, for completions. */
   readonly names: readonly string[];
@@ -72,19 +72,19 @@ export interface Command extends Row {
   readonly kind: "command";
   readonly options: OptionTable;
   readonly args: ArgumentTable;
-  /** With it, all arguments but the command's own options go on as they are, as `rest`. */
+  /** If set, all arguments except the command's `options` are passed on unparsed, as `rest`. */
   readonly ownFlags?: OwnFlags;
-  /** Runs it with what was read by `options` and `args`. */
+  /** Runs the command with the values parsed according to `options` and `args`. */
   readonly invoke: (values: RawValues, context: Context) => Promise<number>;
 }
 
-/** What a command is run with. */
+/** The typed options and arguments of a command. */
 export interface Call<O extends OptionTable, A extends ArgumentTable> {
   readonly options: OptionValues<O>;
   readonly args: ArgumentValues<A>;
 }
 
-/** A row of the table of commands as it is written. */
+/** The typed definition of a command. */
 export interface CommandRow<O extends OptionTable, A extends ArgumentTable>
   extends Row {
   readonly options: O;
@@ -95,7 +95,7 @@ export interface CommandRow<O extends OptionTable, A extends ArgumentTable>
 }
 
 /**
- * Lets the types of a command's values follow from its options and arguments.
+ * Defines a command, inferring the types of its values from its options and arguments.
  *
  * @param row The row.
  * @returns The command.
@@ -107,7 +107,7 @@ export function command<O extends OptionTable, A extends ArgumentTable>(
   return {
     ...words,
     kind: "command",
-    // The values were read by these very tables, which the type of a row without its own cannot say.
+    // The casts are safe: the values were parsed with these tables, which the non-generic `Command` cannot express.
     invoke: ({ options, args }, context) =>
       run({
         options: options as OptionValues<O>,
@@ -117,7 +117,7 @@ export function command<O extends OptionTable, A extends ArgumentTable>(
 }
 
 /**
- * Makes a row of words under which there are commands.
+ * Defines a group of subcommands.
  *
  * @param row The row.
  * @returns The group.

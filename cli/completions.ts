@@ -3,18 +3,18 @@ import { longName } from "./options.ts";
 import type { Offer } from "./text_types.ts";
 import { listNodes, optionsAt, wordsOf } from "./tree.ts";
 
-/** The shells that scripts are written for. */
+/** The shells that have a completion script. */
 export const SHELLS = ["bash", "zsh", "fish"] as const;
 
 type Shell = typeof SHELLS[number];
 
-/** A word to offer. */
+/** A completion candidate. */
 interface Candidate {
   readonly word: string;
   readonly help: string;
 }
 
-/** What can follow at one place. */
+/** The candidates after one command path. */
 interface Place {
   /** `/ctl/kv`, empty for the whole program. */
   readonly at: string;
@@ -27,10 +27,10 @@ interface Taker {
   readonly offer: Offer;
 }
 
-/** What every script is made of. */
+/** The data from which each shell's script is generated. */
 interface Words {
   readonly places: readonly Place[];
-  /** From a place and a word to a place. */
+  /** Transitions from a command path plus one word to the resulting path. */
   readonly steps: readonly (readonly [from: string, to: string])[];
   readonly takers: readonly Taker[];
 }
@@ -60,7 +60,7 @@ function argumentCandidates({ row }: TreeNode): Candidate[] {
 
 function placeAt(node: TreeNode): Place {
   const { row } = node;
-  // A group that only holds other names has nothing else to offer.
+  // A hidden group has only aliases, so offer those.
   const isHidden = row.kind === "group" && row.hidden === true;
   const below = isHidden ? node.aliases : node.children;
   const children = [...below].map(([word, { row }]) => ({
@@ -121,7 +121,7 @@ function fishSingle(text: string): string {
   return `'${text.replaceAll(/[\\']/g, "\\$&")}'`;
 }
 
-/** The walk over the words before the cursor, which bash and zsh write alike. */
+/** Generates the loop over the words before the cursor, which is the same in bash and zsh. */
 function walk({ steps, takers }: Words, words: string): string[] {
   const names = takers.flatMap((taker) => taker.names);
   return [
@@ -259,10 +259,10 @@ function fishScript(words: Words): string[] {
 }
 
 /**
- * Writes the completion script of a shell.
+ * Generates the completion script for a shell.
  *
- * @param shell Which.
- * @param root All commands.
+ * @param shell The shell.
+ * @param root The command tree.
  * @returns The script, with a line feed at its end.
  */
 export function completionScript(shell: Shell, root: TreeNode): string {

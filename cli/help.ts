@@ -3,14 +3,14 @@ import { longName, type OptionSpec } from "./options.ts";
 import { painter, wrap } from "./style.ts";
 import { optionsAt } from "./tree.ts";
 
-/** The most characters of a line of help. */
+/** The maximum line length of help text. */
 export const HELP_WIDTH = 100;
 const INDENT = "  ";
-/** Where what is explained ends and what explains it begins. */
+/** The column at which descriptions start. */
 const WORDS_WIDTH = 30;
 
 type Paint = ReturnType<typeof painter>;
-/** What is explained, and by what. */
+/** A term and its description. */
 type Pair = readonly [words: string, help: string];
 
 function fullName(row: Command | Group): string {
@@ -57,7 +57,7 @@ function optionPair(key: string, spec: OptionSpec<unknown>): Pair {
 const HELP_PAIR: Pair = ["-h, --help", "Print this help"];
 const VERSION_PAIR: Pair = ["-V, --version", "Print the version"];
 
-/** The options of groups above stand apart from the row's own. */
+/** Lists a command's own options separately from those inherited from its groups. */
 function optionSections(node: TreeNode, paint: Paint): string[] {
   const all = optionsAt(node);
   const above = node.parent === null ? new Map() : optionsAt(node.parent);
@@ -102,7 +102,7 @@ function commandPairs(node: TreeNode): Pair[] {
   });
 }
 
-/** A group of other names lists those; all else lists what is below. */
+/** Lists the aliases of a hidden group, or else the subcommands. */
 function commandLines(node: TreeNode): string[] {
   const pairs = commandPairs(node);
   const others = [...node.aliases].map(([word, { row }]): Pair => [
@@ -132,9 +132,9 @@ function ownHelp({ row }: TreeNode): string[] {
 }
 
 /**
- * Writes the help of a command or group, examples first.
+ * Formats the help of a command or group, examples first.
  *
- * @param node Which.
+ * @param node The command or group.
  * @param color Whether to colour it.
  * @returns The text, with a line feed at its end.
  */
@@ -162,7 +162,7 @@ export function fullHelp(node: TreeNode, color: boolean): string {
 }
 
 /**
- * Writes what a group says when no command of it is named.
+ * Formats the short help that a group prints when no subcommand is given.
  *
  * @param node The group.
  * @param color Whether to colour it.
@@ -181,7 +181,7 @@ export function shortHelp(node: TreeNode, color: boolean): string {
 }
 
 /**
- * Writes what is wrong with a command line.
+ * Formats a usage error.
  *
  * @param node The command or group that was named.
  * @param message What is wrong.

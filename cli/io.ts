@@ -1,13 +1,13 @@
 import { CommandFailure, EXIT } from "./exit_codes.ts";
 
-/** The most that is read from a file or from standard input: the largest entry that can be set. */
+/** The maximum input from a file or standard input. It equals the largest configurable entry size. */
 export const MAX_INPUT_BYTES = 64 * 1024 * 1024;
 
-/** The world as commands see it, so that tests can hand in another. */
+/** The process's I/O and environment. Tests inject a fake. */
 export interface Io {
-  /** Writes data. */
+  /** Writes to standard output. */
   out(data: string | Uint8Array): Promise<void>;
-  /** Writes a message. */
+  /** Writes to standard error. */
   err(text: string): Promise<void>;
   /** Reads all of standard input. */
   readInput(): Promise<Uint8Array>;
@@ -15,17 +15,17 @@ export interface Io {
   readFile(path: string): Promise<Uint8Array>;
   /** The environment variables. */
   readonly env: Readonly<Record<string, string | undefined>>;
-  /** Whether a person can answer a question. */
+  /** Whether standard input is a terminal. */
   readonly inIsTerminal: boolean;
   /** Reads a line of standard input; null at its end. */
   readLine(): Promise<string | null>;
-  /** Whether a person reads the data. */
+  /** Whether standard output is a terminal. */
   readonly outIsTerminal: boolean;
-  /** Whether data may be coloured. */
+  /** Whether the output may be coloured. */
   readonly color: boolean;
   /** Calls `run` at Ctrl-C, until the returned function is called. */
   onInterrupt(run: () => void): () => void;
-  /** Whether root runs this process, which then becomes a node's user for good before it is a node. */
+  /** Whether this process runs as root. Root permanently switches to the node's user before it runs a node. */
   readonly isRoot: boolean;
   /** The date and time. */
   now(): Date;
@@ -47,8 +47,8 @@ async function writeAll(
  * Reads a stream to its end.
  *
  * @param stream The stream.
- * @param maxBytes How much it may hold.
- * @returns The bytes, or null when there are more.
+ * @param maxBytes The size limit.
+ * @returns The bytes, or null if the stream exceeds the limit.
  */
 export async function readBounded(
   stream: ReadableStream<Uint8Array>,
@@ -82,10 +82,10 @@ async function readInputFrom(
   );
 }
 
-/** The most that is read of an answer to a question. */
+/** The maximum length of the user's answer to a prompt. */
 const MAX_LINE_BYTES = 1024;
 
-/** A terminal hands over a line at a time. */
+/** One read is enough, because a terminal delivers whole lines. */
 async function readLine(): Promise<string | null> {
   const buffer = new Uint8Array(MAX_LINE_BYTES);
   const count = await Deno.stdin.read(buffer);
@@ -101,7 +101,7 @@ function mayColor(isTerminal: boolean): boolean {
 }
 
 /**
- * Makes the world of the running process.
+ * Creates the real I/O of this process.
  *
  * @returns Standard streams, files, environment and signals.
  */

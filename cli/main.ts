@@ -43,7 +43,7 @@ async function report(error: unknown, io: Io): Promise<number> {
  * Runs a command line.
  *
  * @param args The arguments, as in `Deno.args`.
- * @param io The world.
+ * @param io The process's I/O.
  * @returns The exit code.
  *
  * @example Usage

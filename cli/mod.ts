@@ -1,5 +1,5 @@
 /**
- * The command line of pgraft: `serve` runs a node, all else reaches one over HTTP.
+ * The command line of pgraft: `serve` runs a node, and `ctl` calls a node's HTTP API.
  *
  * @module
  */

@@ -28,24 +28,24 @@ export const NODE_FLAGS: OwnFlags = {
     ].join("\n"),
 };
 
-/** The environment without what belongs to other commands, of which a node would warn. */
+/** Removes the environment variables of other commands, which a node would warn about as unknown. */
 function nodeEnvironment({ io, root }: Context): Environment {
   const others = new Set(
     listNodes(root).flatMap(({ row }) =>
       Object.values(row.options).map(({ env }) => env)
     ),
   );
-  // Who calls a node may name its configuration too.
+  // Both ctl and the node use this variable.
   others.delete(FILE_VARIABLE);
   const entries = Object.entries(io.env).filter(([name]) => !others.has(name));
   return Object.fromEntries(entries);
 }
 
 /**
- * Makes what reads a node's configuration.
+ * Creates a function that loads a node's configuration.
  *
- * @param context What the command is handed.
- * @param args The flags that are the node's.
+ * @param context The command's context.
+ * @param args The node's settings as flags.
  */
 export function configurationOf(
   context: Context,
@@ -60,10 +60,10 @@ export function configurationOf(
 }
 
 /**
- * Reads a configuration as the user that the node runs as: root becomes that user first.
+ * Loads the configuration as the node's OS user. Root switches to that user first.
  *
- * @param load Reads it.
- * @param how Whether root runs this process, whether the node will run, and whether secrets are looked at.
+ * @param load Loads the configuration.
+ * @param how Whether this process is root, whether the node will run, and whether to check the secrets.
  */
 export async function loadAsNode(
   load: () => Promise<LoadResult>,
@@ -75,11 +75,11 @@ export async function loadAsNode(
 ): Promise<LoadResult> {
   const first = await load();
   if (!first.ok) return first;
-  // Only here, so that no other command waits for all of a node to be loaded.
+  // Imported lazily, so that other commands start faster.
   const { checkHost, leaveRoot } = await import("../server/mod.ts");
   if (!isRoot) return await checkHost(first, { withSecrets });
   await leaveRoot(first, { runs });
-  // What this user can't read is said now, and not when it is needed.
+  // Load again as the new user, so that an unreadable file is reported now instead of on first use.
   const again = await load();
   return again.ok ? await checkHost(again, { withSecrets }) : again;
 }

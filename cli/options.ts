@@ -1,11 +1,11 @@
 import type { Offer, TextType } from "./text_types.ts";
 
-/** A value, or what is wrong with the text. */
+/** A parsed value or an error message. */
 export type Read<T> =
   | { readonly ok: true; readonly value: T }
   | { readonly ok: false; readonly message: string };
 
-/** What an option has in common with all others. */
+/** The fields that all options have. */
 interface OptionWords {
   /** One line for the help, without a period. */
   readonly help: string;
@@ -15,34 +15,34 @@ interface OptionWords {
 
 /** An option of a command; its long name is its key in the {@linkcode OptionTable}. */
 export interface OptionSpec<T> extends OptionWords {
-  /** Whether a value follows; `maybe` takes the next word only when that can be one. */
+  /** Whether a value follows. `maybe` consumes the next word only if it is a valid value. */
   readonly takes: "nothing" | "value" | "maybe";
-  /** What stands for the value in help. */
+  /** The value's placeholder in the help. */
   readonly placeholder: string | null;
   readonly offer: Offer;
-  /** The environment variable that counts when the option is not given. */
+  /** The environment variable used when the option is not given. */
   readonly env?: string;
-  /** The default in words. */
+  /** The default, as the help shows it. */
   readonly fallback?: string;
-  /** Reads what was given: a text for each time, null where no value followed. */
+  /** Parses the option. `given` has one item per occurrence: the value, or null if none followed. */
   readonly read: (given: readonly (string | null)[]) => Read<T>;
 }
 
-/** Options by their names in the program: `ifRevision` is `--if-revision`. */
+/** Options by their camel-case keys: `ifRevision` is `--if-revision`. */
 export type OptionTable = Readonly<Record<string, OptionSpec<unknown>>>;
 
 /** An argument of a command. */
 export interface ArgumentSpec<T> {
-  /** What stands for it in help. */
+  /** The argument's placeholder in the help. */
   readonly placeholder: string;
   readonly help: string;
   readonly offer: Offer;
   readonly count: "one" | "optional" | "many";
-  /** Reads the words that belong to it: none to many, as `count` says. */
+  /** Parses the argument's words. `count` determines how many there can be. */
   readonly read: (given: readonly string[]) => Read<T>;
 }
 
-/** Arguments by their names in the program, in their order. */
+/** Positional arguments by key, in order. */
 export type ArgumentTable = Readonly<Record<string, ArgumentSpec<unknown>>>;
 
 /** The values of a table of options. */
@@ -64,10 +64,10 @@ function parseOne<T>(type: TextType<T>, text: string | null): Read<T> {
 }
 
 /**
- * Quotes what somebody wrote, so that it cannot upset a terminal.
+ * Quotes user input so that it is safe to print on a terminal.
  *
- * @param text What was written.
- * @returns It in double quotes, control characters escaped.
+ * @param text The input.
+ * @returns The text in double quotes, with control characters escaped.
  */
 export function quote(text: string): string {
   return JSON.stringify(text);
@@ -76,7 +76,7 @@ export function quote(text: string): string {
 /**
  * An option that takes no value.
  *
- * @param words Its words.
+ * @param words The help text and short name.
  * @returns The option, false when it is not given.
  */
 export function flag(words: OptionWords): OptionSpec<boolean> {
@@ -89,7 +89,7 @@ export function flag(words: OptionWords): OptionSpec<boolean> {
   };
 }
 
-/** The words of an option with a value. */
+/** The description of an option with a value. */
 interface ValueWords extends OptionWords {
   readonly env?: string;
 }
@@ -97,8 +97,8 @@ interface ValueWords extends OptionWords {
 /**
  * An option with a value.
  *
- * @param type What the value is.
- * @param words Its words.
+ * @param type The value's type.
+ * @param words The help text, short name and environment variable.
  * @returns The option, null when it is not given.
  */
 export function value<T>(
@@ -123,9 +123,9 @@ export function value<T>(
 /**
  * An option with a value and a default.
  *
- * @param type What the value is.
+ * @param type The value's type.
  * @param fallback The default.
- * @param words Its words; `fallback` writes the default.
+ * @param words The description. Its `fallback` is the default as the help shows it.
  * @returns The option.
  */
 export function valueOr<T>(
@@ -147,8 +147,8 @@ export function valueOr<T>(
 /**
  * An option that must be given.
  *
- * @param type What the value is.
- * @param words Its words.
+ * @param type The value's type.
+ * @param words The help text, short name and environment variable.
  * @returns The option.
  */
 export function requiredValue<T>(
@@ -172,8 +172,8 @@ export function requiredValue<T>(
 /**
  * An option that can be given many times, or once with commas.
  *
- * @param type What one value is.
- * @param words Its words.
+ * @param type The type of one item.
+ * @param words The help text, short name and environment variable.
  * @returns The option, empty when it is not given.
  */
 export function list<T>(
@@ -200,9 +200,9 @@ export function list<T>(
 /**
  * An option whose value may be left out.
  *
- * @param type What the value is.
+ * @param type The value's type.
  * @param alone The value when it is left out.
- * @param words Its words.
+ * @param words The help text and short name.
  * @returns The option, null when it is not given.
  */
 export function maybeValue<T>(
@@ -222,9 +222,9 @@ export function maybeValue<T>(
 }
 
 /**
- * An argument that must be there.
+ * A required argument.
  *
- * @param type What it is.
+ * @param type The argument's type.
  * @param help One line.
  * @returns The argument.
  */
@@ -247,7 +247,7 @@ export function required<T>(
 /**
  * An argument that may be left out.
  *
- * @param type What it is.
+ * @param type The argument's type.
  * @param help One line.
  * @returns The argument, null when it is left out.
  */
@@ -266,9 +266,9 @@ export function optional<T>(
 }
 
 /**
- * All arguments that are left.
+ * All remaining arguments.
  *
- * @param placeholder What stands for them in help.
+ * @param placeholder The placeholder in the help.
  * @param help One line.
  * @returns The argument.
  */
@@ -286,9 +286,9 @@ export function rest(
 }
 
 /**
- * Writes an option's long name.
+ * Formats an option's long name.
  *
- * @param key Its name in the program.
+ * @param key The option's camel-case key.
  * @returns `--if-revision` for `ifRevision`.
  */
 export function longName(key: string): string {

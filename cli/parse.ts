@@ -9,7 +9,7 @@ import {
 import { scanLine, type Scanned, type Stopped } from "./scan.ts";
 import { optionsAt } from "./tree.ts";
 
-/** What a command line asks for. */
+/** The result of parsing a command line. */
 export type Parsed =
   | {
     readonly kind: "run";
@@ -29,7 +29,7 @@ interface Reading {
   readonly env: Environment;
 }
 
-/** A variable that is set but empty counts as not set, as in a compose file that passes it on. */
+/** An empty variable counts as unset, because a Compose file passes unset variables on as empty. */
 function readOption(
   { scanned, env }: Reading,
   key: string,
@@ -77,12 +77,12 @@ function readArguments(reading: Reading, command: Command): Read<Values> {
 }
 
 /**
- * Reads a command line.
+ * Parses a command line.
  *
- * @param root All commands.
+ * @param root The command tree.
  * @param args The arguments.
  * @param env The environment variables.
- * @returns What it asks for.
+ * @returns The command and its values, a request for help or the version, or a usage error.
  */
 export function parseLine(
   root: TreeNode,

@@ -7,7 +7,7 @@ import { loadLocalConfig, NODE_FLAGS } from "./node_flags.ts";
 import { list, rest } from "./options.ts";
 import { manyLines } from "./style.ts";
 
-/** Has a person type the nodes; null where nobody is there, or what was typed names none. */
+/** Prompts for the IDs of the lost nodes. Returns null without a terminal, or for an empty answer. */
 async function askForLost(
   io: Io,
   lost: readonly number[],

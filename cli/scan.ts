@@ -3,18 +3,18 @@ import type { TreeNode } from "./command.ts";
 import { longName, type OptionSpec, quote } from "./options.ts";
 import { optionsAt } from "./tree.ts";
 
-/** A command line, taken apart but not yet read. */
+/** A command line split into command, options and arguments. The values are not parsed yet. */
 export interface Scanned {
   readonly kind: "scanned";
   /** The command or group that was named. */
   readonly node: TreeNode;
-  /** What was given of each option, by its name in the program. */
+  /** The raw values of each option, by key. */
   readonly given: ReadonlyMap<string, readonly (string | null)[]>;
-  /** What belongs to no option. */
+  /** The positional arguments. */
   readonly words: readonly string[];
 }
 
-/** A command line that asks for something else, or is wrong. */
+/** A command line that requests help or the version, or is invalid. */
 export type Stopped =
   | { readonly kind: "help"; readonly node: TreeNode }
   | { readonly kind: "version" }
@@ -24,7 +24,7 @@ export type Stopped =
     readonly message: string;
   };
 
-/** The options that stand at every level, and are in no table. */
+/** Flags that are valid at every level and are in no option table. */
 export const HELP_FLAGS: readonly string[] = ["-h", "--help"];
 /** As {@linkcode HELP_FLAGS}. */
 export const VERSION_FLAGS: readonly string[] = ["-V", "--version"];
@@ -71,7 +71,7 @@ function unknownOption(scan: Scan, name: string): Stopped {
   return wrong(scan, `There is no option ${name} here${hint}`);
 }
 
-/** A lone hyphen is a word: it stands for standard input. */
+/** A lone hyphen is an argument that means standard input. */
 function isOption(text: string): boolean {
   return text.startsWith("-") && text !== "-";
 }
@@ -145,7 +145,7 @@ function descend(scan: Scan, word: string): Stopped | null {
   return wrong(scan, `There is no command ${quote(word)} here${hint}`);
 }
 
-/** A command with flags of its own gets all that is no option of its row. */
+/** For a command that parses its own flags, passes on everything except its declared options. */
 function scanOwnFlags(scan: Scan): Stopped | null {
   for (;;) {
     const text = scan.left.shift();
@@ -171,10 +171,10 @@ function scanText(scan: Scan, text: string): Stopped | null {
 }
 
 /**
- * Takes a command line apart. Options may stand anywhere after the word that knows them; nothing
- * after `--` is one.
+ * Splits a command line. An option may appear anywhere after the command or group that declares it. Everything after
+ * `--` is an argument.
  *
- * @param root All commands.
+ * @param root The command tree.
  * @param args The arguments.
  * @returns The parts, or why there is nothing to run.
  */

@@ -1,13 +1,13 @@
 import { styleText } from "node:util";
 
-/** How a word stands out. */
+/** A terminal text style. */
 export type Style = Parameters<typeof styleText>[0];
 
-/** Colours text, or leaves it. */
+/** Applies a style to text if colour is enabled. */
 export type Paint = (style: Style, text: string) => string;
 
 /**
- * Makes a function that colours text, or one that leaves it.
+ * Creates a function that styles text, or returns it unchanged if colour is off.
  *
  * @param color Whether to colour.
  * @returns The function.
@@ -18,7 +18,7 @@ export function painter(color: boolean): Paint {
     color ? styleText(style, text, { validateStream: false }) : text;
 }
 
-/** What a terminal acts on instead of showing it, and what changes the direction of writing. */
+/** Control characters, line separators and bidirectional overrides. */
 const CONTROLS = /[\p{Cc}\u2028\u2029\u202a-\u202e\u2066-\u2069]/gu;
 
 function escaped(character: string): string {
@@ -27,20 +27,20 @@ function escaped(character: string): string {
 }
 
 /**
- * Makes text from elsewhere safe to show on a terminal.
+ * Makes untrusted text safe to print on a terminal.
  *
  * @param text The text.
- * @returns It with control characters escaped, line feeds and tabs too.
+ * @returns The text with control characters escaped, including line feeds and tabs.
  */
 export function oneLine(text: string): string {
   return text.replaceAll(CONTROLS, escaped);
 }
 
 /**
- * As {@linkcode oneLine} for text of many lines.
+ * Like {@linkcode oneLine}, for multi-line text.
  *
  * @param text The text.
- * @returns It with control characters escaped, but for line feeds and tabs.
+ * @returns The text with control characters escaped, except line feeds and tabs.
  */
 export function manyLines(text: string): string {
   return text.replaceAll(
@@ -52,8 +52,8 @@ export function manyLines(text: string): string {
 /**
  * Breaks text into lines at spaces.
  *
- * @param text The text; its own indentation stands before each line.
- * @param width The most characters of a line.
+ * @param text The text. Its indentation is repeated on each line.
+ * @param width The maximum line length.
  * @returns The lines.
  */
 export function wrap(text: string, width: number): string[] {

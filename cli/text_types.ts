@@ -1,13 +1,13 @@
 import { formatDuration, parseDurationMs } from "../base/mod.ts";
 
-/** What completions offer where a value is expected. */
+/** The shell completions for a value. */
 export type Offer = "nothing" | "files" | readonly string[];
 
 /** How the text of an option or argument becomes a value. */
 export interface TextType<T> {
-  /** What stands for the value in help: `FILE`. */
+  /** The value's placeholder in the help, such as `FILE`. */
   readonly placeholder: string;
-  /** What is allowed, in words. */
+  /** The description of valid values, for error messages. */
   readonly allowed: string;
   readonly offer: Offer;
   /** Returns null for a text that is not allowed. */
@@ -17,7 +17,7 @@ export interface TextType<T> {
 /**
  * Any text.
  *
- * @param placeholder What stands for it in help.
+ * @param placeholder The placeholder in the help.
  * @returns The type.
  */
 export function textType(placeholder: string): TextType<string> {
@@ -40,7 +40,7 @@ export const FILE_TYPE: TextType<string> = {
 /**
  * A whole number.
  *
- * @param placeholder What stands for it in help.
+ * @param placeholder The placeholder in the help.
  * @param min The smallest.
  * @param max The largest.
  * @returns The type.
@@ -64,9 +64,9 @@ export function wholeNumberType(
 }
 
 /**
- * A duration in milliseconds; a plain number counts seconds.
+ * A duration, parsed to milliseconds. A number without a unit means seconds.
  *
- * @param placeholder What stands for it in help.
+ * @param placeholder The placeholder in the help.
  * @param minMs The shortest.
  * @param maxMs The longest.
  * @returns The type.
@@ -89,9 +89,9 @@ export function secondsType(
 }
 
 /**
- * One of some words.
+ * One of a fixed set of words.
  *
- * @param placeholder What stands for it in help.
+ * @param placeholder The placeholder in the help.
  * @param words The words.
  * @returns The type.
  */

@@ -1,6 +1,6 @@
 /**
- * Runs what this thread was started for: a program that was bundled into one file is also the program of its
- * threads. The part that they belong to finds out itself, once it is loaded.
+ * The entry point of a worker thread. In a single-file bundle, workers run the same file as the main thread. The
+ * module that owns the worker detects this when it is loaded.
  */
 export async function runThread(): Promise<void> {
   await import("../server/mod.ts");

@@ -9,21 +9,21 @@ interface GrowingNode extends TreeNode {
 }
 
 /**
- * Splits the words of a command.
+ * Splits a command path into words.
  *
  * @param path The words, such as `ctl kv put`; empty for the whole program.
- * @returns Each of them.
+ * @returns The words.
  */
 export function wordsOf(path: string): string[] {
   return path === "" ? [] : path.split(" ");
 }
 
 /**
- * Finds a row by its words or other words.
+ * Finds a command or group by its path or an alias.
  *
- * @param root The whole program.
+ * @param root The command tree.
  * @param words The words after `pgraft`.
- * @returns The row in its place, or null when there is none.
+ * @returns The tree node, or null if there is none.
  */
 export function findNode<N extends TreeNode>(
   root: N,
@@ -61,9 +61,9 @@ function placeFor(
 }
 
 /**
- * Makes a tree of the table of commands.
+ * Builds the command tree from the table of commands.
  *
- * @param rows The rows, a group before what is below it; the first is the whole program.
+ * @param rows The commands and groups. The root is first, and each group precedes its subcommands.
  * @returns The tree.
  */
 export function growTree(rows: readonly (Command | Group)[]): TreeNode {
@@ -85,20 +85,20 @@ export function growTree(rows: readonly (Command | Group)[]): TreeNode {
 }
 
 /**
- * Lists a tree, each group before what is below it.
+ * Lists a subtree in pre-order.
  *
- * @param node The uppermost.
- * @returns It and all below it.
+ * @param node The root of the subtree.
+ * @returns The node and all its descendants.
  */
 export function listNodes(node: TreeNode): TreeNode[] {
   return [node, ...[...node.children.values()].flatMap(listNodes)];
 }
 
 /**
- * Collects the options that can be given at a place: its own and those of the groups above.
+ * Collects the options of a command or group, including the inherited ones.
  *
- * @param node The place.
- * @returns The options by their names in the program.
+ * @param node The command or group.
+ * @returns The options by key.
  */
 export function optionsAt(
   node: TreeNode,

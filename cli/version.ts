@@ -4,7 +4,7 @@ import manifest from "../deno.json" with { type: "json" };
 export const VERSION: string = manifest.version;
 
 /**
- * Writes the version, and what it runs on.
+ * Formats the versions of pgraft and Deno, and the platform.
  *
  * @returns The text, with a line feed at its end.
  */

@@ -1,16 +1,16 @@
 import type { NodeId } from "./core/mod.ts";
 
-/** What went wrong, for callers that act on it. */
+/** The machine-readable cause of a {@linkcode RaftError}. */
 export type RaftErrorCode =
-  /** Only the leader does this; `leader` says who that is. Nothing happened. */
+  /** The call needs the leader, which `leader` names. Nothing happened. */
   | "not_leader"
   /** No leader was found in time. Nothing happened. */
   | "no_quorum"
-  /** Too much is under way. Nothing happened. */
+  /** Too many requests are pending. Nothing happened. */
   | "busy"
   /** The entry exceeds `max_entry_size`. Nothing happened. */
   | "too_large"
-  /** The time ran out, or the session expired: it may have happened, or may happen yet. */
+  /** The call timed out or the session expired. The operation may have been applied, or may still be. */
   | "outcome_unknown"
   /** The node was stopped before the outcome was known. */
   | "stopped"
@@ -20,13 +20,13 @@ export type RaftErrorCode =
   | "apply_failed"
   /** The store failed; the node has stopped. */
   | "storage_failed"
-  /** A call that does not fit the node's state. */
+  /** The call has invalid arguments, or is not allowed in the node's state. */
   | "bad_call";
 
 /** Where the leader is. */
 export interface LeaderHint {
   readonly id: NodeId;
-  /** Its address in the configuration in force, empty when that does not know it. */
+  /** The leader's address in the current configuration; empty if it is not listed there. */
   readonly address: string;
 }
 
@@ -35,7 +35,7 @@ export class RaftError extends Error {
   override readonly name = "RaftError";
   /** What went wrong. */
   readonly code: RaftErrorCode;
-  /** With `not_leader`: the leader, or null when nobody leads. */
+  /** With `not_leader`: the leader, or null if none is known. */
   readonly leader: LeaderHint | null;
 
   /**
@@ -43,7 +43,7 @@ export class RaftError extends Error {
    *
    * @param code What went wrong.
    * @param message What happened, to what, and what to do.
-   * @param options The leader, and the error behind this one.
+   * @param options The leader and the cause.
    */
   constructor(
     code: RaftErrorCode,
@@ -56,7 +56,7 @@ export class RaftError extends Error {
   }
 }
 
-/** There is no space for what was to be written, and none of it was. The store stays in use. */
+/** A write was refused as a whole because the disk is full. The store remains usable. */
 export class DiskFullError extends Error {
   override readonly name = "DiskFullError";
 

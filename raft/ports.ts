@@ -10,7 +10,7 @@ import type {
   Term,
 } from "./core/mod.ts";
 
-/** What an operation is about; the library treats all kinds alike. */
+/** The kinds of operations. The library treats them all alike. */
 export const RAFT_OPERATION_KINDS = [
   "wal_entry",
   "schema_change",
@@ -28,29 +28,28 @@ export type RaftOperationKind = typeof RAFT_OPERATION_KINDS[number];
 
 /** A command for the state machine. */
 export interface RaftOperation {
-  /** What it is about. */
+  /** The kind of operation. */
   readonly kind: RaftOperationKind;
   /** Its content, in the state machine's own encoding. */
   readonly data: Uint8Array;
 }
 
-/** Takes in a snapshot piece by piece; the old state stays in force until `done`. */
+/** Receives a snapshot piece by piece. The old state remains until `done`. */
 export interface SnapshotRestore {
-  /** Takes the next piece, as `createSnapshot` made it. */
+  /** Receives the next piece that `createSnapshot` produced. */
   piece(data: Uint8Array): void;
-  /** Replaces the machine's state by what was taken in. */
+  /** Replaces the state machine's state with the received one. */
   done(): void;
 }
 
 /**
- * What a library user implements: a deterministic machine. Every member applies the same operations
- * in the same order, so neither clock nor random number may decide anything in it.
+ * The deterministic state machine that a library user implements. Every member applies the same operations in the
+ * same order, so it must not depend on a clock or on random numbers.
  */
 export interface RaftStateMachine {
   /**
-   * Applies one committed operation and returns its result, which goes to whoever proposed it.
-   * A refusal is a result. A throw stops the node: it means that the machine is broken. The server always
-   * tells the term in which the operation was committed.
+   * Applies one committed operation and returns the result for the proposer. Return a refusal as a result: a throw
+   * means that the state machine is broken, and stops the node. The server always passes the entry's term.
    */
   applyOperation(
     operation: RaftOperation,
@@ -58,8 +57,8 @@ export interface RaftStateMachine {
     term?: Term,
   ): Uint8Array;
   /**
-   * Begins a snapshot of the state as it is now, after the operation at `index`. The pieces (64 KiB
-   * or so each) are taken one by one while further operations are applied; these must not show.
+   * Starts a snapshot of the current state, after the operation at `index`. The pieces (about 64 KiB each) are read
+   * one by one while further operations are applied. Those operations must not affect the snapshot.
    */
   createSnapshot(index: Index): Iterable<Uint8Array>;
   /** Begins to replace the state by that of a snapshot taken at `index`. */
@@ -68,16 +67,16 @@ export interface RaftStateMachine {
   getLastAppliedIndex(): Index;
 }
 
-/** Whose log a store holds. */
+/** The owner of a log store. */
 export interface LogIdentity {
   /** The cluster's id; a store of another cluster refuses to open. */
   readonly clusterId: string;
   readonly nodeId: NodeId;
-  /** Drawn at random when the store is first made; a wiped directory gets another. */
+  /** Chosen at random when the store is created, so a wiped directory gets a new one. */
   readonly incarnation: Incarnation;
 }
 
-/** What a store holds when it is opened. */
+/** The content of a store when it is opened. */
 export interface StoredLog {
   readonly identity: LogIdentity;
   readonly hardState: HardState;
@@ -90,19 +89,19 @@ export interface StoredLog {
   readonly entries: Entry[];
 }
 
-/** What one durable write holds. */
+/** The content of one durable write. */
 export interface LogBatch {
-  /** The new hard state, or null when it has not changed. Its commit is in the log, with this batch. */
+  /** The new hard state, or null if unchanged. Its commit index lies within the log, including this batch. */
   readonly hardState: HardState | null;
   /** Entries without a gap; the first replaces whatever the log holds from its index on. */
   readonly entries: readonly Entry[];
 }
 
-/** Writes one snapshot; it counts once `commit` has resolved. */
+/** Writes one snapshot, which becomes valid when `commit` resolves. */
 export interface SnapshotWriter {
   /** Appends bytes. */
   write(data: Uint8Array): Promise<void>;
-  /** Makes the snapshot durable and the newest; older ones but one may go. */
+  /** Makes the snapshot durable. The store may then delete all but the two newest. */
   commit(): Promise<SnapshotMeta>;
   /** Drops what was written. */
   abort(): Promise<void>;
@@ -114,20 +113,20 @@ export interface SnapshotWriter {
  */
 export interface RaftLogStore {
   /**
-   * Opens the store, makes it when it is new, and recovers what it holds.
+   * Opens or creates the store, and recovers its content.
    *
-   * @param identity Whose store it must be; the incarnation counts only when the store is made.
+   * @param identity The expected owner. The incarnation is used only for a new store.
    */
   open(identity: LogIdentity): Promise<StoredLog>;
   /**
-   * Writes a batch, whole or not at all; resolved means durable. A batch that moves only the commit
-   * index need not be durable. After a rejection the store takes no more, except that a full disk and
-   * a batch over the store's limits are refused before anything is written: then it goes on.
+   * Writes a batch atomically, and resolves when it is durable. A batch that changes only the commit index need not
+   * be durable. After a rejection the store accepts no more writes, unless the disk was full or the batch too large:
+   * those are refused before anything is written.
    */
   append(batch: LogBatch): Promise<void>;
   /**
-   * Lets go of the entries up to and including `index`, which a committed snapshot covers and the log
-   * holds; nothing happens when they are gone already.
+   * Discards the entries up to and including `index`, which must be in the log and covered by a committed snapshot.
+   * Does nothing if they are already discarded.
    */
   compact(index: Index, term: Term): Promise<void>;
   /**
@@ -138,19 +137,18 @@ export interface RaftLogStore {
   /** Begins to write a snapshot. */
   beginSnapshot(meta: Omit<SnapshotMeta, "sizeBytes">): Promise<SnapshotWriter>;
   /**
-   * Reads up to `maxBytes` of the snapshot at `index`; empty at its end. Rejects when that snapshot has
-   * given way to newer ones.
+   * Reads up to `maxBytes` of the snapshot at `index`; empty at its end. Rejects if that snapshot was deleted.
    */
   readSnapshot(
     index: Index,
     offset: number,
     maxBytes: number,
   ): Promise<Uint8Array>;
-  /** Lets go of files and locks. What was appended stays. */
+  /** Releases files and locks. The stored data remains. */
   close(): Promise<void>;
 }
 
-/** What a transport hands to its node. */
+/** The callbacks from a transport to its node. */
 export interface TransportEvents {
   /** A message for this node. */
   readonly message: (message: Message) => void;
@@ -159,24 +157,24 @@ export interface TransportEvents {
    * answers in its place. Also the answer to `probe`.
    */
   readonly gone: (peer: NodeId) => void;
-  /** The peer is there, or nothing proves that it is gone. Also the answer to `probe`. */
+  /** The peer is reachable, or there is no evidence that it is gone. Also the answer to `probe`. */
   readonly present: (peer: NodeId) => void;
 }
 
 /** Carries messages between members. May lose, delay, repeat and reorder them; never alters them. */
 export interface RaftTransport {
-  /** Starts to deliver. */
+  /** Starts delivering messages. */
   start(events: TransportEvents): Promise<void>;
   /** Sends without waiting; what cannot be sent or queued is dropped. */
   send(message: Message): void;
   /**
-   * Says where the other members are; called whenever the configuration changes.
+   * Sets the other members' addresses; called whenever the configuration changes.
    *
-   * @param at The configuration, for a transport that knows members by their keys.
+   * @param at The configuration, for a transport that authenticates members by key.
    */
   setPeers(peers: ReadonlyMap<NodeId, string>, at?: ConfigurationAt): void;
   /** Finds out whether a peer's process is gone, and answers through `gone` or `present`. */
   probe(peer: NodeId): void;
-  /** Stops to deliver and lets go of connections. */
+  /** Stops delivering messages and closes the connections. */
   stop(): Promise<void>;
 }

@@ -1,5 +1,5 @@
 /**
- * A node: `runNode` runs one until it is told to stop.
+ * A pgraft node. `runNode` runs it until it is stopped.
  *
  * @module
  */

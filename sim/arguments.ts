@@ -1,10 +1,10 @@
-/** What stands behind a command is not understood. */
+/** Thrown for an invalid command line. */
 export class ArgumentsError extends Error {
   override readonly name = "ArgumentsError";
 }
 
 /**
- * Refuses what nobody has declared: a misspelt option would run other seeds than were asked for.
+ * Rejects an unknown argument. With a misspelt option the simulator would run the wrong seeds.
  *
  * @param word The word.
  * @throws {ArgumentsError} Always.
@@ -16,13 +16,13 @@ export function refuseUnknown(word: string): never {
 }
 
 /**
- * Reads a whole number.
+ * Parses an integer option.
  *
  * @param name The option.
- * @param text What stands behind it; undefined where it was not given.
- * @param otherwise What holds then.
+ * @param text The value, or undefined if the option was not given.
+ * @param otherwise The default.
  * @returns The number.
- * @throws {ArgumentsError} When it is none.
+ * @throws {ArgumentsError} When the value is not a whole number.
  */
 export function wholeNumber(
   name: string,

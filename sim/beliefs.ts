@@ -12,21 +12,21 @@ import {
 import { Violation } from "./checks.ts";
 import type { SimDisk } from "./disk.ts";
 
-/** How much longer than an honest clock says a leader may take to notice something. */
+/** The tolerance factor on a leader's timeouts, which allows for clock drift. */
 const NOTICE_RATIO = 1.15;
 
-/** Since when a node leads with the same configuration, and whom its process heard when. */
+/** When a node last heard from each peer, and since when it has led with the same configuration. */
 export interface Hearing {
   readonly heardAtMs: Map<NodeId, number>;
   term: Term;
   configurationIndex: Index;
   sinceMs: number;
-  /** The commit index that the node began to lead with, and that of the last look. */
+  /** The commit index at the start of the node's leadership, and at the last check. */
   firstCommit: Index;
   lastCommit: Index;
 }
 
-/** Makes the hearing of a process that starts. */
+/** Creates the record for a starting process. */
 export function createHearing(): Hearing {
   return {
     heardAtMs: new Map(),
@@ -39,8 +39,8 @@ export function createHearing(): Hearing {
 }
 
 /**
- * Holds what a node believes to be durable, here and elsewhere, against the disks themselves: a false
- * belief is caught where it begins, not only where it costs an entry.
+ * Compares a node's stable index and its followers' match indexes with the actual disks. This catches a wrong index
+ * at once, before it loses an entry.
  *
  * @param core The node.
  * @param diskOf Each node's disk.
@@ -58,7 +58,7 @@ export function checkBeliefs(
     const disk = diskOf(id);
     const member = memberOf(configurationOf(core), id);
     if (!disk || disk.identity.incarnation !== member?.incarnation) continue;
-    // Who entered a later term may have dropped what it acknowledged to this leader.
+    // A follower in a later term may have truncated entries that it acknowledged to this leader.
     if (disk.hardState.term > core.term) continue;
     if (!holds(disk, match, termAt(log, match))) {
       fail(core, `believes that ${id} holds entry ${match}, which it does not`);
@@ -72,10 +72,10 @@ function holds(disk: SimDisk, index: Index, term: Term | null): boolean {
 }
 
 /**
- * A leader that no majority spoke to, or whose disk hangs, must notice (dissertation §6.2).
+ * A leader must step down if it hears from no majority or its disk hangs (dissertation §6.2).
  *
  * @param core The node.
- * @param hearing What its process heard; brought up to date.
+ * @param hearing The node's record, which this function updates.
  * @param disk Its disk.
  * @param nowMs The true time.
  */
@@ -115,11 +115,11 @@ export function checkReign(
 }
 
 /**
- * A leader commits what a majority of disks holds, and nothing before it commits an entry of its own
- * term; no more it changes the membership before that (paper §5.4.2, dissertation §4.1).
+ * A leader commits only entries that a majority of disks holds. Until it commits an entry of its own term, it commits
+ * nothing and does not change the membership (paper §5.4.2, dissertation §4.1).
  *
  * @param core The node.
- * @param hearing What is known of its reign; brought up to date.
+ * @param hearing The node's record, which this function updates.
  * @param diskOf Each node's disk.
  */
 export function checkCommits(
@@ -142,7 +142,7 @@ export function checkCommits(
   }
   if (commit === hearing.lastCommit) return;
   hearing.lastCommit = commit;
-  // The next change may have come in the same turn.
+  // The next membership change may have been appended in the same step.
   const held = core.configurations.some(({ configuration }) =>
     isHeld(configuration, commit, termAt(log, commit), diskOf)
   );
@@ -158,7 +158,7 @@ function isHeld(
   const voters = members.filter(({ role }) => role !== "learner");
   const holders = voters.filter(({ id, incarnation }) => {
     const disk = diskOf(id);
-    // A lost disk may have held it.
+    // A wiped disk may have held the entry.
     if (disk?.identity.incarnation !== incarnation) return true;
     return holds(disk, index, term);
   });

@@ -1,8 +1,8 @@
 import { present } from "../base/mod.ts";
 
 /**
- * The numbers from 0 to `length - 1` in order, from which some are taken out and put back, the last
- * taken first. `length` itself stands for the end.
+ * A doubly linked list of the numbers 0 to `length - 1`. Numbers are removed, and restored in reverse order. `length`
+ * is the sentinel.
  */
 export interface Chain {
   readonly length: number;
@@ -25,7 +25,7 @@ export function createChain(length: number): Chain {
 }
 
 /**
- * Goes to the first number.
+ * Returns the first number.
  *
  * @param chain The chain.
  * @returns The first number, or `length` when there is none.
@@ -35,7 +35,7 @@ export function firstOf(chain: Chain): number {
 }
 
 /**
- * Goes to the next number.
+ * Returns the next number.
  *
  * @param chain The chain.
  * @param number A number that is in it.
@@ -46,7 +46,7 @@ export function nextOf(chain: Chain, number: number): number {
 }
 
 /**
- * Takes a number out.
+ * Removes a number.
  *
  * @param chain The chain.
  * @param number A number that is in it.
@@ -60,10 +60,10 @@ export function takeOut(chain: Chain, number: number): void {
 }
 
 /**
- * Puts back the number that was taken out last.
+ * Restores the number that was removed last.
  *
  * @param chain The chain.
- * @param number That number: it still knows its neighbours.
+ * @param number The number. Its links still point to its neighbours.
  */
 export function putBack(chain: Chain, number: number): void {
   const { next, previous } = chain;

@@ -16,7 +16,7 @@ import {
   termAt,
 } from "../raft/core/mod.ts";
 
-/** A promise that the simulated cluster broke. */
+/** Thrown when the simulated cluster violates an invariant. */
 export class Violation extends Error {
   override readonly name = "Violation";
 }
@@ -27,25 +27,25 @@ interface KnownEntry {
   readonly prevTerm: Term;
 }
 
-/** What the whole cluster has shown so far; every node is held against it. */
+/** The history of the whole cluster, against which every node is checked. */
 export interface Checks {
-  /** Who led each term. */
+  /** The leader of each term. */
   readonly leaders: Map<Term, NodeId>;
-  /** Whom each data directory voted for in each term. */
+  /** The vote of each incarnation in each term. */
   readonly votes: Map<string, NodeId>;
-  /** Every entry ever seen, by term and index: equal there means equal before (log matching). */
+  /** Every entry ever seen, by term and index, to check the log matching property. */
   readonly entries: Map<string, KnownEntry>;
-  /** What was committed, by index - 1. */
+  /** The committed entries, by index - 1. */
   readonly committed: Entry[];
-  /** In which term each was, by index - 1: that of the leader, who knows it first. */
+  /** The term of the leader that committed each entry, by index - 1. */
   readonly committedIn: Term[];
-  /** Who granted a pre-vote, by whom it went to and its term. */
+  /** The nodes that granted a pre-vote, by candidate and term. */
   readonly preVotes: Map<string, Set<NodeId>>;
-  /** The newest committed configuration and where it stands. */
+  /** The latest committed configuration and its index. */
   configuration: Configuration;
   configurationIndex: Index;
   membershipChanges: number;
-  /** How far each node's log, commit index and machine were looked at, in this life of it. */
+  /** How far each node's log, commit index and state machine were checked since its last start. */
   readonly seen: Map<NodeId, NodeView>;
   leaderChanges: number;
 }
@@ -55,12 +55,12 @@ interface NodeView {
   commit: Index;
   applied: Index;
   wasLeader: boolean;
-  /** The last entry whose log was compared. */
+  /** The last log entry that was checked. */
   logIndex: Index;
   logTerm: Term;
 }
 
-/** Makes the book of a cluster that has done nothing yet. */
+/** Creates an empty history. */
 export function createChecks(): Checks {
   return {
     leaders: new Map(),
@@ -77,7 +77,7 @@ export function createChecks(): Checks {
   };
 }
 
-/** A node starts: what it remembers is what its disk holds. */
+/** Resets a starting node's progress to the state on its disk. */
 export function noteStart(checks: Checks, core: Core, applied: Index): void {
   checks.seen.set(core.id, {
     term: core.term,
@@ -89,7 +89,7 @@ export function noteStart(checks: Checks, core: Core, applied: Index): void {
   });
 }
 
-/** Holds one node against all that is known, looking only at what changed. */
+/** Checks a node's changes since the last call against the cluster's history. */
 export function checkNode(checks: Checks, core: Core, applied: Index): void {
   const view = present(checks.seen.get(core.id), "the view of a node");
   checkTerm(core, view);
@@ -109,7 +109,7 @@ function checkTerm(core: Core, view: NodeView): void {
   view.term = core.term;
 }
 
-/** Every entry that is new here must be what others hold at that index and term, after the same one. */
+/** Each new entry, and its previous term, must equal other nodes' entry at that index and term. */
 function checkLog(checks: Checks, core: Core, view: NodeView): void {
   const { log } = core;
   const last = lastIndex(log);
@@ -191,8 +191,8 @@ function checkLeader(checks: Checks, core: Core, view: NodeView): void {
 }
 
 /**
- * The last entry that was committed in a term before this one. A vote may arrive when a later leader has long
- * committed more: who then leads an old term lacks that, and commits nothing.
+ * Returns the last index committed in an earlier term. A delayed vote can elect the leader of an old term after a
+ * later leader has committed more. That stale leader lacks those entries, but commits nothing.
  */
 function committedBefore({ committedIn }: Checks, term: Term): Index {
   let last = committedIn.length;
@@ -200,7 +200,7 @@ function committedBefore({ committedIn }: Checks, term: Term): Index {
   return last;
 }
 
-/** Recomputes what is kept by adding and subtracting. */
+/** Recomputes the incrementally maintained counters and compares them. */
 export function checkAccounts(core: Core): void {
   const { log, leader } = core;
   let total = 0;
@@ -239,7 +239,7 @@ export function checkAccounts(core: Core): void {
   }
 }
 
-/** What a crash of a node leaves. */
+/** The state of a node that survives a crash. */
 export interface Durable {
   readonly lastIndex: Index;
   readonly term: Term;
@@ -247,12 +247,12 @@ export interface Durable {
 }
 
 /**
- * A message may speak only of what a crash leaves.
+ * Checks that a message acknowledges only durable state.
  *
- * @param checks The book.
+ * @param checks The cluster's history.
  * @param message The message.
- * @param durable What its sender's disk holds.
- * @param voters Who votes, as its sender sees it; null when it stands for election no more.
+ * @param durable The sender's durable state.
+ * @param voters The voters in the sender's configuration; null if it is no longer a candidate.
  */
 export function checkMessage(
   checks: Checks,
@@ -330,13 +330,13 @@ export function checkApply(
   }
 }
 
-/** A snapshot took the place of entries. */
+/** Records that a node installed a snapshot. */
 export function noteInstalled(checks: Checks, core: Core, index: Index): void {
   const view = present(checks.seen.get(core.id), "the view of a node");
   view.applied = Math.max(view.applied, index);
 }
 
-/** Two whole logs must be equal wherever both reach, if they are equal at one place. */
+/** If two logs have the same term at an index, all earlier entries that both hold must be equal. */
 export function checkLogsMatch(cores: readonly Core[]): void {
   for (const one of cores) {
     for (const other of cores) {

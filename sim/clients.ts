@@ -4,7 +4,7 @@ import type { Cluster, SimNode } from "./node.ts";
 import type { SimOperation } from "./machine.ts";
 import { between, chance, pick, schedule, tell, type World } from "./world.ts";
 
-/** What a client asked for. */
+/** A client's request. */
 export type ClientInput =
   | { readonly kind: "put"; readonly value: number }
   | { readonly kind: "cas"; readonly expected: number; readonly value: number }
@@ -17,13 +17,13 @@ export interface ClientCall {
   readonly invokedAtMs: number;
   /** Infinity while the outcome is unknown. */
   returnedAtMs: number;
-  /** What a get found, or whether a compare-and-set took place (1 or 0). */
+  /** The value of a get, or whether a compare-and-set succeeded (1 or 0). */
   output: number | null;
-  /** It certainly did not happen. */
+  /** The call definitely had no effect. */
   refused: boolean;
 }
 
-/** What the clients did and were told. */
+/** The clients' calls and results. */
 export interface Clients {
   readonly calls: ClientCall[];
   /** Marks that were acknowledged. */
@@ -36,11 +36,11 @@ export interface Clients {
 
 /** How long a client waits for an answer. */
 const CALL_TIMEOUT_MS = 3000;
-/** How often a client calls many times at once, and how many times. */
+/** The probability and size of a burst of concurrent calls. */
 const BURST_RATIO = 0.01;
 const BURST_CALLS = 20;
 const KEYS = ["a", "b", "c"];
-/** Calls after which a history is long enough for the checker. */
+/** The maximum length of the history for the linearizability checker. */
 const MAX_CALLS = 4000;
 
 /** Starts clients that call one after the other until they are stopped. */
@@ -71,7 +71,7 @@ function think(cluster: Cluster, clients: Clients): void {
     }
     act(cluster, clients, node, once(() => think(cluster, clients)));
     if (!chance(world, BURST_RATIO)) return;
-    // So that a log that is cut off grows longer than the others'.
+    // A burst makes a partitioned leader's log longer than the others.
     for (let i = 0; i < BURST_CALLS; i++) mark(clients, node, () => {});
   });
 }
@@ -159,11 +159,11 @@ function get(
   driver.ports.wake();
 }
 
-/** How often and how long reads are asked of all nodes. */
+/** The interval and duration of background reads. */
 const WATCH_INTERVAL_MS = 40;
 const WATCH_MS = 2000;
 
-/** Asks every node for reads for a while, without a client that waits: whoever answers is checked. */
+/** Sends background reads to every node for a while, and checks each result. */
 export function watchReads(cluster: Cluster, leftMs: number = WATCH_MS): void {
   if (leftMs <= 0) return;
   const { world, nodes } = cluster;
@@ -184,7 +184,7 @@ function watchRead(cluster: Cluster, node: SimNode): void {
   driver.ports.wake();
 }
 
-/** A read shows at least what was committed when it began, whether its key shows it or not. */
+/** A read must reflect all entries that were committed when it began, whichever keys they changed. */
 function checkRead(node: SimNode, applied: number, committed: number): void {
   if (applied >= committed) return;
   throw new Violation(

@@ -10,7 +10,7 @@ import type {
 import type { LogBatch, LogIdentity, StoredLog } from "../raft/mod.ts";
 import { between, chance, schedule, type World } from "./world.ts";
 
-/** A fault that the run brought about: the one error of a node that proves nothing. */
+/** An injected disk fault. It is the only node error that does not indicate a bug. */
 export class DiskFault extends Error {
   override readonly name = "DiskFault";
 }
@@ -24,8 +24,7 @@ interface StoredSnapshot {
 }
 
 /**
- * A disk that outlives its node. Only what was synced is sure to survive a crash; of a write under
- * way any part may.
+ * A disk that outlives its node. Synced data survives a crash. Any prefix of a write in progress may survive.
  */
 export interface SimDisk {
   readonly world: World;
@@ -38,7 +37,7 @@ export interface SimDisk {
   /** The write that is not durable yet. */
   pending: LogBatch | null;
   pendingSinceMs: number;
-  /** Counts crashes: what was begun before one does not end after it. */
+  /** Counts crashes, so that an operation started before a crash does not complete after it. */
   life: number;
   /** Writes take this many times longer. */
   slowness: number;
@@ -67,7 +66,7 @@ export function createDisk(world: World, identity: LogIdentity): SimDisk {
   };
 }
 
-/** What a node that starts finds. */
+/** Returns the state that a starting node reads. */
 export function openDisk(disk: SimDisk): StoredLog {
   const snapshot = disk.snapshots.at(-1)?.meta ?? null;
   dropInterruptedInstall(disk, snapshot);
@@ -104,7 +103,7 @@ export function durableIndex(disk: SimDisk): Index {
   return disk.baseIndex + disk.entries.length;
 }
 
-/** The node's process is gone; of the write under way a part, or nothing, or all of it is on disk. */
+/** Simulates a crash: none, part or all of the write in progress reaches the disk. */
 export function crashDisk(disk: SimDisk): void {
   disk.life += 1;
   const { pending, world } = disk;

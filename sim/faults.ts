@@ -24,14 +24,14 @@ import { watchReads } from "./clients.ts";
 import { overthrow } from "./overthrow.ts";
 import { between, chance, pick, schedule, tell } from "./world.ts";
 
-/** Ids that may ever be members. */
+/** The highest member ID. */
 const MAX_ID = 6;
 
 type Fault = (nemesis: Nemesis) => void;
 
-/** How often a new leader is struck at once, before it has settled. */
+/** The probability of a fault right after a leader is elected. */
 const AMBUSH_RATIO = 0.4;
-/** What may strike it. */
+/** The faults that can hit a new leader. */
 const AMBUSHES: readonly Fault[] = [
   crashLeader,
   isolateLeader,
@@ -66,7 +66,7 @@ const FAULTS: readonly (readonly [name: string, weight: number, Fault])[] = [
   ["snapshot", 4, takeSnapshot],
 ];
 
-/** Starts to bring faults about until it is stopped. */
+/** Injects random faults until `running` is cleared. */
 export function startNemesis(cluster: Cluster): Nemesis {
   const nemesis: Nemesis = {
     cluster,
@@ -171,7 +171,7 @@ function makeLossy({ cluster: { network, world } }: Nemesis): void {
   network.tardyRatio = pick(world, [0, 0.02, 0.1]) ?? 0;
 }
 
-/** Others take a node for gone that lives, and may even reach them. */
+/** A live node refuses connections. Its peers consider it gone, although it may still reach them. */
 function refuseConnections(nemesis: Nemesis): void {
   const { cluster } = nemesis;
   const { world, network } = cluster;
@@ -242,7 +242,7 @@ function wipe(nemesis: Nemesis): void {
   if (chance(cluster.world, 0.5)) replaceSoon(nemesis, node.id);
 }
 
-/** Loses a disk while messages of its former self are on their way. */
+/** Wipes a disk while messages of the old incarnation are still in flight. */
 function wipeLate(nemesis: Nemesis): void {
   const { world, network } = nemesis.cluster;
   network.tardyRatio = 0.3;
@@ -252,14 +252,14 @@ function wipeLate(nemesis: Nemesis): void {
   });
 }
 
-/** Has a lost disk replaced quickly. */
+/** Quickly removes and re-adds the member whose disk was wiped. */
 function replaceSoon(nemesis: Nemesis, id: NodeId): void {
   for (let delayMs = 50; delayMs < 4000; delayMs *= 1.5) {
     later(nemesis, delayMs, () => changeMember(nemesis, id));
   }
 }
 
-/** Whether some log holds a configuration that is not committed: its majority may be another one. */
+/** Checks whether any log holds an uncommitted configuration, which may have a different majority. */
 function isChangeUnderWay(cluster: Cluster): boolean {
   const committed = cluster.checks.committed.length;
   return [...cluster.nodes.values()].some(({ driver, disk }) => {
@@ -271,7 +271,7 @@ function isChangeUnderWay(cluster: Cluster): boolean {
   });
 }
 
-/** A member that is out of the group, or in it with its new disk, is missed no more. */
+/** Stops tracking wiped members that were removed, or re-added with their new disk. */
 function forgetReplaced({ cluster, wiped }: Nemesis): void {
   for (const id of wiped) {
     const member = memberOf(cluster.checks.configuration, id);
@@ -291,7 +291,7 @@ function replaceDisk(cluster: Cluster, id: NodeId): void {
   schedule(world, between(world, 10, 1000), () => revive(cluster, node));
 }
 
-/** The configuration of whoever leads. */
+/** Returns the leader's configuration. */
 export function newestConfiguration(cluster: Cluster): Configuration | null {
   const core = leaderOf(cluster)?.driver?.core;
   return core ? configurationOf(core) : null;

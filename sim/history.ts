@@ -10,7 +10,7 @@ export interface CompletedOperation<I, O> {
   readonly returnedAt: number;
 }
 
-/** An operation whose caller never learned what came of it: it took effect later, or never. */
+/** An operation with an unknown outcome: it took effect at any time after the call, or never. */
 export interface UnknownOperation<I> {
   readonly type: "unknown";
   readonly client: number;
@@ -18,49 +18,46 @@ export interface UnknownOperation<I> {
   readonly calledAt: number;
 }
 
-/** One operation of a history. What certainly failed does not belong in a history. */
+/** One operation of a history. Operations that definitely failed must be left out. */
 export type HistoryOperation<I, O> =
   | CompletedOperation<I, O>
   | UnknownOperation<I>;
 
 /**
- * What an object should do, one operation at a time. `S` is its state (never changed in place), `I`
- * what it is told, `O` what it answers.
+ * The sequential specification of an object. `S` is its immutable state, `I` its input and `O` its output.
  */
 export interface SequentialModel<S, I, O> {
-  /** The state before everything. */
+  /** The initial state. */
   readonly init: S;
   /**
-   * Carries out one operation.
+   * Applies one operation.
    *
    * @param state The state before it.
-   * @param input What is asked.
-   * @param output What was answered; undefined when nobody knows.
-   * @returns The state behind it, or null when the object would not have answered so.
+   * @param input The request.
+   * @param output The response, or undefined if it is unknown.
+   * @returns The next state, or null if this output is impossible.
    */
   step(state: S, input: I, output: O | undefined): { readonly state: S } | null;
-  /** Says whether two states are the same. */
   equal(a: S, b: S): boolean;
-  /** Returns the same for equal states, and mostly different things for others. */
+  /** Hashes a state. Equal states must have equal hashes. */
   hash(state: S): string | number;
   /** Names the independent part of the object that an operation is about, such as its key. */
   partition(input: I): string;
-  /** Puts an operation into words. */
+  /** Formats an operation. */
   describe(input: I, output: O | undefined): string;
-  /** Puts a state into words. */
+  /** Formats a state. */
   describeState(state: S): string;
 
-  // What follows only shortens the search: `false` and `null` are always right.
+  // The remaining methods only prune the search. `false` and `null` are always safe results.
 
   /**
-   * Says that an operation with this answer changes nothing, in whatever state it is carried out: a
-   * read, or a compare-and-set that failed.
+   * Whether an operation with this output leaves every state unchanged: a read, or a failed compare-and-set.
    */
   isReadOnly(input: I, output: O): boolean;
-  /** Returns the hash of the only state in which an operation can have been answered so. */
+  /** Returns the hash of the only state in which an operation can give this output. */
   requires(input: I, output: O): string | number | null;
   /** Returns the hash of the only state that an operation can lead to, if it changes anything. */
   produces(input: I): string | number | null;
-  /** Names an effect: unknown operations with the same name can stand in for each other. */
+  /** Names an operation's effect. Unknown operations with the same effect are interchangeable. */
   effect(input: I): string | null;
 }

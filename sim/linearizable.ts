@@ -6,50 +6,49 @@ import {
   type SearchResult,
 } from "./linearizable_search.ts";
 
-/** Placed operations that a report shows; those before them are counted only. */
+/** The number of linearized operations that a report lists. Earlier ones are only counted. */
 const REPORTED_OPERATIONS = 12;
 
 /** Settings of {@linkcode checkLinearizable}. */
 export interface LinearizableOptions {
   /**
-   * Points of the search that are remembered for one partition, before it is given up as "unknown".
+   * The number of search states per partition after which the result is "unknown".
    *
    * @default {500000}
    */
   readonly maxConfigurations?: number;
 }
 
-/** Points that the search for a readable report remembers. */
+/** The limit on search states when building the report. */
 const EXPLAINED_CONFIGURATIONS = 20_000;
 
 type Decision = SearchResult<unknown, unknown, unknown>["type"];
 
-/** What a check came to. */
+/** The result of a linearizability check. */
 export type LinearizableVerdict<S, I, O> =
   | { readonly type: "linearizable" }
   /** No order explains what the clients saw. */
   | {
     readonly type: "illegal";
-    /** The part of the object where it shows. */
+    /** The partition with the violation. */
     readonly partition: string;
     /**
-     * How far the shortest beginning of the history that is illegal can be explained; null when the
-     * search for it was too long.
+     * The longest valid order of the shortest illegal prefix of the history; null if that search hit its limit.
      */
     readonly deadEnd: DeadEnd<S, I, O> | null;
-    /** All of it in words. */
+    /** The human-readable report. */
     readonly report: string;
   }
-  /** The search was too long for these partitions; no other one is illegal. */
+  /** The search hit its limit for these partitions. All others are linearizable. */
   | { readonly type: "unknown"; readonly partitions: readonly string[] };
 
 /**
  * Checks whether clients saw what they would have seen if every operation had taken effect at one
  * moment between its call and its answer (Herlihy and Wing 1990).
  *
- * @param model What the object should do.
- * @param history What clients asked, what they got and when, in any order.
- * @param options Its bounds.
+ * @param model The sequential specification.
+ * @param history The operations with their results and times, in any order.
+ * @param options The search limit.
  * @returns The verdict.
  *
  * @example Usage
@@ -104,7 +103,7 @@ export function checkLinearizable<S, I, O>(
   return { type: "linearizable" };
 }
 
-/** Finds the shortest beginning of a history that is illegal. */
+/** Finds the shortest illegal prefix of a history. */
 function shortestIllegal<I, O>(
   history: readonly HistoryOperation<I, O>[],
   decide: (part: readonly HistoryOperation<I, O>[]) => Decision,

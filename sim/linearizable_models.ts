@@ -1,6 +1,6 @@
 import type { HistoryOperation, SequentialModel } from "./history.ts";
 
-/** What a client asks of a key-value store, one key at a time. */
+/** A single-key request to a key-value store. */
 export type KvInput =
   | { readonly type: "get"; readonly key: string }
   | { readonly type: "put"; readonly key: string; readonly value: string }
@@ -14,28 +14,28 @@ export type KvInput =
     readonly value: string | null;
   };
 
-/** What a key-value store answers. */
+/** A response of a key-value store. */
 export type KvOutput =
-  /** To a get: the value, null when there is none. */
+  /** For a get: the value, or null if the key is missing. */
   | { readonly type: "value"; readonly value: string | null }
-  /** To a put, and to a delete that does not say whether there was something. */
+  /** For a put, or a delete that does not report whether the key existed. */
   | { readonly type: "done" }
-  /** To a compare-and-set, and to a delete: whether it changed something. */
+  /** For a compare-and-set or a delete: whether it changed the key. */
   | { readonly type: "changed"; readonly changed: boolean };
 
 /** The value of one key as JSON, "null" when there is none, or {@linkcode UNSEEN}. */
 export type KvModelState = string;
 
-/** Stands for every value that no answer and no comparison of the history speaks of. */
+/** Represents all values that the history never reads or compares. */
 const UNSEEN: KvModelState = "a value that nobody saw";
 
 /**
  * Makes the model of a key-value store. Each key is a partition of its own, so operations on several
  * keys at once do not belong in its histories.
  *
- * Values that nobody read or compared with cannot be told apart, so they are one state.
+ * Values that are never read or compared are indistinguishable, so they share one state.
  *
- * @param history The very history that will be checked.
+ * @param history The history that will be checked.
  * @returns The model.
  */
 export function createKvModel(
@@ -153,26 +153,25 @@ function describeKv(input: KvInput, output: KvOutput | undefined): string {
   }
 }
 
-/** What a client asks of a log. */
+/** A request to a log. */
 export type LogInput =
   | { readonly type: "append"; readonly value: string }
   | { readonly type: "read"; readonly position: number };
 
-/** What a log answers. */
+/** A response of a log. */
 export type LogOutput =
   | { readonly type: "appended"; readonly position: number }
-  /** To a read: the entry, null when the log ends before it. */
+  /** For a read: the entry, or null beyond the end of the log. */
   | { readonly type: "entry"; readonly value: string | null };
 
 /**
  * Makes the model of a log whose positions begin at 1 and have no gaps, and which loses no entry
  * (histories of a log with a bound must stay below it).
  *
- * An entry never changes once it has its position, so what anybody was told of a position holds for
- * the whole history, and what nobody was told of does not matter. So the model's state is only the
- * length of the log.
+ * An entry never changes once it has a position. So an observed entry is valid for the whole history, and unobserved
+ * entries do not matter. The model's state is therefore only the length of the log.
  *
- * @param history The very history that will be checked.
+ * @param history The history that will be checked.
  * @returns The model.
  */
 export function createLogModel(
@@ -222,11 +221,11 @@ function isRead(
   return output.type === "entry" && output.value === value;
 }
 
-/** What a history as a whole tells about a log. */
+/** The log entries that clients observed in a history. */
 interface Observations {
-  /** Which value some client was told to be at a position. */
+  /** The observed value at each position. */
   readonly valueAt: ReadonlyMap<number, string>;
-  /** The same the other way round; empty when some value was appended twice. */
+  /** The inverse of `valueAt`; empty if any value was appended twice. */
   readonly positionOf: ReadonlyMap<string, number>;
   /** Whether every value was appended once at most. */
   readonly isUnique: boolean;

@@ -14,40 +14,40 @@ import type {
   UnknownOperation,
 } from "./history.ts";
 
-/** How far a search came at best. */
+/** The furthest point that a search reached. */
 export interface DeadEnd<S, I, O> {
-  /** The operations in an order that holds so far. */
+  /** The operations linearized so far. */
   readonly placed: readonly HistoryOperation<I, O>[];
-  /** The state behind them. */
+  /** The state after these operations. */
   readonly state: S;
-  /** Those of which one would have to come next, and none can. */
+  /** The candidates for the next operation, none of which is valid. */
   readonly stuck: readonly CompletedOperation<I, O>[];
 }
 
-/** What a search found. */
+/** The result of a search. */
 export interface SearchResult<S, I, O> {
   readonly type: "linearizable" | "illegal" | "unknown";
-  /** How far it came at best; null unless it was to explain. */
+  /** The furthest point reached; null unless the purpose is `explain`. */
   readonly deadEnd: DeadEnd<S, I, O> | null;
 }
 
 /** Settings of {@linkcode searchOrder}. */
 export interface SearchOptions {
-  /** Points remembered before the search gives up. */
+  /** The number of search states after which the search gives up. */
   readonly maxConfigurations: number;
-  /** To explain it looks for the longest order, and so does not give up one before it must. */
+  /** `explain` looks for the longest valid order, so it does not prune by looking ahead. */
   readonly purpose: "decide" | "explain";
 }
 
-/** A next operation and the state behind it. Numbers from `completed.length` on are unknown ones. */
+/** A next operation and the resulting state. Indexes from `completed.length` on are unknown operations. */
 interface Move<S> {
   readonly operation: number;
   readonly state: S;
-  /** Nothing else need be tried in its place. */
+  /** No alternative to this move needs to be tried. */
   readonly forced: boolean;
 }
 
-/** A point that the search has reached. */
+/** A node of the search tree. */
 interface Node<S> {
   /** The operation placed last; -1 at the root. */
   readonly operation: number;
@@ -60,25 +60,25 @@ interface Node<S> {
   readonly used: readonly number[];
   moves: readonly Move<S>[];
   nextMove: number;
-  /** Whether moves with unknown operations are still to be looked for. */
+  /** Whether the moves with unknown operations have yet to be generated. */
   unknownsPending: boolean;
 }
 
-/** A point seen before, but for the completed operations that it has placed. */
+/** A visited search state. Its placed completed operations are encoded in the map key. */
 interface Seen<S> {
   readonly state: S;
   readonly used: readonly number[];
 }
 
-/** All that a search works on. */
+/** The working data of a search. */
 interface Search<S, I, O> {
   readonly model: SequentialModel<S, I, O>;
   readonly purpose: "decide" | "explain";
   readonly completed: readonly CompletedOperation<I, O>[];
   readonly unknown: readonly UnknownOperation<I>[];
-  /** What the model calls the effects of the unknown operations. */
+  /** The effect name of each unknown operation. */
   readonly effects: readonly (string | null)[];
-  /** Those not placed yet, in the order of their calls. */
+  /** The operations not placed yet, in call order. */
   readonly completedChain: Chain;
   readonly unknownChain: Chain;
   readonly seen: Map<string, Seen<S>[]>;
@@ -90,21 +90,21 @@ interface Search<S, I, O> {
 }
 
 /**
- * Looks for an order of operations that respects time and the model: the search of Wing and Gong with
- * the memory of Lowe, "Testing for linearizability" (2017). These cuts keep it short:
+ * Searches for an order of operations that respects real time and the model: Wing and Gong's algorithm with the
+ * memoization of Lowe, "Testing for linearizability" (2017). It prunes as follows:
  *
- * - A read that may come next and answered rightly comes next: wherever an order has it, it may have
- *   it here. (Not so a write that happens to change nothing: later it might.)
- * - Unknown operations are tried last, and only where they change something that the next unknown
- *   one would not undo: an order that has them for nothing holds without them.
- * - Of unknown operations with the same effect the one called first is tried for all.
- * - A state that a later answer requires is not left when nothing can bring it back.
- * - A point is given up when the same one was reached before with fewer unknown operations spent.
+ * - A valid read that may come next is placed at once, because any valid order can move it here. This does not apply
+ *   to a write that happens to change nothing now: it might later.
+ * - Unknown operations are tried last, and only if they make a change that the next unknown operation does not
+ *   overwrite. Otherwise the order is also valid without them.
+ * - Among unknown operations with the same effect, only the earliest is tried.
+ * - The search does not leave a state that a later result requires if no operation can restore it.
+ * - A search state is skipped if it was reached before with a subset of its unknown operations.
  *
- * @param model What the object should do.
+ * @param model The sequential specification.
  * @param history The operations, of one partition.
- * @param options Its bound and purpose.
- * @returns What was found.
+ * @param options The limit and purpose.
+ * @returns The result.
  */
 export function searchOrder<S, I, O>(
   model: SequentialModel<S, I, O>,
@@ -167,7 +167,7 @@ function createSearch<S, I, O>(
   return search;
 }
 
-/** Adds an operation to what is still to come, or takes it away. */
+/** Adds an operation to the counts of unplaced operations, or subtracts it. */
 function count<S, I, O>(
   { model, producers, requirers }: Search<S, I, O>,
   operation: HistoryOperation<I, O>,
@@ -235,7 +235,7 @@ function arrive<S, I, O>(
   return withMoves(search, { operation, state, placed, high, used });
 }
 
-/** Says whether a step leaves for ever a state that is still required. */
+/** Checks whether a step leaves a state that is still required and cannot be restored. */
 function isLostBy<S, I, O>(
   { model, producers, requirers }: Search<S, I, O>,
   from: S,
@@ -246,7 +246,7 @@ function isLostBy<S, I, O>(
   return (requirers.get(left) ?? 0) > 0 && (producers.get(left) ?? 0) === 0;
 }
 
-/** Notes a point; returns false when one at least as good was there before. */
+/** Records a search state. Returns false if an equal or better one was visited before. */
 function remember<S, I, O>(
   search: Search<S, I, O>,
   high: number,
@@ -254,7 +254,7 @@ function remember<S, I, O>(
   used: readonly number[],
 ): boolean {
   const { model, seen, completedChain } = search;
-  // The placed operations are those below `high` but for the few that their clients still wait for.
+  // The placed operations are those below `high`, except the few that are still in the chain.
   let key = `${model.hash(state)}|${high}`;
   const end = search.completed.length;
   for (

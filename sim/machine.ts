@@ -12,7 +12,7 @@ export type SimOperation =
   /** Must take effect exactly once. */
   | { readonly kind: "mark"; readonly mark: number };
 
-/** A machine whose whole state can be compared and whose mistakes show. */
+/** A state machine that exposes its whole state, so that replicas can be compared. */
 export interface SimMachine extends RaftStateMachine {
   get(key: string): number;
   /** How often each mark was applied. */
@@ -24,7 +24,7 @@ export interface SimMachine extends RaftStateMachine {
 interface State {
   readonly registers: Map<string, number>;
   readonly marks: Map<number, number>;
-  /** Changes with every operation, also by its order. */
+  /** A hash of all applied operations and their order. */
   hash: number;
   applied: number;
 }
@@ -32,7 +32,7 @@ interface State {
 /**
  * Makes a machine with empty registers.
  *
- * @param flavour The bytes of its snapshots differ from those of other flavours.
+ * @param flavour Rotates the lines of a snapshot, so that members' snapshots differ in their bytes.
  * @returns The machine.
  */
 export function createSimMachine(flavour: number): SimMachine {
@@ -54,7 +54,7 @@ export function createSimMachine(flavour: number): SimMachine {
       return Uint8Array.of(ok ? 1 : 0);
     },
     createSnapshot(): Iterable<Uint8Array> {
-      // The order of lines means nothing, so members may differ in it.
+      // The order of lines is irrelevant, so it may differ between members.
       const copy = encode(state);
       const turned = copy.splice(0, flavour % (copy.length + 1));
       return piecesOf([...copy, ...turned]);

@@ -15,7 +15,7 @@ import { type SimReport, simulate } from "./run.ts";
 
 const DEFAULT_SEEDS = 200;
 const DEFAULT_STEPS = 20_000;
-/** What CI runs every time, and how many seeds behind a fresh one. */
+/** The number of fixed seeds in CI, and of seeds from a random start. */
 const CI_FIXED_SEEDS = 800;
 const CI_FRESH_SEEDS = 300;
 
@@ -128,10 +128,10 @@ function runCi(steps: number): number {
 }
 
 /**
- * Runs the simulator as its command line says.
+ * Runs the Raft simulator's command line.
  *
- * @param args What stands behind the command.
- * @returns The exit code: 0 when every promise held.
+ * @param args The arguments.
+ * @returns The exit code: 0 if no invariant was violated.
  */
 export function runSimulator(args: string[]): number {
   const flags = parseArgs(args, {

@@ -3,16 +3,16 @@ import { setCut } from "./network.ts";
 import { type Cluster, crashNode, type SimNode, startNode } from "./node.ts";
 import { between, chance, pick, schedule } from "./world.ts";
 
-/** The faults and orders of a run, and how often each came. */
+/** The fault injector of a run, with a count for each fault and operator command. */
 export interface Nemesis {
   readonly cluster: Cluster;
   readonly counts: Map<string, number>;
-  /** Members whose disk was lost and who are not back yet: no more than the group can bear. */
+  /** Members with a wiped disk that are not replaced yet. Never more than the group tolerates. */
   readonly wiped: Set<NodeId>;
   running: boolean;
 }
 
-/** Lets a fault come after a delay, unless the faults have ended by then. */
+/** Injects a fault after a delay, unless fault injection has stopped by then. */
 export function later(
   nemesis: Nemesis,
   delayMs: number,
@@ -23,12 +23,12 @@ export function later(
   });
 }
 
-/** Some node. */
+/** Picks a random node. */
 export function anyNode({ cluster }: Nemesis): SimNode | undefined {
   return pick(cluster.world, [...cluster.nodes.values()]);
 }
 
-/** A node that leads, or believes so. */
+/** Returns the node in the leader role with the highest term. */
 export function leaderOf(cluster: Cluster): SimNode | undefined {
   let leader: SimNode | undefined;
   for (const node of cluster.nodes.values()) {
@@ -39,14 +39,14 @@ export function leaderOf(cluster: Cluster): SimNode | undefined {
   return leader;
 }
 
-/** Ends a node's process, and starts it again at once or later. */
+/** Crashes a node and restarts it after a random delay. */
 export function bounce(nemesis: Nemesis, node: SimNode): void {
   const { world } = nemesis.cluster;
   const quick = chance(world, 0.4);
   restart(nemesis, node, quick ? 5 : between(world, 50, 4000));
 }
 
-/** Ends a node's process and starts it again after some time. */
+/** Crashes a node and restarts it after `downMs`. */
 export function restart(
   { cluster }: Nemesis,
   node: SimNode,
@@ -56,12 +56,12 @@ export function restart(
   schedule(cluster.world, downMs, () => revive(cluster, node));
 }
 
-/** Starts a node again, unless it has left for good. */
+/** Restarts a node, unless it has been replaced. */
 export function revive(cluster: Cluster, node: SimNode): void {
   if (cluster.nodes.get(node.id) === node) startNode(cluster, node);
 }
 
-/** Makes a node deaf, mute, or both. */
+/** Cuts a node's incoming links, outgoing links, or both. */
 export function cutOff(
   cluster: Cluster,
   node: SimNode,

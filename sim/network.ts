@@ -1,22 +1,22 @@
 import type { Message, NodeId } from "../raft/core/mod.ts";
 import { between, chance, schedule, type World } from "./world.ts";
 
-/** How late a message may come. */
+/** The maximum delay of a late message. */
 const MAX_TARDY_MS = 6000;
 
 /** A network that loses, repeats, delays and reorders, and is cut one way or both. */
 export interface Network {
   readonly world: World;
-  /** `from>to` pairs that nothing passes. */
+  /** The blocked links, as `from>to`. */
   readonly cut: Set<string>;
   lossRatio: number;
   repeatRatio: number;
   maxDelayMs: number;
-  /** Of these messages each takes up to {@linkcode MAX_TARDY_MS}: they come when nobody thinks of them. */
+  /** The share of messages that are delayed by up to {@linkcode MAX_TARDY_MS}. */
   tardyRatio: number;
-  /** Nodes that refuse connections although they live, as behind a firewall that rejects. */
+  /** Live nodes that refuse connections, as behind a rejecting firewall. */
   readonly refusing: Set<NodeId>;
-  /** Hands a message to its node, if that runs. */
+  /** Delivers a message if its node is running. */
   deliver: (message: Message) => void;
   sent: number;
 }
@@ -41,7 +41,7 @@ export function passes(network: Network, from: NodeId, to: NodeId): boolean {
   return !network.cut.has(`${from}>${to}`);
 }
 
-/** Sends a message on its way. */
+/** Sends a message that may be lost, duplicated or delayed. */
 export function sendOver(network: Network, message: Message): void {
   const { world } = network;
   network.sent += 1;
@@ -52,7 +52,7 @@ export function sendOver(network: Network, message: Message): void {
     const maxDelayMs = tardy ? MAX_TARDY_MS : network.maxDelayMs;
     const delayMs = between(world, 0.05, maxDelayMs);
     const { from, to } = message;
-    // What is that late was on its way before a link was cut, and is let through afterwards.
+    // A late message that was sent before the link was cut still arrives.
     const underWay = tardy && passes(network, from, to);
     schedule(world, delayMs, () => {
       if (underWay || passes(network, from, to)) network.deliver(message);
@@ -60,7 +60,7 @@ export function sendOver(network: Network, message: Message): void {
   }
 }
 
-/** Cuts or mends a link one way. */
+/** Cuts or restores a link in one direction. */
 export function setCut(
   network: Network,
   from: NodeId,
@@ -72,7 +72,7 @@ export function setCut(
   else network.cut.delete(link);
 }
 
-/** Takes all faults away. */
+/** Restores all links, and ends loss, duplication and delays. */
 export function healNetwork(network: Network): void {
   network.cut.clear();
   network.lossRatio = 0;

@@ -43,14 +43,14 @@ import { createSimMachine, type SimMachine } from "./machine.ts";
 import { type Network, passes, sendOver } from "./network.ts";
 import { between, chance, schedule, tell, type World } from "./world.ts";
 
-/** A simulated node: a disk that stays, and a process that comes and goes. */
+/** A simulated node: a persistent disk, and a process that crashes and restarts. */
 export interface SimNode {
   readonly id: NodeId;
   readonly disk: SimDisk;
   /** Null while the process is down. */
   driver: Driver | null;
   machine: SimMachine;
-  /** Counts processes, so that a timer of an earlier one does nothing. */
+  /** The process generation. Timers of an earlier process are ignored. */
   life: number;
   /** A frozen process does nothing until then. */
   frozenUntilMs: number;
@@ -61,7 +61,7 @@ export interface SimNode {
   hearing: Hearing;
 }
 
-/** What all nodes of a simulated cluster share. */
+/** The shared state of a simulated cluster. */
 export interface Cluster {
   readonly world: World;
   readonly network: Network;
@@ -72,9 +72,9 @@ export interface Cluster {
   installs: number;
   snapshots: number;
   restarts: number;
-  /** Until then the clients only wait: a member that is cut off stays as complete as the others. */
+  /** Clients pause until this time, so that a partitioned member's log stays up to date. */
   quietUntilMs: number;
-  /** Told when a node begins to lead. */
+  /** Called when a node becomes the leader. */
   newLeader: (node: SimNode) => void;
 }
 
@@ -94,7 +94,7 @@ export function createNode(cluster: Cluster, disk: SimDisk): SimNode {
   };
 }
 
-/** Starts a node's process on what its disk holds. */
+/** Starts a node's process from the state on its disk. */
 export function startNode(cluster: Cluster, node: SimNode): void {
   const { world, checks } = cluster;
   if (node.driver) return;
@@ -157,7 +157,7 @@ function portsOf(
     send: (message) => {
       const { disk } = node;
       const core = present(node.driver, "the node that sends").core;
-      // A request that waited for the disk may outlive the candidacy that its voters belong to.
+      // A vote request that waited for the disk may be sent after the candidacy has ended.
       const voters = core.role === "follower"
         ? null
         : votersOf(configurationOf(core));
@@ -170,12 +170,12 @@ function portsOf(
       sendOver(network, message);
     },
     probe: (peer) => probe(cluster, node, peer),
-    // The disk takes its time anyway.
+    // The simulated disk is asynchronous anyway.
     afterSending: (run) => run(),
     setPeers: () => {},
     wake: () => schedulePump(cluster, node, 0.01),
     fail: (error) => {
-      // A disk that failed is a fault that the run brought about; all else is a finding.
+      // A disk fault was injected. Any other error is a bug.
       if (!(error.cause instanceof DiskFault)) throw rootOf(error);
       schedule(world, 0, () => {
         if (node.life === life) crashNode(cluster, node);
@@ -262,7 +262,7 @@ export function deliver(cluster: Cluster, message: Message): void {
   input(node.driver, { kind: "message", message });
 }
 
-/** Ends a node's process; the others' streams to it break where the network still works. */
+/** Crashes a node's process. Peers with a working link notice the broken stream. */
 export function crashNode(cluster: Cluster, node: SimNode): void {
   if (!node.driver) return;
   const { world } = cluster;
@@ -276,7 +276,7 @@ export function crashNode(cluster: Cluster, node: SimNode): void {
   }
 }
 
-/** A refused connection says that a process is gone; a cut link says nothing. */
+/** Probes a peer. A refused connection shows that the process is gone; a cut link proves nothing. */
 export function probe(cluster: Cluster, node: SimNode, peer: NodeId): void {
   const { world, network } = cluster;
   const { life } = node;
@@ -290,7 +290,7 @@ export function probe(cluster: Cluster, node: SimNode, peer: NodeId): void {
   });
 }
 
-/** The ids of the members that a running node believes in. */
+/** Returns the member IDs in a running node's configuration. */
 export function membersSeenBy(node: SimNode): NodeId[] {
   if (!node.driver) return [];
   return configurationOf(node.driver.core).members.map(({ id }) => id);

@@ -7,8 +7,8 @@ import type { SimNode } from "./node.ts";
 import { between, chance, pick } from "./world.ts";
 
 /**
- * Another node comes to lead while the old leader does not hear of it: whatever that still answers is
- * old. Reads are asked of everybody meanwhile.
+ * Elects a new leader without the old leader's knowledge, so that any read that the old leader serves is stale. Reads
+ * are sent to all nodes meanwhile.
  */
 export function overthrow(nemesis: Nemesis): void {
   const { cluster } = nemesis;
@@ -17,7 +17,7 @@ export function overthrow(nemesis: Nemesis): void {
   const heir = pick(cluster.world, others);
   const way = pick(cluster.world, PLOTS);
   if (!leader || !heir || !way) return;
-  // Most plots need that the others still reach each other.
+  // Most scenarios need the other nodes to reach each other.
   if (chance(cluster.world, 0.8)) healNetwork(cluster.network);
   way({ nemesis, leader, heir, others });
 }
@@ -31,7 +31,7 @@ const PLOTS: readonly ((plot: Plot) => void)[] = [
   byQuietElection,
 ];
 
-/** How many milliseconds a transfer waits for a good moment. */
+/** How many milliseconds a transfer waits for its target to catch up. */
 const LEVEL_TRIES = 300;
 
 interface Plot {
@@ -41,7 +41,7 @@ interface Plot {
   readonly others: readonly SimNode[];
 }
 
-/** The leader hands over, then hears nothing more. */
+/** The leader starts a transfer and then receives no more messages. */
 function byTransfer(plot: Plot, leftTries: number = LEVEL_TRIES): void {
   const { nemesis, leader, heir } = plot;
   const { cluster } = nemesis;
@@ -58,13 +58,13 @@ function byTransfer(plot: Plot, leftTries: number = LEVEL_TRIES): void {
   later(nemesis, between(world, 4, 500), () => cutOff(cluster, leader));
 }
 
-/** Whether the heir has all of the leader's log, so that a transfer does not wait for its answer. */
+/** Checks whether the successor has the leader's whole log, so that a transfer needs no response from it. */
 function isLevel({ driver }: SimNode, heir: SimNode): boolean {
   const match = driver?.core.leader?.progress.get(heir.id)?.match;
   return driver !== null && match === lastIndex(driver.core.log);
 }
 
-/** The order to stand comes seconds late, when the leader has taken the transfer for failed. */
+/** The request to campaign arrives seconds late, after the leader has abandoned the transfer. */
 function byLateOrder({ nemesis, leader, heir }: Plot): void {
   const { cluster } = nemesis;
   const { network } = cluster;
@@ -81,7 +81,7 @@ function byLateOrder({ nemesis, leader, heir }: Plot): void {
   }
 }
 
-/** Answers come seconds late and look as if the leader still had followers. */
+/** Responses arrive seconds late, so the leader seems to still have followers. */
 function byLateAnswer({ nemesis, leader }: Plot): void {
   const { cluster } = nemesis;
   const { world, network } = cluster;
@@ -93,7 +93,7 @@ function byLateAnswer({ nemesis, leader }: Plot): void {
   });
 }
 
-/** A reader restarts twice, so that answers to its former self come when it asks the same anew. */
+/** A reading node restarts twice, so that responses to its previous process seem to match its new requests. */
 function byNamesake({ nemesis, heir }: Plot): void {
   const { cluster } = nemesis;
   const { world, network } = cluster;
@@ -107,13 +107,13 @@ function byNamesake({ nemesis, heir }: Plot): void {
   later(nemesis, 2000, () => network.tardyRatio = 0);
 }
 
-/** An heir with all that the others have stands while they may still be bound, or have restarted. */
+/** An up-to-date successor campaigns while the others may still honour the leader's lease, or have restarted. */
 function byElection({ nemesis, leader, heir, others }: Plot): void {
   const { cluster } = nemesis;
   const { world } = cluster;
   cutOff(cluster, leader, "both");
   watchReads(cluster);
-  // A process that restarts knows of no leader, so it may stand at once.
+  // A restarted process knows no leader, so it may campaign at once.
   restart(nemesis, heir);
   if (chance(world, 0.5)) {
     for (const other of others) if (other !== heir) restart(nemesis, other);
@@ -121,7 +121,7 @@ function byElection({ nemesis, leader, heir, others }: Plot): void {
   standAgain(nemesis, heir);
 }
 
-/** An heir that has not heard the leader for long is bound by nothing; the others still are. */
+/** The leader's lease has expired on the successor, which was cut off, but not on the other followers. */
 function byQuietElection({ nemesis, leader, heir }: Plot): void {
   const { cluster } = nemesis;
   const { world, network } = cluster;
@@ -137,7 +137,7 @@ function byQuietElection({ nemesis, leader, heir }: Plot): void {
   });
 }
 
-/** Stands so often that it wins as soon as anybody lets it. */
+/** Campaigns repeatedly, to win as soon as the voters allow it. */
 function standAgain(nemesis: Nemesis, heir: SimNode): void {
   const { world } = nemesis.cluster;
   for (let delayMs = 8; delayMs < 1200; delayMs += between(world, 10, 60)) {

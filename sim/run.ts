@@ -20,16 +20,16 @@ import { type Cluster, createNode, deliver, startNode } from "./node.ts";
 import { addProposal } from "../raft/driver/mod.ts";
 import { between, chance, createWorld, pick, runNext, tell } from "./world.ts";
 
-/** What a run shall do. */
+/** Options of {@linkcode simulate}. */
 export interface SimOptions {
   readonly seed: number;
-  /** Events under faults; the healing comes on top. */
+  /** The number of events with faults, excluding recovery. */
   readonly steps: number;
-  /** Takes the lines of a trace. */
+  /** Receives the trace lines. */
   readonly trace?: ((line: string) => void) | undefined;
 }
 
-/** What a run did, so that one that exercised nothing is seen. */
+/** The statistics of a run. They reveal a run that exercised nothing. */
 export interface SimReport {
   readonly seed: number;
   readonly events: number;
@@ -45,15 +45,15 @@ export interface SimReport {
   readonly faults: ReadonlyMap<string, number>;
 }
 
-/** How long a healed cluster may take until everybody agrees, in election timeouts. */
+/** The number of election timeouts within which a healed cluster must converge. */
 const RECOVERY_TIMEOUTS = 60;
 
 /**
- * Runs a cluster under faults, heals it, and checks every promise.
+ * Runs a cluster under faults, heals it, and checks all invariants.
  *
  * @param options The seed and the length.
- * @returns What happened.
- * @throws {Violation} When a promise was broken.
+ * @returns The run's statistics.
+ * @throws {Violation} When an invariant is violated.
  */
 export function simulate(options: SimOptions): SimReport {
   const world = createWorld(options.seed);
@@ -64,7 +64,7 @@ export function simulate(options: SimOptions): SimReport {
   while (world.ran < options.steps && runNext(world));
   nemesis.running = false;
   heal(nemesis);
-  // A network is never perfect: what is lost now and then must be made good.
+  // The cluster must also recover under occasional message loss.
   if (chance(world, 0.5)) cluster.network.lossRatio = 0.03;
   recover(cluster, clients);
   checkEnd(cluster, clients);
@@ -204,7 +204,7 @@ function hasUnawareOutsider(cluster: Cluster): boolean {
     if (own?.incarnation !== core.incarnation || own.role === "learner") {
       return false;
     }
-    // It believes only whom it knows, so somebody of that time must be left.
+    // The node trusts only members of its own configuration, so one of them must remain.
     const canBeTold = [...members].some(({ id, disk }) =>
       memberOf(configuration, id)?.incarnation === disk.identity.incarnation
     );
@@ -212,7 +212,7 @@ function hasUnawareOutsider(cluster: Cluster): boolean {
   });
 }
 
-/** A witness leads only until somebody with data can. */
+/** A witness may lead only until a voter with data can take over. */
 function isLedByWitness(cluster: Cluster): boolean {
   const { members } = cluster.checks.configuration;
   const roleOfLeader = members.find(({ id }) => id === leaderOf(cluster)?.id)
@@ -222,7 +222,7 @@ function isLedByWitness(cluster: Cluster): boolean {
     members.some(({ id, role }) => role === "voter" && alive.has(id));
 }
 
-/** The nodes that the newest committed configuration means, with the disks that it means. */
+/** Returns the nodes whose ID and incarnation are in the latest committed configuration. */
 function memberNodes(cluster: Cluster): Cluster["nodes"] extends Map<
   number,
   infer N

@@ -9,10 +9,10 @@ import {
 } from "./linearizable_models.ts";
 
 /**
- * Holds what the clients saw against what a single register would have shown them.
+ * Checks that the clients' calls are linearizable.
  *
  * @param calls All calls of a run.
- * @throws {Violation} When no order explains them.
+ * @throws {Violation} When they are not.
  */
 export function checkCalls(calls: readonly ClientCall[]): void {
   const history = calls.flatMap((call, client) => operationOf(call, client));
@@ -24,7 +24,7 @@ type KvHistoryOperation = HistoryOperation<KvInput, KvOutput>;
 
 function operationOf(call: ClientCall, client: number): KvHistoryOperation[] {
   const { invokedAtMs: calledAt, returnedAtMs: returnedAt } = call;
-  // What certainly did not happen, and a read that nobody got, say nothing.
+  // Refused calls and reads without a result do not constrain the order.
   const silent = call.input.kind === "get" && call.output === null;
   if (call.refused || silent) return [];
   const input = inputOf(call);
@@ -62,7 +62,7 @@ function outputOf({ input, output }: ClientCall): KvOutput | null {
   }
 }
 
-/** A register that nobody wrote holds 0. */
+/** An unwritten register holds 0. */
 function valueOf(number: number): string | null {
   return number === 0 ? null : String(number);
 }

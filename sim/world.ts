@@ -1,6 +1,6 @@
 import { draw, present, type RandomState } from "../base/mod.ts";
 
-/** Something that is going to happen. */
+/** A scheduled event. */
 export interface WorldEvent {
   readonly atMs: number;
   /** Breaks ties: events of the same time run in the order in which they were made. */
@@ -8,7 +8,7 @@ export interface WorldEvent {
   readonly run: () => void;
 }
 
-/** Virtual time and everything that is going to happen, from one seed. */
+/** The virtual clock, event queue and seeded random state of a run. */
 export interface World {
   nowMs: number;
   readonly random: RandomState;
@@ -16,7 +16,7 @@ export interface World {
   readonly events: WorldEvent[];
   made: number;
   ran: number;
-  /** Takes lines that tell a reader what happens, when somebody reads. */
+  /** Receives the trace lines; null if tracing is off. */
   trace: ((line: string) => void) | null;
 }
 
@@ -32,7 +32,7 @@ export function createWorld(seed: number): World {
   };
 }
 
-/** Lets something happen after a delay. */
+/** Schedules an event after a delay. */
 export function schedule(world: World, delayMs: number, run: () => void): void {
   const { events } = world;
   events.push({ atMs: world.nowMs + delayMs, order: world.made++, run });
@@ -45,7 +45,7 @@ export function schedule(world: World, delayMs: number, run: () => void): void {
   }
 }
 
-/** Lets the next event happen; returns false when there is none. */
+/** Runs the next event. Returns false if there is none. */
 export function runNext(world: World): boolean {
   const { events } = world;
   const next = events[0];
@@ -89,22 +89,22 @@ function swap(events: WorldEvent[], a: number, b: number): void {
   events[b] = first;
 }
 
-/** Whether something of this probability happens now. */
+/** Returns true with the given probability. */
 export function chance(world: World, probability: number): boolean {
   return draw(world.random) < probability;
 }
 
-/** A number between two bounds. */
+/** Returns a random number in [from, to). */
 export function between(world: World, from: number, to: number): number {
   return from + draw(world.random) * (to - from);
 }
 
-/** One of several. */
+/** Picks a random item. */
 export function pick<T>(world: World, items: readonly T[]): T | undefined {
   return items[Math.floor(draw(world.random) * items.length)];
 }
 
-/** Writes a line of the trace, if somebody reads; the line is made only then. */
+/** Writes a trace line. The line is built only if tracing is on. */
 export function tell(world: World, line: () => string): void {
   world.trace?.(`${world.nowMs.toFixed(2).padStart(10)} ${line()}`);
 }

@@ -6,11 +6,11 @@ import {
 } from "../../base/mod.ts";
 import type { TextType } from "../text_types.ts";
 
-/** Where a node's API is: at a port, or at the path of its unix socket. */
+/** The address of a node's API: a TCP address or the path of a Unix socket. */
 export type ApiAddress = {
   /** `host:port`. */
   readonly hostPort: string;
-  /** Null where the address does not say it. */
+  /** Null if the address has no scheme. */
   readonly scheme: "http" | "https" | null;
 } | { readonly socket: string };
 
@@ -34,7 +34,7 @@ function parseApi(text: string): ApiAddress | null {
   };
 }
 
-/** An address of a node's API; without a port it is 8008, and what begins with a slash is its socket. */
+/** Parses an API address. The default port is 8008. Text that starts with a slash is a socket path. */
 export const API_TYPE: TextType<ApiAddress> = {
   placeholder: "HOST:PORT",
   allowed:

@@ -2,26 +2,26 @@ import { messageOf } from "../../base/mod.ts";
 import { readBounded } from "../io.ts";
 import { type Problem, readProblem } from "./problem.ts";
 
-/** The most that is read of an answer. */
+/** The maximum size of a response body. */
 const MAX_ANSWER_BYTES = 256 * 1024 * 1024;
 
-/** What is asked of a node. */
+/** A request to a node's API. */
 export interface ApiRequest {
   readonly method: "GET" | "POST" | "PUT" | "DELETE";
   /** From `/v1` on, with its query. */
   readonly path: string;
   readonly body?: unknown;
-  /** Whether it happens once however often it comes: reads, and writes that remember their key. */
+  /** Whether a retry is safe: true for reads, and for writes that are deduplicated by their idempotency key. */
   readonly happensOnce: boolean;
-  /** Whether it takes long: then the node that answered last has all of the time to itself. */
+  /** Whether the request is long-running. The node that responded last then gets the whole timeout. */
   readonly isLong?: boolean;
-  /** Whether it is of the asked node alone: then no other knows what became of it. */
+  /** Whether the request affects only the contacted node, so that no other node knows its outcome. */
   readonly isLocal?: boolean;
   /** Further headers. */
   readonly headers?: Readonly<Record<string, string>>;
-  /** Whether the answer's body is wanted as it comes, as a stream. */
+  /** Whether to return the response body as a stream. */
   readonly isStream?: boolean;
-  /** The command that shows whether a change happened, where there is one. */
+  /** The command, if any, that shows whether the change was applied. */
   readonly lookWith?: string;
 }
 
@@ -29,23 +29,23 @@ export interface ApiRequest {
 export type Outcome =
   | { readonly kind: "answer"; readonly body: unknown }
   | { readonly kind: "problem"; readonly problem: Problem }
-  /** No connection stood, so nothing can have happened. */
+  /** No connection was established, so the request had no effect. */
   | { readonly kind: "unreachable"; readonly reason: string }
-  /** The connection broke, or brought no answer that can be read. */
+  /** The connection broke, or the response was unreadable. */
   | { readonly kind: "broken"; readonly reason: string }
   | { readonly kind: "timeout" }
   | { readonly kind: "interrupted" };
 
-/** By this a node is told how long it may take until a change begins; later it does not happen any more. */
+/** The header with the time within which the node must start a change. After that time the node drops the change. */
 const TIMEOUT_HEADER = "x-pgraft-timeout-ms";
-/** The time that is left to a node's answer on its way: at most so long, and so much of all. */
+/** The time reserved for the response to arrive: the lesser of this limit and this share of the timeout. */
 const ANSWER_MS = 250;
 const ANSWER_SHARE = 1 / 4;
 
 /**
- * Says how much of a time is for the answer.
+ * Returns the part of a timeout that is reserved for the response.
  *
- * @param limitMs All of the time.
+ * @param limitMs The whole timeout.
  */
 export function answerTimeMs(limitMs: number): number {
   return Math.min(ANSWER_MS, limitMs * ANSWER_SHARE);
@@ -91,7 +91,7 @@ async function readAnswer(response: Response): Promise<Outcome> {
     : { kind: "answer", body };
 }
 
-/** What the platform's words for failed handshakes mean; nothing was asked yet when they come. */
+/** Explanations of Deno's TLS handshake errors. These errors occur before the request is sent. */
 const TLS_REASONS: readonly (readonly [RegExp, string])[] = [
   [
     /invalid peer certificate: (UnknownIssuer|BadSignature)/,
@@ -113,7 +113,7 @@ const TLS_REASONS: readonly (readonly [RegExp, string])[] = [
   ],
 ];
 
-/** Errors of `fetch` say what happened in words only. */
+/** Classifies an error of `fetch`, which has a message but no code. */
 function outcomeOfError(error: unknown): Outcome {
   const cause = error instanceof Error && error.cause !== undefined
     ? error.cause
@@ -156,9 +156,9 @@ async function send(
 /**
  * Sends a request once.
  *
- * @param attempt Where and how.
- * @param request What.
- * @returns How it ended; nothing is thrown for what the network does.
+ * @param attempt The target, headers and timeout.
+ * @param request The request.
+ * @returns The outcome. Network errors are returned, not thrown.
  */
 export async function sendOnce(
   attempt: Attempt,

@@ -10,7 +10,7 @@ import { ApiFailure } from "./problem.ts";
 import { confirm, ctlCommand, type Session } from "./session.ts";
 import { numberAt, type Shape, shape, shapesAt, textAt } from "./shape.ts";
 
-/** A node answers within a minute; the rest is for the way. */
+/** A node responds within a minute. The rest is a margin for the network. */
 const CHANGE_TIMEOUT_MS = 75_000;
 const HOUR_MS = 3_600_000;
 const HISTORY = "pgraft ctl history";
@@ -30,7 +30,7 @@ interface Change {
   readonly body: Readonly<Record<string, unknown>>;
 }
 
-/** Reads first: of many addresses one that answers then comes first, and has all of the time to itself. */
+/** Reads before the change. This moves a responsive node to the front, where it gets the whole timeout. */
 function readExplain({ client }: Session): Promise<unknown> {
   return client.call({
     method: "GET",
@@ -39,7 +39,7 @@ function readExplain({ client }: Session): Promise<unknown> {
   });
 }
 
-/** A refusal that names what would be lost says it line by line. */
+/** Formats the unsealed nodes and uncovered sync rules of a refused failover, one per line. */
 function lossHints(error: unknown): string[] {
   if (!(error instanceof ApiFailure)) return [];
   const missing = error.problem.body["missing"];
@@ -52,7 +52,7 @@ function lossHints(error: unknown): string[] {
   ];
 }
 
-/** How the change went, from its record in the history. */
+/** Describes the change of primary from its history record. */
 function changeLines(answer: Shape): string[] {
   const record = shape(answer["record"]);
   const phases = shownPhases(record);
@@ -96,7 +96,7 @@ async function changePrimary(
   }
 }
 
-/** What a person should know before a failover. */
+/** The warnings that the operator confirms before a failover. */
 function warnings(explained: Shape, allowDataLoss: boolean): string[] {
   const away = shapesAt(explained, "members").filter((one) =>
     UNSEALABLE.has(textAt(one, "code") ?? "")
@@ -115,7 +115,7 @@ function warnings(explained: Shape, allowDataLoss: boolean): string[] {
   ];
 }
 
-/** What `/v1/explain` says of members that can't be sealed. */
+/** The codes in `/v1/explain` of members that cannot be sealed. */
 const UNSEALABLE: ReadonlySet<string> = new Set([
   "agent_lost",
   "no_report",

@@ -19,21 +19,21 @@ const FIRST_PAUSE_MS = 50;
 /** The longest pause between two rounds. */
 const MAX_PAUSE_MS = 1000;
 
-/** What a client trusts and shows, as PEM. */
+/** The client's TLS certificates and key, as PEM. */
 export interface ClientTls {
   /** Certificate authorities to trust beside the system's. */
   readonly caCerts: readonly string[];
-  /** What an API that asks for it is shown. */
+  /** The client certificate, for an API that requires one. */
   readonly identity: { readonly cert: string; readonly key: string } | null;
 }
 
-/** Where a node is asked. */
+/** The API endpoint of a node. */
 export interface Place {
-  /** As people write it: `host:port`, or the path of a socket. */
+  /** The name in messages: `host:port`, or the path of a socket. */
   readonly name: string;
   /** `http://host:port`. */
   readonly origin: string;
-  /** The path of its unix socket; null where it is asked over TCP. */
+  /** The path of the Unix socket; null for TCP. */
   readonly socket: string | null;
 }
 
@@ -44,29 +44,29 @@ export interface ClientOptions {
   /** The token, or null for none. */
   readonly token: string | null;
   readonly tls: ClientTls;
-  /** How long a call may take with all of its repetitions. */
+  /** The timeout of a call, including all retries. */
   readonly timeoutMs: number;
   /** Ends all calls. */
   readonly signal: AbortSignal;
-  /** Called when a call is about to be repeated for the first time. */
+  /** Called before the first retry of a call. */
   readonly onRepeat: (why: string) => Promise<void>;
 }
 
-/** Reaches nodes over HTTP. */
+/** An HTTP client for the nodes' API. */
 export interface Client {
-  /** How long one node may take over one call. */
+  /** Each node's share of the timeout of a call. */
   readonly patienceMs: number;
   /**
-   * Asks one node after the other until one answers.
+   * Tries the nodes in order until one responds.
    *
-   * @throws {CommandFailure} When none does in time, or one refuses.
+   * @throws {CommandFailure} When no node responds in time, or a node refuses the request.
    */
   call(request: ApiRequest): Promise<unknown>;
-  /** Frees what it holds. */
+  /** Closes the connections. */
   close(): void;
 }
 
-/** A place and the connections to it. */
+/** An endpoint with its HTTP client. */
 interface Line extends Place {
   readonly http: Deno.HttpClient;
 }
@@ -81,9 +81,9 @@ interface Calling {
   readonly request: ApiRequest;
   readonly headers: Readonly<Record<string, string>>;
   readonly deadlineMs: number;
-  /** With less time a sure answer would come too late: then nobody is asked any more. */
+  /** No attempt starts with less time left than this, because a definite response would arrive too late. */
   readonly leastMs: number;
-  /** The last outcome of each node, by its place. */
+  /** The last outcome of each node, by endpoint name. */
   readonly outcomes: Map<string, Outcome>;
   isUncertain: boolean;
 }
@@ -99,9 +99,9 @@ function headersFor(
     ...(token === null ? {} : { authorization: `Bearer ${token}` }),
     ...(method === "GET" ? {} : {
       "content-type": "application/json",
-      // One key for all repetitions, so that the change happens once.
+      // All retries use the same key, so that the change is applied once.
       "idempotency-key": id,
-      // By this the nodes' logs name it.
+      // Identifies the request in the nodes' logs.
       "x-request-id": id,
     }),
   };
@@ -140,7 +140,7 @@ function outcomeWords(outcome: Outcome): string {
   }
 }
 
-/** What helps who can't get in at a socket. */
+/** Hints for a user who cannot connect to the Unix socket. */
 const SOCKET_ADVICE: readonly string[] = [
   "Is the node running? Name its configuration with --config FILE, or its socket with --api PATH",
   "The socket is for the OS user that runs the node, and the group of api.socket_group",
@@ -162,7 +162,7 @@ function unreachableFailure(calling: Calling): CommandFailure {
   );
 }
 
-/** What a node said tells more than that another was silent. */
+/** Chooses the error to report. One node's error response is more useful than another node's timeout. */
 function failureFor(caller: Caller, calling: Calling): CommandFailure {
   const { request, outcomes } = calling;
   const isRead = request.method === "GET";
@@ -203,7 +203,7 @@ function uncertainFailure(calling: Calling): CommandFailure {
   );
 }
 
-/** By what it becomes sure; a read needs none. */
+/** Returns the hint on how to find out the outcome of a change. Reads and local requests have none. */
 function changeWords({ request, headers }: Calling): string[] {
   if (request.method === "GET" || request.isLocal) return [];
   const command = `pgraft ctl change ${headers["idempotency-key"]}`;
@@ -230,7 +230,7 @@ function interruption(calling: Calling): CommandFailure {
   );
 }
 
-/** Asks each node once; null when all of them leave it open. */
+/** Tries each node once. Returns null if no node gave a final result. */
 async function askRound(
   caller: Caller,
   calling: Calling,
@@ -241,7 +241,7 @@ async function askRound(
     const { name, origin, http } = line;
     const leftMs = calling.deadlineMs - performance.now();
     if (leftMs <= calling.leastMs) return null;
-    // Nobody else is asked once it may have happened: so the first has all of the time.
+    // If such a request may have been applied, no other node is tried. So the first gets all the time.
     const isOnly = request.isLong || !request.happensOnce;
     const limitMs = isOnly ? leftMs : leftMs / (lines.length - at);
     const attempt = { origin, http, headers, limitMs, signal };
@@ -251,7 +251,7 @@ async function askRound(
       return { body: outcome.body };
     }
     if (outcome.kind === "interrupted") throw interruption(calling);
-    // What a node said to a read tells more than its silence at the very end.
+    // For a read, keep the node's earlier error: it is more useful than a timeout of the last attempt.
     const isSilence = outcome.kind === "timeout" && request.method === "GET";
     if (!isSilence || !outcomes.has(name)) outcomes.set(name, outcome);
     calling.isUncertain ||= leavesDoubt(outcome);
@@ -308,8 +308,8 @@ function shortened(socket: string): SocketPath {
 /**
  * Makes a client.
  *
- * @param options Whom it reaches and how.
- * @returns The client; close it in the end.
+ * @param options The endpoints, credentials and timeout.
+ * @returns The client. The caller must close it.
  */
 export function createClient(options: ClientOptions): Client {
   const { places, tls: { caCerts, identity }, timeoutMs } = options;

@@ -20,7 +20,7 @@ import { UPKEEP } from "./upkeep.ts";
 import { WATCH_KEYS } from "./watch_keys.ts";
 import { STATUS } from "./status.ts";
 
-/** The rows of `pgraft ctl`, a group before what is below it. */
+/** The commands of `pgraft ctl`. Each group precedes its subcommands. */
 export const CTL_COMMANDS: readonly (Command | Group)[] = [
   group({
     path: "ctl",

@@ -46,10 +46,10 @@ function show(session: Session, version: number | null): Promise<Shape> {
   return get(session, `/v1/config${query}`);
 }
 
-/** What a node says of a value only to those who may administer it. */
+/** Printed for a value that the node reveals only to administrators. */
 const HIDDEN = "(only administrators see it)";
 
-/** The cluster's settings first; in versions from before they were kept there are none. */
+/** Lists the cluster settings, then PostgreSQL's parameters. Old versions have no cluster settings. */
 function settingsAt(config: Shape): [string, string][] {
   const cluster = config["cluster"] ? shape(config["cluster"]) : {};
   const rules = shapesAt(config, "hba").map((one) => ({
@@ -82,7 +82,7 @@ function namesAt(member: Shape, field: string): string[] {
   return Array.isArray(names) ? names.map(String) : [];
 }
 
-/** What members still lack of the version in force. */
+/** Describes the members that have not fully applied the current version. */
 function memberLines(config: Shape): string[] {
   return shapesAt(config, "members").flatMap((member) => {
     const id = shown(member, "id");
@@ -173,7 +173,7 @@ function isOfCluster(name: string): boolean {
   return CLUSTER_SETTING_NAMES.includes(name);
 }
 
-/** Who changes something, as the history calls them. */
+/** Returns the user name that the configuration history records as the author. */
 export function authorOf({ io }: Session): string {
   return io.env["USER"] ?? io.env["LOGNAME"] ?? "";
 }

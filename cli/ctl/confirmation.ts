@@ -9,15 +9,15 @@ export const YES: OptionSpec<boolean> = flag({
   help: "Skip the confirmation; required if standard input is not a terminal",
 });
 
-/** What is to be done, for {@linkcode askFirst}. */
+/** The action that {@linkcode askFirst} asks the user to confirm. */
 export interface Question {
-  /** What will happen, a sentence a line. */
+  /** The consequences, one sentence per line. */
   readonly lines: readonly string[];
   /** Whether `--yes` was given. */
   readonly yes: boolean;
 }
 
-/** Rejects at Ctrl-C, for which a read of the terminal does not wait. */
+/** Rejects on Ctrl-C, which does not interrupt a terminal read by itself. */
 function interruption(signal: AbortSignal): Promise<never> {
   const { promise, reject } = Promise.withResolvers<never>();
   const fail = (): void =>
@@ -28,11 +28,11 @@ function interruption(signal: AbortSignal): Promise<never> {
 }
 
 /**
- * Asks a person before something that can't be taken back.
+ * Asks the user to confirm an irreversible action.
  *
  * @param session The session.
  * @param question What will happen.
- * @throws {CommandFailure} When the answer is not yes, or nobody is there to ask.
+ * @throws {CommandFailure} When the user declines, or standard input is not a terminal.
  */
 export async function askFirst(
   { io, signal }: Pick<Session, "io" | "signal">,

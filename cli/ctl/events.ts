@@ -10,7 +10,7 @@ import { ctlCommand, note, type Session } from "./session.ts";
 import { numberAt, type Shape, shape, shown, textAt } from "./shape.ts";
 
 const DEFAULT_LAST = 10;
-/** The longest kind has so many letters. */
+/** The length of the longest event kind. */
 const KIND_WIDTH = Math.max(...EVENT_KINDS.map((kind) => kind.length));
 
 function dataOf({ data }: StreamEvent): Shape {
@@ -21,7 +21,7 @@ function dataOf({ data }: StreamEvent): Shape {
   }
 }
 
-/** A line for a person. */
+/** Formats an event as a line of text. */
 function lineOf({ event }: StreamEvent, data: Shape): string {
   const atMs = numberAt(data, "at_ms");
   const time = atMs === null ? "-" : new Date(atMs).toISOString();
@@ -32,7 +32,7 @@ function lineOf({ event }: StreamEvent, data: Shape): string {
   );
 }
 
-/** What is no event but about them. */
+/** Formats a control message of the stream. Returns null for an ordinary event. */
 function noteOf(event: string, data: Shape): string | null {
   switch (event) {
     case "now":

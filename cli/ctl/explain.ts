@@ -45,7 +45,7 @@ function section(title: string, lines: readonly string[]): string[] {
     : ["", `${title}:`, ...lines.map((line) => `  ${line}`)];
 }
 
-/** A finding about a member names it in its text, or not. */
+/** Prefixes a finding with its member, unless the text already starts with the node. */
 function findingText(finding: Shape): string {
   const text = textAt(finding, "text") ?? "";
   const member = numberAt(finding, "member");

@@ -18,7 +18,7 @@ async function setPaused(session: Session, paused: boolean): Promise<number> {
     method: "POST",
     path: paused ? "/v1/pause" : "/v1/resume",
     body: {},
-    // Twice is as once.
+    // The request is idempotent.
     happensOnce: true,
   });
   const text = paused
@@ -231,7 +231,7 @@ const TAGS: Command = ctlCommand({
   },
 });
 
-/** Commands that say what failover may do. */
+/** The commands that configure failover. */
 export const FAILOVER_SETTINGS: readonly Command[] = [
   PAUSE,
   RESUME,

@@ -4,20 +4,20 @@ import { pause } from "./pause.ts";
 import { ApiFailure } from "./problem.ts";
 import { note, type Session } from "./session.ts";
 
-/** What is silent for so long is taken for broken: nodes send a sign of life every 5 s. */
+/** A stream that is silent for this long counts as broken. Nodes send a keep-alive every 5 s. */
 const SILENCE_MS = 15_000;
 const RECONNECT_PAUSE_MS = 100;
 
-/** What is followed. */
+/** The event stream to follow, and its handler. */
 export interface Followed {
   /** The route, with its query. */
   path(): string;
-  /** The last event that is known; null for none. */
+  /** The ID of the last event received, or null. */
   place(): string | null;
   /**
-   * Takes an event in.
+   * Handles an event.
    *
-   * @returns The exit code when that was the last one; null to go on.
+   * @returns An exit code to stop, or null to continue.
    */
   onEvent(event: StreamEvent): Promise<number | null>;
   /** Whether the stream ends by itself. */
@@ -25,11 +25,11 @@ export interface Followed {
 }
 
 /**
- * Follows a stream of events until Ctrl-C. When it breaks, it is opened again behind the last event, on
- * whichever node answers, for as long as --timeout.
+ * Follows an event stream until Ctrl-C. If the stream breaks, tries for up to --timeout to reconnect to any node, and
+ * resumes after the last event.
  *
  * @param session The session.
- * @param followed What.
+ * @param followed The stream and its handler.
  * @returns The exit code.
  */
 export async function follow(
@@ -37,7 +37,7 @@ export async function follow(
   followed: Followed,
 ): Promise<number> {
   const { signal, timeoutMs } = session;
-  // Before the first stream stands, a failure is told at once.
+  // A failure of the first connection is reported at once.
   let patientUntilMs = 0;
   while (!signal.aborted) {
     const body = await open(session, followed).catch((error) => {
@@ -75,7 +75,7 @@ async function open(
   throw new CommandFailure("The node answered with no stream", EXIT.failure);
 }
 
-/** Takes events in until the stream ends or is silent; returns the exit code where that is the end. */
+/** Handles events until the stream ends or times out. Returns the handler's exit code, if it gave one. */
 async function take(
   { signal }: Session,
   body: ReadableStream<Uint8Array<ArrayBuffer>>,
@@ -98,7 +98,7 @@ async function take(
   const events = readEvents(body.pipeThrough(heard), leaving);
   try {
     while (true) {
-      // That the connection broke is one way to end.
+      // A broken connection counts as the end of the stream.
       const next = await events.next().catch(() => null);
       if (next === null || next.done) return null;
       const ended = await onEvent(next.value);

@@ -8,7 +8,7 @@ import { numberAt, type Shape, shape, shapesAt, shown } from "./shape.ts";
 import { type Cell, tableLines } from "./table.ts";
 import { show, type View, WATCH } from "./watch.ts";
 
-/** How many changes a node remembers. */
+/** The number of history records that a node keeps. */
 const MAX_LIMIT = 100;
 const DEFAULT_LIMIT = 20;
 
@@ -34,9 +34,9 @@ function whenText(record: Shape): string {
   return ms === null ? "-" : new Date(ms).toISOString();
 }
 
-/** What members had beyond the chosen point, and the rules that an operator gave up. */
+/** Describes the WAL that members discarded, and the sync rules that a forced failover gave up. */
 function givenUpText(record: Shape): Cell {
-  // What held no commit was nobody's: the end of a server writes some log, too.
+  // Skip discarded WAL without commits: a server's shutdown also writes WAL.
   const lost = shapesAt(record, "given_up").filter((one) =>
     numberAt(one, "commits") !== 0
   );

@@ -238,7 +238,7 @@ const COMPACT: Command = ctlCommand({
   },
 });
 
-/** To a program a key goes as it is. */
+/** Escapes a key only if the output is a terminal. */
 function keyLine(kv: Shape, { io }: Session): string {
   const key = textAt(kv, "key") ?? "";
   return io.outIsTerminal ? oneLine(key) : key;

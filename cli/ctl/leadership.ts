@@ -16,7 +16,7 @@ async function moveLeadership(
       path,
       body,
       happensOnce: false,
-      // A node stands by itself; only a transfer is the group's.
+      // An election is local to the contacted node. A transfer goes through the Raft group.
       isLocal: path === "/v1/election",
     }),
   );
@@ -27,7 +27,7 @@ async function moveLeadership(
   return EXIT.ok;
 }
 
-/** Commands about the Raft group as such. */
+/** The commands for Raft leadership and snapshots. */
 export const LEADERSHIP: readonly Command[] = [
   ctlCommand({
     path: "ctl transfer",

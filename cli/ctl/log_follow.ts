@@ -8,14 +8,14 @@ import { numberAt, type Shape, shape, shapesAt } from "./shape.ts";
 
 /** How many entries are read at a time. */
 const PAGE = 100;
-/** What an entry is given that was announced and cannot be read yet. */
+/** The retry delay for an entry that was reported as applied but cannot be read yet. */
 const UNREAD_PAUSE_MS = 50;
 
-/** What is shown of the log's end. */
+/** Options of {@linkcode tailLog}. */
 export interface TailOptions {
-  /** How many of the last entries. */
+  /** The number of entries to print. */
   readonly lines: number;
-  /** Whether to go on with what is appended. */
+  /** Whether to keep printing new entries. */
   readonly follow: boolean;
   readonly base64: boolean;
 }
@@ -38,7 +38,7 @@ async function readPage(
   );
 }
 
-/** Prints what there is from a position on, and returns the position after it. */
+/** Prints all entries from an index on, and returns the next index. */
 async function printFrom(
   session: Session,
   from: number,
@@ -74,10 +74,10 @@ async function follow(
 }
 
 /**
- * Prints the last entries of the log, and on request those to come.
+ * Prints the last entries of the log and, with `follow`, new ones.
  *
  * @param session The session.
- * @param options Which.
+ * @param options The entries to print, and their encoding.
  * @returns The exit code.
  */
 export async function tailLog(

@@ -1,7 +1,7 @@
 import type { Client } from "./client.ts";
 import { ApiFailure } from "./problem.ts";
 
-/** How long a node is asked to wait at a time, so that a dead one is noticed. */
+/** The length of one long poll. It is short, so that a dead node is noticed. */
 const WAIT_ROUND_MS = 1000;
 
 function isTimeout(error: unknown): boolean {
@@ -10,12 +10,12 @@ function isTimeout(error: unknown): boolean {
 }
 
 /**
- * Waits for an entry of the log for a moment.
+ * Waits for a log entry with one long poll.
  *
  * @param client The client.
  * @param index The entry.
- * @param longestMs How long at most.
- * @returns The answer, or null when the entry was not there in time.
+ * @param longestMs The maximum wait.
+ * @returns The response, or null if the entry was not applied in time.
  */
 export async function awaitEntry(
   client: Client,
@@ -26,7 +26,7 @@ export async function awaitEntry(
   const timeoutMs = Math.max(1, Math.floor(roundMs));
   const path = `/v1/log/wait?index=${index}&timeout_ms=${timeoutMs}`;
   try {
-    // Its 504 is an answer here, which asking again would only delay.
+    // Disable retries: status 504 is an expected result here.
     return {
       body: await client.call({ method: "GET", path, happensOnce: false }),
     };

@@ -6,19 +6,19 @@ import { numberAt, shape, shapesAt, textAt } from "./shape.ts";
 
 const MAX_NODE_ID = 1000;
 
-/** The number of a node, where it has no name yet. */
+/** A node ID, for arguments that cannot take a name. */
 export const NODE_ID_TYPE: TextType<number> = wholeNumberType(
   "ID",
   1,
   MAX_NODE_ID,
 );
 
-/** The name of a member, whose number is not known yet. */
+/** A member's name that is not yet resolved to its ID. */
 export interface NodeName {
   readonly nodeName: string;
 }
 
-/** A member, by its number or its name: {@linkcode withNumbers} looks names up before a command runs. */
+/** A member's ID or name. {@linkcode withNumbers} resolves names before the command runs. */
 export const NODE_TYPE: TextType<number | NodeName> = {
   placeholder: "NODE",
   allowed: `${NODE_ID_TYPE.allowed}, or the name of a node`,
@@ -27,13 +27,13 @@ export const NODE_TYPE: TextType<number | NodeName> = {
     /^\d*$/.test(text) ? NODE_ID_TYPE.parse(text) : { nodeName: text },
 };
 
-/** The same, for the node that shall take something over. */
+/** Like {@linkcode NODE_TYPE}, for the target of a switchover, failover or transfer. */
 export const TARGET_TYPE: TextType<number | NodeName> = {
   ...NODE_TYPE,
   placeholder: "TARGET",
 };
 
-/** What a command is run with, where numbers stand for names. */
+/** A command's values, with node names replaced by IDs. */
 export type Numbered<T> = {
   readonly [K in keyof T]: T[K] extends infer V
     ? V extends NodeName ? number : V
@@ -47,9 +47,9 @@ function isNodeName(value: unknown): value is NodeName {
 /**
  * Looks a member up by its name.
  *
- * @param client Reaches a node.
+ * @param client The API client.
  * @param name The name.
- * @returns Its number.
+ * @returns The member's ID.
  * @throws {CommandFailure} When no member or more than one has that name.
  */
 async function lookUp(client: Client, name: string): Promise<number> {
@@ -75,11 +75,11 @@ async function lookUp(client: Client, name: string): Promise<number> {
 }
 
 /**
- * Puts members' numbers where their names stand.
+ * Replaces node names with IDs.
  *
- * @param client Reaches a node, and is asked only where there is a name.
- * @param values What a command line gave.
- * @returns The same with numbers.
+ * @param client The API client. It is used only if a value is a name.
+ * @param values The parsed values.
+ * @returns The values with IDs.
  * @throws {CommandFailure} When a name is not that of exactly one member.
  */
 export async function withNumbers<T extends object>(

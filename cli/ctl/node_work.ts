@@ -27,7 +27,7 @@ const POLL_MS = 200;
 const HOUR_MS = 3_600_000;
 const DAY_MS = 24 * HOUR_MS;
 const WORK_TIMEOUT_MS = 300_000;
-/** How long standbys may take to see that their primary has less, once it has been changed. */
+/** How long standbys may take to see the new primary's lower limits. */
 const LOWER_TIMEOUT_MS = 30_000;
 const COPY_TIMEOUT_MS = 6 * HOUR_MS;
 
@@ -61,7 +61,7 @@ interface Work {
   readonly inPlace: boolean;
 }
 
-/** Asks for it and waits until the node has done it and serves again. */
+/** Requests a task, and waits until the node has finished it and is back in service. */
 async function doWork(
   session: Session,
   node: number,
@@ -83,7 +83,7 @@ async function doWork(
   return answer;
 }
 
-/** A server that does not start with new settings comes back with its former ones: others would fare no better. */
+/** Stops a rolling restart if the server fell back to its previous settings: the other nodes would fail too. */
 function refuseFormerSettings(member: Shape): void {
   const fault = textAt(shape(member["config"]), "fault");
   if (fault === null) return;
@@ -112,7 +112,7 @@ async function waitForWork(
       numberAt(one, "id") === node
     );
     const state = member ? stateText(member) : "";
-    // A line for each tenth of a copy.
+    // Print one line per 10 % of a clone.
     const step = state.replace(/\d %$/, "");
     if (step !== told) await note(session, `Node ${node}: ${state}`);
     told = step;
@@ -129,7 +129,7 @@ async function waitForWork(
   throw new CommandFailure("Interrupted; the node goes on", EXIT.interrupted);
 }
 
-/** Whether a node has done what it was asked, and takes part again. */
+/** Checks whether a node has finished the task and is back in service. */
 function isDone(member: Shape, order: number): boolean {
   const asked = shape(member["order"]);
   const id = shown(member, "id");
@@ -163,7 +163,7 @@ async function readWaiting(session: Session): Promise<number[]> {
   return inOrder(members.filter((one) => waitsFor("pending_restart", one)));
 }
 
-/** Standbys first: the primary is switched away from, to one that has been restarted. */
+/** Sorts standbys first, so that the primary switches over to a standby that was already restarted. */
 function inOrder(members: readonly Shape[]): number[] {
   return members.toSorted((a, b) => Number(isPrimary(a)) - Number(isPrimary(b)))
     .flatMap((one) => numberAt(one, "id") ?? []);
@@ -179,8 +179,8 @@ async function doMany(
 }
 
 /**
- * Standbys may have less of what they must match only once the primary has: they come again after it. One that
- * waits for nothing else comes but then.
+ * A standby can lower a limit such as max_connections only after the primary has. So standbys restart again after the
+ * primary. A standby with no other pending change restarts only then.
  */
 async function restartPending(session: Session, work: Work): Promise<number> {
   const done: number[] = [];
@@ -244,7 +244,7 @@ function exactlyOne(given: readonly boolean[], words: string): void {
   throw new CommandFailure(`Give one of ${words}`, EXIT.usage);
 }
 
-/** Asks whether a node may be restarted; the reason against it comes as a failure. */
+/** Checks whether a node can be restarted now. If not, the call throws with the reason. */
 async function checkRestart(
   session: Session,
   node: number | null,
@@ -382,7 +382,7 @@ const MAINTENANCE: Command = ctlCommand({
       method: "PUT",
       path: `/v1/nodes/${node}/maintenance`,
       body: { maintenance },
-      // Twice is as once.
+      // The request is idempotent.
       happensOnce: true,
       isLong: true,
     });
@@ -394,7 +394,7 @@ const MAINTENANCE: Command = ctlCommand({
   },
 });
 
-/** Commands that have a node's PostgreSQL worked on. */
+/** The commands that run a task on a node's PostgreSQL. */
 export const NODE_WORK: readonly Command[] = [
   RESTART,
   RELOAD,

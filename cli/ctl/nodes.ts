@@ -38,7 +38,7 @@ const COLUMNS = [
   "LAST CONTACT",
 ];
 
-/** Columns for a cluster where somebody has PostgreSQL. */
+/** Additional columns, shown if any member has PostgreSQL. */
 const MORE_COLUMNS = ["POSTGRESQL", "STATE", "ADDRESS", ...POSTGRES_COLUMNS];
 
 function raftCells(node: Shape): Cell[] {

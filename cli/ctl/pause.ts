@@ -1,5 +1,5 @@
 /**
- * Waits, but not on once a signal comes.
+ * Waits for a delay or until the signal is aborted.
  *
  * @param durationMs How long.
  * @param signal Ends it early.

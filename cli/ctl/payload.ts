@@ -6,7 +6,7 @@ import { FILE_TYPE } from "../text_types.ts";
 import { note, readNamedFile, type Session } from "./session.ts";
 import { type Shape, textAt } from "./shape.ts";
 
-/** The word that stands for standard input. */
+/** The argument that means standard input. */
 const STANDARD_INPUT = "-";
 
 /** `--file`. */
@@ -15,12 +15,12 @@ export const FILE_OPTION: OptionSpec<string | null> = value(FILE_TYPE, {
   help: "Read the data from this file instead, byte for byte",
 });
 
-/** `--base64` of what is sent. */
+/** `--base64` for input. */
 export const FROM_BASE64: OptionSpec<boolean> = flag({
   help: "Decode the input from base64",
 });
 
-/** `--base64` of what is shown. */
+/** `--base64` for output. */
 export const TO_BASE64: OptionSpec<boolean> = flag({
   help: "Print the data as base64",
 });
@@ -32,15 +32,15 @@ export const STALE: OptionSpec<boolean> = flag({
 
 /** Where a payload comes from. */
 interface PayloadSource {
-  /** What was given as an argument, or null. */
+  /** The argument's value, or null. */
   readonly text: string | null;
   readonly file: string | null;
   readonly base64: boolean;
-  /** What the argument is called. */
+  /** The argument's name, for error messages. */
   readonly name: string;
 }
 
-/** Data as the API takes it: as text, or as base64 where it is no UTF-8. */
+/** Data in the API's format: text, or base64 if it is not valid UTF-8. */
 export type Payload =
   | { readonly text: string }
   | { readonly base64: string };
@@ -67,7 +67,7 @@ async function payloadBytes(
 function decodeBase64(text: string, name: string): Uint8Array {
   const bare = text.replaceAll(/\s/g, "");
   const bytes = Buffer.from(bare, "base64");
-  // It skips what is no base64 instead of refusing it.
+  // `Buffer.from` silently skips invalid characters, so check the round trip.
   const isWhole = bytes.toString("base64").replace(/=+$/, "") ===
     bare.replace(/=+$/, "");
   if (isWhole) return bytes;
@@ -84,12 +84,12 @@ function utf8OrNull(bytes: Uint8Array): string | null {
 }
 
 /**
- * Reads what is to be sent.
+ * Reads a payload from an argument, a file or standard input.
  *
  * @param session The session.
  * @param source Where it comes from.
  * @returns The data.
- * @throws {CommandFailure} When there is none, or it cannot be read.
+ * @throws {CommandFailure} When the payload is missing or unreadable.
  */
 export async function readPayload(
   session: Session,
@@ -106,11 +106,11 @@ export async function readPayload(
 }
 
 /**
- * Names a payload as the API does.
+ * Converts a payload to a field of a request body.
  *
  * @param payload The payload.
  * @param name `value` or `data`.
- * @returns A field, with `_base64` behind its name where it is no UTF-8.
+ * @returns The field. Its name ends in `_base64` if the data is not valid UTF-8.
  */
 export function payloadField(
   payload: Payload,
@@ -122,7 +122,7 @@ export function payloadField(
 }
 
 /**
- * Takes a payload out of an answer.
+ * Extracts a payload from a response.
  *
  * @param from The answer.
  * @param name `value` or `data`.
@@ -136,12 +136,12 @@ export function bytesAt(from: Shape, name: string): Uint8Array {
 }
 
 /**
- * Shows a payload within a line.
+ * Formats a payload for a table or a line.
  *
  * @param from The answer.
  * @param name `value` or `data`.
  * @param base64 Whether to show it in base64.
- * @returns The text; of what is no UTF-8, base64.
+ * @returns The text, or base64 if the data is not valid UTF-8.
  */
 export function shownPayload(
   from: Shape,
@@ -155,7 +155,7 @@ export function shownPayload(
 }
 
 /**
- * Prints a payload: to a program byte for byte, to a person so that it does no harm.
+ * Prints a payload: unchanged to a pipe or file, with control characters escaped to a terminal.
  *
  * @param session The session.
  * @param from The answer.

@@ -30,9 +30,9 @@ const STATE_STYLES: ReadonlyMap<string, Style> = new Map([
 const UNITS = ["kB", "MB", "GB", "TB"] as const;
 
 /**
- * Shows an amount of bytes.
+ * Formats a size with a rounded unit.
  *
- * @param bytes How many.
+ * @param bytes The size.
  * @returns `512 B`, `1.5 MB`.
  */
 export function shownBytes(bytes: number): string {
@@ -48,10 +48,10 @@ export function shownBytes(bytes: number): string {
 }
 
 /**
- * Shows the state of a member.
+ * Formats a member's state as a table cell.
  *
  * @param member The member, of `/v1/cluster`.
- * @returns It, coloured by how good it is.
+ * @returns The cell, coloured by health.
  */
 export function stateCell(member: Shape): Cell {
   const style = STATE_STYLES.get(shown(member, "state"));
@@ -60,7 +60,7 @@ export function stateCell(member: Shape): Cell {
 }
 
 /**
- * Says the state of a member, and how far its copy is where it takes one.
+ * Formats a member's state, with the progress of a running clone.
  *
  * @param member The member, of `/v1/cluster`.
  * @returns Such as `streaming`, or `cloning 45 %`.
@@ -75,10 +75,10 @@ export function stateText(member: Shape): string {
 }
 
 /**
- * Tells whether a member has PostgreSQL.
+ * Checks whether a member has PostgreSQL.
  *
  * @param member The member, of `/v1/cluster`.
- * @returns Whether it has.
+ * @returns True if the member has a timeline field.
  */
 export function hasPostgres(member: Shape): boolean {
   return numberAt(member, "timeline") !== null;
@@ -95,7 +95,7 @@ function lagText(member: Shape): string {
 }
 
 /**
- * Shows PostgreSQL's side of a member.
+ * Formats a member's timeline, lag and sync state.
  *
  * @param cluster `/v1/cluster`.
  * @param member One of its members.
@@ -105,7 +105,7 @@ export function postgresCells(cluster: Shape, member: Shape): Cell[] {
   if (!hasPostgres(member)) return POSTGRES_COLUMNS.map(() => "-");
   const timeline = numberAt(member, "timeline") ?? 0;
   const isStandby = textAt(member, "role") !== "primary";
-  // The rule names it also while it is away, when no commit waits for it.
+  // The sync rule also lists a standby that is down, although commits do not wait for it.
   const holds = syncIds(cluster).includes(numberAt(member, "id")) &&
     textAt(member, "state") === "streaming";
   return [
@@ -116,11 +116,11 @@ export function postgresCells(cluster: Shape, member: Shape): Cell[] {
 }
 
 /**
- * Says first what a client would find that connects now, then what to do about it.
+ * Describes whether clients can write now, then what the operator should do.
  *
  * @param answer `/v1/cluster` or `/v1/explain`.
  * @param paint How to colour.
- * @returns Lines; none of a cluster without PostgreSQL, or of a node of an older version.
+ * @returns The lines; none for a cluster without PostgreSQL or a node of an older version.
  */
 export function serviceLines(answer: Shape, paint: Paint): string[] {
   const service = shape(answer["service"]);
@@ -139,10 +139,10 @@ export function serviceLines(answer: Shape, paint: Paint): string[] {
 }
 
 /**
- * Says what an operator has set or must still do at a member.
+ * Lists a member's tags, maintenance mode and pending operator actions.
  *
  * @param member The member, of `/v1/cluster`.
- * @returns Such as `restart pending, nofailover`; empty for nothing.
+ * @returns For example `restart pending, nofailover`. May be empty.
  */
 export function noteText(member: Shape): string {
   const config = shape(member["config"]);
@@ -160,7 +160,7 @@ export function noteText(member: Shape): string {
   ].join(", ");
 }
 
-/** Who must hold commits, in words. */
+/** Describes the synchronous mode and the sync rule. */
 function syncWords(cluster: Shape): string[] {
   const sync = shape(cluster["sync"]);
   const mode = textAt(sync, "mode");
@@ -176,10 +176,10 @@ function syncWords(cluster: Shape): string[] {
 }
 
 /**
- * Shows PostgreSQL's side of a cluster.
+ * Summarizes the cluster's primary and sync rule.
  *
  * @param cluster `/v1/cluster`.
- * @returns A line, and how good it is; null where no member has PostgreSQL.
+ * @returns The line and its colour, or null if no member has PostgreSQL.
  */
 export function postgresLine(
   cluster: Shape,
@@ -190,7 +190,7 @@ export function postgresLine(
   const id = numberAt(primary, "id");
   const member = members.find((one) => numberAt(one, "id") === id) ?? {};
   const degraded = shape(cluster["sync"])["degraded"] === true;
-  // Its role is told by its own agent only.
+  // Only the member's own agent reports its role.
   const isHeard = textAt(member, "role") === "primary";
   const words = [
     ...(id === null ? ["no open primary; pgraft ctl explain tells why"] : [
@@ -206,10 +206,10 @@ export function postgresLine(
 }
 
 /**
- * Tells what keeps members from working.
+ * Lists the problems that members report.
  *
  * @param cluster `/v1/cluster`.
- * @returns A line for each.
+ * @returns One line per problem.
  */
 export function troubleLines(cluster: Shape): string[] {
   return shapesAt(cluster, "members").flatMap((member) => {
@@ -227,10 +227,10 @@ export function troubleLines(cluster: Shape): string[] {
 }
 
 /**
- * Tells the rules that an answer or a refusal names.
+ * Extracts the sync rules from a response or an error.
  *
- * @param from Its body.
- * @returns Each in words.
+ * @param from The response body.
+ * @returns The description of each rule.
  */
 export function rulesAt(from: Shape): string[] {
   const rules = from["rules"];
@@ -241,10 +241,10 @@ export function rulesAt(from: Shape): string[] {
 export const PHASES = ["detect", "seal", "promote", "barrier", "open"] as const;
 
 /**
- * Tells how long the phases of a change of primary took.
+ * Formats the duration of each phase of a change of primary.
  *
- * @param record Its record in the history.
- * @returns `seal 31 ms, promote 20 ms`; nothing where none is known.
+ * @param record The history record.
+ * @returns For example `seal 31 ms, promote 20 ms`; empty if no duration is known.
  */
 export function shownPhases(record: Shape): string {
   const phases = shape(record["phases_ms"]);

@@ -1,27 +1,27 @@
 import { CommandFailure, EXIT } from "../exit_codes.ts";
 import { numberAt, type Shape, shape, textAt } from "./shape.ts";
 
-/** What a node said instead of an answer. */
+/** An error response of the API. */
 export interface Problem {
   readonly status: number;
-  /** The API's word for it, or null where something else answered. */
+  /** The API's error code, or null if the response did not come from a node. */
   readonly code: string | null;
   readonly detail: string;
   readonly requestId: string | null;
-  /** Another node that would know better, in words. */
+  /** A hint that names the leader, or null. */
   readonly leader: string | null;
   /** The whole body. */
   readonly body: Shape;
 }
 
-/** The codes after which nothing has happened, so that anything may be asked again. */
+/** The codes that mean the request had no effect, so any request can be retried. */
 const NOTHING_HAPPENED: ReadonlySet<string> = new Set([
   "not_leader",
   "no_quorum",
   "busy",
 ]);
 
-/** The codes after which a request may be repeated that happens once however often it comes. */
+/** The codes that leave the outcome unknown, so only an idempotent request can be retried. */
 const UNCERTAIN: ReadonlySet<string> = new Set(["outcome_unknown", "stopping"]);
 
 const EXIT_CODES: ReadonlyMap<string, number> = new Map([
@@ -56,10 +56,10 @@ function leaderWords(body: Shape): string | null {
 }
 
 /**
- * Reads an error that a node answered.
+ * Parses an error response.
  *
  * @param status The status.
- * @param body The body as JSON, or null where it is none.
+ * @param body The parsed body, if it was JSON.
  * @returns The problem.
  */
 export function readProblem(status: number, body: unknown): Problem {
@@ -77,24 +77,24 @@ export function readProblem(status: number, body: unknown): Problem {
 }
 
 /**
- * Tells whether a request may be sent again after a problem.
+ * Checks whether a request can be retried after an error.
  *
  * @param problem The problem.
- * @param happensOnce Whether it happens once however often it comes.
- * @returns Whether it may.
+ * @param happensOnce Whether the request is idempotent.
+ * @returns True if a retry is safe and may succeed.
  */
 export function mayAskAgain(problem: Problem, happensOnce: boolean): boolean {
   const { code, status } = problem;
-  // Without a code it was not a node but something before it that answered.
+  // A response without a code came from a proxy, not from a node.
   if (code === null) return happensOnce && status >= 500;
   return NOTHING_HAPPENED.has(code) || happensOnce && UNCERTAIN.has(code);
 }
 
 /**
- * Tells whether what was asked for may have happened although there was a problem.
+ * Checks whether a request may have been applied despite the error.
  *
  * @param problem The problem.
- * @returns Whether it may.
+ * @returns True if the outcome is unknown.
  */
 export function mayHaveHappened(problem: Problem): boolean {
   const { code, status } = problem;
@@ -102,11 +102,11 @@ export function mayHaveHappened(problem: Problem): boolean {
 }
 
 /**
- * Makes the failure of a command of a problem.
+ * Converts an error response to a command failure.
  *
  * @param problem The problem.
- * @param address The node that said it.
- * @returns The failure, whose message is a sentence for people.
+ * @param address The node that responded.
+ * @returns The failure, with a message for the user.
  */
 export function failureOf(problem: Problem, address: string): ApiFailure {
   return new ApiFailure(problem, address);
@@ -118,16 +118,16 @@ function currentWords(body: Shape): string[] {
     : [];
 }
 
-/** Thrown where a node refused; commands catch it where the refusal is an answer. */
+/** Thrown when a node refuses a request. A command that expects the refusal catches it. */
 export class ApiFailure extends CommandFailure {
-  /** What the node said. */
+  /** The node's error response. */
   readonly problem: Problem;
   readonly #address: string;
   readonly #more: readonly string[];
 
   /**
-   * @param problem What the node said.
-   * @param address Its address.
+   * @param problem The node's error response.
+   * @param address The node's address.
    * @param more Hints that only the command knows.
    */
   constructor(
@@ -152,10 +152,10 @@ export class ApiFailure extends CommandFailure {
   }
 
   /**
-   * Says more about it.
+   * Adds hints.
    *
    * @param hints Further hints.
-   * @returns The same failure with them.
+   * @returns A copy of this failure with the hints appended.
    */
   with(hints: readonly string[]): ApiFailure {
     return new ApiFailure(this.problem, this.#address, [

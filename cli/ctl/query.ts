@@ -1,8 +1,8 @@
 /**
- * Writes a query.
+ * Formats a URL query string.
  *
- * @param fields Its fields; those that are null are left out.
- * @returns The query with its question mark, or nothing.
+ * @param fields The parameters. Null values are omitted.
+ * @returns The query with its question mark, or an empty string.
  */
 export function queryOf(
   fields: Readonly<Record<string, string | null>>,

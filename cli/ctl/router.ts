@@ -26,7 +26,7 @@ function sessionRow(one: Shape): string[] {
   ];
 }
 
-/** What was counted by reason, without what never happened. */
+/** Formats counts by reason, omitting zeros. */
 function reasonsText(counts: Shape): string {
   const parts = Object.entries(counts).filter(([, count]) => count !== 0)
     .map(([reason, count]) => `${count} ${reason}`);
@@ -94,7 +94,7 @@ async function drain(
   return EXIT.ok;
 }
 
-/** Commands about the router of the node that is asked. */
+/** The commands for the contacted node's router. */
 export const ROUTER: readonly (Command | Group)[] = [
   group({
     path: "ctl router",

@@ -80,7 +80,7 @@ export const CTL_OPTIONS = {
 
 type CtlOptions = typeof CTL_OPTIONS;
 
-/** What a command of ctl works with. */
+/** The client, I/O and common options of a running ctl command. */
 export interface Session {
   readonly io: Io;
   readonly client: Client;
@@ -93,11 +93,11 @@ export interface Session {
 }
 
 /**
- * Prints what a command came to.
+ * Prints a command's result.
  *
  * @param session The session.
- * @param body The API's answer, for `--json`.
- * @param text The same for people.
+ * @param body The API response, for `--json`.
+ * @param text The human-readable form.
  */
 export async function printAnswer(
   { io, json }: Session,
@@ -108,11 +108,11 @@ export async function printAnswer(
 }
 
 /**
- * Prints that something was done, unless `--quiet` is given.
+ * Prints a success message, unless `--quiet` is given.
  *
  * @param session The session.
- * @param body The API's answer, for `--json`.
- * @param text The same for people.
+ * @param body The API response, for `--json`.
+ * @param text The human-readable form.
  */
 export async function confirm(
   session: Session,
@@ -124,7 +124,7 @@ export async function confirm(
 }
 
 /**
- * Prints a note beside the data, unless `--quiet` is given.
+ * Prints a note to standard error, unless `--quiet` is given.
  *
  * @param session The session.
  * @param text A sentence.
@@ -146,7 +146,7 @@ function placeOf(address: ApiAddress, isTls: boolean): Place {
   return { name: hostPort, origin, socket: null };
 }
 
-/** Without an address it is the node on this machine. */
+/** Returns the addresses of `--api`, or else the local node's socket. */
 async function addressesOf(
   { api, config }: OptionValues<CtlOptions>,
   io: Io,
@@ -173,7 +173,7 @@ async function addressesOf(
 /**
  * Reads a file that an option names.
  *
- * @param io The world.
+ * @param io The process's I/O.
  * @param path The file.
  * @returns Its bytes.
  * @throws {CommandFailure} When it cannot be read.
@@ -259,13 +259,13 @@ async function withSession(
   }
 }
 
-/** What a command of ctl is run with: names of nodes have become their numbers. */
+/** The input of a ctl command, with node names resolved to IDs. */
 interface CtlCall<O extends OptionTable, A extends ArgumentTable> {
   readonly options: OptionValues<O & CtlOptions>;
   readonly args: Numbered<ArgumentValues<A>>;
 }
 
-/** A row of ctl as it is written. */
+/** The definition of a ctl command. */
 interface CtlRow<O extends OptionTable, A extends ArgumentTable>
   extends Omit<CommandRow<O, A>, "run" | "ownFlags"> {
   /** Returns the exit code. */
@@ -276,9 +276,9 @@ interface CtlRow<O extends OptionTable, A extends ArgumentTable>
 }
 
 /**
- * Makes a command that reaches a node.
+ * Defines a command that calls a node's API.
  *
- * @param row The row, without the options that all of them have.
+ * @param row The definition, without the common options.
  * @returns The command.
  */
 export function ctlCommand<O extends OptionTable, A extends ArgumentTable>(

@@ -6,21 +6,21 @@ function isShape(value: unknown): value is Shape {
 }
 
 /**
- * Takes a value for a JSON object.
+ * Narrows a value to a JSON object.
  *
  * @param value Any value.
- * @returns The object; an empty one where it is something else.
+ * @returns The object, or an empty object for any other type.
  */
 export function shape(value: unknown): Shape {
   return isShape(value) ? value : {};
 }
 
 /**
- * Takes a field for a list of JSON objects.
+ * Reads a field as a list of JSON objects.
  *
  * @param from The object.
  * @param key The field.
- * @returns The objects; none where the field is something else.
+ * @returns The objects, or an empty list for any other type.
  */
 export function shapesAt(from: Shape, key: string): Shape[] {
   const value = from[key];
@@ -28,11 +28,11 @@ export function shapesAt(from: Shape, key: string): Shape[] {
 }
 
 /**
- * Takes a field for a number.
+ * Reads a field as a number.
  *
  * @param from The object.
  * @param key The field.
- * @returns The number, or null where it is something else.
+ * @returns The number, or null for any other type.
  */
 export function numberAt(from: Shape, key: string): number | null {
   const value = from[key];
@@ -40,11 +40,11 @@ export function numberAt(from: Shape, key: string): number | null {
 }
 
 /**
- * Takes a field for a text.
+ * Reads a field as a string.
  *
  * @param from The object.
  * @param key The field.
- * @returns The text, or null where it is something else.
+ * @returns The string, or null for any other type.
  */
 export function textAt(from: Shape, key: string): string | null {
   const value = from[key];
@@ -52,11 +52,11 @@ export function textAt(from: Shape, key: string): string | null {
 }
 
 /**
- * Shows a field in a table.
+ * Formats a field for display.
  *
  * @param from The object.
  * @param key The field.
- * @returns Its text; a hyphen where there is nothing to show.
+ * @returns The text, or a hyphen if the field is missing or empty.
  */
 export function shown(from: Shape, key: string): string {
   const value = from[key];

@@ -24,7 +24,7 @@ import { type Cell, tableLines } from "./table.ts";
 import { show, type View, WATCH } from "./watch.ts";
 
 /**
- * Shows how long ago something was.
+ * Formats an elapsed time.
  *
  * @param from The object.
  * @param key The field with the milliseconds.
@@ -55,7 +55,7 @@ function memberRow(
   ];
 }
 
-/** Without PostgreSQL anywhere its columns would be empty. */
+/** Formats the member table. The PostgreSQL columns are omitted if no member has PostgreSQL. */
 function memberLines(cluster: Shape, { paint }: Session): string[] {
   const members = shapesAt(cluster, "members");
   const isShown = members.some(hasPostgres);
@@ -110,7 +110,7 @@ function postgresLines(cluster: Shape, { paint }: Session): string[] {
     : [`PostgreSQL: ${paint(line.style, oneLine(line.text))}`];
 }
 
-/** What is wrong stands below the table, where there is room for sentences. */
+/** Problems are printed below the table, which has no room for sentences. */
 function troubleSection(cluster: Shape, { paint }: Session): string[] {
   const lines = troubleLines(cluster);
   return lines.length === 0

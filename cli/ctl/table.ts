@@ -1,6 +1,6 @@
 import { oneLine, type Style } from "../style.ts";
 
-/** What stands in a table: text, or text that stands out. */
+/** A table cell: plain or styled text. */
 export type Cell = string | { readonly text: string; readonly style: Style };
 
 const GAP = "  ";
@@ -9,17 +9,17 @@ function textOf(cell: Cell): string {
   return oneLine(typeof cell === "string" ? cell : cell.text);
 }
 
-/** Characters, not UTF-16 units: names may hold any. */
+/** Counts code points instead of UTF-16 units, because names may contain any character. */
 function lengthOf(text: string): number {
   return [...text].length;
 }
 
 /**
- * Aligns a table for people.
+ * Formats a table with aligned columns.
  *
  * @param header The columns' names.
  * @param rows The rows.
- * @param paint Colours text, or leaves it.
+ * @param paint Applies styles.
  * @returns The lines; control characters are escaped.
  */
 export function tableLines(

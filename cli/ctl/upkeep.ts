@@ -36,7 +36,7 @@ async function levelOf(
   return EXIT.ok;
 }
 
-/** Commands about the process of the node that is asked. */
+/** The commands for the contacted node's log level and metrics. */
 export const UPKEEP: readonly (Command | Group)[] = [
   ctlCommand({
     path: "ctl log-level",

@@ -13,13 +13,13 @@ const MAX_INTERVAL_MS = 3_600_000;
 
 const CLEAR_SCREEN = "\x1b[H\x1b[2J\x1b[3J";
 
-/** A picture of something at a moment. */
+/** The output of one run of a command that supports `--watch`. */
 export interface View {
   /** What `--json` prints. */
   readonly body: Readonly<Record<string, unknown>>;
-  /** The same for people. */
+  /** The human-readable form. */
   readonly text: string;
-  /** How the command ends that shows this once. */
+  /** The exit code without `--watch`. */
   readonly exitCode: number;
 }
 
@@ -39,7 +39,7 @@ function errorBody(error: unknown): Readonly<Record<string, unknown>> {
   return { error: { detail: messageOf(error), ...problem } };
 }
 
-/** What is watched may go away and come back: a failure is shown like all else. */
+/** A watched node may be down for a while, so a failure is displayed instead of ending the command. */
 async function lookOrFail(look: () => Promise<View>): Promise<View> {
   try {
     return await look();
@@ -62,11 +62,11 @@ async function showOnce(
 }
 
 /**
- * Shows something once, or again and again.
+ * Prints a command's output once, or repeatedly with `--watch`.
  *
  * @param session The session.
  * @param intervalMs The value of {@linkcode WATCH}.
- * @param look Takes a picture of it.
+ * @param look Fetches and formats the output.
  * @returns The exit code.
  */
 export async function show(

@@ -41,7 +41,7 @@ async function print(
   }
 }
 
-/** A gap would be a change that nobody saw: it is an error, not a note. */
+/** After a compaction the watcher has missed changes, so this is an error instead of a note. */
 function forgotten(detail: string): CommandFailure {
   return new CommandFailure(`${detail} (compacted)`, EXIT.failure, [
     "List the keys with pgraft ctl kv list --json, and watch --from the revision of that answer plus one",

@@ -3,7 +3,7 @@ import type { DemoNode } from "./node.ts";
 import type { Action } from "./screen.ts";
 import type { ClusterView } from "./view.ts";
 
-/** What an action came to: it happened, or why it did not. */
+/** The result of an action: done, or refused with a reason. */
 export type Done =
   | { readonly kind: "done"; readonly what: string }
   | { readonly kind: "refused"; readonly why: string };
@@ -36,12 +36,12 @@ async function switchOver(nodes: readonly DemoNode[]): Promise<Done> {
 }
 
 /**
- * Does what a person asked for.
+ * Performs an action that the user requested.
  *
- * @param action What.
+ * @param action The action.
  * @param nodes The nodes.
- * @param view The newest picture of them.
- * @returns What it came to.
+ * @param view The latest cluster status.
+ * @returns The result.
  */
 export async function act(
   action: Exclude<Action, "quit">,

@@ -9,17 +9,17 @@ import { seconds } from "./screen.ts";
 import type { Demo } from "./session.ts";
 import { type Ledger, type Verdict, verify, type Writer } from "./writer.ts";
 
-/** Bounds of each part on a slow machine; none is a measure of it. */
+/** Generous timeouts for a slow machine, not expected durations. */
 const WAIT_MS = 40_000;
 const CONNECT_TIMEOUT_MS = 2_000;
 const POLL_MS = 25;
-/** How many rows are acknowledged before the primary is killed, and by the next one. */
+/** The number of rows to write before the primary is killed, and again afterwards. */
 const ROWS = 100;
 
-/** What a check found; the names are those of `--json`. */
+/** The result of `--check`, as `--json` prints it. */
 export interface CheckReport {
   readonly ok: boolean;
-  /** What is not as promised; empty when all is well. */
+  /** The violated guarantees; empty on success. */
   readonly problems: readonly string[];
   readonly postgresql: string;
   /** From the start of the nodes to the first acknowledged row. */
@@ -28,9 +28,9 @@ export interface CheckReport {
   readonly whole_ms: number;
   /** The longest time without an acknowledged row around the kill. */
   readonly write_gap_ms: number;
-  /** From the old primary's new start until it streamed. */
+  /** From the old primary's restart until it streamed. */
   readonly back_ms: number;
-  /** All of it, the search for PostgreSQL included. */
+  /** The total time, including the search for PostgreSQL. */
   readonly total_ms: number;
   readonly killed: number;
   readonly primary: number;
@@ -57,7 +57,7 @@ async function awaitRows(
   }
 }
 
-/** What the primary has, and what the node has that was killed, once it has caught up. */
+/** Verifies the rows on the primary, and on the killed node once it has caught up. */
 async function verdicts(
   { cluster }: Demo,
   killed: number,
@@ -111,13 +111,13 @@ function problemsOf(
 }
 
 /**
- * Kills the primary of a demo and looks whether everything is as promised.
+ * Kills the demo's primary and verifies that no acknowledged row is lost or duplicated.
  *
  * @param demo The demo.
  * @param startedMs When the search for PostgreSQL began.
- * @param say Takes a line before each slow step.
- * @param signal Ends it.
- * @returns What it found.
+ * @param say Prints a progress line before each slow step.
+ * @param signal Aborts the check.
+ * @returns The report.
  */
 export async function checkDemo(
   demo: Demo,
@@ -190,10 +190,10 @@ export async function checkDemo(
 }
 
 /**
- * Writes a report for people.
+ * Formats a report as text.
  *
  * @param report The report.
- * @param paint Colours text, or leaves it.
+ * @param paint Applies styles.
  * @returns The lines.
  */
 export function reportLines(
@@ -239,8 +239,8 @@ export function reportLines(
  * Prints a report.
  *
  * @param report The report.
- * @param json Whether as JSON.
- * @param io The world.
+ * @param json Whether to print JSON.
+ * @param io The process's I/O.
  * @returns The exit code.
  */
 export async function printReport(
@@ -260,8 +260,8 @@ export async function printReport(
  * Prints why a check could not be finished.
  *
  * @param error What went wrong.
- * @param json Whether as JSON.
- * @param io The world.
+ * @param json Whether to print JSON.
+ * @param io The process's I/O.
  * @returns The exit code.
  */
 export async function printFailure(

@@ -11,7 +11,7 @@ import {
 import { type ClusterView, look } from "./view.ts";
 import { TABLE } from "./writer.ts";
 
-/** How many nodes found the cluster. */
+/** The number of nodes in the demo cluster. */
 export const NODES = 3;
 /** The role that clients of the demo connect as. */
 export const ROLE = "demo";
@@ -26,7 +26,7 @@ const LOG_LINES = 12;
 /** The PostgreSQL that the nodes run. */
 export interface Programs {
   readonly binDir: string;
-  /** As whom the nodes run that root starts; null for this process's own user. */
+  /** The user that the nodes run as if root starts them; null for the current user. */
   readonly account: Account | null;
 }
 
@@ -39,7 +39,7 @@ export interface DemoCluster {
   readonly password: string;
 }
 
-/** Thrown when something did not come about in time. */
+/** Thrown when a step of the demo fails or times out. */
 export class DemoFailure extends Error {
   override readonly name = "DemoFailure";
 }
@@ -97,7 +97,7 @@ function configOf(
  *
  * @param root The demo's directory.
  * @param programs The PostgreSQL that they run.
- * @returns The cluster, which is being founded.
+ * @returns The cluster, which is still bootstrapping.
  */
 export async function startDemoCluster(
   root: string,
@@ -129,7 +129,7 @@ export async function startDemoCluster(
   return { nodes, targets, password };
 }
 
-/** What the nodes that are to run wrote last, for whoever must find out why. */
+/** Collects the last log lines of each node, for an error message. */
 async function lastWords(nodes: readonly DemoNode[]): Promise<string> {
   const texts = await Promise.all(
     nodes.map(async (node) =>
@@ -141,22 +141,21 @@ async function lastWords(nodes: readonly DemoNode[]): Promise<string> {
   return texts.join("\n");
 }
 
-/** How to wait. */
+/** The limits of a wait. */
 export interface Patience {
   readonly timeoutMs: number;
-  /** Ends the waiting. */
   readonly signal: AbortSignal;
 }
 
 /**
- * Waits until a picture of the cluster is as wanted.
+ * Polls the cluster status until a condition holds.
  *
  * @param cluster The cluster.
- * @param what What is waited for, for the error.
- * @param patience How long.
- * @param holds Tells whether a picture is that.
- * @returns The picture.
- * @throws {DemoFailure} When it does not come, or a node has ended by itself.
+ * @param what The condition's description, for the error.
+ * @param patience The timeout and abort signal.
+ * @param holds The condition.
+ * @returns The status that met the condition.
+ * @throws {DemoFailure} On timeout, or when a node exits unexpectedly.
  */
 export async function awaitView(
   { nodes }: DemoCluster,
@@ -184,7 +183,7 @@ export async function awaitView(
   }
 }
 
-/** Whether a primary takes writes, and all others stream from it and count. */
+/** Checks that there is a primary, that all other nodes stream, and that commits are synchronous. */
 export function isWhole({ primary, members, required }: ClusterView): boolean {
   const standbys = members.filter(({ id }) => id !== primary?.id);
   return primary !== null && members.length === NODES && required > 0 &&
@@ -194,8 +193,8 @@ export function isWhole({ primary, members, required }: ClusterView): boolean {
 }
 
 /**
- * Makes the role and the table of the demo, as the superuser over the primary's own socket: nobody else can
- * come in yet.
+ * Creates the demo's role and table. No client role exists yet, so this connects as the superuser over the primary's
+ * Unix socket.
  *
  * @param cluster The cluster.
  * @param primaryId Its primary.

@@ -1,6 +1,6 @@
 import postgres from "postgres";
 
-/** Where and as whom to connect. */
+/** A server's address and credentials. */
 export type Target =
   | {
     readonly port: number;
@@ -9,29 +9,29 @@ export type Target =
   }
   | { readonly socket: string; readonly user: string };
 
-/** Rows as the server answers them. */
+/** The rows of a query result. */
 export type Rows = readonly Readonly<Record<string, unknown>>[];
 
-/** One session. */
+/** A PostgreSQL session. */
 export interface Connection {
   /**
    * Runs one statement.
    *
-   * @throws {Error} When the server refuses it, does not answer in time, or says that it gave up waiting for
-   * the standbys. Then the session should be closed.
+   * @throws {Error} When the statement fails or times out, or the wait for synchronous replication was cancelled. The
+   * caller should then close the session.
    */
   run(
     text: string,
     params: readonly string[],
     timeoutMs: number,
   ): Promise<Rows>;
-  /** Ends it, whatever it does. */
+  /** Closes the session, even during a statement. */
   close(): void;
 }
 
-/** A commit that such a warning came with is not known to survive. */
+/** A commit that came with this warning may be lost in a failover. */
 const NOT_HELD = /canceling (the )?wait for synchronous replication/;
-/** The library counts in seconds; the caller's own deadline is the one that counts. */
+/** The driver's timeout is in seconds. The caller's own deadline is the effective limit. */
 const CONNECT_TIMEOUT_S = 5;
 
 async function within<T>(promise: Promise<T>, timeoutMs: number): Promise<T> {
@@ -49,9 +49,9 @@ async function within<T>(promise: Promise<T>, timeoutMs: number): Promise<T> {
 }
 
 /**
- * Makes a session, which connects with its first statement.
+ * Creates a session, which connects on its first statement.
  *
- * @param target Where, and as whom.
+ * @param target The address and credentials.
  * @returns The session.
  */
 export function openConnection(target: Target): Connection {
@@ -82,7 +82,7 @@ export function openConnection(target: Target): Connection {
       if (warning !== null) throw new Error(warning);
       return rows;
     },
-    // Without a timeout of its own it may never end.
+    // Without a timeout, `end()` may never return.
     close: () => {
       sql.end({ timeout: 0 }).catch(() => {});
     },
@@ -90,11 +90,11 @@ export function openConnection(target: Target): Connection {
 }
 
 /**
- * Connects to whichever server takes writes; all are asked at once, since a frozen one answers nothing.
+ * Connects to the server that is not in recovery. A frozen server never responds, so all are tried in parallel.
  *
  * @param targets The servers.
- * @param timeoutMs How long they have.
- * @returns A session with it; null when there is none.
+ * @param timeoutMs The timeout for each server.
+ * @returns A session with the primary, or null if there is none.
  */
 export async function connectToPrimary(
   targets: readonly Target[],

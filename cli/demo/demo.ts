@@ -10,7 +10,7 @@ import { listenForEnd } from "./ending.ts";
 import { showLive } from "./live.ts";
 import { type DemoOptions, withDemo } from "./session.ts";
 
-/** The versions that pgraft knows. */
+/** The supported major versions of PostgreSQL. */
 const MAJORS = { min: 14, max: 18 };
 
 interface Wish {
@@ -23,8 +23,8 @@ async function runDemo(wish: Wish, io: Io): Promise<number> {
   const { check, json, major } = wish;
   const startedMs = performance.now();
   const { signal, hurry, failure, release } = listenForEnd();
-  // What a person waits for is told as a message: the data is the report. A terminal that was closed ends
-  // the demo, and must not keep it from clearing up.
+  // Progress goes to standard error, the report to standard output. Write errors are ignored, so that the demo still
+  // cleans up after its terminal was closed.
   const say = async (line: string): Promise<void> => {
     const at = ((performance.now() - startedMs) / 1000).toFixed(1);
     await io.err(`${at.padStart(5)} s  ${manyLines(line)}\n`).catch(() => {});
@@ -53,7 +53,7 @@ async function runDemo(wish: Wish, io: Io): Promise<number> {
       return EXIT.interrupted;
     }
     if (check) return await printFailure(stray ?? error, json, io);
-    // Where it was thrown is all that there is to find it by.
+    // The stack trace is the only clue to an uncaught error.
     const why = stray?.stack ?? messageOf(error);
     await io.err(`pgraft: ${manyLines(why)}\n`);
     return EXIT.failure;

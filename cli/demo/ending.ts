@@ -1,22 +1,22 @@
-/** What ends a demo before it has run its course. */
+/** The signals that stop a demo early. */
 export interface Ending {
-  /** Ends it in order: the first signal, or an error that nobody was there to take. */
+  /** Requests a clean shutdown. Aborted by the first OS signal or an uncaught error. */
   readonly signal: AbortSignal;
-  /** Ends it at once: the second of these. */
+  /** Requests an immediate stop. Aborted by an OS signal during the clean shutdown. */
   readonly hurry: AbortSignal;
-  /** The error, where one did; else null. */
+  /** The first uncaught error, or null. */
   failure(): Error | null;
-  /** Listens no more. */
+  /** Removes the listeners. */
   release(): void;
 }
 
 const SIGNALS = ["SIGINT", "SIGTERM", "SIGHUP"] as const;
 
 /**
- * Listens for what ends a demo. An error that is thrown where nobody waits, as from a library's socket,
- * would end the process on the spot, and leave nodes and databases running.
+ * Listens for OS signals and uncaught errors. An uncaught error, for example from the driver's socket, would
+ * otherwise end the process at once and leave nodes and databases running.
  *
- * @returns What to hand on; to be released.
+ * @returns The signals. The caller must call `release()`.
  */
 export function listenForEnd(): Ending {
   const ending = new AbortController();

@@ -44,10 +44,10 @@ async function* readLines({ readLine, err }: Io): AsyncGenerator<Action> {
 }
 
 /**
- * Reads what a person wants: keys of a terminal, else words by the line.
+ * Reads the user's actions: single keys from a terminal, otherwise one word per line.
  *
- * @param io The world.
- * @param signal Gives the terminal back.
+ * @param io The process's I/O.
+ * @param signal Restores the terminal mode when aborted.
  * @returns The actions, to the end of the input.
  */
 export async function* readActions(
@@ -55,7 +55,7 @@ export async function* readActions(
   signal: AbortSignal,
 ): AsyncGenerator<Action> {
   const isTerminal = io.inIsTerminal;
-  // A key that is waited for is waited for even when all is over.
+  // A pending read cannot be cancelled, so restore the terminal mode here.
   signal.addEventListener("abort", () => {
     if (isTerminal) Deno.stdin.setRaw(false);
   });

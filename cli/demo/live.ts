@@ -21,7 +21,7 @@ import { verify } from "./writer.ts";
 const FRAME_MS = 200;
 const VERIFY_EVERY_MS = 3_000;
 const CONNECT_TIMEOUT_MS = 500;
-/** So many rows after something happened, its gap is over. */
+/** An event's write gap is final once this many rows were acknowledged after it. */
 const ROWS_AFTER = 30;
 
 const SHOW = { hideCursor: "\x1b[?25l", showCursor: "\x1b[?25h" } as const;
@@ -33,16 +33,16 @@ interface Live {
   events: ShownEvent[];
   /** Whether the last event's gap still grows. */
   isMeasuring: boolean;
-  /** Who was the primary when the last event began. */
+  /** The primary at the start of the last event. */
   former: ClusterView["primary"];
   view: ClusterView | null;
   lost: number | null;
   note: string;
-  /** What a person has asked for last; null once it is done. */
+  /** The user's running action, or null. */
   acting: Promise<void> | null;
 }
 
-/** What has become of the primary since the last event. */
+/** Describes whether the primary has changed since the last event. */
 function outcomeOf({ view, former }: Live): string {
   const now = view?.primary ?? null;
   if (now === null) return "";
@@ -51,7 +51,7 @@ function outcomeOf({ view, former }: Live): string {
     : `node ${now.id} is the primary, in epoch ${now.epoch}`;
 }
 
-/** The last event as it stands now. */
+/** Updates the last event's write gap. Returns the event when its measurement ends. */
 function measure(live: Live): ShownEvent | null {
   const { writer } = live.demo;
   const last = live.events.at(-1);
@@ -139,7 +139,7 @@ async function follow(live: Live): Promise<void> {
   }
 }
 
-/** Holds what the primary has against what was acknowledged, again and again. */
+/** Periodically verifies that the primary has every acknowledged row. */
 async function check(live: Live): Promise<void> {
   const { demo: { cluster, writer }, ending: { signal } } = live;
   while (!signal.aborted) {
@@ -153,7 +153,7 @@ async function check(live: Live): Promise<void> {
         live.lost = (await verify(connection, ledger)).lost;
       }
     } catch {
-      // A primary that is lost meanwhile has said nothing about the rows.
+      // The primary failed during the check. Keep the previous result.
     } finally {
       connection?.close();
     }
@@ -164,22 +164,22 @@ async function check(live: Live): Promise<void> {
 async function obey(live: Live): Promise<void> {
   for await (const action of readActions(live.io, live.ending.signal)) {
     if (action === "quit") return live.ending.abort();
-    // A key that is pressed while something is done would be about what was there before.
+    // Ignore keys during an action: the user pressed them with an outdated screen.
     if (live.acting !== null) continue;
     live.acting = perform(live, action);
     if (!live.io.inIsTerminal) await live.acting;
   }
-  // Nobody can type any more: a signal ends it.
+  // The input has ended, so wait for a signal.
   await new Promise<void>((resolve) =>
     live.ending.signal.addEventListener("abort", () => resolve())
   );
 }
 
 /**
- * Shows a demo, and does what a person asks for, until it is told to end.
+ * Runs the interactive demo until the user quits or interrupts it.
  *
  * @param demo The demo.
- * @param io The world.
+ * @param io The process's I/O.
  * @param signal Ctrl-C.
  * @returns The exit code.
  */

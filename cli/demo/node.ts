@@ -14,49 +14,49 @@ export interface NodePorts {
 /** How many ports a node needs. */
 export const PORTS_PER_NODE = 5;
 
-/** What has been done to a node. */
+/** The state of a node's processes. */
 export type Condition = "running" | "frozen" | "killed" | "ended";
 
-/** A node of the demo: a process of this very program, and its PostgreSQL. */
+/** A demo node: a pgraft process and its PostgreSQL. */
 export interface DemoNode {
   readonly id: number;
   readonly ports: NodePorts;
-  /** The socket of its PostgreSQL, over which this process's user comes in. */
+  /** PostgreSQL's Unix socket, which admits this process's user. */
   readonly socket: string;
-  /** Asks its API, over the socket that needs no token. */
+  /** Calls the node's API over its Unix socket, which needs no token. */
   ask(path: string, init: RequestInit): Promise<Response>;
   condition(): Condition;
-  /** Starts it, or starts it again. */
+  /** Starts or restarts the node. */
   start(): void;
-  /** Ends agent, guard and PostgreSQL at once, as a loss of power does. */
+  /** Kills the agent, the guard and PostgreSQL at once, as a power failure does. */
   kill(): Promise<void>;
-  /** Stops their clocks: no connection breaks, nothing is answered. */
+  /** Suspends the agent and PostgreSQL with SIGSTOP. Connections stay open but get no response. */
   freeze(): void;
-  /** Lets what is frozen go on. */
+  /** Resumes a frozen node. */
   thaw(): void;
-  /** Ends it in order, PostgreSQL too; resolves when its process has ended. */
+  /** Shuts down the node and PostgreSQL cleanly. Resolves when the process has exited. */
   stop(): Promise<void>;
-  /** The last lines that it wrote. */
+  /** Returns the last lines of the node's log. */
   lastLines(count: number): Promise<string>;
 }
 
-/** What a node is made of. */
+/** Options of {@linkcode createDemoNode}. */
 export interface NodeOptions {
   readonly id: number;
   readonly ports: NodePorts;
-  /** Its directory is made in there. */
+  /** The parent of the node's directory. */
   readonly root: string;
   /** Its configuration file. */
   readonly config: string;
 }
 
-/** A shell puts the log in place, and becomes the node. */
+/** The shell redirects output to the log file, then execs the node. */
 const START_SCRIPT = 'log=$1; shift; exec "$@" </dev/null >>"$log" 2>&1';
-/** How long a node may take to stop in order before it is killed. */
+/** How long a clean shutdown may take before the node is killed. */
 const STOP_TIMEOUT_MS = 10_000;
 
 /**
- * Says how this program is started.
+ * Returns the command line that starts this program.
  *
  * @returns The program and its first arguments.
  */
@@ -67,7 +67,7 @@ export function ownCommand(): string[] {
   ];
 }
 
-/** What a person has set for a node of their own is none of the demo's. */
+/** Removes the user's PGRAFT_* variables, which are not meant for demo nodes. */
 function nodeEnvironment(): Record<string, string> {
   const entries = Object.entries(Deno.env.toObject()).filter(([name]) =>
     !name.startsWith("PGRAFT_")
@@ -92,7 +92,7 @@ function spawn(log: string, config: string): Deno.ChildProcess {
     stdin: "null",
     stdout: "null",
     stderr: "null",
-    // Ctrl-C is for the demo, which stops its nodes in order.
+    // Only the demo gets Ctrl-C. It then stops its nodes cleanly.
     detached: true,
   }).spawn();
 }
@@ -105,9 +105,9 @@ function askerOf(socket: string): DemoNode["ask"] {
 }
 
 /**
- * Makes a node, which does not run yet.
+ * Creates a node without starting it.
  *
- * @param options What it is made of.
+ * @param options The node's ID, ports and paths.
  * @returns The node.
  */
 export function createDemoNode(
@@ -168,7 +168,7 @@ export function createDemoNode(
     freeze: () => {
       if (child === null) return;
       condition = "frozen";
-      // The agent first: it must not see its PostgreSQL stand still.
+      // Freeze the agent first, so that it does not see PostgreSQL hang.
       signalTo(child.pid, "SIGSTOP");
       signalAll(servers, "SIGSTOP");
     },

@@ -1,16 +1,16 @@
 import { dirname, join } from "node:path";
 import { beginningOf, processesOf, signalTo } from "./processes.ts";
 
-/** What every demo's directory begins with. */
+/** The name prefix of demo directories. */
 const PREFIX = "pgraft-demo-";
-/** Says which process the directory belongs to. */
+/** Holds the PID and start time of the process that owns the directory. */
 const OWNER_FILE = "demo.pid";
 const PUBLIC_SOCKETS = "/var/run/postgresql";
 const END_TIMEOUT_MS = 10_000;
 const POLL_MS = 20;
 
 /**
- * Makes a directory for a demo. PostgreSQL's user must come through it where this process is root.
+ * Creates a temporary directory for a demo. Under root, PostgreSQL's user needs permission to traverse it.
  *
  * @returns Its real path.
  */
@@ -33,16 +33,16 @@ async function isLeftBehind(root: string): Promise<boolean> {
     const [pid, beginning] = text.trim().split(" ");
     return beginningOf(Number(pid)) !== beginning;
   } catch {
-    // One that is just being made or removed.
+    // The directory is being created or removed.
     return false;
   }
 }
 
 /**
- * Clears away what demos left that were killed before they could.
+ * Removes the directories and processes left by killed demos.
  *
- * @param beside A directory of a demo.
- * @returns The directories that are gone now.
+ * @param beside This demo's directory. Its siblings are checked.
+ * @returns The removed directories.
  */
 export async function sweepPlaces(beside: string): Promise<string[]> {
   const parent = dirname(beside);
@@ -57,7 +57,7 @@ export async function sweepPlaces(beside: string): Promise<string[]> {
   return swept;
 }
 
-/** A server that was killed leaves its sockets where others' are as well. */
+/** Removes the sockets that killed servers left in the shared socket directory. */
 async function removeSockets(root: string): Promise<void> {
   try {
     for await (const { name } of Deno.readDir(PUBLIC_SOCKETS)) {
@@ -76,7 +76,7 @@ async function removeSockets(root: string): Promise<void> {
 }
 
 /**
- * Ends every process of a demo's directory and removes it.
+ * Kills every process of a demo and removes its directory.
  *
  * @param root The directory.
  * @throws {Error} When a process does not end.

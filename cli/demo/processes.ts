@@ -5,7 +5,7 @@ function pids(): number[] {
     .filter((pid) => Number.isInteger(pid) && pid !== Deno.pid);
 }
 
-/** Reads something of a process; null when it is gone, or somebody else's. */
+/** Reads from /proc. Returns null if the process has exited or belongs to another user. */
 function orNull<T>(read: () => T): T | null {
   try {
     return read();
@@ -19,10 +19,10 @@ function isWithin(path: string | null, directory: string): boolean {
 }
 
 /**
- * Says when a process began, by the kernel's count: with its id that names it for ever.
+ * Returns a process's start time. Together with the PID it identifies the process.
  *
  * @param pid The process.
- * @returns The count; null when it is gone, or has ended and is not cleared away.
+ * @returns The start time in ticks, or null if the process is gone or a zombie.
  */
 export function beginningOf(pid: number): string | null {
   const stat = statOf(pid);
@@ -30,7 +30,7 @@ export function beginningOf(pid: number): string | null {
 }
 
 /**
- * Finds the processes that work in a directory or below it, as PostgreSQL's do.
+ * Finds the processes whose working directory is in or below a directory, as PostgreSQL's is.
  *
  * @param directory The directory, by its real path.
  * @returns Their ids.
@@ -42,11 +42,10 @@ export function processesIn(directory: string): number[] {
 }
 
 /**
- * Finds the processes that belong to a directory: those that work in it, and those that have it in their
- * arguments, as nodes and their guards do.
+ * Finds the processes that use a directory as their working directory, or in an argument as nodes and guards do.
  *
  * @param directory The directory, by its real path.
- * @returns Their ids; this process is none of them.
+ * @returns The PIDs, excluding this process.
  */
 export function processesOf(directory: string): number[] {
   const naming = pids().filter((pid) => {
@@ -57,7 +56,7 @@ export function processesOf(directory: string): number[] {
   return [...new Set([...processesIn(directory), ...naming])];
 }
 
-/** Sends a signal; that the process is gone is fine. */
+/** Sends a signal, ignoring a process that has already exited. */
 export function signalTo(pid: number, signal: Deno.Signal): void {
   try {
     Deno.kill(pid, signal);
@@ -67,7 +66,7 @@ export function signalTo(pid: number, signal: Deno.Signal): void {
   }
 }
 
-/** Sends a signal to all that `find` finds, until it finds no other: none that is forked meanwhile is missed. */
+/** Signals the processes that `find` returns until it returns no new one, so that no new fork is missed. */
 export function signalAll(find: () => number[], signal: Deno.Signal): void {
   const told = new Set<number>();
   let left = find();

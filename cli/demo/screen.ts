@@ -12,17 +12,17 @@ export interface ShownNode {
   readonly ports: Pick<NodePorts, "postgres">;
 }
 
-/** Something that was done to the cluster, and what it cost. */
+/** An action on the cluster, and the write gap that it caused. */
 export interface ShownEvent {
   /** Such as `node 1 was killed`. */
   readonly what: string;
   /** The longest time without an acknowledged row since then. */
   readonly gapMs: number;
-  /** What came of it; empty while nothing has. */
+  /** The outcome; empty until it is known. */
   readonly outcome: string;
 }
 
-/** All that a demo shows. */
+/** The data on the demo's screen. */
 export interface Picture {
   readonly programs: string;
   readonly root: string;
@@ -31,14 +31,14 @@ export interface Picture {
   readonly view: ClusterView | null;
   readonly acknowledged: number;
   readonly silentMs: number;
-  /** How many acknowledged rows were missing when it was looked last; null before. */
+  /** The number of acknowledged rows missing at the last check; null before the first check. */
   readonly lost: number | null;
   readonly events: readonly ShownEvent[];
-  /** What is to be said now; empty for nothing. */
+  /** A message for the user. May be empty. */
   readonly note: string;
 }
 
-/** What a person can do. */
+/** The user's actions and their keys. */
 export const COMMANDS = [
   { key: "k", word: "kill", help: "kill the primary's node" },
   { key: "f", word: "freeze", help: "freeze it" },
@@ -51,7 +51,7 @@ export const COMMANDS = [
 /** One of {@linkcode COMMANDS}, by its word. */
 export type Action = typeof COMMANDS[number]["word"];
 
-/** A pause between two rows is no silence. */
+/** A shorter pause between two rows is not shown as an outage. */
 const SILENT_FROM_MS = 300;
 const MAX_EVENTS = 5;
 const CONDITION_STYLES: Readonly<Record<Condition, Style>> = {
@@ -61,17 +61,17 @@ const CONDITION_STYLES: Readonly<Record<Condition, Style>> = {
   ended: "red",
 };
 
-/** Shows a time: `0.23 s`. */
+/** Formats a duration: `0.23 s`. */
 export function seconds(ms: number): string {
   return `${(ms / 1000).toFixed(2)} s`;
 }
 
 /**
- * Makes the string by which clients find the primary, wherever it is.
+ * Builds a multi-host connection string that selects the primary.
  *
  * @param nodes The nodes.
  * @param password The demo's password.
- * @returns An URI for libpq.
+ * @returns A URI for libpq.
  */
 export function connectionString(
   nodes: readonly Pick<ShownNode, "ports">[],
@@ -122,7 +122,7 @@ function writeLine(
   return `A client writes: ${acknowledged} rows acknowledged, ${checked}${now}`;
 }
 
-/** What a person who has broken too much should know. */
+/** Warns when no majority of nodes is running. */
 function quorumLines(
   nodes: readonly ShownNode[],
   paint: ReturnType<typeof painter>,
@@ -134,17 +134,17 @@ function quorumLines(
   return [paint("yellow", text)];
 }
 
-/** Shows what was done and what it cost, on a line. */
+/** Formats an action and its write gap as one line. */
 export function eventLine({ what, gapMs, outcome }: ShownEvent): string {
   const end = outcome === "" ? "" : `; ${outcome}`;
   return `${what}: ${seconds(gapMs)} without writes${end}`;
 }
 
 /**
- * Shows a demo.
+ * Renders the demo's screen.
  *
- * @param picture What there is to show.
- * @param paint Colours text, or leaves it.
+ * @param picture The data to show.
+ * @param paint Applies styles.
  * @returns The lines.
  */
 export function pictureLines(
@@ -183,11 +183,11 @@ export function pictureLines(
 }
 
 /**
- * Keeps as many lines as fit on a terminal: one that scrolls cannot be redrawn in place.
+ * Truncates the output to the terminal's height, because a screen that scrolls cannot be redrawn in place.
  *
- * @param lines The lines; those that are wider than the terminal take several of its own.
+ * @param lines The lines. A line wider than the terminal takes several rows.
  * @param size The terminal.
- * @returns The first of them.
+ * @returns The leading lines that fit.
  */
 export function fitting(
   lines: readonly string[],

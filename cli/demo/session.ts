@@ -11,39 +11,39 @@ import { makePlace, removePlace, sweepPlaces } from "./place.ts";
 import { processesOf, signalAll } from "./processes.ts";
 import { startWriter, type Writer } from "./writer.ts";
 
-/** A demo that runs. */
+/** A running demo. */
 export interface Demo {
   readonly root: string;
   readonly cluster: DemoCluster;
   readonly writer: Writer;
-  /** What PostgreSQL it is, for people: `PostgreSQL 18.4 from npm`. */
+  /** The description of the binaries, such as `PostgreSQL 18.4 from npm`. */
   readonly programs: string;
   /** From the start of the nodes until a row was written. */
   readonly writableMs: number;
 }
 
-/** How a demo is made. */
+/** Options of {@linkcode withDemo}. */
 export interface DemoOptions {
-  /** The major version; null for the newest that is there. */
+  /** The major version; null for the newest available. */
   readonly major: number | null;
-  /** Takes a line before each slow step. */
+  /** Prints a progress line before each slow step. */
   readonly say: (line: string) => Promise<void>;
-  /** Ends everything in order. */
+  /** Requests a clean shutdown. */
   readonly signal: AbortSignal;
-  /** Ends everything at once. */
+  /** Kills all processes at once. */
   readonly hurry: AbortSignal;
 }
 
-/** Bounds of a start on a slow machine; none is a measure of it. */
+/** Generous timeouts for a slow machine, not expected durations. */
 const FOUND_TIMEOUT_MS = 60_000;
 const FIRST_ROW_TIMEOUT_MS = 30_000;
 const POLL_MS = 10;
 
 const USER = "postgres";
-/** Good enough where nothing is worth anything, and there on every machine. */
+/** This user exists on every machine, and is good enough for throwaway data. */
 const FALLBACK_USER = "nobody";
 
-/** As whom root lets the nodes run; null where this process is an ordinary user's. */
+/** Returns the user that the nodes run as under root; null if this process is not root. */
 function demoAccount(): Account | null {
   if (Deno.uid() !== 0) return null;
   const account = findAccount(USER) ?? findAccount(FALLBACK_USER);
@@ -57,7 +57,7 @@ async function findPrograms(
   root: string,
   { major, say }: DemoOptions,
 ): Promise<{ programs: Programs; words: string }> {
-  // Only here, so that no other command waits for all of this to be loaded.
+  // Imported lazily, so that other commands start faster.
   const { sharePostgres } = await import("../../server/ha/mod.ts");
   const lines: Promise<void>[] = [];
   const found = await sharePostgres({
@@ -132,10 +132,10 @@ async function stopNodes({ nodes }: DemoCluster): Promise<void> {
 }
 
 /**
- * Runs something with a demo, and clears all of it away afterwards, whatever happens.
+ * Starts a demo, calls `run`, and always cleans up afterwards.
  *
- * @param options How it is made.
- * @param run What is done with it.
+ * @param options The version, progress output and signals.
+ * @param run Uses the running demo.
  * @returns What `run` returns.
  */
 export async function withDemo<T>(

@@ -1,7 +1,7 @@
 import { numberAt, type Shape, shape, shapesAt, textAt } from "../ctl/shape.ts";
 import type { DemoNode } from "./node.ts";
 
-/** What a node says of one member. */
+/** A member's status, from `/v1/cluster`. */
 export interface MemberView {
   readonly id: number;
   readonly role: string;
@@ -12,7 +12,7 @@ export interface MemberView {
   readonly lagBytes: number | null;
 }
 
-/** What a node says of its cluster. */
+/** The cluster status as one node reports it. */
 export interface ClusterView {
   readonly term: number;
   readonly hasQuorum: boolean;
@@ -36,7 +36,7 @@ function memberOf(member: Shape): MemberView {
   };
 }
 
-/** Reads `/v1/cluster`. */
+/** Parses the response of `/v1/cluster`. */
 export function clusterOf(body: unknown): ClusterView {
   const cluster = shape(body);
   const primary = shape(cluster["primary"]);
@@ -66,10 +66,10 @@ async function ask(node: DemoNode): Promise<ClusterView | null> {
 }
 
 /**
- * Asks all nodes for the picture that they have, and takes that of one with a leader.
+ * Queries all running nodes for the cluster status. Prefers a node with quorum, then the highest term.
  *
  * @param nodes The nodes.
- * @returns The newest picture; null when no node answers.
+ * @returns The status, or null if no node responds.
  */
 export async function look(
   nodes: readonly DemoNode[],

@@ -11,32 +11,31 @@ const CONNECT_TIMEOUT_MS = 250;
 const STATEMENT_TIMEOUT_MS = 500;
 const BETWEEN_ROWS_MS = 10;
 const BETWEEN_TRIES_MS = 25;
-/** More than a person can cause; the writer ends when it does not know of so many rows. */
+/** The writer stops after this many inserts with an unknown outcome. A user cannot cause that many. */
 const MAX_DOUBTFUL = 10_000;
 
-/** What the writer has seen. */
+/** The writer's record of its inserts. */
 export interface Ledger {
   /** How many rows the database has acknowledged. */
   readonly acknowledged: number;
-  /** The last number whose outcome is known; every number is tried once. */
+  /** The number of the last finished insert. Each number is tried once. */
   readonly last: number;
-  /** The numbers whose rows may be there or not: the answer was an error, or never came. */
+  /** The numbers with an unknown outcome: the insert failed or timed out. */
   readonly doubtful: readonly number[];
   /** How long ago the last acknowledgement came. */
   readonly silentMs: number;
 }
 
-/** A client that inserts one row after the other, and remembers what it was told. */
+/** A client that inserts rows one at a time and records the outcomes. */
 export interface Writer {
-  /** What it has seen. */
   ledger(): Ledger;
-  /** Begins to measure anew. */
+  /** Starts a new measurement. */
   mark(): void;
-  /** The longest time without an acknowledged row since the mark, the one that goes on included. */
+  /** The longest time without an acknowledged row since the mark, including the current gap. */
   gapMs(): number;
   /** How many rows were acknowledged since the mark. */
   sinceMark(): number;
-  /** Ends it; what is under way is waited for. */
+  /** Stops the writer after the insert in progress. */
   stop(): Promise<void>;
 }
 
@@ -104,7 +103,7 @@ async function write(state: State): Promise<void> {
 /**
  * Starts to write.
  *
- * @param targets The servers, of which one takes writes at a time.
+ * @param targets All servers. The writer finds the primary among them.
  * @returns The writer.
  */
 export function startWriter(targets: readonly Target[]): Writer {
@@ -140,22 +139,22 @@ export function startWriter(targets: readonly Target[]): Writer {
   };
 }
 
-/** What is wrong with a table. */
+/** The result of verifying the table. */
 export interface Verdict {
-  /** How many rows were acknowledged and are not there. */
+  /** The number of acknowledged rows that are missing. */
   readonly lost: number;
-  /** How many stand there more often than once. */
+  /** The number of duplicate rows. */
   readonly twice: number;
 }
 
 const VERIFY_TIMEOUT_MS = 30_000;
 
 /**
- * Holds a server's table against what the writer was told.
+ * Compares a server's table with the writer's record.
  *
  * @param connection A session with the server.
- * @param ledger What the writer had seen before the call.
- * @returns What is wrong.
+ * @param ledger The writer's record, taken before this call.
+ * @returns The counts of lost and duplicate rows.
  */
 export async function verify(
   connection: Connection,

@@ -38,8 +38,8 @@ import {
 } from "./standby_steps.ts";
 
 /**
- * Does one step to its end. What it throws is a failure of this step, to be tried again or done
- * differently when the next look has shown what is there.
+ * Executes one step. An exception means that the step failed: the agent observes again, then retries or plans another
+ * step.
  */
 export async function act(body: Body, step: Step): Promise<void> {
   switch (step.kind) {
@@ -131,7 +131,7 @@ async function actOnReign(body: Body, step: ReignStep): Promise<void> {
   }
 }
 
-/** The news of a promotion need not wait for the next look. */
+/** Promotes, and announces the promotion without waiting for the next observation. */
 async function promoteAndTell(body: Body, timeline: Timeline): Promise<void> {
   await promote(body, timeline);
   await Promise.all([

@@ -36,15 +36,15 @@ import {
   undoDrift,
 } from "./upkeep.ts";
 
-/** How often it tells the others while a step takes long. */
+/** The interval between reports during a long step. */
 const STEP_REPORT_MS = 200;
-/** How long it waits after a step that failed; doubles with each failure. */
+/** The delay after a failed step. It doubles with each failure. */
 const FIRST_RETRY_MS = 50;
 const MAX_RETRY_MS = 2000;
-/** Steps after which the last look still holds, but for what this process knows itself. */
+/** Steps that leave the last observation valid, except for changes that the agent itself tracks. */
 const KEEP_LOOK: ReadonlySet<Step["kind"]> = new Set([
   ...KEEPS_VIEW,
-  // These look themselves when they are done.
+  // These steps refresh the observation themselves.
   "promote",
   "announce_promotion",
   "barrier",
@@ -52,7 +52,7 @@ const KEEP_LOOK: ReadonlySet<Step["kind"]> = new Set([
   "propose",
 ]);
 
-/** Steps that only begin something. */
+/** Steps that only start a background job. */
 const IS_JOB: ReadonlySet<Step["kind"]> = new Set([
   "initialize",
   "adopt",
@@ -60,21 +60,21 @@ const IS_JOB: ReadonlySet<Step["kind"]> = new Set([
   "rewind",
 ]);
 
-/** How long a founder that failed is passed over, and says why, unless it is the only one. */
+/** How long a failed founder reports its failure and is skipped, unless it is the only candidate. */
 const FOUNDING_FAILED_MS = 30_000;
 
-/** How long a look counts as one of now. */
+/** How long an observation counts as current. */
 const YOUNG_MS = 5;
-/** How long a stop waits for what is under way. */
+/** How long a stop waits for running work. */
 const STOP_TIMEOUT_MS = 2000;
-/** How long a node that waits does not say so again. */
+/** The interval between repeated log lines about waiting for a leader. */
 const TELL_INTERVAL_MS = 60_000;
 
 /**
- * Starts the agent of this node's PostgreSQL: it brings it to the replicated state, step by step, and
- * tells all members what it sees.
+ * Starts the agent. It reconciles the local PostgreSQL with the replicated state, step by step, and reports its
+ * observations to all members.
  *
- * @param options The node, its PostgreSQL, and how it reaches the others.
+ * @param options The node, its PostgreSQL, and its interface to the cluster.
  * @returns The agent.
  */
 export async function startAgent(options: AgentOptions): Promise<Agent> {
@@ -86,10 +86,10 @@ export async function startAgent(options: AgentOptions): Promise<Agent> {
   body.lettingIn.inForce = await instance.acceptedRules();
   const files = await readFiles(directory);
   body.files = files ?? body.files;
-  // An earlier version's files let in, and name, another role.
+  // Files written by an earlier version admit and use another replication role.
   if (files) body.login = "";
   if (files?.hba === "closed") {
-    // It may have ended before the server was told, and before all sessions had ended.
+    // The previous agent may have exited before the reload, or before all sessions had ended.
     body.rendered = { ...body.rendered, hba: "closing" };
   }
   instance.onConnectionLost(() => body.waker.poke());
@@ -147,7 +147,7 @@ async function run(body: Body): Promise<void> {
   }
 }
 
-/** What is applied at the start may be long past: nothing is done on it (R15). */
+/** Waits for a read-index. The state applied at startup may be outdated, so the agent must not act on it (R15). */
 async function confirm(body: Body): Promise<void> {
   const { ports, log, clock } = body.options;
   let toldAtMs = -Infinity;
@@ -168,8 +168,8 @@ async function confirm(body: Body): Promise<void> {
 }
 
 /**
- * Without a quorum nothing may be concluded from the state, but a primary that was left running is looked
- * after: it gets a guard, and is closed when nobody acknowledges any more (R8, R28).
+ * Without a quorum the state cannot be trusted, but a primary that was left running is still supervised. It gets a
+ * guard, and is fenced when no standby confirms commits (R8, R28).
  */
 async function watchAlone(body: Body): Promise<void> {
   try {
@@ -211,14 +211,14 @@ async function turn(body: Body): Promise<void> {
     await keepNextStartClosed(body);
     await reloadAsWished(body);
     turnLog(body);
-    // Last: it may stop the server, which all others have just seen.
+    // Run tasks last: they may stop the server, which the calls above assume is running.
     await keepOrders(body);
     await body.waker.nap(pollMs(body));
     return;
   }
   const startedAtMs = body.options.clock.nowMs();
   if (IS_JOB.has(step.kind) && startedAtMs < body.jobRetryAtMs) {
-    // The others go on to hear of it meanwhile.
+    // Sleep at most one poll interval, so that reports continue.
     const pauseMs = body.jobRetryAtMs - startedAtMs;
     await body.waker.nap(Math.min(pauseMs, pollMs(body)));
     return;
@@ -226,13 +226,13 @@ async function turn(body: Body): Promise<void> {
   await actWhileTelling(body, step);
   const tookMs = body.options.clock.nowMs() - startedAtMs;
   body.options.log("debug", `Did ${step.kind}`, { ms: Math.round(tookMs) });
-  // What a job comes to is known at its end.
+  // A job's outcome is known only when it ends.
   if (!IS_JOB.has(step.kind)) succeeded(body);
   body.isViewGood = KEEP_LOOK.has(step.kind);
   if (!body.isViewGood) body.lookedAtMs = -Infinity;
 }
 
-/** What was rewound is like any other copy once it lets anybody look. */
+/** Records a successful start once PostgreSQL accepts queries. A rewound copy is then consistent. */
 async function noteConsistent(
   body: Body,
   { server }: LocalView,
@@ -246,14 +246,14 @@ async function noteConsistent(
   if (answers && body.saved.rewound > 0) await save(body, { rewound: 0 });
 }
 
-/** A primary that an earlier agent left gets a guard of this one. */
+/** Starts a guard for a primary that an earlier agent left running. */
 async function adopt(body: Body): Promise<void> {
   if (body.view?.server.kind === "primary") await holdGuard(body);
 }
 
 /**
- * The newest look, where nothing but what this process knows can have changed since that matters: right
- * after its own steps, for a moment while it looks all the time, and for a pledge, which needs none.
+ * Returns the last observation if it can be reused: right after a step that keeps it valid, while it is very recent,
+ * or for a pledge, which needs none.
  */
 function recentView(body: Body): LocalView | null {
   const isYoung = body.options.clock.nowMs() - body.lookedAtMs < YOUNG_MS;

@@ -8,7 +8,7 @@ import type { Body } from "./body.ts";
 import { passBarrier } from "./reign_steps.ts";
 import { render } from "./standby_steps.ts";
 
-/** Tells that the database is made; only one founder is believed (R34). */
+/** Proposes the new database as the cluster's. Only one founder is accepted (R34). */
 export async function announceFounding(
   body: Body,
   attempt: number,
@@ -42,7 +42,7 @@ export async function announceFounding(
   }
 }
 
-/** Tells where the new timeline branched off: from there on positions are of this epoch (R14). */
+/** Commits the fork point of the new timeline. Later positions belong to this epoch (R14). */
 export async function announcePromotion(
   body: Body,
   epoch: Epoch,
@@ -65,7 +65,7 @@ export async function announcePromotion(
   if (told.kind === "refused") throw new Error(told.why);
 }
 
-/** The barrier need not wait until the promotion is known; where it does not stand yet it is tried again. */
+/** Tries the barrier while `promoted` is being committed. If it fails, a later step retries. */
 async function tryBarrier(body: Body): Promise<void> {
   const rule = newestRule(body.options.ports.state());
   const isKnown = rule !== null && body.rendered.rule === rule.number &&
@@ -74,7 +74,7 @@ async function tryBarrier(body: Body): Promise<void> {
   await passBarrier(body, rule, false).catch(() => {});
 }
 
-/** Tells that the barrier stands: the reign opens when that is committed (R20). */
+/** Commits `opened` after k standbys hold the barrier commit. PostgreSQL accepts clients only after that (R20). */
 export async function announceOpening(
   body: Body,
   epoch: Epoch,
@@ -98,7 +98,7 @@ export async function announceOpening(
   await openOnce(body, proposed);
 }
 
-/** The file is made ready while the group decides; the server is told of it only when it has. */
+/** Writes the open pg_hba.conf while the proposal is pending, but reloads only after it is committed. */
 async function openOnce(
   body: Body,
   proposed: Promise<CommandResult>,
@@ -111,7 +111,7 @@ async function openOnce(
   body.options.log("info", `Open as primary (epoch ${body.saved.epoch})`);
 }
 
-/** How long nobody could write; null where there was nothing before. */
+/** How long writes were unavailable; null at bootstrap. */
 function gapOf(
   { options: { ports } }: Body,
   epoch: Epoch,

@@ -25,7 +25,7 @@ import type {
 import type { OwnPassword } from "./password_file.ts";
 import type { AgentOptions } from "./ports.ts";
 
-/** Everything that an agent remembers while it lives; what must outlive it is in `saved`. */
+/** The agent's in-memory state. Anything that must survive a restart is in `saved`. */
 export interface Body {
   readonly options: AgentOptions;
   readonly boot: string;
@@ -34,37 +34,37 @@ export interface Body {
   own: OwnPassword;
   /** Whether an operator wants another password for this member's role. */
   mustDraw: boolean;
-  /** By what the server's files have it log in elsewhere; null where nobody knows what they say. */
+  /** The replication password in the server's files; null if unknown. */
   login: string | null;
-  /** As whom members may log in here, and do. */
+  /** The replication roles that may log in, and those that are connected. */
   logins: Logins;
-  /** Ends when what is being saved is. */
+  /** Resolves when the pending save is done. */
   saving: Promise<void>;
   /** How many reports it has sent. */
   sequence: number;
-  /** Whether the state was confirmed in this life (R15). */
+  /** Whether a read-index has confirmed the state since the process started (R15). */
   confirmed: boolean;
   rendered: Rendered;
-  /** What the server's files say, as this process wrote them last. */
+  /** The settings last written to the server's files. */
   files: Files;
   config: AppliedConfig;
-  /** Whether the server has been started and not been seen to answer since. */
+  /** Whether PostgreSQL was started and has not responded yet. */
   isUnproven: boolean;
-  /** The order that is being carried out; 0 for none. */
+  /** The number of the running task; 0 for none. */
   orderNumber: number;
-  /** Whether a promotion is under way during which the server lets nobody in (T30). */
+  /** Whether a promotion with `hot_standby` off is running (T30). */
   isLowering: boolean;
   /** The epoch in which such a promotion failed; 0 for none. */
   loweringFailed: Epoch;
-  /** Whether an operator wants the data to be taken anew. */
+  /** Whether an operator has requested a new clone. */
   mustClone: boolean;
   job: Job | null;
   jobEnded: Promise<void>;
-  /** Ends the job before its time. */
+  /** Aborts the job. */
   jobAbort: AbortController;
-  /** When the job was begun, or its copy last grew. */
+  /** When the job started or last made progress. */
   jobMovedAtMs: number;
-  /** How far the copy is that is being taken; null for none. */
+  /** The progress of the running clone; null for none. */
   copy: CopyProgress | null;
   /** When a job that failed may be begun again. */
   jobRetryAtMs: number;
@@ -79,26 +79,26 @@ export interface Body {
   readonly lettingIn: LettingIn;
   dropEnded: Promise<void>;
   contactEnded: Promise<void>;
-  /** The rule whose barrier stood in this life of the server. */
+  /** The sync rule whose barrier has passed since PostgreSQL started. */
   barrier: number;
   barrierAtMs: number;
   slots: readonly string[];
   checkpointed: number;
-  /** The handover for which a checkpoint is being made; 0 for none. */
+  /** The switchover whose checkpoint is running; 0 for none. */
   checkpointingFor: number;
   checkpointEnded: Promise<void>;
   mayHaveBeenEmpty: boolean;
   rewindFailed: Epoch;
-  /** How often in a row the server could not start from its data; a port that is taken is no such thing. */
+  /** The number of consecutive failed starts. A port in use does not count. */
   failedStarts: number;
   failures: number;
   failure: string;
   guard: (Guard & { readonly graceMs: number }) | null;
-  /** The newest look. */
+  /** The latest observation. */
   view: LocalView | null;
-  /** Ends when the look that was begun last has. */
+  /** Resolves when the latest observation is done. */
   looking: Promise<unknown>;
-  /** Whether that still holds, but for what this process has changed itself. */
+  /** Whether `view` is still valid, except for the agent's own changes. */
   isViewGood: boolean;
   lookedAtMs: number;
   readonly watch: Watch;
@@ -112,27 +112,27 @@ export interface ProvenConfig {
   readonly parameters: Readonly<Record<string, string>>;
 }
 
-/** How far this node's server has the cluster's parameters. */
+/** How far the local PostgreSQL has applied the cluster's parameters. */
 export interface AppliedConfig {
   /** The version that was written for the server last; 0 for this node's own file. */
   readonly version: number;
-  /** What the server has last started with: what is fallen back to; null for nothing that is known. */
+  /** The fallback: the parameters of the last successful start; null if unknown. */
   readonly proven: ProvenConfig | null;
   /** Settings that wait for a restart. */
   readonly pendingRestart: readonly string[];
-  /** Settings that wait for the primary to have less of them (T30). */
+  /** Settings that the primary must lower first (T30). */
   readonly pendingPrimary: readonly string[];
-  /** Whether the server may see it differently by now. */
+  /** Whether this status must be queried again. */
   readonly mustNote: boolean;
-  /** When it was last asked. */
+  /** When this status was last queried. */
   readonly notedAtMs: number;
   /** Why this node does not have the version; null when it has. */
   readonly fault: string | null;
 }
 
-/** Whether clients get in by the users' rules for pg_hba. */
+/** The status of the user's pg_hba rules. */
 export interface LettingIn {
-  /** Whether PostgreSQL is being asked about them. */
+  /** Whether a check is running. */
   isAsking: boolean;
   /** The version of the configuration whose rules PostgreSQL has parsed last; null before the first. */
   checkedVersion: number | null;
@@ -140,11 +140,11 @@ export interface LettingIn {
   retryAtMs: number;
   /** The rules by which the server admits clients; null until PostgreSQL has accepted a set. */
   inForce: HbaRuleSet | null;
-  /** Whether the server may not have read yet those that count. */
+  /** Whether PostgreSQL must still reload the accepted rules. */
   mustReload: boolean;
-  /** Why those that are wanted do not count; null while they do. */
+  /** Why the configured rules were rejected; null if they were not. */
   refused: RulesFault | null;
-  /** Why the server can't read its file of rules; null while it can. */
+  /** Why PostgreSQL cannot parse pg_hba.conf; null if it can. */
   unread: string | null;
   /** The password of the role that checks logins; null until this primary has set one. */
   password: string | null;
@@ -153,14 +153,14 @@ export interface LettingIn {
   loginCheckAtMs: number;
 }
 
-/** What the server's files say. */
+/** The variable settings in the server's files. */
 export interface Files {
   readonly upstream: Upstream | null;
   readonly names: string;
   readonly hba: "closed" | "open";
 }
 
-/** Times on this node's own clock, by which it tells how long something has lasted. */
+/** Observations with times on the local clock, used to measure how long a condition has lasted. */
 export interface Watch {
   leaderSeenAtMs: number;
   isAskingForContact: boolean;
@@ -175,17 +175,17 @@ export interface Watch {
   rule: number;
   ruleSinceMs: number;
   lostSinceMs: number | null;
-  /** What was last seen of the upstream, and since when it is the same. */
+  /** The last observed upstream activity, and when it happened. */
   heard: string;
   heardAtMs: number;
-  /** When it was last looked at. */
+  /** When the upstream activity was last checked. */
   listenedAtMs: number;
-  /** Where replay stood at the last look, to see whether it moves (R13). */
+  /** The replay LSN at the last observation, to detect progress (R13). */
   replayLsn: number;
   replayWaited: boolean;
   /** Since when replay is paused; null while it goes on. */
   replayPausedSinceMs: number | null;
-  /** What is wrong with the users' rules for pg_hba, as last told; null for nothing. */
+  /** The last logged pg_hba error; null for none. */
   hbaFault: string | null;
   readonly absentSinceMs: Map<MemberId, number>;
   hungSinceMs: number | null;
@@ -193,40 +193,40 @@ export interface Watch {
   heardPid: number;
   /** Since when the primary's agent is lost; null while it is not. */
   alarmSinceMs: number | null;
-  /** The timeline on which the log ends, as its files say, and the end that this was asked for. */
+  /** The cached timeline of the WAL segment that holds `endLsn`. */
   timeline: { readonly endLsn: Lsn; readonly timeline: number };
   probeLsn: number;
   probedAtMs: number;
-  /** When a write of the last reign was last known to be acknowledged. */
+  /** When a write of the last epoch was last known to be acknowledged. */
   lastWriteAtMs: number;
   failing: PrimaryServer["failing"];
   followedAtMs: number;
-  /** From where on this server has all of the write-ahead log, and when that was looked at. */
+  /** The oldest LSN of contiguous local WAL, and when it was checked. */
   oldestLog: { readonly lsn: Lsn | null; readonly lookedAtMs: number };
-  /** Owned settings that differ, and where the log was (R27). */
+  /** Owned settings that have drifted, and the LSN at that time (R27). */
   drift: { readonly drift: readonly Drift[]; readonly lsn: Lsn };
   /** When the files were last written: until a reload has come about, settings may differ. */
   renderedAtMs: number;
-  /** When the server's log was last looked at; infinite while it is. */
+  /** When the server log was last checked for rotation; infinite during a check. */
   logTurnedAtMs: number;
-  /** When the files of the next start were last looked at. */
+  /** When the files for the next start were last checked. */
   closedAtMs: number;
   /** When the server last read its configuration files, by its own clock. */
   loadedAt: string;
-  /** Where the log was when they were last seen right. */
+  /** The LSN at which the owned settings were last seen correct. */
   driftFromLsn: Lsn;
 }
 
-/** Wakes a loop that naps, also when that happens before the nap. */
+/** Wakes a sleeping loop. A wake-up before the sleep is not lost. */
 export interface Waker {
   poke(): void;
-  /** Resolves after a poke since the last nap, or after a time. */
+  /** Resolves on a wake-up since the last sleep, or after the timeout. */
   nap(timeoutMs: number): Promise<void>;
-  /** Whether the loop naps, and therefore does nothing. */
+  /** Whether the loop is sleeping. */
   isNapping(): boolean;
 }
 
-/** Makes what an agent remembers at its start. */
+/** Creates the agent's initial state. */
 export function createBody(
   options: AgentOptions,
   saved: Saved,
@@ -313,10 +313,9 @@ function createLettingIn(): LettingIn {
   };
 }
 
-/** Nobody has looked which log this server has. */
+/** The oldest WAL has not been determined yet. */
 export const NO_LOG: Watch["oldestLog"] = { lsn: null, lookedAtMs: -Infinity };
 
-/** What is watched, as of a start. */
 function createWatch(nowMs: number): Watch {
   return {
     leaderSeenAtMs: nowMs,

@@ -6,10 +6,10 @@ import { writeProven } from "./proven_file.ts";
 /** How long a question about the configuration may take. */
 const ASK_TIMEOUT_MS = 2000;
 
-/** How often a server is asked again that waits for its primary to have less of a setting. */
+/** The interval between checks while a standby waits for its primary to lower a setting. */
 const NOTE_INTERVAL_MS = 1000;
 
-/** Has the server's files say what the cluster's configuration says; a server that runs is told to read them. */
+/** Writes the cluster's configuration to the server's files, and reloads a running server. */
 export async function keepConfigured(body: Body): Promise<void> {
   const newest = newestConfig(body.options.ports.state());
   if (!newest || body.job !== null) return;
@@ -45,7 +45,7 @@ function isNoteDue(body: Body): boolean {
     sinceMs >= NOTE_INTERVAL_MS;
 }
 
-/** This node's file counts at the founding only, which whoever edits it later should know. */
+/** Warns if the node's file differs from the cluster's parameters: the file applies only at bootstrap. */
 function warnOfFile(
   { options: { parameters, log } }: Body,
   { parameters: inForce }: ConfigVersion,
@@ -62,7 +62,7 @@ function warnOfFile(
   );
 }
 
-/** Takes the version in force before a server is started, so that it starts with no older one. */
+/** Writes the current configuration version before a start. */
 export async function configureStart(body: Body): Promise<void> {
   const newest = newestConfig(body.options.ports.state());
   if (!newest || newest.version === body.config.version) return;
@@ -70,7 +70,7 @@ export async function configureStart(body: Body): Promise<void> {
   body.config = { ...body.config, version: newest.version, fault: null };
 }
 
-/** Asks the server what it made of its files. */
+/** Queries which settings are pending or were rejected. */
 export async function noteConfiguration(body: Body): Promise<void> {
   const { instance, log, clock } = body.options;
   const before = body.config;
@@ -97,7 +97,7 @@ export async function noteConfiguration(body: Body): Promise<void> {
   }
 }
 
-/** Has the server be asked again, since it was started anew. */
+/** Resets the configuration status after a start. */
 export function forgetNoted(body: Body): void {
   body.config = {
     ...body.config,
@@ -108,7 +108,7 @@ export function forgetNoted(body: Body): void {
   };
 }
 
-/** The server has come up with the version: from now on that is what is fallen back to. */
+/** Saves the version that PostgreSQL has started with as the new fallback. */
 export async function proveConfiguration(body: Body): Promise<void> {
   const { ports, directory } = body.options;
   const { config } = body;
@@ -124,8 +124,8 @@ export async function proveConfiguration(body: Body): Promise<void> {
 }
 
 /**
- * After a start that failed: goes back to parameters that the server has started with, so that a value it
- * can't start with costs a restart and not the node. Returns whether there was anything to go back to.
+ * After a failed start, reverts to the last working parameters, so that a bad value costs a restart and not the node.
+ * Returns whether there was a fallback.
  */
 export async function fallBack(body: Body, why: string): Promise<boolean> {
   const { proven, version, fault } = body.config;

@@ -4,8 +4,8 @@ import type { Files } from "./body.ts";
 const FILE = "files.json";
 
 /**
- * Keeps what the server's files say, for an agent that takes a running server over. Nothing rests on it
- * after a crash of the machine, when the server has ended too and is started with files made anew.
+ * Saves the rendered settings for an agent that takes over a running server. No fsync is needed: after a machine
+ * crash the server starts with newly written files.
  */
 export async function keepFiles(
   directory: string,
@@ -16,7 +16,7 @@ export async function keepFiles(
   });
 }
 
-/** Reads what {@linkcode keepFiles} kept; null where there is nothing that can be read. */
+/** Reads the file of {@linkcode keepFiles}; null if it is missing or invalid. */
 export async function readFiles(directory: string): Promise<Files | null> {
   try {
     return JSON.parse(await Deno.readTextFile(join(directory, FILE)));

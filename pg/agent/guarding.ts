@@ -1,8 +1,8 @@
 import type { Body } from "./body.ts";
 
 /**
- * Has a guard stop PostgreSQL when this process dies and no other takes over in time (R8). In mode `off`
- * others take over by time alone, so there is less of it (R30).
+ * Starts a guard that stops PostgreSQL if the agent dies and is not replaced in time (R8). In mode `off` failover
+ * relies on time alone, so the grace period is shorter (R30).
  */
 export async function holdGuard(body: Body): Promise<void> {
   const { instance, agentGraceMs, electionTimeoutMs, ports } = body.options;
@@ -10,7 +10,7 @@ export async function holdGuard(body: Body): Promise<void> {
     ? Math.min(agentGraceMs, electionTimeoutMs)
     : agentGraceMs;
   if (body.guard?.graceMs === graceMs) return;
-  // The new one takes over from the old before that is let go.
+  // Start the new guard before releasing the old one.
   const former = body.guard;
   body.guard = { graceMs, ...await instance.startGuard({ graceMs }) };
   await former?.release();

@@ -5,8 +5,8 @@ import type { Body } from "./body.ts";
 const CHECKPOINT_TIMEOUT_MS = 120_000;
 
 /**
- * Makes the checkpoint before a switchover (R32), beside the loop: meanwhile a rule may have to be followed, or the
- * primary to close itself (R6, R28, R30).
+ * Runs the checkpoint before a switchover (R32) in the background. Meanwhile the loop may have to apply a sync rule
+ * or fence the primary (R6, R28, R30).
  *
  * @param body The agent of the primary.
  * @param handover Which switchover.

@@ -1,20 +1,21 @@
 import type { Watch } from "./body.ts";
 
-/** What a look has found out about the stream from the upstream. */
+/** An observation of the walreceiver's activity. */
 export interface Sign {
-  /** What changes with every message. */
+  /** A value that changes with every message. */
   readonly heard: string;
   /** How long ago the last message came, by the server's clock, which may jump. */
   readonly agoMs: number;
 }
 
 /**
- * Notes when the upstream was heard: the server knows, and it was since the last look at it, whatever clocks do.
+ * Records when the upstream last sent a message. PostgreSQL's clock may jump, so the time is clamped to the interval
+ * since the last observation.
  *
- * @param watch What is known of the stream.
- * @param sign What was found; null where nothing receives.
+ * @param watch The record to update.
+ * @param sign The observation; null without a walreceiver.
  * @param nowMs The time on this node's own clock.
- * @returns Whether something was heard since the last look.
+ * @returns Whether a message arrived since the last observation.
  */
 export function noteHeard(
   watch: Pick<Watch, "heard" | "heardAtMs" | "listenedAtMs">,

@@ -8,11 +8,11 @@ import { forgetServer, save } from "./standby_steps.ts";
 /** How long a rewind may take. */
 const REWIND_TIMEOUT_MS = 3_600_000;
 
-/** How long a job that failed is not begun again; doubles with each failure. */
+/** The delay before a failed job is retried. It doubles with each failure. */
 const FIRST_PAUSE_MS = 100;
 const MAX_PAUSE_MS = 5000;
 
-/** Makes the database, beside the loop that goes on to listen. */
+/** Creates the database in the background. */
 export function beginInitialize(body: Body, attempt: number): void {
   begin(body, { kind: "initialize", epoch: 0 }, async () => {
     const { instance, random, log, adopt } = body.options;
@@ -23,14 +23,14 @@ export function beginInitialize(body: Body, attempt: number): void {
     }
     log("info", "Making a new database with initdb");
     const firstContent = await body.options.firstContent();
-    // What is found here after a crash was made by this node, and counts for nothing.
+    // After a crash, this marks the directory as this node's unfinished work.
     await save(body, { incarnation: null, founding: attempt });
     await instance.initialize({ firstContent });
     const incarnation = randomIdentity(random);
     await instance.writeMark(String(incarnation));
     await save(body, {
       incarnation,
-      // What it holds is the beginning of the first epoch, if it is granted.
+      // The data starts epoch 1, if that is granted.
       epoch: 1,
       upstream: null,
       founding: attempt,
@@ -38,7 +38,7 @@ export function beginInitialize(body: Body, attempt: number): void {
   });
 }
 
-/** Makes the database that is there the cluster's first one; it stays where it is. */
+/** Adopts the existing database in place. */
 export function beginAdopt(body: Body, attempt: number): void {
   begin(body, { kind: "adopt", epoch: 0 }, async () => {
     const { instance, random, log } = body.options;
@@ -46,7 +46,7 @@ export function beginAdopt(body: Body, attempt: number): void {
     if (data.kind !== "present") throw new Error("There is nothing to adopt");
     log("info", `Adopting the database ${data.systemId}`, { attempt });
     const resumes = body.saved.adopted === data.systemId;
-    // From here on it is known as one that was to be adopted, wherever this process ends.
+    // Record the adoption first, so that it resumes after a crash.
     await save(body, { incarnation: null, adopted: data.systemId });
     await instance.adopt({ resumes });
     const incarnation = randomIdentity(random);
@@ -66,20 +66,20 @@ export function beginClone(
     const from = copySource(body, epoch) ?? source;
     const address = addressOf(body, from);
     log("info", `Cloning from node ${from}`);
-    // What is still being removed must not be taken for what this clone replaces.
+    // Wait for a pending removal, which could otherwise delete the data that this clone sets aside.
     await body.dropEnded;
     body.mayHaveOldData = true;
     if (await hasServer(body)) await instance.stop("fast");
     forgetServer(body);
     if (lost) await noteLoss(body, epoch, lost);
-    // Nothing reaches the copy that is there any more, which counts until it is replaced (R12).
+    // The old copy receives no more WAL, but counts until it is replaced (R12).
     await save(body, { upstream: null });
     await instance.clone({
       source: address,
       ...loginOf(body),
       systemId: state.systemId,
       keepOld: true,
-      // From here on the directory may be any copy's: it must not count as the one it was (R3).
+      // The directory is about to be replaced and must lose its incarnation (R3).
       beforeReplacing: () =>
         save(body, { incarnation: null, epoch: 0, upstream: null }),
       signal,
@@ -104,8 +104,8 @@ export function beginClone(
 }
 
 /**
- * A standby that others shall copy from, to spare the primary: one that streams in this epoch holds a part of
- * the same history. Null for none, and after a copy that failed: then the primary is asked.
+ * A `clonefrom` standby that streams in this epoch and so shares the primary's history. Null if there is none or
+ * after a failure: the primary is then the source.
  */
 function copySource(
   { options: { ports, id: ownId }, failures }: Body,
@@ -118,7 +118,7 @@ function copySource(
   return fit?.id ?? null;
 }
 
-/** Takes back what the others do not have; the incarnation stays (R29). */
+/** Rewinds diverged WAL in the background. The incarnation stays (R29). */
 export function beginRewind(
   body: Body,
   step: Extract<Step, { kind: "rewind" }>,
@@ -143,13 +143,13 @@ export function beginRewind(
       return;
     }
     await instance.writeMark(String(body.saved.incarnation));
-    // What follows the branch is the source's, up to which the data is of the epoch's own history.
+    // The data is now on the epoch's history: WAL after the fork point comes from the source.
     await save(body, { epoch, upstream: null, rewound: epoch });
     log("info", `Rewound to node ${source}`);
   });
 }
 
-/** Ends a copy that comes from a reign which has ended, and does not come (R29). */
+/** Aborts a stalled clone or rewind of an earlier epoch (R29). */
 export function endStaleJob(body: Body): void {
   const { job, jobAbort, jobMovedAtMs, options: { ports, clock, log } } = body;
   if (job === null || jobAbort.signal.aborted) return;
@@ -189,7 +189,7 @@ function begin(
   body.jobEnded = ended;
 }
 
-/** A job that failed is tried again, less and less often; the same reason is said once. */
+/** Schedules a retry with backoff. A repeated error is logged once. */
 function noteJobFailure(body: Body, kind: string, failure: string): void {
   const { log, clock } = body.options;
   if (failure !== body.failure) {
@@ -214,7 +214,7 @@ function addressOf(
   return { host: member.host, port: member.port };
 }
 
-/** Reports what is given up, for the history (R29). */
+/** Reports the discarded WAL for the history (R29). */
 async function noteLoss(
   body: Body,
   epoch: Epoch,

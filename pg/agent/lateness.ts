@@ -8,7 +8,7 @@ export interface Lateness {
   readonly worstAtMs: number;
 }
 
-/** Nothing was told yet. */
+/** The value before the first report. */
 export const PUNCTUAL: Lateness = {
   toldAtMs: Infinity,
   worstMs: 0,
@@ -16,11 +16,11 @@ export const PUNCTUAL: Lateness = {
 };
 
 /**
- * Returns how late an agent is with a report that it makes now, at worst of late: on a machine with too little processor
- * time its looks take long, and peers that know it do not take it for dead.
+ * Updates the worst recent delay of the agent's reports. On a machine short of CPU observations take long, and peers
+ * that know the delay do not consider the agent dead.
  *
- * @param before What was known at the report before.
- * @param report Now, after how long a report is due, and for how long nobody says nothing who is merely late.
+ * @param before The value at the previous report.
+ * @param report The current time, the report interval, and the delay that counts as a stall instead of lateness.
  */
 export function latenessAt(
   before: Lateness,

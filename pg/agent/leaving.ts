@@ -5,16 +5,15 @@ import { setAway } from "./registering.ts";
 import { stopServer } from "./standby_steps.ts";
 import { until } from "./until.ts";
 
-/** How long the others have to hear of it, or to take over. */
+/** How long a shutdown waits for its announcement or switchover. */
 const LEAVE_TIMEOUT_MS = 1500;
-/** How often it is looked whether they have. */
+/** The poll interval of that wait. */
 const LEAVE_POLL_MS = 10;
-/** How often it is looked whether somebody has started the server of a removed node again. */
+/** The interval between checks that a removed node's PostgreSQL is still stopped. */
 const RETIRED_LOOK_MS = 1000;
 
 /**
- * A primary that goes on without this agent must not be taken for lost (R8); one that is stopped with it
- * hands its reign over first.
+ * If the primary keeps running, announces that so that no failover starts (R8). Otherwise switches over first.
  */
 export async function takeLeave(
   body: Body,
@@ -56,8 +55,7 @@ async function handOver(body: Body): Promise<void> {
 }
 
 /**
- * Ends the server of a node that was removed: it gets nothing more, and who went on to read there would find what is
- * long past. Its data stays.
+ * Stops PostgreSQL on a removed node, where clients would read stale data. The data is kept.
  */
 export async function retire(body: Body): Promise<void> {
   const { instance } = body.options;

@@ -3,8 +3,8 @@ import type { ReplicationLogin } from "../instance/mod.ts";
 import type { Body } from "./body.ts";
 
 /**
- * As whom this member streams, copies and rewinds: as its own role. Only while a cluster is upgraded from pgraft
- * 0.1.0 it may be the one that all share, until the primary has said that it knows this member's own.
+ * The login for streaming, cloning and rewinding: the member's own role. During an upgrade from pgraft 0.1.0 the
+ * shared role is used until the primary reports that it accepts the member's.
  */
 export function loginOf({ options, own }: Body): ReplicationLogin {
   const { ports, id } = options;

@@ -31,18 +31,17 @@ import { hearEnd } from "./orphans.ts";
 import { isRefused } from "./refusal.ts";
 import { tell } from "./telling.ts";
 
-/** How long a look at the server may take. */
+/** The timeout of one observation. */
 const LOOK_TIMEOUT_MS = 1000;
-/** How long a server may leave looks unanswered before it counts as hung. */
+/** How long PostgreSQL may be unresponsive before it counts as hung. */
 const HUNG_MS = 1500;
-/** How long a stream may be down before it is asked whether it can ever go on. */
+/** How long streaming may be down before the agent checks whether it can resume. */
 const BROKEN_AFTER_MS = 300;
-/** How often a server is asked which log it still has for others. */
+/** The interval between checks for the oldest local WAL. */
 const OLDEST_LOG_INTERVAL_MS = 2000;
 
 /**
- * Looks at this node's PostgreSQL once, and tells all members. One look comes after the other: what was seen
- * first must not be told last.
+ * Observes the local PostgreSQL and reports to all members. Calls are serialized, so that reports stay in order.
  *
  * @param body The agent.
  * @returns What was seen.
@@ -58,10 +57,10 @@ async function lookOnce(body: Body): Promise<LocalView> {
   const { job, saved } = body;
   const server = await lookAtServer(body);
   const data = await lookAtData(body, server);
-  // What a job has made since may not have been there yet: on such a look it would be done again.
+  // A job ended meanwhile. The observation may miss its result, which would repeat the job.
   const isOld = job !== null && body.job !== job;
-  // Nor may what was seen before something was noted be told with the note: a stream that was seen ended before
-  // it was cut for good may have brought more (R12).
+  // Never combine an older observation with newer durable state: more WAL may have arrived before the upstream was
+  // cleared (R12).
   if (isOld || body.saved !== saved) return await lookOnce(body);
   const state = ports.state();
   const view = viewOf(body, state, data, server);
@@ -71,12 +70,12 @@ async function lookOnce(body: Body): Promise<LocalView> {
   return view;
 }
 
-/** The newest look with what this process has changed itself since: nothing else is asked anew. */
+/** Updates the last view with the agent's own changes, without querying PostgreSQL. */
 export function lookAgain(body: Body): LocalView | null {
   const { view, options, rendered } = body;
   if (!view) return null;
   const { data, server } = view;
-  // Closing has seen to it that nobody else is in.
+  // Closing has terminated all other sessions.
   const seen = rendered.hba === "closed" && "sessions" in server
     ? { ...server, sessions: 0 }
     : server;
@@ -93,8 +92,8 @@ function viewOf(
 ): LocalView {
   const { options, watch } = body;
   const nowMs = options.clock.nowMs();
-  // In mode off only a round trip counts, since others act on what they hear of this node (R30); and so it
-  // does for one that closed itself, which may not have applied yet what ended its reign (R28).
+  // Only a round trip proves contact in mode off, where others act on this node's silence (R30), and on a closed
+  // server, which may not have applied the end of its epoch yet (R28).
   const { hba } = body.rendered;
   const mustAsk = state.mode === "off" || hba === "closed" || hba === "closing";
   if (mustAsk) askForContact(body, nowMs);
@@ -174,14 +173,14 @@ function cascadeOf(
   return ports.isStreaming(source, phase.epoch) ? source : null;
 }
 
-/** A database that pgraft did not make, where that is wished for or was begun. */
+/** Whether adoption of the existing database is configured or has begun. */
 function isAdoptable({ options, saved }: Body, data: DataView): boolean {
   if (data.kind !== "present" || saved.founding > 0) return false;
   return saved.adopted === data.systemId ||
     (options.adopt && saved.adopted === "" && saved.incarnation === null);
 }
 
-/** Contact with the quorum, as of when it was asked for. */
+/** Confirms contact with the quorum, dated at the start of the request. */
 function askForContact(body: Body, nowMs: number): void {
   const { watch, options } = body;
   if (watch.isAskingForContact) return;
@@ -265,7 +264,7 @@ async function lookAtServer(body: Body): Promise<ServerView> {
   } catch (error) {
     const nowMs = clock.nowMs();
     if (error instanceof InstanceError && error.code === "timeout") {
-      // Where its answers have been late all the time, that much more is waited for one.
+      // Extend the limit by the agent's recent lateness.
       watch.hungSinceMs ??= nowMs - LOOK_TIMEOUT_MS + body.lateness.worstMs;
       const silentMs = nowMs - watch.hungSinceMs;
       const detail = `PostgreSQL has not answered for ${
@@ -275,7 +274,7 @@ async function lookAtServer(body: Body): Promise<ServerView> {
       return keepLast(body);
     }
     if (postmaster.isForeign) {
-      // R25: it is a closed standby, and of no use to anybody before it is started in order.
+      // The server is a closed standby, useless until pgraft restarts it (R25).
       const detail =
         "It was started with another port or socket than [postgresql] has, out of the agent's reach";
       return { kind: "hung", detail };
@@ -292,7 +291,7 @@ async function lookAtServer(body: Body): Promise<ServerView> {
   }
 }
 
-/** Log only goes away, so what was found a moment ago sends nobody to a copy in vain. */
+/** The oldest LSN only grows, so a cached value never causes a needless clone. */
 async function noteOldestLog(
   { watch, options: { instance, clock } }: Body,
   lsn: Lsn,
@@ -302,14 +301,14 @@ async function noteOldestLog(
   watch.oldestLog = { lsn: await instance.oldestLog(lsn), lookedAtMs };
 }
 
-/** What was set by ALTER SYSTEM counts from a reload on, and this is how one is noticed. */
+/** Detects a reload, which makes ALTER SYSTEM changes effective. */
 function noteLoaded({ watch, options }: Body, { loadedAt }: Seen): void {
   if (watch.loadedAt === loadedAt) return;
   watch.loadedAt = loadedAt;
   options.ports.configurationLoaded();
 }
 
-/** One look that took too long is no reason to forget what was seen before, while it still holds. */
+/** After a single timeout, keeps the previous observation if it is still valid. */
 function keepLast({ view, saved }: Body): ServerView {
   return view?.saved === saved ? view.server : { kind: "starting" };
 }
@@ -353,8 +352,8 @@ async function standbyOf(body: Body, seen: Seen): Promise<StandbyServer> {
 }
 
 /**
- * The timeline on which the log ends. What the server says of a standby may be of before its last
- * checkpoint, and a promotion that nobody granted must be seen (R33); its files know.
+ * The timeline at the end of WAL, from the segment files. A standby may report an outdated timeline, which would hide
+ * an ungranted promotion (R33).
  */
 async function timelineOf(
   { watch, options }: Body,
@@ -376,8 +375,8 @@ async function isUpstreamRefusing({ saved, options }: Body): Promise<boolean> {
 }
 
 /**
- * A stream that is down for a while may have a reason that no waiting mends: its upstream has no longer what comes
- * next. That one says so itself; the servers' own logs hold what strangers make them write.
+ * Detects that the upstream has removed the WAL that this standby needs. It uses the upstream's report, because any
+ * client can inject text into a server log.
  */
 function brokenStream(
   { watch, saved, options: { ports } }: Body,

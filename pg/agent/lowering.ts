@@ -8,10 +8,9 @@ import { holdGuard } from "./guarding.ts";
 const LOWER_TIMEOUT_MS = 60_000;
 
 /**
- * Promotes so that the server has less than before of the settings that standbys must match, where the parameters
- * say so and somebody asked for this change of primary: it takes a start more, for which no failover waits (T30).
- * The rule, the closing and the epoch are on disk by then, so the server that comes up is bound by them like the
- * one that stopped, and so is whatever comes up when this process ends on the way.
+ * Promotes with lower values of the settings that standbys must match, if so configured and the change of primary was
+ * requested. That needs an extra restart, so a failover never does it (T30). The sync rule, closed pg_hba.conf and
+ * epoch are already on disk and bind the restarted server, even if the agent dies meanwhile.
  *
  * @returns Whether it promoted so; otherwise nothing has changed.
  */

@@ -1,5 +1,5 @@
 /**
- * Brings one node's PostgreSQL to the replicated state: looks, plans, does one step, looks again.
+ * Reconciles one node's PostgreSQL with the replicated state: observe, plan, execute one step, repeat.
  *
  * @module
  */

@@ -4,16 +4,16 @@ import { noteConfiguration } from "./configuring.ts";
 import { stopServer } from "./standby_steps.ts";
 
 const DONE: OrderOutcome = { done: true, why: "" };
-/** What was asked for longer ago, while nobody was there to do it, is wanted no more. */
+/** A task that has not started within this time expires. */
 const MAX_AGE_MS = 600_000;
 
-/** Does what an operator has asked of this member, when nothing else is under way. */
+/** Runs the member's pending task when the agent is idle. */
 export async function keepOrders(body: Body): Promise<void> {
   const { ports, id } = body.options;
   const { phase, members } = ports.state();
   const order = members.get(id)?.order ?? null;
   if (!order || order.outcome !== null || body.job !== null) return;
-  // Whoever has sealed, or is about to reign, is needed as it is.
+  // Do not disturb a member during a change of primary.
   if (phase.kind !== "open" || phase.handover) return;
   const outcome = body.orderNumber === order.number
     ? outcomeOf(body, order)
@@ -22,7 +22,7 @@ export async function keepOrders(body: Body): Promise<void> {
   await ports.propose({ type: "fulfil", id, number: order.number, outcome });
 }
 
-/** Begins an order; returns what became of it where that is known at once. */
+/** Starts a task. Returns the outcome if it is known at once. */
 async function begin(
   body: Body,
   order: MemberOrder,
@@ -56,7 +56,7 @@ async function begin(
   }
 }
 
-/** It may have become the primary since it was asked, or have been away. */
+/** Since the request, the task may have expired or the member may have become primary. */
 function whyNot(
   { view, options: { ports } }: Body,
   { kind, inPlace, atMs }: MemberOrder,
@@ -73,7 +73,7 @@ function whyNot(
     : null;
 }
 
-/** What became of an order that was begun; null while it is under way. */
+/** The outcome of a started task; null while it runs. */
 function outcomeOf(
   { view, mustClone, mustDraw, own, options: { ports } }: Body,
   { kind }: MemberOrder,

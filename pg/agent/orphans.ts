@@ -2,19 +2,19 @@ import { hasData, type LocalView } from "../policy/mod.ts";
 import type { Body } from "./body.ts";
 
 /**
- * Has a postmaster's end wake the agent, once for each. What it leaves is ended at once: hundreds of sessions wake
- * with the agent, and as long as they end by themselves everything else stands in line behind them.
+ * Wakes the agent when a postmaster exits. Orphaned backends are killed at once: hundreds of them exiting by
+ * themselves would delay everything else.
  */
 export function hearEnd(body: Body, pid: number): void {
   const { watch, waker, options: { instance } } = body;
   if (watch.heardPid === pid) return;
   watch.heardPid = pid;
-  // It ends with the postmaster, which may outlive this agent: nobody can wait for that.
+  // Not awaited: the postmaster may outlive this agent.
   void instance.untilEnded(pid).then(async (isHeard) => {
     if (!isHeard) return;
-    // While the agent does something, what is there may be what it has just started.
+    // During a step, the processes may be ones that the agent has just started.
     if (waker.isNapping() && body.view) {
-      // What fails here fails again when the agent looks, and is told then.
+      // The agent's loop will hit and log the same error.
       await endOrphans(body, body.view).catch(() => {});
     }
     waker.poke();
@@ -22,8 +22,8 @@ export function hearEnd(body: Body, pid: number): void {
 }
 
 /**
- * Ends what a dead postmaster has left (R23), whoever reigns and whether or not failover is paused: nobody has use
- * for it, and it is in the way of what comes now. Only of the cluster's own data: with others' nothing is done.
+ * Kills the children of a dead postmaster (R23), in any phase and even during a pause. Only acts on this cluster's
+ * data.
  */
 export async function endOrphans(body: Body, view: LocalView): Promise<void> {
   const { instance, ports } = body.options;

@@ -1,19 +1,19 @@
 import { delayToBeat } from "../../base/mod.ts";
 import type { Body } from "./body.ts";
 
-/** How often an agent looks while nothing happens; what happens wakes it. */
+/** The idle poll interval. Events wake the agent earlier. */
 export const POLL_MS = 500;
-/** How often in mode off, where a primary must see in time that it is alone (R30). */
+/** The interval in mode off, where a primary must notice its isolation in time (R30). */
 const OFF_POLL_MS = 200;
-/** How often while its primary's agent is away on purpose and PostgreSQL goes on without it. */
+/** The interval while the primary's agent is stopped on purpose. */
 const AWAY_POLL_MS = 250;
-/** How often it looks while its primary may be lost, or a reign begins. */
+/** The interval while the primary may have failed, or an epoch begins. */
 const ALARM_POLL_MS = 10;
-/** For how long it looks that often once the primary's agent is lost, and how often from then on. */
+/** How long fast polling lasts after the primary's agent is lost, and the interval afterwards. */
 const ALARM_MS = 500;
 const LATE_POLL_MS = 50;
 
-/** How long until the next look: moments count while the primary may be lost, or a reign begins. */
+/** The delay until the next observation. */
 export function pollMs(body: Body): number {
   const { options, saved, view, watch } = body;
   const { phase, mode, members } = options.ports.state();

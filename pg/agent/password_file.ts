@@ -5,20 +5,20 @@ import { verifierOf } from "../instance/mod.ts";
 const FILE = "replication.json";
 const PASSWORD_BYTES = 24;
 
-/** The password of this member's own role, which nobody else knows, and what others know it by. */
+/** The password of this member's role, known only locally, and its verifier. */
 export interface OwnPassword {
   readonly password: string;
   readonly verifier: string;
 }
 
-/** Draws a password; it counts once it is kept and the cluster knows it. */
+/** Generates a password. It takes effect once it is saved and registered. */
 export function drawPassword(): OwnPassword {
   const password = crypto.getRandomValues(new Uint8Array(PASSWORD_BYTES))
     .toHex();
   return { password, verifier: verifierOf(password) };
 }
 
-/** Reads this member's password; draws it the first time. */
+/** Reads this member's password, generating it on first use. */
 export async function ownPassword(directory: string): Promise<OwnPassword> {
   const text = await readIfThere(join(directory, FILE));
   if (text !== null) return JSON.parse(text);

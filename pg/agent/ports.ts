@@ -22,27 +22,27 @@ export interface AgentPorts {
   confirm(): Promise<void>;
   /** Has a command committed and applied, wherever the leader is. */
   propose(command: ClusterCommand): Promise<CommandResult>;
-  /** Tells all members. */
+  /** Sends a report to all members. */
   broadcast(report: Report): void;
   /** Whether a leader with a quorum is known. */
   hasLeader(): boolean;
   /** Whether a member's agent is gone, or has been silent for an election timeout. */
   isAgentLost(id: MemberId): boolean;
-  /** Whether a member has told that it streams from the primary of an epoch. */
+  /** Whether a member reports that it streams from the primary of an epoch. */
   isStreaming(id: MemberId, epoch: Epoch): boolean;
-  /** Whether a member has told that it waits for a checkpoint of the primary, to be rewound (T17). */
+  /** Whether a member reports that its rewind waits for the primary's checkpoint (T17). */
   awaitsCheckpoint(id: MemberId): boolean;
-  /** What is heard of the primary of an epoch. */
+  /** The reported state of an epoch's primary. */
   sourceOf(id: MemberId, epoch: Epoch): SourceView;
-  /** Whether the primary has told that it lets a member in whose password is known by that. */
+  /** Whether the primary reports that it accepts this verifier's password. */
   isAdmitted(verifier: string): boolean;
-  /** Whether all members know roles of their own: before that nothing may be proposed about them. */
+  /** Whether all members support per-member roles. No command may use them before that. */
   knowsOwnRoles(): boolean;
   /** Whether this node was removed from the cluster. */
   isRemoved(): boolean;
-  /** From where on a member has told that others can stream log from it; null for nothing that is heard. */
+  /** The oldest LSN that a member can stream to others; null if not reported. */
   oldestLogOf(id: MemberId): Lsn | null;
-  /** Has another member's agent copy its data, for where there is no pg_basebackup. */
+  /** Requests a backup from another member's agent, in place of pg_basebackup. */
   openBackup(
     from: MemberId,
     signal: AbortSignal | undefined,
@@ -51,7 +51,7 @@ export interface AgentPorts {
   wallMs(): number;
   /** The server has read its configuration files again, or was looked at for the first time. */
   configurationLoaded(): void;
-  /** Whether the server is to show other settings than before; says so once. */
+  /** Returns and clears a pending request to reload settings. */
   takeReloadWish(): boolean;
 }
 
@@ -64,19 +64,19 @@ export interface AgentOptions {
   readonly address: HostPort;
   readonly version: string;
   readonly canRewind: boolean;
-  /** What this node's file says of the mode; counts at the founding only. */
+  /** The mode from the node's file; used only at bootstrap. */
   readonly mode: SyncMode;
-  /** What it says that mode `off` may lose; counts at the founding only. */
+  /** How much WAL mode `off` may lose; used only at bootstrap. */
   readonly maximumLagBytes: number;
   /** This node's own parameters for PostgreSQL; they count at the founding only. */
   readonly parameters: ReadonlyMap<string, string>;
   /** The pg_hba rules of this node's file. They count until the cluster has its own. */
   readonly hba: readonly NamedHbaRule[];
-  /** Whether a database that is there shall be the cluster's first one. */
+  /** Whether to adopt an existing database. */
   readonly adopt: boolean;
-  /** Reads what this node's file wants in a database that it makes. */
+  /** Reads the configured initial content of a new database. */
   readonly firstContent: () => Promise<FirstContent>;
-  /** Where the agent keeps what it must not forget. */
+  /** The directory of the agent's durable state. */
   readonly directory: string;
   readonly electionTimeoutMs: number;
   /** How long PostgreSQL may run without an agent (R8). */
@@ -88,7 +88,7 @@ export interface AgentOptions {
 
 /** An agent that runs. */
 export interface Agent {
-  /** Has it look at once. */
+  /** Triggers an observation at once. */
   poke(): void;
   /** Ends it in order; `onStop` says whether PostgreSQL keeps running. */
   stop(onStop: "keep" | "stop"): Promise<void>;

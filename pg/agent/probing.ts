@@ -1,12 +1,12 @@
 import { delayToBeat, pause } from "../../base/mod.ts";
 import type { Body } from "./body.ts";
 
-/** How often a primary is asked to commit; standbys take silence for a loss because of it (R7). */
+/** The interval of the write probe. Its WAL lets standbys treat silence as a failure (R7). */
 const PROBE_INTERVAL_MS = 500;
 /** How long a commit may take before the server counts as hung (R9). */
 const PROBE_TIMEOUT_MS = 1200;
 
-/** Something that runs beside the agent's loop. */
+/** The running write probe. */
 export interface Probing {
   stop(): Promise<void>;
 }
@@ -30,7 +30,7 @@ async function probeOnce(body: Body): Promise<void> {
   const { instance, clock } = body.options;
   const { watch } = body;
   const startedAtMs = clock.nowMs();
-  // Where all takes long, this may as well.
+  // Allow more time on an overloaded machine.
   const timeoutMs = PROBE_TIMEOUT_MS + body.lateness.worstMs;
   const result = await instance.probe({ timeoutMs });
   switch (result.kind) {

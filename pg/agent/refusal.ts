@@ -1,6 +1,6 @@
 import { type HostPort, reach } from "../../base/mod.ts";
 
-/** How long a refusal is waited for; who has not refused by then is there, or nothing proves otherwise. */
+/** How long to wait for a refusal. A timeout proves nothing. */
 const REFUSAL_TIMEOUT_MS = 50;
 
 /**

@@ -2,10 +2,10 @@ import { delayToBeat, messageOf, pause } from "../../base/mod.ts";
 import type { Body } from "./body.ts";
 import { drawPassword, keepPassword } from "./password_file.ts";
 
-/** How often an agent looks whether the cluster knows its member as it is. */
+/** The interval between checks that the registration is current. */
 const REGISTER_INTERVAL_MS = 500;
 
-/** Has the cluster know this member, where its PostgreSQL is, and that its agent is back (R8). */
+/** Keeps the member and its address registered, and reports that its agent is back (R8). */
 export async function keepRegistered(body: Body): Promise<void> {
   const { options, stopping } = body;
   const { clock, log } = options;
@@ -30,7 +30,7 @@ async function registerOnce(body: Body): Promise<void> {
     (verifier === undefined || known.verifier === verifier);
   const told = { type: "register", id, host, port, version, mode } as const;
   if (verifier !== undefined && body.mustDraw) {
-    // The cluster first: an agent that dies in between has the old one counted again.
+    // Propose before saving: after a crash in between, the agent registers the old password again.
     const drawn = drawPassword();
     await ports.propose({ ...told, verifier: drawn.verifier });
     await keepPassword(directory, drawn);
@@ -47,7 +47,7 @@ async function registerOnce(body: Body): Promise<void> {
   }
 }
 
-/** Tells whether PostgreSQL runs without its agent on purpose. */
+/** Reports to the cluster whether PostgreSQL runs without its agent on purpose. */
 export async function setAway(body: Body, away: boolean): Promise<void> {
   const { id, ports } = body.options;
   await ports.propose({ type: "away", id, away });

@@ -44,7 +44,7 @@ export async function setRule(body: Body, rule: Rule | null): Promise<void> {
   const isTakeover = rule !== null && body.view?.server.kind === "standby";
   if (isTakeover) return await prepareReign(body, rule, names);
   const changed = await render(body, { names });
-  // Which list is followed is not known before it has been read.
+  // The list in effect is unknown until the reload is confirmed.
   if (changed) body.rendered = { ...body.rendered, rule: null };
   if (body.rendered.rule === null) await reloadSettings(body);
   if (names === "") body.mayHaveBeenEmpty = true;
@@ -54,8 +54,8 @@ export async function setRule(body: Body, rule: Rule | null): Promise<void> {
 }
 
 /**
- * Everything that must be so before the promotion, side by side, since nobody can write meanwhile: the rule
- * and the closing in one reload, the timeline's fillers, and whose data it is (R17, R19, R22).
+ * Prepares the promotion concurrently, because writes are down: sync rule and closing in one reload, the fillers, and
+ * the data's epoch (R17, R19, R22).
  */
 async function prepareReign(
   body: Body,
@@ -75,8 +75,8 @@ async function prepareReign(
 }
 
 /**
- * Replaces walsenders that may not have read the list yet: what they let go by the one of before must lie
- * before the barrier's commit, or the new rule would not be proved to hold it (R18, R20).
+ * Terminates walsenders that may still use the old list. Commits that they released must precede the barrier, or it
+ * would not prove that the new rule's standbys hold them (R18, R20).
  */
 async function endOldSenders(body: Body, rule: Rule): Promise<void> {
   const { ports, instance } = body.options;
@@ -99,12 +99,12 @@ export async function setSlots(
   body.slots = wanted;
 }
 
-/** Has those members log in who may, and ends whoever else of them is in. */
+/** Enables the members' replication roles and disconnects unwanted ones. */
 export async function setLogins(
   body: Body,
   { members, isShared }: Extract<Step, { kind: "set_logins" }>,
 ): Promise<void> {
-  // Its rules must let them in before others are told that it does.
+  // pg_hba.conf must admit the roles before the report says so.
   await keepLogin(body);
   const { instance, log } = body.options;
   const posing = await instance.setReplicationRoles(
@@ -123,7 +123,7 @@ export async function setLogins(
   };
 }
 
-/** Notes that the data is the epoch's, before anything of the epoch is written. */
+/** Saves the data's epoch before any WAL of that epoch is written. */
 export async function own(body: Body, epoch: Epoch): Promise<void> {
   await save(body, { epoch, pledge: Math.max(body.saved.pledge, epoch) });
 }

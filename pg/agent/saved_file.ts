@@ -11,7 +11,7 @@ interface SavedFile extends Saved {
 }
 
 /**
- * Reads what an agent kept in a directory.
+ * Reads the agent's durable state.
  *
  * @throws {Error} When a newer version has written it.
  */
@@ -33,17 +33,16 @@ export async function readSaved(directory: string): Promise<Saved> {
 }
 
 /**
- * Whether an agent has had to do with the data directory beside it: then what is in there is its own, or
- * what is left of it.
+ * Whether an agent has managed the data directory before, so that its content is pgraft's.
  *
- * @param directory Where the agent keeps what it must not forget.
+ * @param directory The directory of the agent's durable state.
  */
 export async function isManaged(directory: string): Promise<boolean> {
   const { incarnation, founding, pledge, adopted } = await readSaved(directory);
   return incarnation !== null || founding > 0 || pledge > 0 || adopted !== "";
 }
 
-/** Keeps it, synced before it returns: whatever is done next rests on it (R12, R15). */
+/** Writes the durable state with fsync, because the next action depends on it (R12, R15). */
 export async function writeSaved(
   directory: string,
   saved: Saved,

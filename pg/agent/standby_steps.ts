@@ -28,18 +28,18 @@ const CUT_TIMEOUT_MS = 5000;
 const GONE_LOOKS = 2;
 /** How long one wait for the end of replay lasts before it is looked at again. */
 const REPLAY_TIMEOUT_MS = 2000;
-/** How long a look at the server may take within a step. */
+/** The timeout of an observation within a step. */
 const LOOK_TIMEOUT_MS = 1000;
-/** How often a step looks whether what it waits for is so. */
+/** The poll interval within a step. */
 const POLL_MS = 2;
 /** How long sessions have to end. */
 const END_SESSIONS_TIMEOUT_MS = 5000;
-/** How long a start is waited for; recovery may take longer, and the agent goes on to look meanwhile. */
+/** How long to wait for a start. If recovery takes longer, the agent's loop continues. */
 const START_TIMEOUT_MS = 3000;
-/** The same after a rewind, which may not get there before it streams. */
+/** The same after a rewind, when PostgreSQL may need to stream before it accepts queries. */
 const REWOUND_START_TIMEOUT_MS = 300;
 
-/** Keeps something durably, before it is acted on. */
+/** Updates the durable state. Call it before acting on the change. */
 export async function save(body: Body, patch: Partial<Saved>): Promise<void> {
   // One after the other: a job and the loop both save, and neither may undo the other's.
   const saving = body.saving.then(async () => {
@@ -56,7 +56,7 @@ export async function pledge(body: Body, epoch: Epoch): Promise<void> {
   if (epoch > body.saved.pledge) await save(body, { pledge: epoch });
 }
 
-/** Writes the server's files anew: what is not said stays as it is rendered. */
+/** Rewrites the server's files. Omitted fields keep their values. */
 export async function render(
   body: Body,
   change: {
@@ -90,7 +90,7 @@ export async function render(
   return changed;
 }
 
-/** Has a server that runs log in elsewhere as this member does now, and let in whom it should. */
+/** Updates a running server's files when the member's replication login has changed. */
 export async function keepLogin(body: Body): Promise<void> {
   const { login, view, options: { instance } } = body;
   const isUp = view?.server.kind === "primary" ||
@@ -101,7 +101,7 @@ export async function keepLogin(body: Body): Promise<void> {
   if (await render(body, {})) await instance.reload({ settle: false });
 }
 
-/** Has the server read its settings, whatever is wrong with the users' rules for pg_hba, which is told once. */
+/** Reloads the settings. A pg_hba error is logged once and not thrown. */
 export async function reloadSettings(body: Body): Promise<void> {
   const { watch, options: { instance, log } } = body;
   const fault = await instance.reload({ of: "settings" });
@@ -121,7 +121,7 @@ export async function stopServer(
   forgetServer(body);
 }
 
-/** What was true of the server that has ended is not true of the next. */
+/** Resets all state about the stopped server. */
 export function forgetServer(body: Body): void {
   body.rendered = { hba: null, rule: null, upstream: null };
   body.barrier = 0;
@@ -176,8 +176,7 @@ export async function cutUpstream(body: Body): Promise<void> {
   await render(body, { upstream: null });
   body.rendered = { ...body.rendered, upstream: null };
   await reloadSettings(body);
-  // The startup process may have been about to start another when the signal came: gone counts only when
-  // it is seen so again and again after the server has read its files.
+  // The startup process may be about to launch another walreceiver, so require consecutive checks after the reload.
   let goneLooks = 0;
   await until(body, {
     what: "the walreceiver has ended",
@@ -195,8 +194,8 @@ export async function cutUpstream(body: Body): Promise<void> {
 }
 
 /**
- * Has a replay that somebody has paused go on (R12, T37): while it stands the server neither lets go of its
- * upstream nor takes another. One that stands for lack of settings is mended by a restart only (T30).
+ * Resumes a paused replay, which blocks any change of upstream (R12, T37). A pause caused by insufficient settings
+ * needs a restart instead (T30).
  */
 export async function resumeReplay(body: Body): Promise<void> {
   const { watch, options: { instance, log } } = body;
@@ -210,7 +209,7 @@ export async function resumeReplay(body: Body): Promise<void> {
   watch.replayPausedSinceMs = null;
 }
 
-/** Streams from the primary of an epoch; noted before it is done (R15). */
+/** Saves the epoch and upstream, then starts streaming (R15). */
 export async function follow(
   body: Body,
   epoch: Epoch,
@@ -226,7 +225,7 @@ export async function follow(
   body.options.log("info", `Following node ${upstream} (epoch ${epoch})`);
 }
 
-/** Streams what a rewound copy needs to be consistent, and counts for nothing before that (R29). */
+/** Streams the WAL that a rewound copy needs to become consistent, without confirming commits (R29). */
 export async function recoverFrom(
   body: Body,
   epoch: Epoch,
@@ -269,7 +268,7 @@ async function stream(body: Body, upstream: Upstream): Promise<void> {
   body.rendered = { ...body.rendered, upstream };
 }
 
-/** Waits a while until everything whole is replayed; sessions that hold it back are ended (R13). */
+/** Unblocks replay: resumes it and terminates sessions that may delay it (R13). */
 export async function finishReplay(body: Body): Promise<void> {
   const { instance, log } = body.options;
   const seen = await instance.observe({ timeoutMs: LOOK_TIMEOUT_MS });
@@ -282,7 +281,7 @@ export async function finishReplay(body: Body): Promise<void> {
   }
 }
 
-/** Lets clients in, and only then tells so. */
+/** Opens PostgreSQL to clients, then records that. */
 export async function openServer(body: Body): Promise<void> {
   await render(body, { hba: "open" });
   await body.options.instance.reload({ settle: false });
@@ -298,7 +297,7 @@ export async function closeServer(
   beside: { readonly names?: string } = {},
 ): Promise<void> {
   const { instance } = body.options;
-  // Commits whose sessions end here wait no more, and nobody need hold them (R28).
+  // Terminated sessions may leave commits that no standby holds, so a new barrier is needed (R28).
   body.barrier = 0;
   await render(body, { hba: "closed", ...beside });
   await instance.reload();

@@ -4,10 +4,10 @@ import type { Body } from "./body.ts";
 import { latenessAt } from "./lateness.ts";
 import { POLL_MS } from "./pace.ts";
 
-/** From which lateness on the log tells of it. */
+/** Lateness of at least this much is logged. */
 const STARVED_MS = 400;
 
-/** Tells all members what this one has seen of itself. */
+/** Sends this member's report to all members. */
 export function tell(body: Body, state: ClusterState, view: LocalView): void {
   body.sequence += 1;
   const lateMs = noteLateness(body);

@@ -10,14 +10,14 @@ import {
 
 /** How long an owned setting may differ after the files were written; a reload takes a moment. */
 const DRIFT_MS = 1000;
-/** How long replay may stand still before it is asked whether settings are the reason. */
+/** How long replay may be paused before the agent checks for insufficient settings. */
 const PAUSED_MS = 1000;
-/** How long that question may take. */
+/** The timeout of that check. */
 const SHORTAGE_TIMEOUT_MS = 2000;
 /** How long the checkpoint after a promotion may take. */
 const CHECKPOINT_TIMEOUT_MS = 600_000;
 
-/** Undoes what somebody else has set, and says so, before a step writes over it (R27). */
+/** Logs and reverts outside changes to owned settings, before a step overwrites them (R27). */
 export async function undoDrift(body: Body): Promise<void> {
   const { watch, options } = body;
   const { drift, lsn } = watch.drift;
@@ -40,8 +40,8 @@ export async function undoDrift(body: Body): Promise<void> {
 }
 
 /**
- * T30: a standby with less than its primary of some settings stops its replay. A restart gives it as much,
- * since what its log asks for is written for the next start.
+ * A standby pauses replay if certain settings are below its primary's. A restart raises them to the values in
+ * pg_control (T30).
  */
 export async function liftShortage(body: Body): Promise<void> {
   const { watch, view, options } = body;
@@ -52,7 +52,7 @@ export async function liftShortage(body: Body): Promise<void> {
   const short = await options.instance.settingsShort({
     timeoutMs: SHORTAGE_TIMEOUT_MS,
   });
-  // One that streams stands as somebody wants it to; without a stream it would never get one.
+  // Respect a manual pause while the standby streams. Without a stream, the pause would prevent reconnecting.
   if (short.length === 0) {
     if (!view.server.streaming) await resumeReplay(body);
     return;
@@ -84,7 +84,7 @@ export function keepCheckpointed(body: Body): void {
     });
 }
 
-/** What a clone replaced is kept until the clone streams, and no longer (R29); its end may take the disk long. */
+/** Removes the replaced data in the background once the clone streams (R29). */
 export function dropOldData(body: Body): void {
   const { view, options } = body;
   const streams = view?.server.kind === "standby" && view.server.streaming;
@@ -96,8 +96,7 @@ export function dropOldData(body: Body): void {
 }
 
 /**
- * Writes and has the server read what others want it to show, between two steps: in the middle of one it
- * could read too early what a step has made ready (R22).
+ * Performs a requested reload between steps. During a step it could activate prepared files too early (R22).
  */
 export async function reloadAsWished({ options, view }: Body): Promise<void> {
   const isThere = view?.server.kind === "primary" ||
@@ -107,10 +106,10 @@ export async function reloadAsWished({ options, view }: Body): Promise<void> {
   await options.instance.reload({ settle: false });
 }
 
-/** How often it is looked whether the server's log has grown. */
+/** The interval between checks of the server log's size. */
 const LOG_INTERVAL_MS = 2000;
 
-/** Puts the server's log aside when it has grown, beside everything else: the disk may be slow. */
+/** Rotates the server log in the background, because the disk may be slow. */
 export function turnLog(body: Body): void {
   const { watch, options } = body;
   const nowMs = options.clock.nowMs();
@@ -125,7 +124,7 @@ export function turnLog(body: Body): void {
   });
 }
 
-/** How often it is looked whether a start by somebody else would be that of a closed standby. */
+/** The interval between checks that an outside start would yield a closed standby. */
 const CLOSED_INTERVAL_MS = 5000;
 
 /** Keeps the next start that of a closed standby, whoever orders it (R25). */

@@ -7,19 +7,19 @@ import {
   MAX_CONFIGS,
 } from "./types.ts";
 
-/** What counts for the cluster as a whole. */
+/** Returns the cluster-wide settings. */
 export function clusterSettings(
   { mode, maximumLagBytes }: ClusterState,
 ): ClusterSettings {
   return { synchronousMode: mode, maximumLagBytes };
 }
 
-/** The configuration in force; null before the founding. */
+/** The current configuration; null before bootstrap. */
 export function newestConfig({ configs }: ClusterState): ConfigVersion | null {
   return configs.at(-1) ?? null;
 }
 
-/** Takes a new version of the configuration, unless another came first; the policy changes the rule after it. */
+/** Adds a configuration version, unless another change came first. The policy adjusts the sync rule afterwards. */
 export function configure(
   state: ClusterState,
   { after, parameters, cluster, hba, author, comment, atMs }: ConfigureCommand,
@@ -33,7 +33,7 @@ export function configure(
   return addConfig(state, { parameters, ...known, author, comment, atMs });
 }
 
-/** Adds a version, and forgets the oldest beyond what is remembered. */
+/** Adds a version and keeps only the newest `MAX_CONFIGS`. */
 export function addConfig(
   state: ClusterState,
   config: Omit<ConfigVersion, "version">,

@@ -21,7 +21,7 @@ import { patchMember } from "./members.ts";
 import { isLeft, isNamed } from "./rules.ts";
 import { type ClusterState, type DataMember, NEW_MEMBER } from "./types.ts";
 
-/** Takes what an agent tells about its member. */
+/** Adds or updates a member with the data that its agent sent. */
 export function register(
   state: ClusterState,
   { id, host, port, version, mode: seed, verifier }: RegisterCommand,
@@ -42,7 +42,7 @@ export function register(
     : { ...next, mode: seed };
 }
 
-/** Once every member has a role of its own, nobody needs the one that all know the password of. */
+/** Drops the shared replication password once every member has its own role. */
 function retireShared(state: ClusterState): ClusterState {
   const isNeeded = [...state.members.values()].some(({ verifier }) =>
     verifier === null
@@ -53,8 +53,8 @@ function retireShared(state: ClusterState): ClusterState {
 }
 
 /**
- * Takes a member's new data directory. What it replaces was given up when no rule of the reign named it,
- * or was lost (R4). Rules that name it go on to, and nobody covers them with the new one (R3).
+ * Records a member's new data directory. The previous one was lost, or discarded when no sync rule of the epoch named
+ * it (R4). Rules that name the previous copy stay as they are, and the new copy does not cover them (R3).
  */
 export function enter(state: ClusterState, command: EnterCommand): Change {
   const { id, incarnation, replaces, epoch } = command;
@@ -70,7 +70,7 @@ export function enter(state: ClusterState, command: EnterCommand): Change {
   return patchMember(state, id, { ...member, incarnation });
 }
 
-/** Has a member count for n. */
+/** Includes a member in n, the number from which k is computed. */
 export function count(state: ClusterState, { id }: CountCommand): Change {
   const member = state.members.get(id);
   if (!member || member.counted) {
@@ -89,7 +89,7 @@ export function leave(state: ClusterState, { id }: LeaveCommand): Change {
   return patchMember(state, id, { ...member, leaving: true });
 }
 
-/** Removes a member, once no rule names it. */
+/** Removes a member once no sync rule names it. */
 export function forget(state: ClusterState, { id }: ForgetCommand): Change {
   const member = state.members.get(id);
   if (!member) return "The node is not a member";
@@ -102,7 +102,7 @@ export function forget(state: ClusterState, { id }: ForgetCommand): Change {
   return retireShared({ ...state, members });
 }
 
-/** Notes that a member that is to leave has no way to the data any more. */
+/** Records that a leaving member has lost its access to the data. */
 export function exclude(state: ClusterState, { id }: ExcludeCommand): Change {
   const member = state.members.get(id);
   if (!member || member.excluded) {
@@ -114,7 +114,7 @@ export function exclude(state: ClusterState, { id }: ExcludeCommand): Change {
   return patchMember(state, id, { ...member, excluded: true });
 }
 
-/** Notes that an agent goes and leaves PostgreSQL running, or is back. */
+/** Records that an agent stops and leaves PostgreSQL running, or that it is back. */
 export function away(
   state: ClusterState,
   { id, away: isAway }: AwayCommand,
@@ -124,7 +124,7 @@ export function away(
   return patchMember(state, id, { ...member, away: isAway });
 }
 
-/** Takes an operator's word on a member. */
+/** Sets a member's tags. */
 export function tags(state: ClusterState, command: TagsCommand): Change {
   const member = state.members.get(command.id);
   if (!member) return "The node is not a member";
@@ -133,7 +133,7 @@ export function tags(state: ClusterState, command: TagsCommand): Change {
   return patchMember(state, command.id, { ...member, tags: command.tags });
 }
 
-/** One step deep: in a circle everyone would stream, and nothing would come. */
+/** Cascading is limited to one level: in a cycle every standby would stream, but none would receive WAL. */
 function whyNoCascade(
   { members }: ClusterState,
   { id, tags: { cascadeFrom } }: TagsCommand,
@@ -150,17 +150,17 @@ function whyNoCascade(
     : null;
 }
 
-/** Takes an operator's word on the mode; the policy changes the rule after it. */
+/** Sets the synchronous mode. The policy adjusts the sync rule afterwards. */
 export function mode(state: ClusterState, command: ModeCommand): Change {
   return { ...state, mode: command.mode, seeded: true };
 }
 
-/** Stops or starts the policy. */
+/** Pauses or resumes the policy. */
 export function pause(state: ClusterState, { paused }: PauseCommand): Change {
   return { ...state, paused };
 }
 
-/** Adds what a member gave up to the record of the epoch that it lost to. */
+/** Adds the WAL that a member discarded to the history record of the epoch that it rejoined. */
 export function gaveUp(state: ClusterState, command: GaveUpCommand): Change {
   const { epoch, id, bytes, commits } = command;
   const record = state.history.find((one) => one.epoch === epoch);
@@ -171,7 +171,7 @@ export function gaveUp(state: ClusterState, command: GaveUpCommand): Change {
   });
 }
 
-/** Takes an operator's word on whether a member is being worked on. */
+/** Turns a member's maintenance mode on or off. */
 export function maintenance(
   state: ClusterState,
   command: MaintenanceCommand,
@@ -185,7 +185,7 @@ export function maintenance(
   return patchMember(state, command.id, { ...member, maintenance });
 }
 
-/** Asks for work on a member; what it was asked before and has not done is put aside. */
+/** Assigns a task to a member. It replaces an unfinished earlier task. */
 export function order(
   state: ClusterState,
   { id, kind, inPlace, atMs }: OrderCommand,
@@ -200,7 +200,7 @@ export function order(
   };
 }
 
-/** Takes what became of an order. */
+/** Records the outcome of a member's task. */
 export function fulfil(
   state: ClusterState,
   { id, number, outcome }: FulfilCommand,

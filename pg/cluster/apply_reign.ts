@@ -25,7 +25,7 @@ import {
   type Phase,
 } from "./types.ts";
 
-/** Says who makes the database. */
+/** Appoints the founder, the member that creates the database. */
 export function appoint(state: ClusterState, command: AppointCommand): Change {
   const { phase } = state;
   const attempts = phase.kind === "founding" ? phase.attempt : 0;
@@ -41,7 +41,7 @@ export function appoint(state: ClusterState, command: AppointCommand): Change {
   };
 }
 
-/** Takes the founder's database: one initdb counts, whoever else has run one (R34). */
+/** Accepts the founder's database. Only one initdb counts, even if other members have run one too (R34). */
 export function found(state: ClusterState, command: FoundCommand): Change {
   const { phase } = state;
   const { founder, incarnation, atMs } = command;
@@ -52,7 +52,7 @@ export function found(state: ClusterState, command: FoundCommand): Change {
   const member = state.members.get(founder);
   if (!member) return "The founder is no member";
   const winner: Copy = { id: founder, incarnation };
-  // Everybody who is there before the first opening counts, so no commit is ever on one disk only.
+  // All members registered before the first opening count, so no commit is ever on one disk only.
   const members = new Map(
     [...state.members].map(([id, one]) => [id, { ...one, counted: true }]),
   );
@@ -73,7 +73,7 @@ export function found(state: ClusterState, command: FoundCommand): Change {
     systemId: command.systemId,
     replicationPassword: command.replicationPassword ?? null,
   };
-  // initdb makes timeline 1, and every primary comes about by a promotion (R24).
+  // initdb creates timeline 1, and every primary is the result of a promotion (R24).
   const timeline = command.timeline ?? 2;
   const granted = startReign(next, {
     epoch: 1,
@@ -120,7 +120,7 @@ function startReign(
   };
 }
 
-/** Ends a reign: all data members seal for the next epoch (R11). */
+/** Ends the current epoch: all data members must seal for the next one (R11). */
 export function attempt(state: ClusterState, command: AttemptCommand): Change {
   const { phase } = state;
   const { epoch, expected } = command;
@@ -163,7 +163,7 @@ function recordKindOf(
   return kind === "forced" ? "forced" : "failover";
 }
 
-/** Has a preferred member stream what it lacks (R16). */
+/** Makes a preferred member stream the WAL that it lacks (R16). */
 export function catchUp(state: ClusterState, command: CatchUpCommand): Change {
   const { phase } = state;
   if (phase.kind !== "sealing" || phase.epoch !== command.epoch) {
@@ -172,7 +172,7 @@ export function catchUp(state: ClusterState, command: CatchUpCommand): Change {
   return { ...state, phase: { ...phase, catchUp: command.catchUp } };
 }
 
-/** Lets an attempt give rules up (R31). */
+/** Allows an attempt to abandon uncovered sync rules (R31). */
 export function force(state: ClusterState, command: ForceCommand): Change {
   const { phase } = state;
   if (phase.kind !== "sealing" || phase.epoch !== command.epoch) {
@@ -223,7 +223,7 @@ export function grant(state: ClusterState, command: GrantCommand): Change {
   });
 }
 
-/** The state in which the winner's copy is the one that counts; a forced grant has it enter (R3, R31). */
+/** Checks that the winner's copy is its registered one. A forced grant registers the copy instead (R3, R31). */
 function withWinner(
   state: ClusterState,
   { winner: { id, incarnation }, coverage }: GrantCommand,
@@ -236,7 +236,7 @@ function withWinner(
     : "The winner has another data directory by now";
 }
 
-/** The policy has looked already; a grant that loses data must not pass by any mistake there. */
+/** Checks coverage a second time, so that a bug in the policy cannot commit a grant that loses data. */
 function refuseUncovered(
   state: ClusterState,
   { coverage, sealed }: GrantCommand,
@@ -256,7 +256,7 @@ function refuseUncovered(
   }
 }
 
-/** Notes that the winner has promoted, and where its log branches off. */
+/** Records that the winner has promoted, and the LSN at which its timeline forks. */
 export function promoted(
   state: ClusterState,
   command: PromotedCommand,
@@ -279,7 +279,7 @@ export function promoted(
   });
 }
 
-/** Opens an epoch; the rules of older ones, and those before the barrier's, are retired (R20). */
+/** Opens an epoch and retires all sync rules older than the one that the barrier passed under (R20). */
 export function opened(state: ClusterState, command: OpenedCommand): Change {
   const { epoch, winner } = command;
   const granted = grantOf(state, epoch);
@@ -328,7 +328,7 @@ export function handover(
   };
 }
 
-/** Gives a switchover up before its attempt. */
+/** Cancels a switchover whose attempt has not begun. */
 export function dropHandover(
   state: ClusterState,
   command: DropHandoverCommand,

@@ -5,8 +5,8 @@ import { newestRule } from "./rules.ts";
 import { type ClusterState, MAX_RULES } from "./types.ts";
 
 /**
- * The first step of a change of rule: old and new are both in force (R18). A change that can't be
- * finished, since who should hold commits is gone, is itself replaced: then all of them are in force.
+ * The first step of a sync rule change: the old and the new rule are both in force (R18). If the change cannot finish
+ * because its standbys are gone, a further rule replaces it, and all of them are in force.
  */
 export function proposeRule(
   state: ClusterState,
@@ -29,7 +29,7 @@ export function proposeRule(
   };
 }
 
-/** The second step: the new rule is followed and its barrier stands (R18). */
+/** The second step: retires the old rules after PostgreSQL has passed a barrier under the new one (R18). */
 export function retireRules(
   state: ClusterState,
   command: RetireRulesCommand,

@@ -1,4 +1,4 @@
 import type { ClusterState } from "./types.ts";
 
-/** The next state, or why a command changes nothing. */
+/** The next state, or the reason why a command is refused. */
 export type Change = ClusterState | string;

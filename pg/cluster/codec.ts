@@ -6,7 +6,7 @@ export function encodeCommand(command: ClusterCommand): Uint8Array {
   return new TextEncoder().encode(JSON.stringify(command));
 }
 
-/** Decodes what {@linkcode encodeCommand} made. */
+/** Decodes the output of {@linkcode encodeCommand}. */
 export function decodeCommand(bytes: Uint8Array): ClusterCommand {
   return JSON.parse(new TextDecoder().decode(bytes));
 }
@@ -17,7 +17,7 @@ export function encodeState(state: ClusterState): Uint8Array {
   return new TextEncoder().encode(JSON.stringify(plain));
 }
 
-/** Decodes what {@linkcode encodeState} made. */
+/** Decodes the output of {@linkcode encodeState}. */
 export function decodeState(bytes: Uint8Array): ClusterState {
   const plain = JSON.parse(new TextDecoder().decode(bytes));
   const members: ClusterState["members"] = new Map(

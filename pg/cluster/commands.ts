@@ -18,60 +18,60 @@ import type {
   Timeline,
 } from "./types.ts";
 
-/** What an agent tells about its member. */
+/** An agent registers its member, or updates the member's data. */
 export interface RegisterCommand {
   readonly type: "register";
   readonly id: MemberId;
   readonly host: string;
   readonly port: number;
   readonly version: string;
-  /** What the founders' files say of the mode; counts until it was set. */
+  /** The mode in the member's configuration file. Ignored after bootstrap, or once an operator has set the mode. */
   readonly mode: SyncMode;
-  /** Of the password of its own role; absent while there are members that know no such roles. */
+  /** The password verifier of the member's own role; absent while some members do not support such roles. */
   readonly verifier?: string;
 }
 
-/** The primary has put a member out that is to leave: it gets no data any more (R18). */
+/** The primary has removed the access of a leaving member, which receives no more data (R18). */
 export interface ExcludeCommand {
   readonly type: "exclude";
   readonly id: MemberId;
 }
 
-/** One member shall make the database. */
+/** Appoints the member that creates the database. */
 export interface AppointCommand {
   readonly type: "appoint";
   readonly founder: MemberId;
-  /** The attempt that this one follows. */
+  /** The number of the previous bootstrap attempt. */
   readonly after: number;
 }
 
-/** The founder has made it: epoch 1 is granted to it (R34). */
+/** The founder has created the database and is granted epoch 1 (R34). */
 export interface FoundCommand {
   readonly type: "found";
   readonly founder: MemberId;
   readonly attempt: number;
   readonly systemId: string;
   readonly incarnation: Incarnation;
-  /** Of the role that all members share; absent where each has its own. */
+  /** The password of the shared replication role; absent if each member has its own role. */
   readonly replicationPassword?: string;
-  /** The founder's own parameters: the first version of everybody's. */
+  /** The founder's parameters. They become the first version of the cluster's configuration. */
   readonly parameters: Readonly<Record<string, string>>;
-  /** What its file says that mode `off` may lose; absent in entries that are older than its being kept here. */
+  /** How much WAL mode `off` may lose, from the founder's configuration file; absent in entries of older versions. */
   readonly maximumLagBytes?: number;
   /** The founder's pg_hba rules. Absent in entries of pgraft 0.1.0. */
   readonly hba?: readonly NamedHbaRule[];
-  /** The one that it shall reign on, above all that its files know; absent for the second. */
+  /** The timeline of epoch 1, above all timelines in the data directory. Defaults to 2. */
   readonly timeline?: Timeline;
-  /** Whether it was there before. */
+  /** Whether an existing database was adopted. */
   readonly isAdopted?: boolean;
   readonly atMs: number;
 }
 
-/** A reign ends: every data member shall seal (R11). */
+/** Ends the current epoch: every data member must seal (R11). */
 export interface AttemptCommand {
   readonly type: "attempt";
   readonly epoch: Epoch;
-  /** The phase that this one follows, so that two leaders' decisions do not add up (R10). */
+  /** The expected current phase, so that the decisions of two leaders cannot both apply (R10). */
   readonly expected: { readonly kind: string; readonly epoch: Epoch };
   readonly attempt: AttemptKind;
   readonly reason: LossReason;
@@ -80,14 +80,14 @@ export interface AttemptCommand {
   readonly atMs: number;
 }
 
-/** A preferred member streams the difference first (R16). */
+/** A preferred member first streams the WAL that it lacks (R16). */
 export interface CatchUpCommand {
   readonly type: "catch_up";
   readonly epoch: Epoch;
   readonly catchUp: CatchUp | null;
 }
 
-/** An attempt is carried on with leave to lose data (R31). */
+/** Allows the running attempt to lose data (R31). */
 export interface ForceCommand {
   readonly type: "force";
   readonly epoch: Epoch;
@@ -95,16 +95,16 @@ export interface ForceCommand {
   readonly atMs: number;
 }
 
-/** What lets an epoch be granted. */
+/** The basis on which an epoch is granted. */
 export type Coverage =
-  /** Every rule in force is covered by what is sealed (R2). */
+  /** The sealed copies cover every sync rule in force (R2). */
   | "covered"
-  /** Mode `off`: time is what is relied on (R30). */
+  /** Mode `off`: enough time has passed for the old primary to fence itself (R30). */
   | "time"
-  /** An operator gives rules up (R31). */
+  /** An operator abandons the uncovered sync rules (R31). */
   | "forced";
 
-/** The winner of an attempt, with everything that its reign needs (R17). */
+/** Grants an epoch to the winner of an attempt, with its timeline and sync rule (R17). */
 export interface GrantCommand {
   readonly type: "grant";
   readonly epoch: Epoch;
@@ -121,7 +121,7 @@ export interface GrantCommand {
   readonly atMs: number;
 }
 
-/** The winner has promoted, and where its timeline really branches off. */
+/** The winner has promoted. Carries the actual fork point of its timeline. */
 export interface PromotedCommand {
   readonly type: "promoted";
   readonly epoch: Epoch;
@@ -130,29 +130,29 @@ export interface PromotedCommand {
   readonly atMs: number;
 }
 
-/** The barrier stands: clients may get in, and older rules are retired (R20). */
+/** The barrier has passed: clients may connect, and older sync rules are retired (R20). */
 export interface OpenedCommand {
   readonly type: "opened";
   readonly epoch: Epoch;
   readonly winner: Copy;
-  /** The rule that the barrier stood under. */
+  /** The number of the sync rule that the barrier passed under. */
   readonly rule: number;
   readonly barrierAtMs: number;
   readonly gapMs: number | null;
   readonly atMs: number;
 }
 
-/** A rule of the newest epoch is to be followed beside the old one (R18). */
+/** Adds a sync rule to the newest epoch. The old rule stays in force for now (R18). */
 export interface ProposeRuleCommand {
   readonly type: "propose_rule";
   readonly epoch: Epoch;
-  /** The rule that it is going to replace. */
+  /** The number of the rule to replace. */
   readonly replaces: number;
   readonly standbys: readonly Copy[];
   readonly required: number;
 }
 
-/** PostgreSQL follows the new rule, its barrier stands, removed walsenders are gone (R18). */
+/** PostgreSQL uses the new sync rule, its barrier has passed, and the walsenders of removed standbys are gone (R18). */
 export interface RetireRulesCommand {
   readonly type: "retire_rules";
   readonly epoch: Epoch;
@@ -166,18 +166,18 @@ export interface EnterCommand {
   readonly type: "enter";
   readonly id: MemberId;
   readonly incarnation: Incarnation;
-  /** The one before; null for none. */
+  /** The previous incarnation; null if there was none. */
   readonly replaces: Incarnation | null;
   readonly epoch: Epoch;
 }
 
-/** A standby that was enough times in step counts from now on (R6, R18). */
+/** A standby has caught up and is included in n from now on (R6, R18). */
 export interface CountCommand {
   readonly type: "count";
   readonly id: MemberId;
 }
 
-/** A member is going to be removed: no rule shall name it. */
+/** A member is about to be removed and must be taken out of the sync rules. */
 export interface LeaveCommand {
   readonly type: "leave";
   readonly id: MemberId;
@@ -196,33 +196,33 @@ export interface AwayCommand {
   readonly away: boolean;
 }
 
-/** An operator's word on a member. */
+/** Sets a member's tags. */
 export interface TagsCommand {
   readonly type: "tags";
   readonly id: MemberId;
   readonly tags: Tags;
 }
 
-/** An operator's word on who must hold a commit, before there is a configuration that says it. */
+/** Sets the synchronous mode before a cluster configuration holds it. */
 export interface ModeCommand {
   readonly type: "mode";
   readonly mode: SyncMode;
 }
 
-/** Policy acts no more, or again (R33). */
+/** Pauses or resumes the policy (R33). */
 export interface PauseCommand {
   readonly type: "pause";
   readonly paused: boolean;
 }
 
-/** A switchover is prepared while the primary serves on (R32). */
+/** Prepares a switchover while the primary keeps serving (R32). */
 export interface HandoverCommand {
   readonly type: "handover";
   readonly epoch: Epoch;
   readonly target: MemberId | null;
 }
 
-/** A switchover that could not be prepared is given up; the primary never stopped. */
+/** Cancels a switchover that could not be prepared. The primary never stopped. */
 export interface DropHandoverCommand {
   readonly type: "drop_handover";
   readonly epoch: Epoch;
@@ -232,11 +232,11 @@ export interface DropHandoverCommand {
 /** An operator changes the configuration of the whole cluster. */
 export interface ConfigureCommand {
   readonly type: "configure";
-  /** The version that it was decided on. */
+  /** The version that this change is based on. */
   readonly after: number;
   /** All of PostgreSQL's parameters. */
   readonly parameters: Readonly<Record<string, string>>;
-  /** Absent in entries that are older than its being kept here: then it stays as it is. */
+  /** Absent in entries of older versions; the settings then stay unchanged. */
   readonly cluster?: ClusterSettings;
   /** All pg_hba rules. Absent while a member runs pgraft 0.1.0. */
   readonly hba?: readonly NamedHbaRule[];
@@ -245,14 +245,14 @@ export interface ConfigureCommand {
   readonly atMs: number;
 }
 
-/** An operator's word on whether a member is being worked on. */
+/** Turns a member's maintenance mode on or off. */
 export interface MaintenanceCommand {
   readonly type: "maintenance";
   readonly id: MemberId;
   readonly maintenance: boolean;
 }
 
-/** An operator asks for work on a member. */
+/** An operator requests a task on a member. */
 export interface OrderCommand {
   readonly type: "order";
   readonly id: MemberId;
@@ -261,7 +261,7 @@ export interface OrderCommand {
   readonly atMs: number;
 }
 
-/** The member's agent has done it, or says why it can't. */
+/** The member's agent has finished the task, or reports why it cannot. */
 export interface FulfilCommand {
   readonly type: "fulfil";
   readonly id: MemberId;
@@ -269,12 +269,12 @@ export interface FulfilCommand {
   readonly outcome: OrderOutcome;
 }
 
-/** What a member gave up to follow (R29). */
+/** The WAL that a member discarded to follow the new primary (R29). */
 export interface GaveUpCommand {
   readonly type: "gave_up";
   readonly id: MemberId;
   readonly epoch: Epoch;
-  /** Both are null where they could not be counted. */
+  /** `bytes` and `commits` are null if they could not be counted. */
   readonly bytes: number | null;
   readonly commits: number | null;
 }
@@ -309,11 +309,11 @@ export type ClusterCommand =
   | FulfilCommand
   | GaveUpCommand;
 
-/** What became of a command. */
+/** The result of applying a command. */
 export type CommandResult =
   | { readonly kind: "done" }
-  /** It does not fit the state any more; nothing has changed. */
+  /** The command no longer fits the state; nothing has changed. */
   | { readonly kind: "refused"; readonly why: string };
 
-/** A rule as a command proposes it. */
+/** A sync rule as proposed in a command. */
 export type ProposedRule = Pick<Rule, "standbys" | "required">;

@@ -13,9 +13,9 @@ export function hasCopy(copies: readonly Copy[], copy: Copy): boolean {
 }
 
 /**
- * What a copy calls itself where it streams from: unique, explicit, never `*` (R3, T10, T11). It names the
- * epoch too: an upstream that reigns anew is still the host that an older conninfo names, and who streams
- * without having noted the epoch must not hold its commits, since its position would tell of another (R15).
+ * The `application_name` of a copy's replication connection: unique, explicit, never `*` (R3, T10, T11). It includes
+ * the epoch, because an old conninfo still reaches a host that has become primary again. A standby that has not
+ * recorded the new epoch must not confirm its commits: it would report a position in another epoch (R15).
  */
 export function applicationName(
   { id, incarnation }: Copy,
@@ -24,34 +24,34 @@ export function applicationName(
   return `pgraft_${id}_${incarnation.toString(36)}_${epoch}`;
 }
 
-/** In a name: who streams under it counts for nothing, since there is no rule of that epoch. */
+/** An epoch without sync rules. A standby with it in its `application_name` confirms no commits. */
 export const UNCOUNTED: Epoch = 0;
 
-/** The slot of a member on whoever it streams from. */
+/** The name of a member's replication slot on its upstream. */
 export function slotName(id: MemberId): string {
   return `pgraft_${id}`;
 }
 
-/** The role that all members' own roles are members of; those of pgraft 0.1.0 log in as it. */
+/** The group role of all members' replication roles. Members of pgraft 0.1.0 log in as this role. */
 export const REPLICATION_GROUP = "pgraft_replication";
 
-/** The role as which a member streams, copies and rewinds. */
+/** The role that a member uses to stream, clone and rewind. */
 export function roleName(id: MemberId): string {
   return `${REPLICATION_GROUP}_${id}`;
 }
 
-/** Whether a slot is one of {@linkcode slotName}. */
+/** Whether a slot name comes from {@linkcode slotName}. */
 export function isSlotName(name: string): boolean {
   return /^pgraft_\d+$/.test(name);
 }
 
-/** A copy, and the epoch in which it was told to stream. */
+/** A copy and the epoch for which it was configured to stream. */
 export interface NamedCopy {
   readonly copy: Copy;
   readonly epoch: Epoch;
 }
 
-/** The copy that a name of {@linkcode applicationName} means; null for other names. */
+/** Parses a name made by {@linkcode applicationName}; null for other names. */
 export function copyOfName(name: string): NamedCopy | null {
   const match = /^pgraft_(\d+)_([0-9a-z]+)_(\d+)$/.exec(name);
   if (!match) return null;
@@ -73,12 +73,12 @@ export function newestGrant({ grants }: ClusterState): Grant | null {
   return grants.at(-1) ?? null;
 }
 
-/** Returns a grant; null when there is none of that epoch, or it is forgotten. */
+/** Returns an epoch's grant; null if there was none or it is no longer kept. */
 export function grantOf({ grants }: ClusterState, epoch: Epoch): Grant | null {
   return grants.find((grant) => grant.epoch === epoch) ?? null;
 }
 
-/** The copy that reigns or is about to; null while nobody does. */
+/** The copy that is or is becoming the primary; null if there is none. */
 export function currentPrimary(state: ClusterState): Copy | null {
   const { phase } = state;
   if (phase.kind !== "granted" && phase.kind !== "open") return null;

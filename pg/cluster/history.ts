@@ -5,7 +5,7 @@ import {
   MAX_HISTORY,
 } from "./types.ts";
 
-/** What is known of a change of primary when it begins. */
+/** The fields of a history record that are known when a change of primary begins. */
 export type RecordStart = Pick<
   HistoryRecord,
   | "epoch"
@@ -17,7 +17,7 @@ export type RecordStart = Pick<
   | "detectedAtMs"
 >;
 
-/** Begins the record of an epoch. */
+/** Appends the history record of an epoch. */
 export function beginRecord(
   state: ClusterState,
   start: RecordStart,
@@ -42,7 +42,7 @@ export function beginRecord(
   return { ...state, history: [...state.history, record].slice(-MAX_HISTORY) };
 }
 
-/** Adds to the record of an epoch, if it is remembered. */
+/** Updates the history record of an epoch, if it is still kept. */
 export function amendRecord(
   state: ClusterState,
   epoch: Epoch,

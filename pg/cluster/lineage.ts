@@ -2,19 +2,18 @@ import { formatLsn } from "../../base/mod.ts";
 import { grantOf } from "./copies.ts";
 import type { ClusterState, Epoch, Lsn, Position, Timeline } from "./types.ts";
 
-/** How a copy's data stands to the history of an epoch (R29). */
+/** How a copy's WAL relates to the history of an epoch (R29). */
 export type Relation =
-  /** It is a beginning of that history, or on it. */
+  /** The copy's WAL is a prefix of that history. */
   | { readonly kind: "prefix" }
-  /** It has something of its own from there on. */
+  /** The copy has diverged at `sinceLsn`. */
   | { readonly kind: "diverged"; readonly sinceLsn: Lsn; readonly from: Epoch }
-  /** The table does not reach back to where they came apart. */
+  /** The kept grants do not reach back to the fork point. */
   | { readonly kind: "unknown" };
 
 /**
- * Finds the epoch of the last write-ahead log of data that followed an epoch and ends at a position:
- * what lies before an epoch's start belongs to its parents (R14). Never asks for timelines, which may
- * collide (T12, T27).
+ * Returns the position of a copy that followed an epoch and whose WAL ends at `lsn`. WAL before the start of an epoch
+ * belongs to its ancestors (R14). Timeline numbers may collide, so they are not used (T12, T27).
  */
 export function positionOf(
   state: ClusterState,
@@ -35,7 +34,7 @@ export function comparePositions(a: Position, b: Position): number {
   return a.epoch - b.epoch || a.lsn - b.lsn;
 }
 
-/** Tells how data that ends at `position` stands to the history that leads to `epoch`. */
+/** Returns how WAL that ends at `position` relates to the history of `epoch`. */
 export function relationTo(
   state: ClusterState,
   position: Position,
@@ -63,8 +62,8 @@ export function relationTo(
 }
 
 /**
- * Whether log of an older timeline of an epoch's history goes beyond where the next timeline began: no stream of
- * that history ever goes on from there.
+ * Whether WAL on an older timeline of an epoch's history extends past the fork point of the next timeline. Streaming
+ * can never continue from there.
  */
 export function isBeyondBranch(
   state: ClusterState,
@@ -83,7 +82,7 @@ export function isBeyondBranch(
   return false;
 }
 
-/** The epochs of a history, each with where the next one branches off. */
+/** Maps each epoch of a history to the LSN at which the next one forks. */
 function branchesOf(state: ClusterState, epoch: Epoch): Map<Epoch, Lsn> {
   const limits = new Map<Epoch, Lsn>([[epoch, Infinity]]);
   let grant = grantOf(state, epoch);
@@ -94,7 +93,7 @@ function branchesOf(state: ClusterState, epoch: Epoch): Map<Epoch, Lsn> {
   return limits;
 }
 
-/** A position for people: `epoch 3, 0/3000060`. */
+/** Formats a position: `epoch 3, 0/3000060`. */
 export function formatPosition({ epoch, lsn }: Position): string {
   return `epoch ${epoch}, ${formatLsn(lsn)}`;
 }

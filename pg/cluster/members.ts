@@ -1,6 +1,6 @@
 import type { ClusterState, DataMember, MemberId } from "./types.ts";
 
-/** The state with another record of a member. */
+/** Returns the state with a member's record replaced. */
 export function patchMember(
   state: ClusterState,
   id: MemberId,

@@ -1,5 +1,5 @@
 /**
- * The replicated state of PostgreSQL, pure: who reigns, under which rule, and how that came about.
+ * The replicated state of the PostgreSQL cluster, as pure functions: the primary, the sync rules and their history.
  *
  * @module
  */

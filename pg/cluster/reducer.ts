@@ -32,19 +32,19 @@ import type { Change } from "./change.ts";
 import type { ClusterCommand, CommandResult } from "./commands.ts";
 import type { ClusterState } from "./types.ts";
 
-/** The state after a command, and what became of it. */
+/** The state after a command, and the command's result. */
 export interface Applied {
   readonly state: ClusterState;
   readonly result: CommandResult;
 }
 
 /**
- * Applies a committed command. Every command is a compare-and-set: one that was decided on a state that
- * has passed changes nothing (R10).
+ * Applies a committed command. Every command is a compare-and-set: if it is based on an outdated state, it changes
+ * nothing (R10).
  *
  * @param state The state before.
- * @param command What was committed.
- * @returns The state after it.
+ * @param command The committed command.
+ * @returns The new state and the result.
  */
 export function applyCommand(
   state: ClusterState,

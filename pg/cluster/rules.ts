@@ -7,12 +7,12 @@ import type {
   SealedAt,
 } from "./types.ts";
 
-/** A name that no walreceiver has: with it alone in the list every commit waits (R5). */
+/** A standby name that no walreceiver uses. If it is the only name in the list, every commit waits (R5). */
 export const PLACEHOLDER_NAME = "pgraft_nobody";
 
 /**
- * Whether no commit that the rule let through can be missing from the sealed copies: its primary is
- * sealed, or fewer than k of its standbys are not (R2). With k = 0 only the primary covers.
+ * Whether the sealed copies hold every commit acknowledged under the rule: its primary is sealed, or fewer than k of
+ * its standbys are unsealed (R2). With k = 0 only the primary covers the rule.
  */
 export function isCovered(rule: Rule, sealed: readonly SealedAt[]): boolean {
   const withData = sealed.filter(({ position }) => position !== null);
@@ -23,8 +23,8 @@ export function isCovered(rule: Rule, sealed: readonly SealedAt[]): boolean {
 }
 
 /**
- * Whether a copy is sealed whose position is not known, and was never told to follow the rule's epoch:
- * under that epoch's name it has acknowledged nothing (R3), so nothing can be missing without it.
+ * Whether a sealed copy with an unknown position never followed the rule's epoch. Such a copy has confirmed nothing
+ * in that epoch (R3), so no commit depends on it.
  */
 function isInnocent(
   { position, followed }: SealedAt,
@@ -34,10 +34,9 @@ function isInnocent(
 }
 
 /**
- * Whether a sealed copy goes on from a later grant: that one was made on a covering set of the rule, so
- * its winner held all that the rule ever let through, and nobody who sealed for it obeys it any more.
- * Without this, members that were cloned before the barrier (R21) leave rules behind whose copies are
- * gone, which nobody could ever cover.
+ * Whether a sealed copy descends from a later grant. That grant required the rule to be covered, so its winner held
+ * every commit acknowledged under the rule, and the members that sealed no longer follow it. Without this check,
+ * members cloned before the barrier (R21) would leave rules that name lost copies and can never be covered.
  */
 function isPassed(
   { grants }: ClusterState,
@@ -54,10 +53,9 @@ function isPassed(
 }
 
 /**
- * The rules that bind whoever takes over from what is now. Those of a reign that was granted and has not opened do
- * not: no client was let in, so none was told of a commit that they let through, and the entry that ends such a
- * reign keeps it from opening. In force they would wait for copies that were cloned before the barrier (R21), or
- * for a winner alone (R6), and for nothing.
+ * The sync rules that the next primary must cover. Rules of an epoch that was granted but never opened are left out:
+ * no client could commit under them, and the entry that ends the epoch prevents its opening. Keeping them would mean
+ * waiting in vain for copies replaced before the barrier (R21), or for a lone winner (R6).
  */
 export function bindingRules({ phase, rules }: ClusterState): readonly Rule[] {
   return phase.kind === "granted"
@@ -65,7 +63,7 @@ export function bindingRules({ phase, rules }: ClusterState): readonly Rule[] {
     : rules;
 }
 
-/** The rules in force that are not covered by what is sealed. */
+/** The sync rules in force that the sealed copies do not cover. */
 export function uncoveredRules(
   state: ClusterState,
   sealed: readonly SealedAt[],
@@ -76,9 +74,9 @@ export function uncoveredRules(
 }
 
 /**
- * What PostgreSQL may let through while rules of one reign change (R18): a walsender lets commits go by the k
- * of the list that it has read itself, and counts whoever's own walsender has read a list that names it. So
- * the smallest k of all copies that any of these rules names may be enough, which none of them says by itself.
+ * The rules that PostgreSQL may effectively apply while an epoch's sync rule changes (R18). A walsender releases
+ * commits by the k that it has loaded, and counts every standby whose own walsender has loaded a list naming it. So
+ * the smallest k out of the standbys of all these rules may suffice, although no single rule says so.
  */
 export function mixedRules(rules: readonly Rule[]): Rule[] {
   const epochs = new Set(rules.map(({ epoch }) => epoch));
@@ -101,8 +99,8 @@ function mixtureOf(newest: Rule, changing: readonly Rule[]): Rule {
 }
 
 /**
- * Whether a copy's walsender must come back before a rule can be proved (R18): it may not have read the list
- * yet, and let commits go by the one of before. That matters of copies that left, and of all where k grows.
+ * Whether a standby must reconnect before a barrier can prove a sync rule (R18). Its walsender may not have reloaded
+ * yet and may release commits by the previous list. That matters for removed standbys, and for all if k grows.
  */
 export function mustComeBack(
   { rules }: ClusterState,
@@ -121,14 +119,14 @@ export function mustComeBack(
   return grows || hasLeft;
 }
 
-/** Whether a member counts for n: one that streams from another standby tells the primary nothing (R6). */
+/** Whether a member is included in n. A cascading standby is not: it confirms nothing to the primary (R6). */
 export function isCounting(
   { counted, tags, leaving }: Pick<DataMember, "counted" | "tags" | "leaving">,
 ): boolean {
   return counted && !tags.nosync && tags.cascadeFrom === null && !leaving;
 }
 
-/** How many standbys must hold a commit: k follows from the membership, not from who is alive (R6). */
+/** How many standbys must flush a commit. k depends on the membership, not on which members are alive (R6). */
 export function requiredOf(state: ClusterState): number {
   if (state.mode === "off") return 0;
   let counted = 0;
@@ -138,7 +136,7 @@ export function requiredOf(state: ClusterState): number {
   return Math.floor(counted / 2);
 }
 
-/** The rule that the newest reign shall follow: the latest of its epoch. */
+/** The latest sync rule, which the current primary must apply. */
 export function newestRule({ rules }: ClusterState): Rule | null {
   return rules.at(-1) ?? null;
 }
@@ -150,7 +148,7 @@ export function isRuleChanging({ rules }: ClusterState): boolean {
     rules.filter(({ epoch }) => epoch === newest.epoch).length > 1;
 }
 
-/** Whether two rules ask for the same. */
+/** Whether two sync rules have the same standbys and the same k. */
 export function isSameRule(
   a: Pick<Rule, "standbys" | "required">,
   b: Pick<Rule, "standbys" | "required">,
@@ -167,7 +165,7 @@ export function isNamed({ rules }: ClusterState, copy: Copy): boolean {
   );
 }
 
-/** Whether a member is to leave and nobody counts on its copy any more: it is to get nothing from now on (R18). */
+/** Whether a member is leaving and no sync rule names its copy. It must receive no more data (R18). */
 export function isLeft(
   state: ClusterState,
   { id, incarnation, leaving }: DataMember,
@@ -177,8 +175,8 @@ export function isLeft(
 }
 
 /**
- * What PostgreSQL is told of a rule. Never empty for k >= 1 (R5); fewer standbys than k leave the
- * placeholder beside them, so that commits wait.
+ * Renders a sync rule as `synchronous_standby_names`. Never empty for k >= 1 (R5). With fewer than k standbys,
+ * placeholders fill the list so that commits wait.
  */
 export function synchronousStandbyNames(
   rule: Pick<Rule, "standbys" | "required" | "epoch">,
@@ -193,10 +191,10 @@ export function synchronousStandbyNames(
   return `ANY ${rule.required} (${names.join(", ")})`;
 }
 
-/** What every node starts with, so that a promotion finds a list that is not empty (T8, T9, T22). */
+/** The list that every node starts with, so that it is never empty at a promotion (T8, T9, T22). */
 export const PLACEHOLDER_LIST = `ANY 1 ("${PLACEHOLDER_NAME}")`;
 
-/** A rule in words: `node 1 needs 1 of 2, 3`. */
+/** Formats a sync rule: `node 1 needs 1 of 2, 3`. */
 export function describeRule(rule: Rule): string {
   const ids = rule.standbys.map(({ id }) => id).toSorted((a, b) => a - b)
     .join(", ") || "nobody yet";

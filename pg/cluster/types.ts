@@ -1,40 +1,40 @@
 /** A member's number, the same as in Raft. */
 export type MemberId = number;
-/** The reign of one primary; a number that only grows. */
+/** The period of one primary; a number that only grows. */
 export type Epoch = number;
 /** The identity of one data directory. */
 export type Incarnation = number;
 /** A position in the write-ahead log, in bytes. */
 export type Lsn = number;
-/** PostgreSQL's number of a history of write-ahead log. */
+/** A PostgreSQL timeline ID. */
 export type Timeline = number;
 
-/** One data directory of a member (FAILOVER R3). */
+/** One data directory of a member (docs/failover.md, R3). */
 export interface Copy {
   readonly id: MemberId;
   readonly incarnation: Incarnation;
 }
 
-/** Who must hold a commit. */
+/** The synchronous replication mode. */
 export type SyncMode = "quorum" | "strict" | "off";
 
-/** What an operator says about a member. */
+/** A member's tags, set by an operator. */
 export interface Tags {
-  /** Covers and is a source, but is never primary. */
+  /** The member covers sync rules and serves as a source of WAL, but never becomes primary. */
   readonly nofailover: boolean;
-  /** Is not led to by the router. */
+  /** The router does not balance clients to the member. */
   readonly noloadbalance: boolean;
-  /** Does not count for commits. */
+  /** The member is never a synchronous standby. */
   readonly nosync: boolean;
-  /** Others clone from it first. */
+  /** The member is preferred as a clone source. */
   readonly clonefrom: boolean;
-  /** Among equals the highest wins. */
+  /** Among members with equal positions, the highest priority wins. */
   readonly failoverPriority: number;
-  /** The standby that it streams from instead of the primary, while that one streams; null for none. */
+  /** The standby to stream from instead of the primary, as long as that standby streams; null for none. */
   readonly cascadeFrom: MemberId | null;
 }
 
-/** The tags of a member of which nothing was said. */
+/** The default tags. */
 export const NO_TAGS: Tags = {
   nofailover: false,
   noloadbalance: false,
@@ -47,55 +47,55 @@ export const NO_TAGS: Tags = {
 /** A member with PostgreSQL. */
 export interface DataMember {
   readonly id: MemberId;
-  /** Where its PostgreSQL is reached. */
+  /** The address of the member's PostgreSQL. */
   readonly host: string;
   readonly port: number;
-  /** PostgreSQL's version there. */
+  /** The member's PostgreSQL version. */
   readonly version: string;
   readonly tags: Tags;
-  /** Its data directory; null before it has one of this cluster. */
+  /** The identity of the member's data directory; null until it has one of this cluster. */
   readonly incarnation: Incarnation | null;
-  /** Whether it counts in n, from which k follows (R6). */
+  /** Whether the member is included in n, from which k is computed (R6). */
   readonly counted: boolean;
-  /** It is about to leave: no rule shall name it any more (R18). */
+  /** The member is about to be removed and must be taken out of the sync rules (R18). */
   readonly leaving: boolean;
-  /** It is to leave, no rule names it, and the primary has put its role and its slot out. */
+  /** The member is leaving, no sync rule names it, and the primary has removed its role and slot. */
   readonly excluded: boolean;
-  /** By what PostgreSQL knows the password of its own role (`SCRAM-SHA-256$…`); null before it has drawn one. */
+  /** The password verifier of the member's own role (`SCRAM-SHA-256$…`); null until it has generated a password. */
   readonly verifier: string | null;
   /** Its agent was stopped on purpose and left PostgreSQL running (R8). */
   readonly away: boolean;
-  /** An operator works on it: it gets no clients and is never primary. */
+  /** The member is in maintenance: it gets no clients and never becomes primary. */
   readonly maintenance: boolean;
-  /** What an operator has asked of it last; null for nothing. */
+  /** The latest task that an operator requested; null for none. */
   readonly order: MemberOrder | null;
 }
 
-/** Work on one member that an operator asks for; its agent does it when nothing else is under way. */
+/** A task that an operator requests on one member. The member's agent runs it when idle. */
 export interface MemberOrder {
   readonly number: number;
   readonly kind: OrderKind;
-  /** Whether a primary may be stopped for it, with a loss of service. */
+  /** Whether the task may stop a primary, which interrupts the service. */
   readonly inPlace: boolean;
   readonly atMs: number;
-  /** Null until it is done, or can't be. */
+  /** Null until the task has finished or failed. */
   readonly outcome: OrderOutcome | null;
 }
 
 /**
- * `restart` and `reload` are PostgreSQL's own; `reinit` takes a new copy of the primary's data; `password` draws
- * another one for the member's role.
+ * `restart` and `reload` apply to PostgreSQL. `reinit` clones the primary again. `password` generates a new password
+ * for the member's role.
  */
 export type OrderKind = "restart" | "reload" | "reinit" | "password";
 
-/** What became of an order. */
+/** The outcome of a task. */
 export interface OrderOutcome {
   readonly done: boolean;
-  /** Why not, in words; empty when it is done. */
+  /** The reason for a failure; empty on success. */
   readonly why: string;
 }
 
-/** The members' fields that no agent and no operator has said anything about. */
+/** The default fields of a new member. */
 export const NEW_MEMBER: Omit<DataMember, "id" | "host" | "port" | "version"> =
   {
     tags: NO_TAGS,
@@ -109,10 +109,10 @@ export const NEW_MEMBER: Omit<DataMember, "id" | "host" | "port" | "version"> =
     order: null,
   };
 
-/** What counts for the cluster as a whole, beside PostgreSQL's parameters. */
+/** The cluster-wide settings other than PostgreSQL's parameters. */
 export interface ClusterSettings {
   readonly synchronousMode: SyncMode;
-  /** What mode `off` may lose when another member takes over by itself; null for what the leader's file says. */
+  /** How much WAL mode `off` may lose in an automatic failover; null to use the leader's configuration file. */
   readonly maximumLagBytes: number | null;
 }
 
@@ -124,17 +124,17 @@ export interface NamedHbaRule {
   readonly rule: string;
 }
 
-/** The configuration of the whole cluster, as it was from one change to the next. */
+/** One version of the cluster-wide configuration. */
 export interface ConfigVersion {
   /** Counts from 1. */
   readonly version: number;
-  /** PostgreSQL's parameters for all members, all of them, by name in lower case. */
+  /** The complete set of cluster-wide PostgreSQL parameters, by lower-case name. */
   readonly parameters: Readonly<Record<string, string>>;
-  /** Absent in versions that are older than its being kept here. */
+  /** Absent if an older pgraft wrote this version. */
   readonly cluster?: ClusterSettings;
   /** The pg_hba rules of all members, in order. Absent in versions that pgraft 0.1.0 made. */
   readonly hba?: readonly NamedHbaRule[];
-  /** Who made it, as they call themselves. */
+  /** The author's name, as given by the author. */
   readonly author: string;
   readonly comment: string;
   /** Milliseconds since 1970. */
@@ -142,8 +142,8 @@ export interface ConfigVersion {
 }
 
 /**
- * While `primary` reigns it acknowledges a commit only when at least `required` of `standbys` hold it
- * flushed. In force from its entry until a later one retires it (R1).
+ * A sync rule: `primary` acknowledges a commit only when at least `required` of `standbys` have flushed it. In force
+ * from its log entry until a later entry retires it (R1).
  */
 export interface Rule {
   readonly number: number;
@@ -153,25 +153,25 @@ export interface Rule {
   readonly required: number;
 }
 
-/** The start of a reign (R17). */
+/** Gives an epoch to one copy (R17). */
 export interface Grant {
   readonly epoch: Epoch;
   readonly winner: Copy;
   readonly timeline: Timeline;
-  /** The epoch of the write-ahead log that it goes on from; 0 for the first. */
+  /** The epoch whose WAL this epoch continues; 0 for the first. */
   readonly parent: Epoch;
-  /** Where its own log begins: the winner's position at first, the real branch once promoted. */
+  /** Where the epoch's WAL begins: the winner's position at first, the actual fork point after the promotion. */
   readonly startLsn: Lsn;
   readonly promoted: boolean;
 }
 
-/** Where a member's data ends: the epoch of its last write-ahead log first (R14). */
+/** Where a member's WAL ends. The epoch of the last record is compared before the LSN (R14). */
 export interface Position {
   readonly epoch: Epoch;
   readonly lsn: Lsn;
 }
 
-/** Why a reign ends. */
+/** Why an epoch ends. */
 export type LossReason =
   | "postmaster_gone"
   | "postmaster_hung"
@@ -186,28 +186,28 @@ export type LossReason =
   | "forced"
   | "founding";
 
-/** What an attempt may do beside choosing the highest position. */
+/** The kind of attempt, which determines how the winner is chosen. */
 export type AttemptKind =
   | { readonly kind: "automatic" }
-  /** R32: the old primary stops in order, and the target is preferred. */
+  /** A switchover: the old primary shuts down cleanly, and the target is preferred (R32). */
   | { readonly kind: "planned"; readonly target: MemberId | null }
-  /** R31: rules that nobody covers are given up. */
+  /** A forced failover: uncovered sync rules are abandoned (R31). */
   | { readonly kind: "forced"; readonly target: MemberId | null };
 
-/** A standby that streams the difference from another before it can win (R16). */
+/** A standby streams missing WAL from another member before it can win (R16). */
 export interface CatchUp {
   readonly source: Copy;
   readonly target: Copy;
-  /** The epoch of the source's last log: what the target follows from now on (R14). */
+  /** The epoch of the source's last WAL record. The target follows it from now on (R14). */
   readonly epoch: Epoch;
   readonly lsn: Lsn;
 }
 
-/** Where the cluster is between two reigns. */
+/** The phase of the cluster in the life cycle of an epoch. */
 export type Phase =
   /** There is no database yet. */
   | { readonly kind: "unformed" }
-  /** One member makes it. */
+  /** The founder creates the database. */
   | {
     readonly kind: "founding";
     readonly founder: MemberId;
@@ -220,9 +220,9 @@ export type Phase =
     readonly attempt: AttemptKind;
     readonly catchUp: CatchUp | null;
   }
-  /** The winner promotes and passes its barrier, closed. */
+  /** The winner promotes and passes its barrier. It is still closed to clients. */
   | { readonly kind: "granted"; readonly epoch: Epoch }
-  /** Clients may get in. */
+  /** Clients may connect. */
   | {
     readonly kind: "open";
     readonly epoch: Epoch;
@@ -236,32 +236,32 @@ export interface Handover {
   readonly target: MemberId | null;
 }
 
-/** What a sealed member had when a winner was chosen. */
+/** A sealed member's position when the winner was chosen. */
 export interface SealedAt {
   readonly id: MemberId;
   readonly incarnation: Incarnation;
   readonly position: Position | null;
-  /** The last epoch that it was told to follow, where its position is not known; absent otherwise. */
+  /** The last epoch that the copy was configured to follow. Present only if its position is unknown. */
   readonly followed?: Epoch;
 }
 
-/** One change of primary. Times are milliseconds since 1970 of whoever proposed the step. */
+/** One change of primary. Times are milliseconds since 1970, by the clock of the node that proposed the step. */
 export interface HistoryRecord {
   readonly epoch: Epoch;
   readonly kind: "founding" | "failover" | "switchover" | "forced" | "restart";
   readonly reason: LossReason;
-  /** In words. */
+  /** The reason as text. */
   readonly detail: string;
-  /** 0 for none. */
+  /** The old primary; 0 for none. */
   readonly from: MemberId;
-  /** 0 as long as nobody was granted the epoch. */
+  /** The new primary; 0 until the epoch is granted. */
   readonly to: MemberId;
   readonly timeline: Timeline;
   readonly startLsn: Lsn;
   readonly sealed: readonly SealedAt[];
-  /** Why this one, in words. */
+  /** Why the winner was chosen, as text. */
   readonly why: string;
-  /** Rules that a forced failover gave up, in words. */
+  /** The sync rules that a forced failover abandoned, as text. */
   readonly gaveUp: readonly string[];
   readonly lostAtMs: number;
   readonly detectedAtMs: number;
@@ -271,11 +271,11 @@ export interface HistoryRecord {
   readonly openedAtMs: number | null;
   /** How long no write was acknowledged, as the probes saw it; null while unknown. */
   readonly gapMs: number | null;
-  /** What members had beyond the chosen point when they came back. */
+  /** The WAL past the fork point that members discarded when they rejoined. */
   readonly givenUp: readonly GivenUp[];
 }
 
-/** What a member gave up to follow (R29). */
+/** The WAL that a member discarded to follow the new primary (R29). */
 export interface GivenUp {
   readonly id: MemberId;
   /** Null where it could not be counted. */
@@ -284,16 +284,16 @@ export interface GivenUp {
   readonly commits: number | null;
 }
 
-/** How many changes of primary are remembered. */
+/** How many history records are kept. */
 export const MAX_HISTORY = 100;
 
 /** How many rules of one epoch may be in force before no more are proposed. */
 export const MAX_RULES = 32;
 
-/** How many versions of the configuration are remembered. */
+/** How many configuration versions are kept. */
 export const MAX_CONFIGS = 50;
 
-/** How many grants are remembered; a copy from before them is cloned. */
+/** How many grants are kept. A copy that is older than all of them must be cloned. */
 export const MAX_GRANTS = 1000;
 
 /** The replicated state of PostgreSQL. */
@@ -301,14 +301,14 @@ export interface ClusterState {
   /** The system identifier; null before there is a database. */
   readonly systemId: string | null;
   /**
-   * The password of the role that all members of pgraft 0.1.0 share; never shown. Null from when each has a role of
-   * its own.
+   * The password of the replication role that members of pgraft 0.1.0 share; never shown. Null once every member has
+   * its own role.
    */
   readonly replicationPassword: string | null;
   readonly mode: SyncMode;
   /** See {@linkcode ClusterSettings}. */
   readonly maximumLagBytes: number | null;
-  /** Whether `mode` was set since the founding, or is still what the founders' files say. */
+  /** Whether `mode` is set in the replicated state, rather than taken from the members' configuration files. */
   readonly seeded: boolean;
   readonly paused: boolean;
   readonly members: ReadonlyMap<MemberId, DataMember>;

@@ -8,7 +8,7 @@ const EXECUTABLE_MODE = 0o755;
 const LINKS_FILE = "native/pg-symlinks.json";
 
 interface Link {
-  /** Both from the package's directory on. */
+  /** Both paths are relative to the package's directory. */
   readonly source: string;
   readonly target: string;
 }
@@ -34,7 +34,7 @@ async function syncDirectory(path: string): Promise<void> {
 
 async function copyOne(from: string, to: string): Promise<void> {
   await Deno.copyFile(from, to);
-  // Whoever runs PostgreSQL must be able to read it, however strict this process's mask is.
+  // PostgreSQL's user must be able to read the file, whatever this process's umask is.
   await Deno.chmod(to, EXECUTABLE_MODE);
   const file = await Deno.open(to);
   try {
@@ -68,7 +68,7 @@ function parentsOf(path: string): string[] {
   return ["", ...parts.map((_, at) => parts.slice(0, at + 1).join("/"))];
 }
 
-/** npm packages hold no links; this one lists those that its programs need. */
+/** npm packages cannot contain symlinks, so the package lists the ones to create. */
 async function makeLinks(from: string, to: string): Promise<void> {
   const links: readonly Link[] = JSON.parse(
     await Deno.readTextFile(join(from, LINKS_FILE)),
@@ -97,7 +97,7 @@ async function isThere(path: string): Promise<boolean> {
   }
 }
 
-/** What a crash left; a younger one may be what another process is working on. */
+/** Removes temporary copies left by a crash. A recent one may still be in use by another process. */
 async function removeOldDrafts(place: string): Promise<void> {
   for await (const { name } of Deno.readDir(dirname(place))) {
     const path = join(dirname(place), name);
@@ -108,7 +108,7 @@ async function removeOldDrafts(place: string): Promise<void> {
   }
 }
 
-/** Another process may have been faster, with the same. */
+/** Renames the copy into place. Another process may have installed the same package first. */
 async function putInPlace(draft: string, place: string): Promise<void> {
   try {
     await Deno.rename(draft, place);
@@ -119,12 +119,11 @@ async function putInPlace(draft: string, place: string): Promise<void> {
 }
 
 /**
- * Copies a package to where everybody can read it: whole or not at all. A copy that is there is left as
- * it is.
+ * Atomically copies a package to a world-readable directory, unless the copy exists.
  *
  * @param place The copy's directory.
- * @param fetch Gets the package, and is asked only when there is no copy.
- * @returns Whether it was copied now.
+ * @param fetch Downloads the package. Called only if there is no copy.
+ * @returns False if the copy already existed.
  */
 export async function copyPackage(
   place: string,

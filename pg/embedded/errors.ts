@@ -1,4 +1,4 @@
-/** Thrown when there is no embedded PostgreSQL to be had. */
+/** Thrown when embedded PostgreSQL is not available. */
 export class EmbeddedError extends Error {
   override readonly name = "EmbeddedError";
 }

@@ -2,18 +2,18 @@ import { dirname, join } from "node:path";
 import { EmbeddedError } from "./errors.ts";
 import type { Pin } from "./pins.ts";
 
-/** Some 25 MB; over a slow line it takes minutes. */
+/** The package has about 25 MB, which takes minutes on a slow connection. */
 const FETCH_TIMEOUT_MS = 10 * 60_000;
 const MAX_LINES = 6;
 
-/** Says where the package is once Deno has it. */
+/** Prints the path of the postgres binary in Deno's cache. */
 const SCRIPT = `const { postgres } = await import(Deno.args[0]);
 console.log(postgres);
 `;
 
 /**
- * A program that was compiled cannot run scripts itself. This one is asked for by no path: it may be in a directory
- * of root's, which the node's user can't enter.
+ * A compiled binary cannot run scripts and needs `deno` from PATH. Otherwise use /proc/self/exe, because the real
+ * path may be in a directory of root that the node's user cannot enter.
  */
 function denoPath(): string {
   return Deno.build.standalone ? "deno" : "/proc/self/exe";
@@ -60,12 +60,12 @@ async function runDeno(directory: string, pin: Pin): Promise<string> {
 }
 
 /**
- * Has Deno fetch a package, unless it has it already, by a process of its own: what a program imports
- * itself, Deno fetches at each of its starts.
+ * Downloads a package into Deno's cache, unless it is cached. This runs in a child process, because Deno would fetch
+ * an import of pgraft itself at every start.
  *
  * @param pin The package.
  * @returns The package's directory in Deno's cache, which other users may not enter.
- * @throws {EmbeddedError} When it cannot be fetched, or is not the one that was pinned.
+ * @throws {EmbeddedError} When the download fails or does not match the lock file.
  */
 export async function fetchPackage(pin: Pin): Promise<string> {
   const directory = await Deno.makeTempDir({ prefix: "pgraft-fetch-" });
@@ -76,7 +76,7 @@ export async function fetchPackage(pin: Pin): Promise<string> {
       Deno.writeTextFile(join(directory, "deno.lock"), pin.lock),
       Deno.writeTextFile(join(directory, "where.ts"), SCRIPT),
     ]);
-    // The package names its program in native/bin.
+    // The script prints `<package>/native/bin/postgres`.
     return dirname(dirname(dirname(await runDeno(directory, pin))));
   } finally {
     await Deno.remove(directory, { recursive: true });

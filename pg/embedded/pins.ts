@@ -1,11 +1,11 @@
 import { messageOf } from "../../base/mod.ts";
 import { EmbeddedError } from "./errors.ts";
 
-/** The configuration that pins the packages, and what npm must answer for each. */
+/** The files that pin the packages' versions and checksums. */
 const CONFIG = new URL("./deno.json", import.meta.url);
 const LOCK = new URL("./deno.lock", import.meta.url);
 
-/** One package that is pinned. */
+/** A pinned npm package. */
 export interface Pin {
   /** Such as `linux-x64/17`. */
   readonly name: string;
@@ -30,9 +30,9 @@ const ARCHITECTURES: ReadonlyMap<string, string> = new Map([
 ]);
 
 /**
- * Names this machine as the packages do.
+ * Returns this machine's platform as the package names spell it.
  *
- * @returns Such as `linux-x64`; null for a machine that has none.
+ * @returns For example `linux-x64`; null for an unsupported platform.
  */
 export function platform(): string | null {
   const architecture = ARCHITECTURES.get(Deno.build.arch);
@@ -40,7 +40,7 @@ export function platform(): string | null {
   return `linux-${architecture}`;
 }
 
-/** A compiled or bundled program does not have them beside it. */
+/** A compiled or bundled build does not include these files. */
 async function readPinFile(url: URL): Promise<unknown> {
   try {
     return JSON.parse(await Deno.readTextFile(url));
@@ -76,7 +76,7 @@ function pinOf(name: string, specifier: string, lock: LockFile): Pin {
  *
  * @param of The platform, as {@linkcode platform} names it.
  * @returns Its packages, the newest first.
- * @throws {EmbeddedError} When this build does not know them.
+ * @throws {EmbeddedError} When this build lacks the pin files.
  */
 export async function pinsOf(of: string): Promise<Pin[]> {
   const config = await readPinFile(CONFIG) as {

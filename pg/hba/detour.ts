@@ -1,67 +1,67 @@
 import type { HbaAddress, HbaRule, HbaWord } from "./parse.ts";
 
-/** Whether something fits, as far as that can be told. */
+/** Whether a rule matches. `maybe` means that only the server can decide. */
 export type Fit = "yes" | "no" | "maybe";
 
-/** Who logs in, as the first packet says it. */
+/** The user and database from the startup packet. */
 export interface HbaLogin {
   readonly user: string;
   readonly database: string;
-  /** Whether it streams write-ahead log, which is no connection to a database. */
+  /** Whether this is a physical replication connection, which has no database. */
   readonly isPhysical: boolean;
 }
 
 /** An address as the server would see it. */
 export interface HbaOrigin {
   readonly address: Uint8Array;
-  /** Whether it is one of the server's own. */
+  /** Whether the address is one of the server's own. */
   readonly isSameHost: Fit;
-  /** Whether it is in one of the server's networks. */
+  /** Whether the address is in one of the server's subnets. */
   readonly isSameNet: Fit;
 }
 
-/** A login that reaches a server from another address than the client's. */
+/** A login through a proxy: the server sees the proxy's address instead of the client's. */
 export interface Detour {
-  /** Where the client is. */
+  /** The client's real address. */
   readonly client: HbaOrigin;
-  /** Where the server sees it come from. */
+  /** The address that the server sees. */
   readonly seen: HbaOrigin;
   readonly encryption: "none" | "tls" | "gss";
   readonly login: HbaLogin;
-  /** Roles that only a rule lets in which names them, and where they may come from. */
+  /** Roles that need a rule that names them and restricts their address. */
   readonly guarded: readonly string[];
 }
 
-/** Why a detour would let somebody in whom the rules keep out. */
+/** The reason why a proxied login would bypass pg_hba.conf. */
 export type Objection =
-  /** No rule is for the client's address. */
+  /** No rule matches the client's address. */
   | { readonly kind: "no_entry" }
   | { readonly kind: "rejected" }
-  /** The client's rule asks for something else than the one for the address that the server sees. */
+  /** The rule for the proxy's address does not enforce the authentication that the client's rule requires. */
   | { readonly kind: "differs"; readonly asked: string; readonly seen: string }
-  /** A guarded role comes by a rule that does not name it, or is for every address. */
+  /** A guarded role matches a rule that does not name it or that allows every address. */
   | { readonly kind: "guarded" };
 
-/** What a rule comes to for somebody. */
+/** The authentication that a matching rule requires. */
 interface Outcome {
   readonly method: string;
   readonly options: string;
   readonly isNamed: boolean;
 }
 
-/** What was found for both addresses; undefined while no rule has fitted. */
+/** The first match for each address; undefined until a rule matches. */
 interface Finding {
   readonly client: Outcome | undefined;
   readonly seen: Outcome | undefined;
 }
 
 /**
- * Says whether a server's rules let in a client that they would keep out, had it come by itself. The first rule that
- * fits counts, for each of both addresses. Where it can't be told whether one fits, both is held possible.
+ * Checks whether the rules admit a client through the proxy that they would refuse on a direct connection. For each
+ * address the first matching rule applies. If a match is undecidable, both cases are checked.
  *
  * @param rules The server's rules.
- * @param detour Who comes, and from where.
- * @returns What speaks against it; null for nothing.
+ * @param detour The login and its two addresses.
+ * @returns The reason to refuse the login, or null.
  */
 export function objectionTo(
   rules: readonly HbaRule[],
@@ -91,22 +91,22 @@ export function objectionTo(
     }
     open = next;
   }
-  // Whom no rule has let in from the address that it sees, the server refuses by itself.
+  // If no rule admits the proxy's address, the server refuses the login itself.
   const isIn = [...open.values()].some(({ client, seen }) =>
     client === undefined && seen !== undefined && lets(seen)
   );
   return isIn ? { kind: "no_entry" } : null;
 }
 
-/** With more logins than these that rules tell apart, nobody is let in whose login can't be read. */
+/** If the rules distinguish more logins than this, all encrypted logins are refused. */
 const MAX_LOGINS = 10_000;
 
 /**
- * Says the same of a client whose login is encrypted: it may be any that the rules tell apart.
+ * Like {@linkcode objectionTo}, for an encrypted startup packet: checks every login that the rules distinguish.
  *
  * @param rules The server's rules.
- * @param detour From where somebody comes.
- * @returns What speaks against one of the logins; null for nothing.
+ * @param detour The two addresses and the encryption.
+ * @returns The reason to refuse one of the possible logins, or null.
  */
 export function objectionToHidden(
   rules: readonly HbaRule[],
@@ -117,7 +117,7 @@ export function objectionToHidden(
   const users = namesIn((rule) => rule.users);
   const databases = namesIn((rule) => rule.databases);
   const isSame = databases.some((name) => name.startsWith("same"));
-  // Nobody has the empty name: it stands for all that no rule names.
+  // No role has the empty name, so it represents all roles that no rule names.
   const allUsers = new Set(["", ...users, ...isSame ? databases : []]);
   const allDatabases = new Set([" ", ...databases, ...isSame ? allUsers : []]);
   if (2 * allUsers.size * allDatabases.size > MAX_LOGINS) {
@@ -160,7 +160,7 @@ function findingsAfter(
   );
 }
 
-/** Judges a finding for the address that the server sees; the client's may still be open. */
+/** Compares the matches of the two addresses. Returns null while either has no match yet. */
 function judge(
   { client, seen }: Finding,
   { login, guarded }: Detour,
@@ -173,7 +173,7 @@ function judge(
   if (client.method === "trust") return null;
   const isSame = client.method === seen.method &&
     client.options === seen.options;
-  // Those ask the machine that the server sees, which is not the client's.
+  // These methods verify at most the proxy's machine, not the client.
   const isProof = !["trust", "ident", "peer", "unknown"].includes(seen.method);
   return isSame && isProof
     ? null
@@ -219,7 +219,7 @@ function fitsDatabase(
   { user, database, isPhysical }: HbaLogin,
 ): Fit {
   const keyword = isQuoted ? "" : text;
-  // What streams log fits no other word, not even the one for all.
+  // Physical replication matches only `replication`, not even `all`.
   if (isPhysical) return keyword === "replication" ? "yes" : elsewhere(keyword);
   if (keyword === "all") return "yes";
   if (keyword === "replication") return "no";
@@ -247,7 +247,7 @@ function fitsUser({ text, isQuoted }: HbaWord, login: HbaLogin): Fit {
     : "no";
 }
 
-/** Names that stand in another file. */
+/** `@file` refers to names in another file, which may match. */
 function elsewhere(keyword: string): Fit {
   return keyword.startsWith("@") ? "maybe" : "no";
 }
@@ -257,7 +257,7 @@ function isPattern(text: string): boolean {
   return text.startsWith("/");
 }
 
-/** Whether an address is one that a rule is for. */
+/** Checks whether an address matches a rule's address field. */
 export function fitsAddress(rule: HbaAddress, origin: HbaOrigin): Fit {
   switch (rule.kind) {
     case "all":
@@ -291,7 +291,7 @@ export function isWithin(
     );
 }
 
-/** Whether a rule names a role, and where it comes from. */
+/** Checks whether a rule names the role explicitly and restricts the address. */
 function names({ users, address }: HbaRule, login: HbaLogin): boolean {
   const isPlace = address.kind !== "all" &&
     !(address.kind === "network" && address.mask.every((byte) => byte === 0));

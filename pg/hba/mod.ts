@@ -1,5 +1,5 @@
 /**
- * What pg_hba.conf says of a login that reaches the server from another address than the client's, pure.
+ * Pure functions that parse pg_hba.conf and check that a login through a proxy does not bypass its rules.
  *
  * @module
  */

@@ -1,12 +1,12 @@
 import { ipBytes } from "../../base/mod.ts";
 
-/** A word of pg_hba.conf; one in quotes is no keyword. */
+/** A token of pg_hba.conf. A quoted token is never a keyword. */
 export interface HbaWord {
   readonly text: string;
   readonly isQuoted: boolean;
 }
 
-/** What a rule says of addresses. */
+/** The address field of a rule. */
 export type HbaAddress =
   | { readonly kind: "all" | "samehost" | "samenet" }
   | {
@@ -14,7 +14,7 @@ export type HbaAddress =
     readonly address: Uint8Array;
     readonly mask: Uint8Array;
   }
-  /** Such as a host name: it can't be told here whom that fits. */
+  /** An address that cannot be evaluated here, such as a host name. */
   | { readonly kind: "unknown" };
 
 /** A rule for connections over TCP. */
@@ -24,11 +24,11 @@ export interface HbaRule {
   readonly users: readonly HbaWord[];
   readonly address: HbaAddress;
   readonly method: string;
-  /** What follows the method, in one order. */
+  /** The authentication options, sorted. */
   readonly options: string;
 }
 
-/** What stands for a line whose rules stand elsewhere, or can't be read: it may fit everybody, and ask for anything. */
+/** Represents an include directive or an unparsable line, which may match any login and use any method. */
 const OPAQUE: HbaRule = {
   type: "host",
   databases: [{ text: "@", isQuoted: false }],
@@ -41,7 +41,7 @@ const OPAQUE: HbaRule = {
 const TYPES = ["host", "hostssl", "hostnossl", "hostgssenc", "hostnogssenc"];
 
 /**
- * Reads the rules of a pg_hba.conf as PostgreSQL does.
+ * Parses pg_hba.conf as PostgreSQL does.
  *
  * @param text The file.
  * @returns Its rules for TCP, in order.
@@ -74,7 +74,7 @@ function ruleOf(
   };
 }
 
-/** An address, and how many fields it takes: a mask may stand in one of its own. */
+/** Parses an address and counts its fields: the mask may be a separate field. */
 function networkOf(
   { text, isQuoted }: HbaWord,
   mask: string,
@@ -97,7 +97,7 @@ function networkOf(
   return { address: { kind: "network", address, mask: own }, fields: 2 };
 }
 
-/** The mask of a network whose first bits are given. */
+/** Returns the netmask of `size` bytes for a prefix length. */
 export function maskOf(size: number, bits: number): Uint8Array {
   return Uint8Array.from({ length: size }, (_, at) => {
     const own = Math.min(8, Math.max(0, bits - 8 * at));
@@ -105,7 +105,7 @@ export function maskOf(size: number, bits: number): Uint8Array {
   });
 }
 
-/** Splits a line into fields, and these into their words, which commas part. */
+/** Splits a line into fields, and each field into its comma-separated tokens. */
 function fieldsOf(line: string): HbaWord[][] {
   const fields: HbaWord[][] = [];
   let follows = false;
@@ -138,7 +138,7 @@ function readWord(
       text += char;
       continue;
     }
-    // Two of them within quotes are one of the text.
+    // Inside quotes, a doubled quote is a literal quote.
     if (isInside && line[at + 1] === '"') {
       text += char;
       at++;

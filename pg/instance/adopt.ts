@@ -24,8 +24,8 @@ const REPLACED_FILES: readonly string[] = [
 ];
 
 /**
- * Makes a data directory that pgraft did not make one of its own: from then on any start of it is that of a
- * closed standby (R25). What is overwritten is kept. Bears to be killed anywhere and run again.
+ * Takes over an existing data directory, so that every later start is a closed standby (R25). Overwritten files are
+ * backed up. Safe to interrupt and repeat.
  */
 export async function adopt(
   place: Place,
@@ -44,7 +44,7 @@ export async function adopt(
   }
   await refuseBadRules(place, dataDir);
   await removeStaleFiles(place);
-  // Ours, of an adoption that was cut short or of a former cluster; single-user mode does not bear it.
+  // pgraft left this file in an interrupted adoption or a former cluster. Single-user mode refuses it.
   if (await wasManaged(dataDir)) {
     await removeIfThere(join(dataDir, "standby.signal"));
   }
@@ -80,12 +80,12 @@ async function makeGroup(place: Place): Promise<void> {
   ]);
 }
 
-/** So many databases are looked at: each takes a start of its own. */
+/** The limit on databases to check; each needs its own start. */
 const MAX_LOOKED_AT = 20;
 
 /**
- * Names databases in which everybody may create in `public`, as all that PostgreSQL 14 and older ones made, also
- * after an upgrade: with the default `search_path` a superuser runs there what anybody has made.
+ * Warns of databases where any role may create objects in `public`, the default for those created by PostgreSQL 14 or
+ * older. With the default `search_path` a superuser may then run any user's code.
  */
 async function warnOfOpenSchemas(place: Place): Promise<void> {
   const listed = await single(place, [
@@ -120,7 +120,7 @@ async function single(
   statements: readonly string[],
   database = "postgres",
 ): Promise<string> {
-  // Under pgraft's wal_level: a standby does not start from what was written under "minimal".
+  // Use pgraft's wal_level: a standby cannot replay WAL written with "minimal".
   const settings = fixedSettings(await givenFor(place, place.dataDir));
   const result = await runSingle(
     place,

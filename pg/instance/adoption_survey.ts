@@ -12,7 +12,7 @@ import { locationsOf } from "./tablespaces.ts";
 import type { AdoptionSurvey, InstanceOptions, PresentData } from "./types.ts";
 
 const SHOW_TIMEOUT_MS = 10_000;
-/** Where recovery would end before all of the log. */
+/** Settings that stop recovery before the end of WAL. */
 const TARGETS: readonly string[] = [
   "recovery_target",
   "recovery_target_lsn",
@@ -20,7 +20,7 @@ const TARGETS: readonly string[] = [
   "recovery_target_time",
   "recovery_target_xid",
 ];
-/** What counts no more, since pgraft sets it while PostgreSQL runs. */
+/** Settings that pgraft overrides at run time. */
 const REPLACED: readonly string[] = [
   "synchronous_standby_names",
   "synchronous_commit",
@@ -28,7 +28,7 @@ const REPLACED: readonly string[] = [
   "hot_standby_feedback",
 ];
 
-/** What is needed to look at a directory in which nothing may be changed. */
+/** The input of the read-only survey. */
 interface Site {
   readonly options: InstanceOptions;
   readonly dataDir: string;
@@ -36,11 +36,10 @@ interface Site {
 }
 
 /**
- * Looks whether the data directory can become a cluster's first primary, and what that would change. Changes
- * and starts nothing.
+ * Checks whether the data directory can be adopted, and what that would change. Changes and starts nothing.
  *
  * @param options The instance as it would be.
- * @param how Whether it was begun before, so that a server that was killed meanwhile was pgraft's own.
+ * @param how Whether an earlier adoption is resumed, in which case an unclean stop was pgraft's own.
  */
 export async function surveyAdoption(
   options: InstanceOptions,
@@ -107,7 +106,7 @@ function runningProblems({ dataDir }: Site): string[] {
   ];
 }
 
-/** Whether pgraft looked after it before: then the files that make it a standby are pgraft's own. */
+/** Whether pgraft managed the directory before, in which case it wrote standby.signal. */
 export async function wasManaged(dataDir: string): Promise<boolean> {
   const hba = await readIfThere(join(dataDir, "pg_hba.conf"));
   return hba?.startsWith(OWNED_FILE_MARK) ?? false;
@@ -144,7 +143,7 @@ async function namesIn(path: string): Promise<string[]> {
   }
 }
 
-/** What the files set so far; null where there is no postgresql.conf, as with Debian's clusters. */
+/** The current settings; null without a postgresql.conf, as in Debian's clusters. */
 async function formerSettings(
   site: Site,
 ): Promise<ReadonlyMap<string, string> | null> {
@@ -169,7 +168,7 @@ async function formerSettings(
   return settings;
 }
 
-/** Asks PostgreSQL itself how it reads the files, which starts nothing. */
+/** Reads a setting with `postgres -C`, which starts no server. */
 async function show(
   { options, dataDir }: Site,
   name: string,
@@ -191,7 +190,7 @@ async function show(
   );
 }
 
-/** What it has more of than the users ask for stays, so nothing is raised here. */
+/** Existing higher limits are kept, so none is raised here. */
 function settingsOf({ parameters }: InstanceOptions): Map<string, string> {
   return fixedSettings({ parameters, least: new Map() });
 }

@@ -17,18 +17,18 @@ import {
 import type { Place } from "./place.ts";
 import { makeLocation, mapTablespaces, UNFINISHED } from "./tablespaces.ts";
 
-/** How many files may be on their way to the disk while others are received. */
+/** The limit on concurrent fsyncs. */
 const MAX_SYNCING = 16;
-/** A piece of this size is on the disk's way before the next is taken in. */
+/** A piece of this size is written before the next is read. */
 const LARGE_BYTES = 64 * 1024;
 
-/** What a copy must be of. */
+/** The receiver's expectations of a backup. */
 export interface BackupWants {
-  /** The cluster; null takes any. */
+  /** The expected system identifier; null accepts any. */
   readonly systemId: string | null;
   /** Where it comes from, for errors. */
   readonly from: string;
-  /** Hears how far it is. */
+  /** Called with the progress. */
   readonly onProgress?: (doneBytes: number, totalBytes: number) => void;
 }
 
@@ -42,7 +42,7 @@ interface Copy {
   readonly syncing: Set<Promise<void>>;
   /** The first file that could not be synced. */
   failure: unknown;
-  /** The file that comes now, and the end of what is done with it. */
+  /** The current file and its pending writes. */
   open: { readonly path: string; readonly work: Promise<Deno.FsFile> } | null;
   hasBegun: boolean;
   totalBytes: number;
@@ -68,7 +68,7 @@ async function syncAndClose(file: Deno.FsFile): Promise<void> {
   }
 }
 
-/** A file goes to the disk while the next ones come. */
+/** Syncs and closes the current file in the background. */
 async function closeFile(copy: Copy): Promise<void> {
   if (copy.open === null) return;
   const { work } = copy.open;
@@ -113,7 +113,7 @@ async function writePiece(
   }
   const work = copy.open.work.then((file) => writeAt(file, offset, data));
   copy.open = { path, work };
-  // Whoever waits for the file hears of it.
+  // The code that awaits `work` handles the error.
   work.catch(() => {});
   if (data.length >= LARGE_BYTES) await work;
   copy.pieces += 1;
@@ -153,7 +153,7 @@ async function begin(
   copy.totalBytes = frame.totalBytes;
 }
 
-/** Where the source has it, as pg_basebackup would, if that is free here. */
+/** Creates a tablespace at the source's location, like pg_basebackup, if that is free. */
 async function makeTablespace(
   copy: Copy,
   { path, location }: Extract<BackupFrame, { type: "tablespace" }>,
@@ -205,7 +205,7 @@ async function take(
   }
 }
 
-/** What makes of the files a backup comes when all of them are on the disk. */
+/** Syncs all files, then writes backup_label. */
 async function finish(copy: Copy, end: End): Promise<void> {
   const { staging, locations, directories } = copy;
   if (end.pieces !== copy.pieces) {
@@ -240,15 +240,15 @@ async function letGo(copy: Copy, isWhole: boolean): Promise<void> {
 }
 
 /**
- * Writes a backup into a directory that becomes a data directory by it. Nothing but the label, which comes last,
- * makes it one that may be started from.
+ * Writes a streamed backup into a staging directory. The label comes last; without it the directory must not be
+ * started.
  *
- * @param place Whose directory it will be.
+ * @param place The instance.
  * @param staging The directory, which is empty.
  * @param bytes The backup, as another node's agent sends it.
- * @param wants What it must be of.
- * @throws {InstanceError} When it is not that, or does not fit.
- * @throws {BackupFormatError} When it is torn.
+ * @param wants The expected cluster.
+ * @throws {InstanceError} If the cluster or version is wrong, or the disk is too small.
+ * @throws {BackupFormatError} If the stream is truncated.
  */
 export async function writeBackup(
   place: Place,

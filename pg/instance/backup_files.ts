@@ -2,20 +2,20 @@ import { join } from "node:path";
 
 /** A file of a data directory, and how long it is. */
 export interface BackupFile {
-  /** From the data directory on. */
+  /** Relative to the data directory. */
   readonly path: string;
   readonly bytes: number;
 }
 
 /** A tablespace outside of the data directory. */
 export interface Tablespace {
-  /** The link, from the data directory on. */
+  /** The symbolic link, relative to the data directory. */
   readonly path: string;
-  /** Where it leads. */
+  /** The link's target. */
   readonly location: string;
 }
 
-/** What of a data directory a copy needs. */
+/** The parts of a data directory that a backup includes. */
 export interface BackupListing {
   /** Parents come before what is in them. */
   readonly directories: readonly string[];
@@ -24,7 +24,7 @@ export interface BackupListing {
   readonly files: readonly BackupFile[];
 }
 
-/** The control file is copied after everything that it may speak of. */
+/** pg_control is copied last, after all files that it may refer to. */
 export const CONTROL_FILE = "global/pg_control";
 
 /** Directories whose content belongs to the running server, or is copied in another way (pg_wal). */
@@ -40,7 +40,7 @@ const EMPTIED: ReadonlySet<string> = new Set([
   "pg_wal/summaries",
 ]);
 
-/** Files that speak of the running server, or of another backup. */
+/** Files that belong to the running server or to another backup. */
 const LEFT_OUT: ReadonlySet<string> = new Set([
   "backup_label",
   "backup_label.old",
@@ -58,16 +58,15 @@ const LEFT_OUT: ReadonlySet<string> = new Set([
 ]);
 
 const TEMPORARY = /^pgsql_tmp|\.pgraft-new$|^pg_internal\.init/;
-/** A relation of one session. */
+/** A temporary relation. */
 const SESSIONS_OWN = /^t\d+_\d+(?:_\w+)?(?:\.\d+)?$/;
 /** A relation's number, its fork and its part. */
 const RELATION = /^(\d+)(?:_(\w+))?(?:\.\d+)?$/;
 
 /**
- * Tells which files of a directory a copy needs, by their names: none that are temporary, and of unlogged
- * relations only what they start anew from.
+ * Selects the files to copy: no temporary files, and only the init forks of unlogged relations.
  *
- * @param directory The directory, from the data directory on; empty for that itself.
+ * @param directory The path relative to the data directory; empty for its root.
  * @param names The names of the files in it.
  * @returns The names that are copied.
  */
@@ -127,7 +126,7 @@ async function listIn(
   if (EMPTIED.has(directory)) return;
   const entries = await entriesOf(join(dataDir, directory));
   const plain = entries.filter(({ isFile }) => isFile).map(({ name }) => name);
-  // The log is sent by itself, from where the backup begins.
+  // WAL is sent separately, from the backup's start LSN.
   const copied = directory === "pg_wal" ? [] : namesToCopy(directory, plain);
   for (const name of copied) {
     const path = join(directory, name);
@@ -149,7 +148,7 @@ async function listIn(
   }
 }
 
-/** Its place may hold more than PostgreSQL's own directory. */
+/** Lists only PostgreSQL's own subdirectories of a tablespace. */
 async function listTablespace(
   dataDir: string,
   path: string,
@@ -163,10 +162,10 @@ async function listTablespace(
 }
 
 /**
- * Lists what a copy of a data directory needs, but for the log.
+ * Lists the content of a backup, except WAL.
  *
  * @param dataDir The data directory, of a server that may run.
- * @returns What there is.
+ * @returns The directories, tablespaces and files.
  */
 export async function listBackup(dataDir: string): Promise<BackupListing> {
   const found: Found = { directories: [], tablespaces: [], files: [] };

@@ -1,13 +1,13 @@
-/** One thing that a source tells who copies its data. */
+/** One frame of a backup stream. */
 export type BackupFrame =
-  /** Nothing yet: the source makes a checkpoint, or waits for its disk. */
+  /** A keepalive while the source runs a checkpoint or waits for its disk. */
   | { readonly type: "wait" }
   /** Comes first. */
   | {
     readonly type: "begin";
     readonly systemId: string;
     readonly major: number;
-    /** How long the files were together when they were listed. */
+    /** The total size of the files when they were listed. */
     readonly totalBytes: number;
   }
   | { readonly type: "directory"; readonly path: string }
@@ -19,7 +19,7 @@ export type BackupFrame =
   }
   /** Bytes of a file; an empty piece makes an empty file. */
   | { readonly type: "piece"; readonly path: string; readonly offset: number }
-  /** Comes last: without it nothing is whole. */
+  /** The last frame. Without it the backup is incomplete. */
   | {
     readonly type: "end";
     /** The text of `backup_label`. */
@@ -29,7 +29,7 @@ export type BackupFrame =
     /** How many pieces there were. */
     readonly pieces: number;
   }
-  /** Comes in place of all that is left. */
+  /** Ends the stream with an error. */
   | { readonly type: "failed"; readonly why: string };
 
 /** A frame with the bytes that belong to it. */
@@ -45,7 +45,7 @@ const MAX_HEADER_BYTES = 1024 * 1024;
 const PREFIX_BYTES = 8;
 const NOTHING = new Uint8Array(0);
 
-/** Thrown where bytes are no backup. */
+/** Thrown for a malformed backup stream. */
 export class BackupFormatError extends Error {
   override readonly name = "BackupFormatError";
 }
@@ -53,7 +53,7 @@ export class BackupFormatError extends Error {
 /**
  * Writes a frame.
  *
- * @param frame What is told.
+ * @param frame The frame.
  * @param data The bytes of a piece.
  * @returns The length of both, the frame as JSON, the bytes.
  */
@@ -83,11 +83,11 @@ function readPrefix(bytes: Uint8Array): { header: number; data: number } {
 }
 
 /**
- * Reads frames out of bytes that come in any pieces.
+ * Decodes frames from arbitrary chunks.
  *
- * @param bytes What comes.
+ * @param bytes The chunks.
  * @returns The frames; bytes that end in the middle of one are an error.
- * @throws {BackupFormatError} When they are no backup, or a torn one.
+ * @throws {BackupFormatError} If the stream is malformed or truncated.
  */
 export async function* decodeBackup(
   bytes: AsyncIterable<Uint8Array>,

@@ -1,7 +1,7 @@
 import { join } from "node:path";
 import type { Lsn } from "../../base/mod.ts";
 
-/** The number of the file of the log that holds a position. */
+/** The number of the WAL segment that holds an LSN. */
 export function segmentOf(lsn: Lsn, segmentBytes: number): number {
   return Math.floor(lsn / segmentBytes);
 }
@@ -11,11 +11,11 @@ function hex(value: number): string {
 }
 
 /**
- * Names a file of the log as PostgreSQL does: by its timeline and its number, the latter in two halves.
+ * Returns PostgreSQL's file name of a WAL segment.
  *
  * @param timeline The timeline.
  * @param segment The number.
- * @param segmentBytes How long files of the log are.
+ * @param segmentBytes The WAL segment size.
  * @returns Its name.
  */
 export function segmentName(
@@ -28,7 +28,7 @@ export function segmentName(
   return `${hex(timeline)}${hex(high)}${hex(segment % perHigh)}`;
 }
 
-/** The files in a data directory's log with names of a kind. */
+/** The names in pg_wal that match a pattern. */
 export async function listLog(
   dataDir: string,
   pattern: RegExp,

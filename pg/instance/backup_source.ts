@@ -12,14 +12,14 @@ import { within } from "./wait.ts";
 /** A checkpoint, which the start of a backup makes, may take long on a slow disk. */
 const CHECKPOINT_TIMEOUT_MS = 600_000;
 const STATEMENT_TIMEOUT_MS = 30_000;
-/** How often the reader hears of this node while nothing is sent. */
+/** The keepalive interval. */
 const TELL_EVERY_MS = 5_000;
-/** After so many bytes of files the log that has been finished meanwhile is sent, so that it can go. */
+/** After this many bytes, completed WAL segments are sent so that they can be recycled. */
 const LOG_EVERY_BYTES = 64 * 1024 * 1024;
-/** Who does not take a piece in this time has gone, or is frozen. */
+/** A receiver that reads nothing for this long is gone or frozen. */
 const READER_TIMEOUT_MS = 60_000;
 
-/** The session must bear to be idle for as long as the copy takes. */
+/** The session may be idle for the whole backup. */
 const SESSION_SETTINGS = {
   statement_timeout: "0",
   idle_session_timeout: "0",
@@ -34,10 +34,10 @@ interface Backup {
   readonly slot: string;
   readonly segmentBytes: number;
   readonly timeline: number;
-  /** The number of the first file of the log that was not sent yet. */
+  /** The first WAL segment not yet sent. */
   nextSegment: number;
   pieces: number;
-  /** Since the log was last sent. */
+  /** Bytes sent since WAL was last sent. */
   bytes: number;
 }
 
@@ -64,12 +64,12 @@ function stopStatement(major: number): string {
     : `select ${columns} from pg_catalog.pg_backup_stop(false)`;
 }
 
-/** A standby that does not stream has what may be on no history that goes on. */
+/** A standby that does not stream may be on an abandoned history. */
 const SOURCE_STATE = `
 select pg_catalog.pg_is_in_recovery() as standby,
   (select received_tli from pg_catalog.pg_stat_wal_receiver where status = 'streaming') as received`;
 
-/** The log of a backup is sent as files of one timeline. */
+/** A backup's WAL must be on one timeline. */
 function isBetween({ dataDir }: Place): InstanceError {
   return new InstanceError(
     "command_failed",
@@ -77,7 +77,7 @@ function isBetween({ dataDir }: Place): InstanceError {
   );
 }
 
-/** A slot of the session's own holds the log from before the backup's beginning. */
+/** Starts the backup. A temporary slot retains its WAL. */
 async function begin(place: Place, session: OwnConnection): Promise<Backup> {
   const { major } = place.options.binaries;
   const [now] = await session.run<
@@ -128,7 +128,7 @@ async function begin(place: Place, session: OwnConnection): Promise<Backup> {
   };
 }
 
-/** Sends a file as far as it goes now; one that was dropped meanwhile is no loss, since the log says so. */
+/** Sends a file up to its current size. A dropped file is skipped, because WAL records the drop. */
 async function* sendFile(
   backup: Backup,
   path: string,
@@ -141,7 +141,7 @@ async function* sendFile(
     throw error;
   }
   try {
-    // What is added from now on is in the log.
+    // WAL covers any later growth.
     const { size } = await file.stat();
     let offset = 0;
     do {
@@ -159,7 +159,7 @@ async function* sendFile(
   }
 }
 
-/** Sends the files of the log before a number, which must be complete, and lets the server reuse them. */
+/** Sends the WAL segments before `until`, which must be complete, and advances the slot. */
 async function* sendLog(
   backup: Backup,
   until: number,
@@ -196,7 +196,7 @@ async function* sendFinishedLog(
   yield* sendLog(backup, segmentOf(lsnOf(row?.lsn), backup.segmentBytes));
 }
 
-/** Ends the backup and sends the rest of the log: with it, whoever starts from the copy reaches a whole state. */
+/** Stops the backup and sends the remaining WAL that the copy needs to become consistent. */
 async function* finish(
   backup: Backup,
 ): AsyncGenerator<Uint8Array<ArrayBuffer>> {
@@ -233,7 +233,7 @@ async function checkTimeline({ place, timeline }: Backup): Promise<void> {
   }
 }
 
-/** Tells the reader that this node lives, while something takes its time. */
+/** Sends keepalives until `work` settles. */
 async function* tellWhile(
   { clock }: Place,
   work: Promise<unknown>,
@@ -300,13 +300,11 @@ async function* sendOrSayWhyNot(
 }
 
 /**
- * Makes a copy of this server's data for another node, as a backup of the server's own: from its first byte to
- * its last one session is held open, and what is left of it goes with that session. A standby's is as good, while
- * it streams: its log up to the least position of recovery that its pg_control names, which is sent last, is there.
+ * Streams a base backup for another node. One session stays open throughout, and its end cleans up. A streaming
+ * standby is a valid source: it has the WAL up to the minimum recovery point in pg_control, which is sent last.
  *
- * @param place Whose data.
- * @returns The frames of the backup. They are made no faster than they are read; a reader that stops reading
- * for long is given up.
+ * @param place The instance.
+ * @returns The frames, produced on demand. The backup is aborted if the receiver stalls.
  */
 export function backup(place: Place): ReadableStream<Uint8Array<ArrayBuffer>> {
   const pieces = sendOrSayWhyNot(place);
@@ -326,7 +324,7 @@ export function backup(place: Place): ReadableStream<Uint8Array<ArrayBuffer>> {
           "warning",
           `A copy for another node was given up: nobody has read for ${READER_TIMEOUT_MS} ms`,
         );
-        // It lacks its end, by which its reader knows that it is torn.
+        // The receiver detects the missing end frame.
         controller.close();
         end().catch(() => {});
       });

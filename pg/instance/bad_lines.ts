@@ -11,16 +11,16 @@ const EDIT_TIMEOUT_MS = 5_000;
 /** How long PostgreSQL may take to read its files. */
 const READ_TIMEOUT_MS = 10_000;
 
-/** A line of the server's files for whose sake it takes none of their settings. */
+/** A configuration line that makes PostgreSQL reject all settings. */
 export interface BadLine {
   readonly file: string;
   readonly line: number;
   readonly why: string;
-  /** The setting that stands there; null where it can't be read. */
+  /** The setting's name; null if the line cannot be parsed. */
   readonly name: string | null;
 }
 
-/** A value that can't be had, or not without a restart, keeps the server from no other setting. */
+/** A value that cannot be applied, or needs a restart, does not block other settings. */
 const BAD_LINES = `
   select sourcefile as file, sourceline as line, error as why, name
     from pg_catalog.pg_file_settings
@@ -28,7 +28,7 @@ const BAD_LINES = `
      and error not like '%without restarting the server'
      and sourcefile is not null`;
 
-/** Which lines keep a server that runs from its files as they are now. */
+/** Finds the lines that prevent a reload. */
 export async function findBadLines(
   connection: OwnConnection,
   timeoutMs: number,
@@ -40,8 +40,8 @@ const SAID =
   /^[^"]*LOG: +(syntax error|unrecognized configuration parameter "([^"]*)") in file "([^"]+)" line (\d+)/gm;
 
 /**
- * Which lines keep a server from starting. PostgreSQL is asked to read its files and nothing else, and answers
- * here: in the log of a server there may be words of whoever could reach it.
+ * Finds the lines that prevent a start. It uses `postgres -C`, because any client can inject text into the server
+ * log.
  */
 export async function findUnreadableLines(place: Place): Promise<BadLine[]> {
   const { clock, dataDir, options: { binaries } } = place;
@@ -61,8 +61,8 @@ export async function findUnreadableLines(place: Place): Promise<BadLine[]> {
 }
 
 /**
- * Takes out lines for whose sake the server takes no setting at all: it could be told no more whom to follow,
- * nor to follow nobody, and neither it nor others could take over (R12). They stay where they are, as comments.
+ * Comments out lines that make PostgreSQL reject all settings. Otherwise its upstream could not be changed or
+ * cleared, which would block a failover (R12).
  */
 export async function takeOut(
   place: Place,
@@ -81,8 +81,7 @@ export async function takeOut(
 }
 
 /**
- * Leaves out a parameter that came from the users and that PostgreSQL does not know: pgraft writes that line itself,
- * and would write it again. Returns whether it is one.
+ * Drops an unknown user parameter, which pgraft would otherwise write again. Returns whether it was a user parameter.
  */
 function leaveOut(
   { parameters, options }: Place,

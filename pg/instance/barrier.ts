@@ -9,8 +9,8 @@ const SYNC_COMMIT =
 const TERMINATE_TIMEOUT_MS = 2_000;
 
 /**
- * R26: by SIGTERM, since a wait that is cancelled by SIGINT reports success (T1). Whether that works is no
- * matter here: the backend waits for nobody any more.
+ * Uses SIGTERM, because a wait cancelled by SIGINT reports success (R26, T1). A failure is only logged: the commit's
+ * result is no longer needed.
  */
 async function terminate(
   place: Place,
@@ -47,7 +47,7 @@ export async function barrier(
   });
   try {
     await connection.run(SYNC_COMMIT, [], timeoutMs);
-    // The message's own position is before its commit; what is flushed now is behind it.
+    // The message's LSN precedes its commit record, so use the flush LSN.
     const rows = await connection.run<{ lsn: string }>(
       "select pg_catalog.pg_current_wal_flush_lsn()::pg_catalog.text as lsn",
       [],
@@ -64,7 +64,7 @@ export async function barrier(
   }
 }
 
-/** T8, R20: whether a synchronous commit waits, as it must under a name that nobody has. */
+/** Whether a synchronous commit waits, as it must under the placeholder (T8, R20). */
 export async function seenWaiting(
   place: Place,
   options: { readonly timeoutMs: number },

@@ -84,7 +84,7 @@ async function usualPlaces(): Promise<string[]> {
   return [...await versionedPlaces(), ...PLAIN, ...path];
 }
 
-/** A link that leads nowhere, as a package that was removed leaves it, is no program. */
+/** Follows links, so that a dangling one left by a removed package does not count. */
 async function isFile(path: string): Promise<boolean> {
   try {
     return (await Deno.stat(path)).isFile;
@@ -119,7 +119,7 @@ async function versionOf(dir: string): Promise<string> {
   );
 }
 
-/** The programs in the first of some places that has them, of a major version where one is asked for. */
+/** Finds the first directory with the programs, of the given major version if there is one. */
 async function search(
   places: readonly string[],
   major: number | null,

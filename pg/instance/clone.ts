@@ -27,11 +27,11 @@ import { conninfo, mergeAutoConf, upstreamConninfo } from "./settings.ts";
 import { removeCopy } from "./tablespaces.ts";
 import type { CloneOptions } from "./types.ts";
 
-/** A copy takes as long as it takes; one that takes a week has no end. */
+/** A clone that runs for a week is considered stuck. */
 const CLONE_TIMEOUT_MS = 7 * 24 * 3_600_000;
 const KIB = 1024;
 
-/** What the copy must not inherit from its source: whom to follow. */
+/** The upstream settings, which a clone must not inherit. */
 const NOT_INHERITED: ReadonlyMap<string, string> = new Map([
   ["primary_conninfo", ""],
   ["primary_slot_name", ""],
@@ -42,7 +42,7 @@ function oldDir(place: Place): string {
   return `${place.dataDir}.old`;
 }
 
-/** Refuses a call that would take the ground from under a server. */
+/** Throws if any process runs in the data directory. */
 export function checkStopped(place: Place, what: string): void {
   const left = pidsIn(place.dataDir);
   if (left.length === 0) return;
@@ -154,7 +154,7 @@ async function copyFromAgent(
   }
 }
 
-/** Whether pg_basebackup found something where the source has a tablespace, as the former copy's here. */
+/** Whether pg_basebackup failed because a tablespace directory is in use, as by the former copy. */
 function isTakenTablespace(error: unknown): boolean {
   return error instanceof InstanceError &&
     /directory ".*" exists but is not empty/.test(error.message);
@@ -172,7 +172,7 @@ async function copy(
     } catch (error) {
       if (!openBackup || !isTakenTablespace(error)) throw error;
     }
-    // An agent finds another directory for it.
+    // A backup from the agent can relocate the tablespace.
     await removeIfThere(staging);
     await makePrivate(staging);
   }
@@ -216,7 +216,7 @@ async function finishCopy(place: Place, staging: string): Promise<void> {
   await syncPath(staging);
 }
 
-/** An `.old` that is there is of before a clone that never came to stream: it is worth more than that clone. */
+/** An existing `.old` predates a clone that never streamed, so it is kept instead of that clone. */
 async function makeRoom(place: Place, keepOld: boolean): Promise<void> {
   if (!await exists(place.dataDir)) return;
   if (keepOld && !await exists(oldDir(place))) {
@@ -258,7 +258,7 @@ export async function clone(
   }
 }
 
-/** Removes what a clone kept. */
+/** Removes the old data that a clone set aside. */
 export async function dropOld(place: Place): Promise<void> {
   await removeCopy(place, oldDir(place));
 }
@@ -272,7 +272,7 @@ export async function removeData(place: Place): Promise<void> {
   await removeIfThere(rewindMarker(place.dataDir));
 }
 
-/** Renames the data directory, with what says that it was half rewound. */
+/** Renames the data directory together with its rewind marker. */
 export async function moveAside(place: Place, suffix: string): Promise<string> {
   checkStopped(place, "directory is moved");
   const target = `${place.dataDir}.${suffix}`;

@@ -8,10 +8,10 @@ import { writeParameters } from "./render.ts";
 import { formatSettings, wantedLeast } from "./settings.ts";
 import type { ConfigurationView } from "./types.ts";
 
-/** How long PostgreSQL may take to look at values without a server. */
+/** The timeout of an offline parameter check. */
 const CHECK_TIMEOUT_MS = 10_000;
 
-/** Takes other parameters; a server that runs has them after a reload, or a restart. */
+/** Writes new parameters. They take effect after a reload or restart. */
 export async function configure(
   place: Place,
   parameters: ReadonlyMap<string, string>,
@@ -20,12 +20,12 @@ export async function configure(
   return await writeParameters(place, place.dataDir);
 }
 
-/** What a file of settings takes for an order to read another one. */
+/** The include directives of postgresql.conf. */
 const INCLUDE = /^include(?:_dir|_if_exists)?$/i;
 
 /**
- * Asks PostgreSQL itself, without a server, whether it takes these values; null when it does. They come in a file
- * of their own: a value may be a secret, and everybody reads the arguments of processes.
+ * Validates parameters with PostgreSQL, without a server; null if they are valid. They are passed in a file, because
+ * values may be secret and process arguments are public.
  */
 export async function checkParameters(
   { options: { binaries }, runDir, clock }:
@@ -53,7 +53,7 @@ export async function checkParameters(
   }
 }
 
-/** What PostgreSQL says of a file's lines, without the place of each and what follows from it. */
+/** Extracts PostgreSQL's error messages, without locations and follow-up errors. */
 function refusalIn(said: string): string {
   const words = [...said.matchAll(/ (?:LOG|DETAIL|HINT): +(.*)/g)].map((
     [, text = ""],
@@ -63,8 +63,8 @@ function refusalIn(said: string): string {
 }
 
 /**
- * A primary that was promoted with less runs without `hot_standby` (T30), which means nothing to a primary; a
- * standby is started anew with it. So nobody need restart anything for it.
+ * A primary promoted with lower limits runs with `hot_standby` off (T30). That needs no restart: a primary ignores
+ * it, and every standby starts with it on.
  */
 const PENDING = `
 select name from pg_catalog.pg_settings
@@ -99,8 +99,8 @@ export async function viewConfiguration(
 }
 
 /**
- * T30: what the server has more of than its parameters say, as its files kept it so. A primary gets less when it
- * is started anew, a standby when its log asks for less.
+ * Finds limits that are higher than configured. A primary lowers them at a restart, a standby only once its WAL
+ * allows it (T30).
  */
 async function viewLower(
   place: Place,
@@ -122,7 +122,7 @@ async function viewLower(
   };
 }
 
-/** T30: the settings of which the data's own log asks for more than the parameters say. */
+/** The limits that are higher in pg_control than in the parameters (T30). */
 export async function settingsToLower(place: Place): Promise<string[]> {
   const control = await readControl(place.dataDir);
   if (typeof control === "string") return [];
@@ -132,7 +132,7 @@ export async function settingsToLower(place: Place): Promise<string[]> {
   ).map(([name]) => name);
 }
 
-/** T30: the settings of which a running standby has less than its primary, so that its replay stands still. */
+/** The limits that are lower on this standby than on its primary, which pauses replay (T30). */
 export async function settingsShort(
   place: Place,
   { timeoutMs }: { readonly timeoutMs: number },

@@ -5,12 +5,12 @@ import { messageOf } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
 import { within } from "./wait.ts";
 
-/** The kept connections: each has one subject, so that a slow one holds no other up. */
+/** The persistent connections, one per purpose, so that a slow one blocks no other. */
 export type ConnectionName = "control" | "probe" | "work" | "waits";
 
 /**
- * What every session asks for at its start, which wins over all that the owner of a database or a role may set.
- * With `role` that owner would say whose rights it has.
+ * Startup settings of every session. They override database and role defaults; with `role` a database owner could
+ * otherwise choose the session's privileges.
  */
 const START_SETTINGS: Readonly<Record<string, string>> = {
   role: "none",
@@ -20,16 +20,16 @@ const START_SETTINGS: Readonly<Record<string, string>> = {
   lock_timeout: "0",
   idle_session_timeout: "0",
   idle_in_transaction_session_timeout: "0",
-  // A statement that the agent has given up would else wait on for a lock that somebody holds, and keep its place.
+  // An abandoned statement would otherwise keep waiting for a lock and hold its connection slot.
   client_connection_check_interval: "1000",
 };
 
-/** What a session for the agent's own statements asks for besides. */
+/** Additional settings for the agent's own statements. */
 const OWN_SETTINGS: Readonly<Record<string, string>> = {
   // With another path a superuser's session runs the functions and operators of whoever may create in `public`, or
   // owns the database.
   search_path: "pg_catalog, pg_temp",
-  // One that is not there lets nobody in. The client library leaves an empty value out.
+  // A missing library would block the login. The client library omits empty values, hence the space.
   local_preload_libraries: " ",
   // A standby refuses every statement under "serializable".
   default_transaction_isolation: "read committed",
@@ -44,7 +44,7 @@ const KEPT_SETTINGS: Readonly<
   control: {},
   probe: { synchronous_commit: "local" },
   work: {},
-  // What clients of routers cause: nothing that the agent needs waits behind it.
+  // For queries on behalf of router clients, so that they never block the agent.
   waits: {},
 };
 
@@ -57,7 +57,7 @@ const CONNECT_TIMEOUT_S = 5;
 /** The library's own pauses between tries grow to seconds. */
 const RECONNECT_PAUSE_S = 0.01;
 
-/** What the client library says of a connection that is gone, and PostgreSQL of one it ended. */
+/** The error codes of a lost connection, from the client library and from PostgreSQL. */
 const LOST_CODES: readonly string[] = [
   "CONNECTION_CLOSED",
   "CONNECTION_ENDED",
@@ -74,9 +74,9 @@ export interface TcpLogin extends HostPort {
   readonly password: string;
 }
 
-/** A connection of its own, to be ended by who opened it. */
+/** A dedicated connection. The caller must close it. */
 export interface OwnConnection {
-  /** The server's process behind it. */
+  /** The backend's PID. */
   readonly pid: number;
   /** Runs one statement; without parameters also several, in one transaction. */
   run<T>(
@@ -84,27 +84,27 @@ export interface OwnConnection {
     params: readonly unknown[],
     timeoutMs: number,
   ): Promise<T[]>;
-  /** Ends it, whatever it does. */
+  /** Closes the connection, even during a statement. */
   end(): Promise<void>;
 }
 
 /** All connections of this process to the local server. */
 export interface Connections {
   /**
-   * The server's processes behind the agent's own sessions, which stay when clients are ended. Any session may
-   * take on any name, but none another's process.
+   * The backend PIDs of the agent's sessions, which are spared when clients are terminated. Unlike a name, a PID
+   * cannot be faked.
    */
   ownPids(): ReadonlySet<number>;
   /** The server's own socket. */
   readonly socketPath: string;
-  /** Runs one statement on a kept connection. */
+  /** Runs one statement on a persistent connection. */
   run<T>(
     name: ConnectionName,
     text: string,
     params: readonly unknown[],
     timeoutMs: number,
   ): Promise<T[]>;
-  /** Opens a connection that is not kept. */
+  /** Opens a dedicated connection. */
   open(options: {
     readonly timeoutMs: number;
     readonly settings?: Readonly<Record<string, string>>;
@@ -115,14 +115,14 @@ export interface Connections {
     /** @default {the local socket, without a password} */
     readonly tcp?: TcpLogin;
     /**
-     * Whether it is for statements of users: it begins with the `search_path` that a login of its role has, so
-     * that the agent must set one before its own statements, and it is ended when clients are.
+     * Whether the connection runs users' statements. It then has the role's `search_path`, so the agent must set one
+     * before its own statements, and it is terminated with the clients.
      *
      * @default {false}
      */
     readonly isForUsers?: boolean;
   }): Promise<OwnConnection>;
-  /** Ends the kept ones; the next statement opens new ones. */
+  /** Closes the persistent connections; the next statement reconnects. */
   drop(): Promise<void>;
 }
 
@@ -130,7 +130,7 @@ interface Statement {
   readonly text: string;
   readonly params: readonly unknown[];
   readonly timeoutMs: number;
-  /** Whether the server keeps its plan, which for a look at all views takes ten times as long as running it. */
+  /** Whether to prepare the statement. Planning the observation query takes ten times as long as running it. */
   readonly isKept: boolean;
 }
 
@@ -140,7 +140,7 @@ interface Kept {
   drop(): Promise<void>;
 }
 
-/** A connection, and the server's process behind it once that has answered; 0 before. */
+/** A connection and its backend PID, which is 0 until the first response. */
 interface Link {
   readonly sql: postgres.Sql;
   pid: number;
@@ -151,9 +151,9 @@ interface Target {
   readonly socketPath: string;
   readonly user: string;
   readonly tcp?: TcpLogin;
-  /** Is told when a kept connection has ended. */
+  /** Called when a connection closes. */
   readonly onLost: () => void;
-  /** Frees places of a server that has none left; returns whether it could. */
+  /** Frees connection slots on a full server; returns whether it did. */
   readonly makeRoom: () => Promise<boolean>;
 }
 
@@ -204,7 +204,7 @@ async function endNow({ links }: Site, link: Link): Promise<void> {
   try {
     await link.sql.end({ timeout: 0 });
   } catch {
-    // It is gone, which is what was wanted.
+    // The connection is already closed.
   }
 }
 
@@ -216,7 +216,7 @@ function isLost(error: unknown): boolean {
   return LOST_CODES.includes(codeOf(error));
 }
 
-/** The client library's errors are its own; ours say what to do. */
+/** Converts the client library's error to an `InstanceError`. */
 function translate(error: unknown, socketPath: string): InstanceError {
   if (error instanceof InstanceError) return error;
   const code = codeOf(error);
@@ -236,7 +236,7 @@ function translate(error: unknown, socketPath: string): InstanceError {
   );
 }
 
-/** Runs one statement; its promise may outlive the deadline, and is then nobody's. */
+/** Runs one statement. A result after the deadline is ignored. */
 async function runOnce<T>(
   target: Target,
   link: Link,
@@ -280,7 +280,7 @@ async function openOwn(
     }
   };
   try {
-    // It may have the path of users.
+    // Schema-qualified, because the session may have a user's search_path.
     const rows = await run<{ pid: number }>(
       "select pg_catalog.pg_backend_pid() as pid",
       [],
@@ -333,7 +333,7 @@ function isStillGood(error: InstanceError): boolean {
  * Keeps connections to the local server. None has a statement without a deadline: where one passes, the
  * connection is thrown away, since it may be stuck for ever.
  *
- * @param target Whose socket, and as whom.
+ * @param target The socket and the role.
  */
 export function createConnections(target: Target): Connections {
   const site: Site = { ...target, links: new Set() };
@@ -366,12 +366,12 @@ export function createConnections(target: Target): Connections {
   };
 }
 
-/** What PostgreSQL says when it has no place left. */
+/** SQLSTATE too_many_connections. */
 const NO_PLACE = "53300";
-/** Strangers may take a place again before it is ours. */
+/** Other clients may take a freed slot first. */
 const MAX_TRIES = 5;
 
-/** Runs what may need a place at the server, which may have none left. */
+/** Runs an operation; if the server is full, frees connection slots and retries. */
 async function withRoom<T>(
   { makeRoom }: Site,
   run: () => Promise<T>,
@@ -399,7 +399,7 @@ async function runKept<T>(
   try {
     return await kept.run<T>(name, { text, params, timeoutMs, isKept });
   } catch (error) {
-    // Only an idle connection's loss shows late; a fresh one's is news.
+    // Retry only on a reused connection, which may have been lost while idle.
     if (!wasKept || !isLost(error)) throw translate(error, socketPath);
   }
   const leftMs = Math.max(1, Math.ceil(deadlineMs - clock.nowMs()));

@@ -5,27 +5,27 @@ import type { Lsn } from "../../base/mod.ts";
 export interface ControlData {
   /** Decimal, as PostgreSQL writes it. */
   readonly systemId: string;
-  /** How the server was left. */
+  /** The cluster state. */
   readonly controlState: ControlState;
   /** The timeline of the last checkpoint; the server may be on a later one. */
   readonly timeline: number;
-  /** Where the last checkpoint stands. */
+  /** The LSN of the last checkpoint. */
   readonly checkpointLsn: Lsn;
   /** How far recovery must go before the data is consistent. */
   readonly minRecoveryLsn: Lsn;
   /** The timeline of that position; 0 when there is none. */
   readonly minRecoveryTimeline: number;
-  /** How long a file of WAL is. */
+  /** The WAL segment size. */
   readonly segmentBytes: number;
   /** Whether data pages carry checksums. */
   readonly hasChecksums: boolean;
   /** Whether hint bits are logged, as pg_rewind needs where there are no checksums. */
   readonly walLogHints: boolean;
-  /** What whoever wrote its log had of the settings that a standby must not have less of (T30). */
+  /** The primary's values of the limits that a standby must at least match (T30). */
   readonly leastSettings: ReadonlyMap<string, number>;
 }
 
-/** The settings that a standby must not have less of than its primary, and where pg_control has them (T30). */
+/** The limits that a standby must at least match, with their offsets in pg_control (T30). */
 const LEAST_SETTING_OFFSETS: readonly (readonly [string, number])[] = [
   ["max_connections", 180],
   ["max_worker_processes", 184],
@@ -34,11 +34,11 @@ const LEAST_SETTING_OFFSETS: readonly (readonly [string, number])[] = [
   ["max_locks_per_transaction", 196],
 ];
 
-/** Their names. */
+/** The names of the limits that a standby must at least match. */
 export const LEAST_SETTING_NAMES: readonly string[] = LEAST_SETTING_OFFSETS
   .map(([name]) => name);
 
-/** How the server was left, in the words of pg_controldata. */
+/** The cluster state, as pg_controldata prints it. */
 export type ControlState =
   | "starting up"
   | "shut down"
@@ -58,7 +58,7 @@ const STATES: readonly ControlState[] = [
   "in production",
 ];
 
-/** The layouts of versions 14 to 18 differ only behind what is read, but for where the checksum is. */
+/** The CRC's offset by format version. All other fields read here are the same in versions 14 to 18. */
 const CRC_OFFSETS: ReadonlyMap<number, number> = new Map([
   [1300, 288],
   [1700, 288],
@@ -88,7 +88,7 @@ export function crc32c(data: Uint8Array): number {
  * Reads pg_control's bytes.
  *
  * @param bytes The file.
- * @returns What it says, or as a text why it cannot be read.
+ * @returns The content, or the reason why it is invalid.
  */
 export function parseControl(bytes: Uint8Array): ControlData | string {
   if (bytes.length < 296) return `it has ${bytes.length} bytes only`;
@@ -122,14 +122,14 @@ export function parseControl(bytes: Uint8Array): ControlData | string {
   };
 }
 
-/** A running server writes the file while we read it; then another look helps. */
+/** A running server may write the file during a read, so reads are retried. */
 const MAX_READS = 5;
 
 /**
  * Reads a data directory's pg_control, also while the server runs.
  *
  * @param dataDir The data directory.
- * @returns What it says, or as a text why it cannot be read.
+ * @returns The content, or the reason why it is invalid.
  */
 export async function readControl(
   dataDir: string,

@@ -14,7 +14,7 @@ async function ask(place: Place): Promise<number | null> {
   return bavail * bsize;
 }
 
-/** What is free for the data directory; null when the disk does not say in time. */
+/** The free bytes on the data directory's file system; null on a timeout. */
 export async function diskFreeBytes(place: Place): Promise<number | null> {
   return await within(place.clock, STATFS_TIMEOUT_MS, ask(place), () => null);
 }

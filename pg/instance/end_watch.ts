@@ -1,9 +1,9 @@
 /**
- * Hears of a postmaster's end as its own processes do: by a pipe that only it could write to, which breaks. A
- * session of ours that ends would tell as well, but hundreds end then, and ours is as likely the last as the first.
+ * Detects a postmaster's exit as its children do, by the end of its death-watch pipe. A closed session would show it
+ * too, but may be the last of hundreds to end.
  *
  * @param pid The postmaster.
- * @returns Resolves with true at its end; with false at once where the pipe is not to be had.
+ * @returns True when the postmaster exits; false at once if the pipe is unavailable.
  */
 export async function untilEnded(pid: number): Promise<boolean> {
   const path = findPipe(pid);
@@ -17,7 +17,7 @@ export async function untilEnded(pid: number): Promise<boolean> {
   }
 }
 
-/** The pipe of which the postmaster holds both ends, as its processes' reading end. */
+/** Finds the read end of the one pipe whose two ends the postmaster holds. */
 function findPipe(pid: number): string | null {
   const ends = new Map<string, string[]>();
   try {
@@ -37,7 +37,7 @@ function findPipe(pid: number): string | null {
   }
 }
 
-/** What a file of a process is; null for one that it has closed, as it does with each new connection. */
+/** The target of a file descriptor; null if it was closed, as happens with each new connection. */
 function targetOf(pid: number, name: string): string | null {
   try {
     return Deno.readLinkSync(`/proc/${pid}/fd/${name}`);

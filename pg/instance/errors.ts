@@ -1,4 +1,4 @@
-/** What went wrong, for a program; the message says it to people. */
+/** The machine-readable kind of an error. */
 export type InstanceErrorCode =
   | "is_root"
   | "no_binaries"
@@ -22,15 +22,15 @@ export type InstanceErrorCode =
 /** Thrown by everything that touches the local PostgreSQL; never holds a password. */
 export class InstanceError extends Error {
   override readonly name = "InstanceError";
-  /** What went wrong, for a program. */
+  /** The kind of error. */
   readonly code: InstanceErrorCode;
-  /** PostgreSQL's own five letters, where it answered with an error. */
+  /** The SQLSTATE, if PostgreSQL returned one. */
   readonly sqlState: string | null;
 
   /**
    * Makes the error.
    *
-   * @param code What went wrong, for a program.
+   * @param code The kind of error.
    * @param message What happened, to what, and what to do about it.
    * @param sqlState PostgreSQL's own code.
    */

@@ -3,13 +3,13 @@ import type { CommandResult } from "./processes.ts";
 
 const MAX_LINES = 8;
 
-/** The last lines of a text, on one. */
+/** Joins the last lines of a text into one. */
 export function lastLines(text: string): string {
   const lines = text.trim().split("\n").map((line) => line.trim());
   return lines.slice(-MAX_LINES).join(" | ");
 }
 
-/** What a command said went wrong; where it named nothing, its last lines. */
+/** The error lines of a command's output, or else its last lines. */
 export function faultLines(text: string): string {
   const lines = text.split("\n").filter((line) =>
     /\b(ERROR|FATAL|PANIC|error|DETAIL|HINT): /.test(line)

@@ -2,7 +2,7 @@ import { accessSync, constants } from "node:fs";
 import { dirname } from "node:path";
 import { InstanceError } from "./errors.ts";
 
-/** Makes what was renamed, made or removed in a directory last. */
+/** Calls fsync on a file or directory. */
 export async function syncPath(path: string): Promise<void> {
   const file = await Deno.open(path);
   try {
@@ -33,7 +33,7 @@ export async function readIfThere(path: string): Promise<string | null> {
   }
 }
 
-/** Removes a file or tree; that there is none is fine. */
+/** Removes a file or tree if it exists. */
 export async function removeIfThere(path: string): Promise<void> {
   try {
     await Deno.remove(path, { recursive: true });
@@ -47,7 +47,7 @@ function isAbsent(error: unknown): boolean {
     error instanceof Deno.errors.NotADirectory;
 }
 
-/** Makes a directory that only its owner can enter; one that is there is made so. */
+/** Creates a directory if needed and sets mode 0700. */
 export async function makePrivate(path: string): Promise<void> {
   await Deno.mkdir(path, { recursive: true, mode: 0o700 });
   await Deno.chmod(path, 0o700);
@@ -84,8 +84,8 @@ export async function writeDurably(
 }
 
 /**
- * Writes a file unless it says the same already, whole but not synced: for what every start makes anew, so
- * that a crash of the machine leaves nothing that counts. Returns whether it did.
+ * Replaces a file atomically, without fsync, if its content differs. For files that every start rewrites. Returns
+ * whether it wrote.
  */
 export async function replaceIfChanged(
   path: string,
@@ -103,7 +103,7 @@ export async function replaceIfChanged(
   return true;
 }
 
-/** Writes a file unless it says the same already; returns whether it did. */
+/** Writes a file durably if its content differs; returns whether it wrote. */
 export async function writeIfChanged(
   path: string,
   content: string,
@@ -113,7 +113,7 @@ export async function writeIfChanged(
   return true;
 }
 
-/** Renames, and makes it last. */
+/** Renames and syncs the parent directory. */
 export async function renameDurably(from: string, to: string): Promise<void> {
   try {
     await Deno.rename(from, to);
@@ -137,7 +137,7 @@ function isMountTrouble(error: unknown): boolean {
   return ["EBUSY", "EXDEV"].includes(String(codeOf(error)));
 }
 
-/** Says a full disk as such; every other error is handed back. */
+/** Converts an out-of-space error to `disk_full`; returns others unchanged. */
 export function asDiskFull(error: unknown, path: string): unknown {
   if (!["ENOSPC", "EDQUOT"].includes(String(codeOf(error)))) return error;
   return new InstanceError(

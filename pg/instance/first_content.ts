@@ -11,7 +11,7 @@ import { quoteIdentifier, quoteLiteral } from "./replication_role.ts";
 import type { FirstContent } from "./types.ts";
 import { pause, within } from "./wait.ts";
 
-/** What a database has that nobody asked anything of. */
+/** The default: no initial content. */
 export const NO_CONTENT: FirstContent = {
   locale: null,
   initdbOptions: [],
@@ -31,7 +31,7 @@ const STOP_TIMEOUT_MS = 60_000;
 const SOCKET_NUMBER = 1;
 const NOTHING_LEFT = "nothing was left behind, and it is tried again";
 
-/** Nobody but this process reaches it, nothing of it is archived, and no statement with a password is logged. */
+/** Settings of the temporary server: no TCP, no archiving, and no logging of statements, which may hold passwords. */
 const SETTINGS: Readonly<Record<string, string>> = {
   listen_addresses: "",
   port: String(SOCKET_NUMBER),
@@ -47,8 +47,8 @@ const SETTINGS: Readonly<Record<string, string>> = {
 };
 
 /**
- * Makes the first user and database, and runs the users' SQL, in a directory that is not in its place yet: a
- * crash or a failure leaves nothing, so that it happens once or not at all.
+ * Creates the first user and database and runs the user's SQL in the staging directory. A crash or failure leaves
+ * nothing, so it takes effect once or not at all.
  */
 export async function fill(
   place: Place,
@@ -218,7 +218,7 @@ async function runIn(
   }
 }
 
-/** The line that PostgreSQL means, which counts characters. */
+/** Converts an error's character position to a line number. */
 function placeOf(error: unknown, text: string): string {
   const position = error instanceof Error && "position" in error
     ? Number(error.position)

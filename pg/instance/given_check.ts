@@ -8,7 +8,7 @@ import { readTls } from "./tls.ts";
 import type { InstanceOptions } from "./types.ts";
 import { modelIn, startInVain, type StartSite } from "./vain_start.ts";
 
-/** What PostgreSQL, or pgraft, does not take of what a node's file gives it. */
+/** A PostgreSQL setting in the node's file that PostgreSQL or pgraft rejects. */
 export interface GivenFault {
   /** The setting in `[postgresql]`, or the section below it. */
   readonly of: "parameters" | "hba" | "tls_cert";
@@ -17,17 +17,17 @@ export interface GivenFault {
   readonly why: string;
 }
 
-/** What a node's file gives its PostgreSQL. */
+/** The PostgreSQL settings in the node's file. */
 export type Given = Pick<
   InstanceOptions,
   "parameters" | "hbaRules" | "dataDir" | "tls"
 >;
 
 /**
- * Asks PostgreSQL whether it takes parameters, rules and certificates, without a server and without a trace.
+ * Validates parameters, pg_hba rules and certificates with PostgreSQL. Needs no running server and leaves no files.
  *
  * @param binaries Its programs.
- * @param given What a node's file gives it.
+ * @param given The settings to check.
  * @returns Everything that is wrong.
  */
 export async function checkGiven(
@@ -35,7 +35,7 @@ export async function checkGiven(
   { parameters, hbaRules, dataDir, tls }: Given,
 ): Promise<GivenFault[]> {
   const runDir = await Deno.makeTempDir({ prefix: "pgraft-check-" });
-  // Who may not look there has a model made.
+  // If the data directory is unreadable, initdb creates a template.
   const model = await modelIn(dataDir, binaries).catch(() => null);
   const site = { binaries, clock: systemClock(), runDir, model };
   try {

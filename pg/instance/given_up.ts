@@ -6,7 +6,7 @@ import { runCommand } from "./processes.ts";
 /** A report must not hold up a rejoin. */
 const COUNT_TIMEOUT_MS = 60_000;
 
-/** What was counted. */
+/** The size and commit count of a WAL range. */
 export interface Count {
   /** The length of all records. */
   bytes: number;
@@ -14,10 +14,10 @@ export interface Count {
 }
 
 /**
- * Reads pg_waldump's lines as they come; there may be more of them than fit.
+ * Parses pg_waldump's output incrementally, because it may not fit in memory.
  *
- * @param from Where the first record begins that counts.
- * @param count What is counted up.
+ * @param from The LSN of the first record to count.
+ * @param count The totals to update.
  * @returns Takes the next piece of text.
  */
 export function counter(from: Lsn, count: Count): (text: string) => void {
@@ -30,12 +30,12 @@ export function counter(from: Lsn, count: Count): (text: string) => void {
     const lsn = parseLsn(match?.[4] ?? "");
     if (match === null || lsn === null) return;
     const [, resource, length, transaction = ""] = match;
-    // Where a segment was ended early, nothing stands up to the next one: positions would count that too.
+    // Sum record lengths: an LSN difference would include the unused rest of a switched segment.
     if (lsn >= from) count.bytes += Number(length);
     if (resource === "LogicalMessage" && line.includes('prefix "pgraft"')) {
       ours.add(transaction);
     }
-    // The probe's commits are nobody's loss.
+    // The write probe's commits do not count.
     const isCommit = resource === "Transaction" && /desc: COMMIT/.test(line);
     if (isCommit && !ours.delete(transaction)) count.commits++;
   };
@@ -46,7 +46,7 @@ export function counter(from: Lsn, count: Count): (text: string) => void {
   };
 }
 
-/** R29: counts what lies behind a position of a timeline; null when it cannot be counted. */
+/** Counts the WAL after an LSN on a timeline; null if that is not possible (R29). */
 export async function countGivenUp(
   place: Place,
   timeline: number,
@@ -64,7 +64,7 @@ export async function countGivenUp(
     formatLsn(from),
   ];
   try {
-    // It always ends with an error, since the log ends somewhere.
+    // pg_waldump always fails at the end of WAL, so its exit code is ignored.
     const { stderr } = await runCommand(
       join(binaries.dir, "pg_waldump"),
       args,

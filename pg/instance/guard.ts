@@ -13,8 +13,8 @@ const STEP_MS = 100;
 const STOP_STEPS = 20;
 
 /**
- * Blocks on its input, which breaks when the agent dies. Unless another guard's token stands in the file by the
- * end of the grace, it stops PostgreSQL as R23 means it: nobody is left in the data directory.
+ * Blocks on stdin, which closes when the agent dies. Unless another guard writes its token within the grace period,
+ * it stops all processes in the data directory (R23).
  */
 const GUARD_SCRIPT = `
 token=$1 file=$2 data=$3 grace=$4 steps=$5
@@ -94,12 +94,12 @@ export async function startGuard(
     stdin: "piped",
     stdout: "piped",
     stderr: "null",
-    // A session of its own, so that what ends the agent's group does not end it.
+    // A separate session, so that signals to the agent's process group miss the guard.
     detached: true,
   }).spawn();
   child.unref();
   await untilReady(place, child);
-  // Only now: were this agent to die in between, the earlier guard would still act.
+  // Write the token last, so that the earlier guard still acts if this agent dies first.
   await writeDurably(takeover, `${token}\n`);
   const writer = child.stdin.getWriter();
   return {

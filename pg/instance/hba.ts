@@ -1,7 +1,7 @@
 import { InstanceError } from "./errors.ts";
 import type { InstanceOptions } from "./types.ts";
 
-/** Stands on top of every file that pgraft owns whole. */
+/** The first line of every file that pgraft fully owns. */
 export const OWNED_FILE_MARK = "# Written by pgraft, which undoes changes.";
 
 const MAP = "pgraft";
@@ -18,7 +18,7 @@ export const LOGIN_CHECK_ROLE = "pgraft_login_check";
 /** The extension's role for marking operations, as which nobody logs in. */
 const EXECUTOR_ROLE = "pgraft_executor";
 
-/** What of an instance decides who may connect. */
+/** The options that determine pg_hba.conf. */
 export type HbaOptions = Pick<
   InstanceOptions,
   "superuser" | "replicationUser" | "tls" | "hbaRules"
@@ -48,7 +48,7 @@ export function formatHba(
     `${kind} postgres ${user} all scram-sha-256`,
     `host replication ${user} all reject`,
   ];
-  // A rule of the users such as "host all all" does not make these roles more than they are.
+  // Keep a user's rule such as "host all all" from giving these roles more access.
   lines.push(`host all ${user} all reject`);
   if (hba === "open") {
     lines.push(`local all ${OPERATION_ROLE} peer map=${MAP}`);

@@ -35,12 +35,12 @@ export async function checkHbaRules(
   return said === null ? [] : faultsIn(said, rules);
 }
 
-/** Whether it is one rule, and not several or none under one name. */
+/** Whether the rule has no line break. */
 export function isOneLine({ rule }: NamedHbaRule): boolean {
   return !/[\r\n]/.test(rule);
 }
 
-/** A file that a rule names stands beside the real pg_hba.conf. */
+/** Resolves `@file` references against the real data directory. */
 function withPaths(rule: string, dataDir: string): string {
   return rule.replaceAll(/(?<=[\s,])@(?=[^\s/"])/g, () => `@${dataDir}/`);
 }
@@ -50,7 +50,7 @@ const FAULT =
 
 function faultsIn(said: string, rules: readonly NamedHbaRule[]): HbaFault[] {
   const faults = [...said.matchAll(FAULT)].flatMap(([, why = "", line]) => {
-    // A rule for TLS where there is none only matches nobody.
+    // A hostssl rule without TLS is harmless: it never matches.
     if (why.includes("cannot match because")) return [];
     const { name = null } = rules[Number(line) - 1] ?? {};
     return [{ name, why: withoutPasswords(why) }];

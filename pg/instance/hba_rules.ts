@@ -8,7 +8,7 @@ import type { HbaRuleSet, RulesFault, UserRules } from "./hba_types.ts";
 import type { InstanceOptions } from "./types.ts";
 import { modelIn } from "./vain_start.ts";
 
-/** What of an instance the rules need. */
+/** The part of the instance context that this file needs. */
 interface Site {
   readonly rules: UserRules;
   readonly options: Pick<InstanceOptions, "binaries">;
@@ -17,11 +17,11 @@ interface Site {
   readonly clock: Clock;
 }
 
-/** Where the newest set is kept that PostgreSQL took as a whole. */
+/** Stores the last rule set that PostgreSQL accepted. */
 const ACCEPTED_FILE = "hba_rules.json";
 
 interface Accepted extends HbaRuleSet {
-  /** The major version that took it. */
+  /** The major version that accepted the rules. */
   readonly major: number;
 }
 
@@ -37,12 +37,11 @@ export async function readRules(
 }
 
 /**
- * Has PostgreSQL look at the rules that are wanted. The first match decides, so no part of a set ever counts: one that
- * it takes as a whole is kept durably and counts from the next time on that files are written, and one that it refuses
- * changes nothing.
+ * Validates the configured rules with PostgreSQL. The first match decides, so a set never applies in part. An
+ * accepted set is saved and used at the next render; a rejected set changes nothing.
  *
  * @param site The instance.
- * @param like Where data is that PostgreSQL can be asked with.
+ * @param like A data directory to use as the template of the trial start.
  * @returns What is wrong with them; null for nothing.
  */
 export async function settleRules(
@@ -92,8 +91,8 @@ export async function refuseBadRules(
 }
 
 /**
- * The users' rules for a server that clients may use. Nobody waits for an answer here, since a new primary opens with
- * them: rules of which PostgreSQL has not been asked yet are written as they are.
+ * The user's rules for an open server. A new primary must not wait for validation, so without an accepted set,
+ * unchecked rules are written as they are.
  */
 export function rulesToOpen(
   { accepted, fault, wanted }: UserRules,

@@ -16,19 +16,18 @@ export type LoginCheck =
 
 /** Why PostgreSQL does not take the users' rules for pg_hba. */
 export interface RulesFault {
-  /** In words. */
   readonly why: string;
-  /** Whether there are no former rules that count in their place, so that no client can log in. */
+  /** Whether no client can log in, because there are no earlier rules to fall back to. */
   readonly isShut: boolean;
 }
 
 /** The users' rules for pg_hba. */
 export interface UserRules {
-  /** Those that shall count. */
+  /** The configured rules. */
   wanted: HbaRuleSet;
-  /** The newest set that PostgreSQL took as a whole; null for none. */
+  /** The last set that PostgreSQL accepted; null for none. */
   accepted: HbaRuleSet | null;
-  /** Why it does not take those that are wanted; null while it does, or has not been asked. */
+  /** Why the configured rules were rejected; null if they are valid or unchecked. */
   fault: RulesFault | null;
 }
 

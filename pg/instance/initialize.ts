@@ -34,7 +34,7 @@ export function stagingOf(dataDir: string): string {
   return `${dataDir}.pgraft-new`;
 }
 
-/** Removes what was being made there, with a server that outlived the agent that filled it. */
+/** Removes the staging directory and kills any server that an earlier agent left in it. */
 export async function clearStaging(place: Place): Promise<void> {
   const staging = stagingOf(place.dataDir);
   for (const pid of pidsIn(staging)) sendSignal(pid, "SIGKILL");
@@ -138,11 +138,11 @@ export async function initialize(
     await initdb(place, staging, content);
     await refuseBadRules(place, staging);
     await createReplicationGroup(place, staging);
-    // initdb's samples are nobody's rules, so they are not kept.
+    // Remove initdb's sample files, so that they are not backed up as the user's.
     await removeIfThere(join(staging, "pg_hba.conf"));
     await removeIfThere(join(staging, "pg_ident.conf"));
     await writeClosedFiles(place, staging);
-    // Before the signal file: nobody else will ever find this server writable without a grant.
+    // This must precede standby.signal. It is the only time that the server is writable without a grant.
     await fill(place, staging, content);
     await writeStandbySignal(staging);
     await syncPath(staging);

@@ -7,7 +7,7 @@ import type { DataState } from "./types.ts";
 /** What a fresh file system has in its root. */
 const HARMLESS_NAMES: readonly string[] = ["lost+found"];
 
-/** R29: stands beside the data directory while it is rewound, and holds the former pg_control. */
+/** The marker file that exists next to the data directory during a rewind. It holds the former pg_control (R29). */
 export function rewindMarker(dataDir: string): string {
   return `${dataDir}.rewinding`;
 }
@@ -30,7 +30,7 @@ function unusable(reason: string): DataState {
  * Says which major version wrote a data directory.
  *
  * @param dataDir The directory.
- * @returns Such as 17; null where there is no data, or nobody may look.
+ * @returns Such as 17; null without data or without read permission.
  */
 export async function dataMajor(dataDir: string): Promise<number | null> {
   try {
@@ -43,7 +43,6 @@ export async function dataMajor(dataDir: string): Promise<number | null> {
   }
 }
 
-/** What is needed to look at a directory. */
 type Site = Pick<Place, "dataDir" | "options">;
 
 async function look(place: Site): Promise<DataState> {
@@ -76,7 +75,7 @@ async function look(place: Site): Promise<DataState> {
   );
 }
 
-/** Says what the data directory is, without starting anything. */
+/** Returns the state of the data directory without starting PostgreSQL. */
 export async function inspect(place: Site): Promise<DataState> {
   try {
     return await look(place);

@@ -50,13 +50,13 @@ import type { Instance, InstanceOptions } from "./types.ts";
  * Gives access to one local PostgreSQL. Nothing happens before the first call; an earlier agent's running
  * postmaster is found and adopted as it is.
  *
- * @param options What the instance is made of.
+ * @param options The instance's settings.
  * @returns The instance.
  */
 export function createInstance(options: InstanceOptions): Instance {
   const lost: { listener: () => void } = { listener: () => {} };
   const place = createPlace(options, () => lost.listener());
-  /** Hands each function the place, once there is one. */
+  /** Binds a function to the lazily prepared context. */
   const at = <A extends unknown[], R>(
     run: (place: Place, ...args: A) => R | Promise<R>,
   ): (...args: A) => Promise<R> =>
@@ -137,7 +137,7 @@ function clientAccess(place: () => Promise<Place>): ClientAccess {
   };
 }
 
-/** Prepares the place once; where that fails, the next call tries again. */
+/** Prepares the context once. After a failure, the next call retries. */
 function createPlace(
   options: InstanceOptions,
   onLost: () => void,

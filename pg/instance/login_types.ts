@@ -1,4 +1,4 @@
-/** As whom a member streams, copies and rewinds. */
+/** The login that a member uses to stream, clone and rewind. */
 export interface ReplicationLogin {
   /**
    * The role.
@@ -10,10 +10,10 @@ export interface ReplicationLogin {
   readonly replicationPassword: string;
 }
 
-/** Who of the members may log in to stream, copy and rewind. */
+/** The roles that may stream, clone and rewind. */
 export interface ReplicationRoles {
-  /** The members' own roles, each with what its password is known by. */
+  /** Maps each member's role to its password verifier. */
   readonly members: ReadonlyMap<string, string>;
-  /** Whether the role may log in, too, that all members of pgraft 0.1.0 share. */
+  /** Whether the shared role of pgraft 0.1.0 may log in too. */
   readonly isShared: boolean;
 }

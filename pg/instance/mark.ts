@@ -11,7 +11,7 @@ export async function writeMark(place: Place, mark: string): Promise<void> {
   await writeDurably(path, `${mark}\n`);
 }
 
-/** Reads it; null where there is none. */
+/** Reads the data directory's copy mark; null if there is none. */
 export async function readMark(place: Place): Promise<string | null> {
   const text = await readIfThere(join(place.dataDir, FILE));
   return text === null ? null : text.trim();

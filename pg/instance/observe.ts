@@ -12,8 +12,8 @@ import type {
 } from "./types.ts";
 
 /**
- * Everything in one query, so that it is one moment and one round trip. Who streams as a member without being it holds
- * nothing for sure, so it is not told of as a standby, but as a user.
+ * One query, for one point in time and one round trip. A connection that impersonates a member is not trusted, so it
+ * is listed as a user and not as a standby.
  */
 const OBSERVE = `
 select pg_catalog.json_build_object(
@@ -110,7 +110,7 @@ function driftOf(
   });
 }
 
-/** One look at the running server. */
+/** Queries the state of the running server. */
 export async function observe(
   place: Place,
   options: { readonly timeoutMs: number },

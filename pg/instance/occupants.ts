@@ -2,17 +2,17 @@ import { existsSync } from "node:fs";
 import { cwdOf, pidsIn, sendSignal } from "./processes.ts";
 
 /**
- * R23: who has a data directory as its working directory. All processes of the machine are gone through only when
- * those that were seen there have gone, since each of them costs a look.
+ * Tracks the processes whose working directory is the data directory (R23). Scanning /proc is expensive, so it is
+ * repeated only when all known ones have exited.
  */
 export interface Occupants {
-  /** Whether anybody is there. */
+  /** Whether any such process exists. */
   isAny(): boolean;
-  /** Kills everybody; those whom it has killed already are only waited for. Returns whether anybody is there. */
+  /** Kills those not yet killed. Returns whether any remain. */
   kill(): boolean;
 }
 
-/** Makes a look at a data directory, which was not looked at before. */
+/** Creates the tracker for a data directory. */
 export function createOccupants(dataDir: string): Occupants {
   let seen: number[] = [];
   let areKilled = false;
@@ -43,7 +43,7 @@ export function createOccupants(dataDir: string): Occupants {
   return { isAny, kill };
 }
 
-/** Most that are asked for have gone, for which an error would cost more than the look. */
+/** Checks existence first: most of these processes are gone, and an exception costs more. */
 function isIn(pid: number, dataDir: string): boolean {
   return existsSync(`/proc/${pid}/cwd`) && cwdOf(pid) === dataDir;
 }

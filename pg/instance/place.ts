@@ -17,7 +17,7 @@ const MAX_SOCKET_PATH_BYTES = 106;
 const LONGEST_SOCKET_NAME = ".s.PGSQL.65535.lock";
 const PUBLIC_SOCKET_DIR = "/var/run/postgresql";
 
-/** An instance whose directories are known by their real paths. */
+/** The resolved paths and shared state of an instance. */
 export interface Place {
   readonly options: InstanceOptions;
   readonly clock: Clock;
@@ -30,9 +30,9 @@ export interface Place {
   /** The role that the password file is for. */
   readonly login: { user: string };
   readonly serverLog: string;
-  /** Ends when the log's last turn has. */
+  /** Resolves when the last log rotation is done. */
   readonly logTurn: { last: Promise<unknown> };
-  /** How the kernel calls the user of this process. */
+  /** The OS user of this process. */
   readonly ownUser: string;
   readonly connections: Connections;
   /** The users' parameters in force. */
@@ -45,11 +45,11 @@ export interface Place {
   readonly occupants: Occupants;
   /** The postmaster that was found last, once it listens. */
   readonly postmaster: { last: Postmaster | null };
-  /** Settings of nobody in the server, so that it can show them. */
+  /** Custom placeholder settings that PostgreSQL only displays. */
   readonly placeholders: { settings: ReadonlyMap<string, string> };
 }
 
-/** A directory of data is made beside its place, and renamed when it is whole: also when it is replaced. */
+/** Resolves the data directory. Its parent must be writable, because new data is staged there and renamed. */
 async function findDataDir(path: string): Promise<string> {
   const parent = dirname(path);
   try {
@@ -84,8 +84,8 @@ async function fallbackSocketDir(
   } catch (error) {
     if (!(error instanceof Deno.errors.AlreadyExists)) throw error;
   }
-  // Anybody may make files there, and links: what is not ours, or was open to others, is somebody's trap. What is
-  // ours, nobody else can replace.
+  // Any user can create files and links in /tmp. Accept only a private directory of our own, which others cannot
+  // replace.
   const { isDirectory, uid, mode } = await Deno.lstat(path);
   if (isDirectory && uid === Deno.uid() && ((mode ?? 0) & 0o077) === 0) {
     return path;

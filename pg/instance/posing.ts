@@ -1,8 +1,8 @@
 /**
- * In SQL, about a row of `pg_stat_replication`: whether it goes by a member's name, and its role is not that member's.
+ * An SQL condition on `pg_stat_replication`: the connection uses a member's name but not that member's role.
  *
- * PostgreSQL knows synchronous standbys by nothing but `application_name`, in either case, and believes what they say
- * they have on disk. Any role with REPLICATION could so confirm commits that no standby has.
+ * PostgreSQL identifies synchronous standbys only by `application_name`, ignoring case, and trusts their flush LSN.
+ * So any role with REPLICATION could confirm commits that no standby has.
  *
  * @param group The parameter that holds the name of the members' group.
  */
@@ -12,8 +12,8 @@ export function posesAsMember(group: string): string {
 }
 
 /**
- * In SQL, about a row of `pg_stat_activity`: whether it does so and can be kept from it. A superuser can't, and could as
- * well change whom commits wait for.
+ * An SQL condition on `pg_stat_activity`: a non-superuser impersonates a member. A superuser cannot be stopped, and
+ * could change the standby list anyway.
  *
  * @param group The parameter that holds the name of the members' group.
  */

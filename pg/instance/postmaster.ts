@@ -10,8 +10,8 @@ function pidFile(place: Place): string {
 }
 
 /**
- * The postmaster of the data directory, whoever started it. As long as it lives there is no other, so one that
- * was found is only looked for among the processes.
+ * Finds the data directory's postmaster, even if pgraft did not start it. The result is cached while that process
+ * lives.
  */
 export async function findPostmaster(place: Place): Promise<Postmaster | null> {
   const { last } = place.postmaster;
@@ -34,14 +34,14 @@ export async function findPostmaster(place: Place): Promise<Postmaster | null> {
   return found;
 }
 
-/** Which line of the pid file says how far the server is. */
+/** The index of the status line in postmaster.pid. */
 const STATUS_LINE = 7;
 
 /**
- * How far a server is, by its own words: `starting`, `ready` once it lets sessions in, `standby` where it
- * recovers and will let nobody in. Unlike a session that is refused, a look costs it nothing.
+ * The status in postmaster.pid: `starting`, `ready`, or `standby` for recovery without connections. Unlike a refused
+ * connection, reading it costs the server nothing.
  *
- * @param pid Its postmaster; null is told of any other.
+ * @param pid The expected postmaster; the result is null for any other.
  */
 export async function statusOf(
   place: Place,
@@ -67,8 +67,8 @@ function isForeign(
 }
 
 /**
- * R23: removes what a killed server left. The caller has just seen that no process is there; whoever has started
- * one since has a pid file that is not stale.
+ * Removes a killed server's pid file and sockets (R23). The caller has seen that no process is left. Does nothing if
+ * a server has started since.
  */
 export async function removeStaleFiles(place: Place): Promise<void> {
   if (await findPostmaster(place) !== null) return;

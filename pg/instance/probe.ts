@@ -6,8 +6,8 @@ import type { ProbeResult } from "./types.ts";
 import { within } from "./wait.ts";
 
 /**
- * The probe's connection commits locally, whatever a role or database has as its default. A standby is asked no
- * more than it can do, since each refusal would stand in its log.
+ * The probe commits locally, whatever the role's or database's default is. It skips the write on a standby, which
+ * would log each error.
  */
 const LOCAL_COMMIT = `
 select case when not pg_catalog.pg_is_in_recovery()
@@ -33,7 +33,7 @@ function isRefusal(error: unknown): boolean {
     error instanceof Deno.errors.NotFound;
 }
 
-/** R9: a session that is open says nothing of the postmaster, which may be frozen: knock. */
+/** Opens a new connection, because an existing session works even if the postmaster is frozen (R9). */
 async function knock(place: Place, timeoutMs: number): Promise<Knock> {
   let connection: Deno.UnixConn | null = null;
   const attempt = async (): Promise<Knock> => {
@@ -62,7 +62,7 @@ function judge(error: unknown): ProbeResult {
   const why = messageOf(error);
   if (!(error instanceof InstanceError)) return { kind: "alive", why };
   if (error.code === "timeout") return { kind: "hung", why };
-  // Whatever PostgreSQL answers with, it answers: too many clients, starting up, read-only.
+  // Any error response, such as too many clients, starting up or read-only, shows that PostgreSQL is alive.
   return {
     kind: error.code === "query_failed" || error.sqlState !== null
       ? "alive"
@@ -103,7 +103,7 @@ export async function probe(
       const why = `No postmaster runs in "${place.dataDir}"`;
       return { kind: "gone", why };
     }
-    // A connection that was just being opened goes with those that endSessions() ends.
+    // Retry once: `endSessions` also terminates connections that are being opened.
     if (committed.kind === "refused") {
       committed = await commit(place, options.timeoutMs);
     }

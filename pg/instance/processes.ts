@@ -4,7 +4,7 @@ import { InstanceError } from "./errors.ts";
 /** More output than this of one command is cut off at the front. */
 const MAX_OUTPUT_CHARS = 256 * 1024;
 
-/** What a child may know of this process's environment: nothing that libpq or PostgreSQL obeys. */
+/** The environment variables passed to children. None configures libpq or PostgreSQL. */
 const PASSED_ON = ["PATH", "TZ", "LD_LIBRARY_PATH"];
 
 /** R23: the processes that have their working directory in the data directory. */
@@ -36,7 +36,7 @@ export function titleOf(pid: number): string {
   }
 }
 
-/** Sends a signal; that the process is gone is fine. */
+/** Sends a signal; ignores a process that has exited. */
 export function sendSignal(pid: number, name: Deno.Signal): void {
   try {
     Deno.kill(pid, name);
@@ -116,7 +116,7 @@ async function feed(
  * @param path The program.
  * @param args Its arguments; never a password, which everybody could read in the process list.
  * @param options How to run it.
- * @returns Its exit code and the end of what it said.
+ * @returns The exit code and the tail of the output.
  * @throws {InstanceError} When it does not run, or not end in time, or was aborted.
  */
 export async function runCommand(
@@ -165,7 +165,7 @@ function spawn(
       stdin: "piped",
       stdout: "piped",
       stderr: "piped",
-      // A group of its own: its children, such as pg_basebackup's, go with it.
+      // A separate process group, so that its children, such as pg_basebackup's, are killed with it.
       detached: true,
     }).spawn();
   } catch (error) {

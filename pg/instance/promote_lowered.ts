@@ -13,24 +13,23 @@ import { stop } from "./stop.ts";
 import { layFillers } from "./timelines.ts";
 import { waitFor } from "./wait.ts";
 
-/** What PostgreSQL tells everybody who knocks at a standby without hot standby. */
+/** The connection error of a standby with `hot_standby` off. */
 const UNSEEN = "the database system is not accepting connections";
 
 /**
- * Whether a server is the standby that lets nobody in of a promotion like the one below. Where that was cut short
- * there is no other way on than to stop it.
+ * Whether the server is a standby with `hot_standby` off, as in {@linkcode promoteLowered}. If that promotion was
+ * interrupted, the server must be stopped.
  *
- * @param error Why it did not let us in.
+ * @param error The connection error.
  */
 export function isUnseenStandby(error: unknown): boolean {
   return error instanceof InstanceError && error.message.includes(UNSEEN);
 }
 
 /**
- * T30: promotes with less of the settings that a standby must not have less of than its log asks for. PostgreSQL
- * looks at them only where sessions are to be let in before the promotion, so this start lets none in. What it
- * then writes says the lower values, and with that its standbys may have them too. Its files still say what the
- * log asks for, so whatever starts it after a crash in between starts it as it was.
+ * Promotes with limits below those in pg_control (T30). PostgreSQL checks them only for hot standby, so this start
+ * turns that off. The new WAL carries the lower values, which standbys may then use too. The files keep the old
+ * values until the end, so a start after a crash still works.
  */
 export async function promoteLowered(
   place: Place,
@@ -48,7 +47,7 @@ export async function promoteLowered(
   const above = new Map([...wanted, ["hot_standby", "off"] as const]);
   const started = await begin(place, { given, above });
   await untilRecovering(place, started.pid, timeoutMs);
-  // Only now: a start does not get beyond the fillers (R17).
+  // Create the fillers after the start, which cannot get past them (R17).
   await layFillers(place, timeline);
   await writeDurably(
     join(place.dataDir, "promote"),
@@ -60,7 +59,7 @@ export async function promoteLowered(
   await writeParameters(place, place.dataDir);
 }
 
-/** The postmaster hears of a promotion only once recovery has begun; one that ends before is seen by who waits next. */
+/** The postmaster accepts a promotion only once recovery has begun. The next wait detects an early exit. */
 async function untilRecovering(
   place: Place,
   pid: number,

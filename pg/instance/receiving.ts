@@ -2,8 +2,8 @@ import type { Place } from "./place.ts";
 import { pidsIn, titleOf } from "./processes.ts";
 
 /**
- * What the startup process waits for while it has asked for a walreceiver, or waits for its end. The view of
- * walreceivers is empty while one starts or connects, so the one who asks for it is looked at too.
+ * pg_stat_wal_receiver is empty while a walreceiver starts or connects, so this also checks the startup process's
+ * wait events.
  */
 const QUESTION = `
 select exists (select from pg_catalog.pg_stat_get_wal_receiver() where pid is not null)

@@ -8,15 +8,15 @@ import { sendSignal } from "./processes.ts";
 import { waitFor } from "./wait.ts";
 
 const DEFAULT_RELOAD_TIMEOUT_MS = 5_000;
-/** A server that has not taken its files for so long is asked what is wrong with them. */
+/** If a reload takes longer than this, the files are checked for bad lines. */
 const ASK_AFTER_MS = 100;
 
-/** A rule for TLS where there is none is read like all others, and only matches nobody. */
+/** A hostssl rule without TLS is harmless: it never matches. */
 const HBA_FAULT = `
   select pg_catalog.format('line %s: %s', line_number, error) as fault from pg_catalog.pg_hba_file_rules
   where error is not null and error not like '%record cannot match because%' limit 1`;
 
-/** What a running server finds wrong with its pg_hba.conf as it is now, whatever it has loaded; null for nothing. */
+/** The first error in the current pg_hba.conf, loaded or not; null for none. */
 export async function findRulesFault(
   place: Place,
   { timeoutMs }: { readonly timeoutMs: number },
@@ -35,7 +35,7 @@ interface Loaded {
   readonly fault: string | null;
 }
 
-/** A reload that was ordered. */
+/** A pending reload. */
 interface Ordered {
   /** When, by the server's clock. */
   readonly since: string;
@@ -69,8 +69,8 @@ async function lookAtNewSession(
 }
 
 /**
- * R22: makes the server read its files again, and resolves when new sessions are under them: the
- * signal alone proves nothing, since the postmaster may be slow to act on it.
+ * Reloads, and resolves when new sessions use the new files. The signal alone proves nothing, because the postmaster
+ * may be slow to act (R22).
  */
 export async function reload(
   place: Place,

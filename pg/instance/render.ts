@@ -27,7 +27,7 @@ import type { Rendering } from "./types.ts";
 
 const INCLUDE_LINE = "include_if_exists 'pgraft_parameters.conf'";
 
-/** Beside the file that a start without us takes: the one that we name on the command line. */
+/** The files named on pgraft's command line. Any other start uses the closed default files. */
 export function activeFiles(
   dataDir: string,
 ): { hbaFile: string; identFile: string } {
@@ -56,7 +56,7 @@ export async function writePassFile(
   return await writeIfChanged(place.passFile, line);
 }
 
-/** Keeps what an adopted directory had, once. */
+/** Backs up a file of an adopted directory, once. */
 export async function keepOriginal(path: string): Promise<void> {
   const former = await readIfThere(path);
   if (former === null || former.startsWith(OWNED_FILE_MARK)) return;
@@ -78,7 +78,7 @@ async function includeParameters(dataDir: string): Promise<boolean> {
   return true;
 }
 
-/** R25: what makes any start of this directory that pgraft did not order a closed standby. */
+/** Writes the default files, which keep a server closed that pgraft did not start (R25). */
 export async function writeClosedFiles(
   place: Place,
   dataDir: string,
@@ -99,7 +99,7 @@ export async function writeClosedFiles(
   return changed.includes(true);
 }
 
-/** The parameters in force, with what the data of a directory asks for at least. */
+/** The current parameters, with the minimum limits from pg_control. */
 export async function givenFor(
   { parameters }: Place,
   dataDir: string,
@@ -130,8 +130,8 @@ export async function writeParameters(
 }
 
 /**
- * Has the server show settings that it does not know, from the next time on that its files are written and
- * read; ALTER SYSTEM takes a setting only if they are there. Returns whether anything changed.
+ * Sets the custom placeholder settings for the next write and reload. ALTER SYSTEM accepts a custom setting only if
+ * it exists. Returns whether they changed.
  */
 export function setPlaceholders(
   { placeholders }: Place,
@@ -149,7 +149,7 @@ export async function writeStandbySignal(dataDir: string): Promise<void> {
   await writeDurably(path, "");
 }
 
-/** R25: puts back what somebody, or a promotion that nobody ordered, has taken away. */
+/** Restores the closed default files and standby.signal after an outside edit or promotion (R25). */
 export async function keepClosed(place: Place): Promise<void> {
   // Certificates are renewed, and must be read again.
   const isRenewed = await writeTlsFiles(place.options, place.tls);
@@ -161,7 +161,7 @@ export async function keepClosed(place: Place): Promise<void> {
   }
 }
 
-/** R27: writes the files that count while the server runs. */
+/** Writes the running server's configuration files (R27). */
 export async function render(
   place: Place,
   config: Rendering,
@@ -169,7 +169,7 @@ export async function render(
   const { dataDir, options } = place;
   const files = activeFiles(dataDir);
   const auto = join(dataDir, "postgresql.auto.conf");
-  // The password first: whoever reads the new upstream needs it.
+  // Write the password first: a walreceiver needs it for the new upstream.
   const isOtherLogin = await writePassFile(place, config);
   const settings = ownedSettings(place, config);
   const hbaRules = config.hba === "open" ? rulesToOpen(place.rules) : [];

@@ -14,7 +14,7 @@ const REWIND_FUNCTIONS: readonly string[] = [
   "pg_read_binary_file(text, bigint, bigint, boolean)",
 ];
 
-/** What makes a role one that nobody can use to get in. */
+/** The attributes of a disabled role. */
 const CLOSED = "NOLOGIN NOREPLICATION PASSWORD NULL";
 
 /** A statement that fails, or any, may be logged with its text, and this one holds a password's verifier. */
@@ -36,8 +36,8 @@ export function quoteIdentifier(name: string): string {
 }
 
 /**
- * Makes the group of the members' roles, or has one that is there be no more than that: it has what pg_rewind needs,
- * and can't log in. Each statement is one line.
+ * Statements, one line each, that create or reset the members' group role: it has pg_rewind's privileges and cannot
+ * log in.
  */
 export function groupStatements(group: string, isThere: boolean): string[] {
   const role = quoteIdentifier(group);
@@ -52,17 +52,16 @@ export function groupStatements(group: string, isThere: boolean): string[] {
 
 interface Role {
   readonly name: string;
-  /** Null for who may not stream, too. */
+  /** Also null if the role lacks REPLICATION. */
   readonly verifier: string | null;
   readonly isOpen: boolean;
 }
 
 /**
- * On a primary: has those log in who may, each by its own password, and nobody else of theirs; whoever is in
- * under a role that is put out, or whose password is another now, is ended. On a standby the roles come from
- * its upstream, so only the sessions are seen to.
+ * On a primary, enables exactly the wanted member roles and terminates the sessions of roles that were removed or
+ * changed password. A standby gets its roles by replication, so it only terminates sessions.
  *
- * @returns The roles of others that streamed as a member, and so lost the right to stream.
+ * @returns The roles that impersonated a member and lost REPLICATION.
  */
 export async function setReplicationRoles(
   place: Place,
@@ -87,7 +86,7 @@ export async function setReplicationRoles(
     for (const name of changed) {
       const isOut = name !== place.options.replicationUser &&
         !wanted.members.has(name);
-      // One that owns something stays, and can't log in.
+      // A role that owns objects cannot be dropped and stays disabled.
       if (isOut) {
         await run(`DROP ROLE ${quoteIdentifier(name)}`).catch(() => {});
       }
@@ -100,7 +99,7 @@ export async function setReplicationRoles(
 
 type Run = <T>(text: string, ...params: string[]) => Promise<T[]>;
 
-/** Returns the roles that are not what they were. */
+/** Returns the roles that changed. */
 async function changeRoles(
   place: Place,
   { members, isShared }: ReplicationRoles,
@@ -140,7 +139,7 @@ async function changeRoles(
 }
 
 /**
- * Ends who streams as a member without being it, after its role has lost the right to: it would be back at once.
+ * Revokes REPLICATION from impersonators before terminating them, so that they cannot reconnect.
  */
 async function stopPosing(place: Place, run: Run): Promise<string[]> {
   const found = await run<{ pid: number; name: string }>(
@@ -157,7 +156,7 @@ async function stopPosing(place: Place, run: Run): Promise<string[]> {
   return names;
 }
 
-/** Ends whoever is in as a role that may not be, or came in by a password that counts no more. */
+/** Terminates sessions of unwanted roles and those that used an old password. */
 async function endStrangers(
   place: Place,
   connection: OwnConnection,
@@ -178,7 +177,7 @@ async function endStrangers(
       [group],
       timeoutMs,
     );
-    // Who comes back under a new password is let be.
+    // Sessions that reconnect with the new password are spared.
     const strangers = sessions.filter(({ pid, name }) =>
       !isWanted(name) || ended.has(pid) ||
       (ended.size === 0 && changed.includes(name))

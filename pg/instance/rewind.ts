@@ -18,7 +18,7 @@ import type { PresentData, RewindResult } from "./types.ts";
 
 /** How to rewind. */
 export interface RewindOptions extends ReplicationLogin {
-  /** Whose history to follow; it must have made a checkpoint since its promotion (T17). */
+  /** The source server. It must have run a checkpoint since its promotion (T17). */
   readonly source: HostPort;
   /** When to give up. */
   readonly timeoutMs: number;
@@ -57,7 +57,7 @@ async function run(
       ["-D", place.dataDir, `--source-server=${source}`, ...extra],
       {
         clock: place.clock,
-        // One that outlives its agent is found there, and ended before anything else is done (R23).
+        // This lets the next agent find and kill an orphaned pg_rewind (R23).
         directory: place.dataDir,
         timeoutMs: options.timeoutMs,
         ...(options.signal === undefined ? {} : { signal: options.signal }),
@@ -70,11 +70,10 @@ async function run(
 }
 
 /**
- * R29: takes back what the source does not have, so that this directory can follow it.
+ * Runs pg_rewind so that this directory can follow the source (R29).
  *
- * Whoever kills it in the middle leaves the marker, and with it a directory that only a clone mends. A failure
- * before anything was changed leaves none. "No rewind required" is a failure: the caller knows by epochs
- * that one is.
+ * An interruption leaves the marker, which forces a clone. A failure before any change leaves none. "No rewind
+ * required" is a failure: the caller knows from the epochs that the data has diverged.
  */
 export async function rewind(
   place: Place,
@@ -111,8 +110,8 @@ export async function rewind(
 }
 
 /**
- * Ends a crashed primary's recovery, as pg_rewind would by itself: but then it could not be tried before, and
- * whatever stops it later would leave a marker.
+ * Runs crash recovery first. pg_rewind would do that itself, but then no dry run is possible and any failure would
+ * leave the marker.
  */
 async function recover(place: Place, options: RewindOptions): Promise<void> {
   const { binaries } = place.options;

@@ -2,19 +2,18 @@ import { messageOf } from "../../base/mod.ts";
 import { exists, removeIfThere } from "./files.ts";
 import type { Place } from "./place.ts";
 
-/** How large the server's log may grow before it is put aside, unless told otherwise. */
+/** The default size at which the server log is rotated. */
 const MAX_LOG_BYTES = 16 * 1024 * 1024;
-/** How many files there are of it, the present one included. */
+/** The default number of log files, including the current one. */
 const LOG_FILES = 5;
 const CHUNK_BYTES = 64 * 1024;
 
 /**
- * Puts the server's log aside when it has grown: `server.log.1` is the newest of those. The server has the file
- * open and goes on to append to it, so it is copied and emptied; only a line that comes between the two is
- * lost.
+ * Rotates a large server log; `server.log.1` is the newest archive. PostgreSQL keeps the file open, so it is copied
+ * and truncated. Lines written between the two steps are lost.
  *
  * @param place The instance.
- * @returns Whether it was put aside.
+ * @returns Whether the log was rotated.
  */
 export async function rotateLog(place: Place): Promise<boolean> {
   const turn = place.logTurn;
@@ -23,7 +22,7 @@ export async function rotateLog(place: Place): Promise<boolean> {
   return await mine;
 }
 
-/** Makes the file, where there is none, and says where in it the next line will stand. */
+/** Creates the log file if needed and returns its size. */
 export async function openLog(place: Place): Promise<number> {
   await rotateLog(place);
   const { serverLog } = place;
@@ -77,7 +76,7 @@ async function putAside(place: Place, files: number): Promise<void> {
   }
 }
 
-/** Copies a file that grows, to the end that it has when all before is copied. */
+/** Copies a growing file until a read reaches its end. */
 async function copy(from: string, to: string): Promise<void> {
   using source = await Deno.open(from);
   using target = await Deno.open(to, {

@@ -62,8 +62,7 @@ async function childrenAmong(
 }
 
 /**
- * Those who are still proving who they are. They came under the rules of before, are in no list of sessions yet,
- * and would be inside when they are done.
+ * Backends that are still authenticating. They use the previous pg_hba rules and are not yet in pg_stat_activity.
  */
 async function listArrivals(
   place: Place,
@@ -105,12 +104,12 @@ export async function endSessions(
   return left;
 }
 
-/** An arrival that turned out to be one of ours, a walsender or a worker. */
+/** Whether a new backend turned out to be the agent's, a walsender or a worker. */
 function isOther(listed: readonly Listed[], pid: number): boolean {
   return listed.some((each) => each.pid === pid && !each.isSession);
 }
 
-/** R18: ends walsenders, which then come back under the rule as it is now, or not at all. */
+/** Terminates walsenders, so that their standbys reconnect under the current sync rule (R18). */
 export async function endWalSenders(
   place: Place,
   names: readonly string[],
@@ -121,7 +120,7 @@ export async function endWalSenders(
     [],
     WAL_SENDERS_TIMEOUT_MS,
   );
-  // Never pg_terminate_backend() in a WHERE: the planner may ask it first, of everybody.
+  // Never put pg_terminate_backend() in a WHERE: the planner may evaluate it first, for every row.
   const pids = senders.filter(({ name }) => names.includes(name)).map((
     { pid },
   ) => pid);
@@ -144,14 +143,13 @@ interface Slot {
   readonly name: string;
   /** Its walsender; null while nobody uses it. */
   readonly pid: number | null;
-  /** Whether no standby can use it any more, or ever could. */
+  /** Whether the slot is invalidated, temporary or logical. */
   readonly isUseless: boolean;
 }
 
 /**
- * T23: makes the slots that are missing, also where somebody has dropped one, and those anew whose log was given up,
- * which nobody can use any more, or whose name another role with REPLICATION has taken for a temporary or a logical
- * one. Of pgraft's, those that nobody wants go, with who streams from them.
+ * Creates missing slots, and recreates those that are invalidated or whose name a temporary or logical slot has taken
+ * (T23). Drops pgraft's unwanted slots and terminates their walsenders.
  */
 export async function setSlots(
   place: Place,
@@ -175,7 +173,7 @@ export async function setSlots(
   }
 }
 
-/** Lists what is physical and stays, and whatever has one of the names. */
+/** Lists the persistent physical slots, and any slot with one of the names. */
 async function listSlots(
   place: Place,
   names: readonly string[],
@@ -191,7 +189,7 @@ async function listSlots(
   );
 }
 
-/** Who streamed from it may come back before it is gone. */
+/** Retries, because the standby may reconnect before the slot is dropped. */
 async function dropSlot(place: Place, name: string): Promise<void> {
   const timeoutMs = WAL_SENDERS_TIMEOUT_MS;
   const dropped = await waitFor(place.clock, { timeoutMs }, async () => {

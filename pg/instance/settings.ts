@@ -2,7 +2,7 @@ import { tlsPaths } from "./tls.ts";
 import type { Place } from "./place.ts";
 import type { InstanceOptions, Rendering, Upstream } from "./types.ts";
 
-/** As whom an instance connects to others. */
+/** The credentials for connections to other members. */
 type Login = Pick<Place, "options" | "passFile" | "login">;
 
 /** Fewer walsenders or slots than this do not serve a cluster and its clones. */
@@ -111,25 +111,25 @@ function atLeast(least: number, given: string | undefined): string {
   return given !== undefined && value > least ? given : String(least);
 }
 
-/** The users' parameters, and the least that the data's own log asks for of some of them (T30). */
+/** The user's parameters, and the minimum limits from pg_control (T30). */
 export interface Given {
   readonly parameters: ReadonlyMap<string, string>;
   readonly least: ReadonlyMap<string, number>;
 }
 
-/** What a start of any kind needs: also one that pgraft did not order (R25) and pg_rewind's own. */
+/** The settings that every start needs, including one outside pgraft (R25) and pg_rewind's. */
 export function fixedSettings(given: Given): Map<string, string> {
   const settings = standingSettings(given.parameters);
   for (const [name, least] of given.least) {
     const value = settings.get(name) ?? given.parameters.get(name);
-    // One that nobody has set is raised only beyond what PostgreSQL has by itself.
+    // An unset limit is written only if it exceeds PostgreSQL's default.
     const present = Number(value ?? DEFAULT_LEAST.get(name));
     if (least > present) settings.set(name, String(least));
   }
   return settings;
 }
 
-/** What the users' parameters ask for of the settings that a standby must not have less of (T30). */
+/** The configured values of the limits that a standby must at least match (T30). */
 export function wantedLeast(
   parameters: ReadonlyMap<string, string>,
 ): Map<string, number> {
@@ -140,7 +140,7 @@ export function wantedLeast(
   }));
 }
 
-/** What PostgreSQL has of the settings of {@linkcode Given.least} where nobody says. */
+/** PostgreSQL's defaults for {@linkcode Given.least}. */
 const DEFAULT_LEAST: ReadonlyMap<string, number> = new Map([
   ["max_connections", 100],
   ["max_worker_processes", 8],
@@ -155,7 +155,7 @@ function standingSettings(
   return new Map([
     ["wal_level", given.get("wal_level") === "logical" ? "logical" : "replica"],
     ["hot_standby", "on"],
-    // What the server says of its own files is known by its words.
+    // pgraft parses PostgreSQL's English messages about its files.
     ["lc_messages", "C"],
     ["logging_collector", "off"],
     ["log_destination", "stderr"],
@@ -180,7 +180,7 @@ function standingSettings(
   ]);
 }
 
-/** R27: what a start that pgraft orders fixes on the command line, beyond ALTER SYSTEM's reach. */
+/** The settings that pgraft passes on the command line, where ALTER SYSTEM cannot override them (R27). */
 export function commandLineSettings(
   options: InstanceOptions,
   given: Given,
@@ -204,7 +204,7 @@ export function commandLineSettings(
   ]);
 }
 
-/** What the server's own files quote with: a quote is doubled, and so is a backslash. */
+/** Quotes a value for postgresql.conf: quotes and backslashes are doubled. */
 export function quoteSetting(value: string): string {
   return `'${value.replaceAll("\\", "\\\\").replaceAll("'", "''")}'`;
 }
@@ -247,11 +247,11 @@ export function upstreamConninfo(
 const STEADY_SETTINGS: readonly (readonly [string, string])[] = [
   ["restore_command", ""],
   ["synchronous_commit", "on"],
-  // T7: a standby's word must not wait for its next tenth second.
+  // A standby's feedback must not wait for the default 10 s (T7).
   ["wal_receiver_status_interval", "1s"],
   // T23
   ["wal_retrieve_retry_interval", "100ms"],
-  // A living but idle primary is asked after half of it.
+  // The walreceiver pings an idle primary after half of this time.
   ["wal_receiver_timeout", "1500ms"],
   ["wal_sender_timeout", "10s"],
   ["hot_standby_feedback", "off"],
@@ -259,8 +259,8 @@ const STEADY_SETTINGS: readonly (readonly [string, string])[] = [
 ];
 
 /**
- * How much log is kept, unless the users say: for slots of members that are away, and for pg_rewind, which
- * goes back to the checkpoint before two histories parted, while a recovery recycles what is older than its own.
+ * The default WAL retention: for the slots of absent members, and for pg_rewind, which needs WAL from the checkpoint
+ * before the fork that recovery would otherwise recycle.
  */
 const RETENTION: readonly (readonly [string, string])[] = [
   ["max_slot_wal_keep_size", "1GB"],
@@ -301,7 +301,7 @@ export function ownedSettings(
   return settings;
 }
 
-/** What counts where users set nothing: a login that nobody goes on with takes one of the server's places. */
+/** Defaults that users may override. An unfinished login holds a connection slot. */
 export const DEFAULT_SETTINGS: readonly (readonly [string, string])[] = [
   ["authentication_timeout", "10s"],
 ];

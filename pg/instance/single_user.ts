@@ -4,10 +4,10 @@ import { type CommandResult, runCommand } from "./processes.ts";
 
 const TIMEOUT_MS = 60_000;
 
-/** Data that is adopted may say where a superuser looks for functions, and everybody may have made some there. */
+/** An adopted database's search_path may include schemas that any user can write to. */
 const OWN_PATH = "SET search_path = pg_catalog, pg_temp";
 
-/** What fails is otherwise logged with its text, which may hold a password; and nobody is there to wait for. */
+/** Statements may hold passwords, so none is logged. There are no standbys to wait for. */
 const QUIET = [
   "log_min_error_statement=panic",
   "log_statement=none",

@@ -23,14 +23,14 @@ import { waitFor } from "./wait.ts";
 const DEFAULT_START_TIMEOUT_MS = 60_000;
 const LAUNCH_TIMEOUT_MS = 10_000;
 const TRY_TIMEOUT_MS = 2_000;
-/** With less than one file of its log PostgreSQL has no room to start. */
+/** PostgreSQL needs room for one WAL segment to start. */
 const MIN_FREE_BYTES = 16 * 1024 * 1024;
 /** The server reads its files in passes, each of which may find something else wrong with them. */
 const MAX_MENDS = 5;
 
 /**
- * Starts the server in a session of its own, with init as its parent, and says its pid. Arguments go as
- * they are, without a shell's quotes.
+ * Starts the server in its own session, with init as its parent, and prints its PID. The arguments need no shell
+ * quoting.
  */
 const LAUNCH_SCRIPT = 'log=$1; shift; "$@" </dev/null >>"$log" 2>&1 & echo $!';
 
@@ -88,8 +88,8 @@ async function isPortTaken(place: Place): Promise<boolean> {
 }
 
 /**
- * Says why a server has ended at its start. What is done about it follows from what is so now; the server's log, in
- * which others may have had it write, is for people.
+ * Builds the error of a failed start. Its code comes from the port and the disk. The server log is only quoted,
+ * because clients can inject text into it.
  */
 async function startFailed(place: Place, log: string): Promise<InstanceError> {
   const { listen } = place.options;
@@ -157,7 +157,7 @@ async function tryOnce(place: Place, pid: number): Promise<Answer> {
     if (error instanceof InstanceError && error.code !== "query_failed") {
       return null;
     }
-    // Still starting: every other refusal is one that waiting does not cure.
+    // The server is still starting. Waiting does not resolve other errors.
     if (
       error instanceof InstanceError &&
       error.sqlState?.startsWith("57P") === true
@@ -169,7 +169,7 @@ async function tryOnce(place: Place, pid: number): Promise<Answer> {
 /** A server that was started and has not answered yet. */
 export interface Started {
   readonly pid: number;
-  /** Where its part of the log begins. */
+  /** The server log's size at the start. */
   readonly logBytes: number;
 }
 
@@ -194,11 +194,11 @@ export async function start(
   }
 }
 
-/** What only one start has. */
+/** Overrides for a single start. */
 interface Special {
-  /** In place of what the data asks for. */
+  /** Replaces the minimum limits from pg_control. */
   readonly given: Given;
-  /** Above all other settings. */
+  /** Overrides all other settings. */
   readonly above: ReadonlyMap<string, string>;
 }
 

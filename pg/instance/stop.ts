@@ -6,17 +6,17 @@ import { pidsIn, sendSignal } from "./processes.ts";
 import { waitFor } from "./wait.ts";
 
 const DEFAULT_TIMEOUTS_MS = { fast: 60_000, immediate: 5_000 } as const;
-/** How long a killed process may take to go: it may sit in the disk's driver. */
+/** How long a killed process may take to exit; it may be blocked in I/O. */
 const KILL_TIMEOUT_MS = 10_000;
 
-/** A process that is stopped by a signal hears no other but SIGKILL. */
+/** A stopped process reacts only to SIGKILL. */
 function isFrozen(pid: number): boolean {
   return /^[Tt]$/.test(statOf(pid)?.state ?? "");
 }
 
 /**
- * Ends what a dead postmaster has left (R23). It would end by itself, at twice the cost, and where a session is busy
- * not soon. What it has told a client is in the log here, and held by as many as its rule asks for.
+ * Kills a dead postmaster's children (R23). They would exit by themselves, but at twice the cost, and late if busy.
+ * Their acknowledged commits are already in the local WAL and on the required standbys.
  */
 export async function endOrphans(place: Place): Promise<void> {
   if (await findPostmaster(place) === null) place.occupants.kill();
@@ -28,7 +28,7 @@ async function untilNobody(place: Place, timeoutMs: number): Promise<boolean> {
 }
 
 async function killAll(place: Place): Promise<void> {
-  // Again and again, since a postmaster that dies last may still have started one.
+  // Repeat, because a dying postmaster may still fork a child.
   const look = (): true | null => place.occupants.kill() ? null : true;
   if (
     await waitFor(place.clock, { timeoutMs: KILL_TIMEOUT_MS }, look) === true

@@ -4,12 +4,12 @@ import { InstanceError } from "./errors.ts";
 import { exists, makePrivate, readIfThere, removeIfThere } from "./files.ts";
 import type { Place } from "./place.ts";
 
-/** How a copy's own directory is called where the tablespace's place holds something already. */
+/** The name of a copy's subdirectory in a tablespace location that is not empty. */
 const OWN_NAME = /^pgraft-[0-9a-f]{8}$/;
-/** Marks a directory that a copy has not filled to its end, and says for which directory of data that was. */
+/** Marks an incomplete tablespace copy. It holds the path of the staging directory. */
 export const UNFINISHED = "pgraft_unfinished_copy";
 
-/** Where a tablespace is meant to be, whichever copy of it is spoken of. */
+/** The tablespace's location without a copy's subdirectory. */
 function placeOf(location: string): string {
   return OWN_NAME.test(basename(location)) ? dirname(location) : location;
 }
@@ -24,8 +24,8 @@ async function namesIn(path: string): Promise<string[]> {
 }
 
 /**
- * Finds a directory for a tablespace: that of the source where it is free here, else one within. So a member can
- * be cloned again while its former copy is kept, and a copy never writes into what it has not made.
+ * Chooses a tablespace directory: the source's location if it is empty here, otherwise a subdirectory. So a clone can
+ * keep the former copy, and never overwrites existing files.
  *
  * @param location Where the source has it.
  * @param staging The directory of data that is being filled.
@@ -47,7 +47,7 @@ export async function makeLocation(
   return own;
 }
 
-/** What somebody else has there is never taken, whoever says that there is a tablespace. */
+/** Never uses a directory of another user, whatever the source requests. */
 async function makeSpace(path: string): Promise<void> {
   try {
     if (!await exists(path) || (await Deno.stat(path)).uid === Deno.uid()) {
@@ -63,7 +63,7 @@ async function makeSpace(path: string): Promise<void> {
   );
 }
 
-/** What another node's copy has not finished is that node's. */
+/** Removes only this node's own unfinished copy. */
 async function removeUnfinished(path: string, staging: string): Promise<void> {
   if (await readIfThere(join(path, UNFINISHED)) !== staging) return;
   await removeIfThere(path);
@@ -81,8 +81,8 @@ export async function locationsOf(dataDir: string): Promise<string[]> {
 }
 
 /**
- * Removes a copy of the data with the directories that were made for its tablespaces alone. One that is the
- * tablespace's own place may hold what others put there, so it stays, and that is said.
+ * Removes a data directory and the tablespace subdirectories created for it. A tablespace's top directory may hold
+ * other files, so it is kept with a warning.
  *
  * @param place The instance.
  * @param dataDir The copy; not the one that is used.
@@ -120,10 +120,10 @@ async function remove(place: Place, location: string): Promise<void> {
 }
 
 /**
- * Writes the map by which a recovery makes the links of tablespaces, to where this copy has them.
+ * Rewrites tablespace_map with the local locations.
  *
  * @param text The source's map.
- * @param links Where each is here, by its number.
+ * @param links The local locations by OID.
  */
 export function mapTablespaces(
   text: string,

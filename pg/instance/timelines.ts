@@ -38,7 +38,7 @@ async function listHistory(place: Place): Promise<HistoryFile[]> {
   return found;
 }
 
-/** The newest timeline that this directory has data of or knows the branch of. */
+/** The newest timeline in pg_control or in a real history file. */
 async function newestTimeline(
   place: Place,
   files: readonly HistoryFile[],
@@ -59,8 +59,8 @@ export async function newestOf(place: Place): Promise<number> {
 }
 
 /**
- * Nobody sees a filler before it is whole and PostgreSQL's own: a server in recovery looks for newer timelines
- * all the time, and ends when it may not open one. A link, unlike a rename, never takes another file's place.
+ * Creates a filler atomically: a server in recovery keeps probing for newer timelines, and exits if it cannot open
+ * such a file. Unlike a rename, a link never replaces an existing file.
  */
 async function layFiller(place: Place, timeline: number): Promise<void> {
   const path = join(walDir(place), historyName(timeline));
@@ -96,7 +96,7 @@ export async function layFillers(place: Place, target: number): Promise<void> {
   for (let timeline = 2; timeline < target; timeline++) {
     if (!taken.has(timeline)) missing.push(timeline);
   }
-  // Side by side, since nobody can write meanwhile. One that a crash cuts short is a comment still.
+  // Concurrently, because writes are down. A filler truncated by a crash is still a comment.
   await Promise.all(missing.map((timeline) => layFiller(place, timeline)));
   await syncPath(walDir(place));
 }
@@ -132,14 +132,14 @@ export async function history(
   return switchLsn === null ? null : { parent: Number(match?.[1]), switchLsn };
 }
 
-/** A file of the log is named by timeline and number, the latter in two halves. */
+/** A WAL segment's name: the timeline, then the segment number in two halves. */
 const SEGMENT_NAME = /^([0-9A-F]{8})([0-9A-F]{8})([0-9A-F]{8})(\.partial)?$/;
 
 interface Segment {
   readonly timeline: number;
-  /** Where it stands among all, whatever their timelines. */
+  /** The segment number. */
   readonly number: number;
-  /** Of a timeline that ended in it: nobody can stream from it. */
+  /** The last segment of an ended timeline, which cannot be streamed. */
   readonly isPartial: boolean;
 }
 
@@ -162,8 +162,8 @@ async function listSegments(
 }
 
 /**
- * R14: the newest timeline with a file that holds the byte before a position. Files beyond it may be
- * recycled ones and tell nothing; a timeline that was heard of but never received has none.
+ * The newest timeline with a segment that holds the byte before `lsn` (R14). Later segments may be recycled ones, and
+ * a timeline known only from its history file has none.
  */
 export async function timelineAt(
   place: Place,
@@ -179,8 +179,7 @@ export async function timelineAt(
 }
 
 /**
- * From where on this directory has all of the log, without a gap, up to a position: who needs older log can't
- * stream it from here.
+ * The start of the contiguous local WAL that ends at `lsn`. Older WAL cannot be streamed from here.
  */
 export async function oldestLog(place: Place, lsn: Lsn): Promise<Lsn | null> {
   const control = await readControl(place.dataDir);

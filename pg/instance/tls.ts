@@ -8,7 +8,7 @@ import type { InstanceOptions } from "./types.ts";
 const KINDS = ["cert", "key", "ca"] as const;
 type TlsKind = typeof KINDS[number];
 
-/** Where the server reads them: copies that belong to its user, as it demands of the key. */
+/** The paths of the certificate copies. PostgreSQL requires that its user owns the key. */
 export function tlsPaths(
   { runDir }: InstanceOptions,
 ): Readonly<Record<TlsKind, string>> {
@@ -20,7 +20,7 @@ export function tlsPaths(
   };
 }
 
-/** What the server is told; it reads the files again at a reload. */
+/** The TLS settings. PostgreSQL rereads the files at a reload. */
 export function tlsSettings(options: InstanceOptions): Map<string, string> {
   if (!options.tls) return new Map();
   const { cert, key, ca } = tlsPaths(options);
@@ -36,13 +36,13 @@ export function tlsSettings(options: InstanceOptions): Map<string, string> {
 
 /** Which certificates the server has. */
 export interface TlsState {
-  /** Why those of the files are not taken; null while they are. */
+  /** Why the configured certificates were rejected; null if they are in use. */
   fault: string | null;
 }
 
 /**
- * Copies the certificates to where the server reads them; returns whether any has changed. With some that do not fit it
- * would not start the next time, so the ones before stay.
+ * Copies the certificates for PostgreSQL; returns whether any changed. Invalid ones would prevent the next start, so
+ * the previous ones are kept.
  */
 export async function writeTlsFiles(
   options: InstanceOptions,
@@ -92,7 +92,7 @@ export async function readTls(
   );
 }
 
-/** What can't be read here is PostgreSQL's to judge. */
+/** Files that cannot be parsed here are left for PostgreSQL to check. */
 function isPair(cert: string, key: string): boolean {
   try {
     return new X509Certificate(cert).checkPrivateKey(createPrivateKey(key));

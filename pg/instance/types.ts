@@ -6,14 +6,14 @@ import type { ControlState } from "./control_file.ts";
 import type { ClientAccess } from "./hba_types.ts";
 import type { ReplicationLogin, ReplicationRoles } from "./login_types.ts";
 
-/** Takes a line for the log. */
+/** Logs a message. */
 export type InstanceLog = (
   level: "debug" | "info" | "warning" | "error",
   message: string,
   fields?: Readonly<Record<string, unknown>>,
 ) => void;
 
-/** What an instance is made of. */
+/** The settings of an instance. */
 export interface InstanceOptions {
   /** PostgreSQL's programs. */
   readonly binaries: Binaries;
@@ -25,12 +25,12 @@ export interface InstanceOptions {
   readonly listen: HostPort;
   /** The role that pgraft works as, over the local socket. */
   readonly superuser: string;
-  /** The group of the roles as which members stream and rewind, and the role that they shared before. */
+  /** The group of the members' replication roles; formerly their shared login role. */
   readonly replicationUser: string;
   /** Shown by PostgreSQL in the process list. */
   readonly clusterName: string;
   /**
-   * Whose time deadlines are measured in.
+   * The clock for deadlines.
    *
    * @default {systemClock()}
    */
@@ -43,11 +43,11 @@ export interface InstanceOptions {
   readonly tls?: {
     readonly cert: string;
     readonly key: string;
-    /** Who signs the certificates of the others. */
+    /** The CA of the other members' certificates. */
     readonly ca: string;
   } | null;
   /**
-   * When the server's log is put aside, and how many files there are of it.
+   * The rotation size and file count of the server log.
    *
    * @default {16 MB, 5}
    */
@@ -59,11 +59,11 @@ export interface InstanceOptions {
   readonly parameters: ReadonlyMap<string, string>;
   /** The users' own lines for pg_hba.conf, in order. */
   readonly hbaRules: readonly NamedHbaRule[];
-  /** Takes a line for the log. */
+  /** Logs a message. */
   readonly log: InstanceLog;
 }
 
-/** What a data directory is, seen without starting anything. */
+/** The state of a data directory, read without starting PostgreSQL. */
 export type DataState =
   | { readonly kind: "empty" }
   | PresentData
@@ -80,17 +80,17 @@ export interface PresentData {
   readonly systemId: string;
   /** The major version that wrote it. */
   readonly major: number;
-  /** How the server was left. */
+  /** The cluster state in pg_control. */
   readonly controlState: ControlState;
   /** The timeline of the last checkpoint; the server may be on a later one. */
   readonly timeline: number;
-  /** Where the last checkpoint stands; WAL goes further. */
+  /** The LSN of the last checkpoint; WAL extends further. */
   readonly checkpointLsn: Lsn;
   /** How far recovery must go before the data is consistent. */
   readonly minRecoveryLsn: Lsn;
   /** The timeline of that position; 0 when there is none. */
   readonly minRecoveryTimeline: number;
-  /** How long a file of WAL is. */
+  /** The WAL segment size. */
   readonly segmentBytes: number;
   /** Whether data pages carry checksums. */
   readonly hasChecksums: boolean;
@@ -98,21 +98,21 @@ export interface PresentData {
   readonly walLogHints: boolean;
 }
 
-/** Whom a standby follows. */
+/** A standby's connection to its upstream. */
 export interface Upstream {
-  /** Where it listens. */
+  /** The upstream's host. */
   readonly host: string;
   /** Its port. */
   readonly port: number;
-  /** How this standby is called in the rule (R3). */
+  /** This standby's name in the sync rule (R3). */
   readonly applicationName: string;
-  /** Its slot there. */
+  /** This standby's slot on the upstream. */
   readonly slotName: string;
 }
 
-/** What the files of an instance are to say. */
+/** The settings to write to the server's files. */
 export interface Rendering extends ReplicationLogin {
-  /** Whom to follow; null for nobody (R12). */
+  /** The upstream; null for none (R12). */
   readonly upstream: Upstream | null;
   /** The rule, as PostgreSQL reads it (R5). */
   readonly synchronousStandbyNames: string;
@@ -132,29 +132,29 @@ export interface ReceiverView {
   readonly heardAgoMs: number | null;
   /** The timeline it receives. */
   readonly receivedTli: number;
-  /** Whom it receives from. */
+  /** The upstream's host. */
   readonly senderHost: string | null;
-  /** That one's port. */
+  /** The upstream's port. */
   readonly senderPort: number | null;
   /** The upstream's position that it last heard of. */
   readonly latestEndLsn: Lsn | null;
 }
 
-/** One who streams from here. */
+/** A row of pg_stat_replication. */
 export interface ReplicationView {
   /** Its application_name. */
   readonly name: string;
   /** Such as `streaming`. */
   readonly state: string;
-  /** What it has on disk. */
+  /** The standby's flush LSN. */
   readonly flushLsn: Lsn | null;
-  /** What it has replayed. */
+  /** The standby's replay LSN. */
   readonly replayLsn: Lsn | null;
   /** The walsender's process. */
   readonly pid: number;
 }
 
-/** An owned setting that the server has otherwise. */
+/** An owned setting whose value differs from the rendered one. */
 export interface Drift {
   /** Its name. */
   readonly name: string;
@@ -164,17 +164,17 @@ export interface Drift {
   readonly actual: string;
 }
 
-/** One look at a running server. */
+/** One observation of a running server. */
 export interface ServerView {
   /** Whether it is a standby. */
   readonly inRecovery: boolean;
-  /** On a primary the one it writes; on a standby the newest that it is known to have reached. */
+  /** A primary's current timeline, or the newest that a standby is known to have reached. */
   readonly timeline: number;
-  /** What a standby has on disk since it last connected; may be behind `replayLsn` (T12). */
+  /** A standby's flushed receive LSN; may be behind `replayLsn` (T12). */
   readonly receiveLsn: Lsn | null;
-  /** What a standby has replayed. */
+  /** A standby's replay LSN. */
   readonly replayLsn: Lsn | null;
-  /** What a primary has on disk. */
+  /** A primary's flush LSN. */
   readonly flushLsn: Lsn | null;
   /** A standby's walreceiver; null when there is none. */
   readonly receiver: ReceiverView | null;
@@ -182,11 +182,11 @@ export interface ServerView {
   readonly startupWaits: boolean;
   /** Whether somebody has paused replay. */
   readonly replayPaused: boolean;
-  /** Who streams from here. */
+  /** The standbys that stream from this server. */
   readonly replication: readonly ReplicationView[];
-  /** The replication roles that may log in, each with what its password is known by. */
+  /** Maps each replication role that may log in to its password verifier. */
   readonly replicationRoles: ReadonlyMap<string, string>;
-  /** As which of them somebody is in, and what other roles stream under a member's name. */
+  /** The connected replication roles, and other roles that impersonate a member. */
   readonly replicationUsers: readonly string[];
   /** Physical slots that can be streamed from. */
   readonly slots: readonly string[];
@@ -206,13 +206,13 @@ export interface ServerView {
   readonly loadedAt: string;
 }
 
-/** What a running server makes of its files. */
+/** The status of a running server's configuration. */
 export interface ConfigurationView {
   /** Settings that differ until a restart. */
   readonly pendingRestart: readonly string[];
-  /** Settings that this standby can have less of once its primary has (T30). */
+  /** Settings that this standby can lower only after its primary has (T30). */
   readonly pendingPrimary: readonly string[];
-  /** What it can't take, in its own words; null for nothing. */
+  /** PostgreSQL's errors about rejected settings; null for none. */
   readonly fault: string | null;
 }
 
@@ -228,7 +228,7 @@ export type ProbeResult =
 export interface CloneOptions extends ReplicationLogin {
   /** Where to copy from. */
   readonly source: HostPort;
-  /** The cluster that the copy must be of; null takes any. */
+  /** The expected system identifier; null accepts any. */
   readonly systemId: string | null;
   /**
    * Not the name of a standby in any rule (T10).
@@ -239,18 +239,17 @@ export interface CloneOptions extends ReplicationLogin {
   /** Whether the former data is kept beside, as `.old`, until `dropOld()`; else it goes first. */
   readonly keepOld: boolean;
   /**
-   * Is waited for before anything becomes of the former data.
+   * Awaited before the former data is moved or removed.
    *
    * @default {nothing}
    */
   readonly beforeReplacing?: () => Promise<void>;
   /** Gives up when aborted. */
   readonly signal?: AbortSignal;
-  /** Hears how far it is. */
+  /** Called with the progress. */
   readonly onProgress?: (doneBytes: number, totalBytes: number) => void;
   /**
-   * Has the source's agent send what its {@linkcode Instance.backup} makes, for where there is no
-   * pg_basebackup.
+   * Requests {@linkcode Instance.backup} from the source's agent, in place of pg_basebackup.
    *
    * @default {there is no such way}
    */
@@ -264,7 +263,7 @@ export type RewindResult =
   | { readonly kind: "done" }
   | { readonly kind: "failed"; readonly why: string };
 
-/** Whom {@linkcode Instance.startGuard} started. */
+/** A guard process started by {@linkcode Instance.startGuard}. */
 export interface Guard {
   /** Ends the guard; PostgreSQL stays. */
   release(): Promise<void>;
@@ -274,29 +273,29 @@ export interface Guard {
 export interface Postmaster {
   /** Its process. */
   readonly pid: number;
-  /** When it began, by the kernel's count; with the pid it names one process for ever. */
+  /** The kernel's start time. With the PID it identifies the process uniquely. */
   readonly startTime: string;
-  /** Whether it listens where this agent can't reach it: its settings were others then, or somebody else started it. */
+  /** Whether it uses another port or socket, because the settings have changed or pgraft did not start it. */
   readonly isForeign: boolean;
 }
 
-/** A bound in time. */
+/** A time limit. */
 export interface Timeout {
   /** Milliseconds. */
   readonly timeoutMs: number;
 }
 
-/** What there is to adopt, and what stands against it or will change, each in a sentence. */
+/** The result of an adoption check: obstacles and planned changes, one sentence each. */
 export type AdoptionSurvey =
   | { readonly kind: "empty" }
   | {
     readonly kind: "present";
-    /** While there is one, nothing is adopted. */
+    /** Any problem prevents the adoption. */
     readonly problems: readonly string[];
     readonly changes: readonly string[];
   };
 
-/** What the founder puts into the database that it makes. */
+/** The initial content of a new database. */
 export interface FirstContent {
   /** Its locale; null for C.UTF-8, or C. */
   readonly locale: string | null;
@@ -317,33 +316,32 @@ export interface FirstContent {
 
 /** One local PostgreSQL. */
 export interface Instance extends ClientAccess {
-  /** Says what the data directory is, without starting anything. */
+  /** Returns the state of the data directory without starting PostgreSQL. */
   inspect(): Promise<DataState>;
   /** Makes a new cluster; a crash in between leaves no directory that looks whole. */
   initialize(options?: {
     readonly firstContent?: FirstContent;
   }): Promise<{ readonly systemId: string }>;
-  /** Makes a stopped database that pgraft did not make one of its own; can be repeated. */
+  /** Takes over an existing, stopped database. Idempotent. */
   adopt(options: {
-    /** Whether it was begun before and may have been cut short. */
+    /** Whether an interrupted adoption is resumed. */
     readonly resumes: boolean;
   }): Promise<void>;
-  /** The newest timeline that the directory has data of or knows the branch of. */
+  /** The newest timeline in pg_control or in a real history file. */
   newestTimeline(): Promise<number>;
-  /** Writes the files that count while the server runs; returns whether anything changed. */
+  /** Writes the running server's configuration files; returns whether any changed. */
   render(config: Rendering): Promise<boolean>;
-  /** R25: has the next start be a closed standby, whoever orders it, whatever was done to the files. */
+  /** Restores the files that make any next start a closed standby (R25). */
   keepClosed(): Promise<void>;
   /** Starts as a standby, and resolves when it answers. There is no start as a primary. */
   start(options?: Partial<Timeout>): Promise<void>;
   /** R23: resolves when no process is left. */
   stop(mode: "fast" | "immediate", options?: Partial<Timeout>): Promise<void>;
   /**
-   * Makes the server read its files again, and resolves when new sessions are under them; at once where
-   * the caller sees to it itself that they are. Throws where users' rules for pg_hba are wrong; that keeps
-   * the server from the rules but not `of` its settings, and is told then.
+   * Reloads, and resolves when new sessions use the new files; at once with `settle: false`. Throws if the pg_hba
+   * rules are invalid. They do not block settings, so with `of: "settings"` the error is returned instead.
    *
-   * @returns What is wrong with the rules; null for nothing, or where it was not waited for.
+   * @returns The pg_hba error; null if there is none or the call did not wait.
    */
   reload(
     options?: Partial<Timeout> & {
@@ -355,15 +353,15 @@ export interface Instance extends ClientAccess {
   mayReceive(options: Timeout): Promise<boolean>;
   /** The postmaster that runs in the data directory, whoever started it. */
   postmaster(): Promise<Postmaster | null>;
-  /** Resolves with true as soon as a postmaster has ended; with false at once where that can't be heard. */
+  /** Resolves with true when the postmaster exits; with false at once if it cannot be watched. */
   untilEnded(pid: number): Promise<boolean>;
   /** R23: whether processes have their working directory in the data directory. */
   isOccupied(): Promise<boolean>;
-  /** Kills those, where there is no postmaster; only while nothing is being started. */
+  /** Kills those processes if there is no postmaster. Do not call it during a start. */
   endOrphans(): Promise<void>;
-  /** One look by one query. */
+  /** Observes the server with one query. */
   observe(options: Timeout): Promise<ServerView>;
-  /** Runs one statement on a kept connection; it must bear to run twice, where the connection breaks. */
+  /** Runs one statement on a persistent connection. It must be idempotent: it is retried if the connection breaks. */
   query<T>(
     text: string,
     params?: readonly unknown[],
@@ -380,37 +378,37 @@ export interface Instance extends ClientAccess {
   /** R19: promotes, and resolves when the server takes writes. */
   promote(options: Timeout): Promise<void>;
   /**
-   * T30: as {@linkcode Instance.promote}, to a timeline, by a start that lets nobody in before it takes writes and
-   * therefore need not have as much as the log asks for of the settings that it is to have less of.
+   * Like {@linkcode Instance.promote}, but restarts with `hot_standby` off, so that limits can go below those in
+   * pg_control (T30).
    */
   promoteLowered(
     options: Timeout & { readonly timeline: number },
   ): Promise<void>;
-  /** T30: settings of which the log asks for more than a standby here, so that only a primary can have less. */
+  /** The limits that are higher in pg_control than configured. Only a primary can lower them (T30). */
   settingsToLower(): Promise<string[]>;
   /** R22: ends all sessions but ours and walsenders; returns how many are left. */
   endSessions(options: Timeout): Promise<number>;
   /** Ends the walsenders of these application names. */
   endWalSenders(names: readonly string[]): Promise<void>;
-  /** Takes other parameters of the users; returns whether the files changed. A reload is the caller's. */
+  /** Writes new user parameters; returns whether the files changed. The caller reloads. */
   configure(parameters: ReadonlyMap<string, string>): Promise<boolean>;
-  /** Why PostgreSQL would not take parameters, in its own words; null when it would. Needs no server. */
+  /** Returns PostgreSQL's error for invalid parameters; null if they are valid. Needs no server. */
   checkParameters(
     parameters: ReadonlyMap<string, string>,
   ): Promise<string | null>;
   /** Which parameters wait for a restart, and which could not be taken. */
   viewConfiguration(options: Timeout): Promise<ConfigurationView>;
-  /** T30: settings of which a standby has less than its primary. */
+  /** The limits that are lower on this standby than on its primary (T30). */
   settingsShort(options: Timeout): Promise<string[]>;
   /** Makes a checkpoint. */
   checkpoint(options: Timeout): Promise<void>;
   /** Makes sure that there is a checkpoint on a primary's own timeline, which its promotion may not have made. */
   ensureCheckpoint(options: Timeout): Promise<void>;
-  /** Makes the slots that are missing, drops pgraft's that are not wanted, with who streams from them. */
+  /** Creates missing slots, and drops pgraft's unwanted ones with their walsenders. */
   setSlots(wanted: readonly string[]): Promise<void>;
   /**
-   * Has those members log in who may, and ends whoever else of them is in; on a standby only the latter. Returns the
-   * roles of others that streamed as a member, and so lost the right to stream.
+   * Enables the wanted member roles (on a primary only) and disconnects the others. Returns the roles that
+   * impersonated a member and lost REPLICATION.
    */
   setReplicationRoles(
     wanted: ReplicationRoles,
@@ -421,8 +419,8 @@ export interface Instance extends ClientAccess {
   /** R17: removes the fillers that lead to no real timeline. */
   removeFillers(): Promise<void>;
   /**
-   * R14: the timeline on which this directory's log reaches a position, by the files of the log: what
-   * the server says of its timeline may be of before its last checkpoint. Null when no file has it.
+   * The timeline of the WAL segment that holds an LSN; null for none. The timeline that a standby reports may be
+   * outdated (R14).
    */
   timelineAt(lsn: Lsn): Promise<number | null>;
   /** Where a timeline branched off; null when this directory does not know. */
@@ -432,13 +430,12 @@ export interface Instance extends ClientAccess {
   /** Copies another server's data into place. */
   clone(options: CloneOptions): Promise<void>;
   /**
-   * Makes a copy of this primary's data for another node's `clone`; it is made as it is read, and given up
-   * when it is cancelled.
+   * Streams a base backup for another node's clone. Cancelling the stream aborts it.
    */
   backup(): Promise<ReadableStream<Uint8Array<ArrayBuffer>>>;
-  /** Removes what `clone` kept. */
+  /** Removes the old data that a clone set aside. */
   dropOld(): Promise<void>;
-  /** R29: takes back what the source does not have. */
+  /** Rewinds to the source's history (R29). */
   rewind(
     options: ReplicationLogin & {
       readonly source: HostPort;
@@ -446,7 +443,7 @@ export interface Instance extends ClientAccess {
       readonly signal?: AbortSignal;
     },
   ): Promise<RewindResult>;
-  /** R29: counts what a rewind or clone gives up; null when it cannot be counted. */
+  /** Counts the WAL that a rewind or clone discards; null if that is not possible (R29). */
   countGivenUp(
     timeline: number,
     from: Lsn,
@@ -459,21 +456,21 @@ export interface Instance extends ClientAccess {
   startGuard(options: { readonly graceMs: number }): Promise<Guard>;
   /** Writes which copy the data directory is; the mark goes wherever the data goes (R3). */
   writeMark(mark: string): Promise<void>;
-  /** Reads that; null where there is none. */
+  /** Reads the copy mark; null if there is none. */
   readMark(): Promise<string | null>;
-  /** Puts the server's log aside when it has grown; returns whether it did. */
+  /** Rotates the server log if it is too large; returns whether it did. */
   rotateLog(): Promise<boolean>;
-  /** From where on all of the write-ahead log up to a position is there; null when that can't be told. */
+  /** The start of the contiguous local WAL that ends at `lsn`; null if unknown. */
   oldestLog(lsn: Lsn): Promise<Lsn | null>;
   /** Calls `listener` when the server ends a kept connection, as it does when it goes. */
   onConnectionLost(listener: () => void): void;
-  /** What is free for the data directory; null when the disk does not say in time. */
+  /** The free bytes on the data directory's file system; null on a timeout. */
   diskFreeBytes(): Promise<number | null>;
   /** The directory of the server's socket, which only its OS user can enter. */
   socketDir(): Promise<string>;
-  /** Has the server show settings of others, once `keepClosed` has written them and it has read its files. */
+  /** Sets custom placeholder settings. They appear after `keepClosed` and a reload. */
   setPlaceholders(settings: ReadonlyMap<string, string>): Promise<boolean>;
-  /** Opens a connection of its own; whoever opens it ends it. */
+  /** Opens a dedicated connection. The caller must close it. */
   open(
     options: Timeout & {
       readonly settings?: Readonly<Record<string, string>>;
@@ -482,14 +479,14 @@ export interface Instance extends ClientAccess {
       /** @default {the superuser} */
       readonly user?: string;
       /**
-       * Whether it is for statements of users: it begins with the `search_path` that a login of its role has, so
-       * that the agent must set one before its own statements, and it is ended when clients are.
+       * Whether the connection runs users' statements. It then has the role's `search_path`, so the agent must set
+       * one before its own statements, and it is terminated with the clients.
        *
        * @default {false}
        */
       readonly isForUsers?: boolean;
     },
   ): Promise<OwnConnection>;
-  /** Lets go of connections; PostgreSQL stays. */
+  /** Closes the connections. PostgreSQL keeps running. */
   close(): Promise<void>;
 }

@@ -2,18 +2,18 @@ import type { Clock } from "../../base/mod.ts";
 import { pidsIn, sendSignal, titleOf } from "./processes.ts";
 import type { InstanceLog } from "./types.ts";
 
-/** How the title ends of a process that waits for somebody on the network to prove who it is. */
+/** The process title of a backend that waits for a network client to authenticate. */
 const UNPROVEN = /\(\d+\) authentication$/;
-/** A process that was told to end has left its place soon after. */
+/** How long a terminated backend needs to free its connection slot. */
 const LEAVE_MS = 20;
 
 /**
- * Makes room at a server that has no place left: anybody who reaches it takes one for as long as it waits for a
- * password, also of those that are reserved for superusers. Clients in the middle of their login try again.
+ * Frees connection slots on a full server. Any client holds one while it authenticates, even one reserved for
+ * superusers. The affected clients must retry.
  *
  * @param dataDir The server's directory.
- * @param clock Whose time pauses are measured in.
- * @param log Takes a line where somebody had to go.
+ * @param clock The clock for the pause.
+ * @param log Logs the terminations.
  * @returns Whether there may be room now.
  */
 export async function endUnproven(

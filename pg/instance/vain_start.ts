@@ -8,7 +8,7 @@ import { runCommand } from "./processes.ts";
 /** How long PostgreSQL may take to read its files, and to make the directory for that. */
 const CHECK_TIMEOUT_MS = 30_000;
 
-/** What a postmaster looks for before it reads its rules. */
+/** The directories that a postmaster needs before it reads pg_hba.conf. */
 const DIRECTORIES = [
   "global",
   "pg_dynshmem",
@@ -18,7 +18,7 @@ const DIRECTORIES = [
   "pg_stat_tmp",
 ];
 
-/** With as little memory as it takes, and a socket that nobody finds. */
+/** Minimal memory and a private socket. */
 const SETTINGS: Readonly<Record<string, string>> = {
   listen_addresses: "",
   unix_socket_directories: ".",
@@ -27,20 +27,20 @@ const SETTINGS: Readonly<Record<string, string>> = {
   dynamic_shared_memory_type: "mmap",
 };
 
-/** What PostgreSQL is asked with. */
+/** The environment of a trial start. */
 export interface StartSite {
   readonly binaries: Binaries;
   readonly clock: Clock;
-  /** Where a directory can be made for it. */
+  /** The parent of the temporary directory. */
   readonly runDir: string;
   /**
-   * A data directory of the same major version, of which nothing but its control file is read; null has one made,
-   * which takes a second.
+   * A data directory of the same major version to copy pg_control from. With null, initdb creates one, which takes a
+   * second.
    */
   readonly model: string | null;
 }
 
-/** What a server reads at its start. */
+/** The files and settings to test. */
 export interface StartFiles {
   /** Its pg_hba.conf. */
   readonly hba: string;
@@ -50,11 +50,10 @@ export interface StartFiles {
 }
 
 /**
- * Has PostgreSQL itself read certificates and rules as it does at each start: a child reads them, and ends right after
- * for want of data that it could serve.
+ * Tests certificates and pg_hba rules by starting a postmaster that loads them and then exits for lack of data.
  *
- * @returns What it said of them before it gave up; null where it takes them all.
- * @throws {InstanceError} When it could not be asked.
+ * @returns PostgreSQL's error output; null if all are valid.
+ * @throws {InstanceError} If the trial could not run.
  */
 export async function startInVain(
   site: StartSite,
@@ -82,7 +81,7 @@ export async function startInVain(
       ],
       { clock, timeoutMs: CHECK_TIMEOUT_MS },
     );
-    // Whoever gets so far has read them.
+    // The startup process runs only after the files were loaded.
     if (/startup process \(PID \d+\) exited/.test(result.stderr)) return null;
     if (
       / FATAL: +(?:could not load|check of private|private key)/.test(
@@ -127,7 +126,7 @@ async function prepare(
   }
 }
 
-/** The directory itself where it holds data of that version, whose control file PostgreSQL can read. */
+/** Returns `dataDir` if it has a pg_control of this major version; otherwise null. */
 export async function modelIn(
   dataDir: string,
   { major }: Binaries,

@@ -1,13 +1,13 @@
 import { createHash, createHmac, pbkdf2Sync, randomBytes } from "node:crypto";
 
-/** As many rounds as PostgreSQL itself takes; the passwords are random, so nobody finds one by trying. */
+/** PostgreSQL's default iteration count. The passwords are random, so guessing is infeasible. */
 const ROUNDS = 4096;
 const SALT_BYTES = 16;
 const KEY_BYTES = 32;
 
 /**
- * Makes what PostgreSQL keeps of a password, and takes in its place. Who has it can check the password, and not log
- * in by it.
+ * Creates a SCRAM verifier, which PostgreSQL accepts and stores in place of a password. It can check the password but
+ * cannot be used to log in.
  *
  * @param password The password.
  * @returns Such as `SCRAM-SHA-256$4096:…$…:…`.

@@ -1,6 +1,6 @@
 import type { Clock } from "../../base/mod.ts";
 
-/** Between two looks at something that takes milliseconds. */
+/** The default poll interval. */
 export const POLL_MS = 5;
 
 /**
@@ -14,7 +14,7 @@ export function pause(clock: Clock, delayMs: number): Promise<void> {
 }
 
 /**
- * Looks again and again until something holds.
+ * Polls until a condition holds.
  *
  * @param clock Whose time.
  * @param options How often and how long to look.
@@ -36,7 +36,7 @@ export async function waitFor<T>(
 }
 
 /**
- * Bounds a promise in time. The promise itself goes on: its end is nobody's error.
+ * Waits for a promise with a timeout. A rejection after the timeout is ignored.
  *
  * @param clock Whose time.
  * @param timeoutMs How long.

@@ -3,14 +3,14 @@ import { ownReign } from "./own.ts";
 import type { LocalView } from "./view.ts";
 
 /**
- * Whether this node's primary shall make a checkpoint on its timeline: nobody can be rewound to it before (T17).
- * Clients need not wait for it. But who must be rewound may be all that is left to hold its barrier, so that it
- * would never open if it waited for that.
+ * Whether the local primary should run a checkpoint on its new timeline, which pg_rewind needs (T17). Normally it
+ * opens first, so that clients need not wait. But a member that waits to be rewound may be the only one that can
+ * confirm the barrier, so the checkpoint then comes before the opening.
  *
  * @param state The replicated state.
- * @param view What is known of this node's PostgreSQL.
- * @param isAwaited Whether another member tells that it waits for one.
- * @returns Whether to make one now.
+ * @param view The state of the local PostgreSQL.
+ * @param isAwaited Whether another member reports that it waits for the checkpoint.
+ * @returns Whether to run a checkpoint now.
  */
 export function wantsCheckpoint(
   state: ClusterState,

@@ -17,7 +17,7 @@ import {
   uncoveredRules,
 } from "../cluster/mod.ts";
 
-/** A member that is sealed for the present attempt. */
+/** A member that is sealed for the current attempt. */
 export interface Sealed {
   readonly member: DataMember;
   readonly copy: Copy;
@@ -26,10 +26,10 @@ export interface Sealed {
   readonly isAlive: boolean;
 }
 
-/** An attempt. */
+/** The phase in which members seal for an attempt. */
 export type Sealing = Extract<Phase, { kind: "sealing" }>;
 
-/** Why a member that could go on as a standby should not be primary again at once. */
+/** Failures after which a member may serve as a standby, but should not become primary again at once. */
 const LASTING_REASONS: readonly LossReason[] = [
   "postmaster_hung",
   "disk_hung",
@@ -39,9 +39,9 @@ const LASTING_REASONS: readonly LossReason[] = [
 ];
 
 /**
- * The sealed members to choose from. Those who are dead by now are left out where the others cover every
- * rule without them, and so is who has just failed for a reason that lasts: what only they have was
- * never acknowledged (R2), and they would be waited for, or fail again, for ever.
+ * The sealed members to choose the winner from. Dead members, and a primary that just had a persistent failure, are
+ * left out if the others cover every sync rule. WAL that only they hold was never acknowledged (R2), and otherwise
+ * the cluster could wait for them, or see them fail again, for ever.
  */
 export function choosable(
   state: ClusterState,
@@ -60,7 +60,7 @@ export function choosable(
   return [sound, alive].find(suffices) ?? all;
 }
 
-/** Who has just failed for a reason that lasts; 0 for nobody. */
+/** The primary that just had a persistent failure; 0 for none. */
 function failedOf(
   { history }: ClusterState,
   { epoch, attempt }: Sealing,
@@ -71,7 +71,7 @@ function failedOf(
   return isLasting ? record.from : 0;
 }
 
-/** Whether one of some may win that has all of it, or can get the rest from who has. */
+/** Whether an eligible member among `some` has the highest position or can catch up to it. */
 function bringsWinner(
   state: ClusterState,
   some: readonly Sealed[],
@@ -85,7 +85,7 @@ function bringsWinner(
   );
 }
 
-/** Who has something of its own can't stream the difference. */
+/** A standby that has diverged cannot catch up by streaming. */
 export function canCatchUp(
   state: ClusterState,
   { position }: Sealed,
@@ -94,12 +94,12 @@ export function canCatchUp(
   return relationTo(state, position, best.position.epoch).kind === "prefix";
 }
 
-/** What a grant tells of a sealed member. */
+/** Converts a sealed member to the form stored in a grant. */
 export function sealedAt({ copy, position }: Sealed): SealedAt {
   return { ...copy, position };
 }
 
-/** The first of those whose position is the highest; null for nobody. */
+/** The first member with the highest position; null if the list is empty. */
 export function highest(sealed: readonly Sealed[]): Sealed | null {
   let best: Sealed | null = null;
   for (const one of sealed) {
@@ -109,8 +109,8 @@ export function highest(sealed: readonly Sealed[]): Sealed | null {
 }
 
 /**
- * A copy that has not entered holds whatever it holds, but no rule could count on it (R3): it wins only
- * where rules are given up, since else nobody may be left (R31).
+ * Whether a member may become primary. No sync rule could count on an unregistered copy (R3), so such a copy may win
+ * only a forced failover, where no other may be left (R31).
  */
 export function mayWin(
   state: ClusterState,
@@ -122,12 +122,12 @@ export function mayWin(
     !member.leaving && (isEntered || coverage === "forced");
 }
 
-/** How much of its log a winner may have to replay for it to take no time that matters. */
+/** A replay backlog up to this size takes negligible time. */
 const READY_BYTES = 1 << 24;
 
 /**
- * Among equals: the wish, then who has not just failed, then who has little left to replay, then the priority,
- * then the fewest moves (R16).
+ * Chooses among equal positions. Prefers the requested target, then a member that has not just failed, then a small
+ * replay backlog, then the higher priority, then the previous primary (R16).
  */
 export function choose(
   state: ClusterState,
@@ -144,7 +144,7 @@ export function choose(
   ): number[] => [
     member.id === target ? 1 : 0,
     member.id === failed ? 0 : 1,
-    // Who is to be relieved wins only when nobody else can.
+    // In a switchover, the old primary wins only if no other member can.
     isMove && isSameCopy(copy, old) ? 0 : 1,
     position.lsn - replayLsn <= READY_BYTES ? 1 : 0,
     member.tags.failoverPriority,

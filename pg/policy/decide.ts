@@ -6,12 +6,12 @@ import type { Decision, Finding, PolicyInput } from "./report.ts";
 import { decideSealing } from "./sealing.ts";
 
 /**
- * Decides what happens next. Only a Raft leader that has applied an entry of its own term acts on it
- * (R10); what it proposes is a compare-and-set, so that acting on what has passed does nothing.
+ * Decides the next command. Only a Raft leader that has applied an entry of its own term proposes it (R10). Every
+ * command is a compare-and-set, so an outdated decision has no effect.
  *
  * @param state The replicated state.
- * @param input What is known of the members.
- * @returns What to propose, and the reasons.
+ * @param input The leader's observations of the members.
+ * @returns The command to propose, and the reasons.
  */
 export function decide(state: ClusterState, input: PolicyInput): Decision {
   const { phase } = state;
@@ -20,7 +20,7 @@ export function decide(state: ClusterState, input: PolicyInput): Decision {
     case "founding":
       return decideFounding(state, input);
     case "sealing":
-      // R33: a pause holds what policy begins, not what an operator has asked for.
+      // A pause stops automatic attempts, but not those that an operator requested (R33).
       return state.paused && phase.attempt.kind === "automatic"
         ? paused()
         : decideSealing(state, phase, input);
@@ -30,12 +30,12 @@ export function decide(state: ClusterState, input: PolicyInput): Decision {
   }
 }
 
-/** So many losses within so long are a loop, which then turns once in a while only. */
+/** This many primary failures within the window are a crash loop. Further attempts are delayed. */
 const LOOP_LOSSES = 20;
 const LOOP_WINDOW_MS = 60_000;
 const LOOP_PAUSE_MS = 5000;
 
-/** Whether reigns end as soon as they begin; to go on at full speed would mend nothing. */
+/** Whether epochs end as soon as they begin. Retrying at full speed would not help. */
 function isLooping(
   { history }: ClusterState,
   { wallMs, phaseMs }: PolicyInput,

@@ -40,7 +40,7 @@ function isOpen({ phase }: ClusterState): boolean {
   return phase.kind === "open";
 }
 
-/** What keeps a member from ever being chosen as it is. */
+/** Returns the reason why a member cannot be chosen in its current state; null if it can. */
 function unable(
   state: ClusterState,
   { id, tags, leaving, maintenance, incarnation }: DataMember,

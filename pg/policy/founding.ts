@@ -1,12 +1,12 @@
 import type { ClusterState, MemberId } from "../cluster/mod.ts";
 import type { Decision, PolicyInput } from "./report.ts";
 
-/** How long the members have to tell about themselves before one of them makes the database. */
+/** How long the leader waits for all members to report before it appoints a founder. */
 const GATHER_MS = 500;
-/** The same where one has a database already: a second one must not be overlooked. */
+/** The same wait for an adoption. It is longer, so that a second existing database is not overlooked. */
 const ADOPTION_GATHER_MS = 5000;
 
-/** Has exactly one member make the database, or adopt its own (R34). */
+/** Appoints exactly one member to create the database or to adopt its existing one (R34). */
 export function decideFounding(
   state: ClusterState,
   input: PolicyInput,
@@ -44,7 +44,7 @@ export function decideFounding(
   return appoint(first);
 }
 
-/** Nobody makes a database where one is to be adopted, whatever becomes of the member that has it. */
+/** If a database is to be adopted, no member creates one, even if the member that has it fails. */
 function decideAdoption(state: ClusterState, input: PolicyInput): Decision {
   const { phase } = state;
   if (phase.kind === "founding") {
@@ -81,7 +81,7 @@ function isAdopting({ settings, observations }: PolicyInput): boolean {
     [...observations.values()].some(({ report }) => report?.adopts === true);
 }
 
-/** Members that can make it, or have: registered, there, with no other database in the way. */
+/** The possible founders: registered, alive, and with no foreign database in the way. */
 function ableFounders(
   { members }: ClusterState,
   { observations }: PolicyInput,

@@ -1,11 +1,11 @@
 import type { ClusterState } from "../cluster/mod.ts";
 
-/** Shorter values are numbers, units and switches, or parts of any word. */
+/** Shorter values are numbers, units or booleans, or could match part of any word. */
 const MIN_SECRET_CHARS = 6;
 
 /**
- * Hides the values of PostgreSQL's parameters in what a server said: it quotes the one that it refuses, all members hear
- * of it, and who may read sees only the parameters' names.
+ * Redacts parameter values in a PostgreSQL message. PostgreSQL quotes a value that it rejects and the report reaches
+ * all members, but users with read access may see only parameter names.
  */
 export function hideValues(
   { configs }: ClusterState,
@@ -14,7 +14,7 @@ export function hideValues(
   if (text === null) return null;
   const values = configs.flatMap(({ parameters }) => Object.values(parameters))
     .filter((value) => value.length >= MIN_SECRET_CHARS)
-    // One may be a part of another.
+    // Longest first: one value may contain another.
     .toSorted((one, other) => other.length - one.length);
   return values.reduce((rest, value) => rest.replaceAll(value, "…"), text);
 }

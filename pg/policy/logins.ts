@@ -7,7 +7,7 @@ import {
 import type { Step } from "./steps.ts";
 import type { LocalView } from "./view.ts";
 
-/** The roles as which members may stream, copy and rewind, each with what its password is known by. */
+/** Maps the roles that may stream, clone and rewind to their password verifiers. */
 function wantedRoles(state: ClusterState): Map<string, string> {
   const wanted = new Map<string, string>();
   for (const member of state.members.values()) {
@@ -19,8 +19,8 @@ function wantedRoles(state: ClusterState): Map<string, string> {
 }
 
 /**
- * Lets those members log in who may, and puts out who may not. On a standby the roles are the primary's, but whoever
- * is in on it must go as well.
+ * Plans the step that enables the wanted replication roles and disconnects all others. A standby gets its roles from
+ * the primary, but must terminate unwanted sessions itself.
  */
 export function loginsFor(state: ClusterState, view: LocalView): Step | null {
   const { server, logins: { roles, users } } = view;
@@ -38,19 +38,19 @@ export function loginsFor(state: ClusterState, view: LocalView): Step | null {
 
 const MARK_CHARS = 12;
 
-/** What a member finds its own password by among those that a primary says it lets in. */
+/** A short fingerprint of a verifier. A member looks for its own among those that the primary reports. */
 export function markOf(verifier: string): string {
   return verifier.slice(-MARK_CHARS);
 }
 
-/** The passwords by which this server lets members in, each by its mark. */
+/** The fingerprints of the member passwords that this server accepts. */
 export function admittedBy({ logins: { roles } }: LocalView): string[] {
   return [...roles.values()].map(markOf);
 }
 
 /**
- * Tells of a member that is to leave that nothing lets it in any more. It is known only where nobody uses the role
- * that all have shared.
+ * Proposes `exclude` for a leaving member that can no longer log in. That is certain only after the shared
+ * replication role is retired.
  */
 export function excludeLeft(
   state: ClusterState,

@@ -11,20 +11,20 @@ import {
 } from "../cluster/mod.ts";
 import type { Observation, PolicyInput } from "./report.ts";
 
-/** How the reigning primary fares. */
+/** The health of the current primary. */
 export type Assessment =
   | { readonly kind: "fine"; readonly why: string }
-  /** Something is wrong, and it is not time or no use to act. */
+  /** Something is wrong, but a failover is premature or would not help. */
   | { readonly kind: "watch"; readonly why: string }
   | {
     readonly kind: "lost";
     readonly reason: LossReason;
     readonly detail: string;
-    /** How long ago. */
+    /** How long ago the primary failed. */
     readonly lostMs: number;
   };
 
-/** Judges the copy that reigns or is about to (R7). */
+/** Assesses the copy that is or is becoming the primary (R7). */
 export function assessPrimary(
   state: ClusterState,
   input: PolicyInput,
@@ -36,7 +36,7 @@ export function assessPrimary(
   return assessUnheard(state, primary, seen ?? null, input);
 }
 
-/** Its own agent knows best (R7 a). */
+/** The primary's agent is alive, so its report decides (R7 a). */
 function assessAlive(
   { phase }: ClusterState,
   primary: Copy,
@@ -45,7 +45,8 @@ function assessAlive(
   const epoch = phase.kind === "granted" || phase.kind === "open"
     ? phase.epoch
     : 0;
-  // Before its identity: whose directory was wiped reports none, and knows that its reign is over.
+  // Check this before the incarnation: an agent with a wiped data directory reports none, but knows that its epoch is
+  // over.
   if (report && report.lost !== null && report.lostEpoch === epoch) {
     return {
       kind: "lost",
@@ -55,7 +56,7 @@ function assessAlive(
     };
   }
   if (report?.incarnation !== primary.incarnation) {
-    // What it told before it was granted the epoch says nothing.
+    // A report from before the grant proves nothing.
     return report && report.pledge >= epoch && report.state !== "starting"
       ? {
         kind: "lost",
@@ -68,7 +69,7 @@ function assessAlive(
   return { kind: "fine", why: `Node ${primary.id} says that it serves` };
 }
 
-/** Its agent is gone or silent: that alone is not enough, unless it lasts (R7 b, c). */
+/** The primary's agent is gone or silent. That is a failure only if WAL has stopped too, or if it lasts (R7 b, c). */
 function assessUnheard(
   state: ClusterState,
   primary: Copy,
@@ -91,7 +92,7 @@ function assessUnheard(
       why: `${what}, and nobody could take over without losing commits`,
     };
   }
-  // R30: it closes itself one timeout after its last contact, so twice that must have passed.
+  // The primary fences itself one election timeout after its last contact, so wait twice that long (R30).
   if (state.mode === "off" && silentMs < 2 * settings.electionTimeoutMs) {
     return { kind: "watch", why: `${what}; mode off waits until it is closed` };
   }
@@ -113,7 +114,7 @@ function assessUnheard(
     };
   }
   if (state.mode === "off" && wal.kind === "flows") {
-    // R30: nobody can fence it, and it acknowledges alone.
+    // The primary cannot be fenced and acknowledges commits without standbys (R30).
     return { kind: "watch", why: `${what}, and its PostgreSQL lives on` };
   }
   const isAway = state.members.get(primary.id)?.away ?? false;
@@ -139,7 +140,7 @@ type WalState =
   | { readonly kind: "flows" }
   | { readonly kind: "is seen by nobody" };
 
-/** Whether every standby that can be asked sees nothing of the primary any more (R7 b). */
+/** Whether WAL from the primary still arrives at any reachable standby (R7 b). */
 function walState(
   state: ClusterState,
   primary: Copy,
@@ -169,8 +170,8 @@ function walState(
 }
 
 /**
- * Whether the members that are there could cover every rule without the primary. Where they can't, as
- * with k = 0, an attempt would end writes and bring nobody to power (R6).
+ * Whether the live members could cover every sync rule without the primary. If they cannot, as with k = 0, an attempt
+ * would stop writes and produce no new primary (R6).
  */
 function couldCoverWithout(
   state: ClusterState,

@@ -13,19 +13,19 @@ import {
 import type { Step } from "./steps.ts";
 import type { LocalView } from "./view.ts";
 
-/** A phase in which somebody reigns or is about to. */
+/** A phase in which a member is or is becoming the primary. */
 export type Reign = Extract<Phase, { kind: "granted" | "open" }>;
 
-/** A reign and its grant. */
+/** The active epoch's phase and grant. */
 export interface Reigning {
   readonly phase: Reign;
   readonly grant: Grant;
 }
 
-/** What a primary and a standby say that lack nothing. */
+/** The idle reasons of a healthy primary and a healthy standby. */
 export const CONTENT = { primary: "It reigns", standby: "It streams" } as const;
 
-/** The reign that this node's copy has or was granted; null for none. */
+/** The active epoch if it was granted to the local copy; otherwise null. */
 export function ownReign(
   state: ClusterState,
   view: LocalView,
@@ -42,7 +42,7 @@ export function idle(why: string): Step {
   return { kind: "idle", why };
 }
 
-/** Ends a server that nobody has any use for, and says why it is in the way. */
+/** The step that stops a hung server or orphaned processes, with the reason. */
 export function endUseless(
   server: Extract<LocalView["server"], { kind: "hung" | "leftovers" }>,
 ): Step {
@@ -59,22 +59,24 @@ export function ownCopy(
   return incarnation === null ? null : { id, incarnation };
 }
 
-/** Whether the directory holds this cluster's data under an identity of its own. */
+/** Whether the data directory belongs to this cluster and has an incarnation. */
 export function hasData(state: ClusterState, view: LocalView): boolean {
   const { data, saved } = view;
   return data.kind === "present" && data.systemId === state.systemId &&
     saved.incarnation !== null;
 }
 
-/** Whether this node's copy is the one that the cluster knows. */
+/** Whether the local copy is the one registered in the replicated state. */
 export function isEntered(state: ClusterState, view: LocalView): boolean {
   return isSameCopy(copyOf(state, view.id), ownCopy(view));
 }
 
-/** What is noted as the epoch of data that somebody promoted without a grant: its number may collide. */
+/**
+ * The epoch recorded for data that was promoted without a grant. Its timeline number may collide with a granted one.
+ */
 export const NO_EPOCH = -1;
 
-/** Notes that a primary's data is of no epoch, unless it reigned by a grant (R33). */
+/** The step that marks a primary's data as ungranted, unless a grant made it primary (R33). */
 export function disown(
   state: ClusterState,
   view: LocalView,
@@ -90,9 +92,9 @@ export function disown(
 }
 
 /**
- * Whether a log of this timeline is none of the epoch's history: somebody promoted it without a grant
- * (R33). Whatever it holds from there on is on no history that the table knows, so it has no position
- * (R14), covers nothing and follows nobody, however its numbers compare (T27).
+ * Whether a timeline is outside the epoch's history, because the server was promoted without a grant (R33). Its WAL
+ * belongs to no known epoch. So the copy has no position (R14), covers no rule and cannot follow, whatever its
+ * timeline number and LSN are (T27).
  */
 export function isForeign(
   state: ClusterState,
@@ -105,7 +107,7 @@ export function isForeign(
   for (;;) {
     if (grant.timeline === timeline) return false;
     const parent = grantOf(state, grant.parent);
-    // What came before the first grant, or before those that are remembered.
+    // A lower timeline predates the oldest grant that is kept.
     if (!parent) return timeline > grant.timeline;
     grant = parent;
   }
@@ -115,7 +117,7 @@ function firstTimeline({ grants }: ClusterState): Timeline {
   return grants[0]?.timeline ?? Infinity;
 }
 
-/** Slots for all others, before they are needed (T23), and none for those who left. */
+/** Plans slots for all other members before they are needed (T23), and drops those of members that left. */
 export function slotsFor(
   state: ClusterState,
   { id, slots }: LocalView,

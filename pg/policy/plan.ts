@@ -12,13 +12,13 @@ import type { Step } from "./steps.ts";
 import type { LocalView } from "./view.ts";
 
 /**
- * Finds the next step that brings this node's PostgreSQL to the state. It remembers nothing: an agent
- * that dies anywhere finds its way from what it sees. The caller must have confirmed the state by a
- * read-index in this life of the process (R15).
+ * Finds the next step that reconciles the local PostgreSQL with the replicated state. It keeps no state, so an agent
+ * that crashes at any point resumes from what it observes. The caller must have confirmed the state with a read-index
+ * since the process started (R15).
  *
  * @param state The replicated state.
- * @param view What is known of this node's PostgreSQL.
- * @returns What to do now.
+ * @param view The state of the local PostgreSQL.
+ * @returns The next step.
  */
 export function plan(state: ClusterState, view: LocalView): Step {
   const { phase } = state;
@@ -74,7 +74,7 @@ function planFounding(
   }
 }
 
-/** A database of another cluster is never touched, but for what this node made in vain (R34). */
+/** Never touches another cluster's database, unless this node created it in a bootstrap that it lost (R34). */
 function planStranger(state: ClusterState, view: LocalView): Step | null {
   const { data, server, saved } = view;
   if (data.kind !== "present" || data.systemId === state.systemId) return null;

@@ -36,7 +36,7 @@ export function planFollowing(
 ): Step {
   if (!hasData(state, view)) return planClone(state, reigning, view);
   const { phase } = reigning;
-  // Before that it may be all that is left to hold the barrier (R21).
+  // Before the epoch opens, this standby may be the only one that can confirm the barrier (R21).
   const mayClone = phase.kind === "open" && view.server.kind !== "primary";
   if (view.mustClone && mayClone) {
     return planClone(state, reigning, view);
@@ -52,7 +52,7 @@ export function planFollowing(
     case "leftovers":
       return endUseless(server);
     case "primary": {
-      // R33: a promotion without a grant ends at once, paused or not.
+      // A server promoted without a grant is stopped at once, even during a pause (R33).
       const why = `Node ${reigning.grant.winner.id} reigns`;
       return disown(state, view, server.timeline) ??
         { kind: "stop", mode: "immediate", why };
@@ -66,12 +66,12 @@ export function planFollowing(
   }
 }
 
-/** How long a standby may leave its agent without an answer while somebody is open. */
+/** How long a standby may fail to respond to its agent while a primary is open. */
 export const HUNG_PATIENCE_MS = 10_000;
 
 /**
- * Whether a standby may be slow rather than hung, as in a moment of much load: a recovery would cost more than the
- * wait, and both standbys' at once would stop the primary's writes. Before the opening there is no time for that.
+ * Whether a standby may be slow rather than hung, as under heavy load. Crash recovery would cost more than waiting,
+ * and on both standbys at once it would block the primary's writes. Before the epoch opens there is no time to wait.
  */
 function mayOnlyBeSlow(
   { phase }: Reigning,
@@ -81,8 +81,8 @@ function mayOnlyBeSlow(
 }
 
 /**
- * What was rewound gets to a consistent state only with the log of those whose history it has (R29). What it
- * holds before is of no use to anybody, so no commit may rest on it.
+ * A rewound copy becomes consistent only with WAL from the history that it was rewound to (R29). Until then its data
+ * is unusable, so it must not confirm commits.
  */
 function planStarting(
   state: ClusterState,
@@ -98,12 +98,12 @@ function planStarting(
     : idle("Recovering what was rewound");
 }
 
-/** Whether it failed to start so often that its data must be taken for damaged. */
+/** Whether PostgreSQL failed to start so often that the data is considered damaged. */
 function isDamaged({ failedStarts }: LocalView): boolean {
   return failedStarts >= MAX_START_FAILURES;
 }
 
-/** How often a start is tried before the data is taken for damaged. */
+/** After this many failed starts the data is considered damaged. */
 export const MAX_START_FAILURES = 5;
 
 function planStandby(
@@ -116,31 +116,31 @@ function planStandby(
   const { saved, rendered } = view;
   const entering = planEntering(state, reigning, view);
   if (entering) return entering;
-  // What streams in this epoch has the same history, so it may be streamed from as well as the primary.
+  // A standby that streams in this epoch has the primary's history, so it can be the upstream too.
   const upstream = view.cascade ?? grant.winner.id;
   const follows = saved.upstream?.id === upstream &&
     saved.upstream.epoch === epoch;
   if (follows && !isForeign(state, view, server.timeline)) {
-    // The agent may have died between the note and the telling; to be told twice changes nothing.
+    // The agent may have crashed after saving the upstream and before configuring PostgreSQL. The step is idempotent.
     if (rendered.upstream?.epoch !== epoch) {
       return { kind: "follow", epoch, upstream };
     }
     if (isBroken(state, view, server)) return planClone(state, reigning, view);
     if (rendered.rule !== 0) return { kind: "set_rule", rule: null };
-    // T21: what an old primary had beyond the others must not be read before it follows.
+    // Open only after streaming starts: clients must not read commits that only an old primary has (T21).
     if (server.streaming && rendered.hba !== "open") return { kind: "open" };
     return loginsFor(state, view) ?? slotsFor(state, view) ??
       idle(server.streaming ? CONTENT.standby : "Waiting for the primary");
   }
-  // Cut first: the position decides only what it can no longer grow beyond.
+  // Disconnect first: the position must stop growing before a decision rests on it.
   if (saved.upstream !== null || server.receiver) {
     return { kind: "cut_upstream" };
   }
   if (isForeign(state, view, server.timeline)) {
     return planClone(state, reigning, view);
   }
-  // After a restart its end is not known before all is replayed: a tail of its own would look like none,
-  // and count as log of the epoch that it is told to follow (T12).
+  // After a restart the end of WAL is unknown until replay finishes. A diverged tail would go unnoticed and count as
+  // WAL of the new epoch (T12).
   if (!isEndKnown(state, view, server)) return { kind: "finish_replay" };
   const relation = relationOf(state, reigning, view, server);
   if (relation.kind === "prefix") {
@@ -152,7 +152,7 @@ function planStandby(
     : planClone(state, reigning, view);
 }
 
-/** Whether no waiting mends its stream: what it needs next is gone, or was never of this history. */
+/** Whether streaming can never resume: the next WAL was removed, or was never part of this history. */
 function isBroken(
   state: ClusterState,
   { saved }: LocalView,
@@ -164,8 +164,8 @@ function isBroken(
 }
 
 /**
- * A copy that nobody knows yet is told before it counts for anything (R3). The one before is gone, so
- * nothing is won by waiting for rules that name it: they go on to, and this one does not cover them.
+ * Registers a new copy, which counts for nothing until then (R3). The previous copy is gone, so there is no point in
+ * waiting for sync rules that name it. They stay as they are, and the new copy does not cover them.
  */
 function planEntering(
   state: ClusterState,
@@ -221,7 +221,7 @@ function planClone(
     return { kind: "await_leave" };
   }
   if (!grant.promoted) return idle("Waiting for the primary to promote");
-  // Of one that is dead there is nothing to be had, and while this copy is whole it can still be sealed.
+  // A dead primary cannot be cloned, and as long as this copy is intact it can still be sealed.
   if (view.source === "unheard") {
     return idle(`Waiting to hear node ${grant.winner.id}, to clone it`);
   }
@@ -233,15 +233,15 @@ function shutOutBy(primary: MemberId): string {
   return `Waiting until node ${primary} knows this member's own role`;
 }
 
-/** How long a copy waits for the retirement of rules that name it once the newest does not. */
+/** How long a copy that the newest sync rule omits waits for older rules to be retired. */
 const LEAVE_PATIENCE_MS = 5000;
 
 /**
- * Whether a rule of the reign names the copy that would be given up (R4). Before the barrier nobody has
- * been told of any commit of this epoch, and a member that must clone may be the only one who can
- * acknowledge it, so then it does not wait (R21). Nor does it for ever when the newest rule has left it out
- * and can't be met without it: that one would never pass its barrier and so never retire the older ones.
- * These stay in force, covered by the primary alone, until the new copy has entered.
+ * Whether a sync rule of this epoch names the copy that a clone would discard (R4). There are two exceptions. Before
+ * the barrier no commit of this epoch was acknowledged, and this member may be the only one that can confirm the
+ * barrier (R21). And if the newest rule omits the copy but cannot be met without this member, it would never pass its
+ * barrier and retire the older rules. Those stay in force, covered only by the primary, until the new copy is
+ * registered.
  */
 function isHeldByRule(state: ClusterState, view: LocalView): boolean {
   const { phase, rules } = state;

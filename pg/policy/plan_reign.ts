@@ -20,7 +20,7 @@ import { isFenced } from "./self_fence.ts";
 import type { Step } from "./steps.ts";
 import type { LocalView, PrimaryServer, StandbyServer } from "./view.ts";
 
-/** Takes the reign over, passes the barrier, opens, and keeps the rules (R18 to R20). */
+/** Plans the winner's steps: promote, pass the barrier, open, and apply sync rule changes (R18 to R20). */
 export function planReign(
   state: ClusterState,
   reigning: Reigning,
@@ -32,12 +32,12 @@ export function planReign(
       return idle("PostgreSQL starts");
     case "hung":
     case "leftovers":
-      // A reign that was begun ends by an attempt, in which this copy seals like all others.
+      // Once this copy was primary, only an attempt ends its epoch. It then seals like all other copies.
       return hasReigned(reigning, view)
         ? idle("The primary has failed; waiting for the next epoch")
         : endUseless(server);
     case "stopped":
-      // What has reigned starts in the attempt that follows; a pause puts that off (R24, R33).
+      // A former primary restarts during the next attempt, which a pause postpones (R24, R33).
       return hasReigned(reigning, view)
         ? idle("PostgreSQL has stopped; waiting for the next epoch")
         : { kind: "start" };
@@ -51,7 +51,7 @@ export function planReign(
   }
 }
 
-/** Whether this copy was seen as the primary of this epoch: what stopped since needs a new grant (R24). */
+/** Whether this copy has been the primary of this epoch. If it has stopped since, it needs a new grant (R24). */
 export function hasReigned(
   { phase, grant }: Reigning,
   { saved }: LocalView,
@@ -61,9 +61,9 @@ export function hasReigned(
 }
 
 /**
- * Whether it can't take over any more: it had promoted and stopped before it could tell (another
- * promotion would be another timeline), or its log has grown since it sealed, by a promotion that
- * nobody granted or that came late, so that it is not what the grant says.
+ * Whether the winner can no longer take over. Either it promoted and stopped before it could announce that (a second
+ * promotion would create another timeline), or an ungranted or late promotion has added WAL since the seal, so that
+ * the copy no longer matches the grant.
  */
 export function isPastTakeover(
   state: ClusterState,
@@ -76,7 +76,7 @@ export function isPastTakeover(
   if (timeline >= grant.timeline || isForeign(state, view, timeline)) {
     return true;
   }
-  // By what it sealed with: half a record at its end goes beyond, and is none (R13).
+  // Use the same end of WAL as the seal did: a partial last record does not count (R13).
   return saved.epoch !== grant.epoch && isEndKnown(state, view, server) &&
     positionOf(state, saved.epoch, endOf(server)).epoch !== grant.parent;
 }
@@ -94,7 +94,7 @@ function takeOver(
     return { kind: "cut_upstream" };
   }
   const slots = slotsFor(state, view);
-  // A slot that can't be made costs its standby a copy at worst, and a reign is worth more (T23).
+  // A missing slot costs its standby a clone at worst, so a failure here must not block the promotion (T23).
   if (slots && view.failures === 0) return slots;
   if (rendered.rule !== rule.number) return { kind: "set_rule", rule };
   if (rendered.hba !== "closed" || server.sessions > 0) {
@@ -123,8 +123,8 @@ function reign(
   if (!grant.promoted) {
     return { kind: "announce_promotion", epoch, timeline: grant.timeline };
   }
-  // Before the barrier, since a standby that came last may be all that can hold it. A role that can't be made must
-  // keep nobody from reigning.
+  // Create roles before the barrier: the newest standby may be the only one that can confirm it. A failure here must
+  // not block the takeover.
   const logins = loginsFor(state, view);
   if (logins && view.failures === 0) return logins;
   const fence = fenced(state, view, server);
@@ -144,7 +144,7 @@ function reign(
     idle(CONTENT.primary);
 }
 
-/** A primary that nobody can see closes itself, when that costs no write (R28, R30). */
+/** An isolated primary closes itself to clients when that costs no writes (R28, R30). */
 function fenced(
   state: ClusterState,
   view: LocalView,
@@ -156,7 +156,7 @@ function fenced(
     : idle("Closed: no leader is known, and no standby acknowledges");
 }
 
-/** Has the newest rule followed and proved before anything rests on it (R18, R20). */
+/** Applies the newest sync rule and proves it with a barrier before anything depends on it (R18, R20). */
 function passBarrier(
   state: ClusterState,
   { phase }: Reigning,
@@ -164,7 +164,7 @@ function passBarrier(
   view: LocalView,
 ): Step | null {
   const { epoch } = phase;
-  // Where the list may have been empty, a commit must be seen waiting before the names go in (T8).
+  // If the standby list may have been empty, a commit must be seen waiting before the real names are set (T8).
   const seeWaiting = view.mayHaveBeenEmpty && rule.required > 0;
   if (view.rendered.rule !== rule.number && !seeWaiting) {
     return { kind: "set_rule", rule };
@@ -172,8 +172,8 @@ function passBarrier(
   if (rule.standbys.length < rule.required) {
     return idle(`Waiting for ${rule.required} standbys that hold commits`);
   }
-  // What waited when it closed itself is in its log and held by nobody: as after a start, it opens only
-  // when a newer commit is held (R24, R28).
+  // Commits that were waiting when the primary fenced itself are in its WAL but on no standby. As after a start, it
+  // opens only after standbys have flushed a newer commit (R24, R28).
   const { hba } = view.rendered;
   const wasClosed = hba === "closed" || hba === "closing";
   const isChanging = isRuleChanging(state);

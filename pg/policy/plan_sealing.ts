@@ -15,10 +15,13 @@ import type { LocalView, StandbyServer } from "./view.ts";
 
 type Sealing = Extract<Phase, { kind: "sealing" }>;
 
-/** How long standbys stream on while a primary ends in order (R32). */
+/** How long standbys keep streaming while the primary shuts down cleanly (R32). */
 export const PLANNED_STREAM_MS = 1500;
 
-/** Seals: after the pledge nothing reaches this copy, and nobody is told of more than it reports (R12). */
+/**
+ * Plans the seal after the pledge: the copy receives no more WAL, and confirms nothing past the position that it
+ * reports (R12).
+ */
 export function planSealing(
   state: ClusterState,
   phase: Sealing,
@@ -28,7 +31,7 @@ export function planSealing(
   const { server } = view;
   switch (server.kind) {
     case "starting":
-      // One that was rewound streams before it can be looked at: only its end shows that it has stopped (R12).
+      // A rewound server streams before it accepts queries. Only stopping it proves that streaming has ended (R12).
       return view.saved.upstream === null ? idle("PostgreSQL starts") : {
         kind: "stop",
         mode: "immediate",
@@ -44,7 +47,7 @@ export function planSealing(
         why: `Epoch ${phase.epoch} begins`,
       };
     case "stopped":
-      // Nobody streams from a server that is down, nor gets there what it lacks.
+      // Both the source and the target of a catch-up must be running.
       if (isInCatchUp(phase, view)) return { kind: "start" };
       if (isSealed(state, view)) return idle("Sealed, stopped in order");
       return mayWait(state, view)
@@ -61,16 +64,16 @@ function isInCatchUp({ catchUp }: Sealing, view: LocalView): boolean {
     (isSameCopy(catchUp.source, own) || isSameCopy(catchUp.target, own));
 }
 
-/** How long the old primary lets the others seal before it recovers, which costs the disk much. */
+/** How long the old primary lets the others seal before it starts crash recovery, which causes heavy I/O. */
 const PATIENCE_MS = 300;
 
-/** With k >= 1 the others are enough, and recover nothing; alone, every moment counts (R6). */
+/** With k >= 1 the standbys suffice and need no recovery. With k = 0 the old primary must start at once (R6). */
 function mayWait(state: ClusterState, { phaseMs }: LocalView): boolean {
   const rule = newestRule(state);
   return rule !== null && rule.required > 0 && phaseMs < PATIENCE_MS;
 }
 
-/** Only a planned change lets the primary write its end; a loss has no time for that. */
+/** Only a switchover lets the primary shut down cleanly. A failover has no time for that. */
 function isOrderly({ attempt }: Sealing, { phaseMs }: LocalView): boolean {
   return attempt.kind === "planned" && phaseMs < PLANNED_STREAM_MS;
 }
@@ -104,14 +107,14 @@ function sealStandby(
       ? idle("Sealed")
       : { kind: "finish_replay" };
   }
-  // The old primary's last record shall arrive before the stream is cut.
+  // The old primary's last record should arrive before the standby disconnects.
   if (isOrderly(phase, view) && server.streaming) {
     return idle("Waiting for the end of the old primary's log");
   }
   return { kind: "cut_upstream" };
 }
 
-/** Whether this copy is to stream, and has not got all of it for sure. */
+/** Whether this copy is the catch-up target and may still lack WAL. */
 function lacks(
   state: ClusterState,
   { target, epoch, lsn }: CatchUp,
@@ -124,7 +127,7 @@ function lacks(
     comparePositions(position, { epoch, lsn }) < 0;
 }
 
-/** Whether this copy is sealed for the present attempt: what it reports can't grow by itself. */
+/** Whether this copy is sealed for the current attempt: its reported position can no longer grow. */
 export function isSealed(state: ClusterState, view: LocalView): boolean {
   const { phase } = state;
   const { saved, server, data, job } = view;
@@ -134,7 +137,7 @@ export function isSealed(state: ClusterState, view: LocalView): boolean {
     case "standby":
       return !server.receiver && isEndKnown(state, view, server);
     case "stopped":
-      // R32: an end in order says itself where it is; any other is known after recovery only.
+      // After a clean shutdown pg_control gives the end of WAL. Otherwise only recovery finds it (R32).
       return phase.attempt.kind === "planned" && data.kind === "present" &&
         data.shutdownLsn !== null &&
         data.timeline === grantOf(state, saved.epoch)?.timeline;
@@ -144,8 +147,8 @@ export function isSealed(state: ClusterState, view: LocalView): boolean {
 }
 
 /**
- * Whether nothing reaches this copy while its data is of no use: it is being rewound or replaced, was cut short in
- * that, or has not got to a consistent state since. All that can be told is what it never followed.
+ * Whether this copy receives no WAL and its data is unusable: a rewind or clone is running, was interrupted, or has
+ * not reached consistency. It can report only the last epoch that it followed.
  */
 export function isBlank(state: ClusterState, view: LocalView): boolean {
   const { saved, server, job } = view;
@@ -158,10 +161,10 @@ export function isBlank(state: ClusterState, view: LocalView): boolean {
 }
 
 /**
- * Whether it is known where a standby's log ends. After a restart it is not before all of it is replayed:
- * PostgreSQL lets sessions in long before that, and has received nothing yet (R12, T12). And what is
- * flushed beyond the start of the epoch that it follows is that epoch's only when replay has passed the
- * start: else it may be half a record of the epoch before (R13, R14).
+ * Whether the end of a standby's WAL is known. After a restart it is unknown until replay finishes: PostgreSQL
+ * accepts sessions much earlier and has no receive position yet (R12, T12). Also, WAL flushed past the start of the
+ * followed epoch belongs to that epoch only once replay has passed the start. Before that it may be a partial record
+ * of the previous epoch (R13, R14).
  */
 export function isEndKnown(
   state: ClusterState,
@@ -173,7 +176,7 @@ export function isEndKnown(
   return endLsn > replayLsn && replayLsn > startLsn;
 }
 
-/** Where a standby's log ends: half a record at its end is none, PostgreSQL writes over it (R13). */
+/** The end of a standby's WAL. A partial last record does not count, because PostgreSQL overwrites it (R13). */
 export function endOf({ replayDone, replayLsn, endLsn }: StandbyServer): Lsn {
   return replayDone ? replayLsn : endLsn;
 }

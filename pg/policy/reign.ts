@@ -19,15 +19,15 @@ import {
 } from "../cluster/mod.ts";
 import type { Finding, PolicyInput, PrimaryReport } from "./report.ts";
 
-/** A standby that is closer than this has caught up; its barrier proves the rest. */
+/** A standby that lags by at most this much has caught up. The barrier proves the rest. */
 const CAUGHT_UP_BYTES = 1 << 20;
 
-/** How long a primary may take over the checkpoint before a switchover. */
+/** The time limit of the primary's checkpoint before a switchover. */
 const HANDOVER_TIMEOUT_MS = 45_000;
 
 type Reign = Extract<Phase, { kind: "granted" | "open" }>;
 
-/** What a reign needs that goes well: a switchover, members, another rule. */
+/** Decides the next command while the primary is healthy: a switchover, a sync rule change or a member's removal. */
 export function decideReign(
   state: ClusterState,
   phase: Reign,
@@ -40,7 +40,7 @@ export function decideReign(
   return { command, findings };
 }
 
-/** The checkpoint is made: the reign can end without a long shutdown (R32). */
+/** Begins a pending switchover once the primary's checkpoint is done, so that its shutdown is short (R32). */
 function switchover(
   state: ClusterState,
   phase: Reign,
@@ -69,7 +69,7 @@ function switchover(
   };
 }
 
-/** What the reigning primary tells; null when it has not told of this epoch. */
+/** The current primary's report; null if it has not reported in this epoch. */
 export function reportOfPrimary(
   state: ClusterState,
   { observations }: PolicyInput,
@@ -86,7 +86,7 @@ export function reportOfPrimary(
   return primary?.epoch === epoch ? primary : null;
 }
 
-/** Brings the rule to what the membership asks for, one change at a time (R18). */
+/** Adjusts the sync rule to the membership, one change at a time (R18). */
 function ruleChange(
   state: ClusterState,
   { epoch }: Reign,
@@ -96,13 +96,14 @@ function ruleChange(
   const rule = newestRule(state);
   const primary = reportOfPrimary(state, input);
   if (!rule || rule.epoch !== epoch || !primary) return null;
-  // One change at a time, but for one that can't be finished.
+  // One change at a time, unless the running change cannot finish.
   if (isRuleChanging(state) && isMet(rule, primary)) return null;
   const newcomer = newcomerOf(state, primary);
   if (newcomer) return { type: "count", id: newcomer.id };
   const wanted = wantedRule(state, rule, primary, input, findings);
   if (isSameRule(wanted, rule)) return null;
-  // A barrier under it can't stand; it is of use only where it lets go of a copy that is given up (R4).
+  // A rule with fewer than k standbys cannot pass a barrier. It is useful only to release a copy that will be
+  // discarded (R4).
   const isShort = wanted.standbys.length < wanted.required;
   if (isShort && wanted.standbys.length >= rule.standbys.length) return null;
   return { type: "propose_rule", epoch, replaces: rule.number, ...wanted };
@@ -116,13 +117,13 @@ function isMet(rule: ProposedRule, { standbys }: PrimaryReport): boolean {
   return holding.length >= rule.required;
 }
 
-/** A member that does not count yet and has caught up. */
+/** A member that has caught up and is not yet included in n. */
 function newcomerOf(state: ClusterState, primary: PrimaryReport): Copy | null {
   for (const member of state.members.values()) {
     const { id, counted } = member;
     const copy = copyOf(state, id);
     if (counted || !isCounting({ ...member, counted: true }) || !copy) continue;
-    // Who reigns is behind nobody, and among its standbys it is not.
+    // The primary has no lag, and does not appear in its own list of standbys.
     const reigns = isSameCopy(copy, currentPrimary(state));
     if (reigns || isCaughtUp(primary, copy)) return copy;
   }
@@ -151,7 +152,7 @@ function wantedRule(
   if (state.mode !== "quorum" || !other || others.length > 0) {
     return { standbys, required };
   }
-  // R6: of two data members the survivor may go on alone.
+  // With two data members, the survivor may commit alone (R6).
   const isAlone = standbys.length > 0
     ? standbys.some((copy) => isLost(copy, primary, input))
     : rule.standbys.some(({ id }) => id === other.id) ||
@@ -166,7 +167,7 @@ function wantedRule(
     : { standbys, required };
 }
 
-/** The members that count beside the primary. */
+/** The members included in n, except the primary. */
 function othersOf(state: ClusterState): DataMember[] {
   const reigning = currentPrimary(state);
   return [...state.members.values()].filter((member) =>
@@ -174,7 +175,10 @@ function othersOf(state: ClusterState): DataMember[] {
   );
 }
 
-/** Who holds commits: those of before but for who gave up its copy, and who has caught up (R4). */
+/**
+ * The wanted synchronous standbys: the current ones and those that have caught up, except those that need a clone
+ * (R4).
+ */
 function wantedStandbys(
   state: ClusterState,
   rule: ProposedRule,
@@ -213,7 +217,7 @@ function isLost(
   return isGone || absent.ms >= settings.electionTimeoutMs;
 }
 
-/** A member that left the Raft group and that no rule names is forgotten. */
+/** Removes a member that has left the Raft group, once no sync rule names it. */
 function forgotten(
   state: ClusterState,
   { raftMembers }: PolicyInput,

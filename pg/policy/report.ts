@@ -10,7 +10,7 @@ import type {
   Timeline,
 } from "../cluster/mod.ts";
 
-/** What a member's PostgreSQL does, in the words of the API. */
+/** The state of a member's PostgreSQL, as the API shows it. */
 export type InstanceState =
   | "running"
   | "streaming"
@@ -21,105 +21,108 @@ export type InstanceState =
   | "failed"
   | "sealed";
 
-/** What a primary sees of one standby. */
+/** One standby as seen by the primary. */
 export interface StandbyView {
   readonly copy: Copy;
   readonly streaming: boolean;
   readonly flushLsn: Lsn;
 }
 
-/** What the reigning primary tells. */
+/** The primary's part of a report. */
 export interface PrimaryReport {
   readonly epoch: Epoch;
   readonly flushLsn: Lsn;
   readonly standbys: readonly StandbyView[];
-  /** How long each standby of the rule has not been streaming; absent ones that were never seen count from the start. */
+  /**
+   * How long each standby of the sync rule has not been streaming. For one never seen, the time counts from the
+   * start.
+   */
   readonly absent: readonly { readonly id: MemberId; readonly ms: number }[];
   readonly open: boolean;
-  /** Whether it has made a checkpoint since its promotion (T17). */
+  /** Whether the primary has run a checkpoint since its promotion (T17). */
   readonly hasCheckpoint: boolean;
-  /** The switchover for which it has made its checkpoint; 0 for none. */
+  /** The number of the switchover whose checkpoint is done; 0 for none. */
   readonly handover: number;
   /** Sessions that wait for standbys. */
   readonly syncWaiters: number;
-  /** By which passwords it lets members in, each by its mark; absent in those that know no roles of members. */
+  /** The fingerprints of the accepted member passwords; absent in versions without per-member roles. */
   readonly admitted?: readonly string[];
 }
 
-/** What a standby tells of its upstream. */
+/** A standby's report on its upstream. */
 export interface FollowReport {
   readonly epoch: Epoch;
   readonly upstream: MemberId;
   readonly streaming: boolean;
-  /** How long nothing has come, pings included. */
+  /** The time since the last message, including keepalives. */
   readonly silentMs: number;
   /** Whether the upstream's port refuses connections. */
   readonly refused: boolean;
 }
 
-/** How far a member has the cluster's parameters. */
+/** How far a member has applied the cluster's parameters. */
 export interface ConfigReport {
-  /** The version that its files say; 0 before the first. */
+  /** The version in the member's files; 0 before the first. */
   readonly version: number;
   /** Settings that wait for a restart. */
   readonly pendingRestart: readonly string[];
-  /** Settings that a standby can have less of once its primary has; absent where there are none. */
+  /** Settings that a standby can lower only after its primary has; absent if there are none. */
   readonly pendingPrimary?: readonly string[];
-  /** Why it does not have the version; null when it has. */
+  /** Why the version could not be applied; null if it was. */
   readonly fault: string | null;
 }
 
-/** What clients find at a member. */
+/** A member's role as clients see it. */
 export type SeenRole = "primary" | "standby" | "none";
 
-/** How the users' command for a change of role went. */
+/** The result of the user's role change command. */
 export interface RoleChange {
   readonly role: SeenRole;
   readonly state: "running" | "done" | "timed_out" | "not_started";
-  /** Null while it runs, and where a signal ended it. */
+  /** Null while the command runs, or if a signal ended it. */
   readonly exitCode: number | null;
-  /** When it was begun: milliseconds since 1970. */
+  /** The start time, in milliseconds since 1970. */
   readonly atMs: number;
   readonly tookMs: number;
-  /** The beginning of what it wrote to its standard error. */
+  /** The beginning of the command's standard error. */
   readonly said: string;
 }
 
-/** How far a copy of the data is. */
+/** The progress of a clone. */
 export interface CopyProgress {
   readonly doneBytes: number;
-  /** As the source has told; it may grow. */
+  /** The source's estimate; it may grow. */
   readonly totalBytes: number;
 }
 
-/** What an agent tells all members about its PostgreSQL, again and again (R10). */
+/** The state of its PostgreSQL that an agent periodically sends to all members (R10). */
 export interface Report {
   readonly id: MemberId;
-  /** Drawn anew by every process. */
+  /** A random ID of the agent's process. */
   readonly boot: string;
   /** Counts up within a boot. */
   readonly sequence: number;
   readonly pledge: Epoch;
-  /** The copy that it speaks of; null for none. */
+  /** The copy that the report describes; null for none. */
   readonly incarnation: Incarnation | null;
   readonly state: InstanceState;
   readonly role: "primary" | "standby" | "none";
-  /** The attempt that it is sealed for; 0 for none. */
+  /** The attempt that the copy is sealed for; 0 for none. */
   readonly sealed: Epoch;
-  /** Where its data ends; null without valid data. */
+  /** The end of the copy's WAL; null without valid data. */
   readonly position: Position | null;
-  /** The last epoch that it was told to follow or reigned; absent for none that is known. */
+  /** The last epoch that the copy was configured to follow or was primary in; absent if unknown. */
   readonly followed?: Epoch;
-  /** The highest timeline that its files know of. */
+  /** The highest timeline in the data directory. */
   readonly timeline: Timeline;
   readonly replayLsn: Lsn;
-  /** Why its reign of `lostEpoch` can't go on; null while it can. */
+  /** Why the member failed as the primary of `lostEpoch`; null if it has not. */
   readonly lost: LossReason | null;
   readonly lostEpoch: Epoch;
   readonly lostDetail: string;
-  /** How long ago it was lost. */
+  /** How long ago the primary failed. */
   readonly lostMs: number;
-  /** Why no client can log in though it is open; absent while they can. No loss of a primary's reign. */
+  /** Why clients cannot log in although the server is open; absent if they can. It causes no failover. */
   readonly loginsRefused?: string;
   /** Set while all connection slots for clients are taken. Open sessions go on, so the node stays ready. */
   readonly isFull?: boolean;
@@ -127,53 +130,53 @@ export interface Report {
   readonly hbaVersion?: number;
   readonly primary: PrimaryReport | null;
   readonly following: FollowReport | null;
-  /** How the users' command for its newest role went; absent for none. */
+  /** The result of the user's command for the latest role change; absent for none. */
   readonly roleChange?: RoleChange;
-  /** How far the copy is that it is taking; absent for none. */
+  /** The progress of the running clone; absent for none. */
   readonly copy?: CopyProgress;
-  /** It has a database that shall be the cluster's first one. */
+  /** The member has an existing database for the cluster to adopt. */
   readonly adopts?: boolean;
-  /** It can't go on with its copy and waits for leave to give it up (R4). */
+  /** The member needs a clone and waits until the sync rules release its copy (R4). */
   readonly needsClone: boolean;
-  /** It must be rewound and waits for the primary's checkpoint (T17); absent where it does not. */
+  /** The member must be rewound and waits for the primary's checkpoint (T17); otherwise absent. */
   readonly awaitsCheckpoint?: boolean;
   readonly config: ConfigReport;
-  /** What is wrong, or what it waits for, in words; null for nothing. */
+  /** The member's problem, or what it waits for, as text; null for none. */
   readonly trouble: string | null;
-  /** How late its reports have been at worst of late, on a machine that is starved; absent where they are in time. */
+  /** The worst recent delay of the reports on an overloaded machine; absent if they are on time. */
   readonly lateMs?: number;
-  /** From where on its server has all of the log, so that others can stream it; absent where nobody has looked. */
+  /** The oldest LSN from which others can stream from this server; absent if not yet checked. */
   readonly oldestLsn?: Lsn;
 }
 
-/** What the leader knows of one member. */
+/** The leader's observation of one member. */
 export interface Observation {
   /** `gone`: its stream broke and a reconnect is refused; `silent`: nothing came for an election timeout. */
   readonly agent: "alive" | "silent" | "gone";
-  /** How long ago anything came. */
+  /** The time since the last message. */
   readonly silentMs: number;
-  /** The same, where a new process at its place counts too: that one may still be starting (R7 c). */
+  /** Like `silentMs`, but a new process at the member's address also resets it: that may still be starting (R7 c). */
   readonly absentMs: number;
   readonly report: Report | null;
   /** How old its report is. */
   readonly reportMs: number;
 }
 
-/** What the leader knows of all members. */
+/** The leader's observations of all members. */
 export type Observations = ReadonlyMap<MemberId, Observation>;
 
-/** The times that the policy is held to. */
+/** The timeouts and limits of the policy. */
 export interface PolicySettings {
   readonly electionTimeoutMs: number;
   /** How long an agent may be gone while write-ahead log flows (R7). */
   readonly agentGraceMs: number;
-  /** What mode `off` may lose (R30), where the replicated state does not say it. */
+  /** How much WAL mode `off` may lose (R30), unless the replicated state sets it. */
   readonly maximumLagBytes: number;
-  /** Whether the first database is not made, but one that a member has already. */
+  /** Whether the cluster adopts a member's existing database instead of creating one. */
   readonly adopts?: boolean;
 }
 
-/** What {@linkcode decide} is given beside the state. */
+/** The input of {@linkcode decide} besides the state. */
 export interface PolicyInput {
   readonly observations: Observations;
   readonly settings: PolicySettings;
@@ -185,7 +188,7 @@ export interface PolicyInput {
   readonly wallMs: number;
 }
 
-/** A sentence of the policy and the data behind it. */
+/** One explanation from the policy, as a code and as text. */
 export interface Finding {
   /** Null for the cluster as a whole. */
   readonly member: MemberId | null;
@@ -193,7 +196,7 @@ export interface Finding {
   readonly text: string;
 }
 
-/** What shall be done, at most one thing at a time, and why. */
+/** The command to propose, if any, and the reasons. */
 export interface Decision {
   readonly command: ClusterCommand | null;
   readonly findings: readonly Finding[];

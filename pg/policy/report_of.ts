@@ -21,22 +21,21 @@ import type {
 import type { Step } from "./steps.ts";
 import type { LocalView, ServerView } from "./view.ts";
 
-/** How often a takeover may fail before another member is looked for. */
+/** After this many failed takeover steps, another member is chosen. */
 const MAX_TAKEOVER_FAILURES = 3;
 
 /**
- * How long a takeover may stand still before another member is looked for: no replay, no start, and whatever it does
- * hangs, as on a disk that does.
+ * How long a takeover may make no progress in replay or startup, as on a hung disk, before another member is chosen.
  */
 const TAKEOVER_STILL_MS = 15_000;
 
-/** How often the barrier may fail; standbys that must come first are waited for longer. */
+/** How often the barrier may fail. The limit does not apply while too few standbys stream. */
 const MAX_OPENING_FAILURES = 30;
 
-/** A report without the marks by which an agent orders its reports. */
+/** A report without its boot ID and sequence number. */
 export type UnnumberedReport = Omit<Report, "boot" | "sequence">;
 
-/** Makes what a node tells the others about its PostgreSQL (R10). */
+/** Builds the report on the local PostgreSQL for the other members (R10). */
 export function reportOf(
   state: ClusterState,
   view: LocalView,
@@ -115,12 +114,12 @@ function stateOf(
   }
 }
 
-/** A database that pgraft did not make, while it can still become the cluster's. */
+/** Whether this node has an existing database that the cluster can still adopt. */
 function isAdopting({ systemId }: ClusterState, view: LocalView): boolean {
   return systemId === null && view.adopts === true;
 }
 
-/** A database that pgraft did not make and that is not this cluster's. */
+/** Whether the data directory holds a database that pgraft did not create and that is not this cluster's. */
 function isStranger(state: ClusterState, view: LocalView): boolean {
   const { systemId } = state;
   const { data, saved } = view;
@@ -165,14 +164,14 @@ function replayOf({ server }: LocalView): number {
   return server.kind === "primary" ? server.flushLsn : 0;
 }
 
-/** Why a reign can not go on. */
+/** Why a primary cannot continue its epoch. */
 export interface Loss {
   readonly epoch: number;
   readonly reason: LossReason;
   readonly detail: string;
 }
 
-/** Why the reign that this node has can't go on; null while it can, or has none (R7 a). */
+/** Why this node cannot continue as primary; null if it can, or is not the primary (R7 a). */
 export function lossOf(state: ClusterState, view: LocalView): Loss | null {
   const reigning = ownReign(state, view);
   if (!reigning) return null;
@@ -205,8 +204,8 @@ export function lossOf(state: ClusterState, view: LocalView): Loss | null {
 }
 
 /**
- * Whether too few of those who shall hold the barrier stream as yet. They may be cloning, which takes as
- * long as it takes, and another reign would only end their source and have them begin again (R21).
+ * Whether too few standbys stream to confirm the barrier. They may be cloning, which has no time limit. A new epoch
+ * would only stop their source and make them start over (R21).
  */
 function awaitsStandbys(state: ClusterState, server: ServerView): boolean {
   const rule = newestRule(state);
@@ -264,7 +263,7 @@ function followReport({ server, saved }: LocalView): FollowReport | null {
   };
 }
 
-/** What a step waits for, in words; null for one that does something. */
+/** Describes what a step waits for; null for other steps. */
 function reasonOf(step: Step): string | null {
   switch (step.kind) {
     case "idle":

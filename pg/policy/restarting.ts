@@ -3,13 +3,13 @@ import type { Observations } from "./report.ts";
 import { describeService, type GroupView, majorityOf } from "./service.ts";
 
 /**
- * Says why no node should be restarted now. Whoever restarts nodes one after the other asks this between them.
+ * Returns why no node should be restarted now. A rolling restart checks this before each node.
  *
  * @param state The replicated state.
- * @param observations What the members' agents reported.
+ * @param observations The agents' reports.
  * @param group The Raft group.
- * @param node The node that is meant, whose own data may be in any order; null for any one.
- * @returns The reason in words; null when a node may be restarted.
+ * @param node The node to restart, whose own PostgreSQL may be in any state; null for any node.
+ * @returns The reason as text; null if a node may be restarted.
  */
 export function whyNotRestart(
   state: ClusterState,

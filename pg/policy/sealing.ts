@@ -30,10 +30,10 @@ import {
 } from "./choosing.ts";
 import type { Decision, PolicyInput, Report } from "./report.ts";
 
-/** How long a planned change waits for its target, and for the old primary's end (R32). */
+/** How long a switchover waits for its target and for the old primary's shutdown (R32). */
 export const PLANNED_WAIT_MS = 2000;
 
-/** Grants the epoch once every rule in force is covered (R2), or says what is missing. */
+/** Grants the epoch once every sync rule in force is covered (R2), or explains what is missing. */
 export function decideSealing(
   state: ClusterState,
   phase: Sealing,
@@ -43,7 +43,7 @@ export function decideSealing(
   if (abandoned) return abandoned;
   const reports = sealReports(state, phase.epoch, input);
   const reported = sealedMembers(reports);
-  // R31: leave to lose data is leave to do without those who died after their report.
+  // A forced failover may lose data, so it ignores members that died after their report (R31).
   const all = phase.attempt.kind === "forced"
     ? reported.filter(({ isAlive }) => isAlive)
     : reported;
@@ -91,7 +91,7 @@ export function decideSealing(
   };
 }
 
-/** What a member said that is sealed for an attempt. */
+/** The report of a member that is sealed for an attempt. */
 interface SealReport {
   readonly member: DataMember;
   readonly copy: Copy;
@@ -122,7 +122,7 @@ function sealedMembers(reports: readonly SealReport[]): Sealed[] {
   });
 }
 
-/** Members that are sealed, and of whose data nobody can say where it ends: they cover what they never followed. */
+/** The sealed members whose position is unknown. They cover only epochs that they never followed. */
 function sealedBlank(reports: readonly SealReport[]): SealedAt[] {
   return reports.flatMap(({ copy, report: { position, followed } }) =>
     position !== null || followed === undefined
@@ -144,8 +144,8 @@ function coverageOf(
 }
 
 /**
- * In mode `off` the old primary has closed itself one election timeout after its last contact, so twice
- * that must have passed. One whose agent is dead while its PostgreSQL lives can't be fenced (R30).
+ * In mode `off` the old primary fences itself one election timeout after its last contact, so twice that must have
+ * passed. If its agent is dead and its PostgreSQL still runs, it cannot be fenced (R30).
  */
 function isFencedByTime(
   state: ClusterState,
@@ -156,7 +156,7 @@ function isFencedByTime(
     if (required > 0) return false;
     const seen = observations.get(primary.id);
     if (seen?.agent === "alive") return false;
-    // A new leader has not heard of it, which is not the same as that it fell silent.
+    // A new leader may have no observation yet. That does not mean that the primary is silent.
     const silentMs = seen?.silentMs ?? phaseMs;
     if (silentMs < 2 * settings.electionTimeoutMs) return false;
     for (const { id } of state.members.values()) {
@@ -169,7 +169,7 @@ function isFencedByTime(
   });
 }
 
-/** What the old primary was last heard to have beyond a position (R30). */
+/** How many bytes a position lags behind the old primary's last reported flush LSN (R30). */
 function lagOf(
   state: ClusterState,
   { position }: Sealed,
@@ -177,13 +177,13 @@ function lagOf(
 ): number {
   const old = newestGrant(state)?.winner;
   const told = observations.get(old?.id ?? 0)?.report?.primary;
-  // Of one that this leader never heard, nobody can say what would be lost.
+  // Without a report from the old primary, the loss is unknown.
   return told ? Math.max(0, told.flushLsn - position.lsn) : Infinity;
 }
 
 /**
- * A planned change gives the old primary time to end in order, and the target time to hold its end. A
- * forced one gives everybody who is there time to seal, so that no more is given up than must be (R31).
+ * A switchover waits for the old primary to shut down cleanly and for the target to receive its last WAL. A forced
+ * failover waits for all live members to seal, so that it loses as little as possible (R31).
  */
 function isTooEarly(
   state: ClusterState,
@@ -203,7 +203,7 @@ function isTooEarly(
   );
 }
 
-/** A source that is dead is waited for by nobody: its target seals again where it is. */
+/** Cancels a catch-up whose source is dead. The target seals again at its current position. */
 function abandonCatchUp(
   { epoch, catchUp }: Sealing,
   { observations, settings, phaseMs }: PolicyInput,
@@ -222,7 +222,7 @@ function abandonCatchUp(
   };
 }
 
-/** Nobody who may win has the highest position: the best of them streams the difference first (R16). */
+/** No eligible member has the highest position, so the best of them first streams the missing WAL (R16). */
 function catchUpFor(
   state: ClusterState,
   phase: Sealing,
@@ -248,7 +248,7 @@ function catchUpFor(
   if (!target) return say("no_candidate", "No member is eligible as primary");
   const text = `Node ${target.member.id} streams from node ` +
     `${best.member.id} what it lacks before it can win`;
-  // A target that streams is not sealed meanwhile; to name another in turn would bring neither there.
+  // A target is not sealed while it streams. Switching to another target would let neither finish.
   const isUnderWay = isSameCopy(catchUp?.source ?? null, best.copy) &&
     (isSameCopy(catchUp?.target ?? null, target.copy) ||
       observations.get(catchUp?.target.id ?? 0)?.agent === "alive");
@@ -300,12 +300,12 @@ function grantTo(
 }
 
 /**
- * How far apart granted timelines are. Who promotes a standby by hand gets the next number after the
- * newest that it knows, which must be none that is granted, or its log passes for the epoch's (T27).
+ * The gap between granted timelines. A standby promoted by hand takes the number after the newest that it knows. That
+ * must not be a granted number, or its WAL would pass for the epoch's (T27).
  */
 const TIMELINE_STEP = 4;
 
-/** Above every number ever granted, and every one that somebody made without a grant (R17). */
+/** A timeline above all granted ones and all that were created without a grant (R17). */
 function nextTimeline(
   state: ClusterState,
   { observations }: PolicyInput,
@@ -317,7 +317,9 @@ function nextTimeline(
   return Math.max(1, ...seen, ...granted) + TIMELINE_STEP;
 }
 
-/** The rule of a new reign: everybody else who counts, dead or alive, or R6's where nobody is left. */
+/**
+ * The first sync rule of an epoch: all other members in n, dead or alive, or the degraded rule if none is left (R6).
+ */
 function ruleFor(
   state: ClusterState,
   winner: Copy,
@@ -331,7 +333,7 @@ function ruleFor(
     const { id } = member;
     if (id === winner.id || !isCounting(member)) continue;
     const seen = observations.get(id);
-    // A new leader may not have heard of it yet: that is no reason to do without it.
+    // A new leader may have no observation of the member yet. That is no reason to degrade.
     const isReached = seen
       ? seen.agent === "alive"
       : phaseMs < settings.electionTimeoutMs;
@@ -345,7 +347,7 @@ function ruleFor(
     : { standbys, required };
 }
 
-/** How many data members count. */
+/** Returns n, the number of data members from which k is computed. */
 function countOf({ members }: ClusterState): number {
   return [...members.values()].filter(isCounting).length;
 }

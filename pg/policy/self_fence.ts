@@ -5,9 +5,9 @@ import type { LocalView } from "./view.ts";
 const LONELY_TIMEOUTS = 3;
 
 /**
- * Whether a primary must close itself. With k >= 1 it can't acknowledge anyway, so it is in no hurry: a
- * mere election must not cost writes (R28). In mode `off` time is all that protects, so it closes one
- * election timeout after its last contact (R30).
+ * Whether a primary must close itself to clients. With k >= 1 an isolated primary cannot acknowledge commits, so it
+ * waits longer: a mere election must not cost writes (R28). In mode `off` safety depends on time alone, so it closes
+ * one election timeout after its last contact (R30).
  */
 export function isFenced(state: ClusterState, view: LocalView): boolean {
   const { lonelyMs, unacknowledgedMs, electionTimeoutMs } = view;

@@ -7,7 +7,7 @@ import {
 } from "../cluster/mod.ts";
 import type { Observation, Observations } from "./report.ts";
 
-/** What keeps clients from writing, or that nothing does. */
+/** Whether clients can write, and if not, why. */
 export type ServiceCode =
   | "writable"
   /** Commits wait for no standby: the loss of the primary's disk would lose some. */
@@ -22,15 +22,15 @@ export type ServiceCode =
   | "no_leader"
   | "no_majority";
 
-/** What a client would find that connects now, as far as a node knows. */
+/** The cluster's availability to clients, as far as this node knows. */
 export interface Service {
   readonly code: ServiceCode;
   readonly writable: boolean;
-  /** How many nodes more may fail, whichever they are, before writes stop for longer than a failover. */
+  /** How many more nodes, in any combination, may fail before writes stop for longer than a failover. */
   readonly spareNodes: number;
   /** One sentence for an operator. */
   readonly text: string;
-  /** What the operator can do; null where nothing is needed. */
+  /** Advice for the operator; null if no action is needed. */
   readonly next: string | null;
 }
 
@@ -38,7 +38,7 @@ export interface Service {
 export interface GroupView {
   /** Whether a leader is known. */
   readonly hasLeader: boolean;
-  /** Every member that votes, and whether it was heard of lately. */
+  /** All voters, and whether each was in contact recently. */
   readonly voters: readonly {
     readonly id: MemberId;
     readonly isReached: boolean;
@@ -46,10 +46,10 @@ export interface GroupView {
 }
 
 /**
- * Says what a client would find that connects now, and what to do about it. What is worst comes first.
+ * Describes the cluster's availability to clients, with advice. The worst problem takes precedence.
  *
  * @param state The replicated state.
- * @param observations What the members' agents reported.
+ * @param observations The agents' reports.
  * @param group The Raft group.
  */
 export function describeService(
@@ -69,7 +69,7 @@ function stopped(
   return { code, writable: false, spareNodes: 0, text, next };
 }
 
-/** How many voting nodes must be there for the group to go on. */
+/** The number of voters in a Raft majority. */
 export function majorityOf({ voters }: GroupView): number {
   return Math.floor(voters.length / 2) + 1;
 }
@@ -213,7 +213,7 @@ function writable(
   };
 }
 
-/** How many nodes may fail, in the worst order, so that a majority and the data's rule go on. */
+/** How many nodes may fail in the worst case while a majority remains and the sync rule can be met. */
 function spareNodes(
   { mode }: ClusterState,
   rule: Rule | null,
@@ -224,9 +224,9 @@ function spareNodes(
   const byMajority = reached - majorityOf(group);
   if (rule === null || rule.required === 0) return 0;
   const { standbys, required } = rule;
-  // The primary fails and with it others: fewer than `required` standbys may be missing (R2).
+  // If the primary fails too, fewer than `required` standbys may be missing (R2).
   const byCoverage = streaming - (standbys.length - required);
-  // Standbys alone fail: `required` must be left, or, of two copies in mode quorum, the survivor goes on (R6).
+  // If only standbys fail, `required` must remain. With two copies in mode quorum, the survivor commits alone (R6).
   const mayDegrade = mode === "quorum" && standbys.length === 1;
   const byCommits = mayDegrade ? streaming : streaming - required;
   return Math.max(0, Math.min(byMajority, byCoverage, byCommits));

@@ -1,12 +1,12 @@
 import type { ClusterState } from "../cluster/mod.ts";
 import type { Job } from "./view.ts";
 
-/** How long a copy may stand still that comes from a reign which has ended. */
+/** How long a clone or rewind from an earlier epoch may make no progress. */
 export const STALE_JOB_PATIENCE_MS = 10_000;
 
 /**
- * Whether a copy is taken in vain: somebody else reigns by now, and nothing has come for a while from a source
- * that may be frozen, or whose disk hangs. While it comes it goes on, since much of it may be there already.
+ * Whether a clone or rewind should be aborted: a newer epoch is active, and the source, which may be frozen or have a
+ * hung disk, has sent nothing for a while. A job that makes progress continues, because it may be nearly done.
  */
 export function isJobStale(
   { phase }: ClusterState,

@@ -8,44 +8,44 @@ import type {
 } from "../cluster/mod.ts";
 
 /**
- * The next thing that an agent does to its own PostgreSQL. Each can be repeated, and the agent may die
- * in the middle of any: what to do is found anew from what is there.
+ * The next action of an agent on its PostgreSQL. Every step can be repeated, and the agent may crash during any of
+ * them: the next step is always planned from the observed state.
  */
 export type Step =
   | { readonly kind: "idle"; readonly why: string }
-  /** Nothing to do until no rule counts on the copy that is to be given up (R4). */
+  /** Waits until no sync rule names the copy that will be discarded (R4). */
   | { readonly kind: "await_leave" }
-  /** Must be rewound, and waits as it is until the primary is heard to have made a checkpoint (T17). */
+  /** Waits until the primary reports the checkpoint that a rewind needs (T17). */
   | { readonly kind: "await_checkpoint"; readonly source: MemberId }
-  /** Writes the pledge, synced (R12). */
+  /** Writes the pledge with fsync (R12). */
   | { readonly kind: "pledge"; readonly epoch: Epoch }
-  /** Runs initdb and makes the replication role, as a job. */
+  /** Runs initdb and creates the replication role, as a job. */
   | { readonly kind: "initialize"; readonly attempt: number }
-  /** Makes the database that is there one of pgraft's, as a job. */
+  /** Adopts the existing database, as a job. */
   | { readonly kind: "adopt"; readonly attempt: number }
-  /** Has a command committed. */
+  /** Proposes a command to the Raft log. */
   | { readonly kind: "propose"; readonly command: ClusterCommand }
-  /** Tells the cluster what was made. */
+  /** Proposes the new database as the cluster's. */
   | { readonly kind: "announce_founding"; readonly attempt: number }
-  /** Keeps a data directory that is not the cluster's, under another name. */
+  /** Renames a data directory that does not belong to the cluster. */
   | { readonly kind: "move_aside"; readonly why: string }
-  /** Closes, and ends PostgreSQL with all of its processes (R12, R22, R23, R26). */
+  /** Closes PostgreSQL to clients and stops all its processes (R12, R22, R23, R26). */
   | {
     readonly kind: "stop";
     readonly mode: "fast" | "immediate";
     readonly why: string;
   }
-  /** Starts it as a closed standby without upstream. */
+  /** Starts PostgreSQL as a closed standby without an upstream. */
   | { readonly kind: "start" }
-  /** Ends the walreceiver for good: conninfo and restore command cleared, and seen gone (R12). */
+  /** Clears `primary_conninfo` and `restore_command`, and waits until the walreceiver is gone (R12). */
   | { readonly kind: "cut_upstream" }
-  /** Notes the epoch and streams from a member. */
+  /** Saves the epoch and streams from a member. */
   | {
     readonly kind: "follow";
     readonly epoch: Epoch;
     readonly upstream: MemberId;
   }
-  /** Streams what a rewound copy needs to be consistent; no rule counts on what it acknowledges (R29). */
+  /** Streams the WAL that a rewound copy needs to become consistent, under a name that no sync rule counts (R29). */
   | {
     readonly kind: "recover_from";
     readonly epoch: Epoch;
@@ -54,39 +54,42 @@ export type Step =
   /** Streams from a sealed member up to a position, within an attempt (R16). */
   | {
     readonly kind: "catch_up";
-    /** The attempt's. */
+    /** The epoch of the attempt. */
     readonly epoch: Epoch;
     readonly source: MemberId;
-    /** The epoch whose log comes: noted with the upstream, before the server is told. */
+    /** The epoch of the streamed WAL. It is saved with the upstream before PostgreSQL is configured. */
     readonly follows: Epoch;
   }
-  /** Lets only control and replication in, and ends all other sessions (R22). */
+  /** Admits only pgraft and replication connections, and terminates all other sessions (R22). */
   | { readonly kind: "close" }
   | { readonly kind: "open" }
-  /** Has the server follow a rule; null for the placeholder. */
+  /** Applies a sync rule; null for the placeholder. */
   | { readonly kind: "set_rule"; readonly rule: Rule | null }
   | { readonly kind: "set_slots"; readonly wanted: readonly string[] }
-  /** Has those members log in who may, and ends whoever else of them is in. */
+  /** Enables the members' replication roles and terminates the sessions of all other replication roles. */
   | {
     readonly kind: "set_logins";
-    /** Their roles, each with what its password is known by. */
+    /** Maps each role to its password verifier. */
     readonly members: ReadonlyMap<string, string>;
-    /** Whether the role may log in, too, that all shared before. */
+    /** Whether the old shared replication role may log in too. */
     readonly isShared: boolean;
   }
-  /** Waits until everything whole is replayed; ends sessions that hold it back (R13). */
+  /** Waits until all complete records are replayed, and terminates sessions that block replay (R13). */
   | { readonly kind: "finish_replay" }
-  /** Notes that its data is the epoch's. */
+  /** Saves the epoch that the local data belongs to. */
   | { readonly kind: "own"; readonly epoch: Epoch }
   /** Promotes to a timeline of that number (R17, R19). */
   | { readonly kind: "promote"; readonly timeline: Timeline }
-  /** Tells where the timeline branched off. */
+  /** Commits the fork point of the new timeline. */
   | {
     readonly kind: "announce_promotion";
     readonly epoch: Epoch;
     readonly timeline: Timeline;
   }
-  /** A synchronous commit that k of the rule hold; first one that is seen waiting, where asked (R20). */
+  /**
+   * Makes a commit that k standbys of the rule must flush. With `seeWaiting`, a commit must first be seen waiting
+   * (R20).
+   */
   | {
     readonly kind: "barrier";
     readonly rule: Rule;
@@ -97,14 +100,14 @@ export type Step =
     readonly epoch: Epoch;
     readonly rule: number;
   }
-  /** The rules before it are in force no more (R18). */
+  /** Retires the sync rules before this one (R18). */
   | {
     readonly kind: "retire_rules";
     readonly epoch: Epoch;
     readonly rule: Rule;
   }
   | { readonly kind: "checkpoint"; readonly handover: number }
-  /** Brings a diverged copy back to the primary's history, as a job (R29). */
+  /** Rewinds a diverged copy to the primary's history, as a job (R29). */
   | {
     readonly kind: "rewind";
     readonly epoch: Epoch;
@@ -112,16 +115,16 @@ export type Step =
     readonly sinceLsn: Lsn;
     readonly from: Epoch;
   }
-  /** Takes a new copy, as a job (R4). */
+  /** Clones a new copy, as a job (R4). */
   | {
     readonly kind: "clone";
     readonly epoch: Epoch;
     readonly source: MemberId;
-    /** What the old copy has of its own, to be counted before it is given up; null where it has nothing. */
+    /** Where the old copy diverged, so that the discarded WAL can be counted; null if it has not. */
     readonly lost: { readonly sinceLsn: Lsn; readonly from: Epoch } | null;
   };
 
-/** Steps that change nothing of what the last look has shown, but what their doer knows itself. */
+/** Steps that leave the last observation valid, except for changes that the agent itself tracks. */
 export const KEEPS_VIEW: readonly Step["kind"][] = [
   "pledge",
   "own",
@@ -130,7 +133,7 @@ export const KEEPS_VIEW: readonly Step["kind"][] = [
   "close",
 ];
 
-/** Whether there is nothing to do but to look again. */
+/** Whether the step only waits for the next observation. */
 export function isWaiting({ kind }: Step): boolean {
   return kind === "idle" || kind === "await_leave" ||
     kind === "await_checkpoint";

@@ -8,36 +8,36 @@ import type {
 } from "../cluster/mod.ts";
 import type { ConfigReport, StandbyView } from "./report.ts";
 
-/** Where a standby streams from, or is told to. */
+/** The member and epoch that a standby is configured to stream from. */
 export interface Upstream {
   readonly id: MemberId;
   readonly epoch: Epoch;
 }
 
-/** What an agent keeps on disk, synced before it acts on it (R12, R15). */
+/** The agent's state on disk. It is synced before the agent acts on it (R12, R15). */
 export interface Saved {
-  /** It obeys no epoch below this one. */
+  /** The agent follows no epoch below this one. */
   readonly pledge: Epoch;
-  /** The copy that the data directory is; null for none. */
+  /** The identity of the data directory; null for none. */
   readonly incarnation: Incarnation | null;
-  /** The epoch that its data follows, or reigned; it says which history its positions are on. */
+  /** The epoch that the data follows or was primary in. It determines the history that its LSNs belong to. */
   readonly epoch: Epoch;
-  /** The last epoch that this copy was told to follow, or reigned: under later ones it acknowledged nothing. */
+  /** The last epoch that this copy was configured to follow or was primary in. It confirmed nothing in later ones. */
   readonly followed: Epoch;
-  /** Where the server may stream from: noted before it is told, cleared after it was cut off. */
+  /** Where PostgreSQL may stream from. Saved before it is configured, cleared after it has disconnected. */
   readonly upstream: Upstream | null;
   /**
-   * The epoch to whose primary it was rewound, until it is consistent again; 0 for none. Until then it needs
-   * the source's log before it lets anybody look, and is known to be of that history without a look.
+   * The epoch that the copy was rewound to, until it is consistent again; 0 for none. Meanwhile PostgreSQL accepts no
+   * queries and needs the source's WAL, and this field alone shows which history the copy is on.
    */
   readonly rewound: Epoch;
-  /** The appointment under which it has made the data directory; 0 when it has not. */
+  /** The bootstrap attempt in which this node created the data directory; 0 if it did not. */
   readonly founding: number;
-  /** The database that it adopted or began to, by its system identifier; nothing for none. */
+  /** The system identifier of the database that this node adopted or began to adopt; empty for none. */
   readonly adopted: string;
 }
 
-/** What a node starts with. */
+/** The durable state of a new node. */
 export const NOTHING_SAVED: Saved = {
   pledge: 0,
   incarnation: null,
@@ -50,8 +50,8 @@ export const NOTHING_SAVED: Saved = {
 };
 
 /**
- * What changes of it, with what follows from that: a pledge never goes down, whoever writes (R12), and what is
- * rewound to an epoch has not followed it before it is consistent.
+ * Applies a patch and keeps two invariants: the pledge never decreases (R12), and a rewound copy has not followed its
+ * new epoch until it is consistent.
  */
 export function patchSaved(saved: Saved, patch: Partial<Saved>): Saved {
   const next = { ...saved, ...patch };
@@ -68,40 +68,40 @@ export function patchSaved(saved: Saved, patch: Partial<Saved>): Saved {
   };
 }
 
-/** What is heard of the primary of this epoch, from which a copy is taken or to which one is brought back. */
+/** The reported state of this epoch's primary as a source for a clone or rewind. */
 export type SourceView =
-  /** Its agent is not heard, or has not told that it is promoted. */
+  /** The primary's agent is unreachable or has not reported its promotion. */
   | "unheard"
   | "reigns"
-  /** It reigns, and has made a checkpoint on its timeline (T17). */
+  /** The primary has run a checkpoint on its timeline (T17). */
   | "checkpointed";
 
-/** What is in the data directory. */
+/** The content of the data directory. */
 export type DataView =
   | { readonly kind: "empty" }
   | {
     readonly kind: "present";
     readonly systemId: string;
-    /** The highest timeline that its files know of. */
+    /** The highest timeline in the data directory. */
     readonly timeline: Timeline;
-    /** Where the last record of a shutdown in order begins; null for another end, or while it runs. */
+    /** The LSN of the shutdown checkpoint; null after an unclean stop, or while PostgreSQL runs. */
     readonly shutdownLsn: Lsn | null;
   }
-  /** Half written, or no directory that this version can use. */
+  /** Incomplete, or not usable by this PostgreSQL version. */
   | { readonly kind: "unusable"; readonly why: string };
 
-/** The PostgreSQL of this node as it was seen last. */
+/** The last observed state of the local PostgreSQL. */
 export type ServerView =
-  /** No process of it is left. */
+  /** No PostgreSQL process is left. */
   | { readonly kind: "stopped" }
   /** Processes are left without a postmaster (R23). */
   | { readonly kind: "leftovers" }
   | { readonly kind: "starting" }
-  /** It does not answer in time, or never will. */
+  /** PostgreSQL does not respond in time, or never will. */
   | {
     readonly kind: "hung";
     readonly detail: string;
-    /** How long it has not answered; absent where that is not what is wrong. */
+    /** How long PostgreSQL has not responded; absent if the problem is another one. */
     readonly silentMs?: number;
   }
   | StandbyServer
@@ -110,29 +110,29 @@ export type ServerView =
 /** A server in recovery. */
 export interface StandbyServer {
   readonly kind: "standby";
-  /** What is flushed, never below what is replayed (T12). */
+  /** The flushed LSN, never below the replayed one (T12). */
   readonly endLsn: Lsn;
   readonly replayLsn: Lsn;
   /**
-   * Everything whole is replayed (R13). Never concluded from what was received when nothing was received
-   * since the server started: what its files hold beyond that is not known then.
+   * All complete records are replayed (R13). If nothing was received since the start, this is never concluded from
+   * the receive position, because pg_wal may hold more.
    */
   readonly replayDone: boolean;
   /**
-   * Whether a walreceiver is there, or the server has an upstream in effect and may start one at any moment:
-   * either may still acknowledge. What its files say by now counts for nothing before it has read them.
+   * Whether a walreceiver runs, or may start at any moment because `primary_conninfo` is in effect. In both cases the
+   * standby may still confirm commits. Changed files do not count until PostgreSQL has reloaded them.
    */
   readonly receiver: boolean;
   readonly streaming: boolean;
-  /** How long nothing has come from upstream. */
+  /** The time since the last message from the upstream. */
   readonly silentMs: number;
-  /** Whether the upstream's port refuses connections, as far as it was asked. */
+  /** Whether the upstream's port refused a connection, if it was probed. */
   readonly refused: boolean;
-  /** The timeline that it is on now, whatever history files it has. */
+  /** The current timeline, regardless of the history files. */
   readonly timeline: Timeline;
-  /** Sessions of others than this agent. */
+  /** The number of sessions other than the agent's. */
   readonly sessions: number;
-  /** Why its upstream can't have it stream on any more, as that one tells; null while it may. */
+  /** Why the upstream can no longer serve this standby, according to its report; null if it can. */
   readonly broken: string | null;
 }
 
@@ -146,65 +146,64 @@ export interface PrimaryServer {
   /** How long each other member has not been streaming. */
   readonly absent: readonly { readonly id: MemberId; readonly ms: number }[];
   readonly syncWaiters: number;
-  /** What keeps it from serving; null when its write probe commits (R9). */
+  /** Why the primary cannot serve; null if its write probe commits (R9). */
   readonly failing:
     | { readonly reason: LossReason; readonly detail: string }
     | null;
 }
 
-/** What the server's files were last made to say; null where this process has not made them yet. */
+/** The settings last written to the server's files. A field is null until this process has written it. */
 export interface Rendered {
   /**
-   * `closing`: an earlier agent wrote that it is closed, and nobody has seen that the server knows, nor that all
-   * sessions have ended.
+   * `closing`: an earlier agent wrote a closed pg_hba.conf, but the reload and the end of all sessions are not
+   * confirmed.
    */
   readonly hba: "closed" | "closing" | "open" | null;
-  /** The rule whose names are in the list; 0 for the placeholder. */
+  /** The number of the sync rule in `synchronous_standby_names`; 0 for the placeholder. */
   readonly rule: number | null;
   /**
-   * Where it was told to stream from, under a name of that epoch; null also where it was told to stream from
-   * nobody.
+   * The configured upstream, with the epoch in the `application_name`; also null if none is configured.
    */
   readonly upstream: Upstream | null;
 }
 
-/** As whom members may log in, and do. */
+/** The replication roles that may log in, and those that are connected. */
 export interface Logins {
-  /** The replication roles that may log in, each with what its password is known by. */
+  /** Maps each replication role that may log in to its password verifier. */
   readonly roles: ReadonlyMap<string, string>;
-  /** As which of them somebody is in. */
+  /** The replication roles that have a session. */
   readonly users: readonly string[];
 }
 
-/** A long task of the agent, beside which it goes on to listen. */
+/** A long operation that runs in the background of the agent's loop. */
 export interface Job {
   readonly kind: "initialize" | "adopt" | "clone" | "rewind";
-  /** The epoch under which it was begun. */
+  /** The epoch in which the job started. */
   readonly epoch: Epoch;
 }
 
-/** What a node knows of its own PostgreSQL: all that {@linkcode plan} looks at beside the state. */
+/** The state of the local PostgreSQL: the only input of {@linkcode plan} besides the replicated state. */
 export interface LocalView {
   readonly id: MemberId;
   readonly saved: Saved;
   readonly data: DataView;
-  /** Whether that is a database of others that shall be the cluster's first one. */
+  /** Whether the data directory holds an existing database for the cluster to adopt. */
   readonly adopts?: boolean;
   readonly server: ServerView;
   readonly rendered: Rendered;
   readonly job: Job | null;
-  /** The rule whose barrier has stood in this life of the server; 0 for none. */
+  /** The sync rule whose barrier has passed since PostgreSQL started; 0 for none. */
   readonly barrier: number;
-  /** Slots that are there. */
+  /** The existing replication slots. */
   readonly slots: readonly string[];
   readonly logins: Logins;
-  /** Whether the primary of this epoch does not let this member in yet, so that there is no copy to be had. */
+  /** Whether the current primary does not accept this member's role yet, which prevents a clone or rewind. */
   readonly isShutOut: boolean;
   /** The epoch in which a checkpoint was made here since the promotion; 0 for none. */
   readonly checkpointEpoch: Epoch;
-  /** The handover for which a checkpoint was made. */
+  /** The switchover whose checkpoint is done. */
   readonly checkpointed: number;
-  /** The handover for which one is being made; 0 for none. */
+  /** The switchover whose checkpoint is running; 0 for none. */
   readonly checkpointingFor: number;
   /** Whether the list of standbys may ever have been empty since the server started (T8). */
   readonly mayHaveBeenEmpty: boolean;
@@ -218,23 +217,23 @@ export interface LocalView {
   readonly failures: number;
   readonly failure: string;
   readonly config: ConfigReport;
-  /** Why no client can log in though it is open, as far as its rules tell; absent or null while they can. */
+  /** Why pg_hba.conf admits no client although the server is open; absent or null if it does. */
   readonly loginsRefused?: string | null;
-  /** The standby that it shall stream from instead of the primary, while that one streams in this epoch. */
+  /** The standby to stream from instead of the primary, as long as that standby streams in this epoch. */
   readonly cascade: MemberId | null;
-  /** An operator wants a new copy of the primary's data in place of this one. */
+  /** An operator has requested a new clone. */
   readonly mustClone: boolean;
-  /** How long ago this node heard of a leader with a quorum. */
+  /** The time since this node's last contact with a leader that has a quorum. */
   readonly lonelyMs: number;
-  /** How long ago the server was last seen to gather its acknowledgements, as a primary. */
+  /** The time since this primary last saw enough standbys confirm a commit. */
   readonly unacknowledgedMs: number;
   readonly electionTimeoutMs: number;
   /** How long this node has seen the present phase. */
   readonly phaseMs: number;
-  /** How long the phase and the server have been the same, and replay has stood still. */
+  /** How long the phase, the server's state and the replay position have been unchanged. */
   readonly stillMs: number;
   /** How long this node has seen the newest rule. */
   readonly ruleMs: number;
-  /** How long ago the primary was first seen lost. */
+  /** How long ago the primary's failure was first observed. */
   readonly lostMs: number;
 }

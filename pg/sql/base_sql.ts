@@ -1,8 +1,8 @@
 import { BRIDGE_PORTS, REFUSED_HINT } from "./bridge_place.ts";
 
-/** What stands before the functions of the table: roles, and how the node's agent is called. */
+/** The SQL that precedes the generated functions: the roles, and the call to the node's agent. */
 
-/** Makes the roles where they are missing; they belong to the server, not to the extension. */
+/** Creates missing roles. They belong to the server, not to the extension. */
 export const ROLES_SQL = `DO $pgraft$
 BEGIN
   IF NOT EXISTS (SELECT FROM pg_catalog.pg_roles WHERE rolname = 'pgraft_monitor') THEN
@@ -19,8 +19,8 @@ END
 $pgraft$;`;
 
 /**
- * Refuses a database in which somebody else than a superuser has made a part of what is installed, or could: they
- * could replace it afterwards with what runs in the name of whoever calls it.
+ * Refuses to install if a non-superuser owns a pgraft object or can create one. That user could later replace the
+ * object with code that runs with the caller's privileges.
  */
 export const STRANGERS_SQL = `DO $pgraft$
 DECLARE
@@ -51,7 +51,7 @@ BEGIN
 END
 $pgraft$;`;
 
-/** What is used of dblink's library, by its names there. */
+/** The functions used from dblink's library: symbol, arguments and result type. */
 const DBLINK = [
   ["dblink_connect", "text, text", "text"],
   ["dblink_disconnect", "text", "text"],
@@ -67,7 +67,7 @@ const DBLINK = [
   ["dblink_get_result", "text", "SETOF record"],
 ] as const;
 
-/** Declares that as private functions, and names the package where the library is missing. */
+/** Declares the dblink functions as private functions. If the library is missing, the error names its package. */
 export function dblinkSql(create: string): string {
   const statements = DBLINK.map(([name, takes, returns]) =>
     `  ${create} FUNCTION pgraft._${name}(${takes}) RETURNS ${returns}
@@ -84,30 +84,29 @@ END
 $pgraft$;`;
 }
 
-/** Which script made the functions that are there, also where there is no extension. */
+/** Defines a function that returns the installed version. It also works for a plain SQL installation. */
 export function versionSql(version: string): string {
   return `CREATE OR REPLACE FUNCTION pgraft._schema_version() RETURNS text
 LANGUAGE sql IMMUTABLE AS $$SELECT '${version}'::text$$;`;
 }
 
-/** What libpq says where nobody listens, and hands on from a bridge that lets nobody in. */
+/** Matches libpq's error when nothing listens, and the bridge's hint when it refuses a connection. */
 const NOTHING_HAPPENED = `Is the server running locally|HINT:  ${REFUSED_HINT}`;
 
-/** The longest call, in hexadecimal, that goes along with a connection. */
+/** The maximum length of a hex-encoded call that is sent in the startup packet. */
 const MAX_CALL_AT_DOOR = 60_000;
 
 /**
- * Calls the bridge of this node's agent. Only the owner may use it. Nothing of a session goes into where it
- * connects: the settings that it reads are fixed on the server's command line.
+ * Defines the function that calls the bridge of the local agent. Only its owner may execute it. A session cannot
+ * change the target: the address comes from settings that are fixed on the server's command line.
  *
- * A call goes along with the connection, in libpq's `options`; the agent opens once it has the answer, and
- * hands it over as a notification. So a short call is one way there and back, and the session sleeps until
- * the answer is there: `pg_sleep` takes 2 ms at least, and to look again and again takes a processor from
- * the agents. Where that takes longer, the agent opens without, and is asked for the answer: dblink waits
- * without listening to anybody up to PostgreSQL 16, so that it is asked and looked for.
+ * A short call is sent in libpq's `options`. The agent completes the startup when it has the result, and sends the
+ * result as a notification. So the call takes one round trip and needs no polling: `pg_sleep` takes at least 2 ms,
+ * and busy polling takes a CPU from the agents. For a slow call the agent completes the startup first, and the
+ * function requests the result. Up to PostgreSQL 16 a dblink wait cannot be interrupted, so the function then polls.
  *
- * A change that went along with a connection which failed may have happened, unless nobody listened there or
- * the bridge let nobody in: both are known by words that libpq and the bridge have for nothing else.
+ * If a connection that carried a change fails, the change may have been applied, unless nothing listened or the
+ * bridge refused the connection. Both cases are recognized by their unique error texts.
  */
 export function callSql(create: string): string {
   const [port, other] = BRIDGE_PORTS;

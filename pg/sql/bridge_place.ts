@@ -1,16 +1,16 @@
 /**
- * The bridge's socket is called as PostgreSQL's are, after a port; the second counts where PostgreSQL
- * itself listens on the first.
+ * The bridge's socket is named after a port, like PostgreSQL's sockets. The second port is used if PostgreSQL listens
+ * on the first.
  */
 export const BRIDGE_PORTS = [7434, 7435] as const;
 
-/** What a bridge says to whom it does not let in; by this a call is known not to have begun. */
+/** The hint with which the bridge refuses a connection. It proves to the SQL caller that the call did not start. */
 export const REFUSED_HINT = "Nothing happened: try again";
 
 /**
- * Says which port the bridge's socket is called after.
+ * Returns the port in the name of the bridge's socket.
  *
- * @param port PostgreSQL's own.
+ * @param port PostgreSQL's port.
  *
  * @example Usage
  * ```ts

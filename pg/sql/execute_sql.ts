@@ -1,4 +1,4 @@
-/** Who the caller is, as only a view can show it: a role that was not the caller's has no proof of its own. */
+/** A hash that proves the caller's role. Callers get it only from a view, so they cannot forge it for another role. */
 const PROOF =
   "encode(sha256(convert_to(concat_ws(':', s.secret, %, pg_backend_pid(), extract(epoch FROM transaction_timestamp())), 'UTF8')), 'hex')";
 
@@ -7,9 +7,8 @@ function proofOf(role: string): string {
 }
 
 /**
- * What replicated SQL keeps in the database: which operations were run, in the transaction of their own
- * statements. What version 1.1 had beside that, to know whose rights an operation has, {@linkcode submitSql}
- * replaces.
+ * Creates the table that records executed operations of replicated SQL, in the same transaction as their statements.
+ * Also creates version 1.1's objects for identifying the caller, which {@linkcode submitSql} replaces.
  */
 export function executeSql(create: string): string {
   return `CREATE TABLE IF NOT EXISTS pgraft.applied_entries (
@@ -79,15 +78,15 @@ GRANT EXECUTE ON FUNCTION pgraft._mark_applied(bigint, bigint, integer, text) TO
 }
 
 /**
- * Says whose rights an operation has, and who may mark one as run, without a secret in the database:
- * `pg_read_all_data` and logical replication read every table.
+ * Identifies the role of an operation, and authorizes marking it as applied, without a secret in the database:
+ * `pg_read_all_data` and logical replication can read every table.
  *
- * A function with its owner's rights cannot see who called it, and whoever tells it could lie. But PostgreSQL
- * checks a cursor's rights for the user who opens it, and computes `current_user` when a row is fetched. So a
- * function that nobody else may call stands in a cursor that the owner opens and the caller fetches from.
+ * A SECURITY DEFINER function cannot see its caller, and an argument could be forged. But PostgreSQL checks a
+ * cursor's privileges for the user who opens it, and evaluates `current_user` when a row is fetched. So the owner
+ * opens a cursor over a private function, and the caller fetches from it.
  *
- * Whoever marks an operation shows a token of which the table has the digest alone. That table is unlogged, since
- * its row means nothing on another server, and a publication of all tables would refuse to delete it.
+ * To mark an operation, the executor presents a token. The table stores only the token's digest. It is unlogged,
+ * because its row is useless on another server, and a publication of all tables would forbid deleting the row.
  */
 export function submitSql(create: string): string {
   return `DROP FUNCTION pgraft._execute(text, text, text, text, boolean);

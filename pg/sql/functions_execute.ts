@@ -1,7 +1,7 @@
 import { bareFunction, functionsOf } from "./rows.ts";
 import type { SqlFunction } from "./types.ts";
 
-/** Only the fetch, by the caller, submits; {@linkcode submitSql} says why. */
+/** The caller's FETCH submits the operation. See {@linkcode submitSql} for the reason. */
 const EXECUTE_BODY = `DECLARE
     submission CONSTANT refcursor := pgraft._open_submission("sql", "kind", statement_timestamp() = transaction_timestamp());
     number bigint;
@@ -11,7 +11,7 @@ const EXECUTE_BODY = `DECLARE
     RETURN number;
   END;`;
 
-/** SQL that all nodes agree on before the primary runs it. */
+/** The functions of replicated SQL: statements that are committed to the Raft log before the primary runs them. */
 export const EXECUTE_FUNCTIONS: readonly SqlFunction[] = [
   {
     ...bareFunction("Replicated SQL", "1.1", {

@@ -1,10 +1,10 @@
 import { functionsOf } from "./rows.ts";
 import type { SqlFunction } from "./types.ts";
 
-/** How long a change of members is waited for. */
+/** The timeout of a membership change. */
 const MEMBERS_WAIT_MS = 75_000;
 
-/** What version 1.0 has: a node, its members, its log and its health. */
+/** The functions of version 1.0: node, members, log and health. */
 export const FIRST_FUNCTIONS: readonly SqlFunction[] = [
   ...functionsOf("Node and members", "1.0", [
     {

@@ -8,7 +8,7 @@ const LOG_STATS =
   "log_size bigint, last_index bigint, commit_index bigint, last_applied bigint, " +
   "replicated bigint, committed bigint, applied bigint, errors bigint";
 
-/** What version 1.1 adds of a node and the group. */
+/** The node and Raft status functions of version 1.1. */
 const STATE: readonly SqlFunction[] = [
   ...functionsOf("Node and members", "1.1", [
     {
@@ -120,7 +120,7 @@ const STATE: readonly SqlFunction[] = [
   ]),
 ];
 
-/** What version 1.1 adds of log and store. */
+/** The log and key-value functions of version 1.1. */
 const DATA: readonly SqlFunction[] = [
   ...functionsOf("Log", "1.1", [
     {
@@ -281,7 +281,7 @@ function refusing(
   };
 }
 
-/** What version 1.1 adds of health, and of PostgreSQL's failover. */
+/** The health and failover functions of version 1.1. */
 const OPERATING: readonly SqlFunction[] = [
   ...functionsOf("Health and measurements", "1.1", [
     {
@@ -341,7 +341,7 @@ const OPERATING: readonly SqlFunction[] = [
   ]),
 ];
 
-/** All that version 1.1 adds. */
+/** The functions added in version 1.1, except those of replicated SQL. */
 export const LATER_FUNCTIONS: readonly SqlFunction[] = [
   ...STATE,
   ...DATA,

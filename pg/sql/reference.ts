@@ -32,7 +32,7 @@ function table(
   );
 }
 
-/** The reference of every function and view, as Markdown: it stands in `docs/sql.md`. */
+/** Generates the Markdown reference of all functions and views for `docs/sql.md`. */
 export function referenceMarkdown(): string {
   const topics = [
     ...new Set<SqlTopic>(SQL_FUNCTIONS.map(({ topic }) => topic)),

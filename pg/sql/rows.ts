@@ -8,10 +8,10 @@ import type {
   SqlType,
 } from "./types.ts";
 
-/** How long most answers are waited for: a leader may have to be elected first. */
+/** The default timeout of a call. It allows for a leader election. */
 const WAIT_MS = 10_000;
 
-/** What differs from function to function. */
+/** The short definition of a SQL function. */
 export interface FunctionRow {
   readonly name: string;
   /** `name type`, or `name type = default`, with commas. */
@@ -42,11 +42,11 @@ function isType(text: string): text is SqlType {
 }
 
 /**
- * Reads fields from a line.
+ * Parses a list of arguments or columns.
  *
  * @param text Such as `id integer, port integer = 5432`.
  * @returns The fields.
- * @throws {TypeError} When a type is none.
+ * @throws {TypeError} When a type is unknown.
  *
  * @example Usage
  * ```ts
@@ -80,7 +80,7 @@ function returnsOf(returns: FunctionRow["returns"]): SqlReturns {
     : { kind: "value", type: returns };
 }
 
-/** Makes functions of one topic and version from what differs between them. */
+/** Expands the short definitions of the functions of one topic and version. */
 export function functionsOf(
   topic: SqlTopic,
   since: ExtensionVersion,
@@ -100,7 +100,7 @@ export function functionsOf(
   });
 }
 
-/** All of a function but what it does. */
+/** Expands a short definition, without the implementation. */
 export function bareFunction(
   topic: SqlTopic,
   since: ExtensionVersion,

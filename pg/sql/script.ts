@@ -23,7 +23,7 @@ export interface ExtensionFile {
   readonly text: string;
 }
 
-/** `CREATE` in an extension, which must not take over what is there; `CREATE OR REPLACE` without one. */
+/** An extension uses `CREATE`, so that it cannot take over existing objects. Plain SQL uses `CREATE OR REPLACE`. */
 type Create = "CREATE" | "CREATE OR REPLACE";
 
 const PINNED = "SET search_path = pg_catalog, pg_temp";
@@ -61,7 +61,7 @@ function returnsOf({ returns }: SqlFunction): string {
   }
 }
 
-/** A function with its types alone, as GRANT names it. */
+/** Returns a function's name and argument types, as GRANT needs them. */
 export function signatureOf(
   row: Pick<SqlFunction, "name" | "arguments">,
 ): string {
@@ -104,7 +104,7 @@ function bodyOf(row: SqlFunction): string {
   }
 }
 
-/** A body of its own runs with the caller's rights. */
+/** A function with a custom body runs with the caller's privileges. */
 function securityOf({ does }: SqlFunction): string {
   return `SECURITY ${does.kind === "body" ? "INVOKER" : "DEFINER"} ${PINNED}`;
 }
@@ -143,7 +143,7 @@ function functionSql(create: Create, row: SqlFunction): string {
   ].join("\n");
 }
 
-/** How long a view's rows are waited for. */
+/** The timeout of a view's call to the agent. */
 const VIEW_WAIT_MS = 10_000;
 
 function viewSql(create: Create, view: SqlView): string {
@@ -180,7 +180,7 @@ function baseOf(create: Create, version: ExtensionVersion): string[] {
   }
 }
 
-/** The functions that a version makes or replaces, as they were in it. */
+/** Returns the functions that a version creates or replaces, with that version's bodies. */
 function functionsOf(create: Create, version: ExtensionVersion): string[] {
   return SQL_FUNCTIONS.flatMap((row) => {
     const former = row.does.kind === "body" ? row.does.former : undefined;
@@ -236,7 +236,7 @@ export function extensionFiles(): ExtensionFile[] {
   return [{ name: "pgraft.control", text: control }, ...scripts];
 }
 
-/** All of it as one script, for a server whose extension directory can't be written; it may run again. */
+/** Returns all versions as one idempotent script, for a server whose extension directory is not writable. */
 export function plainSql(): string {
   return [
     "-- The same as CREATE EXTENSION pgraft, without an extension. Run it as a superuser, in one transaction.",
@@ -246,7 +246,7 @@ export function plainSql(): string {
     ...EXTENSION_VERSIONS.flatMap((version) =>
       partsOf("CREATE OR REPLACE", version)
     ),
-    // What somebody has made meanwhile was replaced, and is still theirs.
+    // Check again: an object that another user created meanwhile was replaced, but keeps its owner.
     STRANGERS_SQL,
     "",
   ].join("\n\n");

@@ -8,11 +8,11 @@ export type SqlType =
   | "jsonb"
   | "timestamptz";
 
-/** What a function takes, or a column of what it returns. */
+/** An argument or a result column. */
 export interface SqlField {
   readonly name: string;
   readonly type: SqlType;
-  /** As SQL; an argument without one must be given. */
+  /** The default as a SQL expression. An argument without one is required. */
   readonly default?: string;
 }
 
@@ -23,7 +23,7 @@ export type SqlReturns =
   /** PostgreSQL's `void`. */
   | { readonly kind: "nothing" };
 
-/** Who may call: the role `pgraft_monitor`, or only `pgraft_admin`. */
+/** The role that may call a function: `pgraft_monitor`, or only `pgraft_admin`. */
 export type SqlAccess = "monitor" | "admin";
 
 /** The versions of the extension, oldest first. A version that was shipped is not changed any more. */
@@ -35,7 +35,7 @@ export type ExtensionVersion = typeof EXTENSION_VERSIONS[number];
 /** The version that `CREATE EXTENSION pgraft` makes. */
 export const EXTENSION_VERSION: ExtensionVersion = "1.2";
 
-/** Where functions are told apart in the reference. */
+/** The sections of the function reference. */
 export type SqlTopic =
   | "Node and members"
   | "State"
@@ -51,39 +51,39 @@ export interface SqlFunction {
   readonly topic: SqlTopic;
   readonly arguments: readonly SqlField[];
   readonly returns: SqlReturns;
-  /** PostgreSQL's word; what asks a node may answer anew each time. */
+  /** Every call queries the agent, so results can change at any time. */
   readonly volatility: "volatile";
   readonly access: SqlAccess;
   readonly since: ExtensionVersion;
-  /** What the bridge does. Those that would go around the group's agreement only refuse. */
+  /** The implementation. Functions that would bypass Raft only raise an error. */
   readonly does: SqlDeed;
   /** One sentence for the reference, as Markdown. */
   readonly doc: string;
 }
 
-/** What becomes of a call. */
+/** How a SQL function is implemented. */
 export type SqlDeed =
   | {
     readonly kind: "call";
     /** The bridge's operation. */
     readonly operation: string;
-    /** How long an answer is waited for. */
+    /** The timeout of the call. */
     readonly waitMs: number;
-    /** Whether it changes something, so that a lost answer leaves it open whether it happened. */
+    /** Whether the call changes state. If so, a lost response leaves its outcome unknown. */
     readonly changes: boolean;
   }
   | {
     readonly kind: "refuse";
-    /** What is not done. */
+    /** The error message. */
     readonly why: string;
-    /** What to do. */
+    /** The error's hint. */
     readonly instead: string;
   }
-  /** A body of its own, in PL/pgSQL, run with the caller's rights. */
+  /** A custom PL/pgSQL body that runs with the caller's privileges. */
   | {
     readonly kind: "body";
     readonly body: string;
-    /** What it was before a version, whose script replaces it. */
+    /** The previous body, and the version whose script replaces it. */
     readonly former?: {
       readonly until: ExtensionVersion;
       readonly body: string;

@@ -7,7 +7,7 @@ import { becomeFollower } from "./roles.ts";
 import { type Core, endFastElections, resetElectionDeadline } from "./state.ts";
 import type { Index } from "./types.ts";
 
-/** Hears from this term's leader: follows it and waits anew. */
+/** Follows the sender as the leader of this term, and restarts the election timeout. */
 export function hearFromLeader(core: Core, message: Message): void {
   invariant(
     core.role !== "leader",
@@ -24,13 +24,13 @@ export function hearFromLeader(core: Core, message: Message): void {
   resetElectionDeadline(core);
 }
 
-/** Takes entries from the leader (paper §5.3, figure 2). */
+/** Handles an AppendEntries request from the leader (paper §5.3, figure 2). */
 export function onAppend(core: Core, request: AppendRequest): void {
   if (core.receiving?.stage === "installing") return;
   const { log } = core;
   const { prevIndex, prevTerm } = request;
   if (prevIndex < log.baseIndex) {
-    // Late or repeated: what was compacted is committed, and matches every leader's log.
+    // A late or repeated request. Compacted entries are committed, so they match every leader's log.
     acknowledge(core, request, core.commit);
     return;
   }
@@ -52,7 +52,7 @@ export function onAppend(core: Core, request: AppendRequest): void {
   acknowledge(core, request, matched);
 }
 
-/** Adds what is new; drops entries only where they contradict, for messages come late and twice. */
+/** Appends the new entries. Messages can arrive late or twice, so only a conflict truncates the log. */
 function takeEntries(core: Core, request: AppendRequest): Index {
   const { log } = core;
   const { entries, prevIndex } = request;
@@ -83,7 +83,7 @@ function acknowledge(core: Core, request: AppendRequest, index: Index): void {
   });
 }
 
-/** Takes the commit index, which the leader knows this node to hold, and confirms its leadership. */
+/** Advances the commit index (the leader knows that this node has those entries) and acknowledges the heartbeat. */
 export function onHeartbeat(core: Core, heartbeat: Heartbeat): void {
   if (core.receiving?.stage !== "installing") {
     advanceCommit(

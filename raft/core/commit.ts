@@ -7,8 +7,8 @@ import { configurationOf, type Core, type LeaderState } from "./state.ts";
 import { abdicate } from "./transfer.ts";
 
 /**
- * Commits what a majority holds, if it is of this term: an older entry commits with the first of
- * this term only, never by counting (paper §5.4.2). The leader's own copy counts once it is durable.
+ * Commits the highest entry that a majority holds, if it is of the current term. Older entries commit only together
+ * with the first entry of this term (paper §5.4.2). The leader's own copy counts once it is durable.
  */
 export function maybeCommit(core: Core): void {
   const { leader } = core;
@@ -35,12 +35,12 @@ function matchesOfVoters(core: Core, leader: LeaderState): number[] {
   return matches;
 }
 
-/** Whether the configuration in force is committed. */
+/** Whether the current configuration is committed. */
 export function configurationCommitted(core: Core): boolean {
   return latestConfiguration(core.configurations).index <= core.commit;
 }
 
-/** A leader that removed itself leads until that is committed, then leaves (paper §6). */
+/** A leader that removed itself steps down when the removal is committed (paper §6). */
 function leaveIfRemoved(core: Core, leader: LeaderState): void {
   if (core.removedAt === 0) return;
   abdicate(core, leader);

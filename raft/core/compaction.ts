@@ -3,7 +3,7 @@ import { compact } from "./log.ts";
 import type { Core } from "./state.ts";
 import type { Index, SnapshotMeta } from "./types.ts";
 
-/** Lets go of entries up to `index`, as far as they are durable. */
+/** Discards the durable entries up to `index`. */
 export function compactLog(core: Core, index: Index): void {
   const { log } = core;
   const target = Math.min(index, log.stableIndex);
@@ -17,9 +17,8 @@ export function compactLog(core: Core, index: Index): void {
 }
 
 /**
- * Takes note of a snapshot of this node's own and compacts behind it. Some entries stay for followers
- * that are a little behind, and more, up to a bound, while a member is being sent a snapshot: else
- * it would need another one as soon as it has installed this one.
+ * Records a local snapshot and compacts the log. Trailing entries stay for followers that lag a little. More stay, up
+ * to a limit, while a member receives a snapshot: otherwise it would need another one right after installing it.
  */
 export function onSnapshotTaken(core: Core, snapshot: SnapshotMeta): void {
   if (core.snapshot && core.snapshot.index >= snapshot.index) return;

@@ -7,7 +7,7 @@ import type {
   NodeId,
 } from "./types.ts";
 
-/** A change of membership: one at a time, each moves at most one voter. */
+/** A membership change. Changes happen one at a time, and each adds or removes at most one voter. */
 export type ConfigurationChange =
   | {
     readonly kind: "add";
@@ -15,7 +15,7 @@ export type ConfigurationChange =
     readonly incarnation: Incarnation;
     readonly address: string;
     readonly key?: string;
-    /** What the new learner becomes once it has caught up. */
+    /** The role to which the new learner is promoted once it has caught up. */
     readonly promoteTo: "voter" | "witness" | null;
   }
   | { readonly kind: "remove"; readonly id: NodeId }
@@ -43,7 +43,7 @@ export type ChangeRefusal =
   | "last_voter"
   | "would_lose_quorum";
 
-/** A configuration without members: that of a node that has heard of nobody yet. */
+/** The configuration of a node that has not joined a cluster yet. */
 export const EMPTY_CONFIGURATION: Configuration = {
   members: [],
   leaseReads: false,
@@ -52,7 +52,7 @@ export const EMPTY_CONFIGURATION: Configuration = {
 /** The largest number of members, so that loops over them stay short. */
 export const MAX_MEMBERS = 31;
 
-/** Who votes: the ids of voters and witnesses. */
+/** The ids of the voting members: voters and witnesses. */
 export function votersOf(configuration: Configuration): NodeId[] {
   const voters: NodeId[] = [];
   for (const member of configuration.members) {
@@ -75,9 +75,9 @@ export function memberOf(
 /**
  * Applies a change to a configuration.
  *
- * @param configuration The one in force; not changed.
- * @param change What to do.
- * @returns The new configuration, or why there is none.
+ * @param configuration The current configuration; not modified.
+ * @param change The change to apply.
+ * @returns The new configuration, or the reason for refusing the change.
  */
 export function changeConfiguration(
   configuration: Configuration,
@@ -138,7 +138,7 @@ export function encodeConfiguration(configuration: Configuration): Uint8Array {
   return new TextEncoder().encode(JSON.stringify(configuration));
 }
 
-/** Decodes what {@linkcode encodeConfiguration} made. */
+/** Decodes the output of {@linkcode encodeConfiguration}. */
 export function decodeConfiguration(data: Uint8Array): Configuration {
   return JSON.parse(new TextDecoder().decode(data));
 }
@@ -150,12 +150,12 @@ export interface ConfigurationAt {
 }
 
 /**
- * The configurations since the newest snapshot: the last is in force, older ones come back when its
- * entry is truncated, and the next snapshot asks for the one at its own index. Never empty.
+ * The configurations since the newest snapshot; never empty. The last is the current one. Older ones are needed when
+ * its entry is truncated, and by the next snapshot, which records the configuration at its index.
  */
 export type ConfigurationHistory = ConfigurationAt[];
 
-/** The configuration in force: the newest in the log, committed or not (paper §6). */
+/** The current configuration: the newest in the log, committed or not (paper §6). */
 export function latestConfiguration(
   history: ConfigurationHistory,
 ): ConfigurationAt {
@@ -174,7 +174,7 @@ export function configurationAt(
   return present(history[0], "the oldest configuration");
 }
 
-/** Forgets configurations whose entries, from `index` on, were truncated. */
+/** Drops the configurations of the truncated entries, from `index` on. */
 export function truncateConfigurations(
   history: ConfigurationHistory,
   index: Index,
@@ -185,7 +185,7 @@ export function truncateConfigurations(
   }
 }
 
-/** Forgets configurations before the one at `index`, where a snapshot now begins. */
+/** Drops the configurations older than the one in effect at the snapshot's `index`. */
 export function compactConfigurations(
   history: ConfigurationHistory,
   index: Index,

@@ -4,7 +4,7 @@ import type { Message } from "./messages.ts";
 import type { Core } from "./state.ts";
 import type { Configuration } from "./types.ts";
 
-/** One line about a node, for traces and failed checks. */
+/** Describes a node in one line, for traces and failed checks. */
 export function describeCore(core: Core): string {
   const { log } = core;
   const log_ = `${log.baseIndex}..${lastIndex(log)}@${lastTerm(log)}`;
@@ -16,14 +16,14 @@ export function describeCore(core: Core): string {
     }`;
 }
 
-/** A configuration in short: `1 2 3w 4l`. */
+/** Describes a configuration briefly: `1 2 3w 4l`. */
 export function describeConfiguration(configuration: Configuration): string {
   const suffix = { voter: "", witness: "w", learner: "l" };
   const members = configuration.members.map((m) => `${m.id}${suffix[m.role]}`);
   return `[${members.join(" ")}]${configuration.leaseReads ? " leases" : ""}`;
 }
 
-/** One line about a message. */
+/** Describes a message in one line. */
 export function describeMessage(message: Message): string {
   const head = `${message.from}>${message.to} ${message.kind} t${message.term}`;
   switch (message.kind) {

@@ -7,11 +7,11 @@ import { type Core, emptyOutbox } from "./state.ts";
 import type { HardState } from "./types.ts";
 
 /**
- * Takes what the steps since the last call have produced. Steps taken together share appends,
- * a write to disk and a round of heartbeats.
+ * Returns the effects of all steps since the last call. These steps share appends, one disk write and one heartbeat
+ * round.
  *
  * @param core The core, whose outbox is empty afterwards.
- * @returns What the shell must do; `persisted` answers its batch.
+ * @returns The effects for the driver to execute. It confirms the batch with a `persisted` input.
  */
 export function drain(core: Core): Effects {
   const { leader } = core;
@@ -39,7 +39,7 @@ export function drain(core: Core): Effects {
   };
 }
 
-/** Collects what must become durable, and ties to it what may be said only then. */
+/** Builds the next batch to persist, and attaches the messages that may be sent only after it is durable. */
 function takePersist(core: Core): PersistBatch | null {
   const { log, outbox } = core;
   const last = lastIndex(log);
@@ -66,7 +66,7 @@ function takePersist(core: Core): PersistBatch | null {
   return { seq: core.persistSeq, hardState, entries };
 }
 
-/** The hard state to write: term and vote at once, the commit index along with entries only. */
+/** The hard state to write, if any. Term and vote are written at once, the commit index only along with entries. */
 function changedHardState(core: Core, withEntries: boolean): HardState | null {
   const { term, votedFor, commit, savedHardState: saved } = core;
   const must = term !== saved.term || votedFor !== saved.votedFor;

@@ -10,11 +10,11 @@ import type {
   Term,
 } from "./types.ts";
 
-/** Everything that goes into the core. */
+/** An input of the core. */
 export type Input =
   /** Time has passed. */
   | { readonly kind: "tick" }
-  /** The bounds and times are others from now on. */
+  /** Replaces the limits and timeouts. */
   | { readonly kind: "retune"; readonly options: CoreOptions }
   | { readonly kind: "message"; readonly message: Message }
   | { readonly kind: "propose"; readonly proposals: readonly Proposal[] }
@@ -27,21 +27,21 @@ export type Input =
     /** Skips the check that a majority of the new voters is alive. */
     readonly force: boolean;
   }
-  /** Asks for an index at which a read is linearizable. */
+  /** Requests a read index for a linearizable read. */
   | { readonly kind: "read"; readonly requestId: number }
-  /** Hands leadership over; 0 lets the leader choose. */
+  /** Transfers leadership; 0 lets the leader choose the target. */
   | { readonly kind: "transfer"; readonly target: NodeId }
-  /** Asks for leadership for this node. */
+  /** Requests leadership for this node. */
   | { readonly kind: "campaign" }
-  /** The group has just been founded, so that nobody can lead it yet. */
+  /** The cluster was just bootstrapped, so it cannot have a leader yet. */
   | { readonly kind: "founded" }
   /** All batches up to `seq` are durable. */
   | { readonly kind: "persisted"; readonly seq: number }
   | { readonly kind: "peer_gone"; readonly peer: NodeId }
   | { readonly kind: "peer_present"; readonly peer: NodeId }
-  /** A snapshot of this node's own is durable. */
+  /** A local snapshot is durable. */
   | { readonly kind: "snapshot_taken"; readonly snapshot: SnapshotMeta }
-  /** A piece that a `read_chunk` asked for; null when the snapshot is gone. */
+  /** The result of a `read_chunk`; `data` is null if the snapshot could not be read. */
   | {
     readonly kind: "chunk_read";
     readonly to: NodeId;
@@ -49,27 +49,27 @@ export type Input =
     readonly offset: number;
     readonly data: Uint8Array | null;
   }
-  /** A piece that a `write_chunk` carried is written. */
+  /** A `write_chunk` has completed. */
   | {
     readonly kind: "chunk_written";
     readonly index: Index;
     readonly nextOffset: number;
   }
-  /** A piece found no room on disk; what was received of the snapshot is dropped. */
+  /** A `write_chunk` failed on a full disk; the partial snapshot is discarded. */
   | { readonly kind: "chunk_failed"; readonly index: Index }
-  /** A snapshot that an `install` named is durable and in the state machine. */
+  /** An `install` has completed: the snapshot is durable and the state machine is restored. */
   | { readonly kind: "installed"; readonly snapshot: SnapshotMeta };
 
-/** What must become durable, in order of `seq`. */
+/** A batch to persist. Batches are written in the order of `seq`. */
 export interface PersistBatch {
   readonly seq: number;
   /** The hard state, when it changed. */
   readonly hardState: HardState | null;
-  /** Without a gap; the first replaces what the log holds from its index on. */
+  /** Consecutive entries. They replace the log from the first one's index on. */
   readonly entries: readonly Entry[];
 }
 
-/** What the shell does with snapshots and the log behind them. */
+/** A snapshot or compaction operation for the driver to execute. */
 export type SnapshotCommand =
   | {
     readonly kind: "read_chunk";
@@ -83,26 +83,26 @@ export type SnapshotCommand =
     readonly offset: number;
     readonly data: Uint8Array;
   }
-  /** Makes the received snapshot durable, then the machine's state; then says `installed`. */
+  /** Makes the received snapshot durable, restores the state machine from it, then reports `installed`. */
   | {
     readonly kind: "install";
     readonly snapshot: SnapshotMeta;
-    /** Whether the log goes on behind it; otherwise it is dropped. */
+    /** Whether the entries after the snapshot are kept. */
     readonly keepLog: boolean;
   }
-  /** Drops what was received. */
+  /** Discards the partly received snapshot. */
   | { readonly kind: "discard"; readonly index: Index }
   | { readonly kind: "compact"; readonly index: Index; readonly term: Term };
 
 /** Why a read was refused. */
 export type ReadRefusal = "no_leader" | "busy";
 
-/** The answer to a `read`. */
+/** The result of a `read`. */
 export type ReadOutcome =
   | {
     readonly kind: "ready";
     readonly requestId: number;
-    /** Read once this is applied. */
+    /** The read may run once this index is applied. */
     readonly index: Index;
   }
   | {
@@ -111,16 +111,16 @@ export type ReadOutcome =
     readonly reason: ReadRefusal;
   };
 
-/** A proposal that was not appended where it arrived. */
+/** A proposal that this node or the leader refused to append. */
 export interface RefusedProposal {
   readonly id: number;
   readonly reason: Refusal;
-  /** It had left this node: another copy of its message may have been appended all the same. */
+  /** Whether it was forwarded. If so, a duplicate of the message may still have been appended. */
   readonly forwarded: boolean;
   readonly leaderId: NodeId;
 }
 
-/** The answer to a `change`. */
+/** The result of a `change`. */
 export type ChangeOutcome =
   | {
     readonly kind: "appended";
@@ -134,20 +134,20 @@ export type ChangeOutcome =
     readonly reason: ChangeRefusal;
   };
 
-/** The answer to a `transfer`; success shows as a new leader. */
+/** The result of a `transfer`. Success shows only as a new leader. */
 export type TransferOutcome = "started" | "no_target" | "not_leader" | "failed";
 
-/** Everything that comes out of the core. */
+/** The output of the core. */
 export interface Effects {
-  /** To send now. */
+  /** Messages to send now. */
   readonly messages: Message[];
-  /** To make durable; what waits for it stays in the core. */
+  /** The batch to persist. Messages that depend on it stay in the core until it is durable. */
   readonly persist: PersistBatch | null;
   readonly reads: ReadOutcome[];
   readonly refused: RefusedProposal[];
   readonly changes: ChangeOutcome[];
   readonly transfers: TransferOutcome[];
   readonly snapshots: SnapshotCommand[];
-  /** Peers whose process may be gone: find out and say so. */
+  /** Peers to probe. The result comes back as `peer_gone` or `peer_present`. */
   readonly probes: NodeId[];
 }

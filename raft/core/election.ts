@@ -38,7 +38,7 @@ import {
 } from "./state.ts";
 import type { MemberRole } from "./types.ts";
 
-/** Whether this node may stand for election. */
+/** Whether this node may become a candidate. */
 export function mayCampaign(core: Core): boolean {
   const role = ownMember(core)?.role ?? committedRole(core);
   return (role === "voter" || role === "witness") && core.removedAt === 0 &&
@@ -46,8 +46,8 @@ export function mayCampaign(core: Core): boolean {
 }
 
 /**
- * What the committed configuration makes of a node that the one in force no longer has: it may be
- * the only one that holds its removal, and then nobody else can win (dissertation §4.2.2).
+ * This node's role in the committed configuration. A node whose removal is uncommitted must still campaign: it may be
+ * the only one with that entry, and then no other node can win (dissertation §4.2.2).
  */
 function committedRole(core: Core): MemberRole | undefined {
   const { configuration } = configurationAt(core.configurations, core.commit);
@@ -55,7 +55,7 @@ function committedRole(core: Core): MemberRole | undefined {
   return member?.incarnation === core.incarnation ? member.role : undefined;
 }
 
-/** Begins an election with pre-votes, or puts it off where this node may not stand. */
+/** Starts a pre-vote round, or only restarts the election timeout if this node may not campaign. */
 export function startElection(core: Core): void {
   resetElectionDeadline(core);
   if (hasPromised(core)) return;
@@ -72,7 +72,7 @@ export function startElection(core: Core): void {
   settlePreVotes(core);
 }
 
-/** Stands for election at once, as the leader asked (dissertation §3.10). */
+/** Starts an election without pre-vote, at the leader's request (dissertation §3.10). */
 export function startTransferElection(core: Core): void {
   if (!mayCampaign(core)) return;
   becomeCandidate(core, true);
@@ -80,7 +80,7 @@ export function startTransferElection(core: Core): void {
   askForVotes(core, "vote");
 }
 
-/** A promise that a lease rests on binds this node as a candidate too, whoever tells it to stand. */
+/** Whether a leader's lease may depend on this node. It must not campaign then, even on request. */
 function hasPromised(core: Core): boolean {
   return mayHaveLeases(core) && core.nowMs < core.stickyUntilMs;
 }
@@ -100,7 +100,7 @@ function askForVotes(core: Core, kind: "pre_vote" | "vote"): void {
   }
 }
 
-/** Answers a request for a vote or a pre-vote (paper §5.2, §5.4.1; dissertation §9.6). */
+/** Handles a vote or pre-vote request (paper §5.2, §5.4.1; dissertation §9.6). */
 export function onVoteRequest(core: Core, request: VoteRequest): void {
   if (request.term < core.term || isPremature(core, request)) {
     refuseVote(core, request);
@@ -117,13 +117,13 @@ export function onVoteRequest(core: Core, request: VoteRequest): void {
   decideVote(core, request);
 }
 
-/** A node that knows of no group yet votes for nobody (FAILOVER R34); a pre-vote asks for a new term. */
+/** A node without a configuration grants no vote (docs/failover.md, R34). A pre-vote must be for a new term. */
 function isPremature(core: Core, request: VoteRequest): boolean {
   if (configurationOf(core).members.length === 0) return true;
   return request.kind === "pre_vote" && request.term === core.term;
 }
 
-/** A candidate that a committed configuration no longer has, and whose log does not know it. */
+/** Whether the candidate is missing from the committed configuration, and its log is behind. */
 function isRemoved(core: Core, request: VoteRequest): boolean {
   if (!configurationCommitted(core)) return false;
   const member = memberOf(configurationOf(core), request.from);
@@ -139,17 +139,17 @@ function tellRemoved(core: Core, request: VoteRequest): void {
   });
 }
 
-/** While its leader lives, a voter moves neither its term nor its vote (dissertation §4.2.3). */
+/** Leader stickiness: while its leader is alive, a voter changes neither term nor vote (dissertation §4.2.3). */
 function isBoundToLeader(core: Core, request: VoteRequest): boolean {
   if (request.transfer) return false;
   if (core.role === "leader") return true;
   if (core.nowMs >= core.stickyUntilMs) return false;
   if (mayHaveLeases(core)) return true;
-  // A leader that asks for votes itself does not lead any more.
+  // A leader that requests votes has stepped down.
   return core.leaderId !== 0 && core.leaderId !== request.from;
 }
 
-/** Grants early, before the promise ran out, only on evidence of this node's own. */
+/** Votes before leader stickiness has expired only if this node itself finds the leader's process gone. */
 function considerEarlyVote(core: Core, request: VoteRequest): void {
   const { leaderId } = core;
   const possible = request.early && core.role === "follower" &&
@@ -166,7 +166,7 @@ function considerEarlyVote(core: Core, request: VoteRequest): void {
   core.outbox.probes.push(leaderId);
 }
 
-/** Decides on log and vote alone. */
+/** Grants or refuses the vote, based only on the log and on the vote already cast. */
 export function decideVote(core: Core, request: VoteRequest): void {
   const upToDate = isUpToDate(core.log, request.lastIndex, request.lastTerm);
   if (request.kind === "pre_vote") {
@@ -199,7 +199,7 @@ export function decideVote(core: Core, request: VoteRequest): void {
   });
 }
 
-/** A survivor with a better log than the one who asked stands at once. */
+/** Campaigns at once if the leader is gone. Called when this node's log is more up to date than the candidate's. */
 function hurryIfBetter(core: Core): void {
   const idle = core.role === "follower" && core.gone.has(core.leaderId);
   if (idle) core.electionDeadlineMs = core.nowMs;
@@ -219,7 +219,7 @@ export function onVoteResponse(core: Core, response: VoteResponse): void {
     : "vote_response";
   if (response.kind !== expected) return;
   if (core.role === "pre_candidate") {
-    // A grant speaks of the term to come, a refusal of the voter's own.
+    // A granted pre-vote carries the next term; a refused one carries the voter's current term.
     if (response.granted && response.term !== core.term + 1) return;
     core.votes.set(response.from, response.granted);
     settlePreVotes(core);
@@ -238,7 +238,7 @@ function settlePreVotes(core: Core): void {
     return;
   }
   becomeCandidate(core, false);
-  // Its own vote and those of others go to disk first: a fast election too gives them their time.
+  // All votes must reach disk first, so even a fast election gets the full timeout.
   resetElectionDeadline(core);
   askForVotes(core, "vote");
 }
@@ -253,8 +253,8 @@ export function onOwnVoteDurable(core: Core): void {
 }
 
 /**
- * How an election stands. Who is gone is not waited for: where two survivors of three have voted for
- * themselves, both would else wait a whole timeout for the vote of the dead.
+ * The state of the election. Peers that are gone count as refusals. Otherwise two survivors of three that voted for
+ * themselves would both wait a whole timeout for the dead node's vote.
  */
 function outcomeOf(core: Core): ReturnType<typeof countVotes> {
   const votes = new Map(core.votes);
@@ -268,7 +268,7 @@ function settleVotes(core: Core): void {
   if (outcome === "lost") giveUp(core);
 }
 
-/** Follows again after an election that can't be won, and tries again soon if nobody can lead. */
+/** Becomes a follower after a lost election. A fast election is retried soon. */
 function giveUp(core: Core): void {
   becomeFollower(core, core.term, 0);
   if (!core.fast) return;
@@ -277,8 +277,8 @@ function giveUp(core: Core): void {
 }
 
 /**
- * Lets the next fast election begin after a pause. Where a majority is gone, or only this node can't reach
- * the leader, none can be won: the pauses grow to those of any other election.
+ * Schedules the next fast election. None can be won if a majority is gone, or if only this node cannot reach the
+ * leader, so the delay backs off up to the election timeout.
  */
 function retryWithin(core: Core, pauseMs: number): void {
   const doublings = Math.max(0, core.fastTries - FAST_TRIES_BEFORE_BACKOFF);
@@ -288,8 +288,8 @@ function retryWithin(core: Core, pauseMs: number): void {
 }
 
 /**
- * There is no leader to hear from, since its process is gone or the group is new: members start without waiting for
- * the timeout, one after the other so that the first wins.
+ * Schedules an election before the timeout, because the leader's process is gone or the cluster is new. Members start
+ * one after the other, so that the first wins.
  */
 export function scheduleFastElection(core: Core): void {
   if (mayHaveLeases(core) || !mayCampaign(core)) return;
@@ -298,7 +298,7 @@ export function scheduleFastElection(core: Core): void {
   core.electionDeadlineMs = Math.min(core.electionDeadlineMs, startMs);
 }
 
-/** How many members come before this one: witnesses come last, else the id decides. */
+/** The number of members that campaign before this one: voters before witnesses, then by id. */
 function rankOf(core: Core): number {
   const own = ownMember(core);
   let rank = 0;
@@ -314,7 +314,7 @@ function rankOf(core: Core): number {
   return rank;
 }
 
-/** A voter for whom the leader was probed: its process is gone. */
+/** Handles the held vote requests after a probe found the leader's process gone. */
 export function grantHeldVotes(core: Core): void {
   const held: VoteRequest[] = [...core.heldVotes.values()];
   core.heldVotes.clear();

@@ -17,7 +17,7 @@ import {
 import type { Core, LeaderState } from "./state.ts";
 import type { Entry, EntryKind, Index } from "./types.ts";
 
-/** Appends an entry of the leader's own; a configuration is in force at once (paper §6). */
+/** Appends a new entry on the leader. A configuration takes effect at once (paper §6). */
 export function appendOwn(
   core: Core,
   leader: LeaderState,
@@ -44,9 +44,8 @@ function noteConfiguration(core: Core, entry: Entry): void {
 }
 
 /**
- * Drops entries that contradict the leader's, from `index` on, and the configurations among them.
- * A write of them that is still under way no longer makes anything durable: the same index may be
- * written again before it is answered.
+ * Drops the entries from `index` on, which conflict with the leader's, and their configurations. The same indexes may
+ * be written again, so writes in flight no longer count as making them durable.
  */
 export function truncateFrom(core: Core, index: Index): void {
   invariant(
@@ -60,7 +59,7 @@ export function truncateFrom(core: Core, index: Index): void {
   }
 }
 
-/** Moves the commit index on. */
+/** Advances the commit index. */
 export function advanceCommit(core: Core, index: Index): void {
   invariant(
     index <= lastIndex(core.log),
@@ -78,7 +77,7 @@ export function advanceCommit(core: Core, index: Index): void {
   if (after.index > before.index) settleConfiguration(core, before, after);
 }
 
-/** Notes whether the configuration that is now committed has this node. */
+/** Updates `removedAt` from the newly committed configuration. */
 function settleConfiguration(
   core: Core,
   before: ConfigurationAt,
@@ -90,7 +89,7 @@ function settleConfiguration(
   if (isMember) core.removedAt = 0;
 }
 
-/** Counts what a new leader found in its log beyond the commit index. */
+/** Computes a new leader's uncommitted bytes from its log. */
 export function recountUncommitted(core: Core, leader: LeaderState): void {
   leader.uncommittedBytes = 0;
   for (let at = core.commit + 1; at <= lastIndex(core.log); at++) {

@@ -17,7 +17,7 @@ export function onPropose(core: Core, proposals: readonly Proposal[]): void {
   }
 }
 
-/** Appends what another member forwarded; a refusal goes back. */
+/** Appends proposals that another member forwarded, and reports the refused ones back. */
 export function onForward(core: Core, request: Forward): void {
   noteEager(core, request.from);
   const refused = new Map<Refusal, number[]>();
@@ -39,7 +39,7 @@ export function onForward(core: Core, request: Forward): void {
   }
 }
 
-/** Hands a leader's refusal to whoever proposed. */
+/** Passes the leader's refusal on to the local proposer. */
 export function onForwardRefused(core: Core, message: ForwardRefused): void {
   const { reason, leaderId } = message;
   for (const id of message.ids) {
@@ -71,7 +71,7 @@ function refuse(
   }
 }
 
-/** Sends proposals on in messages of a bounded size. */
+/** Forwards proposals to the leader in messages of bounded size. */
 function forward(core: Core, proposals: readonly Proposal[]): void {
   const { maxAppendBytes } = core.options;
   let batch: Proposal[] = [];

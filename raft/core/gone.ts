@@ -17,7 +17,7 @@ export function onPeerGone(core: Core, peer: NodeId): void {
   grantHeldVotes(core);
 }
 
-/** A peer is there, or nothing proves that it is gone. */
+/** A peer is reachable, or there is no evidence that its process is gone. */
 export function onPeerPresent(core: Core, peer: NodeId): void {
   const wasGone = core.gone.delete(peer);
   const progress = core.leader?.progress.get(peer);

@@ -6,7 +6,7 @@ import { pokeIfStuck } from "./replication.ts";
 import { retrySnapshot } from "./snapshot_send.ts";
 import type { Core, LeaderState } from "./state.ts";
 
-/** Speaks to every member: nobody else shall stand, and reads of the current round are confirmed. */
+/** Sends every member a heartbeat, which prevents elections and confirms the current read round. */
 export function broadcastHeartbeat(core: Core, leader: LeaderState): void {
   for (const progress of leader.progress.values()) {
     const commit = Math.min(core.commit, progress.match);
@@ -21,7 +21,7 @@ export function broadcastHeartbeat(core: Core, leader: LeaderState): void {
   }
 }
 
-/** Takes a member's answer to a heartbeat. */
+/** Handles a member's heartbeat response. */
 export function onHeartbeatResponse(
   core: Core,
   response: HeartbeatResponse,

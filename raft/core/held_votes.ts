@@ -11,7 +11,7 @@ export function refuseVote(core: Core, request: VoteRequest): void {
   });
 }
 
-/** Refuses the requests that wait for a probe of a leader, who turned out to be there. */
+/** Refuses the vote requests that were waiting for a probe of the leader. */
 export function refuseHeldVotes(core: Core): void {
   if (core.heldVotes.size === 0) return;
   for (const request of core.heldVotes.values()) refuseVote(core, request);

@@ -1,67 +1,67 @@
 import { invariant } from "../../base/mod.ts";
 
-/** The bounds and times of a core. Every queue and wait in it is bounded by one of these. */
+/** The limits and timeouts of a core. They bound every queue and every wait in it. */
 export interface CoreOptions {
-  /** How often a leader speaks up. */
+  /** The interval between two heartbeats. */
   readonly heartbeatIntervalMs: number;
   /** T: a follower waits T to 1.3 T for its leader; a leader without a quorum for T steps down. */
   readonly electionTimeoutMs: number;
   /** The largest payload of one entry. */
   readonly maxEntryBytes: number;
-  /** What one append carries, unless a single entry is larger. */
+  /** The maximum size of one append, unless a single entry is larger. */
   readonly maxAppendBytes: number;
-  /** How many entries one append carries. */
+  /** The maximum number of entries in one append. */
   readonly maxAppendEntries: number;
-  /** How many appends a follower may have unanswered. */
+  /** The maximum number of unacknowledged appends per follower. */
   readonly maxInflightMessages: number;
-  /** How many bytes of entries a follower may have unanswered. */
+  /** The maximum size of unacknowledged entries per follower. */
   readonly maxInflightBytes: number;
   /** Beyond this many bytes not yet committed, proposals are refused as busy. */
   readonly maxUncommittedBytes: number;
   /** How many reads may wait for a leader's confirmation. */
   readonly maxPendingReads: number;
-  /** A leader whose oldest write to disk has taken this long gives leadership away. */
+  /** A leader steps down when its oldest disk write has taken this long. */
   readonly diskStallTimeoutMs: number;
   /** A learner this close to the end of the log has caught up. */
   readonly promotionLagEntries: number;
-  /** How much of a snapshot travels in one message. */
+  /** The size of one snapshot chunk. */
   readonly snapshotChunkBytes: number;
-  /** A chunk that is not answered by then is sent again. */
+  /** A chunk is sent again if it is not acknowledged within this time. */
   readonly snapshotRetryMs: number;
-  /** Entries kept behind a snapshot, so that a follower a little behind needs none. */
+  /** Entries kept before a snapshot's index, so that a slightly lagging follower needs no snapshot. */
   readonly trailingEntries: number;
-  /** Entries kept at most for members that are being sent a snapshot. */
+  /** The maximum number of trailing entries while a member receives a snapshot. */
   readonly maxTrailingEntries: number;
 }
 
-/** The part of the lease that is given up for clocks that run at different speeds. */
+/** The fraction by which the lease is shortened to allow for clock drift. */
 export const LEASE_DRIFT_RATIO = 0.1;
 /** An election timeout is drawn from T to this many times T. */
 export const ELECTION_SPREAD_RATIO = 1.3;
 /** A witness waits this many times longer, so that a data member wins where one can. */
 export const WITNESS_DELAY_RATIO = 1.5;
-/** A witness that leads asks a data member to take over this many election timeouts apart. */
+/** The interval between a witness's attempts to transfer leadership to a data member, in election timeouts. */
 export const WITNESS_YIELD_INTERVAL_RATIO = 10;
-/** How long news of a commit waits for an append that carries it along. */
+/** How long a new commit index waits for an append to carry it. */
 export const COMMIT_NEWS_DELAY_MS = 2;
-/** While an append is unanswered, further entries gather for as long as this, for the next one. */
+/** While an append is unacknowledged, new entries are batched for up to this long. */
 export const GATHER_MS = 1;
-/** As many entries go out without gathering. */
+/** A batch of this many entries is sent without delay. */
 export const GATHER_ENTRIES = 256;
-/** So many bytes of them as well. */
+/** A batch of this size is sent without delay. */
 export const GATHER_BYTES = 64 << 10;
-/** For how long after its last request a member is told of commits at once, in election timeouts. */
+/** How long after its last request a member is notified of commits at once, in election timeouts. */
 export const EAGER_RATIO = 1;
-/** When a leader's process is gone, survivors start this far apart. */
+/** When the leader's process is gone, the survivors campaign this far apart. */
 export const FAST_ELECTION_STEP_MS = 20;
-/** A fast election that failed is tried again after a random time of at least this. */
+/** The minimum random delay before a failed fast election is retried. */
 export const FAST_RETRY_MIN_MS = 10;
-/** A fast election that failed is tried again after a random time of at most this. */
+/** The maximum random delay before a failed fast election is retried. */
 export const FAST_RETRY_MAX_MS = 50;
-/** After so many fast elections in a row each pause is twice the one before, up to the election timeout. */
+/** After this many fast elections in a row the delay doubles each time, up to the election timeout. */
 export const FAST_TRIES_BEFORE_BACKOFF = 5;
 
-/** The defaults, which DESIGN's numbers were measured with. */
+/** The default options. */
 export const DEFAULT_CORE_OPTIONS: CoreOptions = {
   heartbeatIntervalMs: 100,
   electionTimeoutMs: 1000,
@@ -81,7 +81,7 @@ export const DEFAULT_CORE_OPTIONS: CoreOptions = {
 };
 
 /**
- * Asserts that bounds fit together.
+ * Asserts that the options are consistent.
  *
  * @param options The options to check.
  */

@@ -1,7 +1,7 @@
 import { invariant, present } from "../../base/mod.ts";
 import type { Entry, EntryKind, Index, Term } from "./types.ts";
 
-/** What an entry costs in accounts beside its data. */
+/** The overhead per entry that size limits count in addition to its data. */
 export const ENTRY_OVERHEAD_BYTES = 32;
 
 /** The log as the core sees it: in memory from its base on, durable up to `stableIndex`. */
@@ -10,15 +10,15 @@ export interface Log {
   baseIndex: Index;
   baseTerm: Term;
   readonly entries: Entry[];
-  /** Up to here entries were handed out to be written. */
+  /** The last index that was handed to the driver for writing. */
   savedIndex: Index;
-  /** Up to here entries are durable. */
+  /** The last durable index. */
   stableIndex: Index;
   /** The size of all entries, as {@linkcode sizeOf} counts. */
   sizeBytes: number;
 }
 
-/** Makes a log of what a store held: all of it is durable. */
+/** Creates a log from stored entries, which are all durable. */
 export function createLog(
   baseIndex: Index,
   baseTerm: Term,
@@ -43,7 +43,7 @@ export function createLog(
   };
 }
 
-/** What an entry counts for in every limit by size. */
+/** The size of an entry as all size limits count it. */
 export function sizeOf(entry: Entry): number {
   return entry.data.length + ENTRY_OVERHEAD_BYTES;
 }
@@ -59,7 +59,7 @@ export function lastTerm(log: Log): Term {
   return last ? last.term : log.baseTerm;
 }
 
-/** The term of the entry at `index`, or null where the log does not reach. */
+/** The term of the entry at `index`, or null if that is outside the log. */
 export function termAt(log: Log, index: Index): Term | null {
   if (index === log.baseIndex) return log.baseTerm;
   const entry = log.entries[index - log.baseIndex - 1];
@@ -96,7 +96,7 @@ export function slice(
   return log.entries.slice(start, end);
 }
 
-/** Appends an entry of the leader's own. */
+/** Creates an entry at the next index and appends it. */
 export function appendNew(
   log: Log,
   term: Term,
@@ -130,7 +130,7 @@ export function truncate(log: Log, index: Index): void {
   log.stableIndex = Math.min(log.stableIndex, index - 1);
 }
 
-/** Lets go of the entries up to and including `index`. */
+/** Discards the entries up to and including `index`. */
 export function compact(log: Log, index: Index): void {
   if (index <= log.baseIndex) return;
   invariant(
@@ -144,7 +144,7 @@ export function compact(log: Log, index: Index): void {
   log.baseIndex = index;
 }
 
-/** Starts the log anew after an installed snapshot. */
+/** Empties the log and sets its base to an installed snapshot. */
 export function reset(log: Log, index: Index, term: Term): void {
   log.entries.length = 0;
   log.sizeBytes = 0;

@@ -56,8 +56,8 @@ function decideChange(
 }
 
 /**
- * One change at a time, and none before the leader has committed an entry of its own term: else two
- * leaders could each have a change under way over majorities that do not meet.
+ * Why no change may start now, or null. Only one change runs at a time, and none before the leader has committed an
+ * entry of its term. Otherwise two leaders could commit different changes with disjoint majorities.
  */
 function obstacleToChange(
   core: Core,
@@ -82,7 +82,7 @@ function hasActiveMajority(
   return active.length >= majority(voters.length);
 }
 
-/** Whether a member answers and lacks a few entries at most. */
+/** Whether a member is active and lags by at most `promotionLagEntries`. */
 export function hasCaughtUp(
   core: Core,
   progress: Progress | undefined,
@@ -92,7 +92,7 @@ export function hasCaughtUp(
     lastIndex(core.log) - progress.match <= core.options.promotionLagEntries;
 }
 
-/** Makes a voter of a learner that asked for it and has caught up. */
+/** Promotes a learner that has `promoteTo` set and has caught up. */
 export function maybePromote(
   core: Core,
   leader: LeaderState,
@@ -117,12 +117,12 @@ function appendChange(
   const data = encodeConfiguration(next);
   const { index } = appendOwn(core, leader, "configuration", data);
   if (change.kind === "add") {
-    // Begun at the log's end: the member's first answer says how far back to go.
+    // Start at the end of the log: the member's first response says how far to go back.
     const progress = createProgress(change.id, index, core.nowMs);
     leader.progress.set(change.id, progress);
   }
   if (change.kind === "remove") leader.progress.delete(change.id);
-  // With fewer voters, what they hold may be a majority already.
+  // With fewer voters, pending entries may have a majority already.
   maybeCommit(core);
   return index;
 }

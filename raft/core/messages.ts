@@ -8,12 +8,12 @@ import type {
   Term,
 } from "./types.ts";
 
-/** What every message carries: who speaks to whom, and in which term. */
+/** The fields of every message: sender, receiver and term. */
 export interface Envelope {
   readonly from: NodeId;
   readonly fromIncarnation: Incarnation;
   readonly to: NodeId;
-  /** 0 where the sender does not know it (answers to a stranger). */
+  /** 0 if the sender does not know the receiver's incarnation. */
   readonly toIncarnation: Incarnation;
   /** The sender's term; in a pre-vote the term it would start. */
   readonly term: Term;
@@ -47,23 +47,23 @@ export interface AppendRequest extends Envelope {
   readonly commit: Index;
 }
 
-/** Answers an {@linkcode AppendRequest}, once what it speaks of is durable. */
+/** Answers an {@linkcode AppendRequest}. A success is sent only after the entries are durable. */
 export interface AppendResponse extends Envelope {
   readonly kind: "append_response";
   readonly ok: boolean;
   /** With `ok` the last index known to match; else the `prevIndex` that did not. */
   readonly index: Index;
-  /** Without `ok`: where the leader should look next, by term. */
+  /** Without `ok`: the hint for the leader's backtracking by term. */
   readonly hintIndex: Index;
   readonly hintTerm: Term;
 }
 
-/** Keeps followers quiet, tells the commit index, and confirms leadership for reads. */
+/** Prevents elections, carries the commit index, and confirms leadership for reads. */
 export interface Heartbeat extends Envelope {
   readonly kind: "heartbeat";
-  /** Never beyond what the receiver is known to hold. */
+  /** Never above the receiver's match index. */
   readonly commit: Index;
-  /** The read round that an answer confirms; 0 asks for no answer. */
+  /** The read round that the response confirms; 0 requests no response. */
   readonly round: number;
   /** The leader's clock when it sent this; echoed for the lease. */
   readonly sentAtMs: number;
@@ -76,7 +76,7 @@ export interface HeartbeatResponse extends Envelope {
   readonly sentAtMs: number;
 }
 
-/** Carries a piece of a snapshot to a member whose entries are gone from the leader's log (paper §7). */
+/** Carries a snapshot chunk to a member that needs entries which the leader has compacted (paper §7). */
 export interface SnapshotChunk extends Envelope {
   readonly kind: "snapshot_chunk";
   readonly snapshot: SnapshotMeta;
@@ -84,7 +84,7 @@ export interface SnapshotChunk extends Envelope {
   readonly data: Uint8Array;
 }
 
-/** Answers a {@linkcode SnapshotChunk}: how far the receiver has it. */
+/** Answers a {@linkcode SnapshotChunk} with the receiver's progress. */
 export interface SnapshotResponse extends Envelope {
   readonly kind: "snapshot_response";
   readonly index: Index;
@@ -106,7 +106,7 @@ export interface TransferRequest extends Envelope {
 
 /** One proposal on its way to the leader. */
 export interface Proposal {
-  /** The proposer's own number for it, so that a refusal finds its waiter. */
+  /** Chosen by the proposer, to match a refusal to the proposal. */
   readonly id: number;
   readonly kind: Exclude<EntryKind, "noop" | "configuration">;
   readonly data: Uint8Array;
@@ -142,7 +142,7 @@ export interface ReadIndexResponse extends Envelope {
   readonly index: Index;
 }
 
-/** Everything that nodes say to each other. */
+/** Any message between two nodes. */
 export type Message =
   | VoteRequest
   | VoteResponse
@@ -159,7 +159,7 @@ export type Message =
   | ReadIndexRequest
   | ReadIndexResponse;
 
-/** A message before its envelope is put on. */
+/** A message without its envelope. */
 export type MessageBody<M extends Message = Message> = M extends Message
   ? Omit<M, keyof Envelope>
   : never;

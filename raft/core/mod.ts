@@ -1,6 +1,6 @@
 /**
- * The pure core of Raft: messages, time and observations go in by `step`, effects come out by
- * `drain`. No clock, no disk, no promise; all that is in the ports.
+ * The pure Raft core. `step` takes messages, time and observations; `drain` returns the effects. It has no clock,
+ * disk or promises: those are behind the ports.
  *
  * @module
  */

@@ -3,14 +3,14 @@ import type { Envelope, Message, MessageBody } from "./messages.ts";
 import { configurationOf, type Core } from "./state.ts";
 import type { Incarnation, NodeId, Term } from "./types.ts";
 
-/** Sends what depends on nothing that is not yet durable. */
+/** Sends a message that need not wait for a disk write. */
 export function send(core: Core, to: NodeId, body: MessageBody): void {
   core.outbox.messages.push(
     seal(core, to, incarnationOf(core, to), core.term, body),
   );
 }
 
-/** Sends once everything that this node knows now is durable. */
+/** Sends a message once this node's current state is durable. */
 export function sendWhenDurable(
   core: Core,
   to: NodeId,
@@ -21,10 +21,10 @@ export function sendWhenDurable(
   );
 }
 
-/** Who asked: an answer goes to that very incarnation, which the own configuration may not know yet. */
+/** The sender of a request. The reply goes to this incarnation, which the local configuration may not have yet. */
 export type Asker = Pick<Envelope, "from" | "fromIncarnation">;
 
-/** Answers under a term of the caller's choice; pre-votes speak of a term to come. */
+/** Replies with the given term, because a pre-vote refers to a future term. */
 export function answer(
   core: Core,
   asker: Asker,
@@ -36,7 +36,7 @@ export function answer(
   );
 }
 
-/** Answers once everything that this node knows now is durable: grants and acknowledgements. */
+/** Replies once this node's current state is durable. Used for granted votes and acknowledgements. */
 export function answerWhenDurable(
   core: Core,
   asker: Asker,
@@ -47,7 +47,7 @@ export function answerWhenDurable(
   );
 }
 
-/** Sends under another term than the node's own. */
+/** Sends a message with a term other than the node's current one. */
 export function sendInTerm(
   core: Core,
   to: NodeId,
@@ -59,7 +59,7 @@ export function sendInTerm(
   );
 }
 
-/** A leader that was wiped and added again is not whom an older configuration means. */
+/** The receiver's incarnation. If the leader was wiped and added again, the local configuration may be stale. */
 function incarnationOf(core: Core, to: NodeId): Incarnation {
   if (to === core.leaderId && to !== core.id) return core.leaderIncarnation;
   return memberOf(configurationOf(core), to)?.incarnation ?? 0;

@@ -4,7 +4,7 @@ import type { Index, NodeId, SnapshotMeta } from "./types.ts";
 export type ProgressState =
   /** Looks for the last matching entry: one append at a time. */
   | { readonly kind: "probe"; sent: boolean }
-  /** Streams: appends are sent before earlier ones are answered. */
+  /** Pipelines: appends are sent before earlier ones are acknowledged. */
   | { readonly kind: "replicate" }
   /** Sends a snapshot; `waiting` while a chunk is on its way, `isUnreadable` once one could not be read. */
   | {
@@ -16,41 +16,41 @@ export type ProgressState =
     sentAtMs: number;
   };
 
-/** An append that was not answered yet. */
+/** An unacknowledged append. */
 export interface Inflight {
   readonly lastIndex: Index;
   readonly bytes: number;
 }
 
-/** What a leader knows of another member. */
+/** The leader's replication state for one member. */
 export interface Progress {
   readonly id: NodeId;
-  /** The highest index known to be durable there. */
+  /** The highest index known to be durable on the member. */
   match: Index;
   /** The next index to send. */
   next: Index;
   state: ProgressState;
-  /** The commit index that it was told. */
+  /** The highest commit index sent to the member. */
   sentCommit: Index;
-  /** Until when it is told of commits at once: it forwards proposals or reads. */
+  /** Until when the member is notified of commits at once, because it forwards proposals or reads. */
   eagerUntilMs: number;
-  /** Until when entries gather for the next append; Infinity when none do. */
+  /** Until when entries are batched for the next append; Infinity if none are waiting. */
   gatherDueMs: number;
-  /** When it last answered in this term. */
+  /** When the member last responded in this term. */
   lastContactMs: number;
-  /** The highest read round that it answered. */
+  /** The highest read round that the member acknowledged. */
   ackedRound: number;
-  /** The leader's clock when the heartbeat left that it answered last. */
+  /** When the last acknowledged heartbeat was sent, by the leader's clock. */
   leaseFromMs: number;
-  /** When it was last asked whether an append got lost. */
+  /** When the member was last probed for a lost append. */
   pokedAtMs: number;
-  /** Its process is gone, as far as the transport knows. */
+  /** Whether the transport reports the member's process as gone. */
   gone: boolean;
   readonly inflight: Inflight[];
   inflightBytes: number;
 }
 
-/** What a new leader assumes of a member (paper, figure 2). */
+/** Creates a new leader's initial state for a member (paper, figure 2). */
 export function createProgress(
   id: NodeId,
   next: Index,
@@ -74,21 +74,21 @@ export function createProgress(
   };
 }
 
-/** Goes back to one append at a time, from what is known to match. */
+/** Goes back to one append at a time, starting after the match index. */
 export function becomeProbe(progress: Progress): void {
   progress.next = progress.match + 1;
   progress.state = { kind: "probe", sent: false };
   clearInflight(progress);
 }
 
-/** Streams from the first entry that is not known to be there. */
+/** Starts pipelining after the match index. */
 export function becomeReplicate(progress: Progress): void {
   progress.next = progress.match + 1;
   progress.state = { kind: "replicate" };
   clearInflight(progress);
 }
 
-/** Waits until a snapshot is installed there. */
+/** Suspends appends until the member has installed a snapshot. */
 export function becomeSnapshot(
   progress: Progress,
   snapshot: SnapshotMeta,
@@ -104,7 +104,7 @@ export function becomeSnapshot(
   clearInflight(progress);
 }
 
-/** Notes an append that was sent. */
+/** Records a sent append. */
 export function addInflight(
   progress: Progress,
   lastIndex: Index,
@@ -114,7 +114,7 @@ export function addInflight(
   progress.inflightBytes += bytes;
 }
 
-/** Notes that everything up to `index` arrived; returns whether that was news. */
+/** Records that the member has all entries up to `index`. Returns whether the match index advanced. */
 export function acknowledge(progress: Progress, index: Index): boolean {
   let answered = 0;
   for (const sent of progress.inflight) {
@@ -129,16 +129,16 @@ export function acknowledge(progress: Progress, index: Index): boolean {
   return true;
 }
 
-/** Makes room for one append more, so that a lost answer can't stop the stream for ever. */
+/** Frees one in-flight slot, so that a lost response cannot stall replication forever. */
 export function freeOneInflight(progress: Progress): void {
   const first = progress.inflight.shift();
   if (first) progress.inflightBytes -= first.bytes;
 }
 
 /**
- * Notes that the append after `rejected` did not match; the next one follows `hint`.
+ * Records that the append after `rejected` did not match; the next append starts after `hint`.
  *
- * @returns False when the rejection is of an earlier time and says nothing new.
+ * @returns False if the rejection is stale.
  */
 export function reject(
   progress: Progress,

@@ -2,7 +2,7 @@
  * How many of `voters` make a majority.
  *
  * @param voters The number of members that vote.
- * @returns The smallest number of which two sets always share a member.
+ * @returns The smallest size at which any two sets of voters overlap.
  */
 export function majority(voters: number): number {
   return Math.floor(voters / 2) + 1;
@@ -20,14 +20,14 @@ export function majorityValue(values: number[]): number {
   return ascending[values.length - majority(values.length)] ?? -Infinity;
 }
 
-/** What the votes cast so far mean. */
+/** The state of an election, given the votes so far. */
 export type VoteOutcome = "won" | "lost" | "pending";
 
 /**
  * Counts votes.
  *
- * @param voters Who may vote.
- * @param votes The votes cast; those of others do not count.
+ * @param voters The ids of the voting members.
+ * @param votes The votes cast; those of non-voters are ignored.
  * @returns Whether a majority granted, can no longer grant, or is still open.
  */
 export function countVotes(

@@ -16,7 +16,7 @@ import {
 } from "./state.ts";
 import type { Index } from "./types.ts";
 
-/** Takes a read of this node's own. */
+/** Handles a local read request. */
 export function onRead(core: Core, requestId: number): void {
   const read: PendingRead = { requestId, from: 0 };
   if (core.leader) {
@@ -30,7 +30,7 @@ export function onRead(core: Core, requestId: number): void {
   send(core, core.leaderId, { kind: "read_index", requestId });
 }
 
-/** Takes a follower's read (dissertation §6.4). */
+/** Handles a follower's ReadIndex request (dissertation §6.4). */
 export function onReadIndex(core: Core, request: ReadIndexRequest): void {
   const read = { requestId: request.requestId, from: request.from };
   noteEager(core, request.from);
@@ -38,7 +38,7 @@ export function onReadIndex(core: Core, request: ReadIndexRequest): void {
   else refuseRead(core, read, "no_leader");
 }
 
-/** Takes the leader's answer; whatever its term, a majority confirmed it after the read began. */
+/** Handles a ReadIndex response. Its term is irrelevant: a majority confirmed it after the read began. */
 export function onReadIndexResponse(
   core: Core,
   response: ReadIndexResponse,
@@ -64,14 +64,14 @@ function takeRead(core: Core, leader: LeaderState, read: PendingRead): void {
 }
 
 /**
- * Whether reads need no confirmation now: a majority promised lately to elect nobody else, nobody was
- * asked to break that promise, and no configuration that may still come allows it.
+ * Whether the leader may serve reads from its lease: a majority recently promised to elect no other node, no transfer
+ * overrides that promise, and no pending configuration can turn leases off.
  */
 export function leaseHolds(core: Core, leader: LeaderState): boolean {
   if (!configurationOf(core).leaseReads || leader.leaseRevoked) return false;
   if (leader.transfer || !configurationCommitted(core)) return false;
   if (core.commit < leader.termStartIndex) return false;
-  // A member that might not find this configuration after a restart would forget its promise then.
+  // A member that has not persisted this configuration would forget its promise after a restart.
   const { index } = latestConfiguration(core.configurations);
   const promisedFrom = ({ match, leaseFromMs }: Progress): number =>
     match >= index ? leaseFromMs : -Infinity;
@@ -82,7 +82,7 @@ export function leaseHolds(core: Core, leader: LeaderState): boolean {
   return core.nowMs < sinceMs + leaseMs;
 }
 
-/** One value for each voter: `own` for this node, `of` its progress for the others. */
+/** One value per voter: `own` for this node, `of(progress)` for the others. */
 export function perVoter(
   core: Core,
   leader: LeaderState,
@@ -100,10 +100,10 @@ export function perVoter(
 }
 
 /**
- * Puts the reads that wait on a round of heartbeats, one round at a time so that reads gather. A
- * leader knows what is committed only once it committed an entry of its own term.
+ * Assigns the queued reads to a new heartbeat round. One round runs at a time, which batches reads. The leader knows
+ * the commit index only after it has committed an entry of its own term.
  *
- * @returns Whether a round begins, so heartbeats must go out.
+ * @returns Whether a round started; the caller must then send heartbeats.
  */
 export function beginReadRound(core: Core, leader: LeaderState): boolean {
   if (leader.queuedReads.length === 0) return false;
@@ -122,7 +122,7 @@ export function beginReadRound(core: Core, leader: LeaderState): boolean {
   return true;
 }
 
-/** Answers the reads whose round a majority has answered. */
+/** Answers the reads of every round that a majority has acknowledged. */
 export function confirmReads(core: Core, leader: LeaderState): void {
   if (leader.readRounds.length === 0) return;
   const confirmed = majorityValue(

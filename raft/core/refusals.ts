@@ -2,7 +2,7 @@ import type { ReadRefusal } from "./effects.ts";
 import { send } from "./outbox.ts";
 import type { Core, LeaderState, PendingRead } from "./state.ts";
 
-/** Refuses one read, wherever it came from. */
+/** Refuses a local or a forwarded read. */
 export function refuseRead(
   core: Core,
   read: PendingRead,

@@ -31,7 +31,7 @@ import { beginSnapshot } from "./snapshot_send.ts";
 import { continueTransfer } from "./transfer.ts";
 import type { Entry, NodeId } from "./types.ts";
 
-/** Sends every member what it lacks, as far as its window allows (paper §5.3). */
+/** Sends every member its missing entries, as far as its in-flight window allows (paper §5.3). */
 export function replicate(core: Core, leader: LeaderState): void {
   const isDue = core.nowMs >= leader.newsDueMs;
   if (isDue) leader.newsDueMs = Infinity;
@@ -65,8 +65,8 @@ function replicateTo(core: Core, progress: Progress): void {
 }
 
 /**
- * Lets entries gather while an append is unanswered, a moment at most: each message costs sender and
- * receiver more than the entries in it.
+ * Whether to delay a small append briefly while another is unacknowledged. A message costs sender and receiver more
+ * than the entries in it.
  */
 function isGathering(core: Core, progress: Progress): boolean {
   const { log } = core;
@@ -128,8 +128,8 @@ function termOf(log: Log, index: number): number {
 }
 
 /**
- * Tells a member of commits: at once if somebody there waits for a result, else soon, for the next
- * append may carry the news along.
+ * Sends a member the new commit index: at once if it waits for a result, otherwise after a short delay in which an
+ * append may carry the index.
  */
 function tellCommit(
   core: Core,
@@ -150,7 +150,7 @@ function tellCommit(
   send(core, progress.id, { kind: "heartbeat", commit, round: 0, sentAtMs: 0 });
 }
 
-/** Takes a follower's answer to an append (paper §5.3). */
+/** Handles a follower's AppendEntries response (paper §5.3). */
 export function onAppendResponse(core: Core, response: AppendResponse): void {
   const { leader } = core;
   const progress = leader?.progress.get(response.from);
@@ -183,7 +183,7 @@ function onRejected(
   reject(progress, response.index, hint);
 }
 
-/** Streams again once the probe was answered, or the snapshot turned out not to be needed any more. */
+/** Resumes pipelining after a successful probe, or when the member no longer needs the snapshot. */
 function leaveProbe(progress: Progress): void {
   const { state } = progress;
   if (state.kind === "probe") becomeReplicate(progress);
@@ -193,11 +193,11 @@ function leaveProbe(progress: Progress): void {
 }
 
 /**
- * Sends an append without entries to a member whose answers stopped coming: if an earlier one was
- * lost, this one does not match, and the member is probed anew.
+ * Sends an empty append to a member that stopped acknowledging. If an earlier append was lost, the member rejects
+ * this one and goes back to the probe state.
  */
 export function pokeIfStuck(core: Core, progress: Progress): void {
-  // Reads make heartbeats as frequent as messages; a poke may carry a whole append.
+  // Rate limit: reads can make heartbeats very frequent, and a probe may carry a full append.
   if (core.nowMs - progress.pokedAtMs < core.options.heartbeatIntervalMs) {
     return;
   }
@@ -208,14 +208,14 @@ export function pokeIfStuck(core: Core, progress: Progress): void {
     return;
   }
   if (state.kind !== "replicate" || progress.match >= progress.next - 1) return;
-  // What comes before `next` was compacted in the same turn: a snapshot is about to be sent.
+  // The entry before `next` was just compacted, so a snapshot is about to be sent.
   if (progress.next <= core.log.baseIndex) return;
   progress.pokedAtMs = core.nowMs;
   if (!hasRoom(core, progress)) freeOneInflight(progress);
   sendAppend(core, progress, []);
 }
 
-/** Notes that a member waits for results, so that it hears of commits at once. */
+/** Records that a member waits for results, so that it is notified of commits at once. */
 export function noteEager(core: Core, id: NodeId): void {
   const progress = core.leader?.progress.get(id);
   if (!progress) return;

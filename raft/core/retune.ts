@@ -2,8 +2,7 @@ import { assertCoreOptions, type CoreOptions } from "./limits.ts";
 import { type Core, resetElectionDeadline } from "./state.ts";
 
 /**
- * Goes on with other bounds and times. Shorter times count at once; what was promised by the former ones
- * stays promised.
+ * Replaces the options. Shorter timeouts apply at once; promises made to the leader keep their old expiry.
  */
 export function retune(core: Core, options: CoreOptions): void {
   assertCoreOptions(options);

@@ -13,8 +13,7 @@ import {
 import type { NodeId, Term } from "./types.ts";
 
 /**
- * Follows: enters `term` when it is new, and `leaderId` when one is known (paper §5.1). The vote
- * stays within its term.
+ * Becomes a follower of `leaderId` (0 if unknown) in `term` (paper §5.1). Only a new term clears the vote.
  */
 export function becomeFollower(
   core: Core,
@@ -38,11 +37,11 @@ export function becomeFollower(
   refuseHeldVotes(core);
 }
 
-/** Asks around whether an election could be won, without touching the term (dissertation §9.6). */
+/** Becomes a pre-candidate, which leaves the term unchanged (dissertation §9.6). */
 export function becomePreCandidate(core: Core): void {
   invariant(core.role !== "leader", "a leader can't ask for pre-votes");
   core.role = "pre_candidate";
-  // Kept, the old leader's name would make this node refuse the others' pre-votes for ever.
+  // With the old leader's id, this node would refuse the others' pre-votes forever.
   core.leaderId = 0;
   core.transferElection = false;
   core.votes.clear();
@@ -60,7 +59,7 @@ export function becomeCandidate(core: Core, transfer: boolean): void {
   core.votes.clear();
 }
 
-/** Leads: opens the term with an entry, which commits all that came before it (paper §5.4.2, §8). */
+/** Becomes the leader and appends a no-op entry, whose commit also commits all earlier ones (paper §5.4.2, §8). */
 export function becomeLeader(core: Core): void {
   invariant(core.role === "candidate", `a ${core.role} can't become leader`);
   core.role = "leader";

@@ -8,7 +8,7 @@ import { answer, answerWhenDurable, type Asker } from "./outbox.ts";
 import type { Core, Receiving } from "./state.ts";
 import type { Index, SnapshotMeta } from "./types.ts";
 
-/** Takes a piece of a snapshot from the leader (paper §7). */
+/** Handles a snapshot chunk from the leader (paper §7). */
 export function onSnapshotChunk(core: Core, chunk: SnapshotChunk): void {
   const { snapshot, offset, data } = chunk;
   if (core.receiving?.stage === "installing") return;
@@ -39,14 +39,14 @@ export function onSnapshotChunk(core: Core, chunk: SnapshotChunk): void {
   core.outbox.snapshots.push({ kind: "write_chunk", snapshot, offset, data });
 }
 
-/** The bytes of a snapshot may differ from sender to sender, so a new one begins anew. */
+/** Whether the chunk belongs to the current transfer. Two senders' snapshots may differ in their bytes. */
 function continues(receiving: Receiving | null, chunk: SnapshotChunk): boolean {
   return receiving !== null && receiving.from === chunk.from &&
     receiving.term === chunk.term &&
     receiving.snapshot.index === chunk.snapshot.index;
 }
 
-/** Drops a snapshot that is on its way in; what is being installed stays. */
+/** Discards a partly received snapshot, unless it is being installed. */
 function discardReceiving(core: Core): void {
   const { receiving } = core;
   if (!receiving || receiving.stage === "installing") return;
@@ -55,14 +55,14 @@ function discardReceiving(core: Core): void {
   core.outbox.snapshots.push({ kind: "discard", index });
 }
 
-/** Asks for the next piece, or has the whole installed. */
+/** Requests the next chunk, or starts the installation after the last one. */
 export function onChunkWritten(
   core: Core,
   input: Extract<Input, { kind: "chunk_written" }>,
 ): void {
   const { receiving } = core;
   if (!receiving || receiving.snapshot.index !== input.index) return;
-  // Another offset: that piece belonged to what the last leader sent of a snapshot at this index.
+  // With another offset, the chunk belongs to a former leader's snapshot at the same index.
   if (receiving.stage !== "writing" || receiving.offset !== input.nextOffset) {
     return;
   }
@@ -82,7 +82,7 @@ export function onChunkWritten(
   core.outbox.snapshots.push({ kind: "install", snapshot, keepLog });
 }
 
-/** Begins anew with the sender's next attempt. */
+/** Abandons the transfer. The sender's next attempt restarts it. */
 export function onChunkFailed(core: Core, index: Index): void {
   const { receiving } = core;
   const failed = receiving?.stage === "writing" &&
@@ -90,7 +90,7 @@ export function onChunkFailed(core: Core, index: Index): void {
   if (failed) core.receiving = null;
 }
 
-/** Goes on from an installed snapshot: it is durable and the machine has its state. */
+/** Updates the core after a received snapshot is durable and the state machine is restored. */
 export function onInstalled(core: Core, snapshot: SnapshotMeta): void {
   const { receiving, log } = core;
   core.receiving = null;
@@ -123,7 +123,7 @@ function respond(
 ): void {
   const kind = "snapshot_response";
   const body = { kind, index, nextOffset, done } as const;
-  // "Done" speaks of entries too, and those may still be on their way to disk.
+  // `done` also acknowledges entries, which may not be durable yet.
   if (done) answerWhenDurable(core, asker, body);
   else answer(core, asker, core.term, body);
 }

@@ -26,13 +26,13 @@ export function beginSnapshot(core: Core, progress: Progress): void {
   requestChunk(core, progress);
 }
 
-/** Has the next piece read from disk. */
+/** Asks the driver to read the next chunk from disk. */
 function requestChunk(core: Core, progress: Progress): void {
   const { state } = progress;
   if (state.kind !== "snapshot") return;
   const { snapshot, offset } = state;
   if (snapshot.index < core.log.baseIndex) {
-    // The entries after it are gone: only a newer snapshot leads anywhere.
+    // The entries after this snapshot are compacted, so the member needs a newer snapshot.
     becomeProbe(progress);
     return;
   }
@@ -46,7 +46,7 @@ function requestChunk(core: Core, progress: Progress): void {
   });
 }
 
-/** Sends a piece that was read. */
+/** Sends a chunk that the driver has read. */
 export function onChunkRead(
   core: Core,
   input: Extract<Input, { kind: "chunk_read" }>,
@@ -62,7 +62,7 @@ export function onChunkRead(
   if (data === null) {
     state.isUnreadable = true;
     state.sentAtMs = core.nowMs;
-    // A newer snapshot takes the place of the damaged one, and a quiet group has nothing to be newer by.
+    // The damaged snapshot must be replaced by one with a higher index. An idle cluster needs an entry for that.
     if (lastIndex(core.log) === snapshot.index) {
       appendOwn(core, leader, "noop", new Uint8Array());
     }
@@ -71,7 +71,7 @@ export function onChunkRead(
   send(core, progress.id, { kind: "snapshot_chunk", snapshot, offset, data });
 }
 
-/** Goes on with the piece that the receiver wants next. */
+/** Continues with the chunk that the receiver requests. */
 export function onSnapshotResponse(
   core: Core,
   response: SnapshotResponse,
@@ -89,13 +89,13 @@ export function onSnapshotResponse(
     continueTransfer(core, leader, progress);
     return;
   }
-  // An answer that was repeated on its way asks for nothing new.
+  // Ignore a duplicate response.
   if (state.waiting && response.nextOffset === state.offset) return;
   state.offset = response.nextOffset;
   requestChunk(core, progress);
 }
 
-/** Sends a piece again whose answer does not come, and begins anew where one could not be read. */
+/** Resends an unacknowledged chunk, or restarts the transfer if a chunk could not be read. */
 export function retrySnapshot(core: Core, progress: Progress): void {
   const { state } = progress;
   if (state.kind !== "snapshot") return;

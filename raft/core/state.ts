@@ -38,7 +38,7 @@ import type {
   Term,
 } from "./types.ts";
 
-/** A read that waits for confirmation; `from` 0 is this node's own. */
+/** A read that waits for confirmation; `from` is 0 for a local read. */
 export interface PendingRead {
   readonly requestId: number;
   readonly from: NodeId;
@@ -52,65 +52,65 @@ export interface ReadRound {
   readonly reads: readonly PendingRead[];
 }
 
-/** A transfer of leadership under way. */
+/** A leadership transfer in progress. */
 export interface Transfer {
   readonly target: NodeId;
   readonly deadlineMs: number;
   sent: boolean;
 }
 
-/** What only a leader has. */
+/** The state that only a leader has. */
 export interface LeaderState {
   readonly progress: Map<NodeId, Progress>;
-  /** The index of the entry that opened the term; nothing older commits by counting. */
+  /** The index of the term's first entry. Older entries are never committed by counting replicas. */
   readonly termStartIndex: Index;
   heartbeatDueMs: number;
-  /** When members that were not told of a commit are told; Infinity when all were. */
+  /** When the delayed commit notifications are due; Infinity if there are none. */
   newsDueMs: number;
-  /** When there is something to do at the latest, if nothing happens before. */
+  /** When the next heartbeat or quorum check is due. */
   dueMs: number;
   /** The last round that was sent out. */
   round: number;
-  /** Reads that no round carries yet. */
+  /** Reads not yet assigned to a round. */
   readonly queuedReads: PendingRead[];
-  /** Rounds whose answers are awaited, oldest first. */
+  /** Unconfirmed rounds, oldest first. */
   readonly readRounds: ReadRound[];
   transfer: Transfer | null;
-  /** When a leader that is a witness tries next to hand leadership over. */
+  /** When a leading witness next tries to transfer leadership. */
   yieldDueMs: number;
-  /** Set for the rest of the term once somebody may win in spite of the lease. */
+  /** Set for the rest of the term once another node may win an election despite the lease. */
   leaseRevoked: boolean;
   /** The size of the entries that are not committed yet. */
   uncommittedBytes: number;
 }
 
-/** A snapshot on its way in. */
+/** A snapshot that is being received. */
 export interface Receiving {
   readonly snapshot: SnapshotMeta;
   readonly from: NodeId;
   readonly fromIncarnation: Incarnation;
   readonly term: Term;
-  /** The next byte wanted, once the piece under way is written. */
+  /** The next offset to request once the current chunk is written. */
   offset: number;
-  /** A piece is being written, or the whole is being installed. */
+  /** Whether a chunk is being written or the snapshot is being installed. */
   stage: "idle" | "writing" | "installing";
 }
 
-/** A batch on its way to disk. */
+/** A batch that is being written to disk. */
 export interface InflightPersist {
   readonly seq: number;
-  /** How far the log is durable once it is written; lowered when entries of it are truncated. */
+  /** The last durable index once the batch is written; lowered when its entries are truncated. */
   lastIndex: Index;
   readonly hardState: HardState | null;
   readonly startedAtMs: number;
-  /** What may be said once it is durable. */
+  /** Messages to send once the batch is durable. */
   readonly messages: Message[];
 }
 
-/** What steps have produced and nobody has taken yet. */
+/** The effects that `drain` has not returned yet. */
 export interface Outbox {
   messages: Message[];
-  /** To be sent once everything known so far is durable. */
+  /** Messages to send once the current state is durable. */
   deferred: Message[];
   reads: ReadOutcome[];
   refused: RefusedProposal[];
@@ -132,53 +132,53 @@ export interface Core {
   votedFor: NodeId;
   /** The leader of this term as far as is known, 0 for none. */
   leaderId: NodeId;
-  /** Which directory of that member speaks: this node's configuration may know a former one only. */
+  /** The leader's incarnation. The local configuration may still have an older one. */
   leaderIncarnation: Incarnation;
   commit: Index;
   readonly log: Log;
   readonly configurations: ConfigurationHistory;
   /** The newest durable snapshot of this node. */
   snapshot: SnapshotMeta | null;
-  /** The hard state that was handed out last, and the one known to be durable. */
+  /** The hard state last handed to the driver for writing. The next field is the last durable one. */
   savedHardState: HardState;
   durableHardState: HardState;
   readonly persists: InflightPersist[];
   persistSeq: number;
   /** When a follower or candidate starts an election. */
   electionDeadlineMs: number;
-  /** Until when this node promised its leader to vote for nobody (dissertation §6.4.1). */
+  /** Until when this node has promised its leader to grant no vote (dissertation §6.4.1). */
   stickyUntilMs: number;
   /** Peers whose process is gone. */
   readonly gone: Set<NodeId>;
-  /** The last leader's process is gone and nobody leads since. */
+  /** Whether elections are fast: the leader's process is gone or the cluster is new, and there is no leader yet. */
   fast: boolean;
-  /** How many elections it has begun since then. */
+  /** The number of fast elections that this node has started in a row. */
   fastTries: number;
   /** Early vote requests that wait for a probe of the leader. */
   readonly heldVotes: Map<NodeId, VoteRequest>;
-  /** Above 0: a committed configuration, made there, no longer has this node. */
+  /** The index of the committed configuration that removed this node, or 0. */
   removedAt: Index;
   receiving: Receiving | null;
-  /** Votes of the election under way. */
+  /** The votes of the current election. */
   readonly votes: Map<NodeId, boolean>;
-  /** Whether the election under way was asked for by the leader. */
+  /** Whether the current election is part of a leadership transfer. */
   transferElection: boolean;
   leader: LeaderState | null;
   readonly outbox: Outbox;
 }
 
-/** Ends the hurry that began when the leader's process was gone: there is a leader, or may be one. */
+/** Returns to normal election timing, because there is or may be a leader. */
 export function endFastElections(core: Core): void {
   core.fast = false;
   core.fastTries = 0;
 }
 
-/** What a core starts from. */
+/** The initial state of a core. */
 export interface CoreStart {
   readonly id: NodeId;
   readonly incarnation: Incarnation;
   readonly options: CoreOptions;
-  /** Determines every draw of the core. */
+  /** The seed of all random numbers in the core. */
   readonly seed: number;
   readonly nowMs: number;
   readonly hardState: HardState;
@@ -189,7 +189,7 @@ export interface CoreStart {
 }
 
 /**
- * Makes the core of a node that starts with what its store held.
+ * Creates a node's core from its stored state.
  *
  * @param start Identity, options and stored state.
  * @returns A follower.
@@ -242,13 +242,13 @@ export function createCore(start: CoreStart): Core {
   if (isAlone(core)) {
     core.electionDeadlineMs = start.nowMs;
   } else if (mayHaveLeases(core)) {
-    // A promise made before the restart is unknown now, so it is taken as just made.
+    // Promises to the leader are not persisted, so assume that one was made just before the restart.
     core.stickyUntilMs = start.nowMs + start.options.electionTimeoutMs;
   }
   return core;
 }
 
-/** Whether this node is the only voter there can be: there is nobody to hear from before it stands for election. */
+/** Whether this node is the only voter in every possible configuration, so that it can campaign at once. */
 function isAlone(core: Core): boolean {
   return possibleConfigurations(core).every(({ configuration }) =>
     votersOf(configuration).every((id) => id === core.id)
@@ -274,7 +274,7 @@ function configurationsOf(start: CoreStart): ConfigurationHistory {
   return history;
 }
 
-/** Makes an outbox with nothing in it. */
+/** Creates an empty outbox. */
 export function emptyOutbox(): Outbox {
   return {
     messages: [],
@@ -288,18 +288,18 @@ export function emptyOutbox(): Outbox {
   };
 }
 
-/** The configuration in force. */
+/** The current configuration. */
 export function configurationOf(core: Core): Configuration {
   return latestConfiguration(core.configurations).configuration;
 }
 
-/** This node's membership in the configuration in force, under this very incarnation. */
+/** This node's member in the current configuration, if the incarnation matches. */
 export function ownMember(core: Core): Member | undefined {
   const member = memberOf(configurationOf(core), core.id);
   return member?.incarnation === core.incarnation ? member : undefined;
 }
 
-/** Whether some leader might rely on this node's promise: any configuration still possible has leases. */
+/** Whether a leader may hold a lease: some configuration that is still possible enables lease reads. */
 export function mayHaveLeases(core: Core): boolean {
   return possibleConfigurations(core).some(({ configuration }) =>
     configuration.leaseReads
@@ -312,7 +312,7 @@ function possibleConfigurations(core: Core): ConfigurationHistory {
   return core.configurations.filter((at) => at.index >= index);
 }
 
-/** Draws when to start the next election: T to 1.3 T from now, later for a witness. */
+/** Sets a random election deadline: T to 1.3 T from now, later for a witness. */
 export function resetElectionDeadline(core: Core): void {
   const spread = 1 + draw(core.random) * (ELECTION_SPREAD_RATIO - 1);
   const ratio = ownMember(core)?.role === "witness" ? WITNESS_DELAY_RATIO : 1;
@@ -320,7 +320,7 @@ export function resetElectionDeadline(core: Core): void {
     core.options.electionTimeoutMs * spread * ratio;
 }
 
-/** Whether a write to disk has been under way for too long. */
+/** Whether a disk write has been pending for `diskStallTimeoutMs`. */
 export function diskStalled(core: Core): boolean {
   const oldest = core.persists[0];
   return oldest !== undefined &&

@@ -34,11 +34,11 @@ import { onTime } from "./time.ts";
 import { startTransfer } from "./transfer.ts";
 
 /**
- * Takes one input. The only way in; what comes of it is collected until `drain` takes it.
+ * Processes one input. This is the core's only entry point. Effects accumulate until `drain` returns them.
  *
- * @param core The core, which changes.
+ * @param core The core; modified in place.
  * @param nowMs Monotonic time; never goes back.
- * @param input What happened.
+ * @param input The input to process.
  */
 export function step(core: Core, nowMs: number, input: Input): void {
   core.nowMs = Math.max(core.nowMs, nowMs);
@@ -123,8 +123,8 @@ function onMessage(core: Core, message: Message): void {
 }
 
 /**
- * Whether a message is for this data directory, and its sender the member that the configuration
- * means: what a wiped member's former self said or promised counts for nothing (FAILOVER R34).
+ * Whether a message is for this incarnation and, if it is a response, from the incarnation in the configuration.
+ * Votes and acknowledgements of a wiped member's old incarnation must not count (docs/failover.md, R34).
  */
 function concerns(core: Core, message: Message): boolean {
   if (message.to !== core.id || message.from === core.id) return false;
@@ -145,13 +145,13 @@ function concerns(core: Core, message: Message): boolean {
   }
 }
 
-/** Settles whose term counts (paper §5.1); returns whether the message is still to be looked at. */
+/** Compares terms and adopts a higher one (paper §5.1). Returns whether to process the message. */
 function enterTerm(core: Core, message: Message): boolean {
   switch (message.kind) {
-    // Requests for votes decide about their term themselves: a bound voter does not enter it.
+    // Vote requests handle the term themselves: a voter with a live leader does not adopt it.
     case "pre_vote":
     case "vote":
-    // These speak of no term.
+    // These messages do not depend on the term.
     case "forward":
     case "forward_refused":
     case "read_index":
@@ -169,7 +169,7 @@ function enterTerm(core: Core, message: Message): boolean {
   return true;
 }
 
-/** Tells a leader of the past that its time is over; it would not hear it from anyone else. */
+/** Sends the current term to a deposed leader, which might not learn of it otherwise. */
 function answerOldLeader(core: Core, message: Message): void {
   if (message.kind !== "append" && message.kind !== "heartbeat") return;
   answer(core, message, core.term, {
@@ -179,14 +179,14 @@ function answerOldLeader(core: Core, message: Message): void {
   });
 }
 
-/** Asks for leadership: of the leader, who knows how; else by an election. */
+/** Asks the leader for a leadership transfer, or starts an election if there is no leader. */
 function onCampaign(core: Core): void {
   if (core.role === "leader") return;
   if (core.leaderId === 0) startElection(core);
   else send(core, core.leaderId, { kind: "transfer_request" });
 }
 
-/** Counts on what is durable now, and says what waited for it. */
+/** Advances the durable index and releases the messages that waited for the write. */
 function onPersisted(core: Core, seq: number): void {
   while (core.persists[0] && core.persists[0].seq <= seq) {
     const persist = core.persists.shift();

@@ -15,7 +15,7 @@ import {
 } from "./state.ts";
 import { abdicate, expireTransfer, startTransfer } from "./transfer.ts";
 
-/** Does what is due at this time. Runs before every input, so that a node that slept acts on the truth. */
+/** Handles expired timers. Runs before every input, so that a node that was paused does not act on stale state. */
 export function onTime(core: Core): void {
   if (core.leader) {
     lead(core, core.leader);
@@ -41,11 +41,11 @@ function lead(core: Core, leader: LeaderState): void {
     broadcastHeartbeat(core, leader);
     yieldAsWitness(core, leader);
   }
-  // Answers only put the loss of the quorum off, so this moment is never too late.
+  // Responses can only postpone the loss of quorum, so this deadline is never too late.
   leader.dueMs = Math.min(leader.heartbeatDueMs, quorumLostAtMs(core, leader));
 }
 
-/** When a leader that hears no more answers has lost its majority (dissertation §6.2). */
+/** When the leader loses its quorum if no further response arrives (dissertation §6.2). */
 function quorumLostAtMs(core: Core, leader: LeaderState): number {
   const heardAtMs = majorityValue(
     perVoter(core, leader, core.nowMs, (progress) => progress.lastContactMs),
@@ -54,8 +54,8 @@ function quorumLostAtMs(core: Core, leader: LeaderState): number {
 }
 
 /**
- * A witness leads only until a data member is about to have the whole log. Proposals are refused
- * while one is asked to take over, so an attempt that fails is repeated rarely, and with any heir.
+ * A leading witness transfers leadership once a data member has caught up. Proposals are refused during a transfer,
+ * so a failed attempt is retried rarely, and with a random target.
  */
 function yieldAsWitness(core: Core, leader: LeaderState): void {
   if (leader.transfer || core.nowMs < leader.yieldDueMs) return;
@@ -72,7 +72,7 @@ function yieldAsWitness(core: Core, leader: LeaderState): void {
   startTransfer(core, heir.id);
 }
 
-/** When the core wants to be woken if nothing else happens. */
+/** When the core needs its next tick. */
 export function nextDeadlineMs(core: Core): number {
   const { leader } = core;
   if (!leader) return core.electionDeadlineMs;

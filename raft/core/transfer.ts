@@ -7,10 +7,10 @@ import { configurationOf, type Core, type LeaderState } from "./state.ts";
 import type { NodeId } from "./types.ts";
 
 /**
- * Begins to hand leadership over (dissertation §3.10): proposals are refused from now on, and the
- * target is told to stand for election once it has the whole log.
+ * Starts a leadership transfer (dissertation §3.10). The leader refuses proposals from now on, and sends TimeoutNow
+ * once the target has the whole log.
  *
- * @param target Who shall lead; 0 lets the leader choose the best.
+ * @param target The next leader; 0 selects the best successor.
  * @returns Whether the transfer began.
  */
 export function startTransfer(core: Core, target: NodeId): TransferOutcome {
@@ -20,7 +20,7 @@ export function startTransfer(core: Core, target: NodeId): TransferOutcome {
   const progress = leader.progress.get(chosen);
   const member = memberOf(configurationOf(core), chosen);
   if (!progress || !member || member.role === "learner") return "no_target";
-  // Asked again and again, a transfer that can't succeed would keep proposals out for ever.
+  // Keep the deadline: otherwise repeated requests for a failing transfer would block proposals forever.
   if (leader.transfer?.target === chosen) return "started";
   leader.transfer = {
     target: chosen,
@@ -31,7 +31,7 @@ export function startTransfer(core: Core, target: NodeId): TransferOutcome {
   return "started";
 }
 
-/** Tells the target to stand, once it has everything. */
+/** Sends TimeoutNow once the target has the whole log. */
 export function continueTransfer(
   core: Core,
   leader: LeaderState,
@@ -44,7 +44,7 @@ export function continueTransfer(
   tellToStand(core, leader, progress.id);
 }
 
-/** Ends a transfer that took too long; the leader goes on. */
+/** Aborts a transfer that timed out; this node stays the leader. */
 export function expireTransfer(core: Core, leader: LeaderState): void {
   const { transfer } = leader;
   if (!transfer || core.nowMs < transfer.deadlineMs) return;
@@ -52,19 +52,19 @@ export function expireTransfer(core: Core, leader: LeaderState): void {
   core.outbox.transfers.push("failed");
 }
 
-/** Lets the best successor stand for election at once, before this leader steps down. */
+/** Sends TimeoutNow to the best successor before this leader steps down. */
 export function abdicate(core: Core, leader: LeaderState): void {
   const successor = bestSuccessor(core, leader);
   if (successor !== 0) tellToStand(core, leader, successor);
 }
 
 function tellToStand(core: Core, leader: LeaderState, target: NodeId): void {
-  // The target's election disregards every promise made to this leader, now or whenever it arrives.
+  // The target's election ignores leader stickiness, however late this message arrives.
   leader.leaseRevoked = true;
   send(core, target, { kind: "timeout_now" });
 }
 
-/** The voter with the most complete log that answered lately, voters before witnesses; 0 for none. */
+/** The active voting member with the longest log, or 0. A voter wins a tie against a witness. */
 function bestSuccessor(core: Core, leader: LeaderState): NodeId {
   let best = 0;
   let bestRank = -Infinity;

@@ -7,10 +7,10 @@ export type Index = number;
 /** A Raft term; 0 comes before every election. */
 export type Term = number;
 
-/** What an entry holds: the core looks into configurations only. */
+/** The kind of an entry. The core decodes only configurations. */
 export type EntryKind = "noop" | "configuration" | "command";
 
-/** One entry of the replicated log. Never changed once made. */
+/** An immutable entry of the replicated log. */
 export interface Entry {
   readonly index: Index;
   readonly term: Term;
@@ -18,16 +18,16 @@ export interface Entry {
   readonly data: Uint8Array;
 }
 
-/** What must survive a crash beside the entries (paper, figure 2). */
+/** The state that must survive a crash, besides the entries (paper, figure 2). */
 export interface HardState {
   readonly term: Term;
   /** The candidate that got this term's vote, 0 for none. */
   readonly votedFor: NodeId;
-  /** May lag behind the truth: it is written along with other things only. */
+  /** May be stale: a change of the commit index alone causes no write. */
   readonly commit: Index;
 }
 
-/** Voters and witnesses vote; a learner only receives. A witness leads only when nobody else can. */
+/** Voters and witnesses vote; a learner only receives the log. A witness leads only if no voter can. */
 export type MemberRole = "voter" | "witness" | "learner";
 
 /** One member of a configuration. */
@@ -35,23 +35,23 @@ export interface Member {
   readonly id: NodeId;
   readonly incarnation: Incarnation;
   readonly role: MemberRole;
-  /** What a learner becomes by itself once it has caught up; null leaves it a learner. */
+  /** The role to which a learner is promoted automatically once it has caught up; null for no promotion. */
   readonly promoteTo: "voter" | "witness" | null;
-  /** Where its peers reach it, `host:port`; the core never reads it. */
+  /** The peer address, `host:port`. The core never reads it. */
   readonly address: string;
-  /** By what its peers know it, in the transport's own terms; the core never reads it. */
+  /** The key by which the transport authenticates the member. The core never reads it. */
   readonly key?: string;
 }
 
-/** Who belongs to the group. Replicated as an entry; in force from its append on (paper §6). */
+/** The cluster's membership. It is replicated as an entry and takes effect when appended (paper §6). */
 export interface Configuration {
   /** In ascending order of id. */
   readonly members: readonly Member[];
-  /** Whether leaders may answer reads from their lease; then nobody grants a vote early. */
+  /** Whether the leader may serve reads from its lease. This disables early votes. */
   readonly leaseReads: boolean;
 }
 
-/** A snapshot's identity and what a log that begins after it must know. */
+/** A snapshot's position, configuration and size. */
 export interface SnapshotMeta {
   /** The last entry that the snapshot contains. */
   readonly index: Index;
@@ -59,7 +59,6 @@ export interface SnapshotMeta {
   /** The configuration in force at `index`, and the index of its entry. */
   readonly configuration: Configuration;
   readonly configurationIndex: Index;
-  /** The snapshot's size. */
   readonly sizeBytes: number;
 }
 

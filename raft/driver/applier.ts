@@ -17,16 +17,16 @@ import {
 } from "./sessions.ts";
 import type { RaftOperation } from "../ports.ts";
 
-/** How many entries are applied before others get a turn. */
+/** The number of entries applied before yielding to the event loop. */
 export const APPLY_BATCH_ENTRIES = 512;
 
-/** The replicated state of this node: the machine's is behind the port, the sessions are here. */
+/** This node's apply progress and client sessions. The rest of the replicated state is in the state machine. */
 export interface Applier {
   applied: Index;
   sessions: SessionTable;
-  /** A snapshot is being put into the machine: nothing is applied. */
+  /** Whether a snapshot is being restored. No entry is applied meanwhile. */
   restoring: boolean;
-  /** Counts restores: one that was overtaken by a later one ends without effect. */
+  /** Counts restores, so that a superseded restore can stop without effect. */
   restores: number;
 }
 
@@ -41,9 +41,9 @@ export function createApplier(): Applier {
 }
 
 /**
- * Applies what is committed, a bounded number of entries.
+ * Applies a bounded number of committed entries.
  *
- * @returns Whether there is more.
+ * @returns Whether committed entries remain.
  */
 export function applyCommitted(
   applier: Applier,
@@ -93,7 +93,7 @@ function applyEntry(
   onApplied(proposals, ports, id.sequence, entry.index, result, nowMs);
 }
 
-/** An entry that can't be applied stops the node: skipping it would part this replica from the others. */
+/** Applies a new operation. A failure stops the node: skipping the entry would make this replica diverge. */
 function applyNew(
   applier: Applier,
   ports: DriverPorts,

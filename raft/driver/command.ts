@@ -6,15 +6,15 @@ import {
   type RaftOperationKind,
 } from "../ports.ts";
 
-/** Who proposed a command, so that it is applied once however often it is sent. */
+/** Identifies a command, so that it is applied only once even if it is sent several times. */
 export interface CommandId {
   readonly session: number;
   readonly sequence: number;
-  /** The proposer waits for no command below this one any more. */
+  /** The proposer no longer waits for any command with a lower sequence number. */
   readonly ackedBelow: number;
 }
 
-/** What a command entry holds. */
+/** The content of a command entry. */
 export type Command =
   | { readonly kind: "open_session"; readonly session: number }
   | {
@@ -23,7 +23,7 @@ export type Command =
     readonly operation: RaftOperation;
   };
 
-/** What a command's header adds to the operation's data. */
+/** The size of the header before the operation's data. */
 export const COMMAND_HEADER_BYTES = 20;
 
 const OPEN_SESSION = 0;
@@ -40,7 +40,7 @@ export function encodeOpenSession(session: number): Uint8Array {
   return bytes;
 }
 
-/** Encodes an operation with its identity, into a piece of a slab: entries of one time go at one time. */
+/** Encodes an operation and its id into a slab. Entries created together are also freed together. */
 export function encodeOperation(
   id: CommandId,
   operation: RaftOperation,
@@ -76,7 +76,7 @@ export function decodeCommand(bytes: Uint8Array): Command {
 }
 
 /**
- * Takes an operation's data out of an entry, as it was proposed.
+ * Extracts the proposed operation's data from an entry.
  *
  * @param entry An entry of the log.
  * @returns A view of the data, or null where the entry holds no operation.

@@ -63,13 +63,13 @@ import {
   takeSnapshot,
 } from "./snapshots.ts";
 
-/** How often in one turn the effects of effects are followed up. */
+/** The maximum number of rounds of feeding and draining the core in one `pump`. */
 const MAX_ROUNDS_PER_PUMP = 4;
 
-/** Up to so many entries, the messages of a turn leave before its write begins. */
+/** With at most this many entries, messages are sent before the disk write starts. */
 const MAX_ENTRIES_SENT_FIRST = 8;
 
-/** What a driver starts with. */
+/** The arguments of {@linkcode createDriver}. */
 export interface DriverStart {
   readonly stored: StoredLog;
   readonly options: CoreOptions;
@@ -77,7 +77,7 @@ export interface DriverStart {
   readonly ports: DriverPorts;
 }
 
-/** One node: the pure core, and everything that carries out what it decides. */
+/** One node: the pure core, and the state needed to execute its effects. */
 export interface Driver {
   readonly core: Core;
   policy: SnapshotPolicy;
@@ -89,11 +89,11 @@ export interface Driver {
   readonly operations: Operations;
   readonly snapshots: Snapshots;
   readonly inputs: Input[];
-  /** Why it stopped, once it has. */
+  /** Why the driver stopped; null while it runs. */
   stopped: RaftError | null;
-  /** Whom proposals went to last. */
+  /** The leader to which proposals were last sent. */
   readonly served: { term: number; leaderId: NodeId };
-  /** What was last told to others. */
+  /** The state last reported through the ports. */
   readonly seen: {
     term: number;
     leaderId: NodeId;
@@ -106,10 +106,10 @@ export interface Driver {
 }
 
 /**
- * Makes a node's driver from what its store holds.
+ * Creates a node's driver from its stored state.
  *
- * @param start Stored state, options and the world.
- * @returns A driver that follows; call `pump` to set it going.
+ * @param start Stored state, options and ports.
+ * @returns A driver in the follower role; call `pump` to start it.
  */
 export function createDriver(start: DriverStart): Driver {
   const { stored, options, policy } = start;
@@ -164,20 +164,20 @@ export function createDriver(start: DriverStart): Driver {
   return driver;
 }
 
-/** Hands an input to the node; it is looked at in the next `pump`. */
+/** Queues an input for the next `pump`. */
 export function input(driver: Driver, value: Input): void {
   if (driver.stopped) return;
   driver.inputs.push(value);
   driver.ports.wake();
 }
 
-/** Does everything that is due. */
+/** Processes queued inputs and expired timers, and executes the effects. */
 export function pump(driver: Driver): void {
   if (driver.stopped) return;
   guard(driver, () => turn(driver));
 }
 
-/** What throws ends the node. */
+/** Calls `run` and stops the node if it throws. */
 function guard({ ports }: Driver, run: () => void): void {
   try {
     run();
@@ -212,7 +212,7 @@ function turn(driver: Driver): void {
   if (more) ports.wake();
 }
 
-/** After a change of leader, what the old one may have lost is sent again. */
+/** Resends all proposals after a leader change, because the old leader may have lost them. */
 function noteLeader(driver: Driver): void {
   const { core, served } = driver;
   const same = core.term === served.term && core.leaderId === served.leaderId;
@@ -222,7 +222,7 @@ function noteLeader(driver: Driver): void {
   resendAll(driver.proposals);
 }
 
-/** Hands the core what waits here; returns whether there was anything. */
+/** Passes pending proposals and reads to the core. Returns whether there were any. */
 function feed(driver: Driver, nowMs: number): boolean {
   const { core, ports, proposals, reads } = driver;
   const hasLeader = core.leaderId !== 0;
@@ -268,8 +268,8 @@ function write(driver: Driver): void {
 }
 
 /**
- * A lone put waits for a follower's disk and for the way there and back, not for this node's own disk:
- * so the append leaves first (dissertation §10.2.1). A large batch is better written at once.
+ * The latency of a single put is a round trip plus a follower's disk write, not the leader's own write. So the append
+ * is sent first (dissertation §10.2.1). A large batch is better written at once.
  */
 function isWorthSendingFirst(core: Core, effects: Effects): boolean {
   const { messages, persist } = effects;
@@ -320,7 +320,7 @@ function maybeSnapshot(driver: Driver): void {
   snapshotNow(driver);
 }
 
-/** Takes a snapshot now, unless one is being taken or nothing is new. */
+/** Takes a snapshot now, unless one is in progress or no entry was applied since the last. */
 export function snapshotNow(driver: Driver): void {
   const { snapshots, core, applier, ports } = driver;
   const nothingNew = applier.applied <= (core.snapshot?.index ?? 0);
@@ -366,7 +366,7 @@ export function wakeAtMs(driver: Driver): number {
   );
 }
 
-/** Stops the node: whatever waits is told so. */
+/** Stops the node and fails all pending requests with `reason`. */
 export function stopDriver(driver: Driver, reason: RaftError): void {
   if (driver.stopped) return;
   driver.stopped = reason;

@@ -1,12 +1,12 @@
 import { invariant } from "../../base/mod.ts";
 
-/** Which part of a snapshot a piece belongs to. */
+/** The part of a snapshot to which a frame belongs. */
 export type Section = "sessions" | "machine";
 
 const HEADER_BYTES = 5;
 const SECTIONS: readonly Section[] = ["sessions", "machine"];
 
-/** Puts a piece's length and section before it. */
+/** Prefixes a piece of a snapshot with its length and section. */
 export function encodeFrame(section: Section, piece: Uint8Array): Uint8Array {
   const bytes = new Uint8Array(HEADER_BYTES + piece.length);
   new DataView(bytes.buffer).setUint32(0, piece.length);
@@ -15,9 +15,9 @@ export function encodeFrame(section: Section, piece: Uint8Array): Uint8Array {
   return bytes;
 }
 
-/** Takes frames out of bytes that come in pieces of any size. */
+/** Splits a byte stream into snapshot frames. */
 export interface FrameReader {
-  /** Takes bytes in; `found` gets every piece that is complete now. */
+  /** Adds bytes, and calls `found` for each complete frame. */
   push(
     bytes: Uint8Array,
     found: (section: Section, piece: Uint8Array) => void,

@@ -4,9 +4,9 @@ import type { Index } from "../core/mod.ts";
 import type { RaftStateMachine } from "../ports.ts";
 
 /**
- * Lets the state machine do something; what it throws is told from what the store throws.
+ * Calls the state machine. Its errors become `apply_failed`, to distinguish them from storage errors.
  *
- * @param what What it does, for the error: "on entry 7".
+ * @param what The context for the error message: "on entry 7".
  * @param run Calls the machine.
  */
 export function askMachine<T>(what: string, run: () => T): T {
@@ -20,8 +20,8 @@ export function askMachine<T>(what: string, run: () => T): T {
 }
 
 /**
- * Begins a snapshot of a machine. The first piece is taken at once: a machine that is written as a
- * generator looks at its state only then, and more will be applied before the second.
+ * Starts a snapshot of the state machine and reads the first piece at once. A generator captures its state only on
+ * the first `next()`, and more entries are applied before the second.
  */
 export function beginMachineSnapshot(
   machine: RaftStateMachine,

@@ -1,6 +1,6 @@
 /**
- * Carries out what the core decides: disk, machine, sessions, reads, snapshots. Answers by calls instead
- * of promises, so that a simulator can own every one of them.
+ * Executes the core's effects: disk, state machine, sessions, reads and snapshots. Uses callbacks instead of
+ * promises, so that a simulator can schedule every completion.
  *
  * @module
  */

@@ -10,35 +10,35 @@ import {
 } from "../core/mod.ts";
 import { RaftError } from "../errors.ts";
 
-/** Called once, with null when it was done. */
+/** Called once, with null on success. */
 export type OperationDone = (error: RaftError | null) => void;
 
-/** A change of membership that somebody waits for. */
+/** A pending membership change. */
 export interface PendingChange {
   readonly deadlineMs: number;
   readonly done: OperationDone;
-  /** Where its entry stands, once it is appended. */
+  /** The position of its entry, once appended. */
   entry: { readonly index: Index; readonly term: Term } | null;
 }
 
-/** A transfer that somebody waits for. */
+/** A pending leadership transfer. */
 export interface PendingTransfer {
   readonly deadlineMs: number;
   readonly fromTerm: Term;
   readonly done: OperationDone;
-  /** Whether the core has answered that it began. */
+  /** Whether the core has reported the start. */
   started: boolean;
 }
 
-/** Changes of membership and leadership whose end somebody waits for. */
+/** The pending membership changes and leadership transfers. */
 export interface Operations {
   nextRequestId: number;
   readonly changes: Map<number, PendingChange>;
-  /** In the order in which they were asked for. */
+  /** In request order. */
   transfers: PendingTransfer[];
 }
 
-/** How many of them may wait. */
+/** The maximum number of pending changes and transfers together. */
 export const MAX_PENDING_OPERATIONS = 64;
 
 const REFUSALS: Readonly<Record<ChangeRefusal, string>> = {
@@ -58,7 +58,7 @@ const REFUSALS: Readonly<Record<ChangeRefusal, string>> = {
     "too few of the voters would be alive afterwards; bring one back first",
 };
 
-/** Makes the book of operations. */
+/** Creates an empty table of pending operations. */
 export function createOperations(): Operations {
   return { nextRequestId: 1, changes: new Map(), transfers: [] };
 }
@@ -68,7 +68,7 @@ export function hasRoomForOperation(book: Operations): boolean {
   return book.changes.size + book.transfers.length < MAX_PENDING_OPERATIONS;
 }
 
-/** Takes the core's answer to a change. */
+/** Handles the core's result for a membership change. */
 export function onChangeOutcome(
   book: Operations,
   core: Core,
@@ -90,7 +90,7 @@ export function onChangeOutcome(
   pending.done(new RaftError(code, message, { leader }));
 }
 
-/** Takes the core's answer to a transfer, or its failure later on. */
+/** Handles the core's result for a transfer request, or the transfer's later failure. */
 export function onTransferOutcome(
   book: Operations,
   outcome: TransferOutcome,
@@ -99,7 +99,7 @@ export function onTransferOutcome(
     endTransfers(book, ({ started }) => started, transferError(outcome));
     return;
   }
-  // Answers come in the order of the questions.
+  // Results arrive in request order.
   const asked = book.transfers.find(({ started }) => !started);
   if (!asked) return;
   asked.started = true;
@@ -139,7 +139,7 @@ function transferError(
   }
 }
 
-/** Ends what has come to its end, or took too long. */
+/** Completes the operations that have finished or timed out. */
 export function settleOperations(
   book: Operations,
   core: Core,
@@ -178,7 +178,7 @@ function settleChange(
   return new RaftError("outcome_unknown", message);
 }
 
-/** When the next deadline ends. */
+/** The earliest deadline of a pending operation. */
 export function operationsDeadlineMs(book: Operations): number {
   let deadlineMs = Infinity;
   for (const pending of [...book.changes.values(), ...book.transfers]) {
@@ -187,7 +187,7 @@ export function operationsDeadlineMs(book: Operations): number {
   return deadlineMs;
 }
 
-/** Ends every operation. */
+/** Fails every pending operation. */
 export function failOperations(book: Operations, error: RaftError): void {
   const pending = [...book.changes.values(), ...book.transfers.splice(0)];
   book.changes.clear();

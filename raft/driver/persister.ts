@@ -9,7 +9,7 @@ import type {
 import type { LogBatch } from "../ports.ts";
 import type { DriverPorts } from "./ports.ts";
 
-/** Something to be written, after all that was queued before. */
+/** A queued disk operation. */
 export type Write =
   | {
     readonly kind: "append";
@@ -25,18 +25,18 @@ export type Write =
     readonly done: () => void;
   };
 
-/** What is on its way to disk: one write at a time, in order. */
+/** The disk write queue. Writes run one at a time, in order. */
 export interface Persister {
   readonly queue: Write[];
   busy: boolean;
 }
 
-/** Makes a persister with nothing to do. */
+/** Creates an idle persister. */
 export function createPersister(): Persister {
   return { queue: [], busy: false };
 }
 
-/** Queues a batch; those that wait for an earlier write share one. */
+/** Queues a batch. Batches that wait for an earlier write are merged into one write. */
 export function enqueueBatch(
   persister: Persister,
   batch: PersistBatch,
@@ -89,7 +89,7 @@ function perform(
   }
 }
 
-/** Makes one batch of several: a later entry replaces an earlier one and what followed that. */
+/** Merges batches. A later entry replaces the earlier entries from its index on. */
 function join(batches: readonly PersistBatch[]): LogBatch {
   const [only] = batches;
   if (only && batches.length === 1) return only;

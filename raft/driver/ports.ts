@@ -10,20 +10,19 @@ import type {
 } from "../core/mod.ts";
 import type { LogBatch, RaftStateMachine } from "../ports.ts";
 
-/** Called once, with null when all went well. */
+/** Called once, with null on success. */
 export type Done = (error: Error | null) => void;
 
 /** Writes one snapshot. */
 export interface DiskSnapshotWriter {
   write(data: Uint8Array, done: Done): void;
-  /** `done` gets the complete snapshot, durable and the newest. */
+  /** Makes the snapshot durable and current, then passes its metadata to `done`. */
   commit(done: (result: SnapshotMeta | Error) => void): void;
   abort(): void;
 }
 
 /**
- * A log store that answers by calls, never before the call that asked has returned, so that a simulator
- * can decide when.
+ * A log store with callbacks, so that a simulator can schedule completions. A callback never runs synchronously.
  */
 export interface Disk {
   append(batch: LogBatch, done: Done): void;
@@ -41,7 +40,7 @@ export interface Disk {
   ): void;
 }
 
-/** What a driver tells whoever measures it. */
+/** Hooks for metrics, logging and tracing. */
 export interface DriverObserver {
   /** A batch became durable. */
   readonly persisted?: (entries: number, tookMs: number) => void;
@@ -55,13 +54,13 @@ export interface DriverObserver {
   readonly snapshotUnreadable?: (index: number, error: Error) => void;
   /** A leader's snapshot is installed. */
   readonly snapshotInstalled?: (sizeBytes: number) => void;
-  /** Entries come into this node's log; on the leader its own. */
+  /** Entries are about to be written to this node's log. */
   readonly appending?: (entries: readonly Entry[], isLeader: boolean) => void;
   /** An entry is about to be applied. */
   readonly applying?: (entry: Entry) => void;
 }
 
-/** The world of a driver. */
+/** The external dependencies of a driver. */
 export interface DriverPorts {
   readonly disk: Disk;
   readonly machine: RaftStateMachine;
@@ -69,13 +68,13 @@ export interface DriverPorts {
   readonly observer: DriverObserver;
   nowMs(): number;
   send(message: Message): void;
-  /** Runs something soon, once the messages of this turn are on their way. */
+  /** Calls `run` soon, after this turn's messages have been sent. */
   afterSending(run: () => void): void;
   probe(peer: NodeId): void;
   setPeers(peers: ReadonlyMap<NodeId, string>, at: ConfigurationAt): void;
-  /** Asks for a call of `pump` soon, in a turn of its own. */
+  /** Schedules a call of `pump` in a later turn. */
   wake(): void;
-  /** The node can't go on. Called once. */
+  /** Reports a fatal error. Called once. */
   fail(error: Error): void;
   /** Role, term, leader, configuration, commit or applied index or snapshot changed. */
   changed(): void;

@@ -12,7 +12,7 @@ import { encodeOpenSession, encodeOperation } from "./command.ts";
 import type { DriverPorts } from "./ports.ts";
 import { resultOf, SESSION_WINDOW, type SessionTable } from "./sessions.ts";
 
-/** What a proposal came to: its result and where it stands in the log, or why there is none. */
+/** The outcome of a proposal: its result and log index, or an error. */
 export type ProposalOutcome =
   | {
     readonly kind: "applied";
@@ -21,23 +21,23 @@ export type ProposalOutcome =
   }
   | { readonly kind: "failed"; readonly error: RaftError };
 
-/** A proposal whose outcome somebody waits for. */
+/** A proposal that waits for its outcome. */
 export interface Waiter {
   readonly operation: RaftOperation;
   readonly deadlineMs: number;
   readonly proposedAtMs: number;
-  /** Whether it may be handed to a leader yet. */
+  /** Whether the proposal may still be sent to a leader. */
   readonly isWanted: () => boolean;
   readonly done: (outcome: ProposalOutcome) => void;
-  /** How often it was handed to a leader. */
+  /** How many times it was sent to a leader. */
   attempts: number;
-  /** A bit for each attempt that may be in a log; 0 means that it certainly is in none. */
+  /** One bit per attempt that may have reached a log; 0 means that none has. */
   open: number;
-  /** When it was last handed to a leader; -Infinity when it must be. */
+  /** When it was last sent to a leader; -Infinity if it needs to be sent. */
   sentAtMs: number;
 }
 
-/** This node's proposals, which ride on a session of its own so that sending twice is harmless. */
+/** This node's pending proposals. They use a client session, so resending them is safe. */
 export interface Proposals {
   /** 0 before the first proposal. */
   session: number;
@@ -46,26 +46,26 @@ export interface Proposals {
   nextSequence: number;
   /** By sequence. */
   readonly waiters: Numbered<Waiter>;
-  /** Those that came since proposals were last handed to a leader, by sequence; some may be gone. */
+  /** The sequence numbers added since the last send; some may have completed already. */
   readonly fresh: number[];
-  /** Whether among all the others some must be sent again. */
+  /** Whether older proposals may need to be resent. */
   rescan: boolean;
-  /** What commands are encoded into. */
+  /** The buffer into which commands are encoded. */
   readonly slab: Slab;
-  /** When deadlines and lost messages are looked for next. */
+  /** When to check next for timeouts and lost messages. */
   sweepAtMs: number;
 }
 
-/** How many proposals of a node may be under way: fewer than a session's window. */
+/** The maximum number of pending proposals per node; less than the session window. */
 export const MAX_PENDING_PROPOSALS = 8192;
-/** How often deadlines and lost messages are looked for. */
+/** The interval between checks for timeouts and lost messages. */
 export const SWEEP_INTERVAL_MS = 50;
-/** The proposal id that stands for the opening of the session. */
+/** The proposal id of the command that opens the session. */
 const OPENING = 0;
-/** Attempts that are told apart. From the last one on, refusals no longer prove anything. */
+/** The number of attempts with distinct ids. Later ones share the last id, so their refusal proves nothing. */
 const MAX_ATTEMPTS = 16;
 
-/** Makes the book of proposals. */
+/** Creates an empty table of pending proposals. */
 export function createProposals(): Proposals {
   return {
     session: 0,
@@ -82,7 +82,7 @@ export function createProposals(): Proposals {
 
 const always = (): boolean => true;
 
-/** Takes a proposal in; `done` is called once. No leader is given it once `isWanted` says no. */
+/** Adds a proposal; `done` is called once. It is no longer sent once `isWanted` returns false. */
 export function addProposal(
   book: Proposals,
   ports: DriverPorts,
@@ -113,7 +113,7 @@ export function addProposal(
   if (book.sweepAtMs === Infinity) book.sweepAtMs = nowMs + SWEEP_INTERVAL_MS;
 }
 
-/** Without a leader proposals come and go: then it is cheaper to look at all that are left. */
+/** Records a new proposal. Without a leader the list keeps growing, so a full list is replaced by a rescan. */
 function noteFresh(book: Proposals, sequence: number): void {
   if (book.fresh.length < MAX_PENDING_PROPOSALS) {
     book.fresh.push(sequence);
@@ -124,10 +124,10 @@ function noteFresh(book: Proposals, sequence: number): void {
 }
 
 /**
- * Collects what must be handed to the core now. While the oldest has no answer none goes that is a window ahead
- * of it: every member keeps the results of all after the oldest, and has room for a window of them.
+ * Returns the proposals to pass to the core now. It holds back those a whole session window ahead of the oldest
+ * pending one: every member keeps all results from the oldest on, and has room for one window.
  *
- * @param hasLeader Whether a leader is known: else nothing is sent.
+ * @param hasLeader Whether a leader is known. Nothing is sent without one.
  */
 export function takeUnsent(
   book: Proposals,
@@ -145,7 +145,7 @@ export function takeUnsent(
     if (waiter?.sentAtMs !== -Infinity) continue;
     isHeldBack = sequence >= ackedBelow + SESSION_WINDOW;
     if (isHeldBack) break;
-    // The next sweep ends it, if that is certain.
+    // The next sweep fails the proposal if it is certainly in no log.
     if (!waiter.isWanted()) continue;
     waiter.sentAtMs = nowMs;
     const attempt = Math.min(waiter.attempts++, MAX_ATTEMPTS - 1);
@@ -176,14 +176,14 @@ function takeOpening(
   return [{ id: OPENING, kind: "command", data }];
 }
 
-/** This node's session is open: what waited for it can go. */
+/** Marks this node's session as open, so that the waiting proposals are sent. */
 export function onSessionOpened(book: Proposals, session: number): void {
   if (session !== book.session || book.sessionOpen) return;
   book.sessionOpen = true;
   book.rescan = true;
 }
 
-/** A proposal of this node was applied, now or before. */
+/** Completes a proposal of this node that was applied, now or earlier. */
 export function onApplied(
   book: Proposals,
   ports: DriverPorts,
@@ -200,9 +200,9 @@ export function onApplied(
 }
 
 /**
- * This node's session was forgotten before the entry that was just refused. Whatever of it came
- * before, this node applied and answered; whatever comes after is refused as well. So all that is
- * still waited for was not applied, and can go again on a new session.
+ * Handles an entry that was refused because this node's session had expired. The session's earlier entries were
+ * applied and answered here, and later ones will be refused too. So no pending proposal was applied, and all can be
+ * resent in a new session.
  */
 export function onExpired(book: Proposals, session: number): void {
   if (session !== book.session) return;
@@ -212,7 +212,7 @@ export function onExpired(book: Proposals, session: number): void {
   resendAll(book);
 }
 
-/** A snapshot took the place of entries that this node did not apply: what it holds is the answer. */
+/** Resolves pending proposals from an installed snapshot's sessions: this node never applies those entries. */
 export function onInstalled(
   book: Proposals,
   ports: DriverPorts,
@@ -241,8 +241,8 @@ function expiredError(): RaftError {
 }
 
 /**
- * A proposal was not appended. If it never left this node, that is certain; a forward may have been
- * repeated on its way and refused once only, so its outcome stays open and it is sent again.
+ * Handles a refused proposal. A local refusal is certain. A forwarded message may have been duplicated and refused
+ * only once, so its outcome stays unknown and it is resent.
  */
 export function onRefused(book: Proposals, refused: RefusedProposal): void {
   const { id, reason, forwarded } = refused;
@@ -254,7 +254,7 @@ export function onRefused(book: Proposals, refused: RefusedProposal): void {
   const attempt = id % MAX_ATTEMPTS;
   const waiter = book.waiters.get(sequence);
   if (!waiter) return;
-  // Looked at again with the next sweep, or when there is another leader.
+  // Retried at the next sweep or leader change.
   waiter.sentAtMs = -Infinity;
   const isLast = attempt === MAX_ATTEMPTS - 1;
   if (!forwarded && !isLast) waiter.open &= ~(1 << attempt);
@@ -277,14 +277,14 @@ function refusalError(reason: Refusal, waiter: Waiter): RaftError {
   return new RaftError("busy", message);
 }
 
-/** There is another leader: what may have been lost with the old one is sent again. */
+/** Marks all pending proposals for resending, for example after a leader change. */
 export function resendAll(book: Proposals): void {
   for (const [, waiter] of book.waiters) waiter.sentAtMs = -Infinity;
   book.sessionSentAtMs = -Infinity;
   book.rescan = book.waiters.size > 0;
 }
 
-/** Ends what took too long, and sends again what seems lost. */
+/** Fails the proposals that timed out, and resends those that seem lost. */
 export function sweep(
   book: Proposals,
   nowMs: number,
@@ -319,7 +319,7 @@ function timeoutError(waiter: Waiter): RaftError {
   return new RaftError("outcome_unknown", message);
 }
 
-/** Ends every proposal. */
+/** Fails every pending proposal. */
 export function failAll(book: Proposals, error: RaftError): void {
   const waiters = Array.from(book.waiters, ([, waiter]) => waiter);
   book.waiters.dropBelow(book.nextSequence);

@@ -1,10 +1,10 @@
 import type { Index, ReadOutcome } from "../core/mod.ts";
 import { RaftError } from "../errors.ts";
 
-/** Called once: with null when the machine may be read, else with why not. */
+/** Called once: with null when the state machine may be read, or with an error. */
 export type ReadDone = (error: RaftError | null) => void;
 
-/** Somebody who waits for a read. */
+/** A caller that waits for a linearizable read. */
 export interface Reader {
   readonly deadlineMs: number;
   readonly done: ReadDone;
@@ -19,12 +19,12 @@ export interface ReadRequest {
 /** Reads that wait: for the next request, for the leader's answer, or for the machine to catch up. */
 export interface Reads {
   nextRequestId: number;
-  /** Those that the next request carries. */
+  /** Reads for the next request. */
   queued: Reader[];
-  /** Those that were refused: asked again at the next sweep, when there may be a leader. */
+  /** Refused reads. They are retried at the next sweep, when there may be a leader. */
   refused: Reader[];
   readonly requests: Map<number, ReadRequest>;
-  /** Confirmed ones, which wait for the machine to reach `index`. */
+  /** Confirmed reads, which wait until `index` is applied. */
   ready: { readonly index: Index; readonly readers: readonly Reader[] }[];
   waiting: number;
   sweepAtMs: number;
@@ -32,13 +32,13 @@ export interface Reads {
 
 /** How many reads of a node may wait. */
 export const MAX_PENDING_READS = 16384;
-/** How often deadlines and lost answers are looked for. */
+/** The interval between checks for timeouts and lost responses. */
 export const READ_SWEEP_INTERVAL_MS = 20;
 
 /**
- * Makes the book of reads.
+ * Creates an empty table of pending reads.
  *
- * @param firstRequestId Drawn at random, so that an answer to a former process finds nobody.
+ * @param firstRequestId Random, so that a response meant for an earlier process matches no request.
  */
 export function createReads(firstRequestId: number): Reads {
   return {
@@ -52,7 +52,7 @@ export function createReads(firstRequestId: number): Reads {
   };
 }
 
-/** Takes a read in. */
+/** Queues a read. */
 export function addRead(
   reads: Reads,
   nowMs: number,
@@ -72,7 +72,7 @@ export function addRead(
   }
 }
 
-/** Puts all queued reads on one request; null when there is none or nobody to ask. */
+/** Batches all queued reads into one request and returns its id; null without reads or without a leader. */
 export function takeRequest(
   reads: Reads,
   nowMs: number,
@@ -85,7 +85,7 @@ export function takeRequest(
   return requestId;
 }
 
-/** Takes the answer to a request. */
+/** Handles the result of a ReadIndex request. */
 export function onReadOutcome(reads: Reads, outcome: ReadOutcome): void {
   const request = reads.requests.get(outcome.requestId);
   if (!request) return;
@@ -94,7 +94,7 @@ export function onReadOutcome(reads: Reads, outcome: ReadOutcome): void {
   for (const reader of request.readers) reads.refused.push(reader);
 }
 
-/** What the leader confirms for a request holds for all that were asked before, whose answers may be lost. */
+/** A confirmed read index is also valid for all earlier requests, whose responses may have been lost. */
 function confirm(
   reads: Reads,
   { requestId, index }: Extract<ReadOutcome, { kind: "ready" }>,
@@ -106,7 +106,7 @@ function confirm(
   }
 }
 
-/** Answers the reads that the machine has caught up with. */
+/** Completes the reads whose index has been applied. */
 export function answerReads(reads: Reads, applied: Index): void {
   if (reads.ready.length === 0) return;
   const due = reads.ready.filter(({ index }) => index <= applied);
@@ -117,7 +117,7 @@ export function answerReads(reads: Reads, applied: Index): void {
   }
 }
 
-/** Ends what took too long, and asks again where the answer seems lost. */
+/** Fails the reads that timed out, and repeats the requests that seem lost. */
 export function sweepReads(
   reads: Reads,
   nowMs: number,
@@ -141,7 +141,7 @@ export function sweepReads(
   reads.sweepAtMs = idle ? Infinity : nowMs + READ_SWEEP_INTERVAL_MS;
 }
 
-/** Ends the readers whose time is over; returns the others. */
+/** Fails the reads that are past their deadline, and returns the others. */
 function endLate(
   reads: Reads,
   readers: readonly Reader[],
@@ -168,7 +168,7 @@ function lateError(): RaftError {
   return new RaftError("no_quorum", message);
 }
 
-/** Ends every read. */
+/** Fails every pending read. */
 export function failReads(reads: Reads, error: RaftError): void {
   const readers = [
     ...reads.queued,

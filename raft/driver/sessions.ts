@@ -2,34 +2,34 @@ import { createNumbered, invariant, type Numbered } from "../../base/mod.ts";
 import type { Index } from "../core/mod.ts";
 import type { CommandId } from "./command.ts";
 
-/** How many sessions are kept; the one that was used longest ago, by log position, goes first. */
+/** The maximum number of sessions. The least recently used one, by log index, is evicted first. */
 export const MAX_SESSIONS = 1024;
 /** How many commands of a session may be without an acknowledged result. */
 export const SESSION_WINDOW = 16384;
 
-/** What is kept of a proposer. */
+/** The session of one proposer. */
 export interface Session {
   lastUsedIndex: Index;
   ackedBelow: number;
-  /** Results by sequence, kept until the proposer needs them no more. */
+  /** Results by sequence number, kept until the proposer acknowledges them. */
   readonly results: Numbered<Uint8Array>;
 }
 
 /**
- * Who proposed what (dissertation §6.3). Part of the replicated state: every member decides alike,
- * by the log alone, whether a command is new.
+ * The client sessions (dissertation §6.3). They are replicated state: every member detects the same duplicates, from
+ * the log alone.
  */
 export interface SessionTable {
   readonly sessions: Map<number, Session>;
 }
 
-/** What becomes of a command. */
+/** The decision whether to apply a command. */
 export type Admission =
-  /** It is new. */
+  /** The command is new. */
   | { readonly kind: "apply" }
-  /** It was applied before; `result` is null when the proposer had acknowledged it. */
+  /** The command was applied before; `result` is null if the proposer has acknowledged it. */
   | { readonly kind: "duplicate"; readonly result: Uint8Array | null }
-  /** Its session is unknown: whether it was applied before can't be told, so it is not applied. */
+  /** The session is unknown. The command may be a duplicate, so it is not applied. */
   | { readonly kind: "expired" };
 
 /** Makes an empty table. */
@@ -115,9 +115,9 @@ export function resultOf(
 }
 
 /**
- * Encodes the table as it is now, piece by piece: one session each.
+ * Encodes a copy of the current table, one piece per session.
  *
- * @returns Pieces that {@linkcode restoreSession} takes back.
+ * @returns The pieces, for {@linkcode restoreSession}.
  */
 export function snapshotSessions(table: SessionTable): Iterable<Uint8Array> {
   const copies = [...table.sessions].map(([id, session]) => ({
@@ -164,7 +164,7 @@ function encodeSession(copy: SessionCopy): Uint8Array {
   return bytes;
 }
 
-/** Takes back a piece that {@linkcode snapshotSessions} made. */
+/** Restores one session from a piece of {@linkcode snapshotSessions}. */
 export function restoreSession(table: SessionTable, piece: Uint8Array): void {
   const view = new DataView(piece.buffer, piece.byteOffset, piece.byteLength);
   const results = createNumbered<Uint8Array>();

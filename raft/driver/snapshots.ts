@@ -18,48 +18,48 @@ import {
   snapshotSessions,
 } from "./sessions.ts";
 
-/** A snapshot on its way in. */
+/** A snapshot that is being received. */
 export interface Incoming {
   readonly index: number;
   writer: DiskSnapshotWriter | null;
 }
 
-/** What a node does with snapshots at this time. */
+/** A node's current snapshot activity. */
 export interface Snapshots {
-  /** One of this node's own state is being written. */
+  /** Whether a local snapshot is being written. */
   taking: boolean;
-  /** The index of one that could not be read for another member; 0 for none. */
+  /** The index of a snapshot that could not be read for another member, or 0. */
   unreadableIndex: number;
-  /** The disk was full: no other one before then. */
+  /** The earliest time for the next snapshot after the disk was full. */
   notBeforeMs: number;
   incoming: Incoming | null;
 }
 
 /** When to take snapshots. */
 export interface SnapshotPolicy {
-  /** No sooner than this many entries after the last one; 0 for never. */
+  /** The minimum number of entries between two snapshots; 0 disables them. */
   readonly distanceEntries: number;
   /**
-   * Nor before the log has this size, unless it is `MAX_DISTANCE_RATIO` times as many entries: a snapshot
-   * of a small state would follow every moment of a heavy load.
+   * The minimum log size for a snapshot, unless `MAX_DISTANCE_RATIO` times the distance is reached. Without it, a
+   * small state under heavy load would be snapshotted constantly.
    */
   readonly minLogBytes: number;
-  /** How much is read at a time when one is put into the machine. */
+  /** The size of one read during a restore. */
   readonly readBytes: number;
 }
 
-/** So many times the distance is reason enough for a snapshot, however short the log is. */
+/** At this multiple of the snapshot distance, `minLogBytes` no longer applies. */
 export const MAX_DISTANCE_RATIO = 5;
 
-/** How long a full disk puts the next snapshot off. */
+/** How long a full disk delays the next snapshot. */
 export const DISK_FULL_PAUSE_MS = 10_000;
 
-/** Makes the book of snapshots. */
+/** Creates the state of a node without snapshot activity. */
 export function createSnapshots(): Snapshots {
   return { taking: false, unreadableIndex: 0, notBeforeMs: 0, incoming: null };
 }
 
-/** Whether it is time: enough entries, and a log as large as the state that would replace it. */
+/** Whether a snapshot is due: enough entries were applied, and the log is as large as the last snapshot. */
 export function isSnapshotDue(
   snapshots: Snapshots,
   policy: SnapshotPolicy,
@@ -70,7 +70,7 @@ export function isSnapshotDue(
   if (core.nowMs < snapshots.notBeforeMs) return false;
   const lastIndex = core.snapshot?.index ?? 0;
   const distance = applier.applied - lastIndex;
-  // A member that needs a damaged snapshot gets nothing until there is another.
+  // Replace a damaged snapshot at once: a member that needs it cannot catch up until then.
   const isDamaged = lastIndex > 0 && lastIndex === snapshots.unreadableIndex;
   if (isDamaged && distance > 0) return true;
   if (policy.distanceEntries === 0) return false;
@@ -81,7 +81,7 @@ export function isSnapshotDue(
     core.log.sizeBytes >= (core.snapshot?.sizeBytes ?? 0);
 }
 
-/** Writes a snapshot of what is applied now, piece by piece, while more is applied. */
+/** Writes a snapshot at the applied index, piece by piece, while further entries are applied. */
 export function takeSnapshot(
   snapshots: Snapshots,
   core: Core,
@@ -106,7 +106,7 @@ export function takeSnapshot(
     frames.return?.();
     snapshots.taking = false;
     if (!(error instanceof DiskFullError)) return ports.fail(error);
-    // The log goes on without it; the next one may find room.
+    // A full disk is not fatal here: the log still has the entries, and a later snapshot may fit.
     writer?.abort();
     snapshots.notBeforeMs = ports.nowMs() + DISK_FULL_PAUSE_MS;
   };
@@ -129,7 +129,7 @@ function framesOf(
   ports: DriverPorts,
   index: number,
 ): Iterator<Uint8Array> {
-  // Begun in this very turn: both copies are of the same moment.
+  // Both start in the same turn, so they capture the same applied index.
   const sessions = snapshotSessions(applier.sessions)[Symbol.iterator]();
   const machine = beginMachineSnapshot(ports.machine, index);
   return {
@@ -169,7 +169,7 @@ function writeFrames(
   });
 }
 
-/** Does what the core wants done with snapshots that travel. */
+/** Executes a command of the core for sending or receiving a snapshot. */
 export function performCommand(
   snapshots: Snapshots,
   command: SnapshotCommand,
@@ -197,7 +197,7 @@ export function performCommand(
   }
 }
 
-/** Tells once of a snapshot that can't be read; the next one is then due at once. */
+/** Reports an unreadable snapshot once, and makes the next snapshot due. */
 function noteUnreadable(
   snapshots: Snapshots,
   index: number,
@@ -262,7 +262,7 @@ function discard(snapshots: Snapshots): void {
   snapshots.incoming = null;
 }
 
-/** Makes a received snapshot durable, then puts it into the machine. */
+/** Makes a received snapshot durable, then restores the state machine from it. */
 export function installSnapshot(
   snapshots: Snapshots,
   applier: Applier,
@@ -287,8 +287,8 @@ export function installSnapshot(
 }
 
 /**
- * Puts a durable snapshot into the machine and the sessions. Nothing is applied meanwhile, nor until
- * the caller ends `restoring`, when the core knows of the snapshot.
+ * Restores the state machine and the sessions from a durable snapshot. No entry is applied until the caller clears
+ * `restoring`, which it does once the core knows of the snapshot.
  */
 export function restoreMachine(
   applier: Applier,

@@ -11,8 +11,8 @@ function asDiskFull(error: unknown, name: string): unknown {
 }
 
 /**
- * Up to this size a write goes to the page cache at once: that takes microseconds, and a trip to another
- * thread takes a hundred. Only the sync that follows must stay off the event loop.
+ * Writes up to this size are synchronous: a copy to the page cache takes microseconds, a hand-off to another thread
+ * about a hundred. Only the following sync must stay off the event loop.
  */
 const MAX_DIRECT_BYTES = 128 * 1024;
 
@@ -101,10 +101,10 @@ async function tryLock(path: string): Promise<FileLock | null> {
 }
 
 /**
- * Gives access to a directory of this machine.
+ * Creates a {@linkcode FileSystem} for a local directory.
  *
  * @param path The directory; it need not exist.
- * @returns The port to it.
+ * @returns The file system.
  */
 export function denoFileSystem(path: string): FileSystem {
   const at = (name: string): string => `${path}/${name}`;

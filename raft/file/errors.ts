@@ -1,6 +1,6 @@
 export { DiskFullError } from "../errors.ts";
 
-/** A file of the store is damaged where a crash cannot have damaged it. Nothing was changed. */
+/** A file of the store has damage that no crash can explain. Nothing was changed. */
 export class CorruptLogError extends Error {
   override readonly name = "CorruptLogError";
   /** The damaged or missing file. */
@@ -37,7 +37,7 @@ export class NewerFormatError extends Error {
   /**
    * Makes the error.
    *
-   * @param file The file that says so.
+   * @param file The file with the newer format.
    * @param found The format version it has.
    * @param known The newest format version this program knows.
    */
@@ -49,7 +49,7 @@ export class NewerFormatError extends Error {
   }
 }
 
-/** Another process, or another store of this one, uses the directory. */
+/** Another process, or another store in this process, uses the directory. */
 export class StoreLockedError extends Error {
   override readonly name = "StoreLockedError";
 
@@ -73,7 +73,7 @@ export class StorageFailedError extends Error {
    * Makes the error.
    *
    * @param directory The store's directory.
-   * @param cause What the first failure was.
+   * @param cause The first failure.
    */
   constructor(directory: string, cause: unknown) {
     const reason = cause instanceof Error ? cause.message : String(cause);
@@ -85,7 +85,7 @@ export class StorageFailedError extends Error {
   }
 }
 
-/** The snapshot asked for is no longer kept, or never was. */
+/** The requested snapshot was deleted or never existed. */
 export class SnapshotGoneError extends Error {
   override readonly name = "SnapshotGoneError";
 

@@ -14,29 +14,28 @@ export interface StoreFile {
    * @throws {DiskFullError} When there is no space for it; a part may be written.
    */
   write(offset: number, data: Uint8Array): Promise<void>;
-  /** Makes the content, and the size needed to read it back, durable; does not hold the event loop. */
+  /** Makes content and size durable (fdatasync) without blocking the event loop. */
   syncData(): Promise<void>;
-  /** Lets go of the file. */
+  /** Closes the file. */
   close(): void;
 }
 
 /** A held lock. */
 export interface FileLock {
-  /** Lets go of it. */
+  /** Releases the lock. */
   release(): void;
 }
 
 /**
- * One directory of files: all that the store asks of an operating system. Calls on one file are made
- * one after the other.
+ * One directory: the store's whole interface to the operating system. Calls on one file never overlap.
  */
 export interface FileSystem {
-  /** Makes the directory, durably, where there is none. */
+  /** Creates the directory durably, if it is missing. */
   prepare(): Promise<void>;
   /**
-   * Takes an exclusive lock without waiting; it goes when the process goes.
+   * Takes an exclusive lock without waiting. The lock is released when the process exits.
    *
-   * @returns The lock, or null when another holds it.
+   * @returns The lock, or null if it is already held.
    */
   lock(name: string): Promise<FileLock | null>;
   /** Returns the names of the files. */

@@ -1,6 +1,6 @@
 /** The newest format this program reads and the one it writes. */
 export const FORMAT_VERSION = 1;
-/** What a disk writes as a whole: a torn write leaves whole old or whole new sectors. */
+/** The unit that a disk writes atomically: after a torn write each sector is wholly old or wholly new. */
 export const SECTOR_BYTES = 512;
 
 const HIGH = 0x1_0000_0000;
@@ -8,8 +8,8 @@ const HIGH = 0x1_0000_0000;
 /**
  * Writes a whole number of up to 53 bits in 8 bytes, little-endian.
  *
- * @param view Where.
- * @param at At which byte.
+ * @param view The buffer.
+ * @param at The byte offset.
  * @param value The number.
  */
 export function putNumber(view: DataView, at: number, value: number): void {
@@ -20,8 +20,8 @@ export function putNumber(view: DataView, at: number, value: number): void {
 /**
  * Reads what {@linkcode putNumber} wrote.
  *
- * @param view Where.
- * @param at At which byte.
+ * @param view The buffer.
+ * @param at The byte offset.
  * @returns The number.
  */
 export function getNumber(view: DataView, at: number): number {
@@ -39,8 +39,8 @@ export function viewOf(bytes: Uint8Array): DataView {
 }
 
 /**
- * Tells whether bytes are all zero, or zero but for one flipped bit: nothing was ever written there,
- * because each piece of a file begins and ends with bytes of several bits.
+ * Whether the bytes are all zero, allowing for one flipped bit. Such bytes were never written, because every header
+ * and record starts and ends with a byte that has several bits set.
  *
  * @param bytes The bytes.
  * @returns Whether at most one bit is set.
@@ -56,10 +56,10 @@ export function isBlank(bytes: Uint8Array): boolean {
 }
 
 /**
- * Finds where the zeros at the end of some bytes begin.
+ * Finds the start of the trailing zeros.
  *
  * @param bytes The bytes.
- * @param from Where to stop looking.
+ * @param from The lowest offset to examine.
  * @returns The offset after the last byte that is not zero, `from` at least.
  */
 export function lastUsed(bytes: Uint8Array, from: number): number {

@@ -24,7 +24,7 @@ import type { SegmentSupply } from "./segment_supply.ts";
 /** Room at a segment's end for records without entries, so that a full disk can still be compacted. */
 const RESERVED_BYTES = 4096;
 
-/** The log in use: what the next record needs to know. */
+/** The write state of an open log. */
 export interface LogWriter {
   readonly directory: string;
   readonly files: FileSystem;
@@ -35,24 +35,24 @@ export interface LogWriter {
   hardState: HardState;
   base: LogPosition;
   last: LogPosition;
-  /** Segments before the one in use. */
+  /** The segments before the active one. */
   older: RecoveredSegment[];
   sequence: number;
   file: StoreFile;
   sizeBytes: number;
-  /** The highest index of any entry in the segment in use. */
+  /** The highest index of any entry in the active segment. */
   maxIndex: Index;
-  /** Where the next record goes. */
+  /** The offset of the next record. */
   end: number;
-  /** How far the segment in use is durable. */
+  /** The offset up to which the active segment is durable. */
   durable: number;
-  /** Whether the last record holds nothing that would be missed. */
+  /** Whether the last record can be lost without harm. */
   sealed: boolean;
-  /** What ended the use of the store. */
+  /** The failure that made the store unusable. */
   failure: StorageFailedError | null;
 }
 
-/** After a failure the pages in the kernel's cache may be clean and lost: never write again. */
+/** Awaits I/O and makes a failure permanent: the kernel may have marked unwritten pages as clean. */
 async function touch<T>(log: LogWriter, work: Promise<T>): Promise<T> {
   try {
     return await work;
@@ -139,7 +139,7 @@ function requireLaterVote(before: HardState, after: HardState): void {
 }
 
 /**
- * Lets go of the entries up to a position, and of the segments that hold nothing else.
+ * Discards the entries up to a position, and deletes the segments that hold no later ones.
  *
  * @param log The log.
  * @param base The position.
@@ -175,7 +175,7 @@ export async function resetLog(
   invariant(base.index >= commit, `reset to ${base.index} before ${commit}`);
   await moveBase(log, "reset", base);
   log.last = base;
-  // Nothing before the record counts any more, whatever its index.
+  // All entries before the reset record are obsolete, whatever their index.
   log.older = log.older.map((segment) => ({ ...segment, maxIndex: 0 }));
   log.maxIndex = 0;
   while (log.older.length > 0) if (!await removeOldest(log)) return;
@@ -195,7 +195,7 @@ async function moveBase(
   log.hardState = { ...log.hardState, commit };
 }
 
-/** Losing a removal costs space only: the next compaction, or the next start, tries again. */
+/** Deletes the oldest segment. A failure only costs space: the next compaction or start retries. */
 async function removeOldest(log: LogWriter): Promise<boolean> {
   const oldest = log.older[0];
   if (oldest === undefined) return false;
@@ -228,7 +228,7 @@ async function makeRoom(
   reservedBytes: number,
 ): Promise<void> {
   if (log.end + recordBytes + reservedBytes <= log.sizeBytes) return;
-  // The next segment's header vouches for this one up to its end.
+  // The next segment's header states that this one is durable up to its end.
   if (log.durable < log.end) await syncLog(log);
   const needed = SEGMENT_HEADER_BYTES + recordBytes + RESERVED_BYTES;
   const fresh = await takeSegment(log, Math.max(log.segmentBytes, needed));
@@ -264,8 +264,8 @@ async function takeSegment(
 }
 
 /**
- * Writes records that nobody would miss, as evidence that what precedes them was durable. The last of
- * them lies in a sector of its own: losing one sector cannot take away a record and its evidence.
+ * Writes empty records as evidence that the preceding ones were durable. The last starts in a new sector, so that the
+ * loss of one sector cannot remove both a record and its evidence.
  *
  * @param log The log.
  */
@@ -283,7 +283,7 @@ export async function sealLog(log: LogWriter): Promise<void> {
 }
 
 /**
- * Seals the log and lets go of its files.
+ * Writes the sync markers and closes the log's files.
  *
  * @param log The log.
  */

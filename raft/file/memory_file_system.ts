@@ -35,7 +35,7 @@ export interface MemoryFileSystemOptions {
   readonly before?: (operation: FileOperation) => void | Promise<void>;
 }
 
-/** What a loss of power leaves. */
+/** The effect of a simulated power loss. */
 export interface CrashPlan {
   /**
    * What becomes of writes that were not synced: all lost, all kept, a prefix of each file's bytes, or
@@ -49,9 +49,9 @@ export interface CrashPlan {
 /** A directory in memory that can lose power. */
 export interface MemoryFileSystem extends FileSystem {
   /**
-   * Returns what a loss of power now would leave; this directory stays as it is.
+   * Returns the directory as it would be after a power loss now. This one is unchanged.
    *
-   * @param plan What becomes of what was not synced.
+   * @param plan What happens to unsynced changes.
    * @param random Decides where the plan leaves a choice.
    * @param options How the new directory behaves.
    */
@@ -60,7 +60,7 @@ export interface MemoryFileSystem extends FileSystem {
     random: Random,
     options?: MemoryFileSystemOptions,
   ): MemoryFileSystem;
-  /** Returns a copy with everything that is not synced yet, as a process finds that replaces this one. */
+  /** Returns a copy that includes unsynced changes, as a restarted process would see it. */
   fork(options?: MemoryFileSystemOptions): MemoryFileSystem;
   /** Returns a file's content. */
   content(name: string): Uint8Array;
@@ -210,7 +210,7 @@ function openInode(disk: Disk, name: string): StoreFile {
   };
 }
 
-/** Returns what of a file's unsynced writes a loss of power leaves. */
+/** Returns the parts of a file's unsynced writes that survive a power loss. */
 function survivors(
   unsynced: readonly Write[],
   plan: CrashPlan["writes"],
@@ -351,8 +351,8 @@ function portTo(disk: Disk): MemoryFileSystem {
 }
 
 /**
- * Makes an empty directory in memory that models what a disk may do: lose or tear what was not
- * synced, lose names, flip bits, fail, be full, be slow.
+ * Creates an empty in-memory directory that simulates disk faults: lost or torn unsynced writes, lost directory
+ * entries, bit flips, I/O errors, a full disk and delays.
  *
  * @param options Its behaviour.
  * @returns The directory.

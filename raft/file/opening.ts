@@ -30,7 +30,7 @@ import {
 
 const LOCK_NAME = "lock";
 
-/** Where a store is and how it behaves. */
+/** The location and settings of a store. */
 export interface StoreSettings {
   readonly directory: string;
   readonly files: FileSystem;
@@ -38,14 +38,14 @@ export interface StoreSettings {
   readonly warn: (message: string) => void;
 }
 
-/** A store in use. */
+/** An open store. */
 export interface OpenStore {
   readonly lock: FileLock;
   readonly log: LogWriter;
   readonly shelf: SnapshotShelf;
 }
 
-/** What was read at the start, before anything is changed. */
+/** The directory's content at startup, before any repair. */
 interface Found {
   readonly identity: LogIdentity;
   readonly log: RecoveredLog | null;
@@ -104,7 +104,7 @@ async function find(
   return { identity: log.identity, log, segments, shelf, join };
 }
 
-/** Decides whether the log goes with the newest snapshot, or its installation was interrupted. */
+/** Decides whether the log matches the newest snapshot, or must be reset after an interrupted installation. */
 function joinSnapshot(
   settings: StoreSettings,
   log: RecoveredLog,
@@ -130,7 +130,7 @@ function joinSnapshot(
   throw new CorruptLogError(path, 0, what);
 }
 
-/** Overwrites what was cut, and makes durable what may be in the kernel's cache only. */
+/** Zeroes a torn tail, and rewrites and syncs the records that may be only in the page cache. */
 async function mendTail(
   settings: StoreSettings,
   found: Found,
@@ -163,7 +163,7 @@ async function mendTail(
   return file;
 }
 
-/** Keeps a blank segment that can serve as the next one, and removes the other remains. */
+/** Keeps a blank segment that can serve as the next one, and deletes other leftover files. */
 async function tidy(
   settings: StoreSettings,
   found: Found,
@@ -274,7 +274,7 @@ async function beginLog(
   };
 }
 
-/** A view keeps its whole segment in memory: copies are better when little of it is needed. */
+/** Copies the entries' data if it is at most half of the segments: a view keeps its whole segment in memory. */
 function detach(found: Found, entries: Entry[]): Entry[] {
   let held = 0;
   for (const segment of found.segments) held += segment.bytes.length;
@@ -314,11 +314,11 @@ async function openLocked(
 }
 
 /**
- * Opens a store: locks the directory, reads all of it, and only then changes something.
+ * Opens a store: locks the directory and reads all of it before making any change.
  *
- * @param settings Where it is.
- * @param identity Whose it must be.
- * @returns The store and what it holds.
+ * @param settings The store's location and settings.
+ * @param identity The expected owner.
+ * @returns The store and its content.
  */
 export async function openStore(
   settings: StoreSettings,

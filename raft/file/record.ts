@@ -10,7 +10,7 @@ import {
   viewOf,
 } from "./format.ts";
 
-/** The largest entry that a record takes. */
+/** The maximum size of an entry in a record. */
 export const MAX_ENTRY_BYTES = 64 * 1024 * 1024;
 /** The largest record, and with it the largest batch. */
 export const MAX_RECORD_BYTES = 256 * 1024 * 1024;
@@ -20,16 +20,16 @@ export const RECORD_ALIGNMENT = 32;
 const HEADER_BYTES = 32;
 const HARD_STATE_BYTES = 24;
 const ENTRY_HEADER_BYTES = 16;
-// Two bits at least, so that no single flip makes a written first or last byte look unwritten.
+// Both marker bytes have several bits set, so that one bit flip cannot make them look unwritten.
 const FIRST_BYTE = 0xa7;
 const LAST_BYTE = 0xd3;
 const KINDS = ["batch", "compact", "reset"] as const;
 const ENTRY_KINDS: readonly EntryKind[] = ["noop", "configuration", "command"];
 
-/** What a record says. */
+/** The kind of a record. */
 export type RecordKind = typeof KINDS[number];
 
-/** Where a record is written; part of what its checksum covers. */
+/** The position of a record, which its checksum covers. */
 export interface RecordPlace {
   /** The segment's number. */
   readonly sequence: number;
@@ -58,7 +58,7 @@ export interface RecordHeader {
   readonly sizeBytes: number;
 }
 
-/** What lies at an offset: a record, nothing, what a torn write leaves, or what none can leave. */
+/** The result of inspecting an offset: a valid record, blank space, a torn write, or corruption. */
 export type Finding =
   | { readonly state: "record"; readonly header: RecordHeader }
   | { readonly state: "blank" | "torn" | "damaged"; readonly what: string };
@@ -66,7 +66,7 @@ export type Finding =
 /**
  * Returns the size of a record.
  *
- * @param payloadBytes What it carries.
+ * @param payloadBytes The size of the payload.
  * @returns The size with header, end mark and padding.
  */
 function recordBytes(payloadBytes: number): number {
@@ -105,7 +105,7 @@ function countZeroSectors(
   let count = 0;
   const skip = (SECTOR_BYTES - place % SECTOR_BYTES) % SECTOR_BYTES;
   for (let at = start + skip; at + SECTOR_BYTES <= end; at += SECTOR_BYTES) {
-    // Written sectors mostly show it in their first word.
+    // Fast path: a written sector rarely starts with a zero word.
     if (view.getUint32(at, true) !== 0) continue;
     if (isZero(bytes, at, at + SECTOR_BYTES)) count++;
   }
@@ -140,7 +140,7 @@ function seal(
 }
 
 /**
- * Encodes a batch as one record, which recovery takes whole or not at all.
+ * Encodes a batch as one record, which recovery treats atomically.
  *
  * @param batch The batch; its entries are without a gap.
  * @param place Where the record goes.
@@ -172,8 +172,8 @@ export function encodeBatch(batch: LogBatch, place: RecordPlace): Uint8Array {
 /**
  * Writes a hard state in 24 bytes.
  *
- * @param view Where.
- * @param at At which byte.
+ * @param view The buffer.
+ * @param at The byte offset.
  * @param hardState The hard state.
  */
 export function putHardState(
@@ -189,8 +189,8 @@ export function putHardState(
 /**
  * Reads what {@linkcode putHardState} wrote.
  *
- * @param view Where.
- * @param at At which byte.
+ * @param view The buffer.
+ * @param at The byte offset.
  * @returns The hard state.
  */
 export function getHardState(view: DataView, at: number): HardState {
@@ -285,13 +285,13 @@ export function readHeader(
 }
 
 /**
- * Finds out what lies where a record would begin.
+ * Classifies the bytes at an offset where a record is expected.
  *
  * @param bytes The segment.
  * @param view A view over it.
- * @param offset Where to look.
+ * @param offset The expected start of the record.
  * @param sequence The segment's number.
- * @returns What lies there.
+ * @returns The record's header, or why there is none.
  */
 export function inspectRecord(
   bytes: Uint8Array,

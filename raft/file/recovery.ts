@@ -1,23 +1,21 @@
 /**
- * Recovery: tells what a crash may leave from what only damage can, and loses nothing acknowledged.
+ * Recovery distinguishes torn writes from corruption, and loses no acknowledged write.
  *
- * What a crash may leave. Segments are zeros until a record is written, and bytes are written once
- * (what was cut is overwritten with zeros). So a write that was never acknowledged may show as any
- * mixture of whole sectors of it and zeros, or as its first bytes followed by zeros. Everything else is
- * damage, and stops the start with file and offset. A record is at fault when
+ * What a crash may leave. Segments are zeros until a record is written, and bytes are written once (a truncated tail
+ * is zeroed again). So an unacknowledged write may show as any mix of its whole sectors and zeros, or as its first
+ * bytes followed by zeros. Anything else is corruption, and startup fails with file and offset. An invalid record is
+ * corrupt, not torn, if
  *
- * - a later record says that it was written when this one was durable already (records carry how far
- *   the segment was synced before them; a commit index that is written without a sync claims nothing);
- * - a later segment was begun: its header says where this one ends;
- * - no torn write looks like it: first and last byte of header and body are there, and no more of its
- *   sectors are zero than when it was made (the header counts them). Therefore any flipped bit is told
- *   from a torn write, in the very last record as well.
+ * - a later record states that it was already durable (each record carries the offset up to which the segment was
+ *   synced; a commit index written without a sync does not advance that offset);
+ * - a later segment exists, whose header states where this one ends; or
+ * - no torn write looks like it: the first and last bytes of header and body are present, and it has no more zero
+ *   sectors than its header counts. So a flipped bit is distinguished from a torn write even in the last record.
  *
- * What cannot be told: the last acknowledged record when whole sectors of it, or its end, came to be
- * zeros, and nothing was written after it. That is a disk which lost what it said was durable, or an
- * overwriting with zeros. A clean stop and every start write evidence behind it, in a sector of its
- * own, which closes this gap; between them it is open for the last batch only. The loss of the last
- * segment's whole file, name included, cannot be told either.
+ * What cannot be detected: whole sectors or the end of the last acknowledged record became zeros, and nothing was
+ * written after it. That takes a disk that lost synced data, or an overwrite with zeros. A clean stop and every start
+ * close this gap with a sync marker in a new sector; between them only the last batch is exposed. The loss of the
+ * last segment's whole file cannot be detected either.
  *
  * @module
  */
@@ -46,7 +44,7 @@ import {
 
 /** A segment's file, as read. */
 export interface SegmentBytes {
-  /** The file, as errors name it. */
+  /** The path for error messages. */
   readonly name: string;
   readonly sequence: number;
   readonly bytes: Uint8Array;
@@ -62,19 +60,19 @@ export interface RecoveredSegment {
 /** Where the last segment's records end. */
 export interface RecoveredTail {
   readonly sequence: number;
-  /** Where the next record goes. */
+  /** The offset of the next record. */
   readonly end: number;
-  /** How far the records themselves prove that they were synced. */
+  /** The offset up to which the records prove that the segment was synced. */
   readonly durable: number;
-  /** The end of what is not zero; beyond `end` it is what a torn write left. */
+  /** The end of the non-zero bytes. Those beyond `end` are from a torn write. */
   readonly usedEnd: number;
-  /** Why something was cut, or null. */
+  /** Why the tail was truncated, or null. */
   readonly cut: string | null;
-  /** Whether the last record holds nothing that would be missed. */
+  /** Whether the last record can be lost without harm. */
   readonly sealed: boolean;
 }
 
-/** What segments hold. */
+/** The log recovered from the segments. */
 export interface RecoveredLog {
   readonly identity: LogIdentity;
   readonly hardState: HardState;
@@ -94,29 +92,28 @@ interface Headed {
   readonly header: SegmentHeader;
 }
 
-/** The log while its records are played back. */
+/** The state of the log during replay. */
 interface Replay {
   hardState: HardState;
   base: LogPosition;
   entries: Entry[];
   last: LogPosition;
-  /** The first segment begins amid the log; a compaction or reset must account for what is before. */
+  /** Whether the first segment starts mid-log, and no compaction or reset accounts for the earlier entries yet. */
   needsBase: boolean;
   maxIndex: Index;
-  /** The segments already played back. */
+  /** The segments replayed so far. */
   segments: RecoveredSegment[];
-  /** Whether the last record holds nothing that would be missed. */
+  /** Whether the last record can be lost without harm. */
   sealed: boolean;
   durable: number;
 }
 
 /**
- * Recovers a log from its segments. Changes nothing; what it cut is to be overwritten with zeros
- * before the log goes on.
+ * Recovers a log from its segments without modifying them. The caller must zero a torn tail before it appends.
  *
  * @param segments The segments in ascending order, unused ones included.
- * @returns What they hold, or null when no log was ever begun in them.
- * @throws {CorruptLogError} When something is damaged or missing that no crash can have damaged.
+ * @returns The log, or null if no segment has a header yet.
+ * @throws {CorruptLogError} If data is damaged or missing in a way that no crash explains.
  * @throws {NewerFormatError} When a newer version wrote a segment.
  */
 export function recoverSegments(
@@ -194,7 +191,7 @@ function requireFresh(segments: readonly SegmentBytes[]): null {
   throw new CorruptLogError(missing, 0, "this segment of the log is missing");
 }
 
-/** Collects the segments up to the last begun one that follow each other by number. */
+/** Collects the consecutively numbered segments that end with the active one. */
 function contiguousRun(
   segments: readonly SegmentBytes[],
   heads: readonly HeadFinding[],
@@ -249,7 +246,7 @@ function requireComplete(
   );
 }
 
-/** Plays back a segment that another one follows: all of it was durable before that was begun. */
+/** Replays a segment other than the last. All of it was durable before the next one was started. */
 function playWhole(segment: SegmentBytes, end: number, replay: Replay): void {
   const stop = playRecords(segment, end, replay);
   if (stop.finding === null && stop.offset === end) return;
@@ -257,7 +254,7 @@ function playWhole(segment: SegmentBytes, end: number, replay: Replay): void {
   throw new CorruptLogError(segment.name, stop.offset, what);
 }
 
-/** Plays back the last segment, whose last records may be torn. */
+/** Replays the last segment, whose last records may be torn. */
 function playTail(segment: SegmentBytes, replay: Replay): RecoveredTail {
   const { bytes, name, sequence } = segment;
   const { offset, finding } = playRecords(segment, bytes.length, replay);
@@ -359,8 +356,7 @@ function playBatch(
 }
 
 /**
- * Looks for a record that was written after everything before it was durable: it proves that what
- * precedes it was not torn by a crash.
+ * Searches for a record written after the offset `damage` was durable. It proves that no crash tore that data.
  *
  * @returns The record's offset, or null.
  */

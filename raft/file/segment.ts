@@ -13,7 +13,7 @@ import {
 } from "./format.ts";
 import { getHardState, type LogPosition, putHardState } from "./record.ts";
 
-/** A segment's header fills its first sector; magic, version and checksum keep their places for ever. */
+/** A segment's header fills its first sector. Magic, version and checksum keep their offsets in all versions. */
 export const SEGMENT_HEADER_BYTES: number = SECTOR_BYTES;
 
 const MAGIC = new TextEncoder().encode("PGRAFTLG");
@@ -23,7 +23,7 @@ const LAST_BYTE = 0xd3;
 /** The longest cluster id, in UTF-8. */
 const MAX_CLUSTER_ID_BYTES = 255;
 
-/** What a segment says at its head, so that a log can begin with any segment. */
+/** A segment's header. It has the state that recovery needs to start at this segment. */
 export interface SegmentHeader {
   readonly identity: LogIdentity;
   /** The segment's number; the first is 1. */
@@ -38,7 +38,7 @@ export interface SegmentHeader {
   readonly last: LogPosition;
 }
 
-/** What lies at a segment's head; see `Finding` of the records. */
+/** The result of inspecting a segment's header; see `Finding` for the states. */
 export type HeadFinding =
   | { readonly state: "header"; readonly header: SegmentHeader }
   | { readonly state: "blank" | "torn" | "damaged" };
@@ -100,11 +100,11 @@ export function encodeSegmentHeader(header: SegmentHeader): Uint8Array {
 }
 
 /**
- * Finds out what lies at a segment's head.
+ * Validates and decodes a segment's header.
  *
  * @param bytes The segment.
  * @param name Its name, for the error.
- * @returns What lies there.
+ * @returns The header, or why there is none.
  * @throws {NewerFormatError} When a newer version wrote it.
  */
 export function inspectHead(bytes: Uint8Array, name: string): HeadFinding {

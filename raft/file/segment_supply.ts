@@ -3,37 +3,37 @@ import { DiskFullError } from "./errors.ts";
 import type { FileSystem, StoreFile } from "./file_system.ts";
 import { segmentName } from "./segment.ts";
 
-/** How much is written at once, so that syncs of the log in use are not held up for long. */
+/** The size of one zero-fill write; small, so that it does not delay syncs of the active segment. */
 const FILL_CHUNK_BYTES = 256 * 1024;
 
-/** A segment's file that holds nothing but zeros, really written: its space is reserved. */
+/** A preallocated segment file. Its zeros are really written, so its space is reserved. */
 export interface BlankSegment {
   readonly sequence: number;
   readonly file: StoreFile;
   readonly sizeBytes: number;
 }
 
-/** Keeps one blank segment ahead of the log. */
+/** Keeps one preallocated segment ready. */
 export interface SegmentSupply {
-  /** Begins to make the next segment in the background, unless it is there. */
+  /** Starts preallocating the next segment in the background, unless one is ready. */
   prepare(sequence: number): void;
   /**
-   * Hands over a blank segment, durable with its name.
+   * Returns a blank segment whose content and directory entry are durable.
    *
    * @throws {DiskFullError} When it cannot be reserved; a later call tries again.
    */
   take(sequence: number, sizeBytes: number): Promise<BlankSegment>;
-  /** Takes in a blank segment that was found at start. */
+  /** Reuses a blank segment found at startup. */
   adopt(sequence: number): Promise<void>;
-  /** Lets go of the file; waits for work in the background. */
+  /** Waits for background work and closes the spare file. */
   close(): Promise<void>;
 }
 
-/** How a {@linkcode SegmentSupply} is made. */
+/** Options for {@linkcode createSegmentSupply}. */
 export interface SegmentSupplyOptions {
-  /** The size of a segment that nothing needs larger. */
+  /** The normal size of a segment. */
   readonly segmentBytes: number;
-  /** Is told what fails in the background. */
+  /** Receives background failures. */
   readonly warn: (message: string) => void;
 }
 
@@ -55,18 +55,18 @@ async function fill(
   return { ...blank, sizeBytes: at };
 }
 
-/** Removes what could not be filled, so that a full disk gets the space back. */
+/** Deletes a partly filled segment, to give a full disk its space back. */
 async function discard(files: FileSystem, blank: BlankSegment): Promise<void> {
   blank.file.close();
   await files.remove(segmentName(blank.sequence));
 }
 
 /**
- * Makes a supply of blank segments.
+ * Creates a segment preallocator.
  *
  * @param files The directory.
  * @param options The size and where warnings go.
- * @returns The supply.
+ * @returns The preallocator.
  */
 export function createSegmentSupply(
   files: FileSystem,
@@ -74,7 +74,7 @@ export function createSegmentSupply(
 ): SegmentSupply {
   let spare: BlankSegment | null = null;
   let pending: Promise<void> | null = null;
-  // One attempt ahead of need: a full disk is not filled again and again.
+  // Only one background attempt per segment, so that a nearly full disk is not filled repeatedly.
   let attempted = false;
 
   async function make(sequence: number, sizeBytes: number): Promise<void> {
@@ -97,7 +97,7 @@ export function createSegmentSupply(
     try {
       await make(sequence, options.segmentBytes);
     } catch (error) {
-      // Whoever takes the segment tries again and gets the error.
+      // take() retries and reports the error.
       options.warn(`The log's next segment is not ready: ${messageOf(error)}`);
     } finally {
       pending = null;

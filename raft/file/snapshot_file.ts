@@ -13,7 +13,7 @@ const PREFIX_BYTES = 20;
 const TRAILER_BYTES = 32;
 const MAX_META_BYTES = 1024 * 1024;
 
-/** What a snapshot says of itself at its head. */
+/** The header of a snapshot file. */
 export interface SnapshotHead {
   readonly clusterId: string;
   readonly index: Index;
@@ -46,20 +46,20 @@ export function snapshotName(index: Index, term: Term): string {
 }
 
 /**
- * Tells whether a file is a snapshot that was once complete.
+ * Whether a file name is that of a committed snapshot.
  *
  * @param name Any file name.
- * @returns Whether it is.
+ * @returns False for temporary and other files.
  */
 export function isSnapshotName(name: string): boolean {
   return /^\d{16}-\d{16}\.snapshot$/.test(name);
 }
 
 /**
- * Encodes a snapshot's head.
+ * Encodes a snapshot's header.
  *
- * @param head The head.
- * @returns What comes before the content.
+ * @param head The header.
+ * @returns The bytes before the content.
  */
 export function encodeSnapshotHead(head: SnapshotHead): Uint8Array {
   const json = new TextEncoder().encode(JSON.stringify(head));
@@ -76,7 +76,7 @@ export function encodeSnapshotHead(head: SnapshotHead): Uint8Array {
 /**
  * Encodes what comes after a snapshot's content: the blocks' checksums and a trailer.
  *
- * @param head The encoded head.
+ * @param head The encoded header.
  * @param contentBytes The content's size.
  * @param blockCrcs The checksum of each block.
  * @returns The bytes.
@@ -98,7 +98,7 @@ export function encodeSnapshotEnd(
   return bytes;
 }
 
-/** Says what is wrong with a file; caught where the file is named. */
+/** Corruption at an offset. `naming` catches it and adds the file's path. */
 class Damage extends Error {
   readonly offset: number;
 
@@ -140,7 +140,7 @@ async function readHead(
   if (version > FORMAT_VERSION) {
     throw new NewerFormatError(name, version, FORMAT_VERSION);
   }
-  // The checksum says that this program, or an older one, wrote it.
+  // The checksum and version are valid, so the JSON needs no validation.
   const head: SnapshotHead = JSON.parse(new TextDecoder().decode(json));
   return { bytes, head };
 }
@@ -217,11 +217,11 @@ async function naming<T>(path: string, work: Promise<T>): Promise<T> {
 }
 
 /**
- * Reads what a snapshot's file says of itself, and checks all of its content.
+ * Reads a snapshot file's metadata and verifies all of its checksums.
  *
  * @param file The open file.
  * @param name Its name.
- * @param path Its name in errors.
+ * @param path The path for error messages.
  * @returns The snapshot.
  * @throws {CorruptLogError} When it is incomplete or damaged.
  * @throws {NewerFormatError} When a newer version wrote it.
@@ -247,7 +247,7 @@ export function checkSnapshotFile(
  *
  * @param file The open file.
  * @param snapshot The snapshot.
- * @param path Its name in errors.
+ * @param path The path for error messages.
  * @param offset Where in the content to begin.
  * @param maxBytes How much to read.
  * @returns The bytes; empty at the end.

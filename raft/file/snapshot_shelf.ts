@@ -19,9 +19,9 @@ import {
   snapshotName,
 } from "./snapshot_file.ts";
 
-/** How many snapshots are kept: the older one may still be on its way to a slow member. */
+/** The number of snapshots kept. A slow member may still be receiving the older one. */
 const KEPT_SNAPSHOTS = 2;
-/** How much may wait in the kernel's cache, so that syncs of the log are not held up behind it. */
+/** The limit on unsynced snapshot data, so that it does not delay syncs of the log. */
 const MAX_UNSYNCED_BYTES = 8 * 1024 * 1024;
 const TEMPORARY_SUFFIX = ".tmp";
 
@@ -33,9 +33,9 @@ export interface SnapshotShelf {
   readonly warn: (message: string) => void;
   /** Complete snapshots, the newest first. */
   kept: SnapshotFile[];
-  /** Damaged snapshots that were passed over. */
+  /** The errors of the damaged snapshots that were skipped. */
   readonly damaged: readonly CorruptLogError[];
-  /** Names of files that are being put in place. */
+  /** The names of the snapshots that are being renamed into place. */
   readonly arriving: Set<string>;
   nextTemporary: number;
 }
@@ -44,10 +44,10 @@ export interface SnapshotShelf {
  * Finds the newest snapshot that is complete. Changes nothing.
  *
  * @param files The directory.
- * @param directory Its name in errors.
- * @param clusterId The cluster whose snapshots they must be.
- * @param warn Is told of damaged ones.
- * @returns The shelf.
+ * @param directory The path for error messages.
+ * @param clusterId The expected cluster id.
+ * @param warn Called for each damaged snapshot.
+ * @returns The snapshot store.
  * @throws {ForeignStoreError} When the newest is another cluster's.
  * @throws {NewerFormatError} When a newer version wrote it.
  */
@@ -102,7 +102,7 @@ async function checkNamed(
 }
 
 /**
- * Removes what interrupted writers left.
+ * Deletes the temporary files of interrupted snapshot writes.
  *
  * @param files The directory.
  */
@@ -116,7 +116,7 @@ export async function removeTemporary(files: FileSystem): Promise<void> {
  * Reads a part of a snapshot.
  *
  * @param shelf The snapshots.
- * @param index Which one.
+ * @param index The snapshot's index.
  * @param offset Where to begin.
  * @param maxBytes How much to read.
  * @returns The bytes; empty at the end.
@@ -140,7 +140,7 @@ export async function readFromShelf(
   }
 }
 
-/** A snapshot on its way to the disk. */
+/** A snapshot that is being written. */
 interface Writing {
   readonly shelf: SnapshotShelf;
   readonly meta: Omit<SnapshotMeta, "sizeBytes">;
@@ -156,8 +156,8 @@ interface Writing {
 /**
  * Begins to write a snapshot.
  *
- * @param shelf Where it goes.
- * @param meta What it is.
+ * @param shelf The snapshot store.
+ * @param meta The snapshot's metadata.
  * @returns Its writer.
  * @throws {DiskFullError} When there is no space; so do the writer's functions.
  */
@@ -198,7 +198,7 @@ async function orAbort<T>(writing: Writing, work: Promise<T>): Promise<T> {
   try {
     return await work;
   } catch (error) {
-    // What cannot be removed now is removed at the next start.
+    // If the file cannot be deleted now, the next start deletes it.
     await abortSnapshot(writing).catch(() => {});
     throw error;
   }
@@ -274,7 +274,7 @@ async function commitSnapshot(writing: Writing): Promise<SnapshotMeta> {
   }
 }
 
-/** Whether a snapshot is needed; asked anew for each, since others may arrive in between. */
+/** Whether a snapshot must be kept. Checked per file, because others may be committed concurrently. */
 function isWanted(shelf: SnapshotShelf, name: string): boolean {
   return shelf.arriving.has(name) ||
     shelf.kept.some((each) => each.name === name);

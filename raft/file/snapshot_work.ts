@@ -1,20 +1,20 @@
 import type { SnapshotWriter } from "../ports.ts";
 
 /**
- * What is being written and read beside the log. A store must not let go of its lock before all of it
- * has ended: a snapshot that is renamed into place later would meet the directory's next owner.
+ * The snapshot reads and writes in progress. The store must hold its lock until all have ended: otherwise a snapshot
+ * could be renamed into place under the directory's next owner.
  */
 export interface SnapshotWork {
   readonly running: Set<Promise<unknown>>;
   readonly writers: Set<SnapshotWriter>;
 }
 
-/** Makes an empty book of work. */
+/** Creates an empty tracker. */
 export function createSnapshotWork(): SnapshotWork {
   return { running: new Set(), writers: new Set() };
 }
 
-/** Counts something as under way until it has ended. */
+/** Tracks a promise until it settles. */
 export async function track<T>(
   { running }: SnapshotWork,
   promise: Promise<T>,
@@ -27,7 +27,7 @@ export async function track<T>(
   }
 }
 
-/** Counts a writer as open until it was committed or dropped. */
+/** Tracks a writer until it is committed or aborted. */
 export function trackWriter(
   work: SnapshotWork,
   writer: SnapshotWriter,
@@ -47,11 +47,11 @@ export function trackWriter(
   };
 }
 
-/** Waits for what is under way, and drops what nobody will finish. */
+/** Waits for running I/O, then aborts the unfinished writers. */
 export async function endSnapshotWork(work: SnapshotWork): Promise<void> {
   while (work.running.size > 0) await Promise.allSettled(work.running);
   const left = [...work.writers];
   work.writers.clear();
-  // What can't be removed now is removed at the next start.
+  // If a file cannot be deleted now, the next start deletes it.
   await Promise.allSettled(left.map((writer) => writer.abort()));
 }

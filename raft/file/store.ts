@@ -20,7 +20,7 @@ import {
 const DEFAULT_SEGMENT_BYTES = 16 * 1024 * 1024;
 const MIN_SEGMENT_BYTES = 8 * 1024;
 
-/** How a store in files is made. */
+/** Options for {@linkcode createFileLogStore}. */
 export interface FileLogStoreOptions {
   /**
    * The size of a segment; a batch that is larger gets a larger one. The disk holds one segment more
@@ -30,16 +30,15 @@ export interface FileLogStoreOptions {
    */
   readonly segmentBytes?: number;
   /**
-   * Is told of what was repaired or passed over: a torn tail that was cut, a damaged snapshot, a
-   * segment that cannot be made ahead.
+   * Receives warnings: a truncated torn tail, a damaged snapshot, a failed preallocation.
    *
-   * @default {nothing is told}
+   * @default {none}
    */
   readonly warn?: (message: string) => void;
   /**
    * The directory's files.
    *
-   * @default {those of this machine, at `path`}
+   * @default {the local directory at `path`}
    */
   readonly fileSystem?: FileSystem;
 }
@@ -47,13 +46,12 @@ export interface FileLogStoreOptions {
 /**
  * Makes a store that keeps a node's log, hard state and snapshots in a directory.
  *
- * Errors that callers tell apart: `CorruptLogError`, `ForeignStoreError`, `NewerFormatError` and
- * `StoreLockedError` from `open`; `StorageFailedError` from anything that changes the log, after
- * which it takes no more; `DiskFullError`, after which it goes on; `SnapshotGoneError` from
- * `readSnapshot`.
+ * Errors: `open` throws `CorruptLogError`, `ForeignStoreError`, `NewerFormatError` or `StoreLockedError`. Writes
+ * throw `StorageFailedError`, after which the store accepts no more, or `DiskFullError`, after which it remains
+ * usable. `readSnapshot` throws `SnapshotGoneError`.
  *
  * @param path The directory; it is made when it does not exist.
- * @param options Sizes and what to tell.
+ * @param options The segment size, the warning callback and the file system.
  * @returns The store, not yet open.
  *
  * @example Usage
@@ -133,7 +131,7 @@ export function createFileLogStore(
   };
 }
 
-/** Entries may go only once a durable snapshot has what they did. */
+/** Entries may be discarded only when a durable snapshot covers them. */
 function requireSnapshot(shelf: SnapshotShelf, index: Index): void {
   const newest = shelf.kept[0]?.meta.index ?? 0;
   invariant(index <= newest, `no snapshot reaches ${index}, only ${newest}`);

@@ -5,11 +5,11 @@ export interface HostAndPort {
 }
 
 /**
- * Reads `host:port`; an IPv6 address stands in brackets.
+ * Parses `host:port`. An IPv6 address must be in brackets.
  *
  * @param address The text.
  * @returns Its parts, the host without brackets.
- * @throws {TypeError} When it is no such text.
+ * @throws {TypeError} If the text is not `host:port`.
  *
  * @example Usage
  * ```ts

@@ -9,7 +9,7 @@ import type { Clock } from "../../base/mod.ts";
 import type { Incarnation, Index, NodeId } from "../core/mod.ts";
 import { isSignedBy, type MemberKeys } from "./keys.ts";
 
-/** What a request says about itself, all of it under the proof. */
+/** The fields of a request that its proof covers. */
 export interface Claim {
   readonly method: string;
   readonly path: string;
@@ -18,86 +18,86 @@ export interface Claim {
   readonly incarnation: Incarnation;
   readonly bootId: string;
   readonly to: NodeId;
-  /** Drawn by the caller for this request; the answer's proof rests on it. */
+  /** Chosen at random by the caller. The response's proof covers it. */
   readonly nonce: string;
   /** Issued by the server for this request. */
   readonly challenge: string;
-  /** What one must know to understand the request: a {@linkcode WIRE_VERSION}. */
+  /** The {@linkcode WIRE_VERSION} of the request. */
   readonly version: number;
-  /** The last configuration that the caller knows itself a member of; 0 for none. */
+  /** The index of the caller's latest configuration if that lists the caller, otherwise 0. */
   readonly configurationIndex: Index;
   readonly body: Uint8Array;
 }
 
-/** Who answers a claim, and with what. */
+/** The fields of a response that its proof covers. */
 export interface Answerer {
   readonly nodeId: NodeId;
   readonly incarnation: Incarnation;
   readonly bootId: string;
-  /** What the answer says; nothing in the hello of a stream. */
+  /** The response body; absent for a stream's hello. */
   readonly content?: Uint8Array;
 }
 
-/** How a request, or its answer, is proved. */
+/** The proof that authenticates a request or a response. */
 export interface Proof {
-  /** Made with the secret. */
+  /** The HMAC under the cluster secret. */
   readonly mac: string;
-  /** Made with the keys of who speaks; empty without any. */
+  /** The signatures by the sender's keys; empty if it has none. */
   readonly signature: string;
 }
 
-/** Who a caller turned out to be, or why that is not known. */
+/** The result of authenticating a caller. */
 export type Verdict =
   /** A member. */
   | "member"
-  /** It knows the secret, and is no member. */
+  /** The caller knows the secret but is not a member. */
   | "newcomer"
-  /** It was a member. */
+  /** The caller is a former member. */
   | "removed"
-  /** It may be one of which this node has not heard yet. */
+  /** The caller may be a member that this node does not know yet. */
   | "unknown_member"
-  /** It speaks for a member without having its key. */
+  /** The caller claims to be a member but lacks that member's key. */
   | "wrong_key"
   | "wrong_secret"
   | "stale_challenge"
   | "busy";
 
 /**
- * What the answer to a node that was removed says, and proves. It names the configuration that the node said it
- * knows: whoever changes that on its way makes no member believe that it was removed.
+ * The signed content of the response to a removed node. It includes the configuration index of the request, so an
+ * attacker who alters that index cannot convince a member that it was removed.
  *
- * @param claim What the node asked.
+ * @param claim The node's request.
  */
 export function removedContent({ configurationIndex }: Claim): Uint8Array {
   return encode(["removed", configurationIndex]);
 }
 
-/** Proves and checks who speaks. */
+/** Authenticates requests and responses between peers. */
 export interface Authenticator {
-  /** The last configuration that this node knows itself a member of; 0 for none. */
+  /** The index of this node's latest configuration if that lists this node, otherwise 0. */
   configurationIndex(): Index;
-  /** Issues a challenge, to be answered once and soon. */
+  /** Issues a short-lived, single-use challenge. */
   challenge(): string;
-  /** Proves a request. */
+  /** Signs a request. */
   prove(claim: Claim): Proof;
-  /** Checks a request's proof and uses up its challenge. */
+  /** Verifies a request's proof and consumes its challenge. */
   check(claim: Claim, proof: Proof): Verdict;
-  /** Proves the answer to a request that was proved. */
+  /** Signs the response to an authenticated request. */
   proveAnswer(claim: Claim, answerer: Answerer): Proof;
   /**
-   * Proves the answer to somebody who has proved nothing: by the keys alone, as by something that is made with the
-   * secret a stranger could find out which of its guesses is right.
+   * Signs the response to an unauthenticated caller, with the keys only. An HMAC would let the caller test guesses of
+   * the secret offline.
    */
   proveToStranger(claim: Claim, answerer: Answerer): Proof;
-  /** Checks the proof of an answer. */
+  /** Verifies a response's proof. */
   checkAnswer(claim: Claim, answerer: Answerer, proof: Proof): boolean;
 }
 
 /** Options for {@linkcode createAuthenticator}. */
 export interface AuthenticatorOptions {
-  /** What all members of the cluster know, and nobody else. */
+  /** Returns the cluster secret. */
   readonly secret: () => Uint8Array;
-  /** Null where the secret is all by which members know each other. */
+  /** Null if members authenticate by the secret alone. */
   readonly keys: MemberKeys | null;
   readonly clock: Clock;
   readonly challengeMs: number;
@@ -113,7 +113,7 @@ function equal(given: string, expected: string): boolean {
 type Parts = readonly (string | number)[];
 
 function mac(key: Uint8Array, parts: Parts): string {
-  // JSON keeps the parts apart whatever they hold.
+  // JSON delimits the parts unambiguously.
   return createHmac("sha256", key).update(JSON.stringify(parts)).digest("hex");
 }
 
@@ -140,7 +140,7 @@ function requestParts(claim: Claim): Parts {
   return ["pgraft request", ...partsOf(claim)];
 }
 
-/** Version 0.1.0 has no signatures, so only these cover what it does not say. */
+/** The HMAC must stay compatible with version 0.1.0, so only the signature covers the newer fields. */
 function signedParts(claim: Claim): Parts {
   const { version, configurationIndex } = claim;
   return [...requestParts(claim), version, configurationIndex];
@@ -154,11 +154,11 @@ function answerParts(claim: Claim, answerer: Answerer): Parts {
 }
 
 /**
- * Makes what issues challenges and takes each once.
+ * Creates the issuer of single-use challenges.
  *
- * A challenge carries its own time and seal under a key of this process: issuing costs no memory, so nobody can push
- * out another's. Only used ones are remembered, until they have expired, and only somebody who has proved itself can
- * use one.
+ * A challenge carries its issue time and an HMAC under a per-process key. Issuing needs no memory, so a flood cannot
+ * evict other callers' challenges. Only used challenges are stored, until they expire, and only an authenticated
+ * caller can use one.
  */
 function createChallenges(
   { clock, challengeMs, maxUsedChallenges }: AuthenticatorOptions,
@@ -202,13 +202,12 @@ function createChallenges(
 }
 
 /**
- * Makes what proves and checks requests: by HMAC-SHA-256 over the cluster's secret and, where members have keys,
- * by their signatures. Both are sent always, as a peer of version 0.1.0 knows the first only; which of them counts
- * is for the one who checks.
+ * Creates an authenticator that uses HMAC-SHA-256 with the cluster secret and, if members have keys, signatures.
+ * Version 0.1.0 knows only the HMAC, so both are always sent, and the verifier decides which it requires.
  *
- * A request answers a challenge that the server issued, so neither end's date matters.
+ * A request answers a challenge from the server, so the clocks need not be synchronized.
  *
- * @param options The secret and the bounds.
+ * @param options The secret, the keys and the limits.
  * @returns The authenticator.
  */
 export function createAuthenticator(
@@ -228,10 +227,10 @@ export function createAuthenticator(
 
   function identify(claim: Claim, proof: Proof): Verdict {
     const member = keys?.memberOf(claim.from) ?? null;
-    // What a member of version 0.1.0 has told of the others is without their incarnations.
+    // A member list from version 0.1.0 has no incarnations.
     const isListed = member !== null &&
       [0, claim.incarnation].includes(member.incarnation);
-    // The secret alone speaks for no member that has a key: former members know it too.
+    // Former members know the secret too, so a member with a key must sign.
     if (isListed && member.key !== undefined) {
       const isOwn = isSignedBy(
         member.key,
@@ -240,7 +239,7 @@ export function createAuthenticator(
       );
       return isOwn ? "member" : "wrong_key";
     }
-    // A node that waits to be let in does not know the members yet: it checks them by the secret, like newcomers.
+    // A joining node does not know the members yet, so it checks them by the secret, like newcomers.
     const knowsMembers = keys !== null && keys.index() > 0;
     if (knowsMembers && !isListed && claim.configurationIndex > 0) {
       const isNewer = keys.index() >= claim.configurationIndex;

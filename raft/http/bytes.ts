@@ -5,7 +5,7 @@ const TWO_TO_32 = 0x100000000;
 const TEXT_ENCODER = new TextEncoder();
 const TEXT_DECODER = new TextDecoder("utf-8", { fatal: true });
 
-/** A buffer that grows as it is written, and the place of the next byte. */
+/** A growing buffer and its write offset. */
 export interface ByteWriter {
   bytes: Uint8Array<ArrayBuffer>;
   view: DataView;
@@ -15,7 +15,7 @@ export interface ByteWriter {
 /**
  * Makes an empty buffer.
  *
- * @param sizeBytes What is expected to be written; more makes it grow.
+ * @param sizeBytes The initial capacity.
  * @returns The buffer.
  */
 export function createWriter(sizeBytes: number): ByteWriter {
@@ -90,7 +90,7 @@ export function putJson(writer: ByteWriter, value: unknown): void {
   putBytes(writer, TEXT_ENCODER.encode(JSON.stringify(value)));
 }
 
-/** The content of one frame, and the place of the next byte. */
+/** The content of one frame and the read offset. */
 export interface ByteReader {
   readonly bytes: Uint8Array<ArrayBuffer>;
   readonly view: DataView;
@@ -100,7 +100,7 @@ export interface ByteReader {
 /**
  * Makes a reader.
  *
- * @param bytes What to read; views of it are handed out.
+ * @param bytes The input. Byte fields are returned as views of it.
  * @returns The reader, at the first byte.
  */
 export function createReader(bytes: Uint8Array<ArrayBuffer>): ByteReader {
@@ -184,7 +184,7 @@ export function takeBytes(reader: ByteReader): Uint8Array<ArrayBuffer> {
   return reader.bytes.subarray(at, at + sizeBytes);
 }
 
-/** Reads how many things of at least `minBytes` each follow. */
+/** Reads an item count, and checks that the frame has at least `minBytes` left per item. */
 export function takeLength(reader: ByteReader, minBytes: number): number {
   const count = takeU32(reader);
   if (count * minBytes > bytesLeft(reader)) {
@@ -193,7 +193,7 @@ export function takeLength(reader: ByteReader, minBytes: number): number {
   return count;
 }
 
-/** Reads one of a list of names by its place in it. */
+/** Reads an enum value, encoded as its position in `names`. */
 export function takeName<const T extends string>(
   reader: ByteReader,
   names: readonly T[],

@@ -25,7 +25,7 @@ import {
 import type { PeerLine } from "./line.ts";
 import type { PeerWire } from "./wire.ts";
 
-/** Who calls whom. */
+/** The two ends of a call, and how to connect and authenticate. */
 export interface PeerCall {
   readonly self: Self;
   readonly peer: NodeId;
@@ -41,21 +41,21 @@ export interface PeerRequest {
   readonly body?: Uint8Array<ArrayBuffer>;
 }
 
-/** A request that was let in. */
+/** The response to an accepted request. */
 export interface PeerAnswer {
   readonly response: Response;
-  /** What was asked; the answer's proof rests on it. */
+  /** The request, needed to verify the response's proof. */
   readonly claim: Claim;
 }
 
 /**
- * Connects or asks; an end that does not accept the other is told from a line that failed.
+ * Runs a connect or a request, and distinguishes a rejected certificate from a network failure.
  *
- * @param wire How the peer is reached.
- * @param address Where it is.
- * @param run What to do.
- * @returns What it returned.
- * @throws {OpeningRefusedError} When one end does not accept the other.
+ * @param wire The dialer.
+ * @param address The peer's address.
+ * @param run The operation.
+ * @returns The result of `run`.
+ * @throws {OpeningRefusedError} If either end rejects the other's certificate.
  */
 export async function orUntrusted<T>(
   wire: PeerWire,
@@ -84,13 +84,13 @@ async function ensureLetIn(response: Response, what: string): Promise<void> {
 }
 
 /**
- * Finds out which node is at an address; a call to it proves it.
+ * Asks the node at an address for its id. A later call verifies the id.
  *
- * @param wire How it is reached.
- * @param address Where it listens.
+ * @param wire The dialer.
+ * @param address The node's address.
  * @param line The connection.
  * @param signal Ends the request.
- * @returns Its id as it says.
+ * @returns The unverified id.
  */
 export async function askNodeId(
   wire: PeerWire,
@@ -139,7 +139,7 @@ function ensureUnderstood(headers: Headers): void {
   );
 }
 
-/** That this node was removed is believed only of a member: its agent may close for it. */
+/** A "removed" refusal must be authenticated, because the agent may close PostgreSQL in response. */
 function ensureRemovalProved(
   { authenticator }: PeerCall,
   claim: Claim,
@@ -156,10 +156,10 @@ function ensureRemovalProved(
 }
 
 /**
- * Reads who gave an answer.
+ * Reads the responder's identity from a response.
  *
- * @param claim What was asked.
- * @param headers The answer's headers.
+ * @param claim The request.
+ * @param headers The response headers.
  */
 export function answererIn(claim: Claim, headers: Headers): Answerer {
   return {
@@ -170,14 +170,14 @@ export function answererIn(claim: Claim, headers: Headers): Answerer {
 }
 
 /**
- * Makes a request that proves who asks.
+ * Fetches a challenge and sends an authenticated request.
  *
- * @param call Who calls whom.
- * @param request What is asked.
+ * @param call The two ends.
+ * @param request The request.
  * @param line The connection.
- * @param signal Ends the request, and the reading of its answer.
- * @returns The answer, its body still unread.
- * @throws {OpeningRefusedError} When the peer turned the request away, or one end does not accept the other.
+ * @param signal Aborts the request and the reading of its response.
+ * @returns The response, with its body unread.
+ * @throws {OpeningRefusedError} If the peer refused the request, or either end rejects the other.
  * @throws {TypeError} When the connection failed.
  */
 export async function callPeer(

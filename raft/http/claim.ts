@@ -3,56 +3,56 @@ import type { Claim, Proof } from "./auth.ts";
 import { isNodeId } from "./bytes.ts";
 
 /**
- * The version of what peers say to each other. 1 is that of pgraft 0.1.0, which does not say it; 2 has signatures.
- * A program speaks a new one only when all members understand it.
+ * The version of the peer protocol. pgraft 0.1.0 speaks 1 and sends no version; 2 adds signatures. A node may use a
+ * new version only when all members understand it.
  */
 export const WIRE_VERSION = 2;
 
-/** Who a node is, for its peers. */
+/** The identity that a node presents to its peers. */
 export interface Self {
   readonly clusterId: string;
   readonly nodeId: NodeId;
   readonly incarnation: Incarnation;
-  /** Drawn anew by every process. */
+  /** A random id, new at every process start. */
   readonly bootId: string;
 }
 
-/** The two streams between a pair of nodes: pieces of snapshots never hold up the rest. */
+/** The two channels between a pair of nodes. Snapshot chunks use `bulk`, so they never delay other messages. */
 export const LANES = ["main", "bulk"] as const;
 
 /** One of {@linkcode LANES}. */
 export type LaneName = typeof LANES[number];
 
-/** Why a peer did not let us in, or was not believed. */
+/** Why a peer refused this node, or failed authentication itself. */
 export type OpeningRefusal =
-  /** It belongs to another cluster. */
+  /** The peer belongs to another cluster. */
   | "foreign_cluster"
   /** Another node answers at that address. */
   | "wrong_node"
-  /** It has another name than the one by which it was called. */
+  /** The peer does not accept the host name in the request. */
   | "wrong_name"
-  /** The two do not share a secret. */
+  /** The cluster secrets differ. */
   | "wrong_secret"
   /** The challenge was used or has expired. */
   | "stale_challenge"
   /** The request was not understood. */
   | "malformed"
-  /** It does not serve now, or has no room. */
+  /** The peer is not serving, or is at a limit. */
   | "unavailable"
-  /** It did not prove who it is. */
+  /** The peer's proof is invalid. */
   | "unproven"
-  /** It does not know this node as a member, or not yet. */
+  /** The peer does not list this node as a member, or not yet. */
   | "unknown_member"
-  /** It knows this node by another key. */
+  /** The peer lists another key for this node. */
   | "wrong_key"
   /** This node was removed from the cluster. */
   | "removed"
-  /** One of the two speaks a version that the other does not know. */
+  /** One end uses a protocol version that the other does not know. */
   | "newer_version"
-  /** One of the two does not accept the other's certificate. */
+  /** One end rejects the other's certificate. */
   | "untrusted";
 
-/** Every {@linkcode OpeningRefusal}, in words for whoever was refused. */
+/** The text of each {@linkcode OpeningRefusal}, for the refused node. */
 export const OPENING_REFUSALS: Readonly<Record<OpeningRefusal, string>> = {
   foreign_cluster: "it belongs to another cluster",
   wrong_node: "another node answers there",
@@ -72,62 +72,62 @@ export const OPENING_REFUSALS: Readonly<Record<OpeningRefusal, string>> = {
 };
 
 /**
- * Tells whether a text names an {@linkcode OpeningRefusal}.
+ * Whether a text is a {@linkcode OpeningRefusal}.
  *
  * @param text The text.
- * @returns Whether it does.
+ * @returns True for a known reason.
  */
 export function isOpeningRefusal(text: string | null): text is OpeningRefusal {
   return text !== null && Object.hasOwn(OPENING_REFUSALS, text);
 }
 
-/** Where the challenges are issued. */
+/** The path that issues challenges. */
 export const CHALLENGE_PATH = "/raft/v1/challenge";
-/** Where single messages are taken while no stream stands. */
+/** The path that accepts single messages while no stream is established. */
 export const MESSAGE_PATH = "/raft/v1/message";
-/** Below this, with a lane's name, streams are opened. */
+/** The path prefix of streams; the channel's name follows. */
 export const STREAM_PATH = "/raft/v1/stream/";
-/** Below this, with a name, a node answers calls of its peers. */
+/** The path prefix of named calls. */
 export const CALL_PATH = "/raft/v1/call/";
-/** Below this, with a name, a node sends a peer more than fits into an answer. */
+/** The path prefix of downloads, whose bodies are too large for a call. */
 export const FEED_PATH = "/raft/v1/feed/";
 /**
- * Tells whether a GET opens a stream, or is what is asked over the same connection before.
+ * Whether a path belongs to a stream's handshake.
  *
  * @param path The path.
- * @returns Whether it is.
+ * @returns True for the challenge path and for stream paths.
  */
 export function isStreamPath(path: string): boolean {
   return path === CHALLENGE_PATH || path.startsWith(STREAM_PATH);
 }
 
-/** The header in which a node says its id, to those that know its address only. */
+/** The header with the responder's id, for callers that know only its address. */
 export const NODE_HEADER = "raft-node";
-/** The headers in which an answer says who gave it. */
+/** The headers that identify the responder. */
 export const ANSWER_HEADERS = {
   incarnation: "raft-incarnation",
   bootId: "raft-boot",
 } as const;
 /** The header that carries a challenge, both ways. */
 export const CHALLENGE_HEADER = "raft-challenge";
-/** The header that carries a proof made with the secret. */
+/** The header that carries the HMAC. */
 export const PROOF_HEADER = "raft-proof";
 /** The header that carries signatures. */
 const SIGNATURE_HEADER = "raft-signature";
-/** The header that says the {@linkcode WIRE_VERSION} of a request or an answer. */
+/** The header that carries the {@linkcode WIRE_VERSION} of a request or response. */
 export const VERSION_HEADER = "raft-version";
-/** The header that names an {@linkcode OpeningRefusal}. */
+/** The header that carries a {@linkcode OpeningRefusal}. */
 export const REFUSAL_HEADER = "raft-refusal";
 
-/** Thrown when a peer turned us away, or was not believed. */
+/** Thrown when a peer refused this node, or failed authentication itself. */
 export class OpeningRefusedError extends Error {
   override readonly name = "OpeningRefusedError";
-  /** Why. */
+  /** The reason code. */
   readonly reason: OpeningRefusal;
 
   /**
-   * @param reason Why.
-   * @param message The same in words.
+   * @param reason The reason code.
+   * @param message The error text.
    */
   constructor(reason: OpeningRefusal, message: string) {
     super(message);
@@ -136,11 +136,11 @@ export class OpeningRefusedError extends Error {
 }
 
 /**
- * Writes a claim and its proof as headers.
+ * Encodes a request's signed fields and proof as headers.
  *
- * @param claim What the request says about itself.
+ * @param claim The signed fields.
  * @param proof Its proof.
- * @returns The headers. A web page cannot send them across origins unasked.
+ * @returns The headers. A web page cannot send them across origins without a CORS preflight.
  */
 export function claimHeaders(claim: Claim, proof: Proof): Headers {
   return new Headers({
@@ -203,11 +203,11 @@ function clusterIn(headers: Headers): string | null {
 }
 
 /**
- * Reads the claim of a request.
+ * Parses the signed fields of a request.
  *
- * @param request The request; its body is handed in beside it.
+ * @param request The request; its body is passed separately.
  * @param body The body's bytes.
- * @returns The claim, or null when there is none.
+ * @returns The fields, or null if one is missing or invalid.
  */
 export function claimOf(request: Request, body: Uint8Array): Claim | null {
   const { headers } = request;
@@ -237,11 +237,10 @@ export function claimOf(request: Request, body: Uint8Array): Claim | null {
 }
 
 /**
- * Reads the path of a request as it came. The URL around it is none where the caller's `Host` is none, and
- * then can't be parsed.
+ * Returns a request's raw path. It avoids the URL parser, which fails if the caller sent an invalid `Host`.
  *
  * @param request The request.
- * @returns The path, without what follows a `?`.
+ * @returns The path without the query.
  */
 export function pathOf({ url }: Pick<Request, "url">): string {
   const start = url.indexOf("/", url.indexOf("//") + 2);

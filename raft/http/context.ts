@@ -7,21 +7,21 @@ import type { MemberKeys } from "./keys.ts";
 import type { HttpTransportLimits } from "./limits.ts";
 import type { PeerWire } from "./wire.ts";
 
-/** What all peers of a transport share. */
+/** The dependencies that all peers of a transport share. */
 export interface PeerContext {
   readonly self: Self;
   readonly authenticator: Authenticator;
-  /** Null where the secret is all by which members know each other. */
+  /** Null if members authenticate by the secret alone. */
   readonly keys: MemberKeys | null;
   readonly wire: PeerWire;
   readonly limits: HttpTransportLimits;
   readonly clock: Clock;
   readonly random: Random;
   readonly events: TransportEvents;
-  /** Takes what the layer above a peer tells. */
+  /** Receives a note from a peer's application layer. */
   readonly onNote: (peer: NodeId, data: Uint8Array) => void;
-  /** Told once for each reason, until a stream stands. */
+  /** Called once per reason, until a stream is established. */
   readonly onRefused: (peer: NodeId, reason: OpeningRefusal) => void;
-  /** Told what went wrong with a peer, in words. */
+  /** Receives the description of a problem with a peer. */
   readonly onTrouble: (peer: NodeId, what: string) => void;
 }

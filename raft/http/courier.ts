@@ -9,7 +9,7 @@ import { encodeFrames } from "./encode.ts";
 import { FRAME_HEADER_BYTES } from "./frame.ts";
 import type { Tasks } from "./tasks.ts";
 
-/** Sends single messages in requests, while the peer has no stream from us. */
+/** Sends single messages as HTTP requests while there is no stream to the peer. */
 export interface Courier {
   readonly options: CourierOptions;
   /** How many requests are under way. */
@@ -26,7 +26,7 @@ export interface CourierOptions {
   readonly tasks: Tasks;
   /** Aborted when the peer is stopped. */
   readonly stopping: AbortSignal;
-  /** Told when the peer turned a request away. */
+  /** Called when the peer refuses a request. */
   readonly onTurnedAway: (error: OpeningRefusedError) => void;
 }
 
@@ -39,20 +39,20 @@ const BY_REQUEST: ReadonlySet<Message["kind"]> = new Set([
 ]);
 
 /**
- * Makes a courier.
+ * Creates a request sender.
  *
- * @param options Whom it serves.
- * @returns The courier.
+ * @param options The peer and the shared dependencies.
+ * @returns The sender.
  */
 export function createCourier(options: CourierOptions): Courier {
   return { options, inFlight: 0, droppedMessages: 0 };
 }
 
 /**
- * Sends a message, or drops it: only votes and their like go this way.
+ * Sends an election message in an HTTP request. Drops any other message.
  *
- * @param courier The courier.
- * @param address Where the peer is; null when nobody knows.
+ * @param courier The sender.
+ * @param address The peer's address; null if unknown.
  * @param message The message.
  */
 export function sendByCourier(
@@ -81,7 +81,7 @@ async function attempt(
   try {
     await carry(courier, call, message);
   } catch (error) {
-    // Whatever went wrong, the core asks again.
+    // No retry here: the core repeats the election.
     courier.droppedMessages += 1;
     if (!(error instanceof OpeningRefusedError)) return;
     courier.options.onTurnedAway(error);

@@ -1,13 +1,13 @@
 import type { Clock } from "../../base/mod.ts";
 
 /**
- * Runs something that ends by itself, at a deadline or when its owner stops.
+ * Runs an operation with a signal that aborts at a deadline or when the owner stops.
  *
- * @param clock Whose time counts.
+ * @param clock The time source.
  * @param timeoutMs How long it may take.
  * @param parent Aborted when the owner stops.
- * @param run What to run; it must heed its signal.
- * @returns What it returned.
+ * @param run The operation; it must honour the signal.
+ * @returns The result of `run`.
  */
 export async function withDeadline<T>(
   clock: Clock,

@@ -217,9 +217,9 @@ function takeContent(reader: ByteReader): Frame {
 /**
  * Reads the content of one frame.
  *
- * @param content The bytes after the length. Entries and pieces become views of it.
+ * @param content The bytes after the length. Entries and snapshot chunks are returned as views of it.
  * @returns The frame.
- * @throws {FrameError} When the bytes are no frame, or more than one.
+ * @throws {FrameError} If the bytes are not exactly one valid frame.
  */
 export function decodeFrame(content: Uint8Array<ArrayBuffer>): Frame {
   const reader = createReader(content);

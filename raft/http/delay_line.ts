@@ -1,16 +1,16 @@
 import type { Clock, Timer } from "../../base/mod.ts";
 
-/** What is held up for a while, in order. */
+/** A FIFO queue of delayed deliveries. */
 export interface DelayLine {
   readonly limits: DelayLineLimits;
   readonly clock: Clock;
   readonly held: Held[];
   heldBytes: number;
-  /** Runs when the first is due; null while nothing is held. */
+  /** Fires when the first item is due; null while the queue is empty. */
   timer: Timer | null;
 }
 
-/** What a {@linkcode DelayLine} may hold. */
+/** The capacity of a {@linkcode DelayLine}. */
 export interface DelayLineLimits {
   readonly maxBytes: number;
   readonly maxCount: number;
@@ -23,11 +23,11 @@ interface Held {
 }
 
 /**
- * Makes an empty line.
+ * Creates an empty delay queue.
  *
- * @param limits What it may hold.
- * @param clock Whose time counts.
- * @returns The line.
+ * @param limits The capacity.
+ * @param clock The time source.
+ * @returns The queue.
  */
 export function createDelayLine(
   limits: DelayLineLimits,
@@ -37,12 +37,12 @@ export function createDelayLine(
 }
 
 /**
- * Holds something up; beyond the limits it is lost.
+ * Delays an item, or drops it if the queue is full.
  *
- * @param line The line.
- * @param delayMs For how long, or until what was held up before has gone.
- * @param weightBytes What it weighs.
- * @param go Lets it go.
+ * @param line The queue.
+ * @param delayMs The minimum delay. An item never overtakes an earlier one.
+ * @param weightBytes The item's size.
+ * @param go Delivers the item.
  */
 export function holdUp(
   line: DelayLine,
@@ -60,18 +60,18 @@ export function holdUp(
 }
 
 /**
- * Lets everything go at once, in order.
+ * Delivers all items now, in order.
  *
- * @param line The line.
+ * @param line The queue.
  */
 export function releaseHeld(line: DelayLine): void {
   letGoUntil(line, Infinity);
 }
 
 /**
- * Loses everything.
+ * Drops all items.
  *
- * @param line The line.
+ * @param line The queue.
  */
 export function loseHeld(line: DelayLine): void {
   line.timer?.cancel();

@@ -18,10 +18,10 @@ import type { PeerFault } from "./fault.ts";
 import type { Frame } from "./frame.ts";
 import type { HttpTransportLimits } from "./limits.ts";
 
-/** Where everything passes that goes to one peer or comes from it: faults strike here. */
+/** Injects faults into the traffic with one peer. All frames in both directions pass through it. */
 export interface Edge {
   readonly random: Random;
-  /** Null when nothing is wrong: then frames pass without a trace. */
+  /** The active fault. With null, frames pass directly. */
   fault: Required<PeerFault> | null;
   readonly inward: DelayLine;
   readonly outward: DelayLine;
@@ -34,15 +34,15 @@ export interface EdgeOptions {
   readonly random: Random;
 }
 
-/** Takes a frame that has passed. */
+/** Receives a frame that was not dropped. */
 export type Pass<T> = (owner: T, frame: Frame) => void;
 
 /**
- * Makes the edge towards a peer.
+ * Creates the fault injector for a peer.
  *
- * @param options What its delays rest on.
- * @param fault What is wrong from the beginning.
- * @returns The edge.
+ * @param options The limits, the clock and the random source.
+ * @param fault The initial fault, or null.
+ * @returns The injector.
  */
 export function createEdge(
   { limits, clock, random }: EdgeOptions,
@@ -61,11 +61,10 @@ export function createEdge(
 }
 
 /**
- * Says what is wrong from now on. What was held up goes at once when nothing is held up any more, and
- * is lost when its way is cut.
+ * Replaces the fault. Delayed frames are dropped if their direction is cut, and delivered at once if the delay ends.
  *
- * @param edge The edge.
- * @param fault What is wrong; null for nothing.
+ * @param edge The injector.
+ * @param fault The new fault, or null.
  */
 export function setEdgeFault(
   edge: Edge,
@@ -80,9 +79,9 @@ export function setEdgeFault(
 }
 
 /**
- * Loses what is held up.
+ * Drops all delayed frames.
  *
- * @param edge The edge of a peer that is let go of.
+ * @param edge The injector of a peer that is being released.
  */
 export function closeEdge(edge: Edge): void {
   loseHeld(edge.inward);
@@ -90,12 +89,12 @@ export function closeEdge(edge: Edge): void {
 }
 
 /**
- * Lets a frame pass that came from the peer, now, later or never.
+ * Delivers, delays or drops a frame from the peer.
  *
- * @param edge The edge.
+ * @param edge The injector.
  * @param frame The frame.
  * @param owner Handed to `go`.
- * @param go Takes the frame.
+ * @param go Receives the frame.
  */
 export function passIn<T>(
   edge: Edge,
@@ -110,9 +109,9 @@ export function passIn<T>(
 }
 
 /**
- * Lets a frame pass that goes to the peer, now, later or never.
+ * Sends, delays or drops a frame for the peer.
  *
- * @param edge The edge.
+ * @param edge The injector.
  * @param frame The frame.
  * @param owner Handed to `go`.
  * @param go Sends the frame.
@@ -129,7 +128,7 @@ export function passOut<T>(
   passLater(edge.outward, fault, frame, () => go(owner, frame));
 }
 
-/** Only messages are lost: a stream that has lost its own frames would be no stream. */
+/** Only Raft messages are dropped at random: the stream itself needs its control frames. */
 function isLost(
   { random }: Edge,
   { drop }: Required<PeerFault>,
@@ -149,23 +148,23 @@ function passLater(
 }
 
 /**
- * Returns whether nobody can connect across the edge: that takes packets both ways.
+ * Whether the fault prevents connections, which need packets in both directions.
  *
- * @param edge The edge.
- * @returns Whether either way is cut.
+ * @param edge The injector.
+ * @returns Whether either direction is cut.
  */
 export function isCut({ fault }: Edge): boolean {
   return fault !== null && (fault.cutIn || fault.cutOut);
 }
 
 /**
- * Runs what needs an answer of the peer. While the two are cut apart none comes, not even a refusal.
+ * Runs a request to the peer. During an injected partition it gets no response, not even a refusal.
  *
- * @param edge The edge.
+ * @param edge The injector.
  * @param signal Ends the wait.
- * @param run Asks the peer; it must heed the signal.
- * @returns What it returned.
- * @throws {DOMException} The signal's reason, when none came.
+ * @param run Makes the request; it must honour the signal.
+ * @returns The result of `run`.
+ * @throws {DOMException} The signal's reason, if no response arrived.
  */
 export async function askAcross<T>(
   edge: Edge,
@@ -175,18 +174,18 @@ export async function askAcross<T>(
   try {
     return isCut(edge) ? await untilAborted(signal) : await run();
   } finally {
-    // An answer to a question that was under way when the cut was made has not come either.
+    // A partition that began during the request also swallows the response.
     if (isCut(edge)) await untilAborted(signal);
   }
 }
 
 /**
- * Connects and hangs up, as `reach` does, where a cut shows nothing.
+ * Probes the peer's port with `reach`. During an injected partition the result is unknown.
  *
- * @param edge The edge.
+ * @param edge The injector.
  * @param address Where the peer is.
  * @param signal Ends the attempt.
- * @returns What was seen.
+ * @returns The port's state.
  */
 export async function reachAcross(
   edge: Edge,

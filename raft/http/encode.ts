@@ -22,7 +22,7 @@ import {
   REFUSALS,
 } from "./frame.ts";
 
-/** No frame is larger but for its data; a snapshot's description makes the writer grow. */
+/** An upper bound for a frame without its data. Snapshot metadata may exceed it; the writer then grows. */
 const FIXED_BYTES = 96;
 const ENTRY_BYTES = 13;
 const PROPOSAL_BYTES = 13;
@@ -36,10 +36,10 @@ function dataBytes(
 }
 
 /**
- * Says how much a frame weighs in a queue: what it takes on the wire, or a little more.
+ * Estimates a frame's encoded size, erring on the high side, for queue limits.
  *
- * @param frame What is to be sent.
- * @returns Its weight.
+ * @param frame The frame.
+ * @returns The size in bytes.
  */
 export function frameWeightBytes(frame: Frame): number {
   if (frame.type === "hello") return 1024;
@@ -179,7 +179,7 @@ function putContent(writer: ByteWriter, frame: Frame): void {
 /**
  * Writes frames one after the other into one buffer, each with its length before it.
  *
- * @param frames What is to be sent.
+ * @param frames The frames to send.
  * @returns The bytes; the data of entries has been copied once.
  *
  * @example Usage

@@ -1,26 +1,26 @@
 /**
- * What goes wrong on purpose between this node and one peer, for tests of whole systems. Each end has
- * its own: a partition is set at both, since a switch goes when its process does.
+ * An injected network fault between this node and one peer, for system tests. A fault ends with its process, so set a
+ * partition at both ends.
  */
 export interface PeerFault {
-  /** Which share of the messages is lost, each way: 0 to 1. @default {0} */
+  /** The fraction of messages dropped in each direction, 0 to 1. @default {0} */
   readonly drop?: number;
-  /** How much later everything arrives, each way, at most 60000. @default {0} */
+  /** The delay in each direction, at most 60000. @default {0} */
   readonly delayMs?: number;
-  /** Whether nothing comes from the peer. @default {false} */
+  /** Whether all traffic from the peer is dropped. @default {false} */
   readonly cutIn?: boolean;
-  /** Whether nothing goes to the peer. @default {false} */
+  /** Whether all traffic to the peer is dropped. @default {false} */
   readonly cutOut?: boolean;
 }
 
 const MAX_DELAY_MS = 60_000;
 
 /**
- * Fills in and checks a fault.
+ * Applies the defaults to a fault and validates it.
  *
  * @param fault The fault.
- * @returns All of it.
- * @throws {RangeError} When its share or its delay is out of bounds.
+ * @returns The fault with all fields set.
+ * @throws {RangeError} If the drop rate or the delay is out of range.
  */
 export function faultFrom(fault: PeerFault): Required<PeerFault> {
   const { drop = 0, delayMs = 0, cutIn = false, cutOut = false } = fault;

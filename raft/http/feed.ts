@@ -5,12 +5,12 @@ import { FEED_PATH } from "./claim.ts";
 import { type CalledPeer, type Caller, checkProof } from "./named_call.ts";
 import type { PeerLine } from "./line.ts";
 
-/** How long a feed may be silent. */
+/** The timeout and abort signal of a download. */
 export interface FeedPatience {
-  /** How long it may take until it begins, and then each piece. */
+  /** The longest wait for the response, and then for each chunk. */
   readonly idleTimeoutMs: number;
   /**
-   * Ends it before.
+   * Aborts the download.
    *
    * @default {never}
    */
@@ -40,17 +40,17 @@ function createWatchdog(
 }
 
 /**
- * Has a peer send something by name, and checks that the sender is that peer.
+ * Downloads a named resource from a peer, and authenticates the peer.
  *
- * Over HTTP/1: there the kernel's windows bound what is under way, and one stream has a connection to itself
- * anyway. Whoever stops reading ends the connection.
+ * Uses HTTP/1: TCP flow control then limits the data in flight, and a download has its own connection anyway. The
+ * connection closes when the consumer stops iterating.
  *
- * @param caller Who asks.
- * @param peer Whom.
- * @param name What.
- * @param patience How long it may be silent.
- * @returns The pieces as they come; they end where the sender ended, whole or not is for their reader to see.
- * @throws {OpeningRefusedError} When the peer turned the request away, or did not prove itself.
+ * @param caller This node.
+ * @param peer The peer.
+ * @param name The resource's name.
+ * @param patience The idle timeout and abort signal.
+ * @returns The chunks as they arrive. The consumer must check that the data is complete.
+ * @throws {OpeningRefusedError} If the peer refused the request or failed authentication.
  * @throws {TypeError} When the connection failed.
  */
 export async function* openFeed(
@@ -81,7 +81,7 @@ export async function* openFeed(
     );
     if (response.body === null) return;
     const reader = response.body.getReader();
-    // The signal alone does not do: Deno forgets it once the response object has been collected.
+    // The signal alone is not enough: Deno forgets it once the response object is garbage-collected.
     const cancel = (): void => void reader.cancel().catch(() => {});
     abort.signal.addEventListener("abort", cancel, { once: true });
     try {
@@ -91,7 +91,7 @@ export async function* openFeed(
         const { done, value } = await reader.read();
         abort.signal.throwIfAborted();
         if (done) return;
-        // The reader may take its time with a piece: that is not the sender's silence.
+        // The time that the consumer spends on a chunk does not count as idle time.
         watchdog.end();
         yield value;
       }

@@ -1,25 +1,25 @@
 import type { Incarnation, Message, NodeId } from "../core/mod.ts";
 
-/** Thrown for bytes that are no frame of ours. */
+/** Thrown for bytes that are not a valid frame. */
 export class FrameError extends Error {
   override readonly name = "FrameError";
 }
 
-/** Who sends on a stream: always its first frame. */
+/** The first frame of every stream. It identifies the sender. */
 export interface HelloFrame {
   readonly type: "hello";
   readonly clusterId: string;
   readonly nodeId: NodeId;
   readonly incarnation: Incarnation;
-  /** Drawn anew by every process. */
+  /** A random id, new at every process start. */
   readonly bootId: string;
   /** The sender's proof that it knows the secret. */
   readonly proof: string;
-  /** Its signatures; empty where it has no key. */
+  /** The sender's signatures; empty if it has no key. */
   readonly signature: string;
 }
 
-/** Says that an idle stream lives. */
+/** A keep-alive, also used to measure the round-trip time. */
 export interface PingFrame {
   readonly type: "ping";
   /** The sender's clock, echoed by a {@linkcode PongFrame}. */
@@ -32,12 +32,12 @@ export interface PongFrame {
   readonly sentAtMs: number;
 }
 
-/** Asks the receiver to open a stream of the bulk lane: snapshot pieces wait. */
+/** Asks the receiver to open the bulk channel, because snapshot chunks are queued. */
 export interface WantBulkFrame {
   readonly type: "want_bulk";
 }
 
-/** What the layer above tells the one of the peer: bytes of its own, lost when there is no stream. */
+/** Opaque bytes between the application layers of two peers. Dropped if there is no stream. */
 export interface NoteFrame {
   readonly type: "note";
   readonly data: Uint8Array;
@@ -67,7 +67,7 @@ export const CONTROL_CODES = {
   note: 5,
 } as const;
 
-/** The first byte of a frame's content is this and the place in {@linkcode MESSAGE_KINDS}. */
+/** A message frame's first byte is this value plus the kind's position in {@linkcode MESSAGE_KINDS}. */
 export const FIRST_MESSAGE_CODE = 16;
 
 /** The kinds of messages by their code on the wire: append only. */
@@ -90,7 +90,7 @@ export const MESSAGE_KINDS = [
   "read_index_response",
 ] as const satisfies readonly Message["kind"][];
 
-/** What an entry holds, by its code on the wire. */
+/** The kinds of entries by their code on the wire. */
 export const ENTRY_KINDS = ["noop", "configuration", "command"] as const;
 
 /** Why a proposal was refused, by its code on the wire. */

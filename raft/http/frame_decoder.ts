@@ -3,18 +3,18 @@ import { type Frame, FRAME_HEADER_BYTES, FrameError } from "./frame.ts";
 
 const FIRST_CAPACITY_BYTES = 64 * 1024;
 
-/** Finds the frames in a stream of bytes: how much there is of the frame under way. */
+/** Splits a byte stream into frames. Holds the partly received frame. */
 export interface FrameDecoder {
   readonly maxFrameBytes: number;
-  /** How much of the frame's header has come. */
+  /** The number of header bytes received. */
   headerBytes: number;
-  /** What the header says, as far as it has come. */
+  /** The content length, decoded from the header bytes so far. */
   lengthBytes: number;
-  /** The frame's content; grows with it. */
+  /** The frame's content; grows as bytes arrive. */
   buffer: Uint8Array<ArrayBuffer>;
-  /** How much of the content has come. */
+  /** The number of content bytes received. */
   filledBytes: number;
-  /** Why nothing more is taken. */
+  /** The error that ended decoding. */
   failure: FrameError | null;
 }
 
@@ -31,7 +31,7 @@ export interface FrameDecoderOptions {
  * batch, and an entry that lives long in the log keeps alive only its neighbours, which compaction
  * takes away along with it. Views of the received chunks would keep unrelated traffic alive.
  *
- * Memory follows the bytes that have really come, not the length that a frame claims to have.
+ * Memory grows with the bytes actually received, not with the length that a header claims.
  *
  * @param options How large a frame may be.
  * @returns The decoder.
@@ -50,12 +50,12 @@ export function createFrameDecoder(
 }
 
 /**
- * Takes the next bytes of the stream, cut anywhere.
+ * Decodes the next chunk of the stream, which may end anywhere in a frame.
  *
  * @param decoder The stream's decoder.
  * @param chunk The bytes.
  * @returns The frames that they complete.
- * @throws {FrameError} When they are no frames; the decoder takes no more from then on.
+ * @throws {FrameError} If the bytes are invalid. All later calls then throw too.
  */
 export function decodeChunk(decoder: FrameDecoder, chunk: Uint8Array): Frame[] {
   if (decoder.failure !== null) throw decoder.failure;

@@ -46,37 +46,37 @@ export interface HandlerOptions {
   readonly authenticator: Authenticator;
   /** Who the members are; null where they know each other by the secret alone. */
   readonly keys: Pick<MemberKeys, "memberOf"> | null;
-  /** The names under which this node is called, beside IP addresses. */
+  /** The host names that this node accepts, besides IP addresses. */
   readonly names: ReadonlySet<string>;
   readonly limits: HttpTransportLimits;
   readonly clock: Clock;
-  /** Returns whether requests are taken now. */
+  /** Whether the node accepts requests now. */
   readonly isServing: () => boolean;
-  /** Returns whether this node and a peer are cut apart on purpose. */
+  /** Whether an injected partition separates this node from a peer. */
   readonly isCut: (peer: NodeId) => boolean;
-  /** Makes the sending end of a stream; null when there is no room for a stranger. */
+  /** Creates the sending end of a stream; null if too many unknown peers have one. */
   readonly openOutlet: (
     peer: NodeId,
     lane: LaneName,
     hello: HelloFrame,
   ) => Outlet | null;
-  /** Takes a message whose sender has proved itself. */
+  /** Receives a message from an authenticated member. */
   readonly onMessage: (message: Message) => void;
-  /** Answers a call of a peer that has proved itself; null where there are none. */
+  /** Handles named calls from authenticated peers; null if there are none. */
   readonly onCall: CallHandler | null;
-  /** Makes what a peer that has proved itself asks to be sent; null where there is nothing of the kind. */
+  /** Serves downloads to authenticated members; null if there are none. */
   readonly onFeed: FeedHandler | null;
 }
 
-/** Who calls by name. */
+/** The authenticated sender of a named call. */
 export interface CallingNode {
   readonly id: NodeId;
   readonly incarnation: Incarnation;
-  /** Else it knows the secret and no more: it may ask to be let in. */
+  /** False for a node that only knows the secret, and may ask to join. */
   readonly isMember: boolean;
 }
 
-/** Answers a call by name; what goes wrong belongs into the answer. */
+/** Handles a named call. Errors must be encoded in the response, not thrown. */
 export type CallHandler = (
   name: string,
   body: Uint8Array,
@@ -84,14 +84,14 @@ export type CallHandler = (
 ) => Promise<Uint8Array<ArrayBuffer>>;
 
 /**
- * Makes a body of any length; null where there is none of that name, or no room for another. It is read no
- * faster than the peer takes it, and cancelled when the peer goes.
+ * Returns a download's body, or null if the name is unknown or too many downloads run. The body is read with
+ * backpressure, and cancelled when the peer disconnects.
  */
 export type FeedHandler = (
   name: string,
 ) => Promise<ReadableStream<Uint8Array<ArrayBuffer>> | null>;
 
-/** How much longer a caller behind a cut is kept waiting than it waits by itself. */
+/** How long a request is held during an injected partition, as a multiple of `openTimeoutMs`. */
 const PATIENCE_RATIO = 2;
 
 const STATUS: Readonly<Record<OpeningRefusal, number>> = {
@@ -126,7 +126,7 @@ function refuse(
   });
 }
 
-/** Reads a body; null when it is larger than allowed, late or torn. */
+/** Reads a request body; null if it is too large, too slow or incomplete. */
 async function readBody(
   request: Request,
   { limits, clock }: HandlerOptions,
@@ -158,7 +158,7 @@ async function readBody(
   }
 }
 
-/** Headers by which an answer says and proves who gives it. */
+/** The response headers that identify and authenticate this node. */
 function answerHeaders(
   claim: Claim,
   { self, authenticator }: HandlerOptions,
@@ -186,7 +186,7 @@ function answererHeaders(
   };
 }
 
-/** Whoever says that it was a member has not proved it. */
+/** Refuses a removed member. The caller is not authenticated, so the response has no HMAC. */
 function refuseRemoved(
   claim: Claim,
   { self, authenticator }: HandlerOptions,
@@ -201,7 +201,7 @@ function refuseRemoved(
   );
 }
 
-/** Returns whether a member asks, or a newcomer; or why the claim does not hold. */
+/** Authenticates a request. Returns the caller's status, or the refusal to send. */
 function examine(
   claim: Claim,
   proof: Proof,
@@ -312,7 +312,7 @@ function serveMessage(
   }
 }
 
-/** Answers when the caller has hung up, or must have lost its patience: to it, no answer came. */
+/** Simulates a partition: responds only after the caller has disconnected or must have timed out. */
 async function keepSilent(
   request: Request,
   { clock, limits }: HandlerOptions,
@@ -357,7 +357,7 @@ async function serve(
   return refuse("malformed", `There is no ${claim.method} ${claim.path}`);
 }
 
-/** Answers a call by name; the answer is proved like the hello of a stream. */
+/** Serves a named call, and signs the response including its body. */
 async function serveCall(
   claim: Claim,
   body: Uint8Array<ArrayBuffer>,
@@ -386,7 +386,7 @@ function isListed(claim: Claim, { keys }: HandlerOptions): boolean {
   return listed === 0 || listed === claim.incarnation;
 }
 
-/** As with a stream, the proof is of who answers, not of what follows. */
+/** Serves a download. As with a stream, the proof covers the responder, not the body. */
 async function serveFeed(
   claim: Claim,
   options: HandlerOptions,
@@ -411,8 +411,8 @@ async function serveFeed(
 }
 
 /**
- * Refuses what comes from a web page: peers send no origin, and call a node by its own names. A name that
- * somebody points at this machine for a moment (DNS rebinding) is none of them, and an address is no name.
+ * Refuses requests from web pages. Peers send no `Origin`, and use an IP address or one of the node's own host names.
+ * Refusing other names prevents DNS rebinding.
  */
 function refusePage(
   { headers, url }: Request,
@@ -431,9 +431,9 @@ function refusePage(
 }
 
 /**
- * Makes what answers peers' requests, to be mounted in a server.
+ * Creates the HTTP handler for peer requests.
  *
- * @param options Who answers, and what to do with what comes.
+ * @param options This node's identity, limits and callbacks.
  * @returns The handler.
  */
 export function createHandler(options: HandlerOptions): RawHandler {

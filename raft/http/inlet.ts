@@ -15,17 +15,17 @@ import {
 
 const LOOKS_AFTER_BREAK = 3;
 
-/** Keeps a stream to one peer open on the main lane. */
+/** Keeps the main channel's stream from one peer open, reconnecting as needed. */
 export interface Inlet {
   readonly options: InletOptions;
   readonly stopping: AbortController;
-  /** The stream that stands or is being opened; null before the first. */
+  /** The current stream, established or connecting; null before the first. */
   stream: StreamIn | null;
-  /** Ends the wait for the next attempt, also before it has begun. */
+  /** Aborted to skip the current or the next retry delay. */
   waiting: AbortController;
   /** How many attempts in a row have failed. */
   failures: number;
-  /** How many streams in a row broke soon. */
+  /** How many streams in a row broke within `stableMs`. */
   quickBreaks: number;
   /** Whether a stream broke and nothing was seen of the peer since. */
   broke: boolean;
@@ -34,17 +34,17 @@ export interface Inlet {
 /** Options for {@linkcode createInlet}. */
 export interface InletOptions extends Omit<StreamInOptions, "lane"> {
   readonly random: Random;
-  /** A stream that stood, or an attempt, has ended. */
+  /** Called when a stream ends or an attempt fails. */
   readonly onEnd: (end: StreamEnd) => void;
-  /** A stream broke, and by now the peer's port refuses. */
+  /** Called when a stream broke and the peer's port now refuses connections. */
   readonly onGone: () => void;
 }
 
 /**
- * Makes what keeps a stream open.
+ * Creates a reconnecting stream.
  *
- * @param options Whom to call, and whom to tell.
- * @returns The inlet, still to be run.
+ * @param options The peer and the callbacks.
+ * @returns The stream; start it with `runInlet`.
  */
 export function createInlet(options: InletOptions): Inlet {
   return {
@@ -59,9 +59,9 @@ export function createInlet(options: InletOptions): Inlet {
 }
 
 /**
- * Opens the stream again and again; resolves once the inlet is stopped and nothing is left.
+ * Connects and reconnects. Resolves after `stopInlet`, when all work has ended.
  *
- * @param inlet The inlet; it runs once.
+ * @param inlet The stream; it can be run only once.
  */
 export async function runInlet(inlet: Inlet): Promise<void> {
   const { limits, clock, random } = inlet.options;
@@ -70,7 +70,7 @@ export async function runInlet(inlet: Inlet): Promise<void> {
     inlet.stream = nextStream(inlet);
     const end = await runStream(inlet.stream);
     if (signal.aborted) return;
-    // What the peer did while a stream stood says nothing of now.
+    // A `hurryInlet` call from before the break is stale.
     if (end.kind === "broken") inlet.waiting = new AbortController();
     const delayMs = retryDelayMs(await digest(inlet, end), limits, random);
     if (signal.aborted) return;
@@ -80,18 +80,18 @@ export async function runInlet(inlet: Inlet): Promise<void> {
 }
 
 /**
- * Takes that the peer is there: it has just reached this node.
+ * Skips the retry delay, because the peer has just connected to this node.
  *
- * @param inlet The inlet.
+ * @param inlet The reconnecting stream.
  */
 export function hurryInlet(inlet: Inlet): void {
   inlet.waiting.abort();
 }
 
 /**
- * Lets the stream see that time passes.
+ * Checks the current stream's timeouts. Call it every `pingIntervalMs`.
  *
- * @param inlet The inlet, every `pingIntervalMs`.
+ * @param inlet The reconnecting stream.
  */
 export function tickInlet(inlet: Inlet): void {
   if (inlet.stream !== null) tickStream(inlet.stream);
@@ -100,7 +100,7 @@ export function tickInlet(inlet: Inlet): void {
 /**
  * Ends the stream and all attempts.
  *
- * @param inlet The inlet.
+ * @param inlet The reconnecting stream.
  */
 export function stopInlet(inlet: Inlet): void {
   inlet.stopping.abort();
@@ -120,7 +120,7 @@ function nextStream(inlet: Inlet): StreamIn {
   });
 }
 
-/** Returns what the delay before the next attempt rests on. */
+/** Records how a stream or attempt ended, and returns the inputs for the retry delay. */
 async function digest(inlet: Inlet, end: StreamEnd): Promise<RetryState> {
   const { options } = inlet;
   options.onEnd(end);
@@ -133,8 +133,8 @@ async function digest(inlet: Inlet, end: StreamEnd): Promise<RetryState> {
   inlet.broke = true;
   inlet.failures = 0;
   if (end.stoodMs >= options.limits.stableMs) inlet.quickBreaks = 0;
-  // Two processes under one id must not throw each other out at full speed; but a refusal is worth
-  // more the sooner it is known, so only the opening waits, not the look at the port.
+  // Two processes with the same id must not disconnect each other in a tight loop, so the reconnect is delayed. The
+  // port probe is not: a dead peer should be detected quickly.
   const refused = inlet.quickBreaks > 0 && await refusesNow(inlet);
   if (refused) noteRefused(inlet);
   return { failures: inlet.quickBreaks++, refused };
@@ -145,7 +145,7 @@ function noteRefused(inlet: Inlet): void {
   inlet.broke = false;
 }
 
-/** Looks a few times: a dying process may let go of its streams before its port. */
+/** Probes the port a few times, because a dying process may close its streams before its listener. */
 async function refusesNow(inlet: Inlet): Promise<boolean> {
   const { limits, clock, call, edge } = inlet.options;
   const { signal } = inlet.stopping;

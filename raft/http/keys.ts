@@ -6,7 +6,7 @@ import {
 } from "node:crypto";
 import type { Incarnation, Index, NodeId } from "../core/mod.ts";
 
-/** How the configuration lists a member. */
+/** A member's incarnation and key in the configuration. */
 export interface ListedMember {
   readonly incarnation: Incarnation;
   /** Its public key; a member of version 0.1.0 has none. */
@@ -14,33 +14,33 @@ export interface ListedMember {
 }
 
 /**
- * By what members know each other, beside the secret. With it, the secret only lets newcomers in: a member whose
- * key is listed proves itself by that key alone, and who is not listed gets no stream, message or feed.
+ * Per-member keys for authentication. With them, the secret only lets new nodes join. A member with a listed key must
+ * sign with it, and an unlisted node cannot use streams, messages or downloads.
  */
 export interface MemberKeys {
-  /** Returns how a node is listed; null when it is no member. */
+  /** Returns a node's entry, or null if it is not a member. */
   memberOf(id: NodeId): ListedMember | null;
-  /** The index of the configuration that this rests on. */
+  /** The index of the configuration that the entries come from. */
   index(): Index;
-  /** The same, where that configuration has this node; else 0. */
+  /** The same index if that configuration lists this node, otherwise 0. */
   ownIndex(): Index;
-  /** Whether that configuration is committed: then a former member that it lacks has been removed for good. */
+  /** Whether that configuration is committed, so that its removals are final. */
   isCommitted(): boolean;
-  /** Signs with every key pair that this node still has: a peer that was away may know it by an older one. */
+  /** Signs with every key pair that this node still has: a peer that was offline may know only an older one. */
   sign(data: Uint8Array): string;
-  /** Is told that a node spoke of which this one does not know, or not by that key. */
+  /** Called on contact with an unknown member or an unknown key. */
   onStranger(): void;
 }
 
-/** A key pair of a member, as it is kept. */
+/** A member's key pair in its stored form. */
 export interface KeyPair {
-  /** What others know it by. */
+  /** The public key, in base64url. */
   readonly publicKey: string;
   /** PKCS #8, as PEM. */
   readonly privateKey: string;
 }
 
-/** Makes a key pair of Ed25519. */
+/** Generates an Ed25519 key pair. */
 export function createKeyPair(): KeyPair {
   const { publicKey, privateKey } = generateKeyPairSync("ed25519");
   const { x } = publicKey.export({ format: "jwk" });
@@ -53,7 +53,7 @@ export function createKeyPair(): KeyPair {
  * Signs with several key pairs.
  *
  * @param pairs The pairs.
- * @param data What is signed.
+ * @param data The data to sign.
  * @returns The signatures as one text.
  */
 export function signWith(pairs: readonly KeyPair[], data: Uint8Array): string {
@@ -63,11 +63,11 @@ export function signWith(pairs: readonly KeyPair[], data: Uint8Array): string {
 }
 
 /**
- * Returns whether one of the signatures is that of a key.
+ * Whether one of the signatures is valid for a key.
  *
  * @param key The public key.
- * @param data What is signed.
- * @param signatures What {@linkcode signWith} returned, or anything else.
+ * @param data The signed data.
+ * @param signatures Untrusted text in the format of {@linkcode signWith}.
  */
 export function isSignedBy(
   key: string,
@@ -81,12 +81,12 @@ export function isSignedBy(
       verify(null, data, publicKey, fromBase64(text))
     );
   } catch {
-    // The key, or a signature, is none.
+    // The key or a signature is malformed.
     return false;
   }
 }
 
-/** How many key pairs a node keeps: by so many changes of its key a member may have been away. */
+/** The number of key pairs that a node keeps. It limits how many key rotations an offline peer may miss. */
 export const MAX_KEY_PAIRS = 4;
 
 function fromBase64(text: string): Uint8Array {

@@ -13,13 +13,12 @@ import {
   type SendQueueLimits,
 } from "./queue.ts";
 
-/** One lane to one peer: what waits, and the stream that takes it there while one stands. */
+/** One channel to one peer: a send queue, and the outgoing stream while there is one. */
 export interface Lane {
   readonly limits: HttpTransportLimits;
   readonly edge: Edge;
-  /** What waits. */
   readonly queue: SendQueue;
-  /** The sending end of the stream; null while none stands. */
+  /** The sending end of the stream; null while none is established. */
   outlet: Outlet | null;
   sentSinceTick: boolean;
   ticksSincePing: number;
@@ -30,12 +29,12 @@ export interface Lane {
 }
 
 /**
- * Makes a lane without a stream.
+ * Creates a channel without a stream.
  *
- * @param limits The transport's bounds.
- * @param queueLimits What may wait.
- * @param edge What pings pass on their way out.
- * @returns The lane.
+ * @param limits The transport's limits.
+ * @param queueLimits The send queue's capacity.
+ * @param edge The fault injector for pings.
+ * @returns The channel.
  */
 export function createLane(
   limits: HttpTransportLimits,
@@ -55,9 +54,9 @@ export function createLane(
 }
 
 /**
- * Takes the peer's new stream in use; an older one ends.
+ * Switches to the peer's new stream and closes the previous one.
  *
- * @param lane The lane.
+ * @param lane The channel.
  * @param hello The stream's first frame.
  * @returns The stream's sending end.
  */
@@ -79,7 +78,7 @@ export function openLane(lane: Lane, hello: HelloFrame): Outlet {
 /**
  * Queues a frame.
  *
- * @param lane The lane.
+ * @param lane The channel.
  * @param frame The frame.
  */
 export function sendOn(lane: Lane, frame: Frame): void {
@@ -89,9 +88,9 @@ export function sendOn(lane: Lane, frame: Frame): void {
 }
 
 /**
- * Pings an idle stream, and ends one whose reader has stopped to read.
+ * Pings an idle stream, and closes a stalled one. Call it every `pingIntervalMs`.
  *
- * @param lane The lane, every `pingIntervalMs`.
+ * @param lane The channel.
  * @param nowMs The time that a ping carries.
  */
 export function tickLane(lane: Lane, nowMs: number): void {
@@ -105,9 +104,9 @@ export function tickLane(lane: Lane, nowMs: number): void {
 }
 
 /**
- * Ends the stream and drops what waits.
+ * Closes the stream and drops the queued frames.
  *
- * @param lane The lane.
+ * @param lane The channel.
  */
 export function closeLane(lane: Lane): void {
   if (lane.outlet !== null) closeOutlet(lane.outlet);
@@ -133,7 +132,7 @@ function pingIdle(lane: Lane, nowMs: number): void {
   lane.sentSinceTick = false;
 }
 
-/** A ping that was held up may find no stream any more. */
+/** The stream may have closed while the ping was delayed. */
 function sendPing(lane: Lane, ping: Frame): void {
   if (lane.outlet !== null) sendOn(lane, ping);
 }

@@ -1,20 +1,20 @@
 import { invariant } from "../../base/mod.ts";
 
-/** Every bound of the transport, by name. Times in milliseconds, sizes in bytes. */
+/** The transport's limits. Times are in milliseconds, sizes in bytes. */
 export interface HttpTransportLimits {
-  /** The largest frame that is sent or taken. @default {8388608} */
+  /** The largest frame that is sent or accepted. @default {8388608} */
   readonly maxFrameBytes: number;
-  /** What may wait for one peer on the main lane, in order. @default {16777216} */
+  /** The total size of ordered messages queued per peer on the main channel. @default {16777216} */
   readonly maxQueueBytes: number;
-  /** How many messages may wait for one peer on the main lane, in order. @default {4096} */
+  /** The number of ordered messages queued per peer on the main channel. @default {4096} */
   readonly maxQueueMessages: number;
-  /** How many heartbeats, votes and the like may wait; the oldest goes first. @default {1024} */
+  /** The number of queued heartbeats, votes and other urgent frames; the oldest is dropped. @default {1024} */
   readonly maxUrgentMessages: number;
-  /** What may wait for one peer on the bulk lane. @default {16777216} */
+  /** The total size of messages queued per peer on the bulk channel. @default {16777216} */
   readonly maxBulkQueueBytes: number;
-  /** How many snapshot pieces may wait for one peer. @default {64} */
+  /** The number of snapshot chunks queued per peer. @default {64} */
   readonly maxBulkQueueMessages: number;
-  /** What one write into a stream gathers, unless a single frame is larger. @default {65536} */
+  /** The size of one write to a stream, unless a single frame is larger. @default {65536} */
   readonly maxChunkBytes: number;
   /** The largest note. @default {65536} */
   readonly maxNoteBytes: number;
@@ -24,41 +24,41 @@ export interface HttpTransportLimits {
   readonly maxRequestsInFlight: number;
   /** How many requests of one address are served at once, streams that stand not counted. @default {256} */
   readonly maxServedRequests: number;
-  /** How many nodes that are no known peers may hold a stream. @default {32} */
+  /** How many nodes outside the peer list may have a stream. @default {32} */
   readonly maxStrangers: number;
-  /** How many used challenges are remembered; beyond that openings are refused. @default {4096} */
+  /** How many used challenges are stored; beyond that, requests are refused. @default {4096} */
   readonly maxUsedChallenges: number;
   /** How long a challenge can be answered. @default {5000} */
   readonly challengeMs: number;
-  /** How long the opening of a stream may take, up to its first frame. @default {1000} */
+  /** The timeout of a stream's handshake, up to its first frame. @default {1000} */
   readonly openTimeoutMs: number;
   /** How long any other request may take, at either end. @default {500} */
   readonly requestTimeoutMs: number;
-  /** How long a probe waits for a refusal before it takes the peer for present. @default {50} */
+  /** How long a probe waits for a refused connection before it reports the peer as present. @default {50} */
   readonly probeTimeoutMs: number;
-  /** How often an idle stream says that it lives. @default {250} */
+  /** The interval between pings on an idle stream. @default {250} */
   readonly pingIntervalMs: number;
   /** How often the round trip is measured, also on a busy stream. @default {1000} */
   readonly rttIntervalMs: number;
-  /** After how long without a byte a stream is dropped and opened again. @default {1000} */
+  /** A stream that receives nothing for this long is reopened. @default {1000} */
   readonly silenceMs: number;
-  /** After how long a stream whose reader takes nothing is closed. @default {2000} */
+  /** A stream whose receiver reads nothing for this long is closed. @default {2000} */
   readonly stallMs: number;
   /** How long a bulk stream stays open without a message. @default {10000} */
   readonly bulkIdleMs: number;
-  /** How long snapshot pieces wait for the peer to open a bulk stream. @default {2000} */
+  /** How long snapshot chunks wait for the peer to open a bulk stream. @default {2000} */
   readonly bulkOpenMs: number;
-  /** The first delay between attempts to open a stream; the very first comes at once. @default {10} */
+  /** The initial backoff between reconnects; the first reconnect is immediate. @default {10} */
   readonly retryMinMs: number;
   /** The longest delay between attempts. @default {500} */
   readonly retryMaxMs: number;
-  /** The longest delay while the peer's port refuses, for the first seconds. @default {100} */
+  /** The longest delay in the first seconds in which the peer refuses connections. @default {100} */
   readonly retryRefusedMs: number;
-  /** A stream that stood for so long resets the delay. @default {1000} */
+  /** A stream that lasted this long resets the backoff. @default {1000} */
   readonly stableMs: number;
 }
 
-/** The limits where an option does not name others. */
+/** The default limits. */
 export const DEFAULT_LIMITS: HttpTransportLimits = {
   maxFrameBytes: 8 * 1024 * 1024,
   maxQueueBytes: 16 * 1024 * 1024,
@@ -90,11 +90,11 @@ export const DEFAULT_LIMITS: HttpTransportLimits = {
 };
 
 /**
- * Fills in and checks limits.
+ * Applies the defaults to the limits and validates them.
  *
- * @param given Those that differ from the defaults.
- * @returns All of them.
- * @throws {InvariantError} When they cannot work together.
+ * @param given The overrides.
+ * @returns The complete limits.
+ * @throws {InvariantError} If a limit is invalid or conflicts with another.
  */
 export function limitsFrom(
   given: Partial<HttpTransportLimits> = {},

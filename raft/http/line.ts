@@ -1,18 +1,18 @@
 import { formatAddress, type HostAndPort } from "./address.ts";
 
-/** What is asked. */
+/** An HTTP request on a peer connection. */
 export interface LineRequest {
   readonly method: "GET" | "POST";
   readonly headers: Headers;
   readonly body?: Uint8Array<ArrayBuffer>;
 }
 
-/** A way to ask one peer, for one purpose; whoever asks for it closes it. */
+/** A single-purpose connection to one peer. The code that opens it must close it. */
 export interface PeerLine {
   /**
-   * Asks for a path.
+   * Sends a request for a path.
    *
-   * @param signal Ends the request, and the reading of its answer.
+   * @param signal Aborts the request and the reading of its response.
    */
   ask(
     path: string,
@@ -23,12 +23,12 @@ export interface PeerLine {
 }
 
 /**
- * Makes a line of the platform's client.
+ * Wraps Deno's HTTP client as a peer connection.
  *
- * @param scheme Whether it speaks TLS.
+ * @param scheme `https` for TLS.
  * @param address Where the peer is.
- * @param client The client; it is closed with the line.
- * @returns The line.
+ * @param client The client; it is closed with the connection.
+ * @returns The connection.
  */
 export function createLine(
   scheme: "http" | "https",

@@ -1,18 +1,18 @@
 import type { HostAndPort } from "./address.ts";
 
-/** A server of our own. */
+/** An HTTP server that the transport owns. */
 export interface Listener {
-  /** Where it listens. */
+  /** The listen address. */
   readonly address: HostAndPort;
-  /** Ends it, and every connection to it. */
+  /** Closes the server and all its connections. */
   close(): Promise<void>;
 }
 
 /**
- * Listens.
+ * Starts an HTTP server.
  *
  * @param where The address; port 0 picks a free one.
- * @param handler What answers requests.
+ * @param handler The request handler.
  * @returns The server.
  */
 export function listenAt(

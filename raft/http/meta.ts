@@ -83,11 +83,11 @@ function configurationFrom(value: unknown): Configuration {
 }
 
 /**
- * Checks what must be a snapshot's description.
+ * Validates snapshot metadata from a peer.
  *
  * @param value Parsed JSON.
- * @returns The description, with nothing else in it.
- * @throws {FrameError} When it is none.
+ * @returns The metadata, without unknown fields.
+ * @throws {FrameError} If it is invalid.
  */
 export function snapshotMetaFrom(value: unknown): SnapshotMeta {
   const fields = fieldsOf(value, "snapshot");
@@ -101,11 +101,11 @@ export function snapshotMetaFrom(value: unknown): SnapshotMeta {
 }
 
 /**
- * Checks what must be the first frame of a stream.
+ * Validates a hello frame.
  *
  * @param value Parsed JSON.
- * @returns The frame, with nothing else in it.
- * @throws {FrameError} When it is none.
+ * @returns The frame, without unknown fields.
+ * @throws {FrameError} If it is invalid.
  */
 export function helloFrom(value: unknown): HelloFrame {
   const fields = fieldsOf(value, "hello");
@@ -116,7 +116,7 @@ export function helloFrom(value: unknown): HelloFrame {
     incarnation: countOf(fields, "incarnation"),
     bootId: textOf(fields, "bootId"),
     proof: textOf(fields, "proof"),
-    // Version 0.1.0 has none.
+    // Version 0.1.0 sends no signature.
     signature: fields.signature === undefined
       ? ""
       : textOf(fields, "signature"),

@@ -1,11 +1,11 @@
 /**
  * Messages between members over HTTP.
  *
- * What comes takes this way: `inlet` keeps a stream to a peer open, `opening` asks for it and checks
- * its hello, `stream_in` finds the frames in it, `receiver` takes them and hands messages to its
- * `peer`, which tells the events. What goes is routed by `peer` into a `lane`, whose `outlet` writes it
- * into the stream that the other end has opened through `handler`; while none stands, a `courier`
- * carries votes. Both ways lead over an `edge`, where `setFault()` strikes.
+ * Incoming: reconnecting_stream.ts keeps a stream from a peer open, handshake.ts requests it and verifies its hello,
+ * incoming_stream.ts decodes the frames, and receiver.ts passes the messages to peer.ts, which emits the events.
+ * Outgoing: peer.ts routes a message to a channel, and outgoing_stream.ts writes it to the stream that the peer
+ * opened through handler.ts. Without a stream, request_sender.ts sends votes. Both directions pass through
+ * fault_injector.ts, where `setFault()` takes effect.
  *
  * @module
  */

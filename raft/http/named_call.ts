@@ -7,7 +7,7 @@ import { CALL_PATH, OpeningRefusedError, proofIn, type Self } from "./claim.ts";
 import type { PeerLine } from "./line.ts";
 import type { PeerWire } from "./wire.ts";
 
-/** Whom to call. */
+/** The target of a call. */
 export interface CalledPeer {
   /** Null where only the address is known. */
   readonly id: NodeId | null;
@@ -15,19 +15,19 @@ export interface CalledPeer {
   readonly address: string;
 }
 
-/** How long a call may take. */
+/** The timeout and abort signal of a call. */
 export interface CallPatience {
-  /** How long all of it may take. */
+  /** The timeout of the whole call. */
   readonly timeoutMs: number;
   /**
-   * Ends the call before.
+   * Aborts the call.
    *
    * @default {never}
    */
   readonly signal?: AbortSignal;
 }
 
-/** Who calls. */
+/** The identity and dependencies with which this node calls peers. */
 export interface Caller {
   readonly self: Self;
   readonly authenticator: Authenticator;
@@ -36,15 +36,15 @@ export interface Caller {
 }
 
 /**
- * Calls a peer by name and checks that the answer comes from it.
+ * Makes a named call to a peer and authenticates the response.
  *
- * @param caller Who calls.
- * @param peer Whom.
- * @param name What.
- * @param body What is handed over; under 1 KiB, or the platform's client stalls.
- * @param patience How long it may take.
- * @returns What the peer answered.
- * @throws {OpeningRefusedError} When the peer turned the call away, or did not prove itself.
+ * @param caller This node.
+ * @param peer The target.
+ * @param name The call's name.
+ * @param body The request body; under 1 KiB, or Deno's client stalls.
+ * @param patience The timeout and abort signal.
+ * @returns The response body.
+ * @throws {OpeningRefusedError} If the peer refused the call or failed authentication.
  * @throws {TypeError} When the connection failed.
  */
 export async function callByName(
@@ -94,13 +94,13 @@ export async function callByName(
 }
 
 /**
- * Checks that an answer comes from whom was asked.
+ * Verifies that a response comes from the peer that was called.
  *
- * @param caller Who asked.
- * @param claim What was asked.
- * @param headers The answer's headers.
- * @param content What the answer says; null where the proof is of who answers only.
- * @throws {OpeningRefusedError} When it is not proved.
+ * @param caller This node.
+ * @param claim The request.
+ * @param headers The response headers.
+ * @param content The response body; null if the proof covers only the responder.
+ * @throws {OpeningRefusedError} If the proof is invalid.
  */
 export function checkProof(
   { authenticator }: Caller,

@@ -26,35 +26,35 @@ export interface OpeningOptions {
   readonly clock: Clock;
 }
 
-/** A stream that stands: the peer has proved itself. */
+/** An established stream from an authenticated peer. */
 export interface OpenedStream {
   readonly kind: "opened";
-  /** What it comes over; it is to be closed. */
+  /** The connection, which the caller must close. */
   readonly line: StreamLine;
   readonly hello: HelloFrame;
-  /** What came along with the hello. */
+  /** The frames that arrived together with the hello. */
   readonly first: readonly Frame[];
   readonly decoder: FrameDecoder;
 }
 
-/** Why a stream does not stand. */
+/** Why a handshake failed. */
 export type OpeningFailure =
   /** Nothing listens at the peer's address. */
   | { readonly kind: "refused" }
-  /** The peer answered and would not have us, or was not believed. */
+  /** The peer refused this node, or failed authentication. */
   | {
     readonly kind: "turned_away";
     readonly reason: OpeningRefusal;
     readonly why: string;
   }
-  /** No answer that proves anything. */
+  /** A timeout or another failure that says nothing about the peer's process. */
   | { readonly kind: "unanswered"; readonly why: string };
 
 /**
  * Opens a stream to a peer, up to its hello.
  *
- * @param options Which one.
- * @param abort Ends the opening, and the stream once it stands; aborted here when time is up.
+ * @param options The peer and the channel.
+ * @param abort Aborts the handshake, and later the stream. This function aborts it on timeout.
  * @returns The stream, or why there is none.
  */
 export async function openStream(
@@ -94,11 +94,11 @@ export async function openStream(
 }
 
 /**
- * Checks that frames of a stream are what its peer may send to this node.
+ * Checks that every message is from the stream's peer to this node, and that no second hello follows.
  *
- * @param call Who called whom.
+ * @param call The two ends.
  * @param frames The frames after the hello.
- * @throws {FrameError} When they are not.
+ * @throws {FrameError} If a frame fails the check.
  */
 export function checkAddressed(call: PeerCall, frames: readonly Frame[]): void {
   for (const frame of frames) {

@@ -6,9 +6,9 @@ import type { SendQueue } from "./queue.ts";
 /** The sending end of one stream: the body of a response. */
 export interface Outlet {
   readonly options: OutletOptions;
-  /** Where the bytes go; null until the body is made. */
+  /** The destination of the bytes; null until a body or connection is attached. */
   sink: OutletSink | null;
-  /** Answers a reader that waits for more; null while none does. */
+  /** Resolves the reader's pending pull; null if there is none. */
   answerPull: (() => void) | null;
   /** Whether this turn's frames are about to be written. */
   scheduled: boolean;
@@ -19,7 +19,7 @@ export interface Outlet {
   writes: number;
 }
 
-/** Where an outlet's bytes go. */
+/** The destination of an outgoing stream's bytes. */
 export interface OutletSink {
   enqueue(bytes: Uint8Array<ArrayBuffer>): void;
   close(): void;
@@ -29,9 +29,9 @@ export interface OutletSink {
 export interface OutletOptions {
   /** The first frame. */
   readonly hello: HelloFrame;
-  /** What is to be sent; only this outlet takes from it. */
+  /** The frames to send. This stream is the queue's only consumer. */
   readonly queue: SendQueue;
-  /** What one write gathers. */
+  /** The maximum size of one write. */
   readonly maxChunkBytes: number;
   /** Called once, when either end has closed the stream. */
   readonly onClosed: () => void;
@@ -40,11 +40,10 @@ export interface OutletOptions {
 /**
  * Makes the sending end of a stream.
  *
- * Nothing is taken from the queue until the reader asks for more, so a reader that never reads
- * leaves everything in the queue, which has its limits.
+ * Frames leave the bounded queue only when the reader pulls, so a stalled reader cannot make memory grow.
  *
- * @param options What to send and how.
- * @returns The outlet, still without its body.
+ * @param options The hello, the queue and the write size.
+ * @returns The stream, without a sink yet.
  */
 export function createOutlet(options: OutletOptions): Outlet {
   return {
@@ -59,9 +58,9 @@ export function createOutlet(options: OutletOptions): Outlet {
 }
 
 /**
- * Makes what the peer reads.
+ * Creates the response body that the peer reads.
  *
- * @param outlet The outlet; it has one body.
+ * @param outlet The stream, without a sink yet.
  * @returns The body.
  */
 export function bodyOf(
@@ -77,11 +76,11 @@ export function bodyOf(
 }
 
 /**
- * Sends on a connection, in the place of a body.
+ * Writes the stream directly to a connection instead of a response body.
  *
- * @param outlet The outlet; it has no body.
+ * @param outlet The stream, without a sink yet.
  * @param line The connection.
- * @returns What is to be told of it.
+ * @returns The callbacks for the connection's events.
  */
 export function beginOn(outlet: Outlet, line: RawLine): RawAnswer {
   let hasRoom = false;
@@ -100,7 +99,7 @@ export function beginOn(outlet: Outlet, line: RawLine): RawAnswer {
   };
   return {
     hasRoom: () => {
-      // A later stream of the lane may have taken its place before the connection was there.
+      // A newer stream on the channel may have replaced this one before the connection was ready.
       if (!outlet.open) return line.end();
       hasRoom = true;
       fill();
@@ -110,10 +109,10 @@ export function beginOn(outlet: Outlet, line: RawLine): RawAnswer {
 }
 
 /**
- * Takes that the reader asks for more.
+ * Handles the reader's pull.
  *
- * @param outlet The outlet.
- * @returns What resolves once there is more; nothing when there was.
+ * @param outlet The stream.
+ * @returns A promise for the next write, or undefined if there is no need to wait.
  */
 export function pullOutlet(outlet: Outlet): Promise<void> | undefined {
   if (!outlet.open || write(outlet)) return;
@@ -123,9 +122,9 @@ export function pullOutlet(outlet: Outlet): Promise<void> | undefined {
 }
 
 /**
- * Says that the queue has something; what one turn queues goes out as one write.
+ * Schedules a write. Frames queued in the same turn are sent together.
  *
- * @param outlet The outlet.
+ * @param outlet The stream.
  */
 export function wakeOutlet(outlet: Outlet): void {
   if (outlet.scheduled || outlet.answerPull === null) return;
@@ -134,9 +133,9 @@ export function wakeOutlet(outlet: Outlet): void {
 }
 
 /**
- * Takes that the reader has gone: what waits is dropped.
+ * Handles the reader's disconnect, and drops the queued frames.
  *
- * @param outlet The outlet.
+ * @param outlet The stream.
  */
 export function endOutlet(outlet: Outlet): void {
   if (!outlet.open) return;
@@ -148,9 +147,9 @@ export function endOutlet(outlet: Outlet): void {
 }
 
 /**
- * Ends the stream and drops what waits.
+ * Closes the stream and drops the queued frames.
  *
- * @param outlet The outlet.
+ * @param outlet The stream.
  */
 export function closeOutlet(outlet: Outlet): void {
   if (!outlet.open) return;
@@ -163,13 +162,13 @@ function flush(outlet: Outlet): void {
   const answer = outlet.answerPull;
   if (!outlet.open || answer === null) return;
   if (outlet.options.queue.length() === 0) return;
-  // Taken off first: to enqueue can run the reader at once, and the reader can cancel.
+  // Clear it first: enqueue() can run the reader synchronously, and the reader can cancel.
   outlet.answerPull = null;
   write(outlet);
   answer();
 }
 
-/** Writes what there is; returns whether there was something. */
+/** Writes the hello or the next queued frames. Returns whether it wrote anything. */
 function write(outlet: Outlet): boolean {
   const { hello, queue, maxChunkBytes } = outlet.options;
   if (outlet.greeted && queue.length() === 0) return false;

@@ -36,33 +36,33 @@ import {
 import type { Outlet } from "./outlet.ts";
 import { createTasks, type Tasks } from "./tasks.ts";
 
-/** One peer: the streams both ways, and what is known of its process. */
+/** One peer: the streams in both directions, and their counters. */
 export interface Peer {
   readonly context: PeerContext;
   readonly id: NodeId;
   readonly edge: Edge;
   readonly stopping: AbortController;
   readonly tasks: Tasks;
-  /** What we send, by lane. */
+  /** The sending side, by channel. */
   readonly lanes: Readonly<Record<LaneName, Lane>>;
-  /** What we receive. */
+  /** The receiving side. */
   readonly receiver: Receiver;
   readonly courier: Courier;
-  /** Where it is; null for a node that only calls us. */
+  /** The peer's address; null for a node that only calls this one. */
   address: HostAndPort | null;
   /** Whether a probe is under way. */
   probing: boolean;
-  /** How many messages were dropped before they reached a lane or the courier. */
+  /** The number of messages dropped before they reached a channel or the request sender. */
   droppedMessages: number;
   receivedMessages: number;
 }
 
 /**
- * Makes a peer, of which nothing is known yet.
+ * Creates a peer without an address.
  *
- * @param context What all peers share.
+ * @param context The shared dependencies.
  * @param id Its id.
- * @param fault What goes wrong on purpose with it.
+ * @param fault The injected fault, or null.
  * @returns The peer.
  */
 export function createPeer(
@@ -106,10 +106,10 @@ export function createPeer(
 }
 
 /**
- * Says where the peer is.
+ * Sets the peer's address, and reconnects if it changed.
  *
  * @param peer The peer.
- * @param address Where; null when it is no longer a member.
+ * @param address The address; null if the peer is no longer a member.
  */
 export function movePeer(peer: Peer, address: HostAndPort | null): void {
   const isSame = address?.hostname === peer.address?.hostname &&
@@ -120,11 +120,11 @@ export function movePeer(peer: Peer, address: HostAndPort | null): void {
 }
 
 /**
- * Takes a stream that the peer has opened; an older one of the same lane ends.
+ * Accepts a stream that the peer opened, and closes the channel's previous one.
  *
  * @param peer The peer.
- * @param lane The stream's lane.
- * @param hello What greets it.
+ * @param lane The stream's channel.
+ * @param hello The first frame to send.
  * @returns The stream's sending end.
  */
 export function acceptStream(
@@ -137,7 +137,7 @@ export function acceptStream(
 }
 
 /**
- * Takes a message that came in a request.
+ * Receives a message that arrived in an HTTP request.
  *
  * @param peer The peer that sent it.
  * @param message The message.
@@ -165,10 +165,10 @@ export function sendToPeer(peer: Peer, message: Message): void {
 }
 
 /**
- * Sends a note, or drops it: notes need a stream that stands.
+ * Sends a note, or drops it if no stream is established.
  *
  * @param peer The peer.
- * @param data What the layer above tells.
+ * @param data The application's payload.
  */
 export function noteToPeer(peer: Peer, data: Uint8Array): void {
   invariant(
@@ -179,7 +179,7 @@ export function noteToPeer(peer: Peer, data: Uint8Array): void {
 }
 
 /**
- * Finds out whether the peer's process is gone, and tells.
+ * Probes whether the peer's process is gone, and emits `gone` or `present`.
  *
  * @param peer The peer.
  */
@@ -191,9 +191,9 @@ export function probePeer(peer: Peer): void {
 }
 
 /**
- * Lets lanes and streams see that time passes.
+ * Runs the periodic work of channels and streams. Call it every `pingIntervalMs`.
  *
- * @param peer The peer, every `pingIntervalMs`.
+ * @param peer The peer.
  */
 export function tickPeer(peer: Peer): void {
   const nowMs = peer.context.clock.nowMs();
@@ -204,10 +204,10 @@ export function tickPeer(peer: Peer): void {
 }
 
 /**
- * Says what goes wrong with the peer on purpose from now on.
+ * Sets the injected fault for the peer.
  *
  * @param peer The peer.
- * @param fault What; null for nothing.
+ * @param fault The fault, or null.
  */
 export function setPeerFault(
   peer: Peer,
@@ -220,7 +220,7 @@ export function setPeerFault(
 }
 
 /**
- * Ends the streams over which the peer receives.
+ * Closes the outgoing streams to the peer.
  *
  * @param peer The peer.
  */
@@ -230,10 +230,10 @@ export function endLanes({ lanes }: Peer): void {
 }
 
 /**
- * Returns whether nothing is left of the peer.
+ * Whether the peer can be removed from the table.
  *
  * @param peer The peer.
- * @returns Whether it has no address and no stream of its own, and nothing is under way.
+ * @returns True if it has no address, no outgoing stream and no running task.
  */
 export function isForgotten({ address, lanes, tasks }: Peer): boolean {
   return address === null && !isOpen(lanes.main) && !isOpen(lanes.bulk) &&
@@ -288,7 +288,7 @@ function deliver(peer: Peer, message: Message): void {
   peer.context.events.message(message);
 }
 
-/** Picks the way of a frame that leaves now. */
+/** Sends a frame on the main channel, on the bulk channel or in a request. */
 function route(peer: Peer, frame: Frame): void {
   const { main } = peer.lanes;
   if (frame.type !== "message") {

@@ -1,33 +1,33 @@
 import { formatAddress } from "./address.ts";
 import type { Peer } from "./peer.ts";
 
-/** What is known of the traffic with a peer. */
+/** Traffic statistics for one peer. */
 export interface PeerStats {
-  /** Where the peer is; null for a node that only calls us. */
+  /** The peer's address; null for a node that only calls this one. */
   readonly address: string | null;
-  /** Since when we receive from it, on the clock handed in; null while we do not. */
+  /** When the incoming stream was established, by the transport's clock; null without one. */
   readonly receivingSinceMs: number | null;
-  /** Whether it receives from us. */
+  /** Whether the outgoing main stream is established. */
   readonly sending: boolean;
-  /** Whether it receives pieces of snapshots from us now. */
+  /** Whether the outgoing bulk stream is established. */
   readonly sendingBulk: boolean;
-  /** How many messages wait to be sent, on both lanes. */
+  /** The number of queued frames on both channels. */
   readonly queuedMessages: number;
-  /** What they weigh. */
+  /** The size of the queued ordered frames. */
   readonly queuedBytes: number;
-  /** How many messages to it were dropped; those that a fault has lost are not counted. */
+  /** The number of outgoing messages dropped, not counting injected losses. */
   readonly droppedMessages: number;
-  /** How many messages came from it. */
+  /** The number of messages received. */
   readonly receivedMessages: number;
-  /** The last measured round trip, through both event loops; null before. */
+  /** The last round-trip time, including both event loops; null until measured. */
   readonly rttMs: number | null;
 }
 
 /**
- * Returns what is known of the traffic with a peer.
+ * Returns the traffic statistics for a peer.
  *
  * @param peer The peer.
- * @returns A picture of now.
+ * @returns A copy of the current values.
  */
 export function statsOf(peer: Peer): PeerStats {
   const { address, receiver, courier } = peer;

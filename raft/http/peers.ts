@@ -14,21 +14,21 @@ import {
   tickPeer,
 } from "./peer.ts";
 
-/** Everybody a node talks with. */
+/** The table of a node's peers. */
 export interface Peers {
   readonly context: PeerContext;
-  /** Members, and strangers that call us. */
+  /** Members, and unlisted nodes that call this one. */
   readonly byId: Map<NodeId, Peer>;
-  /** Where members are. */
+  /** The members' addresses. */
   addresses: ReadonlyMap<NodeId, string>;
-  /** What goes wrong on purpose, also with nodes that are not here yet. */
+  /** The injected faults, also for nodes that are not in the table yet. */
   readonly faults: Map<NodeId, Required<PeerFault>>;
 }
 
 /**
  * Makes a table without peers.
  *
- * @param context What they will share.
+ * @param context The peers' shared dependencies.
  * @returns The table.
  */
 export function createPeers(context: PeerContext): Peers {
@@ -40,7 +40,7 @@ export function createPeers(context: PeerContext): Peers {
  *
  * @param peers The table.
  * @param id The peer's id.
- * @returns The peer; null for a stranger for whom there is no room.
+ * @returns The peer; null for an unlisted node beyond `maxStrangers`.
  */
 export function admitPeer(peers: Peers, id: NodeId): Peer | null {
   const known = peers.byId.get(id);
@@ -52,10 +52,10 @@ export function admitPeer(peers: Peers, id: NodeId): Peer | null {
 }
 
 /**
- * Says where members are: streams are opened to them, and to nobody else.
+ * Sets the members' addresses. This node opens streams only to them.
  *
  * @param peers The table.
- * @param addresses Where they are; this node is passed over.
+ * @param addresses The addresses by id; this node's own is ignored.
  */
 export function movePeers(
   peers: Peers,
@@ -73,11 +73,11 @@ export function movePeers(
 }
 
 /**
- * Says what goes wrong with a peer on purpose from now on.
+ * Sets the injected fault for a peer.
  *
  * @param peers The table.
  * @param id The peer's id.
- * @param fault What; null for nothing.
+ * @param fault The fault, or null.
  * @throws {RangeError} When the fault is out of bounds.
  */
 export function setFaultOf(
@@ -93,10 +93,10 @@ export function setFaultOf(
 }
 
 /**
- * Returns whether this node and another are cut apart on purpose.
+ * Whether an injected partition separates this node from a peer.
  *
  * @param peers The table.
- * @param id The other's id.
+ * @param id The peer's id.
  * @returns Whether either way is cut.
  */
 export function isCutApart({ faults }: Peers, id: NodeId): boolean {
@@ -105,14 +105,13 @@ export function isCutApart({ faults }: Peers, id: NodeId): boolean {
 }
 
 /**
- * Lets peers see that time passes, ends what is sent to nodes that are no members any more, and lets go of peers of
- * whom nothing is left.
+ * Ticks every peer, closes the streams to removed members, and deletes unused peers. Call it every `pingIntervalMs`.
  *
- * @param peers The table, every `pingIntervalMs`.
+ * @param peers The table.
  */
 export function tickPeers({ byId, context: { keys } }: Peers): void {
   for (const [id, peer] of byId) {
-    // Not at once: a leader that removes itself still counts the answers to its last entry.
+    // Deferred to the tick, because a leader that removes itself still needs the responses to its last entry.
     if (keys !== null && keys.memberOf(id) === null) endLanes(peer);
     tickPeer(peer);
     if (!isForgotten(peer)) continue;

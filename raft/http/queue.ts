@@ -1,18 +1,18 @@
 import type { Frame, MessageFrame } from "./frame.ts";
 import { frameWeightBytes } from "./encode.ts";
 
-/** What a {@linkcode SendQueue} may hold. */
+/** The capacity of a {@linkcode SendQueue}. */
 export interface SendQueueLimits {
   readonly maxBytes: number;
   readonly maxMessages: number;
   readonly maxUrgentMessages: number;
 }
 
-/** What waits to be written into one stream. */
+/** The frames queued for one stream. */
 export interface SendQueue {
   /**
-   * Adds a frame: votes, heartbeats and their like before everything else, the rest in order.
-   * Beyond the limits the oldest urgent frame goes, or else the new one is not taken.
+   * Adds a frame. Urgent frames (votes, heartbeats) are sent before ordered ones. At its limit, the urgent queue
+   * drops its oldest frame, and the ordered queue drops the new one.
    */
   offer(frame: Frame): void;
   /** Takes frames out, about `maxBytes` of them and at least one if there is any. */
@@ -21,7 +21,7 @@ export interface SendQueue {
   clear(): void;
   /** Returns how many frames wait. */
   length(): number;
-  /** Returns how much the frames weigh that wait in order. */
+  /** Returns the size of the queued ordered frames. */
   bytes(): number;
   /** Returns how many messages were dropped so far. */
   dropped(): number;
@@ -47,7 +47,7 @@ function countMessages(frames: readonly Frame[]): number {
 /**
  * Makes an empty queue.
  *
- * @param limits What it may hold.
+ * @param limits The capacity.
  * @returns The queue.
  */
 export function createSendQueue(limits: SendQueueLimits): SendQueue {

@@ -23,22 +23,22 @@ import {
 } from "./stream_in.ts";
 import type { Tasks } from "./tasks.ts";
 
-/** The receiving side of one peer: the streams that we open to it, and what they showed. */
+/** The receiving side of one peer: the streams that this node opens to it. */
 export interface Receiver {
   readonly options: ReceiverOptions;
-  /** Where streams are opened; null when nowhere. */
+  /** The target for new streams; null without an address. */
   call: PeerCall | null;
   /** Keeps the main stream open; null without an address. */
   inlet: Inlet | null;
   /** The bulk stream; null while there is none. */
   bulk: StreamIn | null;
-  /** Why the peer turned us away, as far as it was told since a stream last stood. */
+  /** The refusals reported since a stream was last established. */
   readonly reported: Set<OpeningRefusal>;
-  /** The peer's process, as of its last hello. */
+  /** The boot id in the peer's last hello. */
   bootId: string | null;
-  /** Since when the main stream stands; null while it does not. */
+  /** When the main stream was established; null without one. */
   sinceMs: number | null;
-  /** The last measured round trip; null before. */
+  /** The last round-trip time; null until measured. */
   rttMs: number | null;
 }
 
@@ -48,18 +48,16 @@ export interface ReceiverOptions {
   readonly peer: NodeId;
   readonly edge: Edge;
   readonly tasks: Tasks;
-  /** Takes a message. */
   readonly onMessage: (message: Message) => void;
-  /** Takes a note. */
   readonly onNote: (data: Uint8Array) => void;
-  /** Sends a frame to the peer, on the main lane. */
+  /** Sends a frame to the peer on the main channel. */
   readonly answer: (frame: Frame) => void;
 }
 
 /**
  * Makes the receiving side of a peer.
  *
- * @param options Whom to receive from, and what to do with what comes.
+ * @param options The peer and the callbacks.
  * @returns The receiver, without a stream.
  */
 export function createReceiver(options: ReceiverOptions): Receiver {
@@ -76,10 +74,10 @@ export function createReceiver(options: ReceiverOptions): Receiver {
 }
 
 /**
- * Opens streams at another place, or nowhere.
+ * Closes the current streams and connects to a new address.
  *
  * @param receiver The receiver.
- * @param address Where the peer is; null ends its streams.
+ * @param address The peer's address; null to stay disconnected.
  */
 export function moveReceiver(
   receiver: Receiver,
@@ -102,7 +100,7 @@ export function moveReceiver(
 }
 
 /**
- * Opens the main stream at once, where that waits for its next attempt: the peer is there.
+ * Skips the main stream's retry delay, because the peer is known to be up.
  *
  * @param receiver The receiver.
  */
@@ -111,9 +109,9 @@ export function hurryReceiver({ inlet }: Receiver): void {
 }
 
 /**
- * Lets the streams see that time passes.
+ * Checks the streams' timeouts. Call it every `pingIntervalMs`.
  *
- * @param receiver The receiver, every `pingIntervalMs`.
+ * @param receiver The receiver.
  */
 export function tickReceiver({ inlet, bulk }: Receiver): void {
   if (inlet !== null) tickInlet(inlet);
@@ -121,11 +119,11 @@ export function tickReceiver({ inlet, bulk }: Receiver): void {
 }
 
 /**
- * Tells, once for each reason until a stream stands, that the peer turned us away.
+ * Reports that the peer refused this node: once per reason, until a stream is established.
  *
  * @param receiver The receiver.
- * @param reason Why.
- * @param why The same in words.
+ * @param reason The reason code.
+ * @param why The error text.
  */
 export function noteTurnedAway(
   receiver: Receiver,
@@ -194,7 +192,7 @@ function takeFrame(receiver: Receiver, frame: Frame): void {
   }
 }
 
-/** Pings of the bulk lane only show that it lives; the round trip is the main lane's. */
+/** Pings on the bulk channel are only keep-alives. The round trip is measured on the main channel. */
 function takeBulkFrame(receiver: Receiver, frame: Frame): void {
   if (frame.type === "message") receiver.options.onMessage(frame.message);
 }

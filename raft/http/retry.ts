@@ -1,23 +1,26 @@
 import type { Random } from "../../base/mod.ts";
 import type { HttpTransportLimits } from "./limits.ts";
 
-/** So many refusals in a row are no restart any more: who comes back opens a stream, and is reached at once. */
+/**
+ * After this many failures the peer is not just restarting, so retries slow down. When it returns, it opens a stream,
+ * which triggers a reconnect at once.
+ */
 const MANY_REFUSALS = 64;
 
-/** What decides when the next attempt comes. */
+/** The inputs of the retry delay. */
 export interface RetryState {
   /** How many attempts in a row did not lead to a stream that lasted. */
   readonly failures: number;
-  /** Whether the last one was refused. */
+  /** Whether the last connection was refused. */
   readonly refused: boolean;
 }
 
 /**
- * Says how long to wait before the next attempt to open a stream.
+ * Returns the delay before the next attempt to open a stream.
  *
- * @param state What came before.
- * @param limits The bounds.
- * @param random Spreads the attempts of several nodes.
+ * @param state The earlier attempts.
+ * @param limits The transport's limits.
+ * @param random The source of jitter.
  * @returns The delay, 0 for the first attempt.
  */
 export function retryDelayMs(

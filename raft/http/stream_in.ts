@@ -9,37 +9,37 @@ import {
   openStream,
 } from "./opening.ts";
 
-/** How a stream ended, or why it never stood. */
+/** How a stream ended, or why its handshake failed. */
 export type StreamEnd =
   | OpeningFailure
-  /** It stood, and does no more. */
+  /** The stream was established and then ended. */
   | { readonly kind: "broken"; readonly stoodMs: number; readonly why: string };
 
-/** The receiving end of one stream that we open. */
+/** The receiving end of a stream that this node opens. */
 export interface StreamIn {
   readonly options: StreamInOptions;
   /** Ends the stream. */
   readonly abort: AbortController;
-  /** Whether the peer has proved itself. */
+  /** Whether the handshake has succeeded. */
   standing: boolean;
-  // Ticks, not time: a loop that was itself held up must not take its peers for silent.
+  // Counts ticks instead of time, so that a stalled local event loop does not make peers look silent.
   ticksSinceBytes: number;
   ticksSinceMessage: number;
 }
 
 /** Options for {@linkcode createStreamIn}. */
 export interface StreamInOptions extends OpeningOptions {
-  /** The peer has proved itself: the stream stands. */
+  /** Called when the handshake succeeds. */
   readonly onStanding: (hello: HelloFrame) => void;
-  /** Frames have come, all of them from this peer and for this node. */
+  /** Receives frames whose sender and receiver were checked. */
   readonly onFrames: (frames: readonly Frame[]) => void;
 }
 
 /**
  * Makes the receiving end of a stream.
  *
- * @param options Whom to call, and what to do with what comes.
- * @returns The stream, still to be run.
+ * @param options The peer and the callbacks.
+ * @returns The stream; start it with `runStream`.
  */
 export function createStreamIn(options: StreamInOptions): StreamIn {
   return {
@@ -52,7 +52,7 @@ export function createStreamIn(options: StreamInOptions): StreamIn {
 }
 
 /**
- * Opens the stream, over a connection of its own, and receives what comes until it ends.
+ * Opens the stream on its own connection, and receives frames until it ends.
  *
  * @param stream The stream; it runs once.
  * @returns How it ended.
@@ -76,9 +76,9 @@ export async function runStream(stream: StreamIn): Promise<StreamEnd> {
 }
 
 /**
- * Ends a stream that is silent, or a bulk stream that is idle.
+ * Closes a silent stream or an idle bulk stream. Call it every `pingIntervalMs`.
  *
- * @param stream The stream, every `pingIntervalMs`.
+ * @param stream The stream.
  */
 export function tickStream(stream: StreamIn): void {
   if (!stream.standing) return;
@@ -96,7 +96,7 @@ export function tickStream(stream: StreamIn): void {
 }
 
 /**
- * Ends a stream, or its opening.
+ * Closes a stream, or aborts its handshake.
  *
  * @param stream The stream.
  */
@@ -131,7 +131,7 @@ async function readOn(
 
 function take(stream: StreamIn, frames: readonly Frame[]): void {
   const { edge, onFrames } = stream.options;
-  // Behind a cut there is silence, whatever comes.
+  // During an injected partition the stream must look silent.
   if (edge.fault?.cutIn) return;
   stream.ticksSinceBytes = 0;
   if (frames.length === 0 || stream.abort.signal.aborted) return;

@@ -2,33 +2,32 @@ import { formatAddress, type HostAndPort } from "./address.ts";
 import { FrameError } from "./frame.ts";
 import type { PeerLine } from "./line.ts";
 
-/** What one read takes at most, and the longest head of an answer. */
+/** The read buffer's size, which also limits a response's headers. */
 const BUFFER_BYTES = 64 * 1024;
 const STATUS_LINE = /^HTTP\/1\.[01] ([2-5]\d\d)(?: |$)/;
 const NO_CONTENT = 204;
 const LINE_END = "\r\n";
 const HEAD_END = LINE_END + LINE_END;
 
-/** A connection to one peer over which an answer comes that does not end. */
+/** A peer connection that receives an endless response. */
 export interface StreamLine extends PeerLine {
   /**
-   * Waits for the next piece of what follows the head of the last answer.
+   * Reads the next chunk of the last response's body.
    *
-   * @returns The piece, good until the next call; null once the peer has ended it.
+   * @returns The chunk, valid until the next call; null at the end.
    */
   read(): Promise<Uint8Array | null>;
 }
 
 /**
- * Makes a line of a connection.
+ * Wraps a socket in a minimal HTTP client for streams.
  *
- * The platform's client hands on what comes through streams that cost more than receiving it. Here a read is a
- * read of the connection, into one buffer that is used over and over. Requests are of HTTP/1.0, so that a server
- * of any kind sends a body as it is, up to the end of the connection.
+ * The web streams of Deno's client cost more than receiving the data. This client reads the socket directly into one
+ * reused buffer. It uses HTTP/1.0, so that any server sends the body unchunked until the connection closes.
  *
- * @param conn The connection; it is closed with the line.
- * @param address Where it leads.
- * @returns The line. It asks for what has no body, one after the other.
+ * @param conn The socket; it is closed with the connection.
+ * @param address The peer's address.
+ * @returns The connection. It sends only GET requests, one at a time.
  */
 export function createStreamLine(
   conn: Deno.Conn,
@@ -85,7 +84,7 @@ async function writeAll(conn: Deno.Conn, bytes: Uint8Array): Promise<void> {
   }
 }
 
-/** Reads until a head is whole; returns it, and how much has come in all. */
+/** Reads to the end of the headers. Returns them and the total number of bytes read. */
 async function readHead(
   conn: Deno.Conn,
   buffer: Uint8Array,

@@ -1,17 +1,17 @@
-/** Promises that nobody else waits for, so that their owner can wait for them at its end. */
+/** A set of background promises that their owner awaits at shutdown. */
 export interface Tasks {
-  /** Takes a promise over. A rejection stays unhandled: it means that the program is wrong. */
+  /** Tracks a promise. A rejection is a bug, so it stays unhandled. */
   own(task: Promise<void>): void;
-  /** Returns how many have not ended. */
+  /** Returns the number of running tasks. */
   count(): number;
   /** Resolves when all have ended. */
   settled(): Promise<void>;
 }
 
 /**
- * Makes an owner of promises.
+ * Creates an empty task set.
  *
- * @returns The owner.
+ * @returns The set.
  */
 export function createTasks(): Tasks {
   const running = new Set<Promise<void>>();

@@ -58,55 +58,56 @@ export interface HttpTransportOptions {
   readonly incarnation: Incarnation;
   /** The cluster's id; nodes of another cluster are refused. */
   readonly clusterId: string;
-  /** What all members know, and nobody else; or what returns it, where it may change. */
+  /** The cluster secret, or a function that returns it if it can be rotated. */
   readonly secret: Uint8Array | (() => Uint8Array);
   /**
-   * The keys of members. With them the secret only lets newcomers call, to ask for a place.
+   * The members' keys. With them, the secret only lets new nodes ask to join.
    *
-   * @default {members know each other by the secret}
+   * @default {members authenticate by the secret}
    */
   readonly keys?: MemberKeys;
   /** Where to listen; port 0 picks a free one. Without it only `handler` serves. */
   readonly listen?: HostAndPort;
   /**
-   * The names of hosts under which others call this node, beside `localhost` and IP addresses. Called by
-   * another name it does not answer: a web page could have pointed that here.
+   * The host names by which peers call this node, besides `localhost` and IP addresses. Other names are refused, to
+   * prevent DNS rebinding.
    *
    * @default {that of `listen`}
    */
   readonly names?: readonly string[];
   /**
-   * How nodes get through to each other, such as over TLS.
+   * How to listen and connect, for example with TLS.
    *
-   * @default {in clear}
+   * @default {plaintext}
    */
   readonly wire?: PeerWire;
   /** @default {systemClock()} */
   readonly clock?: Clock;
   /** @default {systemRandom()} */
   readonly random?: Random;
-  /** Those bounds that differ from the defaults. */
+  /** Overrides of the default limits. */
   readonly limits?: Partial<HttpTransportLimits>;
-  /** Told when a peer turns us away, or is not believed: once for each reason until a stream stands. */
+  /** Called when a peer refuses this node or fails authentication: once per reason, until a stream is established. */
   readonly onRefused?: (peer: NodeId, reason: OpeningRefusal) => void;
-  /** Told what goes wrong with a peer, in words, for a log. */
+  /** Receives the description of a problem with a peer, for logging. */
   readonly onTrouble?: (peer: NodeId, what: string) => void;
-  /** Takes what the layer above a peer tells: see {@linkcode HttpTransport.note}. */
+  /** Receives notes from peers: see {@linkcode HttpTransport.note}. */
   readonly onNote?: (peer: NodeId, data: Uint8Array) => void;
-  /** Answers calls of nodes that have proved themselves. */
+  /** Handles named calls from authenticated nodes. */
   readonly onCall?: CallHandler;
-  /** Makes what nodes that have proved themselves ask to be sent. */
+  /** Serves downloads to authenticated members. */
   readonly onFeed?: FeedHandler;
 }
 
 /** A {@linkcode RaftTransport} over HTTP. */
 export interface HttpTransport extends RaftTransport {
-  /** Answers peers' requests, for a server that mounts it beside other things. */
+  /** The handler for peer requests, for mounting in another server. */
   readonly handler: RawHandler;
-  /** Returns where it listens; null before the start, or without `listen`. */
+  /** Returns the listen address; null before the start, or without `listen`. */
   address(): HostAndPort | null;
   /**
-   * Calls a node by name, a member or not, and returns its answer, which is proved. For what nodes ask of each other beside messages.
+   * Makes a named call to a node, member or not, and returns the authenticated response. Used for requests other than
+   * Raft messages.
    */
   call(
     peer: CalledPeer,
@@ -115,8 +116,7 @@ export interface HttpTransport extends RaftTransport {
     patience: CallPatience,
   ): Promise<Uint8Array>;
   /**
-   * Has a node send something of any length by name: for what is too much for the answer to a call. Only
-   * the sender is proved.
+   * Downloads a named resource that is too large for a call. The sender is authenticated, the content is not.
    */
   feed(
     peer: CalledPeer,
@@ -124,16 +124,15 @@ export interface HttpTransport extends RaftTransport {
     patience: FeedPatience,
   ): AsyncGenerator<Uint8Array<ArrayBuffer>>;
   /**
-   * Tells the layer above a peer something, in order with other notes, over the stream that the peer has
-   * opened; dropped while there is none, or when too much waits.
+   * Sends opaque bytes to a peer's application layer, in order with other notes. They are dropped if there is no
+   * stream to the peer or its queue is full.
    */
   note(peer: NodeId, data: Uint8Array): void;
-  /** Returns what is known of the traffic with each peer. */
+  /** Returns the traffic statistics of each peer. */
   stats(): ReadonlyMap<NodeId, PeerStats>;
   /**
-   * Makes something go wrong with a peer on purpose, for tests of whole systems; null ends it. A cut
-   * looks like a partition: what is sent vanishes, streams fall silent, and neither connections nor
-   * probes are answered, so that nothing proves that the peer is gone.
+   * Injects a network fault for a peer, for system tests; null clears it. A cut looks like a partition: messages
+   * vanish, streams fall silent, and connections and probes get no response, so the peer is never reported as gone.
    *
    * @throws {RangeError} When the fault is out of bounds.
    */
@@ -152,18 +151,17 @@ function checkOptions(options: HttpTransportOptions): void {
 }
 
 /**
- * Makes a transport over HTTP that needs nothing but the platform's own server and client.
+ * Creates an HTTP transport that needs only Deno's own server and client.
  *
- * Each node opens a stream to every peer and receives all of that peer's messages in the response,
- * because large request bodies stall in the platform's client. Pieces of snapshots come on a second
- * stream over a connection of its own, which the receiver opens when it is told that some wait. A stream
- * has a connection to itself and is read from there; a server that can let go of its connections, as
- * `RawInfo` says, has it written there too. Requests take HTTP/2.
+ * Large request bodies stall in Deno's client. So each node opens a stream to every peer, and receives that peer's
+ * messages in the response. Snapshot chunks use a second stream, which the receiver opens on demand. Each stream has
+ * its own connection and is read directly from the socket. It is also written directly if the server can hand over
+ * its sockets (see `RawInfo`). Requests use HTTP/2.
  *
- * Requests and the hello of a stream are proved, by HMAC over the secret or by the keys of members. What follows
- * the hello is not: against somebody who can write into a connection, only TLS helps.
+ * Requests and a stream's hello are authenticated by HMAC or by member keys. Later frames are not: only TLS protects
+ * against an attacker who can write into a connection.
  *
- * @param options Who this node is, and where it listens.
+ * @param options This node's identity and listen address.
  * @returns The transport.
  * @throws {TypeError} When the secret or the cluster's id is empty.
  *
@@ -213,13 +211,13 @@ export function createHttpTransport(
   };
 }
 
-/** A transport, from its making to its stop. */
+/** The state of a transport. */
 interface Node {
   readonly peers: Peers;
   readonly handler: RawHandler;
-  /** Where members are, as last told; peers learn it at the start. */
+  /** The members' latest addresses. They are applied once the transport has started. */
   addresses: ReadonlyMap<NodeId, string>;
-  /** To whom is delivered; null before the start and after the stop. */
+  /** The node's callbacks; null before the start and after the stop. */
   events: TransportEvents | null;
   stopped: boolean;
   listener: Listener | null;
@@ -314,7 +312,7 @@ async function startNode(
 async function startListening(node: Node, listen: HostAndPort): Promise<void> {
   const { wire } = node.peers.context;
   node.listener = await wire.listen(listen, node.handler);
-  // A stop that came meanwhile found nothing to close.
+  // A stop() during the await found no listener to close.
   if (node.stopped) await closeListener(node);
 }
 

@@ -4,17 +4,17 @@ import { createLine, type PeerLine } from "./line.ts";
 import { listenAt, type Listener } from "./listener.ts";
 import { createStreamLine, type StreamLine } from "./stream_line.ts";
 
-/** The version of HTTP that a line speaks. */
+/** The HTTP version of a peer connection. */
 export type LineVersion = "http/1.1" | "h2";
 
-/** How nodes get through to each other. */
+/** Listens for peers and connects to them. */
 export interface PeerWire {
   /** Serves peers. */
   listen(where: HostAndPort, handler: RawHandler): Promise<Listener>;
   /**
-   * Makes a line to a peer; it is not connected before something is asked over it.
+   * Creates a peer connection, which connects at its first request.
    *
-   * @param signal Ends what it takes to find out how the peer is spoken to.
+   * @param signal Aborts any protocol detection.
    */
   dial(
     address: HostAndPort,
@@ -22,22 +22,22 @@ export interface PeerWire {
     signal: AbortSignal,
   ): Promise<PeerLine>;
   /**
-   * Makes a line for a stream: a connection of its own, which stands.
+   * Opens a dedicated connection for a stream.
    *
    * @param signal Ends the attempt.
    */
   connect(address: HostAndPort, signal: AbortSignal): Promise<StreamLine>;
-  /** Says what an error of a line means where it tells that one end does not accept the other. */
+  /** Explains an error that means that one end rejected the other's certificate; null for other errors. */
   whyUntrusted(error: unknown): string | null;
 }
 
 /**
- * Makes lines in clear.
+ * Creates a dialer without TLS.
  *
- * A connection of its own for each purpose: a pooled one whose other end has silently vanished would take
- * in every new attempt until TCP gives up, minutes later.
+ * Connections are not pooled. A pooled connection to a vanished peer would swallow every new attempt until TCP times
+ * out, minutes later.
  *
- * @returns The wire.
+ * @returns The dialer.
  */
 export function createClearWire(): PeerWire {
   return {

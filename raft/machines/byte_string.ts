@@ -1,16 +1,15 @@
 import { Buffer } from "node:buffer";
 
 /**
- * Bytes as a string: one character from U+0000 to U+00FF for each byte, so that the order of strings
- * is the order of bytes, and a `Map` finds them by content. It also takes a quarter of the memory of
- * many small `Uint8Array`s, and `btoa` and `atob` take and make it.
+ * Bytes as a Latin-1 string, one character per byte. Such strings sort in byte order, work as `Map` keys and with
+ * `btoa` and `atob`, and take a quarter of the memory of small `Uint8Array`s.
  */
 export type ByteString = string;
 
 /**
  * Reads part of `data` as a byte string.
  *
- * @param data The bytes; later changes of them do not show.
+ * @param data The bytes, which are copied.
  * @param start Where to begin.
  * @param end Where to stop, exclusive.
  * @returns The byte string.
@@ -28,7 +27,7 @@ export function bytesToByteString(
  * Writes a byte string into `target`.
  *
  * @param value The byte string.
- * @param target Where to; must have room.
+ * @param target The destination; must be large enough.
  * @param offset The first position written.
  */
 export function writeByteString(
@@ -41,7 +40,7 @@ export function writeByteString(
 }
 
 /**
- * Makes bytes of a byte string.
+ * Converts a byte string to bytes.
  *
  * @param value The byte string.
  * @returns Its bytes, in an array of their own.
@@ -53,7 +52,7 @@ export function byteStringToBytes(value: ByteString): Uint8Array<ArrayBuffer> {
 }
 
 /**
- * Makes a byte string of text.
+ * Encodes text as a byte string.
  *
  * @param text Any text.
  * @returns Its UTF-8 bytes as a byte string.
@@ -72,10 +71,10 @@ export function textToByteString(text: string): ByteString {
 }
 
 /**
- * Makes text of a byte string.
+ * Decodes a byte string as text.
  *
  * @param value The byte string.
- * @returns Its bytes read as UTF-8, U+FFFD in the place of what is not UTF-8.
+ * @returns The bytes read as UTF-8, with U+FFFD for invalid sequences.
  */
 export function byteStringToText(value: ByteString): string {
   return new TextDecoder("utf-8", { ignoreBOM: true })
@@ -83,7 +82,7 @@ export function byteStringToText(value: ByteString): string {
 }
 
 /**
- * Says whether a string is a byte string.
+ * Whether a string is a byte string.
  *
  * @param value Any string.
  * @returns Whether no character is beyond U+00FF.

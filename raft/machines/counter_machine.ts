@@ -10,19 +10,19 @@ import {
   unreadableResult,
 } from "./result.ts";
 
-/** What a counter can be told to do. */
+/** An operation on a counter. */
 export type CounterOperation =
   | { readonly type: "increment"; readonly by: number }
   | { readonly type: "get" };
 
-/** What a counter answers. */
+/** The result of a counter operation. */
 export type CounterResult =
   | { readonly type: "value"; readonly value: number }
   | MachineRefusal;
 
-/** A number that all members agree on: the smallest state machine there is. */
+/** A replicated counter: the smallest possible state machine. */
 export interface CounterMachine extends RaftStateMachine {
-  /** Returns the number as this member has it. */
+  /** Returns this member's current value. */
   value(): number;
   /** Returns a checksum of the state, for comparison with other members. */
   digest(): number;
@@ -36,7 +36,7 @@ const NUMBER_BYTES = 9;
 /**
  * Encodes an operation for a counter.
  *
- * @param operation What to do.
+ * @param operation The operation.
  * @returns The `data` of a `RaftOperation`.
  */
 export function encodeCounterOperation(
@@ -49,7 +49,7 @@ export function encodeCounterOperation(
 /**
  * Decodes an operation.
  *
- * @param data What {@linkcode encodeCounterOperation} made.
+ * @param data The output of {@linkcode encodeCounterOperation}.
  * @returns The operation, or null when the bytes are malformed.
  */
 export function decodeCounterOperation(
@@ -61,11 +61,11 @@ export function decodeCounterOperation(
 }
 
 /**
- * Decodes what a counter answered.
+ * Decodes the result of a counter operation.
  *
  * @param data What `applyOperation` returned.
- * @returns The counter's value behind the operation, or why it was refused.
- * @throws {RangeError} When these bytes are no result of a counter.
+ * @returns The value after the operation, or the refusal.
+ * @throws {RangeError} If the bytes are not a counter result.
  */
 export function decodeCounterResult(data: Uint8Array): CounterResult {
   const refusal = decodeRefusal(data);

@@ -1,14 +1,14 @@
 import type { ByteString } from "./byte_string.ts";
 
-/** What a digest of nothing is (FNV-1a, 32 bits). */
+/** The initial digest (FNV-1a, 32 bits). */
 export const DIGEST_START = 0x811c9dc5;
 const PRIME = 0x01000193;
 
 /**
- * Takes a whole number into a digest.
+ * Adds an integer to a digest.
  *
  * @param digest The digest so far.
- * @param value A whole number, up to 2^53 either way.
+ * @param value A safe integer.
  * @returns The new digest.
  */
 export function digestNumber(digest: number, value: number): number {
@@ -17,7 +17,7 @@ export function digestNumber(digest: number, value: number): number {
 }
 
 /**
- * Takes a byte string, and where it ends, into a digest.
+ * Adds a byte string and its length to a digest.
  *
  * @param digest The digest so far.
  * @param value The byte string.
@@ -32,7 +32,7 @@ export function digestByteString(digest: number, value: ByteString): number {
 }
 
 /**
- * Takes bytes, and where they end, into a digest.
+ * Adds bytes and their length to a digest.
  *
  * @param digest The digest so far.
  * @param value The bytes.

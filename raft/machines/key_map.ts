@@ -6,15 +6,15 @@ const SHARDS = 256;
 const SAMPLED_CHARACTERS = 32;
 
 /**
- * A map by key. A single `Map` copies itself whenever it doubles, which takes 70 ms at a million keys
- * and 160 ms at two; split into many, no such pause is longer than a fraction of a millisecond.
+ * A sharded map. A single `Map` rehashes whenever it doubles, which takes 70 ms at a million keys and 160 ms at two
+ * million. With shards, each such pause is a fraction of a millisecond.
  */
 export interface KeyMap<T> {
   /** Returns the number of keys. */
   size(): number;
-  /** Returns what belongs to a key. */
+  /** Returns a key's value. */
   get(key: ByteString): T | undefined;
-  /** Sets what belongs to a key. */
+  /** Sets a key's value. */
   set(key: ByteString, value: T): void;
   /** Removes a key; returns false when it was not there. */
   remove(key: ByteString): boolean;

@@ -11,16 +11,16 @@ import {
   spanOf,
 } from "./kv_state.ts";
 
-/** Bytes of records that a result returns at most, but for its last record. */
+/** The size limit for the records in a result. The last record may exceed it. */
 export const MAX_RESULT_BYTES = 1024 * 1024;
 
 /**
- * Says by how much a value enlarges the store.
+ * Returns by how much a put grows the store.
  *
  * @param key Its key.
  * @param value The value.
- * @param before What it replaces, null for nothing.
- * @returns The bytes; fewer than none where it is smaller.
+ * @param before The replaced record, or null.
+ * @returns The bytes; negative if the store shrinks.
  */
 export function addedBytes(
   key: ByteString,
@@ -31,24 +31,24 @@ export function addedBytes(
   return value.length - before.value.length;
 }
 
-/** What a key is set by. */
+/** The metadata of a put. */
 export interface Setting {
-  /** The revision that it is part of. */
+  /** The revision of the put. */
   readonly revision: number;
-  /** The lease that the key gets, which exists; 0 for none. */
+  /** The id of an existing lease to attach the key to; 0 for none. */
   readonly lease: number;
-  /** When it was asked for; 0 where that is not known. */
+  /** The time of the request; 0 if unknown. */
   readonly atMs: number;
 }
 
 /**
  * Sets a key.
  *
- * @param state Where.
+ * @param state The store.
  * @param key The key.
  * @param value Its new value.
- * @param before What it replaces, null for nothing.
- * @param setting What it is set by.
+ * @param before The replaced record, or null.
+ * @param setting The revision, lease and time.
  */
 export function setKey(
   state: KvState,
@@ -59,7 +59,7 @@ export function setKey(
 ): void {
   state.revision = revision;
   const record: KvRecord = {
-    // The index and the map keep the key's first string: a second one would only take memory.
+    // Reuse the key string that the index and the map already hold, to save memory.
     key: before?.key ?? key,
     value,
     createRevision: before?.createRevision ?? revision,
@@ -91,9 +91,9 @@ function tombstoneOf(key: ByteString, modRevision: number): KvRecord {
 /**
  * Deletes a range.
  *
- * @param state Where.
- * @param operation Which, and whether to return it.
- * @param revision The revision that this is part of, if there is anything to delete.
+ * @param state The store.
+ * @param operation The range, and whether to return its records.
+ * @param revision The revision of the delete; unused if no key matches.
  * @returns What was deleted.
  */
 export function deleteKeys(

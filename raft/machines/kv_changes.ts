@@ -2,18 +2,18 @@ import type { KvChange } from "./kv_history.ts";
 import type { KvRange } from "./kv_operation.ts";
 import { type KvState, recordBytes, spanOf } from "./kv_state.ts";
 
-/** How many changes are looked at for one answer, but for the rest of its last revision. */
+/** The number of changes scanned per call. The last revision is always completed. */
 const MAX_LOOKED_AT = 1024;
-/** How large the changes of one answer are, but for its last revision: so much waits for a watcher that does not read. */
+/** The size of the changes per call, not counting the last revision. This much is buffered for a stalled watcher. */
 const MAX_ANSWER_BYTES = 64 * 1024;
 
-/** What `KvMachine.changes` looks for. */
+/** The key range and start revision for `KvMachine.changes`. */
 export interface KvChangesOptions extends KvRange {
   /** The revision after which to begin. */
   readonly after: number;
 }
 
-/** All changes of one revision that are looked for. */
+/** The matching changes of one revision. */
 export interface KvRevision {
   readonly revision: number;
   readonly changes: readonly KvChange[];
@@ -21,13 +21,13 @@ export interface KvRevision {
 
 /** Changes in the order of their revisions. */
 export type KvChanges =
-  /** A revision that was asked for is forgotten here: `oldest` is the first that is not. */
+  /** This member no longer has the requested revision; `oldest` is the first that it has. */
   | { readonly type: "compacted"; readonly oldest: number }
   | {
     readonly type: "changes";
-    /** Those with a change that is looked for, each one whole. */
+    /** The revisions with matching changes. No revision is split. */
     readonly revisions: readonly KvRevision[];
-    /** The revision up to which this is everything. */
+    /** The last revision that this result covers. */
     readonly through: number;
   };
 
@@ -35,7 +35,7 @@ export type KvChanges =
  * Finds the next changes after a revision.
  *
  * @param state The store.
- * @param options Which.
+ * @param options The key range and start revision.
  * @returns Whole revisions, in order.
  */
 export function changesOf(

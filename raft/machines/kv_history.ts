@@ -1,36 +1,35 @@
 import { present } from "../../base/mod.ts";
 import { type KvRecord, RECORD_OVERHEAD_BYTES } from "./kv_record.ts";
 
-/** How many changes are remembered at most; a power of two. */
+/** The maximum number of changes in the history; a power of two. */
 export const MAX_HISTORY_CHANGES = 16_384;
-/** How large the remembered records are together at most. */
+/** The maximum total size of the records in the history. */
 export const MAX_HISTORY_BYTES = 32 * 1024 * 1024;
 
 const MASK = MAX_HISTORY_CHANGES - 1;
 
 /** A change of one key. */
 export interface KvChange {
-  /** The key as it was set; with version 0 and no value where it was deleted. */
+  /** The new record; for a delete, a tombstone with version 0 and no value. */
   readonly after: KvRecord;
-  /** What it was before; null for nothing. */
+  /** The previous record, or null. */
   readonly before: KvRecord | null;
 }
 
 /**
- * The last changes of a store, oldest first. Every member has its own: a history is no part of the
- * state, it does not stand in snapshots, and one that was lost only sends watchers back to a read. So
- * it costs a put no more than two words.
+ * A store's recent changes, oldest first. The history is local to each member and not in snapshots: if it is lost,
+ * watchers only have to read again. It costs a put just two pointers.
  */
 export interface KvHistory {
-  /** The newest revision of which not everything is remembered; all later ones are whole. */
+  /** The newest revision that is not fully retained. All later ones are complete. */
   floor(): number;
-  /** Remembers a change; revisions never go back. */
+  /** Records a change. Revisions must not decrease. */
   note(after: KvRecord, before: KvRecord | null): void;
-  /** Forgets a revision and all before it. */
+  /** Drops a revision and all earlier ones. */
   forget(revision: number): void;
-  /** Goes through the changes after a revision, which is not below the floor. */
+  /** Iterates over the changes after a revision, which must not be below the floor. */
   after(revision: number): Iterable<KvChange>;
-  /** Goes back through the changes after a revision, the newest first. */
+  /** Iterates over the changes after a revision, newest first. */
   backTo(revision: number): Iterable<KvChange>;
 }
 

@@ -11,16 +11,16 @@ import { encodeKvResult } from "./kv_result.ts";
 import type { KvState } from "./kv_state.ts";
 import { encodeRefusal } from "./result.ts";
 
-/** Etcd's words, which programs compare. */
+/** etcd's error texts. Clients compare them, so they must not change. */
 export const LEASE_NOT_FOUND = "etcdserver: requested lease not found";
 const LEASE_EXISTS = "etcdserver: lease already exists";
 const LEASE_TTL_TOO_LARGE = "etcdserver: too large lease TTL";
 
 /**
- * Carries out what is about leases.
+ * Applies a lease operation.
  *
- * @param state Where.
- * @param operation What.
+ * @param state The store.
+ * @param operation The operation.
  * @returns The encoded result.
  */
 export function performLease(
@@ -71,7 +71,7 @@ function tick(state: KvState, { fromMs, byMs }: KvTick): Uint8Array {
   return encodeKvResult({ type: "clock", revision, clockMs: leases.clockMs });
 }
 
-/** All keys of a lease go in one revision, as in etcd; in order, for history is told in that order. */
+/** Deletes a lease and its keys: in one revision, as in etcd, and sorted, because watchers see this order. */
 function endLease(state: KvState, { id, keys }: KvLease): void {
   state.leases.byId.delete(id);
   const next = state.revision + 1;

@@ -1,22 +1,22 @@
 import type { ByteString } from "./byte_string.ts";
 
 /**
- * The most by which one tick moves the clock. What a leader measured may have begun that much before
- * the entry of a lease that it follows in the log, so a lease lasts that much longer.
+ * The most that one tick advances the lease clock. A tick's interval may have started this long before a grant that
+ * precedes it in the log, so every lease is extended by this much.
  */
 export const MAX_TICK_MS = 1000;
-/** How many leases there may be. */
+/** The maximum number of leases. */
 export const MAX_LEASES = 10_000;
-/** How many leases one tick ends at most; the next one goes on. */
+/** The maximum number of leases that one tick expires. The next tick continues. */
 export const MAX_EXPIRED_AT_ONCE = 100;
-/** The longest time to live, as etcd has it. */
+/** The maximum TTL, as in etcd. */
 export const MAX_LEASE_TTL_MS = 9_000_000_000_000;
 
-/** A lease: its keys go when it does. */
+/** A lease. Its keys are deleted when it expires or is revoked. */
 export interface KvLease {
   readonly id: number;
   readonly ttlMs: number;
-  /** When it ends, by the clock of its table, if nobody keeps it alive. */
+  /** When the lease expires unless renewed, by the lease clock. */
   readonly deadlineMs: number;
   readonly keys: ReadonlySet<ByteString>;
 }
@@ -27,9 +27,8 @@ interface Lease extends KvLease {
 }
 
 /**
- * The leases of a store, and the clock by which they end. The clock only moves by entries of the log:
- * each says what it was (`from`) and by how much it goes on, and counts only if it still is that. So
- * no stretch of time is counted twice, whoever measured it, and the clock is never ahead of time.
+ * A store's leases and the lease clock. Only tick entries advance the clock, and only if it still equals their
+ * `fromMs`. So no interval is counted twice, even across leaders, and the clock never runs ahead of real time.
  */
 export interface KvLeases {
   clockMs: number;
@@ -47,11 +46,11 @@ export function createKvLeases(clockMs = 0): KvLeases {
 }
 
 /**
- * Adds a lease, or gives one that there is its full time again.
+ * Adds a lease, or renews an existing one.
  *
- * @param leases Where.
- * @param id Its number.
- * @param ttlMs How long it lives.
+ * @param leases The lease table.
+ * @param id The lease's id.
+ * @param ttlMs The TTL.
  */
 export function startLease(leases: KvLeases, id: number, ttlMs: number): void {
   const deadlineMs = leases.clockMs + ttlMs + MAX_TICK_MS;
@@ -61,9 +60,9 @@ export function startLease(leases: KvLeases, id: number, ttlMs: number): void {
 }
 
 /**
- * Takes a lease in as it was elsewhere.
+ * Restores a lease from a snapshot.
  *
- * @param leases Where.
+ * @param leases The lease table.
  * @param lease The lease; its keys come with their records.
  */
 export function restoreLease(
@@ -74,13 +73,13 @@ export function restoreLease(
 }
 
 /**
- * Lets a key go from one lease to another.
+ * Moves a key from one lease to another.
  *
- * @param leases Where.
+ * @param leases The lease table.
  * @param key The key.
- * @param from The lease that it had; 0 for none.
- * @param to The lease that it gets; 0 for none.
- * @returns Whether there is such a lease.
+ * @param from The old lease; 0 for none.
+ * @param to The new lease; 0 for none.
+ * @returns False if the new lease does not exist.
  */
 export function moveKey(
   leases: KvLeases,
@@ -94,12 +93,12 @@ export function moveKey(
 }
 
 /**
- * Moves the clock on, if it still is what the measurement began with.
+ * Advances the lease clock if it still equals `fromMs`.
  *
- * @param leases Where.
+ * @param leases The lease table.
  * @param fromMs The clock at the beginning of the measurement.
- * @param byMs What was measured.
- * @returns The leases that have ended, in the order in which they did.
+ * @param byMs The elapsed time.
+ * @returns The expired leases, in order of expiry.
  */
 export function tickLeases(
   leases: KvLeases,
@@ -117,10 +116,10 @@ export function tickLeases(
 }
 
 /**
- * Says for how long a lease surely lives on.
+ * Returns a lease's guaranteed remaining TTL.
  *
- * @param leases Where.
- * @param id Its number.
+ * @param leases The lease table.
+ * @param id The lease's id.
  * @returns The time; 0 when there is no such lease.
  */
 export function remainingMs(leases: KvLeases, id: number): number {

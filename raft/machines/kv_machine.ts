@@ -21,11 +21,11 @@ import {
 } from "./kv_state.ts";
 import { lazyPieces } from "./pieces.ts";
 
-/** Settings of a key-value store; the same on every member, or the members come apart. */
+/** Settings of a key-value store. They must be equal on all members, or the replicas diverge. */
 export interface KvMachineOptions {
   /**
-   * The size, with an allowance of 128 bytes a record, at which puts that would enlarge the store
-   * are refused as "full". Deletes still pass.
+   * The size limit, counting 128 bytes of overhead per record. Puts beyond it are refused as "full"; deletes still
+   * work.
    *
    * @default {1073741824}
    */
@@ -42,15 +42,15 @@ export interface KvListOptions {
   readonly limit?: number;
 }
 
-/** A replicated key-value store in the manner of etcd's. */
+/** A replicated key-value store modelled on etcd. */
 export interface KvMachine extends RaftStateMachine {
   /** Returns a key's record, or null. */
   get(key: ByteString): KvRecord | null;
   /** Returns the records of a range, in order of key. */
   list(range: KvRange, options?: KvListOptions): KvListing;
   /**
-   * Returns the records of a range as they were at a revision that has come; null when what changed
-   * since is no longer remembered here.
+   * Returns the records of a range at a past or the current revision; null if this member's history no longer reaches
+   * it.
    */
   listAt(
     range: KvRange,
@@ -58,21 +58,21 @@ export interface KvMachine extends RaftStateMachine {
     options?: KvListOptions,
   ): KvListing | null;
   /**
-   * Returns the next changes after a revision, as far as they are remembered here: each revision once
-   * and whole, about a mebibyte or a thousand keys of them.
+   * Returns the next changes after a revision from this member's history: whole revisions, up to about 64 KiB or a
+   * thousand changes.
    */
   changes(options: KvChangesOptions): KvChanges;
-  /** Returns the oldest revision whose changes are remembered here. */
+  /** Returns the oldest revision in this member's history. */
   oldestRevision(): number;
   /** Returns a lease, or null. */
   lease(id: number): KvLease | null;
-  /** Returns for how long a lease surely lives on; 0 when there is none. */
+  /** Returns a lease's guaranteed remaining TTL; 0 if it does not exist. */
   remainingMs(id: number): number;
-  /** Returns the numbers of all leases, in order. */
+  /** Returns all lease ids, sorted. */
   leaseIds(): number[];
   /** Returns how many leases there are. */
   leaseCount(): number;
-  /** Returns the clock by which leases end. */
+  /** Returns the lease clock. */
   clockMs(): number;
   /** Returns the number of operations that changed something: the revision of the newest change. */
   revision(): number;

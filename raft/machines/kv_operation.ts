@@ -16,7 +16,7 @@ import {
   writeSized,
 } from "./wire.ts";
 
-/** Which keys are meant, as in etcd. */
+/** A key range, as in etcd. */
 export interface KvRange {
   /** The key, or the first one. */
   readonly key: ByteString;
@@ -32,7 +32,7 @@ export interface KvPut {
   /** Whether to return the record that was replaced. */
   readonly returnPrevious: boolean;
   /**
-   * The lease with which the key goes, which must exist; 0 for none.
+   * The id of an existing lease to attach the key to; 0 for none.
    *
    * @default {0}
    */
@@ -48,11 +48,11 @@ export interface KvDelete extends KvRange {
   readonly returnPrevious: boolean;
 }
 
-/** What a key must be like for a {@linkcode KvCompareAndSet} to succeed. */
+/** The condition of a {@linkcode KvCompareAndSet}. */
 export type KvExpectation =
-  /** It was last changed by this revision; 0: it does not exist. */
+  /** The key was last modified at this revision; 0 means that it does not exist. */
   | { readonly type: "mod_revision"; readonly modRevision: number }
-  /** It exists and has this value. */
+  /** The key exists and has this value. */
   | { readonly type: "value"; readonly value: ByteString };
 
 /** Sets or deletes a key if it is as expected. */
@@ -73,10 +73,10 @@ export interface KvRangeRead extends KvRange {
   readonly limit: number;
 }
 
-/** How a side of a comparison must be to the other. */
+/** A comparison operator. */
 export type KvRelation = "equal" | "greater" | "less" | "not_equal";
 
-/** What every key of a range must be like. A key that does not exist has zeros, and no value. */
+/** A condition on every key of a range. A missing key has version and revisions 0, and no value. */
 export interface KvComparison extends KvRange {
   readonly relation: KvRelation;
   readonly operand:
@@ -90,54 +90,54 @@ export interface KvComparison extends KvRange {
 /** One step of a {@linkcode KvTransaction}. */
 export type KvStep = KvPut | KvDelete | KvRangeRead;
 
-/** Does one of two lists of steps, all in one revision. */
+/** Runs one of two lists of steps, all in one revision. */
 export interface KvTransaction {
   readonly type: "transaction";
   readonly comparisons: readonly KvComparison[];
-  /** What is done if all comparisons hold. */
+  /** The steps to run if all comparisons hold. */
   readonly success: readonly KvStep[];
-  /** What is done else. */
+  /** The steps to run otherwise. */
   readonly failure: readonly KvStep[];
   /**
-   * When it was asked for, by the clock of whoever asks, since 1970: what records say of themselves, and nothing
-   * rests on it. Of a step within a transaction it does not count, but that of the transaction.
+   * The request's Unix time by the proposer's clock. It only sets the records' timestamps. Within a transaction, the
+   * transaction's time overrides those of its steps.
    *
-   * @default {0, which says nothing}
+   * @default {0, for unknown}
    */
   readonly atMs?: number;
 }
 
-/** Makes a lease. */
+/** Grants a lease. */
 export interface KvLeaseGrant {
   readonly type: "lease_grant";
-  /** Its number, from 1; one that there is no lease of. */
+  /** An unused lease id, 1 or higher. */
   readonly id: number;
-  /** How long it lives unless it is renewed. */
+  /** The lease's TTL. */
   readonly ttlMs: number;
 }
 
-/** Gives a lease its full time again, or ends it, with its keys. */
+/** Renews a lease, or revokes it and deletes its keys. */
 export interface KvLeaseChange {
   readonly type: "lease_renew" | "lease_revoke";
   readonly id: number;
 }
 
-/** Moves the clock of leases on; does nothing unless it still is `fromMs`. */
+/** Advances the lease clock if it still equals `fromMs`. */
 export interface KvTick {
   readonly type: "tick";
-  /** What the clock was when the measurement began. */
+  /** The lease clock at the start of the measured interval. */
   readonly fromMs: number;
-  /** How much time has gone since; at most a second of it counts. */
+  /** The elapsed time; at most one second counts. */
   readonly byMs: number;
 }
 
-/** Forgets the changes up to a revision, on all members. */
+/** Discards the history up to a revision, on all members. */
 export interface KvCompact {
   readonly type: "compact";
   readonly revision: number;
 }
 
-/** What a key-value store can be told to do. */
+/** An operation on a key-value store. */
 export type KvOperation =
   | KvPut
   | KvDelete
@@ -163,10 +163,10 @@ const RETURN_PREVIOUS = 1;
 const HAS_LEASE = 2;
 const EXPECT_VALUE = 1;
 const SET_VALUE = 2;
-/** Of all operations that set keys. */
+/** A flag of all operations that set keys. */
 const HAS_TIME = 4;
 
-/** The room that is made at first for what has no key, or several. */
+/** The initial buffer size for operations without a single key. */
 const OTHER_BYTES = 32;
 
 const RELATIONS = ["equal", "greater", "less", "not_equal"] as const;
@@ -178,9 +178,9 @@ const OPERANDS = [
 ] as const;
 
 /**
- * Says which keys begin with a prefix.
+ * Returns the range of the keys with a prefix.
  *
- * @param prefix How they begin; empty for all keys.
+ * @param prefix The prefix; empty for all keys.
  * @returns Their range.
  *
  * @example Usage
@@ -202,7 +202,7 @@ export function prefixRange(prefix: ByteString): KvRange {
 /**
  * Encodes an operation for a key-value store.
  *
- * @param operation What to do.
+ * @param operation The operation.
  * @returns The `data` of a `RaftOperation`.
  *
  * @example Usage
@@ -279,7 +279,7 @@ function readTime(reader: Reader, flags: number): number {
   return (flags & HAS_TIME) === 0 ? 0 : readNumber(reader);
 }
 
-/** Operations that are no more than a number or two. */
+/** The operations that consist of one or two numbers. */
 type NumbersOperation = KvLeaseGrant | KvLeaseChange | KvTick | KvCompact;
 
 function writeNumbers(writer: Writer, operation: NumbersOperation): void {
@@ -334,7 +334,7 @@ function readNumbers(
 /**
  * Decodes an operation.
  *
- * @param data What {@linkcode encodeKvOperation} made.
+ * @param data The output of {@linkcode encodeKvOperation}.
  * @returns The operation, or null when the bytes are malformed.
  */
 export function decodeKvOperation(data: Uint8Array): KvOperation | null {
@@ -362,7 +362,7 @@ function readTransaction(
   return { type: "transaction", comparisons, success, failure, atMs };
 }
 
-/** Null when one of them is malformed. */
+/** Reads a count and that many items; null if an item is malformed. */
 function readList<T>(
   reader: Reader,
   read: (reader: Reader) => T | null,

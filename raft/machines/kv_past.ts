@@ -13,13 +13,13 @@ export interface KvListing {
 }
 
 /**
- * Finds the records of a range as they were at a revision, by taking back what changed since.
+ * Returns the records of a range at a revision, by undoing the later changes.
  *
  * @param state The store.
- * @param range Which keys.
- * @param revision A revision that has come.
+ * @param range The key range.
+ * @param revision A past or the current revision.
  * @param limit How many records to return at most.
- * @returns The records, or null when a change since is forgotten.
+ * @returns The records, or null if the history no longer reaches the revision.
  */
 export function listAt(
   state: KvState,
@@ -49,7 +49,7 @@ export function listAt(
   return { records, count, more: records.length < count };
 }
 
-/** Goes through two lists of keys in order, and through a key of both once. */
+/** Merges two sorted lists of keys, without duplicates. */
 function* keysOfBoth(
   left: Iterable<ByteString>,
   right: readonly ByteString[],

@@ -14,19 +14,19 @@ import { LEASE_NOT_FOUND, performLease } from "./kv_lease_perform.ts";
 import { performTransaction } from "./kv_transaction.ts";
 import { encodeRefusal } from "./result.ts";
 
-/** Etcd's words, which programs compare. */
+/** etcd's error text. Clients compare it, so it must not change. */
 export const REVISION_COMPACTED =
   "etcdserver: mvcc: required revision has been compacted";
-/** Etcd's words, which programs compare. */
+/** etcd's error text. Clients compare it, so it must not change. */
 export const REVISION_IN_FUTURE =
   "etcdserver: mvcc: required revision is a future revision";
 
 /**
- * Carries an operation out.
+ * Applies a key-value operation.
  *
- * @param state Where.
- * @param operation What; null when its bytes were malformed.
- * @param maxSizeBytes The size beyond which nothing may enlarge the store.
+ * @param state The store.
+ * @param operation The operation; null if its bytes were malformed.
+ * @param maxSizeBytes The store's size limit.
  * @returns The encoded result.
  */
 export function performKvOperation(
@@ -82,7 +82,7 @@ function compact(state: KvState, compacted: number): Uint8Array {
   return encodeKvResult({ type: "compact", revision });
 }
 
-/** Refuses what would enlarge a full store. */
+/** The refusal of a write that would exceed the size limit. */
 function refuseFull(maxSizeBytes: number): Uint8Array {
   return encodeRefusal(
     "full",

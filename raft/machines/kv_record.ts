@@ -8,36 +8,36 @@ import {
   writeSized,
 } from "./wire.ts";
 
-/** What a record counts for beyond its key and value. */
+/** The overhead counted per record, in addition to key and value. */
 export const RECORD_OVERHEAD_BYTES = 128;
 
-/** A key with its value and history. Never changed once made. */
+/** An immutable key with its value and metadata. */
 export interface KvRecord {
   readonly key: ByteString;
   readonly value: ByteString;
-  /** The revision that made the key, this time. */
+  /** The revision of the key's latest creation. */
   readonly createRevision: number;
   /** The revision that last changed it. */
   readonly modRevision: number;
-  /** How often it was set since it was made; 1 at first. */
+  /** The number of puts since the creation, starting at 1. */
   readonly version: number;
-  /** The lease with which it goes; 0 for none. */
+  /** The attached lease; 0 for none. */
   readonly lease: number;
-  /** When it was made, this time, by the clock of whoever asked for it, since 1970; 0 where that is not known. */
+  /** The Unix time of the latest creation, by the proposer's clock; 0 if unknown. */
   readonly createdAtMs: number;
   /** When it was last set. */
   readonly updatedAtMs: number;
 }
 
-/** How much was written of a record: each format has what those before it have. */
+/** The encoding of a record. Each format adds fields to the previous one. */
 export type RecordFormat = "plain" | "leased" | "timed";
 
 /**
  * Writes a record.
  *
- * @param writer Moves on behind it.
+ * @param writer The output.
  * @param record The record.
- * @param format How much of it: all for a snapshot; a result goes without times.
+ * @param format `timed` for snapshots; `leased` for results, which omit the timestamps.
  */
 export function writeRecord(
   writer: Writer,
@@ -58,8 +58,8 @@ export function writeRecord(
 /**
  * Reads a record.
  *
- * @param reader Moves on behind it.
- * @param format How much of it was written.
+ * @param reader The input.
+ * @param format The format in which it was written.
  * @returns The record, meaningless when the reader has failed.
  */
 export function readRecord(reader: Reader, format: RecordFormat): KvRecord {

@@ -19,37 +19,37 @@ import {
   type Writer,
 } from "./wire.ts";
 
-/** What a put did. */
+/** The result of a put. */
 export interface KvPutResult {
   readonly type: "put";
-  /** The store's revision behind it. */
+  /** The store's revision afterwards. */
   readonly revision: number;
-  /** What was replaced, if it was asked for and there was something. */
+  /** The replaced record, if there was one and it was requested. */
   readonly previous: KvRecord | null;
 }
 
-/** What a delete did. */
+/** The result of a delete. */
 export interface KvDeleteResult {
   readonly type: "delete";
-  /** The store's revision behind it; the old one when there was nothing to delete. */
+  /** The store's revision afterwards; unchanged if no key was deleted. */
   readonly revision: number;
   /** How many keys were deleted. */
   readonly deleted: number;
-  /** What was deleted, if asked for: the first records in order, up to about 1 MiB. */
+  /** The deleted records, if requested: in key order, up to about 1 MiB. */
   readonly previous: readonly KvRecord[];
 }
 
-/** What a compare-and-set did. */
+/** The result of a compare-and-set. */
 export interface KvCompareAndSetResult {
   readonly type: "compare_and_set";
-  /** The store's revision behind it. */
+  /** The store's revision afterwards. */
   readonly revision: number;
   readonly succeeded: boolean;
   /** The record that was not as expected; null when there is none, or when it succeeded. */
   readonly current: KvRecord | null;
 }
 
-/** What a read within a transaction found. */
+/** The result of a range read in a transaction. */
 export interface KvRangeResult {
   readonly type: "range";
   /** The store's revision at that step. */
@@ -60,46 +60,46 @@ export interface KvRangeResult {
   readonly records: readonly KvRecord[];
 }
 
-/** What a step of a transaction came to. */
+/** The result of a transaction step. */
 export type KvStepResult = KvPutResult | KvDeleteResult | KvRangeResult;
 
-/** What a transaction did. */
+/** The result of a transaction. */
 export interface KvTransactionResult {
   readonly type: "transaction";
-  /** The store's revision behind it; the old one when it changed nothing. */
+  /** The store's revision afterwards; unchanged if nothing was written. */
   readonly revision: number;
   /** Whether all comparisons held. */
   readonly succeeded: boolean;
-  /** What each step of the list that was taken came to. */
+  /** The result of each executed step. */
   readonly answers: readonly KvStepResult[];
 }
 
-/** What a change of a lease came to. */
+/** The result of a lease grant, renewal or revocation. */
 export interface KvLeaseResult {
   readonly type: "lease";
-  /** The store's revision behind it. */
+  /** The store's revision afterwards. */
   readonly revision: number;
-  /** How long it lives from now on; 0 when it has ended. */
+  /** The remaining TTL; 0 after a revocation. */
   readonly ttlMs: number;
 }
 
-/** What a tick came to. */
+/** The result of a tick. */
 export interface KvClockResult {
   readonly type: "clock";
-  /** The store's revision behind it. */
+  /** The store's revision afterwards. */
   readonly revision: number;
-  /** The clock of leases behind it. */
+  /** The lease clock afterwards. */
   readonly clockMs: number;
 }
 
-/** What a compaction came to. */
+/** The result of a compaction. */
 export interface KvCompactResult {
   readonly type: "compact";
   /** The store's revision. */
   readonly revision: number;
 }
 
-/** What a key-value store answers. */
+/** The result of any key-value operation. */
 export type KvResult =
   | KvLeaseResult
   | KvClockResult
@@ -122,8 +122,8 @@ const COMPACT = 8;
 /**
  * Encodes the result of an operation that was carried out.
  *
- * @param result What was done.
- * @returns The result.
+ * @param result The result.
+ * @returns The encoded bytes.
  */
 export function encodeKvResult(
   result: Exclude<KvResult, MachineRefusal>,
@@ -142,7 +142,7 @@ type PlainResult =
   | KvClockResult
   | KvCompactResult;
 
-/** A tag, the revision, a number, and records where there can be any: all results but that of a transaction. */
+/** Writes any result but a transaction's: a tag, the revision, a number, and its records if it has any. */
 function writeResult(writer: Writer, result: PlainResult): void {
   switch (result.type) {
     case "put":
@@ -206,11 +206,11 @@ function writeTransaction(
 }
 
 /**
- * Decodes what a key-value store answered.
+ * Decodes the result of a key-value operation.
  *
  * @param data What `applyOperation` returned.
- * @returns What was done, or why it was refused.
- * @throws {RangeError} When these bytes are no result of a key-value store.
+ * @returns The result or the refusal.
+ * @throws {RangeError} If the bytes are not a key-value result.
  */
 export function decodeKvResult(data: Uint8Array): KvResult {
   const refusal = decodeRefusal(data);

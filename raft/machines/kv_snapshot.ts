@@ -29,7 +29,7 @@ import {
 } from "./wire.ts";
 
 const FORMAT = 3;
-/** What each format has of a record: older ones are still read. */
+/** The record format of each snapshot version. Old versions are still read. */
 const RECORD_FORMATS: Readonly<Record<number, RecordFormat>> = {
   1: "plain",
   2: "leased",
@@ -39,16 +39,15 @@ const HEADER = 1;
 const RECORDS = 2;
 const LEASES = 3;
 
-/** Leases in one piece at most. */
+/** The maximum number of leases per piece. */
 const LEASES_PER_PIECE = 1024;
 
-/** Keys looked at for one piece at most, which bounds the time that it takes. */
+/** The maximum number of keys scanned per piece, which bounds the time per piece. */
 const KEYS_PER_PIECE = 2048;
 
 /**
- * Begins a snapshot. Records go out in the order of their keys. What changes behind the point
- * reached no longer matters; of what changes before it, the state keeps the old record (or that
- * there was none) until the snapshot has passed.
+ * Starts a copy-on-write snapshot, which writes the records in key order. When a key changes that is not written yet,
+ * its old record (or its absence) is kept until the snapshot reaches it.
  *
  * @param state The state, which may change between pieces but through `kv_state.ts` only.
  * @returns The pieces.
@@ -66,7 +65,7 @@ export function snapshotKvState(state: KvState): PieceSource {
     const kept = old.get(key);
     if (kept === undefined) old.set(key, before);
     if (change === "put") return;
-    // A key that came and went meanwhile is forgotten, or they would pile up.
+    // Forget a key that was created and deleted during the snapshot, so that such keys do not pile up.
     if (kept === null) old.remove(key);
     else deleted.insert(key);
   };
@@ -102,10 +101,10 @@ export function snapshotKvState(state: KvState): PieceSource {
 }
 
 /**
- * Begins to take in a snapshot.
+ * Starts restoring a snapshot.
  *
  * @param done Gets the state once it is complete.
- * @returns Takes the pieces.
+ * @returns The receiver of the pieces.
  */
 export function restoreKvState(
   done: (state: KvState) => void,
@@ -191,7 +190,7 @@ function headerPiece(
   return finishWriter(writer);
 }
 
-/** They are few, so they are written down at once. */
+/** Encodes all leases at once, because there are few. */
 function leasePieces({ byId }: KvLeases): Uint8Array[] {
   const leases = [...byId.values()];
   const pieces: Uint8Array[] = [];
@@ -208,7 +207,7 @@ function leasePieces({ byId }: KvLeases): Uint8Array[] {
   return pieces;
 }
 
-/** Goes through the keys behind `after` that are in either set, in order and once. */
+/** Merges the keys greater than `after` from both sets, in order and without duplicates. */
 function* keysOfBoth(
   left: SortedKeys,
   right: SortedKeys,

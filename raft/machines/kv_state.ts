@@ -12,26 +12,26 @@ import {
   type SortedKeys,
 } from "./sorted_keys.ts";
 
-/** Hears of a record just before it is made (`before` is null), replaced or deleted. */
+/** Called just before a record is created (`before` is null), replaced or deleted. */
 export type BeforeChange = (
   key: ByteString,
   before: KvRecord | null,
   change: "put" | "delete",
 ) => void;
 
-/** Everything that a key-value store holds. */
+/** The state of a key-value store. */
 export interface KvState {
   readonly records: KeyMap<KvRecord>;
   /** The keys of `records`, in order. */
   readonly keys: SortedKeys;
-  /** The last changes; what is put in place of a snapshot has none. */
+  /** The recent changes; empty after a restore from a snapshot. */
   history: KvHistory;
   leases: KvLeases;
   /** The newest revision that was compacted away, on all members. */
   compacted: number;
   /** How many operations have changed something. */
   revision: number;
-  /** The size of all records, with an allowance for each. */
+  /** The size of all records, including their overhead. */
   sizeBytes: number;
   /** Set while a snapshot of this state is taken. */
   beforeChange: BeforeChange | null;
@@ -56,7 +56,7 @@ export function createKvState(): KvState {
 }
 
 /**
- * Says what a record counts for.
+ * Returns a record's size, including its overhead.
  *
  * @param key Its key.
  * @param value Its value.
@@ -67,9 +67,9 @@ export function recordBytes(key: ByteString, value: ByteString): number {
 }
 
 /**
- * Puts a record in its place.
+ * Inserts or replaces a record.
  *
- * @param state Where.
+ * @param state The store.
  * @param record The new record.
  * @param before The record that it replaces, null for none.
  */
@@ -89,10 +89,10 @@ export function putRecord(
 }
 
 /**
- * Deletes a stretch of keys.
+ * Deletes a span of keys.
  *
- * @param state Where.
- * @param span Which.
+ * @param state The store.
+ * @param span The keys.
  * @param deleted Called with each record, in order.
  */
 export function deleteSpan(
@@ -112,7 +112,7 @@ export function deleteSpan(
 /**
  * Finds the record of a key that exists.
  *
- * @param state Where.
+ * @param state The store.
  * @param key A key of `state.keys`.
  * @returns Its record.
  */
@@ -121,10 +121,10 @@ export function recordOf(state: KvState, key: ByteString): KvRecord {
 }
 
 /**
- * Translates a range.
+ * Converts an etcd range to a span.
  *
  * @param range The range, as in etcd.
- * @returns The same keys as a stretch.
+ * @returns The same keys as a half-open span.
  */
 export function spanOf(range: KvRange): KeySpan {
   const { key, rangeEnd } = range;
@@ -136,7 +136,7 @@ export function spanOf(range: KvRange): KeySpan {
  * Computes a checksum of the state.
  *
  * @param state The state.
- * @returns 32 bits; equal for equal states, whatever way they came about.
+ * @returns 32 bits; equal for equal states, regardless of their history.
  */
 export function digestState(state: KvState): number {
   let digest = digestNumber(DIGEST_START, state.revision);

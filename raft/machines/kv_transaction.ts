@@ -31,11 +31,11 @@ export const MAX_TRANSACTION_STEPS = 128;
 const MAX_COMPARED_KEYS = 10_000;
 
 /**
- * Carries a transaction out: all of it or nothing.
+ * Applies a transaction atomically.
  *
- * @param state Where.
- * @param transaction What.
- * @param maxSizeBytes The size beyond which nothing may enlarge the store.
+ * @param state The store.
+ * @param transaction The transaction.
+ * @param maxSizeBytes The store's size limit.
  * @returns The encoded result.
  */
 export function performTransaction(
@@ -70,7 +70,7 @@ export function performTransaction(
   return encodeKvResult({ type: "transaction", revision, succeeded, answers });
 }
 
-/** What is wrong with a transaction, whatever the store holds; in etcd's words, which programs compare. */
+/** Validates a transaction without reading the store. Returns etcd's error text, which clients compare, or null. */
 function faultOf(
   { comparisons, success, failure }: KvTransaction,
 ): string | null {
@@ -89,7 +89,7 @@ function faultOf(
     : null;
 }
 
-/** Within one revision a key can be set once only, and not be deleted too. */
+/** Whether the steps put a key twice, or both put and delete it. One revision allows neither. */
 function changesTwice(steps: readonly KvStep[]): boolean {
   const keys = steps.flatMap((step) => step.type === "put" ? [step.key] : []);
   if (new Set(keys).size < keys.length) return true;
@@ -166,7 +166,7 @@ function hasLostLease(state: KvState, step: KvStep): boolean {
   return !state.leases.byId.has(step.lease ?? 0);
 }
 
-/** By how much the steps enlarge the store, whatever they delete. */
+/** By how much the puts grow the store; deletes are ignored. */
 function addedBySteps(state: KvState, steps: readonly KvStep[]): number {
   let added = 0;
   for (const step of steps) {

@@ -13,7 +13,7 @@ import {
 import { lazyPieces } from "./pieces.ts";
 import { encodeRefusal } from "./result.ts";
 
-/** Settings of a log; the same on every member, or the members come apart. */
+/** Settings of a log. They must be equal on all members, or the replicas diverge. */
 export interface LogMachineOptions {
   /**
    * The greatest number of entries that are kept; at least 1.
@@ -51,9 +51,9 @@ export interface LogEntry {
   readonly data: Uint8Array;
 }
 
-/** A replicated log: positions begin at 1 and have no gaps; the oldest entries go. */
+/** A replicated log. Positions start at 1 and have no gaps; the oldest entries are discarded. */
 export interface LogMachine extends RaftStateMachine {
-  /** Returns a copy of an entry; null when there is none yet, or no longer. */
+  /** Returns a copy of an entry; null if it is not appended yet or was discarded. */
   read(position: number): Uint8Array | null;
   /** Returns copies of entries from `from` on, or from the oldest kept if that is later. */
   readRange(from: number, options?: LogReadOptions): LogEntry[];
@@ -70,7 +70,7 @@ export interface LogMachine extends RaftStateMachine {
 /**
  * Makes an empty log.
  *
- * @param options How much it keeps.
+ * @param options The retention limits.
  * @returns The machine.
  * @throws {RangeError} When an option is out of range.
  *
@@ -133,7 +133,7 @@ export function createLogMachine(options: LogMachineOptions = {}): LogMachine {
   }
 
   return {
-    // A view would keep its whole page alive for as long as somebody holds it.
+    // Copy, because a view would keep its whole page in memory.
     read: (position) => entryAt(state, position)?.slice() ?? null,
     readRange,
     firstPosition: () => state.first,

@@ -16,13 +16,13 @@ import {
   writeNumber,
 } from "./wire.ts";
 
-/** What a log can be told to do. */
+/** An operation on a log. */
 export interface LogOperation {
   readonly type: "append";
   readonly data: Uint8Array;
 }
 
-/** What a log answers. */
+/** The result of a log operation. */
 export type LogResult =
   | { readonly type: "appended"; readonly position: number }
   | MachineRefusal;
@@ -32,7 +32,7 @@ const APPEND = 1;
 /**
  * Encodes an operation for a log.
  *
- * @param operation What to do.
+ * @param operation The operation.
  * @returns The `data` of a `RaftOperation`.
  */
 export function encodeLogOperation(operation: LogOperation): Uint8Array {
@@ -45,8 +45,8 @@ export function encodeLogOperation(operation: LogOperation): Uint8Array {
 /**
  * Decodes an operation.
  *
- * @param data What {@linkcode encodeLogOperation} made.
- * @returns The operation, whose data lies in `data`; null when the bytes are malformed.
+ * @param data The output of {@linkcode encodeLogOperation}.
+ * @returns The operation, with a view of `data`; null if the bytes are malformed.
  */
 export function decodeLogOperation(data: Uint8Array): LogOperation | null {
   if (data[0] !== APPEND) return null;
@@ -56,7 +56,7 @@ export function decodeLogOperation(data: Uint8Array): LogOperation | null {
 /**
  * Encodes the result of an append.
  *
- * @param position Where the entry is.
+ * @param position The entry's position.
  * @returns The result.
  */
 export function encodeAppended(position: number): Uint8Array {
@@ -67,11 +67,11 @@ export function encodeAppended(position: number): Uint8Array {
 }
 
 /**
- * Decodes what a log answered.
+ * Decodes the result of a log operation.
  *
  * @param data What `applyOperation` returned.
- * @returns Where the entry is, or why it was refused.
- * @throws {RangeError} When these bytes are no result of a log.
+ * @returns The entry's position, or the refusal.
+ * @throws {RangeError} If the bytes are not a log result.
  */
 export function decodeLogResult(data: Uint8Array): LogResult {
   const refusal = decodeRefusal(data);

@@ -2,12 +2,11 @@ import { present } from "../../base/mod.ts";
 
 /** The size of a page; an entry that does not fit gets a page of its own size. */
 const PAGE_BYTES = 64 * 1024;
-/** Entries of a page at most, which bounds the time that it takes to encode one. */
+/** The maximum number of entries per page, which bounds the time to encode one. */
 const PAGE_ENTRIES = 2048;
 
 /**
- * Some entries one after the other. Bytes and ends are only ever added, so that whoever remembers
- * how many there were sees the page as it was.
+ * Consecutive entries. A page is append-only, so a snapshot only needs to remember the entry count.
  */
 export interface LogPage {
   /** The position of the first entry. */
@@ -18,7 +17,7 @@ export interface LogPage {
 }
 
 /**
- * Begins a page.
+ * Creates a page.
  *
  * @param first The position of its first entry.
  * @param entryBytes The size of that entry.
@@ -30,7 +29,7 @@ export function createPage(first: number, entryBytes: number): LogPage {
 }
 
 /**
- * Says whether another entry fits.
+ * Whether another entry fits into a page.
  *
  * @param page The page.
  * @param entryBytes The entry's size.
@@ -54,7 +53,7 @@ export function addToPage(page: LogPage, entry: Uint8Array): void {
 }
 
 /**
- * Says where an entry of a page is.
+ * Returns an entry of a page.
  *
  * @param page The page.
  * @param position The entry's position in the log.
@@ -67,7 +66,7 @@ export function viewOf(page: LogPage, position: number): Uint8Array {
 }
 
 /**
- * Says how many bytes the first entries of a page take.
+ * Returns the size of a page's first entries.
  *
  * @param page The page.
  * @param count How many entries.

@@ -20,7 +20,7 @@ const HEADER = 1;
 const ENTRIES = 2;
 
 /**
- * Begins a snapshot. Pages only grow, so remembering them and how far the last one went is enough.
+ * Starts a snapshot. Pages are append-only, so the page list and the positions capture the state.
  *
  * @param state The log, which may change between pieces.
  * @returns The pieces: a header, then one for each page.
@@ -49,10 +49,10 @@ export function snapshotLogState(state: LogState): PieceSource {
 }
 
 /**
- * Begins to take in a snapshot.
+ * Starts restoring a snapshot.
  *
  * @param done Gets the log once it is complete.
- * @returns Takes the pieces.
+ * @returns The receiver of the pieces.
  */
 export function restoreLogState(
   done: (state: LogState) => void,

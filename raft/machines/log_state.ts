@@ -9,7 +9,7 @@ import {
   viewOf,
 } from "./log_pages.ts";
 
-/** Everything that a log holds. */
+/** The state of a log machine. */
 export interface LogState {
   /** In order; the first may begin with entries that are no longer part of the log. */
   readonly pages: LogPage[];
@@ -21,16 +21,16 @@ export interface LogState {
   sizeBytes: number;
 }
 
-/** How much a log keeps. */
+/** The retention limits of a log. */
 export interface LogRetention {
   /** The greatest number of entries. */
   readonly retainEntries: number;
-  /** The greatest size of all entries together, the newest aside, which is always kept. */
+  /** The maximum total size of the entries. The newest is kept even if it is larger. */
   readonly retainBytes: number;
 }
 
 /**
- * Makes an empty log that goes on behind a position.
+ * Creates an empty log that starts after a position.
  *
  * @param before The position before the first entry.
  * @returns The state.
@@ -42,7 +42,7 @@ export function createLogState(before: number): LogState {
 /**
  * Appends an entry.
  *
- * @param state Where.
+ * @param state The log.
  * @param entry Is copied.
  */
 export function appendEntry(state: LogState, entry: Uint8Array): void {
@@ -57,10 +57,10 @@ export function appendEntry(state: LogState, entry: Uint8Array): void {
 }
 
 /**
- * Lets go of the oldest entries until what is left is within bounds.
+ * Discards the oldest entries until the log is within its retention limits.
  *
- * @param state Where.
- * @param retention The bounds.
+ * @param state The log.
+ * @param retention The limits.
  */
 export function retain(state: LogState, retention: LogRetention): void {
   const { retainEntries, retainBytes } = retention;
@@ -79,7 +79,7 @@ export function retain(state: LogState, retention: LogRetention): void {
 /**
  * Finds an entry.
  *
- * @param state Where.
+ * @param state The log.
  * @param position The entry's position.
  * @returns A view of it, or null when the log does not have it.
  */
@@ -93,7 +93,7 @@ export function entryAt(state: LogState, position: number): Uint8Array | null {
  * Computes a checksum of a log.
  *
  * @param state The log.
- * @returns 32 bits; equal for equal logs, however they lie in pages.
+ * @returns 32 bits; equal for equal logs, regardless of their page layout.
  */
 export function digestLog(state: LogState): number {
   let digest = digestNumber(DIGEST_START, state.first);

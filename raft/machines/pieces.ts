@@ -1,7 +1,7 @@
-/** The size at which a piece of a snapshot is handed out; one large record may exceed it. */
+/** The target size of a snapshot piece; one large record may exceed it. */
 export const PIECE_BYTES = 64 * 1024;
 
-/** Where the pieces of a snapshot come from. */
+/** Produces the pieces of a snapshot. */
 export interface PieceSource {
   /** Makes the next piece, or null when there is no more. */
   next(): Uint8Array | null;
@@ -10,11 +10,11 @@ export interface PieceSource {
 }
 
 /**
- * Makes the pieces of a snapshot lazily. Not a generator: one that is abandoned before its first
- * `next()` never runs its `finally`, and what it holds would be held for ever.
+ * Iterates lazily over a snapshot's pieces. A generator would leak the source: if it is abandoned before its first
+ * `next()`, its `finally` never runs.
  *
- * @param source Makes one piece a pull.
- * @returns An iterator that can be gone through once.
+ * @param source Produces one piece per call.
+ * @returns A single-use iterator.
  */
 export function lazyPieces(source: PieceSource): IterableIterator<Uint8Array> {
   let open = true;

@@ -15,7 +15,7 @@ export type MachineRefusalReason = typeof REFUSAL_REASONS[number];
 export interface MachineRefusal {
   readonly type: "refused";
   readonly reason: MachineRefusalReason;
-  /** What is wrong, for people. */
+  /** A human-readable explanation. */
   readonly message: string;
 }
 
@@ -26,8 +26,8 @@ const REFUSED = 1;
 /**
  * Encodes a refusal.
  *
- * @param reason Its class.
- * @param message What is wrong, for people.
+ * @param reason The reason code.
+ * @param message A human-readable explanation.
  * @returns The result.
  */
 export function encodeRefusal(
@@ -47,7 +47,7 @@ export function encodeRefusal(
  *
  * @param data What `applyOperation` returned.
  * @returns The refusal, or null when the operation was carried out.
- * @throws {RangeError} When these bytes are no result of a machine of this folder.
+ * @throws {RangeError} If the bytes are not a result of one of these state machines.
  */
 export function decodeRefusal(data: Uint8Array): MachineRefusal | null {
   const reader = createReader(data);
@@ -62,7 +62,7 @@ export function decodeRefusal(data: Uint8Array): MachineRefusal | null {
 }
 
 /**
- * Makes the error for bytes that no machine returned.
+ * Creates the error for a result that cannot be decoded.
  *
  * @returns The error.
  */

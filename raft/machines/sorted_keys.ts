@@ -1,20 +1,20 @@
 import { invariant, present } from "../../base/mod.ts";
 import type { ByteString } from "./byte_string.ts";
 
-/** Keys a block holds at most; a full one is split. */
+/** The maximum number of keys per block; a full block is split. */
 const BLOCK_KEYS = 512;
 
-/** A half-open stretch of keys. */
+/** A half-open range of keys. */
 export interface KeySpan {
-  /** The first key that belongs to it. */
+  /** The inclusive start. */
   readonly start: ByteString;
-  /** The first key that no longer does; null for no end. */
+  /** The exclusive end; null for unbounded. */
   readonly end: ByteString | null;
 }
 
 /**
- * A set of keys in order. They lie in blocks of a few hundred, so that an insertion moves one block
- * and not a million keys, and the keys of a block lie side by side for whoever goes through them.
+ * A sorted set of keys, stored in blocks of a few hundred. An insertion shifts one block instead of a million keys,
+ * and iteration reads contiguous memory.
  */
 export interface SortedKeys {
   /** Returns the number of keys. */
@@ -23,17 +23,17 @@ export interface SortedKeys {
   insert(key: ByteString): boolean;
   /** Removes a key; returns false when it was not there. */
   remove(key: ByteString): boolean;
-  /** Removes a stretch of keys and returns them in order. */
+  /** Removes a span of keys and returns them in order. */
   removeSpan(span: KeySpan): ByteString[];
-  /** Counts a stretch without going through it key by key. */
+  /** Counts the keys of a span without visiting each. */
   count(span: KeySpan): number;
-  /** Goes through a stretch in order; keys must neither come nor go meanwhile. */
+  /** Iterates over a span in order. The set must not change meanwhile. */
   keys(span: KeySpan): Generator<ByteString, void, undefined>;
-  /** Goes through the keys behind `after`, as `keys` does. */
+  /** Iterates over the keys greater than `after`, like `keys`. */
   keysAfter(after: ByteString): Generator<ByteString, void, undefined>;
 }
 
-/** Where a key is, or would be. */
+/** A key's position, or its insertion point. */
 interface Place {
   readonly block: number;
   readonly offset: number;
@@ -160,7 +160,7 @@ function insertKey(blocks: ByteString[][], key: ByteString): boolean {
     block.splice(offset, 0, key);
     return true;
   }
-  // Keys that come in order would leave half-empty blocks behind, were the last one split.
+  // Do not split the last block for an append: ascending inserts would leave every block half empty.
   if (b === blocks.length - 1 && offset === block.length) {
     blocks.push([key]);
     return true;

@@ -3,8 +3,8 @@ import { shortLivedBytes } from "../../base/mod.ts";
 import { type ByteString, writeByteString } from "./byte_string.ts";
 
 /**
- * A place in bytes that are being read. A read beyond the end or of nonsense sets `failed` and
- * returns a zero value, so that a decoder checks once, at its end.
+ * A read cursor. Reading past the end or invalid data sets `failed` and returns a zero value, so a decoder needs to
+ * check only once, at its end.
  */
 export interface Reader {
   readonly data: Uint8Array;
@@ -13,16 +13,16 @@ export interface Reader {
   failed: boolean;
 }
 
-/** A place in bytes that are being written; they grow when needed. */
+/** A write cursor in a growing buffer. */
 export interface Writer {
   data: Uint8Array;
   at: number;
 }
 
 /**
- * Begins to read.
+ * Creates a reader.
  *
- * @param data What to read.
+ * @param data The input.
  * @returns A reader at its first byte.
  */
 export function createReader(data: Uint8Array): Reader {
@@ -33,7 +33,7 @@ export function createReader(data: Uint8Array): Reader {
 /**
  * Reads one byte.
  *
- * @param reader Moves on by one.
+ * @param reader Advances by one byte.
  * @returns The byte.
  */
 export function readByte(reader: Reader): number {
@@ -49,7 +49,7 @@ export function readByte(reader: Reader): number {
 /**
  * Reads a number that {@linkcode writeNumber} wrote.
  *
- * @param reader Moves on by 1 to 8 bytes.
+ * @param reader Advances by 1 to 8 bytes.
  * @returns A whole number from 0 to 2^53 - 1.
  */
 export function readNumber(reader: Reader): number {
@@ -69,9 +69,9 @@ export function readNumber(reader: Reader): number {
 }
 
 /**
- * Reads a length and as many bytes.
+ * Reads a length-prefixed byte string.
  *
- * @param reader Moves on behind them.
+ * @param reader Advances past it.
  * @returns The bytes as a byte string.
  */
 export function readByteString(reader: Reader): ByteString {
@@ -87,7 +87,7 @@ export function readByteString(reader: Reader): ByteString {
 }
 
 /**
- * Says whether everything was read, to the last byte and without a fault.
+ * Whether all bytes were read without an error.
  *
  * @param reader The reader, after the last field.
  * @returns Whether the bytes were well formed.
@@ -97,7 +97,7 @@ export function readCompletely(reader: Reader): boolean {
 }
 
 /**
- * Begins to write.
+ * Creates a writer.
  *
  * @param capacityBytes The expected size; exact saves a copy.
  * @returns An empty writer.
@@ -110,7 +110,7 @@ export function createWriter(capacityBytes: number): Writer {
  * Ends writing.
  *
  * @param writer Must not be written to any more.
- * @returns What was written, in an array without spare room.
+ * @returns The written bytes, without spare capacity.
  */
 export function finishWriter(writer: Writer): Uint8Array {
   const { data, at } = writer;
@@ -120,7 +120,7 @@ export function finishWriter(writer: Writer): Uint8Array {
 /**
  * Writes one byte.
  *
- * @param writer Moves on by one.
+ * @param writer Advances by one byte.
  * @param byte 0 to 255.
  */
 export function writeByte(writer: Writer, byte: number): void {
@@ -130,9 +130,9 @@ export function writeByte(writer: Writer, byte: number): void {
 }
 
 /**
- * Writes a number, seven bits a byte, the lowest first.
+ * Writes a varint: seven bits per byte, the lowest first.
  *
- * @param writer Moves on by {@linkcode numberSize} bytes.
+ * @param writer Advances by {@linkcode numberSize} bytes.
  * @param value A whole number from 0 to 2^53 - 1.
  */
 export function writeNumber(writer: Writer, value: number): void {
@@ -149,9 +149,9 @@ export function writeNumber(writer: Writer, value: number): void {
 }
 
 /**
- * Writes a length and the bytes themselves.
+ * Writes a length-prefixed byte string.
  *
- * @param writer Moves on behind them.
+ * @param writer Advances past it.
  * @param value The bytes.
  */
 export function writeSized(writer: Writer, value: ByteString): void {
@@ -164,7 +164,7 @@ export function writeSized(writer: Writer, value: ByteString): void {
 /**
  * Writes bytes as they are.
  *
- * @param writer Moves on behind them.
+ * @param writer Advances past them.
  * @param bytes The bytes.
  */
 export function writeBytes(writer: Writer, bytes: Uint8Array): void {
@@ -174,7 +174,7 @@ export function writeBytes(writer: Writer, bytes: Uint8Array): void {
 }
 
 /**
- * Says how long a number is once written.
+ * Returns the encoded size of a varint.
  *
  * @param value A whole number from 0 to 2^53 - 1.
  * @returns 1 to 8 bytes.
@@ -186,10 +186,10 @@ export function numberSize(value: number): number {
 }
 
 /**
- * Says how long {@linkcode writeSized} makes a value.
+ * Returns the number of bytes that {@linkcode writeSized} writes.
  *
  * @param value The bytes.
- * @returns Their length and that of the length before them.
+ * @returns The size including the length prefix.
  */
 export function sizedSize(value: ByteString): number {
   return numberSize(value.length) + value.length;

@@ -1,8 +1,8 @@
 import type { Clock, Timer } from "../../base/mod.ts";
 
-/** A clock that stands still until it is told to go on. */
+/** A clock that is advanced manually. */
 export interface MemoryClock extends Clock {
-  /** Lets time pass; timers run in order of their moments, each at its own. */
+  /** Advances the time. Timers run in order, each with the clock at its due time. */
   advance(ms: number): void;
 }
 
@@ -12,7 +12,7 @@ interface Alarm {
 }
 
 /**
- * Makes a clock whose time passes only when it is told to.
+ * Creates a clock that is advanced manually.
  *
  * @returns The clock, at 0.
  *

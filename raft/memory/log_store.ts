@@ -15,7 +15,7 @@ import type {
   StoredLog,
 } from "../ports.ts";
 
-/** How many snapshots are kept: the newest, and the one that may still be on its way to a member. */
+/** The number of snapshots kept: the newest, and one that a member may still be receiving. */
 const KEPT_SNAPSHOTS = 2;
 
 interface Stored {
@@ -28,8 +28,8 @@ interface Stored {
 }
 
 /**
- * Makes a log store that lives as long as the object: for tests, examples and trials. Closing it keeps what it
- * holds, so a node can be started on it again.
+ * Creates an in-memory log store for tests, examples and dry runs. Closing it keeps its content, so a node can
+ * restart on it.
  *
  * @returns The store, empty.
  *

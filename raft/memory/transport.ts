@@ -1,11 +1,11 @@
 import type { Message, NodeId } from "../core/mod.ts";
 import type { RaftTransport, TransportEvents } from "../ports.ts";
 
-/** The nodes of a memory network that can be reached. */
+/** An in-process network of nodes. */
 export interface MemoryNetwork {
   /** Makes the transport of a node. */
   transport(id: NodeId): RaftTransport;
-  /** Cuts a node off, or lets it back in: nothing passes, and nothing proves that it is gone. */
+  /** Partitions a node off, or reconnects it. Its messages are dropped, but it is not reported as gone. */
   isolate(id: NodeId, isolated: boolean): void;
 }
 

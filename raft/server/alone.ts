@@ -11,32 +11,32 @@ import type { RaftLogStore, StoredLog } from "../ports.ts";
 import { createRaftServer } from "./server.ts";
 import type { RaftServer, RaftServerOptions } from "./types.ts";
 
-/** What is copied of a snapshot at a time. */
+/** The chunk size for copying a snapshot. */
 const COPY_BYTES = 1 << 20;
 
-/** A member whose group has lost its majority, as the only member of a group that goes on from its log. */
+/** An in-memory single-member cluster, built from the log of a member whose cluster lost its quorum. */
 export interface LoneGroup {
-  /** The group as it was. */
+  /** The configuration of the old cluster. */
   readonly former: Configuration;
-  /** The member: it leads, and what it commits is in memory only. */
+  /** The member. It is the leader, and commits to memory only. */
   readonly raft: RaftServer;
   /**
-   * Writes all that was committed into the member's store, at once or not at all: from then on it belongs to the new
-   * group. Ends the group in memory.
+   * Stops the in-memory cluster and writes its new entries to the member's store atomically. From then on the member
+   * belongs to the new cluster.
    */
   keep(): Promise<void>;
-  /** Lets go of the store. What was not kept has never been. */
+  /** Closes the store. Without a call of `keep`, all changes are discarded. */
   close(): Promise<void>;
 }
 
 /**
- * Tries in memory what a member is as the only one of its group. Its store stays locked and is not changed.
+ * Starts a member in memory as a single-member cluster. Its store stays locked and unchanged.
  *
- * The whole log counts, as it would for any new leader: what is not known to be committed may well be. The former
- * members know this one by another key; whoever calls this gives it a new one, or they could still speak to it.
+ * The whole log is committed, as by any new leader: an entry may be committed without this member knowing. The caller
+ * must give the member a new key, or the former members could still connect to it.
  *
  * @param options The member; its transport is not used.
- * @throws {RaftError} When the store is empty, or the node is no member.
+ * @throws {RaftError} If the store is empty, or the node is not a member.
  */
 export async function tryAlone(
   options: Omit<RaftServerOptions, "transport">,
@@ -58,7 +58,7 @@ export async function tryAlone(
     });
     const raft = createRaftServer({
       ...options,
-      // All entries are needed for the store.
+      // No snapshots: `keep` needs all new entries.
       cluster: { ...cluster, snapshotDistance: 0 },
       store: draft,
       transport: createMemoryNetwork().transport(id),
@@ -124,7 +124,7 @@ async function copyLog(
   await draft.append({ hardState: null, entries: left });
 }
 
-/** The entry by which the member is alone, of a term that no former member has given to anybody it knows of. */
+/** The configuration entry that leaves only this member, in a term above all that it has seen. */
 function firstEntry(
   { identity, hardState, snapshot, entries }: StoredLog,
   former: Configuration,

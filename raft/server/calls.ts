@@ -20,10 +20,10 @@ import type {
   ReadOptions,
 } from "./types.ts";
 
-/** How long a call waits when its caller does not say. */
+/** The default timeout of a call. */
 export const DEFAULT_TIMEOUT_MS = 5000;
 
-/** Has an operation committed and applied. */
+/** Proposes an operation and waits until it is applied. */
 export function propose(
   node: ServerNode,
   operation: RaftOperation,
@@ -48,7 +48,7 @@ export function propose(
   });
 }
 
-/** Refused here, not by the leader: a transport may not be able to carry what is too large. */
+/** Validates locally, because the transport may be unable to carry an oversized operation to the leader. */
 function checkOperation(
   { coreOptions }: ServerNode,
   { kind, data }: RaftOperation,
@@ -66,7 +66,7 @@ function checkOperation(
   throw new RaftError("too_large", message);
 }
 
-/** Reads the machine, by default so that nothing acknowledged before is missed. */
+/** Runs a query on the state machine; linearizable by default. */
 export function read<T>(
   node: ServerNode,
   query: () => T,
@@ -110,7 +110,7 @@ export function change(
   });
 }
 
-/** Hands leadership over, and waits until another member leads. */
+/** Transfers leadership, and waits until another member is the leader. */
 export function transfer(
   node: ServerNode,
   target: NodeId,

@@ -4,39 +4,39 @@ import { COMMAND_HEADER_BYTES } from "../driver/mod.ts";
 import { RaftError } from "../errors.ts";
 import { idsProblem } from "./member_ids.ts";
 
-/** A member that founds the cluster, and where its peers reach it. */
+/** An initial member of the cluster and its peer address. */
 export interface RaftEndpoint {
-  /** The member's number. */
+  /** The member's id. */
   readonly id: NodeId;
   /** `host:port`; empty where the transport needs none. */
   readonly address: string;
 }
 
-/** What all members of a cluster share. */
+/** The settings that all members of a cluster share. */
 export interface RaftClusterConfig {
   /** Stores and messages of another cluster are refused. */
   readonly clusterId: string;
   /**
-   * The members that found the cluster. Once it is founded, the replicated configuration rules.
+   * The initial members. After bootstrap, the replicated configuration applies instead.
    *
    * @default {[]}
    */
   readonly nodeEndpoints?: readonly RaftEndpoint[];
   /**
-   * How often a leader speaks up.
+   * The interval between two heartbeats.
    *
    * @default {100}
    */
   readonly heartbeatIntervalMs?: number;
   /**
-   * How long a follower waits for its leader, up to 1.3 times as long.
+   * A follower starts an election after 1 to 1.3 times this long without a leader.
    *
    * @default {1000}
    */
   readonly electionTimeoutMs?: number;
   /**
-   * Entries between two snapshots at the least; 0 for none. The next one is also put off until the log is
-   * as large as the state, and has 16 MiB or five times as many entries.
+   * The minimum number of entries between two snapshots; 0 disables them. A snapshot also waits until the log is as
+   * large as the state, and has 16 MiB or five times this many entries.
    *
    * @default {10000}
    */
@@ -49,21 +49,21 @@ export interface RaftClusterConfig {
   readonly maxEntrySizeBytes?: number;
 }
 
-/** The entries behind a snapshot that followers a little behind are fed from, of the distance. */
+/** The trailing entries kept for lagging followers, as a multiple of the snapshot distance. */
 const TRAILING_RATIO = 1;
-/** The entries kept at most for a member that is being sent a snapshot, of the distance. */
+/** The most trailing entries kept while a member receives a snapshot, as a multiple of the snapshot distance. */
 const MAX_TRAILING_RATIO = 10;
-/** Two of them must fit, beside all else that is not committed, into one write of any store. */
+/** Two entries of this size and all other uncommitted entries must fit into one write of any store. */
 const MAX_ENTRY_SIZE_BYTES = 32 << 20;
 /** The default distance between two snapshots. */
 export const DEFAULT_SNAPSHOT_DISTANCE = 10_000;
 
 /**
- * Checks a cluster's configuration and makes a core's options of it.
+ * Validates a cluster's settings and converts them to core options.
  *
- * @param config What all members share.
+ * @param config The cluster's settings.
  * @returns The options.
- * @throws {RaftError} When something does not fit together; the message names it.
+ * @throws {RaftError} If a setting is invalid; the message names it.
  */
 export function coreOptionsOf(config: RaftClusterConfig): CoreOptions {
   const {

@@ -2,30 +2,30 @@ import { messageOf } from "../../base/mod.ts";
 import type { Disk, DiskSnapshotWriter } from "../driver/mod.ts";
 import type { RaftLogStore, SnapshotWriter } from "../ports.ts";
 
-/** How long a store is given to find room again before it is asked once more. */
+/** The delay before a write is retried on a full disk. */
 export const DISK_FULL_RETRY_MS = 200;
 
 /**
- * How long the next piece of a snapshot waits. All members take theirs at about the same time, and making
- * a piece keeps a core busy for most of a millisecond: back to back, puts would wait for all of them.
+ * The pause between two pieces of a snapshot. All members take snapshots at about the same time, and encoding a piece
+ * takes most of a millisecond of CPU. Without a pause, puts would wait for all pieces.
  */
 export const PIECE_PAUSE_MS = 3;
 
-/** What a disk needs beside the store. */
+/** Options for {@linkcode diskOf}. */
 export interface DiskOptions {
-  /** Whether a failed append left the store as it was, so that it may be tried again later. */
+  /** Whether an error means a full disk. The store is unchanged then, so the write can be retried. */
   readonly isFull: (error: unknown) => boolean;
   /** Waits; ends early when the node stops. */
   readonly pause: (ms: number) => Promise<void>;
-  /** Whether the node has stopped: then nobody is called any more. */
+  /** Whether the node has stopped. No callback runs after that. */
   readonly isStopped: () => boolean;
-  /** Called once when room runs out, and once when it is back. */
+  /** Called once when the disk becomes full, and once when it has space again. */
   readonly fullness: (full: boolean) => void;
-  /** An answer threw: the node can't go on. */
+  /** Called when a callback throws, which is fatal. */
   readonly fail: (error: Error) => void;
 }
 
-/** Lets a driver use a store that answers by promises. */
+/** Adapts a promise-based store to the driver's callbacks. */
 export function diskOf(store: RaftLogStore, options: DiskOptions): Disk {
   const answer = <T>(
     promise: Promise<T>,
@@ -71,7 +71,7 @@ export function diskOf(store: RaftLogStore, options: DiskOptions): Disk {
   }
 }
 
-/** A full disk is no end: writes wait, leadership goes elsewhere, and they go on when there is room. */
+/** Retries a write until the disk has space. A full disk is not fatal; a leader steps down meanwhile. */
 async function whenThereIsRoom(
   options: DiskOptions,
   write: () => Promise<void>,

@@ -3,12 +3,12 @@ import { RaftError } from "../errors.ts";
 import type { NewMember, RaftServer } from "./types.ts";
 
 /**
- * Founds a cluster of nodes that live in one process, or starts them again when it was founded before.
+ * Bootstraps and starts a cluster of nodes in one process. Only starts them if they were bootstrapped before.
  *
- * @param servers The founding members, by id.
- * @param addresses Where their transports reach them; a network in memory needs none.
- * @throws {RaftError} When only some of them are empty: those lost their disks, and come back by
- * being removed and added again, never by founding anew.
+ * @param servers The initial members, by id.
+ * @param addresses Their peer addresses; an in-memory network needs none.
+ * @throws {RaftError} If only some stores are empty. Those members lost their disks, and must be removed and added
+ * again, never bootstrapped again.
  */
 export async function foundCluster(
   servers: ReadonlyMap<NodeId, RaftServer>,

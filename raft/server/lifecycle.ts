@@ -16,10 +16,10 @@ import { foundingProblem } from "./members.ts";
 import type { ServerNode } from "./node.ts";
 import type { NewMember } from "./types.ts";
 
-/** What is read of a snapshot at a time when it is put into the machine. */
+/** The size of one read while a snapshot is restored. */
 const SNAPSHOT_READ_BYTES = 1 << 20;
 
-/** A log in files gives space back by segments of this size; a snapshot of less wins nothing. */
+/** The file store frees space in segments of this size, so compacting a smaller log gains nothing. */
 const SNAPSHOT_MIN_LOG_BYTES = 16 << 20;
 
 const STOPPED_MESSAGE =
@@ -72,7 +72,7 @@ function isEmpty({ snapshot, entries, hardState }: StoredLog): boolean {
   return snapshot === null && entries.length === 0 && hardState.term === 0;
 }
 
-/** All founding members write the same entry, so it needs no vote. */
+/** All initial members write the same first entry, so it needs no election. */
 function firstEntry(members: readonly NewMember[]): Entry {
   const founding = members.map((member): Member => ({
     id: member.id,
@@ -86,7 +86,7 @@ function firstEntry(members: readonly NewMember[]): Entry {
   return { index: 1, term: 1, kind: "configuration", data };
 }
 
-/** Starts to take part in the group. */
+/** Starts the driver and the transport. */
 export async function start(node: ServerNode): Promise<void> {
   if (node.phase.kind === "new") await initialize(node);
   const { phase, options } = node;
@@ -147,21 +147,21 @@ function portsOf(
     observer: options.observer ?? {},
     nowMs: () => clock.nowMs(),
     send: (message) => transport.send(message),
-    // The first turn of the event loop hands the bytes to their connections, which write them before the next.
+    // Two turns of the event loop: the first hands the bytes to the connections, which write them before the second.
     afterSending: (run) => void setImmediate(() => setImmediate(run)),
     probe: (peer) => transport.probe(peer),
     setPeers: (peers, at) => transport.setPeers(peers, at),
     wake,
     fail: (error) => {
       invariant(error instanceof RaftError, "a driver fails with a RaftError");
-      // Whoever waits for `stopped` hears of a failure of the shutdown itself.
+      // If the shutdown itself fails, `stopped` rejects.
       shutDown(node, error).catch((cause) => node.ended.reject(cause));
     },
     changed: () => notify(node),
   };
 }
 
-/** Ends the node; the first caller's reason counts. */
+/** Stops the node. Only the first call's reason is kept. */
 export async function shutDown(
   node: ServerNode,
   reason: RaftError | null,
@@ -181,9 +181,9 @@ export async function shutDown(
   try {
     if (phase.kind === "running") await phase.transport.stop();
   } finally {
-    // A transport that does not stop must not keep the store's lock.
+    // Release the store's lock even if the transport fails to stop.
     if (phase.kind !== "new") await options.store.close();
-    // Listeners look at the status, which a stopped node has not; `stopped` tells of the end.
+    // Listeners call status(), which throws on a stopped node. `stopped` reports the stop instead.
     node.listeners.clear();
     ended.resolve(reason);
   }

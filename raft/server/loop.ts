@@ -2,24 +2,24 @@ import type { Clock, Timer } from "../../base/mod.ts";
 import { type Driver, pump, wakeAtMs } from "../driver/mod.ts";
 
 /**
- * So many turns within so long are taken at once: a lone caller waits for nothing. Under load a turn
- * waits until all that has arrived is taken in, which then shares a write and a message to each member.
+ * This many turns per `WINDOW_MS` run immediately, so that a single caller has no delay. Under load a turn waits
+ * until all pending I/O is read; its inputs then share one write and one message per member.
  */
 const QUIET_TURNS = 6;
 const WINDOW_MS = 1;
 
-/** Calls a driver's `pump` when it asks for it, and when it is time. */
+/** Calls `pump` on request and at the driver's deadlines. */
 export interface Loop {
-  /** Asks for a turn soon. */
+  /** Schedules a turn. */
   wake(): void;
   /** Ends the loop. */
   stop(): void;
 }
 
 /**
- * Makes the loop of a driver that is made later.
+ * Creates the loop for a driver, which is created afterwards.
  *
- * @param clock Where time comes from.
+ * @param clock The time source.
  * @param driver The driver, null before it exists.
  */
 export function createLoop(clock: Clock, driver: () => Driver | null): Loop {
@@ -48,7 +48,7 @@ export function createLoop(clock: Clock, driver: () => Driver | null): Loop {
     timer = clock.after(delayMs, ring);
   }
 
-  /** What the timer was set for may have come to nothing: under load it mostly has. */
+  /** The deadline may have moved since the timer was set; under load it usually has. */
   function ring(): void {
     timer = null;
     timerAtMs = Infinity;

@@ -2,7 +2,7 @@ import type { NodeId } from "../core/mod.ts";
 
 const MAX_ID = 1000;
 
-/** What is wrong with the ids of members, or null. */
+/** Validates member ids. Returns an error message, or null. */
 export function idsProblem(ids: readonly NodeId[]): string | null {
   const seen = new Set<NodeId>();
   for (const id of ids) {

@@ -2,7 +2,7 @@ import type { NodeId } from "../core/mod.ts";
 import { idsProblem } from "./member_ids.ts";
 import type { NewMember } from "./types.ts";
 
-/** What is wrong with a member that is to be, or null. */
+/** Validates a new member. Returns an error message, or null. */
 export function memberProblem(
   { id, incarnation }: Pick<NewMember, "id" | "incarnation">,
 ): string | null {
@@ -13,7 +13,7 @@ export function memberProblem(
     "use the one that its initialize() returns";
 }
 
-/** What is wrong with the members that found a cluster, or null. */
+/** Validates the initial members of a cluster. Returns an error message, or null. */
 export function foundingProblem(
   members: readonly NewMember[],
   own: NodeId,

@@ -1,5 +1,5 @@
 /**
- * One node of a group: the driver over a store, a transport, a clock and chance.
+ * One Raft node: the driver connected to a store, a transport, a clock and a random source.
  *
  * @module
  */

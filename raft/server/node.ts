@@ -17,7 +17,7 @@ import { idsProblem } from "./member_ids.ts";
 import type { Loop } from "./loop.ts";
 import type { RaftServerOptions } from "./types.ts";
 
-/** How far a node has come. */
+/** The lifecycle phase of a node. */
 export type Phase =
   | { readonly kind: "new" }
   | { readonly kind: "open"; stored: StoredLog; isFounded: boolean }
@@ -36,13 +36,13 @@ export interface ServerNode {
   readonly clock: Clock;
   readonly random: Random;
   readonly listeners: Set<() => void>;
-  /** Ends waits of the disk, when the node stops. */
+  /** Aborts disk retries and pauses when the node stops. */
   readonly stopping: AbortController;
   readonly ended: PromiseWithResolvers<RaftError | null>;
   phase: Phase;
 }
 
-/** Makes a node that has not begun. */
+/** Creates an uninitialized node. */
 export function createNode(options: RaftServerOptions): ServerNode {
   const problem = idsProblem([options.id]);
   if (problem) throw new RaftError("bad_call", problem);
@@ -58,7 +58,7 @@ export function createNode(options: RaftServerOptions): ServerNode {
   };
 }
 
-/** The driver of a node that runs; throws why it does not. */
+/** Returns the driver, or throws if the node is not running. */
 export function runningDriver({ phase }: ServerNode): Driver {
   switch (phase.kind) {
     case "running":
@@ -73,7 +73,7 @@ export function runningDriver({ phase }: ServerNode): Driver {
   }
 }
 
-/** Adds who leads, where that is known, to an error that says this node does not. */
+/** Adds the leader's id and address, if known, to a `not_leader` error. */
 export function withLeader({ core }: Driver, error: RaftError): RaftError {
   if (error.code !== "not_leader" || core.leaderId === 0) return error;
   const { configuration } = latestConfiguration(core.configurations);

@@ -9,11 +9,11 @@ import { leadershipOf, statusOf } from "./status.ts";
 import type { RaftServer, RaftServerOptions, StopOptions } from "./types.ts";
 
 /**
- * Makes a node.
+ * Creates a Raft node.
  *
- * @param options Its parts.
+ * @param options Its id, settings, state machine, store and transport.
  * @returns The node, not yet started.
- * @throws {RaftError} When the cluster's configuration does not fit together.
+ * @throws {RaftError} If the cluster's settings are invalid.
  *
  * @example A cluster of one
  * ```ts
@@ -113,7 +113,7 @@ async function stop(
   const { phase } = node;
   const leads = handOver && phase.kind === "running" &&
     phase.driver.core.role === "leader";
-  // Nobody to hand over to is no reason to stay.
+  // Stop even if the transfer fails.
   if (leads) await transfer(node, 0, { timeoutMs }).catch(() => {});
   await shutDown(node, null);
 }

@@ -14,19 +14,19 @@ import {
 } from "../core/mod.ts";
 import type { Driver } from "../driver/mod.ts";
 
-/** What is known of a member. */
+/** This node's view of a member. */
 export interface MemberStatus {
   readonly id: NodeId;
   readonly incarnation: Incarnation;
   readonly address: string;
   readonly role: MemberRole;
-  /** On the leader: the last entry known to be durable there; else null. */
+  /** The last index known to be durable on the member; null unless this node is the leader. */
   readonly matchIndex: Index | null;
-  /** On the leader: how long ago it last answered; else null. */
+  /** The time since the member's last response; null unless this node is the leader. */
   readonly lastContactMs: number | null;
-  /** On the leader: whether it answered lately and its process is not gone; else null. */
+  /** Whether the member responded recently and is not gone; null unless this node is the leader. */
   readonly active: boolean | null;
-  /** Its process is gone, as far as this node's own streams show. */
+  /** Whether this node's transport reports the member's process as gone. */
   readonly gone: boolean;
 }
 
@@ -47,24 +47,24 @@ export interface RaftStatus {
   readonly logSizeBytes: number;
   readonly configuration: Configuration;
   readonly configurationIndex: Index;
-  /** Above 0: a configuration committed there no longer has this node. */
+  /** The index of the committed configuration that removed this node, or 0. */
   readonly removedAt: Index;
   readonly members: readonly MemberStatus[];
   /** Writes that wait for the disk. */
   readonly queuedWrites: number;
   readonly pendingProposals: number;
   readonly pendingReads: number;
-  /** One line for people. */
+  /** A human-readable line. */
   readonly summary: string;
 }
 
-/** The part of a node's state that says who leads. */
+/** The part of a node's status that concerns leadership. */
 export type Leadership = Pick<
   RaftStatus,
   "role" | "term" | "leaderId" | "removedAt" | "configurationIndex"
 >;
 
-/** Says who leads. */
+/** Returns the leadership part of the status. */
 export function leadershipOf({ core }: Driver): Leadership {
   const { role, term, leaderId, removedAt } = core;
   const { index } = latestConfiguration(core.configurations);

@@ -4,10 +4,10 @@ import { coreOptionsOf } from "./config.ts";
 import { runningDriver, type ServerNode } from "./node.ts";
 import type { RaftTuning } from "./types.ts";
 
-/** Has a node go on with other times and bounds. */
+/** Changes the timeouts and limits of a running node. */
 export function tune(node: ServerNode, tuning: RaftTuning): void {
   const driver = runningDriver(node);
-  // The core takes its own in a turn of its own.
+  // Not `core.options`: the core applies an earlier change only in its next turn.
   const now = node.coreOptions;
   const {
     heartbeatIntervalMs = now.heartbeatIntervalMs,

@@ -12,45 +12,45 @@ import type {
 import type { RaftClusterConfig } from "./config.ts";
 import type { Leadership, RaftStatus } from "./status.ts";
 
-/** What a node is made of. */
+/** Options for `createRaftServer`. */
 export interface RaftServerOptions {
-  /** This node's number, 1 to 1000. */
+  /** This node's id, 1 to 1000. */
   readonly id: NodeId;
-  /** What all members share. */
+  /** The settings that all members share. */
   readonly cluster: RaftClusterConfig;
-  /** What the operations change; empty at every start, snapshot and log fill it. */
+  /** The state machine. It must be empty at every start; the node rebuilds it from snapshot and log. */
   readonly stateMachine: RaftStateMachine;
   /** Where log and snapshots are kept. */
   readonly store: RaftLogStore;
   /**
-   * How members reach each other; or what makes that once the store has told who this node is, for a
-   * transport that names its node's incarnation.
+   * The peer transport. If it needs the node's incarnation, pass a factory, which is called after the store is
+   * opened.
    */
   readonly transport:
     | RaftTransport
     | ((identity: LogIdentity) => RaftTransport);
   /**
-   * Where time comes from.
+   * The time source.
    *
    * @default {systemClock()}
    */
   readonly clock?: Clock;
   /**
-   * Where chance comes from.
+   * The source of random numbers.
    *
    * @default {systemRandom()}
    */
   readonly random?: Random;
   /**
-   * Is told what happens, for measurements.
+   * Hooks for metrics.
    *
    * @default {{}}
    */
   readonly observer?: DriverObserver;
   /**
-   * Is told when the disk is full (writes wait, reads go on), and when it has room again.
+   * Called when the disk becomes full (writes wait, reads continue), and when it has space again.
    *
-   * @default {nobody is told}
+   * @default {none}
    */
   readonly onDiskFull?: (full: boolean) => void;
 }
@@ -68,14 +68,13 @@ export interface CallOptions {
 /** Settings of {@linkcode RaftServer.stop}. */
 export interface StopOptions {
   /**
-   * Whether a leader lets another member take over first. Without, the others find out as they do
-   * when a process dies.
+   * Whether a leader transfers leadership first. If not, the other members see the stop as a crash.
    *
    * @default {true}
    */
   readonly handOver?: boolean;
   /**
-   * How long the handing over may take.
+   * The timeout of the leadership transfer.
    *
    * @default {electionTimeoutMs}
    */
@@ -85,13 +84,13 @@ export interface StopOptions {
 /** Settings of {@linkcode RaftServer.proposeOperation}. */
 export interface ProposeOptions extends CallOptions {
   /**
-   * Whether another node than the leader hands the operation on to it.
+   * Whether a follower forwards the operation to the leader.
    *
    * @default {true}
    */
   readonly forward?: boolean;
   /**
-   * Whether somebody still wants it. Once it says no, no leader is given the operation any more.
+   * Whether the caller still wants the operation. It is no longer sent to a leader once this returns false.
    *
    * @default {always}
    */
@@ -111,23 +110,22 @@ export interface ReadOptions extends CallOptions {
 /** Settings of a change of membership. */
 export interface ChangeOptions extends CallOptions {
   /**
-   * The index of the configuration that the decision rests on: the change is refused when there is a
-   * later one.
+   * The index of the configuration that the caller expects. The change is refused if there is a later one.
    *
    * @default {any}
    */
   readonly expectedIndex?: Index;
   /**
-   * Whether to go on although too few voters would be alive afterwards.
+   * Whether to proceed even if no majority of voters would be alive afterwards.
    *
    * @default {false}
    */
   readonly force?: boolean;
 }
 
-/** An operation's result and where it stands in the log. */
+/** An operation's result and log index. */
 export interface Applied {
-  /** Its index. */
+  /** The log index. */
   readonly index: Index;
   /** What the state machine returned. */
   readonly result: Uint8Array;
@@ -135,54 +133,53 @@ export interface Applied {
 
 /** A member to be added. */
 export interface NewMember {
-  /** Its number. */
+  /** The member's id. */
   readonly id: NodeId;
-  /** The identity of its data directory, which its `initialize` tells. */
+  /** The identity of its data directory, as {@linkcode RaftServer.initialize} returns it. */
   readonly incarnation: Incarnation;
-  /** Where its peers reach it. */
+  /** The peer address. */
   readonly address: string;
   /**
-   * By what its peers know it, where the transport needs that.
+   * The key by which peers authenticate the member, if the transport needs one.
    *
    * @default {none}
    */
   readonly key?: string;
   /**
-   * What it becomes once it has caught up; `learner` stays one.
+   * The member's role once it has caught up; `learner` means no promotion.
    *
    * @default {"voter"}
    */
   readonly role?: "voter" | "witness" | "learner";
 }
 
-/** What of a node can change while it runs; what is absent stays. */
+/** The settings that can change at run time. Omitted ones keep their values. */
 export interface RaftTuning extends
   Pick<
     RaftClusterConfig,
     "heartbeatIntervalMs" | "electionTimeoutMs" | "snapshotDistance"
   > {
-  /** How many entries one append carries. */
+  /** The maximum number of entries in one append. */
   readonly maxAppendEntries?: number;
 }
 
 /** One node of a Raft group. */
 export interface RaftServer {
-  /** Opens the store. A node whose store is empty must be founded or added before it can do anything. */
+  /** Opens the store. A node with an empty store must be bootstrapped or added to a cluster. */
   initialize(): Promise<{ identity: LogIdentity; isEmpty: boolean }>;
   /**
-   * Founds a cluster: writes the first configuration. Every founding member is given the same one,
-   * and only while all of their stores are empty.
+   * Writes a new cluster's first configuration. Give every initial member the same list, and only while all their
+   * stores are empty.
    */
   bootstrap(members: readonly NewMember[]): Promise<void>;
-  /** Starts to take part. */
+  /** Starts the node. */
   start(): Promise<void>;
-  /** Hands leadership over if it leads, then stops. */
+  /** Transfers leadership if this node is the leader, then stops. */
   stop(options?: StopOptions): Promise<void>;
   /** Resolves when the node has stopped, with the error that stopped it, or null. */
   readonly stopped: Promise<RaftError | null>;
   /**
-   * Has an operation committed and applied, exactly once. Its data must not change until then, for it
-   * may be sent again.
+   * Commits and applies an operation exactly once. It may be resent, so do not modify its data until the call ends.
    */
   proposeOperation(
     operation: RaftOperation,
@@ -194,42 +191,42 @@ export interface RaftServer {
   addMember(member: NewMember, options?: ChangeOptions): Promise<void>;
   /** Removes a member; a leader that removes itself hands leadership over. Only on the leader. */
   removeMember(id: NodeId, options?: ChangeOptions): Promise<void>;
-  /** Makes a voter or a witness of a learner that has caught up. Only on the leader. */
+  /** Promotes a learner that has caught up to voter or witness. Only on the leader. */
   promoteMember(
     id: NodeId,
     role?: "voter" | "witness",
     options?: ChangeOptions,
   ): Promise<void>;
-  /** Changes where a member is reached. Only on the leader. */
+  /** Changes a member's peer address. Only on the leader. */
   moveMember(
     id: NodeId,
     address: string,
     options?: ChangeOptions,
   ): Promise<void>;
-  /** Changes by what a member is known. Only on the leader. */
+  /** Changes a member's key. Only on the leader. */
   rekeyMember(id: NodeId, key: string, options?: ChangeOptions): Promise<void>;
-  /** Lets leaders answer reads from their lease, or not. Only on the leader. */
+  /** Enables or disables lease reads. Only on the leader. */
   setLeaseReads(enabled: boolean, options?: ChangeOptions): Promise<void>;
-  /** Hands leadership over, to the best or to a target. Only on the leader. */
+  /** Transfers leadership to `target`, or to the best successor. Only on the leader. */
   transferLeadership(target?: NodeId, options?: CallOptions): Promise<void>;
-  /** Asks for leadership for this node: of the leader, or by an election. */
+  /** Asks the leader to transfer leadership to this node, or starts an election if there is no leader. */
   forceElection(): void;
   /** Takes a snapshot now, if there is anything new. */
   takeSnapshot(): void;
   /**
-   * Goes on with other times and bounds. Give all members the same times, one soon after the other, and not
-   * while leaders answer reads from their lease.
+   * Changes timeouts and limits at run time. Give all members the same timeouts in quick succession, and not while
+   * lease reads are enabled.
    *
-   * @throws {RaftError} When they do not fit together.
+   * @throws {RaftError} If the values are invalid.
    */
   tune(tuning: RaftTuning): void;
   /** Entries of the log that are still in memory, committed ones only. */
   readLog(from: Index, limit: number): readonly Entry[];
   /** This node's state. */
   status(): RaftStatus;
-  /** The term, cheaper than all of the status. */
+  /** The current term; cheaper than the full status. */
   term(): Term;
-  /** Who leads, cheaper than all of the status. */
+  /** The leadership state; cheaper than the full status. */
   leadership(): Leadership;
   /**
    * Calls `listener` whenever role, term, leader, members, the commit index, the applied index or the

@@ -3,8 +3,7 @@ import { type AnswerShapes, RIGHTS } from "../http/mod.ts";
 import { answerOf } from "./define.ts";
 
 /**
- * What the routes answer. Objects are open: a later version may say more, and programs pass over what
- * they don't know.
+ * The response schemas. Objects are open: a later version may add fields, and clients ignore unknown ones.
  */
 
 const COUNT = v.pipe(v.number(), v.integer(), v.minValue(0));
@@ -13,7 +12,7 @@ const TEXT = v.string();
 const FLAG = v.boolean();
 const ANY_OBJECT = v.looseObject({});
 
-/** Answers of one status. */
+/** Describes the response for one HTTP status. */
 function one(
   summary: string,
   schema: v.GenericSchema,
@@ -57,7 +56,7 @@ const MEMBER = v.looseObject({
   maintenance: v.optional(FLAG),
 });
 
-/** What a client of PostgreSQL would find that connects now. */
+/** The service that a PostgreSQL client would get if it connected now. */
 const SERVICE = v.nullable(v.looseObject({
   code: TEXT,
   writable: FLAG,
@@ -123,13 +122,13 @@ export const CLUSTER = one(
   }),
 );
 
-/** How much a node logs. */
+/** A node's log level. */
 export const LOG_LEVEL = one(
   "The level in force, and that of the configuration",
   v.looseObject({ level: TEXT, configured: TEXT }),
 );
 
-/** Counts that begin anew. */
+/** The metrics were reset. */
 export const RESET = one("Done", v.looseObject({ reset: FLAG }));
 
 /** All members. */
@@ -154,7 +153,7 @@ export const REMOVED = one(
   v.looseObject({ id: COUNT, removed: FLAG }),
 );
 
-/** What a new node needs to be let in. */
+/** The secret that a new node needs to join. */
 export const SECRET = one("The secret", v.looseObject({ secret: TEXT }));
 
 /** A learner was promoted. */
@@ -169,17 +168,17 @@ export const REKEYED = one(
   v.looseObject({ id: COUNT, renewed: FLAG }),
 );
 
-/** Who leads now. */
+/** The current Raft leader. */
 export const NEW_LEADER = one("The new leader", LEADER);
 
-/** A snapshot was begun. */
+/** A snapshot was started. */
 export const STARTED = one(
   "The snapshot was started",
   v.looseObject({ started: FLAG }),
   202,
 );
 
-/** The process lives. */
+/** The process is alive. */
 export const LIVE = one("The process is alive", v.looseObject({ live: FLAG }));
 
 const READINESS = v.looseObject({ ready: FLAG, reason: v.optional(TEXT) });
@@ -200,13 +199,13 @@ export const ROLE: AnswerShapes = {
 
 const ETCD_HEALTH = v.looseObject({ health: TEXT, reason: TEXT });
 
-/** Whether the cluster can commit, as etcd says it. */
+/** Whether the cluster can commit, in etcd's format. */
 export const HEALTH: AnswerShapes = {
   ...one("The cluster can commit", ETCD_HEALTH),
   ...one("The check failed, with the reason", ETCD_HEALTH, 503),
 };
 
-/** Measurements. */
+/** The Prometheus metrics. */
 export const METRICS: AnswerShapes = {
   200: {
     summary: "Metrics in Prometheus's text format",
@@ -241,7 +240,7 @@ export const ENTRIES = one(
   }),
 );
 
-/** An entry has come. */
+/** The awaited entry is committed. */
 export const ARRIVED = one(
   "The entry is committed and applied on this node",
   v.looseObject({ index: COUNT, last_index: COUNT }),
@@ -280,7 +279,7 @@ export const CHANGED = one(
   v.looseObject({ revision: COUNT }),
 );
 
-/** What a deletion did. */
+/** The result of a deletion. */
 export const DELETED = one(
   "The store's revision, and how many keys are gone",
   v.looseObject({ revision: COUNT, deleted: COUNT }),
@@ -293,7 +292,7 @@ const HEADER = v.looseObject({
   raft_term: TEXT,
 });
 
-/** An answer in etcd's JSON, where what is zero or empty is left out. */
+/** Describes a response in etcd's JSON, which omits zero and empty fields. */
 export function etcdAnswer(
   summary: string,
   fields: Readonly<Record<string, v.GenericSchema>> = {},
@@ -319,7 +318,7 @@ const HISTORY_RECORD = v.looseObject({
   start_lsn: TEXT,
 });
 
-/** Why things are as they are. */
+/** An explanation of the cluster's state. */
 export const EXPLAINED = one(
   "An explanation of the cluster state",
   v.looseObject({
@@ -347,7 +346,7 @@ export const HISTORY = one(
   v.looseObject({ history: v.array(HISTORY_RECORD) }),
 );
 
-/** Who reigns now. */
+/** The new primary. */
 export const NEW_PRIMARY = one(
   "The new primary, once it is open",
   v.looseObject({
@@ -360,7 +359,7 @@ export const NEW_PRIMARY = one(
 /** Whether failover is suspended. */
 export const PAUSED = one("The new value", v.looseObject({ paused: FLAG }));
 
-/** Who must hold commits. */
+/** The synchronous mode. */
 export const MODE = one("The new value", v.looseObject({ mode: TEXT }));
 
 /** Tags of a member. */
@@ -369,13 +368,13 @@ export const TAGS = one(
   v.looseObject({ id: COUNT, tags: ANY_OBJECT }),
 );
 
-/** Whether work is done on a member. */
+/** Whether a member is in maintenance. */
 export const MAINTENANCE = one(
   "The new value",
   v.looseObject({ id: COUNT, maintenance: FLAG }),
 );
 
-/** An order was given. */
+/** A task was assigned to a member. */
 export const ORDERED = one(
   "The task's number; GET /v1/cluster shows its outcome",
   v.looseObject({ id: COUNT, kind: TEXT, order: COUNT }),
@@ -421,24 +420,24 @@ const TOKEN_FIELDS = {
   created_at_ms: v.number(),
   expires_at_ms: v.nullable(v.number()),
 };
-/** A token that was made. */
+/** A new token. */
 export const TOKEN_MADE: AnswerShapes = one(
   "The token, which is shown only once",
   v.looseObject({ ...TOKEN_FIELDS, token: TEXT }),
   201,
 );
-/** Tokens with names. */
+/** The named tokens. */
 export const TOKENS: AnswerShapes = one(
   "All tokens, including expired ones, without their secrets",
   v.looseObject({ tokens: v.array(v.looseObject(TOKEN_FIELDS)) }),
 );
-/** A token that counts no more. */
+/** A revoked token. */
 export const TOKEN_REVOKED: AnswerShapes = one(
   "The token is revoked",
   v.looseObject({ name: TEXT, revoked: FLAG }),
 );
 
-/** What became of a change. */
+/** The outcome of a change. */
 export const CHANGE: AnswerShapes = one(
   "The state of the change",
   v.looseObject({
@@ -456,13 +455,13 @@ export const CHANGE: AnswerShapes = one(
 );
 
 const SQL_STATE = v.looseObject({ raft_index: COUNT, state: TEXT });
-/** Replicated statements, and how far they are. */
+/** The state of replicated statements after submission. */
 export const SQL_SUBMITTED: AnswerShapes = one(
   "The statements are in the log",
   SQL_STATE,
   201,
 );
-/** The same, asked for later. */
+/** The state of replicated statements that were submitted earlier. */
 export const SQL_OPERATION: AnswerShapes = one(
   "The state of the statements",
   SQL_STATE,
@@ -472,5 +471,5 @@ export const EXTENSION: AnswerShapes = one(
   "The extension is installed",
   v.looseObject({ database: TEXT, action: TEXT, form: TEXT, version: TEXT }),
 );
-/** What a router does and did. */
+/** A router's state and statistics. */
 export const ROUTER: AnswerShapes = one("The router of this node", ANY_OBJECT);

@@ -1,11 +1,11 @@
-/** Wakes one who waits; a ring that nobody waits for yet is kept for who waits next. */
+/** Wakes one waiter. A wake-up without a waiter is kept for the next one. */
 export interface Bell {
   readonly ring: () => void;
-  /** Resolves with a ring since the last one that was waited for. */
+  /** Resolves once there has been a wake-up since the previous wait. */
   rung(): Promise<void>;
 }
 
-/** Makes a bell. */
+/** Creates a {@linkcode Bell}. */
 export function createBell(): Bell {
   let next = Promise.withResolvers<void>();
   return {

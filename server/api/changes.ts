@@ -12,11 +12,11 @@ import { type NodeContext, requireMember } from "./context.ts";
 import { anyText, defineRoute } from "./define.ts";
 import { readAs } from "./reading.ts";
 
-/** The first protocol whose members commit a change under its caller's key. */
+/** The first protocol version in which members commit a change with its idempotency key. */
 const KEYS_PROTOCOL = 2;
 const ID = { id: anyText("The Idempotency-Key of the change") };
 
-/** The routes by which a caller learns what became of a change that had no answer. */
+/** The routes to query or cancel a change whose response the client never received. */
 export function changeRoutes(context: NodeContext): Route[] {
   return [
     defineRoute({
@@ -58,7 +58,7 @@ async function cancel(
   requireMember(context);
   const { machine, raft } = context;
   const told = machine.members();
-  // Who has not told of itself has taken no call yet.
+  // A member that has not registered has not served any request yet.
   const members = raft.status().members.filter(({ id }) => told.has(id));
   if (commonProtocol(told, members) < KEYS_PROTOCOL) {
     throw new Problem(

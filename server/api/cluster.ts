@@ -121,7 +121,7 @@ export function clusterToJson(context: NodeContext): Json {
   };
 }
 
-/** The Raft group, for what the policy says of it. */
+/** The Raft group, as input for the policy. */
 function groupOf(
   context: NodeContext,
   { leaderId, members }: RaftStatus,
@@ -137,8 +137,8 @@ function groupOf(
 }
 
 /**
- * What a client would find now, and what to do. Without PostgreSQL there is something to say only while no node leads;
- * else it is null, as before anything is known.
+ * Describes the service that clients get now, and the operator's next step. Null before the node has joined, and in a
+ * cluster without PostgreSQL while there is a leader.
  */
 export function serviceOf(
   context: NodeContext,
@@ -150,7 +150,7 @@ export function serviceOf(
   return serviceToJson(ha, groupOf(context, raft));
 }
 
-/** Whether a node may be restarted now; the reason against it is a conflict. */
+/** Checks whether a node may be restarted now. If not, throws a conflict with the reason. */
 function checkRestart(context: NodeContext, node: number | null): Answer {
   const raft = raftStatus(context);
   if (node !== null) requireMember(raft, node);
@@ -196,7 +196,7 @@ function isReached(context: NodeContext, member: MemberStatus): boolean {
   return member.active ?? (!member.gone && context.peer(member.id) !== null);
 }
 
-/** The leader knows when a member answered; others when they heard anything of it. */
+/** The leader uses a member's last response. Other nodes use the last data received from it. */
 function lastContactMs(
   context: NodeContext,
   member: MemberStatus,

@@ -27,18 +27,18 @@ import { type Body, bodyOf, defineRoute, wholeOr } from "./define.ts";
 const MAX_AUTHOR_CHARS = 100;
 const MAX_COMMENT_CHARS = 500;
 
-/** Who changes the configuration, and why. */
+/** The author and the comment of a configuration change. */
 export const BY = {
   author: v.optional(v.pipe(v.string(), v.maxLength(MAX_AUTHOR_CHARS)), ""),
   comment: v.optional(v.pipe(v.string(), v.maxLength(MAX_COMMENT_CHARS)), ""),
 };
 
-/** By what a change was let in. */
+/** The authenticated caller of a change. */
 interface By {
   readonly by: Identity;
 }
 
-/** Who changes something, as the history has it: what the caller says is believed of nobody alone. */
+/** The author for the history. The claimed name is unverified, so the authenticated caller is always included. */
 export function authorOf({ caller }: Identity, said: string): string {
   return said === "" ? caller : `${said} (${caller})`;
 }
@@ -183,7 +183,7 @@ async function rollback(
   body: v.InferOutput<typeof ROLLBACK_BODY> & By,
 ): Promise<Answer> {
   await ha.confirm();
-  // What an old version does not say of the cluster stays.
+  // Cluster settings that the old version lacks keep their values.
   const { parameters, cluster = {}, hba: rules } = configOf(
     ha.state(),
     body.version,

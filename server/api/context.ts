@@ -29,12 +29,12 @@ import {
   refuseCancelled,
 } from "../machine/mod.ts";
 
-/** How far a node has come. */
+/** The stage of a node's life cycle. */
 export type NodeStage = "founding" | "joining" | "running" | "removed";
 
-/** What peers' streams show of a member. */
+/** A member as seen by the peer transport. */
 export interface PeerView {
-  /** How long ago anything came from it; null when nothing ever did. */
+  /** The time since data last arrived from the member; null if none ever did. */
   readonly lastContactMs: number | null;
 }
 
@@ -46,7 +46,7 @@ export type LeaderOrder =
     readonly id: number;
     readonly incarnation: number;
     readonly address: string;
-    /** Its public key, where that is known; otherwise the node tells it once it is in. */
+    /** The node's public key, if known. Otherwise the node registers it after joining. */
     readonly key?: string;
     readonly role: "voter" | "witness" | "learner";
     readonly expectedIndex: number | null;
@@ -54,32 +54,32 @@ export type LeaderOrder =
   | { readonly kind: "remove"; readonly id: number; readonly force: boolean }
   | { readonly kind: "promote"; readonly id: number };
 
-/** What handlers know of their node. */
+/** The node, as route handlers see it. */
 export interface NodeContext {
   readonly id: number;
   readonly name: string;
   readonly clusterName: string;
-  /** The cluster's id as etcd writes one: a number of 64 bits. */
+  /** The cluster ID in etcd's format: a 64-bit number. */
   readonly clusterNumber: string;
   readonly version: string;
   readonly kind: "data" | "witness";
-  /** The identity of its data directory, by which members are added. */
+  /** Identifies the node's data directory. Adding a member requires it. */
   readonly incarnation: number;
   readonly raftAddress: string;
   readonly apiAddress: string;
-  /** How this node's peers and API are spoken to, and so those of the others. */
+  /** The URL schemes of this node's peer port and API, also assumed for the other nodes. */
   readonly schemes: Readonly<Record<"peers" | "api", "http" | "https">>;
-  /** What its PostgreSQL says; null for a witness. */
+  /** The path of PostgreSQL's server log; null for a witness. */
   readonly serverLog: string | null;
   readonly maxEntryBytes: number;
-  /** Whether its measurements are for those who may read only. */
+  /** Whether `/metrics` requires the read right. */
   readonly metricsNeedToken: boolean;
   readonly raft: RaftServer;
   readonly machine: NodeMachine;
   readonly startedAtMs: number;
   nowMs(): number;
   stage(): NodeStage;
-  /** What keeps the node from running, in words. */
+  /** Why the node is not running yet, as text. */
   waitingFor(): string | null;
   isDiskFull(): boolean;
   /** Whether the node is being stopped. */
@@ -87,63 +87,63 @@ export interface NodeContext {
   /** Aborted when the node begins to stop. */
   readonly stopSignal: AbortSignal;
   peer(id: number): PeerView | null;
-  /** PostgreSQL's high availability; null before the node takes part. */
+  /** PostgreSQL's high availability; null until the node has joined. */
   ha(): HighAvailability | null;
-  /** The role with all rights in its PostgreSQL. */
+  /** The name of PostgreSQL's superuser. */
   readonly superuser: string;
-  /** Its PostgreSQL; null for a witness. */
+  /** The local PostgreSQL; null for a witness. */
   instance(): Instance | null;
-  /** What callers ask of it. */
+  /** Counters of client activity. */
   readonly activity: Activity;
-  /** Has everything that is counted begin at 0. */
+  /** Resets all counters to 0. */
   resetMetrics(): void;
-  /** What happens on it and in its cluster. */
+  /** The events of the node and its cluster. */
   readonly journal: Journal;
-  /** What the journal has told of so far, as it is now. */
+  /** The current state from which the journal's events are derived. */
   picture(): Picture;
   /** Traces requests; null where that is off. */
   readonly tracing: Tracing | null;
-  /** How much it logs. */
+  /** Controls the log level. */
   readonly logLevel: LevelControl;
   /** The router; null where the node has none. */
   router(): Router | null;
-  /** A proposal has ended: applied, or with this error. */
+  /** Records a proposal's outcome: the error code, or null if it was applied. */
   proposalEnded(code: RaftErrorCode | null): void;
-  /** Has the leader carry out a change, wherever it is, unless the call has ended. */
+  /** Runs an operation on the leader, local or remote, unless the call's deadline has passed. */
   order(order: LeaderOrder, end: CallEnd): Promise<void>;
-  /** Has a member prove itself by a new key. */
+  /** Makes a member rotate its authentication key. */
   renewKey(id: number, end: CallEnd): Promise<void>;
-  /** The secret that lets newcomers into the cluster. */
+  /** The secret that new nodes need to join. */
   secret(): string;
-  /** Gives the cluster another one. */
+  /** Rotates the cluster secret. */
   changeSecret(end: CallEnd): Promise<void>;
-  /** Does something while no newcomer is let in, and changes the secret then. */
+  /** Runs a function while joins are blocked, then rotates the secret. */
   withoutNewcomers<T>(run: () => Promise<T>, end: CallEnd): Promise<T>;
 }
 
-/** How far a node has come, and what keeps it. */
+/** A node's stage, and what it is waiting for. */
 export type Progress = Pick<NodeContext, "stage" | "waitingFor">;
 
-/** The state of the Raft part, once the node takes part. */
+/** Returns the Raft status. Throws until the node has joined. */
 export function raftStatus(context: NodeContext): RaftStatus {
   requirePart(context);
   return context.raft.status();
 }
 
-/** PostgreSQL's high availability, once the node takes part. */
+/** Returns PostgreSQL's high availability. Throws until the node has joined. */
 export function haOf(context: NodeContext): HighAvailability {
   const ha = context.ha();
   if (ha) return ha;
   throw new Problem("no_quorum", "The node has not joined the cluster yet");
 }
 
-/** The same for a call that changes something: nothing of it begins after its end. */
+/** Like {@linkcode haOf}, for a mutating call: no change starts after the call's deadline. */
 export function haFor(context: NodeContext, { end }: Call): HighAvailability {
   requireMember(context);
   return withEnd(haOf(context), end);
 }
 
-/** Refuses while the node takes no part yet. */
+/** Throws while the node is still bootstrapping or joining. */
 export function requirePart({ stage, waitingFor }: Progress): void {
   const now = stage();
   if (now !== "founding" && now !== "joining") return;
@@ -151,7 +151,7 @@ export function requirePart({ stage, waitingFor }: Progress): void {
   throw new Problem("no_quorum", detail);
 }
 
-/** Refuses where nothing can come of waiting: a removed node hears of no leader. */
+/** Throws unless the node is a member. A removed node would wait for a leader forever. */
 export function requireMember(context: Progress): void {
   requirePart(context);
   if (context.stage() !== "removed") return;
@@ -159,7 +159,7 @@ export function requireMember(context: Progress): void {
   throw new Problem("no_quorum", detail);
 }
 
-/** Has an operation committed, once if the caller gave a key, and returns the part's result. */
+/** Commits an operation and returns its result. With an idempotency key it is applied only once. */
 export async function propose(
   context: NodeContext,
   call: Call,
@@ -181,11 +181,11 @@ export async function propose(
 }
 
 /**
- * Has an operation of a part committed.
+ * Commits an operation for one part of the state machine.
  *
  * @param context The node.
- * @param operation What.
- * @param options Until when it may begin, and whether another node than the leader hands it on.
+ * @param operation The operation.
+ * @param options The deadline, and whether a follower forwards the proposal to the leader.
  * @returns The part's result.
  */
 export async function proposePart(

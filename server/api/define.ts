@@ -11,34 +11,34 @@ import type {
 import { parseBody, wholeNumber, yesOrNoIn } from "./input.ts";
 import { jsonSchemaOf } from "./json_schema.ts";
 
-/** A parameter: how it is described and how it is read, in one. */
+/** The description and the parser of a path or query parameter. */
 export interface Parameter<T> extends ParameterShape {
-  /** Reads it; null when it is not there. Throws a problem that names it when it does not fit. */
+  /** Parses the text, which is null if absent. Throws a problem that names the parameter if it is invalid. */
   read(name: string, text: string | null): T;
 }
 
-/** A body: how it is described and how it is read, in one. */
+/** The description and the parser of a request body. */
 export interface Body<T> extends BodyShape {
-  /** Reads it. Throws a problem that names the field that does not fit. */
+  /** Parses the body. Throws a problem that names the invalid field. */
   read(text: string): T;
 }
 
 type Parameters = Readonly<Record<string, Parameter<unknown>>>;
 type None = Readonly<Record<never, never>>;
 
-/** What parameters say. */
+/** The parsed values of parameters. */
 type Read<P extends Parameters> = {
   readonly [K in keyof P]: P[K] extends Parameter<infer T> ? T : never;
 };
 
-/** What a request says, checked. */
+/** The validated input of a request. */
 export interface Input<P extends Parameters, Q extends Parameters, B> {
   readonly params: Read<P>;
   readonly query: Read<Q>;
   readonly body: B;
 }
 
-/** A route whose handler gets what the table says. */
+/** A route whose handler receives parsed, typed input. */
 export interface Definition<P extends Parameters, Q extends Parameters, B>
   extends
     Pick<
@@ -56,10 +56,10 @@ export interface Definition<P extends Parameters, Q extends Parameters, B>
 }
 
 /**
- * Makes a route whose parameters and body are read by what describes them.
+ * Creates a route that parses its parameters and body according to their descriptions.
  *
  * @param definition The route.
- * @returns The same for the table.
+ * @returns The entry for the route table.
  */
 export function defineRoute<
   P extends Parameters = None,
@@ -97,7 +97,7 @@ function readAll(
   return values;
 }
 
-/** A body that fits a schema. */
+/** A JSON body that is validated against a schema. */
 export function bodyOf<S extends v.GenericSchema>(
   schema: S,
 ): Body<v.InferOutput<S>> {
@@ -108,7 +108,7 @@ export function bodyOf<S extends v.GenericSchema>(
   };
 }
 
-/** A body that says nothing. */
+/** A body without fields. */
 export const EMPTY_BODY: Body<unknown> = bodyOf(v.strictObject({}));
 
 /** Bounds of a number. */
@@ -119,7 +119,7 @@ interface Bounds {
   readonly max?: number;
 }
 
-/** A whole number that must be there. */
+/** A required integer parameter. */
 export function whole(summary: string, bounds: Bounds = {}): Parameter<number> {
   return {
     schema: numberSchema(bounds),
@@ -129,7 +129,7 @@ export function whole(summary: string, bounds: Bounds = {}): Parameter<number> {
   };
 }
 
-/** A whole number that may be left out. */
+/** An optional integer parameter. */
 export function wholeOr<T extends number | null>(
   fallback: T,
   summary: string,
@@ -153,7 +153,7 @@ function numberSchema({ min = 0, max }: Bounds): Record<string, unknown> {
   };
 }
 
-/** A yes or no; absent means no. */
+/** A boolean parameter; false if absent. */
 export function yesOrNo(summary: string): Parameter<boolean> {
   return {
     schema: { enum: ["true", "false", ""], default: "false" },
@@ -163,7 +163,7 @@ export function yesOrNo(summary: string): Parameter<boolean> {
   };
 }
 
-/** Any text; empty when it is not there. */
+/** A string parameter; empty if absent. */
 export function anyText(
   summary: string,
   { required = false }: { readonly required?: boolean } = {},
@@ -172,13 +172,13 @@ export function anyText(
   return { schema, summary, required, read: (_name, text) => text ?? "" };
 }
 
-/** The number of a member in a path. */
+/** A member ID in a path. */
 export const MEMBER_ID: Parameter<number> = whole("The member's number", {
   min: 1,
   max: 1000,
 });
 
-/** Says what a JSON answer is. */
+/** Describes a JSON response. */
 export function answerOf(
   summary: string,
   schema: v.GenericSchema,

@@ -32,7 +32,7 @@ import { etcdProblem } from "./etcd_errors.ts";
 import { change } from "./kv.ts";
 import { readAs } from "./reading.ts";
 
-/** How many keys a range returns when the caller names no limit. */
+/** The maximum number of keys that a range returns, and the default limit. */
 const MAX_RANGE = 10_000;
 
 /** The fields of a put. */
@@ -63,7 +63,7 @@ export const RANGE = {
 /** The fields of a deletion. */
 export const DELETE = { key: KEY, range_end: BYTES, prev_kv: FLAG };
 
-/** A key with its value and history. */
+/** A key with its value, revisions and version. */
 export const RECORD = v.looseObject({
   key: v.string(),
   create_revision: v.string(),
@@ -73,7 +73,7 @@ export const RECORD = v.looseObject({
 });
 const TEXT = v.string();
 
-/** A route of etcd's. */
+/** An etcd-compatible route. */
 export interface EtcdRoute<F extends Fields> {
   readonly path: string;
   readonly access: Route["access"];
@@ -88,7 +88,7 @@ export interface EtcdRoute<F extends Fields> {
   ) => Promise<Answer> | Answer;
 }
 
-/** Makes a route as etcd's gateway has it. */
+/** Creates a route that follows the conventions of etcd's gateway. */
 export function etcdRoute<F extends Fields>(
   context: NodeContext,
   { fields, handle, ...rest }: EtcdRoute<F>,
@@ -104,8 +104,8 @@ export function etcdRoute<F extends Fields>(
 }
 
 /**
- * Etcd's JSON routes, so that programs written for its gateway run unchanged. As there, what is zero,
- * empty or false is left out of answers.
+ * Etcd's JSON routes, so that programs written for its gateway run unchanged. As in etcd, responses omit zero, empty
+ * and false fields.
  */
 export function etcdRoutes(context: NodeContext): Route[] {
   return [
@@ -206,7 +206,7 @@ async function range(
   });
 }
 
-/** How many keys a range returns; as in etcd, a limit that is not positive is none. */
+/** How many keys a range returns. As in etcd, a limit of 0 or less counts as unset. */
 export function limitOf(
   { limit, count_only: countOnly }: Pick<
     FieldsOf<typeof RANGE>,
@@ -217,7 +217,7 @@ export function limitOf(
   return limit > 0 ? Math.min(limit, MAX_RANGE) : MAX_RANGE;
 }
 
-/** Reads what was there at a revision, which must have come and be remembered. */
+/** Reads a range at a revision. Throws if the revision is in the future or compacted. */
 function listPast(
   { machine: { kv } }: NodeContext,
   range: KvRange,
@@ -285,7 +285,7 @@ function status(context: NodeContext): Answer {
   });
 }
 
-/** What stands in front of every answer. */
+/** The `header` field of every etcd response. */
 export function headerOf(
   context: NodeContext,
   revision: number,

@@ -3,19 +3,18 @@ import { type JsonSchema, parseObject, Problem } from "../http/mod.ts";
 import type { Body } from "./define.ts";
 import { fromBase64 } from "./input.ts";
 
-/** A field of a body in etcd's JSON: how it is described and how it is read, in one. */
+/** The description and the parser of a field in an etcd request. */
 export interface Field<T> {
   readonly schema: JsonSchema;
-  /** Whether it must be there. */
   readonly required?: boolean;
-  /** Reads it; undefined when it is not there. Throws a problem that names it when it does not fit. */
+  /** Parses the value, which is undefined if absent. Throws a problem that names the field if it is invalid. */
   read(name: string, value: unknown): T;
 }
 
 /** The fields of a body. */
 export type Fields = Readonly<Record<string, Field<unknown>>>;
 
-/** What the fields say. */
+/** The parsed values of the fields. */
 export type FieldsOf<F extends Fields> = {
   readonly [K in keyof F]: F[K] extends Field<infer T> ? T : never;
 };
@@ -24,7 +23,7 @@ function bad(name: string, detail: string): Problem {
   return new Problem("bad_request", `${name}: ${detail}`);
 }
 
-/** Bytes in base64; empty when they are not there. */
+/** Bytes in base64; empty if absent. */
 export const BYTES: Field<string> = {
   schema: { type: "string", contentEncoding: "base64" },
   read(name, value): string {
@@ -45,7 +44,7 @@ export const KEY: Field<string> = {
   },
 };
 
-/** A whole number, as such or as text; 0 when it is not there. */
+/** An integer, as a number or a string; 0 if absent. */
 export const WHOLE: Field<number> = {
   schema: { anyOf: [{ type: "string", format: "int64" }, { type: "integer" }] },
   read(name, value = 0): number {
@@ -57,7 +56,7 @@ export const WHOLE: Field<number> = {
   },
 };
 
-/** A whole number that is not negative; 0 when it is not there. */
+/** A non-negative integer; 0 if absent. */
 export const NATURAL: Field<number> = {
   schema: WHOLE.schema,
   read(name, value): number {
@@ -67,7 +66,7 @@ export const NATURAL: Field<number> = {
   },
 };
 
-/** A yes or no; no when it is not there. */
+/** A boolean; false if absent. */
 export const FLAG: Field<boolean> = {
   schema: { type: "boolean" },
   read(name, value = false): boolean {
@@ -76,7 +75,7 @@ export const FLAG: Field<boolean> = {
   },
 };
 
-/** A field of etcd's that this node does not heed: only the values that ask for nothing are taken. */
+/** An etcd field that pgraft does not support. Only values without effect are accepted. */
 export function inert(...accepted: readonly unknown[]): Field<null> {
   return {
     schema: { enum: accepted },
@@ -87,7 +86,7 @@ export function inert(...accepted: readonly unknown[]): Field<null> {
   };
 }
 
-/** A body in etcd's JSON. Like etcd it passes over names that mean nothing. */
+/** A body in etcd's JSON. As in etcd, unknown fields are ignored. */
 export function etcdBody<F extends Fields>(fields: F): Body<FieldsOf<F>> {
   const field = objectOf(fields);
   return {
@@ -97,7 +96,7 @@ export function etcdBody<F extends Fields>(fields: F): Body<FieldsOf<F>> {
   };
 }
 
-/** An object within a body; its fields are named with the path to them. */
+/** A nested object. Errors name its fields by their full path. */
 export function objectOf<F extends Fields>(fields: F): Field<FieldsOf<F>> {
   const entries = Object.entries(fields).map(([name, field]) => {
     const camel = camelCase(name);
@@ -119,7 +118,7 @@ export function objectOf<F extends Fields>(fields: F): Field<FieldsOf<F>> {
       const prefix = path === "" ? "" : `${path}.`;
       const read: Record<string, unknown> = {};
       for (const [name, field, other] of entries) {
-        // Like etcd's gateway it takes both spellings.
+        // Accept snake_case and camelCase, as etcd's gateway does.
         const given = other === null
           ? value[name]
           : value[name] ?? value[other];
@@ -134,7 +133,7 @@ function camelCase(name: string): string {
   return name.replaceAll(/_(\w)/g, (_, letter) => letter.toUpperCase());
 }
 
-/** A field that is null when it is not there. */
+/** A field that is null if absent. */
 export function maybe<T>({ schema, read }: Field<T>): Field<T | null> {
   return {
     schema,
@@ -142,7 +141,7 @@ export function maybe<T>({ schema, read }: Field<T>): Field<T | null> {
   };
 }
 
-/** A list; empty when it is not there. */
+/** A list; empty if absent. */
 export function listOf<T>(item: Field<T>): Field<readonly T[]> {
   return {
     schema: { type: "array", items: item.schema },
@@ -153,7 +152,7 @@ export function listOf<T>(item: Field<T>): Field<readonly T[]> {
   };
 }
 
-/** One of some names, as such or by their number; the first when it is not there. */
+/** An enum, given by name or by number; the first value if absent. */
 export function oneOf<const T extends string>(
   ...names: readonly [T, ...T[]]
 ): Field<T> {
@@ -178,6 +177,6 @@ export function rangeOf(
     readonly range_end: string;
   },
 ): KvRange {
-  // A key of one zero byte begins at the first key there is.
+  // A key of one zero byte starts the range at the first key.
   return { key: key === "\0" && rangeEnd !== "" ? "" : key, rangeEnd };
 }

@@ -5,7 +5,7 @@ import {
 import { present } from "../../base/mod.ts";
 import { Problem, type ProblemCode } from "../http/mod.ts";
 
-/** The numbers of gRPC that etcd's errors have, and our words for them. */
+/** The gRPC status code and the problem code of each etcd error. */
 const KINDS: ReadonlyMap<string, readonly [grpc: number, code: ProblemCode]> =
   new Map([
     ["etcdserver: key is not provided", [3, "bad_request"]],
@@ -18,16 +18,15 @@ const KINDS: ReadonlyMap<string, readonly [grpc: number, code: ProblemCode]> =
     [REVISION_IN_FUTURE, [11, "bad_request"]],
   ]);
 
-/** Whether an error is one that etcd knows. */
+/** Whether a message is one of etcd's errors. */
 export function isEtcdError(sentence: string): boolean {
   return KINDS.has(sentence);
 }
 
 /**
- * Makes the problem of an error that etcd knows: with its `error`, `message` and number, beside what
- * every problem says.
+ * Creates the problem for an etcd error, with etcd's `error`, `message` and gRPC code added to the usual fields.
  *
- * @param sentence Etcd's sentence for it.
+ * @param sentence Etcd's error message.
  * @returns The problem.
  */
 export function etcdProblem(sentence: string): Problem {

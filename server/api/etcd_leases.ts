@@ -29,7 +29,7 @@ const LEASE_NOT_FOUND = "etcdserver: requested lease not found";
 const TEXT = v.string();
 const ID = { ID: NATURAL };
 
-/** Etcd's routes of leases, and its compaction. */
+/** Etcd's lease and compaction routes. */
 export function etcdLeaseRoutes(context: NodeContext): Route[] {
   return [
     etcdRoute(context, {
@@ -74,7 +74,7 @@ export function etcdLeaseRoutes(context: NodeContext): Route[] {
       path: "/v3/kv/compaction",
       access: "operate",
       summary: "Compact the history up to a revision, as etcd does",
-      // What is forgotten is gone at once, so there is nothing more to wait for.
+      // Compaction takes effect at once, so `physical` has nothing to wait for.
       fields: { revision: NATURAL, physical: inert(false, true) },
       answers: etcdAnswer("The history is compacted"),
       handle: (context, { revision }, call) => compact(context, revision, call),
@@ -147,7 +147,7 @@ async function revoke(
   return jsonAnswer({ header: headerOf(context, result.revision) });
 }
 
-/** As in etcd a lease that has ended is no error, but has no time to live. */
+/** As in etcd, an expired lease is not an error: the response just has no TTL. */
 async function keepAlive(
   context: NodeContext,
   id: number,

@@ -35,7 +35,7 @@ function list(context: NodeContext): Answer {
   });
 }
 
-/** A member that has not started yet has neither name nor clients' address, as in etcd. */
+/** As in etcd, a member that has not started yet has no name and no client URL. */
 function memberToEtcd(
   { machine, schemes }: NodeContext,
   { id, address, role }: MemberStatus,

@@ -72,7 +72,7 @@ const RELATIONS: Readonly<
   NOT_EQUAL: "not_equal",
 };
 
-/** Etcd's route of transactions. */
+/** Etcd's transaction route. */
 export function etcdTransactionRoutes(context: NodeContext): Route[] {
   return [
     etcdRoute(context, {

@@ -94,7 +94,7 @@ async function watch(
   const start = await startOf(context, from > 0 ? from - 1 : null);
   const stream = hub.watch({
     ...rangeOf(create),
-    // The stream itself says that it is too late, as etcd's does.
+    // As in etcd, a compacted revision is reported inside the stream.
     after: start.kind === "after" ? start.after : from - 1,
     format: etcdFormat(context, create),
     signal: request.signal,

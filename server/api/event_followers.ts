@@ -2,50 +2,50 @@ import type { Journal, NodeEvent } from "../events/mod.ts";
 import { Problem } from "../http/mod.ts";
 import { createBell } from "./bell.ts";
 
-/** After how long without an event a follower is sent a sign of life. */
+/** The interval of keep-alive messages to a subscriber. */
 const ALIVE_INTERVAL_MS = 5000;
 
-/** How what is followed is written. */
+/** Formats the messages of an event stream. */
 export interface FollowFormat<T> {
-  /** All up to this number is known to the follower. */
+  /** The first message. The subscriber has all events up to `after`. */
   started(after: number): T;
-  /** An event; null where it is of no interest. */
+  /** An event; null if it is filtered out. */
   event(event: NodeEvent): T | null;
-  /** Events that are not remembered, null where it is not known how many; all up to a number is over. */
+  /** A gap of `count` events (null if unknown). The stream continues after `after`. */
   lost(count: number | null, after: number): T;
   alive(): T;
   stopping(): T;
 }
 
-/** Whom to tell, and from where on. */
+/** The options of one subscription. */
 export interface FollowOptions<T> {
   readonly journal: Journal;
-  /** The number of the last event that is known. */
+  /** The sequence number of the last event that the subscriber has. */
   readonly after: number;
   /**
-   * Whether that number is of another journal.
+   * Whether the subscriber's last event came from another journal.
    *
    * @default {false}
    */
   readonly isStranger?: boolean;
-  /** Whether it ends after what is remembered. */
+  /** Whether the stream ends after the retained events. */
   readonly once: boolean;
-  /** Aborted when the follower has gone. */
+  /** Aborted when the subscriber disconnects. */
   readonly signal: AbortSignal;
   /** Aborted when the node stops. */
   readonly stopSignal: AbortSignal;
   readonly format: FollowFormat<T>;
 }
 
-/** Serves those who follow a journal. None has a queue of its own: each is a place in the journal. */
+/** Serves a journal's subscribers. Each is only a cursor into the journal, without a queue. */
 export interface Followers {
   follow<T>(options: FollowOptions<T>): ReadableStream<T>;
 }
 
 /**
- * Makes what serves followers.
+ * Creates an empty set of subscribers.
  *
- * @param max How many at once.
+ * @param max The maximum number of concurrent subscribers.
  */
 export function createFollowers(max: number): Followers {
   const state = { count: 0 };
@@ -63,14 +63,13 @@ export function createFollowers(max: number): Followers {
   };
 }
 
-/** A place in a journal. */
 interface Place {
   after: number;
-  /** Whether it is of another journal, of which nobody has been told yet. */
+  /** Whether the cursor came from another journal and the gap is not reported yet. */
   isStrange: boolean;
 }
 
-/** What comes next; null where there is nothing. */
+/** Returns the next message, or null if there is none. */
 function nextOf<T>(
   { journal, format }: FollowOptions<T>,
   place: Place,
@@ -91,7 +90,7 @@ function nextOf<T>(
   return null;
 }
 
-/** A stream that is pulled by its reader: what nobody reads is not looked up. */
+/** Creates a pull stream: events are looked up only when the client reads. */
 function createFollower<T>(
   state: { count: number },
   options: FollowOptions<T>,

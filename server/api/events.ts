@@ -12,9 +12,9 @@ import type { NodeContext } from "./context.ts";
 import { anyText, defineRoute, wholeOr, yesOrNo } from "./define.ts";
 import { createFollowers, type Followers } from "./event_followers.ts";
 
-/** How many may follow a node's events at once; more are refused as busy. */
+/** The maximum number of concurrent event subscribers; more are refused as busy. */
 export const MAX_FOLLOWERS = 200;
-/** After how long a client comes back by itself. */
+/** The delay before a client reconnects. */
 const RETRY_MS = 1000;
 
 /** What the route needs of its node. */
@@ -23,7 +23,7 @@ type EventContext = Pick<
   "id" | "journal" | "picture" | "stopSignal"
 >;
 
-/** The route that follows a node's events. */
+/** The route that streams a node's events. */
 export function eventRoutes(context: EventContext): Route[] {
   const followers = createFollowers(MAX_FOLLOWERS);
   return [defineRoute({
@@ -127,8 +127,8 @@ function idOf({ boot }: Journal, sequence: number): string {
 }
 
 /**
- * Finds the place of who comes back. An id of another node, or of an earlier start of this one, says nothing
- * about what happened meanwhile: everything that is remembered follows.
+ * Finds where a reconnecting client resumes. An ID from another node, or from an earlier run of this one, gives no
+ * position, so all retained events are sent.
  */
 function placeOf(
   journal: Journal,
@@ -166,7 +166,7 @@ function eventOf(
   };
 }
 
-/** How things are when somebody begins to follow. */
+/** The current state, sent at the start of a stream. */
 function pictureToJson(
   { stage, raft, cluster, isDiskFull, members }: Picture,
 ): Record<string, unknown> {

@@ -58,7 +58,7 @@ const TAGS_BODY = v.strictObject({
   cascade_from: v.optional(v.nullable(ID)),
 });
 
-/** Makes a route that changes something about all members. */
+/** Creates a route that makes a cluster-wide change. */
 type MakeChange = <B>(
   access: Right,
   method: Route["method"],
@@ -139,7 +139,7 @@ export function haRoutes(context: NodeContext): Route[] {
   ];
 }
 
-/** Those that show. */
+/** The read-only routes. */
 function readRoutes(context: NodeContext): Route[] {
   const read = (
     path: string,
@@ -173,7 +173,7 @@ function readRoutes(context: NodeContext): Route[] {
   ];
 }
 
-/** What a member is told to do, where there is nothing more to say. */
+/** The member tasks that take no options. */
 const ORDERS = [
   ["operate", "reload", "Reload a member's PostgreSQL"],
   ["administer", "reinit", "Reinitialize a member's PostgreSQL"],
@@ -184,7 +184,7 @@ const ORDERS = [
   ],
 ] as const;
 
-/** Those that are about one member. */
+/** The routes that act on one member. */
 function memberRoutes(context: NodeContext): Route[] {
   const change = <B>(
     access: Right,
@@ -275,7 +275,7 @@ async function toSwitch(
   });
 }
 
-/** Whoever would give commits up to go on hears at once that this is not the way out of a lost majority. */
+/** Fails at once without a Raft majority. A failover cannot help then, even if it allows data loss. */
 function requireMajority(context: NodeContext): void {
   const service = serviceOf(context, raftStatus(context));
   if (service?.["code"] !== "no_majority") return;

@@ -10,7 +10,7 @@ const READY_LAG_ENTRIES = 10_000;
 const NO_LOGINS =
   "No client can log in to PostgreSQL; pgraft ctl status says why";
 
-/** The open routes: whether the node lives, serves, and what it measured. */
+/** The liveness, readiness, health and metrics routes. */
 export function healthRoutes(
   context: NodeContext,
   renderMetrics: () => string | Promise<string>,
@@ -79,11 +79,11 @@ export function notReadyReason(context: NodeContext): string | null {
 }
 
 /**
- * Says why clients can't use a node's own PostgreSQL. A copy that is being made or recovers is no ready node, and
- * whether the next node may be restarted is another question (`GET /v1/restart`). Everybody may ask, so what the server or its tools have said of
- * its trouble, which may hold settings and statements, is for those who may read.
+ * Returns why clients cannot use the local PostgreSQL. A node that is cloning or recovering is not ready. Whether the
+ * next node may be restarted is a separate check (`GET /v1/restart`). The route is unauthenticated, so the reason
+ * omits error output of PostgreSQL and its tools, which may contain settings and statements.
  *
- * @param report What the node's agent reports; null for a node without PostgreSQL.
+ * @param report The agent's report; null for a node without PostgreSQL.
  */
 export function databaseReason(
   report:

@@ -8,10 +8,10 @@ import { parseObject, Problem } from "../http/mod.ts";
 /**
  * Checks a body against a schema; every error names its field.
  *
- * @param schema What it must be.
+ * @param schema The schema.
  * @param body The body as text.
- * @returns What it says.
- * @throws {Problem} When it does not fit.
+ * @returns The parsed body.
+ * @throws {Problem} If the body is invalid.
  */
 export function parseBody<S extends v.GenericSchema>(
   schema: S,
@@ -25,7 +25,7 @@ export function parseBody<S extends v.GenericSchema>(
   throw new Problem("bad_request", details.join("; "));
 }
 
-/** A whole number in a query or path. */
+/** Parses an integer in a query or path. */
 export function wholeNumber(
   name: string,
   text: string,
@@ -40,14 +40,14 @@ export function wholeNumber(
   );
 }
 
-/** A yes or no in a query; absent means no. */
+/** Parses a boolean in a query; false if absent. */
 export function yesOrNoIn(name: string, text: string | null): boolean {
   if (text === null || text === "false") return false;
   if (text === "true" || text === "") return true;
   throw new Problem("bad_request", `${name}: "${text}" is not true or false`);
 }
 
-/** Bytes that a body names as text or in base64, as a byte string; undefined when it names none. */
+/** Converts a field given as text or base64 to a byte string; undefined if both are absent. */
 export function bytesOf(
   name: string,
   text: string | undefined,
@@ -72,7 +72,7 @@ export function fromBase64(name: string, base64: string): string {
   }
 }
 
-/** Bytes for an answer: as text where they are UTF-8, else in base64. */
+/** Encodes bytes for a response: as text if they are valid UTF-8, otherwise in base64. */
 export function bytesToJson(
   name: string,
   bytes: string,

@@ -2,7 +2,7 @@ import { invariant } from "../../base/mod.ts";
 import type * as v from "valibot";
 import type { JsonSchema } from "../http/mod.ts";
 
-/** What of a schema this looks at. */
+/** The properties of a valibot schema that the conversion reads. */
 interface SchemaView {
   readonly type: string;
   readonly entries?: Readonly<Record<string, SchemaView>>;
@@ -21,7 +21,7 @@ interface StepView {
   readonly requirement?: unknown;
 }
 
-/** Keywords of JSON Schema by the checks of valibot that mean the same. */
+/** The JSON Schema keyword for each valibot check. */
 const KEYWORDS: ReadonlyMap<string, string> = new Map([
   ["min_value", "minimum"],
   ["max_value", "maximum"],
@@ -30,10 +30,10 @@ const KEYWORDS: ReadonlyMap<string, string> = new Map([
 ]);
 
 /**
- * Says in JSON Schema what a valibot schema takes in.
+ * Converts a valibot schema to JSON Schema.
  *
  * @param schema The schema; only kinds that the API's tables use.
- * @returns The same in JSON Schema.
+ * @returns The JSON Schema of the accepted input.
  */
 export function jsonSchemaOf(schema: v.GenericSchema): JsonSchema {
   return convert(schema as unknown as SchemaView);

@@ -197,10 +197,10 @@ async function remove(
   return jsonAnswer({ revision: result.revision, deleted: 1 });
 }
 
-/** What a store's operation that was carried out came to. */
+/** The result of a key-value operation that was not refused. */
 export type KvDone = Exclude<KvResult, { type: "refused" }>;
 
-/** Has a change committed; a condition that did not hold, or a refusal, is a problem. */
+/** Commits a key-value operation. Throws a problem if it is refused or its condition fails. */
 export async function change(
   context: NodeContext,
   call: Call,

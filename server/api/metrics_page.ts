@@ -1,27 +1,27 @@
 import { Problem } from "../http/mod.ts";
 
-/** For how long a text is the answer to all who ask. */
+/** How long a rendered page is cached. */
 const FRESH_MS = 1000;
-/** How many are answered with the same text; a scraper asks once in seconds. */
+/** The maximum number of responses per cached page. A scraper polls only every few seconds. */
 const MAX_ANSWERS = 50;
 
-/** What `/metrics` says: it is written once a second at most, however many ask. */
+/** The body of `/metrics`, rendered at most once a second. */
 export interface MetricsPage {
   /**
    * Returns the text.
    *
-   * @throws {Problem} When too many have asked for it.
+   * @throws {Problem} If the rate limit is exceeded.
    */
   read(): Promise<string>;
-  /** Has the next one who asks see what is true then. */
+  /** Drops the cached page. */
   forget(): void;
 }
 
 /**
- * Makes a page of what is measured. Writing it takes the thread that decides for milliseconds, and everybody
- * may ask.
+ * Creates the cached metrics page. Rendering blocks the main thread for milliseconds, and the route may be
+ * unauthenticated.
  *
- * @param render Writes it.
+ * @param render Renders the page.
  * @param nowMs The time.
  */
 export function createMetricsPage(

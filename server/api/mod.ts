@@ -59,8 +59,8 @@ export {
  * All routes of a node.
  *
  * @param context The node.
- * @param renderMetrics What `/metrics` says.
- * @param hub What serves watchers.
+ * @param renderMetrics Renders the body of `/metrics`.
+ * @param hub Serves the key watchers.
  */
 export function apiRoutes(
   context: NodeContext,

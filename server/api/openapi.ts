@@ -7,7 +7,7 @@ import {
 } from "../http/mod.ts";
 import { defineRoute } from "./define.ts";
 
-/** The path of the description. */
+/** The path of the OpenAPI document. */
 export const OPENAPI_PATH = "/openapi.json";
 
 const ANY_JSON: AnswerShape = { summary: "Done", schema: {} };
@@ -17,7 +17,7 @@ const PROBLEM = { $ref: "#/components/responses/problem" };
  * The route that describes all others, and itself.
  *
  * @param version The program's version.
- * @param others The routes beside it.
+ * @param others All other routes.
  */
 export function openapiRoute(version: string, others: readonly Route[]): Route {
   const route = defineRoute({
@@ -79,7 +79,7 @@ export function openapiOf(
   };
 }
 
-/** OpenAPI has no parameter that takes in slashes: `:key*` is one whose slashes are escaped. */
+/** OpenAPI path parameters cannot contain slashes, so `:key*` becomes a parameter with escaped slashes. */
 function templateOf(path: string): string {
   return path.replaceAll(/:(\w+)\*?/g, "{$1}");
 }
@@ -89,7 +89,7 @@ function operationOf(route: Route): JsonSchema {
   return {
     operationId: operationIdOf(route),
     summary: route.summary,
-    // Loopback needs no token for these, which OpenAPI can only say as a choice.
+    // A trusted loopback client needs no token. OpenAPI can only express that as an alternative.
     security: route.access === "open" ? [] : [{ token: [] }, {}],
     ...parametersOf(route),
     ...bodyOf(route),

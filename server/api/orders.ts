@@ -35,10 +35,10 @@ const ADD_BODY = v.strictObject({
 });
 const TRANSFER_BODY = v.strictObject({ target: v.optional(ID) });
 
-/** How long an election that was asked for may take. */
+/** How long a requested election may take. */
 const ELECTION_WAIT_MS = 5000;
 
-/** What orders need of their node. */
+/** The parts of the node that the membership and leadership routes use. */
 export interface OrderContext extends
   Progress,
   Pick<
@@ -114,7 +114,7 @@ export function orderRoutes(context: OrderContext): Route[] {
   ];
 }
 
-/** Those about the secret that lets newcomers in. */
+/** The routes for the secret that new nodes need to join. */
 function secretRoutes(context: OrderContext): Route[] {
   const tell = (): Answer => jsonAnswer({ secret: context.secret() });
   return [
@@ -195,20 +195,20 @@ async function add(
 
 /** How a member is removed. */
 export interface RemoveOptions {
-  /** Although too few would be left alive. */
+  /** Remove the member even if too few live members would remain. */
   readonly force: boolean;
-  /** Whether the secret that the member knows goes on to let nodes in. */
+  /** Keep the cluster secret valid, although the removed member knows it. */
   readonly keepsSecret: boolean;
-  /** Until when it may begin. */
+  /** The deadline for starting the removal. */
   readonly end: CallEnd;
 }
 
 /**
- * Removes a member for good: what it knows opens nothing any more.
+ * Removes a member permanently and invalidates its credentials.
  *
  * @param context This node.
  * @param id The member.
- * @param options How.
+ * @param options The options of the removal.
  */
 export async function removeMember(
   context: Pick<NodeContext, "ha" | "order" | "withoutNewcomers">,
@@ -216,7 +216,7 @@ export async function removeMember(
   { force, keepsSecret, end }: RemoveOptions,
 ): Promise<void> {
   const ha = context.ha();
-  // R18: rule, walsender and slot first, then Raft.
+  // Remove the member from the sync rule and drop its walsender and slot before it leaves Raft (R18).
   if (ha && !force) await leaveRules(withEnd(ha, end), id);
   const remove = (): Promise<void> =>
     context.order({ kind: "remove", id, force }, end);
@@ -250,7 +250,7 @@ async function transfer(
   requirePart(context);
   const { term } = context.raft.leadership();
   await order(context, { kind: "transfer", target }, end);
-  // A follower still names the former leader for a moment after the order was carried out.
+  // A follower still reports the former leader for a moment after the transfer.
   return await newLeader(
     context,
     (leader) => target === 0 ? leader.term > term : leader.id === target,
@@ -279,11 +279,11 @@ function order(
 }
 
 /**
- * Answers once this node knows the leader that was asked for.
+ * Responds once this node sees the expected leader.
  *
  * @param context The node.
- * @param isExpected Whether that is who was asked for.
- * @throws {Problem} When none such was seen in time.
+ * @param isExpected Whether a leader is the expected one.
+ * @throws {Problem} If the expected leader is not seen in time.
  */
 export async function newLeader(
   { raft }: Pick<OrderContext, "raft">,

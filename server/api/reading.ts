@@ -1,6 +1,6 @@
 import { type NodeContext, requireMember, requirePart } from "./context.ts";
 
-/** Reads as the caller asked: everything acknowledged before, or this node's own copy. */
+/** Runs a linearizable read, or a local read if `stale` is set. */
 export async function readAs<T>(
   context: NodeContext,
   stale: boolean,

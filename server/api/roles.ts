@@ -4,7 +4,7 @@ import { jsonAnswer, type Route } from "../http/mod.ts";
 import * as answers from "./answers.ts";
 import type { NodeContext } from "./context.ts";
 
-/** The open routes by which a balancer finds the right node: the status says all. */
+/** The unauthenticated role checks for load balancers. The HTTP status is the result. */
 export function roleRoutes(context: NodeContext): Route[] {
   const role = (
     path: string,
@@ -38,7 +38,7 @@ export function roleRoutes(context: NodeContext): Route[] {
   ];
 }
 
-/** Who hears no leader has no majority, or will find so soon: another may be the primary by then. */
+/** A node without a Raft leader may have lost the majority, and another node may become the primary. */
 function isPrimary({ id, ha, machine, raft }: NodeContext): boolean {
   const own = ha();
   if (own === null || raft.leadership().leaderId === 0) return false;

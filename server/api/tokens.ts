@@ -25,9 +25,9 @@ import { anyText, bodyOf, defineRoute } from "./define.ts";
 import { readAs } from "./reading.ts";
 
 const TOKEN_BYTES = 32;
-/** By which a token is known for one where it does not belong. */
+/** The prefix makes a leaked token recognizable. */
 const TOKEN_PREFIX = "pgraft_";
-/** A hundred years, so that every end is a date. */
+/** A hundred years, so that every expiry is a valid date. */
 const MAX_LIFE_MS = 36_500 * 86_400_000;
 
 const CREATE_BODY = v.strictObject({
@@ -38,7 +38,7 @@ const CREATE_BODY = v.strictObject({
   ),
 });
 
-/** The routes of tokens with names, which count on every node. */
+/** The routes for named tokens, which are valid on every node. */
 export function tokenRoutes(context: NodeContext): Route[] {
   return [
     defineRoute({

@@ -22,7 +22,7 @@ type UpkeepContext = Pick<
   "journal" | "logLevel" | "resetMetrics"
 >;
 
-/** The routes by which a node's process is looked after. */
+/** The routes that control a node's process: log level and metrics reset. */
 export function upkeepRoutes(context: UpkeepContext): Route[] {
   return [
     defineRoute({

@@ -14,7 +14,7 @@ import { recordToJson } from "./kv.ts";
 import { readAs } from "./reading.ts";
 import type { WatchEnd, WatchFormat, WatchHub } from "./watch_hub.ts";
 
-/** After how long a client comes back by itself. */
+/** The delay before a client reconnects. */
 const RETRY_MS = 1000;
 
 /** The route that watches keys. */
@@ -96,8 +96,8 @@ export type WatchStart =
  * Finds where a watch begins.
  *
  * @param context The node.
- * @param after The last revision that the watcher knows; null for all there is, which is read
- * linearizably, so that no change after the call is missed and none acknowledged before it told.
+ * @param after The last revision that the watcher has; null for the current one. That is read linearizably, so the
+ * watch misses no later change and reports none that was acknowledged before the call.
  */
 export async function startOf(
   context: NodeContext,
@@ -163,7 +163,7 @@ function changeToJson(
   return { ...change, previous: before ? recordToJson(before) : null };
 }
 
-/** Without an id: who comes back names the last revision it was told. */
+/** The event has no ID, so a reconnecting client sends the last revision that it received. */
 function endEvent(end: WatchEnd): ServerSentEventMessage {
   if (end.kind === "stopping") {
     const detail = "The node is stopping; watch another one";

@@ -5,10 +5,10 @@ import type { NodeContext } from "./context.ts";
 
 /** How many watchers a node serves at once; more are refused as busy. */
 export const MAX_WATCHERS = 2000;
-/** How often a watcher that asked for it is told how far it is. */
+/** The interval of progress notifications, for watchers that requested them. */
 const PROGRESS_INTERVAL_MS = 5000;
 
-/** What watching needs of its node. */
+/** The parts of the node that watches use. */
 export type WatchContext =
   & Pick<NodeContext, "stage" | "stopSignal">
   & {
@@ -21,56 +21,56 @@ export type WatchContext =
     };
   };
 
-/** Why a watch ended from this side. */
+/** Why the server ended a watch. */
 export type WatchEnd =
-  /** It fell behind: `oldest` is the first revision that is still remembered here. */
+  /** The watcher fell behind. `oldest` is the first revision that this node retains. */
   | { readonly kind: "compacted"; readonly oldest: number }
-  /** The node stops, or is no member any more. */
+  /** The node is stopping or was removed. */
   | { readonly kind: "stopping" };
 
-/** How what is watched is written. */
+/** Formats the messages of a watch stream. */
 export interface WatchFormat<T> {
-  /** The watch stands; all up to this revision is known to the watcher. */
+  /** The watch is established. The watcher has all revisions up to `through`. */
   started(through: number): T;
-  /** A revision; null where none of it is of interest. */
+  /** A revision; null if all its changes are filtered out. */
   revision(revision: KvRevision): T | null;
-  /** All up to this revision was told; null where the watcher does not want to know. */
+  /** All revisions up to `through` were sent; null if the watcher wants no progress notifications. */
   progress(through: number): T | null;
   ended(end: WatchEnd): T;
 }
 
-/** A watch. */
+/** The options of one watch. */
 export interface WatchOptions<T> extends KvRange {
   /** The last revision that the watcher knows. */
   readonly after: number;
   readonly format: WatchFormat<T>;
-  /** Aborted when the watcher has gone. */
+  /** Aborted when the watcher disconnects. */
   readonly signal: AbortSignal;
 }
 
-/** A watch, as it is shown. */
+/** The status of one watcher. */
 export interface WatcherView {
   readonly id: number;
-  /** How many revisions it was told of. */
+  /** The number of revisions sent. */
   readonly told: number;
-  /** The last revision that it has gone through. */
+  /** The last revision processed. */
   readonly through: number;
 }
 
-/** Serves watchers. None has a queue of its own: each is a place in the store's history. */
+/** Serves watchers. Each is only a cursor into the store's history, without a queue. */
 export interface WatchHub {
   /** Begins a watch. */
   watch<T>(options: WatchOptions<T>): ReadableStream<T>;
-  /** How many there are. */
+  /** The number of watchers. */
   size(): number;
-  /** All of them, in the order in which they came. */
+  /** All watchers, oldest first. */
   list(): readonly WatcherView[];
 }
 
 interface Watcher {
-  /** Looks for changes, or ends if it is too late for them. */
+  /** Checks for changes, and ends the watch if they were compacted. */
   look(): void;
-  /** Tells how far it is. */
+  /** Triggers a progress notification. */
   tick(): void;
   readonly at: WatcherView;
 }
@@ -78,14 +78,13 @@ interface Watcher {
 interface Hub {
   readonly context: WatchContext;
   readonly watchers: Set<Watcher>;
-  /** The number of the next one. */
   nextId: number;
-  /** Ends the listening; null while nobody watches. */
+  /** Stops listening for changes; null while there are no watchers. */
   forget: (() => void) | null;
 }
 
 /**
- * Makes what serves watchers; it listens while there are any.
+ * Creates the hub. It listens for changes only while it has watchers.
  *
  * @param context The node.
  */
@@ -142,7 +141,7 @@ function listen({ context, watchers }: Hub): () => void {
   };
 }
 
-/** A stream that is pulled by its reader: what nobody reads is not looked up. */
+/** Creates a pull stream: changes are looked up only when the client reads. */
 function createWatch<T>(hub: Hub, options: WatchOptions<T>): ReadableStream<T> {
   const { format, signal } = options;
   const at = { id: hub.nextId++, told: 0, through: options.after };
@@ -152,7 +151,7 @@ function createWatch<T>(hub: Hub, options: WatchOptions<T>): ReadableStream<T> {
   let controller: ReadableStreamDefaultController<T> | null = null;
   const watcher: Watcher = {
     look(): void {
-      // Who does not read is told at once that it is too late; it would learn it only later.
+      // End the watch now. A client that is not reading would otherwise notice only on its next read.
       const end = endOf(hub, at.through);
       if (end) finish(end);
       bell.ring();
@@ -214,7 +213,7 @@ function createWatch<T>(hub: Hub, options: WatchOptions<T>): ReadableStream<T> {
   });
 }
 
-/** Why a watcher that is so far must end; null when it may go on. */
+/** Why a watch at revision `through` must end; null if it can continue. */
 function endOf({ context }: Hub, through: number): WatchEnd | null {
   const { stopSignal, stage, machine } = context;
   if (stopSignal.aborted || stage() === "removed") return { kind: "stopping" };
@@ -228,7 +227,7 @@ interface Told<T> {
   readonly end: WatchEnd | null;
 }
 
-/** The next chunks; goes over what is of no interest until there are some, or all is told. */
+/** Returns the next chunks. Skips filtered revisions until there is a chunk or the history ends. */
 function tellNext<T>(
   { context: { machine: { kv } } }: Hub,
   { key, rangeEnd, format }: WatchOptions<T>,

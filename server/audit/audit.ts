@@ -2,42 +2,42 @@ import { logger } from "../logging/mod.ts";
 import { summaryOf } from "./summary.ts";
 
 /**
- * Which changing calls are written down: none, those that change the cluster, its nodes or its
- * configuration, or those of keys and entries as well, which may come by thousands a second.
+ * Which mutating calls are logged: none; changes to the cluster, its nodes or its configuration; or also writes of
+ * keys and entries, which may arrive by the thousand per second.
  */
 export type AuditMode = "off" | "control" | "all";
 
-/** What a call changes. */
+/** Whether a call changes the cluster or its data. */
 export type AuditKind = "control" | "data";
 
-/** Who made a call, by what let it in. */
+/** A caller, identified by how it authenticated. */
 export type Caller =
-  /** The token of this name. */
+  /** A named token. */
   | `token ${string}`
-  /** Whom the node's own socket let in. */
+  /** A client of the node's Unix socket. */
   | "local operator"
-  /** A program on this machine, where those are trusted. */
+  /** A loopback client, with `trust_loopback` on. */
   | "loopback"
   /** A function of the extension, which has checked its caller's rights in PostgreSQL. */
   | "sql function"
   /** The role `pgraft_admin` of the bridge's own listener. */
   | "sql admin"
-  /** The role `pgraft_monitor` of it. */
+  /** The role `pgraft_monitor` of the same listener. */
   | "sql monitor"
-  /** It was turned away. */
+  /** Access was denied. */
   | "nobody";
 
-/** A changing call that has been answered. */
+/** A completed mutating call. */
 export interface AuditedCall {
   readonly kind: AuditKind;
   readonly caller: Caller;
-  /** The address that it came from, or the path of a socket. */
+  /** The client's address, or a socket path. */
   readonly from: string;
-  /** What was asked: method and path, or the name of a function. */
+  /** The method and path, or the name of an SQL function. */
   readonly call: string;
-  /** What came with it. */
+  /** The body or the arguments. */
   readonly request: unknown;
-  /** What it came to: `done`, or the code of the problem. */
+  /** `done`, or the error code. */
   readonly outcome: string;
   readonly tookMs: number;
   /**
@@ -48,14 +48,14 @@ export interface AuditedCall {
   readonly requestId?: string | null;
 }
 
-/** Writes changing calls down. */
+/** Logs mutating calls. */
 export interface Audit {
-  /** Whether calls of a kind are written down when they are let in; those turned away always are. */
+  /** Whether authorized calls of a kind are logged. Denied calls are logged unless the mode is "off". */
   wants(kind: AuditKind): boolean;
   tell(call: AuditedCall): void;
 }
 
-/** What those are told who were not let in. */
+/** The outcomes that mean access was denied. */
 const TURNED_AWAY: ReadonlySet<string> = new Set([
   "unauthorized",
   "forbidden",
@@ -92,9 +92,9 @@ function createLimit(nowMs: () => number): () => number | null {
 }
 
 /**
- * Makes what writes changing calls into the node's log, each on a line of the category `audit`.
+ * Creates the audit log, which writes one line per call to the node's log in the category `audit`.
  *
- * @param mode Which.
+ * @param mode Which calls are logged.
  * @param nowMs The time.
  */
 export function createAudit(

@@ -1,5 +1,5 @@
 /**
- * The audit log: who changed what, from where, and what came of it; no secret.
+ * The audit log: the caller, source and outcome of each change, without secrets.
  *
  * @module
  */

@@ -1,4 +1,4 @@
-/** Fields whose text is no secret and says what a call is about. */
+/** Fields whose values describe a call and are not secret. */
 const SHOWN: ReadonlySet<string> = new Set([
   "mode",
   "name",
@@ -19,15 +19,15 @@ const SHOWN: ReadonlySet<string> = new Set([
 
 /** The longest text of a field. */
 const MAX_TEXT = 100;
-/** How many fields are named. */
+/** The maximum number of fields listed. */
 const MAX_FIELDS = 32;
 
 /**
- * Says what came with a call, without what may be a secret: numbers and flags as they are, text of a few
- * fields, of all else the names only.
+ * Summarizes a request without possible secrets. Numbers, booleans and a few safe text fields show their values;
+ * other fields show only their names.
  *
  * @param request The body's text, or its fields.
- * @returns A text, or null where there is nothing to say.
+ * @returns The summary, or null if there are no fields.
  *
  * @example Usage
  * ```ts

@@ -11,36 +11,36 @@ import { SqlProblem } from "./failure.ts";
 import { OPERATIONS } from "./operations/all.ts";
 import type { Argument, Statement } from "./statement.ts";
 
-/** What a client is shown: columns, and rows as text. */
+/** A result set: column names, and rows as text. */
 export interface Answer {
   readonly columns: readonly string[];
   readonly rows: readonly (readonly (string | null)[])[];
 }
 
-/** Who asks: the extension, which has checked its caller's rights, or somebody by a role. */
+/** The authenticated client: a role, or the extension, which has checked its caller's privileges itself. */
 export type Asker = "extension" | "monitor" | "admin";
 
-/** Who asks, and until when what is asked may begin. */
+/** The principal and the deadline of a statement. */
 export interface Caller {
   readonly asker: Asker;
   readonly end: CallEnd;
 }
 
-/** An operation that is known, and whether it changes something. */
+/** An operation's name, and whether it changes state. */
 interface Known {
   readonly operation: string;
   readonly changes: boolean;
 }
 
 const CHANGING: ReadonlySet<string> = new Set([
-  // Called by a function with a body of its own.
+  // Called from a function that has its own SQL body.
   "pgraft_execute",
   ...SQL_FUNCTIONS.flatMap(({ does }) =>
     does.kind === "call" && does.changes ? [does.operation] : []
   ),
 ]);
 
-/** Whether a statement would change something, so that its failure may leave that open. */
+/** Whether a statement changes state, so that its outcome may be unknown after a failure. */
 export function changesSomething(statement: Statement): boolean {
   if (statement.kind === "call") return CHANGING.has(statement.operation);
   if (statement.kind !== "select") return false;
@@ -50,12 +50,12 @@ export function changesSomething(statement: Statement): boolean {
 }
 
 /**
- * Carries a statement out.
+ * Executes a statement.
  *
  * @param context The node.
- * @param statement What is asked.
- * @param caller By whom.
- * @returns What it came to.
+ * @param statement The parsed statement.
+ * @param caller The principal and the deadline.
+ * @returns The result set.
  * @throws {Error} When it failed; see `failureOf`.
  */
 export async function answer(
@@ -100,7 +100,7 @@ async function run(
   }
 }
 
-/** Only ASCII, which every encoding of a database holds. */
+/** Escapes JSON to ASCII, which every database encoding can represent. */
 function asciiJson(value: unknown): string {
   return JSON.stringify(value).replaceAll(
     /[\u0080-\uffff]/g,

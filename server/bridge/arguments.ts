@@ -1,7 +1,7 @@
 import { SqlProblem } from "./failure.ts";
 import type { Argument } from "./statement.ts";
 
-/** A text that must be there. */
+/** Returns a required text argument. */
 export function textAt(
   args: readonly Argument[],
   at: number,
@@ -12,7 +12,7 @@ export function textAt(
   throw missing(name, value);
 }
 
-/** A whole number that must be there. */
+/** Returns a required numeric argument within a range. */
 export function numberAt(
   args: readonly Argument[],
   at: number,
@@ -28,7 +28,7 @@ export function numberAt(
   );
 }
 
-/** Yes or no, which must be there. */
+/** Returns a required boolean argument. */
 export function booleanAt(
   args: readonly Argument[],
   at: number,

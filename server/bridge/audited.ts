@@ -3,7 +3,7 @@ import type { AuditKind, Caller } from "../audit/mod.ts";
 import { type Asker, changesSomething } from "./answering.ts";
 import type { Argument, Statement } from "./statement.ts";
 
-/** What the audit log says of a call. */
+/** The audit record of a call. */
 export interface AuditedStatement {
   readonly kind: AuditKind;
   readonly caller: Caller;
@@ -23,21 +23,21 @@ const DATA: ReadonlySet<string> = new Set([
   "pgraft_kv_delete",
 ]);
 
-/** Only who may change may call these, but they change nothing. */
+/** These functions need admin privileges but change nothing. */
 const READING: ReadonlySet<string> = new Set([
   "pgraft_get_queue_status",
   "pgraft_get_logs",
   "pgraft_execute_result",
 ]);
 
-/** The arguments of what a function with a body of its own calls. */
+/** The arguments that the SQL body of pgraft_execute passes to the agent. */
 const EXECUTE_ARGUMENTS = ["sql", "kind", "database", "role"] as const;
 
 /**
- * Says what the audit log has of a statement; null for one that changes nothing.
+ * Builds the audit record of a statement; null if the statement changes nothing.
  *
- * @param statement What was asked.
- * @param asker By whom.
+ * @param statement The parsed statement.
+ * @param asker The authenticated client.
  */
 export function auditedOf(
   statement: Statement,

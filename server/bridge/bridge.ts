@@ -9,10 +9,10 @@ import { type BridgeListener, takeIn } from "./listener.ts";
 
 const LOG = logger("bridge");
 
-/** Where a bridge listens. */
+/** Options of {@linkcode startBridge}. */
 export interface BridgeOptions {
   readonly context: BridgeContext;
-  /** Writes changing calls down. */
+  /** The audit log for calls that change state. */
   readonly audit: Audit;
   readonly traces: () => boolean;
   /** The socket; null without a PostgreSQL. */
@@ -32,10 +32,10 @@ export interface BridgeSocket {
 }
 
 /**
- * Serves a node's bridge.
+ * Starts the bridge: the listeners that serve pgraft's SQL functions over PostgreSQL's protocol.
  *
- * @param options Where, and what it answers.
- * @returns What ends it.
+ * @param options The addresses and the node.
+ * @returns A handle that stops the listeners.
  */
 export async function startBridge(
   { context, audit, traces, socket, tcp }: BridgeOptions,
@@ -70,7 +70,7 @@ async function listenAt(
   socket: BridgeSocket,
 ): Promise<Deno.Listener<Deno.UnixConn>> {
   const path = pathOf(socket);
-  // What a former agent has left; its directory is ours alone.
+  // Remove a stale socket of a previous agent. The directory is private.
   await Deno.remove(path).catch(() => {});
   const listener = Deno.listen({ transport: "unix", path });
   await Deno.chmod(path, 0o600);

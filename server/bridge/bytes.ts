@@ -4,7 +4,7 @@ import {
 } from "../../raft/machines/mod.ts";
 import { SqlProblem } from "./failure.ts";
 
-/** Bytes as text; null where PostgreSQL could not hold them as text. */
+/** Decodes UTF-8; null if the bytes are not valid PostgreSQL text. */
 export function textOf(bytes: Uint8Array): string | null {
   try {
     const text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true })
@@ -15,17 +15,17 @@ export function textOf(bytes: Uint8Array): string | null {
   }
 }
 
-/** The same of a byte string; what is no text is shown as PostgreSQL shows bytes. */
+/** Formats a byte string as text, or in bytea hex format if it is not valid text. */
 export function shownText(bytes: string): string {
   const plain = byteStringToBytes(bytes);
   return textOf(plain) ?? `\\x${plain.toHex()}`;
 }
 
 /**
- * The same where it must be text.
+ * Decodes bytes that must be valid text.
  *
- * @param what Whose bytes they are.
- * @throws {SqlProblem} When they are none.
+ * @param what The name of the value in the error.
+ * @throws {SqlProblem} If the bytes are not valid text.
  */
 export function requireText(bytes: Uint8Array, what: string): string {
   const text = textOf(bytes);
@@ -37,12 +37,12 @@ export function requireText(bytes: Uint8Array, what: string): string {
   );
 }
 
-/** The same of a byte string. */
+/** Like {@linkcode requireText}, for a byte string. */
 export function requireTextOf(bytes: string, what: string): string {
   return requireText(byteStringToBytes(bytes), what);
 }
 
-/** Text as the bytes of the store. */
+/** Encodes text as a UTF-8 byte string for the key-value store. */
 export function bytesOfText(text: string): string {
   return bytesToByteString(new TextEncoder().encode(text));
 }

@@ -3,7 +3,7 @@ import type { CallEnd } from "../http/mod.ts";
 import type { Activity, Traffic } from "../metrics/mod.ts";
 import type { Argument } from "./statement.ts";
 
-/** By what a node that wants to be a member is known. */
+/** The identity of a node that is to be added as a member. */
 export interface NodeIdentity {
   /** The identity of its data directory. */
   readonly incarnation: number;
@@ -25,26 +25,26 @@ export interface SettingView {
   /** The value in force. */
   readonly setting: string;
   readonly unit: string | null;
-  /** Whose it is: `node`, or `cluster` for what all nodes have alike. */
+  /** `node`, or `cluster` for a setting that all nodes share. */
   readonly scope: "node" | "cluster";
-  /** When a change counts: `live`, `restart` for one in pgraft's own file, `none` for what is as it is. */
+  /** When a change takes effect: `live`; `restart`, for a change in pgraft's own file; `none` if the value is fixed. */
   readonly change: "live" | "restart" | "none";
-  /** What the server's files say; null where they don't. */
+  /** The value in PostgreSQL's configuration files; null if unset. */
   readonly fileSetting: string | null;
-  /** `applied`, `refused`, or `inert` for a name of old without a meaning here. */
+  /** `applied`, `refused`, or `inert` for a legacy name that is ignored. */
   readonly state: "applied" | "refused" | "inert";
   /** Why it is refused or inert; null where it isn't. */
   readonly reason: string | null;
   readonly description: string;
 }
 
-/** A call that changes something and is under way. */
+/** A state-changing call in progress. */
 export interface PendingChange {
   readonly operation: string;
   readonly arguments: readonly Argument[];
 }
 
-/** How the cluster is, by what this node sees. */
+/** The cluster's health as this node sees it. */
 export interface Health {
   readonly status: "ok" | "warning" | "error" | "critical";
   readonly healthyNodes: number;
@@ -53,20 +53,20 @@ export interface Health {
   readonly errors: readonly string[];
 }
 
-/** Looks at the cluster's health again and again. */
+/** Checks the cluster's health periodically. */
 export interface HealthWatch {
-  /** Looks now. */
+  /** Runs a check now. */
   look(): Health;
-  /** Milliseconds since 1970 of the last look and of the last good one; null before. */
+  /** The Unix time in milliseconds of the last check and of the last healthy one; null if there was none. */
   lastCheckMs(): number | null;
   lastHealthyMs(): number | null;
-  /** Looks that were not good. */
+  /** The number of checks whose status was not ok. */
   failedChecks(): number;
 }
 
-/** This node's traffic with another, since its start. */
+/** The traffic with one peer since this node started. */
 export interface Link {
-  /** Whether a stream to it stands, and one from it. */
+  /** Whether the outgoing and the incoming stream are established. */
   readonly sending: boolean;
   readonly receiving: boolean;
   /** The last measured round trip; null before. */
@@ -76,7 +76,7 @@ export interface Link {
   readonly droppedMessages: number;
 }
 
-/** What the bridge knows of its node. */
+/** The node as the bridge's operations access it. */
 export interface BridgeContext {
   readonly node: NodeContext;
   readonly activity: Activity;
@@ -92,23 +92,23 @@ export interface BridgeContext {
   traffic(): Traffic;
   /** The traffic with another node; null where there is none. */
   link(id: number): Link | null;
-  /** Who watches keys on this node. */
+  /** The key watchers on this node. */
   watchers(): readonly WatcherView[];
-  /** Asks the node at an address who it is. */
+  /** Queries the identity of the node at an address. */
   identityAt(id: number, address: string): Promise<NodeIdentity>;
-  /** Has the node stop in order, soon. */
+  /** Schedules a graceful stop of the node. */
   stopNode(): void;
   recentLogs(): readonly LogLine[];
-  /** Has debug events logged, or those of the configured level. */
+  /** Switches between debug logging and the configured level. */
   setDebug(enabled: boolean): void;
   metricsText(): Promise<string>;
   readonly hasAdminToken: boolean;
   settings(): readonly SettingView[];
-  /** Whether a write on another node than the leader is handed on to it. */
+  /** Whether a follower forwards writes to the leader. */
   forwardsWrites(): boolean;
 }
 
-/** What a call returns: a value, or rows. Nothing of it begins after its end. */
+/** Implements an SQL function or view, and returns a value or rows. It starts no change after the deadline. */
 export type Operation = (
   context: BridgeContext,
   args: readonly Argument[],

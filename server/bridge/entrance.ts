@@ -15,24 +15,24 @@ import {
 } from "./messages.ts";
 import { beginScram, decoyKeys, type ScramKeys } from "./scram.ts";
 
-/** How a client shows who it is. */
+/** How clients authenticate. */
 export type Guard =
-  /** It came over a socket that only the database's OS user can open. */
+  /** Trust: only PostgreSQL's OS user can open the socket. */
   | { readonly kind: "trusted" }
-  /** By a password. */
+  /** A password, checked with SCRAM. */
   | { readonly kind: "scram"; readonly users: ReadonlyMap<string, BridgeUser> };
 
-/** Who may come over TCP. */
+/** A user that may connect over TCP. */
 export interface BridgeUser {
   readonly keys: ScramKeys;
   readonly asker: Exclude<Asker, "extension">;
 }
 
-/** How long a client has for each message until it is in. */
+/** The timeout for each message during authentication. */
 const ENTRANCE_TIMEOUT_MS = 5000;
-/** PostgreSQL's own bound on a first message. */
+/** PostgreSQL's limit for a startup message. */
 const MAX_FIRST_BYTES = 10_000;
-/** The extension's may hold a call. */
+/** The extension's startup message may contain a call. */
 const MAX_FIRST_WITH_CALL_BYTES = 65_536;
 const MAX_PASSWORD_BYTES = 4096;
 /** A client asks for TLS and for GSSAPI, once each. */
@@ -41,20 +41,20 @@ const MAX_REFUSALS = 2;
 const SASL = { begin: 10, go_on: 11, end: 12 } as const;
 const MECHANISM = "SCRAM-SHA-256";
 
-/** Who has come to the door. */
+/** A client that passed authentication. */
 export interface Entered {
   readonly asker: Asker;
-  /** The call that the extension brings along, as it would stand in a statement; null for none. */
+  /** The call in the extension's startup message, in statement syntax; null if there is none. */
   readonly call: string | null;
 }
 
 /**
- * Looks who a client is; it is then to be welcomed.
+ * Reads the startup message and authenticates the client. Call {@linkcode welcome} next.
  *
  * @param line The client.
- * @param guard How it shows who it is.
- * @returns Who asks; null when nobody came in.
- * @throws {LineError} When the client does not keep to the protocol.
+ * @param guard The authentication method.
+ * @returns The client; null if it failed to authenticate or disconnected.
+ * @throws {LineError} If the client violates the protocol.
  */
 export async function letIn(
   line: Line,
@@ -85,11 +85,11 @@ export async function letIn(
 }
 
 /**
- * Opens the door to a client that may come in.
+ * Sends AuthenticationOk, the server parameters and ReadyForQuery.
  *
  * @param line The client.
- * @param version What the bridge calls its version.
- * @param answer What the call that it brought along has come to; null for none.
+ * @param version The pgraft version for `server_version`.
+ * @param answer The result of the call in the startup message; null if there was none.
  */
 export async function welcome(
   line: Line,
@@ -116,7 +116,7 @@ async function write(line: Line, bytes: Uint8Array): Promise<void> {
   await line.write(bytes, ENTRANCE_TIMEOUT_MS);
 }
 
-/** What a first message says. */
+/** The fields of a startup message. */
 interface First {
   readonly user: string;
   readonly options: string | null;

@@ -1,7 +1,7 @@
 import { Problem, type ProblemCode, problemOf } from "../http/mod.ts";
 import type { ErrorFields } from "./messages.ts";
 
-/** Codes of PostgreSQL's where there is one that says it; `RF…` are pgraft's own. */
+/** The SQLSTATE of each problem code: PostgreSQL's where one fits, else pgraft's own class `RF`. */
 const SQL_STATES: Readonly<Record<ProblemCode, string>> = {
   bad_request: "22023",
   unauthorized: "28000",
@@ -31,12 +31,12 @@ const HINTS: Partial<Readonly<Record<ProblemCode, string>>> = {
   too_large: "Nothing happened.",
 };
 
-/** A problem with a code of PostgreSQL's own. */
+/** A problem with an explicit SQLSTATE. */
 export class SqlProblem extends Problem {
-  /** The code. */
+  /** The SQLSTATE. */
   readonly sqlState: string;
 
-  /** Makes one. */
+  /** Creates the problem. */
   constructor(sqlState: string, message: string, hint?: string) {
     super(
       "bad_request",
@@ -48,10 +48,10 @@ export class SqlProblem extends Problem {
 }
 
 /**
- * Says an error as PostgreSQL says its own.
+ * Converts an error to the fields of an ErrorResponse.
  *
  * @param error What was thrown.
- * @param changes Whether what failed would have changed something.
+ * @param changes Whether the failed statement changes state.
  */
 export function failureOf(error: unknown, changes: boolean): ErrorFields {
   const problem = problemOf(error, changes);

@@ -8,12 +8,12 @@ import {
 } from "../ha/mod.ts";
 import type { Health, HealthWatch } from "./context.ts";
 
-/** What a member with PostgreSQL does when all is well. */
+/** The states of a healthy PostgreSQL. */
 const GOOD_STATES: ReadonlySet<unknown> = new Set(["running", "streaming"]);
 
 /**
- * Judges the cluster by what this node knows: critical where nothing can be written, an error where a
- * member is missing, a warning where something wants a look.
+ * Rates the cluster from this node's view: critical if writes are impossible, error if a member is down, warning if
+ * something needs attention.
  */
 export function healthOf(node: NodeContext): Health {
   const stage = node.stage();
@@ -81,22 +81,22 @@ function unwell(
   return { status, healthyNodes: 0, totalNodes, warnings: [], errors: [why] };
 }
 
-/** A watch that looks by itself too. */
+/** A health monitor with a running timer. */
 export interface RunningHealthWatch extends HealthWatch {
   stop(): void;
 }
 
-/** What a watch needs. */
+/** Options of {@linkcode watchHealth}. */
 export interface HealthWatchOptions {
   readonly node: NodeContext;
   readonly clock: Clock;
-  /** How long from look to look; asked before each. */
+  /** The interval between checks. It is read again before each wait. */
   readonly periodMs: () => number;
-  /** Is told of every look, and whether the status is another than before. */
+  /** Called after every check, with whether the status changed. */
   readonly onLook: (health: Health, isNews: boolean) => void;
 }
 
-/** Starts to look at the cluster's health; it asks nobody, so that a look costs next to nothing. */
+/** Starts periodic health checks. They read only local state, so they are cheap. */
 export function watchHealth(options: HealthWatchOptions): RunningHealthWatch {
   const { node, clock, periodMs, onLook } = options;
   let checkedMs: number | null = null;

@@ -2,16 +2,16 @@ import type { ProposeOptions } from "../../raft/mod.ts";
 import { type CallEnd, Problem, withinCall } from "../http/mod.ts";
 import type { BridgeContext } from "./context.ts";
 
-/** How a write is proposed: only on the leader, unless the setting says that it is handed on; and while it is wanted. */
+/** Returns the options for proposing a write within the deadline. Throws on a follower, unless writes are forwarded. */
 export function writing(context: BridgeContext, end: CallEnd): ProposeOptions {
   requireLeader(context);
   return { ...withinCall(end), forward: context.forwardsWrites() };
 }
 
 /**
- * Refuses what only the leader does, where the setting does not say that it is handed on.
+ * Requires this node to be the leader, unless pgraft.forward_writes is on.
  *
- * @throws {Problem} When this node does not lead; it names who does.
+ * @throws {Problem} If this node is not the leader. The problem names the leader.
  */
 export function requireLeader(context: BridgeContext): void {
   const { node } = context;

@@ -1,16 +1,16 @@
 /** A message of a client. */
 export interface ClientMessage {
-  /** Its letter; empty for the first one, which has none. */
+  /** The type byte; empty for the startup message, which has none. */
   readonly type: string;
   readonly body: Uint8Array;
 }
 
-/** A client that does not keep to the protocol, or was too slow. */
+/** The client violated the protocol or timed out. */
 export class LineError extends Error {
   override readonly name = "LineError";
 }
 
-/** A connection with a client, message by message; every wait has a deadline. */
+/** A client connection that is read message by message. Every wait has a timeout. */
 export interface Line {
   /** The next message; null when the client has hung up. */
   next(options: {
@@ -22,16 +22,16 @@ export interface Line {
   close(): void;
 }
 
-/** What is read at a time where a message is not longer. */
+/** The size of the read buffer, unless a message needs more. */
 const CHUNK_BYTES = 4096;
 
-/** What has come in and is not read yet: the first `length` bytes. */
+/** The read buffer. Its first `length` bytes are received but not yet consumed. */
 interface Held {
   bytes: Uint8Array;
   length: number;
 }
 
-/** Reads on until that many bytes are held; says whether they are. A long message is not copied again. */
+/** Reads until `count` bytes are buffered; false at end of stream. The buffer grows only once for a long message. */
 async function fill(
   conn: Deno.Conn,
   held: Held,
@@ -82,7 +82,7 @@ async function readMessage(
   return { type, body: message.subarray(head + 4) };
 }
 
-/** Makes a line of a connection. */
+/** Wraps a socket as a client connection. */
 export function createLine(conn: Deno.Conn): Line {
   const held: Held = {
     bytes: new Uint8Array(CHUNK_BYTES),

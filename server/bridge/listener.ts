@@ -7,23 +7,23 @@ import { serveSession, type SessionOptions } from "./session.ts";
 
 /** How many clients are served at once, on the socket and over TCP together. */
 export const MAX_CONNECTIONS = 512;
-/** How long a stop waits for answers that are under way. */
+/** How long a stop waits for responses in flight. */
 const DRAIN_TIMEOUT_MS = 500;
 const REFUSE_TIMEOUT_MS = 100;
 
 const LOG = logger("bridge");
 
-/** Takes in clients. */
+/** A running SQL listener. */
 export interface BridgeListener {
-  /** Takes nobody in any more, and ends those who are in after a moment. */
+  /** Stops accepting, and closes open connections after a short wait. */
   stop(): Promise<void>;
 }
 
 /**
- * Takes in the clients of a listener.
+ * Accepts and serves the clients of a listener.
  *
- * @param listener Where they come; it is closed by `stop`.
- * @param options What a session needs.
+ * @param listener The listening socket, which `stop` closes.
+ * @param options The session options.
  */
 export function takeIn(
   listener: Deno.Listener<Deno.Conn>,
@@ -38,7 +38,7 @@ export function takeIn(
     try {
       await serveSession(line, { ...options, from });
     } catch (error) {
-      // A client that goes in the middle is everyday.
+      // Disconnects are normal. Log only protocol errors and timeouts.
       if (error instanceof LineError) {
         LOG.info("The SQL listener disconnected a client", {
           reason: messageOf(error),
@@ -85,7 +85,7 @@ export function takeIn(
   };
 }
 
-/** Where a client is; a unix socket has one place for all of them. */
+/** The client's address. All clients of a Unix socket share one label. */
 function addressOf({ remoteAddr }: Deno.Conn): string {
   return "hostname" in remoteAddr ? remoteAddr.hostname : "unix socket";
 }

@@ -1,6 +1,6 @@
-/** What PostgreSQL's protocol calls version 3.0. */
+/** Version 3.0 of PostgreSQL's protocol. */
 export const PROTOCOL = 196_608;
-/** A first message that asks for TLS, for GSSAPI, or for the end of another session's query. */
+/** The codes of first messages that request TLS, GSSAPI or a query cancellation. */
 export const SSL_REQUEST = 80_877_103;
 export const GSS_REQUEST = 80_877_104;
 export const CANCEL_REQUEST = 80_877_102;
@@ -8,7 +8,7 @@ export const CANCEL_REQUEST = 80_877_102;
 const ENCODER = new TextEncoder();
 const TEXT_OID = 25;
 
-/** What an error tells a client, in PostgreSQL's own terms. */
+/** The fields of an ErrorResponse. */
 export interface ErrorFields {
   readonly severity: "ERROR" | "FATAL";
   readonly sqlState: string;
@@ -46,32 +46,32 @@ function int16(value: number): Uint8Array {
   return bytes;
 }
 
-/** An authentication message; 0 without data lets the client in. */
+/** Encodes an authentication message. Code 0 without data is AuthenticationOk. */
 export function authentication(code: number, data?: Uint8Array): Uint8Array {
   return framed("R", data ? [int32(code), data] : [int32(code)]);
 }
 
-/** The newest version that is spoken is 3.0, and no option is known. */
+/** Encodes NegotiateProtocolVersion for version 3.0, with an empty option list. */
 export function negotiateVersion(): Uint8Array {
   return framed("v", [int32(0), int32(0)]);
 }
 
-/** A setting of the session as the client is to know it. */
+/** Encodes ParameterStatus. */
 export function parameterStatus(name: string, value: string): Uint8Array {
   return framed("S", [text(name), text(value)]);
 }
 
-/** A notification, as of NOTIFY; `payload` is ASCII. */
+/** Encodes NotificationResponse. `payload` must be ASCII. */
 export function notification(channel: string, payload: string): Uint8Array {
   return framed("A", [int32(0), text(channel), text(payload)]);
 }
 
-/** The client may go on; no transaction is open, as there are none. */
+/** Encodes ReadyForQuery. The status is always idle: the bridge has no transactions. */
 export function readyForQuery(): Uint8Array {
   return framed("Z", [ENCODER.encode("I")]);
 }
 
-/** What the columns of the rows to come are called; all are text. */
+/** Encodes RowDescription. All columns have the type text. */
 export function rowDescription(names: readonly string[]): Uint8Array {
   const columns = names.flatMap((name) => [
     text(name),
@@ -85,7 +85,7 @@ export function rowDescription(names: readonly string[]): Uint8Array {
   return framed("T", [int16(names.length), ...columns]);
 }
 
-/** One row. */
+/** Encodes DataRow. */
 export function dataRow(values: readonly (string | null)[]): Uint8Array {
   const cells = values.flatMap((value) => {
     if (value === null) return [int32(-1)];
@@ -95,17 +95,17 @@ export function dataRow(values: readonly (string | null)[]): Uint8Array {
   return framed("D", [int16(values.length), ...cells]);
 }
 
-/** A statement has ended well. */
+/** Encodes CommandComplete. */
 export function commandComplete(tag: string): Uint8Array {
   return framed("C", [text(tag)]);
 }
 
-/** A statement that says nothing. */
+/** Encodes EmptyQueryResponse. */
 export function emptyQuery(): Uint8Array {
   return framed("I", []);
 }
 
-/** A statement, or with `FATAL` the session, has failed. */
+/** Encodes ErrorResponse. The severity `FATAL` ends the session. */
 export function errorResponse(fields: ErrorFields): Uint8Array {
   const given: [string, string | undefined][] = [
     ["S", fields.severity],

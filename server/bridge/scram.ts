@@ -7,12 +7,12 @@ import {
   timingSafeEqual,
 } from "node:crypto";
 
-/** As many as PostgreSQL takes for its own passwords. */
+/** The same as PostgreSQL's default. */
 const ITERATIONS = 4096;
 const SALT_BYTES = 16;
 const NONCE_BYTES = 18;
 
-/** What a server keeps of a password (RFC 5802 §3). */
+/** The SCRAM verifier of a password (RFC 5802 §3). */
 export interface ScramKeys {
   readonly salt: Uint8Array;
   readonly storedKey: Uint8Array;
@@ -23,7 +23,7 @@ function hmac(key: Uint8Array, text: string): Uint8Array {
   return createHmac("sha256", key).update(text).digest();
 }
 
-/** Derives what is kept of a password. */
+/** Derives the SCRAM verifier of a password. */
 export function scramKeys(password: string): ScramKeys {
   const salt = new Uint8Array(randomBytes(SALT_BYTES));
   const salted = pbkdf2Sync(
@@ -41,8 +41,8 @@ export function scramKeys(password: string): ScramKeys {
 const DECOY_SECRET = randomBytes(32);
 
 /**
- * Makes the keys of a user that does not exist: the same salt each time, as a real one's, no password that fits, and
- * none of the rounds that a password takes, since anybody may ask for any name.
+ * Makes mock keys for an unknown user. The salt is stable, like a real user's, and no password matches. PBKDF2 is
+ * skipped, because any client can send any name.
  */
 export function decoyKeys(user: string): ScramKeys {
   return {
@@ -52,20 +52,20 @@ export function decoyKeys(user: string): ScramKeys {
   };
 }
 
-/** One exchange, which has two turns. */
+/** A SCRAM exchange of two round trips. */
 export interface ScramExchange {
-  /** What the server says first; null when the client's first message is none. */
+  /** The server-first-message. */
   readonly serverFirst: string;
-  /** Takes the client's last message: what the server says last, or null when the proof is wrong. */
+  /** Verifies the client-final-message. Returns the server-final-message; null if the proof is wrong. */
   finish(clientFinal: string): string | null;
 }
 
 /**
  * Begins an exchange of SCRAM-SHA-256 without channel binding (RFC 7677).
  *
- * @param keys Of whom the client says it is; {@linkcode decoyKeys} when there is no such user, so that both look alike.
- * @param clientFirst What the client said.
- * @returns The exchange; null when that is not its first message.
+ * @param keys The user's keys, or {@linkcode decoyKeys} for an unknown user, so that both cases look alike.
+ * @param clientFirst The client-first-message.
+ * @returns The exchange; null if that message is malformed.
  */
 export function beginScram(
   keys: ScramKeys,

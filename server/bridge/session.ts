@@ -30,28 +30,31 @@ import { parseStatement, type Statement } from "./statement.ts";
 const IDLE_TIMEOUT_MS = 600_000;
 /** How long a client may take to read an answer. */
 const WRITE_TIMEOUT_MS = 10_000;
-/** What a value grows to at most as a call: JSON escapes, then hexadecimal. */
+/** The maximum expansion of a value in a call: JSON escapes, then hexadecimal. */
 const CALL_RATIO = 12;
 const CALL_OVERHEAD_BYTES = 65_536;
-/** How long a client is kept at the door while its call is carried out: who waits there is woken at once. */
+/**
+ * How long the startup response is delayed for the result of the startup call. A client that waits there wakes at
+ * once.
+ */
 const DOOR_WAIT_MS = 50;
-/** The longest answer that is handed over at the door: PostgreSQL's own bound on a notification. */
+/** The longest result that is sent with the startup response: PostgreSQL's limit for a notification. */
 const MAX_DOOR_ANSWER_CHARS = 8000;
 
 const LOG = logger("bridge");
 
-/** What a session needs. */
+/** Options of {@linkcode serveSession}. */
 export interface SessionOptions {
   readonly context: BridgeContext;
   readonly guard: Guard;
   readonly audit: Audit;
-  /** Where the client is. */
+  /** The client's address. */
   readonly from: string;
   /** Whether each call is logged. */
   readonly traces: () => boolean;
 }
 
-/** Serves one client until it goes, or does not keep to the protocol. */
+/** Serves one client until it disconnects or violates the protocol. */
 export async function serveSession(
   line: Line,
   { context, guard, traces, audit, from }: SessionOptions,
@@ -69,7 +72,7 @@ export async function serveSession(
     : carryOut(asking, new TextEncoder().encode(`CALL ${call}`), null);
   const answer = brought && await soon(brought);
   await welcome(line, node.version, answer);
-  // The extension's encodings are ASCII's supersets, and so are its calls and answers.
+  // The extension's calls and results are ASCII, which all of its encodings include.
   let isUtf8 = true;
   while (true) {
     const message = await ear.next();
@@ -87,14 +90,14 @@ export async function serveSession(
   }
 }
 
-/** What a client says, and whether it is still there. */
+/** Reads a client's messages and detects its disconnect. */
 interface Ear {
   next(): Promise<ClientMessage | null>;
-  /** Aborted once it has gone. */
+  /** Aborted when the client disconnects. */
   readonly signal: AbortSignal;
 }
 
-/** Listens also while a call is carried out, one message ahead: else nobody would hear that its caller has gone. */
+/** Reads one message ahead, to detect a disconnect while a call is running. */
 function listenOn(line: Line, maxBytes: number): Ear {
   const gone = new AbortController();
   const listen = (): Promise<ClientMessage | null> => {
@@ -126,19 +129,19 @@ interface Asking {
   readonly signal: AbortSignal;
 }
 
-/** What a statement came to. */
+/** The outcome of a statement. */
 type Outcome =
   | {
     readonly kind: "done";
     readonly messages: readonly Uint8Array[];
-    /** The answer to a call; null for anything else. */
+    /** The JSON result of an extension call; null for other statements. */
     readonly json: string | null;
-    /** The session's encoding from now on; null for the same. */
+    /** The session's new encoding; null if unchanged. */
     readonly encoding: string | null;
   }
   | { readonly kind: "failed"; readonly fields: ErrorFields };
 
-/** The answer to a call, where it comes soon and is short. */
+/** Returns the result of the startup call if it is ready in time and short enough, else null. */
 async function soon(outcome: Promise<Outcome>): Promise<string | null> {
   const { promise, resolve } = Promise.withResolvers<null>();
   const timer = setTimeout(() => resolve(null), DOOR_WAIT_MS);

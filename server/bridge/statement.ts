@@ -1,25 +1,25 @@
 import { Problem } from "../http/mod.ts";
 
-/** A value of a call, as the functions' arguments may be. */
+/** An argument of an SQL function. */
 export type Argument = string | number | boolean | null;
 
-/** What a client asks. */
+/** A parsed client statement. */
 export type Statement =
-  /** The extension's own call; its answer is one row of JSON. */
+  /** A call from the extension. The result is one row of JSON. */
   | {
     readonly kind: "call";
     readonly operation: string;
     readonly arguments: readonly Argument[];
   }
-  /** A person's, of a function or a view; its answer has columns. */
+  /** A user's SELECT of a function or view. The result has ordinary columns. */
   | {
     readonly kind: "select";
     readonly name: string;
     readonly arguments: readonly Argument[] | null;
   }
-  /** What has become of the call that the extension brought along. */
+  /** Fetches the result of the call in the extension's startup message. */
   | { readonly kind: "answer" }
-  /** What libpq sends where its server's encoding is not the bridge's. */
+  /** Sent by libpq if the database's encoding differs from the bridge's. */
   | { readonly kind: "set_encoding"; readonly encoding: string }
   | { readonly kind: "empty" };
 
@@ -30,14 +30,14 @@ const SELECT =
 const VALUE =
   /\s*(?:(null|true|false)\b|(-?\d{1,15})(?![\w.])|'((?:[^']|'')*)')\s*/iy;
 
-/** How many values a call may have. */
+/** The maximum number of arguments. */
 const MAX_ARGUMENTS = 8;
 
 /**
- * Reads a statement. This is no SQL: one call of one function with values, or one view, and nothing else.
+ * Parses a statement. This is not full SQL: only one function call with literals, or one view.
  *
- * @param text What came, without the ending zero.
- * @returns What is asked.
+ * @param text The query, without the terminating zero byte.
+ * @returns The statement.
  * @throws {Problem} When it is anything else.
  *
  * @example Usage

@@ -1,7 +1,7 @@
 /**
- * A moment as PostgreSQL reads one.
+ * Formats a time as an ISO 8601 timestamp for PostgreSQL.
  *
- * @param atMs Milliseconds since 1970; null for none, which it stays.
+ * @param atMs Unix time in milliseconds. Null is passed through.
  */
 export function isoTime(atMs: number | null): string | null {
   return atMs === null ? null : new Date(atMs).toISOString();

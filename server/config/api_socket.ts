@@ -10,19 +10,19 @@ import { settle, type Settling, valueOf } from "./values.ts";
 
 /** Where to look for the socket of the node on this machine. */
 export interface ApiSocketOptions {
-  /** The node's configuration file; null for the one that counts where none is named. */
+  /** The node's configuration file; null for the default file. */
   readonly file: string | null;
   readonly env: Environment;
   readonly readFile: ReadFile;
 }
 
 /**
- * Finds the unix socket of the API as the node's configuration has it. All else in there may be wrong, or
- * may be given to the node by flags.
+ * Finds the API's Unix socket in the node's configuration. Other settings are not validated, because the node may get
+ * them from flags.
  *
  * @param options The configuration.
  * @returns The socket's path.
- * @throws {Error} When the configuration can't be read, or what it says of the socket.
+ * @throws {Error} If the configuration is unreadable or the socket path is invalid.
  *
  * @example Usage
  * ```ts

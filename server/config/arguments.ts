@@ -3,7 +3,7 @@ import { lookUpName, type NameTarget, SETTINGS } from "./names.ts";
 import type { Assignment, ConfigProblem, Layer } from "./origin.ts";
 import { BOOLEAN_TYPE } from "./value_types.ts";
 
-/** What the command line holds. */
+/** The settings from the command line. */
 export interface ArgumentsLayer extends Layer {
   /** The file of `--config`, or null. */
   readonly configFile: string | null;
@@ -26,7 +26,7 @@ interface Reading {
 
 interface Flag {
   readonly name: string;
-  /** What stands behind `=`. */
+  /** The value after `=`. */
   readonly inline: string | null;
 }
 
@@ -48,7 +48,7 @@ function isBoolean(target: NameTarget): boolean {
   return target.kind === "setting" && target.setting.row.type === BOOLEAN_TYPE;
 }
 
-/** Takes the flag's value: behind `=`, else the next argument unless that is a flag itself. */
+/** Takes the flag's value: the text after `=`, or else the next argument unless that is a flag. */
 function takeValue(flag: Flag, reading: Reading): string | null {
   if (flag.inline !== null) return flag.inline;
   const next = reading.rest[0];
@@ -118,7 +118,7 @@ function readSettingFlag(flag: Flag, reading: Reading): void {
   const name = nameOfFlag(flag.name);
   const target = lookUpName(name, name);
   if (target === null || target.kind === "free") {
-    // What follows is most likely its value, and not a second mistake.
+    // Skip the next argument: it is most likely the flag's value, not a second mistake.
     takeValue(flag, reading);
     return refuse(reading, flag.name, unknownFlag(flag.name));
   }
@@ -156,7 +156,7 @@ function readArgument(argument: string, reading: Reading): void {
  * `--set section.key=value` and `--config FILE`. Other names of a setting work as flags too.
  *
  * @param args The arguments after the command, without the command's own flags.
- * @returns What they set.
+ * @returns The settings and errors found.
  */
 export function readArguments(args: readonly string[]): ArgumentsLayer {
   const reading: Reading = {

@@ -4,7 +4,7 @@ import { configValue, type NodeConfig } from "./node_config.ts";
 import { freeEntries } from "./report.ts";
 
 /**
- * Names the settings that differ between two configurations; their values may be secrets.
+ * Lists the settings that differ between two configurations. Returns names only, because values may be secret.
  *
  * @param before One configuration.
  * @param after The other.

@@ -20,10 +20,10 @@ import {
 } from "./settings.ts";
 import { type SettledValues, valueOf } from "./values.ts";
 
-/** The fewest heartbeats that an election timeout lasts; below it a lost packet elects. */
+/** The minimum election timeout, in heartbeats. With less, one lost packet would cause an election. */
 const HEARTBEATS_PER_TIMEOUT = 3;
 
-/** Says `section.key is value (origin)`. */
+/** Formats `section.key is value (origin)`. */
 function words(values: SettledValues, row: Setting<unknown>): string {
   const value = valueOf(values, row);
   const settled = values.get(row);
@@ -113,7 +113,7 @@ function checkOwnMember(values: SettledValues): ConfigProblem[] {
   )];
 }
 
-/** Says why nobody can connect to an address; null where somebody can. Those of HTTP are asked by `fetch`. */
+/** Why an address cannot be connected to, or null. HTTP addresses are used with `fetch`, which blocks some ports. */
 function whyNotReached(
   { host, port }: HostPort,
   isHttp: boolean,
@@ -150,7 +150,7 @@ function checkAdvertised(values: SettledValues): ConfigProblem[] {
     if (why === null) return [];
     const isFollowUp = isUnspecified(address.host) &&
       row !== RAFT_SETTINGS.advertise && !isWritten(values, row);
-    // The list of members is then wrong itself, and reported.
+    // A bad address in cluster.members is reported by `checkMemberAddresses`.
     const isMember = members.some((member) =>
       formatHostPort(member.address) === formatHostPort(address)
     );
@@ -165,17 +165,17 @@ function checkAdvertised(values: SettledValues): ConfigProblem[] {
   });
 }
 
-/** How a secret is made that nodes take. */
+/** How to create a valid secret. */
 const MAKE_SECRET =
   "openssl rand -hex 32, in a file of mode 600 that belongs to the user who runs pgraft";
 
-/** One founder makes its own secret; everybody else must be given the one that the others have. */
+/** A node that bootstraps alone generates its secret. Every other node must be given the shared one. */
 function checkSecret(values: SettledValues): ConfigProblem[] {
   const { secretFile, members, join } = CLUSTER_SETTINGS;
   if (valueOf(values, secretFile) !== null) return [];
   const joins = (valueOf(values, join) ?? []).length > 0;
   const founders = (valueOf(values, members) ?? []).length;
-  // Who gives both is told so, and needs one of the two.
+  // `checkFormation` reports when both or neither of members and join are set.
   if (joins === founders > 0 || founders === 1) return [];
   const isDefault = values.get(secretFile)?.origin.kind === "default";
   const missing = isDefault
@@ -233,7 +233,7 @@ function checkPorts(values: SettledValues): ConfigProblem[] {
   });
 }
 
-/** Reports `row` when it is given and what it needs is not. */
+/** Reports `row` if it is set and `needed` is not. */
 function needs(
   values: SettledValues,
   row: Setting<string | null>,
@@ -265,7 +265,7 @@ function checkApiTls(values: SettledValues): ConfigProblem[] {
   )];
 }
 
-/** Who is trusted for coming from this machine must not be everybody who is handed on to it. */
+/** Loopback trust needs a loopback listener: forwarded remote clients could otherwise appear to be local. */
 function checkTrust(values: SettledValues): ConfigProblem[] {
   const { listen, trustLoopback } = API_SETTINGS;
   const address = valueOf(values, listen);
@@ -317,7 +317,7 @@ function checkApiFiles(values: SettledValues): ConfigProblem[] {
   return problems;
 }
 
-/** There is no TLS, and what an administrator says there must not be read or changed on the way. */
+/** The SQL listener has no TLS, so an administrator's traffic must stay on loopback. */
 function checkBridge(values: SettledValues): ConfigProblem[] {
   const { listen } = BRIDGE_SETTINGS;
   const address = valueOf<HostPort | null>(values, listen) ?? null;
@@ -400,7 +400,7 @@ function checkDirectories(values: SettledValues): ConfigProblem[] {
   )];
 }
 
-/** Without PostgreSQL its settings and the router's mean nothing, so nothing about them is wrong. */
+/** Without PostgreSQL, the postgresql, router and bridge settings have no effect and are not checked. */
 function meaningful(values: SettledValues): SettledValues {
   if (valueOf(values, POSTGRESQL_SETTINGS.managed) !== false) return values;
   const ignored = new Set<Setting<unknown>>([
@@ -412,10 +412,10 @@ function meaningful(values: SettledValues): SettledValues {
 }
 
 /**
- * Checks what no value can tell by itself.
+ * Checks the constraints between settings.
  *
- * @param all The values that could be read; checks on others are left out.
- * @returns What contradicts itself.
+ * @param all The valid values. Checks that need an invalid one are skipped.
+ * @returns The conflicts.
  */
 export function crossCheck(all: SettledValues): ConfigProblem[] {
   const values = meaningful(all);

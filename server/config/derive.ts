@@ -51,7 +51,7 @@ function raftAddress(settling: Settling): Fallback | null {
     : { text: formatHostPort(listen), from: "raft.listen" };
 }
 
-/** Peers cannot connect to "every interface", so then the node's Raft host has to do. */
+/** Peers cannot connect to a wildcard address, so the node's Raft host replaces it. */
 function reachable(
   settling: Settling,
   listenRow: Setting<HostPort>,
@@ -67,7 +67,7 @@ function reachable(
   return { text: formatHostPort(address), from: `raft.advertise and ${name}` };
 }
 
-/** Whoever closes PostgreSQL to other machines has closed its router too. */
+/** The router uses PostgreSQL's listen host, so restricting PostgreSQL restricts the router too. */
 function besidePostgresql(settling: Settling, port: number): Fallback | null {
   const listen = valueOf(settling.values, POSTGRESQL_SETTINGS.listen);
   if (listen === undefined) return null;
@@ -76,18 +76,18 @@ function besidePostgresql(settling: Settling, port: number): Fallback | null {
 }
 
 /**
- * Finds where the API's socket is, which follows from the data directory where it was not written.
+ * Resolves the path of the API socket, which defaults to the data directory.
  *
- * @param settling What was given and what is settled; the value is added.
+ * @param settling The context; the value is added to it.
  */
 export function settleSocket(settling: Settling): void {
   derive(settling, API_SETTINGS.socket, inDataDir(settling, "api.sock"));
 }
 
 /**
- * Makes the values that follow from others where they were not written.
+ * Resolves the settings whose defaults depend on other settings.
  *
- * @param settling What was given and what is settled; values and errors are added.
+ * @param settling The context; values and errors are added to it.
  */
 export function settleDerived(settling: Settling): void {
   derive(settling, NODE_SETTINGS.name, nameOfNode(settling));

@@ -19,11 +19,11 @@ function unknown(variable: string): ConfigProblem {
 }
 
 /**
- * Reads the settings among the environment variables. A variable that is set but empty counts as not
- * set, as in a compose file that passes on what may be missing.
+ * Reads settings from the environment. An empty variable counts as unset, because compose files pass missing
+ * variables on as empty.
  *
  * @param environment The variables.
- * @returns What they set; an unknown `PGRAFT_` variable is a warning, since others may use it.
+ * @returns The settings. Other programs may use the `PGRAFT_` prefix, so an unknown variable is only a warning.
  */
 export function readEnvironment(environment: Environment): Layer {
   const assignments: Assignment[] = [];

@@ -5,7 +5,7 @@ import type { Layer } from "./origin.ts";
 /** Reads a text file; null when there is none. Rejects when it cannot be read. */
 export type ReadFile = (path: string) => Promise<string | null>;
 
-/** A configuration of a node is a page; more is another file by mistake. */
+/** A configuration is about a page long. A larger file was named by mistake. */
 const MAX_FILE_LENGTH = 1024 * 1024;
 
 const NOTHING: Layer = { assignments: [], errors: [], warnings: [] };
@@ -36,9 +36,9 @@ function parseLayer(path: string, text: string): Layer {
 
 /** Options of {@linkcode readFileLayer}. */
 export interface FileLayerOptions {
-  /** The file that was asked for, or null. */
+  /** The file named by the user, or null. */
   readonly path: string | null;
-  /** The file that counts when it is there and no other was asked for. */
+  /** The file to use, if it exists, when `path` is null. */
   readonly defaultPath: string;
   readonly readFile: ReadFile;
 }
@@ -47,7 +47,7 @@ export interface FileLayerOptions {
  * Reads the configuration file.
  *
  * @param options Which file, and how to read it.
- * @returns What it holds; nothing when only the default was meant and it is not there.
+ * @returns The file's settings; none if no file was named and the default file is missing.
  */
 export async function readFileLayer(options: FileLayerOptions): Promise<Layer> {
   const path = options.path ?? options.defaultPath;

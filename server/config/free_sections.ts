@@ -1,8 +1,8 @@
-/** A section whose keys are free, and the keys elsewhere that belong into it. */
+/** A section with arbitrary keys, and the aliases that map into it. */
 export interface FreeSection {
   readonly name: "postgresql.parameters" | "postgresql.hba";
   readonly help: string;
-  /** Says what is wrong with an entry and what is allowed, or null; read after its name. */
+  /** Returns the error for an invalid entry, or null. The text follows the entry's name. */
   readonly refuse: (key: string, value: string) => string | null;
   readonly aliases: readonly string[];
 }
@@ -48,7 +48,7 @@ export function whyNoHbaRule(rule: string): string | null {
   }`;
 }
 
-/** The sections with free keys. */
+/** The sections with arbitrary keys. */
 export const FREE_SECTIONS: readonly FreeSection[] = [
   {
     name: "postgresql.parameters",

@@ -15,20 +15,20 @@ import {
 import type { FreeSection } from "./free_sections.ts";
 import { hasControl } from "./value_types.ts";
 
-/** A text that was written for a setting. */
+/** The unparsed value of a setting. */
 export interface GivenText {
-  /** The name it was written under. */
+  /** The name or alias that the user wrote. */
   readonly name: string;
   readonly text: string;
   readonly origin: Origin;
-  /** The place of its source in the precedence; the greater wins. */
+  /** The precedence of the source; the higher wins. */
   readonly rank: number;
 }
 
-/** What was written for one setting: its whole value, or parts of it by older names. */
+/** The raw input for one setting: the whole value, or host and port under legacy names. */
 export type GivenParts = Partial<Record<ValuePart, GivenText>>;
 
-/** Everything that was written, after precedence and before it is read. */
+/** All raw settings, after precedence is applied and before parsing. */
 export interface GivenTexts {
   /** By the setting's name. */
   readonly settings: ReadonlyMap<string, GivenParts>;
@@ -63,7 +63,7 @@ function conflict(
   };
 }
 
-/** Of one source, a whole value and a part of it contradict each other. */
+/** Within one source, a whole value conflicts with its parts. */
 function rivals(part: ValuePart): readonly ValuePart[] {
   return part === "whole" ? ["whole", "host", "port"] : [part, "whole"];
 }
@@ -157,10 +157,10 @@ function place(
 }
 
 /**
- * Brings what was written to the settings it is meant for.
+ * Maps the assignments of all sources to their settings.
  *
- * @param layers The sources, the weakest first.
- * @returns The texts that count, and every name that is unknown, without meaning or given twice.
+ * @param layers The sources, lowest precedence first.
+ * @returns The winning values, and a problem for each unknown, ignored or duplicate name.
  */
 export function collectGiven(layers: readonly Layer[]): GivenTexts {
   const collecting: Collecting = {

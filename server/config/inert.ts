@@ -1,12 +1,12 @@
-/** Keys of the programs that pgraft replaces which have no meaning here. */
+/** Keys of the programs that pgraft replaces, which pgraft ignores. */
 export interface InertKeys {
-  /** Why, and what to use where there is something: read after "has no meaning here:". */
+  /** The reason and any replacement. The text follows "has no meaning here:". */
   readonly reason: string;
   /** Names in the form of an alias. */
   readonly names: readonly string[];
 }
 
-/** All of them, by reason. */
+/** All ignored keys, grouped by reason. */
 export const INERT_KEYS: readonly InertKeys[] = [
   {
     reason: "pgraft uses no shared memory of PostgreSQL",

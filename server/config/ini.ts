@@ -1,9 +1,9 @@
 /** One `key = value` line. */
 export interface IniEntry {
-  /** The section it stands in, empty before the first. */
+  /** The entry's section; empty before the first section header. */
   readonly section: string;
   readonly key: string;
-  /** The value without its comment and without quotes around the whole of it. */
+  /** The value, without a trailing comment and enclosing quotes. */
   readonly value: string;
   /** Counted from 1. */
   readonly line: number;
@@ -13,13 +13,13 @@ export interface IniEntry {
 export interface IniError {
   /** Counted from 1. */
   readonly line: number;
-  /** What is wrong with it and what would be right. */
+  /** The error, with the correct syntax. */
   readonly message: string;
 }
 
-/** What a file holds: everything that could be read, and every error. */
+/** A parsed file: the valid entries and all errors. */
 export interface IniFile {
-  /** In the order of the file; sections of one name follow each other as if they were one. */
+  /** In file order. Sections with the same name count as one. */
   readonly entries: readonly IniEntry[];
   readonly errors: readonly IniError[];
 }
@@ -73,7 +73,7 @@ function unquote(text: string): Read<string> {
   return { ok: true, value: inner.replaceAll("''", "'") };
 }
 
-/** Cuts the comment off; what stands before it is trimmed but keeps its quotes. */
+/** Strips the comment and trims the rest. Quotes are kept. */
 function withoutComment(text: string): Read<string> {
   for (let at = 0; at < text.length; at++) {
     if (opensQuote(text, at)) {
@@ -124,7 +124,7 @@ function readPair(line: string): Read<{ key: string; value: string }> {
   return value.ok ? { ok: true, value: { key, value: value.value } } : value;
 }
 
-/** Reads one line into the file; returns the section that is in force after it. */
+/** Parses one line into `file`. Returns the current section after that line. */
 function readLine(
   text: string,
   line: number,
@@ -173,11 +173,11 @@ function withoutRepeated(
  * Reads an INI file: sections, `key = value` lines, comments.
  *
  * - `;` and `#` begin a comment at the start of a line or after a space, but not between quotes.
- * - A quote opens at the start of a value, or where no letter or digit stands before it.
+ * - A quote opens at the start of a value, or when no letter or digit precedes it.
  * - Quotes around a whole value are taken off. Between double quotes `\"` and `\\` stand for `"` and
  *   `\`, any other backslash is an error; between single quotes `''` stands for `'` and nothing else
  *   is special. Quotes around a part of a value stay as they are.
- * - Sections of one name are one section. A key twice in it is an error, and the first one counts.
+ * - Sections with the same name are merged. A duplicate key is an error, and the first value wins.
  *
  * @param text The file's content.
  * @returns Its entries and errors, both in the order of the file.

@@ -1,6 +1,6 @@
 import type { ValueType } from "./value_types.ts";
 
-/** What may be said to initdb: what pgraft does not decide itself, and what lies in the data directory. */
+/** The allowed initdb options: those that pgraft does not set itself and that stay inside the data directory. */
 const ALLOWED: readonly string[] = [
   "--wal-segsize",
   "--lc-collate",
@@ -15,7 +15,7 @@ const ALLOWED: readonly string[] = [
   "--text-search-config",
 ];
 
-/** Options of initdb, each as `--name=value`, between spaces. */
+/** Space-separated initdb options, each as `--name=value`. */
 export const INITDB_OPTIONS_TYPE: ValueType<readonly string[]> = {
   placeholder: "OPTIONS",
   allowed: `any of ${

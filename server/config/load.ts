@@ -29,7 +29,7 @@ import {
   valueOf,
 } from "./values.ts";
 
-/** The configuration file that counts when it is there and no other is named. */
+/** The configuration file to use, if it exists, when no other is named. */
 export const DEFAULT_CONFIG_FILE = "/etc/pgraft/pgraft.conf";
 
 /** Options of {@linkcode loadConfiguration}. */
@@ -41,14 +41,14 @@ export interface LoadOptions {
   /** How files are read. */
   readonly readFile: ReadFile;
   /**
-   * The file that counts when it is there and no other is named.
+   * The file to use, if it exists, when no other is named.
    *
    * @default {DEFAULT_CONFIG_FILE}
    */
   readonly defaultFile?: string;
 }
 
-/** A configuration, or everything that is wrong with it. */
+/** A configuration, or all of its errors. */
 export type LoadResult =
   | {
     readonly ok: true;
@@ -67,12 +67,12 @@ async function isThere(path: string, readFile: ReadFile): Promise<boolean> {
   try {
     return await readFile(path) !== null;
   } catch {
-    // It is there and cannot be read: whoever needs it says so better.
+    // The file exists but is unreadable. The code that needs it gives a better error.
     return true;
   }
 }
 
-/** Finds the defaults that count only when their file is there. */
+/** Finds the settings whose default names an optional file that is missing. */
 async function absentDefaults(
   readFile: ReadFile,
 ): Promise<ReadonlySet<KnownSetting>> {
@@ -94,10 +94,10 @@ function freeValues(given: GivenTexts): FreeValues {
   };
 }
 
-/** What counts without PostgreSQL as well. */
+/** The `[postgresql]` settings that also apply to a witness. */
 const OF_WITNESSES = ["postgresql.managed", "postgresql.os_user"];
 
-/** One note on everything that was written for a PostgreSQL that is not managed. */
+/** One warning for all settings that are ignored because PostgreSQL is not managed. */
 function ignoredNote(
   values: SettledValues,
   sources: ReadonlyMap<string, Origin>,
@@ -140,7 +140,7 @@ function sourcesOf(
 /**
  * Reads the configuration of a node: flags over environment over file over defaults.
  *
- * @param options What to read it from.
+ * @param options The sources.
  * @returns The configuration with the source of every value, or all errors at once.
  *
  * @example Usage

@@ -10,7 +10,7 @@ export type SectionName = keyof typeof SECTIONS;
 /** A setting with all of its names. */
 export interface KnownSetting {
   readonly section: SectionName;
-  /** Its name in the section of a `NodeConfig`. */
+  /** The property name in its section of `NodeConfig`. */
   readonly property: string;
   readonly row: Setting<unknown>;
   /** `section.key`. */
@@ -24,7 +24,7 @@ export interface KnownSetting {
 /** Which part of a value a name sets. */
 export type ValuePart = "whole" | "host" | "port";
 
-/** What a name stands for. */
+/** The setting, free entry or ignored key that a name refers to. */
 export type NameTarget =
   | {
     readonly kind: "setting";
@@ -62,7 +62,7 @@ function variableOf(name: string): string {
   return VARIABLE_PREFIX + own.replaceAll(".", "_").toUpperCase();
 }
 
-/** An alias is worth naming where no own name is equally near. */
+/** An alias is suggested only if no canonical name is equally close. */
 const ALIAS_MALUS = 0.5;
 
 /** Every setting, in the order of the file. */
@@ -100,7 +100,7 @@ function* inertNames(): Generator<[string, NameTarget]> {
   }
 }
 
-/** Every name with its target, the settings' first; a name with `*` stands for many. */
+/** Every name with its target, settings first. `*` in a name is a wildcard. */
 export const ALL_NAMES: readonly (readonly [string, NameTarget])[] = [
   ...SETTINGS.flatMap((setting) => [...namesOf(setting)]),
   ...freeNames(),
@@ -113,7 +113,7 @@ const PATTERNS = ALL_NAMES.filter(([name]) => name.includes("*")).map((
   [name, target],
 ) => ({ pattern: new RegExp(`^${name.replace("*", "[a-z0-9_]+")}$`), target }));
 
-/** Settings come first in the list, so an own name wins over another's alias. */
+/** The first name in the list wins, so a setting's name takes precedence over a later alias. */
 const VARIABLES: ReadonlyMap<string, string> = new Map(
   [...ALL_NAMES].reverse().map(([name]) => [variableOf(name), name]),
 );
@@ -122,7 +122,7 @@ function lookUpFree(name: string): NameTarget | null {
   for (const section of FREE_SECTIONS) {
     if (!name.startsWith(`${section.name}.`)) continue;
     const key = name.slice(section.name.length + 1);
-    // The extension of old took its settings from postgresql.conf.
+    // The legacy extension took its settings from postgresql.conf.
     const own = key.startsWith("pgraft.") ? TARGETS.get(key) : undefined;
     return own ?? { kind: "free", section, key };
   }
@@ -130,11 +130,11 @@ function lookUpFree(name: string): NameTarget | null {
 }
 
 /**
- * Finds what a name stands for.
+ * Resolves a name or alias.
  *
  * @param name `section.key`, or `key` where there is no section.
- * @param key The key alone, which an alias may be in any section.
- * @returns Its target, or null when nothing has that name.
+ * @param key The bare key, which matches an alias in any section.
+ * @returns The target, or null if the name is unknown.
  */
 export function lookUpName(name: string, key: string): NameTarget | null {
   const found = TARGETS.get(name) ?? lookUpFree(name);
@@ -162,11 +162,11 @@ export function nameOfVariable(variable: string): string | null {
 }
 
 /**
- * Finds the known name that a mistyped one was probably meant to be. A right key in a wrong section
- * is near, the nearer the more the sections are alike.
+ * Suggests a known name for a mistyped one. The right key in the wrong section matches; the most similar section
+ * wins.
  *
  * @param name `section.key`, or `key`.
- * @returns The setting's name, after the alias that is near, or null when none is near.
+ * @returns The setting's name, preceded by the alias if that matched; null if nothing is close.
  */
 export function nearestName(name: string): string | null {
   let best: { words: string; score: number } | null = null;

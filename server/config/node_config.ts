@@ -22,14 +22,14 @@ export interface FreeValues {
   readonly hba: readonly NamedHbaRule[];
 }
 
-/** The configuration of a node; what each value means stands in the table of settings. */
+/** The configuration of a node. The settings table documents each value. */
 export interface NodeConfig {
   readonly node: SectionValues<typeof NODE_SETTINGS>;
   readonly cluster: SectionValues<typeof CLUSTER_SETTINGS>;
   readonly raft: SectionValues<typeof RAFT_SETTINGS>;
   readonly api: SectionValues<typeof API_SETTINGS>;
   readonly postgresql: SectionValues<typeof POSTGRESQL_SETTINGS> & FreeValues;
-  /** Its ports, and the bridge's, are null where PostgreSQL is not managed. */
+  /** The router's and the bridge's ports are null if PostgreSQL is not managed. */
   readonly router: SectionValues<typeof ROUTER_SETTINGS>;
   readonly bridge: SectionValues<typeof BRIDGE_SETTINGS>;
   readonly log: SectionValues<typeof LOG_SETTINGS>;
@@ -42,12 +42,12 @@ function sectionOf<S extends SectionTable>(
   const entries = Object.entries(rows).map((
     [property, row],
   ) => [property, values.get(row)?.value]);
-  // Every row has a value of its own type by now, and `fromEntries` cannot say so.
+  // Every row has a value of its type by now, but `fromEntries` loses the types.
   return Object.fromEntries(entries) as SectionValues<S>;
 }
 
 /**
- * Builds the configuration from values that are all there.
+ * Builds the configuration once all values are resolved.
  *
  * @param values The value of every setting.
  * @param free The entries of the sections with free keys.
@@ -75,12 +75,12 @@ export function buildConfig(
 }
 
 /**
- * Takes the value of a setting out of a configuration.
+ * Returns a setting's value from a configuration.
  *
  * @param config The configuration.
  * @param section The setting's section.
  * @param property The setting's name in it.
- * @returns The value, which the row's type can write.
+ * @returns The value, which the row's type can format.
  */
 export function configValue(
   config: NodeConfig,

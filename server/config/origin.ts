@@ -2,7 +2,7 @@
 export type Origin =
   | {
     readonly kind: "default";
-    /** What it was made of, in words; null for a plain default. */
+    /** The settings that the default was derived from; null for a plain default. */
     readonly from: string | null;
   }
   | {
@@ -14,9 +14,9 @@ export type Origin =
   | { readonly kind: "environment"; readonly variable: string }
   | { readonly kind: "flag"; readonly flag: string };
 
-/** Something wrong, or worth knowing, and where. */
+/** A configuration error or warning, with its location. */
 export interface ConfigProblem {
-  /** Null where nothing was written. */
+  /** Null if the problem is about a missing setting. */
   readonly origin: Origin | null;
   readonly message: string;
 }
@@ -31,7 +31,7 @@ export interface Assignment {
   readonly origin: Origin;
 }
 
-/** What one source holds. */
+/** The assignments and problems of one source: file, environment or flags. */
 export interface Layer {
   readonly assignments: readonly Assignment[];
   readonly errors: readonly ConfigProblem[];
@@ -39,9 +39,9 @@ export interface Layer {
 }
 
 /**
- * Says where a value comes from.
+ * Formats the origin of a value.
  *
- * @param origin Where.
+ * @param origin The origin.
  * @returns `file:line`, a flag, a variable, or `default`.
  */
 export function formatOrigin(origin: Origin): string {
@@ -61,7 +61,7 @@ export function formatOrigin(origin: Origin): string {
  * Writes a problem as one line.
  *
  * @param problem The problem.
- * @returns Where and what.
+ * @returns The location and the message.
  */
 export function formatProblem(problem: ConfigProblem): string {
   const { origin, message } = problem;
@@ -72,7 +72,7 @@ export function formatProblem(problem: ConfigProblem): string {
 const ORDER = { file: 0, environment: 1, flag: 2, default: 3 } as const;
 
 /**
- * Compares problems by place: the file's by line, then environment, flags and the rest.
+ * Orders problems by origin: the file by line, then environment, flags and the rest.
  *
  * @param a One problem.
  * @param b The other.

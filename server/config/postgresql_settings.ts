@@ -16,7 +16,7 @@ const KB = 1024;
 const MB = 1024 * KB;
 const MINUTE_MS = 60_000;
 
-/** `[postgresql]`: the PostgreSQL beside this node. */
+/** `[postgresql]`: this node's PostgreSQL. */
 export const POSTGRESQL_SETTINGS = {
   managed: setting({
     key: "managed",

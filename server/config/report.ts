@@ -24,7 +24,7 @@ function reportLine({ key, value, origin }: ReportLine): string {
   return `${assignment.padEnd(ASSIGNMENT_WIDTH)} ; ${source}`;
 }
 
-/** A password can stand in a parameter (`primary_conninfo`) or a rule (`ldapbindpasswd`). */
+/** A parameter (`primary_conninfo`) or a pg_hba line (`ldapbindpasswd`) may contain a password. */
 function freeLine(line: ReportLine): string {
   if (!SECRET_NAME.test(line.key) && !SECRET_VALUE.test(line.value)) {
     return reportLine(line);
@@ -37,7 +37,7 @@ function freeLine(line: ReportLine): string {
   } ; ${source}`;
 }
 
-/** The entries of a section whose keys are free, as they are written. */
+/** The entries of a section with arbitrary keys, verbatim. */
 export function freeEntries(
   config: NodeConfig,
   section: typeof FREE_SECTIONS[number]["name"],
@@ -80,10 +80,10 @@ function freeReport(result: LoadResult & { readonly ok: true }): string[] {
 }
 
 /**
- * Writes what `pgraft serve --check` prints: every value with its source, as a file that could be
- * used again, or every error. Of secrets only the paths are shown.
+ * Formats the output of `pgraft serve --check`: every value with its source, as a valid configuration file, or all
+ * errors. For secrets only the paths are shown.
  *
- * @param result What the configuration was read as.
+ * @param result The result of loading the configuration.
  * @returns The text, with a line feed at its end.
  */
 export function checkReport(result: LoadResult): string {

@@ -1,7 +1,7 @@
 /**
  * Turns a boolean into a synchronous mode.
  *
- * @param text What was written for `synchronous_replication`.
+ * @param text The value of `synchronous_replication`.
  * @returns A mode, or the text as it is.
  */
 export function modeFromBoolean(text: string): string {
@@ -15,7 +15,7 @@ export function modeFromBoolean(text: string): string {
  * Turns a URL into an address.
  *
  * @param text A URL such as `http://10.0.0.1:2380`.
- * @returns What stands between scheme and path, or the text as it is.
+ * @returns The text without its scheme and trailing slashes.
  */
 export function addressFromUrl(text: string): string {
   return text.replace(/^https?:\/\//, "").replace(/\/+$/, "");
@@ -26,12 +26,12 @@ export function addressFromUrl(text: string): string {
  *
  * @param text Items `id@host:port`, `id:host:port`, `name=http://host:port` or `host:port`, separated
  * by commas. Where items have no id, the first is member 1, the second member 2, and so on.
- * @returns A list of members, or the text as it is where an item cannot be one.
+ * @returns A list of members, or the unchanged text if only some items have an id.
  */
 export function membersFromPeers(text: string): string {
   const items = text.split(",").map((item) => item.trim());
   const withId = items.filter((item) => /^\d+[@:]/.test(item)).length;
-  // Positions mean nothing in a list in which some items name their ids.
+  // Positions cannot serve as ids if some items have explicit ones.
   if (withId > 0 && withId < items.length) return text;
   return items.map((item, index) => memberFromPeer(item, index + 1)).join(", ");
 }

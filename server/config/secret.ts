@@ -1,14 +1,14 @@
 import { howToRead, messageOf } from "../../base/mod.ts";
 import { readTextAsRoot } from "../os_user/mod.ts";
 
-/** The fewest characters of a secret or token. */
+/** The minimum length of a secret or token. */
 export const MIN_SECRET_LENGTH = 16;
 
-/** A secret is a line; a larger file is another one by mistake. */
+/** A secret is one line. A larger file was named by mistake. */
 const MAX_SECRET_BYTES = 4096;
 
 const OTHERS_MODE = 0o077;
-/** What root keeps for a service, the service's group may read. */
+/** A secret owned by root may be readable by the service's group. */
 const ROOTS_OTHERS_MODE = 0o037;
 
 /**
@@ -98,8 +98,8 @@ function checkSecret(path: string, bytes: Uint8Array): string {
  *
  * @param path The file.
  * @returns The secret, without white space around it.
- * @throws {Error} When the file cannot be read, is empty or too short, or others than its owner can
- * use it. The message holds the path and what to do, nothing of the secret.
+ * @throws {Error} If the file is unreadable, empty, too short or accessible to other users. The message gives the
+ * path and the remedy, never the secret.
  */
 export async function readSecretFile(path: string): Promise<string> {
   return await readPrivate(path, checkSecret);
@@ -117,10 +117,10 @@ export async function readPasswordFile(path: string): Promise<string> {
 }
 
 /**
- * Looks whether a secret can be read, by whom it may be, and that nobody else can.
+ * Checks that a secret file is readable and has a safe owner and mode.
  *
  * @param path The file.
- * @throws {Error} When not, with what to do.
+ * @throws {Error} If not; the message gives the remedy.
  */
 export async function checkSecretAccess(path: string): Promise<void> {
   using file = await openSecret(path);

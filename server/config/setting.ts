@@ -1,30 +1,30 @@
 import type { ValueType } from "./value_types.ts";
 
-/** Another name of a setting, with what turns its values into the setting's own form. */
+/** An alias whose values need conversion to the setting's format. */
 export interface RewrittenAlias {
   readonly name: string;
-  /** Returns the text in the setting's form, or as it is when that cannot be done. */
+  /** Converts the text, or returns it unchanged if that is not possible. */
   readonly rewrite: (text: string) => string;
 }
 
 /**
- * Another name of a setting: `key`, which counts in every section and in none, or `section.key`,
- * which counts only there. Files of the programs that pgraft replaces mostly have no sections.
+ * Another name for a setting. `key` matches in any section or none, `section.key` only in that section. Files of the
+ * programs that pgraft replaces mostly have no sections.
  */
 export type Alias = string | RewrittenAlias;
 
 /** One row of the table of settings. */
 export interface Setting<T> {
-  /** Its key in the section's table of the file. */
+  /** The key within its section of the file. */
   readonly key: string;
   readonly type: ValueType<T>;
   /** The default as it would be written; without one the setting is required or derived. */
   readonly default?: string;
-  /** The default counts only when there is a file of that name; else the value is empty. */
+  /** The default applies only if that file exists; otherwise the value is empty. */
   readonly defaultIfThere?: boolean;
-  /** The value is the path of a secret; what is no path may be the secret itself and is not shown. */
+  /** The value is the path of a secret. An invalid value may be the secret itself, so errors do not show it. */
   readonly leadsToSecret?: boolean;
-  /** Where the value comes from when it is not given, or empty where that says nothing, in words; `derive.ts` does it. */
+  /** Describes how `derive.ts` computes the value if it is unset, or empty although the type has no empty value. */
   readonly derived?: string;
   /** One line for the help, without a period. */
   readonly help: string;
@@ -36,7 +36,7 @@ export interface Setting<T> {
   };
 }
 
-/** The rows of one section by the name that the value has in the program. */
+/** The settings of one section, by property name. */
 export type SectionTable = Readonly<Record<string, Setting<unknown>>>;
 
 /** The values of a section. */
@@ -45,7 +45,7 @@ export type SectionValues<S extends SectionTable> = {
 };
 
 /**
- * Lets the type of a row's values follow from its type.
+ * Defines a setting, and infers its value type from `type`.
  *
  * @param row The row.
  * @returns The row.

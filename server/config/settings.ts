@@ -29,7 +29,7 @@ const MINUTE_MS = 60_000;
 const HOUR_MS = 60 * MINUTE_MS;
 const DAY_MS = 24 * HOUR_MS;
 
-/** `[node]`: who this node is. */
+/** `[node]`: this node's identity. */
 export const NODE_SETTINGS = {
   id: setting({
     key: "id",
@@ -61,7 +61,7 @@ export const NODE_SETTINGS = {
   }),
 };
 
-/** `[cluster]`: the cluster that this node founds or joins. */
+/** `[cluster]`: the cluster that this node bootstraps or joins. */
 export const CLUSTER_SETTINGS = {
   name: setting({
     key: "name",
@@ -131,7 +131,7 @@ export const CLUSTER_SETTINGS = {
   }),
 };
 
-/** The settings of `[cluster]` that are kept for all members from the founding on, by their names there. */
+/** The keys of the `[cluster]` settings that are replicated to all members after bootstrap. */
 export const CLUSTER_SETTING_NAMES: readonly string[] = [
   CLUSTER_SETTINGS.synchronousMode.key,
   CLUSTER_SETTINGS.maximumLagBytes.key,
@@ -344,7 +344,7 @@ export const API_SETTINGS = {
 
 export { POSTGRESQL_SETTINGS };
 
-/** `[router]`: the ports that lead clients to the right node. */
+/** `[router]`: the ports that route clients to the right node. */
 export const ROUTER_SETTINGS = {
   readWrite: setting({
     key: "read_write",

@@ -9,16 +9,16 @@ import {
   parseHostPort,
 } from "../../base/mod.ts";
 
-/** What a text was read as; a reason says more than that the text is not allowed. */
+/** The result of parsing a value. `reason` adds detail to the error. */
 export type ParsedValue<T> =
   | { readonly ok: true; readonly value: T }
   | { readonly ok: false; readonly reason?: string };
 
 /** How the values of a setting are read, written and described. */
 export interface ValueType<T> {
-  /** Stands for a value in the help, such as `HOST:PORT`. */
+  /** The placeholder in the help, such as `HOST:PORT`. */
   readonly placeholder: string;
-  /** What is allowed, to be read after "allowed:". */
+  /** Describes the valid values. The text follows "allowed:". */
   readonly allowed: string;
   /** Reads a value. */
   parse(text: string): ParsedValue<T>;
@@ -32,7 +32,7 @@ export interface Range {
   readonly max: number;
 }
 
-/** A founding member. */
+/** A member of the initial cluster. */
 export interface FoundingMember {
   readonly id: number;
   /** Where its Raft peers reach it. */
@@ -42,7 +42,7 @@ export interface FoundingMember {
 /** The least and the greatest id of a member. */
 export const MEMBER_IDS: Range = { min: 1, max: 1000 };
 
-/** How far a process may claim to run before others. */
+/** The allowed nice values. */
 export const NICE: Range = { min: -20, max: 0 };
 
 const REFUSED = { ok: false } as const;
@@ -59,7 +59,7 @@ function inRange(value: number | null, range: Range): ParsedValue<number> {
 /**
  * A whole number.
  *
- * @param range What is allowed.
+ * @param range The allowed range.
  * @returns The type.
  */
 export function integerType(range: Range): ValueType<number> {
@@ -75,7 +75,7 @@ export function integerType(range: Range): ValueType<number> {
 /**
  * A size in bytes.
  *
- * @param range What is allowed, in bytes.
+ * @param range The allowed range, in bytes.
  * @returns The type.
  */
 export function byteSizeType(range: Range): ValueType<number> {
@@ -92,8 +92,8 @@ export function byteSizeType(range: Range): ValueType<number> {
 /**
  * A duration.
  *
- * @param range What is allowed, in milliseconds.
- * @param unit What a plain number counts.
+ * @param range The allowed range, in milliseconds.
+ * @param unit The unit of a plain number.
  * @returns The type, with values in milliseconds.
  */
 export function durationType(
@@ -121,7 +121,7 @@ const BOOLEANS: ReadonlyMap<string, boolean> = new Map([
   ["0", false],
 ]);
 
-/** True or false, in PostgreSQL's words. */
+/** A boolean, spelled as in PostgreSQL. */
 export const BOOLEAN_TYPE: ValueType<boolean> = {
   placeholder: "BOOLEAN",
   allowed: "true or false (also on, off, yes, no, 1, 0)",
@@ -133,11 +133,11 @@ export const BOOLEAN_TYPE: ValueType<boolean> = {
 };
 
 /**
- * One of some words.
+ * An enum.
  *
- * @param words The words.
- * @param synonyms Other words for them.
- * @returns The type; upper and lower case are the same.
+ * @param words The allowed values.
+ * @param synonyms Alternative spellings.
+ * @returns The type, which ignores case.
  */
 export function wordType<const W extends string>(
   words: readonly W[],
@@ -180,7 +180,7 @@ export const USER_TYPE: ValueType<string> = {
   format: (text) => text,
 };
 
-/** A path. Relative ones are refused: a service has no directory to start from. */
+/** An absolute path. A service has no meaningful working directory for relative ones. */
 export const PATH_TYPE: ValueType<string> = {
   placeholder: "PATH",
   allowed: "an absolute path",
@@ -203,7 +203,7 @@ export const ADDRESS_TYPE: ValueType<HostPort> = {
   format: formatHostPort,
 };
 
-/** The founding members: `1@10.0.0.1:7400, 2@[fd00::2]:7400`, or nothing. */
+/** The initial members: `1@10.0.0.1:7400, 2@[fd00::2]:7400`, or empty. */
 export const MEMBERS_TYPE: ValueType<readonly FoundingMember[]> = {
   placeholder: "MEMBERS",
   allowed:
@@ -227,7 +227,7 @@ export const MEMBERS_TYPE: ValueType<readonly FoundingMember[]> = {
     ),
 };
 
-/** Peers of a running cluster; ids, as in a list of members, are allowed and not needed. */
+/** Peers of a running cluster. The `id@` prefix is optional. */
 export const PEERS_TYPE: ValueType<readonly HostPort[]> = {
   placeholder: "PEERS",
   allowed: "a list like 10.0.0.1:7400, 10.0.0.2:7400",
@@ -251,7 +251,7 @@ export const PEERS_TYPE: ValueType<readonly HostPort[]> = {
  * A value that may be left empty.
  *
  * @param type The type of a value that is not empty.
- * @param empty What an empty value means, to be read after "empty for".
+ * @param empty The meaning of an empty value. The text follows "empty for".
  * @returns The type, with null for an empty value.
  */
 export function optionalType<T>(
@@ -267,10 +267,10 @@ export function optionalType<T>(
 }
 
 /**
- * Tells whether a text holds a control character, which no line of a configuration can hold.
+ * Checks for control characters, which a configuration line must not contain.
  *
  * @param text The text.
- * @returns Whether it does; a tab is none.
+ * @returns Whether there is one other than a tab.
  */
 export function hasControl(text: string): boolean {
   return /[^\P{Cc}\t]/u.test(text);

@@ -4,7 +4,7 @@ import { type KnownSetting, SETTINGS } from "./names.ts";
 import type { ConfigProblem, Origin } from "./origin.ts";
 import type { Setting } from "./setting.ts";
 
-/** A value that was read, and where it comes from. */
+/** A parsed value and its origin. */
 export interface SettledValue {
   readonly value: unknown;
   readonly origin: Origin;
@@ -13,7 +13,7 @@ export interface SettledValue {
 /** The values that are known so far, by their rows in the table. */
 export type SettledValues = Map<Setting<unknown>, SettledValue>;
 
-/** What the reading of values goes by. */
+/** The raw settings, and the values and errors resolved so far. */
 export interface Settling {
   readonly given: ReadonlyMap<string, GivenParts>;
   readonly values: SettledValues;
@@ -23,7 +23,7 @@ export interface Settling {
 const MAX_SHOWN = 80;
 
 /**
- * Takes a value that was read.
+ * Returns the resolved value of a setting.
  *
  * @param values The values.
  * @param row The setting's row.
@@ -33,11 +33,11 @@ export function valueOf<T>(
   values: SettledValues,
   row: Setting<T>,
 ): T | undefined {
-  // A value gets in under its row only as that row's type has read it.
+  // The cast is safe: a row only stores values that its own type parsed.
   return values.get(row)?.value as T | undefined;
 }
 
-/** Puts the parts that were given on top of a whole address. */
+/** Overrides the host and port of an address with those that were set separately. */
 function withParts(whole: string | null, parts: GivenParts): string | null {
   if (parts.host === undefined && parts.port === undefined) return whole;
   const base = whole === null ? null : parseHostPort(whole);
@@ -64,21 +64,21 @@ function shown(text: string): string {
   );
 }
 
-/** What a value rests on when nothing, or only a part of it, was written. */
+/** The default for a setting that is unset or only partly set. */
 export interface Fallback {
   /** The value as it would be written. */
   readonly text: string;
-  /** What it was made of, in words; null for a plain default. */
+  /** The settings that the default was derived from; null for a plain default. */
   readonly from: string | null;
 }
 
 /**
- * Reads the value of one setting into the settled values.
+ * Parses one setting and adds its value or error to the context.
  *
- * @param settling What was given and what is settled.
+ * @param settling The context.
  * @param setting The setting.
- * @param fallback What counts where nothing was written, or null when there is no such value.
- * @returns Whether there was anything to read, right or wrong.
+ * @param fallback The default, or null if there is none.
+ * @returns Whether there was a value, valid or not.
  */
 export function settle(
   settling: Settling,
@@ -87,7 +87,7 @@ export function settle(
 ): boolean {
   const parts = settling.given.get(setting.name) ?? {};
   const { derived, type } = setting.row;
-  // Empty is nothing, except where it says that something is off.
+  // An empty derived setting counts as unset, unless empty means "off".
   const mayBeEmpty = derived === undefined || type.parse("").ok;
   const written = !mayBeEmpty && parts.whole?.text === ""
     ? undefined
@@ -119,9 +119,9 @@ function howToSet(setting: KnownSetting): string {
 }
 
 /**
- * Reads every value that was written or has a default; those to be derived are left out.
+ * Resolves all settings except the derived ones.
  *
- * @param settling What was given; values and errors are added.
+ * @param settling The context; values and errors are added to it.
  * @param defaultOf Returns the text of a setting's default.
  */
 export function settleAll(

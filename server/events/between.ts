@@ -10,11 +10,11 @@ const ROLES: Readonly<Record<string, string>> = {
 };
 
 /**
- * Says what happened between two pictures of a node and its cluster.
+ * Derives events from the difference between two observed states.
  *
- * @param before The earlier one.
- * @param after The later one.
- * @returns The events, in an order that can be told.
+ * @param before The earlier state.
+ * @param after The later state.
+ * @returns The events, in reporting order.
  */
 export function eventsBetween(before: Picture, after: Picture): EventDraft[] {
   return [
@@ -32,7 +32,7 @@ function stageEvents(
   before: Picture,
   { stage, waitingFor }: Picture,
 ): EventDraft[] {
-  // What it waits for may change with every peer that is asked.
+  // Ignore `waitingFor`: it may change with every peer that the node contacts.
   if (before.stage === stage) return [];
   const text = waitingFor === null
     ? `This node is ${stage}`
@@ -47,7 +47,7 @@ function raftEvents(
   if (!is) return [];
   const events: EventDraft[] = [];
   const { leaderId, term, role } = is;
-  // A leader who is elected again, in a later term, is news as well.
+  // A leader's re-election in a later term is an event too.
   const isSame = was?.leaderId === leaderId &&
     (leaderId === 0 || was.term === term);
   if (!isSame && (leaderId !== 0 || was)) {
@@ -145,7 +145,7 @@ function postgresEvents(before: Picture, after: Picture): EventDraft[] {
   });
 }
 
-/** Whether an event would tell nothing new: a trouble whose numbers move is still the same. */
+/** Whether two observations are equal. Problem texts that differ only in numbers count as equal. */
 export function isSamePostgres(
   one: PicturePostgres,
   other: PicturePostgres,

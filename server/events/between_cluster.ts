@@ -11,10 +11,10 @@ import { tagsToJson } from "../ha/mod.ts";
 import type { EventDraft } from "./journal.ts";
 
 /**
- * Says what happened between two states of PostgreSQL's cluster.
+ * Derives events from the difference between two states of the PostgreSQL cluster.
  *
- * @param before The earlier one.
- * @param after The later one.
+ * @param before The earlier state.
+ * @param after The later state.
  */
 export function clusterEvents(
   before: ClusterState,
@@ -109,7 +109,7 @@ function primaryEvents(
   }];
 }
 
-/** A change of primary that has come to its end. */
+/** Reports completed changes of primary. */
 function failoverEvents(
   before: readonly HistoryRecord[],
   after: readonly HistoryRecord[],
@@ -216,7 +216,7 @@ function orderEvent(
   };
 }
 
-/** Names only: a parameter may hold what not everybody may read. */
+/** Reports names only: a parameter's value may be secret. */
 function configEvents(before: ClusterState, after: ClusterState): EventDraft[] {
   const [was, is] = [before.configs.at(-1), after.configs.at(-1)];
   if (!is || was?.version === is.version) return [];

@@ -1,7 +1,7 @@
 /** How many events a node remembers. */
 export const MAX_EVENTS = 1024;
 
-/** What happened, as a word for programs. */
+/** The machine-readable type of an event. */
 export type EventKind =
   | "stage"
   | "leader"
@@ -48,16 +48,16 @@ export const EVENT_KINDS: readonly EventKind[] = [
   "metrics_reset",
 ];
 
-/** Something that happened, before it has a number. */
+/** An event without its sequence number and time. */
 export interface EventDraft {
   readonly kind: EventKind;
   /** A sentence for people, without its final period. */
   readonly text: string;
-  /** What differs from one such event to the next, for programs. */
+  /** Machine-readable details. */
   readonly fields: Readonly<Record<string, unknown>>;
 }
 
-/** Something that happened. */
+/** A recorded event. */
 export interface NodeEvent extends EventDraft {
   /** Counts from 1 since the node's start. */
   readonly sequence: number;
@@ -67,24 +67,24 @@ export interface NodeEvent extends EventDraft {
 
 /** The last events of a node. */
 export interface Journal {
-  /** Tells the journals of two starts of a node apart. */
+  /** A random id that distinguishes the journals of two starts of a node. */
   readonly boot: string;
   /** Adds an event. */
   tell(event: EventDraft): void;
-  /** The number of the newest; 0 before the first. */
+  /** The newest sequence number; 0 before the first event. */
   last(): number;
-  /** The number of the oldest that is remembered; one more than the newest where none is. */
+  /** The oldest retained sequence number; `last() + 1` if the journal is empty. */
   oldest(): number;
-  /** The event of a number; null where it is not remembered. */
+  /** The event with a sequence number; null if it is not retained. */
   at(sequence: number): NodeEvent | null;
-  /** Has something told of each new event; returns what ends that. */
+  /** Calls `listener` for each new event. Returns a function that unsubscribes. */
   onEvent(listener: () => void): () => void;
 }
 
 /**
  * Makes an empty journal.
  *
- * @param wallMs The time of day, in milliseconds since 1970: events say it, nothing else rests on it.
+ * @param wallMs Unix time in milliseconds, used only for the events' timestamps.
  */
 export function createJournal(wallMs: () => number): Journal {
   const events: NodeEvent[] = [];

@@ -1,5 +1,5 @@
 /**
- * What happens on a node and in its cluster, as the node learns of it: the last events, in order.
+ * The recent events of a node and its cluster, in the order in which the node observed them.
  *
  * @module
  */

@@ -9,24 +9,24 @@ export interface PictureMember {
   readonly address: string;
 }
 
-/** What a node hears of a member's PostgreSQL. */
+/** The reported state of a member's PostgreSQL. */
 export interface PicturePostgres {
   readonly role: string;
   readonly state: string;
-  /** In words; null for nothing. */
+  /** A description of the current problem, or null. */
   readonly trouble: string | null;
 }
 
-/** All of which a change is an event, as one node knows it at a moment. */
+/** One node's view of all state whose changes are events. */
 export interface Picture {
   readonly stage: string;
   readonly waitingFor: string | null;
-  /** Null while the node takes no part. */
+  /** Null while Raft is not running. */
   readonly raft: Leadership | null;
   readonly members: readonly PictureMember[];
   readonly cluster: ClusterState;
   readonly settings: ClusterSettings;
   readonly isDiskFull: boolean;
-  /** By the member's number. */
+  /** By member id. */
   readonly postgres: ReadonlyMap<number, PicturePostgres>;
 }

@@ -5,38 +5,38 @@ import { eventsBetween, isSamePostgres } from "./between.ts";
 import type { Journal } from "./journal.ts";
 import type { Picture, PictureMember, PicturePostgres } from "./picture.ts";
 
-/** What is looked at; each is cheap to ask, but for `members`. */
+/** The state that the recorder observes. All getters except `members` are cheap. */
 export interface Sights {
   stage(): string;
   waitingFor(): string | null;
   isDiskFull(): boolean;
-  /** Null while the node takes no part. */
+  /** Null while Raft is not running. */
   leadership(): Leadership | null;
   members(): readonly PictureMember[];
   cluster(): ClusterState;
   settings(): ClusterSettings;
-  /** What is heard of a member's PostgreSQL; null for nothing. */
+  /** The reported state of a member's PostgreSQL; null without a report. */
   postgres(id: number): PicturePostgres | null;
 }
 
-/** Tells a journal what changes. */
+/** Records state changes in a journal. */
 export interface Teller {
-  /** Something in the group or of the node may have changed; cheap where nothing has. */
+  /** Checks the node and the cluster for changes. Cheap if there are none. */
   look(): void;
-  /** Something may have been heard of a PostgreSQL. */
+  /** Checks the agents' reports for changes. */
   lookAtPostgres(): void;
-  /** All is applied that was committed when the node began: from now on every change is news. */
+  /** Marks the log replay at startup as complete. Every later change is an event. */
   caughtUp(): void;
-  /** Everything as it was last seen. */
+  /** The last observed state. */
   picture(): Picture;
 }
 
 /**
- * Makes what tells of changes. What a node finds when it starts, or reads of the log until it has caught up,
- * is no news: from then on every change is.
+ * Creates an event recorder. Replicated state that the node finds at startup, or replays until it has caught up,
+ * produces no events.
  *
- * @param journal Where it is told.
- * @param sights What is looked at.
+ * @param journal Receives the events.
+ * @param sights The state to observe.
  */
 export function createTeller(journal: Journal, sights: Sights): Teller {
   let seen: Picture = {
@@ -51,7 +51,7 @@ export function createTeller(journal: Journal, sights: Sights): Teller {
   };
   let isCaughtUp = false;
 
-  /** Until it has caught up, what is replicated is taken as it is. */
+  /** Until the node has caught up, adopt the replicated state without events. */
   const takeAsIs = (): void => {
     if (isCaughtUp) return;
     seen = {
@@ -78,7 +78,7 @@ export function createTeller(journal: Journal, sights: Sights): Teller {
       const isNewGroup = raft !== null &&
         raft.configurationIndex !== seen.raft?.configurationIndex;
       const members = isNewGroup ? sights.members() : seen.members;
-      // Who was there already has not come in.
+      // Do not report existing members as added.
       if (!isCaughtUp) seen = { ...seen, members };
       take({
         ...seen,
@@ -116,7 +116,7 @@ function isSameRaft(
     one.configurationIndex === other.configurationIndex;
 }
 
-/** What is heard of all PostgreSQLs, where that is anything new. */
+/** Returns the state of every member's PostgreSQL if any changed, else null. */
 function heardNews(
   seen: Picture,
   sights: Sights,

@@ -9,13 +9,13 @@ import {
 import { runOperation } from "./run.ts";
 import { withoutValues } from "./statements.ts";
 
-/** How long until a try that found out nothing is repeated; doubles with each. */
+/** The first retry delay after an attempt with an unknown outcome. It doubles with each attempt. */
 const MIN_RETRY_MS = 100;
 const MAX_RETRY_MS = 2000;
 
 const LOG = logger("execute");
 
-/** What an executor needs. */
+/** Options of {@linkcode startExecutor}. */
 export interface ExecutorOptions {
   readonly instance: Instance;
   readonly clock: Clock;
@@ -25,18 +25,18 @@ export interface ExecutorOptions {
   reign(): number;
   /** Resolves once everything committed before is applied here. */
   confirm(): Promise<void>;
-  /** Tells all nodes what became of an operation. */
+  /** Commits an operation's outcome to the Raft log. */
   finish(
     index: number,
     outcome: SqlOutcome,
-    /** What is kept of its statements. */
+    /** The redacted statements to retain. */
     sql: string,
   ): Promise<void>;
 }
 
 /** Runs replicated SQL while this node is the primary, one operation after the other. */
 export interface Executor {
-  /** The queue or the primary may be another. */
+  /** Called when the queue or the primary may have changed. */
   groupChanged(): void;
   stop(): Promise<void>;
 }
@@ -45,7 +45,7 @@ interface Memory {
   readonly options: ExecutorOptions;
   /** Open connections. */
   readonly open: Set<OwnConnection>;
-  /** The operation whose turn it is, and by what its runs broke off. */
+  /** The current operation, and the errors that interrupted its attempts. */
   turn: { readonly index: number; readonly breaks: unknown[] };
   isStopped: boolean;
   isWorking: boolean;
@@ -109,7 +109,7 @@ async function drain(memory: Memory): Promise<void> {
 
 async function runNext(memory: Memory): Promise<void> {
   const { options, open } = memory;
-  // What is applied may be long past: another may have run it, and reign.
+  // The local state may be stale: another node may be the primary and have run the operation.
   await options.confirm();
   const epoch = options.reign();
   const operation = nextOperation(options.queue());

@@ -9,15 +9,15 @@ import type { SqlOperation } from "../machine/mod.ts";
 
 /** How long a statement about roles may take. */
 const TIMEOUT_MS = 10_000;
-/** How long a former run's session has to end. */
+/** How long to wait for the session of an earlier attempt to terminate. */
 const END_TIMEOUT_MS = 2000;
 
 /** A role of the extension that may mark operations as run. The agents of version 0.1.0 log in as it. */
 const MARKER_ROLE = "pgraft_executor";
 
 /**
- * What the run of an operation does not log: its statements may hold passwords, and an error's context repeats
- * them.
+ * Settings that keep an operation out of the server log. Its statements may hold passwords, and an error's context
+ * repeats them.
  */
 const QUIET_SETTINGS = [
   "log_statement=none",
@@ -33,8 +33,8 @@ const QUIET_SETTINGS = [
 const LOG = logger("execute");
 
 /**
- * Finds runs by the role that they logged in as, which no statement changes. Runs of version 0.1.0 for a superuser
- * have a name only.
+ * Finds operation sessions by login role, which no statement can change. Superuser sessions of version 0.1.0 are
+ * found only by application_name.
  */
 const FORMER_RUNS = `
 select a.pid from pg_catalog.pg_stat_activity as a
@@ -42,7 +42,7 @@ select a.pid from pg_catalog.pg_stat_activity as a
 where r.rolname in ('${OPERATION_ROLE}', '${MARKER_ROLE}')
   or (r.rolsuper and a.application_name = '${MARKER_ROLE}')`;
 
-/** Takes a role out of all others, and all others out of it. */
+/** Builds SQL that revokes all memberships of and in a role. */
 function revokeAll(role: string): string {
   return `do $$
 declare
@@ -70,18 +70,18 @@ async function endFormerRuns(own: OwnConnection): Promise<void> {
     TIMEOUT_MS,
   );
   if (ended.length === 0) return;
-  // It says no both of one that goes on and of one that had just ended.
+  // pg_terminate_backend returns false both for a surviving session and for one that had just ended.
   const left = await own.run(FORMER_RUNS, [], TIMEOUT_MS);
   if (left.length === 0) return;
   throw new Error("The session of an earlier attempt has not terminated yet");
 }
 
 /**
- * Ends what runs of operations there are, and removes their role. One that owns something all the same loses every
- * right and its name: what it owns may be needed, and nobody can hold up the next operation by it.
+ * Terminates all operation sessions and drops their role. If the role still owns objects, it is stripped of its
+ * rights and renamed instead: the objects may be needed, and must not block the next operation.
  *
  * @param own A superuser's session.
- * @throws {Error} When a run has not ended.
+ * @throws {Error} If a session has not terminated.
  */
 export async function removeOperationRole(own: OwnConnection): Promise<void> {
   await endFormerRuns(own);
@@ -111,12 +111,12 @@ async function setAside(own: OwnConnection): Promise<void> {
 }
 
 /**
- * Makes the role as which an operation's session logs in. It has the operation's role, that one's settings, and
- * nothing that anybody could have prepared.
+ * Creates the login role for an operation. It gets the requested role and that role's settings. It is always new, so
+ * no user can have tampered with it.
  *
  * @param own A superuser's session in the operation's database.
  * @param operation The operation.
- * @param isSuper Whether its role is a superuser.
+ * @param isSuper Whether the operation's role is a superuser.
  */
 export async function makeOperationRole(
   own: OwnConnection,
@@ -126,7 +126,7 @@ export async function makeOperationRole(
   const lent = isSuper
     ? MARKER_ROLE
     : `${MARKER_ROLE}, ${quoteIdentifier(role)}`;
-  // An agent of version 0.1.0 leaves its last loan with the role that marks.
+  // An agent of version 0.1.0 leaves its last grant on the marker role.
   await own.run(
     `${revokeAll(MARKER_ROLE)};
      create role ${OPERATION_ROLE} login ${isSuper ? "superuser" : ""};
@@ -137,7 +137,7 @@ export async function makeOperationRole(
   await own.run(COPY_SETTINGS, [role, QUIET_SETTINGS.join(",")], TIMEOUT_MS);
 }
 
-/** What is said of a role in one database wins over what is said of it in all. */
+/** Copies a role's settings. Per-database settings take precedence over those for all databases. */
 const COPY_SETTINGS = `
 insert into pg_catalog.pg_db_role_setting (setdatabase, setrole, setconfig)
 select s.setdatabase, o.oid, pg_catalog.array_agg(s.setting)

@@ -16,37 +16,37 @@ import { errorWithoutValues } from "./statements.ts";
 const STATEMENT_TIMEOUT_MS = 30_000;
 /** How long they may wait for a lock. */
 const LOCK_TIMEOUT_MS = 5000;
-/** How much later the agent gives up on a server that does not keep to that. */
+/** How long the agent waits beyond the statement timeout before it gives up. */
 const GRACE_MS = 5000;
 /** How long one of the agent's own statements may take. */
 const OWN_TIMEOUT_MS = 10_000;
-/** How often statements may break off on a server that goes on until their operation has failed. */
+/** An operation fails after this many interrupted attempts on a server that stayed up. */
 const MAX_BREAKS = 5;
-/** What stands for an error that PostgreSQL has not named: the statements were given up. */
+/** The SQLSTATE for an error that has none: query_canceled. */
 const GIVEN_UP = "57014";
-/** The session begins with the path of users, which counts for their statements alone. */
+/** The session starts with the user's search_path, which must apply only to the user's statements. */
 const OWN_PATH = "set local search_path = pg_catalog, pg_temp";
 
 const LOG = logger("execute");
 
-/** What became of an operation, before anybody was told. */
+/** The result of an operation, before it is committed to the Raft log. */
 export type Verdict = Omit<SqlOutcome, "epoch" | "atMs">;
 
 const DONE: Verdict = { state: "done", sqlState: "", message: "" };
 
-/** One run of an operation; its connections can be ended from outside. */
+/** One attempt to run an operation. The executor can close its connections. */
 export interface Run {
   readonly instance: Instance;
   readonly operation: SqlOperation;
-  /** By what its former runs here broke off while the server went on. */
+  /** The errors that interrupted earlier attempts on this node while the server stayed up. */
   readonly breaks: unknown[];
   /** Open connections. */
   readonly open: Set<OwnConnection>;
 }
 
 /**
- * Mostly the server's or the network's fault, or another transaction's that came in between: it is tried again. But
- * statements can raise each of these as well, and nothing else may wait behind them for ever.
+ * Transient errors, usually from the server, the network or a concurrent transaction, cause a retry. The statements
+ * can raise these codes too, so retries are bounded: the queue must not block forever.
  */
 const PASSING = /^(08|53|57P|25006|58|40001$|40P01$)/;
 
@@ -55,17 +55,17 @@ function failed(sqlState: string, message: string): Verdict {
 }
 
 /**
- * Runs an operation on the primary, once: the index is recorded in its own transaction.
+ * Runs an operation on the primary exactly once: its index is recorded in the same transaction.
  *
- * @param run The operation and where.
- * @returns What became of it; it is then held by standbys as any commit.
- * @throws {Error} When that is not known, or could not be found out: it is to be run again.
+ * @param run The operation and the instance.
+ * @returns The result. On success the standbys have confirmed it like any commit.
+ * @throws {Error} If the outcome is unknown. The caller must retry.
  */
 export async function runOperation(run: Run): Promise<Verdict> {
   const { instance, operation } = run;
   try {
     const verdict = await runOver(run);
-    // Also what an earlier try has committed may not be held by anybody yet.
+    // An earlier attempt may have committed without any standby's confirmation.
     if (verdict.state === "done") {
       await instance.barrier({ timeoutMs: OWN_TIMEOUT_MS });
     }
@@ -103,7 +103,7 @@ async function withConnection<T>(
     database: operation.database,
     ...who,
     settings: {
-      // What only prepares a run is done again where it is lost.
+      // Preparatory commits need not be durable: a retry repeats them.
       synchronous_commit: who.isForUsers ? "on" : "off",
       statement_timeout: String(STATEMENT_TIMEOUT_MS),
       lock_timeout: String(LOCK_TIMEOUT_MS),
@@ -133,7 +133,7 @@ async function runOver(run: Run): Promise<Verdict> {
     await removeOperationRole(own);
     const ready = await prepare(own, operation);
     if (ready.applied) return DONE;
-    // Only now is it known that none of the former runs has committed, or still could.
+    // Only now is it certain that no earlier attempt has committed or still can.
     if (run.breaks.length >= MAX_BREAKS) {
       return failureBy(run.breaks.at(-1), operation);
     }
@@ -149,13 +149,13 @@ async function runOver(run: Run): Promise<Verdict> {
         (session) => runStatements(session, operation, token),
       );
     } catch (error) {
-      // A server that goes away takes this session along.
+      // If the server is gone, this query throws too, and the attempt is not counted.
       await own.run("select", [], OWN_TIMEOUT_MS);
       run.breaks.push(error);
       throw error;
     } finally {
       await removeOperationRole(own).catch((error) => {
-        // The next run begins with it.
+        // The next attempt removes the role first.
         LOG.debug("Could not drop the login role of an SQL operation", {
           reason: messageOf(error),
         });
@@ -164,7 +164,7 @@ async function runOver(run: Run): Promise<Verdict> {
   });
 }
 
-/** What the agent uses of the extension. The database may belong to anybody, who may have made it so. */
+/** Checks the owners of the extension objects that the agent uses. The database's owner could have forged them. */
 const USED_OBJECTS = `
 select pg_catalog.count(*)::pg_catalog.int4 as there,
   pg_catalog.count(*) filter (where r.rolsuper)::pg_catalog.int4 as trusted
@@ -212,7 +212,7 @@ async function prepare(
   return present(ready, "PostgreSQL's answer");
 }
 
-/** Only who has it may mark the operation as run; the statements never see it. */
+/** Gets the token that is needed to mark the operation as applied. The user's statements never see it. */
 async function drawToken(
   own: OwnConnection,
   { index }: SqlOperation,
@@ -226,8 +226,8 @@ async function drawToken(
 }
 
 /**
- * The statements come as a value, so that no list of sessions shows them. In EXECUTE none can end the
- * transaction; what they deferred to its end is done with their rights.
+ * The statements are passed as a setting, so that pg_stat_activity does not show them. Inside EXECUTE they cannot end
+ * the transaction. Deferred triggers fire here, with the user's privileges.
  */
 const RUN_STATEMENTS = `do $$begin
   execute pg_catalog.current_setting('pgraft.operation');
@@ -248,7 +248,7 @@ async function runStatements(
   ]);
   await own(`set local search_path to default; set local role ${name}`);
   await session.run(RUN_STATEMENTS, [], STATEMENT_TIMEOUT_MS + GRACE_MS);
-  // What they made after RESET ROLE belongs to whom they run for, and the session's role goes.
+  // The login role will be dropped, so reassign objects created after RESET ROLE to the operation's role.
   await own(
     `set local role none; ${OWN_PATH}; set local synchronous_commit = on;
      reassign owned by ${OPERATION_ROLE} to ${name}; drop owned by ${OPERATION_ROLE}`,

@@ -1,4 +1,4 @@
-/** A text of SQL, cut at what ends a piece of it. */
+/** An SQL token. */
 interface Lexeme {
   readonly kind: "word" | "space" | "end" | "other";
   readonly text: string;
@@ -10,7 +10,7 @@ const LEXEME =
 
 /** How many words of a statement are looked at. */
 const MAX_WORDS = 12;
-/** How many pieces of a statement are looked at, so that a long one takes no more room. */
+/** How many tokens of a statement are kept, to bound the memory. */
 const MAX_LEXEMES = 256;
 
 function endOfComment(sql: string, start: number): number {
@@ -87,10 +87,10 @@ export function statementWords(sql: string): string[][] {
 }
 
 /**
- * Returns the statements without their comments, and with one space wherever there was any.
+ * Returns the statements without comments and with white space collapsed.
  *
  * @param sql One or more statements.
- * @returns The beginning of each; what stands in dollars is left out.
+ * @returns The beginning of each statement, without the content of dollar-quoted strings.
  */
 export function plainStatements(sql: string): string[] {
   return Array.from(
@@ -99,16 +99,16 @@ export function plainStatements(sql: string): string[] {
   );
 }
 
-/** What stands in the place of a value; databases of all encodings take it. */
+/** Replaces a literal. It is ASCII, so every database encoding accepts it. */
 const NO_VALUE = "'...'";
-/** How much is shown of statements. */
+/** The maximum length of redacted SQL. */
 const MAX_SHOWN_CHARACTERS = 2000;
 
 /**
- * Returns statements as anybody may read them: without the values in them, some of which are passwords.
+ * Redacts the string literals in SQL, because they may be passwords.
  *
  * @param sql One or more statements.
- * @returns Their beginning, without texts in quotes and dollars, and without comments.
+ * @returns The beginning of the SQL, without comments and without quoted or dollar-quoted strings.
  *
  * @example Usage
  * ```ts
@@ -125,7 +125,7 @@ export function withoutValues(sql: string): string {
     if (text !== " " || !shown.endsWith(" ")) {
       shown += isValue ? NO_VALUE : text;
     }
-    // A quote that nothing closes: all that follows may be the value.
+    // After an unterminated quote, all the rest may be a literal.
     if (text === "'" || text === '"') break;
     if (shown.length > MAX_SHOWN_CHARACTERS) {
       return `${shown.slice(0, MAX_SHOWN_CHARACTERS)}...`;
@@ -146,7 +146,7 @@ export function errorWithoutValues(message: string): string {
   );
 }
 
-/** What can't run in a transaction, or would end it: the first words, `*` for any one word. */
+/** The first words of statements that cannot run in a transaction or would end it. `*` matches any one word. */
 const REFUSED: readonly string[] = [
   "VACUUM",
   "CREATE DATABASE",
@@ -187,10 +187,10 @@ function begins(words: readonly string[], pattern: string): boolean {
 }
 
 /**
- * Says why statements can't be replicated; null when they can.
+ * Checks whether statements can be replicated.
  *
  * @param sql One or more statements.
- * @returns What is wrong with which.
+ * @returns The reason for refusing them; null if they are accepted.
  */
 export function refusalOf(sql: string): string | null {
   const statements = statementWords(sql);

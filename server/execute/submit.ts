@@ -13,17 +13,17 @@ import {
 } from "../machine/mod.ts";
 import { refusalOf, withoutValues } from "./statements.ts";
 
-/** The kinds that replicated SQL may be of. */
+/** The operation kinds allowed for replicated SQL. */
 export const SQL_KINDS: readonly RaftOperationKind[] = RAFT_OPERATION_KINDS
   .filter((kind) => kind !== "config_change" && kind !== "snapshot");
 
-/** Where operations are known. */
+/** Access to the replicated queue of operations. */
 export interface OperationSource {
   readonly machine: Pick<NodeMachine, "sql">;
   readonly raft: Pick<RaftServer, "onChange">;
 }
 
-/** What is to be run, where, and with whose rights. */
+/** A request to run SQL in a database as a role. */
 export interface Submission {
   readonly sql: string;
   readonly kind: string;
@@ -36,11 +36,11 @@ function isKind(kind: string): kind is RaftOperationKind {
 }
 
 /**
- * Checks what is to be run, and encodes it for the log.
+ * Validates a submission and encodes it for the Raft log.
  *
- * @param submission What.
+ * @param submission The request.
  * @returns The command.
- * @throws {Problem} When it can't be run so; nothing was logged.
+ * @throws {Problem} If the submission is invalid. Nothing was appended.
  */
 export function submissionCommand(
   { sql, kind, database, role }: Submission,
@@ -61,7 +61,7 @@ export function submissionCommand(
 }
 
 /**
- * Reads what became of a submission.
+ * Decodes the state machine's result of a submission.
  *
  * @returns The operation's index.
  * @throws {Problem} When it was refused.
@@ -75,7 +75,7 @@ export function submissionIndex(result: Uint8Array): number {
   throw new Problem("busy", why);
 }
 
-/** An operation as this node knows it; null when it knows none of that index. */
+/** Finds an operation by index in the local state; null if it is unknown. */
 export function operationAt(
   { machine }: Pick<OperationSource, "machine">,
   index: number,
@@ -83,7 +83,7 @@ export function operationAt(
   return machine.sql().operations.find((one) => one.index === index) ?? null;
 }
 
-/** Waits until an operation has run, or a time has passed. */
+/** Waits until an operation has finished or the timeout expires. */
 export async function whenRun(
   context: OperationSource,
   index: number,
@@ -99,7 +99,7 @@ export async function whenRun(
   return operationAt(context, index);
 }
 
-/** What is told of an operation, by HTTP and by SQL. Nobody needs its values, and some of them are passwords. */
+/** Formats an operation for HTTP and SQL. Literals are redacted, because they may be passwords. */
 export function operationToJson(
   operation: SqlOperation,
 ): Record<string, unknown> {

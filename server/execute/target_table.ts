@@ -3,10 +3,10 @@ import { plainStatements } from "./statements.ts";
 const NAME = String
   .raw`(?:"(?:[^"]|"")*"|[A-Za-z_\u0080-\uffff][\w$\u0080-\uffff]*)`;
 
-/** Statements that are longer are not gone through: a view shows a thousand operations at once. */
+/** Longer SQL is not parsed: a view shows a thousand operations at once. */
 const MAX_CHARACTERS = 4096;
 
-/** What stands before the name of the one table that a statement is about. */
+/** The statement prefixes that precede the name of the target table. */
 const HEADS: readonly string[] = [
   "create (?:(?:global|local) )?(?:(?:temp|temporary|unlogged|foreign) )?table (?:if not exists )?",
   "alter (?:foreign )?table (?:if exists )?(?:only )?",
@@ -18,7 +18,7 @@ const HEADS: readonly string[] = [
   "delete from (?:only )?",
 ];
 
-/** The words that may stand before the name are none; a comma behind it says that there are several. */
+/** Matches the table name, but neither a keyword before it nor the first name of a list. */
 const TARGET = new RegExp(
   `^(?:${HEADS.join("|")})(?!(?:if|only|table) )` +
     String
@@ -30,8 +30,8 @@ const TARGET = new RegExp(
  * Finds the table that statements change.
  *
  * @param sql One or more statements.
- * @returns Its name, as PostgreSQL folds it; null where a statement names none by which it could be told, where they
- * name several, or where they are long.
+ * @returns The name, case-folded as in PostgreSQL; null if a statement has no recognizable table, there are several
+ * tables, or the SQL is too long.
  *
  * @example Usage
  * ```ts

@@ -9,18 +9,18 @@ import { compareVersions, type FilesOutcome, installFiles } from "./files.ts";
 
 /** How long a statement about the extension may take. */
 const STATEMENT_TIMEOUT_MS = 30_000;
-/** What others hold is waited for that long. */
+/** How long to wait for the locks of other sessions. */
 const LOCK_TIMEOUT = "5s";
 
-/** What became of the functions in a database. */
+/** The result of creating or upgrading the functions in a database. */
 export interface CreateOutcome {
   readonly action: "created" | "upgraded" | "current" | "newer" | "standby";
-  /** As an extension, or as plain SQL where its files are not where the server looks. */
+  /** `plain` is the fallback to plain SQL if the server lacks the extension's files. */
   readonly form: "extension" | "plain" | null;
   readonly version: string | null;
 }
 
-/** All of an installation. */
+/** The result of installing both the files and the functions. */
 export interface InstallOutcome extends CreateOutcome {
   readonly files: FilesOutcome;
   readonly database: string;
@@ -30,13 +30,13 @@ interface There {
   readonly inRecovery: boolean;
   readonly extension: string | null;
   readonly offered: string | null;
-  /** The body of the function that says which plain script made the others. */
+  /** The body of the function that returns the version of a plain SQL installation. */
   readonly plain: string | null;
 }
 
 /**
- * Calls nothing in the database, which may belong to anybody. What only looks like pgraft's functions is not there,
- * and the scripts refuse to install anything beside it.
+ * Reads only the catalogs, because the database's owner is not trusted. Lookalike functions that no superuser owns
+ * count as absent, and the scripts refuse to install beside them.
  */
 const WHAT_IS_THERE = `
 select pg_catalog.pg_is_in_recovery() as "inRecovery",
@@ -54,8 +54,8 @@ select pg_catalog.pg_is_in_recovery() as "inRecovery",
  * functions in a database.
  *
  * @param instance This node's PostgreSQL.
- * @param database Where.
- * @throws {Problem} When the database does not let it.
+ * @param database The database's name.
+ * @throws {Problem} If PostgreSQL rejects the installation.
  */
 export async function install(
   instance: Instance,
@@ -90,7 +90,7 @@ async function create(
   const connection = await instance.open({
     timeoutMs: STATEMENT_TIMEOUT_MS,
     database,
-    // What is lost with a primary is made again on the next; nobody waits for standbys here.
+    // Do not wait for standbys: if a failover loses this commit, the next primary installs again.
     settings: { synchronous_commit: "local", lock_timeout: LOCK_TIMEOUT },
   });
   try {

@@ -2,26 +2,26 @@ import { join } from "node:path";
 import { messageOf, readIfThere } from "../../base/mod.ts";
 import { EXTENSION_VERSION, extensionFiles } from "../../pg/sql/mod.ts";
 
-/** What became of the extension's files. */
+/** The result of installing the extension's files. */
 export type FilesOutcome =
-  /** They are there as this version has them. */
+  /** This version's files are in place. */
   | {
     readonly kind: "installed";
     readonly directory: string;
     readonly version: string;
   }
-  /** A later version of pgraft has put its own there. */
+  /** The files of a newer version are in place. */
   | {
     readonly kind: "newer";
     readonly directory: string;
     readonly version: string;
   }
-  /** They can't be written there. */
+  /** The directory is not writable. */
   | {
     readonly kind: "not_writable";
     readonly directory: string;
     readonly why: string;
-    /** Of which version those are that stand there; null where there are none. */
+    /** The version of the existing files; null if there are none. */
     readonly version: string | null;
   };
 
@@ -47,7 +47,7 @@ export function compareVersions(a: string, b: string): number {
 }
 
 /**
- * Puts the extension's files where a server looks for them, as far as this process's user may.
+ * Installs the extension's files below `SHAREDIR`, if this process may write there.
  *
  * @param shareDir PostgreSQL's `SHAREDIR`.
  */
@@ -56,10 +56,10 @@ export async function installFiles(shareDir: string): Promise<FilesOutcome> {
 }
 
 /**
- * Puts the extension's files into a directory. Servers of several nodes may share it: files are replaced whole,
- * the control file last, and those of a later version stay.
+ * Writes the extension's files to a directory. Several nodes may share it, so files are replaced atomically, the
+ * control file last, and a newer version is kept.
  *
- * @param directory Where extensions are.
+ * @param directory PostgreSQL's extension directory.
  */
 export async function putFiles(directory: string): Promise<FilesOutcome> {
   const there = await readIfThere(join(directory, "pgraft.control"));
@@ -85,7 +85,7 @@ async function replace(path: string, text: string): Promise<void> {
   const draft = `${path}.${crypto.randomUUID()}.new`;
   try {
     await Deno.writeTextFile(draft, text, { createNew: true, mode: 0o644 });
-    // Whatever the umask says: the server's user reads it.
+    // The server's user must be able to read the file, regardless of the umask.
     await Deno.chmod(draft, 0o644);
     await Deno.rename(draft, path);
   } catch (error) {

@@ -7,15 +7,15 @@ import { install, installFilesOf } from "./create.ts";
 /** The control database. */
 export const CONTROL_DATABASE = "postgres";
 
-/** How long after an opening the extension is looked after: clients come first. */
+/** The delay after a primary opens, so that clients are served first. */
 const DELAY_MS = 300;
-/** How long until it is tried again; doubles with each failure. */
+/** The first retry delay. It doubles with each failure. */
 const MIN_RETRY_MS = 1000;
 const MAX_RETRY_MS = 60_000;
 
 const LOG = logger("extension");
 
-/** What a keeper needs. */
+/** Options of {@linkcode keepExtension}. */
 export interface KeeperOptions {
   readonly instance: Instance;
   readonly clock: Clock;
@@ -23,16 +23,16 @@ export interface KeeperOptions {
   reignOf(): number;
 }
 
-/** Keeps the extension in the control database. */
+/** Keeps the extension installed and up to date in the control database. */
 export interface ExtensionKeeper {
-  /** The primary may be another. */
+  /** Called when the primary may have changed. */
   groupChanged(): void;
-  /** The server answers: its files can be put in place. */
+  /** Called when the server responds, so that the extension's files can be installed. */
   serverSeen(): void;
   stop(): Promise<void>;
 }
 
-/** Starts to keep the extension in the control database, made on each new primary where it is missing. */
+/** Starts the installer, which creates or upgrades the extension in the control database on each new primary. */
 export function keepExtension(options: KeeperOptions): ExtensionKeeper {
   const { instance, clock, reignOf } = options;
   let doneEpoch = 0;
@@ -100,7 +100,7 @@ export function keepExtension(options: KeeperOptions): ExtensionKeeper {
   };
 }
 
-/** Says whether that need not be tried again. */
+/** Installs the files. Returns false if a retry is needed. */
 async function putFiles(instance: Instance): Promise<boolean> {
   try {
     const { kind, directory, version } = await installFilesOf(instance);

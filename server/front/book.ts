@@ -1,63 +1,62 @@
 import type { FrontLimits } from "./limits.ts";
 
-/** Why a connection was ended from this side. */
+/** Why the server closed a connection. */
 export type CutReason =
-  /** It brought no whole header in time. */
+  /** The client sent no complete header in time. */
   | "no_request"
-  /** It was without a request for long. */
+  /** The connection had no request for too long. */
   | "idle"
-  /** Its caller took nothing of what waits for it. */
+  /** The client stopped reading the response. */
   | "stalled"
-  /** All places were taken, and another caller came. */
+  /** The table was full, and a new connection evicted this one. */
   | "displaced"
-  /** All places were taken, each with a request under way. */
+  /** The table was full, and every connection had an active request. */
   | "full";
 
-/** A connection, as far as its bounds go. */
+/** The state needed to enforce the limits on one connection. */
 export interface Guest {
   /** The caller's address. */
   readonly host: string;
   readonly sinceMs: number;
-  /** Whether a request has ever come. */
   hasAsked: boolean;
-  /** How many requests are under way. */
+  /** The number of active requests. */
   active: number;
-  /** Since when none is. */
+  /** When the connection last became idle. */
   quietSinceMs: number;
-  /** Since when what waits for the caller does not move; null while it does. */
+  /** When the client stopped reading; null while it reads. */
   stalledSinceMs: number | null;
   /** Ends the connection. */
   readonly cut: () => void;
 }
 
-/** Counts of a front, which only grow but for the connections. */
+/** A listener's current connections and its cumulative disconnects. */
 export interface FrontStats {
   readonly connections: number;
   readonly cuts: Readonly<Record<CutReason, number>>;
 }
 
-/** The connections of a front. */
+/** The connections of an HTTP listener. */
 export interface Book {
   readonly guests: Set<Guest>;
   readonly limits: FrontLimits;
   readonly cuts: Record<CutReason, number>;
 }
 
-/** Makes an empty book. */
+/** Creates an empty connection table. */
 export function createBook(limits: FrontLimits): Book {
   const cuts = { no_request: 0, idle: 0, stalled: 0, displaced: 0, full: 0 };
   return { guests: new Set(), limits, cuts };
 }
 
 /**
- * Takes a connection in. When all places are taken, the one that has waited longest for its first
- * request goes, else the one that has been idle longest: a crowd that asks nothing keeps nobody out.
+ * Adds a connection. A full table evicts the connection that has waited longest for its first request, or else the
+ * one that has been idle longest. So silent connections cannot lock clients out.
  *
- * @param book The book.
+ * @param book The connection table.
  * @param nowMs The time.
  * @param cut Ends the connection.
  * @param host The caller's address.
- * @returns The connection; null where there is no place, and it was cut.
+ * @returns The connection; null if there was no room and it was closed.
  */
 export function admit(
   book: Book,
@@ -87,19 +86,19 @@ export function admit(
   return guest;
 }
 
-/** A request has come. */
+/** Records the start of a request. */
 export function begin(guest: Guest): void {
   guest.hasAsked = true;
   guest.active += 1;
 }
 
-/** A request has been answered, or its caller has gone. */
+/** Records that a request was answered or its client disconnected. */
 export function finish(guest: Guest, nowMs: number): void {
   guest.active -= 1;
   if (guest.active === 0) guest.quietSinceMs = nowMs;
 }
 
-/** Ends the connections that are over their bounds. */
+/** Closes the connections that have exceeded a time limit. */
 export function sweep(book: Book, nowMs: number): void {
   for (const guest of book.guests) {
     const reason = overstays(guest, book.limits, nowMs);
@@ -142,7 +141,7 @@ function majorityOf(guests: ReadonlySet<Guest>): Guest[] {
   return 2 * own.length > guests.size ? own : [];
 }
 
-/** Connections stand in the order in which they came. */
+/** The set is in order of arrival. */
 function leastWanted(guests: Iterable<Guest>): Guest | null {
   let idlest: Guest | null = null;
   for (const guest of guests) {

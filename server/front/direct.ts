@@ -8,7 +8,7 @@ import type {
 import { begin, finish, type Guest } from "./book.ts";
 import { type Head, readHead } from "./head.ts";
 
-/** A connection whose requests may be answered here. */
+/** A connection whose requests may be served without the inner server. */
 export interface DirectLine {
   readonly socket: net.Socket;
   readonly remote: Deno.NetAddr;
@@ -17,16 +17,16 @@ export interface DirectLine {
   readonly handler: RawHandler<Deno.NetAddr>;
   /** Whether a GET of a path is answered here. */
   readonly isDirect: (path: string) => boolean;
-  /** Takes the connection over for good, from its next byte on. */
+  /** Hands the connection to the inner server permanently, from its next byte on. */
   readonly passOn: () => void;
 }
 
 /**
- * Answers those GETs that are wished for over the connection itself, one after the other, and passes the
- * connection on at the first other request.
+ * Serves the selected GET requests directly on the socket, one at a time. The first other request hands the
+ * connection to the inner server.
  *
- * What an answer's body brings is written as it comes: a long stream of small pieces is spared the second
- * connection, to the inner server.
+ * The response body is written as it is produced, so a long stream of small chunks avoids the hop through the inner
+ * server.
  *
  * @param line The connection.
  */
@@ -48,7 +48,7 @@ export function receive(line: DirectLine): void {
       return;
     }
     const isMore = found.endsAt < seen.length;
-    // Whoever asks again before the answer is no client of ours.
+    // Our clients never pipeline requests.
     if (isMore) return void socket.destroy();
     answer(line, found.head);
   };
@@ -118,7 +118,7 @@ async function respond(
   }
 }
 
-/** Without a length: the end of the connection is the end of the body. */
+/** A body has no Content-Length: closing the connection ends it. */
 function headOf(
   { status, statusText, headers }: Response,
   isLast: boolean,
@@ -130,10 +130,10 @@ function headOf(
   return `${lines.join("\r\n")}\r\n\r\n`;
 }
 
-/** The line of a caller who has hung up. */
+/** Stands in for the connection of a client that has disconnected. */
 const NOWHERE: RawLine = { write: () => false, end: () => {} };
 
-/** Has the rest of the answer written by whoever makes it, until either end is done. */
+/** Lets the handler write the body to the socket until either side ends. */
 async function letGo(
   { socket, guest, clock }: DirectLine,
   begin: BeginRawAnswer,
@@ -162,7 +162,7 @@ async function letGo(
   answer.ended();
 }
 
-/** No faster than it is taken: what waits is a piece at most. */
+/** Copies the body with backpressure: at most one chunk is buffered. */
 async function pass(
   { socket, guest, clock }: DirectLine,
   body: ReadableStream<Uint8Array>,

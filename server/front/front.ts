@@ -22,39 +22,39 @@ import { receive } from "./direct.ts";
 import type { FrontLimits } from "./limits.ts";
 import { createTlsDoor, type TlsDoor, type TlsSource } from "./tls_door.ts";
 
-/** What a front needs to know. */
+/** The options of {@linkcode openFront}. */
 export interface FrontOptions {
-  /** Where it listens; port 0 picks a free one. */
+  /** The listen address; port 0 picks a free port. */
   readonly where: { readonly hostname: string; readonly port: number };
   readonly handler: RawHandler<Deno.NetAddr>;
   readonly limits: FrontLimits;
   readonly clock: Clock;
-  /** Null for a front in clear. */
+  /** Null for a plaintext listener. */
   readonly tls: TlsSource | null;
-  /** Whether callers in clear are taken in beside those that speak TLS. */
+  /** Whether plaintext clients are accepted in addition to TLS clients. */
   readonly clearToo: boolean;
-  /** Is told why a caller's TLS failed. */
+  /** Called with the reason when a TLS handshake fails. */
   readonly onTlsFailure: (why: string) => void;
   /**
-   * Whether a GET of a path is answered without the inner server, which is for streams that last: they are
-   * spared a hop, and end with `close()` only.
+   * Whether a GET of a path bypasses the inner server. This is for long-lived streams: they save a hop, and only
+   * `close()` ends them.
    *
-   * @default {none is}
+   * @default {no path}
    */
   readonly isDirect?: (path: string) => boolean;
 }
 
-/** A server with bounds of its own, and TLS where it has certificates. */
+/** An HTTP server with connection limits and optional TLS. */
 export interface Front {
   readonly address: { readonly hostname: string; readonly port: number };
   stats(): FrontStats;
-  /** Takes no more connections and requests, and waits until those under way are answered. */
+  /** Stops accepting connections and requests, and waits for the active requests. */
   shutdown(): Promise<void>;
-  /** Ends everything now. */
+  /** Closes all connections at once. */
   close(): Promise<void>;
 }
 
-/** What a TLS record of a handshake begins with; no request does. */
+/** The first byte of a TLS handshake record. No HTTP request starts with it. */
 const TLS_HANDSHAKE = 0x16;
 const INNER_HOST = "127.0.0.1";
 
@@ -67,9 +67,9 @@ interface Place {
 interface State {
   readonly options: FrontOptions;
   readonly book: Book;
-  /** Places by the port from which the inner server sees them come. */
+  /** The clients, by the source port that the inner server sees. */
   readonly byInnerPort: Map<number, Place>;
-  /** Those whose handshake is under way, by the ends of their connection. */
+  /** The clients in a TLS handshake, by their remote and local address. */
   readonly shakingHands: Map<string, Place>;
   readonly inner: Deno.HttpServer<Deno.NetAddr>;
   readonly innerAbort: AbortController;
@@ -77,19 +77,19 @@ interface State {
   readonly door: TlsDoor | null;
   timer: Timer | null;
   closing: Promise<void> | null;
-  /** Whether the inner server was told to end; it can't be aborted then: Deno throws. */
+  /** Whether the inner server is shutting down. Deno throws if it is aborted then. */
   isShut: boolean;
-  /** Is told when the last connection has ended. */
+  /** Called when the last connection has closed. */
   onEmpty: () => void;
 }
 
 /**
- * Listens, holds connections to their bounds, ends their TLS, and passes what they say on to a server on
- * loopback: the platform's own has no bounds, can't ask for certificates and can't change its own.
+ * Listens, enforces connection limits, terminates TLS, and proxies to an inner server on loopback. `Deno.serve` alone
+ * has no limits, cannot request client certificates and cannot reload its certificate.
  *
- * @param options Where, and what answers.
- * @returns The front, which listens.
- * @throws {Error} When the port can't be listened at.
+ * @param options The address, the handler and the limits.
+ * @returns The running listener.
+ * @throws {Error} If the port cannot be bound.
  */
 export async function openFront(options: FrontOptions): Promise<Front> {
   const state = createState(options);
@@ -109,7 +109,7 @@ export async function openFront(options: FrontOptions): Promise<Front> {
       state.isShut = true;
       outer.close();
       await inner.shutdown();
-      // What was answered is still on its way through here.
+      // Responses may still be passing through the proxy.
       await whenEmpty(state);
       await close(state);
     },
@@ -211,7 +211,7 @@ function answer(
   request: Request,
   { remoteAddr, completed }: Deno.ServeHandlerInfo<Deno.NetAddr>,
 ): Response | Promise<Response> {
-  // Another address of this machine may have the same port: its caller goes around bounds and certificates.
+  // A client on another local address could use the same source port, and so bypass limits and certificates.
   const place = remoteAddr.hostname === INNER_HOST
     ? byInnerPort.get(remoteAddr.port)
     : undefined;
@@ -254,14 +254,14 @@ function openSecure(state: State, socket: tls.TLSSocket): void {
   const ends = endsOf(socket);
   const place = state.shakingHands.get(ends);
   state.shakingHands.delete(ends);
-  // It was cut while the last step of its handshake was under way.
+  // The connection was closed during the last step of its handshake.
   if (!place) return void socket.destroy();
   socket.on("error", () => socket.destroy());
   socket.setNoDelay(true);
   enter(state, place, socket);
 }
 
-/** A connection over TLS knows its ends, and not the socket below it. */
+/** Identifies a connection. A TLS socket exposes its addresses, but not the underlying socket. */
 function endsOf(
   { remoteAddress, remotePort, localAddress, localPort }: net.Socket,
 ): string {
@@ -283,7 +283,7 @@ function enter(state: State, place: Place, socket: net.Socket): void {
   receive({ ...place, socket, handler, clock, isDirect, passOn });
 }
 
-/** Passes on what a caller and the inner server say to each other. */
+/** Proxies bytes between a client and the inner server. */
 function carry(state: State, place: Place, socket: net.Socket): void {
   const { byInnerPort, inner, options: { clock } } = state;
   const within = net.connect({
@@ -302,7 +302,7 @@ function carry(state: State, place: Place, socket: net.Socket): void {
     byInnerPort.delete(port);
     socket.destroySoon();
   });
-  // A server that has ended its answers reads no more either.
+  // Once the inner server has stopped writing, it does not read either.
   within.once("end", () => within.destroy());
   socket.once("close", () => within.destroy());
   socket.once("end", () => within.end());
@@ -312,7 +312,7 @@ function carry(state: State, place: Place, socket: net.Socket): void {
   });
 }
 
-/** No faster than it is taken: what waits is a piece at most. */
+/** Copies with backpressure: at most one chunk is buffered. */
 function forward(
   from: net.Socket,
   to: net.Socket,

@@ -2,18 +2,18 @@ import { Buffer } from "node:buffer";
 
 /** The head of a request that has no body. */
 export interface Head {
-  /** What is asked for, as it stands there. */
+  /** The request target, verbatim. */
   readonly target: string;
   readonly headers: Headers;
 }
 
-/** What the first bytes of a connection are. */
+/** The result of parsing the first bytes of a request. */
 export type HeadSeen =
-  /** More is to come. */
+  /** The head is incomplete. */
   | { readonly kind: "part" }
-  /** A whole head, and where what follows it begins. */
+  /** A complete head, and the offset after it. */
   | { readonly kind: "whole"; readonly head: Head; readonly endsAt: number }
-  /** Nothing that is answered without the platform's server. */
+  /** A request that needs Deno's server. */
   | { readonly kind: "other" };
 
 /** A longer head is left to the platform's server. */
@@ -22,11 +22,11 @@ const BEGINNING = "GET ";
 const HEAD_END = "\r\n\r\n";
 const FIRST_LINE = /^GET (\/[!-~]*) HTTP\/1\.([01])$/;
 /**
- * A name, and a value of visible characters, spaces and tabs. The spaces around it are for `Headers` to leave out:
- * a pattern that can give them to either side tries all ways before it fails, 45 ms for one bad line.
+ * A name, and a value of visible characters, spaces and tabs. `Headers` trims the value: a pattern that trimmed it
+ * would backtrack, for 45 ms on one bad line.
  */
 const HEADER_LINE = /^([!#$%&'*+.^_`|~0-9A-Za-z-]+):([\t -~]*)$/;
-/** What makes a request more than a head, or something else. */
+/** Headers that announce a body or another protocol. */
 const MORE: readonly string[] = [
   "content-length",
   "transfer-encoding",
@@ -35,17 +35,17 @@ const MORE: readonly string[] = [
 ];
 
 /**
- * Reads the head of a plain GET. Whatever is not quite that is left to a server that knows all of HTTP.
+ * Parses the head of a plain GET. Anything else is left to a full HTTP server.
  *
- * @param bytes What has come so far.
- * @returns What it is.
+ * @param bytes The bytes received so far.
+ * @returns The head, or why there is none.
  */
 export function readHead(bytes: Uint8Array): HeadSeen {
   const size = Math.min(bytes.length, MAX_HEAD_BYTES);
   const seen = Buffer.from(bytes.buffer, bytes.byteOffset, size);
   const beginning = seen.toString("latin1", 0, BEGINNING.length);
   if (!BEGINNING.startsWith(beginning)) return { kind: "other" };
-  // Looked for in the bytes: a head may come byte by byte, and is a text only once.
+  // A head may arrive byte by byte, so search the bytes and decode only once.
   const end = seen.indexOf(HEAD_END);
   if (end < 0) return { kind: size < MAX_HEAD_BYTES ? "part" : "other" };
   const head = parse(seen.toString("latin1", 0, end).split("\r\n"));
@@ -63,7 +63,7 @@ function parse([first = "", ...lines]: readonly string[]): Head | null {
     if (name === undefined || value === undefined) return null;
     headers.append(name, value);
   }
-  // The older version hangs up after an answer, unless both want to go on.
+  // HTTP/1.0 closes the connection after a response unless keep-alive is agreed.
   const goesOn = minor === "1" || headers.get("connection") === "keep-alive";
   const isPlain = goesOn && headers.has("host") &&
     !MORE.some((name) => headers.has(name));

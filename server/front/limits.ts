@@ -1,18 +1,18 @@
-/** Every bound of a front, by name. */
+/** The limits of an HTTP listener. */
 export interface FrontLimits {
-  /** How many connections are held at once. */
+  /** The maximum number of concurrent connections. */
   readonly maxConnections: number;
-  /** How long a connection may take to its first whole header, TLS included. */
+  /** The time limit for the first complete header, including the TLS handshake. */
   readonly firstRequestMs: number;
-  /** How long a connection may be without a request, whatever bytes come. */
+  /** How long a connection may go without a request, even if bytes arrive. */
   readonly idleMs: number;
-  /** How long a caller may take nothing of what waits for it. */
+  /** How long a client may leave pending output unread. */
   readonly stallMs: number;
-  /** How often connections are looked at. */
+  /** The interval between two checks of these limits. */
   readonly sweepIntervalMs: number;
 }
 
-/** What holds where nothing else is said. */
+/** The default limits. */
 export const FRONT_LIMITS: FrontLimits = {
   maxConnections: 4096,
   firstRequestMs: 10_000,

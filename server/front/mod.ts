@@ -1,8 +1,8 @@
 /**
- * Servers that hold their connections to bounds and speak TLS: what the platform's own does not.
+ * HTTP listeners with connection limits and TLS features that Deno's own server lacks.
  *
- * `front` accepts, `book` says who may stay, `tls_door` ends TLS, and an inner server on loopback
- * answers, or `direct` what lasts.
+ * The listener accepts connections, the connection table enforces the limits, and the TLS terminator decrypts. An
+ * inner server on loopback serves the requests, except for long-lived streams, which are served directly.
  *
  * @module
  */

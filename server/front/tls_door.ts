@@ -2,50 +2,50 @@ import type net from "node:net";
 import tls from "node:tls";
 import { messageOf } from "../../base/mod.ts";
 
-/** What TLS rests on, as PEM. */
+/** The certificate, key and CAs, as PEM. */
 export interface TlsIdentity {
   /** The certificate chain. */
   readonly cert: string;
   readonly key: string;
-  /** The authorities that sign callers' certificates; null where none are named. */
+  /** The CAs that sign client certificates; null if none are configured. */
   readonly ca: string | null;
 }
 
-/** Where a front has its certificates from. */
+/** Provides a listener's certificates. */
 export interface TlsSource {
-  /** What is in use now. */
+  /** The certificates in use. */
   current(): TlsIdentity;
-  /** Tells of every change, until the returned function is called. */
+  /** Subscribes to changes. Returns a function that unsubscribes. */
   onChange(listener: () => void): () => void;
-  /** Whether callers must show a certificate that an authority has signed. */
+  /** Whether clients must present a certificate signed by one of the CAs. */
   readonly asksCallers: boolean;
 }
 
-/** Ends the TLS of connections that are handed to it. */
+/** Terminates TLS on accepted sockets. */
 export interface TlsDoor {
   /** Begins a handshake. */
   take(raw: net.Socket): void;
   close(): void;
 }
 
-/** What is told of handshakes. */
+/** Callbacks for the outcome of a handshake. */
 export interface TlsDoorEvents {
-  /** A caller is in. */
+  /** A handshake succeeded. */
   readonly open: (socket: tls.TLSSocket) => void;
   /** A handshake failed; its connection ends by itself. */
   readonly failed: (why: string) => void;
 }
 
-/** Older versions are broken; Node's own lower bound is said nowhere in its types. */
+/** Older versions are insecure, and Node's types do not state its default minimum. */
 const MIN_VERSION = "TLSv1.2";
 
 /**
- * Makes what ends TLS. New connections get the certificates of the day; those that stand keep theirs.
+ * Creates a TLS terminator. New connections get the current certificates; established ones keep theirs.
  *
  * @param source The certificates.
- * @param handshakeMs How long a handshake may take. What is held of one is let go then, not when its connection
- * ends: by default that would be two minutes, for as many as a stranger begins.
- * @param events What is told.
+ * @param handshakeMs The handshake timeout. A handshake's resources are released only then, not when its connection
+ * closes. With the default of two minutes an attacker could pile them up.
+ * @param events The callbacks.
  */
 export function createTlsDoor(
   source: TlsSource,

@@ -11,11 +11,11 @@ import type { NodeConfig } from "../config/mod.ts";
 import { instanceOptions } from "./instance_options.ts";
 
 /**
- * Lets a database that pgraft did not make through where it can be adopted, and says what that changes.
+ * Checks that an existing database can be adopted, and logs what adoption will change.
  *
- * @param options The instance as it will be.
- * @param log Takes what will change.
- * @throws {InstanceError} When it can't be adopted, with everything that stands against it.
+ * @param options The options of the future instance.
+ * @param log Receives the planned changes.
+ * @throws {InstanceError} If the database cannot be adopted, with all reasons.
  */
 export async function refuseUnadoptable(
   options: InstanceOptions,
@@ -37,12 +37,12 @@ export async function refuseUnadoptable(
 /** What `pgraft serve --adopt --dry-run` prints. */
 export interface AdoptionReport {
   readonly text: string;
-  /** Whether the node could go on. */
+  /** Whether no problem was found. */
   readonly isOk: boolean;
 }
 
 /**
- * Looks at what adopting this node's database would change. Changes nothing and starts nothing.
+ * Reports what adopting this node's database would change. Changes nothing and starts nothing.
  *
  * @param config The node's configuration.
  * @returns The check list.
@@ -55,7 +55,7 @@ export async function reportAdoption(
     return { text: "This node has no PostgreSQL\n", isOk: true };
   }
   const { binDir, version, dataDir } = postgresql;
-  // As a start would choose, but that nothing is fetched.
+  // Choose the version as a start does, but download nothing.
   const major = version ?? (binDir === null ? await dataMajor(dataDir) : null);
   const options = instanceOptions(config, {
     binaries: await findBinaries(binDir, major),

@@ -1,16 +1,16 @@
 import type { Instance } from "../../pg/instance/mod.ts";
 
-/** Each costs the primary a session, a slot and the reading of all of its data. */
+/** Each base backup costs the primary a session, a slot and a full read of its data. */
 const MAX_BACKUPS = 4;
 
-/** Bytes as they are sent to a peer. */
+/** The bytes of a base backup that is sent to a peer. */
 export type Feed = ReadableStream<Uint8Array<ArrayBuffer>>;
 
 /**
- * Makes what hands out copies of an instance's data, a few at a time.
+ * Serves base backups of an instance, with limited concurrency.
  *
- * @param instance Whose data; null for a witness.
- * @returns Opens one; null where there is none, or no room for another.
+ * @param instance The source; null for a witness.
+ * @returns A function that opens a backup, or returns null on a witness or at the limit.
  */
 export function createBackups(
   instance: Instance | null,
@@ -28,7 +28,7 @@ export function createBackups(
   };
 }
 
-/** Tells once when a stream has ended, whichever way. */
+/** Calls `onEnd` once when the stream ends, fails or is cancelled. */
 function counted(feed: Feed, onEnd: () => void): Feed {
   const reader = feed.getReader();
   let hasEnded = false;

@@ -2,11 +2,11 @@ import { type CallEnd, withinCall } from "../http/mod.ts";
 import type { HighAvailability } from "./ha.ts";
 
 /**
- * Sees high availability as a call does that has an end: after that nothing begins any more. What follows on a
- * command that was committed does, as half of a change serves nobody.
+ * Binds `ha` to a request's deadline, after which no change starts. The steps that follow a committed command still
+ * run, so that no change stays half done.
  *
- * @param ha The node's view.
- * @param end The call's end.
+ * @param ha The node's high availability service.
+ * @param end The request's deadline.
  */
 export function withEnd(ha: HighAvailability, end: CallEnd): HighAvailability {
   return {

@@ -9,13 +9,13 @@ import { Problem } from "../http/mod.ts";
 
 const { synchronousMode: MODE, maximumLagBytes: LAG } = CLUSTER_SETTINGS;
 
-/** What is to become of some of them, as they are written in `[cluster]`. */
+/** New values of cluster-wide settings, in the syntax of `[cluster]`. */
 export type ClusterChanges = Readonly<Record<string, string>>;
 
 /**
- * Reads settings of the whole cluster.
+ * Parses cluster-wide settings.
  *
- * @throws {Problem} When one is none, or its value is not allowed.
+ * @throws {Problem} If a name is unknown or a value is invalid.
  */
 export function readClusterChanges(
   changes: ClusterChanges,
@@ -52,7 +52,7 @@ function read<T>(name: string, type: ValueType<T>, text: string): T {
   );
 }
 
-/** Settings of the whole cluster as they are written in `[cluster]`; what nobody has said is absent. */
+/** Formats cluster-wide settings in the syntax of `[cluster]`. Unset ones are omitted. */
 export function clusterToText(
   { synchronousMode, maximumLagBytes }: ClusterSettings,
 ): Record<string, string> {
@@ -64,7 +64,7 @@ export function clusterToText(
   };
 }
 
-/** Everything that a version says, by name: no parameter of PostgreSQL is named as a setting of the cluster. */
+/** Merges a version's PostgreSQL parameters and cluster settings into one record. Their names never collide. */
 export function textOf(
   { parameters, cluster, hba = [] }: Pick<
     ConfigVersion,

@@ -17,11 +17,11 @@ import { proposeWish } from "./wish.ts";
 
 /** How many parameters may be set. */
 const MAX_PARAMETERS = 500;
-/** How long a value may be, as the server's file takes it on one line. */
+/** The maximum length of a value, which must fit on one line of the configuration file. */
 const MAX_VALUE_CHARS = 4000;
 const NAME = /^[a-z_][\w$]*(\.[a-z_][\w$]*)*$/;
 
-/** What is to become of a parameter: a value, or null for PostgreSQL's own. */
+/** New parameter values. Null resets a parameter to PostgreSQL's default. */
 export type ParameterChanges = Readonly<Record<string, string | null>>;
 
 /** A change of the configuration of the whole cluster. */
@@ -29,13 +29,13 @@ export interface ConfigWish {
   /** All of PostgreSQL's parameters when `replaces`, else those that change. */
   readonly parameters: ParameterChanges;
   readonly replaces: boolean;
-  /** Those of the cluster that change. */
+  /** The cluster settings that change. */
   readonly cluster: Partial<ClusterSettings>;
   /** Null leaves the pg_hba rules as they are. */
   readonly hba: HbaChange | null;
   readonly author: string;
   readonly comment: string;
-  /** The version that it was decided on; null for whatever is in force. */
+  /** The version that the change is based on; null for any. */
   readonly expectedVersion: number | null;
 }
 
@@ -46,7 +46,7 @@ export interface ParameterDifference {
   readonly to: string | null;
 }
 
-/** The configuration in force, with all that counts for the cluster. */
+/** Returns the current configuration, including the cluster settings. */
 export function configInForce(
   state: ClusterState,
 ): ConfigVersion & { readonly cluster: ClusterSettings } {
@@ -55,7 +55,7 @@ export function configInForce(
   throw new Problem("conflict", "There is no database yet");
 }
 
-/** A version that is remembered. */
+/** Returns a version from the configuration history. */
 export function configOf(state: ClusterState, version: number): ConfigVersion {
   const found = state.configs.find((one) => one.version === version);
   if (found) return found;
@@ -81,10 +81,10 @@ export function diffParameters(
 }
 
 /**
- * Changes PostgreSQL's parameters for all members, and what counts for the cluster as a whole.
+ * Changes the cluster settings and the PostgreSQL parameters of all members.
  *
  * @returns The version in force afterwards; the same as before where nothing differs.
- * @throws {Problem} When a parameter is not the users' to set, or PostgreSQL would not take its value.
+ * @throws {Problem} If pgraft owns a parameter, or PostgreSQL rejects its value.
  */
 export async function changeConfig(
   ha: HighAvailability,
@@ -124,7 +124,7 @@ export async function changeConfig(
   return configOf(ha.state(), current.version + 1);
 }
 
-/** Sets who must hold a commit; the policy changes the rule after it. */
+/** Sets the synchronous mode. The policy then adjusts the sync rule. */
 export async function setMode(
   ha: HighAvailability,
   mode: SyncMode,
@@ -142,7 +142,7 @@ export async function setMode(
     });
     return;
   }
-  // The first version will say it.
+  // The first configuration version will record the mode.
   if (mode !== "off") refuseSyncRaces(ha.state());
   await proposeWish(ha, { type: "mode", mode });
 }
@@ -206,7 +206,7 @@ function faultOf(name: string, value: string | null): string | null {
     : null;
 }
 
-/** PostgreSQL knows best what it takes, and is asked before anything is changed. */
+/** Lets PostgreSQL validate the parameters before anything is changed. */
 async function refuseUnfit(
   ha: HighAvailability,
   current: ConfigVersion,

@@ -29,7 +29,7 @@ import { troubleWords } from "./role_change.ts";
 /** A JSON object. */
 export type Json = Record<string, unknown>;
 
-/** The reigning primary for `/v1/cluster`; null while nobody is open. */
+/** The open primary for `/v1/cluster`; null if there is none. */
 export function primaryToJson(ha: HighAvailability): Json | null {
   const state = ha.state();
   const grant = newestGrant(state);
@@ -44,7 +44,7 @@ export function primaryToJson(ha: HighAvailability): Json | null {
   };
 }
 
-/** What a client would find that connects now, for `/v1/cluster` and `/v1/explain`. */
+/** The current availability for clients, for `/v1/cluster` and `/v1/explain`. */
 export function serviceToJson(ha: HighAvailability, group: GroupView): Json {
   const { code, writable, spareNodes, text, next } = describeService(
     ha.state(),
@@ -54,7 +54,7 @@ export function serviceToJson(ha: HighAvailability, group: GroupView): Json {
   return { code, writable, spare_nodes: spareNodes, text, next };
 }
 
-/** Who must hold commits, for `/v1/cluster`; null while there is no rule. */
+/** The sync rule for `/v1/cluster`; null if there is none. */
 export function syncToJson(ha: HighAvailability): Json | null {
   const state = ha.state();
   const rule = newestRule(state);
@@ -67,7 +67,7 @@ export function syncToJson(ha: HighAvailability): Json | null {
   };
 }
 
-/** What `/v1/cluster` says of a member's PostgreSQL; null for one without. */
+/** A member's PostgreSQL for `/v1/cluster`; null for a member without PostgreSQL. */
 export function memberPostgresToJson(
   ha: HighAvailability,
   id: number,
@@ -109,7 +109,7 @@ function letsClientsIn(report: Report | null): boolean {
   return report?.primary?.open === true && report.loginsRefused === undefined;
 }
 
-/** How far the copy is that a member is taking; null for none. */
+/** The progress of a member's clone; null if none is running. */
 function copyToJson(copy: CopyProgress | undefined): Json | null {
   if (!copy) return null;
   const { doneBytes, totalBytes } = copy;
@@ -126,7 +126,7 @@ function orderToJson({ number, kind, atMs, outcome }: MemberOrder): Json {
   };
 }
 
-/** How far a member has the parameters in force. */
+/** The configuration version that a member has applied, and its pending parameters. */
 function memberConfigToJson(report: Report | null): Json {
   const { version, pendingRestart, pendingPrimary = [], fault } =
     report?.config ?? { version: 0, pendingRestart: [], fault: null };
@@ -138,7 +138,7 @@ function memberConfigToJson(report: Report | null): Json {
   };
 }
 
-/** A version of the configuration, and how far each member has the one in force (`/v1/config`). */
+/** A configuration version, and each member's progress in applying the current one (`/v1/config`). */
 export function configToJson(
   ha: HighAvailability,
   config: ConfigVersion,
@@ -162,19 +162,19 @@ function configHeadToJson(
   return { version, author, comment, at_ms: atMs };
 }
 
-/** A version as the history has it. */
+/** One version in the configuration history. */
 export interface VersionJson extends Json {
   readonly changes: readonly ParameterDifference[] | null;
 }
 
-/** The versions that are remembered, newest first, each with what it changed (`/v1/config/history`). */
+/** The retained versions, newest first, each with its changes (`/v1/config/history`). */
 export function configVersionsToJson(
   ha: HighAvailability,
 ): { readonly versions: readonly VersionJson[] } {
   const { configs } = ha.state();
   const versions = configs.map((config, at) => ({
     ...configHeadToJson(config),
-    // What the oldest one changed is forgotten with the one before it.
+    // The changes of the oldest version are unknown once its predecessor is dropped.
     changes: at === 0 && config.version > 1 ? null : diffParameters(
       textOf(configs[at - 1] ?? { parameters: {} }),
       textOf(config),
@@ -198,7 +198,7 @@ function roleChangeToJson(change: RoleChange | undefined): Json | null {
   };
 }
 
-/** What an operator said about a member. */
+/** A member's tags for the API. */
 export function tagsToJson(
   { failoverPriority, cascadeFrom, ...flags }: Tags,
 ): Json {
@@ -209,7 +209,7 @@ export function tagsToJson(
   };
 }
 
-/** The primary is whom the state names, once it runs as one; a server that only thinks so is none. */
+/** A server counts as primary only if it runs as one and the replicated state names it. */
 function roleOf(
   state: ClusterState,
   { id }: DataMember,
@@ -232,7 +232,7 @@ function lagOf(
   return Math.max(0, flushLsn - report.position.lsn);
 }
 
-/** What is measured of a node's PostgreSQL. */
+/** The values for the metrics of a node's PostgreSQL. */
 export function postgresStatus(
   ha: HighAvailability,
   id: number,
@@ -257,7 +257,7 @@ function isDegraded({ mode, members }: ClusterState, rule: Rule): boolean {
   return mode !== "off" && rule.required === 0 && members.size > 1;
 }
 
-/** Why things are as they are (`/v1/explain`). */
+/** The policy's findings and next command (`/v1/explain`). */
 export function explainToJson(ha: HighAvailability): Json {
   const state = ha.state();
   const { input, decision } = ha.leading.consider();
@@ -278,7 +278,7 @@ export function historyToJson(ha: HighAvailability): Json {
   return { history: ha.state().history.toReversed().map(recordToJson) };
 }
 
-/** One of them; times are milliseconds since 1970, phases milliseconds long. */
+/** One history record. Times are Unix milliseconds; phases are durations in milliseconds. */
 export function recordToJson(record: HistoryRecord): Json {
   const { lostAtMs, detectedAtMs, grantedAtMs, promotedAtMs } = record;
   const { barrierAtMs, openedAtMs } = record;

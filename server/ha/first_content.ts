@@ -2,15 +2,14 @@ import { messageOf } from "../../base/mod.ts";
 import type { FirstContent } from "../../pg/instance/mod.ts";
 import { type NodeConfig, readPasswordFile } from "../config/mod.ts";
 
-/** More SQL than this belongs into a restore, not into a founding. */
+/** The size limit of the bootstrap SQL. Larger content belongs in a restore. */
 const MAX_SQL_BYTES = 16 * 1024 * 1024;
 
 /**
- * Reads what the founder puts into the database that it makes: only then, so that the files may be taken
- * away afterwards.
+ * Reads the initial content of a new database. It is read only at bootstrap, so the files may be deleted later.
  *
  * @param postgresql The node's settings.
- * @returns It, with passwords.
+ * @returns The content, including passwords.
  * @throws {Error} When one of the files can't be used, with the setting that names it.
  */
 export async function readFirstContent(

@@ -8,7 +8,7 @@ import {
 import type { NodeConfig } from "../config/mod.ts";
 import { hbaOptions } from "./instance_options.ts";
 
-/** What is wrong with a setting. */
+/** An error in a setting. */
 export interface SettingFault {
   /** Such as `postgresql.hba.office`. */
   readonly setting: string;
@@ -16,10 +16,11 @@ export interface SettingFault {
 }
 
 /**
- * Has PostgreSQL's own programs look at what a configuration gives them. Fetches nothing, and touches no data.
+ * Validates the configured parameters and pg_hba rules with PostgreSQL's binaries. Downloads nothing and touches no
+ * data.
  *
  * @param config The node's configuration.
- * @returns What they refuse; nothing where PostgreSQL is not managed, or not there yet.
+ * @returns The rejected settings; empty if PostgreSQL is not managed or not installed yet.
  */
 export async function refusedByPostgres(
   config: NodeConfig,
@@ -41,7 +42,7 @@ export async function refusedByPostgres(
     });
   } catch (error) {
     if (!(error instanceof InstanceError)) throw error;
-    // It may be installed later, or come from npm.
+    // PostgreSQL may be installed later, or come from npm.
     if (error.code === "no_binaries" && binDir === null) return [];
     return [{ setting: "postgresql.bin_dir", message: messageOf(error) }];
   }

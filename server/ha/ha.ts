@@ -38,43 +38,43 @@ import { createWatch, type Watch } from "./watch.ts";
 
 /** How long PostgreSQL may run without its agent (R7, R8). */
 export const AGENT_GRACE_MS = 3000;
-/** What a node asks of another's where it has no pg_basebackup. */
+/** The name of the download that a node without pg_basebackup requests from a peer. */
 export const BACKUP_FEED = "backup";
-/** A source that sends nothing for so long is frozen, or gone without a word. */
+/** A backup source that is silent for this long counts as frozen or dead. */
 const BACKUP_IDLE_TIMEOUT_MS = 30_000;
-/** How long the state may take to be confirmed before it is asked for again (R15). */
+/** The timeout of the linearizable read that confirms the state (R15). The agent then retries. */
 const CONFIRM_TIMEOUT_MS = 1000;
-/** The least space that a data directory wants before anything is made in it. */
+/** The minimum free space for a new data directory. */
 const MIN_FREE_BYTES = 200 * 1024 * 1024;
 
-/** From this version on members have roles of their own for replication. */
+/** The first protocol version in which each member has its own replication role. */
 const PROTOCOL_OF_ROLES = 2;
 
 const LOG = logger("postgresql");
 
-/** High availability on one node: what it hears, what it decides when it leads, and its own agent. */
+/** The high availability service of a node: all agents' reports, the leader's policy loop and the local agent. */
 export interface HighAvailability {
   readonly watch: Watch;
   readonly proposer: Proposer;
   readonly leading: Leading;
   readonly clock: Clock;
   state(): ClusterState;
-  /** Resolves once everything committed before is applied here: an operator decides on nothing older. */
+  /** Resolves once all earlier commits are applied here, so that an operator's request sees no stale state. */
   confirm(options?: CallOptions): Promise<void>;
-  /** Calls `listener` after changes; returns how to end that. */
+  /** Calls `listener` after changes. Returns a function that unsubscribes. */
   onChange(listener: () => void): () => void;
   /** This node's PostgreSQL, which checks parameters and pg_hba rules; null on a witness. */
   readonly checker: Pick<Instance, "checkParameters" | "checkRules"> | null;
-  /** Copies this member's data for a peer; null where there is none, or no room for another. */
+  /** Opens a base backup for a peer; null on a witness or at the concurrency limit. */
   backup(): Promise<Feed | null>;
-  /** Takes what a peer's agent told. */
+  /** Receives the encoded report of a peer's agent. */
   takeNote(data: Uint8Array): void;
-  /** Takes that a peer's process is gone, or there. */
+  /** Records that a peer's process is up or gone. */
   presence(id: NodeId, present: boolean): void;
   stop(onStop: NodeConfig["postgresql"]["onStop"]): Promise<void>;
 }
 
-/** What it is made of. */
+/** Options of {@linkcode startHa}. */
 export interface HaOptions {
   readonly config: NodeConfig;
   readonly raft: RaftServer;
@@ -91,13 +91,13 @@ export interface HaOptions {
   electionTimeoutMs(): number;
   /** PostgreSQL has read its configuration files again. */
   configurationLoaded(): void;
-  /** Whether PostgreSQL is to read its configuration files again; says so once. */
+  /** Returns and clears a pending request to reload PostgreSQL's configuration. */
   takeReloadWish(): boolean;
-  /** Is told whenever something new is known of an agent. */
+  /** Called when an agent's report or presence changes. */
   onNews(): void;
 }
 
-/** A PostgreSQL that was found fit to be managed. */
+/** The local PostgreSQL, after it passed the startup checks. */
 export interface LocalPostgres {
   readonly instance: Instance;
   readonly version: string;
@@ -105,13 +105,13 @@ export interface LocalPostgres {
 }
 
 /**
- * Finds this node's PostgreSQL and everything that is wrong with it, before anything was changed.
+ * Finds this node's PostgreSQL and runs the startup checks, before anything is changed.
  *
  * @param config The node's configuration.
- * @param makeDirectory Makes the node's directory, in which the instance has its own; called when nothing
- * is wrong with what can be seen without it.
+ * @param makeDirectory Creates the node's directory, which holds the instance's run directory. It is called after the
+ * checks that do not need it.
  * @returns The instance; null where PostgreSQL is not managed.
- * @throws {InstanceError} When it can't be managed, with the way out.
+ * @throws {InstanceError} If PostgreSQL cannot be managed, with advice.
  */
 export async function findPostgres(
   config: NodeConfig,
@@ -166,7 +166,7 @@ async function refuseBadCommand(path: string | null): Promise<void> {
   );
 }
 
-/** R5: a start-up race lets commits through that nobody holds (T9). */
+/** Rejects versions with a startup race that acknowledges commits that no standby has (R5, T9). */
 function refuseSyncRace(version: string, mode: string): void {
   const fixedIn = syncRaceFixedIn(version);
   if (fixedIn === null || mode === "off") return;
@@ -194,7 +194,7 @@ async function refuseForeign(
   );
 }
 
-/** Found out before anything is made that could then not be served. */
+/** Checks PostgreSQL's port before a database is created. */
 async function refuseTakenPort(
   instance: Instance,
   { host, port }: HostPort,
@@ -239,7 +239,7 @@ type Heard = Pick<
   | "oldestLogOf"
 >;
 
-/** Starts high availability on a node that takes part in its group. */
+/** Starts high availability on a node that is a cluster member. */
 export async function startHa(options: HaOptions): Promise<HighAvailability> {
   const { config, raft, clock, state, electionTimeoutMs } = options;
   const proposer = createProposer(raft);
@@ -312,7 +312,7 @@ export async function startHa(options: HaOptions): Promise<HighAvailability> {
 
 type OnChange = (listener: () => void) => () => void;
 
-/** Of all that Raft does, only what changes PostgreSQL's state or who leads: keys and values are not. */
+/** Notifies only of changes to the PostgreSQL cluster state or the Raft leadership, not of key-value writes. */
 function whenChanged(raft: RaftServer, state: () => ClusterState): OnChange {
   return (listener) => {
     let seen = state();
@@ -392,7 +392,7 @@ async function beginAgent(
   });
 }
 
-/** What an agent hears of the others; one that is lost says nothing any more. */
+/** The agent's view of the other agents. The report of a lost agent is ignored. */
 function whatIsHeard(watch: Watch): Heard {
   const report = (id: NodeId): Report | null =>
     watch.isLost(id) ? null : watch.report(id);
@@ -431,7 +431,7 @@ function encodeReport(report: Report): Uint8Array {
   return new TextEncoder().encode(JSON.stringify(report));
 }
 
-/** Peers share a secret and a version: what they send is a report. */
+/** No validation: peers are authenticated and share a protocol version. */
 function decodeReport(data: Uint8Array): Report {
   return JSON.parse(new TextDecoder().decode(data));
 }

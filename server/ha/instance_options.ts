@@ -7,10 +7,10 @@ import {
 import type { NodeConfig } from "../config/mod.ts";
 
 /**
- * Says what a node's PostgreSQL is made of.
+ * Builds the options of a node's PostgreSQL instance.
  *
  * @param config The node's configuration.
- * @param found What was found on this machine, and where its log goes.
+ * @param found The binaries and the logger.
  * @returns The options of its instance.
  */
 export function instanceOptions(
@@ -33,7 +33,7 @@ export function instanceOptions(
   };
 }
 
-/** What of a node's configuration decides who may connect to its PostgreSQL. */
+/** Extracts the settings that determine pg_hba.conf. */
 export function hbaOptions({ postgresql }: NodeConfig): HbaOptions {
   return {
     superuser: postgresql.superuser,
@@ -43,7 +43,7 @@ export function hbaOptions({ postgresql }: NodeConfig): HbaOptions {
   };
 }
 
-/** The pg_hba.conf of a node's PostgreSQL while clients may get in, and the roles that have no business elsewhere. */
+/** Returns the pg_hba.conf of an open server, and the privileged roles that the router guards. */
 export function accessOf(config: NodeConfig): {
   readonly hba: string;
   readonly guarded: readonly string[];

@@ -12,14 +12,14 @@ import { CALM_LOOK_MS, lookAgainMs } from "./pace.ts";
 import type { Proposer } from "./proposing.ts";
 import type { Watch } from "./watch.ts";
 
-/** How long a new leader's first entry is waited for before it is asked again. */
+/** How long a new leader waits for its first entry to be applied before it retries. */
 const CONFIRM_TIMEOUT_MS = 1000;
 /** How long a decision may take to be committed. */
 const PROPOSE_TIMEOUT_MS = 2000;
 
 const LOG = logger("ha");
 
-/** What the policy of a node needs. */
+/** Options of {@linkcode startLeading}. */
 export interface LeadingOptions {
   readonly raft: RaftServer;
   readonly watch: Watch;
@@ -29,11 +29,11 @@ export interface LeadingOptions {
   state(): ClusterState;
 }
 
-/** The policy, which acts while this node leads. */
+/** The loop that runs the failover policy while this node is the Raft leader. */
 export interface Leading {
-  /** Something is new: it looks at once. */
+  /** Wakes the loop to evaluate the policy at once. */
   poke(): void;
-  /** What it would decide now, on what this node knows. */
+  /** Evaluates the policy on this node's view, without proposing anything. */
   consider(): { readonly input: PolicyInput; readonly decision: Decision };
   stop(): Promise<void>;
 }
@@ -43,14 +43,14 @@ interface Memory {
   stopped: boolean;
   poked: boolean;
   wake: (() => void) | null;
-  /** The term in which an entry of its own is applied (R10). */
+  /** The last term in which this leader applied an entry of that term (R10). */
   confirmedTerm: Term;
   phase: string;
   phaseSinceMs: number;
   told: string;
 }
 
-/** Starts the policy of a node. */
+/** Starts the policy loop of a node. */
 export function startLeading(options: LeadingOptions): Leading {
   const memory: Memory = {
     options,
@@ -101,7 +101,7 @@ async function nap(memory: Memory): Promise<void> {
   memory.poked = false;
 }
 
-/** Another than the leader is woken when it comes to lead. */
+/** A follower can poll slowly: it is woken when it becomes the leader. */
 function napMs({ options, phaseSinceMs }: Memory): number {
   const { raft, watch, clock } = options;
   if (raft.leadership().role !== "leader") return CALM_LOOK_MS;
@@ -109,7 +109,7 @@ function napMs({ options, phaseSinceMs }: Memory): number {
   return lookAgainMs(options.state(), watch.observations(), phaseMs);
 }
 
-/** Only a leader whose state holds everything that was committed before its reign decides (R10). */
+/** A leader may decide only after it has applied all entries committed before its term (R10). */
 async function mayDecide(memory: Memory): Promise<boolean> {
   const { raft } = memory.options;
   const { role, term } = raft.leadership();
@@ -157,7 +157,7 @@ function consider(
   const { raft, watch, clock, settings } = memory.options;
   const state = memory.options.state();
   const { phase } = state;
-  // A switchover that is prepared is a phase of its own here: it has its own deadline.
+  // A pending switchover has its own deadline, so it counts as a separate phase here.
   const handover = phase.kind === "open" ? phase.handover?.number ?? 0 : 0;
   const epoch = "epoch" in phase ? phase.epoch : 0;
   const name = `${phase.kind} ${epoch} ${handover}`;

@@ -10,19 +10,18 @@ import type { HighAvailability } from "./ha.ts";
 import { proposeWish } from "./wish.ts";
 import { switchOver } from "./wishes.ts";
 
-/** Work that an operator asks for. */
+/** An operator's request for a task on a member. */
 export interface WorkWish {
   readonly id: MemberId;
   readonly kind: OrderKind;
-  /** Whether a primary is restarted as it is, with a loss of service, instead of being switched away from. */
+  /** Whether to restart a primary without a switchover, which interrupts service. */
   readonly inPlace: boolean;
 }
 
 /**
- * Asks a member for work; its agent does it. A primary that is to restart hands its reign over first, and so
- * nobody waits for its restart.
+ * Assigns a task to a member's agent. A primary switches over before a restart, so that clients do not wait for it.
  *
- * @returns The order's number, by which its outcome is found in the member's description.
+ * @returns The task's number, which identifies its outcome in the member's description.
  * @throws {Problem} When the member can't do it.
  */
 export async function orderWork(
@@ -58,7 +57,7 @@ async function leaveReign(
   if (kind === "restart" && !inPlace) await switchOver(ha, null);
 }
 
-/** Begins or ends work on a member; a primary hands its reign over first. */
+/** Turns a member's maintenance mode on or off. A primary switches over first. */
 export async function setMaintenance(
   ha: HighAvailability,
   id: MemberId,
@@ -80,7 +79,7 @@ function isPrimary(state: ClusterState, id: MemberId): boolean {
   return currentPrimary(state)?.id === id;
 }
 
-/** An order that nobody reads would be carried out at a time that nobody chose. */
+/** An agent that is down would run the task at some unexpected later time. */
 function refuseAbsent(ha: HighAvailability, id: MemberId): void {
   if (!ha.watch.isLost(id)) return;
   throw new Problem(

@@ -1,6 +1,6 @@
 /**
- * PostgreSQL's high availability on one node: it hears every agent's reports, decides while it leads the
- * group, runs the agent of its own PostgreSQL, and carries operators' wishes out.
+ * PostgreSQL high availability on one node: collects all agents' reports, runs the policy on the Raft leader, runs
+ * the local agent and executes operator requests.
  *
  * @module
  */

@@ -1,30 +1,30 @@
 import type { DataMember, MemberId, Phase } from "../../pg/cluster/mod.ts";
 import type { Observation } from "../../pg/policy/mod.ts";
 
-/** How often a leader looks while all is well; what it is told wakes it. */
+/** The leader's poll interval in a healthy cluster. Reports wake it earlier. */
 export const CALM_LOOK_MS = 500;
-/** How often while a reign begins, or somebody who should have been heard again was not. */
+/** The poll interval while an epoch starts or a report is overdue. */
 export const ALERT_LOOK_MS = 25;
-/** How often once that has lasted. */
+/** The poll interval once that condition has lasted for {@linkcode ALERT_MS}. */
 export const LATE_LOOK_MS = 100;
 /** Agents report more often than this. */
 const UNHEARD_MS = 600;
-/** How long it is looked for that often. */
+/** How long the fastest polling lasts. */
 const ALERT_MS = 3000;
 
-/** What of the replicated state matters here. */
+/** The part of the replicated state that determines the poll interval. */
 export interface PaceState {
   readonly phase: Phase;
   readonly members: ReadonlyMap<MemberId, Pick<DataMember, "away">>;
 }
 
 /**
- * Says when a leader looks again: what nobody tells must be noticed, and there moments count.
+ * Returns the leader's next poll interval. Only polling detects silence, and any delay lengthens a failover.
  *
  * @param state The replicated state.
  * @param observations What is known of the members.
  * @param phaseMs For how long the phase has lasted.
- * @returns In how many milliseconds.
+ * @returns The interval in milliseconds.
  */
 export function lookAgainMs(
   { phase, members }: PaceState,

@@ -7,22 +7,22 @@ import type { ProposeOptions, RaftServer } from "../../raft/mod.ts";
 import type { CallEnd } from "../http/mod.ts";
 import { proposeStep, proposeTo } from "../machine/mod.ts";
 
-/** Has commands committed. */
+/** Proposes cluster commands to Raft. */
 export interface Proposer {
   /**
-   * Resolves with what became of the command once it is applied here.
+   * Resolves with the command's result once it is applied here.
    *
-   * @throws {RaftError} When it was not committed in time, or nobody knows.
+   * @throws {RaftError} If the command was not committed in time, or the outcome is unknown.
    */
   propose(
     command: ClusterCommand,
     options?: ProposeOptions,
   ): Promise<CommandResult>;
-  /** The same for a step of a call, within its end. */
+  /** Proposes a command as one step of a request, within the request's deadline. */
   proposeFor(command: ClusterCommand, end: CallEnd): Promise<CommandResult>;
 }
 
-/** Makes what proposes to a group. */
+/** Creates a proposer on a Raft server. */
 export function createProposer(
   raft: Pick<RaftServer, "proposeOperation">,
 ): Proposer {

@@ -2,32 +2,32 @@ import { asOrdinary, type Clock, messageOf } from "../../base/mod.ts";
 import type { InstanceLog } from "../../pg/instance/mod.ts";
 import type { Report, RoleChange, SeenRole } from "../../pg/policy/mod.ts";
 
-/** More of what a command says is not kept. */
+/** How much of the command's stderr is kept. */
 const MAX_SAID_BYTES = 4096;
 /** How long a stop waits for a command before it is killed. */
 const STOP_TIMEOUT_MS = 5000;
 /** How long a killed command's output is waited for. */
 const SAID_TIMEOUT_MS = 200;
 
-/** What a hook is made of. */
+/** Options of {@linkcode createRoleHook}. */
 export interface RoleHookOptions {
   /** The program; null for none. */
   readonly command: string | null;
   readonly timeoutMs: number;
-  /** What it is told beside the roles. */
+  /** Environment variables besides those for the roles. */
   readonly env: Readonly<Record<string, string>>;
   readonly clock: Clock;
   readonly wallMs: () => number;
   readonly log: InstanceLog;
 }
 
-/** Runs a command when this node's role has changed: beside everything else, which never waits for it. */
+/** Runs a command in the background when this node's role changes. Nothing waits for the command. */
 export interface RoleHook {
-  /** Takes what this node tells of its PostgreSQL. */
+  /** Receives the local agent's report. */
   saw(report: Report): void;
-  /** How the newest run went; null before the first. */
+  /** The state of the latest run; null before the first. */
   last(): RoleChange | null;
-  /** Ends it; where PostgreSQL has stopped too, that is told first. */
+  /** Stops the hook. If PostgreSQL has stopped too, the command first runs for the role `none`. */
   stop(isStopped: boolean): Promise<void>;
 }
 
@@ -39,10 +39,9 @@ interface Wish {
 }
 
 /**
- * Makes a hook that has run nothing. One command runs at a time; of roles that change meanwhile only the last
- * counts.
+ * Creates the role change hook. One command runs at a time. Of the changes during a run, only the last counts.
  *
- * @param options The command, and whose time it is measured in.
+ * @param options The command and the clock.
  * @returns The hook.
  */
 export function createRoleHook(options: RoleHookOptions): RoleHook {
@@ -101,7 +100,7 @@ export function createRoleHook(options: RoleHookOptions): RoleHook {
   };
 }
 
-/** What clients find there. A winner that has not opened yet is what it was; a primary that closed is none. */
+/** The role as clients see it. A new primary keeps its former role until it opens; a primary that closed has none. */
 function roleOf(report: Report, former: SeenRole | null): SeenRole | null {
   if (report.role !== "primary") return report.role;
   if (report.primary?.open) return "primary";
@@ -140,7 +139,7 @@ async function run(
   );
 }
 
-/** How a run went wrong, in words. */
+/** Describes how a run of the hook failed. */
 export function troubleWords({ state, exitCode, said }: RoleChange): string {
   switch (state) {
     case "timed_out":
@@ -177,7 +176,7 @@ async function spawnAndWait(
       stdin: "null",
       stdout: "null",
       stderr: "piped",
-      // A group of its own, to be ended as a whole.
+      // A separate process group, so that its children can be killed too.
       detached: true,
     }).spawn();
   } catch (error) {
@@ -188,7 +187,7 @@ async function spawnAndWait(
     try {
       Deno.kill(-child.pid, "SIGKILL");
     } catch {
-      // It has ended by itself.
+      // The process has already exited.
     }
   };
   const timer = clock.after(timeoutMs, () => {
@@ -208,7 +207,7 @@ async function spawnAndWait(
   };
 }
 
-/** The beginning of what it says; a child of its own may hold the pipe open for ever. */
+/** Collects the start of the output. A child of the command may keep the pipe open forever. */
 function collect(
   stream: ReadableStream<Uint8Array>,
   clock: Clock,

@@ -2,7 +2,7 @@ import type { ClusterState } from "../../pg/cluster/mod.ts";
 import { syncRaceFixedIn } from "../../pg/instance/mod.ts";
 import { Problem } from "../http/mod.ts";
 
-/** R5: a start-up race lets commits through that nobody holds (T9). */
+/** Throws if a member's PostgreSQL has the startup race that acknowledges commits that no standby has (R5, T9). */
 export function refuseSyncRaces({ members }: ClusterState): void {
   for (const { id, version } of members.values()) {
     const fixedIn = syncRaceFixedIn(version);

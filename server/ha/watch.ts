@@ -2,22 +2,22 @@ import type { Clock } from "../../base/mod.ts";
 import type { Observation, Observations, Report } from "../../pg/policy/mod.ts";
 import type { NodeId } from "../../raft/mod.ts";
 
-/** What is known of one member's agent. */
+/** The last report and the liveness of one member's agent. */
 interface Sighting {
   report: Report | null;
   heardAtMs: number;
-  /** When a process was last found at its place. */
+  /** When a process was last found at the member's address. */
   presentAtMs: number;
   goneSinceMs: number | null;
 }
 
-/** What this node has heard of all agents: every node keeps it, so that a new leader knows at once. */
+/** The latest reports of all agents. Every node keeps them, so that a new leader can decide at once. */
 export interface Watch {
-  /** Takes what a member told. */
+  /** Records a member's report. */
   heard(report: Report): void;
-  /** Takes that a member's process is gone, or there. */
+  /** Records that a member's process is up or gone. */
   presence(id: NodeId, present: boolean): void;
-  /** Everything, as of now. */
+  /** The current observations of all agents. */
   observations(): Observations;
   /** Whether a member's agent is gone or silent. */
   isLost(id: NodeId): boolean;
@@ -25,15 +25,15 @@ export interface Watch {
   report(id: NodeId): Report | null;
 }
 
-/** What a watch is made of. */
+/** Options of {@linkcode createWatch}. */
 export interface WatchOptions {
   readonly clock: Clock;
   electionTimeoutMs(): number;
-  /** Is told whenever something new is known. */
+  /** Called after every new report or presence change. */
   readonly onNews: () => void;
 }
 
-/** Makes a watch that has heard nothing. */
+/** Creates an empty store of agent reports. */
 export function createWatch(
   { clock, electionTimeoutMs, onNews }: WatchOptions,
 ): Watch {
@@ -54,7 +54,7 @@ export function createWatch(
   const observe = (sighting: Sighting): Observation => {
     const { heardAtMs, report } = sighting;
     const reportMs = clock.nowMs() - heardAtMs;
-    // Slow is not dead: who says that it runs late has that much more time, and twice the timeout at most.
+    // An agent that reports running late gets that much extra time, up to twice the timeout in total.
     const leaveMs = Math.min(report?.lateMs ?? 0, electionTimeoutMs());
     const silentMs = Math.max(0, reportMs - leaveMs);
     return {
@@ -81,7 +81,7 @@ export function createWatch(
     },
     presence(id, present): void {
       const sighting = sightingOf(id);
-      // Only a report shows that an agent is there again: its process alone may still be starting.
+      // Only a report proves that the agent is back: its process may still be starting.
       if (present) sighting.presentAtMs = clock.nowMs();
       else sighting.goneSinceMs ??= clock.nowMs();
       onNews();
@@ -93,7 +93,7 @@ export function createWatch(
   };
 }
 
-/** Reports of one boot count up; those of another are of another process (R10). */
+/** Sequence numbers are comparable only within one boot of the agent (R10). */
 function isOlder(report: Report, known: Report | null): boolean {
   return known !== null && known.boot === report.boot &&
     known.sequence >= report.sequence;

@@ -2,11 +2,11 @@ import type { ClusterState } from "../../pg/cluster/mod.ts";
 import type { HighAvailability } from "./ha.ts";
 
 /**
- * Waits until the state as applied here is as wanted.
+ * Waits until the locally applied state meets a condition.
  *
- * @param ha This node's view.
- * @param timeoutMs How long at most.
- * @param holds Whether it is so.
+ * @param ha The node's high availability service.
+ * @param timeoutMs The timeout.
+ * @param holds The condition.
  * @returns The state then, or at the deadline.
  */
 export async function whenState(

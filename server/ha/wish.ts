@@ -2,7 +2,7 @@ import type { ClusterCommand } from "../../pg/cluster/mod.ts";
 import { Problem } from "../http/mod.ts";
 import type { HighAvailability } from "./ha.ts";
 
-/** Has what an operator wants committed; what does not fit the state is a conflict. */
+/** Commits an operator's command. Throws a conflict if the state machine refuses it. */
 export async function proposeWish(
   ha: HighAvailability,
   command: ClusterCommand,

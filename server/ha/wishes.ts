@@ -19,12 +19,12 @@ import type { HighAvailability } from "./ha.ts";
 import { proposeWish } from "./wish.ts";
 import { whenState } from "./when_state.ts";
 
-/** How far behind a target may be that is switched over to; it gets the rest before it is granted. */
+/** The maximum lag of a switchover target. The target receives the remaining WAL before the grant. */
 const MAX_TARGET_LAG_BYTES = 16 << 20;
-/** How long a change of primary may take until it is open. */
+/** How long to wait for the new primary to open. */
 const CHANGE_TIMEOUT_MS = 60_000;
 
-/** What a change of primary came to. */
+/** The result of a switchover or failover. */
 export interface ChangeOutcome {
   readonly primary: MemberId;
   readonly epoch: Epoch;
@@ -32,11 +32,11 @@ export interface ChangeOutcome {
 }
 
 /**
- * Switches over to a member, or to the best (R32).
+ * Switches over to the given member, or to the best standby (R32).
  *
- * @param ha This node's view.
- * @param target Whom; null for the best.
- * @throws {Problem} When it would not be loss-free, before anything is changed; or when it did not happen.
+ * @param ha The node's high availability service.
+ * @param target The new primary; null for the best standby.
+ * @throws {Problem} Before any change if commits could be lost, or later if the switchover failed.
  */
 export async function switchOver(
   ha: HighAvailability,
@@ -97,7 +97,7 @@ function whyNot(
     : null;
 }
 
-/** Why a member can't take over from the primary, whatever it has; null when it could. */
+/** Why a member cannot become primary, regardless of its WAL position; null if it can. */
 function whyUnfit(
   ha: HighAvailability,
   state: ClusterState,
@@ -117,17 +117,17 @@ function whyUnfit(
     : null;
 }
 
-/** What a failover is asked to do. */
+/** An operator's request for a failover. */
 export interface FailoverWish {
   readonly target: MemberId | null;
-  /** Leave to give up what nobody who can be reached holds (R31). */
+  /** Permission to discard commits that no reachable member has (R31). */
   readonly allowDataLoss: boolean;
 }
 
 /**
- * Has another member take over although the primary does not take part.
+ * Fails over to another member without the primary's cooperation.
  *
- * @throws {Problem} When commits could be lost and nobody allowed that, naming what would be given up.
+ * @throws {Problem} If commits could be lost without permission. The error names what would be discarded.
  */
 export async function failOver(
   ha: HighAvailability,
@@ -162,7 +162,7 @@ export async function failOver(
     epoch: epoch + 1,
     expected: { kind: phase.kind, epoch: phase.epoch },
     attempt: { kind, target },
-    // The kind says how it ends; only what may lose commits is called forced.
+    // The history says "forced" only where commits may be lost.
     reason: allowDataLoss ? "forced" : "switchover",
     detail: "An operator asked for a failover",
     lostAtMs: Date.now(),
@@ -171,7 +171,7 @@ export async function failOver(
   return await whenReigning(ha, epoch, target);
 }
 
-/** The primary would be stopped, and nobody else could take over. */
+/** Refuses a failover that would stop the primary while no other member can take over. */
 function refuseInVain(
   ha: HighAvailability,
   state: ClusterState,
@@ -183,7 +183,7 @@ function refuseInVain(
   throw new Problem("conflict", `Nobody can take over: ${reasons.join("; ")}`);
 }
 
-/** A target that can't take part would be waited for in vain. */
+/** Refuses a target that is down or has no valid data: the attempt would wait for it in vain. */
 function refuseAbsent(ha: HighAvailability, target: MemberId | null): void {
   if (target === null) return;
   const seen = ha.watch.observations().get(target);
@@ -196,7 +196,7 @@ function refuseAbsent(ha: HighAvailability, target: MemberId | null): void {
   );
 }
 
-/** Names who is missing and what would be given up (R31). */
+/** Refuses a failover that could lose commits. Names the missing members and the uncovered sync rules (R31). */
 function refuseLoss(ha: HighAvailability, state: ClusterState): void {
   const seen = ha.watch.observations();
   const there = [...state.members.keys()].filter((id) =>
@@ -224,7 +224,7 @@ function refuseLoss(ha: HighAvailability, state: ClusterState): void {
   );
 }
 
-/** Waits until an epoch after `since` is open, or the switchover was given up. */
+/** Waits until an epoch after `since` is open, or the switchover is cancelled. */
 async function whenReigning(
   ha: HighAvailability,
   since: Epoch,
@@ -264,7 +264,7 @@ async function whenReigning(
   return { primary, epoch: phase.epoch, record };
 }
 
-/** Stops or starts what the policy does by itself (R33). */
+/** Pauses or resumes the policy's automatic actions (R33). */
 export async function setPaused(
   ha: HighAvailability,
   paused: boolean,
@@ -287,8 +287,8 @@ export async function setTags(
 }
 
 /**
- * Has no rule name a member that is to be removed, and the primary put it out (R18): after this nobody counts on its
- * copy, and it gets nothing more.
+ * Removes a leaving member from all sync rules and waits until the primary has cut off its replication (R18). After
+ * that no commit depends on its copy, and it receives no more WAL.
  */
 export async function leaveRules(
   ha: HighAvailability,
@@ -302,14 +302,14 @@ export async function leaveRules(
   if (why !== null) throw new Problem("conflict", why);
 }
 
-/** Why a member that is to leave can't go yet; null when it can. */
+/** Why a leaving member cannot be removed yet; null if it can. */
 function whyNotOut(state: ClusterState, id: MemberId): string | null {
   const member = state.members.get(id);
   if (!member) return null;
   if (!isLeft(state, member)) {
     return `Node ${id} is still part of a sync rule; see /v1/explain`;
   }
-  // Before the last member is upgraded from pgraft 0.1.0 all know the same password.
+  // Until the last member is upgraded from pgraft 0.1.0, all members share one replication password.
   const isSure = member.excluded || state.systemId === null ||
     state.replicationPassword !== null;
   return isSure

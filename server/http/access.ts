@@ -3,24 +3,24 @@ import { Problem } from "./problem.ts";
 import { type Identity, mayDo } from "./rights.ts";
 import { changesSomething, type Route } from "./route.ts";
 
-/** By which way a call came: the socket lets in whom its mode lets in, TCP everybody. */
+/** How a request arrived. File permissions protect the Unix socket; anybody can connect over TCP. */
 export type Entrance =
   | { readonly kind: "socket" }
   | { readonly kind: "tcp"; readonly host: string };
 
-/** Who may call over TCP. */
+/** The authentication rules for TCP. */
 export interface AccessRules {
-  /** Says whose token it is; null when it is nobody's. Takes as long for each. */
+  /** Returns a token's identity, or null if it is unknown. Runs in constant time. */
   readonly identify: (token: string) => Identity | null;
-  /** Whether programs on this machine may operate without a token, for trials. */
+  /** Whether loopback clients get the operate right without a token. Meant for trying pgraft out. */
   readonly trustsLoopback: boolean;
-  /** What a `Host` may be of a call that is trusted so: `host:port` of this node, and of loopback. */
+  /** The `Host` values allowed for a trusted loopback request: `host:port` of this node and of loopback. */
   readonly hosts: ReadonlySet<string>;
-  /** How to get in, in words, for who has no token that counts. */
+  /** A hint on how to authenticate, for clients without a valid token. */
   readonly wayIn: string;
 }
 
-/** Who got in by the socket. */
+/** The identity of a client on the Unix socket. */
 const LOCAL_OPERATOR: Identity = {
   caller: "local operator",
   right: "administer",
@@ -28,7 +28,7 @@ const LOCAL_OPERATOR: Identity = {
 const NOBODY: Identity = { caller: "nobody", right: null };
 const TRUSTED: Identity = { caller: "loopback", right: "operate" };
 
-/** What programs say that hand requests of others on, beside `x-forwarded-…`. */
+/** Headers that proxies add, besides `x-forwarded-…`. */
 const PROXY_HEADERS: ReadonlySet<string> = new Set([
   "forwarded",
   "via",
@@ -42,14 +42,14 @@ const PROXY_HEADERS: ReadonlySet<string> = new Set([
 ]);
 
 /**
- * Checks whether a call is let in.
+ * Authenticates and authorizes a request.
  *
- * @param rules Whose tokens count.
- * @param route What is called.
+ * @param rules The authentication rules.
+ * @param route The requested route.
  * @param request The request.
- * @param from By which way it came.
- * @returns Who calls.
- * @throws {Problem} When it is not let in.
+ * @param from How the request arrived.
+ * @returns The caller's identity.
+ * @throws {Problem} If access is denied.
  */
 export function checkAccess(
   rules: AccessRules,
@@ -93,7 +93,7 @@ function identityOf(
   });
 }
 
-/** Whoever sits before this port may be reached by others. */
+/** A local proxy may forward requests of remote clients. */
 function isHandedOn(headers: Headers): boolean {
   return [...headers.keys()].some((name) =>
     PROXY_HEADERS.has(name) || name.startsWith("x-forwarded-")
@@ -106,7 +106,7 @@ function checkBrowser(
   route: Pick<Route, "method" | "access" | "anyContentType">,
   request: Request,
 ): void {
-  // Over HTTP/2 the name stands in the URL only.
+  // HTTP/2 has the host only in the URL.
   const host = request.headers.get("host") ?? new URL(request.url).host;
   if (!hosts.has(host)) {
     throw new Problem(
@@ -128,7 +128,7 @@ function checkContentType(
   if (request.method === "DELETE") return;
   const type = request.headers.get("content-type") ?? "";
   if (/^application\/json\b/i.test(type)) return;
-  // A browser says where a call comes from; without that it is a program.
+  // Browsers send Sec-Fetch-Site, so a request without it is from another kind of client.
   if (anyContentType && !request.headers.has("sec-fetch-site")) return;
   throw new Problem(
     "unsupported_media_type",

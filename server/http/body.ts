@@ -1,17 +1,17 @@
 import type { Deadlines } from "../../base/mod.ts";
 import { Problem } from "./problem.ts";
 
-/** How long a body may take to come whole. */
+/** The time limit for receiving a whole body. */
 export const BODY_TIMEOUT_MS = 30_000;
 
 /**
  * Reads a body as text, up to a limit of size and of time.
  *
  * @param request The request.
- * @param maxBytes The largest.
- * @param deadlines How long it may take.
+ * @param maxBytes The size limit.
+ * @param deadlines The time limit.
  * @returns The text.
- * @throws {Problem} When it is larger, or late.
+ * @throws {Problem} If the body exceeds either limit.
  */
 export function readText(
   request: Request,
@@ -39,7 +39,7 @@ function read(request: Request, maxBytes: number): Promise<string> {
   return request.text();
 }
 
-/** A body that does not say how long it is. */
+/** Reads a body without Content-Length. */
 async function readUnsized(
   request: Request,
   maxBytes: number,
@@ -74,7 +74,7 @@ function tooLarge(maxBytes: number): Problem {
  * Parses a JSON object.
  *
  * @param text The body; an empty one counts as `{}`.
- * @throws {Problem} When it is none.
+ * @throws {Problem} If the body is not a JSON object.
  */
 export function parseObject(text: string): Record<string, unknown> {
   if (text === "") return {};

@@ -2,22 +2,24 @@ import { createHash } from "node:crypto";
 import type { ProposeOptions } from "../../raft/mod.ts";
 import { Problem, type ProblemCode } from "./problem.ts";
 
-/** Until when a call may begin to change something. */
+/** The deadline by which a call must start its change. */
 export interface CallEnd {
-  /** How long that is: 0 once it has ended, Infinity where no caller sets an end. */
+  /** The remaining time: 0 after the deadline, Infinity if there is none. */
   leftMs(): number;
-  /** Takes that a step was committed which nobody takes back: the others follow, with or without the caller. */
+  /** Records that an irreversible step was committed. The remaining steps run even if the client has gone. */
   goOn(): void;
-  /** Whether there was such a step. */
+  /** Whether an irreversible step was committed. */
   goesOn(): boolean;
-  /** Under what its first step is committed, by which it can be cancelled until then; null for none, and after it. */
+  /**
+   * The idempotency key by which the first step can be cancelled until it commits; null afterwards or without a key.
+   */
   key(): Uint8Array | null;
 }
 
-/** The header by which a caller says how long it waits from now on; clocks differ, so it is no time of day. */
+/** The header with the client's timeout. Clocks differ, so it is a duration and not a timestamp. */
 const TIMEOUT_HEADER = "x-pgraft-timeout-ms";
 
-/** The end of what nobody outside waits for. */
+/** The deadline for work that no client waits for. */
 export const NO_END: CallEnd = {
   leftMs: () => Infinity,
   goOn: () => {},
@@ -25,24 +27,24 @@ export const NO_END: CallEnd = {
   key: () => null,
 };
 
-/** How long a step of a call may take to be committed, where its caller waits longer. */
+/** The time limit for committing one step, even if the client would wait longer. */
 const STEP_TIMEOUT_MS = 5000;
 
-/** What is known of a call's end. */
+/** The options of {@linkcode createCallEnd}. */
 export interface CallEndOptions {
   readonly nowMs: () => number;
-  /** When it ends, as `nowMs` counts; Infinity when the caller did not say. */
+  /** The deadline on the `nowMs` clock; Infinity if the client set none. */
   readonly endMs: number;
-  /** Aborted when the caller has hung up; null where nobody looks. */
+  /** Aborted when the client disconnects; null if that is not monitored. */
   readonly signal: AbortSignal | null;
-  /** By what its caller knows it; null where it gave no key. */
+  /** The client's idempotency key; null if it sent none. */
   readonly id: string | null;
 }
 
 /**
- * Makes the end of a call.
+ * Creates the deadline of a call.
  *
- * @param options What is known of it.
+ * @param options The time limit, the abort signal and the idempotency key.
  */
 export function createCallEnd(
   { nowMs, endMs, signal, id }: CallEndOptions,
@@ -61,7 +63,7 @@ export function createCallEnd(
   };
 }
 
-/** How a step of a call is proposed: no leader is given it after the call's end, and its outcome is known by then. */
+/** The options for proposing a step: no leader receives it after the deadline, and the proposal settles by then. */
 export function withinCall(
   end: CallEnd,
 ): Required<Pick<ProposeOptions, "timeoutMs" | "isWanted">> {
@@ -72,10 +74,10 @@ export function withinCall(
 }
 
 /**
- * Refuses to begin what nobody waits for any more.
+ * Refuses to start work that the client no longer waits for.
  *
- * @param end The call's end.
- * @throws {Problem} When the call has ended.
+ * @param end The call's deadline.
+ * @throws {Problem} If the deadline has passed.
  */
 export function requireTime(end: CallEnd): void {
   if (end.leftMs() > 0) return;
@@ -85,7 +87,7 @@ export function requireTime(end: CallEnd): void {
   );
 }
 
-/** After these nothing has happened, if it was the first step that failed. */
+/** These codes mean that nothing changed, provided that the first step failed. */
 const NOTHING_HAPPENED: ReadonlySet<ProblemCode> = new Set([
   "not_leader",
   "no_quorum",
@@ -93,10 +95,10 @@ const NOTHING_HAPPENED: ReadonlySet<ProblemCode> = new Set([
 ]);
 
 /**
- * Says what a problem means for a call as a whole.
+ * Converts the problem of one step to the problem of the whole call.
  *
- * @param problem What went wrong with a step.
- * @param end The call's end.
+ * @param problem The step's problem.
+ * @param end The call's deadline.
  */
 export function problemOfCall(problem: Problem, end: CallEnd): Problem {
   if (!end.goesOn() || !NOTHING_HAPPENED.has(problem.code)) return problem;
@@ -108,11 +110,11 @@ export function problemOfCall(problem: Problem, end: CallEnd): Problem {
 }
 
 /**
- * Reads how long a caller waits.
+ * Reads the client's timeout.
  *
- * @param request Its request.
- * @returns Milliseconds; Infinity when it does not say.
- * @throws {Problem} When the header is no number.
+ * @param request The request.
+ * @returns Milliseconds; Infinity without the header.
+ * @throws {Problem} If the header is not a number.
  */
 export function patienceOf({ headers }: Request): number {
   const text = headers.get(TIMEOUT_HEADER);
@@ -126,17 +128,17 @@ export function patienceOf({ headers }: Request): number {
 
 const DIGEST_BYTES = 16;
 
-/** Makes 16 bytes that stand for a text: for a call's id they are its key. */
+/** Hashes a text to 16 bytes. Idempotency keys are stored in this form. */
 export function digestOf(text: string): Uint8Array {
   return createHash("sha256").update(text).digest().subarray(0, DIGEST_BYTES);
 }
 
 /**
- * Reads by what a caller knows its change.
+ * Reads the Idempotency-Key header.
  *
- * @param request Its request.
- * @returns The id; null when it gives none.
- * @throws {Problem} When the header is no id.
+ * @param request The request.
+ * @returns The key; null without the header.
+ * @throws {Problem} If the key is invalid.
  */
 export function changeIdOf({ headers }: Request): string | null {
   const id = headers.get("idempotency-key");

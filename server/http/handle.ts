@@ -23,51 +23,51 @@ import {
   type RouteTable,
 } from "./route.ts";
 
-/** What a dispatcher needs to know. */
+/** The options of {@linkcode createRequestHandler}. */
 export interface HandleOptions {
   readonly table: RouteTable;
   readonly rules: AccessRules;
   /** The largest body. */
   readonly maxBodyBytes: number;
-  /** By when a body must have come whole. */
+  /** The deadlines for receiving bodies. */
   readonly bodies: Deadlines;
   /** How many requests are served at once; more are refused as busy. */
   readonly maxRequests: number;
-  /** Whether only open routes are still served. */
+  /** Whether the node is stopping. It then serves only unauthenticated routes. */
   readonly isStopping: () => boolean;
-  /** Where a leader's API is, as far as is known. */
+  /** Returns a leader's API address, if known. */
   readonly apiOf: (id: number) => string;
-  /** Is told of every request that begins. */
+  /** Called when a request starts. */
   readonly begin: (route: Route | null) => void;
-  /** Is told of every answered request. */
+  /** Called when a request has been answered. */
   readonly observe: (
     route: Route | null,
     request: Request,
     status: number,
     tookMs: number,
   ) => void;
-  /** Writes changing calls down. */
+  /** Records mutating calls. */
   readonly audit: Audit;
-  /** Is told of what no handler expected. */
+  /** Called for unexpected errors. */
   readonly onError: (error: unknown, requestId: string) => void;
   readonly nowMs: () => number;
 }
 
-/** How many requests are under way, and ids for those that bring none. */
+/** Counts the active requests, and generates IDs for requests that have none. */
 interface Dispatcher extends HandleOptions {
   readonly prefix: string;
   active: number;
   made: number;
 }
 
-/** Answers a request that came by some way. */
+/** Handles a request from TCP or the Unix socket. */
 export type RequestHandler = (
   request: Request,
   from: Entrance,
 ) => Promise<Response>;
 
 /**
- * Makes what answers requests from a table of routes.
+ * Creates the request handler for a route table.
  *
  * @param options Routes, rules and bounds.
  * @returns The handler, for every port and socket of the node's API.
@@ -122,7 +122,7 @@ async function dispatch(
   dispatcher.observe(route, request, response.status, tookMs);
   if (isChange) {
     const kind = route.isData ? "data" : "control";
-    // Of a key or entry not even its path is made a text where nobody wants it.
+    // Data writes are frequent, so build the audit record only if it will be logged.
     if (outcome !== "done" || dispatcher.audit.wants(kind)) {
       dispatcher.audit.tell({
         kind,
@@ -140,7 +140,7 @@ async function dispatch(
   return hasBody ? response : await withoutBody(response);
 }
 
-/** What is found out about a call on its way. */
+/** The facts collected while a request is handled. */
 interface Trail {
   readonly startedAtMs: number;
   identity: Identity | null;
@@ -201,12 +201,12 @@ function endOf(
 ): CallEnd {
   if (!changesSomething(route)) return NO_END;
   const endMs = startedAtMs + patienceOf(request);
-  // Keys and entries come by thousands a second, and begin at once.
+  // Data writes arrive by the thousand per second and start at once, so skip the cost of the signal.
   const signal = route.isData ? null : request.signal;
   return createCallEnd({ nowMs, endMs, signal, id: changeIdOf(request) });
 }
 
-/** What most requests ask with; nobody changes it. */
+/** The shared empty query. It must not be modified. */
 const NO_QUERY = new URLSearchParams();
 
 /** An absolute URL's path and query, without the cost of parsing all of it. */
@@ -231,7 +231,7 @@ function tooMany({ maxRequests }: Dispatcher): Problem {
   return new Problem("busy", detail, { headers: { "retry-after": "1" } });
 }
 
-/** What nobody reads must not keep the connection. */
+/** An unread body must not hold the connection. */
 async function discardBody(request: Request): Promise<void> {
   if (!request.body || request.bodyUsed) return;
   await request.body.cancel().catch(() => {});
@@ -268,10 +268,10 @@ const RAFT_PROBLEMS: Readonly<Record<RaftErrorCode, ProblemCode>> = {
 };
 
 /**
- * Says what an error means for who asked.
+ * Converts an error to the problem that the client receives.
  *
- * @param error What was thrown.
- * @param changes Whether what failed would have changed something.
+ * @param error The thrown value.
+ * @param changes Whether the failed call was a mutating one.
  */
 export function problemOf(error: unknown, changes: boolean): Problem {
   if (error instanceof Problem) return error;
@@ -294,7 +294,7 @@ function problemOfRaft(
   return new Problem(code, error.message, { leader, cause: error });
 }
 
-/** A stream that nobody will read is ended. */
+/** Drops the body and cancels its stream. */
 async function withoutBody(response: Response): Promise<Response> {
   const { status, headers } = response;
   await response.body?.cancel();

@@ -1,27 +1,27 @@
 /**
- * What a handler answers, before the dispatcher puts its headers on. A `Response` whose headers are
- * changed afterwards costs as much as all the rest of a small answer.
+ * A handler's result, before the dispatcher adds its headers. Changing the headers of a `Response` afterwards would
+ * double the cost of a small response.
  */
 export interface Answer {
   readonly status: number;
   readonly contentType: string;
   readonly text: string;
-  /** Goes out in place of the text, as it comes. */
+  /** A streamed body, sent instead of `text`. */
   readonly stream?: ReadableStream<Uint8Array>;
 }
 
 /**
- * Makes a JSON answer.
+ * Creates a JSON response.
  *
- * @param value What it says.
- * @param status Its status.
+ * @param value The body.
+ * @param status The HTTP status.
  */
 export function jsonAnswer(value: unknown, status = 200): Answer {
   const text = `${JSON.stringify(value)}\n`;
   return { status, contentType: "application/json", text };
 }
 
-/** Makes the response of an answer. */
+/** Converts a handler's result to a `Response`. */
 export function responseOf(answer: Answer, requestId: string): Response {
   if (answer.stream) return streamResponse(answer, answer.stream, requestId);
   return new Response(answer.text, {
@@ -43,7 +43,7 @@ function streamResponse(
     headers: {
       "content-type": contentType,
       "x-request-id": requestId,
-      // Proxies must neither keep it nor wait for its end.
+      // Proxies must neither cache nor buffer the stream.
       "cache-control": "no-store",
       "x-accel-buffering": "no",
     },

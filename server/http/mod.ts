@@ -1,5 +1,5 @@
 /**
- * Requests and answers: routes, access, bodies and problems.
+ * HTTP request handling: routes, access control, bodies and problems.
  *
  * @module
  */

@@ -1,6 +1,6 @@
 import type { LeaderHint } from "../../raft/mod.ts";
 
-/** What went wrong with a request, for programs. */
+/** The machine-readable error code of a failed request. */
 export type ProblemCode =
   | "bad_request"
   | "unauthorized"
@@ -45,30 +45,30 @@ export const PROBLEM_STATUS: Readonly<
   outcome_unknown: [504, "Gateway Timeout"],
 };
 
-/** What a problem may add to its code and sentence. */
+/** The optional parts of a problem. */
 export interface ProblemOptions extends ErrorOptions {
-  /** Members beside those of RFC 9457. */
+  /** Fields in addition to those of RFC 9457. */
   readonly extra?: Readonly<Record<string, unknown>>;
-  /** Headers beside the content type. */
+  /** Headers in addition to the content type. */
   readonly headers?: Readonly<Record<string, string>>;
-  /** Who leads, where that helps. */
+  /** The current leader, as a hint for the client. */
   readonly leader?: LeaderHint | null;
 }
 
-/** A request that can't be answered as it was meant. */
+/** An error that is reported to the client. */
 export class Problem extends Error {
   override readonly name = "Problem";
-  /** What went wrong. */
+  /** The error code. */
   readonly code: ProblemCode;
-  /** What the answer says beside that. */
+  /** Additional fields and headers of the response. */
   readonly options: ProblemOptions;
 
   /**
    * Makes a problem.
    *
-   * @param code What went wrong.
+   * @param code The error code.
    * @param detail What happened, to what, and what to do.
-   * @param options What else the answer says.
+   * @param options Additional fields and headers of the response.
    */
   constructor(code: ProblemCode, detail: string, options: ProblemOptions = {}) {
     super(detail, options);
@@ -83,11 +83,11 @@ export class Problem extends Error {
 }
 
 /**
- * Makes the answer of a problem (RFC 9457).
+ * Creates the response for a problem (RFC 9457).
  *
- * @param problem What went wrong.
+ * @param problem The problem.
  * @param requestId The request's id.
- * @param leader Who leads and where its API is, where that helps.
+ * @param leader The leader and its API address, as a hint for the client.
  */
 export function problemResponse(
   problem: Problem,

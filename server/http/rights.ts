@@ -1,28 +1,28 @@
 import type { Caller } from "../audit/mod.ts";
 
 /**
- * What callers may do, each including those before it: look; have the cluster do what it does every day, and
- * write keys and entries; do everything, and see everything.
+ * The access rights, each including those before it: read state; run routine operations and write keys and entries;
+ * do and see everything.
  */
 export const RIGHTS = ["read", "operate", "administer"] as const;
 
 /** One of {@linkcode RIGHTS}. */
 export type Right = typeof RIGHTS[number];
 
-/** Who may call a route: everybody, or whoever has a right. */
+/** The right that a route requires; "open" needs no authentication. */
 export type Access = "open" | Right;
 
-/** Who calls, and how much they may do. */
+/** A caller and its right. */
 export interface Identity {
   readonly caller: Caller;
-  /** Null for who may call open routes only. */
+  /** Null if the caller may use only unauthenticated routes. */
   readonly right: Right | null;
 }
 
 /**
- * Tells whether somebody has a right.
+ * Whether a caller has a right.
  *
- * @param identity Who.
+ * @param identity The caller.
  * @param right The right; each includes those before it.
  */
 export function mayDo({ right: own }: Identity, right: Right): boolean {

@@ -2,74 +2,74 @@ import type { CallEnd } from "./call_end.ts";
 import type { Answer } from "./json.ts";
 import type { Access, Identity } from "./rights.ts";
 
-/** What a handler is given. */
+/** The request, as a route handler receives it. */
 export interface Call {
   readonly request: Request;
   /** The path's variable parts, decoded. */
   readonly params: Readonly<Record<string, string>>;
-  /** What follows the `?`. */
+  /** The query parameters. */
   readonly query: URLSearchParams;
   /** The body as text; empty for methods without one. */
   readonly body: string;
   readonly requestId: string;
   readonly identity: Identity;
-  /** Until when it may begin to change something. */
+  /** The deadline for starting a change. */
   readonly end: CallEnd;
 }
 
 /** A JSON Schema, of the dialect that OpenAPI 3.1 takes. */
 export type JsonSchema = Readonly<Record<string, unknown>>;
 
-/** What a variable part of a path, or a value behind the `?`, may be. */
+/** Describes a path or query parameter. */
 export interface ParameterShape {
   readonly schema: JsonSchema;
-  /** What it does, in a line. */
+  /** A one-line description. */
   readonly summary: string;
   readonly required: boolean;
 }
 
-/** What a body may be. */
+/** Describes a request body. */
 export interface BodyShape {
   readonly schema: JsonSchema;
-  /** Whether a request may come without one, which counts as `{}`. */
+  /** Whether the body may be omitted, which counts as `{}`. */
   readonly optional: boolean;
 }
 
-/** What an answer of a status says. */
+/** Describes the response for one HTTP status. */
 export interface AnswerShape {
   readonly summary: string;
   /** @default {"application/json"} */
   readonly contentType?: string;
-  /** What its JSON is; null for text that is none. */
+  /** The schema of the body; null if it is not JSON. */
   readonly schema: JsonSchema | null;
 }
 
-/** Answers by status. */
+/** Responses by HTTP status. */
 export type AnswerShapes = Readonly<Record<number, AnswerShape>>;
 
-/** One route. A last part `:name*` takes in the rest of the path, slashes and all. */
+/** One route. A last segment `:name*` matches the rest of the path, including slashes. */
 export interface Route {
   readonly method: "GET" | "POST" | "PUT" | "DELETE";
   readonly path: string;
   readonly access: Access;
   /**
-   * Whether it changes keys or entries only, such as come by thousands a second.
+   * Whether the route only writes keys or entries. Such calls arrive by the thousand per second.
    *
    * @default {false}
    */
   readonly isData?: boolean;
-  /** Takes bodies that do not say they are JSON, as etcd's gateway does, from what is no browser. */
+  /** Accepts any content type, as etcd's gateway does, unless the client is a browser. */
   readonly anyContentType?: boolean;
-  /** What it is for, in a line. */
+  /** A one-line description. */
   readonly summary: string;
   /** @default {any text} */
   readonly params?: Readonly<Record<string, ParameterShape>>;
   /** @default {none} */
   readonly query?: Readonly<Record<string, ParameterShape>>;
-  /** @default {none is looked at} */
+  /** @default {the body is ignored} */
   readonly body?: BodyShape;
   /**
-   * What it answers beside problems.
+   * The responses other than problems.
    *
    * @default {200 with any JSON}
    */
@@ -77,14 +77,14 @@ export interface Route {
   readonly handle: (call: Call) => Answer | Promise<Answer>;
 }
 
-/** Tells whether calls of a route change something; reading takes more than the right to read in places. */
+/** Whether a route changes state. The right alone does not decide: some reads need more than the read right. */
 export function changesSomething(
   { method, access }: Pick<Route, "method" | "access">,
 ): boolean {
   return method !== "GET" && (access === "operate" || access === "administer");
 }
 
-/** What a path leads to. */
+/** The result of a route lookup. */
 export type Match =
   | {
     readonly kind: "route";
@@ -108,10 +108,10 @@ interface Pattern {
 const NO_PARAMS: Readonly<Record<string, string>> = {};
 
 /**
- * Makes a table of routes. Paths without variable parts are found at once; `HEAD` finds what `GET`
- * does, and `OPTIONS` what of it is open.
+ * Creates a route table. Paths without parameters are looked up in a map. `HEAD` matches all `GET` routes, and
+ * `OPTIONS` the unauthenticated ones.
  *
- * @param routes The routes; the first that fits is taken.
+ * @param routes The routes; the first match wins.
  */
 export function createRouteTable(routes: readonly Route[]): RouteTable {
   const exact = new Map<string, Route>();
@@ -133,7 +133,7 @@ export function createRouteTable(routes: readonly Route[]): RouteTable {
   };
 }
 
-/** Balancers ask by OPTIONS unless they are told otherwise. */
+/** Load balancers use OPTIONS for health checks by default. */
 function openRoute(
   exact: ReadonlyMap<string, Route>,
   method: string,

@@ -46,9 +46,9 @@ export interface LoggingOptions {
 export interface RecentEvent {
   readonly atMs: number;
   readonly level: string;
-  /** Who told of it. */
+  /** The logger's category. */
   readonly source: string;
-  /** The sentence with its fields, in which no secret is shown. */
+  /** The message with its fields, secrets redacted. */
   readonly message: string;
 }
 
@@ -59,11 +59,10 @@ const MAX_RECENT = 1000;
 export interface Logging {
   /** The last events, oldest first. */
   recent(): readonly RecentEvent[];
-  /** Writes events of another level from now on. */
+  /** Changes the log level. */
   setLevel(level: LogLevel): void;
   /**
-   * Writes what waits, and waits for it. For a process that ends by an uncaught error; at `Deno.exit` it
-   * happens by itself.
+   * Writes the queued lines synchronously. Call it on an uncaught error; `Deno.exit` triggers it automatically.
    */
   flushSync(): void;
   /** Ends logging, and resolves when all lines are written or two seconds have passed. */
@@ -96,11 +95,10 @@ function recentOf(record: LogRecord): RecentEvent {
 }
 
 /**
- * Begins to write the events of all loggers of this process, each on one line, in order and without
- * making whoever logs wait.
+ * Starts writing the events of all loggers in this process: one line each, in order, without blocking the caller.
  *
- * @param options What is written, how and where.
- * @returns What ends it.
+ * @param options The level, the format and the output.
+ * @returns The handle that controls and stops logging.
  * @throws {Error} When logging is configured already.
  *
  * @example Usage
@@ -138,7 +136,7 @@ export function configureLogging(options: LoggingOptions): Logging {
       },
       loggers: [
         { category: ROOT_CATEGORY, sinks: ["lines"], lowestLevel: level },
-        // LogTape's own words, such as a sink that threw.
+        // LogTape's own messages, for example about a sink that threw.
         {
           category: ["logtape", "meta"],
           sinks: ["lines"],

@@ -1,5 +1,5 @@
 /**
- * Logs many lines and ends in the way that its argument says, for the test of what is left of them.
+ * A test script: logs many lines, then exits as its argument says. The test checks which lines were written.
  *
  * @module
  */

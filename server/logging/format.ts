@@ -3,16 +3,14 @@ import { type Plain, plainFields, plainText } from "./plain.ts";
 
 /** The node that writes the log. */
 export interface LoggingNode {
-  /** Its number. */
   readonly id: number;
-  /** Its name. */
   readonly name: string;
 }
 
-/** Writes an event as one line, without its end. */
+/** Formats an event as one line, without the newline. */
 export type Formatter = (record: LogRecord) => string;
 
-/** Controls, invisible and reordering characters, line and paragraph ends, halves of pairs. */
+/** Control, invisible and bidirectional characters, line and paragraph separators, and lone surrogates. */
 const UNSEEN = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}\p{Cs}]/gu;
 
 const SHORT_ESCAPES: ReadonlyMap<string, string> = new Map([
@@ -21,7 +19,7 @@ const SHORT_ESCAPES: ReadonlyMap<string, string> = new Map([
   ["\t", "\\t"],
 ]);
 
-/** What a line of JSON says itself; a field of such a name gets a `_` at its end. */
+/** The fixed keys of a JSON line. A field with such a name gets a trailing `_`. */
 const RESERVED: ReadonlySet<string> = new Set([
   "time",
   "level",
@@ -38,7 +36,7 @@ function escapeUnit(unit: string): string {
   return `\\u${unit.charCodeAt(0).toString(16).padStart(4, "0")}`;
 }
 
-/** Keeps an event on its line, and a terminal from obeying it. */
+/** Keeps an event on one line, and neutralizes terminal escape sequences. */
 function escapeUnseen(text: string): string {
   return text.replace(
     UNSEEN,
@@ -47,12 +45,12 @@ function escapeUnseen(text: string): string {
 }
 
 function messageText({ rawMessage, message }: LogRecord): string {
-  // Not the message that LogTape makes: it would take braces in a text for places to fill.
+  // Use the raw message: LogTape would treat braces in it as placeholders.
   if (typeof rawMessage === "string") return rawMessage;
   return message.map(String).join("");
 }
 
-/** The category without what all of ours begin with. */
+/** The category without the `pgraft` prefix. */
 export function categoryText({ category }: LogRecord): string {
   return (category[0] === "pgraft" ? category.slice(1) : category).join(".");
 }
@@ -70,7 +68,7 @@ function textValue(value: Plain): string {
 }
 
 /**
- * Makes lines for people: time, level, node, category, message and fields.
+ * Creates the text formatter: time, level, node, category, message and fields.
  *
  * @param node The node that writes.
  * @returns The formatter.
@@ -86,7 +84,7 @@ export function createTextFormatter(node: LoggingNode): Formatter {
 }
 
 /**
- * Writes an event's message and fields, as in a line for people.
+ * Formats an event's message and fields as text.
  *
  * @param record The event.
  * @returns The text, on one line and without secrets.
@@ -99,7 +97,7 @@ export function bodyText(record: LogRecord): string {
 }
 
 /**
- * Makes lines of JSON for machines.
+ * Creates the JSON formatter.
  *
  * @param node The node that writes.
  * @returns The formatter.

@@ -1,22 +1,22 @@
 import type { LogLevel } from "./logger.ts";
 
-/** How much a process logs: what is configured, unless somebody wants it otherwise for a while. */
+/** The log level of a process: the configured one, unless it is temporarily overridden. */
 export interface LevelControl {
   /** The level in force. */
   current(): LogLevel;
   /** The level of the configuration. */
   configured(): LogLevel;
-  /** The configuration says another level. */
+  /** Sets the configured level. */
   configure(level: LogLevel): void;
-  /** Logs at a level until the process ends; null goes back to what is configured. */
+  /** Overrides the level until the process ends; null returns to the configured level. */
   override(level: LogLevel | null): void;
 }
 
 /**
- * Makes the control of a process's level.
+ * Creates the log level control.
  *
  * @param first The configured level, which is in force already.
- * @param apply Has events of another level logged.
+ * @param apply Puts a new level into effect.
  * @returns The control.
  *
  * @example Usage

@@ -1,44 +1,44 @@
 import type { Clock } from "../../base/mod.ts";
 
-/** How much may wait for a reader that is slow; more is dropped, and the log says so. */
+/** The queue limit for a slow reader. Further lines are dropped, and the loss is logged. */
 export const MAX_QUEUED_CHARS = 4 * 1024 * 1024;
-/** How much is handed to the system at once. */
+/** The maximum size of one write. */
 export const MAX_BATCH_CHARS = 64 * 1024;
-/** How long the last lines may take. */
+/** The time limit for the final flush. */
 export const FLUSH_TIMEOUT_MS = 2000;
 
 /** Where lines go, such as `Deno.stderr`. */
 export interface LogOutput {
-  /** Writes some of the bytes, without holding the event loop. */
+  /** Writes some of the bytes without blocking the event loop. */
   write(bytes: Uint8Array): Promise<number>;
-  /** Writes some of the bytes, and waits for it. */
+  /** Writes some of the bytes synchronously. */
   writeSync(bytes: Uint8Array): number;
 }
 
-/** Writes lines in order, without making whoever logs wait. */
+/** Writes lines in order, without blocking the caller. */
 export interface LineWriter {
-  /** Takes a line, without its end. */
+  /** Queues a line, given without its newline. */
   write(line: string): void;
   /**
-   * Writes what waits, and waits for it: when the process is about to end. Does nothing when the
-   * reader has stalled, or the process would never end.
+   * Writes the queued lines synchronously before the process exits. Does nothing if the reader has stalled, because
+   * the write would block the exit forever.
    */
   flushSync(): void;
   /** Takes no more lines, and resolves when all are written or the time has run out. */
   close(): Promise<void>;
 }
 
-/** What a writer is made of. */
+/** The options of {@linkcode createLineWriter}. */
 export interface LineWriterOptions {
   /** Where the lines go. */
   readonly output: LogOutput;
   /** Where time comes from. */
   readonly clock: Clock;
-  /** Makes the line that tells of lines that were lost. */
+  /** Formats the line that reports dropped lines. */
   readonly lostLine: (count: number) => string;
 }
 
-/** Lines that wait, with what they weigh. */
+/** The queued lines and their total size. */
 interface Queue {
   lines: string[];
   chars: number;
@@ -47,7 +47,7 @@ interface Queue {
 
 interface Batch {
   readonly bytes: Uint8Array;
-  /** How many lines are lost when it is not written, with those that it tells of. */
+  /** The lines lost if the write fails, including the earlier losses that this batch reports. */
   readonly lines: number;
 }
 
@@ -66,7 +66,7 @@ function takeBatch(
   }
   queue.chars -= text.length;
   queue.lines = queue.lines.slice(lines);
-  // Lines are lost when the queue is full, so that they belong after what had waited in it.
+  // Lines are dropped when the queue is full, so the notice belongs after the queued lines.
   if (queue.lines.length === 0 && queue.lost > 0) {
     text += `${lostLine(queue.lost)}\n`;
     lines += queue.lost;
@@ -79,7 +79,7 @@ function isEmpty(queue: Queue): boolean {
   return queue.lines.length === 0 && queue.lost === 0;
 }
 
-/** A write that takes nothing would be tried for ever. */
+/** A write of zero bytes would be retried forever. */
 function advance(at: number, count: number): number {
   if (count <= 0) throw new Error("The log output accepted no bytes");
   return at + count;
@@ -113,7 +113,7 @@ function within(
 /**
  * Makes a writer of lines.
  *
- * @param options What it is made of.
+ * @param options The output and the clock.
  * @returns The writer.
  */
 export function createLineWriter(options: LineWriterOptions): LineWriter {
@@ -130,7 +130,7 @@ export function createLineWriter(options: LineWriterOptions): LineWriter {
       try {
         await writeAll(output, bytes);
       } catch {
-        // There is nobody to tell. With the next line that goes through, the log itself will say it.
+        // The error cannot be logged now. The next successful write reports the loss.
         queue.lost += lines;
         if (queue.lines.length === 0) break;
       } finally {
@@ -160,7 +160,7 @@ export function createLineWriter(options: LineWriterOptions): LineWriter {
         writeAllSync(output, takeBatch(queue, lostLine).bytes);
       }
     } catch {
-      // The process ends, and so has its output.
+      // The process is exiting and its output is already closed.
     }
   }
 
@@ -170,7 +170,7 @@ export function createLineWriter(options: LineWriterOptions): LineWriter {
     close: async () => {
       isClosed = true;
       if (pumping !== null) await within(clock, FLUSH_TIMEOUT_MS, pumping);
-      // What a stalled reader has not taken by now is given up, also when the process ends.
+      // Discard the lines that a stalled reader has not taken, so that the exit does not retry them.
       queue.lines = [];
       queue.lost = 0;
     },

@@ -1,33 +1,32 @@
 import { getLogger, type Logger as LogTapeLogger } from "@logtape/logtape";
 
-/** How severe an event is, from the least. */
+/** The severity of an event, in ascending order. */
 export type LogLevel = "debug" | "info" | "warning" | "error" | "fatal";
 
 /**
- * What is known of an event, by name: `term`, `peer`, `error`, …. Values under names of secrets are never
- * shown.
+ * The fields of an event: `term`, `peer`, `error`, …. Values are redacted if the name suggests a secret.
  */
 export type LogFields = Readonly<Record<string, unknown>>;
 
-/** Tells of events: a sentence that is always the same, and fields for what differs. */
+/** Logs events as a constant message with fields for the variable parts. */
 export interface Logger {
-  /** What helps to find a fault. */
+  /** Detail for debugging. */
   debug(message: string, fields?: LogFields): void;
-  /** What an operator wants to know later. */
+  /** A normal event of interest to operators. */
   info(message: string, fields?: LogFields): void;
-  /** What may need someone. */
+  /** A condition that may need an operator. */
   warning(message: string, fields?: LogFields): void;
-  /** What has failed. */
+  /** A failure. */
   error(message: string, fields?: LogFields): void;
-  /** What ends the node. */
+  /** A failure that stops the node. */
   fatal(message: string, fields?: LogFields): void;
-  /** Tells whether events of a level are written, to spare making their fields. */
+  /** Whether a level is logged. Use it to avoid computing fields. */
   isEnabled(level: LogLevel): boolean;
   /** Makes a logger whose events all have these fields. */
   with(fields: LogFields): Logger;
 }
 
-/** All categories of ours are below it. */
+/** The parent of all pgraft categories. */
 export const ROOT_CATEGORY = "pgraft";
 
 function wrap(inner: LogTapeLogger): Logger {
@@ -43,9 +42,9 @@ function wrap(inner: LogTapeLogger): Logger {
 }
 
 /**
- * Makes a logger; before {@linkcode configureLogging} its events go nowhere.
+ * Creates a logger. Its events are discarded until {@linkcode configureLogging} is called.
  *
- * @param category Who tells, from the whole to the part: `raft`, or `["raft", "peers"]`.
+ * @param category The component, from general to specific: `raft`, or `["raft", "peers"]`.
  * @returns The logger.
  *
  * @example Usage

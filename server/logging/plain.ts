@@ -1,7 +1,7 @@
 import { messageOf } from "../../base/mod.ts";
 import { isSecretName, REDACTED, redactText } from "./redact.ts";
 
-/** How deep values are looked into. */
+/** The maximum nesting depth that is logged. */
 export const MAX_DEPTH = 5;
 /** How many values one event shows, over all depths. */
 export const MAX_VALUES = 300;
@@ -19,24 +19,24 @@ export type Plain =
 
 /** How errors are shown. */
 export interface PlainOptions {
-  /** One text, for people, or an object. */
+  /** Whether an error becomes one string or an object. */
   readonly errors: "text" | "object";
-  /** Whether they show where they were thrown. */
+  /** Whether errors include their stack traces. */
   readonly stacks: boolean;
 }
 
 interface Walk extends PlainOptions {
   /** How many more values may be shown. */
   left: number;
-  /** The objects around the value. */
+  /** The enclosing objects, for cycle detection. */
   readonly above: object[];
 }
 
 /**
- * Bounds a text and takes secrets out of it.
+ * Truncates a text and redacts its secrets.
  *
  * @param text Any text.
- * @returns What may be shown of it.
+ * @returns The text that is safe to log.
  */
 export function plainText(text: string): string {
   const more = text.length - MAX_TEXT_CHARS;
@@ -153,9 +153,9 @@ function plainValue(value: unknown, walk: Walk): Plain {
 }
 
 /**
- * Makes fields writable: bounded, without cycles, and without the values of secrets.
+ * Makes fields safe to log: bounded in size, without cycles, and with secrets redacted.
  *
- * @param fields What was logged beside the message; what is undefined is left out.
+ * @param fields The event's fields. Undefined values are omitted.
  * @param options How errors are shown.
  * @returns The fields.
  */

@@ -1,7 +1,7 @@
-/** What stands in the place of a secret. */
+/** The replacement for a secret. */
 export const REDACTED = "[redacted]";
 
-/** Parts of names whose values nobody may read, without what separates words. */
+/** Substrings that mark a field name as secret, without word separators. */
 const SECRET_NAMES: readonly string[] = [
   "secret",
   "token",
@@ -25,11 +25,11 @@ const IN_ADDRESS = /([a-z][a-z0-9+.-]{0,30}:\/\/[^\s:/@]{0,200}:)[^\s@/]+@/gi;
 const IN_PAIR =
   /((?:secret|token|password|passwd|passphrase|apikey)(?:\s*=\s*|\\*["']\s*:\s*\\*))('(?:[^'\\]|\\.)*'?|"(?:[^"\\]|\\.)*"?|[^\s,;&"'}]+)/gi;
 
-/** `Bearer SECRET`, `Basic SECRET`; a shorter word is a word. */
+/** `Bearer SECRET`, `Basic SECRET`. A word under 16 characters is taken for prose. */
 const IN_HEADER = /\b(Bearer|Basic)\s+[A-Za-z0-9._~+/=-]{16,}/gi;
 
 /**
- * Tells names of secrets from others.
+ * Checks whether a field name suggests a secret.
  *
  * @param name A field's name, such as `token`, `api_token` or `userPassword`.
  * @returns Whether its value must not be shown.
@@ -40,10 +40,10 @@ export function isSecretName(name: string): boolean {
 }
 
 /**
- * Takes secrets out of a text, where their places are well known: the last guard, not the first.
+ * Redacts secrets in well-known patterns. This is a last defense: callers must still not log secrets.
  *
  * @param text Any text.
- * @returns The text without them.
+ * @returns The redacted text.
  */
 export function redactText(text: string): string {
   return text.replace(IN_ADDRESS, `$1${REDACTED}@`)

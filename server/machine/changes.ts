@@ -4,13 +4,13 @@ import { type CallEnd, Problem, withinCall } from "../http/mod.ts";
 import { encodePartOperation, type PartOperation } from "./envelope.ts";
 import { BEGUN, CANCELLED, ONCE_ANSWERED } from "./once.ts";
 
-/** Has an operation committed, and returns what it came to here. */
+/** Commits an operation and returns the result of applying it on this node. */
 export type ProposePart = (
   operation: PartOperation,
   options: ProposeOptions,
 ) => Promise<Uint8Array>;
 
-/** Makes what has operations committed by a group, with no more about it. */
+/** Creates a function that proposes operations directly to Raft, without metrics or tracing. */
 export function proposeTo(
   raft: Pick<RaftServer, "proposeOperation">,
 ): ProposePart {
@@ -21,7 +21,7 @@ export function proposeTo(
   };
 }
 
-/** An operation that changes nothing, on members of version 0.1.0 either. */
+/** An operation without effect, also on members of version 0.1.0. */
 const NOTHING: Pick<PartOperation, "part" | "data"> = {
   part: "kv",
   data: encodeKvOperation({
@@ -33,12 +33,12 @@ const NOTHING: Pick<PartOperation, "part" | "data"> = {
 };
 
 /**
- * Has a step of a call committed. The first one stands under the call's key, so that it has no effect once the call
- * was cancelled, nor beside the same step of another attempt.
+ * Commits one step of a call. The first step carries the call's idempotency key, so it has no effect under that key
+ * after a cancellation or after the same step of another attempt.
  *
- * @param propose How.
- * @param step What.
- * @param end The call's end.
+ * @param propose Commits an operation.
+ * @param step The operation.
+ * @param end The call's deadline.
  * @returns The part's result.
  * @throws {Problem} When the call was cancelled.
  */
@@ -49,7 +49,7 @@ export async function proposeStep(
 ): Promise<Uint8Array> {
   const key = end.key();
   if (key !== null) {
-    // By a fingerprint of its own no attempt takes the answer of another one, which may have been about less.
+    // With a random fingerprint, an attempt never gets the stored result of another, which may have covered less.
     const fingerprint = crypto.getRandomValues(new Uint8Array(key.length));
     const operation = { ...step, once: { key, fingerprint } };
     const said = await propose(operation, withinCall(end));
@@ -65,11 +65,11 @@ export async function proposeStep(
 }
 
 /**
- * Begins a call whose own first step is no operation of the replicated state, but a change of members or leadership:
- * it can be cancelled until then.
+ * Marks the start of a membership or leadership change, which is not a state machine operation itself. The call can
+ * be cancelled until the marker is committed.
  *
- * @param propose How.
- * @param end The call's end.
+ * @param propose Commits an operation.
+ * @param end The call's deadline.
  * @throws {Problem} When the call was cancelled.
  */
 export async function beginCall(
@@ -84,12 +84,12 @@ export async function beginCall(
 }
 
 /**
- * Sees to it that a change never happens, unless its first step is committed already.
+ * Cancels a change, unless its first step is already committed.
  *
- * @param propose How.
- * @param key The change's key.
- * @param end The end of the call that asks for it.
- * @returns Whether it never will.
+ * @param propose Commits an operation.
+ * @param key The change's idempotency key.
+ * @param end The deadline of the cancelling call.
+ * @returns Whether the change is cancelled.
  */
 export async function cancelChange(
   propose: ProposePart,
@@ -101,11 +101,11 @@ export async function cancelChange(
 }
 
 /**
- * Refuses a call whose key is taken, if by its cancellation.
+ * For a call whose idempotency key is already taken: throws if a cancellation took it.
  *
- * @param propose How.
- * @param end The call's end.
- * @throws {Problem} When it was cancelled.
+ * @param propose Commits an operation.
+ * @param end The call's deadline.
+ * @throws {Problem} If the call was cancelled.
  */
 export async function refuseCancelled(
   propose: ProposePart,

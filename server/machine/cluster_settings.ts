@@ -1,4 +1,4 @@
-/** Settings that all nodes must have alike; null before they were ever set, when each node's file counts. */
+/** The Raft timing shared by all nodes. While a value is null, each node uses its configuration file. */
 export interface ClusterSettings {
   readonly heartbeatIntervalMs: number | null;
   readonly electionTimeoutMs: number | null;
@@ -10,21 +10,21 @@ export const NO_CLUSTER_SETTINGS: ClusterSettings = {
   electionTimeoutMs: null,
 };
 
-/** Sets them, all at once, so that they fit together. */
+/** Sets both values at once, so that they stay consistent. */
 export type SetClusterSettings = {
   readonly [K in keyof ClusterSettings]: number;
 };
 
-/** What became of it. */
+/** The result of a timing change. */
 export type SettingsResult =
   | { readonly kind: "done" }
   | { readonly kind: "refused"; readonly why: string };
 
-/** The fewest heartbeats in an election timeout. */
+/** The minimum election timeout, in heartbeats. */
 export const MIN_HEARTBEATS = 3;
 
 /**
- * Says why values do not fit together; null when they do.
+ * Returns why the values are inconsistent, or null if they are valid.
  *
  * @example Usage
  * ```ts
@@ -47,7 +47,7 @@ export function encodeSettings(change: SetClusterSettings): Uint8Array {
   return new TextEncoder().encode(JSON.stringify(change));
 }
 
-/** Applies a change: the state after it, and what became of it. */
+/** Applies a change. Returns the new state and the result. */
 export function applySettings(
   former: ClusterSettings,
   data: Uint8Array,

@@ -14,11 +14,11 @@ export const PARTS = [
 /** One of {@linkcode PARTS}. */
 export type Part = typeof PARTS[number];
 
-/** What makes a repeated request known, and one that only pretends to be a repetition. */
+/** Identifies a retried request, and detects a different request that reuses the key. */
 export interface OnceKey {
-  /** 16 bytes that stand for the caller's key. */
+  /** A 16-byte digest of the caller's key. */
   readonly key: Uint8Array;
-  /** 16 bytes that stand for the request that came with it. */
+  /** A 16-byte digest of the request. */
   readonly fingerprint: Uint8Array;
 }
 
@@ -27,7 +27,7 @@ export interface PartOperation {
   readonly part: Part;
   readonly once: OnceKey | null;
   /**
-   * Where the request is traced that this is of; changes nothing.
+   * The request's trace context. It does not affect the state.
    *
    * @default {null}
    */
@@ -39,10 +39,10 @@ const ONCE_FLAG = 0x80;
 const MARK_FLAG = 0x40;
 const PART_BITS = 0x3f;
 const DIGEST_BYTES = 16;
-/** A trace's id, a span's, and flags. */
+/** The trace ID, the span ID and the flags. */
 const MARK_BYTES = 25;
 
-/** Encodes an operation: a byte for the part, the once-key and the mark if there are such, then its data. */
+/** Encodes an operation: a byte for the part, the optional idempotency key and trace context, then the data. */
 export function encodePartOperation(operation: PartOperation): Uint8Array {
   const { part, once, mark = null, data } = operation;
   const onceEnd = once ? 1 + 2 * DIGEST_BYTES : 1;
@@ -91,10 +91,10 @@ function onceEndOf(first: number): number {
 }
 
 /**
- * Takes the mark out of an operation that is encoded.
+ * Extracts the trace context from an encoded operation.
  *
- * @param bytes What {@linkcode encodePartOperation} made.
- * @returns A view of it, or null where there is none.
+ * @param bytes The output of {@linkcode encodePartOperation}.
+ * @returns A view of the trace context, or null if there is none.
  */
 export function markOf(bytes: Uint8Array): Uint8Array | null {
   const first = bytes[0] ?? 0;

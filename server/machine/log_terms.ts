@@ -1,4 +1,4 @@
-/** From which position on entries of the log were committed in a term; in order. */
+/** The first log position that was committed in a term. Spans are kept in order. */
 export interface TermSpan {
   readonly from: number;
   readonly term: number;
@@ -7,10 +7,10 @@ export interface TermSpan {
 /**
  * Notes the term of an entry that was appended.
  *
- * @param spans What is known; is added to.
+ * @param spans The known spans; updated in place.
  * @param position The entry's position.
  * @param term Its term.
- * @param first The oldest entry that is still kept; spans before it go.
+ * @param first The oldest retained entry. Earlier spans are dropped.
  *
  * @example Usage
  * ```ts
@@ -34,9 +34,9 @@ export function noteTerm(
 }
 
 /**
- * Says in which term an entry was committed.
+ * Returns the term in which an entry was committed.
  *
- * @param spans What is known.
+ * @param spans The known spans.
  * @param position The entry's position.
  * @returns The term; 0 for an entry from before terms were kept.
  */

@@ -1,42 +1,42 @@
 import type { NodeId } from "../../raft/mod.ts";
 
-/** What a node tells the others about itself. */
+/** The information that a node registers about itself. */
 export interface MemberInfo {
   readonly id: NodeId;
   readonly name: string;
-  /** Where its HTTP API is reached. */
+  /** The advertised address of the HTTP API. */
   readonly api: string;
   /** `witness`: without PostgreSQL. */
   readonly kind: "data" | "witness";
   readonly version: string;
   /**
-   * The newest {@linkcode PROTOCOL} that it understands.
+   * The newest {@linkcode PROTOCOL} that the node supports.
    *
    * @default {1}
    */
   readonly protocol?: number;
 }
 
-/** What the nodes told, by id. Part of the replicated state. */
+/** The registered members, by ID. Part of the replicated state. */
 export type MemberTable = Map<NodeId, MemberInfo>;
 
-/** Encodes what a node tells about itself. */
+/** Encodes a node's registration. */
 export function encodeMemberInfo(info: MemberInfo): Uint8Array {
   return new TextEncoder().encode(JSON.stringify(info));
 }
 
-/** Takes in what a node tells about itself. */
+/** Applies a node's registration. */
 export function applyMemberInfo(table: MemberTable, data: Uint8Array): void {
   const info: MemberInfo = JSON.parse(new TextDecoder().decode(data));
   table.set(info.id, info);
 }
 
-/** Encodes the table, one piece a node. */
+/** Encodes the table as one snapshot piece per node. */
 export function snapshotMembers(table: MemberTable): Uint8Array[] {
   return [...table.values()].map(encodeMemberInfo);
 }
 
-/** Whether two nodes' infos say the same. */
+/** Whether two registrations are equal. */
 export function isSameInfo(a: MemberInfo | undefined, b: MemberInfo): boolean {
   return a !== undefined && a.id === b.id && a.name === b.name &&
     a.api === b.api && a.kind === b.kind && a.version === b.version &&

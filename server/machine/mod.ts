@@ -1,6 +1,6 @@
 /**
- * A node's replicated state: the key-value store, the log, what members tell about themselves, what
- * all nodes have alike, SQL for the primary, tokens of the API, and the answers to requests that must happen once.
+ * A node's replicated state: the key-value store, the log, member information, cluster-wide settings, the SQL queue,
+ * API tokens and the results of idempotent requests.
  *
  * @module
  */

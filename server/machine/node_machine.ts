@@ -65,21 +65,21 @@ import {
 export interface NodeMachine extends RaftStateMachine {
   readonly kv: KvMachine;
   readonly log: LogMachine;
-  /** What nodes told about themselves. */
+  /** The information that the nodes registered. */
   members(): MemberTable;
-  /** Who reigns over PostgreSQL, and how that came about. */
+  /** The state of the PostgreSQL cluster: its primary and its history. */
   cluster(): ClusterState;
   /** The term in which an entry of the log was committed; 0 where that is not known. */
   logTerm(position: number): Term;
-  /** What all nodes have alike. */
+  /** The Raft timing shared by all nodes. */
   settings(): ClusterSettings;
-  /** By what newcomers are let in. */
+  /** The secret that new nodes need to join. */
   secret(): ClusterSecret;
   /** Statements for the primary to run. */
   sql(): SqlQueue;
-  /** Who may call the API over TCP, beside the tokens of files. */
+  /** The named API tokens, in addition to those from token files. */
   tokens(): TokenTable;
-  /** What became of a request, by its once-key. */
+  /** The outcome of a request, by its idempotency key. */
   change(key: Uint8Array): ChangeState;
 }
 
@@ -97,7 +97,7 @@ interface State {
   applied: Index;
 }
 
-/** The sections of a snapshot, each piece with its own in front. */
+/** The sections of a snapshot. Each piece starts with its section number. */
 const SECTIONS = {
   kv: 0,
   log: 1,
@@ -107,7 +107,7 @@ const SECTIONS = {
   logTerms: 5,
   settings: 6,
   sql: 7,
-  /** Version 0.1.0 does not know it: it is there only where there are tokens. */
+  /** Version 0.1.0 does not know this section, so it is written only if tokens exist. */
   tokens: 8,
 } as const;
 
@@ -149,7 +149,7 @@ export function createNodeMachine(): NodeMachine {
   };
 }
 
-/** Where an operation stands in the Raft log. */
+/** An operation's position in the Raft log. */
 interface At {
   readonly index: Index;
   readonly term: Term;
@@ -243,7 +243,7 @@ function decodeJson<T>(bytes: Uint8Array): T {
 }
 
 function createSnapshot(state: State, index: Index): Iterable<Uint8Array> {
-  // All parts are taken at this very moment; their pieces are pulled later.
+  // All parts are captured now; their pieces are pulled later.
   return joinSections([
     [SECTIONS.members, snapshotMembers(state.members)],
     [SECTIONS.once, snapshotOnce(state.once)],
@@ -257,7 +257,7 @@ function createSnapshot(state: State, index: Index): Iterable<Uint8Array> {
   ]);
 }
 
-/** Version 0.1.0 takes the last piece for all there is. */
+/** Version 0.1.0 keeps only the last piece, so the secret goes first. */
 function settingsPieces({ settings, secret }: State): Uint8Array[] {
   const pieces = [encodeJson(settings)];
   return secret === null ? pieces : [encodeSecret(secret), ...pieces];

@@ -5,7 +5,7 @@ import {
 } from "../../raft/machines/mod.ts";
 import type { OnceKey } from "./envelope.ts";
 
-/** How many keys are remembered; the one that came first goes first, by log position. */
+/** The number of idempotency keys retained. The oldest by log position is evicted first. */
 export const MAX_ONCE_KEYS = 100_000;
 
 interface Answer {
@@ -13,40 +13,40 @@ interface Answer {
   readonly result: Uint8Array;
 }
 
-/** The answers to requests that must happen once. Part of the replicated state. */
+/** The results of requests with an idempotency key. Part of the replicated state. */
 export interface OnceTable {
-  /** In the order in which they were first answered. */
+  /** In the order in which the requests were first applied. */
   readonly answers: Map<string, Answer>;
 }
 
-/** What becomes of a request with a key. */
+/** The result of looking up an idempotency key. */
 export type OnceVerdict =
   | { readonly kind: "new" }
   | { readonly kind: "repeated"; readonly result: Uint8Array }
   | { readonly kind: "reused" };
 
-/** The first byte of the result of an operation with a once-key. */
+/** The first byte of the result of an operation with an idempotency key. */
 export const ONCE_ANSWERED = 0;
-/** The result of an operation whose once-key came with another request before. */
+/** The result of an operation whose idempotency key was used for a different request. */
 export const ONCE_REUSED = 1;
 
-/** The fingerprint of what takes a request's key so that the request never happens; no request's own is like it. */
+/** The fingerprint of a cancellation, which takes a request's key to block it. No real request has this fingerprint. */
 export const CANCELLED: Uint8Array = new Uint8Array(16);
 
-/** The fingerprint of what comes before a change of members or leadership, which is none of the replicated state. */
+/** The fingerprint of the marker before a membership or leadership change, which bypasses the state machine. */
 export const BEGUN: Uint8Array = new Uint8Array(16).fill(1);
 
-/** What is known of a request by its key. */
+/** The known outcome of a request. */
 export type ChangeState =
-  /** Nothing: it may happen yet, or it came too long ago. */
+  /** The request may still be committed, or its key was evicted. */
   | { readonly kind: "unknown" }
   | { readonly kind: "committed" }
-  /** Nothing more than that: the members and the leader show whether it happened. */
+  /** Only the start is recorded. The members and the leader show whether the change happened. */
   | { readonly kind: "begun" }
   | { readonly kind: "refused"; readonly why: string }
-  /** It did not happen, and never will. */
+  /** The change did not happen and never will. */
   | { readonly kind: "cancelled" }
-  /** It won't happen any more, and may have happened so many keys ago that its own was forgotten. */
+  /** The change can no longer happen. It may have happened earlier, if its key was evicted since. */
   | { readonly kind: "over" };
 
 /** Makes an empty table. */
@@ -64,7 +64,7 @@ export function lookUpOnce(table: OnceTable, once: OnceKey): OnceVerdict {
     : { kind: "reused" };
 }
 
-/** Says what became of a request, by its key alone. */
+/** Returns the outcome of a request by its key alone. */
 export function stateOfChange(table: OnceTable, key: Uint8Array): ChangeState {
   const answer = table.answers.get(bytesToByteString(key));
   if (!answer) return { kind: "unknown" };
@@ -79,7 +79,7 @@ export function stateOfChange(table: OnceTable, key: Uint8Array): ChangeState {
 
 const OPENING_BRACE = 0x7b;
 
-/** The store and the log answer in bytes, all other parts in JSON. */
+/** The key-value store and the log return binary results; all other parts return JSON. */
 function refusalIn(result: Uint8Array): string | null {
   if (result[0] !== OPENING_BRACE) {
     return decodeRefusal(result)?.message ?? null;
@@ -88,7 +88,7 @@ function refusalIn(result: Uint8Array): string | null {
   return said.kind === "refused" ? said.why : null;
 }
 
-/** Remembers an answer. */
+/** Stores a result. */
 export function keepOnce(
   table: OnceTable,
   once: OnceKey,
@@ -138,7 +138,7 @@ function encodePiece(answers: readonly [string, Answer][]): Uint8Array {
   return bytes;
 }
 
-/** Takes back a piece that {@linkcode snapshotOnce} made. */
+/** Restores a piece made by {@linkcode snapshotOnce}. */
 export function restoreOnce(table: OnceTable, piece: Uint8Array): void {
   const view = new DataView(piece.buffer, piece.byteOffset, piece.byteLength);
   let at = 0;

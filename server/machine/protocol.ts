@@ -2,20 +2,20 @@ import type { Member } from "../../raft/mod.ts";
 import type { MemberTable } from "./members.ts";
 
 /**
- * The version of what this program says to other nodes and writes into the replicated state.
+ * The version of the peer messages and of the replicated state.
  *
- * 1 is that of pgraft 0.1.0, which does not say it. 2 has keys of members, tokens, and the version itself.
+ * Version 1 is pgraft 0.1.0, which reports no version. Version 2 adds member keys, tokens and the version field.
  */
 export const PROTOCOL = 2;
 
-/** What a member speaks that has not said it. */
+/** The version of a member that has not reported one. */
 const FIRST_PROTOCOL = 1;
 
 /**
  * Returns the version that all members understand. A command of a newer one would stop the older members, so
  * none may be proposed before the last member has been upgraded.
  *
- * @param table What the members told about themselves.
+ * @param table The information that the members registered.
  * @param members The members of the group.
  */
 export function commonProtocol(

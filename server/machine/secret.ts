@@ -1,6 +1,6 @@
 /**
- * The secret that newcomers are let in by: null while that is what the members' files say, empty while nobody is let
- * in. It travels as a change of the settings that all nodes have alike, and is never shown with them.
+ * The secret that new nodes need to join: null while the members' secret files apply, empty while joins are blocked.
+ * It is replicated in the `settings` part, but never shown with the settings.
  */
 export type ClusterSecret = string | null;
 
@@ -9,7 +9,7 @@ export function encodeSecret(secret: string): Uint8Array {
   return new TextEncoder().encode(JSON.stringify({ secret }));
 }
 
-/** Reads a change of the secret; null when it is one of other settings. */
+/** Decodes a change of the secret; null if the data changes other settings. */
 export function decodeSecret(data: Uint8Array): string | null {
   const { secret }: { readonly secret?: string } = JSON.parse(
     new TextDecoder().decode(data),

@@ -1,32 +1,32 @@
 import type { RaftOperationKind } from "../../raft/mod.ts";
 
-/** Statements that all nodes agreed on, for the primary to run. */
+/** Statements committed through Raft, for the primary to run. */
 export interface SqlOperation {
-  /** Its place in the Raft log, by which its result is read back. */
+  /** The Raft log index, by which clients look up the result. */
   readonly index: number;
   readonly term: number;
   readonly kind: RaftOperationKind;
-  /** Its statements; once it is over, without the values in them. */
+  /** The statements. Their literal values are removed when the operation finishes. */
   readonly sql: string;
   readonly database: string;
-  /** Whose rights it runs with. */
+  /** The role that the statements run as. */
   readonly role: string;
   readonly submittedAtMs: number;
   readonly outcome: SqlOutcome | null;
 }
 
-/** What became of them. */
+/** The outcome of an operation. */
 export interface SqlOutcome {
   readonly state: "done" | "failed";
-  /** PostgreSQL's code of what failed; empty for none. */
+  /** The SQLSTATE of the error; empty on success. */
   readonly sqlState: string;
   readonly message: string;
-  /** The reign of the primary that ran it. */
+  /** The epoch of the primary that ran the statements. */
   readonly epoch: number;
   readonly atMs: number;
 }
 
-/** What changes the queue. */
+/** A command that changes the queue. */
 export type SqlCommand =
   | {
     readonly type: "submit";
@@ -40,11 +40,11 @@ export type SqlCommand =
     readonly type: "finish";
     readonly index: number;
     readonly outcome: SqlOutcome;
-    /** What stays of its statements: not the values. Version 0.1.0 left all of them. */
+    /** The statements to retain, without literal values. Version 0.1.0 retained the full text. */
     readonly sql?: string;
   };
 
-/** What became of a command. */
+/** The result of a command. */
 export type SqlResult =
   | { readonly kind: "queued"; readonly index: number }
   | { readonly kind: "done" }
@@ -64,10 +64,10 @@ export const MAX_SQL_WAITING = 1000;
 export const MAX_SQL_WAITING_CHARS = 8 << 20;
 /** How many results are kept; the oldest go first. */
 export const MAX_SQL_RESULTS = 1000;
-/** How much SQL of operations that are over is kept. */
+/** How many characters of finished operations' SQL are kept. */
 export const MAX_SQL_RESULT_CHARS = 2 << 20;
 
-/** The operation whose turn it is; null for none. */
+/** The next operation to run; null if there is none. */
 export function nextOperation({ operations }: SqlQueue): SqlOperation | null {
   return operations.find(({ outcome }) => outcome === null) ?? null;
 }
@@ -82,8 +82,8 @@ export function encodeSqlCommand(command: SqlCommand): Uint8Array {
  *
  * @param queue The queue before.
  * @param data The command.
- * @param at Where it stands in the log, and the epoch of the open primary, 0 for none.
- * @returns The queue after it, and what became of it.
+ * @param at The command's log position, and the epoch of the open primary (0 for none).
+ * @returns The new queue and the result.
  */
 export function applySql(
   queue: SqlQueue,
@@ -128,7 +128,7 @@ function submit(
   };
 }
 
-/** Only the reigning primary tells, and only of the operation whose turn it is. */
+/** Accepts an outcome only from the current primary, and only for the next operation. */
 function finish(
   queue: SqlQueue,
   { index, outcome, sql }: Extract<SqlCommand, { type: "finish" }>,

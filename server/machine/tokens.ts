@@ -1,26 +1,26 @@
 import type { Right } from "../http/mod.ts";
 
-/** A token by which somebody calls the API over TCP, on every node. */
+/** A token for the API over TCP, valid on every node. */
 export interface NamedToken {
-  /** Stands for its bearer in the audit log and the history of configuration. */
+  /** Identifies the bearer in the audit log and the configuration history. */
   readonly name: string;
   readonly right: Right;
-  /** SHA-256 of the token, as hex digits; the token itself is nowhere. */
+  /** The token's SHA-256 in hex. The token itself is not stored. */
   readonly hash: string;
   readonly createdAtMs: number;
-  /** When it ends; null for never. */
+  /** Null if the token never expires. */
   readonly expiresAtMs: number | null;
 }
 
 /** The tokens by their hashes, in the order in which they were made. Part of the replicated state. */
 export type TokenTable = ReadonlyMap<string, NamedToken>;
 
-/** What changes the table. */
+/** A command that changes the table. */
 export type TokenCommand =
   | { readonly type: "create"; readonly token: NamedToken }
   | { readonly type: "revoke"; readonly name: string };
 
-/** What became of a command. */
+/** The result of a command. */
 export type TokenResult =
   | { readonly kind: "done" }
   | { readonly kind: "unknown" }
@@ -29,14 +29,15 @@ export type TokenResult =
 /** No tokens. */
 export const NO_TOKENS: TokenTable = new Map();
 
-/** How many tokens there may be; one that has expired makes room. */
+/** The maximum number of tokens. A full table evicts an expired one. */
 export const MAX_TOKENS = 1000;
 
-/** The protocol from which on members know this part of the state. */
+/** The first protocol version with named tokens. */
 const TOKENS_PROTOCOL = 2;
 
 /**
- * Says whether a text can name a token. Without an underscore no name is that of a file's token (`token_file`).
+ * Whether a text is a valid token name. Underscores are excluded, so no name collides with that of a file token
+ * (`token_file`).
  *
  * @param name The text.
  */
@@ -45,21 +46,21 @@ export function isTokenName(name: string): boolean {
 }
 
 /**
- * Says whether commands may be proposed: one would stop members that do not know them. Where there are tokens
- * already, members have to know them anyhow.
+ * Whether token commands may be proposed. They would stop members that do not support them. If tokens already exist,
+ * all members must support them anyway.
  *
  * @param table The tokens.
- * @param protocol What all members speak.
+ * @param protocol The protocol version that all members support.
  */
 export function mayChangeTokens(table: TokenTable, protocol: number): boolean {
   return table.size > 0 || protocol >= TOKENS_PROTOCOL;
 }
 
 /**
- * Finds a token that counts.
+ * Finds a valid token.
  *
  * @param table The tokens.
- * @param hash The hash of what was shown.
+ * @param hash The hash of the presented token.
  * @param nowMs The time of day.
  * @returns The token, or null when there is none or it has expired.
  */
@@ -81,7 +82,7 @@ export function encodeTokenCommand(command: TokenCommand): Uint8Array {
   return new TextEncoder().encode(JSON.stringify(command));
 }
 
-/** Applies a command: the table after it, and what became of it. */
+/** Applies a command. Returns the new table and the result. */
 export function applyTokens(
   table: TokenTable,
   data: Uint8Array,

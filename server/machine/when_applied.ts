@@ -1,13 +1,13 @@
 import type { RaftServer } from "../../raft/mod.ts";
 
 /**
- * Waits for what only applied entries bring about.
+ * Waits for a condition that changes only when entries are applied.
  *
- * @param node Whose entries.
- * @param holds Whether it is so.
- * @param timeoutMs How long at most.
+ * @param node The node.
+ * @param holds The condition.
+ * @param timeoutMs The time limit.
  * @param signal Ends the wait early.
- * @returns Whether it is so then.
+ * @returns Whether the condition holds at the end.
  */
 export async function whenApplied(
   { raft }: { readonly raft: Pick<RaftServer, "onChange"> },

@@ -1,4 +1,4 @@
-/** What a node has done for its callers since its start, or since its counts were reset. */
+/** A node's activity since its start or the last reset. */
 export interface ActivityCounts {
   readonly requests: number;
   readonly failed: number;
@@ -10,30 +10,30 @@ export interface ActivityCounts {
   readonly lastAtMs: number | null;
 }
 
-/** Counts of a node's Raft traffic, which only grow. */
+/** Cumulative counts of a node's Raft traffic. */
 export interface Traffic {
   readonly messagesReceived: number;
   readonly heartbeatsSent: number;
   readonly electionsStarted: number;
 }
 
-/** Counts what callers ask of a node, by HTTP and by SQL. */
+/** Counts client requests over HTTP and SQL. */
 export interface Activity {
   /** A request has ended. */
   ended(isGood: boolean): void;
   /** An entry of the log is proposed. */
   appending(): void;
-  /** It is committed. */
+  /** An entry of the log is committed. */
   committed(): void;
   counts(): ActivityCounts;
-  /** Counts from now on. */
+  /** Resets the counts to 0. */
   reset(): void;
 }
 
 /**
- * Makes counts at 0.
+ * Creates a recorder with all counts at 0.
  *
- * @param traffic The node's traffic, of which what was before a reset is taken off.
+ * @param traffic Returns the Raft traffic. The totals at the last reset are subtracted.
  *
  * @example Usage
  * ```ts

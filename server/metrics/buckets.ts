@@ -35,7 +35,7 @@ export const DISK_SECONDS: readonly number[] = [
   8,
 ];
 
-/** Upper bounds for the event loop's lateness: 20 ms is the longest that a snapshot may hold it. */
+/** Upper bounds for the event loop delay. A snapshot may block the loop for at most 20 ms. */
 export const DELAY_SECONDS: readonly number[] = [
   0.001,
   0.002,

@@ -4,9 +4,9 @@ import { formatSample, formatValue, type LabelPairs } from "./text.ts";
 /** A value that only grows. */
 export interface Counter {
   /**
-   * Adds to it.
+   * Increments the counter.
    *
-   * @param amount What to add, 0 or more; 1 when absent.
+   * @param amount The increment, 0 or more; 1 by default.
    */
   add(amount?: number): void;
 }
@@ -14,20 +14,20 @@ export interface Counter {
 /** A value that goes up and down. */
 export interface Gauge {
   /**
-   * Replaces it.
+   * Sets the gauge.
    *
    * @param value The new value.
    */
   set(value: number): void;
   /**
-   * Changes it.
+   * Adds to the gauge.
    *
-   * @param amount What to add; below 0 to take away.
+   * @param amount The amount; negative to subtract.
    */
   add(amount: number): void;
 }
 
-/** Counts values by size. */
+/** Counts values in buckets. */
 export interface Histogram {
   /**
    * Counts one value. Allocates nothing.
@@ -37,16 +37,16 @@ export interface Histogram {
   observe(value: number): void;
 }
 
-/** Tells of a value to somebody beside the metric itself. */
+/** Passes an observed value to an additional consumer. */
 export type Tell = (value: number) => void;
 
-/** One series of a metric, which can write itself. */
+/** One time series of a metric. */
 export interface Cell {
-  /** Counts from 0 again; what is no count stays. */
+  /** Resets a counter or histogram to 0. A gauge keeps its value. */
   reset(): void;
-  /** Its value; null for what has more than one. */
+  /** The current value; null for a histogram. */
   value(): number | null;
-  /** Writes its samples. */
+  /** Formats the samples. */
   write(name: string, pairs: LabelPairs): string;
 }
 
@@ -94,7 +94,7 @@ export function createGaugeCell(): Gauge & Cell {
  * Makes a histogram.
  *
  * @param bounds The buckets' upper bounds, ascending, without infinity.
- * @param tell Is told of every value; null for nobody.
+ * @param tell Called with every value; null for none.
  * @returns An empty histogram.
  */
 export function createHistogramCell(
@@ -102,8 +102,8 @@ export function createHistogramCell(
   tell: Tell | null = null,
 ): Histogram & Cell {
   const uppers = Float64Array.from(bounds);
-  // The last bucket is infinity. All in one typed array: a sum in a variable would be boxed anew by
-  // every observation.
+  // The last bucket is infinity. The sum is in a typed array too: in a variable, every observation would box it
+  // again.
   const counts = new Float64Array(uppers.length + 1);
   const sums = new Float64Array(1);
   return {

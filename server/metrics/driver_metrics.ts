@@ -73,9 +73,9 @@ function defineSnapshots(
 }
 
 /**
- * Defines what a driver tells of its work.
+ * Defines the metrics of the Raft driver.
  *
- * @param registry Where.
+ * @param registry The registry.
  * @returns The observer to hand to the driver.
  */
 export function defineDriverMetrics(registry: Registry): DriverObserver {

@@ -1,11 +1,10 @@
 import { type Clock, delayToBeat, type Timer } from "../../base/mod.ts";
 
-/** How often the event loop is asked how late it is: rare enough to cost an idle node nothing. */
+/** The interval between samples of the event loop delay: long enough to cost an idle node nothing. */
 export const SAMPLE_INTERVAL_MS = 500;
 
 /** A running sampler. */
 export interface EventLoopSampler {
-  /** Ends it. */
   stop(): void;
 }
 
@@ -13,7 +12,7 @@ export interface EventLoopSampler {
  * Measures how late timers run, which is how long something else has held the event loop.
  *
  * @param clock Where time comes from.
- * @param onDelay Is told each lateness.
+ * @param onDelay Called with each measured delay.
  * @returns The sampler, which runs until it is stopped.
  */
 export function sampleEventLoop(

@@ -64,7 +64,7 @@ function parseSample(
     : { line, name, labels, value };
 }
 
-/** Groups lines into metrics; a metric that comes back later is reported. */
+/** Groups lines into metrics, and reports a metric whose lines are not contiguous. */
 function readMetrics(text: string, report: Report): MetricText[] {
   const metrics = new Map<string, MetricText>();
   let current: MetricText | null = null;
@@ -186,10 +186,10 @@ function checkMetric(metric: MetricText, report: Report): void {
 }
 
 /**
- * Checks a text of metrics for tests: its format, and the conventions for names.
+ * For tests: checks Prometheus text against the format and the naming conventions.
  *
- * @param text What {@linkcode Registry.render} wrote, or another exporter.
- * @returns What is wrong, each with its line; nothing when all is well.
+ * @param text The output of {@linkcode Registry.render} or of another exporter.
+ * @returns The problems, each with its line number.
  */
 export function checkExposition(text: string): string[] {
   const problems: string[] = [];

@@ -2,7 +2,7 @@ import type { Counter } from "./cells.ts";
 import { LATENCY_SECONDS } from "./buckets.ts";
 import { type Family, OTHER, type Registry } from "./registry.ts";
 
-/** Methods that are counted by name; the word is the client's, so that anything could stand there. */
+/** The methods that get their own label value. A client can send any method, so the set must be bounded. */
 const METHODS: ReadonlySet<string> = new Set([
   "GET",
   "HEAD",
@@ -17,10 +17,10 @@ const STATUS_CLASSES = ["1xx", "2xx", "3xx", "4xx", "5xx"] as const;
 
 /** Counts the requests of one route. */
 export interface RouteRecorder {
-  /** A request has come. */
+  /** Records the start of a request. */
   started(): void;
   /**
-   * Its response has been handed over, or has failed.
+   * Records the end of a request, successful or not.
    *
    * @param method The request's method.
    * @param status The response's status.
@@ -42,7 +42,7 @@ export interface HttpRecorder {
 
 type Requests = Family<"route" | "method" | "status", Counter>;
 
-/** Finds the counter of a response without making anything anew. */
+/** Caches the counters by method and status class, so that a lookup allocates nothing. */
 function createFinder(
   requests: Requests,
   route: string,
@@ -72,8 +72,8 @@ function createFinder(
 /**
  * Defines the metrics of the HTTP API.
  *
- * @param registry Where.
- * @returns What counts requests.
+ * @param registry The registry.
+ * @returns The request recorder.
  */
 export function defineHttpMetrics(registry: Registry): HttpRecorder {
   const requests = registry.counters({

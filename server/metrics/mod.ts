@@ -1,5 +1,5 @@
 /**
- * What a node measures about itself, as Prometheus reads it.
+ * A node's Prometheus metrics.
  *
  * @module
  */

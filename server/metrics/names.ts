@@ -5,21 +5,21 @@ const LABEL_NAME = /^[a-z][a-z0-9_]*$/;
 const NOT_A_BASE_UNIT =
   /_(ms|us|ns|msec|milliseconds|microseconds|nanoseconds|minutes|hours|days|kb|mb|gb|kilobytes|megabytes|percent)(_|$)/;
 
-/** What the text format appends to a histogram's name. */
+/** The suffixes that the text format appends to a histogram's name. */
 const RESERVED_SUFFIX = /_(bucket|sum|count)$/;
 
 /** Label names that the text format itself uses. */
 const RESERVED_LABELS: ReadonlySet<string> = new Set(["le", "quantile"]);
 
-/** What a metric can be. */
+/** The type of a metric. */
 export type MetricType = "counter" | "gauge" | "histogram";
 
 /**
- * Says what is wrong with a metric's name.
+ * Checks a metric's name against the conventions.
  *
- * @param type What the metric is.
+ * @param type The metric's type.
  * @param name Its name.
- * @returns The first fault, or null when the name keeps to the conventions.
+ * @returns The first violation, or null.
  */
 export function faultOfMetricName(
   type: MetricType,
@@ -45,10 +45,10 @@ export function faultOfMetricName(
 }
 
 /**
- * Says what is wrong with a label's name.
+ * Checks a label's name against the conventions.
  *
  * @param name The name.
- * @returns The fault, or null.
+ * @returns The violation, or null.
  */
 export function faultOfLabelName(name: string): string | null {
   if (!LABEL_NAME.test(name)) return `The label ${name} is not in lower case`;

@@ -24,7 +24,7 @@ import { defineRouterMetrics } from "./router_metrics.ts";
 import { defineServerMetrics, type ServerView } from "./server_metrics.ts";
 import type { LoopStats } from "../router/mod.ts";
 
-/** How a proposal ended: applied, refused without effect, or with an open outcome. */
+/** The outcome of a proposal: applied, refused without effect, or unknown. */
 export type ProposalEnding = "applied" | "refused" | "unknown";
 
 const ENDINGS: Readonly<Record<RaftErrorCode, ProposalEnding>> = {
@@ -41,7 +41,7 @@ const ENDINGS: Readonly<Record<RaftErrorCode, ProposalEnding>> = {
 };
 
 /**
- * Says what an error means for the proposal that it ended.
+ * Maps a Raft error to the outcome of the failed proposal.
  *
  * @param code The error's code.
  * @returns `refused` when nothing happened, else `unknown`.
@@ -50,11 +50,9 @@ export function proposalEndingOf(code: RaftErrorCode): ProposalEnding {
   return ENDINGS[code];
 }
 
-/** Who a node is, for `pgraft_node_info`. */
+/** The labels of `pgraft_node_info`. */
 export interface NodeIdentity {
-  /** Its number. */
   readonly id: number;
-  /** Its name. */
   readonly name: string;
   /** Its cluster's name. */
   readonly cluster: string;
@@ -62,28 +60,27 @@ export interface NodeIdentity {
   readonly version: string;
 }
 
-/** What a node's metrics are read from. */
+/** The sources of a node's metrics. */
 export interface NodeMetricsOptions {
-  /** Who the node is. */
   readonly node: NodeIdentity;
   /** Returns the Raft status; null before there is one. */
   readonly status: () => RaftStatus | null;
   /** Returns the traffic with each peer; null before there is a transport. */
   readonly peers: () => PeersStats | null;
   /**
-   * Returns how this node's PostgreSQL is; null where there is none.
+   * Returns the status of the local PostgreSQL; null if there is none.
    *
    * @default {() => null}
    */
   readonly postgres?: () => PostgresStatus | null;
   /**
-   * Returns what this node's router does; null where there is none.
+   * Returns the router's statistics; null if there is no router.
    *
    * @default {() => null}
    */
   readonly router?: () => LoopStats | null;
   /**
-   * Returns how the ports are that this node serves.
+   * Returns the status of the node's HTTP listeners.
    *
    * @default {() => []}
    */
@@ -95,7 +92,7 @@ export interface NodeMetricsOptions {
    */
   readonly process?: () => ProcessUsage;
   /**
-   * Who is told of values as well.
+   * An additional consumer of histogram values.
    *
    * @default {null}
    */
@@ -110,7 +107,7 @@ export interface NodeMetricsOptions {
 
 /** All metrics of a node. */
 export interface NodeMetrics {
-  /** To define more in; its `render()` is what `/metrics` answers. */
+  /** Accepts further metrics. Its `render()` produces the body of `/metrics`. */
   readonly registry: Registry;
   /** To be handed to the Raft server. */
   readonly observer: DriverObserver;
@@ -119,13 +116,13 @@ export interface NodeMetrics {
   /** A proposal of this node has ended. */
   proposalEnded(ending: ProposalEnding): void;
   /**
-   * Tells who leads; to be called whenever that may have changed. A leader in a new term counts as one
-   * election, however often it is told.
+   * Records the current leader; call it whenever that may have changed. Each new term with a leader counts as one
+   * election.
    */
   sawLeader(status: Pick<RaftStatus, "term" | "leaderId">): void;
   /** Starts to measure the event loop's delay. */
   start(): void;
-  /** Ends that. */
+  /** Stops measuring the event loop's delay. */
   stop(): void;
 }
 
@@ -157,7 +154,7 @@ function defineProposals(registry: Registry): NodeMetrics["proposalEnded"] {
     help: "Proposals of this node by outcome",
     labels: ["outcome"],
   });
-  // All from 0, so that a rate can be taken from the first refusal on.
+  // Create all series at 0, so that a rate includes the first refusal.
   const counters = {
     applied: proposals.with({ outcome: "applied" }),
     refused: proposals.with({ outcome: "refused" }),
@@ -190,8 +187,8 @@ function defineEventLoop(
 /**
  * Defines all metrics of a node.
  *
- * @param options Who the node is, and what its metrics are read from.
- * @returns What records them and what writes them.
+ * @param options The node's identity and the sources of its metrics.
+ * @returns The recorders and the registry.
  *
  * @example Usage
  * ```ts

@@ -1,7 +1,7 @@
 import type { PeerStats } from "../../raft/http/mod.ts";
 import type { Reading, ReadMetric, Registry } from "./registry.ts";
 
-/** What is known of the traffic with each peer, by its id. */
+/** The traffic statistics, by peer ID. */
 export type PeersStats = ReadonlyMap<number, PeerStats>;
 
 function perPeer(
@@ -24,7 +24,7 @@ function connections(peers: PeersStats): Reading[] {
   ]);
 }
 
-/** A transport may forget a peer, so that a count begins anew: Prometheus takes that for a restart. */
+/** The transport may drop a peer's counters. Prometheus treats that as a counter reset. */
 const METRICS: readonly ReadMetric<PeersStats>[] = [
   {
     name: "pgraft_peer_connected",
@@ -66,9 +66,9 @@ const METRICS: readonly ReadMetric<PeersStats>[] = [
 ];
 
 /**
- * Defines what is read from the transport's peers.
+ * Defines the metrics of the peer transport.
  *
- * @param registry Where.
+ * @param registry The registry.
  * @param peers Returns the traffic with each peer; null before there is a transport.
  */
 export function definePeerMetrics(

@@ -1,17 +1,17 @@
 import type { Reading, ReadMetric, Registry } from "./registry.ts";
 
-/** What is measured of this node's PostgreSQL. */
+/** The status of the local PostgreSQL, for metrics. */
 export interface PostgresStatus {
-  /** The reign that is open or begins; 0 for none. */
+  /** The epoch that is open or starting; 0 for none. */
   readonly epoch: number;
-  /** Null before this node has seen its own. */
+  /** Null until the node has observed its PostgreSQL. */
   readonly role: "primary" | "standby" | "none" | null;
   readonly open: boolean;
   readonly lagBytes: number | null;
   readonly syncWaiters: number;
   readonly degraded: boolean;
   readonly paused: boolean;
-  /** How long the last change of primary kept writers out; null when there was none. */
+  /** The write downtime of the last change of primary; null if there was none. */
   readonly lastGapMs: number | null;
 }
 
@@ -70,9 +70,9 @@ const METRICS: readonly ReadMetric<PostgresStatus>[] = [
 ];
 
 /**
- * Defines what is read from a node's PostgreSQL.
+ * Defines the metrics of the local PostgreSQL.
  *
- * @param registry Where.
+ * @param registry The registry.
  * @param status Returns the status; null where there is none.
  */
 export function definePostgresMetrics(

@@ -1,13 +1,13 @@
 import process from "node:process";
 import type { ReadMetric, Registry } from "./registry.ts";
 
-/** What a process uses. */
+/** The resource usage of a process. */
 export interface ProcessUsage {
   /** Memory that is resident. */
   readonly residentBytes: number;
-  /** What V8 has taken for its heap. */
+  /** The size of V8's heap. */
   readonly heapTotalBytes: number;
-  /** What of it is in use. */
+  /** The used part of the heap. */
   readonly heapUsedBytes: number;
   /** Memory of buffers outside of the heap. */
   readonly externalBytes: number;
@@ -25,7 +25,7 @@ function countOpenFiles(): number | null {
   try {
     let count = 0;
     for (const _ of Deno.readDirSync(OPEN_FILES)) count += 1;
-    // The list itself was one of them.
+    // Exclude the descriptor of the directory listing itself.
     return count - 1;
   } catch (error) {
     if (error instanceof Deno.errors.NotFound) return null;
@@ -36,7 +36,7 @@ function countOpenFiles(): number | null {
 /**
  * Measures this process.
  *
- * @returns What it uses now.
+ * @returns The current usage.
  */
 export function readProcessUsage(): ProcessUsage {
   const memory = Deno.memoryUsage();
@@ -101,7 +101,7 @@ const METRICS: readonly ReadMetric<ProcessUsage>[] = [
 /**
  * Defines the metrics of the process.
  *
- * @param registry Where.
+ * @param registry The registry.
  * @param usage Measures the process.
  */
 export function defineProcessMetrics(

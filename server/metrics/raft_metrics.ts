@@ -149,9 +149,9 @@ const MEMBERS: readonly ReadMetric<RaftStatus>[] = [
 ];
 
 /**
- * Defines what is read from a node's Raft status.
+ * Defines the metrics that come from the Raft status.
  *
- * @param registry Where.
+ * @param registry The registry.
  * @param status Returns the status; null before there is one.
  */
 export function defineRaftMetrics(

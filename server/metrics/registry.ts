@@ -16,17 +16,17 @@ import {
 } from "./names.ts";
 import { formatHeader, formatSample, type LabelPairs } from "./text.ts";
 
-/** Series of one metric beyond this many are counted together, under labels that all say `other`. */
+/** The maximum number of series per metric. Further ones are merged into a series whose labels are all `other`. */
 export const MAX_SERIES = 1000;
 
-/** The value of every label of the series that takes what exceeds {@linkcode MAX_SERIES}. */
+/** The label value of the overflow series; see {@linkcode MAX_SERIES}. */
 export const OTHER = "other";
 
-/** What a metric is called and says. */
+/** The name and help text of a metric. */
 export interface MetricDefinition {
   /** Its name, in base units. */
   readonly name: string;
-  /** What it says, as a sentence without its final period. */
+  /** The help text, without a final period. */
   readonly help: string;
 }
 
@@ -38,14 +38,14 @@ export interface LabelledDefinition<L extends string> extends MetricDefinition {
 
 /** The buckets of a histogram. */
 export interface Buckets {
-  /** Their upper bounds, ascending; that of infinity is added. */
+  /** The upper bounds, ascending. The +Inf bucket is added automatically. */
   readonly bounds: readonly number[];
 }
 
 /** The series of a metric with labels. */
 export interface Family<L extends string, T> {
   /**
-   * Finds or makes the series of these label values. Keep what it returns where speed matters.
+   * Finds or creates the series for these label values. Cache the result on hot paths.
    *
    * @param labels A value for each label.
    * @returns The series.
@@ -53,7 +53,7 @@ export interface Family<L extends string, T> {
   with(labels: Readonly<Record<L, string>>): T;
 }
 
-/** One value that is read when the metrics are. */
+/** One value, collected at scrape time. */
 export interface Reading {
   /**
    * The series' labels.
@@ -61,19 +61,18 @@ export interface Reading {
    * @default {{}}
    */
   readonly labels?: Readonly<Record<string, string>>;
-  /** Its value. */
   readonly value: number;
 }
 
-/** A metric whose values are read from a source when the metrics are. */
+/** A metric whose values are collected from a source at scrape time. */
 export interface ReadMetric<S> extends MetricDefinition {
   /** A counter's value must never go down while the process lives. */
   readonly type: "counter" | "gauge";
   /**
-   * Reads it.
+   * Collects the metric.
    *
-   * @param source What the metric is a part of.
-   * @returns Its value, or one for each series; null leaves it out.
+   * @param source The object to read from.
+   * @returns One value, or one per series; null omits the metric.
    */
   readonly read: (source: S) => number | null | readonly Reading[];
 }
@@ -84,9 +83,9 @@ export interface MetricReadings extends MetricDefinition {
   readonly readings: readonly Reading[];
 }
 
-/** Who is told of values beside the metrics themselves. */
+/** An additional consumer of histogram values. */
 export interface Mirror {
-  /** Makes what is told of every value of a histogram. */
+  /** Returns the callback for every value of a histogram. */
   histogram(
     definition: MetricDefinition & Buckets,
   ): (value: number, labels: Readonly<Record<string, string>>) => void;
@@ -111,28 +110,28 @@ export interface Registry {
     definition: LabelledDefinition<L> & Buckets,
   ): Family<L, Histogram>;
   /**
-   * Defines metrics that are read from one source, which is asked once for all of them.
+   * Defines metrics that share one source, which is called once per scrape.
    *
-   * @param source Returns what the metrics are read from; null leaves all of them out.
+   * @param source Returns the object to read from; null omits all these metrics.
    * @param metrics The metrics.
    */
   read<S>(source: () => S | null, metrics: readonly ReadMetric<S>[]): void;
-  /** Writes all metrics; what has no value is left out. */
+  /** Renders all metrics that have a value. */
   render(): string;
   /** Reads all counters and gauges, also those without a value. */
   readings(): MetricReadings[];
-  /** Has counters and histograms begin at 0; gauges, and what is read from elsewhere, stay. */
+  /** Resets counters and histograms to 0. Gauges and collected metrics are unaffected. */
   reset(): void;
 }
 
-/** Writes the metrics that it stands for. */
+/** Renders one or more metrics. */
 type Writer = () => string;
 
 function labelPairs(labels: Readonly<Record<string, string>>): LabelPairs {
   return Object.entries(labels);
 }
 
-/** Makes a series, whose labels are given. */
+/** Creates the series for a set of labels. */
 type Create<T> = (labels: Readonly<Record<string, string>>) => T;
 
 interface FamilyParts<L extends string, T> {
@@ -203,7 +202,7 @@ function checkBounds(name: string, bounds: readonly number[]): void {
   invariant(ascending, `The bounds of ${name} are finite and ascend`);
 }
 
-/** What has been defined. */
+/** The registered metrics. */
 interface Book {
   readonly names: Set<string>;
   readonly writers: Writer[];
@@ -296,10 +295,9 @@ function readAll<S>(
 }
 
 /**
- * Makes an empty registry. A name that is used twice or breaks the conventions is a fault of the
- * program, and thrown as one.
+ * Creates an empty registry. A duplicate or unconventional name is a programming error and throws.
  *
- * @param mirror Who is told of values as well; null for nobody.
+ * @param mirror An additional consumer of histogram values; null for none.
  * @returns The registry.
  *
  * @example Usage

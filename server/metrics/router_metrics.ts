@@ -107,10 +107,10 @@ const METRICS: readonly ReadMetric<LoopStats>[] = [
 ];
 
 /**
- * Defines what is read from a node's router.
+ * Defines the router's metrics.
  *
- * @param registry Where.
- * @param stats Returns its figures; null where there is none.
+ * @param registry The registry.
+ * @param stats Returns the router's statistics; null if there is no router.
  */
 export function defineRouterMetrics(
   registry: Registry,

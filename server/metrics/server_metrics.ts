@@ -1,13 +1,13 @@
 import type { FrontStats } from "../front/mod.ts";
 import type { Reading, ReadMetric, Registry } from "./registry.ts";
 
-/** What is known of one of the ports that a node serves. */
+/** The status of one HTTP listener. */
 export interface ServerView {
   /** `api` or `peers`. */
   readonly name: string;
-  /** Null before it listens. */
+  /** Null until the listener has started. */
   readonly stats: FrontStats | null;
-  /** When its certificate ends; null without one. */
+  /** When the certificate expires; null without TLS. */
   readonly expiresAt: Date | null;
 }
 
@@ -50,10 +50,10 @@ const METRICS: readonly ReadMetric<readonly ServerView[]>[] = [
 ];
 
 /**
- * Defines what is read from the ports that a node serves.
+ * Defines the metrics of the node's HTTP listeners.
  *
- * @param registry Where.
- * @param servers Returns them.
+ * @param registry The registry.
+ * @param servers Returns the status of each listener.
  */
 export function defineServerMetrics(
   registry: Registry,

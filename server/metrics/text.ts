@@ -8,7 +8,7 @@ export type LabelPairs = readonly (readonly [name: string, value: string])[];
  * Writes a sample's value.
  *
  * @param value Any number.
- * @returns The number as the text format has it.
+ * @returns The number in the Prometheus text format.
  */
 export function formatValue(value: number): string {
   if (value === Infinity) return "+Inf";
@@ -26,11 +26,11 @@ function escapeLabelValue(text: string): string {
 }
 
 /**
- * Writes the lines that open a metric.
+ * Formats a metric's HELP and TYPE lines.
  *
  * @param name The metric's name.
- * @param type What it is.
- * @param help What it says.
+ * @param type The metric's type.
+ * @param help The help text.
  * @returns Two lines.
  */
 export function formatHeader(name: string, type: string, help: string): string {

@@ -21,34 +21,34 @@ import type { Node } from "./node.ts";
 import { serveSocket, type SocketServer } from "./socket.ts";
 import { accessRules } from "./tokens.ts";
 
-/** What a request's body holds beside the entry: base64 and JSON around it. */
+/** The overhead of base64 and JSON around the log entry in a request body. */
 const BODY_OVERHEAD_RATIO = 1.5;
 const BODY_OVERHEAD_BYTES = 4096;
 /** How many requests are served at once. */
 const MAX_REQUESTS = 4096;
-/** How long a stop waits for answers that are under way. */
+/** How long a stop waits for requests in flight. */
 const DRAIN_TIMEOUT_MS = 500;
 
 const LOG = logger("api");
 
-/** An API that is served. */
+/** A running API server. */
 export interface Api {
   readonly hostname: string;
   readonly port: number;
-  /** Takes no more requests, and ends those under way after a moment. */
+  /** Stops accepting requests, and aborts those in flight after a short wait. */
   stop(): Promise<void>;
 }
 
-/** What the API needs beside the node. */
+/** The dependencies of the API besides the node. */
 export interface ApiParts {
   readonly audit: Audit;
-  /** What serves watchers. */
+  /** Serves key watches. */
   readonly hub: WatchHub;
-  /** What `/metrics` says. */
+  /** Renders the body of `/metrics`. */
   readonly renderMetrics: () => Promise<string>;
 }
 
-/** Makes what answers the callers of a node, by whichever way they come. */
+/** Creates the request handler for both the TCP port and the Unix socket. */
 function handlerOf(
   node: Node,
   context: NodeContext,
@@ -131,7 +131,7 @@ export async function serveApi(
     async stop(): Promise<void> {
       load.isStopping = true;
       await whenIdle(load);
-      // It waits for every answer to be sent, but also for requests that never become whole.
+      // shutdown() waits until every response is sent, but also for requests that never complete.
       const both = [server, socket];
       if (load.active === 0) {
         await withinDrain(Promise.all(both.map((one) => one.shutdown())));
@@ -142,7 +142,7 @@ export async function serveApi(
   };
 }
 
-/** Opens the socket beside the port, which is let go of when that fails. */
+/** Opens the Unix socket. Closes the TCP listener if that fails. */
 async function openSocket(
   config: NodeConfig,
   server: Front,
@@ -156,11 +156,11 @@ async function openSocket(
   }
 }
 
-/** What is under way. */
+/** The requests in flight. */
 interface Load {
   active: number;
   isStopping: boolean;
-  /** Is told when nothing is under way. */
+  /** Called when no request is in flight. */
   onIdle: () => void;
 }
 
@@ -176,7 +176,7 @@ async function whenIdle(load: Load): Promise<void> {
   await withinDrain(promise);
 }
 
-/** Waits for something, as long as a stop waits at most. */
+/** Waits for `work`, for the drain timeout at most. */
 async function withinDrain(work: Promise<unknown>): Promise<void> {
   const { promise, resolve } = Promise.withResolvers<void>();
   const timer = setTimeout(resolve, DRAIN_TIMEOUT_MS);

@@ -21,7 +21,7 @@ interface Wanted {
   readonly files: TlsFiles;
   readonly use: TlsUse;
   readonly asksCallers: boolean;
-  /** Whose they are, for a log. */
+  /** The name of the listener in log lines. */
   readonly whose: string;
 }
 
@@ -56,10 +56,10 @@ function wantedByApi({ api }: NodeConfig): Wanted | null {
 }
 
 /**
- * Looks at the certificates that a configuration names.
+ * Checks the certificates that a configuration names.
  *
  * @param config The configuration.
- * @returns What is wrong with them, a sentence each, with the setting that it is about.
+ * @returns The problems, each with its setting.
  */
 export async function certificateProblems(
   config: NodeConfig,
@@ -81,11 +81,11 @@ export async function certificateProblems(
 }
 
 /**
- * Reads a node's certificates, and follows their files.
+ * Loads a node's certificates and watches their files for changes.
  *
- * @param config Its configuration.
- * @param clock Where time comes from.
- * @throws {TlsError} When others would not accept one.
+ * @param config The node's configuration.
+ * @param clock The time source.
+ * @throws {TlsError} If peers or clients would reject a certificate.
  */
 export async function openCertificates(
   config: NodeConfig,
@@ -100,7 +100,7 @@ export async function openCertificates(
   }
 }
 
-/** Ends the following. */
+/** Stops watching the certificate files. */
 export async function closeCertificates(
   { peers, api }: Certificates,
 ): Promise<void> {
@@ -147,14 +147,14 @@ async function open(
   });
 }
 
-/** How long the same trouble with callers is not told again. */
+/** The minimum interval between two log lines about failed handshakes. */
 const TELL_INTERVAL_MS = 60_000;
 
 /**
- * Makes what tells of handshakes that failed, without a line for every one of a flood.
+ * Returns a function that logs failed TLS handshakes, rate-limited against floods.
  *
- * @param whose Whose callers fail.
- * @param clock Where time comes from.
+ * @param whose The name of the listener in log lines.
+ * @param clock The time source.
  */
 export function createTlsTeller(
   whose: string,
@@ -163,7 +163,7 @@ export function createTlsTeller(
   let toldAtMs = -Infinity;
   let untold = 0;
   return (why) => {
-    // Peers look whether a port is there by connecting and hanging up.
+    // Peers probe a port by connecting and disconnecting.
     if (/hang up|ECONNRESET/.test(why)) return;
     const nowMs = clock.nowMs();
     if (nowMs - toldAtMs < TELL_INTERVAL_MS) {

@@ -18,39 +18,39 @@ import {
 } from "../peers/mod.ts";
 import { writeFounding } from "./founding_file.ts";
 
-/** How often an empty node asks the others. */
+/** How often an empty node polls the other founding members. */
 const ASK_INTERVAL_MS = 150;
-/** How often a node that wants in asks for it. */
+/** How often a joining node repeats its request. */
 const JOIN_INTERVAL_MS = 500;
 
-/** What a node with an empty directory is about to do. */
+/** The context in which a node with an empty directory bootstraps or joins a cluster. */
 export interface Entry {
   readonly clusterId: string;
   readonly own: Founder;
-  /** The members that found the cluster; empty for one that joins. */
+  /** The founding members; empty for a node that joins. */
   readonly members: readonly FoundingMember[];
-  /** Members of a running cluster. */
+  /** Addresses of members of a running cluster. */
   readonly join: readonly string[];
   readonly directory: string;
   readonly http: HttpTransport;
   readonly raft: RaftServer;
   readonly clock: Clock;
   readonly signal: AbortSignal;
-  /** Is told who the members are, so that their messages can be received. */
+  /** Called with the member list, so that this node accepts their messages. */
   readonly hear: (roster: Roster) => void;
-  /** Is told what the node waits for, in words, whenever that changes; null when for nothing. */
+  /** Called with a description of what the node waits for; null when the wait is over. */
   readonly progress: (waitingFor: string | null) => void;
-  /** Is told what this node now knows of the founding, for peers that ask. */
+  /** Called with this node's bootstrap state, which peers query. */
   readonly know: (answer: FoundingAnswer) => void;
 }
 
-/** How an empty node came in: it founded the cluster, or it must ask to be let in. */
+/** Whether an empty node became a member, must request to join, or was stopped. */
 export type EntryOutcome = "founded" | "must_join" | "stopped";
 
 /**
- * Founds the cluster together with the other members, if all of them are empty (FAILOVER R34).
+ * Bootstraps the cluster with the other founding members, if all are empty (R34 in docs/failover.md).
  *
- * @param entry The node and whom to ask.
+ * @param entry This node and its peers.
  * @returns Whether the cluster is founded, or exists already without this directory.
  */
 export async function foundTogether(entry: Entry): Promise<EntryOutcome> {
@@ -72,7 +72,7 @@ export async function foundTogether(entry: Entry): Promise<EntryOutcome> {
   return "stopped";
 }
 
-/** Asks all others; why one would not talk to this node goes into `refusals`. */
+/** Queries the other founding members. Collects the reasons of refused handshakes in `refusals`. */
 async function askAll(
   { members, own, http, signal }: Entry,
   refusals: Map<NodeId, string>,
@@ -141,10 +141,10 @@ function describeWait(
 }
 
 /**
- * Asks members of a running cluster to be let in, until this node finds itself a member.
+ * Sends join requests to members of a running cluster until this node is a member.
  *
- * @param entry The node and whom to ask.
- * @param isMember Whether it is one.
+ * @param entry This node and its peers.
+ * @param isMember Whether this node is a member yet.
  */
 export async function joinCluster(
   entry: Entry,

@@ -6,10 +6,10 @@ import {
 } from "../events/mod.ts";
 import type { Node } from "./node.ts";
 
-/** How often it is looked for what nobody tells of, such as an agent that has gone silent. */
+/** The poll interval for changes without a notification, such as an agent that went silent. */
 const LOOK_INTERVAL_MS = 500;
 
-/** Makes what tells a node's journal of all that changes; to be asked to look once it is called. */
+/** Creates the recorder that writes state changes to the node's journal. The caller polls it. */
 export function tellerOf(node: Node): Teller {
   const { raft, machine } = node;
   const teller = createTeller(node.journal, {
@@ -39,7 +39,7 @@ export function tellerOf(node: Node): Teller {
   };
 }
 
-/** A read that is linearizable shows that all is applied that was committed before it. */
+/** A linearizable read proves that all entries committed before it are applied. */
 function catchingUp(
   node: Node,
   teller: Teller,
@@ -61,7 +61,7 @@ function catchingUp(
   };
 }
 
-/** Looks now and again, until the node stops. */
+/** Polls for state changes until the node stops. */
 export function lookRepeatedly(node: Node, teller: Teller): void {
   const look = (): void => {
     teller.look();

@@ -2,10 +2,10 @@ import { join } from "node:path";
 import { readIfThere, writePrivate } from "../../base/mod.ts";
 import type { Founder } from "../peers/mod.ts";
 
-/** With whom the cluster was founded; kept beside the log for members that ask later. */
+/** Lists the founding members. It is kept beside the log for founders that ask later. */
 const FILE = "founding.json";
 
-/** Reads with whom this directory was founded; null when it was not. */
+/** Reads the founding members; null if this directory took no part in the bootstrap. */
 export async function readFounding(
   directory: string,
 ): Promise<readonly Founder[] | null> {
@@ -13,7 +13,7 @@ export async function readFounding(
   return text === null ? null : JSON.parse(text);
 }
 
-/** Writes it durably, before the first entry is. */
+/** Writes the founding members durably. Call it before the first log entry is written. */
 export async function writeFounding(
   directory: string,
   founders: readonly Founder[],

@@ -18,11 +18,12 @@ const CAP_NET_BIND_SERVICE = 1n << 10n;
 export type GoodConfig = Extract<LoadResult, { readonly ok: true }>;
 
 /**
- * Finds the first file that says what pgraft runs and as whom, and that others can change.
+ * Finds the first configuration file or hook that an untrusted user can change. These files decide what pgraft runs,
+ * and as which user.
  *
  * @param loaded The configuration.
- * @param trusted Who may change it.
- * @returns What is wrong, in a sentence; null where nothing is.
+ * @param trusted The users and groups that may change the files.
+ * @returns The error message; null if all files are safe.
  */
 export async function findOpenFile(
   { config, sources }: GoodConfig,
@@ -33,14 +34,14 @@ export async function findOpenFile(
   if (onRoleChange !== null) files.push(onRoleChange);
   for (const path of files) {
     const way = await follow(path, trusted).catch(() => null);
-    // What can't be looked at is not read either, and told then.
+    // An inaccessible file is reported later, when reading it fails.
     if (way?.kind !== "others") continue;
     return `${path} says what pgraft runs, and others can change ${way.path}: chown root ${way.path} && chmod go-w ${way.path}`;
   }
   return null;
 }
 
-/** Returns whether nobody but root can change the files that a configuration was read from. */
+/** Returns whether only root can change the configuration files. */
 export async function isRootsWord({ sources }: GoodConfig): Promise<boolean> {
   const ways = filesOf(sources).map((path) => follow(path, ROOT));
   return (await Promise.all(ways)).every(({ kind }) => kind === "there");
@@ -54,11 +55,11 @@ function filesOf(sources: GoodConfig["sources"]): string[] {
 }
 
 /**
- * Looks at this machine as a configuration needs it: who runs pgraft, and what that user may read.
+ * Checks this host against a configuration: the user that runs pgraft, and that user's permissions.
  *
  * @param loaded The configuration.
- * @param options Whether secrets and certificates are looked at too, which a start reads anyway.
- * @returns It, with what is wrong.
+ * @param options Whether to check secrets and certificates too. A start reads them anyway.
+ * @returns The configuration with its warnings, or the errors.
  */
 export async function checkHost(
   loaded: GoodConfig,
@@ -96,7 +97,7 @@ function problemOf(
   return { origin: sources.get(name) ?? null, message };
 }
 
-/** The settings by which a node listens on ports that the system closes to ordinary users. */
+/** Returns the names of the settings that use a privileged port. */
 export function closedPorts(
   { raft, api, router, bridge }: NodeConfig,
 ): string[] {
@@ -126,7 +127,7 @@ function portProblems(loaded: GoodConfig): ConfigProblem[] {
   );
 }
 
-/** What was not asked for is the user that is there. */
+/** Any user may run pgraft unless os_user is set explicitly. */
 function userProblems(loaded: GoodConfig): ConfigProblem[] {
   const name = "postgresql.os_user";
   const { osUser } = loaded.config.postgresql;
@@ -144,13 +145,13 @@ async function secretProblems(loaded: GoodConfig): Promise<ConfigProblem[]> {
   const problems: ConfigProblem[] = [];
   for (const { name, section, property, row } of SETTINGS) {
     const path = configValue(loaded.config, section, property);
-    // Keys are looked at with their certificates.
+    // TLS keys are checked with their certificates.
     const isSecret = row.leadsToSecret === true && row.key !== "tls_key";
     if (!isSecret || typeof path !== "string") continue;
     try {
       await checkSecretAccess(path);
     } catch (error) {
-      // Passwords may be taken away once there is a database.
+      // Password files may be deleted once the database exists.
       const isGone = error instanceof Error &&
         error.cause instanceof Deno.errors.NotFound;
       if (isGone && row.key.endsWith("password_file")) continue;

@@ -6,20 +6,19 @@ import {
   MAX_KEY_PAIRS,
 } from "../../raft/http/mod.ts";
 
-/** The key pairs by which a node proves itself as a member, in its directory. */
+/** The file in the node's directory with the key pairs that authenticate it as a member. */
 const FILE = "member_keys.json";
 /** The version of that file. */
 const FILE_VERSION = 1;
 
 /** The key pairs of a node. */
 export interface KeyRing {
-  /** The newest first; older ones are for members that were away when the key was changed. */
+  /** Newest first. Older pairs serve members that were down during a key rotation. */
   pairs(): readonly KeyPair[];
   /**
-   * Returns the public key that the members are to list next: the newest, where they do not know it yet, else a new
-   * one.
+   * Returns the public key to register next: the newest if it is not registered yet, else a new one.
    *
-   * @param listed The one that they know now.
+   * @param listed The key that is registered now.
    */
   next(listed: string | undefined): Promise<string>;
 }
@@ -30,7 +29,7 @@ interface KeyFile {
 }
 
 /**
- * Reads a node's key pairs, and makes the first.
+ * Loads a node's key pairs. Generates one if there is none.
  *
  * @param directory The node's directory.
  * @throws {Error} When a newer version has written them.

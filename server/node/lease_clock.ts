@@ -1,32 +1,32 @@
 import { MAX_TICK_MS } from "../../raft/machines/mod.ts";
 
-/** How often time is told; well below what one tick may count, so that little of it is lost. */
+/** The interval between ticks. It is well below the maximum of one tick, so that little time goes uncounted. */
 export const TICK_INTERVAL_MS = 500;
 
-/** What the clock of leases needs of its node. */
+/** The dependencies of the lease clock. */
 export interface LeaseClockParts {
-  /** This node's own time, which never jumps. */
+  /** This node's monotonic time. */
   readonly nowMs: () => number;
-  /** Whether it leads, and there are leases that wait for time to go. */
+  /** Whether this node is the leader and leases exist. */
   readonly isNeeded: () => boolean;
   /** The replicated clock, as applied here. */
   readonly clockMs: () => number;
-  /** Has a tick committed; fails where this node does not lead. */
+  /** Commits a tick. Fails if this node is not the leader. */
   readonly tick: (fromMs: number, byMs: number) => Promise<void>;
 }
 
 /**
- * Moves the clock of leases on while this node leads: measures time from the moment at which it saw
- * the clock at a value, and has that value replaced by a later one. A tick that comes after another
- * one does nothing, so that two leaders who both measure never count a stretch of time twice.
+ * Advances the replicated lease clock while this node is the leader. The leader measures the time since it read the
+ * clock, then commits a compare-and-set. A tick from a stale value does nothing, so two leaders never count the same
+ * interval twice.
  *
- * @param parts The node's.
+ * @param parts The dependencies.
  * @returns To be called every {@linkcode TICK_INTERVAL_MS}; one call at a time.
  */
 export function createLeaseClock(parts: LeaseClockParts): () => Promise<void> {
   let begun: { readonly fromMs: number; readonly atMs: number } | null = null;
 
-  // The clock first: what is measured must not begin before it was seen.
+  // Read the replicated clock first: the measured interval must not start before that read.
   const begin = (): void => {
     const fromMs = parts.clockMs();
     begun = { fromMs, atMs: parts.nowMs() };

@@ -17,21 +17,21 @@ import {
 import { namingSetting } from "./naming.ts";
 import { raisePriority } from "./priority.ts";
 
-/** Files beside those of the router's sessions, each of which has two connections. */
+/** File descriptors needed besides the two for each router session. */
 const OTHER_FILES = 4096;
 
-/** What a start as root is for. */
+/** Options of {@linkcode leaveRoot}. */
 export interface RootOptions {
-  /** Whether the node will run; else nothing is made or changed. */
+  /** Whether the node will run. If not, nothing is created or changed. */
   readonly runs: boolean;
 }
 
 /**
- * Does what only root can do for a node, and makes this process that of the node's `os_user` for good. From then
- * on no file, link or program of that user can have root do anything.
+ * Does the setup that needs root, then switches the process to `os_user` permanently. After that, no file, link or
+ * program of that user can cause an action as root.
  *
  * @param loaded The node's configuration, as root reads it.
- * @param options What it is for.
+ * @param options Whether the node will run.
  * @throws {Error} When there is no such user, or the system does not allow it.
  */
 export async function leaveRoot(
@@ -41,19 +41,19 @@ export async function leaveRoot(
   const { config } = loaded;
   const account = accountOf(config.postgresql.osUser);
   const { name, uid, gid, home } = account;
-  // Whoever can write it would say as whom root lets pgraft run.
+  // A user who can write the configuration could choose the account that pgraft runs as.
   const open = await findOpenFile(loaded, { uids: [0, uid], gids: [gid] });
   if (open !== null) throw new Error(open);
   if (runs) {
     allowFiles(2 * config.router.maxConnections + OTHER_FILES);
     raisePriority(config.node.nice);
-    // Where its user says which directories these are, root gives none away.
+    // If os_user can edit the paths, root must not give that user ownership of them.
     if (await isRootsWord(loaded)) await makeDirectories(config, account);
   }
   const findProgram = keepThreadProgram();
   becomeUser(account, { lowPorts: closedPorts(config).length > 0 });
   findProgram();
-  // As a login does: what programs keep at home, they keep at the user's.
+  // Set the environment as a login does, so that programs use this user's home directory.
   Deno.env.set("HOME", isDirectory(home) ? home : config.node.dataDir);
   Deno.env.set("USER", name);
   Deno.env.set("LOGNAME", name);
@@ -82,7 +82,7 @@ async function makeDirectories(
     await handOver(node.dataDir, account);
   });
   if (!postgresql.managed) return;
-  // The directory of data is made beside its place, and renamed.
+  // The data directory is created under a temporary name in its parent, then renamed.
   const { dataDir } = postgresql;
   await namingSetting(
     "data_dir in [postgresql]",

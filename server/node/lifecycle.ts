@@ -56,34 +56,34 @@ import { ownKey } from "./peer_access.ts";
 import { refuseTakenPorts } from "./ports.ts";
 import { beginRouting } from "./routing.ts";
 
-/** How long a stop waits for a new leader before it goes. */
+/** How long a stop waits for the leadership transfer. */
 const HAND_OVER_TIMEOUT_MS = 1000;
-/** How often a node tries to tell the others about itself until it has. */
+/** The retry interval for publishing this node's member info. */
 const INTRODUCE_INTERVAL_MS = 500;
-/** How many sentences about the entry are remembered as told. */
+/** How many progress messages are remembered, to avoid logging them twice. */
 const MAX_TOLD = 64;
 
 const LOG = logger("node");
 
-/** A node that runs. */
+/** A running node. */
 export interface RunningNode {
-  /** Where its API listens. */
+  /** The address of the API. */
   readonly api: { readonly hostname: string; readonly port: number };
-  /** How much it logs. */
+  /** Controls the log level. */
   readonly logLevel: LevelControl;
   /** Resolves when the node has ended, with the error that ended it, or null. */
   readonly ended: Promise<Error | null>;
-  /** Hands leadership over, ends all streams and lets go of everything. */
+  /** Transfers leadership, closes all streams and releases all resources. */
   stop(options?: { readonly withPostgres: boolean }): Promise<void>;
 }
 
 /**
- * Starts a node: opens its directory, serves its API, founds or joins the cluster, takes part.
+ * Starts a node: opens its directory, serves its API, bootstraps or joins the cluster, and runs as a member.
  *
- * @param config Its configuration.
+ * @param config The node's configuration.
  * @param version The program's version.
- * @param host Its process.
- * @returns The node, whose API answers already; it may still wait for others.
+ * @param host The logging controls of the process.
+ * @returns The node. Its API already responds, but it may still wait for its peers.
  */
 export async function startNode(
   config: NodeConfig,
@@ -143,7 +143,7 @@ async function startWith(
     async stop(options): Promise<void> {
       if (options?.withPostgres) onStop = "stop";
       node.stopping.abort();
-      // A founding is not cut in half; everything after it ends with the Raft part.
+      // Do not interrupt a bootstrap halfway. All later steps end when the Raft server stops.
       await entering.catch(() => {});
       await endOnce(null);
       await taking.catch(() => {});
@@ -151,7 +151,7 @@ async function startWith(
   };
 }
 
-/** What answers a node's callers, and tells of what happens. */
+/** The services that serve clients and record events. */
 interface Serving {
   readonly logLevel: LevelControl;
   readonly teller: Teller;
@@ -176,7 +176,7 @@ async function beginServing(
   const parts = { host, audit, watchers, stopNode };
   const surface = createSurface(node, context, parts);
   try {
-    // A port that is taken shall be told before anybody relies on this node.
+    // Report a port conflict before other members rely on this node.
     await beginRouting(node);
     const renderMetrics = (): Promise<string> => metricsOf(node, surface);
     const api = await serveApi(node, context, { audit, hub, renderMetrics });
@@ -195,14 +195,14 @@ async function stopParts(
   onStop = node.config.postgresql.onStop,
 ): Promise<void> {
   await node.router?.stop();
-  // While the group can still be told that PostgreSQL stays without its agent.
+  // Stop before Raft: the agent must still report that PostgreSQL keeps running without it.
   await node.ha?.stop(onStop);
   await node.raft.stop({ timeoutMs: HAND_OVER_TIMEOUT_MS });
-  // A node that never took part has a transport that its Raft part never started.
+  // If Raft never started, it does not stop the transport.
   await node.relay.http().stop();
 }
 
-/** Founds the cluster if there is none, and starts the Raft part. */
+/** Bootstraps the cluster if there is none, and starts the Raft server. */
 async function enter(
   node: Node,
   teller: Teller,
@@ -214,11 +214,11 @@ async function enter(
   await raft.start();
   node.raftRuns = true;
   watch(node, teller);
-  // A node that ended after it was let in, before it heard of any member, has nobody to listen to.
+  // A node that stopped after it was added, but before it received the membership, must join again.
   return raft.status().members.length === 0 ? "must_join" : outcome;
 }
 
-/** What is told of changes once a node takes part. */
+/** The services that are notified of changes once the node is a member. */
 type Listeners = Surface & { readonly teller: Teller };
 
 async function takePart(
@@ -233,7 +233,7 @@ async function takePart(
     await joinCluster(entryOf(node), () => isMember(node));
   }
   if (node.stopping.signal.aborted) return;
-  // It may have learned already that it was removed.
+  // The node may already know that it was removed.
   if (node.stage !== "removed") {
     node.stage = "running";
     node.waitingFor = null;
@@ -248,7 +248,7 @@ async function takePart(
   await registerKey(node);
 }
 
-/** What `/metrics` says, where that is not switched off. */
+/** Renders `/metrics`, unless metrics are disabled. */
 async function metricsOf(
   node: Node,
   { settings }: Surface,
@@ -262,7 +262,7 @@ async function metricsOf(
   return await renderMetrics(node);
 }
 
-/** Moves the clock of leases on whenever this node leads, until it stops. */
+/** Advances the lease clock whenever this node is the leader, until the node stops. */
 function tellTime({ raft, machine, stopping: { signal } }: Node): void {
   const { kv } = machine;
   const clock = systemClock();
@@ -283,14 +283,14 @@ function tellTime({ raft, machine, stopping: { signal } }: Node): void {
   const timer = every(clock, TICK_INTERVAL_MS, async () => {
     if (isBusy) return;
     isBusy = true;
-    // Whoever leads next measures anew; a lease only lasts longer.
+    // The next leader measures again. A lost tick only makes leases last longer.
     await beat().catch(() => {});
     isBusy = false;
   });
   signal.addEventListener("abort", timer.cancel, { once: true });
 }
 
-/** PostgreSQL is looked after once the node is a member, whose reports count. */
+/** Starts managing PostgreSQL. The node must be a member first, or its reports do not count. */
 async function beginHa(
   node: Node,
   { settings, keeper, teller }: Listeners,
@@ -323,7 +323,7 @@ function entryOf(node: Node): Entry {
   const { config, identity } = node;
   const told = new Set<string>();
   return {
-    // Who would make a database and who would adopt one do not found together.
+    // Nodes that disagree on cluster.adopt must not bootstrap together.
     clusterId: config.cluster.adopt
       ? `${identity.clusterId}, adopting`
       : identity.clusterId,
@@ -347,7 +347,7 @@ function entryOf(node: Node): Entry {
     progress: (waitingFor) => {
       node.waitingFor = waitingFor;
       if (waitingFor === null || told.has(waitingFor)) return;
-      // Several peers are asked in turn: what each of them says is told once.
+      // Several peers are asked in turn: log each distinct message once.
       if (told.size === MAX_TOLD) told.clear();
       told.add(waitingFor);
       LOG.info(waitingFor);
@@ -379,7 +379,7 @@ function watch(node: Node, teller: Teller): void {
   };
   const look = (): void => {
     if (node.stopping.signal.aborted) return;
-    // Called for every batch of puts: all of the status would cost as much as one of them.
+    // This runs for every batch of puts, and a full status() would cost as much as a put.
     const now = raft.leadership();
     metrics.sawLeader(now);
     const { term, leaderId, role } = now;
@@ -399,7 +399,7 @@ function followRemoval(node: Node, { removedAt }: Leadership): void {
   if (removedAt !== 0) markRemoved(node);
 }
 
-/** Tells the others this node's name and API, once and whenever it comes back with others. */
+/** Publishes this node's name, API address and version, unless the cluster already has them. */
 async function introduce(node: Node): Promise<void> {
   const { config, machine, raft, version, stopping } = node;
   const info: MemberInfo = {
@@ -431,7 +431,7 @@ async function introduce(node: Node): Promise<void> {
   }
 }
 
-/** A node that moved tells the leader, which could not reach it to hear anything else. */
+/** After an address change the leader cannot reach this node, so the node reports its new address. */
 async function announceAddress(node: Node): Promise<void> {
   const { config, raft, identity, relay } = node;
   const { id } = config.node;
@@ -448,7 +448,7 @@ async function announceAddress(node: Node): Promise<void> {
   LOG.info("Published this node's new address", { address });
 }
 
-/** Waits for a change in the group, a while at most. */
+/** Waits for a Raft change, the timeout or the node's stop. */
 async function whenChanged(
   { raft, stopping }: Node,
   timeoutMs: number,

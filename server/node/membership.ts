@@ -20,14 +20,14 @@ import type { PeerAccess } from "./peer_access.ts";
 import { REMOVED, writeRemoval } from "./removal.ts";
 import { drawSecret } from "./secret.ts";
 
-/** The first protocol whose members have keys. */
+/** The first protocol version with member keys. */
 const KEYS_PROTOCOL = 2;
-/** How often a node looks whether all others know keys. */
+/** How often a node checks whether all members support member keys. */
 const REGISTER_INTERVAL_MS = 1000;
 
 const LOG = logger("node");
 
-/** A node, as far as its own place among the members is concerned. */
+/** The fields of a node that membership changes need. */
 export interface MemberNode {
   readonly config: {
     readonly node: { readonly id: number; readonly dataDir: string };
@@ -42,7 +42,7 @@ export interface MemberNode {
   waitingFor: string | null;
 }
 
-/** Takes that the members have removed this node; it stays so when it is started again. */
+/** Records that this node was removed from the cluster. The mark survives a restart. */
 export function markRemoved(node: MemberNode): void {
   if (node.stage === "removed") return;
   node.stage = "removed";
@@ -58,8 +58,8 @@ export function markRemoved(node: MemberNode): void {
 }
 
 /**
- * Has the members list this node's key, where it came in without one: it was founded with version 0.1.0, or with a
- * node of that. Then a key opens nothing before all of them have been upgraded.
+ * Registers this node's key if the membership lists none, which happens in clusters bootstrapped with a node of
+ * version 0.1.0. Keys work only after all members are upgraded, so this waits until then.
  *
  * @param node The node.
  */
@@ -79,12 +79,12 @@ export async function registerKey(node: MemberNode): Promise<void> {
 }
 
 /**
- * Has the leader change who the members are, or who leads.
+ * Requests a membership change or a leadership transfer from the leader.
  *
  * @param node This node, a member.
- * @param order What to do.
- * @param end Until when it may begin.
- * @throws {Problem} When no leader does it in time, or it is refused.
+ * @param order The request.
+ * @param end The deadline for starting the change.
+ * @throws {Problem} If the request times out or is refused.
  */
 export async function changeMembers(
   node: MemberNode,
@@ -97,12 +97,12 @@ export async function changeMembers(
 }
 
 /**
- * Has a member prove itself by a new key. Streams that stand go on.
+ * Rotates the key of a member. Established streams stay open.
  *
  * @param node This node, a member.
  * @param id The member.
- * @param end Until when it may begin.
- * @throws {Problem} When a member does not know keys yet, or this one is not reached.
+ * @param end The deadline for starting the change.
+ * @throws {Problem} If some member does not support keys yet, or the member is unreachable.
  */
 export async function renewKey(
   node: MemberNode,
@@ -131,12 +131,12 @@ async function renewOwnKey(node: MemberNode, end: CallEnd): Promise<void> {
 }
 
 /**
- * Does something while nobody is let into the cluster, and gives it another secret then: a member that is removed
- * must not come back as a newcomer by the secret that it knows, nor learn the new one before it is out.
+ * Blocks joins while `run` runs, then rotates the cluster secret. A removed member must not rejoin with the old
+ * secret, nor learn the new one before its removal.
  *
  * @param node This node, a member.
- * @param run What to do.
- * @param end Until when it may begin.
+ * @param run The work to do while joins are blocked.
+ * @param end The deadline for starting the change.
  * @returns What `run` returns.
  */
 export async function withoutNewcomers<T>(
@@ -144,12 +144,12 @@ export async function withoutNewcomers<T>(
   run: () => Promise<T>,
   end: CallEnd,
 ): Promise<T> {
-  // Until all have keys, members know each other by the secret.
+  // Until all members have keys, they authenticate with the secret.
   if (!haveKeys(node)) return await run();
   try {
     await proposeSecret(node, "", end);
   } catch (error) {
-    // It may be committed yet; its caller need not wait for the way back.
+    // The block may still be committed. Lift it in the background.
     const isOpen = error instanceof RaftError &&
       error.code === "outcome_unknown";
     if (isOpen) void letNewcomersIn(node);
@@ -162,12 +162,12 @@ export async function withoutNewcomers<T>(
   }
 }
 
-/** Whoever asked for what went before may be gone: a cluster must not stay closed for that. */
+/** Allows joins again. There is no deadline: joins must not stay blocked because the client is gone. */
 async function letNewcomersIn(node: MemberNode): Promise<void> {
   try {
     await changeSecret(node, NO_END);
   } catch (error) {
-    // This node may be the one that is out.
+    // This node may be the removed member.
     LOG.warning(
       "Joins to the cluster are still blocked: run pgraft ctl secret rotate on a member",
       { reason: messageOf(error) },
@@ -176,11 +176,11 @@ async function letNewcomersIn(node: MemberNode): Promise<void> {
 }
 
 /**
- * Gives the cluster another secret: the old one lets nobody in any more. Members do not need it.
+ * Rotates the cluster secret, so that no node can join with the old one. Members do not need the secret.
  *
  * @param node This node, a member.
- * @param end Until when it may begin.
- * @throws {Problem} When some members know each other by the secret.
+ * @param end The deadline for starting the change.
+ * @throws {Problem} If some members still authenticate with the secret.
  */
 export async function changeSecret(
   node: MemberNode,
@@ -210,7 +210,7 @@ function haveKeys({ raft }: MemberNode): boolean {
   return members.every(({ key }) => key !== undefined);
 }
 
-/** Whether all members know keys: who has one does, also before it has said what it speaks. */
+/** Whether all members support keys. A member with a key does, even before it has published its protocol version. */
 function knowsKeys({ machine, raft }: MemberNode): boolean {
   const { members } = raft.status().configuration;
   const others = members.filter(({ key }) => key === undefined);

@@ -1,11 +1,11 @@
 import { messageOf } from "../../base/mod.ts";
 
 /**
- * Makes what a setting names a directory for, and names the setting where that fails: the system's own words are
- * about a path that nobody has written.
+ * Creates a configured directory, and names the setting if that fails. The system's error alone may name a path that
+ * the operator never wrote.
  *
  * @param setting Such as `data_dir in [node]`.
- * @param path What it says.
+ * @param path The value of the setting.
  * @param make Makes the directory.
  * @throws {Error} With the setting, its value and the system's reason.
  */

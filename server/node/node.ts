@@ -88,43 +88,43 @@ export interface Node {
   /** Aborted when the node begins to stop. */
   readonly stopping: AbortController;
   stage: NodeStage;
-  /** Whether its Raft part runs. */
+  /** Whether the Raft server is running. */
   raftRuns: boolean;
   waitingFor: string | null;
   diskFull: boolean;
   founding: FoundingAnswer;
-  /** Its PostgreSQL; null for a witness. */
+  /** The local PostgreSQL; null for a witness. */
   readonly local: LocalPostgres | null;
-  /** Which of its processes wait for standbys. */
+  /** Finds the backends that wait for synchronous replication. */
   readonly syncWaiters: FindSyncWaiters;
-  /** Null before it takes part. */
+  /** Null until the node runs as a member. */
   ha: HighAvailability | null;
-  /** What callers ask of it. */
+  /** Request statistics. */
   readonly activity: Activity;
-  /** Null where it has none, and before it starts. */
+  /** Null if no router is configured or it has not started yet. */
   router: Router | null;
-  /** What happens on it and in its cluster. */
+  /** The events of this node and its cluster. */
   readonly journal: Journal;
   /** Traces requests; null where that is off. */
   readonly tracing: Tracing | null;
   readonly keys: Keys;
-  /** By what it and its peers know each other. */
+  /** The credentials and membership for peer authentication. */
   readonly access: PeerAccess;
-  /** How to look at the connections of its ports; null before they listen. */
+  /** Connection statistics of each port; null until it listens. */
   readonly connections: Record<"api" | "peers", (() => FrontStats) | null>;
 }
 
-/** By what a node proves itself, and others to it; all of it follows its files. */
+/** A node's TLS certificates and API tokens. Both are reloaded when their files change. */
 export interface Keys {
   readonly certificates: Certificates;
   readonly tokens: TokenKeeper;
 }
 
 /**
- * Reads what a node proves itself by, before anything starts.
+ * Loads a node's certificates and tokens, before anything starts.
  *
- * @param config Its configuration.
- * @throws {Error} When something of it can't be used.
+ * @param config The node's configuration.
+ * @throws {Error} If a certificate or token is unusable.
  */
 export async function openKeys(config: NodeConfig): Promise<Keys> {
   const certificates = await openCertificates(config, CLOCK);
@@ -136,7 +136,7 @@ export async function openKeys(config: NodeConfig): Promise<Keys> {
   }
 }
 
-/** Ends the following of its files. */
+/** Stops watching the certificate and token files. */
 export async function closeKeys({ certificates, tokens }: Keys): Promise<void> {
   await closeCertificates(certificates);
   await tokens.stop();
@@ -146,12 +146,12 @@ const LOG = logger("node");
 const CLOCK = systemClock();
 
 /**
- * Opens a node's data directory and makes its parts; peers can call it from now on.
+ * Opens a node's data directory and creates its components. Peers can call the node from then on.
  *
- * @param config Its configuration.
+ * @param config The node's configuration.
  * @param version The program's version.
- * @param keys What it proves itself by.
- * @returns The node, which takes no part yet, and whether its directory is empty.
+ * @param keys The node's certificates and tokens.
+ * @returns The node, with Raft not yet started, and whether its directory is empty.
  */
 export async function openNode(
   config: NodeConfig,
@@ -257,7 +257,7 @@ function makeRaft(
   });
 }
 
-/** Measures what the driver does, and tells of its snapshots. */
+/** Feeds the Raft driver's events to metrics and tracing, and records snapshots in the journal. */
 function observerOf(
   { observer }: NodeMetrics,
   journal: Journal,
@@ -323,7 +323,7 @@ function makeTransport(node: Node): HttpTransport {
         node.relay.silence();
         return markRemoved(node);
       }
-      // Until it has heard of this node: it founds the cluster, or is a moment behind.
+      // Temporary: the peer is still bootstrapping, or its membership is slightly behind.
       if (reason === "unknown_member") return;
       LOG.warning("A peer refused this node's connection", { peer, reason });
     },
@@ -352,7 +352,7 @@ function foundingAnswer(
   return { incarnation, key: ownKey(access), foundingId, founded };
 }
 
-/** Whether the Raft part runs. */
+/** Whether the node is past bootstrap and join, so that its Raft server can be used. */
 export function takesPart({ stage }: Node): boolean {
   return stage === "running" || stage === "removed";
 }
@@ -415,13 +415,13 @@ export function ownAddress({ raft }: NodeConfig): HostPort {
   return raft.advertise;
 }
 
-/** What is made for a node outside of it. */
+/** The parts of the API context that are created outside the node. */
 export interface NodeControls {
   readonly logLevel: LevelControl;
   readonly picture: () => Picture;
 }
 
-/** What the API's handlers know of a node. */
+/** Builds the context for the API handlers. */
 export function contextOf(
   node: Node,
   { logLevel, picture }: NodeControls,
@@ -485,7 +485,7 @@ export function contextOf(
   };
 }
 
-/** Etcd's ids of clusters are numbers of 64 bits. */
+/** Cluster ids in etcd are 64-bit numbers. */
 function clusterNumberOf(name: string): string {
   const digest = createHash("sha256").update(name).digest();
   return digest.readBigUInt64BE().toString();

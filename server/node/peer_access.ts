@@ -13,21 +13,21 @@ import {
 import { type KeyRing, openKeyRing } from "./key_ring.ts";
 import { currentSecret, readOwnSecret } from "./secret.ts";
 
-/** How long a node that has asked who the members are does not ask again. */
+/** The minimum interval between two queries for the member list. */
 const SEARCH_INTERVAL_MS = 1000;
 
 const LOG = logger("node");
 
-/** By what a node and its peers know each other. */
+/** The credentials and membership by which a node and its peers authenticate each other. */
 export interface PeerAccess {
   readonly membership: Membership;
   readonly relay: PeerRelay;
-  /** By what members know this node; there once it was opened. */
+  /** This node's member keys. Available after `open()`. */
   keyRing(): KeyRing;
-  /** By what newcomers are known; there once it was opened. */
+  /** The secret that authenticates joining nodes. Available after `open()`. */
   secret(): Uint8Array;
   /**
-   * Reads keys and secret, and makes what is missing at the node's first start.
+   * Loads the keys and the secret. Generates missing ones at the node's first start.
    *
    * @throws {Error} When they can't be used.
    */
@@ -40,16 +40,16 @@ export interface PeerAccess {
 export interface PeerAccessOptions {
   readonly config: NodeConfig;
   readonly clock: Clock;
-  /** Its Raft part; null while that does not run. */
+  /** The Raft server; null while it is not running. */
   readonly raft: () => RaftServer | null;
-  /** The secret that the members have agreed on, as {@linkcode ClusterSettings} has it. */
+  /** The replicated cluster secret. */
   readonly clusterSecret: () => string | null;
   /** Aborted when the node stops. */
   readonly signal: AbortSignal;
 }
 
 /**
- * Makes that by which a node and its peers know each other.
+ * Sets up peer authentication for a node.
  *
  * @param options The node.
  */
@@ -81,14 +81,14 @@ export function createPeerAccess(options: PeerAccessOptions): PeerAccess {
   return access;
 }
 
-/** The key by which a node that is no member yet asks to be known. */
+/** The public key that a node presents when it bootstraps or joins. */
 export function ownKey(access: PeerAccess): string {
   return present(access.keyRing().pairs()[0], "a key pair").publicKey;
 }
 
 /**
- * Makes what asks the members that a node knows who the members are now: somebody spoke to it of whom it has not
- * heard. It was away, or is behind, and may be waiting for a leader that it does not know.
+ * Returns a function that queries the known members for the current member list. It is called when an unknown node
+ * connects: this node may have missed a membership change and not know the current leader.
  */
 function createMemberSearch(
   options: PeerAccessOptions,

@@ -2,8 +2,8 @@ import { formatHostPort, type HostPort, messageOf } from "../../base/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
 
 /**
- * Sees that this node can listen where it shall, before anything is made that could then not be served. What listens
- * later only knows its address; here it is known which setting says so.
+ * Checks that this node can bind all its ports, before anything is created. The listeners know only their addresses;
+ * this check can name the setting to correct.
  *
  * @param config The node's configuration.
  * @throws {Error} When a port is taken, or an address is not this machine's.

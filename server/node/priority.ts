@@ -4,10 +4,10 @@ import { logger } from "../logging/mod.ts";
 const LOG = logger("node");
 
 /**
- * Has all threads of this process run before others. What decides over PostgreSQL must not stand in line behind
- * PostgreSQL's sessions: hundreds of them wake at once when their postmaster dies.
+ * Raises the scheduling priority of all threads of this process. Failover must not queue behind PostgreSQL's
+ * backends: hundreds of them wake at once when the postmaster dies.
  *
- * @param nice As nice(1) counts; 0 leaves everything as it is.
+ * @param nice The value as in nice(1); 0 changes nothing.
  */
 export function raisePriority(nice: number): void {
   if (nice === 0) return;
@@ -26,14 +26,14 @@ export function raisePriority(nice: number): void {
 }
 
 /**
- * Where the kernel shares processors between sessions, the threads of one stand back together, and each session of
- * PostgreSQL is one of its own. Only that of a service is raised: a terminal's has others in it.
+ * With autogroup scheduling the kernel shares CPU between sessions, and each PostgreSQL backend is its own session.
+ * Raise ours only if this process leads it, as a service does: a terminal's session has other processes.
  */
 function raiseSession(nice: number): void {
   if (statOf(Deno.pid)?.session !== Deno.pid) return;
   try {
     Deno.writeTextFileSync("/proc/self/autogroup", String(nice));
   } catch {
-    // The kernel does not share them so, and there is nothing to raise.
+    // The kernel has no autogroup scheduling.
   }
 }

@@ -28,16 +28,16 @@ const REACH_TIMEOUT_MS = 3000;
 /** How long reading the whole state may take. */
 const APPLY_TIMEOUT_MS = 60_000;
 
-/** A survivor whose group has lost its majority; nothing is changed before {@linkcode Recovery.goOn}. */
+/** The recovery of a surviving node after quorum loss. Nothing changes before {@linkcode Recovery.goOn}. */
 export interface Recovery extends AsyncDisposable {
-  /** What it holds, and what may be lost, a sentence a line. */
+  /** Describes the survivor's data and the possible loss, one sentence per line. */
   readonly lines: readonly string[];
-  /** The nodes that must be off for good. */
+  /** The nodes that must stay off permanently. */
   readonly lost: readonly number[];
-  /** Whether these are they. */
+  /** Whether `named` lists exactly the lost nodes. */
   isLost(named: readonly number[]): boolean;
   /**
-   * Makes it the only member of its group, with new keys and another secret; it takes over when it starts.
+   * Makes the survivor the only member, with a new key and a new secret. It takes over at its next start.
    *
    * @throws {Error} When a member has come back meanwhile.
    */
@@ -49,7 +49,7 @@ export interface Recovery extends AsyncDisposable {
 /**
  * Examines a survivor. A running one is suspended until the result is disposed of.
  *
- * @param config Its configuration.
+ * @param config The survivor's configuration.
  * @throws {Error} When the node must not go on without the others.
  */
 export async function openRecovery(config: NodeConfig): Promise<Recovery> {
@@ -98,7 +98,7 @@ async function openGroup(
 ): Promise<LoneGroup> {
   const directory = join(node.dataDir, "raft");
   try {
-    // Opening it would make it.
+    // Opening the store would create the directory.
     await Deno.stat(directory);
     return await tryAlone({
       id: node.id,
@@ -136,7 +136,7 @@ async function surveyOf(
   };
 }
 
-/** Whether anything listens at a member's address; a process that is frozen does too. */
+/** Whether anything listens at a member's address. A frozen process counts. */
 async function isAnswering({ address }: Member): Promise<boolean> {
   const place = parseHostPort(address);
   if (place === null) return false;
@@ -151,7 +151,7 @@ async function decide(
   survey: Survey,
   secret: string,
 ): Promise<void> {
-  // By the old one, which it keeps, former members believe it that they are out.
+  // The old key is kept: former members need it to verify the notice of their removal.
   const keys = await openKeyRing(dataDir);
   const listed = former.members.find((member) => member.id === id)?.key;
   await raft.rekeyMember(id, await keys.next(listed));

@@ -11,7 +11,7 @@ import {
 import { nameNodes } from "../../pg/policy/mod.ts";
 import type { Member, NodeId } from "../../raft/mod.ts";
 
-/** What is known where a group has lost its majority. */
+/** The facts from which a recovery after quorum loss is planned. */
 export interface Survey {
   /** The survivor. */
   readonly id: NodeId;
@@ -23,16 +23,16 @@ export interface Survey {
   readonly state: ClusterState;
 }
 
-/** The members but the survivor. */
+/** Returns all members except the survivor. */
 export function othersOf({ id, members }: Survey): NodeId[] {
   return members.map((member) => member.id).filter((one) => one !== id);
 }
 
 /**
- * Says why a survivor must not go on without the others.
+ * Checks whether the survivor may continue without the other members.
  *
- * @param survey What is known.
- * @returns Why, and what to do; null when it may, once somebody has said that the others are off for good.
+ * @param survey The facts about the cluster.
+ * @returns The reason against it, with advice; null if only the operator's confirmation is needed.
  */
 export function whyNotRecover(survey: Survey): string | null {
   const { id, answering, state } = survey;
@@ -48,7 +48,7 @@ export function whyNotRecover(survey: Survey): string | null {
       "Where a majority can be brought back, do that: nothing is lost then. " +
       "Else stop those nodes too, and recover the one with the best data";
   }
-  // A cluster without PostgreSQL has its keys and its log only.
+  // A cluster without PostgreSQL has only its key-value store and its log.
   if (state.members.size === 0) return null;
   const { phase } = state;
   if (phase.kind === "unformed" || phase.kind === "founding") {
@@ -64,9 +64,9 @@ export function whyNotRecover(survey: Survey): string | null {
 }
 
 /**
- * Says whether the nodes that somebody named are those that must be off for good.
+ * Returns whether the operator named exactly the nodes that must stay off permanently.
  *
- * @param survey What is known.
+ * @param survey The facts about the cluster.
  * @param named The nodes.
  */
 export function isAllOthers(survey: Survey, named: readonly NodeId[]): boolean {
@@ -74,7 +74,7 @@ export function isAllOthers(survey: Survey, named: readonly NodeId[]): boolean {
   return others.symmetricDifference(new Set(named)).size === 0;
 }
 
-/** Says what the survivor holds, and what the others may have beyond it, a sentence a line. */
+/** Describes the survivor's data and the possible loss, one sentence per line. */
 export function describeSurvey(survey: Survey): string[] {
   const { id, members, state } = survey;
   const lost = nameNodes(othersOf(survey));
@@ -108,10 +108,10 @@ export function describeSurvey(survey: Survey): string[] {
 }
 
 /**
- * Makes what a survivor decides first, as the only one who decides: to take over with what it has, under a rule that
- * waits for nobody (R31).
+ * Builds the survivor's first commands as the only voter: it takes over with its own data, under a sync rule that
+ * waits for no standby (R31).
  *
- * @param survey What is known; {@linkcode whyNotRecover} has found nothing.
+ * @param survey The facts about the cluster, accepted by {@linkcode whyNotRecover}.
  * @param atMs The date and time.
  */
 export function recoveryCommands(
@@ -139,7 +139,7 @@ export function recoveryCommands(
   for (const other of members.keys()) {
     if (other !== id) commands.push({ type: "leave", id: other });
   }
-  // Nobody else could win.
+  // The survivor is the only candidate, so it must be eligible.
   const { tags, maintenance } = own;
   if (tags.nofailover) {
     commands.push({ type: "tags", id, tags: { ...tags, nofailover: false } });

@@ -7,7 +7,7 @@ import {
 } from "../config/mod.ts";
 import { type LevelControl, logger } from "../logging/mod.ts";
 
-/** The settings that a node takes over while it runs. */
+/** The settings that change without a restart. */
 const LIVE: ReadonlySet<string> = new Set(["log.level"]);
 
 /** The settings that count only at the founding. After it, not even a restart applies them. */
@@ -16,7 +16,7 @@ const SEEDS_ONLY =
 
 const LOG = logger("node");
 
-/** What reads a node's configuration again. */
+/** Options of {@linkcode createReload}. */
 export interface ReloadOptions {
   /** The configuration that the node was started with. */
   readonly config: NodeConfig;
@@ -25,11 +25,11 @@ export interface ReloadOptions {
 }
 
 /**
- * Makes what a SIGHUP does: reads the configuration again, takes over what a running node can, and says what
- * needs a restart. A configuration that is wrong changes nothing.
+ * Creates the SIGHUP handler. It rereads the configuration, applies the reloadable settings and logs those that need
+ * a restart. An invalid configuration changes nothing.
  *
- * @param options How to read it.
- * @returns What to call for each signal; signals that come meanwhile count as one.
+ * @param options How to load the configuration.
+ * @returns The handler. Signals that arrive during a reload cause one more reload.
  */
 export function createReload(
   { config, load, logLevel }: ReloadOptions,

@@ -7,23 +7,23 @@ import type { PeerRelay } from "../peers/mod.ts";
 
 const LOG = logger("node");
 
-/** Is there once the node has heard that it was removed. */
+/** This file exists once the node knows that it was removed. */
 export const REMOVAL_FILE = "removed.json";
 
 interface Removal {
   readonly incarnation: number;
 }
 
-/** What a removed node says of itself. */
+/** The status message of a removed node. */
 export const REMOVED =
   "The node was removed: on its machine, pgraft rejoin makes it a new member and pgraft wipe deletes its data";
 
 /**
- * Returns how a node starts; one that was removed says so and speaks to nobody.
+ * Returns a node's initial stage. A removed node logs its removal and contacts no peer.
  *
- * @param directory Its directory.
- * @param log What its log says of itself; an empty one belongs to no group yet.
- * @param relay By what it would speak to the others.
+ * @param directory The node's directory.
+ * @param log The identity of the Raft log. An empty log belongs to no cluster yet.
+ * @param relay The peer transport, which is silenced for a removed node.
  */
 export async function stageAtStart(
   directory: string,
@@ -47,11 +47,11 @@ export async function stageAtStart(
 }
 
 /**
- * Keeps that the node was removed: former members that meet each other later, without one that knows better, could
- * be a majority of what the group was once.
+ * Persists the node's removal. Otherwise removed members could meet later and form a majority of an old
+ * configuration.
  *
  * @param directory The node's directory.
- * @param incarnation Which life of it this is.
+ * @param incarnation The incarnation that was removed.
  */
 export async function writeRemoval(
   directory: string,

@@ -4,7 +4,7 @@ import { startRouter } from "../router/mod.ts";
 import { askSyncWaiters } from "../peers/mod.ts";
 import type { Node } from "./node.ts";
 
-/** Starts a node's router, where it is to have one; it is called as soon as the API answers. */
+/** Starts the node's router, if one is configured. */
 export async function beginRouting(node: Node): Promise<void> {
   const { config, machine, raft, relay } = node;
   node.router = await startRouter({

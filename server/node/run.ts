@@ -23,7 +23,7 @@ export type Loaded = Pick<
   "config" | "warnings"
 >;
 
-/** What `pgraft serve` hands over. */
+/** Options that `pgraft serve` passes to {@linkcode runNode}. */
 export interface RunOptions {
   /** The program's version. */
   readonly version: string;
@@ -44,10 +44,10 @@ interface SignalState {
 }
 
 /**
- * Runs a node until it is told to stop: the first signal stops it in order, the second at once.
+ * Runs a node until a signal stops it: gracefully on the first signal, immediately on the second.
  *
- * @param loaded Its configuration, and what is odd about it.
- * @param options What the program says about itself.
+ * @param loaded The configuration and its warnings.
+ * @param options The program's version and the configuration loader.
  * @returns The exit code.
  */
 export async function runNode(

@@ -3,7 +3,7 @@ import { readIfThere, writePrivate } from "../../base/mod.ts";
 import { type NodeConfig, readSecretFile } from "../config/mod.ts";
 import { logger } from "../logging/mod.ts";
 
-/** The secret of a cluster that was founded by one node, in its directory. */
+/** The file for the generated secret of a cluster that a single node bootstrapped. */
 const FILE = "secret";
 /** The secret that `pgraft rejoin` was given. It wins over `secret_file`, which the node may not write. */
 export const JOIN_SECRET_FILE = "join_secret";
@@ -11,17 +11,17 @@ const SECRET_BYTES = 32;
 
 const LOG = logger("node");
 
-/** Draws a secret. */
+/** Generates a random secret. */
 export function drawSecret(): string {
   return crypto.getRandomValues(new Uint8Array(SECRET_BYTES)).toHex();
 }
 
 /**
- * Reads the secret by which a node founds or joins a cluster. Who founds one alone makes it, as nobody else could
- * have it yet; all others were refused without one when their configuration was read.
+ * Reads the secret with which a node bootstraps or joins a cluster. A node that bootstraps alone generates it. For
+ * all other nodes, configuration validation requires a secret file.
  *
- * @param config The node's configuration; its directory is there.
- * @throws {Error} When it can't be used.
+ * @param config The node's configuration. Its directory must exist.
+ * @throws {Error} If the secret is unusable.
  */
 export async function readOwnSecret(
   { cluster, node }: NodeConfig,
@@ -42,17 +42,17 @@ export async function readOwnSecret(
 }
 
 /**
- * Makes what says by which secret newcomers are let in now.
+ * Returns a getter for the secret that joining nodes must prove.
  *
- * @param own The node's own.
- * @param cluster The one that the members have agreed on: null for none, empty where nobody shall be let in.
+ * @param own The secret from this node's file.
+ * @param cluster The replicated secret: null if there is none, empty while joins are blocked.
  */
 export function currentSecret(
   own: string,
   cluster: () => string | null,
 ): () => Uint8Array {
   const encoder = new TextEncoder();
-  // Nobody knows it, so nobody proves it.
+  // No node knows this secret, so no node can join with it.
   const none = drawSecret();
   return () => encoder.encode((cluster() ?? own) || none);
 }

@@ -3,27 +3,27 @@ import { findGroup, messageOf, openSocketPath } from "../../base/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
 import { logger } from "../logging/mod.ts";
 
-/** How long whoever listens at a socket already may take to say who it is. */
+/** How long a process that already listens on the socket may take to identify itself. */
 const WHO_TIMEOUT_MS = 1000;
-/** Nobody but the owner may connect between the making of the socket and its last mode. */
+/** Only the owner may connect until the socket gets its final mode. */
 const OWNER_ONLY_MASK = 0o177;
 
 const LOG = logger("api");
 
-/** What answers at a socket. */
+/** An HTTP server on a Unix socket. */
 export interface SocketServer {
-  /** Takes no more requests, and waits until those under way are answered. */
+  /** Stops accepting requests and waits for those in flight. */
   shutdown(): Promise<void>;
   /** Ends everything now, and removes the socket. */
   close(): Promise<void>;
 }
 
 /**
- * Serves the API at its unix socket, whose mode says who may call.
+ * Serves the API on its Unix socket. The file mode controls access.
  *
  * @param config The node's configuration.
- * @param handler What answers.
- * @throws {Error} When another agent listens there, or the group can't come to it.
+ * @param handler The request handler.
+ * @throws {Error} If another agent listens there, or the socket's group cannot enter the directory.
  */
 export async function serveSocket(
   { api: { socket: path, socketGroup } }: Pick<NodeConfig, "api">,
@@ -46,7 +46,7 @@ export async function serveSocket(
       await server.shutdown();
     },
     async close(): Promise<void> {
-      // A server that was told to shut down can't be aborted any more: Deno throws.
+      // Deno throws if a server is aborted after shutdown().
       if (!isShut) {
         abort.abort();
         await server.finished;
@@ -78,7 +78,7 @@ function listen(
   }
 }
 
-/** Removes what a former agent has left. */
+/** Removes a stale socket left by a previous agent. */
 async function clearWay(path: string): Promise<void> {
   let found: Deno.FileInfo;
   try {
@@ -101,7 +101,7 @@ async function clearWay(path: string): Promise<void> {
   await Deno.remove(path);
 }
 
-/** Says who answers at a socket; null when nobody does. */
+/** Names the process that listens on a socket; null if there is none. */
 async function whoListens(path: string): Promise<string | null> {
   using short = openSocketPath(path);
   try {
@@ -134,7 +134,7 @@ function groupOf(name: string): number {
   );
 }
 
-/** A socket is of no use to those who can't enter its directory. */
+/** Checks that the socket's group can enter its directory. */
 async function checkWay(
   path: string,
   group: string,

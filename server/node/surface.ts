@@ -30,52 +30,52 @@ import { askFounding } from "../peers/mod.ts";
 import { createSettings, type Settings } from "../settings/mod.ts";
 import { type Node, takesPart } from "./node.ts";
 
-/** What a node's process does for it. */
+/** The logging controls that the process gives to its node. */
 export interface NodeHost {
   /** The last events that were logged. */
   recentLogs(): readonly LogLine[];
-  /** Logs events of another level from now on. */
+  /** Changes the log level. */
   setLevel(level: LogLevel): void;
 }
 
 /** A process that does not log. */
 export const NO_HOST: NodeHost = { recentLogs: () => [], setLevel: () => {} };
 
-/** How long after an answer a node stops that was asked to by SQL. */
+/** The delay before a stop requested by SQL, so that the response is sent first. */
 const STOP_DELAY_MS = 50;
 
 const LOG = logger("health");
 
-/** What the SQL surface needs beside the node. */
+/** The dependencies of the SQL services besides the node. */
 export interface SurfaceParts {
-  /** Its process. */
+  /** The logging controls of the process. */
   readonly host: NodeHost;
-  /** What writes changing calls down. */
+  /** The audit log for calls that change state. */
   readonly audit: Audit;
-  /** Who watches keys. */
+  /** Lists the key watchers. */
   readonly watchers: () => readonly WatcherView[];
-  /** Has the node stop in order. */
+  /** Stops the node gracefully. */
   readonly stopNode: () => void;
 }
 
-/** Everything by which SQL reaches a node, and what it shows there. */
+/** The services behind a node's SQL interface. */
 export interface Surface {
   readonly settings: Settings;
   readonly keeper: ExtensionKeeper | null;
   readonly health: RunningHealthWatch;
-  /** Something in the group has changed. */
+  /** Called after every Raft change. */
   groupChanged(): void;
-  /** Begins to take in clients. */
+  /** Starts accepting clients. */
   listen(): Promise<void>;
   stop(): Promise<void>;
 }
 
 /**
- * Makes the SQL surface of a node.
+ * Creates the SQL services of a node.
  *
  * @param node The node.
- * @param context What API and bridge know of it.
- * @param parts What else it needs.
+ * @param context The context that the API and the bridge share.
+ * @param parts The other dependencies.
  */
 export function createSurface(
   node: Node,
@@ -89,7 +89,7 @@ export function createSurface(
     clock: systemClock(),
     periodMs: () => settings.live.healthPeriodMs,
     onLook: ({ status, warnings, errors }, isNews) => {
-      // Members come and go without a change of what is looked at above.
+      // A membership change does not show in the state that `act` compares.
       if (takesPart(node)) settings.groupChanged();
       const why = [...errors, ...warnings].join("; ");
       if (settings.live.healthVerbose || (isNews && why !== "")) {
@@ -135,7 +135,7 @@ export function createSurface(
   };
 }
 
-/** Called for every batch of puts: what has not changed is not looked at. */
+/** Notifies only the services whose state changed, because this runs for every batch of puts. */
 function act(
   { machine }: Node,
   seen: Seen,
@@ -212,7 +212,10 @@ function settingsOf(
   });
 }
 
-/** R30: in mode off safety rests on these very times, which nodes would change one after the other. */
+/**
+ * Why the Raft timing cannot change now, or null. In mode off, safety depends on it (R30), and nodes would not switch
+ * at the same moment.
+ */
 function timesFixed({ machine, raft }: Node): string | null {
   if (machine.cluster().mode === "off") {
     return "with synchronous_mode off, failover is safe by these times: choose another mode first";
@@ -259,7 +262,7 @@ function executorOf(node: Node): Executor | null {
   });
 }
 
-/** What of the replicated state was last acted on. */
+/** The replicated state at the last notification. */
 interface Seen {
   settings: ClusterSettings | null;
   cluster: ClusterState | null;
@@ -303,11 +306,11 @@ function bridgeContextOf(
   };
 }
 
-/** What is measured, in Prometheus's text. */
+/** Renders the metrics in the Prometheus text format. */
 export async function renderMetrics(
   { metrics, router }: Node,
 ): Promise<string> {
-  // A router that is being started again has no figures but its last ones.
+  // While the router restarts, its last statistics are used.
   await router?.stats().catch(() => {});
   return metrics.registry.render();
 }

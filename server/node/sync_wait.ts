@@ -1,20 +1,20 @@
 import type { Clock } from "../../base/mod.ts";
 import type { LocalPostgres } from "../ha/mod.ts";
 
-/** How long PostgreSQL may take to say who waits. */
+/** The timeout of the query for waiting backends. */
 const LOOK_TIMEOUT_MS = 500;
-/** One look for all who ask meanwhile: clients of routers can cause as many questions as they like. */
+/** The minimum interval between queries. Router clients can trigger any number of requests, so these share a query. */
 const LOOK_EVERY_MS = 20;
 
-/** Finds the processes of this node's PostgreSQL that wait for standbys to hold their commits. */
+/** Finds the pids of the local backends that wait for synchronous replication. */
 export type FindSyncWaiters = () => Promise<ReadonlySet<number>>;
 
 /**
- * Makes what looks for processes that wait for standbys. Whoever asks gets a look that began after the question,
- * on a connection that nothing else waits for.
+ * Creates the lookup of backends that wait for synchronous replication. Each caller gets the result of a query that
+ * started after its call, on a dedicated connection.
  *
  * @param local This node's PostgreSQL; null where it has none.
- * @param clock Whose time pauses are measured in.
+ * @param clock The time source.
  */
 export function createSyncWaiters(
   local: LocalPostgres | null,

@@ -7,16 +7,16 @@ import { logger } from "../logging/mod.ts";
 import { findToken, type TokenTable } from "../machine/mod.ts";
 import { keepFresh, type Renewal } from "../renewal/mod.ts";
 
-/** Who may do what by which token; null where there is none. */
+/** The API tokens from the node's files; null if not configured. */
 export interface Tokens {
   readonly admin: string | null;
   readonly read: string | null;
 }
 
-/** A node's tokens, which follow their files. */
+/** A node's tokens, reloaded when their files change. */
 export interface TokenKeeper {
   current(): Tokens;
-  /** Tells of every change, until the returned function is called. */
+  /** Calls `listener` after every change. Returns a function that unsubscribes. */
   onChange(listener: () => void): () => void;
   stop(): Promise<void>;
 }
@@ -24,11 +24,11 @@ export interface TokenKeeper {
 const LOG = logger("api");
 
 /**
- * Reads a node's tokens, and follows their files.
+ * Loads a node's tokens and watches their files.
  *
- * @param config Its configuration.
- * @param clock Where time comes from.
- * @throws {Error} When one can't be used.
+ * @param config The node's configuration.
+ * @param clock The time source.
+ * @throws {Error} If a token is unusable.
  */
 export async function openTokens(
   { api }: NodeConfig,
@@ -69,10 +69,10 @@ async function readIfNamed(path: string | null): Promise<string | null> {
 }
 
 /**
- * Makes the rules by which callers of a node's API are let in over TCP.
+ * Builds the rules that authenticate API clients over TCP.
  *
  * @param config The node's configuration.
- * @param keeper The tokens of its files.
+ * @param keeper The tokens from the node's files.
  * @param named The cluster's tokens, as this node knows them.
  */
 export function accessRules(
@@ -103,7 +103,7 @@ export function accessRules(
   };
 }
 
-/** A token that counts, and who has it. */
+/** A valid token and the identity of its holder. */
 interface KnownToken {
   readonly digest: Uint8Array;
   readonly identity: Identity;
@@ -122,7 +122,7 @@ function digestsOf({ admin, read }: Tokens): KnownToken[] {
   );
 }
 
-/** Compares all of them by their digests, so that the time says nothing of any. */
+/** Compares the digests of all tokens, so that timing reveals nothing about them. */
 function identify(
   known: readonly KnownToken[],
   asked: Uint8Array,

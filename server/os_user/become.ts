@@ -7,25 +7,25 @@ const PR_SET_KEEPCAPS = 8;
 const CAPABILITY_VERSION = 0x20080522;
 const CAP_NET_BIND_SERVICE = 1 << 10;
 
-/** What of root's rights is kept. */
+/** The capabilities to keep after dropping root. */
 export interface KeptRights {
   /** Whether the process may go on to listen on ports below 1024. */
   readonly lowPorts: boolean;
 }
 
 /**
- * Makes this process, which is root's, that of another user for good: with this user's groups and no other, and
- * without a way back. All of its threads change, and those that start later are the user's too.
+ * Switches this process from root to another user permanently, with only that user's groups. This applies to all
+ * current and future threads.
  *
  * @param account The user.
- * @param kept What the process may still do; programs that it starts may not.
- * @throws {Error} When the system does not allow it; the process must not go on then.
+ * @param kept The capabilities to keep. Child processes do not inherit them.
+ * @throws {Error} If the system refuses. The process must then exit.
  */
 export function becomeUser(account: Account, kept: KeptRights): void {
   const { name, uid, gid } = account;
   withLibc((call) => {
     if (kept.lowPorts) call.prctl(PR_SET_KEEPCAPS, 1n, 0n, 0n, 0n);
-    // The user goes last: nobody else may change the groups.
+    // setuid comes last: only root may change the groups.
     const isDone =
       call.initgroups(new TextEncoder().encode(`${name}\0`), gid) === 0 &&
       call.setgid(gid) === 0 && call.setuid(uid) === 0;
@@ -34,19 +34,19 @@ export function becomeUser(account: Account, kept: KeptRights): void {
         `pgraft runs as root and may not become ${name}: start it as ${name}, or allow it CAP_SETUID and CAP_SETGID`,
       );
     }
-    // A container may lack the right: then the port says so.
+    // A container may lack the capability. The port check reports that later.
     if (!kept.lowPorts || !keepOnly(call, CAP_NET_BIND_SERVICE)) {
       keepOnly(call, 0);
     }
-    // No other process of the user may look into this one for what root has read.
+    // Other processes of this user must not read from memory what root has loaded.
     call.prctl(PR_SET_DUMPABLE, 0n, 0n, 0n, 0n);
   });
 }
 
-/** Of the thread that calls, and of those that it starts from then on. */
+/** Sets the capabilities of the calling thread and of the threads it starts later. */
 function keepOnly(call: Calls, rights: number): boolean {
   const self = new Uint32Array([CAPABILITY_VERSION, 0]);
-  // Effective, permitted, inheritable, and the same for the upper 32.
+  // Effective, permitted and inheritable sets, then the same for the upper 32 bits.
   const wanted = new Uint32Array([rights, rights, 0, 0, 0, 0]);
   return call.capset(
     new Uint8Array(self.buffer),

@@ -3,15 +3,15 @@ import { join } from "node:path";
 import type { Account } from "../../base/mod.ts";
 import { follow, isOpenToOthers, ROOT } from "./way.ts";
 
-/** What a former version made as root in a node's directory; all else there is the user's already. */
+/** The entries of a node's directory that older versions created as root. The user already owns the rest. */
 const ROOTS_PARTS = ["raft", "ha", "embedded", "founding.json"];
 
 /**
- * As root, makes a directory that only root can make, and gives it to a user. One that the user could have
- * prepared, or the way to it, is left alone: the user makes it without root's help, or can't.
+ * As root, creates a directory and makes a user its owner. Does nothing if any user but root can change a part of the
+ * path: the user must then create it without root's help.
  *
  * @param path The directory.
- * @param account Whose it will be.
+ * @param account The new owner.
  * @returns Whether it was made.
  */
 export async function makeDirectoryFor(
@@ -31,20 +31,20 @@ export async function makeDirectoryFor(
 }
 
 /**
- * As root, gives a node's directory to a user that a former version kept as root's, or that somebody made empty
- * for the node. Nothing is followed, and nothing is given that others than root could have put there; the
- * directory itself goes last, so that until then nobody else changes what is in it.
+ * As root, transfers a node's directory to a user, if it is empty or an older version left it owned by root. Follows
+ * no symlink in it and transfers nothing that another user could have placed. The directory itself comes last, so
+ * that the user cannot change its content meanwhile.
  *
  * @param path The node's directory.
- * @param account Whose it will be.
- * @throws {Error} When something in it is not as the former version left it.
+ * @param account The new owner.
+ * @throws {Error} If another user may have changed an entry.
  */
 export async function handOver(path: string, account: Account): Promise<void> {
   const way = await follow(path, ROOT);
   if (way.kind !== "there" || !way.info.isDirectory) return;
   const names = (await Array.fromAsync(Deno.readDir(way.path)))
     .map(({ name }) => name).filter((name) => name !== "lost+found");
-  // Any other directory is named by mistake.
+  // This is not a node's directory: the setting is probably wrong.
   if (names.length > 0 && !names.includes("raft")) return;
   for (const name of ROOTS_PARTS) {
     if (names.includes(name)) await giveTree(join(way.path, name), account);
@@ -55,7 +55,7 @@ export async function handOver(path: string, account: Account): Promise<void> {
 async function giveTree(path: string, account: Account): Promise<void> {
   const info = await Deno.lstat(path);
   const { uid, isDirectory, isFile, nlink } = info;
-  // It was given already, by a start that was cut short.
+  // An earlier, interrupted start has already transferred it.
   if (uid !== 0) return;
   const hasOtherName = isFile && (nlink ?? 1) > 1;
   if (hasOtherName || (!info.isSymlink && isOpenToOthers(info, ROOT))) {
@@ -72,7 +72,7 @@ async function giveTree(path: string, account: Account): Promise<void> {
 }
 
 /**
- * As root, gives a file to a user: never what a link leads to.
+ * As root, changes the owner of a file without following a symlink.
  *
  * @param path The file, in a directory that only root can change.
  * @param account The user.

@@ -1,4 +1,4 @@
-/** What of the C library it takes to become another user. */
+/** The libc functions for changing the user and resource limits. */
 const SYMBOLS = {
   initgroups: { parameters: ["buffer", "u32"], result: "i32" },
   setgid: { parameters: ["u32"], result: "i32" },
@@ -12,10 +12,10 @@ const SYMBOLS = {
   setrlimit: { parameters: ["i32", "buffer"], result: "i32" },
 } as const;
 
-/** Its functions. */
+/** The loaded libc functions. */
 export type Calls = Deno.DynamicLibrary<typeof SYMBOLS>["symbols"];
 
-/** Runs something that calls the C library. */
+/** Opens the C library for the duration of `run`. */
 export function withLibc<T>(run: (call: Calls) => T): T {
   const library = Deno.dlopen("libc.so.6", SYMBOLS);
   try {

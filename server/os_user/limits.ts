@@ -3,9 +3,9 @@ import { withLibc } from "./libc.ts";
 const RLIMIT_NOFILE = 7;
 
 /**
- * As root, lets this process and all that it starts open more files than the machine's default allows.
+ * As root, raises the hard limit of open files for this process and its children.
  *
- * @param files How many are needed; a higher limit stays.
+ * @param files The required limit. A higher limit is kept.
  */
 export function allowFiles(files: number): void {
   withLibc((call) => {
@@ -14,7 +14,7 @@ export function allowFiles(files: number): void {
     if (call.getrlimit(RLIMIT_NOFILE, bytes) !== 0) return;
     if ((limit[1] ?? 0n) >= BigInt(files)) return;
     limit[1] = BigInt(files);
-    // A container may refuse; the router says what that means for it.
+    // A container may refuse. The router then logs its reduced session limit.
     call.setrlimit(RLIMIT_NOFILE, bytes);
   });
 }

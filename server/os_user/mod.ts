@@ -1,6 +1,6 @@
 /**
- * Who this process is. The only part of a node that runs as root, where pgraft is started so: it does what only
- * root can, gives the node's directories to the database's user, and becomes that user for good.
+ * Drops root privileges. If root starts pgraft, only this part runs as root: it does the privileged setup, transfers
+ * the node's directories to PostgreSQL's OS user, and becomes that user permanently.
  *
  * @module
  */

@@ -1,6 +1,6 @@
 import { isAbsolute, join } from "node:path";
 
-/** Where a path leads, as far as nobody but those that are trusted can change that. */
+/** The result of resolving a path through components that only trusted users can change. */
 export type Way =
   | {
     readonly kind: "there";
@@ -10,46 +10,46 @@ export type Way =
   | {
     readonly kind: "missing";
     readonly path: string;
-    /** What is to be made below it. */
+    /** The remaining components below the missing one. */
     readonly left: readonly string[];
   }
-  /** From here on somebody else says where it leads, or what is there. */
+  /** An untrusted user can change this component. */
   | { readonly kind: "others"; readonly path: string };
 
-/** More links on one way lead in a circle. */
+/** More symlinks in one path count as a loop. */
 const MAX_LINKS = 40;
 const GROUP_WRITES = 0o020;
 const OTHERS_WRITE = 0o002;
 const STICKY = 0o1000;
 
-/** Who may change something. */
+/** The users and groups that may change a path. */
 export interface Trusted {
   readonly uids: readonly number[];
   readonly gids: readonly number[];
 }
 
-/** Root alone. */
+/** Trusts only root. */
 export const ROOT: Trusted = { uids: [0], gids: [] };
 
-/** Whether others than the trusted ones can change it: what is written in a file, or what stands in a directory. */
+/** Whether an untrusted user can change a file's content or a directory's entries. */
 export function isOpenToOthers(
   { uid, gid, mode, isDirectory }: Deno.FileInfo,
   { uids, gids }: Trusted,
 ): boolean {
   if (!uids.includes(uid ?? -1)) return true;
   const bits = mode ?? 0;
-  // What stands in a sticky directory, only its owner can rename or remove.
+  // In a sticky directory, other users cannot rename or remove an entry that they do not own.
   if (isDirectory && (bits & STICKY) !== 0) return false;
   return (bits & OTHERS_WRITE) !== 0 ||
     ((bits & GROUP_WRITES) !== 0 && !gids.includes(gid ?? -1));
 }
 
 /**
- * Follows a path step by step, links too, for as long as only those that are trusted say where it leads.
+ * Resolves a path, including symlinks. Stops at the first component that an untrusted user can change.
  *
  * @param path The path.
- * @param trusted Who they are.
- * @returns Where it leads.
+ * @param trusted The trusted users and groups.
+ * @returns The resolved path, or the component at which resolution stopped.
  */
 export async function follow(path: string, trusted: Trusted): Promise<Way> {
   let at = "/";

@@ -5,7 +5,7 @@ import type { Incarnation, NodeId } from "../../raft/mod.ts";
 export interface Founder {
   readonly id: NodeId;
   readonly incarnation: Incarnation;
-  /** Where it is reached, `host:port`, as the first configuration will have it. */
+  /** The `host:port` for the first Raft configuration. */
   readonly address: string;
   /** Its public key; a node of version 0.1.0 has none. */
   readonly key?: string;
@@ -14,27 +14,27 @@ export interface Founder {
 /** A founding member as a node's configuration names it. */
 export type FoundingMember = Pick<Founder, "id" | "address">;
 
-/** What a member says when it is asked about the founding. */
+/** A member's response to a bootstrap query. */
 export interface FoundingAnswer {
   readonly incarnation: Incarnation;
   /** Its public key; a node of version 0.1.0 has none. */
   readonly key?: string;
   /**
-   * The founding that it agreed to: of the incarnations that it knows, once it knows all. A founded
-   * member names the one that founded it.
+   * The bootstrap id that the member agrees to; empty until it knows all incarnations. A bootstrapped member returns
+   * the id of its bootstrap.
    */
   readonly foundingId: string;
-  /** With whom it was founded; null while its directory is empty. */
+  /** The founding members; null while the member's directory is empty. */
   readonly founded: readonly Founder[] | null;
 }
 
 /** What a node with an empty directory does next. */
 export type FoundingDecision =
-  /** Everybody agreed, or somebody founded with this very directory. */
+  /** All members agree, or one has already bootstrapped with this node's incarnation. */
   | { readonly kind: "found"; readonly founders: readonly Founder[] }
   /** The cluster exists and does not know this directory: the member's disk was wiped. */
   | { readonly kind: "wiped" }
-  /** These have not answered yet, or know of another founding. */
+  /** Some members have not responded, or report another bootstrap id. */
   | {
     readonly kind: "wait";
     readonly silent: readonly NodeId[];
@@ -42,8 +42,8 @@ export type FoundingDecision =
   };
 
 /**
- * Names a founding: the same for all who know the same directories at the same addresses. All of them
- * write the first entry of the log, unvoted, so it must be the same in every byte.
+ * Computes the bootstrap id, which is equal on nodes that know the same incarnations at the same addresses. Each
+ * founder writes the first log entry without a vote, so the entries must be byte-identical.
  *
  * @param clusterId The cluster.
  * @param founders All founding members.
@@ -61,14 +61,13 @@ export function foundingIdOf(
 }
 
 /**
- * Decides whether a node with an empty directory may found the cluster (FAILOVER R34): only when
- * every founding member has answered "empty" to the same founding, or one that had all those answers
- * has founded it already.
+ * Decides whether an empty node may bootstrap the cluster (R34 in docs/failover.md). Every founding member must have
+ * answered "empty" with the same bootstrap id, or one that had all those answers must have bootstrapped already.
  *
  * @param clusterId The cluster.
  * @param own This node.
  * @param members All founding members, as this node's configuration has them.
- * @param answers What the others said, null where nothing came.
+ * @param answers The other members' responses; null for no response.
  */
 export function decideFounding(
   clusterId: string,
@@ -101,12 +100,12 @@ function idsOf(members: readonly FoundingMember[]): NodeId[] {
 }
 
 /**
- * Lists the founders as far as they have answered. Those of version 0.1.0 know no keys and write none, so there are
- * none where one of them takes part; the others add theirs when all have been upgraded.
+ * Lists the founders that have responded. Version 0.1.0 has no member keys, so all keys are omitted if such a node
+ * takes part. Members register their keys once all are upgraded.
  *
  * @param own This node.
  * @param others The other founding members.
- * @param answers What they said.
+ * @param answers Their responses.
  */
 export function foundersOf(
   own: Founder,

@@ -13,38 +13,38 @@ export type KnownMember = Pick<
 
 /** The members as of one configuration. */
 export interface Roster {
-  /** The configuration's index; 0 where version 0.1.0 has told the members. */
+  /** The configuration's log index; 0 if a node of version 0.1.0 sent the list. */
   readonly index: Index;
   readonly members: readonly KnownMember[];
 }
 
-/** Who the members are, as far as this node knows. */
+/** The cluster membership as this node knows it. */
 export interface Membership extends MemberKeys {
-  /** Takes the configuration that is in force on this node. */
+  /** Records this node's current Raft configuration. */
   follow(at: ConfigurationAt): void;
   /**
-   * Takes what a member has told, until this node's own log has got as far: one that joins knows nobody yet, and one
-   * that was away may not know the leader, from whom it could hear.
+   * Records a peer's member list, which is used until the local log catches up. A joining node knows no members yet,
+   * and a node that was down may not know the current leader.
    */
   hear(roster: Roster): void;
   roster(): Roster;
 }
 
-/** What a {@linkcode Membership} rests on. */
+/** Options of {@linkcode createMembership}. */
 export interface MembershipOptions {
   readonly id: NodeId;
   /** The key pairs of this node. */
   readonly pairs: () => readonly KeyPair[];
-  /** How far this node knows the log to be committed. */
+  /** This node's commit index. */
   readonly commitIndex: () => Index;
-  /** Is told that a node spoke that is no member as far as is known here. */
+  /** Called when a node connects that is not a known member. */
   readonly onStranger: () => void;
 }
 
 const NOBODY: Roster = { index: 0, members: [] };
 
 /**
- * Makes what knows the members.
+ * Creates an empty membership.
  *
  * @param options The node.
  */
@@ -69,7 +69,7 @@ export function createMembership(
     memberOf: find,
     index: () => roster().index,
     ownIndex: () => find(ownId) === null ? 0 : roster().index,
-    // Members tell committed configurations only.
+    // Peers send only committed configurations.
     isCommitted: () => !isOwn() || own.index <= commitIndex(),
     sign: (data) => signWith(pairs(), data),
     onStranger,

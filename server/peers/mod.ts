@@ -1,5 +1,5 @@
 /**
- * What nodes ask of each other beside Raft's messages: founding, joining, orders to the leader.
+ * Calls between nodes besides Raft messages: bootstrap, join and requests to the leader.
  *
  * @module
  */

@@ -6,7 +6,7 @@ import { type CallEnd, Problem, requireTime } from "../http/mod.ts";
 /** How long a change of members or leadership may take. */
 export const ORDER_TIMEOUT_MS = 10_000;
 
-/** What a node asks for that wants to be a member. */
+/** A node's request to join the cluster. */
 export interface JoinOrder {
   readonly kind: "join";
   readonly id: number;
@@ -16,23 +16,23 @@ export interface JoinOrder {
   readonly key?: string;
 }
 
-/** How a member changes the key by which the others know it. */
+/** A member's request to replace its public key. */
 export interface RekeyOrder {
   readonly kind: "rekey";
   readonly id: number;
   readonly key: string;
 }
 
-/** What only a leader carries out. */
+/** A request that only the leader executes. */
 export type Order = LeaderOrder | JoinOrder | RekeyOrder;
 
 /**
- * Carries an order out on the leader.
+ * Executes a request on the leader.
  *
- * @param raft This node, which must lead.
- * @param order What to do.
- * @param end Until when it may begin, and by when its outcome is to be known.
- * @throws {RaftError} When it does not lead, or the change is refused.
+ * @param raft This node, which must be the leader.
+ * @param order The request.
+ * @param end The deadline for starting the change and for learning its outcome.
+ * @throws {RaftError} If this node is not the leader, or the change is refused.
  */
 export async function executeOrder(
   raft: RaftServer,
@@ -44,7 +44,7 @@ export async function executeOrder(
   checkOrder(raft, order);
   switch (order.kind) {
     case "transfer":
-      // The leader itself gives up sooner, and only then it is sure that it goes on.
+      // Use the full timeout. The leader aborts a transfer sooner, and only then is it certain to stay leader.
       return await raft.transferLeadership(order.target, {
         timeoutMs: ORDER_TIMEOUT_MS,
       });
@@ -69,8 +69,7 @@ export async function executeOrder(
 }
 
 /**
- * Refuses what must never be committed: every member would open streams to an address that is none,
- * and end.
+ * Validates a request. A committed invalid address would stop every member when it opens a stream to it.
  */
 function checkOrder(raft: RaftServer, order: Order): void {
   const { members, role } = raft.status();
@@ -89,7 +88,7 @@ function checkOrder(raft: RaftServer, order: Order): void {
     }
     case "remove":
     case "promote":
-      // Others than the leader may not have heard of it yet.
+      // A follower may not know the member yet.
       if (role !== "leader" || members.some(({ id }) => id === order.id)) {
         return;
       }
@@ -103,7 +102,7 @@ function checkOrder(raft: RaftServer, order: Order): void {
   }
 }
 
-/** Lets a node in. One that lost its disk takes the place of its former self, which can't be alive. */
+/** Adds a joining node. A node that lost its disk replaces its former incarnation, unless that is still alive. */
 async function admit(raft: RaftServer, order: JoinOrder): Promise<void> {
   const timeoutMs = ORDER_TIMEOUT_MS;
   const status = raft.status();
@@ -121,7 +120,7 @@ async function admit(raft: RaftServer, order: JoinOrder): Promise<void> {
   await raft.addMember(member, { timeoutMs });
 }
 
-/** Once all members have keys, none is known by the secret any more. */
+/** Once all members have keys, no member may authenticate with the secret. */
 function refuseKeyless(
   { configuration }: RaftStatus,
   { id, key }: JoinOrder,

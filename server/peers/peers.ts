@@ -32,16 +32,16 @@ import {
 
 /** How long one call to a peer may take. */
 const CALL_TIMEOUT_MS = 12_000;
-/** How long a question about the founding may take. */
+/** The timeout of bootstrap and member list queries. */
 const QUESTION_TIMEOUT_MS = 1000;
-/** How long a leader is waited for before an order fails. */
+/** How long a request waits for a leader before it fails. */
 const LEADER_WAIT_MS = 5000;
 
 /** Counts of Raft's messages, which only grow. */
 export interface Traffic {
   messagesReceived: number;
   heartbeatsSent: number;
-  /** Terms in which this node has asked for votes, or asked whether it would get them. */
+  /** The number of terms in which this node started a vote or pre-vote. */
   electionsStarted: number;
   /** The last of these terms. */
   electionTerm: number;
@@ -58,22 +58,22 @@ function countSent(traffic: Traffic, { kind, term }: Message): void {
 /** A transport that exists before the Raft node that uses it, and answers calls meanwhile. */
 export interface PeerRelay {
   readonly transport: RaftTransport;
-  /** Calls `listener` when a peer's process is found gone, or there. */
+  /** Calls `listener` when a peer's process is found up or gone. */
   onPresence(listener: (peer: NodeId, present: boolean) => void): void;
-  /** Takes the real one, once the identity of the data directory is known. */
+  /** Attaches the HTTP transport, once the identity of the data directory is known. */
   attach(http: HttpTransport): Promise<void>;
-  /** The real one. */
+  /** The attached HTTP transport. */
   http(): HttpTransport;
-  /** What Raft's messages through here came to, since the start. */
+  /** Counts of Raft messages since the start. */
   readonly traffic: Traffic;
   /**
-   * Takes what a member has told of the others: a node receives only what it opens streams for, so one that was let
-   * in, or that was away, must know the leader before it can hear from it.
+   * Adopts a peer's member list. A node receives only over streams that it opens, so a node that just joined or was
+   * down must know the leader before it can receive from it.
    */
   hear(roster: Roster): void;
   /**
-   * Ends Raft's exchange with the others for good: a removed node must give no vote to a former member that does not
-   * know of its own removal.
+   * Stops all Raft traffic permanently. A removed node must not vote for another former member that is unaware of its
+   * own removal.
    */
   silence(): void;
 }
@@ -114,7 +114,7 @@ function deliveryTo(state: RelayState, traffic: Traffic): TransportEvents {
  * Makes a relay without a transport.
  *
  * @param ownId This node's id.
- * @param membership Who the members are.
+ * @param membership The cluster membership.
  */
 export function createPeerRelay(
   ownId: NodeId,
@@ -180,40 +180,40 @@ export function createPeerRelay(
   };
 }
 
-/** The call that asks who the members are. */
+/** The call that returns the member list. */
 const MEMBERS = "members";
-/** The call that has a member take a new key. */
+/** The call that rotates a member's key. */
 const RENEW_KEY = "renew_key";
-/** The call that asks which processes wait for standbys; pgraft 0.1.0 asks, and knows, only about one of them. */
+/** The call that lists the backends that wait for standbys. pgraft 0.1.0 has only `sync_wait`, for a single pid. */
 const SYNC_WAITERS = "sync_waiters";
 const SYNC_WAIT = "sync_wait";
 const SYNC_WAIT_TIMEOUT_MS = 1000;
-/** So many processes are asked about at once where each takes a call; the others count as waiting until later. */
+/** The maximum number of single-pid calls per query. The remaining pids count as waiting until the next query. */
 const MAX_SYNC_WAIT_CALLS = 20;
 
-/** What a node answers its peers beside messages. */
+/** The node's functions that serve calls from peers. */
 export interface PeerService {
   readonly id: NodeId;
   http(): HttpTransport;
   founding(): FoundingAnswer;
   readonly membership: Membership;
-  /** Null before the node takes part. */
+  /** Null until the node runs as a member. */
   raft(): RaftServer | null;
-  /** Has the members know this node by a new key. */
+  /** Rotates this node's key. */
   renewKey(end: CallEnd): Promise<void>;
-  /** Which processes of this node's PostgreSQL wait for standbys to hold their commits. */
+  /** The local backends that wait for synchronous replication. */
   syncWaiters(): Promise<ReadonlySet<number>>;
 }
 
-/** An order on its way; it is handed on once at most. */
+/** A request for the leader on the wire. It is forwarded at most once. */
 interface OrderCall extends Limited {
   readonly order: Order;
   readonly mayForward: boolean;
 }
 
-/** What a caller outside may have given an end; a node of version 0.1.0 neither says nor reads it. */
+/** A call that may carry the client's deadline. Version 0.1.0 neither sends nor reads it. */
 interface Limited {
-  /** How long it may take until it begins: clocks differ, so it is no time of day. */
+  /** The time left to start the change. Clocks differ between nodes, so this is a duration. */
   readonly leftMs?: number;
 }
 
@@ -222,7 +222,7 @@ function limitOf(end: CallEnd): Limited {
   return leftMs === Infinity ? {} : { leftMs };
 }
 
-/** Whoever waits is told in time that nobody knows. */
+/** Times out by the client's deadline, so that the client learns in time that the outcome is unknown. */
 function callTimeoutMs({ leftMs = Infinity }: Limited): number {
   return Math.min(CALL_TIMEOUT_MS, leftMs);
 }
@@ -239,7 +239,7 @@ function endOf({ leftMs }: Limited): CallEnd {
 }
 
 /**
- * Makes what answers peers' calls.
+ * Creates the handler for calls from peers.
  *
  * @param service The node.
  */
@@ -257,7 +257,7 @@ async function serve(
   caller: CallingNode,
 ): Promise<unknown> {
   if (name === "founding") return service.founding();
-  // Peers share a version: what they send by that name is an order.
+  // No validation: peers share a protocol version.
   if (name === "order") {
     return await takeOrder(service, decodeJson(body) as OrderCall, caller);
   }
@@ -281,7 +281,7 @@ async function serve(
   }
 }
 
-/** A member that was away must never go by a configuration that may not last. */
+/** Returns only a committed member list: a returning member must not rely on one that may be rolled back. */
 function tellMembers(membership: Membership): Roster {
   if (membership.isCommitted()) return membership.roster();
   throw new Problem("busy", "The members are being changed; ask again");
@@ -307,7 +307,7 @@ async function takeOrder(
   return tellMembers(service.membership);
 }
 
-/** Who is let in by the secret asks for itself and for nothing else; a key is changed by whom it belongs to. */
+/** A node that authenticated with the secret may request only its own join. A member may rotate only its own key. */
 function refuseForOthers(order: Order, caller: CallingNode): void {
   const isOwn = order.kind === "join"
     ? order.id === caller.id && order.incarnation === caller.incarnation
@@ -321,13 +321,13 @@ function refuseForOthers(order: Order, caller: CallingNode): void {
 }
 
 /**
- * Asks a member about the founding.
+ * Queries a member's bootstrap state.
  *
- * @param http How peers are called.
- * @param peer Whom.
- * @param signal Ends the question.
- * @throws {OpeningRefusedError} When it would not talk to this node.
- * @throws {Error} When nothing comes.
+ * @param http The peer transport.
+ * @param peer The member.
+ * @param signal Aborts the query.
+ * @throws {OpeningRefusedError} If the member refuses the handshake.
+ * @throws {Error} If there is no response.
  */
 export async function askFounding(
   http: HttpTransport,
@@ -340,14 +340,14 @@ export async function askFounding(
 }
 
 /**
- * Has the leader carry out an order: here, or by a call to it.
+ * Executes a request on the leader, locally or by a call.
  *
- * @param http How peers are called.
+ * @param http The peer transport.
  * @param raft This node.
- * @param ownId Its id.
- * @param order What to do.
- * @param end Until when it may begin.
- * @throws {Problem} When no leader does it in time, or it is refused.
+ * @param ownId This node's id.
+ * @param order The request.
+ * @param end The deadline for starting the change.
+ * @throws {Problem} If the request times out or is refused.
  */
 export async function giveOrder(
   http: HttpTransport,
@@ -358,7 +358,7 @@ export async function giveOrder(
 ): Promise<void> {
   let leaderId = await awaitLeader(raft, end);
   if (order.kind === "remove" && order.id === leaderId) {
-    // The others hear nothing from a former member, so it could not hand over afterwards.
+    // Transfer leadership first: the others accept no message from a removed member.
     await giveOrder(http, raft, ownId, { kind: "transfer", target: 0 }, end);
     leaderId = await awaitLeader(raft, end, leaderId);
   }
@@ -369,7 +369,7 @@ export async function giveOrder(
   await orderLeader(http, peer, { order, mayForward: false, ...limitOf(end) });
 }
 
-/** The leader may be gone; whether it has carried the order out before, nobody knows. */
+/** If the leader does not respond, it may or may not have executed the request. */
 async function orderLeader(
   http: HttpTransport,
   peer: { readonly id: NodeId; readonly address: string },
@@ -388,7 +388,7 @@ async function orderLeader(
   }
 }
 
-/** Asks any member for a place in the cluster; it hands that on to the leader. Returns who the members are. */
+/** Sends a join request to any member, which forwards it to the leader. Returns the member list. */
 export async function askToJoin(
   http: HttpTransport,
   address: string,
@@ -398,7 +398,7 @@ export async function askToJoin(
   const call = { order, mayForward: true };
   const told = await orderAt(http, { id: null, address }, call, signal);
   if (!Array.isArray(told)) return told as Roster;
-  // So does version 0.1.0, whose members have no keys; their incarnations are known by the first message.
+  // Version 0.1.0 returns pairs without keys. Each member's first message reveals its incarnation.
   const members = (told as [NodeId, string][]).map(([id, address]) => ({
     id,
     address,
@@ -407,7 +407,7 @@ export async function askToJoin(
   return { index: 0, members };
 }
 
-/** Asks a member who the members are. */
+/** Fetches the member list from a member. */
 export async function askMembers(
   http: HttpTransport,
   { id, address }: KnownMember,
@@ -419,7 +419,7 @@ export async function askMembers(
   return valueOf(decodeJson(bytes) as RpcAnswer) as Roster;
 }
 
-/** Asks a member which of these processes of its PostgreSQL wait for standbys to hold their commits. */
+/** Queries which of these backends of a member wait for synchronous replication. */
 export async function askSyncWaiters(
   http: HttpTransport,
   { id, address }: { readonly id: NodeId; readonly address: string },
@@ -436,7 +436,7 @@ export async function askSyncWaiters(
   } catch (error) {
     if (!(error instanceof Problem && error.code === "not_found")) throw error;
   }
-  // One after the other, so that it answers no more of them at once than of anything else.
+  // Call sequentially, so that the old peer gets no burst of concurrent calls.
   const waiters = new Set(pids);
   for (const pid of pids.slice(0, MAX_SYNC_WAIT_CALLS)) {
     if (await call(SYNC_WAIT, pid) !== true) waiters.delete(pid);
@@ -444,7 +444,7 @@ export async function askSyncWaiters(
   return waiters;
 }
 
-/** Has a member take a new key, if the call has not ended by then. */
+/** Requests a key rotation from a member, within the deadline. */
 export async function askForNewKey(
   http: HttpTransport,
   { id, address }: { readonly id: NodeId; readonly address: string },
@@ -474,7 +474,7 @@ async function orderAt(
   return valueOf(decodeJson(bytes) as RpcAnswer);
 }
 
-/** Waits until this node knows a leader, and another than the former one; not beyond the call's end. */
+/** Waits until this node knows a leader other than `formerId`, until the deadline at most. */
 async function awaitLeader(
   raft: RaftServer,
   end: CallEnd,

@@ -2,7 +2,7 @@ import { messageOf } from "../../base/mod.ts";
 import { RaftError } from "../../raft/mod.ts";
 import { Problem, type ProblemCode } from "../http/mod.ts";
 
-/** What a call between nodes came to. */
+/** The response to a call between nodes. */
 export type RpcAnswer =
   | { readonly ok: true; readonly value: unknown }
   | {
@@ -11,7 +11,7 @@ export type RpcAnswer =
     readonly detail: string;
   };
 
-/** Encodes what is sent between nodes. */
+/** Encodes the JSON body of a call or response. */
 export function encodeJson(value: unknown): Uint8Array<ArrayBuffer> {
   return new TextEncoder().encode(JSON.stringify(value));
 }
@@ -22,7 +22,7 @@ export function decodeJson(bytes: Uint8Array): unknown {
   return JSON.parse(new TextDecoder().decode(bytes));
 }
 
-/** Runs what a peer asked for; whatever goes wrong travels back. */
+/** Runs a call's handler and wraps its result or error as a response. */
 export async function answerRpc(
   run: () => Promise<unknown>,
 ): Promise<RpcAnswer> {
@@ -49,7 +49,7 @@ function codeOf(error: unknown): ProblemCode {
   }
 }
 
-/** What a peer answered, or the problem that it reported. */
+/** Returns the value of a response, or throws the problem that the peer reported. */
 export function valueOf(answer: RpcAnswer): unknown {
   if (answer.ok) return answer.value;
   throw new Problem(answer.code, answer.detail);

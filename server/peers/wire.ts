@@ -17,27 +17,27 @@ import {
 } from "../front/mod.ts";
 import { type TlsStore, whyUntrusted } from "../tls/mod.ts";
 
-/** How nodes get through to each other. */
+/** Options of {@linkcode createPeerWire}. */
 export interface WireOptions {
   readonly clock: Clock;
-  /** The certificates; null for a wire in clear. */
+  /** The certificates; null without TLS. */
   readonly tls: TlsStore | null;
-  /** Whether peers without TLS are taken in and reached too. */
+  /** Whether connections without TLS are also accepted and made. */
   readonly isOptional: boolean;
-  /** Is told why a caller's TLS failed. */
+  /** Called with the reason of a failed incoming handshake. */
   readonly onTlsFailure: (why: string) => void;
-  /** Is told how to look at the connections, once there is a server. */
+  /** Called with a getter for connection statistics once the server listens. */
   readonly onListening: (stats: () => FrontStats) => void;
 }
 
-/** A peer holds a stream or two, and asks now and then. */
+/** A peer holds one or two streams and makes occasional calls. */
 const LIMITS: FrontLimits = { ...FRONT_LIMITS, maxConnections: 1024 };
 /** How long a peer may take to show whether it speaks TLS. */
 const GREETING_TIMEOUT_MS = 500;
 
 /**
- * Makes how nodes get through to each other: over TLS where there are certificates, and always through a front,
- * which holds callers to bounds and lets streams go straight onto their connections.
+ * Creates the dialer and listener for peer connections, with TLS if there are certificates. The listener enforces
+ * connection limits and writes streams directly to their sockets.
  *
  * @param options The certificates.
  */
@@ -81,8 +81,8 @@ async function listenBounded(
 }
 
 /**
- * With the certificates of the day: a connection lives no longer than what it was made for. Always by
- * HTTP/1.1: over TLS the platform's HTTP/2 takes half as much again (bench:peers).
+ * Dials with the current certificates; a connection lives only as long as its use. Always HTTP/1.1: over TLS, Deno's
+ * HTTP/2 takes 1.5 times as long (bench:peers).
  */
 function dialSecure(tls: TlsStore, address: HostAndPort): PeerLine {
   const { cert, key, ca } = tls.current();
@@ -96,7 +96,7 @@ function dialSecure(tls: TlsStore, address: HostAndPort): PeerLine {
   return createLine("https", address, client);
 }
 
-/** Connects, and waits until both ends have shown their certificates. */
+/** Connects and completes the mutual TLS handshake. */
 async function connectSecure(
   tls: TlsStore,
   { hostname, port }: HostAndPort,
@@ -114,7 +114,7 @@ async function connectSecure(
     await Promise.race([conn.handshake(), aborted]);
     return conn;
   } catch (error) {
-    // To connect can't be ended: what comes about later is closed too.
+    // A connect cannot be aborted, so close the connection if it succeeds later.
     connecting.then((conn) => conn.close(), () => {});
     throw error;
   } finally {
@@ -131,7 +131,7 @@ async function isClear(
   return isOptional && !await speaksTls(tls, address, signal);
 }
 
-/** A server in clear answers the greeting of TLS with something else at once. */
+/** Probes for TLS. A plaintext server fails the handshake at once. */
 async function speaksTls(
   tls: TlsStore,
   { hostname, port }: HostAndPort,
@@ -142,7 +142,7 @@ async function speaksTls(
   const greeting = greet({ hostname, port, caCerts, cert, key });
   const { promise: end, resolve } = Promise.withResolvers<false>();
   const give = (): void => resolve(false);
-  // The greeting itself can't be ended: an address that answers nothing keeps it until TCP gives up.
+  // The probe cannot be aborted: with a silent address it stays pending until TCP times out.
   const timer = setTimeout(give, GREETING_TIMEOUT_MS);
   signal.addEventListener("abort", give, { once: true });
   try {

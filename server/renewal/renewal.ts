@@ -1,25 +1,25 @@
 import { type Clock, messageOf, type Timer } from "../../base/mod.ts";
 
-/** How often files are looked at. */
+/** The interval between two polls of the files. */
 export const LOOK_INTERVAL_MS = 5000;
 
-/** What is kept as fresh as its files. */
+/** The options of {@linkcode keepFresh}. */
 export interface RenewalOptions<T> {
   readonly clock: Clock;
-  /** What is in use. */
+  /** The value in use at the start. */
   readonly initial: T;
   /** Reads the files, and checks them. */
   readonly read: () => Promise<T>;
   readonly isSame: (a: T, b: T) => boolean;
-  /** Takes what is new into use. */
+  /** Puts a new value into use. */
   readonly take: (value: T) => void;
-  /** Is told once of each way in which the files can't be used; what is in use stays so. */
+  /** Called once for each distinct failure. The current value stays in use. */
   readonly failed: (why: string) => void;
 }
 
-/** What looks at files. */
+/** Polls files for changes. */
 export interface Renewal {
-  /** Looks now, without waiting for the next turn. */
+  /** Polls now, without waiting for the timer. */
   look(): Promise<void>;
   stop(): Promise<void>;
 }
@@ -27,9 +27,9 @@ export interface Renewal {
 interface State<T> {
   readonly options: RenewalOptions<T>;
   current: T;
-  /** What was read last where it differs; taken when it is read a second time. */
+  /** A changed value from the last poll. It is applied when it is read a second time. */
   seen: T | null;
-  /** The last failure; told when it comes a second time. */
+  /** The last failure. It is reported when it occurs a second time. */
   failure: { readonly why: string; isTold: boolean } | null;
   timer: Timer | null;
   looking: Promise<void>;
@@ -37,10 +37,10 @@ interface State<T> {
 }
 
 /**
- * Looks at files every few seconds and takes over what has changed. Several files are not replaced at one
- * moment, and a file not by one write: what is new, or wrong, counts when it is found twice.
+ * Polls files every few seconds and applies changes. Files are not replaced atomically, so a new value or a failure
+ * counts only when two polls in a row see it.
  *
- * @param options What to read, and what to do with it.
+ * @param options The reader and the callbacks.
  */
 export function keepFresh<T>(options: RenewalOptions<T>): Renewal {
   const state: State<T> = {

@@ -2,48 +2,48 @@ import type { Clock } from "../../base/mod.ts";
 import type { Epoch, MemberId } from "../../pg/cluster/mod.ts";
 import type { CancelVerdict } from "./loop/mod.ts";
 
-/** A cancel request that a loop holds until it is known what its statement does. */
+/** A cancel request that a loop holds until it knows whether the backend waits for standbys. */
 export interface HeldCancel {
-  /** Which loop holds it, and what it calls it. */
+  /** The index of the loop that holds the request. `id` is unique within that loop. */
   readonly loop: number;
   readonly id: number;
-  /** The primary whose session it aims at, and the epoch in which the session lives. */
+  /** The primary that runs the target session. */
   readonly member: MemberId;
   readonly epoch: Epoch;
-  /** The session's process. */
+  /** The pid of the session's backend. */
   readonly pid: number;
 }
 
-/** What is asked about the statements of cancel requests. */
+/** The dependencies of {@linkcode createCancelJudge}. */
 export interface CancelQuestions {
   readonly clock: Clock;
-  /** Whether an epoch goes on. */
+  /** Whether an epoch is still open. */
   isLive(epoch: Epoch): boolean;
-  /** Which of a primary's processes wait for standbys to hold their commits. */
+  /** Returns the backends of a primary that wait for synchronous replication. */
   syncWaiters(
     member: MemberId,
     pids: readonly number[],
   ): Promise<ReadonlySet<number>>;
-  /** Takes what is to become of a request. */
+  /** Receives the verdict on a request. */
   settle(request: HeldCancel, verdict: CancelVerdict): void;
 }
 
-/** Judges cancel requests. */
+/** Decides when cancel requests may be forwarded to the primary. */
 export interface CancelJudge {
-  /** Takes a request, which is settled later. */
+  /** Queues a request. Its verdict follows later. */
   add(request: HeldCancel): void;
-  /** Resolves when nothing is held any more, which is soon once no epoch is live. */
+  /** Resolves when no request is held. That happens soon after the open epoch ends. */
   idle(): Promise<void>;
 }
 
-/** One question for all that are held, and not more often: clients can cause as many requests as they like. */
+/** The minimum interval between queries. Clients can send any number of requests, so all held ones share a query. */
 const ASK_EVERY_MS = 20;
 
 /**
- * Holds cancel requests back while their statements wait for standbys: PostgreSQL would give the wait up and report
- * a success that nobody else holds (T1). What can't be found out counts as a wait.
+ * Holds cancel requests back while their backends wait for standbys. PostgreSQL would end the wait and report success
+ * for a commit that no standby has (T1). A failed query counts as waiting.
  *
- * @param questions What is asked, and of whom.
+ * @param questions The dependencies.
  */
 export function createCancelJudge(questions: CancelQuestions): CancelJudge {
   const { clock } = questions;
@@ -94,7 +94,7 @@ async function judgeAll(
     if (isLive(request.epoch)) asked.push(request);
     else end(request, "over");
   }
-  // One epoch is live, and has one primary.
+  // Only one epoch is open, so all requests target the same primary.
   const [first] = asked;
   if (!first) return;
   const pids = asked.map(({ pid }) => pid);

@@ -15,24 +15,24 @@ import {
 import { mergeSought, mergeStats } from "./merge.ts";
 import { openCounter, type RouterThread, startThread } from "./thread.ts";
 
-/** What a crew tells: of what its loops say, what concerns the node. */
+/** The thread events that the pool passes on to the main thread's router. */
 export type CrewNews = Extract<
   LoopNews,
   { readonly kind: "wanted" | "stats" | "cancel" | "log" }
 >;
 
-/** The loops of a router, each in its thread. The first one listens; others come when there are clients. */
+/** The router's threads, each with one event loop. The first listens; more start as clients arrive. */
 export interface Crew {
   readonly ports: LoopPorts;
-  /** Time as the loops see it, in milliseconds. */
+  /** The loops' monotonic time in milliseconds. */
   nowMs(): number;
-  /** Tells them something that concerns all. */
+  /** Sends a command to all threads that it concerns. */
   order(order: LoopOrder): void;
-  /** Tells one of them something. */
+  /** Sends a command to one thread. */
   orderOne(loop: number, order: LoopOrder): void;
-  /** Resolves when they have ended, with the reason where nobody asked for it. */
+  /** Resolves when all threads have ended: with the reason of a failure, else null. */
   readonly ended: Promise<string | null>;
-  /** Ends them; all sessions end. */
+  /** Stops all threads and their sessions. */
   stop(): Promise<void>;
 }
 
@@ -42,9 +42,9 @@ interface Life {
   readonly libc: Libc;
   readonly board: Board;
   readonly threads: RouterThread[];
-  /** Wake the loops for clients. They outlive all threads: who writes to one must never hit another file. */
+  /** The eventfds that signal handed clients. They outlive all threads, so that no write hits a reused descriptor. */
   readonly handFds: number[];
-  /** What a loop that comes later has to know: the last order of each such kind. */
+  /** The last routing table and lease, which are replayed to threads that start later. */
   readonly standing: Map<string, LoopOrder>;
   readonly stats: Gathering<LoopStats>;
   readonly sought: Gathering<Sought>;
@@ -53,20 +53,20 @@ interface Life {
   ending: Promise<void> | null;
 }
 
-/** Answers of several loops to one question, by question, until all of them have come. */
+/** Collects the responses of several threads, by request, until all have arrived. */
 type Gathering<T> = Map<string, { left: number; readonly parts: T[] }>;
 
-/** With more questions than these the oldest is given up: a loop does not answer. */
+/** Beyond this many pending requests the oldest is dropped: some thread is not responding. */
 const MAX_QUESTIONS = 1000;
 
 const LOG = logger("router");
 
 /**
- * Starts a router's first loop.
+ * Starts the pool with its first thread.
  *
- * @param settings What the operator set; hosts are addresses.
- * @param onNews Takes what the loops tell, and which of them.
- * @returns The crew, which listens.
+ * @param settings The router settings, with hosts resolved to IP addresses.
+ * @param onNews Receives each event and the index of its loop.
+ * @returns The pool, already listening.
  * @throws {Error} When it can't listen.
  */
 export async function startCrew(
@@ -131,7 +131,7 @@ function orderAll({ threads, standing, stats }: Life, order: LoopOrder): void {
   if (kind === "stats") {
     begin(stats, `${order.sequence}`, threads.length);
   }
-  // Only the first one listens.
+  // Only the first thread listens.
   const whom = kind === "drain" ? threads.slice(0, 1) : threads;
   for (const thread of whom) thread.order(order);
 }
@@ -169,7 +169,7 @@ function hear(life: Life, news: LoopNews, loop: number): void {
   }
 }
 
-/** Begins to gather so many answers. */
+/** Registers a request that expects `left` responses. */
 function begin<T>(
   gathering: Gathering<T>,
   question: string,
@@ -181,7 +181,7 @@ function begin<T>(
   gathering.set(question, { left, parts: [] });
 }
 
-/** Takes one answer more; returns all of them when it is the last. */
+/** Adds a response. Returns all responses if it was the last. */
 function gather<T>(
   gathering: Gathering<T>,
   question: string,
@@ -196,7 +196,7 @@ function gather<T>(
   return known.parts;
 }
 
-/** Without it the loops that run serve all clients, only slower. */
+/** Starts another thread. If that fails, the running threads serve all clients, only slower. */
 async function grow(life: Life): Promise<void> {
   if (life.ending) return;
   try {
@@ -211,7 +211,7 @@ async function grow(life: Life): Promise<void> {
   }
 }
 
-/** Loops depend on each other, so that all end where one does. */
+/** The threads depend on each other, so all stop when one ends. */
 function end(life: Life, why: string | null): Promise<void> {
   return life.ending ??= endAll(life, why);
 }
@@ -223,7 +223,7 @@ async function endAll(life: Life, why: string | null): Promise<void> {
   life.ended.resolve(why);
 }
 
-/** Also of clients that were on their way from one loop to another. */
+/** Closes the eventfds, and the sockets of clients that are still queued between loops. */
 function closeFiles({ libc, board, handFds }: Life): void {
   for (const loop of handFds.keys()) {
     for (;;) {

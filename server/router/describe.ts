@@ -1,9 +1,9 @@
 import type { LoopStats } from "./loop/mod.ts";
 
 /**
- * Says what a router does and did, for `GET /v1/router`.
+ * Formats the router's statistics for `GET /v1/router`.
  *
- * @param stats Its figures.
+ * @param stats The statistics.
  * @returns JSON.
  */
 export function routerToJson(stats: LoopStats): Record<string, unknown> {

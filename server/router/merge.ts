@@ -7,10 +7,10 @@ import {
 } from "./loop/mod.ts";
 
 /**
- * Makes one of what the loops of a router do and did.
+ * Merges the statistics of all loops.
  *
- * @param parts What each does; the first one is the loop that listens.
- * @returns All of it.
+ * @param parts The statistics of each loop, the listening loop first.
+ * @returns The router's statistics.
  */
 export function mergeStats(parts: readonly LoopStats[]): LoopStats {
   const [first] = parts;
@@ -58,10 +58,10 @@ function mergeSessions(counts: readonly TargetCount[]): TargetCount[] {
 }
 
 /**
- * Makes one answer of what the loops of a router say about a cancel request of another one.
+ * Merges the loops' results of a cancel lookup.
  *
- * @param parts What each says.
- * @returns Whether any of them has taken it over, else where they have sessions.
+ * @param parts The result of each loop.
+ * @returns Whether any loop adopted the request, and all candidate servers.
  */
 export function mergeSought(parts: readonly Sought[]): Sought {
   return {

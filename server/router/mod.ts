@@ -1,5 +1,5 @@
 /**
- * The router: leads clients that come to this node to the PostgreSQL that they want, wherever it is.
+ * The router: connects this node's clients to the primary or to a standby, on any node.
  *
  * @module
  */

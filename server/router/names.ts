@@ -1,9 +1,9 @@
 import { lookup } from "node:dns/promises";
 import { isIP } from "node:net";
 
-/** How long an address that was looked up counts. */
+/** How long a resolved address is cached. */
 const MAX_AGE_MS = 5000;
-/** Members are few; more names than this are not remembered. */
+/** The cache size. A cluster has far fewer members. */
 const MAX_NAMES = 1000;
 
 interface Known {
@@ -12,17 +12,17 @@ interface Known {
   isAsking: boolean;
 }
 
-/** Turns hosts into addresses, without anybody waiting for it. */
+/** Resolves host names in the background. */
 export interface Names {
-  /** The address of a host as far as it is known now; null before. */
+  /** Returns the cached address of a host; null until the first lookup succeeds. */
   addressOf(host: string): string | null;
 }
 
 /**
- * Makes what looks names up.
+ * Creates a caching host resolver.
  *
- * @param nowMs Tells the time.
- * @param onNews Is told when an address is new.
+ * @param nowMs The time source.
+ * @param onNews Called when an address changes.
  */
 export function createNames(nowMs: () => number, onNews: () => void): Names {
   const all = new Map<string, Known>();
@@ -36,7 +36,7 @@ export function createNames(nowMs: () => number, onNews: () => void): Names {
       known.address = address;
       if (isNew) onNews();
     } catch {
-      // The last address that was found stays the best guess.
+      // Keep the last known address.
     } finally {
       known.isAsking = false;
     }

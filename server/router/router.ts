@@ -23,58 +23,58 @@ import {
   type RouteTable,
 } from "./routes/mod.ts";
 
-/** What a router asks of its node. */
+/** The router's dependencies on its node. */
 export interface RouterPorts {
   readonly clock: Clock;
   /** The replicated state as it is applied here. */
   state(): ClusterState;
-  /** What agents told last; null before this node takes part. */
+  /** The agents' latest reports; null until this node runs as a member. */
   observations(): Observations | null;
   /** Resolves once everything that was committed before the call is applied here. */
   confirm(timeoutMs: number): Promise<void>;
-  /** Which of these processes of a member's PostgreSQL wait for standbys to hold their commits. */
+  /** Returns which of these backends of a member wait for synchronous replication. */
   syncWaiters(
     member: MemberId,
     pids: readonly number[],
   ): Promise<ReadonlySet<number>>;
 }
 
-/** What a router needs of its node's configuration. */
+/** The router's part of the node configuration. */
 export interface RouterConfig {
   readonly router: NodeConfig["router"];
   readonly raft: Pick<NodeConfig["raft"], "electionTimeoutMs">;
-  /** Who may connect to the servers. */
+  /** The servers' client authentication rules. */
   readonly access: AccessSettings;
 }
 
 /** A node's router. */
 export interface Router {
-  /** Where it listens; null for not at all. */
+  /** The listening ports. */
   readonly doors: LoopPorts;
-  /** Looks at the state again; to be called whenever it or a report may be new. */
+  /** Recomputes the routes. Call it when the state or a report may have changed. */
   poke(): void;
-  /** Looks at the state again if it is another one; to be called whenever something was applied. */
+  /** Recomputes the routes if the state changed. Call it after log entries are applied. */
   applied(): void;
-  /** What it does and did, as of now. */
+  /** Collects current statistics. */
   stats(): Promise<LoopStats>;
-  /** The same, as of when they were last asked for; null before that. */
+  /** The last collected statistics, or null. */
   lastStats(): LoopStats | null;
-  /** Takes no new sessions any more, or does again; those that stand go on. */
+  /** Stops or resumes accepting sessions. Established sessions continue. */
   setDrained(isDrained: boolean): Promise<LoopStats>;
-  /** Ends it and all its sessions. */
+  /** Stops the router and ends all its sessions. */
   stop(): Promise<void>;
 }
 
-/** Looks within an election timeout; one that is late still leaves others. */
+/** Route refreshes per election timeout. With several, one may be late. */
 const LOOKS_PER_TIMEOUT = 4;
-/** Confirmations within an election timeout, while they are wanted. */
+/** Lease renewals per election timeout, while sessions need the lease. */
 const CONFIRMATIONS_PER_TIMEOUT = 3;
 const STATS_TIMEOUT_MS = 2000;
-/** So many threads at most, where the operator names no number. */
+/** The maximum number of threads if none is configured. */
 const MAX_OWN_THREADS = 8;
-/** How long after its threads ended on their own a router is started again. */
+/** The delay before a restart after the threads have failed. */
 const RESTART_MS = 1000;
-/** So many may ask for figures at once. */
+/** The maximum number of concurrent statistics requests. */
 const MAX_ASKERS = 1000;
 
 const LOG = logger("router");
@@ -87,9 +87,9 @@ interface Life {
   crew: Crew | null;
   table: string;
   state: ClusterState | null;
-  /** Until when the loop may trust its routes, and from when on it asks for more. */
+  /** The current route lease. */
   lease: Lease;
-  /** Whether somebody waits for a lease. */
+  /** Whether a loop has requested a renewal. */
   isLeaseWanted: boolean;
   confirming: Promise<void> | null;
   isDrained: boolean;
@@ -101,10 +101,10 @@ interface Life {
 }
 
 /**
- * Starts a node's router, where it has one.
+ * Starts a node's router, if one is configured.
  *
  * @param config The node's configuration.
- * @param ports What it asks of its node.
+ * @param ports The dependencies on the node.
  * @returns The router; null where no port is set.
  * @throws {Error} When it can't listen.
  */
@@ -207,12 +207,12 @@ function beginAgain(life: Life): void {
 }
 
 function tick(life: Life): void {
-  // Whether an agent is silent shows by the clock alone.
+  // An agent's silence causes no event, so poll.
   look(life);
   if (life.isLeaseWanted) void confirm(life);
 }
 
-/** Has the state confirmed; whoever comes while that is under way takes part in it. */
+/** Renews the lease. Concurrent callers share one renewal. */
 function confirm(life: Life): Promise<void> {
   return life.confirming ??= takeLease(life).finally(() =>
     life.confirming = null
@@ -220,8 +220,8 @@ function confirm(life: Life): Promise<void> {
 }
 
 /**
- * What is committed before a confirmation begins is applied here when it ends: so until an election timeout
- * after it began no other primary has taken over without this node's knowledge for longer than that.
+ * A linearizable read applies everything committed before it began. The lease ends one election timeout after that
+ * start, so this node misses a change of primary for one election timeout at most.
  */
 async function takeLease(life: Life): Promise<void> {
   const { crew, config, ports } = life;
@@ -231,7 +231,7 @@ async function takeLease(life: Life): Promise<void> {
   try {
     await ports.confirm(electionTimeoutMs);
   } catch {
-    // Without it the lease ends by itself; whoever wants one still does at the next tick.
+    // The old lease expires. If a renewal is still wanted, the next tick retries.
     return;
   }
   life.isLeaseWanted = false;
@@ -243,7 +243,7 @@ async function takeLease(life: Life): Promise<void> {
   crew.order({ kind: "lease", ...life.lease });
 }
 
-/** Tells the loop where sessions may go now, when that is new. */
+/** Computes the routing table and sends it to the loops if it changed. */
 function look(life: Life): void {
   const { crew, ports, config, names } = life;
   if (!crew) return;
@@ -265,7 +265,7 @@ function look(life: Life): void {
   });
 }
 
-/** Routes with addresses in place of names; whose name is not known yet is left out. */
+/** Resolves the host names in a routing table. Omits targets that are not resolved yet. */
 function addressed(routes: RouteTable, names: Names): RouteTable {
   const resolve = <T extends HostPort>(target: T | null): T | null => {
     const host = target && names.addressOf(target.host);
@@ -304,7 +304,7 @@ function hear(life: Life, news: CrewNews, loop: number): void {
   }
 }
 
-/** Whether an epoch's sessions live. */
+/** Whether an epoch is open and the router is not stopping. */
 function isLive({ ports, isStopping }: Life, epoch: Epoch): boolean {
   const { phase } = ports.state();
   return !isStopping && phase.kind === "open" && phase.epoch === epoch;

@@ -11,24 +11,24 @@ import { type Libc, openLibc, THREAD_NAME, threadProgram } from "./loop/mod.ts";
 /** One of a router's loops in its thread. */
 export interface RouterThread {
   readonly ports: LoopPorts;
-  /** Time as the loop sees it, in milliseconds. */
+  /** The loop's monotonic time in milliseconds. */
   nowMs(): number;
-  /** Tells it something. */
+  /** Sends a command to the thread. */
   order(order: LoopOrder): void;
-  /** Resolves when it has ended, with the reason where nobody asked for it. */
+  /** Resolves when the thread has ended: with the reason of a failure, else null. */
   readonly ended: Promise<string | null>;
-  /** Ends it; all its sessions end. */
+  /** Stops the thread and ends all its sessions. */
   stop(): Promise<void>;
 }
 
-/** Which loop a thread runs, and how it meets the others. */
+/** A thread's index, shared memory and handover eventfd. */
 export type ThreadPlace = Omit<LoopStart, "settings" | "wakeFd">;
 
 /**
- * Makes a counter that wakes who looks at it.
+ * Creates a non-blocking eventfd.
  *
  * @param libc The C library.
- * @returns Its file, to be closed.
+ * @returns The descriptor. The caller closes it.
  */
 export function openCounter({ call }: Libc): number {
   return call.eventfd(0, EVENTFD_FLAGS);
@@ -37,11 +37,11 @@ export function openCounter({ call }: Libc): number {
 const EVENTFD_FLAGS = 0o2004000;
 
 /**
- * Starts a loop of a router. Orders come in beside a thread that sleeps in the kernel: a counter wakes it.
+ * Starts a router thread. The thread blocks in epoll, so each command also signals an eventfd to wake it.
  *
- * @param settings What the operator set; hosts are addresses.
- * @param place Which loop it is.
- * @param onNews Takes what it tells.
+ * @param settings The router settings, with hosts resolved to IP addresses.
+ * @param place The thread's index and shared resources.
+ * @param onNews Receives the thread's events.
  * @returns The thread, which listens.
  * @throws {Error} When it can't listen.
  */

@@ -15,7 +15,7 @@ export interface LiveSettings {
   forwardWrites: boolean;
 }
 
-/** What of them pgraft's file does not say. */
+/** The defaults of the live settings that pgraft.conf does not have. */
 export const LIVE_DEFAULTS: Omit<
   LiveSettings,
   "heartbeatIntervalMs" | "electionTimeoutMs" | "snapshotDistance" | "logLevel"

@@ -1,5 +1,5 @@
 /**
- * The `pgraft.*` settings: what PostgreSQL shows of them, and what is taken over from it.
+ * The `pgraft.*` settings: publishes their values to PostgreSQL and applies changes made there.
  *
  * @module
  */

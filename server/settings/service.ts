@@ -16,33 +16,33 @@ import {
   shownValue,
 } from "./table.ts";
 
-/** How long after a reload the files are read, so that a failover's own reloads are over. */
+/** The delay between a reload and reading PostgreSQL's files, so that a failover's own reloads can finish. */
 const READ_DELAY_MS = 200;
-/** How long a failover is waited for before they are read. */
+/** The retry delay for reading the files, for example during a failover. */
 const BUSY_DELAY_MS = 1000;
-/** How long after a change the server's files follow. */
+/** The delay between a change and rewriting PostgreSQL's files. */
 const WRITE_DELAY_MS = 500;
 const PREFIX = "pgraft.";
 
 const LOG = logger("settings");
 
-/** The world of a node's settings. */
+/** The dependencies of the `pgraft.*` settings service. */
 export interface SettingsPorts {
   readonly config: NodeConfig;
   readonly clock: Clock;
-  /** What is shown of the group. */
+  /** The cluster facts that the read-only settings show. */
   group(): Omit<SettingSource, "config" | "live">;
-  /** What all nodes have alike. */
+  /** The Raft timing shared by all nodes. */
   cluster(): ClusterSettings;
-  /** Has all nodes have something else. */
+  /** Proposes a new Raft timing for all nodes. */
   propose(change: SetClusterSettings): Promise<SettingsResult>;
-  /** Why times can't change now; null when they can. */
+  /** Why the timing cannot change now; null if it can. */
   timesFixed(): string | null;
-  /** Takes what is in force from now on. */
+  /** Puts new settings into effect. */
   apply(live: LiveSettings): void;
-  /** What the server's files say of `pgraft.*`, the last word for each name. */
+  /** Reads `pgraft.*` from PostgreSQL's configuration files. The last value of each name wins. */
   readFiles(): Promise<ReadonlyMap<string, string>>;
-  /** Writes what the server shows where nobody has set it; returns whether that changed anything. */
+  /** Writes the defaults that PostgreSQL shows. Returns whether they changed. */
   writeFiles(settings: ReadonlyMap<string, string>): Promise<boolean>;
   /** Whether a failover is under way, in which PostgreSQL is left alone. */
   isBusy(): boolean;
@@ -53,13 +53,13 @@ export interface Settings {
   readonly live: Readonly<LiveSettings>;
   /** Every setting, for `pgraft.settings`. */
   views(): SettingView[];
-  /** PostgreSQL has read its files again. */
+  /** Called after PostgreSQL has reloaded its configuration. */
   configurationLoaded(): void;
-  /** The group has changed: what all have alike, its members or its primary. */
+  /** Called when the Raft timing, the members or the primary have changed. */
   groupChanged(): void;
-  /** Whether PostgreSQL has to read its files again; says so once. */
+  /** Returns whether PostgreSQL needs a reload, and clears the request. */
   takeReloadWish(): boolean;
-  /** Writes what the server is to show, before its first start. */
+  /** Writes the defaults before PostgreSQL's first start. */
   prepare(): Promise<void>;
   stop(): Promise<void>;
 }
@@ -68,11 +68,11 @@ interface Memory {
   readonly ports: SettingsPorts;
   readonly base: LiveSettings;
   live: LiveSettings;
-  /** What the server's files said at the last reading; null before it. */
+  /** The values last read from PostgreSQL's files; null before the first read. */
   files: ReadonlyMap<string, string> | null;
   readonly refusals: Map<string, string>;
   cluster: ClusterSettings | null;
-  /** What the server's files were last given to show. */
+  /** The defaults last written to PostgreSQL's files. */
   written: ReadonlyMap<string, string>;
   reloadWish: boolean;
   isStopped: boolean;
@@ -81,7 +81,7 @@ interface Memory {
   work: Promise<void>;
 }
 
-/** Makes a node's settings, as its file has them. */
+/** Creates the service, with the initial values from pgraft.conf. */
 export function createSettings(ports: SettingsPorts): Settings {
   const { raft, log } = ports.config;
   const base: LiveSettings = {
@@ -115,7 +115,7 @@ export function createSettings(ports: SettingsPorts): Settings {
     takeReloadWish: () => {
       const wished = memory.reloadWish;
       memory.reloadWish = false;
-      // From now on the files are being written: what is read next shall be they.
+      // The files are about to be rewritten, and the next read must see the new ones.
       if (wished) postponeRead(memory);
       return wished;
     },
@@ -129,7 +129,7 @@ export function createSettings(ports: SettingsPorts): Settings {
   };
 }
 
-/** One after the other, and none after the end. */
+/** Runs tasks one at a time, and none after `stop()`. */
 function enqueue(memory: Memory, run: () => Promise<void>): void {
   memory.work = memory.work.then(async () => {
     if (!memory.isStopped) await run();
@@ -145,7 +145,7 @@ function scheduleRead(memory: Memory, delayMs: number): void {
   if (memory.isStopped || memory.readTimer) return;
   memory.readTimer = memory.ports.clock.after(delayMs, () => {
     memory.readTimer = null;
-    // Until its reload the server's files show what was so before, which nobody wishes for.
+    // Until the reload the files hold old values, which must not be taken for change requests.
     const isEarly = memory.reloadWish || memory.ports.isBusy();
     if (isEarly) scheduleRead(memory, BUSY_DELAY_MS);
     else enqueue(memory, () => read(memory));
@@ -185,7 +185,7 @@ async function read(memory: Memory): Promise<void> {
   if (wished.length > 0) await proposeTimes(memory, wished, wish);
 }
 
-/** What is of this node alone. */
+/** Applies or refuses a setting that is local to this node. */
 function takeOver(
   memory: Memory,
   row: SettingRow,
@@ -202,7 +202,7 @@ function takeOver(
     if (next !== now) LOG.info(`${PREFIX}${row.name} is ${next} now`);
     return;
   }
-  // What was written for it to show, and is not true any more, nobody wishes for.
+  // An outdated default that pgraft itself wrote is not a change request.
   if (text === now || text === memory.written.get(`${PREFIX}${row.name}`)) {
     memory.refusals.delete(row.name);
     return;
@@ -266,7 +266,7 @@ async function proposalFault(
   }
 }
 
-/** Everything but times that never changed rules from the start; times that all have alike rule here too. */
+/** Applies the replicated Raft timing, and schedules a rewrite of the defaults if they changed. */
 function groupChanged(memory: Memory): void {
   const { ports } = memory;
   const cluster = ports.cluster();
@@ -313,8 +313,8 @@ function sourceOf({ ports, live }: Memory): SettingSource {
 }
 
 /**
- * What the server's files say where nobody has set anything. What is of this node alone is as pgraft's own
- * file has it, so that ALTER SYSTEM RESET leads back to that.
+ * The defaults for PostgreSQL's files. Node-local settings get their values from pgraft.conf, so that ALTER SYSTEM
+ * RESET returns to those.
  */
 function filesOf(memory: Memory): Map<string, string> {
   const source = sourceOf(memory);
@@ -370,7 +370,7 @@ function viewOf(memory: Memory, row: SettingRow): SettingView {
   };
 }
 
-/** A file may still say what all nodes had before. */
+/** A local file may still hold an earlier value of a cluster-wide setting. */
 function laterReason(
   memory: Memory,
   row: SettingRow,

@@ -9,7 +9,7 @@ import {
 } from "../config/mod.ts";
 import type { LiveSettings } from "./live.ts";
 
-/** What the values of settings are taken from. */
+/** The inputs from which the `pgraft.*` values are computed. */
 export interface SettingSource {
   readonly config: NodeConfig;
   readonly live: LiveSettings;
@@ -26,7 +26,7 @@ export type SettingChange =
   /** At a reload, on this node. */
   | {
     readonly kind: "live";
-    /** Reads a value into the settings, or says what is allowed. */
+    /** Parses a value into `live`. Returns an error text, or null on success. */
     readonly take: (text: string, live: LiveSettings) => string | null;
   }
   /** At a reload, on all nodes, by an entry of the Raft log. */
@@ -34,11 +34,11 @@ export type SettingChange =
     readonly kind: "cluster";
     readonly take: (text: string, live: LiveSettings) => string | null;
   }
-  /** In pgraft's own file, which counts at a start of the agent. */
+  /** In pgraft.conf, with a restart of the agent. */
   | { readonly kind: "restart"; readonly where: string }
-  /** It shows how things are; nobody sets it so. */
+  /** Read-only: the setting shows the current state. */
   | { readonly kind: "shown"; readonly why: string }
-  /** It has no meaning here. */
+  /** The setting is ignored. */
   | { readonly kind: "inert"; readonly why: string };
 
 /** One `pgraft.*` setting, without the prefix. */

@@ -1,9 +1,9 @@
 import type { SpanContext } from "./otel.ts";
 
-/** A trace's id, a span's, and flags: what an entry carries of the request that it is of. */
+/** The size of the trace context in a log entry: trace ID, span ID and flags. */
 export const MARK_BYTES = 25;
 
-/** Writes where a span belongs. */
+/** Encodes a trace context. */
 export function encodeMark(
   { traceId, spanId, traceFlags }: SpanContext,
 ): Uint8Array {
@@ -14,7 +14,7 @@ export function encodeMark(
   return bytes;
 }
 
-/** Reads it. */
+/** Decodes a trace context. */
 export function decodeMark(bytes: Uint8Array): SpanContext {
   return {
     traceId: bytes.subarray(0, 16).toHex(),

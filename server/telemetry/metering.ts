@@ -1,7 +1,7 @@
 import type { MetricReadings, Mirror } from "../metrics/mod.ts";
 import type { Meter, Observable } from "./otel.ts";
 
-/** Units of names by their endings. */
+/** The unit for each metric name suffix. */
 const UNITS: readonly (readonly [ending: RegExp, unit: string])[] = [
   [/_seconds(_total)?$/, "s"],
   [/_bytes(_total)?$/, "By"],
@@ -13,9 +13,9 @@ function unitOf(name: string): { readonly unit?: string } {
 }
 
 /**
- * Makes what histograms tell of every value: their buckets can't be read afterwards.
+ * Forwards every histogram value to OpenTelemetry, which cannot collect finished buckets.
  *
- * @param meter Where they go.
+ * @param meter The OpenTelemetry meter.
  */
 export function mirrorOf(meter: Meter): Mirror {
   return {
@@ -31,10 +31,10 @@ export function mirrorOf(meter: Meter): Mirror {
 }
 
 /**
- * Has all counters and gauges exported, whenever the exporter asks.
+ * Registers all counters and gauges for collection by the exporter.
  *
- * @param meter Where they go.
- * @param read Reads all of them, also those without a value.
+ * @param meter The OpenTelemetry meter.
+ * @param read Reads all counters and gauges, including those without a value.
  */
 export function exportMetrics(
   meter: Meter,

@@ -1,6 +1,6 @@
 /**
- * OpenTelemetry: traces of requests through the group, and the node's metrics, by what Deno has built in.
- * Off unless the environment says `OTEL_DENO=true`, and then nothing of it is called.
+ * Request traces across the cluster and the node's metrics, through Deno's built-in OpenTelemetry. None of it runs
+ * unless `OTEL_DENO=true` is set.
  *
  * @module
  */

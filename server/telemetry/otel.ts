@@ -1,7 +1,7 @@
-// What of OpenTelemetry's JavaScript interface is used. Deno has it built in, with its exporters, and hands
-// it out as Deno.telemetry: no package is needed.
+// The subset of OpenTelemetry's JavaScript API that pgraft uses. Deno provides it, with exporters, as Deno.telemetry,
+// so no package is needed.
 
-/** Where a span belongs. */
+/** Identifies a span within its trace. */
 export interface SpanContext {
   /** 32 hexadecimal digits. */
   readonly traceId: string;
@@ -11,10 +11,10 @@ export interface SpanContext {
   readonly traceFlags: number;
 }
 
-/** Values by name. */
+/** The attributes of a span or measurement. */
 export type Attributes = Readonly<Record<string, string | number | boolean>>;
 
-/** A stretch of work. */
+/** A timed operation in a trace. */
 export interface Span {
   spanContext(): SpanContext;
   setAttributes(attributes: Attributes): void;
@@ -23,7 +23,7 @@ export interface Span {
   end(): void;
 }
 
-/** What a span is started in. */
+/** The context in which a span starts. */
 export interface Context {
   getValue(key: symbol): unknown;
   setValue(key: symbol, value: unknown): Context;
@@ -40,15 +40,15 @@ export interface Tracer {
   startSpan(name: string, options: SpanOptions, context: Context): Span;
 }
 
-/** An instrument whose values are asked for. */
+/** An instrument whose values are collected by a callback. */
 export type Observable = object;
 
-/** What asks for values. */
+/** Receives the values during a collection. */
 export interface ObservableResult {
   observe(instrument: Observable, value: number, attributes: Attributes): void;
 }
 
-/** What an instrument is. */
+/** Describes an instrument. */
 export interface InstrumentOptions {
   readonly description: string;
   readonly unit?: string;
@@ -69,30 +69,30 @@ export interface Meter {
   ): void;
 }
 
-/** The numbers of kinds of spans that are used. */
+/** The numeric span kinds that pgraft uses. */
 export const SPAN_KIND = { internal: 0, producer: 3, consumer: 4 } as const;
 
 /** The status of a span whose work failed. */
 export const STATUS_ERROR = 2;
 
-/** What is built in, when it is switched on. */
+/** Deno's built-in tracer, meter and active context. */
 export interface Otel {
   readonly tracer: Tracer;
   readonly meter: Meter;
   active(): Context;
 }
 
-/** Where a context keeps its span; the interface's own name for it. */
+/** The key of the span in a context, as defined by the OpenTelemetry API. */
 export const SPAN_KEY = Symbol.for("OpenTelemetry Context Key SPAN");
 
-/** Where Deno puts its own parts when it is switched on. */
+/** The global that Deno sets when OpenTelemetry is enabled. */
 const API_KEY = Symbol.for("opentelemetry.js.api.1");
 
 /**
- * Takes what Deno has built in.
+ * Opens Deno's built-in OpenTelemetry.
  *
  * @param version The program's version.
- * @returns It, or null where the environment does not have it on (`OTEL_DENO=true`).
+ * @returns The tracer and meter, or null without `OTEL_DENO=true`.
  */
 export function openTelemetry(version: string): Otel | null {
   if (Reflect.get(globalThis, API_KEY) === undefined) return null;

@@ -13,56 +13,56 @@ import {
   STATUS_ERROR,
 } from "./otel.ts";
 
-/** How many entries that are traced are followed at once; of more than that the oldest are let go. */
+/** The maximum number of entries traced at once. Beyond it the oldest are dropped. */
 const MAX_FOLLOWED = 8192;
 
-/** The spans of one proposal on the node that it came to. */
+/** The spans of one proposal on the node that received it. */
 export interface ProposalTrace {
-  /** What its entry carries. */
+  /** The encoded trace context for the log entry. */
   readonly mark: Uint8Array;
-  /** It has ended: with this error, or null. */
+  /** Ends the spans, with an error code or null on success. */
   ended(code: string | null): void;
 }
 
-/** Traces a request from its node over the forward, the commit and every apply. */
+/** Traces a request through forwarding, commit and the apply on every node. */
 export interface Tracing {
   /** Names the span of the request that is being served, once its route is known. */
   routed(method: string, route: string): void;
-  /** The request that is being served is answered. */
+  /** Records the response status of the current request. */
   answered(status: number): void;
   /** A proposal begins. */
   propose(attributes: Attributes): ProposalTrace;
-  /** Entries come into this node's log. */
+  /** Entries are being appended to this node's log. */
   appending(entries: readonly Entry[], isLeader: boolean): void;
   /** An entry is committed, and about to be applied. */
   applying(entry: Entry): void;
-  /** The same machine, traced. */
+  /** Wraps a state machine so that its applies are traced. */
   machine<M extends RaftStateMachine>(machine: M): M;
 }
 
 interface Followed {
   readonly parent: SpanContext;
-  /** On the leader, until it is committed. */
+  /** The commit span: only on the leader, until the entry is committed. */
   commit: Span | null;
 }
 
 interface State {
   readonly otel: Otel;
   readonly node: Attributes;
-  /** Who leads, 0 for none. */
+  /** The current leader, 0 for none. */
   readonly leaderId: () => number;
   readonly ownId: number;
-  /** Entries of this process's time that carry a mark, by their index. */
+  /** The entries with a trace context that this process appended, by index. */
   readonly followed: Map<number, Followed>;
-  /** Proposals on their way to the leader, by the span that their entries name. */
+  /** The spans of proposals being forwarded to the leader, by the span ID in their entries. */
   readonly forwards: Map<string, Span>;
 }
 
 /**
- * Makes what traces requests.
+ * Creates the request tracing.
  *
- * @param otel What is built in.
- * @param options Who this node is, and whom it knows as leader.
+ * @param otel Deno's OpenTelemetry.
+ * @param options This node's ID, and a function that returns the leader.
  */
 export function createTracing(
   otel: Otel,
@@ -110,7 +110,7 @@ export function createTracing(
   };
 }
 
-/** Deno has made a span of the request, but knows no routes. */
+/** Deno creates the request's span, but does not know the route. */
 function nameRequest(
   { otel, node }: State,
   method: string,
@@ -151,7 +151,7 @@ function propose(state: State, attributes: Attributes): ProposalTrace {
   };
 }
 
-/** The entry has come back from the leader, or will not. */
+/** Ends the forward span when the entry arrives from the leader or the proposal ends. */
 function endForward({ forwards }: State, spanId: string): void {
   forwards.get(spanId)?.end();
   forwards.delete(spanId);
@@ -161,7 +161,7 @@ function noteEntry(state: State, entry: Entry, isLeader: boolean): void {
   const bytes = operationBytesOf(entry);
   const mark = bytes && markOf(bytes);
   const { followed } = state;
-  // Another entry takes the place of one that was lost with its leader.
+  // This entry may overwrite an uncommitted entry of a former leader.
   followed.get(entry.index)?.commit?.end();
   followed.delete(entry.index);
   if (!mark) return;

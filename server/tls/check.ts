@@ -7,36 +7,35 @@ import {
   type TlsMaterial,
 } from "./files.ts";
 
-/** By what name others reach a node, and which setting says so. */
+/** The host by which others reach a node, and the setting that defines it. */
 export interface TlsName {
   readonly host: string;
   readonly setting: string;
 }
 
-/** What a certificate is for. */
+/** How a certificate is used. */
 export interface TlsUse {
   readonly name: TlsName;
-  /** Whether the node also shows it when it calls others. */
+  /** Whether the node also presents it as a client certificate. */
   readonly isCaller: boolean;
 }
 
-/** Object identifiers as they stand in a certificate's bytes: Deno does not read this extension. */
+/** DER-encoded object identifiers. Deno does not parse the extendedKeyUsage extension. */
 const PURPOSES_EXTENSION = "0603551d25";
 const SERVER_PURPOSE = "06082b06010505070301";
 const CLIENT_PURPOSE = "06082b06010505070302";
-/** Chains are two or three long. */
+/** Real chains have two or three certificates. */
 const MAX_CHAIN = 10;
 
 /**
- * Checks that others will accept a certificate, as they would find out: so that it is told before
- * anything starts.
+ * Runs the checks that peers and clients will run on a certificate, so that problems are reported before startup.
  *
- * @param files Where it stands.
- * @param material What the files hold.
- * @param use What it is for.
+ * @param files The file paths.
+ * @param material The file contents.
+ * @param use How the certificate is used.
  * @param now The date.
  * @returns The certificate.
- * @throws {TlsError} When they will not, with the way out.
+ * @throws {TlsError} If the certificate would be rejected; the message gives the remedy.
  */
 export function checkTls(
   files: TlsFiles,
@@ -62,7 +61,7 @@ export function checkTls(
 }
 
 /**
- * Says whom a certificate is for, on one line.
+ * Formats a certificate's subject on one line.
  *
  * @param certificate The certificate.
  */
@@ -112,7 +111,7 @@ function isIssuedBy(one: X509Certificate, issuer: X509Certificate): boolean {
   return one.checkIssued(issuer) && one.verify(issuer.publicKey);
 }
 
-/** From the node's own certificate through those beside it to an authority. */
+/** Follows the chain from the node's certificate through the intermediates to a CA. */
 function checkChain(
   { section, cert, ca }: TlsFiles,
   own: X509Certificate,
@@ -163,7 +162,7 @@ function checkName(
   const isIp = isIP(host) !== 0;
   const isNamed = isIp
     ? own.checkIP(host) !== undefined
-    // Clients look at the alternative names only.
+    // Clients check only the subject alternative names.
     : own.checkHost(host, { subject: "never" }) !== undefined;
   if (isNamed) return;
   const names = own.subjectAltName ?? "";

@@ -1,29 +1,29 @@
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import { howToRead, messageOf } from "../../base/mod.ts";
 
-/** Where certificates stand, and what settings name the places. */
+/** The paths of the TLS files, and the section that configures them. */
 export interface TlsFiles {
   /** The section of the settings, such as `raft`. */
   readonly section: string;
   readonly cert: string;
   readonly key: string;
-  /** Null where the system's authorities count. */
+  /** Null to use the system's CAs. */
   readonly ca: string | null;
 }
 
-/** What the files hold, as PEM, each of it readable. */
+/** The contents of the TLS files, as valid PEM. */
 export interface TlsMaterial {
   readonly cert: string;
   readonly key: string;
   readonly ca: string | null;
 }
 
-/** Certificates that can't be used, with what to do about it. */
+/** A certificate or key is unusable. The message gives the remedy. */
 export class TlsError extends Error {
   override readonly name = "TlsError";
 }
 
-/** A chain of certificates is some KB; a larger file is another one by mistake. */
+/** A certificate chain has a few kB. A larger file was named by mistake. */
 const MAX_FILE_BYTES = 1024 * 1024;
 const WORLD_MODE = 0o007;
 const CERTIFICATE =
@@ -33,11 +33,11 @@ const LOCKED_KEY =
   /-----BEGIN ENCRYPTED PRIVATE KEY-----|^Proc-Type:.*ENCRYPTED/m;
 
 /**
- * Reads the files that settings name.
+ * Reads the configured TLS files.
  *
- * @param files Where they are.
- * @returns What they hold.
- * @throws {TlsError} When one can't be read or holds something else, with the way out.
+ * @param files The file paths.
+ * @returns The file contents.
+ * @throws {TlsError} If a file is unreadable or invalid.
  */
 export async function readTlsFiles(files: TlsFiles): Promise<TlsMaterial> {
   const { section, cert, key, ca } = files;
@@ -49,7 +49,7 @@ export async function readTlsFiles(files: TlsFiles): Promise<TlsMaterial> {
 }
 
 /**
- * Takes the certificates out of a PEM text that holds some.
+ * Parses all certificates in a PEM text.
  *
  * @param text The text.
  */

@@ -1,5 +1,5 @@
 /**
- * Certificates: read, checked before anything starts, and followed while they are renewed.
+ * TLS certificates: read and checked before startup, and reloaded when they are renewed.
  *
  * @module
  */

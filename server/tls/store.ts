@@ -9,13 +9,13 @@ import {
 } from "./files.ts";
 import { tryTls } from "./trial.ts";
 
-/** What a store tells, for a log. */
+/** The events that a store reports for logging. */
 export interface TlsEvents {
   /** New certificates are in use. */
   readonly renewed: (subject: string, expiresAt: Date) => void;
-  /** The files can't be used; what was in use stays so. */
+  /** The files are unusable. The current certificates stay in use. */
   readonly failed: (why: string) => void;
-  /** The certificate in use ends soon, or has ended. */
+  /** The current certificate expires soon or has expired. */
   readonly ending: (subject: string, expiresAt: Date, isOver: boolean) => void;
 }
 
@@ -23,7 +23,7 @@ export interface TlsEvents {
 export interface TlsStoreOptions {
   readonly files: TlsFiles;
   readonly use: TlsUse;
-  /** Whether callers must show a certificate that `files.ca` has signed. */
+  /** Whether clients must present a certificate signed by `files.ca`. */
   readonly asksCallers: boolean;
   readonly clock: Clock;
   readonly events: TlsEvents;
@@ -35,29 +35,29 @@ export interface TlsStoreOptions {
   readonly now?: () => Date;
 }
 
-/** Certificates that follow their files. */
+/** Certificates that are reloaded when their files change. */
 export interface TlsStore {
   readonly asksCallers: boolean;
   current(): TlsMaterial;
-  /** Tells of every change, until the returned function is called. */
+  /** Subscribes to changes. Returns a function that unsubscribes. */
   onChange(listener: () => void): () => void;
-  /** When the certificate in use ends. */
+  /** When the current certificate expires. */
   expiresAt(): Date;
-  /** Looks at the files now, without waiting for the next turn. */
+  /** Polls the files now, without waiting for the timer. */
   look(): Promise<void>;
   stop(): Promise<void>;
 }
 
 const DAY_MS = 86_400_000;
-/** From when on the end of a certificate is told, once a day: so long before, or in the last third of its life. */
+/** Daily warnings start this long before expiry, but not before the last third of the certificate's lifetime. */
 const ENDING_MS = 14 * DAY_MS;
 const ENDING_SHARE = 1 / 3;
 
 /**
- * Reads certificates, checks that others will accept them, and follows their files from then on.
+ * Reads and verifies certificates, then watches their files.
  *
- * @param options Where they stand and what they are for.
- * @throws {TlsError} When they can't be used, with the way out.
+ * @param options The file paths and how the certificate is used.
+ * @throws {TlsError} If the certificates are unusable.
  */
 export async function openTlsStore(
   options: TlsStoreOptions,
@@ -109,13 +109,13 @@ export async function openTlsStore(
 }
 
 /**
- * Checks that others will accept certificates.
+ * Checks that peers and clients will accept the certificates.
  *
- * @param files Where they stand.
- * @param material What they are.
- * @param use What they are for.
+ * @param files The file paths.
+ * @param material The file contents.
+ * @param use How the certificate is used.
  * @param now The date.
- * @throws {TlsError} When they will not, with the way out.
+ * @throws {TlsError} If the certificates would be rejected.
  */
 export async function verifyTls(
   files: TlsFiles,
@@ -137,7 +137,7 @@ interface State {
 interface Identity {
   readonly subject: string;
   readonly expiresAt: Date;
-  /** From when on its end is told. */
+  /** When the expiry warnings start. */
   readonly endingAtMs: number;
 }
 
@@ -159,7 +159,7 @@ function tell(state: State, { ending }: TlsEvents, now: Date): void {
   const { subject, expiresAt, endingAtMs } = state.identity;
   if (now.getTime() < endingAtMs) return;
   const isOver = expiresAt <= now;
-  // Its end is news, whatever was told before.
+  // Report the expiry itself at once, regardless of the last warning.
   const isNews = isOver && state.toldAtMs < expiresAt.getTime();
   if (!isNews && now.getTime() - state.toldAtMs < DAY_MS) return;
   state.toldAtMs = now.getTime();

@@ -2,17 +2,16 @@ import tls from "node:tls";
 import { messageOf } from "../../base/mod.ts";
 import { TlsError, type TlsFiles, type TlsMaterial } from "./files.ts";
 
-/** How long a handshake with oneself may take. */
+/** The time limit for the test handshake. */
 const TRIAL_TIMEOUT_MS = 5000;
 
 /**
- * Shakes hands with itself, as a peer will: what the checks by hand do not know, such as a signature that
- * is too weak, shows here.
+ * Runs a real handshake on loopback. It finds problems that the static checks miss, such as a weak signature.
  *
- * @param files Where the certificates stand.
- * @param material What they are; with authorities.
- * @param isCaller Whether the node also shows its certificate when it calls.
- * @throws {TlsError} When it would not be accepted.
+ * @param files The file paths.
+ * @param material The file contents, including the CAs.
+ * @param isCaller Whether the node also presents its certificate as a client.
+ * @throws {TlsError} If the handshake fails.
  */
 export async function tryTls(
   { section, cert, ca }: TlsFiles,
@@ -82,7 +81,7 @@ async function call(
     hostname: "127.0.0.1",
     port,
     caCerts: [ca],
-    // The name has been checked, and a trial can only be made on loopback.
+    // The name was checked already, and the test can only connect to loopback.
     unsafelyDisableHostnameVerification: true,
     ...(shown ?? {}),
   });

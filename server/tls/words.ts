@@ -1,6 +1,6 @@
 import { messageOf } from "../../base/mod.ts";
 
-/** What the platform's words for failed handshakes mean, at the end that calls. */
+/** Explanations of Deno's client-side handshake errors. */
 const MEANINGS: readonly (readonly [RegExp, string])[] = [
   [
     /UnknownIssuer|BadSignature|CaUsedAsEndEntity/,
@@ -38,10 +38,10 @@ const MEANINGS: readonly (readonly [RegExp, string])[] = [
 ];
 
 /**
- * Says what an error means where it is about certificates.
+ * Explains a TLS error.
  *
- * @param error What `fetch` or a connection threw.
- * @returns What it means; null where it is about something else.
+ * @param error The error thrown by `fetch` or a connection.
+ * @returns The explanation; null if it is not a TLS error.
  */
 export function whyUntrusted(error: unknown): string | null {
   let text = "";

@@ -47,7 +47,7 @@ const TICK_MS = 15;
 /** How long PostgreSQL may run without an agent (R7, R8). */
 export const AGENT_GRACE_MS = 3000;
 
-/** Starts an agent's process with what is durable. */
+/** Starts an agent from the node's durable state. */
 export function startAgent(sim: PgSim, node: PgNode): void {
   if (node.agent || node.id === sim.gone) return;
   node.lives += 1;
@@ -59,7 +59,7 @@ export function startAgent(sim: PgSim, node: PgNode): void {
     isLooking: false,
     isActing: false,
     confirmed: false,
-    // Its files tell a successor that a primary was closed, and that it needs a barrier.
+    // The files show the new agent whether the primary was closed and needs a barrier.
     rendered: {
       hba: node.toldClosed ? "closing" : null,
       rule: null,
@@ -107,7 +107,7 @@ export function startAgent(sim: PgSim, node: PgNode): void {
   runWork(doer, checkpointLoop(doer));
 }
 
-/** Ends an agent's process; PostgreSQL stays, and its guard waits (R8). */
+/** Crashes an agent. PostgreSQL keeps running until the guard's grace period ends (R8). */
 export function crashAgent(sim: PgSim, node: PgNode): void {
   if (!node.agent) return;
   node.agent = null;
@@ -121,12 +121,12 @@ export function crashAgent(sim: PgSim, node: PgNode): void {
   });
 }
 
-/** What was seen last, and whether it holds after the step that was done since. */
+/** The last observation, and whether it is still valid after the step that followed. */
 interface Kept extends Seen {
   readonly isGood: boolean;
 }
 
-/** A pledge needs no look of now. */
+/** Reuses the last observation if it is still valid, or if the next step is a pledge. */
 function* nextView(doer: Doer, kept: Kept | null): Work<LocalView> {
   const { sim, node, agent } = doer;
   if (kept === null || agent.job !== null) return yield* lookAndTell(doer);
@@ -177,7 +177,7 @@ function describe(step: Step): string {
   return JSON.stringify(step).slice(0, 160);
 }
 
-/** R15: nothing is done before what was committed when this process began is applied here. */
+/** Waits until the agent has applied all entries that were committed when it started (R15). */
 function* confirmState(doer: Doer): Work {
   const { sim, node, agent } = doer;
   let index = Infinity;
@@ -193,7 +193,7 @@ function* confirmState(doer: Doer): Work {
   agent.confirmed = true;
 }
 
-/** Without a quorum a primary that was left running is closed all the same (R28, R30). */
+/** Fences a primary that was left running, even without a quorum (R28, R30). */
 function* watchAlone(doer: Doer): Work {
   const { sim, node, agent } = doer;
   const view = viewOf(sim, node, agent);
@@ -240,7 +240,7 @@ function* probeLoop({ sim, node, agent }: Doer): Work {
   }
 }
 
-/** T17: beside all steps, as it may take long; what it is for hears of it by a report. */
+/** Runs checkpoints in the background, because they can be slow. Standbys learn of them from reports (T17). */
 function* checkpointLoop({ sim, node, agent }: Doer): Work {
   for (;;) {
     yield TICK_MS;
@@ -261,7 +261,7 @@ function* checkpointLoop({ sim, node, agent }: Doer): Work {
   }
 }
 
-/** While a step takes long the others hear of it; a witness only lives. */
+/** Sends reports during long steps. A witness sends only heartbeats. */
 function* reportLoop(doer: Doer): Work {
   const { sim, node, agent } = doer;
   for (;;) {
@@ -305,7 +305,7 @@ function send(
   }
 }
 
-/** The newest report of the newest life counts, in whatever order they come (R10). */
+/** Keeps the newest report of the newest boot, regardless of arrival order (R10). */
 function hear(
   { world }: PgSim,
   hearer: Agent,
@@ -330,7 +330,7 @@ function notePhase(sim: PgSim, node: PgNode, agent: Agent): void {
   agent.phaseSinceMs = clockOf(sim, node);
 }
 
-/** Whoever believes to lead, and has applied an entry of its term, decides (R10). */
+/** Runs the policy on a node that considers itself the leader and has applied an entry of its term (R10). */
 function* policyLoop({ sim, node, agent }: Doer): Work {
   for (;;) {
     yield POLICY_MS;
@@ -372,7 +372,7 @@ function observe(
     const known = agent.heard.get(other.id);
     const heardAtMs = known?.heardAtMs ?? agent.bootedAtMs;
     const silentMs = (nowMs - heardAtMs) * node.clockRate;
-    // A stream that broke and whose reconnect is refused: the process is gone.
+    // A broken stream and a refused reconnect mean that the process is gone.
     const isGone = other.agent === null && !isFrozen(sim, other) &&
       passesBoth(sim.net, node.id, other.id) && silentMs > 10;
     const kind = silentMs < ELECTION_TIMEOUT_MS ? "alive" : "silent";

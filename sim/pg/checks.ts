@@ -20,7 +20,7 @@ import {
 } from "./node.ts";
 import { endOf, holds, type WalRecord } from "./wal.ts";
 
-/** Makes the checks of a run. */
+/** Creates the invariant checker's state. */
 export function createChecks(): Checks {
   return {
     acknowledged: new Map(),
@@ -33,7 +33,7 @@ export function createChecks(): Checks {
   };
 }
 
-/** A client was told of success. */
+/** Records and checks a commit that was acknowledged to a client. */
 export function noteAcknowledged(
   sim: PgSim,
   node: PgNode,
@@ -53,7 +53,7 @@ export function noteAcknowledged(
   checkReplicated(sim, node, record, epoch, by);
   checks.acknowledged.set(record.row, { record, epoch });
   if (epoch >= checks.openEpoch) return;
-  // An answer under way when its standby was sealed: harmless where the later primary has the row.
+  // The confirmation was in flight when its standby sealed. That is safe if the new primary has the row.
   if (checks.openNode && holds(checks.openNode.disk.wal, record)) {
     count(sim, "acknowledged late");
     return;
@@ -64,7 +64,7 @@ export function noteAcknowledged(
   );
 }
 
-/** No commit passes with fewer standbys than every rule of its epoch asks for. */
+/** An acknowledged commit must satisfy at least one sync rule of its epoch. */
 function checkReplicated(
   sim: PgSim,
   node: PgNode,
@@ -84,10 +84,10 @@ function checkReplicated(
   );
 }
 
-/** For how long an answer may have been on its way. */
+/** The maximum time that a standby's confirmation is in flight. */
 const UNDER_WAY_MS = 1000;
 
-/** How many copies hold a record, or held it when an answer left whose directory was lost since. */
+/** Counts the copies that hold a record, including recently wiped ones whose confirmation may be in flight. */
 function countHolding(
   { nodes, world }: PgSim,
   copies: readonly Copy[],
@@ -102,7 +102,7 @@ function countHolding(
   }).length;
 }
 
-/** A client got into a primary: everything that was ever promised must be there. */
+/** A client connected to a primary, which must have all acknowledged and previously read rows. */
 export function noteOpen(sim: PgSim, node: PgNode, proc: PgProcess): void {
   const { checks } = sim;
   const { epoch } = proc;
@@ -139,7 +139,7 @@ function checkHolds(sim: PgSim, node: PgNode, what: string): void {
   }
 }
 
-/** Somebody reads all that a primary shows. */
+/** Records that a client read all visible rows of a primary. */
 export function noteRead(sim: PgSim, node: PgNode, proc: PgProcess): void {
   const { checks } = sim;
   const { records } = node.disk.wal;
@@ -149,7 +149,7 @@ export function noteRead(sim: PgSim, node: PgNode, proc: PgProcess): void {
   for (; proc.readCursor < records.length; proc.readCursor++) {
     const record = records[proc.readCursor];
     if (!record || record.row === 0) continue;
-    // What waits is read when it is next looked at; all before it was looked at already.
+    // Stop at a row whose commit still waits. The next read continues here.
     if (proc.hidden.has(record.row)) return;
     see(sim, node, proc, record);
   }
@@ -180,7 +180,7 @@ function see(
   );
 }
 
-/** Looks at what an entry brought about. */
+/** Checks the effect of a committed command. */
 export function checkCommitted(
   sim: PgSim,
   before: ClusterState,
@@ -234,12 +234,12 @@ function checkGrant(
   checkHolds(sim, node, `is granted epoch ${epoch}`);
 }
 
-/** How many entries may lie between a decision and its own. */
+/** The maximum number of entries between a decision and its commit. */
 const DECISION_LAG = 50;
 
-/** k follows from the membership, and of two the survivor alone may go on without the other (R6). */
+/** Checks that k follows from the membership. With two data members, the survivor may commit alone (R6). */
 function checkRequired({ consensus }: PgSim, required: number): void {
-  // Mode and members may have changed since it was decided; the next decision makes that good.
+  // The mode and members may have changed since the decision. The next decision corrects that.
   const lately = consensus.states.slice(-DECISION_LAG);
   if (lately.some((state) => mayRequire(state, required))) return;
   throw new Violation(
@@ -257,7 +257,7 @@ function mayRequire(
   return required === wanted || isAlone;
 }
 
-/** Who is counted as sealed can acknowledge nothing more, seen from its own disk. */
+/** Checks on the node itself that a member counted as sealed can confirm no more commits. */
 function checkSealed({ nodes }: PgSim, epoch: number, copy: Copy): void {
   const node = nodes.get(copy.id);
   if (node?.saved.incarnation !== copy.incarnation) return;
@@ -280,7 +280,7 @@ function checkSealed({ nodes }: PgSim, epoch: number, copy: Copy): void {
   }
 }
 
-/** From the machines themselves: could the primary of a rule still gather what the rule asks for? */
+/** Checks on the nodes themselves that a sync rule's primary can no longer get k confirmations. */
 function checkCovered(
   sim: PgSim,
   rule: Rule,
@@ -288,10 +288,10 @@ function checkCovered(
   winner: PgNode,
 ): void {
   const { primary, standbys, required, number } = rule;
-  // Of what a grant gave up, nothing is promised (R30, R31).
+  // Epochs before an uncovered grant have no guarantees (R30, R31).
   if (rule.epoch < sim.checks.voidBelow) return;
   const node = sim.nodes.get(primary.id);
-  // Its directory was replaced since, or it has pledged away from that epoch and stopped reigning.
+  // The rule is covered if the primary's copy was replaced, or it pledged to a later epoch and was demoted.
   if (!node || node.saved.incarnation !== primary.incarnation) return;
   const reigns = node.proc?.mode === "primary" &&
     node.proc.epoch === rule.epoch;
@@ -306,7 +306,7 @@ function checkCovered(
       one.saved.upstream?.id === node.id;
     return mayStream || one.saved.pledge <= rule.epoch;
   });
-  // Standbys whose directory was replaced since hold nothing of it, and acknowledge nothing.
+  // A standby whose copy was replaced cannot confirm commits under this rule.
   if (able.length < required) return;
   throw new Violation(
     `Epoch ${epoch} is granted though rule ${number} can still be met: ` +
@@ -314,7 +314,7 @@ function checkCovered(
   );
 }
 
-/** What an entry gave up is promised no more (R30, R31). */
+/** Drops the guarantees for the rows that an uncovered grant discards (R30, R31). */
 function giveUp(sim: PgSim, winner: PgNode, epoch: number): void {
   const { checks } = sim;
   checks.voidBelow = epoch;
@@ -327,7 +327,7 @@ function giveUp(sim: PgSim, winner: PgNode, epoch: number): void {
   }
 }
 
-/** Whether a copy is that of a node's disk now. */
+/** Checks whether a copy is the node's current data directory. */
 export function isCopyOf(node: PgNode, copy: Copy | null): boolean {
   const { incarnation } = node.saved;
   return incarnation !== null &&

@@ -3,7 +3,7 @@ import { Violation } from "../mod.ts";
 import type { PgNode, PgSim } from "./node.ts";
 import { holds, isPrefix } from "./wal.ts";
 
-/** What an agent is about to write down for good. */
+/** Checks the durable state that an agent is about to save. */
 export function checkSaved(node: PgNode, next: Saved): void {
   const { saved } = node;
   if (next.pledge < saved.pledge) {
@@ -20,7 +20,7 @@ export function checkSaved(node: PgNode, next: Saved): void {
   }
 }
 
-/** A postmaster starts: nobody may be in the directory, and it must be whole (R23, R29). */
+/** A postmaster may start only on a complete data directory that no process uses (R23, R29). */
 export function checkStart(_sim: PgSim, node: PgNode): void {
   const { disk, proc } = node;
   if (proc) {
@@ -35,7 +35,7 @@ export function checkStart(_sim: PgSim, node: PgNode): void {
   }
 }
 
-/** A stream begins that PostgreSQL lets through: the logs must be the same so far (R29, T27). */
+/** When PostgreSQL accepts a stream, the standby's WAL must be a prefix of the upstream's (R29, T27). */
 export function checkJoin(_sim: PgSim, node: PgNode, upstream: PgNode): void {
   if (isPrefix(node.disk.wal, upstream.disk.wal)) return;
   throw new Violation(
@@ -43,7 +43,7 @@ export function checkJoin(_sim: PgSim, node: PgNode, upstream: PgNode): void {
   );
 }
 
-/** Data is about to be gone: nothing promised may be on it alone (R4). */
+/** A copy that is discarded must not be the only one with an acknowledged row (R4). */
 export function checkDiscard(sim: PgSim, node: PgNode, what: string): void {
   const others = [...sim.nodes.values()].filter((one) =>
     one !== node && one.disk.kind === "present" && !one.disk.marker

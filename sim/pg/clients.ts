@@ -14,10 +14,10 @@ const CLIENT_TIMEOUT_MS = 3000;
 
 type Life = Generator<number, void, void>;
 
-/** Starts sessions that write and read wherever they are let in. */
+/** Starts clients that write and read on any server that admits them. */
 export function startClients(sim: PgSim, clients: number): void {
   for (let client = 1; client <= clients; client++) {
-    // Some sit on standbys: they are there when one of these is promoted (R22).
+    // Some clients stay connected to standbys, so they have a session during a promotion (R22).
     const isSitter = client % 3 === 0;
     live(sim, clientLife(sim, client, isSitter));
   }
@@ -79,7 +79,7 @@ function* operate(
   while (
     waiter.outcome === "waits" && world.nowMs < endMs && !session.ended
   ) yield 3;
-  // T3: a client that leaves leaves a backend behind that still waits.
+  // T3: when a client disconnects, its backend keeps waiting.
   if (waiter.outcome === "waits") count(sim, "writes unknown");
   if (waiter.outcome === "warned") count(sim, "writes warned");
 }

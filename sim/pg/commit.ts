@@ -5,7 +5,7 @@ import { onProcess } from "./process.ts";
 import { pumpAll } from "./streaming.ts";
 import { writeRecord } from "./wal.ts";
 
-/** Writes a row over a session; what comes of it stands in the result. */
+/** Commits a row in a session. The returned object receives the outcome later. */
 export function commitRow(
   sim: PgSim,
   node: PgNode,
@@ -35,7 +35,7 @@ export function commitRow(
     });
     Object.assign(waiter, { ordinal: record.ordinal, end: record.end });
     tell(world, () => `${node.id} flushes row ${row} to ${record.end}`);
-    // SyncRepWaitForLSN looks at what the checkpointer published, not at the list (T8).
+    // SyncRepWaitForLSN reads the flag that the checkpointer publishes, not the list itself (T8).
     if (!proc.isListDefined) {
       waiter.outcome = "acknowledged";
       noteAcknowledged(sim, node, proc, record, 0);
@@ -67,7 +67,7 @@ export function flushSoon(
   });
 }
 
-/** Writes a record of the agent's; nothing waits for it. */
+/** Writes a probe or checkpoint record without waiting for standbys. */
 export function writeProbe(
   sim: PgSim,
   node: PgNode,

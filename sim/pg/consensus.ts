@@ -15,7 +15,7 @@ import {
   type PgSim,
 } from "./node.ts";
 
-/** How long a leader is not heard of before another stands. */
+/** How long a leader may be silent before an election. */
 export const ELECTION_TIMEOUT_MS = 1000;
 const HEARTBEAT_MS = 50;
 const PROPOSAL_TIMEOUT_MS = 2000;
@@ -49,7 +49,7 @@ export function hasMajority(sim: PgSim, node: PgNode): boolean {
   return reached * 2 > members.size;
 }
 
-/** Watches over leadership from now on. */
+/** Periodically checks the leader, and elects a new one when needed. */
 export function superviseElections(sim: PgSim): void {
   const { world, consensus } = sim;
   const leader = sim.nodes.get(consensus.leader);
@@ -64,7 +64,7 @@ export function superviseElections(sim: PgSim): void {
   schedule(world, 20, () => superviseElections(sim));
 }
 
-/** Gives the term to somebody who can lead. */
+/** Starts a new term, led by a random node that reaches a majority. */
 export function elect(sim: PgSim): void {
   const { world, consensus, nodes } = sim;
   const able = [...nodes.values()].filter((node) =>
@@ -102,7 +102,7 @@ function beat(sim: PgSim, node: PgNode, term: number): void {
     announceCommit(sim, node);
     agent.leaderAtMs = sim.world.nowMs;
   } else if (sim.world.nowMs - agent.leaderAtMs > ELECTION_TIMEOUT_MS) {
-    // Check-quorum: it finds out by itself, late.
+    // Check-quorum: the leader steps down by itself, after a delay.
     agent.leads = 0;
     agent.leaderHint = 0;
     return;
@@ -132,7 +132,7 @@ function announceCommit(sim: PgSim, leader: PgNode): void {
         agent.term = Math.max(agent.term, term);
         agent.leaderHint = leader.id;
         agent.commit = Math.max(agent.commit, index);
-        // Hearing of a leader is not enough: its log may have ended this node's reign (R28).
+        // Contact counts only once the leader's log is applied: it may end this node's epoch (R28).
         if (agent.applied >= index) agent.leaderAtMs = sim.world.nowMs;
         applySoon(sim, node);
       };
@@ -160,7 +160,7 @@ function applySoon(sim: PgSim, node: PgNode): void {
   });
 }
 
-/** Has a command committed, if that can be; `done` hears of the index, or null when nobody can say. */
+/** Proposes a command. `done` gets the index, or null if the outcome is unknown. */
 export function propose(
   sim: PgSim,
   node: PgNode,
@@ -191,7 +191,7 @@ export function propose(
         }),
     };
     if (term !== consensus.term) {
-      // A deposed leader takes what nobody will commit, unless it had a majority when it took it.
+      // A deposed leader accepts the proposal, but it is never committed.
       count(sim, "proposals to a deposed leader");
       return;
     }
@@ -230,7 +230,7 @@ function commit(sim: PgSim, { command, done }: Pending): void {
   done(index);
 }
 
-/** Confirms the state: `done` hears how far the node must apply (R15). */
+/** Runs a read-index. `done` gets the index up to which the node must apply (R15). */
 export function readIndex(
   sim: PgSim,
   node: PgNode,

@@ -14,7 +14,7 @@ import {
 } from "./server.ts";
 import { cancelWaits } from "./waits.ts";
 
-/** Step kinds in whose middle an agent dies. */
+/** The steps during which an agent can be crashed. */
 const STEP_KINDS = [
   "pledge",
   "start",
@@ -48,7 +48,7 @@ function anyData(sim: PgSim): PgNode | undefined {
   return pick(sim.world, dataNodes(sim));
 }
 
-/** The node that reigns as far as the log says. */
+/** Returns the primary according to the committed log. */
 export function reigning(sim: PgSim): PgNode | undefined {
   const { phase, grants } = truth(sim);
   if (phase.kind !== "open" && phase.kind !== "granted") return undefined;
@@ -67,7 +67,7 @@ function reviveLater(sim: PgSim, node: PgNode): void {
   schedule(sim.world, downMs, () => startAgent(sim, node));
 }
 
-/** Kills the agent behind so many sub-actions of its next step of a kind, and starts it again. */
+/** Crashes the next agent that runs a step of this kind, after `after` sub-actions, and restarts it later. */
 export function setAmbush(sim: PgSim, kind: string, after: number): void {
   const strike = (node: PgNode): void => {
     crashAgent(sim, node);
@@ -77,13 +77,13 @@ export function setAmbush(sim: PgSim, kind: string, after: number): void {
   sim.ambush = { kind, after, strike };
 }
 
-/** Everything of a machine ends at once. */
+/** Kills a node's agent and PostgreSQL at once. */
 export function killNode(sim: PgSim, node: PgNode): void {
   crashAgent(sim, node);
   killServer(sim, node);
 }
 
-/** Cuts a node off, one way or both. */
+/** Partitions a set of nodes from the others, in one or both directions. */
 export function cutOff(
   sim: PgSim,
   inside: readonly number[],
@@ -115,14 +115,14 @@ function cutFor(sim: PgSim, inside: readonly number[]): void {
   });
 }
 
-/** Proposes an operator's command through some node. */
+/** Proposes an operator's command through a random node. */
 export function command(sim: PgSim, one: ClusterCommand): void {
   const alive = [...sim.nodes.values()].filter(({ agent }) => agent);
   const node = pick(sim.world, alive);
   if (node) propose(sim, node, one, () => {});
 }
 
-/** Whether all that count are there: only then may a copy be destroyed by the run. */
+/** Checks that all standbys stream and are in the only sync rule. Only then may a fault destroy a copy. */
 export function isWhole(sim: PgSim): boolean {
   const { phase, rules, members } = truth(sim);
   if (phase.kind !== "open" || rules.length !== 1) return false;
@@ -137,7 +137,7 @@ export function isWhole(sim: PgSim): boolean {
   ) && primary?.proc?.mode === "primary";
 }
 
-/** Whether every copy is whole and on a history that was granted: one at a time may be spoilt by hand. */
+/** Checks that every copy is complete and on a granted timeline. Only one at a time may be promoted manually. */
 function isUnspoilt(sim: PgSim): boolean {
   return dataNodes(sim).every(({ disk }) =>
     disk.kind === "present" && !disk.marker &&
@@ -146,8 +146,8 @@ function isUnspoilt(sim: PgSim): boolean {
 }
 
 /**
- * Whether a promotion by hand leaves another copy that would do: who is told to stream from it follows it. A winner
- * that is about to promote has its rule already: by hand it would acknowledge under no grant.
+ * Checks that a manual promotion leaves another usable copy: a standby that streams from the node would follow it. A
+ * winner is excluded, because its sync rule is already set and it would acknowledge commits without a grant.
  */
 function maySpoil(sim: PgSim, node: PgNode): boolean {
   const { id } = node;
@@ -158,7 +158,7 @@ function maySpoil(sim: PgSim, node: PgNode): boolean {
     );
 }
 
-/** PostgreSQL dies, and its data directory with it. */
+/** Kills PostgreSQL and wipes its data directory. */
 export function loseDirectory(sim: PgSim, node: PgNode): void {
   const { disk } = node;
   killServer(sim, node);
@@ -168,7 +168,7 @@ export function loseDirectory(sim: PgSim, node: PgNode): void {
   disk.shutdownLsn = null;
 }
 
-/** Promotes a standby as an operator does who knows no better. */
+/** Promotes a standby manually, bypassing pgraft. */
 export function promoteByHand(sim: PgSim, node: PgNode): void {
   const { proc } = node;
   if (!proc?.hasPostmaster || proc.mode !== "standby" || proc.promoting) return;
@@ -374,7 +374,7 @@ export function leaveWhenFree(sim: PgSim, node: PgNode): void {
 
 const TOTAL_WEIGHT = FAULTS.reduce((sum, [, weight]) => sum + weight, 0);
 
-/** Lets faults come until the run ends them. */
+/** Injects random faults until `running` is cleared. */
 export function startFaults(sim: PgSim): void {
   const { world } = sim;
   schedule(world, between(world, 100, 2500), () => {

@@ -10,7 +10,7 @@ import { type Doer, save, StepFailed, type Work } from "./work.ts";
 
 type JobStep = Extract<Step, { kind: "initialize" | "clone" | "rewind" }>;
 
-/** Begins a long task; the agent goes on to listen beside it. */
+/** Starts a background job. The agent's main loop continues. */
 export function* performJob(doer: Doer, step: JobStep): Work {
   const { agent } = doer;
   const epoch = step.kind === "initialize" ? 0 : step.epoch;
@@ -47,7 +47,7 @@ function* initialize(doer: Doer, attempt: number): Work {
   disk.kind = "present";
 }
 
-/** The primary that a copy is taken from, or brought back to: it must be that of the epoch. */
+/** Returns the source of a clone or rewind, which must be the primary of the job's epoch. */
 function sourceOf(
   { sim, node, agent }: Doer,
   id: number,
@@ -106,7 +106,7 @@ function* clone(doer: Doer, from: number): Work {
   tell(sim.world, () => `${node.id} is a clone of ${from}: ${incarnation}`);
 }
 
-/** R29: stopped, a marker while it is neither old nor new. */
+/** Rewinds a stopped server. A marker is set while the directory is inconsistent (R29). */
 function* rewind(doer: Doer, from: number): Work {
   const { node, sim, agent } = doer;
   const { disk } = node;

@@ -4,18 +4,18 @@ import { isCopyOf } from "./checks.ts";
 import { killNode, reigning } from "./faults.ts";
 import { count, type PgNode, type PgSim, truth } from "./node.ts";
 
-/** When, after the faults have ended, the primary is lost. */
+/** The maximum delay between the end of the faults and the loss of the primary. */
 const LATEST_LOSS_MS = 4000;
-/** How long it may take until somebody can write again. */
+/** The time within which writes must resume. */
 const OUTLIVE_MS = 30_000;
 
 /**
- * Loses the primary for good while a healed cluster still comes back to itself, and sees the others write on: what
- * only a revival would mend must not pass for mended.
+ * Kills the primary permanently while the healed cluster is still recovering, and checks that writes resume. This
+ * catches states from which only the primary's return would recover the cluster.
  *
  * @param sim The cluster, after its faults.
- * @param runUntil Lets time pass until something holds.
- * @throws {Violation} When nobody writes though everybody else is whole.
+ * @param runUntil Advances time until a condition holds.
+ * @throws {Violation} When writes do not resume although the other copies are intact.
  */
 export function losePrimary(
   sim: PgSim,
@@ -43,8 +43,8 @@ export function losePrimary(
 }
 
 /**
- * Whether the others can show that they hold every commit: each copy that a rule of an open reign names is whole, or
- * is being brought back and was never told to follow that reign; and one is whole.
+ * Checks whether the survivors can prove that they hold every commit. Each copy in a sync rule of an opened epoch
+ * must be intact, or be under repair without ever having followed that epoch. At least one must be intact.
  */
 function mustOutlive(sim: PgSim, victim: PgNode): boolean {
   const { mode, phase, rules } = truth(sim);
@@ -54,7 +54,7 @@ function mustOutlive(sim: PgSim, victim: PgNode): boolean {
   const others = [...sim.nodes.values()].filter((node) =>
     node !== victim && !node.isWitness
   );
-  // Who goes on from a later grant holds all that went before it, and knows that once it was told to.
+  // A copy on a later epoch holds all earlier commits, and can prove it once its agent has recorded that epoch.
   const newest = Math.max(
     ...others.filter(isWhole).map(({ disk, saved }) =>
       Math.min(disk.wal.records.at(-1)?.epoch ?? 0, saved.epoch)
@@ -70,7 +70,7 @@ function mustOutlive(sim: PgSim, victim: PgNode): boolean {
     rule.epoch < newest ||
     (rule.required > 0 &&
       [rule.primary, ...rule.standbys].every((copy) => isKept(copy, rule)));
-  // Before it opens nobody is told of a commit.
+  // An epoch that has not opened has acknowledged no commit.
   const opened = rules.filter(({ epoch }) =>
     phase.kind !== "granted" || epoch !== phase.epoch
   );

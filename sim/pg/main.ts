@@ -5,7 +5,7 @@
  * - `--seed N` replays one, with a readable trace
  * - `--until-failure` ends at the first seed that fails
  * - `--ci` runs a fixed set, and a fresh seed that it prints
- * - `--scenarios` plays the runs of events that the rules were made for
+ * - `--scenarios` runs the scripted scenarios for the rules in docs/failover.md
  *
  * @module
  */
@@ -16,7 +16,7 @@ import { simulatePg } from "./run.ts";
 import { runScenario, SCENARIOS } from "./scenarios.ts";
 
 const DEFAULT_SEEDS = 200;
-/** What CI runs every time, and how many seeds behind a fresh one. */
+/** The number of fixed seeds in CI, and of seeds from a random start. */
 const CI_FIXED_SEEDS = 100;
 const CI_FRESH_SEEDS = 40;
 
@@ -37,7 +37,7 @@ export interface PgSeeds {
   readonly from: number;
   readonly seeds: number;
   readonly untilFailure: boolean;
-  /** No further seed begins after so long. */
+  /** No new seed starts after this time. */
   readonly budgetMs: number;
 }
 
@@ -117,7 +117,7 @@ function runCi(): number {
   return fixed + others === 0 ? 0 : 1;
 }
 
-/** Said like a seed that fails, so that a planted bug counts as caught by one. */
+/** Prints a failure in the format of a failed seed, so that a planted bug counts as caught. */
 function playScenarios(): number {
   let failed = 0;
   for (const scenario of SCENARIOS) {
@@ -134,10 +134,10 @@ function playScenarios(): number {
 }
 
 /**
- * Runs the simulator of failover as its command line says.
+ * Runs the failover simulator's command line.
  *
- * @param args What stands behind the command.
- * @returns The exit code: 0 when every promise held.
+ * @param args The arguments.
+ * @returns The exit code: 0 if no invariant was violated.
  */
 export function runPgSimulator(args: string[]): number {
   const flags = parseArgs(args, {

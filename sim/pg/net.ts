@@ -7,7 +7,7 @@ export interface Net {
   lossRatio: number;
   repeatRatio: number;
   maxDelayMs: number;
-  /** Of these messages each takes seconds, and comes when nobody thinks of it. */
+  /** The share of messages that are delayed by seconds. */
   tardyRatio: number;
 }
 
@@ -25,17 +25,17 @@ export function createNet(world: World): Net {
   };
 }
 
-/** Whether anything passes from one machine to another. */
+/** Checks whether a link works in one direction. */
 export function passes({ cut }: Net, from: number, to: number): boolean {
   return from === to || !cut.has(`${from}>${to}`);
 }
 
-/** Whether two machines hear each other. */
+/** Checks whether a link works in both directions. */
 export function passesBoth(net: Net, a: number, b: number): boolean {
   return passes(net, a, b) && passes(net, b, a);
 }
 
-/** Cuts or mends a link one way. */
+/** Cuts or restores a link in one direction. */
 export function setCut(
   { cut }: Net,
   from: number,
@@ -66,7 +66,7 @@ export function sendOver(
   }
 }
 
-/** Takes all faults away. */
+/** Removes all network faults. */
 export function healNet(net: Net): void {
   net.cut.clear();
   net.lossRatio = 0;

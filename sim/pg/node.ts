@@ -17,46 +17,46 @@ export interface SyncList {
   readonly names: readonly string[];
 }
 
-/** Where a standby is told to stream from, and under which name. */
+/** A standby's `primary_conninfo`: the upstream and the application name. */
 export interface Conninfo {
   readonly upstream: number;
   readonly name: string;
 }
 
-/** What is in a data directory and survives every crash. */
+/** The content of a data directory, which survives crashes. */
 export interface PgDisk {
   kind: "empty" | "present";
-  /** A job that did not end left it half written. */
+  /** Set while an unfinished job has left the directory half written. */
   marker: "rewind" | "clone" | null;
   systemId: string;
   wal: Wal;
-  /** A rewound copy lets nobody look before its log reaches this far. */
+  /** A rewound copy accepts no connections until replay reaches this LSN. */
   consistentLsn: number;
-  /** Where the last record of a primary's shutdown in order begins. */
+  /** The LSN of the shutdown checkpoint after a primary's clean shutdown. */
   shutdownLsn: number | null;
-  /** What was in a directory that was lost: answers of its server may be under way still. */
+  /** The WAL of a wiped directory. Its server's confirmations may still be in flight. */
   wiped: { readonly wal: Wal; readonly atMs: number } | null;
-  /** Timelines above the present one that its files know of, by fillers or by a stream. */
+  /** The highest timeline with a history file, from fillers or streaming. */
   knownTimeline: number;
-  /** What the next start reads. */
+  /** The configuration that the next start reads. */
   hbaOpen: boolean;
   conninfo: Conninfo | null;
   syncList: string;
-  /** The members' roles that may log in, by name, as the log brought them. */
+  /** The password verifiers of the members' roles, by role name, as replicated through WAL. */
   roles: ReadonlyMap<string, string>;
 }
 
-/** What the password of a member's role is known by. */
+/** Returns the password verifier of a member's role. */
 export function verifierOf(id: number): string {
   return `verifier of ${id}`;
 }
 
-/** Whether a server lets a member in. */
+/** Checks whether a server accepts a member's login. */
 export function admits({ disk }: PgNode, id: number): boolean {
   return disk.roles.get(roleName(id)) === verifierOf(id);
 }
 
-/** A client's place on a server. */
+/** A client's session. */
 export interface Session {
   readonly client: number;
   ended: boolean;
@@ -78,35 +78,35 @@ export interface Stream {
   readonly upstream: PgNode;
   readonly upstreamLife: number;
   readonly name: string;
-  /** How many records the standby has of it. */
+  /** The number of records that the standby has received. */
   sent: number;
   underWay: boolean;
-  /** What the walsender was told is flushed. */
+  /** The flush LSN that the standby reported to the walsender. */
   flushLsn: number;
-  /** What the walsender takes for the list: each re-reads it when it comes to it (R18). */
+  /** This walsender's copy of the list. Each walsender reloads at its own time (R18). */
   list: SyncList;
-  /** When the standby heard of the upstream, and the other way. */
+  /** When the standby last heard from the upstream, and the reverse. */
   heardAtMs: number;
   repliedAtMs: number;
   receiverEnded: boolean;
   senderEnded: boolean;
 }
 
-/** A running server, or what is left of one. */
+/** A running server, or its orphaned backends. */
 export interface PgProcess {
   readonly life: number;
   readonly startedAtMs: number;
   mode: "starting" | "standby" | "primary";
-  /** False when busy backends have outlived it (R23). */
+  /** False if busy backends have outlived the postmaster (R23). */
   hasPostmaster: boolean;
   postmasterFrozenUntilMs: number;
   hbaOpen: boolean;
   conninfo: Conninfo | null;
   list: SyncList;
-  /** What the checkpointer has told the backends: false lets every commit pass (T8). */
+  /** The flag that the checkpointer publishes to backends. While it is false, no commit waits (T8). */
   isListDefined: boolean;
   checkpointerStalledUntilMs: number;
-  /** What pg_last_wal_receive_lsn() says: null before the first stream of this life (T12). */
+  /** The result of pg_last_wal_receive_lsn(): null until the first stream since the start (T12). */
   receivedLsn: number | null;
   replayed: number;
   replayHeldUntilMs: number;
@@ -116,15 +116,15 @@ export interface PgProcess {
   readonly senders: Set<Stream>;
   readonly sessions: Set<Session>;
   waiters: Waiter[];
-  /** Rows that wait and that nobody sees yet (T4). */
+  /** Rows that are not visible yet because their commits wait (T4). */
   readonly hidden: Set<number>;
-  /** The reign that it was promoted for; 0 while a standby, -1 without a grant. */
+  /** The epoch of the promotion; 0 for a standby, -1 for a promotion without a grant. */
   epoch: number;
   readCursor: number;
   promoting: boolean;
 }
 
-/** What an agent heard from a member. */
+/** The last report and heartbeat that an agent received from a member. */
 export interface Heard {
   report: Report | null;
   boot: number;
@@ -133,20 +133,20 @@ export interface Heard {
   heardAtMs: number;
 }
 
-/** An agent's memory, which it loses with its life. */
+/** An agent's in-memory state, which a crash loses. */
 export interface Agent {
   readonly life: number;
   readonly bootedAtMs: number;
   isLooking: boolean;
   isActing: boolean;
-  /** It has confirmed the state by a read-index (R15). */
+  /** Whether a read-index has confirmed the agent's state (R15). */
   confirmed: boolean;
   rendered: Rendered;
   job: Job | null;
   barrier: number;
   checkpointed: number;
   checkpointingFor: number;
-  /** The epoch on whose timeline it made a checkpoint; 0 for none. */
+  /** The epoch of the agent's last checkpoint; 0 for none. */
   checkpointEpoch: number;
   mayHaveBeenEmpty: boolean;
   rewindFailed: number;
@@ -164,17 +164,17 @@ export interface Agent {
   readonly absentSinceMs: Map<number, number>;
   sequence: number;
   readonly heard: Map<number, Heard>;
-  /** Raft: how far it has applied, what it knows to be committed, and the term it believes to lead. */
+  /** Raft: the applied index, the commit index, and the term that the node believes it leads. */
   applied: number;
   commit: number;
   leads: number;
-  /** The entry of its own term that it must have applied before it acts (R10). */
+  /** The entry of its own term that a leader must apply before it acts (R10). */
   ownIndex: number;
   leaderHint: number;
   term: number;
   proposing: boolean;
   lagUntilMs: number;
-  /** What its policy last said, as long as it leads. */
+  /** The policy's last findings on this node as the leader. */
   findings: string;
 }
 
@@ -182,7 +182,7 @@ export interface Agent {
 export interface PgNode {
   readonly id: number;
   readonly isWitness: boolean;
-  /** What is kept beside the server's files for another agent: that they say it is closed. */
+  /** Whether the server's files were last written as closed. Survives an agent's restart. */
   toldClosed: boolean;
   readonly disk: PgDisk;
   saved: Saved;
@@ -194,39 +194,39 @@ export interface PgNode {
   diskHungUntilMs: number;
   diskFullUntilMs: number;
   readonly clockRate: number;
-  /** What of the log survives on its disk. */
+  /** The applied index that survives a crash. */
   durableApplied: number;
 }
 
-/** What was promised to somebody. */
+/** A row that must survive failovers. */
 export interface Promised {
   readonly record: WalRecord;
   readonly epoch: number;
 }
 
-/** What the model knows of all promises. */
+/** The invariant checker's record of all such rows. */
 export interface Checks {
-  /** Rows whose clients were told of success. */
+  /** Rows whose commit was acknowledged to the client. */
   readonly acknowledged: Map<number, Promised>;
-  /** Rows that somebody read through a primary that reigned. */
+  /** Rows that a client read on a granted primary. */
   readonly seen: Map<number, Promised>;
-  /** Rows whose wait was cancelled: seen, and nobody's promise (T1, R28). */
+  /** Rows whose wait was cancelled: visible, but not guaranteed (T1, R28). */
   readonly warned: Set<number>;
-  /** The highest epoch that clients got into. */
+  /** The highest epoch in which a client connected. */
   openEpoch: number;
   openLsn: number;
   openNode: PgNode | null;
-  /** From the last grant that gave something up on: promises of these epochs are void (R30, R31). */
+  /** The epoch of the last uncovered grant. Earlier epochs have no guarantees (R30, R31). */
   voidBelow: number;
 }
 
 /**
- * A modelled log: what is committed stays, in one order, whoever leads. Leaders come and go at any time,
- * appliers lag, those who were deposed believe that they lead, and what they took may still be committed
- * by the next leader, or never. Raft itself is simulated beside this, with its real code.
+ * A model of the Raft log. Committed entries are permanent and totally ordered. Leaders change at any time, appliers
+ * lag, and deposed leaders believe that they still lead. The next leader may commit or drop their pending proposals.
+ * The real Raft code has its own simulator.
  */
 export interface Consensus {
-  /** The state before anything, and after each committed entry. */
+  /** The initial state, then the state after each committed entry. */
   readonly states: ClusterState[];
   readonly results: CommandResult[];
   readonly members: Set<number>;
@@ -234,44 +234,44 @@ export interface Consensus {
   leader: number;
   leaderGoodAtMs: number;
   timeoutMs: number;
-  /** Taken by a leader and not committed yet: the next one may commit it. */
+  /** Proposals that a leader accepted but has not committed. The next leader may commit them. */
   pending: Pending[];
 }
 
-/** A command on its way into the log. */
+/** An uncommitted proposal. */
 export interface Pending {
   readonly command: ClusterCommand;
   readonly term: number;
   readonly done: (index: number) => void;
 }
 
-/** What strikes an agent in the middle of a step. */
+/** A crash that is injected in the middle of a step. */
 export interface Ambush {
   readonly kind: string;
   readonly after: number;
   readonly strike: (node: PgNode) => void;
 }
 
-/** Everything of a run. */
+/** The whole state of a simulation run. */
 export interface PgSim {
   readonly world: World;
   readonly net: Net;
   readonly nodes: Map<number, PgNode>;
   readonly consensus: Consensus;
   readonly checks: Checks;
-  /** Kills the agent behind so many sub-actions of its next step of a kind. */
+  /** The pending crash, which happens after a number of sub-actions of a given step. */
   ambush: Ambush | null;
   nextRow: number;
   nextIncarnation: Incarnation;
   running: boolean;
-  /** How likely a rewind gives up in the middle. */
+  /** The probability that a rewind fails midway. */
   rewindFailure: number;
-  /** The node that nobody starts again; 0 for none. */
+  /** The node that is never restarted; 0 for none. */
   gone: number;
   readonly counts: Map<string, number>;
 }
 
-/** Counts something, so that a run that exercised nothing is seen. */
+/** Increments a counter. The counters reveal a run that exercised nothing. */
 export function count(sim: PgSim, name: string, by: number = 1): void {
   sim.counts.set(name, (sim.counts.get(name) ?? 0) + by);
 }
@@ -281,7 +281,7 @@ export function clockOf({ world }: PgSim, { clockRate }: PgNode): number {
   return world.nowMs * clockRate;
 }
 
-/** Whether a node does nothing now. */
+/** Checks whether a node is frozen now. */
 export function isFrozen({ world }: PgSim, node: PgNode): boolean {
   return world.nowMs < node.frozenUntilMs;
 }
@@ -293,7 +293,7 @@ export function stateOf({ consensus }: PgSim, agent: Agent): ClusterState {
   return state;
 }
 
-/** The state after all that is committed: the model's own knowledge. */
+/** Returns the latest committed state, which agents may not have applied yet. */
 export function truth({ consensus }: PgSim): ClusterState {
   const state = consensus.states.at(-1);
   if (!state) throw new Error("there is no state");

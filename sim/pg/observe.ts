@@ -29,26 +29,26 @@ import { endAfter, endOf, timelineOf } from "./wal.ts";
 import { flushedBy } from "./waits.ts";
 import type { Doer, Work } from "./work.ts";
 
-/** How long a control connection is waited for before the postmaster is taken for hung. */
+/** The control connection's timeout, after which the postmaster counts as hung. */
 const HUNG_AFTER_MS = 500;
 
-/** What a look has shown, each at its own moment. */
+/** An observation of the server and the data directory, taken at different moments. */
 export interface Seen {
   readonly server: ServerView;
   readonly data: DataView;
 }
 
-/** How long a look may take on a busy machine, and otherwise. */
+/** The maximum duration of an observation on a busy machine, and on an idle one. */
 const SLOW_LOOK_MS = 300;
 const LOOK_MS = 3;
 
 /**
- * Looks as an agent does: what it sees of its server is older than what it knows itself when it is done. It
- * looks again where something was noted or begun meanwhile (R12).
+ * Observes the node as an agent does: the result is already old when it is returned. Retries if the durable state
+ * changed or a job ended meanwhile (R12).
  */
 export function* look({ sim, node, agent }: Doer): Work<Seen> {
   const { world } = sim;
-  // What was seen first must not be told last.
+  // Serialize observations, so that an older one is never reported after a newer one.
   while (agent.isLooking) yield 0.5;
   agent.isLooking = true;
   for (;;) {
@@ -66,14 +66,14 @@ export function* look({ sim, node, agent }: Doer): Work<Seen> {
   }
 }
 
-/** The same with what this process has changed itself since: closing has seen to it that nobody else is in. */
+/** Updates an observation with the agent's own changes: closing has ended all sessions. */
 export function seenAgain({ rendered }: Agent, seen: Seen): Seen {
   return rendered.hba === "closed" && "sessions" in seen.server
     ? { ...seen, server: { ...seen.server, sessions: 0 } }
     : seen;
 }
 
-/** What an agent knows of its own PostgreSQL; of now where it has not looked. */
+/** Builds the agent's view of its PostgreSQL, from `seen` or else from the current state. */
 export function viewOf(
   sim: PgSim,
   node: PgNode,
@@ -133,14 +133,14 @@ function noteState(agent: Agent, server: ServerView, now: number): void {
   agent.stateSinceMs = now;
 }
 
-/** T17: by the newest report of whoever reigns. */
+/** Derives from the primary's newest report whether it has made a checkpoint (T17). */
 function sourceOf(sim: PgSim, agent: Agent): SourceView {
   const primary = heardOfPrimary(sim, agent);
   if (!primary) return "unheard";
   return primary.hasCheckpoint ? "checkpointed" : "reigns";
 }
 
-/** What the reigning primary has told; null when it has not, or has fallen silent. */
+/** Returns the current primary's report, or null if it is missing or stale. */
 function heardOfPrimary(sim: PgSim, agent: Agent): PrimaryReport | null {
   const state = stateOf(sim, agent);
   const heard = agent.heard.get(currentPrimary(state)?.id ?? 0);
@@ -151,7 +151,7 @@ function heardOfPrimary(sim: PgSim, agent: Agent): PrimaryReport | null {
   return isHeard ? primary : null;
 }
 
-/** As an agent does: by the newest report that it has heard. */
+/** Chooses the cascading source from the newest reports, as a real agent does. */
 function cascadeOf(sim: PgSim, node: PgNode, agent: Agent): number | null {
   const state = stateOf(sim, agent);
   const source = state.members.get(node.id)?.tags.cascadeFrom ?? null;
@@ -191,7 +191,7 @@ function serverOf(sim: PgSim, node: PgNode, agent: Agent): ServerView {
   return standbyOf(sim, node, proc);
 }
 
-/** How long a frozen postmaster stays so. */
+/** The duration of a postmaster freeze. */
 export const FREEZE_MS = 5000;
 
 function standbyOf(

@@ -26,7 +26,7 @@ import {
   type Work,
 } from "./work.ts";
 
-/** Does a step of a plan. */
+/** Executes a planned step. */
 export function* perform(doer: Doer, step: Step): Work {
   switch (step.kind) {
     case "idle":
@@ -138,7 +138,7 @@ function* performReign(
   }
 }
 
-/** Beside all steps; a checkpointer that is stalled makes it take as long. */
+/** Runs a checkpoint in the background. A stalled checkpointer delays it. */
 function* checkpoint({ sim, node, agent }: Doer, handover: number): Work {
   const { proc } = node;
   const stallMs = (proc?.checkpointerStalledUntilMs ?? 0) - sim.world.nowMs;
@@ -150,7 +150,7 @@ function* checkpoint({ sim, node, agent }: Doer, handover: number): Work {
   agent.checkpointingFor = 0;
 }
 
-/** Roles are the primary's to make; whoever is in without one is ended on every server. */
+/** The primary updates the roles. Every server ends the walsenders of removed roles. */
 function* setLogins(
   doer: Doer,
   members: ReadonlyMap<string, string>,
@@ -190,7 +190,7 @@ function* start(doer: Doer): Work {
   agent.rendered = { hba: "closed", rule: 0, upstream: null };
   agent.barrier = 0;
   agent.mayHaveBeenEmpty = false;
-  // Recovery may take longer, and what was rewound must stream first: the agent goes on to look.
+  // Stop waiting after a limit: recovery can be slow, and a rewound copy must stream first.
   const endMs = sim.world.nowMs + (node.saved.rewound > 0 ? 300 : 3000);
   const isGone = (): boolean => node.proc !== proc;
   while (!isGone() && proc.mode === "starting" && sim.world.nowMs < endMs) {
@@ -199,7 +199,7 @@ function* start(doer: Doer): Work {
   if (isGone()) throw new StepFailed("It ended while it started");
 }
 
-/** Ends the walreceiver for good, and notes only then that nothing comes any more (R12). */
+/** Stops the walreceiver, and only then records that the node has no upstream (R12). */
 function* cutUpstream(doer: Doer): Work {
   const { node, sim } = doer;
   yield 1;
@@ -297,7 +297,7 @@ function* promote(doer: Doer, timeline: number): Work {
   const { epoch } = node.saved;
   if (!proc.promoting) {
     proc.promoting = true;
-    // Once told, the server promotes, whatever becomes of who told it.
+    // Once requested, the promotion completes even if the agent dies.
     onProcess(sim, node, proc, between(sim.world, 5, 80), () => {
       if (proc.mode === "standby") {
         promoteServer(sim, node, proc, { epoch, timeline });
@@ -312,7 +312,7 @@ function* promote(doer: Doer, timeline: number): Work {
   yield between(sim.world, 0, 30);
 }
 
-/** Where a timeline branches off, as its history file says. */
+/** Returns a timeline's switch point from its history. */
 function switchOf({ node }: Doer, timeline: number): number {
   const { history } = node.disk.wal;
   const start = history.find((one) => one.timeline === timeline);

@@ -7,7 +7,7 @@ import {
   type Session,
 } from "./node.ts";
 
-/** Lets something happen in a server later, if it lives then and is not frozen. */
+/** Schedules an event in a server. It is dropped if the server dies, and delayed while the node is frozen. */
 export function onProcess(
   sim: PgSim,
   node: PgNode,
@@ -24,7 +24,7 @@ export function onProcess(
   });
 }
 
-/** Ends sessions as SIGTERM does: a commit that waits stays, unacknowledged (T2, R26). */
+/** Ends a session as SIGTERM does: a waiting commit stays in the WAL, unacknowledged (T2, R26). */
 export function endSession(proc: PgProcess, session: Session): void {
   session.ended = true;
   proc.sessions.delete(session);

@@ -24,7 +24,7 @@ import {
   type Work,
 } from "./work.ts";
 
-/** Has the server follow a rule, or the placeholder. */
+/** Sets `synchronous_standby_names` to a sync rule or the placeholder. */
 export function* setRule(doer: Doer, rule: Rule | null): Work {
   const { node, sim, agent } = doer;
   const proc = serverOf(doer);
@@ -45,7 +45,7 @@ export function* setRule(doer: Doer, rule: Rule | null): Work {
   agent.rendered = { ...agent.rendered, rule: rule?.number ?? 0 };
 }
 
-/** R18: whose walsender may still read the list of before, and let a commit pass by it. */
+/** Ends the walsenders that could still release a commit under the previous list (R18). */
 function endOldSenders(
   { sim, agent }: Doer,
   rule: Rule,
@@ -59,7 +59,7 @@ function endOldSenders(
   }
 }
 
-/** A commit that k of the rule hold; first one that is seen waiting, where asked (T8, R20). */
+/** Waits until k standbys flush a barrier commit. With `seeWaiting`, first checks that commits wait (T8, R20). */
 export function* barrier(doer: Doer, rule: Rule, seeWaiting: boolean): Work {
   const { node, sim, agent } = doer;
   const proc = serverOf(doer);
@@ -89,14 +89,14 @@ function* seeOneWaiting(doer: Doer, proc: PgProcess): Work {
   for (;;) {
     if (node.proc !== proc) throw new StepFailed("PostgreSQL has stopped");
     writeProbe(sim, node, proc);
-    // A probe that returns was not made to wait: the list is not in force yet.
+    // If the probe returns without waiting, the list is not in effect yet.
     if (proc.isListDefined && isPlaceholder(proc.list)) break;
     if (sim.world.nowMs > endMs) throw new StepFailed("No commit waits");
     yield 20;
   }
 }
 
-/** Retires all rules before the one that is proved (R18). */
+/** Retires all sync rules older than the one that passed the barrier (R18). */
 export function* retireRules(
   doer: Doer,
   { epoch, rule }: Extract<Step, { kind: "retire_rules" }>,

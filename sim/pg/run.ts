@@ -25,15 +25,15 @@ import { losePrimary } from "./losing.ts";
 import { createNet, healNet } from "./net.ts";
 import { count, createNode, type PgNode, type PgSim, truth } from "./node.ts";
 
-/** What a run shall do. */
+/** Options of {@linkcode simulatePg}. */
 export interface PgSimOptions {
   readonly seed: number;
-  /** Virtual time under faults; the healing comes on top. */
+  /** The virtual time with faults, excluding recovery. */
   readonly faultsMs?: number;
   readonly trace?: ((line: string) => void) | undefined;
 }
 
-/** What a run did. */
+/** The statistics of a run. */
 export interface PgSimReport {
   readonly seed: number;
   readonly simulatedMs: number;
@@ -42,13 +42,13 @@ export interface PgSimReport {
 }
 
 const FAULTS_MS = 60_000;
-/** How long a healed cluster may take until everybody streams. */
+/** The time within which all standbys of a healed cluster must stream. */
 const RECOVERY_MS = 60_000;
 
-/** How long an operator watches a cluster that is stuck. */
+/** How long the simulated operator waits before forcing a failover. */
 const OPERATOR_MS = 20_000;
 
-/** How a cluster is made up. */
+/** The number of data members and witnesses. */
 export interface Shape {
   readonly data: number;
   readonly witness: boolean;
@@ -56,7 +56,7 @@ export interface Shape {
   readonly moreWitnesses?: number;
 }
 
-/** Makes a cluster of empty machines, whose agents found it. */
+/** Creates empty nodes and starts their agents, which bootstrap the cluster. */
 export function createPgSim(
   seed: number,
   shape: Shape | null = null,
@@ -96,11 +96,11 @@ export function createPgSim(
 }
 
 /**
- * Runs a cluster under faults, heals it, and checks every promise.
+ * Runs a cluster under faults, heals it, and checks all invariants.
  *
- * @param options The seed, and how long.
- * @returns What happened.
- * @throws {Violation} When a promise was broken.
+ * @param options The seed and duration.
+ * @returns The run's statistics.
+ * @throws {Violation} When an invariant is violated.
  */
 export function simulatePg(options: PgSimOptions): PgSimReport {
   const { seed, faultsMs = FAULTS_MS, trace = null } = options;
@@ -124,7 +124,7 @@ export function simulatePg(options: PgSimOptions): PgSimReport {
   };
 }
 
-/** Lets time pass, until something holds; tells whether it came to hold. */
+/** Advances time until a condition holds. Returns false on timeout. */
 export function runUntil(
   { world }: PgSim,
   ms: number,
@@ -135,7 +135,7 @@ export function runUntil(
   return false;
 }
 
-/** Takes every fault and every operator's wish away. */
+/** Removes all faults, and undoes the operator's pause, tags and mode `off`. */
 export function heal(sim: PgSim): void {
   tell(sim.world, () => "== the faults end");
   const { world, net, nodes, consensus } = sim;
@@ -157,7 +157,7 @@ export function heal(sim: PgSim): void {
     const state = truth(sim);
     for (const node of nodes.values()) {
       startAgent(sim, node);
-      // Who was leaving leaves, and comes back as a new member once it is forgotten.
+      // A leaving member finishes leaving, then rejoins as a new member.
       if (!state.members.get(node.id)?.leaving) consensus.members.add(node.id);
       else if (!isNamedById(sim, node.id)) consensus.members.delete(node.id);
     }
@@ -168,8 +168,8 @@ export function heal(sim: PgSim): void {
         command(sim, { type: "tags", id, tags: NO_TAGS });
       }
     }
-    // Where a promotion by hand has spoilt the last copy that would do, or a rule counted on one that is
-    // lost alone, an operator decides (R31).
+    // The operator forces a failover if a manual promotion ruined the last usable copy, or a sync rule relied only on
+    // a wiped copy (R31).
     const { phase } = state;
     const isSpoilt = sim.counts.has("promotions without a grant");
     const isLate = world.nowMs > healedAtMs + OPERATOR_MS;
@@ -184,14 +184,14 @@ export function heal(sim: PgSim): void {
   again();
 }
 
-/** Whether commits may have waited for nobody on a primary whose directory is lost. */
+/** Checks whether a primary with k = 0 has lost its data directory. */
 function isOnlyOneLost(sim: PgSim): boolean {
   return truth(sim).rules.some(({ primary, required }) =>
     required === 0 && sim.nodes.get(primary.id)?.disk.kind === "empty"
   );
 }
 
-/** Sees a healed cluster whole again and writing, within its bound. */
+/** Checks that a healed cluster recovers fully and accepts writes in time. */
 export function recover(sim: PgSim): void {
   const before = sim.counts.get("acknowledged") ?? 0;
   const isWritten = (): boolean =>
@@ -215,7 +215,7 @@ export function recover(sim: PgSim): void {
   }
 }
 
-/** Whether promotions by hand have spoilt every copy, directly or by a stream: no leave to lose data helps. */
+/** Checks whether manual promotions ruined every copy, directly or by streaming, so that forcing cannot help. */
 function isLeftToAdoption(sim: PgSim): boolean {
   const { phase } = truth(sim);
   const leader = sim.nodes.get(sim.consensus.leader);

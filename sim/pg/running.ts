@@ -8,7 +8,7 @@ import {
 } from "./node.ts";
 import { type Doer, StepFailed, type Work } from "./work.ts";
 
-/** Runs work as long as its agent lives, and never while the machine is frozen. */
+/** Runs a coroutine until its agent dies, pausing it while the node is frozen. */
 export function runWork(
   { sim, node, agent }: Doer,
   work: Work,
@@ -32,7 +32,7 @@ export function runWork(
   schedule(world, 0.01, next);
 }
 
-/** Runs a long task beside the agent's other work. */
+/** Runs a job in the background. */
 export function runJob(doer: Doer, kind: string, work: Work): void {
   const { agent, sim, node } = doer;
   const whole = function* (): Work {
@@ -46,7 +46,7 @@ export function runJob(doer: Doer, kind: string, work: Work): void {
   });
 }
 
-/** Counts what did not come off. */
+/** Records a failed step. */
 export function noteFailure(
   { world }: PgSim,
   { id }: PgNode,
@@ -60,7 +60,7 @@ export function noteFailure(
   tell(world, () => `${id} ${kind} fails: ${error.message}`);
 }
 
-/** Lets an ambush end the agent in the middle of what it waits for. */
+/** Runs a step, and crashes the agent midway if a crash is pending for this kind of step. */
 export function* struck(doer: Doer, kind: string, work: Work): Work {
   const { sim, node } = doer;
   let turns = 0;

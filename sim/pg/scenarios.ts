@@ -9,7 +9,7 @@ import { timelineOf } from "./wal.ts";
 
 const THREE: Shape = { data: 3, witness: false };
 const TWO: Shape = { data: 2, witness: true };
-/** Each scenario is played with so many seeds, since delays decide what meets what. */
+/** Each scenario runs with several seeds, because random delays determine the interleaving. */
 const SEEDS_EACH = 6;
 
 const EARLIER_SCENARIOS: readonly Scenario[] = [
@@ -47,7 +47,7 @@ const EARLIER_SCENARIOS: readonly Scenario[] = [
       const first = stage.primary();
       const [a, b] = stage.standbys();
       if (!a || !b) return;
-      // The standby keeps the conninfo of this reign, without an agent to take it away.
+      // Without an agent, the standby keeps this epoch's conninfo.
       stage.kill(a);
       letLead(stage, b);
       stage.wait(200);
@@ -82,7 +82,7 @@ const EARLIER_SCENARIOS: readonly Scenario[] = [
         truth(stage.sim).phase.kind === "sealing";
       stage.until("an attempt", isSealing, 5000);
       stage.kill(b);
-      // It has read its files before they were closed, and streams as soon as the old primary is there.
+      // The server read its files before they were closed, and streams as soon as it reaches the old primary.
       b.saved = { ...b.saved, upstream: null };
       startServer(stage.sim, b);
       stage.revive(b);
@@ -242,18 +242,18 @@ function nameBefore({ id, saved }: PgNode, epoch: number): string {
   return `pgraft_${id}_${(saved.incarnation ?? 0).toString(36)}_${epoch}`;
 }
 
-/** All of them. */
+/** All scenarios. */
 export const SCENARIOS: readonly Scenario[] = [
   ...EARLIER_SCENARIOS,
   ...LATER_SCENARIOS,
 ];
 
 /**
- * Plays a scenario, heals the cluster and checks every promise.
+ * Runs a scenario, heals the cluster and checks all invariants.
  *
- * @param scenario What to play.
- * @param trace Takes the lines of a trace.
- * @throws {Violation} When a promise was broken.
+ * @param scenario The scenario.
+ * @param trace Receives the trace lines.
+ * @throws {Violation} When an invariant is violated.
  */
 export function runScenario(
   { shape, play }: Scenario,

@@ -10,10 +10,10 @@ import { timelineOf } from "./wal.ts";
 const THREE = { data: 3, witness: false };
 const TWO = { data: 2, witness: true };
 
-/** So many that some commit falls into the shortest moment. */
+/** Enough clients that a commit hits even the shortest window. */
 const MANY_CLIENTS = 40;
 
-/** From R18 on. */
+/** More scenarios, mostly for R18 and later rules. */
 export const LATER_SCENARIOS: readonly Scenario[] = [
   {
     name: "R18: the rule changes and the primary dies in between",
@@ -47,7 +47,7 @@ export const LATER_SCENARIOS: readonly Scenario[] = [
         standby === b
       );
       const { list } = late ?? {};
-      // It reads the new list only when it must.
+      // Keep this walsender on the old list for as long as it lives.
       const isProved = (): boolean => {
         if (late && list) late.list = list;
         return old.agent?.barrier === truth(sim).rules.at(-1)?.number;
@@ -121,7 +121,7 @@ export const LATER_SCENARIOS: readonly Scenario[] = [
       }
       stage.wait(300);
       stage.mend();
-      // The one that was cut off would hold the winner for silent, and begin another attempt.
+      // As the leader, the partitioned node would consider the winner silent and start another attempt.
       letLead(stage, winner);
       const epoch = newestEpoch(truth(stage.sim));
       stage.until("they go on", () => stage.openEpoch() >= epoch, 15_000);
@@ -176,7 +176,7 @@ export const LATER_SCENARIOS: readonly Scenario[] = [
       const old = stage.primary();
       const [a] = stage.standbys();
       if (!a) return;
-      // Two of five: they have no leader, and commits are held all the same.
+      // Two of five nodes have no Raft leader, but the standby still confirms commits.
       stage.isolate(old, a);
       stage.wait(5000);
       const before = stage.acknowledged();
@@ -227,7 +227,7 @@ export const LATER_SCENARIOS: readonly Scenario[] = [
       stage.isolate(old);
       stage.wait(4500);
       stage.expect(old.proc?.hbaOpen === false, "It has not closed itself");
-      // It hears of the leader, and its standbys do not stream yet.
+      // The primary reaches the leader again before its standbys stream.
       for (const one of standbys) killServer(stage.sim, one);
       for (const one of standbys) one.frozenUntilMs = 0;
       stage.mend();

@@ -13,10 +13,10 @@ import { endReceiver, endSender, pumpAll, tryConnect } from "./streaming.ts";
 import { endAfter, timelineOf, writeRecord } from "./wal.ts";
 import { readList, resolveAll } from "./waits.ts";
 
-/** How often a server's background work comes round. */
+/** The interval of a server's background work. */
 const TICK_MS = 20;
 
-/** Starts a postmaster on what the directory holds: always as a standby (R25). */
+/** Starts a postmaster, always as a standby (R25). */
 export function startServer(sim: PgSim, node: PgNode): PgProcess {
   const { world } = sim;
   const { disk } = node;
@@ -58,7 +58,7 @@ export function startServer(sim: PgSim, node: PgNode): PgProcess {
   return proc;
 }
 
-/** Hot standby begins where the copy is consistent: after a rewind only the source has the log for it. */
+/** Hot standby starts once the copy is consistent. After a rewind, that needs WAL from the source. */
 function recoverSoon(
   sim: PgSim,
   node: PgNode,
@@ -101,7 +101,7 @@ function replay(
   proc.replayed += whole ? left : Math.floor(left * between(world, 0, 1));
 }
 
-/** Everything of the server is gone at once. */
+/** Kills all processes of the server. */
 export function killServer(sim: PgSim, node: PgNode): void {
   const { proc } = node;
   if (!proc) return;
@@ -114,7 +114,7 @@ export function killServer(sim: PgSim, node: PgNode): void {
   node.proc = null;
 }
 
-/** The postmaster is gone, and busy backends are not (R23). */
+/** Kills the postmaster but leaves busy backends running (R23). */
 export function orphanServer(sim: PgSim, node: PgNode): void {
   const { proc } = node;
   if (!proc?.hasPostmaster) return;
@@ -140,14 +140,14 @@ export function renderClosed(node: PgNode): void {
   disk.syncList = PLACEHOLDER_LIST;
 }
 
-/** Tells the running server its new files; every process re-reads them when it comes to it. */
+/** Reloads the configuration. Each process applies it after its own delay. */
 export function reload(sim: PgSim, node: PgNode): void {
   const { proc, disk } = node;
   if (!proc?.hasPostmaster) return;
   const { world } = sim;
   const frozenMs = Math.max(0, proc.postmasterFrozenUntilMs - world.nowMs);
   onProcess(sim, node, proc, frozenMs + between(world, 0.2, 6), () => {
-    // A primary's file is closed for the next start and open for this one (R25): see openHba.
+    // A running primary can be open while its file is closed for the next start (R25). See `setHba`.
     if (proc.mode !== "primary") proc.hbaOpen = disk.hbaOpen;
     proc.list = readList(disk.syncList);
     if (proc.list.required === 0) resolveAll(proc, "acknowledged", sim, node);
@@ -164,7 +164,7 @@ function takeConninfo(sim: PgSim, node: PgNode, proc: PgProcess): void {
   proc.conninfo = conninfo;
   const { receiver } = proc;
   if (same || !receiver) return;
-  // The walreceiver is told and ends in its own time; until then it goes on acknowledging (T13).
+  // The walreceiver exits after a delay, and keeps confirming commits until then (T13).
   onProcess(sim, node, proc, between(sim.world, 0.5, 50), () => {
     endReceiver(sim, receiver);
   });
@@ -183,7 +183,7 @@ function relist(
   });
 }
 
-/** The checkpointer publishes whether there is a list at all, late where it is busy (T8). */
+/** The checkpointer publishes whether a list is set. A busy checkpointer does so late (T8). */
 function redefine(sim: PgSim, node: PgNode, proc: PgProcess): void {
   const { world } = sim;
   const stallMs = Math.max(0, proc.checkpointerStalledUntilMs - world.nowMs);
@@ -192,7 +192,7 @@ function redefine(sim: PgSim, node: PgNode, proc: PgProcess): void {
   });
 }
 
-/** Opens or closes the server for clients; sessions that are there stay. */
+/** Opens or closes the server to new clients. Existing sessions stay. */
 export function setHba(sim: PgSim, node: PgNode, isOpen: boolean): void {
   const { proc, disk } = node;
   if (!proc?.hasPostmaster) return;
@@ -204,7 +204,7 @@ export function setHba(sim: PgSim, node: PgNode, isOpen: boolean): void {
   });
 }
 
-/** Turns a standby into a primary on a timeline of its own; returns the number that it took. */
+/** Promotes a standby, and returns its new timeline. */
 export function promoteServer(
   sim: PgSim,
   node: PgNode,

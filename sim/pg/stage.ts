@@ -9,24 +9,23 @@ import { setCut } from "./net.ts";
 import { type PgNode, type PgSim, truth } from "./node.ts";
 import { createPgSim, heal, recover, runUntil, type Shape } from "./run.ts";
 
-/** A cluster in which a script brings events about. */
+/** The cluster that a scenario controls. */
 export interface Stage {
   readonly sim: PgSim;
-  /** Lets time pass. */
+  /** Advances time. */
   wait(ms: number): void;
-  /** Lets time pass until something holds; it must, in time. */
+  /** Advances time until a condition holds. Fails on timeout. */
   until(what: string, holds: () => boolean, ms?: number): void;
-  /** Who reigns. */
+  /** The primary according to the committed log. */
   primary(): PgNode;
   /** The other data members, lowest number first. */
   standbys(): PgNode[];
-  /** Some node by its number. */
   node(id: number): PgNode;
-  /** Ends a machine, or starts it again. */
+  /** Kills a node's agent and PostgreSQL. */
   kill(node: PgNode): void;
   revive(node: PgNode): void;
   crashAgent(node: PgNode): void;
-  /** Cuts both ways between two machines, or one from all. */
+  /** Cuts the link between two nodes in both directions. */
   cut(a: PgNode, b: PgNode): void;
   isolate(...nodes: PgNode[]): void;
   mend(): void;
@@ -34,18 +33,18 @@ export interface Stage {
   /** The epoch that is open; 0 for none. */
   openEpoch(): number;
   acknowledged(): number;
-  /** Says that something is not as the rule has it. */
+  /** Throws a violation unless the condition holds. */
   expect(holds: boolean, what: string): void;
 }
 
-/** A run of events that breaks a cluster without the rule. */
+/** A sequence of events that breaks a cluster if a failover rule is missing. */
 export interface Scenario {
   readonly name: string;
   readonly shape: Shape;
   readonly play: (stage: Stage) => void;
 }
 
-/** Forms a cluster with clients. */
+/** Bootstraps a cluster and starts its clients. */
 export function createStage(
   seed: number,
   shape: Shape,
@@ -100,14 +99,14 @@ function stageOf(sim: PgSim): Stage {
   return stage;
 }
 
-/** Makes a given node lead, as far as that can be. */
+/** Repeats elections until the given node wins, at most 50 times. */
 export function letLead({ sim }: Stage, node: PgNode): void {
   for (let tries = 0; tries < 50 && sim.consensus.leader !== node.id; tries++) {
     elect(sim);
   }
 }
 
-/** Ends a scenario: healed, the cluster must be whole again and hold what it promised. */
+/** Ends a scenario: heals the cluster, and checks that it recovers without violations. */
 export function endStage({ sim }: Stage): void {
   sim.running = false;
   heal(sim);

@@ -42,7 +42,7 @@ export function* performStop(
   if (node.proc !== proc) return;
   const end = endOf(node.disk.wal);
   killServer(sim, node);
-  // A commit that slipped in behind the checkpoint makes it no end in order.
+  // A commit after the checkpoint means that the shutdown was not clean.
   node.disk.shutdownLsn = end === lsn
     ? node.disk.wal.records.at(-1)?.lsn ?? null
     : null;

@@ -20,11 +20,11 @@ import {
 import { releaseBy } from "./waits.ts";
 
 const RETRY_MS = 100;
-/** A connection over which nothing comes for so long is given up. */
+/** A replication connection is dropped after this much silence. */
 const STREAM_TIMEOUT_MS = 4000;
 const MAX_BATCH = 8;
 
-/** Lets a standby that is told to stream try to. */
+/** Connects a standby to its configured upstream, if possible. */
 export function tryConnect(
   sim: PgSim,
   node: PgNode,
@@ -40,7 +40,7 @@ export function tryConnect(
   }
   const { conninfo } = proc;
   const { wal } = node.disk;
-  // The startup process asks for a stream once it has read all that is there.
+  // The startup process requests streaming only after it has replayed all local WAL.
   if (!conninfo || proc.mode === "primary" || proc.promoting) return;
   if (world.nowMs < proc.retryAtMs) return;
   if (proc.replayed < wal.records.length) return;
@@ -55,7 +55,7 @@ export function tryConnect(
   connect(sim, node, proc, { upstream, server });
 }
 
-/** What PostgreSQL itself compares: timeline numbers and switch points, never contents (T27). */
+/** PostgreSQL compares timeline numbers and switch points, never WAL contents (T27). */
 function isRefused({ id, disk }: PgNode, upstream: PgNode): boolean {
   if (!admits(upstream, id)) return true;
   if (disk.systemId !== upstream.disk.systemId) return true;
@@ -80,7 +80,7 @@ function connect(
   const { wal } = node.disk;
   checkJoin(sim, node, upstream);
   wal.tail = 0;
-  // T12: the stream begins at the start of a segment, and so does what it says it has.
+  // T12: streaming restarts at the beginning of a segment, and so does the receive LSN.
   proc.receivedLsn = Math.floor(endOf(wal) / SEGMENT_BYTES) * SEGMENT_BYTES;
   proc.heardAtMs = world.nowMs;
   const stream: Stream = {
@@ -106,7 +106,7 @@ function connect(
   pump(sim, stream);
 }
 
-/** Sends what standbys have not been sent. */
+/** Sends pending WAL to all standbys. */
 export function pumpAll(sim: PgSim, { senders }: PgProcess): void {
   for (const stream of senders) pump(sim, stream);
 }
@@ -166,7 +166,7 @@ function take(
   if (!isHeld) proc.replayed = disk.wal.records.length;
 }
 
-/** The walreceiver says what is flushed: an answer under way arrives also when it has ended since. */
+/** Sends the walreceiver's flush LSN. A reply in flight arrives even if the walreceiver has exited. */
 function acknowledge(sim: PgSim, stream: Stream, lsn: number): void {
   const { world, net } = sim;
   let tries = 50;
@@ -187,7 +187,7 @@ function acknowledge(sim: PgSim, stream: Stream, lsn: number): void {
   schedule(world, between(world, 0.2, 3), arriveBack);
 }
 
-/** Both ends say now and then that they live. */
+/** Exchanges keepalives periodically. */
 function keepAlive(sim: PgSim, stream: Stream): void {
   const { world, net } = sim;
   schedule(world, 200, () => {
@@ -206,7 +206,7 @@ function keepAlive(sim: PgSim, stream: Stream): void {
   });
 }
 
-/** The walreceiver ends; its walsender hears of it when the network lets it. */
+/** Ends the walreceiver. The walsender notices when the network allows. */
 export function endReceiver(sim: PgSim, stream: Stream): void {
   if (stream.receiverEnded) return;
   stream.receiverEnded = true;
@@ -225,17 +225,17 @@ export function endReceiver(sim: PgSim, stream: Stream): void {
   schedule(sim.world, between(sim.world, 3, 8), hangUp);
 }
 
-/** The walsender ends: what arrives for it later is lost. */
+/** Ends the walsender. Later replies are lost. */
 export function endSender(stream: Stream): void {
   stream.senderEnded = true;
   const { upstream, standby } = stream;
   upstream.proc?.senders.delete(stream);
-  // The standby sees the end of the connection as soon as anything of it comes.
+  // Make the standby notice the closed connection at its next check.
   stream.heardAtMs = Math.min(stream.heardAtMs, 0);
   if (standby.proc?.receiver === stream) standby.proc.retryAtMs = 0;
 }
 
-/** How much of its log a standby has replayed, in bytes. */
+/** Returns a standby's replay LSN. */
 export function replayedEnd({ disk }: PgNode, proc: PgProcess): number {
   return endAfter(disk.wal, proc.replayed);
 }

@@ -12,7 +12,7 @@ import type {
 
 const EMPTY_LIST: SyncList = { required: 0, names: [] };
 
-/** Reads `ANY k ("a", "b")` as PostgreSQL does. */
+/** Parses `ANY k ("a", "b")` as PostgreSQL does. */
 export function readList(text: string): SyncList {
   const match = /^ANY (\d+) \((.*)\)$/.exec(text);
   if (!match) return EMPTY_LIST;
@@ -22,12 +22,12 @@ export function readList(text: string): SyncList {
   return { required: Number(match[1]), names };
 }
 
-/** Whether the list is one that nobody can satisfy. */
+/** Checks whether the list contains only placeholder names. */
 export function isPlaceholder({ names }: SyncList): boolean {
   return names.every((name) => name.startsWith(PLACEHOLDER_NAME));
 }
 
-/** How many of the names have flushed up to a position. */
+/** Counts the named standbys that have flushed up to an LSN. */
 export function flushedBy(
   { senders }: PgProcess,
   names: readonly string[],
@@ -42,14 +42,14 @@ export function flushedBy(
   return found.size;
 }
 
-/** Each walsender tells the others whether the list that it has read itself names it. */
+/** Each walsender publishes whether its own copy of the list names it. */
 function isCandidate({ name, list }: Stream): boolean {
   return list.names.includes(name);
 }
 
 /**
- * A walsender got an answer: it lets those go for whom as many as its own list asks for have answered.
- * Whose answers count is not up to its list, but to what each of them tells of itself.
+ * Handles a standby's reply: releases the commits that have as many confirmations as this walsender's list requires.
+ * Whether another standby counts depends on that standby's walsender, not on this list.
  */
 export function releaseBy(sim: PgSim, stream: Stream): void {
   const { upstream: node, list } = stream;
@@ -78,7 +78,7 @@ function resolve(
   proc.hidden.delete(waiter.row);
 }
 
-/** All waits end the same way. */
+/** Ends all waiting commits with the same outcome. */
 export function resolveAll(
   proc: PgProcess,
   outcome: "acknowledged" | "lost",
@@ -90,14 +90,14 @@ export function resolveAll(
   for (const waiter of waiters) {
     resolve(proc, waiter, outcome);
     const record = node?.disk.wal.records[waiter.ordinal];
-    // T6: an empty list lets everybody go with success.
+    // T6: an empty list releases all waiting commits with success.
     if (sim && node && record && outcome === "acknowledged") {
       noteAcknowledged(sim, node, proc, record, 0);
     }
   }
 }
 
-/** An operator cancels waits: each client is told of success behind a warning (T1). */
+/** An operator cancels waits. Each affected client gets a warning, then success (T1). */
 export function cancelWaits(sim: PgSim, proc: PgProcess): void {
   const { waiters } = proc;
   proc.waiters = [];

@@ -1,18 +1,18 @@
 /** One record of a write-ahead log. Two logs hold the same record when they hold the same object. */
 export interface WalRecord {
-  /** Its place in every log that holds it. */
+  /** The record's position, which is the same in every WAL that holds it. */
   readonly ordinal: number;
   readonly lsn: number;
   readonly end: number;
   readonly timeline: number;
-  /** The reign that wrote it; 0 for a promotion that nobody granted. */
+  /** The epoch that wrote the record; 0 for initdb, -1 after a promotion without a grant. */
   readonly epoch: number;
   readonly kind: "init" | "row" | "probe" | "checkpoint" | "switch";
   /** The number of the row that it commits; 0 for none. */
   readonly row: number;
 }
 
-/** Where a timeline begins, as a history file says it. */
+/** A timeline's start, as in a history file. */
 export interface TimelineStart {
   readonly timeline: number;
   readonly lsn: number;
@@ -22,21 +22,21 @@ export interface TimelineStart {
 export interface Wal {
   /** Whole records. */
   records: WalRecord[];
-  /** Bytes of the next record that have come, too few for it to count (R13). */
+  /** The bytes received of an incomplete next record (R13). */
   tail: number;
   /** Oldest first; the last is the present one. */
   history: TimelineStart[];
 }
 
-/** A new stream begins at the start of a segment of so many bytes (T12). */
+/** The segment size. A new stream starts at a segment boundary (T12). */
 export const SEGMENT_BYTES = 1000;
 
-/** Makes the log of a database that was just made. */
+/** Creates the WAL of a new database. */
 export function createWal(): Wal {
   return { records: [], tail: 0, history: [{ timeline: 1, lsn: 0 }] };
 }
 
-/** Where the whole records end. */
+/** Returns the end LSN of the last complete record. */
 export function endOf({ records }: Wal): number {
   return records.at(-1)?.end ?? 0;
 }
@@ -46,7 +46,7 @@ export function timelineOf({ history }: Wal): number {
   return history.at(-1)?.timeline ?? 1;
 }
 
-/** The end of the first records of a log. */
+/** Returns the end LSN of the first `count` records. */
 export function endAfter({ records }: Wal, count: number): number {
   return count === 0 ? 0 : records[count - 1]?.end ?? 0;
 }
@@ -90,11 +90,11 @@ export function writeRecord(
 /** Whether all records of `a` are the first records of `b`. */
 export function isPrefix(a: Wal, b: Wal): boolean {
   const last = a.records.at(-1);
-  // Logs only grow together or branch, so the last record decides.
+  // Diverged logs never merge, so it is enough to compare the last record.
   return last === undefined || holds(b, last);
 }
 
-/** A copy that grows on its own. */
+/** Returns an independent copy. */
 export function copyWal({ records, history }: Wal): Wal {
   return { records: [...records], tail: 0, history: [...history] };
 }

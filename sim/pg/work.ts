@@ -5,25 +5,25 @@ import { checkSaved } from "./checks_local.ts";
 import { propose } from "./consensus.ts";
 import type { Agent, PgNode, PgProcess, PgSim } from "./node.ts";
 
-/** Work in virtual time: each value is how long to wait, and between any two the agent may die. */
+/** A coroutine in virtual time. It yields delays in milliseconds, and the agent may crash at any yield. */
 export type Work<T = void> = Generator<number, T, void>;
 
-/** A step did not come off; the agent counts it and plans anew. */
+/** Thrown when a step fails. The agent counts the failure and plans again. */
 export class StepFailed extends Error {
   override readonly name = "StepFailed";
 }
 
-/** What a step needs to know of whose it is. */
+/** The simulation, node and agent that run a step. */
 export interface Doer {
   readonly sim: PgSim;
   readonly node: PgNode;
   readonly agent: Agent;
 }
 
-/** How long a step waits for what it waits for. */
+/** The default timeout of a wait within a step. */
 export const DEADLINE_MS = 4000;
 
-/** Waits until something holds, or fails. */
+/** Waits until a condition holds. The step fails on timeout. */
 export function* until(
   { sim }: Doer,
   holds: () => boolean,
@@ -37,7 +37,7 @@ export function* until(
   }
 }
 
-/** Writes down what binds across restarts, synced (R12, R15). */
+/** Saves and syncs the agent's durable state (R12, R15). */
 export function* save({ sim, node }: Doer, patch: Partial<Saved>): Work {
   const { world } = sim;
   const hungMs = Math.max(0, node.diskHungUntilMs - world.nowMs);
@@ -47,14 +47,14 @@ export function* save({ sim, node }: Doer, patch: Partial<Saved>): Work {
   node.saved = next;
 }
 
-/** The running server, or the step fails. */
+/** Returns the running server, or fails the step. */
 export function serverOf({ node }: Doer): PgProcess {
   const { proc } = node;
   if (!proc?.hasPostmaster) throw new StepFailed("PostgreSQL does not run");
   return proc;
 }
 
-/** Has a command committed and sees it applied here. */
+/** Proposes a command and waits until this node has applied it. */
 export function* commitCommand(doer: Doer, command: ClusterCommand): Work {
   const { sim, node, agent } = doer;
   let answer: number | null | undefined;

@@ -20,7 +20,7 @@ import { SqlProblem } from "../failure.ts";
 import type { Argument } from "../statement.ts";
 import { isoTime } from "../times.ts";
 
-/** How long an operation is waited for; its statements may take half of it. */
+/** How long to wait for an operation: about twice its statement timeout. */
 const RUN_WAIT_MS = 55_000;
 
 async function submit(
@@ -70,7 +70,7 @@ function mapping({ node }: BridgeContext): unknown {
   });
 }
 
-/** What the bridge does with replicated SQL. */
+/** The operations for replicated SQL. */
 export const EXECUTE_OPERATIONS: Readonly<Record<string, Operation>> = {
   pgraft_execute: submit,
   log_index_mapping: mapping,

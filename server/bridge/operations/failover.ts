@@ -15,7 +15,7 @@ import type { BridgeContext, Operation } from "../context.ts";
 import { isoTime } from "../times.ts";
 import { nameOf } from "./state.ts";
 
-/** PostgreSQL's high availability; refuses before the node takes part. */
+/** Returns the high availability service. Throws until the node runs as a member. */
 export function haOf({ node }: BridgeContext): HighAvailability {
   const ha = node.ha();
   if (ha) return ha;
@@ -52,7 +52,7 @@ interface Finding {
 }
 
 function explain(context: BridgeContext): unknown {
-  // What this very process has made.
+  // The cast is safe: this process built the value.
   const { findings, members } = explainToJson(haOf(context)) as unknown as {
     readonly findings: readonly Finding[];
     readonly members: readonly Finding[];
@@ -89,7 +89,7 @@ function replication(context: BridgeContext): unknown {
   });
 }
 
-/** What the bridge does and tells about PostgreSQL's failover. */
+/** The operations for switchover, failover history and replication status. */
 export const FAILOVER_OPERATIONS: Readonly<Record<string, Operation>> = {
   pgraft_switchover: async (context, args, end) => {
     requireMember(context.node);

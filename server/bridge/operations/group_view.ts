@@ -72,7 +72,7 @@ function health({ health }: BridgeContext): unknown {
   }];
 }
 
-/** What the bridge shows of the group and this node's place in it. */
+/** The views of the cluster and of this node's role in it. */
 export const GROUP_VIEWS: Readonly<Record<string, Operation>> = {
   cluster_formation: formation,
   election_activity: elections,

@@ -67,7 +67,7 @@ const SAMPLE =
   /^([a-zA-Z_:][\w:]*)(?:\{(.*)\})? (-?(?:[\d.]+(?:e[+-]?\d+)?|Inf)|NaN)$/i;
 const LABEL = /([a-zA-Z_]\w*)="((?:[^"\\]|\\.)*)"/g;
 
-/** Reads Prometheus's text, of which this process is the author. */
+/** Parses this process's own metrics from the Prometheus text format. */
 function samplesOf(text: string): unknown[] {
   return text.split("\n").flatMap((line) => {
     const match = SAMPLE.exec(line);
@@ -88,7 +88,7 @@ function samplesOf(text: string): unknown[] {
   });
 }
 
-/** What the bridge tells of health and measurements. */
+/** The operations for health, metrics, logs and settings. */
 export const HEALTH_OPERATIONS: Readonly<Record<string, Operation>> = {
   pgraft_get_cluster_health: clusterHealth,
   pgraft_is_cluster_healthy: ({ health }) => health.look().status === "ok",

@@ -42,7 +42,7 @@ async function change(
   throw new Problem(code, result.message);
 }
 
-/** A key that may be one. */
+/** Returns the key argument; null if it is NULL or empty. */
 function keyOf(args: readonly Argument[]): string | null {
   const key = args[0] ?? null;
   return key === null || key === ""
@@ -137,12 +137,12 @@ function listHere({ node }: BridgeContext): unknown {
   }));
 }
 
-/** Null for a key from before there were times. */
+/** Null for a key that was written before keys had timestamps. */
 function timeOf(atMs: number): string | null {
   return isoTime(atMs === 0 ? null : atMs);
 }
 
-/** What the bridge does with the key-value store. */
+/** The operations on the key-value store. */
 export const KV_OPERATIONS: Readonly<Record<string, Operation>> = {
   pgraft_kv_put: put,
   pgraft_kv_get: get,

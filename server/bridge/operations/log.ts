@@ -151,7 +151,7 @@ function positionOf(value: readonly unknown[]): number {
   return numberAt(value as (number | null)[], 0, "index", { min: 1 });
 }
 
-/** What the bridge does with the log. */
+/** The operations on the replicated log. */
 export const LOG_OPERATIONS: Readonly<Record<string, Operation>> = {
   pgraft_append_log: (context, args, end) =>
     append(context, textAt(args, 0, "data"), end),

@@ -21,7 +21,7 @@ import type { Argument } from "../statement.ts";
 const IDS = { min: 1, max: 1000 };
 const PORTS = { min: 1, max: 65_535 };
 
-/** The numbers that the queue's view gives to operations. */
+/** The values of `command_type` in the queue status. */
 const COMMAND_TYPES: ReadonlyMap<string, number> = new Map([
   ["pgraft_add_node", 1],
   ["pgraft_remove_node", 2],
@@ -32,7 +32,7 @@ const COMMAND_TYPES: ReadonlyMap<string, number> = new Map([
 ]);
 const OTHER_COMMAND = 6;
 
-/** Refuses while this node is no member that takes part. */
+/** Throws unless this node is a running member. */
 function requireRunning({ node }: BridgeContext): true {
   requireMember(node);
   return true;
@@ -185,7 +185,7 @@ function queue({ pending }: BridgeContext): unknown {
   });
 }
 
-/** What the bridge does with members. */
+/** The operations on the membership. */
 export const MEMBER_OPERATIONS: Readonly<Record<string, Operation>> = {
   pgraft_init: init,
   pgraft_start: requireRunning,

@@ -64,7 +64,7 @@ function endpointStatus(context: BridgeContext): unknown {
   }];
 }
 
-/** How long the try of `endpoint_health` may take. */
+/** The timeout of the probe read in `endpoint_health`. */
 const TRY_TIMEOUT_MS = 2000;
 
 async function endpointHealth({ node }: BridgeContext): Promise<unknown> {
@@ -106,7 +106,7 @@ interface ClusterJson {
 }
 
 function overview({ node }: BridgeContext): unknown {
-  // What this very process has made.
+  // The cast is safe: this process built the value.
   const { leader_id, primary, sync, members } = clusterToJson(
     node,
   ) as unknown as ClusterJson;
@@ -130,7 +130,7 @@ function overview({ node }: BridgeContext): unknown {
   }));
 }
 
-/** What the bridge shows of the members. */
+/** The views of the members. */
 export const MEMBER_VIEWS: Readonly<Record<string, Operation>> = {
   cluster_overview: overview,
   member_list: memberList,

@@ -4,13 +4,13 @@ import type { MemberStatus, RaftStatus } from "../../../raft/mod.ts";
 import { newLeader, raftStatus, requireMember } from "../../api/mod.ts";
 import type { BridgeContext, Operation } from "../context.ts";
 
-/** A node that takes no part has no status; what it shows then is nobody's lead. */
+/** Returns the Raft status; null while the node bootstraps or joins. */
 export function statusOf({ node }: BridgeContext): RaftStatus | null {
   const stage = node.stage();
   return stage === "running" || stage === "removed" ? node.raft.status() : null;
 }
 
-/** This node's role in the group, in the words of the functions. */
+/** This node's Raft role, as the SQL functions name it. */
 export function stateOf(context: BridgeContext): string {
   const role = statusOf(context)?.role;
   if (role === undefined || context.node.stage() !== "running") {
@@ -32,7 +32,7 @@ function leads(context: BridgeContext): boolean {
   return stateOf(context) === "leader" && leaderOf(context) === context.node.id;
 }
 
-/** In the words of the worker of old. */
+/** The node's stage as a legacy background worker state. */
 function workerState({ node }: BridgeContext): string {
   if (node.isStopping()) return "STOPPING";
   switch (node.stage()) {
@@ -51,7 +51,7 @@ export function uptimeSeconds({ node }: BridgeContext): number {
   return Math.round((node.nowMs() - node.startedAtMs) / 1000);
 }
 
-/** Whether a member is reached, as far as this node knows. */
+/** Whether a member is reachable, as far as this node knows. */
 export function isReached(
   { node }: BridgeContext,
   member: MemberStatus,
@@ -144,7 +144,7 @@ function memberState(context: BridgeContext, member: MemberStatus): string {
   return member.role === "learner" ? "learner" : "follower";
 }
 
-/** What the bridge tells of this node and the group. */
+/** The operations that report the state of this node and the cluster. */
 export const STATE_OPERATIONS: Readonly<Record<string, Operation>> = {
   pgraft_version: ({ node }) => `pgraft ${node.version}`,
   pgraft_get_version: ({ node }) => `pgraft-${node.version}`,

@@ -12,40 +12,40 @@ import {
 } from "../../../pg/hba/mod.ts";
 import type { Login } from "../wire/mod.ts";
 
-/** Who may connect to the servers, as their rules say. */
+/** The servers' client authentication rules. */
 export interface AccessSettings {
   /** pgraft's own pg_hba lines, which come before the users' rules. */
   readonly ownHba?: string;
   /** The rules of this node's file. They count until the cluster has its own. */
   readonly hba: string;
-  /** The superuser, and roles of pgraft's own. */
+  /** The superuser and pgraft's own roles. */
   readonly guarded: readonly string[];
 }
 
-/** A client that is about to be let through to a server. */
+/** A client connection that is about to be relayed to a server. */
 export interface Passage {
-  /** Where the client is. */
+  /** The client's IP address. */
   readonly client: string;
-  /** The address that the server sees, and its own. */
+  /** The router's address, which the server sees as the client's. */
   readonly seen: string;
   readonly server: string;
   /** The versions of the rules that the server may apply; null if they are not known. */
   readonly hbaVersions: readonly number[] | null;
   readonly encryption: Detour["encryption"];
-  /** Null where it can't be read. */
+  /** Null if the startup packet is encrypted or unreadable. */
   readonly login: Login | null;
 }
 
-/** Holds clients' own addresses against the servers' rules: PostgreSQL sees the router's. */
+/** Checks a client's real address against pg_hba.conf, because PostgreSQL sees only the router's. */
 export interface Access {
   /** Takes the cluster's rules, by version. */
   setRules(texts: ReadonlyMap<number, string>): void;
   /**
-   * Whether whoever connects from one address may tell that a client is at another. Clients on this machine are
-   * let through as such, so no other machine may speak of one.
+   * Whether a proxy may claim this client address in a PROXY header. Local clients skip the check, so a remote proxy
+   * must not claim a local address.
    */
   mayTell(teller: string, client: string, nowMs: number): boolean;
-  /** Why a client may not pass, in PostgreSQL's words; null where it may. */
+  /** Returns why a client is rejected, in PostgreSQL's wording; null if it is allowed. */
   refuse(passage: Passage, nowMs: number): string | null;
 }
 
@@ -55,13 +55,13 @@ interface Interface {
   readonly mask: Uint8Array;
 }
 
-/** For so long the addresses of this machine are believed. */
+/** How long this machine's addresses are cached. */
 const INTERFACES_MS = 5000;
-/** So many answers about logins that can't be read are remembered. */
+/** The size of the cache of results for unreadable logins. */
 const MAX_ANSWERS = 1000;
 
 /**
- * Makes what decides who may pass.
+ * Creates the pg_hba check.
  *
  * @param settings The rules.
  */
@@ -98,7 +98,7 @@ export function createAccess(settings: AccessSettings): Access {
       const interfaces = interfacesAt(nowMs);
       const client = originOf(passage.client, passage.server, interfaces);
       const seen = originOf(passage.seen, passage.server, interfaces);
-      // Who is on this machine may come to the server from its address too.
+      // A local client could also connect to the server directly from this machine's address.
       if (!client || !seen || isOwn(client.address, interfaces)) return null;
       const { encryption, login, hbaVersions } = passage;
       if (hbaVersions === null) {
@@ -162,7 +162,10 @@ function isSame(one: Uint8Array, other: Uint8Array): boolean {
     one.every((byte, at) => byte === other[at]);
 }
 
-/** How a server sees an address. Of a server elsewhere one address is known, and the network where this node is in it. */
+/**
+ * Evaluates samehost and samenet as the server would. Of a remote server only one address is known, and its network
+ * only if this node shares it.
+ */
 function originOf(
   host: string,
   server: string,

@@ -1,12 +1,12 @@
 import { ipBytes } from "../../../base/mod.ts";
 
-/** What is counted in all and for each address that clients come from. */
+/** The quotas. Each is counted in total and per client address. */
 export const QUOTAS = [
-  /** Clients that have not said who they are. */
+  /** Clients that have not sent a startup packet yet. */
   "opening",
-  /** Sessions that wait for a place at a server. */
+  /** Sessions in the waiting room. */
   "waiting",
-  /** Sessions that a server has, and has not let in yet. */
+  /** Sessions that are connected to a server but not yet authenticated. */
   "logins",
 ] as const;
 
@@ -14,27 +14,27 @@ export const QUOTAS = [
 export type Quota = typeof QUOTAS[number];
 
 /**
- * Counts for each address, in memory that all loops share. An address has its counts at a place that a hash finds:
- * the memory is bounded, and two addresses that meet there are counted as one.
+ * Counters per client address, in memory shared by all loops. Addresses are hashed to a fixed number of slots, which
+ * bounds the memory. Addresses that collide count as one.
  */
 export interface Addresses {
-  /** Where an address has its counts; all of a network of 64 bits is one address of IPv6. */
+  /** The slot of an address. An IPv6 /64 network counts as one address. */
   slotOf(host: string): number;
-  /** Counts one more; false where that would be more than `inAll`, or than `forOne` from this address. */
+  /** Takes one unit of a quota. Returns false if that exceeds `inAll` in total or `forOne` for this address. */
   claim(quota: Quota, slot: number, inAll: number, forOne?: number): boolean;
-  /** Gives back what was claimed. */
+  /** Releases one unit. */
   release(quota: Quota, slot: number): void;
-  /** Counts one cancel request whose key nobody knows; false where there were too many in this second. */
+  /** Counts a cancel request with an unknown key. Returns false if the rate limit is reached. */
   claimCancel(slot: number, nowMs: number): boolean;
 }
 
-/** In a second so many cancel requests with keys that this router has not seen are carried on, in all. */
+/** The total rate limit for cancel requests with keys that this router has not seen. */
 export const MAX_UNKNOWN_CANCELS_PER_S = 200;
-/** So many of them from one address. */
+/** The same limit for one address. */
 export const MAX_ADDRESS_CANCELS_PER_S = 50;
 
 const SLOTS = 16_384;
-/** Whoever has one address of IPv6 has all of its network. */
+/** A client with one IPv6 address can use its whole /64. */
 const NETWORK_BYTES = 8;
 const SEED = 0;
 /** Counts of this second's unknown cancel requests: one word in all, then one for each slot. */
@@ -42,26 +42,26 @@ const CANCELS = 1;
 const COUNTS = CANCELS + 1 + SLOTS;
 const WORDS = COUNTS + QUOTAS.length * (1 + SLOTS);
 
-/** How much memory the counts take. */
+/** The size of the counters in shared memory. */
 export const ADDRESSES_BYTES: number = 4 * WORDS;
 
-/** The low bits of a word that counts within a second hold the count, the others the second. */
+/** In a rate counter the low bits hold the count and the high bits the second. */
 const RATE_BITS = 10;
 const RATE_MASK = (1 << RATE_BITS) - 1;
 const SECOND_MASK = (1 << (31 - RATE_BITS)) - 1;
 
 /**
- * Opens the counts in memory that loops share.
+ * Opens the counters in the loops' shared memory.
  *
  * @param memory The memory.
- * @param offset Where they begin.
+ * @param offset The byte offset of the counters.
  */
 export function openAddresses(
   memory: SharedArrayBuffer,
   offset: number,
 ): Addresses {
   const words = new Int32Array(memory, offset, WORDS);
-  // Nobody outside can tell which addresses meet.
+  // With a random seed, an attacker cannot predict collisions.
   const drawn = crypto.getRandomValues(new Int32Array(1))[0] ?? 0;
   Atomics.compareExchange(words, SEED, 0, drawn | 1);
   const seed = Atomics.load(words, SEED);
@@ -101,7 +101,7 @@ export function openAddresses(
   };
 }
 
-/** Counts one more in this second; false where there were `limit` already. */
+/** Increments this second's count. Returns false if it has reached `limit`. */
 function takeRate(
   words: Int32Array,
   word: number,
@@ -117,10 +117,10 @@ function takeRate(
   }
 }
 
-/** FNV-1a from a seed on. */
+/** FNV-1a with a seed. */
 export function hash(seed: number, bytes: Uint8Array): number {
   let value = seed;
   for (const byte of bytes) value = Math.imul(value ^ byte, 0x01000193);
-  // The low bits of a product know only low bits.
+  // Mix in the high bits: the low bits of a product depend only on the factors' low bits.
   return (value ^ (value >>> 15)) >>> 0;
 }

@@ -3,49 +3,49 @@ import { type Keys, KEYS_BYTES, openKeys } from "./keys.ts";
 import { type Door, DOORS } from "./messages.ts";
 import { type Address, decodeAddress, encodeAddress } from "./sockets.ts";
 
-/** So many loops one router may have. */
+/** The maximum number of loops of a router. */
 export const MAX_LOOPS = 64;
 
-/** A client that one loop took in and another one serves. */
+/** A client that one loop accepted and another serves. */
 export interface Handed {
   readonly fd: number;
   readonly door: Door;
   readonly from: Address;
 }
 
-/** What all of a router's loops may do together, counted in memory that they share. */
+/** The counters and client handover queues that all loops share. */
 export interface Board {
   readonly memory: SharedArrayBuffer;
-  /** What is counted for each address that clients come from. */
+  /** The quotas per client address. */
   readonly addresses: Addresses;
-  /** The cancel keys of all sessions that can be read. */
+  /** The cancel keys of all unencrypted sessions. */
   readonly keys: Keys;
-  /** How many loops take clients. */
+  /** The number of loops that serve clients. */
   loops(): number;
-  /** Lets the next loop take clients; an eventfd wakes it for those that are handed to it. */
+  /** Registers the next loop, with the eventfd that signals handed clients to it. */
   join(wakeFd: number): void;
-  /** What wakes a loop for clients that were handed to it. */
+  /** The eventfd that signals handed clients to a loop. */
   wakeFd(loop: number): number;
-  /** How many clients each of them has. */
+  /** The number of clients of each loop. */
   clients(): number[];
-  /** Finds the loop with the fewest clients that can be handed one, and counts it there. */
+  /** Picks the least loaded loop whose queue has room, and counts a client for it. */
   enter(): number;
-  /** Counts one client less. */
+  /** Decrements a loop's client count. */
   leave(loop: number): void;
-  /** Counts one more session that has or seeks a place; false where that would be more than `limit`. */
+  /** Counts a session that has or awaits a server. Returns false if that exceeds `limit`. */
   place(limit: number): boolean;
   unplace(): void;
-  /** Whose turn it is, of `count`. */
+  /** Returns the next round-robin index below `count`. */
   turn(count: number): number;
-  /** Hands a client to the loop that `enter` found. Only the first loop does this. */
+  /** Queues a client for the loop that was picked for it. Only the first loop calls this. */
   hand(loop: number, handed: Handed): void;
-  /** Takes what was handed over; null for nothing. Only the loop itself does this. */
+  /** Dequeues a handed client; null if there is none. Only the queue's own loop calls this. */
   take(loop: number): Handed | null;
 }
 
-/** So many may be on their way to one loop. */
+/** The capacity of each loop's handover queue. */
 const RING_SLOTS = 64;
-/** The socket, the door, and how long the address is. */
+/** The socket, the port kind and the length of the address. */
 const SLOT_WORDS = 3;
 const ADDRESS_BYTES = 28;
 const SLOT_BYTES = 4 * SLOT_WORDS + ADDRESS_BYTES;
@@ -69,8 +69,8 @@ const KEYS_AT = ADDRESSES_AT + ADDRESSES_BYTES;
 /**
  * Opens the memory that a router's loops share.
  *
- * @param memory It, from another thread; new where it is left out.
- * @returns What is counted there.
+ * @param memory The buffer from another thread. A new one is allocated if omitted.
+ * @returns The shared state.
  */
 export function openBoard(
   memory: SharedArrayBuffer = new SharedArrayBuffer(

@@ -19,14 +19,14 @@ import {
   type Session,
 } from "./state.ts";
 
-/** So many cancel requests may be held or under way; more are dropped, as PostgreSQL may drop any. */
+/** The limit of pending cancel requests. More are dropped, which PostgreSQL's protocol allows. */
 const MAX_CANCELS = 1000;
 
 /**
- * Takes a cancel request. It is carried to the server whose session it aims at. One with a key that no server gave
- * to a session of this router may aim at a session behind TLS, whose key can't be seen: a few of those are carried
- * to where such sessions are, and the server checks the key. One for a primary is held while its statement waits for
- * standbys: PostgreSQL would call the commit a success that nobody holds (T1).
+ * Forwards a cancel request to the server of its target session. An unknown key may belong to a TLS session, whose
+ * key the router cannot see. Such requests go, rate-limited, to the servers with TLS sessions, which check the key. A
+ * request for a primary is held while the backend waits for standbys: PostgreSQL would report success for a commit
+ * that no standby has (T1).
  */
 export function beginCancel(
   loop: Loop,
@@ -56,7 +56,7 @@ export function beginCancel(
   loop.tell({ kind: "seek", id: cancel.id, ...request });
 }
 
-/** Whether a cancel request is looked into at all: a flood of them costs neither other threads nor servers anything. */
+/** Whether to process a cancel request at all. This keeps floods away from other threads and from the servers. */
 function mayBegin(
   { cancels, board, nowMs }: Loop,
   { slot }: Session,
@@ -78,7 +78,7 @@ function isUnderWay(
     cancel.aim?.readyCount === answers?.readyCount;
 }
 
-/** Takes over a cancel request of another loop where it aims at a session of this one, and says so. */
+/** Adopts another loop's cancel request if its target session is in this loop, and reports the result. */
 export function takeOverCancel(
   loop: Loop,
   { asker, id, ...request }: CancelRequest & Errand,
@@ -94,7 +94,7 @@ export function takeOverCancel(
   direct(loop, enterCancel(loop, request, aimed, onDone), [target]);
 }
 
-/** Carries a cancel request that no other loop has taken over to where any of them has sessions. */
+/** If no other loop adopted a cancel request, forwards it to all servers that have sessions with unknown keys. */
 export function goOnSeeking(
   loop: Loop,
   id: number,
@@ -105,13 +105,13 @@ export function goOnSeeking(
   direct(loop, cancel, distinct([...hiddenTargets(loop), ...targets]));
 }
 
-/** Ends a cancel request that another loop had taken over. */
+/** Finishes a cancel request that another loop adopted. */
 export function endErrand(loop: Loop, id: number): void {
   const cancel = loop.cancels.get(id);
   if (cancel) endIfDone(loop, cancel);
 }
 
-/** Does what was found out about the statement of a cancel request that was held. */
+/** Forwards or drops a held cancel request according to the verdict. */
 export function judgeCancel(
   loop: Loop,
   id: number,
@@ -130,7 +130,7 @@ export function judgeCancel(
   endIfDone(loop, cancel);
 }
 
-/** Lets go of requests that aim at a reign that is over. */
+/** Drops held requests whose epoch has ended. */
 export function dropOldCancels(loop: Loop): void {
   for (const cancel of [...loop.cancels.values()]) {
     if (!cancel.held || cancel.held.epoch === loop.table.epoch) continue;
@@ -162,7 +162,7 @@ function enterCancel(
   return cancel;
 }
 
-/** Carries it to standbys at once, and has it judged for a primary. */
+/** Forwards a request to standbys at once. For a primary, holds it and requests a verdict. */
 function direct(
   loop: Loop,
   cancel: Cancel,
@@ -178,7 +178,7 @@ function direct(
   endIfDone(loop, cancel);
 }
 
-/** Whether a statement goes on. After it another one may run, which nobody wanted to cancel. */
+/** Whether the target statement is still running. The session's next statement must not be cancelled. */
 function isStillAtIt(
   { session, readyCount }: NonNullable<Cancel["aim"]>,
 ): boolean {
@@ -199,8 +199,8 @@ function aimOf(
 }
 
 /**
- * Where this loop has sessions whose keys it can't see. A balancer may also bring the request of a session that
- * another node's router has, so that behind one every server with a session here is asked.
+ * The servers on which this loop has sessions with unknown keys. A load balancer may also deliver a request for a
+ * session of another node's router, so behind one this returns every server with a session here.
  */
 function hiddenTargets({ sessions, settings }: Loop): Target[] {
   const hidden = [...sessions].filter(({ stage, answers }) =>
@@ -217,7 +217,7 @@ function distinct(targets: readonly Target[]): Target[] {
   ];
 }
 
-/** Hands the request over on a connection of its own, and waits until the server hangs up. */
+/** Sends the request on a new connection and waits until the server closes it. */
 function carry(loop: Loop, cancel: Cancel, target: Target): void {
   const fd = loop.sockets.connect(target);
   if (fd === null) return;
@@ -234,7 +234,7 @@ function carry(loop: Loop, cancel: Cancel, target: Target): void {
   loop.carriers.add(carrier);
 }
 
-/** Ends a connection that carried a request; when it was the last, who asked is told. */
+/** Closes a cancel connection. The request is finished when its last connection closes. */
 export function dropCarrier(loop: Loop, carrier: Carrier): void {
   loop.carriers.delete(carrier);
   loop.poller.remove(carrier.end.fd);

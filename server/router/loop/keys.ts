@@ -1,9 +1,8 @@
 import { hash } from "./addresses.ts";
 
 /**
- * Which cancel keys servers gave to sessions of this router, in memory that all loops share. It may take a wrong
- * key for a known one, once in thousands, never the other way round: it spares the loops a search for each request
- * of a stranger.
+ * A counting filter of this router's cancel keys, in shared memory. It gives a false positive once in thousands, and
+ * never a false negative. It saves the loops a search for each request with an unknown key.
  */
 export interface Keys {
   add(pid: number, key: string): void;
@@ -13,14 +12,14 @@ export interface Keys {
 
 const SLOTS = 65_536;
 
-/** How much memory they take. */
+/** The size of the filter in shared memory. */
 export const KEYS_BYTES: number = 4 * SLOTS;
 
 /**
- * Opens the keys in memory that loops share.
+ * Opens the filter in the loops' shared memory.
  *
  * @param memory The memory.
- * @param offset Where they begin.
+ * @param offset The byte offset of the filter.
  */
 export function openKeys(memory: SharedArrayBuffer, offset: number): Keys {
   const counts = new Int32Array(memory, offset, SLOTS);

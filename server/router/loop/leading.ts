@@ -24,10 +24,10 @@ import {
   stopWaiting,
 } from "./state.ts";
 
-/** How long after a node could not be reached it is tried again. */
+/** The delay before an unreachable node is tried again. */
 const RETRY_MS = 100;
 
-/** Finds a client that has said who it is its place; where there is none, it waits. */
+/** Connects a client to a server after its first packet. If there is no server, the client waits. */
 export function seek(loop: Loop, session: Session): void {
   if (!loop.board.place(loop.settings.maxConnections)) {
     return refuse(loop, session, "too_many");
@@ -47,12 +47,12 @@ function lead(loop: Loop, session: Session): void {
   }
 }
 
-/** Whether the routes are those of a moment ago, at the earliest an election timeout. */
+/** Whether the routes were confirmed within the last election timeout. */
 export function isTrusted(loop: Loop): boolean {
   return loop.nowMs < loop.lease.untilMs;
 }
 
-/** The primary, where it may be vouched for; who asks, or waits, has that seen to for the time to come. */
+/** Returns the primary while the route lease is valid. Requests a renewal when one is due. */
 function trustedPrimary(loop: Loop, target: Target | null): Target | null {
   if (!loop.isLeaseWanted && loop.nowMs >= loop.lease.renewMs) {
     loop.isLeaseWanted = true;
@@ -61,7 +61,7 @@ function trustedPrimary(loop: Loop, target: Target | null): Target | null {
   return isTrusted(loop) ? target : null;
 }
 
-/** Where a session goes now; null for nowhere. What this node can't vouch for is no place to write. */
+/** Chooses a session's server; null if there is none. The primary is chosen only under a valid lease. */
 function choose(loop: Loop, { door, failed }: Session): Target | null {
   const { table } = loop;
   if (door === "read_write") {
@@ -94,7 +94,7 @@ function letWait(loop: Loop, session: Session): void {
   waiting.add(session);
 }
 
-/** Tries again for all who wait, in the order in which they came. */
+/** Retries all waiting sessions in order of arrival. */
 export function leadWaiting(loop: Loop): void {
   loop.isLoginFree = false;
   if (loop.waiting.size === 0) return;
@@ -124,7 +124,7 @@ function beginConnect(
   return true;
 }
 
-/** Takes what happened to the server of a session that is not open yet. */
+/** Handles server socket events before the session is open. */
 function onServerBefore(loop: Loop, session: Session, events: number): void {
   const { server } = session;
   if (!server) return;
@@ -134,7 +134,7 @@ function onServerBefore(loop: Loop, session: Session, events: number): void {
     case "asking":
       return onEncryptionAnswer(loop, session, server);
     default:
-      // The client has not said yet who it is, and the server hangs up.
+      // The server closed the connection before the client sent its startup packet.
       if (events & ~EVENT.writable) endSession(loop, session);
   }
 }
@@ -153,7 +153,7 @@ function onConnected(loop: Loop, session: Session, server: End): void {
   goOn(loop, session, server);
 }
 
-/** Hands over what the client began with; the server's buffer is empty, so all of it fits. */
+/** Forwards the client's first packet. The socket's send buffer is empty, so all of it fits. */
 export function goOn(loop: Loop, session: Session, server: End): void {
   const { held, asksEncryption, answers } = session;
   if (!asksEncryption) {
@@ -174,7 +174,7 @@ export function goOn(loop: Loop, session: Session, server: End): void {
   openPump(loop, session, server);
 }
 
-/** Whether the servers' rules let a client in from its own address; else it is turned away here. */
+/** Checks the client's real address against pg_hba.conf, and refuses the client if the check fails. */
 function mayPass(
   loop: Loop,
   session: Session,
@@ -199,7 +199,7 @@ function mayPass(
   return false;
 }
 
-/** Lets a session be read that is in clear. */
+/** Starts parsing the server's messages in an unencrypted session. */
 export function beginToRead(session: Session): void {
   session.answers = createAnswers();
 }
@@ -208,7 +208,7 @@ const REFUSES_ENCRYPTION = "N".charCodeAt(0);
 const TAKES_GSS = "G".charCodeAt(0);
 const ONE_BYTE = new Uint8Array(1);
 
-/** The server takes the encryption, and nothing can be read; or not, and the client begins anew. */
+/** Handles the response to an encryption request: the session becomes opaque, or the client starts over in clear. */
 function onEncryptionAnswer(loop: Loop, session: Session, server: End): void {
   const got = loop.sockets.receive(server.fd, ONE_BYTE);
   if (got === -1) return;
@@ -217,7 +217,7 @@ function onEncryptionAnswer(loop: Loop, session: Session, server: End): void {
   if (got === 1 && answer !== REFUSES_ENCRYPTION) {
     const encryption = answer === TAKES_GSS ? "gss" : "tls";
     if (!mayPass(loop, session, encryption, null)) return;
-    // No certificate is shown then.
+    // GSS sends no certificate, so one long message less is expected.
     if (encryption === "gss") session.speeches = 1;
   }
   if (got !== 1 || loop.sockets.send(client.fd, ONE_BYTE, 1) !== 1) {
@@ -232,7 +232,7 @@ function onEncryptionAnswer(loop: Loop, session: Session, server: End): void {
   look(loop, client, EVENT.readable);
 }
 
-/** Looks for another place, since this one could not be reached; nothing was said to the client yet. */
+/** Tries another server after a failed connect. Nothing has been sent to the client yet. */
 export function failConnect(loop: Loop, session: Session): void {
   const { target } = session;
   if (target) noteFailure(session, target);
@@ -245,7 +245,7 @@ function noteFailure(session: Session, { member, host, port }: Target): void {
   session.trouble = `node ${member} can't be reached at ${host} port ${port}`;
 }
 
-/** Takes a session that was about to be led back into the waiting room, or ends one that stood. */
+/** Routes a session again if it is still connecting. Otherwise terminates it. */
 export function uproot(loop: Loop, session: Session): void {
   if (session.stage !== "connecting") {
     return cutSession(loop, session, "epoch_over");
@@ -261,7 +261,7 @@ function leaveServer(loop: Loop, session: Session): void {
   session.target = null;
 }
 
-/** Ends the sessions that the table does not let live. */
+/** Ends or reroutes the sessions that the routing table no longer allows. */
 export function endOldSessions(loop: Loop): void {
   const { epoch, readers } = loop.table;
   for (const session of [...loop.sessions]) {
@@ -274,7 +274,7 @@ export function endOldSessions(loop: Loop): void {
   }
 }
 
-/** Turns a client away that has waited long enough. */
+/** Refuses a client whose wait has timed out. */
 export function refuseLate(loop: Loop, session: Session): void {
   const { trouble, awaitsLogin } = session;
   if (awaitsLogin) return refuse(loop, session, "logins_full");
@@ -283,7 +283,7 @@ export function refuseLate(loop: Loop, session: Session): void {
   else refuse(loop, session, "wait_timeout");
 }
 
-/** Turns a client away with an error that it can show. */
+/** Refuses a client with an ErrorResponse. */
 export function refuse(
   loop: Loop,
   session: Session,
@@ -308,7 +308,7 @@ export function refuse(
   endSession(loop, session);
 }
 
-/** A client that asks for encryption can show an error only after it was told that there is none. */
+/** A client that requests encryption can display an error only after the request is declined. */
 function declineEncryption(
   loop: Loop,
   session: Session,
@@ -330,7 +330,7 @@ function declineEncryption(
   look(loop, session.client, EVENT.readable);
 }
 
-/** The client has said who it is, in clear, and is told now. */
+/** Sends the pending refusal once the client has sent its unencrypted startup packet. */
 export function endOnRefusal(loop: Loop, session: Session): void {
   if (loop.sockets.receive(session.client.fd, loop.buffer) > 0) {
     loop.sockets.send(session.client.fd, ...sized(session.held));

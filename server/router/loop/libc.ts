@@ -1,4 +1,4 @@
-/** The kernel's sockets, and what else the router asks of it. */
+/** The libc functions that the router calls. */
 export const SYMBOLS = {
   socket: { parameters: ["i32", "i32", "i32"], result: "i32" },
   bind: { parameters: ["i32", "buffer", "u32"], result: "i32" },
@@ -14,7 +14,8 @@ export const SYMBOLS = {
     parameters: ["i32", "i32", "i32", "buffer", "buffer"],
     result: "i32",
   },
-  // Sizes are below 2 GB here. As 32 bits the calls compile to plain ones; as 64 they cost ten times as much.
+  // Sizes stay below 2 GB. With 32-bit arguments the calls compile to direct ones; with 64-bit they cost ten times as
+  // much.
   recv: { parameters: ["i32", "buffer", "u32", "i32"], result: "i32" },
   send: { parameters: ["i32", "buffer", "u32", "i32"], result: "i32" },
   shutdown: { parameters: ["i32", "i32"], result: "i32" },
@@ -37,14 +38,14 @@ export type Library = Deno.DynamicLibrary<typeof SYMBOLS>;
 /** The C library, opened by one thread and used by that thread. */
 export interface Libc {
   readonly call: Library["symbols"];
-  /** The number of the last call's error, in this thread. */
+  /** This thread's errno. */
   errno(): number;
-  /** Time that never jumps, the same in all threads and processes of the machine. */
+  /** Monotonic time, the same in all threads and processes of the machine. */
   nowMs(): number;
   close(): void;
 }
 
-/** Numbers of errors. */
+/** Linux errno values. */
 export const ERRNO = {
   eintr: 4,
   eagain: 11,
@@ -60,8 +61,8 @@ const RLIMIT_NOFILE = 7;
 /**
  * Opens the C library.
  *
- * @returns It; to be closed.
- * @throws {Error} Where there is none: the router needs Linux with glibc.
+ * @returns The library. The caller closes it.
+ * @throws {Error} If it is missing: the router needs Linux with glibc.
  */
 export function openLibc(): Libc {
   const library = Deno.dlopen("libc.so.6", SYMBOLS);
@@ -76,7 +77,7 @@ export function openLibc(): Libc {
     errno: () => errno.getInt32(),
     nowMs: () => {
       call.clock_gettime(CLOCK_MONOTONIC, time);
-      // The low halves: seconds since the start of the machine, and nanoseconds.
+      // The low 32 bits of the seconds since boot and of the nanoseconds.
       return (parts[0] ?? 0) * 1000 + (parts[2] ?? 0) / 1e6;
     },
     close: () => library.close(),
@@ -84,10 +85,10 @@ export function openLibc(): Libc {
 }
 
 /**
- * Lets this process open as many files as it may at all.
+ * Raises the soft limit of open files to the hard limit.
  *
  * @param libc The C library.
- * @returns How many that are.
+ * @returns The resulting limit.
  */
 export function raiseFileLimit({ call }: Libc): number {
   const limit = new BigUint64Array(2);

@@ -1,17 +1,17 @@
 import { leaveLogin, type Loop, type Session } from "./state.ts";
 
 /**
- * A server that has let a client in tells it more than this in one go: its settings, and that it is ready. Whatever
- * it says before that is shorter, except for the certificate that TLS begins with. PostgreSQL 15 with a small
- * certificate: 783 bytes, questions of 65 and 115, and 491 at last.
+ * After authentication a server sends more than this at once: its parameters and ReadyForQuery. Earlier messages are
+ * shorter, except for the TLS certificate. PostgreSQL 15 with a small certificate sends 783 bytes, challenges of 65
+ * and 115, and finally 491.
  */
 const WELCOME_BYTES = 300;
-/** What a server says at such length until a client behind TLS is in: its certificate, and its welcome. */
+/** The number of long server responses in a TLS login: the certificate, and the one after authentication. */
 const TLS_SPEECHES = 2;
 
 /**
- * Counts a session among those that a server has and has not let in yet; false while there are too many. Anybody can
- * begin such logins, and each takes one of PostgreSQL's places.
+ * Claims a login slot for a session; false if none is free. Any client can start a login, and each login uses one of
+ * PostgreSQL's connection slots.
  */
 export function takeLogin(loop: Loop, session: Session): boolean {
   if (session.hasLogin) return true;
@@ -25,7 +25,7 @@ export function takeLogin(loop: Loop, session: Session): boolean {
   return session.hasLogin;
 }
 
-/** Sees from what passes when the server has let a session in. */
+/** Detects from the relayed traffic when the server has authenticated a session. */
 export function followLogin(
   loop: Loop,
   session: Session,
@@ -35,7 +35,7 @@ export function followLogin(
   const { answers } = session;
   if (answers !== null) {
     if (answers.readyCount === 0 && !answers.isLost) return;
-    // It can be cancelled from now on.
+    // The session can be cancelled from now on.
     session.hasKey = true;
     loop.board.keys.add(answers.pid, answers.key);
     return leaveLogin(loop, session);

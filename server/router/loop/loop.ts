@@ -30,36 +30,36 @@ import {
 import { statsOf } from "./stats.ts";
 import { sweep } from "./sweep.ts";
 
-/** How often deadlines are looked at while somebody waits or comes in, and while all sessions stand. */
+/** How often deadlines are checked: while sessions wait or connect, and while all are established. */
 const SWEEP_MS = 100;
 const CALM_SWEEP_MS = 1000;
-/** So many clients are taken in at once, before others have their turn. */
+/** The maximum number of accepts in a row, so that other sockets are served too. */
 const MAX_ACCEPTS = 64;
-/** How long no client is taken in when no more files may be open. */
+/** How long accepting pauses when file descriptors run out. */
 const PAUSE_MS = 100;
-/** Files of this process beside the router's. */
+/** File descriptors reserved for the rest of the process. */
 const OTHER_FILES = 500;
-/** With more clients for each of the loops another one is wanted. */
+/** Above this many clients per loop, another thread is requested. */
 const CLIENTS_PER_LOOP = 4;
 
-/** What the loop is woken by, and how it gets what it is told. */
+/** The wake-up descriptors and the command queue of a loop. */
 export interface LoopInbox {
-  /** An eventfd that counts orders. */
+  /** An eventfd that counts commands. */
   readonly wakeFd: number;
-  /** An eventfd that counts clients that another loop has taken in for this one. */
+  /** An eventfd that counts clients handed to this loop. */
   readonly handFd: number;
-  /** Returns as many orders as were counted. */
+  /** Returns the next `count` commands. */
   take(count: number): Promise<readonly LoopOrder[]>;
 }
 
 /**
- * Runs a loop of a router until it is told to stop. It holds its thread: between rounds it sleeps in the kernel.
+ * Runs a router event loop until it receives `stop`. It blocks its thread in epoll between iterations.
  *
  * @param libc The C library, opened by this thread.
- * @param settings What the operator set. The first loop listens, the others are handed clients.
- * @param place Which loop it is.
- * @param inbox Where orders come in.
- * @param tell Takes what the node shall know.
+ * @param settings The router settings. The first loop listens and hands clients to the others.
+ * @param place The loop's index and the shared state.
+ * @param inbox The source of commands.
+ * @param tell Sends an event to the main thread.
  */
 export async function runLoop(
   libc: Libc,
@@ -99,7 +99,7 @@ export async function runLoop(
           else obey(loop, order);
           loop.poller.settle();
         }
-        // What came in late was led by an older clock.
+        // Time has passed while the loop awaited the commands.
         loop.nowMs = libc.nowMs();
       }
       if (loop.nowMs - sweptMs < SWEEP_MS) continue;
@@ -126,7 +126,7 @@ function patienceMs(loop: Loop): number {
   return loop.isCalm ? CALM_SWEEP_MS : SWEEP_MS;
 }
 
-/** Two files for each session, and some for those who have not become one. */
+/** Fits the session limit to the file limit: two descriptors per session, plus a reserve for clients in startup. */
 function boundByFiles(
   libc: Libc,
   settings: LoopSettings,
@@ -194,7 +194,7 @@ function listenAll(loop: Loop): LoopPorts {
     if (address === null) continue;
     const port = listenAt(loop, door, address);
     ports[door] = port;
-    // Where any port would do, this one does from now on.
+    // If port 0 was configured, keep the assigned port from now on.
     loop.addresses[door] = { host: address.host, port };
   }
   return ports;
@@ -216,7 +216,7 @@ function acceptSome(loop: Loop, door: Door, listener: number): void {
   }
 }
 
-/** Gives a client to the loop that has the fewest. */
+/** Assigns a client to the least loaded loop. */
 function place(loop: Loop, client: Handed): void {
   const { board, settings, libc } = loop;
   const clients = board.clients().reduce((sum, count) => sum + count, 0);
@@ -239,7 +239,7 @@ function place(loop: Loop, client: Handed): void {
   loop.tell({ kind: "crowded" });
 }
 
-/** Takes the clients that the first loop has taken in for this one. */
+/** Takes the clients that the first loop accepted for this one. */
 function takeHanded(loop: Loop): void {
   for (;;) {
     const client = loop.board.take(loop.index);
@@ -248,7 +248,7 @@ function takeHanded(loop: Loop): void {
   }
 }
 
-/** Else the kernel would tell of the same client over and over. */
+/** Without a pause, epoll would report the same pending client again and again. */
 function pauseAccepting(loop: Loop): void {
   loop.pausedUntilMs = loop.nowMs + PAUSE_MS;
   for (const fd of loop.listeners.keys()) loop.poller.change(fd, 0);
@@ -273,7 +273,7 @@ function stopListening(loop: Loop): void {
   loop.listeners.clear();
 }
 
-/** Whoever has taken the port meanwhile keeps it; the operator tries again. */
+/** If another process took the port meanwhile, the router stays drained until the operator retries. */
 function listenAgain(loop: Loop): void {
   try {
     listenAll(loop);

@@ -5,64 +5,64 @@ import type { Address } from "./sockets.ts";
 /** Which port a client came through. */
 export type Door = "read_write" | "read_only";
 
-/** The doors, in the order in which they are told. */
+/** The port kinds, in reporting order. */
 export const DOORS: readonly Door[] = ["read_write", "read_only"];
 
-/** Settings of a router; times are in milliseconds, and 0 is never where it says so. */
+/** Router settings. Times are in milliseconds. */
 export interface LoopSettings {
-  /** Where each door listens; null for not at all. */
+  /** The listen address of each port; null if disabled. */
   readonly listen: Readonly<Record<Door, Address | null>>;
-  /** Who may connect to the servers. */
+  /** The servers' client authentication rules. */
   readonly access: AccessSettings;
-  /** How many threads there may be. */
+  /** The maximum number of threads. */
   readonly threads: number;
-  /** How many sessions there may be. */
+  /** The maximum number of sessions. */
   readonly maxConnections: number;
-  /** How many of them may wait for a primary. */
+  /** The maximum number of sessions in the waiting room. */
   readonly maxWaiting: number;
-  /** How long one waits. */
+  /** How long a session may stay in the waiting room. */
   readonly waitTimeoutMs: number;
-  /** How long a client may take until it has said who it is. */
+  /** How long a client may take to send its startup packet. */
   readonly startupTimeoutMs: number;
-  /** How long a node may take to take a connection. */
+  /** The timeout for connecting to a server. */
   readonly connectTimeoutMs: number;
-  /** After how long without a byte a session is ended; 0 is never. */
+  /** Ends a session without traffic after this time; 0 disables it. */
   readonly idleTimeoutMs: number;
-  /** How long one side may take nothing while there is something for it; 0 is for ever. */
+  /** Ends a session if one side reads none of its pending data for this time; 0 disables it. */
   readonly stallTimeoutMs: number;
-  /** Whether a balancer before this router tells who the client is. */
+  /** Whether a load balancer sends the client's address in a PROXY header. */
   readonly proxyProtocol: boolean;
 }
 
-/** How long the routes may be trusted, by the machine's clock that never jumps. */
+/** How long the routes may be trusted, by the machine's monotonic clock. */
 export interface Lease {
   readonly untilMs: number;
-  /** From when on whoever uses it asks for the next one. */
+  /** From this time on, a loop that uses the lease requests a renewal. */
   readonly renewMs: number;
 }
 
-/** What a cancel request says, and its packet. */
+/** A parsed cancel request and its raw packet. */
 export interface CancelRequest {
   readonly pid: number;
   readonly key: string;
   readonly packet: Uint8Array;
 }
 
-/** A cancel request of a loop that asks the others about it: which loop, and what it calls it. */
+/** Identifies a cancel request that one loop looks up in the others: that loop's index and its request id. */
 export interface Errand {
   readonly asker: number;
   readonly id: number;
 }
 
-/** Whether a loop took a cancel request over, else where it has sessions. */
+/** Whether a loop adopted a cancel request; if not, its servers with sessions whose keys are unknown. */
 export interface Sought {
   readonly isTaken: boolean;
   readonly targets: readonly Target[];
 }
 
-/** What the node tells a loop of its router. */
+/** A command from the main thread to a router thread. */
 export type LoopOrder =
-  /** Routes, with addresses in place of names. */
+  /** The routing table, with host names resolved. */
   | {
     readonly kind: "table";
     readonly table: RouteTable;
@@ -71,47 +71,49 @@ export type LoopOrder =
   }
   | ({ readonly kind: "lease" } & Lease)
   | { readonly kind: "drain"; readonly isDrained: boolean }
-  /** What is known of the statement that a cancel request aims at. */
+  /** The verdict on a held cancel request. */
   | {
     readonly kind: "cancel";
     readonly id: number;
     readonly verdict: CancelVerdict;
   }
-  /** Does a cancel request of another loop aim at a session of this one? */
+  /** Look up the target session of another loop's cancel request. */
   | ({ readonly kind: "seek" } & Errand & CancelRequest)
-  /** What the others said to that. */
+  /** The merged lookup result of the other loops. */
   | ({ readonly kind: "sought"; readonly id: number } & Sought)
-  /** The loop that took it over is done with it. */
+  /** The adopting loop has finished the request. */
   | { readonly kind: "errand_done"; readonly id: number }
   | { readonly kind: "stats"; readonly sequence: number }
   | { readonly kind: "stop" };
 
-/** It may go at once; it was held and its statement's wait is over; its reign is over. */
+/**
+ * `at_once`: the backend was not waiting. `after_wait`: its wait for standbys has ended. `over`: its epoch has ended.
+ */
 export type CancelVerdict = "at_once" | "after_wait" | "over";
 
-/** What a loop tells its node. */
+/** An event from a router thread to the main thread. */
 export type LoopNews =
-  /** The thread hears, and may be told where to begin. */
+  /** The thread is ready for its start message. */
   | { readonly kind: "here" }
   | { readonly kind: "ready"; readonly ports: LoopPorts }
   | { readonly kind: "failed"; readonly why: string }
-  /** There are more clients than the threads are for. */
+  /** The number of clients calls for another thread. */
   | { readonly kind: "crowded" }
-  /** A session is to be led to the primary: is the state that says who that is of a moment ago? */
+  /** A session needs the primary, and the route lease is due for renewal. */
   | { readonly kind: "wanted" }
   | {
     readonly kind: "stats";
     readonly sequence: number;
     readonly stats: LoopStats;
   }
-  /** A cancel request aims at a session of a primary: does that wait for standbys? */
+  /** Requests a verdict on a cancel request for a session on the primary. */
   | {
     readonly kind: "cancel";
     readonly id: number;
     readonly target: Target;
     readonly pid: number;
   }
-  /** Does a cancel request aim at a session of another loop? */
+  /** Requests a lookup of a cancel request's session in the other loops. */
   | ({ readonly kind: "seek"; readonly id: number } & CancelRequest)
   | ({ readonly kind: "sought" } & Errand & Sought)
   | ({ readonly kind: "errand_done" } & Errand)
@@ -123,48 +125,48 @@ export type LoopNews =
   }
   | { readonly kind: "stopped" };
 
-/** Where the doors listen; null for not at all. */
+/** The number of each listening port; null if disabled. */
 export type LoopPorts = Readonly<Record<Door, number | null>>;
 
-/** Why clients are turned away or sessions ended, as it is counted. */
+/** The reasons for refusing a client, as counted in the statistics. */
 export const REFUSALS = [
-  /** No primary, or no node that may be read, in time. */
+  /** No primary or readable node became available in time. */
   "wait_timeout",
-  /** Too many wait already. */
+  /** The waiting room is full. */
   "waiting_full",
-  /** The servers' rules don't let it in from its own address. */
+  /** pg_hba.conf rejects the client's real address. */
   "not_allowed",
-  /** Too many are logging in. */
+  /** Too many concurrent logins. */
   "logins_full",
   /** Too many sessions. */
   "too_many",
   /** The node could not be reached in time. */
   "unreachable",
-  /** No client of PostgreSQL. */
+  /** Not a PostgreSQL client. */
   "bad_startup",
-  /** It did not say who it is in time. */
+  /** No startup packet arrived in time. */
   "startup_timeout",
 ] as const;
 
 /** One of {@linkcode REFUSALS}. */
 export type RefusalReason = typeof REFUSALS[number];
 
-/** Why a session that stood was ended by the router. */
+/** The reasons for which the router ends an established session. */
 export const ENDINGS = [
-  /** Its reign is over, or its standby takes over. */
+  /** The session's epoch has ended, or its standby is being promoted. */
   "epoch_over",
-  /** Nothing was said for too long. */
+  /** The idle timeout expired. */
   "idle",
-  /** One side took nothing for too long. */
+  /** The stall timeout expired. */
   "stalled",
-  /** A commit's wait for standbys was cancelled: its success is no success. */
+  /** A commit's wait for standbys was cancelled, so the client must not see it succeed. */
   "cancelled_wait",
 ] as const;
 
 /** One of {@linkcode ENDINGS}. */
 export type EndingReason = typeof ENDINGS[number];
 
-/** How many sessions lead to one place. */
+/** The number of sessions from one port to one server. */
 export interface TargetCount {
   readonly door: Door;
   readonly member: number;
@@ -173,7 +175,7 @@ export interface TargetCount {
   readonly count: number;
 }
 
-/** What a router, or one of its loops, does and did. */
+/** The statistics of a router or of one of its loops. */
 export interface LoopStats {
   /** How many clients each of the loops has. */
   readonly threads: readonly number[];
@@ -183,14 +185,14 @@ export interface LoopStats {
   /** Why read-write sessions wait; empty while they don't. */
   readonly why: string;
   readonly sessions: readonly TargetCount[];
-  /** Clients that have not said yet who they are, or are being turned away. */
+  /** Clients that are in startup or being refused. */
   readonly opening: number;
   readonly waiting: number;
   /** Cancel requests that are held or under way. */
   readonly cancels: number;
-  /** How long the one waits that waits longest. */
+  /** The longest current wait. */
   readonly longestWaitMs: number;
-  /** How long one ever waited that was led then. */
+  /** The longest wait so far that ended in a connection. */
   readonly longestWaitEverMs: number;
   readonly accepted: number;
   readonly refused: Readonly<Record<RefusalReason, number>>;

@@ -1,5 +1,5 @@
 /**
- * A router's loop: sockets, deadlines and what passes between them, in a thread of its own.
+ * The router's event loop, which runs in its own thread: sockets, timeouts and relaying.
  *
  * @module
  */

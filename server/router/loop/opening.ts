@@ -13,18 +13,18 @@ import {
   type Session,
 } from "./state.ts";
 
-/** So many clients may be about to say who they are, beside the sessions. */
+/** How many clients may be in startup, in addition to the session limit. */
 export const MAX_OPENING = 1000;
 const ENCRYPTION_REQUEST_BYTES = 8;
 
-/** Takes a client in that was counted here, and has said nothing yet. */
+/** Creates the session for a newly accepted client that was assigned to this loop. */
 export function admit(
   loop: Loop,
   { fd, door, from: { host, port } }: Handed,
 ): void {
   const { settings, nowMs, board, counters } = loop;
   const slot = board.addresses.slotOf(host);
-  // A crowd of one address may come at once, and leaves room for others.
+  // Allow a burst from one address, but leave room for other addresses.
   const limit = settings.maxConnections + MAX_OPENING;
   if (!board.addresses.claim("opening", slot, limit)) {
     counters.refused.too_many += 1;
@@ -72,7 +72,7 @@ export function admit(
 
 const NOTHING = new Uint8Array();
 
-/** Takes what happened to the client of a session that is not open. */
+/** Handles client socket events before the session is open. */
 function onClientBefore(loop: Loop, session: Session, events: number): void {
   switch (session.stage) {
     case "opening":
@@ -82,12 +82,12 @@ function onClientBefore(loop: Loop, session: Session, events: number): void {
     case "cancelling":
       return dropClient(loop, session);
     default:
-      // It has left while it was being led.
+      // The client disconnected while it waited for a server.
       if (events !== 0) endSession(loop, session);
   }
 }
 
-/** What was asked for goes on without the one who asked. */
+/** The cancel request continues without its client. */
 function dropClient(loop: Loop, session: Session): void {
   if (session.isClientGone) return;
   session.isClientGone = true;
@@ -110,7 +110,7 @@ function joined(first: Uint8Array, second: Uint8Array): Uint8Array {
   return bytes;
 }
 
-/** Takes the balancer's header; false while it is not whole, or when it is none. */
+/** Consumes the PROXY header. Returns false if it is incomplete or invalid. */
 function takeHeader(loop: Loop, session: Session): boolean {
   const header = readProxyHeader(session.held);
   switch (header.kind) {
@@ -139,7 +139,7 @@ function takeHeader(loop: Loop, session: Session): boolean {
       }
       session.from = formatHostPort(header.from);
       session.host = header.from.host;
-      // The balancer, which all come from, has said its part.
+      // All clients share the load balancer's address, so release its quota and use the client's.
       leaveOpening(loop, session);
       session.slot = loop.board.addresses.slotOf(header.from.host);
       return true;
@@ -176,7 +176,7 @@ function takeOpening(loop: Loop, session: Session): void {
     case "tls":
       break;
   }
-  // A server that has refused to encrypt is there already.
+  // If a server declined encryption, the session is already connected to it.
   if (session.server) goOn(loop, session, session.server);
   else seek(loop, session);
 }

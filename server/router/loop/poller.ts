@@ -1,12 +1,12 @@
 import type { Libc } from "./libc.ts";
 
-/** What may happen to a socket. */
+/** The epoll event flags. */
 export const EVENT = {
   readable: 0x001,
   writable: 0x004,
   broken: 0x008,
   hungUp: 0x010,
-  /** The peer writes no more. */
+  /** The peer has shut down writing (EPOLLRDHUP). */
   peerEnded: 0x2000,
 } as const;
 
@@ -15,23 +15,23 @@ const REMOVE = 2;
 const CHANGE = 3;
 const CLOSE_ON_EXEC = 0o2000000;
 const MAX_EVENTS = 256;
-/** The kernel packs the structure on this machine only. */
+/** struct epoll_event is packed only on x86-64. */
 const IS_PACKED = Deno.build.arch === "x86_64";
 const EVENT_WORDS = IS_PACKED ? 3 : 4;
 const FD_WORD = IS_PACKED ? 1 : 2;
 
-/** Takes what happened. */
+/** Handles the epoll events of a socket. */
 export type Handler = (events: number) => void;
 
 /** Waits for many sockets at once. */
 export interface Poller {
   add(fd: number, interest: number, handler: Handler): void;
   change(fd: number, interest: number): void;
-  /** Forgets a socket, and closes it once no event of this round can mean it any more. */
+  /** Unregisters a socket. It is closed later, when no event of this iteration can refer to its descriptor. */
   remove(fd: number): void;
-  /** Closes what was removed; only where no event is being handed out. */
+  /** Closes the removed sockets. Do not call it while events are dispatched. */
   settle(): void;
-  /** Waits for events, -1 for as long as it takes, says that it woke, and hands them out. */
+  /** Waits for events (-1: no timeout), calls `onWake`, then dispatches the events. */
   wait(timeoutMs: number, onWake: () => void): void;
   close(): void;
 }

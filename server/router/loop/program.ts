@@ -4,23 +4,23 @@ import { fileURLToPath } from "node:url";
 const OWN_URL = import.meta.url;
 const IS_SOURCE = OWN_URL.endsWith(".ts");
 
-/** What a router's thread runs. A program that was bundled into one file is its thread's program, too. */
+/** The module that a router thread runs. In a single-file bundle this is the bundle itself. */
 const PROGRAM = IS_SOURCE ? new URL("./worker.ts", OWN_URL).href : OWN_URL;
-/** Everything that it imports is in there. */
+/** The directory that contains all imports of that module. */
 const PROGRAM_ROOT = new URL(IS_SOURCE ? "../../../" : "./", OWN_URL).href;
 
 const place = { url: PROGRAM };
 
-/** Says where the program of a router's thread is read from. */
+/** Returns the URL of the module that router threads run. */
 export function threadProgram(): string {
   return place.url;
 }
 
 /**
- * Holds on to the program of the router's threads, for a process that is about to become another user: a thread
- * reads it when it starts, and it may be in a directory that only root can enter, such as /root.
+ * Keeps the thread module readable across a change of user. A thread loads the module when it starts, and it may be
+ * in a directory that only root can enter, such as /root.
  *
- * @returns What looks, as that user, from where it can be read.
+ * @returns A function to call as the new user. It selects a readable path.
  */
 export function keepThreadProgram(): () => void {
   if (Deno.build.standalone || !OWN_URL.startsWith("file:")) return () => {};

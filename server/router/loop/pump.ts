@@ -10,16 +10,16 @@ import {
   type Session,
 } from "./state.ts";
 
-/** What is looked for at a connection from which nothing is read. */
+/** The epoll interest for a connection that is not being read: only its closing. */
 export const ONLY_ITS_END: number = EVENT.peerEnded;
 
-/** Lets everything pass from now on, both ways. */
+/** Starts relaying in both directions. */
 export function openPump(loop: Loop, session: Session, server: End): void {
   session.stage = "open";
   session.movedMs = loop.nowMs;
-  // Its first words may have gone ahead.
+  // The client's first packet may have been forwarded already.
   session.hasAsked = true;
-  // Of a session behind encryption it may not show that the server has let it in.
+  // The end of an encrypted login may go undetected, so a deadline releases its login slot.
   session.deadlineMs = session.answers === null
     ? loop.nowMs + loop.settings.startupTimeoutMs
     : Infinity;
@@ -32,13 +32,13 @@ export function openPump(loop: Loop, session: Session, server: End): void {
   look(loop, server, EVENT.readable);
 }
 
-/** Takes what happened to a session's client. */
+/** Handles events on a session's client socket. */
 export function onClient(loop: Loop, session: Session, events: number): void {
   const { server, client } = session;
   if (server) onEnd(loop, session, events, client, server, false);
 }
 
-/** Takes what happened to a session's server. */
+/** Handles events on a session's server socket. */
 export function onServer(loop: Loop, session: Session, events: number): void {
   const { server, client } = session;
   if (server) onEnd(loop, session, events, server, client, true);
@@ -60,7 +60,7 @@ function onEnd(
   else if (events & (EVENT.broken | EVENT.hungUp)) endSession(loop, session);
 }
 
-/** Passes on what has come, as much as the other side takes. */
+/** Forwards received bytes, as many as the other side accepts. */
 function pass(
   loop: Loop,
   session: Session,
@@ -87,14 +87,14 @@ function pass(
   if (size < got) return cutSession(loop, session, "cancelled_wait");
   if (sent === size) return;
   if (sent === -2) return endSession(loop, session);
-  // What the other side does not take holds this one back: nothing is read before it is gone.
+  // Backpressure: stop reading until the other side has accepted the rest.
   to.pending = buffer.slice(sent, size);
   to.tookMs = loop.nowMs;
   look(loop, to, to.interest | EVENT.writable);
   look(loop, from, from.interest & ~EVENT.readable);
 }
 
-/** Passes on that one side writes no more; the other may go on. */
+/** Forwards a half-close. The other direction stays open. */
 function passEnd(loop: Loop, session: Session, from: End, to: End): void {
   from.hasEnded = true;
   look(loop, from, from.interest & ~EVENT.readable);
@@ -112,7 +112,7 @@ function endWriting(
   loop.sockets.endWriting(to.fd);
 }
 
-/** Writes what is pending to `to`, and lets `from` go on when all of it is gone. */
+/** Writes pending bytes to `to`. Resumes reading `from` once all are written. */
 function flush(loop: Loop, session: Session, to: End, from: End): void {
   const { pending } = to;
   if (pending === null) return;

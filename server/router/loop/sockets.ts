@@ -1,7 +1,7 @@
 import { ipBytes, ipText } from "../../../base/mod.ts";
 import { ERRNO, type Libc } from "./libc.ts";
 
-/** Where a socket is bound or leads to; the host is an address, never a name. */
+/** A socket address. The host is an IP address, never a name. */
 export interface Address {
   readonly host: string;
   readonly port: number;
@@ -26,16 +26,16 @@ const MSG_DONTWAIT = 0x40;
 const MSG_NOSIGNAL = 0x4000;
 const SHUT_WR = 1;
 
-/** A peer that is silent for so long is asked whether it is there. */
+/** The TCP keepalive idle time and probe interval. */
 const KEEP_ALIVE_S = 5;
-/** So many questions without an answer, as far apart, and it is gone. */
+/** After this many unanswered probes the peer counts as dead. */
 const KEEP_ALIVE_TRIES = 3;
 const BACKLOG = 4096;
 const MAX_ADDRESS_BYTES = 28;
 
-/** Why no listening socket came about. */
+/** Listening on an address failed. */
 export class ListenError extends Error {
-  /** Makes one. */
+  /** Creates the error. */
   constructor(message: string) {
     super(message);
     this.name = "ListenError";
@@ -46,7 +46,7 @@ export class ListenError extends Error {
  * Encodes an address as the kernel reads it.
  *
  * @param address An address of IPv4 or IPv6.
- * @returns A `sockaddr`; null for a host that is none.
+ * @returns A `sockaddr`; null if the host is not an IP address.
  */
 export function encodeAddress({ host, port }: Address): Uint8Array | null {
   const own = ipBytes(host);
@@ -74,31 +74,30 @@ export function decodeAddress(bytes: Uint8Array): Address {
   return { host: ipText(own), port };
 }
 
-/** Sockets of one thread; none of its calls ever waits. */
+/** The non-blocking socket calls of one thread. */
 export interface Sockets {
-  /** Listens. */
   listen(address: Address): { readonly fd: number; readonly port: number };
-  /** Takes a connection; null when none is there, `full` when no more files may be open. */
+  /** Accepts a connection; null if none is pending, `full` if file descriptors have run out. */
   accept(
     listener: number,
   ): { readonly fd: number; readonly from: Address } | "full" | null;
   /** Begins to connect; null when that failed at once. */
   connect(address: Address): number | null;
-  /** This end's address of a connection. */
+  /** The local IP address of a connection. */
   ownHost(fd: number): string;
-  /** Whether a connection that became writable stands. */
+  /** Whether the connect succeeded. Call it once the socket is writable. */
   isConnected(fd: number): boolean;
-  /** Reads; 0 at the end, -1 for nothing yet, -2 when it broke. */
+  /** Returns the bytes read: 0 at end of stream, -1 if it would block, -2 on error. */
   receive(fd: number, buffer: Uint8Array): number;
-  /** Writes what fits now: maybe less, 0 for nothing, -2 when it broke. */
+  /** Returns the bytes written, possibly fewer than `size`: 0 if it would block, -2 on error. */
   send(fd: number, buffer: Uint8Array, size: number): number;
-  /** Says that no more is written. */
+  /** Shuts down the write side. */
   endWriting(fd: number): void;
-  /** Ends it at once where a peer takes nothing for so long. */
+  /** Sets TCP_USER_TIMEOUT: the kernel drops the connection if the peer accepts no data for `ms`. */
   limitSilence(fd: number, ms: number): void;
 }
 
-/** Sets an option of a socket that is a number. */
+/** Sets an integer socket option. */
 type SetOption = (
   fd: number,
   level: number,
@@ -119,7 +118,7 @@ function createOptions(
   };
 }
 
-/** Small messages go at once, and a peer that is gone is noticed. */
+/** Disables Nagle's algorithm and enables TCP keepalive. */
 function prepare(fd: number, set: SetOption): void {
   set(fd, IPPROTO_TCP, TCP_NODELAY, 1);
   set(fd, SOL_SOCKET, SO_KEEPALIVE, 1);
@@ -140,7 +139,7 @@ export function createSockets(libc: Libc): Sockets {
     return call.socket(family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
   }
 
-  /** A call that failed for want of room or by a signal is tried again when the kernel says so. */
+  /** After EAGAIN or EINTR the call is retried at the next epoll event. */
   function failure(): -1 | -2 {
     const errno = libc.errno();
     return errno === ERRNO.eagain || errno === ERRNO.eintr ? -1 : -2;

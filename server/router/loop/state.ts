@@ -19,82 +19,85 @@ import { type Address, createSockets, type Sockets } from "./sockets.ts";
 /** One of a session's two connections. */
 export interface End {
   readonly fd: number;
-  /** What the poller looks for. */
+  /** The epoll interest mask. */
   interest: number;
-  /** What could not be written to it yet. */
+  /** Bytes not yet written to this socket. */
   pending: Uint8Array | null;
-  /** When it last took some of that. */
+  /** When the socket last accepted pending bytes. */
   tookMs: number;
-  /** Whether it writes no more. */
+  /** Whether the peer has shut down writing. */
   hasEnded: boolean;
 }
 
-/** Where a session is. */
+/** The stage of a session. */
 export type Stage =
-  /** The client says who it is. */
+  /** Reading the client's startup packet. */
   | "opening"
-  /** There is nowhere to lead it. */
+  /** In the waiting room. */
   | "waiting"
-  /** The node is being connected to. */
+  /** Connecting to the server. */
   | "connecting"
   /** The client asked for encryption, and the server has not answered. */
   | "asking"
-  /** Everything passes. */
+  /** Relaying in both directions. */
   | "open"
-  /** It is turned away as soon as it has said who it is. */
+  /** The client gets an error as soon as its startup packet arrives. */
   | "refusing"
-  /** It is a cancel request. */
+  /** The connection carries a cancel request. */
   | "cancelling"
   | "closed";
 
-/** A client and where it is led. */
+/** A client connection and its server connection. */
 export interface Session {
   readonly id: number;
   readonly door: Door;
-  /** Who the client is, as the log names it. */
+  /** The client's host and port, for the log. */
   from: string;
-  /** Its address alone. */
+  /** The client's IP address. */
   host: string;
-  /** Where its address has its counts. */
+  /** The quota slot of the client's address. */
   slot: number;
   readonly client: End;
   server: End | null;
   stage: Stage;
-  /** What the client sent that was not passed on yet. */
+  /** Bytes from the client that are not forwarded yet. */
   held: Uint8Array;
-  /** Whether a balancer's header comes first. */
+  /** Whether a PROXY header is expected next. */
   awaitsHeader: boolean;
-  /** Whether what is held asks for encryption. */
+  /** Whether the held bytes are an encryption request. */
   asksEncryption: boolean;
   target: Target | null;
-  /** Reads what the server says, in a session that can be read. */
+  /** The parser of server messages; null in an encrypted session. */
   answers: Answers | null;
-  /** Whether it counts among those that have not said who they are. */
+  /** Whether the session holds a unit of the "opening" quota. */
   hasOpening: boolean;
-  /** Whether it counts among those that a server has and has not let in yet. */
+  /** Whether the session holds a login slot. */
   hasLogin: boolean;
-  /** Whether it waits for nothing but a place among those. */
+  /** Whether the session waits only for a login slot. */
   awaitsLogin: boolean;
-  /** Behind encryption: whether the client has spoken since the server last spoke at length, and how often that has. */
+  /**
+   * For encrypted logins: whether the client has sent data since the last long server response, and the count of
+   * those.
+   */
   hasAsked: boolean;
   speeches: number;
-  /** Whether its cancel key is known to all loops. */
+  /** Whether the session's cancel key is in the shared filter. */
   hasKey: boolean;
-  /** When its stage ends at the latest. */
+  /** The deadline of the current stage. */
   deadlineMs: number;
-  /** Since when it has been looked for a place; 0 while it has not. */
+  /** When the search for a server began; 0 before that. */
   seekingMs: number;
-  /** Before when nothing is tried again. */
+  /** The earliest time of the next connect attempt. */
   retryMs: number;
-  /** Why it could not be led to the one tried last; empty for nothing. */
+  /** Why the last connect failed; empty if none did. */
   trouble: string;
-  /** Members that it could not be led to. */
+  /** The members that were unreachable. */
   readonly failed: Set<number>;
-  /** When anything passed last. */
+  /** The time of the last traffic. */
   movedMs: number;
-  /** Whether the client of a cancel request has left, which goes on without it. */
+  /** Whether the client of a cancel request has disconnected. The request continues. */
   isClientGone: boolean;
-  /** The last cancel request that aimed at it; null for none. */
+  /** The last cancel request for this session, or null. */
   cancel: Cancel | null;
 }
 
@@ -103,26 +106,26 @@ export interface Cancel {
   readonly id: number;
   readonly pid: number;
   readonly packet: Uint8Array;
-  /** The session that it aims at, where that can be read; and how far it was. */
+  /** The target session, if unencrypted, and its ReadyForQuery count when the request arrived. */
   readonly aim:
     | { readonly session: Session; readonly readyCount: number }
     | null;
-  /** Where it is held until more is known. */
+  /** The primary for which the request is held until the verdict. */
   held: Target | null;
-  /** Connections that carry it. */
+  /** The number of connections that are forwarding the request. */
   carriers: number;
   /** Called when all is done. */
   readonly onDone: () => void;
 }
 
-/** A connection that hands a cancel request over. */
+/** A server connection that forwards a cancel request. */
 export interface Carrier {
   readonly end: End;
   readonly cancel: Cancel;
   readonly deadlineMs: number;
 }
 
-/** What is counted. */
+/** The counters of a loop. */
 export interface Counters {
   accepted: number;
   longestWaitEverMs: number;
@@ -130,15 +133,15 @@ export interface Counters {
   droppedCancels: number;
   readonly refused: Record<RefusalReason, number>;
   readonly ended: Record<EndingReason, number>;
-  /** From clients, and from servers. A typed array: a number in a field would be made anew each time. */
+  /** Bytes from clients and from servers. A typed array avoids allocating a number on each update. */
   readonly bytes: Float64Array;
 }
 
 /** One of a router's loops. */
 export interface Loop {
-  /** Which one it is; the first listens. */
+  /** The loop's index. Loop 0 listens. */
   readonly index: number;
-  /** What it shares with the others. */
+  /** The state shared with the other loops. */
   readonly board: Board;
   readonly libc: Libc;
   readonly sockets: Sockets;
@@ -146,33 +149,33 @@ export interface Loop {
   readonly settings: LoopSettings;
   readonly access: Access;
   readonly tell: (news: LoopNews) => void;
-  /** What is read goes through here. */
+  /** The receive buffer for all sockets. */
   readonly buffer: Uint8Array;
   readonly sessions: Set<Session>;
-  /** Those that wait, in the order in which they came. */
+  /** The waiting room, in order of arrival. */
   readonly waiting: Set<Session>;
-  /** Cancel requests by number; those that others asked about stay with them. */
+  /** The pending cancel requests of this loop, by id. */
   readonly cancels: Map<number, Cancel>;
   readonly carriers: Set<Carrier>;
   readonly listeners: Map<number, Door>;
-  /** Where each door listens, or would if this router were not drained. */
+  /** The listen address of each port, kept while the router is drained. */
   readonly addresses: Record<Door, Address | null>;
   readonly counters: Counters;
-  /** How many loops there were when this one last told that there are too few. */
+  /** The number of loops when this one last requested another. */
   toldLoops: number;
-  /** Whether all sessions stood at the last sweep, and nobody has come since. */
+  /** Whether all sessions were established at the last sweep, and no client has arrived since. */
   isCalm: boolean;
   table: RouteTable;
   lease: Lease;
-  /** Whether the next lease was asked for. */
+  /** Whether a lease renewal has been requested. */
   isLeaseWanted: boolean;
   isDrained: boolean;
-  /** Whether a login has ended since those who wait for one were looked at. */
+  /** Whether a login slot was released since the waiting sessions were last retried. */
   isLoginFree: boolean;
-  /** The time of this round. */
+  /** The time of this iteration. */
   nowMs: number;
   nextId: number;
-  /** When listeners that were paused for want of files are looked at again; 0 while none is. */
+  /** When accepting resumes after file descriptors ran out; 0 if not paused. */
   pausedUntilMs: number;
   /** How many lines may still be logged in this second, and when that ends. */
   logLeft: number;
@@ -181,7 +184,7 @@ export interface Loop {
 
 const BUFFER_BYTES = 64 * 1024;
 
-/** Which of a router's loops one is, and how it meets the others. */
+/** A loop's index and the state it shares with the other loops. */
 export interface LoopPlace {
   readonly index: number;
   readonly board: Board;
@@ -236,7 +239,7 @@ export function createLoop(
   };
 }
 
-/** Makes one of a session's connections, and has it looked after. */
+/** Creates an endpoint and registers it with the poller. */
 export function addEnd(
   loop: Loop,
   fd: number,
@@ -248,14 +251,14 @@ export function addEnd(
   return { fd, interest, pending: null, tookMs: nowMs, hasEnded: false };
 }
 
-/** Changes what a connection is looked at for. */
+/** Changes the epoll interest of an endpoint. */
 export function look(loop: Loop, end: End, interest: number): void {
   if (end.interest === interest) return;
   end.interest = interest;
   loop.poller.change(end.fd, interest);
 }
 
-/** Ends a session, whatever is under way. */
+/** Closes a session in any stage and releases its quotas. */
 export function endSession(loop: Loop, session: Session): void {
   if (session.stage === "closed") return;
   session.stage = "closed";
@@ -271,19 +274,19 @@ export function endSession(loop: Loop, session: Session): void {
   stopWaiting(loop, session);
 }
 
-/** Gives up the place that a session has or looks for. */
+/** Stops counting a session towards max_connections. */
 export function leavePlace({ board }: Loop, session: Session): void {
   if (session.seekingMs > 0) board.unplace();
   session.seekingMs = 0;
 }
 
-/** Counts a session no more among those that have not said who they are. */
+/** Releases the session's unit of the "opening" quota. */
 export function leaveOpening({ board }: Loop, session: Session): void {
   if (session.hasOpening) board.addresses.release("opening", session.slot);
   session.hasOpening = false;
 }
 
-/** Counts a session no more among those that a server is letting in; another one may begin in the same round. */
+/** Releases the session's login slot. Another login may start in the same iteration. */
 export function leaveLogin(loop: Loop, session: Session): void {
   if (!session.hasLogin) return;
   session.hasLogin = false;
@@ -295,7 +298,7 @@ function forgetKey({ board }: Loop, { hasKey, answers }: Session): void {
   if (hasKey && answers) board.keys.remove(answers.pid, answers.key);
 }
 
-/** Takes a session out of the waiting room, where it is there. */
+/** Removes a session from the waiting room, if it is there. */
 export function stopWaiting({ board, waiting }: Loop, session: Session): void {
   if (waiting.delete(session)) {
     board.addresses.release("waiting", session.slot);
@@ -304,7 +307,7 @@ export function stopWaiting({ board, waiting }: Loop, session: Session): void {
 
 const LOG_LINES_PER_S = 20;
 
-/** Logs a line about a session; a flood of clients is no flood of lines. */
+/** Logs a line, rate-limited so that a flood of clients does not flood the log. */
 export function logLine(
   loop: Loop,
   level: "debug" | "info" | "warning",
@@ -320,7 +323,7 @@ export function logLine(
   loop.tell({ kind: "log", level, message, fields });
 }
 
-/** Ends a session that stood, and counts why. */
+/** Terminates an established session and counts the reason. */
 export function cutSession(
   loop: Loop,
   session: Session,

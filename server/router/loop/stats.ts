@@ -2,7 +2,7 @@ import { isTrusted } from "./leading.ts";
 import type { LoopStats, TargetCount } from "./messages.ts";
 import type { Loop } from "./state.ts";
 
-/** What a loop does and did. */
+/** Collects the statistics of a loop. */
 export function statsOf(loop: Loop): LoopStats {
   const { counters, table, waiting, nowMs } = loop;
   const counts = new Map<

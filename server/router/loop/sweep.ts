@@ -9,7 +9,7 @@ import {
   type Session,
 } from "./state.ts";
 
-/** Ends whatever has gone on for longer than it may, and tries again for those who wait. */
+/** Enforces all timeouts and retries the waiting sessions. */
 export function sweep(loop: Loop): void {
   loop.isCalm = loop.carriers.size === 0;
   for (const session of [...loop.sessions]) sweepSession(loop, session);
@@ -34,7 +34,7 @@ function sweepSession(loop: Loop, session: Session): void {
   if (session.deadlineMs > nowMs) return;
   switch (session.stage) {
     case "opening":
-      // Who has said nothing at all is a check of a balancer, and is told nothing.
+      // A client that sent nothing is taken for a load balancer's health check and gets no error.
       if (session.held.length > 0) {
         return refuse(loop, session, "startup_timeout");
       }

@@ -1,6 +1,6 @@
 /**
- * The thread of a router. It is told where to begin by its first message; from then on it sleeps in the
- * kernel, and looks at messages when it is woken.
+ * The entry point of a router thread. The first message configures it. After that it blocks in epoll, and reads
+ * messages when an eventfd wakes it.
  *
  * @module
  */
@@ -10,19 +10,19 @@ import { openLibc } from "./libc.ts";
 import { runLoop } from "./loop.ts";
 import type { LoopNews, LoopOrder, LoopSettings } from "./messages.ts";
 
-/** What the first message says. */
+/** The first message to a router thread. */
 export interface LoopStart {
   readonly settings: LoopSettings;
   readonly wakeFd: number;
-  /** Which loop this is. */
+  /** The loop's index. */
   readonly index: number;
-  /** What it shares with the others. */
+  /** The memory shared with the other loops. */
   readonly memory: SharedArrayBuffer;
-  /** An eventfd that wakes it for clients that were handed to it. */
+  /** The eventfd that signals handed clients. */
   readonly handFd: number;
 }
 
-/** What the thread is called: by it, a program that is one file knows that it runs as this thread. */
+/** The worker's name. A single-file bundle uses it to detect that it runs as a router thread. */
 export const THREAD_NAME = "pgraft_router";
 
 interface WorkerScope {
@@ -32,11 +32,11 @@ interface WorkerScope {
   onmessage: ((event: MessageEvent) => void) | null;
 }
 
-/** Messages that have come and were not taken. */
+/** Commands that were received but not yet processed. */
 const ORDERS: LoopOrder[] = [];
 const ARRIVAL: { notify: () => void } = { notify: () => {} };
 
-/** Lets messages come in until as many are there as the counter says. */
+/** Waits until `count` commands have arrived, and returns them. */
 async function take(count: number): Promise<LoopOrder[]> {
   while (ORDERS.length < count) {
     await new Promise<void>((resolve) => ARRIVAL.notify = resolve);
@@ -59,7 +59,7 @@ async function run(
   scope: WorkerScope,
   { settings, wakeFd, handFd, index, memory }: LoopStart,
 ): Promise<void> {
-  // What clients send is theirs, and no reason to run before PostgreSQL.
+  // Relaying client traffic needs no priority over PostgreSQL.
   becomeOrdinary();
   const libc = openLibc();
   await runLoop(

@@ -1,5 +1,5 @@
 /**
- * Where sessions may go, decided from the replicated state and from what agents tell, pure.
+ * Computes the routing table from the replicated state and the agents' reports. Pure.
  *
  * @module
  */

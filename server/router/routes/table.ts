@@ -8,10 +8,10 @@ import {
 import type { Observations, Report } from "../../../pg/policy/mod.ts";
 import { hbaVersionsOf, type MemberHbaVersions } from "./member_hba.ts";
 
-/** Where a session is led. */
+/** The server that a session is routed to. */
 export interface Target {
   readonly member: MemberId;
-  /** The reign that it belongs to; 0 for a session on a standby. */
+  /** The primary's epoch; 0 for a standby. */
   readonly epoch: Epoch;
   readonly host: string;
   readonly port: number;
@@ -19,19 +19,19 @@ export interface Target {
 
 /** Where new sessions may go, and which old ones may stay. */
 export interface RouteTable {
-  /** The reign whose sessions on its primary live; 0 for none: all of them end. */
+  /** The epoch whose sessions on the primary may continue. 0 ends all of them. */
   readonly epoch: Epoch;
   /** Where new read-write sessions go. */
   readonly primary: Target | null;
-  /** Why they go nowhere, in words; empty while they go somewhere. */
+  /** Why there is no primary; empty if there is one. */
   readonly why: string;
-  /** Where new read-only sessions go, in turn. */
+  /** The targets of new read-only sessions, used round robin. */
   readonly standbys: readonly Target[];
-  /** Where they go while there is no standby for them. */
+  /** The target of read-only sessions while no standby qualifies. */
   readonly fallback: Target | null;
-  /** Members whose sessions as standbys live. */
+  /** The members whose standby sessions may continue. */
   readonly readers: readonly MemberId[];
-  /** How many sessions this router may be logging in at servers at once. */
+  /** The limit of concurrent logins through this router. */
   readonly maxLogins: number;
   readonly hbaVersions: MemberHbaVersions;
 }
@@ -48,7 +48,7 @@ export const EMPTY_TABLE: RouteTable = {
   hbaVersions: {},
 };
 
-/** What the operator set. */
+/** The settings that affect routing. */
 export interface RouteRules {
   /** A standby that is further behind takes no new sessions. */
   readonly maxLagBytes: number;
@@ -58,19 +58,18 @@ export interface RouteRules {
   readonly maxLogins: number;
 }
 
-/** What PostgreSQL has where nobody says. */
+/** PostgreSQL's default. */
 const DEFAULT_MAX_CONNECTIONS = 100;
-/** With less than this a single client that does not answer would shut others out. */
+/** With fewer slots, one unresponsive client would block others. */
 const MIN_LOGINS = 4;
 
 /**
- * Decides where sessions go, from the replicated state and what agents tell. The state alone says whose
- * sessions may live: an attempt on the next epoch ends them, in the moment in which this node applies it.
- * A report can only hold new ones back.
+ * Computes the routing table. Only the replicated state decides which sessions continue: an attempt on the next epoch
+ * ends the primary's sessions as soon as this node applies it. A report can only hold back new sessions.
  *
  * @param state The replicated state.
- * @param seen What every member's agent told last.
- * @param rules What the operator set.
+ * @param seen The agents' latest reports.
+ * @param rules The routing settings.
  * @returns The table.
  */
 export function routesOf(
@@ -80,7 +79,7 @@ export function routesOf(
 ): RouteTable {
   const { phase, members } = state;
   const reigning = "epoch" in phase ? grantOf(state, phase.epoch) : null;
-  // Who is granted an epoch ends its readers; whoever seals keeps them (FAILOVER R12, R19).
+  // The winner of a grant loses its read-only sessions; a sealing standby keeps them (R12, R19 in docs/failover.md).
   const winner = phase.kind === "sealing" ? 0 : reigning?.winner.id ?? 0;
   const readers = [...members.keys()].filter((id) => id !== winner);
   const epoch = phase.kind === "open" ? phase.epoch : 0;
@@ -126,8 +125,8 @@ export function routesOf(
 }
 
 /**
- * The routers of all nodes together leave half of a server's connections to clients that it has let in, whatever
- * strangers begin.
+ * This router's share of login slots. All routers together leave half of max_connections to authenticated clients,
+ * however many logins others start.
  */
 function shareOf({ configs, members }: ClusterState): number {
   const given = Number(configs.at(-1)?.parameters["max_connections"]);
@@ -150,7 +149,7 @@ function whyClosed({ phase }: ClusterState): string {
   }
 }
 
-/** Whether an operator wants no more readers there. */
+/** Whether a member is excluded from new read-only sessions. */
 function isKeptFree({ tags, maintenance, leaving }: DataMember): boolean {
   return tags.noloadbalance || maintenance || leaving;
 }

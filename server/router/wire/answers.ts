@@ -3,39 +3,39 @@ import { keyOf } from "./startup.ts";
 const KEY_DATA = "K".charCodeAt(0);
 const NOTICE = "N".charCodeAt(0);
 const READY = "Z".charCodeAt(0);
-/** Where PostgreSQL says that it gave the wait up, in the field that no language changes. */
+/** The routine field of PostgreSQL's warning about a cancelled wait for standbys. This field is never translated. */
 const CANCELLED_WAIT = "RSyncRepWaitForLSN";
-/** A notice that is longer is none of those looked for, which name their function early. */
+/** How much of a message is buffered. The warning of interest names its routine well within this. */
 const MAX_KEPT_BYTES = 4096;
 const HEADER_BYTES = 5;
 
-/** What a server has said in a session that can be read, and how far it was read. */
+/** The state of the parser for server messages in an unencrypted session. */
 export interface Answers {
-  /** The kind and length of the message that comes next, as far as they are there. */
+  /** The type and length of the next message, as far as received. */
   readonly header: Uint8Array;
   headerSize: number;
-  /** How much of the message under way is still to come. */
+  /** The remaining bytes of the current message. */
   left: number;
-  /** Its kind. */
+  /** The type of the current message. */
   type: number;
-  /** What is kept of it; null where nothing is. */
+  /** The buffered body of the current message; null if it is skipped. */
   kept: Uint8Array | null;
   keptSize: number;
-  /** The server's process; 0 while it has not told. */
+  /** The backend's pid; 0 before BackendKeyData. */
   pid: number;
-  /** What cancels its statements, as {@linkcode keyOf} writes it. */
+  /** The cancel key, as {@linkcode keyOf} formats it. */
   key: string;
-  /** How often it has told that it is ready for the next statement. */
+  /** The number of ReadyForQuery messages so far. */
   readyCount: number;
-  /** What came can't be a message: nothing is read any more. */
+  /** Whether parsing stopped at an invalid message. */
   isLost: boolean;
 }
 
 /**
- * Makes what a server's answers are read into, from the first one to a startup packet on.
+ * Creates a parser that starts at the server's response to the startup packet.
  *
- * @returns What is known of them: nothing yet. It is plain data: an accessor of its own would cost each session
- * a hidden class, which V8 keeps for long after its end.
+ * @returns The initial state, as plain data. An own accessor would cost each session a hidden class, which V8 keeps
+ * long after the session ends.
  */
 export function createAnswers(): Answers {
   return {
@@ -53,13 +53,13 @@ export function createAnswers(): Answers {
 }
 
 /**
- * Reads on.
+ * Parses the next bytes from the server.
  *
- * @param self How far it was read.
- * @param bytes What came, in its first `size` bytes.
- * @param size How many.
- * @returns How many of them may be passed on: all, or those before the warning that a commit waited in vain,
- * after which nothing may be.
+ * @param self The parser state.
+ * @param bytes The receive buffer.
+ * @param size The number of valid bytes.
+ * @returns How many bytes may be forwarded: all, or those before the warning about a cancelled wait for standbys.
+ * Nothing after that warning may be forwarded.
  */
 export function readAnswers(
   self: Answers,
@@ -109,7 +109,7 @@ function keep(self: Answers, bytes: Uint8Array): void {
   self.keptSize += some.length;
 }
 
-/** Whether the message that has ended lets the session go on. */
+/** Processes a complete message. Returns whether the session may continue. */
 function end(self: Answers): boolean {
   const { kept, type } = self;
   self.kept = null;

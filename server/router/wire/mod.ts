@@ -1,5 +1,5 @@
 /**
- * What the router reads and writes of PostgreSQL's protocol and of the PROXY protocol, pure.
+ * The parts of PostgreSQL's protocol and of the PROXY protocol that the router needs. Pure.
  *
  * @module
  */

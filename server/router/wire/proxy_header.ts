@@ -1,10 +1,10 @@
 import { type HostPort, ipText } from "../../../base/mod.ts";
 
-/** What a balancer says before the client's first byte. */
+/** The result of parsing the PROXY header that a load balancer sends before the client's data. */
 export type ProxyHeader =
   /** More bytes are needed. */
   | { readonly kind: "partial" }
-  /** It takes so many bytes; `from` is the client, null where the balancer speaks for itself. */
+  /** A complete header of `size` bytes. `from` is the client; null for the balancer's own connections. */
   | {
     readonly kind: "header";
     readonly size: number;
@@ -27,7 +27,7 @@ const SIGNATURE = Uint8Array.of(
   0x0a,
 );
 const FIXED_BYTES = 16;
-/** No balancer says more. */
+/** No load balancer sends a longer header. */
 const MAX_BYTES = 2048;
 const VERSION = 2;
 const LOCAL = 0;
@@ -38,7 +38,7 @@ const TCP6 = 0x21;
 /**
  * Reads the header of the PROXY protocol, version 2.
  *
- * @param bytes All that has come so far.
+ * @param bytes The bytes received so far.
  * @returns The header.
  */
 export function readProxyHeader(bytes: Uint8Array): ProxyHeader {
@@ -59,7 +59,7 @@ export function readProxyHeader(bytes: Uint8Array): ProxyHeader {
   return { kind: "header", size, from };
 }
 
-/** Null for families that no client of PostgreSQL's port has. */
+/** The client's address; null for families other than TCP over IPv4 or IPv6. */
 function clientOf(view: DataView, size: number): HostPort | null {
   const hostOf = (length: number): string =>
     ipText(new Uint8Array(view.buffer, view.byteOffset + FIXED_BYTES, length));

@@ -1,17 +1,17 @@
-/** Why a client is turned away: its code, and what it is told. */
+/** The SQLSTATE, message and hint with which a client is refused. */
 export interface Refusal {
   readonly code: "57P03" | "53300" | "08006" | "08P01" | "28000";
   readonly message: string;
   readonly hint: string;
 }
 
-/** Answers a request for encryption: there is none. */
+/** The response that declines an encryption request. */
 export const NO_ENCRYPTION: Uint8Array = Uint8Array.of("N".charCodeAt(0));
 
 /**
- * Writes a refusal as PostgreSQL would.
+ * Encodes a refusal as PostgreSQL would.
  *
- * @param refusal Why.
+ * @param refusal The error fields.
  * @returns An `ErrorResponse`.
  */
 export function encodeRefusal({ code, message, hint }: Refusal): Uint8Array {

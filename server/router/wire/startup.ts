@@ -1,19 +1,19 @@
-/** What a client begins with. */
+/** The kind of a client's first packet. */
 export type Opening =
   /** More bytes are needed. */
   | { readonly kind: "partial" }
-  /** It asks for TLS or GSS encryption, in clear, and waits for one byte. */
+  /** An SSLRequest or GSSENCRequest. The client waits for a one-byte response. */
   | { readonly kind: "encryption" }
-  /** It speaks TLS from the first byte on: nothing of it can be read. */
+  /** A direct TLS handshake. The router can read nothing of the session. */
   | { readonly kind: "tls" }
-  /** A session in clear. */
+  /** An unencrypted StartupMessage. */
   | { readonly kind: "session" }
-  /** It wants a statement of another connection to be cancelled. */
+  /** A request to cancel the statement of another connection. */
   | { readonly kind: "cancel"; readonly pid: number; readonly key: string }
-  /** No client of PostgreSQL. */
+  /** Not a PostgreSQL client. */
   | { readonly kind: "bad"; readonly why: string };
 
-/** PostgreSQL takes no longer startup packet. */
+/** PostgreSQL's limit for a startup packet. */
 export const MAX_STARTUP_BYTES = 10_000;
 
 const TLS_HANDSHAKE = 0x16;
@@ -24,10 +24,10 @@ const MIN_CANCEL_BYTES = 16;
 const MAX_CANCEL_BYTES = 12 + 256;
 
 /**
- * Reads how a client begins, no further than is needed to lead it.
+ * Parses a client's first packet, only as far as routing needs.
  *
- * @param bytes All that has come so far.
- * @returns What it is.
+ * @param bytes The bytes received so far.
+ * @returns The kind of packet.
  */
 export function readOpening(bytes: Uint8Array): Opening {
   if (bytes[0] === TLS_HANDSHAKE) return { kind: "tls" };
@@ -64,11 +64,11 @@ export function readOpening(bytes: Uint8Array): Opening {
   return bytes.length < size ? { kind: "partial" } : { kind: "session" };
 }
 
-/** Who a client says it is. */
+/** The user and database in a startup packet. */
 export interface Login {
   readonly user: string;
   readonly database: string;
-  /** Whether it streams write-ahead log, which is no connection to a database. */
+  /** Whether this is a physical replication connection, which uses no database. */
   readonly isPhysical: boolean;
 }
 
@@ -78,10 +78,10 @@ const MAX_NAME_BYTES = 63;
 const PROTOCOL_3 = 3;
 
 /**
- * Reads who a client is from a whole startup packet, as PostgreSQL does.
+ * Parses the user and database from a complete startup packet, as PostgreSQL does.
  *
  * @param packet The packet.
- * @returns Null where that can't be read.
+ * @returns Null if the packet cannot be parsed.
  */
 export function readLogin(packet: Uint8Array): Login | null {
   const view = new DataView(packet.buffer, packet.byteOffset, packet.length);
@@ -93,7 +93,7 @@ export function readLogin(packet: Uint8Array): Login | null {
     const value = next(at);
     const after = next(value);
     if (value === 0 || after === 0 || after > end) return null;
-    // Of a name that comes twice, the last one counts.
+    // If a parameter repeats, its last value counts.
     said.set(textOf(packet, at, value), textOf(packet, value, after));
     at = after;
   }
@@ -110,7 +110,7 @@ function textOf(packet: Uint8Array, start: number, end: number): string {
   return DECODER.decode(bytes.subarray(0, MAX_NAME_BYTES));
 }
 
-/** Writes a cancel key as it is compared. */
+/** Formats a cancel key as a string for comparison. */
 export function keyOf(bytes: Uint8Array): string {
   return bytes.toHex();
 }
