@@ -13,8 +13,8 @@ import {
   type HttpTransport,
   type PeerWire,
 } from "../raft/http/mod.ts";
+import { openTlsStore, type TlsStore } from "../server/http/mod.ts";
 import { createPeerWire } from "../server/peers/mod.ts";
-import { openTlsStore, type TlsStore } from "../server/tls/mod.ts";
 import { makeAuthority, withCertificates } from "../tests/certificates/mod.ts";
 
 const HOST = "127.0.0.1";

@@ -3,7 +3,7 @@ import {
   createWatchHub,
   type NodeContext,
 } from "../server/api/mod.ts";
-import { RIGHTS } from "../server/http/mod.ts";
+import { RIGHTS } from "../server/request/mod.ts";
 
 /** Where the table stands. */
 const PATH = new URL("../docs/security.md", import.meta.url);

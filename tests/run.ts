@@ -16,7 +16,7 @@
 import { join } from "node:path";
 import { pathToFileURL } from "node:url";
 import { InstanceError } from "../pg/instance/mod.ts";
-import { sharePostgres } from "../server/ha/mod.ts";
+import { sharePostgres } from "../server/postgres/mod.ts";
 import { findMemory } from "./memory.ts";
 import { WAITS_VARIABLE } from "./nodes/mod.ts";
 import { judge, readReport, type Run } from "./report.ts";

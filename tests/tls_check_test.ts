@@ -7,7 +7,7 @@ import {
   type TlsFiles,
   type TlsStore,
   verifyTls,
-} from "../server/tls/mod.ts";
+} from "../server/http/mod.ts";
 import {
   type Authority,
   type CertificateFiles,

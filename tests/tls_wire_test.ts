@@ -6,8 +6,8 @@ import {
   type HttpTransport,
   OpeningRefusedError,
 } from "../raft/http/mod.ts";
+import { openTlsStore, type TlsStore } from "../server/http/mod.ts";
 import { createPeerWire } from "../server/peers/mod.ts";
-import { openTlsStore, type TlsStore } from "../server/tls/mod.ts";
 import {
   type Authority,
   makeAuthority,

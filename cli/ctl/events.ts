@@ -1,5 +1,5 @@
 import type { StreamEvent } from "../../base/mod.ts";
-import { EVENT_KINDS, MAX_EVENTS } from "../../server/events/mod.ts";
+import { EVENT_KINDS, MAX_EVENTS } from "../../server/observe/mod.ts";
 import type { Command } from "../command.ts";
 import { flag, list, valueOr } from "../options.ts";
 import { oneLine } from "../style.ts";

@@ -1,6 +1,6 @@
 import { resolve } from "node:path";
-import { plainSql, putFiles } from "../../server/extension/mod.ts";
 import { follow, ROOT } from "../../server/os_user/mod.ts";
+import { plainSql, putFiles } from "../../server/postgres/mod.ts";
 import { type Command, command, type Group, group } from "../command.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
 import { required, valueOr } from "../options.ts";

@@ -1,4 +1,4 @@
-import { RIGHTS } from "../../server/http/mod.ts";
+import { RIGHTS } from "../../server/request/mod.ts";
 import { type Command, type Group, group } from "../command.ts";
 import { EXIT } from "../exit_codes.ts";
 import { required, requiredValue, value } from "../options.ts";

@@ -58,7 +58,7 @@ async function findPrograms(
   { major, say }: DemoOptions,
 ): Promise<{ programs: Programs; words: string }> {
   // Imported lazily, so that other commands start faster.
-  const { sharePostgres } = await import("../../server/ha/mod.ts");
+  const { sharePostgres } = await import("../../server/postgres/mod.ts");
   const lines: Promise<void>[] = [];
   const found = await sharePostgres({
     major,

@@ -1,5 +1,6 @@
 import * as v from "valibot";
-import { type AnswerShapes, RIGHTS } from "../http/mod.ts";
+import type { AnswerShapes } from "../http/mod.ts";
+import { RIGHTS } from "../request/mod.ts";
 import { answerOf } from "./define.ts";
 
 /**

@@ -1,12 +1,6 @@
-import {
-  type Answer,
-  type CallEnd,
-  digestOf,
-  jsonAnswer,
-  Problem,
-  type Route,
-} from "../http/mod.ts";
-import { cancelChange, commonProtocol, proposeTo } from "../machine/mod.ts";
+import { type Answer, jsonAnswer, type Route } from "../http/mod.ts";
+import { type CallEnd, digestOf, Problem } from "../request/mod.ts";
+import { cancelChange, commonProtocol, proposeTo } from "../state/mod.ts";
 import * as answers from "./answers.ts";
 import { type NodeContext, requireMember } from "./context.ts";
 import { anyText, defineRoute } from "./define.ts";

@@ -1,14 +1,15 @@
+import { type GroupView, whyNotRestart } from "../../pg/policy/mod.ts";
+import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
+import { type Answer, jsonAnswer, type Route } from "../http/mod.ts";
 import {
   memberPostgresToJson,
   primaryToJson,
   serviceToJson,
   syncToJson,
-} from "../ha/mod.ts";
-import { type GroupView, whyNotRestart } from "../../pg/policy/mod.ts";
-import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
-import { type Answer, jsonAnswer, Problem, type Route } from "../http/mod.ts";
-import { haOf, type NodeContext, raftStatus } from "./context.ts";
+} from "../postgres/mod.ts";
+import { Problem } from "../request/mod.ts";
 import * as answers from "./answers.ts";
+import { haOf, type NodeContext, raftStatus } from "./context.ts";
 import { defineRoute, MEMBER_ID, wholeOr } from "./define.ts";
 
 /** The routes that show this node and its cluster. */

@@ -1,4 +1,5 @@
 import * as v from "valibot";
+import { type Answer, jsonAnswer, type Route } from "../http/mod.ts";
 import {
   changeConfig,
   configInForce,
@@ -12,14 +13,8 @@ import {
   type ParameterChanges,
   readClusterChanges,
   textOf,
-} from "../ha/mod.ts";
-import {
-  type Answer,
-  type Identity,
-  jsonAnswer,
-  mayDo,
-  type Route,
-} from "../http/mod.ts";
+} from "../postgres/mod.ts";
+import { type Identity, mayDo } from "../request/mod.ts";
 import * as answers from "./answers.ts";
 import { haFor, haOf, type NodeContext } from "./context.ts";
 import { type Body, bodyOf, defineRoute, wholeOr } from "./define.ts";

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { type Identity, NO_END, type Right } from "../http/mod.ts";
+import { type Identity, NO_END, type Right } from "../request/mod.ts";
 import { authorOf, configRoutes } from "./config.ts";
 import type { NodeContext } from "./context.ts";
 

@@ -1,3 +1,4 @@
+import type { Instance } from "../../pg/instance/mod.ts";
 import {
   type ProposeOptions,
   RaftError,
@@ -5,19 +6,16 @@ import {
   type RaftServer,
   type RaftStatus,
 } from "../../raft/mod.ts";
-import type { Instance } from "../../pg/instance/mod.ts";
-import { type HighAvailability, withEnd } from "../ha/mod.ts";
-import {
-  type Call,
-  type CallEnd,
-  digestOf,
-  Problem,
-  withinCall,
-} from "../http/mod.ts";
-import type { Journal, Picture } from "../events/mod.ts";
-import type { LevelControl } from "../logging/mod.ts";
-import type { Activity } from "../metrics/mod.ts";
-import type { Tracing } from "../telemetry/mod.ts";
+import type { Call } from "../http/mod.ts";
+import type {
+  Activity,
+  Journal,
+  LevelControl,
+  Picture,
+  Tracing,
+} from "../observe/mod.ts";
+import { type HighAvailability, withEnd } from "../postgres/mod.ts";
+import { type CallEnd, digestOf, Problem, withinCall } from "../request/mod.ts";
 import type { Router } from "../router/mod.ts";
 import {
   encodePartOperation,
@@ -27,7 +25,7 @@ import {
   type PartOperation,
   type ProposePart,
   refuseCancelled,
-} from "../machine/mod.ts";
+} from "../state/mod.ts";
 
 /** The stage of a node's life cycle. */
 export type NodeStage = "founding" | "joining" | "running" | "removed";

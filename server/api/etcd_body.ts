@@ -1,5 +1,6 @@
 import type { KvRange } from "../../raft/machines/mod.ts";
-import { type JsonSchema, parseObject, Problem } from "../http/mod.ts";
+import { type JsonSchema, parseObject } from "../http/mod.ts";
+import { Problem } from "../request/mod.ts";
 import type { Body } from "./define.ts";
 import { fromBase64 } from "./input.ts";
 

@@ -1,9 +1,9 @@
+import { present } from "../../base/mod.ts";
 import {
   REVISION_COMPACTED,
   REVISION_IN_FUTURE,
 } from "../../raft/machines/mod.ts";
-import { present } from "../../base/mod.ts";
-import { Problem, type ProblemCode } from "../http/mod.ts";
+import { Problem, type ProblemCode } from "../request/mod.ts";
 
 /** The gRPC status code and the problem code of each etcd error. */
 const KINDS: ReadonlyMap<string, readonly [grpc: number, code: ProblemCode]> =

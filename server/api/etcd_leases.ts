@@ -5,16 +5,11 @@ import {
   encodeKvOperation,
   type KvOperation,
 } from "../../raft/machines/mod.ts";
-import {
-  type Answer,
-  type Call,
-  jsonAnswer,
-  Problem,
-  type Route,
-} from "../http/mod.ts";
+import { type Answer, type Call, jsonAnswer, type Route } from "../http/mod.ts";
+import { Problem } from "../request/mod.ts";
 import { etcdAnswer } from "./answers.ts";
-import { answerOf } from "./define.ts";
 import { type NodeContext, propose } from "./context.ts";
+import { answerOf } from "./define.ts";
 import { etcdRoute, headerOf } from "./etcd.ts";
 import { FLAG, inert, NATURAL } from "./etcd_body.ts";
 import { etcdProblem } from "./etcd_errors.ts";

@@ -5,13 +5,8 @@ import type {
   KvStep,
   KvStepResult,
 } from "../../raft/machines/mod.ts";
-import {
-  type Answer,
-  type Call,
-  jsonAnswer,
-  Problem,
-  type Route,
-} from "../http/mod.ts";
+import { type Answer, type Call, jsonAnswer, type Route } from "../http/mod.ts";
+import { Problem } from "../request/mod.ts";
 import { etcdAnswer } from "./answers.ts";
 import type { NodeContext } from "./context.ts";
 import {

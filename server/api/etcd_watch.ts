@@ -4,9 +4,9 @@ import {
   type KvRevision,
   REVISION_COMPACTED,
 } from "../../raft/machines/mod.ts";
-import { type Answer, Problem, type Route } from "../http/mod.ts";
+import type { Answer, Route } from "../http/mod.ts";
+import { Problem } from "../request/mod.ts";
 import type { NodeContext } from "./context.ts";
-import { jsonSchemaOf } from "./json_schema.ts";
 import { etcdRoute, headerOf, RECORD, recordToEtcd } from "./etcd.ts";
 import {
   BYTES,
@@ -22,6 +22,7 @@ import {
   rangeOf,
   WHOLE,
 } from "./etcd_body.ts";
+import { jsonSchemaOf } from "./json_schema.ts";
 import { startOf } from "./watch.ts";
 import type { WatchEnd, WatchFormat, WatchHub } from "./watch_hub.ts";
 

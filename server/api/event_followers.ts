@@ -1,5 +1,5 @@
-import type { Journal, NodeEvent } from "../events/mod.ts";
-import { Problem } from "../http/mod.ts";
+import type { Journal, NodeEvent } from "../observe/mod.ts";
+import { Problem } from "../request/mod.ts";
 import { createBell } from "./bell.ts";
 
 /** The interval of keep-alive messages to a subscriber. */

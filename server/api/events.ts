@@ -1,13 +1,14 @@
 import { type ServerSentEventMessage, ServerSentEventStream } from "@std/http";
+import { currentPrimary, newestGrant } from "../../pg/cluster/mod.ts";
+import type { Answer, Call, Route } from "../http/mod.ts";
 import {
   EVENT_KINDS,
   type Journal,
   MAX_EVENTS,
   type NodeEvent,
   type Picture,
-} from "../events/mod.ts";
-import { currentPrimary, newestGrant } from "../../pg/cluster/mod.ts";
-import { type Answer, type Call, Problem, type Route } from "../http/mod.ts";
+} from "../observe/mod.ts";
+import { Problem } from "../request/mod.ts";
 import type { NodeContext } from "./context.ts";
 import { anyText, defineRoute, wholeOr, yesOrNo } from "./define.ts";
 import { createFollowers, type Followers } from "./event_followers.ts";

@@ -1,6 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
 import { readEvents, type StreamEvent } from "../../base/mod.ts";
-import { createJournal, type Journal, MAX_EVENTS } from "../events/mod.ts";
+import { createJournal, type Journal, MAX_EVENTS } from "../observe/mod.ts";
 import { type TestNode, withNode } from "./api_test_kit.ts";
 import { createFollowers, type FollowFormat } from "./event_followers.ts";
 

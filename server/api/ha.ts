@@ -1,5 +1,12 @@
 import * as v from "valibot";
 import {
+  type Answer,
+  type AnswerShapes,
+  type Call,
+  jsonAnswer,
+  type Route,
+} from "../http/mod.ts";
+import {
   explainToJson,
   failOver,
   type HighAvailability,
@@ -13,19 +20,11 @@ import {
   switchOver,
   tagsToJson,
   type WorkWish,
-} from "../ha/mod.ts";
-import {
-  type Answer,
-  type AnswerShapes,
-  type Call,
-  jsonAnswer,
-  Problem,
-  type Right,
-  type Route,
-} from "../http/mod.ts";
+} from "../postgres/mod.ts";
+import { Problem, type Right } from "../request/mod.ts";
 import * as answers from "./answers.ts";
-import { authorOf, BY } from "./config.ts";
 import { serviceOf } from "./cluster.ts";
+import { authorOf, BY } from "./config.ts";
 import { haFor, haOf, type NodeContext, raftStatus } from "./context.ts";
 import {
   type Body,

@@ -1,6 +1,6 @@
 import type { Report } from "../../pg/policy/mod.ts";
-import { whyPrimaryRefusesLogins } from "../ha/mod.ts";
 import { type Answer, jsonAnswer, type Route } from "../http/mod.ts";
+import { whyPrimaryRefusesLogins } from "../postgres/mod.ts";
 import * as answers from "./answers.ts";
 import type { NodeContext } from "./context.ts";
 

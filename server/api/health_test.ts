@@ -1,5 +1,5 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { checkExposition } from "../metrics/mod.ts";
+import { checkExposition } from "../observe/mod.ts";
 import { withNode } from "./api_test_kit.ts";
 import { databaseReason } from "./health.ts";
 

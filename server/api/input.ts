@@ -3,7 +3,8 @@ import {
   byteStringToBytes,
   textToByteString,
 } from "../../raft/machines/mod.ts";
-import { parseObject, Problem } from "../http/mod.ts";
+import { parseObject } from "../http/mod.ts";
+import { Problem } from "../request/mod.ts";
 
 /**
  * Checks a body against a schema; every error names its field.

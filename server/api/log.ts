@@ -6,16 +6,11 @@ import {
   encodeLogOperation,
   type LogEntry,
 } from "../../raft/machines/mod.ts";
-import {
-  type Answer,
-  type Call,
-  jsonAnswer,
-  Problem,
-  type Route,
-} from "../http/mod.ts";
-import { type NodeContext, propose } from "./context.ts";
-import { whenApplied } from "../machine/mod.ts";
+import { type Answer, type Call, jsonAnswer, type Route } from "../http/mod.ts";
+import { Problem } from "../request/mod.ts";
+import { whenApplied } from "../state/mod.ts";
 import * as answers from "./answers.ts";
+import { type NodeContext, propose } from "./context.ts";
 import { bodyOf, defineRoute, whole, wholeOr, yesOrNo } from "./define.ts";
 import { bytesOf, bytesToJson } from "./input.ts";
 import { readAs } from "./reading.ts";

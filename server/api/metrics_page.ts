@@ -1,4 +1,4 @@
-import { Problem } from "../http/mod.ts";
+import { Problem } from "../request/mod.ts";
 
 /** How long a rendered page is cached. */
 const FRESH_MS = 1000;

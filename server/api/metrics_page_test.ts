@@ -1,5 +1,5 @@
 import { assertEquals, assertThrows } from "@std/assert";
-import { Problem } from "../http/mod.ts";
+import { Problem } from "../request/mod.ts";
 import { createMetricsPage } from "./metrics_page.ts";
 
 Deno.test("however many ask for the measurements, they are written once a second, and few get them", async () => {

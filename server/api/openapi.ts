@@ -2,9 +2,9 @@ import {
   type AnswerShape,
   jsonAnswer,
   type JsonSchema,
-  PROBLEM_STATUS,
   type Route,
 } from "../http/mod.ts";
+import { PROBLEM_STATUS } from "../request/mod.ts";
 import { defineRoute } from "./define.ts";
 
 /** The path of the OpenAPI document. */

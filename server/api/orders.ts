@@ -1,12 +1,9 @@
 import * as v from "valibot";
-import {
-  type Answer,
-  type CallEnd,
-  jsonAnswer,
-  Problem,
-  type Route,
-} from "../http/mod.ts";
 import type { RaftServer } from "../../raft/mod.ts";
+import { type Answer, jsonAnswer, type Route } from "../http/mod.ts";
+import { leaveRules, withEnd } from "../postgres/mod.ts";
+import { type CallEnd, Problem } from "../request/mod.ts";
+import * as answers from "./answers.ts";
 import {
   type LeaderOrder,
   type NodeContext,
@@ -14,8 +11,6 @@ import {
   requireMember,
   requirePart,
 } from "./context.ts";
-import { leaveRules, withEnd } from "../ha/mod.ts";
-import * as answers from "./answers.ts";
 import {
   bodyOf,
   defineRoute,

@@ -1,6 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
 import type { Leadership } from "../../raft/mod.ts";
-import { NO_END } from "../http/mod.ts";
+import { NO_END } from "../request/mod.ts";
 import { orderRoutes } from "./orders.ts";
 
 /** So many turns after its call at the latest a handler listens. */

@@ -1,6 +1,6 @@
 import { currentPrimary } from "../../pg/cluster/mod.ts";
-import { postgresStatus } from "../ha/mod.ts";
 import { jsonAnswer, type Route } from "../http/mod.ts";
+import { postgresStatus } from "../postgres/mod.ts";
 import * as answers from "./answers.ts";
 import type { NodeContext } from "./context.ts";
 

@@ -1,21 +1,17 @@
 import * as v from "valibot";
+import { type Answer, type Call, jsonAnswer, type Route } from "../http/mod.ts";
 import {
+  CONTROL_DATABASE,
+  install,
   operationAt,
   operationToJson,
   submissionCommand,
   submissionIndex,
   whenRun,
-} from "../execute/mod.ts";
-import { CONTROL_DATABASE, install } from "../extension/mod.ts";
-import {
-  type Answer,
-  type Call,
-  jsonAnswer,
-  Problem,
-  type Route,
-} from "../http/mod.ts";
-import { type NodeContext, propose, requireMember } from "./context.ts";
+} from "../postgres/mod.ts";
+import { Problem } from "../request/mod.ts";
 import * as answers from "./answers.ts";
+import { type NodeContext, propose, requireMember } from "./context.ts";
 import { bodyOf, defineRoute, whole } from "./define.ts";
 import { readAs } from "./reading.ts";
 

@@ -1,14 +1,7 @@
 import { createHash, randomBytes } from "node:crypto";
 import * as v from "valibot";
-import {
-  type Answer,
-  type Call,
-  type CallEnd,
-  jsonAnswer,
-  Problem,
-  RIGHTS,
-  type Route,
-} from "../http/mod.ts";
+import { type Answer, type Call, jsonAnswer, type Route } from "../http/mod.ts";
+import { type CallEnd, Problem, RIGHTS } from "../request/mod.ts";
 import {
   commonProtocol,
   encodeTokenCommand,
@@ -18,7 +11,7 @@ import {
   type ProposePart,
   proposeStep,
   type TokenResult,
-} from "../machine/mod.ts";
+} from "../state/mod.ts";
 import * as answers from "./answers.ts";
 import { type NodeContext, propose, proposePart } from "./context.ts";
 import { anyText, bodyOf, defineRoute } from "./define.ts";

@@ -1,6 +1,6 @@
 import * as v from "valibot";
 import { type Answer, jsonAnswer, type Route } from "../http/mod.ts";
-import type { LogLevel } from "../logging/mod.ts";
+import type { LogLevel } from "../observe/mod.ts";
 import * as answers from "./answers.ts";
 import type { NodeContext } from "./context.ts";
 import { bodyOf, defineRoute, EMPTY_BODY } from "./define.ts";

@@ -6,7 +6,8 @@ import {
   prefixRange,
   textToByteString,
 } from "../../raft/machines/mod.ts";
-import { type Answer, type Call, Problem, type Route } from "../http/mod.ts";
+import type { Answer, Call, Route } from "../http/mod.ts";
+import { Problem } from "../request/mod.ts";
 import { type NodeContext, requireMember } from "./context.ts";
 import { anyText, defineRoute, wholeOr, yesOrNo } from "./define.ts";
 import { wholeNumber } from "./input.ts";

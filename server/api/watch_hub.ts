@@ -1,5 +1,5 @@
 import type { KvRange, KvRevision } from "../../raft/machines/mod.ts";
-import { Problem } from "../http/mod.ts";
+import { Problem } from "../request/mod.ts";
 import { createBell } from "./bell.ts";
 import type { NodeContext } from "./context.ts";
 

@@ -4,7 +4,7 @@ import {
   encodeKvOperation,
   type KvMachine,
 } from "../../raft/machines/mod.ts";
-import { Problem } from "../http/mod.ts";
+import { Problem } from "../request/mod.ts";
 import type { NodeStage } from "./context.ts";
 import {
   createWatchHub,

@@ -1,20 +1,29 @@
 /**
- * The configuration of a node: one table of settings, read from flags, environment, file and
- * defaults.
+ * The configuration of a node: one table of settings, read from flags, environment, file and defaults. Also
+ * the `pgraft.*` settings, which PostgreSQL shows and the node reads back from PostgreSQL.
  *
  * @module
  */
-export { changedSettings } from "./changes.ts";
 export { type ApiSocketOptions, findApiSocket } from "./api_socket.ts";
+export { changedSettings } from "./changes.ts";
 export { type Environment, FILE_VARIABLE } from "./environment.ts";
 export type { ReadFile } from "./file.ts";
-export { FREE_SECTIONS, type FreeSection } from "./free_sections.ts";
+export {
+  FREE_SECTIONS,
+  type FreeSection,
+  HBA_ORDER,
+  HBA_PREFIX,
+  hbaAsSettings,
+  whyNoHbaRule,
+} from "./free_sections.ts";
+export type { LiveSettings } from "./live.ts";
 export {
   DEFAULT_CONFIG_FILE,
   loadConfiguration,
   type LoadOptions,
   type LoadResult,
 } from "./load.ts";
+export { LOG_SETTINGS } from "./log_settings.ts";
 export {
   type KnownSetting,
   lookUpName,
@@ -43,6 +52,12 @@ export {
   readPasswordFile,
   readSecretFile,
 } from "./secret.ts";
+export {
+  createSettings,
+  type Settings,
+  type SettingsPorts,
+  type SettingView,
+} from "./service.ts";
 export type {
   Alias,
   RewrittenAlias,
@@ -52,17 +67,15 @@ export type {
 } from "./setting.ts";
 export * from "./settings.ts";
 export {
+  SETTING_ROWS,
+  type SettingChange,
+  type SettingRow,
+  type SettingSource,
+} from "./table.ts";
+export {
   BOOLEAN_TYPE,
   type FoundingMember,
-  integerType,
   type ParsedValue,
   type Range,
   type ValueType,
 } from "./value_types.ts";
-export {
-  HBA_ORDER,
-  HBA_PREFIX,
-  hbaAsSettings,
-  whyNoHbaRule,
-} from "./free_sections.ts";
-export { LOG_SETTINGS } from "./log_settings.ts";

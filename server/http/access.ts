@@ -1,6 +1,5 @@
 import { isLoopback } from "../../base/mod.ts";
-import { Problem } from "./problem.ts";
-import { type Identity, mayDo } from "./rights.ts";
+import { type Identity, mayDo, Problem } from "../request/mod.ts";
 import { changesSomething, type Route } from "./route.ts";
 
 /** How a request arrived. File permissions protect the Unix socket; anybody can connect over TCP. */

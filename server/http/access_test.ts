@@ -1,7 +1,6 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
+import { type Access, Problem, type Right } from "../request/mod.ts";
 import { type AccessRules, checkAccess, type Entrance } from "./access.ts";
-import { Problem } from "./problem.ts";
-import type { Access, Right } from "./rights.ts";
 
 const RULES: AccessRules = {
   identify: (token) => {

@@ -1,5 +1,5 @@
 import type { Deadlines } from "../../base/mod.ts";
-import { Problem } from "./problem.ts";
+import { Problem } from "../request/mod.ts";
 
 /** The time limit for receiving a whole body. */
 export const BODY_TIMEOUT_MS = 30_000;

@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertRejects, assertThrows } from "@std/assert";
 import { createDeadlines, systemClock } from "../../base/mod.ts";
+import { Problem } from "../request/mod.ts";
 import { parseObject, readText } from "./body.ts";
-import { Problem } from "./problem.ts";
 
 const PATIENCE_MS = 30_000;
 

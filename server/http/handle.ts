@@ -1,21 +1,26 @@
 import { type Deadlines, messageOf } from "../../base/mod.ts";
-import type { Audit } from "../audit/mod.ts";
-import type { LeaderHint, RaftErrorCode } from "../../raft/mod.ts";
-import { RaftError } from "../../raft/mod.ts";
-import { type AccessRules, checkAccess, type Entrance } from "./access.ts";
-import { readText } from "./body.ts";
+import {
+  type LeaderHint,
+  RaftError,
+  type RaftErrorCode,
+} from "../../raft/mod.ts";
+import type { Audit } from "../observe/mod.ts";
 import {
   type CallEnd,
   changeIdOf,
   createCallEnd,
+  type Identity,
   NO_END,
   patienceOf,
+  Problem,
+  type ProblemCode,
   problemOfCall,
+  problemResponse,
   requireTime,
-} from "./call_end.ts";
+} from "../request/mod.ts";
+import { type AccessRules, checkAccess, type Entrance } from "./access.ts";
+import { readText } from "./body.ts";
 import { responseOf } from "./json.ts";
-import { Problem, type ProblemCode, problemResponse } from "./problem.ts";
-import type { Identity } from "./rights.ts";
 import {
   changesSomething,
   type Match,

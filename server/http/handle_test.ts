@@ -1,11 +1,11 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { createDeadlines, systemClock } from "../../base/mod.ts";
 import { RaftError, type RaftErrorCode } from "../../raft/mod.ts";
-import { type AuditedCall, createAudit } from "../audit/mod.ts";
+import { type AuditedCall, createAudit } from "../observe/mod.ts";
+import { Problem } from "../request/mod.ts";
 import type { AccessRules, Entrance } from "./access.ts";
 import { createRequestHandler, type HandleOptions } from "./handle.ts";
 import { jsonAnswer } from "./json.ts";
-import { Problem } from "./problem.ts";
 import { createRouteTable, type Route } from "./route.ts";
 
 type Handle = Route["handle"];

@@ -1,6 +1,5 @@
-import type { CallEnd } from "./call_end.ts";
+import type { Access, CallEnd, Identity } from "../request/mod.ts";
 import type { Answer } from "./json.ts";
-import type { Access, Identity } from "./rights.ts";
 
 /** The request, as a route handler receives it. */
 export interface Call {

@@ -5,17 +5,18 @@ import {
   systemClock,
 } from "../../base/mod.ts";
 import { apiRoutes, type NodeContext, type WatchHub } from "../api/mod.ts";
-import type { Audit } from "../audit/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
-import { type Front, FRONT_LIMITS, openFront } from "../front/mod.ts";
 import {
   BODY_TIMEOUT_MS,
   createRequestHandler,
   createRouteTable,
+  type Front,
+  FRONT_LIMITS,
+  openFront,
   type RequestHandler,
   type Route,
 } from "../http/mod.ts";
-import { logger } from "../logging/mod.ts";
+import { type Audit, logger } from "../observe/mod.ts";
 import { createTlsTeller } from "./certificates.ts";
 import type { Node } from "./node.ts";
 import { serveSocket, type SocketServer } from "./socket.ts";

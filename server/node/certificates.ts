@@ -1,6 +1,5 @@
 import type { Clock } from "../../base/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
-import { logger } from "../logging/mod.ts";
 import {
   openTlsStore,
   readTlsFiles,
@@ -9,7 +8,8 @@ import {
   type TlsStore,
   type TlsUse,
   verifyTls,
-} from "../tls/mod.ts";
+} from "../http/mod.ts";
+import { logger } from "../observe/mod.ts";
 
 /** A node's certificates; null where it has none. */
 export interface Certificates {

@@ -1,10 +1,7 @@
 import { every, systemClock } from "../../base/mod.ts";
-import {
-  createTeller,
-  type PicturePostgres,
-  type Teller,
-} from "../events/mod.ts";
+import type { PicturePostgres } from "../observe/mod.ts";
 import type { Node } from "./node.ts";
+import { createTeller, type Teller } from "./teller.ts";
 
 /** The poll interval for changes without a notification, such as an agent that went silent. */
 const LOOK_INTERVAL_MS = 500;

@@ -7,8 +7,8 @@ import {
   type NodeConfig,
   SETTINGS,
 } from "../config/mod.ts";
-import { refusedByPostgres } from "../ha/mod.ts";
 import { follow, ROOT, type Trusted } from "../os_user/mod.ts";
+import { refusedByPostgres } from "../postgres/mod.ts";
 import { certificateProblems } from "./certificates.ts";
 
 const FIRST_FREE_PORT = "/proc/sys/net/ipv4/ip_unprivileged_port_start";

@@ -7,16 +7,16 @@ import {
 import { encodeKvOperation } from "../../raft/machines/mod.ts";
 import type { Leadership } from "../../raft/mod.ts";
 import { createWatchHub, type WatcherView } from "../api/mod.ts";
-import { createAudit } from "../audit/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
-import type { Teller } from "../events/mod.ts";
-import { startHa } from "../ha/mod.ts";
-import { NO_END, Problem } from "../http/mod.ts";
 import {
+  createAudit,
   createLevelControl,
   type LevelControl,
   logger,
-} from "../logging/mod.ts";
+} from "../observe/mod.ts";
+import { giveOrder } from "../peers/mod.ts";
+import { startHa } from "../postgres/mod.ts";
+import { NO_END, Problem } from "../request/mod.ts";
 import {
   commonProtocol,
   encodeMemberInfo,
@@ -24,8 +24,7 @@ import {
   isSameInfo,
   type MemberInfo,
   PROTOCOL,
-} from "../machine/mod.ts";
-import { giveOrder } from "../peers/mod.ts";
+} from "../state/mod.ts";
 import { type Api, serveApi } from "./api.ts";
 import {
   type Entry,
@@ -35,6 +34,7 @@ import {
 } from "./entry.ts";
 import { lookRepeatedly, tellerOf } from "./events.ts";
 import { createLeaseClock, TICK_INTERVAL_MS } from "./lease_clock.ts";
+import { markRemoved, registerKey } from "./membership.ts";
 import {
   closeKeys,
   contextOf,
@@ -44,6 +44,9 @@ import {
   openNode,
   ownAddress,
 } from "./node.ts";
+import { ownKey } from "./peer_access.ts";
+import { refuseTakenPorts } from "./ports.ts";
+import { beginRouting } from "./routing.ts";
 import {
   createSurface,
   NO_HOST,
@@ -51,10 +54,7 @@ import {
   renderMetrics,
   type Surface,
 } from "./surface.ts";
-import { markRemoved, registerKey } from "./membership.ts";
-import { ownKey } from "./peer_access.ts";
-import { refuseTakenPorts } from "./ports.ts";
-import { beginRouting } from "./routing.ts";
+import type { Teller } from "./teller.ts";
 
 /** How long a stop waits for the leadership transfer. */
 const HAND_OVER_TIMEOUT_MS = 1000;

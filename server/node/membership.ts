@@ -5,8 +5,9 @@ import {
   type RaftServer,
 } from "../../raft/mod.ts";
 import type { LeaderOrder, NodeStage } from "../api/mod.ts";
-import { type CallEnd, NO_END, Problem } from "../http/mod.ts";
-import { logger } from "../logging/mod.ts";
+import { logger } from "../observe/mod.ts";
+import { askForNewKey, giveOrder, type PeerRelay } from "../peers/mod.ts";
+import { type CallEnd, NO_END, Problem } from "../request/mod.ts";
 import {
   beginCall,
   commonProtocol,
@@ -14,8 +15,7 @@ import {
   type NodeMachine,
   proposeStep,
   proposeTo,
-} from "../machine/mod.ts";
-import { askForNewKey, giveOrder, type PeerRelay } from "../peers/mod.ts";
+} from "../state/mod.ts";
 import type { PeerAccess } from "./peer_access.ts";
 import { REMOVED, writeRemoval } from "./removal.ts";
 import { drawSecret } from "./secret.ts";

@@ -20,24 +20,22 @@ import {
 } from "../../raft/mod.ts";
 import type { NodeContext, NodeStage } from "../api/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
-import type { FrontStats } from "../front/mod.ts";
-import {
-  BACKUP_FEED,
-  findPostgres,
-  type HighAvailability,
-  type LocalPostgres,
-  postgresStatus,
-} from "../ha/mod.ts";
-import { createJournal, type Journal, type Picture } from "../events/mod.ts";
-import { type LevelControl, logger } from "../logging/mod.ts";
-import { createNodeMachine, type NodeMachine } from "../machine/mod.ts";
+import type { FrontStats } from "../http/mod.ts";
 import {
   type Activity,
   createActivity,
-  createNodeMetrics,
-  type NodeMetrics,
-  proposalEndingOf,
-} from "../metrics/mod.ts";
+  createJournal,
+  createTracing,
+  exportMetrics,
+  type Journal,
+  type LevelControl,
+  logger,
+  mirrorOf,
+  openTelemetry,
+  type Otel,
+  type Picture,
+  type Tracing,
+} from "../observe/mod.ts";
 import {
   createCallHandler,
   createPeerWire,
@@ -46,15 +44,15 @@ import {
   foundingIdOf,
   type PeerRelay,
 } from "../peers/mod.ts";
-import type { Router } from "../router/mod.ts";
 import {
-  createTracing,
-  exportMetrics,
-  mirrorOf,
-  openTelemetry,
-  type Otel,
-  type Tracing,
-} from "../telemetry/mod.ts";
+  BACKUP_FEED,
+  findPostgres,
+  type HighAvailability,
+  type LocalPostgres,
+  postgresStatus,
+} from "../postgres/mod.ts";
+import type { Router } from "../router/mod.ts";
+import { createNodeMachine, type NodeMachine } from "../state/mod.ts";
 import {
   type Certificates,
   closeCertificates,
@@ -70,6 +68,11 @@ import {
   withoutNewcomers,
 } from "./membership.ts";
 import { namingSetting } from "./naming.ts";
+import {
+  createNodeMetrics,
+  type NodeMetrics,
+  proposalEndingOf,
+} from "./node_metrics.ts";
 import { createPeerAccess, ownKey, type PeerAccess } from "./peer_access.ts";
 import { stageAtStart } from "./removal.ts";
 import { createSyncWaiters, type FindSyncWaiters } from "./sync_wait.ts";

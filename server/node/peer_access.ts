@@ -2,7 +2,7 @@ import { type Clock, messageOf, pause, present } from "../../base/mod.ts";
 import type { HttpTransport } from "../../raft/http/mod.ts";
 import type { RaftServer } from "../../raft/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
-import { logger } from "../logging/mod.ts";
+import { logger } from "../observe/mod.ts";
 import {
   askMembers,
   createMembership,

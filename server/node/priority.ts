@@ -1,5 +1,5 @@
 import { setNice, statOf } from "../../base/mod.ts";
-import { logger } from "../logging/mod.ts";
+import { logger } from "../observe/mod.ts";
 
 const LOG = logger("node");
 

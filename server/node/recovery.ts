@@ -3,13 +3,13 @@ import { parseHostPort, reach } from "../../base/mod.ts";
 import { createFileLogStore, StoreLockedError } from "../../raft/file/mod.ts";
 import { type LoneGroup, type Member, tryAlone } from "../../raft/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
-import { createProposer } from "../ha/mod.ts";
+import { createProposer } from "../postgres/mod.ts";
 import {
   createNodeMachine,
   encodePartOperation,
   encodeSecret,
   type NodeMachine,
-} from "../machine/mod.ts";
+} from "../state/mod.ts";
 import { openKeyRing } from "./key_ring.ts";
 import { lockLocalNode, readLocalStatus } from "./local_node.ts";
 import { signalNode } from "./process_control.ts";

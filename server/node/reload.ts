@@ -5,7 +5,7 @@ import {
   type LoadResult,
   type NodeConfig,
 } from "../config/mod.ts";
-import { type LevelControl, logger } from "../logging/mod.ts";
+import { type LevelControl, logger } from "../observe/mod.ts";
 
 /** The settings that change without a restart. */
 const LIVE: ReadonlySet<string> = new Set(["log.level"]);

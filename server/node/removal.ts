@@ -2,7 +2,7 @@ import { join } from "node:path";
 import { readIfThere, writePrivate } from "../../base/mod.ts";
 import type { LogIdentity } from "../../raft/mod.ts";
 import type { NodeStage } from "../api/mod.ts";
-import { logger } from "../logging/mod.ts";
+import { logger } from "../observe/mod.ts";
 import type { PeerRelay } from "../peers/mod.ts";
 
 const LOG = logger("node");

@@ -1,7 +1,7 @@
 import { systemClock } from "../../base/mod.ts";
-import { accessOf } from "../ha/mod.ts";
-import { startRouter } from "../router/mod.ts";
 import { askSyncWaiters } from "../peers/mod.ts";
+import { accessOf } from "../postgres/mod.ts";
+import { startRouter } from "../router/mod.ts";
 import type { Node } from "./node.ts";
 
 /** Starts the node's router, if one is configured. */

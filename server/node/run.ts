@@ -4,7 +4,7 @@ import {
   type LoadResult,
   type NodeConfig,
 } from "../config/mod.ts";
-import { configureLogging, logger, openLogFile } from "../logging/mod.ts";
+import { configureLogging, logger, openLogFile } from "../observe/mod.ts";
 import { refuseWipedNode } from "./former_member.ts";
 import { type RunningNode, startNode } from "./lifecycle.ts";
 import { raisePriority } from "./priority.ts";

@@ -1,7 +1,7 @@
 import { join } from "node:path";
 import { readIfThere, writePrivate } from "../../base/mod.ts";
 import { type NodeConfig, readSecretFile } from "../config/mod.ts";
-import { logger } from "../logging/mod.ts";
+import { logger } from "../observe/mod.ts";
 
 /** The file for the generated secret of a cluster that a single node bootstrapped. */
 const FILE = "secret";

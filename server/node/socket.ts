@@ -1,7 +1,7 @@
 import { dirname } from "node:path";
 import { findGroup, messageOf, openSocketPath } from "../../base/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
-import { logger } from "../logging/mod.ts";
+import { logger } from "../observe/mod.ts";
 
 /** How long a process that already listens on the socket may take to identify itself. */
 const WHO_TIMEOUT_MS = 1000;

@@ -2,7 +2,15 @@ import { formatHostPort, systemClock } from "../../base/mod.ts";
 import { type ClusterState, currentPrimary } from "../../pg/cluster/mod.ts";
 import type { PeerStats } from "../../raft/http/mod.ts";
 import type { NodeContext, WatcherView } from "../api/mod.ts";
-import type { Audit } from "../audit/mod.ts";
+import { createSettings, type Settings } from "../config/mod.ts";
+import { type Audit, logger, type LogLevel } from "../observe/mod.ts";
+import { askFounding } from "../peers/mod.ts";
+import {
+  type Executor,
+  type ExtensionKeeper,
+  keepExtension,
+  startExecutor,
+} from "../postgres/mod.ts";
 import {
   type BridgeContext,
   type BridgeListener,
@@ -14,10 +22,7 @@ import {
   scramKeys,
   startBridge,
   watchHealth,
-} from "../bridge/mod.ts";
-import { type Executor, startExecutor } from "../execute/mod.ts";
-import { type ExtensionKeeper, keepExtension } from "../extension/mod.ts";
-import { logger, type LogLevel } from "../logging/mod.ts";
+} from "../sql/mod.ts";
 import {
   type ClusterSettings,
   encodePartOperation,
@@ -25,9 +30,7 @@ import {
   encodeSqlCommand,
   type SettingsResult,
   type SqlQueue,
-} from "../machine/mod.ts";
-import { askFounding } from "../peers/mod.ts";
-import { createSettings, type Settings } from "../settings/mod.ts";
+} from "../state/mod.ts";
 import { type Node, takesPart } from "./node.ts";
 
 /** The logging controls that the process gives to its node. */

@@ -1,5 +1,5 @@
 import type { Clock } from "../../base/mod.ts";
-import type { LocalPostgres } from "../ha/mod.ts";
+import type { LocalPostgres } from "../postgres/mod.ts";
 
 /** The timeout of the query for waiting backends. */
 const LOOK_TIMEOUT_MS = 500;

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import type { LocalPostgres } from "../ha/mod.ts";
+import type { LocalPostgres } from "../postgres/mod.ts";
 import { createSyncWaiters } from "./sync_wait.ts";
 
 Deno.test("one look answers all who asked before it began, and the next one comes after a pause", async () => {

@@ -2,10 +2,10 @@ import type { Buffer } from "node:buffer";
 import { createHash, timingSafeEqual } from "node:crypto";
 import { type Clock, formatHostPort } from "../../base/mod.ts";
 import { type NodeConfig, readSecretFile } from "../config/mod.ts";
-import type { AccessRules, Identity } from "../http/mod.ts";
-import { logger } from "../logging/mod.ts";
-import { findToken, type TokenTable } from "../machine/mod.ts";
-import { keepFresh, type Renewal } from "../renewal/mod.ts";
+import { type AccessRules, keepFresh, type Renewal } from "../http/mod.ts";
+import { logger } from "../observe/mod.ts";
+import type { Identity } from "../request/mod.ts";
+import { findToken, type TokenTable } from "../state/mod.ts";
 
 /** The API tokens from the node's files; null if not configured. */
 export interface Tokens {

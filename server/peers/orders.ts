@@ -1,7 +1,7 @@
 import { isBlockedPort, parseHostPort } from "../../base/mod.ts";
 import type { MemberStatus, RaftServer, RaftStatus } from "../../raft/mod.ts";
 import type { LeaderOrder } from "../api/mod.ts";
-import { type CallEnd, Problem, requireTime } from "../http/mod.ts";
+import { type CallEnd, Problem, requireTime } from "../request/mod.ts";
 
 /** How long a change of members or leadership may take. */
 export const ORDER_TIMEOUT_MS = 10_000;

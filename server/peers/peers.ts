@@ -4,21 +4,21 @@ import type {
   CallingNode,
   HttpTransport,
 } from "../../raft/http/mod.ts";
-import type {
-  Message,
-  NodeId,
-  RaftServer,
-  RaftTransport,
-  TransportEvents,
+import {
+  type Message,
+  type NodeId,
+  RaftError,
+  type RaftServer,
+  type RaftTransport,
+  type TransportEvents,
 } from "../../raft/mod.ts";
-import { RaftError } from "../../raft/mod.ts";
 import {
   type CallEnd,
   createCallEnd,
   NO_END,
   Problem,
   requireTime,
-} from "../http/mod.ts";
+} from "../request/mod.ts";
 import type { FoundingAnswer, FoundingMember } from "./decision.ts";
 import type { KnownMember, Membership, Roster } from "./membership.ts";
 import { executeOrder, type JoinOrder, type Order } from "./orders.ts";

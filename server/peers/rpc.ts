@@ -1,6 +1,6 @@
 import { messageOf } from "../../base/mod.ts";
 import { RaftError } from "../../raft/mod.ts";
-import { Problem, type ProblemCode } from "../http/mod.ts";
+import { Problem, type ProblemCode } from "../request/mod.ts";
 
 /** The response to a call between nodes. */
 export type RpcAnswer =

@@ -14,8 +14,9 @@ import {
   type FrontLimits,
   type FrontStats,
   openFront,
-} from "../front/mod.ts";
-import { type TlsStore, whyUntrusted } from "../tls/mod.ts";
+  type TlsStore,
+  whyUntrusted,
+} from "../http/mod.ts";
 
 /** Options of {@linkcode createPeerWire}. */
 export interface WireOptions {

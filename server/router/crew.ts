@@ -1,5 +1,5 @@
 import { messageOf } from "../../base/mod.ts";
-import { logger } from "../logging/mod.ts";
+import { logger } from "../observe/mod.ts";
 import {
   type Board,
   type Libc,

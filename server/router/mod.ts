@@ -16,3 +16,4 @@ export {
   type RouterPorts,
   startRouter,
 } from "./router.ts";
+export { defineRouterMetrics } from "./router_metrics.ts";

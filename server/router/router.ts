@@ -4,7 +4,7 @@ import { type Clock, every, type HostPort, messageOf } from "../../base/mod.ts";
 import type { ClusterState, Epoch, MemberId } from "../../pg/cluster/mod.ts";
 import type { Observations } from "../../pg/policy/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
-import { logger } from "../logging/mod.ts";
+import { logger } from "../observe/mod.ts";
 import { type CancelJudge, createCancelJudge } from "./cancels.ts";
 import { type Crew, type CrewNews, startCrew } from "./crew.ts";
 import type {

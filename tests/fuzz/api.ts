@@ -12,17 +12,18 @@ import {
   type NodeContext,
 } from "../../server/api/mod.ts";
 import { misfits } from "../../server/api/schema_test_kit.ts";
-import { createAudit } from "../../server/audit/mod.ts";
-import { FRONT_LIMITS, openFront } from "../../server/front/mod.ts";
 import {
   BODY_TIMEOUT_MS,
   createRequestHandler,
   createRouteTable,
+  FRONT_LIMITS,
   type HandleOptions,
   type JsonSchema,
+  openFront,
   type Route,
   type RouteTable,
 } from "../../server/http/mod.ts";
+import { createAudit } from "../../server/observe/mod.ts";
 import {
   inputOf,
   parseAsked,

@@ -7,23 +7,19 @@ import {
   systemClock,
 } from "../../base/mod.ts";
 import { SQL_FUNCTIONS, SQL_VIEWS } from "../../pg/sql/mod.ts";
-import { createAudit } from "../../server/audit/mod.ts";
-import { createActivity } from "../../server/metrics/mod.ts";
+import { createActivity, createAudit } from "../../server/observe/mod.ts";
+import { Problem } from "../../server/request/mod.ts";
+import { message, startupPacket } from "../../server/router/router_test_kit.ts";
+import { createLine, LineError } from "../../server/sql/line.ts";
 import {
   type BridgeContext,
   type BridgeUser,
   scramKeys,
   startBridge,
   watchHealth,
-} from "../../server/bridge/mod.ts";
-import { createLine, LineError } from "../../server/bridge/line.ts";
-import {
-  serveSession,
-  type SessionOptions,
-} from "../../server/bridge/session.ts";
-import { parseStatement } from "../../server/bridge/statement.ts";
-import { Problem } from "../../server/http/mod.ts";
-import { message, startupPacket } from "../../server/router/router_test_kit.ts";
+} from "../../server/sql/mod.ts";
+import { serveSession, type SessionOptions } from "../../server/sql/session.ts";
+import { parseStatement } from "../../server/sql/statement.ts";
 import { type MemoryNode, openMemoryNode } from "./memory_node.ts";
 import {
   bytesOf,

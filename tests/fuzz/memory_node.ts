@@ -6,11 +6,13 @@ import {
   foundCluster,
 } from "../../raft/mod.ts";
 import type { NodeContext } from "../../server/api/mod.ts";
-import { createJournal } from "../../server/events/mod.ts";
-import { Problem } from "../../server/http/mod.ts";
-import { createLevelControl } from "../../server/logging/mod.ts";
-import { createNodeMachine } from "../../server/machine/mod.ts";
-import { createActivity } from "../../server/metrics/mod.ts";
+import {
+  createActivity,
+  createJournal,
+  createLevelControl,
+} from "../../server/observe/mod.ts";
+import { Problem } from "../../server/request/mod.ts";
+import { createNodeMachine } from "../../server/state/mod.ts";
 
 /** A cluster of one without PostgreSQL, in memory: what callers ask of it happens at once. */
 export interface MemoryNode extends AsyncDisposable {

@@ -37,8 +37,8 @@ import {
 } from "../../raft/http/mod.ts";
 import { sampleMessage } from "../../raft/http/sample_messages_test_kit.ts";
 import { RaftError, type RaftServer } from "../../raft/mod.ts";
-import { readHead } from "../../server/front/head.ts";
-import type { FrontStats } from "../../server/front/mod.ts";
+import { readHead } from "../../server/http/head.ts";
+import type { FrontStats } from "../../server/http/mod.ts";
 import {
   createCallHandler,
   createMembership,

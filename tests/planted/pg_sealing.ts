@@ -153,9 +153,7 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
     edits: [{
       file: "pg/policy/sealing.ts",
       old: `    : { standbys, required };
-}
-
-/** How many data members count. */`,
+}`,
       new: `    : {
       standbys,
       required: standbys.every(({ id }) =>
@@ -164,9 +162,7 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
         ? required
         : 0,
     };
-}
-
-/** How many data members count. */`,
+}`,
     }],
     seeds: 100,
   },

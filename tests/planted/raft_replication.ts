@@ -105,11 +105,11 @@ export const REPLICATION_BUGS: readonly PlantedBug[] = [
       },
       {
         file: "raft/core/commit.ts",
-        old: "/** Whether the configuration in force is committed. */",
+        old: "function matchesOfVoters(",
         new:
           `const votersOfOne = (core: Core): boolean => configurationOf(core).members.length === 1;
 
-/** Whether the configuration in force is committed. */`,
+function matchesOfVoters(`,
       },
     ],
     seeds: 20,

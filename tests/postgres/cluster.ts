@@ -1,6 +1,6 @@
 import { join } from "node:path";
 import { present } from "../../base/mod.ts";
-import { installFiles } from "../../server/extension/mod.ts";
+import { installFiles } from "../../server/postgres/mod.ts";
 import {
   type Cluster,
   type ClusterNode,

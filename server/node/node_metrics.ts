@@ -1,0 +1,226 @@
+import { type Clock, systemClock } from "../../base/mod.ts";
+import type {
+  DriverObserver,
+  RaftErrorCode,
+  RaftStatus,
+} from "../../raft/mod.ts";
+import { defineServerMetrics, type ServerView } from "../http/mod.ts";
+import {
+  createRegistry,
+  defineDriverMetrics,
+  defineHttpMetrics,
+  definePeerMetrics,
+  definePostgresMetrics,
+  defineProcessMetrics,
+  defineRaftMetrics,
+  DELAY_SECONDS,
+  type EventLoopSampler,
+  type HttpRecorder,
+  type Mirror,
+  type PeersStats,
+  type PostgresStatus,
+  type ProcessUsage,
+  readProcessUsage,
+  type Registry,
+  sampleEventLoop,
+} from "../observe/mod.ts";
+import { defineRouterMetrics, type LoopStats } from "../router/mod.ts";
+
+/** The outcome of a proposal: applied, refused without effect, or unknown. */
+export type ProposalEnding = "applied" | "refused" | "unknown";
+
+const ENDINGS: Readonly<Record<RaftErrorCode, ProposalEnding>> = {
+  not_leader: "refused",
+  no_quorum: "refused",
+  busy: "refused",
+  too_large: "refused",
+  membership: "refused",
+  bad_call: "refused",
+  outcome_unknown: "unknown",
+  stopped: "unknown",
+  apply_failed: "unknown",
+  storage_failed: "unknown",
+};
+
+/**
+ * Maps a Raft error to the outcome of the failed proposal.
+ *
+ * @param code The error's code.
+ * @returns `refused` when nothing happened, else `unknown`.
+ */
+export function proposalEndingOf(code: RaftErrorCode): ProposalEnding {
+  return ENDINGS[code];
+}
+
+/** The labels of `pgraft_node_info`. */
+export interface NodeIdentity {
+  readonly id: number;
+  readonly name: string;
+  /** Its cluster's name. */
+  readonly cluster: string;
+  /** The version of pgraft. */
+  readonly version: string;
+}
+
+/** The sources of a node's metrics. */
+export interface NodeMetricsOptions {
+  readonly node: NodeIdentity;
+  /** Returns the Raft status; null before there is one. */
+  readonly status: () => RaftStatus | null;
+  /** Returns the traffic with each peer; null before there is a transport. */
+  readonly peers: () => PeersStats | null;
+  /**
+   * Returns the status of the local PostgreSQL; null if there is none.
+   *
+   * @default {() => null}
+   */
+  readonly postgres?: () => PostgresStatus | null;
+  /**
+   * Returns the router's statistics; null if there is no router.
+   *
+   * @default {() => null}
+   */
+  readonly router?: () => LoopStats | null;
+  /**
+   * Returns the status of the node's HTTP listeners.
+   *
+   * @default {() => []}
+   */
+  readonly servers?: () => readonly ServerView[];
+  /**
+   * Measures the process.
+   *
+   * @default {readProcessUsage}
+   */
+  readonly process?: () => ProcessUsage;
+  /**
+   * An additional consumer of histogram values.
+   *
+   * @default {null}
+   */
+  readonly mirror?: Mirror | null;
+  /**
+   * Where time comes from.
+   *
+   * @default {systemClock()}
+   */
+  readonly clock?: Clock;
+}
+
+/** All metrics of a node. */
+export interface NodeMetrics {
+  /** Accepts further metrics. Its `render()` produces the body of `/metrics`. */
+  readonly registry: Registry;
+  /** To be handed to the Raft server. */
+  readonly observer: DriverObserver;
+  /** Counts the requests of the HTTP API. */
+  readonly http: HttpRecorder;
+  /** A proposal of this node has ended. */
+  proposalEnded(ending: ProposalEnding): void;
+  /**
+   * Records the current leader; call it whenever that may have changed. Each new term with a leader counts as one
+   * election.
+   */
+  sawLeader(status: Pick<RaftStatus, "term" | "leaderId">): void;
+  /** Starts to measure the event loop's delay. */
+  start(): void;
+  /** Stops measuring the event loop's delay. */
+  stop(): void;
+}
+
+function defineIdentity(registry: Registry, node: NodeIdentity): void {
+  const { id, name, cluster, version } = node;
+  registry.gauges({
+    name: "pgraft_node_info",
+    help: "Always 1; the labels say which node this is",
+    labels: ["id", "name", "cluster", "version"],
+  }).with({ id: `${id}`, name, cluster, version }).set(1);
+}
+
+function defineElections(registry: Registry): NodeMetrics["sawLeader"] {
+  const elections = registry.counter({
+    name: "pgraft_leader_changes_total",
+    help: "Elected leaders that this node has seen",
+  });
+  let lastTerm = 0;
+  return ({ term, leaderId }) => {
+    if (leaderId === 0 || term <= lastTerm) return;
+    lastTerm = term;
+    elections.add();
+  };
+}
+
+function defineProposals(registry: Registry): NodeMetrics["proposalEnded"] {
+  const proposals = registry.counters({
+    name: "pgraft_proposals_total",
+    help: "Proposals of this node by outcome",
+    labels: ["outcome"],
+  });
+  // Create all series at 0, so that a rate includes the first refusal.
+  const counters = {
+    applied: proposals.with({ outcome: "applied" }),
+    refused: proposals.with({ outcome: "refused" }),
+    unknown: proposals.with({ outcome: "unknown" }),
+  };
+  return (ending) => counters[ending].add();
+}
+
+function defineEventLoop(
+  registry: Registry,
+  clock: Clock,
+): Pick<NodeMetrics, "start" | "stop"> {
+  const delays = registry.histogram({
+    name: "pgraft_event_loop_delay_seconds",
+    help: "How late timers ran: how long something held the event loop",
+    bounds: DELAY_SECONDS,
+  });
+  let sampler: EventLoopSampler | null = null;
+  return {
+    start: () => {
+      sampler ??= sampleEventLoop(clock, (ms) => delays.observe(ms / 1000));
+    },
+    stop: () => {
+      sampler?.stop();
+      sampler = null;
+    },
+  };
+}
+
+/**
+ * Defines all metrics of a node.
+ *
+ * @param options The node's identity and the sources of its metrics.
+ * @returns The recorders and the registry.
+ *
+ * @example Usage
+ * ```ts
+ * import { createNodeMetrics } from "./node_metrics.ts";
+ *
+ * const metrics = createNodeMetrics({
+ *   node: { id: 1, name: "node1", cluster: "demo", version: "0.1.0" },
+ *   status: () => null,
+ *   peers: () => null,
+ * });
+ * const text = metrics.registry.render();
+ * if (!text.includes("process_resident_memory_bytes")) throw new Error("A process uses memory");
+ * ```
+ */
+export function createNodeMetrics(options: NodeMetricsOptions): NodeMetrics {
+  const { node, status, peers } = options;
+  const registry = createRegistry(options.mirror ?? null);
+  defineIdentity(registry, node);
+  defineRaftMetrics(registry, status);
+  definePeerMetrics(registry, peers);
+  definePostgresMetrics(registry, options.postgres ?? (() => null));
+  defineRouterMetrics(registry, options.router ?? (() => null));
+  defineServerMetrics(registry, options.servers ?? (() => []));
+  defineProcessMetrics(registry, options.process ?? readProcessUsage);
+  return {
+    registry,
+    observer: defineDriverMetrics(registry),
+    http: defineHttpMetrics(registry),
+    proposalEnded: defineProposals(registry),
+    sawLeader: defineElections(registry),
+    ...defineEventLoop(registry, options.clock ?? systemClock()),
+  };
+}

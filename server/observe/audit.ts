@@ -1,0 +1,113 @@
+import type { Caller } from "../request/mod.ts";
+import { logger } from "./logger.ts";
+import { summaryOf } from "./summary.ts";
+
+/**
+ * Which mutating calls are logged: none; changes to the cluster, its nodes or its configuration; or also writes of
+ * keys and entries, which may arrive by the thousand per second.
+ */
+export type AuditMode = "off" | "control" | "all";
+
+/** Whether a call changes the cluster or its data. */
+export type AuditKind = "control" | "data";
+
+/** A completed mutating call. */
+export interface AuditedCall {
+  readonly kind: AuditKind;
+  readonly caller: Caller;
+  /** The client's address, or a socket path. */
+  readonly from: string;
+  /** The method and path, or the name of an SQL function. */
+  readonly call: string;
+  /** The body or the arguments. */
+  readonly request: unknown;
+  /** `done`, or the error code. */
+  readonly outcome: string;
+  readonly tookMs: number;
+  /**
+   * The request's id.
+   *
+   * @default {null}
+   */
+  readonly requestId?: string | null;
+}
+
+/** Logs mutating calls. */
+export interface Audit {
+  /** Whether authorized calls of a kind are logged. Denied calls are logged unless the mode is "off". */
+  wants(kind: AuditKind): boolean;
+  tell(call: AuditedCall): void;
+}
+
+/** The outcomes that mean access was denied. */
+const TURNED_AWAY: ReadonlySet<string> = new Set([
+  "unauthorized",
+  "forbidden",
+  "unsupported_media_type",
+  "42501",
+]);
+
+/** How many calls without a valid token are logged in a second: anybody can make them. */
+const MAX_ANONYMOUS_PER_S = 10;
+/** How much of such a call's method and path is logged. */
+const MAX_ANONYMOUS_CHARS = 200;
+
+const LOG = logger("audit");
+
+/** The function returns null for a line over the limit, else how many were over it since the last line. */
+function createLimit(nowMs: () => number): () => number | null {
+  let untilMs = -Infinity;
+  let logged = 0;
+  let skipped = 0;
+  return () => {
+    if (nowMs() >= untilMs) {
+      untilMs = nowMs() + 1000;
+      logged = 0;
+    }
+    if (logged === MAX_ANONYMOUS_PER_S) {
+      skipped += 1;
+      return null;
+    }
+    logged += 1;
+    const before = skipped;
+    skipped = 0;
+    return before;
+  };
+}
+
+/**
+ * Creates the audit log, which writes one line per call to the node's log in the category `audit`.
+ *
+ * @param mode Which calls are logged.
+ * @param nowMs The time.
+ */
+export function createAudit(
+  mode: AuditMode,
+  nowMs: () => number = () => performance.now(),
+): Audit {
+  const limit = createLimit(nowMs);
+  const wants = (kind: AuditKind): boolean =>
+    mode === "all" || (mode === "control" && kind === "control");
+  return {
+    wants,
+    tell(entry): void {
+      const isRefused = TURNED_AWAY.has(entry.outcome);
+      if (mode === "off" || !(wants(entry.kind) || isRefused)) return;
+      const { caller, from, call, outcome, tookMs, requestId = null } = entry;
+      const isAnonymous = caller === "nobody";
+      const notLogged = isAnonymous ? limit() : 0;
+      if (notLogged === null) return;
+      const request = summaryOf(entry.request);
+      LOG[isRefused ? "warning" : "info"]("A changing call was answered", {
+        caller,
+        from,
+        call: isAnonymous ? call.slice(0, MAX_ANONYMOUS_CHARS) : call,
+        ...(request === null ? {} : { request }),
+        outcome,
+        ms: Number(tookMs.toFixed(3)),
+        ...(requestId === null ? {} : { requestId }),
+        ...(notLogged === 0 ? {} : { notLogged }),
+      });
+    },
+  };
+}

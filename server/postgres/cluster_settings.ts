@@ -1,0 +1,79 @@
+import type { ClusterSettings, ConfigVersion } from "../../pg/cluster/mod.ts";
+import {
+  CLUSTER_SETTING_NAMES,
+  CLUSTER_SETTINGS,
+  hbaAsSettings,
+  type ValueType,
+} from "../config/mod.ts";
+import { Problem } from "../request/mod.ts";
+
+const { synchronousMode: MODE, maximumLagBytes: LAG } = CLUSTER_SETTINGS;
+
+/** New values of cluster-wide settings, in the syntax of `[cluster]`. */
+export type ClusterChanges = Readonly<Record<string, string>>;
+
+/**
+ * Parses cluster-wide settings.
+ *
+ * @throws {Problem} If a name is unknown or a value is invalid.
+ */
+export function readClusterChanges(
+  changes: ClusterChanges,
+): Partial<ClusterSettings> {
+  const unknown = Object.keys(changes).find((name) =>
+    !CLUSTER_SETTING_NAMES.includes(name)
+  );
+  if (unknown !== undefined) {
+    throw new Problem(
+      "bad_request",
+      `${JSON.stringify(unknown)} is no setting of the cluster; there are ${
+        CLUSTER_SETTING_NAMES.join(" and ")
+      }`,
+    );
+  }
+  const mode = changes[MODE.key];
+  const lag = changes[LAG.key];
+  return {
+    ...mode === undefined
+      ? {}
+      : { synchronousMode: read(MODE.key, MODE.type, mode) },
+    ...lag === undefined
+      ? {}
+      : { maximumLagBytes: read(LAG.key, LAG.type, lag) },
+  };
+}
+
+function read<T>(name: string, type: ValueType<T>, text: string): T {
+  const parsed = type.parse(text);
+  if (parsed.ok) return parsed.value;
+  throw new Problem(
+    "bad_request",
+    `${name} is ${JSON.stringify(text)}; allowed: ${type.allowed}`,
+  );
+}
+
+/** Formats cluster-wide settings in the syntax of `[cluster]`. Unset ones are omitted. */
+export function clusterToText(
+  { synchronousMode, maximumLagBytes }: ClusterSettings,
+): Record<string, string> {
+  return {
+    [MODE.key]: MODE.type.format(synchronousMode),
+    ...maximumLagBytes === null
+      ? {}
+      : { [LAG.key]: LAG.type.format(maximumLagBytes) },
+  };
+}
+
+/** Merges a version's PostgreSQL parameters and cluster settings into one record. Their names never collide. */
+export function textOf(
+  { parameters, cluster, hba = [] }: Pick<
+    ConfigVersion,
+    "parameters" | "cluster" | "hba"
+  >,
+): Record<string, string> {
+  return {
+    ...parameters,
+    ...cluster ? clusterToText(cluster) : {},
+    ...hbaAsSettings(hba),
+  };
+}

@@ -1,0 +1,437 @@
+import { join } from "node:path";
+import {
+  type Clock,
+  formatHostPort,
+  type HostPort,
+  isLoopback,
+  systemRandom,
+} from "../../base/mod.ts";
+import {
+  type Agent,
+  type AgentPorts,
+  isManaged,
+  startAgent,
+} from "../../pg/agent/mod.ts";
+import { type ClusterState, currentPrimary } from "../../pg/cluster/mod.ts";
+import {
+  createInstance,
+  type Instance,
+  InstanceError,
+  type InstanceLog,
+  ownedReason,
+  syncRaceFixedIn,
+} from "../../pg/instance/mod.ts";
+import { markOf, type Report, type SourceView } from "../../pg/policy/mod.ts";
+import type { HttpTransport } from "../../raft/http/mod.ts";
+import type { CallOptions, NodeId, RaftServer } from "../../raft/mod.ts";
+import type { NodeConfig } from "../config/mod.ts";
+import { logger } from "../observe/mod.ts";
+import { refuseUnadoptable } from "./adoption.ts";
+import { createBackups, type Feed } from "./backups.ts";
+import { binariesOf } from "./binaries.ts";
+import { readFirstContent } from "./first_content.ts";
+import { instanceOptions } from "./instance_options.ts";
+import { type Leading, startLeading } from "./leading.ts";
+import { createProposer, type Proposer } from "./proposing.ts";
+import { createRoleHook, type RoleHook } from "./role_change.ts";
+import { createWatch, type Watch } from "./watch.ts";
+
+/** How long PostgreSQL may run without its agent (R7, R8). */
+export const AGENT_GRACE_MS = 3000;
+/** The name of the download that a node without pg_basebackup requests from a peer. */
+export const BACKUP_FEED = "backup";
+/** A backup source that is silent for this long counts as frozen or dead. */
+const BACKUP_IDLE_TIMEOUT_MS = 30_000;
+/** The timeout of the linearizable read that confirms the state (R15). The agent then retries. */
+const CONFIRM_TIMEOUT_MS = 1000;
+/** The minimum free space for a new data directory. */
+const MIN_FREE_BYTES = 200 * 1024 * 1024;
+
+/** The first protocol version in which each member has its own replication role. */
+const PROTOCOL_OF_ROLES = 2;
+
+const LOG = logger("postgresql");
+
+/** The high availability service of a node: all agents' reports, the leader's policy loop and the local agent. */
+export interface HighAvailability {
+  readonly watch: Watch;
+  readonly proposer: Proposer;
+  readonly leading: Leading;
+  readonly clock: Clock;
+  state(): ClusterState;
+  /** Resolves once all earlier commits are applied here, so that an operator's request sees no stale state. */
+  confirm(options?: CallOptions): Promise<void>;
+  /** Calls `listener` after changes. Returns a function that unsubscribes. */
+  onChange(listener: () => void): () => void;
+  /** This node's PostgreSQL, which checks parameters and pg_hba rules; null on a witness. */
+  readonly checker: Pick<Instance, "checkParameters" | "checkRules"> | null;
+  /** Opens a base backup for a peer; null on a witness or at the concurrency limit. */
+  backup(): Promise<Feed | null>;
+  /** Receives the encoded report of a peer's agent. */
+  takeNote(data: Uint8Array): void;
+  /** Records that a peer's process is up or gone. */
+  presence(id: NodeId, present: boolean): void;
+  stop(onStop: NodeConfig["postgresql"]["onStop"]): Promise<void>;
+}
+
+/** Options of {@linkcode startHa}. */
+export interface HaOptions {
+  readonly config: NodeConfig;
+  readonly raft: RaftServer;
+  readonly clock: Clock;
+  /** This node's PostgreSQL; null for a witness. */
+  readonly local: LocalPostgres | null;
+  http(): HttpTransport;
+  state(): ClusterState;
+  /** The newest version of messages and stored state that all members understand. */
+  protocol(): number;
+  /** Whether this node was removed from the group. */
+  isRemoved(): boolean;
+  /** The election timeout now; it can change. */
+  electionTimeoutMs(): number;
+  /** PostgreSQL has read its configuration files again. */
+  configurationLoaded(): void;
+  /** Returns and clears a pending request to reload PostgreSQL's configuration. */
+  takeReloadWish(): boolean;
+  /** Called when an agent's report or presence changes. */
+  onNews(): void;
+}
+
+/** The local PostgreSQL, after it passed the startup checks. */
+export interface LocalPostgres {
+  readonly instance: Instance;
+  readonly version: string;
+  readonly canRewind: boolean;
+}
+
+/**
+ * Finds this node's PostgreSQL and runs the startup checks, before anything is changed.
+ *
+ * @param config The node's configuration.
+ * @param makeDirectory Creates the node's directory, which holds the instance's run directory. It is called after the
+ * checks that do not need it.
+ * @returns The instance; null where PostgreSQL is not managed.
+ * @throws {InstanceError} If PostgreSQL cannot be managed, with advice.
+ */
+export async function findPostgres(
+  config: NodeConfig,
+  makeDirectory: () => Promise<void>,
+): Promise<LocalPostgres | null> {
+  const { postgresql, cluster, node } = config;
+  if (!postgresql.managed) {
+    await makeDirectory();
+    return null;
+  }
+  for (const name of postgresql.parameters.keys()) {
+    const reason = ownedReason(name);
+    if (reason === null) continue;
+    throw new InstanceError(
+      "bad_setting",
+      `[postgresql.parameters] sets ${name}, which pgraft owns: ${reason}; remove it`,
+    );
+  }
+  await refuseBadCommand(postgresql.onRoleChange);
+  const binaries = await binariesOf(config, makeDirectory);
+  refuseSyncRace(binaries.version, cluster.synchronousMode);
+  await makeDirectory();
+  const log: InstanceLog = (level, message, fields) =>
+    LOG[level](message, fields);
+  const options = instanceOptions(config, { binaries, log });
+  const instance = createInstance(options);
+  if (!options.tls && !isLoopback(postgresql.advertise.host)) {
+    LOG.warning(
+      "Replication leaves this machine without TLS: set tls_cert, tls_key and tls_ca in [postgresql]",
+    );
+  }
+  if (!await isManaged(join(node.dataDir, "ha"))) {
+    if (cluster.adopt) await refuseUnadoptable(options, log);
+    else await refuseForeign(instance, postgresql.dataDir);
+  }
+  await refuseTakenPort(instance, postgresql.listen);
+  await refuseBadDirectory(instance, postgresql.dataDir);
+  return {
+    instance,
+    version: binaries.version,
+    canRewind: binaries.hasRewind,
+  };
+}
+
+async function refuseBadCommand(path: string | null): Promise<void> {
+  if (path === null) return;
+  const info = await Deno.stat(path).catch(() => null);
+  if (info?.isFile && ((info.mode ?? 0) & 0o111) !== 0) return;
+  throw new InstanceError(
+    "bad_setting",
+    `on_role_change in [postgresql] is ${path}, which is not an executable file: chmod +x it, or correct the path`,
+  );
+}
+
+/** Rejects versions with a startup race that acknowledges commits that no standby has (R5, T9). */
+function refuseSyncRace(version: string, mode: string): void {
+  const fixedIn = syncRaceFixedIn(version);
+  if (fixedIn === null || mode === "off") return;
+  throw new InstanceError(
+    "bad_version",
+    `PostgreSQL ${version} can lose acknowledged commits at its start: install ${fixedIn} or later, ` +
+      "or set synchronous_mode = off in [cluster]",
+  );
+}
+
+/** A database that pgraft did not make is never touched. */
+async function refuseForeign(
+  instance: Instance,
+  dataDir: string,
+): Promise<void> {
+  const data = await instance.inspect();
+  if (data.kind === "empty") return;
+  if (data.kind === "unusable") {
+    throw new InstanceError("unreadable_data", data.reason);
+  }
+  throw new InstanceError(
+    "foreign_data",
+    `${dataDir} holds a database that pgraft did not make (system identifier ${data.systemId}): ` +
+      "choose an empty directory in [postgresql] data_dir, move that one away, or found the cluster with it: serve --adopt",
+  );
+}
+
+/** Checks PostgreSQL's port before a database is created. */
+async function refuseTakenPort(
+  instance: Instance,
+  { host, port }: HostPort,
+): Promise<void> {
+  if (await instance.postmaster()) return;
+  try {
+    Deno.listen({ hostname: host, port }).close();
+  } catch (error) {
+    if (!(error instanceof Deno.errors.AddrInUse)) throw error;
+    throw new InstanceError(
+      "port_taken",
+      `Port ${
+        formatHostPort({ host, port })
+      } is taken by another process: stop that one, or set listen in [postgresql]`,
+    );
+  }
+}
+
+async function refuseBadDirectory(
+  instance: Instance,
+  dataDir: string,
+): Promise<void> {
+  const data = await instance.inspect();
+  if (data.kind !== "empty") return;
+  const freeBytes = await instance.diskFreeBytes();
+  if (freeBytes === null || freeBytes >= MIN_FREE_BYTES) return;
+  const mebibytes = Math.round(freeBytes / 1024 / 1024);
+  throw new InstanceError(
+    "disk_full",
+    `${dataDir} has ${mebibytes} MB free, and PostgreSQL needs ${
+      MIN_FREE_BYTES / 1024 / 1024
+    } MB to begin with: free some, or choose another directory`,
+  );
+}
+
+type Heard = Pick<
+  AgentPorts,
+  | "isAgentLost"
+  | "isStreaming"
+  | "awaitsCheckpoint"
+  | "sourceOf"
+  | "oldestLogOf"
+>;
+
+/** Starts high availability on a node that is a cluster member. */
+export async function startHa(options: HaOptions): Promise<HighAvailability> {
+  const { config, raft, clock, state, electionTimeoutMs } = options;
+  const proposer = createProposer(raft);
+  const parts: { leading: Leading | null; agent: Agent | null } = {
+    leading: null,
+    agent: null,
+  };
+  const watch = createWatch({
+    clock,
+    electionTimeoutMs,
+    onNews: () => {
+      parts.leading?.poke();
+      options.onNews();
+    },
+  });
+  const leading = startLeading({
+    raft,
+    watch,
+    clock,
+    proposer,
+    state,
+    settings: {
+      get electionTimeoutMs(): number {
+        return electionTimeoutMs();
+      },
+      agentGraceMs: AGENT_GRACE_MS,
+      maximumLagBytes: config.cluster.maximumLagBytes,
+      adopts: config.cluster.adopt,
+    },
+  });
+  parts.leading = leading;
+  const onChange = whenChanged(raft, state);
+  const forget = onChange(() => leading.poke());
+  const hook = createRoleHook({
+    command: config.postgresql.onRoleChange,
+    timeoutMs: config.postgresql.onRoleChangeTimeoutMs,
+    env: {
+      PGRAFT_NODE_ID: String(config.node.id),
+      PGRAFT_NODE_NAME: config.node.name,
+      PGRAFT_CLUSTER: config.cluster.name,
+    },
+    clock,
+    wallMs: () => Date.now(),
+    log: (level, message, fields) => LOG[level](message, fields),
+  });
+  parts.agent = await beginAgent(options, { watch, proposer, onChange, hook });
+  return {
+    watch,
+    proposer,
+    leading,
+    clock,
+    state,
+    confirm: (patience) => raft.read(() => {}, patience),
+    onChange,
+    checker: options.local?.instance ?? null,
+    backup: createBackups(options.local?.instance ?? null),
+    takeNote: (data) => watch.heard(decodeReport(data)),
+    presence(id, present): void {
+      watch.presence(id, present);
+      if (!present) parts.agent?.poke();
+    },
+    async stop(onStop): Promise<void> {
+      await parts.agent?.stop(onStop);
+      await hook.stop(onStop === "stop");
+      forget();
+      await leading.stop();
+    },
+  };
+}
+
+type OnChange = (listener: () => void) => () => void;
+
+/** Notifies only of changes to the PostgreSQL cluster state or the Raft leadership, not of key-value writes. */
+function whenChanged(raft: RaftServer, state: () => ClusterState): OnChange {
+  return (listener) => {
+    let seen = state();
+    let { term, leaderId } = raft.leadership();
+    return raft.onChange(() => {
+      const now = raft.leadership();
+      const isSame = state() === seen && now.term === term &&
+        now.leaderId === leaderId;
+      if (isSame) return;
+      seen = state();
+      ({ term, leaderId } = now);
+      listener();
+    });
+  };
+}
+
+async function beginAgent(
+  options: HaOptions,
+  { watch, proposer, onChange, hook }: {
+    hook: RoleHook;
+    watch: Watch;
+    proposer: Proposer;
+    onChange: OnChange;
+  },
+): Promise<Agent | null> {
+  const { config, raft, clock, local, http, state } = options;
+  if (!local) return null;
+  const { id, dataDir } = config.node;
+  const { advertise } = config.postgresql;
+  return await startAgent({
+    id,
+    instance: local.instance,
+    version: local.version,
+    canRewind: local.canRewind,
+    address: advertise,
+    mode: config.cluster.synchronousMode,
+    maximumLagBytes: config.cluster.maximumLagBytes,
+    parameters: config.postgresql.parameters,
+    hba: config.postgresql.hba,
+    adopt: config.cluster.adopt,
+    firstContent: () => readFirstContent(config.postgresql),
+    directory: join(dataDir, "ha"),
+    get electionTimeoutMs(): number {
+      return options.electionTimeoutMs();
+    },
+    agentGraceMs: AGENT_GRACE_MS,
+    clock,
+    random: systemRandom(),
+    log: (level, message, fields) => LOG[level](message, fields),
+    ports: {
+      state,
+      onChange,
+      confirm: () => raft.read(() => {}, { timeoutMs: CONFIRM_TIMEOUT_MS }),
+      propose: (command) => proposer.propose(command),
+      broadcast(seen): void {
+        hook.saw(seen);
+        const roleChange = hook.last();
+        const report = roleChange === null ? seen : { ...seen, roleChange };
+        watch.heard(report);
+        const note = encodeReport(report);
+        for (const member of raft.status().members) {
+          if (member.id !== id) http().note(member.id, note);
+        }
+      },
+      hasLeader: () => raft.status().leaderId !== 0,
+      ...whatIsHeard(watch),
+      isAdmitted: (verifier) =>
+        watch.report(currentPrimary(state())?.id ?? 0)?.primary?.admitted
+          ?.includes(markOf(verifier)) === true,
+      knowsOwnRoles: () => options.protocol() >= PROTOCOL_OF_ROLES,
+      isRemoved: () => options.isRemoved(),
+      openBackup: (from, signal) => openBackup(raft, http(), from, signal),
+      wallMs: () => Date.now(),
+      configurationLoaded: () => options.configurationLoaded(),
+      takeReloadWish: () => options.takeReloadWish(),
+    },
+  });
+}
+
+/** The agent's view of the other agents. The report of a lost agent is ignored. */
+function whatIsHeard(watch: Watch): Heard {
+  const report = (id: NodeId): Report | null =>
+    watch.isLost(id) ? null : watch.report(id);
+  return {
+    isAgentLost: (id) => watch.isLost(id),
+    isStreaming(id, epoch): boolean {
+      const following = report(id)?.following;
+      return following?.epoch === epoch && following.streaming;
+    },
+    awaitsCheckpoint: (id) => report(id)?.awaitsCheckpoint === true,
+    sourceOf(id, epoch): SourceView {
+      const primary = report(id)?.primary;
+      if (primary?.epoch !== epoch) return "unheard";
+      return primary.hasCheckpoint ? "checkpointed" : "reigns";
+    },
+    oldestLogOf: (id) => report(id)?.oldestLsn ?? null,
+  };
+}
+
+function openBackup(
+  raft: RaftServer,
+  http: HttpTransport,
+  from: NodeId,
+  signal: AbortSignal | undefined,
+): AsyncIterable<Uint8Array> {
+  const member = raft.status().members.find(({ id }) => id === from);
+  if (!member) throw new Error(`Node ${from} is no member`);
+  const { id, address } = member;
+  return http.feed({ id, address }, BACKUP_FEED, {
+    idleTimeoutMs: BACKUP_IDLE_TIMEOUT_MS,
+    ...signal ? { signal } : {},
+  });
+}
+
+function encodeReport(report: Report): Uint8Array {
+  return new TextEncoder().encode(JSON.stringify(report));
+}
+
+/** No validation: peers are authenticated and share a protocol version. */
+function decodeReport(data: Uint8Array): Report {
+  return JSON.parse(new TextDecoder().decode(data));
+}

@@ -1,0 +1,45 @@
+/**
+ * The access rights, each including those before it: read state; run routine operations and write keys and entries;
+ * do and see everything.
+ */
+export const RIGHTS = ["read", "operate", "administer"] as const;
+
+/** One of {@linkcode RIGHTS}. */
+export type Right = typeof RIGHTS[number];
+
+/** The right that a route requires; "open" needs no authentication. */
+export type Access = "open" | Right;
+
+/** A caller, identified by how it authenticated. */
+export type Caller =
+  /** A named token. */
+  | `token ${string}`
+  /** A client of the node's Unix socket. */
+  | "local operator"
+  /** A loopback client, with `trust_loopback` on. */
+  | "loopback"
+  /** A function of the extension, which has checked its caller's rights in PostgreSQL. */
+  | "sql function"
+  /** The role `pgraft_admin` of the bridge's own listener. */
+  | "sql admin"
+  /** The role `pgraft_monitor` of the same listener. */
+  | "sql monitor"
+  /** Access was denied. */
+  | "nobody";
+
+/** A caller and its right. */
+export interface Identity {
+  readonly caller: Caller;
+  /** Null if the caller may use only unauthenticated routes. */
+  readonly right: Right | null;
+}
+
+/**
+ * Whether a caller has a right.
+ *
+ * @param identity The caller.
+ * @param right The right; each includes those before it.
+ */
+export function mayDo({ right: own }: Identity, right: Right): boolean {
+  return own !== null && RIGHTS.indexOf(own) >= RIGHTS.indexOf(right);
+}

@@ -1,0 +1,98 @@
+import type { NodeContext, WatcherView } from "../api/mod.ts";
+import type { SettingView } from "../config/mod.ts";
+import type { Activity, Traffic } from "../observe/mod.ts";
+import type { CallEnd } from "../request/mod.ts";
+import type { Argument } from "./statement.ts";
+
+/** The identity of a node that is to be added as a member. */
+export interface NodeIdentity {
+  /** The identity of its data directory. */
+  readonly incarnation: number;
+  /** Its public key; a node of version 0.1.0 has none. */
+  readonly key?: string;
+}
+
+/** A line of the agent's log. */
+export interface LogLine {
+  readonly atMs: number;
+  readonly level: string;
+  readonly source: string;
+  readonly message: string;
+}
+
+/** A state-changing call in progress. */
+export interface PendingChange {
+  readonly operation: string;
+  readonly arguments: readonly Argument[];
+}
+
+/** The cluster's health as this node sees it. */
+export interface Health {
+  readonly status: "ok" | "warning" | "error" | "critical";
+  readonly healthyNodes: number;
+  readonly totalNodes: number;
+  readonly warnings: readonly string[];
+  readonly errors: readonly string[];
+}
+
+/** Checks the cluster's health periodically. */
+export interface HealthWatch {
+  /** Runs a check now. */
+  look(): Health;
+  /** The Unix time in milliseconds of the last check and of the last healthy one; null if there was none. */
+  lastCheckMs(): number | null;
+  lastHealthyMs(): number | null;
+  /** The number of checks whose status was not ok. */
+  failedChecks(): number;
+}
+
+/** The traffic with one peer since this node started. */
+export interface Link {
+  /** Whether the outgoing and the incoming stream are established. */
+  readonly sending: boolean;
+  readonly receiving: boolean;
+  /** The last measured round trip; null before. */
+  readonly rttMs: number | null;
+  readonly receivedMessages: number;
+  readonly queuedMessages: number;
+  readonly droppedMessages: number;
+}
+
+/** The node as the bridge's operations access it. */
+export interface BridgeContext {
+  readonly node: NodeContext;
+  readonly activity: Activity;
+  readonly health: HealthWatch;
+  /** Changes that came over the bridge and are under way. */
+  readonly pending: Set<PendingChange>;
+  /** Operations on keys that came over the bridge. */
+  readonly keys: { puts: number; deletes: number; gets: number };
+  /** Appends over the bridge that failed. */
+  readonly failedAppends: { count: number };
+  /** Connections to the bridge now, and how many there may be. */
+  readonly connections: { now: number; readonly max: number };
+  traffic(): Traffic;
+  /** The traffic with another node; null where there is none. */
+  link(id: number): Link | null;
+  /** The key watchers on this node. */
+  watchers(): readonly WatcherView[];
+  /** Queries the identity of the node at an address. */
+  identityAt(id: number, address: string): Promise<NodeIdentity>;
+  /** Schedules a graceful stop of the node. */
+  stopNode(): void;
+  recentLogs(): readonly LogLine[];
+  /** Switches between debug logging and the configured level. */
+  setDebug(enabled: boolean): void;
+  metricsText(): Promise<string>;
+  readonly hasAdminToken: boolean;
+  settings(): readonly SettingView[];
+  /** Whether a follower forwards writes to the leader. */
+  forwardsWrites(): boolean;
+}
+
+/** Implements an SQL function or view, and returns a value or rows. It starts no change after the deadline. */
+export type Operation = (
+  context: BridgeContext,
+  args: readonly Argument[],
+  end: CallEnd,
+) => unknown;
