@@ -13,7 +13,7 @@ import {
   type PgCluster,
   startLedger,
   startPgCluster,
-} from "../tests/postgres/mod.ts";
+} from "../testing/postgres/mod.ts";
 import {
   CHAOS_FAULTS,
   type ChaosFault,

@@ -1,5 +1,5 @@
 import { present, type Random } from "../base/mod.ts";
-import type { PgCluster, PgNode } from "../tests/postgres/mod.ts";
+import type { PgCluster, PgNode } from "../testing/postgres/mod.ts";
 
 /** What a fault is let happen to. */
 export interface ChaosRound {

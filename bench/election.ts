@@ -13,7 +13,7 @@ import {
   type ClusterNode,
   startCluster,
   until,
-} from "../tests/nodes/mod.ts";
+} from "../testing/nodes/mod.ts";
 import {
   type Column,
   figure,

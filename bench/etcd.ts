@@ -3,7 +3,7 @@ import {
   type ManagedProcess,
   startProcess,
   until,
-} from "../tests/nodes/mod.ts";
+} from "../testing/nodes/mod.ts";
 import { join } from "node:path";
 
 /** Nodes under measurement, ours or others'. */

@@ -6,7 +6,7 @@
  * @module
  */
 import { parseArgs } from "@std/cli";
-import { until } from "../tests/nodes/mod.ts";
+import { until } from "../testing/nodes/mod.ts";
 import {
   checkLedger,
   type Ledger,
@@ -14,7 +14,7 @@ import {
   type RecordView,
   startLedger,
   startPgCluster,
-} from "../tests/postgres/mod.ts";
+} from "../testing/postgres/mod.ts";
 import {
   FAILURE_CLASSES,
   type FailureClass,

@@ -1,6 +1,6 @@
 import { present } from "../base/mod.ts";
-import type { ClusterNode } from "../tests/nodes/mod.ts";
-import type { PgCluster, PgNode, Reign } from "../tests/postgres/mod.ts";
+import type { ClusterNode } from "../testing/nodes/mod.ts";
+import type { PgCluster, PgNode, Reign } from "../testing/postgres/mod.ts";
 
 /** A way in which writes come to a stop, and how the cluster is made whole again. */
 export interface FailureClass {

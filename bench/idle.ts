@@ -5,7 +5,7 @@
  * @module
  */
 import { parseArgs } from "@std/cli";
-import { startCluster } from "../tests/nodes/mod.ts";
+import { startCluster } from "../testing/nodes/mod.ts";
 import { type Column, figure, tableHead, tableRow } from "./figures.ts";
 import { print, runBenchmark } from "./terminal.ts";
 import { readUsage, type Usage } from "./usage.ts";

@@ -1,4 +1,4 @@
-import { startProcess } from "../tests/nodes/mod.ts";
+import { startProcess } from "../testing/nodes/mod.ts";
 import { join } from "node:path";
 
 /** A load: connections that each send the next request when the last one is answered. */

@@ -15,7 +15,10 @@ import {
 } from "../raft/http/mod.ts";
 import { openTlsStore, type TlsStore } from "../server/http/mod.ts";
 import { createPeerWire } from "../server/peers/mod.ts";
-import { makeAuthority, withCertificates } from "../tests/certificates/mod.ts";
+import {
+  makeAuthority,
+  withCertificates,
+} from "../testing/certificates/mod.ts";
 
 const HOST = "127.0.0.1";
 const PARENT = 1;

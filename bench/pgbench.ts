@@ -1,5 +1,5 @@
-import { until } from "../tests/nodes/mod.ts";
-import { type PgCluster, startPgCluster } from "../tests/postgres/mod.ts";
+import { until } from "../testing/nodes/mod.ts";
+import { type PgCluster, startPgCluster } from "../testing/postgres/mod.ts";
 import { figure, median, quantile } from "./figures.ts";
 import { print } from "./terminal.ts";
 import { readUsage, sumCpuSeconds } from "./usage.ts";

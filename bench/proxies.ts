@@ -4,7 +4,7 @@ import {
   type ManagedProcess,
   startProcess,
   until,
-} from "../tests/nodes/mod.ts";
+} from "../testing/nodes/mod.ts";
 
 /** A way to a primary. */
 export interface Way extends AsyncDisposable {

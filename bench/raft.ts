@@ -8,7 +8,7 @@
  * @module
  */
 import { parseArgs } from "@std/cli";
-import { startCluster } from "../tests/nodes/mod.ts";
+import { startCluster } from "../testing/nodes/mod.ts";
 import { startEtcd, type Subject } from "./etcd.ts";
 import { type Column, figure, median, tableHead, tableRow } from "./figures.ts";
 import {

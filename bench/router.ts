@@ -6,7 +6,7 @@
  * @module
  */
 import { parseArgs } from "@std/cli";
-import { type PgCluster, startPgCluster } from "../tests/postgres/mod.ts";
+import { type PgCluster, startPgCluster } from "../testing/postgres/mod.ts";
 import {
   type Column,
   figure,

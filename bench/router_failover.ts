@@ -1,11 +1,11 @@
-import { until } from "../tests/nodes/mod.ts";
+import { until } from "../testing/nodes/mod.ts";
 import {
   checkLedger,
   type Ledger,
   type PgCluster,
   type Reign,
   startLedger,
-} from "../tests/postgres/mod.ts";
+} from "../testing/postgres/mod.ts";
 import {
   type Column,
   figure,

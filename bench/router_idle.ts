@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { startProcess, until } from "../tests/nodes/mod.ts";
+import { startProcess, until } from "../testing/nodes/mod.ts";
 import { figure } from "./figures.ts";
 import { print } from "./terminal.ts";
 import { readUsage } from "./usage.ts";

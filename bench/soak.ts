@@ -6,7 +6,7 @@
  * @module
  */
 import { parseArgs } from "@std/cli";
-import { startCluster } from "../tests/nodes/mod.ts";
+import { startCluster } from "../testing/nodes/mod.ts";
 import { type Column, figure, tableHead, tableRow } from "./figures.ts";
 import { type Leases, type Leasing, startLeases } from "./soak/leases.ts";
 import { fill, type Load, pause, startLoad } from "./soak/load.ts";

@@ -5,13 +5,13 @@
  * @module
  */
 import { join } from "node:path";
-import { until } from "../tests/nodes/mod.ts";
+import { until } from "../testing/nodes/mod.ts";
 import {
   connectPostgres,
   type PgCluster,
   type PgNode,
   withPgCluster,
-} from "../tests/postgres/mod.ts";
+} from "../testing/postgres/mod.ts";
 import { print } from "./terminal.ts";
 
 /** Calls of each kind that are measured, after those that it takes until V8 has compiled their way. */

@@ -1,5 +1,5 @@
 import { type Clock, present } from "../base/mod.ts";
-import type { NodeClient } from "../tests/nodes/mod.ts";
+import type { NodeClient } from "../testing/nodes/mod.ts";
 
 /** A put that was acknowledged. */
 export interface Acknowledged {

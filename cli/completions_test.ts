@@ -1,8 +1,8 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
+import { runMain } from "../testing/cli/cli_kit.ts";
 import { COMMANDS } from "./commands.ts";
 import { completionScript, SHELLS } from "./completions.ts";
 import { longName } from "./options.ts";
-import { runMain } from "./test_support.ts";
 import { growTree, listNodes, wordsOf } from "./tree.ts";
 
 const ROOT = growTree(COMMANDS);

@@ -1,8 +1,8 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
+import { runMain } from "../testing/cli/cli_kit.ts";
 import { COMMANDS } from "./commands.ts";
 import { fullHelp, HELP_WIDTH, shortHelp } from "./help.ts";
 import { longName } from "./options.ts";
-import { runMain } from "./test_support.ts";
 import { findNode, growTree, listNodes, wordsOf } from "./tree.ts";
 
 const ROOT = growTree(COMMANDS);

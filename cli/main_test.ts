@@ -2,7 +2,7 @@ import { assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { join } from "node:path";
 import manifest from "../deno.json" with { type: "json" };
 import { freePort } from "../base/mod.ts";
-import { standIn } from "./test_support.ts";
+import { standIn } from "../testing/cli/cli_kit.ts";
 
 const PROGRAM = join(import.meta.dirname ?? ".", "..", "main.ts");
 

@@ -1,5 +1,5 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import { runMain } from "./test_support.ts";
+import { runMain } from "../testing/cli/cli_kit.ts";
 
 function recover(directory: string, ...more: string[]): Promise<unknown> {
   return runMain([

@@ -1,5 +1,5 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import { runMain } from "./test_support.ts";
+import { runMain } from "../testing/cli/cli_kit.ts";
 
 const NODE = [
   "--node-id=1",

@@ -6,14 +6,18 @@
  */
 import { assert } from "@std/assert";
 import {
+  checkHistories,
+  type Fault,
+  letRun,
+} from "../testing/nodes/histories.ts";
+import {
   type Cluster,
   type ClusterNode,
   type HostNetwork,
   startNetwork,
   until,
   withCluster,
-} from "./nodes/mod.ts";
-import { checkHistories, type Fault, letRun } from "./histories.ts";
+} from "../testing/nodes/mod.ts";
 
 const SIZE = 3;
 const OPERATIONS = 60;

@@ -1,7 +1,11 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { startProcess, until } from "./nodes/mod.ts";
-import { commandLineOf, processesNaming, signalTo } from "./postgres/mod.ts";
+import { startProcess, until } from "../testing/nodes/mod.ts";
+import {
+  commandLineOf,
+  processesNaming,
+  signalTo,
+} from "../testing/postgres/mod.ts";
 
 const ROOT = new URL("..", import.meta.url).pathname;
 const DEMO = [Deno.execPath(), "run", "-A", join(ROOT, "main.ts"), "demo"];

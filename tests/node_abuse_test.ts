@@ -5,8 +5,8 @@ import {
   type ClusterNode,
   until,
   withCluster,
-} from "./nodes/mod.ts";
-import { valueOf } from "./node_test_kit.ts";
+} from "../testing/nodes/mod.ts";
+import { valueOf } from "../testing/nodes/node_kit.ts";
 
 /** How long a server may take to answer or hang up, before a test stops to look. */
 const PATIENCE_MS = 2000;

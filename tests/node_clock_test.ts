@@ -1,12 +1,12 @@
 import { assert, assertEquals } from "@std/assert";
-import { canSetClocks, withClocks } from "./clock_kit.ts";
+import { canSetClocks, withClocks } from "../testing/nodes/clock_kit.ts";
 import {
   type Cluster,
   type ClusterNode,
   until,
   withCluster,
-} from "./nodes/mod.ts";
-import { statusOf, valueOf } from "./node_test_kit.ts";
+} from "../testing/nodes/mod.ts";
+import { statusOf, valueOf } from "../testing/nodes/node_kit.ts";
 
 const DAY_MS = 86_400_000;
 const TTL_SECONDS = 3;

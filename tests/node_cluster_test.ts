@@ -6,7 +6,7 @@ import {
   type NodeClient,
   until,
   withCluster,
-} from "./nodes/mod.ts";
+} from "../testing/nodes/mod.ts";
 import {
   exists,
   logOf,
@@ -15,7 +15,7 @@ import {
   untilWritable,
   untilWritten,
   valueOf,
-} from "./node_test_kit.ts";
+} from "../testing/nodes/node_kit.ts";
 
 Deno.test("three nodes that start at the same moment form one cluster, which keeps its data when all start again", () =>
   withCluster({}, async (cluster) => {

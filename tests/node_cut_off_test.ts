@@ -1,5 +1,5 @@
 import { assert } from "@std/assert";
-import { canMakeNetworks, runInOwnNetwork } from "./nodes/mod.ts";
+import { canMakeNetworks, runInOwnNetwork } from "../testing/nodes/mod.ts";
 import { join } from "node:path";
 
 const STORY = join(import.meta.dirname ?? ".", "cut_off_story.ts");

@@ -1,6 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
-import { type ClusterNode, until, withCluster } from "./nodes/mod.ts";
-import { statusOf, untilWritable, valueOf } from "./node_test_kit.ts";
+import { type ClusterNode, until, withCluster } from "../testing/nodes/mod.ts";
+import { statusOf, untilWritable, valueOf } from "../testing/nodes/node_kit.ts";
 
 /** Mounts a small disk; null where that is not allowed. */
 async function mountDisk(sizeMb: number): Promise<

@@ -6,8 +6,8 @@ import {
   startProcess,
   until,
   withCluster,
-} from "./nodes/mod.ts";
-import { untilWritten, valueOf } from "./node_test_kit.ts";
+} from "../testing/nodes/mod.ts";
+import { untilWritten, valueOf } from "../testing/nodes/node_kit.ts";
 
 const MAIN = join(import.meta.dirname ?? ".", "..", "main.ts");
 

@@ -1,6 +1,10 @@
 import { assert } from "@std/assert";
-import { withCluster } from "./nodes/mod.ts";
-import { checkHistories, type Fault, letRun } from "./histories.ts";
+import {
+  checkHistories,
+  type Fault,
+  letRun,
+} from "../testing/nodes/histories.ts";
+import { withCluster } from "../testing/nodes/mod.ts";
 
 const FAULTS: readonly Fault[] = [
   ["the leader is killed", async (cluster, histories) => {

@@ -7,7 +7,7 @@ import {
   startProcess,
   until,
   withCluster,
-} from "./nodes/mod.ts";
+} from "../testing/nodes/mod.ts";
 import {
   membersOf,
   type MemberView,
@@ -15,7 +15,7 @@ import {
   unreadyReason,
   untilWritten,
   valueOf,
-} from "./node_test_kit.ts";
+} from "../testing/nodes/node_kit.ts";
 
 const MAIN = join(import.meta.dirname ?? ".", "..", "main.ts");
 

@@ -8,8 +8,8 @@ import {
   giveToNodes,
   until,
   withCluster,
-} from "./nodes/mod.ts";
-import { membersOf, valueOf } from "./node_test_kit.ts";
+} from "../testing/nodes/mod.ts";
+import { membersOf, valueOf } from "../testing/nodes/node_kit.ts";
 
 const INCARNATION = 4_711;
 /** The name of a cluster that nobody has named. */

@@ -4,9 +4,9 @@ import {
   assertMatch,
   assertStringIncludes,
 } from "@std/assert";
-import { until, withCluster } from "./nodes/mod.ts";
-import { statusOf, untilWritten, valueOf } from "./node_test_kit.ts";
-import { localCommandOf } from "./recover_kit.ts";
+import { until, withCluster } from "../testing/nodes/mod.ts";
+import { statusOf, untilWritten, valueOf } from "../testing/nodes/node_kit.ts";
+import { localCommandOf } from "../testing/nodes/recover_kit.ts";
 
 Deno.test("two of three nodes are lost for good: the third goes on alone, and they stay out, also where they meet without it", () =>
   withCluster({}, async (cluster) => {

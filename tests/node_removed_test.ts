@@ -1,5 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
+import { freePort, present } from "../base/mod.ts";
 import {
   createHttpTransport,
   type HttpTransport,
@@ -8,14 +9,18 @@ import {
   OpeningRefusedError,
   signWith,
 } from "../raft/http/mod.ts";
-import { freePort, present } from "../base/mod.ts";
 import {
   type Cluster,
   type ClusterNode,
   until,
   withCluster,
-} from "./nodes/mod.ts";
-import { membersOf, statusOf, untilWritten, valueOf } from "./node_test_kit.ts";
+} from "../testing/nodes/mod.ts";
+import {
+  membersOf,
+  statusOf,
+  untilWritten,
+  valueOf,
+} from "../testing/nodes/node_kit.ts";
 
 /** What is on the disk of a machine that was a member. */
 interface Loot {

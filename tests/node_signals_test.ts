@@ -1,7 +1,7 @@
 import { join } from "node:path";
 import { assert, assertEquals } from "@std/assert";
-import { valueOf } from "./node_test_kit.ts";
-import { type ClusterNode, until, withCluster } from "./nodes/mod.ts";
+import { type ClusterNode, until, withCluster } from "../testing/nodes/mod.ts";
+import { valueOf } from "../testing/nodes/node_kit.ts";
 
 async function writes(node: ClusterNode, text: RegExp): Promise<void> {
   await until(() => text.test(node.output()) || null, {

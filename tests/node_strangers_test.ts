@@ -1,7 +1,7 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { type ClusterNode, withCluster } from "./nodes/mod.ts";
-import { membersOf, valueOf } from "./node_test_kit.ts";
+import { type ClusterNode, withCluster } from "../testing/nodes/mod.ts";
+import { membersOf, valueOf } from "../testing/nodes/node_kit.ts";
 
 /** What a stranger on the same machine says about itself: all but a proof. */
 const CLAIM: Readonly<Record<string, string>> = {

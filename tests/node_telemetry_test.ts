@@ -1,7 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { present } from "../base/mod.ts";
-import { freePorts, until, withCluster } from "./nodes/mod.ts";
+import { freePorts, until, withCluster } from "../testing/nodes/mod.ts";
 
 const MAIN = join(import.meta.dirname ?? ".", "..", "main.ts");
 const TRACE = "0af7651916cd43dd8448eb211c80319c";

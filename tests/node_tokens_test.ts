@@ -4,8 +4,8 @@ import {
   createNodeClient,
   until,
   withCluster,
-} from "./nodes/mod.ts";
-import { untilWritten, valueOf } from "./node_test_kit.ts";
+} from "../testing/nodes/mod.ts";
+import { untilWritten, valueOf } from "../testing/nodes/node_kit.ts";
 
 /** Waits until a node answers whoever shows a token so. */
 async function untilAnswered(

@@ -7,15 +7,15 @@ import {
   type ClusterNode,
   until,
   withCluster,
-} from "./nodes/mod.ts";
-import { membersOf, untilWritten, valueOf } from "./node_test_kit.ts";
-import { assertSound, ROWS } from "./pg_test_kit.ts";
+} from "../testing/nodes/mod.ts";
+import { membersOf, untilWritten, valueOf } from "../testing/nodes/node_kit.ts";
 import {
   checkLedger,
   type PgCluster,
   startLedger,
   withPgCluster,
-} from "./postgres/mod.ts";
+} from "../testing/postgres/mod.ts";
+import { assertSound, ROWS } from "../testing/postgres/scenario_kit.ts";
 
 /** The program of version 0.1.0, which knows neither keys nor roles of members, and stays root. */
 const RELEASED = "1cef3f5";

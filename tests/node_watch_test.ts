@@ -4,7 +4,7 @@ import {
   type ClusterNode,
   until,
   withCluster,
-} from "./nodes/mod.ts";
+} from "../testing/nodes/mod.ts";
 
 /** One revision, as a watcher was told of it. */
 interface Told {

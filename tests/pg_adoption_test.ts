@@ -1,13 +1,17 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { until } from "./nodes/mod.ts";
-import { findProgram, listing, ownerOf } from "./pg_fault_kit.ts";
+import { until } from "../testing/nodes/mod.ts";
+import {
+  findProgram,
+  listing,
+  ownerOf,
+} from "../testing/postgres/fault_kit.ts";
 import {
   connectPostgres,
   type PgCluster,
   type PgNode,
   withPgCluster,
-} from "./postgres/mod.ts";
+} from "../testing/postgres/mod.ts";
 
 async function run(program: string, words: readonly string[]): Promise<void> {
   const owner = await ownerOf("postgres");

@@ -1,6 +1,6 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { until } from "./nodes/mod.ts";
-import { type PgNode, withPgCluster } from "./postgres/mod.ts";
+import { until } from "../testing/nodes/mod.ts";
+import { type PgNode, withPgCluster } from "../testing/postgres/mod.ts";
 import {
   CLONE_FROM_STANDBY,
   order,
@@ -8,7 +8,7 @@ import {
   ROWS,
   runScenarios,
   type Scenario,
-} from "./pg_test_kit.ts";
+} from "../testing/postgres/scenario_kit.ts";
 import { HBA_SCENARIOS } from "./pg_hba_steps.ts";
 
 async function set(

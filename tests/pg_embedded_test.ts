@@ -1,12 +1,12 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { leaveTail } from "./pg_fault_kit.ts";
+import { leaveTail } from "../testing/postgres/fault_kit.ts";
+import { withPgCluster } from "../testing/postgres/mod.ts";
 import {
   CLONE_FROM_STANDBY,
   overcome,
   runScenarios,
   type Scenario,
-} from "./pg_test_kit.ts";
-import { withPgCluster } from "./postgres/mod.ts";
+} from "../testing/postgres/scenario_kit.ts";
 import { speaksSql } from "./sql_majors.ts";
 
 /** How many transactions of the old primary nobody else gets. */

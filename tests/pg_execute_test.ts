@@ -1,17 +1,17 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { until } from "./nodes/mod.ts";
-import type { PgCluster } from "./postgres/mod.ts";
+import { until } from "../testing/nodes/mod.ts";
+import type { PgCluster } from "../testing/postgres/mod.ts";
 import {
   assertRunOnce,
   makeRunTable,
   startSubmitting,
-} from "./sql_execute_kit.ts";
+} from "../testing/postgres/sql_execute_kit.ts";
 import {
   assertFails,
   rowsOf,
   valueOf,
   withSqlCluster,
-} from "./sql_test_kit.ts";
+} from "../testing/postgres/sql_kit.ts";
 
 const OPERATIONS = 12;
 

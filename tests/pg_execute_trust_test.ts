@@ -1,13 +1,13 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { until } from "./nodes/mod.ts";
-import type { PgCluster, PgNode } from "./postgres/mod.ts";
+import { until } from "../testing/nodes/mod.ts";
+import type { PgCluster, PgNode } from "../testing/postgres/mod.ts";
 import {
   ask,
   assertFails,
   rowsOf,
   valueOf,
   withSqlCluster,
-} from "./sql_test_kit.ts";
+} from "../testing/postgres/sql_kit.ts";
 
 const LONG = { timeoutMs: 60_000 };
 

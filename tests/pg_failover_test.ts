@@ -6,8 +6,13 @@ import {
   type Reign,
   startLedger,
   withPgCluster,
-} from "./postgres/mod.ts";
-import { overcome, ROWS, runScenarios, type Scenario } from "./pg_test_kit.ts";
+} from "../testing/postgres/mod.ts";
+import {
+  overcome,
+  ROWS,
+  runScenarios,
+  type Scenario,
+} from "../testing/postgres/scenario_kit.ts";
 
 const SCENARIOS: readonly Scenario[] = [
   ["the primary's postmaster is killed", async (blow) => {

@@ -1,7 +1,11 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { giveToNodes, until } from "./nodes/mod.ts";
-import { type PgCluster, type PgNode, withPgCluster } from "./postgres/mod.ts";
+import { giveToNodes, until } from "../testing/nodes/mod.ts";
+import {
+  type PgCluster,
+  type PgNode,
+  withPgCluster,
+} from "../testing/postgres/mod.ts";
 
 const PASSWORD = "not-for-logs-5d1";
 

@@ -1,11 +1,16 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { messageOf } from "../base/mod.ts";
-import { valueOf } from "./node_test_kit.ts";
-import { until } from "./nodes/mod.ts";
-import { untilSaid } from "./pg_fault_kit.ts";
-import { CHANGE_TIMEOUT_MS, post, ROWS, type Scenario } from "./pg_test_kit.ts";
-import type { PgNode } from "./postgres/mod.ts";
+import { until } from "../testing/nodes/mod.ts";
+import { valueOf } from "../testing/nodes/node_kit.ts";
+import { untilSaid } from "../testing/postgres/fault_kit.ts";
+import type { PgNode } from "../testing/postgres/mod.ts";
+import {
+  CHANGE_TIMEOUT_MS,
+  post,
+  ROWS,
+  type Scenario,
+} from "../testing/postgres/scenario_kit.ts";
 
 const WRONG = "host shop app 10.0.0.0/33 scram-sha-256";
 

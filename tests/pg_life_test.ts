@@ -1,12 +1,12 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { present, statOf } from "../base/mod.ts";
-import { until } from "./nodes/mod.ts";
+import { until } from "../testing/nodes/mod.ts";
 import {
   type PgCluster,
   type PgNode,
   processesNaming,
   withPgCluster,
-} from "./postgres/mod.ts";
+} from "../testing/postgres/mod.ts";
 import {
   type Blow,
   CHANGE_TIMEOUT_MS,
@@ -15,7 +15,7 @@ import {
   ROWS,
   runScenarios,
   type Scenario,
-} from "./pg_test_kit.ts";
+} from "../testing/postgres/scenario_kit.ts";
 
 async function put(
   { agent }: PgNode,

@@ -1,14 +1,19 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { findBinaries } from "../pg/instance/mod.ts";
-import { until } from "./nodes/mod.ts";
-import { connectPostgres, withPgCluster } from "./postgres/mod.ts";
-import { overcome, ROWS, runScenarios, type Scenario } from "./pg_test_kit.ts";
+import { until } from "../testing/nodes/mod.ts";
 import {
   leaveTail,
   runAsOwner,
   startByHand,
   untilSaid,
-} from "./pg_fault_kit.ts";
+} from "../testing/postgres/fault_kit.ts";
+import { connectPostgres, withPgCluster } from "../testing/postgres/mod.ts";
+import {
+  overcome,
+  ROWS,
+  runScenarios,
+  type Scenario,
+} from "../testing/postgres/scenario_kit.ts";
 
 /** How many transactions of the old primary nobody else gets. */
 const TAIL = 20;

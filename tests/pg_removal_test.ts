@@ -1,7 +1,13 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { until } from "./nodes/mod.ts";
-import { findProgram, untilSaid } from "./pg_fault_kit.ts";
+import { until } from "../testing/nodes/mod.ts";
+import { handOutSecret, localCommandOf } from "../testing/nodes/recover_kit.ts";
+import { findProgram, untilSaid } from "../testing/postgres/fault_kit.ts";
+import {
+  type PgCluster,
+  type PgNode,
+  withPgCluster,
+} from "../testing/postgres/mod.ts";
 import {
   CHANGE_TIMEOUT_MS,
   order,
@@ -9,9 +15,7 @@ import {
   post,
   runScenarios,
   type Scenario,
-} from "./pg_test_kit.ts";
-import { type PgCluster, type PgNode, withPgCluster } from "./postgres/mod.ts";
-import { handOutSecret, localCommandOf } from "./recover_kit.ts";
+} from "../testing/postgres/scenario_kit.ts";
 
 /** A member's role and password, as whoever has its machine can read them. */
 async function passwordOf(

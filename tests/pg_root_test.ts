@@ -1,7 +1,11 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { giveToNodes, nodeUser, until } from "./nodes/mod.ts";
-import { type PgCluster, type PgNode, withPgCluster } from "./postgres/mod.ts";
+import { giveToNodes, nodeUser, until } from "../testing/nodes/mod.ts";
+import {
+  type PgCluster,
+  type PgNode,
+  withPgCluster,
+} from "../testing/postgres/mod.ts";
 
 const SECRET = "root's own 420d05d7";
 

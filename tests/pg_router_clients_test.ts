@@ -3,9 +3,13 @@ import { readFile } from "node:fs/promises";
 import { join } from "node:path";
 import untypedPg from "pg";
 import postgres from "postgres";
-import { until } from "./nodes/mod.ts";
-import { type PgCluster, withPgCluster } from "./postgres/mod.ts";
-import { encrypt, ENCRYPTED, runClient } from "./pg_router_kit.ts";
+import { until } from "../testing/nodes/mod.ts";
+import { type PgCluster, withPgCluster } from "../testing/postgres/mod.ts";
+import {
+  encrypt,
+  ENCRYPTED,
+  runClient,
+} from "../testing/postgres/router_kit.ts";
 
 const PASSWORD = "a password";
 

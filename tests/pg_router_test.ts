@@ -1,5 +1,5 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { until } from "./nodes/mod.ts";
+import { until } from "../testing/nodes/mod.ts";
 import {
   checkLedger,
   connectPostgres,
@@ -9,7 +9,7 @@ import {
   requestCancel,
   startLedger,
   withPgCluster,
-} from "./postgres/mod.ts";
+} from "../testing/postgres/mod.ts";
 import {
   type Crowd,
   ledTo,
@@ -18,8 +18,8 @@ import {
   startCrowd,
   untilRouter,
   writersOf,
-} from "./pg_router_kit.ts";
-import { assertSound, ROWS } from "./pg_test_kit.ts";
+} from "../testing/postgres/router_kit.ts";
+import { assertSound, ROWS } from "../testing/postgres/scenario_kit.ts";
 
 const CROWD = 24;
 

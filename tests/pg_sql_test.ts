@@ -1,7 +1,15 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { SQL_VIEWS, type SqlFunction } from "../pg/sql/mod.ts";
-import { until } from "./nodes/mod.ts";
-import { connectPostgres, type PgCluster } from "./postgres/mod.ts";
+import { until } from "../testing/nodes/mod.ts";
+import { connectPostgres, type PgCluster } from "../testing/postgres/mod.ts";
+import {
+  ask,
+  assertFails,
+  leaderAndOther,
+  rowsOf,
+  valueOf,
+  withSqlCluster,
+} from "../testing/postgres/sql_kit.ts";
 import {
   answersEverywhere,
   CALLABLE,
@@ -21,14 +29,6 @@ import {
   PROMISED_SETTINGS,
   PROMISED_VIEWS,
 } from "./sql_signatures.ts";
-import {
-  ask,
-  assertFails,
-  leaderAndOther,
-  rowsOf,
-  valueOf,
-  withSqlCluster,
-} from "./sql_test_kit.ts";
 
 import {
   answersWithoutLeader,

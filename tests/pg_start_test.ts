@@ -5,8 +5,17 @@ import {
   assertNotEquals,
 } from "@std/assert";
 import { join } from "node:path";
-import { freePorts, giveToNodes, startProcess, until } from "./nodes/mod.ts";
-import { findProgram, listing, ownerOf } from "./pg_fault_kit.ts";
+import {
+  freePorts,
+  giveToNodes,
+  startProcess,
+  until,
+} from "../testing/nodes/mod.ts";
+import {
+  findProgram,
+  listing,
+  ownerOf,
+} from "../testing/postgres/fault_kit.ts";
 
 const MAIN = join(import.meta.dirname ?? ".", "..", "main.ts");
 

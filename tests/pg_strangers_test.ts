@@ -1,14 +1,17 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
-import { until } from "./nodes/mod.ts";
-import { findProgram, untilSaid } from "./pg_fault_kit.ts";
-import { runScenarios, type Scenario } from "./pg_test_kit.ts";
+import { until } from "../testing/nodes/mod.ts";
+import { findProgram, untilSaid } from "../testing/postgres/fault_kit.ts";
 import {
   connectPostgres,
   type PgNode,
   signalTo,
   withPgCluster,
-} from "./postgres/mod.ts";
+} from "../testing/postgres/mod.ts";
+import {
+  runScenarios,
+  type Scenario,
+} from "../testing/postgres/scenario_kit.ts";
 
 /** What a server says whose upstream does not have the log that comes next. */
 const HOPELESS = "could not find record while";

@@ -1,18 +1,18 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { until } from "./nodes/mod.ts";
+import { until } from "../testing/nodes/mod.ts";
 import {
   type PgCluster,
   type PgNode,
   signalTo,
   withPgCluster,
-} from "./postgres/mod.ts";
+} from "../testing/postgres/mod.ts";
 import {
   overcome,
   post,
   ROWS,
   runScenarios,
   type Scenario,
-} from "./pg_test_kit.ts";
+} from "../testing/postgres/scenario_kit.ts";
 
 /** Why something is refused; it must be. */
 async function refusal(

@@ -1,7 +1,11 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { until } from "./nodes/mod.ts";
-import { type PgCluster, withPgCluster } from "./postgres/mod.ts";
-import { ROWS, runScenarios, type Scenario } from "./pg_test_kit.ts";
+import { until } from "../testing/nodes/mod.ts";
+import { type PgCluster, withPgCluster } from "../testing/postgres/mod.ts";
+import {
+  ROWS,
+  runScenarios,
+  type Scenario,
+} from "../testing/postgres/scenario_kit.ts";
 
 const CHANGE_TIMEOUT_MS = 90_000;
 

@@ -1,6 +1,6 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { giveToNodes, nodeUser } from "./nodes/mod.ts";
+import { giveToNodes, nodeUser } from "../testing/nodes/mod.ts";
 
 const MAIN = join(import.meta.dirname ?? ".", "..", "main.ts");
 const IS_ROOT = Deno.uid() === 0;

@@ -1,4 +1,4 @@
-import type { Wait } from "./nodes/mod.ts";
+import type { Wait } from "../testing/nodes/mod.ts";
 import type { Run } from "./report.ts";
 
 const MOST_FILES = 20;

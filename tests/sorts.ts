@@ -14,11 +14,11 @@ export interface Sorts {
 
 const ROOT = join(import.meta.dirname ?? ".", "..");
 /** A test that starts something imports one of the kits that do. */
-const SERVER_KIT = /from "[^"]*\/instance_test_kit\.ts"/;
+const SERVER_KIT = /from "[^"]*\/instance_kit\.ts"/;
 const NODE_KIT =
-  /from "(?:\.\.?\/)+(?:tests\/)?(?:nodes\/mod|postgres\/mod|cluster|\w+_kit)\.ts"/;
+  /from "(?:[^"]*\/testing\/(?:nodes|postgres)\/\w+|\.\/cluster)\.ts"/;
 const POSTGRES_KIT =
-  /from "[^"]*\/(?:instance_test_kit|pg_\w+_kit|postgres\/mod)\.ts"/;
+  /from "[^"]*\/(?:instance_kit|testing\/postgres\/\w+)\.ts"/;
 
 /**
  * Sorts the test files.
@@ -35,7 +35,7 @@ export async function findTests(): Promise<Sorts> {
   for (const path of (await listTests("")).toSorted()) {
     const text = await Deno.readTextFile(join(ROOT, path));
     if (SERVER_KIT.test(text)) sorts.servers.push(path);
-    else if (path.startsWith("tests/") && NODE_KIT.test(text)) {
+    else if (/^test(?:s|ing)\//.test(path) && NODE_KIT.test(text)) {
       sorts.clusters.push(path);
     } else sorts.units.push(path);
     if (POSTGRES_KIT.test(text)) sorts.postgres.push(path);

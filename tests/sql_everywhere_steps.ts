@@ -1,7 +1,7 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { SQL_FUNCTIONS, SQL_VIEWS } from "../pg/sql/mod.ts";
-import { until } from "./nodes/mod.ts";
-import type { PgCluster, PgNode } from "./postgres/mod.ts";
+import { until } from "../testing/nodes/mod.ts";
+import type { PgCluster, PgNode } from "../testing/postgres/mod.ts";
 import {
   ask,
   assertFails,
@@ -9,7 +9,7 @@ import {
   rowsOf,
   untilSettingsRead,
   valueOf,
-} from "./sql_test_kit.ts";
+} from "../testing/postgres/sql_kit.ts";
 
 /** Values with which a function can be called without changing what others rest on. */
 export const VALUES: Readonly<Record<string, string>> = {

@@ -1,9 +1,9 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { REFUSED_HINT } from "../pg/sql/mod.ts";
-import { until } from "./nodes/mod.ts";
-import type { PgCluster, PgNode } from "./postgres/mod.ts";
-import { ask, assertFails, valueOf } from "./sql_test_kit.ts";
+import { until } from "../testing/nodes/mod.ts";
+import type { PgCluster, PgNode } from "../testing/postgres/mod.ts";
+import { ask, assertFails, valueOf } from "../testing/postgres/sql_kit.ts";
 
 /** How an agent behaves to calls; it lets in at once who brings none along. */
 type Manner =

@@ -1,13 +1,13 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { freePorts, until } from "./nodes/mod.ts";
-import type { PgCluster, PgNode } from "./postgres/mod.ts";
+import { freePorts, until } from "../testing/nodes/mod.ts";
+import type { PgCluster, PgNode } from "../testing/postgres/mod.ts";
 import {
   ask,
   assertFails,
   leaderAndOther,
   rowsOf,
   valueOf,
-} from "./sql_test_kit.ts";
+} from "../testing/postgres/sql_kit.ts";
 
 /** A change of members or of the primary may take as long as a call waits for it. */
 const LONG = { timeoutMs: 80_000 };

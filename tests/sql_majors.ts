@@ -1,17 +1,17 @@
 import { assertEquals } from "@std/assert";
-import { until } from "./nodes/mod.ts";
-import type { PgCluster } from "./postgres/mod.ts";
-import {
-  answersEverywhere,
-  takesSettingsOver,
-} from "./sql_everywhere_steps.ts";
-import { showsWatchers, showsWhatIs } from "./sql_group_steps.ts";
+import { until } from "../testing/nodes/mod.ts";
+import type { PgCluster } from "../testing/postgres/mod.ts";
 import {
   rowsOf,
   untilInstalled,
   untilSettingsRead,
   valueOf,
-} from "./sql_test_kit.ts";
+} from "../testing/postgres/sql_kit.ts";
+import {
+  answersEverywhere,
+  takesSettingsOver,
+} from "./sql_everywhere_steps.ts";
+import { showsWatchers, showsWhatIs } from "./sql_group_steps.ts";
 import { takesAnyValue } from "./sql_values_steps.ts";
 
 /** Who leads is part of what is expected, also while the machine is busy. */

@@ -5,8 +5,8 @@ import {
   type SqlFunction,
   type SqlType,
 } from "../pg/sql/mod.ts";
-import type { PgCluster, PgNode } from "./postgres/mod.ts";
-import { ask, leaderAndOther } from "./sql_test_kit.ts";
+import type { PgCluster, PgNode } from "../testing/postgres/mod.ts";
+import { ask, leaderAndOther } from "../testing/postgres/sql_kit.ts";
 
 /** Values that nobody means, by type. */
 const ODD: Readonly<Record<"empty" | "large", Record<SqlType, string>>> = {

@@ -6,14 +6,14 @@ import {
   makeAuthority,
   replaceFiles,
   withCertificates,
-} from "./certificates/mod.ts";
+} from "../testing/certificates/mod.ts";
 import {
   freePorts,
   giveToNodes,
   type ManagedProcess,
   startProcess,
   until,
-} from "./nodes/mod.ts";
+} from "../testing/nodes/mod.ts";
 
 const MAIN = join(import.meta.dirname ?? ".", "..", "main.ts");
 

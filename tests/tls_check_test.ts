@@ -14,8 +14,8 @@ import {
   makeAuthority,
   replaceFiles,
   withCertificates,
-} from "./certificates/mod.ts";
-import { until } from "./nodes/mod.ts";
+} from "../testing/certificates/mod.ts";
+import { until } from "../testing/nodes/mod.ts";
 
 const USE = {
   name: { host: "127.0.0.1", setting: "raft.advertise" },

@@ -8,9 +8,13 @@ import {
   makeAuthority,
   replaceFiles,
   withCertificates,
-} from "./certificates/mod.ts";
-import { type ClusterOptions, until, withCluster } from "./nodes/mod.ts";
-import { valueOf } from "./node_test_kit.ts";
+} from "../testing/certificates/mod.ts";
+import {
+  type ClusterOptions,
+  until,
+  withCluster,
+} from "../testing/nodes/mod.ts";
+import { valueOf } from "../testing/nodes/node_kit.ts";
 
 /** Flags by which every node has a certificate of its own, of one authority, in `directory`. */
 function peersOverTls(directory: string): ClusterOptions {

@@ -12,8 +12,8 @@ import {
   type Authority,
   makeAuthority,
   withCertificates,
-} from "./certificates/mod.ts";
-import { freePorts, until } from "./nodes/mod.ts";
+} from "../testing/certificates/mod.ts";
+import { freePorts, until } from "../testing/nodes/mod.ts";
 
 const HOST = "127.0.0.1";
 const FEED_BYTES = 8 << 20;

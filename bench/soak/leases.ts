@@ -1,4 +1,4 @@
-import type { Cluster } from "../../tests/nodes/mod.ts";
+import type { Cluster } from "../../testing/nodes/mod.ts";
 import { pause } from "./load.ts";
 
 const TTL_SECONDS = 20;

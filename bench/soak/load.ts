@@ -1,5 +1,5 @@
 import { type Random, randomBelow, seededRandom } from "../../base/mod.ts";
-import type { Cluster, ClusterNode } from "../../tests/nodes/mod.ts";
+import type { Cluster, ClusterNode } from "../../testing/nodes/mod.ts";
 
 /** Keys are `soak/PP/NN`: a watcher takes one PP. */
 export const PREFIXES = 100;

@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import type { Cluster, ClusterNode } from "../../tests/nodes/mod.ts";
+import type { Cluster, ClusterNode } from "../../testing/nodes/mod.ts";
 import { readUsage } from "../usage.ts";
 import type { NodeReading } from "./verdict.ts";
 

@@ -1,5 +1,5 @@
 import { readEvents } from "../../base/mod.ts";
-import type { ClusterNode } from "../../tests/nodes/mod.ts";
+import type { ClusterNode } from "../../testing/nodes/mod.ts";
 import { pause, PREFIXES } from "./load.ts";
 
 const RECONNECT_PAUSE_MS = 200;

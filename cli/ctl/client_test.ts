@@ -1,6 +1,11 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { freePort } from "../../base/mod.ts";
-import { type Answer, problem, runMain, standIn } from "../test_support.ts";
+import {
+  type Answer,
+  problem,
+  runMain,
+  standIn,
+} from "../../testing/cli/cli_kit.ts";
 
 const GET = ["kv", "get", "k"];
 const PUT = ["kv", "put", "k", "v"];

@@ -1,5 +1,5 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import { ctl, routes } from "./ctl_test_kit.ts";
+import { ctl, routes } from "../../testing/cli/ctl_kit.ts";
 
 const CONFIG = {
   version: 3,

@@ -5,8 +5,8 @@ import {
   problem,
   runMain,
   type TestWorld,
-} from "../test_support.ts";
-import { ctl, routes } from "./ctl_test_kit.ts";
+} from "../../testing/cli/cli_kit.ts";
+import { ctl, routes } from "../../testing/cli/ctl_kit.ts";
 
 const MEMBERS = [
   {

@@ -1,6 +1,6 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { runMain } from "../test_support.ts";
-import { ctl, routes } from "./ctl_test_kit.ts";
+import { runMain } from "../../testing/cli/cli_kit.ts";
+import { ctl, routes } from "../../testing/cli/ctl_kit.ts";
 
 const FILES = { kind: "installed", directory: "/usr/share/extension" };
 

@@ -1,6 +1,6 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import { problem } from "../test_support.ts";
-import { ctl, routes } from "./ctl_test_kit.ts";
+import { problem } from "../../testing/cli/cli_kit.ts";
+import { ctl, routes } from "../../testing/cli/ctl_kit.ts";
 
 const TAGS = { nofailover: true, nosync: false, failover_priority: 100 };
 

@@ -1,7 +1,12 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { freePort } from "../../base/mod.ts";
-import { type Answer, problem, runMain, standIn } from "../test_support.ts";
-import { ctl, routes } from "./ctl_test_kit.ts";
+import {
+  type Answer,
+  problem,
+  runMain,
+  standIn,
+} from "../../testing/cli/cli_kit.ts";
+import { ctl, routes } from "../../testing/cli/ctl_kit.ts";
 
 const RECORD = {
   epoch: 4,

@@ -1,6 +1,11 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
-import { type Answer, problem, runMain, standIn } from "../test_support.ts";
-import { ctl } from "./ctl_test_kit.ts";
+import {
+  type Answer,
+  problem,
+  runMain,
+  standIn,
+} from "../../testing/cli/cli_kit.ts";
+import { ctl } from "../../testing/cli/ctl_kit.ts";
 
 /** A stream of events that ends, or goes on until the client does. */
 function stream(text: string, end: "ends" | "goes on" = "ends"): Response {

@@ -1,6 +1,6 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import type { Answer } from "../test_support.ts";
-import { ctl } from "./ctl_test_kit.ts";
+import type { Answer } from "../../testing/cli/cli_kit.ts";
+import { ctl } from "../../testing/cli/ctl_kit.ts";
 
 const NODES = [
   { id: 1, name: "node1" },

@@ -1,6 +1,6 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import { type Answer, problem } from "../test_support.ts";
-import { ctl } from "./ctl_test_kit.ts";
+import { type Answer, problem } from "../../testing/cli/cli_kit.ts";
+import { ctl } from "../../testing/cli/ctl_kit.ts";
 
 interface Member {
   readonly id: number;

@@ -1,13 +1,13 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { newestConfig } from "./apply_config.ts";
-import { decodeState } from "./codec.ts";
 import {
   configure,
   found,
   foundedState,
   registered,
-} from "./command_test_kit.ts";
-import { done, refused } from "./state_test_kit.ts";
+} from "../../testing/pg/cluster/command_kit.ts";
+import { done, refused } from "../../testing/pg/cluster/state_kit.ts";
+import { newestConfig } from "./apply_config.ts";
+import { decodeState } from "./codec.ts";
 import { EMPTY_STATE, MAX_CONFIGS } from "./types.ts";
 
 Deno.test("the configuration changes from the version it was decided on, and from no other", () => {

@@ -1,6 +1,5 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { attempt, register } from "./command_test_kit.ts";
-import type { ClusterCommand } from "./commands.ts";
+import { attempt, register } from "../../testing/pg/cluster/command_kit.ts";
 import {
   done,
   member,
@@ -8,7 +7,8 @@ import {
   openState,
   refused,
   rule,
-} from "./state_test_kit.ts";
+} from "../../testing/pg/cluster/state_kit.ts";
+import type { ClusterCommand } from "./commands.ts";
 import { EMPTY_STATE } from "./types.ts";
 
 Deno.test("a member that registers anew keeps its copy, tags and count", () => {

@@ -1,7 +1,9 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { attempt, found, registered } from "./command_test_kit.ts";
-import type { AttemptCommand, ClusterCommand } from "./commands.ts";
-import { currentPrimary, newestEpoch } from "./copies.ts";
+import {
+  attempt,
+  found,
+  registered,
+} from "../../testing/pg/cluster/command_kit.ts";
 import {
   copy,
   done,
@@ -12,7 +14,9 @@ import {
   refused,
   rule,
   sealingState,
-} from "./state_test_kit.ts";
+} from "../../testing/pg/cluster/state_kit.ts";
+import type { AttemptCommand, ClusterCommand } from "./commands.ts";
+import { currentPrimary, newestEpoch } from "./copies.ts";
 import type { ClusterState } from "./types.ts";
 
 Deno.test("one founder at a time is appointed, by compare-and-set (R34)", () => {

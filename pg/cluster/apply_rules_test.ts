@@ -8,7 +8,7 @@ import {
   refused,
   rule,
   sealingState,
-} from "./state_test_kit.ts";
+} from "../../testing/pg/cluster/state_kit.ts";
 import { MAX_RULES } from "./types.ts";
 
 Deno.test("old and new rule are both in force until the new one has been proved (R18)", () => {

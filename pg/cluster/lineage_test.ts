@@ -1,11 +1,15 @@
 import { assert, assertEquals } from "@std/assert";
 import {
+  copy,
+  grantAt,
+  openState,
+} from "../../testing/pg/cluster/state_kit.ts";
+import {
   comparePositions,
   isBeyondBranch,
   positionOf,
   relationTo,
 } from "./lineage.ts";
-import { copy, grantAt, openState } from "./state_test_kit.ts";
 
 /** Epochs 1 to 3 in a row, which branch off at 100 and 200; 4 went off from 2 at 150. */
 const STATE = openState({

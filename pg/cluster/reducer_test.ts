@@ -1,18 +1,18 @@
 import { assertEquals } from "@std/assert";
-import {
-  decodeCommand,
-  decodeState,
-  encodeCommand,
-  encodeState,
-} from "./codec.ts";
-import { attempt, register } from "./command_test_kit.ts";
+import { attempt, register } from "../../testing/pg/cluster/command_kit.ts";
 import {
   copy,
   done,
   grantCommand,
   membersOf,
   openState,
-} from "./state_test_kit.ts";
+} from "../../testing/pg/cluster/state_kit.ts";
+import {
+  decodeCommand,
+  decodeState,
+  encodeCommand,
+  encodeState,
+} from "./codec.ts";
 import { EMPTY_STATE, MAX_GRANTS, MAX_HISTORY } from "./types.ts";
 
 Deno.test("history and grants are bounded, and newer ones stay", () => {

@@ -1,5 +1,13 @@
 import { assert, assertEquals } from "@std/assert";
-import type { ClusterState, Copy, SealedAt } from "./types.ts";
+import {
+  copy,
+  grantAt,
+  grantedState,
+  member,
+  membersOf,
+  openState,
+  rule,
+} from "../../testing/pg/cluster/state_kit.ts";
 import { applicationName, copyOfName } from "./copies.ts";
 import {
   bindingRules,
@@ -14,15 +22,7 @@ import {
   synchronousStandbyNames,
   uncoveredRules,
 } from "./rules.ts";
-import {
-  copy,
-  grantAt,
-  grantedState,
-  member,
-  membersOf,
-  openState,
-  rule,
-} from "./state_test_kit.ts";
+import type { ClusterState, Copy, SealedAt } from "./types.ts";
 
 function sealed(one: Copy): SealedAt {
   return { ...one, position: { epoch: 1, lsn: 1 } };

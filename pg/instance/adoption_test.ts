@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { chmod } from "node:fs/promises";
-import { exists } from "./files.ts";
+import { systemClock } from "../../base/mod.ts";
 import {
   ALONE,
   type Kit,
@@ -11,10 +11,10 @@ import {
   until,
   withKit,
   writeRow,
-} from "./instance_test_kit.ts";
+} from "../../testing/pg/instance/instance_kit.ts";
+import { exists } from "./files.ts";
 import { InstanceError, surveyAdoption } from "./mod.ts";
 import { runCommand } from "./processes.ts";
-import { systemClock } from "../../base/mod.ts";
 import { runSingle } from "./single_user.ts";
 
 const OWN_HBA = "local all all trust\nhost all all 127.0.0.1/32 trust\n";

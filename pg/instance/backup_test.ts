@@ -1,13 +1,6 @@
 import { assert, assertEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { randomBelow, seededRandom } from "../../base/mod.ts";
-import { namesToCopy } from "./backup_files.ts";
-import {
-  BackupFormatError,
-  decodeBackup,
-  encodeBackup,
-} from "./backup_frames.ts";
-import { segmentName } from "./backup_log.ts";
 import {
   following,
   hasCaughtUp,
@@ -21,7 +14,14 @@ import {
   until,
   withKit,
   writeRow,
-} from "./instance_test_kit.ts";
+} from "../../testing/pg/instance/instance_kit.ts";
+import { namesToCopy } from "./backup_files.ts";
+import {
+  BackupFormatError,
+  decodeBackup,
+  encodeBackup,
+} from "./backup_frames.ts";
+import { segmentName } from "./backup_log.ts";
 import type { CloneOptions } from "./mod.ts";
 
 async function bare(kit: Kit, name: string): Promise<Made> {

@@ -1,5 +1,6 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import {
+  allTitles,
   ALONE,
   type Kit,
   LIMIT_MS,
@@ -7,9 +8,8 @@ import {
   PROGRAMS,
   until,
   withKit,
-} from "./instance_test_kit.ts";
+} from "../../testing/pg/instance/instance_kit.ts";
 import { findBinaries, InstanceError, type InstanceErrorCode } from "./mod.ts";
-import { allTitles } from "./instance_test_kit.ts";
 
 async function refuses(
   code: InstanceErrorCode,

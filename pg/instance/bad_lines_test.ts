@@ -6,7 +6,7 @@ import {
   type Made,
   readRows,
   withKit,
-} from "./instance_test_kit.ts";
+} from "../../testing/pg/instance/instance_kit.ts";
 import { InstanceError } from "./mod.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };

@@ -1,6 +1,10 @@
 import { assert, assertEquals } from "@std/assert";
+import {
+  type Made,
+  until,
+  withKit,
+} from "../../testing/pg/instance/instance_kit.ts";
 import { untilEnded } from "./end_watch.ts";
-import { type Made, until, withKit } from "./instance_test_kit.ts";
 import { pidsIn } from "./processes.ts";
 
 async function postmasterOf({ instance }: Made): Promise<number> {

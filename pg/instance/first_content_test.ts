@@ -1,7 +1,5 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import postgres from "postgres";
-import { exists } from "./files.ts";
-import { NO_CONTENT } from "./first_content.ts";
 import {
   allTitles,
   ALONE,
@@ -10,7 +8,9 @@ import {
   PASSWORD,
   until,
   withKit,
-} from "./instance_test_kit.ts";
+} from "../../testing/pg/instance/instance_kit.ts";
+import { exists } from "./files.ts";
+import { NO_CONTENT } from "./first_content.ts";
 import { InstanceError } from "./mod.ts";
 import { pidsIn, titleOf } from "./processes.ts";
 

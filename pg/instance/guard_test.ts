@@ -6,7 +6,7 @@ import {
   type Made,
   until,
   withKit,
-} from "./instance_test_kit.ts";
+} from "../../testing/pg/instance/instance_kit.ts";
 import { titleOf } from "./processes.ts";
 
 const GRACE_MS = 300;

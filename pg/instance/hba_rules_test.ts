@@ -1,7 +1,12 @@
 import type { NamedHbaRule } from "../cluster/mod.ts";
 import { assertEquals, assertMatch, assertRejects } from "@std/assert";
+import {
+  ALONE,
+  type Kit,
+  PROGRAMS,
+  withKit,
+} from "../../testing/pg/instance/instance_kit.ts";
 import { checkGiven } from "./given_check.ts";
-import { ALONE, type Kit, PROGRAMS, withKit } from "./instance_test_kit.ts";
 import { withoutPasswords } from "./hba_check.ts";
 import { rulesToOpen } from "./hba_rules.ts";
 import type { UserRules } from "./hba_types.ts";

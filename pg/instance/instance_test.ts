@@ -14,7 +14,7 @@ import {
   until,
   withKit,
   writeRow,
-} from "./instance_test_kit.ts";
+} from "../../testing/pg/instance/instance_kit.ts";
 import { InstanceError } from "./mod.ts";
 import { pidsIn } from "./processes.ts";
 

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { until } from "./instance_test_kit.ts";
+import { until } from "../../testing/pg/instance/instance_kit.ts";
 import { createOccupants } from "./occupants.ts";
 
 interface Sleeper extends AsyncDisposable {

@@ -11,7 +11,7 @@ import {
   until,
   withKit,
   writeRow,
-} from "./instance_test_kit.ts";
+} from "../../testing/pg/instance/instance_kit.ts";
 import { type InstanceError, isUnseenStandby } from "./mod.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };

@@ -9,7 +9,7 @@ import {
   PASSWORD,
   PROGRAMS,
   withKit,
-} from "./instance_test_kit.ts";
+} from "../../testing/pg/instance/instance_kit.ts";
 import { verifierOf } from "./verifier.ts";
 
 async function exists(path: string): Promise<boolean> {

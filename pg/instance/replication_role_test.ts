@@ -1,5 +1,6 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
+import { systemClock } from "../../base/mod.ts";
 import {
   following,
   isStreaming,
@@ -9,10 +10,9 @@ import {
   PROGRAMS,
   until,
   withKit,
-} from "./instance_test_kit.ts";
+} from "../../testing/pg/instance/instance_kit.ts";
 import { type ReplicationRoles, verifierOf } from "./mod.ts";
 import { runCommand } from "./processes.ts";
-import { systemClock } from "../../base/mod.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
 const [ONE, TWO] = ["pgraft_replication_1", "pgraft_replication_2"] as const;

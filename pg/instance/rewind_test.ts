@@ -13,7 +13,7 @@ import {
   until,
   withKit,
   writeRow,
-} from "./instance_test_kit.ts";
+} from "../../testing/pg/instance/instance_kit.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
 

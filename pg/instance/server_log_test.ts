@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
+import { type Made, withKit } from "../../testing/pg/instance/instance_kit.ts";
 import { exists } from "./files.ts";
-import { type Made, withKit } from "./instance_test_kit.ts";
 
 const MAX_BYTES = 64 * 1024;
 

@@ -1,6 +1,5 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
-import { exists } from "./files.ts";
 import {
   ALONE,
   following,
@@ -14,7 +13,8 @@ import {
   sentBy,
   until,
   withKit,
-} from "./instance_test_kit.ts";
+} from "../../testing/pg/instance/instance_kit.ts";
+import { exists } from "./files.ts";
 import type { CloneOptions } from "./mod.ts";
 import { locationsOf, mapTablespaces } from "./tablespaces.ts";
 

@@ -1,6 +1,10 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
-import { type Made, withKit, writeRow } from "./instance_test_kit.ts";
+import {
+  type Made,
+  withKit,
+  writeRow,
+} from "../../testing/pg/instance/instance_kit.ts";
 
 const SEGMENT_BYTES = 16 * 1024 * 1024;
 

@@ -1,5 +1,10 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { LIMIT_MS, type Made, until, withKit } from "./instance_test_kit.ts";
+import {
+  LIMIT_MS,
+  type Made,
+  until,
+  withKit,
+} from "../../testing/pg/instance/instance_kit.ts";
 import { pidsIn, titleOf } from "./processes.ts";
 
 /** As many places as PostgreSQL has by itself, and some. */

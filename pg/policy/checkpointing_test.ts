@@ -1,6 +1,4 @@
 import { assertEquals } from "@std/assert";
-import type { ClusterState } from "../cluster/mod.ts";
-import { wantsCheckpoint } from "./checkpointing.ts";
 import {
   cutStandby,
   grantedState,
@@ -9,7 +7,9 @@ import {
   type Rendered,
   viewOf,
   type ViewPatch,
-} from "./policy_test_kit.ts";
+} from "../../testing/pg/policy/policy_kit.ts";
+import type { ClusterState } from "../cluster/mod.ts";
+import { wantsCheckpoint } from "./checkpointing.ts";
 
 /** Epoch 2 of node 2 is open. */
 function opened(): ClusterState {

@@ -1,6 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { attempt } from "../cluster/command_test_kit.ts";
-import type { ClusterState, LossReason, Tags } from "../cluster/mod.ts";
+import { attempt } from "../../testing/pg/cluster/command_kit.ts";
 import {
   alive,
   copy,
@@ -13,9 +12,14 @@ import {
   sealedReport,
   sealingState,
   unheard,
-} from "./policy_test_kit.ts";
+} from "../../testing/pg/policy/policy_kit.ts";
+import {
+  fiveNodes,
+  outcome,
+  sealedAt,
+} from "../../testing/pg/policy/sealing_kit.ts";
+import type { ClusterState, LossReason, Tags } from "../cluster/mod.ts";
 import type { Observation } from "./report.ts";
-import { fiveNodes, outcome, sealedAt } from "./sealing_test_kit.ts";
 
 Deno.test("the highest position wins, by epoch first (R14, R16)", () => {
   assertEquals(outcome(sealedAt({ 2: 90, 3: 91 })), ["grant", 3]);

@@ -1,5 +1,4 @@
 import { assertEquals } from "@std/assert";
-import { explainMembers } from "./explain.ts";
 import {
   alive,
   inputOf,
@@ -11,7 +10,8 @@ import {
   sealedReport,
   sealingState,
   unheard,
-} from "./policy_test_kit.ts";
+} from "../../testing/pg/policy/policy_kit.ts";
+import { explainMembers } from "./explain.ts";
 import type { Observation } from "./report.ts";
 
 function codes(

@@ -1,6 +1,4 @@
 import { assertEquals } from "@std/assert";
-import { type ClusterState, EMPTY_STATE } from "../cluster/mod.ts";
-import { decide } from "./decide.ts";
 import {
   alive,
   inputOf,
@@ -8,7 +6,9 @@ import {
   membersOf,
   report,
   unheard,
-} from "./policy_test_kit.ts";
+} from "../../testing/pg/policy/policy_kit.ts";
+import { type ClusterState, EMPTY_STATE } from "../cluster/mod.ts";
+import { decide } from "./decide.ts";
 import type { Observation, Report } from "./report.ts";
 
 /** Three members that have registered; an attempt of node 1, where one is asked for. */

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { openState } from "./policy_test_kit.ts";
+import { openState } from "../../testing/pg/policy/policy_kit.ts";
 import { hideValues } from "./hiding.ts";
 
 Deno.test("hideValues() leaves of a server's words all but what parameters are set to", () => {

@@ -1,7 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { type ClusterState, roleName } from "../cluster/mod.ts";
-import { plan } from "./plan.ts";
-import { kindOf } from "./plan_test_kit.ts";
+import { kindOf } from "../../testing/pg/policy/plan_kit.ts";
 import {
   copy,
   grantedState,
@@ -12,7 +10,9 @@ import {
   reigningView,
   rule,
   viewOf,
-} from "./policy_test_kit.ts";
+} from "../../testing/pg/policy/policy_kit.ts";
+import { type ClusterState, roleName } from "../cluster/mod.ts";
+import { plan } from "./plan.ts";
 import { reportOf } from "./report_of.ts";
 import type { Logins } from "./view.ts";
 

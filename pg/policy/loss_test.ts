@@ -1,6 +1,4 @@
 import { assertEquals } from "@std/assert";
-import { decide } from "./decide.ts";
-import { assessPrimary } from "./loss.ts";
 import {
   alive,
   grantedState,
@@ -14,7 +12,9 @@ import {
   sealingState,
   typeOf,
   unheard,
-} from "./policy_test_kit.ts";
+} from "../../testing/pg/policy/policy_kit.ts";
+import { decide } from "./decide.ts";
+import { assessPrimary } from "./loss.ts";
 import type { FollowReport, Observation, Report } from "./report.ts";
 
 const FLOWS: FollowReport = {

@@ -1,8 +1,11 @@
 import { assert, assertEquals } from "@std/assert";
-import type { ClusterState, Rule } from "../cluster/mod.ts";
-import { plan } from "./plan.ts";
-import { HUNG_PATIENCE_MS } from "./plan_following.ts";
-import { EMPTY, kindOf, STOPPED, UNUSABLE, walk } from "./plan_test_kit.ts";
+import {
+  EMPTY,
+  kindOf,
+  STOPPED,
+  UNUSABLE,
+  walk,
+} from "../../testing/pg/policy/plan_kit.ts";
 import {
   copy,
   cutStandby,
@@ -14,7 +17,10 @@ import {
   standby,
   viewOf,
   type ViewPatch,
-} from "./policy_test_kit.ts";
+} from "../../testing/pg/policy/policy_kit.ts";
+import type { ClusterState, Rule } from "../cluster/mod.ts";
+import { plan } from "./plan.ts";
+import { HUNG_PATIENCE_MS } from "./plan_following.ts";
 import { reportOf } from "./report_of.ts";
 import type { Step } from "./steps.ts";
 import type { LocalView, PrimaryServer, StandbyServer } from "./view.ts";

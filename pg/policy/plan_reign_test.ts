@@ -1,6 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
-import { plan } from "./plan.ts";
-import { kindOf, STOPPED, walk } from "./plan_test_kit.ts";
+import { kindOf, STOPPED, walk } from "../../testing/pg/policy/plan_kit.ts";
 import {
   copy,
   cutStandby,
@@ -14,7 +13,8 @@ import {
   rule,
   viewOf,
   type ViewPatch,
-} from "./policy_test_kit.ts";
+} from "../../testing/pg/policy/policy_kit.ts";
+import { plan } from "./plan.ts";
 import type { Step } from "./steps.ts";
 import type { LocalView } from "./view.ts";
 

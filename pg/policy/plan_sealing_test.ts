@@ -1,7 +1,10 @@
 import { assert, assertEquals } from "@std/assert";
-import type { ClusterState, Rule } from "../cluster/mod.ts";
-import { plan } from "./plan.ts";
-import { EMPTY, kindOf, STOPPED, UNUSABLE } from "./plan_test_kit.ts";
+import {
+  EMPTY,
+  kindOf,
+  STOPPED,
+  UNUSABLE,
+} from "../../testing/pg/policy/plan_kit.ts";
 import {
   copy,
   cutStandby,
@@ -14,7 +17,9 @@ import {
   standby,
   viewOf,
   type ViewPatch,
-} from "./policy_test_kit.ts";
+} from "../../testing/pg/policy/policy_kit.ts";
+import type { ClusterState, Rule } from "../cluster/mod.ts";
+import { plan } from "./plan.ts";
 import type { Step } from "./steps.ts";
 import type { LocalView, StandbyServer } from "./view.ts";
 

@@ -1,6 +1,10 @@
 import { assertEquals } from "@std/assert";
-import { plan } from "./plan.ts";
-import { committed, effectOf, kindOf, walk } from "./plan_test_kit.ts";
+import {
+  committed,
+  effectOf,
+  kindOf,
+  walk,
+} from "../../testing/pg/policy/plan_kit.ts";
 import {
   copy,
   cutStandby,
@@ -12,7 +16,8 @@ import {
   standby,
   viewOf,
   type ViewPatch,
-} from "./policy_test_kit.ts";
+} from "../../testing/pg/policy/policy_kit.ts";
+import { plan } from "./plan.ts";
 import type { Step } from "./steps.ts";
 import type { LocalView } from "./view.ts";
 

@@ -1,7 +1,11 @@
 import { assertEquals } from "@std/assert";
-import { type ClusterState, EMPTY_STATE, type Phase } from "../cluster/mod.ts";
-import { plan } from "./plan.ts";
-import { EMPTY, kindOf, STOPPED, UNUSABLE, walk } from "./plan_test_kit.ts";
+import {
+  EMPTY,
+  kindOf,
+  STOPPED,
+  UNUSABLE,
+  walk,
+} from "../../testing/pg/policy/plan_kit.ts";
 import {
   cutStandby,
   done,
@@ -13,7 +17,9 @@ import {
   sealingState,
   viewOf,
   type ViewPatch,
-} from "./policy_test_kit.ts";
+} from "../../testing/pg/policy/policy_kit.ts";
+import { type ClusterState, EMPTY_STATE, type Phase } from "../cluster/mod.ts";
+import { plan } from "./plan.ts";
 import type { Step } from "./steps.ts";
 import type { LocalView } from "./view.ts";
 

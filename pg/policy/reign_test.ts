@@ -1,14 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
 import {
-  type ClusterCommand,
-  type ClusterState,
-  type Copy,
-  isCovered,
-  type Rule,
-  type SyncMode,
-} from "../cluster/mod.ts";
-import { decide } from "./decide.ts";
-import {
   alive,
   copy,
   done,
@@ -20,7 +11,16 @@ import {
   report,
   rule,
   unheard,
-} from "./policy_test_kit.ts";
+} from "../../testing/pg/policy/policy_kit.ts";
+import {
+  type ClusterCommand,
+  type ClusterState,
+  type Copy,
+  isCovered,
+  type Rule,
+  type SyncMode,
+} from "../cluster/mod.ts";
+import { decide } from "./decide.ts";
 import type { Observation, PrimaryReport } from "./report.ts";
 
 type Others = Readonly<Record<number, Observation>>;

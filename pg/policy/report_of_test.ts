@@ -1,6 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { attempt } from "../cluster/command_test_kit.ts";
-import { isSealed } from "./plan_sealing.ts";
+import { attempt } from "../../testing/pg/cluster/command_kit.ts";
 import {
   copy,
   cutStandby,
@@ -16,7 +15,8 @@ import {
   standby,
   viewOf,
   type ViewPatch,
-} from "./policy_test_kit.ts";
+} from "../../testing/pg/policy/policy_kit.ts";
+import { isSealed } from "./plan_sealing.ts";
 import type { Report } from "./report.ts";
 import { lossOf, reportOf } from "./report_of.ts";
 import { isFenced } from "./self_fence.ts";

@@ -1,5 +1,4 @@
 import { assertEquals } from "@std/assert";
-import { type ClusterState, EMPTY_STATE } from "../cluster/mod.ts";
 import {
   alive,
   inputOf,
@@ -10,7 +9,8 @@ import {
   report,
   sealingState,
   unheard,
-} from "./policy_test_kit.ts";
+} from "../../testing/pg/policy/policy_kit.ts";
+import { type ClusterState, EMPTY_STATE } from "../cluster/mod.ts";
 import type { Observation } from "./report.ts";
 import { whyNotRestart } from "./restarting.ts";
 

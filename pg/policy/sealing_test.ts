@@ -1,6 +1,4 @@
 import { assert, assertEquals } from "@std/assert";
-import type { ClusterState } from "../cluster/mod.ts";
-import { decide } from "./decide.ts";
 import {
   alive,
   copy,
@@ -15,15 +13,17 @@ import {
   sealedReport,
   sealingState,
   unheard,
-} from "./policy_test_kit.ts";
-import type { Observation } from "./report.ts";
+} from "../../testing/pg/policy/policy_kit.ts";
 import {
   fiveNodes,
   type Outcome,
   outcome,
   sealedAt,
   type Seen,
-} from "./sealing_test_kit.ts";
+} from "../../testing/pg/policy/sealing_kit.ts";
+import type { ClusterState } from "../cluster/mod.ts";
+import { decide } from "./decide.ts";
+import type { Observation } from "./report.ts";
 
 Deno.test("nobody who is in maintenance is granted an epoch, and what it holds counts", () => {
   const state = sealingState({

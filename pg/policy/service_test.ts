@@ -1,5 +1,4 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import { type ClusterState, EMPTY_STATE } from "../cluster/mod.ts";
 import {
   alive,
   copy,
@@ -13,7 +12,8 @@ import {
   rule,
   sealingState,
   unheard,
-} from "./policy_test_kit.ts";
+} from "../../testing/pg/policy/policy_kit.ts";
+import { type ClusterState, EMPTY_STATE } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
 import type { Observation, StandbyView } from "./report.ts";
 import { describeService, type GroupView, type Service } from "./service.ts";

@@ -1,5 +1,8 @@
 import { assertEquals } from "@std/assert";
-import { grantedState, sealingState } from "./policy_test_kit.ts";
+import {
+  grantedState,
+  sealingState,
+} from "../../testing/pg/policy/policy_kit.ts";
 import { isJobStale } from "./stale_job.ts";
 
 Deno.test("a copy that stands still is given up once another reigns, and no sooner", () => {

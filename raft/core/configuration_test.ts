@@ -1,6 +1,6 @@
 import { assertEquals, assertThrows } from "@std/assert";
 import { InvariantError } from "../../base/mod.ts";
-import { configure } from "./cluster_test_kit.ts";
+import { configure } from "../../testing/raft/core/cluster_kit.ts";
 import {
   changeConfiguration,
   compactConfigurations,

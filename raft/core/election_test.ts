@@ -21,7 +21,7 @@ import {
   restart,
   startCluster,
   type TestCluster,
-} from "./cluster_test_kit.ts";
+} from "../../testing/raft/core/cluster_kit.ts";
 import type { Message, VoteRequest } from "./messages.ts";
 
 type Ask = Partial<VoteRequest> & Pick<VoteRequest, "kind" | "term">;

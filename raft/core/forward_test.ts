@@ -9,7 +9,7 @@ import {
   propose,
   startCluster,
   type TestCluster,
-} from "./cluster_test_kit.ts";
+} from "../../testing/raft/core/cluster_kit.ts";
 
 /** What a node's refused proposals were refused for. */
 function reasons(cluster: TestCluster, id: number): string[] {

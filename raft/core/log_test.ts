@@ -1,6 +1,6 @@
 import { assertEquals, assertThrows } from "@std/assert";
 import { InvariantError } from "../../base/mod.ts";
-import { entry } from "./cluster_test_kit.ts";
+import { entry } from "../../testing/raft/core/cluster_kit.ts";
 import {
   append,
   appendNew,

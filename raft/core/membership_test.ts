@@ -18,7 +18,7 @@ import {
   restart,
   startCluster,
   type TestCluster,
-} from "./cluster_test_kit.ts";
+} from "../../testing/raft/core/cluster_kit.ts";
 import { configurationAt, type ConfigurationChange } from "./configuration.ts";
 import { describeConfiguration } from "./describe.ts";
 import { lastIndex } from "./log.ts";

@@ -18,7 +18,7 @@ import {
   startCluster,
   termsOf,
   type TestCluster,
-} from "./cluster_test_kit.ts";
+} from "../../testing/raft/core/cluster_kit.ts";
 import type { Message } from "./messages.ts";
 import type { Entry, Term } from "./types.ts";
 

@@ -16,7 +16,7 @@ import {
   restart,
   startCluster,
   type TestCluster,
-} from "./cluster_test_kit.ts";
+} from "../../testing/raft/core/cluster_kit.ts";
 import { leaseHolds } from "./reads.ts";
 
 function read(cluster: TestCluster, id: number, requestId: number): void {

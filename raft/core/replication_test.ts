@@ -20,12 +20,12 @@ import {
   startCluster,
   termsOf,
   type TestCluster,
-} from "./cluster_test_kit.ts";
-import { nextDeadlineMs } from "./time.ts";
+} from "../../testing/raft/core/cluster_kit.ts";
 import { latestConfiguration } from "./configuration.ts";
 import { COMMIT_NEWS_DELAY_MS } from "./limits.ts";
 import { lastIndex } from "./log.ts";
 import type { Message } from "./messages.ts";
+import { nextDeadlineMs } from "./time.ts";
 import type { Entry, Term } from "./types.ts";
 
 const FOUNDING = configure("1 2 3");

@@ -6,7 +6,7 @@ import {
   elect,
   input,
   startCluster,
-} from "./cluster_test_kit.ts";
+} from "../../testing/raft/core/cluster_kit.ts";
 
 Deno.test("a leader that is to speak up more often does so at once", () => {
   const cluster = startCluster("1 2 3");

@@ -21,7 +21,7 @@ import {
   startCluster,
   takeSnapshot,
   type TestCluster,
-} from "./cluster_test_kit.ts";
+} from "../../testing/raft/core/cluster_kit.ts";
 import { lastIndex } from "./log.ts";
 import type { Message } from "./messages.ts";
 

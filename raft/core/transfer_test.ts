@@ -10,7 +10,7 @@ import {
   pass,
   propose,
   startCluster,
-} from "./cluster_test_kit.ts";
+} from "../../testing/raft/core/cluster_kit.ts";
 
 Deno.test("asking again for the same transfer does not put its end off", () => {
   const cluster = startCluster("1 2 3");

@@ -1,6 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
 import { present, seededRandom } from "../../base/mod.ts";
-import type { StoredLog } from "../ports.ts";
 import {
   assertGoesOn,
   assertHolds,
@@ -11,24 +10,25 @@ import {
   scriptStore,
   type Truth,
   truthsOf,
-} from "./crash_script.ts";
-import {
-  CorruptLogError,
-  DiskFullError,
-  StorageFailedError,
-} from "./errors.ts";
+} from "../../testing/raft/file/crash_script.ts";
 import {
   type CrashPlan,
   createMemoryFileSystem,
   type FileOperation,
   type MemoryFileSystem,
-} from "./memory_file_system.ts";
+} from "../../testing/raft/file/memory_file_system.ts";
 import {
   entries,
   rejection,
   TEST_IDENTITY,
   writeSnapshot,
-} from "./test_support.ts";
+} from "../../testing/raft/file/store_kit.ts";
+import type { StoredLog } from "../ports.ts";
+import {
+  CorruptLogError,
+  DiskFullError,
+  StorageFailedError,
+} from "./errors.ts";
 
 /** The disk just before one of its operations. */
 interface Moment {

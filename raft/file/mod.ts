@@ -3,10 +3,9 @@
  *
  * @module
  */
+export * from "./deno_file_system.ts";
 export * from "./errors.ts";
 export type * from "./file_system.ts";
-export * from "./deno_file_system.ts";
-export * from "./memory_file_system.ts";
 export { FORMAT_VERSION } from "./format.ts";
 export {
   batchBytes,

@@ -5,8 +5,6 @@ import {
   randomBelow,
   seededRandom,
 } from "../../base/mod.ts";
-import type { Entry } from "../core/mod.ts";
-import type { StoredLog } from "../ports.ts";
 import {
   appendStep,
   assertHolds,
@@ -18,14 +16,16 @@ import {
   snapshotStep,
   type Step,
   type Truth,
-} from "./crash_script.ts";
+} from "../../testing/raft/file/crash_script.ts";
 import {
   type CrashPlan,
   createMemoryFileSystem,
   type FileOperation,
   type MemoryFileSystem,
-} from "./memory_file_system.ts";
-import { entry, TEST_IDENTITY } from "./test_support.ts";
+} from "../../testing/raft/file/memory_file_system.ts";
+import { entry, TEST_IDENTITY } from "../../testing/raft/file/store_kit.ts";
+import type { Entry } from "../core/mod.ts";
+import type { StoredLog } from "../ports.ts";
 
 const LIVES = 200;
 const CRASHES = 8;

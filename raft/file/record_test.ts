@@ -1,5 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
 import { InvariantError, seededRandom } from "../../base/mod.ts";
+import { entries, entry, thrown } from "../../testing/raft/file/store_kit.ts";
 import type { HardState } from "../core/mod.ts";
 import type { LogBatch } from "../ports.ts";
 import { lastUsed, viewOf } from "./format.ts";
@@ -13,7 +14,6 @@ import {
   inspectRecord,
   MAX_ENTRY_BYTES,
 } from "./record.ts";
-import { entries, entry, thrown } from "./test_support.ts";
 
 const PLACE = { sequence: 3, offset: 544, durable: 512 };
 const HARD_STATE: HardState = { term: 2 ** 40 + 5, votedFor: 3, commit: 9 };

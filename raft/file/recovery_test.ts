@@ -1,13 +1,17 @@
 import { crc32 } from "node:zlib";
 import { assert, assertEquals } from "@std/assert";
 import { present } from "../../base/mod.ts";
+import {
+  entries,
+  TEST_IDENTITY,
+  thrown,
+} from "../../testing/raft/file/store_kit.ts";
 import type { LogBatch } from "../ports.ts";
 import { CorruptLogError, NewerFormatError } from "./errors.ts";
 import { viewOf } from "./format.ts";
 import { encodeBase, encodeBatch, type LogPosition } from "./record.ts";
 import { recoverSegments, type SegmentBytes } from "./recovery.ts";
 import { encodeSegmentHeader, segmentName } from "./segment.ts";
-import { entries, TEST_IDENTITY, thrown } from "./test_support.ts";
 
 const START: LogPosition = { index: 0, term: 0 };
 

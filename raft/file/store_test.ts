@@ -1,8 +1,19 @@
 import { crc32 } from "node:zlib";
 import { assert, assertEquals } from "@std/assert";
 import { InvariantError, present } from "../../base/mod.ts";
+import { assertSame } from "../../testing/raft/file/crash_script.ts";
+import {
+  content,
+  entries,
+  entry,
+  inDirectory,
+  rejection,
+  snapshotOf,
+  TEST_IDENTITY,
+  thrown,
+  writeSnapshot,
+} from "../../testing/raft/file/store_kit.ts";
 import type { StoredLog } from "../ports.ts";
-import { assertSame } from "./crash_script.ts";
 import { denoFileSystem } from "./deno_file_system.ts";
 import {
   CorruptLogError,
@@ -14,17 +25,6 @@ import {
 import { segmentName } from "./segment.ts";
 import { snapshotName } from "./snapshot_file.ts";
 import { createFileLogStore, type FileLogStoreOptions } from "./store.ts";
-import {
-  content,
-  entries,
-  entry,
-  inDirectory,
-  rejection,
-  snapshotOf,
-  TEST_IDENTITY,
-  thrown,
-  writeSnapshot,
-} from "./test_support.ts";
 
 const SMALL: FileLogStoreOptions = { segmentBytes: 16 * 1024 };
 const HARD_STATE = { term: 3, votedFor: 2, commit: 0 };

@@ -1,9 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
 import { freePort, present, seededRandom } from "../../base/mod.ts";
-import { CHALLENGE_PATH } from "./claim.ts";
-import { encodeFrames } from "./encode.ts";
-import type { HelloFrame } from "./frame.ts";
-import { sampleMessage } from "./sample_messages_test_kit.ts";
+import { sampleMessage } from "../../testing/raft/http/sample_messages_kit.ts";
 import {
   authenticatorOf,
   introduce,
@@ -14,7 +11,10 @@ import {
   until,
   untilConnected,
   withNodes,
-} from "./test_nodes.ts";
+} from "../../testing/raft/http/transport_kit.ts";
+import { CHALLENGE_PATH } from "./claim.ts";
+import { encodeFrames } from "./encode.ts";
+import type { HelloFrame } from "./frame.ts";
 
 const HELLO: HelloFrame = {
   type: "hello",

@@ -5,10 +5,10 @@ import {
   randomBelow,
   seededRandom,
 } from "../../base/mod.ts";
+import { sampleMessages } from "../../testing/raft/http/sample_messages_kit.ts";
 import { encodeFrames, frameWeightBytes } from "./encode.ts";
 import { type Frame, FRAME_HEADER_BYTES, FrameError } from "./frame.ts";
 import { createFrameDecoder, decodeChunk } from "./frame_decoder.ts";
-import { sampleMessages } from "./sample_messages_test_kit.ts";
 
 const MAX_FRAME_BYTES = 64 * 1024;
 

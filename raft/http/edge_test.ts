@@ -1,6 +1,10 @@
 import { assert, assertEquals, assertRejects, assertThrows } from "@std/assert";
 import { seededRandom } from "../../base/mod.ts";
-import { type ManualClock, manualClock } from "./clock_test_kit.ts";
+import {
+  type ManualClock,
+  manualClock,
+} from "../../testing/raft/http/clock_kit.ts";
+import { sampleMessage } from "../../testing/raft/http/sample_messages_kit.ts";
 import {
   askAcross,
   closeEdge,
@@ -14,7 +18,6 @@ import {
 import { faultFrom, type PeerFault } from "./fault.ts";
 import type { Frame } from "./frame.ts";
 import { type HttpTransportLimits, limitsFrom } from "./limits.ts";
-import { sampleMessage } from "./sample_messages_test_kit.ts";
 
 interface Fixture {
   readonly clock: ManualClock;

@@ -6,7 +6,7 @@ import {
   type TestNode,
   until,
   withNodes,
-} from "./test_nodes.ts";
+} from "../../testing/raft/http/transport_kit.ts";
 
 const CHILD = 2;
 

@@ -1,7 +1,11 @@
 import { assert, assertEquals, assertRejects } from "@std/assert";
-import { OpeningRefusedError } from "./claim.ts";
 import { present } from "../../base/mod.ts";
-import { type TestNode, until, withNodes } from "./test_nodes.ts";
+import {
+  type TestNode,
+  until,
+  withNodes,
+} from "../../testing/raft/http/transport_kit.ts";
+import { OpeningRefusedError } from "./claim.ts";
 import type { HttpTransportOptions } from "./transport.ts";
 
 const PIECE = new Uint8Array(64 * 1024).fill(7);

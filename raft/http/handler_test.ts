@@ -1,5 +1,10 @@
 import { assert, assertEquals, assertRejects } from "@std/assert";
 import { seededRandom, systemClock } from "../../base/mod.ts";
+import { sampleMessage } from "../../testing/raft/http/sample_messages_kit.ts";
+import {
+  authenticatorOf,
+  TEST_SECRET,
+} from "../../testing/raft/http/transport_kit.ts";
 import type { Message } from "../core/mod.ts";
 import {
   type Authenticator,
@@ -27,8 +32,6 @@ import { createKeyPair, type MemberKeys, signWith } from "./keys.ts";
 import { limitsFrom } from "./limits.ts";
 import { createOutlet, type Outlet } from "./outlet.ts";
 import { createSendQueue } from "./queue.ts";
-import { sampleMessage } from "./sample_messages_test_kit.ts";
-import { authenticatorOf, TEST_SECRET } from "./test_nodes.ts";
 
 const LIMITS = limitsFrom({ requestTimeoutMs: 50, maxServedRequests: 2 });
 const HERE: Deno.ServeHandlerInfo = {

@@ -1,5 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { present, type RawLine, seededRandom } from "../../base/mod.ts";
+import { sampleMessage } from "../../testing/raft/http/sample_messages_kit.ts";
 import type { Frame, HelloFrame } from "./frame.ts";
 import { createFrameDecoder, decodeChunk } from "./frame_decoder.ts";
 import {
@@ -13,7 +14,6 @@ import {
   wakeOutlet,
 } from "./outlet.ts";
 import { createSendQueue, type SendQueue } from "./queue.ts";
-import { sampleMessage } from "./sample_messages_test_kit.ts";
 
 const HELLO: HelloFrame = {
   type: "hello",

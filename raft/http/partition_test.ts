@@ -1,12 +1,6 @@
 import { assert, assertEquals, assertThrows } from "@std/assert";
 import { freePort, seededRandom } from "../../base/mod.ts";
-import type { Message } from "../core/mod.ts";
-import { CHALLENGE_PATH, MESSAGE_PATH } from "./claim.ts";
-import { encodeFrames } from "./encode.ts";
-import { FRAME_HEADER_BYTES, type HelloFrame } from "./frame.ts";
-import type { PeerFault } from "./fault.ts";
-import type { HttpTransportLimits } from "./limits.ts";
-import { sampleMessage } from "./sample_messages_test_kit.ts";
+import { sampleMessage } from "../../testing/raft/http/sample_messages_kit.ts";
 import {
   askByHand,
   introduce,
@@ -15,7 +9,13 @@ import {
   until,
   untilConnected,
   withNodes,
-} from "./test_nodes.ts";
+} from "../../testing/raft/http/transport_kit.ts";
+import type { Message } from "../core/mod.ts";
+import { CHALLENGE_PATH, MESSAGE_PATH } from "./claim.ts";
+import { encodeFrames } from "./encode.ts";
+import type { PeerFault } from "./fault.ts";
+import { FRAME_HEADER_BYTES, type HelloFrame } from "./frame.ts";
+import type { HttpTransportLimits } from "./limits.ts";
 
 const CUT: PeerFault = { cutIn: true, cutOut: true };
 const HELLO: HelloFrame = {

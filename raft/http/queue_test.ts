@@ -1,10 +1,10 @@
 import { assertEquals } from "@std/assert";
 import { seededRandom } from "../../base/mod.ts";
+import { sampleMessage } from "../../testing/raft/http/sample_messages_kit.ts";
 import type { Message } from "../core/mod.ts";
 import { frameWeightBytes } from "./encode.ts";
 import type { Frame } from "./frame.ts";
 import { createSendQueue, type SendQueue } from "./queue.ts";
-import { sampleMessage } from "./sample_messages_test_kit.ts";
 
 const random = seededRandom(3);
 

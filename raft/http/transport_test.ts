@@ -1,9 +1,9 @@
 import { assert, assertEquals, assertThrows } from "@std/assert";
 import { freePort, present, seededRandom } from "../../base/mod.ts";
-import type { AppendRequest, Message } from "../core/mod.ts";
-import type { PeerStats } from "./peer_stats.ts";
-import { sampleMessage, sampleMessages } from "./sample_messages_test_kit.ts";
-import { STREAM_PATH } from "./claim.ts";
+import {
+  sampleMessage,
+  sampleMessages,
+} from "../../testing/raft/http/sample_messages_kit.ts";
 import {
   askByHand,
   introduce,
@@ -11,7 +11,10 @@ import {
   until,
   untilConnected,
   withNodes,
-} from "./test_nodes.ts";
+} from "../../testing/raft/http/transport_kit.ts";
+import type { AppendRequest, Message } from "../core/mod.ts";
+import { STREAM_PATH } from "./claim.ts";
+import type { PeerStats } from "./peer_stats.ts";
 import { createHttpTransport, type HttpTransport } from "./transport.ts";
 
 function append(from: number, to: number, sizeBytes: number): AppendRequest {

@@ -7,7 +7,7 @@ import {
   randomKey,
   randomOperation,
   sorted,
-} from "./kv_model_test_kit.ts";
+} from "../../testing/raft/machines/kv_model_kit.ts";
 import {
   createKvMachine,
   decodeKvResult,

@@ -2,19 +2,6 @@ import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { crc32 } from "node:zlib";
 import { present } from "../../base/mod.ts";
 import {
-  CorruptLogError,
-  createFileLogStore,
-  ForeignStoreError,
-  FORMAT_VERSION,
-  NewerFormatError,
-  SEGMENT_HEADER_BYTES,
-  StoreLockedError,
-} from "../file/mod.ts";
-import { createKvMachine } from "../machines/mod.ts";
-import { createMemoryNetwork } from "../memory/mod.ts";
-import type { RaftLogStore } from "../ports.ts";
-import { createRaftServer } from "./server.ts";
-import {
   fileStores,
   has,
   inDirectory,
@@ -27,7 +14,20 @@ import {
   type TestGroup,
   until,
   withGroup,
-} from "./group_test_kit.ts";
+} from "../../testing/raft/server/group_kit.ts";
+import {
+  CorruptLogError,
+  createFileLogStore,
+  ForeignStoreError,
+  FORMAT_VERSION,
+  NewerFormatError,
+  SEGMENT_HEADER_BYTES,
+  StoreLockedError,
+} from "../file/mod.ts";
+import { createKvMachine } from "../machines/mod.ts";
+import { createMemoryNetwork } from "../memory/mod.ts";
+import type { RaftLogStore } from "../ports.ts";
+import { createRaftServer } from "./server.ts";
 import type { RaftServer } from "./types.ts";
 
 const KEYS = keysOf("k", 40);

@@ -18,7 +18,7 @@ import {
   type TestServer,
   until,
   withGroup,
-} from "./group_test_kit.ts";
+} from "../../testing/raft/server/group_kit.ts";
 
 const three = (): {
   size: number;

@@ -1,11 +1,15 @@
 import { assert } from "@std/assert";
 import { freePort, present } from "../../base/mod.ts";
-import { createHttpTransport } from "../http/mod.ts";
+import {
+  has,
+  put,
+  type TestServer,
+} from "../../testing/raft/server/group_kit.ts";
 import type { NodeId } from "../core/mod.ts";
+import { createHttpTransport } from "../http/mod.ts";
 import { createKvMachine } from "../machines/mod.ts";
 import { createMemoryLogStore } from "../memory/mod.ts";
 import { foundCluster } from "./found.ts";
-import { has, put, type TestServer } from "./group_test_kit.ts";
 import { createRaftServer } from "./server.ts";
 
 const TIMEOUT_MS = 30_000;

@@ -1,8 +1,5 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { present } from "../../base/mod.ts";
-import type { NodeId } from "../core/mod.ts";
-import type { KvMachine } from "../machines/mod.ts";
-import type { RaftStateMachine } from "../ports.ts";
 import {
   followerOf,
   has,
@@ -15,7 +12,10 @@ import {
   type TestGroup,
   until,
   withGroup,
-} from "./group_test_kit.ts";
+} from "../../testing/raft/server/group_kit.ts";
+import type { NodeId } from "../core/mod.ts";
+import type { KvMachine } from "../machines/mod.ts";
+import type { RaftStateMachine } from "../ports.ts";
 
 /** What is wrong with a machine. */
 interface Fault {

@@ -1,10 +1,4 @@
 import { assertEquals, assertMatch, assertThrows } from "@std/assert";
-import { MAX_MEMBERS, type NodeId } from "../core/mod.ts";
-import { RaftError, type RaftErrorCode } from "../errors.ts";
-import { createMemoryLogStore, createMemoryNetwork } from "../memory/mod.ts";
-import type { RaftOperation, RaftOperationKind } from "../ports.ts";
-import { createKvMachine } from "../machines/mod.ts";
-import { createRaftServer } from "./server.ts";
 import {
   followerOf,
   type GroupSettings,
@@ -18,7 +12,13 @@ import {
   stopAll,
   until,
   withGroup,
-} from "./group_test_kit.ts";
+} from "../../testing/raft/server/group_kit.ts";
+import { MAX_MEMBERS, type NodeId } from "../core/mod.ts";
+import { RaftError, type RaftErrorCode } from "../errors.ts";
+import { createKvMachine } from "../machines/mod.ts";
+import { createMemoryLogStore, createMemoryNetwork } from "../memory/mod.ts";
+import type { RaftOperation, RaftOperationKind } from "../ports.ts";
+import { createRaftServer } from "./server.ts";
 import type { NewMember, RaftServer, RaftServerOptions } from "./types.ts";
 
 /** As the driver bounds it. */

@@ -1,7 +1,5 @@
 import { assertEquals } from "@std/assert";
-import type { NodeId } from "../core/mod.ts";
-import { createFileLogStore, createMemoryFileSystem } from "../file/mod.ts";
-import type { RaftLogStore } from "../ports.ts";
+import { createMemoryFileSystem } from "../../testing/raft/file/memory_file_system.ts";
 import {
   followerOf,
   leaderOf,
@@ -10,7 +8,10 @@ import {
   type TestGroup,
   until,
   withGroup,
-} from "./group_test_kit.ts";
+} from "../../testing/raft/server/group_kit.ts";
+import type { NodeId } from "../core/mod.ts";
+import { createFileLogStore } from "../file/mod.ts";
+import type { RaftLogStore } from "../ports.ts";
 
 /** Disks that a test can slow down or hang, one each member. */
 interface Disks {

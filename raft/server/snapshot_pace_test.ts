@@ -1,7 +1,12 @@
 import { assertEquals, assertGreater } from "@std/assert";
+import {
+  leaderOf,
+  putAll,
+  until,
+  withGroup,
+} from "../../testing/raft/server/group_kit.ts";
 import { createMemoryLogStore } from "../memory/mod.ts";
 import type { RaftLogStore } from "../ports.ts";
-import { leaderOf, putAll, until, withGroup } from "./group_test_kit.ts";
 
 /** Counts the pieces of snapshots, and those that came in the same turn of the event loop as another. */
 interface Pace {

@@ -1,5 +1,5 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
-import { type TestNode, withNode } from "./api_test_kit.ts";
+import { type TestNode, withNode } from "../../testing/server/api/api_kit.ts";
 
 /** Asks as somebody who has no token. */
 async function askBare(

@@ -1,5 +1,5 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { type Json, withNode } from "./api_test_kit.ts";
+import { type Json, withNode } from "../../testing/server/api/api_kit.ts";
 
 Deno.test("a node shows itself, its cluster and its members", () =>
   withNode(async ({ ask, api }) => {

@@ -1,7 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import { readEvents, type StreamEvent } from "../../base/mod.ts";
+import { type TestNode, withNode } from "../../testing/server/api/api_kit.ts";
 import { createJournal, type Journal, MAX_EVENTS } from "../observe/mod.ts";
-import { type TestNode, withNode } from "./api_test_kit.ts";
 import { createFollowers, type FollowFormat } from "./event_followers.ts";
 
 /** The events of a stream that ends by itself. */

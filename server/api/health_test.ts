@@ -1,6 +1,6 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { checkExposition } from "../observe/mod.ts";
-import { withNode } from "./api_test_kit.ts";
+import { withNode } from "../../testing/server/api/api_kit.ts";
+import { checkExposition } from "../../testing/server/observe/exposition.ts";
 import { databaseReason } from "./health.ts";
 
 Deno.test("a node alone is live, ready and healthy, also to HEAD", () =>

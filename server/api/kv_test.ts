@@ -1,5 +1,5 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { type TestNode, withNode } from "./api_test_kit.ts";
+import { type TestNode, withNode } from "../../testing/server/api/api_kit.ts";
 
 const BYTES = btoa("\xff\0\x80");
 

@@ -1,11 +1,15 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import * as v from "valibot";
+import {
+  type Answer,
+  type TestNode,
+  withNode,
+} from "../../testing/server/api/api_kit.ts";
+import { misfits } from "../../testing/server/api/schema_kit.ts";
 import { changesSomething, type JsonSchema } from "../http/mod.ts";
-import { type Answer, type TestNode, withNode } from "./api_test_kit.ts";
 import type { NodeContext } from "./context.ts";
 import { jsonSchemaOf } from "./json_schema.ts";
 import { apiRoutes, createWatchHub } from "./mod.ts";
-import { misfits } from "./schema_test_kit.ts";
 
 /** The table of a node that nobody calls: routes are made without a look at their node. */
 const CONTEXT = { version: "1.2.3" } as NodeContext;

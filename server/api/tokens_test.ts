@@ -1,5 +1,9 @@
 import { assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
-import { type Answer, type TestNode, withNode } from "./api_test_kit.ts";
+import {
+  type Answer,
+  type TestNode,
+  withNode,
+} from "../../testing/server/api/api_kit.ts";
 
 async function create(
   { ask }: TestNode,

@@ -1,5 +1,9 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { type Json, type TestNode, withNode } from "./api_test_kit.ts";
+import {
+  type Json,
+  type TestNode,
+  withNode,
+} from "../../testing/server/api/api_kit.ts";
 
 /** An event of a stream. */
 interface Event {

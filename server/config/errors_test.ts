@@ -1,7 +1,11 @@
 import { assertEquals } from "@std/assert";
+import {
+  MINIMAL_ARGS,
+  problemsFrom,
+  TEST_FILE,
+} from "../../testing/server/config/config_kit.ts";
 import { loadConfiguration } from "./load.ts";
 import { formatProblem } from "./origin.ts";
-import { MINIMAL_ARGS, problemsFrom, TEST_FILE } from "./test_support.ts";
 
 const EVERYTHING_WRONG = `raft_node_id = 0
 [node]

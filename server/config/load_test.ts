@@ -1,14 +1,14 @@
 import { assert, assertEquals } from "@std/assert";
 import { formatHostPort } from "../../base/mod.ts";
-import { loadConfiguration } from "./load.ts";
-import { formatOrigin } from "./origin.ts";
 import {
   configFrom,
   loadFrom,
   MINIMAL_ARGS,
   problemsFrom,
   TEST_FILE,
-} from "./test_support.ts";
+} from "../../testing/server/config/config_kit.ts";
+import { loadConfiguration } from "./load.ts";
+import { formatOrigin } from "./origin.ts";
 
 const SAMPLE = `
 [node]

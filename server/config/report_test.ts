@@ -1,12 +1,12 @@
 import { assert, assertEquals } from "@std/assert";
-import { SETTINGS } from "./names.ts";
-import { checkReport, settingsHelp } from "./report.ts";
 import {
   configFrom,
   loadFrom,
   MINIMAL_ARGS,
   TEST_FILE,
-} from "./test_support.ts";
+} from "../../testing/server/config/config_kit.ts";
+import { SETTINGS } from "./names.ts";
+import { checkReport, settingsHelp } from "./report.ts";
 
 const SOURCES = {
   files: {

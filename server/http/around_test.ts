@@ -1,6 +1,12 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import net from "node:net";
-import { connect, HOST, until, withFront, write } from "./front_test_kit.ts";
+import {
+  connect,
+  HOST,
+  until,
+  withFront,
+  write,
+} from "../../testing/server/http/listener_kit.ts";
 
 /** An established connection of this process with itself, by its ports. */
 interface Inner {

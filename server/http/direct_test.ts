@@ -9,7 +9,7 @@ import {
   until,
   withFront,
   write,
-} from "./front_test_kit.ts";
+} from "../../testing/server/http/listener_kit.ts";
 
 const isDirect = (path: string): boolean => path.startsWith("/direct");
 const DIRECT = "GET /direct HTTP/1.1\r\nhost: a\r\n\r\n";

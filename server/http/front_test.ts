@@ -1,6 +1,5 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { systemClock } from "../../base/mod.ts";
-import { openFront } from "./front.ts";
 import {
   connect,
   createEndless,
@@ -10,7 +9,8 @@ import {
   until,
   withFront,
   write,
-} from "./front_test_kit.ts";
+} from "../../testing/server/http/listener_kit.ts";
+import { openFront } from "./front.ts";
 import { FRONT_LIMITS } from "./limits.ts";
 
 const hello = (): Response => new Response("hello");

@@ -200,7 +200,10 @@ Deno.test("a logger's events go nowhere once the log has ended", async () => {
 
 for (const how of ["exit", "dispose", "end"]) {
   Deno.test(`all lines are written in order when the process ends by ${how}`, async () => {
-    const script = join(import.meta.dirname ?? ".", "exit_script.ts");
+    const script = join(
+      import.meta.dirname ?? ".",
+      "../../testing/server/observe/exit_script.ts",
+    );
     const { code, stderr } = await new Deno.Command(Deno.execPath(), {
       args: ["run", "-A", "--no-check", "--quiet", script, how],
       stdout: "null",

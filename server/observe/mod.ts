@@ -31,7 +31,6 @@ export {
   SAMPLE_INTERVAL_MS,
   sampleEventLoop,
 } from "./event_loop.ts";
-export { checkExposition } from "./exposition.ts";
 export type { LoggingNode } from "./format.ts";
 export {
   defineHttpMetrics,

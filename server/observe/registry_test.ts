@@ -1,6 +1,6 @@
 import { assertEquals, assertStringIncludes, assertThrows } from "@std/assert";
 import { InvariantError } from "../../base/mod.ts";
-import { checkExposition } from "./exposition.ts";
+import { checkExposition } from "../../testing/server/observe/exposition.ts";
 import { createRegistry, MAX_SERIES } from "./registry.ts";
 
 function clean(text: string): string {

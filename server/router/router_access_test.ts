@@ -8,8 +8,11 @@ import {
   startupPacket,
   WELCOME_BYTES,
   type Wire,
-} from "./router_test_kit.ts";
-import { primaryTells, seenOf } from "./routes/routes_test_kit.ts";
+} from "../../testing/server/router/router_kit.ts";
+import {
+  primaryTells,
+  seenOf,
+} from "../../testing/server/router/routes_kit.ts";
 
 const FOREIGN = [10, 9, 9, 9];
 

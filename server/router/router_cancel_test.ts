@@ -1,6 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
 import { present } from "../../base/mod.ts";
-import { openPhase, sealingPhase } from "./routes/routes_test_kit.ts";
 import {
   ASK_TLS,
   cancelPacket,
@@ -10,7 +9,11 @@ import {
   type Scene,
   untilAsked,
   WELCOME_BYTES,
-} from "./router_test_kit.ts";
+} from "../../testing/server/router/router_kit.ts";
+import {
+  openPhase,
+  sealingPhase,
+} from "../../testing/server/router/routes_kit.ts";
 
 function primaryOf({ servers }: Scene): FakeServer {
   return present(servers[0], "server 1");

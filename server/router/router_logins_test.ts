@@ -6,7 +6,7 @@ import {
   stand,
   WELCOME_BYTES,
   type Wire,
-} from "./router_test_kit.ts";
+} from "../../testing/server/router/router_kit.ts";
 
 Deno.test("a router has few sessions logging in at once, and leads the next when one is in", async () => {
   await using scene = await openScene({ maxLogins: 4 });

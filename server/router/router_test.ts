@@ -5,13 +5,6 @@ import {
   assertStringIncludes,
 } from "@std/assert";
 import {
-  openPhase,
-  primaryTells,
-  sealingPhase,
-  seenOf,
-  standbyTells,
-} from "./routes/routes_test_kit.ts";
-import {
   ASK_TLS,
   echo,
   message,
@@ -20,7 +13,14 @@ import {
   stand,
   startupPacket,
   WELCOME_BYTES,
-} from "./router_test_kit.ts";
+} from "../../testing/server/router/router_kit.ts";
+import {
+  openPhase,
+  primaryTells,
+  sealingPhase,
+  seenOf,
+  standbyTells,
+} from "../../testing/server/router/routes_kit.ts";
 
 const NEXT_REIGN = {
   phase: openPhase(2),

@@ -1,5 +1,4 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
-import { sealingPhase } from "./routes/routes_test_kit.ts";
 import {
   ASK_TLS,
   cancelPacket,
@@ -11,7 +10,8 @@ import {
   stand,
   untilAsked,
   type Wire,
-} from "./router_test_kit.ts";
+} from "../../testing/server/router/router_kit.ts";
+import { sealingPhase } from "../../testing/server/router/routes_kit.ts";
 
 const THREADS = 3;
 const CANCEL_BYTES = 16;

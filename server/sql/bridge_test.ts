@@ -1,10 +1,10 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { freePort } from "../../base/mod.ts";
 import type { ProposeOptions } from "../../raft/mod.ts";
+import { unfounded } from "../../testing/server/sql/bridge_kit.ts";
 import type { NodeContext } from "../api/mod.ts";
 import { type AuditedCall, createAudit } from "../observe/mod.ts";
 import { startBridge } from "./bridge.ts";
-import { unfounded } from "./bridge_test_kit.ts";
 import type { BridgeContext } from "./context.ts";
 import type { BridgeUser } from "./entrance.ts";
 import { scramKeys } from "./scram.ts";

@@ -5,8 +5,8 @@ import {
   type SqlField,
   type SqlType,
 } from "../../pg/sql/mod.ts";
+import { unfounded } from "../../testing/server/sql/bridge_kit.ts";
 import { NO_END } from "../request/mod.ts";
-import { unfounded } from "./bridge_test_kit.ts";
 import { failureOf } from "./failure.ts";
 import { OPERATIONS } from "./operations/all.ts";
 import type { Argument } from "./statement.ts";

@@ -2,10 +2,12 @@ import { posix } from "node:path";
 import type { Import } from "./imports.ts";
 import {
   ARROWS,
+  KITS_FOLDER,
   MAX_DOOR_DEPTH,
   PAST_DOORS,
   PURE_FOLDERS,
   PURE_MAY_IMPORT,
+  SHIPPED,
 } from "./rules.ts";
 
 /** Something that a rule forbids. */
@@ -35,7 +37,7 @@ export function isTest(path: string): boolean {
  * @returns Whether it is a test or helps tests.
  */
 export function isForTests(path: string): boolean {
-  return isTest(path) || path.endsWith("_test_kit.ts");
+  return isTest(path) || within(path, KITS_FOLDER);
 }
 
 /**
@@ -45,7 +47,8 @@ export function isForTests(path: string): boolean {
  * @returns Whether it belongs to a pure folder and is no test.
  */
 export function isPure(path: string): boolean {
-  return !isTest(path) && PURE_FOLDERS.some((folder) => within(path, folder));
+  return !isTest(path) &&
+    PURE_FOLDERS.some((folder) => within(mirroredPath(path), folder));
 }
 
 /**
@@ -71,8 +74,8 @@ export function checkImport(
 }
 
 function wrongArrow(path: string, target: string): string | null {
-  const from = topOf(path);
-  const to = topOf(target);
+  const from = topOf(mirroredPath(path));
+  const to = topOf(mirroredPath(target));
   const allowed = ARROWS.get(from);
   if (allowed === undefined) return `${from} is no folder of the house`;
   // Data beside the code, such as the version in deno.json, belongs to nobody.
@@ -91,9 +94,7 @@ function pastDoor(
   }
   if (PAST_DOORS.some((one) => within(path, one))) return null;
   if (isTest(path) && within(target, folderOf(path, paths))) return null;
-  // What helps the tests of one folder may help those of its neighbours.
-  const isKit = isForTests(target) && !isTest(target);
-  if (isForTests(path) && isKit && topOf(path) === topOf(target)) return null;
+  if (within(target, KITS_FOLDER)) return null;
   const door = `${folder}/mod.ts`;
   if (target !== door) return `${target} is past the door ${door}`;
   const deep = folder.split("/").length > MAX_DOOR_DEPTH;
@@ -106,10 +107,19 @@ function impureImport(path: string, one: Import): string | null {
   if (!isPure(path)) return null;
   const { specifier, target } = one;
   const allowed = [...PURE_FOLDERS, ...PURE_MAY_IMPORT];
-  if (target !== null && allowed.some((folder) => within(target, folder))) {
+  if (
+    target !== null &&
+    allowed.some((folder) => within(mirroredPath(target), folder))
+  ) {
     return null;
   }
   return `A pure folder may not import ${specifier}`;
+}
+
+/** Maps a kit to the product folder whose rules it follows: `testing/raft/a.ts` to `raft/a.ts`. */
+function mirroredPath(path: string): string {
+  const rest = path.slice(KITS_FOLDER.length + 1);
+  return within(path, KITS_FOLDER) && SHIPPED.test(rest) ? rest : path;
 }
 
 function topOf(path: string): string {

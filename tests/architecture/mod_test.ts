@@ -402,19 +402,19 @@ const cases: Case[] = [
   {
     name: "does not measure what helps tests",
     files: {
-      "base/a_test_kit.ts": long(600, "export function f(): void {", "}"),
+      "testing/base/a_kit.ts": long(600, "export function f(): void {", "}"),
     },
     want: [],
   },
   {
     name: "measures a file that is only named like tests",
-    files: { "base/test_kit.ts": "a();\n".repeat(501) },
-    want: ["base/test_kit.ts:501: 501 lines, more than 500"],
+    files: { "base/testing.ts": "a();\n".repeat(501) },
+    want: ["base/testing.ts:501: 501 lines, more than 500"],
   },
   {
     name: "refuses impure code in what helps the tests of a pure folder",
-    files: { "raft/core/a_test_kit.ts": "const x = Date.now();" },
-    want: ["raft/core/a_test_kit.ts:1: A pure folder may not say Date.now"],
+    files: { "testing/raft/core/a_kit.ts": "const x = Date.now();" },
+    want: ["testing/raft/core/a_kit.ts:1: A pure folder may not say Date.now"],
   },
   {
     name: "lets a file have 500 lines",

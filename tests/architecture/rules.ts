@@ -11,17 +11,21 @@ export const ARROWS: ReadonlyMap<string, readonly string[]> = new Map([
   ["base", []],
   ["sim", ["raft", "pg", "base"]],
   ["std", []],
-  ["tests", ["cli", "server", "raft", "pg", "base", "sim"]],
-  // Benchmarks start real nodes with the tests' kit, tests/nodes.
-  ["bench", ["cli", "server", "raft", "pg", "base", "sim", "tests"]],
+  // The kits that start real nodes. A kit in testing/raft follows the row of raft, and so on.
+  ["testing", ["cli", "server", "raft", "pg", "base", "sim"]],
+  ["tests", ["cli", "server", "raft", "pg", "base", "sim", "testing"]],
+  ["bench", ["cli", "server", "raft", "pg", "base", "sim", "testing"]],
   ["examples", ["server", "raft", "pg", "base"]],
 ]);
 
 /** Another top folder's doors: `raft/mod.ts` and `raft/core/mod.ts`, nothing deeper. */
 export const MAX_DOOR_DEPTH = 2;
 
-/** Tests that reach past doors: what hostile bytes meet first are decoders that no other folder needs. */
-export const PAST_DOORS: readonly string[] = ["tests/fuzz"];
+/** The folder of the test kits. It mirrors the product: the kits for `raft/core` are in `testing/raft/core`. */
+export const KITS_FOLDER = "testing";
+
+/** Folders that may import past a `mod.ts`: kits build internal state, and the fuzzer calls internal decoders. */
+export const PAST_DOORS: readonly string[] = [KITS_FOLDER, "tests/fuzz"];
 
 /** Folders without I/O, clock, randomness and promises: the simulator relies on it. */
 export const PURE_FOLDERS: readonly string[] = [

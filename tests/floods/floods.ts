@@ -1,4 +1,4 @@
-import { message, startup } from "../postgres/mod.ts";
+import { message, startup } from "../../testing/postgres/mod.ts";
 
 /** Where a flood goes. */
 export interface FloodTarget {

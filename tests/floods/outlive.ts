@@ -5,8 +5,12 @@ import {
   type PgCluster,
   type PgClusterOptions,
   startLedger,
-} from "../postgres/mod.ts";
-import { assertSound, post, ROWS } from "../pg_test_kit.ts";
+} from "../../testing/postgres/mod.ts";
+import {
+  assertSound,
+  post,
+  ROWS,
+} from "../../testing/postgres/scenario_kit.ts";
 import {
   type Flood,
   FLOODS,

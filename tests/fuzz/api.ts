@@ -11,7 +11,6 @@ import {
   createWatchHub,
   type NodeContext,
 } from "../../server/api/mod.ts";
-import { misfits } from "../../server/api/schema_test_kit.ts";
 import {
   BODY_TIMEOUT_MS,
   createRequestHandler,
@@ -24,6 +23,7 @@ import {
   type RouteTable,
 } from "../../server/http/mod.ts";
 import { createAudit } from "../../server/observe/mod.ts";
+import { misfits } from "../../testing/server/api/schema_kit.ts";
 import {
   inputOf,
   parseAsked,

@@ -9,7 +9,6 @@ import {
 import { SQL_FUNCTIONS, SQL_VIEWS } from "../../pg/sql/mod.ts";
 import { createActivity, createAudit } from "../../server/observe/mod.ts";
 import { Problem } from "../../server/request/mod.ts";
-import { message, startupPacket } from "../../server/router/router_test_kit.ts";
 import { createLine, LineError } from "../../server/sql/line.ts";
 import {
   type BridgeContext,
@@ -20,6 +19,10 @@ import {
 } from "../../server/sql/mod.ts";
 import { serveSession, type SessionOptions } from "../../server/sql/session.ts";
 import { parseStatement } from "../../server/sql/statement.ts";
+import {
+  message,
+  startupPacket,
+} from "../../testing/server/router/router_kit.ts";
 import { type MemoryNode, openMemoryNode } from "./memory_node.ts";
 import {
   bytesOf,

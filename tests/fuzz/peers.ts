@@ -35,7 +35,6 @@ import {
   DEFAULT_LIMITS,
   type HttpTransport,
 } from "../../raft/http/mod.ts";
-import { sampleMessage } from "../../raft/http/sample_messages_test_kit.ts";
 import { RaftError, type RaftServer } from "../../raft/mod.ts";
 import { readHead } from "../../server/http/head.ts";
 import type { FrontStats } from "../../server/http/mod.ts";
@@ -44,6 +43,7 @@ import {
   createMembership,
   createPeerWire,
 } from "../../server/peers/mod.ts";
+import { sampleMessage } from "../../testing/raft/http/sample_messages_kit.ts";
 import {
   type Asked,
   inputOf,

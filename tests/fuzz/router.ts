@@ -4,20 +4,7 @@ import {
   randomBelow,
   systemClock,
 } from "../../base/mod.ts";
-import type { Router } from "../../server/router/mod.ts";
-import { startRouter } from "../../server/router/mod.ts";
-import {
-  cancelPacket,
-  message,
-  startupPacket,
-  welcome,
-  WELCOME_BYTES,
-  WELL,
-} from "../../server/router/router_test_kit.ts";
-import {
-  memberOf,
-  stateOf,
-} from "../../server/router/routes/routes_test_kit.ts";
+import { type Router, startRouter } from "../../server/router/mod.ts";
 import {
   type Answers,
   createAnswers,
@@ -28,6 +15,15 @@ import {
   readOpening,
   readProxyHeader,
 } from "../../server/router/wire/mod.ts";
+import {
+  cancelPacket,
+  message,
+  startupPacket,
+  welcome,
+  WELCOME_BYTES,
+  WELL,
+} from "../../testing/server/router/router_kit.ts";
+import { memberOf, stateOf } from "../../testing/server/router/routes_kit.ts";
 import { EDGES, join, mutate, oneIn, pick } from "./mutate.ts";
 import { cutsOf, say } from "./raw.ts";
 import { type Bytes, inTime, must, type Target, until, way } from "./target.ts";

@@ -1,7 +1,15 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
-import { makeAuthority, withCertificates } from "../certificates/mod.ts";
-import { freePorts, giveToNodes, startProcess, until } from "../nodes/mod.ts";
+import {
+  makeAuthority,
+  withCertificates,
+} from "../../testing/certificates/mod.ts";
+import {
+  freePorts,
+  giveToNodes,
+  startProcess,
+  until,
+} from "../../testing/nodes/mod.ts";
 
 const MAIN = join(import.meta.dirname ?? ".", "..", "..", "main.ts");
 const HOST = "127.0.0.1";

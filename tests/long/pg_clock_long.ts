@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
-import { canSetClocks, withClocks } from "../clock_kit.ts";
-import { ROWS, underLoad } from "../pg_test_kit.ts";
-import { type PgNode, withPgCluster } from "../postgres/mod.ts";
+import { canSetClocks, withClocks } from "../../testing/nodes/clock_kit.ts";
+import { type PgNode, withPgCluster } from "../../testing/postgres/mod.ts";
+import { ROWS, underLoad } from "../../testing/postgres/scenario_kit.ts";
 
 /** By how many days a server's clock is off. */
 async function daysOff(node: PgNode): Promise<number> {

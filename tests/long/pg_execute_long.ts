@@ -2,8 +2,8 @@ import {
   assertRunOnce,
   makeRunTable,
   startSubmitting,
-} from "../sql_execute_kit.ts";
-import { withSqlCluster } from "../sql_test_kit.ts";
+} from "../../testing/postgres/sql_execute_kit.ts";
+import { withSqlCluster } from "../../testing/postgres/sql_kit.ts";
 
 const ROUNDS = 12;
 const OPERATIONS = 15;

@@ -1,7 +1,15 @@
 import { assert } from "@std/assert";
-import { until } from "../nodes/mod.ts";
-import { type PgCluster, type PgNode, withPgCluster } from "../postgres/mod.ts";
-import { overcome, runScenarios, type Scenario } from "../pg_test_kit.ts";
+import { until } from "../../testing/nodes/mod.ts";
+import {
+  type PgCluster,
+  type PgNode,
+  withPgCluster,
+} from "../../testing/postgres/mod.ts";
+import {
+  overcome,
+  runScenarios,
+  type Scenario,
+} from "../../testing/postgres/scenario_kit.ts";
 
 const SCENARIOS: readonly Scenario[] = [
   ["the primary's agent is killed and stays away", async (blow) => {

@@ -1,6 +1,7 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { until } from "../nodes/mod.ts";
+import { until } from "../../testing/nodes/mod.ts";
 import { join } from "node:path";
+import { ownerOf, untilSaid } from "../../testing/postgres/fault_kit.ts";
 import {
   commandLineOf,
   type PgCluster,
@@ -8,8 +9,7 @@ import {
   processesIn,
   processesNaming,
   withPgCluster,
-} from "../postgres/mod.ts";
-import { ownerOf, untilSaid } from "../pg_fault_kit.ts";
+} from "../../testing/postgres/mod.ts";
 
 /** Whoever has written something; null while nobody has. */
 function whoSaid(cluster: PgCluster, pattern: RegExp): PgNode | null {

@@ -1,13 +1,13 @@
 import { assert, assertEquals } from "@std/assert";
-import { until } from "../nodes/mod.ts";
-import { type PgNode, withPgCluster } from "../postgres/mod.ts";
+import { until } from "../../testing/nodes/mod.ts";
+import { type PgNode, withPgCluster } from "../../testing/postgres/mod.ts";
 import {
   type Blow,
   overcome,
   post,
   runScenarios,
   type Scenario,
-} from "../pg_test_kit.ts";
+} from "../../testing/postgres/scenario_kit.ts";
 
 /** What the servers are founded with; each scenario asks for ten less than the one before. */
 const FOUNDED_WITH = 150;

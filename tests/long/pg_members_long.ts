@@ -7,8 +7,8 @@ import {
   type Place,
   startLedger,
   withPgCluster,
-} from "../postgres/mod.ts";
-import { assertSound, ROWS } from "../pg_test_kit.ts";
+} from "../../testing/postgres/mod.ts";
+import { assertSound, ROWS } from "../../testing/postgres/scenario_kit.ts";
 
 const CHANGE_TIMEOUT_MS = 90_000;
 /** Members come and go, and each clones. */

@@ -1,7 +1,14 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { until } from "../nodes/mod.ts";
-import { type PgCluster, type PgNode, withPgCluster } from "../postgres/mod.ts";
-import { CHANGE_TIMEOUT_MS, post } from "../pg_test_kit.ts";
+import { until } from "../../testing/nodes/mod.ts";
+import {
+  type PgCluster,
+  type PgNode,
+  withPgCluster,
+} from "../../testing/postgres/mod.ts";
+import {
+  CHANGE_TIMEOUT_MS,
+  post,
+} from "../../testing/postgres/scenario_kit.ts";
 
 /** More than the standbys are told to do without, and less than they are told later. */
 const TAIL_BYTES = 1 << 20;

@@ -1,14 +1,18 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { type Answer, until } from "../nodes/mod.ts";
+import { type Answer, until } from "../../testing/nodes/mod.ts";
+import { leaveTail, untilSaid } from "../../testing/postgres/fault_kit.ts";
 import {
   commandLineOf,
   type PgNode,
   processesNaming,
   signalTo,
   withPgCluster,
-} from "../postgres/mod.ts";
-import { leaveTail, untilSaid } from "../pg_fault_kit.ts";
-import { overcome, runScenarios, type Scenario } from "../pg_test_kit.ts";
+} from "../../testing/postgres/mod.ts";
+import {
+  overcome,
+  runScenarios,
+  type Scenario,
+} from "../../testing/postgres/scenario_kit.ts";
 
 /** Changes so much that a rewind takes a while. */
 const MUCH =

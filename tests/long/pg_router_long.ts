@@ -1,14 +1,19 @@
 import { assert, assertEquals } from "@std/assert";
-import { until } from "../nodes/mod.ts";
+import { until } from "../../testing/nodes/mod.ts";
 import {
   checkLedger,
   type PgCluster,
   type PgNode,
   startLedger,
   withPgCluster,
-} from "../postgres/mod.ts";
-import { ledTo, routerOf, startCrowd, writersOf } from "../pg_router_kit.ts";
-import { assertSound, ROWS } from "../pg_test_kit.ts";
+} from "../../testing/postgres/mod.ts";
+import {
+  ledTo,
+  routerOf,
+  startCrowd,
+  writersOf,
+} from "../../testing/postgres/router_kit.ts";
+import { assertSound, ROWS } from "../../testing/postgres/scenario_kit.ts";
 
 const CLIENTS = 200;
 /** The router's wait, and what a client may take beside. */

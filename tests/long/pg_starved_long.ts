@@ -1,8 +1,8 @@
 import { assertEquals } from "@std/assert";
-import { valueOf } from "../node_test_kit.ts";
-import { startProcess } from "../nodes/mod.ts";
-import { post, underLoad } from "../pg_test_kit.ts";
-import { withPgCluster } from "../postgres/mod.ts";
+import { startProcess } from "../../testing/nodes/mod.ts";
+import { valueOf } from "../../testing/nodes/node_kit.ts";
+import { withPgCluster } from "../../testing/postgres/mod.ts";
+import { post, underLoad } from "../../testing/postgres/scenario_kit.ts";
 
 /** A load of 15 on two cores. */
 const BUSY_LOOPS = Math.ceil(7.5 * navigator.hardwareConcurrency);

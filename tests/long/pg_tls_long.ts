@@ -1,9 +1,13 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
-import { giveToNodes } from "../nodes/mod.ts";
-import { leaveTail } from "../pg_fault_kit.ts";
-import { overcome, runScenarios, type Scenario } from "../pg_test_kit.ts";
-import { type PgCluster, withPgCluster } from "../postgres/mod.ts";
+import { giveToNodes } from "../../testing/nodes/mod.ts";
+import { leaveTail } from "../../testing/postgres/fault_kit.ts";
+import { type PgCluster, withPgCluster } from "../../testing/postgres/mod.ts";
+import {
+  overcome,
+  runScenarios,
+  type Scenario,
+} from "../../testing/postgres/scenario_kit.ts";
 
 /** A certificate that is its own authority, for all members. */
 async function makeCertificate(

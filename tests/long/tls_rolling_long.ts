@@ -1,12 +1,15 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
-import { makeAuthority, withCertificates } from "../certificates/mod.ts";
+import {
+  makeAuthority,
+  withCertificates,
+} from "../../testing/certificates/mod.ts";
 import {
   type Cluster,
   type ClusterNode,
   until,
   withCluster,
-} from "../nodes/mod.ts";
+} from "../../testing/nodes/mod.ts";
 
 /** Puts without a pause, through whichever node is up; each must be answered in the end. */
 function startPutting(cluster: Cluster): {

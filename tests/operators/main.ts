@@ -9,7 +9,7 @@
  */
 import { parseArgs } from "@std/cli/parse-args";
 import { randomBelow, seededRandom, systemRandom } from "../../base/mod.ts";
-import { withPgCluster } from "../postgres/mod.ts";
+import { withPgCluster } from "../../testing/postgres/mod.ts";
 import { play } from "./play.ts";
 
 const MIN_OPERATIONS = 100;

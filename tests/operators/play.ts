@@ -1,12 +1,12 @@
 import { messageOf, type Random, randomBelow } from "../../base/mod.ts";
-import { until } from "../nodes/mod.ts";
+import { until } from "../../testing/nodes/mod.ts";
 import {
   checkLedger,
   connectPostgres,
   type PgCluster,
   type PgNode,
   startLedger,
-} from "../postgres/mod.ts";
+} from "../../testing/postgres/mod.ts";
 import { createExpected, type Expected } from "./expected.ts";
 import { OPERATIONS, pick, type Request } from "./operations.ts";
 

@@ -9,7 +9,7 @@ import {
   seenOf,
   standbyTells,
   stateOf,
-} from "./routes_test_kit.ts";
+} from "../../../testing/server/router/routes_kit.ts";
 import { type RouteRules, routesOf, type RouteTable } from "./table.ts";
 
 const RULES: RouteRules = {

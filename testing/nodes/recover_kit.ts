@@ -1,0 +1,42 @@
+import { assert } from "@std/assert";
+import { join } from "node:path";
+import type { ClusterNode } from "./mod.ts";
+
+/** The exit code and the output of a command. */
+export interface Said {
+  readonly code: number;
+  readonly text: string;
+}
+
+/** Runs a command such as `stop --postgres` with a node's configuration. */
+export type LocalCommand = (line: string, input?: string) => Promise<Said>;
+
+/**
+ * Returns a function that runs commands with the configuration that a node runs with now.
+ *
+ * @param node A running node.
+ */
+export async function localCommandOf(node: ClusterNode): Promise<LocalCommand> {
+  const serve = await Deno.readTextFile(`/proc/${node.process().pid}/cmdline`);
+  const [program = "", ...words] = serve.split("\0").slice(0, -1);
+  return async (line, input = "") => {
+    const child = new Deno.Command(program, {
+      args: words.flatMap((word) => word === "serve" ? line.split(" ") : word),
+      stdin: "piped",
+      stdout: "piped",
+      stderr: "piped",
+    }).spawn();
+    await new Blob([input]).stream().pipeTo(child.stdin);
+    const { code, stdout, stderr } = await child.output();
+    const decoder = new TextDecoder();
+    return { code, text: `${decoder.decode(stderr)}${decoder.decode(stdout)}` };
+  };
+}
+
+/** Puts the cluster's secret where all its nodes have their `secret_file`, as docs/security.md says. */
+export async function handOutSecret(member: ClusterNode): Promise<void> {
+  const answer = await member.client.request("GET", "/v1/secret");
+  assert(answer.kind === "ok", JSON.stringify(answer));
+  const { secret } = answer.value as { readonly secret: string };
+  await Deno.writeTextFile(join(member.directory, "..", "secret"), secret);
+}
