@@ -8,8 +8,8 @@ import {
   votersOf,
 } from "../raft/core/mod.ts";
 import { input, snapshotNow } from "../raft/driver/mod.ts";
+import { watchReads } from "./clients.ts";
 import { createDisk } from "./disk.ts";
-import { healNetwork, setCut } from "./network.ts";
 import {
   anyNode,
   bounce,
@@ -19,9 +19,9 @@ import {
   type Nemesis,
   revive,
 } from "./nemesis.ts";
+import { healNetwork, setCut } from "./network.ts";
 import { type Cluster, crashNode, createNode, probe } from "./node.ts";
-import { watchReads } from "./clients.ts";
-import { overthrow } from "./overthrow.ts";
+import { overthrow } from "./stale_leader.ts";
 import { between, chance, pick, schedule, tell } from "./world.ts";
 
 /** The highest member ID. */

@@ -1,6 +1,7 @@
 import { present, randomBelow, seededRandom } from "../base/mod.ts";
 import {
   configurationOf,
+  type CoreOptions,
   describeMessage,
   type Message,
   type NodeId,
@@ -13,15 +14,6 @@ import {
   pump,
   wakeAtMs,
 } from "../raft/driver/mod.ts";
-import type { CoreOptions } from "../raft/core/mod.ts";
-import {
-  checkBeliefs,
-  checkCommits,
-  checkConfigurations,
-  checkReign,
-  createHearing,
-  type Hearing,
-} from "./beliefs.ts";
 import {
   checkAccounts,
   checkApply,
@@ -39,6 +31,14 @@ import {
   openDisk,
   type SimDisk,
 } from "./disk.ts";
+import {
+  checkBeliefs,
+  checkCommits,
+  checkConfigurations,
+  checkReign,
+  createHearing,
+  type Hearing,
+} from "./leader_checks.ts";
 import { createSimMachine, type SimMachine } from "./machine.ts";
 import { type Network, passes, sendOver } from "./network.ts";
 import { between, chance, schedule, tell, type World } from "./world.ts";

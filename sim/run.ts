@@ -9,15 +9,15 @@ import {
   type Member,
   memberOf,
 } from "../raft/core/mod.ts";
+import { addProposal } from "../raft/driver/mod.ts";
+import { checkCalls } from "./check_calls.ts";
 import { checkLogsMatch, createChecks, Violation } from "./checks.ts";
 import { type Clients, startClients } from "./clients.ts";
 import { createDisk } from "./disk.ts";
 import { startNemesis } from "./faults.ts";
 import { leaderOf, type Nemesis, revive } from "./nemesis.ts";
-import { checkCalls } from "./verdict.ts";
 import { createNetwork, healNetwork } from "./network.ts";
 import { type Cluster, createNode, deliver, startNode } from "./node.ts";
-import { addProposal } from "../raft/driver/mod.ts";
 import { between, chance, createWorld, pick, runNext, tell } from "./world.ts";
 
 /** Options of {@linkcode simulate}. */

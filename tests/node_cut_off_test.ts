@@ -2,7 +2,7 @@ import { assert } from "@std/assert";
 import { canMakeNetworks, runInOwnNetwork } from "../testing/nodes/mod.ts";
 import { join } from "node:path";
 
-const STORY = join(import.meta.dirname ?? ".", "cut_off_story.ts");
+const STORY = join(import.meta.dirname ?? ".", "cut_off_scenario.ts");
 
 Deno.test({
   name:

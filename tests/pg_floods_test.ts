@@ -1,5 +1,5 @@
 import { withPgCluster } from "../testing/postgres/mod.ts";
-import { FLOODED, outliveAll } from "./floods/outlive.ts";
+import { FLOODED, outliveAll } from "./floods/survive.ts";
 
 Deno.test("floods of one address, in small", (t) =>
   withPgCluster(

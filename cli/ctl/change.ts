@@ -3,8 +3,8 @@ import { EXIT } from "../exit_codes.ts";
 import { flag, required } from "../options.ts";
 import { oneLine } from "../style.ts";
 import { textType } from "../text_types.ts";
+import { type Shape, shape, shown } from "./json_fields.ts";
 import { ctlCommand, printAnswer, type Session } from "./session.ts";
-import { type Shape, shape, shown } from "./shape.ts";
 
 function wordsFor(id: string, answer: Shape): string {
   switch (answer["state"]) {

@@ -4,11 +4,17 @@ import { flag, optional, type OptionSpec, valueOr } from "../options.ts";
 import { oneLine } from "../style.ts";
 import { secondsType } from "../text_types.ts";
 import { askFirst, YES } from "./confirmation.ts";
+import {
+  numberAt,
+  type Shape,
+  shape,
+  shapesAt,
+  textAt,
+} from "./json_fields.ts";
 import { TARGET_TYPE } from "./node_names.ts";
 import { rulesAt, shownPhases } from "./postgres.ts";
 import { ApiFailure } from "./problem.ts";
 import { confirm, ctlCommand, type Session } from "./session.ts";
-import { numberAt, type Shape, shape, shapesAt, textAt } from "./shape.ts";
 
 /** A node responds within a minute. The rest is a margin for the network. */
 const CHANGE_TIMEOUT_MS = 75_000;

@@ -2,23 +2,23 @@ import { type Command, type Group, group } from "../command.ts";
 import { CHANGE } from "./change.ts";
 import { FAILOVER, SWITCHOVER } from "./change_primary.ts";
 import { CONFIG } from "./config.ts";
-import { EXTENSION } from "./extension.ts";
 import { EVENTS } from "./events.ts";
 import { EXPLAIN } from "./explain.ts";
+import { EXTENSION } from "./extension.ts";
 import { FAILOVER_SETTINGS } from "./failover_settings.ts";
 import { HISTORY } from "./history.ts";
 import { KV } from "./kv.ts";
 import { LEADERSHIP } from "./leadership.ts";
 import { LOG } from "./log.ts";
-import { NODE_WORK } from "./node_work.ts";
+import { NODE_WORK } from "./member_tasks.ts";
 import { NODES } from "./nodes.ts";
-import { CTL_OPTIONS } from "./session.ts";
+import { UPKEEP } from "./process.ts";
 import { ROUTER } from "./router.ts";
 import { SECRET } from "./secret.ts";
-import { TOKENS } from "./tokens.ts";
-import { UPKEEP } from "./upkeep.ts";
-import { WATCH_KEYS } from "./watch_keys.ts";
+import { CTL_OPTIONS } from "./session.ts";
 import { STATUS } from "./status.ts";
+import { TOKENS } from "./tokens.ts";
+import { WATCH_KEYS } from "./watch_keys.ts";
 
 /** The commands of `pgraft ctl`. Each group precedes its subcommands. */
 export const CTL_COMMANDS: readonly (Command | Group)[] = [

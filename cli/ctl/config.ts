@@ -10,20 +10,20 @@ import { list, optional, quote, required, rest, value } from "../options.ts";
 import { oneLine } from "../style.ts";
 import { textType, wholeNumberType } from "../text_types.ts";
 import {
-  confirm,
-  ctlCommand,
-  note,
-  printAnswer,
-  type Session,
-} from "./session.ts";
-import {
   numberAt,
   type Shape,
   shape,
   shapesAt,
   shown,
   textAt,
-} from "./shape.ts";
+} from "./json_fields.ts";
+import {
+  confirm,
+  ctlCommand,
+  note,
+  printAnswer,
+  type Session,
+} from "./session.ts";
 
 const VERSION_TYPE = wholeNumberType("VERSION", 1, Number.MAX_SAFE_INTEGER);
 const NAME_TYPE = textType("NAME");

@@ -5,9 +5,9 @@ import { flag, list, valueOr } from "../options.ts";
 import { oneLine } from "../style.ts";
 import { wholeNumberType, wordType } from "../text_types.ts";
 import { follow } from "./follow.ts";
+import { numberAt, type Shape, shape, shown, textAt } from "./json_fields.ts";
 import { queryOf } from "./query.ts";
 import { ctlCommand, note, type Session } from "./session.ts";
-import { numberAt, type Shape, shape, shown, textAt } from "./shape.ts";
 
 const DEFAULT_LAST = 10;
 /** The length of the longest event kind. */

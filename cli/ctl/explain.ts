@@ -2,9 +2,6 @@ import type { Command } from "../command.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
 import { optional } from "../options.ts";
 import { oneLine } from "../style.ts";
-import { NODE_TYPE } from "./node_names.ts";
-import { rulesAt, serviceLines } from "./postgres.ts";
-import { ctlCommand, type Session } from "./session.ts";
 import {
   numberAt,
   type Shape,
@@ -12,7 +9,10 @@ import {
   shapesAt,
   shown,
   textAt,
-} from "./shape.ts";
+} from "./json_fields.ts";
+import { NODE_TYPE } from "./node_names.ts";
+import { rulesAt, serviceLines } from "./postgres.ts";
+import { ctlCommand, type Session } from "./session.ts";
 import { show, type View, WATCH } from "./watch.ts";
 
 /** What the phases mean. */

@@ -5,8 +5,8 @@ import { type Command, command, type Group, group } from "../command.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
 import { required, valueOr } from "../options.ts";
 import { FILE_TYPE, type TextType } from "../text_types.ts";
+import { shape, shown } from "./json_fields.ts";
 import { confirm, ctlCommand } from "./session.ts";
-import { shape, shown } from "./shape.ts";
 
 const DATABASE_TYPE: TextType<string> = {
   placeholder: "DATABASE",

@@ -3,6 +3,7 @@ import { CommandFailure, EXIT } from "../exit_codes.ts";
 import { optional, quote, required, rest } from "../options.ts";
 import { wordType } from "../text_types.ts";
 import { authorOf } from "./config.ts";
+import { numberAt, type Shape, shape, shapesAt, shown } from "./json_fields.ts";
 import { NODE_TYPE, type NodeName, withNumbers } from "./node_names.ts";
 import {
   confirm,
@@ -11,7 +12,6 @@ import {
   printAnswer,
   type Session,
 } from "./session.ts";
-import { numberAt, type Shape, shape, shapesAt, shown } from "./shape.ts";
 
 async function setPaused(session: Session, paused: boolean): Promise<number> {
   const answer = await session.client.call({

@@ -2,9 +2,9 @@ import type { Command } from "../command.ts";
 import { EXIT } from "../exit_codes.ts";
 import { valueOr } from "../options.ts";
 import { wholeNumberType } from "../text_types.ts";
+import { numberAt, type Shape, shape, shapesAt, shown } from "./json_fields.ts";
 import { PHASES, shownBytes } from "./postgres.ts";
 import { ctlCommand, type Session } from "./session.ts";
-import { numberAt, type Shape, shape, shapesAt, shown } from "./shape.ts";
 import { type Cell, tableLines } from "./table.ts";
 import { show, type View, WATCH } from "./watch.ts";
 

@@ -3,6 +3,7 @@ import { EXIT } from "../exit_codes.ts";
 import { flag, optional, required, value, valueOr } from "../options.ts";
 import { oneLine } from "../style.ts";
 import { type TextType, textType, wholeNumberType } from "../text_types.ts";
+import { type Shape, shape, shapesAt, shown, textAt } from "./json_fields.ts";
 import {
   FILE_OPTION,
   FROM_BASE64,
@@ -21,7 +22,6 @@ import {
   printAnswer,
   type Session,
 } from "./session.ts";
-import { type Shape, shape, shapesAt, shown, textAt } from "./shape.ts";
 import { type Cell, tableLines } from "./table.ts";
 
 const DEFAULT_LIMIT = 100;

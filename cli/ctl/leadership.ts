@@ -1,9 +1,9 @@
 import type { Command } from "../command.ts";
 import { EXIT } from "../exit_codes.ts";
 import { optional } from "../options.ts";
+import { shape, shown } from "./json_fields.ts";
 import { TARGET_TYPE } from "./node_names.ts";
 import { confirm, ctlCommand, type Session } from "./session.ts";
-import { shape, shown } from "./shape.ts";
 
 async function moveLeadership(
   session: Session,

@@ -3,6 +3,7 @@ import { type Command, type Group, group } from "../command.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
 import { flag, optional, required, valueOr } from "../options.ts";
 import { type TextType, textType, wholeNumberType } from "../text_types.ts";
+import { shape, shapesAt, shown } from "./json_fields.ts";
 import { printEntries } from "./log_entries.ts";
 import { tailLog } from "./log_follow.ts";
 import { awaitEntry } from "./log_wait.ts";
@@ -17,7 +18,6 @@ import {
 } from "./payload.ts";
 import { queryOf } from "./query.ts";
 import { confirm, ctlCommand, printAnswer, type Session } from "./session.ts";
-import { shape, shapesAt, shown } from "./shape.ts";
 
 const DEFAULT_LIMIT = 100;
 const DEFAULT_TAIL = 10;

@@ -1,7 +1,7 @@
 import { oneLine } from "../style.ts";
+import { type Shape, shown } from "./json_fields.ts";
 import { shownPayload } from "./payload.ts";
 import type { Session } from "./session.ts";
-import { type Shape, shown } from "./shape.ts";
 
 /**
  * Prints entries of the log, a line each.

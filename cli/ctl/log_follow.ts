@@ -1,10 +1,10 @@
 import { EXIT } from "../exit_codes.ts";
+import { numberAt, type Shape, shape, shapesAt } from "./json_fields.ts";
+import { printEntries } from "./log_entries.ts";
 import { awaitEntry } from "./log_wait.ts";
 import { pause } from "./pause.ts";
-import { printEntries } from "./log_entries.ts";
 import { queryOf } from "./query.ts";
 import type { Session } from "./session.ts";
-import { numberAt, type Shape, shape, shapesAt } from "./shape.ts";
 
 /** How many entries are read at a time. */
 const PAGE = 100;

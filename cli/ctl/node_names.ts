@@ -2,7 +2,7 @@ import { CommandFailure, EXIT } from "../exit_codes.ts";
 import { quote } from "../options.ts";
 import { type TextType, wholeNumberType } from "../text_types.ts";
 import type { Client } from "./client.ts";
-import { numberAt, shape, shapesAt, textAt } from "./shape.ts";
+import { numberAt, shape, shapesAt, textAt } from "./json_fields.ts";
 
 const MAX_NODE_ID = 1000;
 

@@ -4,14 +4,6 @@ import { CommandFailure, EXIT } from "../exit_codes.ts";
 import { flag, optional, required, requiredValue, value } from "../options.ts";
 import { textType, wholeNumberType, wordType } from "../text_types.ts";
 import { askFirst, YES } from "./confirmation.ts";
-import { NODE_ID_TYPE, NODE_TYPE } from "./node_names.ts";
-import { confirm, ctlCommand, type Session } from "./session.ts";
-import {
-  hasPostgres,
-  POSTGRES_COLUMNS,
-  postgresCells,
-  stateCell,
-} from "./postgres.ts";
 import {
   numberAt,
   type Shape,
@@ -19,7 +11,15 @@ import {
   shapesAt,
   shown,
   textAt,
-} from "./shape.ts";
+} from "./json_fields.ts";
+import { NODE_ID_TYPE, NODE_TYPE } from "./node_names.ts";
+import {
+  hasPostgres,
+  POSTGRES_COLUMNS,
+  postgresCells,
+  stateCell,
+} from "./postgres.ts";
+import { confirm, ctlCommand, type Session } from "./session.ts";
 import { shownAgo } from "./status.ts";
 import { type Cell, tableLines } from "./table.ts";
 import { show, type View, WATCH } from "./watch.ts";

@@ -3,8 +3,8 @@ import { CommandFailure, EXIT } from "../exit_codes.ts";
 import { flag, type OptionSpec, value } from "../options.ts";
 import { manyLines } from "../style.ts";
 import { FILE_TYPE } from "../text_types.ts";
+import { type Shape, textAt } from "./json_fields.ts";
 import { note, readNamedFile, type Session } from "./session.ts";
-import { type Shape, textAt } from "./shape.ts";
 
 /** The argument that means standard input. */
 const STANDARD_INPUT = "-";

@@ -6,7 +6,7 @@ import {
   shapesAt,
   shown,
   textAt,
-} from "./shape.ts";
+} from "./json_fields.ts";
 import type { Cell } from "./table.ts";
 
 /** Columns that {@linkcode postgresCells} fills. */

@@ -1,5 +1,5 @@
 import { CommandFailure, EXIT } from "../exit_codes.ts";
-import { numberAt, type Shape, shape, textAt } from "./shape.ts";
+import { numberAt, type Shape, shape, textAt } from "./json_fields.ts";
 
 /** An error response of the API. */
 export interface Problem {

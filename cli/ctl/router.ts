@@ -1,7 +1,5 @@
 import { type Command, type Group, group } from "../command.ts";
 import { EXIT } from "../exit_codes.ts";
-import { shownBytes } from "./postgres.ts";
-import { confirm, ctlCommand, type Session } from "./session.ts";
 import {
   numberAt,
   type Shape,
@@ -9,7 +7,9 @@ import {
   shapesAt,
   shown,
   textAt,
-} from "./shape.ts";
+} from "./json_fields.ts";
+import { shownBytes } from "./postgres.ts";
+import { confirm, ctlCommand, type Session } from "./session.ts";
 import { tableLines } from "./table.ts";
 import { show, type View, WATCH } from "./watch.ts";
 

@@ -1,8 +1,8 @@
 import { type Command, type Group, group } from "../command.ts";
 import { EXIT } from "../exit_codes.ts";
 import { oneLine } from "../style.ts";
+import { shape, shown } from "./json_fields.ts";
 import { ctlCommand, type Session } from "./session.ts";
-import { shape, shown } from "./shape.ts";
 
 async function printSecret(
   { client, io, json }: Session,

@@ -2,6 +2,14 @@ import type { Command } from "../command.ts";
 import { EXIT } from "../exit_codes.ts";
 import { oneLine } from "../style.ts";
 import {
+  numberAt,
+  type Shape,
+  shape,
+  shapesAt,
+  shown,
+  textAt,
+} from "./json_fields.ts";
+import {
   hasPostgres,
   noteText,
   POSTGRES_COLUMNS,
@@ -12,14 +20,6 @@ import {
   troubleLines,
 } from "./postgres.ts";
 import { ctlCommand, type Session } from "./session.ts";
-import {
-  numberAt,
-  type Shape,
-  shape,
-  shapesAt,
-  shown,
-  textAt,
-} from "./shape.ts";
 import { type Cell, tableLines } from "./table.ts";
 import { show, type View, WATCH } from "./watch.ts";
 

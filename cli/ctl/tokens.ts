@@ -4,20 +4,20 @@ import { EXIT } from "../exit_codes.ts";
 import { required, requiredValue, value } from "../options.ts";
 import { secondsType, textType, wordType } from "../text_types.ts";
 import {
-  confirm,
-  ctlCommand,
-  note,
-  printAnswer,
-  type Session,
-} from "./session.ts";
-import {
   numberAt,
   type Shape,
   shape,
   shapesAt,
   shown,
   textAt,
-} from "./shape.ts";
+} from "./json_fields.ts";
+import {
+  confirm,
+  ctlCommand,
+  note,
+  printAnswer,
+  type Session,
+} from "./session.ts";
 import { type Cell, tableLines } from "./table.ts";
 
 const MIN_LIFE_MS = 1000;

@@ -5,11 +5,11 @@ import { flag, optional, value } from "../options.ts";
 import { oneLine } from "../style.ts";
 import { textType, wholeNumberType } from "../text_types.ts";
 import { follow } from "./follow.ts";
+import { type Shape, shape, shapesAt, shown, textAt } from "./json_fields.ts";
 import { shownPayload, TO_BASE64 } from "./payload.ts";
 import { ApiFailure } from "./problem.ts";
 import { queryOf } from "./query.ts";
 import { ctlCommand, type Session } from "./session.ts";
-import { type Shape, shape, shapesAt, shown, textAt } from "./shape.ts";
 
 function parse({ data }: StreamEvent): Shape {
   try {

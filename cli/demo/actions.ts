@@ -1,4 +1,4 @@
-import { shape, textAt } from "../ctl/shape.ts";
+import { shape, textAt } from "../ctl/json_fields.ts";
 import type { DemoNode } from "./node.ts";
 import type { Action } from "./screen.ts";
 import type { ClusterView } from "./view.ts";

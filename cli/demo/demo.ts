@@ -6,9 +6,9 @@ import { flag, value } from "../options.ts";
 import { manyLines } from "../style.ts";
 import { wholeNumberType } from "../text_types.ts";
 import { checkDemo, printFailure, printReport } from "./check.ts";
-import { listenForEnd } from "./ending.ts";
 import { showLive } from "./live.ts";
 import { type DemoOptions, withDemo } from "./session.ts";
+import { listenForEnd } from "./stop_signals.ts";
 
 /** The supported major versions of PostgreSQL. */
 const MAJORS = { min: 14, max: 18 };

@@ -7,7 +7,7 @@ import {
   type Programs,
   startDemoCluster,
 } from "./cluster.ts";
-import { makePlace, removePlace, sweepPlaces } from "./place.ts";
+import { makePlace, removePlace, sweepPlaces } from "./directory.ts";
 import { processesOf, signalAll } from "./processes.ts";
 import { startWriter, type Writer } from "./writer.ts";
 

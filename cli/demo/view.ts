@@ -1,4 +1,10 @@
-import { numberAt, type Shape, shape, shapesAt, textAt } from "../ctl/shape.ts";
+import {
+  numberAt,
+  type Shape,
+  shape,
+  shapesAt,
+  textAt,
+} from "../ctl/json_fields.ts";
 import type { DemoNode } from "./node.ts";
 
 /** A member's status, from `/v1/cluster`. */

@@ -7,25 +7,12 @@ import {
   plan,
   type Step,
 } from "../policy/mod.ts";
-import { act } from "./act.ts";
-import { type Body, createBody } from "./body.ts";
-import { readFiles } from "./files_file.ts";
+import { type Body, createBody } from "./agent_state.ts";
 import { keepConfigured, proveConfiguration } from "./configuring.ts";
+import { readSaved } from "./durable_state_store.ts";
+import { act } from "./execute_step.ts";
 import { holdGuard, releaseGuard } from "./guarding.ts";
-import { pauseFor, retire, takeLeave } from "./leaving.ts";
-import { keepLettingIn } from "./letting_in.ts";
 import { endStaleJob } from "./jobs.ts";
-import { ownPassword } from "./password_file.ts";
-import { look, lookAgain } from "./look.ts";
-import { keepOrders } from "./ordering.ts";
-import { endOrphans } from "./orphans.ts";
-import { POLL_MS, pollMs } from "./pace.ts";
-import type { Agent, AgentOptions } from "./ports.ts";
-import { readProven } from "./proven_file.ts";
-import { startProbing } from "./probing.ts";
-import { keepRegistered } from "./registering.ts";
-import { readSaved } from "./saved_file.ts";
-import { closeServer, keepLogin, save } from "./standby_steps.ts";
 import {
   dropOldData,
   keepCheckpointed,
@@ -34,7 +21,20 @@ import {
   reloadAsWished,
   turnLog,
   undoDrift,
-} from "./upkeep.ts";
+} from "./maintenance.ts";
+import { keepOrders } from "./member_tasks.ts";
+import { look, lookAgain } from "./observe_node.ts";
+import { endOrphans } from "./orphans.ts";
+import { ownPassword } from "./password_file.ts";
+import { POLL_MS, pollMs } from "./poll_interval.ts";
+import type { Agent, AgentOptions } from "./ports.ts";
+import { startProbing } from "./probing.ts";
+import { readProven } from "./proven_config_store.ts";
+import { keepLettingIn } from "./reconcile_hba.ts";
+import { keepRegistered } from "./registering.ts";
+import { readFiles } from "./server_files_store.ts";
+import { pauseFor, retire, takeLeave } from "./shutdown.ts";
+import { closeServer, keepLogin, save } from "./standby_steps.ts";
 
 /** The interval between reports during a long step. */
 const STEP_REPORT_MS = 200;

@@ -4,8 +4,8 @@ import {
   newestRule,
   type Timeline,
 } from "../cluster/mod.ts";
-import type { Body } from "./body.ts";
-import { passBarrier } from "./reign_steps.ts";
+import type { Body } from "./agent_state.ts";
+import { passBarrier } from "./primary_steps.ts";
 import { render } from "./standby_steps.ts";
 
 /** Proposes the new database as the cluster's. Only one founder is accepted (R34). */

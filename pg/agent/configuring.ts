@@ -1,7 +1,7 @@
 import { messageOf } from "../../base/mod.ts";
 import { type ConfigVersion, newestConfig } from "../cluster/mod.ts";
-import type { Body } from "./body.ts";
-import { writeProven } from "./proven_file.ts";
+import type { Body } from "./agent_state.ts";
+import { writeProven } from "./proven_config_store.ts";
 
 /** How long a question about the configuration may take. */
 const ASK_TIMEOUT_MS = 2000;

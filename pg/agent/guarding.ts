@@ -1,4 +1,4 @@
-import type { Body } from "./body.ts";
+import type { Body } from "./agent_state.ts";
 
 /**
  * Starts a guard that stops PostgreSQL if the agent dies and is not replaced in time (R8). In mode `off` failover

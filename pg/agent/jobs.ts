@@ -1,7 +1,7 @@
 import { messageOf, randomIdentity } from "../../base/mod.ts";
 import type { Epoch, MemberId } from "../cluster/mod.ts";
 import { isJobStale, type Step } from "../policy/mod.ts";
-import type { Body } from "./body.ts";
+import type { Body } from "./agent_state.ts";
 import { loginOf } from "./login.ts";
 import { forgetServer, save } from "./standby_steps.ts";
 

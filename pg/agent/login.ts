@@ -1,6 +1,6 @@
 import { roleName } from "../cluster/mod.ts";
 import type { ReplicationLogin } from "../instance/mod.ts";
-import type { Body } from "./body.ts";
+import type { Body } from "./agent_state.ts";
 
 /**
  * The login for streaming, cloning and rewinding: the member's own role. During an upgrade from pgraft 0.1.0 the

@@ -1,7 +1,7 @@
 import { messageOf } from "../../base/mod.ts";
 import { newestConfig } from "../cluster/mod.ts";
 import type { HbaRuleSet, LoginCheck } from "../instance/mod.ts";
-import type { Body } from "./body.ts";
+import type { Body } from "./agent_state.ts";
 
 /** The interval between two checks that clients can log in. */
 const CHECK_INTERVAL_MS = 5000;

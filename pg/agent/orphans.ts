@@ -1,5 +1,5 @@
 import { hasData, type LocalView } from "../policy/mod.ts";
-import type { Body } from "./body.ts";
+import type { Body } from "./agent_state.ts";
 
 /**
  * Wakes the agent when a postmaster exits. Orphaned backends are killed at once: hundreds of them exiting by

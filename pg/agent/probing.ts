@@ -1,5 +1,5 @@
 import { delayToBeat, pause } from "../../base/mod.ts";
-import type { Body } from "./body.ts";
+import type { Body } from "./agent_state.ts";
 
 /** The interval of the write probe. Its WAL lets standbys treat silence as a failure (R7). */
 const PROBE_INTERVAL_MS = 500;

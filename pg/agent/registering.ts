@@ -1,5 +1,5 @@
 import { delayToBeat, messageOf, pause } from "../../base/mod.ts";
-import type { Body } from "./body.ts";
+import type { Body } from "./agent_state.ts";
 import { drawPassword, keepPassword } from "./password_file.ts";
 
 /** The interval between checks that the registration is current. */

@@ -14,13 +14,13 @@ import {
   type Step,
   type Upstream,
 } from "../policy/mod.ts";
-import { type Body, NO_LOG } from "./body.ts";
+import { type Body, NO_LOG } from "./agent_state.ts";
 import { configureStart, fallBack } from "./configuring.ts";
-import { keepFiles } from "./files_file.ts";
+import { writeSaved } from "./durable_state_store.ts";
 import { loginOf } from "./login.ts";
 import { resetLoginCheck, wantedHbaRules } from "./login_checks.ts";
+import { keepFiles } from "./server_files_store.ts";
 import { until } from "./until.ts";
-import { writeSaved } from "./saved_file.ts";
 
 /** How long the walreceiver has to end. */
 const CUT_TIMEOUT_MS = 5000;

@@ -1,4 +1,4 @@
-import type { Body } from "./body.ts";
+import type { Body } from "./agent_state.ts";
 
 /** What is waited for. */
 export interface Wait {

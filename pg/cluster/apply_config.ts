@@ -1,5 +1,5 @@
-import type { Change } from "./change.ts";
 import type { ConfigureCommand } from "./commands.ts";
+import type { Change } from "./transition.ts";
 import {
   type ClusterSettings,
   type ClusterState,

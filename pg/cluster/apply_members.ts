@@ -16,9 +16,9 @@ import type {
 } from "./commands.ts";
 import { currentPrimary } from "./copies.ts";
 import { amendRecord } from "./history.ts";
-import type { Change } from "./change.ts";
 import { patchMember } from "./members.ts";
 import { isLeft, isNamed } from "./rules.ts";
+import type { Change } from "./transition.ts";
 import { type ClusterState, type DataMember, NEW_MEMBER } from "./types.ts";
 
 /** Adds or updates a member with the data that its agent sent. */

@@ -1,7 +1,7 @@
 import type { ProposeRuleCommand, RetireRulesCommand } from "./commands.ts";
 import { grantOf, isSameCopy } from "./copies.ts";
-import type { Change } from "./change.ts";
 import { newestRule } from "./rules.ts";
+import type { Change } from "./transition.ts";
 import { type ClusterState, MAX_RULES } from "./types.ts";
 
 /**

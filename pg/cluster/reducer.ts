@@ -1,3 +1,4 @@
+import { configure } from "./apply_config.ts";
 import {
   appoint,
   attempt,
@@ -9,7 +10,7 @@ import {
   handover,
   opened,
   promoted,
-} from "./apply_reign.ts";
+} from "./apply_epoch.ts";
 import {
   away,
   count,
@@ -26,10 +27,9 @@ import {
   register,
   tags,
 } from "./apply_members.ts";
-import { configure } from "./apply_config.ts";
 import { proposeRule, retireRules } from "./apply_rules.ts";
-import type { Change } from "./change.ts";
 import type { ClusterCommand, CommandResult } from "./commands.ts";
+import type { Change } from "./transition.ts";
 import type { ClusterState } from "./types.ts";
 
 /** The state after a command, and the command's result. */

@@ -3,5 +3,5 @@
  *
  * @module
  */
-export * from "./detour.ts";
 export * from "./parse.ts";
+export * from "./proxied_login.ts";

@@ -4,7 +4,7 @@ import { InstanceError } from "./errors.ts";
 import { commandFailed } from "./faults.ts";
 import { removeIfThere, syncPath } from "./files.ts";
 import { refuseBadRules } from "./hba_rules.ts";
-import type { Place } from "./place.ts";
+import type { Place } from "./instance_context.ts";
 import { removeStaleFiles } from "./postmaster.ts";
 import {
   givenFor,

@@ -5,7 +5,7 @@ import { lastLines } from "./faults.ts";
 import { exists, readIfThere } from "./files.ts";
 import { OWNED_FILE_MARK } from "./hba.ts";
 import { inspect } from "./inspect.ts";
-import { placeProblem } from "./place.ts";
+import { placeProblem } from "./instance_context.ts";
 import { pidsIn, runCommand } from "./processes.ts";
 import { fixedSettings } from "./settings.ts";
 import { locationsOf } from "./tablespaces.ts";

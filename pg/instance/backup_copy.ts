@@ -14,7 +14,7 @@ import {
   syncPath,
   writeDurably,
 } from "./files.ts";
-import type { Place } from "./place.ts";
+import type { Place } from "./instance_context.ts";
 import { makeLocation, mapTablespaces, UNFINISHED } from "./tablespaces.ts";
 
 /** The limit on concurrent fsyncs. */

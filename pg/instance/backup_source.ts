@@ -2,12 +2,12 @@ import { join } from "node:path";
 import { formatLsn, type Lsn, messageOf, parseLsn } from "../../base/mod.ts";
 import { listBackup } from "./backup_files.ts";
 import { encodeBackup, MAX_PIECE_BYTES } from "./backup_frames.ts";
-import { listLog, segmentName, segmentOf } from "./backup_log.ts";
 import type { OwnConnection } from "./connection.ts";
 import { readControl } from "./control_file.ts";
 import { InstanceError } from "./errors.ts";
-import type { Place } from "./place.ts";
+import type { Place } from "./instance_context.ts";
 import { within } from "./wait.ts";
+import { listLog, segmentName, segmentOf } from "./wal_segments.ts";
 
 /** A checkpoint, which the start of a backup makes, may take long on a slow disk. */
 const CHECKPOINT_TIMEOUT_MS = 600_000;

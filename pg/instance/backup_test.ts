@@ -21,8 +21,8 @@ import {
   decodeBackup,
   encodeBackup,
 } from "./backup_frames.ts";
-import { segmentName } from "./backup_log.ts";
 import type { CloneOptions } from "./mod.ts";
+import { segmentName } from "./wal_segments.ts";
 
 async function bare(kit: Kit, name: string): Promise<Made> {
   return await kit.make(name, {

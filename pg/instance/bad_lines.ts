@@ -2,7 +2,7 @@ import { join } from "node:path";
 import type { OwnConnection } from "./connection.ts";
 import { InstanceError } from "./errors.ts";
 import { lastLines } from "./faults.ts";
-import type { Place } from "./place.ts";
+import type { Place } from "./instance_context.ts";
 import { runCommand } from "./processes.ts";
 
 /** How long an edit of a file may take. */

@@ -1,6 +1,6 @@
 import { type Lsn, parseLsn, present } from "../../base/mod.ts";
 import type { OwnConnection } from "./connection.ts";
-import type { Place } from "./place.ts";
+import type { Place } from "./instance_context.ts";
 import { waitFor } from "./wait.ts";
 
 const SYNC_SETTINGS = { synchronous_commit: "on" };

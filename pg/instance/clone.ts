@@ -4,6 +4,7 @@ import { writeBackup } from "./backup_copy.ts";
 import { readControl } from "./control_file.ts";
 import { diskFreeBytes } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
+import { commandFailed } from "./faults.ts";
 import {
   exists,
   makePrivate,
@@ -13,10 +14,9 @@ import {
   syncPath,
   writeDurably,
 } from "./files.ts";
-import { commandFailed } from "./faults.ts";
 import { clearStaging, stagingOf } from "./initialize.ts";
 import { rewindMarker } from "./inspect.ts";
-import type { Place } from "./place.ts";
+import type { Place } from "./instance_context.ts";
 import { pidsIn, runCommand } from "./processes.ts";
 import {
   writeClosedFiles,

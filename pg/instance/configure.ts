@@ -2,7 +2,7 @@ import { join } from "node:path";
 import { LEAST_SETTING_NAMES, readControl } from "./control_file.ts";
 import { lastLines } from "./faults.ts";
 import { makePrivate, removeIfThere, writeDurably } from "./files.ts";
-import type { Place } from "./place.ts";
+import type { Place } from "./instance_context.ts";
 import { runCommand } from "./processes.ts";
 import { writeParameters } from "./render.ts";
 import { formatSettings, wantedLeast } from "./settings.ts";

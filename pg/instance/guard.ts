@@ -2,7 +2,7 @@ import { join } from "node:path";
 import { asOrdinary } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
 import { writeDurably } from "./files.ts";
-import type { Place } from "./place.ts";
+import type { Place } from "./instance_context.ts";
 import { childEnvironment } from "./processes.ts";
 import type { Guard } from "./types.ts";
 import { within } from "./wait.ts";

@@ -1,6 +1,6 @@
 import type { NamedHbaRule } from "../cluster/mod.ts";
 import { lastLines } from "./faults.ts";
-import { startInVain, type StartSite } from "./vain_start.ts";
+import { startInVain, type StartSite } from "./trial_start.ts";
 
 /** A rule that PostgreSQL refuses. */
 export interface HbaFault {

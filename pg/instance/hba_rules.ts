@@ -5,8 +5,8 @@ import { InstanceError } from "./errors.ts";
 import { readIfThere, writeDurably } from "./files.ts";
 import { checkHbaRules, describeFaults, isOneLine } from "./hba_check.ts";
 import type { HbaRuleSet, RulesFault, UserRules } from "./hba_types.ts";
+import { modelIn } from "./trial_start.ts";
 import type { InstanceOptions } from "./types.ts";
-import { modelIn } from "./vain_start.ts";
 
 /** The part of the instance context that this file needs. */
 interface Site {

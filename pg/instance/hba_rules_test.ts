@@ -6,7 +6,7 @@ import {
   PROGRAMS,
   withKit,
 } from "../../testing/pg/instance/instance_kit.ts";
-import { checkGiven } from "./given_check.ts";
+import { checkGiven } from "./config_check.ts";
 import { withoutPasswords } from "./hba_check.ts";
 import { rulesToOpen } from "./hba_rules.ts";
 import type { UserRules } from "./hba_types.ts";

@@ -1,5 +1,6 @@
 import { join } from "node:path";
 import { present } from "../../base/mod.ts";
+import { fill, NO_CONTENT } from "./bootstrap_content.ts";
 import { readControl } from "./control_file.ts";
 import { InstanceError } from "./errors.ts";
 import { commandFailed } from "./faults.ts";
@@ -10,16 +11,15 @@ import {
   syncPath,
   writeDurably,
 } from "./files.ts";
-import { fill, NO_CONTENT } from "./first_content.ts";
 import { refuseBadRules } from "./hba_rules.ts";
 import { inspect } from "./inspect.ts";
-import type { Place } from "./place.ts";
-import { groupStatements } from "./replication_role.ts";
+import type { Place } from "./instance_context.ts";
 import { pidsIn, runCommand, sendSignal } from "./processes.ts";
 import { writeClosedFiles, writeStandbySignal } from "./render.ts";
+import { groupStatements } from "./replication_role.ts";
 import { runSingle } from "./single_user.ts";
-import type { FirstContent } from "./types.ts";
 import { removeCopy } from "./tablespaces.ts";
+import type { FirstContent } from "./types.ts";
 import { waitFor } from "./wait.ts";
 
 const INITDB_TIMEOUT_MS = 120_000;

@@ -1,7 +1,7 @@
 import { join } from "node:path";
 import { readControl } from "./control_file.ts";
 import { exists, readIfThere } from "./files.ts";
-import type { Place } from "./place.ts";
+import type { Place } from "./instance_context.ts";
 import type { DataState } from "./types.ts";
 
 /** What a fresh file system has in its root. */

@@ -1,6 +1,6 @@
-import { backup } from "./backup_source.ts";
 import { present } from "../../base/mod.ts";
 import { adopt } from "./adopt.ts";
+import { backup } from "./backup_source.ts";
 import { barrier, seenWaiting } from "./barrier.ts";
 import { clone, dropOld, moveAside, removeData } from "./clone.ts";
 import {
@@ -11,29 +11,29 @@ import {
   viewConfiguration,
 } from "./configure.ts";
 import { DEFAULT_QUERY_TIMEOUT_MS } from "./connection.ts";
+import { countGivenUp } from "./discarded_wal.ts";
 import { diskFreeBytes } from "./disk.ts";
-import { untilEnded } from "./end_watch.ts";
-import { countGivenUp } from "./given_up.ts";
 import { startGuard } from "./guard.ts";
 import { checkRules, settleRules } from "./hba_rules.ts";
 import type { ClientAccess } from "./hba_types.ts";
 import { initialize } from "./initialize.ts";
 import { inspect } from "./inspect.ts";
+import { type Place, prepare } from "./instance_context.ts";
 import { checkLogin, resetLoginCheckRole } from "./login_check.ts";
+import { readMark, writeMark } from "./mark.ts";
 import { observe } from "./observe.ts";
-import { mayReceive } from "./receiving.ts";
-import { type Place, prepare } from "./place.ts";
 import { findPostmaster } from "./postmaster.ts";
+import { untilEnded } from "./postmaster_exit.ts";
 import { probe } from "./probe.ts";
 import { promote } from "./promote.ts";
-import { promoteLowered } from "./promote_lowered.ts";
+import { promoteLowered } from "./promote_lower_limits.ts";
+import { mayReceive } from "./receiving.ts";
 import { findRulesFault, reload } from "./reload.ts";
 import { keepClosed, render, setPlaceholders } from "./render.ts";
 import { setReplicationRoles } from "./replication_role.ts";
 import { rewind } from "./rewind.ts";
 import { rotateLog } from "./server_log.ts";
 import { endSessions, endWalSenders, setSlots } from "./sessions.ts";
-import { readMark, writeMark } from "./mark.ts";
 import { start } from "./start.ts";
 import { endOrphans, stop } from "./stop.ts";
 import {

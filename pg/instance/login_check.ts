@@ -2,7 +2,7 @@ import { DEFAULT_QUERY_TIMEOUT_MS } from "./connection.ts";
 import { InstanceError } from "./errors.ts";
 import { LOGIN_CHECK_ROLE } from "./hba.ts";
 import type { LoginCheck } from "./hba_types.ts";
-import type { Place } from "./place.ts";
+import type { Place } from "./instance_context.ts";
 import { QUIET_SETTINGS, quoteLiteral } from "./replication_role.ts";
 import { verifierOf } from "./verifier.ts";
 

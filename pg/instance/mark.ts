@@ -1,6 +1,6 @@
 import { join } from "node:path";
 import { readIfThere, writeDurably } from "./files.ts";
-import type { Place } from "./place.ts";
+import type { Place } from "./instance_context.ts";
 
 /** In the data directory, so that it goes wherever the data goes: to a clone, and with a rewind. */
 const FILE = "pgraft_copy";

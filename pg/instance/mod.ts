@@ -6,18 +6,18 @@
  */
 export { surveyAdoption } from "./adoption_survey.ts";
 export { type Binaries, findBinaries, syncRaceFixedIn } from "./binaries.ts";
-export { checkGiven, type Given, type GivenFault } from "./given_check.ts";
+export { checkGiven, type Given, type GivenFault } from "./config_check.ts";
 export type { OwnConnection } from "./connection.ts";
 export type { ControlState } from "./control_file.ts";
-export { formatHba, type HbaOptions, OPERATION_ROLE } from "./hba.ts";
 export { InstanceError, type InstanceErrorCode } from "./errors.ts";
+export { formatHba, type HbaOptions, OPERATION_ROLE } from "./hba.ts";
+export type * from "./hba_types.ts";
 export { dataMajor } from "./inspect.ts";
 export { createInstance } from "./instance.ts";
-export { isUnseenStandby } from "./promote_lowered.ts";
-export type { RewindOptions } from "./rewind.ts";
-export { quoteIdentifier } from "./replication_role.ts";
-export { ownedReason } from "./settings.ts";
-export type * from "./hba_types.ts";
 export type * from "./login_types.ts";
+export { isUnseenStandby } from "./promote_lower_limits.ts";
+export { quoteIdentifier } from "./replication_role.ts";
+export type { RewindOptions } from "./rewind.ts";
+export { ownedReason } from "./settings.ts";
 export type * from "./types.ts";
 export { verifierOf } from "./verifier.ts";

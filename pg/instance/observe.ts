@@ -1,7 +1,7 @@
 import { type Lsn, parseLsn } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
-import type { Place } from "./place.ts";
-import { mustStopPosing, posesAsMember } from "./posing.ts";
+import { mustStopPosing, posesAsMember } from "./impersonation.ts";
+import type { Place } from "./instance_context.ts";
 import { IS_SESSION } from "./sessions.ts";
 import { OWNED_NAMES } from "./settings.ts";
 import type {

@@ -1,7 +1,7 @@
 import { join } from "node:path";
 import { statOf } from "../../base/mod.ts";
 import { readIfThere, removeIfThere } from "./files.ts";
-import type { Place } from "./place.ts";
+import type { Place } from "./instance_context.ts";
 import { cwdOf } from "./processes.ts";
 import type { Postmaster } from "./types.ts";
 

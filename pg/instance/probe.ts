@@ -1,6 +1,6 @@
 import { messageOf, parseLsn } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
-import type { Place } from "./place.ts";
+import type { Place } from "./instance_context.ts";
 import { findPostmaster } from "./postmaster.ts";
 import type { ProbeResult } from "./types.ts";
 import { within } from "./wait.ts";

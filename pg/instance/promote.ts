@@ -1,5 +1,5 @@
 import { InstanceError } from "./errors.ts";
-import type { Place } from "./place.ts";
+import type { Place } from "./instance_context.ts";
 import { writeStandbySignal } from "./render.ts";
 import { waitFor } from "./wait.ts";
 

@@ -1,4 +1,4 @@
-import type { Place } from "./place.ts";
+import type { Place } from "./instance_context.ts";
 import { pidsIn, titleOf } from "./processes.ts";
 
 /**

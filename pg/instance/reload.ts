@@ -1,8 +1,8 @@
 import { present } from "../../base/mod.ts";
 import { findBadLines, takeOut } from "./bad_lines.ts";
-import { withoutPasswords } from "./hba_check.ts";
 import { InstanceError } from "./errors.ts";
-import type { Place } from "./place.ts";
+import { withoutPasswords } from "./hba_check.ts";
+import type { Place } from "./instance_context.ts";
 import { findPostmaster } from "./postmaster.ts";
 import { sendSignal } from "./processes.ts";
 import { waitFor } from "./wait.ts";

@@ -9,7 +9,10 @@ import {
 } from "./files.ts";
 import { formatHba, formatIdent, OWNED_FILE_MARK } from "./hba.ts";
 import { rulesToOpen } from "./hba_rules.ts";
-import type { Place } from "./place.ts";
+import type { Place } from "./instance_context.ts";
+import type { ReplicationLogin } from "./login_types.ts";
+import { findPostmaster } from "./postmaster.ts";
+import { reload } from "./reload.ts";
 import {
   DEFAULT_SETTINGS,
   fixedSettings,
@@ -19,10 +22,7 @@ import {
   ownedSettings,
   userSettings,
 } from "./settings.ts";
-import { findPostmaster } from "./postmaster.ts";
-import { reload } from "./reload.ts";
 import { tlsSettings, writeTlsFiles } from "./tls.ts";
-import type { ReplicationLogin } from "./login_types.ts";
 import type { Rendering } from "./types.ts";
 
 const INCLUDE_LINE = "include_if_exists 'pgraft_parameters.conf'";

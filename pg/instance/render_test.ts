@@ -1,4 +1,4 @@
-import { NO_CONTENT } from "./first_content.ts";
+import { NO_CONTENT } from "./bootstrap_content.ts";
 import { assert, assertEquals } from "@std/assert";
 import { basename, dirname } from "node:path";
 import {

@@ -1,9 +1,9 @@
 import type { OwnConnection } from "./connection.ts";
 import { InstanceError } from "./errors.ts";
-import type { Place } from "./place.ts";
-import { mustStopPosing } from "./posing.ts";
-import { sendSignal } from "./processes.ts";
+import { mustStopPosing } from "./impersonation.ts";
+import type { Place } from "./instance_context.ts";
 import type { ReplicationRoles } from "./login_types.ts";
+import { sendSignal } from "./processes.ts";
 import { waitFor } from "./wait.ts";
 
 /** What pg_rewind needs on its source, by its documentation. */

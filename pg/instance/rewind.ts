@@ -1,10 +1,11 @@
 import { join } from "node:path";
 import { type HostPort, messageOf } from "../../base/mod.ts";
 import { checkStopped } from "./clone.ts";
-import { removeIfThere, syncPath, writeDurably } from "./files.ts";
 import { faultLines } from "./faults.ts";
+import { removeIfThere, syncPath, writeDurably } from "./files.ts";
 import { inspect, rewindMarker } from "./inspect.ts";
-import type { Place } from "./place.ts";
+import type { Place } from "./instance_context.ts";
+import type { ReplicationLogin } from "./login_types.ts";
 import { removeStaleFiles } from "./postmaster.ts";
 import { runCommand } from "./processes.ts";
 import {
@@ -13,7 +14,6 @@ import {
   writeStandbySignal,
 } from "./render.ts";
 import { conninfo, upstreamConninfo } from "./settings.ts";
-import type { ReplicationLogin } from "./login_types.ts";
 import type { PresentData, RewindResult } from "./types.ts";
 
 /** How to rewind. */

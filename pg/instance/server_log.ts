@@ -1,6 +1,6 @@
 import { messageOf } from "../../base/mod.ts";
 import { exists, removeIfThere } from "./files.ts";
-import type { Place } from "./place.ts";
+import type { Place } from "./instance_context.ts";
 
 /** The default size at which the server log is rotated. */
 const MAX_LOG_BYTES = 16 * 1024 * 1024;

@@ -1,6 +1,6 @@
 import { statOf } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
-import type { Place } from "./place.ts";
+import type { Place } from "./instance_context.ts";
 import { findPostmaster } from "./postmaster.ts";
 import { cwdOf, pidsIn, sendSignal, titleOf } from "./processes.ts";
 import { POLL_MS, waitFor } from "./wait.ts";

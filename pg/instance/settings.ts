@@ -1,5 +1,5 @@
+import type { Place } from "./instance_context.ts";
 import { tlsPaths } from "./tls.ts";
-import type { Place } from "./place.ts";
 import type { InstanceOptions, Rendering, Upstream } from "./types.ts";
 
 /** The credentials for connections to other members. */

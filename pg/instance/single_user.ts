@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import type { Place } from "./place.ts";
+import type { Place } from "./instance_context.ts";
 import { type CommandResult, runCommand } from "./processes.ts";
 
 const TIMEOUT_MS = 60_000;

@@ -3,10 +3,10 @@ import { formatHostPort, statOf } from "../../base/mod.ts";
 import { findUnreadableLines, takeOut } from "./bad_lines.ts";
 import { diskFreeBytes } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
-import { readIfThere, removeIfThere } from "./files.ts";
 import { lastLines } from "./faults.ts";
+import { readIfThere, removeIfThere } from "./files.ts";
 import { inspect } from "./inspect.ts";
-import type { Place } from "./place.ts";
+import type { Place } from "./instance_context.ts";
 import { findPostmaster, removeStaleFiles, statusOf } from "./postmaster.ts";
 import { pidsIn, runCommand } from "./processes.ts";
 import {

@@ -1,6 +1,6 @@
 import { statOf } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
-import type { Place } from "./place.ts";
+import type { Place } from "./instance_context.ts";
 import { findPostmaster, removeStaleFiles } from "./postmaster.ts";
 import { pidsIn, sendSignal } from "./processes.ts";
 import { waitFor } from "./wait.ts";

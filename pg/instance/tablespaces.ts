@@ -2,7 +2,7 @@ import { basename, dirname, join } from "node:path";
 import { messageOf, ownNames } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
 import { exists, makePrivate, readIfThere, removeIfThere } from "./files.ts";
-import type { Place } from "./place.ts";
+import type { Place } from "./instance_context.ts";
 
 /** The name of a copy's subdirectory in a tablespace location that is not empty. */
 const OWN_NAME = /^pgraft-[0-9a-f]{8}$/;

@@ -3,7 +3,7 @@ import { type Lsn, parseLsn } from "../../base/mod.ts";
 import { readControl } from "./control_file.ts";
 import { InstanceError } from "./errors.ts";
 import { readIfThere, removeIfThere, syncPath } from "./files.ts";
-import type { Place } from "./place.ts";
+import type { Place } from "./instance_context.ts";
 
 /** PostgreSQL skips comments in history files, so a filler is one that has nothing else. */
 const FILLER_TEXT = "# Filler of pgraft: no server ever wrote this timeline.\n";

@@ -1,5 +1,5 @@
 import type { ClusterState } from "../cluster/mod.ts";
-import { ownReign } from "./own.ts";
+import { ownReign } from "./local_copy.ts";
 import type { LocalView } from "./view.ts";
 
 /**

@@ -1,7 +1,7 @@
 import { type ClusterState, newestEpoch, type Phase } from "../cluster/mod.ts";
-import { decideFounding } from "./founding.ts";
-import { assessPrimary } from "./loss.ts";
-import { decideReign } from "./reign.ts";
+import { decideReign } from "./active_epoch.ts";
+import { decideFounding } from "./bootstrap_database.ts";
+import { assessPrimary } from "./primary_failure.ts";
 import type { Decision, Finding, PolicyInput } from "./report.ts";
 import { decideSealing } from "./sealing.ts";
 

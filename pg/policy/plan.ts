@@ -4,9 +4,9 @@ import {
   isSameCopy,
   type Phase,
 } from "../cluster/mod.ts";
-import { idle, ownCopy } from "./own.ts";
+import { idle, ownCopy } from "./local_copy.ts";
 import { planFollowing } from "./plan_following.ts";
-import { planReign } from "./plan_reign.ts";
+import { planReign } from "./plan_primary.ts";
 import { planSealing } from "./plan_sealing.ts";
 import type { Step } from "./steps.ts";
 import type { LocalView } from "./view.ts";

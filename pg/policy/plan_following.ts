@@ -22,7 +22,7 @@ import {
   isForeign,
   type Reigning,
   slotsFor,
-} from "./own.ts";
+} from "./local_copy.ts";
 import { loginsFor } from "./logins.ts";
 import { endOf, isEndKnown } from "./plan_sealing.ts";
 import type { Step } from "./steps.ts";

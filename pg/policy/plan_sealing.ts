@@ -9,7 +9,14 @@ import {
   type Phase,
   positionOf,
 } from "../cluster/mod.ts";
-import { disown, endUseless, hasData, idle, ownCopy, ownReign } from "./own.ts";
+import {
+  disown,
+  endUseless,
+  hasData,
+  idle,
+  ownCopy,
+  ownReign,
+} from "./local_copy.ts";
 import type { Step } from "./steps.ts";
 import type { LocalView, StandbyServer } from "./view.ts";
 

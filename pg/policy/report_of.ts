@@ -6,12 +6,12 @@ import {
   type Position,
   positionOf,
 } from "../cluster/mod.ts";
-import { CONTENT, hasData, isForeign, ownReign } from "./own.ts";
-import { hideValues } from "./hiding.ts";
+import { CONTENT, hasData, isForeign, ownReign } from "./local_copy.ts";
 import { admittedBy } from "./logins.ts";
 import { plan } from "./plan.ts";
-import { hasReigned, isPastTakeover } from "./plan_reign.ts";
+import { hasReigned, isPastTakeover } from "./plan_primary.ts";
 import { endOf, isBlank, isSealed } from "./plan_sealing.ts";
+import { hideValues } from "./redact_parameters.ts";
 import type {
   FollowReport,
   InstanceState,

@@ -27,7 +27,7 @@ import {
   type Sealed,
   sealedAt,
   type Sealing,
-} from "./choosing.ts";
+} from "./choose_winner.ts";
 import type { Decision, PolicyInput, Report } from "./report.ts";
 
 /** How long a switchover waits for its target and for the old primary's shutdown (R32). */

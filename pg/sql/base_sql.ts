@@ -1,4 +1,4 @@
-import { BRIDGE_PORTS, REFUSED_HINT } from "./bridge_place.ts";
+import { BRIDGE_PORTS, REFUSED_HINT } from "./sql_socket.ts";
 
 /** The SQL that precedes the generated functions: the roles, and the call to the node's agent. */
 

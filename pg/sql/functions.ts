@@ -1,6 +1,6 @@
 import { EXECUTE_FUNCTIONS } from "./functions_execute.ts";
-import { FIRST_FUNCTIONS } from "./functions_first.ts";
-import { LATER_FUNCTIONS } from "./functions_later.ts";
+import { FIRST_FUNCTIONS } from "./functions_v1_0.ts";
+import { LATER_FUNCTIONS } from "./functions_v1_1.ts";
 import type { SqlFunction } from "./types.ts";
 
 /**

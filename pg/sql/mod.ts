@@ -4,7 +4,6 @@
  *
  * @module
  */
-export { BRIDGE_PORTS, bridgePort, REFUSED_HINT } from "./bridge_place.ts";
 export { SQL_FUNCTIONS } from "./functions.ts";
 export { referenceMarkdown } from "./reference.ts";
 export {
@@ -13,5 +12,6 @@ export {
   plainSql,
   signatureOf,
 } from "./script.ts";
+export { BRIDGE_PORTS, bridgePort, REFUSED_HINT } from "./sql_socket.ts";
 export * from "./types.ts";
 export { SQL_VIEWS } from "./views.ts";

@@ -4,19 +4,19 @@
  *
  * @module
  */
-export type * from "./types.ts";
-export type * from "./messages.ts";
-export type * from "./effects.ts";
 export * from "./configuration.ts";
 export * from "./describe.ts";
 export { drain } from "./drain.ts";
+export type * from "./effects.ts";
 export { type CoreOptions, DEFAULT_CORE_OPTIONS } from "./limits.ts";
 export * from "./log.ts";
+export type * from "./messages.ts";
+export type { Inflight, Progress, ProgressState } from "./progress.ts";
 export { majority } from "./quorum.ts";
 export { leaseHolds } from "./reads.ts";
-export type { Inflight, Progress, ProgressState } from "./progress.ts";
-export type * from "./state.ts";
 export { configurationOf, createCore, ownMember } from "./state.ts";
+export type * from "./state.ts";
 export { step } from "./step.ts";
-export { nextDeadlineMs } from "./time.ts";
+export { nextDeadlineMs } from "./timers.ts";
 export { isActive } from "./transfer.ts";
+export type * from "./types.ts";

@@ -25,7 +25,7 @@ import { latestConfiguration } from "./configuration.ts";
 import { COMMIT_NEWS_DELAY_MS } from "./limits.ts";
 import { lastIndex } from "./log.ts";
 import type { Message } from "./messages.ts";
-import { nextDeadlineMs } from "./time.ts";
+import { nextDeadlineMs } from "./timers.ts";
 import type { Entry, Term } from "./types.ts";
 
 const FOUNDING = configure("1 2 3");

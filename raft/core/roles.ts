@@ -3,7 +3,7 @@ import { appendOwn, recountUncommitted } from "./entries.ts";
 import { refuseHeldVotes } from "./held_votes.ts";
 import { lastIndex } from "./log.ts";
 import { createProgress, type Progress } from "./progress.ts";
-import { refuseReads } from "./refusals.ts";
+import { refuseReads } from "./read_refusals.ts";
 import {
   configurationOf,
   type Core,

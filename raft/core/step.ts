@@ -13,15 +13,15 @@ import {
   startTransferElection,
 } from "./election.ts";
 import { onForward, onForwardRefused, onPropose } from "./forward.ts";
-import { onPeerGone, onPeerPresent } from "./gone.ts";
 import { onHeartbeatResponse } from "./heartbeat.ts";
 import { onChange } from "./membership.ts";
 import type { Message } from "./messages.ts";
 import { answer, send } from "./outbox.ts";
+import { onPeerGone, onPeerPresent } from "./peer_liveness.ts";
 import { onRead, onReadIndex, onReadIndexResponse } from "./reads.ts";
 import { onAppendResponse } from "./replication.ts";
-import { retune } from "./retune.ts";
 import { becomeFollower } from "./roles.ts";
+import { retune } from "./set_options.ts";
 import {
   onChunkFailed,
   onChunkWritten,
@@ -30,7 +30,7 @@ import {
 } from "./snapshot_receive.ts";
 import { onChunkRead, onSnapshotResponse } from "./snapshot_send.ts";
 import type { Core } from "./state.ts";
-import { onTime } from "./time.ts";
+import { onTime } from "./timers.ts";
 import { startTransfer } from "./transfer.ts";
 
 /**

@@ -9,7 +9,6 @@ import {
 } from "../core/mod.ts";
 import { DiskFullError, RaftError } from "../errors.ts";
 import type { Applier } from "./applier.ts";
-import { createFrameReader, encodeFrame, type Section } from "./frames.ts";
 import { askMachine, beginMachineSnapshot } from "./machine.ts";
 import type { DiskSnapshotWriter, DriverPorts } from "./ports.ts";
 import {
@@ -17,6 +16,11 @@ import {
   restoreSession,
   snapshotSessions,
 } from "./sessions.ts";
+import {
+  createFrameReader,
+  encodeFrame,
+  type Section,
+} from "./snapshot_frames.ts";
 
 /** A snapshot that is being received. */
 export interface Incoming {

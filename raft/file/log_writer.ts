@@ -19,7 +19,7 @@ import {
   SEGMENT_HEADER_BYTES,
   segmentName,
 } from "./segment.ts";
-import type { SegmentSupply } from "./segment_supply.ts";
+import type { SegmentSupply } from "./segment_allocator.ts";
 
 /** Room at a segment's end for records without entries, so that a full disk can still be compacted. */
 const RESERVED_BYTES = 4096;

@@ -3,19 +3,19 @@ import type { Index } from "../core/mod.ts";
 import type { RaftLogStore } from "../ports.ts";
 import { denoFileSystem } from "./deno_file_system.ts";
 import type { FileSystem } from "./file_system.ts";
+import { appendBatch, closeLog, compactLog, resetLog } from "./log_writer.ts";
+import { type OpenStore, openStore, type StoreSettings } from "./open_store.ts";
+import {
+  readFromShelf,
+  type SnapshotShelf,
+  writeToShelf,
+} from "./snapshot_store.ts";
 import {
   createSnapshotWork,
   endSnapshotWork,
   track,
   trackWriter,
 } from "./snapshot_work.ts";
-import { appendBatch, closeLog, compactLog, resetLog } from "./log_writer.ts";
-import { type OpenStore, openStore, type StoreSettings } from "./opening.ts";
-import {
-  readFromShelf,
-  type SnapshotShelf,
-  writeToShelf,
-} from "./snapshot_shelf.ts";
 
 const DEFAULT_SEGMENT_BYTES = 16 * 1024 * 1024;
 const MIN_SEGMENT_BYTES = 8 * 1024;

@@ -12,9 +12,9 @@ import {
   untilConnected,
   withNodes,
 } from "../../testing/raft/http/transport_kit.ts";
-import { CHALLENGE_PATH } from "./claim.ts";
 import { encodeFrames } from "./encode.ts";
 import type { HelloFrame } from "./frame.ts";
+import { CHALLENGE_PATH } from "./peer_protocol.ts";
 
 const HELLO: HelloFrame = {
   type: "hello",

@@ -6,6 +6,8 @@ import {
   type Claim,
   removedContent,
 } from "./auth.ts";
+import type { PeerWire } from "./dialer.ts";
+import type { PeerLine } from "./peer_connection.ts";
 import {
   ANSWER_HEADERS,
   CHALLENGE_HEADER,
@@ -21,9 +23,7 @@ import {
   type Self,
   versionIn,
   WIRE_VERSION,
-} from "./claim.ts";
-import type { PeerLine } from "./line.ts";
-import type { PeerWire } from "./wire.ts";
+} from "./peer_protocol.ts";
 
 /** The two ends of a call, and how to connect and authenticate. */
 export interface PeerCall {

@@ -2,10 +2,10 @@ import type { Clock, Random } from "../../base/mod.ts";
 import type { NodeId } from "../core/mod.ts";
 import type { TransportEvents } from "../ports.ts";
 import type { Authenticator } from "./auth.ts";
-import type { OpeningRefusal, Self } from "./claim.ts";
+import type { PeerWire } from "./dialer.ts";
 import type { MemberKeys } from "./keys.ts";
 import type { HttpTransportLimits } from "./limits.ts";
-import type { PeerWire } from "./wire.ts";
+import type { OpeningRefusal, Self } from "./peer_protocol.ts";
 
 /** The dependencies that all peers of a transport share. */
 export interface PeerContext {

@@ -12,6 +12,12 @@ import {
   type Proof,
   removedContent,
 } from "./auth.ts";
+import { decodeFrame } from "./decode.ts";
+import type { HelloFrame } from "./frame.ts";
+import type { MemberKeys } from "./keys.ts";
+import type { HttpTransportLimits } from "./limits.ts";
+import { feedWhile } from "./member_feed.ts";
+import { beginOn, bodyOf, type Outlet } from "./outgoing_stream.ts";
 import {
   ANSWER_HEADERS,
   CALL_PATH,
@@ -32,13 +38,7 @@ import {
   STREAM_PATH,
   VERSION_HEADER,
   WIRE_VERSION,
-} from "./claim.ts";
-import { decodeFrame } from "./decode.ts";
-import type { HelloFrame } from "./frame.ts";
-import type { MemberKeys } from "./keys.ts";
-import type { HttpTransportLimits } from "./limits.ts";
-import { feedWhile } from "./member_feed.ts";
-import { beginOn, bodyOf, type Outlet } from "./outlet.ts";
+} from "./peer_protocol.ts";
 
 /** Options for {@linkcode createHandler}. */
 export interface HandlerOptions {

@@ -13,6 +13,12 @@ import {
   type Proof,
   removedContent,
 } from "./auth.ts";
+import { encodeFrames } from "./encode.ts";
+import { FRAME_HEADER_BYTES, type HelloFrame } from "./frame.ts";
+import { createHandler, type HandlerOptions } from "./handler.ts";
+import { createKeyPair, type MemberKeys, signWith } from "./keys.ts";
+import { limitsFrom } from "./limits.ts";
+import { createOutlet, type Outlet } from "./outgoing_stream.ts";
 import {
   CHALLENGE_HEADER,
   CHALLENGE_PATH,
@@ -24,13 +30,7 @@ import {
   REFUSAL_HEADER,
   STREAM_PATH,
   WIRE_VERSION,
-} from "./claim.ts";
-import { encodeFrames } from "./encode.ts";
-import { FRAME_HEADER_BYTES, type HelloFrame } from "./frame.ts";
-import { createHandler, type HandlerOptions } from "./handler.ts";
-import { createKeyPair, type MemberKeys, signWith } from "./keys.ts";
-import { limitsFrom } from "./limits.ts";
-import { createOutlet, type Outlet } from "./outlet.ts";
+} from "./peer_protocol.ts";
 import { createSendQueue } from "./queue.ts";
 
 const LIMITS = limitsFrom({ requestTimeoutMs: 50, maxServedRequests: 2 });

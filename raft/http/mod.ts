@@ -9,17 +9,11 @@
  *
  * @module
  */
-export * from "./transport.ts";
-export * from "./limits.ts";
-export { createClearWire, type LineVersion, type PeerWire } from "./wire.ts";
-export { createLine, type LineRequest, type PeerLine } from "./line.ts";
-export { createStreamLine, type StreamLine } from "./stream_line.ts";
-export type { Listener } from "./listener.ts";
-export {
-  isStreamPath,
-  type OpeningRefusal,
-  OpeningRefusedError,
-} from "./claim.ts";
+export { formatAddress, type HostAndPort, parseAddress } from "./address.ts";
+export { createClearWire, type LineVersion, type PeerWire } from "./dialer.ts";
+export type { FeedPatience } from "./download.ts";
+export type { PeerFault } from "./fault.ts";
+export type { CallHandler, CallingNode, FeedHandler } from "./handler.ts";
 export {
   createKeyPair,
   type KeyPair,
@@ -28,10 +22,19 @@ export {
   type MemberKeys,
   signWith,
 } from "./keys.ts";
-export type { PeerStats } from "./peer_stats.ts";
-export type { PeerFault } from "./fault.ts";
-export type { HostAndPort } from "./address.ts";
-export { formatAddress, parseAddress } from "./address.ts";
+export * from "./limits.ts";
+export type { Listener } from "./listener.ts";
 export type { CalledPeer, CallPatience } from "./named_call.ts";
-export type { FeedPatience } from "./feed.ts";
-export type { CallHandler, CallingNode, FeedHandler } from "./handler.ts";
+export {
+  createLine,
+  type LineRequest,
+  type PeerLine,
+} from "./peer_connection.ts";
+export {
+  isStreamPath,
+  type OpeningRefusal,
+  OpeningRefusedError,
+} from "./peer_protocol.ts";
+export type { PeerStats } from "./peer_stats.ts";
+export { createStreamLine, type StreamLine } from "./stream_connection.ts";
+export * from "./transport.ts";

@@ -3,9 +3,14 @@ import type { NodeId } from "../core/mod.ts";
 import { parseAddress } from "./address.ts";
 import type { Authenticator, Claim } from "./auth.ts";
 import { answererIn, askNodeId, callPeer } from "./call.ts";
-import { CALL_PATH, OpeningRefusedError, proofIn, type Self } from "./claim.ts";
-import type { PeerLine } from "./line.ts";
-import type { PeerWire } from "./wire.ts";
+import type { PeerWire } from "./dialer.ts";
+import type { PeerLine } from "./peer_connection.ts";
+import {
+  CALL_PATH,
+  OpeningRefusedError,
+  proofIn,
+  type Self,
+} from "./peer_protocol.ts";
 
 /** The target of a call. */
 export interface CalledPeer {

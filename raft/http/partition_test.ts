@@ -11,11 +11,11 @@ import {
   withNodes,
 } from "../../testing/raft/http/transport_kit.ts";
 import type { Message } from "../core/mod.ts";
-import { CHALLENGE_PATH, MESSAGE_PATH } from "./claim.ts";
 import { encodeFrames } from "./encode.ts";
 import type { PeerFault } from "./fault.ts";
 import { FRAME_HEADER_BYTES, type HelloFrame } from "./frame.ts";
 import type { HttpTransportLimits } from "./limits.ts";
+import { CHALLENGE_PATH, MESSAGE_PATH } from "./peer_protocol.ts";
 
 const CUT: PeerFault = { cutIn: true, cutOut: true };
 const HELLO: HelloFrame = {

@@ -1,10 +1,18 @@
 import { invariant } from "../../base/mod.ts";
 import type { Message, NodeId } from "../core/mod.ts";
 import type { HostAndPort } from "./address.ts";
-import type { LaneName } from "./claim.ts";
+import {
+  closeLane,
+  createLane,
+  type Lane,
+  openLane,
+  sendOn,
+  tickLane,
+} from "./channel.ts";
 import type { PeerContext } from "./context.ts";
-import { type Courier, createCourier, sendByCourier } from "./courier.ts";
 import { withDeadline } from "./deadline.ts";
+import { frameWeightBytes } from "./encode.ts";
+import type { PeerFault } from "./fault.ts";
 import {
   closeEdge,
   createEdge,
@@ -13,18 +21,10 @@ import {
   passOut,
   reachAcross,
   setEdgeFault,
-} from "./edge.ts";
-import { frameWeightBytes } from "./encode.ts";
-import type { PeerFault } from "./fault.ts";
+} from "./fault_injector.ts";
 import type { Frame, HelloFrame } from "./frame.ts";
-import {
-  closeLane,
-  createLane,
-  type Lane,
-  openLane,
-  sendOn,
-  tickLane,
-} from "./lane.ts";
+import type { Outlet } from "./outgoing_stream.ts";
+import type { LaneName } from "./peer_protocol.ts";
 import {
   createReceiver,
   hurryReceiver,
@@ -33,7 +33,11 @@ import {
   type Receiver,
   tickReceiver,
 } from "./receiver.ts";
-import type { Outlet } from "./outlet.ts";
+import {
+  type Courier,
+  createCourier,
+  sendByCourier,
+} from "./request_sender.ts";
 import { createTasks, type Tasks } from "./tasks.ts";
 
 /** One peer: the streams in both directions, and their counters. */

@@ -1,8 +1,8 @@
 import type { NodeId } from "../core/mod.ts";
 import { parseAddress } from "./address.ts";
 import type { PeerContext } from "./context.ts";
-import { closeEdge } from "./edge.ts";
 import { faultFrom, type PeerFault } from "./fault.ts";
+import { closeEdge } from "./fault_injector.ts";
 import {
   createPeer,
   endLanes,

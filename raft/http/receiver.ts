@@ -1,18 +1,9 @@
 import type { Message, NodeId } from "../core/mod.ts";
 import type { HostAndPort } from "./address.ts";
 import type { PeerCall } from "./call.ts";
-import type { OpeningRefusal } from "./claim.ts";
 import type { PeerContext } from "./context.ts";
-import { type Edge, passIn } from "./edge.ts";
+import { type Edge, passIn } from "./fault_injector.ts";
 import type { Frame, HelloFrame } from "./frame.ts";
-import {
-  createInlet,
-  hurryInlet,
-  type Inlet,
-  runInlet,
-  stopInlet,
-  tickInlet,
-} from "./inlet.ts";
 import {
   closeStream,
   createStreamIn,
@@ -20,7 +11,16 @@ import {
   type StreamEnd,
   type StreamIn,
   tickStream,
-} from "./stream_in.ts";
+} from "./incoming_stream.ts";
+import type { OpeningRefusal } from "./peer_protocol.ts";
+import {
+  createInlet,
+  hurryInlet,
+  type Inlet,
+  runInlet,
+  stopInlet,
+  tickInlet,
+} from "./reconnecting_stream.ts";
 import type { Tasks } from "./tasks.ts";
 
 /** The receiving side of one peer: the streams that this node opens to it. */

@@ -13,23 +13,23 @@ import type { RaftTransport, TransportEvents } from "../ports.ts";
 import { type HostAndPort, parseAddress } from "./address.ts";
 import { createAuthenticator } from "./auth.ts";
 import { isNodeId } from "./bytes.ts";
-import { type OpeningRefusal, randomToken } from "./claim.ts";
 import type { PeerContext } from "./context.ts";
+import { createClearWire, type PeerWire } from "./dialer.ts";
+import { type FeedPatience, openFeed } from "./download.ts";
 import type { PeerFault } from "./fault.ts";
 import {
   type CallHandler,
   createHandler,
   type FeedHandler,
 } from "./handler.ts";
+import type { MemberKeys } from "./keys.ts";
+import { type HttpTransportLimits, limitsFrom } from "./limits.ts";
+import type { Listener } from "./listener.ts";
 import {
   callByName,
   type CalledPeer,
   type CallPatience,
 } from "./named_call.ts";
-import { type FeedPatience, openFeed } from "./feed.ts";
-import type { MemberKeys } from "./keys.ts";
-import { type HttpTransportLimits, limitsFrom } from "./limits.ts";
-import type { Listener } from "./listener.ts";
 import {
   acceptStream,
   noteToPeer,
@@ -37,6 +37,7 @@ import {
   sendToPeer,
   takeRequest,
 } from "./peer.ts";
+import { type OpeningRefusal, randomToken } from "./peer_protocol.ts";
 import { type PeerStats, statsOf } from "./peer_stats.ts";
 import {
   admitPeer,
@@ -48,7 +49,6 @@ import {
   stopPeers,
   tickPeers,
 } from "./peers.ts";
-import { createClearWire, type PeerWire } from "./wire.ts";
 
 /** Options for {@linkcode createHttpTransport}. */
 export interface HttpTransportOptions {

@@ -13,7 +13,7 @@ import {
   withNodes,
 } from "../../testing/raft/http/transport_kit.ts";
 import type { AppendRequest, Message } from "../core/mod.ts";
-import { STREAM_PATH } from "./claim.ts";
+import { STREAM_PATH } from "./peer_protocol.ts";
 import type { PeerStats } from "./peer_stats.ts";
 import { createHttpTransport, type HttpTransport } from "./transport.ts";
 

@@ -1,7 +1,6 @@
 import { invariant } from "../../base/mod.ts";
 import type { RaftStateMachine, SnapshotRestore } from "../ports.ts";
 import { DIGEST_START, digestNumber } from "./digest.ts";
-import { badSnapshot, lazyPieces } from "./pieces.ts";
 import {
   ACCEPTED,
   decodeRefusal,
@@ -9,6 +8,7 @@ import {
   type MachineRefusal,
   unreadableResult,
 } from "./result.ts";
+import { badSnapshot, lazyPieces } from "./snapshot_pieces.ts";
 
 /** An operation on a counter. */
 export type CounterOperation =

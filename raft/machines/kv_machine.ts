@@ -1,15 +1,15 @@
 import { invariant } from "../../base/mod.ts";
 import type { RaftStateMachine } from "../ports.ts";
 import type { ByteString } from "./byte_string.ts";
-import { decodeKvOperation, type KvRange } from "./kv_operation.ts";
-import { type KvListing, listAt } from "./kv_past.ts";
+import { performKvOperation } from "./kv_apply.ts";
 import {
   changesOf,
   type KvChanges,
   type KvChangesOptions,
 } from "./kv_changes.ts";
 import { type KvLease, remainingMs } from "./kv_leases.ts";
-import { performKvOperation } from "./kv_perform.ts";
+import { type KvListing, listAt } from "./kv_list_at.ts";
+import { decodeKvOperation, type KvRange } from "./kv_operation.ts";
 import type { KvRecord } from "./kv_record.ts";
 import { restoreKvState, snapshotKvState } from "./kv_snapshot.ts";
 import {
@@ -19,7 +19,7 @@ import {
   recordOf,
   spanOf,
 } from "./kv_state.ts";
-import { lazyPieces } from "./pieces.ts";
+import { lazyPieces } from "./snapshot_pieces.ts";
 
 /** Settings of a key-value store. They must be equal on all members, or the replicas diverge. */
 export interface KvMachineOptions {

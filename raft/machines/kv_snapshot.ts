@@ -15,7 +15,11 @@ import {
   putRecord,
   recordOf,
 } from "./kv_state.ts";
-import { badSnapshot, PIECE_BYTES, type PieceSource } from "./pieces.ts";
+import {
+  badSnapshot,
+  PIECE_BYTES,
+  type PieceSource,
+} from "./snapshot_pieces.ts";
 import { createSortedKeys, type SortedKeys } from "./sorted_keys.ts";
 import {
   createReader,

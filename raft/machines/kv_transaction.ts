@@ -1,11 +1,5 @@
 import type { ByteString } from "./byte_string.ts";
-import {
-  addedBytes,
-  deleteKeys,
-  MAX_RESULT_BYTES,
-  setKey,
-} from "./kv_change.ts";
-import { LEASE_NOT_FOUND } from "./kv_lease_perform.ts";
+import { LEASE_NOT_FOUND } from "./kv_lease_apply.ts";
 import type {
   KvComparison,
   KvPut,
@@ -22,6 +16,12 @@ import {
   type KvStepResult,
 } from "./kv_result.ts";
 import { type KvState, recordBytes, recordOf, spanOf } from "./kv_state.ts";
+import {
+  addedBytes,
+  deleteKeys,
+  MAX_RESULT_BYTES,
+  setKey,
+} from "./kv_write.ts";
 import { encodeRefusal } from "./result.ts";
 
 /** How many comparisons, and steps in each list, a transaction may have; etcd's bound. */

@@ -10,8 +10,8 @@ import {
   type LogRetention,
   retain,
 } from "./log_state.ts";
-import { lazyPieces } from "./pieces.ts";
 import { encodeRefusal } from "./result.ts";
+import { lazyPieces } from "./snapshot_pieces.ts";
 
 /** Settings of a log. They must be equal on all members, or the replicas diverge. */
 export interface LogMachineOptions {

@@ -2,7 +2,7 @@ import { present } from "../../base/mod.ts";
 import type { SnapshotRestore } from "../ports.ts";
 import { type LogPage, pageBytes, pageFor } from "./log_pages.ts";
 import { appendEntry, createLogState, type LogState } from "./log_state.ts";
-import { badSnapshot, type PieceSource } from "./pieces.ts";
+import { badSnapshot, type PieceSource } from "./snapshot_pieces.ts";
 import {
   createReader,
   createWriter,

@@ -20,8 +20,11 @@ export {
   decodeCounterResult,
   encodeCounterOperation,
 } from "./counter_machine.ts";
+export { REVISION_COMPACTED, REVISION_IN_FUTURE } from "./kv_apply.ts";
 export type { KvChanges, KvChangesOptions, KvRevision } from "./kv_changes.ts";
 export type { KvChange } from "./kv_history.ts";
+export { type KvLease, MAX_TICK_MS } from "./kv_leases.ts";
+export type { KvListing } from "./kv_list_at.ts";
 export {
   createKvMachine,
   type KvListOptions,
@@ -48,9 +51,6 @@ export {
   type KvTransaction,
   prefixRange,
 } from "./kv_operation.ts";
-export { type KvLease, MAX_TICK_MS } from "./kv_leases.ts";
-export type { KvListing } from "./kv_past.ts";
-export { REVISION_COMPACTED, REVISION_IN_FUTURE } from "./kv_perform.ts";
 export type { KvRecord } from "./kv_record.ts";
 export {
   decodeKvResult,

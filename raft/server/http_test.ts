@@ -9,7 +9,7 @@ import type { NodeId } from "../core/mod.ts";
 import { createHttpTransport } from "../http/mod.ts";
 import { createKvMachine } from "../machines/mod.ts";
 import { createMemoryLogStore } from "../memory/mod.ts";
-import { foundCluster } from "./found.ts";
+import { foundCluster } from "./bootstrap_servers.ts";
 import { createRaftServer } from "./server.ts";
 
 const TIMEOUT_MS = 30_000;

@@ -3,9 +3,9 @@
  *
  * @module
  */
-export { type LoneGroup, tryAlone } from "./alone.ts";
+export { foundCluster } from "./bootstrap_servers.ts";
 export type { RaftClusterConfig, RaftEndpoint } from "./config.ts";
-export { foundCluster } from "./found.ts";
 export { createRaftServer } from "./server.ts";
+export { type LoneGroup, tryAlone } from "./single_member.ts";
 export type { Leadership, MemberStatus, RaftStatus } from "./status.ts";
 export type * from "./types.ts";

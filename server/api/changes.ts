@@ -1,10 +1,10 @@
 import { type Answer, jsonAnswer, type Route } from "../http/mod.ts";
 import { type CallEnd, digestOf, Problem } from "../request/mod.ts";
 import { cancelChange, commonProtocol, proposeTo } from "../state/mod.ts";
-import * as answers from "./answers.ts";
 import { type NodeContext, requireMember } from "./context.ts";
-import { anyText, defineRoute } from "./define.ts";
-import { readAs } from "./reading.ts";
+import { anyText, defineRoute } from "./define_route.ts";
+import { readAs } from "./read_consistency.ts";
+import * as answers from "./responses.ts";
 
 /** The first protocol version in which members commit a change with its idempotency key. */
 const KEYS_PROTOCOL = 2;

@@ -8,9 +8,9 @@ import {
   syncToJson,
 } from "../postgres/mod.ts";
 import { Problem } from "../request/mod.ts";
-import * as answers from "./answers.ts";
 import { haOf, type NodeContext, raftStatus } from "./context.ts";
-import { defineRoute, MEMBER_ID, wholeOr } from "./define.ts";
+import { defineRoute, MEMBER_ID, wholeOr } from "./define_route.ts";
+import * as answers from "./responses.ts";
 
 /** The routes that show this node and its cluster. */
 export function clusterRoutes(context: NodeContext): Route[] {

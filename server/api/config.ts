@@ -15,9 +15,9 @@ import {
   textOf,
 } from "../postgres/mod.ts";
 import { type Identity, mayDo } from "../request/mod.ts";
-import * as answers from "./answers.ts";
 import { haFor, haOf, type NodeContext } from "./context.ts";
-import { type Body, bodyOf, defineRoute, wholeOr } from "./define.ts";
+import { type Body, bodyOf, defineRoute, wholeOr } from "./define_route.ts";
+import * as answers from "./responses.ts";
 
 const MAX_AUTHOR_CHARS = 100;
 const MAX_COMMENT_CHARS = 500;

@@ -13,9 +13,8 @@ import {
   jsonAnswer,
   type Route,
 } from "../http/mod.ts";
-import { etcdAnswer } from "./answers.ts";
 import { type NodeContext, raftStatus } from "./context.ts";
-import { type Body, defineRoute } from "./define.ts";
+import { type Body, defineRoute } from "./define_route.ts";
 import {
   BYTES,
   etcdBody,
@@ -30,7 +29,8 @@ import {
 } from "./etcd_body.ts";
 import { etcdProblem } from "./etcd_errors.ts";
 import { change } from "./kv.ts";
-import { readAs } from "./reading.ts";
+import { readAs } from "./read_consistency.ts";
+import { etcdAnswer } from "./responses.ts";
 
 /** The maximum number of keys that a range returns, and the default limit. */
 const MAX_RANGE = 10_000;

@@ -1,7 +1,7 @@
 import type { KvRange } from "../../raft/machines/mod.ts";
 import { type JsonSchema, parseObject } from "../http/mod.ts";
 import { Problem } from "../request/mod.ts";
-import type { Body } from "./define.ts";
+import type { Body } from "./define_route.ts";
 import { fromBase64 } from "./input.ts";
 
 /** The description and the parser of a field in an etcd request. */

@@ -7,14 +7,14 @@ import {
 } from "../../raft/machines/mod.ts";
 import { type Answer, type Call, jsonAnswer, type Route } from "../http/mod.ts";
 import { Problem } from "../request/mod.ts";
-import { etcdAnswer } from "./answers.ts";
 import { type NodeContext, propose } from "./context.ts";
-import { answerOf } from "./define.ts";
+import { answerOf } from "./define_route.ts";
 import { etcdRoute, headerOf } from "./etcd.ts";
 import { FLAG, inert, NATURAL } from "./etcd_body.ts";
 import { etcdProblem } from "./etcd_errors.ts";
 import { change } from "./kv.ts";
-import { readAs } from "./reading.ts";
+import { readAs } from "./read_consistency.ts";
+import { etcdAnswer } from "./responses.ts";
 
 /** The shortest time to live; etcd rounds up, too. */
 const MIN_TTL_SECONDS = 1;

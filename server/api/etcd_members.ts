@@ -1,9 +1,9 @@
 import * as v from "valibot";
-import { type Answer, jsonAnswer, type Route } from "../http/mod.ts";
 import type { MemberStatus } from "../../raft/mod.ts";
-import { etcdAnswer } from "./answers.ts";
+import { type Answer, jsonAnswer, type Route } from "../http/mod.ts";
 import { type NodeContext, raftStatus } from "./context.ts";
 import { etcdRoute, headerOf } from "./etcd.ts";
+import { etcdAnswer } from "./responses.ts";
 
 const MEMBER = v.looseObject({
   ID: v.string(),

@@ -7,7 +7,6 @@ import type {
 } from "../../raft/machines/mod.ts";
 import { type Answer, type Call, jsonAnswer, type Route } from "../http/mod.ts";
 import { Problem } from "../request/mod.ts";
-import { etcdAnswer } from "./answers.ts";
 import type { NodeContext } from "./context.ts";
 import {
   DELETE,
@@ -32,6 +31,7 @@ import {
   rangeOf,
 } from "./etcd_body.ts";
 import { change } from "./kv.ts";
+import { etcdAnswer } from "./responses.ts";
 
 const COMPARE = {
   key: KEY,

@@ -10,8 +10,8 @@ import {
 } from "../observe/mod.ts";
 import { Problem } from "../request/mod.ts";
 import type { NodeContext } from "./context.ts";
-import { anyText, defineRoute, wholeOr, yesOrNo } from "./define.ts";
-import { createFollowers, type Followers } from "./event_followers.ts";
+import { anyText, defineRoute, wholeOr, yesOrNo } from "./define_route.ts";
+import { createFollowers, type Followers } from "./event_subscribers.ts";
 
 /** The maximum number of concurrent event subscribers; more are refused as busy. */
 export const MAX_FOLLOWERS = 200;

@@ -2,7 +2,7 @@ import { assert, assertEquals } from "@std/assert";
 import { readEvents, type StreamEvent } from "../../base/mod.ts";
 import { type TestNode, withNode } from "../../testing/server/api/api_kit.ts";
 import { createJournal, type Journal, MAX_EVENTS } from "../observe/mod.ts";
-import { createFollowers, type FollowFormat } from "./event_followers.ts";
+import { createFollowers, type FollowFormat } from "./event_subscribers.ts";
 
 /** The events of a stream that ends by itself. */
 async function eventsOf(

@@ -22,7 +22,6 @@ import {
   type WorkWish,
 } from "../postgres/mod.ts";
 import { Problem, type Right } from "../request/mod.ts";
-import * as answers from "./answers.ts";
 import { serviceOf } from "./cluster.ts";
 import { authorOf, BY } from "./config.ts";
 import { haFor, haOf, type NodeContext, raftStatus } from "./context.ts";
@@ -32,7 +31,8 @@ import {
   defineRoute,
   EMPTY_BODY,
   MEMBER_ID,
-} from "./define.ts";
+} from "./define_route.ts";
+import * as answers from "./responses.ts";
 
 const ID = v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(1000));
 const SWITCHOVER_BODY = v.strictObject({ target: v.optional(ID) });

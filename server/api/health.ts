@@ -1,8 +1,8 @@
 import type { Report } from "../../pg/policy/mod.ts";
 import { type Answer, jsonAnswer, type Route } from "../http/mod.ts";
 import { whyPrimaryRefusesLogins } from "../postgres/mod.ts";
-import * as answers from "./answers.ts";
 import type { NodeContext } from "./context.ts";
+import * as answers from "./responses.ts";
 
 /** Entries that may be committed but not yet applied while a node still counts as ready. */
 const READY_LAG_ENTRIES = 10_000;

@@ -11,12 +11,18 @@ import {
 } from "../../raft/machines/mod.ts";
 import { type Answer, type Call, jsonAnswer, type Route } from "../http/mod.ts";
 import { Problem } from "../request/mod.ts";
-import * as answers from "./answers.ts";
 import { type NodeContext, propose } from "./context.ts";
-import { anyText, bodyOf, defineRoute, wholeOr, yesOrNo } from "./define.ts";
+import {
+  anyText,
+  bodyOf,
+  defineRoute,
+  wholeOr,
+  yesOrNo,
+} from "./define_route.ts";
 import { etcdProblem, isEtcdError } from "./etcd_errors.ts";
 import { bytesOf, bytesToJson } from "./input.ts";
-import { readAs } from "./reading.ts";
+import { readAs } from "./read_consistency.ts";
+import * as answers from "./responses.ts";
 
 /** How many keys a list returns at most. */
 const MAX_LIST = 10_000;

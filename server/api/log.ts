@@ -9,11 +9,17 @@ import {
 import { type Answer, type Call, jsonAnswer, type Route } from "../http/mod.ts";
 import { Problem } from "../request/mod.ts";
 import { whenApplied } from "../state/mod.ts";
-import * as answers from "./answers.ts";
 import { type NodeContext, propose } from "./context.ts";
-import { bodyOf, defineRoute, whole, wholeOr, yesOrNo } from "./define.ts";
+import {
+  bodyOf,
+  defineRoute,
+  whole,
+  wholeOr,
+  yesOrNo,
+} from "./define_route.ts";
 import { bytesOf, bytesToJson } from "./input.ts";
-import { readAs } from "./reading.ts";
+import { readAs } from "./read_consistency.ts";
+import * as answers from "./responses.ts";
 
 const MAX_RANGE = 1000;
 const DEFAULT_RANGE = 100;

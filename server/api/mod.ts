@@ -4,33 +4,32 @@
  * @module
  */
 import type { Route } from "../http/mod.ts";
-import { configRoutes } from "./config.ts";
+import { changeRoutes } from "./changes.ts";
 import { clusterRoutes } from "./cluster.ts";
+import { configRoutes } from "./config.ts";
 import type { NodeContext } from "./context.ts";
-import { eventRoutes } from "./events.ts";
 import { etcdRoutes } from "./etcd.ts";
 import { etcdLeaseRoutes } from "./etcd_leases.ts";
 import { etcdMemberRoutes } from "./etcd_members.ts";
 import { etcdTransactionRoutes } from "./etcd_transaction.ts";
 import { etcdWatchRoutes } from "./etcd_watch.ts";
+import { eventRoutes } from "./events.ts";
 import { haRoutes } from "./ha.ts";
 import { healthRoutes } from "./health.ts";
 import { kvRoutes } from "./kv.ts";
 import { logRoutes } from "./log.ts";
+import { orderRoutes } from "./membership.ts";
 import { createMetricsPage } from "./metrics_page.ts";
 import { openapiRoute } from "./openapi.ts";
-import { orderRoutes } from "./orders.ts";
+import { upkeepRoutes } from "./process.ts";
 import { roleRoutes } from "./roles.ts";
-import { sqlRoutes } from "./sql.ts";
 import { routerRoutes } from "./router.ts";
+import { sqlRoutes } from "./sql.ts";
 import { tokenRoutes } from "./tokens.ts";
-import { changeRoutes } from "./changes.ts";
-import { upkeepRoutes } from "./upkeep.ts";
 import { watchRoutes } from "./watch.ts";
 import type { WatchHub } from "./watch_hub.ts";
 
 export { clusterToJson, type Json } from "./cluster.ts";
-export { removeMember, type RemoveOptions } from "./orders.ts";
 export {
   type LeaderOrder,
   type NodeContext,
@@ -43,8 +42,13 @@ export {
   requirePart,
 } from "./context.ts";
 export { notReadyReason } from "./health.ts";
-export { newLeader, type OrderContext } from "./orders.ts";
-export { readAs } from "./reading.ts";
+export {
+  newLeader,
+  type OrderContext,
+  removeMember,
+  type RemoveOptions,
+} from "./membership.ts";
+export { readAs } from "./read_consistency.ts";
 export {
   createWatchHub,
   type WatchContext,

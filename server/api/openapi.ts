@@ -5,7 +5,7 @@ import {
   type Route,
 } from "../http/mod.ts";
 import { PROBLEM_STATUS } from "../request/mod.ts";
-import { defineRoute } from "./define.ts";
+import { defineRoute } from "./define_route.ts";
 
 /** The path of the OpenAPI document. */
 export const OPENAPI_PATH = "/openapi.json";

@@ -1,8 +1,8 @@
 import { currentPrimary } from "../../pg/cluster/mod.ts";
 import { jsonAnswer, type Route } from "../http/mod.ts";
 import { postgresStatus } from "../postgres/mod.ts";
-import * as answers from "./answers.ts";
 import type { NodeContext } from "./context.ts";
+import * as answers from "./responses.ts";
 
 /** The unauthenticated role checks for load balancers. The HTTP status is the result. */
 export function roleRoutes(context: NodeContext): Route[] {

@@ -2,9 +2,9 @@ import { messageOf } from "../../base/mod.ts";
 import { type Answer, jsonAnswer, type Route } from "../http/mod.ts";
 import { Problem } from "../request/mod.ts";
 import { type LoopStats, type Router, routerToJson } from "../router/mod.ts";
-import * as answers from "./answers.ts";
 import type { NodeContext } from "./context.ts";
-import { defineRoute, EMPTY_BODY } from "./define.ts";
+import { defineRoute, EMPTY_BODY } from "./define_route.ts";
+import * as answers from "./responses.ts";
 
 /** The routes of this node's router. */
 export function routerRoutes(context: NodeContext): Route[] {

@@ -10,10 +10,10 @@ import {
   whenRun,
 } from "../postgres/mod.ts";
 import { Problem } from "../request/mod.ts";
-import * as answers from "./answers.ts";
 import { type NodeContext, propose, requireMember } from "./context.ts";
-import { bodyOf, defineRoute, whole } from "./define.ts";
-import { readAs } from "./reading.ts";
+import { bodyOf, defineRoute, whole } from "./define_route.ts";
+import { readAs } from "./read_consistency.ts";
+import * as answers from "./responses.ts";
 
 /** How long an operation is waited for. */
 const RUN_WAIT_MS = 55_000;

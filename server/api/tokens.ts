@@ -12,10 +12,10 @@ import {
   proposeStep,
   type TokenResult,
 } from "../state/mod.ts";
-import * as answers from "./answers.ts";
 import { type NodeContext, propose, proposePart } from "./context.ts";
-import { anyText, bodyOf, defineRoute } from "./define.ts";
-import { readAs } from "./reading.ts";
+import { anyText, bodyOf, defineRoute } from "./define_route.ts";
+import { readAs } from "./read_consistency.ts";
+import * as answers from "./responses.ts";
 
 const TOKEN_BYTES = 32;
 /** The prefix makes a leaked token recognizable. */

@@ -9,10 +9,10 @@ import {
 import type { Answer, Call, Route } from "../http/mod.ts";
 import { Problem } from "../request/mod.ts";
 import { type NodeContext, requireMember } from "./context.ts";
-import { anyText, defineRoute, wholeOr, yesOrNo } from "./define.ts";
+import { anyText, defineRoute, wholeOr, yesOrNo } from "./define_route.ts";
 import { wholeNumber } from "./input.ts";
 import { recordToJson } from "./kv.ts";
-import { readAs } from "./reading.ts";
+import { readAs } from "./read_consistency.ts";
 import type { WatchEnd, WatchFormat, WatchHub } from "./watch_hub.ts";
 
 /** The delay before a client reconnects. */

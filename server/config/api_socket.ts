@@ -1,12 +1,12 @@
+import { type ReadFile, readFileLayer } from "./config_file.ts";
 import { settleSocket } from "./derive.ts";
 import { type Environment, readEnvironment } from "./environment.ts";
-import { type ReadFile, readFileLayer } from "./file.ts";
-import { collectGiven } from "./given.ts";
 import { DEFAULT_CONFIG_FILE } from "./load.ts";
-import { settingOf } from "./names.ts";
 import { formatProblem } from "./origin.ts";
+import { collectGiven } from "./raw_settings.ts";
+import { settle, type Settling, valueOf } from "./resolve_values.ts";
+import { settingOf } from "./setting_names.ts";
 import { API_SETTINGS, NODE_SETTINGS } from "./settings.ts";
-import { settle, type Settling, valueOf } from "./values.ts";
 
 /** Where to look for the socket of the node on this machine. */
 export interface ApiSocketOptions {

@@ -1,6 +1,6 @@
 import { nearest } from "../../base/mod.ts";
-import { lookUpName, type NameTarget, SETTINGS } from "./names.ts";
 import type { Assignment, ConfigProblem, Layer } from "./origin.ts";
+import { lookUpName, type NameTarget, SETTINGS } from "./setting_names.ts";
 import { BOOLEAN_TYPE } from "./value_types.ts";
 
 /** The settings from the command line. */

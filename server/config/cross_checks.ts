@@ -6,9 +6,10 @@ import {
   isLoopback,
   isUnspecified,
 } from "../../base/mod.ts";
-import { settingOf } from "./names.ts";
 import { type ConfigProblem, formatOrigin } from "./origin.ts";
-import type { Setting } from "./setting.ts";
+import { type SettledValues, valueOf } from "./resolve_values.ts";
+import type { Setting } from "./setting_definition.ts";
+import { settingOf } from "./setting_names.ts";
 import {
   API_SETTINGS,
   BRIDGE_SETTINGS,
@@ -18,7 +19,6 @@ import {
   RAFT_SETTINGS,
   ROUTER_SETTINGS,
 } from "./settings.ts";
-import { type SettledValues, valueOf } from "./values.ts";
 
 /** The minimum election timeout, in heartbeats. With less, one lost packet would cause an election. */
 const HEARTBEATS_PER_TIMEOUT = 3;

@@ -3,8 +3,14 @@ import {
   type HostPort,
   isUnspecified,
 } from "../../base/mod.ts";
-import { settingOf } from "./names.ts";
-import type { Setting } from "./setting.ts";
+import {
+  type Fallback,
+  settle,
+  type Settling,
+  valueOf,
+} from "./resolve_values.ts";
+import type { Setting } from "./setting_definition.ts";
+import { settingOf } from "./setting_names.ts";
 import {
   API_SETTINGS,
   CLUSTER_SETTINGS,
@@ -13,7 +19,6 @@ import {
   RAFT_SETTINGS,
   ROUTER_SETTINGS,
 } from "./settings.ts";
-import { type Fallback, settle, type Settling, valueOf } from "./values.ts";
 
 const READ_WRITE_PORT = 7432;
 const READ_ONLY_PORT = 7433;

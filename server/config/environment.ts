@@ -1,6 +1,6 @@
 import { nearest } from "../../base/mod.ts";
-import { nameOfVariable, SETTINGS, VARIABLE_PREFIX } from "./names.ts";
 import type { Assignment, ConfigProblem, Layer } from "./origin.ts";
+import { nameOfVariable, SETTINGS, VARIABLE_PREFIX } from "./setting_names.ts";
 
 /** Environment variables by name. */
 export type Environment = Readonly<Record<string, string | undefined>>;

@@ -1,5 +1,6 @@
 import { invariant } from "../../base/mod.ts";
 import { readArguments } from "./arguments.ts";
+import { type ReadFile, readFileLayer } from "./config_file.ts";
 import { crossCheck } from "./cross_checks.ts";
 import { settleDerived } from "./derive.ts";
 import {
@@ -7,9 +8,6 @@ import {
   FILE_VARIABLE,
   readEnvironment,
 } from "./environment.ts";
-import { type ReadFile, readFileLayer } from "./file.ts";
-import { collectGiven, type GivenTexts } from "./given.ts";
-import { type KnownSetting, SETTINGS } from "./names.ts";
 import {
   buildConfig,
   type FreeValues,
@@ -21,13 +19,15 @@ import {
   formatOrigin,
   type Origin,
 } from "./origin.ts";
-import { POSTGRESQL_SETTINGS } from "./settings.ts";
+import { collectGiven, type GivenTexts } from "./raw_settings.ts";
 import {
   settleAll,
   type SettledValues,
   type Settling,
   valueOf,
-} from "./values.ts";
+} from "./resolve_values.ts";
+import { type KnownSetting, SETTINGS } from "./setting_names.ts";
+import { POSTGRESQL_SETTINGS } from "./settings.ts";
 
 /** The configuration file to use, if it exists, when no other is named. */
 export const DEFAULT_CONFIG_FILE = "/etc/pgraft/pgraft.conf";

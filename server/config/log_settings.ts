@@ -1,4 +1,4 @@
-import { setting } from "./setting.ts";
+import { setting } from "./setting_definition.ts";
 import { optionalType, PATH_TYPE, wordType } from "./value_types.ts";
 
 /** `[log]`: what this node writes about itself. */

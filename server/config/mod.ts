@@ -5,9 +5,9 @@
  * @module
  */
 export { type ApiSocketOptions, findApiSocket } from "./api_socket.ts";
-export { changedSettings } from "./changes.ts";
+export { changedSettings } from "./changed_settings.ts";
+export type { ReadFile } from "./config_file.ts";
 export { type Environment, FILE_VARIABLE } from "./environment.ts";
-export type { ReadFile } from "./file.ts";
 export {
   FREE_SECTIONS,
   type FreeSection,
@@ -16,7 +16,19 @@ export {
   hbaAsSettings,
   whyNoHbaRule,
 } from "./free_sections.ts";
-export type { LiveSettings } from "./live.ts";
+export {
+  createSettings,
+  type Settings,
+  type SettingsPorts,
+  type SettingView,
+} from "./guc_service.ts";
+export {
+  SETTING_ROWS,
+  type SettingChange,
+  type SettingRow,
+  type SettingSource,
+} from "./guc_table.ts";
+export type { LiveSettings } from "./live_settings.ts";
 export {
   DEFAULT_CONFIG_FILE,
   loadConfiguration,
@@ -24,15 +36,6 @@ export {
   type LoadResult,
 } from "./load.ts";
 export { LOG_SETTINGS } from "./log_settings.ts";
-export {
-  type KnownSetting,
-  lookUpName,
-  type NameTarget,
-  nearestName,
-  type SectionName,
-  SETTINGS,
-  type ValuePart,
-} from "./names.ts";
 export {
   configValue,
   type FreeValues,
@@ -51,27 +54,24 @@ export {
   readFileIfThere,
   readPasswordFile,
   readSecretFile,
-} from "./secret.ts";
-export {
-  createSettings,
-  type Settings,
-  type SettingsPorts,
-  type SettingView,
-} from "./service.ts";
+} from "./secret_file.ts";
 export type {
   Alias,
   RewrittenAlias,
   SectionTable,
   SectionValues,
   Setting,
-} from "./setting.ts";
-export * from "./settings.ts";
+} from "./setting_definition.ts";
 export {
-  SETTING_ROWS,
-  type SettingChange,
-  type SettingRow,
-  type SettingSource,
-} from "./table.ts";
+  type KnownSetting,
+  lookUpName,
+  type NameTarget,
+  nearestName,
+  type SectionName,
+  SETTINGS,
+  type ValuePart,
+} from "./setting_names.ts";
+export * from "./settings.ts";
 export {
   BOOLEAN_TYPE,
   type FoundingMember,

@@ -1,18 +1,18 @@
 import type { NamedHbaRule } from "../../pg/cluster/mod.ts";
-import type { SectionName } from "./names.ts";
-import type { SectionTable, SectionValues } from "./setting.ts";
 import type { LOG_SETTINGS } from "./log_settings.ts";
-import type {
-  API_SETTINGS,
-  BRIDGE_SETTINGS,
-  CLUSTER_SETTINGS,
-  NODE_SETTINGS,
-  POSTGRESQL_SETTINGS,
-  RAFT_SETTINGS,
-  ROUTER_SETTINGS,
+import type { SettledValues } from "./resolve_values.ts";
+import type { SectionTable, SectionValues } from "./setting_definition.ts";
+import type { SectionName } from "./setting_names.ts";
+import {
+  type API_SETTINGS,
+  type BRIDGE_SETTINGS,
+  type CLUSTER_SETTINGS,
+  type NODE_SETTINGS,
+  type POSTGRESQL_SETTINGS,
+  type RAFT_SETTINGS,
+  type ROUTER_SETTINGS,
+  SECTIONS,
 } from "./settings.ts";
-import { SECTIONS } from "./settings.ts";
-import type { SettledValues } from "./values.ts";
 
 /** The entries of the sections with free keys, in their order. */
 export interface FreeValues {

@@ -1,5 +1,5 @@
 import { INITDB_OPTIONS_TYPE } from "./initdb_options.ts";
-import { setting } from "./setting.ts";
+import { setting } from "./setting_definition.ts";
 import {
   ADDRESS_TYPE,
   BOOLEAN_TYPE,

@@ -1,9 +1,9 @@
+import { FREE_SECTIONS } from "./free_sections.ts";
 import { quoteIniValue } from "./ini.ts";
 import type { LoadResult } from "./load.ts";
-import { type KnownSetting, SETTINGS } from "./names.ts";
 import { configValue, type NodeConfig } from "./node_config.ts";
 import { formatOrigin, formatProblem, type Origin } from "./origin.ts";
-import { FREE_SECTIONS } from "./free_sections.ts";
+import { type KnownSetting, SETTINGS } from "./setting_names.ts";
 import { SECTIONS } from "./settings.ts";
 
 const ASSIGNMENT_WIDTH = 48;

@@ -5,8 +5,8 @@ import {
   MINIMAL_ARGS,
   TEST_FILE,
 } from "../../testing/server/config/config_kit.ts";
-import { SETTINGS } from "./names.ts";
 import { checkReport, settingsHelp } from "./report.ts";
+import { SETTINGS } from "./setting_names.ts";
 
 const SOURCES = {
   files: {

@@ -2,10 +2,10 @@ import {
   addressFromUrl,
   membersFromPeers,
   modeFromBoolean,
-} from "./rewrites.ts";
+} from "./alias_rewrites.ts";
 import { LOG_SETTINGS } from "./log_settings.ts";
 import { POSTGRESQL_SETTINGS } from "./postgresql_settings.ts";
-import { setting } from "./setting.ts";
+import { setting } from "./setting_definition.ts";
 import {
   ADDRESS_TYPE,
   BOOLEAN_TYPE,

@@ -9,29 +9,24 @@
  */
 export type { AccessRules, Entrance } from "./access.ts";
 export { BODY_TIMEOUT_MS, parseObject } from "./body.ts";
-export type { CutReason, FrontStats } from "./book.ts";
-export { checkTls, type TlsName, type TlsUse } from "./check.ts";
-export {
-  readTlsFiles,
-  TlsError,
-  type TlsFiles,
-  type TlsMaterial,
-} from "./files.ts";
-export { type Front, type FrontOptions, openFront } from "./front.ts";
-export {
-  createRequestHandler,
-  type HandleOptions,
-  problemOf,
-  type RequestHandler,
-} from "./handle.ts";
-export { type Answer, jsonAnswer } from "./json.ts";
-export { FRONT_LIMITS, type FrontLimits } from "./limits.ts";
+export { checkTls, type TlsName, type TlsUse } from "./certificate_checks.ts";
+export type { CutReason, FrontStats } from "./connection_table.ts";
 export {
   keepFresh,
   LOOK_INTERVAL_MS,
   type Renewal,
   type RenewalOptions,
-} from "./renewal.ts";
+} from "./file_watcher.ts";
+export { type Front, type FrontOptions, openFront } from "./http_listener.ts";
+export { FRONT_LIMITS, type FrontLimits } from "./listener_limits.ts";
+export { defineServerMetrics, type ServerView } from "./listener_metrics.ts";
+export {
+  createRequestHandler,
+  type HandleOptions,
+  problemOf,
+  type RequestHandler,
+} from "./request_handler.ts";
+export { type Answer, jsonAnswer } from "./response.ts";
 export {
   type AnswerShape,
   type AnswerShapes,
@@ -45,13 +40,18 @@ export {
   type Route,
   type RouteTable,
 } from "./route.ts";
-export { defineServerMetrics, type ServerView } from "./server_metrics.ts";
+export { whyUntrusted } from "./tls_errors.ts";
+export {
+  readTlsFiles,
+  TlsError,
+  type TlsFiles,
+  type TlsMaterial,
+} from "./tls_files.ts";
 export {
   openTlsStore,
   type TlsEvents,
   type TlsStore,
   type TlsStoreOptions,
   verifyTls,
-} from "./store.ts";
-export type { TlsIdentity, TlsSource } from "./tls_door.ts";
-export { whyUntrusted } from "./words.ts";
+} from "./tls_store.ts";
+export type { TlsIdentity, TlsSource } from "./tls_terminator.ts";

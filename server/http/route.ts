@@ -1,5 +1,5 @@
 import type { Access, CallEnd, Identity } from "../request/mod.ts";
-import type { Answer } from "./json.ts";
+import type { Answer } from "./response.ts";
 
 /** The request, as a route handler receives it. */
 export interface Call {

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { type Answer, jsonAnswer } from "./json.ts";
+import { type Answer, jsonAnswer } from "./response.ts";
 import { createRouteTable, type Route } from "./route.ts";
 
 function route(method: Route["method"], path: string): Route {

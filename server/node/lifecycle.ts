@@ -25,14 +25,14 @@ import {
   type MemberInfo,
   PROTOCOL,
 } from "../state/mod.ts";
-import { type Api, serveApi } from "./api.ts";
+import { type Api, serveApi } from "./api_server.ts";
 import {
   type Entry,
   type EntryOutcome,
   foundTogether,
   joinCluster,
-} from "./entry.ts";
-import { lookRepeatedly, tellerOf } from "./events.ts";
+} from "./bootstrap.ts";
+import type { Teller } from "./event_recorder.ts";
 import { createLeaseClock, TICK_INTERVAL_MS } from "./lease_clock.ts";
 import { markRemoved, registerKey } from "./membership.ts";
 import {
@@ -44,8 +44,9 @@ import {
   openNode,
   ownAddress,
 } from "./node.ts";
+import { lookRepeatedly, tellerOf } from "./node_events.ts";
 import { ownKey } from "./peer_access.ts";
-import { refuseTakenPorts } from "./ports.ts";
+import { refuseTakenPorts } from "./port_checks.ts";
 import { beginRouting } from "./routing.ts";
 import {
   createSurface,
@@ -53,8 +54,7 @@ import {
   type NodeHost,
   renderMetrics,
   type Surface,
-} from "./surface.ts";
-import type { Teller } from "./teller.ts";
+} from "./sql_services.ts";
 
 /** How long a stop waits for the leadership transfer. */
 const HAND_OVER_TIMEOUT_MS = 1000;

@@ -3,15 +3,15 @@
  *
  * @module
  */
+export { leaveRoot, type RootOptions } from "./drop_root.ts";
 export {
   rejoinLocalNode,
   type RejoinOptions,
   wipeLocalNode,
 } from "./former_member.ts";
-export { stopLocalNode } from "./local_node.ts";
-export { checkHost, type GoodConfig } from "./host.ts";
-export { leaveRoot, type RootOptions } from "./leave_root.ts";
+export { checkHost, type GoodConfig } from "./host_checks.ts";
 export { type RunningNode, startNode } from "./lifecycle.ts";
-export { openRecovery, type Recovery } from "./recovery.ts";
-export type { NodeHost } from "./surface.ts";
+export { stopLocalNode } from "./local_node.ts";
+export { openRecovery, type Recovery } from "./quorum_recovery.ts";
 export { type Loaded, runNode, type RunOptions } from "./run.ts";
+export type { NodeHost } from "./sql_services.ts";

@@ -59,7 +59,8 @@ import {
   createTlsTeller,
   openCertificates,
 } from "./certificates.ts";
-import { readFounding } from "./founding_file.ts";
+import { namingSetting } from "./configured_directory.ts";
+import { readFounding } from "./founders_store.ts";
 import {
   changeMembers,
   changeSecret,
@@ -67,7 +68,6 @@ import {
   renewKey,
   withoutNewcomers,
 } from "./membership.ts";
-import { namingSetting } from "./naming.ts";
 import {
   createNodeMetrics,
   type NodeMetrics,
@@ -75,7 +75,7 @@ import {
 } from "./node_metrics.ts";
 import { createPeerAccess, ownKey, type PeerAccess } from "./peer_access.ts";
 import { stageAtStart } from "./removal.ts";
-import { createSyncWaiters, type FindSyncWaiters } from "./sync_wait.ts";
+import { createSyncWaiters, type FindSyncWaiters } from "./sync_waiters.ts";
 import { openTokens, type TokenKeeper } from "./tokens.ts";
 
 /** The state of a node, from its start to its end. */

@@ -7,7 +7,7 @@ import {
 import { freePort } from "../../base/mod.ts";
 import { loadConfiguration, type NodeConfig } from "../config/mod.ts";
 import { startNode } from "./lifecycle.ts";
-import { refuseTakenPorts } from "./ports.ts";
+import { refuseTakenPorts } from "./port_checks.ts";
 
 async function configOf(
   others: Readonly<Record<string, string>>,

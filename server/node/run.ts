@@ -15,7 +15,7 @@ import {
   type StopRequest,
 } from "./process_control.ts";
 import { createReload } from "./reload.ts";
-import type { NodeHost } from "./surface.ts";
+import type { NodeHost } from "./sql_services.ts";
 
 /** A configuration without errors. */
 export type Loaded = Pick<

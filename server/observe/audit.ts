@@ -1,6 +1,6 @@
 import type { Caller } from "../request/mod.ts";
+import { summaryOf } from "./audit_summary.ts";
 import { logger } from "./logger.ts";
-import { summaryOf } from "./summary.ts";
 
 /**
  * Which mutating calls are logged: none; changes to the cluster, its nodes or its configuration; or also writes of

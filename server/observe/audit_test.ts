@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { type AuditedCall, type AuditMode, createAudit } from "./audit.ts";
-import { configureLogging } from "./configure.ts";
-import { summaryOf } from "./summary.ts";
+import { summaryOf } from "./audit_summary.ts";
+import { configureLogging } from "./configure_logging.ts";
 
 const CALL: AuditedCall = {
   kind: "control",

@@ -1,6 +1,6 @@
 import type { DriverObserver } from "../../raft/mod.ts";
-import { DISK_SECONDS, LATENCY_SECONDS } from "./buckets.ts";
-import type { Registry } from "./registry.ts";
+import { DISK_SECONDS, LATENCY_SECONDS } from "./histogram_buckets.ts";
+import type { Registry } from "./metric_registry.ts";
 
 function defineWork(
   registry: Registry,

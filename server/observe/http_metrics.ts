@@ -1,6 +1,6 @@
-import { LATENCY_SECONDS } from "./buckets.ts";
-import type { Counter } from "./cells.ts";
-import { type Family, OTHER, type Registry } from "./registry.ts";
+import { LATENCY_SECONDS } from "./histogram_buckets.ts";
+import { type Family, OTHER, type Registry } from "./metric_registry.ts";
+import type { Counter } from "./metric_series.ts";
 
 /** The methods that get their own label value. A client can send any method, so the set must be bounded. */
 const METHODS: ReadonlySet<string> = new Set([

@@ -9,7 +9,7 @@ import {
   configureLogging,
   type Logging,
   type LoggingOptions,
-} from "./configure.ts";
+} from "./configure_logging.ts";
 import type { LogOutput } from "./line_writer.ts";
 import { logger } from "./logger.ts";
 

@@ -17,26 +17,14 @@ export {
   type AuditMode,
   createAudit,
 } from "./audit.ts";
-export { DELAY_SECONDS } from "./buckets.ts";
-export type { Counter, Gauge, Histogram } from "./cells.ts";
+export { summaryOf } from "./audit_summary.ts";
 export {
   configureLogging,
   type Logging,
   type LoggingOptions,
   type RecentEvent,
-} from "./configure.ts";
+} from "./configure_logging.ts";
 export { defineDriverMetrics } from "./driver_metrics.ts";
-export {
-  type EventLoopSampler,
-  SAMPLE_INTERVAL_MS,
-  sampleEventLoop,
-} from "./event_loop.ts";
-export type { LoggingNode } from "./format.ts";
-export {
-  defineHttpMetrics,
-  type HttpRecorder,
-  type RouteRecorder,
-} from "./http_metrics.ts";
 export {
   createJournal,
   EVENT_KINDS,
@@ -45,17 +33,35 @@ export {
   type Journal,
   MAX_EVENTS,
   type NodeEvent,
-} from "./journal.ts";
-export { createLevelControl, type LevelControl } from "./level.ts";
+} from "./event_journal.ts";
+export {
+  type EventLoopSampler,
+  SAMPLE_INTERVAL_MS,
+  sampleEventLoop,
+} from "./event_loop_delay.ts";
+export { DELAY_SECONDS } from "./histogram_buckets.ts";
+export {
+  defineHttpMetrics,
+  type HttpRecorder,
+  type RouteRecorder,
+} from "./http_metrics.ts";
 export type { LogOutput } from "./line_writer.ts";
 export { type LogFile, openLogFile } from "./log_file.ts";
+export type { LoggingNode } from "./log_format.ts";
+export { createLevelControl, type LevelControl } from "./log_level.ts";
 export {
   type LogFields,
   type Logger,
   logger,
   type LogLevel,
 } from "./logger.ts";
-export { exportMetrics, mirrorOf } from "./metering.ts";
+export * from "./metric_registry.ts";
+export type { Counter, Gauge, Histogram } from "./metric_series.ts";
+export type {
+  Picture,
+  PictureMember,
+  PicturePostgres,
+} from "./observed_state.ts";
 export {
   type Attributes,
   type Context,
@@ -70,8 +76,8 @@ export {
   type SpanOptions,
   type Tracer,
 } from "./otel.ts";
+export { exportMetrics, mirrorOf } from "./otel_metrics.ts";
 export { definePeerMetrics, type PeersStats } from "./peer_metrics.ts";
-export type { Picture, PictureMember, PicturePostgres } from "./picture.ts";
 export {
   definePostgresMetrics,
   type PostgresStatus,
@@ -81,8 +87,6 @@ export {
   type ProcessUsage,
   readProcessUsage,
 } from "./process_metrics.ts";
+export { METRICS_CONTENT_TYPE } from "./prometheus_text.ts";
 export { defineRaftMetrics } from "./raft_metrics.ts";
-export * from "./registry.ts";
-export { summaryOf } from "./summary.ts";
-export { METRICS_CONTENT_TYPE } from "./text.ts";
 export { createTracing, type ProposalTrace, type Tracing } from "./tracing.ts";

@@ -1,5 +1,5 @@
 import type { PeerStats } from "../../raft/http/mod.ts";
-import type { Reading, ReadMetric, Registry } from "./registry.ts";
+import type { Reading, ReadMetric, Registry } from "./metric_registry.ts";
 
 /** The traffic statistics, by peer ID. */
 export type PeersStats = ReadonlyMap<number, PeerStats>;

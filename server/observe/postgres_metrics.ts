@@ -1,4 +1,4 @@
-import type { Reading, ReadMetric, Registry } from "./registry.ts";
+import type { Reading, ReadMetric, Registry } from "./metric_registry.ts";
 
 /** The status of the local PostgreSQL, for metrics. */
 export interface PostgresStatus {

@@ -1,5 +1,5 @@
 import process from "node:process";
-import type { ReadMetric, Registry } from "./registry.ts";
+import type { ReadMetric, Registry } from "./metric_registry.ts";
 
 /** The resource usage of a process. */
 export interface ProcessUsage {

@@ -1,5 +1,5 @@
 import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
-import type { Reading, ReadMetric, Registry } from "./registry.ts";
+import type { Reading, ReadMetric, Registry } from "./metric_registry.ts";
 
 const ROLES: readonly RaftStatus["role"][] = [
   "follower",

@@ -4,7 +4,6 @@ import {
   type RaftStateMachine,
 } from "../../raft/mod.ts";
 import { markOf } from "../state/mod.ts";
-import { decodeMark, encodeMark } from "./mark.ts";
 import {
   type Attributes,
   type Context,
@@ -15,6 +14,7 @@ import {
   type SpanContext,
   STATUS_ERROR,
 } from "./otel.ts";
+import { decodeMark, encodeMark } from "./trace_context.ts";
 
 /** The maximum number of entries traced at once. Beyond it the oldest are dropped. */
 const MAX_FOLLOWED = 8192;

@@ -4,8 +4,8 @@
  *
  * @module
  */
-export { becomeUser, type KeptRights } from "./become.ts";
-export { give, handOver, makeDirectoryFor } from "./directories.ts";
-export { allowFiles } from "./limits.ts";
+export { becomeUser, type KeptRights } from "./become_user.ts";
+export { give, handOver, makeDirectoryFor } from "./directory_owner.ts";
+export { allowFiles } from "./file_limit.ts";
 export { readTextAsRoot } from "./read_as_root.ts";
-export { follow, ROOT, type Trusted, type Way } from "./way.ts";
+export { follow, ROOT, type Trusted, type Way } from "./trusted_path.ts";

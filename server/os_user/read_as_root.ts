@@ -1,6 +1,6 @@
 import { constants, open } from "node:fs/promises";
 import { resolve } from "node:path";
-import { follow, ROOT } from "./way.ts";
+import { follow, ROOT } from "./trusted_path.ts";
 
 /**
  * Reads a configuration file as root. On a path that another user can change, root follows no link: it could lead to

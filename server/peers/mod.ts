@@ -11,7 +11,7 @@ export {
   type FoundingDecision,
   foundingIdOf,
   type FoundingMember,
-} from "./decision.ts";
+} from "./bootstrap_decision.ts";
 export {
   createMembership,
   type KnownMember,
@@ -24,7 +24,8 @@ export {
   type JoinOrder,
   type Order,
   type RekeyOrder,
-} from "./orders.ts";
+} from "./membership_requests.ts";
+export { createPeerWire, type WireOptions } from "./peer_dialer.ts";
 export {
   askForNewKey,
   askFounding,
@@ -38,4 +39,3 @@ export {
   type PeerService,
   type Traffic,
 } from "./peers.ts";
-export { createPeerWire, type WireOptions } from "./wire.ts";

@@ -19,9 +19,13 @@ import {
   Problem,
   requireTime,
 } from "../request/mod.ts";
-import type { FoundingAnswer, FoundingMember } from "./decision.ts";
+import type { FoundingAnswer, FoundingMember } from "./bootstrap_decision.ts";
 import type { KnownMember, Membership, Roster } from "./membership.ts";
-import { executeOrder, type JoinOrder, type Order } from "./orders.ts";
+import {
+  executeOrder,
+  type JoinOrder,
+  type Order,
+} from "./membership_requests.ts";
 import {
   answerRpc,
   decodeJson,

@@ -27,14 +27,14 @@ import type { CallOptions, NodeId, RaftServer } from "../../raft/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
 import { logger } from "../observe/mod.ts";
 import { refuseUnadoptable } from "./adoption.ts";
-import { createBackups, type Feed } from "./backups.ts";
+import { createWatch, type Watch } from "./agent_reports.ts";
+import { createBackups, type Feed } from "./backup_source.ts";
 import { binariesOf } from "./binaries.ts";
-import { readFirstContent } from "./first_content.ts";
+import { readFirstContent } from "./bootstrap_content.ts";
 import { instanceOptions } from "./instance_options.ts";
-import { type Leading, startLeading } from "./leading.ts";
-import { createProposer, type Proposer } from "./proposing.ts";
-import { createRoleHook, type RoleHook } from "./role_change.ts";
-import { createWatch, type Watch } from "./watch.ts";
+import { type Leading, startLeading } from "./policy_loop.ts";
+import { createProposer, type Proposer } from "./proposer.ts";
+import { createRoleHook, type RoleHook } from "./role_hook.ts";
 
 /** How long PostgreSQL may run without its agent (R7, R8). */
 export const AGENT_GRACE_MS = 3000;

@@ -10,19 +10,14 @@
  */
 export { plainSql } from "../../pg/sql/mod.ts";
 export { type AdoptionReport, reportAdoption } from "./adoption.ts";
-export type { Feed } from "./backups.ts";
+export type { Watch } from "./agent_reports.ts";
+export type { Feed } from "./backup_source.ts";
 export {
   binariesOf,
   type SharedPostgres,
   sharePostgres,
   type SharingOptions,
 } from "./binaries.ts";
-export { withEnd } from "./call_end.ts";
-export {
-  type ClusterChanges,
-  readClusterChanges,
-  textOf,
-} from "./cluster_settings.ts";
 export {
   changeConfig,
   configInForce,
@@ -32,8 +27,36 @@ export {
   type ParameterChanges,
   type ParameterDifference,
   setMode,
-} from "./config.ts";
-export { type CreateOutcome, install, type InstallOutcome } from "./create.ts";
+} from "./cluster_config.ts";
+export {
+  type ClusterChanges,
+  readClusterChanges,
+  textOf,
+} from "./cluster_settings.ts";
+export {
+  type FilesOutcome,
+  installFiles,
+  putFiles,
+} from "./extension_files.ts";
+export {
+  type CreateOutcome,
+  install,
+  type InstallOutcome,
+} from "./extension_install.ts";
+export {
+  CONTROL_DATABASE,
+  type ExtensionKeeper,
+  type KeeperOptions,
+  keepExtension,
+} from "./extension_installer.ts";
+export {
+  BACKUP_FEED,
+  findPostgres,
+  type HaOptions,
+  type HighAvailability,
+  type LocalPostgres,
+  startHa,
+} from "./ha.ts";
 export {
   configToJson,
   configVersionsToJson,
@@ -49,34 +72,28 @@ export {
   tagsToJson,
   type VersionJson,
   whyPrimaryRefusesLogins,
-} from "./describe.ts";
+} from "./ha_responses.ts";
+export type { HbaChange } from "./hba_changes.ts";
+export { accessOf, instanceOptions } from "./instance_options.ts";
+export { orderWork, setMaintenance, type WorkWish } from "./member_tasks.ts";
+export {
+  type ChangeOutcome,
+  failOver,
+  type FailoverWish,
+  leaveRules,
+  setPaused,
+  setTags,
+  switchOver,
+} from "./operator_requests.ts";
+export type { Leading } from "./policy_loop.ts";
+export { createProposer, type Proposer } from "./proposer.ts";
+export { withEnd } from "./request_deadline.ts";
 export {
   type Executor,
   type ExecutorOptions,
   startExecutor,
-} from "./executor.ts";
-export { type FilesOutcome, installFiles, putFiles } from "./files.ts";
-export { refusedByPostgres, type SettingFault } from "./given.ts";
-export {
-  BACKUP_FEED,
-  findPostgres,
-  type HaOptions,
-  type HighAvailability,
-  type LocalPostgres,
-  startHa,
-} from "./ha.ts";
-export type { HbaChange } from "./hba_changes.ts";
-export { accessOf, instanceOptions } from "./instance_options.ts";
-export {
-  CONTROL_DATABASE,
-  type ExtensionKeeper,
-  type KeeperOptions,
-  keepExtension,
-} from "./keeper.ts";
-export type { Leading } from "./leading.ts";
-export { orderWork, setMaintenance, type WorkWish } from "./member_work.ts";
-export { createProposer, type Proposer } from "./proposing.ts";
-export { refusalOf, statementWords, withoutValues } from "./statements.ts";
+} from "./sql_executor.ts";
+export { refusalOf, statementWords, withoutValues } from "./sql_statements.ts";
 export {
   operationAt,
   type OperationSource,
@@ -86,15 +103,6 @@ export {
   submissionCommand,
   submissionIndex,
   whenRun,
-} from "./submit.ts";
+} from "./submit_sql.ts";
 export { targetTableOf } from "./target_table.ts";
-export type { Watch } from "./watch.ts";
-export {
-  type ChangeOutcome,
-  failOver,
-  type FailoverWish,
-  leaveRules,
-  setPaused,
-  setTags,
-  switchOver,
-} from "./wishes.ts";
+export { refusedByPostgres, type SettingFault } from "./validate_settings.ts";

@@ -1,4 +1,4 @@
-import { plainStatements } from "./statements.ts";
+import { plainStatements } from "./sql_statements.ts";
 
 const NAME = String
   .raw`(?:"(?:[^"]|"")*"|[A-Za-z_\u0080-\uffff][\w$\u0080-\uffff]*)`;

@@ -15,7 +15,7 @@ export {
   problemOfCall,
   requireTime,
   withinCall,
-} from "./call_end.ts";
+} from "./call_deadline.ts";
 export {
   Problem,
   PROBLEM_STATUS,

@@ -3,7 +3,6 @@
  *
  * @module
  */
-export { routerToJson } from "./describe.ts";
 export {
   keepThreadProgram,
   type LoopPorts,
@@ -17,3 +16,4 @@ export {
   startRouter,
 } from "./router.ts";
 export { defineRouterMetrics } from "./router_metrics.ts";
+export { routerToJson } from "./router_response.ts";

@@ -5,8 +5,8 @@ import type { ClusterState, Epoch, MemberId } from "../../pg/cluster/mod.ts";
 import type { Observations } from "../../pg/policy/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
 import { logger } from "../observe/mod.ts";
-import { type CancelJudge, createCancelJudge } from "./cancels.ts";
-import { type Crew, type CrewNews, startCrew } from "./crew.ts";
+import { type CancelJudge, createCancelJudge } from "./cancel_gate.ts";
+import { createNames, type Names } from "./host_resolver.ts";
 import type {
   AccessSettings,
   Address,
@@ -15,13 +15,13 @@ import type {
   LoopSettings,
   LoopStats,
 } from "./loop/mod.ts";
-import { createNames, type Names } from "./names.ts";
 import {
   EMPTY_TABLE,
   hbaTextsOf,
   routesOf,
   type RouteTable,
 } from "./routes/mod.ts";
+import { type Crew, type CrewNews, startCrew } from "./thread_pool.ts";
 
 /** The router's dependencies on its node. */
 export interface RouterPorts {

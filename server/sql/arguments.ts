@@ -1,4 +1,4 @@
-import { SqlProblem } from "./failure.ts";
+import { SqlProblem } from "./sql_errors.ts";
 import type { Argument } from "./statement.ts";
 
 /** Returns a required text argument. */

@@ -2,8 +2,8 @@ import { join } from "node:path";
 import { formatHostPort, type HostPort } from "../../base/mod.ts";
 import { bridgePort } from "../../pg/sql/mod.ts";
 import { type Audit, logger } from "../observe/mod.ts";
+import type { BridgeUser } from "./authentication.ts";
 import type { BridgeContext } from "./context.ts";
-import type { BridgeUser } from "./entrance.ts";
 import { type BridgeListener, takeIn } from "./listener.ts";
 
 const LOG = logger("bridge");

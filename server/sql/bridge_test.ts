@@ -4,9 +4,9 @@ import type { ProposeOptions } from "../../raft/mod.ts";
 import { unfounded } from "../../testing/server/sql/bridge_kit.ts";
 import type { NodeContext } from "../api/mod.ts";
 import { type AuditedCall, createAudit } from "../observe/mod.ts";
+import type { BridgeUser } from "./authentication.ts";
 import { startBridge } from "./bridge.ts";
 import type { BridgeContext } from "./context.ts";
-import type { BridgeUser } from "./entrance.ts";
 import { scramKeys } from "./scram.ts";
 
 /** So many clients are served at most until the bridge has heard that another has gone. */

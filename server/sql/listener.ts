@@ -1,7 +1,7 @@
 import { messageOf } from "../../base/mod.ts";
 import { REFUSED_HINT } from "../../pg/sql/mod.ts";
 import { logger } from "../observe/mod.ts";
-import { createLine, type Line, LineError } from "./line.ts";
+import { createLine, type Line, LineError } from "./client_connection.ts";
 import { errorResponse } from "./messages.ts";
 import { serveSession, type SessionOptions } from "./session.ts";
 

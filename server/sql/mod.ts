@@ -3,7 +3,7 @@
  *
  * @module
  */
-export type { Asker } from "./answering.ts";
+export type { BridgeUser } from "./authentication.ts";
 export {
   type BridgeOptions,
   type BridgeSocket,
@@ -18,7 +18,7 @@ export type {
   NodeIdentity,
   PendingChange,
 } from "./context.ts";
-export type { BridgeUser } from "./entrance.ts";
+export type { Asker } from "./execute_statement.ts";
 export {
   healthOf,
   type HealthWatchOptions,

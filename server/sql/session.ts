@@ -2,12 +2,15 @@ import { messageOf } from "../../base/mod.ts";
 import { problemOf } from "../http/mod.ts";
 import { type Audit, logger } from "../observe/mod.ts";
 import { type CallEnd, createCallEnd, problemOfCall } from "../request/mod.ts";
-import { answer, type Asker, changesSomething } from "./answering.ts";
-import { auditedOf } from "./audited.ts";
+import { auditedOf } from "./audit_record.ts";
+import { type Guard, letIn, welcome } from "./authentication.ts";
+import {
+  type ClientMessage,
+  type Line,
+  LineError,
+} from "./client_connection.ts";
 import type { BridgeContext } from "./context.ts";
-import { type Guard, letIn, welcome } from "./entrance.ts";
-import { failureOf, SqlProblem } from "./failure.ts";
-import { type ClientMessage, type Line, LineError } from "./line.ts";
+import { answer, type Asker, changesSomething } from "./execute_statement.ts";
 import {
   commandComplete,
   dataRow,
@@ -19,6 +22,7 @@ import {
   readyForQuery,
   rowDescription,
 } from "./messages.ts";
+import { failureOf, SqlProblem } from "./sql_errors.ts";
 import { parseStatement, type Statement } from "./statement.ts";
 
 /** How long a session may be idle. */

@@ -7,8 +7,8 @@ import {
 } from "../../pg/sql/mod.ts";
 import { unfounded } from "../../testing/server/sql/bridge_kit.ts";
 import { NO_END } from "../request/mod.ts";
-import { failureOf } from "./failure.ts";
 import { OPERATIONS } from "./operations/all.ts";
+import { failureOf } from "./sql_errors.ts";
 import type { Argument } from "./statement.ts";
 
 /** What a node says of itself before it takes part; null where that is more than one value. */

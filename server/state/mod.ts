@@ -4,22 +4,7 @@
  *
  * @module
  */
-export {
-  beginCall,
-  cancelChange,
-  type ProposePart,
-  proposeStep,
-  proposeTo,
-  refuseCancelled,
-} from "./changes.ts";
-export {
-  type ClusterSettings,
-  encodeSettings,
-  MIN_HEARTBEATS,
-  type SetClusterSettings,
-  type SettingsResult,
-  timingFault,
-} from "./cluster_settings.ts";
+export { type ClusterSecret, encodeSecret } from "./cluster_secret.ts";
 export {
   encodePartOperation,
   markOf,
@@ -29,6 +14,12 @@ export {
   PARTS,
 } from "./envelope.ts";
 export {
+  type ChangeState,
+  MAX_ONCE_KEYS,
+  ONCE_ANSWERED,
+  ONCE_REUSED,
+} from "./idempotency.ts";
+export {
   encodeMemberInfo,
   isSameInfo,
   type MemberInfo,
@@ -36,13 +27,22 @@ export {
 } from "./members.ts";
 export { createNodeMachine, type NodeMachine } from "./node_machine.ts";
 export {
-  type ChangeState,
-  MAX_ONCE_KEYS,
-  ONCE_ANSWERED,
-  ONCE_REUSED,
-} from "./once.ts";
+  beginCall,
+  cancelChange,
+  type ProposePart,
+  proposeStep,
+  proposeTo,
+  refuseCancelled,
+} from "./propose_change.ts";
 export { commonProtocol, PROTOCOL } from "./protocol.ts";
-export { type ClusterSecret, encodeSecret } from "./secret.ts";
+export {
+  type ClusterSettings,
+  encodeSettings,
+  MIN_HEARTBEATS,
+  type SetClusterSettings,
+  type SettingsResult,
+  timingFault,
+} from "./raft_timing.ts";
 export * from "./sql_queue.ts";
 export {
   encodeTokenCommand,

@@ -20,21 +20,15 @@ import type {
   Term,
 } from "../../raft/mod.ts";
 import {
-  applySettings,
-  type ClusterSettings,
-  NO_CLUSTER_SETTINGS,
-} from "./cluster_settings.ts";
+  type ClusterSecret,
+  decodeSecret,
+  encodeSecret,
+} from "./cluster_secret.ts";
 import {
   decodePartOperation,
   type OnceKey,
   type PartOperation,
 } from "./envelope.ts";
-import { noteTerm, termAt, type TermSpan } from "./log_terms.ts";
-import {
-  applyMemberInfo,
-  type MemberTable,
-  snapshotMembers,
-} from "./members.ts";
 import {
   type ChangeState,
   createOnceTable,
@@ -46,8 +40,18 @@ import {
   restoreOnce,
   snapshotOnce,
   stateOfChange,
-} from "./once.ts";
-import { type ClusterSecret, decodeSecret, encodeSecret } from "./secret.ts";
+} from "./idempotency.ts";
+import { noteTerm, termAt, type TermSpan } from "./log_terms.ts";
+import {
+  applyMemberInfo,
+  type MemberTable,
+  snapshotMembers,
+} from "./members.ts";
+import {
+  applySettings,
+  type ClusterSettings,
+  NO_CLUSTER_SETTINGS,
+} from "./raft_timing.ts";
 import {
   applySql,
   EMPTY_SQL_QUEUE,

@@ -5,12 +5,12 @@ import {
   encodeLogOperation,
   textToByteString,
 } from "../../raft/machines/mod.ts";
-import { encodeSettings } from "./cluster_settings.ts";
+import { encodeSecret } from "./cluster_secret.ts";
 import { encodePartOperation, type OnceKey, type Part } from "./envelope.ts";
+import { ONCE_ANSWERED, ONCE_REUSED } from "./idempotency.ts";
 import { encodeMemberInfo, isSameInfo, type MemberInfo } from "./members.ts";
 import { createNodeMachine, type NodeMachine } from "./node_machine.ts";
-import { ONCE_ANSWERED, ONCE_REUSED } from "./once.ts";
-import { encodeSecret } from "./secret.ts";
+import { encodeSettings } from "./raft_timing.ts";
 import { encodeSqlCommand } from "./sql_queue.ts";
 import { encodeTokenCommand } from "./tokens.ts";
 

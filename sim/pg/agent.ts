@@ -16,6 +16,13 @@ import {
 import { between, schedule, tell } from "../mod.ts";
 import { writeProbe } from "./commit.ts";
 import { ELECTION_TIMEOUT_MS, propose, readIndex } from "./consensus.ts";
+import {
+  commitCommand,
+  type Doer,
+  save,
+  StepFailed,
+  type Work,
+} from "./coroutine.ts";
 import { passesBoth, sendOver } from "./net.ts";
 import {
   type Agent,
@@ -30,15 +37,8 @@ import {
 } from "./node.ts";
 import { look, noteProbe, type Seen, seenAgain, viewOf } from "./observe.ts";
 import { perform } from "./perform.ts";
-import { noteFailure, runWork, struck } from "./running.ts";
+import { noteFailure, runWork, struck } from "./scheduler.ts";
 import { killServer } from "./server.ts";
-import {
-  commitCommand,
-  type Doer,
-  save,
-  StepFailed,
-  type Work,
-} from "./work.ts";
 
 const REPORT_MS = 100;
 const PROBE_MS = 500;

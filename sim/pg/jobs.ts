@@ -1,12 +1,12 @@
 import type { Step } from "../../pg/policy/mod.ts";
 import { between, chance, tell } from "../mod.ts";
 import { checkDiscard } from "./checks_local.ts";
+import { type Doer, save, StepFailed, type Work } from "./coroutine.ts";
 import { passesBoth } from "./net.ts";
 import { admits, count, type PgNode, type PgProcess } from "./node.ts";
-import { runJob } from "./running.ts";
+import { runJob } from "./scheduler.ts";
 import { performStop } from "./stop.ts";
 import { copyWal, createWal, endOf, timelineOf, writeRecord } from "./wal.ts";
-import { type Doer, save, StepFailed, type Work } from "./work.ts";
 
 type JobStep = Extract<Step, { kind: "initialize" | "clone" | "rewind" }>;
 

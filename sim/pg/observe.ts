@@ -16,6 +16,7 @@ import {
 } from "../../pg/policy/mod.ts";
 import { between, chance } from "../mod.ts";
 import { ELECTION_TIMEOUT_MS } from "./consensus.ts";
+import type { Doer, Work } from "./coroutine.ts";
 import {
   type Agent,
   clockOf,
@@ -25,9 +26,8 @@ import {
   stateOf,
   verifierOf,
 } from "./node.ts";
-import { endAfter, endOf, timelineOf } from "./wal.ts";
 import { flushedBy } from "./waits.ts";
-import type { Doer, Work } from "./work.ts";
+import { endAfter, endOf, timelineOf } from "./wal.ts";
 
 /** The control connection's timeout, after which the postmaster counts as hung. */
 const HUNG_AFTER_MS = 500;

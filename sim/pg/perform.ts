@@ -2,20 +2,6 @@ import { applicationName, roleName, UNCOUNTED } from "../../pg/cluster/mod.ts";
 import type { Step, Upstream } from "../../pg/policy/mod.ts";
 import { between } from "../mod.ts";
 import { writeProbe } from "./commit.ts";
-import { performJob } from "./jobs.ts";
-import { endSession, onProcess } from "./process.ts";
-import { barrier, retireRules, setRule } from "./reign_work.ts";
-import {
-  promoteServer,
-  reload,
-  renderClosed,
-  setHba,
-  startServer,
-} from "./server.ts";
-import { runWork } from "./running.ts";
-import { performStop } from "./stop.ts";
-import { endSender } from "./streaming.ts";
-import { timelineOf } from "./wal.ts";
 import {
   commitCommand,
   type Doer,
@@ -24,7 +10,21 @@ import {
   StepFailed,
   until,
   type Work,
-} from "./work.ts";
+} from "./coroutine.ts";
+import { performJob } from "./jobs.ts";
+import { barrier, retireRules, setRule } from "./primary_steps.ts";
+import { endSession, onProcess } from "./process.ts";
+import { runWork } from "./scheduler.ts";
+import {
+  promoteServer,
+  reload,
+  renderClosed,
+  setHba,
+  startServer,
+} from "./server.ts";
+import { performStop } from "./stop.ts";
+import { endSender } from "./streaming.ts";
+import { timelineOf } from "./wal.ts";
 
 /** Executes a planned step. */
 export function* perform(doer: Doer, step: Step): Work {

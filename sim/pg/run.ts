@@ -1,5 +1,5 @@
-import { NOTHING_SAVED } from "../../pg/policy/mod.ts";
 import { NO_TAGS, requiredOf } from "../../pg/cluster/mod.ts";
+import { NOTHING_SAVED } from "../../pg/policy/mod.ts";
 import {
   between,
   chance,
@@ -21,9 +21,9 @@ import {
   reigning,
   startFaults,
 } from "./faults.ts";
-import { losePrimary } from "./losing.ts";
 import { createNet, healNet } from "./net.ts";
 import { count, createNode, type PgNode, type PgSim, truth } from "./node.ts";
+import { losePrimary } from "./primary_loss.ts";
 
 /** Options of {@linkcode simulatePg}. */
 export interface PgSimOptions {

@@ -2,9 +2,14 @@ import { newestEpoch, NO_TAGS } from "../../pg/cluster/mod.ts";
 import { isWhole, loseDirectory, promoteByHand } from "./faults.ts";
 import { type PgNode, truth } from "./node.ts";
 import type { Shape } from "./run.ts";
-import { killServer, startServer } from "./server.ts";
-import { createStage, endStage, letLead, type Scenario } from "./stage.ts";
+import {
+  createStage,
+  endStage,
+  letLead,
+  type Scenario,
+} from "./scenario_cluster.ts";
 import { LATER_SCENARIOS } from "./scenarios_later.ts";
+import { killServer, startServer } from "./server.ts";
 import { timelineOf } from "./wal.ts";
 
 const THREE: Shape = { data: 3, witness: false };

@@ -2,8 +2,8 @@ import { newestEpoch, NO_TAGS } from "../../pg/cluster/mod.ts";
 import { startClients } from "./clients.ts";
 import { leaveWhenFree, promoteByHand, setAmbush } from "./faults.ts";
 import { type PgNode, truth } from "./node.ts";
+import { letLead, type Scenario } from "./scenario_cluster.ts";
 import { killServer, orphanServer } from "./server.ts";
-import { letLead, type Scenario } from "./stage.ts";
 import { cancelWaits } from "./waits.ts";
 import { timelineOf } from "./wal.ts";
 

@@ -1,7 +1,7 @@
 import { present, V8_FLAGS } from "../../base/mod.ts";
 import { join, resolve } from "node:path";
 import { createNodeClient, type NodeClient } from "./client.ts";
-import { examine } from "./examine.ts";
+import { examine } from "./diagnose.ts";
 import type { Host } from "./network.ts";
 import { freePorts } from "./ports.ts";
 import { type ManagedProcess, startProcess } from "./process.ts";

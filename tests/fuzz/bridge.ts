@@ -9,7 +9,7 @@ import {
 import { SQL_FUNCTIONS, SQL_VIEWS } from "../../pg/sql/mod.ts";
 import { createActivity, createAudit } from "../../server/observe/mod.ts";
 import { Problem } from "../../server/request/mod.ts";
-import { createLine, LineError } from "../../server/sql/line.ts";
+import { createLine, LineError } from "../../server/sql/client_connection.ts";
 import {
   type BridgeContext,
   type BridgeUser,

@@ -7,17 +7,6 @@ import {
   systemClock,
 } from "../../base/mod.ts";
 import { createAuthenticator } from "../../raft/http/auth.ts";
-import {
-  ANSWER_HEADERS,
-  CALL_PATH,
-  CHALLENGE_HEADER,
-  CHALLENGE_PATH,
-  claimOf,
-  FEED_PATH,
-  MESSAGE_PATH,
-  PROOF_HEADER,
-  STREAM_PATH,
-} from "../../raft/http/claim.ts";
 import { encodeFrames } from "../../raft/http/encode.ts";
 import {
   type Frame,
@@ -35,9 +24,20 @@ import {
   DEFAULT_LIMITS,
   type HttpTransport,
 } from "../../raft/http/mod.ts";
+import {
+  ANSWER_HEADERS,
+  CALL_PATH,
+  CHALLENGE_HEADER,
+  CHALLENGE_PATH,
+  claimOf,
+  FEED_PATH,
+  MESSAGE_PATH,
+  PROOF_HEADER,
+  STREAM_PATH,
+} from "../../raft/http/peer_protocol.ts";
 import { RaftError, type RaftServer } from "../../raft/mod.ts";
-import { readHead } from "../../server/http/head.ts";
 import type { FrontStats } from "../../server/http/mod.ts";
+import { readHead } from "../../server/http/request_head.ts";
 import {
   createCallHandler,
   createMembership,

@@ -1,5 +1,5 @@
 import type { PlantedBug } from "./patch.ts";
-import { PG_REIGN_BUGS } from "./pg_reign.ts";
+import { PG_REIGN_BUGS } from "./pg_epoch.ts";
 import { PG_SEALING_BUGS } from "./pg_sealing.ts";
 
 /** Mistakes in `pg/cluster` and `pg/policy`: the scenarios are played first, then seeds. */

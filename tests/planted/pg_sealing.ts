@@ -139,7 +139,7 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
     wrong: "A member with the tag nofailover is promoted.",
     standsFor: "R16",
     edits: [{
-      file: "pg/policy/choosing.ts",
+      file: "pg/policy/choose_winner.ts",
       old: "isAlive && !member.tags.nofailover && !member.maintenance",
       new: "isAlive && !member.maintenance",
     }],
@@ -171,7 +171,7 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
     wrong: "Of two the standby is left out though it streams.",
     standsFor: "R6",
     edits: [{
-      file: "pg/policy/reign.ts",
+      file: "pg/policy/active_epoch.ts",
       old: "  if (!absent) return false;",
       new:
         `  if (!absent) return observations.get(copy.id)?.agent !== "alive";`,
@@ -184,7 +184,7 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
     wrong: "A primary is deposed as soon as its agent is gone.",
     standsFor: "R7",
     edits: [{
-      file: "pg/policy/loss.ts",
+      file: "pg/policy/primary_failure.ts",
       old: "  if (absentMs >= settings.agentGraceMs) {",
       new: "  if (absentMs >= 0) {",
     }],

@@ -135,7 +135,7 @@ export const MEMBERSHIP_BUGS: readonly PlantedBug[] = [
     standsFor: "a witness leads only when nobody else can",
     edits: [
       {
-        file: "raft/core/time.ts",
+        file: "raft/core/timers.ts",
         old: `    yieldAsWitness(core, leader);
 `,
         new: "",

@@ -197,7 +197,7 @@ export const READ_BUGS: readonly PlantedBug[] = [
         new: "LEASE_DRIFT_RATIO = -0.08",
       },
       {
-        file: "raft/core/time.ts",
+        file: "raft/core/timers.ts",
         old: "return heardAtMs + core.options.electionTimeoutMs;",
         new: "return heardAtMs + core.options.electionTimeoutMs * 1.08;",
       },

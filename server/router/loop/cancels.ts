@@ -6,7 +6,7 @@ import type {
   Sought,
 } from "./messages.ts";
 import { EVENT } from "./poller.ts";
-import { ONLY_ITS_END } from "./pump.ts";
+import { ONLY_ITS_END } from "./relay.ts";
 import {
   addEnd,
   type Cancel,

@@ -6,8 +6,8 @@ import {
   judgeCancel,
   takeOverCancel,
 } from "./cancels.ts";
-import type { Handed } from "./board.ts";
-import { endOldSessions, leadWaiting } from "./leading.ts";
+import { admit, MAX_OPENING } from "./client_startup.ts";
+import { endOldSessions, leadWaiting } from "./connecting.ts";
 import { type Libc, raiseFileLimit } from "./libc.ts";
 import {
   type Door,
@@ -17,8 +17,8 @@ import {
   type LoopPorts,
   type LoopSettings,
 } from "./messages.ts";
-import { admit, MAX_OPENING } from "./opening.ts";
 import { EVENT } from "./poller.ts";
+import type { Handed } from "./shared_state.ts";
 import type { Address } from "./sockets.ts";
 import {
   createLoop,

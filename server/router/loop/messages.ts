@@ -1,5 +1,5 @@
 import type { RouteTable, Target } from "../routes/mod.ts";
-import type { AccessSettings } from "./access.ts";
+import type { AccessSettings } from "./hba_check.ts";
 import type { Address } from "./sockets.ts";
 
 /** Which port a client came through. */

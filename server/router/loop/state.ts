@@ -1,7 +1,6 @@
 import { EMPTY_TABLE, type RouteTable, type Target } from "../routes/mod.ts";
 import type { Answers } from "../wire/mod.ts";
-import { type Access, createAccess } from "./access.ts";
-import type { Board } from "./board.ts";
+import { type Access, createAccess } from "./hba_check.ts";
 import type { Libc } from "./libc.ts";
 import {
   type Door,
@@ -14,6 +13,7 @@ import {
   REFUSALS,
 } from "./messages.ts";
 import { createPoller, type Poller } from "./poller.ts";
+import type { Board } from "./shared_state.ts";
 import { type Address, createSockets, type Sockets } from "./sockets.ts";
 
 /** One of a session's two connections. */

@@ -1,4 +1,4 @@
-import { isTrusted } from "./leading.ts";
+import { isTrusted } from "./connecting.ts";
 import type { LoopStats, TargetCount } from "./messages.ts";
 import type { Loop } from "./state.ts";
 

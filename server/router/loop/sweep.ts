@@ -1,5 +1,5 @@
 import { dropCarrier } from "./cancels.ts";
-import { failConnect, leadWaiting, refuse, refuseLate } from "./leading.ts";
+import { failConnect, leadWaiting, refuse, refuseLate } from "./connecting.ts";
 import {
   cutSession,
   type End,

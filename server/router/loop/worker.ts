@@ -5,10 +5,10 @@
  * @module
  */
 import { becomeOrdinary } from "../../../base/mod.ts";
-import { openBoard } from "./board.ts";
 import { openLibc } from "./libc.ts";
 import { runLoop } from "./loop.ts";
 import type { LoopNews, LoopOrder, LoopSettings } from "./messages.ts";
+import { openBoard } from "./shared_state.ts";
 
 /** The first message to a router thread. */
 export interface LoopStart {

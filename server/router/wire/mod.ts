@@ -3,7 +3,7 @@
  *
  * @module
  */
-export * from "./answers.ts";
+export * from "./backend_parser.ts";
 export * from "./proxy_header.ts";
 export * from "./refusal.ts";
 export * from "./startup.ts";

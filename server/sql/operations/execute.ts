@@ -16,9 +16,9 @@ import {
 import { type CallEnd, withinCall } from "../../request/mod.ts";
 import { numberAt, textAt } from "../arguments.ts";
 import type { BridgeContext, Operation } from "../context.ts";
-import { SqlProblem } from "../failure.ts";
+import { isoTime } from "../iso_time.ts";
+import { SqlProblem } from "../sql_errors.ts";
 import type { Argument } from "../statement.ts";
-import { isoTime } from "../times.ts";
 
 /** How long to wait for an operation: about twice its statement timeout. */
 const RUN_WAIT_MS = 55_000;

@@ -12,7 +12,7 @@ import {
 import { Problem } from "../../request/mod.ts";
 import { numberAt } from "../arguments.ts";
 import type { BridgeContext, Operation } from "../context.ts";
-import { isoTime } from "../times.ts";
+import { isoTime } from "../iso_time.ts";
 import { nameOf } from "./state.ts";
 
 /** Returns the high availability service. Throws until the node runs as a member. */

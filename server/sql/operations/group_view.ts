@@ -1,6 +1,6 @@
 import { raftStatus } from "../../api/mod.ts";
 import type { BridgeContext, Operation } from "../context.ts";
-import { isoTime } from "../times.ts";
+import { isoTime } from "../iso_time.ts";
 import { haOf } from "./failover.ts";
 import { isReached, leaderOf, nameOf, stateOf, statusOf } from "./state.ts";
 

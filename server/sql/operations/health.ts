@@ -1,7 +1,7 @@
 import { notReadyReason, raftStatus } from "../../api/mod.ts";
 import { booleanAt } from "../arguments.ts";
 import type { BridgeContext, Operation } from "../context.ts";
-import { isoTime } from "../times.ts";
+import { isoTime } from "../iso_time.ts";
 import { isReached, uptimeSeconds } from "./state.ts";
 
 function clusterHealth(context: BridgeContext): string {

@@ -12,11 +12,11 @@ import {
 } from "../../api/mod.ts";
 import { type CallEnd, Problem } from "../../request/mod.ts";
 import { textAt } from "../arguments.ts";
-import { bytesOfText, requireTextOf, shownText } from "../bytes.ts";
 import type { BridgeContext, Operation } from "../context.ts";
-import { writing } from "../leading.ts";
+import { isoTime } from "../iso_time.ts";
+import { writing } from "../require_leader.ts";
 import type { Argument } from "../statement.ts";
-import { isoTime } from "../times.ts";
+import { bytesOfText, requireTextOf, shownText } from "../text_encoding.ts";
 
 /** How many keys a list has at most. */
 const MAX_KEYS = 10_000;

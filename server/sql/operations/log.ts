@@ -11,11 +11,11 @@ import {
 import { type CallEnd, Problem } from "../../request/mod.ts";
 import { whenApplied } from "../../state/mod.ts";
 import { numberAt, textAt } from "../arguments.ts";
-import { requireText } from "../bytes.ts";
 import type { BridgeContext, Operation } from "../context.ts";
-import { SqlProblem } from "../failure.ts";
-import { writing } from "../leading.ts";
+import { writing } from "../require_leader.ts";
+import { SqlProblem } from "../sql_errors.ts";
 import type { Argument } from "../statement.ts";
+import { requireText } from "../text_encoding.ts";
 
 /** How long an entry is waited for. */
 const COMMIT_WAIT_MS = 5000;

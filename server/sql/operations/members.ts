@@ -14,8 +14,8 @@ import {
 import { type CallEnd, Problem } from "../../request/mod.ts";
 import { numberAt, textAt } from "../arguments.ts";
 import type { BridgeContext, NodeIdentity, Operation } from "../context.ts";
-import { SqlProblem } from "../failure.ts";
-import { requireLeader } from "../leading.ts";
+import { requireLeader } from "../require_leader.ts";
+import { SqlProblem } from "../sql_errors.ts";
 import type { Argument } from "../statement.ts";
 
 const IDS = { min: 1, max: 1000 };

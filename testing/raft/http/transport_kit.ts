@@ -6,6 +6,11 @@ import {
   type Claim,
   createAuthenticator,
 } from "../../../raft/http/auth.ts";
+import type { HelloFrame } from "../../../raft/http/frame.ts";
+import {
+  type HttpTransportLimits,
+  limitsFrom,
+} from "../../../raft/http/limits.ts";
 import {
   CHALLENGE_HEADER,
   CHALLENGE_PATH,
@@ -13,12 +18,7 @@ import {
   claimOf,
   randomToken,
   WIRE_VERSION,
-} from "../../../raft/http/claim.ts";
-import type { HelloFrame } from "../../../raft/http/frame.ts";
-import {
-  type HttpTransportLimits,
-  limitsFrom,
-} from "../../../raft/http/limits.ts";
+} from "../../../raft/http/peer_protocol.ts";
 import {
   createHttpTransport,
   type HttpTransport,

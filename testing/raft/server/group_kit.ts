@@ -15,7 +15,7 @@ import {
   type MemoryNetwork,
 } from "../../../raft/memory/mod.ts";
 import type { RaftLogStore, RaftOperation } from "../../../raft/ports.ts";
-import { foundCluster } from "../../../raft/server/found.ts";
+import { foundCluster } from "../../../raft/server/bootstrap_servers.ts";
 import { createRaftServer } from "../../../raft/server/server.ts";
 import type {
   Applied,

@@ -1,6 +1,9 @@
 import { type RawHandler, systemClock } from "../../../base/mod.ts";
-import { type Front, openFront } from "../../../server/http/front.ts";
-import { FRONT_LIMITS, type FrontLimits } from "../../../server/http/limits.ts";
+import { type Front, openFront } from "../../../server/http/http_listener.ts";
+import {
+  FRONT_LIMITS,
+  type FrontLimits,
+} from "../../../server/http/listener_limits.ts";
 
 export const HOST = "127.0.0.1";
 const PATIENCE_MS = 10_000;

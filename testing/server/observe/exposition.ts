@@ -1,7 +1,7 @@
 import {
   faultOfMetricName,
   type MetricType,
-} from "../../../server/observe/names.ts";
+} from "../../../server/observe/metric_names.ts";
 
 interface Sample {
   readonly line: number;

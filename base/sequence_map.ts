@@ -1,0 +1,125 @@
+/** The initial capacity. */
+const LEAST_ROOM = 64;
+/** A larger capacity is released when the map becomes empty. */
+const KEPT_ROOM = 1024;
+
+/** A map whose keys are dense, increasing sequence numbers, such as those of requests in flight. */
+export interface Numbered<T extends object> {
+  readonly size: number;
+  /** The lowest key, or undefined if the map is empty. */
+  readonly lowest: number | undefined;
+  get(number: number): T | undefined;
+  set(number: number, value: T): void;
+  delete(number: number): void;
+  /** Deletes all entries with a key below `number`. */
+  dropBelow(number: number): void;
+  /** Iterates in key order. Entries may be deleted during the iteration. */
+  [Symbol.iterator](): IterableIterator<[number, T]>;
+}
+
+/** A ring buffer. The slot of a value is its key modulo the capacity. */
+type Slots<T> = (T | undefined)[];
+
+/**
+ * Creates a map keyed by sequence numbers.
+ *
+ * A `Map` with short-lived entries often allocates a new table, and each table points to its successor. Once one
+ * table reaches V8's old generation, all later tables survive minor collections, are copied twice, and stay until a
+ * full collection. This map reuses one ring buffer that covers the range from the lowest key to the highest.
+ *
+ * @returns An empty map.
+ *
+ * @example Usage
+ * ```ts
+ * import { createNumbered } from "./sequence_map.ts";
+ *
+ * const underWay = createNumbered<{ name: string }>();
+ * underWay.set(7, { name: "seven" });
+ * underWay.set(8, { name: "eight" });
+ * underWay.delete(7);
+ * if (underWay.lowest !== 8) throw new Error("Eight is left");
+ * ```
+ */
+export function createNumbered<T extends object>(): Numbered<T> {
+  let slots = makeSlots<T>(LEAST_ROOM);
+  let size = 0;
+  // All keys are in the range [first, end).
+  let first = 0;
+  let end = 0;
+
+  /** Advances `first` past empty slots. */
+  function trim(): void {
+    if (size > 0) {
+      while (slots[first % slots.length] === undefined) first++;
+      return;
+    }
+    first = end;
+    if (slots.length > KEPT_ROOM) slots = makeSlots(LEAST_ROOM);
+  }
+
+  function clear(number: number): void {
+    const at = number % slots.length;
+    if (slots[at] === undefined) return;
+    slots[at] = undefined;
+    size--;
+  }
+
+  return {
+    get size(): number {
+      return size;
+    },
+    get lowest(): number | undefined {
+      return size > 0 ? first : undefined;
+    },
+    get: (number) =>
+      number >= first && number < end
+        ? slots[number % slots.length]
+        : undefined,
+    set(number, value): void {
+      const from = size === 0 ? number : Math.min(first, number);
+      const to = size === 0 ? number + 1 : Math.max(end, number + 1);
+      if (to - from > slots.length) slots = moved(slots, first, end, to - from);
+      first = from;
+      end = to;
+      const at = number % slots.length;
+      if (slots[at] === undefined) size++;
+      slots[at] = value;
+    },
+    delete(number): void {
+      if (number < first || number >= end) return;
+      clear(number);
+      trim();
+    },
+    dropBelow(number): void {
+      const to = Math.min(number, end);
+      for (let one = first; one < to; one++) clear(one);
+      trim();
+    },
+    *[Symbol.iterator](): IterableIterator<[number, T]> {
+      for (let number = first; number < end; number++) {
+        const value = slots[number % slots.length];
+        if (value !== undefined) yield [number, value];
+      }
+    },
+  };
+}
+
+/** Copies the entries into a larger ring buffer. */
+function moved<T>(
+  former: Slots<T>,
+  first: number,
+  end: number,
+  room: number,
+): Slots<T> {
+  let roomier = former.length;
+  while (roomier < room) roomier *= 2;
+  const slots = makeSlots<T>(roomier);
+  for (let number = first; number < end; number++) {
+    slots[number % roomier] = former[number % former.length];
+  }
+  return slots;
+}
+
+function makeSlots<T>(room: number): Slots<T> {
+  return new Array<T | undefined>(room).fill(undefined);
+}

@@ -1,0 +1,61 @@
+import { messageOf } from "../../base/mod.ts";
+import type { ClusterState, Epoch, Timeline } from "../cluster/mod.ts";
+import type { Body } from "./agent_state.ts";
+import { configureStart, forgetNoted } from "./configuring.ts";
+import { holdGuard } from "./guarding.ts";
+
+/** How long the server may take to stop, to start and to promote. */
+const LOWER_TIMEOUT_MS = 60_000;
+
+/**
+ * Promotes with lower values of the settings that standbys must match, if so configured and the change of primary was
+ * requested. That needs an extra restart, so a failover never does it (T30). The sync rule, closed pg_hba.conf and
+ * epoch are already on disk and bind the restarted server, even if the agent dies meanwhile.
+ *
+ * @returns Whether it promoted so; otherwise nothing has changed.
+ */
+export async function promoteLowered(
+  body: Body,
+  timeline: Timeline,
+): Promise<boolean> {
+  const { instance, ports, log } = body.options;
+  const { epoch } = body.saved;
+  if (body.loweringFailed === epoch) return false;
+  if (!isAskedFor(ports.state(), epoch)) return false;
+  await configureStart(body);
+  const names = await instance.settingsToLower();
+  if (names.length === 0) return false;
+  log(
+    "info",
+    `Restarting PostgreSQL during the promotion to lower ${names.join(", ")}`,
+  );
+  body.isLowering = true;
+  try {
+    await instance.promoteLowered({ timeline, timeoutMs: LOWER_TIMEOUT_MS });
+  } catch (error) {
+    body.loweringFailed = epoch;
+    const fault = `${names.join(", ")} could not be lowered: ${
+      messageOf(error)
+    }`;
+    body.config = { ...body.config, fault };
+    throw new Error(fault);
+  } finally {
+    body.isLowering = false;
+  }
+  await holdGuard(body);
+  forgetNoted(body);
+  log("info", `Promoted to timeline ${timeline}`);
+  return true;
+}
+
+/** A switchover, or a restart of the primary in its place. */
+function isAskedFor(
+  { history, members }: ClusterState,
+  epoch: Epoch,
+): boolean {
+  const record = history.find((one) => one.epoch === epoch);
+  const isRestarting = [...members.values()].some(({ order }) =>
+    order?.kind === "restart" && order.inPlace && order.outcome === null
+  );
+  return record?.kind === "switchover" || isRestarting;
+}

@@ -1,0 +1,185 @@
+import { assertEquals } from "@std/assert";
+import { ipBytes, present } from "../../base/mod.ts";
+import { parseHba } from "./parse.ts";
+import {
+  type Fit,
+  type HbaOrigin,
+  objectionTo,
+  objectionToHidden,
+} from "./proxied_login.ts";
+
+/** The router's node, as the server sees it. */
+const NODE = "10.0.0.2";
+
+function originOf(host: string, isSame: Fit = "no"): HbaOrigin {
+  const address = present(ipBytes(host), "an address");
+  return { address, isSameHost: isSame, isSameNet: isSame };
+}
+
+interface Trial {
+  readonly from?: string;
+  readonly seen?: string;
+  readonly isSame?: Fit;
+  readonly user?: string;
+  readonly database?: string;
+  readonly isPhysical?: boolean;
+  readonly encryption?: "none" | "tls" | "gss";
+}
+
+function objectionOf(text: string, trial: Trial): string {
+  const { user = "app", database = "shop", isPhysical = false } = trial;
+  const objection = objectionTo(parseHba(text), {
+    client: originOf(trial.from ?? "10.9.9.9"),
+    seen: originOf(trial.seen ?? NODE, trial.isSame),
+    encryption: trial.encryption ?? "none",
+    login: { user, database, isPhysical },
+    guarded: ["postgres"],
+  });
+  return wordsOf(objection);
+}
+
+function wordsOf(objection: ReturnType<typeof objectionTo>): string {
+  if (objection === null) return "fine";
+  return objection.kind === "differs"
+    ? `${objection.asked} but ${objection.seen}`
+    : objection.kind;
+}
+
+/** The rules, who comes, and what is said of it. */
+const CASES: readonly (readonly [string, Trial, string])[] = [
+  ["host all all 0.0.0.0/0 scram-sha-256", {}, "fine"],
+  ["host all all all scram-sha-256", {}, "fine"],
+  ["host all all 10.0.0.2/32 trust", {}, "no_entry"],
+  ["host all all samehost trust", { isSame: "yes" }, "no_entry"],
+  ["host all all samenet trust", { isSame: "maybe" }, "no_entry"],
+  ["host all all samehost trust", {}, "fine"],
+  // Whom the server refuses by itself needs no other refusal.
+  ["host all all 10.9.0.0/16 trust", {}, "fine"],
+  ["host all all 10.9.0.0/16 reject\nhost all all all md5", {}, "rejected"],
+  [
+    "host all all 10.0.0.0/24 trust\nhost all all all scram-sha-256",
+    {},
+    "scram-sha-256 but trust",
+  ],
+  [
+    "host all all 10.9.0.0/16 trust\nhost all all all scram-sha-256",
+    {},
+    "fine",
+  ],
+  [
+    "host all all 10.9.0.0/16 scram-sha-256\nhost all all 10.0.0.0/24 scram-sha-256",
+    {},
+    "fine",
+  ],
+  [
+    "host all all 10.9.0.0/16 cert clientcert=verify-full\nhost all all all cert",
+    {},
+    "cert but cert",
+  ],
+  ["host all all all ident", {}, "ident but ident"],
+  ["host all all 10.0.0.0 255.255.255.0 trust", {}, "no_entry"],
+  ["host all all 10.9.0.0 255.255.0.0 trust", { seen: "10.9.0.1" }, "fine"],
+  ["host all all 2001:db8::/32 md5", {
+    from: "2001:db8::7",
+    seen: "2001:db8:1::1",
+  }, "fine"],
+  ["host all all 2001:db8::/32 trust", { seen: "2001:db8:1::1" }, "no_entry"],
+  // Databases and roles.
+  ["host other all 10.0.0.2/32 trust", {}, "fine"],
+  ["host shop,other all 10.0.0.2/32 trust", {}, "no_entry"],
+  ["host shop, other all 10.0.0.2/32 trust", {}, "no_entry"],
+  ["host sameuser all 10.0.0.2/32 trust", {}, "fine"],
+  ["host sameuser all 10.0.0.2/32 trust", { database: "app" }, "no_entry"],
+  ["host samerole all 10.0.0.2/32 trust", {}, "no_entry"],
+  ['host "sameuser" all 10.0.0.2/32 trust', { database: "app" }, "fine"],
+  ['host "sameuser" all 10.0.0.2/32 trust', {
+    database: "sameuser",
+  }, "no_entry"],
+  ["host all +staff 10.0.0.2/32 trust", {}, "no_entry"],
+  ['host all "+staff" 10.0.0.2/32 trust', {}, "fine"],
+  ["host all /^app 10.0.0.2/32 trust", {}, "no_entry"],
+  ["host all @admins 10.0.0.2/32 trust", {}, "no_entry"],
+  ['host all "a ""b"", c" 10.0.0.2/32 trust', { user: 'a "b", c' }, "no_entry"],
+  ["host all all 10.0.0.2/32 trust # host all all all md5", {}, "no_entry"],
+  ["# host all all 10.0.0.2/32 trust", {}, "fine"],
+  // Replication.
+  ["host all all 10.0.0.2/32 trust", { isPhysical: true }, "fine"],
+  ["host replication all 10.0.0.2/32 trust", { isPhysical: true }, "no_entry"],
+  ["host replication all 10.0.0.2/32 trust", {
+    database: "replication",
+  }, "fine"],
+  // Encryption.
+  ["hostssl all all 10.0.0.2/32 trust", {}, "fine"],
+  ["hostssl all all 10.0.0.2/32 trust", { encryption: "tls" }, "no_entry"],
+  ["hostnossl all all 10.0.0.2/32 trust", { encryption: "tls" }, "fine"],
+  ["hostnossl all all 10.0.0.2/32 trust", { encryption: "gss" }, "no_entry"],
+  ["hostgssenc all all 10.0.0.2/32 trust", { encryption: "gss" }, "no_entry"],
+  ["hostnogssenc all all 10.0.0.2/32 trust", { encryption: "gss" }, "fine"],
+  // What can't be known: names of hosts, and rules in other files.
+  [
+    "host all all .example.com md5\nhost all all all scram-sha-256",
+    {},
+    "md5 but scram-sha-256",
+  ],
+  [
+    "include other.conf\nhost all all all scram-sha-256",
+    {},
+    "unknown but unknown",
+  ],
+  // The superuser.
+  ["host all all 0.0.0.0/0 scram-sha-256", { user: "postgres" }, "guarded"],
+  [
+    "host all postgres all scram-sha-256",
+    { user: "postgres" },
+    "guarded",
+  ],
+  [
+    "host all postgres 10.9.9.9/32 scram-sha-256\nhost all all all scram-sha-256",
+    { user: "postgres" },
+    "fine",
+  ],
+];
+
+for (const [text, trial, expected] of CASES) {
+  const who = JSON.stringify(trial);
+  Deno.test(`objectionTo() holds a client against "${text}" ${who}`, () => {
+    assertEquals(objectionOf(text, trial), expected);
+  });
+}
+
+/** The same for a client whose login can't be read. */
+const HIDDEN: readonly (readonly [string, string])[] = [
+  ["hostssl all all all scram-sha-256", "fine"],
+  [
+    "hostssl shop app 10.9.0.0/16 scram-sha-256\nhostssl shop app 10.0.0.0/24 scram-sha-256",
+    "fine",
+  ],
+  [
+    "hostssl shop app 10.9.0.0/16 scram-sha-256\nhostssl shop all 10.0.0.0/24 scram-sha-256",
+    "no_entry",
+  ],
+  [
+    "hostssl all monitor 10.0.0.0/24 trust\nhostssl all all all scram-sha-256",
+    "scram-sha-256 but trust",
+  ],
+  [
+    "hostssl sameuser all 10.0.0.0/24 trust\nhostssl all app all scram-sha-256",
+    "no_entry",
+  ],
+  ["hostssl replication all 10.0.0.0/24 trust", "no_entry"],
+  [
+    "hostssl sameuser all 10.9.0.0/16 reject\nhostssl shop all all scram-sha-256",
+    "rejected",
+  ],
+];
+
+for (const [text, expected] of HIDDEN) {
+  Deno.test(`objectionToHidden() holds every login against "${text}"`, () => {
+    const objection = objectionToHidden(parseHba(text), {
+      client: originOf("10.9.9.9"),
+      seen: originOf(NODE),
+      encryption: "tls",
+    });
+    assertEquals(wordsOf(objection), expected);
+  });
+}

@@ -1,0 +1,154 @@
+import { basename, dirname, join } from "node:path";
+import { type Clock, ownNames, systemClock } from "../../base/mod.ts";
+import { type Connections, createConnections } from "./connection.ts";
+import { createOccupants, type Occupants } from "./data_dir_processes.ts";
+import { InstanceError } from "./errors.ts";
+import { canChange, exists, makePrivate } from "./files.ts";
+import { readRules } from "./hba_rules.ts";
+import type { UserRules } from "./hba_types.ts";
+import { type TlsState, writeTlsFiles } from "./tls.ts";
+import type { InstanceOptions, Postmaster } from "./types.ts";
+import { endUnproven } from "./unauthenticated.ts";
+
+/** The kernel's bound on a socket's path is 108 with its closing zero. */
+const MAX_SOCKET_PATH_BYTES = 106;
+const LONGEST_SOCKET_NAME = ".s.PGSQL.65535.lock";
+const PUBLIC_SOCKET_DIR = "/var/run/postgresql";
+
+/** The resolved paths and shared state of an instance. */
+export interface Place {
+  readonly options: InstanceOptions;
+  readonly clock: Clock;
+  /** As /proc shows it. */
+  readonly dataDir: string;
+  readonly runDir: string;
+  /** Every socket directory, ours first. */
+  readonly socketDirs: readonly string[];
+  readonly passFile: string;
+  /** The role that the password file is for. */
+  readonly login: { user: string };
+  readonly serverLog: string;
+  /** Resolves when the last log rotation is done. */
+  readonly logTurn: { last: Promise<unknown> };
+  /** The OS user of this process. */
+  readonly ownUser: string;
+  readonly connections: Connections;
+  /** The users' parameters in force. */
+  readonly parameters: { current: ReadonlyMap<string, string> };
+  /** The users' rules for pg_hba. */
+  readonly rules: UserRules;
+  readonly tls: TlsState;
+  /** What was last rendered, for R27. */
+  readonly rendered: { settings: ReadonlyMap<string, string> };
+  readonly occupants: Occupants;
+  /** The postmaster that was found last, once it listens. */
+  readonly postmaster: { last: Postmaster | null };
+  /** Custom placeholder settings that PostgreSQL only displays. */
+  readonly placeholders: { settings: ReadonlyMap<string, string> };
+}
+
+/** Resolves the data directory. Its parent must be writable, because new data is staged there and renamed. */
+async function findDataDir(path: string): Promise<string> {
+  const parent = dirname(path);
+  try {
+    await Deno.mkdir(parent, { recursive: true });
+  } catch (error) {
+    if (!(error instanceof Deno.errors.PermissionDenied)) throw error;
+  }
+  const problem = placeProblem(path);
+  if (problem !== null) throw new InstanceError("bad_directory", problem);
+  return await exists(path)
+    ? await Deno.realPath(path)
+    : join(await Deno.realPath(parent), basename(path));
+}
+
+/** Why a directory of data could not be replaced where it is; null where it could. */
+export function placeProblem(dataDir: string): string | null {
+  const parent = dirname(dataDir);
+  if (canChange(parent)) return null;
+  const { user } = ownNames();
+  return `"${dataDir}" is replaced as a whole when it is cloned, and ${user} can't make directories in "${parent}": ` +
+    `chown ${user} "${parent}", or choose a directory in one that is ${user}'s`;
+}
+
+async function fallbackSocketDir(
+  runDir: string,
+): Promise<string> {
+  const bytes = new TextEncoder().encode(runDir);
+  const hash = new Uint8Array(await crypto.subtle.digest("SHA-256", bytes));
+  const path = `/tmp/pgraft-${hash.slice(0, 8).toHex()}`;
+  try {
+    await Deno.mkdir(path, { mode: 0o700 });
+  } catch (error) {
+    if (!(error instanceof Deno.errors.AlreadyExists)) throw error;
+  }
+  // Any user can create files and links in /tmp. Accept only a private directory of our own, which others cannot
+  // replace.
+  const { isDirectory, uid, mode } = await Deno.lstat(path);
+  if (isDirectory && uid === Deno.uid() && ((mode ?? 0) & 0o077) === 0) {
+    return path;
+  }
+  throw new InstanceError(
+    "bad_directory",
+    `"${path}", needed since "${runDir}" is too long for a socket, was made by another user, or others can enter it: remove it, or choose a shorter directory`,
+  );
+}
+
+async function socketDirOf(
+  runDir: string,
+): Promise<string> {
+  const path = join(runDir, LONGEST_SOCKET_NAME);
+  const bytes = new TextEncoder().encode(path).length;
+  return bytes <= MAX_SOCKET_PATH_BYTES
+    ? runDir
+    : await fallbackSocketDir(runDir);
+}
+
+/** Makes the run directory and finds the real paths. */
+export async function prepare(
+  options: InstanceOptions,
+  onConnectionLost: () => void,
+): Promise<Place> {
+  if (Deno.uid() === 0) {
+    throw new InstanceError(
+      "is_root",
+      "Root runs no PostgreSQL, and touches nothing of it: its user could have prepared what is there",
+    );
+  }
+  const clock = options.clock ?? systemClock();
+  const dataDir = await findDataDir(options.dataDir);
+  await makePrivate(options.runDir);
+  const runDir = await Deno.realPath(options.runDir);
+  const tls: TlsState = { fault: null };
+  await writeTlsFiles(options, tls);
+  const socketDir = await socketDirOf(runDir);
+  return {
+    options,
+    clock,
+    dataDir,
+    runDir,
+    socketDirs: [
+      socketDir,
+      ...canChange(PUBLIC_SOCKET_DIR) ? [PUBLIC_SOCKET_DIR] : [],
+    ],
+    passFile: join(runDir, "passfile"),
+    login: { user: options.replicationUser },
+    serverLog: join(runDir, "server.log"),
+    logTurn: { last: Promise.resolve() },
+    ownUser: ownNames().user,
+    connections: createConnections({
+      clock,
+      socketPath: join(socketDir, `.s.PGSQL.${options.listen.port}`),
+      user: options.superuser,
+      onLost: onConnectionLost,
+      makeRoom: () => endUnproven(dataDir, clock, options.log),
+    }),
+    parameters: { current: options.parameters },
+    rules: await readRules(options, runDir),
+    tls,
+    rendered: { settings: new Map() },
+    occupants: createOccupants(dataDir),
+    postmaster: { last: null },
+    placeholders: { settings: new Map() },
+  };
+}

@@ -1,0 +1,186 @@
+import {
+  type ClusterState,
+  isRuleChanging,
+  newestRule,
+  positionOf,
+  type Rule,
+} from "../cluster/mod.ts";
+import {
+  CONTENT,
+  disown,
+  endUseless,
+  idle,
+  isForeign,
+  type Reigning,
+  slotsFor,
+} from "./local_copy.ts";
+import { excludeLeft, loginsFor } from "./logins.ts";
+import { endOf, isEndKnown } from "./plan_sealing.ts";
+import { isFenced } from "./self_fence.ts";
+import type { Step } from "./steps.ts";
+import type { LocalView, PrimaryServer, StandbyServer } from "./view.ts";
+
+/** Plans the winner's steps: promote, pass the barrier, open, and apply sync rule changes (R18 to R20). */
+export function planReign(
+  state: ClusterState,
+  reigning: Reigning,
+  view: LocalView,
+): Step {
+  const { server } = view;
+  switch (server.kind) {
+    case "starting":
+      return idle("PostgreSQL starts");
+    case "hung":
+    case "leftovers":
+      // Once this copy was primary, only an attempt ends its epoch. It then seals like all other copies.
+      return hasReigned(reigning, view)
+        ? idle("The primary has failed; waiting for the next epoch")
+        : endUseless(server);
+    case "stopped":
+      // A former primary restarts during the next attempt, which a pause postpones (R24, R33).
+      return hasReigned(reigning, view)
+        ? idle("PostgreSQL has stopped; waiting for the next epoch")
+        : { kind: "start" };
+    case "standby":
+      return hasReigned(reigning, view) ||
+          isPastTakeover(state, reigning, view, server)
+        ? idle("The primary has failed; waiting for the next epoch")
+        : takeOver(state, reigning, view, server);
+    case "primary":
+      return reign(state, reigning, view, server);
+  }
+}
+
+/** Whether this copy has been the primary of this epoch. If it has stopped since, it needs a new grant (R24). */
+export function hasReigned(
+  { phase, grant }: Reigning,
+  { saved }: LocalView,
+): boolean {
+  return saved.epoch === grant.epoch &&
+    (phase.kind === "open" || grant.promoted);
+}
+
+/**
+ * Whether the winner can no longer take over. Either it promoted and stopped before it could announce that (a second
+ * promotion would create another timeline), or an ungranted or late promotion has added WAL since the seal, so that
+ * the copy no longer matches the grant.
+ */
+export function isPastTakeover(
+  state: ClusterState,
+  { grant }: Reigning,
+  view: LocalView,
+  server: StandbyServer,
+): boolean {
+  const { saved } = view;
+  const { timeline } = server;
+  if (timeline >= grant.timeline || isForeign(state, view, timeline)) {
+    return true;
+  }
+  // Use the same end of WAL as the seal did: a partial last record does not count (R13).
+  return saved.epoch !== grant.epoch && isEndKnown(state, view, server) &&
+    positionOf(state, saved.epoch, endOf(server)).epoch !== grant.parent;
+}
+
+function takeOver(
+  state: ClusterState,
+  { grant }: Reigning,
+  view: LocalView,
+  server: StandbyServer,
+): Step {
+  const { saved, rendered } = view;
+  const rule = newestRule(state);
+  if (!rule) return idle("There is no rule");
+  if (saved.upstream !== null || server.receiver) {
+    return { kind: "cut_upstream" };
+  }
+  const slots = slotsFor(state, view);
+  // A missing slot costs its standby a clone at worst, so a failure here must not block the promotion (T23).
+  if (slots && view.failures === 0) return slots;
+  if (rendered.rule !== rule.number) return { kind: "set_rule", rule };
+  if (rendered.hba !== "closed" || server.sessions > 0) {
+    return { kind: "close" };
+  }
+  if (!server.replayDone) return { kind: "finish_replay" };
+  if (saved.epoch !== grant.epoch) return { kind: "own", epoch: grant.epoch };
+  return { kind: "promote", timeline: grant.timeline };
+}
+
+function reign(
+  state: ClusterState,
+  reigning: Reigning,
+  view: LocalView,
+  server: PrimaryServer,
+): Step {
+  const { phase, grant } = reigning;
+  const { epoch } = phase;
+  const rule = newestRule(state);
+  const isOther = isForeign(state, view, server.timeline);
+  if (view.saved.epoch !== epoch || !rule || isOther) {
+    const why = `It was promoted without the grant of epoch ${epoch}`;
+    return disown(state, view, server.timeline) ??
+      { kind: "stop", mode: "immediate", why };
+  }
+  if (!grant.promoted) {
+    return { kind: "announce_promotion", epoch, timeline: grant.timeline };
+  }
+  // Create roles before the barrier: the newest standby may be the only one that can confirm it. A failure here must
+  // not block the takeover.
+  const logins = loginsFor(state, view);
+  if (logins && view.failures === 0) return logins;
+  const fence = fenced(state, view, server);
+  if (fence) return fence;
+  const barrier = passBarrier(state, reigning, rule, view);
+  if (barrier) return barrier;
+  if (phase.kind === "granted") {
+    return { kind: "announce_opening", epoch, rule: rule.number };
+  }
+  if (view.rendered.hba !== "open") return { kind: "open" };
+  const { handover } = phase;
+  const isDone = handover === null || view.checkpointed === handover.number;
+  if (!isDone && view.checkpointingFor !== handover.number) {
+    return { kind: "checkpoint", handover: handover.number };
+  }
+  return slotsFor(state, view) ?? excludeLeft(state, view) ??
+    idle(CONTENT.primary);
+}
+
+/** An isolated primary closes itself to clients when that costs no writes (R28, R30). */
+function fenced(
+  state: ClusterState,
+  view: LocalView,
+  server: PrimaryServer,
+): Step | null {
+  if (!isFenced(state, view)) return null;
+  return view.rendered.hba !== "closed" || server.sessions > 0
+    ? { kind: "close" }
+    : idle("Closed: no leader is known, and no standby acknowledges");
+}
+
+/** Applies the newest sync rule and proves it with a barrier before anything depends on it (R18, R20). */
+function passBarrier(
+  state: ClusterState,
+  { phase }: Reigning,
+  rule: Rule,
+  view: LocalView,
+): Step | null {
+  const { epoch } = phase;
+  // If the standby list may have been empty, a commit must be seen waiting before the real names are set (T8).
+  const seeWaiting = view.mayHaveBeenEmpty && rule.required > 0;
+  if (view.rendered.rule !== rule.number && !seeWaiting) {
+    return { kind: "set_rule", rule };
+  }
+  if (rule.standbys.length < rule.required) {
+    return idle(`Waiting for ${rule.required} standbys that hold commits`);
+  }
+  // Commits that were waiting when the primary fenced itself are in its WAL but on no standby. As after a start, it
+  // opens only after standbys have flushed a newer commit (R24, R28).
+  const { hba } = view.rendered;
+  const wasClosed = hba === "closed" || hba === "closing";
+  const isChanging = isRuleChanging(state);
+  if (phase.kind === "open" && !isChanging && !wasClosed) return null;
+  if (view.barrier !== rule.number) {
+    return { kind: "barrier", rule, seeWaiting };
+  }
+  if (phase.kind !== "open" || !isChanging) return null;
+  return { kind: "retire_rules", epoch, rule };
+}

@@ -1,0 +1,308 @@
+import * as v from "valibot";
+import type { RaftServer } from "../../raft/mod.ts";
+import { type Answer, jsonAnswer, type Route } from "../http/mod.ts";
+import { leaveRules, withEnd } from "../postgres/mod.ts";
+import { type CallEnd, Problem } from "../request/mod.ts";
+import {
+  type LeaderOrder,
+  type NodeContext,
+  type Progress,
+  requireMember,
+  requirePart,
+} from "./context.ts";
+import {
+  bodyOf,
+  defineRoute,
+  EMPTY_BODY,
+  MEMBER_ID,
+  yesOrNo,
+} from "./define_route.ts";
+import * as answers from "./responses.ts";
+
+const ID = v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(1000));
+const INDEX = v.pipe(v.number(), v.integer(), v.minValue(0));
+const ADD_BODY = v.strictObject({
+  id: ID,
+  incarnation: v.pipe(v.number(), v.integer(), v.minValue(1)),
+  raft_address: v.pipe(v.string(), v.nonEmpty()),
+  role: v.optional(v.picklist(["voter", "witness", "learner"]), "voter"),
+  expected_configuration_index: v.optional(INDEX),
+});
+const TRANSFER_BODY = v.strictObject({ target: v.optional(ID) });
+
+/** How long a requested election may take. */
+const ELECTION_WAIT_MS = 5000;
+
+/** The parts of the node that the membership and leadership routes use. */
+export interface OrderContext extends
+  Progress,
+  Pick<
+    NodeContext,
+    | "id"
+    | "order"
+    | "renewKey"
+    | "ha"
+    | "secret"
+    | "changeSecret"
+    | "withoutNewcomers"
+  > {
+  readonly raft: Pick<
+    RaftServer,
+    "leadership" | "onChange" | "forceElection" | "takeSnapshot"
+  >;
+}
+
+/** The routes that change members and leadership. */
+export function orderRoutes(context: OrderContext): Route[] {
+  return [
+    defineRoute({
+      method: "POST",
+      path: "/v1/nodes",
+      access: "administer",
+      summary: "Add a member",
+      body: bodyOf(ADD_BODY),
+      answers: answers.ADDED,
+      handle: ({ body }, { end }) => add(context, body, end),
+    }),
+    defineRoute({
+      method: "DELETE",
+      path: "/v1/nodes/:id",
+      access: "administer",
+      summary: "Remove a member",
+      params: { id: MEMBER_ID },
+      query: {
+        force: yesOrNo(
+          "Remove the member even if too few live members would remain",
+        ),
+        keep_secret: yesOrNo(
+          "Keep the cluster secret valid, although the removed member knows it",
+        ),
+      },
+      answers: answers.REMOVED,
+      handle: async ({ params: { id }, query }, { end }) => {
+        requireMember(context);
+        const { force, keep_secret: keepsSecret } = query;
+        await removeMember(context, id, { force, keepsSecret, end });
+        return jsonAnswer({ id, removed: true });
+      },
+    }),
+    ...secretRoutes(context),
+    defineRoute({
+      method: "POST",
+      path: "/v1/nodes/:id/promote",
+      access: "administer",
+      summary: "Make a learner a voter",
+      params: { id: MEMBER_ID },
+      answers: answers.PROMOTED,
+      handle: ({ params }, { end }) => promote(context, params.id, end),
+    }),
+    defineRoute({
+      method: "POST",
+      path: "/v1/nodes/:id/key",
+      access: "administer",
+      summary: "Rotate a member's key",
+      params: { id: MEMBER_ID },
+      answers: answers.REKEYED,
+      handle: ({ params }, { end }) => renewKey(context, params.id, end),
+    }),
+    ...leadershipRoutes(context),
+  ];
+}
+
+/** The routes for the secret that new nodes need to join. */
+function secretRoutes(context: OrderContext): Route[] {
+  const tell = (): Answer => jsonAnswer({ secret: context.secret() });
+  return [
+    defineRoute({
+      method: "GET",
+      path: "/v1/secret",
+      access: "administer",
+      summary: "The secret that lets new nodes into the cluster",
+      answers: answers.SECRET,
+      handle: () => {
+        requireMember(context);
+        return tell();
+      },
+    }),
+    defineRoute({
+      method: "POST",
+      path: "/v1/secret",
+      access: "administer",
+      summary: "Rotate the cluster secret",
+      body: EMPTY_BODY,
+      answers: answers.SECRET,
+      handle: async (_input, { end }) => {
+        requireMember(context);
+        await context.changeSecret(end);
+        return tell();
+      },
+    }),
+  ];
+}
+
+function leadershipRoutes(context: OrderContext): Route[] {
+  return [
+    defineRoute({
+      method: "POST",
+      path: "/v1/transfer",
+      access: "operate",
+      summary: "Hand leadership over",
+      body: bodyOf(TRANSFER_BODY),
+      answers: answers.NEW_LEADER,
+      handle: ({ body }, { end }) => transfer(context, body.target ?? 0, end),
+    }),
+    defineRoute({
+      method: "POST",
+      path: "/v1/election",
+      access: "operate",
+      summary: "Start an election on this node",
+      body: EMPTY_BODY,
+      answers: answers.NEW_LEADER,
+      handle: () => election(context),
+    }),
+    defineRoute({
+      method: "POST",
+      path: "/v1/snapshot",
+      access: "operate",
+      summary: "Take a snapshot now",
+      body: EMPTY_BODY,
+      answers: answers.STARTED,
+      handle: () => snapshot(context),
+    }),
+  ];
+}
+
+async function add(
+  context: OrderContext,
+  body: v.InferOutput<typeof ADD_BODY>,
+  end: CallEnd,
+): Promise<Answer> {
+  await order(context, {
+    kind: "add",
+    id: body.id,
+    incarnation: body.incarnation,
+    address: body.raft_address,
+    role: body.role,
+    expectedIndex: body.expected_configuration_index ?? null,
+  }, end);
+  return jsonAnswer({ id: body.id, added: true }, 201);
+}
+
+/** How a member is removed. */
+export interface RemoveOptions {
+  /** Remove the member even if too few live members would remain. */
+  readonly force: boolean;
+  /** Keep the cluster secret valid, although the removed member knows it. */
+  readonly keepsSecret: boolean;
+  /** The deadline for starting the removal. */
+  readonly end: CallEnd;
+}
+
+/**
+ * Removes a member permanently and invalidates its credentials.
+ *
+ * @param context This node.
+ * @param id The member.
+ * @param options The options of the removal.
+ */
+export async function removeMember(
+  context: Pick<NodeContext, "ha" | "order" | "withoutNewcomers">,
+  id: number,
+  { force, keepsSecret, end }: RemoveOptions,
+): Promise<void> {
+  const ha = context.ha();
+  // Remove the member from the sync rule and drop its walsender and slot before it leaves Raft (R18).
+  if (ha && !force) await leaveRules(withEnd(ha, end), id);
+  const remove = (): Promise<void> =>
+    context.order({ kind: "remove", id, force }, end);
+  await (keepsSecret ? remove() : context.withoutNewcomers(remove, end));
+}
+
+async function promote(
+  context: OrderContext,
+  id: number,
+  end: CallEnd,
+): Promise<Answer> {
+  await order(context, { kind: "promote", id }, end);
+  return jsonAnswer({ id, promoted: true });
+}
+
+async function renewKey(
+  context: OrderContext,
+  id: number,
+  end: CallEnd,
+): Promise<Answer> {
+  requireMember(context);
+  await context.renewKey(id, end);
+  return jsonAnswer({ id, renewed: true });
+}
+
+async function transfer(
+  context: OrderContext,
+  target: number,
+  end: CallEnd,
+): Promise<Answer> {
+  requirePart(context);
+  const { term } = context.raft.leadership();
+  await order(context, { kind: "transfer", target }, end);
+  // A follower still reports the former leader for a moment after the transfer.
+  return await newLeader(
+    context,
+    (leader) => target === 0 ? leader.term > term : leader.id === target,
+  );
+}
+
+async function election(context: OrderContext): Promise<Answer> {
+  requireMember(context);
+  context.raft.forceElection();
+  return await newLeader(context, ({ id }) => id === context.id);
+}
+
+function snapshot(context: OrderContext): Answer {
+  requirePart(context);
+  context.raft.takeSnapshot();
+  return jsonAnswer({ started: true }, 202);
+}
+
+function order(
+  context: OrderContext,
+  value: LeaderOrder,
+  end: CallEnd,
+): Promise<void> {
+  requireMember(context);
+  return context.order(value, end);
+}
+
+/**
+ * Responds once this node sees the expected leader.
+ *
+ * @param context The node.
+ * @param isExpected Whether a leader is the expected one.
+ * @throws {Problem} If the expected leader is not seen in time.
+ */
+export async function newLeader(
+  { raft }: Pick<OrderContext, "raft">,
+  isExpected: (leader: { id: number; term: number }) => boolean,
+): Promise<Answer> {
+  const holds = (): boolean => {
+    const { leaderId: id, term } = raft.leadership();
+    return id !== 0 && isExpected({ id, term });
+  };
+  const { promise, resolve } = Promise.withResolvers<void>();
+  const timer = setTimeout(resolve, ELECTION_WAIT_MS);
+  const forget = raft.onChange(() => {
+    if (holds()) resolve();
+  });
+  try {
+    if (!holds()) await promise;
+  } finally {
+    clearTimeout(timer);
+    forget();
+  }
+  const { leaderId, term } = raft.leadership();
+  if (holds()) return jsonAnswer({ leader_id: leaderId, term });
+  throw new Problem(
+    "outcome_unknown",
+    "The requested leader was not seen in time; check /v1/cluster",
+  );
+}

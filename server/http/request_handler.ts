@@ -1,0 +1,307 @@
+import { type Deadlines, messageOf } from "../../base/mod.ts";
+import {
+  type LeaderHint,
+  RaftError,
+  type RaftErrorCode,
+} from "../../raft/mod.ts";
+import type { Audit } from "../observe/mod.ts";
+import {
+  type CallEnd,
+  changeIdOf,
+  createCallEnd,
+  type Identity,
+  NO_END,
+  patienceOf,
+  Problem,
+  type ProblemCode,
+  problemOfCall,
+  problemResponse,
+  requireTime,
+} from "../request/mod.ts";
+import { type AccessRules, checkAccess, type Entrance } from "./access.ts";
+import { readText } from "./body.ts";
+import { responseOf } from "./response.ts";
+import {
+  changesSomething,
+  type Match,
+  type Route,
+  type RouteTable,
+} from "./route.ts";
+
+/** The options of {@linkcode createRequestHandler}. */
+export interface HandleOptions {
+  readonly table: RouteTable;
+  readonly rules: AccessRules;
+  /** The largest body. */
+  readonly maxBodyBytes: number;
+  /** The deadlines for receiving bodies. */
+  readonly bodies: Deadlines;
+  /** How many requests are served at once; more are refused as busy. */
+  readonly maxRequests: number;
+  /** Whether the node is stopping. It then serves only unauthenticated routes. */
+  readonly isStopping: () => boolean;
+  /** Returns a leader's API address, if known. */
+  readonly apiOf: (id: number) => string;
+  /** Called when a request starts. */
+  readonly begin: (route: Route | null) => void;
+  /** Called when a request has been answered. */
+  readonly observe: (
+    route: Route | null,
+    request: Request,
+    status: number,
+    tookMs: number,
+  ) => void;
+  /** Records mutating calls. */
+  readonly audit: Audit;
+  /** Called for unexpected errors. */
+  readonly onError: (error: unknown, requestId: string) => void;
+  readonly nowMs: () => number;
+}
+
+/** Counts the active requests, and generates IDs for requests that have none. */
+interface Dispatcher extends HandleOptions {
+  readonly prefix: string;
+  active: number;
+  made: number;
+}
+
+/** Handles a request from TCP or the Unix socket. */
+export type RequestHandler = (
+  request: Request,
+  from: Entrance,
+) => Promise<Response>;
+
+/**
+ * Creates the request handler for a route table.
+ *
+ * @param options Routes, rules and bounds.
+ * @returns The handler, for every port and socket of the node's API.
+ */
+export function createRequestHandler(options: HandleOptions): RequestHandler {
+  const prefix = crypto.getRandomValues(new Uint8Array(4)).toHex();
+  const dispatcher: Dispatcher = { ...options, prefix, active: 0, made: 0 };
+  return (request, from) => dispatch(dispatcher, request, from);
+}
+
+async function dispatch(
+  dispatcher: Dispatcher,
+  request: Request,
+  from: Entrance,
+): Promise<Response> {
+  const startedAtMs = dispatcher.nowMs();
+  const { path, search } = splitUrl(request.url);
+  const match = dispatcher.table.find(request.method, path);
+  const requestId = requestIdOf(dispatcher, request);
+  const route = match.kind === "route" ? match.route : null;
+  const isChange = route !== null && changesSomething(route);
+  dispatcher.begin(route);
+  dispatcher.active += 1;
+  const trail: Trail = {
+    startedAtMs,
+    identity: null,
+    body: "",
+    end: NO_END,
+  };
+  let outcome = "done";
+  let response: Response;
+  try {
+    if (dispatcher.active > dispatcher.maxRequests) throw tooMany(dispatcher);
+    response = await answer(
+      dispatcher,
+      match,
+      request,
+      from,
+      search,
+      requestId,
+      trail,
+    );
+  } catch (error) {
+    await discardBody(request);
+    const problem = problemOfCall(problemOf(error, isChange), trail.end);
+    outcome = problem.code;
+    response = failureResponse(dispatcher, problem, error, requestId);
+  } finally {
+    dispatcher.active -= 1;
+  }
+  const tookMs = dispatcher.nowMs() - startedAtMs;
+  dispatcher.observe(route, request, response.status, tookMs);
+  if (isChange) {
+    const kind = route.isData ? "data" : "control";
+    // Data writes are frequent, so build the audit record only if it will be logged.
+    if (outcome !== "done" || dispatcher.audit.wants(kind)) {
+      dispatcher.audit.tell({
+        kind,
+        caller: trail.identity?.caller ?? "nobody",
+        from: from.kind === "tcp" ? from.host : "unix socket",
+        call: `${request.method} ${path}`,
+        request: trail.body,
+        outcome,
+        tookMs,
+        requestId,
+      });
+    }
+  }
+  const hasBody = request.method !== "HEAD" && request.method !== "OPTIONS";
+  return hasBody ? response : await withoutBody(response);
+}
+
+/** The facts collected while a request is handled. */
+interface Trail {
+  readonly startedAtMs: number;
+  identity: Identity | null;
+  body: string;
+  end: CallEnd;
+}
+
+async function answer(
+  dispatcher: Dispatcher,
+  match: Match,
+  request: Request,
+  from: Entrance,
+  search: string,
+  requestId: string,
+  trail: Trail,
+): Promise<Response> {
+  if (match.kind === "none") {
+    throw new Problem("not_found", "There is no such route; see docs/api.md");
+  }
+  if (match.kind === "other_methods") {
+    const allow = match.allow.join(", ");
+    const detail =
+      `The route does not support ${request.method}; allowed: ${allow}`;
+    throw new Problem("method_not_allowed", detail, { headers: { allow } });
+  }
+  const { route, params } = match;
+  if (route.access !== "open" && dispatcher.isStopping()) {
+    throw new Problem("stopping", "The node is stopping; ask another one");
+  }
+  const identity = checkAccess(dispatcher.rules, route, request, from);
+  trail.identity = identity;
+  const end = endOf(dispatcher, route, request, trail);
+  trail.end = end;
+  const hasBody = request.method === "POST" || request.method === "PUT";
+  const body = hasBody
+    ? await readText(request, dispatcher.maxBodyBytes, dispatcher.bodies)
+    : "";
+  trail.body = body;
+  requireTime(end);
+  const query = search === "" ? NO_QUERY : new URLSearchParams(search);
+  const answer = await route.handle({
+    request,
+    params,
+    query,
+    body,
+    requestId,
+    identity,
+    end,
+  });
+  return responseOf(answer, requestId);
+}
+
+function endOf(
+  { nowMs }: Dispatcher,
+  route: Route,
+  request: Request,
+  { startedAtMs }: Trail,
+): CallEnd {
+  if (!changesSomething(route)) return NO_END;
+  const endMs = startedAtMs + patienceOf(request);
+  // Data writes arrive by the thousand per second and start at once, so skip the cost of the signal.
+  const signal = route.isData ? null : request.signal;
+  return createCallEnd({ nowMs, endMs, signal, id: changeIdOf(request) });
+}
+
+/** The shared empty query. It must not be modified. */
+const NO_QUERY = new URLSearchParams();
+
+/** An absolute URL's path and query, without the cost of parsing all of it. */
+function splitUrl(url: string): { path: string; search: string } {
+  const start = url.indexOf("/", url.indexOf("//") + 2);
+  if (start < 0) return { path: "/", search: "" };
+  const mark = url.indexOf("?", start);
+  return mark < 0
+    ? { path: url.slice(start), search: "" }
+    : { path: url.slice(start, mark), search: url.slice(mark + 1) };
+}
+
+function requestIdOf(dispatcher: Dispatcher, request: Request): string {
+  const given = request.headers.get("x-request-id");
+  if (given !== null && /^[\w.-]{1,64}$/.test(given)) return given;
+  dispatcher.made += 1;
+  return `${dispatcher.prefix}-${dispatcher.made.toString(36)}`;
+}
+
+function tooMany({ maxRequests }: Dispatcher): Problem {
+  const detail = `${maxRequests} requests are under way; try again`;
+  return new Problem("busy", detail, { headers: { "retry-after": "1" } });
+}
+
+/** An unread body must not hold the connection. */
+async function discardBody(request: Request): Promise<void> {
+  if (!request.body || request.bodyUsed) return;
+  await request.body.cancel().catch(() => {});
+}
+
+function failureResponse(
+  dispatcher: Dispatcher,
+  problem: Problem,
+  error: unknown,
+  requestId: string,
+): Response {
+  if (problem.code === "internal") dispatcher.onError(error, requestId);
+  return problemResponse(problem, requestId, leaderOf(dispatcher, problem));
+}
+
+function leaderOf(
+  { apiOf }: Dispatcher,
+  { options: { leader } }: Problem,
+): { id: number; api: string } | null {
+  return leader ? { id: leader.id, api: apiOf(leader.id) } : null;
+}
+
+const RAFT_PROBLEMS: Readonly<Record<RaftErrorCode, ProblemCode>> = {
+  not_leader: "not_leader",
+  no_quorum: "no_quorum",
+  busy: "busy",
+  too_large: "too_large",
+  outcome_unknown: "outcome_unknown",
+  stopped: "stopping",
+  membership: "conflict",
+  apply_failed: "stopping",
+  storage_failed: "stopping",
+  bad_call: "no_quorum",
+};
+
+/**
+ * Converts an error to the problem that the client receives.
+ *
+ * @param error The thrown value.
+ * @param changes Whether the failed call was a mutating one.
+ */
+export function problemOf(error: unknown, changes: boolean): Problem {
+  if (error instanceof Problem) return error;
+  if (error instanceof RaftError) {
+    return problemOfRaft(error, error.leader, changes);
+  }
+  const detail = `The node failed on this request: ${messageOf(error)}`;
+  return new Problem("internal", detail, { cause: error });
+}
+
+function problemOfRaft(
+  error: RaftError,
+  leader: LeaderHint | null,
+  changes: boolean,
+): Problem {
+  const known = RAFT_PROBLEMS[error.code];
+  // A change that was under way when the node ended may have been committed.
+  const isOpen = known === "stopping" && changes;
+  const code = isOpen ? "outcome_unknown" : known;
+  return new Problem(code, error.message, { leader, cause: error });
+}
+
+/** Drops the body and cancels its stream. */
+async function withoutBody(response: Response): Promise<Response> {
+  const { status, headers } = response;
+  await response.body?.cancel();
+  return new Response(null, { status, headers });
+}

@@ -1,0 +1,159 @@
+import {
+  configureSync,
+  getConfig,
+  type LogRecord,
+  resetSync,
+} from "@logtape/logtape";
+import { type Clock, systemClock } from "../../base/mod.ts";
+import {
+  createLineWriter,
+  type LineWriter,
+  type LogOutput,
+} from "./line_writer.ts";
+import {
+  bodyText,
+  categoryText,
+  createJsonFormatter,
+  createTextFormatter,
+  type Formatter,
+  type LoggingNode,
+} from "./log_format.ts";
+import { type LogLevel, ROOT_CATEGORY } from "./logger.ts";
+
+/** Settings of {@linkcode configureLogging}. */
+export interface LoggingOptions {
+  /** The least severe events that are written. */
+  readonly level: LogLevel;
+  /** Lines for people, or JSON for machines. */
+  readonly format: "text" | "json";
+  /** The node that writes. */
+  readonly node: LoggingNode;
+  /**
+   * Where the lines go.
+   *
+   * @default {Deno.stderr}
+   */
+  readonly output?: LogOutput;
+  /**
+   * Where time comes from.
+   *
+   * @default {systemClock()}
+   */
+  readonly clock?: Clock;
+}
+
+/** An event that was logged, as text. */
+export interface RecentEvent {
+  readonly atMs: number;
+  readonly level: string;
+  /** The logger's category. */
+  readonly source: string;
+  /** The message with its fields, secrets redacted. */
+  readonly message: string;
+}
+
+/** How many events are remembered. */
+const MAX_RECENT = 1000;
+
+/** A process's log. */
+export interface Logging {
+  /** The last events, oldest first. */
+  recent(): readonly RecentEvent[];
+  /** Changes the log level. */
+  setLevel(level: LogLevel): void;
+  /**
+   * Writes the queued lines synchronously. Call it on an uncaught error; `Deno.exit` triggers it automatically.
+   */
+  flushSync(): void;
+  /** Ends logging, and resolves when all lines are written or two seconds have passed. */
+  dispose(): Promise<void>;
+}
+
+function createWriter(options: LoggingOptions, format: Formatter): LineWriter {
+  return createLineWriter({
+    output: options.output ?? Deno.stderr,
+    clock: options.clock ?? systemClock(),
+    lostLine: (count) =>
+      format({
+        category: [ROOT_CATEGORY, "logging"],
+        level: "warning",
+        message: [],
+        rawMessage: "Lines of the log were lost: it was not read in time",
+        timestamp: Date.now(),
+        properties: { count },
+      }),
+  });
+}
+
+function recentOf(record: LogRecord): RecentEvent {
+  return {
+    atMs: record.timestamp,
+    level: record.level,
+    source: categoryText(record),
+    message: bodyText(record),
+  };
+}
+
+/**
+ * Starts writing the events of all loggers in this process: one line each, in order, without blocking the caller.
+ *
+ * @param options The level, the format and the output.
+ * @returns The handle that controls and stops logging.
+ * @throws {Error} When logging is configured already.
+ *
+ * @example Usage
+ * ```ts
+ * import { configureLogging } from "./configure_logging.ts";
+ * import { logger } from "./logger.ts";
+ *
+ * const logging = configureLogging({
+ *   level: "info",
+ *   format: "json",
+ *   node: { id: 1, name: "node1" },
+ * });
+ * logger("raft").info("This node leads", { term: 3 });
+ * await logging.dispose();
+ * ```
+ */
+export function configureLogging(options: LoggingOptions): Logging {
+  if (getConfig() !== null) {
+    throw new Error("Logging is configured already: dispose of it first");
+  }
+  const format = options.format === "json"
+    ? createJsonFormatter(options.node)
+    : createTextFormatter(options.node);
+  const writer = createWriter(options, format);
+  const recent: RecentEvent[] = [];
+  const configureAt = (level: LogLevel): void =>
+    configureSync({
+      reset: true,
+      sinks: {
+        lines: (record) => {
+          writer.write(format(record));
+          recent.push(recentOf(record));
+          if (recent.length > MAX_RECENT) recent.shift();
+        },
+      },
+      loggers: [
+        { category: ROOT_CATEGORY, sinks: ["lines"], lowestLevel: level },
+        // LogTape's own messages, for example about a sink that threw.
+        {
+          category: ["logtape", "meta"],
+          sinks: ["lines"],
+          lowestLevel: "warning",
+        },
+      ],
+    });
+  configureAt(options.level);
+  addEventListener("unload", writer.flushSync);
+  return {
+    recent: () => recent,
+    setLevel: configureAt,
+    flushSync: writer.flushSync,
+    dispose: async () => {
+      resetSync();
+      await writer.close();
+      removeEventListener("unload", writer.flushSync);
+    },
+  };
+}

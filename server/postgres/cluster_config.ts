@@ -1,0 +1,234 @@
+import {
+  type ClusterSettings,
+  clusterSettings,
+  type ClusterState,
+  type ConfigVersion,
+  newestConfig,
+  type SyncMode,
+} from "../../pg/cluster/mod.ts";
+import { ownedReason } from "../../pg/instance/mod.ts";
+import { CLUSTER_SETTING_NAMES, HBA_PREFIX } from "../config/mod.ts";
+import { Problem } from "../request/mod.ts";
+import { textOf } from "./cluster_settings.ts";
+import type { HighAvailability } from "./ha.ts";
+import { changeHbaRules, type HbaChange } from "./hba_changes.ts";
+import { proposeWish } from "./propose_request.ts";
+import { refuseSyncRaces } from "./sync_races.ts";
+
+/** How many parameters may be set. */
+const MAX_PARAMETERS = 500;
+/** The maximum length of a value, which must fit on one line of the configuration file. */
+const MAX_VALUE_CHARS = 4000;
+const NAME = /^[a-z_][\w$]*(\.[a-z_][\w$]*)*$/;
+
+/** New parameter values. Null resets a parameter to PostgreSQL's default. */
+export type ParameterChanges = Readonly<Record<string, string | null>>;
+
+/** A change of the configuration of the whole cluster. */
+export interface ConfigWish {
+  /** All of PostgreSQL's parameters when `replaces`, else those that change. */
+  readonly parameters: ParameterChanges;
+  readonly replaces: boolean;
+  /** The cluster settings that change. */
+  readonly cluster: Partial<ClusterSettings>;
+  /** Null leaves the pg_hba rules as they are. */
+  readonly hba: HbaChange | null;
+  readonly author: string;
+  readonly comment: string;
+  /** The version that the change is based on; null for any. */
+  readonly expectedVersion: number | null;
+}
+
+/** One parameter or setting that differs between two versions. */
+export interface ParameterDifference {
+  readonly name: string;
+  readonly from: string | null;
+  readonly to: string | null;
+}
+
+/** Returns the current configuration, including the cluster settings. */
+export function configInForce(
+  state: ClusterState,
+): ConfigVersion & { readonly cluster: ClusterSettings } {
+  const newest = newestConfig(state);
+  if (newest) return { ...newest, cluster: clusterSettings(state) };
+  throw new Problem("conflict", "There is no database yet");
+}
+
+/** Returns a version from the configuration history. */
+export function configOf(state: ClusterState, version: number): ConfigVersion {
+  const found = state.configs.find((one) => one.version === version);
+  if (found) return found;
+  const oldest = state.configs[0]?.version ?? 0;
+  throw new Problem(
+    "not_found",
+    `Version ${version} of the configuration is not known; there are ${oldest} to ${
+      newestConfig(state)?.version ?? 0
+    }`,
+  );
+}
+
+/** What differs between two sets of parameters, by name. */
+export function diffParameters(
+  from: Readonly<Record<string, string>>,
+  to: Readonly<Record<string, string>>,
+): ParameterDifference[] {
+  const names = new Set([...Object.keys(from), ...Object.keys(to)]);
+  return [...names].toSorted().flatMap((name) => {
+    const [before = null, after = null] = [from[name], to[name]];
+    return before === after ? [] : [{ name, from: before, to: after }];
+  });
+}
+
+/**
+ * Changes the cluster settings and the PostgreSQL parameters of all members.
+ *
+ * @returns The version in force afterwards; the same as before where nothing differs.
+ * @throws {Problem} If pgraft owns a parameter, or PostgreSQL rejects its value.
+ */
+export async function changeConfig(
+  ha: HighAvailability,
+  wish: ConfigWish,
+): Promise<ConfigVersion> {
+  await ha.confirm();
+  const state = ha.state();
+  const current = configInForce(state);
+  const { expectedVersion } = wish;
+  if (expectedVersion !== null && expectedVersion !== current.version) {
+    throw new Problem(
+      "precondition_failed",
+      `The configuration has version ${current.version} by now, not ${expectedVersion}; decide anew`,
+      { extra: { version: current.version } },
+    );
+  }
+  const cluster = { ...current.cluster, ...wish.cluster };
+  const next = {
+    parameters: parametersOf(wish, current),
+    cluster,
+    ...hbaAfter(wish, current),
+  };
+  if (diffParameters(textOf(current), textOf(next)).length === 0) {
+    return current;
+  }
+  await refuseUnfit(ha, current, next);
+  if (cluster.synchronousMode !== "off") refuseSyncRaces(state);
+  const { author, comment } = wish;
+  await proposeWish(ha, {
+    type: "configure",
+    after: current.version,
+    ...next,
+    author,
+    comment,
+    atMs: Date.now(),
+  });
+  return configOf(ha.state(), current.version + 1);
+}
+
+/** Sets the synchronous mode. The policy then adjusts the sync rule. */
+export async function setMode(
+  ha: HighAvailability,
+  mode: SyncMode,
+  by: { readonly author: string; readonly comment: string },
+): Promise<void> {
+  await ha.confirm();
+  if (newestConfig(ha.state()) !== null) {
+    await changeConfig(ha, {
+      parameters: {},
+      replaces: false,
+      cluster: { synchronousMode: mode },
+      hba: null,
+      ...by,
+      expectedVersion: null,
+    });
+    return;
+  }
+  // The first configuration version will record the mode.
+  if (mode !== "off") refuseSyncRaces(ha.state());
+  await proposeWish(ha, { type: "mode", mode });
+}
+
+function hbaAfter(
+  { hba: change }: ConfigWish,
+  { hba }: ConfigVersion,
+): Pick<ConfigVersion, "hba"> {
+  if (hba) return { hba: change ? changeHbaRules(hba, change) : hba };
+  if (change === null) return {};
+  throw new Problem(
+    "conflict",
+    "Each node uses the pg_hba rules of its own file until the last one is upgraded from 0.1.0: finish the upgrade first",
+  );
+}
+
+function parametersOf(
+  { parameters: changes, replaces }: Pick<
+    ConfigWish,
+    "parameters" | "replaces"
+  >,
+  current: ConfigVersion,
+): Record<string, string> {
+  const parameters = new Map(
+    replaces ? [] : Object.entries(current.parameters),
+  );
+  const faults: string[] = [];
+  for (const [given, value] of Object.entries(changes)) {
+    const name = given.toLowerCase();
+    const fault = faultOf(name, value);
+    if (fault !== null) faults.push(fault);
+    else if (value === null) parameters.delete(name);
+    else parameters.set(name, value);
+  }
+  if (parameters.size > MAX_PARAMETERS) {
+    faults.push(`more than ${MAX_PARAMETERS} parameters`);
+  }
+  if (faults.length > 0) throw new Problem("bad_request", faults.join("; "));
+  return Object.fromEntries(
+    [...parameters].toSorted(([a], [b]) => a < b ? -1 : 1),
+  );
+}
+
+function faultOf(name: string, value: string | null): string | null {
+  if (!NAME.test(name)) return `${JSON.stringify(name)} is no parameter's name`;
+  const reason = ownedReason(name);
+  if (reason !== null) return `${name} is pgraft's own: ${reason}`;
+  if (CLUSTER_SETTING_NAMES.includes(name)) {
+    return `${name} is no parameter of PostgreSQL but a setting of the cluster, which has a value always`;
+  }
+  if (value === null) return null;
+  if (name.startsWith(HBA_PREFIX)) {
+    return `${name} is a pg_hba rule: send it in "hba", not in "parameters"`;
+  }
+  if (value.length > MAX_VALUE_CHARS) {
+    return `${name}: a value has at most ${MAX_VALUE_CHARS} characters`;
+  }
+  // deno-lint-ignore no-control-regex
+  return /[\x00-\x1f]/.test(value)
+    ? `${name}: a value has no line breaks or control characters`
+    : null;
+}
+
+/** Lets PostgreSQL validate the parameters before anything is changed. */
+async function refuseUnfit(
+  ha: HighAvailability,
+  current: ConfigVersion,
+  { parameters, hba }: Pick<ConfigVersion, "parameters" | "hba">,
+): Promise<void> {
+  const hasNewParameters =
+    diffParameters(current.parameters, parameters).length > 0;
+  const hasNewRules = hba !== undefined && hba !== current.hba;
+  if (!hasNewParameters && !hasNewRules) return;
+  if (ha.checker === null) {
+    throw new Problem(
+      "conflict",
+      "A witness has no PostgreSQL to check parameters and pg_hba rules with: send the change to a node that has one",
+    );
+  }
+  const faults = await Promise.all([
+    hasNewParameters
+      ? ha.checker.checkParameters(new Map(Object.entries(parameters)))
+      : null,
+    hasNewRules ? ha.checker.checkRules(hba) : null,
+  ]);
+  const why = faults.filter((fault) => fault !== null).join("; ");
+  if (why === "") return;
+  throw new Problem("bad_request", `PostgreSQL refuses this: ${why}`);
+}

@@ -1,0 +1,151 @@
+import {
+  type Instance,
+  InstanceError,
+  type OwnConnection,
+} from "../../pg/instance/mod.ts";
+import { EXTENSION_VERSION, plainSql } from "../../pg/sql/mod.ts";
+import { Problem } from "../request/mod.ts";
+import {
+  compareVersions,
+  type FilesOutcome,
+  installFiles,
+} from "./extension_files.ts";
+
+/** How long a statement about the extension may take. */
+const STATEMENT_TIMEOUT_MS = 30_000;
+/** How long to wait for the locks of other sessions. */
+const LOCK_TIMEOUT = "5s";
+
+/** The result of creating or upgrading the functions in a database. */
+export interface CreateOutcome {
+  readonly action: "created" | "upgraded" | "current" | "newer" | "standby";
+  /** `plain` is the fallback to plain SQL if the server lacks the extension's files. */
+  readonly form: "extension" | "plain" | null;
+  readonly version: string | null;
+}
+
+/** The result of installing both the files and the functions. */
+export interface InstallOutcome extends CreateOutcome {
+  readonly files: FilesOutcome;
+  readonly database: string;
+}
+
+interface There {
+  readonly inRecovery: boolean;
+  readonly extension: string | null;
+  readonly offered: string | null;
+  /** The body of the function that returns the version of a plain SQL installation. */
+  readonly plain: string | null;
+}
+
+/**
+ * Reads only the catalogs, because the database's owner is not trusted. Lookalike functions that no superuser owns
+ * count as absent, and the scripts refuse to install beside them.
+ */
+const WHAT_IS_THERE = `
+select pg_catalog.pg_is_in_recovery() as "inRecovery",
+  (select extversion from pg_catalog.pg_extension where extname = 'pgraft') as extension,
+  (select default_version from pg_catalog.pg_available_extensions where name = 'pgraft') as offered,
+  (select p.prosrc from pg_catalog.pg_proc as p
+     join pg_catalog.pg_namespace as n on n.oid = p.pronamespace
+     join pg_catalog.pg_roles as r on r.oid = p.proowner
+     join pg_catalog.pg_roles as o on o.oid = n.nspowner
+   where n.nspname = 'pgraft' and p.proname = '_schema_version' and p.pronargs = 0
+     and r.rolsuper and o.rolsuper) as plain`;
+
+/**
+ * Installs the extension's files on this node and, where its server is the primary, makes or upgrades the
+ * functions in a database.
+ *
+ * @param instance This node's PostgreSQL.
+ * @param database The database's name.
+ * @throws {Problem} If PostgreSQL rejects the installation.
+ */
+export async function install(
+  instance: Instance,
+  database: string,
+): Promise<InstallOutcome> {
+  const files = await installFilesOf(instance);
+  try {
+    return { files, database, ...await create(instance, database) };
+  } catch (error) {
+    if (!(error instanceof InstanceError)) throw error;
+    throw new Problem("conflict", error.message, { cause: error });
+  }
+}
+
+/** Installs the extension's files where this node's server looks for them. */
+export async function installFilesOf(
+  instance: Instance,
+): Promise<FilesOutcome> {
+  const rows = await instance.query<{ setting: string }>(
+    "select setting from pg_catalog.pg_config where name = 'SHAREDIR'",
+  );
+  const shareDir = rows[0]?.setting ?? "";
+  if (shareDir.startsWith("/")) return await installFiles(shareDir);
+  const why = "The server does not say where it looks for extensions";
+  return { kind: "not_writable", directory: shareDir, why, version: null };
+}
+
+async function create(
+  instance: Instance,
+  database: string,
+): Promise<CreateOutcome> {
+  const connection = await instance.open({
+    timeoutMs: STATEMENT_TIMEOUT_MS,
+    database,
+    // Do not wait for standbys: if a failover loses this commit, the next primary installs again.
+    settings: { synchronous_commit: "local", lock_timeout: LOCK_TIMEOUT },
+  });
+  try {
+    return await createOver(connection);
+  } finally {
+    await connection.end();
+  }
+}
+
+async function createOver(connection: OwnConnection): Promise<CreateOutcome> {
+  const run = (sql: string): Promise<unknown[]> =>
+    connection.run(sql, [], STATEMENT_TIMEOUT_MS);
+  const [there] = await connection.run<There>(
+    WHAT_IS_THERE,
+    [],
+    STATEMENT_TIMEOUT_MS,
+  );
+  if (!there || there.inRecovery) {
+    return { action: "standby", form: null, version: null };
+  }
+  const version = EXTENSION_VERSION;
+  const isOffered = there.offered !== null &&
+    compareVersions(there.offered, version) >= 0;
+  if (there.extension !== null) {
+    const form = "extension";
+    const age = compareVersions(there.extension, version);
+    if (age > 0) return { action: "newer", form, version: there.extension };
+    if (age === 0 || !isOffered) {
+      return { action: "current", form, version: there.extension };
+    }
+    await run(`ALTER EXTENSION pgraft UPDATE TO '${version}'`);
+    return { action: "upgraded", form, version };
+  }
+  if (there.plain !== null) return await upgradePlain(connection, there.plain);
+  if (isOffered) {
+    await run(`CREATE EXTENSION pgraft VERSION '${version}'`);
+    return { action: "created", form: "extension", version };
+  }
+  await run(plainSql());
+  return { action: "created", form: "plain", version };
+}
+
+async function upgradePlain(
+  connection: OwnConnection,
+  body: string,
+): Promise<CreateOutcome> {
+  const form = "plain";
+  const version = /'([\d.]+)'/.exec(body)?.[1] ?? "0";
+  const age = compareVersions(version, EXTENSION_VERSION);
+  if (age > 0) return { action: "newer", form, version };
+  if (age === 0) return { action: "current", form, version: EXTENSION_VERSION };
+  await connection.run(plainSql(), [], STATEMENT_TIMEOUT_MS);
+  return { action: "upgraded", form, version: EXTENSION_VERSION };
+}

@@ -1,0 +1,126 @@
+import { type Clock, messageOf, type Timer } from "../../base/mod.ts";
+import type { Instance } from "../../pg/instance/mod.ts";
+import { EXTENSION_VERSION } from "../../pg/sql/mod.ts";
+import { logger } from "../observe/mod.ts";
+import { install, installFilesOf } from "./extension_install.ts";
+
+/** The control database. */
+export const CONTROL_DATABASE = "postgres";
+
+/** The delay after a primary opens, so that clients are served first. */
+const DELAY_MS = 300;
+/** The first retry delay. It doubles with each failure. */
+const MIN_RETRY_MS = 1000;
+const MAX_RETRY_MS = 60_000;
+
+const LOG = logger("extension");
+
+/** Options of {@linkcode keepExtension}. */
+export interface KeeperOptions {
+  readonly instance: Instance;
+  readonly clock: Clock;
+  /** The epoch in which this node is the open primary; 0 while it is not. */
+  reignOf(): number;
+}
+
+/** Keeps the extension installed and up to date in the control database. */
+export interface ExtensionKeeper {
+  /** Called when the primary may have changed. */
+  groupChanged(): void;
+  /** Called when the server responds, so that the extension's files can be installed. */
+  serverSeen(): void;
+  stop(): Promise<void>;
+}
+
+/** Starts the installer, which creates or upgrades the extension in the control database on each new primary. */
+export function keepExtension(options: KeeperOptions): ExtensionKeeper {
+  const { instance, clock, reignOf } = options;
+  let doneEpoch = 0;
+  let retryMs = MIN_RETRY_MS;
+  let hasFiles = false;
+  let timer: Timer | null = null;
+  let isStopped = false;
+  let work: Promise<void> = Promise.resolve();
+
+  function plan(delayMs: number): void {
+    if (timer || isStopped) return;
+    timer = clock.after(delayMs, () => {
+      timer = null;
+      work = work.then(attempt);
+    });
+  }
+
+  async function attempt(): Promise<void> {
+    const epoch = reignOf();
+    if (isStopped || epoch === doneEpoch) return;
+    try {
+      if (epoch === 0) return;
+      const { action, form, version, files } = await install(
+        instance,
+        CONTROL_DATABASE,
+      );
+      if (action === "standby") {
+        throw new Error("The server is still a standby");
+      }
+      if (action === "created" || action === "upgraded") {
+        LOG.info(`The extension was ${action}`, {
+          version,
+          form,
+          database: CONTROL_DATABASE,
+          ...files.kind === "not_writable" ? { why: files.why } : {},
+        });
+      }
+      doneEpoch = epoch;
+      retryMs = MIN_RETRY_MS;
+    } catch (error) {
+      const reason = messageOf(error);
+      LOG.warning("Could not install the extension; retrying", { reason });
+      plan(retryMs);
+      retryMs = Math.min(2 * retryMs, MAX_RETRY_MS);
+    }
+  }
+
+  return {
+    groupChanged: () => {
+      const epoch = reignOf();
+      if (epoch !== 0 && epoch !== doneEpoch) plan(DELAY_MS);
+    },
+    serverSeen: () => {
+      if (hasFiles || isStopped) return;
+      hasFiles = true;
+      work = work.then(async () => {
+        hasFiles = await putFiles(instance);
+      });
+    },
+    async stop(): Promise<void> {
+      isStopped = true;
+      timer?.cancel();
+      await work;
+    },
+  };
+}
+
+/** Installs the files. Returns false if a retry is needed. */
+async function putFiles(instance: Instance): Promise<boolean> {
+  try {
+    const { kind, directory, version } = await installFilesOf(instance);
+    if (kind === "not_writable") {
+      const way = `as root, run pgraft ctl extension files ${directory}`;
+      if (version === null) {
+        LOG.info(
+          `The functions are made as plain SQL: this node may not put the extension's files in place; ${way}`,
+        );
+      } else {
+        LOG.warning(
+          `The extension's files are of version ${version}, and this node may not replace them by those of ${EXTENSION_VERSION}; ${way}`,
+        );
+      }
+    }
+    return true;
+  } catch (error) {
+    LOG.debug("Could not install the extension's files yet", {
+      reason: messageOf(error),
+    });
+    return false;
+  }
+}

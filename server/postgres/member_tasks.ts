@@ -1,0 +1,89 @@
+import {
+  type ClusterState,
+  currentPrimary,
+  type DataMember,
+  type MemberId,
+  type OrderKind,
+} from "../../pg/cluster/mod.ts";
+import { Problem } from "../request/mod.ts";
+import type { HighAvailability } from "./ha.ts";
+import { switchOver } from "./operator_requests.ts";
+import { proposeWish } from "./propose_request.ts";
+
+/** An operator's request for a task on a member. */
+export interface WorkWish {
+  readonly id: MemberId;
+  readonly kind: OrderKind;
+  /** Whether to restart a primary without a switchover, which interrupts service. */
+  readonly inPlace: boolean;
+}
+
+/**
+ * Assigns a task to a member's agent. A primary switches over before a restart, so that clients do not wait for it.
+ *
+ * @returns The task's number, which identifies its outcome in the member's description.
+ * @throws {Problem} When the member can't do it.
+ */
+export async function orderWork(
+  ha: HighAvailability,
+  { id, kind, inPlace }: WorkWish,
+): Promise<number> {
+  await ha.confirm();
+  memberOf(ha.state(), id);
+  refuseAbsent(ha, id);
+  if (isPrimary(ha.state(), id)) await leaveReign(ha, id, kind, inPlace);
+  await proposeWish(ha, {
+    type: "order",
+    id,
+    kind,
+    inPlace,
+    atMs: Date.now(),
+  });
+  return memberOf(ha.state(), id).order?.number ?? 0;
+}
+
+async function leaveReign(
+  ha: HighAvailability,
+  id: MemberId,
+  kind: OrderKind,
+  inPlace: boolean,
+): Promise<void> {
+  if (kind === "reinit") {
+    throw new Problem(
+      "conflict",
+      `Node ${id} is the primary, whose data is what others copy; switch over first`,
+    );
+  }
+  if (kind === "restart" && !inPlace) await switchOver(ha, null);
+}
+
+/** Turns a member's maintenance mode on or off. A primary switches over first. */
+export async function setMaintenance(
+  ha: HighAvailability,
+  id: MemberId,
+  maintenance: boolean,
+): Promise<void> {
+  await ha.confirm();
+  memberOf(ha.state(), id);
+  if (maintenance && isPrimary(ha.state(), id)) await switchOver(ha, null);
+  await proposeWish(ha, { type: "maintenance", id, maintenance });
+}
+
+function memberOf({ members }: ClusterState, id: MemberId): DataMember {
+  const member = members.get(id);
+  if (member) return member;
+  throw new Problem("not_found", `Node ${id} is no data member`);
+}
+
+function isPrimary(state: ClusterState, id: MemberId): boolean {
+  return currentPrimary(state)?.id === id;
+}
+
+/** An agent that is down would run the task at some unexpected later time. */
+function refuseAbsent(ha: HighAvailability, id: MemberId): void {
+  if (!ha.watch.isLost(id)) return;
+  throw new Problem(
+    "conflict",
+    `The agent of node ${id} does not answer; start it first`,
+  );
+}

@@ -1,0 +1,316 @@
+import {
+  type ClusterState,
+  copyOf,
+  currentPrimary,
+  describeRule,
+  type Epoch,
+  type HistoryRecord,
+  isLeft,
+  type MemberId,
+  newestEpoch,
+  NO_TAGS,
+  type Tags,
+  uncoveredRules,
+} from "../../pg/cluster/mod.ts";
+import { Problem } from "../request/mod.ts";
+import type { HighAvailability } from "./ha.ts";
+import { proposeWish } from "./propose_request.ts";
+import { whenState } from "./wait_for_state.ts";
+
+/** The maximum lag of a switchover target. The target receives the remaining WAL before the grant. */
+const MAX_TARGET_LAG_BYTES = 16 << 20;
+/** How long to wait for the new primary to open. */
+const CHANGE_TIMEOUT_MS = 60_000;
+
+/** The result of a switchover or failover. */
+export interface ChangeOutcome {
+  readonly primary: MemberId;
+  readonly epoch: Epoch;
+  readonly record: HistoryRecord | null;
+}
+
+/**
+ * Switches over to the given member, or to the best standby (R32).
+ *
+ * @param ha The node's high availability service.
+ * @param target The new primary; null for the best standby.
+ * @throws {Problem} Before any change if commits could be lost, or later if the switchover failed.
+ */
+export async function switchOver(
+  ha: HighAvailability,
+  target: MemberId | null,
+): Promise<ChangeOutcome> {
+  await ha.confirm();
+  const state = ha.state();
+  const { phase } = state;
+  if (phase.kind !== "open") {
+    throw new Problem(
+      "conflict",
+      "There is no open primary to switch over from; see /v1/explain",
+    );
+  }
+  if (phase.handover) {
+    throw new Problem("conflict", "A switchover is under way already");
+  }
+  checkTarget(ha, state, target);
+  const { epoch } = phase;
+  await proposeWish(ha, { type: "handover", epoch, target });
+  return await whenReigning(ha, epoch, target);
+}
+
+function checkTarget(
+  ha: HighAvailability,
+  state: ClusterState,
+  target: MemberId | null,
+): void {
+  if (target !== null) {
+    const why = whyNot(ha, state, target);
+    if (why !== null) throw new Problem("conflict", why);
+    return;
+  }
+  const reasons = [...state.members.keys()].map((id) => whyNot(ha, state, id));
+  if (reasons.some((why) => why === null)) return;
+  throw new Problem(
+    "conflict",
+    `No standby can take over without loss: ${reasons.join("; ")}`,
+  );
+}
+
+/** Why a member can't be switched over to; null when it can. */
+function whyNot(
+  ha: HighAvailability,
+  state: ClusterState,
+  id: MemberId,
+): string | null {
+  const why = whyUnfit(ha, state, id);
+  if (why !== null) return why;
+  const name = `node ${id}`;
+  const report = ha.watch.report(id);
+  if (!report?.following?.streaming) return `${name} does not stream`;
+  const primary = currentPrimary(state);
+  const flushLsn = ha.watch.report(primary?.id ?? 0)?.primary?.flushLsn ?? 0;
+  const lagBytes = flushLsn - (report.position?.lsn ?? 0);
+  return lagBytes > MAX_TARGET_LAG_BYTES
+    ? `${name} is ${lagBytes} bytes behind`
+    : null;
+}
+
+/** Why a member cannot become primary, regardless of its WAL position; null if it can. */
+function whyUnfit(
+  ha: HighAvailability,
+  state: ClusterState,
+  id: MemberId,
+): string | null {
+  const name = `node ${id}`;
+  const member = state.members.get(id);
+  if (!member) return `${name} is no member with PostgreSQL`;
+  if (currentPrimary(state)?.id === id) return `${name} is the primary`;
+  if (member.tags.nofailover) return `${name} has the tag nofailover`;
+  if (member.maintenance) return `${name} is in maintenance`;
+  if (member.leaving) return `${name} is leaving`;
+  const seen = ha.watch.observations().get(id);
+  if (seen?.agent !== "alive") return `the agent of ${name} does not answer`;
+  return seen.report === null || !copyOf(state, id)
+    ? `${name} has no data yet`
+    : null;
+}
+
+/** An operator's request for a failover. */
+export interface FailoverWish {
+  readonly target: MemberId | null;
+  /** Permission to discard commits that no reachable member has (R31). */
+  readonly allowDataLoss: boolean;
+}
+
+/**
+ * Fails over to another member without the primary's cooperation.
+ *
+ * @throws {Problem} If commits could be lost without permission. The error names what would be discarded.
+ */
+export async function failOver(
+  ha: HighAvailability,
+  { target, allowDataLoss }: FailoverWish,
+): Promise<ChangeOutcome> {
+  await ha.confirm();
+  const state = ha.state();
+  const { phase } = state;
+  if (phase.kind === "unformed" || phase.kind === "founding") {
+    throw new Problem("conflict", "There is no database yet");
+  }
+  if (target !== null && !state.members.has(target)) {
+    throw new Problem("not_found", `Node ${target} is no data member`);
+  }
+  refuseAbsent(ha, target);
+  if (!allowDataLoss) {
+    refuseLoss(ha, state);
+    refuseInVain(ha, state, target);
+  }
+  const kind = allowDataLoss ? "forced" : "planned";
+  if (phase.kind === "sealing") {
+    if (!allowDataLoss) {
+      throw new Problem("conflict", "An attempt is under way; see /v1/explain");
+    }
+    const { epoch } = phase;
+    await proposeWish(ha, { type: "force", epoch, target, atMs: Date.now() });
+    return await whenReigning(ha, epoch - 1, target);
+  }
+  const epoch = newestEpoch(state);
+  await proposeWish(ha, {
+    type: "attempt",
+    epoch: epoch + 1,
+    expected: { kind: phase.kind, epoch: phase.epoch },
+    attempt: { kind, target },
+    // The history says "forced" only where commits may be lost.
+    reason: allowDataLoss ? "forced" : "switchover",
+    detail: "An operator asked for a failover",
+    lostAtMs: Date.now(),
+    atMs: Date.now(),
+  });
+  return await whenReigning(ha, epoch, target);
+}
+
+/** Refuses a failover that would stop the primary while no other member can take over. */
+function refuseInVain(
+  ha: HighAvailability,
+  state: ClusterState,
+  target: MemberId | null,
+): void {
+  const asked = target === null ? [...state.members.keys()] : [target];
+  const reasons = asked.map((id) => whyUnfit(ha, state, id));
+  if (reasons.includes(null)) return;
+  throw new Problem("conflict", `Nobody can take over: ${reasons.join("; ")}`);
+}
+
+/** Refuses a target that is down or has no valid data: the attempt would wait for it in vain. */
+function refuseAbsent(ha: HighAvailability, target: MemberId | null): void {
+  if (target === null) return;
+  const seen = ha.watch.observations().get(target);
+  const isThere = seen?.agent === "alive" &&
+    (seen.report?.position ?? null) !== null;
+  if (isThere) return;
+  throw new Problem(
+    "conflict",
+    `Node ${target} can't take over: its agent does not answer, or it has no valid data`,
+  );
+}
+
+/** Refuses a failover that could lose commits. Names the missing members and the uncovered sync rules (R31). */
+function refuseLoss(ha: HighAvailability, state: ClusterState): void {
+  const seen = ha.watch.observations();
+  const there = [...state.members.keys()].filter((id) =>
+    seen.get(id)?.agent === "alive" &&
+    (seen.get(id)?.report?.position ?? null) !== null
+  );
+  const copies = there.flatMap((id) => {
+    const copy = copyOf(state, id);
+    const position = seen.get(id)?.report?.position ?? null;
+    return copy ? [{ ...copy, position }] : [];
+  });
+  const rules = uncoveredRules(state, copies);
+  if (rules.length === 0) return;
+  const missing = [...state.members.keys()].filter((id) => !there.includes(id));
+  throw new Problem(
+    "conflict",
+    `Acknowledged commits could be lost: ${
+      missing.map((id) => `node ${id}`).join(", ")
+    } can't be sealed, ` +
+      `and what is left does not cover: ${
+        rules.map(describeRule).join("; ")
+      }. ` +
+      "Allow it with allow_data_loss (ctl: --allow-data-loss)",
+    { extra: { missing, rules: rules.map(describeRule) } },
+  );
+}
+
+/** Waits until an epoch after `since` is open, or the switchover is cancelled. */
+async function whenReigning(
+  ha: HighAvailability,
+  since: Epoch,
+  target: MemberId | null,
+): Promise<ChangeOutcome> {
+  const state = await whenState(
+    ha,
+    CHANGE_TIMEOUT_MS,
+    ({ phase }) =>
+      phase.kind === "open" &&
+      (phase.epoch > since || phase.handover === null),
+  );
+  const { phase } = state;
+  const primary = currentPrimary(state)?.id ?? 0;
+  if (phase.kind !== "open") {
+    throw new Problem(
+      "outcome_unknown",
+      "No primary has opened in time; see /v1/explain",
+    );
+  }
+  if (phase.epoch === since) {
+    throw new Problem(
+      "conflict",
+      "The switchover was cancelled before the primary stopped; see /v1/explain",
+    );
+  }
+  const record = state.history.find(({ epoch }) => epoch === phase.epoch) ??
+    null;
+  if (target !== null && primary !== target) {
+    throw new Problem(
+      "conflict",
+      `Node ${primary} is the primary now, not node ${target}: ${
+        record?.why ?? ""
+      }`,
+    );
+  }
+  return { primary, epoch: phase.epoch, record };
+}
+
+/** Pauses or resumes the policy's automatic actions (R33). */
+export async function setPaused(
+  ha: HighAvailability,
+  paused: boolean,
+): Promise<void> {
+  await proposeWish(ha, { type: "pause", paused });
+}
+
+/** Changes some tags of a member. */
+export async function setTags(
+  ha: HighAvailability,
+  id: MemberId,
+  change: Partial<Tags>,
+): Promise<Tags> {
+  await ha.confirm();
+  const member = ha.state().members.get(id);
+  if (!member) throw new Problem("not_found", `Node ${id} is no data member`);
+  const tags = { ...NO_TAGS, ...member.tags, ...change };
+  await proposeWish(ha, { type: "tags", id, tags });
+  return tags;
+}
+
+/**
+ * Removes a leaving member from all sync rules and waits until the primary has cut off its replication (R18). After
+ * that no commit depends on its copy, and it receives no more WAL.
+ */
+export async function leaveRules(
+  ha: HighAvailability,
+  id: MemberId,
+): Promise<void> {
+  if (!ha.state().members.has(id)) return;
+  await proposeWish(ha, { type: "leave", id });
+  const isOut = (now: ClusterState): boolean => whyNotOut(now, id) === null;
+  const state = await whenState(ha, CHANGE_TIMEOUT_MS, isOut);
+  const why = whyNotOut(state, id);
+  if (why !== null) throw new Problem("conflict", why);
+}
+
+/** Why a leaving member cannot be removed yet; null if it can. */
+function whyNotOut(state: ClusterState, id: MemberId): string | null {
+  const member = state.members.get(id);
+  if (!member) return null;
+  if (!isLeft(state, member)) {
+    return `Node ${id} is still part of a sync rule; see /v1/explain`;
+  }
+  // Until the last member is upgraded from pgraft 0.1.0, all members share one replication password.
+  const isSure = member.excluded || state.systemId === null ||
+    state.replicationPassword !== null;
+  return isSure
+    ? null
+    : `The primary has not cut off replication to node ${id} yet; see /v1/explain, or remove it with force`;
+}

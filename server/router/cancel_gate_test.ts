@@ -1,0 +1,86 @@
+import { assertEquals } from "@std/assert";
+import {
+  type CancelJudge,
+  createCancelJudge,
+  type HeldCancel,
+} from "./cancel_gate.ts";
+
+/** Who waits, in turn; null for no answer. */
+type Answers = readonly (readonly number[] | null)[];
+
+interface Trial {
+  readonly judge: CancelJudge;
+  readonly verdicts: string[];
+  /** Which processes were asked about, and when. */
+  readonly asked: { readonly pids: readonly number[]; readonly atMs: number }[];
+}
+
+/** Time goes on only while the judge pauses. */
+function begin(answers: Answers, livesFor = Infinity): Trial {
+  const verdicts: string[] = [];
+  const asked: Trial["asked"] = [];
+  let nowMs = 1000;
+  const judge = createCancelJudge({
+    clock: {
+      nowMs: () => nowMs,
+      after: (ms, run) => {
+        nowMs += ms;
+        queueMicrotask(run);
+        return { cancel: () => {} };
+      },
+    },
+    isLive: () => asked.length < livesFor,
+    syncWaiters: (_member, pids) => {
+      const answer = answers[asked.length] ?? null;
+      asked.push({ pids, atMs: nowMs });
+      return answer === null
+        ? Promise.reject(new Error("nobody answers"))
+        : Promise.resolve(new Set(answer));
+    },
+    settle: ({ pid }, verdict) => verdicts.push(`${pid} ${verdict}`),
+  });
+  return { judge, verdicts, asked };
+}
+
+function cancelOf(pid: number): HeldCancel {
+  return { loop: 0, id: pid, member: 1, epoch: 7, pid };
+}
+
+async function judged(answers: Answers, livesFor?: number): Promise<string[]> {
+  const { judge, verdicts } = begin(answers, livesFor);
+  judge.add(cancelOf(5));
+  await judge.idle();
+  return verdicts;
+}
+
+Deno.test("a judge lets a request go whose statement does not wait", async () => {
+  assertEquals(await judged([[6]]), ["5 at_once"]);
+});
+
+Deno.test("a judge holds a request until the wait is over", async () => {
+  assertEquals(await judged([[5], [5], []]), ["5 after_wait"]);
+});
+
+Deno.test("a judge holds a request while nobody can say", async () => {
+  assertEquals(await judged([null, null, []]), ["5 after_wait"]);
+});
+
+Deno.test("a judge drops a request when the epoch is over", async () => {
+  assertEquals(await judged([[5], [5]], 2), ["5 over"]);
+});
+
+Deno.test("a judge asks once about all requests, and pauses before it asks again", async () => {
+  const { judge, verdicts, asked } = begin([[2], [2], [], []]);
+  const many = Array.from({ length: 1000 }, (_, at) => at);
+  for (const pid of many) judge.add(cancelOf(pid));
+  await judge.idle();
+  judge.add(cancelOf(2000));
+  await judge.idle();
+  assertEquals(asked, [
+    { pids: [0], atMs: 1000 },
+    { pids: many.slice(1), atMs: 1020 },
+    { pids: [2], atMs: 1040 },
+    { pids: [2000], atMs: 1060 },
+  ]);
+  assertEquals(verdicts.length, 1001);
+});

@@ -1,0 +1,117 @@
+import { encodeKvOperation } from "../../raft/machines/mod.ts";
+import type { ProposeOptions, RaftServer } from "../../raft/mod.ts";
+import { type CallEnd, Problem, withinCall } from "../request/mod.ts";
+import { encodePartOperation, type PartOperation } from "./envelope.ts";
+import { BEGUN, CANCELLED, ONCE_ANSWERED } from "./idempotency.ts";
+
+/** Commits an operation and returns the result of applying it on this node. */
+export type ProposePart = (
+  operation: PartOperation,
+  options: ProposeOptions,
+) => Promise<Uint8Array>;
+
+/** Creates a function that proposes operations directly to Raft, without metrics or tracing. */
+export function proposeTo(
+  raft: Pick<RaftServer, "proposeOperation">,
+): ProposePart {
+  return async (operation, options) => {
+    const data = encodePartOperation(operation);
+    const change = { kind: "config_change", data } as const;
+    return (await raft.proposeOperation(change, options)).result;
+  };
+}
+
+/** An operation without effect, also on members of version 0.1.0. */
+const NOTHING: Pick<PartOperation, "part" | "data"> = {
+  part: "kv",
+  data: encodeKvOperation({
+    type: "transaction",
+    comparisons: [],
+    success: [],
+    failure: [],
+  }),
+};
+
+/**
+ * Commits one step of a call. The first step carries the call's idempotency key, so it has no effect under that key
+ * after a cancellation or after the same step of another attempt.
+ *
+ * @param propose Commits an operation.
+ * @param step The operation.
+ * @param end The call's deadline.
+ * @returns The part's result.
+ * @throws {Problem} When the call was cancelled.
+ */
+export async function proposeStep(
+  propose: ProposePart,
+  step: Pick<PartOperation, "part" | "data">,
+  end: CallEnd,
+): Promise<Uint8Array> {
+  const key = end.key();
+  if (key !== null) {
+    // With a random fingerprint, an attempt never gets the stored result of another, which may have covered less.
+    const fingerprint = crypto.getRandomValues(new Uint8Array(key.length));
+    const operation = { ...step, once: { key, fingerprint } };
+    const said = await propose(operation, withinCall(end));
+    if (said[0] === ONCE_ANSWERED) {
+      end.goOn();
+      return said.subarray(1);
+    }
+    await refuseCancelled(propose, end);
+  }
+  const result = await propose({ ...step, once: null }, withinCall(end));
+  end.goOn();
+  return result;
+}
+
+/**
+ * Marks the start of a membership or leadership change, which is not a state machine operation itself. The call can
+ * be cancelled until the marker is committed.
+ *
+ * @param propose Commits an operation.
+ * @param end The call's deadline.
+ * @throws {Problem} When the call was cancelled.
+ */
+export async function beginCall(
+  propose: ProposePart,
+  end: CallEnd,
+): Promise<void> {
+  const key = end.key();
+  if (key === null) return;
+  const operation = { ...NOTHING, once: { key, fingerprint: BEGUN } };
+  const said = await propose(operation, withinCall(end));
+  if (said[0] !== ONCE_ANSWERED) await refuseCancelled(propose, end);
+}
+
+/**
+ * Cancels a change, unless its first step is already committed.
+ *
+ * @param propose Commits an operation.
+ * @param key The change's idempotency key.
+ * @param end The deadline of the cancelling call.
+ * @returns Whether the change is cancelled.
+ */
+export async function cancelChange(
+  propose: ProposePart,
+  key: Uint8Array,
+  end: CallEnd,
+): Promise<boolean> {
+  const operation = { ...NOTHING, once: { key, fingerprint: CANCELLED } };
+  return (await propose(operation, withinCall(end)))[0] === ONCE_ANSWERED;
+}
+
+/**
+ * For a call whose idempotency key is already taken: throws if a cancellation took it.
+ *
+ * @param propose Commits an operation.
+ * @param end The call's deadline.
+ * @throws {Problem} If the call was cancelled.
+ */
+export async function refuseCancelled(
+  propose: ProposePart,
+  end: CallEnd,
+): Promise<void> {
+  const key = end.key();
+  if (key === null || !await cancelChange(propose, key, end)) return;
+  throw new Problem("conflict", "The change was cancelled; nothing happened");
+}
