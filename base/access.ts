@@ -1,5 +1,5 @@
 import { dirname } from "node:path";
-import { ownNames } from "./account.ts";
+import { currentUserAndGroup } from "./account.ts";
 
 function canEnter(directory: string): boolean {
   try {
@@ -18,14 +18,14 @@ function canEnter(directory: string): boolean {
  *
  * @example Usage
  * ```ts
- * import { howToRead } from "./access.ts";
+ * import { explainReadPermission } from "./access.ts";
  *
- * const words = howToRead("/etc/hostname");
+ * const words = explainReadPermission("/etc/hostname");
  * if (!words.includes("chmod 640 /etc/hostname")) throw new Error(words);
  * ```
  */
-export function howToRead(path: string): string {
-  const { user, group } = ownNames();
+export function explainReadPermission(path: string): string {
+  const { user, group } = currentUserAndGroup();
   const parents: string[] = [];
   for (let at = dirname(path); at !== dirname(at); at = dirname(at)) {
     parents.unshift(at);

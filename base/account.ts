@@ -1,5 +1,5 @@
 /** A user of the operating system. */
-export interface Account {
+export interface OsAccount {
   readonly name: string;
   readonly uid: number;
   /** The ID of the user's primary group. */
@@ -14,13 +14,13 @@ const SYMBOLS = {
   getgrgid: { parameters: ["u32"], result: "pointer" },
 } as const;
 
-type Calls = Deno.DynamicLibrary<typeof SYMBOLS>["symbols"];
+type LibcSymbols = Deno.DynamicLibrary<typeof SYMBOLS>["symbols"];
 
 /** Field offsets in `struct passwd` and `struct group`. They are the same on all 64-bit Linux systems. */
 const FIELDS = { name: 0, uid: 16, gid: 20, home: 32 } as const;
 const GROUP_NUMBER = 16;
 
-function ask<T>(run: (call: Calls) => T): T {
+function withLibc<T>(run: (call: LibcSymbols) => T): T {
   const library = Deno.dlopen("libc.so.6", SYMBOLS);
   try {
     return run(library.symbols);
@@ -40,8 +40,8 @@ function textAt(view: Deno.UnsafePointerView, offset: number): string {
  * @param who The user name or uid.
  * @returns The user; null when there is none.
  */
-export function findAccount(who: string | number): Account | null {
-  return ask((call) => {
+export function findAccount(who: string | number): OsAccount | null {
+  return withLibc((call) => {
     const found = typeof who === "string"
       ? call.getpwnam(new TextEncoder().encode(`${who}\0`))
       : call.getpwuid(who);
@@ -63,7 +63,7 @@ export function findAccount(who: string | number): Account | null {
  * @returns The gid, or null if there is no such group.
  */
 export function findGroup(name: string): number | null {
-  return ask((call) => {
+  return withLibc((call) => {
     const found = call.getgrnam(new TextEncoder().encode(`${name}\0`));
     return found === null
       ? null
@@ -72,9 +72,12 @@ export function findGroup(name: string): number | null {
 }
 
 /** Returns the names of this process's user and group, or their IDs if they have no names. */
-export function ownNames(): { readonly user: string; readonly group: string } {
+export function currentUserAndGroup(): {
+  readonly user: string;
+  readonly group: string;
+} {
   const [uid, gid] = [Deno.uid() ?? 0, Deno.gid() ?? 0];
-  const group = ask((call) => {
+  const group = withLibc((call) => {
     const found = call.getgrgid(gid);
     return found === null
       ? String(gid)

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { findAccount, findGroup, ownNames } from "./account.ts";
+import { currentUserAndGroup, findAccount, findGroup } from "./account.ts";
 
 Deno.test("findAccount() knows users by name and number, and nobody else", () => {
   const root = findAccount("root");
@@ -13,11 +13,14 @@ Deno.test("findGroup() knows groups by name, and no others", () => {
   assertEquals(findGroup("daemon"), findAccount("daemon")?.gid);
 });
 
-Deno.test("ownNames() says who runs this", async () => {
+Deno.test("currentUserAndGroup() says who runs this", async () => {
   const ask = async (flag: string): Promise<string> => {
     const { stdout } = await new Deno.Command("id", { args: [flag, "-n"] })
       .output();
     return new TextDecoder().decode(stdout).trim();
   };
-  assertEquals(ownNames(), { user: await ask("-u"), group: await ask("-g") });
+  assertEquals(currentUserAndGroup(), {
+    user: await ask("-u"),
+    group: await ask("-g"),
+  });
 });

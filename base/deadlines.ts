@@ -51,7 +51,7 @@ export function createDeadlines(clock: Clock, timeoutMs: number): Deadlines {
         return;
       }
       const { expire } = oldest.open;
-      takeOut(oldest);
+      unlink(oldest);
       expire();
     }
   }
@@ -60,34 +60,34 @@ export function createDeadlines(clock: Clock, timeoutMs: number): Deadlines {
     timeoutMs,
     begin(expire): Deadline {
       if (stopped) return { met: () => {} };
-      const link = putLast(ring, {
+      const link = appendLink(ring, {
         endsAtMs: clock.nowMs() + timeoutMs,
         expire,
       });
       timer ??= clock.after(timeoutMs, look);
-      return { met: () => takeOut(link) };
+      return { met: () => unlink(link) };
     },
     stop(): void {
       stopped = true;
       timer?.cancel();
       timer = null;
-      while (ring.after.open !== null) takeOut(ring.after);
+      while (ring.after.open !== null) unlink(ring.after);
     },
   };
 }
 
 /** A deadline that is not met yet. */
-interface Open {
+interface PendingDeadline {
   readonly endsAtMs: number;
   readonly expire: () => void;
 }
 
 /**
  * Pending deadlines form a circular list with one sentinel link, in order of expiry. A `Set` would have the garbage
- * collection cost that {@linkcode createNumbered} describes for maps.
+ * collection cost that {@linkcode createSequenceMap} describes for maps.
  */
 interface Link {
-  open: Open | null;
+  open: PendingDeadline | null;
   before: Link;
   after: Link;
 }
@@ -99,7 +99,7 @@ function createRing(): Link {
   return ring;
 }
 
-function putLast(ring: Link, open: Open): Link {
+function appendLink(ring: Link, open: PendingDeadline): Link {
   const link: Link = { open, before: ring.before, after: ring };
   ring.before.after = link;
   ring.before = link;
@@ -107,7 +107,7 @@ function putLast(ring: Link, open: Open): Link {
 }
 
 /** Removes a link and clears its pointers, so that a removed link does not keep its successors in memory. */
-function takeOut(link: Link): void {
+function unlink(link: Link): void {
   link.before.after = link.after;
   link.after.before = link.before;
   link.before = link;

@@ -15,13 +15,13 @@ const EARLY_MS = 1;
  *
  * @example Usage
  * ```ts
- * import { delayToBeat } from "./every.ts";
+ * import { delayToNextTick } from "./every.ts";
  *
- * if (delayToBeat(1020, 250) !== 230) throw new Error("1250 is next");
- * if (delayToBeat(1249.5, 250) !== 250.5) throw new Error("1250 has been");
+ * if (delayToNextTick(1020, 250) !== 230) throw new Error("1250 is next");
+ * if (delayToNextTick(1249.5, 250) !== 250.5) throw new Error("1250 has been");
  * ```
  */
-export function delayToBeat(nowMs: number, periodMs: number): number {
+export function delayToNextTick(nowMs: number, periodMs: number): number {
   const begun = Math.floor((nowMs + EARLY_MS) / periodMs);
   return (begun + 1) * periodMs - nowMs;
 }
@@ -41,7 +41,7 @@ export function every(
   let timer = arm();
 
   function arm(): Timer {
-    return clock.after(delayToBeat(clock.nowMs(), periodMs), () => {
+    return clock.after(delayToNextTick(clock.nowMs(), periodMs), () => {
       timer = arm();
       run();
     });

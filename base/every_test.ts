@@ -1,5 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
-import { delayToBeat, every } from "./every.ts";
+import { delayToNextTick, every } from "./every.ts";
 
 /** A clock with one timer, which a test runs. */
 function createBench(startMs: number): {
@@ -55,9 +55,9 @@ Deno.test("every() does not call twice for a timer that ran early", () => {
 
 Deno.test("every() meets what has a period that divides its own", () => {
   for (const nowMs of [0, 17, 249, 251, 499.5, 1234.5]) {
-    const rare = nowMs + delayToBeat(nowMs, 1000);
-    let often = nowMs + delayToBeat(nowMs, 250);
-    while (often < rare) often += delayToBeat(often, 250);
+    const rare = nowMs + delayToNextTick(nowMs, 1000);
+    let often = nowMs + delayToNextTick(nowMs, 250);
+    while (often < rare) often += delayToNextTick(often, 250);
     assertEquals(often, rare);
   }
 });

@@ -34,7 +34,7 @@ export function editDistance(a: string, b: string): number {
  * @param word The mistyped word.
  * @returns The greatest edit distance.
  */
-export function worthNaming(word: string): number {
+export function maxSuggestionDistance(word: string): number {
   return Math.max(2, Math.floor(word.length / 3));
 }
 
@@ -47,15 +47,18 @@ export function worthNaming(word: string): number {
  *
  * @example Usage
  * ```ts
- * import { nearest } from "./nearest.ts";
+ * import { findNearestWord } from "./nearest.ts";
  *
- * const meant = nearest("swithcover", ["failover", "switchover"]);
+ * const meant = findNearestWord("swithcover", ["failover", "switchover"]);
  * if (meant !== "switchover") throw new Error("Two swapped letters are one change");
  * ```
  */
-export function nearest(word: string, known: Iterable<string>): string | null {
+export function findNearestWord(
+  word: string,
+  known: Iterable<string>,
+): string | null {
   let best: string | null = null;
-  let bestDistance = worthNaming(word) + 1;
+  let bestDistance = maxSuggestionDistance(word) + 1;
   for (const candidate of known) {
     const distance = editDistance(word, candidate);
     if (distance >= bestDistance) continue;

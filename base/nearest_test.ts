@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { editDistance, nearest } from "./nearest.ts";
+import { editDistance, findNearestWord } from "./nearest.ts";
 
 Deno.test("editDistance() counts single changes, a swap of neighbours as one", () => {
   const table: readonly (readonly [string, string, number])[] = [
@@ -19,14 +19,14 @@ Deno.test("editDistance() counts single changes, a swap of neighbours as one", (
   }
 });
 
-Deno.test("nearest() names the nearest word, and none when all are far", () => {
+Deno.test("findNearestWord() names the nearest word, and none when all are far", () => {
   const known = ["listen", "advertise", "election_timeout"];
-  assertEquals(nearest("lsiten", known), "listen");
-  assertEquals(nearest("electiontimeout", known), "election_timeout");
-  assertEquals(nearest("nothing_like_it", known), null);
-  assertEquals(nearest("listen", []), null);
+  assertEquals(findNearestWord("lsiten", known), "listen");
+  assertEquals(findNearestWord("electiontimeout", known), "election_timeout");
+  assertEquals(findNearestWord("nothing_like_it", known), null);
+  assertEquals(findNearestWord("listen", []), null);
 });
 
-Deno.test("nearest() takes the first of equally near words", () => {
-  assertEquals(nearest("cat", ["car", "cap"]), "car");
+Deno.test("findNearestWord() takes the first of equally near words", () => {
+  assertEquals(findNearestWord("cat", ["car", "cap"]), "car");
 });

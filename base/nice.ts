@@ -2,7 +2,7 @@ import { getPriority, setPriority } from "node:os";
 import { messageOf } from "./errors.ts";
 
 /** The default nice value. */
-const ORDINARY = 0;
+const NORMAL_NICE = 0;
 
 /**
  * Sets the nice value of one thread. Threads that it starts later inherit the value.
@@ -21,8 +21,8 @@ export function setNice(nice: number, threadId = 0): string | null {
 }
 
 /** Resets the calling thread to normal priority if its priority was raised. */
-export function becomeOrdinary(): void {
-  if (getPriority(0) < ORDINARY) setNice(ORDINARY);
+export function resetPriority(): void {
+  if (getPriority(0) < NORMAL_NICE) setNice(NORMAL_NICE);
 }
 
 /** A program and its arguments. */
@@ -40,15 +40,15 @@ export interface CommandLine {
  * @returns The command line to run instead.
  * @throws {Deno.errors.NotFound} When the program is a path that does not exist.
  */
-export function asOrdinary(
+export function withNormalPriority(
   program: string,
   args: readonly string[],
 ): CommandLine {
   const own = getPriority(0);
-  if (own >= ORDINARY) return { program, args };
+  if (own >= NORMAL_NICE) return { program, args };
   if (program.includes("/")) Deno.statSync(program);
   return {
     program: "nice",
-    args: ["-n", String(ORDINARY - own), program, ...args],
+    args: ["-n", String(NORMAL_NICE - own), program, ...args],
   };
 }

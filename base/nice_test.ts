@@ -1,10 +1,10 @@
 import { assertEquals, assertMatch, assertThrows } from "@std/assert";
 import { getPriority } from "node:os";
 import {
-  asOrdinary,
-  becomeOrdinary,
   type CommandLine,
+  resetPriority,
   setNice,
+  withNormalPriority,
 } from "./nice.ts";
 
 /** How nice a process is that is started so. */
@@ -16,24 +16,24 @@ function niceOf({ program, args }: CommandLine): number {
 
 const PLAIN: CommandLine = { program: "nice", args: [] };
 
-Deno.test("what asOrdinary() starts has no claim before others, and its starter keeps it", () => {
+Deno.test("what withNormalPriority() starts has no claim before others, and its starter keeps it", () => {
   const refused = setNice(-3);
   if (refused !== null) {
     // Whoever may not claim anything is told so, and is as before.
     assertMatch(refused, /EACCES|EPERM|permi/i);
-    assertEquals(asOrdinary("nice", []), PLAIN);
+    assertEquals(withNormalPriority("nice", []), PLAIN);
     return;
   }
   try {
     assertEquals(niceOf(PLAIN), -3);
-    assertEquals(niceOf(asOrdinary("nice", [])), 0);
+    assertEquals(niceOf(withNormalPriority("nice", [])), 0);
     assertThrows(
-      () => asOrdinary("/no/such/program", []),
+      () => withNormalPriority("/no/such/program", []),
       Deno.errors.NotFound,
     );
     assertEquals(getPriority(0), -3);
   } finally {
-    becomeOrdinary();
+    resetPriority();
   }
   assertEquals(getPriority(0), 0);
 });

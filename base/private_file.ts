@@ -6,7 +6,9 @@ import { dirname } from "node:path";
  * @param path Its path.
  * @returns The text, or null if the file does not exist.
  */
-export async function readIfThere(path: string): Promise<string | null> {
+export async function readTextFileIfExists(
+  path: string,
+): Promise<string | null> {
   try {
     return await Deno.readTextFile(path);
   } catch (error) {
@@ -34,7 +36,10 @@ export async function writeAll(
  * @param path Its path.
  * @param text The content.
  */
-export async function writePrivate(path: string, text: string): Promise<void> {
+export async function writePrivateFile(
+  path: string,
+  text: string,
+): Promise<void> {
   const draft = `${path}.new`;
   // A temporary file left by an earlier attempt could have another mode.
   await Deno.remove(draft).catch(() => {});

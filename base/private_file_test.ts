@@ -1,8 +1,8 @@
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
-import { readIfThere, writePrivate } from "./private_file.ts";
+import { readTextFileIfExists, writePrivateFile } from "./private_file.ts";
 
-Deno.test("writePrivate() writes all where the disk takes a part at a time", async () => {
+Deno.test("writePrivateFile() writes all where the disk takes a part at a time", async () => {
   const directory = await Deno.makeTempDir({ prefix: "pgraft-private-" });
   const { write } = Deno.FsFile.prototype;
   // As a disk does that is nearly full.
@@ -12,8 +12,8 @@ Deno.test("writePrivate() writes all where the disk takes a part at a time", asy
   try {
     const path = join(directory, "agent.json");
     const text = '{"version":1,"pledge":7}';
-    await writePrivate(path, text);
-    assertEquals(await readIfThere(path), text);
+    await writePrivateFile(path, text);
+    assertEquals(await readTextFileIfExists(path), text);
   } finally {
     Deno.FsFile.prototype.write = write;
     await Deno.remove(directory, { recursive: true });

@@ -1,7 +1,7 @@
 import { messageOf } from "./errors.ts";
 
 /** The result of probing a TCP port. */
-export type Reach =
+export type PortState =
   /** The connection was accepted. */
   | { readonly kind: "listening" }
   /** The connection was refused: nothing listens on the port. */
@@ -46,10 +46,10 @@ export async function connectTo(
  * @param signal Aborts the probe, with the result `unknown`.
  * @returns The state of the port.
  */
-export async function reach(
+export async function probePort(
   address: PortAddress,
   signal: AbortSignal,
-): Promise<Reach> {
+): Promise<PortState> {
   try {
     const connection = await connectTo(address, signal);
     connection.close();

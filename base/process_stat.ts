@@ -39,7 +39,7 @@ export function parseProcessStat(text: string): ProcessStat {
  * @param pid The process.
  * @returns The fields, or null if there is no such process.
  */
-export function statOf(pid: number): ProcessStat | null {
+export function readProcessStat(pid: number): ProcessStat | null {
   try {
     return parseProcessStat(Deno.readTextFileSync(`/proc/${pid}/stat`));
   } catch {

@@ -1,4 +1,4 @@
-import { parseProcessStat, statOf } from "./process_stat.ts";
+import { parseProcessStat, readProcessStat } from "./process_stat.ts";
 import { assert, assertEquals } from "@std/assert";
 
 Deno.test("parseProcessStat() counts from behind a name that looks like fields", () => {
@@ -14,9 +14,9 @@ Deno.test("parseProcessStat() counts from behind a name that looks like fields",
   });
 });
 
-Deno.test("statOf() knows this process, and none that there can't be", () => {
-  const own = statOf(Deno.pid);
+Deno.test("readProcessStat() knows this process, and none that there can't be", () => {
+  const own = readProcessStat(Deno.pid);
   assertEquals(own?.parent, Deno.ppid);
   assert((own?.cpuTicks ?? -1) >= 0);
-  assertEquals(statOf(2 ** 30), null);
+  assertEquals(readProcessStat(2 ** 30), null);
 });

@@ -16,7 +16,7 @@ export interface RandomState {
  * @param random The generator's state, moved on by the draw.
  * @returns A number from 0 (inclusive) to 1 (exclusive).
  */
-export function draw(random: RandomState): number {
+export function nextRandom(random: RandomState): number {
   random.state = (random.state + 0x6d2b79f5) | 0;
   let t = Math.imul(random.state ^ (random.state >>> 15), 1 | random.state);
   t = (t + Math.imul(t ^ (t >>> 7), 61 | t)) ^ t;
@@ -40,7 +40,7 @@ export function draw(random: RandomState): number {
  */
 export function seededRandom(seed: number): Random {
   const random: RandomState = { state: seed | 0 };
-  return { next: () => draw(random) };
+  return { next: () => nextRandom(random) };
 }
 
 /**

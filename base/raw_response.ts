@@ -1,13 +1,13 @@
 /** The connection to which a raw response body is written. */
-export interface RawLine {
-  /** Writes bytes. Returns false if the buffer is full; {@linkcode RawAnswer.hasRoom} is called when it drains. */
+export interface RawConnection {
+  /** Writes bytes. Returns false if the buffer is full; {@linkcode RawResponse.hasRoom} is called when it drains. */
   write(bytes: Uint8Array): boolean;
   /** Closes the connection after flushing the buffer. */
   end(): void;
 }
 
 /** The callbacks of the writer of a raw response. */
-export interface RawAnswer {
+export interface RawResponse {
   /** Called when the connection is writable: at the start, and after a full buffer has drained. */
   hasRoom(): void;
   /** Called when either side has closed the connection. */
@@ -15,20 +15,20 @@ export interface RawAnswer {
 }
 
 /** Starts a raw response. The connection may be closed already. */
-export type BeginRawAnswer = (line: RawLine) => RawAnswer;
+export type BeginRawResponse = (line: RawConnection) => RawResponse;
 
 /**
  * Handler info of a server that can hand over the connection. A handler can then write an endless body in small
  * chunks without web streams, which cost more than sending the chunks.
  */
-export interface RawInfo<A extends Deno.Addr = Deno.Addr>
+export interface RawHandlerInfo<A extends Deno.Addr = Deno.Addr>
   extends Deno.ServeHandlerInfo<A> {
   /** Lets `begin` write the body after the headers. The `Response` must have a null body. Absent if unsupported. */
-  readonly answerRaw?: (begin: BeginRawAnswer) => void;
+  readonly answerRaw?: (begin: BeginRawResponse) => void;
 }
 
 /** A request handler for servers with or without raw responses. */
 export type RawHandler<A extends Deno.Addr = Deno.Addr> = (
   request: Request,
-  info: RawInfo<A>,
+  info: RawHandlerInfo<A>,
 ) => Response | Promise<Response>;

@@ -1,10 +1,10 @@
 /** The initial capacity. */
-const LEAST_ROOM = 64;
+const INITIAL_CAPACITY = 64;
 /** A larger capacity is released when the map becomes empty. */
-const KEPT_ROOM = 1024;
+const MAX_IDLE_CAPACITY = 1024;
 
 /** A map whose keys are dense, increasing sequence numbers, such as those of requests in flight. */
-export interface Numbered<T extends object> {
+export interface SequenceMap<T extends object> {
   readonly size: number;
   /** The lowest key, or undefined if the map is empty. */
   readonly lowest: number | undefined;
@@ -31,17 +31,17 @@ type Slots<T> = (T | undefined)[];
  *
  * @example Usage
  * ```ts
- * import { createNumbered } from "./sequence_map.ts";
+ * import { createSequenceMap } from "./sequence_map.ts";
  *
- * const underWay = createNumbered<{ name: string }>();
+ * const underWay = createSequenceMap<{ name: string }>();
  * underWay.set(7, { name: "seven" });
  * underWay.set(8, { name: "eight" });
  * underWay.delete(7);
  * if (underWay.lowest !== 8) throw new Error("Eight is left");
  * ```
  */
-export function createNumbered<T extends object>(): Numbered<T> {
-  let slots = makeSlots<T>(LEAST_ROOM);
+export function createSequenceMap<T extends object>(): SequenceMap<T> {
+  let slots = makeSlots<T>(INITIAL_CAPACITY);
   let size = 0;
   // All keys are in the range [first, end).
   let first = 0;
@@ -54,7 +54,7 @@ export function createNumbered<T extends object>(): Numbered<T> {
       return;
     }
     first = end;
-    if (slots.length > KEPT_ROOM) slots = makeSlots(LEAST_ROOM);
+    if (slots.length > MAX_IDLE_CAPACITY) slots = makeSlots(INITIAL_CAPACITY);
   }
 
   function clear(number: number): void {
@@ -78,7 +78,9 @@ export function createNumbered<T extends object>(): Numbered<T> {
     set(number, value): void {
       const from = size === 0 ? number : Math.min(first, number);
       const to = size === 0 ? number + 1 : Math.max(end, number + 1);
-      if (to - from > slots.length) slots = moved(slots, first, end, to - from);
+      if (to - from > slots.length) {
+        slots = growSlots(slots, first, end, to - from);
+      }
       first = from;
       end = to;
       const at = number % slots.length;
@@ -105,21 +107,21 @@ export function createNumbered<T extends object>(): Numbered<T> {
 }
 
 /** Copies the entries into a larger ring buffer. */
-function moved<T>(
+function growSlots<T>(
   former: Slots<T>,
   first: number,
   end: number,
-  room: number,
+  capacity: number,
 ): Slots<T> {
-  let roomier = former.length;
-  while (roomier < room) roomier *= 2;
-  const slots = makeSlots<T>(roomier);
+  let newCapacity = former.length;
+  while (newCapacity < capacity) newCapacity *= 2;
+  const slots = makeSlots<T>(newCapacity);
   for (let number = first; number < end; number++) {
-    slots[number % roomier] = former[number % former.length];
+    slots[number % newCapacity] = former[number % former.length];
   }
   return slots;
 }
 
-function makeSlots<T>(room: number): Slots<T> {
-  return new Array<T | undefined>(room).fill(undefined);
+function makeSlots<T>(capacity: number): Slots<T> {
+  return new Array<T | undefined>(capacity).fill(undefined);
 }

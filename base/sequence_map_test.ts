@@ -1,25 +1,25 @@
 import { assertEquals } from "@std/assert";
 import { seededRandom } from "./random.ts";
-import { createNumbered, type Numbered } from "./sequence_map.ts";
+import { createSequenceMap, type SequenceMap } from "./sequence_map.ts";
 
 interface Value {
   readonly of: number;
 }
 
-function filled(...numbers: number[]): Numbered<Value> {
-  const numbered = createNumbered<Value>();
+function filled(...numbers: number[]): SequenceMap<Value> {
+  const numbered = createSequenceMap<Value>();
   for (const of of numbers) numbered.set(of, { of });
   return numbered;
 }
 
-function numbersIn(numbered: Numbered<Value>): number[] {
+function numbersIn(numbered: SequenceMap<Value>): number[] {
   return Array.from(numbered, ([number, { of }]) => {
     assertEquals(of, number);
     return number;
   });
 }
 
-Deno.test("createNumbered() hands values out by number, and all of them by rising numbers", () => {
+Deno.test("createSequenceMap() hands values out by number, and all of them by rising numbers", () => {
   const numbered = filled(9, 7, 12, 8);
   assertEquals(numbersIn(numbered), [7, 8, 9, 12]);
   assertEquals(numbered.get(12), { of: 12 });
@@ -27,12 +27,12 @@ Deno.test("createNumbered() hands values out by number, and all of them by risin
   assertEquals([numbered.size, numbered.lowest], [4, 7]);
 });
 
-Deno.test("createNumbered() replaces the value of a number that has one", () => {
+Deno.test("createSequenceMap() replaces the value of a number that has one", () => {
   const numbered = filled(7, 7);
   assertEquals([numbered.size, numbersIn(numbered)], [1, [7]]);
 });
 
-Deno.test("createNumbered() has the next number with a value for the lowest when the lowest goes", () => {
+Deno.test("createSequenceMap() has the next number with a value for the lowest when the lowest goes", () => {
   const numbered = filled(7, 9);
   numbered.delete(8);
   numbered.delete(7);
@@ -64,11 +64,11 @@ Deno.test("values may be let go of, and come, while they are gone through", () =
   assertEquals(numbered.size, 0);
 });
 
-Deno.test("createNumbered() holds what a Map holds, whatever comes and goes", () => {
+Deno.test("createSequenceMap() holds what a Map holds, whatever comes and goes", () => {
   for (let seed = 1; seed <= 200; seed++) {
     const source = seededRandom(seed);
     const random = (): number => source.next();
-    const numbered = createNumbered<Value>();
+    const numbered = createSequenceMap<Value>();
     const model = new Map<number, Value>();
     let last = Math.floor(random() * 2 ** 40);
     for (let step = 0; step < 400; step++) {

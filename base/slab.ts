@@ -3,12 +3,12 @@ import { Buffer } from "node:buffer";
 /** The size of a slab's backing buffers. */
 const SLAB_BYTES = 16 * 1024;
 /** A larger allocation gets its own buffer. */
-const MAX_CUT_BYTES = SLAB_BYTES / 8;
+const MAX_ALLOCATION_BYTES = SLAB_BYTES / 8;
 
 /** Allocates small arrays one after another from large buffers, so that arrays of similar lifetime share a buffer. */
 export interface Slab {
   /** Returns an array of zeros. */
-  cut(sizeBytes: number): Uint8Array<ArrayBuffer>;
+  allocate(sizeBytes: number): Uint8Array<ArrayBuffer>;
 }
 
 /**
@@ -24,7 +24,7 @@ export interface Slab {
  * import { createSlab } from "./slab.ts";
  *
  * const slab = createSlab();
- * const [one, two] = [slab.cut(3), slab.cut(3)];
+ * const [one, two] = [slab.allocate(3), slab.allocate(3)];
  * one.fill(1);
  * if (two.some((byte) => byte !== 0)) throw new Error("Pieces do not overlap");
  * ```
@@ -33,8 +33,8 @@ export function createSlab(): Slab {
   let whole = new Uint8Array(0);
   let at = 0;
   return {
-    cut(sizeBytes): Uint8Array<ArrayBuffer> {
-      if (sizeBytes > MAX_CUT_BYTES) return new Uint8Array(sizeBytes);
+    allocate(sizeBytes): Uint8Array<ArrayBuffer> {
+      if (sizeBytes > MAX_ALLOCATION_BYTES) return new Uint8Array(sizeBytes);
       if (at + sizeBytes > whole.length) {
         whole = new Uint8Array(SLAB_BYTES);
         at = 0;

@@ -18,19 +18,19 @@ import {
   CHAOS_FAULTS,
   type ChaosFault,
   type ChaosRound,
-  type Heal,
-  pick,
+  type HealFault,
+  pickChaosTarget,
 } from "./chaos_faults.ts";
 import {
-  type Column,
-  figure,
+  type FigureColumn,
+  formatFigure,
   median,
   quantile,
   tableHead,
   tableRow,
 } from "./figures.ts";
-import { print, runBenchmark } from "./terminal.ts";
-import { longestSilence } from "./write_probe.ts";
+import { printToTerminal, runBenchmark } from "./terminal.ts";
+import { longestWriteGap } from "./write_probe.ts";
 
 const USAGE = `Usage: deno task chaos [options]
 
@@ -47,7 +47,7 @@ const MAX_LASTING_MS = 3000;
 const WHOLE_TIMEOUT_MS = 180_000;
 const WRITERS = 3;
 
-const COLUMNS: readonly Column[] = [
+const COLUMNS: readonly FigureColumn[] = [
   { title: "fault", width: 26, isText: true },
   { title: "times", width: 6 },
   { title: "median", width: 8 },
@@ -89,14 +89,16 @@ async function runRound(chaos: Chaos, ledger: Ledger): Promise<void> {
   const standbys = await cluster.standbys();
   const round: ChaosRound = { cluster, random, primary, standbys };
   const startMs = performance.now();
-  const faults = [pick(random, CHAOS_FAULTS)];
-  if (random.next() < TWO_FAULTS_SHARE) faults.push(pick(random, CHAOS_FAULTS));
+  const faults = [pickChaosTarget(random, CHAOS_FAULTS)];
+  if (random.next() < TWO_FAULTS_SHARE) {
+    faults.push(pickChaosTarget(random, CHAOS_FAULTS));
+  }
   await strikeAll(round, faults);
   await ledger.untilAcknowledged(ROWS_BETWEEN, WHOLE_TIMEOUT_MS);
   const acknowledged = ledger.rows().filter(({ outcome }) =>
     outcome === "acknowledged"
   ).map(({ sentMs, endMs }) => ({ sentMs, ackMs: endMs }));
-  const { lengthMs } = longestSilence(acknowledged, startMs, Infinity);
+  const { lengthMs } = longestWriteGap(acknowledged, startMs, Infinity);
   const name = faults.length > 1 ? "two at a time" : faults[0]?.name ?? "";
   const known = chaos.silencesMs.get(name) ?? [];
   chaos.silencesMs.set(name, [...known, lengthMs]);
@@ -108,7 +110,7 @@ async function strikeAll(
   round: ChaosRound,
   faults: readonly ChaosFault[],
 ): Promise<void> {
-  const heals: Heal[] = [];
+  const heals: HealFault[] = [];
   try {
     for (const fault of faults) {
       heals.push(await fault.strike(round));
@@ -138,17 +140,17 @@ async function judge(chaos: Chaos, ledger: Ledger): Promise<void> {
 }
 
 async function report({ silencesMs }: Chaos): Promise<void> {
-  await print(tableHead(COLUMNS));
+  await printToTerminal(tableHead(COLUMNS));
   for (const [name, list] of [...silencesMs].toSorted()) {
-    await print(tableRow(COLUMNS, [
+    await printToTerminal(tableRow(COLUMNS, [
       name,
       String(list.length),
-      figure(median(list)),
-      figure(quantile(list, 0.95)),
-      figure(quantile(list, 1)),
+      formatFigure(median(list)),
+      formatFigure(quantile(list, 0.95)),
+      formatFigure(quantile(list, 1)),
     ]));
   }
-  await print(
+  await printToTerminal(
     "\nThe longest time between two acknowledged rows of a round, which includes how long the fault lasts.\n",
   );
 }
@@ -160,11 +162,13 @@ async function main(interrupted: Promise<never>): Promise<void> {
     alias: { help: "h" },
     default: { minutes: "10" },
   });
-  if (given.help) return await print(USAGE);
+  if (given.help) return await printToTerminal(USAGE);
   const seed = Number(
     given.seed ?? crypto.getRandomValues(new Uint16Array(1))[0],
   );
-  await print(`deno task chaos --minutes ${given.minutes} --seed ${seed}\n\n`);
+  await printToTerminal(
+    `deno task chaos --minutes ${given.minutes} --seed ${seed}\n\n`,
+  );
   await using cluster = await startPgCluster();
   const chaos: Chaos = {
     cluster,
@@ -177,7 +181,7 @@ async function main(interrupted: Promise<never>): Promise<void> {
   try {
     await Promise.race([interrupted, run(chaos)]);
     const { rounds, rows } = chaos;
-    await print(
+    await printToTerminal(
       `${rounds} rounds, ${rows} acknowledged rows: none is lost, none is there twice\n\n`,
     );
   } catch (cause) {

@@ -10,25 +10,25 @@ export interface ChaosRound {
 }
 
 /** Ends a fault. */
-export type Heal = () => Promise<void>;
+export type HealFault = () => Promise<void>;
 
 /** Something that befalls a cluster. */
 export interface ChaosFault {
   readonly name: string;
   /** Lets it happen; what it returns makes everything whole that does not mend itself. */
-  strike(round: ChaosRound): Promise<Heal>;
+  strike(round: ChaosRound): Promise<HealFault>;
 }
 
 const ANSWER_TIMEOUT_MS = 90_000;
 
-const nothing: Heal = () => Promise.resolve();
+const nothing: HealFault = () => Promise.resolve();
 
 /** One of several, by chance. */
-export function pick<T>(random: Random, list: readonly T[]): T {
+export function pickChaosTarget<T>(random: Random, list: readonly T[]): T {
   return present(list[Math.floor(random.next() * list.length)], "a choice");
 }
 
-function comeBack(...nodes: readonly PgNode[]): Heal {
+function comeBack(...nodes: readonly PgNode[]): HealFault {
   return () => {
     for (const node of nodes) {
       node.thaw();
@@ -51,11 +51,11 @@ async function ask(
 }
 
 function aStandby({ random, standbys }: ChaosRound): PgNode {
-  return pick(random, standbys);
+  return pickChaosTarget(random, standbys);
 }
 
 function anyNode({ random, cluster }: ChaosRound): PgNode {
-  return pick(random, cluster.nodes);
+  return pickChaosTarget(random, cluster.nodes);
 }
 
 type Victim = (round: ChaosRound) => PgNode;
@@ -72,7 +72,7 @@ function onOne(
 ): ChaosFault[] {
   return VICTIMS.map(([who, victim]) => ({
     name: `${what} (${who})`,
-    async strike(round): Promise<Heal> {
+    async strike(round): Promise<HealFault> {
       const node = victim(round);
       await strike(node);
       return comeBack(node);
@@ -83,7 +83,7 @@ function onOne(
 function order(kind: string, victim: Victim): ChaosFault {
   return {
     name: `order: ${kind}`,
-    async strike(round): Promise<Heal> {
+    async strike(round): Promise<HealFault> {
       const node = victim(round);
       await ask(round.primary, "POST", `/v1/nodes/${node.id}/${kind}`, {});
       return nothing;
@@ -104,14 +104,14 @@ export const CHAOS_FAULTS: readonly ChaosFault[] = [
   ...onOne("freeze agent", (node) => node.agent.freeze()),
   {
     name: "kill all nodes",
-    async strike({ cluster }): Promise<Heal> {
+    async strike({ cluster }): Promise<HealFault> {
       await Promise.all(cluster.nodes.map((node) => node.kill()));
       return comeBack(...cluster.nodes);
     },
   },
   {
     name: "kill two nodes",
-    async strike(round): Promise<Heal> {
+    async strike(round): Promise<HealFault> {
       const victims = [round.primary, aStandby(round)];
       await Promise.all(victims.map((node) => node.kill()));
       return comeBack(...victims);
@@ -119,7 +119,7 @@ export const CHAOS_FAULTS: readonly ChaosFault[] = [
   },
   {
     name: "lose a directory",
-    async strike(round): Promise<Heal> {
+    async strike(round): Promise<HealFault> {
       const node = anyNode(round);
       await node.kill();
       await Deno.remove(node.dataDir, { recursive: true });
@@ -128,7 +128,7 @@ export const CHAOS_FAULTS: readonly ChaosFault[] = [
   },
   {
     name: "switchover",
-    async strike(round): Promise<Heal> {
+    async strike(round): Promise<HealFault> {
       const target = aStandby(round).id;
       await ask(round.primary, "POST", "/v1/switchover", { target });
       return nothing;
@@ -136,14 +136,14 @@ export const CHAOS_FAULTS: readonly ChaosFault[] = [
   },
   {
     name: "transfer leadership",
-    async strike(round): Promise<Heal> {
+    async strike(round): Promise<HealFault> {
       await ask(anyNode(round), "POST", "/v1/transfer", {});
       return nothing;
     },
   },
   {
     name: "change configuration",
-    async strike(round): Promise<Heal> {
+    async strike(round): Promise<HealFault> {
       const work_mem = `${4 + Math.floor(round.random.next() * 60)}MB`;
       const parameters = { work_mem };
       await ask(anyNode(round), "POST", "/v1/config", { parameters });

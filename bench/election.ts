@@ -9,22 +9,22 @@
 import { parseArgs } from "@std/cli";
 import { type Clock, systemClock } from "../base/mod.ts";
 import {
-  type Cluster,
   type ClusterNode,
+  type NodeCluster,
   startCluster,
   until,
 } from "../testing/nodes/mod.ts";
 import {
-  type Column,
-  figure,
+  type FigureColumn,
+  formatFigure,
   quantile,
   tableHead,
   tableRow,
 } from "./figures.ts";
-import { print, runBenchmark } from "./terminal.ts";
+import { printToTerminal, runBenchmark } from "./terminal.ts";
 import {
   type Acknowledged,
-  longestSilence,
+  longestWriteGap,
   startWriteProbe,
   type WriteProbe,
 } from "./write_probe.ts";
@@ -53,7 +53,7 @@ interface Fault {
 }
 
 interface Round {
-  readonly cluster: Cluster;
+  readonly cluster: NodeCluster;
   readonly leader: ClusterNode;
   readonly survivors: readonly ClusterNode[];
 }
@@ -61,7 +61,7 @@ interface Round {
 const FIRST_WRITES = 20;
 const GAP_TIMEOUT_MS = 30_000;
 const clock: Clock = systemClock();
-const COLUMNS: readonly Column[] = [
+const COLUMNS: readonly FigureColumn[] = [
   { title: "leader's fault", width: 14, isText: true },
   { title: "rounds", width: 6 },
   { title: "median", width: 8 },
@@ -138,11 +138,11 @@ async function runTransfer({ cluster, leader }: Round): Promise<number> {
     throw new Error(`The transfer failed: ${answer.code}, ${answer.detail}`);
   }
   await firstSentAfter(probe, endMs);
-  return longestSilence(probe.acknowledged(), startMs, endMs).lengthMs;
+  return longestWriteGap(probe.acknowledged(), startMs, endMs).lengthMs;
 }
 
 async function runRounds(
-  cluster: Cluster,
+  cluster: NodeCluster,
   fault: Fault,
   rounds: number,
 ): Promise<void> {
@@ -154,13 +154,13 @@ async function runRounds(
     timesMs.push(await fault.run({ cluster, leader, survivors }));
   }
   const middleMs = quantile(timesMs, 0.5);
-  await print(tableRow(COLUMNS, [
+  await printToTerminal(tableRow(COLUMNS, [
     fault.name,
     String(timesMs.length),
-    figure(middleMs),
-    figure(quantile(timesMs, 0.95)),
-    figure(quantile(timesMs, 1)),
-    figure(fault.barMs),
+    formatFigure(middleMs),
+    formatFigure(quantile(timesMs, 0.95)),
+    formatFigure(quantile(timesMs, 1)),
+    formatFigure(fault.barMs),
     middleMs <= fault.barMs ? "reached" : "missed",
   ]));
 }
@@ -185,8 +185,11 @@ function readOptions(args: string[]): Options | null {
   };
 }
 
-async function measureAll(cluster: Cluster, options: Options): Promise<void> {
-  await print(tableHead(COLUMNS));
+async function measureAll(
+  cluster: NodeCluster,
+  options: Options,
+): Promise<void> {
+  await printToTerminal(tableHead(COLUMNS));
   for (const fault of FAULTS) {
     if (!options.faults.includes(fault.name)) continue;
     await runRounds(cluster, fault, options.rounds);
@@ -195,7 +198,7 @@ async function measureAll(cluster: Cluster, options: Options): Promise<void> {
 
 async function main(interrupted: Promise<never>): Promise<void> {
   const options = readOptions(Deno.args);
-  if (options === null) return await print(USAGE);
+  if (options === null) return await printToTerminal(USAGE);
   await using cluster = await startCluster({
     directory: options.dir,
     ...(options.command === undefined

@@ -1,5 +1,5 @@
 import {
-  freePorts,
+  allocatePorts,
   type ManagedProcess,
   startProcess,
   until,
@@ -7,7 +7,7 @@ import {
 import { join } from "node:path";
 
 /** Nodes under measurement, ours or others'. */
-export interface Subject extends AsyncDisposable {
+export interface BenchCluster extends AsyncDisposable {
   /** What it is called. */
   readonly name: string;
   /** The processes whose CPU time and memory count. */
@@ -36,9 +36,9 @@ interface Member {
  * @returns The nodes.
  * @throws {Error} When they do not find a leader.
  */
-export async function startEtcd(directory: string): Promise<Subject> {
+export async function startEtcd(directory: string): Promise<BenchCluster> {
   const members = startMembers(directory);
-  const subject: Subject = {
+  const subject: BenchCluster = {
     name: "etcd",
     pids: members.map(({ process }) => process.pid),
     token: null,
@@ -59,7 +59,7 @@ export async function startEtcd(directory: string): Promise<Subject> {
 }
 
 function startMembers(directory: string): Member[] {
-  const ports = freePorts(2 * SIZE);
+  const ports = allocatePorts(2 * SIZE);
   const places = Array.from({ length: SIZE }, (_, at) => ({
     name: `etcd${at + 1}`,
     api: `${HOST}:${ports[2 * at]}`,

@@ -22,16 +22,16 @@ import {
   wantedLeader,
 } from "./failover_classes.ts";
 import {
-  type Column,
-  figure,
+  type FigureColumn,
+  formatFigure,
   median,
   quantile,
   tableHead,
   tableRow,
 } from "./figures.ts";
 import { comparePgbench } from "./pgbench.ts";
-import { print, runBenchmark } from "./terminal.ts";
-import { longestSilence } from "./write_probe.ts";
+import { printToTerminal, runBenchmark } from "./terminal.ts";
+import { longestWriteGap } from "./write_probe.ts";
 
 const USAGE = `Usage: deno task bench:failover [options]
 
@@ -88,7 +88,7 @@ const MAX_LOSSES = 16;
 const LOSSES_WINDOW_MS = 60_000;
 const REIGN_TIMEOUT_MS = 120_000;
 const CALM_TIMEOUT_MS = 2 * LOSSES_WINDOW_MS;
-const COLUMNS: readonly Column[] = [
+const COLUMNS: readonly FigureColumn[] = [
   { title: "class", width: 11, isText: true },
   { title: "leader", width: 6, isText: true },
   { title: "rounds", width: 6 },
@@ -144,7 +144,7 @@ async function measureRound(
     outcome === "acknowledged"
   ).map(({ sentMs, endMs }) => ({ sentMs, ackMs: endMs }));
   // Rows are acknowledged for a moment while the fault comes about; what matters is the silence after it.
-  const silence = longestSilence(
+  const silence = longestWriteGap(
     acknowledged,
     startMs,
     failure.fromFault ? Infinity : endMs,
@@ -221,15 +221,15 @@ async function runClass(
   const { lost } = await checkLedger(cluster, ledger);
   const gapsMs = measured.map(({ gapMs }) => gapMs);
   const phases = measured.flatMap((one) => one.phases ?? []);
-  await print(tableRow(COLUMNS, [
+  await printToTerminal(tableRow(COLUMNS, [
     failure.name,
     placement,
     String(measured.length),
-    figure(median(gapsMs)),
-    figure(quantile(gapsMs, 0.95)),
-    figure(quantile(gapsMs, 1)),
-    figure(failure.barMs),
-    figure(failure.goalMs),
+    formatFigure(median(gapsMs)),
+    formatFigure(quantile(gapsMs, 0.95)),
+    formatFigure(quantile(gapsMs, 1)),
+    formatFigure(failure.barMs),
+    formatFigure(failure.goalMs),
     isReached(failure.goalMs, measured)
       ? "goal"
       : isReached(failure.barMs, measured)
@@ -237,7 +237,9 @@ async function runClass(
       : "missed",
     String(measured.reduce((sum, { broken }) => sum + broken, 0)),
     String(lost.length),
-    ...PHASES.map((name) => figure(median(phases.map((one) => one[name])))),
+    ...PHASES.map((name) =>
+      formatFigure(median(phases.map((one) => one[name])))
+    ),
     waysOf(measured),
   ]));
   if (lost.length > 0) {
@@ -309,10 +311,10 @@ async function measureAll(
   options: Options,
   interrupted: Promise<never>,
 ): Promise<void> {
-  await print(tableHead(COLUMNS));
+  await printToTerminal(tableHead(COLUMNS));
   await measureSize(3, options, interrupted);
   await measureSize(2, options, interrupted);
-  await print(
+  await printToTerminal(
     "\nMilliseconds; the phases are medians. Detect runs from the fault, client from the opening to the" +
       "\nfirst acknowledged row; broken counts rows whose writing was not acknowledged. Of the classes" +
       "\nswitchover and agent the gap is the longest time between two acknowledged rows. The way is how writes came" +
@@ -322,7 +324,7 @@ async function measureAll(
 
 async function main(interrupted: Promise<never>): Promise<void> {
   const options = readOptions(Deno.args);
-  if (options === null) return await print(USAGE);
+  if (options === null) return await printToTerminal(USAGE);
   if (options.pgbench) return await comparePgbench(options, interrupted);
   await measureAll(options, interrupted);
 }

@@ -1,6 +1,10 @@
 import { present } from "../base/mod.ts";
 import type { ClusterNode } from "../testing/nodes/mod.ts";
-import type { PgCluster, PgNode, Reign } from "../testing/postgres/mod.ts";
+import type {
+  PgCluster,
+  PgNode,
+  PrimaryEpoch,
+} from "../testing/postgres/mod.ts";
 
 /** A way in which writes come to a stop, and how the cluster is made whole again. */
 export interface FailureClass {
@@ -29,7 +33,7 @@ export interface FailureClass {
 /** One round: a cluster that is whole, and who reigns. */
 export interface FailureRound {
   readonly cluster: PgCluster;
-  readonly reign: Reign;
+  readonly reign: PrimaryEpoch;
 }
 
 const nothing = (): Promise<void> => Promise.resolve();

@@ -1,5 +1,5 @@
 /** A column of a table: its title and width; text stands left, numbers right. */
-export interface Column {
+export interface FigureColumn {
   /** Its title. */
   readonly title: string;
   /** Its width in characters. */
@@ -53,7 +53,7 @@ export function median(values: readonly number[]): number {
  * @returns The line, with its end.
  */
 export function tableRow(
-  columns: readonly Column[],
+  columns: readonly FigureColumn[],
   cells: readonly string[],
 ): string {
   const padded = columns.map(({ width, isText = false }, at) =>
@@ -68,7 +68,7 @@ export function tableRow(
  * @param columns The columns.
  * @returns The line, with its end.
  */
-export function tableHead(columns: readonly Column[]): string {
+export function tableHead(columns: readonly FigureColumn[]): string {
   return tableRow(columns, columns.map(({ title }) => title));
 }
 
@@ -79,6 +79,6 @@ export function tableHead(columns: readonly Column[]): string {
  * @param digits How many digits stand after the point.
  * @returns It, or `-` for one that is not there.
  */
-export function figure(value: number, digits = 0): string {
+export function formatFigure(value: number, digits = 0): string {
   return Number.isFinite(value) ? value.toFixed(digits) : "-";
 }

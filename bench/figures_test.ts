@@ -1,4 +1,10 @@
-import { figure, median, quantile, tableHead, tableRow } from "./figures.ts";
+import {
+  formatFigure,
+  median,
+  quantile,
+  tableHead,
+  tableRow,
+} from "./figures.ts";
 import { assertEquals } from "@std/assert";
 
 const ten = [10, 9, 8, 7, 6, 5, 4, 3, 2, 1];
@@ -27,8 +33,11 @@ Deno.test("a table's cells stand below their titles", () => {
 
   assertEquals(tableHead(columns), "load     per s\n");
   assertEquals(
-    tableRow(columns, ["put", figure(12.3456, 1)]),
+    tableRow(columns, ["put", formatFigure(12.3456, 1)]),
     "put       12.3\n",
   );
-  assertEquals(tableRow(columns, ["put", figure(NaN)]), "put          -\n");
+  assertEquals(
+    tableRow(columns, ["put", formatFigure(NaN)]),
+    "put          -\n",
+  );
 });

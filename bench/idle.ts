@@ -6,8 +6,13 @@
  */
 import { parseArgs } from "@std/cli";
 import { startCluster } from "../testing/nodes/mod.ts";
-import { type Column, figure, tableHead, tableRow } from "./figures.ts";
-import { print, runBenchmark } from "./terminal.ts";
+import {
+  type FigureColumn,
+  formatFigure,
+  tableHead,
+  tableRow,
+} from "./figures.ts";
+import { printToTerminal, runBenchmark } from "./terminal.ts";
 import { readUsage, type Usage } from "./usage.ts";
 
 const USAGE = `Usage: deno task bench:idle [options]
@@ -22,7 +27,7 @@ const BAR_CPU_SHARE = 0.03;
 const GOAL_CPU_SHARE = 0.01;
 const BAR_BYTES = 120_000_000;
 const GOAL_BYTES = 80_000_000;
-const COLUMNS: readonly Column[] = [
+const COLUMNS: readonly FigureColumn[] = [
   { title: "node", width: 12, isText: true },
   { title: "CPU of a core", width: 13 },
   { title: "memory MB", width: 10 },
@@ -67,8 +72,8 @@ function row(
   const bytes = after.residentBytes;
   return tableRow(COLUMNS, [
     name,
-    `${figure(share * 100, 2)}%`,
-    figure(bytes / 1_000_000),
+    `${formatFigure(share * 100, 2)}%`,
+    formatFigure(bytes / 1_000_000),
     `${verdict(share, BAR_CPU_SHARE, GOAL_CPU_SHARE)}, ` +
     verdict(bytes, BAR_BYTES, GOAL_BYTES),
   ]);
@@ -80,7 +85,7 @@ function pass(seconds: number): Promise<void> {
 
 async function main(interrupted: Promise<never>): Promise<void> {
   const options = readOptions(Deno.args);
-  if (options === null) return await print(USAGE);
+  if (options === null) return await printToTerminal(USAGE);
   await using cluster = await startCluster({
     directory: options.dir,
     ...(options.command === undefined
@@ -95,14 +100,14 @@ async function main(interrupted: Promise<never>): Promise<void> {
   await Promise.race([interrupted, pass(options.seconds)]);
   const after = await readUsage(pids);
   const tookSeconds = (performance.now() - startMs) / 1000;
-  await print(tableHead(COLUMNS));
+  await printToTerminal(tableHead(COLUMNS));
   for (const [at, node] of cluster.nodes.entries()) {
     const [first, last] = [before[at], after[at]];
     if (first === undefined || last === undefined) continue;
     const role = node === leader ? "leader" : "follower";
-    await print(row(`${node.id} ${role}`, first, last, tookSeconds));
+    await printToTerminal(row(`${node.id} ${role}`, first, last, tookSeconds));
   }
-  await print("bars: 3% and 120 MB; goals: 1% and 80 MB\n");
+  await printToTerminal("bars: 3% and 120 MB; goals: 1% and 80 MB\n");
 }
 
 if (import.meta.main) await runBenchmark(main);

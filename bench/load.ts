@@ -2,7 +2,7 @@ import { startProcess } from "../testing/nodes/mod.ts";
 import { join } from "node:path";
 
 /** A load: connections that each send the next request when the last one is answered. */
-export interface LoadOptions {
+export interface HttpLoadOptions {
   /** The node that is loaded, as `host:port`. */
   readonly api: string;
   /** What it is shown; null where none is needed. */
@@ -74,7 +74,7 @@ export function isOnPath(name: string): boolean {
  */
 export async function runLoad(
   program: LoadProgram,
-  options: LoadOptions,
+  options: HttpLoadOptions,
 ): Promise<LoadFigures> {
   await using process = startProcess({
     name: program,
@@ -92,7 +92,7 @@ interface Command {
   readonly args: readonly string[];
 }
 
-function wrkCommand(options: LoadOptions): Command {
+function wrkCommand(options: HttpLoadOptions): Command {
   const { api, token, kind, order, connections, seconds, seed } = options;
   return {
     command: "wrk",
@@ -105,7 +105,7 @@ function wrkCommand(options: LoadOptions): Command {
   };
 }
 
-function denoCommand(options: LoadOptions): Command {
+function denoCommand(options: HttpLoadOptions): Command {
   return {
     command: Deno.execPath(),
     args: [

@@ -10,8 +10,8 @@ import {
   randomBelow,
   seededRandom,
 } from "../base/mod.ts";
-import type { LoadOptions } from "./load.ts";
-import { print } from "./terminal.ts";
+import type { HttpLoadOptions } from "./load.ts";
+import { printToTerminal } from "./terminal.ts";
 
 const KEYS = 10_000;
 const VALUE_BYTES = 256;
@@ -38,7 +38,7 @@ function randomText(random: Random, length: number): string {
   );
 }
 
-function createRequests(options: LoadOptions): NextRequest {
+function createRequests(options: HttpLoadOptions): NextRequest {
   const { api, token, kind, order } = options;
   const random = seededRandom(options.seed);
   const encoder = new TextEncoder();
@@ -120,7 +120,7 @@ async function ask(
 }
 
 async function runConnection(
-  options: LoadOptions,
+  options: HttpLoadOptions,
   next: NextRequest,
   latencies: Latencies,
   endMs: number,
@@ -148,7 +148,7 @@ function latencyAt(latencies: Latencies, share: number): number {
   return (bucket + 0.5) * BUCKET_US;
 }
 
-async function run(options: LoadOptions): Promise<string> {
+async function run(options: HttpLoadOptions): Promise<string> {
   const next = createRequests(options);
   const latencies: Latencies = {
     counts: new Uint32Array(BUCKETS),
@@ -175,4 +175,6 @@ async function run(options: LoadOptions): Promise<string> {
   return `RESULT ${words.join(" ")}\n`;
 }
 
-if (import.meta.main) await print(await run(JSON.parse(Deno.args[0] ?? "")));
+if (import.meta.main) {
+  await printToTerminal(await run(JSON.parse(Deno.args[0] ?? "")));
+}

@@ -11,10 +11,10 @@ import {
   createHttpTransport,
   formatAddress,
   type HttpTransport,
-  type PeerWire,
+  type PeerDialer,
 } from "../raft/http/mod.ts";
 import { openTlsStore, type TlsStore } from "../server/http/mod.ts";
-import { createPeerWire } from "../server/peers/mod.ts";
+import { createPeerDialer } from "../server/peers/mod.ts";
 import {
   makeAuthority,
   withCertificates,
@@ -72,9 +72,9 @@ async function openStore(directory: string): Promise<TlsStore> {
   });
 }
 
-async function createWire(way: Way, directory: string): Promise<PeerWire> {
+async function createWire(way: Way, directory: string): Promise<PeerDialer> {
   const tls = way === "tls" ? await openStore(directory) : null;
-  return createPeerWire({
+  return createPeerDialer({
     clock,
     tls,
     isOptional: false,

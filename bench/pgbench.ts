@@ -1,7 +1,7 @@
 import { until } from "../testing/nodes/mod.ts";
 import { type PgCluster, startPgCluster } from "../testing/postgres/mod.ts";
-import { figure, median, quantile } from "./figures.ts";
-import { print } from "./terminal.ts";
+import { formatFigure, median, quantile } from "./figures.ts";
+import { printToTerminal } from "./terminal.ts";
 import { readUsage, sumCpuSeconds } from "./usage.ts";
 
 /** How pgbench is run. */
@@ -98,11 +98,11 @@ async function tell(
   const ratiosTo = (of: (round: Round) => number): number[] =>
     measured.map((round) => (round.before + round.after) / 2 / of(round));
   const tps = (of: (round: Round) => number): string =>
-    figure(median(measured.map(of)));
-  await print(
+    formatFigure(median(measured.map(of)));
+  await printToTerminal(
     `pgbench, TPC-B, scale ${SCALE}, ${CLIENTS} clients, ${rounds} rounds, ${seconds} s each\n` +
       `with all three agents     ${tps(({ before }) => before)} tps; they use ${
-        figure(cores, 3)
+        formatFigure(cores, 3)
       } cores together\n` +
       `without the primary's own ${tps((round) => round.withoutOne)} tps, ${
         verdict(ratiosTo((round) => round.withoutOne))
@@ -117,9 +117,9 @@ function verdict(ratios: readonly number[]): string {
   const ratio = median(ratios);
   const [low, high] = [quantile(ratios, 0.25), quantile(ratios, 0.75)];
   const judged = ratio >= BAR ? "reached" : "missed";
-  return `ratio ${figure(ratio, 3)} (half of the rounds ${figure(low, 3)} to ${
-    figure(high, 3)
-  }; bar ${BAR}): ${judged}`;
+  return `ratio ${formatFigure(ratio, 3)} (half of the rounds ${
+    formatFigure(low, 3)
+  } to ${formatFigure(high, 3)}; bar ${BAR}): ${judged}`;
 }
 
 /** A pgbench that runs on and on. */

@@ -1,13 +1,13 @@
 import { join } from "node:path";
 import {
-  freePorts,
+  allocatePorts,
   type ManagedProcess,
   startProcess,
   until,
 } from "../testing/nodes/mod.ts";
 
 /** A way to a primary. */
-export interface Way extends AsyncDisposable {
+export interface ProxyEndpoint extends AsyncDisposable {
   /** What it is called. */
   readonly name: string;
   /** Where clients connect. */
@@ -75,9 +75,9 @@ server_tls_sslmode = disable
 export async function startProxies(
   server: number,
   directory: string,
-): Promise<Way[]> {
+): Promise<ProxyEndpoint[]> {
   await Deno.chmod(directory, 0o755);
-  const ways: Way[] = [];
+  const ways: ProxyEndpoint[] = [];
   for (const program of PROGRAMS) {
     const way = await startProxy(program, server, directory);
     if (way !== null) ways.push(way);
@@ -89,8 +89,8 @@ async function startProxy(
   { name, command, configure, words }: Program,
   server: number,
   directory: string,
-): Promise<Way | null> {
-  const [port = 0] = freePorts(1);
+): Promise<ProxyEndpoint | null> {
+  const [port = 0] = allocatePorts(1);
   const file = join(directory, `${name}.conf`);
   await Deno.writeTextFile(file, configure(port, server));
   let process: ManagedProcess;

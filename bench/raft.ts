@@ -9,8 +9,14 @@
  */
 import { parseArgs } from "@std/cli";
 import { startCluster } from "../testing/nodes/mod.ts";
-import { startEtcd, type Subject } from "./etcd.ts";
-import { type Column, figure, median, tableHead, tableRow } from "./figures.ts";
+import { type BenchCluster, startEtcd } from "./etcd.ts";
+import {
+  type FigureColumn,
+  formatFigure,
+  median,
+  tableHead,
+  tableRow,
+} from "./figures.ts";
 import {
   isOnPath,
   type LoadFigures,
@@ -18,7 +24,7 @@ import {
   type LoadProgram,
   runLoad,
 } from "./load.ts";
-import { print, runBenchmark } from "./terminal.ts";
+import { printToTerminal, runBenchmark } from "./terminal.ts";
 import { readUsage, sumCpuSeconds, type Usage } from "./usage.ts";
 
 const USAGE = `Usage: deno task bench:raft [options]
@@ -57,7 +63,7 @@ const ALL_LOADS = [
   "range:follower",
 ];
 const FILLING_CONNECTIONS = 64;
-const COLUMNS: readonly Column[] = [
+const COLUMNS: readonly FigureColumn[] = [
   { title: "load", width: 14, isText: true },
   { title: "conns", width: 5 },
   { title: "", width: 6, isText: true },
@@ -100,7 +106,7 @@ function readOptions(args: string[]): Options | null {
   };
 }
 
-async function startOurs(options: Options, dir: string): Promise<Subject> {
+async function startOurs(options: Options, dir: string): Promise<BenchCluster> {
   const cluster = await startCluster({
     directory: dir,
     // As etcd is: both wait for processors alike.
@@ -116,7 +122,9 @@ async function startOurs(options: Options, dir: string): Promise<Subject> {
     token: leader.token,
     api: async (role) => {
       const now = await cluster.leader();
-      if (now !== leader) await print(`The leader changed to node ${now.id}\n`);
+      if (now !== leader) {
+        await printToTerminal(`The leader changed to node ${now.id}\n`);
+      }
       const follower = cluster.nodes.find((node) => node !== now) ?? now;
       return role === "leader" ? now.api : follower.api;
     },
@@ -128,8 +136,8 @@ async function startSubjects(
   options: Options,
   dir: string,
   stack: AsyncDisposableStack,
-): Promise<Subject[]> {
-  const subjects: Subject[] = [];
+): Promise<BenchCluster[]> {
+  const subjects: BenchCluster[] = [];
   if (options.only !== "etcd") {
     subjects.push(stack.use(await startOurs(options, dir)));
   }
@@ -141,7 +149,7 @@ async function startSubjects(
 
 /** Fills the stores, so that reads find their keys. */
 async function fill(
-  subjects: readonly Subject[],
+  subjects: readonly BenchCluster[],
   program: LoadProgram,
   options: Options,
 ): Promise<void> {
@@ -166,7 +174,7 @@ async function fill(
  * before what is measured.
  */
 async function measureLoad(
-  subjects: readonly Subject[],
+  subjects: readonly BenchCluster[],
   program: LoadProgram,
   options: Options,
   load: string,
@@ -174,7 +182,7 @@ async function measureLoad(
 ): Promise<Measured[]> {
   const [kind, role] = parseLoad(load);
   const run = async (
-    subject: Subject,
+    subject: BenchCluster,
     seconds: number,
     seed: number,
   ): Promise<LoadFigures> => {
@@ -247,19 +255,19 @@ function summaryRow(name: string, one: Summary, label: string[]): string {
   return tableRow(COLUMNS, [
     ...label,
     name,
-    figure(one.perSecond),
-    figure(one.p50Ms, 2),
-    figure(one.p99Ms, 2),
-    figure(one.maxMs, 1),
-    figure(one.cpuPer1000, 3),
-    `${figure(one.cliffShare * 100, 2)}%`,
-    figure(one.errors),
+    formatFigure(one.perSecond),
+    formatFigure(one.p50Ms, 2),
+    formatFigure(one.p99Ms, 2),
+    formatFigure(one.maxMs, 1),
+    formatFigure(one.cpuPer1000, 3),
+    `${formatFigure(one.cliffShare * 100, 2)}%`,
+    formatFigure(one.errors),
   ]);
 }
 
 function ratioRow(ours: Summary, theirs: Summary): string {
   const ratio = (name: keyof Summary): string =>
-    `${figure(ours[name] / theirs[name], 2)}x`;
+    `${formatFigure(ours[name] / theirs[name], 2)}x`;
   return tableRow(COLUMNS, [
     ...["", "", "ratio"],
     ratio("perSecond"),
@@ -271,12 +279,12 @@ function ratioRow(ours: Summary, theirs: Summary): string {
 }
 
 async function measureAll(
-  subjects: readonly Subject[],
+  subjects: readonly BenchCluster[],
   program: LoadProgram,
   options: Options,
 ): Promise<void> {
   await fill(subjects, program, options);
-  await print(tableHead(COLUMNS));
+  await printToTerminal(tableHead(COLUMNS));
   for (const load of options.loads) {
     for (const connections of options.connections) {
       const summaries = (await measureLoad(
@@ -284,33 +292,33 @@ async function measureAll(
       )).map(summarise);
       for (const [at, one] of summaries.entries()) {
         const label = at === 0 ? [load, String(connections)] : ["", ""];
-        await print(summaryRow(subjects[at]?.name ?? "", one, label));
+        await printToTerminal(summaryRow(subjects[at]?.name ?? "", one, label));
       }
       const [ours, theirs] = summaries;
-      if (ours && theirs) await print(ratioRow(ours, theirs));
+      if (ours && theirs) await printToTerminal(ratioRow(ours, theirs));
     }
   }
   for (const { name, pids } of subjects) {
-    await print(memoryLine(name, await readUsage(pids)));
+    await printToTerminal(memoryLine(name, await readUsage(pids)));
   }
 }
 
 function memoryLine(name: string, usages: readonly Usage[]): string {
   const megabytes = usages.map(({ residentBytes }) =>
-    figure(residentBytes / 1_000_000)
+    formatFigure(residentBytes / 1_000_000)
   );
   return `Resident memory of ${name}'s nodes: ${megabytes.join(", ")} MB\n`;
 }
 
 async function main(interrupted: Promise<never>): Promise<void> {
   const options = readOptions(Deno.args);
-  if (options === null) return await print(USAGE);
+  if (options === null) return await printToTerminal(USAGE);
   await using stack = new AsyncDisposableStack();
   const dir = await Deno.makeTempDir({ dir: options.dir, prefix: ".bench-" });
   stack.defer(() => Deno.remove(dir, { recursive: true }));
   const subjects = await startSubjects(options, dir, stack);
   const program = isOnPath("wrk") ? "wrk" : "deno";
-  await print(
+  await printToTerminal(
     `${options.rounds} rounds of ${options.seconds} s; load by ${program}; ` +
       `medians, of the maximum the largest\n`,
   );

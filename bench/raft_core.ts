@@ -12,15 +12,20 @@
 import { parseArgs } from "@std/cli/parse-args";
 import { simulate } from "../sim/mod.ts";
 import {
-  inDirectory,
   proposalsPerSecond,
   rawSyncsPerSecond,
   startLoneNode,
+  withBenchDirectory,
 } from "./raft/files.ts";
-import { createGroup, finish, proposeBatch } from "./raft/group.ts";
+import { createGroup, drainBenchGroup, proposeBatch } from "./raft/group.ts";
 import { proposedBytes, recoveredBytes } from "./raft/memory.ts";
-import { recover, VALUE_BYTES, writePuts } from "./raft/recovery.ts";
-import { print, ratePerSecond, rounds, row } from "./raft/stats.ts";
+import { measureRecovery, VALUE_BYTES, writePuts } from "./raft/recovery.ts";
+import {
+  formatRoundsRow,
+  printBenchLine,
+  ratePerSecond,
+  runRounds,
+} from "./raft/stats.ts";
 
 const DEFAULT_ROUNDS = 5;
 const ROUND_MS = 700;
@@ -31,24 +36,30 @@ const SIM_STEPS = 20_000;
 const SIM_SEEDS_PER_ROUND = 5;
 
 async function benchProposals(count: number): Promise<void> {
-  print("Proposals applied on all of three nodes in one thread, per second");
+  printBenchLine(
+    "Proposals applied on all of three nodes in one thread, per second",
+  );
   for (const size of BATCHES) {
-    const values = await rounds(count, () => {
+    const values = await runRounds(count, () => {
       const group = createGroup();
       const rate = ratePerSecond(ROUND_MS, () => {
         proposeBatch(group, size);
         return size;
       });
-      if (!finish(group)) throw new Error("The nodes differ");
+      if (!drainBenchGroup(group)) throw new Error("The nodes differ");
       return rate;
     });
     const bar = size === 64 ? ", bar 150,000" : "";
-    print(row(`  in batches of ${size}${bar}`, values, "/s"));
+    printBenchLine(
+      formatRoundsRow(`  in batches of ${size}${bar}`, values, "/s"),
+    );
   }
 }
 
 async function benchFiles(directory: string, count: number): Promise<void> {
-  print("A group of one over files, every proposal synced before its answer");
+  printBenchLine(
+    "A group of one over files, every proposal synced before its answer",
+  );
   const raw: number[] = [];
   const rates = new Map<number, number[]>(CONCURRENT.map((n) => [n, []]));
   const server = await startLoneNode(`${directory}/log`);
@@ -62,36 +73,58 @@ async function benchFiles(directory: string, count: number): Promise<void> {
   } finally {
     await server.stop();
   }
-  print(row("  one page written and synced", raw, "/s"));
+  printBenchLine(formatRoundsRow("  one page written and synced", raw, "/s"));
   for (const [concurrent, values] of rates) {
-    print(row(`  ${concurrent} proposals under way`, values, "/s"));
+    printBenchLine(
+      formatRoundsRow(`  ${concurrent} proposals under way`, values, "/s"),
+    );
     const ratios = values.map((value, at) => value / (raw[at] ?? NaN));
-    print(row("    for each raw sync", ratios, "  ", 2));
+    printBenchLine(formatRoundsRow("    for each raw sync", ratios, "  ", 2));
   }
 }
 
 async function benchRecovery(directory: string, count: number): Promise<void> {
-  print(`A log of ${ENTRIES} puts of ${VALUE_BYTES} bytes, on disk`);
+  printBenchLine(`A log of ${ENTRIES} puts of ${VALUE_BYTES} bytes, on disk`);
   await writePuts(directory, ENTRIES);
   const opens: number[] = [];
   const totals: number[] = [];
   for (let round = 0; round < count; round++) {
-    const { openMs, totalMs } = await recover(directory, ENTRIES);
+    const { openMs, totalMs } = await measureRecovery(directory, ENTRIES);
     opens.push(openMs);
     totals.push(totalMs);
   }
-  print(row("  read and checked", opens, "ms"));
-  print(row("  and applied to a key-value store, bar 1,000", totals, "ms"));
+  printBenchLine(formatRoundsRow("  read and checked", opens, "ms"));
+  printBenchLine(
+    formatRoundsRow(
+      "  and applied to a key-value store, bar 1,000",
+      totals,
+      "ms",
+    ),
+  );
   const megabytes = (bytes: number): number => bytes / 1e6;
-  const read = await rounds(count, () => recoveredBytes(directory));
-  print(row("  in memory, as read from disk", read.map(megabytes), "MB", 1));
-  const made = await rounds(count, () => proposedBytes(ENTRIES, VALUE_BYTES));
-  print(row("  in memory, as proposed", made.map(megabytes), "MB", 1));
+  const read = await runRounds(count, () => recoveredBytes(directory));
+  printBenchLine(
+    formatRoundsRow(
+      "  in memory, as read from disk",
+      read.map(megabytes),
+      "MB",
+      1,
+    ),
+  );
+  const made = await runRounds(
+    count,
+    () => proposedBytes(ENTRIES, VALUE_BYTES),
+  );
+  printBenchLine(
+    formatRoundsRow("  in memory, as proposed", made.map(megabytes), "MB", 1),
+  );
 }
 
 async function benchSimulator(count: number): Promise<void> {
-  print(`The simulator, ${SIM_SEEDS_PER_ROUND} seeds of ${SIM_STEPS} steps`);
-  const values = await rounds(count, () => {
+  printBenchLine(
+    `The simulator, ${SIM_SEEDS_PER_ROUND} seeds of ${SIM_STEPS} steps`,
+  );
+  const values = await runRounds(count, () => {
     const startMs = performance.now();
     let events = 0;
     for (let seed = 1; seed <= SIM_SEEDS_PER_ROUND; seed++) {
@@ -99,15 +132,15 @@ async function benchSimulator(count: number): Promise<void> {
     }
     return events / (performance.now() - startMs) * 1000;
   });
-  print(row("  events, with every check", values, "/s"));
+  printBenchLine(formatRoundsRow("  events, with every check", values, "/s"));
 }
 
 async function main(args: string[]): Promise<void> {
   const flags = parseArgs(args, { string: ["dir", "rounds"] });
   const count = Number(flags.rounds ?? DEFAULT_ROUNDS);
   await benchProposals(count);
-  await inDirectory(flags.dir, (path) => benchFiles(path, count));
-  await inDirectory(flags.dir, (path) => benchRecovery(path, count));
+  await withBenchDirectory(flags.dir, (path) => benchFiles(path, count));
+  await withBenchDirectory(flags.dir, (path) => benchRecovery(path, count));
   await benchSimulator(count);
 }
 

@@ -8,17 +8,17 @@
 import { parseArgs } from "@std/cli";
 import { type PgCluster, startPgCluster } from "../testing/postgres/mod.ts";
 import {
-  type Column,
-  figure,
+  type FigureColumn,
+  formatFigure,
   median,
   quantile,
   tableHead,
   tableRow,
 } from "./figures.ts";
-import { startProxies, type Way } from "./proxies.ts";
+import { type ProxyEndpoint, startProxies } from "./proxies.ts";
 import { measureFailover } from "./router_failover.ts";
 import { measureIdle } from "./router_idle.ts";
-import { print, runBenchmark } from "./terminal.ts";
+import { printToTerminal, runBenchmark } from "./terminal.ts";
 import { readUsage, sumCpuSeconds } from "./usage.ts";
 
 const USAGE = `Usage: deno task bench:router [options]
@@ -59,7 +59,7 @@ const GOAL = 1.1;
 const SCALE = 10;
 /** So many transactions of each run tell how long they took. */
 const SAMPLES = 20_000;
-const COLUMNS: readonly Column[] = [
+const COLUMNS: readonly FigureColumn[] = [
   { title: "script", width: 6, isText: true },
   { title: "clients", width: 7 },
   { title: "way", width: 10, isText: true },
@@ -93,7 +93,7 @@ async function pgbench(
 }
 
 async function runOnce(
-  { port, pid }: Way,
+  { port, pid }: ProxyEndpoint,
   script: string,
   clients: number,
   { seconds }: Options,
@@ -139,7 +139,7 @@ async function readLatencies(directory: string): Promise<number[]> {
 
 /** Runs all ways in turn, each round beginning with another. */
 async function measurePoint(
-  ways: readonly Way[],
+  ways: readonly ProxyEndpoint[],
   script: string,
   clients: number,
   options: Options,
@@ -166,16 +166,16 @@ async function measurePoint(
       median(all.map(({ tps }, at) => tps / (tpsOf(name)[at] ?? NaN)));
     const middle = (key: keyof Measured): number =>
       median(all.map((one) => one[key]));
-    await print(tableRow(COLUMNS, [
+    await printToTerminal(tableRow(COLUMNS, [
       script,
       `${clients}`,
       way.name,
-      figure(middle("tps")),
-      figure(middle("p50Ms"), 3),
-      figure(middle("p99Ms"), 3),
-      way.pid === null ? "" : figure(middle("cpuMs"), 1),
-      figure(of("direct"), 3),
-      figure(of("haproxy"), 3),
+      formatFigure(middle("tps")),
+      formatFigure(middle("p50Ms"), 3),
+      formatFigure(middle("p99Ms"), 3),
+      way.pid === null ? "" : formatFigure(middle("cpuMs"), 1),
+      formatFigure(of("direct"), 3),
+      formatFigure(of("haproxy"), 3),
       way.name === "router" ? verdict(of("haproxy")) : "",
     ]));
   }
@@ -189,7 +189,7 @@ function verdict(ratio: number): string {
 
 /** How long a connection takes until it takes statements. */
 async function measureConnecting(
-  ways: readonly Way[],
+  ways: readonly ProxyEndpoint[],
   { rounds }: Options,
   directory: string,
 ): Promise<void> {
@@ -202,9 +202,11 @@ async function measureConnecting(
     }
   }
   const parts = [...results].map(([{ name }, tookMs]) =>
-    `${name} ${figure(median(tookMs), 3)}`
+    `${name} ${formatFigure(median(tookMs), 3)}`
   );
-  await print(`\nms until a new connection stands: ${parts.join(", ")}\n`);
+  await printToTerminal(
+    `\nms until a new connection stands: ${parts.join(", ")}\n`,
+  );
 }
 
 async function measure(
@@ -220,7 +222,7 @@ async function measure(
   const proxies = await startProxies(primary.port, directory);
   for (const proxy of proxies) stack.use(proxy);
   const done = (): Promise<void> => Promise.resolve();
-  const ways: Way[] = [
+  const ways: ProxyEndpoint[] = [
     {
       name: "direct",
       port: primary.port,
@@ -236,7 +238,7 @@ async function measure(
     ...proxies,
   ];
   await pgbench(primary.port, ["-i", "-q", "-s", `${SCALE}`], directory);
-  await print(tableHead(COLUMNS));
+  await printToTerminal(tableHead(COLUMNS));
   for (const script of options.scripts) {
     for (const clients of options.clients) {
       const point = measurePoint(ways, script, clients, options, directory);
@@ -244,7 +246,7 @@ async function measure(
     }
   }
   await measureConnecting(ways, options, directory);
-  await print(
+  await printToTerminal(
     `\nMedians of ${options.rounds} runs of ${options.seconds} s; ratios are medians of the rounds' own. CPU is that of` +
       `\nthe process in between: of the router the whole agent's. The bar is ${BAR} of HAProxy, the goal ${GOAL}.\n`,
   );
@@ -279,7 +281,7 @@ function readOptions(args: string[]): Options | null {
 
 async function main(interrupted: Promise<never>): Promise<void> {
   const options = readOptions(Deno.args);
-  if (options === null) return await print(USAGE);
+  if (options === null) return await printToTerminal(USAGE);
   if (options.isIdle) {
     return await Promise.race([interrupted, measureIdle(options.sessions)]);
   }

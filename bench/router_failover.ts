@@ -3,18 +3,18 @@ import {
   checkLedger,
   type Ledger,
   type PgCluster,
-  type Reign,
+  type PrimaryEpoch,
   startLedger,
 } from "../testing/postgres/mod.ts";
 import {
-  type Column,
-  figure,
+  type FigureColumn,
+  formatFigure,
   median,
   quantile,
   tableHead,
   tableRow,
 } from "./figures.ts";
-import { print } from "./terminal.ts";
+import { printToTerminal } from "./terminal.ts";
 
 /** How much is measured. */
 export interface FailoverOptions {
@@ -31,7 +31,7 @@ const REST_MS = 200;
 /** They leave the waiting to the routers. */
 const CONNECT_MS = 10_000;
 const PATIENCE_MS = 60_000;
-const COLUMNS: readonly Column[] = [
+const COLUMNS: readonly FigureColumn[] = [
   { title: "what happens", width: 22, isText: true },
   { title: "rounds", width: 6 },
   { title: "first", width: 8 },
@@ -46,8 +46,8 @@ interface Happening {
   /** Whether another reign begins. */
   readonly changesReign: boolean;
   /** Lets it happen; resolves with when it began. */
-  strike(reign: Reign): Promise<number>;
-  heal(reign: Reign): void;
+  strike(reign: PrimaryEpoch): Promise<number>;
+  heal(reign: PrimaryEpoch): void;
 }
 
 const HAPPENINGS: readonly Happening[] = [
@@ -91,7 +91,7 @@ export async function measureFailover(
   options: FailoverOptions,
 ): Promise<void> {
   const { rounds, writers } = options;
-  await print(tableHead(COLUMNS));
+  await printToTerminal(tableHead(COLUMNS));
   await using ledger = startLedger({
     hosts: cluster.routers(),
     writers,
@@ -106,19 +106,19 @@ export async function measureFailover(
     }
     const lastMs = all.map((took) => Math.max(...took));
     const verdict = median(lastMs) <= BAR_MS ? "reached" : "missed";
-    await print(tableRow(COLUMNS, [
+    await printToTerminal(tableRow(COLUMNS, [
       happening.name,
       `${rounds}`,
-      figure(median(all.map((took) => Math.min(...took)))),
-      figure(median(all.map((took) => quantile(took, 0.5)))),
-      figure(median(lastMs)),
-      figure(Math.max(...lastMs)),
+      formatFigure(median(all.map((took) => Math.min(...took)))),
+      formatFigure(median(all.map((took) => quantile(took, 0.5)))),
+      formatFigure(median(lastMs)),
+      formatFigure(Math.max(...lastMs)),
       happening.changesReign ? verdict : "",
     ]));
   }
   await ledger.stop();
   const { lost, twice } = await checkLedger(cluster, ledger);
-  await print(
+  await printToTerminal(
     `\nMilliseconds until the first, half and the last of ${writers} clients had a row acknowledged that it sent after\n` +
       `the fault; medians of the rounds. The bar is ${BAR_MS} ms for the last. ${lost.length} rows lost, ${twice.length} twice.\n`,
   );

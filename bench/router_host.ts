@@ -8,7 +8,7 @@ import { present, systemClock } from "../base/mod.ts";
 import { type ClusterState, EMPTY_STATE, NO_TAGS } from "../pg/cluster/mod.ts";
 import type { Observations } from "../pg/policy/mod.ts";
 import { startRouter } from "../server/router/mod.ts";
-import { print } from "./terminal.ts";
+import { printToTerminal } from "./terminal.ts";
 
 const HOST = "127.0.0.1";
 const WINNER = { id: 1, incarnation: 1 };
@@ -109,5 +109,5 @@ if (import.meta.main) {
     confirm: () => Promise.resolve(),
     syncWaiters: () => Promise.resolve(new Set<number>()),
   });
-  await print(`${present(router, "a router").doors.read_write}\n`);
+  await printToTerminal(`${present(router, "a router").ports.read_write}\n`);
 }

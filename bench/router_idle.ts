@@ -1,7 +1,7 @@
 import { join } from "node:path";
 import { startProcess, until } from "../testing/nodes/mod.ts";
-import { figure } from "./figures.ts";
-import { print } from "./terminal.ts";
+import { formatFigure } from "./figures.ts";
+import { printToTerminal } from "./terminal.ts";
 import { readUsage } from "./usage.ts";
 
 const HOST = "127.0.0.1";
@@ -57,13 +57,15 @@ export async function measureIdle(count: number): Promise<void> {
       (before?.residentBytes ?? NaN)) / (count - BATCH);
     const cores = ((after?.cpuSeconds ?? NaN) - (full?.cpuSeconds ?? NaN)) /
       CPU_SECONDS;
-    await print(
+    await printToTerminal(
       `${count} idle sessions held\n` +
-        `memory of one  ${figure(bytes / KB, 1)} KB (bar ${
+        `memory of one  ${formatFigure(bytes / KB, 1)} KB (bar ${
           BAR_BYTES / KB
         } KB): ${bytes <= BAR_BYTES ? "reached" : "missed"}\n` +
-        `the process    ${figure((full?.residentBytes ?? NaN) / KB / KB)} MB, ${
-          figure(cores * 100, 1)
+        `the process    ${
+          formatFigure((full?.residentBytes ?? NaN) / KB / KB)
+        } MB, ${
+          formatFigure(cores * 100, 1)
         } % of a core while they are idle\n`,
     );
   } finally {

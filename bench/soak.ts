@@ -7,17 +7,36 @@
  */
 import { parseArgs } from "@std/cli";
 import { startCluster } from "../testing/nodes/mod.ts";
-import { type Column, figure, tableHead, tableRow } from "./figures.ts";
-import { type Leases, type Leasing, startLeases } from "./soak/leases.ts";
-import { fill, type Load, pause, startLoad } from "./soak/load.ts";
-import { readNodes, restartRepeatedly } from "./soak/nodes.ts";
-import { assess, type Row, type Slice, windowsOf } from "./soak/verdict.ts";
 import {
+  type FigureColumn,
+  formatFigure,
+  tableHead,
+  tableRow,
+} from "./figures.ts";
+import {
+  type SoakLeases,
+  type SoakLeaseStats,
+  startLeases,
+} from "./soak/leases.ts";
+import {
+  prefillStore,
+  type SoakLoad,
+  soakPause,
+  startLoad,
+} from "./soak/load.ts";
+import { readNodes, restartRepeatedly } from "./soak/nodes.ts";
+import {
+  assessSoak,
+  type SoakComparison,
+  type SoakSample,
+  windowsOf,
+} from "./soak/verdict.ts";
+import {
+  type SoakWatchers,
+  type SoakWatchStats,
   startWatchers,
-  type Watchers,
-  type Watching,
 } from "./soak/watchers.ts";
-import { print, runBenchmark } from "./terminal.ts";
+import { printToTerminal, runBenchmark } from "./terminal.ts";
 
 const USAGE = `Usage: deno task bench:soak [options]
 
@@ -32,7 +51,7 @@ const USAGE = `Usage: deno task bench:soak [options]
 
 const SLICE_SECONDS = 10;
 const MB = 1_000_000;
-const COLUMNS: readonly Column[] = [
+const COLUMNS: readonly FigureColumn[] = [
   { title: "figure", width: 12, isText: true },
   { title: "node", width: 4 },
   { title: "after warm-up", width: 14 },
@@ -86,18 +105,18 @@ function readOptions(args: string[]): Options | null {
 
 /** What a run came to. */
 interface Result {
-  readonly slices: readonly Slice[];
+  readonly slices: readonly SoakSample[];
   readonly calls: number;
   readonly failed: number;
   readonly restarts: number;
-  readonly watching: Watching;
-  readonly leasing: Leasing;
+  readonly watching: SoakWatchStats;
+  readonly leasing: SoakLeaseStats;
 }
 
 interface Parts {
-  readonly load: Load;
-  readonly watchers: Watchers;
-  readonly leases: Leases;
+  readonly load: SoakLoad;
+  readonly watchers: SoakWatchers;
+  readonly leases: SoakLeases;
 }
 
 async function soak(
@@ -110,7 +129,7 @@ async function soak(
   const { warmUpSeconds } = windowsOf(options.minutes * 60);
   await Promise.race([
     interrupted,
-    fill(cluster, options.rate, warmUpSeconds),
+    prefillStore(cluster, options.rate, warmUpSeconds),
   ]);
   const endMs = performance.now() + options.minutes * 60_000;
   const parts: Parts = {
@@ -124,18 +143,18 @@ async function soak(
     options.restartSeconds * 1000,
     async (ms) => {
       const untilMs = performance.now() + ms;
-      while (!isOver && performance.now() < untilMs) await pause(200);
+      while (!isOver && performance.now() < untilMs) await soakPause(200);
       return !isOver;
     },
   );
-  const slices: Slice[] = [];
+  const slices: SoakSample[] = [];
   const startMs = performance.now();
   let restarts = 0;
   try {
     let calls = 0;
     while (performance.now() < endMs) {
       const sliceMs = startMs + (slices.length + 1) * SLICE_SECONDS * 1000;
-      const waiting = pause(sliceMs - performance.now());
+      const waiting = soakPause(sliceMs - performance.now());
       // A node that does not come back ends the run.
       await Promise.race([interrupted, failureOf(restarting), waiting]);
       const latenciesMs = parts.load.takeLatencies();
@@ -174,36 +193,36 @@ async function failureOf(work: Promise<unknown>): Promise<never> {
 }
 
 /** A line a minute. */
-async function progress(slices: readonly Slice[]): Promise<void> {
+async function progress(slices: readonly SoakSample[]): Promise<void> {
   const last = slices.at(-1);
   if (!last || last.endSeconds % 60 !== 0) return;
   const nodes = last.nodes.map(({ id, residentBytes, openFiles, logBytes }) =>
-    `${id}: ${figure(residentBytes / MB)} MB ${openFiles} files ${
-      figure(logBytes / MB)
+    `${id}: ${formatFigure(residentBytes / MB)} MB ${openFiles} files ${
+      formatFigure(logBytes / MB)
     } MB log`
   );
-  await print(`${last.endSeconds / 60} min  ${nodes.join("  ")}\n`);
+  await printToTerminal(`${last.endSeconds / 60} min  ${nodes.join("  ")}\n`);
 }
 
-function shown(value: number | null, unit: Row["unit"]): string {
+function shown(value: number | null, unit: SoakComparison["unit"]): string {
   if (value === null) return "-";
   switch (unit) {
     case "bytes":
-      return `${figure(value / MB, 1)} MB`;
+      return `${formatFigure(value / MB, 1)} MB`;
     case "ms":
-      return `${figure(value, 1)} ms`;
+      return `${formatFigure(value, 1)} ms`;
     case "files":
-      return figure(value);
+      return formatFigure(value);
   }
 }
 
 async function printTable(
-  rows: readonly Row[],
+  rows: readonly SoakComparison[],
   { calls, failed, restarts, watching, leasing }: Result,
 ): Promise<void> {
-  await print(tableHead(COLUMNS));
+  await printToTerminal(tableHead(COLUMNS));
   for (const { what, node, unit, start, end, limit, isFlat } of rows) {
-    await print(tableRow(COLUMNS, [
+    await printToTerminal(tableRow(COLUMNS, [
       what,
       node === null ? "all" : `${node}`,
       shown(start, unit),
@@ -212,26 +231,26 @@ async function printTable(
       limit === null ? "" : isFlat ? "flat" : "GROWS",
     ]));
   }
-  await print(
+  await printToTerminal(
     `${calls} calls, ${failed} failed; ${watching.events} events, ` +
       `${watching.reconnects} times watched anew; ${leasing.keptAlive} times ` +
       `kept alive, ${leasing.granted} leases; ${restarts} restarts\n`,
   );
   for (const fault of [...watching.faults, ...leasing.faults].slice(0, 20)) {
-    await print(`FAULT ${fault}\n`);
+    await printToTerminal(`FAULT ${fault}\n`);
   }
 }
 
 async function main(interrupted: Promise<never>): Promise<void> {
   const options = readOptions(Deno.args);
-  if (options === null) return await print(USAGE);
+  if (options === null) return await printToTerminal(USAGE);
   const result = await soak(options, interrupted);
   const windows = windowsOf(options.minutes * 60);
-  const rows = assess(result.slices, windows);
+  const rows = assessSoak(result.slices, windows);
   const { slices: _, ...counts } = result;
   if (options.json) {
     const body = { ...options, ...windows, rows, ...counts };
-    await print(`${JSON.stringify(body, null, 2)}\n`);
+    await printToTerminal(`${JSON.stringify(body, null, 2)}\n`);
   } else await printTable(rows, result);
   const { failed, watching, leasing } = result;
   const isGood = rows.length > 0 && rows.every(({ isFlat }) => isFlat) &&

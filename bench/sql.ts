@@ -12,7 +12,7 @@ import {
   type PgNode,
   withPgCluster,
 } from "../testing/postgres/mod.ts";
-import { print } from "./terminal.ts";
+import { printToTerminal } from "./terminal.ts";
 
 /** Calls of each kind that are measured, after those that it takes until V8 has compiled their way. */
 const CALLS = 2000;
@@ -44,7 +44,7 @@ async function measure(
   tookMs.sort((a, b) => a - b);
   const at = (part: number): string =>
     (tookMs[Math.floor(CALLS * part)] ?? 0).toFixed(3);
-  await print(
+  await printToTerminal(
     `  ${name}: median ${at(0.5)} ms, p90 ${at(0.9)} ms, p99 ${at(0.99)} ms\n`,
   );
 }
@@ -88,7 +88,7 @@ async function measureRates(node: PgNode): Promise<void> {
     }));
     const seconds = (performance.now() - startMs) / 1000;
     const rate = Math.round(Math.floor(CALLS / count) * count / seconds);
-    await print(`  ${count} sessions: ${rate}\n`);
+    await printToTerminal(`  ${count} sessions: ${rate}\n`);
     for (const one of connections) one[Symbol.dispose]();
   }
 }
@@ -103,15 +103,17 @@ async function run(pg: PgCluster): Promise<void> {
       (await leader.query("select pgraft_test()")).rows.length === 1 || null,
     { what: "the extension is there" },
   );
-  await print("The disk:\n");
+  await printToTerminal("The disk:\n");
   await measureSync(pg.root);
-  await print("On the Raft leader's node, over PostgreSQL's socket:\n");
+  await printToTerminal(
+    "On the Raft leader's node, over PostgreSQL's socket:\n",
+  );
   await measureNode(leader, true);
   if (other) {
-    await print("On another node:\n");
+    await printToTerminal("On another node:\n");
     await measureNode(other, false);
   }
-  await print("Calls a second of pgraft_get_leader():\n");
+  await printToTerminal("Calls a second of pgraft_get_leader():\n");
   await measureRates(leader);
 }
 

@@ -3,7 +3,7 @@
  *
  * @param text The text, with the ends of its lines.
  */
-export async function print(text: string): Promise<void> {
+export async function printToTerminal(text: string): Promise<void> {
   await new Blob([text]).stream().pipeTo(Deno.stdout.writable, {
     preventClose: true,
   });

@@ -80,7 +80,7 @@ export function startWriteProbe(options: WriteProbeOptions): WriteProbe {
 }
 
 /** A time without an acknowledgement. */
-export interface Silence {
+export interface WriteGap {
   /** How long it was; infinite when nothing was acknowledged at all. */
   readonly lengthMs: number;
   /** When the acknowledgement that ended it came. */
@@ -95,13 +95,13 @@ export interface Silence {
  * @param untilMs Until when; silences that begin later do not count.
  * @returns The silence.
  */
-export function longestSilence(
+export function longestWriteGap(
   acknowledged: readonly Acknowledged[],
   fromMs: number,
   untilMs: number,
-): Silence {
+): WriteGap {
   let last = fromMs;
-  let longest: Silence = { lengthMs: 0, endMs: fromMs };
+  let longest: WriteGap = { lengthMs: 0, endMs: fromMs };
   for (const { ackMs } of acknowledged) {
     if (ackMs <= fromMs) continue;
     if (last > untilMs) break;

@@ -1,4 +1,4 @@
-import { type Acknowledged, longestSilence } from "./write_probe.ts";
+import { type Acknowledged, longestWriteGap } from "./write_probe.ts";
 import { assertEquals } from "@std/assert";
 
 const at = (...times: number[]): Acknowledged[] =>
@@ -12,12 +12,12 @@ const cases: Array<[name: string, acks: Acknowledged[], want: number]> = [
   ["is infinite when nothing was acknowledged", at(50, 99), Infinity],
 ];
 
-Deno.test("longestSilence() tells when it ended", () => {
-  assertEquals(longestSilence(at(101, 130, 131), 100, 200).endMs, 130);
+Deno.test("longestWriteGap() tells when it ended", () => {
+  assertEquals(longestWriteGap(at(101, 130, 131), 100, 200).endMs, 130);
 });
 
 for (const [name, acks, want] of cases) {
-  Deno.test(`longestSilence() ${name}`, () => {
-    assertEquals(longestSilence(acks, 100, 200).lengthMs, want);
+  Deno.test(`longestWriteGap() ${name}`, () => {
+    assertEquals(longestWriteGap(acks, 100, 200).lengthMs, want);
   });
 }

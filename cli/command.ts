@@ -7,7 +7,7 @@ import type {
 } from "./options.ts";
 
 /** An example in the help text. */
-export interface Example {
+export interface CommandExample {
   /** The command line, starting with `pgraft`. */
   readonly line: string;
   /** The description. */
@@ -15,14 +15,14 @@ export interface Example {
 }
 
 /** The context that every command receives. */
-export interface Context {
+export interface CliContext {
   readonly io: Io;
   /** The root of the command tree. */
-  readonly root: TreeNode;
+  readonly root: CommandNode;
 }
 
 /** The fields shared by commands and groups. */
-interface Row {
+interface CommandInfo {
   /** The words after `pgraft`; none for the whole program. */
   readonly path: string;
   /** Alternative paths. */
@@ -31,11 +31,11 @@ interface Row {
   readonly summary: string;
   /** The long description: paragraphs, or preformatted lines. */
   readonly about?: readonly string[];
-  readonly examples: readonly Example[];
+  readonly examples: readonly CommandExample[];
 }
 
 /** A group of subcommands. */
-export interface Group extends Row {
+export interface CommandGroup extends CommandInfo {
   readonly kind: "group";
   /** Options of all commands below. */
   readonly options: OptionTable;
@@ -44,23 +44,23 @@ export interface Group extends Row {
 }
 
 /** A node of the command tree. */
-export interface TreeNode {
-  readonly row: Command | Group;
-  readonly parent: TreeNode | null;
+export interface CommandNode {
+  readonly row: CliCommand | CommandGroup;
+  readonly parent: CommandNode | null;
   /** The subcommands by name. */
-  readonly children: ReadonlyMap<string, TreeNode>;
+  readonly children: ReadonlyMap<string, CommandNode>;
   /** The aliases at this level. An alias may point anywhere in the tree. */
-  readonly aliases: ReadonlyMap<string, TreeNode>;
+  readonly aliases: ReadonlyMap<string, CommandNode>;
 }
 
 /** The parsed options and arguments of a command, untyped. */
-export interface RawValues {
+export interface RawCommandInput {
   readonly options: Readonly<Record<string, unknown>>;
   readonly args: Readonly<Record<string, unknown>>;
 }
 
 /** Flags that a command parses itself. */
-export interface OwnFlags {
+export interface PassThroughFlags {
   /** Their names, for completions. */
   readonly names: readonly string[];
   /** Their part of the help. */
@@ -68,30 +68,38 @@ export interface OwnFlags {
 }
 
 /** A row of the table of commands. */
-export interface Command extends Row {
+export interface CliCommand extends CommandInfo {
   readonly kind: "command";
   readonly options: OptionTable;
   readonly args: ArgumentTable;
   /** If set, all arguments except the command's `options` are passed on unparsed, as `rest`. */
-  readonly ownFlags?: OwnFlags;
+  readonly ownFlags?: PassThroughFlags;
   /** Runs the command with the values parsed according to `options` and `args`. */
-  readonly invoke: (values: RawValues, context: Context) => Promise<number>;
+  readonly invoke: (
+    values: RawCommandInput,
+    context: CliContext,
+  ) => Promise<number>;
 }
 
 /** The typed options and arguments of a command. */
-export interface Call<O extends OptionTable, A extends ArgumentTable> {
+export interface CommandInput<O extends OptionTable, A extends ArgumentTable> {
   readonly options: OptionValues<O>;
   readonly args: ArgumentValues<A>;
 }
 
 /** The typed definition of a command. */
-export interface CommandRow<O extends OptionTable, A extends ArgumentTable>
-  extends Row {
+export interface CommandDefinition<
+  O extends OptionTable,
+  A extends ArgumentTable,
+> extends CommandInfo {
   readonly options: O;
   readonly args: A;
-  readonly ownFlags?: OwnFlags;
+  readonly ownFlags?: PassThroughFlags;
   /** Returns the exit code. */
-  readonly run: (call: Call<O, A>, context: Context) => Promise<number>;
+  readonly run: (
+    call: CommandInput<O, A>,
+    context: CliContext,
+  ) => Promise<number>;
 }
 
 /**
@@ -100,14 +108,14 @@ export interface CommandRow<O extends OptionTable, A extends ArgumentTable>
  * @param row The row.
  * @returns The command.
  */
-export function command<O extends OptionTable, A extends ArgumentTable>(
-  row: CommandRow<O, A>,
-): Command {
+export function defineCommand<O extends OptionTable, A extends ArgumentTable>(
+  row: CommandDefinition<O, A>,
+): CliCommand {
   const { run, ...words } = row;
   return {
     ...words,
     kind: "command",
-    // The casts are safe: the values were parsed with these tables, which the non-generic `Command` cannot express.
+    // The casts are safe: the values were parsed with these tables, which the non-generic `CliCommand` cannot express.
     invoke: ({ options, args }, context) =>
       run({
         options: options as OptionValues<O>,
@@ -122,6 +130,6 @@ export function command<O extends OptionTable, A extends ArgumentTable>(
  * @param row The row.
  * @returns The group.
  */
-export function group(row: Omit<Group, "kind">): Group {
+export function defineGroup(row: Omit<CommandGroup, "kind">): CommandGroup {
   return { kind: "group", ...row };
 }

@@ -1,14 +1,14 @@
-import { type Command, type Group, group } from "./command.ts";
+import { type CliCommand, type CommandGroup, defineGroup } from "./command.ts";
 import { CTL_COMMANDS } from "./ctl/commands.ts";
-import { DEMO } from "./demo/demo.ts";
+import { DEMO_COMMAND } from "./demo/demo.ts";
 import { GENERAL_COMMANDS } from "./general.ts";
 import { LOCAL_COMMANDS } from "./local_commands.ts";
-import { RECOVER } from "./recover.ts";
-import { SERVE } from "./serve.ts";
+import { RECOVER_COMMAND } from "./recover.ts";
+import { SERVE_COMMAND } from "./serve.ts";
 
 /** The table of commands, which parsing, help, completions and tests share. */
-export const COMMANDS: readonly (Command | Group)[] = [
-  group({
+export const CLI_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
+  defineGroup({
     path: "",
     summary: "Keep PostgreSQL highly available: one binary, no other services",
     examples: [
@@ -28,10 +28,10 @@ export const COMMANDS: readonly (Command | Group)[] = [
     ],
     options: {},
   }),
-  SERVE,
+  SERVE_COMMAND,
   ...LOCAL_COMMANDS,
-  RECOVER,
-  DEMO,
+  RECOVER_COMMAND,
+  DEMO_COMMAND,
   ...CTL_COMMANDS,
   ...GENERAL_COMMANDS,
 ];

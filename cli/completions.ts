@@ -1,7 +1,7 @@
-import type { Command, Group, TreeNode } from "./command.ts";
-import { longName } from "./options.ts";
-import type { Offer } from "./text_types.ts";
-import { listNodes, optionsAt, wordsOf } from "./tree.ts";
+import type { CliCommand, CommandGroup, CommandNode } from "./command.ts";
+import { longOptionName } from "./options.ts";
+import type { ValueCompletion } from "./text_types.ts";
+import { listCommands, optionsAt, splitCommandPath } from "./tree.ts";
 
 /** The shells that have a completion script. */
 export const SHELLS = ["bash", "zsh", "fish"] as const;
@@ -15,35 +15,35 @@ interface Candidate {
 }
 
 /** The candidates after one command path. */
-interface Place {
+interface PathCandidates {
   /** `/ctl/kv`, empty for the whole program. */
   readonly at: string;
   readonly candidates: readonly Candidate[];
 }
 
 /** An option whose value is the next word. */
-interface Taker {
+interface ValueOption {
   readonly names: readonly string[];
-  readonly offer: Offer;
+  readonly offer: ValueCompletion;
 }
 
 /** The data from which each shell's script is generated. */
-interface Words {
-  readonly places: readonly Place[];
+interface CompletionModel {
+  readonly places: readonly PathCandidates[];
   /** Transitions from a command path plus one word to the resulting path. */
   readonly steps: readonly (readonly [from: string, to: string])[];
-  readonly takers: readonly Taker[];
+  readonly takers: readonly ValueOption[];
 }
 
-function placeOf(row: Command | Group): string {
-  return wordsOf(row.path).map((word) => `/${word}`).join("");
+function commandPathOf(row: CliCommand | CommandGroup): string {
+  return splitCommandPath(row.path).map((word) => `/${word}`).join("");
 }
 
-function optionCandidates(node: TreeNode): Candidate[] {
+function optionCandidates(node: CommandNode): Candidate[] {
   const own = node.row.kind === "command" ? node.row.ownFlags?.names ?? [] : [];
   return [
     ...[...optionsAt(node)].map(([key, { help }]) => ({
-      word: longName(key),
+      word: longOptionName(key),
       help,
     })),
     ...own.map((word) => ({ word, help: "Setting" })),
@@ -51,14 +51,14 @@ function optionCandidates(node: TreeNode): Candidate[] {
   ];
 }
 
-function argumentCandidates({ row }: TreeNode): Candidate[] {
+function argumentCandidates({ row }: CommandNode): Candidate[] {
   if (row.kind === "group") return [];
   return Object.values(row.args).flatMap(({ offer, help }) =>
     typeof offer === "string" ? [] : offer.map((word) => ({ word, help }))
   );
 }
 
-function placeAt(node: TreeNode): Place {
+function candidatesAt(node: CommandNode): PathCandidates {
   const { row } = node;
   // A hidden group has only aliases, so offer those.
   const isHidden = row.kind === "group" && row.hidden === true;
@@ -71,7 +71,7 @@ function placeAt(node: TreeNode): Place {
     ? [{ word: "--version", help: "Print the version" }]
     : [];
   return {
-    at: placeOf(row),
+    at: commandPathOf(row),
     candidates: [
       ...children,
       ...argumentCandidates(node),
@@ -81,72 +81,76 @@ function placeAt(node: TreeNode): Place {
   };
 }
 
-function stepsFrom(node: TreeNode): (readonly [string, string])[] {
-  const from = placeOf(node.row);
+function stepsFrom(node: CommandNode): (readonly [string, string])[] {
+  const from = commandPathOf(node.row);
   return [...node.children, ...node.aliases].map(([word, { row }]) =>
-    [`${from}/${word}`, placeOf(row)] as const
+    [`${from}/${word}`, commandPathOf(row)] as const
   );
 }
 
-function takersOf({ row }: TreeNode): Taker[] {
+function valueOptionsOf({ row }: CommandNode): ValueOption[] {
   return Object.entries(row.options).flatMap(([key, { takes, short, offer }]) =>
     takes === "value"
       ? [{
         names: short === undefined
-          ? [longName(key)]
-          : [longName(key), `-${short}`],
+          ? [longOptionName(key)]
+          : [longOptionName(key), `-${short}`],
         offer,
       }]
       : []
   );
 }
 
-function collectWords(root: TreeNode): Words {
-  const nodes = listNodes(root);
+function buildModel(root: CommandNode): CompletionModel {
+  const nodes = listCommands(root);
   const takers = new Map(
-    nodes.flatMap(takersOf).map((taker) => [taker.names.join(), taker]),
+    nodes.flatMap(valueOptionsOf).map((
+      option,
+    ) => [option.names.join(), option]),
   );
   return {
-    places: nodes.map(placeAt),
+    places: nodes.map(candidatesAt),
     steps: nodes.flatMap(stepsFrom),
     takers: [...takers.values()],
   };
 }
 
-function single(text: string): string {
+function quoteShell(text: string): string {
   return `'${text.replaceAll("'", `'\\''`)}'`;
 }
 
-function fishSingle(text: string): string {
+function quoteFish(text: string): string {
   return `'${text.replaceAll(/[\\']/g, "\\$&")}'`;
 }
 
 /** Generates the loop over the words before the cursor, which is the same in bash and zsh. */
-function walk({ steps, takers }: Words, words: string): string[] {
-  const names = takers.flatMap((taker) => taker.names);
+function walk({ steps, takers }: CompletionModel, words: string): string[] {
+  const names = takers.flatMap((option) => option.names);
   return [
     `  for word in ${words}; do`,
     `    if [[ -n $skip ]]; then skip=; continue; fi`,
     `    case "$word" in ${names.join("|")}) skip=1; continue ;; esac`,
     `    case "$at/$word" in`,
-    ...steps.map(([from, to]) => `      ${single(from)}) at=${single(to)} ;;`),
+    ...steps.map(([from, to]) =>
+      `      ${quoteShell(from)}) at=${quoteShell(to)} ;;`
+    ),
     `    esac`,
     `  done`,
   ];
 }
 
-function bashValue({ names, offer }: Taker): string {
+function bashValue({ names, offer }: ValueOption): string {
   const words = offer === "files"
     ? `compgen -f -- "$cur"`
     : `compgen -W ${
-      single(offer === "nothing" ? "" : offer.join(" "))
+      quoteShell(offer === "nothing" ? "" : offer.join(" "))
     } -- "$cur"`;
   return `    ${
     names.join("|")
   }) mapfile -t COMPREPLY < <(${words}); return ;;`;
 }
 
-function bashScript(words: Words): string[] {
+function bashScript(words: CompletionModel): string[] {
   return [
     "# bash completion for pgraft",
     "_pgraft() {",
@@ -157,8 +161,8 @@ function bashScript(words: Words): string[] {
     ...walk(words, `"\${COMP_WORDS[@]:1:COMP_CWORD-1}"`),
     `  case "$at" in`,
     ...words.places.map(({ at, candidates }) =>
-      `    ${single(at)}) candidates=${
-        single(candidates.map(({ word }) => word).join(" "))
+      `    ${quoteShell(at)}) candidates=${
+        quoteShell(candidates.map(({ word }) => word).join(" "))
       } ;;`
     ),
     "  esac",
@@ -168,7 +172,7 @@ function bashScript(words: Words): string[] {
   ];
 }
 
-function zshValue({ names, offer }: Taker): string {
+function zshValue({ names, offer }: ValueOption): string {
   const words = offer === "files"
     ? "_files"
     : `compadd -- ${offer === "nothing" ? "" : offer.join(" ")}`.trimEnd();
@@ -176,10 +180,10 @@ function zshValue({ names, offer }: Taker): string {
 }
 
 function zshCandidate({ word, help }: Candidate): string {
-  return `      ${single(`${word.replaceAll(":", "\\:")}:${help}`)}`;
+  return `      ${quoteShell(`${word.replaceAll(":", "\\:")}:${help}`)}`;
 }
 
-function zshScript(words: Words): string[] {
+function zshScript(words: CompletionModel): string[] {
   return [
     "#compdef pgraft",
     "_pgraft() {",
@@ -191,7 +195,7 @@ function zshScript(words: Words): string[] {
     ...walk(words, `"\${(@)words[2,CURRENT-1]}"`),
     `  case "$at" in`,
     ...words.places.flatMap(({ at, candidates }) => [
-      `    ${single(at)}) candidates=(`,
+      `    ${quoteShell(at)}) candidates=(`,
       ...candidates.map(zshCandidate),
       "      ) ;;",
     ]),
@@ -203,34 +207,34 @@ function zshScript(words: Words): string[] {
 }
 
 function fishStep([from, to]: readonly [string, string]): string {
-  return `            case ${fishSingle(from)}; set at ${fishSingle(to)}`;
+  return `            case ${quoteFish(from)}; set at ${quoteFish(to)}`;
 }
 
-function fishPlace({ at, candidates }: Place): string[] {
+function fishCandidates({ at, candidates }: PathCandidates): string[] {
   return candidates.map(({ word, help }) => {
     const what = word.startsWith("--")
       ? `-l ${word.slice(2)}`
-      : `-a ${fishSingle(word)}`;
+      : `-a ${quoteFish(word)}`;
     return `complete -c pgraft -n ${
-      fishSingle(`test (__pgraft_at)x = ${at}x`)
-    } ${what} -d ${fishSingle(help)}`;
+      quoteFish(`test (__pgraft_at)x = ${at}x`)
+    } ${what} -d ${quoteFish(help)}`;
   });
 }
 
-function fishValue({ names, offer }: Taker): string {
+function fishValue({ names, offer }: ValueOption): string {
   const options = names.map((name) =>
     name.startsWith("--") ? `-l ${name.slice(2)}` : `-s ${name.slice(1)}`
   ).join(" ");
   const words = typeof offer === "string"
     ? ""
-    : ` -a ${fishSingle(offer.join(" "))}`;
+    : ` -a ${quoteFish(offer.join(" "))}`;
   return `complete -c pgraft ${options} -r ${
     offer === "files" ? "-F" : `-f${words}`
   }`;
 }
 
-function fishScript(words: Words): string[] {
-  const names = words.takers.flatMap((taker) => taker.names);
+function fishScript(words: CompletionModel): string[] {
+  const names = words.takers.flatMap((option) => option.names);
   return [
     "# fish completion for pgraft",
     "function __pgraft_at",
@@ -254,7 +258,7 @@ function fishScript(words: Words): string[] {
     "end",
     "complete -c pgraft -f",
     ...words.takers.map(fishValue),
-    ...words.places.flatMap(fishPlace),
+    ...words.places.flatMap(fishCandidates),
   ];
 }
 
@@ -265,8 +269,8 @@ function fishScript(words: Words): string[] {
  * @param root The command tree.
  * @returns The script, with a line feed at its end.
  */
-export function completionScript(shell: Shell, root: TreeNode): string {
-  const words = collectWords(root);
+export function completionScript(shell: Shell, root: CommandNode): string {
+  const words = buildModel(root);
   const scripts = { bash: bashScript, zsh: zshScript, fish: fishScript };
   return `${scripts[shell](words).join("\n")}\n`;
 }

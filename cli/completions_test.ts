@@ -1,22 +1,22 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import { runMain } from "../testing/cli/cli_kit.ts";
-import { COMMANDS } from "./commands.ts";
+import { CLI_COMMANDS } from "./commands.ts";
 import { completionScript, SHELLS } from "./completions.ts";
-import { longName } from "./options.ts";
-import { growTree, listNodes, wordsOf } from "./tree.ts";
+import { longOptionName } from "./options.ts";
+import { buildCommandTree, listCommands, splitCommandPath } from "./tree.ts";
 
-const ROOT = growTree(COMMANDS);
+const ROOT = buildCommandTree(CLI_COMMANDS);
 
 for (const shell of SHELLS) {
   Deno.test(`the ${shell} script knows every command, other name and option`, () => {
     const script = completionScript(shell, ROOT);
-    for (const { row } of listNodes(ROOT)) {
+    for (const { row } of listCommands(ROOT)) {
       for (const path of [row.path, ...row.aliases ?? []]) {
-        const place = wordsOf(path).map((word) => `/${word}`).join("");
+        const place = splitCommandPath(path).map((word) => `/${word}`).join("");
         assertStringIncludes(script, `'${place}'`);
       }
       for (const key of Object.keys(row.options)) {
-        const name = longName(key);
+        const name = longOptionName(key);
         assertStringIncludes(script, shell === "fish" ? name.slice(2) : name);
       }
     }

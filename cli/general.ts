@@ -1,32 +1,37 @@
-import { nearest } from "../base/mod.ts";
-import { type Command, command, type Context } from "./command.ts";
+import { findNearestWord } from "../base/mod.ts";
+import { type CliCommand, type CliContext, defineCommand } from "./command.ts";
 import { completionScript, SHELLS } from "./completions.ts";
 import { EXIT } from "./exit_codes.ts";
 import { fullHelp, usageError } from "./help.ts";
-import { quote, required, rest } from "./options.ts";
-import { wordType } from "./text_types.ts";
-import { findNode, listNodes } from "./tree.ts";
+import { quoteInput, requiredArgument, restArguments } from "./options.ts";
+import { choiceType } from "./text_types.ts";
+import { findCommand, listCommands } from "./tree.ts";
 import { versionText } from "./version.ts";
 
 async function help(
   words: readonly string[],
-  { io, root }: Context,
+  { io, root }: CliContext,
 ): Promise<number> {
-  const node = findNode(root, words);
+  const node = findCommand(root, words);
   if (node !== null) {
     await io.out(fullHelp(node, io.color));
     return EXIT.ok;
   }
   const path = words.join(" ");
-  const meant = nearest(path, listNodes(root).map(({ row }) => row.path));
+  const meant = findNearestWord(
+    path,
+    listCommands(root).map(({ row }) => row.path),
+  );
   const hint = meant === null ? "" : `; did you mean ${meant}`;
-  await io.err(usageError(root, `There is no command ${quote(path)}${hint}`));
+  await io.err(
+    usageError(root, `There is no command ${quoteInput(path)}${hint}`),
+  );
   return EXIT.usage;
 }
 
 /** Commands about the program itself. */
-export const GENERAL_COMMANDS: readonly Command[] = [
-  command({
+export const GENERAL_COMMANDS: readonly CliCommand[] = [
+  defineCommand({
     path: "completions",
     summary:
       "Print a script that teaches a shell to complete pgraft's commands",
@@ -47,8 +52,8 @@ export const GENERAL_COMMANDS: readonly Command[] = [
     ],
     options: {},
     args: {
-      shell: required(
-        wordType("SHELL", SHELLS),
+      shell: requiredArgument(
+        choiceType("SHELL", SHELLS),
         "The shell: bash, zsh or fish",
       ),
     },
@@ -57,7 +62,7 @@ export const GENERAL_COMMANDS: readonly Command[] = [
       return EXIT.ok;
     },
   }),
-  command({
+  defineCommand({
     path: "help",
     summary: "Print the help of a command",
     examples: [{
@@ -65,10 +70,10 @@ export const GENERAL_COMMANDS: readonly Command[] = [
       does: "The same as pgraft ctl kv put --help",
     }],
     options: {},
-    args: { words: rest("COMMAND", "The words of the command") },
+    args: { words: restArguments("COMMAND", "The words of the command") },
     run: ({ args }, context) => help(args.words, context),
   }),
-  command({
+  defineCommand({
     path: "version",
     summary: "Print the version",
     examples: [{

@@ -1,6 +1,6 @@
-import type { Command, Group, TreeNode } from "./command.ts";
-import { longName, type OptionSpec } from "./options.ts";
-import { painter, wrap } from "./style.ts";
+import type { CliCommand, CommandGroup, CommandNode } from "./command.ts";
+import { longOptionName, type OptionSpec } from "./options.ts";
+import { createPaint, wrapText } from "./style.ts";
 import { optionsAt } from "./tree.ts";
 
 /** The maximum line length of help text. */
@@ -9,22 +9,22 @@ const INDENT = "  ";
 /** The column at which descriptions start. */
 const WORDS_WIDTH = 30;
 
-type Paint = ReturnType<typeof painter>;
+type Paint = ReturnType<typeof createPaint>;
 /** A term and its description. */
 type Pair = readonly [words: string, help: string];
 
-function fullName(row: Command | Group): string {
+function fullName(row: CliCommand | CommandGroup): string {
   return row.path === "" ? "pgraft" : `pgraft ${row.path}`;
 }
 
 function wrapLines(text: string): string[] {
-  return text.split("\n").flatMap((line) => wrap(line, HELP_WIDTH));
+  return text.split("\n").flatMap((line) => wrapText(line, HELP_WIDTH));
 }
 
 function pairLines([words, help]: Pair): string[] {
   const left = INDENT + words;
   const column = " ".repeat(WORDS_WIDTH);
-  const explained = wrap(column + help, HELP_WIDTH);
+  const explained = wrapText(column + help, HELP_WIDTH);
   const [first = "", ...others] = explained;
   return left.length + 2 > WORDS_WIDTH
     ? [left, ...explained]
@@ -47,7 +47,8 @@ function optionPair(key: string, spec: OptionSpec<unknown>): Pair {
     spec.fallback,
     spec.env === undefined ? undefined : `env ${spec.env}`,
   ].filter((note) => note !== undefined);
-  const words = short + longName(key) + (shown === null ? "" : ` ${shown}`);
+  const words = short + longOptionName(key) +
+    (shown === null ? "" : ` ${shown}`);
   return [
     words,
     spec.help + (notes.length === 0 ? "" : ` (${notes.join("; ")})`),
@@ -58,7 +59,7 @@ const HELP_PAIR: Pair = ["-h, --help", "Print this help"];
 const VERSION_PAIR: Pair = ["-V, --version", "Print the version"];
 
 /** Lists a command's own options separately from those inherited from its groups. */
-function optionSections(node: TreeNode, paint: Paint): string[] {
+function optionSections(node: CommandNode, paint: Paint): string[] {
   const all = optionsAt(node);
   const above = node.parent === null ? new Map() : optionsAt(node.parent);
   const own = Object.entries(node.row.options)
@@ -77,24 +78,24 @@ function optionSections(node: TreeNode, paint: Paint): string[] {
   ];
 }
 
-function versionPair(node: TreeNode): Pair[] {
+function versionPair(node: CommandNode): Pair[] {
   return node.parent === null ? [VERSION_PAIR] : [];
 }
 
-function argumentWords(row: Command): string {
+function argumentWords(row: CliCommand): string {
   return Object.values(row.args).map(({ placeholder, count }) => {
     if (count === "one") return ` ${placeholder}`;
     return count === "many" ? ` [${placeholder}...]` : ` [${placeholder}]`;
   }).join("");
 }
 
-function usage(row: Command | Group): string {
+function usage(row: CliCommand | CommandGroup): string {
   const name = fullName(row);
   if (row.kind === "group") return `${name} COMMAND [options]`;
   return `${name} [options]${argumentWords(row)}`;
 }
 
-function commandPairs(node: TreeNode): Pair[] {
+function commandPairs(node: CommandNode): Pair[] {
   return [...node.children].flatMap(([word, child]) => {
     const { row } = child;
     const isHidden = row.kind === "group" && row.hidden === true;
@@ -103,7 +104,7 @@ function commandPairs(node: TreeNode): Pair[] {
 }
 
 /** Lists the aliases of a hidden group, or else the subcommands. */
-function commandLines(node: TreeNode): string[] {
+function commandLines(node: CommandNode): string[] {
   const pairs = commandPairs(node);
   const others = [...node.aliases].map(([word, { row }]): Pair => [
     word,
@@ -113,20 +114,20 @@ function commandLines(node: TreeNode): string[] {
   return (isHidden ? others : pairs).flatMap(pairLines);
 }
 
-function exampleLines({ row }: TreeNode): string[] {
+function exampleLines({ row }: CommandNode): string[] {
   return row.examples.flatMap(({ line, does }) => [
-    ...wrap(`${INDENT}${does}`, HELP_WIDTH),
+    ...wrapText(`${INDENT}${does}`, HELP_WIDTH),
     `${INDENT}${INDENT}$ ${line}`,
   ]);
 }
 
-function aliasLine({ row }: TreeNode): string[] {
+function aliasLine({ row }: CommandNode): string[] {
   if (row.aliases === undefined || row.aliases.length === 0) return [];
   const names = row.aliases.map((alias) => `pgraft ${alias}`).join(", ");
-  return [...wrap(`Other names: ${names}`, HELP_WIDTH), ""];
+  return [...wrapText(`Other names: ${names}`, HELP_WIDTH), ""];
 }
 
-function ownHelp({ row }: TreeNode): string[] {
+function ownHelp({ row }: CommandNode): string[] {
   if (row.kind === "group" || row.ownFlags === undefined) return [];
   return wrapLines(row.ownFlags.help());
 }
@@ -138,12 +139,12 @@ function ownHelp({ row }: TreeNode): string[] {
  * @param color Whether to colour it.
  * @returns The text, with a line feed at its end.
  */
-export function fullHelp(node: TreeNode, color: boolean): string {
+export function fullHelp(node: CommandNode, color: boolean): string {
   const { row } = node;
-  const paint = painter(color);
+  const paint = createPaint(color);
   const args = row.kind === "command" ? Object.values(row.args) : [];
   const lines = [
-    ...wrap(row.summary, HELP_WIDTH),
+    ...wrapText(row.summary, HELP_WIDTH),
     "",
     ...section("Examples", exampleLines(node), paint),
     ...section("Usage", [INDENT + usage(row)], paint),
@@ -168,10 +169,10 @@ export function fullHelp(node: TreeNode, color: boolean): string {
  * @param color Whether to colour it.
  * @returns The text, with a line feed at its end.
  */
-export function shortHelp(node: TreeNode, color: boolean): string {
-  const paint = painter(color);
+export function shortHelp(node: CommandNode, color: boolean): string {
+  const paint = createPaint(color);
   const lines = [
-    ...wrap(node.row.summary, HELP_WIDTH),
+    ...wrapText(node.row.summary, HELP_WIDTH),
     "",
     ...section("Usage", [INDENT + usage(node.row)], paint),
     ...section("Commands", commandLines(node), paint),
@@ -187,6 +188,6 @@ export function shortHelp(node: TreeNode, color: boolean): string {
  * @param message What is wrong.
  * @returns The text, with a line feed at its end.
  */
-export function usageError(node: TreeNode, message: string): string {
+export function usageError(node: CommandNode, message: string): string {
   return `pgraft: ${message}\n  Help: ${fullName(node.row)} --help\n`;
 }

@@ -1,13 +1,18 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { runMain } from "../testing/cli/cli_kit.ts";
-import { COMMANDS } from "./commands.ts";
+import { CLI_COMMANDS } from "./commands.ts";
 import { fullHelp, HELP_WIDTH, shortHelp } from "./help.ts";
-import { longName } from "./options.ts";
-import { findNode, growTree, listNodes, wordsOf } from "./tree.ts";
+import { longOptionName } from "./options.ts";
+import {
+  buildCommandTree,
+  findCommand,
+  listCommands,
+  splitCommandPath,
+} from "./tree.ts";
 
-const ROOT = growTree(COMMANDS);
+const ROOT = buildCommandTree(CLI_COMMANDS);
 
-for (const node of listNodes(ROOT)) {
+for (const node of listCommands(ROOT)) {
   const name = `pgraft ${node.row.path}`.trim();
 
   Deno.test(`${name} --help fits ${HELP_WIDTH} columns and shows examples first`, () => {
@@ -27,7 +32,7 @@ for (const node of listNodes(ROOT)) {
   Deno.test(`${name} --help names all of its options and arguments`, () => {
     const text = fullHelp(node, false);
     for (const key of Object.keys(node.row.options)) {
-      assertStringIncludes(text, longName(key));
+      assertStringIncludes(text, longOptionName(key));
     }
     if (node.row.kind === "group") return;
     for (const { placeholder } of Object.values(node.row.args)) {
@@ -37,8 +42,11 @@ for (const node of listNodes(ROOT)) {
 }
 
 Deno.test("--help goes to standard output and ends well at every level", async () => {
-  for (const { row } of listNodes(ROOT)) {
-    const { code, out, err } = await runMain([...wordsOf(row.path), "--help"]);
+  for (const { row } of listCommands(ROOT)) {
+    const { code, out, err } = await runMain([
+      ...splitCommandPath(row.path),
+      "--help",
+    ]);
 
     assertEquals([code, err], [0, ""]);
     assertStringIncludes(out, row.summary.split(" ")[0] ?? "");
@@ -74,7 +82,7 @@ Deno.test("a group without a command prints short help", async () => {
 });
 
 Deno.test("a group of other names lists what they stand for", () => {
-  const node = findNode(ROOT, ["ctl", "show"]);
+  const node = findCommand(ROOT, ["ctl", "show"]);
   const text = node === null ? "" : shortHelp(node, false);
 
   assertStringIncludes(text, "The same as pgraft ctl nodes list");

@@ -1,22 +1,24 @@
-import { type Command, command } from "./command.ts";
-import { askFirst, YES } from "./ctl/confirmation.ts";
+import { type CliCommand, defineCommand } from "./command.ts";
+import { confirmAction, YES_OPTION } from "./ctl/confirmation.ts";
 import { EXIT } from "./exit_codes.ts";
 import type { Io } from "./io.ts";
 import { loadLocalConfig, NODE_FLAGS } from "./node_flags.ts";
-import { flag, rest } from "./options.ts";
-import { manyLines } from "./style.ts";
+import { flagOption, restArguments } from "./options.ts";
+import { escapeLines } from "./style.ts";
 
 const NODE_ARGUMENTS = {
-  args: { settings: rest("SETTING", "The settings of this node, as flags") },
+  args: {
+    settings: restArguments("SETTING", "The settings of this node, as flags"),
+  },
   ownFlags: NODE_FLAGS,
 };
 
 async function printResult(io: Io, lines: readonly string[]): Promise<number> {
-  await io.out(`${manyLines(lines.join("\n"))}\n`);
+  await io.out(`${escapeLines(lines.join("\n"))}\n`);
   return EXIT.ok;
 }
 
-const STOP: Command = command({
+const STOP: CliCommand = defineCommand({
   path: "stop",
   summary: "Stop the node on this machine",
   about: [
@@ -27,7 +29,7 @@ const STOP: Command = command({
     does: "Stop the node and its PostgreSQL",
   }],
   options: {
-    postgres: flag({
+    postgres: flagOption({
       help:
         "Stop PostgreSQL whatever on_stop says, also if the node is not running",
     }),
@@ -40,7 +42,7 @@ const STOP: Command = command({
   },
 });
 
-const REJOIN: Command = command({
+const REJOIN: CliCommand = defineCommand({
   path: "rejoin",
   summary: "Make the removed node on this machine a new member",
   about: [
@@ -50,7 +52,9 @@ const REJOIN: Command = command({
   ],
   examples: [{ line: "pgraft rejoin", does: "Ask for the secret, and join" }],
   options: {
-    force: flag({ help: "Accept a node that has not heard of its removal" }),
+    force: flagOption({
+      help: "Accept a node that has not heard of its removal",
+    }),
   },
   ...NODE_ARGUMENTS,
   run: async ({ options: { force }, args }, context) => {
@@ -68,14 +72,14 @@ const REJOIN: Command = command({
   },
 });
 
-const WIPE: Command = command({
+const WIPE: CliCommand = defineCommand({
   path: "wipe",
   summary: "Delete the data of the removed node on this machine",
   about: [
     "The node stops, and does not start again until pgraft rejoin. A member is refused.",
   ],
   examples: [{ line: "pgraft wipe --yes", does: "Delete without a question" }],
-  options: { yes: YES },
+  options: { yes: YES_OPTION },
   ...NODE_ARGUMENTS,
   run: async ({ options: { yes }, args }, context) => {
     const { io } = context;
@@ -83,7 +87,7 @@ const WIPE: Command = command({
     const lines = [
       `The database and the Raft log of node ${config.node.id} will be deleted.`,
     ];
-    await askFirst({ io, signal: new AbortController().signal }, {
+    await confirmAction({ io, signal: new AbortController().signal }, {
       lines,
       yes,
     });
@@ -93,4 +97,4 @@ const WIPE: Command = command({
 });
 
 /** The commands that work on the process and the files of this machine's node. */
-export const LOCAL_COMMANDS: readonly Command[] = [STOP, REJOIN, WIPE];
+export const LOCAL_COMMANDS: readonly CliCommand[] = [STOP, REJOIN, WIPE];

@@ -1,16 +1,16 @@
 import { messageOf } from "../base/mod.ts";
-import { COMMANDS } from "./commands.ts";
+import { CLI_COMMANDS } from "./commands.ts";
 import { CommandFailure, EXIT } from "./exit_codes.ts";
 import { fullHelp, shortHelp, usageError } from "./help.ts";
 import type { Io } from "./io.ts";
-import { parseLine } from "./parse.ts";
-import { oneLine } from "./style.ts";
-import { growTree } from "./tree.ts";
+import { parseCommandLine } from "./parse.ts";
+import { escapeLine } from "./style.ts";
+import { buildCommandTree } from "./tree.ts";
 import { versionText } from "./version.ts";
 
 async function runLine(args: readonly string[], io: Io): Promise<number> {
-  const root = growTree(COMMANDS);
-  const parsed = parseLine(root, args, io.env);
+  const root = buildCommandTree(CLI_COMMANDS);
+  const parsed = parseCommandLine(root, args, io.env);
   switch (parsed.kind) {
     case "help":
       await io.out(fullHelp(parsed.node, io.color));
@@ -22,7 +22,7 @@ async function runLine(args: readonly string[], io: Io): Promise<number> {
       await io.out(versionText());
       return EXIT.ok;
     case "wrong":
-      await io.err(usageError(parsed.node, oneLine(parsed.message)));
+      await io.err(usageError(parsed.node, escapeLine(parsed.message)));
       return EXIT.usage;
     case "run":
       return await parsed.command.invoke(parsed.values, { io, root });
@@ -35,7 +35,7 @@ async function report(error: unknown, io: Io): Promise<number> {
     ? error
     : new CommandFailure(messageOf(error), EXIT.failure);
   const lines = [`pgraft: ${failure.message}`, ...failure.hints];
-  await io.err(`${lines.map(oneLine).join("\n  ")}\n`);
+  await io.err(`${lines.map(escapeLine).join("\n  ")}\n`);
   return failure.exitCode;
 }
 

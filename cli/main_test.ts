@@ -2,7 +2,7 @@ import { assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { join } from "node:path";
 import manifest from "../deno.json" with { type: "json" };
 import { freePort } from "../base/mod.ts";
-import { standIn } from "../testing/cli/cli_kit.ts";
+import { startFakeNode } from "../testing/cli/cli_kit.ts";
 
 const PROGRAM = join(import.meta.dirname ?? ".", "..", "main.ts");
 
@@ -42,7 +42,7 @@ Deno.test("pgraft exits 2 for an unknown command and names the nearest", async (
 });
 
 Deno.test("pgraft ctl reaches a node from a process of its own", async () => {
-  await using node = standIn(() => Response.json({ value: "v" }));
+  await using node = startFakeNode(() => Response.json({ value: "v" }));
   const { code, out } = await pgraft(["ctl", "kv", "get", "k"], {
     PGRAFT_API: node.api,
   });
@@ -92,7 +92,7 @@ Deno.test("pgraft colours no pipe", async () => {
 });
 
 Deno.test("pgraft ends with 130 at Ctrl-C", async () => {
-  await using node = standIn(() => Response.json({ nodes: [] }));
+  await using node = startFakeNode(() => Response.json({ nodes: [] }));
   const child = new Deno.Command(Deno.execPath(), {
     args: ["run", "-A", PROGRAM, "ctl", "nodes", "list", "-w0.05"],
     env: { PGRAFT_API: node.api },
@@ -116,7 +116,7 @@ Deno.test("pgraft ends with 130 at Ctrl-C", async () => {
 });
 
 Deno.test("pgraft ends when the reader of its output has gone", async () => {
-  await using node = standIn(() => Response.json({ nodes: [] }));
+  await using node = startFakeNode(() => Response.json({ nodes: [] }));
   const child = new Deno.Command(Deno.execPath(), {
     args: ["run", "-A", PROGRAM, "ctl", "nodes", "list", "-w0.05"],
     env: { PGRAFT_API: node.api },

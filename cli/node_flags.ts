@@ -1,21 +1,25 @@
 import {
-  checkReport,
+  CONFIG_FILE_VARIABLE,
   type Environment,
-  FILE_VARIABLE,
+  formatCheckReport,
+  KNOWN_SETTINGS,
+  type LoadConfigResult,
   loadConfiguration,
-  type LoadResult,
   type NodeConfig,
   readFileIfThere,
-  SETTINGS,
   settingsHelp,
 } from "../server/config/mod.ts";
-import type { Context, OwnFlags } from "./command.ts";
+import type { CliContext, PassThroughFlags } from "./command.ts";
 import { CommandFailure, EXIT } from "./exit_codes.ts";
-import { listNodes } from "./tree.ts";
+import { listCommands } from "./tree.ts";
 
 /** A node's settings as flags of commands. */
-export const NODE_FLAGS: OwnFlags = {
-  names: ["--config", "--set", ...SETTINGS.map((setting) => setting.flag)],
+export const NODE_FLAGS: PassThroughFlags = {
+  names: [
+    "--config",
+    "--set",
+    ...KNOWN_SETTINGS.map((setting) => setting.flag),
+  ],
   help: () =>
     [
       "Settings:",
@@ -29,14 +33,14 @@ export const NODE_FLAGS: OwnFlags = {
 };
 
 /** Removes the environment variables of other commands, which a node would warn about as unknown. */
-function nodeEnvironment({ io, root }: Context): Environment {
+function nodeEnvironment({ io, root }: CliContext): Environment {
   const others = new Set(
-    listNodes(root).flatMap(({ row }) =>
+    listCommands(root).flatMap(({ row }) =>
       Object.values(row.options).map(({ env }) => env)
     ),
   );
   // Both ctl and the node use this variable.
-  others.delete(FILE_VARIABLE);
+  others.delete(CONFIG_FILE_VARIABLE);
   const entries = Object.entries(io.env).filter(([name]) => !others.has(name));
   return Object.fromEntries(entries);
 }
@@ -47,10 +51,10 @@ function nodeEnvironment({ io, root }: Context): Environment {
  * @param context The command's context.
  * @param args The node's settings as flags.
  */
-export function configurationOf(
-  context: Context,
+export function createConfigLoader(
+  context: CliContext,
   args: readonly string[],
-): () => Promise<LoadResult> {
+): () => Promise<LoadConfigResult> {
   return () =>
     loadConfiguration({
       args,
@@ -65,20 +69,20 @@ export function configurationOf(
  * @param load Loads the configuration.
  * @param how Whether this process is root, whether the node will run, and whether to check the secrets.
  */
-export async function loadAsNode(
-  load: () => Promise<LoadResult>,
+export async function loadConfigAsNodeUser(
+  load: () => Promise<LoadConfigResult>,
   { isRoot, runs, withSecrets }: {
     readonly isRoot: boolean;
     readonly runs: boolean;
     readonly withSecrets: boolean;
   },
-): Promise<LoadResult> {
+): Promise<LoadConfigResult> {
   const first = await load();
   if (!first.ok) return first;
   // Imported lazily, so that other commands start faster.
-  const { checkHost, leaveRoot } = await import("../server/mod.ts");
+  const { checkHost, dropRootPrivileges } = await import("../server/mod.ts");
   if (!isRoot) return await checkHost(first, { withSecrets });
-  await leaveRoot(first, { runs });
+  await dropRootPrivileges(first, { runs });
   // Load again as the new user, so that an unreadable file is reported now instead of on first use.
   const again = await load();
   return again.ok ? await checkHost(again, { withSecrets }) : again;
@@ -91,15 +95,15 @@ export async function loadAsNode(
  * @param args The flags that are the node's.
  */
 export async function loadLocalConfig(
-  context: Context,
+  context: CliContext,
   args: readonly string[],
 ): Promise<NodeConfig> {
-  const loaded = await loadAsNode(configurationOf(context, args), {
+  const loaded = await loadConfigAsNodeUser(createConfigLoader(context, args), {
     isRoot: context.io.isRoot,
     runs: false,
     withSecrets: false,
   });
   if (loaded.ok) return loaded.config;
-  await context.io.err(checkReport(loaded));
+  await context.io.err(formatCheckReport(loaded));
   throw new CommandFailure("Nothing was done", EXIT.usage);
 }

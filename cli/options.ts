@@ -1,12 +1,12 @@
-import type { Offer, TextType } from "./text_types.ts";
+import type { TextType, ValueCompletion } from "./text_types.ts";
 
 /** A parsed value or an error message. */
-export type Read<T> =
+export type OptionParseResult<T> =
   | { readonly ok: true; readonly value: T }
   | { readonly ok: false; readonly message: string };
 
 /** The fields that all options have. */
-interface OptionWords {
+interface OptionInfo {
   /** One line for the help, without a period. */
   readonly help: string;
   /** One letter. */
@@ -14,18 +14,18 @@ interface OptionWords {
 }
 
 /** An option of a command; its long name is its key in the {@linkcode OptionTable}. */
-export interface OptionSpec<T> extends OptionWords {
+export interface OptionSpec<T> extends OptionInfo {
   /** Whether a value follows. `maybe` consumes the next word only if it is a valid value. */
   readonly takes: "nothing" | "value" | "maybe";
   /** The value's placeholder in the help. */
   readonly placeholder: string | null;
-  readonly offer: Offer;
+  readonly offer: ValueCompletion;
   /** The environment variable used when the option is not given. */
   readonly env?: string;
   /** The default, as the help shows it. */
   readonly fallback?: string;
   /** Parses the option. `given` has one item per occurrence: the value, or null if none followed. */
-  readonly read: (given: readonly (string | null)[]) => Read<T>;
+  readonly read: (given: readonly (string | null)[]) => OptionParseResult<T>;
 }
 
 /** Options by their camel-case keys: `ifRevision` is `--if-revision`. */
@@ -36,10 +36,10 @@ export interface ArgumentSpec<T> {
   /** The argument's placeholder in the help. */
   readonly placeholder: string;
   readonly help: string;
-  readonly offer: Offer;
+  readonly offer: ValueCompletion;
   readonly count: "one" | "optional" | "many";
   /** Parses the argument's words. `count` determines how many there can be. */
-  readonly read: (given: readonly string[]) => Read<T>;
+  readonly read: (given: readonly string[]) => OptionParseResult<T>;
 }
 
 /** Positional arguments by key, in order. */
@@ -55,11 +55,14 @@ export type ArgumentValues<A extends ArgumentTable> = {
   readonly [K in keyof A]: A[K] extends ArgumentSpec<infer T> ? T : never;
 };
 
-function parseOne<T>(type: TextType<T>, text: string | null): Read<T> {
+function parseOne<T>(
+  type: TextType<T>,
+  text: string | null,
+): OptionParseResult<T> {
   if (text === null) return { ok: false, message: "needs a value" };
   const value = type.parse(text);
   return value === null
-    ? { ok: false, message: `is ${quote(text)}; allowed: ${type.allowed}` }
+    ? { ok: false, message: `is ${quoteInput(text)}; allowed: ${type.allowed}` }
     : { ok: true, value };
 }
 
@@ -69,19 +72,19 @@ function parseOne<T>(type: TextType<T>, text: string | null): Read<T> {
  * @param text The input.
  * @returns The text in double quotes, with control characters escaped.
  */
-export function quote(text: string): string {
+export function quoteInput(text: string): string {
   return JSON.stringify(text);
 }
 
 /**
  * An option that takes no value.
  *
- * @param words The help text and short name.
+ * @param info The help text and short name.
  * @returns The option, false when it is not given.
  */
-export function flag(words: OptionWords): OptionSpec<boolean> {
+export function flagOption(info: OptionInfo): OptionSpec<boolean> {
   return {
-    ...words,
+    ...info,
     takes: "nothing",
     placeholder: null,
     offer: "nothing",
@@ -90,7 +93,7 @@ export function flag(words: OptionWords): OptionSpec<boolean> {
 }
 
 /** The description of an option with a value. */
-interface ValueWords extends OptionWords {
+interface ValueOptionInfo extends OptionInfo {
   readonly env?: string;
 }
 
@@ -98,15 +101,15 @@ interface ValueWords extends OptionWords {
  * An option with a value.
  *
  * @param type The value's type.
- * @param words The help text, short name and environment variable.
+ * @param info The help text, short name and environment variable.
  * @returns The option, null when it is not given.
  */
-export function value<T>(
+export function valueOption<T>(
   type: TextType<T>,
-  words: ValueWords,
+  info: ValueOptionInfo,
 ): OptionSpec<T | null> {
   return {
-    ...words,
+    ...info,
     takes: "value",
     placeholder: type.placeholder,
     offer: type.offer,
@@ -125,17 +128,17 @@ export function value<T>(
  *
  * @param type The value's type.
  * @param fallback The default.
- * @param words The description. Its `fallback` is the default as the help shows it.
+ * @param info The description. Its `fallback` is the default as the help shows it.
  * @returns The option.
  */
-export function valueOr<T>(
+export function optionWithDefault<T>(
   type: TextType<T>,
   fallback: T,
-  words: ValueWords & { readonly fallback: string },
+  info: ValueOptionInfo & { readonly fallback: string },
 ): OptionSpec<T> {
-  const plain = value(type, words);
+  const plain = valueOption(type, info);
   return {
-    ...words,
+    ...info,
     ...plain,
     read: (given) => {
       const read = plain.read(given);
@@ -148,14 +151,14 @@ export function valueOr<T>(
  * An option that must be given.
  *
  * @param type The value's type.
- * @param words The help text, short name and environment variable.
+ * @param info The help text, short name and environment variable.
  * @returns The option.
  */
-export function requiredValue<T>(
+export function requiredOption<T>(
   type: TextType<T>,
-  words: ValueWords,
+  info: ValueOptionInfo,
 ): OptionSpec<T> {
-  const plain = value(type, words);
+  const plain = valueOption(type, info);
   return {
     ...plain,
     fallback: "required",
@@ -173,15 +176,15 @@ export function requiredValue<T>(
  * An option that can be given many times, or once with commas.
  *
  * @param type The type of one item.
- * @param words The help text, short name and environment variable.
+ * @param info The help text, short name and environment variable.
  * @returns The option, empty when it is not given.
  */
-export function list<T>(
+export function listOption<T>(
   type: TextType<T>,
-  words: ValueWords & { readonly fallback: string },
+  info: ValueOptionInfo & { readonly fallback: string },
 ): OptionSpec<readonly T[]> {
   return {
-    ...words,
+    ...info,
     takes: "value",
     placeholder: type.placeholder,
     offer: type.offer,
@@ -202,15 +205,15 @@ export function list<T>(
  *
  * @param type The value's type.
  * @param alone The value when it is left out.
- * @param words The help text and short name.
+ * @param info The help text and short name.
  * @returns The option, null when it is not given.
  */
-export function maybeValue<T>(
+export function optionalValueOption<T>(
   type: TextType<T>,
   alone: T,
-  words: OptionWords,
+  info: OptionInfo,
 ): OptionSpec<T | null> {
-  const plain = value(type, words);
+  const plain = valueOption(type, info);
   return {
     ...plain,
     takes: "maybe",
@@ -228,7 +231,7 @@ export function maybeValue<T>(
  * @param help One line.
  * @returns The argument.
  */
-export function required<T>(
+export function requiredArgument<T>(
   type: TextType<T>,
   help: string,
 ): ArgumentSpec<T> {
@@ -251,7 +254,7 @@ export function required<T>(
  * @param help One line.
  * @returns The argument, null when it is left out.
  */
-export function optional<T>(
+export function optionalArgument<T>(
   type: TextType<T>,
   help: string,
 ): ArgumentSpec<T | null> {
@@ -272,7 +275,7 @@ export function optional<T>(
  * @param help One line.
  * @returns The argument.
  */
-export function rest(
+export function restArguments(
   placeholder: string,
   help: string,
 ): ArgumentSpec<readonly string[]> {
@@ -291,7 +294,7 @@ export function rest(
  * @param key The option's camel-case key.
  * @returns `--if-revision` for `ifRevision`.
  */
-export function longName(key: string): string {
+export function longOptionName(key: string): string {
   return `--${
     key.replaceAll(/[A-Z]/g, (letter) => `-${letter.toLowerCase()}`)
   }`;

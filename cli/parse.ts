@@ -1,49 +1,53 @@
-import type { Command, RawValues, TreeNode } from "./command.ts";
+import type { CliCommand, CommandNode, RawCommandInput } from "./command.ts";
 import {
   type ArgumentSpec,
-  longName,
+  longOptionName,
+  type OptionParseResult,
   type OptionSpec,
-  quote,
-  type Read,
+  quoteInput,
 } from "./options.ts";
-import { scanLine, type Scanned, type Stopped } from "./scan.ts";
+import {
+  scanCommandLine,
+  type ScanExit,
+  type ScannedCommandLine,
+} from "./scan.ts";
 import { optionsAt } from "./tree.ts";
 
 /** The result of parsing a command line. */
-export type Parsed =
+export type ParsedCommandLine =
   | {
     readonly kind: "run";
-    readonly command: Command;
-    readonly values: RawValues;
+    readonly command: CliCommand;
+    readonly values: RawCommandInput;
   }
   /** A group without a command. */
-  | { readonly kind: "bare"; readonly node: TreeNode }
-  | Stopped;
+  | { readonly kind: "bare"; readonly node: CommandNode }
+  | ScanExit;
 
 type Environment = Readonly<Record<string, string | undefined>>;
 
 type Values = Record<string, unknown>;
 
-interface Reading {
-  readonly scanned: Scanned;
+interface ParseInput {
+  readonly scanned: ScannedCommandLine;
   readonly env: Environment;
 }
 
 /** An empty variable counts as unset, because a Compose file passes unset variables on as empty. */
 function readOption(
-  { scanned, env }: Reading,
+  { scanned, env }: ParseInput,
   key: string,
   spec: OptionSpec<unknown>,
-): Read<unknown> {
+): OptionParseResult<unknown> {
   const given = scanned.given.get(key) ?? [];
   const text = spec.env === undefined ? "" : env[spec.env] ?? "";
   const fromEnv = given.length === 0 && text !== "";
   const read = spec.read(fromEnv ? [text] : given);
-  const name = fromEnv ? spec.env : longName(key);
+  const name = fromEnv ? spec.env : longOptionName(key);
   return read.ok ? read : { ok: false, message: `${name} ${read.message}` };
 }
 
-function readOptions(reading: Reading): Read<Values> {
+function readOptions(reading: ParseInput): OptionParseResult<Values> {
   const values: Values = {};
   for (const [key, spec] of optionsAt(reading.scanned.node)) {
     const read = readOption(reading, key, spec);
@@ -60,7 +64,10 @@ function takeWords(
   return words.splice(0, count === "many" ? words.length : 1);
 }
 
-function readArguments(reading: Reading, command: Command): Read<Values> {
+function readArguments(
+  reading: ParseInput,
+  command: CliCommand,
+): OptionParseResult<Values> {
   const words = [...reading.scanned.words];
   const values: Values = {};
   for (const [key, spec] of Object.entries(command.args)) {
@@ -71,9 +78,10 @@ function readArguments(reading: Reading, command: Command): Read<Values> {
     values[key] = read.value;
   }
   const [more] = words;
-  return more === undefined
-    ? { ok: true, value: values }
-    : { ok: false, message: `Nothing more is expected, got ${quote(more)}` };
+  return more === undefined ? { ok: true, value: values } : {
+    ok: false,
+    message: `Nothing more is expected, got ${quoteInput(more)}`,
+  };
 }
 
 /**
@@ -84,12 +92,12 @@ function readArguments(reading: Reading, command: Command): Read<Values> {
  * @param env The environment variables.
  * @returns The command and its values, a request for help or the version, or a usage error.
  */
-export function parseLine(
-  root: TreeNode,
+export function parseCommandLine(
+  root: CommandNode,
   args: readonly string[],
   env: Environment,
-): Parsed {
-  const scanned = scanLine(root, args);
+): ParsedCommandLine {
+  const scanned = scanCommandLine(root, args);
   if (scanned.kind !== "scanned") return scanned;
   const { node } = scanned;
   const { row } = node;

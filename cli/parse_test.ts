@@ -1,13 +1,13 @@
 import { assertEquals } from "@std/assert";
-import { COMMANDS } from "./commands.ts";
-import { parseLine } from "./parse.ts";
-import { growTree, listNodes } from "./tree.ts";
+import { CLI_COMMANDS } from "./commands.ts";
+import { parseCommandLine } from "./parse.ts";
+import { buildCommandTree, listCommands } from "./tree.ts";
 
-const ROOT = growTree(COMMANDS);
+const ROOT = buildCommandTree(CLI_COMMANDS);
 
 /** What a command line came to, in one line to compare. */
 function parsed(line: readonly string[], env = {}): string {
-  const result = parseLine(ROOT, line, env);
+  const result = parseCommandLine(ROOT, line, env);
   switch (result.kind) {
     case "run":
       return `run ${result.command.path} ${JSON.stringify(result.values.args)}`;
@@ -22,7 +22,7 @@ function parsed(line: readonly string[], env = {}): string {
 }
 
 function optionOf(line: readonly string[], key: string, env = {}): unknown {
-  const result = parseLine(ROOT, line, env);
+  const result = parseCommandLine(ROOT, line, env);
   return result.kind === "run" ? result.values.options[key] : parsed(line, env);
 }
 
@@ -182,7 +182,7 @@ const lines: Array<[string, string[], string]> = [
 ];
 
 for (const [name, line, want] of lines) {
-  Deno.test(`parseLine() ${name}`, () => {
+  Deno.test(`parseCommandLine() ${name}`, () => {
     assertEquals(parsed(line), want);
   });
 }
@@ -222,12 +222,12 @@ const options: Array<[string, string[], string, unknown]> = [
 ];
 
 for (const [name, line, key, want] of options) {
-  Deno.test(`parseLine() reads ${name}`, () => {
+  Deno.test(`parseCommandLine() reads ${name}`, () => {
     assertEquals(optionOf(line, key), want);
   });
 }
 
-Deno.test("parseLine() takes the environment only where no option is given", () => {
+Deno.test("parseCommandLine() takes the environment only where no option is given", () => {
   const env = { PGRAFT_API: "env:1" };
 
   assertEquals(optionOf(STATUS, "api", env), [api("env:1")]);
@@ -235,14 +235,14 @@ Deno.test("parseLine() takes the environment only where no option is given", () 
   assertEquals(optionOf(STATUS, "api", { PGRAFT_API: "" }), []);
 });
 
-Deno.test("parseLine() names the variable that is wrong", () => {
+Deno.test("parseCommandLine() names the variable that is wrong", () => {
   const got = parsed(STATUS, { PGRAFT_API: "a:b:c" });
 
   assertEquals(got.includes('PGRAFT_API is "a:b:c"; allowed: host:port'), true);
 });
 
 Deno.test("every example that a shell would not change is a command line that runs", () => {
-  for (const { row } of listNodes(ROOT)) {
+  for (const { row } of listCommands(ROOT)) {
     for (const { line } of row.examples) {
       const [program, ...args] = line.split(" ");
       if (/[|$'<>~]/.test(line)) continue;

@@ -1,11 +1,11 @@
 import { messageOf } from "../base/mod.ts";
-import { type Command, command, type Context } from "./command.ts";
+import { type CliCommand, type CliContext, defineCommand } from "./command.ts";
 import { NODE_ID_TYPE } from "./ctl/node_names.ts";
 import { EXIT } from "./exit_codes.ts";
 import type { Io } from "./io.ts";
 import { loadLocalConfig, NODE_FLAGS } from "./node_flags.ts";
-import { list, rest } from "./options.ts";
-import { manyLines } from "./style.ts";
+import { listOption, restArguments } from "./options.ts";
+import { escapeLines } from "./style.ts";
 
 /** Prompts for the IDs of the lost nodes. Returns null without a terminal, or for an empty answer. */
 async function askForLost(
@@ -26,17 +26,17 @@ async function askForLost(
 async function recover(
   given: readonly number[],
   args: readonly string[],
-  context: Context,
+  context: CliContext,
 ): Promise<number> {
   const { io } = context;
   const config = await loadLocalConfig(context, args);
-  const { openRecovery } = await import("../server/mod.ts");
+  const { openQuorumRecovery } = await import("../server/mod.ts");
   let done: string;
   try {
-    await using recovery = await openRecovery(config);
+    await using recovery = await openQuorumRecovery(config);
     const { lines, lost } = recovery;
     await io.err(
-      `${manyLines(lines.join("\n"))}\n` +
+      `${escapeLines(lines.join("\n"))}\n` +
         "If they ever start again with their old data, they can open a second primary: docs/failover.md says how to bar them\n",
     );
     const named = given.length > 0 ? given : await askForLost(io, lost);
@@ -48,7 +48,7 @@ async function recover(
       );
       return named === null ? EXIT.usage : EXIT.failure;
     }
-    const { secret } = await recovery.goOn();
+    const { secret } = await recovery.commit();
     const next = recovery.wasRunning ? "this node" : "start this node, and it";
     done =
       `Done: ${next} becomes the primary. On each other machine, run pgraft rejoin with this secret:\n${secret}\n`;
@@ -61,7 +61,7 @@ async function recover(
 }
 
 /** `pgraft recover`. */
-export const RECOVER: Command = command({
+export const RECOVER_COMMAND: CliCommand = defineCommand({
   path: "recover",
   summary: "Go on with one node when the majority is lost for good",
   about: [
@@ -80,12 +80,14 @@ export const RECOVER: Command = command({
     },
   ],
   options: {
-    lost: list(NODE_ID_TYPE, {
+    lost: listOption(NODE_ID_TYPE, {
       help: "The nodes that are off for good: all others",
       fallback: "asked for",
     }),
   },
-  args: { settings: rest("SETTING", "The settings of this node, as flags") },
+  args: {
+    settings: restArguments("SETTING", "The settings of this node, as flags"),
+  },
   ownFlags: NODE_FLAGS,
   run: ({ options, args }, context) =>
     recover(options.lost, args.settings, context),

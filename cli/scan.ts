@@ -1,13 +1,13 @@
-import { nearest } from "../base/mod.ts";
-import type { TreeNode } from "./command.ts";
-import { longName, type OptionSpec, quote } from "./options.ts";
+import { findNearestWord } from "../base/mod.ts";
+import type { CommandNode } from "./command.ts";
+import { longOptionName, type OptionSpec, quoteInput } from "./options.ts";
 import { optionsAt } from "./tree.ts";
 
 /** A command line split into command, options and arguments. The values are not parsed yet. */
-export interface Scanned {
+export interface ScannedCommandLine {
   readonly kind: "scanned";
   /** The command or group that was named. */
-  readonly node: TreeNode;
+  readonly node: CommandNode;
   /** The raw values of each option, by key. */
   readonly given: ReadonlyMap<string, readonly (string | null)[]>;
   /** The positional arguments. */
@@ -15,12 +15,12 @@ export interface Scanned {
 }
 
 /** A command line that requests help or the version, or is invalid. */
-export type Stopped =
-  | { readonly kind: "help"; readonly node: TreeNode }
+export type ScanExit =
+  | { readonly kind: "help"; readonly node: CommandNode }
   | { readonly kind: "version" }
   | {
     readonly kind: "wrong";
-    readonly node: TreeNode;
+    readonly node: CommandNode;
     readonly message: string;
   };
 
@@ -33,42 +33,42 @@ interface Scan {
   readonly left: string[];
   readonly words: string[];
   readonly given: Map<string, (string | null)[]>;
-  node: TreeNode;
+  node: CommandNode;
 }
 
-interface Found {
+interface FoundOption {
   readonly key: string;
   readonly spec: OptionSpec<unknown>;
 }
 
-function findOption(node: TreeNode, name: string): Found | null {
+function findOption(node: CommandNode, name: string): FoundOption | null {
   for (const [key, spec] of optionsAt(node)) {
-    const isMeant = name === longName(key) ||
+    const isMeant = name === longOptionName(key) ||
       (spec.short !== undefined && name === `-${spec.short}`);
     if (isMeant) return { key, spec };
   }
   return null;
 }
 
-function give(scan: Scan, key: string, text: string | null): void {
+function addOptionValue(scan: Scan, key: string, text: string | null): void {
   const texts = scan.given.get(key) ?? [];
   texts.push(text);
   scan.given.set(key, texts);
 }
 
-function wrong(scan: Scan, message: string): Stopped {
+function usageExit(scan: Scan, message: string): ScanExit {
   return { kind: "wrong", node: scan.node, message };
 }
 
-function unknownOption(scan: Scan, name: string): Stopped {
+function unknownOption(scan: Scan, name: string): ScanExit {
   const known = [
-    ...[...optionsAt(scan.node).keys()].map(longName),
+    ...[...optionsAt(scan.node).keys()].map(longOptionName),
     "--help",
     "--version",
   ];
-  const meant = name.startsWith("--") ? nearest(name, known) : null;
+  const meant = name.startsWith("--") ? findNearestWord(name, known) : null;
   const hint = meant === null ? "" : `; did you mean ${meant}`;
-  return wrong(scan, `There is no option ${name} here${hint}`);
+  return usageExit(scan, `There is no option ${name} here${hint}`);
 }
 
 /** A lone hyphen is an argument that means standard input. */
@@ -89,7 +89,7 @@ function scanOption(
   scan: Scan,
   name: string,
   inline: string | null,
-): Stopped | null {
+): ScanExit | null {
   if (HELP_FLAGS.includes(name)) return { kind: "help", node: scan.node };
   if (VERSION_FLAGS.includes(name)) return { kind: "version" };
   const found = findOption(scan.node, name);
@@ -97,20 +97,23 @@ function scanOption(
   const { key, spec } = found;
   if (spec.takes === "nothing") {
     if (inline !== null) {
-      return wrong(scan, `${name} takes no value, got ${quote(inline)}`);
+      return usageExit(
+        scan,
+        `${name} takes no value, got ${quoteInput(inline)}`,
+      );
     }
-    give(scan, key, null);
+    addOptionValue(scan, key, null);
     return null;
   }
   const text = inline ?? followingText(scan, spec);
   if (text === null && spec.takes === "value") {
-    return wrong(scan, `${name} needs a value: ${spec.placeholder}`);
+    return usageExit(scan, `${name} needs a value: ${spec.placeholder}`);
   }
-  give(scan, key, text);
+  addOptionValue(scan, key, text);
   return null;
 }
 
-function scanLong(scan: Scan, text: string): Stopped | null {
+function scanLong(scan: Scan, text: string): ScanExit | null {
   const equals = text.indexOf("=");
   return equals < 0
     ? scanOption(scan, text, null)
@@ -118,7 +121,7 @@ function scanLong(scan: Scan, text: string): Stopped | null {
 }
 
 /** `-qw5` is `-q -w 5`: after a letter that can take a value, the rest is that value. */
-function scanShort(scan: Scan, text: string): Stopped | null {
+function scanShort(scan: Scan, text: string): ScanExit | null {
   for (let at = 1; at < text.length; at++) {
     const name = `-${text.charAt(at)}`;
     const behind = text.slice(at + 1);
@@ -133,20 +136,20 @@ function scanShort(scan: Scan, text: string): Stopped | null {
   return null;
 }
 
-function descend(scan: Scan, word: string): Stopped | null {
+function descend(scan: Scan, word: string): ScanExit | null {
   const { children, aliases } = scan.node;
   const next = children.get(word) ?? aliases.get(word);
   if (next !== undefined) {
     scan.node = next;
     return null;
   }
-  const meant = nearest(word, [...children.keys(), ...aliases.keys()]);
+  const meant = findNearestWord(word, [...children.keys(), ...aliases.keys()]);
   const hint = meant === null ? "" : `; did you mean ${meant}`;
-  return wrong(scan, `There is no command ${quote(word)} here${hint}`);
+  return usageExit(scan, `There is no command ${quoteInput(word)} here${hint}`);
 }
 
 /** For a command that parses its own flags, passes on everything except its declared options. */
-function scanOwnFlags(scan: Scan): Stopped | null {
+function scanOwnFlags(scan: Scan): ScanExit | null {
   for (;;) {
     const text = scan.left.shift();
     if (text === undefined) return null;
@@ -162,7 +165,7 @@ function scanOwnFlags(scan: Scan): Stopped | null {
   }
 }
 
-function scanText(scan: Scan, text: string): Stopped | null {
+function scanText(scan: Scan, text: string): ScanExit | null {
   if (text.startsWith("--")) return scanLong(scan, text);
   if (isOption(text)) return scanShort(scan, text);
   if (scan.node.row.kind === "group") return descend(scan, text);
@@ -178,10 +181,10 @@ function scanText(scan: Scan, text: string): Stopped | null {
  * @param args The arguments.
  * @returns The parts, or why there is nothing to run.
  */
-export function scanLine(
-  root: TreeNode,
+export function scanCommandLine(
+  root: CommandNode,
   args: readonly string[],
-): Scanned | Stopped {
+): ScannedCommandLine | ScanExit {
   const scan: Scan = {
     left: [...args],
     words: [],

@@ -1,9 +1,13 @@
 import { messageOf } from "../base/mod.ts";
-import { checkReport, type NodeConfig } from "../server/config/mod.ts";
-import { type Command, command, type Context } from "./command.ts";
+import { formatCheckReport, type NodeConfig } from "../server/config/mod.ts";
+import { type CliCommand, type CliContext, defineCommand } from "./command.ts";
 import { EXIT } from "./exit_codes.ts";
-import { configurationOf, loadAsNode, NODE_FLAGS } from "./node_flags.ts";
-import { flag, rest } from "./options.ts";
+import {
+  createConfigLoader,
+  loadConfigAsNodeUser,
+  NODE_FLAGS,
+} from "./node_flags.ts";
+import { flagOption, restArguments } from "./options.ts";
 import { VERSION } from "./version.ts";
 
 interface ServeOptions {
@@ -15,24 +19,24 @@ interface ServeOptions {
 async function serve(
   { check, adopt, dryRun }: ServeOptions,
   args: readonly string[],
-  context: Context,
+  context: CliContext,
 ): Promise<number> {
   const { io } = context;
-  const load = configurationOf(
+  const load = createConfigLoader(
     context,
     adopt ? [...args, "--cluster-adopt=true"] : args,
   );
-  const loaded = await loadAsNode(load, {
+  const loaded = await loadConfigAsNodeUser(load, {
     isRoot: io.isRoot,
     runs: !check && !dryRun,
     withSecrets: check,
   });
   if (check) {
-    await io.out(checkReport(loaded));
+    await io.out(formatCheckReport(loaded));
     return loaded.ok ? EXIT.ok : EXIT.usage;
   }
   if (!loaded.ok) {
-    await io.err(checkReport(loaded));
+    await io.err(formatCheckReport(loaded));
     return EXIT.usage;
   }
   if (dryRun) return await tryAdoption(loaded.config, context);
@@ -42,7 +46,7 @@ async function serve(
 
 async function tryAdoption(
   config: NodeConfig,
-  { io }: Context,
+  { io }: CliContext,
 ): Promise<number> {
   if (!config.cluster.adopt) {
     await io.err("--dry-run says what --adopt would change; give both\n");
@@ -60,7 +64,7 @@ async function tryAdoption(
 }
 
 /** `pgraft serve`. */
-export const SERVE: Command = command({
+export const SERVE_COMMAND: CliCommand = defineCommand({
   path: "serve",
   summary: "Run a node",
   about: [
@@ -88,20 +92,20 @@ export const SERVE: Command = command({
     },
   ],
   options: {
-    check: flag({
+    check: flagOption({
       help:
         "Print the settings with their sources and exit, 2 if they are wrong",
     }),
-    adopt: flag({
+    adopt: flagOption({
       help:
         "Bootstrap the cluster from one member's existing database; set it on all initial members; the same as --cluster-adopt=true",
     }),
-    dryRun: flag({
+    dryRun: flagOption({
       help:
         "With --adopt: print what would change, or what prevents adoption, and change nothing",
     }),
   },
-  args: { settings: rest("SETTING", "The settings below, as flags") },
+  args: { settings: restArguments("SETTING", "The settings below, as flags") },
   ownFlags: NODE_FLAGS,
   run: ({ options, args }, context) => serve(options, args.settings, context),
 });

@@ -1,10 +1,10 @@
 import { styleText } from "node:util";
 
 /** A terminal text style. */
-export type Style = Parameters<typeof styleText>[0];
+export type TextStyle = Parameters<typeof styleText>[0];
 
 /** Applies a style to text if colour is enabled. */
-export type Paint = (style: Style, text: string) => string;
+export type Paint = (style: TextStyle, text: string) => string;
 
 /**
  * Creates a function that styles text, or returns it unchanged if colour is off.
@@ -12,7 +12,7 @@ export type Paint = (style: Style, text: string) => string;
  * @param color Whether to colour.
  * @returns The function.
  */
-export function painter(color: boolean): Paint {
+export function createPaint(color: boolean): Paint {
   return (style, text) =>
     // Whether the stream is a terminal has been decided by the caller.
     color ? styleText(style, text, { validateStream: false }) : text;
@@ -32,17 +32,17 @@ function escaped(character: string): string {
  * @param text The text.
  * @returns The text with control characters escaped, including line feeds and tabs.
  */
-export function oneLine(text: string): string {
+export function escapeLine(text: string): string {
   return text.replaceAll(CONTROLS, escaped);
 }
 
 /**
- * Like {@linkcode oneLine}, for multi-line text.
+ * Like {@linkcode escapeLine}, for multi-line text.
  *
  * @param text The text.
  * @returns The text with control characters escaped, except line feeds and tabs.
  */
-export function manyLines(text: string): string {
+export function escapeLines(text: string): string {
   return text.replaceAll(
     CONTROLS,
     (character) => /[\n\t]/.test(character) ? character : escaped(character),
@@ -56,7 +56,7 @@ export function manyLines(text: string): string {
  * @param width The maximum line length.
  * @returns The lines.
  */
-export function wrap(text: string, width: number): string[] {
+export function wrapText(text: string, width: number): string[] {
   if (text.length <= width) return [text.trimEnd()];
   const indent = /^ */.exec(text)?.[0] ?? "";
   const lines: string[] = [];

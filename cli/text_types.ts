@@ -1,7 +1,7 @@
 import { formatDuration, parseDurationMs } from "../base/mod.ts";
 
 /** The shell completions for a value. */
-export type Offer = "nothing" | "files" | readonly string[];
+export type ValueCompletion = "nothing" | "files" | readonly string[];
 
 /** How the text of an option or argument becomes a value. */
 export interface TextType<T> {
@@ -9,7 +9,7 @@ export interface TextType<T> {
   readonly placeholder: string;
   /** The description of valid values, for error messages. */
   readonly allowed: string;
-  readonly offer: Offer;
+  readonly offer: ValueCompletion;
   /** Returns null for a text that is not allowed. */
   readonly parse: (text: string) => T | null;
 }
@@ -95,7 +95,7 @@ export function secondsType(
  * @param words The words.
  * @returns The type.
  */
-export function wordType<const W extends string>(
+export function choiceType<const W extends string>(
   placeholder: string,
   words: readonly W[],
 ): TextType<W> {

@@ -1,11 +1,11 @@
 import { invariant, present } from "../base/mod.ts";
-import type { Command, Group, TreeNode } from "./command.ts";
+import type { CliCommand, CommandGroup, CommandNode } from "./command.ts";
 import type { OptionSpec } from "./options.ts";
 
-interface GrowingNode extends TreeNode {
-  readonly parent: GrowingNode | null;
-  readonly children: Map<string, GrowingNode>;
-  readonly aliases: Map<string, GrowingNode>;
+interface MutableNode extends CommandNode {
+  readonly parent: MutableNode | null;
+  readonly children: Map<string, MutableNode>;
+  readonly aliases: Map<string, MutableNode>;
 }
 
 /**
@@ -14,7 +14,7 @@ interface GrowingNode extends TreeNode {
  * @param path The words, such as `ctl kv put`; empty for the whole program.
  * @returns The words.
  */
-export function wordsOf(path: string): string[] {
+export function splitCommandPath(path: string): string[] {
   return path === "" ? [] : path.split(" ");
 }
 
@@ -25,15 +25,15 @@ export function wordsOf(path: string): string[] {
  * @param words The words after `pgraft`.
  * @returns The tree node, or null if there is none.
  */
-export function findNode<N extends TreeNode>(
+export function findCommand<N extends CommandNode>(
   root: N,
   words: readonly string[],
 ): N | null;
-export function findNode(
-  root: TreeNode,
+export function findCommand(
+  root: CommandNode,
   words: readonly string[],
-): TreeNode | null {
-  let node: TreeNode | undefined = root;
+): CommandNode | null {
+  let node: CommandNode | undefined = root;
   for (const word of words) {
     node = node.children.get(word) ?? node.aliases.get(word);
     if (node === undefined) return null;
@@ -41,20 +41,20 @@ export function findNode(
   return node;
 }
 
-function growingNode(
-  row: Command | Group,
-  parent: GrowingNode | null,
-): GrowingNode {
+function createTreeNode(
+  row: CliCommand | CommandGroup,
+  parent: MutableNode | null,
+): MutableNode {
   return { row, parent, children: new Map(), aliases: new Map() };
 }
 
-function placeFor(
-  root: GrowingNode,
+function findParent(
+  root: MutableNode,
   path: string,
-): { parent: GrowingNode; word: string } {
-  const words = wordsOf(path);
+): { parent: MutableNode; word: string } {
+  const words = splitCommandPath(path);
   const word = present(words.pop(), `the last word of "${path}"`);
-  const parent = present(findNode(root, words), `the group of "${path}"`);
+  const parent = present(findCommand(root, words), `the group of "${path}"`);
   const isNew = !parent.children.has(word) && !parent.aliases.has(word);
   invariant(isNew, `"${path}" stands once in the table of commands`);
   return { parent, word };
@@ -66,18 +66,20 @@ function placeFor(
  * @param rows The commands and groups. The root is first, and each group precedes its subcommands.
  * @returns The tree.
  */
-export function growTree(rows: readonly (Command | Group)[]): TreeNode {
+export function buildCommandTree(
+  rows: readonly (CliCommand | CommandGroup)[],
+): CommandNode {
   const [first, ...others] = rows;
-  const root = growingNode(present(first, "the row of the program"), null);
+  const root = createTreeNode(present(first, "the row of the program"), null);
   const nodes = others.map((row) => {
-    const { parent, word } = placeFor(root, row.path);
-    const node = growingNode(row, parent);
+    const { parent, word } = findParent(root, row.path);
+    const node = createTreeNode(row, parent);
     parent.children.set(word, node);
     return node;
   });
   for (const node of nodes) {
     for (const alias of node.row.aliases ?? []) {
-      const { parent, word } = placeFor(root, alias);
+      const { parent, word } = findParent(root, alias);
       parent.aliases.set(word, node);
     }
   }
@@ -90,8 +92,8 @@ export function growTree(rows: readonly (Command | Group)[]): TreeNode {
  * @param node The root of the subtree.
  * @returns The node and all its descendants.
  */
-export function listNodes(node: TreeNode): TreeNode[] {
-  return [node, ...[...node.children.values()].flatMap(listNodes)];
+export function listCommands(node: CommandNode): CommandNode[] {
+  return [node, ...[...node.children.values()].flatMap(listCommands)];
 }
 
 /**
@@ -101,7 +103,7 @@ export function listNodes(node: TreeNode): TreeNode[] {
  * @returns The options by key.
  */
 export function optionsAt(
-  node: TreeNode,
+  node: CommandNode,
 ): ReadonlyMap<string, OptionSpec<unknown>> {
   const above = node.parent === null ? [] : [...optionsAt(node.parent)];
   return new Map([...above, ...Object.entries(node.row.options)]);

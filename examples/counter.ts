@@ -12,10 +12,10 @@ import {
   encodeCounterOperation,
 } from "../raft/machines/mod.ts";
 import {
+  bootstrapServers,
   createMemoryLogStore,
   createMemoryNetwork,
   createRaftServer,
-  foundCluster,
   type RaftServer,
 } from "../raft/mod.ts";
 
@@ -55,7 +55,9 @@ async function main(size: number): Promise<number> {
       transport: network.transport(at + 1),
     })
   );
-  await foundCluster(new Map(servers.map((server, at) => [at + 1, server])));
+  await bootstrapServers(
+    new Map(servers.map((server, at) => [at + 1, server])),
+  );
   print(`A group of ${size} counts. Every node takes increments in turn:`);
   for (const [at, by] of INCREMENTS.entries()) {
     const server = servers[at % size];

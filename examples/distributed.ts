@@ -9,76 +9,87 @@
 import { parseArgs } from "@std/cli/parse-args";
 import {
   createLedger,
-  type Ledger,
-  verdict,
-  write,
+  type ExampleLedger,
+  verifyNodes,
+  writeKeys,
 } from "./distributed/ledger.ts";
 import {
-  type Demo,
-  type DemoNode,
+  type ExampleGroup,
+  type ExampleNode,
   idsBut,
-  kill,
+  killExampleNode,
   leaderAmong,
-  pick,
-  print,
-  restart,
-  startDemo,
-  stopAll,
-  until,
+  nodesWithIds,
+  restartExampleNode,
+  showLine,
+  startExampleGroup,
+  stopExampleGroup,
+  untilNodes,
 } from "./distributed/nodes.ts";
 
-async function electAndReplicate(demo: Demo, ledger: Ledger): Promise<void> {
-  print("1. Three nodes form a group and elect a leader.");
+async function electAndReplicate(
+  demo: ExampleGroup,
+  ledger: ExampleLedger,
+): Promise<void> {
+  showLine("1. Three nodes form a group and elect a leader.");
   const leader = await leaderAmong(demo);
-  print(`   Node ${leader.id} leads term ${leader.server.status().term}.`);
-  print("2. All take writes; those that follow hand them to the leader.");
-  await write(demo, ledger, [1, 2, 3], 300);
+  showLine(`   Node ${leader.id} leads term ${leader.server.status().term}.`);
+  showLine("2. All take writes; those that follow hand them to the leader.");
+  await writeKeys(demo, ledger, [1, 2, 3], 300);
 }
 
-async function killLeader(demo: Demo, ledger: Ledger): Promise<void> {
+async function killLeader(
+  demo: ExampleGroup,
+  ledger: ExampleLedger,
+): Promise<void> {
   const leader = await leaderAmong(demo);
   const survivors = idsBut(demo, leader.id);
-  print(`3. The leader, node ${leader.id}, dies in the midst of writes.`);
+  showLine(`3. The leader, node ${leader.id}, dies in the midst of writes.`);
   const startedAtMs = performance.now();
-  const writing = write(demo, ledger, survivors, 300);
-  await kill(leader);
+  const writing = writeKeys(demo, ledger, survivors, 300);
+  await killExampleNode(leader);
   const next = await leaderAmong(demo, survivors);
-  print(`   Node ${next.id} leads ${since(startedAtMs)} ms later, without a`);
-  print("   timeout: a process that is gone refuses connections.");
+  showLine(
+    `   Node ${next.id} leads ${since(startedAtMs)} ms later, without a`,
+  );
+  showLine("   timeout: a process that is gone refuses connections.");
   await writing;
-  const back = await restart(demo, leader.id);
+  const back = await restartExampleNode(demo, leader.id);
   await back.server.read(() => null);
-  print(`   Node ${leader.id} is back and has caught up from its own log.`);
+  showLine(`   Node ${leader.id} is back and has caught up from its own log.`);
 }
 
-async function cutLeaderOff(demo: Demo, ledger: Ledger): Promise<void> {
+async function cutLeaderOff(
+  demo: ExampleGroup,
+  ledger: ExampleLedger,
+): Promise<void> {
   const leader = await leaderAmong(demo);
   const others = idsBut(demo, leader.id);
-  print(
+  showLine(
     `4. The leader, node ${leader.id}, is cut off; nothing proves it gone.`,
   );
   const startedAtMs = performance.now();
   demo.network.isolate(leader.id, true);
   const next = await leaderAmong(demo, others);
-  print(`   Node ${next.id} leads ${since(startedAtMs)} ms later, when the`);
-  print("   election timeout has passed.");
-  await write(demo, ledger, others, 300);
-  await until(
-    pick(demo, [leader.id]),
+  showLine(`   Node ${next.id} leads ${since(startedAtMs)} ms later, when the`);
+  showLine("   election timeout has passed.");
+  await writeKeys(demo, ledger, others, 300);
+  await untilNodes(
+    nodesWithIds(demo, [leader.id]),
     () => leader.server.status().leaderId === 0,
   );
-  print(`   Node ${leader.id} knows that it leads no more. A read there:`);
-  print(`   "${await refusalOf(leader)}"`);
+  showLine(`   Node ${leader.id} knows that it leads no more. A read there:`);
+  showLine(`   "${await refusalOf(leader)}"`);
   demo.network.isolate(leader.id, false);
   await leader.server.read(() => null);
-  print(`   The cut heals, and node ${leader.id} has caught up.`);
+  showLine(`   The cut heals, and node ${leader.id} has caught up.`);
 }
 
 function since(startedAtMs: number): number {
   return Math.round(performance.now() - startedAtMs);
 }
 
-async function refusalOf({ server }: DemoNode): Promise<string> {
+async function refusalOf({ server }: ExampleNode): Promise<string> {
   try {
     await server.read(() => null, { timeoutMs: 100 });
     return "It was answered, which must not be";
@@ -88,16 +99,16 @@ async function refusalOf({ server }: DemoNode): Promise<string> {
 }
 
 async function play(directory: string | null): Promise<boolean> {
-  const demo = await startDemo(directory);
+  const demo = await startExampleGroup(directory);
   try {
     const ledger = createLedger();
     await electAndReplicate(demo, ledger);
     await killLeader(demo, ledger);
     await cutLeaderOff(demo, ledger);
-    print("5. Every node is read, so that nothing acknowledged is missed.");
-    return await verdict(demo, ledger);
+    showLine("5. Every node is read, so that nothing acknowledged is missed.");
+    return await verifyNodes(demo, ledger);
   } finally {
-    await stopAll(demo);
+    await stopExampleGroup(demo);
   }
 }
 

@@ -9,7 +9,7 @@ export class ArgumentsError extends Error {
  * @param word The word.
  * @throws {ArgumentsError} Always.
  */
-export function refuseUnknown(word: string): never {
+export function rejectUnknownOption(word: string): never {
   throw new ArgumentsError(
     `There is no "${word}": docs/simulator.md lists the options`,
   );
@@ -24,7 +24,7 @@ export function refuseUnknown(word: string): never {
  * @returns The number.
  * @throws {ArgumentsError} When the value is not a whole number.
  */
-export function wholeNumber(
+export function parseIntegerOption(
   name: string,
   text: string | undefined,
   otherwise: number,

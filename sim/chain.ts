@@ -4,7 +4,7 @@ import { present } from "../base/mod.ts";
  * A doubly linked list of the numbers 0 to `length - 1`. Numbers are removed, and restored in reverse order. `length`
  * is the sentinel.
  */
-export interface Chain {
+export interface IndexChain {
   readonly length: number;
   readonly next: Int32Array;
   readonly previous: Int32Array;
@@ -16,7 +16,7 @@ export interface Chain {
  * @param length The bound.
  * @returns The chain.
  */
-export function createChain(length: number): Chain {
+export function createChain(length: number): IndexChain {
   const next = Int32Array.from({ length: length + 1 }, (_, i) => i + 1);
   const previous = Int32Array.from({ length: length + 1 }, (_, i) => i - 1);
   next[length] = 0;
@@ -30,8 +30,8 @@ export function createChain(length: number): Chain {
  * @param chain The chain.
  * @returns The first number, or `length` when there is none.
  */
-export function firstOf(chain: Chain): number {
-  return nextOf(chain, chain.length);
+export function firstInChain(chain: IndexChain): number {
+  return nextInChain(chain, chain.length);
 }
 
 /**
@@ -41,7 +41,7 @@ export function firstOf(chain: Chain): number {
  * @param number A number that is in it.
  * @returns The next one, or `length` at the end.
  */
-export function nextOf(chain: Chain, number: number): number {
+export function nextInChain(chain: IndexChain, number: number): number {
   return present(chain.next[number], "the next number of a chain");
 }
 
@@ -51,10 +51,10 @@ export function nextOf(chain: Chain, number: number): number {
  * @param chain The chain.
  * @param number A number that is in it.
  */
-export function takeOut(chain: Chain, number: number): void {
+export function removeFromChain(chain: IndexChain, number: number): void {
   const { next, previous } = chain;
   const before = present(previous[number], "the number before");
-  const behind = nextOf(chain, number);
+  const behind = nextInChain(chain, number);
   next[before] = behind;
   previous[behind] = before;
 }
@@ -65,8 +65,8 @@ export function takeOut(chain: Chain, number: number): void {
  * @param chain The chain.
  * @param number The number. Its links still point to its neighbours.
  */
-export function putBack(chain: Chain, number: number): void {
+export function restoreToChain(chain: IndexChain, number: number): void {
   const { next, previous } = chain;
   next[present(previous[number], "the number before")] = number;
-  previous[nextOf(chain, number)] = number;
+  previous[nextInChain(chain, number)] = number;
 }

@@ -6,12 +6,12 @@ import {
   EMPTY_CONFIGURATION,
   type Entry,
   entryAt,
+  entrySize,
   type Index,
   lastIndex,
   memberOf,
   type Message,
   type NodeId,
-  sizeOf,
   type Term,
   termAt,
 } from "../raft/core/mod.ts";
@@ -28,7 +28,7 @@ interface KnownEntry {
 }
 
 /** The history of the whole cluster, against which every node is checked. */
-export interface Checks {
+export interface RaftChecks {
   /** The leader of each term. */
   readonly leaders: Map<Term, NodeId>;
   /** The vote of each incarnation in each term. */
@@ -61,7 +61,7 @@ interface NodeView {
 }
 
 /** Creates an empty history. */
-export function createChecks(): Checks {
+export function createRaftChecks(): RaftChecks {
   return {
     leaders: new Map(),
     votes: new Map(),
@@ -78,7 +78,11 @@ export function createChecks(): Checks {
 }
 
 /** Resets a starting node's progress to the state on its disk. */
-export function noteStart(checks: Checks, core: Core, applied: Index): void {
+export function noteStart(
+  checks: RaftChecks,
+  core: Core,
+  applied: Index,
+): void {
   checks.seen.set(core.id, {
     term: core.term,
     commit: 0,
@@ -90,7 +94,11 @@ export function noteStart(checks: Checks, core: Core, applied: Index): void {
 }
 
 /** Checks a node's changes since the last call against the cluster's history. */
-export function checkNode(checks: Checks, core: Core, applied: Index): void {
+export function checkNode(
+  checks: RaftChecks,
+  core: Core,
+  applied: Index,
+): void {
   const view = present(checks.seen.get(core.id), "the view of a node");
   checkTerm(core, view);
   checkLog(checks, core, view);
@@ -110,7 +118,7 @@ function checkTerm(core: Core, view: NodeView): void {
 }
 
 /** Each new entry, and its previous term, must equal other nodes' entry at that index and term. */
-function checkLog(checks: Checks, core: Core, view: NodeView): void {
+function checkLog(checks: RaftChecks, core: Core, view: NodeView): void {
   const { log } = core;
   const last = lastIndex(log);
   const unchanged = termAt(log, view.logIndex) === view.logTerm;
@@ -137,7 +145,7 @@ function checkLog(checks: Checks, core: Core, view: NodeView): void {
   view.logTerm = termAt(log, last) ?? 0;
 }
 
-function checkCommit(checks: Checks, core: Core, view: NodeView): void {
+function checkCommit(checks: RaftChecks, core: Core, view: NodeView): void {
   const { committed } = checks;
   const from = Math.max(view.commit, core.log.baseIndex);
   for (let index = from + 1; index <= core.commit; index++) {
@@ -155,7 +163,7 @@ function checkCommit(checks: Checks, core: Core, view: NodeView): void {
   view.commit = core.commit;
 }
 
-function noteCommitted(checks: Checks, entry: Entry, term: Term): void {
+function noteCommitted(checks: RaftChecks, entry: Entry, term: Term): void {
   checks.committed.push(entry);
   checks.committedIn.push(term);
   if (entry.kind !== "configuration") return;
@@ -164,7 +172,7 @@ function noteCommitted(checks: Checks, entry: Entry, term: Term): void {
   checks.membershipChanges += 1;
 }
 
-function checkLeader(checks: Checks, core: Core, view: NodeView): void {
+function checkLeader(checks: RaftChecks, core: Core, view: NodeView): void {
   if (core.role !== "leader") {
     view.wasLeader = false;
     return;
@@ -194,20 +202,20 @@ function checkLeader(checks: Checks, core: Core, view: NodeView): void {
  * Returns the last index committed in an earlier term. A delayed vote can elect the leader of an old term after a
  * later leader has committed more. That stale leader lacks those entries, but commits nothing.
  */
-function committedBefore({ committedIn }: Checks, term: Term): Index {
+function committedBefore({ committedIn }: RaftChecks, term: Term): Index {
   let last = committedIn.length;
   while (last > 0 && (committedIn[last - 1] ?? 0) >= term) last--;
   return last;
 }
 
 /** Recomputes the incrementally maintained counters and compares them. */
-export function checkAccounts(core: Core): void {
+export function checkCounters(core: Core): void {
   const { log, leader } = core;
   let total = 0;
   let uncommitted = 0;
   for (const entry of log.entries) {
-    total += sizeOf(entry);
-    if (entry.index > core.commit) uncommitted += sizeOf(entry);
+    total += entrySize(entry);
+    if (entry.index > core.commit) uncommitted += entrySize(entry);
   }
   if (total !== log.sizeBytes) {
     fail(core, `counts ${log.sizeBytes} bytes of log, has ${total}`);
@@ -240,7 +248,7 @@ export function checkAccounts(core: Core): void {
 }
 
 /** The state of a node that survives a crash. */
-export interface Durable {
+export interface DurableRaftState {
   readonly lastIndex: Index;
   readonly term: Term;
   readonly votedFor: NodeId;
@@ -255,9 +263,9 @@ export interface Durable {
  * @param voters The voters in the sender's configuration; null if it is no longer a candidate.
  */
 export function checkMessage(
-  checks: Checks,
+  checks: RaftChecks,
   message: Message,
-  durable: Durable,
+  durable: DurableRaftState,
   voters: readonly NodeId[] | null,
 ): void {
   const { from, term } = message;
@@ -291,10 +299,10 @@ export function checkMessage(
 }
 
 function checkVote(
-  checks: Checks,
+  checks: RaftChecks,
   { from, fromIncarnation, term }: Message,
   candidate: NodeId,
-  durable: Durable,
+  durable: DurableRaftState,
 ): void {
   const key = `${from}/${fromIncarnation}:${term}`;
   const before = checks.votes.get(key);
@@ -315,7 +323,7 @@ function checkVote(
 
 /** An entry that is applied must be the next, and the committed one. */
 export function checkApply(
-  checks: Checks,
+  checks: RaftChecks,
   core: Core,
   entry: Entry,
 ): void {
@@ -331,7 +339,11 @@ export function checkApply(
 }
 
 /** Records that a node installed a snapshot. */
-export function noteInstalled(checks: Checks, core: Core, index: Index): void {
+export function noteInstalled(
+  checks: RaftChecks,
+  core: Core,
+  index: Index,
+): void {
   const view = present(checks.seen.get(core.id), "the view of a node");
   view.applied = Math.max(view.applied, index);
 }

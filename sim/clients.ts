@@ -1,8 +1,15 @@
 import { addProposal, addRead } from "../raft/driver/mod.ts";
 import { Violation } from "./checks.ts";
-import type { Cluster, SimNode } from "./node.ts";
+import type { SimCluster, SimNode } from "./node.ts";
 import type { SimOperation } from "./machine.ts";
-import { between, chance, pick, schedule, tell, type World } from "./world.ts";
+import {
+  chance,
+  pickRandom,
+  randomBetween,
+  schedule,
+  traceLine,
+  type World,
+} from "./world.ts";
 
 /** A client's request. */
 export type ClientInput =
@@ -24,7 +31,7 @@ export interface ClientCall {
 }
 
 /** The clients' calls and results. */
-export interface Clients {
+export interface RaftSimClients {
   readonly calls: ClientCall[];
   /** Marks that were acknowledged. */
   readonly acknowledged: Set<number>;
@@ -44,32 +51,40 @@ const KEYS = ["a", "b", "c"];
 const MAX_CALLS = 4000;
 
 /** Starts clients that call one after the other until they are stopped. */
-export function startClients(cluster: Cluster, count: number): Clients {
-  const clients: Clients = {
+export function startRaftSimClients(
+  cluster: SimCluster,
+  count: number,
+): RaftSimClients {
+  const clients: RaftSimClients = {
     calls: [],
     acknowledged: new Set(),
     refused: new Set(),
     nextValue: 1,
     running: true,
   };
-  for (let i = 0; i < count; i++) think(cluster, clients);
+  for (let i = 0; i < count; i++) scheduleNextCall(cluster, clients);
   return clients;
 }
 
-function think(cluster: Cluster, clients: Clients): void {
+function scheduleNextCall(cluster: SimCluster, clients: RaftSimClients): void {
   const { world } = cluster;
   const pauseMs = chance(world, 0.1)
-    ? between(world, 20, 400)
-    : between(world, 0, 10);
+    ? randomBetween(world, 20, 400)
+    : randomBetween(world, 0, 10);
   schedule(world, pauseMs, () => {
     if (!clients.running) return;
-    const node = pick(world, [...cluster.nodes.values()]);
+    const node = pickRandom(world, [...cluster.nodes.values()]);
     const quiet = cluster.quietUntilMs > world.nowMs;
     if (quiet || !node?.driver || node.frozenUntilMs > world.nowMs) {
-      think(cluster, clients);
+      scheduleNextCall(cluster, clients);
       return;
     }
-    act(cluster, clients, node, once(() => think(cluster, clients)));
+    sendRandomCall(
+      cluster,
+      clients,
+      node,
+      once(() => scheduleNextCall(cluster, clients)),
+    );
     if (!chance(world, BURST_RATIO)) return;
     // A burst makes a partitioned leader's log longer than the others.
     for (let i = 0; i < BURST_CALLS; i++) mark(clients, node, () => {});
@@ -85,9 +100,9 @@ function once(run: () => void): () => void {
   };
 }
 
-function act(
-  cluster: Cluster,
-  clients: Clients,
+function sendRandomCall(
+  cluster: SimCluster,
+  clients: RaftSimClients,
   node: SimNode,
   next: () => void,
 ): void {
@@ -101,7 +116,7 @@ function act(
 }
 
 function mark(
-  clients: Clients,
+  clients: RaftSimClients,
   node: SimNode,
   next: () => void,
 ): void {
@@ -115,14 +130,14 @@ function mark(
 }
 
 function put(
-  cluster: Cluster,
-  clients: Clients,
+  cluster: SimCluster,
+  clients: RaftSimClients,
   node: SimNode,
   next: () => void,
 ): void {
   const { world } = cluster;
   const value = clients.nextValue++;
-  const key = pick(world, KEYS) ?? "a";
+  const key = pickRandom(world, KEYS) ?? "a";
   const expected = node.machine.get(key);
   const input: ClientInput = chance(world, 0.3)
     ? { kind: "cas", expected, value }
@@ -136,15 +151,15 @@ function put(
 }
 
 function get(
-  cluster: Cluster,
-  clients: Clients,
+  cluster: SimCluster,
+  clients: RaftSimClients,
   node: SimNode,
   next: () => void,
 ): void {
   const { world } = cluster;
   const { driver, machine } = node;
   if (!driver) return;
-  const key = pick(world, KEYS) ?? "a";
+  const key = pickRandom(world, KEYS) ?? "a";
   const call = invoke(world, clients, key, { kind: "get" });
   const nowMs = driver.ports.nowMs();
   const committed = cluster.checks.committed.length;
@@ -164,16 +179,19 @@ const WATCH_INTERVAL_MS = 40;
 const WATCH_MS = 2000;
 
 /** Sends background reads to every node for a while, and checks each result. */
-export function watchReads(cluster: Cluster, leftMs: number = WATCH_MS): void {
+export function startBackgroundReads(
+  cluster: SimCluster,
+  leftMs: number = WATCH_MS,
+): void {
   if (leftMs <= 0) return;
   const { world, nodes } = cluster;
-  for (const node of nodes.values()) watchRead(cluster, node);
-  schedule(world, between(world, 1, 2 * WATCH_INTERVAL_MS), () => {
-    watchReads(cluster, leftMs - WATCH_INTERVAL_MS);
+  for (const node of nodes.values()) sendBackgroundRead(cluster, node);
+  schedule(world, randomBetween(world, 1, 2 * WATCH_INTERVAL_MS), () => {
+    startBackgroundReads(cluster, leftMs - WATCH_INTERVAL_MS);
   });
 }
 
-function watchRead(cluster: Cluster, node: SimNode): void {
+function sendBackgroundRead(cluster: SimCluster, node: SimNode): void {
   const { driver } = node;
   if (!driver || node.frozenUntilMs > cluster.world.nowMs) return;
   const committed = cluster.checks.committed.length;
@@ -194,7 +212,7 @@ function checkRead(node: SimNode, applied: number, committed: number): void {
 
 function invoke(
   world: World,
-  clients: Clients,
+  clients: RaftSimClients,
   key: string,
   input: ClientInput,
 ): ClientCall {
@@ -213,15 +231,15 @@ function invoke(
 function finish(world: World, call: ClientCall, output: number): void {
   call.returnedAtMs = world.nowMs;
   call.output = output;
-  tell(world, () => `client ${JSON.stringify(call)}`);
+  traceLine(world, () => `client ${JSON.stringify(call)}`);
 }
 
-type Outcome = number | "refused" | "unknown";
+type CallOutcome = number | "refused" | "unknown";
 
 function propose(
   node: SimNode,
   operation: SimOperation,
-  done: (outcome: Outcome) => void,
+  done: (outcome: CallOutcome) => void,
 ): void {
   const { driver } = node;
   if (!driver) return;

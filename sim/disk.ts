@@ -1,5 +1,5 @@
 import { invariant, present } from "../base/mod.ts";
-import type { Disk, DiskSnapshotWriter } from "../raft/driver/mod.ts";
+import type { DiskSnapshotWriter, DriverDisk } from "../raft/driver/mod.ts";
 import type {
   Entry,
   HardState,
@@ -8,7 +8,7 @@ import type {
   Term,
 } from "../raft/core/mod.ts";
 import type { LogBatch, LogIdentity, StoredLog } from "../raft/mod.ts";
-import { between, chance, schedule, type World } from "./world.ts";
+import { chance, randomBetween, schedule, type World } from "./world.ts";
 
 /** An injected disk fault. It is the only node error that does not indicate a bug. */
 export class DiskFault extends Error {
@@ -38,7 +38,7 @@ export interface SimDisk {
   pending: LogBatch | null;
   pendingSinceMs: number;
   /** Counts crashes, so that an operation started before a crash does not complete after it. */
-  life: number;
+  generation: number;
   /** Writes take this many times longer. */
   slowness: number;
   /** Writes hang until this time. */
@@ -59,7 +59,7 @@ export function createDisk(world: World, identity: LogIdentity): SimDisk {
     snapshots: [],
     pending: null,
     pendingSinceMs: 0,
-    life: 0,
+    generation: 0,
     slowness: 1,
     stalledUntilMs: 0,
     failNext: false,
@@ -105,11 +105,11 @@ export function durableIndex(disk: SimDisk): Index {
 
 /** Simulates a crash: none, part or all of the write in progress reaches the disk. */
 export function crashDisk(disk: SimDisk): void {
-  disk.life += 1;
+  disk.generation += 1;
   const { pending, world } = disk;
   disk.pending = null;
   if (!pending || chance(world, 0.4)) return;
-  const kept = Math.floor(between(world, 0, pending.entries.length + 1));
+  const kept = Math.floor(randomBetween(world, 0, pending.entries.length + 1));
   write(disk, {
     hardState: pending.hardState,
     entries: pending.entries.slice(0, kept),
@@ -138,15 +138,15 @@ function write(disk: SimDisk, batch: LogBatch): void {
 }
 
 /** A disk as its node's driver sees it. */
-export function diskPort(disk: SimDisk): Disk {
-  const { life } = disk;
+export function diskPort(disk: SimDisk): DriverDisk {
+  const { generation } = disk;
   const later = (run: () => void): void => {
     const { world } = disk;
-    const usual = chance(world, 0.02) ? between(world, 1, 20) : 0.1;
-    const tookMs = between(world, 0.02, 0.3) + usual * disk.slowness;
+    const usual = chance(world, 0.02) ? randomBetween(world, 1, 20) : 0.1;
+    const tookMs = randomBetween(world, 0.02, 0.3) + usual * disk.slowness;
     const stallMs = Math.max(0, disk.stalledUntilMs - world.nowMs);
     schedule(world, tookMs + stallMs, () => {
-      if (disk.life === life) run();
+      if (disk.generation === generation) run();
     });
   };
   return {

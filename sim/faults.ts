@@ -7,22 +7,33 @@ import {
   type NodeId,
   votersOf,
 } from "../raft/core/mod.ts";
-import { input, snapshotNow } from "../raft/driver/mod.ts";
-import { watchReads } from "./clients.ts";
+import { enqueueInput, snapshotNow } from "../raft/driver/mod.ts";
+import { startBackgroundReads } from "./clients.ts";
 import { createDisk } from "./disk.ts";
 import {
-  anyNode,
-  bounce,
-  cutOff,
-  later,
-  leaderOf,
+  findSimLeader,
   type Nemesis,
-  revive,
+  partitionSimNode,
+  pickSimNode,
+  restartAfterRandomDelay,
+  reviveSimNode,
+  scheduleFault,
 } from "./nemesis.ts";
-import { healNetwork, setCut } from "./network.ts";
-import { type Cluster, crashNode, createNode, probe } from "./node.ts";
-import { overthrow } from "./stale_leader.ts";
-import { between, chance, pick, schedule, tell } from "./world.ts";
+import { healNetwork, setRaftLinkCut } from "./network.ts";
+import {
+  crashNode,
+  createSimNode,
+  probeSimPeer,
+  type SimCluster,
+} from "./node.ts";
+import { deposeLeader } from "./stale_leader.ts";
+import {
+  chance,
+  pickRandom,
+  randomBetween,
+  schedule,
+  traceLine,
+} from "./world.ts";
 
 /** The highest member ID. */
 const MAX_ID = 6;
@@ -30,9 +41,9 @@ const MAX_ID = 6;
 type Fault = (nemesis: Nemesis) => void;
 
 /** The probability of a fault right after a leader is elected. */
-const AMBUSH_RATIO = 0.4;
+const NEW_LEADER_FAULT_RATIO = 0.4;
 /** The faults that can hit a new leader. */
-const AMBUSHES: readonly Fault[] = [
+const NEW_LEADER_FAULTS: readonly Fault[] = [
   crashLeader,
   isolateLeader,
   isolateLeader,
@@ -59,7 +70,7 @@ const FAULTS: readonly (readonly [name: string, weight: number, Fault])[] = [
   ["wipe", 1, wipe],
   ["wipe_late", 2, wipeLate],
   ["transfer", 4, transfer],
-  ["overthrow", 6, overthrow],
+  ["overthrow", 6, deposeLeader],
   ["campaign", 3, campaign],
   ["change", 9, changeMembers],
   ["lease_reads", 1, toggleLeases],
@@ -67,89 +78,92 @@ const FAULTS: readonly (readonly [name: string, weight: number, Fault])[] = [
 ];
 
 /** Injects random faults until `running` is cleared. */
-export function startNemesis(cluster: Cluster): Nemesis {
+export function startNemesis(cluster: SimCluster): Nemesis {
   const nemesis: Nemesis = {
     cluster,
     counts: new Map(),
     wiped: new Set(),
     running: true,
   };
-  cluster.newLeader = () => ambush(nemesis);
-  strike(nemesis);
+  cluster.newLeader = () => faultNewLeader(nemesis);
+  scheduleNextFault(nemesis);
   return nemesis;
 }
 
-function strike(nemesis: Nemesis): void {
+function scheduleNextFault(nemesis: Nemesis): void {
   const { world } = nemesis.cluster;
-  schedule(world, between(world, 50, 1500), () => {
+  schedule(world, randomBetween(world, 50, 1500), () => {
     if (!nemesis.running) return;
     const total = FAULTS.reduce((sum, [, weight]) => sum + weight, 0);
-    let left = between(world, 0, total);
+    let left = randomBetween(world, 0, total);
     for (const [name, weight, fault] of FAULTS) {
       left -= weight;
       if (left > 0) continue;
-      tell(world, () => `== ${name}`);
+      traceLine(world, () => `== ${name}`);
       nemesis.counts.set(name, (nemesis.counts.get(name) ?? 0) + 1);
       fault(nemesis);
       break;
     }
-    strike(nemesis);
+    scheduleNextFault(nemesis);
   });
 }
 
-function ambush(nemesis: Nemesis): void {
+function faultNewLeader(nemesis: Nemesis): void {
   const { world } = nemesis.cluster;
-  if (!nemesis.running || !chance(world, AMBUSH_RATIO)) return;
-  later(nemesis, between(world, 0, 8), () => {
-    const fault = pick(world, AMBUSHES);
+  if (!nemesis.running || !chance(world, NEW_LEADER_FAULT_RATIO)) return;
+  scheduleFault(nemesis, randomBetween(world, 0, 8), () => {
+    const fault = pickRandom(world, NEW_LEADER_FAULTS);
     if (!fault) return;
-    tell(world, () => `== ambush: ${fault.name}`);
+    traceLine(world, () => `== ambush: ${fault.name}`);
     fault(nemesis);
   });
 }
 
 function crashOne(nemesis: Nemesis): void {
-  const node = anyNode(nemesis);
-  if (node) bounce(nemesis, node);
+  const node = pickSimNode(nemesis);
+  if (node) restartAfterRandomDelay(nemesis, node);
 }
 
 function crashLeader(nemesis: Nemesis): void {
-  const node = leaderOf(nemesis.cluster);
-  if (node) bounce(nemesis, node);
+  const node = findSimLeader(nemesis.cluster);
+  if (node) restartAfterRandomDelay(nemesis, node);
 }
 
 function crashAll(nemesis: Nemesis): void {
-  for (const node of nemesis.cluster.nodes.values()) bounce(nemesis, node);
+  for (const node of nemesis.cluster.nodes.values()) {
+    restartAfterRandomDelay(nemesis, node);
+  }
 }
 
 function freeze(nemesis: Nemesis): void {
   const { cluster } = nemesis;
   const node = chance(cluster.world, 0.5)
-    ? leaderOf(cluster)
-    : anyNode(nemesis);
+    ? findSimLeader(cluster)
+    : pickSimNode(nemesis);
   if (!node) return;
-  node.frozenUntilMs = cluster.world.nowMs + between(cluster.world, 50, 3000);
+  node.frozenUntilMs = cluster.world.nowMs +
+    randomBetween(cluster.world, 50, 3000);
 }
 
 function isolate(nemesis: Nemesis): void {
   const { cluster } = nemesis;
   const node = chance(cluster.world, 0.5)
-    ? leaderOf(cluster)
-    : anyNode(nemesis);
-  if (node) cutOff(cluster, node);
+    ? findSimLeader(cluster)
+    : pickSimNode(nemesis);
+  if (node) partitionSimNode(cluster, node);
 }
 
 function isolateLeader({ cluster }: Nemesis): void {
-  const node = leaderOf(cluster);
-  if (node) cutOff(cluster, node);
+  const node = findSimLeader(cluster);
+  if (node) partitionSimNode(cluster, node);
 }
 
 function cutLink(nemesis: Nemesis): void {
-  const [one, other] = [anyNode(nemesis), anyNode(nemesis)];
+  const [one, other] = [pickSimNode(nemesis), pickSimNode(nemesis)];
   if (!one || !other || one === other) return;
   const { network, world } = nemesis.cluster;
-  setCut(network, one.id, other.id, true);
-  if (chance(world, 0.6)) setCut(network, other.id, one.id, true);
+  setRaftLinkCut(network, one.id, other.id, true);
+  if (chance(world, 0.6)) setRaftLinkCut(network, other.id, one.id, true);
 }
 
 function cutHalves({ cluster }: Nemesis): void {
@@ -158,37 +172,41 @@ function cutHalves({ cluster }: Nemesis): void {
   for (const one of ids) {
     for (const other of ids) {
       if (left.has(one) !== left.has(other)) {
-        setCut(cluster.network, one, other, true);
+        setRaftLinkCut(cluster.network, one, other, true);
       }
     }
   }
 }
 
 function makeLossy({ cluster: { network, world } }: Nemesis): void {
-  network.lossRatio = between(world, 0, 0.3);
-  network.repeatRatio = between(world, 0, 0.3);
-  network.maxDelayMs = pick(world, [2, 20, 200]) ?? 2;
-  network.tardyRatio = pick(world, [0, 0.02, 0.1]) ?? 0;
+  network.lossRatio = randomBetween(world, 0, 0.3);
+  network.repeatRatio = randomBetween(world, 0, 0.3);
+  network.maxDelayMs = pickRandom(world, [2, 20, 200]) ?? 2;
+  network.tardyRatio = pickRandom(world, [0, 0.02, 0.1]) ?? 0;
 }
 
 /** A live node refuses connections. Its peers consider it gone, although it may still reach them. */
 function refuseConnections(nemesis: Nemesis): void {
   const { cluster } = nemesis;
   const { world, network } = cluster;
-  const node = leaderOf(cluster) ?? anyNode(nemesis);
+  const node = findSimLeader(cluster) ?? pickSimNode(nemesis);
   if (!node) return;
   const tellAll = (): void => {
     for (const other of cluster.nodes.values()) {
-      if (other !== node) probe(cluster, other, node.id);
+      if (other !== node) probeSimPeer(cluster, other, node.id);
     }
   };
   network.refusing.add(node.id);
   tellAll();
-  watchReads(cluster);
+  startBackgroundReads(cluster);
   if (chance(world, 0.5)) {
-    later(nemesis, between(world, 4, 20), () => cutOff(cluster, node));
+    scheduleFault(
+      nemesis,
+      randomBetween(world, 4, 20),
+      () => partitionSimNode(cluster, node),
+    );
   }
-  schedule(world, between(world, 10, 1500), () => {
+  schedule(world, randomBetween(world, 10, 1500), () => {
     network.refusing.delete(node.id);
     tellAll();
   });
@@ -199,36 +217,40 @@ function healAll({ cluster }: Nemesis): void {
 }
 
 function slowDisk(nemesis: Nemesis): void {
-  const node = anyNode(nemesis);
+  const node = pickSimNode(nemesis);
   if (!node) return;
   const { world } = nemesis.cluster;
-  node.disk.slowness = between(world, 10, 300);
-  schedule(world, between(world, 100, 3000), () => node.disk.slowness = 1);
+  node.disk.slowness = randomBetween(world, 10, 300);
+  schedule(
+    world,
+    randomBetween(world, 100, 3000),
+    () => node.disk.slowness = 1,
+  );
 }
 
 function stallDisk(nemesis: Nemesis): void {
   const { cluster } = nemesis;
-  const node = leaderOf(cluster) ?? anyNode(nemesis);
+  const node = findSimLeader(cluster) ?? pickSimNode(nemesis);
   if (!node) return;
   node.disk.stalledUntilMs = cluster.world.nowMs +
-    between(cluster.world, 500, 8000);
+    randomBetween(cluster.world, 500, 8000);
 }
 
 function failSync(nemesis: Nemesis): void {
   const { cluster } = nemesis;
-  const node = anyNode(nemesis);
+  const node = pickSimNode(nemesis);
   if (!node?.driver) return;
   node.disk.failNext = true;
-  schedule(cluster.world, between(cluster.world, 500, 4000), () => {
+  schedule(cluster.world, randomBetween(cluster.world, 500, 4000), () => {
     node.disk.failNext = false;
-    revive(cluster, node);
+    reviveSimNode(cluster, node);
   });
 }
 
 /** Loses a member's disk. It comes back empty, as another incarnation, to be removed and added anew. */
 function wipe(nemesis: Nemesis): void {
   const { cluster, wiped } = nemesis;
-  const node = anyNode(nemesis);
+  const node = pickSimNode(nemesis);
   if (!node) return;
   const { configuration } = cluster.checks;
   forgetReplaced(nemesis);
@@ -246,7 +268,7 @@ function wipe(nemesis: Nemesis): void {
 function wipeLate(nemesis: Nemesis): void {
   const { world, network } = nemesis.cluster;
   network.tardyRatio = 0.3;
-  later(nemesis, between(world, 50, 600), () => {
+  scheduleFault(nemesis, randomBetween(world, 50, 600), () => {
     network.tardyRatio = 0;
     wipe(nemesis);
   });
@@ -255,12 +277,12 @@ function wipeLate(nemesis: Nemesis): void {
 /** Quickly removes and re-adds the member whose disk was wiped. */
 function replaceSoon(nemesis: Nemesis, id: NodeId): void {
   for (let delayMs = 50; delayMs < 4000; delayMs *= 1.5) {
-    later(nemesis, delayMs, () => changeMember(nemesis, id));
+    scheduleFault(nemesis, delayMs, () => changeMember(nemesis, id));
   }
 }
 
 /** Checks whether any log holds an uncommitted configuration, which may have a different majority. */
-function isChangeUnderWay(cluster: Cluster): boolean {
+function isChangeUnderWay(cluster: SimCluster): boolean {
   const committed = cluster.checks.committed.length;
   return [...cluster.nodes.values()].some(({ driver, disk }) => {
     if (driver?.inputs.some(({ kind }) => kind === "change")) return true;
@@ -282,42 +304,48 @@ function forgetReplaced({ cluster, wiped }: Nemesis): void {
   }
 }
 
-function replaceDisk(cluster: Cluster, id: NodeId): void {
+function replaceDisk(cluster: SimCluster, id: NodeId): void {
   const { world } = cluster;
-  const incarnation = randomIdentity({ next: () => between(world, 0, 1) });
+  const incarnation = randomIdentity({
+    next: () => randomBetween(world, 0, 1),
+  });
   const identity = { clusterId: "sim", nodeId: id, incarnation };
-  const node = createNode(cluster, createDisk(world, identity));
+  const node = createSimNode(cluster, createDisk(world, identity));
   cluster.nodes.set(id, node);
-  schedule(world, between(world, 10, 1000), () => revive(cluster, node));
+  schedule(
+    world,
+    randomBetween(world, 10, 1000),
+    () => reviveSimNode(cluster, node),
+  );
 }
 
 /** Returns the leader's configuration. */
-export function newestConfiguration(cluster: Cluster): Configuration | null {
-  const core = leaderOf(cluster)?.driver?.core;
+export function newestConfiguration(cluster: SimCluster): Configuration | null {
+  const core = findSimLeader(cluster)?.driver?.core;
   return core ? configurationOf(core) : null;
 }
 
 function transfer(nemesis: Nemesis): void {
   const { cluster } = nemesis;
-  const leader = leaderOf(cluster);
-  const target = chance(cluster.world, 0.3) ? 0 : anyNode(nemesis)?.id ?? 0;
-  if (leader?.driver) input(leader.driver, { kind: "transfer", target });
+  const leader = findSimLeader(cluster);
+  const target = chance(cluster.world, 0.3) ? 0 : pickSimNode(nemesis)?.id ?? 0;
+  if (leader?.driver) enqueueInput(leader.driver, { kind: "transfer", target });
 }
 
 function campaign(nemesis: Nemesis): void {
-  const node = anyNode(nemesis);
-  if (node?.driver) input(node.driver, { kind: "campaign" });
+  const node = pickSimNode(nemesis);
+  if (node?.driver) enqueueInput(node.driver, { kind: "campaign" });
 }
 
 function changeMembers(nemesis: Nemesis): void {
   const { world } = nemesis.cluster;
-  changeMember(nemesis, 1 + Math.floor(between(world, 0, MAX_ID)));
+  changeMember(nemesis, 1 + Math.floor(randomBetween(world, 0, MAX_ID)));
 }
 
 function changeMember(nemesis: Nemesis, id: NodeId): void {
   const { cluster } = nemesis;
   const { world } = cluster;
-  const leader = leaderOf(cluster);
+  const leader = findSimLeader(cluster);
   const configuration = newestConfiguration(cluster);
   if (!leader?.driver || !configuration) return;
   forgetReplaced(nemesis);
@@ -325,8 +353,8 @@ function changeMember(nemesis: Nemesis, id: NodeId): void {
   const change = repairOf(cluster, configuration) ??
     (nemesis.wiped.size > 0 ? null : changeOf(cluster, configuration, id));
   if (!change) return;
-  tell(world, () => `change ${JSON.stringify(change)}`);
-  input(leader.driver, {
+  traceLine(world, () => `change ${JSON.stringify(change)}`);
+  enqueueInput(leader.driver, {
     kind: "change",
     requestId: 0,
     change,
@@ -337,7 +365,7 @@ function changeMember(nemesis: Nemesis, id: NodeId): void {
 
 /** Removes a member whose disk was lost, so that it can be added again. */
 function repairOf(
-  cluster: Cluster,
+  cluster: SimCluster,
   configuration: Configuration,
 ): ConfigurationChange | null {
   for (const member of configuration.members) {
@@ -350,7 +378,7 @@ function repairOf(
 }
 
 function changeOf(
-  cluster: Cluster,
+  cluster: SimCluster,
   configuration: Configuration,
   id: NodeId,
 ): ConfigurationChange | null {
@@ -363,7 +391,7 @@ function changeOf(
   return chance(world, 0.5) ? { kind: "remove", id } : null;
 }
 
-function additionOf(cluster: Cluster, id: NodeId): ConfigurationChange {
+function additionOf(cluster: SimCluster, id: NodeId): ConfigurationChange {
   const { world } = cluster;
   const node = cluster.nodes.get(id);
   // A member that was removed comes back with an empty directory.
@@ -374,16 +402,17 @@ function additionOf(cluster: Cluster, id: NodeId): ConfigurationChange {
   }
   const { incarnation } = cluster.nodes.get(id)?.disk.identity ??
     { incarnation: 0 };
-  const promoteTo = pick(world, ["voter", "voter", "witness", null] as const) ??
-    null;
+  const promoteTo =
+    pickRandom(world, ["voter", "voter", "witness", null] as const) ??
+      null;
   return { kind: "add", id, incarnation, address: `sim:${id}`, promoteTo };
 }
 
 function toggleLeases({ cluster }: Nemesis): void {
-  const leader = leaderOf(cluster);
+  const leader = findSimLeader(cluster);
   const configuration = newestConfiguration(cluster);
   if (!leader?.driver || !configuration) return;
-  input(leader.driver, {
+  enqueueInput(leader.driver, {
     kind: "change",
     requestId: 0,
     change: { kind: "lease_reads", enabled: !configuration.leaseReads },
@@ -393,6 +422,6 @@ function toggleLeases({ cluster }: Nemesis): void {
 }
 
 function takeSnapshot(nemesis: Nemesis): void {
-  const node = anyNode(nemesis);
+  const node = pickSimNode(nemesis);
   if (node?.driver && !node.driver.stopped) snapshotNow(node.driver);
 }

@@ -16,7 +16,7 @@ import type { SimDisk } from "./disk.ts";
 const NOTICE_RATIO = 1.15;
 
 /** When a node last heard from each peer, and since when it has led with the same configuration. */
-export interface Hearing {
+export interface LeaderRecord {
   readonly heardAtMs: Map<NodeId, number>;
   term: Term;
   configurationIndex: Index;
@@ -27,7 +27,7 @@ export interface Hearing {
 }
 
 /** Creates the record for a starting process. */
-export function createHearing(): Hearing {
+export function createLeaderRecord(): LeaderRecord {
   return {
     heardAtMs: new Map(),
     term: 0,
@@ -45,7 +45,7 @@ export function createHearing(): Hearing {
  * @param core The node.
  * @param diskOf Each node's disk.
  */
-export function checkBeliefs(
+export function checkDurableIndexes(
   core: Core,
   diskOf: (id: NodeId) => SimDisk | undefined,
 ): void {
@@ -75,13 +75,13 @@ function holds(disk: SimDisk, index: Index, term: Term | null): boolean {
  * A leader must step down if it hears from no majority or its disk hangs (dissertation §6.2).
  *
  * @param core The node.
- * @param hearing The node's record, which this function updates.
+ * @param record The node's record, which this function updates.
  * @param disk Its disk.
  * @param nowMs The true time.
  */
-export function checkReign(
+export function checkLeaderStepsDown(
   core: Core,
-  hearing: Hearing,
+  record: LeaderRecord,
   disk: SimDisk,
   nowMs: number,
 ): void {
@@ -92,18 +92,18 @@ export function checkReign(
     fail(core, `leads though its disk hangs since ${Math.round(pendingMs)} ms`);
   }
   const configurationIndex = core.configurations.at(-1)?.index ?? 0;
-  const same = hearing.term === core.term &&
-    hearing.configurationIndex === configurationIndex;
-  if (hearing.term !== core.term) hearing.firstCommit = core.commit;
+  const same = record.term === core.term &&
+    record.configurationIndex === configurationIndex;
+  if (record.term !== core.term) record.firstCommit = core.commit;
   if (!same) {
-    hearing.term = core.term;
-    hearing.configurationIndex = configurationIndex;
-    hearing.sinceMs = nowMs;
+    record.term = core.term;
+    record.configurationIndex = configurationIndex;
+    record.sinceMs = nowMs;
   }
   const voters = votersOf(configurationOf(core));
   const recent = voters.filter((id) => {
-    const heardAtMs = hearing.heardAtMs.get(id) ?? 0;
-    const sinceMs = nowMs - Math.max(hearing.sinceMs, heardAtMs);
+    const heardAtMs = record.heardAtMs.get(id) ?? 0;
+    const sinceMs = nowMs - Math.max(record.sinceMs, heardAtMs);
     return id === core.id || sinceMs <= electionTimeoutMs * NOTICE_RATIO;
   });
   if (recent.length * 2 <= voters.length) {
@@ -119,20 +119,20 @@ export function checkReign(
  * nothing and does not change the membership (paper §5.4.2, dissertation §4.1).
  *
  * @param core The node.
- * @param hearing The node's record, which this function updates.
+ * @param record The node's record, which this function updates.
  * @param diskOf Each node's disk.
  */
 export function checkCommits(
   core: Core,
-  hearing: Hearing,
+  record: LeaderRecord,
   diskOf: (id: NodeId) => SimDisk | undefined,
 ): void {
   const { leader, commit, log } = core;
-  if (!leader || hearing.term !== core.term) return;
+  if (!leader || record.term !== core.term) return;
   const { termStartIndex } = leader;
   const configurationIndex = core.configurations.at(-1)?.index ?? 0;
   if (commit < termStartIndex) {
-    if (commit > hearing.firstCommit) {
+    if (commit > record.firstCommit) {
       fail(core, `commits entry ${commit} of an older term by counting`);
     }
     if (configurationIndex >= termStartIndex) {
@@ -140,8 +140,8 @@ export function checkCommits(
     }
     return;
   }
-  if (commit === hearing.lastCommit) return;
-  hearing.lastCommit = commit;
+  if (commit === record.lastCommit) return;
+  record.lastCommit = commit;
   // The next membership change may have been appended in the same step.
   const held = core.configurations.some(({ configuration }) =>
     isHeld(configuration, commit, termAt(log, commit), diskOf)

@@ -50,7 +50,7 @@ export function createKvModel(
     init: text(null),
     step: (state, input, output) => {
       const right = output === undefined || isRight(state, input, output);
-      return right ? { state: behind(state, input, stateOf) } : null;
+      return right ? { state: nextState(state, input, stateOf) } : null;
     },
     equal: (a, b) => a === b,
     hash: (state) => state,
@@ -87,7 +87,7 @@ function seenValues(
   return seen;
 }
 
-function behind(
+function nextState(
   state: KvModelState,
   input: KvInput,
   stateOf: (key: string, value: string | null) => KvModelState,
@@ -154,12 +154,12 @@ function describeKv(input: KvInput, output: KvOutput | undefined): string {
 }
 
 /** A request to a log. */
-export type LogInput =
+export type LogModelInput =
   | { readonly type: "append"; readonly value: string }
   | { readonly type: "read"; readonly position: number };
 
 /** A response of a log. */
-export type LogOutput =
+export type LogModelOutput =
   | { readonly type: "appended"; readonly position: number }
   /** For a read: the entry, or null beyond the end of the log. */
   | { readonly type: "entry"; readonly value: string | null };
@@ -175,8 +175,8 @@ export type LogOutput =
  * @returns The model.
  */
 export function createLogModel(
-  history: readonly HistoryOperation<LogInput, LogOutput>[],
-): SequentialModel<number, LogInput, LogOutput> {
+  history: readonly HistoryOperation<LogModelInput, LogModelOutput>[],
+): SequentialModel<number, LogModelInput, LogModelOutput> {
   const { valueAt, positionOf, isUnique } = observe(history);
   return {
     init: 0,
@@ -214,7 +214,7 @@ function isRead(
   valueAt: ReadonlyMap<number, string>,
   length: number,
   position: number,
-  output: LogOutput | undefined,
+  output: LogModelOutput | undefined,
 ): boolean {
   if (output === undefined) return true;
   const value = position <= length ? valueAt.get(position) ?? null : null;
@@ -222,7 +222,7 @@ function isRead(
 }
 
 /** The log entries that clients observed in a history. */
-interface Observations {
+interface ObservedEntries {
   /** The observed value at each position. */
   readonly valueAt: ReadonlyMap<number, string>;
   /** The inverse of `valueAt`; empty if any value was appended twice. */
@@ -232,8 +232,8 @@ interface Observations {
 }
 
 function observe(
-  history: readonly HistoryOperation<LogInput, LogOutput>[],
-): Observations {
+  history: readonly HistoryOperation<LogModelInput, LogModelOutput>[],
+): ObservedEntries {
   const valueAt = new Map<number, string>();
   const positionOf = new Map<string, number>();
   const appended = new Set<string>();
@@ -254,8 +254,8 @@ function observe(
 }
 
 function seenBy(
-  input: LogInput,
-  output: LogOutput,
+  input: LogModelInput,
+  output: LogModelOutput,
 ): { readonly position: number; readonly value: string } | null {
   if (input.type === "append" && output.type === "appended") {
     return { position: output.position, value: input.value };
@@ -265,7 +265,10 @@ function seenBy(
   return value === null ? null : { position: input.position, value };
 }
 
-function describeLog(input: LogInput, output: LogOutput | undefined): string {
+function describeLog(
+  input: LogModelInput,
+  output: LogModelOutput | undefined,
+): string {
   const answer = output === undefined
     ? "?"
     : text(output.type === "appended" ? output.position : output.value);

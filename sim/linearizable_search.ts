@@ -1,11 +1,11 @@
 import { present } from "../base/mod.ts";
 import {
-  type Chain,
   createChain,
-  firstOf,
-  nextOf,
-  putBack,
-  takeOut,
+  firstInChain,
+  type IndexChain,
+  nextInChain,
+  removeFromChain,
+  restoreToChain,
 } from "./chain.ts";
 import type {
   CompletedOperation,
@@ -48,7 +48,7 @@ interface Move<S> {
 }
 
 /** A node of the search tree. */
-interface Node<S> {
+interface SearchNode<S> {
   /** The operation placed last; -1 at the root. */
   readonly operation: number;
   readonly state: S;
@@ -65,7 +65,7 @@ interface Node<S> {
 }
 
 /** A visited search state. Its placed completed operations are encoded in the map key. */
-interface Seen<S> {
+interface VisitedState<S> {
   readonly state: S;
   readonly used: readonly number[];
 }
@@ -79,9 +79,9 @@ interface Search<S, I, O> {
   /** The effect name of each unknown operation. */
   readonly effects: readonly (string | null)[];
   /** The operations not placed yet, in call order. */
-  readonly completedChain: Chain;
-  readonly unknownChain: Chain;
-  readonly seen: Map<string, Seen<S>[]>;
+  readonly completedChain: IndexChain;
+  readonly unknownChain: IndexChain;
+  readonly seen: Map<string, VisitedState<S>[]>;
   /** How many operations not placed yet, known or unknown, may produce a state. */
   readonly producers: Map<string | number, number>;
   /** How many completed operations not placed yet require a state. */
@@ -112,7 +112,7 @@ export function searchOrder<S, I, O>(
   { maxConfigurations, purpose }: SearchOptions,
 ): SearchResult<S, I, O> {
   const search = createSearch(model, history, purpose);
-  const path: Node<S>[] = [rootOf(search)];
+  const path: SearchNode<S>[] = [rootOf(search)];
   let best: DeadEnd<S, I, O> | null = null;
   let bestPlaced = -1;
   for (let node = path.at(-1); node !== undefined; node = path.at(-1)) {
@@ -186,15 +186,18 @@ function add(
   if (hash !== null) counts.set(hash, (counts.get(hash) ?? 0) + by);
 }
 
-function rootOf<S, I, O>(search: Search<S, I, O>): Node<S> {
+function rootOf<S, I, O>(search: Search<S, I, O>): SearchNode<S> {
   const root = { operation: -1, state: search.model.init, placed: 0, high: 0 };
   return withMoves(search, { ...root, used: [] });
 }
 
 function withMoves<S, I, O>(
   search: Search<S, I, O>,
-  reached: Pick<Node<S>, "operation" | "state" | "placed" | "high" | "used">,
-): Node<S> {
+  reached: Pick<
+    SearchNode<S>,
+    "operation" | "state" | "placed" | "high" | "used"
+  >,
+): SearchNode<S> {
   const moves = completedMoves(search, reached.state);
   const unknownsPending = moves[0]?.forced !== true;
   return { ...reached, moves, nextMove: 0, unknownsPending };
@@ -202,8 +205,8 @@ function withMoves<S, I, O>(
 
 function nextMove<S, I, O>(
   search: Search<S, I, O>,
-  node: Node<S>,
-  parent: Node<S> | undefined,
+  node: SearchNode<S>,
+  parent: SearchNode<S> | undefined,
 ): Move<S> | null {
   if (node.nextMove === node.moves.length && node.unknownsPending) {
     node.unknownsPending = false;
@@ -218,9 +221,9 @@ function nextMove<S, I, O>(
 /** Returns the node that a move leads to, or null when nothing new can be found from there. */
 function arrive<S, I, O>(
   search: Search<S, I, O>,
-  from: Node<S>,
+  from: SearchNode<S>,
   { operation, state, forced }: Move<S>,
-): Node<S> | null {
+): SearchNode<S> | null {
   const isCompleted = operation < search.completed.length;
   const placed = from.placed + (isCompleted ? 1 : 0);
   const high = isCompleted ? Math.max(from.high, operation + 1) : from.high;
@@ -258,9 +261,9 @@ function remember<S, I, O>(
   let key = `${model.hash(state)}|${high}`;
   const end = search.completed.length;
   for (
-    let i = firstOf(completedChain);
+    let i = firstInChain(completedChain);
     i < Math.min(high, end);
-    i = nextOf(completedChain, i)
+    i = nextInChain(completedChain, i)
   ) {
     key += `,${i}`;
   }
@@ -284,9 +287,9 @@ function completedMoves<S, I, O>(
   const moves: Move<S>[] = [];
   const latest = latestCall(search);
   for (
-    let i = firstOf(completedChain);
+    let i = firstInChain(completedChain);
     i < completed.length;
-    i = nextOf(completedChain, i)
+    i = nextInChain(completedChain, i)
   ) {
     const { input, output, calledAt } = operationAt(completed, i);
     if (calledAt > latest) break;
@@ -303,8 +306,8 @@ function completedMoves<S, I, O>(
 
 function unknownMoves<S, I, O>(
   search: Search<S, I, O>,
-  node: Node<S>,
-  parent: Node<S> | undefined,
+  node: SearchNode<S>,
+  parent: SearchNode<S> | undefined,
 ): Move<S>[] {
   const { model, unknown, unknownChain } = search;
   const moves: Move<S>[] = [];
@@ -313,9 +316,9 @@ function unknownMoves<S, I, O>(
   const beforeUnknown = node.operation >= base ? parent : undefined;
   const effects = new Set<string>();
   for (
-    let i = firstOf(unknownChain);
+    let i = firstInChain(unknownChain);
     i < unknown.length;
-    i = nextOf(unknownChain, i)
+    i = nextInChain(unknownChain, i)
   ) {
     const { input, calledAt } = operationAt(unknown, i);
     if (calledAt > latest) break;
@@ -338,9 +341,9 @@ function latestCall<S, I, O>(search: Search<S, I, O>): number {
   const { completed, completedChain } = search;
   let latest = Infinity;
   for (
-    let i = firstOf(completedChain);
+    let i = firstInChain(completedChain);
     i < completed.length;
-    i = nextOf(completedChain, i)
+    i = nextInChain(completedChain, i)
   ) {
     const { calledAt, returnedAt } = operationAt(completed, i);
     if (calledAt > latest) break;
@@ -351,7 +354,7 @@ function latestCall<S, I, O>(search: Search<S, I, O>): number {
 
 function deadEndOf<S, I, O>(
   search: Search<S, I, O>,
-  path: readonly Node<S>[],
+  path: readonly SearchNode<S>[],
 ): DeadEnd<S, I, O> {
   const { completed, completedChain } = search;
   const placed = path.slice(1).map((node) =>
@@ -361,9 +364,9 @@ function deadEndOf<S, I, O>(
   const latest = latestCall(search);
   const stuck: CompletedOperation<I, O>[] = [];
   for (
-    let i = firstOf(completedChain);
+    let i = firstInChain(completedChain);
     i < completed.length;
-    i = nextOf(completedChain, i)
+    i = nextInChain(completedChain, i)
   ) {
     const operation = operationAt(completed, i);
     if (operation.calledAt > latest) break;
@@ -374,15 +377,15 @@ function deadEndOf<S, I, O>(
 
 function place<S, I, O>(search: Search<S, I, O>, operation: number): void {
   const base = search.completed.length;
-  if (operation < base) takeOut(search.completedChain, operation);
-  else takeOut(search.unknownChain, operation - base);
+  if (operation < base) removeFromChain(search.completedChain, operation);
+  else removeFromChain(search.unknownChain, operation - base);
   count(search, operationOf(search, operation), -1);
 }
 
 function unplace<S, I, O>(search: Search<S, I, O>, operation: number): void {
   const base = search.completed.length;
-  if (operation < base) putBack(search.completedChain, operation);
-  else putBack(search.unknownChain, operation - base);
+  if (operation < base) restoreToChain(search.completedChain, operation);
+  else restoreToChain(search.unknownChain, operation - base);
   count(search, operationOf(search, operation), 1);
 }
 

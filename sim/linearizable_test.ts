@@ -8,13 +8,13 @@ import {
   type HistoryOperation,
   type KvInput,
   type KvOutput,
-  type LogInput,
-  type LogOutput,
+  type LogModelInput,
+  type LogModelOutput,
   type SequentialModel,
 } from "./mod.ts";
 
 type KvOperation = HistoryOperation<KvInput, KvOutput>;
-type LogOperation = HistoryOperation<LogInput, LogOutput>;
+type LogOperation = HistoryOperation<LogModelInput, LogModelOutput>;
 
 const DONE: KvOutput = { type: "done" };
 const GET: KvInput = { type: "get", key: "k" };
@@ -36,19 +36,19 @@ function changed(changed: boolean): KvOutput {
   return { type: "changed", changed };
 }
 
-function append(value: string): LogInput {
+function append(value: string): LogModelInput {
   return { type: "append", value };
 }
 
-function read(position: number): LogInput {
+function read(position: number): LogModelInput {
   return { type: "read", position };
 }
 
-function at(position: number): LogOutput {
+function at(position: number): LogModelOutput {
   return { type: "appended", position };
 }
 
-function entry(value: string | null): LogOutput {
+function entry(value: string | null): LogModelOutput {
   return { type: "entry", value };
 }
 
@@ -253,8 +253,8 @@ function hasOrder<S, I, O>(
 /** A log as plain as can be, against the model's that knows the whole history. */
 function stepPlainLog(
   state: readonly string[],
-  input: LogInput,
-  output: LogOutput | undefined,
+  input: LogModelInput,
+  output: LogModelOutput | undefined,
 ): { readonly state: readonly string[] } | null {
   const right = input.type === "append"
     ? at(state.length + 1)
@@ -320,7 +320,7 @@ const KV_ANSWERS: (readonly [KvInput, KvOutput])[] = [
   [DELETE, changed(false)],
 ];
 
-const LOG_ANSWERS: (readonly [LogInput, LogOutput])[] = [
+const LOG_ANSWERS: (readonly [LogModelInput, LogModelOutput])[] = [
   ...["a", "b", "c"].flatMap((value) => [
     [append(value), at(1)] as const,
     [append(value), at(2)] as const,
@@ -425,11 +425,11 @@ function kvRun(seed: number, keys: number, options: RunOptions): KvOperation[] {
 function logRun(seed: number, options: RunOptions): LogOperation[] {
   const random = seededRandom(seed);
   const values: string[] = [];
-  const draw = (count: number): LogInput =>
+  const draw = (count: number): LogModelInput =>
     randomBelow(random, 2) === 0
       ? append(`v${count}`)
       : read(1 + randomBelow(random, values.length + 2));
-  return run(random, options, draw, (input): LogOutput => {
+  return run(random, options, draw, (input): LogModelOutput => {
     if (input.type === "read") return entry(values[input.position - 1] ?? null);
     values.push(input.value);
     return at(values.length);

@@ -21,7 +21,7 @@ export interface SimMachine extends RaftStateMachine {
   digest(): string;
 }
 
-interface State {
+interface RegisterState {
   readonly registers: Map<string, number>;
   readonly marks: Map<number, number>;
   /** A hash of all applied operations and their order. */
@@ -72,11 +72,11 @@ export function createSimMachine(flavour: number): SimMachine {
   };
 }
 
-function emptyState(): State {
+function emptyState(): RegisterState {
   return { registers: new Map(), marks: new Map(), hash: 7, applied: 0 };
 }
 
-function apply(state: State, operation: SimOperation): boolean {
+function apply(state: RegisterState, operation: SimOperation): boolean {
   const { registers, marks } = state;
   if (operation.kind === "mark") {
     marks.set(operation.mark, (marks.get(operation.mark) ?? 0) + 1);
@@ -90,7 +90,7 @@ function apply(state: State, operation: SimOperation): boolean {
   return true;
 }
 
-function encode(state: State): string[] {
+function encode(state: RegisterState): string[] {
   const { registers, marks, hash } = state;
   return [
     JSON.stringify([hash]),
@@ -103,7 +103,7 @@ function* piecesOf(lines: readonly string[]): Iterable<Uint8Array> {
   for (const line of lines) yield new TextEncoder().encode(line);
 }
 
-function decode(lines: readonly string[]): State {
+function decode(lines: readonly string[]): RegisterState {
   const state = emptyState();
   for (const line of lines) {
     const [first, second] = JSON.parse(line);

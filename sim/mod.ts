@@ -15,22 +15,22 @@ export {
   type KvInput,
   type KvModelState,
   type KvOutput,
-  type LogInput,
-  type LogOutput,
+  type LogModelInput,
+  type LogModelOutput,
 } from "./linearizable_models.ts";
 export type { DeadEnd } from "./linearizable_search.ts";
-export { ArgumentsError, wholeNumber } from "./arguments.ts";
+export { ArgumentsError, parseIntegerOption } from "./arguments.ts";
 export { Violation } from "./checks.ts";
 export { type SimOptions, type SimReport, simulate } from "./run.ts";
 export { runSimulator } from "./main.ts";
 export {
-  between,
   chance,
   createWorld,
-  pick,
+  pickRandom,
+  randomBetween,
   runNext,
   schedule,
-  tell,
+  traceLine,
   type World,
   type WorldEvent,
 } from "./world.ts";

@@ -1,11 +1,16 @@
 import type { NodeId } from "../raft/core/mod.ts";
-import { setCut } from "./network.ts";
-import { type Cluster, crashNode, type SimNode, startNode } from "./node.ts";
-import { between, chance, pick, schedule } from "./world.ts";
+import { setRaftLinkCut } from "./network.ts";
+import {
+  crashNode,
+  type SimCluster,
+  type SimNode,
+  startSimNode,
+} from "./node.ts";
+import { chance, pickRandom, randomBetween, schedule } from "./world.ts";
 
 /** The fault injector of a run, with a count for each fault and operator command. */
 export interface Nemesis {
-  readonly cluster: Cluster;
+  readonly cluster: SimCluster;
   readonly counts: Map<string, number>;
   /** Members with a wiped disk that are not replaced yet. Never more than the group tolerates. */
   readonly wiped: Set<NodeId>;
@@ -13,7 +18,7 @@ export interface Nemesis {
 }
 
 /** Injects a fault after a delay, unless fault injection has stopped by then. */
-export function later(
+export function scheduleFault(
   nemesis: Nemesis,
   delayMs: number,
   fault: () => void,
@@ -24,12 +29,12 @@ export function later(
 }
 
 /** Picks a random node. */
-export function anyNode({ cluster }: Nemesis): SimNode | undefined {
-  return pick(cluster.world, [...cluster.nodes.values()]);
+export function pickSimNode({ cluster }: Nemesis): SimNode | undefined {
+  return pickRandom(cluster.world, [...cluster.nodes.values()]);
 }
 
 /** Returns the node in the leader role with the highest term. */
-export function leaderOf(cluster: Cluster): SimNode | undefined {
+export function findSimLeader(cluster: SimCluster): SimNode | undefined {
   let leader: SimNode | undefined;
   for (const node of cluster.nodes.values()) {
     const core = node.driver?.core;
@@ -40,37 +45,37 @@ export function leaderOf(cluster: Cluster): SimNode | undefined {
 }
 
 /** Crashes a node and restarts it after a random delay. */
-export function bounce(nemesis: Nemesis, node: SimNode): void {
+export function restartAfterRandomDelay(nemesis: Nemesis, node: SimNode): void {
   const { world } = nemesis.cluster;
   const quick = chance(world, 0.4);
-  restart(nemesis, node, quick ? 5 : between(world, 50, 4000));
+  restartSimNode(nemesis, node, quick ? 5 : randomBetween(world, 50, 4000));
 }
 
 /** Crashes a node and restarts it after `downMs`. */
-export function restart(
+export function restartSimNode(
   { cluster }: Nemesis,
   node: SimNode,
   downMs: number = 5,
 ): void {
   crashNode(cluster, node);
-  schedule(cluster.world, downMs, () => revive(cluster, node));
+  schedule(cluster.world, downMs, () => reviveSimNode(cluster, node));
 }
 
 /** Restarts a node, unless it has been replaced. */
-export function revive(cluster: Cluster, node: SimNode): void {
-  if (cluster.nodes.get(node.id) === node) startNode(cluster, node);
+export function reviveSimNode(cluster: SimCluster, node: SimNode): void {
+  if (cluster.nodes.get(node.id) === node) startSimNode(cluster, node);
 }
 
 /** Cuts a node's incoming links, outgoing links, or both. */
-export function cutOff(
-  cluster: Cluster,
+export function partitionSimNode(
+  cluster: SimCluster,
   node: SimNode,
   way: "in" | "out" | "both" | null = null,
 ): void {
-  const chosen = way ?? pick(cluster.world, ["in", "out", "both"]);
+  const chosen = way ?? pickRandom(cluster.world, ["in", "out", "both"]);
   for (const other of cluster.nodes.keys()) {
     if (other === node.id) continue;
-    if (chosen !== "out") setCut(cluster.network, other, node.id, true);
-    if (chosen !== "in") setCut(cluster.network, node.id, other, true);
+    if (chosen !== "out") setRaftLinkCut(cluster.network, other, node.id, true);
+    if (chosen !== "in") setRaftLinkCut(cluster.network, node.id, other, true);
   }
 }

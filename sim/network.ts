@@ -1,11 +1,11 @@
 import type { Message, NodeId } from "../raft/core/mod.ts";
-import { between, chance, schedule, type World } from "./world.ts";
+import { chance, randomBetween, schedule, type World } from "./world.ts";
 
 /** The maximum delay of a late message. */
 const MAX_TARDY_MS = 6000;
 
 /** A network that loses, repeats, delays and reorders, and is cut one way or both. */
-export interface Network {
+export interface RaftSimNetwork {
   readonly world: World;
   /** The blocked links, as `from>to`. */
   readonly cut: Set<string>;
@@ -22,7 +22,7 @@ export interface Network {
 }
 
 /** Makes a network without faults. */
-export function createNetwork(world: World): Network {
+export function createNetwork(world: World): RaftSimNetwork {
   return {
     world,
     cut: new Set(),
@@ -37,12 +37,19 @@ export function createNetwork(world: World): Network {
 }
 
 /** Whether messages pass from one node to another. */
-export function passes(network: Network, from: NodeId, to: NodeId): boolean {
+export function isRaftLinkUp(
+  network: RaftSimNetwork,
+  from: NodeId,
+  to: NodeId,
+): boolean {
   return !network.cut.has(`${from}>${to}`);
 }
 
 /** Sends a message that may be lost, duplicated or delayed. */
-export function sendOver(network: Network, message: Message): void {
+export function sendSimMessage(
+  network: RaftSimNetwork,
+  message: Message,
+): void {
   const { world } = network;
   network.sent += 1;
   const copies = chance(world, network.repeatRatio) ? 2 : 1;
@@ -50,19 +57,19 @@ export function sendOver(network: Network, message: Message): void {
     if (chance(world, network.lossRatio)) continue;
     const tardy = chance(world, network.tardyRatio);
     const maxDelayMs = tardy ? MAX_TARDY_MS : network.maxDelayMs;
-    const delayMs = between(world, 0.05, maxDelayMs);
+    const delayMs = randomBetween(world, 0.05, maxDelayMs);
     const { from, to } = message;
     // A late message that was sent before the link was cut still arrives.
-    const underWay = tardy && passes(network, from, to);
+    const underWay = tardy && isRaftLinkUp(network, from, to);
     schedule(world, delayMs, () => {
-      if (underWay || passes(network, from, to)) network.deliver(message);
+      if (underWay || isRaftLinkUp(network, from, to)) network.deliver(message);
     });
   }
 }
 
 /** Cuts or restores a link in one direction. */
-export function setCut(
-  network: Network,
+export function setRaftLinkCut(
+  network: RaftSimNetwork,
   from: NodeId,
   to: NodeId,
   isCut: boolean,
@@ -73,7 +80,7 @@ export function setCut(
 }
 
 /** Restores all links, and ends loss, duplication and delays. */
-export function healNetwork(network: Network): void {
+export function healNetwork(network: RaftSimNetwork): void {
   network.cut.clear();
   network.lossRatio = 0;
   network.repeatRatio = 0;

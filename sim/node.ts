@@ -10,18 +10,18 @@ import {
 import {
   createDriver,
   type Driver,
-  input,
-  pump,
+  enqueueInput,
+  runDriver,
   wakeAtMs,
 } from "../raft/driver/mod.ts";
 import {
-  checkAccounts,
   checkApply,
+  checkCounters,
   checkMessage,
   checkNode,
-  type Checks,
   noteInstalled,
   noteStart,
+  type RaftChecks,
 } from "./checks.ts";
 import {
   crashDisk,
@@ -32,16 +32,26 @@ import {
   type SimDisk,
 } from "./disk.ts";
 import {
-  checkBeliefs,
   checkCommits,
   checkConfigurations,
-  checkReign,
-  createHearing,
-  type Hearing,
+  checkDurableIndexes,
+  checkLeaderStepsDown,
+  createLeaderRecord,
+  type LeaderRecord,
 } from "./leader_checks.ts";
 import { createSimMachine, type SimMachine } from "./machine.ts";
-import { type Network, passes, sendOver } from "./network.ts";
-import { between, chance, schedule, tell, type World } from "./world.ts";
+import {
+  isRaftLinkUp,
+  type RaftSimNetwork,
+  sendSimMessage,
+} from "./network.ts";
+import {
+  chance,
+  randomBetween,
+  schedule,
+  traceLine,
+  type World,
+} from "./world.ts";
 
 /** A simulated node: a persistent disk, and a process that crashes and restarts. */
 export interface SimNode {
@@ -51,21 +61,21 @@ export interface SimNode {
   driver: Driver | null;
   machine: SimMachine;
   /** The process generation. Timers of an earlier process are ignored. */
-  life: number;
+  generation: number;
   /** A frozen process does nothing until then. */
   frozenUntilMs: number;
   /** How fast its clock runs. */
   clockRate: number;
   pumpScheduled: boolean;
   wakeAtMs: number;
-  hearing: Hearing;
+  leaderRecord: LeaderRecord;
 }
 
 /** The shared state of a simulated cluster. */
-export interface Cluster {
+export interface SimCluster {
   readonly world: World;
-  readonly network: Network;
-  readonly checks: Checks;
+  readonly network: RaftSimNetwork;
+  readonly checks: RaftChecks;
   readonly options: CoreOptions;
   readonly snapshotDistance: number;
   readonly nodes: Map<NodeId, SimNode>;
@@ -79,30 +89,30 @@ export interface Cluster {
 }
 
 /** Makes a node whose process is not running. */
-export function createNode(cluster: Cluster, disk: SimDisk): SimNode {
+export function createSimNode(cluster: SimCluster, disk: SimDisk): SimNode {
   return {
     id: disk.identity.nodeId,
     disk,
     driver: null,
     machine: createSimMachine(disk.identity.nodeId),
-    life: 0,
+    generation: 0,
     frozenUntilMs: 0,
-    clockRate: between(cluster.world, 0.96, 1.04),
+    clockRate: randomBetween(cluster.world, 0.96, 1.04),
     pumpScheduled: false,
     wakeAtMs: Infinity,
-    hearing: createHearing(),
+    leaderRecord: createLeaderRecord(),
   };
 }
 
 /** Starts a node's process from the state on its disk. */
-export function startNode(cluster: Cluster, node: SimNode): void {
+export function startSimNode(cluster: SimCluster, node: SimNode): void {
   const { world, checks } = cluster;
   if (node.driver) return;
-  node.life += 1;
+  node.generation += 1;
   node.machine = createSimMachine(node.id);
   node.pumpScheduled = false;
   node.wakeAtMs = Infinity;
-  node.hearing = createHearing();
+  node.leaderRecord = createLeaderRecord();
   const stored = openDisk(node.disk);
   const driver = createDriver({
     stored,
@@ -116,13 +126,13 @@ export function startNode(cluster: Cluster, node: SimNode): void {
   });
   node.driver = driver;
   noteStart(checks, driver.core, stored.snapshot?.index ?? 0);
-  tell(world, () => `${node.id} starts`);
+  traceLine(world, () => `${node.id} starts`);
   for (const other of cluster.nodes.values()) {
     if (other.id === node.id || !other.driver) continue;
-    const { life } = other;
-    schedule(world, between(world, 0.2, 3), () => {
-      if (other.driver && other.life === life) {
-        input(other.driver, { kind: "peer_present", peer: node.id });
+    const { generation } = other;
+    schedule(world, randomBetween(world, 0.2, 3), () => {
+      if (other.driver && other.generation === generation) {
+        enqueueInput(other.driver, { kind: "peer_present", peer: node.id });
       }
     });
   }
@@ -130,16 +140,16 @@ export function startNode(cluster: Cluster, node: SimNode): void {
 }
 
 function portsOf(
-  cluster: Cluster,
+  cluster: SimCluster,
   node: SimNode,
 ): Parameters<typeof createDriver>[0]["ports"] {
   const { world, network, checks } = cluster;
-  const { life } = node;
+  const { generation } = node;
   return {
     disk: diskPort(node.disk),
     machine: node.machine,
     random: seededRandom(
-      randomBelow({ next: () => between(world, 0, 1) }, 1 << 30),
+      randomBelow({ next: () => randomBetween(world, 0, 1) }, 1 << 30),
     ),
     observer: {
       applying: (entry) => {
@@ -166,10 +176,10 @@ function portsOf(
         term: disk.hardState.term,
         votedFor: disk.hardState.votedFor,
       }, voters);
-      tell(world, () => describeMessage(message));
-      sendOver(network, message);
+      traceLine(world, () => describeMessage(message));
+      sendSimMessage(network, message);
     },
-    probe: (peer) => probe(cluster, node, peer),
+    probe: (peer) => probeSimPeer(cluster, node, peer),
     // The simulated disk is asynchronous anyway.
     afterSending: (run) => run(),
     setPeers: () => {},
@@ -178,7 +188,7 @@ function portsOf(
       // A disk fault was injected. Any other error is a bug.
       if (!(error.cause instanceof DiskFault)) throw rootOf(error);
       schedule(world, 0, () => {
-        if (node.life === life) crashNode(cluster, node);
+        if (node.generation === generation) crashNode(cluster, node);
       });
     },
     changed: () => {},
@@ -190,54 +200,54 @@ function rootOf(error: Error): Error {
 }
 
 function schedulePump(
-  cluster: Cluster,
+  cluster: SimCluster,
   node: SimNode,
   delayMs: number,
 ): void {
   if (node.pumpScheduled) return;
   node.pumpScheduled = true;
-  const { life } = node;
+  const { generation } = node;
   const { world } = cluster;
   const thawMs = Math.max(0, node.frozenUntilMs - world.nowMs);
   schedule(world, Math.max(delayMs, thawMs), () => {
-    if (node.life !== life) return;
+    if (node.generation !== generation) return;
     node.pumpScheduled = false;
     if (world.nowMs < node.frozenUntilMs) schedulePump(cluster, node, 0);
     else pumpNode(cluster, node);
   });
 }
 
-function pumpNode(cluster: Cluster, node: SimNode): void {
+function pumpNode(cluster: SimCluster, node: SimNode): void {
   const { driver } = node;
   if (!driver) return;
   for (const each of driver.inputs) {
     if (each.kind !== "message") continue;
-    node.hearing.heardAtMs.set(each.message.from, cluster.world.nowMs);
+    node.leaderRecord.heardAtMs.set(each.message.from, cluster.world.nowMs);
   }
   const wasLeader = driver.core.role === "leader";
-  pump(driver);
+  runDriver(driver);
   if (driver.stopped) return;
   checkPumped(cluster, node, driver);
   scheduleWake(cluster, node, driver);
   if (!wasLeader && driver.core.role === "leader") cluster.newLeader(node);
 }
 
-function checkPumped(cluster: Cluster, node: SimNode, driver: Driver): void {
+function checkPumped(cluster: SimCluster, node: SimNode, driver: Driver): void {
   const { checks, world, nodes } = cluster;
   const { core } = driver;
   const { applied, restoring } = driver.applier;
   checkNode(checks, core, restoring ? 0 : applied);
-  checkReign(core, node.hearing, node.disk, world.nowMs);
+  checkLeaderStepsDown(core, node.leaderRecord, node.disk, world.nowMs);
   const diskOf = (id: NodeId): SimDisk | undefined => nodes.get(id)?.disk;
-  checkCommits(core, node.hearing, diskOf);
-  checkBeliefs(core, diskOf);
+  checkCommits(core, node.leaderRecord, diskOf);
+  checkDurableIndexes(core, diskOf);
   if (!chance(world, 0.02)) return;
-  checkAccounts(core);
+  checkCounters(core);
   checkConfigurations(core, checks.committed.length);
 }
 
 function scheduleWake(
-  cluster: Cluster,
+  cluster: SimCluster,
   node: SimNode,
   driver: Driver,
 ): void {
@@ -245,48 +255,55 @@ function scheduleWake(
   const { world } = cluster;
   if (node.wakeAtMs <= atMs && node.wakeAtMs > world.nowMs) return;
   node.wakeAtMs = atMs;
-  const { life } = node;
+  const { generation } = node;
   // A timer runs a little late, never early.
   const delayMs = Math.max(0, atMs - world.nowMs) + 0.01;
   schedule(world, delayMs, () => {
-    if (node.life !== life || !node.driver) return;
+    if (node.generation !== generation || !node.driver) return;
     if (node.wakeAtMs === atMs) node.wakeAtMs = Infinity;
     schedulePump(cluster, node, 0);
   });
 }
 
 /** Hands a message to its node's process. */
-export function deliver(cluster: Cluster, message: Message): void {
+export function deliverSimMessage(cluster: SimCluster, message: Message): void {
   const node = cluster.nodes.get(message.to);
   if (!node?.driver || node.driver.stopped) return;
-  input(node.driver, { kind: "message", message });
+  enqueueInput(node.driver, { kind: "message", message });
 }
 
 /** Crashes a node's process. Peers with a working link notice the broken stream. */
-export function crashNode(cluster: Cluster, node: SimNode): void {
+export function crashNode(cluster: SimCluster, node: SimNode): void {
   if (!node.driver) return;
   const { world } = cluster;
-  tell(world, () => `${node.id} crashes`);
+  traceLine(world, () => `${node.id} crashes`);
   node.driver = null;
-  node.life += 1;
+  node.generation += 1;
   cluster.restarts += 1;
   crashDisk(node.disk);
   for (const other of cluster.nodes.values()) {
-    if (other.id !== node.id) probe(cluster, other, node.id);
+    if (other.id !== node.id) probeSimPeer(cluster, other, node.id);
   }
 }
 
 /** Probes a peer. A refused connection shows that the process is gone; a cut link proves nothing. */
-export function probe(cluster: Cluster, node: SimNode, peer: NodeId): void {
+export function probeSimPeer(
+  cluster: SimCluster,
+  node: SimNode,
+  peer: NodeId,
+): void {
   const { world, network } = cluster;
-  const { life } = node;
-  schedule(world, between(world, 0.2, 3), () => {
-    const open = passes(network, node.id, peer) &&
-      passes(network, peer, node.id);
+  const { generation } = node;
+  schedule(world, randomBetween(world, 0.2, 3), () => {
+    const open = isRaftLinkUp(network, node.id, peer) &&
+      isRaftLinkUp(network, peer, node.id);
     const gone = open &&
       (network.refusing.has(peer) || !cluster.nodes.get(peer)?.driver);
-    if (!node.driver || node.life !== life) return;
-    input(node.driver, { kind: gone ? "peer_gone" : "peer_present", peer });
+    if (!node.driver || node.generation !== generation) return;
+    enqueueInput(node.driver, {
+      kind: gone ? "peer_gone" : "peer_present",
+      peer,
+    });
   });
 }
 

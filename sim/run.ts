@@ -1,4 +1,4 @@
-import { draw, randomIdentity } from "../base/mod.ts";
+import { nextRandom, randomIdentity } from "../base/mod.ts";
 import {
   type Configuration,
   configurationOf,
@@ -11,14 +11,26 @@ import {
 } from "../raft/core/mod.ts";
 import { addProposal } from "../raft/driver/mod.ts";
 import { checkCalls } from "./check_calls.ts";
-import { checkLogsMatch, createChecks, Violation } from "./checks.ts";
-import { type Clients, startClients } from "./clients.ts";
+import { checkLogsMatch, createRaftChecks, Violation } from "./checks.ts";
+import { type RaftSimClients, startRaftSimClients } from "./clients.ts";
 import { createDisk } from "./disk.ts";
 import { startNemesis } from "./faults.ts";
-import { leaderOf, type Nemesis, revive } from "./nemesis.ts";
+import { findSimLeader, type Nemesis, reviveSimNode } from "./nemesis.ts";
 import { createNetwork, healNetwork } from "./network.ts";
-import { type Cluster, createNode, deliver, startNode } from "./node.ts";
-import { between, chance, createWorld, pick, runNext, tell } from "./world.ts";
+import {
+  createSimNode,
+  deliverSimMessage,
+  type SimCluster,
+  startSimNode,
+} from "./node.ts";
+import {
+  chance,
+  createWorld,
+  pickRandom,
+  randomBetween,
+  runNext,
+  traceLine,
+} from "./world.ts";
 
 /** Options of {@linkcode simulate}. */
 export interface SimOptions {
@@ -58,8 +70,11 @@ const RECOVERY_TIMEOUTS = 60;
 export function simulate(options: SimOptions): SimReport {
   const world = createWorld(options.seed);
   world.trace = options.trace ?? null;
-  const cluster = found(world);
-  const clients = startClients(cluster, 1 + Math.floor(between(world, 1, 6)));
+  const cluster = bootstrap(world);
+  const clients = startRaftSimClients(
+    cluster,
+    1 + Math.floor(randomBetween(world, 1, 6)),
+  );
   const nemesis = startNemesis(cluster);
   while (world.ran < options.steps && runNext(world));
   nemesis.running = false;
@@ -71,14 +86,14 @@ export function simulate(options: SimOptions): SimReport {
   return reportOf(options.seed, nemesis, clients);
 }
 
-function found(world: Cluster["world"]): Cluster {
+function bootstrap(world: SimCluster["world"]): SimCluster {
   const network = createNetwork(world);
-  const cluster: Cluster = {
+  const cluster: SimCluster = {
     world,
     network,
-    checks: createChecks(),
+    checks: createRaftChecks(),
     options: optionsOf(world),
-    snapshotDistance: pick(world, [20, 60, 300, 0]) ?? 60,
+    snapshotDistance: pickRandom(world, [20, 60, 300, 0]) ?? 60,
     nodes: new Map(),
     installs: 0,
     snapshots: 0,
@@ -86,24 +101,29 @@ function found(world: Cluster["world"]): Cluster {
     quietUntilMs: 0,
     newLeader: () => {},
   };
-  network.deliver = (message) => deliver(cluster, message);
-  const size = pick(world, [1, 2, 3, 3, 3, 4, 5]) ?? 3;
+  network.deliver = (message) => deliverSimMessage(cluster, message);
+  const size = pickRandom(world, [1, 2, 3, 3, 3, 4, 5]) ?? 3;
   const members: Member[] = [];
   for (let id = 1; id <= size; id++) {
-    const incarnation = randomIdentity({ next: () => draw(world.random) });
+    const incarnation = randomIdentity({
+      next: () => nextRandom(world.random),
+    });
     const identity = { clusterId: "sim", nodeId: id, incarnation };
-    cluster.nodes.set(id, createNode(cluster, createDisk(world, identity)));
+    cluster.nodes.set(id, createSimNode(cluster, createDisk(world, identity)));
     const role = id === 3 && chance(world, 0.3) ? "witness" : "voter";
     const address = `sim:${id}`;
     members.push({ id, incarnation, role, promoteTo: null, address });
   }
   const leaseReads = chance(world, 0.3);
   writeFirstEntry(cluster, { members, leaseReads });
-  for (const node of cluster.nodes.values()) startNode(cluster, node);
+  for (const node of cluster.nodes.values()) startSimNode(cluster, node);
   return cluster;
 }
 
-function writeFirstEntry(cluster: Cluster, configuration: Configuration): void {
+function writeFirstEntry(
+  cluster: SimCluster,
+  configuration: Configuration,
+): void {
   const data = encodeConfiguration(configuration);
   const entry = { index: 1, term: 1, kind: "configuration", data } as const;
   for (const { disk } of cluster.nodes.values()) {
@@ -112,25 +132,25 @@ function writeFirstEntry(cluster: Cluster, configuration: Configuration): void {
   }
 }
 
-function optionsOf(world: Cluster["world"]): CoreOptions {
+function optionsOf(world: SimCluster["world"]): CoreOptions {
   return {
     ...DEFAULT_CORE_OPTIONS,
-    maxAppendEntries: pick(world, [2, 16, 4096]) ?? 16,
-    maxAppendBytes: pick(world, [300, 1 << 20]) ?? 300,
-    maxInflightMessages: pick(world, [1, 4, 64]) ?? 4,
-    maxInflightBytes: pick(world, [500, 16 << 20]) ?? 500,
+    maxAppendEntries: pickRandom(world, [2, 16, 4096]) ?? 16,
+    maxAppendBytes: pickRandom(world, [300, 1 << 20]) ?? 300,
+    maxInflightMessages: pickRandom(world, [1, 4, 64]) ?? 4,
+    maxInflightBytes: pickRandom(world, [500, 16 << 20]) ?? 500,
     maxEntryBytes: 1000,
-    maxUncommittedBytes: pick(world, [1000, 1 << 20]) ?? 1 << 20,
+    maxUncommittedBytes: pickRandom(world, [1000, 1 << 20]) ?? 1 << 20,
     promotionLagEntries: 8,
-    snapshotChunkBytes: pick(world, [64, 500, 4096]) ?? 500,
+    snapshotChunkBytes: pickRandom(world, [64, 500, 4096]) ?? 500,
     snapshotRetryMs: 300,
-    trailingEntries: pick(world, [0, 10, 50]) ?? 10,
+    trailingEntries: pickRandom(world, [0, 10, 50]) ?? 10,
     maxTrailingEntries: 200,
   };
 }
 
 function heal({ cluster }: Nemesis): void {
-  tell(cluster.world, () => "== the faults end");
+  traceLine(cluster.world, () => "== the faults end");
   healNetwork(cluster.network);
   for (const node of cluster.nodes.values()) {
     node.disk.slowness = 1;
@@ -138,12 +158,12 @@ function heal({ cluster }: Nemesis): void {
     node.disk.failNext = false;
     cluster.network.refusing.delete(node.id);
     node.frozenUntilMs = 0;
-    revive(cluster, node);
+    reviveSimNode(cluster, node);
   }
 }
 
 /** A majority is up and reachable, so the cluster must become writable and agree. */
-function recover(cluster: Cluster, clients: Clients): void {
+function recover(cluster: SimCluster, clients: RaftSimClients): void {
   const { world, options } = cluster;
   const deadlineMs = world.nowMs +
     options.electionTimeoutMs * RECOVERY_TIMEOUTS;
@@ -152,7 +172,7 @@ function recover(cluster: Cluster, clients: Clients): void {
   while (world.nowMs < deadlineMs && runNext(world)) {
     if (world.nowMs < nextLookMs) continue;
     nextLookMs = world.nowMs + 20;
-    const node = leaderOf(cluster);
+    const node = findSimLeader(cluster);
     const driver = node?.driver;
     if (proof.state === "none" && driver && !driver.stopped) {
       clients.running = false;
@@ -169,7 +189,7 @@ function recover(cluster: Cluster, clients: Clients): void {
       );
       driver.ports.wake();
     }
-    for (const each of cluster.nodes.values()) revive(cluster, each);
+    for (const each of cluster.nodes.values()) reviveSimNode(cluster, each);
     if (proof.state === "done" && agree(cluster)) return;
   }
   const nodes = [...cluster.nodes.values()].map(({ id, driver }) =>
@@ -186,7 +206,7 @@ function recover(cluster: Cluster, clients: Clients): void {
   );
 }
 
-function agree(cluster: Cluster): boolean {
+function agree(cluster: SimCluster): boolean {
   const committed = cluster.checks.committed.length;
   return memberNodes(cluster).every(({ driver }) =>
     driver?.applier.applied === committed
@@ -194,7 +214,7 @@ function agree(cluster: Cluster): boolean {
 }
 
 /** Whether a node that was removed believes that it may stand for election (dissertation §4.2.3). */
-function hasUnawareOutsider(cluster: Cluster): boolean {
+function hasUnawareOutsider(cluster: SimCluster): boolean {
   const members = new Set(memberNodes(cluster));
   return [...cluster.nodes.values()].some((node) => {
     if (members.has(node) || !node.driver) return false;
@@ -213,9 +233,11 @@ function hasUnawareOutsider(cluster: Cluster): boolean {
 }
 
 /** A witness may lead only until a voter with data can take over. */
-function isLedByWitness(cluster: Cluster): boolean {
+function isLedByWitness(cluster: SimCluster): boolean {
   const { members } = cluster.checks.configuration;
-  const roleOfLeader = members.find(({ id }) => id === leaderOf(cluster)?.id)
+  const roleOfLeader = members.find(({ id }) =>
+    id === findSimLeader(cluster)?.id
+  )
     ?.role;
   const alive = new Set(memberNodes(cluster).map(({ id }) => id));
   return roleOfLeader === "witness" &&
@@ -223,7 +245,7 @@ function isLedByWitness(cluster: Cluster): boolean {
 }
 
 /** Returns the nodes whose ID and incarnation are in the latest committed configuration. */
-function memberNodes(cluster: Cluster): Cluster["nodes"] extends Map<
+function memberNodes(cluster: SimCluster): SimCluster["nodes"] extends Map<
   number,
   infer N
 > ? N[]
@@ -234,7 +256,7 @@ function memberNodes(cluster: Cluster): Cluster["nodes"] extends Map<
   });
 }
 
-function checkEnd(cluster: Cluster, clients: Clients): void {
+function checkEnd(cluster: SimCluster, clients: RaftSimClients): void {
   const members = memberNodes(cluster);
   checkLogsMatch(
     members.flatMap(({ driver }) => driver ? [driver.core] : []),
@@ -254,7 +276,7 @@ function checkEnd(cluster: Cluster, clients: Clients): void {
 
 function checkMarks(
   marks: ReadonlyMap<number, number>,
-  clients: Clients,
+  clients: RaftSimClients,
 ): void {
   for (const [mark, times] of marks) {
     if (times > 1 && mark !== 0) {
@@ -274,7 +296,7 @@ function checkMarks(
 function reportOf(
   seed: number,
   { cluster, counts }: Nemesis,
-  clients: Clients,
+  clients: RaftSimClients,
 ): SimReport {
   const { world, checks } = cluster;
   return {

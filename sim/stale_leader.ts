@@ -1,155 +1,176 @@
 import { lastIndex } from "../raft/core/mod.ts";
-import { input } from "../raft/driver/mod.ts";
-import { watchReads } from "./clients.ts";
-import { cutOff, later, leaderOf, type Nemesis, restart } from "./nemesis.ts";
-import { healNetwork, setCut } from "./network.ts";
+import { enqueueInput } from "../raft/driver/mod.ts";
+import { startBackgroundReads } from "./clients.ts";
+import {
+  findSimLeader,
+  type Nemesis,
+  partitionSimNode,
+  restartSimNode,
+  scheduleFault,
+} from "./nemesis.ts";
+import { healNetwork, setRaftLinkCut } from "./network.ts";
 import type { SimNode } from "./node.ts";
-import { between, chance, pick } from "./world.ts";
+import { chance, pickRandom, randomBetween } from "./world.ts";
 
 /**
  * Elects a new leader without the old leader's knowledge, so that any read that the old leader serves is stale. Reads
  * are sent to all nodes meanwhile.
  */
-export function overthrow(nemesis: Nemesis): void {
+export function deposeLeader(nemesis: Nemesis): void {
   const { cluster } = nemesis;
-  const leader = leaderOf(cluster);
+  const leader = findSimLeader(cluster);
   const others = [...cluster.nodes.values()].filter((it) => it !== leader);
-  const heir = pick(cluster.world, others);
-  const way = pick(cluster.world, PLOTS);
-  if (!leader || !heir || !way) return;
+  const successor = pickRandom(cluster.world, others);
+  const way = pickRandom(cluster.world, TAKEOVERS);
+  if (!leader || !successor || !way) return;
   // Most scenarios need the other nodes to reach each other.
   if (chance(cluster.world, 0.8)) healNetwork(cluster.network);
-  way({ nemesis, leader, heir, others });
+  way({ nemesis, leader, successor, others });
 }
 
-const PLOTS: readonly ((plot: Plot) => void)[] = [
-  (plot): void => byTransfer(plot),
-  byLateOrder,
-  byLateAnswer,
-  byNamesake,
+const TAKEOVERS: readonly ((takeover: Takeover) => void)[] = [
+  (takeover): void => byTransfer(takeover),
+  byLateTransfer,
+  byLateResponses,
+  byRestartedReader,
   byElection,
   byQuietElection,
 ];
 
 /** How many milliseconds a transfer waits for its target to catch up. */
-const LEVEL_TRIES = 300;
+const CATCH_UP_TRIES = 300;
 
-interface Plot {
+interface Takeover {
   readonly nemesis: Nemesis;
   readonly leader: SimNode;
-  readonly heir: SimNode;
+  readonly successor: SimNode;
   readonly others: readonly SimNode[];
 }
 
 /** The leader starts a transfer and then receives no more messages. */
-function byTransfer(plot: Plot, leftTries: number = LEVEL_TRIES): void {
-  const { nemesis, leader, heir } = plot;
+function byTransfer(
+  takeover: Takeover,
+  leftTries: number = CATCH_UP_TRIES,
+): void {
+  const { nemesis, leader, successor } = takeover;
   const { cluster } = nemesis;
   const { world } = cluster;
-  if (!isLevel(leader, heir) && leftTries > 0) {
-    later(nemesis, 1, () => byTransfer(plot, leftTries - 1));
+  if (!isCaughtUp(leader, successor) && leftTries > 0) {
+    scheduleFault(nemesis, 1, () => byTransfer(takeover, leftTries - 1));
     return;
   }
-  handOver(leader, heir);
-  later(nemesis, between(world, 0, 2), () => {
-    cutOff(cluster, leader, "in");
-    watchReads(cluster);
+  handOver(leader, successor);
+  scheduleFault(nemesis, randomBetween(world, 0, 2), () => {
+    partitionSimNode(cluster, leader, "in");
+    startBackgroundReads(cluster);
   });
-  later(nemesis, between(world, 4, 500), () => cutOff(cluster, leader));
+  scheduleFault(
+    nemesis,
+    randomBetween(world, 4, 500),
+    () => partitionSimNode(cluster, leader),
+  );
 }
 
 /** Checks whether the successor has the leader's whole log, so that a transfer needs no response from it. */
-function isLevel({ driver }: SimNode, heir: SimNode): boolean {
-  const match = driver?.core.leader?.progress.get(heir.id)?.match;
+function isCaughtUp({ driver }: SimNode, successor: SimNode): boolean {
+  const match = driver?.core.leader?.progress.get(successor.id)?.match;
   return driver !== null && match === lastIndex(driver.core.log);
 }
 
 /** The request to campaign arrives seconds late, after the leader has abandoned the transfer. */
-function byLateOrder({ nemesis, leader, heir }: Plot): void {
+function byLateTransfer({ nemesis, leader, successor }: Takeover): void {
   const { cluster } = nemesis;
   const { network } = cluster;
   const { tardyRatio } = network;
   network.tardyRatio = 1;
-  handOver(leader, heir);
-  later(nemesis, 1, () => network.tardyRatio = tardyRatio);
+  handOver(leader, successor);
+  scheduleFault(nemesis, 1, () => network.tardyRatio = tardyRatio);
   for (const startMs of [1100, 2100, 3100, 4100, 5100]) {
-    later(nemesis, startMs, () => {
-      cutOff(cluster, leader, "both");
-      watchReads(cluster, 800);
+    scheduleFault(nemesis, startMs, () => {
+      partitionSimNode(cluster, leader, "both");
+      startBackgroundReads(cluster, 800);
     });
-    later(nemesis, startMs + 700, () => healNetwork(network));
+    scheduleFault(nemesis, startMs + 700, () => healNetwork(network));
   }
 }
 
 /** Responses arrive seconds late, so the leader seems to still have followers. */
-function byLateAnswer({ nemesis, leader }: Plot): void {
+function byLateResponses({ nemesis, leader }: Takeover): void {
   const { cluster } = nemesis;
   const { world, network } = cluster;
   network.tardyRatio = 0.5;
-  later(nemesis, between(world, 300, 1500), () => {
-    cutOff(cluster, leader, "both");
+  scheduleFault(nemesis, randomBetween(world, 300, 1500), () => {
+    partitionSimNode(cluster, leader, "both");
     network.tardyRatio = 0;
-    watchReads(cluster, 4000);
+    startBackgroundReads(cluster, 4000);
   });
 }
 
 /** A reading node restarts twice, so that responses to its previous process seem to match its new requests. */
-function byNamesake({ nemesis, heir }: Plot): void {
+function byRestartedReader({ nemesis, successor }: Takeover): void {
   const { cluster } = nemesis;
   const { world, network } = cluster;
   network.tardyRatio = 0.5;
-  restart(nemesis, heir);
-  watchReads(cluster);
-  later(nemesis, between(world, 100, 1000), () => {
-    restart(nemesis, heir);
-    watchReads(cluster);
+  restartSimNode(nemesis, successor);
+  startBackgroundReads(cluster);
+  scheduleFault(nemesis, randomBetween(world, 100, 1000), () => {
+    restartSimNode(nemesis, successor);
+    startBackgroundReads(cluster);
   });
-  later(nemesis, 2000, () => network.tardyRatio = 0);
+  scheduleFault(nemesis, 2000, () => network.tardyRatio = 0);
 }
 
 /** An up-to-date successor campaigns while the others may still honour the leader's lease, or have restarted. */
-function byElection({ nemesis, leader, heir, others }: Plot): void {
+function byElection({ nemesis, leader, successor, others }: Takeover): void {
   const { cluster } = nemesis;
   const { world } = cluster;
-  cutOff(cluster, leader, "both");
-  watchReads(cluster);
+  partitionSimNode(cluster, leader, "both");
+  startBackgroundReads(cluster);
   // A restarted process knows no leader, so it may campaign at once.
-  restart(nemesis, heir);
+  restartSimNode(nemesis, successor);
   if (chance(world, 0.5)) {
-    for (const other of others) if (other !== heir) restart(nemesis, other);
+    for (const other of others) {
+      if (other !== successor) restartSimNode(nemesis, other);
+    }
   }
-  standAgain(nemesis, heir);
+  campaignRepeatedly(nemesis, successor);
 }
 
 /** The leader's lease has expired on the successor, which was cut off, but not on the other followers. */
-function byQuietElection({ nemesis, leader, heir }: Plot): void {
+function byQuietElection({ nemesis, leader, successor }: Takeover): void {
   const { cluster } = nemesis;
   const { world, network } = cluster;
   cluster.quietUntilMs = world.nowMs + 1500;
-  later(nemesis, 50, () => {
-    setCut(network, leader.id, heir.id, true);
-    setCut(network, heir.id, leader.id, true);
+  scheduleFault(nemesis, 50, () => {
+    setRaftLinkCut(network, leader.id, successor.id, true);
+    setRaftLinkCut(network, successor.id, leader.id, true);
   });
-  later(nemesis, 1450, () => {
-    cutOff(cluster, leader, "both");
-    watchReads(cluster);
-    standAgain(nemesis, heir);
+  scheduleFault(nemesis, 1450, () => {
+    partitionSimNode(cluster, leader, "both");
+    startBackgroundReads(cluster);
+    campaignRepeatedly(nemesis, successor);
   });
 }
 
 /** Campaigns repeatedly, to win as soon as the voters allow it. */
-function standAgain(nemesis: Nemesis, heir: SimNode): void {
+function campaignRepeatedly(nemesis: Nemesis, successor: SimNode): void {
   const { world } = nemesis.cluster;
-  for (let delayMs = 8; delayMs < 1200; delayMs += between(world, 10, 60)) {
-    later(nemesis, delayMs, () => stand(heir));
+  for (
+    let delayMs = 8;
+    delayMs < 1200;
+    delayMs += randomBetween(world, 10, 60)
+  ) {
+    scheduleFault(nemesis, delayMs, () => campaign(successor));
   }
 }
 
-function handOver(leader: SimNode, heir: SimNode): void {
+function handOver(leader: SimNode, successor: SimNode): void {
   if (!leader.driver) return;
-  input(leader.driver, { kind: "transfer", target: heir.id });
+  enqueueInput(leader.driver, { kind: "transfer", target: successor.id });
 }
 
-function stand({ driver }: SimNode): void {
-  if (driver && driver.core.leaderId === 0) input(driver, { kind: "campaign" });
+function campaign({ driver }: SimNode): void {
+  if (driver && driver.core.leaderId === 0) {
+    enqueueInput(driver, { kind: "campaign" });
+  }
 }

@@ -1,4 +1,4 @@
-import { draw, present, type RandomState } from "../base/mod.ts";
+import { nextRandom, present, type RandomState } from "../base/mod.ts";
 
 /** A scheduled event. */
 export interface WorldEvent {
@@ -91,20 +91,23 @@ function swap(events: WorldEvent[], a: number, b: number): void {
 
 /** Returns true with the given probability. */
 export function chance(world: World, probability: number): boolean {
-  return draw(world.random) < probability;
+  return nextRandom(world.random) < probability;
 }
 
 /** Returns a random number in [from, to). */
-export function between(world: World, from: number, to: number): number {
-  return from + draw(world.random) * (to - from);
+export function randomBetween(world: World, from: number, to: number): number {
+  return from + nextRandom(world.random) * (to - from);
 }
 
 /** Picks a random item. */
-export function pick<T>(world: World, items: readonly T[]): T | undefined {
-  return items[Math.floor(draw(world.random) * items.length)];
+export function pickRandom<T>(
+  world: World,
+  items: readonly T[],
+): T | undefined {
+  return items[Math.floor(nextRandom(world.random) * items.length)];
 }
 
 /** Writes a trace line. The line is built only if tracing is on. */
-export function tell(world: World, line: () => string): void {
+export function traceLine(world: World, line: () => string): void {
   world.trace?.(`${world.nowMs.toFixed(2).padStart(10)} ${line()}`);
 }

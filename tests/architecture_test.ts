@@ -1,6 +1,9 @@
 import { assertEquals, assertGreater } from "@std/assert";
 import { join } from "node:path";
-import { checkArchitecture, describe } from "./architecture/mod.ts";
+import {
+  checkArchitecture,
+  describeRuleViolation,
+} from "./architecture/mod.ts";
 
 const ROOT = join(import.meta.dirname ?? ".", "..");
 const NOT_SOURCES = new Set(["node_modules", "dist", "coverage"]);
@@ -21,5 +24,5 @@ Deno.test("the house keeps its own rules", async () => {
   const files = new Map(await readSources());
 
   assertGreater(files.size, 20);
-  assertEquals(checkArchitecture(files).map(describe), []);
+  assertEquals(checkArchitecture(files).map(describeRuleViolation), []);
 });

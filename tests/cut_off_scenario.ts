@@ -11,9 +11,9 @@ import {
   letRun,
 } from "../testing/nodes/histories.ts";
 import {
-  type Cluster,
   type ClusterNode,
   type HostNetwork,
+  type NodeCluster,
   startNetwork,
   until,
   withCluster,
@@ -22,7 +22,7 @@ import {
 const SIZE = 3;
 const OPERATIONS = 60;
 
-function othersThan(cluster: Cluster, node: ClusterNode): ClusterNode[] {
+function othersThan(cluster: NodeCluster, node: ClusterNode): ClusterNode[] {
   return cluster.nodes.filter((other) => other !== node);
 }
 
@@ -38,7 +38,7 @@ async function leaderAmong(
 }
 
 function faultsOf(network: HostNetwork): readonly Fault[] {
-  const healed = async (cluster: Cluster): Promise<void> => {
+  const healed = async (cluster: NodeCluster): Promise<void> => {
     await network.heal();
     await cluster.leader();
   };

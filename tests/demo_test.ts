@@ -4,7 +4,7 @@ import { startProcess, until } from "../testing/nodes/mod.ts";
 import {
   commandLineOf,
   processesNaming,
-  signalTo,
+  signalPid,
 } from "../testing/postgres/mod.ts";
 
 const ROOT = new URL("..", import.meta.url).pathname;
@@ -178,7 +178,7 @@ async function endAll(root: string): Promise<string> {
   const what = "everything in the terminal has ended";
   const ended = until(() => left().length === 0 || null, { what });
   const lines = await ended.then(() => [], () => left().map(commandLineOf));
-  for (const pid of left()) signalTo(pid, "SIGKILL");
+  for (const pid of left()) signalPid(pid, "SIGKILL");
   await until(() => left().length === 0 || null, { what });
   await Deno.remove(join(root, "tmux")).catch(() => {});
   return lines.join("\n");

@@ -1,12 +1,12 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { type HostPort, parseHostPort, present } from "../base/mod.ts";
 import {
-  type Cluster,
   type ClusterNode,
+  type NodeCluster,
   until,
   withCluster,
 } from "../testing/nodes/mod.ts";
-import { valueOf } from "../testing/nodes/node_kit.ts";
+import { okValue } from "../testing/nodes/node_kit.ts";
 
 /** How long a server may take to answer or hang up, before a test stops to look. */
 const PATIENCE_MS = 2000;
@@ -142,7 +142,7 @@ const ATTACKS: [string, Uint8Array][] = [
   ],
 ];
 
-async function assertServes(cluster: Cluster, what: string): Promise<void> {
+async function assertServes(cluster: NodeCluster, what: string): Promise<void> {
   for (const node of cluster.nodes) {
     assert(node.isUp(), `node ${node.id} ended after ${what}`);
     const put = await node.client.put("alive", what);
@@ -225,7 +225,7 @@ Deno.test("a body over the limit is refused whether or not it says how long it i
       const entry = await node.client.put("a", "x".repeat(70_000));
       assert(entry.kind === "refused", JSON.stringify(entry));
       assertEquals([entry.status, entry.code], [413, "too_large"]);
-      valueOf(await node.client.put("a", "x".repeat(60_000)));
+      okValue(await node.client.put("a", "x".repeat(60_000)));
       await until(async () => await node.client.isReady() || null, {
         what: "the node is ready",
       });

@@ -1,12 +1,12 @@
 import { assert, assertEquals } from "@std/assert";
 import { canSetClocks, withClocks } from "../testing/nodes/clock_kit.ts";
 import {
-  type Cluster,
   type ClusterNode,
+  type NodeCluster,
   until,
   withCluster,
 } from "../testing/nodes/mod.ts";
-import { statusOf, valueOf } from "../testing/nodes/node_kit.ts";
+import { getStatus, okValue } from "../testing/nodes/node_kit.ts";
 
 const DAY_MS = 86_400_000;
 const TTL_SECONDS = 3;
@@ -18,7 +18,7 @@ async function ask(
   path: string,
   body: Json,
 ): Promise<Json> {
-  return valueOf(await client.request("POST", path, body)) as Json;
+  return okValue(await client.request("POST", path, body)) as Json;
 }
 
 /** By how much a node's time of day is off, as it says itself in an event. */
@@ -31,22 +31,22 @@ async function offsetMs({ client }: ClusterNode): Promise<number> {
   return atMs - Date.now();
 }
 
-async function keepAlive(cluster: Cluster, id: number): Promise<void> {
+async function keepAlive(cluster: NodeCluster, id: number): Promise<void> {
   const node = await cluster.leader();
   const { result } = await ask(node, "/v3/lease/keepalive", { ID: id });
   assertEquals((result as Json).TTL, String(TTL_SECONDS), "the lease ended");
 }
 
 /** Sees that all goes on: writes through every node, a lease that lives, the same leader. */
-async function goesOn(cluster: Cluster, term: number): Promise<void> {
+async function goesOn(cluster: NodeCluster, term: number): Promise<void> {
   for (let round = 0; round < 3; round++) {
     for (const node of cluster.nodes) {
-      valueOf(await node.client.put(`key${node.id}`, `${round}`));
+      okValue(await node.client.put(`key${node.id}`, `${round}`));
     }
     await keepAlive(cluster, 1);
   }
   for (const node of cluster.nodes) {
-    const { raft } = await statusOf(node);
+    const { raft } = await getStatus(node);
     assertEquals(raft?.term, term, "a clock has cost an election");
   }
 }
@@ -62,7 +62,7 @@ Deno.test({
       ({ command, set }) =>
         withCluster({ command }, async (cluster) => {
           const leader = await cluster.leader();
-          const term = (await statusOf(leader)).raft?.term ?? 0;
+          const term = (await getStatus(leader)).raft?.term ?? 0;
           const lease = { TTL: TTL_SECONDS };
           await ask(leader, "/v3/lease/grant", { ...lease, ID: 1 });
           for (const by of ["+1d", "-1d"]) {

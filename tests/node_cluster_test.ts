@@ -1,25 +1,25 @@
 import { assert, assertEquals } from "@std/assert";
 import {
-  type Answer,
-  type Cluster,
   type ClusterNode,
   type NodeClient,
+  type NodeClientResult,
+  type NodeCluster,
   until,
   withCluster,
 } from "../testing/nodes/mod.ts";
 import {
-  exists,
+  getMembers,
+  getStatus,
+  isOnDisk,
   logOf,
-  membersOf,
-  statusOf,
+  okValue,
   untilWritable,
   untilWritten,
-  valueOf,
 } from "../testing/nodes/node_kit.ts";
 
 Deno.test("three nodes that start at the same moment form one cluster, which keeps its data when all start again", () =>
   withCluster({}, async (cluster) => {
-    const views = await Promise.all(cluster.nodes.map(membersOf));
+    const views = await Promise.all(cluster.nodes.map(getMembers));
     for (const view of views) {
       assertEquals(
         view.map(({ id, incarnation, role }) => [id, incarnation, role]),
@@ -29,8 +29,8 @@ Deno.test("three nodes that start at the same moment form one cluster, which kee
     assertEquals(views[0]?.map(({ id }) => id), [1, 2, 3]);
 
     for (const { id, client } of cluster.nodes) {
-      valueOf(await client.put(`from ${id}`, `value ${id}`));
-      valueOf(await client.append(`entry ${id}`));
+      okValue(await client.put(`from ${id}`, `value ${id}`));
+      okValue(await client.append(`entry ${id}`));
     }
     await Promise.all(cluster.nodes.map((node) => node.kill()));
     for (const node of cluster.nodes) node.restart();
@@ -38,11 +38,11 @@ Deno.test("three nodes that start at the same moment form one cluster, which kee
 
     for (const { client } of cluster.nodes) {
       for (const { id } of cluster.nodes) {
-        const read = valueOf(await client.get(`from ${id}`));
+        const read = okValue(await client.get(`from ${id}`));
         assertEquals(read?.value, `value ${id}`);
       }
     }
-    const before = await membersOf(cluster.node(1));
+    const before = await getMembers(cluster.node(1));
     assertEquals(
       before.map(({ incarnation }) => incarnation),
       views[0]?.map(({ incarnation }) => incarnation),
@@ -66,7 +66,7 @@ interface Load {
 const MAX_TRIES = 200;
 
 /** Every node has had its own client made, so that a broken connection of one is nobody else's. */
-function startLoad(cluster: Cluster, name: string): Load {
+function startLoad(cluster: NodeCluster, name: string): Load {
   let isOn = true;
   const clients = cluster.nodes.map(({ client }) => client);
   const written: string[] = [];
@@ -92,7 +92,7 @@ async function appendOnce(
   clients: readonly NodeClient[],
   data: string,
 ): Promise<number> {
-  let last: Answer<number> | null = null;
+  let last: NodeClientResult<number> | null = null;
   for (let at = 0; at < MAX_TRIES; at++) {
     const client = clients[at % clients.length];
     assert(client);
@@ -134,15 +134,15 @@ Deno.test("a follower that lags behind the snapshot comes back", () =>
     async (cluster) => {
       const leader = await cluster.leader();
       const follower = otherThan(cluster, leader);
-      const { raft: before } = await statusOf(follower);
+      const { raft: before } = await getStatus(follower);
       await follower.kill();
 
       for (let n = 0; n < 300; n++) {
-        valueOf(await leader.client.put(`key ${n % 20}`, `value ${n}`));
+        okValue(await leader.client.put(`key ${n % 20}`, `value ${n}`));
       }
-      valueOf(await leader.client.request("POST", "/v1/snapshot", {}));
+      okValue(await leader.client.request("POST", "/v1/snapshot", {}));
       await until(async () => {
-        const { raft } = await statusOf(leader);
+        const { raft } = await getStatus(leader);
         return raft && before && raft.first_index > before.last_index + 1 ||
           null;
       }, { what: "the leader has cut its log beyond the follower's" });
@@ -150,24 +150,24 @@ Deno.test("a follower that lags behind the snapshot comes back", () =>
       await follower.ready();
 
       await until(async () => {
-        const { raft: after } = await statusOf(follower);
+        const { raft: after } = await getStatus(follower);
         return after && before && after.snapshot_index > before.last_index ||
           null;
       }, { what: "the follower has installed a snapshot" });
       for (let n = 280; n < 300; n++) {
-        const read = valueOf(await follower.client.get(`key ${n % 20}`));
+        const read = okValue(await follower.client.get(`key ${n % 20}`));
         assertEquals(read?.value, `value ${n}`);
       }
       const [a, b] = await Promise.all(
         [leader, follower].map(async ({ client }) =>
-          valueOf(await client.request("GET", "/v1/kv"))
+          okValue(await client.request("GET", "/v1/kv"))
         ),
       );
       assertEquals(a, b);
     },
   ));
 
-function otherThan(cluster: Cluster, node: ClusterNode): ClusterNode {
+function otherThan(cluster: NodeCluster, node: ClusterNode): ClusterNode {
   const [other] = cluster.up().filter((one) => one !== node);
   assert(other);
   return other;
@@ -176,14 +176,14 @@ function otherThan(cluster: Cluster, node: ClusterNode): ClusterNode {
 Deno.test("a leader that is told to stop hands over first, exits 0 and leaves nothing behind", () =>
   withCluster({}, async (cluster) => {
     const leader = await cluster.leader();
-    const { raft: before } = await statusOf(leader);
+    const { raft: before } = await getStatus(leader);
     const other = otherThan(cluster, leader);
-    valueOf(await leader.client.put("a", "1"));
+    okValue(await leader.client.put("a", "1"));
 
     assertEquals(await leader.terminate(), 0);
 
     // Nobody had to find out that it is gone: its successor leads already.
-    const views = await Promise.all(cluster.up().map(statusOf));
+    const views = await Promise.all(cluster.up().map(getStatus));
     const terms = views.map(({ raft }) => raft?.term ?? 0);
     const leaders = views.map(({ raft }) => raft?.leader_id);
     assert(before && Math.max(...terms) > before.term, "the term is the old");
@@ -196,9 +196,9 @@ Deno.test("a leader that is told to stop hands over first, exits 0 and leaves no
       cluster.up().some(({ id }, at) => leaders[at] === id),
       `nobody leads: ${leaders}`,
     );
-    valueOf(await other.client.put("a", "2"));
+    okValue(await other.client.put("a", "2"));
 
-    assert(!await exists(`/proc/${leader.process().pid}`));
+    assert(!await isOnDisk(`/proc/${leader.process().pid}`));
     const left = await namesIn(leader.directory);
     assertEquals(left.filter((name) => /\.(new|tmp|partial)$/.test(name)), []);
     const port = Number(leader.raft.split(":")[1]);

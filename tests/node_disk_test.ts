@@ -1,6 +1,10 @@
 import { assert, assertEquals } from "@std/assert";
 import { type ClusterNode, until, withCluster } from "../testing/nodes/mod.ts";
-import { statusOf, untilWritable, valueOf } from "../testing/nodes/node_kit.ts";
+import {
+  getStatus,
+  okValue,
+  untilWritable,
+} from "../testing/nodes/node_kit.ts";
 
 /** Mounts a small disk; null where that is not allowed. */
 async function mountDisk(sizeMb: number): Promise<
@@ -60,7 +64,7 @@ const canMount = Deno.build.os === "linux" && Deno.uid() === 0;
 
 async function untilDisk(node: ClusterNode, isFull: boolean): Promise<void> {
   await until(
-    async () => (await statusOf(node)).disk_full === isFull || null,
+    async () => (await getStatus(node)).disk_full === isFull || null,
     { what: `the node says disk_full: ${isFull}` },
   );
 }
@@ -74,7 +78,7 @@ Deno.test({
     assert(disk, "root can't mount a tmpfs here");
     await withCluster({ size: 1, directory: disk.path }, async (cluster) => {
       const node = cluster.node(1);
-      valueOf(await node.client.put("a", "before"));
+      okValue(await node.client.put("a", "before"));
       const ballast = `${disk.path}/ballast`;
       await fill(ballast);
 
@@ -88,23 +92,23 @@ Deno.test({
       }, { what: "a write is not acknowledged" });
       await untilDisk(node, true);
       assertEquals(
-        valueOf(await node.client.get("a"))?.value,
+        okValue(await node.client.get("a"))?.value,
         "before",
       );
       assertEquals(
-        valueOf(await node.client.getStale("a"))?.value,
+        okValue(await node.client.getStale("a"))?.value,
         "before",
       );
 
       await Deno.remove(ballast);
       await untilDisk(node, false);
       await untilWritable(node);
-      valueOf(await node.client.put("a", "after"));
+      okValue(await node.client.put("a", "after"));
 
       await node.kill();
       node.restart();
       await node.ready();
-      assertEquals(valueOf(await node.client.get("a"))?.value, "after");
+      assertEquals(okValue(await node.client.get("a"))?.value, "after");
     });
   },
 });

@@ -7,7 +7,7 @@ import {
   until,
   withCluster,
 } from "../testing/nodes/mod.ts";
-import { untilWritten, valueOf } from "../testing/nodes/node_kit.ts";
+import { okValue, untilWritten } from "../testing/nodes/node_kit.ts";
 
 const MAIN = join(import.meta.dirname ?? ".", "..", "main.ts");
 
@@ -25,8 +25,8 @@ Deno.test("every node tells of a leader that is lost and of the next one, and a 
   withCluster({}, async (cluster) => {
     const first = await cluster.leader();
     // A node records no event for an entry that was committed before its first linearizable read.
-    for (const node of cluster.nodes) valueOf(await node.client.get("k"));
-    valueOf(await first.client.request("POST", "/v1/pause", {}));
+    for (const node of cluster.nodes) okValue(await node.client.get("k"));
+    okValue(await first.client.request("POST", "/v1/pause", {}));
     await first.kill();
     const next = await cluster.leader();
     for (const node of cluster.up()) {
@@ -53,10 +53,10 @@ Deno.test("every node tells of a leader that is lost and of the next one, and a 
     }, { what: "the node that came back tells who leads" });
     assertEquals(told.filter((one) => one.startsWith("paused")), []);
     // What is committed before it has caught up is nothing new to it: a read of its own comes after that.
-    valueOf(
+    okValue(
       await first.client.request("POST", "/v3/kv/range", { key: btoa("k") }),
     );
-    valueOf(await next.client.request("POST", "/v1/resume", {}));
+    okValue(await next.client.request("POST", "/v1/resume", {}));
     await until(
       async () =>
         (await remembered(first)).includes(
@@ -118,12 +118,12 @@ Deno.test("changes are written down in a node's log with who made them, and no s
   withCluster({ size: 1 }, async (cluster) => {
     const { client } = cluster.node(1);
     const secret = "hunter2hunter2";
-    valueOf(await client.request("POST", "/v1/pause", {}));
+    okValue(await client.request("POST", "/v1/pause", {}));
     const { kind } = await client.request("POST", "/v1/config", {
       parameters: { primary_conninfo: `password=${secret}` },
     });
     assert(kind !== "ok");
-    valueOf(await client.put("key", secret));
+    okValue(await client.put("key", secret));
     const node = cluster.node(1);
     await untilWritten(
       node,

@@ -9,12 +9,12 @@ import {
   withCluster,
 } from "../testing/nodes/mod.ts";
 import {
-  membersOf,
-  type MemberView,
-  statusOf,
+  getMembers,
+  getStatus,
+  type NodeListEntry,
+  okValue,
   unreadyReason,
   untilWritten,
-  valueOf,
 } from "../testing/nodes/node_kit.ts";
 
 const MAIN = join(import.meta.dirname ?? ".", "..", "main.ts");
@@ -22,10 +22,10 @@ const MAIN = join(import.meta.dirname ?? ".", "..", "main.ts");
 async function untilMember(
   at: ClusterNode,
   id: number,
-  holds: (member: MemberView) => boolean,
-): Promise<MemberView> {
+  holds: (member: NodeListEntry) => boolean,
+): Promise<NodeListEntry> {
   return await until(async () => {
-    const members = await membersOf(at);
+    const members = await getMembers(at);
     return members.find((member) => member.id === id && holds(member)) ?? null;
   }, { what: `node ${at.id} sees node ${id} as expected` });
 }
@@ -37,7 +37,7 @@ Deno.test("a member whose disk was wiped comes back as a learner of a new incarn
       cluster.nodes.find((node) => node !== leader),
       "node",
     );
-    valueOf(await leader.client.put("a", "kept"));
+    okValue(await leader.client.put("a", "kept"));
     const before = await untilMember(leader, wiped.id, () => true);
 
     await wiped.kill();
@@ -52,7 +52,7 @@ Deno.test("a member whose disk was wiped comes back as a learner of a new incarn
     );
     assert(after.incarnation !== before.incarnation);
     assertMatch(wiped.process().output(), /Joining a cluster/);
-    const read = valueOf(await wiped.client.get("a"));
+    const read = okValue(await wiped.client.get("a"));
     assertEquals(read?.value, "kept");
 
     // Its vote counts: without the third member the two must be able to elect.
@@ -68,13 +68,13 @@ Deno.test("a member whose disk was wiped comes back as a learner of a new incarn
     await wiped.terminate();
     wiped.restart();
     await wiped.ready();
-    assertEquals((await membersOf(wiped)).length, 3);
+    assertEquals((await getMembers(wiped)).length, 3);
   }));
 
 Deno.test("a fourth node joins, is removed, says so, and takes no part any more", () =>
   withCluster({}, async (cluster) => {
     const leader = await cluster.leader();
-    valueOf(await leader.client.put("a", "1"));
+    okValue(await leader.client.put("a", "1"));
     const peers = cluster.nodes.map(({ raft }) => raft).join(",");
 
     const fourth = cluster.add(4, {
@@ -89,15 +89,15 @@ Deno.test("a fourth node joins, is removed, says so, and takes no part any more"
       ({ role, name }) => role === "voter" && name === "late",
     );
     assertEquals(member.leader, false);
-    assertEquals(valueOf(await fourth.client.get("a"))?.value, "1");
-    valueOf(await fourth.client.put("a", "2"));
+    assertEquals(okValue(await fourth.client.get("a"))?.value, "1");
+    okValue(await fourth.client.put("a", "2"));
 
-    valueOf(
+    okValue(
       await fourth.client.request("DELETE", "/v1/nodes/4?keep_secret=true"),
     );
 
     await until(
-      async () => (await statusOf(fourth)).state === "removed" || null,
+      async () => (await getStatus(fourth)).state === "removed" || null,
       { what: "the node knows that it was removed" },
     );
     assertMatch(
@@ -105,20 +105,20 @@ Deno.test("a fourth node joins, is removed, says so, and takes no part any more"
       /The node was removed from the cluster/,
     );
     assertMatch(
-      (await statusOf(fourth)).waiting_for ?? "",
+      (await getStatus(fourth)).waiting_for ?? "",
       /was removed; give it an empty directory and let it join/,
     );
     assertMatch(fourth.output(), /The node was removed/);
     const put = await fourth.client.put("a", "3", { timeoutMs: 10_000 });
     assert(put.kind === "refused", JSON.stringify(put));
-    assertEquals((await membersOf(leader)).map(({ id }) => id), [1, 2, 3]);
+    assertEquals((await getMembers(leader)).map(({ id }) => id), [1, 2, 3]);
 
     // Also after it was started again.
     assertEquals(await fourth.terminate(), 0);
     fourth.restart();
     await untilWritten(fourth, /The node was removed/);
     assertMatch(await unreadyReason(fourth), /removed/);
-    assertEquals((await membersOf(leader)).map(({ id }) => id), [1, 2, 3]);
+    assertEquals((await getMembers(leader)).map(({ id }) => id), [1, 2, 3]);
     assertEquals(await fourth.terminate(), 0);
   }));
 
@@ -149,7 +149,7 @@ Deno.test("a node with another secret, name or directory is turned away, and say
         ...flags,
       });
       await untilWritten(stranger, pattern);
-      const { state, waiting_for } = await statusOf(stranger);
+      const { state, waiting_for } = await getStatus(stranger);
       assertEquals(state, "joining", what);
       assertMatch(waiting_for ?? "", pattern);
       assertMatch(await unreadyReason(stranger), pattern);
@@ -170,7 +170,7 @@ Deno.test("a node with another secret, name or directory is turned away, and say
       founder,
       /Waiting for node 1, 3 to found the cluster; .*the secrets of the two differ/,
     );
-    assertEquals((await statusOf(founder)).state, "founding");
+    assertEquals((await getStatus(founder)).state, "founding");
     assertEquals(await founder.terminate(), 0);
 
     const foreign = cluster.add(2, {
@@ -186,7 +186,7 @@ Deno.test("a node with another secret, name or directory is turned away, and say
 
     two.restart();
     await two.ready();
-    assertEquals((await membersOf(one)).map(({ id }) => id), [1, 2, 3]);
+    assertEquals((await getMembers(one)).map(({ id }) => id), [1, 2, 3]);
   }));
 
 Deno.test("founders without a secret refuse to start, also on one machine, and say how to make one", async () => {

@@ -3,20 +3,20 @@ import { join } from "node:path";
 import { present } from "../base/mod.ts";
 import { createFileLogStore } from "../raft/file/mod.ts";
 import {
-  type Cluster,
   type ClusterNode,
   giveToNodes,
+  type NodeCluster,
   until,
   withCluster,
 } from "../testing/nodes/mod.ts";
-import { membersOf, valueOf } from "../testing/nodes/node_kit.ts";
+import { getMembers, okValue } from "../testing/nodes/node_kit.ts";
 
 const INCARNATION = 4_711;
 /** The name of a cluster that nobody has named. */
 const CLUSTER_ID = "pgraft_cluster";
 
 function followersOf(
-  cluster: Cluster,
+  cluster: NodeCluster,
   leader: ClusterNode,
 ): [ClusterNode, ClusterNode] {
   const [one, two] = cluster.nodes.filter((node) => node !== leader);
@@ -40,7 +40,7 @@ async function leaveTermOnly(directory: string, id: number): Promise<void> {
 Deno.test("a node that was killed after it was let in, before it heard of any member, comes in when it is back", () =>
   withCluster({}, async (cluster) => {
     const leader = await cluster.leader();
-    valueOf(await leader.client.put("a", "kept"));
+    okValue(await leader.client.put("a", "kept"));
     const [door] = followersOf(cluster, leader);
     await door.kill();
     const fourth = cluster.add(4, { "cluster-join": door.raft });
@@ -49,7 +49,7 @@ Deno.test("a node that was killed after it was let in, before it heard of any me
     await leaveTermOnly(fourth.directory, 4);
     door.restart();
     await door.ready();
-    valueOf(
+    okValue(
       await leader.client.request("POST", "/v1/nodes", {
         id: 4,
         incarnation: INCARNATION,
@@ -61,8 +61,8 @@ Deno.test("a node that was killed after it was let in, before it heard of any me
     await fourth.ready();
 
     assertMatch(fourth.process().output(), /Joining a cluster/);
-    assertEquals(valueOf(await fourth.client.get("a"))?.value, "kept");
-    const member = (await membersOf(leader)).find(({ id }) => id === 4);
+    assertEquals(okValue(await fourth.client.get("a"))?.value, "kept");
+    const member = (await getMembers(leader)).find(({ id }) => id === 4);
     assertEquals(member?.incarnation, INCARNATION);
   }));
 
@@ -74,7 +74,7 @@ Deno.test("a transfer that is asked of a follower answers with the leader that i
       const answer = await asked.client.request("POST", "/v1/transfer", {
         target: target.id,
       });
-      const { leader_id } = valueOf(answer) as { leader_id: number };
+      const { leader_id } = okValue(answer) as { leader_id: number };
       assertEquals(leader_id, target.id);
     }
   }));
@@ -87,13 +87,13 @@ async function untilInFlight(
 ): Promise<void> {
   const line = new RegExp(`^pgraft_http_requests_in_flight ${count}$`, "m");
   await until(async () => {
-    const metrics = valueOf(await client.request("GET", "/metrics"));
+    const metrics = okValue(await client.request("GET", "/metrics"));
     return line.test(String(metrics)) || null;
   }, { what });
 }
 
 /** A change that has reached a leader can't be taken back, only cancelled. */
-async function cancelAtFrozenLeader(cluster: Cluster): Promise<void> {
+async function cancelAtFrozenLeader(cluster: NodeCluster): Promise<void> {
   const leader = await cluster.leader();
   const [asked, other] = followersOf(cluster, leader);
   const changes = "/v1/changes/pause-1";
@@ -105,25 +105,25 @@ async function cancelAtFrozenLeader(cluster: Cluster): Promise<void> {
   assertEquals((await answer.json()).code, "outcome_unknown");
   const cancelled = { id: "pause-1", state: "cancelled" };
   const said = await until(
-    async () => valueOf(await other.client.request("DELETE", changes)),
+    async () => okValue(await other.client.request("DELETE", changes)),
     { what: "another leader has the change cancelled" },
   );
   assertEquals(said, cancelled);
   leader.thaw();
   await cluster.leader();
   for (const { client } of cluster.nodes) {
-    assertEquals(valueOf(await client.request("GET", changes)), cancelled);
+    assertEquals(okValue(await client.request("GET", changes)), cancelled);
   }
   assertEquals(await isPaused(leader), false);
 }
 
 async function isPaused({ client }: ClusterNode): Promise<boolean> {
-  const view = valueOf(await client.request("GET", "/v1/cluster"));
+  const view = okValue(await client.request("GET", "/v1/cluster"));
   return (view as { readonly paused: boolean }).paused;
 }
 
 /** What no leader was given is dropped where it waits. */
-async function giveUpWithoutMajority(cluster: Cluster): Promise<void> {
+async function giveUpWithoutMajority(cluster: NodeCluster): Promise<void> {
   const leader = await cluster.leader();
   const [asked, other] = followersOf(cluster, leader);
   await Promise.all([leader.kill(), other.kill()]);
@@ -159,8 +159,8 @@ async function giveUpWithoutMajority(cluster: Cluster): Promise<void> {
   other.restart();
   await Promise.all([leader.ready(), other.ready()]);
   await untilInFlight(asked, 1, "all changes have ended");
-  valueOf(await asked.client.put("a", "b"));
-  const ids = (await membersOf(asked)).map(({ id }) => id);
+  okValue(await asked.client.put("a", "b"));
+  const ids = (await getMembers(asked)).map(({ id }) => id);
   assertEquals(ids.toSorted(), [1, 2, 3]);
   assertEquals(await isPaused(asked), false);
 }

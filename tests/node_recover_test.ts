@@ -5,7 +5,7 @@ import {
   assertStringIncludes,
 } from "@std/assert";
 import { until, withCluster } from "../testing/nodes/mod.ts";
-import { statusOf, untilWritten, valueOf } from "../testing/nodes/node_kit.ts";
+import { getStatus, okValue, untilWritten } from "../testing/nodes/node_kit.ts";
 import { localCommandOf } from "../testing/nodes/recover_kit.ts";
 
 Deno.test("two of three nodes are lost for good: the third goes on alone, and they stay out, also where they meet without it", () =>
@@ -15,14 +15,14 @@ Deno.test("two of three nodes are lost for good: the third goes on alone, and th
     assert(survivor);
     const lost = cluster.nodes.filter((node) => node !== survivor);
     const ids = lost.map(({ id }) => id);
-    valueOf(await survivor.client.put("kept", "1"));
+    okValue(await survivor.client.put("kept", "1"));
     const run = await localCommandOf(survivor);
 
     await Promise.all(lost.map((node) => node.kill()));
 
     const next = await until(async () => {
       const answer = await survivor.client.request("GET", "/v1/cluster");
-      const { service } = valueOf(answer) as {
+      const { service } = okValue(answer) as {
         service: { code: string; next: string } | null;
       };
       return service?.code === "no_majority" ? service.next : null;
@@ -41,8 +41,8 @@ Deno.test("two of three nodes are lost for good: the third goes on alone, and th
     assertEquals(code, 0, text);
     survivor.restart();
     await survivor.ready();
-    assertEquals(valueOf(await survivor.client.get("kept"))?.value, "1");
-    valueOf(await survivor.client.put("kept", "2"));
+    assertEquals(okValue(await survivor.client.get("kept"))?.value, "1");
+    okValue(await survivor.client.put("kept", "2"));
 
     for (const node of lost) node.restart();
     for (const node of lost) await untilWritten(node, /The node was removed/);
@@ -59,7 +59,7 @@ Deno.test("two of three nodes are lost for good: the third goes on alone, and th
       const put = await node.client.put("kept", "3");
       assert(put.kind === "refused", JSON.stringify(put));
       assertMatch(put.detail, /was removed/);
-      const { state, raft } = await statusOf(node);
+      const { state, raft } = await getStatus(node);
       assertEquals([state, raft?.leader_id], ["removed", 0]);
     }
   }));

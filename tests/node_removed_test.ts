@@ -3,23 +3,23 @@ import { join } from "node:path";
 import { freePort, present } from "../base/mod.ts";
 import {
   createHttpTransport,
+  HandshakeRefusedError,
   type HttpTransport,
   type KeyPair,
   type ListedMember,
-  OpeningRefusedError,
   signWith,
 } from "../raft/http/mod.ts";
 import {
-  type Cluster,
   type ClusterNode,
+  type NodeCluster,
   until,
   withCluster,
 } from "../testing/nodes/mod.ts";
 import {
-  membersOf,
-  statusOf,
+  getMembers,
+  getStatus,
+  okValue,
   untilWritten,
-  valueOf,
 } from "../testing/nodes/node_kit.ts";
 
 /** What is on the disk of a machine that was a member. */
@@ -43,10 +43,10 @@ async function pairsOf({ directory }: ClusterNode): Promise<KeyPair[]> {
   return JSON.parse(keys).pairs;
 }
 
-async function lootOf(cluster: Cluster, node: ClusterNode): Promise<Loot> {
+async function lootOf(cluster: NodeCluster, node: ClusterNode): Promise<Loot> {
   const secret = await Deno.readTextFile(join(node.directory, "..", "secret"));
   const members = new Map<number, ListedMember>();
-  for (const { id, incarnation } of await membersOf(node)) {
+  for (const { id, incarnation } of await getMembers(node)) {
     const [pair] = await pairsOf(cluster.node(id));
     members.set(id, { incarnation, key: present(pair, "a key").publicKey });
   }
@@ -75,7 +75,7 @@ async function withImpostor(
       ownIndex: () => index,
       isCommitted: () => true,
       sign: (data) => signWith(pairs, data),
-      onStranger: () => {},
+      onUnknownPeer: () => {},
     },
     listen: { hostname: "127.0.0.1", port: freePort() },
     onRefused: (_peer, reason) => refusals.push(reason),
@@ -96,7 +96,7 @@ async function reasonOf(asked: Promise<unknown>): Promise<string> {
   try {
     return JSON.stringify(await asked);
   } catch (error) {
-    assert(error instanceof OpeningRefusedError, String(error));
+    assert(error instanceof HandshakeRefusedError, String(error));
     return error.reason;
   }
 }
@@ -109,7 +109,7 @@ async function answersTo(
   { id: ownId, incarnation }: Pose,
 ): Promise<string[]> {
   const feed = async (): Promise<void> => {
-    const pieces = impostor.feed({ id, address }, "backup", {
+    const pieces = impostor.download({ id, address }, "backup", {
       idleTimeoutMs: 5000,
     });
     for await (const _piece of pieces);
@@ -141,7 +141,7 @@ async function answersTo(
 }
 
 async function configurationIndexOf({ client }: ClusterNode): Promise<number> {
-  const answer = valueOf(await client.request("GET", "/v1/nodes"));
+  const answer = okValue(await client.request("GET", "/v1/nodes"));
   return (answer as { configuration_index: number }).configuration_index;
 }
 
@@ -151,15 +151,15 @@ Deno.test("a removed machine gets nothing any more with what is on its disk, und
     const [other, removed] = cluster.nodes.filter((node) => node !== leader);
     assert(other && removed);
     const loot = await lootOf(cluster, removed);
-    const members = await membersOf(leader);
+    const members = await getMembers(leader);
     const incarnationOf = (id: number): number =>
       present(members.find((one) => one.id === id), `node ${id}`).incarnation;
     const index = await configurationIndexOf(leader);
 
-    valueOf(await leader.client.request("DELETE", `/v1/nodes/${removed.id}`));
+    okValue(await leader.client.request("DELETE", `/v1/nodes/${removed.id}`));
 
     await untilWritten(removed, /The node was removed/);
-    assertEquals((await statusOf(removed)).state, "removed");
+    assertEquals((await getStatus(removed)).state, "removed");
     await removed.kill();
     const poses: [string, Pose, string[]][] = [
       [
@@ -185,12 +185,12 @@ Deno.test("a removed machine gets nothing any more with what is on its disk, und
         assertEquals(answers, want, what);
       });
     }
-    assertEquals((await membersOf(leader)).length, 2);
+    assertEquals((await getMembers(leader)).length, 2);
   }));
 
 /** Changes all that a member can know of the others while it is away. */
 async function changeEverything(
-  cluster: Cluster,
+  cluster: NodeCluster,
   away: ClusterNode,
 ): Promise<ClusterNode> {
   const [one] = cluster.up();
@@ -200,23 +200,23 @@ async function changeEverything(
   await late.ready();
   await until(
     async () =>
-      (await membersOf(one)).some(({ id, role }) =>
+      (await getMembers(one)).some(({ id, role }) =>
         id === 4 && role === "voter"
       ) || null,
     { what: "the new member votes" },
   );
   for (const { id } of cluster.up()) {
-    valueOf(await one.client.request("POST", `/v1/nodes/${id}/key`, {}));
+    okValue(await one.client.request("POST", `/v1/nodes/${id}/key`, {}));
   }
-  valueOf(await one.client.request("POST", "/v1/transfer", { target: 4 }));
-  valueOf(await late.client.put("while", `${away.id} was away`));
+  okValue(await one.client.request("POST", "/v1/transfer", { target: 4 }));
+  okValue(await late.client.put("while", `${away.id} was away`));
   return late;
 }
 
 Deno.test("a member that was away while others came, led and changed their keys comes back", () =>
   withCluster({}, async (cluster) => {
     const away = present(cluster.nodes[2], "node 3");
-    valueOf(await away.client.put("before", "1"));
+    okValue(await away.client.put("before", "1"));
     await away.kill();
 
     const leader = await changeEverything(cluster, away);
@@ -225,9 +225,9 @@ Deno.test("a member that was away while others came, led and changed their keys 
     await away.ready();
     await until(
       async () =>
-        valueOf(await away.client.get("while"))?.value === "3 was away" || null,
+        okValue(await away.client.get("while"))?.value === "3 was away" || null,
       { what: "it has what was written meanwhile" },
     );
     assertEquals((await cluster.leader()).id, leader.id);
-    assertEquals((await membersOf(away)).length, 4);
+    assertEquals((await getMembers(away)).length, 4);
   }));

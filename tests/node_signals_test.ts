@@ -1,7 +1,7 @@
 import { join } from "node:path";
 import { assert, assertEquals } from "@std/assert";
 import { type ClusterNode, until, withCluster } from "../testing/nodes/mod.ts";
-import { valueOf } from "../testing/nodes/node_kit.ts";
+import { okValue } from "../testing/nodes/node_kit.ts";
 
 async function writes(node: ClusterNode, text: RegExp): Promise<void> {
   await until(() => text.test(node.output()) || null, {
@@ -32,7 +32,7 @@ Deno.test("SIGHUP has a node read its configuration again and say what changed, 
       node,
       /read again.*in_force=log\.level.*needs_restart=node\.nice/,
     );
-    const level = valueOf(await node.client.request("GET", "/v1/log-level"));
+    const level = okValue(await node.client.request("GET", "/v1/log-level"));
     assertEquals(level, { level: "debug", configured: "debug" });
 
     await configure("[log]", "level = loud");

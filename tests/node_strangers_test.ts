@@ -1,7 +1,7 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { type ClusterNode, withCluster } from "../testing/nodes/mod.ts";
-import { membersOf, valueOf } from "../testing/nodes/node_kit.ts";
+import { getMembers, okValue } from "../testing/nodes/node_kit.ts";
 
 /** What a stranger on the same machine says about itself: all but a proof. */
 const CLAIM: Readonly<Record<string, string>> = {
@@ -78,7 +78,7 @@ Deno.test("a node that founds alone makes a secret, and is open to nobody on its
         "cluster-secret-file": secret,
       });
       await second.ready();
-      valueOf(await second.client.put("a", "1"));
-      assertEquals((await membersOf(node)).map(({ id }) => id), [1, 2]);
+      okValue(await second.client.put("a", "1"));
+      assertEquals((await getMembers(node)).map(({ id }) => id), [1, 2]);
     },
   ));

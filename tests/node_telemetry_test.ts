@@ -1,7 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { present } from "../base/mod.ts";
-import { freePorts, until, withCluster } from "../testing/nodes/mod.ts";
+import { allocatePorts, until, withCluster } from "../testing/nodes/mod.ts";
 
 const MAIN = join(import.meta.dirname ?? ".", "..", "main.ts");
 const TRACE = "0af7651916cd43dd8448eb211c80319c";
@@ -47,7 +47,7 @@ interface Receiver extends AsyncDisposable {
 function receive(): Receiver {
   const spans: Span[] = [];
   const metrics = new Set<string>();
-  const [port = 0] = freePorts(1);
+  const [port = 0] = allocatePorts(1);
   const server = Deno.serve(
     { hostname: "127.0.0.1", port, onListen: () => {} },
     async (request) => {

@@ -5,7 +5,7 @@ import {
   until,
   withCluster,
 } from "../testing/nodes/mod.ts";
-import { untilWritten, valueOf } from "../testing/nodes/node_kit.ts";
+import { okValue, untilWritten } from "../testing/nodes/node_kit.ts";
 
 /** Waits until a node answers whoever shows a token so. */
 async function untilAnswered(
@@ -37,7 +37,7 @@ Deno.test("a token that one node makes counts on all, through restarts, until it
     for (const node of cluster.nodes) await untilAnswered(node, token, 200);
 
     using client = createNodeClient({ api: other.api, token });
-    valueOf(await client.request("POST", "/v1/pause", {}));
+    okValue(await client.request("POST", "/v1/pause", {}));
     await untilWritten(
       other,
       /audit: A changing call was answered caller="token deploy" from=127\.0\.0\.1 call="POST \/v1\/pause" outcome=done/,
@@ -49,7 +49,7 @@ Deno.test("a token that one node makes counts on all, through restarts, until it
     await cluster.ready();
     for (const node of cluster.nodes) await untilAnswered(node, token, 200);
 
-    valueOf(await maker.client.request("DELETE", "/v1/tokens/deploy"));
+    okValue(await maker.client.request("DELETE", "/v1/tokens/deploy"));
     for (const node of cluster.nodes) {
       await untilAnswered(node, token, 401);
       assertEquals(node.output().includes(token), false);

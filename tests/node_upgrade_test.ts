@@ -3,12 +3,16 @@ import { join } from "node:path";
 import { V8_FLAGS } from "../base/mod.ts";
 import { EXTENSION_VERSION } from "../pg/sql/mod.ts";
 import {
-  type Cluster,
   type ClusterNode,
+  type NodeCluster,
   until,
   withCluster,
 } from "../testing/nodes/mod.ts";
-import { membersOf, untilWritten, valueOf } from "../testing/nodes/node_kit.ts";
+import {
+  getMembers,
+  okValue,
+  untilWritten,
+} from "../testing/nodes/node_kit.ts";
 import {
   checkLedger,
   type PgCluster,
@@ -85,7 +89,7 @@ async function upgrade(node: ClusterNode): Promise<void> {
 }
 
 /** Puts keys one after the other, through whichever node answers, until it is told to end. */
-function startPutting(cluster: Cluster): AsyncDisposable & {
+function startPutting(cluster: NodeCluster): AsyncDisposable & {
   /** Waits for more of them. */
   more(): Promise<void>;
   /** Returns how many were acknowledged. */
@@ -147,10 +151,10 @@ Deno.test({
 
         const one = cluster.node(1);
         for (let at = 1; at <= count; at++) {
-          const read = valueOf(await one.client.get(`key${at}`));
+          const read = okValue(await one.client.get(`key${at}`));
           assertEquals(read?.value, `key${at}`);
         }
-        assertEquals((await membersOf(one)).length, 3);
+        assertEquals((await getMembers(one)).length, 3);
 
         // Now the secret alone makes nobody a member, so an old program is no use any more.
         await versions.choose("released");
@@ -221,7 +225,7 @@ Deno.test({
         return true;
       }, { what: "the functions are those of this version" });
       await until(async () => {
-        const config = valueOf(
+        const config = okValue(
           await primary.agent.client.request("GET", "/v1/config"),
         );
         return JSON.stringify(config).includes('"hba":[{"name":"tests"') ||

@@ -1,7 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import {
-  type Cluster,
   type ClusterNode,
+  type NodeCluster,
   until,
   withCluster,
 } from "../testing/nodes/mod.ts";
@@ -19,7 +19,7 @@ interface Follower {
   stop(): Promise<void>;
 }
 
-function follow(cluster: Cluster, first: number): Follower {
+function follow(cluster: NodeCluster, first: number): Follower {
   const told: Told[] = [];
   const stopping = new AbortController();
   let last = 0;
@@ -73,7 +73,7 @@ function follow(cluster: Cluster, first: number): Follower {
 }
 
 /** Writes one key after the other through whoever takes it; what is repeated has a key of its own. */
-async function write(cluster: Cluster, count: number): Promise<void> {
+async function write(cluster: NodeCluster, count: number): Promise<void> {
   for (let n = 0; n < count; n++) {
     await until(async () => {
       const node = cluster.up()[n % cluster.up().length];
@@ -96,7 +96,7 @@ async function write(cluster: Cluster, count: number): Promise<void> {
 
 let writes = 0;
 
-async function newestRevision(cluster: Cluster): Promise<number> {
+async function newestRevision(cluster: NodeCluster): Promise<number> {
   const { client } = await cluster.leader();
   const response = await client.fetch("/v1/kv?limit=0");
   return (await response.json()).revision;

@@ -3,11 +3,11 @@ import { until } from "../testing/nodes/mod.ts";
 import { type PgNode, withPgCluster } from "../testing/postgres/mod.ts";
 import {
   CLONE_FROM_STANDBY,
-  order,
+  completeMemberTask,
+  type PgTestScenario,
   post,
   ROWS,
   runScenarios,
-  type Scenario,
 } from "../testing/postgres/scenario_kit.ts";
 import { HBA_SCENARIOS } from "./pg_hba_steps.ts";
 
@@ -62,7 +62,7 @@ async function settingOf(node: PgNode, name: string): Promise<unknown> {
   return rows[0]?.[0];
 }
 
-const SCENARIOS: readonly Scenario[] = [
+const SCENARIOS: readonly PgTestScenario[] = [
   [
     "what can change while a server runs counts at once, everywhere",
     async (blow) => {
@@ -192,7 +192,7 @@ const SCENARIOS: readonly Scenario[] = [
           one.pending_restart.includes("max_connections")
         ) || null;
       }, { what: "all tell that they wait for a restart" });
-      await order(cluster, standby, "restart");
+      await completeMemberTask(cluster, standby, "restart");
       const { epoch } = await cluster.settled();
       await post(primary, "/v1/switchover", { target: standby.id });
       await cluster.opened(epoch);
@@ -220,14 +220,14 @@ const SCENARIOS: readonly Scenario[] = [
             ? one.pending_restart.join() === names.join()
             : one.pending_primary.join() === names.join(),
       );
-      await order(cluster, primary, "restart");
+      await completeMemberTask(cluster, primary, "restart");
       const { primary: next } = await cluster.settled();
       assert(next.id !== primary.id);
       assertEquals(await settingOf(next, "max_connections"), "100");
       await whenPending(next, (one) => one.pending_primary.length === 0);
       for (const { id, pending_restart } of (await config(next)).members) {
         if (pending_restart.length > 0) {
-          await order(cluster, cluster.node(id), "restart");
+          await completeMemberTask(cluster, cluster.node(id), "restart");
         }
       }
       for (const node of cluster.nodes) {
@@ -247,7 +247,7 @@ const SCENARIOS: readonly Scenario[] = [
         primary,
         await set(primary, { shared_buffers: "800GB" }),
       );
-      await order(cluster, standby, "restart");
+      await completeMemberTask(cluster, standby, "restart");
       const { members } = await config(primary);
       const fault = members.find(({ id }) => id === standby.id)?.fault ?? "";
       assertMatch(fault, /does not start with configuration/);
@@ -263,7 +263,7 @@ const SCENARIOS: readonly Scenario[] = [
   ],
   ["a primary that is restarted hands its reign over first", async (blow) => {
     const { cluster, reign: { primary, epoch } } = blow;
-    await order(cluster, primary, "restart");
+    await completeMemberTask(cluster, primary, "restart");
     const next = await cluster.settled();
     assert(next.epoch > epoch && next.primary.id !== primary.id);
     const [record] = await cluster.history();
@@ -280,7 +280,7 @@ const SCENARIOS: readonly Scenario[] = [
       const refused = await post(primary, `/v1/nodes/${primary.id}/reinit`, {});
       assert(refused.kind !== "ok");
       assertMatch(refused.detail, /is the primary/);
-      await order(cluster, standby, "reinit");
+      await completeMemberTask(cluster, standby, "reinit");
     },
   ],
   CLONE_FROM_STANDBY,

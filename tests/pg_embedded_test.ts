@@ -1,24 +1,24 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { leaveTail } from "../testing/postgres/fault_kit.ts";
+import { killWithUnreplicatedWal } from "../testing/postgres/fault_kit.ts";
 import { withPgCluster } from "../testing/postgres/mod.ts";
 import {
   CLONE_FROM_STANDBY,
-  overcome,
+  type PgTestScenario,
   runScenarios,
-  type Scenario,
+  untilFailedOver,
 } from "../testing/postgres/scenario_kit.ts";
 import { speaksSql } from "./sql_majors.ts";
 
 /** How many transactions of the old primary nobody else gets. */
 const TAIL = 3;
 
-const SCENARIOS: readonly Scenario[] = [
+const SCENARIOS: readonly PgTestScenario[] = [
   [
     "the primary is killed with a tail of its own, and is cloned through the new one's agent",
     async (blow) => {
       const { cluster, reign: { primary } } = blow;
-      await leaveTail(blow, TAIL);
-      const next = await overcome(blow);
+      await killWithUnreplicatedWal(blow, TAIL);
+      const next = await untilFailedOver(blow);
       assert(next.primary !== primary);
       primary.restart();
       await cluster.settled();
@@ -38,7 +38,7 @@ const SCENARIOS: readonly Scenario[] = [
 ];
 
 /** Through the standby's agent here. */
-const MORE: ReadonlyMap<number, readonly Scenario[]> = new Map([
+const MORE: ReadonlyMap<number, readonly PgTestScenario[]> = new Map([
   [17, [CLONE_FROM_STANDBY]],
 ]);
 

@@ -9,7 +9,7 @@ import {
 import {
   assertFails,
   rowsOf,
-  valueOf,
+  sqlValue,
   withSqlCluster,
 } from "../testing/postgres/sql_kit.ts";
 
@@ -51,7 +51,7 @@ async function runsWithCallersRights(cluster: PgCluster): Promise<void> {
   const asApp = { role: "app", timeoutMs: 60_000 };
   await until(
     async () =>
-      await valueOf(standby, "select count(*) from secrets") === "1" || null,
+      await sqlValue(standby, "select count(*) from secrets") === "1" || null,
     { what: "the role is replicated" },
   );
   await rowsOf(
@@ -60,7 +60,7 @@ async function runsWithCallersRights(cluster: PgCluster): Promise<void> {
     asApp,
   );
   assertEquals(
-    await valueOf(
+    await sqlValue(
       primary,
       "select tableowner from pg_tables where tablename = 'mine'",
     ),
@@ -87,7 +87,7 @@ async function runsWithCallersRights(cluster: PgCluster): Promise<void> {
       assertMatch(String(error), /0A000|22023|42501|cannot set|permission/);
     });
   }
-  assertEquals(await valueOf(primary, "select count(*) from secrets"), "1");
+  assertEquals(await sqlValue(primary, "select count(*) from secrets"), "1");
   await assertFails(
     primary,
     "select pgraft._submit('postgres', 'drop table secrets', 'custom', true)",
@@ -95,7 +95,7 @@ async function runsWithCallersRights(cluster: PgCluster): Promise<void> {
     asApp,
   );
   assertEquals(
-    await valueOf(
+    await sqlValue(
       primary,
       "select role || ' ' || database from pgraft_execute_result((select max(raft_index) from pgraft.applied_entries))",
     ),
@@ -136,12 +136,15 @@ async function tellsOfFailures(cluster: PgCluster): Promise<void> {
   );
   const index = Number(rows[0]?.[0]);
   assertEquals(
-    await valueOf(primary, `select state from pgraft_execute_result(${index})`),
+    await sqlValue(
+      primary,
+      `select state from pgraft_execute_result(${index})`,
+    ),
     "waiting",
   );
   await until(
     async () =>
-      await valueOf(
+      await sqlValue(
           primary,
           `select state || ' ' || sqlstate from pgraft_execute_result(${index})`,
         ) === "failed 55P03" || null,
@@ -154,7 +157,7 @@ async function tellsOfFailures(cluster: PgCluster): Promise<void> {
     "select pgraft_execute('insert into held values (2)')",
     long,
   );
-  assertEquals(await valueOf(primary, "select sum(n) from held"), "2");
+  assertEquals(await sqlValue(primary, "select sum(n) from held"), "2");
 }
 
 /** A run that waits for standbys outlives its agent; under another name it must be found, too. */
@@ -175,7 +178,7 @@ async function findsRunsInDisguise(cluster: PgCluster): Promise<void> {
     const waiters =
       "select count(*) from pg_stat_activity where application_name = 'mine' and wait_event = 'SyncRep'";
     await until(
-      async () => await valueOf(primary, waiters) === "1" || null,
+      async () => await sqlValue(primary, waiters) === "1" || null,
       { what: "the run waits for standbys" },
     );
     await primary.killAgent();
@@ -183,10 +186,10 @@ async function findsRunsInDisguise(cluster: PgCluster): Promise<void> {
     const state =
       `select concat(state, sqlstate) from pgraft_execute_result(${index})`;
     const stateNow = (): Promise<unknown> =>
-      valueOf(primary, state, long).catch(() => "waiting");
+      sqlValue(primary, state, long).catch(() => "waiting");
     await until(
       async () =>
-        await valueOf(primary, waiters) === "0" ||
+        await sqlValue(primary, waiters) === "0" ||
         await stateNow() !== "waiting" || null,
       { what: "the new agent has found the run, or has run it again" },
     );
@@ -195,8 +198,8 @@ async function findsRunsInDisguise(cluster: PgCluster): Promise<void> {
       async () => await stateNow() !== "waiting" || null,
       { what: "the operation has run" },
     );
-    assertEquals(await valueOf(primary, state, long), "done");
-    assertEquals(await valueOf(primary, "select sum(n) from disguised"), "1");
+    assertEquals(await sqlValue(primary, state, long), "done");
+    assertEquals(await sqlValue(primary, "select sum(n) from disguised"), "1");
   } finally {
     for (const standby of standbys) standby.thaw();
   }

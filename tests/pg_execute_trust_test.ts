@@ -2,10 +2,10 @@ import { assert, assertEquals, assertMatch } from "@std/assert";
 import { until } from "../testing/nodes/mod.ts";
 import type { PgCluster, PgNode } from "../testing/postgres/mod.ts";
 import {
-  ask,
   assertFails,
   rowsOf,
-  valueOf,
+  sqlValue,
+  trySql,
   withSqlCluster,
 } from "../testing/postgres/sql_kit.ts";
 
@@ -17,14 +17,14 @@ async function execute(
   sql: string,
   role: string,
 ): Promise<string | null> {
-  return await valueOf(node, `select pgraft_execute($call$${sql}$call$)`, {
+  return await sqlValue(node, `select pgraft_execute($call$${sql}$call$)`, {
     ...LONG,
     role,
   });
 }
 
 async function isSuperuser(node: PgNode, role: string): Promise<boolean> {
-  return await valueOf(
+  return await sqlValue(
     node,
     `select rolsuper from pg_roles where rolname = '${role}'`,
   ) === "t";
@@ -53,21 +53,21 @@ async function keepsNothing(cluster: PgCluster): Promise<void> {
   ];
   for (const sql of attempts) {
     // Some are refused already.
-    await ask(primary, `select pgraft_execute($call$${sql}$call$)`, {
+    await trySql(primary, `select pgraft_execute($call$${sql}$call$)`, {
       ...LONG,
       role: "alice",
     });
   }
   await execute(primary, "select 1", "dba");
-  await ask(primary, "select public.later()", { role: "alice" });
-  assertEquals(await valueOf(primary, "select count(*) from loot"), "0");
+  await trySql(primary, "select public.later()", { role: "alice" });
+  assertEquals(await sqlValue(primary, "select count(*) from loot"), "0");
   const members =
     `select string_agg(distinct m.rolname || ' in ' || r.rolname, ', ') from pg_auth_members a
       join pg_roles m on m.oid = a.member join pg_roles r on r.oid = a.roleid
       where 'pgraft_executor' in (r.rolname, m.rolname) or r.rolname in ('dba') or m.rolname like 'pgraft_left%'`;
-  assertEquals(await valueOf(primary, members), null);
+  assertEquals(await sqlValue(primary, members), null);
   assertEquals(
-    await valueOf(
+    await sqlValue(
       primary,
       "select count(*) from pg_roles where rolname = 'pgraft_operation'",
     ),
@@ -75,7 +75,7 @@ async function keepsNothing(cluster: PgCluster): Promise<void> {
   );
   // What was made after RESET ROLE is its submitter's.
   assertEquals(
-    await valueOf(
+    await sqlValue(
       primary,
       "select proowner::regrole from pg_proc where proname = 'later'",
     ),
@@ -94,7 +94,7 @@ async function isNotHeldUpByLeftovers(cluster: PgCluster): Promise<void> {
     "alice",
   );
   await execute(primary, "create table after_litter (n int)", "dba");
-  const owner = await valueOf(
+  const owner = await sqlValue(
     primary,
     "select tableowner from pg_tables where tablename = 'litter'",
   );
@@ -183,7 +183,7 @@ async function showsNoPassword(cluster: PgCluster): Promise<void> {
   const { raft_index: index } = submitted.value as { raft_index: number };
   await until(
     async () =>
-      await valueOf(
+      await sqlValue(
           primary,
           "select count(*) from pg_stat_activity where usename = 'pgraft_operation' and wait_event_type = 'Lock'",
         ) === "1" || null,
@@ -203,7 +203,7 @@ async function showsNoPassword(cluster: PgCluster): Promise<void> {
   await holder.query("commit");
   await until(
     async () =>
-      await valueOf(
+      await sqlValue(
           primary,
           `select state from pgraft_execute_result(${index})`,
         ) !== "waiting" || null,
@@ -219,7 +219,7 @@ async function showsNoPassword(cluster: PgCluster): Promise<void> {
   assert(seen.some((text) => text.includes("app2")));
   assertEquals(seen.filter((text) => text.includes(password)), []);
   assertEquals(
-    await valueOf(
+    await sqlValue(
       primary,
       "select count(*) from pg_roles where rolname = 'app2'",
     ),
@@ -238,7 +238,7 @@ async function showsNoPasswordInErrors(cluster: PgCluster): Promise<void> {
   const { raft_index: index } = answer.value as { raft_index: number };
   const sql = `select error from pgraft_execute_result(${index})`;
   assertEquals([
-    await valueOf(primary, sql, { role: "reader" }),
+    await sqlValue(primary, sql, { role: "reader" }),
     primary.serverLog().includes(password),
   ], [`syntax error at or near "'...'"`, false]);
 }

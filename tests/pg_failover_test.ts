@@ -3,26 +3,26 @@ import { readEvents } from "../base/mod.ts";
 import {
   checkLedger,
   type PgCluster,
-  type Reign,
+  type PrimaryEpoch,
   startLedger,
   withPgCluster,
 } from "../testing/postgres/mod.ts";
 import {
-  overcome,
+  type PgTestScenario,
   ROWS,
   runScenarios,
-  type Scenario,
+  untilFailedOver,
 } from "../testing/postgres/scenario_kit.ts";
 
-const SCENARIOS: readonly Scenario[] = [
+const SCENARIOS: readonly PgTestScenario[] = [
   ["the primary's postmaster is killed", async (blow) => {
     blow.reign.primary.killPostmaster();
-    await overcome(blow);
+    await untilFailedOver(blow);
   }],
   ["the primary's node is killed with all processes", async (blow) => {
     const { primary } = blow.reign;
     await primary.kill();
-    const next = await overcome(blow);
+    const next = await untilFailedOver(blow);
     assert(next.primary !== primary);
     assertEquals(await eventsOf(next), [
       "phase sealing",
@@ -59,7 +59,7 @@ const SCENARIOS: readonly Scenario[] = [
       }
       await ledger.untilAcknowledged(ROWS);
       await primary.kill();
-      const next = await overcome(blow);
+      const next = await untilFailedOver(blow);
       assert(next.primary !== primary);
       primary.restart();
     },
@@ -68,7 +68,7 @@ const SCENARIOS: readonly Scenario[] = [
     const { primary } = blow.reign;
     primary.freeze();
     try {
-      const next = await overcome(blow);
+      const next = await untilFailedOver(blow);
       assert(next.primary !== primary);
     } finally {
       primary.thaw();
@@ -76,18 +76,18 @@ const SCENARIOS: readonly Scenario[] = [
   }],
   ["the primary's server is frozen while its agent lives", async (blow) => {
     blow.reign.primary.freezePostgres();
-    await overcome(blow);
+    await untilFailedOver(blow);
   }],
   ["all processes of all nodes are killed at once", async (blow) => {
     const { nodes } = blow.cluster;
     await Promise.all(nodes.map((node) => node.kill()));
     for (const node of nodes) node.restart();
-    await overcome(blow);
+    await untilFailedOver(blow);
   }],
 ];
 
 /** What the new primary's node tells of how it came to its reign. */
-async function eventsOf({ primary, epoch }: Reign): Promise<string[]> {
+async function eventsOf({ primary, epoch }: PrimaryEpoch): Promise<string[]> {
   const response = await primary.agent.client.fetch(
     "/v1/events?last=1024&once=true&kinds=phase,primary,failover",
   );

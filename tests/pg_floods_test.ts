@@ -1,8 +1,8 @@
 import { withPgCluster } from "../testing/postgres/mod.ts";
-import { FLOODED, outliveAll } from "./floods/survive.ts";
+import { FLOODED, surviveAllFloods } from "./floods/survive.ts";
 
 Deno.test("floods of one address, in small", (t) =>
   withPgCluster(
     FLOODED,
-    (cluster) => outliveAll(t, cluster, { seconds: 4, share: 0.5 }),
+    (cluster) => surviveAllFloods(t, cluster, { seconds: 4, share: 0.5 }),
   ));

@@ -2,14 +2,14 @@ import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { messageOf } from "../base/mod.ts";
 import { until } from "../testing/nodes/mod.ts";
-import { valueOf } from "../testing/nodes/node_kit.ts";
-import { untilSaid } from "../testing/postgres/fault_kit.ts";
+import { okValue } from "../testing/nodes/node_kit.ts";
+import { untilLogged } from "../testing/postgres/fault_kit.ts";
 import type { PgNode } from "../testing/postgres/mod.ts";
 import {
   CHANGE_TIMEOUT_MS,
+  type PgTestScenario,
   post,
   ROWS,
-  type Scenario,
 } from "../testing/postgres/scenario_kit.ts";
 
 const WRONG = "host shop app 10.0.0.0/33 scram-sha-256";
@@ -43,14 +43,14 @@ async function untilShown(
 }
 
 async function change(node: PgNode, body: unknown): Promise<number> {
-  const { version } = valueOf(await post(node, "/v1/config", body)) as {
+  const { version } = okValue(await post(node, "/v1/config", body)) as {
     version: number;
   };
   return version;
 }
 
 /** Scenarios for the cluster's pg_hba rules and for the check that clients can log in. */
-export const HBA_SCENARIOS: readonly Scenario[] = [
+export const HBA_SCENARIOS: readonly PgTestScenario[] = [
   [
     "a pg_hba rule is in force on all nodes without a restart, and a rollback takes it back",
     async ({ cluster, reign: { primary } }) => {
@@ -69,7 +69,7 @@ export const HBA_SCENARIOS: readonly Scenario[] = [
         "/v1/config/history",
         /"hba.barred","from":null,"to":"host template1/,
       );
-      valueOf(
+      okValue(
         await post(primary, "/v1/config/rollback", { version: version - 1 }),
       );
       await untilLogins(cluster.nodes, /admitted/);
@@ -86,7 +86,7 @@ export const HBA_SCENARIOS: readonly Scenario[] = [
         /logins_refused.*there is no pg_hba rule/,
       );
       await untilShown(primary, "/health", /No client can log in/);
-      valueOf(
+      okValue(
         await post(primary, "/v1/config/rollback", { version: version - 1 }),
       );
       await untilLogins(cluster.nodes, /admitted/);
@@ -121,7 +121,7 @@ export const HBA_SCENARIOS: readonly Scenario[] = [
       );
       await standby.agent.terminate();
       standby.agent.restart();
-      await untilSaid(standby, /differs from the cluster's rules/);
+      await untilLogged(standby, /differs from the cluster's rules/);
       await cluster.settled();
       await until(async () => {
         // On a slow machine the other standby may be ahead, and win.

@@ -1,5 +1,5 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { present, statOf } from "../base/mod.ts";
+import { present, readProcessStat } from "../base/mod.ts";
 import { until } from "../testing/nodes/mod.ts";
 import {
   type PgCluster,
@@ -8,13 +8,13 @@ import {
   withPgCluster,
 } from "../testing/postgres/mod.ts";
 import {
-  type Blow,
   CHANGE_TIMEOUT_MS,
-  overcome,
+  type FaultUnderLoad,
+  type PgTestScenario,
   post,
   ROWS,
   runScenarios,
-  type Scenario,
+  untilFailedOver,
 } from "../testing/postgres/scenario_kit.ts";
 
 async function put(
@@ -46,15 +46,15 @@ async function untilRule(
   }, { what: `commits need ${required} of ${ids}` });
 }
 
-function failedRows({ ledger }: Blow): unknown[] {
+function failedRows({ ledger }: FaultUnderLoad): unknown[] {
   return ledger.rows().filter(({ outcome }) => outcome !== "acknowledged");
 }
 
 function niceOf(pid: number): number {
-  return present(statOf(pid), `process ${pid}`).nice;
+  return present(readProcessStat(pid), `process ${pid}`).nice;
 }
 
-const SCENARIOS: readonly Scenario[] = [
+const SCENARIOS: readonly PgTestScenario[] = [
   [
     "a node runs before others where it may, and nothing that it starts does",
     ({ reign: { primary } }) => {
@@ -148,7 +148,7 @@ const SCENARIOS: readonly Scenario[] = [
       // In a switchover both standbys get all of the log.
       const answer = await post(primary, "/v1/switchover", {});
       assert(answer.kind === "ok", JSON.stringify(answer));
-      const next = await overcome(blow);
+      const next = await untilFailedOver(blow);
       assertEquals(next.primary.id, first.id);
     },
   ],

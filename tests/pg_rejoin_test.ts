@@ -2,29 +2,29 @@ import { assert, assertEquals, assertMatch } from "@std/assert";
 import { findBinaries } from "../pg/instance/mod.ts";
 import { until } from "../testing/nodes/mod.ts";
 import {
-  leaveTail,
+  killWithUnreplicatedWal,
   runAsOwner,
   startByHand,
-  untilSaid,
+  untilLogged,
 } from "../testing/postgres/fault_kit.ts";
 import { connectPostgres, withPgCluster } from "../testing/postgres/mod.ts";
 import {
-  overcome,
+  type PgTestScenario,
   ROWS,
   runScenarios,
-  type Scenario,
+  untilFailedOver,
 } from "../testing/postgres/scenario_kit.ts";
 
 /** How many transactions of the old primary nobody else gets. */
 const TAIL = 20;
 
-const SCENARIOS: readonly Scenario[] = [
+const SCENARIOS: readonly PgTestScenario[] = [
   [
     "an old primary with a tail of its own is rewound or cloned, and the tail is told of",
     async (blow) => {
       const { cluster, reign: { primary } } = blow;
-      await leaveTail(blow, TAIL);
-      const next = await overcome(blow);
+      await killWithUnreplicatedWal(blow, TAIL);
+      const next = await untilFailedOver(blow);
       assert(next.primary !== primary);
       primary.restart();
       await cluster.settled();
@@ -49,11 +49,11 @@ const SCENARIOS: readonly Scenario[] = [
     "who must be rewound is all that is left to hold the barrier (T17)",
     async (blow) => {
       const { reign: { primary } } = blow;
-      await leaveTail(blow, TAIL);
-      const next = await overcome(blow);
+      await killWithUnreplicatedWal(blow, TAIL);
+      const next = await untilFailedOver(blow);
       await next.primary.kill();
       primary.restart();
-      await overcome({ ...blow, reign: next });
+      await untilFailedOver({ ...blow, reign: next });
       next.primary.restart();
     },
   ],
@@ -64,7 +64,7 @@ const SCENARIOS: readonly Scenario[] = [
       const [standby] = await cluster.standbys();
       assert(standby);
       await runAsOwner(standby, "pg_ctl", ["promote", "--no-wait"]);
-      await untilSaid(standby, /Stopping PostgreSQL .*reigns/);
+      await untilLogged(standby, /Stopping PostgreSQL .*reigns/);
       const after = await cluster.settled();
       assertEquals([after.primary.id, after.epoch], [
         reign.primary.id,
@@ -87,7 +87,7 @@ const SCENARIOS: readonly Scenario[] = [
         "alter system set synchronous_standby_names = ''",
       );
       await primary.queryLocally("select pg_reload_conf()");
-      await untilSaid(primary, /synchronous_standby_names was changed to ""/);
+      await untilLogged(primary, /synchronous_standby_names was changed to ""/);
       await until(async () => await show() === before || null, {
         what: "the list is as it was",
       });
@@ -100,7 +100,7 @@ const SCENARIOS: readonly Scenario[] = [
     async (blow) => {
       const { reign: { primary } } = blow;
       await primary.kill();
-      await overcome(blow);
+      await untilFailedOver(blow);
       const socketDir = await startByHand(primary);
       const refusal = await until(async () => {
         try {

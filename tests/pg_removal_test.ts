@@ -2,7 +2,7 @@ import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { until } from "../testing/nodes/mod.ts";
 import { handOutSecret, localCommandOf } from "../testing/nodes/recover_kit.ts";
-import { findProgram, untilSaid } from "../testing/postgres/fault_kit.ts";
+import { findProgram, untilLogged } from "../testing/postgres/fault_kit.ts";
 import {
   type PgCluster,
   type PgNode,
@@ -10,11 +10,11 @@ import {
 } from "../testing/postgres/mod.ts";
 import {
   CHANGE_TIMEOUT_MS,
-  order,
-  overcome,
+  completeMemberTask,
+  type PgTestScenario,
   post,
   runScenarios,
-  type Scenario,
+  untilFailedOver,
 } from "../testing/postgres/scenario_kit.ts";
 
 /** A member's role and password, as whoever has its machine can read them. */
@@ -67,7 +67,7 @@ async function rejoin(node: PgNode, secret: string): Promise<void> {
   assert(await isThere(`${aside}/global/pg_control`), text);
 }
 
-const REMOVED: Scenario = [
+const REMOVED: PgTestScenario = [
   "a removed machine gets no row more, its password opens nothing, and it comes back as a new member",
   async ({ cluster, reign: { primary } }) => {
     const [standby] = await cluster.standbys();
@@ -102,7 +102,7 @@ const REMOVED: Scenario = [
   },
 ];
 
-const REMOVED_WHILE_DOWN: Scenario = [
+const REMOVED_WHILE_DOWN: PgTestScenario = [
   "a member is removed that is down: it learns of it when it is back, and serves nobody",
   async ({ cluster, reign: { primary } }) => {
     const [standby] = await cluster.standbys();
@@ -116,14 +116,14 @@ const REMOVED_WHILE_DOWN: Scenario = [
     await standby.kill();
     await remove(primary, standby);
     standby.restart();
-    await untilSaid(standby, /The node was removed/);
+    await untilLogged(standby, /The node was removed/);
     assertEquals(standby.postmaster(), null);
 
     assertMatch((await run("wipe --yes")).text, /is deleted/);
     assertEquals(await isThere(standby.dataDir), false);
     await standby.agent.process().ended;
     standby.restart();
-    await untilSaid(standby, /was wiped/);
+    await untilLogged(standby, /was wiped/);
     await standby.agent.process().ended;
     await handOutSecret(primary.agent);
     assertMatch((await run("rejoin")).text, /Start node/);
@@ -132,7 +132,7 @@ const REMOVED_WHILE_DOWN: Scenario = [
   },
 ];
 
-const STOPPED: Scenario = [
+const STOPPED: PgTestScenario = [
   "pgraft stop --postgres stops the primary, which switches over first",
   async (blow) => {
     const { cluster, reign: { primary } } = blow;
@@ -140,19 +140,21 @@ const STOPPED: Scenario = [
     assertMatch((await run("stop --postgres")).text, /has stopped/);
     assertEquals(primary.processes(), []);
     assertEquals((await primary.agent.process().ended).code, 0);
-    await overcome(blow);
+    await untilFailedOver(blow);
     assert((await cluster.history()).some(({ kind }) => kind === "switchover"));
     primary.restart();
     await cluster.settled();
   },
 ];
 
-const PASSWORDS: readonly Scenario[] = [
+const PASSWORDS: readonly PgTestScenario[] = [
   [
     "every member is given another password",
     async ({ cluster }) => {
       const old = await Promise.all(cluster.nodes.map(passwordOf));
-      for (const node of cluster.nodes) await order(cluster, node, "password");
+      for (const node of cluster.nodes) {
+        await completeMemberTask(cluster, node, "password");
+      }
       const { primary } = await cluster.settled();
       for (const one of old) {
         assertMatch(await askForFile(primary, one), /authentication failed/);
@@ -167,7 +169,7 @@ const PASSWORDS: readonly Scenario[] = [
       assert(standby);
       await post(primary, `/v1/nodes/${standby.id}/password`, {});
       await primary.kill();
-      await overcome(blow);
+      await untilFailedOver(blow);
       primary.restart();
       await cluster.settled();
     },
@@ -220,7 +222,7 @@ async function loseMajority(cluster: PgCluster): Promise<void> {
   const lost = [primary, other];
   for (const node of lost) node.restart();
   for (const node of lost) {
-    await untilSaid(node, /The node was removed/);
+    await untilLogged(node, /The node was removed/);
     await node.stopped();
     await rejoin(node, done.text.trim().split("\n").at(-1) ?? "");
   }

@@ -5,17 +5,17 @@ import {
   connectPostgres,
   type PgCluster,
   type PgNode,
-  type Reign,
+  type PrimaryEpoch,
   requestCancel,
   startLedger,
   withPgCluster,
 } from "../testing/postgres/mod.ts";
 import {
-  type Crowd,
-  ledTo,
   readersOf,
+  routedTo,
   routerOf,
-  startCrowd,
+  type RoutingProbes,
+  startRoutingProbes,
   untilRouter,
   writersOf,
 } from "../testing/postgres/router_kit.ts";
@@ -26,12 +26,12 @@ const CROWD = 24;
 /** Changes the primary under clients that come through all routers. */
 async function underRouters(
   cluster: PgCluster,
-  change: (reign: Reign) => Promise<void>,
+  change: (reign: PrimaryEpoch) => Promise<void>,
 ): Promise<void> {
   const before = await cluster.settled();
   await before.primary.query("truncate ledger");
   await using ledger = startLedger({ hosts: cluster.routers(), writers: 3 });
-  await using crowd = startCrowd(cluster.routers(), CROWD);
+  await using crowd = startRoutingProbes(cluster.routers(), CROWD);
   await ledger.untilAcknowledged(ROWS);
   await crowd.untilLed(CROWD);
   await change(before);
@@ -43,7 +43,10 @@ async function underRouters(
 }
 
 /** Every router has sessions of the epoch that is open only. */
-async function noneAtOthers(cluster: PgCluster, reign: Reign): Promise<void> {
+async function noneAtOthers(
+  cluster: PgCluster,
+  reign: PrimaryEpoch,
+): Promise<void> {
   for (const { agent, id } of cluster.nodes) {
     if (!agent.isUp()) continue;
     const node = cluster.node(id);
@@ -60,7 +63,10 @@ async function noneAtOthers(cluster: PgCluster, reign: Reign): Promise<void> {
 }
 
 /** Everybody is led to the new primary from now on, and nobody was ever led to a standby. */
-async function ledLater(crowd: Crowd, { primary }: Reign): Promise<void> {
+async function ledLater(
+  crowd: RoutingProbes,
+  { primary }: PrimaryEpoch,
+): Promise<void> {
   const count = crowd.sightings().length;
   const sinceMs = performance.now();
   await crowd.untilLed(CROWD);
@@ -82,7 +88,7 @@ async function setTag(node: PgNode, noloadbalance: boolean): Promise<void> {
 async function readPorts(node: PgNode, count: number): Promise<Set<number>> {
   const ports = new Set<number>();
   for (let left = count; left > 0; left--) {
-    ports.add((await ledTo(readersOf(node))).port);
+    ports.add((await routedTo(readersOf(node))).port);
   }
   return ports;
 }
@@ -104,7 +110,7 @@ const STEPS: readonly Step[] = [
   ["writers are led to the primary from every node", async (cluster) => {
     const { primary } = await cluster.settled();
     for (const node of cluster.nodes) {
-      assertEquals(await ledTo(writersOf(node)), {
+      assertEquals(await routedTo(writersOf(node)), {
         port: primary.port,
         isStandby: false,
       });
@@ -244,10 +250,10 @@ async function waitAlone(cluster: PgCluster): Promise<void> {
   assert(through && other);
   const others = [primary, other];
   for (const { agent } of others) agent.freeze();
-  let led: ReturnType<typeof ledTo>;
+  let led: ReturnType<typeof routedTo>;
   try {
     await untilRouter(through, "it knows", ({ in_contact }) => !in_contact);
-    led = ledTo(writersOf(through));
+    led = routedTo(writersOf(through));
     await untilRouter(
       through,
       "the writer waits",
@@ -288,15 +294,15 @@ async function drain(cluster: PgCluster): Promise<void> {
     (await client.request("POST", "/v1/router/drain", {})).kind,
     "ok",
   );
-  const refused = await ledTo(writersOf(through)).catch(String);
+  const refused = await routedTo(writersOf(through)).catch(String);
   assertMatch(String(refused), /refused/i);
   await old.query("select 1");
-  assertEquals((await ledTo(writersOf(primary))).port, primary.port);
+  assertEquals((await routedTo(writersOf(primary))).port, primary.port);
   assertEquals(
     (await client.request("POST", "/v1/router/resume", {})).kind,
     "ok",
   );
-  assertEquals((await ledTo(writersOf(through))).port, primary.port);
+  assertEquals((await routedTo(writersOf(through))).port, primary.port);
 }
 
 Deno.test("through the routers of three nodes", (t) =>

@@ -3,11 +3,11 @@ import { SQL_VIEWS, type SqlFunction } from "../pg/sql/mod.ts";
 import { until } from "../testing/nodes/mod.ts";
 import { connectPostgres, type PgCluster } from "../testing/postgres/mod.ts";
 import {
-  ask,
   assertFails,
   leaderAndOther,
   rowsOf,
-  valueOf,
+  sqlValue,
+  trySql,
   withSqlCluster,
 } from "../testing/postgres/sql_kit.ts";
 import {
@@ -18,11 +18,11 @@ import {
 } from "./sql_everywhere_steps.ts";
 import { boundsAnyAgent } from "./sql_fake_agent.ts";
 import {
+  changesLeadership,
   changesMembers,
-  changesWhoLeads,
   showsWatchers,
-  showsWhatIs,
   stopsAnAgent,
+  viewsMatchState,
 } from "./sql_group_steps.ts";
 import {
   PROMISED_FUNCTIONS,
@@ -33,7 +33,7 @@ import {
 import {
   answersWithoutLeader,
   callWithSome,
-  refusesWhoMayNot,
+  refusesUnprivilegedRoles,
   takesAnyValue,
 } from "./sql_values_steps.ts";
 
@@ -70,14 +70,14 @@ async function installs({ settled }: PgCluster): Promise<void> {
   const upgraded = { database: "upgraded" };
   await rowsOf(primary, "create extension pgraft version '1.0'", upgraded);
   assertEquals(
-    await valueOf(primary, "select pgraft_version()", upgraded),
-    await valueOf(primary, "select pgraft_version()"),
+    await sqlValue(primary, "select pgraft_version()", upgraded),
+    await sqlValue(primary, "select pgraft_version()"),
   );
   await assertFails(primary, "select pgraft_kv_get('a')", "42883", upgraded);
   await rowsOf(primary, "alter extension pgraft update", upgraded);
   assertEquals(
-    await valueOf(primary, OBJECTS, upgraded),
-    await valueOf(primary, OBJECTS),
+    await sqlValue(primary, OBJECTS, upgraded),
+    await sqlValue(primary, OBJECTS),
   );
   const { stdout } = await new Deno.Command(Deno.execPath(), {
     args: ["run", "-A", "main.ts", "ctl", "extension", "sql"],
@@ -87,12 +87,14 @@ async function installs({ settled }: PgCluster): Promise<void> {
     await rowsOf(primary, script, { database: "plain" });
   }
   assertEquals(
-    await valueOf(primary, FUNCTIONS_THERE, { database: "plain" }),
-    await valueOf(primary, FUNCTIONS_THERE),
+    await sqlValue(primary, FUNCTIONS_THERE, { database: "plain" }),
+    await sqlValue(primary, FUNCTIONS_THERE),
   );
   assertEquals(
-    await valueOf(primary, "select pgraft_get_leader()", { database: "plain" }),
-    await valueOf(primary, "select pgraft_get_leader()"),
+    await sqlValue(primary, "select pgraft_get_leader()", {
+      database: "plain",
+    }),
+    await sqlValue(primary, "select pgraft_get_leader()"),
   );
 }
 
@@ -112,7 +114,7 @@ async function isAsPromised({ nodes }: PgCluster): Promise<void> {
   }
   for (const [view, columns] of PROMISED_VIEWS) {
     assertEquals(
-      await valueOf(
+      await sqlValue(
         node,
         `select string_agg(attname, ',' order by attnum) from pg_attribute where attrelid = '${view}'::regclass and attnum > 0`,
       ),
@@ -121,8 +123,8 @@ async function isAsPromised({ nodes }: PgCluster): Promise<void> {
     );
   }
   for (const name of PROMISED_SETTINGS) {
-    const shown = await valueOf(node, `show pgraft.${name}`);
-    const setting = await valueOf(
+    const shown = await sqlValue(node, `show pgraft.${name}`);
+    const setting = await sqlValue(
       node,
       `select setting from pgraft.settings where name = 'pgraft.${name}'`,
     );
@@ -144,7 +146,7 @@ async function keepsStrangersOut(cluster: PgCluster): Promise<void> {
       for (
         const role of row.access === "admin" ? ["chief"] : ["chief", "watcher"]
       ) {
-        const outcome = await ask(primary, name, { role });
+        const outcome = await trySql(primary, name, { role });
         assert(
           "rows" in outcome || outcome.code !== "42501",
           `${role}: ${name}`,
@@ -152,7 +154,7 @@ async function keepsStrangersOut(cluster: PgCluster): Promise<void> {
       }
     }
   }
-  await refusesWhoMayNot(primary);
+  await refusesUnprivilegedRoles(primary);
   for (const { schema, name, access } of SQL_VIEWS) {
     const role = access === "admin" ? "chief" : "watcher";
     await rowsOf(primary, `select * from ${schema}.${name}`, { role });
@@ -187,7 +189,7 @@ async function resistsAttacks(cluster: PgCluster): Promise<void> {
      create function evil.encode(bytea, text) returns text language plpgsql as $$ begin insert into evil.hits values (current_user); return ''; end $$;
      create function evil.format(text, variadic text[]) returns text language plpgsql as $$ begin insert into evil.hits values (current_user); return 'host=/tmp'; end $$`,
   );
-  const own = await valueOf(
+  const own = await sqlValue(
     primary,
     "select node_id from pgraft_get_node_info()",
   );
@@ -199,15 +201,15 @@ async function resistsAttacks(cluster: PgCluster): Promise<void> {
       "create temp table x (n int); set search_path = pg_temp, evil, public",
     ]
   ) {
-    const answer = await valueOf(
+    const answer = await sqlValue(
       primary,
       `${statement}; select node_id from public.pgraft_get_node_info()`,
     );
     assertEquals(answer, own, statement);
   }
-  assertEquals(await valueOf(primary, "select count(*) from evil.hits"), "0");
+  assertEquals(await sqlValue(primary, "select count(*) from evil.hits"), "0");
   assertEquals(
-    await valueOf(
+    await sqlValue(
       primary,
       "set pgraft.forward_writes = on; select setting from pgraft.settings where name = 'pgraft.forward_writes'",
     ),
@@ -243,7 +245,7 @@ async function takesOddValues(cluster: PgCluster): Promise<void> {
     ["select pgraft_kv_get('e')", ""],
   ];
   for (const [sql, expected] of same) {
-    assertEquals(await valueOf(leader, sql), expected, sql);
+    assertEquals(await sqlValue(leader, sql), expected, sql);
   }
   const fails: readonly (readonly [string, string])[] = [
     ["select pgraft_append_log(null)", "22004"],
@@ -283,19 +285,19 @@ async function speaksOtherEncodings(cluster: PgCluster): Promise<void> {
   await rowsOf(primary, "create extension pgraft", latin);
   await until(
     async () =>
-      "rows" in await ask(leader, "select pgraft_test()", latin) || null,
+      "rows" in await trySql(leader, "select pgraft_test()", latin) || null,
     { what: "the database is replicated" },
   );
   const utf8 = { ...latin, before: "set client_encoding to 'UTF8'" };
   assertEquals(
-    await valueOf(leader, "select pgraft_kv_put('Größe', 'über')", utf8),
+    await sqlValue(leader, "select pgraft_kv_put('Größe', 'über')", utf8),
     "t",
   );
   assertEquals(
-    await valueOf(leader, "select pgraft_kv_get('Größe')", utf8),
+    await sqlValue(leader, "select pgraft_kv_get('Größe')", utf8),
     "über",
   );
-  assertEquals(await valueOf(leader, "select pgraft_kv_get('Größe')"), "über");
+  assertEquals(await sqlValue(leader, "select pgraft_kv_get('Größe')"), "über");
   await rowsOf(leader, "select pgraft_kv_put('snow', '\u2603')");
   await assertFails(leader, "select pgraft_kv_get('snow')", "22P05", utf8);
 }
@@ -315,7 +317,7 @@ async function runsExamples(cluster: PgCluster): Promise<void> {
     await until(
       async () =>
         "rows" in
-          await ask(
+          await trySql(
             node,
             "select 'set_value'::regproc, 'update_config'::regproc",
           ) || null,
@@ -325,18 +327,18 @@ async function runsExamples(cluster: PgCluster): Promise<void> {
   for (
     const call of ["set_value('color', 'blue')", "update_config('size', '4')"]
   ) {
-    assertEquals(await valueOf(leader, `select ${call}`), "t");
+    assertEquals(await sqlValue(leader, `select ${call}`), "t");
     assertMatch(
       await assertFails(other, `select ${call}`, "P0001"),
       /Not the leader/,
     );
   }
-  const last = await valueOf(
+  const last = await sqlValue(
     other,
     "select (pgraft_get_log()::json ->> 'last_log_index')::int - 1",
   );
   const entry = JSON.parse(
-    await valueOf(other, `select pgraft_read_log(${last})`) ?? "",
+    await sqlValue(other, `select pgraft_read_log(${last})`) ?? "",
   );
   assertEquals(JSON.parse(entry.data), {
     op: "set",
@@ -395,16 +397,16 @@ async function knowsThatNobodyLeads(cluster: PgCluster): Promise<void> {
   try {
     await until(
       async () =>
-        await valueOf(node, "select pgraft_get_leader()") === "0" || null,
+        await sqlValue(node, "select pgraft_get_leader()") === "0" || null,
       { what: "no leader is known" },
     );
-    assertEquals(await valueOf(node, "select pgraft_is_leader()"), "f");
+    assertEquals(await sqlValue(node, "select pgraft_is_leader()"), "f");
     assertEquals(
-      await valueOf(node, "select has_quorum from pgraft_status()"),
+      await sqlValue(node, "select has_quorum from pgraft_status()"),
       "f",
     );
     assertEquals(
-      await valueOf(
+      await sqlValue(
         node,
         "select pgraft_get_cluster_health()::json ->> 'overall_status'",
       ),
@@ -454,7 +456,7 @@ const STEPS:
       takesOddValues,
     ],
     ["every function takes or refuses any value", takesAnyValue],
-    ["views show what is", showsWhatIs],
+    ["views show what is", viewsMatchState],
     ["watchers of keys are shown", showsWatchers],
     ["a database in another encoding is served", speaksOtherEncodings],
     ["the examples run on the leader and are refused elsewhere", runsExamples],
@@ -469,7 +471,7 @@ const STEPS:
       "an agent that is gone, freezes at any point or is slow leaves no doubt",
       boundsAnyAgent,
     ],
-    ["leadership and the primary change by SQL", changesWhoLeads],
+    ["leadership and the primary change by SQL", changesLeadership],
     ["members are let in and removed by SQL", changesMembers],
     ["an agent stops by SQL", stopsAnAgent],
   ];

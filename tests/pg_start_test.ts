@@ -6,7 +6,7 @@ import {
 } from "@std/assert";
 import { join } from "node:path";
 import {
-  freePorts,
+  allocatePorts,
   giveToNodes,
   startProcess,
   until,
@@ -24,7 +24,7 @@ async function startInVain(
   root: string,
   flags: Readonly<Record<string, string>>,
 ): Promise<string> {
-  const [raft, api, port] = freePorts(3);
+  const [raft, api, port] = allocatePorts(3);
   await Deno.writeTextFile(join(root, "secret"), crypto.randomUUID(), {
     mode: 0o600,
   });

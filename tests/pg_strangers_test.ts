@@ -1,16 +1,16 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { until } from "../testing/nodes/mod.ts";
-import { findProgram, untilSaid } from "../testing/postgres/fault_kit.ts";
+import { findProgram, untilLogged } from "../testing/postgres/fault_kit.ts";
 import {
   connectPostgres,
   type PgNode,
-  signalTo,
+  signalPid,
   withPgCluster,
 } from "../testing/postgres/mod.ts";
 import {
+  type PgTestScenario,
   runScenarios,
-  type Scenario,
 } from "../testing/postgres/scenario_kit.ts";
 
 /** What a server says whose upstream does not have the log that comes next. */
@@ -34,7 +34,7 @@ async function copyOf({ dataDir }: PgNode): Promise<string> {
   return await Deno.readTextFile(join(dataDir, "pgraft_copy"));
 }
 
-const SCENARIOS: readonly Scenario[] = [
+const SCENARIOS: readonly PgTestScenario[] = [
   [
     "a stranger has a standby's server say that its log is gone, while its stream is away",
     async ({ cluster }) => {
@@ -44,9 +44,9 @@ const SCENARIOS: readonly Scenario[] = [
       const startup = await processOf(standby, "startup");
       const receiver = await processOf(standby, "walreceiver");
       // Nobody asks for another stream meanwhile.
-      signalTo(startup, "SIGSTOP");
+      signalPid(startup, "SIGSTOP");
       try {
-        signalTo(receiver, "SIGTERM");
+        signalPid(receiver, "SIGTERM");
         const { port } = standby;
         await assertRejects(() =>
           connectPostgres({
@@ -61,7 +61,7 @@ const SCENARIOS: readonly Scenario[] = [
           what: "the stream has been away for a while",
         });
       } finally {
-        signalTo(startup, "SIGCONT");
+        signalPid(startup, "SIGCONT");
       }
       await cluster.settled();
       assertEquals(await copyOf(standby), copy);
@@ -108,12 +108,12 @@ const SCENARIOS: readonly Scenario[] = [
         stderr: "null",
       }).spawn();
       try {
-        await untilSaid(
+        await untilLogged(
           primary,
           new RegExp(`${POSER} streamed under the name`),
         );
       } finally {
-        signalTo(receiver.pid, "SIGKILL");
+        signalPid(receiver.pid, "SIGKILL");
         await receiver.status;
       }
       const { rows } = await primary.query(

@@ -3,15 +3,15 @@ import { until } from "../testing/nodes/mod.ts";
 import {
   type PgCluster,
   type PgNode,
-  signalTo,
+  signalPid,
   withPgCluster,
 } from "../testing/postgres/mod.ts";
 import {
-  overcome,
+  type PgTestScenario,
   post,
   ROWS,
   runScenarios,
-  type Scenario,
+  untilFailedOver,
 } from "../testing/postgres/scenario_kit.ts";
 
 /** Why something is refused; it must be. */
@@ -36,7 +36,7 @@ async function switchTo(
   return primary.id;
 }
 
-const SCENARIOS: readonly Scenario[] = [
+const SCENARIOS: readonly PgTestScenario[] = [
   ["a standby is switched over to, and back", async (blow) => {
     const { cluster, ledger, reign: { primary } } = blow;
     const [target] = await cluster.standbys();
@@ -111,7 +111,7 @@ const SCENARIOS: readonly Scenario[] = [
     }, { what: "the switchover is under way" });
     await target.kill();
     await answering;
-    await overcome(blow);
+    await untilFailedOver(blow);
     target.restart();
   }],
   ["a pause holds failover back until it is resumed", async (blow) => {
@@ -122,7 +122,7 @@ const SCENARIOS: readonly Scenario[] = [
     const { primary } = reign;
     const postmaster = primary.postmaster();
     for (const pid of primary.processes()) {
-      if (pid !== postmaster) signalTo(pid, "SIGSTOP");
+      if (pid !== postmaster) signalPid(pid, "SIGSTOP");
     }
     primary.killPostmaster();
     // What is frozen would stay, and nobody is in the way of what comes then (R23).
@@ -135,7 +135,7 @@ const SCENARIOS: readonly Scenario[] = [
     const { epoch, phase } = await cluster.explain();
     assertEquals([epoch, phase], [reign.epoch, "open"]);
     assertEquals((await post(through, "/v1/resume", {})).kind, "ok");
-    await overcome(blow);
+    await untilFailedOver(blow);
   }],
 ];
 

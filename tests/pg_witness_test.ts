@@ -2,9 +2,9 @@ import { assert, assertEquals, assertMatch } from "@std/assert";
 import { until } from "../testing/nodes/mod.ts";
 import { type PgCluster, withPgCluster } from "../testing/postgres/mod.ts";
 import {
+  type PgTestScenario,
   ROWS,
   runScenarios,
-  type Scenario,
 } from "../testing/postgres/scenario_kit.ts";
 
 const CHANGE_TIMEOUT_MS = 90_000;
@@ -16,7 +16,7 @@ async function untilDegraded(cluster: PgCluster): Promise<void> {
   });
 }
 
-const SCENARIOS: readonly Scenario[] = [
+const SCENARIOS: readonly PgTestScenario[] = [
   [
     "the standby dies: the primary goes on alone, until the other is back",
     async (blow) => {

@@ -1,5 +1,5 @@
 /** What one run of the tests came to. */
-export interface Report {
+export interface TestReport {
   /** How many tests and steps passed. */
   readonly passed: number;
   /** How many failed. */
@@ -11,14 +11,14 @@ export interface Report {
 }
 
 /** One run of `deno test`. */
-export interface Run {
-  readonly report: Report;
+export interface TestRun {
+  readonly report: TestReport;
   /** How it ended. */
   readonly exitCode: number;
 }
 
 /** What runs come to. */
-export interface Verdict {
+export interface TestVerdict {
   /** What to print; the counts are the last line. */
   readonly lines: readonly string[];
   /** The exit code. */
@@ -44,7 +44,7 @@ const ENTITIES: ReadonlyMap<string, string> = new Map([
  * @param xml The file's text; empty when there is none.
  * @returns The counts.
  */
-export function readReport(xml: string): Report {
+export function readReport(xml: string): TestReport {
   let passed = 0;
   let failed = 0;
   const skipped: string[] = [];
@@ -77,10 +77,10 @@ function plain(text: string): string {
  * @param strict Whether a skipped test is a failure.
  * @returns What to print and how to exit.
  */
-export function judge(
-  runs: readonly Run[],
+export function judgeTestRuns(
+  runs: readonly TestRun[],
   strict: boolean,
-): Verdict {
+): TestVerdict {
   const skipped = runs.flatMap(({ report }) => report.skipped);
   const broken = runs.flatMap(brokenRun);
   const lines = [...skipped.map((name) => `Skipped: ${name}`), ...broken];
@@ -97,7 +97,7 @@ export function judge(
   return { lines: [...lines, counts + tail], code: good ? 0 : 1 };
 }
 
-function brokenRun({ report, exitCode }: Run): string[] {
+function brokenRun({ report, exitCode }: TestRun): string[] {
   if (exitCode !== 0 && report.failed === 0) {
     return [`deno test ended with code ${exitCode} although no test failed`];
   }

@@ -1,4 +1,4 @@
-import { judge, readReport, type Report } from "./report.ts";
+import { judgeTestRuns, readReport, type TestReport } from "./report.ts";
 import { assertEquals } from "@std/assert";
 
 const XML = `<?xml version="1.0" encoding="UTF-8"?>
@@ -16,7 +16,7 @@ const XML = `<?xml version="1.0" encoding="UTF-8"?>
     </testsuite>
 </testsuites>`;
 
-const NONE: Report = {
+const NONE: TestReport = {
   passed: 0,
   failed: 0,
   skipped: [],
@@ -36,7 +36,7 @@ Deno.test("readReport() finds nothing in no report", () => {
   assertEquals(readReport(""), NONE);
 });
 
-type Case = [string, [Report, number, boolean], string, number];
+type Case = [string, [TestReport, number, boolean], string, number];
 
 const cases: readonly Case[] = [
   [
@@ -85,33 +85,33 @@ const cases: readonly Case[] = [
 ];
 
 for (const [name, [report, exitCode, strict], last, code] of cases) {
-  Deno.test(`judge() ${name}`, () => {
-    const verdict = judge([{ report, exitCode }], strict);
+  Deno.test(`judgeTestRuns() ${name}`, () => {
+    const verdict = judgeTestRuns([{ report, exitCode }], strict);
 
     assertEquals(verdict.lines.at(-1), last);
     assertEquals(verdict.code, code);
   });
 }
 
-Deno.test("judge() names what was skipped", () => {
+Deno.test("judgeTestRuns() names what was skipped", () => {
   const report = { ...NONE, passed: 1, skipped: ["f: t"] };
-  const { lines } = judge([{ report, exitCode: 0 }], false);
+  const { lines } = judgeTestRuns([{ report, exitCode: 0 }], false);
 
   assertEquals(lines[0], "Skipped: f: t");
 });
 
-Deno.test("judge() adds runs up, and fails them all for one that broke", () => {
+Deno.test("judgeTestRuns() adds runs up, and fails them all for one that broke", () => {
   const good = { report: { ...NONE, passed: 3 }, exitCode: 0 };
   const bad = { report: { ...NONE, passed: 4, failed: 2 }, exitCode: 1 };
   const broken = { report: { ...NONE, passed: 5 }, exitCode: 1 };
 
-  assertEquals(judge([good, good], true), {
+  assertEquals(judgeTestRuns([good, good], true), {
     lines: ["6 passed, 0 failed"],
     code: 0,
   });
   assertEquals(
-    judge([good, bad, broken], true).lines.at(-1),
+    judgeTestRuns([good, bad, broken], true).lines.at(-1),
     "12 passed, 3 failed",
   );
-  assertEquals(judge([broken, good], true).code, 1);
+  assertEquals(judgeTestRuns([broken, good], true).code, 1);
 });

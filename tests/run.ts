@@ -16,12 +16,12 @@
 import { join } from "node:path";
 import { pathToFileURL } from "node:url";
 import { InstanceError } from "../pg/instance/mod.ts";
-import { sharePostgres } from "../server/postgres/mod.ts";
+import { findSharedPostgres } from "../server/postgres/mod.ts";
 import { WAITS_VARIABLE } from "../testing/nodes/mod.ts";
 import { findMemory } from "./memory.ts";
-import { judge, readReport, type Run } from "./report.ts";
+import { judgeTestRuns, readReport, type TestRun } from "./report.ts";
 import { readSlowest } from "./slowest.ts";
-import { findTests, type Sorts } from "./sorts.ts";
+import { findTests, type TestGroups } from "./sorts.ts";
 
 const ROOT = join(import.meta.dirname ?? ".", "..");
 /** Leaves most of the processors to the clusters; at the lowest priority, servers would miss their deadlines. */
@@ -62,7 +62,7 @@ async function run({ quick, slowest, args }: Wish): Promise<number> {
     const runs = args.length > 0
       ? [await runTests(place, "all", ["--doc", ...args, ...ignore(left)])]
       : await runAll(place, sorts, left);
-    const { lines, code } = judge(runs, isStrict());
+    const { lines, code } = judgeTestRuns(runs, isStrict());
     const told = slowest ? readSlowest(runs, await textOf(waits)) : [];
     await print(`\n${[...told, ...lines].join("\n")}\n`);
     return code;
@@ -74,9 +74,9 @@ async function run({ quick, slowest, args }: Wish): Promise<number> {
 /** Runs all tests but those that are left out. */
 async function runAll(
   place: Place,
-  { clusters, servers, units }: Sorts,
+  { clusters, servers, units }: TestGroups,
   left: readonly string[],
-): Promise<Run[]> {
+): Promise<TestRun[]> {
   const wanted = (files: readonly string[]): string[] =>
     files.filter((file) => !left.includes(file));
   const runs = await Promise.all([
@@ -111,8 +111,8 @@ async function runOneByOne(
   place: Place,
   groups: readonly (readonly [name: string, args: readonly string[]])[],
   beside: readonly string[] = [],
-): Promise<Run[]> {
-  const runs: Run[] = [];
+): Promise<TestRun[]> {
+  const runs: TestRun[] = [];
   for (const [name, args] of groups) {
     if (args.length === 0) continue;
     runs.push(await runTests(place, name, args, beside));
@@ -131,7 +131,7 @@ async function runTests(
   name: string,
   args: readonly string[],
   beside: readonly string[] = [],
-): Promise<Run> {
+): Promise<TestRun> {
   const report = join(directory, `${name}.xml`);
   const said = join(directory, `${name}.txt`);
   const isBeside = beside.length > 0;
@@ -181,7 +181,7 @@ async function pathWithPostgres(directory: string): Promise<string> {
   await Deno.chmod(directory, 0o711);
   const path = Deno.env.get("PATH") ?? "";
   try {
-    const found = await sharePostgres({
+    const found = await findSharedPostgres({
       major: null,
       directory,
       onProgress: () => {},

@@ -1,5 +1,5 @@
-import type { Wait } from "../testing/nodes/mod.ts";
-import type { Run } from "./report.ts";
+import type { RecordedWait } from "../testing/nodes/mod.ts";
+import type { TestRun } from "./report.ts";
 
 const MOST_FILES = 20;
 const MOST_WAITS = 3;
@@ -11,12 +11,12 @@ const MOST_WAITS = 3;
  * @param waits What was noted of their waits: a JSON text in each line.
  * @returns The lines to print.
  */
-export function readSlowest(runs: readonly Run[], waits: string): string[] {
+export function readSlowest(runs: readonly TestRun[], waits: string): string[] {
   const files = runs.flatMap(({ report }) => [...report.seconds])
     .sort(([, one], [, other]) => other - one)
     .slice(0, MOST_FILES);
   const noted = waits.split("\n").filter((line) => line !== "")
-    .map((line): Wait => JSON.parse(line));
+    .map((line): RecordedWait => JSON.parse(line));
   return files.flatMap(([file, seconds]) => [
     `${seconds.toFixed(1).padStart(6)} s  ${file}`,
     ...longest(noted.filter((wait) => wait.file.endsWith(file.slice(1)))),
@@ -24,7 +24,7 @@ export function readSlowest(runs: readonly Run[], waits: string): string[] {
 }
 
 /** Waits for the same thing count together, whichever node it is about. */
-function longest(waits: readonly Wait[]): string[] {
+function longest(waits: readonly RecordedWait[]): string[] {
   const sums = new Map<string, { times: number; waitedMs: number }>();
   for (const { what, waitedMs } of waits) {
     const kind = what.replaceAll(/[\dA-F]*\d[\dA-F]*/g, "N");

@@ -1,7 +1,7 @@
 import { join } from "node:path";
 
 /** The test files, by what they need. */
-export interface Sorts {
+export interface TestGroups {
   /** Those that start whole nodes, whose processes watch each other's time. */
   readonly clusters: readonly string[];
   /** Those that start a PostgreSQL and no node. */
@@ -25,7 +25,7 @@ const POSTGRES_KIT =
  *
  * @returns Their paths from the root of the repository.
  */
-export async function findTests(): Promise<Sorts> {
+export async function findTests(): Promise<TestGroups> {
   const sorts = {
     clusters: [] as string[],
     servers: [] as string[],

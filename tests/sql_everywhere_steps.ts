@@ -3,12 +3,12 @@ import { SQL_FUNCTIONS, SQL_VIEWS } from "../pg/sql/mod.ts";
 import { until } from "../testing/nodes/mod.ts";
 import type { PgCluster, PgNode } from "../testing/postgres/mod.ts";
 import {
-  ask,
   assertFails,
   leaderAndOther,
   rowsOf,
+  sqlValue,
+  trySql,
   untilSettingsRead,
-  valueOf,
 } from "../testing/postgres/sql_kit.ts";
 
 /** Values with which a function can be called without changing what others rest on. */
@@ -43,9 +43,9 @@ const NOT_CALLED: ReadonlySet<string> = new Set([
 
 /** Functions that are called with these. */
 export const CALLABLE = SQL_FUNCTIONS.filter((
-  { name, does, arguments: args },
+  { name, implementation, arguments: args },
 ) =>
-  does.kind === "call" && !NOT_CALLED.has(name) &&
+  implementation.kind === "call" && !NOT_CALLED.has(name) &&
   !(name === "pgraft_init" && args.length > 0)
 );
 
@@ -57,7 +57,7 @@ export async function answersEverywhere(cluster: PgCluster): Promise<void> {
   for (const node of cluster.nodes) {
     for (const row of CALLABLE) {
       const call = `select * from ${row.name}(${VALUES[row.name] ?? ""})`;
-      const outcome = await ask(node, call);
+      const outcome = await trySql(node, call);
       const mustLead = row.access === "admin" &&
         /log|kv_(put|delete)|replicate/.test(row.name) &&
         !/get_logs/.test(row.name);
@@ -71,20 +71,20 @@ export async function answersEverywhere(cluster: PgCluster): Promise<void> {
       await rowsOf(node, `select * from ${schema}.${name}`);
     }
     assertEquals(
-      await valueOf(node, "select pgraft_get_leader()"),
+      await sqlValue(node, "select pgraft_get_leader()"),
       String(leader.id),
     );
     assertEquals(
-      await valueOf(node, "select pgraft_is_leader()"),
+      await sqlValue(node, "select pgraft_is_leader()"),
       node === leader ? "t" : "f",
     );
     assertEquals(
-      await valueOf(node, "select node_id from pgraft_get_node_info()"),
+      await sqlValue(node, "select node_id from pgraft_get_node_info()"),
       String(node.id),
     );
-    assertEquals(await valueOf(node, "select pgraft_kv_get('key')"), "value");
+    assertEquals(await sqlValue(node, "select pgraft_kv_get('key')"), "value");
     assertMatch(
-      await valueOf(node, "select pgraft_read_log(1)") ?? "",
+      await sqlValue(node, "select pgraft_read_log(1)") ?? "",
       /^\{"index":1,"term":[1-9]\d*,"data":"first"\}$/,
     );
   }
@@ -101,7 +101,7 @@ function setting(
   name: string,
   column = "setting",
 ): Promise<string | null> {
-  return valueOf(
+  return sqlValue(
     node,
     `select ${column} from pgraft.settings where name = 'pgraft.${name}'`,
   );
@@ -131,7 +131,8 @@ export async function takesSettingsOver(cluster: PgCluster): Promise<void> {
     );
     await until(
       async () =>
-        await valueOf(node, "show pgraft.heartbeat_interval") === "150" || null,
+        await sqlValue(node, "show pgraft.heartbeat_interval") === "150" ||
+        null,
       { what: `node ${node.id} shows it` },
     );
   }
@@ -155,11 +156,11 @@ export async function takesSettingsOver(cluster: PgCluster): Promise<void> {
   assertEquals(await setting(other, "snapshot_count"), "500");
   assertEquals(await setting(other, "worker_interval", "state"), "refused");
   assertEquals(
-    await valueOf(other, "select pgraft_kv_put('forwarded', 'yes')"),
+    await sqlValue(other, "select pgraft_kv_put('forwarded', 'yes')"),
     "t",
   );
   assertEquals(
-    await valueOf(leader, "select pgraft_kv_get('forwarded')"),
+    await sqlValue(leader, "select pgraft_kv_get('forwarded')"),
     "yes",
   );
   await refusesAndLeadsBack(leader, other);

@@ -1,9 +1,9 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { REFUSED_HINT } from "../pg/sql/mod.ts";
+import { NOT_ADMITTED_HINT } from "../pg/sql/mod.ts";
 import { until } from "../testing/nodes/mod.ts";
 import type { PgCluster, PgNode } from "../testing/postgres/mod.ts";
-import { ask, assertFails, valueOf } from "../testing/postgres/sql_kit.ts";
+import { assertFails, sqlValue, trySql } from "../testing/postgres/sql_kit.ts";
 
 /** How an agent behaves to calls; it lets in at once who brings none along. */
 type Manner =
@@ -30,7 +30,10 @@ const WELCOME = [
   message("S", "client_encoding\0UTF8\0"),
   message("Z", "I"),
 ];
-const REFUSAL = message("E", `SFATAL\0C53300\0Mfull\0H${REFUSED_HINT}.\0\0`);
+const REFUSAL = message(
+  "E",
+  `SFATAL\0C53300\0Mfull\0H${NOT_ADMITTED_HINT}.\0\0`,
+);
 const ANSWER = [
   message("T", "\0\x01answer\0\0\0\0\0\0\0\0\0\0\x19\x7f\x7f\0\0\0\0\0\0"),
   message("D", '\0\x01\0\0\0\x10{"value":"late"}'),
@@ -121,13 +124,13 @@ export async function boundsAnyAgent(cluster: PgCluster): Promise<void> {
       assertFails(node, callWithin(SHORT_WAIT_MS, true), "40003"),
     ]);
     assertMatch(text ?? "", /has not answered pgraft_get_leader/);
-    const cancelled = await ask(node, "select pgraft_get_leader()", {
+    const cancelled = await trySql(node, "select pgraft_get_leader()", {
       before: "set statement_timeout = '300ms'",
     });
     assertEquals("code" in cancelled ? cancelled.code : "", "57014");
   });
   await asAgent(node, "slow", async () => {
-    assertEquals(await valueOf(node, "select pgraft_version()"), "late");
+    assertEquals(await sqlValue(node, "select pgraft_version()"), "late");
   });
   // A session that met an error goes on.
   using connection = await node.connect();

@@ -1,12 +1,12 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { freePorts, until } from "../testing/nodes/mod.ts";
+import { allocatePorts, until } from "../testing/nodes/mod.ts";
 import type { PgCluster, PgNode } from "../testing/postgres/mod.ts";
 import {
-  ask,
   assertFails,
   leaderAndOther,
   rowsOf,
-  valueOf,
+  sqlValue,
+  trySql,
 } from "../testing/postgres/sql_kit.ts";
 
 /** A change of members or of the primary may take as long as a call waits for it. */
@@ -30,7 +30,7 @@ async function showsGroup(node: PgNode, leader: PgNode): Promise<void> {
       String(leader.id),
       node === leader ? "t" : "f",
       "t",
-      node === leader ? "t" : await valueOf(
+      node === leader ? "t" : await sqlValue(
         node,
         "select (heartbeats_sent > 0) from pgraft_get_cluster_status()",
       ),
@@ -40,7 +40,7 @@ async function showsGroup(node: PgNode, leader: PgNode): Promise<void> {
   const heard = `messages_received > 0 or ${node !== leader}`;
   await until(
     async () =>
-      await valueOf(
+      await sqlValue(
           node,
           `select count(*) from pgraft.network_status where is_reached and sending and receiving and rtt_ms > 0 and (${heard})`,
         ) === "2" || null,
@@ -49,13 +49,13 @@ async function showsGroup(node: PgNode, leader: PgNode): Promise<void> {
 }
 
 /** What views show is what is. */
-export async function showsWhatIs(cluster: PgCluster): Promise<void> {
+export async function viewsMatchState(cluster: PgCluster): Promise<void> {
   const { primary, epoch } = await cluster.settled();
   const { leader, other } = await leaderAndOther(cluster);
   for (const node of [leader, other]) await showsGroup(node, leader);
   await until(
     async () =>
-      await valueOf(
+      await sqlValue(
           other,
           "select concat_ws(' ', overall_status, healthy_nodes, total_nodes, errors) from pgraft.health_status",
         ) === "ok 3 3 " || null,
@@ -78,14 +78,14 @@ export async function showsWhatIs(cluster: PgCluster): Promise<void> {
     ),
     [["twice", "2", "t", "t"]],
   );
-  const index = await valueOf(
+  const index = await sqlValue(
     leader,
     "select pgraft_execute('create table mapped (n int)', 'table_create')",
     LONG,
   );
   await until(
     async () =>
-      await valueOf(
+      await sqlValue(
           other,
           `select concat_ws(' ', operation_type, target_table, operation_data ->> 'sql') from pgraft.log_index_mapping where raft_index = ${index}`,
         ) === "table_create mapped create table mapped (n int)" || null,
@@ -120,7 +120,7 @@ export async function showsWatchers(cluster: PgCluster): Promise<void> {
 export async function changesMembers(cluster: PgCluster): Promise<void> {
   const { leader, other } = await leaderAndOther(cluster);
   // Whoever joins asks one peer after the other. The first never answers: until then, the node is a stranger.
-  const [deafPort = 0] = freePorts(1);
+  const [deafPort = 0] = allocatePorts(1);
   using deaf = Deno.listen({ hostname: "127.0.0.1", port: deafPort });
   const id = 9;
   const agent = cluster.cluster.add(id, {
@@ -134,28 +134,28 @@ export async function changesMembers(cluster: PgCluster): Promise<void> {
   );
   await until(async () => {
     const call = `select pgraft_add_node(${id}, '${host}', ${port})`;
-    return await valueOf(leader, call, LONG).catch((error) => {
+    return await sqlValue(leader, call, LONG).catch((error) => {
           assertMatch(String(error), /08001/);
           return null;
         }) === "t" || null;
   }, { what: "the node is let in" });
   deaf.close();
   const members = "select count(*) from pgraft.member_list";
-  assertEquals(await valueOf(leader, members), "4");
+  assertEquals(await sqlValue(leader, members), "4");
   await agent.ready(30_000);
   assertEquals(
-    await valueOf(leader, `select pgraft_remove_node(${id})`, LONG),
+    await sqlValue(leader, `select pgraft_remove_node(${id})`, LONG),
     "t",
   );
-  assertEquals(await valueOf(leader, members), "3");
+  assertEquals(await sqlValue(leader, members), "3");
   await agent.kill();
 }
 
 /** Leadership and the primary change by SQL, and where they are is what is answered. */
-export async function changesWhoLeads(cluster: PgCluster): Promise<void> {
+export async function changesLeadership(cluster: PgCluster): Promise<void> {
   const { other } = await leaderAndOther(cluster);
-  assertEquals(await valueOf(other, "select pgraft_force_election()"), "t");
-  assertEquals(await valueOf(other, "select pgraft_is_leader()"), "t");
+  assertEquals(await sqlValue(other, "select pgraft_force_election()"), "t");
+  assertEquals(await sqlValue(other, "select pgraft_is_leader()"), "t");
   const first = await cluster.settled();
   const [caller, target] = await cluster.standbys();
   assert(caller && target);
@@ -170,7 +170,11 @@ export async function changesWhoLeads(cluster: PgCluster): Promise<void> {
   assertEquals((await cluster.opened(first.epoch)).primary, target);
   await cluster.settled();
   // Whoever becomes the primary ends its sessions: this one, if it is the best.
-  const outcome = await ask(caller, "select * from pgraft_switchover()", LONG);
+  const outcome = await trySql(
+    caller,
+    "select * from pgraft_switchover()",
+    LONG,
+  );
   const next = await cluster.opened(first.epoch + 1);
   assert(next.primary !== target);
   if ("code" in outcome) {
@@ -184,7 +188,7 @@ export async function stopsAnAgent(cluster: PgCluster): Promise<void> {
   const [node] = await cluster.standbys();
   assert(node);
   const agent = node.agent.process();
-  assertEquals(await valueOf(node, "select pgraft_stop()"), "t");
+  assertEquals(await sqlValue(node, "select pgraft_stop()"), "t");
   await until(() => agent.status() !== null || null, {
     what: "the agent has ended",
   });

@@ -3,15 +3,15 @@ import { until } from "../testing/nodes/mod.ts";
 import type { PgCluster } from "../testing/postgres/mod.ts";
 import {
   rowsOf,
+  sqlValue,
   untilInstalled,
   untilSettingsRead,
-  valueOf,
 } from "../testing/postgres/sql_kit.ts";
 import {
   answersEverywhere,
   takesSettingsOver,
 } from "./sql_everywhere_steps.ts";
-import { showsWatchers, showsWhatIs } from "./sql_group_steps.ts";
+import { showsWatchers, viewsMatchState } from "./sql_group_steps.ts";
 import { takesAnyValue } from "./sql_values_steps.ts";
 
 /** Who leads is part of what is expected, also while the machine is busy. */
@@ -31,7 +31,7 @@ async function knowsItsOwnNames({ nodes }: PgCluster): Promise<void> {
   for (const one of nodes) {
     await until(
       async () =>
-        await valueOf(
+        await sqlValue(
             one,
             "select setting from pgraft.settings where name = 'pgraft.election_timeout'",
           ) === ELECTION_TIMEOUT_MS || null,
@@ -39,7 +39,7 @@ async function knowsItsOwnNames({ nodes }: PgCluster): Promise<void> {
     );
   }
   assertEquals(
-    await valueOf(
+    await sqlValue(
       node,
       "select count(*) from pgraft.settings where name like '%nonsense%'",
     ),
@@ -57,7 +57,7 @@ export async function speaksSql(
     ["takes settings over, and only its own", knowsItsOwnNames],
     ["answers by every function and view", answersEverywhere],
     ["takes or refuses any value", takesAnyValue],
-    ["shows what is, and runs replicated SQL", showsWhatIs],
+    ["shows what is, and runs replicated SQL", viewsMatchState],
     ["shows who watches", showsWatchers],
     ["changes by ALTER SYSTEM what may change", takesSettingsOver],
   ];

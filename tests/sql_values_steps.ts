@@ -6,7 +6,7 @@ import {
   type SqlType,
 } from "../pg/sql/mod.ts";
 import type { PgCluster, PgNode } from "../testing/postgres/mod.ts";
-import { ask, leaderAndOther } from "../testing/postgres/sql_kit.ts";
+import { leaderAndOther, trySql } from "../testing/postgres/sql_kit.ts";
 
 /** Values that nobody means, by type. */
 const ODD: Readonly<Record<"empty" | "large", Record<SqlType, string>>> = {
@@ -88,7 +88,7 @@ export function callWithSome(row: SqlFunction): string {
 
 /** What a call came to, as the tables above say it. */
 export async function outcomeOf(node: PgNode, sql: string): Promise<Expected> {
-  const outcome = await ask(node, sql, { timeoutMs: 30_000 });
+  const outcome = await trySql(node, sql, { timeoutMs: 30_000 });
   if ("code" in outcome) return outcome.code;
   return outcome.rows[0]?.[0] ?? "∅";
 }
@@ -127,7 +127,7 @@ export async function takesAnyValue(cluster: PgCluster): Promise<void> {
 }
 
 /** Nobody may call anything, and a monitor nothing that changes something, not even with nonsense. */
-export async function refusesWhoMayNot(node: PgNode): Promise<void> {
+export async function refusesUnprivilegedRoles(node: PgNode): Promise<void> {
   for (const row of SQL_FUNCTIONS) {
     for (const schema of ["pgraft", "public"]) {
       const call = callWithNulls(row).replace(
@@ -136,7 +136,7 @@ export async function refusesWhoMayNot(node: PgNode): Promise<void> {
       );
       const roles = row.access === "admin" ? ["nobody", "watcher"] : ["nobody"];
       for (const role of roles) {
-        const outcome = await ask(node, call, { role });
+        const outcome = await trySql(node, call, { role });
         const code = "code" in outcome ? outcome.code : "";
         assertEquals([role, call, code], [role, call, "42501"]);
       }
@@ -145,7 +145,7 @@ export async function refusesWhoMayNot(node: PgNode): Promise<void> {
   for (const { schema, name, access } of SQL_VIEWS) {
     const roles = access === "admin" ? ["nobody", "watcher"] : ["nobody"];
     for (const role of roles) {
-      const outcome = await ask(node, `select * from ${schema}.${name}`, {
+      const outcome = await trySql(node, `select * from ${schema}.${name}`, {
         role,
       });
       const code = "code" in outcome ? outcome.code : "";
@@ -193,7 +193,7 @@ export async function answersWithoutLeader(
   const came = await Promise.all(SQL_FUNCTIONS.map(async (row) => {
     const call = callOf(row);
     if (call === null) return null;
-    const outcome = await ask(node, call, { timeoutMs: 30_000 });
+    const outcome = await trySql(node, call, { timeoutMs: 30_000 });
     return [signature(row), "code" in outcome ? outcome.code : ""];
   }));
   const tried = came.filter((one) => one !== null);
@@ -205,7 +205,7 @@ export async function answersWithoutLeader(
     ]),
   );
   const views = await Promise.all(SQL_VIEWS.map(async ({ schema, name }) => {
-    const outcome = await ask(node, `select * from ${schema}.${name}`);
+    const outcome = await trySql(node, `select * from ${schema}.${name}`);
     return [name, "code" in outcome ? outcome.code : ""];
   }));
   assertEquals(views, SQL_VIEWS.map(({ name }) => [name, ""]));

@@ -8,7 +8,7 @@ import {
   withCertificates,
 } from "../testing/certificates/mod.ts";
 import {
-  freePorts,
+  allocatePorts,
   giveToNodes,
   type ManagedProcess,
   startProcess,
@@ -29,7 +29,7 @@ async function withApiNode(
   flags: readonly string[],
   run: (node: ApiNode) => Promise<void>,
 ): Promise<void> {
-  const [raft = 0, port = 0] = freePorts(2);
+  const [raft = 0, port = 0] = allocatePorts(2);
   const api = `127.0.0.1:${port}`;
   const node = startProcess({
     name: "node",

@@ -269,15 +269,15 @@ Deno.test("a store takes over what can be used, and keeps what it has otherwise"
         store.onChange(() => changes += 1);
 
         await replaceFiles(await theirs.issue("foreign"), good);
-        await store.look();
-        await store.look();
+        await store.poll();
+        await store.poll();
         assertEquals([store.current(), changes], [first, 0]);
         assertMatch(lines.join("\n"), /^failed raft.tls_cert: .*CN=foreign.*$/);
 
         await replaceFiles(await ours.issue("next"), good);
-        await store.look();
+        await store.poll();
         assertEquals(store.current(), first);
-        await store.look();
+        await store.poll();
         assertEquals(changes, 1);
         assertEquals(
           store.current().cert,
@@ -295,7 +295,7 @@ Deno.test("a store tells once a day that its certificate ends, and at once that 
     let hours = 0;
     const now = (): Date => new Date(startMs + hours * HOUR_MS);
     await withStore(ground, files, now, async ({ lines, store }) => {
-      for (hours = 0; hours <= 49; hours++) await store.look();
+      for (hours = 0; hours <= 49; hours++) await store.poll();
       assertEquals(lines, [
         "ending CN=day",
         "over CN=day",

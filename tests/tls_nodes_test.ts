@@ -14,7 +14,7 @@ import {
   until,
   withCluster,
 } from "../testing/nodes/mod.ts";
-import { valueOf } from "../testing/nodes/node_kit.ts";
+import { okValue } from "../testing/nodes/node_kit.ts";
 
 /** Flags by which every node has a certificate of its own, of one authority, in `directory`. */
 function peersOverTls(directory: string): ClusterOptions {
@@ -74,9 +74,9 @@ Deno.test("peers speak TLS to members of their authority and to nobody else", ()
     const stranger = await makeAuthority(directory, "stranger");
     const foreign = await stranger.issue("foreign");
     await withCluster(peersOverTls(directory), async (cluster) => {
-      valueOf(await cluster.node(2).client.put("a", "1"));
+      okValue(await cluster.node(2).client.put("a", "1"));
       assertEquals(
-        valueOf(await cluster.node(3).client.get("a"))?.value,
+        okValue(await cluster.node(3).client.get("a"))?.value,
         "1",
       );
       const { raft } = cluster.node(1);
@@ -106,11 +106,11 @@ Deno.test("certificates may expire under streams, and renewed ones are taken whi
     const short = await issueAll(authority, "", { lifeMs: SHORT_LIFE_MS });
     const endsAtMs = Date.now() + SHORT_LIFE_MS;
     await withCluster(peersOverTls(directory), async (cluster) => {
-      valueOf(await cluster.node(1).client.put("a", "before"));
+      okValue(await cluster.node(1).client.put("a", "before"));
       await until(() => Date.now() > endsAtMs || null, {
         what: "the certificates have expired",
       });
-      valueOf(await cluster.node(2).client.put("a", "expired"));
+      okValue(await cluster.node(2).client.put("a", "expired"));
 
       const renewed = await issueAll(authority, "new");
       for (const [at, files] of renewed.entries()) {
@@ -127,11 +127,11 @@ Deno.test("certificates may expire under streams, and renewed ones are taken whi
           /certificate for peers has expired|expires soon/,
         );
       }
-      valueOf(await cluster.node(2).client.put("a", "renewed"));
+      okValue(await cluster.node(2).client.put("a", "renewed"));
       // Its new streams are made with, and to, renewed certificates only.
       await cluster.node(3).kill();
       cluster.node(3).restart();
       await cluster.node(3).ready();
-      valueOf(await cluster.node(3).client.put("a", "again"));
+      okValue(await cluster.node(3).client.put("a", "again"));
     });
   }));

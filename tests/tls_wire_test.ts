@@ -3,17 +3,17 @@ import { systemClock } from "../base/mod.ts";
 import {
   createHttpTransport,
   formatAddress,
+  HandshakeRefusedError,
   type HttpTransport,
-  OpeningRefusedError,
 } from "../raft/http/mod.ts";
 import { openTlsStore, type TlsStore } from "../server/http/mod.ts";
-import { createPeerWire } from "../server/peers/mod.ts";
+import { createPeerDialer } from "../server/peers/mod.ts";
 import {
   type Authority,
   makeAuthority,
   withCertificates,
 } from "../testing/certificates/mod.ts";
-import { freePorts, until } from "../testing/nodes/mod.ts";
+import { allocatePorts, until } from "../testing/nodes/mod.ts";
 
 const HOST = "127.0.0.1";
 const FEED_BYTES = 8 << 20;
@@ -66,7 +66,7 @@ async function withPeers(
 ): Promise<void> {
   const peers: Peer[] = [];
   const stores: TlsStore[] = [];
-  const ports = freePorts(2);
+  const ports = allocatePorts(2);
   try {
     for (const [at, { authority, isOptional = false }] of options.entries()) {
       const id = at + 1;
@@ -79,7 +79,7 @@ async function withPeers(
         clusterId: "cluster",
         secret: new TextEncoder().encode("a secret of some length"),
         listen: { hostname: HOST, port: ports[at] ?? 0 },
-        wire: createPeerWire({
+        wire: createPeerDialer({
           clock: systemClock(),
           tls,
           isOptional,
@@ -88,7 +88,7 @@ async function withPeers(
         }),
         onRefused: (_peer, reason) => refusals.push(reason),
         onCall: (_name, body) => Promise.resolve(new Uint8Array(body)),
-        onFeed: (name) => Promise.resolve(feedOf(name)),
+        onDownload: (name) => Promise.resolve(feedOf(name)),
       });
       await transport.start({
         message: () => {},
@@ -157,7 +157,7 @@ for (const [what, one, two] of WAYS) {
       await withPeers([one(ours), two(ours)], async (first, second) => {
         await assertTalk(first, second);
         let bytes = 0;
-        const feed = first.transport.feed(
+        const feed = first.transport.download(
           { id: second.id, address: addressOf(second) },
           "large",
           { idleTimeoutMs: CALL_TIMEOUT_MS },
@@ -197,7 +197,7 @@ for (const [what, two] of STRANGERS) {
               new Uint8Array(),
               { timeoutMs: CALL_TIMEOUT_MS },
             ),
-          OpeningRefusedError,
+          HandshakeRefusedError,
         );
         assertEquals(error.reason, "untrusted");
         assertEquals(first.refusals, ["untrusted"]);

@@ -5,10 +5,10 @@ import {
   encodeCounterOperation,
 } from "../../raft/machines/mod.ts";
 import {
+  bootstrapServers,
   createMemoryNetwork,
   createRaftServer,
   type Entry,
-  foundCluster,
   type RaftOperation,
   type RaftServer,
 } from "../../raft/mod.ts";
@@ -23,7 +23,7 @@ const OPERATION: RaftOperation = {
 };
 
 /** Runs in a new directory, under `parent` where it is given, that goes away afterwards. */
-export async function inDirectory(
+export async function withBenchDirectory(
   parent: string | undefined,
   run: (path: string) => Promise<void>,
 ): Promise<void> {
@@ -68,7 +68,7 @@ export async function startLoneNode(directory: string): Promise<RaftServer> {
     store: createFileLogStore(directory),
     transport: createMemoryNetwork().transport(1),
   });
-  await foundCluster(new Map([[1, server]]));
+  await bootstrapServers(new Map([[1, server]]));
   server.forceElection();
   await server.proposeOperation(OPERATION);
   return server;

@@ -9,10 +9,10 @@ import {
 import {
   addProposal,
   createDriver,
-  type Disk,
   type Driver,
-  input,
-  pump,
+  type DriverDisk,
+  enqueueInput,
+  runDriver,
 } from "../../raft/driver/mod.ts";
 import {
   createCounterMachine,
@@ -26,7 +26,7 @@ const LEADER: NodeId = 1;
 const BATCH_MS = 0.1;
 
 /** Three nodes, core and driver each, in one thread: messages and writes are calls in a queue. */
-export interface Group {
+export interface BenchGroup {
   nowMs: number;
   readonly drivers: Map<NodeId, Driver>;
   /** Nodes that asked for a turn. */
@@ -36,8 +36,8 @@ export interface Group {
 }
 
 /** Makes a group of which node 1 leads. */
-export function createGroup(): Group {
-  const group: Group = {
+export function createGroup(): BenchGroup {
+  const group: BenchGroup = {
     nowMs: 0,
     drivers: new Map(),
     awake: new Set(),
@@ -48,7 +48,7 @@ export function createGroup(): Group {
     group.drivers.set(id, createNode(group, id, first));
   }
   const leader = present(group.drivers.get(LEADER), "node 1");
-  input(leader, { kind: "campaign" });
+  enqueueInput(leader, { kind: "campaign" });
   settle(group);
   if (leader.core.role !== "leader") throw new Error("Node 1 does not lead");
   return group;
@@ -69,7 +69,7 @@ function firstEntry(): Entry {
   return { index: 1, term: 1, kind: "configuration", data };
 }
 
-function createNode(group: Group, id: NodeId, first: Entry): Driver {
+function createNode(group: BenchGroup, id: NodeId, first: Entry): Driver {
   const stored: StoredLog = {
     identity: { clusterId: "bench", nodeId: id, incarnation: id },
     hardState: { term: 1, votedFor: 0, commit: 1 },
@@ -90,7 +90,7 @@ function createNode(group: Group, id: NodeId, first: Entry): Driver {
       nowMs: () => group.nowMs,
       send: (message) => {
         const receiver = present(group.drivers.get(message.to), "a receiver");
-        input(receiver, { kind: "message", message });
+        enqueueInput(receiver, { kind: "message", message });
       },
       probe: () => {},
       afterSending: (run) => run(),
@@ -106,7 +106,7 @@ function createNode(group: Group, id: NodeId, first: Entry): Driver {
 }
 
 /** A disk that is done at once, in the next turn; the log itself is in the core. */
-function memoryDisk({ answers }: Group): Disk {
+function memoryDisk({ answers }: BenchGroup): DriverDisk {
   const unused = (): never => {
     throw new Error("The group takes no snapshots");
   };
@@ -120,12 +120,12 @@ function memoryDisk({ answers }: Group): Disk {
 }
 
 /** Lets everything happen that is going to. */
-function settle({ awake, answers }: Group): void {
+function settle({ awake, answers }: BenchGroup): void {
   while (awake.size > 0 || answers.length > 0) {
     for (const answer of answers.splice(0)) answer();
     const turn = [...awake];
     awake.clear();
-    for (const driver of turn) pump(driver);
+    for (const driver of turn) runDriver(driver);
   }
 }
 
@@ -141,7 +141,7 @@ const OPERATION: RaftOperation = {
  * @param group The group.
  * @param size How many proposals go together.
  */
-export function proposeBatch(group: Group, size: number): void {
+export function proposeBatch(group: BenchGroup, size: number): void {
   const { proposals, ports } = present(group.drivers.get(LEADER), "node 1");
   let applied = 0;
   for (let at = 0; at < size; at++) {
@@ -156,7 +156,7 @@ export function proposeBatch(group: Group, size: number): void {
 }
 
 /** Lets time pass until all have heard of everything; says whether all have applied it. */
-export function finish(group: Group): boolean {
+export function drainBenchGroup(group: BenchGroup): boolean {
   const { drivers } = group;
   group.nowMs += DEFAULT_CORE_OPTIONS.heartbeatIntervalMs;
   for (const { ports } of drivers.values()) ports.wake();

@@ -2,10 +2,10 @@ import { createSlab, seededRandom } from "../../base/mod.ts";
 import { DEFAULT_CORE_OPTIONS, type Entry } from "../../raft/core/mod.ts";
 import {
   createDriver,
-  type Disk,
+  type DriverDisk,
   encodeOpenSession,
   encodeOperation,
-  pump,
+  runDriver,
 } from "../../raft/driver/mod.ts";
 import { createFileLogStore } from "../../raft/file/mod.ts";
 import {
@@ -49,7 +49,7 @@ function putAt(index: number): Uint8Array {
 }
 
 /** How long the steps of a start took, together, in milliseconds. */
-export interface Recovery {
+export interface RecoveryTimes {
   /** The store is open: every record was read and checked. */
   readonly openMs: number;
   /** The machine has applied everything. */
@@ -57,10 +57,10 @@ export interface Recovery {
 }
 
 /** Opens a store and applies what it holds. */
-export async function recover(
+export async function measureRecovery(
   directory: string,
   entries: number,
-): Promise<Recovery> {
+): Promise<RecoveryTimes> {
   const startMs = performance.now();
   const store = createFileLogStore(directory);
   const identity = { clusterId: "bench", nodeId: 1, incarnation: 1 };
@@ -97,7 +97,7 @@ function applyAll(stored: StoredLog, entries: number): void {
   });
   while (turn.wanted) {
     turn.wanted = false;
-    pump(driver);
+    runDriver(driver);
   }
   if (driver.applier.applied !== entries) {
     throw new Error(`${driver.applier.applied} of ${entries} were applied`);
@@ -105,7 +105,7 @@ function applyAll(stored: StoredLog, entries: number): void {
 }
 
 /** A node that only follows writes nothing. */
-const IDLE_DISK: Disk = {
+const IDLE_DISK: DriverDisk = {
   append: () => {},
   compact: () => {},
   reset: () => {},

@@ -1,5 +1,5 @@
 /** Returns the middle of some numbers. */
-export function median(values: readonly number[]): number {
+export function medianOfRounds(values: readonly number[]): number {
   const sorted = [...values].sort((a, b) => a - b);
   return sorted[sorted.length >> 1] ?? NaN;
 }
@@ -13,7 +13,7 @@ export function ratePerSecond(durationMs: number, work: () => number): number {
 }
 
 /** Takes several rounds, one after the other. */
-export async function rounds(
+export async function runRounds(
   count: number,
   measure: () => number | Promise<number>,
 ): Promise<number[]> {
@@ -23,7 +23,7 @@ export async function rounds(
 }
 
 /** Writes a row: a label, the median, and the extremes. */
-export function row(
+export function formatRoundsRow(
   label: string,
   values: readonly number[],
   unit: string,
@@ -36,11 +36,11 @@ export function row(
     });
   const range = `${text(Math.min(...values))} to ${text(Math.max(...values))}`;
   return `${label.padEnd(46)} ${
-    text(median(values)).padStart(9)
+    text(medianOfRounds(values)).padStart(9)
   } ${unit}  (${range})`;
 }
 
 /** Prints a line. */
-export function print(line: string): void {
+export function printBenchLine(line: string): void {
   Deno.stdout.writeSync(new TextEncoder().encode(`${line}\n`));
 }

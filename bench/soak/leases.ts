@@ -1,5 +1,5 @@
-import type { Cluster } from "../../testing/nodes/mod.ts";
-import { pause } from "./load.ts";
+import type { NodeCluster } from "../../testing/nodes/mod.ts";
+import { soakPause } from "./load.ts";
 
 const TTL_SECONDS = 20;
 const KEEP_ALIVE_MS = 5000;
@@ -10,7 +10,7 @@ const LEFT_ONE_IN = 4;
 const LEFT_MS = (TTL_SECONDS + 3) * 1000;
 
 /** What became of leases. */
-export interface Leasing {
+export interface SoakLeaseStats {
   readonly keptAlive: number;
   readonly granted: number;
   /** What must not be: leases that ended early. */
@@ -18,8 +18,8 @@ export interface Leasing {
 }
 
 /** Leases that are kept alive, and others that end. */
-export interface Leases {
-  seen(): Leasing;
+export interface SoakLeases {
+  seen(): SoakLeaseStats;
   stop(): Promise<void>;
 }
 
@@ -35,7 +35,7 @@ interface Seen {
  * @param cluster The nodes.
  * @param count How many leases.
  */
-export function startLeases(cluster: Cluster, count: number): Leases {
+export function startLeases(cluster: NodeCluster, count: number): SoakLeases {
   const stopping = new AbortController();
   const seen: Seen = { keptAlive: 0, granted: 0, faults: [] };
   const holding = Promise.all(Array.from(
@@ -52,7 +52,7 @@ export function startLeases(cluster: Cluster, count: number): Leases {
 }
 
 async function hold(
-  cluster: Cluster,
+  cluster: NodeCluster,
   number: number,
   seen: Seen,
   signal: AbortSignal,
@@ -90,7 +90,7 @@ async function hold(
   }
 }
 
-async function grant(cluster: Cluster, id: number): Promise<boolean> {
+async function grant(cluster: NodeCluster, id: number): Promise<boolean> {
   const lease = { ID: id, TTL: TTL_SECONDS };
   if (await ask(cluster, "grant", lease) === null) return false;
   const key = btoa(`lease/${id}`);
@@ -98,7 +98,7 @@ async function grant(cluster: Cluster, id: number): Promise<boolean> {
 }
 
 async function ask(
-  cluster: Cluster,
+  cluster: NodeCluster,
   call: string,
   body: unknown,
 ): Promise<string | null> {
@@ -118,6 +118,6 @@ async function ask(
 async function wait(ms: number, signal: AbortSignal): Promise<void> {
   const endMs = performance.now() + ms;
   while (!signal.aborted && performance.now() < endMs) {
-    await pause(Math.min(500, endMs - performance.now()));
+    await soakPause(Math.min(500, endMs - performance.now()));
   }
 }

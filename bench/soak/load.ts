@@ -1,5 +1,5 @@
 import { type Random, randomBelow, seededRandom } from "../../base/mod.ts";
-import type { Cluster, ClusterNode } from "../../testing/nodes/mod.ts";
+import type { ClusterNode, NodeCluster } from "../../testing/nodes/mod.ts";
 
 /** Keys are `soak/PP/NN`: a watcher takes one PP. */
 export const PREFIXES = 100;
@@ -16,7 +16,7 @@ const READS_ONE_IN = 5;
 const DELETES_ONE_IN = 20;
 
 /** Calls at a constant rate. */
-export interface Load {
+export interface SoakLoad {
   /** The latencies since the last time that this was asked. */
   takeLatencies(): number[];
   /** Calls that no node took in time. */
@@ -30,7 +30,7 @@ export interface Load {
  * @param cluster The nodes.
  * @param rate Calls a second.
  */
-export function startLoad(cluster: Cluster, rate: number): Load {
+export function startLoad(cluster: NodeCluster, rate: number): SoakLoad {
   const random = seededRandom(1);
   const startMs = performance.now();
   const stopping = new AbortController();
@@ -43,7 +43,7 @@ export function startLoad(cluster: Cluster, rate: number): Load {
       const own = number++;
       const dueMs = startMs + own * 1000 / rate;
       const waitMs = dueMs - performance.now();
-      if (waitMs > 0) await pause(waitMs);
+      if (waitMs > 0) await soakPause(waitMs);
       if (stopping.signal.aborted) return;
       const isDone = await callUntilDone(
         cluster,
@@ -82,8 +82,8 @@ const REMEMBERED_KEYS = 100_000;
  * @param rate The calls a second that will follow.
  * @param warmUpSeconds How long they are not looked at.
  */
-export async function fill(
-  cluster: Cluster,
+export async function prefillStore(
+  cluster: NodeCluster,
   rate: number,
   warmUpSeconds: number,
 ): Promise<void> {
@@ -125,7 +125,7 @@ function callOf(random: Random, number: number): CallOnce {
 }
 
 async function callUntilDone(
-  cluster: Cluster,
+  cluster: NodeCluster,
   call: CallOnce,
   number: number,
   signal: AbortSignal,
@@ -136,12 +136,12 @@ async function callUntilDone(
     const node = up[at % up.length];
     if (node && await call(node)) return true;
     if (signal.aborted) return false;
-    await pause(PAUSE_MS);
+    await soakPause(PAUSE_MS);
   }
   return false;
 }
 
 /** Waits. */
-export function pause(ms: number): Promise<void> {
+export function soakPause(ms: number): Promise<void> {
   return new Promise((resolve) => setTimeout(resolve, Math.max(0, ms)));
 }

@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import type { Cluster, ClusterNode } from "../../testing/nodes/mod.ts";
+import type { ClusterNode, NodeCluster } from "../../testing/nodes/mod.ts";
 import { readUsage } from "../usage.ts";
 import type { NodeReading } from "./verdict.ts";
 
@@ -16,7 +16,7 @@ const READY_TIMEOUT_MS = 120_000;
  * @param originals The processes that ran from the beginning.
  */
 export async function readNodes(
-  cluster: Cluster,
+  cluster: NodeCluster,
   originals: ReadonlySet<number>,
 ): Promise<NodeReading[]> {
   const readings = await Promise.all(
@@ -67,7 +67,7 @@ async function sizeOf(directory: string): Promise<number> {
  * @returns How often it was.
  */
 export async function restartRepeatedly(
-  cluster: Cluster,
+  cluster: NodeCluster,
   everyMs: number,
   pause: (ms: number) => Promise<boolean>,
 ): Promise<number> {

@@ -21,7 +21,7 @@ export interface NodeReading {
 }
 
 /** What was seen in a stretch of time. */
-export interface Slice {
+export interface SoakSample {
   readonly endSeconds: number;
   readonly nodes: readonly NodeReading[];
   /** Of each call from when it was due until it was acknowledged. */
@@ -29,7 +29,7 @@ export interface Slice {
 }
 
 /** One figure, after the warm-up and at the end. */
-export interface Row {
+export interface SoakComparison {
   readonly what: "memory" | "open files" | "log size" | "p50" | "p99";
   /** The node; null for what all of them serve together. */
   readonly node: number | null;
@@ -67,10 +67,10 @@ export function windowsOf(totalSeconds: number): Windows {
  * @param windows Which stretches.
  * @returns The figures. Memory is judged of processes that ran all the time only: others begin anew.
  */
-export function assess(
-  slices: readonly Slice[],
+export function assessSoak(
+  slices: readonly SoakSample[],
   { warmUpSeconds, windowSeconds }: Windows,
-): Row[] {
+): SoakComparison[] {
   const endSeconds = slices.at(-1)?.endSeconds ?? 0;
   const first = slices.filter((one) =>
     one.endSeconds > warmUpSeconds &&
@@ -88,9 +88,9 @@ export function assess(
 
 function rowsOfNode(
   node: number,
-  first: readonly Slice[],
-  last: readonly Slice[],
-): Row[] {
+  first: readonly SoakSample[],
+  last: readonly SoakSample[],
+): SoakComparison[] {
   const [before, after] = [first, last].map((slices) =>
     slices.flatMap(({ nodes }) => nodes.filter(({ id }) => id === node))
   );
@@ -118,7 +118,10 @@ function rowsOfNode(
   ];
 }
 
-function latencyRows(first: readonly Slice[], last: readonly Slice[]): Row[] {
+function latencyRows(
+  first: readonly SoakSample[],
+  last: readonly SoakSample[],
+): SoakComparison[] {
   const all = [first, last].map((slices) =>
     slices.flatMap(({ latenciesMs }) => latenciesMs)
   );
@@ -131,12 +134,12 @@ function latencyRows(first: readonly Slice[], last: readonly Slice[]): Row[] {
 }
 
 function row(
-  what: Row["what"],
+  what: SoakComparison["what"],
   node: number | null,
-  unit: Row["unit"],
+  unit: SoakComparison["unit"],
   [start = NaN, end = NaN]: readonly number[],
   limitOf: (start: number) => number | null,
-): Row {
+): SoakComparison {
   const limit = limitOf(start);
   return {
     what,

@@ -1,5 +1,10 @@
 import { assert, assertEquals } from "@std/assert";
-import { assess, type NodeReading, type Slice, windowsOf } from "./verdict.ts";
+import {
+  assessSoak,
+  type NodeReading,
+  type SoakSample,
+  windowsOf,
+} from "./verdict.ts";
 
 const MB = 1_000_000;
 const STEADY: NodeReading = {
@@ -14,7 +19,7 @@ const STEADY: NodeReading = {
 function hour(
   later: Partial<NodeReading>,
   lateMs = 5,
-): Slice[] {
+): SoakSample[] {
   return Array.from({ length: 360 }, (_, at) => ({
     endSeconds: (at + 1) * 10,
     nodes: [at < 180 ? STEADY : { ...STEADY, ...later }],
@@ -22,13 +27,13 @@ function hour(
   }));
 }
 
-function faultsOf(slices: readonly Slice[]): string[] {
-  const rows = assess(slices, windowsOf(3600));
+function faultsOf(slices: readonly SoakSample[]): string[] {
+  const rows = assessSoak(slices, windowsOf(3600));
   return rows.filter(({ isFlat }) => !isFlat).map(({ what }) => what);
 }
 
-Deno.test("assess() finds an even run flat, with a figure for everything", () => {
-  const rows = assess(hour({}), windowsOf(3600));
+Deno.test("assessSoak() finds an even run flat, with a figure for everything", () => {
+  const rows = assessSoak(hour({}), windowsOf(3600));
   assertEquals(rows.map(({ what, node }) => [what, node]), [
     ["memory", 1],
     ["open files", 1],
@@ -39,7 +44,7 @@ Deno.test("assess() finds an even run flat, with a figure for everything", () =>
   assert(rows.every(({ isFlat, start, end }) => isFlat && start === end));
 });
 
-const GROWN: [name: string, slices: Slice[], want: string[]][] = [
+const GROWN: [name: string, slices: SoakSample[], want: string[]][] = [
   ["memory", hour({ residentBytes: 112 * MB }), ["memory"]],
   ["files", hour({ openFiles: 60 }), ["open files"]],
   ["the log", hour({ logBytes: 13 * MB }), ["log size"]],
@@ -53,12 +58,12 @@ const GROWN: [name: string, slices: Slice[], want: string[]][] = [
 ];
 
 for (const [name, slices, want] of GROWN) {
-  Deno.test(`assess() tells of growth of ${name}: ${want.join() || "none"}`, () => {
+  Deno.test(`assessSoak() tells of growth of ${name}: ${want.join() || "none"}`, () => {
     assertEquals(faultsOf(slices), want);
   });
 }
 
-Deno.test("assess() leaves out what happened before the warm-up ended", () => {
+Deno.test("assessSoak() leaves out what happened before the warm-up ended", () => {
   const slices = hour({}).map((slice) =>
     slice.endSeconds > 600
       ? slice

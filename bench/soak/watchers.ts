@@ -1,6 +1,6 @@
 import { readEvents } from "../../base/mod.ts";
 import type { ClusterNode } from "../../testing/nodes/mod.ts";
-import { pause, PREFIXES } from "./load.ts";
+import { PREFIXES, soakPause } from "./load.ts";
 
 const RECONNECT_PAUSE_MS = 200;
 /** A watcher in so many watches all keys, and sees that no revision is left out. */
@@ -12,7 +12,7 @@ const BRIEF_ONE_IN = 10;
 const BRIEF_MS = 2000;
 
 /** What watchers saw. */
-export interface Watching {
+export interface SoakWatchStats {
   /** Events of all watchers. */
   readonly events: number;
   /** How often one came back. */
@@ -22,8 +22,8 @@ export interface Watching {
 }
 
 /** Watchers that stay with their node, and come back to it behind the last event that they were told. */
-export interface Watchers {
-  seen(): Watching;
+export interface SoakWatchers {
+  seen(): SoakWatchStats;
   stop(): Promise<void>;
 }
 
@@ -42,7 +42,7 @@ interface Seen {
 export function startWatchers(
   nodes: readonly ClusterNode[],
   count: number,
-): Watchers {
+): SoakWatchers {
   const stopping = new AbortController();
   const seen: Seen = { events: 0, reconnects: 0, faults: [] };
   const watching = Promise.all(Array.from({ length: count }, (_, at) => {
@@ -83,7 +83,7 @@ async function watch(
       .catch(() => {});
     clearTimeout(timer);
     signal.removeEventListener("abort", leave);
-    if (!signal.aborted) await pause(RECONNECT_PAUSE_MS);
+    if (!signal.aborted) await soakPause(RECONNECT_PAUSE_MS);
   }
 }
 
@@ -159,7 +159,7 @@ async function followEvents(
     } catch {
       // The node is away for a while, or this one goes.
     }
-    if (!signal.aborted) await pause(RECONNECT_PAUSE_MS);
+    if (!signal.aborted) await soakPause(RECONNECT_PAUSE_MS);
   }
 }
 

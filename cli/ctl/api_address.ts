@@ -17,7 +17,7 @@ export type ApiAddress = {
 /** The port of `[api] listen` by default. */
 const DEFAULT_PORT = 8008;
 
-function parsePlace(text: string): HostPort | null {
+function parseWithDefaultPort(text: string): HostPort | null {
   const host = parseHost(text);
   return host === null ? parseHostPort(text) : { host, port: DEFAULT_PORT };
 }
@@ -25,17 +25,17 @@ function parsePlace(text: string): HostPort | null {
 function parseApi(text: string): ApiAddress | null {
   if (text.startsWith("/")) return { socket: text };
   const match = /^(?:(https?):\/\/)?([^/]+)\/?$/.exec(text);
-  const place = parsePlace(match?.[2] ?? "");
-  if (match === null || place === null) return null;
+  const address = parseWithDefaultPort(match?.[2] ?? "");
+  if (match === null || address === null) return null;
   const [, scheme] = match;
   return {
-    hostPort: formatHostPort(place),
+    hostPort: formatHostPort(address),
     scheme: scheme === "http" || scheme === "https" ? scheme : null,
   };
 }
 
 /** Parses an API address. The default port is 8008. Text that starts with a slash is a socket path. */
-export const API_TYPE: TextType<ApiAddress> = {
+export const API_ADDRESS_TYPE: TextType<ApiAddress> = {
   placeholder: "HOST:PORT",
   allowed:
     "host:port, a URL or the path of a socket, such as 10.0.0.1:8008, https://[fd00::1]:8008 or /run/pgraft/api.sock",

@@ -1,9 +1,9 @@
 import { messageOf } from "../../base/mod.ts";
 import { readBounded } from "../io.ts";
-import { type Problem, readProblem } from "./problem.ts";
+import { type ProblemResponse, readProblem } from "./problem.ts";
 
 /** The maximum size of a response body. */
-const MAX_ANSWER_BYTES = 256 * 1024 * 1024;
+const MAX_RESPONSE_BYTES = 256 * 1024 * 1024;
 
 /** A request to a node's API. */
 export interface ApiRequest {
@@ -12,7 +12,7 @@ export interface ApiRequest {
   readonly path: string;
   readonly body?: unknown;
   /** Whether a retry is safe: true for reads, and for writes that are deduplicated by their idempotency key. */
-  readonly happensOnce: boolean;
+  readonly isIdempotent: boolean;
   /** Whether the request is long-running. The node that responded last then gets the whole timeout. */
   readonly isLong?: boolean;
   /** Whether the request affects only the contacted node, so that no other node knows its outcome. */
@@ -22,13 +22,13 @@ export interface ApiRequest {
   /** Whether to return the response body as a stream. */
   readonly isStream?: boolean;
   /** The command, if any, that shows whether the change was applied. */
-  readonly lookWith?: string;
+  readonly checkCommand?: string;
 }
 
 /** How one attempt ended. */
-export type Outcome =
+export type AttemptOutcome =
   | { readonly kind: "answer"; readonly body: unknown }
-  | { readonly kind: "problem"; readonly problem: Problem }
+  | { readonly kind: "problem"; readonly problem: ProblemResponse }
   /** No connection was established, so the request had no effect. */
   | { readonly kind: "unreachable"; readonly reason: string }
   /** The connection broke, or the response was unreadable. */
@@ -39,20 +39,20 @@ export type Outcome =
 /** The header with the time within which the node must start a change. After that time the node drops the change. */
 const TIMEOUT_HEADER = "x-pgraft-timeout-ms";
 /** The time reserved for the response to arrive: the lesser of this limit and this share of the timeout. */
-const ANSWER_MS = 250;
-const ANSWER_SHARE = 1 / 4;
+const RESPONSE_MARGIN_MS = 250;
+const RESPONSE_MARGIN_SHARE = 1 / 4;
 
 /**
  * Returns the part of a timeout that is reserved for the response.
  *
  * @param limitMs The whole timeout.
  */
-export function answerTimeMs(limitMs: number): number {
-  return Math.min(ANSWER_MS, limitMs * ANSWER_SHARE);
+export function responseMarginMs(limitMs: number): number {
+  return Math.min(RESPONSE_MARGIN_MS, limitMs * RESPONSE_MARGIN_SHARE);
 }
 
 /** Where and how to send a request. */
-export interface Attempt {
+export interface RequestAttempt {
   /** `http://host:port`. */
   readonly origin: string;
   readonly http: Deno.HttpClient;
@@ -69,12 +69,12 @@ function parseJson(text: string): unknown {
   }
 }
 
-async function readAnswer(response: Response): Promise<Outcome> {
+async function readResponse(response: Response): Promise<AttemptOutcome> {
   const bytes = response.body === null
     ? new Uint8Array()
-    : await readBounded(response.body, MAX_ANSWER_BYTES);
+    : await readBounded(response.body, MAX_RESPONSE_BYTES);
   if (bytes === null) {
-    const reason = `the answer is larger than ${MAX_ANSWER_BYTES} bytes`;
+    const reason = `the answer is larger than ${MAX_RESPONSE_BYTES} bytes`;
     return { kind: "broken", reason };
   }
   const text = new TextDecoder().decode(bytes);
@@ -114,7 +114,7 @@ const TLS_REASONS: readonly (readonly [RegExp, string])[] = [
 ];
 
 /** Classifies an error of `fetch`, which has a message but no code. */
-function outcomeOfError(error: unknown): Outcome {
+function outcomeOfError(error: unknown): AttemptOutcome {
   const cause = error instanceof Error && error.cause !== undefined
     ? error.cause
     : error;
@@ -132,11 +132,11 @@ function outcomeOfError(error: unknown): Outcome {
 }
 
 async function send(
-  { origin, http, headers, limitMs }: Attempt,
+  { origin, http, headers, limitMs }: RequestAttempt,
   { method, path, body, isStream = false }: ApiRequest,
   signal: AbortSignal,
-): Promise<Outcome> {
-  const workMs = Math.floor(limitMs - answerTimeMs(limitMs));
+): Promise<AttemptOutcome> {
+  const workMs = Math.floor(limitMs - responseMarginMs(limitMs));
   const response = await fetch(origin + path, {
     method,
     client: http,
@@ -150,7 +150,7 @@ async function send(
   if (isStream && response.ok) {
     return { kind: "answer", body: response.body };
   }
-  return await readAnswer(response);
+  return await readResponse(response);
 }
 
 /**
@@ -161,9 +161,9 @@ async function send(
  * @returns The outcome. Network errors are returned, not thrown.
  */
 export async function sendOnce(
-  attempt: Attempt,
+  attempt: RequestAttempt,
   request: ApiRequest,
-): Promise<Outcome> {
+): Promise<AttemptOutcome> {
   const limit = new AbortController();
   const timer = setTimeout(() => limit.abort(), attempt.limitMs);
   try {

@@ -1,12 +1,12 @@
-import type { Command } from "../command.ts";
+import type { CliCommand } from "../command.ts";
 import { EXIT } from "../exit_codes.ts";
-import { flag, required } from "../options.ts";
-import { oneLine } from "../style.ts";
+import { flagOption, requiredArgument } from "../options.ts";
+import { escapeLine } from "../style.ts";
 import { textType } from "../text_types.ts";
-import { type Shape, shape, shown } from "./json_fields.ts";
-import { ctlCommand, printAnswer, type Session } from "./session.ts";
+import { asObject, formatField, type JsonFields } from "./json_fields.ts";
+import { ctlCommand, type CtlSession, printResult } from "./session.ts";
 
-function wordsFor(id: string, answer: Shape): string {
+function describeChange(id: string, answer: JsonFields): string {
   switch (answer["state"]) {
     case "committed":
       return "The change was committed; any work that it started continues (pgraft ctl status)";
@@ -14,7 +14,7 @@ function wordsFor(id: string, answer: Shape): string {
       return "The change was started: pgraft ctl nodes list shows whether it was applied";
     case "refused":
       return `The change was refused and had no effect: ${
-        shown(answer, "why")
+        formatField(answer, "why")
       }`;
     case "cancelled":
       return "The change was cancelled: it was not applied, and never will be";
@@ -25,27 +25,27 @@ function wordsFor(id: string, answer: Shape): string {
   }
 }
 
-async function tell(
-  session: Session,
+async function printChange(
+  session: CtlSession,
   id: string,
   cancels: boolean,
 ): Promise<number> {
-  const answer = shape(
+  const answer = asObject(
     await session.client.call({
       method: cancels ? "DELETE" : "GET",
       path: `/v1/changes/${encodeURIComponent(id)}`,
-      happensOnce: true,
+      isIdempotent: true,
     }),
   );
-  await printAnswer(session, answer, oneLine(wordsFor(id, answer)));
+  await printResult(session, answer, escapeLine(describeChange(id, answer)));
   const isKnown = !["unknown", "begun", "over"].includes(
-    shown(answer, "state"),
+    formatField(answer, "state"),
   );
   return isKnown ? EXIT.ok : EXIT.unknown;
 }
 
 /** `pgraft ctl change`. */
-export const CHANGE: Command = ctlCommand({
+export const CHANGE_COMMAND: CliCommand = ctlCommand({
   path: "ctl change",
   summary: "Look up or cancel a change whose outcome is unknown",
   about: [
@@ -63,14 +63,14 @@ export const CHANGE: Command = ctlCommand({
     },
   ],
   options: {
-    cancel: flag({ help: "Cancel the change, unless it is committed" }),
+    cancel: flagOption({ help: "Cancel the change, unless it is committed" }),
   },
   args: {
-    id: required(
+    id: requiredArgument(
       textType("ID"),
       "The change ID that the failed command printed",
     ),
   },
   run: ({ args: { id }, options: { cancel } }, session) =>
-    tell(session, id, cancel),
+    printChange(session, id, cancel),
 });

@@ -1,27 +1,32 @@
-import type { Command } from "../command.ts";
+import type { CliCommand } from "../command.ts";
 import { EXIT } from "../exit_codes.ts";
-import { flag, optional, type OptionSpec, valueOr } from "../options.ts";
-import { oneLine } from "../style.ts";
-import { secondsType } from "../text_types.ts";
-import { askFirst, YES } from "./confirmation.ts";
 import {
-  numberAt,
-  type Shape,
-  shape,
-  shapesAt,
-  textAt,
+  flagOption,
+  optionalArgument,
+  type OptionSpec,
+  optionWithDefault,
+} from "../options.ts";
+import { escapeLine } from "../style.ts";
+import { secondsType } from "../text_types.ts";
+import { confirmAction, YES_OPTION } from "./confirmation.ts";
+import {
+  asObject,
+  type JsonFields,
+  numberField,
+  objectsField,
+  stringField,
 } from "./json_fields.ts";
 import { TARGET_TYPE } from "./node_names.ts";
-import { rulesAt, shownPhases } from "./postgres.ts";
+import { formatPhases, syncRulesField } from "./postgres.ts";
 import { ApiFailure } from "./problem.ts";
-import { confirm, ctlCommand, type Session } from "./session.ts";
+import { ctlCommand, type CtlSession, printSuccess } from "./session.ts";
 
 /** A node responds within a minute. The rest is a margin for the network. */
 const CHANGE_TIMEOUT_MS = 75_000;
 const HOUR_MS = 3_600_000;
 const HISTORY = "pgraft ctl history";
 
-const TIMEOUT: OptionSpec<number> = valueOr(
+const TIMEOUT: OptionSpec<number> = optionWithDefault(
   secondsType("TIME", 1, HOUR_MS),
   CHANGE_TIMEOUT_MS,
   {
@@ -31,17 +36,17 @@ const TIMEOUT: OptionSpec<number> = valueOr(
   },
 );
 
-interface Change {
+interface PrimaryChangeRequest {
   readonly path: string;
   readonly body: Readonly<Record<string, unknown>>;
 }
 
 /** Reads before the change. This moves a responsive node to the front, where it gets the whole timeout. */
-function readExplain({ client }: Session): Promise<unknown> {
+function readExplain({ client }: CtlSession): Promise<unknown> {
   return client.call({
     method: "GET",
     path: "/v1/explain",
-    happensOnce: true,
+    isIdempotent: true,
   });
 }
 
@@ -49,7 +54,7 @@ function readExplain({ client }: Session): Promise<unknown> {
 function lossHints(error: unknown): string[] {
   if (!(error instanceof ApiFailure)) return [];
   const missing = error.problem.body["missing"];
-  const rules = rulesAt(error.problem.body);
+  const rules = syncRulesField(error.problem.body);
   return [
     ...(Array.isArray(missing) && missing.length > 0
       ? [`Not sealed: node ${missing.join(", node ")}`]
@@ -59,14 +64,14 @@ function lossHints(error: unknown): string[] {
 }
 
 /** Describes the change of primary from its history record. */
-function changeLines(answer: Shape): string[] {
-  const record = shape(answer["record"]);
-  const phases = shownPhases(record);
-  const why = textAt(record, "why") ?? "";
+function changeLines(answer: JsonFields): string[] {
+  const record = asObject(answer["record"]);
+  const phases = formatPhases(record);
+  const why = stringField(record, "why") ?? "";
   const gaveUp = record["gave_up"];
   return [
-    `Node ${numberAt(answer, "primary")} is the primary in epoch ${
-      numberAt(answer, "epoch")
+    `Node ${numberField(answer, "primary")} is the primary in epoch ${
+      numberField(answer, "epoch")
     }`,
     ...(phases === "" ? [] : [`Took ${phases}`]),
     ...(why === "" ? [] : [`Chosen because: ${why}`]),
@@ -75,24 +80,24 @@ function changeLines(answer: Shape): string[] {
 }
 
 async function changePrimary(
-  session: Session,
-  { path, body }: Change,
+  session: CtlSession,
+  { path, body }: PrimaryChangeRequest,
 ): Promise<number> {
   try {
-    const answer = shape(
+    const answer = asObject(
       await session.client.call({
         method: "POST",
         path,
         body,
-        happensOnce: false,
+        isIdempotent: false,
         isLong: true,
-        lookWith: HISTORY,
+        checkCommand: HISTORY,
       }),
     );
-    await confirm(
+    await printSuccess(
       session,
       answer,
-      changeLines(answer).map(oneLine).join("\n"),
+      changeLines(answer).map(escapeLine).join("\n"),
     );
     return EXIT.ok;
   } catch (error) {
@@ -103,19 +108,19 @@ async function changePrimary(
 }
 
 /** The warnings that the operator confirms before a failover. */
-function warnings(explained: Shape, allowDataLoss: boolean): string[] {
-  const away = shapesAt(explained, "members").filter((one) =>
-    UNSEALABLE.has(textAt(one, "code") ?? "")
+function warnings(explained: JsonFields, allowDataLoss: boolean): string[] {
+  const away = objectsField(explained, "members").filter((one) =>
+    UNSEALABLE.has(stringField(one, "code") ?? "")
   );
   return [
     "All sessions of the primary are ended, and another node takes over.",
-    ...away.map((one) => textAt(one, "text") ?? ""),
+    ...away.map((one) => stringField(one, "text") ?? ""),
     ...(allowDataLoss
       ? [
         "Acknowledged commits may be lost for good. Each sync rule below is given up unless",
         "the reachable nodes cover it. Copies that followed such a rule cannot rejoin until they are",
         "rewound or cloned:",
-        ...rulesAt(explained).map((rule) => `  ${rule}`),
+        ...syncRulesField(explained).map((rule) => `  ${rule}`),
       ]
       : []),
   ];
@@ -131,7 +136,7 @@ const UNSEALABLE: ReadonlySet<string> = new Set([
 ]);
 
 /** `pgraft ctl switchover`. */
-export const SWITCHOVER: Command = ctlCommand({
+export const SWITCHOVER_COMMAND: CliCommand = ctlCommand({
   path: "ctl switchover",
   aliases: ["ctl cluster switchover"],
   summary: "Switch to another primary without losing a commit",
@@ -147,7 +152,7 @@ export const SWITCHOVER: Command = ctlCommand({
   ],
   options: { timeout: TIMEOUT },
   args: {
-    target: optional(
+    target: optionalArgument(
       TARGET_TYPE,
       "The new primary; by default the best standby",
     ),
@@ -160,7 +165,7 @@ export const SWITCHOVER: Command = ctlCommand({
 });
 
 /** `pgraft ctl failover`. */
-export const FAILOVER: Command = ctlCommand({
+export const FAILOVER_COMMAND: CliCommand = ctlCommand({
   path: "ctl failover",
   aliases: ["ctl cluster failover"],
   summary: "Promote another node, even if the primary does not respond",
@@ -183,23 +188,26 @@ export const FAILOVER: Command = ctlCommand({
     },
   ],
   options: {
-    allowDataLoss: flag({
+    allowDataLoss: flagOption({
       help:
         "Accept the loss of commits that no reachable node is known to hold",
     }),
-    yes: YES,
+    yes: YES_OPTION,
     timeout: TIMEOUT,
   },
   args: {
-    target: optional(
+    target: optionalArgument(
       TARGET_TYPE,
       "The new primary; by default the best standby",
     ),
   },
   run: async ({ options, args: { target } }, session) => {
     const { allowDataLoss, yes } = options;
-    const explained = shape(await readExplain(session));
-    await askFirst(session, { lines: warnings(explained, allowDataLoss), yes });
+    const explained = asObject(await readExplain(session));
+    await confirmAction(session, {
+      lines: warnings(explained, allowDataLoss),
+      yes,
+    });
     const body = {
       ...(target === null ? {} : { target }),
       ...(allowDataLoss ? { allow_data_loss: true } : {}),

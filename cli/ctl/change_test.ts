@@ -1,5 +1,5 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import { ctl, routes } from "../../testing/cli/ctl_kit.ts";
+import { ctl, fakeRoutes } from "../../testing/cli/ctl_kit.ts";
 
 const ANSWERS: [Record<string, string>, number, string][] = [
   [{ state: "unknown" }, 4, "pgraft ctl change a/1 --cancel prevents that"],
@@ -14,7 +14,7 @@ for (const [answer, expected, words] of ANSWERS) {
   Deno.test(`change says in words that a change is ${answer.state}`, async () => {
     const { code, out } = await ctl(
       ["change", "a/1"],
-      routes({ "GET /v1/changes/a%2F1": answer }),
+      fakeRoutes({ "GET /v1/changes/a%2F1": answer }),
     );
     assertEquals(code, expected);
     assertStringIncludes(out, words);
@@ -24,7 +24,7 @@ for (const [answer, expected, words] of ANSWERS) {
 Deno.test("change --cancel has it cancelled", async () => {
   const { code, seen } = await ctl(
     ["change", "a", "--cancel"],
-    routes({ "DELETE /v1/changes/a": { state: "cancelled" } }),
+    fakeRoutes({ "DELETE /v1/changes/a": { state: "cancelled" } }),
   );
   assertEquals([code, seen.length], [0, 1]);
 });

@@ -6,13 +6,17 @@ import {
 } from "../../base/mod.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
 import {
-  answerTimeMs,
   type ApiRequest,
-  type Outcome,
+  type AttemptOutcome,
+  responseMarginMs,
   sendOnce,
 } from "./attempt.ts";
-import { pause } from "./pause.ts";
-import { failureOf, mayAskAgain, mayHaveHappened } from "./problem.ts";
+import { pauseCommand } from "./pause.ts";
+import {
+  isRetryableProblem,
+  mayHaveHappened,
+  toApiFailure,
+} from "./problem.ts";
 
 /** The pause after the first round of all addresses; it doubles with each. */
 const FIRST_PAUSE_MS = 50;
@@ -28,7 +32,7 @@ export interface ClientTls {
 }
 
 /** The API endpoint of a node. */
-export interface Place {
+export interface ApiEndpoint {
   /** The name in messages: `host:port`, or the path of a socket. */
   readonly name: string;
   /** `http://host:port`. */
@@ -37,10 +41,10 @@ export interface Place {
   readonly socket: string | null;
 }
 
-/** Options of {@linkcode createClient}. */
-export interface ClientOptions {
+/** Options of {@linkcode createCtlClient}. */
+export interface CtlClientOptions {
   /** The nodes, in the order in which they are tried. */
-  readonly places: readonly Place[];
+  readonly endpoints: readonly ApiEndpoint[];
   /** The token, or null for none. */
   readonly token: string | null;
   readonly tls: ClientTls;
@@ -49,13 +53,13 @@ export interface ClientOptions {
   /** Ends all calls. */
   readonly signal: AbortSignal;
   /** Called before the first retry of a call. */
-  readonly onRepeat: (why: string) => Promise<void>;
+  readonly onRetry: (why: string) => Promise<void>;
 }
 
 /** An HTTP client for the nodes' API. */
-export interface Client {
+export interface CtlClient {
   /** Each node's share of the timeout of a call. */
-  readonly patienceMs: number;
+  readonly nodeTimeoutMs: number;
   /**
    * Tries the nodes in order until one responds.
    *
@@ -67,24 +71,24 @@ export interface Client {
 }
 
 /** An endpoint with its HTTP client. */
-interface Line extends Place {
+interface EndpointClient extends ApiEndpoint {
   readonly http: Deno.HttpClient;
 }
 
-interface Caller {
-  readonly options: ClientOptions;
+interface ClientState {
+  readonly options: CtlClientOptions;
   /** The node that answered last comes first. */
-  lines: readonly Line[];
+  endpoints: readonly EndpointClient[];
 }
 
-interface Calling {
+interface CallState {
   readonly request: ApiRequest;
   readonly headers: Readonly<Record<string, string>>;
   readonly deadlineMs: number;
   /** No attempt starts with less time left than this, because a definite response would arrive too late. */
   readonly leastMs: number;
   /** The last outcome of each node, by endpoint name. */
-  readonly outcomes: Map<string, Outcome>;
+  readonly outcomes: Map<string, AttemptOutcome>;
   isUncertain: boolean;
 }
 
@@ -107,28 +111,31 @@ function headersFor(
   };
 }
 
-function mayRepeat(outcome: Outcome, { happensOnce }: ApiRequest): boolean {
+function mayRetry(
+  outcome: AttemptOutcome,
+  { isIdempotent }: ApiRequest,
+): boolean {
   switch (outcome.kind) {
     case "unreachable":
       return true;
     case "problem":
-      return mayAskAgain(outcome.problem, happensOnce);
+      return isRetryableProblem(outcome.problem, isIdempotent);
     case "broken":
     case "timeout":
-      return happensOnce;
+      return isIdempotent;
     case "answer":
     case "interrupted":
       return false;
   }
 }
 
-function leavesDoubt(outcome: Outcome): boolean {
+function isOutcomeUnknown(outcome: AttemptOutcome): boolean {
   return outcome.kind === "problem"
     ? mayHaveHappened(outcome.problem)
     : outcome.kind !== "unreachable";
 }
 
-function outcomeWords(outcome: Outcome): string {
+function describeOutcome(outcome: AttemptOutcome): string {
   switch (outcome.kind) {
     case "unreachable":
     case "broken":
@@ -147,14 +154,14 @@ const SOCKET_ADVICE: readonly string[] = [
   "To connect over TCP, use --api HOST:PORT and --token-file FILE",
 ];
 
-function unreachableFailure(calling: Calling): CommandFailure {
-  const places = [...calling.outcomes].map(([place, outcome]) =>
-    `${place} (${outcomeWords(outcome)})`
+function unreachableFailure(callState: CallState): CommandFailure {
+  const endpoints = [...callState.outcomes].map(([endpoint, outcome]) =>
+    `${endpoint} (${describeOutcome(outcome)})`
   );
   return new CommandFailure(
-    `No node could be reached at ${places.join(", ")}`,
+    `No node could be reached at ${endpoints.join(", ")}`,
     EXIT.failure,
-    [...calling.outcomes.keys()].some((place) => place.startsWith("/"))
+    [...callState.outcomes.keys()].some((endpoint) => endpoint.startsWith("/"))
       ? SOCKET_ADVICE
       : [
         "Start one with pgraft serve, or name a node's api.advertise with --api HOST:PORT or PGRAFT_API",
@@ -163,48 +170,51 @@ function unreachableFailure(calling: Calling): CommandFailure {
 }
 
 /** Chooses the error to report. One node's error response is more useful than another node's timeout. */
-function failureFor(caller: Caller, calling: Calling): CommandFailure {
-  const { request, outcomes } = calling;
+function failureFor(caller: ClientState, callState: CallState): CommandFailure {
+  const { request, outcomes } = callState;
   const isRead = request.method === "GET";
-  if (calling.isUncertain && !isRead) return uncertainFailure(calling);
-  for (const [place, outcome] of outcomes) {
+  if (callState.isUncertain && !isRead) return uncertainFailure(callState);
+  for (const [endpoint, outcome] of outcomes) {
     if (outcome.kind !== "problem") continue;
-    return failureOf(outcome.problem, place);
+    return toApiFailure(outcome.problem, endpoint);
   }
   const states = [...outcomes.values()];
   if (states.every(({ kind }) => kind === "unreachable")) {
-    return unreachableFailure(calling);
+    return unreachableFailure(callState);
   }
-  return silentFailure(caller, calling);
+  return timeoutFailure(caller, callState);
 }
 
-function silentFailure(caller: Caller, calling: Calling): CommandFailure {
-  const places = [...calling.outcomes].map(([place, outcome]) =>
-    `${place}: ${outcomeWords(outcome)}`
+function timeoutFailure(
+  caller: ClientState,
+  callState: CallState,
+): CommandFailure {
+  const endpoints = [...callState.outcomes].map(([endpoint, outcome]) =>
+    `${endpoint}: ${describeOutcome(outcome)}`
   );
   const limit = formatDuration(caller.options.timeoutMs);
-  const isBroken = [...calling.outcomes.values()]
+  const isBroken = [...callState.outcomes.values()]
     .every(({ kind }) => kind === "broken" || kind === "unreachable");
   return new CommandFailure(
     `No node answered within ${limit}`,
     isBroken ? EXIT.failure : EXIT.unknown,
-    [...places, "Allow more with --timeout"],
+    [...endpoints, "Allow more with --timeout"],
   );
 }
 
-function uncertainFailure(calling: Calling): CommandFailure {
-  const places = [...calling.outcomes].map(([place, outcome]) =>
-    `${place}: ${outcomeWords(outcome)}`
+function uncertainFailure(callState: CallState): CommandFailure {
+  const endpoints = [...callState.outcomes].map(([endpoint, outcome]) =>
+    `${endpoint}: ${describeOutcome(outcome)}`
   );
   return new CommandFailure(
     "No node gave a definite response, so it is not known whether this happened",
     EXIT.unknown,
-    [...places, lookWords(calling.request), ...changeWords(calling)],
+    [...endpoints, checkHint(callState.request), ...changeHints(callState)],
   );
 }
 
 /** Returns the hint on how to find out the outcome of a change. Reads and local requests have none. */
-function changeWords({ request, headers }: Calling): string[] {
+function changeHints({ request, headers }: CallState): string[] {
   if (request.method === "GET" || request.isLocal) return [];
   const command = `pgraft ctl change ${headers["idempotency-key"]}`;
   return [
@@ -212,88 +222,96 @@ function changeWords({ request, headers }: Calling): string[] {
   ];
 }
 
-function lookWords({ lookWith }: ApiRequest): string {
+function checkHint({ checkCommand }: ApiRequest): string {
   const look = "Check the result before you retry";
-  return lookWith === undefined ? look : `${look}: ${lookWith}`;
+  return checkCommand === undefined ? look : `${look}: ${checkCommand}`;
 }
 
-function interruption(calling: Calling): CommandFailure {
-  const { request } = calling;
+function interruption(callState: CallState): CommandFailure {
+  const { request } = callState;
   const isRead = request.method === "GET";
   return new CommandFailure(
     isRead ? "Interrupted" : "Interrupted; the change may have been applied",
     EXIT.interrupted,
     [
-      ...(request.lookWith === undefined ? [] : [lookWords(request)]),
-      ...changeWords(calling),
+      ...(request.checkCommand === undefined ? [] : [checkHint(request)]),
+      ...changeHints(callState),
     ],
   );
 }
 
 /** Tries each node once. Returns null if no node gave a final result. */
-async function askRound(
-  caller: Caller,
-  calling: Calling,
+async function tryEachNode(
+  caller: ClientState,
+  callState: CallState,
 ): Promise<{ readonly body: unknown } | null> {
-  const { request, headers, outcomes } = calling;
-  const { lines, options: { signal } } = caller;
-  for (const [at, line] of lines.entries()) {
-    const { name, origin, http } = line;
-    const leftMs = calling.deadlineMs - performance.now();
-    if (leftMs <= calling.leastMs) return null;
+  const { request, headers, outcomes } = callState;
+  const { endpoints, options: { signal } } = caller;
+  for (const [at, endpoint] of endpoints.entries()) {
+    const { name, origin, http } = endpoint;
+    const leftMs = callState.deadlineMs - performance.now();
+    if (leftMs <= callState.leastMs) return null;
     // If such a request may have been applied, no other node is tried. So the first gets all the time.
-    const isOnly = request.isLong || !request.happensOnce;
-    const limitMs = isOnly ? leftMs : leftMs / (lines.length - at);
+    const isOnly = request.isLong || !request.isIdempotent;
+    const limitMs = isOnly ? leftMs : leftMs / (endpoints.length - at);
     const attempt = { origin, http, headers, limitMs, signal };
     const outcome = await sendOnce(attempt, request);
     if (outcome.kind === "answer") {
-      caller.lines = [line, ...lines.filter((one) => one !== line)];
+      caller.endpoints = [
+        endpoint,
+        ...endpoints.filter((one) => one !== endpoint),
+      ];
       return { body: outcome.body };
     }
-    if (outcome.kind === "interrupted") throw interruption(calling);
+    if (outcome.kind === "interrupted") throw interruption(callState);
     // For a read, keep the node's earlier error: it is more useful than a timeout of the last attempt.
     const isSilence = outcome.kind === "timeout" && request.method === "GET";
     if (!isSilence || !outcomes.has(name)) outcomes.set(name, outcome);
-    calling.isUncertain ||= leavesDoubt(outcome);
-    if (mayRepeat(outcome, request)) continue;
-    if (outcome.kind !== "problem") throw failureFor(caller, calling);
-    const failure = failureOf(outcome.problem, name);
-    throw leavesDoubt(outcome) ? failure.with(changeWords(calling)) : failure;
+    callState.isUncertain ||= isOutcomeUnknown(outcome);
+    if (mayRetry(outcome, request)) continue;
+    if (outcome.kind !== "problem") throw failureFor(caller, callState);
+    const failure = toApiFailure(outcome.problem, name);
+    throw isOutcomeUnknown(outcome)
+      ? failure.with(changeHints(callState))
+      : failure;
   }
   return null;
 }
 
-async function call(caller: Caller, request: ApiRequest): Promise<unknown> {
-  const { token, timeoutMs, signal, onRepeat } = caller.options;
-  const calling: Calling = {
+async function call(
+  caller: ClientState,
+  request: ApiRequest,
+): Promise<unknown> {
+  const { token, timeoutMs, signal, onRetry } = caller.options;
+  const callState: CallState = {
     request,
     headers: headersFor(token, request),
     deadlineMs: performance.now() + timeoutMs,
-    leastMs: request.method === "GET" ? 0 : answerTimeMs(timeoutMs),
+    leastMs: request.method === "GET" ? 0 : responseMarginMs(timeoutMs),
     outcomes: new Map(),
     isUncertain: false,
   };
   let pauseMs = FIRST_PAUSE_MS;
   for (;;) {
-    const answer = await askRound(caller, calling);
+    const answer = await tryEachNode(caller, callState);
     if (answer !== null) return answer.body;
-    const outcomes = [...calling.outcomes.values()];
+    const outcomes = [...callState.outcomes.values()];
     const isNobody = outcomes.every(({ kind }) => kind === "unreachable");
-    const leftMs = calling.deadlineMs - performance.now();
-    if (isNobody || leftMs <= calling.leastMs) {
-      throw failureFor(caller, calling);
+    const leftMs = callState.deadlineMs - performance.now();
+    if (isNobody || leftMs <= callState.leastMs) {
+      throw failureFor(caller, callState);
     }
     const why = outcomes.find(({ kind }) => kind !== "unreachable");
     if (pauseMs === FIRST_PAUSE_MS && why !== undefined) {
-      await onRepeat(outcomeWords(why));
+      await onRetry(describeOutcome(why));
     }
-    await pause(Math.min(pauseMs, leftMs), signal);
-    if (signal.aborted) throw interruption(calling);
+    await pauseCommand(Math.min(pauseMs, leftMs), signal);
+    if (signal.aborted) throw interruption(callState);
     pauseMs = Math.min(pauseMs * 2, MAX_PAUSE_MS);
   }
 }
 
-function shortened(socket: string): SocketPath {
+function openShortPath(socket: string): SocketPath {
   try {
     return openSocketPath(socket);
   } catch (error) {
@@ -311,8 +329,8 @@ function shortened(socket: string): SocketPath {
  * @param options The endpoints, credentials and timeout.
  * @returns The client. The caller must close it.
  */
-export function createClient(options: ClientOptions): Client {
-  const { places, tls: { caCerts, identity }, timeoutMs } = options;
+export function createCtlClient(options: CtlClientOptions): CtlClient {
+  const { endpoints, tls: { caCerts, identity }, timeoutMs } = options;
   const common = {
     // Over HTTP/2 the platform's client stalls for 40 ms in bodies over 1 KiB.
     http2: false,
@@ -321,19 +339,19 @@ export function createClient(options: ClientOptions): Client {
   };
   const overTcp = Deno.createHttpClient(common);
   const held: Disposable[] = [overTcp];
-  const lines = places.map((place): Line => {
-    if (place.socket === null) return { ...place, http: overTcp };
-    const short = shortened(place.socket);
+  const lines = endpoints.map((endpoint): EndpointClient => {
+    if (endpoint.socket === null) return { ...endpoint, http: overTcp };
+    const short = openShortPath(endpoint.socket);
     const http = Deno.createHttpClient({
       ...common,
       proxy: { transport: "unix", path: short.path },
     });
     held.push(http, short);
-    return { ...place, http };
+    return { ...endpoint, http };
   });
-  const caller: Caller = { options, lines };
+  const caller: ClientState = { options, endpoints: lines };
   return {
-    patienceMs: timeoutMs / places.length,
+    nodeTimeoutMs: timeoutMs / endpoints.length,
     call: (request) => call(caller, request),
     close: () => held.forEach((one) => one[Symbol.dispose]()),
   };

@@ -1,10 +1,10 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { freePort } from "../../base/mod.ts";
 import {
-  type Answer,
-  problem,
+  fakeProblem,
+  type FakeResponder,
   runMain,
-  standIn,
+  startFakeNode,
 } from "../../testing/cli/cli_kit.ts";
 
 const GET = ["kv", "get", "k"];
@@ -16,33 +16,37 @@ function after(
   times: number,
   refusal: () => Response,
   answer: unknown = { value: "v" },
-): Answer {
+): FakeResponder {
   return (_seen, count) => count <= times ? refusal() : Response.json(answer);
 }
 
 const repeated: Array<[string, string[], () => Response]> = [
-  ["a read without a leader", GET, () => problem(503, "not_leader")],
-  ["a read without a quorum", GET, () => problem(503, "no_quorum")],
-  ["a read of unknown outcome", GET, () => problem(504, "outcome_unknown")],
-  ["a read of a busy node", GET, () => problem(429, "busy")],
+  ["a read without a leader", GET, () => fakeProblem(503, "not_leader")],
+  ["a read without a quorum", GET, () => fakeProblem(503, "no_quorum")],
+  ["a read of unknown outcome", GET, () => fakeProblem(504, "outcome_unknown")],
+  ["a read of a busy node", GET, () => fakeProblem(429, "busy")],
   [
     "a read that something before the node refused",
     GET,
     () => new Response("bad gateway", { status: 502 }),
   ],
-  ["a change without a leader", PUT, () => problem(503, "not_leader")],
-  ["a change of unknown outcome", PUT, () => problem(504, "outcome_unknown")],
-  ["a change while the node stops", PUT, () => problem(503, "stopping")],
+  ["a change without a leader", PUT, () => fakeProblem(503, "not_leader")],
+  [
+    "a change of unknown outcome",
+    PUT,
+    () => fakeProblem(504, "outcome_unknown"),
+  ],
+  ["a change while the node stops", PUT, () => fakeProblem(503, "stopping")],
   [
     "a change of members without a leader",
     ADD,
-    () => problem(503, "not_leader"),
+    () => fakeProblem(503, "not_leader"),
   ],
 ];
 
 for (const [name, line, refusal] of repeated) {
   Deno.test(`ctl repeats ${name}, under the same key`, async () => {
-    await using node = standIn(after(2, refusal));
+    await using node = startFakeNode(after(2, refusal));
     const { code } = await runMain(["ctl", "--api", node.api, ...line]);
     const keys = node.seen.map(({ headers }) => headers.get("idempotency-key"));
 
@@ -53,7 +57,7 @@ for (const [name, line, refusal] of repeated) {
 }
 
 Deno.test("ctl tells a node how long a change may take to begin, and gives the only one that it asks all of the time", async () => {
-  await using node = standIn(() => Response.json({}));
+  await using node = startFakeNode(() => Response.json({}));
   const api = `${node.api},127.0.0.1:${freePort()}`;
   const line = ["ctl", "--api", api, "-t", "60"];
   for (const command of [GET, PUT, ADD]) await runMain([...line, ...command]);
@@ -70,35 +74,35 @@ const final: Array<[string, string[], () => Response, number, string]> = [
   [
     "a missing key",
     GET,
-    () => problem(404, "not_found"),
+    () => fakeProblem(404, "not_found"),
     1,
     "Detail of not_found (not_found)",
   ],
   [
     "a missing token",
     GET,
-    () => problem(401, "unauthorized"),
+    () => fakeProblem(401, "unauthorized"),
     1,
     "--token-file",
   ],
   [
     "a compare-and-set that did not match",
     PUT,
-    () => problem(412, "precondition_failed", { current: { value: "x" } }),
+    () => fakeProblem(412, "precondition_failed", { current: { value: "x" } }),
     1,
     'Current value: {"value":"x"}',
   ],
   [
     "a change of members of unknown outcome",
     ADD,
-    () => problem(504, "outcome_unknown"),
+    () => fakeProblem(504, "outcome_unknown"),
     4,
     "check before you retry",
   ],
   [
     "a change of members while the node stops",
     ADD,
-    () => problem(503, "stopping"),
+    () => fakeProblem(503, "stopping"),
     1,
     "Detail of stopping",
   ],
@@ -113,7 +117,7 @@ const final: Array<[string, string[], () => Response, number, string]> = [
 
 for (const [name, line, refusal, code, words] of final) {
   Deno.test(`ctl does not repeat ${name}, and exits ${code}`, async () => {
-    await using node = standIn(() => refusal());
+    await using node = startFakeNode(() => refusal());
     const ended = await runMain(["ctl", "--api", node.api, ...line]);
 
     assertEquals([ended.code, ended.out, node.seen.length], [code, "", 1]);
@@ -122,25 +126,25 @@ for (const [name, line, refusal, code, words] of final) {
 }
 
 const exhausted: Array<[string, string[], () => Response, number]> = [
-  ["no leader", GET, () => problem(503, "not_leader"), 3],
-  ["no quorum for a change", PUT, () => problem(503, "no_quorum"), 3],
+  ["no leader", GET, () => fakeProblem(503, "not_leader"), 3],
+  ["no quorum for a change", PUT, () => fakeProblem(503, "no_quorum"), 3],
   [
     "an unknown outcome of a change",
     PUT,
-    () => problem(504, "outcome_unknown"),
+    () => fakeProblem(504, "outcome_unknown"),
     4,
   ],
   [
     "an unknown outcome of a read",
     GET,
-    () => problem(504, "outcome_unknown"),
+    () => fakeProblem(504, "outcome_unknown"),
     4,
   ],
 ];
 
 for (const [name, line, refusal, code] of exhausted) {
   Deno.test(`ctl gives up at --timeout with ${name}, and exits ${code}`, async () => {
-    await using node = standIn(() => refusal());
+    await using node = startFakeNode(() => refusal());
     const ended = await runMain([
       "ctl",
       "--api",
@@ -157,9 +161,9 @@ for (const [name, line, refusal, code] of exhausted) {
 
 Deno.test("ctl names the leader, the node that spoke and the request, also when the last answer came too late", async () => {
   const leader = { id: 2, api: "10.0.0.2:8008" };
-  await using node = standIn((_seen, count) =>
+  await using node = startFakeNode((_seen, count) =>
     count === 1
-      ? problem(503, "not_leader", { leader })
+      ? fakeProblem(503, "not_leader", { leader })
       : new Response(new ReadableStream())
   );
   const { err } = await runMain(["ctl", "--api", node.api, "-t0.1", ...GET]);
@@ -170,7 +174,9 @@ Deno.test("ctl names the leader, the node that spoke and the request, also when 
 
 Deno.test("ctl tells once that it is trying on, unless --quiet", async () => {
   for (const [flags, times] of [[[], 1], [["-q"], 0]] as const) {
-    await using node = standIn(after(3, () => problem(503, "no_quorum")));
+    await using node = startFakeNode(
+      after(3, () => fakeProblem(503, "no_quorum")),
+    );
     const { err } = await runMain(["ctl", "--api", node.api, ...flags, ...GET]);
 
     assertEquals(err.split("retrying").length - 1, times);
@@ -251,7 +257,7 @@ Deno.test("ctl repeats a change with a key when the connection breaks", async ()
 });
 
 Deno.test("ctl goes on to the next address when the first is dead", async () => {
-  await using node = standIn(() => Response.json({ value: "v" }));
+  await using node = startFakeNode(() => Response.json({ value: "v" }));
   const api = `127.0.0.1:${freePort()},${node.api}`;
   const { code } = await runMain(["ctl", "--api", api, ...GET]);
 
@@ -259,8 +265,8 @@ Deno.test("ctl goes on to the next address when the first is dead", async () => 
 });
 
 Deno.test("ctl stays with the node that answered", async () => {
-  await using first = standIn(() => problem(503, "no_quorum"));
-  await using second = standIn(({ path }) =>
+  await using first = startFakeNode(() => fakeProblem(503, "no_quorum"));
+  await using second = startFakeNode(({ path }) =>
     Response.json(
       path === "/v1/cluster" ? { leader_id: 1, has_quorum: true } : {},
     )
@@ -273,7 +279,7 @@ Deno.test("ctl stays with the node that answered", async () => {
 
 Deno.test("ctl goes on to the next address when the first is silent", async () => {
   await withSilence(async (silent) => {
-    await using node = standIn(() => Response.json({ value: "v" }));
+    await using node = startFakeNode(() => Response.json({ value: "v" }));
     const line = ["ctl", "--api", silent, "--api", node.api, "-t", "1", ...GET];
     const { code, out } = await runMain(line);
 
@@ -282,7 +288,7 @@ Deno.test("ctl goes on to the next address when the first is silent", async () =
 });
 
 Deno.test("ctl takes the addresses of the environment", async () => {
-  await using node = standIn(() => Response.json({ value: "v" }));
+  await using node = startFakeNode(() => Response.json({ value: "v" }));
   const { code } = await runMain(["ctl", ...GET], {
     env: { PGRAFT_API: node.api },
   });
@@ -291,7 +297,7 @@ Deno.test("ctl takes the addresses of the environment", async () => {
 });
 
 Deno.test("ctl shows the token of a file, and refuses one that others can read", async () => {
-  await using node = standIn(() => Response.json({ value: "v" }));
+  await using node = startFakeNode(() => Response.json({ value: "v" }));
   const path = await Deno.makeTempFile();
   try {
     await Deno.writeTextFile(path, "token-of-sixteen-or-more\n");
@@ -315,15 +321,15 @@ Deno.test("ctl shows the token of a file, and refuses one that others can read",
 });
 
 Deno.test("ctl shows no token where none is given", async () => {
-  await using node = standIn(() => Response.json({ value: "v" }));
+  await using node = startFakeNode(() => Response.json({ value: "v" }));
   await runMain(["ctl", "--api", node.api, ...GET]);
 
   assertEquals(node.seen[0]?.headers.has("authorization"), false);
 });
 
 Deno.test("ctl does not follow a node to another place", async () => {
-  await using other = standIn(() => Response.json({ value: "v" }));
-  await using node = standIn(() =>
+  await using other = startFakeNode(() => Response.json({ value: "v" }));
+  await using node = startFakeNode(() =>
     new Response(null, {
       status: 307,
       headers: { location: `http://${other.api}/v1/kv/k` },

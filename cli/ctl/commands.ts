@@ -1,28 +1,28 @@
-import { type Command, type Group, group } from "../command.ts";
-import { CHANGE } from "./change.ts";
-import { FAILOVER, SWITCHOVER } from "./change_primary.ts";
-import { CONFIG } from "./config.ts";
-import { EVENTS } from "./events.ts";
-import { EXPLAIN } from "./explain.ts";
-import { EXTENSION } from "./extension.ts";
-import { FAILOVER_SETTINGS } from "./failover_settings.ts";
-import { HISTORY } from "./history.ts";
-import { KV } from "./kv.ts";
-import { LEADERSHIP } from "./leadership.ts";
-import { LOG } from "./log.ts";
-import { NODE_WORK } from "./member_tasks.ts";
-import { NODES } from "./nodes.ts";
-import { UPKEEP } from "./process.ts";
-import { ROUTER } from "./router.ts";
-import { SECRET } from "./secret.ts";
+import { type CliCommand, type CommandGroup, defineGroup } from "../command.ts";
+import { CHANGE_COMMAND } from "./change.ts";
+import { FAILOVER_COMMAND, SWITCHOVER_COMMAND } from "./change_primary.ts";
+import { CONFIG_COMMANDS } from "./config.ts";
+import { EVENTS_COMMAND } from "./events.ts";
+import { EXPLAIN_COMMAND } from "./explain.ts";
+import { EXTENSION_COMMANDS } from "./extension.ts";
+import { FAILOVER_SETTING_COMMANDS } from "./failover_settings.ts";
+import { HISTORY_COMMAND } from "./history.ts";
+import { KV_COMMANDS } from "./kv.ts";
+import { LEADERSHIP_COMMANDS } from "./leadership.ts";
+import { LOG_COMMANDS } from "./log.ts";
+import { MEMBER_TASK_COMMANDS } from "./member_tasks.ts";
+import { NODES_COMMANDS } from "./nodes.ts";
+import { PROCESS_COMMANDS } from "./process.ts";
+import { ROUTER_COMMANDS } from "./router.ts";
+import { SECRET_COMMANDS } from "./secret.ts";
 import { CTL_OPTIONS } from "./session.ts";
-import { STATUS } from "./status.ts";
-import { TOKENS } from "./tokens.ts";
-import { WATCH_KEYS } from "./watch_keys.ts";
+import { STATUS_COMMAND } from "./status.ts";
+import { TOKEN_COMMANDS } from "./tokens.ts";
+import { WATCH_KEYS_COMMAND } from "./watch_keys.ts";
 
 /** The commands of `pgraft ctl`. Each group precedes its subcommands. */
-export const CTL_COMMANDS: readonly (Command | Group)[] = [
-  group({
+export const CTL_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
+  defineGroup({
     path: "ctl",
     summary:
       "See and change a running cluster, over the HTTP API of any of its nodes",
@@ -54,27 +54,27 @@ export const CTL_COMMANDS: readonly (Command | Group)[] = [
     ],
     options: CTL_OPTIONS,
   }),
-  STATUS,
-  ...NODES,
-  ...SECRET,
-  EXPLAIN,
-  HISTORY,
-  EVENTS,
-  SWITCHOVER,
-  FAILOVER,
-  CHANGE,
-  ...FAILOVER_SETTINGS,
-  ...CONFIG,
-  ...TOKENS,
-  ...NODE_WORK,
-  ...ROUTER,
-  ...KV,
-  WATCH_KEYS,
-  ...LOG,
-  ...LEADERSHIP,
-  ...UPKEEP,
-  ...EXTENSION,
-  group({
+  STATUS_COMMAND,
+  ...NODES_COMMANDS,
+  ...SECRET_COMMANDS,
+  EXPLAIN_COMMAND,
+  HISTORY_COMMAND,
+  EVENTS_COMMAND,
+  SWITCHOVER_COMMAND,
+  FAILOVER_COMMAND,
+  CHANGE_COMMAND,
+  ...FAILOVER_SETTING_COMMANDS,
+  ...CONFIG_COMMANDS,
+  ...TOKEN_COMMANDS,
+  ...MEMBER_TASK_COMMANDS,
+  ...ROUTER_COMMANDS,
+  ...KV_COMMANDS,
+  WATCH_KEYS_COMMAND,
+  ...LOG_COMMANDS,
+  ...LEADERSHIP_COMMANDS,
+  ...PROCESS_COMMANDS,
+  ...EXTENSION_COMMANDS,
+  defineGroup({
     path: "ctl show",
     summary: "Other names of commands that show something",
     hidden: true,
@@ -84,7 +84,7 @@ export const CTL_COMMANDS: readonly (Command | Group)[] = [
     }],
     options: {},
   }),
-  group({
+  defineGroup({
     path: "ctl cluster",
     summary: "Other names of commands about the cluster",
     hidden: true,

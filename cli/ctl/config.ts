@@ -4,25 +4,32 @@ import {
   HBA_PREFIX,
   hbaAsSettings,
 } from "../../server/config/mod.ts";
-import { type Command, type Group, group } from "../command.ts";
+import { type CliCommand, type CommandGroup, defineGroup } from "../command.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
-import { list, optional, quote, required, rest, value } from "../options.ts";
-import { oneLine } from "../style.ts";
+import {
+  listOption,
+  optionalArgument,
+  quoteInput,
+  requiredArgument,
+  restArguments,
+  valueOption,
+} from "../options.ts";
+import { escapeLine } from "../style.ts";
 import { textType, wholeNumberType } from "../text_types.ts";
 import {
-  numberAt,
-  type Shape,
-  shape,
-  shapesAt,
-  shown,
-  textAt,
+  asObject,
+  formatField,
+  type JsonFields,
+  numberField,
+  objectsField,
+  stringField,
 } from "./json_fields.ts";
 import {
-  confirm,
   ctlCommand,
-  note,
-  printAnswer,
-  type Session,
+  type CtlSession,
+  printNote,
+  printResult,
+  printSuccess,
 } from "./session.ts";
 
 const VERSION_TYPE = wholeNumberType("VERSION", 1, Number.MAX_SAFE_INTEGER);
@@ -30,18 +37,23 @@ const NAME_TYPE = textType("NAME");
 const TEXT_TYPE = textType("TEXT");
 
 const BY_OPTIONS = {
-  comment: value(TEXT_TYPE, { help: "Why, for the history" }),
-  expect: value(VERSION_TYPE, {
+  comment: valueOption(TEXT_TYPE, { help: "Why, for the history" }),
+  expect: valueOption(VERSION_TYPE, {
     help: "Only if this is the version in force",
   }),
 };
 
-async function get(session: Session, path: string): Promise<Shape> {
+async function get(session: CtlSession, path: string): Promise<JsonFields> {
   const { client } = session;
-  return shape(await client.call({ method: "GET", path, happensOnce: true }));
+  return asObject(
+    await client.call({ method: "GET", path, isIdempotent: true }),
+  );
 }
 
-function show(session: Session, version: number | null): Promise<Shape> {
+function fetchConfig(
+  session: CtlSession,
+  version: number | null,
+): Promise<JsonFields> {
   const query = version === null ? "" : `?version=${version}`;
   return get(session, `/v1/config${query}`);
 }
@@ -50,48 +62,51 @@ function show(session: Session, version: number | null): Promise<Shape> {
 const HIDDEN = "(only administrators see it)";
 
 /** Lists the cluster settings, then PostgreSQL's parameters. Old versions have no cluster settings. */
-function settingsAt(config: Shape): [string, string][] {
-  const cluster = config["cluster"] ? shape(config["cluster"]) : {};
-  const rules = shapesAt(config, "hba").map((one) => ({
-    name: shown(one, "name"),
-    rule: textAt(one, "rule"),
+function settingsAt(config: JsonFields): [string, string][] {
+  const cluster = config["cluster"] ? asObject(config["cluster"]) : {};
+  const rules = objectsField(config, "hba").map((one) => ({
+    name: formatField(one, "name"),
+    rule: stringField(one, "rule"),
   }));
-  return [cluster, shape(config["parameters"]), hbaAsSettings(rules)].flatMap((
-    some,
-  ) => Object.entries(some)).map((
-    [name, text],
-  ) => [name, text === null ? HIDDEN : String(text)]);
+  return [cluster, asObject(config["parameters"]), hbaAsSettings(rules)]
+    .flatMap((
+      some,
+    ) => Object.entries(some)).map((
+      [name, text],
+    ) => [name, text === null ? HIDDEN : String(text)]);
 }
 
 function lineOf([name, text]: [string, string]): string {
-  return oneLine(`${name} = ${text}`);
+  return escapeLine(`${name} = ${text}`);
 }
 
-function headOf(config: Shape): string {
-  const atMs = numberAt(config, "at_ms") ?? 0;
-  const comment = textAt(config, "comment") ?? "";
-  return oneLine(
-    `Version ${shown(config, "version")}, ${new Date(atMs).toISOString()}, by ${
-      shown(config, "author")
-    }${comment === "" ? "" : `: ${comment}`}`,
+function formatVersionHeader(config: JsonFields): string {
+  const atMs = numberField(config, "at_ms") ?? 0;
+  const comment = stringField(config, "comment") ?? "";
+  return escapeLine(
+    `Version ${formatField(config, "version")}, ${
+      new Date(atMs).toISOString()
+    }, by ${formatField(config, "author")}${
+      comment === "" ? "" : `: ${comment}`
+    }`,
   );
 }
 
-function namesAt(member: Shape, field: string): string[] {
+function namesAt(member: JsonFields, field: string): string[] {
   const names = member[field];
   return Array.isArray(names) ? names.map(String) : [];
 }
 
 /** Describes the members that have not fully applied the current version. */
-function memberLines(config: Shape): string[] {
-  return shapesAt(config, "members").flatMap((member) => {
-    const id = shown(member, "id");
-    const fault = textAt(member, "fault");
+function memberLines(config: JsonFields): string[] {
+  return objectsField(config, "members").flatMap((member) => {
+    const id = formatField(member, "id");
+    const fault = stringField(member, "fault");
     const names = namesAt(member, "pending_restart");
     const lowers = namesAt(member, "pending_primary");
-    const has = numberAt(member, "version") ?? 0;
+    const has = numberField(member, "version") ?? 0;
     return [
-      ...(has === numberAt(config, "version")
+      ...(has === numberField(config, "version")
         ? []
         : [`Node ${id} has version ${has} so far`]),
       ...(names.length === 0
@@ -101,11 +116,11 @@ function memberLines(config: Shape): string[] {
         ? []
         : [`Node ${id} gets less once the primary has: ${lowers.join(", ")}`]),
       ...(fault === null ? [] : [`Node ${id}: ${fault}`]),
-    ].map(oneLine);
+    ].map(escapeLine);
   });
 }
 
-const SHOW: Command = ctlCommand({
+const SHOW: CliCommand = ctlCommand({
   path: "ctl config show",
   summary:
     "Show PostgreSQL's parameters and the cluster's settings, the same for all members",
@@ -118,43 +133,43 @@ const SHOW: Command = ctlCommand({
     { line: "pgraft ctl config show 3", does: "What version 3 said" },
   ],
   options: {},
-  args: { version: optional(VERSION_TYPE, "Another version") },
+  args: { version: optionalArgument(VERSION_TYPE, "Another version") },
   run: async ({ args: { version } }, session) => {
-    const config = await show(session, version);
+    const config = await fetchConfig(session, version);
     const lines = settingsAt(config).map(lineOf);
     const members = version === null ? memberLines(config) : [];
     const text = [
-      headOf(config),
+      formatVersionHeader(config),
       ...(lines.length === 0 ? ["Nothing is set"] : lines),
       ...members,
     ];
-    await printAnswer(session, config, text.join("\n"));
+    await printResult(session, config, text.join("\n"));
     return EXIT.ok;
   },
 });
 
-const GET: Command = ctlCommand({
+const GET: CliCommand = ctlCommand({
   path: "ctl config get",
   summary:
     "Show a parameter of PostgreSQL, or a setting of the cluster, as it is set for all members",
   examples: [{ line: "pgraft ctl config get work_mem", does: "Its value" }],
   options: {},
-  args: { name: required(NAME_TYPE, "The parameter or setting") },
+  args: { name: requiredArgument(NAME_TYPE, "The parameter or setting") },
   run: async ({ args: { name } }, session) => {
     const key = name.startsWith(HBA_PREFIX) ? name : name.toLowerCase();
-    const config = await show(session, null);
+    const config = await fetchConfig(session, null);
     const found = new Map(settingsAt(config)).get(key);
     if (found === undefined) {
       throw new CommandFailure(
-        `${quote(key)} is not set; ${
-          isOfCluster(key)
+        `${quoteInput(key)} is not set; ${
+          isClusterSetting(key)
             ? "the leader's file counts"
             : "PostgreSQL's own value counts"
         }`,
         EXIT.failure,
       );
     }
-    await printAnswer(session, { name: key, value: found }, oneLine(found));
+    await printResult(session, { name: key, value: found }, escapeLine(found));
     return EXIT.ok;
   },
 });
@@ -163,67 +178,74 @@ function readAssignment(text: string): [string, string] {
   const at = text.indexOf("=");
   if (at > 0) return [text.slice(0, at).trim(), text.slice(at + 1).trim()];
   throw new CommandFailure(
-    `${quote(text)} sets nothing; write NAME=VALUE`,
+    `${quoteInput(text)} sets nothing; write NAME=VALUE`,
     EXIT.usage,
     ["--unset NAME gives a parameter back to PostgreSQL"],
   );
 }
 
-function isOfCluster(name: string): boolean {
+function isClusterSetting(name: string): boolean {
   return CLUSTER_SETTING_NAMES.includes(name);
 }
 
 /** Returns the user name that the configuration history records as the author. */
-export function authorOf({ io }: Session): string {
+export function currentAuthor({ io }: CtlSession): string {
   return io.env["USER"] ?? io.env["LOGNAME"] ?? "";
 }
 
-async function change(
-  session: Session,
+async function changeConfig(
+  session: CtlSession,
   path: string,
-  body: Shape,
+  body: JsonFields,
   by: { readonly comment: string | null; readonly expect: number | null },
 ): Promise<number> {
-  const before = numberAt(await show(session, null), "version") ?? 0;
-  const answer = shape(
+  const before = numberField(await fetchConfig(session, null), "version") ?? 0;
+  const answer = asObject(
     await session.client.call({
       method: "POST",
       path,
       body: {
         ...body,
-        author: authorOf(session),
+        author: currentAuthor(session),
         comment: by.comment ?? "",
         expected_version: by.expect ?? before,
       },
-      happensOnce: false,
-      lookWith: "pgraft ctl config history",
+      isIdempotent: false,
+      checkCommand: "pgraft ctl config history",
     }),
   );
-  const lines = shapesAt(answer, "changes").map(changeLine);
+  const lines = objectsField(answer, "changes").map(changeLine);
   if (lines.length === 0) {
-    await confirm(session, answer, "Nothing differs from what is in force");
+    await printSuccess(
+      session,
+      answer,
+      "Nothing differs from what is in force",
+    );
     return EXIT.ok;
   }
-  const text = [`Version ${shown(answer, "version")} is in force`, ...lines];
-  await confirm(session, answer, text.join("\n"));
-  await note(
+  const text = [
+    `Version ${formatField(answer, "version")} is in force`,
+    ...lines,
+  ];
+  await printSuccess(session, answer, text.join("\n"));
+  await printNote(
     session,
     "pgraft ctl config show tells who waits for a restart; pgraft ctl restart --pending does it",
   );
   return EXIT.ok;
 }
 
-function changeLine(one: Shape): string {
-  const name = shown(one, "name");
-  const [from, to] = [textAt(one, "from"), textAt(one, "to")];
-  if (from === null && to === null) return oneLine(`~ ${name} ${HIDDEN}`);
-  if (to === null) return oneLine(`- ${name} = ${from}`);
-  if (from === null) return oneLine(`+ ${name} = ${to}`);
-  return oneLine(`~ ${name} = ${to} (was ${from})`);
+function changeLine(one: JsonFields): string {
+  const name = formatField(one, "name");
+  const [from, to] = [stringField(one, "from"), stringField(one, "to")];
+  if (from === null && to === null) return escapeLine(`~ ${name} ${HIDDEN}`);
+  if (to === null) return escapeLine(`- ${name} = ${from}`);
+  if (from === null) return escapeLine(`+ ${name} = ${to}`);
+  return escapeLine(`~ ${name} = ${to} (was ${from})`);
 }
 
 /** Sorts assignments into the fields of `POST /v1/config`. */
-function changeBody(given: readonly [string, string | null][]): Shape {
+function changeBody(given: readonly [string, string | null][]): JsonFields {
   const body: {
     parameters: Record<string, string | null>;
     cluster: Record<string, string>;
@@ -235,13 +257,14 @@ function changeBody(given: readonly [string, string | null][]): Shape {
       body.hba = { ...body.hba, [name.slice(HBA_PREFIX.length)]: text };
     } else if (text !== null && name === HBA_ORDER) {
       body.hba_order = text.split(",").map((one) => one.trim());
-    } else if (text !== null && isOfCluster(name)) body.cluster[name] = text;
-    else body.parameters[name] = text;
+    } else if (text !== null && isClusterSetting(name)) {
+      body.cluster[name] = text;
+    } else body.parameters[name] = text;
   }
   return body;
 }
 
-const SET: Command = ctlCommand({
+const SET: CliCommand = ctlCommand({
   path: "ctl config set",
   summary:
     "Set PostgreSQL's parameters and pg_hba rules, and the cluster's settings",
@@ -274,12 +297,12 @@ const SET: Command = ctlCommand({
   ],
   options: {
     ...BY_OPTIONS,
-    unset: list(NAME_TYPE, {
+    unset: listOption(NAME_TYPE, {
       help: "Give a parameter back to PostgreSQL",
       fallback: "none",
     }),
   },
-  args: { parameters: rest("NAME=VALUE", "What to set") },
+  args: { parameters: restArguments("NAME=VALUE", "What to set") },
   run: async ({ options, args }, session) => {
     const given = [
       ...args.parameters.map(readAssignment),
@@ -291,23 +314,25 @@ const SET: Command = ctlCommand({
       ]);
     }
     const body = changeBody(given);
-    return await change(session, "/v1/config", body, options);
+    return await changeConfig(session, "/v1/config", body, options);
   },
 });
 
-const ROLLBACK: Command = ctlCommand({
+const ROLLBACK: CliCommand = ctlCommand({
   path: "ctl config rollback",
   summary:
     "Set PostgreSQL's parameters and the cluster's settings to what they were in a version",
   about: ["This makes a new version; none is lost."],
   examples: [{ line: "pgraft ctl config rollback 3", does: "As in version 3" }],
   options: BY_OPTIONS,
-  args: { version: required(VERSION_TYPE, "The version to go back to") },
+  args: {
+    version: requiredArgument(VERSION_TYPE, "The version to go back to"),
+  },
   run: ({ options, args: { version } }, session) =>
-    change(session, "/v1/config/rollback", { version }, options),
+    changeConfig(session, "/v1/config/rollback", { version }, options),
 });
 
-const DIFF: Command = ctlCommand({
+const DIFF: CliCommand = ctlCommand({
   path: "ctl config diff",
   summary: "Show what differs between two versions of the configuration",
   examples: [
@@ -319,12 +344,12 @@ const DIFF: Command = ctlCommand({
   ],
   options: {},
   args: {
-    from: required(VERSION_TYPE, "The earlier version"),
-    to: optional(VERSION_TYPE, "The later one; else what is in force"),
+    from: requiredArgument(VERSION_TYPE, "The earlier version"),
+    to: optionalArgument(VERSION_TYPE, "The later one; else what is in force"),
   },
   run: async ({ args: { from, to } }, session) => {
-    const before = new Map(settingsAt(await show(session, from)));
-    const after = new Map(settingsAt(await show(session, to)));
+    const before = new Map(settingsAt(await fetchConfig(session, from)));
+    const after = new Map(settingsAt(await fetchConfig(session, to)));
     const names = [...new Set([...before.keys(), ...after.keys()])].toSorted();
     const changes = names.filter((name) => before.get(name) !== after.get(name))
       .map((name) => ({
@@ -335,12 +360,12 @@ const DIFF: Command = ctlCommand({
     const text = changes.length === 0
       ? "Nothing differs"
       : changes.map(changeLine).join("\n");
-    await printAnswer(session, { changes }, text);
+    await printResult(session, { changes }, text);
     return EXIT.ok;
   },
 });
 
-const HISTORY: Command = ctlCommand({
+const HISTORY: CliCommand = ctlCommand({
   path: "ctl config history",
   summary: "Show the versions of the configuration, newest first",
   examples: [{
@@ -351,20 +376,22 @@ const HISTORY: Command = ctlCommand({
   args: {},
   run: async (_call, session) => {
     const answer = await get(session, "/v1/config/history");
-    const text = shapesAt(answer, "versions").map((version) =>
+    const text = objectsField(answer, "versions").map((version) =>
       [
-        headOf(version),
-        ...shapesAt(version, "changes").map((one) => `  ${changeLine(one)}`),
+        formatVersionHeader(version),
+        ...objectsField(version, "changes").map((one) =>
+          `  ${changeLine(one)}`
+        ),
       ].join("\n")
     ).join("\n");
-    await printAnswer(session, answer, text);
+    await printResult(session, answer, text);
     return EXIT.ok;
   },
 });
 
 /** `pgraft ctl config …`. */
-export const CONFIG: readonly (Command | Group)[] = [
-  group({
+export const CONFIG_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
+  defineGroup({
     path: "ctl config",
     summary:
       "PostgreSQL's parameters and the cluster's settings, for all members",

@@ -1,5 +1,5 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import { ctl, routes } from "../../testing/cli/ctl_kit.ts";
+import { ctl, fakeRoutes } from "../../testing/cli/ctl_kit.ts";
 
 const CONFIG = {
   version: 3,
@@ -21,7 +21,7 @@ const CHANGES = [
 ];
 const SHOWN_CHANGES = "+ jit = off\n- port = 1\n~ work_mem = 64MB (was 4MB)\n";
 
-const NODE = routes({
+const NODE = fakeRoutes({
   "GET /v1/config": CONFIG,
   "GET /v1/config?version=2": {
     ...CONFIG,

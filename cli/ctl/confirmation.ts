@@ -1,16 +1,16 @@
 import { CommandFailure, EXIT } from "../exit_codes.ts";
-import { flag, type OptionSpec } from "../options.ts";
-import { manyLines } from "../style.ts";
-import type { Session } from "./session.ts";
+import { flagOption, type OptionSpec } from "../options.ts";
+import { escapeLines } from "../style.ts";
+import type { CtlSession } from "./session.ts";
 
 /** `--yes`. */
-export const YES: OptionSpec<boolean> = flag({
+export const YES_OPTION: OptionSpec<boolean> = flagOption({
   short: "y",
   help: "Skip the confirmation; required if standard input is not a terminal",
 });
 
-/** The action that {@linkcode askFirst} asks the user to confirm. */
-export interface Question {
+/** The action that {@linkcode confirmAction} asks the user to confirm. */
+export interface Confirmation {
   /** The consequences, one sentence per line. */
   readonly lines: readonly string[];
   /** Whether `--yes` was given. */
@@ -34,9 +34,9 @@ function interruption(signal: AbortSignal): Promise<never> {
  * @param question What will happen.
  * @throws {CommandFailure} When the user declines, or standard input is not a terminal.
  */
-export async function askFirst(
-  { io, signal }: Pick<Session, "io" | "signal">,
-  { lines, yes }: Question,
+export async function confirmAction(
+  { io, signal }: Pick<CtlSession, "io" | "signal">,
+  { lines, yes }: Confirmation,
 ): Promise<void> {
   if (yes) return;
   if (!io.inIsTerminal) {
@@ -46,7 +46,7 @@ export async function askFirst(
       lines,
     );
   }
-  await io.err(`${manyLines(lines.join("\n"))}\nGo on? [y/N] `);
+  await io.err(`${escapeLines(lines.join("\n"))}\nGo on? [y/N] `);
   const answer = await Promise.race([io.readLine(), interruption(signal)]);
   if (/^y(es)?$/i.test((answer ?? "").trim())) return;
   throw new CommandFailure("Nothing was done", EXIT.failure);

@@ -1,12 +1,12 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { freePort } from "../../base/mod.ts";
 import {
-  type Answer,
-  problem,
+  type FakeIoOptions,
+  fakeProblem,
+  type FakeResponder,
   runMain,
-  type TestWorld,
 } from "../../testing/cli/cli_kit.ts";
-import { ctl, routes } from "../../testing/cli/ctl_kit.ts";
+import { ctl, fakeRoutes } from "../../testing/cli/ctl_kit.ts";
 
 const MEMBERS = [
   {
@@ -51,7 +51,10 @@ const STATUS = {
   raft: { role: "leader", commit_index: 9, applied_index: 9 },
 };
 
-const BOTH = routes({ "GET /v1/cluster": CLUSTER, "GET /v1/status": STATUS });
+const BOTH = fakeRoutes({
+  "GET /v1/cluster": CLUSTER,
+  "GET /v1/status": STATUS,
+});
 
 Deno.test("status shows the cluster, this node and an aligned table", async () => {
   const { code, out, err } = await ctl(["status"], BOTH);
@@ -87,7 +90,7 @@ Deno.test("status begins with what a client would find, and notes what an operat
   const cluster = { ...CLUSTER, service, members };
   const { out } = await ctl(
     ["status"],
-    routes({ "GET /v1/cluster": cluster, "GET /v1/status": STATUS }),
+    fakeRoutes({ "GET /v1/cluster": cluster, "GET /v1/status": STATUS }),
   );
 
   const lines = out.split("\n");
@@ -107,7 +110,7 @@ Deno.test("status exits 3 while there is no leader, and still shows what there i
   const lost = { ...CLUSTER, leader_id: 0, has_quorum: false };
   const { code, out } = await ctl(
     ["status"],
-    routes({ "GET /v1/cluster": lost, "GET /v1/status": STATUS }),
+    fakeRoutes({ "GET /v1/cluster": lost, "GET /v1/status": STATUS }),
   );
 
   assertEquals(code, 3);
@@ -126,7 +129,7 @@ Deno.test("a table shows names from elsewhere without letting them act", async (
   const evil = { ...CLUSTER, members: [{ ...MEMBERS[0], name: "a\x1b[2Jb" }] };
   const { out } = await ctl(
     ["status"],
-    routes({ "GET /v1/cluster": evil, "GET /v1/status": STATUS }),
+    fakeRoutes({ "GET /v1/cluster": evil, "GET /v1/status": STATUS }),
   );
 
   assertEquals(out.includes("\x1b"), false);
@@ -152,8 +155,8 @@ Deno.test("status --watch writes lines of JSON until Ctrl-C, and exits 130", asy
 });
 
 Deno.test("status --watch outlives a failure and says it", async () => {
-  const answer: Answer = (seen, count) =>
-    count === 1 ? problem(403, "forbidden") : BOTH(seen, count);
+  const answer: FakeResponder = (seen, count) =>
+    count === 1 ? fakeProblem(403, "forbidden") : BOTH(seen, count);
   const { out } = await ctl(["status", "-w0.05"], answer, {
     onOut: (text, interrupt) => {
       if (text.split("\n").length > 2) interrupt();
@@ -171,7 +174,7 @@ Deno.test("nodes list --watch draws anew on a terminal", async () => {
   const nodes = { nodes: [{ id: 1, name: "n1", leader: true }] };
   const { code, out } = await ctl(
     ["nodes", "list", "-w"],
-    routes({ "GET /v1/nodes": nodes, "GET /v1/cluster": CLUSTER }),
+    fakeRoutes({ "GET /v1/nodes": nodes, "GET /v1/cluster": CLUSTER }),
     { isTerminal: true, onOut: (_out, interrupt) => interrupt() },
   );
 
@@ -257,7 +260,7 @@ const requests: Array<[string[], string, unknown]> = [
   [["log", "read", "7", "--stale"], "GET /v1/log/7?stale=true", null],
 ];
 
-const WORLD: TestWorld = {
+const WORLD: FakeIoOptions = {
   input: "from input\n",
   files: {
     bin: new Uint8Array([255, 0]),
@@ -396,7 +399,10 @@ Deno.test("a file that is not there is named", async () => {
 });
 
 /** A log with some entries, where the wait for the next one answers as told. */
-function logOf(count: number, onWait: (index: number) => Response): Answer {
+function logOf(
+  count: number,
+  onWait: (index: number) => Response,
+): FakeResponder {
   const all = Array.from({ length: count }, (_, i) => ({
     index: i + 1,
     data: `e${i + 1}`,
@@ -416,7 +422,7 @@ function logOf(count: number, onWait: (index: number) => Response): Answer {
 Deno.test("log tail prints the last entries", async () => {
   const { code, out } = await ctl(
     ["log", "tail", "-n2"],
-    logOf(250, () => problem(504, "outcome_unknown")),
+    logOf(250, () => fakeProblem(504, "outcome_unknown")),
   );
 
   assertEquals([code, out], [0, "249  e249\n250  e250\n"]);
@@ -425,7 +431,7 @@ Deno.test("log tail prints the last entries", async () => {
 Deno.test("log tail reads on where there are more than a page", async () => {
   const { out } = await ctl(
     ["log", "tail", "-n", "250", "--json"],
-    logOf(250, () => problem(504, "outcome_unknown")),
+    logOf(250, () => fakeProblem(504, "outcome_unknown")),
   );
 
   assertEquals(out.trim().split("\n").length, 250);
@@ -433,13 +439,13 @@ Deno.test("log tail reads on where there are more than a page", async () => {
 
 Deno.test("log tail --follow prints what comes, and exits 130 at Ctrl-C", async () => {
   let waits = 0;
-  const answer: Answer = (seen, at) => {
+  const answer: FakeResponder = (seen, at) => {
     const isThere = waits >= 2;
     return logOf(isThere ? 4 : 3, () => {
       waits += 1;
       return waits === 2
         ? Response.json({ index: 4 })
-        : problem(504, "outcome_unknown");
+        : fakeProblem(504, "outcome_unknown");
     })(seen, at);
   };
   const { code, out } = await ctl(["log", "tail", "-n1", "-f"], answer, {
@@ -454,7 +460,7 @@ Deno.test("log tail --follow prints what comes, and exits 130 at Ctrl-C", async 
 Deno.test("log wait asks again until --timeout, and exits 4", async () => {
   const { code, err, seen } = await ctl(
     ["log", "wait", "9", "--timeout", "200ms"],
-    () => problem(504, "outcome_unknown"),
+    () => fakeProblem(504, "outcome_unknown"),
   );
 
   assertEquals(code, 4);

@@ -1,68 +1,74 @@
 import type { StreamEvent } from "../../base/mod.ts";
 import { EVENT_KINDS, MAX_EVENTS } from "../../server/observe/mod.ts";
-import type { Command } from "../command.ts";
-import { flag, list, valueOr } from "../options.ts";
-import { oneLine } from "../style.ts";
-import { wholeNumberType, wordType } from "../text_types.ts";
-import { follow } from "./follow.ts";
-import { numberAt, type Shape, shape, shown, textAt } from "./json_fields.ts";
-import { queryOf } from "./query.ts";
-import { ctlCommand, note, type Session } from "./session.ts";
+import type { CliCommand } from "../command.ts";
+import { flagOption, listOption, optionWithDefault } from "../options.ts";
+import { escapeLine } from "../style.ts";
+import { choiceType, wholeNumberType } from "../text_types.ts";
+import { followEventStream } from "./follow.ts";
+import {
+  asObject,
+  formatField,
+  type JsonFields,
+  numberField,
+  stringField,
+} from "./json_fields.ts";
+import { formatQuery } from "./query.ts";
+import { ctlCommand, type CtlSession, printNote } from "./session.ts";
 
 const DEFAULT_LAST = 10;
 /** The length of the longest event kind. */
 const KIND_WIDTH = Math.max(...EVENT_KINDS.map((kind) => kind.length));
 
-function dataOf({ data }: StreamEvent): Shape {
+function dataOf({ data }: StreamEvent): JsonFields {
   try {
-    return shape(JSON.parse(data));
+    return asObject(JSON.parse(data));
   } catch {
     return {};
   }
 }
 
 /** Formats an event as a line of text. */
-function lineOf({ event }: StreamEvent, data: Shape): string {
-  const atMs = numberAt(data, "at_ms");
+function lineOf({ event }: StreamEvent, data: JsonFields): string {
+  const atMs = numberField(data, "at_ms");
   const time = atMs === null ? "-" : new Date(atMs).toISOString();
-  return oneLine(
-    `${time}  node ${shown(data, "node")}  ${event.padEnd(KIND_WIDTH)}  ${
-      textAt(data, "text") ?? ""
+  return escapeLine(
+    `${time}  node ${formatField(data, "node")}  ${event.padEnd(KIND_WIDTH)}  ${
+      stringField(data, "text") ?? ""
     }`,
   );
 }
 
 /** Formats a control message of the stream. Returns null for an ordinary event. */
-function noteOf(event: string, data: Shape): string | null {
+function noteOf(event: string, data: JsonFields): string | null {
   switch (event) {
     case "now":
-      return `Following node ${shown(data, "node")}, which is ${
-        shown(data, "stage")
-      }: leader ${shown(data, "leader_id")} in term ${
-        shown(data, "term")
-      }, primary ${shown(data, "primary")}`;
+      return `Following node ${formatField(data, "node")}, which is ${
+        formatField(data, "stage")
+      }: leader ${formatField(data, "leader_id")} in term ${
+        formatField(data, "term")
+      }, primary ${formatField(data, "primary")}`;
     case "lost":
     case "end":
-      return textAt(data, "detail") ?? event;
+      return stringField(data, "detail") ?? event;
     default:
       return null;
   }
 }
 
-async function print(session: Session, event: StreamEvent): Promise<void> {
+async function print(session: CtlSession, event: StreamEvent): Promise<void> {
   const { io, json } = session;
   const data = dataOf(event);
   if (json) {
     const line = { event: event.event, id: event.id, ...data };
     return await io.out(`${JSON.stringify(line)}\n`);
   }
-  const said = noteOf(event.event, data);
-  if (said === null) await io.out(`${lineOf(event, data)}\n`);
-  else await note(session, oneLine(said));
+  const message = noteOf(event.event, data);
+  if (message === null) await io.out(`${lineOf(event, data)}\n`);
+  else await printNote(session, escapeLine(message));
 }
 
 /** `pgraft ctl events`. */
-export const EVENTS: Command = ctlCommand({
+export const EVENTS_COMMAND: CliCommand = ctlCommand({
   path: "ctl events",
   summary: "Follow what happens on a node and in its cluster",
   about: [
@@ -83,32 +89,32 @@ export const EVENTS: Command = ctlCommand({
     },
   ],
   options: {
-    last: valueOr(wholeNumberType("N", 0, MAX_EVENTS), DEFAULT_LAST, {
+    last: optionWithDefault(wholeNumberType("N", 0, MAX_EVENTS), DEFAULT_LAST, {
       short: "n",
       help: "How many past events to print first",
       fallback: `default ${DEFAULT_LAST}`,
     }),
-    kind: list(wordType("KIND", EVENT_KINDS), {
+    kind: listOption(choiceType("KIND", EVENT_KINDS), {
       help: "Only events of this kind; may be given more than once",
       fallback: "default all",
     }),
-    once: flag({ help: "Exit after the past events" }),
+    once: flagOption({ help: "Exit after the past events" }),
   },
   args: {},
   run: ({ options: { last, kind, once } }, session) => {
-    let place: string | null = null;
-    const query = queryOf({
+    let lastEventId: string | null = null;
+    const query = formatQuery({
       last: String(last),
       kinds: kind.length === 0 ? null : kind.join(","),
       once: once ? "true" : null,
     });
-    return follow(session, {
+    return followEventStream(session, {
       path: () => `/v1/events${query}`,
-      place: () => place,
+      lastEventId: () => lastEventId,
       once,
       onEvent: async (event) => {
         await print(session, event);
-        place = event.id ?? place;
+        lastEventId = event.id ?? lastEventId;
         return null;
       },
     });

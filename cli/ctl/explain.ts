@@ -1,22 +1,22 @@
-import type { Command } from "../command.ts";
+import type { CliCommand } from "../command.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
-import { optional } from "../options.ts";
-import { oneLine } from "../style.ts";
+import { optionalArgument } from "../options.ts";
+import { escapeLine } from "../style.ts";
 import {
-  numberAt,
-  type Shape,
-  shape,
-  shapesAt,
-  shown,
-  textAt,
+  asObject,
+  formatField,
+  type JsonFields,
+  numberField,
+  objectsField,
+  stringField,
 } from "./json_fields.ts";
 import { NODE_TYPE } from "./node_names.ts";
-import { rulesAt, serviceLines } from "./postgres.ts";
-import { ctlCommand, type Session } from "./session.ts";
-import { show, type View, WATCH } from "./watch.ts";
+import { serviceLines, syncRulesField } from "./postgres.ts";
+import { ctlCommand, type CtlSession } from "./session.ts";
+import { printOrWatch, WATCH_OPTION, type WatchOutput } from "./watch.ts";
 
 /** What the phases mean. */
-const PHASE_WORDS: ReadonlyMap<string, string> = new Map([
+const PHASE_DESCRIPTIONS: ReadonlyMap<string, string> = new Map([
   ["unformed", "there is no database yet"],
   ["founding", "a member creates the database"],
   ["sealing", "all members seal, then one is chosen"],
@@ -24,15 +24,15 @@ const PHASE_WORDS: ReadonlyMap<string, string> = new Map([
   ["open", "a primary was chosen and opened"],
 ]);
 
-function phaseLine(answer: Shape): string {
-  const phase = shown(answer, "phase");
-  const epoch = numberAt(answer, "epoch") ?? 0;
-  const words = PHASE_WORDS.get(phase);
-  return oneLine([
+function phaseLine(answer: JsonFields): string {
+  const phase = formatField(answer, "phase");
+  const epoch = numberField(answer, "epoch") ?? 0;
+  const words = PHASE_DESCRIPTIONS.get(phase);
+  return escapeLine([
     `Phase ${phase}`,
     ...(epoch === 0 ? [] : [` of epoch ${epoch}`]),
     ...(words === undefined ? [] : [`: ${words}`]),
-    `; mode ${shown(answer, "mode")}`,
+    `; mode ${formatField(answer, "mode")}`,
     ...(answer["paused"] === true
       ? ["; paused: a primary that is lost is not replaced"]
       : []),
@@ -46,29 +46,30 @@ function section(title: string, lines: readonly string[]): string[] {
 }
 
 /** Prefixes a finding with its member, unless the text already starts with the node. */
-function findingText(finding: Shape): string {
-  const text = textAt(finding, "text") ?? "";
-  const member = numberAt(finding, "member");
-  return oneLine(
+function findingText(finding: JsonFields): string {
+  const text = stringField(finding, "text") ?? "";
+  const member = numberField(finding, "member");
+  return escapeLine(
     member === null || /^node /i.test(text) ? text : `Node ${member}: ${text}`,
   );
 }
 
-function wholeText(answer: Shape, { paint }: Session): string {
-  const next = textAt(answer, "next");
+function formatExplanation(answer: JsonFields, { paint }: CtlSession): string {
+  const next = stringField(answer, "next");
   return [
     ...serviceLines(answer, paint),
     phaseLine(answer),
-    ...section("Members", shapesAt(answer, "members").map(findingText)),
-    ...section("Rules in force", rulesAt(answer).map(oneLine)),
-    ...section("Findings", shapesAt(answer, "findings").map(findingText)),
+    ...section("Members", objectsField(answer, "members").map(findingText)),
+    ...section("Rules in force", syncRulesField(answer).map(escapeLine)),
+    ...section("Findings", objectsField(answer, "findings").map(findingText)),
     ...section("Next", next === null ? [] : [next]),
   ].join("\n");
 }
 
-function ofNode(answer: Shape, node: number): Shape {
-  const isOf = (one: Shape): boolean => numberAt(one, "member") === node;
-  const members = shapesAt(answer, "members").filter(isOf);
+function filterByNode(answer: JsonFields, node: number): JsonFields {
+  const isOf = (one: JsonFields): boolean =>
+    numberField(one, "member") === node;
+  const members = objectsField(answer, "members").filter(isOf);
   if (members.length === 0) {
     throw new CommandFailure(
       `Node ${node} is not a member with PostgreSQL`,
@@ -76,33 +77,39 @@ function ofNode(answer: Shape, node: number): Shape {
       ["pgraft ctl status shows which members are there"],
     );
   }
-  const findings = shapesAt(answer, "findings").filter(isOf);
+  const findings = objectsField(answer, "findings").filter(isOf);
   return { ...answer, members, findings };
 }
 
-async function look(session: Session, node: number | null): Promise<View> {
-  const answer = shape(
+async function fetchExplanation(
+  session: CtlSession,
+  node: number | null,
+): Promise<WatchOutput> {
+  const answer = asObject(
     await session.client.call({
       method: "GET",
       path: "/v1/explain",
-      happensOnce: true,
+      isIdempotent: true,
     }),
   );
   if (node === null) {
     return {
       body: answer,
-      text: wholeText(answer, session),
+      text: formatExplanation(answer, session),
       exitCode: EXIT.ok,
     };
   }
-  const body = ofNode(answer, node);
-  const lines = [...shapesAt(body, "members"), ...shapesAt(body, "findings")];
+  const body = filterByNode(answer, node);
+  const lines = [
+    ...objectsField(body, "members"),
+    ...objectsField(body, "findings"),
+  ];
   const text = lines.map(findingText).join("\n");
   return { body, text, exitCode: EXIT.ok };
 }
 
 /** `pgraft ctl explain`. */
-export const EXPLAIN: Command = ctlCommand({
+export const EXPLAIN_COMMAND: CliCommand = ctlCommand({
   path: "ctl explain",
   summary: "Explain the cluster's state, and why a node is not the primary",
   about: [
@@ -113,8 +120,8 @@ export const EXPLAIN: Command = ctlCommand({
     { line: "pgraft ctl explain", does: "Why is there no primary?" },
     { line: "pgraft ctl explain 3", does: "Why is node 3 not the primary?" },
   ],
-  options: { watch: WATCH },
-  args: { node: optional(NODE_TYPE, "The node's ID or name") },
+  options: { watch: WATCH_OPTION },
+  args: { node: optionalArgument(NODE_TYPE, "The node's ID or name") },
   run: ({ options: { watch }, args: { node } }, session) =>
-    show(session, watch, () => look(session, node)),
+    printOrWatch(session, watch, () => fetchExplanation(session, node)),
 });

@@ -1,12 +1,17 @@
 import { resolve } from "node:path";
-import { follow, ROOT } from "../../server/os_user/mod.ts";
-import { plainSql, putFiles } from "../../server/postgres/mod.ts";
-import { type Command, command, type Group, group } from "../command.ts";
+import { resolveTrustedPath, ROOT_ONLY } from "../../server/os_user/mod.ts";
+import { plainSql, writeExtensionFiles } from "../../server/postgres/mod.ts";
+import {
+  type CliCommand,
+  type CommandGroup,
+  defineCommand,
+  defineGroup,
+} from "../command.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
-import { required, valueOr } from "../options.ts";
+import { optionWithDefault, requiredArgument } from "../options.ts";
 import { FILE_TYPE, type TextType } from "../text_types.ts";
-import { shape, shown } from "./json_fields.ts";
-import { confirm, ctlCommand } from "./session.ts";
+import { asObject, formatField } from "./json_fields.ts";
+import { ctlCommand, printSuccess } from "./session.ts";
 
 const DATABASE_TYPE: TextType<string> = {
   placeholder: "DATABASE",
@@ -23,26 +28,26 @@ const ACTIONS: ReadonlyMap<string, string> = new Map([
   ["standby", "is made on the primary only; this node is a standby"],
 ]);
 
-function words(answer: ReturnType<typeof shape>): string {
-  const files = shape(answer["files"]);
-  const where = shown(files, "directory");
-  const action = shown(answer, "action");
-  const put = shown(files, "kind") === "not_writable"
+function describeInstall(answer: ReturnType<typeof asObject>): string {
+  const files = asObject(answer["files"]);
+  const where = formatField(files, "directory");
+  const action = formatField(answer, "action");
+  const put = formatField(files, "kind") === "not_writable"
     ? `The node may not put its files into ${where}; as root run there: pgraft ctl extension files ${where}`
     : `Its files are in ${where}`;
   const version = answer["version"] === null
     ? ""
-    : ` ${shown(answer, "version")}`;
+    : ` ${formatField(answer, "version")}`;
   const form = answer["form"] === "plain" ? " as plain SQL" : "";
   return `The extension pgraft${version} ${
     ACTIONS.get(action) ?? action
-  }${form} in the database ${shown(answer, "database")}\n${put}`;
+  }${form} in the database ${formatField(answer, "database")}\n${put}`;
 }
 
 /** Its owner could replace a new file by a link, and root would change the mode of the link's target. */
 async function refuseOthersDirectory(directory: string): Promise<void> {
   if (Deno.uid() !== 0) return;
-  const way = await follow(resolve(directory), ROOT);
+  const way = await resolveTrustedPath(resolve(directory), ROOT_ONLY);
   if (way.kind !== "others") return;
   throw new CommandFailure(
     `The files can't be put into ${directory}: users other than root can change ${way.path}; ` +
@@ -52,8 +57,8 @@ async function refuseOthersDirectory(directory: string): Promise<void> {
 }
 
 /** Commands about the extension. */
-export const EXTENSION: readonly (Command | Group)[] = [
-  group({
+export const EXTENSION_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
+  defineGroup({
     path: "ctl extension",
     summary: "The SQL functions of pgraft in a database",
     examples: [{
@@ -81,27 +86,27 @@ export const EXTENSION: readonly (Command | Group)[] = [
       },
     ],
     options: {
-      database: valueOr(DATABASE_TYPE, "postgres", {
+      database: optionWithDefault(DATABASE_TYPE, "postgres", {
         help: "The database to install into",
         fallback: "default postgres",
       }),
     },
     args: {},
     run: async ({ options }, session) => {
-      const answer = shape(
+      const answer = asObject(
         await session.client.call({
           method: "POST",
           path: "/v1/extension",
           body: { database: options.database },
-          happensOnce: false,
+          isIdempotent: false,
           isLocal: true,
         }),
       );
-      await confirm(session, answer, words(answer));
+      await printSuccess(session, answer, describeInstall(answer));
       return EXIT.ok;
     },
   }),
-  command({
+  defineCommand({
     path: "ctl extension files",
     summary: "Put the extension's files where PostgreSQL looks for them",
     about: [
@@ -114,11 +119,14 @@ export const EXTENSION: readonly (Command | Group)[] = [
     }],
     options: {},
     args: {
-      directory: required(FILE_TYPE, "Where the server's extensions are"),
+      directory: requiredArgument(
+        FILE_TYPE,
+        "Where the server's extensions are",
+      ),
     },
     run: async ({ args: { directory } }, { io }) => {
       await refuseOthersDirectory(directory);
-      const done = await putFiles(directory);
+      const done = await writeExtensionFiles(directory);
       if (done.kind === "not_writable") {
         throw new CommandFailure(
           `The files can't be put into ${directory}: ${done.why}`,
@@ -131,7 +139,7 @@ export const EXTENSION: readonly (Command | Group)[] = [
       return EXIT.ok;
     },
   }),
-  command({
+  defineCommand({
     path: "ctl extension sql",
     summary: "Print the functions as plain SQL, to be run by a superuser",
     examples: [{

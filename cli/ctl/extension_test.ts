@@ -1,13 +1,13 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { runMain } from "../../testing/cli/cli_kit.ts";
-import { ctl, routes } from "../../testing/cli/ctl_kit.ts";
+import { ctl, fakeRoutes } from "../../testing/cli/ctl_kit.ts";
 
 const FILES = { kind: "installed", directory: "/usr/share/extension" };
 
 Deno.test("ctl extension install names the database and tells what became of it", async () => {
   const { code, out, seen } = await ctl(
     ["extension", "install", "--database", "app"],
-    routes({
+    fakeRoutes({
       "POST /v1/extension": {
         database: "app",
         action: "created",
@@ -28,7 +28,7 @@ Deno.test("ctl extension install names the database and tells what became of it"
 Deno.test("ctl extension install says where the files could not be put, and that it is plain SQL", async () => {
   const { out } = await ctl(
     ["extension", "install"],
-    routes({
+    fakeRoutes({
       "POST /v1/extension": {
         database: "postgres",
         action: "upgraded",

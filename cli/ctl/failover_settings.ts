@@ -1,34 +1,48 @@
-import type { Command } from "../command.ts";
+import type { CliCommand } from "../command.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
-import { optional, quote, required, rest } from "../options.ts";
-import { wordType } from "../text_types.ts";
-import { authorOf } from "./config.ts";
-import { numberAt, type Shape, shape, shapesAt, shown } from "./json_fields.ts";
-import { NODE_TYPE, type NodeName, withNumbers } from "./node_names.ts";
 import {
-  confirm,
+  optionalArgument,
+  quoteInput,
+  requiredArgument,
+  restArguments,
+} from "../options.ts";
+import { choiceType } from "../text_types.ts";
+import { currentAuthor } from "./config.ts";
+import {
+  asObject,
+  formatField,
+  type JsonFields,
+  numberField,
+  objectsField,
+} from "./json_fields.ts";
+import { NODE_TYPE, type NodeName, resolveNodeNames } from "./node_names.ts";
+import {
   ctlCommand,
-  note,
-  printAnswer,
-  type Session,
+  type CtlSession,
+  printNote,
+  printResult,
+  printSuccess,
 } from "./session.ts";
 
-async function setPaused(session: Session, paused: boolean): Promise<number> {
+async function setPaused(
+  session: CtlSession,
+  paused: boolean,
+): Promise<number> {
   const answer = await session.client.call({
     method: "POST",
     path: paused ? "/v1/pause" : "/v1/resume",
     body: {},
     // The request is idempotent.
-    happensOnce: true,
+    isIdempotent: true,
   });
   const text = paused
     ? "Paused: a primary that is lost is not replaced until pgraft ctl resume"
     : "Resumed";
-  await confirm(session, answer, text);
+  await printSuccess(session, answer, text);
   return EXIT.ok;
 }
 
-const PAUSE: Command = ctlCommand({
+const PAUSE: CliCommand = ctlCommand({
   path: "ctl pause",
   summary: "Suspend failover: replace no primary, change no rule",
   about: [
@@ -41,7 +55,7 @@ const PAUSE: Command = ctlCommand({
   run: (_call, session) => setPaused(session, true),
 });
 
-const RESUME: Command = ctlCommand({
+const RESUME: CliCommand = ctlCommand({
   path: "ctl resume",
   summary: "Resume automatic failover after a pause",
   examples: [{ line: "pgraft ctl resume", does: "After work on the machines" }],
@@ -52,20 +66,20 @@ const RESUME: Command = ctlCommand({
 
 const MODES = ["quorum", "strict", "off"] as const;
 
-async function showMode(session: Session): Promise<number> {
-  const answer = shape(
+async function showMode(session: CtlSession): Promise<number> {
+  const answer = asObject(
     await session.client.call({
       method: "GET",
       path: "/v1/explain",
-      happensOnce: true,
+      isIdempotent: true,
     }),
   );
-  const mode = shown(answer, "mode");
-  await printAnswer(session, { mode }, mode);
+  const mode = formatField(answer, "mode");
+  await printResult(session, { mode }, mode);
   return EXIT.ok;
 }
 
-const MODE: Command = ctlCommand({
+const MODE: CliCommand = ctlCommand({
   path: "ctl mode",
   summary:
     "Show or set how many standbys must flush a commit before it is acknowledged",
@@ -87,18 +101,20 @@ const MODE: Command = ctlCommand({
     },
   ],
   options: {},
-  args: { mode: optional(wordType("MODE", MODES), "quorum, strict or off") },
+  args: {
+    mode: optionalArgument(choiceType("MODE", MODES), "quorum, strict or off"),
+  },
   run: async ({ args: { mode } }, session) => {
     if (mode === null) return await showMode(session);
     const answer = await session.client.call({
       method: "PUT",
       path: "/v1/synchronous-mode",
-      body: { mode, author: authorOf(session) },
-      happensOnce: true,
+      body: { mode, author: currentAuthor(session) },
+      isIdempotent: true,
     });
-    await confirm(session, answer, `The mode is ${mode}`);
+    await printSuccess(session, answer, `The mode is ${mode}`);
     if (mode === "off") {
-      await note(
+      await printNote(
         session,
         "In mode off a failover may lose acknowledged commits",
       );
@@ -116,7 +132,7 @@ const FLAGS: ReadonlySet<string> = new Set([
 const CASCADE = "cascade_from";
 const PRIORITY = "failover_priority";
 const MAX_PRIORITY = 1000;
-const TRUTHS: ReadonlyMap<string, boolean> = new Map([
+const BOOLEAN_WORDS: ReadonlyMap<string, boolean> = new Map([
   ["true", true],
   ["yes", true],
   ["on", true],
@@ -127,7 +143,7 @@ const TRUTHS: ReadonlyMap<string, boolean> = new Map([
 
 function badTag(text: string): CommandFailure {
   return new CommandFailure(
-    `${quote(text)} is not a valid tag; write KEY=VALUE`,
+    `${quoteInput(text)} is not a valid tag; write KEY=VALUE`,
     EXIT.usage,
     [
       `${[...FLAGS].join(", ")}: true or false`,
@@ -143,7 +159,7 @@ function readTag(
 ): readonly [string, boolean | number | NodeName | null] {
   const [key = "", value = "true", ...more] = text.split("=");
   if (more.length === 0 && FLAGS.has(key)) {
-    const truth = TRUTHS.get(value);
+    const truth = BOOLEAN_WORDS.get(value);
     if (truth !== undefined) return [key, truth];
   }
   const isPriority = key === PRIORITY && /^\d{1,4}$/.test(value) &&
@@ -157,23 +173,23 @@ function readTag(
   throw badTag(text);
 }
 
-function tagsText(node: number, tags: Shape): string {
+function tagsText(node: number, tags: JsonFields): string {
   const words = Object.keys(tags).map((key) => `${key}=${tags[key] ?? "none"}`);
   return `Node ${node}: ${words.join(" ")}`;
 }
 
-async function showTags(session: Session, node: number): Promise<number> {
-  const cluster = shape(
+async function showTags(session: CtlSession, node: number): Promise<number> {
+  const cluster = asObject(
     await session.client.call({
       method: "GET",
       path: "/v1/cluster",
-      happensOnce: true,
+      isIdempotent: true,
     }),
   );
-  const member = shapesAt(cluster, "members").find((one) =>
-    numberAt(one, "id") === node
+  const member = objectsField(cluster, "members").find((one) =>
+    numberField(one, "id") === node
   );
-  const tags = shape(member?.["tags"]);
+  const tags = asObject(member?.["tags"]);
   if (Object.keys(tags).length === 0) {
     throw new CommandFailure(
       `Node ${node} is not a member with PostgreSQL`,
@@ -181,11 +197,11 @@ async function showTags(session: Session, node: number): Promise<number> {
       ["pgraft ctl status shows which members are there"],
     );
   }
-  await printAnswer(session, { id: node, tags }, tagsText(node, tags));
+  await printResult(session, { id: node, tags }, tagsText(node, tags));
   return EXIT.ok;
 }
 
-const TAGS: Command = ctlCommand({
+const TAGS: CliCommand = ctlCommand({
   path: "ctl tags",
   summary: "Show or set what a node with PostgreSQL may be used for",
   about: [
@@ -212,27 +228,31 @@ const TAGS: Command = ctlCommand({
   ],
   options: {},
   args: {
-    node: required(NODE_TYPE, "The node's ID or name"),
-    tags: rest("KEY=VALUE", "Tags to set; else they are shown"),
+    node: requiredArgument(NODE_TYPE, "The node's ID or name"),
+    tags: restArguments("KEY=VALUE", "Tags to set; else they are shown"),
   },
   run: async ({ args: { node, tags } }, session) => {
     if (tags.length === 0) return await showTags(session, node);
     const given = Object.fromEntries(tags.map(readTag));
-    const answer = shape(
+    const answer = asObject(
       await session.client.call({
         method: "PUT",
         path: `/v1/nodes/${node}/tags`,
-        body: await withNumbers(session.client, given),
-        happensOnce: true,
+        body: await resolveNodeNames(session.client, given),
+        isIdempotent: true,
       }),
     );
-    await confirm(session, answer, tagsText(node, shape(answer["tags"])));
+    await printSuccess(
+      session,
+      answer,
+      tagsText(node, asObject(answer["tags"])),
+    );
     return EXIT.ok;
   },
 });
 
 /** The commands that configure failover. */
-export const FAILOVER_SETTINGS: readonly Command[] = [
+export const FAILOVER_SETTING_COMMANDS: readonly CliCommand[] = [
   PAUSE,
   RESUME,
   MODE,

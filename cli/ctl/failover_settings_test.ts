@@ -1,10 +1,10 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import { problem } from "../../testing/cli/cli_kit.ts";
-import { ctl, routes } from "../../testing/cli/ctl_kit.ts";
+import { fakeProblem } from "../../testing/cli/cli_kit.ts";
+import { ctl, fakeRoutes } from "../../testing/cli/ctl_kit.ts";
 
 const TAGS = { nofailover: true, nosync: false, failover_priority: 100 };
 
-const NODE = routes({
+const NODE = fakeRoutes({
   "POST /v1/pause": { paused: true },
   "POST /v1/resume": { paused: false },
   "PUT /v1/synchronous-mode": { mode: "strict" },
@@ -102,7 +102,7 @@ Deno.test("pause is repeated when its outcome is not known: twice is as once", a
     ["pause"],
     (_seen, count) =>
       count === 1
-        ? problem(504, "outcome_unknown")
+        ? fakeProblem(504, "outcome_unknown")
         : Response.json({ paused: true }),
   );
   assertEquals([code, seen.length], [0, 2]);

@@ -1,12 +1,12 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { freePort } from "../../base/mod.ts";
 import {
-  type Answer,
-  problem,
+  fakeProblem,
+  type FakeResponder,
   runMain,
-  standIn,
+  startFakeNode,
 } from "../../testing/cli/cli_kit.ts";
-import { ctl, routes } from "../../testing/cli/ctl_kit.ts";
+import { ctl, fakeRoutes } from "../../testing/cli/ctl_kit.ts";
 
 const RECORD = {
   epoch: 4,
@@ -42,7 +42,7 @@ const EXPLAINED = {
   ],
 };
 
-const NODE = routes({
+const NODE = fakeRoutes({
   "GET /v1/explain": EXPLAINED,
   "GET /v1/failover/history": { history: [RECORD] },
   "POST /v1/switchover": CHANGED,
@@ -88,7 +88,7 @@ Deno.test("failover names what it gave up", async () => {
   const record = { ...RECORD, gave_up: EXPLAINED.rules };
   const { out } = await ctl(
     ["failover", "--allow-data-loss", "--yes"],
-    routes({
+    fakeRoutes({
       "GET /v1/explain": EXPLAINED,
       "POST /v1/failover": { ...CHANGED, record },
     }),
@@ -138,14 +138,14 @@ Deno.test("failover without a terminal needs --yes, and says what would happen",
 });
 
 Deno.test("failover that could lose commits names the nodes and the rules", async () => {
-  const refusal = problem(409, "conflict", {
+  const refusal = fakeProblem(409, "conflict", {
     detail: "Acknowledged commits could be lost",
     missing: [1, 2],
     rules: EXPLAINED.rules,
   });
   const { code, err } = await ctl(
     ["failover", "--yes"],
-    routes({ "GET /v1/explain": EXPLAINED, "POST /v1/failover": refusal }),
+    fakeRoutes({ "GET /v1/explain": EXPLAINED, "POST /v1/failover": refusal }),
   );
 
   assertEquals(code, 1);
@@ -160,7 +160,7 @@ Deno.test("failover that could lose commits names the nodes and the rules", asyn
 
 for (const verb of ["switchover", "failover"]) {
   Deno.test(`${verb} whose connection breaks is not known to have happened`, async () => {
-    const answer: Answer = (seen, count) =>
+    const answer: FakeResponder = (seen, count) =>
       seen.method === "GET"
         ? NODE(seen, count)
         : new Response(new ReadableStream({ start: (c) => c.error("cut") }));
@@ -189,12 +189,12 @@ async function interruptedSwitchover(): Promise<
 > {
   const heard: { interrupt: () => void } = { interrupt: () => {} };
   const { promise, resolve } = Promise.withResolvers<Response>();
-  const answer: Answer = (seen, count) => {
+  const answer: FakeResponder = (seen, count) => {
     if (seen.method === "GET") return NODE(seen, count);
     heard.interrupt();
     return promise;
   };
-  await using node = standIn(answer);
+  await using node = startFakeNode(answer);
   const ended = await runMain(["ctl", "--api", node.api, "switchover"], {
     onListen: (interrupt) => {
       heard.interrupt = interrupt;
@@ -206,7 +206,7 @@ async function interruptedSwitchover(): Promise<
 
 Deno.test("switchover leaves all of its time to the node that answers", async () => {
   const { promise, resolve } = Promise.withResolvers<void>();
-  await using node = standIn(async (seen, count) => {
+  await using node = startFakeNode(async (seen, count) => {
     // Longer than half of the time, which is what one of two addresses would get.
     if (seen.method === "POST") await promise;
     return NODE(seen, count);
@@ -251,7 +251,7 @@ Deno.test("history shows an epoch that nobody was granted, and rules that were g
   };
   const { out } = await ctl(
     ["history"],
-    routes({ "GET /v1/failover/history": { history: [record] } }),
+    fakeRoutes({ "GET /v1/failover/history": { history: [record] } }),
   );
   assertStringIncludes(
     out,
@@ -264,7 +264,7 @@ Deno.test("history --limit cuts the list, also with --json", async () => {
   const history = [4, 3, 2].map((epoch) => ({ ...RECORD, epoch }));
   const { out } = await ctl(
     ["history", "-n2", "--json"],
-    routes({ "GET /v1/failover/history": { history } }),
+    fakeRoutes({ "GET /v1/failover/history": { history } }),
   );
   assertEquals(JSON.parse(out), { history: history.slice(0, 2) });
 });
@@ -305,7 +305,7 @@ Deno.test("explain lets no text act on a terminal", async () => {
   const findings = [{ member: 1, code: "x", text: "a\x1b[2J" }];
   const { out } = await ctl(
     ["explain"],
-    routes({ "GET /v1/explain": { ...EXPLAINED, findings, paused: true } }),
+    fakeRoutes({ "GET /v1/explain": { ...EXPLAINED, findings, paused: true } }),
   );
   assert(!out.includes("\x1b"));
   assertStringIncludes(out, "paused");

@@ -1,19 +1,19 @@
 import { readEvents, type StreamEvent } from "../../base/mod.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
-import { pause } from "./pause.ts";
+import { pauseCommand } from "./pause.ts";
 import { ApiFailure } from "./problem.ts";
-import { note, type Session } from "./session.ts";
+import { type CtlSession, printNote } from "./session.ts";
 
 /** A stream that is silent for this long counts as broken. Nodes send a keep-alive every 5 s. */
 const SILENCE_MS = 15_000;
 const RECONNECT_PAUSE_MS = 100;
 
 /** The event stream to follow, and its handler. */
-export interface Followed {
+export interface FollowedStream {
   /** The route, with its query. */
   path(): string;
   /** The ID of the last event received, or null. */
-  place(): string | null;
+  lastEventId(): string | null;
   /**
    * Handles an event.
    *
@@ -32,42 +32,42 @@ export interface Followed {
  * @param followed The stream and its handler.
  * @returns The exit code.
  */
-export async function follow(
-  session: Session,
-  followed: Followed,
+export async function followEventStream(
+  session: CtlSession,
+  followed: FollowedStream,
 ): Promise<number> {
   const { signal, timeoutMs } = session;
   // A failure of the first connection is reported at once.
-  let patientUntilMs = 0;
+  let retryUntilMs = 0;
   while (!signal.aborted) {
-    const body = await open(session, followed).catch((error) => {
+    const body = await openStream(session, followed).catch((error) => {
       const isOver = error instanceof ApiFailure ||
-        performance.now() >= patientUntilMs;
+        performance.now() >= retryUntilMs;
       if (isOver && !signal.aborted) throw error;
       return null;
     });
     if (body !== null) {
-      const ended = await take(session, body, followed);
+      const ended = await consumeEvents(session, body, followed);
       if (ended !== null) return ended;
       if (followed.once) return EXIT.ok;
       if (signal.aborted) break;
-      patientUntilMs = performance.now() + timeoutMs;
-      await note(session, "The stream ended; opening it again");
+      retryUntilMs = performance.now() + timeoutMs;
+      await printNote(session, "The stream ended; opening it again");
     }
-    await pause(RECONNECT_PAUSE_MS, signal);
+    await pauseCommand(RECONNECT_PAUSE_MS, signal);
   }
   return EXIT.interrupted;
 }
 
-async function open(
-  { client }: Session,
-  { path, place }: Followed,
+async function openStream(
+  { client }: CtlSession,
+  { path, lastEventId }: FollowedStream,
 ): Promise<ReadableStream<Uint8Array<ArrayBuffer>>> {
-  const last = place();
+  const last = lastEventId();
   const body = await client.call({
     method: "GET",
     path: path(),
-    happensOnce: true,
+    isIdempotent: true,
     isStream: true,
     ...(last === null ? {} : { headers: { "last-event-id": last } }),
   });
@@ -76,16 +76,16 @@ async function open(
 }
 
 /** Handles events until the stream ends or times out. Returns the handler's exit code, if it gave one. */
-async function take(
-  { signal }: Session,
+async function consumeEvents(
+  { signal }: CtlSession,
   body: ReadableStream<Uint8Array<ArrayBuffer>>,
-  { onEvent }: Followed,
+  { onEvent }: FollowedStream,
 ): Promise<number | null> {
   const leaving = new AbortController();
   const leave = (): void => leaving.abort();
   signal.addEventListener("abort", leave);
   let timer = setTimeout(leave, SILENCE_MS);
-  const heard = new TransformStream<
+  const watchdog = new TransformStream<
     Uint8Array<ArrayBuffer>,
     Uint8Array<ArrayBuffer>
   >({
@@ -95,7 +95,7 @@ async function take(
       controller.enqueue(chunk);
     },
   });
-  const events = readEvents(body.pipeThrough(heard), leaving);
+  const events = readEvents(body.pipeThrough(watchdog), leaving);
   try {
     while (true) {
       // A broken connection counts as the end of the stream.

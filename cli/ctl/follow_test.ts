@@ -1,9 +1,9 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import {
-  type Answer,
-  problem,
+  fakeProblem,
+  type FakeResponder,
   runMain,
-  standIn,
+  startFakeNode,
 } from "../../testing/cli/cli_kit.ts";
 import { ctl } from "../../testing/cli/ctl_kit.ts";
 
@@ -58,8 +58,8 @@ Deno.test("ctl watch goes on behind the last change when its stream breaks, unti
 });
 
 Deno.test("ctl watch goes on with another node when its own has gone", async () => {
-  await using second = standIn(() => stream(changes(8), "goes on"));
-  const first = standIn(() => stream(changes(7), "goes on"));
+  await using second = startFakeNode(() => stream(changes(8), "goes on"));
+  const first = startFakeNode(() => stream(changes(7), "goes on"));
   const { code, out } = await runMain(
     ["ctl", "--api", `${first.api},${second.api}`, "watch"],
     {
@@ -73,10 +73,11 @@ Deno.test("ctl watch goes on with another node when its own has gone", async () 
   assertEquals(second.seen[0]?.headers.get("last-event-id"), "7");
 });
 
-const FORGOTTEN: [string, Answer][] = [
+const FORGOTTEN: [string, FakeResponder][] = [
   [
     "refused",
-    () => problem(410, "compacted", { detail: "Changes before 9 are gone" }),
+    () =>
+      fakeProblem(410, "compacted", { detail: "Changes before 9 are gone" }),
   ],
   [
     "told",
@@ -148,7 +149,7 @@ Deno.test("ctl events says what is lost, and prints JSON lines with their ids", 
 
 for (const line of [["watch"], ["events"]]) {
   Deno.test(`ctl ${line} tells at once that nobody is there`, async () => {
-    const node = standIn(() => problem(404, "not_found"));
+    const node = startFakeNode(() => fakeProblem(404, "not_found"));
     await node[Symbol.asyncDispose]();
     const { code, err } = await runMain(["ctl", "--api", node.api, ...line]);
     assertEquals(code, 1);

@@ -1,12 +1,18 @@
-import type { Command } from "../command.ts";
+import type { CliCommand } from "../command.ts";
 import { EXIT } from "../exit_codes.ts";
-import { valueOr } from "../options.ts";
+import { optionWithDefault } from "../options.ts";
 import { wholeNumberType } from "../text_types.ts";
-import { numberAt, type Shape, shape, shapesAt, shown } from "./json_fields.ts";
-import { PHASES, shownBytes } from "./postgres.ts";
-import { ctlCommand, type Session } from "./session.ts";
-import { type Cell, tableLines } from "./table.ts";
-import { show, type View, WATCH } from "./watch.ts";
+import {
+  asObject,
+  formatField,
+  type JsonFields,
+  numberField,
+  objectsField,
+} from "./json_fields.ts";
+import { FAILOVER_PHASES, formatRoundedBytes } from "./postgres.ts";
+import { ctlCommand, type CtlSession } from "./session.ts";
+import { type TableCell, tableLines } from "./table.ts";
+import { printOrWatch, WATCH_OPTION, type WatchOutput } from "./watch.ts";
 
 /** The number of history records that a node keeps. */
 const MAX_LIMIT = 100;
@@ -20,34 +26,34 @@ const COLUMNS = [
   "TO",
   "REASON",
   "GAP",
-  ...PHASES.map((phase) => phase.toUpperCase()),
+  ...FAILOVER_PHASES.map((phase) => phase.toUpperCase()),
   "GIVEN UP",
 ];
 
-function nodeText(record: Shape, key: string): string {
-  const id = numberAt(record, key) ?? 0;
+function nodeText(record: JsonFields, key: string): string {
+  const id = numberField(record, key) ?? 0;
   return id === 0 ? "-" : String(id);
 }
 
-function whenText(record: Shape): string {
-  const ms = numberAt(record, "lost_at_ms");
+function whenText(record: JsonFields): string {
+  const ms = numberField(record, "lost_at_ms");
   return ms === null ? "-" : new Date(ms).toISOString();
 }
 
 /** Describes the WAL that members discarded, and the sync rules that a forced failover gave up. */
-function givenUpText(record: Shape): Cell {
+function discardedCell(record: JsonFields): TableCell {
   // Skip discarded WAL without commits: a server's shutdown also writes WAL.
-  const lost = shapesAt(record, "given_up").filter((one) =>
-    numberAt(one, "commits") !== 0
+  const lost = objectsField(record, "given_up").filter((one) =>
+    numberField(one, "commits") !== 0
   );
   const parts = lost.map((one) => {
-    const commits = numberAt(one, "commits");
+    const commits = numberField(one, "commits");
     const counted = commits === null
       ? ""
       : `, ${commits} ${commits === 1 ? "commit" : "commits"}`;
-    const bytes = numberAt(one, "bytes");
-    const amount = bytes === null ? "not counted" : shownBytes(bytes);
-    return `node ${shown(one, "id")}: ${amount}${counted}`;
+    const bytes = numberField(one, "bytes");
+    const amount = bytes === null ? "not counted" : formatRoundedBytes(bytes);
+    return `node ${formatField(one, "id")}: ${amount}${counted}`;
   });
   const rules = record["gave_up"];
   const forced = Array.isArray(rules)
@@ -58,33 +64,33 @@ function givenUpText(record: Shape): Cell {
   return forced.length === 0 ? text : { text, style: "red" };
 }
 
-function recordRow(record: Shape): Cell[] {
-  const phases = shape(record["phases_ms"]);
+function recordRow(record: JsonFields): TableCell[] {
+  const phases = asObject(record["phases_ms"]);
   return [
-    shown(record, "epoch"),
+    formatField(record, "epoch"),
     whenText(record),
-    shown(record, "kind"),
+    formatField(record, "kind"),
     nodeText(record, "from"),
     nodeText(record, "to"),
-    shown(record, "reason"),
-    shown(record, "gap_ms"),
-    ...PHASES.map((phase) => shown(phases, phase)),
-    givenUpText(record),
+    formatField(record, "reason"),
+    formatField(record, "gap_ms"),
+    ...FAILOVER_PHASES.map((phase) => formatField(phases, phase)),
+    discardedCell(record),
   ];
 }
 
-async function look(
-  { client, paint }: Session,
+async function fetchHistory(
+  { client, paint }: CtlSession,
   limit: number,
-): Promise<View> {
-  const answer = shape(
+): Promise<WatchOutput> {
+  const answer = asObject(
     await client.call({
       method: "GET",
       path: "/v1/failover/history",
-      happensOnce: true,
+      isIdempotent: true,
     }),
   );
-  const history = shapesAt(answer, "history").slice(0, limit);
+  const history = objectsField(answer, "history").slice(0, limit);
   const lines = tableLines(COLUMNS, history.map(recordRow), paint);
   return {
     body: { ...answer, history },
@@ -94,7 +100,7 @@ async function look(
 }
 
 /** `pgraft ctl history`. */
-export const HISTORY: Command = ctlCommand({
+export const HISTORY_COMMAND: CliCommand = ctlCommand({
   path: "ctl history",
   aliases: ["ctl show history", "ctl cluster history"],
   summary: "List the changes of primary, newest first",
@@ -112,14 +118,18 @@ export const HISTORY: Command = ctlCommand({
     },
   ],
   options: {
-    limit: valueOr(wholeNumberType("N", 1, MAX_LIMIT), DEFAULT_LIMIT, {
-      short: "n",
-      help: "How many to list",
-      fallback: `default ${DEFAULT_LIMIT}`,
-    }),
-    watch: WATCH,
+    limit: optionWithDefault(
+      wholeNumberType("N", 1, MAX_LIMIT),
+      DEFAULT_LIMIT,
+      {
+        short: "n",
+        help: "How many to list",
+        fallback: `default ${DEFAULT_LIMIT}`,
+      },
+    ),
+    watch: WATCH_OPTION,
   },
   args: {},
   run: ({ options: { limit, watch } }, session) =>
-    show(session, watch, () => look(session, limit)),
+    printOrWatch(session, watch, () => fetchHistory(session, limit)),
 });

@@ -1,7 +1,7 @@
 /** A JSON object whose fields are not known. */
-export type Shape = Readonly<Record<string, unknown>>;
+export type JsonFields = Readonly<Record<string, unknown>>;
 
-function isShape(value: unknown): value is Shape {
+function isObject(value: unknown): value is JsonFields {
   return typeof value === "object" && value !== null && !Array.isArray(value);
 }
 
@@ -11,8 +11,8 @@ function isShape(value: unknown): value is Shape {
  * @param value Any value.
  * @returns The object, or an empty object for any other type.
  */
-export function shape(value: unknown): Shape {
-  return isShape(value) ? value : {};
+export function asObject(value: unknown): JsonFields {
+  return isObject(value) ? value : {};
 }
 
 /**
@@ -22,9 +22,9 @@ export function shape(value: unknown): Shape {
  * @param key The field.
  * @returns The objects, or an empty list for any other type.
  */
-export function shapesAt(from: Shape, key: string): Shape[] {
+export function objectsField(from: JsonFields, key: string): JsonFields[] {
   const value = from[key];
-  return Array.isArray(value) ? value.filter(isShape) : [];
+  return Array.isArray(value) ? value.filter(isObject) : [];
 }
 
 /**
@@ -34,7 +34,7 @@ export function shapesAt(from: Shape, key: string): Shape[] {
  * @param key The field.
  * @returns The number, or null for any other type.
  */
-export function numberAt(from: Shape, key: string): number | null {
+export function numberField(from: JsonFields, key: string): number | null {
   const value = from[key];
   return typeof value === "number" ? value : null;
 }
@@ -46,7 +46,7 @@ export function numberAt(from: Shape, key: string): number | null {
  * @param key The field.
  * @returns The string, or null for any other type.
  */
-export function textAt(from: Shape, key: string): string | null {
+export function stringField(from: JsonFields, key: string): string | null {
   const value = from[key];
   return typeof value === "string" ? value : null;
 }
@@ -58,7 +58,7 @@ export function textAt(from: Shape, key: string): string | null {
  * @param key The field.
  * @returns The text, or a hyphen if the field is missing or empty.
  */
-export function shown(from: Shape, key: string): string {
+export function formatField(from: JsonFields, key: string): string {
   const value = from[key];
   if (typeof value === "boolean") return value ? "yes" : "no";
   return typeof value === "number" || typeof value === "string" && value !== ""

@@ -1,28 +1,40 @@
-import { type Command, type Group, group } from "../command.ts";
+import { type CliCommand, type CommandGroup, defineGroup } from "../command.ts";
 import { EXIT } from "../exit_codes.ts";
-import { flag, optional, required, value, valueOr } from "../options.ts";
-import { oneLine } from "../style.ts";
-import { type TextType, textType, wholeNumberType } from "../text_types.ts";
-import { type Shape, shape, shapesAt, shown, textAt } from "./json_fields.ts";
 import {
+  flagOption,
+  optionalArgument,
+  optionWithDefault,
+  requiredArgument,
+  valueOption,
+} from "../options.ts";
+import { escapeLine } from "../style.ts";
+import { type TextType, textType, wholeNumberType } from "../text_types.ts";
+import {
+  asObject,
+  formatField,
+  type JsonFields,
+  objectsField,
+  stringField,
+} from "./json_fields.ts";
+import {
+  BASE64_INPUT_OPTION,
+  BASE64_OUTPUT_OPTION,
   FILE_OPTION,
-  FROM_BASE64,
+  formatPayload,
   payloadField,
   printPayload,
   readPayload,
-  shownPayload,
-  STALE,
-  TO_BASE64,
+  STALE_OPTION,
 } from "./payload.ts";
-import { queryOf } from "./query.ts";
+import { formatQuery } from "./query.ts";
 import {
-  confirm,
   ctlCommand,
-  note,
-  printAnswer,
-  type Session,
+  type CtlSession,
+  printNote,
+  printResult,
+  printSuccess,
 } from "./session.ts";
-import { type Cell, tableLines } from "./table.ts";
+import { type TableCell, tableLines } from "./table.ts";
 
 const DEFAULT_LIMIT = 100;
 
@@ -38,10 +50,10 @@ function pathOf(
   key: string,
   query: Readonly<Record<string, string | null>> = {},
 ): string {
-  return `/v1/kv/${encodeURIComponent(key)}${queryOf(query)}`;
+  return `/v1/kv/${encodeURIComponent(key)}${formatQuery(query)}`;
 }
 
-const GET: Command = ctlCommand({
+const GET: CliCommand = ctlCommand({
   path: "ctl kv get",
   summary: "Print the value of a key",
   about: [
@@ -55,45 +67,45 @@ const GET: Command = ctlCommand({
       does: "Print it with its revisions",
     },
   ],
-  options: { stale: STALE, base64: TO_BASE64 },
-  args: { key: required(KEY_TYPE, "The key") },
+  options: { stale: STALE_OPTION, base64: BASE64_OUTPUT_OPTION },
+  args: { key: requiredArgument(KEY_TYPE, "The key") },
   run: async ({ options, args }, session) => {
-    const answer = shape(
+    const answer = asObject(
       await session.client.call({
         method: "GET",
         path: pathOf(args.key, { stale: options.stale ? "true" : null }),
-        happensOnce: true,
+        isIdempotent: true,
       }),
     );
-    if (session.json) await printAnswer(session, answer, "");
+    if (session.json) await printResult(session, answer, "");
     else await printPayload(session, answer, "value", options.base64);
     return EXIT.ok;
   },
 });
 
 async function put(
-  session: Session,
+  session: CtlSession,
   key: string,
   body: Readonly<Record<string, unknown>>,
 ): Promise<number> {
-  const answer = shape(
+  const answer = asObject(
     await session.client.call({
       method: "PUT",
       path: pathOf(key),
       body,
-      happensOnce: true,
+      isIdempotent: true,
     }),
   );
   const what = answer["created"] === true ? "Created" : "Changed";
-  await confirm(
+  await printSuccess(
     session,
     answer,
-    `${what} at revision ${shown(answer, "revision")}`,
+    `${what} at revision ${formatField(answer, "revision")}`,
   );
   return EXIT.ok;
 }
 
-const PUT: Command = ctlCommand({
+const PUT: CliCommand = ctlCommand({
   path: "ctl kv put",
   aliases: ["ctl kv set"],
   summary: "Store a value under a key",
@@ -118,15 +130,18 @@ const PUT: Command = ctlCommand({
   ],
   options: {
     file: FILE_OPTION,
-    base64: FROM_BASE64,
-    ifRevision: value(REVISION_TYPE, {
+    base64: BASE64_INPUT_OPTION,
+    ifRevision: valueOption(REVISION_TYPE, {
       help:
         "Only if the key's mod_revision is this; 0: if there is no such key",
     }),
   },
   args: {
-    key: required(KEY_TYPE, "The key"),
-    value: optional(textType("VALUE"), "The value; - for standard input"),
+    key: requiredArgument(KEY_TYPE, "The key"),
+    value: optionalArgument(
+      textType("VALUE"),
+      "The value; - for standard input",
+    ),
   },
   run: async ({ options, args }, session) => {
     const { file, base64, ifRevision } = options;
@@ -143,7 +158,7 @@ const PUT: Command = ctlCommand({
   },
 });
 
-const CAS: Command = ctlCommand({
+const CAS: CliCommand = ctlCommand({
   path: "ctl kv cas",
   summary:
     "Change the value of a key if it is what is expected (compare and set)",
@@ -157,9 +172,15 @@ const CAS: Command = ctlCommand({
   }],
   options: { file: FILE_OPTION },
   args: {
-    key: required(KEY_TYPE, "The key"),
-    expected: required(textType("EXPECTED"), "The value that it must have"),
-    value: optional(textType("VALUE"), "The new value; - for standard input"),
+    key: requiredArgument(KEY_TYPE, "The key"),
+    expected: requiredArgument(
+      textType("EXPECTED"),
+      "The value that it must have",
+    ),
+    value: optionalArgument(
+      textType("VALUE"),
+      "The new value; - for standard input",
+    ),
   },
   run: async ({ options, args }, session) => {
     const payload = await readPayload(session, {
@@ -175,7 +196,7 @@ const CAS: Command = ctlCommand({
   },
 });
 
-const DELETE: Command = ctlCommand({
+const DELETE: CliCommand = ctlCommand({
   path: "ctl kv delete",
   aliases: ["ctl kv del", "ctl kv rm"],
   summary: "Delete a key",
@@ -188,32 +209,32 @@ const DELETE: Command = ctlCommand({
     },
   ],
   options: {
-    ifRevision: value(REVISION_TYPE, {
+    ifRevision: valueOption(REVISION_TYPE, {
       help: "Only if the key's mod_revision is this",
     }),
   },
-  args: { key: required(KEY_TYPE, "The key") },
+  args: { key: requiredArgument(KEY_TYPE, "The key") },
   run: async ({ options, args }, session) => {
     const { ifRevision } = options;
-    const answer = shape(
+    const answer = asObject(
       await session.client.call({
         method: "DELETE",
         path: pathOf(args.key, {
           if_revision: ifRevision === null ? null : String(ifRevision),
         }),
-        happensOnce: true,
+        isIdempotent: true,
       }),
     );
     const isGone = answer["deleted"] === false || answer["deleted"] === 0;
     const words = isGone
       ? "There was no such key"
-      : `Deleted at revision ${shown(answer, "revision")}`;
-    await confirm(session, answer, words);
+      : `Deleted at revision ${formatField(answer, "revision")}`;
+    await printSuccess(session, answer, words);
     return EXIT.ok;
   },
 });
 
-const COMPACT: Command = ctlCommand({
+const COMPACT: CliCommand = ctlCommand({
   path: "ctl kv compact",
   summary: "Forget all changes up to a revision, on all members",
   about: [
@@ -224,27 +245,29 @@ const COMPACT: Command = ctlCommand({
     does: "Forget revision 1200 and all before it",
   }],
   options: {},
-  args: { revision: required(wholeNumberType("REVISION", 1), "The revision") },
+  args: {
+    revision: requiredArgument(wholeNumberType("REVISION", 1), "The revision"),
+  },
   run: async ({ args }, session) => {
     const answer = await session.client.call({
       method: "POST",
       path: "/v3/kv/compaction",
       body: { revision: String(args.revision) },
-      happensOnce: true,
+      isIdempotent: true,
     });
     const words = `Changes up to revision ${args.revision} are forgotten`;
-    await confirm(session, answer, words);
+    await printSuccess(session, answer, words);
     return EXIT.ok;
   },
 });
 
 /** Escapes a key only if the output is a terminal. */
-function keyLine(kv: Shape, { io }: Session): string {
-  const key = textAt(kv, "key") ?? "";
-  return io.outIsTerminal ? oneLine(key) : key;
+function keyLine(kv: JsonFields, { io }: CtlSession): string {
+  const key = stringField(kv, "key") ?? "";
+  return io.outIsTerminal ? escapeLine(key) : key;
 }
 
-const LIST: Command = ctlCommand({
+const LIST: CliCommand = ctlCommand({
   path: "ctl kv list",
   aliases: ["ctl kv ls"],
   summary: "List keys with their values",
@@ -260,53 +283,53 @@ const LIST: Command = ctlCommand({
     },
   ],
   options: {
-    limit: valueOr(wholeNumberType("N", 1), DEFAULT_LIMIT, {
+    limit: optionWithDefault(wholeNumberType("N", 1), DEFAULT_LIMIT, {
       short: "n",
       help: "The maximum number of keys",
       fallback: `default ${DEFAULT_LIMIT}`,
     }),
-    keys: flag({ help: "Print the keys alone, one a line" }),
-    stale: STALE,
-    base64: TO_BASE64,
+    keys: flagOption({ help: "Print the keys alone, one a line" }),
+    stale: STALE_OPTION,
+    base64: BASE64_OUTPUT_OPTION,
   },
-  args: { prefix: optional(textType("PREFIX"), "The key prefix") },
+  args: { prefix: optionalArgument(textType("PREFIX"), "The key prefix") },
   run: async ({ options, args }, session) => {
     const { limit, stale, keys, base64 } = options;
-    const query = queryOf({
+    const query = formatQuery({
       prefix: args.prefix,
       limit: String(limit),
       stale: stale ? "true" : null,
     });
-    const answer = shape(
+    const answer = asObject(
       await session.client.call({
         method: "GET",
         path: `/v1/kv${query}`,
-        happensOnce: true,
+        isIdempotent: true,
       }),
     );
-    const kvs = shapesAt(answer, "kvs");
-    const rows = kvs.map((kv): Cell[] => [
-      textAt(kv, "key") ?? "",
-      shown(kv, "mod_revision"),
-      shownPayload(kv, "value", base64),
+    const kvs = objectsField(answer, "kvs");
+    const rows = kvs.map((kv): TableCell[] => [
+      stringField(kv, "key") ?? "",
+      formatField(kv, "mod_revision"),
+      formatPayload(kv, "value", base64),
     ]);
     const header = keys ? [] : ["KEY", "MOD_REVISION", "VALUE"];
     const lines = keys
       ? kvs.map((kv) => keyLine(kv, session))
       : tableLines(header, rows, session.paint);
     if (session.json || lines.length > 0) {
-      await printAnswer(session, answer, lines.join("\n"));
+      await printResult(session, answer, lines.join("\n"));
     }
     if (answer["more"] === true) {
-      await note(session, `There are more than ${limit}; raise --limit`);
+      await printNote(session, `There are more than ${limit}; raise --limit`);
     }
     return EXIT.ok;
   },
 });
 
 /** `pgraft ctl kv`. */
-export const KV: readonly (Command | Group)[] = [
-  group({
+export const KV_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
+  defineGroup({
     path: "ctl kv",
     summary: "Read and change the replicated key-value store",
     examples: [

@@ -1,34 +1,34 @@
-import type { Command } from "../command.ts";
+import type { CliCommand } from "../command.ts";
 import { EXIT } from "../exit_codes.ts";
-import { optional } from "../options.ts";
-import { shape, shown } from "./json_fields.ts";
+import { optionalArgument } from "../options.ts";
+import { asObject, formatField } from "./json_fields.ts";
 import { TARGET_TYPE } from "./node_names.ts";
-import { confirm, ctlCommand, type Session } from "./session.ts";
+import { ctlCommand, type CtlSession, printSuccess } from "./session.ts";
 
 async function moveLeadership(
-  session: Session,
+  session: CtlSession,
   path: string,
   body: unknown,
 ): Promise<number> {
-  const answer = shape(
+  const answer = asObject(
     await session.client.call({
       method: "POST",
       path,
       body,
-      happensOnce: false,
+      isIdempotent: false,
       // An election is local to the contacted node. A transfer goes through the Raft group.
       isLocal: path === "/v1/election",
     }),
   );
-  const words = `Node ${shown(answer, "leader_id")} leads in term ${
-    shown(answer, "term")
+  const words = `Node ${formatField(answer, "leader_id")} leads in term ${
+    formatField(answer, "term")
   }`;
-  await confirm(session, answer, words);
+  await printSuccess(session, answer, words);
   return EXIT.ok;
 }
 
 /** The commands for Raft leadership and snapshots. */
-export const LEADERSHIP: readonly Command[] = [
+export const LEADERSHIP_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl transfer",
     summary: "Hand the leadership of the Raft group to another node",
@@ -38,7 +38,7 @@ export const LEADERSHIP: readonly Command[] = [
     ],
     options: {},
     args: {
-      target: optional(
+      target: optionalArgument(
         TARGET_TYPE,
         "The new leader; by default the current leader chooses",
       ),
@@ -76,10 +76,10 @@ export const LEADERSHIP: readonly Command[] = [
         method: "POST",
         path: "/v1/snapshot",
         body: {},
-        happensOnce: false,
+        isIdempotent: false,
         isLocal: true,
       });
-      await confirm(session, answer, "A snapshot is being taken");
+      await printSuccess(session, answer, "A snapshot is being taken");
       return EXIT.ok;
     },
   }),

@@ -1,29 +1,39 @@
 import { formatDuration } from "../../base/mod.ts";
-import { type Command, type Group, group } from "../command.ts";
+import { type CliCommand, type CommandGroup, defineGroup } from "../command.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
-import { flag, optional, required, valueOr } from "../options.ts";
+import {
+  flagOption,
+  optionalArgument,
+  optionWithDefault,
+  requiredArgument,
+} from "../options.ts";
 import { type TextType, textType, wholeNumberType } from "../text_types.ts";
-import { shape, shapesAt, shown } from "./json_fields.ts";
+import { asObject, formatField, objectsField } from "./json_fields.ts";
 import { printEntries } from "./log_entries.ts";
 import { tailLog } from "./log_follow.ts";
 import { awaitEntry } from "./log_wait.ts";
 import {
+  BASE64_INPUT_OPTION,
+  BASE64_OUTPUT_OPTION,
   FILE_OPTION,
-  FROM_BASE64,
   payloadField,
   printPayload,
   readPayload,
-  STALE,
-  TO_BASE64,
+  STALE_OPTION,
 } from "./payload.ts";
-import { queryOf } from "./query.ts";
-import { confirm, ctlCommand, printAnswer, type Session } from "./session.ts";
+import { formatQuery } from "./query.ts";
+import {
+  ctlCommand,
+  type CtlSession,
+  printResult,
+  printSuccess,
+} from "./session.ts";
 
 const DEFAULT_LIMIT = 100;
 const DEFAULT_TAIL = 10;
 const INDEX_TYPE: TextType<number> = wholeNumberType("INDEX", 1);
 
-const APPEND: Command = ctlCommand({
+const APPEND: CliCommand = ctlCommand({
   path: "ctl log append",
   summary:
     "Append an entry to the log, and print its index once it is committed",
@@ -39,8 +49,10 @@ const APPEND: Command = ctlCommand({
       does: "Append, then wait until the contacted node has it",
     },
   ],
-  options: { file: FILE_OPTION, base64: FROM_BASE64 },
-  args: { data: optional(textType("DATA"), "The data; - for standard input") },
+  options: { file: FILE_OPTION, base64: BASE64_INPUT_OPTION },
+  args: {
+    data: optionalArgument(textType("DATA"), "The data; - for standard input"),
+  },
   run: async ({ options, args }, session) => {
     const { file, base64 } = options;
     const payload = await readPayload(session, {
@@ -49,38 +61,38 @@ const APPEND: Command = ctlCommand({
       base64,
       name: "DATA",
     });
-    const answer = shape(
+    const answer = asObject(
       await session.client.call({
         method: "POST",
         path: "/v1/log",
         body: payloadField(payload, "data"),
-        happensOnce: true,
+        isIdempotent: true,
       }),
     );
-    await printAnswer(session, answer, shown(answer, "index"));
+    await printResult(session, answer, formatField(answer, "index"));
     return EXIT.ok;
   },
 });
 
 async function readEntry(
-  session: Session,
+  session: CtlSession,
   index: number,
   options: { readonly stale: boolean; readonly base64: boolean },
 ): Promise<number> {
-  const query = queryOf({ stale: options.stale ? "true" : null });
-  const answer = shape(
+  const query = formatQuery({ stale: options.stale ? "true" : null });
+  const answer = asObject(
     await session.client.call({
       method: "GET",
       path: `/v1/log/${index}${query}`,
-      happensOnce: true,
+      isIdempotent: true,
     }),
   );
-  if (session.json) await printAnswer(session, answer, "");
+  if (session.json) await printResult(session, answer, "");
   else await printPayload(session, answer, "data", options.base64);
   return EXIT.ok;
 }
 
-const READ: Command = ctlCommand({
+const READ: CliCommand = ctlCommand({
   path: "ctl log read",
   summary: "Print an entry of the log, or many",
   about: [
@@ -95,43 +107,45 @@ const READ: Command = ctlCommand({
     },
   ],
   options: {
-    from: valueOr(INDEX_TYPE, 1, {
+    from: optionWithDefault(INDEX_TYPE, 1, {
       help: "The first entry, if no INDEX is given",
       fallback: "default 1",
     }),
-    limit: valueOr(wholeNumberType("N", 1), DEFAULT_LIMIT, {
+    limit: optionWithDefault(wholeNumberType("N", 1), DEFAULT_LIMIT, {
       short: "n",
       help: "The maximum number of entries, if no INDEX is given",
       fallback: `default ${DEFAULT_LIMIT}`,
     }),
-    stale: STALE,
-    base64: TO_BASE64,
+    stale: STALE_OPTION,
+    base64: BASE64_OUTPUT_OPTION,
   },
-  args: { index: optional(INDEX_TYPE, "The entry; else many are printed") },
+  args: {
+    index: optionalArgument(INDEX_TYPE, "The entry; else many are printed"),
+  },
   run: async ({ options, args }, session) => {
     const { from, limit, stale, base64 } = options;
     if (args.index !== null) {
       return await readEntry(session, args.index, { stale, base64 });
     }
-    const query = queryOf({
+    const query = formatQuery({
       from: String(from),
       limit: String(limit),
       stale: stale ? "true" : null,
     });
-    const answer = shape(
+    const answer = asObject(
       await session.client.call({
         method: "GET",
         path: `/v1/log${query}`,
-        happensOnce: true,
+        isIdempotent: true,
       }),
     );
-    if (session.json) await printAnswer(session, answer, "");
-    else await printEntries(session, shapesAt(answer, "entries"), base64);
+    if (session.json) await printResult(session, answer, "");
+    else await printEntries(session, objectsField(answer, "entries"), base64);
     return EXIT.ok;
   },
 });
 
-const TAIL: Command = ctlCommand({
+const TAIL: CliCommand = ctlCommand({
   path: "ctl log tail",
   summary: "Print the last entries of the log, and optionally follow it",
   about: ["With --json: a line of JSON for each entry."],
@@ -143,19 +157,19 @@ const TAIL: Command = ctlCommand({
     },
   ],
   options: {
-    lines: valueOr(wholeNumberType("N", 0), DEFAULT_TAIL, {
+    lines: optionWithDefault(wholeNumberType("N", 0), DEFAULT_TAIL, {
       short: "n",
       help: "How many of the last entries",
       fallback: `default ${DEFAULT_TAIL}`,
     }),
-    follow: flag({ short: "f", help: "Keep printing new entries" }),
-    base64: TO_BASE64,
+    follow: flagOption({ short: "f", help: "Keep printing new entries" }),
+    base64: BASE64_OUTPUT_OPTION,
   },
   args: {},
   run: ({ options }, session) => tailLog(session, options),
 });
 
-const WAIT: Command = ctlCommand({
+const WAIT: CliCommand = ctlCommand({
   path: "ctl log wait",
   summary: "Wait until an entry is committed and applied on the contacted node",
   about: ["Exits 4 if the entry is not applied within --timeout."],
@@ -164,7 +178,7 @@ const WAIT: Command = ctlCommand({
     does: "Wait for entry 42 for up to a minute",
   }],
   options: {},
-  args: { index: required(INDEX_TYPE, "The entry") },
+  args: { index: requiredArgument(INDEX_TYPE, "The entry") },
   run: async ({ args }, session) => {
     const { client, timeoutMs } = session;
     const deadlineMs = performance.now() + timeoutMs;
@@ -174,7 +188,11 @@ const WAIT: Command = ctlCommand({
         ? null
         : await awaitEntry(client, args.index, leftMs);
       if (there !== null) {
-        await confirm(session, there.body, `Entry ${args.index} is applied`);
+        await printSuccess(
+          session,
+          there.body,
+          `Entry ${args.index} is applied`,
+        );
         return EXIT.ok;
       }
       if (performance.now() < deadlineMs) continue;
@@ -190,8 +208,8 @@ const WAIT: Command = ctlCommand({
 });
 
 /** `pgraft ctl log`. */
-export const LOG: readonly (Command | Group)[] = [
-  group({
+export const LOG_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
+  defineGroup({
     path: "ctl log",
     summary: "Append to and read the replicated log",
     examples: [

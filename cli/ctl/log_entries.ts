@@ -1,7 +1,7 @@
-import { oneLine } from "../style.ts";
-import { type Shape, shown } from "./json_fields.ts";
-import { shownPayload } from "./payload.ts";
-import type { Session } from "./session.ts";
+import { escapeLine } from "../style.ts";
+import { formatField, type JsonFields } from "./json_fields.ts";
+import { formatPayload } from "./payload.ts";
+import type { CtlSession } from "./session.ts";
 
 /**
  * Prints entries of the log, a line each.
@@ -11,13 +11,13 @@ import type { Session } from "./session.ts";
  * @param base64 Whether to print their data in base64.
  */
 export async function printEntries(
-  { io, json }: Session,
-  entries: readonly Shape[],
+  { io, json }: CtlSession,
+  entries: readonly JsonFields[],
   base64: boolean,
 ): Promise<void> {
   for (const entry of entries) {
-    const line = json ? JSON.stringify(entry) : oneLine(
-      `${shown(entry, "index")}  ${shownPayload(entry, "data", base64)}`,
+    const line = json ? JSON.stringify(entry) : escapeLine(
+      `${formatField(entry, "index")}  ${formatPayload(entry, "data", base64)}`,
     );
     await io.out(`${line}\n`);
   }

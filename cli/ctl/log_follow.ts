@@ -1,10 +1,15 @@
 import { EXIT } from "../exit_codes.ts";
-import { numberAt, type Shape, shape, shapesAt } from "./json_fields.ts";
+import {
+  asObject,
+  type JsonFields,
+  numberField,
+  objectsField,
+} from "./json_fields.ts";
 import { printEntries } from "./log_entries.ts";
 import { awaitEntry } from "./log_wait.ts";
-import { pause } from "./pause.ts";
-import { queryOf } from "./query.ts";
-import type { Session } from "./session.ts";
+import { pauseCommand } from "./pause.ts";
+import { formatQuery } from "./query.ts";
+import type { CtlSession } from "./session.ts";
 
 /** How many entries are read at a time. */
 const PAGE = 100;
@@ -21,43 +26,43 @@ export interface TailOptions {
 }
 
 async function readPage(
-  { client }: Session,
+  { client }: CtlSession,
   from: number | null,
   limit: number,
-): Promise<Shape> {
-  const query = queryOf({
+): Promise<JsonFields> {
+  const query = formatQuery({
     from: from === null ? null : String(from),
     limit: String(limit),
   });
-  return shape(
+  return asObject(
     await client.call({
       method: "GET",
       path: `/v1/log${query}`,
-      happensOnce: true,
+      isIdempotent: true,
     }),
   );
 }
 
 /** Prints all entries from an index on, and returns the next index. */
 async function printFrom(
-  session: Session,
+  session: CtlSession,
   from: number,
   base64: boolean,
 ): Promise<number> {
   let next = from;
   for (;;) {
     const page = await readPage(session, next, PAGE);
-    const entries = shapesAt(page, "entries");
+    const entries = objectsField(page, "entries");
     await printEntries(session, entries, base64);
-    const last = numberAt(entries.at(-1) ?? {}, "index");
+    const last = numberField(entries.at(-1) ?? {}, "index");
     if (last === null || last < next) return next;
     next = last + 1;
-    if (last >= (numberAt(page, "last_index") ?? 0)) return next;
+    if (last >= (numberField(page, "last_index") ?? 0)) return next;
   }
 }
 
 async function follow(
-  session: Session,
+  session: CtlSession,
   from: number,
   base64: boolean,
 ): Promise<number> {
@@ -67,7 +72,7 @@ async function follow(
     const there = await awaitEntry(client, next, session.timeoutMs);
     if (there === null) continue;
     const after = await printFrom(session, next, base64);
-    if (after === next) await pause(UNREAD_PAUSE_MS, signal);
+    if (after === next) await pauseCommand(UNREAD_PAUSE_MS, signal);
     next = after;
   }
   return EXIT.interrupted;
@@ -81,13 +86,13 @@ async function follow(
  * @returns The exit code.
  */
 export async function tailLog(
-  session: Session,
+  session: CtlSession,
   options: TailOptions,
 ): Promise<number> {
   const { lines, base64 } = options;
   const ends = await readPage(session, null, 1);
-  const last = numberAt(ends, "last_index") ?? 0;
-  const first = numberAt(ends, "first_index") ?? 1;
+  const last = numberField(ends, "last_index") ?? 0;
+  const first = numberField(ends, "first_index") ?? 1;
   const from = Math.max(1, first, last - lines + 1);
   const next = last < from ? from : await printFrom(session, from, base64);
   return options.follow ? await follow(session, next, base64) : EXIT.ok;

@@ -1,4 +1,4 @@
-import type { Client } from "./client.ts";
+import type { CtlClient } from "./client.ts";
 import { ApiFailure } from "./problem.ts";
 
 /** The length of one long poll. It is short, so that a dead node is noticed. */
@@ -18,17 +18,17 @@ function isTimeout(error: unknown): boolean {
  * @returns The response, or null if the entry was not applied in time.
  */
 export async function awaitEntry(
-  client: Client,
+  client: CtlClient,
   index: number,
   longestMs: number,
 ): Promise<{ readonly body: unknown } | null> {
-  const roundMs = Math.min(WAIT_ROUND_MS, longestMs, client.patienceMs / 2);
+  const roundMs = Math.min(WAIT_ROUND_MS, longestMs, client.nodeTimeoutMs / 2);
   const timeoutMs = Math.max(1, Math.floor(roundMs));
   const path = `/v1/log/wait?index=${index}&timeout_ms=${timeoutMs}`;
   try {
     // Disable retries: status 504 is an expected result here.
     return {
-      body: await client.call({ method: "GET", path, happensOnce: false }),
+      body: await client.call({ method: "GET", path, isIdempotent: false }),
     };
   } catch (error) {
     if (isTimeout(error)) return null;

@@ -1,27 +1,32 @@
-import type { Command } from "../command.ts";
+import type { CliCommand } from "../command.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
 import {
-  flag,
-  optional,
+  flagOption,
+  optionalArgument,
   type OptionSpec,
-  required,
-  valueOr,
+  optionWithDefault,
+  requiredArgument,
 } from "../options.ts";
-import { oneLine } from "../style.ts";
-import { secondsType, wordType } from "../text_types.ts";
-import { askFirst, YES } from "./confirmation.ts";
+import { escapeLine } from "../style.ts";
+import { choiceType, secondsType } from "../text_types.ts";
+import { confirmAction, YES_OPTION } from "./confirmation.ts";
 import {
-  numberAt,
-  type Shape,
-  shape,
-  shapesAt,
-  shown,
-  textAt,
+  asObject,
+  formatField,
+  type JsonFields,
+  numberField,
+  objectsField,
+  stringField,
 } from "./json_fields.ts";
 import { NODE_TYPE } from "./node_names.ts";
-import { pause } from "./pause.ts";
-import { stateText } from "./postgres.ts";
-import { confirm, ctlCommand, note, type Session } from "./session.ts";
+import { pauseCommand } from "./pause.ts";
+import { formatMemberState } from "./postgres.ts";
+import {
+  ctlCommand,
+  type CtlSession,
+  printNote,
+  printSuccess,
+} from "./session.ts";
 
 const POLL_MS = 200;
 const HOUR_MS = 3_600_000;
@@ -32,64 +37,66 @@ const LOWER_TIMEOUT_MS = 30_000;
 const COPY_TIMEOUT_MS = 6 * HOUR_MS;
 
 function timeout(timeoutMs: number, words: string): OptionSpec<number> {
-  return valueOr(secondsType("TIME", 1, DAY_MS), timeoutMs, {
+  return optionWithDefault(secondsType("TIME", 1, DAY_MS), timeoutMs, {
     short: "t",
     help: "How long it may take",
     fallback: `default ${words}`,
   });
 }
 
-async function readMembers({ client }: Session): Promise<Shape[]> {
-  const cluster = shape(
+async function readMembers({ client }: CtlSession): Promise<JsonFields[]> {
+  const cluster = asObject(
     await client.call({
       method: "GET",
       path: "/v1/cluster",
-      happensOnce: true,
+      isIdempotent: true,
     }),
   );
-  return shapesAt(cluster, "members").filter((one) =>
-    textAt(one, "kind") === "data"
+  return objectsField(cluster, "members").filter((one) =>
+    stringField(one, "kind") === "data"
   );
 }
 
-function isPrimary(member: Shape): boolean {
-  return textAt(member, "role") === "primary";
+function isPrimary(member: JsonFields): boolean {
+  return stringField(member, "role") === "primary";
 }
 
-interface Work {
+interface TaskRequest {
   readonly kind: "restart" | "reload" | "reinit" | "password";
   readonly inPlace: boolean;
 }
 
 /** Requests a task, and waits until the node has finished it and is back in service. */
-async function doWork(
-  session: Session,
+async function runTask(
+  session: CtlSession,
   node: number,
-  { kind, inPlace }: Work,
-): Promise<Shape> {
-  const answer = shape(
+  { kind, inPlace }: TaskRequest,
+): Promise<JsonFields> {
+  const answer = asObject(
     await session.client.call({
       method: "POST",
       path: `/v1/nodes/${node}/${kind}`,
       body: inPlace ? { in_place: true } : {},
-      happensOnce: false,
+      isIdempotent: false,
       isLong: true,
-      lookWith: "pgraft ctl status",
+      checkCommand: "pgraft ctl status",
     }),
   );
-  const order = numberAt(answer, "order") ?? 0;
-  const member = await waitForWork(session, node, order);
+  const order = numberField(answer, "order") ?? 0;
+  const member = await waitForTask(session, node, order);
   if (kind === "restart") refuseFormerSettings(member);
   return answer;
 }
 
 /** Stops a rolling restart if the server fell back to its previous settings: the other nodes would fail too. */
-function refuseFormerSettings(member: Shape): void {
-  const fault = textAt(shape(member["config"]), "fault");
+function refuseFormerSettings(member: JsonFields): void {
+  const fault = stringField(asObject(member["config"]), "fault");
   if (fault === null) return;
   throw new CommandFailure(
-    oneLine(
-      `Node ${shown(member, "id")} runs with its former settings: ${fault}`,
+    escapeLine(
+      `Node ${
+        formatField(member, "id")
+      } runs with its former settings: ${fault}`,
     ),
     EXIT.failure,
     [
@@ -99,23 +106,25 @@ function refuseFormerSettings(member: Shape): void {
   );
 }
 
-async function waitForWork(
-  session: Session,
+async function waitForTask(
+  session: CtlSession,
   node: number,
   order: number,
-): Promise<Shape> {
+): Promise<JsonFields> {
   const { signal, timeoutMs } = session;
   const deadlineMs = performance.now() + timeoutMs;
-  let told = "";
+  let lastPrinted = "";
   while (!signal.aborted) {
     const member = (await readMembers(session)).find((one) =>
-      numberAt(one, "id") === node
+      numberField(one, "id") === node
     );
-    const state = member ? stateText(member) : "";
+    const state = member ? formatMemberState(member) : "";
     // Print one line per 10 % of a clone.
     const step = state.replace(/\d %$/, "");
-    if (step !== told) await note(session, `Node ${node}: ${state}`);
-    told = step;
+    if (step !== lastPrinted) {
+      await printNote(session, `Node ${node}: ${state}`);
+    }
+    lastPrinted = step;
     if (member && isDone(member, order)) return member;
     if (performance.now() >= deadlineMs) {
       throw new CommandFailure(
@@ -124,82 +133,87 @@ async function waitForWork(
         ["pgraft ctl status shows how far it is"],
       );
     }
-    await pause(POLL_MS, signal);
+    await pauseCommand(POLL_MS, signal);
   }
   throw new CommandFailure("Interrupted; the node goes on", EXIT.interrupted);
 }
 
 /** Checks whether a node has finished the task and is back in service. */
-function isDone(member: Shape, order: number): boolean {
-  const asked = shape(member["order"]);
-  const id = shown(member, "id");
-  if (numberAt(asked, "number") !== order) {
+function isDone(member: JsonFields, order: number): boolean {
+  const asked = asObject(member["order"]);
+  const id = formatField(member, "id");
+  if (numberField(asked, "number") !== order) {
     throw new CommandFailure(
       `Node ${id} was asked for something else meanwhile`,
       EXIT.failure,
     );
   }
-  if (textAt(asked, "state") === "refused") {
+  if (stringField(asked, "state") === "refused") {
     throw new CommandFailure(
-      oneLine(`Node ${id} refuses: ${shown(asked, "why")}`),
+      escapeLine(`Node ${id} refuses: ${formatField(asked, "why")}`),
       EXIT.failure,
     );
   }
-  const state = textAt(member, "state");
-  return textAt(asked, "state") === "done" &&
+  const state = stringField(member, "state");
+  return stringField(asked, "state") === "done" &&
     (state === "streaming" || state === "running" && isPrimary(member));
 }
 
 function waitsFor(
   what: "pending_restart" | "pending_primary",
-  member: Shape,
+  member: JsonFields,
 ): boolean {
-  const pending = shape(member["config"])[what];
+  const pending = asObject(member["config"])[what];
   return Array.isArray(pending) && pending.length > 0;
 }
 
-async function readWaiting(session: Session): Promise<number[]> {
+async function readPendingRestarts(session: CtlSession): Promise<number[]> {
   const members = await readMembers(session);
-  return inOrder(members.filter((one) => waitsFor("pending_restart", one)));
+  return standbysFirst(
+    members.filter((one) => waitsFor("pending_restart", one)),
+  );
 }
 
 /** Sorts standbys first, so that the primary switches over to a standby that was already restarted. */
-function inOrder(members: readonly Shape[]): number[] {
+function standbysFirst(members: readonly JsonFields[]): number[] {
   return members.toSorted((a, b) => Number(isPrimary(a)) - Number(isPrimary(b)))
-    .flatMap((one) => numberAt(one, "id") ?? []);
+    .flatMap((one) => numberField(one, "id") ?? []);
 }
 
-async function doMany(
-  session: Session,
+async function runOnNodes(
+  session: CtlSession,
   nodes: readonly number[],
-  work: Work,
+  task: TaskRequest,
 ): Promise<number> {
-  for (const node of nodes) await doWork(session, node, work);
-  return await tellDone(session, nodes, work);
+  for (const node of nodes) await runTask(session, node, task);
+  return await printFinished(session, nodes, task);
 }
 
 /**
  * A standby can lower a limit such as max_connections only after the primary has. So standbys restart again after the
  * primary. A standby with no other pending change restarts only then.
  */
-async function restartPending(session: Session, work: Work): Promise<number> {
+async function restartPending(
+  session: CtlSession,
+  task: TaskRequest,
+): Promise<number> {
   const done: number[] = [];
   const members = await readMembers(session);
   const lowers = members.some((one) => waitsFor("pending_primary", one));
-  for (const node of await readWaiting(session)) {
-    await doWork(session, node, work);
+  for (const node of await readPendingRestarts(session)) {
+    await runTask(session, node, task);
     done.push(node);
   }
-  if (!lowers) return await tellDone(session, done, work);
-  await untilPrimaryHasLess(session);
-  for (const node of await readWaiting(session)) {
-    await doWork(session, node, work);
+  if (!lowers) return await printFinished(session, done, task);
+  await waitForLowerLimits(session);
+  for (const node of await readPendingRestarts(session)) {
+    await runTask(session, node, task);
     done.push(node);
   }
-  return await tellDone(session, [...new Set(done)], work);
+  return await printFinished(session, [...new Set(done)], task);
 }
 
-async function untilPrimaryHasLess(session: Session): Promise<void> {
+async function waitForLowerLimits(session: CtlSession): Promise<void> {
   const deadlineMs = performance.now() + LOWER_TIMEOUT_MS;
   while (!session.signal.aborted) {
     const members = await readMembers(session);
@@ -211,7 +225,7 @@ async function untilPrimaryHasLess(session: Session): Promise<void> {
         ["pgraft ctl config show says of what, and whether it was refused"],
       );
     }
-    await pause(POLL_MS, session.signal);
+    await pauseCommand(POLL_MS, session.signal);
   }
   throw new CommandFailure(
     "Interrupted; nothing is half done",
@@ -219,20 +233,20 @@ async function untilPrimaryHasLess(session: Session): Promise<void> {
   );
 }
 
-async function tellDone(
-  session: Session,
+async function printFinished(
+  session: CtlSession,
   done: readonly number[],
-  work: Work,
+  task: TaskRequest,
 ): Promise<number> {
-  const words = DONE_WORDS[work.kind];
+  const words = DONE_MESSAGES[task.kind];
   const text = done.length === 0
     ? "No node waits for a restart"
     : done.map((node) => `Node ${node} ${words}`).join("\n");
-  await confirm(session, { nodes: done }, text);
+  await printSuccess(session, { nodes: done }, text);
   return EXIT.ok;
 }
 
-const DONE_WORDS: Readonly<Record<Work["kind"], string>> = {
+const DONE_MESSAGES: Readonly<Record<TaskRequest["kind"], string>> = {
   restart: "is restarted",
   reload: "has read its configuration again",
   reinit: "has a new copy of the data",
@@ -246,20 +260,20 @@ function exactlyOne(given: readonly boolean[], words: string): void {
 
 /** Checks whether a node can be restarted now. If not, the call throws with the reason. */
 async function checkRestart(
-  session: Session,
+  session: CtlSession,
   node: number | null,
 ): Promise<number> {
   const answer = await session.client.call({
     method: "GET",
     path: `/v1/restart${node === null ? "" : `?node=${node}`}`,
-    happensOnce: true,
+    isIdempotent: true,
   });
   const name = node === null ? "A node" : `Node ${node}`;
-  await confirm(session, answer, `${name} may be restarted`);
+  await printSuccess(session, answer, `${name} may be restarted`);
   return EXIT.ok;
 }
 
-const RESTART: Command = ctlCommand({
+const RESTART: CliCommand = ctlCommand({
   path: "ctl restart",
   summary:
     "Restart PostgreSQL on a node, or on all of them one after the other",
@@ -282,18 +296,18 @@ const RESTART: Command = ctlCommand({
     },
   ],
   options: {
-    all: flag({ help: "Every node with PostgreSQL" }),
-    pending: flag({ help: "Those whose settings wait for a restart" }),
-    check: flag({
+    all: flagOption({ help: "Every node with PostgreSQL" }),
+    pending: flagOption({ help: "Those whose settings wait for a restart" }),
+    check: flagOption({
       help: "Only ask whether NODE, or else any node, may be restarted now",
     }),
-    inPlace: flag({
+    inPlace: flagOption({
       help:
         "Restart a primary as it is, though writes wait until one is open again",
     }),
     timeout: timeout(WORK_TIMEOUT_MS, "5m a node"),
   },
-  args: { node: optional(NODE_TYPE, "The node that is meant") },
+  args: { node: optionalArgument(NODE_TYPE, "The node that is meant") },
   run: async ({ options, args: { node } }, session) => {
     const { all, pending, inPlace, check } = options;
     if (check && (all || pending || inPlace)) {
@@ -301,27 +315,31 @@ const RESTART: Command = ctlCommand({
     }
     if (check) return await checkRestart(session, node);
     exactlyOne([node !== null, all, pending], "NODE, --all and --pending");
-    const work: Work = { kind: "restart", inPlace };
-    if (pending) return await restartPending(session, work);
-    const nodes = node !== null ? [node] : inOrder(await readMembers(session));
-    return await doMany(session, nodes, work);
+    const task: TaskRequest = { kind: "restart", inPlace };
+    if (pending) return await restartPending(session, task);
+    const nodes = node !== null
+      ? [node]
+      : standbysFirst(await readMembers(session));
+    return await runOnNodes(session, nodes, task);
   },
 });
 
-const RELOAD: Command = ctlCommand({
+const RELOAD: CliCommand = ctlCommand({
   path: "ctl reload",
   summary: "Have PostgreSQL on a node read its configuration again",
   examples: [{ line: "pgraft ctl reload --all", does: "On every node" }],
-  options: { all: flag({ help: "Every node with PostgreSQL" }) },
-  args: { node: optional(NODE_TYPE, "The node that is meant") },
+  options: { all: flagOption({ help: "Every node with PostgreSQL" }) },
+  args: { node: optionalArgument(NODE_TYPE, "The node that is meant") },
   run: async ({ options: { all }, args: { node } }, session) => {
     exactlyOne([node !== null, all], "NODE and --all");
-    const nodes = node !== null ? [node] : inOrder(await readMembers(session));
-    return await doMany(session, nodes, { kind: "reload", inPlace: false });
+    const nodes = node !== null
+      ? [node]
+      : standbysFirst(await readMembers(session));
+    return await runOnNodes(session, nodes, { kind: "reload", inPlace: false });
   },
 });
 
-const PASSWORD: Command = ctlCommand({
+const PASSWORD: CliCommand = ctlCommand({
   path: "ctl password",
   summary: "Give a node another password for replication",
   about: [
@@ -332,16 +350,21 @@ const PASSWORD: Command = ctlCommand({
     line: "pgraft ctl password --all",
     does: "Every node, one after the other",
   }],
-  options: { all: flag({ help: "Every node with PostgreSQL" }) },
-  args: { node: optional(NODE_TYPE, "The node that is meant") },
+  options: { all: flagOption({ help: "Every node with PostgreSQL" }) },
+  args: { node: optionalArgument(NODE_TYPE, "The node that is meant") },
   run: async ({ options: { all }, args: { node } }, session) => {
     exactlyOne([node !== null, all], "NODE and --all");
-    const nodes = node !== null ? [node] : inOrder(await readMembers(session));
-    return await doMany(session, nodes, { kind: "password", inPlace: false });
+    const nodes = node !== null
+      ? [node]
+      : standbysFirst(await readMembers(session));
+    return await runOnNodes(session, nodes, {
+      kind: "password",
+      inPlace: false,
+    });
   },
 });
 
-const REINIT: Command = ctlCommand({
+const REINIT: CliCommand = ctlCommand({
   path: "ctl reinit",
   summary: "Have a standby take a new copy of the primary's data",
   about: [
@@ -349,18 +372,21 @@ const REINIT: Command = ctlCommand({
     "on it, it waits until they count on others.",
   ],
   examples: [{ line: "pgraft ctl reinit 3 --yes", does: "Node 3 anew" }],
-  options: { yes: YES, timeout: timeout(COPY_TIMEOUT_MS, "6h") },
-  args: { node: required(NODE_TYPE, "The node that is meant") },
+  options: { yes: YES_OPTION, timeout: timeout(COPY_TIMEOUT_MS, "6h") },
+  args: { node: requiredArgument(NODE_TYPE, "The node that is meant") },
   run: async ({ options: { yes }, args: { node } }, session) => {
     const lines = [
       `The data of node ${node} is replaced by a copy of the primary's.`,
     ];
-    await askFirst(session, { lines, yes });
-    return await doMany(session, [node], { kind: "reinit", inPlace: false });
+    await confirmAction(session, { lines, yes });
+    return await runOnNodes(session, [node], {
+      kind: "reinit",
+      inPlace: false,
+    });
   },
 });
 
-const MAINTENANCE: Command = ctlCommand({
+const MAINTENANCE: CliCommand = ctlCommand({
   path: "ctl maintenance",
   summary: "Begin or end work on a node",
   about: [
@@ -373,8 +399,8 @@ const MAINTENANCE: Command = ctlCommand({
   ],
   options: { timeout: timeout(WORK_TIMEOUT_MS, "5m") },
   args: {
-    node: required(NODE_TYPE, "The node that is meant"),
-    state: required(wordType("STATE", ["on", "off"]), "on or off"),
+    node: requiredArgument(NODE_TYPE, "The node that is meant"),
+    state: requiredArgument(choiceType("STATE", ["on", "off"]), "on or off"),
   },
   run: async ({ args: { node, state } }, session) => {
     const maintenance = state === "on";
@@ -383,19 +409,19 @@ const MAINTENANCE: Command = ctlCommand({
       path: `/v1/nodes/${node}/maintenance`,
       body: { maintenance },
       // The request is idempotent.
-      happensOnce: true,
+      isIdempotent: true,
       isLong: true,
     });
     const text = maintenance
       ? `Node ${node} is in maintenance`
       : `Node ${node} serves again`;
-    await confirm(session, answer, text);
+    await printSuccess(session, answer, text);
     return EXIT.ok;
   },
 });
 
 /** The commands that run a task on a node's PostgreSQL. */
-export const NODE_WORK: readonly Command[] = [
+export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
   RESTART,
   RELOAD,
   PASSWORD,

@@ -1,5 +1,5 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import { type Answer, problem } from "../../testing/cli/cli_kit.ts";
+import { fakeProblem, type FakeResponder } from "../../testing/cli/cli_kit.ts";
 import { ctl } from "../../testing/cli/ctl_kit.ts";
 
 interface Member {
@@ -11,7 +11,7 @@ interface Member {
 }
 
 /** A cluster that does what it is asked at once; `refusal` is why it does not. */
-function cluster(members: readonly Member[], refusal = ""): Answer {
+function cluster(members: readonly Member[], refusal = ""): FakeResponder {
   let number = 0;
   const asked = new Map<number, number>();
   return ({ method, path }) => {
@@ -86,7 +86,7 @@ Deno.test("restart --all takes everybody, the primary last", async () => {
 });
 
 Deno.test("a rolling restart stops at the first node that comes back with its former settings", async () => {
-  const refusing: Answer = ({ method, path }) => {
+  const refusing: FakeResponder = ({ method, path }) => {
     if (method !== "GET") {
       return Response.json({ id: Number(path.split("/")[3]), order: 1 });
     }
@@ -172,10 +172,10 @@ for (const line of wrong) {
 
 Deno.test("restart --check asks whether a node may be restarted, and restarts none", async () => {
   const why = "PostgreSQL on node 3 does not stream: it is cloning";
-  const answer: Answer = ({ path }) =>
+  const answer: FakeResponder = ({ path }) =>
     path === "/v1/restart?node=2"
       ? Response.json({ allowed: true })
-      : problem(409, "conflict", { detail: why });
+      : fakeProblem(409, "conflict", { detail: why });
 
   const good = await ctl(["restart", "--check", "2"], answer);
   assertEquals([good.code, good.out], [0, "Node 2 may be restarted\n"]);

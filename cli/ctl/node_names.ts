@@ -1,8 +1,13 @@
 import { CommandFailure, EXIT } from "../exit_codes.ts";
-import { quote } from "../options.ts";
+import { quoteInput } from "../options.ts";
 import { type TextType, wholeNumberType } from "../text_types.ts";
-import type { Client } from "./client.ts";
-import { numberAt, shape, shapesAt, textAt } from "./json_fields.ts";
+import type { CtlClient } from "./client.ts";
+import {
+  asObject,
+  numberField,
+  objectsField,
+  stringField,
+} from "./json_fields.ts";
 
 const MAX_NODE_ID = 1000;
 
@@ -18,7 +23,7 @@ export interface NodeName {
   readonly nodeName: string;
 }
 
-/** A member's ID or name. {@linkcode withNumbers} resolves names before the command runs. */
+/** A member's ID or name. {@linkcode resolveNodeNames} resolves names before the command runs. */
 export const NODE_TYPE: TextType<number | NodeName> = {
   placeholder: "NODE",
   allowed: `${NODE_ID_TYPE.allowed}, or the name of a node`,
@@ -34,7 +39,7 @@ export const TARGET_TYPE: TextType<number | NodeName> = {
 };
 
 /** A command's values, with node names replaced by IDs. */
-export type Numbered<T> = {
+export type WithNodeIds<T> = {
   readonly [K in keyof T]: T[K] extends infer V
     ? V extends NodeName ? number : V
     : never;
@@ -52,23 +57,23 @@ function isNodeName(value: unknown): value is NodeName {
  * @returns The member's ID.
  * @throws {CommandFailure} When no member or more than one has that name.
  */
-async function lookUp(client: Client, name: string): Promise<number> {
+async function findNodeId(client: CtlClient, name: string): Promise<number> {
   const answer = await client.call({
     method: "GET",
     path: "/v1/nodes",
-    happensOnce: true,
+    isIdempotent: true,
   });
-  const members = shapesAt(shape(answer), "nodes").flatMap((node) => {
-    const id = numberAt(node, "id");
-    return id === null ? [] : [{ id, name: textAt(node, "name") ?? "" }];
+  const members = objectsField(asObject(answer), "nodes").flatMap((node) => {
+    const id = numberField(node, "id");
+    return id === null ? [] : [{ id, name: stringField(node, "name") ?? "" }];
   });
   const [found, ...more] = members.filter((one) => one.name === name);
   if (found !== undefined && more.length === 0) return found.id;
-  const names = members.map(({ id, name }) => `${quote(name)} (${id})`);
+  const names = members.map(({ id, name }) => `${quoteInput(name)} (${id})`);
   throw new CommandFailure(
     found === undefined
-      ? `No node has the name ${quote(name)}`
-      : `More than one node has the name ${quote(name)}: give its number`,
+      ? `No node has the name ${quoteInput(name)}`
+      : `More than one node has the name ${quoteInput(name)}: give its number`,
     EXIT.failure,
     [`The nodes are ${names.join(", ")}`],
   );
@@ -82,15 +87,15 @@ async function lookUp(client: Client, name: string): Promise<number> {
  * @returns The values with IDs.
  * @throws {CommandFailure} When a name is not that of exactly one member.
  */
-export async function withNumbers<T extends object>(
-  client: Client,
+export async function resolveNodeNames<T extends object>(
+  client: CtlClient,
   values: T,
-): Promise<Numbered<T>> {
+): Promise<WithNodeIds<T>> {
   const numbered: Record<string, unknown> = {};
   for (const [key, value] of Object.entries(values)) {
     numbered[key] = isNodeName(value)
-      ? await lookUp(client, value.nodeName)
+      ? await findNodeId(client, value.nodeName)
       : value;
   }
-  return numbered as Numbered<T>;
+  return numbered as WithNodeIds<T>;
 }

@@ -1,5 +1,5 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import type { Answer } from "../../testing/cli/cli_kit.ts";
+import type { FakeResponder } from "../../testing/cli/cli_kit.ts";
 import { ctl } from "../../testing/cli/ctl_kit.ts";
 
 const NODES = [
@@ -9,7 +9,7 @@ const NODES = [
 ];
 
 /** Knows its members, and does whatever it is asked. */
-const NODE: Answer = ({ method, path }) =>
+const NODE: FakeResponder = ({ method, path }) =>
   Response.json(
     method === "GET" && path === "/v1/nodes" ? { nodes: NODES } : {},
   );

@@ -1,16 +1,22 @@
 import { formatHostPort, parseHost, parseHostPort } from "../../base/mod.ts";
-import { type Command, type Group, group } from "../command.ts";
+import { type CliCommand, type CommandGroup, defineGroup } from "../command.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
-import { flag, optional, required, requiredValue, value } from "../options.ts";
-import { textType, wholeNumberType, wordType } from "../text_types.ts";
-import { askFirst, YES } from "./confirmation.ts";
 import {
-  numberAt,
-  type Shape,
-  shape,
-  shapesAt,
-  shown,
-  textAt,
+  flagOption,
+  optionalArgument,
+  requiredArgument,
+  requiredOption,
+  valueOption,
+} from "../options.ts";
+import { choiceType, textType, wholeNumberType } from "../text_types.ts";
+import { confirmAction, YES_OPTION } from "./confirmation.ts";
+import {
+  asObject,
+  formatField,
+  type JsonFields,
+  numberField,
+  objectsField,
+  stringField,
 } from "./json_fields.ts";
 import { NODE_ID_TYPE, NODE_TYPE } from "./node_names.ts";
 import {
@@ -19,10 +25,10 @@ import {
   postgresCells,
   stateCell,
 } from "./postgres.ts";
-import { confirm, ctlCommand, type Session } from "./session.ts";
-import { shownAgo } from "./status.ts";
-import { type Cell, tableLines } from "./table.ts";
-import { show, type View, WATCH } from "./watch.ts";
+import { ctlCommand, type CtlSession, printSuccess } from "./session.ts";
+import { formatElapsed } from "./status.ts";
+import { type TableCell, tableLines } from "./table.ts";
+import { printOrWatch, WATCH_OPTION, type WatchOutput } from "./watch.ts";
 
 const MAX_PORT = 65535;
 
@@ -41,44 +47,44 @@ const COLUMNS = [
 /** Additional columns, shown if any member has PostgreSQL. */
 const MORE_COLUMNS = ["POSTGRESQL", "STATE", "ADDRESS", ...POSTGRES_COLUMNS];
 
-function raftCells(node: Shape): Cell[] {
+function raftCells(node: JsonFields): TableCell[] {
   return [
-    shown(node, "id"),
-    shown(node, "name"),
-    shown(node, "role"),
+    formatField(node, "id"),
+    formatField(node, "name"),
+    formatField(node, "role"),
     node["leader"] === true ? { text: "yes", style: "bold" } : "no",
-    shown(node, "raft_address"),
-    shown(node, "api"),
-    shown(node, "match_index"),
+    formatField(node, "raft_address"),
+    formatField(node, "api"),
+    formatField(node, "match_index"),
     node["active"] === false
       ? { text: "no", style: "red" }
-      : shown(node, "active"),
-    shownAgo(node, "last_contact_ms"),
+      : formatField(node, "active"),
+    formatElapsed(node, "last_contact_ms"),
   ];
 }
 
-function moreCells(cluster: Shape, member: Shape): Cell[] {
+function moreCells(cluster: JsonFields, member: JsonFields): TableCell[] {
   if (!hasPostgres(member)) return MORE_COLUMNS.map(() => "-");
-  const host = textAt(member, "host") ?? "";
-  const port = numberAt(member, "port");
+  const host = stringField(member, "host") ?? "";
+  const port = numberField(member, "port");
   return [
-    shown(member, "role"),
+    formatField(member, "role"),
     stateCell(member),
     port === null ? "-" : formatHostPort({ host, port }),
     ...postgresCells(cluster, member),
   ];
 }
 
-async function look({ client, paint }: Session): Promise<View> {
-  const ask = async (path: string): Promise<Shape> =>
-    shape(await client.call({ method: "GET", path, happensOnce: true }));
+async function fetchNodes({ client, paint }: CtlSession): Promise<WatchOutput> {
+  const ask = async (path: string): Promise<JsonFields> =>
+    asObject(await client.call({ method: "GET", path, isIdempotent: true }));
   const nodes = await ask("/v1/nodes");
   const cluster = await ask("/v1/cluster");
-  const members = shapesAt(cluster, "members");
+  const members = objectsField(cluster, "members");
   const isShown = members.some(hasPostgres);
-  const rows = shapesAt(nodes, "nodes").map((node) => {
-    const id = numberAt(node, "id");
-    const member = members.find((one) => numberAt(one, "id") === id) ?? {};
+  const rows = objectsField(nodes, "nodes").map((node) => {
+    const id = numberField(node, "id");
+    const member = members.find((one) => numberField(one, "id") === id) ?? {};
     return [
       ...raftCells(node),
       ...(isShown ? moreCells(cluster, member) : []),
@@ -89,7 +95,7 @@ async function look({ client, paint }: Session): Promise<View> {
   return { body: { ...nodes, members }, text, exitCode: EXIT.ok };
 }
 
-const LIST: Command = ctlCommand({
+const LIST: CliCommand = ctlCommand({
   path: "ctl nodes list",
   aliases: ["ctl nodes ls", "ctl show nodes", "ctl list-nodes"],
   summary: "List the members with their addresses and replication progress",
@@ -103,10 +109,10 @@ const LIST: Command = ctlCommand({
       does: "A line of JSON every second",
     },
   ],
-  options: { watch: WATCH },
+  options: { watch: WATCH_OPTION },
   args: {},
   run: ({ options }, session) =>
-    show(session, options.watch, () => look(session)),
+    printOrWatch(session, options.watch, () => fetchNodes(session)),
 });
 
 /** `HOST:PORT`, or the host and the port as two words. */
@@ -124,7 +130,7 @@ function raftAddress(address: string, port: number | null): string {
   );
 }
 
-const ADD: Command = ctlCommand({
+const ADD: CliCommand = ctlCommand({
   path: "ctl nodes add",
   aliases: ["ctl add-node"],
   summary: "Add a member",
@@ -137,24 +143,24 @@ const ADD: Command = ctlCommand({
     does: "Add node 4",
   }],
   options: {
-    incarnation: requiredValue(wholeNumberType("N", 1), {
+    incarnation: requiredOption(wholeNumberType("N", 1), {
       help:
         "The incarnation of the node's data directory, as the node reports it",
     }),
-    role: value(wordType("ROLE", ["voter", "witness", "learner"]), {
+    role: valueOption(choiceType("ROLE", ["voter", "witness", "learner"]), {
       help: "The member's role: voter, witness or learner",
     }),
-    expectedConfiguration: value(wholeNumberType("INDEX", 0), {
+    expectedConfiguration: valueOption(wholeNumberType("INDEX", 0), {
       help: "Only if the members are still those of this configuration_index",
     }),
   },
   args: {
-    id: required(NODE_ID_TYPE, "The number of the node"),
-    address: required(
+    id: requiredArgument(NODE_ID_TYPE, "The number of the node"),
+    address: requiredArgument(
       textType("HOST[:PORT]"),
       "Where peers reach it: its raft.advertise",
     ),
-    port: optional(
+    port: optionalArgument(
       wholeNumberType("PORT", 1, MAX_PORT),
       "The port, if the address has none",
     ),
@@ -174,14 +180,18 @@ const ADD: Command = ctlCommand({
           ? {}
           : { expected_configuration_index: expectedConfiguration }),
       },
-      happensOnce: false,
+      isIdempotent: false,
     });
-    await confirm(session, body, `Node ${args.id} at ${address} is a member`);
+    await printSuccess(
+      session,
+      body,
+      `Node ${args.id} at ${address} is a member`,
+    );
     return EXIT.ok;
   },
 });
 
-const REMOVE: Command = ctlCommand({
+const REMOVE: CliCommand = ctlCommand({
   path: "ctl nodes remove",
   aliases: ["ctl nodes rm", "ctl remove-node"],
   summary: "Remove a member",
@@ -196,22 +206,22 @@ const REMOVE: Command = ctlCommand({
     },
   ],
   options: {
-    force: flag({
+    force: flagOption({
       short: "f",
       help: "Remove it although too few members would be left alive",
     }),
-    keepSecret: flag({
+    keepSecret: flagOption({
       help: "Keep the cluster's secret, although the removed node knows it",
     }),
-    yes: YES,
+    yes: YES_OPTION,
   },
-  args: { id: required(NODE_TYPE, "The node's ID or name") },
+  args: { id: requiredArgument(NODE_TYPE, "The node's ID or name") },
   run: async ({ options, args }, session) => {
     const { force, keepSecret, yes } = options;
     const lines = [
       `Node ${args.id} leaves for good: its PostgreSQL stops, and it can come back with an empty directory only.`,
     ];
-    await askFirst(session, { lines, yes });
+    await confirmAction(session, { lines, yes });
     const query = new URLSearchParams({
       ...(force ? { force: "true" } : {}),
       ...(keepSecret ? { keep_secret: "true" } : {}),
@@ -220,12 +230,12 @@ const REMOVE: Command = ctlCommand({
     const body = await session.client.call({
       method: "DELETE",
       path: query.size === 0 ? path : `${path}?${query}`,
-      happensOnce: false,
+      isIdempotent: false,
     });
     const rest = keepSecret
       ? ""
       : ". Nodes that join need the new secret: pgraft ctl secret show";
-    await confirm(
+    await printSuccess(
       session,
       body,
       `Node ${args.id} is no longer a member${rest}`,
@@ -234,7 +244,7 @@ const REMOVE: Command = ctlCommand({
   },
 });
 
-const PROMOTE: Command = ctlCommand({
+const PROMOTE: CliCommand = ctlCommand({
   path: "ctl nodes promote",
   summary: "Promote a learner to a voter",
   examples: [{
@@ -242,20 +252,20 @@ const PROMOTE: Command = ctlCommand({
     does: "Let node 4 vote, once it has caught up",
   }],
   options: {},
-  args: { id: required(NODE_TYPE, "The node's ID or name") },
+  args: { id: requiredArgument(NODE_TYPE, "The node's ID or name") },
   run: async ({ args }, session) => {
     const body = await session.client.call({
       method: "POST",
       path: `/v1/nodes/${args.id}/promote`,
       body: {},
-      happensOnce: false,
+      isIdempotent: false,
     });
-    await confirm(session, body, `Node ${args.id} is a voter`);
+    await printSuccess(session, body, `Node ${args.id} is a voter`);
     return EXIT.ok;
   },
 });
 
-const ROTATE_KEY: Command = ctlCommand({
+const ROTATE_KEY: CliCommand = ctlCommand({
   path: "ctl nodes rotate-key",
   summary: "Rotate the keys with which members authenticate",
   about: [
@@ -271,36 +281,39 @@ const ROTATE_KEY: Command = ctlCommand({
   ],
   options: {},
   args: {
-    id: optional(NODE_TYPE, "The node's ID or name; by default all nodes"),
+    id: optionalArgument(
+      NODE_TYPE,
+      "The node's ID or name; by default all nodes",
+    ),
   },
   run: async ({ args }, session) => {
     const { client } = session;
     const list = {
       method: "GET",
       path: "/v1/nodes",
-      happensOnce: true,
+      isIdempotent: true,
     } as const;
     const ids = args.id === null
-      ? shapesAt(shape(await client.call(list)), "nodes").flatMap((node) =>
-        numberAt(node, "id") ?? []
-      )
+      ? objectsField(asObject(await client.call(list)), "nodes").flatMap((
+        node,
+      ) => numberField(node, "id") ?? [])
       : [args.id];
     for (const id of ids) {
       const body = await client.call({
         method: "POST",
         path: `/v1/nodes/${id}/key`,
         body: {},
-        happensOnce: false,
+        isIdempotent: false,
       });
-      await confirm(session, body, `Node ${id} has a new key`);
+      await printSuccess(session, body, `Node ${id} has a new key`);
     }
     return EXIT.ok;
   },
 });
 
 /** `pgraft ctl nodes`. */
-export const NODES: readonly (Command | Group)[] = [
-  group({
+export const NODES_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
+  defineGroup({
     path: "ctl nodes",
     aliases: ["ctl node"],
     summary: "List, add, remove and promote members, and change their keys",

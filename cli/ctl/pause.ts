@@ -4,7 +4,10 @@
  * @param durationMs How long.
  * @param signal Ends it early.
  */
-export function pause(durationMs: number, signal: AbortSignal): Promise<void> {
+export function pauseCommand(
+  durationMs: number,
+  signal: AbortSignal,
+): Promise<void> {
   return new Promise((resolve) => {
     const done = (): void => {
       clearTimeout(timer);

@@ -1,32 +1,32 @@
 import { Buffer } from "node:buffer";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
-import { flag, type OptionSpec, value } from "../options.ts";
-import { manyLines } from "../style.ts";
+import { flagOption, type OptionSpec, valueOption } from "../options.ts";
+import { escapeLines } from "../style.ts";
 import { FILE_TYPE } from "../text_types.ts";
-import { type Shape, textAt } from "./json_fields.ts";
-import { note, readNamedFile, type Session } from "./session.ts";
+import { type JsonFields, stringField } from "./json_fields.ts";
+import { type CtlSession, printNote, readNamedFile } from "./session.ts";
 
 /** The argument that means standard input. */
 const STANDARD_INPUT = "-";
 
 /** `--file`. */
-export const FILE_OPTION: OptionSpec<string | null> = value(FILE_TYPE, {
+export const FILE_OPTION: OptionSpec<string | null> = valueOption(FILE_TYPE, {
   short: "f",
   help: "Read the data from this file instead, byte for byte",
 });
 
 /** `--base64` for input. */
-export const FROM_BASE64: OptionSpec<boolean> = flag({
+export const BASE64_INPUT_OPTION: OptionSpec<boolean> = flagOption({
   help: "Decode the input from base64",
 });
 
 /** `--base64` for output. */
-export const TO_BASE64: OptionSpec<boolean> = flag({
+export const BASE64_OUTPUT_OPTION: OptionSpec<boolean> = flagOption({
   help: "Print the data as base64",
 });
 
 /** `--stale`. */
-export const STALE: OptionSpec<boolean> = flag({
+export const STALE_OPTION: OptionSpec<boolean> = flagOption({
   help: "Read the contacted node's local state, which may be behind",
 });
 
@@ -46,7 +46,7 @@ export type Payload =
   | { readonly base64: string };
 
 async function payloadBytes(
-  session: Session,
+  session: CtlSession,
   { text, file, name }: PayloadSource,
 ): Promise<Uint8Array> {
   if (text !== null && file !== null) {
@@ -92,7 +92,7 @@ function utf8OrNull(bytes: Uint8Array): string | null {
  * @throws {CommandFailure} When the payload is missing or unreadable.
  */
 export async function readPayload(
-  session: Session,
+  session: CtlSession,
   source: PayloadSource,
 ): Promise<Payload> {
   const given = await payloadBytes(session, source);
@@ -128,10 +128,10 @@ export function payloadField(
  * @param name `value` or `data`.
  * @returns The bytes.
  */
-export function bytesAt(from: Shape, name: string): Uint8Array {
-  const base64 = textAt(from, `${name}_base64`);
+export function decodePayloadField(from: JsonFields, name: string): Uint8Array {
+  const base64 = stringField(from, `${name}_base64`);
   return base64 === null
-    ? new TextEncoder().encode(textAt(from, name) ?? "")
+    ? new TextEncoder().encode(stringField(from, name) ?? "")
     : Buffer.from(base64, "base64");
 }
 
@@ -143,14 +143,14 @@ export function bytesAt(from: Shape, name: string): Uint8Array {
  * @param base64 Whether to show it in base64.
  * @returns The text, or base64 if the data is not valid UTF-8.
  */
-export function shownPayload(
-  from: Shape,
+export function formatPayload(
+  from: JsonFields,
   name: string,
   base64: boolean,
 ): string {
-  const text = textAt(from, name);
+  const text = stringField(from, name);
   return base64 || text === null
-    ? Buffer.from(bytesAt(from, name)).toString("base64")
+    ? Buffer.from(decodePayloadField(from, name)).toString("base64")
     : text;
 }
 
@@ -163,23 +163,23 @@ export function shownPayload(
  * @param base64 Whether to print it in base64.
  */
 export async function printPayload(
-  session: Session,
-  from: Shape,
+  session: CtlSession,
+  from: JsonFields,
   name: string,
   base64: boolean,
 ): Promise<void> {
   const { io } = session;
-  const bytes = bytesAt(from, name);
+  const bytes = decodePayloadField(from, name);
   if (base64) {
     return await io.out(`${Buffer.from(bytes).toString("base64")}\n`);
   }
   if (!io.outIsTerminal) return await io.out(bytes);
-  const text = textAt(from, name);
+  const text = stringField(from, name);
   if (text === null) {
-    await note(
+    await printNote(
       session,
       "The data is not valid UTF-8, so it is printed as base64",
     );
   }
-  await io.out(`${manyLines(shownPayload(from, name, false))}\n`);
+  await io.out(`${escapeLines(formatPayload(from, name, false))}\n`);
 }

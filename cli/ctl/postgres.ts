@@ -1,13 +1,13 @@
-import { oneLine, type Paint, type Style } from "../style.ts";
+import { escapeLine, type Paint, type TextStyle } from "../style.ts";
 import {
-  numberAt,
-  type Shape,
-  shape,
-  shapesAt,
-  shown,
-  textAt,
+  asObject,
+  formatField,
+  type JsonFields,
+  numberField,
+  objectsField,
+  stringField,
 } from "./json_fields.ts";
-import type { Cell } from "./table.ts";
+import type { TableCell } from "./table.ts";
 
 /** Columns that {@linkcode postgresCells} fills. */
 export const POSTGRES_COLUMNS: readonly string[] = [
@@ -16,7 +16,7 @@ export const POSTGRES_COLUMNS: readonly string[] = [
   "SYNC",
 ];
 
-const STATE_STYLES: ReadonlyMap<string, Style> = new Map([
+const STATE_STYLES: ReadonlyMap<string, TextStyle> = new Map([
   ["running", "green"],
   ["streaming", "green"],
   ["starting", "yellow"],
@@ -35,7 +35,7 @@ const UNITS = ["kB", "MB", "GB", "TB"] as const;
  * @param bytes The size.
  * @returns `512 B`, `1.5 MB`.
  */
-export function shownBytes(bytes: number): string {
+export function formatRoundedBytes(bytes: number): string {
   let amount = bytes;
   let unit = "B";
   for (const next of UNITS) {
@@ -53,9 +53,9 @@ export function shownBytes(bytes: number): string {
  * @param member The member, of `/v1/cluster`.
  * @returns The cell, coloured by health.
  */
-export function stateCell(member: Shape): Cell {
-  const style = STATE_STYLES.get(shown(member, "state"));
-  const text = stateText(member);
+export function stateCell(member: JsonFields): TableCell {
+  const style = STATE_STYLES.get(formatField(member, "state"));
+  const text = formatMemberState(member);
   return style === undefined ? text : { text, style };
 }
 
@@ -65,12 +65,12 @@ export function stateCell(member: Shape): Cell {
  * @param member The member, of `/v1/cluster`.
  * @returns Such as `streaming`, or `cloning 45 %`.
  */
-export function stateText(member: Shape): string {
-  const state = shown(member, "state");
-  const copy = shape(member["copy"]);
-  const totalBytes = numberAt(copy, "total_bytes") ?? 0;
+export function formatMemberState(member: JsonFields): string {
+  const state = formatField(member, "state");
+  const copy = asObject(member["copy"]);
+  const totalBytes = numberField(copy, "total_bytes") ?? 0;
   if (totalBytes === 0) return state;
-  const share = (numberAt(copy, "done_bytes") ?? 0) / totalBytes;
+  const share = (numberField(copy, "done_bytes") ?? 0) / totalBytes;
   return `${state} ${Math.min(100, Math.floor(share * 100))} %`;
 }
 
@@ -80,18 +80,18 @@ export function stateText(member: Shape): string {
  * @param member The member, of `/v1/cluster`.
  * @returns True if the member has a timeline field.
  */
-export function hasPostgres(member: Shape): boolean {
-  return numberAt(member, "timeline") !== null;
+export function hasPostgres(member: JsonFields): boolean {
+  return numberField(member, "timeline") !== null;
 }
 
-function syncIds(cluster: Shape): readonly unknown[] {
-  const ids = shape(cluster["sync"])["standbys"];
+function syncIds(cluster: JsonFields): readonly unknown[] {
+  const ids = asObject(cluster["sync"])["standbys"];
   return Array.isArray(ids) ? ids : [];
 }
 
-function lagText(member: Shape): string {
-  const bytes = numberAt(member, "lag_bytes");
-  return bytes === null ? "-" : shownBytes(bytes);
+function lagText(member: JsonFields): string {
+  const bytes = numberField(member, "lag_bytes");
+  return bytes === null ? "-" : formatRoundedBytes(bytes);
 }
 
 /**
@@ -101,13 +101,16 @@ function lagText(member: Shape): string {
  * @param member One of its members.
  * @returns Cells for {@linkcode POSTGRES_COLUMNS}.
  */
-export function postgresCells(cluster: Shape, member: Shape): Cell[] {
+export function postgresCells(
+  cluster: JsonFields,
+  member: JsonFields,
+): TableCell[] {
   if (!hasPostgres(member)) return POSTGRES_COLUMNS.map(() => "-");
-  const timeline = numberAt(member, "timeline") ?? 0;
-  const isStandby = textAt(member, "role") !== "primary";
+  const timeline = numberField(member, "timeline") ?? 0;
+  const isStandby = stringField(member, "role") !== "primary";
   // The sync rule also lists a standby that is down, although commits do not wait for it.
-  const holds = syncIds(cluster).includes(numberAt(member, "id")) &&
-    textAt(member, "state") === "streaming";
+  const holds = syncIds(cluster).includes(numberField(member, "id")) &&
+    stringField(member, "state") === "streaming";
   return [
     timeline === 0 ? "-" : String(timeline),
     isStandby ? lagText(member) : "-",
@@ -122,19 +125,19 @@ export function postgresCells(cluster: Shape, member: Shape): Cell[] {
  * @param paint How to colour.
  * @returns The lines; none for a cluster without PostgreSQL or a node of an older version.
  */
-export function serviceLines(answer: Shape, paint: Paint): string[] {
-  const service = shape(answer["service"]);
-  const text = textAt(service, "text");
+export function serviceLines(answer: JsonFields, paint: Paint): string[] {
+  const service = asObject(answer["service"]);
+  const text = stringField(service, "text");
   if (text === null) return [];
-  const next = textAt(service, "next");
+  const next = stringField(service, "next");
   const style = service["writable"] !== true
     ? "red"
     : next === null
     ? "green"
     : "yellow";
   return [
-    paint(style, oneLine(text)),
-    ...(next === null ? [] : [oneLine(`Next: ${next}`)]),
+    paint(style, escapeLine(text)),
+    ...(next === null ? [] : [escapeLine(`Next: ${next}`)]),
   ];
 }
 
@@ -144,28 +147,28 @@ export function serviceLines(answer: Shape, paint: Paint): string[] {
  * @param member The member, of `/v1/cluster`.
  * @returns For example `restart pending, nofailover`. May be empty.
  */
-export function noteText(member: Shape): string {
-  const config = shape(member["config"]);
+export function formatMemberNotes(member: JsonFields): string {
+  const config = asObject(member["config"]);
   const pending = config["pending_restart"];
-  const tags = Object.entries(shape(member["tags"])).filter(([name, value]) =>
-    value === true || (name === "cascade_from" && value !== null)
-  );
+  const tags = Object.entries(asObject(member["tags"])).filter((
+    [name, value],
+  ) => value === true || (name === "cascade_from" && value !== null));
   return [
     ...(member["maintenance"] === true ? ["maintenance"] : []),
     ...(Array.isArray(pending) && pending.length > 0
       ? ["restart pending"]
       : []),
-    ...(textAt(config, "fault") === null ? [] : ["settings refused"]),
+    ...(stringField(config, "fault") === null ? [] : ["settings refused"]),
     ...tags.map(([name, value]) => value === true ? name : `${name}=${value}`),
   ].join(", ");
 }
 
 /** Describes the synchronous mode and the sync rule. */
-function syncWords(cluster: Shape): string[] {
-  const sync = shape(cluster["sync"]);
-  const mode = textAt(sync, "mode");
+function describeSync(cluster: JsonFields): string[] {
+  const sync = asObject(cluster["sync"]);
+  const mode = stringField(sync, "mode");
   if (mode === null) return [];
-  const required = numberAt(sync, "required") ?? 0;
+  const required = numberField(sync, "required") ?? 0;
   const held = required === 0
     ? "commits wait for no standby"
     : `commits need ${required} of ${
@@ -182,24 +185,24 @@ function syncWords(cluster: Shape): string[] {
  * @returns The line and its colour, or null if no member has PostgreSQL.
  */
 export function postgresLine(
-  cluster: Shape,
-): { readonly text: string; readonly style: Style } | null {
-  const members = shapesAt(cluster, "members");
+  cluster: JsonFields,
+): { readonly text: string; readonly style: TextStyle } | null {
+  const members = objectsField(cluster, "members");
   if (!members.some(hasPostgres)) return null;
-  const primary = shape(cluster["primary"]);
-  const id = numberAt(primary, "id");
-  const member = members.find((one) => numberAt(one, "id") === id) ?? {};
-  const degraded = shape(cluster["sync"])["degraded"] === true;
+  const primary = asObject(cluster["primary"]);
+  const id = numberField(primary, "id");
+  const member = members.find((one) => numberField(one, "id") === id) ?? {};
+  const degraded = asObject(cluster["sync"])["degraded"] === true;
   // Only the member's own agent reports its role.
-  const isHeard = textAt(member, "role") === "primary";
+  const isHeard = stringField(member, "role") === "primary";
   const words = [
     ...(id === null ? ["no open primary; pgraft ctl explain tells why"] : [
-      `primary ${shown(member, "name")} (${id})`,
+      `primary ${formatField(member, "name")} (${id})`,
       ...(isHeard ? [] : ["NOT REPORTING; pgraft ctl explain tells why"]),
-      `epoch ${shown(primary, "epoch")}`,
-      `timeline ${shown(primary, "timeline")}`,
+      `epoch ${formatField(primary, "epoch")}`,
+      `timeline ${formatField(primary, "timeline")}`,
     ]),
-    ...syncWords(cluster),
+    ...describeSync(cluster),
   ];
   const style = id === null || !isHeard ? "red" : degraded ? "yellow" : "green";
   return { text: words.join(", "), style };
@@ -211,17 +214,19 @@ export function postgresLine(
  * @param cluster `/v1/cluster`.
  * @returns One line per problem.
  */
-export function troubleLines(cluster: Shape): string[] {
-  return shapesAt(cluster, "members").flatMap((member) => {
-    const trouble = textAt(member, "trouble") ?? "";
-    const change = shape(member["role_change"]);
-    const failed = textAt(change, "trouble") ?? "";
-    const name = `${shown(member, "name")} (${shown(member, "id")})`;
+export function memberProblemLines(cluster: JsonFields): string[] {
+  return objectsField(cluster, "members").flatMap((member) => {
+    const trouble = stringField(member, "trouble") ?? "";
+    const change = asObject(member["role_change"]);
+    const failed = stringField(change, "trouble") ?? "";
+    const name = `${formatField(member, "name")} (${
+      formatField(member, "id")
+    })`;
     return [
       ...(trouble === "" ? [] : [`${name}: ${trouble}`]),
-      ...(failed === ""
-        ? []
-        : [`${name}: on_role_change for ${shown(change, "role")} ${failed}`]),
+      ...(failed === "" ? [] : [
+        `${name}: on_role_change for ${formatField(change, "role")} ${failed}`,
+      ]),
     ];
   });
 }
@@ -232,13 +237,19 @@ export function troubleLines(cluster: Shape): string[] {
  * @param from The response body.
  * @returns The description of each rule.
  */
-export function rulesAt(from: Shape): string[] {
+export function syncRulesField(from: JsonFields): string[] {
   const rules = from["rules"];
   return Array.isArray(rules) ? rules.map(String) : [];
 }
 
 /** The phases of a change of primary, in their order. */
-export const PHASES = ["detect", "seal", "promote", "barrier", "open"] as const;
+export const FAILOVER_PHASES = [
+  "detect",
+  "seal",
+  "promote",
+  "barrier",
+  "open",
+] as const;
 
 /**
  * Formats the duration of each phase of a change of primary.
@@ -246,10 +257,10 @@ export const PHASES = ["detect", "seal", "promote", "barrier", "open"] as const;
  * @param record The history record.
  * @returns For example `seal 31 ms, promote 20 ms`; empty if no duration is known.
  */
-export function shownPhases(record: Shape): string {
-  const phases = shape(record["phases_ms"]);
-  return PHASES.flatMap((phase) => {
-    const ms = numberAt(phases, phase);
+export function formatPhases(record: JsonFields): string {
+  const phases = asObject(record["phases_ms"]);
+  return FAILOVER_PHASES.flatMap((phase) => {
+    const ms = numberField(phases, phase);
     return ms === null ? [] : [`${phase} ${ms} ms`];
   }).join(", ");
 }

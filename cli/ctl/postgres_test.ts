@@ -1,11 +1,11 @@
 import { assertEquals } from "@std/assert";
 import {
+  formatMemberState,
+  formatPhases,
+  formatRoundedBytes,
+  memberProblemLines,
   postgresCells,
   postgresLine,
-  shownBytes,
-  shownPhases,
-  stateText,
-  troubleLines,
 } from "./postgres.ts";
 
 const PRIMARY = {
@@ -45,8 +45,8 @@ const amounts: Array<[number, string]> = [
 ];
 
 for (const [bytes, want] of amounts) {
-  Deno.test(`shownBytes() shows ${bytes} bytes as ${want}`, () => {
-    assertEquals(shownBytes(bytes), want);
+  Deno.test(`formatRoundedBytes() shows ${bytes} bytes as ${want}`, () => {
+    assertEquals(formatRoundedBytes(bytes), want);
   });
 }
 
@@ -119,21 +119,23 @@ Deno.test("postgresLine() says nothing of a cluster without PostgreSQL", () => {
   assertEquals(postgresLine({ members: [WITNESS] }), null);
 });
 
-Deno.test("troubleLines() names the members that have some", () => {
+Deno.test("memberProblemLines() names the members that have some", () => {
   const members = [PRIMARY, { ...STANDBY, trouble: "The disk is full" }];
-  assertEquals(troubleLines({ members }), ["node2 (2): The disk is full"]);
+  assertEquals(memberProblemLines({ members }), [
+    "node2 (2): The disk is full",
+  ]);
 });
 
-Deno.test("shownPhases() leaves out what is not known", () => {
+Deno.test("formatPhases() leaves out what is not known", () => {
   const phases_ms = { detect: 0, seal: 30, promote: null, barrier: null };
-  assertEquals(shownPhases({ phases_ms }), "detect 0 ms, seal 30 ms");
-  assertEquals(shownPhases({}), "");
+  assertEquals(formatPhases({ phases_ms }), "detect 0 ms, seal 30 ms");
+  assertEquals(formatPhases({}), "");
 });
 
-Deno.test("stateText() says how far a copy is, as soon as that is known", () => {
+Deno.test("formatMemberState() says how far a copy is, as soon as that is known", () => {
   const cloning = (copy: unknown): string =>
-    stateText({ state: "cloning", copy });
-  assertEquals(stateText({ state: "streaming" }), "streaming");
+    formatMemberState({ state: "cloning", copy });
+  assertEquals(formatMemberState({ state: "streaming" }), "streaming");
   assertEquals(cloning(null), "cloning");
   assertEquals(cloning({ done_bytes: 0, total_bytes: 0 }), "cloning");
   assertEquals(cloning({ done_bytes: 459, total_bytes: 1000 }), "cloning 45 %");

@@ -1,8 +1,13 @@
 import { CommandFailure, EXIT } from "../exit_codes.ts";
-import { numberAt, type Shape, shape, textAt } from "./json_fields.ts";
+import {
+  asObject,
+  type JsonFields,
+  numberField,
+  stringField,
+} from "./json_fields.ts";
 
 /** An error response of the API. */
-export interface Problem {
+export interface ProblemResponse {
   readonly status: number;
   /** The API's error code, or null if the response did not come from a node. */
   readonly code: string | null;
@@ -11,7 +16,7 @@ export interface Problem {
   /** A hint that names the leader, or null. */
   readonly leader: string | null;
   /** The whole body. */
-  readonly body: Shape;
+  readonly body: JsonFields;
 }
 
 /** The codes that mean the request had no effect, so any request can be retried. */
@@ -45,10 +50,10 @@ const ADVICE: ReadonlyMap<string, string> = new Map([
   ],
 ]);
 
-function leaderWords(body: Shape): string | null {
-  const leader = shape(body["leader"]);
-  const id = numberAt(leader, "id");
-  const api = textAt(leader, "api");
+function leaderHint(body: JsonFields): string | null {
+  const leader = asObject(body["leader"]);
+  const id = numberField(leader, "id");
+  const api = stringField(leader, "api");
   if (id === null) return null;
   return api === null
     ? `Node ${id} leads`
@@ -62,16 +67,16 @@ function leaderWords(body: Shape): string | null {
  * @param body The parsed body, if it was JSON.
  * @returns The problem.
  */
-export function readProblem(status: number, body: unknown): Problem {
-  const fields = shape(body);
-  const code = textAt(fields, "code");
-  const said = textAt(fields, "detail") ?? textAt(fields, "title");
+export function readProblem(status: number, body: unknown): ProblemResponse {
+  const fields = asObject(body);
+  const code = stringField(fields, "code");
+  const said = stringField(fields, "detail") ?? stringField(fields, "title");
   return {
     status,
     code,
     detail: said ?? `The response had status ${status} and no details`,
-    requestId: textAt(fields, "request_id"),
-    leader: leaderWords(fields),
+    requestId: stringField(fields, "request_id"),
+    leader: leaderHint(fields),
     body: fields,
   };
 }
@@ -80,14 +85,17 @@ export function readProblem(status: number, body: unknown): Problem {
  * Checks whether a request can be retried after an error.
  *
  * @param problem The problem.
- * @param happensOnce Whether the request is idempotent.
+ * @param isIdempotent Whether the request is idempotent.
  * @returns True if a retry is safe and may succeed.
  */
-export function mayAskAgain(problem: Problem, happensOnce: boolean): boolean {
+export function isRetryableProblem(
+  problem: ProblemResponse,
+  isIdempotent: boolean,
+): boolean {
   const { code, status } = problem;
   // A response without a code came from a proxy, not from a node.
-  if (code === null) return happensOnce && status >= 500;
-  return NOTHING_HAPPENED.has(code) || happensOnce && UNCERTAIN.has(code);
+  if (code === null) return isIdempotent && status >= 500;
+  return NOTHING_HAPPENED.has(code) || isIdempotent && UNCERTAIN.has(code);
 }
 
 /**
@@ -96,7 +104,7 @@ export function mayAskAgain(problem: Problem, happensOnce: boolean): boolean {
  * @param problem The problem.
  * @returns True if the outcome is unknown.
  */
-export function mayHaveHappened(problem: Problem): boolean {
+export function mayHaveHappened(problem: ProblemResponse): boolean {
   const { code, status } = problem;
   return code === null ? status >= 500 : UNCERTAIN.has(code);
 }
@@ -108,11 +116,14 @@ export function mayHaveHappened(problem: Problem): boolean {
  * @param address The node that responded.
  * @returns The failure, with a message for the user.
  */
-export function failureOf(problem: Problem, address: string): ApiFailure {
+export function toApiFailure(
+  problem: ProblemResponse,
+  address: string,
+): ApiFailure {
   return new ApiFailure(problem, address);
 }
 
-function currentWords(body: Shape): string[] {
+function currentValueHints(body: JsonFields): string[] {
   return "current" in body
     ? [`Current value: ${JSON.stringify(body["current"])}`]
     : [];
@@ -121,7 +132,7 @@ function currentWords(body: Shape): string[] {
 /** Thrown when a node refuses a request. A command that expects the refusal catches it. */
 export class ApiFailure extends CommandFailure {
   /** The node's error response. */
-  readonly problem: Problem;
+  readonly problem: ProblemResponse;
   readonly #address: string;
   readonly #more: readonly string[];
 
@@ -131,7 +142,7 @@ export class ApiFailure extends CommandFailure {
    * @param more Hints that only the command knows.
    */
   constructor(
-    problem: Problem,
+    problem: ProblemResponse,
     address: string,
     more: readonly string[] = [],
   ) {
@@ -140,7 +151,7 @@ export class ApiFailure extends CommandFailure {
     const trace = requestId === null ? "" : `, request ${requestId}`;
     const exitCode = EXIT_CODES.get(code ?? "") ?? EXIT.failure;
     super(`${detail} (${code ?? problem.status})`, exitCode, [
-      ...currentWords(body),
+      ...currentValueHints(body),
       ...more,
       ...(leader === null ? [] : [leader]),
       ...(advice === undefined ? [] : [advice]),

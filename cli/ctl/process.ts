@@ -1,11 +1,11 @@
-import { type Command, type Group, group } from "../command.ts";
+import { type CliCommand, type CommandGroup, defineGroup } from "../command.ts";
 import { EXIT } from "../exit_codes.ts";
-import { optional } from "../options.ts";
-import { wordType } from "../text_types.ts";
-import { shape, shown } from "./json_fields.ts";
-import { confirm, ctlCommand, type Session } from "./session.ts";
+import { optionalArgument } from "../options.ts";
+import { choiceType } from "../text_types.ts";
+import { asObject, formatField } from "./json_fields.ts";
+import { ctlCommand, type CtlSession, printSuccess } from "./session.ts";
 
-const LEVEL_TYPE = wordType("LEVEL", [
+const LEVEL_TYPE = choiceType("LEVEL", [
   "debug",
   "info",
   "warning",
@@ -13,31 +13,31 @@ const LEVEL_TYPE = wordType("LEVEL", [
   "configured",
 ]);
 
-async function levelOf(
-  session: Session,
+async function showOrSetLevel(
+  session: CtlSession,
   level: string | null,
 ): Promise<number> {
   const path = "/v1/log-level";
-  const answer = shape(
+  const answer = asObject(
     await session.client.call(
-      level === null ? { method: "GET", path, happensOnce: true } : {
+      level === null ? { method: "GET", path, isIdempotent: true } : {
         method: "PUT",
         path,
         body: { level: level === "configured" ? null : level },
-        happensOnce: true,
+        isIdempotent: true,
         isLocal: true,
       },
     ),
   );
   const words = `The node logs at level ${
-    shown(answer, "level")
-  }; configured is ${shown(answer, "configured")}`;
-  await confirm(session, answer, words);
+    formatField(answer, "level")
+  }; configured is ${formatField(answer, "configured")}`;
+  await printSuccess(session, answer, words);
   return EXIT.ok;
 }
 
 /** The commands for the contacted node's log level and metrics. */
-export const UPKEEP: readonly (Command | Group)[] = [
+export const PROCESS_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
   ctlCommand({
     path: "ctl log-level",
     summary: "Show or set the contacted node's log level",
@@ -56,10 +56,12 @@ export const UPKEEP: readonly (Command | Group)[] = [
       },
     ],
     options: {},
-    args: { level: optional(LEVEL_TYPE, "The level; else it is shown") },
-    run: ({ args }, session) => levelOf(session, args.level),
+    args: {
+      level: optionalArgument(LEVEL_TYPE, "The level; else it is shown"),
+    },
+    run: ({ args }, session) => showOrSetLevel(session, args.level),
   }),
-  group({
+  defineGroup({
     path: "ctl metrics",
     summary: "Metrics of the contacted node",
     examples: [{
@@ -86,10 +88,10 @@ export const UPKEEP: readonly (Command | Group)[] = [
         method: "POST",
         path: "/v1/metrics/reset",
         body: {},
-        happensOnce: true,
+        isIdempotent: true,
         isLocal: true,
       });
-      await confirm(session, answer, "The node's counters were reset");
+      await printSuccess(session, answer, "The node's counters were reset");
       return EXIT.ok;
     },
   }),

@@ -4,7 +4,7 @@
  * @param fields The parameters. Null values are omitted.
  * @returns The query with its question mark, or an empty string.
  */
-export function queryOf(
+export function formatQuery(
   fields: Readonly<Record<string, string | null>>,
 ): string {
   const given = Object.entries(fields).flatMap(([name, text]) =>

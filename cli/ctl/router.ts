@@ -1,62 +1,63 @@
-import { type Command, type Group, group } from "../command.ts";
+import { type CliCommand, type CommandGroup, defineGroup } from "../command.ts";
 import { EXIT } from "../exit_codes.ts";
 import {
-  numberAt,
-  type Shape,
-  shape,
-  shapesAt,
-  shown,
-  textAt,
+  asObject,
+  formatField,
+  type JsonFields,
+  numberField,
+  objectsField,
+  stringField,
 } from "./json_fields.ts";
-import { shownBytes } from "./postgres.ts";
-import { confirm, ctlCommand, type Session } from "./session.ts";
+import { formatRoundedBytes } from "./postgres.ts";
+import { ctlCommand, type CtlSession, printSuccess } from "./session.ts";
 import { tableLines } from "./table.ts";
-import { show, type View, WATCH } from "./watch.ts";
+import { printOrWatch, WATCH_OPTION, type WatchOutput } from "./watch.ts";
 
 const COLUMNS = ["PORT", "NODE", "ROLE", "EPOCH", "SESSIONS"];
 
-function sessionRow(one: Shape): string[] {
-  const epoch = numberAt(one, "epoch") ?? 0;
+function sessionRow(one: JsonFields): string[] {
+  const epoch = numberField(one, "epoch") ?? 0;
   return [
-    shown(one, "port"),
-    shown(one, "node"),
-    shown(one, "role"),
+    formatField(one, "port"),
+    formatField(one, "node"),
+    formatField(one, "role"),
     epoch === 0 ? "-" : String(epoch),
-    shown(one, "count"),
+    formatField(one, "count"),
   ];
 }
 
 /** Formats counts by reason, omitting zeros. */
-function reasonsText(counts: Shape): string {
+function reasonsText(counts: JsonFields): string {
   const parts = Object.entries(counts).filter(([, count]) => count !== 0)
     .map(([reason, count]) => `${count} ${reason}`);
   return parts.length === 0 ? "none" : parts.join(", ");
 }
 
-function stateText(router: Shape): string {
+function stateText(router: JsonFields): string {
   if (router["drained"] === true) {
     return "Drained: the router accepts no new sessions";
   }
-  const why = textAt(router, "why_waiting");
+  const why = stringField(router, "why_waiting");
   return why === null ? "The router accepts sessions" : `Writers wait: ${why}`;
 }
 
 function routerText(
-  router: Shape,
-  paint: Session["paint"],
+  router: JsonFields,
+  paint: CtlSession["paint"],
 ): string {
-  const rows = shapesAt(router, "sessions").map(sessionRow);
-  const bytes = (key: string): string => shownBytes(numberAt(router, key) ?? 0);
+  const rows = objectsField(router, "sessions").map(sessionRow);
+  const bytes = (key: string): string =>
+    formatRoundedBytes(numberField(router, key) ?? 0);
   return [
     stateText(router),
-    `Waiting: ${shown(router, "waiting")}, the longest for ${
-      shown(router, "longest_wait_ms")
-    } ms; opening: ${shown(router, "opening")}; cancel requests: ${
-      shown(router, "cancels")
+    `Waiting: ${formatField(router, "waiting")}, the longest for ${
+      formatField(router, "longest_wait_ms")
+    } ms; opening: ${formatField(router, "opening")}; cancel requests: ${
+      formatField(router, "cancels")
     }`,
-    `Since its start: ${shown(router, "accepted")} accepted; refused: ${
-      reasonsText(shape(router["refused"]))
-    }; ended: ${reasonsText(shape(router["ended"]))}`,
+    `Since its start: ${formatField(router, "accepted")} accepted; refused: ${
+      reasonsText(asObject(router["refused"]))
+    }; ended: ${reasonsText(asObject(router["ended"]))}`,
     `Bytes: ${bytes("bytes_from_clients")} from clients, ${
       bytes("bytes_from_servers")
     } from servers`,
@@ -64,12 +65,14 @@ function routerText(
   ].join("\n");
 }
 
-async function look({ client, paint }: Session): Promise<View> {
-  const router = shape(
+async function fetchRouterStatus(
+  { client, paint }: CtlSession,
+): Promise<WatchOutput> {
+  const router = asObject(
     await client.call({
       method: "GET",
       path: "/v1/router",
-      happensOnce: true,
+      isIdempotent: true,
     }),
   );
   return {
@@ -80,23 +83,23 @@ async function look({ client, paint }: Session): Promise<View> {
 }
 
 async function drain(
-  session: Session,
+  session: CtlSession,
   what: "drain" | "resume",
 ): Promise<number> {
   const answer = await session.client.call({
     method: "POST",
     path: `/v1/router/${what}`,
     body: {},
-    happensOnce: true,
+    isIdempotent: true,
     isLocal: true,
   });
-  await confirm(session, answer, stateText(shape(answer)));
+  await printSuccess(session, answer, stateText(asObject(answer)));
   return EXIT.ok;
 }
 
 /** The commands for the contacted node's router. */
-export const ROUTER: readonly (Command | Group)[] = [
-  group({
+export const ROUTER_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
+  defineGroup({
     path: "ctl router",
     summary: "See and drain the router of the contacted node",
     examples: [
@@ -118,10 +121,10 @@ export const ROUTER: readonly (Command | Group)[] = [
       line: "pgraft ctl router status --watch",
       does: "Refresh until Ctrl-C",
     }],
-    options: { watch: WATCH },
+    options: { watch: WATCH_OPTION },
     args: {},
     run: ({ options: { watch } }, session) =>
-      show(session, watch, () => look(session)),
+      printOrWatch(session, watch, () => fetchRouterStatus(session)),
   }),
   ctlCommand({
     path: "ctl router drain",

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { ctl, routes } from "../../testing/cli/ctl_kit.ts";
+import { ctl, fakeRoutes } from "../../testing/cli/ctl_kit.ts";
 
 const IDLE = {
   drained: false,
@@ -35,7 +35,7 @@ const BUSY = {
 Deno.test("ctl router status shows where sessions lead, who waits and who was refused", async () => {
   const { code, out, err } = await ctl(
     ["router", "status"],
-    routes({ "GET /v1/router": BUSY }),
+    fakeRoutes({ "GET /v1/router": BUSY }),
   );
   assertEquals([code, err], [0, ""]);
   assertEquals(
@@ -62,7 +62,7 @@ for (
     const path = `POST /v1/router/${what}`;
     const { code, out, err, seen } = await ctl(
       ["router", what],
-      routes({ [path]: { ...IDLE, drained } }),
+      fakeRoutes({ [path]: { ...IDLE, drained } }),
     );
     assertEquals([code, err, out], [0, "", want]);
     assertEquals(seen[0]?.body, {});

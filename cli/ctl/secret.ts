@@ -1,29 +1,29 @@
-import { type Command, type Group, group } from "../command.ts";
+import { type CliCommand, type CommandGroup, defineGroup } from "../command.ts";
 import { EXIT } from "../exit_codes.ts";
-import { oneLine } from "../style.ts";
-import { shape, shown } from "./json_fields.ts";
-import { ctlCommand, type Session } from "./session.ts";
+import { escapeLine } from "../style.ts";
+import { asObject, formatField } from "./json_fields.ts";
+import { ctlCommand, type CtlSession } from "./session.ts";
 
 async function printSecret(
-  { client, io, json }: Session,
+  { client, io, json }: CtlSession,
   method: "GET" | "POST",
 ): Promise<number> {
   const answer = await client.call({
     method,
     path: "/v1/secret",
     ...(method === "POST" ? { body: {} } : {}),
-    happensOnce: method === "GET",
+    isIdempotent: method === "GET",
   });
   const text = json
     ? JSON.stringify(answer)
-    : oneLine(shown(shape(answer), "secret"));
+    : escapeLine(formatField(asObject(answer), "secret"));
   await io.out(`${text}\n`);
   return EXIT.ok;
 }
 
 /** `pgraft ctl secret`. */
-export const SECRET: readonly (Command | Group)[] = [
-  group({
+export const SECRET_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
+  defineGroup({
     path: "ctl secret",
     summary: "Show or change the secret that lets new nodes into the cluster",
     examples: [{ line: "pgraft ctl secret show", does: "Print it" }],

@@ -1,95 +1,99 @@
 import { messageOf } from "../../base/mod.ts";
 import {
-  FILE_VARIABLE,
+  CONFIG_FILE_VARIABLE,
   findApiSocket,
   readSecretFile,
 } from "../../server/config/mod.ts";
 import {
-  type Call,
-  type Command,
-  command,
-  type CommandRow,
-  type Context,
+  type CliCommand,
+  type CliContext,
+  type CommandDefinition,
+  type CommandInput,
+  defineCommand,
 } from "../command.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
 import type { Io } from "../io.ts";
 import {
   type ArgumentTable,
   type ArgumentValues,
-  flag,
-  list,
+  flagOption,
+  listOption,
   type OptionTable,
   type OptionValues,
-  value,
-  valueOr,
+  optionWithDefault,
+  valueOption,
 } from "../options.ts";
-import { manyLines, oneLine, painter } from "../style.ts";
+import { createPaint, escapeLine, escapeLines } from "../style.ts";
 import { FILE_TYPE, secondsType } from "../text_types.ts";
-import { API_TYPE, type ApiAddress } from "./api_address.ts";
+import { API_ADDRESS_TYPE, type ApiAddress } from "./api_address.ts";
 import {
-  type Client,
+  type ApiEndpoint,
   type ClientTls,
-  createClient,
-  type Place,
+  createCtlClient,
+  type CtlClient,
 } from "./client.ts";
-import { type Numbered, withNumbers } from "./node_names.ts";
+import { resolveNodeNames, type WithNodeIds } from "./node_names.ts";
 
 const DEFAULT_TIMEOUT_MS = 10_000;
 const HOUR_MS = 3_600_000;
 
 /** The options of every command of ctl. */
 export const CTL_OPTIONS = {
-  api: list(API_TYPE, {
+  api: listOption(API_ADDRESS_TYPE, {
     help:
       "A node's API; many, or with commas, are tried in order until one answers",
     env: "PGRAFT_API",
     fallback: "default the socket of the node on this machine",
   }),
-  config: value(FILE_TYPE, {
+  config: valueOption(FILE_TYPE, {
     short: "c",
     help:
       "The configuration of the node on this machine, which says where its socket is",
-    env: FILE_VARIABLE,
+    env: CONFIG_FILE_VARIABLE,
   }),
-  tokenFile: value(FILE_TYPE, {
+  tokenFile: valueOption(FILE_TYPE, {
     help: "The file of the token to show to the API; its socket needs none",
     env: "PGRAFT_TOKEN_FILE",
   }),
-  caFile: value(FILE_TYPE, {
+  caFile: valueOption(FILE_TYPE, {
     help:
       "Certificate authorities to trust beside the system's, PEM; the API is then reached by HTTPS",
     env: "PGRAFT_CA_FILE",
   }),
-  certFile: value(FILE_TYPE, {
+  certFile: valueOption(FILE_TYPE, {
     help:
       "The certificate to show to an API that asks for one, PEM; with --key-file",
     env: "PGRAFT_CERT_FILE",
   }),
-  keyFile: value(FILE_TYPE, {
+  keyFile: valueOption(FILE_TYPE, {
     help: "The private key of that certificate, PEM",
     env: "PGRAFT_KEY_FILE",
   }),
-  timeout: valueOr(secondsType("TIME", 1, HOUR_MS), DEFAULT_TIMEOUT_MS, {
-    short: "t",
-    help: "How long a call may take, including all retries",
-    fallback: "default 10s",
-  }),
-  json: flag({ short: "j", help: "Print JSON, as the API answers it" }),
-  quiet: flag({ short: "q", help: "Print no confirmations and notes" }),
+  timeout: optionWithDefault(
+    secondsType("TIME", 1, HOUR_MS),
+    DEFAULT_TIMEOUT_MS,
+    {
+      short: "t",
+      help: "How long a call may take, including all retries",
+      fallback: "default 10s",
+    },
+  ),
+  json: flagOption({ short: "j", help: "Print JSON, as the API answers it" }),
+  quiet: flagOption({ short: "q", help: "Print no confirmations and notes" }),
 };
 
 type CtlOptions = typeof CTL_OPTIONS;
 
 /** The client, I/O and common options of a running ctl command. */
-export interface Session {
+export interface CtlSession {
   readonly io: Io;
-  readonly client: Client;
+  readonly client: CtlClient;
   readonly json: boolean;
   readonly quiet: boolean;
   readonly timeoutMs: number;
   /** Aborted by Ctrl-C. */
   readonly signal: AbortSignal;
-  readonly paint: ReturnType<typeof painter>;
+  readonly paint: ReturnType<typeof createPaint>;
 }
 
 /**
@@ -99,8 +103,8 @@ export interface Session {
  * @param body The API response, for `--json`.
  * @param text The human-readable form.
  */
-export async function printAnswer(
-  { io, json }: Session,
+export async function printResult(
+  { io, json }: CtlSession,
   body: unknown,
   text: string,
 ): Promise<void> {
@@ -114,13 +118,13 @@ export async function printAnswer(
  * @param body The API response, for `--json`.
  * @param text The human-readable form.
  */
-export async function confirm(
-  session: Session,
+export async function printSuccess(
+  session: CtlSession,
   body: unknown,
   text: string,
 ): Promise<void> {
   if (session.quiet && !session.json) return;
-  await printAnswer(session, body, text);
+  await printResult(session, body, text);
 }
 
 /**
@@ -129,14 +133,14 @@ export async function confirm(
  * @param session The session.
  * @param text A sentence.
  */
-export async function note(
-  { io, quiet }: Pick<Session, "io" | "quiet">,
+export async function printNote(
+  { io, quiet }: Pick<CtlSession, "io" | "quiet">,
   text: string,
 ): Promise<void> {
-  if (!quiet) await io.err(`pgraft: ${manyLines(text)}\n`);
+  if (!quiet) await io.err(`pgraft: ${escapeLines(text)}\n`);
 }
 
-function placeOf(address: ApiAddress, isTls: boolean): Place {
+function endpointOf(address: ApiAddress, isTls: boolean): ApiEndpoint {
   if ("socket" in address) {
     const { socket } = address;
     return { name: socket, origin: "http://localhost", socket };
@@ -217,33 +221,33 @@ async function openSession(
   options: OptionValues<CtlOptions>,
   io: Io,
   signal: AbortSignal,
-): Promise<Session> {
+): Promise<CtlSession> {
   const { tokenFile, timeout, json, quiet } = options;
   const token = tokenFile === null ? null : await readSecretFile(tokenFile);
   const api = await addressesOf(options, io);
   const tls = await readTls(options, io);
   const isTls = tls.caCerts.length > 0 || tls.identity !== null;
-  const client = createClient({
-    places: [
+  const client = createCtlClient({
+    endpoints: [
       ...new Map(
-        api.map((one) => placeOf(one, isTls)).map((one) => [one.name, one]),
+        api.map((one) => endpointOf(one, isTls)).map((one) => [one.name, one]),
       ).values(),
     ],
     token,
     tls,
     timeoutMs: timeout,
     signal,
-    onRepeat: (why) =>
-      note({ io, quiet }, `${oneLine(why)}; retrying until --timeout`),
+    onRetry: (why) =>
+      printNote({ io, quiet }, `${escapeLine(why)}; retrying until --timeout`),
   });
-  const paint = painter(io.color);
+  const paint = createPaint(io.color);
   return { io, client, json, quiet, timeoutMs: timeout, signal, paint };
 }
 
 async function withSession(
   options: OptionValues<CtlOptions>,
-  { io }: Context,
-  run: (session: Session) => Promise<number>,
+  { io }: CliContext,
+  run: (session: CtlSession) => Promise<number>,
 ): Promise<number> {
   const interrupt = new AbortController();
   const release = io.onInterrupt(() => interrupt.abort());
@@ -260,18 +264,18 @@ async function withSession(
 }
 
 /** The input of a ctl command, with node names resolved to IDs. */
-interface CtlCall<O extends OptionTable, A extends ArgumentTable> {
+interface CtlInput<O extends OptionTable, A extends ArgumentTable> {
   readonly options: OptionValues<O & CtlOptions>;
-  readonly args: Numbered<ArgumentValues<A>>;
+  readonly args: WithNodeIds<ArgumentValues<A>>;
 }
 
 /** The definition of a ctl command. */
-interface CtlRow<O extends OptionTable, A extends ArgumentTable>
-  extends Omit<CommandRow<O, A>, "run" | "ownFlags"> {
+interface CtlDefinition<O extends OptionTable, A extends ArgumentTable>
+  extends Omit<CommandDefinition<O, A>, "run" | "ownFlags"> {
   /** Returns the exit code. */
   readonly run: (
-    call: CtlCall<O, A>,
-    session: Session,
+    call: CtlInput<O, A>,
+    session: CtlSession,
   ) => Promise<number>;
 }
 
@@ -282,18 +286,18 @@ interface CtlRow<O extends OptionTable, A extends ArgumentTable>
  * @returns The command.
  */
 export function ctlCommand<O extends OptionTable, A extends ArgumentTable>(
-  row: CtlRow<O, A>,
-): Command {
+  row: CtlDefinition<O, A>,
+): CliCommand {
   const { run, ...words } = row;
-  return command({
+  return defineCommand({
     ...words,
     options: { ...CTL_OPTIONS, ...row.options },
-    run: (call: Call<O & CtlOptions, A>, context) =>
+    run: (call: CommandInput<O & CtlOptions, A>, context) =>
       withSession(
         call.options as OptionValues<CtlOptions>,
         context,
         async (session) => {
-          const args = await withNumbers(session.client, call.args);
+          const args = await resolveNodeNames(session.client, call.args);
           return await run({ options: call.options, args }, session);
         },
       ),

@@ -1,27 +1,27 @@
-import type { Command } from "../command.ts";
+import type { CliCommand } from "../command.ts";
 import { EXIT } from "../exit_codes.ts";
-import { oneLine } from "../style.ts";
+import { escapeLine } from "../style.ts";
 import {
-  numberAt,
-  type Shape,
-  shape,
-  shapesAt,
-  shown,
-  textAt,
+  asObject,
+  formatField,
+  type JsonFields,
+  numberField,
+  objectsField,
+  stringField,
 } from "./json_fields.ts";
 import {
+  formatMemberNotes,
   hasPostgres,
-  noteText,
+  memberProblemLines,
   POSTGRES_COLUMNS,
   postgresCells,
   postgresLine,
   serviceLines,
   stateCell,
-  troubleLines,
 } from "./postgres.ts";
-import { ctlCommand, type Session } from "./session.ts";
-import { type Cell, tableLines } from "./table.ts";
-import { show, type View, WATCH } from "./watch.ts";
+import { ctlCommand, type CtlSession } from "./session.ts";
+import { type TableCell, tableLines } from "./table.ts";
+import { printOrWatch, WATCH_OPTION, type WatchOutput } from "./watch.ts";
 
 /**
  * Formats an elapsed time.
@@ -30,36 +30,36 @@ import { show, type View, WATCH } from "./watch.ts";
  * @param key The field with the milliseconds.
  * @returns `12 ms` or `3.4 s`; a hyphen where it is not known.
  */
-export function shownAgo(from: Shape, key: string): string {
-  const ms = numberAt(from, key);
+export function formatElapsed(from: JsonFields, key: string): string {
+  const ms = numberField(from, key);
   if (ms === null) return "-";
   return ms < 1000 ? `${Math.round(ms)} ms` : `${(ms / 1000).toFixed(1)} s`;
 }
 
 function memberRow(
-  member: Shape,
-  cells: readonly Cell[],
+  member: JsonFields,
+  cells: readonly TableCell[],
   hasNotes: boolean,
-): Cell[] {
-  const raft = shown(member, "raft");
+): TableCell[] {
+  const raft = formatField(member, "raft");
   return [
-    shown(member, "id"),
-    shown(member, "name"),
-    shown(member, "kind"),
-    shown(member, "role"),
+    formatField(member, "id"),
+    formatField(member, "name"),
+    formatField(member, "kind"),
+    formatField(member, "role"),
     raft === "leader" ? { text: raft, style: "bold" } : raft,
     stateCell(member),
     ...cells,
-    shownAgo(member, "last_contact_ms"),
-    ...(hasNotes ? [noteText(member)] : []),
+    formatElapsed(member, "last_contact_ms"),
+    ...(hasNotes ? [formatMemberNotes(member)] : []),
   ];
 }
 
 /** Formats the member table. The PostgreSQL columns are omitted if no member has PostgreSQL. */
-function memberLines(cluster: Shape, { paint }: Session): string[] {
-  const members = shapesAt(cluster, "members");
+function memberLines(cluster: JsonFields, { paint }: CtlSession): string[] {
+  const members = objectsField(cluster, "members");
   const isShown = members.some(hasPostgres);
-  const hasNotes = members.some((one) => noteText(one) !== "");
+  const hasNotes = members.some((one) => formatMemberNotes(one) !== "");
   const columns = [
     "ID",
     "NAME",
@@ -77,71 +77,73 @@ function memberLines(cluster: Shape, { paint }: Session): string[] {
   return tableLines(columns, rows, paint);
 }
 
-function hasLeader(cluster: Shape): boolean {
-  return (numberAt(cluster, "leader_id") ?? 0) !== 0;
+function hasLeader(cluster: JsonFields): boolean {
+  return (numberField(cluster, "leader_id") ?? 0) !== 0;
 }
 
-function leaderWords(cluster: Shape): string {
+function describeLeader(cluster: JsonFields): string {
   if (!hasLeader(cluster)) return "no leader";
-  const id = numberAt(cluster, "leader_id");
-  const leader = shapesAt(cluster, "members").find((one) =>
-    numberAt(one, "id") === id
+  const id = numberField(cluster, "leader_id");
+  const leader = objectsField(cluster, "members").find((one) =>
+    numberField(one, "id") === id
   );
-  return `leader ${shown(leader ?? {}, "name")} (${id})`;
+  return `leader ${formatField(leader ?? {}, "name")} (${id})`;
 }
 
-function clusterLine(cluster: Shape, { paint }: Session): string {
+function clusterLine(cluster: JsonFields, { paint }: CtlSession): string {
   const isGood = cluster["has_quorum"] === true && hasLeader(cluster);
   const words = [
-    leaderWords(cluster),
-    `term ${shown(cluster, "term")}`,
+    describeLeader(cluster),
+    `term ${formatField(cluster, "term")}`,
     cluster["has_quorum"] === true ? "quorum" : "no quorum",
     ...(cluster["paused"] === true ? ["paused"] : []),
   ];
-  const text = oneLine(words.join(", "));
-  const name = oneLine(shown(cluster, "name"));
+  const text = escapeLine(words.join(", "));
+  const name = escapeLine(formatField(cluster, "name"));
   return `Cluster ${name}: ${paint(isGood ? "green" : "red", text)}`;
 }
 
-function postgresLines(cluster: Shape, { paint }: Session): string[] {
+function postgresLines(cluster: JsonFields, { paint }: CtlSession): string[] {
   const line = postgresLine(cluster);
   return line === null
     ? []
-    : [`PostgreSQL: ${paint(line.style, oneLine(line.text))}`];
+    : [`PostgreSQL: ${paint(line.style, escapeLine(line.text))}`];
 }
 
 /** Problems are printed below the table, which has no room for sentences. */
-function troubleSection(cluster: Shape, { paint }: Session): string[] {
-  const lines = troubleLines(cluster);
+function problemSection(cluster: JsonFields, { paint }: CtlSession): string[] {
+  const lines = memberProblemLines(cluster);
   return lines.length === 0
     ? []
-    : ["", ...lines.map((line) => paint("yellow", oneLine(line)))];
+    : ["", ...lines.map((line) => paint("yellow", escapeLine(line)))];
 }
 
-function nodeLine(node: Shape): string {
-  const raft = shape(node["raft"]);
-  const waiting = textAt(node, "waiting_for") ?? "";
-  const serverLog = textAt(node, "server_log") ?? "";
+function nodeLine(node: JsonFields): string {
+  const raft = asObject(node["raft"]);
+  const waiting = stringField(node, "waiting_for") ?? "";
+  const serverLog = stringField(node, "server_log") ?? "";
   const words = [
-    shown(node, "state"),
-    shown(raft, "role"),
-    `applied ${shown(raft, "applied_index")} of ${shown(raft, "commit_index")}`,
-    `up ${shownAgo(node, "uptime_ms")}`,
-    `version ${shown(node, "version")}`,
+    formatField(node, "state"),
+    formatField(raft, "role"),
+    `applied ${formatField(raft, "applied_index")} of ${
+      formatField(raft, "commit_index")
+    }`,
+    `up ${formatElapsed(node, "uptime_ms")}`,
+    `version ${formatField(node, "version")}`,
     ...(node["disk_full"] === true ? ["disk full"] : []),
     ...(serverLog === "" ? [] : [`PostgreSQL's log ${serverLog}`]),
     ...(waiting === "" ? [] : [`waiting for ${waiting}`]),
   ];
-  const name = `${shown(node, "name")} (${shown(node, "id")})`;
-  return oneLine(`This node ${name}: ${words.join(", ")}`);
+  const name = `${formatField(node, "name")} (${formatField(node, "id")})`;
+  return escapeLine(`This node ${name}: ${words.join(", ")}`);
 }
 
-async function look(session: Session): Promise<View> {
+async function fetchStatus(session: CtlSession): Promise<WatchOutput> {
   const { client } = session;
   const ask = (path: string): Promise<unknown> =>
-    client.call({ method: "GET", path, happensOnce: true });
-  const cluster = shape(await ask("/v1/cluster"));
-  const node = shape(await ask("/v1/status"));
+    client.call({ method: "GET", path, isIdempotent: true });
+  const cluster = asObject(await ask("/v1/cluster"));
+  const node = asObject(await ask("/v1/status"));
   const isGood = cluster["has_quorum"] === true && hasLeader(cluster);
   const lines = [
     ...serviceLines(cluster, session.paint),
@@ -150,7 +152,7 @@ async function look(session: Session): Promise<View> {
     nodeLine(node),
     "",
     ...memberLines(cluster, session),
-    ...troubleSection(cluster, session),
+    ...problemSection(cluster, session),
   ];
   return {
     body: { cluster, node },
@@ -160,7 +162,7 @@ async function look(session: Session): Promise<View> {
 }
 
 /** `pgraft ctl status`. */
-export const STATUS: Command = ctlCommand({
+export const STATUS_COMMAND: CliCommand = ctlCommand({
   path: "ctl status",
   aliases: ["ctl show status", "ctl show cluster", "ctl cluster status"],
   summary: "Show the cluster and the contacted node",
@@ -177,8 +179,8 @@ export const STATUS: Command = ctlCommand({
     },
     { line: "pgraft ctl status --watch", does: "Refresh until Ctrl-C" },
   ],
-  options: { watch: WATCH },
+  options: { watch: WATCH_OPTION },
   args: {},
   run: ({ options }, session) =>
-    show(session, options.watch, () => look(session)),
+    printOrWatch(session, options.watch, () => fetchStatus(session)),
 });

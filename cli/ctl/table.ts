@@ -1,12 +1,15 @@
-import { oneLine, type Style } from "../style.ts";
+import { escapeLine, type TextStyle } from "../style.ts";
 
 /** A table cell: plain or styled text. */
-export type Cell = string | { readonly text: string; readonly style: Style };
+export type TableCell = string | {
+  readonly text: string;
+  readonly style: TextStyle;
+};
 
 const GAP = "  ";
 
-function textOf(cell: Cell): string {
-  return oneLine(typeof cell === "string" ? cell : cell.text);
+function textOf(cell: TableCell): string {
+  return escapeLine(typeof cell === "string" ? cell : cell.text);
 }
 
 /** Counts code points instead of UTF-16 units, because names may contain any character. */
@@ -24,8 +27,8 @@ function lengthOf(text: string): number {
  */
 export function tableLines(
   header: readonly string[],
-  rows: readonly (readonly Cell[])[],
-  paint: (style: Style, text: string) => string,
+  rows: readonly (readonly TableCell[])[],
+  paint: (style: TextStyle, text: string) => string,
 ): string[] {
   const widths = header.map((name, column) =>
     Math.max(
@@ -33,7 +36,10 @@ export function tableLines(
       ...rows.map((row) => lengthOf(textOf(row[column] ?? ""))),
     )
   );
-  const headerCells = header.map((text): Cell => ({ text, style: "bold" }));
+  const headerCells = header.map((text): TableCell => ({
+    text,
+    style: "bold",
+  }));
   return [headerCells, ...rows].map((row) =>
     row.map((cell, column) => {
       const text = textOf(cell);

@@ -1,39 +1,39 @@
 import { RIGHTS } from "../../server/request/mod.ts";
-import { type Command, type Group, group } from "../command.ts";
+import { type CliCommand, type CommandGroup, defineGroup } from "../command.ts";
 import { EXIT } from "../exit_codes.ts";
-import { required, requiredValue, value } from "../options.ts";
-import { secondsType, textType, wordType } from "../text_types.ts";
+import { requiredArgument, requiredOption, valueOption } from "../options.ts";
+import { choiceType, secondsType, textType } from "../text_types.ts";
 import {
-  numberAt,
-  type Shape,
-  shape,
-  shapesAt,
-  shown,
-  textAt,
+  asObject,
+  formatField,
+  type JsonFields,
+  numberField,
+  objectsField,
+  stringField,
 } from "./json_fields.ts";
 import {
-  confirm,
   ctlCommand,
-  note,
-  printAnswer,
-  type Session,
+  type CtlSession,
+  printNote,
+  printResult,
+  printSuccess,
 } from "./session.ts";
-import { type Cell, tableLines } from "./table.ts";
+import { type TableCell, tableLines } from "./table.ts";
 
 const MIN_LIFE_MS = 1000;
 const MAX_LIFE_MS = 36_500 * 86_400_000;
 
-const NAME = required(
+const NAME = requiredArgument(
   textType("NAME"),
   "The token's name: letters, digits, dots and hyphens",
 );
 
-function timeText(token: Shape, key: string): string | null {
-  const ms = numberAt(token, key);
+function timeText(token: JsonFields, key: string): string | null {
+  const ms = numberField(token, key);
   return ms === null ? null : new Date(ms).toISOString();
 }
 
-const CREATE: Command = ctlCommand({
+const CREATE: CliCommand = ctlCommand({
   path: "ctl token create",
   summary: "Create a token for calling the API over TCP",
   about: [
@@ -54,17 +54,17 @@ const CREATE: Command = ctlCommand({
     },
   ],
   options: {
-    right: requiredValue(wordType("RIGHT", RIGHTS), {
+    right: requiredOption(choiceType("RIGHT", RIGHTS), {
       help: "What its bearer may do: read, operate or administer",
     }),
-    expires: value(secondsType("TIME", MIN_LIFE_MS, MAX_LIFE_MS), {
+    expires: valueOption(secondsType("TIME", MIN_LIFE_MS, MAX_LIFE_MS), {
       help:
         "How long the token is valid, such as 90d; else until it is revoked",
     }),
   },
   args: { name: NAME },
   run: async ({ options: { right, expires }, args: { name } }, session) => {
-    const body = shape(
+    const body = asObject(
       await session.client.call({
         method: "POST",
         path: "/v1/tokens",
@@ -73,14 +73,14 @@ const CREATE: Command = ctlCommand({
           right,
           ...(expires === null ? {} : { expires_in_ms: expires }),
         },
-        happensOnce: false,
-        lookWith: "pgraft ctl token list",
+        isIdempotent: false,
+        checkCommand: "pgraft ctl token list",
       }),
     );
-    await printAnswer(session, body, textAt(body, "token") ?? "");
+    await printResult(session, body, stringField(body, "token") ?? "");
     const end = timeText(body, "expires_at_ms");
     const until = end === null ? "until it is revoked" : `until ${end}`;
-    await note(
+    await printNote(
       session,
       `${name} may ${right} ${until}; the token is not shown again`,
     );
@@ -90,33 +90,33 @@ const CREATE: Command = ctlCommand({
 
 const COLUMNS = ["NAME", "RIGHT", "CREATED", "EXPIRES"];
 
-function endCell(token: Shape): Cell {
+function expiryCell(token: JsonFields): TableCell {
   const end = timeText(token, "expires_at_ms");
   if (end === null) return "never";
   const hasExpired = Date.parse(end) <= Date.now();
   return hasExpired ? { text: `${end} (expired)`, style: "red" } : end;
 }
 
-async function list(session: Session): Promise<number> {
-  const body = shape(
+async function list(session: CtlSession): Promise<number> {
+  const body = asObject(
     await session.client.call({
       method: "GET",
       path: "/v1/tokens",
-      happensOnce: true,
+      isIdempotent: true,
     }),
   );
-  const rows = shapesAt(body, "tokens").map((token) => [
-    shown(token, "name"),
-    shown(token, "right"),
+  const rows = objectsField(body, "tokens").map((token) => [
+    formatField(token, "name"),
+    formatField(token, "right"),
     timeText(token, "created_at_ms") ?? "-",
-    endCell(token),
+    expiryCell(token),
   ]);
   const text = tableLines(COLUMNS, rows, session.paint).join("\n");
-  await printAnswer(session, body, text);
+  await printResult(session, body, text);
   return EXIT.ok;
 }
 
-const LIST: Command = ctlCommand({
+const LIST: CliCommand = ctlCommand({
   path: "ctl token list",
   aliases: ["ctl token ls"],
   summary: "List the tokens with their rights and expiry",
@@ -127,7 +127,7 @@ const LIST: Command = ctlCommand({
   run: (_call, session) => list(session),
 });
 
-const REVOKE: Command = ctlCommand({
+const REVOKE: CliCommand = ctlCommand({
   path: "ctl token revoke",
   aliases: ["ctl token rm"],
   summary: "Revoke a token on all nodes",
@@ -141,16 +141,16 @@ const REVOKE: Command = ctlCommand({
     const body = await session.client.call({
       method: "DELETE",
       path: `/v1/tokens/${encodeURIComponent(name)}`,
-      happensOnce: true,
+      isIdempotent: true,
     });
-    await confirm(session, body, `The token ${name} is revoked`);
+    await printSuccess(session, body, `The token ${name} is revoked`);
     return EXIT.ok;
   },
 });
 
 /** `pgraft ctl token`. */
-export const TOKENS: readonly (Command | Group)[] = [
-  group({
+export const TOKEN_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
+  defineGroup({
     path: "ctl token",
     aliases: ["ctl tokens"],
     summary: "Make, list and revoke tokens for callers over TCP",

@@ -1,5 +1,5 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import { ctl, routes } from "../../testing/cli/ctl_kit.ts";
+import { ctl, fakeRoutes } from "../../testing/cli/ctl_kit.ts";
 
 const MADE = {
   name: "ci",
@@ -11,7 +11,7 @@ const MADE = {
 
 Deno.test("token create prints the token alone, and what it is beside it", async () => {
   const line = ["token", "create", "ci", "--right", "operate"];
-  const answer = routes({ "POST /v1/tokens": MADE });
+  const answer = fakeRoutes({ "POST /v1/tokens": MADE });
   const { code, out, err, seen } = await ctl(
     [...line, "--expires", "1d"],
     answer,
@@ -31,7 +31,7 @@ Deno.test("token create knows three rights, and has none by itself", async () =>
   for (const more of [[], ["--right", "own"]]) {
     const { code, seen } = await ctl(
       ["token", "create", "ci", ...more],
-      routes({}),
+      fakeRoutes({}),
     );
     assertEquals([code, seen.length], [2, 0]);
   }
@@ -42,7 +42,7 @@ Deno.test("token list shows ends, and which are over", async () => {
   const endless = { ...expired, name: "ops", expires_at_ms: null };
   const { code, out } = await ctl(
     ["token", "list"],
-    routes({ "GET /v1/tokens": { tokens: [expired, endless] } }),
+    fakeRoutes({ "GET /v1/tokens": { tokens: [expired, endless] } }),
   );
   assertEquals(code, 0);
   assertEquals(out.split("\n").map((line) => line.split(/ {2,}/)), [
@@ -59,7 +59,7 @@ Deno.test("token list shows ends, and which are over", async () => {
 });
 
 Deno.test("token revoke names the token, and fails where there is none", async () => {
-  const answer = routes({
+  const answer = fakeRoutes({
     "DELETE /v1/tokens/ci": { name: "ci", revoked: true },
   });
   const { code, out } = await ctl(["token", "revoke", "ci"], answer);

@@ -1,11 +1,11 @@
 import { messageOf } from "../../base/mod.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
-import { maybeValue, type OptionSpec } from "../options.ts";
-import { oneLine } from "../style.ts";
+import { optionalValueOption, type OptionSpec } from "../options.ts";
+import { escapeLine } from "../style.ts";
 import { secondsType } from "../text_types.ts";
-import { pause } from "./pause.ts";
+import { pauseCommand } from "./pause.ts";
 import { ApiFailure } from "./problem.ts";
-import type { Session } from "./session.ts";
+import type { CtlSession } from "./session.ts";
 
 const DEFAULT_INTERVAL_MS = 2000;
 const MIN_INTERVAL_MS = 50;
@@ -14,7 +14,7 @@ const MAX_INTERVAL_MS = 3_600_000;
 const CLEAR_SCREEN = "\x1b[H\x1b[2J\x1b[3J";
 
 /** The output of one run of a command that supports `--watch`. */
-export interface View {
+export interface WatchOutput {
   /** What `--json` prints. */
   readonly body: Readonly<Record<string, unknown>>;
   /** The human-readable form. */
@@ -24,7 +24,7 @@ export interface View {
 }
 
 /** `--watch`, the interval in milliseconds or null. */
-export const WATCH: OptionSpec<number | null> = maybeValue(
+export const WATCH_OPTION: OptionSpec<number | null> = optionalValueOption(
   secondsType("SECONDS", MIN_INTERVAL_MS, MAX_INTERVAL_MS),
   DEFAULT_INTERVAL_MS,
   {
@@ -40,23 +40,26 @@ function errorBody(error: unknown): Readonly<Record<string, unknown>> {
 }
 
 /** A watched node may be down for a while, so a failure is displayed instead of ending the command. */
-async function lookOrFail(look: () => Promise<View>): Promise<View> {
+async function outputOrError(
+  fetchOutput: () => Promise<WatchOutput>,
+): Promise<WatchOutput> {
   try {
-    return await look();
+    return await fetchOutput();
   } catch (error) {
     if (!(error instanceof CommandFailure)) throw error;
-    const text = [`pgraft: ${error.message}`, ...error.hints].map(oneLine).join(
-      "\n  ",
-    );
+    const text = [`pgraft: ${error.message}`, ...error.hints].map(escapeLine)
+      .join(
+        "\n  ",
+      );
     return { body: errorBody(error), text, exitCode: error.exitCode };
   }
 }
 
 async function showOnce(
-  { io, json }: Session,
-  look: () => Promise<View>,
+  { io, json }: CtlSession,
+  fetchOutput: () => Promise<WatchOutput>,
 ): Promise<number> {
-  const { body, text, exitCode } = await look();
+  const { body, text, exitCode } = await fetchOutput();
   await io.out(json ? `${JSON.stringify(body, null, 2)}\n` : `${text}\n`);
   return exitCode;
 }
@@ -65,19 +68,19 @@ async function showOnce(
  * Prints a command's output once, or repeatedly with `--watch`.
  *
  * @param session The session.
- * @param intervalMs The value of {@linkcode WATCH}.
- * @param look Fetches and formats the output.
+ * @param intervalMs The value of {@linkcode WATCH_OPTION}.
+ * @param fetchOutput Fetches and formats the output.
  * @returns The exit code.
  */
-export async function show(
-  session: Session,
+export async function printOrWatch(
+  session: CtlSession,
   intervalMs: number | null,
-  look: () => Promise<View>,
+  fetchOutput: () => Promise<WatchOutput>,
 ): Promise<number> {
-  if (intervalMs === null) return await showOnce(session, look);
+  if (intervalMs === null) return await showOnce(session, fetchOutput);
   const { io, json, signal, paint } = session;
   while (!signal.aborted) {
-    const { body, text } = await lookOrFail(look);
+    const { body, text } = await outputOrError(fetchOutput);
     if (signal.aborted) break;
     const time = io.now().toISOString();
     const title = paint("dim", `${time}, Ctrl-C ends`);
@@ -86,7 +89,7 @@ export async function show(
         ? `${JSON.stringify({ time, ...body })}\n`
         : `${CLEAR_SCREEN}${title}\n\n${text}\n`,
     );
-    await pause(intervalMs, signal);
+    await pauseCommand(intervalMs, signal);
   }
   return EXIT.interrupted;
 }

@@ -1,85 +1,93 @@
 import type { StreamEvent } from "../../base/mod.ts";
-import type { Command } from "../command.ts";
+import type { CliCommand } from "../command.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
-import { flag, optional, value } from "../options.ts";
-import { oneLine } from "../style.ts";
+import { flagOption, optionalArgument, valueOption } from "../options.ts";
+import { escapeLine } from "../style.ts";
 import { textType, wholeNumberType } from "../text_types.ts";
-import { follow } from "./follow.ts";
-import { type Shape, shape, shapesAt, shown, textAt } from "./json_fields.ts";
-import { shownPayload, TO_BASE64 } from "./payload.ts";
+import { followEventStream } from "./follow.ts";
+import {
+  asObject,
+  formatField,
+  type JsonFields,
+  objectsField,
+  stringField,
+} from "./json_fields.ts";
+import { BASE64_OUTPUT_OPTION, formatPayload } from "./payload.ts";
 import { ApiFailure } from "./problem.ts";
-import { queryOf } from "./query.ts";
-import { ctlCommand, type Session } from "./session.ts";
+import { formatQuery } from "./query.ts";
+import { ctlCommand, type CtlSession } from "./session.ts";
 
-function parse({ data }: StreamEvent): Shape {
+function parse({ data }: StreamEvent): JsonFields {
   try {
-    return shape(JSON.parse(data));
+    return asObject(JSON.parse(data));
   } catch {
     return {};
   }
 }
 
-function lineOf(change: Shape, base64: boolean): string {
-  const type = textAt(change, "type") ?? "";
+function lineOf(change: JsonFields, base64: boolean): string {
+  const type = stringField(change, "type") ?? "";
   const parts = [
-    shown(change, "mod_revision"),
+    formatField(change, "mod_revision"),
     type,
-    shownPayload(change, "key", false),
-    ...type === "put" ? [shownPayload(change, "value", base64)] : [],
+    formatPayload(change, "key", false),
+    ...type === "put" ? [formatPayload(change, "value", base64)] : [],
   ];
-  return oneLine(parts.join("  "));
+  return escapeLine(parts.join("  "));
 }
 
 async function print(
-  { io, json }: Session,
-  told: Shape,
+  { io, json }: CtlSession,
+  data: JsonFields,
   base64: boolean,
 ): Promise<void> {
-  if (json) return await io.out(`${JSON.stringify(told)}\n`);
-  for (const change of shapesAt(told, "changes")) {
+  if (json) return await io.out(`${JSON.stringify(data)}\n`);
+  for (const change of objectsField(data, "changes")) {
     await io.out(`${lineOf(change, base64)}\n`);
   }
 }
 
 /** After a compaction the watcher has missed changes, so this is an error instead of a note. */
-function forgotten(detail: string): CommandFailure {
+function compactedFailure(detail: string): CommandFailure {
   return new CommandFailure(`${detail} (compacted)`, EXIT.failure, [
     "List the keys with pgraft ctl kv list --json, and watch --from the revision of that answer plus one",
   ]);
 }
 
 async function watch(
-  session: Session,
+  session: CtlSession,
   { query, base64 }: {
     readonly query: Readonly<Record<string, string | null>>;
     readonly base64: boolean;
   },
 ): Promise<number> {
-  let place: string | null = null;
+  let lastEventId: string | null = null;
   try {
-    return await follow(session, {
-      path: () => `/v1/watch${queryOf(query)}`,
-      place: () => place,
+    return await followEventStream(session, {
+      path: () => `/v1/watch${formatQuery(query)}`,
+      lastEventId: () => lastEventId,
       once: false,
       onEvent: async (event) => {
-        const told = parse(event);
+        const data = parse(event);
         if (event.event === "compacted") {
-          throw forgotten(textAt(told, "detail") ?? "Changes are forgotten");
+          throw compactedFailure(
+            stringField(data, "detail") ?? "Changes are forgotten",
+          );
         }
-        if (event.event === "change") await print(session, told, base64);
-        place = event.id ?? place;
+        if (event.event === "change") await print(session, data, base64);
+        lastEventId = event.id ?? lastEventId;
         return null;
       },
     });
   } catch (error) {
     if (!(error instanceof ApiFailure)) throw error;
     if (error.problem.code !== "compacted") throw error;
-    throw forgotten(error.problem.detail);
+    throw compactedFailure(error.problem.detail);
   }
 }
 
 /** `pgraft ctl watch`. */
-export const WATCH_KEYS: Command = ctlCommand({
+export const WATCH_KEYS_COMMAND: CliCommand = ctlCommand({
   path: "ctl watch",
   aliases: ["ctl kv watch"],
   summary: "Print changes of keys as they come, each once and in order",
@@ -100,14 +108,14 @@ export const WATCH_KEYS: Command = ctlCommand({
     },
   ],
   options: {
-    exact: flag({ help: "Watch exactly this key instead of a prefix" }),
-    from: value(wholeNumberType("N", 1), {
+    exact: flagOption({ help: "Watch exactly this key instead of a prefix" }),
+    from: valueOption(wholeNumberType("N", 1), {
       help: "The first revision; by default the next one",
     }),
-    previous: flag({ help: "With --json: include the previous values" }),
-    base64: TO_BASE64,
+    previous: flagOption({ help: "With --json: include the previous values" }),
+    base64: BASE64_OUTPUT_OPTION,
   },
-  args: { prefix: optional(textType("PREFIX"), "The key prefix") },
+  args: { prefix: optionalArgument(textType("PREFIX"), "The key prefix") },
   run: ({ options: { exact, from, previous, base64 }, args }, session) => {
     const query = {
       [exact ? "key" : "prefix"]: args.prefix,

@@ -1,24 +1,26 @@
-import { shape, textAt } from "../ctl/json_fields.ts";
-import type { DemoNode } from "./node.ts";
-import type { Action } from "./screen.ts";
-import type { ClusterView } from "./view.ts";
+import { asObject, stringField } from "../ctl/json_fields.ts";
+import type { DemoNodeProcess } from "./node.ts";
+import type { DemoAction } from "./screen.ts";
+import type { DemoClusterStatus } from "./view.ts";
 
 /** The result of an action: done, or refused with a reason. */
-export type Done =
+export type DemoActionResult =
   | { readonly kind: "done"; readonly what: string }
   | { readonly kind: "refused"; readonly why: string };
 
 /** A switchover answers within a minute. */
 const SWITCHOVER_TIMEOUT_MS = 75_000;
 
-function named(nodes: readonly DemoNode[]): string {
+function named(nodes: readonly DemoNodeProcess[]): string {
   const ids = nodes.map(({ id }) => String(id));
   return ids.length === 1
     ? `node ${ids[0]} was`
     : `nodes ${ids.join(", ")} were`;
 }
 
-async function switchOver(nodes: readonly DemoNode[]): Promise<Done> {
+async function switchOver(
+  nodes: readonly DemoNodeProcess[],
+): Promise<DemoActionResult> {
   const node = nodes.find((one) => one.condition() === "running");
   if (node === undefined) {
     return { kind: "refused", why: "No node runs: bring one back" };
@@ -29,9 +31,9 @@ async function switchOver(nodes: readonly DemoNode[]): Promise<Done> {
     body: "{}",
     signal: AbortSignal.timeout(SWITCHOVER_TIMEOUT_MS),
   });
-  const answer = shape(await response.json());
+  const answer = asObject(await response.json());
   if (response.ok) return { kind: "done", what: "the primary was changed" };
-  const why = textAt(answer, "detail") ?? `status ${response.status}`;
+  const why = stringField(answer, "detail") ?? `status ${response.status}`;
   return { kind: "refused", why: `There was no switchover: ${why}` };
 }
 
@@ -43,13 +45,13 @@ async function switchOver(nodes: readonly DemoNode[]): Promise<Done> {
  * @param view The latest cluster status.
  * @returns The result.
  */
-export async function act(
-  action: Exclude<Action, "quit">,
-  nodes: readonly DemoNode[],
-  view: ClusterView | null,
-): Promise<Done> {
+export async function runDemoAction(
+  action: Exclude<DemoAction, "quit">,
+  nodes: readonly DemoNodeProcess[],
+  view: DemoClusterStatus | null,
+): Promise<DemoActionResult> {
   const primary = nodes.find(({ id }) => id === view?.primary?.id);
-  const refused = (why: string): Done => ({ kind: "refused", why });
+  const refused = (why: string): DemoActionResult => ({ kind: "refused", why });
   switch (action) {
     case "switchover":
       return await switchOver(nodes);

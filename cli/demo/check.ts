@@ -2,12 +2,22 @@ import { messageOf } from "../../base/mod.ts";
 import { tableLines } from "../ctl/table.ts";
 import { EXIT } from "../exit_codes.ts";
 import type { Io } from "../io.ts";
-import { manyLines, painter } from "../style.ts";
-import { awaitView, DemoFailure, isWhole, type Patience } from "./cluster.ts";
-import { connectToPrimary, openConnection } from "./connection.ts";
-import { seconds } from "./screen.ts";
-import type { Demo } from "./session.ts";
-import { type Ledger, type Verdict, verify, type Writer } from "./writer.ts";
+import { createPaint, escapeLines } from "../style.ts";
+import {
+  DemoFailure,
+  type DemoWaitOptions,
+  isDemoHealthy,
+  waitForDemoStatus,
+} from "./cluster.ts";
+import { connectToDemoPrimary, openDemoConnection } from "./connection.ts";
+import { formatSeconds } from "./screen.ts";
+import type { RunningDemo } from "./session.ts";
+import {
+  type DemoLedger,
+  type DemoRowCheck,
+  type DemoWriter,
+  verifyDemoRows,
+} from "./writer.ts";
 
 /** Generous timeouts for a slow machine, not expected durations. */
 const WAIT_MS = 40_000;
@@ -17,7 +27,7 @@ const POLL_MS = 25;
 const ROWS = 100;
 
 /** The result of `--check`, as `--json` prints it. */
-export interface CheckReport {
+export interface DemoCheckReport {
   readonly ok: boolean;
   /** The violated guarantees; empty on success. */
   readonly problems: readonly string[];
@@ -42,8 +52,8 @@ export interface CheckReport {
 }
 
 async function awaitRows(
-  writer: Writer,
-  { timeoutMs, signal }: Patience,
+  writer: DemoWriter,
+  { timeoutMs, signal }: DemoWaitOptions,
 ): Promise<void> {
   const deadlineMs = performance.now() + timeoutMs;
   while (writer.sinceMark() < ROWS) {
@@ -58,26 +68,26 @@ async function awaitRows(
 }
 
 /** Verifies the rows on the primary, and on the killed node once it has caught up. */
-async function verdicts(
-  { cluster }: Demo,
+async function verifyServers(
+  { cluster }: RunningDemo,
   killed: number,
-  ledger: Ledger,
-  { timeoutMs, signal }: Patience,
-): Promise<{ primary: Verdict; returned: Verdict }> {
-  const connection = await connectToPrimary(
+  ledger: DemoLedger,
+  { timeoutMs, signal }: DemoWaitOptions,
+): Promise<{ primary: DemoRowCheck; returned: DemoRowCheck }> {
+  const connection = await connectToDemoPrimary(
     cluster.targets,
     CONNECT_TIMEOUT_MS,
   );
   if (connection === null) throw new DemoFailure("No server takes writes");
   const target = cluster.targets[killed - 1];
   if (target === undefined) throw new DemoFailure(`There is no node ${killed}`);
-  const standby = openConnection(target);
+  const standby = openDemoConnection(target);
   try {
-    const primary = await verify(connection, ledger);
+    const primary = await verifyDemoRows(connection, ledger);
     const deadlineMs = performance.now() + timeoutMs;
     while (true) {
       signal.throwIfAborted();
-      const returned = await verify(standby, ledger).catch(() => null);
+      const returned = await verifyDemoRows(standby, ledger).catch(() => null);
       const isLate = performance.now() > deadlineMs;
       if (returned !== null && (returned.lost <= primary.lost || isLate)) {
         return { primary, returned };
@@ -94,7 +104,7 @@ async function verdicts(
 }
 
 function problemsOf(
-  { primary, returned }: { primary: Verdict; returned: Verdict },
+  { primary, returned }: { primary: DemoRowCheck; returned: DemoRowCheck },
   killed: number,
 ): string[] {
   const found: string[] = [];
@@ -120,24 +130,24 @@ function problemsOf(
  * @returns The report.
  */
 export async function checkDemo(
-  demo: Demo,
+  demo: RunningDemo,
   startedMs: number,
   say: (line: string) => Promise<void>,
   signal: AbortSignal,
-): Promise<CheckReport> {
+): Promise<DemoCheckReport> {
   const { cluster, writer } = demo;
-  const patience = { timeoutMs: WAIT_MS, signal };
+  const waitOptions = { timeoutMs: WAIT_MS, signal };
   const nodesStartedMs = performance.now() - demo.writableMs;
   await say("Waiting until both standbys stream");
-  const before = await awaitView(
+  const before = await waitForDemoStatus(
     cluster,
     "two standbys stream",
-    patience,
-    isWhole,
+    waitOptions,
+    isDemoHealthy,
   );
   const wholeMs = performance.now() - nodesStartedMs;
   writer.mark();
-  await awaitRows(writer, patience);
+  await awaitRows(writer, waitOptions);
   const killed = before.primary?.id ?? 0;
   const epoch = before.primary?.epoch ?? 0;
   await say(
@@ -146,12 +156,12 @@ export async function checkDemo(
   writer.mark();
   const node = cluster.nodes[killed - 1];
   await node?.kill();
-  await awaitRows(writer, patience);
+  await awaitRows(writer, waitOptions);
   const gapMs = writer.gapMs();
-  const after = await awaitView(
+  const after = await waitForDemoStatus(
     cluster,
     "another node is the primary",
-    patience,
+    waitOptions,
     ({ primary }) => (primary?.epoch ?? 0) > epoch,
   );
   await say(
@@ -159,16 +169,16 @@ export async function checkDemo(
   );
   const returnedMs = performance.now();
   node?.start();
-  const last = await awaitView(
+  const last = await waitForDemoStatus(
     cluster,
     `node ${killed} streams again`,
-    patience,
-    isWhole,
+    waitOptions,
+    isDemoHealthy,
   );
   const backMs = performance.now() - returnedMs;
   await writer.stop();
   const ledger = writer.ledger();
-  const found = await verdicts(demo, killed, ledger, patience);
+  const found = await verifyServers(demo, killed, ledger, waitOptions);
   const problems = problemsOf(found, killed);
   return {
     ok: problems.length === 0,
@@ -197,21 +207,24 @@ export async function checkDemo(
  * @returns The lines.
  */
 export function reportLines(
-  report: CheckReport,
-  paint: ReturnType<typeof painter>,
+  report: DemoCheckReport,
+  paint: ReturnType<typeof createPaint>,
 ): string[] {
   const rows = [
-    ["start of three nodes until the first row", seconds(report.writable_ms)],
-    ["start until both standbys streamed", seconds(report.whole_ms)],
+    [
+      "start of three nodes until the first row",
+      formatSeconds(report.writable_ms),
+    ],
+    ["start until both standbys streamed", formatSeconds(report.whole_ms)],
     [
       `node ${report.killed} killed: longest time without writes`,
-      seconds(report.write_gap_ms),
+      formatSeconds(report.write_gap_ms),
     ],
     [
       `node ${report.killed} started until it streamed again`,
-      seconds(report.back_ms),
+      formatSeconds(report.back_ms),
     ],
-    ["total time", seconds(report.total_ms)],
+    ["total time", formatSeconds(report.total_ms)],
     ["rows acknowledged", String(report.rows_acknowledged)],
     [
       "rows with an unknown outcome",
@@ -244,14 +257,14 @@ export function reportLines(
  * @returns The exit code.
  */
 export async function printReport(
-  report: CheckReport,
+  report: DemoCheckReport,
   json: boolean,
   io: Io,
 ): Promise<number> {
   await io.out(
     json
       ? `${JSON.stringify(report, null, 2)}\n`
-      : `${reportLines(report, painter(io.color)).join("\n")}\n`,
+      : `${reportLines(report, createPaint(io.color)).join("\n")}\n`,
   );
   return report.ok ? EXIT.ok : EXIT.failure;
 }
@@ -273,6 +286,6 @@ export async function printFailure(
   if (json) {
     const report = { ok: false, problems: [why] };
     await io.out(`${JSON.stringify(report, null, 2)}\n`);
-  } else await io.err(`pgraft: ${manyLines(why)}\n`);
+  } else await io.err(`pgraft: ${escapeLines(why)}\n`);
   return EXIT.failure;
 }

@@ -1,9 +1,9 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import { painter } from "../style.ts";
+import { createPaint } from "../style.ts";
 import { systemIo } from "../mod.ts";
-import { type CheckReport, printReport, reportLines } from "./check.ts";
+import { type DemoCheckReport, printReport, reportLines } from "./check.ts";
 
-const REPORT: CheckReport = {
+const REPORT: DemoCheckReport = {
   ok: true,
   problems: [],
   postgresql: "PostgreSQL 18.4 from npm",
@@ -22,7 +22,7 @@ const REPORT: CheckReport = {
 };
 
 Deno.test("reportLines() shows every figure and the verdict", () => {
-  assertEquals(reportLines(REPORT, painter(false)), [
+  assertEquals(reportLines(REPORT, createPaint(false)), [
     "pgraft demo --check, PostgreSQL 18.4 from npm",
     "",
     "WHAT                                        FIGURE",

@@ -1,20 +1,20 @@
 import { join } from "node:path";
-import { type Account, freePorts } from "../../base/mod.ts";
-import { give } from "../../server/os_user/mod.ts";
-import { openConnection, type Target } from "./connection.ts";
+import { freePorts, type OsAccount } from "../../base/mod.ts";
+import { chownToAccount } from "../../server/os_user/mod.ts";
+import { type DemoTarget, openDemoConnection } from "./connection.ts";
 import {
   createDemoNode,
-  type DemoNode,
-  type NodePorts,
+  type DemoNodePorts,
+  type DemoNodeProcess,
   PORTS_PER_NODE,
 } from "./node.ts";
-import { type ClusterView, look } from "./view.ts";
-import { TABLE } from "./writer.ts";
+import { type DemoClusterStatus, fetchDemoStatus } from "./view.ts";
+import { DEMO_TABLE } from "./writer.ts";
 
 /** The number of nodes in the demo cluster. */
-export const NODES = 3;
+export const DEMO_NODE_COUNT = 3;
 /** The role that clients of the demo connect as. */
-export const ROLE = "demo";
+export const DEMO_ROLE = "demo";
 
 const CLUSTER_NAME = "demo";
 const PASSWORD_BYTES = 12;
@@ -24,18 +24,18 @@ const SETUP_TIMEOUT_MS = 10_000;
 const LOG_LINES = 12;
 
 /** The PostgreSQL that the nodes run. */
-export interface Programs {
+export interface DemoPostgres {
   readonly binDir: string;
   /** The user that the nodes run as if root starts them; null for the current user. */
-  readonly account: Account | null;
+  readonly account: OsAccount | null;
 }
 
 /** The nodes of a demo. */
 export interface DemoCluster {
-  readonly nodes: readonly DemoNode[];
+  readonly nodes: readonly DemoNodeProcess[];
   /** Where clients connect. */
-  readonly targets: readonly Target[];
-  /** The password of {@linkcode ROLE}, made for this demo. */
+  readonly targets: readonly DemoTarget[];
+  /** The password of {@linkcode DEMO_ROLE}, made for this demo. */
   readonly password: string;
 }
 
@@ -48,7 +48,7 @@ function hexOf(bytes: number): string {
   return crypto.getRandomValues(new Uint8Array(bytes)).toHex();
 }
 
-function portsOf(all: readonly number[], at: number): NodePorts {
+function portsOf(all: readonly number[], at: number): DemoNodePorts {
   const [raft = 0, api = 0, postgres = 0, readWrite = 0, readOnly = 0] = all
     .slice(at * PORTS_PER_NODE, (at + 1) * PORTS_PER_NODE);
   return { raft, api, postgres, readWrite, readOnly };
@@ -58,9 +58,9 @@ function configOf(
   { root, id, ports, members, programs }: {
     readonly root: string;
     readonly id: number;
-    readonly ports: NodePorts;
+    readonly ports: DemoNodePorts;
     readonly members: string;
-    readonly programs: Programs;
+    readonly programs: DemoPostgres;
   },
 ): string {
   const { binDir, account } = programs;
@@ -84,7 +84,7 @@ function configOf(
     "[postgresql.parameters]",
     "shared_buffers = 32MB",
     "[postgresql.hba]",
-    `demo = host all ${ROLE} 127.0.0.1/32 scram-sha-256`,
+    `demo = host all ${DEMO_ROLE} 127.0.0.1/32 scram-sha-256`,
     "[router]",
     `read_write = 127.0.0.1:${ports.readWrite}`,
     `read_only = 127.0.0.1:${ports.readOnly}`,
@@ -101,17 +101,17 @@ function configOf(
  */
 export async function startDemoCluster(
   root: string,
-  programs: Programs,
+  programs: DemoPostgres,
 ): Promise<DemoCluster> {
-  const all = freePorts(NODES * PORTS_PER_NODE);
-  const ids = Array.from({ length: NODES }, (_, at) => at + 1);
+  const all = freePorts(DEMO_NODE_COUNT * PORTS_PER_NODE);
+  const ids = Array.from({ length: DEMO_NODE_COUNT }, (_, at) => at + 1);
   const ports = ids.map((_, at) => portsOf(all, at));
   const members = ids.map((id, at) => `${id}@127.0.0.1:${ports[at]?.raft}`)
     .join(", ");
   const secret = join(root, "secret");
   await Deno.writeTextFile(secret, hexOf(SECRET_BYTES), { mode: 0o600 });
-  if (programs.account !== null) give(secret, programs.account);
-  const nodes: DemoNode[] = [];
+  if (programs.account !== null) chownToAccount(secret, programs.account);
+  const nodes: DemoNodeProcess[] = [];
   for (const [at, own] of ports.entries()) {
     const id = at + 1;
     const config = join(root, `node${id}.conf`);
@@ -123,14 +123,16 @@ export async function startDemoCluster(
   const password = hexOf(PASSWORD_BYTES);
   const targets = nodes.map(({ ports: { postgres: port } }) => ({
     port,
-    user: ROLE,
+    user: DEMO_ROLE,
     password,
   }));
   return { nodes, targets, password };
 }
 
 /** Collects the last log lines of each node, for an error message. */
-async function lastWords(nodes: readonly DemoNode[]): Promise<string> {
+async function collectLogTails(
+  nodes: readonly DemoNodeProcess[],
+): Promise<string> {
   const texts = await Promise.all(
     nodes.map(async (node) =>
       `node ${node.id} (${node.condition()}):\n${await node.lastLines(
@@ -142,7 +144,7 @@ async function lastWords(nodes: readonly DemoNode[]): Promise<string> {
 }
 
 /** The limits of a wait. */
-export interface Patience {
+export interface DemoWaitOptions {
   readonly timeoutMs: number;
   readonly signal: AbortSignal;
 }
@@ -157,16 +159,16 @@ export interface Patience {
  * @returns The status that met the condition.
  * @throws {DemoFailure} On timeout, or when a node exits unexpectedly.
  */
-export async function awaitView(
+export async function waitForDemoStatus(
   { nodes }: DemoCluster,
   what: string,
-  { timeoutMs, signal }: Patience,
-  holds: (view: ClusterView) => boolean,
-): Promise<ClusterView> {
+  { timeoutMs, signal }: DemoWaitOptions,
+  holds: (view: DemoClusterStatus) => boolean,
+): Promise<DemoClusterStatus> {
   const deadlineMs = performance.now() + timeoutMs;
   while (true) {
     signal.throwIfAborted();
-    const view = await look(nodes);
+    const view = await fetchDemoStatus(nodes);
     if (view !== null && holds(view)) return view;
     const hasEnded = nodes.some((node) => node.condition() === "ended");
     if (hasEnded || performance.now() > deadlineMs) {
@@ -174,7 +176,7 @@ export async function awaitView(
         ? "A node exited"
         : `Timed out after ${timeoutMs} ms`;
       throw new DemoFailure(
-        `${why} while waiting until ${what}. The nodes logged\n${await lastWords(
+        `${why} while waiting until ${what}. The nodes logged\n${await collectLogTails(
           nodes,
         )}`,
       );
@@ -184,9 +186,12 @@ export async function awaitView(
 }
 
 /** Checks that there is a primary, that all other nodes stream, and that commits are synchronous. */
-export function isWhole({ primary, members, required }: ClusterView): boolean {
+export function isDemoHealthy(
+  { primary, members, required }: DemoClusterStatus,
+): boolean {
   const standbys = members.filter(({ id }) => id !== primary?.id);
-  return primary !== null && members.length === NODES && required > 0 &&
+  return primary !== null && members.length === DEMO_NODE_COUNT &&
+    required > 0 &&
     standbys.every(({ role, state }) =>
       role === "standby" && state === "streaming"
     );
@@ -199,22 +204,22 @@ export function isWhole({ primary, members, required }: ClusterView): boolean {
  * @param cluster The cluster.
  * @param primaryId Its primary.
  */
-export async function makeTable(
+export async function createDemoTable(
   { nodes, password }: DemoCluster,
   primaryId: number,
 ): Promise<void> {
   const primary = nodes.find(({ id }) => id === primaryId);
   if (primary === undefined) throw new DemoFailure("There is no primary");
-  const connection = openConnection({
+  const connection = openDemoConnection({
     socket: primary.socket,
     user: "postgres",
   });
   try {
     for (
       const statement of [
-        `create role ${ROLE} login createdb password '${password}'`,
-        `create table ${TABLE} (number bigint, at timestamptz default now())`,
-        `alter table ${TABLE} owner to ${ROLE}`,
+        `create role ${DEMO_ROLE} login createdb password '${password}'`,
+        `create table ${DEMO_TABLE} (number bigint, at timestamptz default now())`,
+        `alter table ${DEMO_TABLE} owner to ${DEMO_ROLE}`,
       ]
     ) {
       await connection.run(statement, [], SETUP_TIMEOUT_MS);

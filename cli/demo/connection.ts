@@ -1,7 +1,7 @@
 import postgres from "postgres";
 
 /** A server's address and credentials. */
-export type Target =
+export type DemoTarget =
   | {
     readonly port: number;
     readonly user: string;
@@ -10,10 +10,10 @@ export type Target =
   | { readonly socket: string; readonly user: string };
 
 /** The rows of a query result. */
-export type Rows = readonly Readonly<Record<string, unknown>>[];
+export type DemoRows = readonly Readonly<Record<string, unknown>>[];
 
 /** A PostgreSQL session. */
-export interface Connection {
+export interface DemoConnection {
   /**
    * Runs one statement.
    *
@@ -24,13 +24,13 @@ export interface Connection {
     text: string,
     params: readonly string[],
     timeoutMs: number,
-  ): Promise<Rows>;
+  ): Promise<DemoRows>;
   /** Closes the session, even during a statement. */
   close(): void;
 }
 
 /** A commit that came with this warning may be lost in a failover. */
-const NOT_HELD = /canceling (the )?wait for synchronous replication/;
+const SYNC_WAIT_CANCELLED = /canceling (the )?wait for synchronous replication/;
 /** The driver's timeout is in seconds. The caller's own deadline is the effective limit. */
 const CONNECT_TIMEOUT_S = 5;
 
@@ -54,7 +54,7 @@ async function within<T>(promise: Promise<T>, timeoutMs: number): Promise<T> {
  * @param target The address and credentials.
  * @returns The session.
  */
-export function openConnection(target: Target): Connection {
+export function openDemoConnection(target: DemoTarget): DemoConnection {
   let warning: string | null = null;
   const sql = postgres({
     ..."socket" in target
@@ -70,7 +70,7 @@ export function openConnection(target: Target): Connection {
     connect_timeout: CONNECT_TIMEOUT_S,
     backoff: () => 0,
     onnotice: ({ message = "" }) => {
-      if (NOT_HELD.test(message)) warning = message;
+      if (SYNC_WAIT_CANCELLED.test(message)) warning = message;
     },
     connection: { application_name: "pgraft demo" },
   });
@@ -96,12 +96,12 @@ export function openConnection(target: Target): Connection {
  * @param timeoutMs The timeout for each server.
  * @returns A session with the primary, or null if there is none.
  */
-export async function connectToPrimary(
-  targets: readonly Target[],
+export async function connectToDemoPrimary(
+  targets: readonly DemoTarget[],
   timeoutMs: number,
-): Promise<Connection | null> {
-  const asked = targets.map(async (target): Promise<Connection> => {
-    const connection = openConnection(target);
+): Promise<DemoConnection | null> {
+  const asked = targets.map(async (target): Promise<DemoConnection> => {
+    const connection = openDemoConnection(target);
     try {
       const [row] = await connection.run(
         "select pg_is_in_recovery() as standby",

@@ -1,40 +1,40 @@
 import { messageOf } from "../../base/mod.ts";
-import { type Command, command } from "../command.ts";
+import { type CliCommand, defineCommand } from "../command.ts";
 import { EXIT } from "../exit_codes.ts";
 import type { Io } from "../io.ts";
-import { flag, value } from "../options.ts";
-import { manyLines } from "../style.ts";
+import { flagOption, valueOption } from "../options.ts";
+import { escapeLines } from "../style.ts";
 import { wholeNumberType } from "../text_types.ts";
 import { checkDemo, printFailure, printReport } from "./check.ts";
-import { showLive } from "./live.ts";
+import { runInteractiveDemo } from "./live.ts";
 import { type DemoOptions, withDemo } from "./session.ts";
-import { listenForEnd } from "./stop_signals.ts";
+import { listenForDemoStop } from "./stop_signals.ts";
 
 /** The supported major versions of PostgreSQL. */
 const MAJORS = { min: 14, max: 18 };
 
-interface Wish {
+interface DemoFlags {
   readonly check: boolean;
   readonly json: boolean;
   readonly major: number | null;
 }
 
-async function runDemo(wish: Wish, io: Io): Promise<number> {
-  const { check, json, major } = wish;
+async function runDemo(flags: DemoFlags, io: Io): Promise<number> {
+  const { check, json, major } = flags;
   const startedMs = performance.now();
-  const { signal, hurry, failure, release } = listenForEnd();
+  const { signal, hurry, failure, release } = listenForDemoStop();
   // Progress goes to standard error, the report to standard output. Write errors are ignored, so that the demo still
   // cleans up after its terminal was closed.
   const say = async (line: string): Promise<void> => {
     const at = ((performance.now() - startedMs) / 1000).toFixed(1);
-    await io.err(`${at.padStart(5)} s  ${manyLines(line)}\n`).catch(() => {});
+    await io.err(`${at.padStart(5)} s  ${escapeLines(line)}\n`).catch(() => {});
   };
   const options: DemoOptions = { major, say, signal, hurry };
   try {
     if (!check) {
       const code = await withDemo(
         options,
-        (demo) => showLive(demo, io, signal),
+        (demo) => runInteractiveDemo(demo, io, signal),
       );
       await say("Everything is stopped, and nothing is left behind");
       throwFailure(failure());
@@ -47,15 +47,15 @@ async function runDemo(wish: Wish, io: Io): Promise<number> {
     throwFailure(failure());
     return await printReport(report, json, io);
   } catch (error) {
-    const stray = failure();
-    if (signal.aborted && stray === null) {
+    const uncaught = failure();
+    if (signal.aborted && uncaught === null) {
       await say("Everything is stopped, and nothing is left behind");
       return EXIT.interrupted;
     }
-    if (check) return await printFailure(stray ?? error, json, io);
+    if (check) return await printFailure(uncaught ?? error, json, io);
     // The stack trace is the only clue to an uncaught error.
-    const why = stray?.stack ?? messageOf(error);
-    await io.err(`pgraft: ${manyLines(why)}\n`);
+    const why = uncaught?.stack ?? messageOf(error);
+    await io.err(`pgraft: ${escapeLines(why)}\n`);
     return EXIT.failure;
   } finally {
     release();
@@ -67,7 +67,7 @@ function throwFailure(failure: Error | null): void {
 }
 
 /** `pgraft demo`. */
-export const DEMO: Command = command({
+export const DEMO_COMMAND: CliCommand = defineCommand({
   path: "demo",
   summary: "Show a failover: three nodes on this machine, and what it costs",
   about: [
@@ -91,12 +91,12 @@ export const DEMO: Command = command({
     },
   ],
   options: {
-    check: flag({
+    check: flagOption({
       help:
         "Kill the primary, wait, verify that no acknowledged row is lost, print the figures and exit",
     }),
-    json: flag({ short: "j", help: "With --check: print JSON" }),
-    postgres: value(wholeNumberType("MAJOR", MAJORS.min, MAJORS.max), {
+    json: flagOption({ short: "j", help: "With --check: print JSON" }),
+    postgres: valueOption(wholeNumberType("MAJOR", MAJORS.min, MAJORS.max), {
       help:
         "The major version of PostgreSQL; else the newest that is installed, else npm's newest",
     }),

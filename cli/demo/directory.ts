@@ -1,5 +1,9 @@
 import { dirname, join } from "node:path";
-import { beginningOf, processesOf, signalTo } from "./processes.ts";
+import {
+  processesUsing,
+  processStartTime,
+  signalDemoProcess,
+} from "./processes.ts";
 
 /** The name prefix of demo directories. */
 const PREFIX = "pgraft-demo-";
@@ -14,13 +18,13 @@ const POLL_MS = 20;
  *
  * @returns Its real path.
  */
-export async function makePlace(): Promise<string> {
+export async function createDemoDirectory(): Promise<string> {
   const made = await Deno.makeTempDir({ prefix: PREFIX });
   const root = await Deno.realPath(made);
   if (Deno.uid() === 0) await Deno.chmod(root, 0o711);
   await Deno.writeTextFile(
     join(root, OWNER_FILE),
-    `${Deno.pid} ${beginningOf(Deno.pid)}\n`,
+    `${Deno.pid} ${processStartTime(Deno.pid)}\n`,
   );
   return root;
 }
@@ -31,7 +35,7 @@ async function isLeftBehind(root: string): Promise<boolean> {
     if (!isDirectory || uid !== Deno.uid()) return false;
     const text = await Deno.readTextFile(join(root, OWNER_FILE));
     const [pid, beginning] = text.trim().split(" ");
-    return beginningOf(Number(pid)) !== beginning;
+    return processStartTime(Number(pid)) !== beginning;
   } catch {
     // The directory is being created or removed.
     return false;
@@ -44,14 +48,14 @@ async function isLeftBehind(root: string): Promise<boolean> {
  * @param beside This demo's directory. Its siblings are checked.
  * @returns The removed directories.
  */
-export async function sweepPlaces(beside: string): Promise<string[]> {
+export async function removeStaleDemos(beside: string): Promise<string[]> {
   const parent = dirname(beside);
   const swept: string[] = [];
   for await (const { name } of Deno.readDir(parent)) {
     const root = join(parent, name);
     if (!name.startsWith(PREFIX) || root === beside) continue;
     if (!await isLeftBehind(root)) continue;
-    await removePlace(root);
+    await removeDemoDirectory(root);
     swept.push(root);
   }
   return swept;
@@ -81,12 +85,12 @@ async function removeSockets(root: string): Promise<void> {
  * @param root The directory.
  * @throws {Error} When a process does not end.
  */
-export async function removePlace(root: string): Promise<void> {
+export async function removeDemoDirectory(root: string): Promise<void> {
   const deadlineMs = performance.now() + END_TIMEOUT_MS;
-  for (let left = processesOf(root); left.length > 0;) {
-    for (const pid of left) signalTo(pid, "SIGKILL");
+  for (let left = processesUsing(root); left.length > 0;) {
+    for (const pid of left) signalDemoProcess(pid, "SIGKILL");
     await new Promise((resolve) => setTimeout(resolve, POLL_MS));
-    left = processesOf(root).filter((pid) => beginningOf(pid) !== null);
+    left = processesUsing(root).filter((pid) => processStartTime(pid) !== null);
     if (performance.now() > deadlineMs && left.length > 0) {
       throw new Error(
         `Processes ${

@@ -1,27 +1,31 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { freePorts } from "../../base/mod.ts";
-import { makePlace, removePlace, sweepPlaces } from "./directory.ts";
-import { beginningOf, processesOf } from "./processes.ts";
+import {
+  createDemoDirectory,
+  removeDemoDirectory,
+  removeStaleDemos,
+} from "./directory.ts";
+import { processesUsing, processStartTime } from "./processes.ts";
 
-Deno.test("sweepPlaces() ends what a killed demo left, and leaves the living ones alone", async () => {
+Deno.test("removeStaleDemos() ends what a killed demo left, and leaves the living ones alone", async () => {
   const [own, living, dead] = [
-    await makePlace(),
-    await makePlace(),
-    await makePlace(),
+    await createDemoDirectory(),
+    await createDemoDirectory(),
+    await createDemoDirectory(),
   ];
   const left = new Deno.Command("sleep", { args: ["600"], cwd: dead }).spawn();
   try {
     // The same process id of another beginning is another process.
     await Deno.writeTextFile(join(dead, "demo.pid"), `${Deno.pid} 1\n`);
-    assertEquals(processesOf(dead), [left.pid]);
-    const swept = await sweepPlaces(own);
+    assertEquals(processesUsing(dead), [left.pid]);
+    const swept = await removeStaleDemos(own);
     assert(swept.includes(dead) && !swept.includes(living));
     await left.status;
-    assertEquals(beginningOf(left.pid), null);
+    assertEquals(processStartTime(left.pid), null);
     assertEquals((await Deno.stat(living)).isDirectory, true);
   } finally {
-    await Promise.all([own, living].map(removePlace));
+    await Promise.all([own, living].map(removeDemoDirectory));
   }
 });
 

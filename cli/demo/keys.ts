@@ -1,10 +1,10 @@
 import type { Io } from "../io.ts";
-import { type Action, COMMANDS } from "./screen.ts";
+import { DEMO_ACTIONS, type DemoAction } from "./screen.ts";
 
 /** The action of a key, or of a line. */
-function actionOf(text: string): Action | null {
+function actionOf(text: string): DemoAction | null {
   const given = text.trim().toLowerCase();
-  return COMMANDS.find(({ key, word }) => key === given || word === given)
+  return DEMO_ACTIONS.find(({ key, word }) => key === given || word === given)
     ?.word ?? null;
 }
 
@@ -18,7 +18,7 @@ async function* readKeys(): AsyncGenerator<string> {
 }
 
 /** Control keys still send signals. */
-async function* readTerminal(): AsyncGenerator<Action> {
+async function* readTerminal(): AsyncGenerator<DemoAction> {
   Deno.stdin.setRaw(true, { cbreak: true });
   try {
     for await (const key of readKeys()) {
@@ -30,13 +30,13 @@ async function* readTerminal(): AsyncGenerator<Action> {
   }
 }
 
-async function* readLines({ readLine, err }: Io): AsyncGenerator<Action> {
+async function* readLines({ readLine, err }: Io): AsyncGenerator<DemoAction> {
   for (let text = await readLine(); text !== null; text = await readLine()) {
     for (const line of text.split("\n").filter((each) => each.trim() !== "")) {
       const action = actionOf(line);
       if (action !== null) yield action;
       else {
-        const words = COMMANDS.map(({ word }) => word).join(", ");
+        const words = DEMO_ACTIONS.map(({ word }) => word).join(", ");
         await err(`pgraft: commands are ${words}\n`);
       }
     }
@@ -53,7 +53,7 @@ async function* readLines({ readLine, err }: Io): AsyncGenerator<Action> {
 export async function* readActions(
   io: Io,
   signal: AbortSignal,
-): AsyncGenerator<Action> {
+): AsyncGenerator<DemoAction> {
   const isTerminal = io.inIsTerminal;
   // A pending read cannot be cancelled, so restore the terminal mode here.
   signal.addEventListener("abort", () => {

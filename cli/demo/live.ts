@@ -1,22 +1,22 @@
 import { messageOf } from "../../base/mod.ts";
-import { pause } from "../ctl/pause.ts";
+import { pauseCommand } from "../ctl/pause.ts";
 import { EXIT } from "../exit_codes.ts";
 import type { Io } from "../io.ts";
-import { oneLine, painter } from "../style.ts";
-import { act, type Done } from "./actions.ts";
-import { connectToPrimary } from "./connection.ts";
+import { createPaint, escapeLine } from "../style.ts";
+import { type DemoActionResult, runDemoAction } from "./actions.ts";
+import { connectToDemoPrimary } from "./connection.ts";
 import { readActions } from "./keys.ts";
 import {
-  type Action,
+  type DemoAction,
+  type DemoScreen,
   eventLine,
-  fitting,
-  type Picture,
-  pictureLines,
-  type ShownEvent,
+  fitToTerminal,
+  renderDemoScreen,
+  type ScreenEvent,
 } from "./screen.ts";
-import type { Demo } from "./session.ts";
-import { type ClusterView, look } from "./view.ts";
-import { verify } from "./writer.ts";
+import type { RunningDemo } from "./session.ts";
+import { type DemoClusterStatus, fetchDemoStatus } from "./view.ts";
+import { verifyDemoRows } from "./writer.ts";
 
 const FRAME_MS = 200;
 const VERIFY_EVERY_MS = 3_000;
@@ -26,16 +26,16 @@ const ROWS_AFTER = 30;
 
 const SHOW = { hideCursor: "\x1b[?25l", showCursor: "\x1b[?25h" } as const;
 
-interface Live {
-  readonly demo: Demo;
+interface LiveState {
+  readonly demo: RunningDemo;
   readonly io: Io;
   readonly ending: AbortController;
-  events: ShownEvent[];
+  events: ScreenEvent[];
   /** Whether the last event's gap still grows. */
   isMeasuring: boolean;
   /** The primary at the start of the last event. */
-  former: ClusterView["primary"];
-  view: ClusterView | null;
+  former: DemoClusterStatus["primary"];
+  view: DemoClusterStatus | null;
   lost: number | null;
   note: string;
   /** The user's running action, or null. */
@@ -43,7 +43,7 @@ interface Live {
 }
 
 /** Describes whether the primary has changed since the last event. */
-function outcomeOf({ view, former }: Live): string {
+function outcomeOf({ view, former }: LiveState): string {
   const now = view?.primary ?? null;
   if (now === null) return "";
   return now.epoch === former?.epoch
@@ -52,12 +52,12 @@ function outcomeOf({ view, former }: Live): string {
 }
 
 /** Updates the last event's write gap. Returns the event when its measurement ends. */
-function measure(live: Live): ShownEvent | null {
+function measure(live: LiveState): ScreenEvent | null {
   const { writer } = live.demo;
   const last = live.events.at(-1);
   if (last === undefined || !live.isMeasuring) return null;
   const isOver = writer.sinceMark() >= ROWS_AFTER && outcomeOf(live) !== "";
-  const event: ShownEvent = {
+  const event: ScreenEvent = {
     ...last,
     gapMs: writer.gapMs(),
     outcome: isOver ? outcomeOf(live) : "",
@@ -68,7 +68,7 @@ function measure(live: Live): ShownEvent | null {
   return event;
 }
 
-function pictureOf({ demo, view, events, lost, note }: Live): Picture {
+function screenOf({ demo, view, events, lost, note }: LiveState): DemoScreen {
   const { cluster, writer, programs, root } = demo;
   const { acknowledged, silentMs } = writer.ledger();
   return {
@@ -90,18 +90,18 @@ function pictureOf({ demo, view, events, lost, note }: Live): Picture {
 }
 
 /** Redraws in place, so that nothing flickers. */
-async function draw(live: Live): Promise<void> {
+async function draw(live: LiveState): Promise<void> {
   const { io } = live;
-  const all = pictureLines(pictureOf(live), painter(io.color));
-  const lines = fitting(all, Deno.consoleSize());
+  const all = renderDemoScreen(screenOf(live), createPaint(io.color));
+  const lines = fitToTerminal(all, Deno.consoleSize());
   await io.out(
     `\x1b[H${lines.map((line) => `${line}\x1b[K`).join("\r\n")}\r\n\x1b[J`,
   );
 }
 
 async function perform(
-  live: Live,
-  action: Exclude<Action, "quit">,
+  live: LiveState,
+  action: Exclude<DemoAction, "quit">,
 ): Promise<void> {
   live.note = "";
   const { demo: { cluster, writer }, view } = live;
@@ -110,17 +110,20 @@ async function perform(
   live.former = view?.primary ?? null;
   writer.mark();
   try {
-    await take(live, await act(action, cluster.nodes, view));
+    await recordResult(live, await runDemoAction(action, cluster.nodes, view));
   } catch (error) {
-    live.note = oneLine(messageOf(error));
+    live.note = escapeLine(messageOf(error));
   } finally {
     live.acting = null;
   }
 }
 
-async function take(live: Live, done: Done): Promise<void> {
+async function recordResult(
+  live: LiveState,
+  done: DemoActionResult,
+): Promise<void> {
   if (done.kind === "refused") {
-    live.note = oneLine(done.why);
+    live.note = escapeLine(done.why);
     if (!live.io.outIsTerminal) await live.io.out(`${live.note}\n`);
     return;
   }
@@ -128,40 +131,40 @@ async function take(live: Live, done: Done): Promise<void> {
   live.isMeasuring = true;
 }
 
-async function follow(live: Live): Promise<void> {
+async function refreshScreen(live: LiveState): Promise<void> {
   const { demo, io, ending: { signal } } = live;
   while (!signal.aborted) {
-    live.view = await look(demo.cluster.nodes);
+    live.view = await fetchDemoStatus(demo.cluster.nodes);
     const over = measure(live);
     if (io.outIsTerminal) await draw(live);
     else if (over !== null) await io.out(`${eventLine(over)}\n`);
-    await pause(FRAME_MS, signal);
+    await pauseCommand(FRAME_MS, signal);
   }
 }
 
 /** Periodically verifies that the primary has every acknowledged row. */
-async function check(live: Live): Promise<void> {
+async function check(live: LiveState): Promise<void> {
   const { demo: { cluster, writer }, ending: { signal } } = live;
   while (!signal.aborted) {
     const ledger = writer.ledger();
-    const connection = await connectToPrimary(
+    const connection = await connectToDemoPrimary(
       cluster.targets,
       CONNECT_TIMEOUT_MS,
     );
     try {
       if (connection !== null) {
-        live.lost = (await verify(connection, ledger)).lost;
+        live.lost = (await verifyDemoRows(connection, ledger)).lost;
       }
     } catch {
       // The primary failed during the check. Keep the previous result.
     } finally {
       connection?.close();
     }
-    await pause(VERIFY_EVERY_MS, signal);
+    await pauseCommand(VERIFY_EVERY_MS, signal);
   }
 }
 
-async function obey(live: Live): Promise<void> {
+async function handleInput(live: LiveState): Promise<void> {
   for await (const action of readActions(live.io, live.ending.signal)) {
     if (action === "quit") return live.ending.abort();
     // Ignore keys during an action: the user pressed them with an outdated screen.
@@ -183,8 +186,8 @@ async function obey(live: Live): Promise<void> {
  * @param signal Ctrl-C.
  * @returns The exit code.
  */
-export async function showLive(
-  demo: Demo,
+export async function runInteractiveDemo(
+  demo: RunningDemo,
   io: Io,
   signal: AbortSignal,
 ): Promise<number> {
@@ -192,14 +195,14 @@ export async function showLive(
   const end = (): void => ending.abort();
   signal.addEventListener("abort", end);
   if (signal.aborted) end();
-  const live: Live = {
+  const live: LiveState = {
     demo,
     io,
     ending,
     events: [],
     isMeasuring: false,
     former: null,
-    view: await look(demo.cluster.nodes),
+    view: await fetchDemoStatus(demo.cluster.nodes),
     lost: null,
     note: "",
     acting: null,
@@ -207,12 +210,12 @@ export async function showLive(
   try {
     if (io.outIsTerminal) await io.out(`${SHOW.hideCursor}\x1b[2J`);
     else {
-      const lines = pictureLines(pictureOf(live), painter(io.color));
+      const lines = renderDemoScreen(screenOf(live), createPaint(io.color));
       await io.out(`${lines.join("\n")}\n`);
     }
     await Promise.race([
-      Promise.all([follow(live), check(live)]),
-      obey(live),
+      Promise.all([refreshScreen(live), check(live)]),
+      handleInput(live),
     ]);
     return signal.aborted ? EXIT.interrupted : EXIT.ok;
   } finally {

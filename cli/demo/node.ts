@@ -1,9 +1,14 @@
 import { join } from "node:path";
 import { V8_FLAGS } from "../../base/mod.ts";
-import { processesIn, processesOf, signalAll, signalTo } from "./processes.ts";
+import {
+  demoProcessesIn,
+  processesUsing,
+  signalAll,
+  signalDemoProcess,
+} from "./processes.ts";
 
 /** Where a node of the demo listens, on loopback. */
-export interface NodePorts {
+export interface DemoNodePorts {
   readonly raft: number;
   readonly api: number;
   readonly postgres: number;
@@ -15,17 +20,17 @@ export interface NodePorts {
 export const PORTS_PER_NODE = 5;
 
 /** The state of a node's processes. */
-export type Condition = "running" | "frozen" | "killed" | "ended";
+export type DemoNodeCondition = "running" | "frozen" | "killed" | "ended";
 
 /** A demo node: a pgraft process and its PostgreSQL. */
-export interface DemoNode {
+export interface DemoNodeProcess {
   readonly id: number;
-  readonly ports: NodePorts;
+  readonly ports: DemoNodePorts;
   /** PostgreSQL's Unix socket, which admits this process's user. */
   readonly socket: string;
   /** Calls the node's API over its Unix socket, which needs no token. */
   ask(path: string, init: RequestInit): Promise<Response>;
-  condition(): Condition;
+  condition(): DemoNodeCondition;
   /** Starts or restarts the node. */
   start(): void;
   /** Kills the agent, the guard and PostgreSQL at once, as a power failure does. */
@@ -41,9 +46,9 @@ export interface DemoNode {
 }
 
 /** Options of {@linkcode createDemoNode}. */
-export interface NodeOptions {
+export interface DemoNodeOptions {
   readonly id: number;
-  readonly ports: NodePorts;
+  readonly ports: DemoNodePorts;
   /** The parent of the node's directory. */
   readonly root: string;
   /** Its configuration file. */
@@ -97,7 +102,7 @@ function spawn(log: string, config: string): Deno.ChildProcess {
   }).spawn();
 }
 
-function askerOf(socket: string): DemoNode["ask"] {
+function createApiCaller(socket: string): DemoNodeProcess["ask"] {
   const client = Deno.createHttpClient({
     proxy: { transport: "unix", path: socket },
   });
@@ -111,17 +116,17 @@ function askerOf(socket: string): DemoNode["ask"] {
  * @returns The node.
  */
 export function createDemoNode(
-  { id, ports, root, config }: NodeOptions,
-): DemoNode {
+  { id, ports, root, config }: DemoNodeOptions,
+): DemoNodeProcess {
   const directory = join(root, `node${id}`);
   const log = join(root, `node${id}.log`);
   let child: Deno.ChildProcess | null = null;
   let ended: Promise<unknown> = Promise.resolve();
-  let condition: Condition = "ended";
-  const servers = (): number[] => processesIn(directory);
+  let condition: DemoNodeCondition = "ended";
+  const servers = (): number[] => demoProcessesIn(directory);
   const all = (): number[] => [
     ...child === null ? [] : [child.pid],
-    ...processesOf(directory),
+    ...processesUsing(directory),
   ];
 
   function start(): void {
@@ -138,7 +143,7 @@ export function createDemoNode(
   async function stop(): Promise<void> {
     thaw();
     if (child === null) return;
-    signalTo(child.pid, "SIGTERM");
+    signalDemoProcess(child.pid, "SIGTERM");
     const timer = setTimeout(
       () => signalAll(all, "SIGKILL"),
       STOP_TIMEOUT_MS,
@@ -149,7 +154,7 @@ export function createDemoNode(
 
   function thaw(): void {
     signalAll(servers, "SIGCONT");
-    if (child !== null) signalTo(child.pid, "SIGCONT");
+    if (child !== null) signalDemoProcess(child.pid, "SIGCONT");
     if (condition === "frozen") condition = "running";
   }
 
@@ -157,7 +162,7 @@ export function createDemoNode(
     id,
     ports,
     socket: join(directory, "run", `.s.PGSQL.${ports.postgres}`),
-    ask: askerOf(join(directory, "api.sock")),
+    ask: createApiCaller(join(directory, "api.sock")),
     condition: () => condition,
     start,
     kill: async () => {
@@ -169,7 +174,7 @@ export function createDemoNode(
       if (child === null) return;
       condition = "frozen";
       // Freeze the agent first, so that it does not see PostgreSQL hang.
-      signalTo(child.pid, "SIGSTOP");
+      signalDemoProcess(child.pid, "SIGSTOP");
       signalAll(servers, "SIGSTOP");
     },
     thaw,

@@ -1,4 +1,4 @@
-import { statOf } from "../../base/mod.ts";
+import { readProcessStat } from "../../base/mod.ts";
 
 function pids(): number[] {
   return [...Deno.readDirSync("/proc")].map(({ name }) => Number(name))
@@ -24,8 +24,8 @@ function isWithin(path: string | null, directory: string): boolean {
  * @param pid The process.
  * @returns The start time in ticks, or null if the process is gone or a zombie.
  */
-export function beginningOf(pid: number): string | null {
-  const stat = statOf(pid);
+export function processStartTime(pid: number): string | null {
+  const stat = readProcessStat(pid);
   return stat === null || stat.state === "Z" ? null : stat.startTime;
 }
 
@@ -35,7 +35,7 @@ export function beginningOf(pid: number): string | null {
  * @param directory The directory, by its real path.
  * @returns Their ids.
  */
-export function processesIn(directory: string): number[] {
+export function demoProcessesIn(directory: string): number[] {
   return pids().filter((pid) =>
     isWithin(orNull(() => Deno.readLinkSync(`/proc/${pid}/cwd`)), directory)
   );
@@ -47,17 +47,17 @@ export function processesIn(directory: string): number[] {
  * @param directory The directory, by its real path.
  * @returns The PIDs, excluding this process.
  */
-export function processesOf(directory: string): number[] {
+export function processesUsing(directory: string): number[] {
   const naming = pids().filter((pid) => {
     const words = orNull(() => Deno.readTextFileSync(`/proc/${pid}/cmdline`));
     return words?.split("\0").some((word) => isWithin(word, directory)) ??
       false;
   });
-  return [...new Set([...processesIn(directory), ...naming])];
+  return [...new Set([...demoProcessesIn(directory), ...naming])];
 }
 
 /** Sends a signal, ignoring a process that has already exited. */
-export function signalTo(pid: number, signal: Deno.Signal): void {
+export function signalDemoProcess(pid: number, signal: Deno.Signal): void {
   try {
     Deno.kill(pid, signal);
   } catch (error) {
@@ -68,13 +68,13 @@ export function signalTo(pid: number, signal: Deno.Signal): void {
 
 /** Signals the processes that `find` returns until it returns no new one, so that no new fork is missed. */
 export function signalAll(find: () => number[], signal: Deno.Signal): void {
-  const told = new Set<number>();
+  const signalled = new Set<number>();
   let left = find();
   while (left.length > 0) {
     for (const pid of left) {
-      signalTo(pid, signal);
-      told.add(pid);
+      signalDemoProcess(pid, signal);
+      signalled.add(pid);
     }
-    left = find().filter((pid) => !told.has(pid));
+    left = find().filter((pid) => !signalled.has(pid));
   }
 }

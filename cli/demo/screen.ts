@@ -1,19 +1,19 @@
 import { stripVTControlCharacters } from "node:util";
-import { shownBytes } from "../ctl/postgres.ts";
-import { type Cell, tableLines } from "../ctl/table.ts";
-import type { painter, Style } from "../style.ts";
-import type { Condition, NodePorts } from "./node.ts";
-import type { ClusterView } from "./view.ts";
+import { formatRoundedBytes } from "../ctl/postgres.ts";
+import { type TableCell, tableLines } from "../ctl/table.ts";
+import type { createPaint, TextStyle } from "../style.ts";
+import type { DemoNodeCondition, DemoNodePorts } from "./node.ts";
+import type { DemoClusterStatus } from "./view.ts";
 
 /** A node as it is shown. */
-export interface ShownNode {
+export interface ScreenNode {
   readonly id: number;
-  readonly condition: Condition;
-  readonly ports: Pick<NodePorts, "postgres">;
+  readonly condition: DemoNodeCondition;
+  readonly ports: Pick<DemoNodePorts, "postgres">;
 }
 
 /** An action on the cluster, and the write gap that it caused. */
-export interface ShownEvent {
+export interface ScreenEvent {
   /** Such as `node 1 was killed`. */
   readonly what: string;
   /** The longest time without an acknowledged row since then. */
@@ -23,23 +23,23 @@ export interface ShownEvent {
 }
 
 /** The data on the demo's screen. */
-export interface Picture {
+export interface DemoScreen {
   readonly programs: string;
   readonly root: string;
   readonly password: string;
-  readonly nodes: readonly ShownNode[];
-  readonly view: ClusterView | null;
+  readonly nodes: readonly ScreenNode[];
+  readonly view: DemoClusterStatus | null;
   readonly acknowledged: number;
   readonly silentMs: number;
   /** The number of acknowledged rows missing at the last check; null before the first check. */
   readonly lost: number | null;
-  readonly events: readonly ShownEvent[];
+  readonly events: readonly ScreenEvent[];
   /** A message for the user. May be empty. */
   readonly note: string;
 }
 
 /** The user's actions and their keys. */
-export const COMMANDS = [
+export const DEMO_ACTIONS = [
   { key: "k", word: "kill", help: "kill the primary's node" },
   { key: "f", word: "freeze", help: "freeze it" },
   { key: "t", word: "thaw", help: "thaw" },
@@ -48,13 +48,13 @@ export const COMMANDS = [
   { key: "q", word: "quit", help: "quit" },
 ] as const;
 
-/** One of {@linkcode COMMANDS}, by its word. */
-export type Action = typeof COMMANDS[number]["word"];
+/** One of {@linkcode DEMO_ACTIONS}, by its word. */
+export type DemoAction = typeof DEMO_ACTIONS[number]["word"];
 
 /** A shorter pause between two rows is not shown as an outage. */
 const SILENT_FROM_MS = 300;
 const MAX_EVENTS = 5;
-const CONDITION_STYLES: Readonly<Record<Condition, Style>> = {
+const CONDITION_STYLES: Readonly<Record<DemoNodeCondition, TextStyle>> = {
   running: "green",
   frozen: "yellow",
   killed: "red",
@@ -62,7 +62,7 @@ const CONDITION_STYLES: Readonly<Record<Condition, Style>> = {
 };
 
 /** Formats a duration: `0.23 s`. */
-export function seconds(ms: number): string {
+export function formatSeconds(ms: number): string {
   return `${(ms / 1000).toFixed(2)} s`;
 }
 
@@ -74,7 +74,7 @@ export function seconds(ms: number): string {
  * @returns A URI for libpq.
  */
 export function connectionString(
-  nodes: readonly Pick<ShownNode, "ports">[],
+  nodes: readonly Pick<ScreenNode, "ports">[],
   password: string,
 ): string {
   const hosts = nodes.map(({ ports }) => `127.0.0.1:${ports.postgres}`);
@@ -84,9 +84,9 @@ export function connectionString(
 }
 
 function nodeRow(
-  { id, condition, ports }: ShownNode,
-  view: ClusterView | null,
-): Cell[] {
+  { id, condition, ports }: ScreenNode,
+  view: DemoClusterStatus | null,
+): TableCell[] {
   const member = view?.members.find((one) => one.id === id);
   const isUp = condition === "running" && member !== undefined;
   const isStandby = member?.role === "standby";
@@ -102,14 +102,14 @@ function nodeRow(
     isUp ? member.state : "-",
     isUp ? member.raft : "-",
     isUp && member.timeline ? String(member.timeline) : "-",
-    isUp && isStandby && lag !== null ? shownBytes(lag) : "-",
+    isUp && isStandby && lag !== null ? formatRoundedBytes(lag) : "-",
     `127.0.0.1:${ports.postgres}`,
   ];
 }
 
 function writeLine(
-  { acknowledged, lost, silentMs }: Picture,
-  paint: ReturnType<typeof painter>,
+  { acknowledged, lost, silentMs }: DemoScreen,
+  paint: ReturnType<typeof createPaint>,
 ): string {
   const checked = lost === null
     ? "not checked yet"
@@ -118,14 +118,14 @@ function writeLine(
     : paint("red", `${lost} LOST`);
   const now = silentMs < SILENT_FROM_MS
     ? ""
-    : paint("yellow", `, no answer for ${seconds(silentMs)}`);
+    : paint("yellow", `, no answer for ${formatSeconds(silentMs)}`);
   return `A client writes: ${acknowledged} rows acknowledged, ${checked}${now}`;
 }
 
 /** Warns when no majority of nodes is running. */
 function quorumLines(
-  nodes: readonly ShownNode[],
-  paint: ReturnType<typeof painter>,
+  nodes: readonly ScreenNode[],
+  paint: ReturnType<typeof createPaint>,
 ): string[] {
   const up = nodes.filter(({ condition }) => condition === "running").length;
   if (up > nodes.length / 2) return [];
@@ -135,23 +135,23 @@ function quorumLines(
 }
 
 /** Formats an action and its write gap as one line. */
-export function eventLine({ what, gapMs, outcome }: ShownEvent): string {
+export function eventLine({ what, gapMs, outcome }: ScreenEvent): string {
   const end = outcome === "" ? "" : `; ${outcome}`;
-  return `${what}: ${seconds(gapMs)} without writes${end}`;
+  return `${what}: ${formatSeconds(gapMs)} without writes${end}`;
 }
 
 /**
  * Renders the demo's screen.
  *
- * @param picture The data to show.
+ * @param screen The data to show.
  * @param paint Applies styles.
  * @returns The lines.
  */
-export function pictureLines(
-  picture: Picture,
-  paint: ReturnType<typeof painter>,
+export function renderDemoScreen(
+  screen: DemoScreen,
+  paint: ReturnType<typeof createPaint>,
 ): string[] {
-  const { programs, root, nodes, view, events, note, password } = picture;
+  const { programs, root, nodes, view, events, note, password } = screen;
   const header = [
     "NODE",
     "AGENT",
@@ -162,13 +162,15 @@ export function pictureLines(
     "LAG",
     "POSTGRESQL",
   ];
-  const keys = COMMANDS.map(({ key, help }) => `${paint("bold", key)} ${help}`);
+  const keys = DEMO_ACTIONS.map(({ key, help }) =>
+    `${paint("bold", key)} ${help}`
+  );
   return [
     `pgraft demo: ${nodes.length} nodes with ${programs}`,
     "",
     ...tableLines(header, nodes.map((node) => nodeRow(node, view)), paint),
     "",
-    writeLine(picture, paint),
+    writeLine(screen, paint),
     ...events.slice(-MAX_EVENTS).map((event) => `  ${eventLine(event)}`),
     ...quorumLines(nodes, paint),
     ...note === "" ? [] : [paint("yellow", note)],
@@ -189,7 +191,7 @@ export function pictureLines(
  * @param size The terminal.
  * @returns The leading lines that fit.
  */
-export function fitting(
+export function fitToTerminal(
   lines: readonly string[],
   size: { readonly columns: number; readonly rows: number },
 ): string[] {

@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
-import { painter } from "../style.ts";
-import { fitting, type Picture, pictureLines } from "./screen.ts";
-import { clusterOf } from "./view.ts";
+import { createPaint } from "../style.ts";
+import { type DemoScreen, fitToTerminal, renderDemoScreen } from "./screen.ts";
+import { parseDemoStatus } from "./view.ts";
 
 const BODY = {
   term: 3,
@@ -35,7 +35,7 @@ const BODY = {
   ],
 };
 
-const PICTURE: Picture = {
+const PICTURE: DemoScreen = {
   programs: "PostgreSQL 18.4 from npm",
   root: "/tmp/pgraft-demo-1",
   password: "secret",
@@ -44,7 +44,7 @@ const PICTURE: Picture = {
     condition: id === 1 ? "killed" : "running",
     ports: { postgres: 5430 + id },
   })),
-  view: clusterOf(BODY),
+  view: parseDemoStatus(BODY),
   acknowledged: 1234,
   silentMs: 12,
   lost: 0,
@@ -56,8 +56,8 @@ const PICTURE: Picture = {
   note: "",
 };
 
-Deno.test("pictureLines() shows the nodes, what was done and what it cost, and what can be done", () => {
-  assertEquals(pictureLines(PICTURE, painter(false)), [
+Deno.test("renderDemoScreen() shows the nodes, what was done and what it cost, and what can be done", () => {
+  assertEquals(renderDemoScreen(PICTURE, createPaint(false)), [
     "pgraft demo: 3 nodes with PostgreSQL 18.4 from npm",
     "",
     "NODE  AGENT    ROLE     STATE      RAFT      TIMELINE  LAG     POSTGRESQL",
@@ -77,9 +77,9 @@ Deno.test("pictureLines() shows the nodes, what was done and what it cost, and w
   ]);
 });
 
-Deno.test("pictureLines() says when nobody answers, rows are lost, or nothing is known", () => {
-  const shown = (change: Partial<Picture>): string[] =>
-    pictureLines({ ...PICTURE, ...change }, painter(false));
+Deno.test("renderDemoScreen() says when nobody answers, rows are lost, or nothing is known", () => {
+  const shown = (change: Partial<DemoScreen>): string[] =>
+    renderDemoScreen({ ...PICTURE, ...change }, createPaint(false));
   const lines = shown({ lost: 2, silentMs: 1500, view: null, note: "Wait" });
   assertEquals(
     lines[7],
@@ -104,7 +104,7 @@ Deno.test("pictureLines() says when nobody answers, rows are lost, or nothing is
   );
 });
 
-Deno.test("fitting() keeps what a terminal has room for", () => {
+Deno.test("fitToTerminal() keeps what a terminal has room for", () => {
   const lines = ["a", "\x1b[1m12345678\x1b[22m", "1234567890", "b"];
   for (
     const [columns, rows, kept] of [
@@ -116,6 +116,6 @@ Deno.test("fitting() keeps what a terminal has room for", () => {
       [80, 1, 0],
     ] as const
   ) {
-    assertEquals(fitting(lines, { columns, rows }).length, kept);
+    assertEquals(fitToTerminal(lines, { columns, rows }).length, kept);
   }
 });

@@ -1,21 +1,25 @@
-import { type Account, findAccount, messageOf } from "../../base/mod.ts";
+import { findAccount, messageOf, type OsAccount } from "../../base/mod.ts";
 import {
-  awaitView,
+  createDemoTable,
   type DemoCluster,
   DemoFailure,
-  makeTable,
-  type Programs,
+  type DemoPostgres,
   startDemoCluster,
+  waitForDemoStatus,
 } from "./cluster.ts";
-import { makePlace, removePlace, sweepPlaces } from "./directory.ts";
-import { processesOf, signalAll } from "./processes.ts";
-import { startWriter, type Writer } from "./writer.ts";
+import {
+  createDemoDirectory,
+  removeDemoDirectory,
+  removeStaleDemos,
+} from "./directory.ts";
+import { processesUsing, signalAll } from "./processes.ts";
+import { type DemoWriter, startDemoWriter } from "./writer.ts";
 
 /** A running demo. */
-export interface Demo {
+export interface RunningDemo {
   readonly root: string;
   readonly cluster: DemoCluster;
-  readonly writer: Writer;
+  readonly writer: DemoWriter;
   /** The description of the binaries, such as `PostgreSQL 18.4 from npm`. */
   readonly programs: string;
   /** From the start of the nodes until a row was written. */
@@ -35,7 +39,7 @@ export interface DemoOptions {
 }
 
 /** Generous timeouts for a slow machine, not expected durations. */
-const FOUND_TIMEOUT_MS = 60_000;
+const BOOTSTRAP_TIMEOUT_MS = 60_000;
 const FIRST_ROW_TIMEOUT_MS = 30_000;
 const POLL_MS = 10;
 
@@ -44,7 +48,7 @@ const USER = "postgres";
 const FALLBACK_USER = "nobody";
 
 /** Returns the user that the nodes run as under root; null if this process is not root. */
-function demoAccount(): Account | null {
+function demoAccount(): OsAccount | null {
   if (Deno.uid() !== 0) return null;
   const account = findAccount(USER) ?? findAccount(FALLBACK_USER);
   if (account !== null) return account;
@@ -56,11 +60,11 @@ function demoAccount(): Account | null {
 async function findPrograms(
   root: string,
   { major, say }: DemoOptions,
-): Promise<{ programs: Programs; words: string }> {
+): Promise<{ programs: DemoPostgres; words: string }> {
   // Imported lazily, so that other commands start faster.
-  const { sharePostgres } = await import("../../server/postgres/mod.ts");
+  const { findSharedPostgres } = await import("../../server/postgres/mod.ts");
   const lines: Promise<void>[] = [];
-  const found = await sharePostgres({
+  const found = await findSharedPostgres({
     major,
     directory: root,
     onProgress: (line) => lines.push(say(line)),
@@ -80,7 +84,7 @@ async function findPrograms(
 }
 
 async function awaitFirstRow(
-  writer: Writer,
+  writer: DemoWriter,
   signal: AbortSignal,
 ): Promise<void> {
   const deadlineMs = performance.now() + FIRST_ROW_TIMEOUT_MS;
@@ -93,7 +97,10 @@ async function awaitFirstRow(
   }
 }
 
-async function begin(root: string, options: DemoOptions): Promise<Demo> {
+async function startDemo(
+  root: string,
+  options: DemoOptions,
+): Promise<RunningDemo> {
   const { say, signal } = options;
   const { programs, words } = await findPrograms(root, options);
   signal.throwIfAborted();
@@ -104,15 +111,15 @@ async function begin(root: string, options: DemoOptions): Promise<Demo> {
     await say(
       "Waiting for the nodes to elect a leader and create the database",
     );
-    const patience = { timeoutMs: FOUND_TIMEOUT_MS, signal };
-    const view = await awaitView(
+    const waitOptions = { timeoutMs: BOOTSTRAP_TIMEOUT_MS, signal };
+    const view = await waitForDemoStatus(
       cluster,
       "a primary takes writes",
-      patience,
+      waitOptions,
       ({ primary }) => primary !== null,
     );
-    await makeTable(cluster, view.primary?.id ?? 0);
-    const writer = startWriter(cluster.targets);
+    await createDemoTable(cluster, view.primary?.id ?? 0);
+    const writer = startDemoWriter(cluster.targets);
     try {
       await awaitFirstRow(writer, signal);
     } catch (error) {
@@ -140,18 +147,19 @@ async function stopNodes({ nodes }: DemoCluster): Promise<void> {
  */
 export async function withDemo<T>(
   options: DemoOptions,
-  run: (demo: Demo) => Promise<T>,
+  run: (demo: RunningDemo) => Promise<T>,
 ): Promise<T> {
-  const root = await makePlace();
-  const endAtOnce = (): void => signalAll(() => processesOf(root), "SIGKILL");
+  const root = await createDemoDirectory();
+  const endAtOnce = (): void =>
+    signalAll(() => processesUsing(root), "SIGKILL");
   options.hurry.addEventListener("abort", endAtOnce);
   try {
-    for (const swept of await sweepPlaces(root)) {
+    for (const swept of await removeStaleDemos(root)) {
       await options.say(
         `Cleared away ${swept}, left by a demo that was killed`,
       );
     }
-    const demo = await begin(root, options);
+    const demo = await startDemo(root, options);
     try {
       return await run(demo);
     } finally {
@@ -162,7 +170,7 @@ export async function withDemo<T>(
   } finally {
     options.hurry.removeEventListener("abort", endAtOnce);
     try {
-      await removePlace(root);
+      await removeDemoDirectory(root);
     } catch (error) {
       await options.say(messageOf(error));
     }

@@ -1,5 +1,5 @@
 /** The signals that stop a demo early. */
-export interface Ending {
+export interface DemoStopSignals {
   /** Requests a clean shutdown. Aborted by the first OS signal or an uncaught error. */
   readonly signal: AbortSignal;
   /** Requests an immediate stop. Aborted by an OS signal during the clean shutdown. */
@@ -18,7 +18,7 @@ const SIGNALS = ["SIGINT", "SIGTERM", "SIGHUP"] as const;
  *
  * @returns The signals. The caller must call `release()`.
  */
-export function listenForEnd(): Ending {
+export function listenForDemoStop(): DemoStopSignals {
   const ending = new AbortController();
   const hurrying = new AbortController();
   let failure: Error | null = null;

@@ -1,10 +1,10 @@
 import { assert, assertEquals } from "@std/assert";
-import { type Ending, listenForEnd } from "./stop_signals.ts";
+import { type DemoStopSignals, listenForDemoStop } from "./stop_signals.ts";
 
 async function withEnding(
-  run: (ending: Ending) => Promise<void>,
+  run: (ending: DemoStopSignals) => Promise<void>,
 ): Promise<void> {
-  const ending = listenForEnd();
+  const ending = listenForDemoStop();
   try {
     await run(ending);
   } finally {
@@ -23,7 +23,7 @@ async function whenAborted(signal: AbortSignal): Promise<void> {
   await promise.finally(() => clearTimeout(timer));
 }
 
-Deno.test("listenForEnd() ends in order with the first signal, and at once with the second", () =>
+Deno.test("listenForDemoStop() ends in order with the first signal, and at once with the second", () =>
   withEnding(async ({ signal, hurry, failure }) => {
     Deno.kill(Deno.pid, "SIGHUP");
     await whenAborted(signal);
@@ -33,7 +33,7 @@ Deno.test("listenForEnd() ends in order with the first signal, and at once with 
     assertEquals(failure(), null);
   }));
 
-Deno.test("listenForEnd() ends in order with an error that nobody takes, and keeps the first", () =>
+Deno.test("listenForDemoStop() ends in order with an error that nobody takes, and keeps the first", () =>
   withEnding(async ({ signal, hurry, failure }) => {
     setTimeout(() => {
       throw new Error("thrown by a timer");
@@ -45,7 +45,7 @@ Deno.test("listenForEnd() ends in order with an error that nobody takes, and kee
     assert(!hurry.aborted);
   }));
 
-Deno.test("listenForEnd() ends in order with a rejection that nobody takes", () =>
+Deno.test("listenForDemoStop() ends in order with a rejection that nobody takes", () =>
   withEnding(async ({ signal, failure }) => {
     Promise.reject(new Error("rejected"));
     await whenAborted(signal);

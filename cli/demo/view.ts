@@ -1,14 +1,14 @@
 import {
-  numberAt,
-  type Shape,
-  shape,
-  shapesAt,
-  textAt,
+  asObject,
+  type JsonFields,
+  numberField,
+  objectsField,
+  stringField,
 } from "../ctl/json_fields.ts";
-import type { DemoNode } from "./node.ts";
+import type { DemoNodeProcess } from "./node.ts";
 
 /** A member's status, from `/v1/cluster`. */
-export interface MemberView {
+export interface DemoMemberStatus {
   readonly id: number;
   readonly role: string;
   readonly state: string;
@@ -19,51 +19,53 @@ export interface MemberView {
 }
 
 /** The cluster status as one node reports it. */
-export interface ClusterView {
+export interface DemoClusterStatus {
   readonly term: number;
   readonly hasQuorum: boolean;
   readonly primary: { readonly id: number; readonly epoch: number } | null;
   /** How many standbys must hold a commit. */
   readonly required: number;
-  readonly members: readonly MemberView[];
+  readonly members: readonly DemoMemberStatus[];
 }
 
-const LOOK_TIMEOUT_MS = 400;
+const STATUS_TIMEOUT_MS = 400;
 
-function memberOf(member: Shape): MemberView {
+function memberOf(member: JsonFields): DemoMemberStatus {
   return {
-    id: numberAt(member, "id") ?? 0,
-    role: textAt(member, "role") ?? "none",
-    state: textAt(member, "state") ?? "-",
+    id: numberField(member, "id") ?? 0,
+    role: stringField(member, "role") ?? "none",
+    state: stringField(member, "state") ?? "-",
     isOpen: member["open"] === true,
-    raft: textAt(member, "raft") ?? "-",
-    timeline: numberAt(member, "timeline"),
-    lagBytes: numberAt(member, "lag_bytes"),
+    raft: stringField(member, "raft") ?? "-",
+    timeline: numberField(member, "timeline"),
+    lagBytes: numberField(member, "lag_bytes"),
   };
 }
 
 /** Parses the response of `/v1/cluster`. */
-export function clusterOf(body: unknown): ClusterView {
-  const cluster = shape(body);
-  const primary = shape(cluster["primary"]);
-  const id = numberAt(primary, "id");
+export function parseDemoStatus(body: unknown): DemoClusterStatus {
+  const cluster = asObject(body);
+  const primary = asObject(cluster["primary"]);
+  const id = numberField(primary, "id");
   return {
-    term: numberAt(cluster, "term") ?? 0,
+    term: numberField(cluster, "term") ?? 0,
     hasQuorum: cluster["has_quorum"] === true,
     primary: id === null
       ? null
-      : { id, epoch: numberAt(primary, "epoch") ?? 0 },
-    required: numberAt(shape(cluster["sync"]), "required") ?? 0,
-    members: shapesAt(cluster, "members").map(memberOf),
+      : { id, epoch: numberField(primary, "epoch") ?? 0 },
+    required: numberField(asObject(cluster["sync"]), "required") ?? 0,
+    members: objectsField(cluster, "members").map(memberOf),
   };
 }
 
-async function ask(node: DemoNode): Promise<ClusterView | null> {
+async function queryNode(
+  node: DemoNodeProcess,
+): Promise<DemoClusterStatus | null> {
   try {
     const response = await node.ask("/v1/cluster", {
-      signal: AbortSignal.timeout(LOOK_TIMEOUT_MS),
+      signal: AbortSignal.timeout(STATUS_TIMEOUT_MS),
     });
-    if (response.ok) return clusterOf(await response.json());
+    if (response.ok) return parseDemoStatus(await response.json());
     await response.body?.cancel();
     return null;
   } catch {
@@ -77,12 +79,12 @@ async function ask(node: DemoNode): Promise<ClusterView | null> {
  * @param nodes The nodes.
  * @returns The status, or null if no node responds.
  */
-export async function look(
-  nodes: readonly DemoNode[],
-): Promise<ClusterView | null> {
+export async function fetchDemoStatus(
+  nodes: readonly DemoNodeProcess[],
+): Promise<DemoClusterStatus | null> {
   const asked = nodes.filter((node) => node.condition() === "running");
-  const views = await Promise.all(asked.map(ask));
-  const worth = ({ hasQuorum, term }: ClusterView): number =>
+  const views = await Promise.all(asked.map(queryNode));
+  const worth = ({ hasQuorum, term }: DemoClusterStatus): number =>
     (hasQuorum ? 1e12 : 0) + term;
   return views.filter((view) => view !== null)
     .sort((a, b) => worth(b) - worth(a))[0] ?? null;

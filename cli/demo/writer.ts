@@ -1,11 +1,11 @@
 import {
-  type Connection,
-  connectToPrimary,
-  type Target,
+  connectToDemoPrimary,
+  type DemoConnection,
+  type DemoTarget,
 } from "./connection.ts";
 
 /** The table that the writer fills. */
-export const TABLE = "pgraft_demo";
+export const DEMO_TABLE = "pgraft_demo";
 
 const CONNECT_TIMEOUT_MS = 250;
 const STATEMENT_TIMEOUT_MS = 500;
@@ -15,7 +15,7 @@ const BETWEEN_TRIES_MS = 25;
 const MAX_DOUBTFUL = 10_000;
 
 /** The writer's record of its inserts. */
-export interface Ledger {
+export interface DemoLedger {
   /** How many rows the database has acknowledged. */
   readonly acknowledged: number;
   /** The number of the last finished insert. Each number is tried once. */
@@ -27,8 +27,8 @@ export interface Ledger {
 }
 
 /** A client that inserts rows one at a time and records the outcomes. */
-export interface Writer {
-  ledger(): Ledger;
+export interface DemoWriter {
+  ledger(): DemoLedger;
   /** Starts a new measurement. */
   mark(): void;
   /** The longest time without an acknowledged row since the mark, including the current gap. */
@@ -43,8 +43,8 @@ function pause(delayMs: number): Promise<void> {
   return new Promise((resolve) => setTimeout(resolve, delayMs));
 }
 
-interface State {
-  readonly targets: readonly Target[];
+interface WriterState {
+  readonly targets: readonly DemoTarget[];
   readonly doubtful: number[];
   readonly stopping: AbortController;
   acknowledged: number;
@@ -55,7 +55,7 @@ interface State {
   sinceMark: number;
 }
 
-function acknowledge(state: State): void {
+function acknowledge(state: WriterState): void {
   const nowMs = performance.now();
   state.acknowledged += 1;
   state.sinceMark += 1;
@@ -64,13 +64,13 @@ function acknowledge(state: State): void {
 }
 
 async function insert(
-  state: State,
-  connection: Connection,
+  state: WriterState,
+  connection: DemoConnection,
 ): Promise<boolean> {
   const number = ++state.tried;
   try {
     await connection.run(
-      `insert into ${TABLE} (number) values ($1)`,
+      `insert into ${DEMO_TABLE} (number) values ($1)`,
       [String(number)],
       STATEMENT_TIMEOUT_MS,
     );
@@ -85,11 +85,14 @@ async function insert(
   }
 }
 
-async function write(state: State): Promise<void> {
-  let connection: Connection | null = null;
+async function write(state: WriterState): Promise<void> {
+  let connection: DemoConnection | null = null;
   const { stopping: { signal }, doubtful } = state;
   while (!signal.aborted && doubtful.length < MAX_DOUBTFUL) {
-    connection ??= await connectToPrimary(state.targets, CONNECT_TIMEOUT_MS);
+    connection ??= await connectToDemoPrimary(
+      state.targets,
+      CONNECT_TIMEOUT_MS,
+    );
     if (connection === null) {
       await pause(BETWEEN_TRIES_MS);
       continue;
@@ -106,8 +109,8 @@ async function write(state: State): Promise<void> {
  * @param targets All servers. The writer finds the primary among them.
  * @returns The writer.
  */
-export function startWriter(targets: readonly Target[]): Writer {
-  const state: State = {
+export function startDemoWriter(targets: readonly DemoTarget[]): DemoWriter {
+  const state: WriterState = {
     targets,
     doubtful: [],
     stopping: new AbortController(),
@@ -140,7 +143,7 @@ export function startWriter(targets: readonly Target[]): Writer {
 }
 
 /** The result of verifying the table. */
-export interface Verdict {
+export interface DemoRowCheck {
   /** The number of acknowledged rows that are missing. */
   readonly lost: number;
   /** The number of duplicate rows. */
@@ -156,14 +159,14 @@ const VERIFY_TIMEOUT_MS = 30_000;
  * @param ledger The writer's record, taken before this call.
  * @returns The counts of lost and duplicate rows.
  */
-export async function verify(
-  connection: Connection,
-  { acknowledged, last, doubtful }: Ledger,
-): Promise<Verdict> {
+export async function verifyDemoRows(
+  connection: DemoConnection,
+  { acknowledged, last, doubtful }: DemoLedger,
+): Promise<DemoRowCheck> {
   const [row] = await connection.run(
     `select count(distinct number) filter (where number <> all ($2::bigint[])) as held,
        count(*) - count(distinct number) as twice
-     from ${TABLE} where number <= $1`,
+     from ${DEMO_TABLE} where number <= $1`,
     [String(last), `{${doubtful.join(",")}}`],
     VERIFY_TIMEOUT_MS,
   );

@@ -1,14 +1,14 @@
 import { assertEquals } from "@std/assert";
-import { type Ledger, verify } from "./writer.ts";
+import { type DemoLedger, verifyDemoRows } from "./writer.ts";
 
-const LEDGER: Ledger = {
+const LEDGER: DemoLedger = {
   acknowledged: 7,
   last: 9,
   doubtful: [4, 8],
   silentMs: 0,
 };
 
-Deno.test("verify() counts what was acknowledged and is not there, and what is there twice", async () => {
+Deno.test("verifyDemoRows() counts what was acknowledged and is not there, and what is there twice", async () => {
   for (
     const [held, twice, verdict] of [
       ["7", "0", { lost: 0, twice: 0 }],
@@ -17,7 +17,7 @@ Deno.test("verify() counts what was acknowledged and is not there, and what is t
     ] as const
   ) {
     const asked: (readonly string[])[] = [];
-    const found = await verify({
+    const found = await verifyDemoRows({
       run: (_text, params) => {
         asked.push(params);
         return Promise.resolve([{ held, twice }]);

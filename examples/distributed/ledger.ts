@@ -4,10 +4,15 @@ import {
   textToByteString,
 } from "../../raft/machines/mod.ts";
 import { type NodeId, RaftError } from "../../raft/mod.ts";
-import { type Demo, type DemoNode, pick, print } from "./nodes.ts";
+import {
+  type ExampleGroup,
+  type ExampleNode,
+  nodesWithIds,
+  showLine,
+} from "./nodes.ts";
 
 /** What the writers were told. */
-export interface Ledger {
+export interface ExampleLedger {
   /** Tells this run's writes from those of an earlier one in the same files. */
   readonly run: string;
   next: number;
@@ -17,33 +22,35 @@ export interface Ledger {
 }
 
 /** Makes an empty ledger. */
-export function createLedger(): Ledger {
+export function createLedger(): ExampleLedger {
   const run = crypto.randomUUID();
   return { run, next: 1, acknowledged: [], unknown: [] };
 }
 
 /** Writes keys through these nodes in turn, a client on each. */
-export async function write(
-  demo: Demo,
-  ledger: Ledger,
+export async function writeKeys(
+  demo: ExampleGroup,
+  ledger: ExampleLedger,
   ids: readonly NodeId[],
   count: number,
 ): Promise<void> {
   const last = ledger.next + count;
   const before = ledger.acknowledged.length;
   await Promise.all(
-    pick(demo, ids).map(async (node) => {
+    nodesWithIds(demo, ids).map(async (node) => {
       while (ledger.next < last) await writeOne(node, ledger, ledger.next++);
     }),
   );
   const done = ledger.acknowledged.length - before;
   const through = `nodes ${ids.join(", ")}`;
-  print(`   ${done} of ${count} writes through ${through} are acknowledged.`);
+  showLine(
+    `   ${done} of ${count} writes through ${through} are acknowledged.`,
+  );
 }
 
 async function writeOne(
-  { server }: DemoNode,
-  ledger: Ledger,
+  { server }: ExampleNode,
+  ledger: ExampleLedger,
   number: number,
 ): Promise<void> {
   const key = `write ${number}`;
@@ -59,11 +66,11 @@ async function writeOne(
   } catch (error) {
     if (!(error instanceof RaftError)) throw error;
     if (error.code === "outcome_unknown") ledger.unknown.push(key);
-    print(`   "${key}" failed: ${error.message}`);
+    showLine(`   "${key}" failed: ${error.message}`);
   }
 }
 
-function countLost(machine: KvMachine, ledger: Ledger): number {
+function countLost(machine: KvMachine, ledger: ExampleLedger): number {
   const expected = textToByteString(ledger.run);
   return ledger.acknowledged.filter((key) =>
     machine.get(textToByteString(key))?.value !== expected
@@ -71,10 +78,13 @@ function countLost(machine: KvMachine, ledger: Ledger): number {
 }
 
 /** Reads every node, shows what it has, and says whether all is well. */
-export async function verdict(demo: Demo, ledger: Ledger): Promise<boolean> {
+export async function verifyNodes(
+  demo: ExampleGroup,
+  ledger: ExampleLedger,
+): Promise<boolean> {
   const digests = new Set<number>();
   let lost = 0;
-  print("   node  role      term  applied  keys  digest");
+  showLine("   node  role      term  applied  keys  digest");
   for (const { id, server, machine } of demo.nodes.values()) {
     const digest = await server.read(() => machine.digest());
     const { role, term, appliedIndex } = server.status();
@@ -88,14 +98,14 @@ export async function verdict(demo: Demo, ledger: Ledger): Promise<boolean> {
       String(machine.size()).padStart(5),
       digest.toString(16).padStart(8, "0"),
     ];
-    print(cells.join("  "));
+    showLine(cells.join("  "));
   }
   const { acknowledged, unknown } = ledger;
-  print(
+  showLine(
     `   ${acknowledged.length} writes acknowledged, ${lost} lost, ` +
       `${unknown.length} of unknown outcome.`,
   );
   const consistent = digests.size === 1 && lost === 0;
-  print(consistent ? "Consistent." : "NOT CONSISTENT.");
+  showLine(consistent ? "Consistent." : "NOT CONSISTENT.");
   return consistent;
 }

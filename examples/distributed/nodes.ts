@@ -1,10 +1,10 @@
 import { createFileLogStore } from "../../raft/file/mod.ts";
 import { createKvMachine, type KvMachine } from "../../raft/machines/mod.ts";
 import {
+  bootstrapServers,
   createMemoryLogStore,
   createMemoryNetwork,
   createRaftServer,
-  foundCluster,
   type MemoryNetwork,
   type NodeId,
   type RaftLogStore,
@@ -15,27 +15,29 @@ const IDS: readonly NodeId[] = [1, 2, 3];
 const DEADLINE_MS = 10_000;
 
 /** One node, and the machine that it drives. */
-export interface DemoNode {
+export interface ExampleNode {
   readonly id: NodeId;
   readonly server: RaftServer;
   readonly machine: KvMachine;
 }
 
 /** Three nodes and what they share. */
-export interface Demo {
+export interface ExampleGroup {
   readonly network: MemoryNetwork;
-  readonly nodes: Map<NodeId, DemoNode>;
+  readonly nodes: Map<NodeId, ExampleNode>;
   readonly storeOf: (id: NodeId) => RaftLogStore;
 }
 
 /** Writes a line for the reader. */
-export function print(line: string): void {
+export function showLine(line: string): void {
   Deno.stdout.writeSync(new TextEncoder().encode(`${line}\n`));
 }
 
 /** Makes three nodes, and founds their group or starts it again. */
-export async function startDemo(directory: string | null): Promise<Demo> {
-  const demo: Demo = {
+export async function startExampleGroup(
+  directory: string | null,
+): Promise<ExampleGroup> {
+  const demo: ExampleGroup = {
     network: createMemoryNetwork(),
     nodes: new Map(),
     storeOf: directory === null
@@ -46,7 +48,7 @@ export async function startDemo(directory: string | null): Promise<Demo> {
   const servers = [...demo.nodes].map(([id, { server }]) =>
     [id, server] as const
   );
-  await foundCluster(new Map(servers));
+  await bootstrapServers(new Map(servers));
   return demo;
 }
 
@@ -55,7 +57,7 @@ function storesInMemory(): (id: NodeId) => RaftLogStore {
   return (id) => stores.get(id) ?? createMemoryLogStore();
 }
 
-function makeNode(demo: Demo, id: NodeId): DemoNode {
+function makeNode(demo: ExampleGroup, id: NodeId): ExampleNode {
   const machine = createKvMachine();
   const server = createRaftServer({
     id,
@@ -70,52 +72,58 @@ function makeNode(demo: Demo, id: NodeId): DemoNode {
 }
 
 /** Ends a node as a crash does: nobody is told. */
-export async function kill({ server }: DemoNode): Promise<void> {
+export async function killExampleNode({ server }: ExampleNode): Promise<void> {
   await server.stop({ handOver: false });
 }
 
 /** Starts a node again: an empty machine, and the log that it had. */
-export async function restart(demo: Demo, id: NodeId): Promise<DemoNode> {
+export async function restartExampleNode(
+  demo: ExampleGroup,
+  id: NodeId,
+): Promise<ExampleNode> {
   const node = makeNode(demo, id);
   await node.server.start();
   return node;
 }
 
 /** Stops all nodes. */
-export async function stopAll({ nodes }: Demo): Promise<void> {
-  await Promise.all([...nodes.values()].map(kill));
+export async function stopExampleGroup({ nodes }: ExampleGroup): Promise<void> {
+  await Promise.all([...nodes.values()].map(killExampleNode));
 }
 
 /** Some of the nodes. */
-export function pick({ nodes }: Demo, ids: readonly NodeId[]): DemoNode[] {
+export function nodesWithIds(
+  { nodes }: ExampleGroup,
+  ids: readonly NodeId[],
+): ExampleNode[] {
   return [...nodes.values()].filter(({ id }) => ids.includes(id));
 }
 
 /** All nodes but one. */
-export function idsBut({ nodes }: Demo, id: NodeId): NodeId[] {
+export function idsBut({ nodes }: ExampleGroup, id: NodeId): NodeId[] {
   return [...nodes.keys()].filter((other) => other !== id);
 }
 
 /** Waits until these nodes follow the same one of them. */
 export async function leaderAmong(
-  demo: Demo,
+  demo: ExampleGroup,
   ids: readonly NodeId[] = IDS,
-): Promise<DemoNode> {
-  const nodes = pick(demo, ids);
-  const leader = (): DemoNode | undefined => {
+): Promise<ExampleNode> {
+  const nodes = nodesWithIds(demo, ids);
+  const leader = (): ExampleNode | undefined => {
     const named = nodes.map(({ server }) => server.status().leaderId);
     const agreed = named.every((id) => id === named[0]);
     return agreed ? nodes.find(({ id }) => id === named[0]) : undefined;
   };
-  await until(nodes, () => leader() !== undefined);
+  await untilNodes(nodes, () => leader() !== undefined);
   const found = leader();
   if (!found) throw new Error("The leader was lost again");
   return found;
 }
 
 /** Waits for something that changes with the state of these nodes. */
-export async function until(
-  nodes: readonly DemoNode[],
+export async function untilNodes(
+  nodes: readonly ExampleNode[],
   holds: () => boolean,
 ): Promise<void> {
   const { promise, resolve, reject } = Promise.withResolvers<void>();

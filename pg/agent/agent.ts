@@ -1,40 +1,44 @@
 import { messageOf, pause } from "../../base/mod.ts";
 import {
+  type AgentStep,
   isFenced,
   isWaiting,
   KEEPS_VIEW,
   type LocalView,
   plan,
-  type Step,
 } from "../policy/mod.ts";
-import { type Body, createBody } from "./agent_state.ts";
-import { keepConfigured, proveConfiguration } from "./configuring.ts";
-import { readSaved } from "./durable_state_store.ts";
-import { act } from "./execute_step.ts";
+import { type AgentState, createAgentState } from "./agent_state.ts";
+import { proveConfiguration, reconcileConfig } from "./configuring.ts";
+import { loadDurableState } from "./durable_state_store.ts";
+import { executeStep } from "./execute_step.ts";
 import { holdGuard, releaseGuard } from "./guarding.ts";
 import { endStaleJob } from "./jobs.ts";
 import {
   dropOldData,
   keepCheckpointed,
   keepNextStartClosed,
-  liftShortage,
-  reloadAsWished,
-  turnLog,
+  reloadIfRequested,
+  restartWithPrimaryLimits,
+  rotateServerLog,
   undoDrift,
 } from "./maintenance.ts";
-import { keepOrders } from "./member_tasks.ts";
-import { look, lookAgain } from "./observe_node.ts";
-import { endOrphans } from "./orphans.ts";
-import { ownPassword } from "./password_file.ts";
-import { POLL_MS, pollMs } from "./poll_interval.ts";
+import { runPendingTask } from "./member_tasks.ts";
+import { observeNode, refreshView } from "./observe_node.ts";
+import { cleanUpOrphans } from "./orphans.ts";
+import { loadMemberPassword } from "./password_file.ts";
+import { AGENT_POLL_MS, pollIntervalMs } from "./poll_interval.ts";
 import type { Agent, AgentOptions } from "./ports.ts";
 import { startProbing } from "./probing.ts";
-import { readProven } from "./proven_config_store.ts";
-import { keepLettingIn } from "./reconcile_hba.ts";
+import { loadProvenConfig } from "./proven_config_store.ts";
+import { reconcileHba } from "./reconcile_hba.ts";
 import { keepRegistered } from "./registering.ts";
-import { readFiles } from "./server_files_store.ts";
-import { pauseFor, retire, takeLeave } from "./shutdown.ts";
-import { closeServer, keepLogin, save } from "./standby_steps.ts";
+import { loadServerFiles } from "./server_files_store.ts";
+import { announceShutdown, pauseFor, stopRemovedServer } from "./shutdown.ts";
+import {
+  closeServer,
+  reconcileLogin,
+  updateDurableState,
+} from "./standby_steps.ts";
 
 /** The interval between reports during a long step. */
 const STEP_REPORT_MS = 200;
@@ -42,7 +46,7 @@ const STEP_REPORT_MS = 200;
 const FIRST_RETRY_MS = 50;
 const MAX_RETRY_MS = 2000;
 /** Steps that leave the last observation valid, except for changes that the agent itself tracks. */
-const KEEP_LOOK: ReadonlySet<Step["kind"]> = new Set([
+const KEEP_LOOK: ReadonlySet<AgentStep["kind"]> = new Set([
   ...KEEPS_VIEW,
   // These steps refresh the observation themselves.
   "promote",
@@ -53,7 +57,7 @@ const KEEP_LOOK: ReadonlySet<Step["kind"]> = new Set([
 ]);
 
 /** Steps that only start a background job. */
-const IS_JOB: ReadonlySet<Step["kind"]> = new Set([
+const IS_JOB: ReadonlySet<AgentStep["kind"]> = new Set([
   "initialize",
   "adopt",
   "clone",
@@ -80,89 +84,96 @@ const TELL_INTERVAL_MS = 60_000;
 export async function startAgent(options: AgentOptions): Promise<Agent> {
   const { directory, instance } = options;
   await Deno.mkdir(directory, { recursive: true, mode: 0o700 });
-  const own = await ownPassword(directory);
-  const body = createBody(options, await readSaved(directory), own);
-  body.config = { ...body.config, proven: await readProven(directory) };
-  body.lettingIn.inForce = await instance.acceptedRules();
-  const files = await readFiles(directory);
-  body.files = files ?? body.files;
+  const own = await loadMemberPassword(directory);
+  const agent = createAgentState(
+    options,
+    await loadDurableState(directory),
+    own,
+  );
+  agent.config = { ...agent.config, proven: await loadProvenConfig(directory) };
+  agent.lettingIn.inForce = await instance.acceptedRules();
+  const files = await loadServerFiles(directory);
+  agent.files = files ?? agent.files;
   // Files written by an earlier version admit and use another replication role.
-  if (files) body.login = "";
+  if (files) agent.login = "";
   if (files?.hba === "closed") {
     // The previous agent may have exited before the reload, or before all sessions had ended.
-    body.rendered = { ...body.rendered, hba: "closing" };
+    agent.rendered = { ...agent.rendered, hba: "closing" };
   }
-  instance.onConnectionLost(() => body.waker.poke());
-  const forget = options.ports.onChange(() => body.waker.poke());
-  const probing = startProbing(body);
-  const running = run(body);
-  const registering = keepRegistered(body);
+  instance.onConnectionLost(() => agent.waker.wake());
+  const forget = options.ports.onChange(() => agent.waker.wake());
+  const probing = startProbing(agent);
+  const running = run(agent);
+  const registering = keepRegistered(agent);
   return {
-    poke: () => body.waker.poke(),
+    wake: () => agent.waker.wake(),
     async stop(onStop): Promise<void> {
-      await takeLeave(body, onStop);
+      await announceShutdown(agent, onStop);
       forget();
-      body.stopping.abort();
-      body.waker.poke();
+      agent.stopping.abort();
+      agent.waker.wake();
       await probing.stop();
-      await withinStop(body, Promise.all([running, registering]));
+      await withinStop(agent, Promise.all([running, registering]));
       await withinStop(
-        body,
+        agent,
         Promise.all([
-          body.jobEnded,
-          body.upkeepEnded,
-          body.logEnded,
-          body.askingEnded,
-          body.dropEnded,
-          body.checkpointEnded,
-          body.contactEnded,
+          agent.jobEnded,
+          agent.upkeepEnded,
+          agent.logEnded,
+          agent.askingEnded,
+          agent.dropEnded,
+          agent.checkpointEnded,
+          agent.contactEnded,
         ]),
       );
-      await end(body, onStop);
+      await end(agent, onStop);
     },
   };
 }
 
-async function end(body: Body, onStop: "keep" | "stop"): Promise<void> {
-  const { instance } = body.options;
+async function end(agent: AgentState, onStop: "keep" | "stop"): Promise<void> {
+  const { instance } = agent.options;
   if (onStop === "stop" && await instance.postmaster()) {
     await instance.stop("fast");
   }
-  await releaseGuard(body);
+  await releaseGuard(agent);
   await instance.close();
 }
 
-async function withinStop(body: Body, work: Promise<unknown>): Promise<void> {
-  await Promise.race([work, pauseFor(body, STOP_TIMEOUT_MS)]);
+async function withinStop(
+  agent: AgentState,
+  work: Promise<unknown>,
+): Promise<void> {
+  await Promise.race([work, pauseFor(agent, STOP_TIMEOUT_MS)]);
 }
 
-async function run(body: Body): Promise<void> {
-  await confirm(body);
-  while (!body.stopping.signal.aborted) {
+async function run(agent: AgentState): Promise<void> {
+  await confirm(agent);
+  while (!agent.stopping.signal.aborted) {
     try {
-      await turn(body);
+      await reconcileOnce(agent);
     } catch (error) {
-      await noteFailure(body, messageOf(error));
+      await noteFailure(agent, messageOf(error));
     }
   }
 }
 
 /** Waits for a read-index. The state applied at startup may be outdated, so the agent must not act on it (R15). */
-async function confirm(body: Body): Promise<void> {
-  const { ports, log, clock } = body.options;
+async function confirm(agent: AgentState): Promise<void> {
+  const { ports, log, clock } = agent.options;
   let toldAtMs = -Infinity;
-  while (!body.stopping.signal.aborted && !body.confirmed) {
-    if (body.options.ports.isRemoved()) return;
+  while (!agent.stopping.signal.aborted && !agent.confirmed) {
+    if (agent.options.ports.isRemoved()) return;
     try {
       await ports.confirm();
-      body.confirmed = true;
+      agent.confirmed = true;
     } catch (error) {
       if (clock.nowMs() - toldAtMs >= TELL_INTERVAL_MS) {
         toldAtMs = clock.nowMs();
         log("info", `Waiting for a leader: ${messageOf(error)}`);
       }
-      await watchAlone(body);
-      await body.waker.nap(POLL_MS);
+      await superviseWithoutQuorum(agent);
+      await agent.waker.sleep(AGENT_POLL_MS);
     }
   }
 }
@@ -171,135 +182,144 @@ async function confirm(body: Body): Promise<void> {
  * Without a quorum the state cannot be trusted, but a primary that was left running is still supervised. It gets a
  * guard, and is fenced when no standby confirms commits (R8, R28).
  */
-async function watchAlone(body: Body): Promise<void> {
+async function superviseWithoutQuorum(agent: AgentState): Promise<void> {
   try {
-    const view = await look(body);
-    await adopt(body);
+    const view = await observeNode(agent);
+    await guardRunningPrimary(agent);
     const isOpen = view.server.kind === "primary" &&
-      body.rendered.hba !== "closed";
-    if (!isOpen || !isFenced(body.options.ports.state(), view)) return;
-    body.options.log(
+      agent.rendered.hba !== "closed";
+    if (!isOpen || !isFenced(agent.options.ports.state(), view)) return;
+    agent.options.log(
       "warning",
       "Closing PostgreSQL to clients: no standby confirms commits and there is no Raft leader",
     );
-    await closeServer(body);
+    await closeServer(agent);
   } catch (error) {
-    body.options.log("warning", messageOf(error));
+    agent.options.log("warning", messageOf(error));
   }
 }
 
-async function turn(body: Body): Promise<void> {
-  if (body.options.ports.isRemoved()) return await retire(body);
-  const before = body.view?.server.kind;
-  const view = recentView(body) ?? await look(body);
-  body.isViewGood = false;
+async function reconcileOnce(agent: AgentState): Promise<void> {
+  if (agent.options.ports.isRemoved()) return await stopRemovedServer(agent);
+  const before = agent.view?.server.kind;
+  const view = recentView(agent) ?? await observeNode(agent);
+  agent.isViewGood = false;
   const { kind } = view.server;
-  if (kind === "leftovers" && kind !== before) await endOrphans(body, view);
-  await noteConsistent(body, view);
-  await undoDrift(body);
-  await liftShortage(body);
-  keepCheckpointed(body);
-  endStaleJob(body);
-  const step = plan(body.options.ports.state(), view);
+  if (kind === "leftovers" && kind !== before) {
+    await cleanUpOrphans(agent, view);
+  }
+  await noteConsistent(agent, view);
+  await undoDrift(agent);
+  await restartWithPrimaryLimits(agent);
+  keepCheckpointed(agent);
+  endStaleJob(agent);
+  const step = plan(agent.options.ports.state(), view);
   if (isWaiting(step)) {
-    if (body.job === null && !isFoundingFailed(body)) succeeded(body);
-    await adopt(body);
-    await keepLogin(body);
-    await keepConfigured(body);
-    await keepLettingIn(body);
-    dropOldData(body);
-    await keepNextStartClosed(body);
-    await reloadAsWished(body);
-    turnLog(body);
+    if (agent.job === null && !isFoundingFailed(agent)) succeeded(agent);
+    await guardRunningPrimary(agent);
+    await reconcileLogin(agent);
+    await reconcileConfig(agent);
+    await reconcileHba(agent);
+    dropOldData(agent);
+    await keepNextStartClosed(agent);
+    await reloadIfRequested(agent);
+    rotateServerLog(agent);
     // Run tasks last: they may stop the server, which the calls above assume is running.
-    await keepOrders(body);
-    await body.waker.nap(pollMs(body));
+    await runPendingTask(agent);
+    await agent.waker.sleep(pollIntervalMs(agent));
     return;
   }
-  const startedAtMs = body.options.clock.nowMs();
-  if (IS_JOB.has(step.kind) && startedAtMs < body.jobRetryAtMs) {
+  const startedAtMs = agent.options.clock.nowMs();
+  if (IS_JOB.has(step.kind) && startedAtMs < agent.jobRetryAtMs) {
     // Sleep at most one poll interval, so that reports continue.
-    const pauseMs = body.jobRetryAtMs - startedAtMs;
-    await body.waker.nap(Math.min(pauseMs, pollMs(body)));
+    const pauseMs = agent.jobRetryAtMs - startedAtMs;
+    await agent.waker.sleep(Math.min(pauseMs, pollIntervalMs(agent)));
     return;
   }
-  await actWhileTelling(body, step);
-  const tookMs = body.options.clock.nowMs() - startedAtMs;
-  body.options.log("debug", `Did ${step.kind}`, { ms: Math.round(tookMs) });
+  await executeWhileReporting(agent, step);
+  const tookMs = agent.options.clock.nowMs() - startedAtMs;
+  agent.options.log("debug", `Did ${step.kind}`, { ms: Math.round(tookMs) });
   // A job's outcome is known only when it ends.
-  if (!IS_JOB.has(step.kind)) succeeded(body);
-  body.isViewGood = KEEP_LOOK.has(step.kind);
-  if (!body.isViewGood) body.lookedAtMs = -Infinity;
+  if (!IS_JOB.has(step.kind)) succeeded(agent);
+  agent.isViewGood = KEEP_LOOK.has(step.kind);
+  if (!agent.isViewGood) agent.lookedAtMs = -Infinity;
 }
 
 /** Records a successful start once PostgreSQL accepts queries. A rewound copy is then consistent. */
 async function noteConsistent(
-  body: Body,
+  agent: AgentState,
   { server }: LocalView,
 ): Promise<void> {
   const answers = server.kind === "standby" || server.kind === "primary";
-  if (answers) body.failedStarts = 0;
-  if (answers && body.isUnproven) {
-    body.isUnproven = false;
-    await proveConfiguration(body);
+  if (answers) agent.failedStarts = 0;
+  if (answers && agent.isUnproven) {
+    agent.isUnproven = false;
+    await proveConfiguration(agent);
   }
-  if (answers && body.saved.rewound > 0) await save(body, { rewound: 0 });
+  if (answers && agent.saved.rewound > 0) {
+    await updateDurableState(agent, { rewound: 0 });
+  }
 }
 
 /** Starts a guard for a primary that an earlier agent left running. */
-async function adopt(body: Body): Promise<void> {
-  if (body.view?.server.kind === "primary") await holdGuard(body);
+async function guardRunningPrimary(agent: AgentState): Promise<void> {
+  if (agent.view?.server.kind === "primary") await holdGuard(agent);
 }
 
 /**
  * Returns the last observation if it can be reused: right after a step that keeps it valid, while it is very recent,
  * or for a pledge, which needs none.
  */
-function recentView(body: Body): LocalView | null {
-  const isYoung = body.options.clock.nowMs() - body.lookedAtMs < YOUNG_MS;
-  const view = lookAgain(body);
-  if (!view || body.job !== null) return null;
-  const isPledge = plan(body.options.ports.state(), view).kind === "pledge";
-  return body.isViewGood || isYoung || isPledge ? view : null;
+function recentView(agent: AgentState): LocalView | null {
+  const isYoung = agent.options.clock.nowMs() - agent.lookedAtMs < YOUNG_MS;
+  const view = refreshView(agent);
+  if (!view || agent.job !== null) return null;
+  const isPledge = plan(agent.options.ports.state(), view).kind === "pledge";
+  return agent.isViewGood || isYoung || isPledge ? view : null;
 }
 
-async function actWhileTelling(body: Body, step: Step): Promise<void> {
-  const { clock } = body.options;
+async function executeWhileReporting(
+  agent: AgentState,
+  step: AgentStep,
+): Promise<void> {
+  const { clock } = agent.options;
   const ended = new AbortController();
   const telling = (async () => {
     while (!ended.signal.aborted) {
       await pause(clock, STEP_REPORT_MS, ended.signal);
       if (ended.signal.aborted) return;
-      await look(body).catch(() => {});
-      keepCheckpointed(body);
+      await observeNode(agent).catch(() => {});
+      keepCheckpointed(agent);
     }
   })();
   try {
-    await act(body, step);
+    await executeStep(agent, step);
   } finally {
     ended.abort();
     await telling;
   }
 }
 
-function isFoundingFailed({ options, jobRetryAtMs, failures }: Body): boolean {
+function isFoundingFailed(
+  { options, jobRetryAtMs, failures }: AgentState,
+): boolean {
   const { clock, ports } = options;
   return failures > 0 && ports.state().phase.kind === "founding" &&
     clock.nowMs() < jobRetryAtMs + FOUNDING_FAILED_MS;
 }
 
-function succeeded(body: Body): void {
-  if (body.failures === 0) return;
-  body.failures = 0;
-  body.failure = "";
+function succeeded(agent: AgentState): void {
+  if (agent.failures === 0) return;
+  agent.failures = 0;
+  agent.failure = "";
 }
 
-async function noteFailure(body: Body, failure: string): Promise<void> {
-  if (body.stopping.signal.aborted) return;
-  body.failures += 1;
-  body.lookedAtMs = -Infinity;
-  if (failure !== body.failure) body.options.log("warning", failure);
-  body.failure = failure;
-  const retryMs = FIRST_RETRY_MS * 2 ** Math.min(body.failures - 1, 10);
-  await body.waker.nap(Math.min(retryMs, MAX_RETRY_MS));
+async function noteFailure(agent: AgentState, failure: string): Promise<void> {
+  if (agent.stopping.signal.aborted) return;
+  agent.failures += 1;
+  agent.lookedAtMs = -Infinity;
+  if (failure !== agent.failure) agent.options.log("warning", failure);
+  agent.failure = failure;
+  const retryMs = FIRST_RETRY_MS * 2 ** Math.min(agent.failures - 1, 10);
+  await agent.waker.sleep(Math.min(retryMs, MAX_RETRY_MS));
 }

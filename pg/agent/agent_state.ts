@@ -10,30 +10,30 @@ import type {
   HbaRuleSet,
   LoginCheck,
   RulesFault,
-  Upstream,
+  UpstreamConnection,
 } from "../instance/mod.ts";
 import type {
   CopyProgress,
+  DurableState,
   Job,
   LocalView,
   Logins,
   PrimaryServer,
-  Rendered,
-  Saved,
+  RenderedState,
 } from "../policy/mod.ts";
 import { type Lateness, PUNCTUAL } from "./lateness.ts";
-import type { OwnPassword } from "./password_file.ts";
+import type { MemberPassword } from "./password_file.ts";
 import type { AgentOptions } from "./ports.ts";
 
 /** The agent's in-memory state. Anything that must survive a restart is in `saved`. */
-export interface Body {
+export interface AgentState {
   readonly options: AgentOptions;
   readonly boot: string;
   readonly stopping: AbortController;
-  saved: Saved;
-  own: OwnPassword;
+  saved: DurableState;
+  own: MemberPassword;
   /** Whether an operator wants another password for this member's role. */
-  mustDraw: boolean;
+  mustRotatePassword: boolean;
   /** The replication password in the server's files; null if unknown. */
   login: string | null;
   /** The replication roles that may log in, and those that are connected. */
@@ -44,9 +44,9 @@ export interface Body {
   sequence: number;
   /** Whether a read-index has confirmed the state since the process started (R15). */
   confirmed: boolean;
-  rendered: Rendered;
+  rendered: RenderedState;
   /** The settings last written to the server's files. */
-  files: Files;
+  files: ServerFiles;
   config: AppliedConfig;
   /** Whether PostgreSQL was started and has not responded yet. */
   isUnproven: boolean;
@@ -76,7 +76,7 @@ export interface Body {
   upkeepEnded: Promise<void>;
   logEnded: Promise<void>;
   askingEnded: Promise<void>;
-  readonly lettingIn: LettingIn;
+  readonly lettingIn: HbaState;
   dropEnded: Promise<void>;
   contactEnded: Promise<void>;
   /** The sync rule whose barrier has passed since PostgreSQL started. */
@@ -101,7 +101,7 @@ export interface Body {
   /** Whether `view` is still valid, except for the agent's own changes. */
   isViewGood: boolean;
   lookedAtMs: number;
-  readonly watch: Watch;
+  readonly observations: LocalObservations;
   readonly waker: Waker;
   lateness: Lateness;
 }
@@ -131,7 +131,7 @@ export interface AppliedConfig {
 }
 
 /** The status of the user's pg_hba rules. */
-export interface LettingIn {
+export interface HbaState {
   /** Whether a check is running. */
   isAsking: boolean;
   /** The version of the configuration whose rules PostgreSQL has parsed last; null before the first. */
@@ -154,14 +154,14 @@ export interface LettingIn {
 }
 
 /** The variable settings in the server's files. */
-export interface Files {
-  readonly upstream: Upstream | null;
+export interface ServerFiles {
+  readonly upstream: UpstreamConnection | null;
   readonly names: string;
   readonly hba: "closed" | "open";
 }
 
 /** Observations with times on the local clock, used to measure how long a condition has lasted. */
-export interface Watch {
+export interface LocalObservations {
   leaderSeenAtMs: number;
   isAskingForContact: boolean;
   /** When the commit was made that k standbys are known to hold. */
@@ -219,19 +219,19 @@ export interface Watch {
 
 /** Wakes a sleeping loop. A wake-up before the sleep is not lost. */
 export interface Waker {
-  poke(): void;
+  wake(): void;
   /** Resolves on a wake-up since the last sleep, or after the timeout. */
-  nap(timeoutMs: number): Promise<void>;
+  sleep(timeoutMs: number): Promise<void>;
   /** Whether the loop is sleeping. */
-  isNapping(): boolean;
+  isSleeping(): boolean;
 }
 
 /** Creates the agent's initial state. */
-export function createBody(
+export function createAgentState(
   options: AgentOptions,
-  saved: Saved,
-  own: OwnPassword,
-): Body {
+  saved: DurableState,
+  own: MemberPassword,
+): AgentState {
   const nowMs = options.clock.nowMs();
   return {
     options,
@@ -239,7 +239,7 @@ export function createBody(
     stopping: new AbortController(),
     saved,
     own,
-    mustDraw: false,
+    mustRotatePassword: false,
     login: null,
     logins: { roles: new Map(), users: [] },
     saving: Promise.resolve(),
@@ -273,7 +273,7 @@ export function createBody(
     upkeepEnded: Promise.resolve(),
     logEnded: Promise.resolve(),
     askingEnded: Promise.resolve(),
-    lettingIn: createLettingIn(),
+    lettingIn: createHbaState(),
     dropEnded: Promise.resolve(),
     contactEnded: Promise.resolve(),
     barrier: 0,
@@ -292,13 +292,13 @@ export function createBody(
     looking: Promise.resolve(),
     isViewGood: false,
     lookedAtMs: -Infinity,
-    watch: createWatch(nowMs),
+    observations: createObservations(nowMs),
     waker: createWaker(options),
     lateness: PUNCTUAL,
   };
 }
 
-function createLettingIn(): LettingIn {
+function createHbaState(): HbaState {
   return {
     isAsking: false,
     checkedVersion: null,
@@ -314,9 +314,12 @@ function createLettingIn(): LettingIn {
 }
 
 /** The oldest WAL has not been determined yet. */
-export const NO_LOG: Watch["oldestLog"] = { lsn: null, lookedAtMs: -Infinity };
+export const UNKNOWN_OLDEST_WAL: LocalObservations["oldestLog"] = {
+  lsn: null,
+  lookedAtMs: -Infinity,
+};
 
-function createWatch(nowMs: number): Watch {
+function createObservations(nowMs: number): LocalObservations {
   return {
     leaderSeenAtMs: nowMs,
     isAskingForContact: false,
@@ -345,7 +348,7 @@ function createWatch(nowMs: number): Watch {
     lastWriteAtMs: nowMs,
     failing: null,
     followedAtMs: nowMs,
-    oldestLog: NO_LOG,
+    oldestLog: UNKNOWN_OLDEST_WAL,
     drift: { drift: [], lsn: 0 },
     renderedAtMs: nowMs,
     logTurnedAtMs: nowMs,
@@ -359,11 +362,11 @@ function createWaker({ clock }: AgentOptions): Waker {
   let poked = false;
   let wake: (() => void) | null = null;
   return {
-    poke(): void {
+    wake(): void {
       poked = true;
       wake?.();
     },
-    async nap(timeoutMs): Promise<void> {
+    async sleep(timeoutMs): Promise<void> {
       if (!poked) {
         const { promise, resolve } = Promise.withResolvers<void>();
         const timer = clock.after(timeoutMs, resolve);
@@ -374,6 +377,6 @@ function createWaker({ clock }: AgentOptions): Waker {
       }
       poked = false;
     },
-    isNapping: () => wake !== null,
+    isSleeping: () => wake !== null,
   };
 }

@@ -1,7 +1,7 @@
 import { messageOf } from "../../base/mod.ts";
 import { type ConfigVersion, newestConfig } from "../cluster/mod.ts";
-import type { Body } from "./agent_state.ts";
-import { writeProven } from "./proven_config_store.ts";
+import type { AgentState } from "./agent_state.ts";
+import { saveProvenConfig } from "./proven_config_store.ts";
 
 /** How long a question about the configuration may take. */
 const ASK_TIMEOUT_MS = 2000;
@@ -10,44 +10,44 @@ const ASK_TIMEOUT_MS = 2000;
 const NOTE_INTERVAL_MS = 1000;
 
 /** Writes the cluster's configuration to the server's files, and reloads a running server. */
-export async function keepConfigured(body: Body): Promise<void> {
-  const newest = newestConfig(body.options.ports.state());
-  if (!newest || body.job !== null) return;
-  if (body.view?.data.kind !== "present") return;
-  if (newest.version !== body.config.version) await take(body, newest);
-  if (isNoteDue(body)) await noteConfiguration(body);
+export async function reconcileConfig(agent: AgentState): Promise<void> {
+  const newest = newestConfig(agent.options.ports.state());
+  if (!newest || agent.job !== null) return;
+  if (agent.view?.data.kind !== "present") return;
+  if (newest.version !== agent.config.version) await take(agent, newest);
+  if (isNoteDue(agent)) await refreshConfigStatus(agent);
 }
 
-async function take(body: Body, newest: ConfigVersion): Promise<void> {
-  const { instance, log } = body.options;
-  if (body.config.version === 0) warnOfFile(body, newest);
+async function take(agent: AgentState, newest: ConfigVersion): Promise<void> {
+  const { instance, log } = agent.options;
+  if (agent.config.version === 0) warnOfFile(agent, newest);
   const changed = await instance.configure(parametersOf(newest));
-  body.config = {
-    ...body.config,
+  agent.config = {
+    ...agent.config,
     version: newest.version,
     fault: null,
     mustNote: true,
     notedAtMs: -Infinity,
   };
-  if (!isUp(body) || !changed) return;
+  if (!isUp(agent) || !changed) return;
   await instance.reload();
   log("info", `Configuration ${newest.version} is in force`);
 }
 
-function isUp({ view }: Body): boolean {
+function isUp({ view }: AgentState): boolean {
   return view?.server.kind === "primary" || view?.server.kind === "standby";
 }
 
-function isNoteDue(body: Body): boolean {
-  const { mustNote, pendingPrimary, notedAtMs } = body.config;
-  const sinceMs = body.options.clock.nowMs() - notedAtMs;
-  return isUp(body) && (mustNote || pendingPrimary.length > 0) &&
+function isNoteDue(agent: AgentState): boolean {
+  const { mustNote, pendingPrimary, notedAtMs } = agent.config;
+  const sinceMs = agent.options.clock.nowMs() - notedAtMs;
+  return isUp(agent) && (mustNote || pendingPrimary.length > 0) &&
     sinceMs >= NOTE_INTERVAL_MS;
 }
 
 /** Warns if the node's file differs from the cluster's parameters: the file applies only at bootstrap. */
 function warnOfFile(
-  { options: { parameters, log } }: Body,
+  { options: { parameters, log } }: AgentState,
   { parameters: inForce }: ConfigVersion,
 ): void {
   const names = [...parameters]
@@ -63,27 +63,27 @@ function warnOfFile(
 }
 
 /** Writes the current configuration version before a start. */
-export async function configureStart(body: Body): Promise<void> {
-  const newest = newestConfig(body.options.ports.state());
-  if (!newest || newest.version === body.config.version) return;
-  await body.options.instance.configure(parametersOf(newest));
-  body.config = { ...body.config, version: newest.version, fault: null };
+export async function configureStart(agent: AgentState): Promise<void> {
+  const newest = newestConfig(agent.options.ports.state());
+  if (!newest || newest.version === agent.config.version) return;
+  await agent.options.instance.configure(parametersOf(newest));
+  agent.config = { ...agent.config, version: newest.version, fault: null };
 }
 
 /** Queries which settings are pending or were rejected. */
-export async function noteConfiguration(body: Body): Promise<void> {
-  const { instance, log, clock } = body.options;
-  const before = body.config;
-  body.config = { ...before, notedAtMs: clock.nowMs() };
+export async function refreshConfigStatus(agent: AgentState): Promise<void> {
+  const { instance, log, clock } = agent.options;
+  const before = agent.config;
+  agent.config = { ...before, notedAtMs: clock.nowMs() };
   try {
     const seen = await instance.viewConfiguration({
       timeoutMs: ASK_TIMEOUT_MS,
     });
     const { pendingRestart, pendingPrimary } = seen;
-    const fault = seen.fault ?? body.config.fault;
+    const fault = seen.fault ?? agent.config.fault;
     const mustNote = false;
-    body.config = {
-      ...body.config,
+    agent.config = {
+      ...agent.config,
       pendingRestart,
       pendingPrimary,
       mustNote,
@@ -98,9 +98,9 @@ export async function noteConfiguration(body: Body): Promise<void> {
 }
 
 /** Resets the configuration status after a start. */
-export function forgetNoted(body: Body): void {
-  body.config = {
-    ...body.config,
+export function resetConfigStatus(agent: AgentState): void {
+  agent.config = {
+    ...agent.config,
     pendingRestart: [],
     pendingPrimary: [],
     mustNote: true,
@@ -109,32 +109,35 @@ export function forgetNoted(body: Body): void {
 }
 
 /** Saves the version that PostgreSQL has started with as the new fallback. */
-export async function proveConfiguration(body: Body): Promise<void> {
-  const { ports, directory } = body.options;
-  const { config } = body;
+export async function proveConfiguration(agent: AgentState): Promise<void> {
+  const { ports, directory } = agent.options;
+  const { config } = agent;
   const version = ports.state().configs.find((one) =>
     one.version === config.version
   );
-  forgetNoted(body);
+  resetConfigStatus(agent);
   if (!version || config.fault !== null) return;
   if (config.proven?.version === version.version) return;
   const proven = { version: version.version, parameters: version.parameters };
-  await writeProven(directory, proven);
-  body.config = { ...body.config, proven };
+  await saveProvenConfig(directory, proven);
+  agent.config = { ...agent.config, proven };
 }
 
 /**
  * After a failed start, reverts to the last working parameters, so that a bad value costs a restart and not the node.
  * Returns whether there was a fallback.
  */
-export async function fallBack(body: Body, why: string): Promise<boolean> {
-  const { proven, version, fault } = body.config;
+export async function revertToProvenConfig(
+  agent: AgentState,
+  why: string,
+): Promise<boolean> {
+  const { proven, version, fault } = agent.config;
   if (!proven || proven.version === version || fault !== null) return false;
-  const { instance, log } = body.options;
+  const { instance, log } = agent.options;
   await instance.configure(new Map(Object.entries(proven.parameters)));
   const told =
     `PostgreSQL does not start with configuration ${version} and has that of ${proven.version}: ${why}`;
-  body.config = { ...body.config, fault: told };
+  agent.config = { ...agent.config, fault: told };
   log("warning", told);
   return true;
 }

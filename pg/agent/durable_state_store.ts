@@ -1,12 +1,12 @@
 import { join } from "node:path";
-import { readIfThere, writePrivate } from "../../base/mod.ts";
-import { NOTHING_SAVED, type Saved } from "../policy/mod.ts";
+import { readTextFileIfExists, writePrivateFile } from "../../base/mod.ts";
+import { type DurableState, EMPTY_DURABLE_STATE } from "../policy/mod.ts";
 
 const FILE = "agent.json";
 /** The version of that file; 0.1.0 did not write one. */
 const FILE_VERSION = 1;
 
-interface SavedFile extends Saved {
+interface SavedFile extends DurableState {
   readonly version: number;
 }
 
@@ -15,10 +15,12 @@ interface SavedFile extends Saved {
  *
  * @throws {Error} When a newer version has written it.
  */
-export async function readSaved(directory: string): Promise<Saved> {
+export async function loadDurableState(
+  directory: string,
+): Promise<DurableState> {
   const path = join(directory, FILE);
-  const text = await readIfThere(path);
-  if (text === null) return NOTHING_SAVED;
+  const text = await readTextFileIfExists(path);
+  if (text === null) return EMPTY_DURABLE_STATE;
   const { version = FILE_VERSION, ...saved }: Partial<SavedFile> = JSON.parse(
     text,
   );
@@ -29,7 +31,7 @@ export async function readSaved(directory: string): Promise<Saved> {
   }
   // Earlier versions did not tell the two apart.
   const { epoch = 0, followed = epoch } = saved;
-  return { ...NOTHING_SAVED, ...saved, followed };
+  return { ...EMPTY_DURABLE_STATE, ...saved, followed };
 }
 
 /**
@@ -38,15 +40,17 @@ export async function readSaved(directory: string): Promise<Saved> {
  * @param directory The directory of the agent's durable state.
  */
 export async function isManaged(directory: string): Promise<boolean> {
-  const { incarnation, founding, pledge, adopted } = await readSaved(directory);
+  const { incarnation, founding, pledge, adopted } = await loadDurableState(
+    directory,
+  );
   return incarnation !== null || founding > 0 || pledge > 0 || adopted !== "";
 }
 
 /** Writes the durable state with fsync, because the next action depends on it (R12, R15). */
-export async function writeSaved(
+export async function saveDurableState(
   directory: string,
-  saved: Saved,
+  saved: DurableState,
 ): Promise<void> {
   const file: SavedFile = { version: FILE_VERSION, ...saved };
-  await writePrivate(join(directory, FILE), `${JSON.stringify(file)}\n`);
+  await writePrivateFile(join(directory, FILE), `${JSON.stringify(file)}\n`);
 }

@@ -1,8 +1,12 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
-import { NOTHING_SAVED } from "../policy/mod.ts";
-import { isManaged, readSaved, writeSaved } from "./durable_state_store.ts";
-import { ownPassword } from "./password_file.ts";
+import { EMPTY_DURABLE_STATE } from "../policy/mod.ts";
+import {
+  isManaged,
+  loadDurableState,
+  saveDurableState,
+} from "./durable_state_store.ts";
+import { loadMemberPassword } from "./password_file.ts";
 
 async function withDirectory(
   run: (directory: string) => Promise<void>,
@@ -17,26 +21,29 @@ async function withDirectory(
 
 Deno.test("what an agent saves comes back, and nothing at first (R12)", async () => {
   await withDirectory(async (directory) => {
-    assertEquals(await readSaved(directory), NOTHING_SAVED);
+    assertEquals(await loadDurableState(directory), EMPTY_DURABLE_STATE);
     const saved = {
-      ...NOTHING_SAVED,
+      ...EMPTY_DURABLE_STATE,
       pledge: 7,
       incarnation: 99,
       epoch: 6,
       upstream: { id: 2, epoch: 6 },
     };
-    await writeSaved(directory, saved);
-    assertEquals(await readSaved(directory), saved);
+    await saveDurableState(directory, saved);
+    assertEquals(await loadDurableState(directory), saved);
   });
 });
 
 Deno.test("a file of an earlier version is read with what it lacks at its beginning", async () => {
   await withDirectory(async (directory) => {
     await Deno.writeTextFile(join(directory, "agent.json"), '{"pledge":3}');
-    assertEquals(await readSaved(directory), { ...NOTHING_SAVED, pledge: 3 });
+    assertEquals(await loadDurableState(directory), {
+      ...EMPTY_DURABLE_STATE,
+      pledge: 3,
+    });
     // It did not tell what is followed from what is held (R12).
     await Deno.writeTextFile(join(directory, "agent.json"), '{"epoch":5}');
-    const { epoch, followed } = await readSaved(directory);
+    const { epoch, followed } = await loadDurableState(directory);
     assertEquals([epoch, followed], [5, 5]);
   });
 });
@@ -50,7 +57,7 @@ Deno.test("a directory is pgraft's own once an agent has pledged, founded or clo
   ] as const;
   for (const [patch, expected] of cases) {
     await withDirectory(async (directory) => {
-      await writeSaved(directory, { ...NOTHING_SAVED, ...patch });
+      await saveDurableState(directory, { ...EMPTY_DURABLE_STATE, ...patch });
       assertEquals(await isManaged(directory), expected);
     });
   }
@@ -58,9 +65,9 @@ Deno.test("a directory is pgraft's own once an agent has pledged, founded or clo
 
 Deno.test("a node has one password of its own, in a file that only it can read", async () => {
   await withDirectory(async (directory) => {
-    const own = await ownPassword(directory);
+    const own = await loadMemberPassword(directory);
     assert(own.password.length >= 32 && !own.verifier.includes(own.password));
-    assertEquals(await ownPassword(directory), own);
+    assertEquals(await loadMemberPassword(directory), own);
     const { mode } = await Deno.stat(join(directory, "replication.json"));
     assertEquals((mode ?? 0) & 0o777, 0o600);
   });

@@ -1,6 +1,6 @@
 import type { ClusterCommand, Timeline } from "../cluster/mod.ts";
-import type { Step } from "../policy/mod.ts";
-import type { Body } from "./agent_state.ts";
+import type { AgentStep } from "../policy/mod.ts";
+import type { AgentState } from "./agent_state.ts";
 import {
   announceFounding,
   announceOpening,
@@ -12,27 +12,27 @@ import {
   beginInitialize,
   beginRewind,
 } from "./jobs.ts";
-import { look } from "./observe_node.ts";
+import { observeNode } from "./observe_node.ts";
 import {
-  own,
-  passBarrier,
-  promote,
-  retireRules,
+  applySlots,
+  applySyncRule,
+  commitBarrier,
+  promoteToTimeline,
+  proposeRetireRules,
+  recordDataEpoch,
   setLogins,
-  setRule,
-  setSlots,
 } from "./primary_steps.ts";
 import {
-  catchUp,
+  catchUpFromSource,
   closeServer,
   cutUpstream,
   finishReplay,
-  follow,
-  moveAside,
+  followUpstream,
   openServer,
   pledge,
   recoverFrom,
-  startServer,
+  setForeignDataAside,
+  startClosedStandby,
   stopServer,
 } from "./standby_steps.ts";
 import { beginCheckpoint } from "./switchover_checkpoint.ts";
@@ -41,47 +41,50 @@ import { beginCheckpoint } from "./switchover_checkpoint.ts";
  * Executes one step. An exception means that the step failed: the agent observes again, then retries or plans another
  * step.
  */
-export async function act(body: Body, step: Step): Promise<void> {
+export async function executeStep(
+  agent: AgentState,
+  step: AgentStep,
+): Promise<void> {
   switch (step.kind) {
     case "idle":
     case "await_leave":
     case "await_checkpoint":
       return;
     case "pledge":
-      return await pledge(body, step.epoch);
+      return await pledge(agent, step.epoch);
     case "initialize":
-      return beginInitialize(body, step.attempt);
+      return beginInitialize(agent, step.attempt);
     case "adopt":
-      return beginAdopt(body, step.attempt);
+      return beginAdopt(agent, step.attempt);
     case "propose":
-      return await propose(body, step.command);
+      return await propose(agent, step.command);
     case "announce_founding":
-      return await announceFounding(body, step.attempt);
+      return await announceFounding(agent, step.attempt);
     case "move_aside":
-      return await moveAside(body, step.why);
+      return await setForeignDataAside(agent, step.why);
     case "stop":
-      return await stopServer(body, step.mode, step.why);
+      return await stopServer(agent, step.mode, step.why);
     case "start":
-      return await startServer(body);
+      return await startClosedStandby(agent);
     case "cut_upstream":
-      return await cutUpstream(body);
+      return await cutUpstream(agent);
     case "follow":
-      return await follow(body, step.epoch, step.upstream);
+      return await followUpstream(agent, step.epoch, step.upstream);
     case "recover_from":
-      return await recoverFrom(body, step.epoch, step.upstream);
+      return await recoverFrom(agent, step.epoch, step.upstream);
     case "catch_up":
-      return await catchUp(body, step);
+      return await catchUpFromSource(agent, step);
     case "close":
-      return await closeServer(body);
+      return await closeServer(agent);
     case "open":
-      return await openServer(body);
+      return await openServer(agent);
     default:
-      return await actOnReign(body, step);
+      return await executeEpochStep(agent, step);
   }
 }
 
-type ReignStep = Extract<
-  Step,
+type EpochStep = Extract<
+  AgentStep,
   {
     kind:
       | "set_rule"
@@ -100,48 +103,57 @@ type ReignStep = Extract<
   }
 >;
 
-async function actOnReign(body: Body, step: ReignStep): Promise<void> {
+async function executeEpochStep(
+  agent: AgentState,
+  step: EpochStep,
+): Promise<void> {
   switch (step.kind) {
     case "set_rule":
-      return await setRule(body, step.rule);
+      return await applySyncRule(agent, step.rule);
     case "set_slots":
-      return await setSlots(body, step.wanted);
+      return await applySlots(agent, step.wanted);
     case "set_logins":
-      return await setLogins(body, step);
+      return await setLogins(agent, step);
     case "finish_replay":
-      return await finishReplay(body);
+      return await finishReplay(agent);
     case "own":
-      return await own(body, step.epoch);
+      return await recordDataEpoch(agent, step.epoch);
     case "promote":
-      return await promoteAndTell(body, step.timeline);
+      return await promoteAndAnnounce(agent, step.timeline);
     case "announce_promotion":
-      return await announcePromotion(body, step.epoch, step.timeline);
+      return await announcePromotion(agent, step.epoch, step.timeline);
     case "barrier":
-      return await passBarrier(body, step.rule, step.seeWaiting);
+      return await commitBarrier(agent, step.rule, step.seeWaiting);
     case "announce_opening":
-      return await announceOpening(body, step.epoch, step.rule);
+      return await announceOpening(agent, step.epoch, step.rule);
     case "retire_rules":
-      return await retireRules(body, step);
+      return await proposeRetireRules(agent, step);
     case "checkpoint":
-      return beginCheckpoint(body, step.handover);
+      return beginCheckpoint(agent, step.handover);
     case "rewind":
-      return beginRewind(body, step);
+      return beginRewind(agent, step);
     case "clone":
-      return beginClone(body, step);
+      return beginClone(agent, step);
   }
 }
 
 /** Promotes, and announces the promotion without waiting for the next observation. */
-async function promoteAndTell(body: Body, timeline: Timeline): Promise<void> {
-  await promote(body, timeline);
+async function promoteAndAnnounce(
+  agent: AgentState,
+  timeline: Timeline,
+): Promise<void> {
+  await promoteToTimeline(agent, timeline);
   await Promise.all([
-    announcePromotion(body, body.saved.epoch, timeline),
-    look(body),
+    announcePromotion(agent, agent.saved.epoch, timeline),
+    observeNode(agent),
   ]);
 }
 
-async function propose(body: Body, command: ClusterCommand): Promise<void> {
-  const result = await body.options.ports.propose(command);
+async function propose(
+  agent: AgentState,
+  command: ClusterCommand,
+): Promise<void> {
+  const result = await agent.options.ports.propose(command);
   if (result.kind === "refused") {
     throw new Error(`The cluster refused "${command.type}": ${result.why}`);
   }

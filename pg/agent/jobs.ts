@@ -1,9 +1,9 @@
 import { messageOf, randomIdentity } from "../../base/mod.ts";
 import type { Epoch, MemberId } from "../cluster/mod.ts";
-import { isJobStale, type Step } from "../policy/mod.ts";
-import type { Body } from "./agent_state.ts";
+import { type AgentStep, isJobStale } from "../policy/mod.ts";
+import type { AgentState } from "./agent_state.ts";
 import { loginOf } from "./login.ts";
-import { forgetServer, save } from "./standby_steps.ts";
+import { forgetServer, updateDurableState } from "./standby_steps.ts";
 
 /** How long a rewind may take. */
 const REWIND_TIMEOUT_MS = 3_600_000;
@@ -13,22 +13,22 @@ const FIRST_PAUSE_MS = 100;
 const MAX_PAUSE_MS = 5000;
 
 /** Creates the database in the background. */
-export function beginInitialize(body: Body, attempt: number): void {
-  begin(body, { kind: "initialize", epoch: 0 }, async () => {
-    const { instance, random, log, adopt } = body.options;
+export function beginInitialize(agent: AgentState, attempt: number): void {
+  startJob(agent, { kind: "initialize", epoch: 0 }, async () => {
+    const { instance, random, log, adopt } = agent.options;
     if (adopt) {
       throw new Error(
         "This node shall adopt a database and has none: set adopt in [cluster] alike on all nodes",
       );
     }
     log("info", "Making a new database with initdb");
-    const firstContent = await body.options.firstContent();
+    const firstContent = await agent.options.firstContent();
     // After a crash, this marks the directory as this node's unfinished work.
-    await save(body, { incarnation: null, founding: attempt });
+    await updateDurableState(agent, { incarnation: null, founding: attempt });
     await instance.initialize({ firstContent });
     const incarnation = randomIdentity(random);
     await instance.writeMark(String(incarnation));
-    await save(body, {
+    await updateDurableState(agent, {
       incarnation,
       // The data starts epoch 1, if that is granted.
       epoch: 1,
@@ -39,66 +39,73 @@ export function beginInitialize(body: Body, attempt: number): void {
 }
 
 /** Adopts the existing database in place. */
-export function beginAdopt(body: Body, attempt: number): void {
-  begin(body, { kind: "adopt", epoch: 0 }, async () => {
-    const { instance, random, log } = body.options;
+export function beginAdopt(agent: AgentState, attempt: number): void {
+  startJob(agent, { kind: "adopt", epoch: 0 }, async () => {
+    const { instance, random, log } = agent.options;
     const data = await instance.inspect();
     if (data.kind !== "present") throw new Error("There is nothing to adopt");
     log("info", `Adopting the database ${data.systemId}`, { attempt });
-    const resumes = body.saved.adopted === data.systemId;
+    const resumes = agent.saved.adopted === data.systemId;
     // Record the adoption first, so that it resumes after a crash.
-    await save(body, { incarnation: null, adopted: data.systemId });
+    await updateDurableState(agent, {
+      incarnation: null,
+      adopted: data.systemId,
+    });
     await instance.adopt({ resumes });
     const incarnation = randomIdentity(random);
     await instance.writeMark(String(incarnation));
-    await save(body, { incarnation, epoch: 1, upstream: null });
+    await updateDurableState(agent, { incarnation, epoch: 1, upstream: null });
   });
 }
 
 /** Takes a new copy of the primary's data; the old one is kept until the new one streams (R4, R29). */
 export function beginClone(
-  body: Body,
-  { epoch, source, lost }: Extract<Step, { kind: "clone" }>,
+  agent: AgentState,
+  { epoch, source, lost }: Extract<AgentStep, { kind: "clone" }>,
 ): void {
-  begin(body, { kind: "clone", epoch }, async (signal) => {
-    const { instance, ports, random, log } = body.options;
+  startJob(agent, { kind: "clone", epoch }, async (signal) => {
+    const { instance, ports, random, log } = agent.options;
     const state = ports.state();
-    const from = copySource(body, epoch) ?? source;
-    const address = addressOf(body, from);
+    const from = copySource(agent, epoch) ?? source;
+    const address = addressOf(agent, from);
     log("info", `Cloning from node ${from}`);
     // Wait for a pending removal, which could otherwise delete the data that this clone sets aside.
-    await body.dropEnded;
-    body.mayHaveOldData = true;
-    if (await hasServer(body)) await instance.stop("fast");
-    forgetServer(body);
-    if (lost) await noteLoss(body, epoch, lost);
+    await agent.dropEnded;
+    agent.mayHaveOldData = true;
+    if (await hasServer(agent)) await instance.stop("fast");
+    forgetServer(agent);
+    if (lost) await reportDiscardedWal(agent, epoch, lost);
     // The old copy receives no more WAL, but counts until it is replaced (R12).
-    await save(body, { upstream: null });
+    await updateDurableState(agent, { upstream: null });
     await instance.clone({
       source: address,
-      ...loginOf(body),
+      ...loginOf(agent),
       systemId: state.systemId,
       keepOld: true,
       // The directory is about to be replaced and must lose its incarnation (R3).
       beforeReplacing: () =>
-        save(body, { incarnation: null, epoch: 0, upstream: null }),
+        updateDurableState(agent, {
+          incarnation: null,
+          epoch: 0,
+          upstream: null,
+        }),
       signal,
       onProgress: (doneBytes, totalBytes) => {
-        if (doneBytes !== body.copy?.doneBytes) noteMoved(body);
-        body.copy = { doneBytes, totalBytes };
+        if (doneBytes !== agent.copy?.doneBytes) noteMoved(agent);
+        agent.copy = { doneBytes, totalBytes };
       },
       openBackup: (signal) => ports.openBackup(from, signal),
     });
     const incarnation = randomIdentity(random);
     await instance.writeMark(String(incarnation));
-    await save(body, {
+    await updateDurableState(agent, {
       incarnation,
       epoch,
       upstream: null,
       rewound: 0,
       founding: 0,
     });
-    body.mustClone = false;
+    agent.mustClone = false;
     log("info", `Cloned from node ${from}`);
   });
 }
@@ -108,7 +115,7 @@ export function beginClone(
  * after a failure: the primary is then the source.
  */
 function copySource(
-  { options: { ports, id: ownId }, failures }: Body,
+  { options: { ports, id: ownId }, failures }: AgentState,
   epoch: Epoch,
 ): MemberId | null {
   if (failures > 0) return null;
@@ -120,38 +127,38 @@ function copySource(
 
 /** Rewinds diverged WAL in the background. The incarnation stays (R29). */
 export function beginRewind(
-  body: Body,
-  step: Extract<Step, { kind: "rewind" }>,
+  agent: AgentState,
+  step: Extract<AgentStep, { kind: "rewind" }>,
 ): void {
   const { epoch, source, sinceLsn } = step;
-  begin(body, { kind: "rewind", epoch }, async (signal) => {
-    const { instance, log } = body.options;
-    const address = addressOf(body, source);
+  startJob(agent, { kind: "rewind", epoch }, async (signal) => {
+    const { instance, log } = agent.options;
+    const address = addressOf(agent, source);
     log("info", `Rewinding to node ${source}`);
     await instance.stop("fast");
-    forgetServer(body);
-    await noteLoss(body, epoch, { sinceLsn, from: step.from });
+    forgetServer(agent);
+    await reportDiscardedWal(agent, epoch, { sinceLsn, from: step.from });
     const result = await instance.rewind({
-      ...loginOf(body),
+      ...loginOf(agent),
       source: address,
       timeoutMs: REWIND_TIMEOUT_MS,
       signal,
     });
     if (result.kind === "failed") {
-      body.rewindFailed = epoch;
+      agent.rewindFailed = epoch;
       log("warning", `The rewind failed, a clone follows: ${result.why}`);
       return;
     }
-    await instance.writeMark(String(body.saved.incarnation));
+    await instance.writeMark(String(agent.saved.incarnation));
     // The data is now on the epoch's history: WAL after the fork point comes from the source.
-    await save(body, { epoch, upstream: null, rewound: epoch });
+    await updateDurableState(agent, { epoch, upstream: null, rewound: epoch });
     log("info", `Rewound to node ${source}`);
   });
 }
 
 /** Aborts a stalled clone or rewind of an earlier epoch (R29). */
-export function endStaleJob(body: Body): void {
-  const { job, jobAbort, jobMovedAtMs, options: { ports, clock, log } } = body;
+export function endStaleJob(agent: AgentState): void {
+  const { job, jobAbort, jobMovedAtMs, options: { ports, clock, log } } = agent;
   if (job === null || jobAbort.signal.aborted) return;
   const stillMs = clock.nowMs() - jobMovedAtMs;
   if (!isJobStale(ports.state(), job, stillMs)) return;
@@ -162,51 +169,58 @@ export function endStaleJob(body: Body): void {
   jobAbort.abort();
 }
 
-function noteMoved(body: Body): void {
-  body.jobMovedAtMs = body.options.clock.nowMs();
+function noteMoved(agent: AgentState): void {
+  agent.jobMovedAtMs = agent.options.clock.nowMs();
 }
 
-function begin(
-  body: Body,
-  job: NonNullable<Body["job"]>,
+function startJob(
+  agent: AgentState,
+  job: NonNullable<AgentState["job"]>,
   run: (signal: AbortSignal) => Promise<void>,
 ): void {
-  body.job = job;
-  body.jobAbort = new AbortController();
-  noteMoved(body);
-  const signals = [body.stopping.signal, body.jobAbort.signal];
+  agent.job = job;
+  agent.jobAbort = new AbortController();
+  noteMoved(agent);
+  const signals = [agent.stopping.signal, agent.jobAbort.signal];
   const ended = run(AbortSignal.any(signals)).then(() => {
-    body.failures = 0;
-  }).catch((error) => noteJobFailure(body, job.kind, messageOf(error))).finally(
-    () => {
-      body.job = null;
-      body.copy = null;
-      body.lookedAtMs = -Infinity;
-      body.isViewGood = false;
-      body.waker.poke();
-    },
-  );
-  body.jobEnded = ended;
+    agent.failures = 0;
+  }).catch((error) => noteJobFailure(agent, job.kind, messageOf(error)))
+    .finally(
+      () => {
+        agent.job = null;
+        agent.copy = null;
+        agent.lookedAtMs = -Infinity;
+        agent.isViewGood = false;
+        agent.waker.wake();
+      },
+    );
+  agent.jobEnded = ended;
 }
 
 /** Schedules a retry with backoff. A repeated error is logged once. */
-function noteJobFailure(body: Body, kind: string, failure: string): void {
-  const { log, clock } = body.options;
-  if (failure !== body.failure) {
+function noteJobFailure(
+  agent: AgentState,
+  kind: string,
+  failure: string,
+): void {
+  const { log, clock } = agent.options;
+  if (failure !== agent.failure) {
     log("warning", `The ${kind} failed: ${failure}`);
   }
-  const pauseMs = FIRST_PAUSE_MS * 2 ** Math.min(body.failures, 10);
-  body.failures += 1;
-  body.failure = failure;
-  body.jobRetryAtMs = clock.nowMs() + Math.min(pauseMs, MAX_PAUSE_MS);
+  const pauseMs = FIRST_PAUSE_MS * 2 ** Math.min(agent.failures, 10);
+  agent.failures += 1;
+  agent.failure = failure;
+  agent.jobRetryAtMs = clock.nowMs() + Math.min(pauseMs, MAX_PAUSE_MS);
 }
 
-async function hasServer({ options: { instance } }: Body): Promise<boolean> {
+async function hasServer(
+  { options: { instance } }: AgentState,
+): Promise<boolean> {
   return await instance.isOccupied();
 }
 
 function addressOf(
-  { options: { ports } }: Body,
+  { options: { ports } }: AgentState,
   id: MemberId,
 ): { host: string; port: number } {
   const member = ports.state().members.get(id);
@@ -215,15 +229,15 @@ function addressOf(
 }
 
 /** Reports the discarded WAL for the history (R29). */
-async function noteLoss(
-  body: Body,
+async function reportDiscardedWal(
+  agent: AgentState,
   epoch: Epoch,
   lost: { sinceLsn: number; from: Epoch },
 ): Promise<void> {
-  const { instance, ports, id, log } = body.options;
+  const { instance, ports, id, log } = agent.options;
   const grant = ports.state().grants.find((one) => one.epoch === lost.from);
   if (!grant) return;
-  const given = await instance.countGivenUp(grant.timeline, lost.sinceLsn);
+  const given = await instance.countDiscardedWal(grant.timeline, lost.sinceLsn);
   if (given?.bytes === 0) return;
   const { bytes, commits } = given ?? { bytes: null, commits: null };
   log(

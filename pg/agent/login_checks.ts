@@ -1,7 +1,7 @@
 import { messageOf } from "../../base/mod.ts";
 import { newestConfig } from "../cluster/mod.ts";
 import type { HbaRuleSet, LoginCheck } from "../instance/mod.ts";
-import type { Body } from "./agent_state.ts";
+import type { AgentState } from "./agent_state.ts";
 
 /** The interval between two checks that clients can log in. */
 const CHECK_INTERVAL_MS = 5000;
@@ -10,7 +10,7 @@ const FIRST_CHECK_MS = 1000;
 const QUERY_TIMEOUT_MS = 1000;
 
 /** Returns the pg_hba rules of the cluster, or those of this node's file while the cluster has none. */
-export function wantedHbaRules({ options }: Body): HbaRuleSet {
+export function wantedHbaRules({ options }: AgentState): HbaRuleSet {
   const config = newestConfig(options.ports.state());
   return config?.hba
     ? { version: config.version, rules: config.hba }
@@ -18,7 +18,7 @@ export function wantedHbaRules({ options }: Body): HbaRuleSet {
 }
 
 /** Forgets the last check. The server is opening or closing. */
-export function resetLoginCheck({ lettingIn, options }: Body): void {
+export function resetLoginCheck({ lettingIn, options }: AgentState): void {
   lettingIn.unread = null;
   lettingIn.password = null;
   lettingIn.login = { kind: "ok" };
@@ -29,12 +29,12 @@ export function resetLoginCheck({ lettingIn, options }: Body): void {
  * Checks that PostgreSQL can parse its pg_hba file and, on the primary, that a login succeeds. A failure is reported
  * and has the file written again. It never causes a failover: the next primary would have the same configuration.
  */
-export async function checkClientLogins(body: Body): Promise<void> {
-  const { lettingIn, options: { instance, clock, log } } = body;
+export async function checkClientLogins(agent: AgentState): Promise<void> {
+  const { lettingIn, options: { instance, clock, log } } = agent;
   const nextAtMs = clock.nowMs() + CHECK_INTERVAL_MS;
   lettingIn.loginCheckAtMs = nextAtMs;
   try {
-    const login = await tryLogin(body);
+    const login = await tryLogin(agent);
     const unread = await instance.findRulesFault({
       timeoutMs: QUERY_TIMEOUT_MS,
     });
@@ -60,7 +60,7 @@ export async function checkClientLogins(body: Body): Promise<void> {
 }
 
 async function tryLogin(
-  { lettingIn, view, options: { instance } }: Body,
+  { lettingIn, view, options: { instance } }: AgentState,
 ): Promise<LoginCheck> {
   if (view?.server.kind !== "primary") return { kind: "ok" };
   const first = lettingIn.password === null
@@ -79,7 +79,7 @@ async function tryLogin(
 
 /** Returns what is wrong with this node's pg_hba rules, or null. */
 export function describeHbaFault(
-  { lettingIn: { refused, unread } }: Body,
+  { lettingIn: { refused, unread } }: AgentState,
 ): string | null {
   if (refused !== null) return refused.why;
   return unread === null
@@ -88,12 +88,12 @@ export function describeHbaFault(
 }
 
 /** Returns why no client can log in on this node, or null. */
-export function whyLoginsFail(body: Body): string | null {
-  const { refused, unread, login, inForce } = body.lettingIn;
+export function whyLoginsFail(agent: AgentState): string | null {
+  const { refused, unread, login, inForce } = agent.lettingIn;
   if (refused?.isShut) return refused.why;
   if (inForce?.rules.length === 0) return "there is no pg_hba rule";
-  if (login.kind === "refused") return describeHbaFault(body) ?? login.why;
+  if (login.kind === "refused") return describeHbaFault(agent) ?? login.why;
   // A standby tries no login, so it cannot tell whether it still has the rules of a closed server.
-  const isStandby = body.view?.server.kind === "standby";
-  return isStandby && unread !== null ? describeHbaFault(body) : null;
+  const isStandby = agent.view?.server.kind === "standby";
+  return isStandby && unread !== null ? describeHbaFault(agent) : null;
 }

@@ -1,7 +1,7 @@
 import { messageOf } from "../../base/mod.ts";
 import type { ClusterState, Epoch, Timeline } from "../cluster/mod.ts";
-import type { Body } from "./agent_state.ts";
-import { configureStart, forgetNoted } from "./configuring.ts";
+import type { AgentState } from "./agent_state.ts";
+import { configureStart, resetConfigStatus } from "./configuring.ts";
 import { holdGuard } from "./guarding.ts";
 
 /** How long the server may take to stop, to start and to promote. */
@@ -14,36 +14,39 @@ const LOWER_TIMEOUT_MS = 60_000;
  *
  * @returns Whether it promoted so; otherwise nothing has changed.
  */
-export async function promoteLowered(
-  body: Body,
+export async function tryPromoteWithLowerLimits(
+  agent: AgentState,
   timeline: Timeline,
 ): Promise<boolean> {
-  const { instance, ports, log } = body.options;
-  const { epoch } = body.saved;
-  if (body.loweringFailed === epoch) return false;
+  const { instance, ports, log } = agent.options;
+  const { epoch } = agent.saved;
+  if (agent.loweringFailed === epoch) return false;
   if (!isAskedFor(ports.state(), epoch)) return false;
-  await configureStart(body);
+  await configureStart(agent);
   const names = await instance.settingsToLower();
   if (names.length === 0) return false;
   log(
     "info",
     `Restarting PostgreSQL during the promotion to lower ${names.join(", ")}`,
   );
-  body.isLowering = true;
+  agent.isLowering = true;
   try {
-    await instance.promoteLowered({ timeline, timeoutMs: LOWER_TIMEOUT_MS });
+    await instance.promoteWithLowerLimits({
+      timeline,
+      timeoutMs: LOWER_TIMEOUT_MS,
+    });
   } catch (error) {
-    body.loweringFailed = epoch;
+    agent.loweringFailed = epoch;
     const fault = `${names.join(", ")} could not be lowered: ${
       messageOf(error)
     }`;
-    body.config = { ...body.config, fault };
+    agent.config = { ...agent.config, fault };
     throw new Error(fault);
   } finally {
-    body.isLowering = false;
+    agent.isLowering = false;
   }
-  await holdGuard(body);
-  forgetNoted(body);
+  await holdGuard(agent);
+  resetConfigStatus(agent);
   log("info", `Promoted to timeline ${timeline}`);
   return true;
 }

@@ -1,11 +1,11 @@
 import { formatLsn, messageOf } from "../../base/mod.ts";
 import { wantsCheckpoint } from "../policy/mod.ts";
-import type { Body } from "./agent_state.ts";
+import type { AgentState } from "./agent_state.ts";
 import {
   reloadSettings,
-  render,
   resumeReplay,
   stopServer,
+  updateServerFiles,
 } from "./standby_steps.ts";
 
 /** How long an owned setting may differ after the files were written; a reload takes a moment. */
@@ -18,79 +18,81 @@ const SHORTAGE_TIMEOUT_MS = 2000;
 const CHECKPOINT_TIMEOUT_MS = 600_000;
 
 /** Logs and reverts outside changes to owned settings, before a step overwrites them (R27). */
-export async function undoDrift(body: Body): Promise<void> {
-  const { watch, options } = body;
-  const { drift, lsn } = watch.drift;
+export async function undoDrift(agent: AgentState): Promise<void> {
+  const { observations, options } = agent;
+  const { drift, lsn } = observations.drift;
   const nowMs = options.clock.nowMs();
   if (drift.length === 0) {
-    watch.driftFromLsn = lsn;
+    observations.driftFromLsn = lsn;
     return;
   }
-  if (nowMs - watch.renderedAtMs < DRIFT_MS) return;
+  if (nowMs - observations.renderedAtMs < DRIFT_MS) return;
   for (const { name, expected, actual } of drift) {
     options.log(
       "warning",
       `${name} was changed to "${actual}", which pgraft undoes: it is "${expected}"`,
-      { from: formatLsn(watch.driftFromLsn), to: formatLsn(lsn) },
+      { from: formatLsn(observations.driftFromLsn), to: formatLsn(lsn) },
     );
-    if (name === "synchronous_standby_names") body.mayHaveBeenEmpty = true;
+    if (name === "synchronous_standby_names") agent.mayHaveBeenEmpty = true;
   }
-  await render(body, {});
-  await reloadSettings(body);
+  await updateServerFiles(agent, {});
+  await reloadSettings(agent);
 }
 
 /**
  * A standby pauses replay if certain settings are below its primary's. A restart raises them to the values in
  * pg_control (T30).
  */
-export async function liftShortage(body: Body): Promise<void> {
-  const { watch, view, options } = body;
-  const sinceMs = watch.replayPausedSinceMs;
+export async function restartWithPrimaryLimits(
+  agent: AgentState,
+): Promise<void> {
+  const { observations, view, options } = agent;
+  const sinceMs = observations.replayPausedSinceMs;
   if (view?.server.kind !== "standby" || sinceMs === null) return;
   if (options.clock.nowMs() - sinceMs < PAUSED_MS) return;
-  watch.replayPausedSinceMs = options.clock.nowMs();
-  const short = await options.instance.settingsShort({
+  observations.replayPausedSinceMs = options.clock.nowMs();
+  const short = await options.instance.settingsBelowPrimary({
     timeoutMs: SHORTAGE_TIMEOUT_MS,
   });
   // Respect a manual pause while the standby streams. Without a stream, the pause would prevent reconnecting.
   if (short.length === 0) {
-    if (!view.server.streaming) await resumeReplay(body);
+    if (!view.server.streaming) await resumeReplay(agent);
     return;
   }
   const why = `The primary has higher values of ${short.join(", ")}`;
-  await stopServer(body, "fast", why);
+  await stopServer(agent, "fast", why);
 }
 
 /** Makes the checkpoint that others need before they are rewound to this primary, beside all steps (T17). */
-export function keepCheckpointed(body: Body): void {
-  const { options: { id, instance, ports, log }, saved, view } = body;
-  if (body.checkpointing || !view) return;
+export function keepCheckpointed(agent: AgentState): void {
+  const { options: { id, instance, ports, log }, saved, view } = agent;
+  if (agent.checkpointing || !view) return;
   const state = ports.state();
   const isAwaited = [...state.members.keys()].some((other) =>
     other !== id && ports.awaitsCheckpoint(other)
   );
   if (!wantsCheckpoint(state, view, isAwaited)) return;
   const { epoch } = saved;
-  body.checkpointing = true;
-  body.upkeepEnded = instance
+  agent.checkpointing = true;
+  agent.upkeepEnded = instance
     .ensureCheckpoint({ timeoutMs: CHECKPOINT_TIMEOUT_MS })
     .then(() => {
-      body.ownCheckpoint = epoch;
-      body.waker.poke();
+      agent.ownCheckpoint = epoch;
+      agent.waker.wake();
     })
     .catch((error) => log("info", `No checkpoint yet: ${messageOf(error)}`))
     .finally(() => {
-      body.checkpointing = false;
+      agent.checkpointing = false;
     });
 }
 
 /** Removes the replaced data in the background once the clone streams (R29). */
-export function dropOldData(body: Body): void {
-  const { view, options } = body;
+export function dropOldData(agent: AgentState): void {
+  const { view, options } = agent;
   const streams = view?.server.kind === "standby" && view.server.streaming;
-  if (!body.mayHaveOldData || !streams) return;
-  body.mayHaveOldData = false;
-  body.dropEnded = options.instance.dropOld().catch((error) => {
+  if (!agent.mayHaveOldData || !streams) return;
+  agent.mayHaveOldData = false;
+  agent.dropEnded = options.instance.dropOld().catch((error) => {
     options.log("warning", messageOf(error));
   });
 }
@@ -98,10 +100,12 @@ export function dropOldData(body: Body): void {
 /**
  * Performs a requested reload between steps. During a step it could activate prepared files too early (R22).
  */
-export async function reloadAsWished({ options, view }: Body): Promise<void> {
+export async function reloadIfRequested(
+  { options, view }: AgentState,
+): Promise<void> {
   const isThere = view?.server.kind === "primary" ||
     view?.server.kind === "standby";
-  if (!isThere || !options.ports.takeReloadWish()) return;
+  if (!isThere || !options.ports.takeReloadRequest()) return;
   await options.instance.keepClosed();
   await options.instance.reload({ settle: false });
 }
@@ -110,17 +114,17 @@ export async function reloadAsWished({ options, view }: Body): Promise<void> {
 const LOG_INTERVAL_MS = 2000;
 
 /** Rotates the server log in the background, because the disk may be slow. */
-export function turnLog(body: Body): void {
-  const { watch, options } = body;
+export function rotateServerLog(agent: AgentState): void {
+  const { observations, options } = agent;
   const nowMs = options.clock.nowMs();
-  if (nowMs - watch.logTurnedAtMs < LOG_INTERVAL_MS) return;
-  watch.logTurnedAtMs = Infinity;
-  body.logEnded = options.instance.rotateLog().then(() => {}).catch(
+  if (nowMs - observations.logTurnedAtMs < LOG_INTERVAL_MS) return;
+  observations.logTurnedAtMs = Infinity;
+  agent.logEnded = options.instance.rotateLog().then(() => {}).catch(
     (error) => {
       options.log("warning", messageOf(error));
     },
   ).finally(() => {
-    watch.logTurnedAtMs = options.clock.nowMs();
+    observations.logTurnedAtMs = options.clock.nowMs();
   });
 }
 
@@ -128,12 +132,12 @@ export function turnLog(body: Body): void {
 const CLOSED_INTERVAL_MS = 5000;
 
 /** Keeps the next start that of a closed standby, whoever orders it (R25). */
-export async function keepNextStartClosed(body: Body): Promise<void> {
-  const { watch, options, view } = body;
+export async function keepNextStartClosed(agent: AgentState): Promise<void> {
+  const { observations, options, view } = agent;
   const nowMs = options.clock.nowMs();
   const isThere = view?.server.kind === "primary" ||
     view?.server.kind === "standby";
-  if (!isThere || nowMs - watch.closedAtMs < CLOSED_INTERVAL_MS) return;
-  watch.closedAtMs = nowMs;
+  if (!isThere || nowMs - observations.closedAtMs < CLOSED_INTERVAL_MS) return;
+  observations.closedAtMs = nowMs;
   await options.instance.keepClosed();
 }

@@ -1,65 +1,65 @@
-import type { MemberOrder, OrderOutcome } from "../cluster/mod.ts";
-import type { Body } from "./agent_state.ts";
-import { noteConfiguration } from "./configuring.ts";
+import type { MemberTask, TaskOutcome } from "../cluster/mod.ts";
+import type { AgentState } from "./agent_state.ts";
+import { refreshConfigStatus } from "./configuring.ts";
 import { stopServer } from "./standby_steps.ts";
 
-const DONE: OrderOutcome = { done: true, why: "" };
+const DONE: TaskOutcome = { done: true, why: "" };
 /** A task that has not started within this time expires. */
 const MAX_AGE_MS = 600_000;
 
 /** Runs the member's pending task when the agent is idle. */
-export async function keepOrders(body: Body): Promise<void> {
-  const { ports, id } = body.options;
+export async function runPendingTask(agent: AgentState): Promise<void> {
+  const { ports, id } = agent.options;
   const { phase, members } = ports.state();
   const order = members.get(id)?.order ?? null;
-  if (!order || order.outcome !== null || body.job !== null) return;
+  if (!order || order.outcome !== null || agent.job !== null) return;
   // Do not disturb a member during a change of primary.
   if (phase.kind !== "open" || phase.handover) return;
-  const outcome = body.orderNumber === order.number
-    ? outcomeOf(body, order)
-    : await begin(body, order);
+  const outcome = agent.orderNumber === order.number
+    ? outcomeOf(agent, order)
+    : await begin(agent, order);
   if (outcome === null) return;
   await ports.propose({ type: "fulfil", id, number: order.number, outcome });
 }
 
 /** Starts a task. Returns the outcome if it is known at once. */
 async function begin(
-  body: Body,
-  order: MemberOrder,
-): Promise<OrderOutcome | null> {
-  const { options } = body;
+  agent: AgentState,
+  order: MemberTask,
+): Promise<TaskOutcome | null> {
+  const { options } = agent;
   const { number, kind } = order;
-  const why = whyNot(body, order);
+  const why = whyNot(agent, order);
   if (why !== null) return { done: false, why };
   options.log("info", `An operator asks for a ${kind}`);
-  body.orderNumber = number;
+  agent.orderNumber = number;
   switch (kind) {
     case "reload":
       await options.instance.reload();
-      await noteConfiguration(body);
+      await refreshConfigStatus(agent);
       return DONE;
     case "restart":
-      await stopServer(body, "fast", "An operator asks for a restart");
-      body.waker.poke();
+      await stopServer(agent, "fast", "An operator asks for a restart");
+      agent.waker.wake();
       return null;
     case "reinit":
-      body.mustClone = true;
-      body.waker.poke();
+      agent.mustClone = true;
+      agent.waker.wake();
       return null;
     case "password":
       if (!options.ports.knowsOwnRoles()) {
         const why = "Members share a password until the last one is upgraded";
         return { done: false, why };
       }
-      body.mustDraw = true;
+      agent.mustRotatePassword = true;
       return null;
   }
 }
 
 /** Since the request, the task may have expired or the member may have become primary. */
 function whyNot(
-  { view, options: { ports } }: Body,
-  { kind, inPlace, atMs }: MemberOrder,
+  { view, options: { ports } }: AgentState,
+  { kind, inPlace, atMs }: MemberTask,
 ): string | null {
   if (ports.wallMs() - atMs > MAX_AGE_MS) {
     return "The task has expired; request it again";
@@ -75,9 +75,9 @@ function whyNot(
 
 /** The outcome of a started task; null while it runs. */
 function outcomeOf(
-  { view, mustClone, mustDraw, own, options: { ports } }: Body,
-  { kind }: MemberOrder,
-): OrderOutcome | null {
+  { view, mustClone, mustRotatePassword, own, options: { ports } }: AgentState,
+  { kind }: MemberTask,
+): TaskOutcome | null {
   const server = view?.server;
   switch (kind) {
     case "reload":
@@ -87,7 +87,9 @@ function outcomeOf(
         ? DONE
         : null;
     case "password":
-      return !mustDraw && ports.isAdmitted(own.verifier) ? DONE : null;
+      return !mustRotatePassword && ports.isAdmitted(own.verifier)
+        ? DONE
+        : null;
     case "reinit":
       return !mustClone && server?.kind === "standby" && server.streaming
         ? DONE

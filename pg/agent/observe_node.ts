@@ -11,25 +11,25 @@ import {
 import {
   type DataState,
   InstanceError,
-  isUnseenStandby,
-  type ServerView as Seen,
+  isHotStandbyOffError,
+  type ServerObservation,
 } from "../instance/mod.ts";
 import {
   type DataView,
   type LocalView,
-  lossOf,
+  primaryFailureOf,
   type PrimaryServer,
   type ServerView,
   type SourceView,
   type StandbyServer,
   type StandbyView,
 } from "../policy/mod.ts";
-import type { Body, Watch } from "./agent_state.ts";
+import type { AgentState, LocalObservations } from "./agent_state.ts";
 import { describeHbaFault, whyLoginsFail } from "./login_checks.ts";
-import { hearEnd } from "./orphans.ts";
+import { watchPostmasterExit } from "./orphans.ts";
 import { isRefused } from "./refusal.ts";
-import { tell } from "./report.ts";
-import { noteHeard } from "./upstream_activity.ts";
+import { broadcastReport } from "./report.ts";
+import { recordUpstreamActivity } from "./upstream_activity.ts";
 
 /** The timeout of one observation. */
 const LOOK_TIMEOUT_MS = 1000;
@@ -43,116 +43,116 @@ const OLDEST_LOG_INTERVAL_MS = 2000;
 /**
  * Observes the local PostgreSQL and reports to all members. Calls are serialized, so that reports stay in order.
  *
- * @param body The agent.
+ * @param agent The agent.
  * @returns What was seen.
  */
-export async function look(body: Body): Promise<LocalView> {
-  const looking = body.looking.then(() => lookOnce(body));
-  body.looking = looking.catch(() => {});
+export async function observeNode(agent: AgentState): Promise<LocalView> {
+  const looking = agent.looking.then(() => observeOnce(agent));
+  agent.looking = looking.catch(() => {});
   return await looking;
 }
 
-async function lookOnce(body: Body): Promise<LocalView> {
-  const { ports } = body.options;
-  const { job, saved } = body;
-  const server = await lookAtServer(body);
-  const data = await lookAtData(body, server);
+async function observeOnce(agent: AgentState): Promise<LocalView> {
+  const { ports } = agent.options;
+  const { job, saved } = agent;
+  const server = await observePostgres(agent);
+  const data = await observeData(agent, server);
   // A job ended meanwhile. The observation may miss its result, which would repeat the job.
-  const isOld = job !== null && body.job !== job;
+  const isOld = job !== null && agent.job !== job;
   // Never combine an older observation with newer durable state: more WAL may have arrived before the upstream was
   // cleared (R12).
-  if (isOld || body.saved !== saved) return await lookOnce(body);
+  if (isOld || agent.saved !== saved) return await observeOnce(agent);
   const state = ports.state();
-  const view = viewOf(body, state, data, server);
-  body.view = view;
-  body.lookedAtMs = body.options.clock.nowMs();
-  if (body.confirmed) tell(body, state, view);
+  const view = viewOf(agent, state, data, server);
+  agent.view = view;
+  agent.lookedAtMs = agent.options.clock.nowMs();
+  if (agent.confirmed) broadcastReport(agent, state, view);
   return view;
 }
 
 /** Updates the last view with the agent's own changes, without querying PostgreSQL. */
-export function lookAgain(body: Body): LocalView | null {
-  const { view, options, rendered } = body;
+export function refreshView(agent: AgentState): LocalView | null {
+  const { view, options, rendered } = agent;
   if (!view) return null;
   const { data, server } = view;
   // Closing has terminated all other sessions.
   const seen = rendered.hba === "closed" && "sessions" in server
     ? { ...server, sessions: 0 }
     : server;
-  const again = viewOf(body, options.ports.state(), data, seen);
-  body.view = again;
+  const again = viewOf(agent, options.ports.state(), data, seen);
+  agent.view = again;
   return again;
 }
 
 function viewOf(
-  body: Body,
+  agent: AgentState,
   state: ClusterState,
   data: DataView,
   server: ServerView,
 ): LocalView {
-  const { options, watch } = body;
+  const { options, observations } = agent;
   const nowMs = options.clock.nowMs();
   // Only a round trip proves contact in mode off, where others act on this node's silence (R30), and on a closed
   // server, which may not have applied the end of its epoch yet (R28).
-  const { hba } = body.rendered;
+  const { hba } = agent.rendered;
   const mustAsk = state.mode === "off" || hba === "closed" || hba === "closing";
-  if (mustAsk) askForContact(body, nowMs);
-  else if (options.ports.hasLeader()) watch.leaderSeenAtMs = nowMs;
-  notePhase(body, state, nowMs);
-  noteAcknowledged(body, state, server);
-  noteState(watch, server, nowMs);
+  if (mustAsk) askForContact(agent, nowMs);
+  else if (options.ports.hasLeader()) observations.leaderSeenAtMs = nowMs;
+  notePhase(agent, state, nowMs);
+  noteAcknowledged(agent, state, server);
+  noteState(observations, server, nowMs);
   const view: LocalView = {
     id: options.id,
-    saved: body.saved,
+    saved: agent.saved,
     data,
-    adopts: isAdoptable(body, data),
+    adopts: isAdoptable(agent, data),
     server,
-    rendered: body.rendered,
-    job: body.job,
-    barrier: body.barrier,
-    slots: body.slots,
-    logins: body.logins,
+    rendered: agent.rendered,
+    job: agent.job,
+    barrier: agent.barrier,
+    slots: agent.slots,
+    logins: agent.logins,
     isShutOut: state.replicationPassword === null &&
-      !options.ports.isAdmitted(body.own.verifier),
-    checkpointEpoch: body.ownCheckpoint,
-    checkpointed: body.checkpointed,
-    checkpointingFor: body.checkpointingFor,
-    mayHaveBeenEmpty: body.mayHaveBeenEmpty,
+      !options.ports.isAdmitted(agent.own.verifier),
+    checkpointEpoch: agent.ownCheckpoint,
+    checkpointed: agent.checkpointed,
+    checkpointingFor: agent.checkpointingFor,
+    mayHaveBeenEmpty: agent.mayHaveBeenEmpty,
     canRewind: options.canRewind,
-    source: sourceOf(body, state),
-    rewindFailed: body.rewindFailed,
-    failedStarts: body.failedStarts,
-    failures: body.failures,
-    failure: body.failure,
-    config: configView(body),
-    loginsRefused: whyLoginsFail(body),
-    cascade: cascadeOf(body, state),
-    mustClone: body.mustClone,
-    lonelyMs: nowMs - watch.leaderSeenAtMs,
-    unacknowledgedMs: nowMs - watch.acknowledgedAtMs,
+    source: sourceOf(agent, state),
+    rewindFailed: agent.rewindFailed,
+    failedStarts: agent.failedStarts,
+    failures: agent.failures,
+    failure: agent.failure,
+    config: configView(agent),
+    loginsRefused: whyLoginsFail(agent),
+    cascade: cascadeOf(agent, state),
+    mustClone: agent.mustClone,
+    lonelyMs: nowMs - observations.leaderSeenAtMs,
+    unacknowledgedMs: nowMs - observations.acknowledgedAtMs,
     electionTimeoutMs: options.electionTimeoutMs,
-    phaseMs: nowMs - watch.phaseSinceMs,
-    ruleMs: nowMs - watch.ruleSinceMs,
-    stillMs: nowMs - watch.stateSinceMs,
+    phaseMs: nowMs - observations.phaseSinceMs,
+    ruleMs: nowMs - observations.ruleSinceMs,
+    stillMs: nowMs - observations.stateSinceMs,
     lostMs: 0,
   };
-  const isLost = lossOf(state, view) !== null;
-  watch.lostSinceMs = isLost ? watch.lostSinceMs ?? nowMs : null;
-  return { ...view, lostMs: nowMs - (watch.lostSinceMs ?? nowMs) };
+  const isLost = primaryFailureOf(state, view) !== null;
+  observations.lostSinceMs = isLost ? observations.lostSinceMs ?? nowMs : null;
+  return { ...view, lostMs: nowMs - (observations.lostSinceMs ?? nowMs) };
 }
 
-function configView(body: Body): LocalView["config"] {
-  const { version, pendingRestart, pendingPrimary, fault } = body.config;
+function configView(agent: AgentState): LocalView["config"] {
+  const { version, pendingRestart, pendingPrimary, fault } = agent.config;
   return {
     version,
     pendingRestart,
     pendingPrimary,
-    fault: fault ?? describeHbaFault(body),
+    fault: fault ?? describeHbaFault(agent),
   };
 }
 
 function sourceOf(
-  { options: { ports } }: Body,
+  { options: { ports } }: AgentState,
   state: ClusterState,
 ): SourceView {
   const { phase } = state;
@@ -163,7 +163,7 @@ function sourceOf(
 }
 
 function cascadeOf(
-  { options: { id, ports } }: Body,
+  { options: { id, ports } }: AgentState,
   state: ClusterState,
 ): MemberId | null {
   const source = state.members.get(id)?.tags.cascadeFrom ?? null;
@@ -174,104 +174,109 @@ function cascadeOf(
 }
 
 /** Whether adoption of the existing database is configured or has begun. */
-function isAdoptable({ options, saved }: Body, data: DataView): boolean {
+function isAdoptable({ options, saved }: AgentState, data: DataView): boolean {
   if (data.kind !== "present" || saved.founding > 0) return false;
   return saved.adopted === data.systemId ||
     (options.adopt && saved.adopted === "" && saved.incarnation === null);
 }
 
 /** Confirms contact with the quorum, dated at the start of the request. */
-function askForContact(body: Body, nowMs: number): void {
-  const { watch, options } = body;
-  if (watch.isAskingForContact) return;
-  watch.isAskingForContact = true;
-  body.contactEnded = options.ports.confirm().then(() => {
-    watch.leaderSeenAtMs = nowMs;
+function askForContact(agent: AgentState, nowMs: number): void {
+  const { observations, options } = agent;
+  if (observations.isAskingForContact) return;
+  observations.isAskingForContact = true;
+  agent.contactEnded = options.ports.confirm().then(() => {
+    observations.leaderSeenAtMs = nowMs;
   }).catch(() => {}).finally(() => {
-    watch.isAskingForContact = false;
+    observations.isAskingForContact = false;
   });
 }
 
 function notePhase(
-  { watch }: Body,
+  { observations }: AgentState,
   { phase, lastRule }: ClusterState,
   nowMs: number,
 ): void {
   const epoch = "epoch" in phase ? phase.epoch : 0;
   const name = `${phase.kind} ${epoch}`;
-  if (watch.rule !== lastRule) watch.ruleSinceMs = nowMs;
-  watch.rule = lastRule;
-  if (name === watch.phase) return;
-  watch.phase = name;
-  watch.phaseSinceMs = nowMs;
+  if (observations.rule !== lastRule) observations.ruleSinceMs = nowMs;
+  observations.rule = lastRule;
+  if (name === observations.phase) return;
+  observations.phase = name;
+  observations.phaseSinceMs = nowMs;
 }
 
-function noteState(watch: Watch, server: ServerView, nowMs: number): void {
+function noteState(
+  observations: LocalObservations,
+  server: ServerView,
+  nowMs: number,
+): void {
   const replayLsn = server.kind === "standby" ? server.replayLsn : 0;
-  const state = `${watch.phase} ${server.kind} ${replayLsn}`;
-  if (state === watch.state) return;
-  watch.state = state;
-  watch.stateSinceMs = nowMs;
+  const state = `${observations.phase} ${server.kind} ${replayLsn}`;
+  if (state === observations.state) return;
+  observations.state = state;
+  observations.stateSinceMs = nowMs;
 }
 
 /** The probe's own commit, once k standbys of the rule hold it, is a synchronous probe (R28). */
 function noteAcknowledged(
-  { watch }: Body,
+  { observations }: AgentState,
   state: ClusterState,
   server: ServerView,
 ): void {
   const rule = newestRule(state);
-  if (server.kind !== "primary" || !rule || watch.probeLsn === 0) return;
+  if (server.kind !== "primary" || !rule || observations.probeLsn === 0) return;
   const holding = rule.standbys.filter((copy) =>
     server.standbys.some((standby) =>
       standby.copy.id === copy.id &&
       standby.copy.incarnation === copy.incarnation &&
-      standby.flushLsn >= watch.probeLsn
+      standby.flushLsn >= observations.probeLsn
     )
   );
   if (holding.length >= rule.required) {
-    watch.acknowledgedAtMs = watch.probedAtMs;
-    watch.lastWriteAtMs = watch.probedAtMs;
+    observations.acknowledgedAtMs = observations.probedAtMs;
+    observations.lastWriteAtMs = observations.probedAtMs;
   }
 }
 
-async function lookAtServer(body: Body): Promise<ServerView> {
-  const { instance, clock } = body.options;
-  const { watch } = body;
+async function observePostgres(agent: AgentState): Promise<ServerView> {
+  const { instance, clock } = agent.options;
+  const { observations } = agent;
   const postmaster = await instance.postmaster();
   if (!postmaster) {
-    watch.hungSinceMs = null;
+    observations.hungSinceMs = null;
     return { kind: await instance.isOccupied() ? "leftovers" : "stopped" };
   }
   try {
     const seen = await instance.observe({ timeoutMs: LOOK_TIMEOUT_MS });
-    watch.hungSinceMs = null;
-    hearEnd(body, postmaster.pid);
-    noteLoaded(body, seen);
-    body.slots = seen.slots.filter(isSlotName).toSorted();
-    body.logins = {
+    observations.hungSinceMs = null;
+    watchPostmasterExit(agent, postmaster.pid);
+    noteLoaded(agent, seen);
+    agent.slots = seen.slots.filter(isSlotName).toSorted();
+    agent.logins = {
       roles: seen.replicationRoles,
       users: seen.replicationUsers,
     };
-    watch.drift = {
+    observations.drift = {
       drift: seen.drift,
       lsn: seen.flushLsn ?? seen.replayLsn ?? 0,
     };
-    await noteOldestLog(body, watch.drift.lsn);
+    await noteOldestLog(agent, observations.drift.lsn);
     return seen.inRecovery
-      ? await standbyOf(body, seen)
-      : primaryOf(body, seen);
+      ? await standbyOf(agent, seen)
+      : primaryOf(agent, seen);
   } catch (error) {
     const nowMs = clock.nowMs();
     if (error instanceof InstanceError && error.code === "timeout") {
       // Extend the limit by the agent's recent lateness.
-      watch.hungSinceMs ??= nowMs - LOOK_TIMEOUT_MS + body.lateness.worstMs;
-      const silentMs = nowMs - watch.hungSinceMs;
+      observations.hungSinceMs ??= nowMs - LOOK_TIMEOUT_MS +
+        agent.lateness.worstMs;
+      const silentMs = nowMs - observations.hungSinceMs;
       const detail = `PostgreSQL has not answered for ${
         Math.round(silentMs)
       } ms`;
       if (silentMs >= HUNG_MS) return { kind: "hung", detail, silentMs };
-      return keepLast(body);
+      return keepLast(agent);
     }
     if (postmaster.isForeign) {
       // The server is a closed standby, useless until pgraft restarts it (R25).
@@ -279,13 +284,13 @@ async function lookAtServer(body: Body): Promise<ServerView> {
         "It was started with another port or socket than [postgresql] has, out of the agent's reach";
       return { kind: "hung", detail };
     }
-    if (isUnseenStandby(error) && !body.isLowering) {
+    if (isHotStandbyOffError(error) && !agent.isLowering) {
       const detail =
         "A promotion was interrupted, and PostgreSQL accepts no connections";
       return { kind: "hung", detail };
     }
-    if (watch.failing?.reason === "postmaster_hung") {
-      return { kind: "hung", detail: watch.failing.detail };
+    if (observations.failing?.reason === "postmaster_hung") {
+      return { kind: "hung", detail: observations.failing.detail };
     }
     return { kind: "starting" };
   }
@@ -293,28 +298,36 @@ async function lookAtServer(body: Body): Promise<ServerView> {
 
 /** The oldest LSN only grows, so a cached value never causes a needless clone. */
 async function noteOldestLog(
-  { watch, options: { instance, clock } }: Body,
+  { observations, options: { instance, clock } }: AgentState,
   lsn: Lsn,
 ): Promise<void> {
   const lookedAtMs = clock.nowMs();
-  if (lookedAtMs - watch.oldestLog.lookedAtMs < OLDEST_LOG_INTERVAL_MS) return;
-  watch.oldestLog = { lsn: await instance.oldestLog(lsn), lookedAtMs };
+  if (lookedAtMs - observations.oldestLog.lookedAtMs < OLDEST_LOG_INTERVAL_MS) {
+    return;
+  }
+  observations.oldestLog = { lsn: await instance.oldestLog(lsn), lookedAtMs };
 }
 
 /** Detects a reload, which makes ALTER SYSTEM changes effective. */
-function noteLoaded({ watch, options }: Body, { loadedAt }: Seen): void {
-  if (watch.loadedAt === loadedAt) return;
-  watch.loadedAt = loadedAt;
+function noteLoaded(
+  { observations, options }: AgentState,
+  { loadedAt }: ServerObservation,
+): void {
+  if (observations.loadedAt === loadedAt) return;
+  observations.loadedAt = loadedAt;
   options.ports.configurationLoaded();
 }
 
 /** After a single timeout, keeps the previous observation if it is still valid. */
-function keepLast({ view, saved }: Body): ServerView {
+function keepLast({ view, saved }: AgentState): ServerView {
   return view?.saved === saved ? view.server : { kind: "starting" };
 }
 
-async function standbyOf(body: Body, seen: Seen): Promise<StandbyServer> {
-  const { watch, saved, options } = body;
+async function standbyOf(
+  agent: AgentState,
+  seen: ServerObservation,
+): Promise<StandbyServer> {
+  const { observations, saved, options } = agent;
   const nowMs = options.clock.nowMs();
   const receiveLsn = seen.receiveLsn ?? 0;
   const replayLsn = seen.replayLsn ?? 0;
@@ -322,14 +335,16 @@ async function standbyOf(body: Body, seen: Seen): Promise<StandbyServer> {
     heard: `${seen.receiver.lastMessageAt} ${receiveLsn}`,
     agoMs: seen.receiver.heardAgoMs ?? 0,
   };
-  if (noteHeard(watch, sign, nowMs)) watch.lastWriteAtMs = watch.heardAtMs;
+  if (recordUpstreamActivity(observations, sign, nowMs)) {
+    observations.lastWriteAtMs = observations.heardAtMs;
+  }
   const streaming = seen.receiver?.status === "streaming";
-  const unmoved = seen.startupWaits && watch.replayWaited &&
-    watch.replayLsn === replayLsn;
-  watch.replayLsn = replayLsn;
-  watch.replayWaited = seen.startupWaits;
-  watch.replayPausedSinceMs = seen.replayPaused
-    ? watch.replayPausedSinceMs ?? nowMs
+  const unmoved = seen.startupWaits && observations.replayWaited &&
+    observations.replayLsn === replayLsn;
+  observations.replayLsn = replayLsn;
+  observations.replayWaited = seen.startupWaits;
+  observations.replayPausedSinceMs = seen.replayPaused
+    ? observations.replayPausedSinceMs ?? nowMs
     : null;
   const replayDone = unmoved ||
     (seen.receiveLsn !== null && replayLsn >= receiveLsn);
@@ -342,12 +357,12 @@ async function standbyOf(body: Body, seen: Seen): Promise<StandbyServer> {
     receiver: seen.receiver !== null ||
       (seen.settings.get("primary_conninfo") ?? "") !== "",
     streaming,
-    silentMs: nowMs - watch.heardAtMs,
+    silentMs: nowMs - observations.heardAtMs,
     refused: !streaming && saved.upstream !== null &&
-      await isUpstreamRefusing(body),
-    timeline: await timelineOf(body, seen),
+      await isUpstreamRefusing(agent),
+    timeline: await timelineOf(agent, seen),
     sessions: seen.sessions,
-    broken: streaming ? null : brokenStream(body, endLsn, nowMs),
+    broken: streaming ? null : brokenStream(agent, endLsn, nowMs),
   };
 }
 
@@ -356,19 +371,21 @@ async function standbyOf(body: Body, seen: Seen): Promise<StandbyServer> {
  * an ungranted promotion (R33).
  */
 async function timelineOf(
-  { watch, options }: Body,
-  { receiver, receiveLsn, replayLsn, timeline }: Seen,
+  { observations, options }: AgentState,
+  { receiver, receiveLsn, replayLsn, timeline }: ServerObservation,
 ): Promise<number> {
   if (receiver?.status === "streaming") return receiver.receivedTli;
   const endLsn = Math.max(receiveLsn ?? 0, replayLsn ?? 0);
-  if (watch.timeline.endLsn !== endLsn) {
+  if (observations.timeline.endLsn !== endLsn) {
     const found = await options.instance.timelineAt(endLsn);
-    watch.timeline = { endLsn, timeline: found ?? timeline };
+    observations.timeline = { endLsn, timeline: found ?? timeline };
   }
-  return watch.timeline.timeline;
+  return observations.timeline.timeline;
 }
 
-async function isUpstreamRefusing({ saved, options }: Body): Promise<boolean> {
+async function isUpstreamRefusing(
+  { saved, options }: AgentState,
+): Promise<boolean> {
   const { ports } = options;
   const upstream = ports.state().members.get(saved.upstream?.id ?? 0);
   return upstream !== undefined && await isRefused(upstream);
@@ -379,11 +396,12 @@ async function isUpstreamRefusing({ saved, options }: Body): Promise<boolean> {
  * client can inject text into a server log.
  */
 function brokenStream(
-  { watch, saved, options: { ports } }: Body,
+  { observations, saved, options: { ports } }: AgentState,
   endLsn: Lsn,
   nowMs: number,
 ): string | null {
-  const downMs = nowMs - Math.max(watch.heardAtMs, watch.followedAtMs);
+  const downMs = nowMs -
+    Math.max(observations.heardAtMs, observations.followedAtMs);
   if (saved.upstream === null || downMs < BROKEN_AFTER_MS) return null;
   const { id } = saved.upstream;
   const oldestLsn = ports.oldestLogOf(id);
@@ -393,8 +411,8 @@ function brokenStream(
   } comes next`;
 }
 
-function primaryOf(body: Body, seen: Seen): PrimaryServer {
-  const { watch, options, saved } = body;
+function primaryOf(agent: AgentState, seen: ServerObservation): PrimaryServer {
+  const { observations, options, saved } = agent;
   const nowMs = options.clock.nowMs();
   const standbys: StandbyView[] = [];
   for (const { name, state, flushLsn } of seen.replication) {
@@ -411,11 +429,11 @@ function primaryOf(body: Body, seen: Seen): PrimaryServer {
     const isThere = id === options.id ||
       standbys.some(({ copy, streaming }) => copy.id === id && streaming);
     if (isThere) {
-      watch.absentSinceMs.delete(id);
+      observations.absentSinceMs.delete(id);
       continue;
     }
-    const sinceMs = watch.absentSinceMs.get(id) ?? nowMs;
-    watch.absentSinceMs.set(id, sinceMs);
+    const sinceMs = observations.absentSinceMs.get(id) ?? nowMs;
+    observations.absentSinceMs.set(id, sinceMs);
     absent.push({ id, ms: nowMs - sinceMs });
   }
   return {
@@ -426,12 +444,12 @@ function primaryOf(body: Body, seen: Seen): PrimaryServer {
     standbys,
     absent,
     syncWaiters: seen.syncWaiters,
-    failing: watch.failing,
+    failing: observations.failing,
   };
 }
 
-async function lookAtData(
-  { options, job, view, saved }: Body,
+async function observeData(
+  { options, job, view, saved }: AgentState,
   server: ServerView,
 ): Promise<DataView> {
   const isRunning = server.kind === "standby" || server.kind === "primary";

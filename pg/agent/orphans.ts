@@ -1,23 +1,23 @@
 import { hasData, type LocalView } from "../policy/mod.ts";
-import type { Body } from "./agent_state.ts";
+import type { AgentState } from "./agent_state.ts";
 
 /**
  * Wakes the agent when a postmaster exits. Orphaned backends are killed at once: hundreds of them exiting by
  * themselves would delay everything else.
  */
-export function hearEnd(body: Body, pid: number): void {
-  const { watch, waker, options: { instance } } = body;
-  if (watch.heardPid === pid) return;
-  watch.heardPid = pid;
+export function watchPostmasterExit(agent: AgentState, pid: number): void {
+  const { observations, waker, options: { instance } } = agent;
+  if (observations.heardPid === pid) return;
+  observations.heardPid = pid;
   // Not awaited: the postmaster may outlive this agent.
-  void instance.untilEnded(pid).then(async (isHeard) => {
+  void instance.waitForPostmasterExit(pid).then(async (isHeard) => {
     if (!isHeard) return;
     // During a step, the processes may be ones that the agent has just started.
-    if (waker.isNapping() && body.view) {
+    if (waker.isSleeping() && agent.view) {
       // The agent's loop will hit and log the same error.
-      await endOrphans(body, body.view).catch(() => {});
+      await cleanUpOrphans(agent, agent.view).catch(() => {});
     }
-    waker.poke();
+    waker.wake();
   });
 }
 
@@ -25,8 +25,11 @@ export function hearEnd(body: Body, pid: number): void {
  * Kills the children of a dead postmaster (R23), in any phase and even during a pause. Only acts on this cluster's
  * data.
  */
-export async function endOrphans(body: Body, view: LocalView): Promise<void> {
-  const { instance, ports } = body.options;
-  if (body.job !== null || !hasData(ports.state(), view)) return;
+export async function cleanUpOrphans(
+  agent: AgentState,
+  view: LocalView,
+): Promise<void> {
+  const { instance, ports } = agent.options;
+  if (agent.job !== null || !hasData(ports.state(), view)) return;
   await instance.endOrphans();
 }

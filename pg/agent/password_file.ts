@@ -1,36 +1,38 @@
 import { join } from "node:path";
-import { readIfThere, writePrivate } from "../../base/mod.ts";
-import { verifierOf } from "../instance/mod.ts";
+import { readTextFileIfExists, writePrivateFile } from "../../base/mod.ts";
+import { createScramVerifier } from "../instance/mod.ts";
 
 const FILE = "replication.json";
 const PASSWORD_BYTES = 24;
 
 /** The password of this member's role, known only locally, and its verifier. */
-export interface OwnPassword {
+export interface MemberPassword {
   readonly password: string;
   readonly verifier: string;
 }
 
 /** Generates a password. It takes effect once it is saved and registered. */
-export function drawPassword(): OwnPassword {
+export function generateMemberPassword(): MemberPassword {
   const password = crypto.getRandomValues(new Uint8Array(PASSWORD_BYTES))
     .toHex();
-  return { password, verifier: verifierOf(password) };
+  return { password, verifier: createScramVerifier(password) };
 }
 
 /** Reads this member's password, generating it on first use. */
-export async function ownPassword(directory: string): Promise<OwnPassword> {
-  const text = await readIfThere(join(directory, FILE));
+export async function loadMemberPassword(
+  directory: string,
+): Promise<MemberPassword> {
+  const text = await readTextFileIfExists(join(directory, FILE));
   if (text !== null) return JSON.parse(text);
-  const drawn = drawPassword();
-  await keepPassword(directory, drawn);
+  const drawn = generateMemberPassword();
+  await saveMemberPassword(directory, drawn);
   return drawn;
 }
 
 /** Keeps a password for the next start, too. */
-export async function keepPassword(
+export async function saveMemberPassword(
   directory: string,
-  own: OwnPassword,
+  own: MemberPassword,
 ): Promise<void> {
-  await writePrivate(join(directory, FILE), `${JSON.stringify(own)}\n`);
+  await writePrivateFile(join(directory, FILE), `${JSON.stringify(own)}\n`);
 }

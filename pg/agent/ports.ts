@@ -9,8 +9,12 @@ import type {
   NamedHbaRule,
   SyncMode,
 } from "../cluster/mod.ts";
-import type { FirstContent, Instance, InstanceLog } from "../instance/mod.ts";
-import type { Report, SourceView } from "../policy/mod.ts";
+import type {
+  BootstrapContent,
+  Instance,
+  InstanceLog,
+} from "../instance/mod.ts";
+import type { AgentReport, SourceView } from "../policy/mod.ts";
 
 /** What an agent needs of its node. */
 export interface AgentPorts {
@@ -23,7 +27,7 @@ export interface AgentPorts {
   /** Has a command committed and applied, wherever the leader is. */
   propose(command: ClusterCommand): Promise<CommandResult>;
   /** Sends a report to all members. */
-  broadcast(report: Report): void;
+  broadcast(report: AgentReport): void;
   /** Whether a leader with a quorum is known. */
   hasLeader(): boolean;
   /** Whether a member's agent is gone, or has been silent for an election timeout. */
@@ -52,7 +56,7 @@ export interface AgentPorts {
   /** The server has read its configuration files again, or was looked at for the first time. */
   configurationLoaded(): void;
   /** Returns and clears a pending request to reload settings. */
-  takeReloadWish(): boolean;
+  takeReloadRequest(): boolean;
 }
 
 /** Settings of an agent. */
@@ -75,7 +79,7 @@ export interface AgentOptions {
   /** Whether to adopt an existing database. */
   readonly adopt: boolean;
   /** Reads the configured initial content of a new database. */
-  readonly firstContent: () => Promise<FirstContent>;
+  readonly firstContent: () => Promise<BootstrapContent>;
   /** The directory of the agent's durable state. */
   readonly directory: string;
   readonly electionTimeoutMs: number;
@@ -89,7 +93,7 @@ export interface AgentOptions {
 /** An agent that runs. */
 export interface Agent {
   /** Triggers an observation at once. */
-  poke(): void;
+  wake(): void;
   /** Ends it in order; `onStop` says whether PostgreSQL keeps running. */
   stop(onStop: "keep" | "stop"): Promise<void>;
 }

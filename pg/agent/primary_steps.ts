@@ -4,24 +4,24 @@ import {
   grantOf,
   hasCopy,
   isRuleChanging,
-  mustComeBack,
+  mustReconnect,
   PLACEHOLDER_LIST,
-  type Rule,
   synchronousStandbyNames,
+  type SyncRule,
   type Timeline,
 } from "../cluster/mod.ts";
-import type { Step } from "../policy/mod.ts";
-import type { Body } from "./agent_state.ts";
+import type { AgentStep } from "../policy/mod.ts";
+import type { AgentState } from "./agent_state.ts";
 import { holdGuard } from "./guarding.ts";
-import { promoteLowered } from "./lower_limits.ts";
+import { tryPromoteWithLowerLimits } from "./lower_limits.ts";
 import {
   closeServer,
-  keepLogin,
+  reconcileLogin,
   reloadSettings,
-  render,
-  save,
+  updateDurableState,
+  updateServerFiles,
 } from "./standby_steps.ts";
-import { until } from "./until.ts";
+import { pollAgentCondition } from "./until.ts";
 
 /** How long a promotion may take before it counts as failed. */
 const PROMOTE_TIMEOUT_MS = 10_000;
@@ -36,20 +36,23 @@ const LOOK_TIMEOUT_MS = 1000;
 const LOGINS_TIMEOUT_MS = 5000;
 
 /** Has the server follow a rule: the placeholder for null (R18, R20). */
-export async function setRule(body: Body, rule: Rule | null): Promise<void> {
-  const { log } = body.options;
+export async function applySyncRule(
+  agent: AgentState,
+  rule: SyncRule | null,
+): Promise<void> {
+  const { log } = agent.options;
   const names = rule === null
     ? PLACEHOLDER_LIST
     : synchronousStandbyNames(rule);
-  const isTakeover = rule !== null && body.view?.server.kind === "standby";
-  if (isTakeover) return await prepareReign(body, rule, names);
-  const changed = await render(body, { names });
+  const isTakeover = rule !== null && agent.view?.server.kind === "standby";
+  if (isTakeover) return await preparePromotion(agent, rule, names);
+  const changed = await updateServerFiles(agent, { names });
   // The list in effect is unknown until the reload is confirmed.
-  if (changed) body.rendered = { ...body.rendered, rule: null };
-  if (body.rendered.rule === null) await reloadSettings(body);
-  if (names === "") body.mayHaveBeenEmpty = true;
-  if (rule) await endOldSenders(body, rule);
-  body.rendered = { ...body.rendered, rule: rule?.number ?? 0 };
+  if (changed) agent.rendered = { ...agent.rendered, rule: null };
+  if (agent.rendered.rule === null) await reloadSettings(agent);
+  if (names === "") agent.mayHaveBeenEmpty = true;
+  if (rule) await endOldSenders(agent, rule);
+  agent.rendered = { ...agent.rendered, rule: rule?.number ?? 0 };
   if (rule && changed) log("info", `Commits wait for ${names || "nobody"}`);
 }
 
@@ -57,20 +60,20 @@ export async function setRule(body: Body, rule: Rule | null): Promise<void> {
  * Prepares the promotion concurrently, because writes are down: sync rule and closing in one reload, the fillers, and
  * the data's epoch (R17, R19, R22).
  */
-async function prepareReign(
-  body: Body,
-  rule: Rule,
+async function preparePromotion(
+  agent: AgentState,
+  rule: SyncRule,
   names: string,
 ): Promise<void> {
-  const { instance, ports, log } = body.options;
+  const { instance, ports, log } = agent.options;
   const grant = grantOf(ports.state(), rule.epoch);
   await Promise.all([
-    own(body, rule.epoch),
-    closeServer(body, { names }),
-    grant ? instance.layFillers(grant.timeline) : null,
+    recordDataEpoch(agent, rule.epoch),
+    closeServer(agent, { names }),
+    grant ? instance.createFillerHistory(grant.timeline) : null,
   ]);
-  if (names === "") body.mayHaveBeenEmpty = true;
-  body.rendered = { ...body.rendered, rule: rule.number };
+  if (names === "") agent.mayHaveBeenEmpty = true;
+  agent.rendered = { ...agent.rendered, rule: rule.number };
   log("info", `Commits will wait for ${names || "nobody"}`);
 }
 
@@ -78,35 +81,35 @@ async function prepareReign(
  * Terminates walsenders that may still use the old list. Commits that they released must precede the barrier, or it
  * would not prove that the new rule's standbys hold them (R18, R20).
  */
-async function endOldSenders(body: Body, rule: Rule): Promise<void> {
-  const { ports, instance } = body.options;
+async function endOldSenders(agent: AgentState, rule: SyncRule): Promise<void> {
+  const { ports, instance } = agent.options;
   const state = ports.state();
   if (!isRuleChanging(state)) return;
   const seen = await instance.observe({ timeoutMs: LOOK_TIMEOUT_MS });
   const names = seen.replication.map(({ name }) => name).filter((name) => {
     const named = copyOfName(name);
-    return named !== null && mustComeBack(state, rule, named.copy);
+    return named !== null && mustReconnect(state, rule, named.copy);
   });
   await instance.endWalSenders(names);
 }
 
 /** Makes the slots of all others, and drops those of members that left (T23). */
-export async function setSlots(
-  body: Body,
+export async function applySlots(
+  agent: AgentState,
   wanted: readonly string[],
 ): Promise<void> {
-  await body.options.instance.setSlots(wanted);
-  body.slots = wanted;
+  await agent.options.instance.setSlots(wanted);
+  agent.slots = wanted;
 }
 
 /** Enables the members' replication roles and disconnects unwanted ones. */
 export async function setLogins(
-  body: Body,
-  { members, isShared }: Extract<Step, { kind: "set_logins" }>,
+  agent: AgentState,
+  { members, isShared }: Extract<AgentStep, { kind: "set_logins" }>,
 ): Promise<void> {
   // pg_hba.conf must admit the roles before the report says so.
-  await keepLogin(body);
-  const { instance, log } = body.options;
+  await reconcileLogin(agent);
+  const { instance, log } = agent.options;
   const posing = await instance.setReplicationRoles(
     { members, isShared },
     { timeoutMs: LOGINS_TIMEOUT_MS },
@@ -117,24 +120,33 @@ export async function setLogins(
       `The role ${role} streamed under the name of a member, as if it were a standby: its session was ended, and it may not stream any more (NOREPLICATION). See docs/security.md`,
     );
   }
-  body.logins = {
-    roles: body.view?.server.kind === "primary" ? members : body.logins.roles,
+  agent.logins = {
+    roles: agent.view?.server.kind === "primary" ? members : agent.logins.roles,
     users: [],
   };
 }
 
 /** Saves the data's epoch before any WAL of that epoch is written. */
-export async function own(body: Body, epoch: Epoch): Promise<void> {
-  await save(body, { epoch, pledge: Math.max(body.saved.pledge, epoch) });
+export async function recordDataEpoch(
+  agent: AgentState,
+  epoch: Epoch,
+): Promise<void> {
+  await updateDurableState(agent, {
+    epoch,
+    pledge: Math.max(agent.saved.pledge, epoch),
+  });
 }
 
 /** Promotes to the timeline of the grant (R17, R19). The guard begins while PostgreSQL is busy with it (R8). */
-export async function promote(body: Body, timeline: Timeline): Promise<void> {
-  const { instance, log } = body.options;
-  if (await promoteLowered(body, timeline)) return;
-  await instance.layFillers(timeline);
+export async function promoteToTimeline(
+  agent: AgentState,
+  timeline: Timeline,
+): Promise<void> {
+  const { instance, log } = agent.options;
+  if (await tryPromoteWithLowerLimits(agent, timeline)) return;
+  await instance.createFillerHistory(timeline);
   const timeoutMs = PROMOTE_TIMEOUT_MS;
-  await Promise.all([instance.promote({ timeoutMs }), holdGuard(body)]);
+  await Promise.all([instance.promote({ timeoutMs }), holdGuard(agent)]);
   log("info", `Promoted to timeline ${timeline}`);
 }
 
@@ -143,42 +155,42 @@ export async function promote(body: Body, timeline: Timeline): Promise<void> {
  * it returns proves nothing by itself (T8), so where the list may have been empty a commit must first be
  * seen waiting under the placeholder (R20).
  */
-export async function passBarrier(
-  body: Body,
-  rule: Rule,
+export async function commitBarrier(
+  agent: AgentState,
+  rule: SyncRule,
   seeWaiting: boolean,
 ): Promise<void> {
-  const { instance, clock, log } = body.options;
+  const { instance, clock, log } = agent.options;
   if (seeWaiting) {
-    await setRule(body, null);
+    await applySyncRule(agent, null);
     const timeoutMs = SEE_WAITING_TIMEOUT_MS;
-    if (!await instance.seenWaiting({ timeoutMs })) {
+    if (!await instance.isCommitWaiting({ timeoutMs })) {
       throw new Error("No commit was seen waiting under the placeholder name");
     }
-    body.mayHaveBeenEmpty = false;
+    agent.mayHaveBeenEmpty = false;
     log("info", "A commit was seen waiting under the placeholder name");
-    await setRule(body, rule);
+    await applySyncRule(agent, rule);
   }
   const { lsn } = await instance.barrier({ timeoutMs: BARRIER_TIMEOUT_MS });
-  await until(body, {
+  await pollAgentCondition(agent, {
     what: `${rule.required} standbys hold the barrier`,
     timeoutMs: BARRIER_TIMEOUT_MS,
     everyMs: BARRIER_POLL_MS,
-    holds: async () => await countHolders(body, rule, lsn) >= rule.required,
+    holds: async () => await countHolders(agent, rule, lsn) >= rule.required,
   });
-  body.barrier = rule.number;
-  body.barrierAtMs = clock.nowMs();
-  body.watch.acknowledgedAtMs = clock.nowMs();
+  agent.barrier = rule.number;
+  agent.barrierAtMs = clock.nowMs();
+  agent.observations.acknowledgedAtMs = clock.nowMs();
   log("info", `The barrier of rule ${rule.number} stands`);
 }
 
 async function countHolders(
-  body: Body,
-  rule: Rule,
+  agent: AgentState,
+  rule: SyncRule,
   lsn: number,
 ): Promise<number> {
   if (rule.required === 0) return 0;
-  const { instance } = body.options;
+  const { instance } = agent.options;
   const seen = await instance.observe({ timeoutMs: LOOK_TIMEOUT_MS });
   const holders = new Set<string>();
   for (const { name, flushLsn } of seen.replication) {
@@ -190,9 +202,9 @@ async function countHolders(
 }
 
 /** Retires all rules before the one that is proved (R18). */
-export async function retireRules(
-  { options: { ports } }: Body,
-  { epoch, rule }: Extract<Step, { kind: "retire_rules" }>,
+export async function proposeRetireRules(
+  { options: { ports } }: AgentState,
+  { epoch, rule }: Extract<AgentStep, { kind: "retire_rules" }>,
 ): Promise<void> {
   const { primary, number } = rule;
   await ports.propose({ type: "retire_rules", epoch, primary, rule: number });

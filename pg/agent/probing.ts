@@ -1,5 +1,5 @@
-import { delayToBeat, pause } from "../../base/mod.ts";
-import type { Body } from "./agent_state.ts";
+import { delayToNextTick, pause } from "../../base/mod.ts";
+import type { AgentState } from "./agent_state.ts";
 
 /** The interval of the write probe. Its WAL lets standbys treat silence as a failure (R7). */
 const PROBE_INTERVAL_MS = 500;
@@ -12,45 +12,45 @@ export interface Probing {
 }
 
 /** Starts the write probe of a primary (R9). */
-export function startProbing(body: Body): Probing {
-  const running = probeUntilStopped(body);
+export function startProbing(agent: AgentState): Probing {
+  const running = probeUntilStopped(agent);
   return { stop: () => running };
 }
 
-async function probeUntilStopped(body: Body): Promise<void> {
-  const { options: { clock }, stopping: { signal } } = body;
+async function probeUntilStopped(agent: AgentState): Promise<void> {
+  const { options: { clock }, stopping: { signal } } = agent;
   while (!signal.aborted) {
-    if (body.view?.server.kind === "primary") await probeOnce(body);
-    const delayMs = delayToBeat(clock.nowMs(), PROBE_INTERVAL_MS);
+    if (agent.view?.server.kind === "primary") await probeOnce(agent);
+    const delayMs = delayToNextTick(clock.nowMs(), PROBE_INTERVAL_MS);
     await pause(clock, delayMs, signal);
   }
 }
 
-async function probeOnce(body: Body): Promise<void> {
-  const { instance, clock } = body.options;
-  const { watch } = body;
+async function probeOnce(agent: AgentState): Promise<void> {
+  const { instance, clock } = agent.options;
+  const { observations } = agent;
   const startedAtMs = clock.nowMs();
   // Allow more time on an overloaded machine.
-  const timeoutMs = PROBE_TIMEOUT_MS + body.lateness.worstMs;
+  const timeoutMs = PROBE_TIMEOUT_MS + agent.lateness.worstMs;
   const result = await instance.probe({ timeoutMs });
   switch (result.kind) {
     case "ok":
-      watch.probeLsn = result.lsn;
-      watch.probedAtMs = startedAtMs;
-      watch.failing = null;
+      observations.probeLsn = result.lsn;
+      observations.probedAtMs = startedAtMs;
+      observations.failing = null;
       return;
     case "alive":
       // "Too many clients", a long checkpoint, standbys that are waited for: it lives (R9).
-      watch.failing = /no space left|disk full/i.test(result.why)
+      observations.failing = /no space left|disk full/i.test(result.why)
         ? { reason: "disk_full", detail: result.why }
         : null;
       break;
     case "hung":
-      watch.failing = { reason: "postmaster_hung", detail: result.why };
+      observations.failing = { reason: "postmaster_hung", detail: result.why };
       break;
     case "refused":
     case "gone":
       break;
   }
-  body.waker.poke();
+  agent.waker.wake();
 }

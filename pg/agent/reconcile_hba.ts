@@ -1,8 +1,8 @@
 import { messageOf } from "../../base/mod.ts";
 import { clusterSettings, newestConfig } from "../cluster/mod.ts";
-import type { Body } from "./agent_state.ts";
+import type { AgentState } from "./agent_state.ts";
 import { checkClientLogins, wantedHbaRules } from "./login_checks.ts";
-import { render } from "./standby_steps.ts";
+import { updateServerFiles } from "./standby_steps.ts";
 
 /** The delay before the rules are checked or proposed again after an attempt that failed. */
 const RETRY_MS = 2000;
@@ -11,51 +11,53 @@ const RETRY_MS = 2000;
  * Puts the cluster's pg_hba rules in force once this node's PostgreSQL has accepted all of them, and checks that
  * clients can log in. The checks run in the background, so no change of primary waits for them.
  */
-export async function keepLettingIn(body: Body): Promise<void> {
-  const { lettingIn, options: { instance, log, clock } } = body;
+export async function reconcileHba(agent: AgentState): Promise<void> {
+  const { lettingIn, options: { instance, log, clock } } = agent;
   if (lettingIn.isAsking) return;
   if (lettingIn.mustReload) {
-    if (isOpen(body)) {
-      await render(body, {});
+    if (isOpen(agent)) {
+      await updateServerFiles(agent, {});
       await instance.reload({ settle: false });
     }
     lettingIn.mustReload = false;
     lettingIn.inForce = await instance.acceptedRules();
   }
-  const task = nextTask(body);
+  const task = nextTask(agent);
   if (task === null) return;
   lettingIn.isAsking = true;
-  body.askingEnded = task(body).catch((error) => {
+  agent.askingEnded = task(agent).catch((error) => {
     log("warning", messageOf(error));
     lettingIn.retryAtMs = clock.nowMs() + RETRY_MS;
   }).finally(() => {
     lettingIn.isAsking = false;
-    if (lettingIn.mustReload) body.waker.poke();
+    if (lettingIn.mustReload) agent.waker.wake();
   });
 }
 
-function isOpen({ view, rendered }: Body): boolean {
+function isOpen({ view, rendered }: AgentState): boolean {
   const kind = view?.server.kind;
   return (kind === "primary" || kind === "standby") && rendered.hba === "open";
 }
 
-function nextTask(body: Body): ((body: Body) => Promise<void>) | null {
-  const { lettingIn, view, job, options: { clock, ports } } = body;
+function nextTask(
+  agent: AgentState,
+): ((agent: AgentState) => Promise<void>) | null {
+  const { lettingIn, view, job, options: { clock, ports } } = agent;
   if (view?.data.kind !== "present" || job !== null) return null;
   const nowMs = clock.nowMs();
   const mayTry = nowMs >= lettingIn.retryAtMs;
-  const { version } = wantedHbaRules(body);
+  const { version } = wantedHbaRules(agent);
   if (mayTry && version !== lettingIn.checkedVersion) return checkWantedRules;
-  if (!isOpen(body)) return null;
+  if (!isOpen(agent)) return null;
   const mustSeed = version === 0 && view.server.kind === "primary" &&
     ports.knowsOwnRoles();
   if (mayTry && mustSeed) return seedClusterRules;
   return nowMs >= lettingIn.loginCheckAtMs ? checkClientLogins : null;
 }
 
-async function checkWantedRules(body: Body): Promise<void> {
-  const { lettingIn, options: { instance, log, hba } } = body;
-  const wanted = wantedHbaRules(body);
+async function checkWantedRules(agent: AgentState): Promise<void> {
+  const { lettingIn, options: { instance, log, hba } } = agent;
+  const wanted = wantedHbaRules(agent);
   const isFirst = lettingIn.checkedVersion === null;
   if (
     isFirst && hba.length > 0 &&
@@ -82,7 +84,9 @@ async function checkWantedRules(body: Body): Promise<void> {
 }
 
 /** A cluster of pgraft 0.1.0 has no rules of its own. It takes the primary's once all members are upgraded. */
-async function seedClusterRules({ lettingIn, options }: Body): Promise<void> {
+async function seedClusterRules(
+  { lettingIn, options }: AgentState,
+): Promise<void> {
   const { ports, id, clock } = options;
   lettingIn.retryAtMs = clock.nowMs() + RETRY_MS;
   const config = newestConfig(ports.state());

@@ -1,4 +1,4 @@
-import { type HostPort, reach } from "../../base/mod.ts";
+import { type HostPort, probePort } from "../../base/mod.ts";
 
 /** How long to wait for a refusal. A timeout proves nothing. */
 const REFUSAL_TIMEOUT_MS = 50;
@@ -11,6 +11,6 @@ const REFUSAL_TIMEOUT_MS = 50;
  */
 export async function isRefused({ host, port }: HostPort): Promise<boolean> {
   const signal = AbortSignal.timeout(REFUSAL_TIMEOUT_MS);
-  const { kind } = await reach({ hostname: host, port }, signal);
+  const { kind } = await probePort({ hostname: host, port }, signal);
   return kind === "refused";
 }

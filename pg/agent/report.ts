@@ -1,19 +1,23 @@
 import type { ClusterState } from "../cluster/mod.ts";
 import { type LocalView, reportOf } from "../policy/mod.ts";
-import type { Body } from "./agent_state.ts";
+import type { AgentState } from "./agent_state.ts";
 import { latenessAt } from "./lateness.ts";
-import { POLL_MS } from "./poll_interval.ts";
+import { AGENT_POLL_MS } from "./poll_interval.ts";
 
 /** Lateness of at least this much is logged. */
 const STARVED_MS = 400;
 
 /** Sends this member's report to all members. */
-export function tell(body: Body, state: ClusterState, view: LocalView): void {
-  body.sequence += 1;
-  const lateMs = noteLateness(body);
-  const { boot, sequence, copy } = body;
-  const { lsn } = body.watch.oldestLog;
-  const { inForce, login } = body.lettingIn;
+export function broadcastReport(
+  agent: AgentState,
+  state: ClusterState,
+  view: LocalView,
+): void {
+  agent.sequence += 1;
+  const lateMs = noteLateness(agent);
+  const { boot, sequence, copy } = agent;
+  const { lsn } = agent.observations.oldestLog;
+  const { inForce, login } = agent.lettingIn;
   const report = {
     ...reportOf(state, view),
     ...copy === null ? {} : { copy },
@@ -24,18 +28,18 @@ export function tell(body: Body, state: ClusterState, view: LocalView): void {
     boot,
     sequence,
   };
-  body.options.ports.broadcast(report);
+  agent.options.ports.broadcast(report);
 }
 
-function noteLateness(body: Body): number {
-  const { clock, electionTimeoutMs, log } = body.options;
-  const { worstMs } = body.lateness;
-  body.lateness = latenessAt(body.lateness, {
+function noteLateness(agent: AgentState): number {
+  const { clock, electionTimeoutMs, log } = agent.options;
+  const { worstMs } = agent.lateness;
+  agent.lateness = latenessAt(agent.lateness, {
     nowMs: clock.nowMs(),
-    dueAfterMs: POLL_MS,
+    dueAfterMs: AGENT_POLL_MS,
     stopMs: electionTimeoutMs,
   });
-  const lateMs = Math.round(body.lateness.worstMs);
+  const lateMs = Math.round(agent.lateness.worstMs);
   if (lateMs >= STARVED_MS && worstMs < STARVED_MS) {
     log(
       "warning",

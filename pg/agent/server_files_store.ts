@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import type { Files } from "./agent_state.ts";
+import type { ServerFiles } from "./agent_state.ts";
 
 const FILE = "files.json";
 
@@ -7,17 +7,19 @@ const FILE = "files.json";
  * Saves the rendered settings for an agent that takes over a running server. No fsync is needed: after a machine
  * crash the server starts with newly written files.
  */
-export async function keepFiles(
+export async function saveServerFiles(
   directory: string,
-  files: Files,
+  files: ServerFiles,
 ): Promise<void> {
   await Deno.writeTextFile(join(directory, FILE), JSON.stringify(files), {
     mode: 0o600,
   });
 }
 
-/** Reads the file of {@linkcode keepFiles}; null if it is missing or invalid. */
-export async function readFiles(directory: string): Promise<Files | null> {
+/** Reads the file of {@linkcode saveServerFiles}; null if it is missing or invalid. */
+export async function loadServerFiles(
+  directory: string,
+): Promise<ServerFiles | null> {
   try {
     return JSON.parse(await Deno.readTextFile(join(directory, FILE)));
   } catch (error) {

@@ -1,9 +1,9 @@
 import { messageOf } from "../../base/mod.ts";
 import { currentPrimary } from "../cluster/mod.ts";
-import type { Body } from "./agent_state.ts";
-import { setAway } from "./registering.ts";
+import type { AgentState } from "./agent_state.ts";
+import { reportAgentStopped } from "./registering.ts";
 import { stopServer } from "./standby_steps.ts";
-import { until } from "./until.ts";
+import { pollAgentCondition } from "./until.ts";
 
 /** How long a shutdown waits for its announcement or switchover. */
 const LEAVE_TIMEOUT_MS = 1500;
@@ -15,23 +15,25 @@ const RETIRED_LOOK_MS = 1000;
 /**
  * If the primary keeps running, announces that so that no failover starts (R8). Otherwise switches over first.
  */
-export async function takeLeave(
-  body: Body,
+export async function announceShutdown(
+  agent: AgentState,
   onStop: "keep" | "stop",
 ): Promise<void> {
-  if (body.view?.server.kind !== "primary") return;
-  const leaving = onStop === "keep" ? setAway(body, true) : handOver(body);
+  if (agent.view?.server.kind !== "primary") return;
+  const leaving = onStop === "keep"
+    ? reportAgentStopped(agent, true)
+    : handOver(agent);
   const bounded = leaving.catch((error) => {
-    body.options.log(
+    agent.options.log(
       "info",
       `Could not announce the shutdown: ${messageOf(error)}`,
     );
   });
-  await Promise.race([bounded, pauseFor(body, LEAVE_TIMEOUT_MS)]);
+  await Promise.race([bounded, pauseFor(agent, LEAVE_TIMEOUT_MS)]);
 }
 
-async function handOver(body: Body): Promise<void> {
-  const { ports, id } = body.options;
+async function handOver(agent: AgentState): Promise<void> {
+  const { ports, id } = agent.options;
   const { phase } = ports.state();
   if (phase.kind !== "open" || currentPrimary(ports.state())?.id !== id) return;
   const { epoch } = phase;
@@ -46,7 +48,7 @@ async function handOver(body: Body): Promise<void> {
     lostAtMs: wallMs,
     atMs: wallMs,
   });
-  await until(body, {
+  await pollAgentCondition(agent, {
     what: "another member is the primary",
     timeoutMs: LEAVE_TIMEOUT_MS,
     everyMs: LEAVE_POLL_MS,
@@ -57,16 +59,19 @@ async function handOver(body: Body): Promise<void> {
 /**
  * Stops PostgreSQL on a removed node, where clients would read stale data. The data is kept.
  */
-export async function retire(body: Body): Promise<void> {
-  const { instance } = body.options;
+export async function stopRemovedServer(agent: AgentState): Promise<void> {
+  const { instance } = agent.options;
   if (await instance.isOccupied()) {
-    await stopServer(body, "fast", "This node was removed from the cluster");
+    await stopServer(agent, "fast", "This node was removed from the cluster");
   }
-  await body.waker.nap(RETIRED_LOOK_MS);
+  await agent.waker.sleep(RETIRED_LOOK_MS);
 }
 
 /** Lets a while pass. */
-export async function pauseFor({ options }: Body, ms: number): Promise<void> {
+export async function pauseFor(
+  { options }: AgentState,
+  ms: number,
+): Promise<void> {
   const { promise, resolve } = Promise.withResolvers<void>();
   options.clock.after(ms, resolve);
   await promise;

@@ -1,5 +1,5 @@
 import { messageOf } from "../../base/mod.ts";
-import type { Body } from "./agent_state.ts";
+import type { AgentState } from "./agent_state.ts";
 
 /** How long a checkpoint before a switchover may take. */
 const CHECKPOINT_TIMEOUT_MS = 120_000;
@@ -8,29 +8,29 @@ const CHECKPOINT_TIMEOUT_MS = 120_000;
  * Runs the checkpoint before a switchover (R32) in the background. Meanwhile the loop may have to apply a sync rule
  * or fence the primary (R6, R28, R30).
  *
- * @param body The agent of the primary.
+ * @param agent The agent of the primary.
  * @param handover Which switchover.
  */
-export function beginCheckpoint(body: Body, handover: number): void {
-  body.checkpointingFor = handover;
-  body.checkpointEnded = checkpoint(body, handover)
-    .catch((error) => giveUp(body, handover, messageOf(error)))
-    .catch((error) => body.options.log("warning", messageOf(error)))
+export function beginCheckpoint(agent: AgentState, handover: number): void {
+  agent.checkpointingFor = handover;
+  agent.checkpointEnded = checkpoint(agent, handover)
+    .catch((error) => giveUp(agent, handover, messageOf(error)))
+    .catch((error) => agent.options.log("warning", messageOf(error)))
     .finally(() => {
-      body.checkpointingFor = 0;
-      body.waker.poke();
+      agent.checkpointingFor = 0;
+      agent.waker.wake();
     });
 }
 
-async function checkpoint(body: Body, handover: number): Promise<void> {
+async function checkpoint(agent: AgentState, handover: number): Promise<void> {
   const timeoutMs = CHECKPOINT_TIMEOUT_MS;
-  await body.options.instance.checkpoint({ timeoutMs });
-  body.checkpointed = handover;
+  await agent.options.instance.checkpoint({ timeoutMs });
+  agent.checkpointed = handover;
 }
 
 /** A switchover whose checkpoint fails is given up while the primary still serves. */
 async function giveUp(
-  { options: { ports, log }, saved: { epoch } }: Body,
+  { options: { ports, log }, saved: { epoch } }: AgentState,
   handover: number,
   why: string,
 ): Promise<void> {

@@ -1,7 +1,7 @@
-import type { Body } from "./agent_state.ts";
+import type { AgentState } from "./agent_state.ts";
 
 /** What is waited for. */
-export interface Wait {
+export interface AgentCondition {
   readonly what: string;
   readonly timeoutMs: number;
   readonly everyMs: number;
@@ -9,9 +9,9 @@ export interface Wait {
 }
 
 /** Waits for a condition, with a deadline; ends early when the agent stops. */
-export async function until(
-  { options, stopping }: Body,
-  { what, timeoutMs, everyMs, holds }: Wait,
+export async function pollAgentCondition(
+  { options, stopping }: AgentState,
+  { what, timeoutMs, everyMs, holds }: AgentCondition,
 ): Promise<void> {
   const { clock } = options;
   const deadlineMs = clock.nowMs() + timeoutMs;

@@ -1,7 +1,7 @@
-import type { Watch } from "./agent_state.ts";
+import type { LocalObservations } from "./agent_state.ts";
 
 /** An observation of the walreceiver's activity. */
-export interface Sign {
+export interface UpstreamActivity {
   /** A value that changes with every message. */
   readonly heard: string;
   /** How long ago the last message came, by the server's clock, which may jump. */
@@ -12,20 +12,23 @@ export interface Sign {
  * Records when the upstream last sent a message. PostgreSQL's clock may jump, so the time is clamped to the interval
  * since the last observation.
  *
- * @param watch The record to update.
+ * @param observations The record to update.
  * @param sign The observation; null without a walreceiver.
  * @param nowMs The time on this node's own clock.
  * @returns Whether a message arrived since the last observation.
  */
-export function noteHeard(
-  watch: Pick<Watch, "heard" | "heardAtMs" | "listenedAtMs">,
-  sign: Sign | null,
+export function recordUpstreamActivity(
+  observations: Pick<LocalObservations, "heard" | "heardAtMs" | "listenedAtMs">,
+  sign: UpstreamActivity | null,
   nowMs: number,
 ): boolean {
-  const { listenedAtMs } = watch;
-  watch.listenedAtMs = nowMs;
-  if (sign === null || sign.heard === watch.heard) return false;
-  watch.heard = sign.heard;
-  watch.heardAtMs = Math.min(nowMs, Math.max(listenedAtMs, nowMs - sign.agoMs));
+  const { listenedAtMs } = observations;
+  observations.listenedAtMs = nowMs;
+  if (sign === null || sign.heard === observations.heard) return false;
+  observations.heard = sign.heard;
+  observations.heardAtMs = Math.min(
+    nowMs,
+    Math.max(listenedAtMs, nowMs - sign.agoMs),
+  );
   return true;
 }

@@ -1,10 +1,10 @@
 import { assertEquals } from "@std/assert";
-import { noteHeard } from "./upstream_activity.ts";
+import { recordUpstreamActivity } from "./upstream_activity.ts";
 
 const HOUR_MS = 3_600_000;
 
 Deno.test("a clock that jumps between two looks does not silence an upstream", () => {
-  const watch = { heard: "", heardAtMs: 0, listenedAtMs: -Infinity };
+  const observations = { heard: "", heardAtMs: 0, listenedAtMs: -Infinity };
   const cases = [
     // What the first look finds may be long past.
     [1000, { heard: "a", agoMs: 300 }, true, 700],
@@ -16,7 +16,7 @@ Deno.test("a clock that jumps between two looks does not silence an upstream", (
     [1600, { heard: "e", agoMs: -HOUR_MS }, true, 1600],
   ] as const;
   for (const [nowMs, sign, isNew, heardAtMs] of cases) {
-    assertEquals(noteHeard(watch, sign, nowMs), isNew);
-    assertEquals(watch.heardAtMs, heardAtMs);
+    assertEquals(recordUpstreamActivity(observations, sign, nowMs), isNew);
+    assertEquals(observations.heardAtMs, heardAtMs);
   }
 });

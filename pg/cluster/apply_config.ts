@@ -1,5 +1,5 @@
 import type { ConfigureCommand } from "./commands.ts";
-import type { Change } from "./transition.ts";
+import type { Transition } from "./transition.ts";
 import {
   type ClusterSettings,
   type ClusterState,
@@ -20,10 +20,10 @@ export function newestConfig({ configs }: ClusterState): ConfigVersion | null {
 }
 
 /** Adds a configuration version, unless another change came first. The policy adjusts the sync rule afterwards. */
-export function configure(
+export function applyConfigure(
   state: ClusterState,
   { after, parameters, cluster, hba, author, comment, atMs }: ConfigureCommand,
-): Change {
+): Transition {
   const newest = newestConfig(state);
   if (!newest) return "There is no database yet";
   if (newest.version !== after) {

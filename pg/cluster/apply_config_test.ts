@@ -1,20 +1,26 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import {
-  configure,
-  found,
+  configureCommand,
+  foundCommand,
   foundedState,
-  registered,
+  registeredState,
 } from "../../testing/pg/cluster/command_kit.ts";
-import { done, refused } from "../../testing/pg/cluster/state_kit.ts";
+import {
+  applyAccepted,
+  applyRefused,
+} from "../../testing/pg/cluster/state_kit.ts";
 import { newestConfig } from "./apply_config.ts";
 import { decodeState } from "./codec.ts";
 import { EMPTY_STATE, MAX_CONFIGS } from "./types.ts";
 
 Deno.test("the configuration changes from the version it was decided on, and from no other", () => {
-  assertMatch(refused(EMPTY_STATE, configure(0, "1MB")), /no database/);
+  assertMatch(
+    applyRefused(EMPTY_STATE, configureCommand(0, "1MB")),
+    /no database/,
+  );
   const founded = foundedState();
   assertEquals(newestConfig(founded)?.version, 1);
-  const changed = done(founded, configure(1, "2MB"));
+  const changed = applyAccepted(founded, configureCommand(1, "2MB"));
   assertEquals(newestConfig(changed), {
     version: 2,
     parameters: { work_mem: "2MB" },
@@ -22,20 +28,23 @@ Deno.test("the configuration changes from the version it was decided on, and fro
     comment: "",
     atMs: 1,
   });
-  assertMatch(refused(changed, configure(1, "3MB")), /version 2 by now/);
+  assertMatch(
+    applyRefused(changed, configureCommand(1, "3MB")),
+    /version 2 by now/,
+  );
 });
 
 Deno.test("a version says what counts for the cluster, and what it says is in force", () => {
-  const found1 = { ...found(1, 1), maximumLagBytes: 500 } as const;
+  const found1 = { ...foundCommand(1, 1), maximumLagBytes: 500 } as const;
   const appointed = { type: "appoint", founder: 1, after: 0 } as const;
-  const founded = done(registered(), appointed, found1);
+  const founded = applyAccepted(registeredState(), appointed, found1);
   assertEquals(newestConfig(founded)?.cluster, {
     synchronousMode: "quorum",
     maximumLagBytes: 500,
   });
   assertEquals(founded.maximumLagBytes, 500);
   const cluster = { synchronousMode: "off", maximumLagBytes: 900 } as const;
-  const changed = done(founded, {
+  const changed = applyAccepted(founded, {
     type: "configure",
     after: 1,
     parameters: {},
@@ -51,10 +60,10 @@ Deno.test("a version says what counts for the cluster, and what it says is in fo
 Deno.test("entries and snapshots from before the cluster's settings had versions come to what they did", () => {
   const founded = foundedState();
   assertEquals(newestConfig(founded)?.cluster, undefined);
-  const changed = done(
+  const changed = applyAccepted(
     founded,
     { type: "mode", mode: "strict" },
-    configure(1, "2MB"),
+    configureCommand(1, "2MB"),
   );
   assertEquals([changed.mode, changed.maximumLagBytes], ["strict", null]);
   assertEquals(newestConfig(changed)?.version, 2);
@@ -70,7 +79,7 @@ Deno.test("entries and snapshots from before the cluster's settings had versions
 Deno.test("versions of the configuration are bounded, and newer ones stay", () => {
   let state = foundedState();
   for (let after = 1; after <= MAX_CONFIGS; after += 1) {
-    state = done(state, configure(after, `${after}MB`));
+    state = applyAccepted(state, configureCommand(after, `${after}MB`));
   }
   assertEquals(state.configs.length, MAX_CONFIGS);
   assertEquals(state.configs[0]?.version, 2);

@@ -2,31 +2,34 @@ import { addConfig } from "./apply_config.ts";
 import type {
   AppointCommand,
   AttemptCommand,
+  BootstrapDatabaseCommand,
+  CancelSwitchoverCommand,
   CatchUpCommand,
-  DropHandoverCommand,
   ForceCommand,
-  FoundCommand,
   GrantCommand,
-  HandoverCommand,
   OpenedCommand,
+  PrepareSwitchoverCommand,
   PromotedCommand,
 } from "./commands.ts";
 import { currentPrimary, grantOf, isSameCopy, newestEpoch } from "./copies.ts";
 import { amendRecord, beginRecord } from "./history.ts";
 import { patchMember } from "./members.ts";
-import { bindingRules, requiredOf, uncoveredRules } from "./rules.ts";
-import type { Change } from "./transition.ts";
+import { bindingRules, requiredStandbyCount, uncoveredRules } from "./rules.ts";
+import type { Transition } from "./transition.ts";
 import {
+  type ClusterPhase,
   type ClusterState,
   type Copy,
   type Grant,
   type HistoryRecord,
   MAX_GRANTS,
-  type Phase,
 } from "./types.ts";
 
 /** Appoints the founder, the member that creates the database. */
-export function appoint(state: ClusterState, command: AppointCommand): Change {
+export function appointFounder(
+  state: ClusterState,
+  command: AppointCommand,
+): Transition {
   const { phase } = state;
   const attempts = phase.kind === "founding" ? phase.attempt : 0;
   if (phase.kind !== "unformed" && phase.kind !== "founding") {
@@ -42,7 +45,10 @@ export function appoint(state: ClusterState, command: AppointCommand): Change {
 }
 
 /** Accepts the founder's database. Only one initdb counts, even if other members have run one too (R34). */
-export function found(state: ClusterState, command: FoundCommand): Change {
+export function applyBootstrap(
+  state: ClusterState,
+  command: BootstrapDatabaseCommand,
+): Transition {
   const { phase } = state;
   const { founder, incarnation, atMs } = command;
   if (
@@ -75,14 +81,14 @@ export function found(state: ClusterState, command: FoundCommand): Change {
   };
   // initdb creates timeline 1, and every primary is the result of a promotion (R24).
   const timeline = command.timeline ?? 2;
-  const granted = startReign(next, {
+  const granted = startEpoch(next, {
     epoch: 1,
     winner,
     timeline,
     parent: 0,
     startLsn: 0,
     promoted: false,
-  }, { standbys: [], required: requiredOf(next) });
+  }, { standbys: [], required: requiredStandbyCount(next) });
   return beginRecord(granted, {
     epoch: 1,
     kind: "founding",
@@ -101,7 +107,7 @@ export function found(state: ClusterState, command: FoundCommand): Change {
   });
 }
 
-function startReign(
+function startEpoch(
   state: ClusterState,
   grant: Grant,
   { standbys, required }: { standbys: readonly Copy[]; required: number },
@@ -121,7 +127,10 @@ function startReign(
 }
 
 /** Ends the current epoch: all data members must seal for the next one (R11). */
-export function attempt(state: ClusterState, command: AttemptCommand): Change {
+export function applyAttempt(
+  state: ClusterState,
+  command: AttemptCommand,
+): Transition {
   const { phase } = state;
   const { epoch, expected } = command;
   if (phase.kind === "unformed" || phase.kind === "founding") {
@@ -164,7 +173,10 @@ function recordKindOf(
 }
 
 /** Makes a preferred member stream the WAL that it lacks (R16). */
-export function catchUp(state: ClusterState, command: CatchUpCommand): Change {
+export function applyCatchUp(
+  state: ClusterState,
+  command: CatchUpCommand,
+): Transition {
   const { phase } = state;
   if (phase.kind !== "sealing" || phase.epoch !== command.epoch) {
     return "That attempt is over";
@@ -173,20 +185,29 @@ export function catchUp(state: ClusterState, command: CatchUpCommand): Change {
 }
 
 /** Allows an attempt to abandon uncovered sync rules (R31). */
-export function force(state: ClusterState, command: ForceCommand): Change {
+export function forceAttempt(
+  state: ClusterState,
+  command: ForceCommand,
+): Transition {
   const { phase } = state;
   if (phase.kind !== "sealing" || phase.epoch !== command.epoch) {
     return "That attempt is over";
   }
   const { target } = command;
-  const forced: Phase = { ...phase, attempt: { kind: "forced", target } };
+  const forced: ClusterPhase = {
+    ...phase,
+    attempt: { kind: "forced", target },
+  };
   return amendRecord({ ...state, phase: forced }, command.epoch, {
     kind: "forced",
   });
 }
 
 /** Grants an epoch, once (R2, R10, R17). */
-export function grant(state: ClusterState, command: GrantCommand): Change {
+export function grantEpoch(
+  state: ClusterState,
+  command: GrantCommand,
+): Transition {
   const { phase } = state;
   const { epoch, winner, timeline, parent, startLsn, atMs } = command;
   if (phase.kind !== "sealing" || phase.epoch !== epoch) {
@@ -198,7 +219,7 @@ export function grant(state: ClusterState, command: GrantCommand): Change {
   if (timeline <= highest) return `Timeline ${timeline} was granted before`;
   const refusal = refuseUncovered(state, command);
   if (refusal !== null) return refusal;
-  const next = startReign(entered, {
+  const next = startEpoch(entered, {
     epoch,
     winner,
     timeline,
@@ -227,7 +248,7 @@ export function grant(state: ClusterState, command: GrantCommand): Change {
 function withWinner(
   state: ClusterState,
   { winner: { id, incarnation }, coverage }: GrantCommand,
-): Change {
+): Transition {
   const member = state.members.get(id);
   if (!member) return "The winner is no member any more";
   if (member.incarnation === incarnation) return state;
@@ -257,10 +278,10 @@ function refuseUncovered(
 }
 
 /** Records that the winner has promoted, and the LSN at which its timeline forks. */
-export function promoted(
+export function recordPromotion(
   state: ClusterState,
   command: PromotedCommand,
-): Change {
+): Transition {
   const { epoch, winner, switchLsn, atMs } = command;
   const granted = grantOf(state, epoch);
   if (state.phase.kind !== "granted" || state.phase.epoch !== epoch) {
@@ -280,7 +301,10 @@ export function promoted(
 }
 
 /** Opens an epoch and retires all sync rules older than the one that the barrier passed under (R20). */
-export function opened(state: ClusterState, command: OpenedCommand): Change {
+export function openEpoch(
+  state: ClusterState,
+  command: OpenedCommand,
+): Transition {
   const { epoch, winner } = command;
   const granted = grantOf(state, epoch);
   if (state.phase.kind !== "granted" || state.phase.epoch !== epoch) {
@@ -310,10 +334,10 @@ export function opened(state: ClusterState, command: OpenedCommand): Change {
 }
 
 /** Prepares a switchover (R32). */
-export function handover(
+export function prepareSwitchover(
   state: ClusterState,
-  command: HandoverCommand,
-): Change {
+  command: PrepareSwitchoverCommand,
+): Transition {
   const { phase } = state;
   const { epoch, target } = command;
   if (phase.kind !== "open" || phase.epoch !== epoch) {
@@ -329,10 +353,10 @@ export function handover(
 }
 
 /** Cancels a switchover whose attempt has not begun. */
-export function dropHandover(
+export function cancelSwitchover(
   state: ClusterState,
-  command: DropHandoverCommand,
-): Change {
+  command: CancelSwitchoverCommand,
+): Transition {
   const { phase } = state;
   if (phase.kind !== "open" || phase.handover?.number !== command.number) {
     return "That switchover is over";

@@ -1,17 +1,17 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import {
-  attempt,
-  found,
-  registered,
+  attemptCommand,
+  foundCommand,
+  registeredState,
 } from "../../testing/pg/cluster/command_kit.ts";
 import {
+  applyAccepted,
+  applyRefused,
   copy,
-  done,
   grantAt,
   grantCommand,
   grantedState,
   openState,
-  refused,
   rule,
   sealingState,
 } from "../../testing/pg/cluster/state_kit.ts";
@@ -21,33 +21,39 @@ import type { ClusterState } from "./types.ts";
 
 Deno.test("one founder at a time is appointed, by compare-and-set (R34)", () => {
   const first = { type: "appoint", founder: 1, after: 0 } as const;
-  const state = done(registered(), first);
+  const state = applyAccepted(registeredState(), first);
   assertEquals(state.phase, { kind: "founding", founder: 1, attempt: 1 });
-  assertMatch(refused(state, { ...first, founder: 2 }), /Another founder/);
-  const second = done(state, { ...first, founder: 2, after: 1 });
+  assertMatch(applyRefused(state, { ...first, founder: 2 }), /Another founder/);
+  const second = applyAccepted(state, { ...first, founder: 2, after: 1 });
   assertEquals(second.phase, { kind: "founding", founder: 2, attempt: 2 });
-  assertMatch(refused(registered(), { ...first, founder: 9 }), /no member/);
-  assertMatch(refused(openState(), first), /database already/);
+  assertMatch(
+    applyRefused(registeredState(), { ...first, founder: 9 }),
+    /no member/,
+  );
+  assertMatch(applyRefused(openState(), first), /database already/);
 });
 
 Deno.test("a founder that was replaced meanwhile founds nothing (R34)", () => {
-  const state = done(
-    registered(),
+  const state = applyAccepted(
+    registeredState(),
     { type: "appoint", founder: 1, after: 0 },
     { type: "appoint", founder: 2, after: 1 },
   );
-  assertMatch(refused(state, found(1, 1)), /Another founder/);
-  assertMatch(refused(state, found(2, 1)), /Another founder/);
-  assertMatch(refused(registered(), found(1, 0)), /Another founder/);
-  const granted = done(state, found(2, 2));
-  assertMatch(refused(granted, found(2, 2)), /Another founder/);
+  assertMatch(applyRefused(state, foundCommand(1, 1)), /Another founder/);
+  assertMatch(applyRefused(state, foundCommand(2, 1)), /Another founder/);
+  assertMatch(
+    applyRefused(registeredState(), foundCommand(1, 0)),
+    /Another founder/,
+  );
+  const granted = applyAccepted(state, foundCommand(2, 2));
+  assertMatch(applyRefused(granted, foundCommand(2, 2)), /Another founder/);
 });
 
 Deno.test("the founding grants epoch 1 under a rule that lets nobody commit alone (R6, R17)", () => {
-  const state = done(
-    registered(),
+  const state = applyAccepted(
+    registeredState(),
     { type: "appoint", founder: 1, after: 0 },
-    found(1, 1),
+    foundCommand(1, 1),
   );
   assertEquals(state.phase, { kind: "granted", epoch: 1 });
   assertEquals(state.rules, [rule([], 1)]);
@@ -66,10 +72,10 @@ Deno.test("the founding grants epoch 1 under a rule that lets nobody commit alon
 });
 
 Deno.test("a database that was adopted reigns above all timelines that it knows (R17)", () => {
-  const state = done(
-    registered(),
+  const state = applyAccepted(
+    registeredState(),
     { type: "appoint", founder: 1, after: 0 },
-    { ...found(1, 1), timeline: 8, isAdopted: true },
+    { ...foundCommand(1, 1), timeline: 8, isAdopted: true },
   );
   assertEquals(state.grants, [
     grantAt(1, { promoted: false, timeline: 8, parent: 0 }),
@@ -80,11 +86,11 @@ Deno.test("a database that was adopted reigns above all timelines that it knows 
 });
 
 Deno.test("an attempt must follow the phase that it was decided on (R10)", () => {
-  const state = done(openState(), attempt());
+  const state = applyAccepted(openState(), attemptCommand());
   assertEquals(state.phase.kind, "sealing");
   assertEquals([newestEpoch(state), currentPrimary(state)], [2, null]);
   assertEquals(state.rules, openState().rules);
-  assertMatch(refused(state, attempt()), /sealing in epoch 2/);
+  assertMatch(applyRefused(state, attemptCommand()), /sealing in epoch 2/);
   const refusals: readonly [Partial<AttemptCommand>, RegExp][] = [
     [{ expected: { kind: "granted", epoch: 1 } }, /open in epoch 1/],
     [{ expected: { kind: "open", epoch: 2 } }, /open in epoch 1/],
@@ -92,14 +98,17 @@ Deno.test("an attempt must follow the phase that it was decided on (R10)", () =>
     [{ epoch: 1 }, /Another epoch/],
   ];
   for (const [patch, why] of refusals) {
-    assertMatch(refused(openState(), attempt(patch)), why);
+    assertMatch(applyRefused(openState(), attemptCommand(patch)), why);
   }
-  assertMatch(refused(registered(), attempt()), /no database/);
+  assertMatch(applyRefused(registeredState(), attemptCommand()), /no database/);
 });
 
 Deno.test("an attempt ends the rules of a reign that never opened, and no others (R1, R21)", () => {
   const next = (state: ClusterState, kind: "granted" | "open"): number[] =>
-    done(state, attempt({ epoch: 3, expected: { kind, epoch: 2 } })).rules.map((
+    applyAccepted(
+      state,
+      attemptCommand({ epoch: 3, expected: { kind, epoch: 2 } }),
+    ).rules.map((
       { number },
     ) => number);
   assertEquals(next(grantedState(), "granted"), [1]);
@@ -108,10 +117,10 @@ Deno.test("an attempt ends the rules of a reign that never opened, and no others
 });
 
 Deno.test("a pause refuses what policy begins and takes what an operator asks for (R33)", () => {
-  const state = done(openState(), { type: "pause", paused: true });
-  assertMatch(refused(state, attempt()), /paused/);
+  const state = applyAccepted(openState(), { type: "pause", paused: true });
+  assertMatch(applyRefused(state, attemptCommand()), /paused/);
   const planned = { kind: "planned", target: 2 } as const;
-  const asked = done(state, attempt({ attempt: planned }));
+  const asked = applyAccepted(state, attemptCommand({ attempt: planned }));
   assertEquals(asked.history.at(-1)?.kind, "switchover");
 });
 
@@ -126,13 +135,13 @@ Deno.test("a grant is refused while a rule in force is not covered (R2)", () => 
   ];
   for (const sealed of refusals) {
     const command = grantCommand({ sealed });
-    assertMatch(refused(sealingState(), command), /Rule 1 is not covered/);
+    assertMatch(applyRefused(sealingState(), command), /Rule 1 is not covered/);
   }
   const older = sealingState({
     rules: [rule([], 0, { number: 1, primary: copy(9) }), rule([2, 3], 1)],
   });
-  assertMatch(refused(older, grantCommand()), /Rule 1 is not covered/);
-  const state = done(sealingState(), grantCommand());
+  assertMatch(applyRefused(older, grantCommand()), /Rule 1 is not covered/);
+  const state = applyAccepted(sealingState(), grantCommand());
   assertEquals(state.phase, { kind: "granted", epoch: 2 });
   assertEquals(state.rules.map(({ number, epoch }) => [number, epoch]), [
     [1, 1],
@@ -141,19 +150,19 @@ Deno.test("a grant is refused while a rule in force is not covered (R2)", () => 
 });
 
 Deno.test("an epoch is granted once, to a copy that is still there, with a timeline of its own (R10, R17)", () => {
-  const granted = done(sealingState(), grantCommand());
-  assertMatch(refused(granted, grantCommand()), /attempt is over/);
-  assertMatch(refused(openState(), grantCommand()), /attempt is over/);
+  const granted = applyAccepted(sealingState(), grantCommand());
+  assertMatch(applyRefused(granted, grantCommand()), /attempt is over/);
+  assertMatch(applyRefused(openState(), grantCommand()), /attempt is over/);
   assertMatch(
-    refused(sealingState(), grantCommand({ epoch: 3 })),
+    applyRefused(sealingState(), grantCommand({ epoch: 3 })),
     /attempt is over/,
   );
   assertMatch(
-    refused(sealingState(), grantCommand({ winner: copy(2, 21) })),
+    applyRefused(sealingState(), grantCommand({ winner: copy(2, 21) })),
     /another data directory/,
   );
   assertMatch(
-    refused(sealingState(), grantCommand({ timeline: 2 })),
+    applyRefused(sealingState(), grantCommand({ timeline: 2 })),
     /Timeline 2/,
   );
 });
@@ -161,12 +170,15 @@ Deno.test("an epoch is granted once, to a copy that is still there, with a timel
 Deno.test("data may be given up in mode off and by a forced attempt only (R30, R31)", () => {
   const time = grantCommand({ coverage: "time", sealed: [] });
   const forced = grantCommand({ coverage: "forced", sealed: [] });
-  assertMatch(refused(sealingState(), time), /Mode off only/);
-  assertMatch(refused(sealingState(), forced), /allowed data loss/);
-  assertMatch(refused(sealingState({ mode: "off" }), forced), /No operator/);
-  const off = done(sealingState({ mode: "off" }), time);
+  assertMatch(applyRefused(sealingState(), time), /Mode off only/);
+  assertMatch(applyRefused(sealingState(), forced), /allowed data loss/);
+  assertMatch(
+    applyRefused(sealingState({ mode: "off" }), forced),
+    /No operator/,
+  );
+  const off = applyAccepted(sealingState({ mode: "off" }), time);
   assertEquals(off.rules.length, 2);
-  const given = done(
+  const given = applyAccepted(
     sealingState(),
     { type: "force", epoch: 2, target: null, atMs: 1 },
     forced,
@@ -178,23 +190,26 @@ Deno.test("data may be given up in mode off and by a forced attempt only (R30, R
 Deno.test("a copy that has not entered wins where rules are given up only, and enters by it (R3, R31)", () => {
   const unknown = { winner: copy(2, 21), sealed: [] };
   const force = { type: "force", epoch: 2, target: null, atMs: 1 } as const;
-  const given = done(
+  const given = applyAccepted(
     sealingState(),
     force,
     grantCommand({ ...unknown, coverage: "forced" }),
   );
   assertEquals(given.members.get(2)?.incarnation, 21);
   assertEquals(given.rules.at(-1)?.primary, copy(2, 21));
-  const forced = done(sealingState(), force);
-  assertMatch(refused(forced, grantCommand(unknown)), /another data directory/);
+  const forced = applyAccepted(sealingState(), force);
+  assertMatch(
+    applyRefused(forced, grantCommand(unknown)),
+    /another data directory/,
+  );
   const stranger = grantCommand({ winner: copy(9), coverage: "forced" });
-  assertMatch(refused(forced, stranger), /no member/);
+  assertMatch(applyRefused(forced, stranger), /no member/);
 });
 
 Deno.test("a grant to who had reigned is told as a restart (R16)", () => {
-  const state = done(
+  const state = applyAccepted(
     openState(),
-    attempt(),
+    attemptCommand(),
     grantCommand({
       winner: copy(1),
       sealed: [{ ...copy(1), position: { epoch: 1, lsn: 9 } }],
@@ -206,13 +221,17 @@ Deno.test("a grant to who had reigned is told as a restart (R16)", () => {
 Deno.test("force and catch_up need the attempt that they speak of (R10)", () => {
   const force = { type: "force", epoch: 2, target: 3, atMs: 1 } as const;
   const catchUp = { source: copy(3), target: copy(2), epoch: 1, lsn: 7 };
-  assertMatch(refused(openState(), force), /attempt is over/);
-  assertMatch(refused(sealingState(), { ...force, epoch: 3 }), /is over/);
+  assertMatch(applyRefused(openState(), force), /attempt is over/);
+  assertMatch(applyRefused(sealingState(), { ...force, epoch: 3 }), /is over/);
   assertMatch(
-    refused(openState(), { type: "catch_up", epoch: 2, catchUp }),
+    applyRefused(openState(), { type: "catch_up", epoch: 2, catchUp }),
     /attempt is over/,
   );
-  const state = done(sealingState(), { type: "catch_up", epoch: 2, catchUp });
+  const state = applyAccepted(sealingState(), {
+    type: "catch_up",
+    epoch: 2,
+    catchUp,
+  });
   assertEquals(state.phase, {
     kind: "sealing",
     epoch: 2,
@@ -229,16 +248,19 @@ Deno.test("a promotion is taken from the winner, and tells where the timeline br
     switchLsn: 90,
     atMs: 3,
   } as const;
-  const granted = done(sealingState(), grantCommand());
-  const state = done(granted, command);
+  const granted = applyAccepted(sealingState(), grantCommand());
+  const state = applyAccepted(granted, command);
   assertEquals(
     state.grants.at(-1),
     grantAt(2, { winner: copy(2), startLsn: 90 }),
   );
-  assertMatch(refused(granted, { ...command, epoch: 1 }), /epoch is over/);
-  assertMatch(refused(sealingState(), command), /epoch is over/);
+  assertMatch(applyRefused(granted, { ...command, epoch: 1 }), /epoch is over/);
+  assertMatch(applyRefused(sealingState(), command), /epoch is over/);
   for (const winner of [copy(3), copy(2, 21)]) {
-    assertMatch(refused(granted, { ...command, winner }), /granted to another/);
+    assertMatch(
+      applyRefused(granted, { ...command, winner }),
+      /granted to another/,
+    );
   }
 });
 
@@ -255,22 +277,22 @@ const OPENED = {
 
 Deno.test("an epoch opens after its promotion only, and retires what the barrier stood over (R20)", () => {
   const command = OPENED;
-  const state = done(grantedState(), command);
+  const state = applyAccepted(grantedState(), command);
   assertEquals(state.phase, { kind: "open", epoch: 2, handover: null });
   assertEquals(state.rules.map(({ number }) => number), [2]);
-  assertMatch(refused(state, command), /open already/);
+  assertMatch(applyRefused(state, command), /open already/);
   assertMatch(
-    refused(done(sealingState(), grantCommand()), command),
+    applyRefused(applyAccepted(sealingState(), grantCommand()), command),
     /has not promoted/,
   );
-  assertMatch(refused(grantedState(), { ...command, rule: 1 }), /Rule 1/);
-  assertMatch(refused(grantedState(), { ...command, rule: 9 }), /Rule 9/);
+  assertMatch(applyRefused(grantedState(), { ...command, rule: 1 }), /Rule 1/);
+  assertMatch(applyRefused(grantedState(), { ...command, rule: 9 }), /Rule 9/);
   const other = { ...command, winner: copy(2, 21) };
-  assertMatch(refused(grantedState(), other), /granted to another/);
+  assertMatch(applyRefused(grantedState(), other), /granted to another/);
 });
 
 Deno.test("an opening keeps a rule that was proposed after its barrier (R18)", () => {
-  const state = done(
+  const state = applyAccepted(
     grantedState(),
     {
       type: "propose_rule",
@@ -286,19 +308,22 @@ Deno.test("an opening keeps a rule that was proposed after its barrier (R18)", (
 
 Deno.test("a switchover is prepared once, in the reign that it was asked in (R32)", () => {
   const ask = { type: "handover", epoch: 1, target: 2 } as const;
-  const state = done(openState(), ask);
+  const state = applyAccepted(openState(), ask);
   assertEquals(state.phase, {
     kind: "open",
     epoch: 1,
     handover: { number: 1, target: 2 },
   });
-  assertMatch(refused(state, ask), /under way/);
-  assertMatch(refused(openState(), { ...ask, epoch: 2 }), /changed meanwhile/);
-  assertMatch(refused(grantedState(), { ...ask, epoch: 2 }), /changed/);
+  assertMatch(applyRefused(state, ask), /under way/);
+  assertMatch(
+    applyRefused(openState(), { ...ask, epoch: 2 }),
+    /changed meanwhile/,
+  );
+  assertMatch(applyRefused(grantedState(), { ...ask, epoch: 2 }), /changed/);
   const drop = { type: "drop_handover", epoch: 1, number: 1 } as const;
-  assertMatch(refused(state, { ...drop, number: 2 }), /is over/);
-  assertMatch(refused(openState(), drop), /is over/);
-  const again = done(state, drop, ask);
+  assertMatch(applyRefused(state, { ...drop, number: 2 }), /is over/);
+  assertMatch(applyRefused(openState(), drop), /is over/);
+  const again = applyAccepted(state, drop, ask);
   assertEquals(again.lastHandover, 2);
 });
 
@@ -308,7 +333,7 @@ Deno.test("a primary hands its reign over before it is worked on", () => {
     id,
     maintenance: true,
   });
-  assertMatch(refused(openState(), work(1)), /switch over first/);
-  const state = done(openState(), work(2));
+  assertMatch(applyRefused(openState(), work(1)), /switch over first/);
+  const state = applyAccepted(openState(), work(2));
   assertEquals(state.members.get(2)?.maintenance, true);
 });

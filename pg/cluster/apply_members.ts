@@ -1,31 +1,31 @@
 import type {
-  AwayCommand,
-  CountCommand,
-  EnterCommand,
+  AgentStoppedCommand,
+  AssignTaskCommand,
+  DiscardedWalCommand,
   ExcludeCommand,
   ForgetCommand,
-  FulfilCommand,
-  GaveUpCommand,
+  JoinQuorumCommand,
   LeaveCommand,
   MaintenanceCommand,
   ModeCommand,
-  OrderCommand,
   PauseCommand,
   RegisterCommand,
+  RegisterCopyCommand,
   TagsCommand,
+  TaskDoneCommand,
 } from "./commands.ts";
 import { currentPrimary } from "./copies.ts";
 import { amendRecord } from "./history.ts";
 import { patchMember } from "./members.ts";
-import { isLeft, isNamed } from "./rules.ts";
-import type { Change } from "./transition.ts";
+import { hasLeftRules, isNamedInRules } from "./rules.ts";
+import type { Transition } from "./transition.ts";
 import { type ClusterState, type DataMember, NEW_MEMBER } from "./types.ts";
 
 /** Adds or updates a member with the data that its agent sent. */
-export function register(
+export function registerMember(
   state: ClusterState,
   { id, host, port, version, mode: seed, verifier }: RegisterCommand,
-): Change {
+): Transition {
   const known = state.members.get(id);
   const member: DataMember = {
     ...NEW_MEMBER,
@@ -56,7 +56,10 @@ function retireShared(state: ClusterState): ClusterState {
  * Records a member's new data directory. The previous one was lost, or discarded when no sync rule of the epoch named
  * it (R4). Rules that name the previous copy stay as they are, and the new copy does not cover them (R3).
  */
-export function enter(state: ClusterState, command: EnterCommand): Change {
+export function registerCopy(
+  state: ClusterState,
+  command: RegisterCopyCommand,
+): Transition {
   const { id, incarnation, replaces, epoch } = command;
   const member = state.members.get(id);
   if (!member) return "The node is not a member";
@@ -64,14 +67,17 @@ export function enter(state: ClusterState, command: EnterCommand): Change {
     return "The member's data directory has changed meanwhile";
   }
   const { phase } = state;
-  const isReigning = phase.kind === "granted" || phase.kind === "open";
-  if (!isReigning || phase.epoch !== epoch) return "That epoch is over";
+  const isActive = phase.kind === "granted" || phase.kind === "open";
+  if (!isActive || phase.epoch !== epoch) return "That epoch is over";
   if (currentPrimary(state)?.id === id) return "It is the primary";
   return patchMember(state, id, { ...member, incarnation });
 }
 
 /** Includes a member in n, the number from which k is computed. */
-export function count(state: ClusterState, { id }: CountCommand): Change {
+export function joinQuorum(
+  state: ClusterState,
+  { id }: JoinQuorumCommand,
+): Transition {
   const member = state.members.get(id);
   if (!member || member.counted) {
     return "The node is already in the quorum or is not a member";
@@ -80,7 +86,10 @@ export function count(state: ClusterState, { id }: CountCommand): Change {
 }
 
 /** Prepares the removal of a member. */
-export function leave(state: ClusterState, { id }: LeaveCommand): Change {
+export function markLeaving(
+  state: ClusterState,
+  { id }: LeaveCommand,
+): Transition {
   const member = state.members.get(id);
   if (!member) return "The node is not a member";
   if (currentPrimary(state)?.id === id) {
@@ -90,11 +99,14 @@ export function leave(state: ClusterState, { id }: LeaveCommand): Change {
 }
 
 /** Removes a member once no sync rule names it. */
-export function forget(state: ClusterState, { id }: ForgetCommand): Change {
+export function forgetMember(
+  state: ClusterState,
+  { id }: ForgetCommand,
+): Transition {
   const member = state.members.get(id);
   if (!member) return "The node is not a member";
   const { incarnation } = member;
-  if (incarnation !== null && isNamed(state, { id, incarnation })) {
+  if (incarnation !== null && isNamedInRules(state, { id, incarnation })) {
     return "A rule still names it";
   }
   const members = new Map(state.members);
@@ -103,29 +115,35 @@ export function forget(state: ClusterState, { id }: ForgetCommand): Change {
 }
 
 /** Records that a leaving member has lost its access to the data. */
-export function exclude(state: ClusterState, { id }: ExcludeCommand): Change {
+export function excludeMember(
+  state: ClusterState,
+  { id }: ExcludeCommand,
+): Transition {
   const member = state.members.get(id);
   if (!member || member.excluded) {
     return "The node is not a member or is already excluded";
   }
-  if (!isLeft(state, member)) {
+  if (!hasLeftRules(state, member)) {
     return "The member is not leaving, or a sync rule still names it";
   }
   return patchMember(state, id, { ...member, excluded: true });
 }
 
 /** Records that an agent stops and leaves PostgreSQL running, or that it is back. */
-export function away(
+export function setAgentStopped(
   state: ClusterState,
-  { id, away: isAway }: AwayCommand,
-): Change {
+  { id, away: isAway }: AgentStoppedCommand,
+): Transition {
   const member = state.members.get(id);
   if (!member) return "The node is not a member";
   return patchMember(state, id, { ...member, away: isAway });
 }
 
 /** Sets a member's tags. */
-export function tags(state: ClusterState, command: TagsCommand): Change {
+export function applyTags(
+  state: ClusterState,
+  command: TagsCommand,
+): Transition {
   const member = state.members.get(command.id);
   if (!member) return "The node is not a member";
   const why = whyNoCascade(state, command);
@@ -151,17 +169,26 @@ function whyNoCascade(
 }
 
 /** Sets the synchronous mode. The policy adjusts the sync rule afterwards. */
-export function mode(state: ClusterState, command: ModeCommand): Change {
+export function applyMode(
+  state: ClusterState,
+  command: ModeCommand,
+): Transition {
   return { ...state, mode: command.mode, seeded: true };
 }
 
 /** Pauses or resumes the policy. */
-export function pause(state: ClusterState, { paused }: PauseCommand): Change {
+export function applyPause(
+  state: ClusterState,
+  { paused }: PauseCommand,
+): Transition {
   return { ...state, paused };
 }
 
 /** Adds the WAL that a member discarded to the history record of the epoch that it rejoined. */
-export function gaveUp(state: ClusterState, command: GaveUpCommand): Change {
+export function recordDiscardedWal(
+  state: ClusterState,
+  command: DiscardedWalCommand,
+): Transition {
   const { epoch, id, bytes, commits } = command;
   const record = state.history.find((one) => one.epoch === epoch);
   if (!record) return "That epoch is forgotten";
@@ -172,10 +199,10 @@ export function gaveUp(state: ClusterState, command: GaveUpCommand): Change {
 }
 
 /** Turns a member's maintenance mode on or off. */
-export function maintenance(
+export function applyMaintenance(
   state: ClusterState,
   command: MaintenanceCommand,
-): Change {
+): Transition {
   const member = state.members.get(command.id);
   if (!member) return "The node is not a member";
   if (command.maintenance && currentPrimary(state)?.id === command.id) {
@@ -186,10 +213,10 @@ export function maintenance(
 }
 
 /** Assigns a task to a member. It replaces an unfinished earlier task. */
-export function order(
+export function applyAssignTask(
   state: ClusterState,
-  { id, kind, inPlace, atMs }: OrderCommand,
-): Change {
+  { id, kind, inPlace, atMs }: AssignTaskCommand,
+): Transition {
   const member = state.members.get(id);
   if (!member) return "The node is not a member";
   const number = state.lastOrder + 1;
@@ -201,10 +228,10 @@ export function order(
 }
 
 /** Records the outcome of a member's task. */
-export function fulfil(
+export function completeTask(
   state: ClusterState,
-  { id, number, outcome }: FulfilCommand,
-): Change {
+  { id, number, outcome }: TaskDoneCommand,
+): Transition {
   const member = state.members.get(id);
   if (!member?.order || member.order.number !== number) {
     return "A newer task has replaced this one";

@@ -1,11 +1,14 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { attempt, register } from "../../testing/pg/cluster/command_kit.ts";
 import {
-  done,
+  attemptCommand,
+  registerCommand,
+} from "../../testing/pg/cluster/command_kit.ts";
+import {
+  applyAccepted,
+  applyRefused,
   member,
-  membersOf,
+  membersById,
   openState,
-  refused,
   rule,
 } from "../../testing/pg/cluster/state_kit.ts";
 import type { ClusterCommand } from "./commands.ts";
@@ -13,9 +16,9 @@ import { EMPTY_STATE } from "./types.ts";
 
 Deno.test("a member that registers anew keeps its copy, tags and count", () => {
   const before = openState({
-    members: membersOf(member(1, { tags: { nofailover: true } })),
+    members: membersById(member(1, { tags: { nofailover: true } })),
   });
-  const after = done(before, { ...register(1), port: 6000 });
+  const after = applyAccepted(before, { ...registerCommand(1), port: 6000 });
   assertEquals(
     after.members.get(1),
     member(1, { host: "h1", port: 6000, tags: { nofailover: true } }),
@@ -24,52 +27,67 @@ Deno.test("a member that registers anew keeps its copy, tags and count", () => {
 });
 
 Deno.test("the founders' files set the mode until it was set or there is a database", () => {
-  assertEquals(done(EMPTY_STATE, register(1, "off")).mode, "off");
-  const set = done(EMPTY_STATE, { type: "mode", mode: "strict" });
-  assertEquals(done(set, register(1, "off")).mode, "strict");
-  assertEquals(done(openState(), register(4, "off")).mode, "quorum");
+  assertEquals(
+    applyAccepted(EMPTY_STATE, registerCommand(1, "off")).mode,
+    "off",
+  );
+  const set = applyAccepted(EMPTY_STATE, { type: "mode", mode: "strict" });
+  assertEquals(applyAccepted(set, registerCommand(1, "off")).mode, "strict");
+  assertEquals(
+    applyAccepted(openState(), registerCommand(4, "off")).mode,
+    "quorum",
+  );
 });
 
 Deno.test("a member leaves by steps: no rule names it, then it is forgotten (R18)", () => {
   const forget = { type: "forget", id: 3 } as const;
-  assertMatch(refused(openState(), forget), /still names/);
-  assertMatch(refused(openState(), { type: "leave", id: 1 }), /switch over/);
-  assertMatch(refused(openState(), { type: "leave", id: 9 }), /not a member/);
-  const leaving = done(openState(), { type: "leave", id: 3 });
+  assertMatch(applyRefused(openState(), forget), /still names/);
+  assertMatch(
+    applyRefused(openState(), { type: "leave", id: 1 }),
+    /switch over/,
+  );
+  assertMatch(
+    applyRefused(openState(), { type: "leave", id: 9 }),
+    /not a member/,
+  );
+  const leaving = applyAccepted(openState(), { type: "leave", id: 3 });
   assertEquals(leaving.members.get(3)?.leaving, true);
-  assertMatch(refused(leaving, forget), /still names/);
-  const free = done(openState({ rules: [rule([2], 1)] }), forget);
+  assertMatch(applyRefused(leaving, forget), /still names/);
+  const free = applyAccepted(openState({ rules: [rule([2], 1)] }), forget);
   assertEquals([...free.members.keys()], [1, 2]);
-  assertMatch(refused(free, forget), /not a member/);
+  assertMatch(applyRefused(free, forget), /not a member/);
 });
 
 Deno.test("a member is put out when it is to leave and no rule names it (R18)", () => {
   const exclude = { type: "exclude", id: 3 } as const;
-  assertMatch(refused(openState({ rules: [] }), exclude), /is not leaving/);
-  const leaving = done(openState(), { type: "leave", id: 3 });
-  assertMatch(refused(leaving, exclude), /rule still names it/);
-  const free = done({ ...leaving, rules: [rule([2], 1)] }, exclude);
+  assertMatch(
+    applyRefused(openState({ rules: [] }), exclude),
+    /is not leaving/,
+  );
+  const leaving = applyAccepted(openState(), { type: "leave", id: 3 });
+  assertMatch(applyRefused(leaving, exclude), /rule still names it/);
+  const free = applyAccepted({ ...leaving, rules: [rule([2], 1)] }, exclude);
   assertEquals(free.members.get(3)?.excluded, true);
-  assertMatch(refused(free, exclude), /excluded/);
-  assertMatch(refused(free, { ...exclude, id: 9 }), /not a member/);
+  assertMatch(applyRefused(free, exclude), /excluded/);
+  assertMatch(applyRefused(free, { ...exclude, id: 9 }), /not a member/);
 });
 
 Deno.test("the password that all share counts until every member has its own", () => {
   const own = (id: number): ClusterCommand => ({
-    ...register(id),
+    ...registerCommand(id),
     verifier: `verifier of ${id}`,
   });
-  const some = done(openState(), own(1), own(2));
+  const some = applyAccepted(openState(), own(1), own(2));
   assertEquals(some.replicationPassword, "secret");
   // An older member of the same number says nothing of it.
   assertEquals(
-    done(some, register(2)).members.get(2)?.verifier,
+    applyAccepted(some, registerCommand(2)).members.get(2)?.verifier,
     "verifier of 2",
   );
-  assertEquals(done(some, own(3)).replicationPassword, null);
+  assertEquals(applyAccepted(some, own(3)).replicationPassword, null);
   const without = { ...some, rules: [rule([2], 1)] };
   assertEquals(
-    done(without, { type: "forget", id: 3 }).replicationPassword,
+    applyAccepted(without, { type: "forget", id: 3 }).replicationPassword,
     null,
   );
 });
@@ -82,9 +100,9 @@ Deno.test("what members gave up is told once for each, in the record of the epoc
     bytes: 10,
     commits: 1,
   } as const;
-  const state = done(
+  const state = applyAccepted(
     openState(),
-    attempt(),
+    attemptCommand(),
     gaveUp,
     { ...gaveUp, bytes: 20, commits: null },
     { ...gaveUp, id: 3 },
@@ -93,7 +111,7 @@ Deno.test("what members gave up is told once for each, in the record of the epoc
     { id: 1, bytes: 20, commits: null },
     { id: 3, bytes: 10, commits: 1 },
   ]);
-  assertMatch(refused(openState(), gaveUp), /forgotten/);
+  assertMatch(applyRefused(openState(), gaveUp), /forgotten/);
 });
 
 Deno.test("words on members need the member", () => {
@@ -105,10 +123,10 @@ Deno.test("words on members need the member", () => {
     { type: "order", id: 9, kind: "reload", inPlace: false, atMs: 0 },
   ];
   for (const command of commands) {
-    assertMatch(refused(openState(), command), /not a member/);
+    assertMatch(applyRefused(openState(), command), /not a member/);
   }
-  assertMatch(refused(openState(), { type: "count", id: 1 }), /already/);
-  const away = done(openState(), { type: "away", id: 1, away: true });
+  assertMatch(applyRefused(openState(), { type: "count", id: 1 }), /already/);
+  const away = applyAccepted(openState(), { type: "away", id: 1, away: true });
   assertEquals(away.members.get(1), member(1, { away: true }));
 });
 
@@ -127,7 +145,7 @@ Deno.test("a member has one order at a time, and an outcome belongs to its order
     number,
     outcome,
   });
-  const asked = done(openState(), order("restart"), order("reload"));
+  const asked = applyAccepted(openState(), order("restart"), order("reload"));
   const { order: given } = asked.members.get(2) ?? {};
   assertEquals(given, {
     number: 2,
@@ -136,7 +154,7 @@ Deno.test("a member has one order at a time, and an outcome belongs to its order
     atMs: 5,
     outcome: null,
   });
-  assertMatch(refused(asked, fulfil(1)), /newer task/);
-  const carriedOut = done(asked, fulfil(2));
+  assertMatch(applyRefused(asked, fulfil(1)), /newer task/);
+  const carriedOut = applyAccepted(asked, fulfil(2));
   assertEquals(carriedOut.members.get(2)?.order?.outcome, outcome);
 });

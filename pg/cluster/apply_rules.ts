@@ -1,7 +1,7 @@
 import type { ProposeRuleCommand, RetireRulesCommand } from "./commands.ts";
 import { grantOf, isSameCopy } from "./copies.ts";
 import { newestRule } from "./rules.ts";
-import type { Change } from "./transition.ts";
+import type { Transition } from "./transition.ts";
 import { type ClusterState, MAX_RULES } from "./types.ts";
 
 /**
@@ -11,11 +11,11 @@ import { type ClusterState, MAX_RULES } from "./types.ts";
 export function proposeRule(
   state: ClusterState,
   command: ProposeRuleCommand,
-): Change {
+): Transition {
   const { phase } = state;
   const { epoch, replaces, standbys, required } = command;
-  const isReigning = phase.kind === "granted" || phase.kind === "open";
-  if (!isReigning || phase.epoch !== epoch) return "That epoch is over";
+  const isActive = phase.kind === "granted" || phase.kind === "open";
+  if (!isActive || phase.epoch !== epoch) return "That epoch is over";
   const old = newestRule(state);
   if (old?.number !== replaces) return "The rule has changed meanwhile";
   const own = state.rules.filter((rule) => rule.epoch === epoch);
@@ -30,10 +30,10 @@ export function proposeRule(
 }
 
 /** The second step: retires the old rules after PostgreSQL has passed a barrier under the new one (R18). */
-export function retireRules(
+export function applyRetireRules(
   state: ClusterState,
   command: RetireRulesCommand,
-): Change {
+): Transition {
   const { phase } = state;
   const { epoch, primary, rule } = command;
   if (phase.kind !== "open" || phase.epoch !== epoch) {

@@ -1,11 +1,11 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import {
+  applyAccepted,
+  applyRefused,
   copy,
-  done,
   grantedState,
   member,
   openState,
-  refused,
   rule,
   sealingState,
 } from "../../testing/pg/cluster/state_kit.ts";
@@ -25,22 +25,27 @@ Deno.test("old and new rule are both in force until the new one has been proved 
     primary: copy(1),
     rule: 2,
   } as const;
-  const state = done(openState(), propose);
+  const state = applyAccepted(openState(), propose);
   assertEquals(state.rules, [rule([2, 3], 1), rule([2], 1, { number: 2 })]);
-  assertMatch(refused(state, propose), /changed meanwhile/);
-  assertMatch(refused(sealingState(), propose), /epoch is over/);
-  assertMatch(refused(state, { ...propose, epoch: 2 }), /epoch is over/);
-  assertMatch(refused(state, { ...retire, rule: 1 }), /changed again/);
-  assertMatch(refused(state, { ...retire, primary: copy(2) }), /Another/);
-  assertMatch(refused(state, { ...retire, epoch: 2 }), /epoch is over/);
-  assertMatch(refused(grantedState(), { ...retire, epoch: 2 }), /not open/);
-  assertEquals(done(state, retire).rules.map(({ number }) => number), [2]);
+  assertMatch(applyRefused(state, propose), /changed meanwhile/);
+  assertMatch(applyRefused(sealingState(), propose), /epoch is over/);
+  assertMatch(applyRefused(state, { ...propose, epoch: 2 }), /epoch is over/);
+  assertMatch(applyRefused(state, { ...retire, rule: 1 }), /changed again/);
+  assertMatch(applyRefused(state, { ...retire, primary: copy(2) }), /Another/);
+  assertMatch(applyRefused(state, { ...retire, epoch: 2 }), /epoch is over/);
+  assertMatch(
+    applyRefused(grantedState(), { ...retire, epoch: 2 }),
+    /not open/,
+  );
+  assertEquals(applyAccepted(state, retire).rules.map(({ number }) => number), [
+    2,
+  ]);
 });
 
 Deno.test("a change that cannot be finished is replaced, with a bound, and all stay in force (R1, R18)", () => {
   let state = openState();
   for (let number = 1; number < MAX_RULES; number += 1) {
-    state = done(state, {
+    state = applyAccepted(state, {
       type: "propose_rule",
       epoch: 1,
       replaces: number,
@@ -50,7 +55,7 @@ Deno.test("a change that cannot be finished is replaced, with a bound, and all s
   }
   assertEquals(state.rules.length, MAX_RULES);
   assertMatch(
-    refused(state, {
+    applyRefused(state, {
       type: "propose_rule",
       epoch: 1,
       replaces: MAX_RULES,
@@ -59,7 +64,7 @@ Deno.test("a change that cannot be finished is replaced, with a bound, and all s
     }),
     /Too many/,
   );
-  const retired = done(state, {
+  const retired = applyAccepted(state, {
     type: "retire_rules",
     epoch: 1,
     primary: copy(1),
@@ -76,16 +81,19 @@ Deno.test("a new copy enters in the reign that it was told of, and never for the
     replaces: 30,
     epoch: 1,
   } as const;
-  const state = done(openState(), enter);
+  const state = applyAccepted(openState(), enter);
   assertEquals(state.members.get(3), member(3, { incarnation: 31 }));
   // The rule goes on to name the old one, and the new one does not cover it.
   assertEquals(state.rules, openState().rules);
-  assertMatch(refused(state, enter), /data directory has changed/);
-  assertMatch(refused(openState(), { ...enter, epoch: 2 }), /epoch is over/);
-  assertMatch(refused(sealingState(), enter), /epoch is over/);
-  assertMatch(refused(openState(), { ...enter, id: 9 }), /not a member/);
+  assertMatch(applyRefused(state, enter), /data directory has changed/);
   assertMatch(
-    refused(openState(), { ...enter, id: 1, replaces: 10 }),
+    applyRefused(openState(), { ...enter, epoch: 2 }),
+    /epoch is over/,
+  );
+  assertMatch(applyRefused(sealingState(), enter), /epoch is over/);
+  assertMatch(applyRefused(openState(), { ...enter, id: 9 }), /not a member/);
+  assertMatch(
+    applyRefused(openState(), { ...enter, id: 1, replaces: 10 }),
     /the primary/,
   );
 });

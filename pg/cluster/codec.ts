@@ -2,12 +2,12 @@ import type { ClusterCommand } from "./commands.ts";
 import { type ClusterState, EMPTY_STATE, NEW_MEMBER } from "./types.ts";
 
 /** Encodes a command for the log. */
-export function encodeCommand(command: ClusterCommand): Uint8Array {
+export function encodeClusterCommand(command: ClusterCommand): Uint8Array {
   return new TextEncoder().encode(JSON.stringify(command));
 }
 
-/** Decodes the output of {@linkcode encodeCommand}. */
-export function decodeCommand(bytes: Uint8Array): ClusterCommand {
+/** Decodes the output of {@linkcode encodeClusterCommand}. */
+export function decodeClusterCommand(bytes: Uint8Array): ClusterCommand {
   return JSON.parse(new TextDecoder().decode(bytes));
 }
 

@@ -3,18 +3,18 @@ import type {
   CatchUp,
   ClusterSettings,
   Copy,
+  CopyIncarnation,
   Epoch,
-  Incarnation,
-  LossReason,
+  EpochEndReason,
   Lsn,
   MemberId,
   NamedHbaRule,
-  OrderKind,
-  OrderOutcome,
-  Rule,
   SealedAt,
   SyncMode,
+  SyncRule,
   Tags,
+  TaskKind,
+  TaskOutcome,
   Timeline,
 } from "./types.ts";
 
@@ -46,12 +46,12 @@ export interface AppointCommand {
 }
 
 /** The founder has created the database and is granted epoch 1 (R34). */
-export interface FoundCommand {
+export interface BootstrapDatabaseCommand {
   readonly type: "found";
   readonly founder: MemberId;
   readonly attempt: number;
   readonly systemId: string;
-  readonly incarnation: Incarnation;
+  readonly incarnation: CopyIncarnation;
   /** The password of the shared replication role; absent if each member has its own role. */
   readonly replicationPassword?: string;
   /** The founder's parameters. They become the first version of the cluster's configuration. */
@@ -74,7 +74,7 @@ export interface AttemptCommand {
   /** The expected current phase, so that the decisions of two leaders cannot both apply (R10). */
   readonly expected: { readonly kind: string; readonly epoch: Epoch };
   readonly attempt: AttemptKind;
-  readonly reason: LossReason;
+  readonly reason: EpochEndReason;
   readonly detail: string;
   readonly lostAtMs: number;
   readonly atMs: number;
@@ -162,17 +162,17 @@ export interface RetireRulesCommand {
 }
 
 /** A member has a new data directory, consistent and following (R4). */
-export interface EnterCommand {
+export interface RegisterCopyCommand {
   readonly type: "enter";
   readonly id: MemberId;
-  readonly incarnation: Incarnation;
+  readonly incarnation: CopyIncarnation;
   /** The previous incarnation; null if there was none. */
-  readonly replaces: Incarnation | null;
+  readonly replaces: CopyIncarnation | null;
   readonly epoch: Epoch;
 }
 
 /** A standby has caught up and is included in n from now on (R6, R18). */
-export interface CountCommand {
+export interface JoinQuorumCommand {
   readonly type: "count";
   readonly id: MemberId;
 }
@@ -190,7 +190,7 @@ export interface ForgetCommand {
 }
 
 /** A member's agent is being stopped and leaves PostgreSQL running, or is back (R8). */
-export interface AwayCommand {
+export interface AgentStoppedCommand {
   readonly type: "away";
   readonly id: MemberId;
   readonly away: boolean;
@@ -216,14 +216,14 @@ export interface PauseCommand {
 }
 
 /** Prepares a switchover while the primary keeps serving (R32). */
-export interface HandoverCommand {
+export interface PrepareSwitchoverCommand {
   readonly type: "handover";
   readonly epoch: Epoch;
   readonly target: MemberId | null;
 }
 
 /** Cancels a switchover that could not be prepared. The primary never stopped. */
-export interface DropHandoverCommand {
+export interface CancelSwitchoverCommand {
   readonly type: "drop_handover";
   readonly epoch: Epoch;
   readonly number: number;
@@ -253,24 +253,24 @@ export interface MaintenanceCommand {
 }
 
 /** An operator requests a task on a member. */
-export interface OrderCommand {
+export interface AssignTaskCommand {
   readonly type: "order";
   readonly id: MemberId;
-  readonly kind: OrderKind;
+  readonly kind: TaskKind;
   readonly inPlace: boolean;
   readonly atMs: number;
 }
 
 /** The member's agent has finished the task, or reports why it cannot. */
-export interface FulfilCommand {
+export interface TaskDoneCommand {
   readonly type: "fulfil";
   readonly id: MemberId;
   readonly number: number;
-  readonly outcome: OrderOutcome;
+  readonly outcome: TaskOutcome;
 }
 
 /** The WAL that a member discarded to follow the new primary (R29). */
-export interface GaveUpCommand {
+export interface DiscardedWalCommand {
   readonly type: "gave_up";
   readonly id: MemberId;
   readonly epoch: Epoch;
@@ -283,7 +283,7 @@ export interface GaveUpCommand {
 export type ClusterCommand =
   | RegisterCommand
   | AppointCommand
-  | FoundCommand
+  | BootstrapDatabaseCommand
   | AttemptCommand
   | CatchUpCommand
   | ForceCommand
@@ -292,22 +292,22 @@ export type ClusterCommand =
   | OpenedCommand
   | ProposeRuleCommand
   | RetireRulesCommand
-  | EnterCommand
-  | CountCommand
+  | RegisterCopyCommand
+  | JoinQuorumCommand
   | LeaveCommand
   | ForgetCommand
   | ExcludeCommand
-  | AwayCommand
+  | AgentStoppedCommand
   | TagsCommand
   | ModeCommand
   | PauseCommand
-  | HandoverCommand
-  | DropHandoverCommand
+  | PrepareSwitchoverCommand
+  | CancelSwitchoverCommand
   | ConfigureCommand
   | MaintenanceCommand
-  | OrderCommand
-  | FulfilCommand
-  | GaveUpCommand;
+  | AssignTaskCommand
+  | TaskDoneCommand
+  | DiscardedWalCommand;
 
 /** The result of applying a command. */
 export type CommandResult =
@@ -316,4 +316,4 @@ export type CommandResult =
   | { readonly kind: "refused"; readonly why: string };
 
 /** A sync rule as proposed in a command. */
-export type ProposedRule = Pick<Rule, "standbys" | "required">;
+export type ProposedRule = Pick<SyncRule, "standbys" | "required">;

@@ -3,7 +3,7 @@ import { grantOf } from "./copies.ts";
 import type { ClusterState, Epoch, Lsn, Position, Timeline } from "./types.ts";
 
 /** How a copy's WAL relates to the history of an epoch (R29). */
-export type Relation =
+export type HistoryRelation =
   /** The copy's WAL is a prefix of that history. */
   | { readonly kind: "prefix" }
   /** The copy has diverged at `sinceLsn`. */
@@ -39,7 +39,7 @@ export function relationTo(
   state: ClusterState,
   position: Position,
   epoch: Epoch,
-): Relation {
+): HistoryRelation {
   const branches = branchesOf(state, epoch);
   let at: Epoch = position.epoch;
   let endLsn = position.lsn;

@@ -1,39 +1,39 @@
-import { configure } from "./apply_config.ts";
+import { applyConfigure } from "./apply_config.ts";
 import {
-  appoint,
-  attempt,
-  catchUp,
-  dropHandover,
-  force,
-  found,
-  grant,
-  handover,
-  opened,
-  promoted,
+  applyAttempt,
+  applyBootstrap,
+  applyCatchUp,
+  appointFounder,
+  cancelSwitchover,
+  forceAttempt,
+  grantEpoch,
+  openEpoch,
+  prepareSwitchover,
+  recordPromotion,
 } from "./apply_epoch.ts";
 import {
-  away,
-  count,
-  enter,
-  exclude,
-  forget,
-  fulfil,
-  gaveUp,
-  leave,
-  maintenance,
-  mode,
-  order,
-  pause,
-  register,
-  tags,
+  applyAssignTask,
+  applyMaintenance,
+  applyMode,
+  applyPause,
+  applyTags,
+  completeTask,
+  excludeMember,
+  forgetMember,
+  joinQuorum,
+  markLeaving,
+  recordDiscardedWal,
+  registerCopy,
+  registerMember,
+  setAgentStopped,
 } from "./apply_members.ts";
-import { proposeRule, retireRules } from "./apply_rules.ts";
+import { applyRetireRules, proposeRule } from "./apply_rules.ts";
 import type { ClusterCommand, CommandResult } from "./commands.ts";
-import type { Change } from "./transition.ts";
+import type { Transition } from "./transition.ts";
 import type { ClusterState } from "./types.ts";
 
 /** The state after a command, and the command's result. */
-export interface Applied {
+export interface AppliedClusterCommand {
   readonly state: ClusterState;
   readonly result: CommandResult;
 }
@@ -49,37 +49,37 @@ export interface Applied {
 export function applyCommand(
   state: ClusterState,
   command: ClusterCommand,
-): Applied {
+): AppliedClusterCommand {
   const change = changeOf(state, command);
   return typeof change === "string"
     ? { state, result: { kind: "refused", why: change } }
     : { state: change, result: { kind: "done" } };
 }
 
-function changeOf(state: ClusterState, command: ClusterCommand): Change {
+function changeOf(state: ClusterState, command: ClusterCommand): Transition {
   switch (command.type) {
     case "register":
-      return register(state, command);
+      return registerMember(state, command);
     case "appoint":
-      return appoint(state, command);
+      return appointFounder(state, command);
     case "found":
-      return found(state, command);
+      return applyBootstrap(state, command);
     case "attempt":
-      return attempt(state, command);
+      return applyAttempt(state, command);
     case "catch_up":
-      return catchUp(state, command);
+      return applyCatchUp(state, command);
     case "force":
-      return force(state, command);
+      return forceAttempt(state, command);
     case "grant":
-      return grant(state, command);
+      return grantEpoch(state, command);
     case "promoted":
-      return promoted(state, command);
+      return recordPromotion(state, command);
     case "opened":
-      return opened(state, command);
+      return openEpoch(state, command);
     case "propose_rule":
       return proposeRule(state, command);
     case "retire_rules":
-      return retireRules(state, command);
+      return applyRetireRules(state, command);
     default:
       return changeOfMembers(state, command);
   }
@@ -103,39 +103,42 @@ type MemberCommand = Exclude<
   }
 >;
 
-function changeOfMembers(state: ClusterState, command: MemberCommand): Change {
+function changeOfMembers(
+  state: ClusterState,
+  command: MemberCommand,
+): Transition {
   switch (command.type) {
     case "enter":
-      return enter(state, command);
+      return registerCopy(state, command);
     case "count":
-      return count(state, command);
+      return joinQuorum(state, command);
     case "leave":
-      return leave(state, command);
+      return markLeaving(state, command);
     case "forget":
-      return forget(state, command);
+      return forgetMember(state, command);
     case "exclude":
-      return exclude(state, command);
+      return excludeMember(state, command);
     case "away":
-      return away(state, command);
+      return setAgentStopped(state, command);
     case "tags":
-      return tags(state, command);
+      return applyTags(state, command);
     case "mode":
-      return mode(state, command);
+      return applyMode(state, command);
     case "pause":
-      return pause(state, command);
+      return applyPause(state, command);
     case "handover":
-      return handover(state, command);
+      return prepareSwitchover(state, command);
     case "drop_handover":
-      return dropHandover(state, command);
+      return cancelSwitchover(state, command);
     case "configure":
-      return configure(state, command);
+      return applyConfigure(state, command);
     case "maintenance":
-      return maintenance(state, command);
+      return applyMaintenance(state, command);
     case "order":
-      return order(state, command);
+      return applyAssignTask(state, command);
     case "fulfil":
-      return fulfil(state, command);
+      return completeTask(state, command);
     case "gave_up":
-      return gaveUp(state, command);
+      return recordDiscardedWal(state, command);
   }
 }

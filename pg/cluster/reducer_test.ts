@@ -1,16 +1,19 @@
 import { assertEquals } from "@std/assert";
-import { attempt, register } from "../../testing/pg/cluster/command_kit.ts";
 import {
+  attemptCommand,
+  registerCommand,
+} from "../../testing/pg/cluster/command_kit.ts";
+import {
+  applyAccepted,
   copy,
-  done,
   grantCommand,
-  membersOf,
+  membersById,
   openState,
 } from "../../testing/pg/cluster/state_kit.ts";
 import {
-  decodeCommand,
+  decodeClusterCommand,
   decodeState,
-  encodeCommand,
+  encodeClusterCommand,
   encodeState,
 } from "./codec.ts";
 import { EMPTY_STATE, MAX_GRANTS, MAX_HISTORY } from "./types.ts";
@@ -18,9 +21,9 @@ import { EMPTY_STATE, MAX_GRANTS, MAX_HISTORY } from "./types.ts";
 Deno.test("history and grants are bounded, and newer ones stay", () => {
   let state = openState();
   for (let epoch = 2; epoch <= MAX_GRANTS + 2; epoch += 1) {
-    state = done(
+    state = applyAccepted(
       { ...state, rules: state.rules.slice(-1) },
-      attempt({
+      attemptCommand({
         epoch,
         expected: state.phase as { kind: string; epoch: number },
       }),
@@ -41,17 +44,23 @@ Deno.test("history and grants are bounded, and newer ones stay", () => {
 });
 
 Deno.test("state and commands survive a snapshot and the log", () => {
-  const states = [EMPTY_STATE, openState(), done(openState(), attempt())];
+  const states = [
+    EMPTY_STATE,
+    openState(),
+    applyAccepted(openState(), attemptCommand()),
+  ];
   for (const state of states) {
     assertEquals(decodeState(encodeState(state)), state);
   }
-  for (const command of [attempt(), grantCommand(), register(1)]) {
-    assertEquals(decodeCommand(encodeCommand(command)), command);
+  for (
+    const command of [attemptCommand(), grantCommand(), registerCommand(1)]
+  ) {
+    assertEquals(decodeClusterCommand(encodeClusterCommand(command)), command);
   }
 });
 
 Deno.test("a snapshot of an older version gets what was added since", () => {
   const { lastHandover: _, ...older } = { ...openState(), members: [] };
   const bytes = new TextEncoder().encode(JSON.stringify(older));
-  assertEquals(decodeState(bytes), openState({ members: membersOf() }));
+  assertEquals(decodeState(bytes), openState({ members: membersById() }));
 });

@@ -3,8 +3,8 @@ import type {
   ClusterState,
   Copy,
   DataMember,
-  Rule,
   SealedAt,
+  SyncRule,
 } from "./types.ts";
 
 /** A standby name that no walreceiver uses. If it is the only name in the list, every commit waits (R5). */
@@ -14,10 +14,16 @@ export const PLACEHOLDER_NAME = "pgraft_nobody";
  * Whether the sealed copies hold every commit acknowledged under the rule: its primary is sealed, or fewer than k of
  * its standbys are unsealed (R2). With k = 0 only the primary covers the rule.
  */
-export function isCovered(rule: Rule, sealed: readonly SealedAt[]): boolean {
+export function isCovered(
+  rule: SyncRule,
+  sealed: readonly SealedAt[],
+): boolean {
   const withData = sealed.filter(({ position }) => position !== null);
   if (hasCopy(withData, rule.primary)) return true;
-  const safe = [...withData, ...sealed.filter((one) => isInnocent(one, rule))];
+  const safe = [
+    ...withData,
+    ...sealed.filter((one) => neverFollowedEpoch(one, rule)),
+  ];
   const unsealed = rule.standbys.filter((copy) => !hasCopy(safe, copy));
   return unsealed.length < rule.required;
 }
@@ -26,9 +32,9 @@ export function isCovered(rule: Rule, sealed: readonly SealedAt[]): boolean {
  * Whether a sealed copy with an unknown position never followed the rule's epoch. Such a copy has confirmed nothing
  * in that epoch (R3), so no commit depends on it.
  */
-function isInnocent(
+function neverFollowedEpoch(
   { position, followed }: SealedAt,
-  { epoch }: Rule,
+  { epoch }: SyncRule,
 ): boolean {
   return position === null && followed !== undefined && followed < epoch;
 }
@@ -38,9 +44,9 @@ function isInnocent(
  * every commit acknowledged under the rule, and the members that sealed no longer follow it. Without this check,
  * members cloned before the barrier (R21) would leave rules that name lost copies and can never be covered.
  */
-function isPassed(
+function isSuperseded(
   { grants }: ClusterState,
-  rule: Rule,
+  rule: SyncRule,
   sealed: readonly SealedAt[],
 ): boolean {
   return grants.some(({ epoch, winner }) =>
@@ -57,7 +63,9 @@ function isPassed(
  * no client could commit under them, and the entry that ends the epoch prevents its opening. Keeping them would mean
  * waiting in vain for copies replaced before the barrier (R21), or for a lone winner (R6).
  */
-export function bindingRules({ phase, rules }: ClusterState): readonly Rule[] {
+export function bindingRules(
+  { phase, rules }: ClusterState,
+): readonly SyncRule[] {
   return phase.kind === "granted"
     ? rules.filter(({ epoch }) => epoch !== phase.epoch)
     : rules;
@@ -67,9 +75,9 @@ export function bindingRules({ phase, rules }: ClusterState): readonly Rule[] {
 export function uncoveredRules(
   state: ClusterState,
   sealed: readonly SealedAt[],
-): Rule[] {
-  return [...state.rules, ...mixedRules(state.rules)].filter((rule) =>
-    !isCovered(rule, sealed) && !isPassed(state, rule, sealed)
+): SyncRule[] {
+  return [...state.rules, ...transitionalRules(state.rules)].filter((rule) =>
+    !isCovered(rule, sealed) && !isSuperseded(state, rule, sealed)
   );
 }
 
@@ -78,7 +86,7 @@ export function uncoveredRules(
  * commits by the k that it has loaded, and counts every standby whose own walsender has loaded a list naming it. So
  * the smallest k out of the standbys of all these rules may suffice, although no single rule says so.
  */
-export function mixedRules(rules: readonly Rule[]): Rule[] {
+export function transitionalRules(rules: readonly SyncRule[]): SyncRule[] {
   const epochs = new Set(rules.map(({ epoch }) => epoch));
   return [...epochs].flatMap((epoch) => {
     const changing = rules.filter((rule) =>
@@ -89,7 +97,7 @@ export function mixedRules(rules: readonly Rule[]): Rule[] {
   });
 }
 
-function mixtureOf(newest: Rule, changing: readonly Rule[]): Rule {
+function mixtureOf(newest: SyncRule, changing: readonly SyncRule[]): SyncRule {
   const standbys: Copy[] = [];
   for (const copy of changing.flatMap((rule) => rule.standbys)) {
     if (!hasCopy(standbys, copy)) standbys.push(copy);
@@ -102,9 +110,9 @@ function mixtureOf(newest: Rule, changing: readonly Rule[]): Rule {
  * Whether a standby must reconnect before a barrier can prove a sync rule (R18). Its walsender may not have reloaded
  * yet and may release commits by the previous list. That matters for removed standbys, and for all if k grows.
  */
-export function mustComeBack(
+export function mustReconnect(
   { rules }: ClusterState,
-  rule: Rule,
+  rule: SyncRule,
   copy: Copy,
 ): boolean {
   if (rule.required === 0) return false;
@@ -120,24 +128,24 @@ export function mustComeBack(
 }
 
 /** Whether a member is included in n. A cascading standby is not: it confirms nothing to the primary (R6). */
-export function isCounting(
+export function countsForQuorum(
   { counted, tags, leaving }: Pick<DataMember, "counted" | "tags" | "leaving">,
 ): boolean {
   return counted && !tags.nosync && tags.cascadeFrom === null && !leaving;
 }
 
 /** How many standbys must flush a commit. k depends on the membership, not on which members are alive (R6). */
-export function requiredOf(state: ClusterState): number {
+export function requiredStandbyCount(state: ClusterState): number {
   if (state.mode === "off") return 0;
   let counted = 0;
   for (const member of state.members.values()) {
-    if (isCounting(member)) counted += 1;
+    if (countsForQuorum(member)) counted += 1;
   }
   return Math.floor(counted / 2);
 }
 
 /** The latest sync rule, which the current primary must apply. */
-export function newestRule({ rules }: ClusterState): Rule | null {
+export function newestRule({ rules }: ClusterState): SyncRule | null {
   return rules.at(-1) ?? null;
 }
 
@@ -150,8 +158,8 @@ export function isRuleChanging({ rules }: ClusterState): boolean {
 
 /** Whether two sync rules have the same standbys and the same k. */
 export function isSameRule(
-  a: Pick<Rule, "standbys" | "required">,
-  b: Pick<Rule, "standbys" | "required">,
+  a: Pick<SyncRule, "standbys" | "required">,
+  b: Pick<SyncRule, "standbys" | "required">,
 ): boolean {
   return a.required === b.required &&
     a.standbys.length === b.standbys.length &&
@@ -159,19 +167,19 @@ export function isSameRule(
 }
 
 /** Whether a rule in force names a copy. */
-export function isNamed({ rules }: ClusterState, copy: Copy): boolean {
+export function isNamedInRules({ rules }: ClusterState, copy: Copy): boolean {
   return rules.some(({ primary, standbys }) =>
     isSameCopy(primary, copy) || hasCopy(standbys, copy)
   );
 }
 
 /** Whether a member is leaving and no sync rule names its copy. It must receive no more data (R18). */
-export function isLeft(
+export function hasLeftRules(
   state: ClusterState,
   { id, incarnation, leaving }: DataMember,
 ): boolean {
   return leaving &&
-    (incarnation === null || !isNamed(state, { id, incarnation }));
+    (incarnation === null || !isNamedInRules(state, { id, incarnation }));
 }
 
 /**
@@ -179,7 +187,7 @@ export function isLeft(
  * placeholders fill the list so that commits wait.
  */
 export function synchronousStandbyNames(
-  rule: Pick<Rule, "standbys" | "required" | "epoch">,
+  rule: Pick<SyncRule, "standbys" | "required" | "epoch">,
 ): string {
   if (rule.required === 0) return "";
   const names = rule.standbys.map((copy) =>
@@ -195,7 +203,7 @@ export function synchronousStandbyNames(
 export const PLACEHOLDER_LIST = `ANY 1 ("${PLACEHOLDER_NAME}")`;
 
 /** Formats a sync rule: `node 1 needs 1 of 2, 3`. */
-export function describeRule(rule: Rule): string {
+export function describeRule(rule: SyncRule): string {
   const ids = rule.standbys.map(({ id }) => id).toSorted((a, b) => a - b)
     .join(", ") || "nobody yet";
   const of = rule.required === 0 ? "nobody" : `${rule.required} of ${ids}`;

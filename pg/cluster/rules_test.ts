@@ -4,7 +4,7 @@ import {
   grantAt,
   grantedState,
   member,
-  membersOf,
+  membersById,
   openState,
   rule,
 } from "../../testing/pg/cluster/state_kit.ts";
@@ -12,14 +12,14 @@ import { applicationName, copyOfName } from "./copies.ts";
 import {
   bindingRules,
   isCovered,
-  isNamed,
+  isNamedInRules,
   isRuleChanging,
   isSameRule,
-  mixedRules,
-  mustComeBack,
+  mustReconnect,
   PLACEHOLDER_LIST,
-  requiredOf,
+  requiredStandbyCount,
   synchronousStandbyNames,
+  transitionalRules,
   uncoveredRules,
 } from "./rules.ts";
 import type { ClusterState, Copy, SealedAt } from "./types.ts";
@@ -106,18 +106,21 @@ Deno.test("while rules change, the smallest k of all copies that they name may h
   assertEquals(left(coming, 2, 3, 4), []);
   // One that lets everything go is covered by its primary alone, and of other reigns no walsender is left.
   assertEquals(
-    mixedRules([rule([2, 3], 1), rule([], 0, { number: 2 })]),
+    transitionalRules([rule([2, 3], 1), rule([], 0, { number: 2 })]),
     [],
   );
   assertEquals(
-    mixedRules([rule([2, 3], 1), rule([2, 3], 1, { number: 2, epoch: 2 })]),
+    transitionalRules([
+      rule([2, 3], 1),
+      rule([2, 3], 1, { number: 2, epoch: 2 }),
+    ]),
     [],
   );
   // A reign that began meanwhile and has not opened leaves those of the one before in force.
   const next = rule([4], 1, { number: 3, epoch: 2, primary: copy(3) });
   const before = [rule([2, 3, 4], 2), rule([3, 4], 1, { number: 2 })];
   assertEquals(
-    mixedRules([...before, next]).map(({ epoch, required }) => [
+    transitionalRules([...before, next]).map(({ epoch, required }) => [
       epoch,
       required,
     ]),
@@ -130,7 +133,7 @@ Deno.test("before a rule is proved, walsenders come back whose copy left, and al
     const state = openState({ rules });
     const newest = rules.at(-1);
     return [2, 3, 4].filter((id) =>
-      newest && mustComeBack(state, newest, copy(id))
+      newest && mustReconnect(state, newest, copy(id))
     );
   };
   const second = { number: 2 };
@@ -146,22 +149,22 @@ Deno.test("before a rule is proved, walsenders come back whose copy left, and al
 
 Deno.test("k is half of those who count, and no death changes it (R6)", () => {
   const of = (n: number): number =>
-    requiredOf(openState({
-      members: membersOf(
+    requiredStandbyCount(openState({
+      members: membersById(
         ...Array.from({ length: n }, (_, i) => member(i + 1)),
       ),
     }));
   assertEquals([1, 2, 3, 4, 5, 6, 7].map(of), [0, 1, 1, 2, 2, 3, 3]);
   const others = openState({
-    members: membersOf(
+    members: membersById(
       member(1),
       member(2, { tags: { nosync: true } }),
       member(3, { leaving: true }),
       member(4, { counted: false }),
     ),
   });
-  assertEquals(requiredOf(others), 0);
-  assertEquals(requiredOf(openState({ mode: "off" })), 0);
+  assertEquals(requiredStandbyCount(others), 0);
+  assertEquals(requiredStandbyCount(openState({ mode: "off" })), 0);
 });
 
 Deno.test("the list names copies one by one and is never empty for k of 1 or more (R5, T10)", () => {
@@ -215,9 +218,9 @@ Deno.test("a rule changes while two of the newest epoch are in force (R18)", () 
 
 Deno.test("a copy is named by any rule in force, as primary or standby", () => {
   const state = openState();
-  assert(isNamed(state, copy(1)));
-  assert(isNamed(state, copy(3)));
-  assertEquals(isNamed(state, copy(3, 31)), false);
+  assert(isNamedInRules(state, copy(1)));
+  assert(isNamedInRules(state, copy(3)));
+  assertEquals(isNamedInRules(state, copy(3, 31)), false);
 });
 
 Deno.test("a reign that has not opened binds nobody who comes after it (R1, R21)", () => {

@@ -1,4 +1,4 @@
 import type { ClusterState } from "./types.ts";
 
 /** The next state, or the reason why a command is refused. */
-export type Change = ClusterState | string;
+export type Transition = ClusterState | string;

@@ -1,18 +1,20 @@
+import type { Lsn } from "../../base/mod.ts";
+
+export type { Lsn };
+
 /** A member's number, the same as in Raft. */
 export type MemberId = number;
 /** The period of one primary; a number that only grows. */
 export type Epoch = number;
 /** The identity of one data directory. */
-export type Incarnation = number;
-/** A position in the write-ahead log, in bytes. */
-export type Lsn = number;
+export type CopyIncarnation = number;
 /** A PostgreSQL timeline ID. */
 export type Timeline = number;
 
 /** One data directory of a member (docs/failover.md, R3). */
 export interface Copy {
   readonly id: MemberId;
-  readonly incarnation: Incarnation;
+  readonly incarnation: CopyIncarnation;
 }
 
 /** The synchronous replication mode. */
@@ -54,7 +56,7 @@ export interface DataMember {
   readonly version: string;
   readonly tags: Tags;
   /** The identity of the member's data directory; null until it has one of this cluster. */
-  readonly incarnation: Incarnation | null;
+  readonly incarnation: CopyIncarnation | null;
   /** Whether the member is included in n, from which k is computed (R6). */
   readonly counted: boolean;
   /** The member is about to be removed and must be taken out of the sync rules (R18). */
@@ -68,28 +70,28 @@ export interface DataMember {
   /** The member is in maintenance: it gets no clients and never becomes primary. */
   readonly maintenance: boolean;
   /** The latest task that an operator requested; null for none. */
-  readonly order: MemberOrder | null;
+  readonly order: MemberTask | null;
 }
 
 /** A task that an operator requests on one member. The member's agent runs it when idle. */
-export interface MemberOrder {
+export interface MemberTask {
   readonly number: number;
-  readonly kind: OrderKind;
+  readonly kind: TaskKind;
   /** Whether the task may stop a primary, which interrupts the service. */
   readonly inPlace: boolean;
   readonly atMs: number;
   /** Null until the task has finished or failed. */
-  readonly outcome: OrderOutcome | null;
+  readonly outcome: TaskOutcome | null;
 }
 
 /**
  * `restart` and `reload` apply to PostgreSQL. `reinit` clones the primary again. `password` generates a new password
  * for the member's role.
  */
-export type OrderKind = "restart" | "reload" | "reinit" | "password";
+export type TaskKind = "restart" | "reload" | "reinit" | "password";
 
 /** The outcome of a task. */
-export interface OrderOutcome {
+export interface TaskOutcome {
   readonly done: boolean;
   /** The reason for a failure; empty on success. */
   readonly why: string;
@@ -145,7 +147,7 @@ export interface ConfigVersion {
  * A sync rule: `primary` acknowledges a commit only when at least `required` of `standbys` have flushed it. In force
  * from its log entry until a later entry retires it (R1).
  */
-export interface Rule {
+export interface SyncRule {
   readonly number: number;
   readonly epoch: Epoch;
   readonly primary: Copy;
@@ -172,7 +174,7 @@ export interface Position {
 }
 
 /** Why an epoch ends. */
-export type LossReason =
+export type EpochEndReason =
   | "postmaster_gone"
   | "postmaster_hung"
   | "disk_hung"
@@ -204,7 +206,7 @@ export interface CatchUp {
 }
 
 /** The phase of the cluster in the life cycle of an epoch. */
-export type Phase =
+export type ClusterPhase =
   /** There is no database yet. */
   | { readonly kind: "unformed" }
   /** The founder creates the database. */
@@ -227,11 +229,11 @@ export type Phase =
     readonly kind: "open";
     readonly epoch: Epoch;
     /** A switchover that is being prepared while the old primary still serves. */
-    readonly handover: Handover | null;
+    readonly handover: PendingSwitchover | null;
   };
 
 /** A switchover before its attempt: the primary makes a checkpoint first. */
-export interface Handover {
+export interface PendingSwitchover {
   readonly number: number;
   readonly target: MemberId | null;
 }
@@ -239,7 +241,7 @@ export interface Handover {
 /** A sealed member's position when the winner was chosen. */
 export interface SealedAt {
   readonly id: MemberId;
-  readonly incarnation: Incarnation;
+  readonly incarnation: CopyIncarnation;
   readonly position: Position | null;
   /** The last epoch that the copy was configured to follow. Present only if its position is unknown. */
   readonly followed?: Epoch;
@@ -249,7 +251,7 @@ export interface SealedAt {
 export interface HistoryRecord {
   readonly epoch: Epoch;
   readonly kind: "founding" | "failover" | "switchover" | "forced" | "restart";
-  readonly reason: LossReason;
+  readonly reason: EpochEndReason;
   /** The reason as text. */
   readonly detail: string;
   /** The old primary; 0 for none. */
@@ -272,11 +274,11 @@ export interface HistoryRecord {
   /** How long no write was acknowledged, as the probes saw it; null while unknown. */
   readonly gapMs: number | null;
   /** The WAL past the fork point that members discarded when they rejoined. */
-  readonly givenUp: readonly GivenUp[];
+  readonly givenUp: readonly DiscardedWal[];
 }
 
 /** The WAL that a member discarded to follow the new primary (R29). */
-export interface GivenUp {
+export interface DiscardedWal {
   readonly id: MemberId;
   /** Null where it could not be counted. */
   readonly bytes: number | null;
@@ -312,9 +314,9 @@ export interface ClusterState {
   readonly seeded: boolean;
   readonly paused: boolean;
   readonly members: ReadonlyMap<MemberId, DataMember>;
-  readonly phase: Phase;
+  readonly phase: ClusterPhase;
   /** In force, oldest first. */
-  readonly rules: readonly Rule[];
+  readonly rules: readonly SyncRule[];
   /** Oldest first. */
   readonly grants: readonly Grant[];
   readonly lastRule: number;

@@ -74,7 +74,7 @@ async function makeLinks(from: string, to: string): Promise<void> {
     await Deno.readTextFile(join(from, LINKS_FILE)),
   );
   for (const { source, target } of links) {
-    if ([source, target].some(leadsOut)) {
+    if ([source, target].some(escapesPackage)) {
       throw new EmbeddedError(
         `The package's ${LINKS_FILE} names "${source}" and "${target}", one of which is outside of it`,
       );
@@ -83,11 +83,11 @@ async function makeLinks(from: string, to: string): Promise<void> {
   }
 }
 
-function leadsOut(path: string): boolean {
+function escapesPackage(path: string): boolean {
   return isAbsolute(path) || normalize(path).startsWith("..");
 }
 
-async function isThere(path: string): Promise<boolean> {
+async function exists(path: string): Promise<boolean> {
   try {
     await Deno.lstat(path);
     return true;
@@ -98,10 +98,10 @@ async function isThere(path: string): Promise<boolean> {
 }
 
 /** Removes temporary copies left by a crash. A recent one may still be in use by another process. */
-async function removeOldDrafts(place: string): Promise<void> {
-  for await (const { name } of Deno.readDir(dirname(place))) {
-    const path = join(dirname(place), name);
-    if (!path.startsWith(`${place}.draft-`)) continue;
+async function removeOldDrafts(destination: string): Promise<void> {
+  for await (const { name } of Deno.readDir(dirname(destination))) {
+    const path = join(dirname(destination), name);
+    if (!path.startsWith(`${destination}.draft-`)) continue;
     const { mtime } = await Deno.stat(path);
     if (Date.now() - (mtime?.getTime() ?? 0) < OLD_DRAFT_MS) continue;
     await Deno.remove(path, { recursive: true });
@@ -109,37 +109,40 @@ async function removeOldDrafts(place: string): Promise<void> {
 }
 
 /** Renames the copy into place. Another process may have installed the same package first. */
-async function putInPlace(draft: string, place: string): Promise<void> {
+async function putInPlace(draft: string, destination: string): Promise<void> {
   try {
-    await Deno.rename(draft, place);
+    await Deno.rename(draft, destination);
   } catch (error) {
-    if (!await isThere(place)) throw error;
+    if (!await exists(destination)) throw error;
   }
-  await syncDirectory(dirname(place));
+  await syncDirectory(dirname(destination));
 }
 
 /**
  * Atomically copies a package to a world-readable directory, unless the copy exists.
  *
- * @param place The copy's directory.
+ * @param destination The copy's directory.
  * @param fetch Downloads the package. Called only if there is no copy.
  * @returns False if the copy already existed.
  */
 export async function copyPackage(
-  place: string,
+  destination: string,
   fetch: () => Promise<string>,
 ): Promise<boolean> {
-  if (await isThere(place)) return false;
+  if (await exists(destination)) return false;
   const from = await fetch();
-  await Deno.mkdir(dirname(place), { recursive: true, mode: EXECUTABLE_MODE });
-  await removeOldDrafts(place);
-  const draft = `${place}.draft-${crypto.randomUUID().slice(0, 8)}`;
+  await Deno.mkdir(dirname(destination), {
+    recursive: true,
+    mode: EXECUTABLE_MODE,
+  });
+  await removeOldDrafts(destination);
+  const draft = `${destination}.draft-${crypto.randomUUID().slice(0, 8)}`;
   try {
     await Deno.mkdir(draft);
     await copyFiles(from, draft);
-    await putInPlace(draft, place);
+    await putInPlace(draft, destination);
     return true;
   } finally {
-    if (await isThere(draft)) await Deno.remove(draft, { recursive: true });
+    if (await exists(draft)) await Deno.remove(draft, { recursive: true });
   }
 }

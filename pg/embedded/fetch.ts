@@ -1,6 +1,6 @@
 import { dirname, join } from "node:path";
 import { EmbeddedError } from "./errors.ts";
-import type { Pin } from "./pins.ts";
+import type { PinnedPackage } from "./pins.ts";
 
 /** The package has about 25 MB, which takes minutes on a slow connection. */
 const FETCH_TIMEOUT_MS = 10 * 60_000;
@@ -19,7 +19,7 @@ function denoPath(): string {
   return Deno.build.standalone ? "deno" : "/proc/self/exe";
 }
 
-async function runDeno(directory: string, pin: Pin): Promise<string> {
+async function runDeno(directory: string, pin: PinnedPackage): Promise<string> {
   const args = [
     "run",
     "--config",
@@ -67,7 +67,7 @@ async function runDeno(directory: string, pin: Pin): Promise<string> {
  * @returns The package's directory in Deno's cache, which other users may not enter.
  * @throws {EmbeddedError} When the download fails or does not match the lock file.
  */
-export async function fetchPackage(pin: Pin): Promise<string> {
+export async function fetchPackage(pin: PinnedPackage): Promise<string> {
   const directory = await Deno.makeTempDir({ prefix: "pgraft-fetch-" });
   try {
     const config = { imports: { [pin.name]: pin.specifier } };

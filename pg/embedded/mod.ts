@@ -8,8 +8,8 @@
  */
 export { EmbeddedError } from "./errors.ts";
 export {
-  type Embedded,
   embeddedMajors,
   type EmbeddedOptions,
+  type EmbeddedPostgres,
   provideEmbedded,
 } from "./provide.ts";

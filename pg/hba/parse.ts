@@ -1,7 +1,7 @@
 import { ipBytes } from "../../base/mod.ts";
 
 /** A token of pg_hba.conf. A quoted token is never a keyword. */
-export interface HbaWord {
+export interface HbaToken {
   readonly text: string;
   readonly isQuoted: boolean;
 }
@@ -18,10 +18,10 @@ export type HbaAddress =
   | { readonly kind: "unknown" };
 
 /** A rule for connections over TCP. */
-export interface HbaRule {
+export interface ParsedHbaRule {
   readonly type: string;
-  readonly databases: readonly HbaWord[];
-  readonly users: readonly HbaWord[];
+  readonly databases: readonly HbaToken[];
+  readonly users: readonly HbaToken[];
   readonly address: HbaAddress;
   readonly method: string;
   /** The authentication options, sorted. */
@@ -29,7 +29,7 @@ export interface HbaRule {
 }
 
 /** Represents an include directive or an unparsable line, which may match any login and use any method. */
-const OPAQUE: HbaRule = {
+const OPAQUE: ParsedHbaRule = {
   type: "host",
   databases: [{ text: "@", isQuoted: false }],
   users: [{ text: "@", isQuoted: false }],
@@ -46,7 +46,7 @@ const TYPES = ["host", "hostssl", "hostnossl", "hostgssenc", "hostnogssenc"];
  * @param text The file.
  * @returns Its rules for TCP, in order.
  */
-export function parseHba(text: string): HbaRule[] {
+export function parseHba(text: string): ParsedHbaRule[] {
   return text.split("\n").flatMap((line) => {
     const fields = fieldsOf(line);
     const type = fields[0]?.[0]?.text ?? "local";
@@ -57,8 +57,8 @@ export function parseHba(text: string): HbaRule[] {
 
 function ruleOf(
   type: string,
-  [, databases, users, ...rest]: readonly HbaWord[][],
-): HbaRule | null {
+  [, databases, users, ...rest]: readonly HbaToken[][],
+): ParsedHbaRule | null {
   const [address, mask] = rest.map((words) => words[0]);
   if (!databases || !users || !address) return null;
   const network = networkOf(address, mask?.text ?? "");
@@ -76,7 +76,7 @@ function ruleOf(
 
 /** Parses an address and counts its fields: the mask may be a separate field. */
 function networkOf(
-  { text, isQuoted }: HbaWord,
+  { text, isQuoted }: HbaToken,
   mask: string,
 ): { readonly address: HbaAddress; readonly fields: number } {
   if (!isQuoted && /^(all|samehost|samenet)$/.test(text)) {
@@ -87,7 +87,7 @@ function networkOf(
   const address = ipBytes(host);
   if (address === null) return { address: { kind: "unknown" }, fields: 1 };
   if (bits !== undefined) {
-    const own = maskOf(address.length, Number(bits));
+    const own = netmaskOf(address.length, Number(bits));
     return { address: { kind: "network", address, mask: own }, fields: 1 };
   }
   const own = ipBytes(mask);
@@ -98,7 +98,7 @@ function networkOf(
 }
 
 /** Returns the netmask of `size` bytes for a prefix length. */
-export function maskOf(size: number, bits: number): Uint8Array {
+export function netmaskOf(size: number, bits: number): Uint8Array {
   return Uint8Array.from({ length: size }, (_, at) => {
     const own = Math.min(8, Math.max(0, bits - 8 * at));
     return 256 - 2 ** (8 - own);
@@ -106,8 +106,8 @@ export function maskOf(size: number, bits: number): Uint8Array {
 }
 
 /** Splits a line into fields, and each field into its comma-separated tokens. */
-function fieldsOf(line: string): HbaWord[][] {
-  const fields: HbaWord[][] = [];
+function fieldsOf(line: string): HbaToken[][] {
+  const fields: HbaToken[][] = [];
   let follows = false;
   for (let at = 0; at < line.length;) {
     while (/[\s,]/.test(line[at] ?? "")) at++;
@@ -125,7 +125,7 @@ function fieldsOf(line: string): HbaWord[][] {
 function readWord(
   line: string,
   start: number,
-): HbaWord & { readonly end: number } {
+): HbaToken & { readonly end: number } {
   let text = "";
   let isQuoted = false;
   let isInside = false;

@@ -1,7 +1,7 @@
-import type { HbaAddress, HbaRule, HbaWord } from "./parse.ts";
+import type { HbaAddress, HbaToken, ParsedHbaRule } from "./parse.ts";
 
 /** Whether a rule matches. `maybe` means that only the server can decide. */
-export type Fit = "yes" | "no" | "maybe";
+export type HbaMatch = "yes" | "no" | "maybe";
 
 /** The user and database from the startup packet. */
 export interface HbaLogin {
@@ -15,13 +15,13 @@ export interface HbaLogin {
 export interface HbaOrigin {
   readonly address: Uint8Array;
   /** Whether the address is one of the server's own. */
-  readonly isSameHost: Fit;
+  readonly isSameHost: HbaMatch;
   /** Whether the address is in one of the server's subnets. */
-  readonly isSameNet: Fit;
+  readonly isSameNet: HbaMatch;
 }
 
 /** A login through a proxy: the server sees the proxy's address instead of the client's. */
-export interface Detour {
+export interface ProxiedLogin {
   /** The client's real address. */
   readonly client: HbaOrigin;
   /** The address that the server sees. */
@@ -33,7 +33,7 @@ export interface Detour {
 }
 
 /** The reason why a proxied login would bypass pg_hba.conf. */
-export type Objection =
+export type HbaBypass =
   /** No rule matches the client's address. */
   | { readonly kind: "no_entry" }
   | { readonly kind: "rejected" }
@@ -43,16 +43,16 @@ export type Objection =
   | { readonly kind: "guarded" };
 
 /** The authentication that a matching rule requires. */
-interface Outcome {
+interface RuleOutcome {
   readonly method: string;
   readonly options: string;
   readonly isNamed: boolean;
 }
 
 /** The first match for each address; undefined until a rule matches. */
-interface Finding {
-  readonly client: Outcome | undefined;
-  readonly seen: Outcome | undefined;
+interface MatchPair {
+  readonly client: RuleOutcome | undefined;
+  readonly seen: RuleOutcome | undefined;
 }
 
 /**
@@ -60,32 +60,32 @@ interface Finding {
  * address the first matching rule applies. If a match is undecidable, both cases are checked.
  *
  * @param rules The server's rules.
- * @param detour The login and its two addresses.
+ * @param proxied The login and its two addresses.
  * @returns The reason to refuse the login, or null.
  */
-export function objectionTo(
-  rules: readonly HbaRule[],
-  detour: Detour,
-): Objection | null {
-  let open = new Map<string, Finding>([[
+export function findHbaBypass(
+  rules: readonly ParsedHbaRule[],
+  proxied: ProxiedLogin,
+): HbaBypass | null {
+  let open = new Map<string, MatchPair>([[
     "",
     { client: undefined, seen: undefined },
   ]]);
   for (const rule of rules) {
-    const isFor = mostDoubtful(
-      fitsEncryption(rule, detour),
-      fitsLogin(rule, detour.login),
+    const isFor = allOf(
+      matchEncryption(rule, proxied),
+      matchLogin(rule, proxied.login),
     );
     if (isFor === "no") continue;
-    const next = new Map<string, Finding>();
-    const keep = (finding: Finding): void => {
+    const next = new Map<string, MatchPair>();
+    const keep = (finding: MatchPair): void => {
       next.set(JSON.stringify(finding), finding);
     };
     for (const finding of open.values()) {
       if (isFor === "maybe") keep(finding);
-      for (const one of findingsAfter(finding, rule, detour)) {
-        const objection = one.seen && judge(one, detour);
-        if (objection) return objection;
+      for (const one of applyRule(finding, rule, proxied)) {
+        const bypass = one.seen && compareMatches(one, proxied);
+        if (bypass) return bypass;
         if (!one.seen || !one.client) keep(one);
       }
     }
@@ -93,7 +93,7 @@ export function objectionTo(
   }
   // If no rule admits the proxy's address, the server refuses the login itself.
   const isIn = [...open.values()].some(({ client, seen }) =>
-    client === undefined && seen !== undefined && lets(seen)
+    client === undefined && seen !== undefined && admitsLogin(seen)
   );
   return isIn ? { kind: "no_entry" } : null;
 }
@@ -102,18 +102,19 @@ export function objectionTo(
 const MAX_LOGINS = 10_000;
 
 /**
- * Like {@linkcode objectionTo}, for an encrypted startup packet: checks every login that the rules distinguish.
+ * Like {@linkcode findHbaBypass}, for an encrypted startup packet: checks every login that the rules distinguish.
  *
  * @param rules The server's rules.
- * @param detour The two addresses and the encryption.
+ * @param proxied The two addresses and the encryption.
  * @returns The reason to refuse one of the possible logins, or null.
  */
-export function objectionToHidden(
-  rules: readonly HbaRule[],
-  detour: Omit<Detour, "login" | "guarded">,
-): Objection | null {
-  const namesIn = (of: (rule: HbaRule) => readonly HbaWord[]): string[] =>
-    rules.flatMap((rule) => of(rule).map(({ text }) => text));
+export function findEncryptedHbaBypass(
+  rules: readonly ParsedHbaRule[],
+  proxied: Omit<ProxiedLogin, "login" | "guarded">,
+): HbaBypass | null {
+  const namesIn = (
+    of: (rule: ParsedHbaRule) => readonly HbaToken[],
+  ): string[] => rules.flatMap((rule) => of(rule).map(({ text }) => text));
   const users = namesIn((rule) => rule.users);
   const databases = namesIn((rule) => rule.databases);
   const isSame = databases.some((name) => name.startsWith("same"));
@@ -127,31 +128,31 @@ export function objectionToHidden(
     for (const database of allDatabases) {
       for (const isPhysical of [false, true]) {
         const login = { user, database, isPhysical };
-        const one = { ...detour, login, guarded: [] };
-        const objection = objectionTo(rules, one);
-        if (objection) return objection;
+        const one = { ...proxied, login, guarded: [] };
+        const bypass = findHbaBypass(rules, one);
+        if (bypass) return bypass;
       }
     }
   }
   return null;
 }
 
-function findingsAfter(
-  finding: Finding,
-  rule: HbaRule,
-  { client, seen, login }: Detour,
-): Finding[] {
-  const outcome: Outcome = {
+function applyRule(
+  finding: MatchPair,
+  rule: ParsedHbaRule,
+  { client, seen, login }: ProxiedLogin,
+): MatchPair[] {
+  const outcome: RuleOutcome = {
     method: rule.method,
     options: rule.options,
-    isNamed: names(rule, login),
+    isNamed: namesRoleAndAddress(rule, login),
   };
   const after = (
-    former: Outcome | undefined,
+    former: RuleOutcome | undefined,
     origin: HbaOrigin,
-  ): (Outcome | undefined)[] => {
+  ): (RuleOutcome | undefined)[] => {
     if (former !== undefined) return [former];
-    const fit = fitsAddress(rule.address, origin);
+    const fit = matchHbaAddress(rule.address, origin);
     if (fit === "maybe") return [outcome, undefined];
     return [fit === "yes" ? outcome : undefined];
   };
@@ -161,12 +162,14 @@ function findingsAfter(
 }
 
 /** Compares the matches of the two addresses. Returns null while either has no match yet. */
-function judge(
-  { client, seen }: Finding,
-  { login, guarded }: Detour,
-): Objection | null {
-  if (client === undefined || seen === undefined || !lets(seen)) return null;
-  if (!lets(client)) return { kind: "rejected" };
+function compareMatches(
+  { client, seen }: MatchPair,
+  { login, guarded }: ProxiedLogin,
+): HbaBypass | null {
+  if (client === undefined || seen === undefined || !admitsLogin(seen)) {
+    return null;
+  }
+  if (!admitsLogin(client)) return { kind: "rejected" };
   if (guarded.includes(login.user) && !client.isNamed) {
     return { kind: "guarded" };
   }
@@ -180,16 +183,19 @@ function judge(
     : { kind: "differs", asked: client.method, seen: seen.method };
 }
 
-function lets({ method }: Outcome): boolean {
+function admitsLogin({ method }: RuleOutcome): boolean {
   return method !== "reject";
 }
 
-function mostDoubtful(...fits: readonly Fit[]): Fit {
+function allOf(...fits: readonly HbaMatch[]): HbaMatch {
   if (fits.includes("no")) return "no";
   return fits.includes("maybe") ? "maybe" : "yes";
 }
 
-function fitsEncryption({ type }: HbaRule, { encryption }: Detour): Fit {
+function matchEncryption(
+  { type }: ParsedHbaRule,
+  { encryption }: ProxiedLogin,
+): HbaMatch {
   const isTls = encryption === "tls";
   const isGss = encryption === "gss";
   const fits = type === "host" ||
@@ -198,49 +204,54 @@ function fitsEncryption({ type }: HbaRule, { encryption }: Detour): Fit {
   return fits ? "yes" : "no";
 }
 
-function fitsLogin(
-  { databases, users }: HbaRule,
+function matchLogin(
+  { databases, users }: ParsedHbaRule,
   login: HbaLogin,
-): Fit {
-  return mostDoubtful(
-    anyOf(databases, (word) => fitsDatabase(word, login)),
-    anyOf(users, (word) => fitsUser(word, login)),
+): HbaMatch {
+  return allOf(
+    anyOf(databases, (word) => matchDatabase(word, login)),
+    anyOf(users, (word) => matchUser(word, login)),
   );
 }
 
-function anyOf(words: readonly HbaWord[], fit: (word: HbaWord) => Fit): Fit {
+function anyOf(
+  words: readonly HbaToken[],
+  fit: (word: HbaToken) => HbaMatch,
+): HbaMatch {
   const fits = words.map(fit);
   if (fits.includes("yes")) return "yes";
   return fits.includes("maybe") ? "maybe" : "no";
 }
 
-function fitsDatabase(
-  { text, isQuoted }: HbaWord,
+function matchDatabase(
+  { text, isQuoted }: HbaToken,
   { user, database, isPhysical }: HbaLogin,
-): Fit {
+): HbaMatch {
   const keyword = isQuoted ? "" : text;
   // Physical replication matches only `replication`, not even `all`.
-  if (isPhysical) return keyword === "replication" ? "yes" : elsewhere(keyword);
+  if (isPhysical) {
+    return keyword === "replication" ? "yes" : matchIncludedFile(keyword);
+  }
   if (keyword === "all") return "yes";
   if (keyword === "replication") return "no";
   if (keyword === "sameuser") return user === database ? "yes" : "no";
   if (keyword === "samerole" || keyword === "samegroup") {
     return user === database ? "yes" : "maybe";
   }
-  return elsewhere(keyword) === "maybe" || isPattern(text)
+  return matchIncludedFile(keyword) === "maybe" || isPattern(text)
     ? "maybe"
     : text === database
     ? "yes"
     : "no";
 }
 
-function fitsUser({ text, isQuoted }: HbaWord, login: HbaLogin): Fit {
+function matchUser({ text, isQuoted }: HbaToken, login: HbaLogin): HbaMatch {
   const keyword = isQuoted ? "" : text;
   if (keyword === "all") return "yes";
   if (keyword.startsWith("+")) {
     return keyword.slice(1) === login.user ? "yes" : "maybe";
   }
-  return elsewhere(keyword) === "maybe" || isPattern(text)
+  return matchIncludedFile(keyword) === "maybe" || isPattern(text)
     ? "maybe"
     : text === login.user
     ? "yes"
@@ -248,7 +259,7 @@ function fitsUser({ text, isQuoted }: HbaWord, login: HbaLogin): Fit {
 }
 
 /** `@file` refers to names in another file, which may match. */
-function elsewhere(keyword: string): Fit {
+function matchIncludedFile(keyword: string): HbaMatch {
   return keyword.startsWith("@") ? "maybe" : "no";
 }
 
@@ -258,7 +269,7 @@ function isPattern(text: string): boolean {
 }
 
 /** Checks whether an address matches a rule's address field. */
-export function fitsAddress(rule: HbaAddress, origin: HbaOrigin): Fit {
+export function matchHbaAddress(rule: HbaAddress, origin: HbaOrigin): HbaMatch {
   switch (rule.kind) {
     case "all":
       return "yes";
@@ -269,7 +280,9 @@ export function fitsAddress(rule: HbaAddress, origin: HbaOrigin): Fit {
     case "unknown":
       return "maybe";
     case "network":
-      return isWithin(origin.address, rule.address, rule.mask) ? "yes" : "no";
+      return isInNetwork(origin.address, rule.address, rule.mask)
+        ? "yes"
+        : "no";
   }
 }
 
@@ -280,7 +293,7 @@ export function fitsAddress(rule: HbaAddress, origin: HbaOrigin): Fit {
  * @param network Any address of the network.
  * @param mask The network's mask.
  */
-export function isWithin(
+export function isInNetwork(
   address: Uint8Array,
   network: Uint8Array,
   mask: Uint8Array,
@@ -292,7 +305,10 @@ export function isWithin(
 }
 
 /** Checks whether a rule names the role explicitly and restricts the address. */
-function names({ users, address }: HbaRule, login: HbaLogin): boolean {
+function namesRoleAndAddress(
+  { users, address }: ParsedHbaRule,
+  login: HbaLogin,
+): boolean {
   const isPlace = address.kind !== "all" &&
     !(address.kind === "network" && address.mask.every((byte) => byte === 0));
   return isPlace &&

@@ -2,16 +2,16 @@ import { assertEquals } from "@std/assert";
 import { ipBytes, present } from "../../base/mod.ts";
 import { parseHba } from "./parse.ts";
 import {
-  type Fit,
+  findEncryptedHbaBypass,
+  findHbaBypass,
+  type HbaMatch,
   type HbaOrigin,
-  objectionTo,
-  objectionToHidden,
 } from "./proxied_login.ts";
 
 /** The router's node, as the server sees it. */
 const NODE = "10.0.0.2";
 
-function originOf(host: string, isSame: Fit = "no"): HbaOrigin {
+function originOf(host: string, isSame: HbaMatch = "no"): HbaOrigin {
   const address = present(ipBytes(host), "an address");
   return { address, isSameHost: isSame, isSameNet: isSame };
 }
@@ -19,7 +19,7 @@ function originOf(host: string, isSame: Fit = "no"): HbaOrigin {
 interface Trial {
   readonly from?: string;
   readonly seen?: string;
-  readonly isSame?: Fit;
+  readonly isSame?: HbaMatch;
   readonly user?: string;
   readonly database?: string;
   readonly isPhysical?: boolean;
@@ -28,7 +28,7 @@ interface Trial {
 
 function objectionOf(text: string, trial: Trial): string {
   const { user = "app", database = "shop", isPhysical = false } = trial;
-  const objection = objectionTo(parseHba(text), {
+  const objection = findHbaBypass(parseHba(text), {
     client: originOf(trial.from ?? "10.9.9.9"),
     seen: originOf(trial.seen ?? NODE, trial.isSame),
     encryption: trial.encryption ?? "none",
@@ -38,7 +38,7 @@ function objectionOf(text: string, trial: Trial): string {
   return wordsOf(objection);
 }
 
-function wordsOf(objection: ReturnType<typeof objectionTo>): string {
+function wordsOf(objection: ReturnType<typeof findHbaBypass>): string {
   if (objection === null) return "fine";
   return objection.kind === "differs"
     ? `${objection.asked} but ${objection.seen}`
@@ -142,7 +142,7 @@ const CASES: readonly (readonly [string, Trial, string])[] = [
 
 for (const [text, trial, expected] of CASES) {
   const who = JSON.stringify(trial);
-  Deno.test(`objectionTo() holds a client against "${text}" ${who}`, () => {
+  Deno.test(`findHbaBypass() holds a client against "${text}" ${who}`, () => {
     assertEquals(objectionOf(text, trial), expected);
   });
 }
@@ -174,8 +174,8 @@ const HIDDEN: readonly (readonly [string, string])[] = [
 ];
 
 for (const [text, expected] of HIDDEN) {
-  Deno.test(`objectionToHidden() holds every login against "${text}"`, () => {
-    const objection = objectionToHidden(parseHba(text), {
+  Deno.test(`findEncryptedHbaBypass() holds every login against "${text}"`, () => {
+    const objection = findEncryptedHbaBypass(parseHba(text), {
       client: originOf("10.9.9.9"),
       seen: originOf(NODE),
       encryption: "tls",

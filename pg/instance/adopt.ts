@@ -4,11 +4,11 @@ import { InstanceError } from "./errors.ts";
 import { commandFailed } from "./faults.ts";
 import { removeIfThere, syncPath } from "./files.ts";
 import { refuseBadRules } from "./hba_rules.ts";
-import type { Place } from "./instance_context.ts";
+import type { InstanceContext } from "./instance_context.ts";
 import { removeStaleFiles } from "./postmaster.ts";
 import {
-  givenFor,
   keepOriginal,
+  userParametersFor,
   writeClosedFiles,
   writeStandbySignal,
 } from "./render.ts";
@@ -27,11 +27,11 @@ const REPLACED_FILES: readonly string[] = [
  * Takes over an existing data directory, so that every later start is a closed standby (R25). Overwritten files are
  * backed up. Safe to interrupt and repeat.
  */
-export async function adopt(
-  place: Place,
+export async function adoptDataDir(
+  context: InstanceContext,
   { resumes }: { readonly resumes: boolean },
 ): Promise<void> {
-  const { dataDir, options } = place;
+  const { dataDir, options } = context;
   const survey = await surveyAdoption(options, { resumes });
   if (survey.kind === "empty") {
     throw new InstanceError(
@@ -42,8 +42,8 @@ export async function adopt(
   if (survey.problems.length > 0) {
     throw new InstanceError("foreign_data", survey.problems.join("; "));
   }
-  await refuseBadRules(place, dataDir);
-  await removeStaleFiles(place);
+  await refuseBadRules(context, dataDir);
+  await removeStaleFiles(context);
   // pgraft left this file in an interrupted adoption or a former cluster. Single-user mode refuses it.
   if (await wasManaged(dataDir)) {
     await removeIfThere(join(dataDir, "standby.signal"));
@@ -51,30 +51,30 @@ export async function adopt(
   for (const name of REPLACED_FILES) {
     await keepOriginal(join(dataDir, name));
   }
-  await makeGroup(place);
-  await warnOfOpenSchemas(place);
-  await writeClosedFiles(place, dataDir);
+  await makeGroup(context);
+  await warnOfOpenSchemas(context);
+  await writeClosedFiles(context, dataDir);
   await writeStandbySignal(dataDir);
   await syncPath(dataDir);
 }
 
-async function makeGroup(place: Place): Promise<void> {
-  const { superuser, replicationUser } = place.options;
+async function makeGroup(context: InstanceContext): Promise<void> {
+  const { superuser, replicationUser } = context.options;
   const isSuper = await exists(
-    place,
+    context,
     `rolname = ${quoteLiteral(superuser)} and rolsuper and rolcanlogin`,
   );
   if (!isSuper) {
     throw new InstanceError(
       "bad_setting",
-      `The database in "${place.dataDir}" has no superuser "${superuser}" that may log in: set superuser in [postgresql] to one that it has`,
+      `The database in "${context.dataDir}" has no superuser "${superuser}" that may log in: set superuser in [postgresql] to one that it has`,
     );
   }
   const isThere = await exists(
-    place,
+    context,
     `rolname = ${quoteLiteral(replicationUser)}`,
   );
-  await single(place, [
+  await single(context, [
     ...groupStatements(replicationUser, isThere),
     "CHECKPOINT",
   ]);
@@ -87,8 +87,8 @@ const MAX_LOOKED_AT = 20;
  * Warns of databases where any role may create objects in `public`, the default for those created by PostgreSQL 14 or
  * older. With the default `search_path` a superuser may then run any user's code.
  */
-async function warnOfOpenSchemas(place: Place): Promise<void> {
-  const listed = await single(place, [
+async function warnOfOpenSchemas(context: InstanceContext): Promise<void> {
+  const listed = await single(context, [
     "SELECT datname FROM pg_catalog.pg_database WHERE datallowconn AND NOT datistemplate ORDER BY oid",
   ]);
   const names = Array.from(
@@ -96,11 +96,11 @@ async function warnOfOpenSchemas(place: Place): Promise<void> {
     ([, name = ""]) => name,
   );
   for (const name of names.slice(0, MAX_LOOKED_AT)) {
-    const said = await single(place, [
+    const said = await single(context, [
       "SELECT pg_catalog.has_schema_privilege('public', oid, 'CREATE') AS open FROM pg_catalog.pg_namespace WHERE nspname = 'public'",
     ], name);
     if (!/open = "t"/.test(said)) continue;
-    place.options.log(
+    context.options.log(
       "warning",
       `Everybody may create in the schema public of the database "${name}", and a superuser who is there may run it unawares: REVOKE CREATE ON SCHEMA public FROM PUBLIC`,
     );
@@ -108,23 +108,28 @@ async function warnOfOpenSchemas(place: Place): Promise<void> {
 }
 
 /** Single-user mode prints rows, each column with its name. */
-async function exists(place: Place, condition: string): Promise<boolean> {
-  const said = await single(place, [
+async function exists(
+  context: InstanceContext,
+  condition: string,
+): Promise<boolean> {
+  const said = await single(context, [
     `SELECT pg_catalog.count(*) AS found FROM pg_catalog.pg_roles WHERE ${condition}`,
   ]);
   return /found = "1"/.test(said);
 }
 
 async function single(
-  place: Place,
+  context: InstanceContext,
   statements: readonly string[],
   database = "postgres",
 ): Promise<string> {
   // Use pgraft's wal_level: a standby cannot replay WAL written with "minimal".
-  const settings = fixedSettings(await givenFor(place, place.dataDir));
+  const settings = fixedSettings(
+    await userParametersFor(context, context.dataDir),
+  );
   const result = await runSingle(
-    place,
-    place.dataDir,
+    context,
+    context.dataDir,
     statements,
     settings,
     database,
@@ -133,7 +138,7 @@ async function single(
     return result.stdout;
   }
   throw commandFailed(
-    `Preparing the database in "${place.dataDir}"`,
+    `Preparing the database in "${context.dataDir}"`,
     { ...result, stdout: "" },
     "Fix the cause; pgraft will retry",
   );

@@ -1,11 +1,11 @@
 import { basename, dirname, join } from "node:path";
-import { messageOf, ownNames, systemClock } from "../../base/mod.ts";
+import { currentUserAndGroup, messageOf, systemClock } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
 import { lastLines } from "./faults.ts";
-import { exists, readIfThere } from "./files.ts";
+import { pathExists, readInstanceFile } from "./files.ts";
 import { OWNED_FILE_MARK } from "./hba.ts";
-import { inspect } from "./inspect.ts";
-import { placeProblem } from "./instance_context.ts";
+import { inspectDataDir } from "./inspect.ts";
+import { dataDirParentProblem } from "./instance_context.ts";
 import { pidsIn, runCommand } from "./processes.ts";
 import { fixedSettings } from "./settings.ts";
 import { locationsOf } from "./tablespaces.ts";
@@ -45,11 +45,11 @@ export async function surveyAdoption(
   options: InstanceOptions,
   how: { readonly resumes: boolean } = { resumes: false },
 ): Promise<AdoptionSurvey> {
-  const dataDir = await exists(options.dataDir)
+  const dataDir = await pathExists(options.dataDir)
     ? await Deno.realPath(options.dataDir)
     : options.dataDir;
   const site: Site = { options, dataDir, ...how };
-  const data = await inspect(site);
+  const data = await inspectDataDir(site);
   switch (data.kind) {
     case "empty":
       return { kind: "empty" };
@@ -66,7 +66,7 @@ async function surveyData(
 ): Promise<AdoptionSurvey> {
   const problems = [
     ...await ownerProblems(site),
-    ...[placeProblem(site.dataDir)].filter((each) => each !== null),
+    ...[dataDirParentProblem(site.dataDir)].filter((each) => each !== null),
     ...runningProblems(site),
     ...await stateProblems(site, data),
   ];
@@ -90,7 +90,7 @@ async function ownerProblems(
   const { uid, mode } = await Deno.stat(dataDir);
   if (uid !== Deno.uid()) {
     return [
-      `"${dataDir}" belongs to user ${uid}, and PostgreSQL would run as ${ownNames().user}: set os_user in [postgresql], or chown -R the directory`,
+      `"${dataDir}" belongs to user ${uid}, and PostgreSQL would run as ${currentUserAndGroup().user}: set os_user in [postgresql], or chown -R the directory`,
     ];
   }
   if (((mode ?? 0) & 0o027) === 0) return [];
@@ -108,7 +108,7 @@ function runningProblems({ dataDir }: Site): string[] {
 
 /** Whether pgraft managed the directory before, in which case it wrote standby.signal. */
 export async function wasManaged(dataDir: string): Promise<boolean> {
-  const hba = await readIfThere(join(dataDir, "pg_hba.conf"));
+  const hba = await readInstanceFile(join(dataDir, "pg_hba.conf"));
   return hba?.startsWith(OWNED_FILE_MARK) ?? false;
 }
 
@@ -119,7 +119,7 @@ async function stateProblems(
   const signals = ["backup_label", "recovery.signal"];
   if (!await wasManaged(dataDir)) signals.push("standby.signal");
   for (const name of signals) {
-    if (!await exists(join(dataDir, name))) continue;
+    if (!await pathExists(join(dataDir, name))) continue;
     return [
       `"${dataDir}" has a ${name}, so it is a standby or a backup that never ran: start it, promote it, and stop it in order`,
     ];
@@ -148,7 +148,7 @@ async function formerSettings(
   site: Site,
 ): Promise<ReadonlyMap<string, string> | null> {
   const { dataDir, options } = site;
-  if (!await exists(join(dataDir, "postgresql.conf"))) return null;
+  if (!await pathExists(join(dataDir, "postgresql.conf"))) return null;
   const redirected = await show(site, "data_directory");
   if (redirected !== dataDir && redirected !== options.dataDir) {
     throw new Error(
@@ -255,7 +255,7 @@ async function fileChanges(
 }
 
 async function ruleLines(path: string): Promise<string[]> {
-  const text = await readIfThere(path) ?? "";
+  const text = await readInstanceFile(path) ?? "";
   if (text.startsWith(OWNED_FILE_MARK)) return [];
   return text.split("\n").map((line) => line.trim().replaceAll(/\s+/g, " "))
     .filter((line) => line !== "" && !line.startsWith("#"));

@@ -3,16 +3,16 @@ import { join } from "node:path";
 import { chmod } from "node:fs/promises";
 import { systemClock } from "../../base/mod.ts";
 import {
-  ALONE,
-  type Kit,
+  type InstanceKit,
   LIMIT_MS,
-  type Made,
   readRows,
-  until,
+  STANDALONE,
+  type TestInstance,
+  untilInstance,
   withKit,
   writeRow,
 } from "../../testing/pg/instance/instance_kit.ts";
-import { exists } from "./files.ts";
+import { pathExists } from "./files.ts";
 import { InstanceError, surveyAdoption } from "./mod.ts";
 import { runCommand } from "./processes.ts";
 import { runSingle } from "./single_user.ts";
@@ -20,7 +20,7 @@ import { runSingle } from "./single_user.ts";
 const OWN_HBA = "local all all trust\nhost all all 127.0.0.1/32 trust\n";
 
 async function run(
-  made: Made,
+  made: TestInstance,
   program: string,
   words: readonly string[],
 ): Promise<void> {
@@ -34,10 +34,10 @@ async function run(
 
 /** A database as somebody else made it, who is `boss` in it; stopped in order. */
 async function foreign(
-  kit: Kit,
+  kit: InstanceKit,
   name: string,
   settings: readonly string[] = [],
-): Promise<Made> {
+): Promise<TestInstance> {
   const made = await kit.make(name, { superuser: "boss" });
   const { dataDir } = made;
   await Deno.mkdir(dataDir, { mode: 0o700 });
@@ -57,7 +57,7 @@ async function foreign(
   return made;
 }
 
-async function startByHand(made: Made): Promise<void> {
+async function startByHand(made: TestInstance): Promise<void> {
   const { dataDir, port } = made;
   const how = `-p ${port} -c listen_addresses= -k ${dataDir}`;
   const log = join(dataDir, "by_hand.log");
@@ -87,7 +87,7 @@ async function contentsOf(directory: string): Promise<string[]> {
   return found.sort();
 }
 
-async function problemsOf(made: Made): Promise<string> {
+async function problemsOf(made: TestInstance): Promise<string> {
   const survey = await surveyAdoption(made.options);
   return survey.kind === "empty" ? "" : survey.problems.join("; ");
 }
@@ -134,11 +134,11 @@ Deno.test("what is adopted goes on as a closed standby, with all that it had kep
       Deno.readTextFile(join(dataDir, `${name}.before-pgraft`));
     assertEquals(await kept("pg_hba.conf"), OWN_HBA);
     assertMatch(await kept("postgresql.conf"), /synchronous_standby_names/);
-    await instance.render(ALONE);
+    await instance.render(STANDALONE);
     await instance.start();
     const view = await instance.observe({ timeoutMs: LIMIT_MS });
     assertEquals([view.inRecovery, view.drift], [true, []]);
-    await instance.layFillers(await instance.newestTimeline() + 1);
+    await instance.createFillerHistory(await instance.newestTimeline() + 1);
     await instance.promote({ timeoutMs: LIMIT_MS });
     const [row] = await instance.query<{ all: string }>(
       `select concat_ws(' ', current_user, current_setting('work_mem'), current_setting('wal_level'),
@@ -153,7 +153,7 @@ Deno.test("what cannot be adopted is not touched, and the reason says what to do
   const cases: readonly (readonly [
     string,
     RegExp,
-    (made: Made) => Promise<unknown>,
+    (made: TestInstance) => Promise<unknown>,
   ])[] = [
     [
       "a server that runs",
@@ -243,7 +243,7 @@ Deno.test("what cannot be adopted is not touched, and the reason says what to do
           assertEquals(await contentsOf(made.dataDir), before);
         }
         assertEquals(
-          await exists(join(made.dataDir, "pg_hba.conf.before-pgraft")),
+          await pathExists(join(made.dataDir, "pg_hba.conf.before-pgraft")),
           false,
         );
       });
@@ -267,8 +267,8 @@ Deno.test("an adoption needs a superuser that may log in, and changes no file wi
     await made.instance.adopt({
       resumes: false,
     });
-    await until(
+    await untilInstance(
       "it is ready",
-      () => exists(join(made.dataDir, "standby.signal")),
+      () => pathExists(join(made.dataDir, "standby.signal")),
     );
   }));

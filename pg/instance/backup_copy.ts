@@ -14,7 +14,7 @@ import {
   syncPath,
   writeDurably,
 } from "./files.ts";
-import type { Place } from "./instance_context.ts";
+import type { InstanceContext } from "./instance_context.ts";
 import { makeLocation, mapTablespaces, UNFINISHED } from "./tablespaces.ts";
 
 /** The limit on concurrent fsyncs. */
@@ -23,7 +23,7 @@ const MAX_SYNCING = 16;
 const LARGE_BYTES = 64 * 1024;
 
 /** The receiver's expectations of a backup. */
-export interface BackupWants {
+export interface BackupExpectations {
   /** The expected system identifier; null accepts any. */
   readonly systemId: string | null;
   /** Where it comes from, for errors. */
@@ -32,10 +32,10 @@ export interface BackupWants {
   readonly onProgress?: (doneBytes: number, totalBytes: number) => void;
 }
 
-interface Copy {
-  readonly place: Place;
+interface BackupWriter {
+  readonly place: InstanceContext;
   readonly staging: string;
-  readonly wants: BackupWants;
+  readonly wants: BackupExpectations;
   readonly directories: string[];
   /** Tablespaces' directories, which are outside of the staging directory, by their numbers. */
   readonly locations: Map<string, string>;
@@ -69,7 +69,7 @@ async function syncAndClose(file: Deno.FsFile): Promise<void> {
 }
 
 /** Syncs and closes the current file in the background. */
-async function closeFile(copy: Copy): Promise<void> {
+async function closeFile(copy: BackupWriter): Promise<void> {
   if (copy.open === null) return;
   const { work } = copy.open;
   copy.open = null;
@@ -80,7 +80,10 @@ async function closeFile(copy: Copy): Promise<void> {
   if (copy.syncing.size >= MAX_SYNCING) await Promise.race(copy.syncing);
 }
 
-async function openFile(copy: Copy, path: string): Promise<Deno.FsFile> {
+async function openFile(
+  copy: BackupWriter,
+  path: string,
+): Promise<Deno.FsFile> {
   const full = join(copy.staging, path);
   return await Deno.open(full, { write: true, create: true, mode: 0o600 });
 }
@@ -102,7 +105,7 @@ async function writeAt(
 
 /** Most files are small: several are written at a time, while a large piece is waited for. */
 async function writePiece(
-  copy: Copy,
+  copy: BackupWriter,
   { path, offset }: Extract<BackupFrame, { type: "piece" }>,
   data: Uint8Array,
 ): Promise<void> {
@@ -125,11 +128,11 @@ async function writePiece(
 }
 
 async function begin(
-  copy: Copy,
+  copy: BackupWriter,
   frame: Extract<BackupFrame, { type: "begin" }>,
 ): Promise<void> {
-  const { place, wants } = copy;
-  const { binaries } = place.options;
+  const { place: context, wants } = copy;
+  const { binaries } = context.options;
   if (wants.systemId !== null && wants.systemId !== frame.systemId) {
     throw new InstanceError(
       "foreign_data",
@@ -142,11 +145,11 @@ async function begin(
       `The server at ${wants.from} is version ${frame.major}, and "${binaries.dir}" is ${binaries.version}: use one major version on all nodes`,
     );
   }
-  const freeBytes = await diskFreeBytes(place);
+  const freeBytes = await diskFreeBytes(context);
   if (freeBytes !== null && frame.totalBytes > freeBytes) {
     throw new InstanceError(
       "disk_full",
-      `The clone needs ${frame.totalBytes} bytes beside "${place.dataDir}" and ${freeBytes} are free: free some, or clone in place`,
+      `The clone needs ${frame.totalBytes} bytes beside "${context.dataDir}" and ${freeBytes} are free: free some, or clone in place`,
     );
   }
   copy.hasBegun = true;
@@ -155,7 +158,7 @@ async function begin(
 
 /** Creates a tablespace at the source's location, like pg_basebackup, if that is free. */
 async function makeTablespace(
-  copy: Copy,
+  copy: BackupWriter,
   { path, location }: Extract<BackupFrame, { type: "tablespace" }>,
 ): Promise<void> {
   checkPath(path);
@@ -170,7 +173,7 @@ async function makeTablespace(
 }
 
 async function take(
-  copy: Copy,
+  copy: BackupWriter,
   frame: BackupFrame,
   data: Uint8Array,
 ): Promise<End | null> {
@@ -206,7 +209,7 @@ async function take(
 }
 
 /** Syncs all files, then writes backup_label. */
-async function finish(copy: Copy, end: End): Promise<void> {
+async function finish(copy: BackupWriter, end: End): Promise<void> {
   const { staging, locations, directories } = copy;
   if (end.pieces !== copy.pieces) {
     throw new BackupFormatError(
@@ -230,7 +233,7 @@ async function finish(copy: Copy, end: End): Promise<void> {
   await writeDurably(join(staging, "backup_label"), end.label);
 }
 
-async function letGo(copy: Copy, isWhole: boolean): Promise<void> {
+async function letGo(copy: BackupWriter, isWhole: boolean): Promise<void> {
   await closeFile(copy);
   await Promise.all(copy.syncing);
   if (isWhole) return;
@@ -243,7 +246,7 @@ async function letGo(copy: Copy, isWhole: boolean): Promise<void> {
  * Writes a streamed backup into a staging directory. The label comes last; without it the directory must not be
  * started.
  *
- * @param place The instance.
+ * @param context The instance.
  * @param staging The directory, which is empty.
  * @param bytes The backup, as another node's agent sends it.
  * @param wants The expected cluster.
@@ -251,13 +254,13 @@ async function letGo(copy: Copy, isWhole: boolean): Promise<void> {
  * @throws {BackupFormatError} If the stream is truncated.
  */
 export async function writeBackup(
-  place: Place,
+  context: InstanceContext,
   staging: string,
   bytes: AsyncIterable<Uint8Array>,
-  wants: BackupWants,
+  wants: BackupExpectations,
 ): Promise<void> {
-  const copy: Copy = {
-    place,
+  const copy: BackupWriter = {
+    place: context,
     staging,
     wants,
     directories: [],

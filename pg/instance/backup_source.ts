@@ -2,12 +2,12 @@ import { join } from "node:path";
 import { formatLsn, type Lsn, messageOf, parseLsn } from "../../base/mod.ts";
 import { listBackup } from "./backup_files.ts";
 import { encodeBackup, MAX_PIECE_BYTES } from "./backup_frames.ts";
-import type { OwnConnection } from "./connection.ts";
+import type { DedicatedConnection } from "./connection.ts";
 import { readControl } from "./control_file.ts";
 import { InstanceError } from "./errors.ts";
-import type { Place } from "./instance_context.ts";
+import type { InstanceContext } from "./instance_context.ts";
 import { within } from "./wait.ts";
-import { listLog, segmentName, segmentOf } from "./wal_segments.ts";
+import { listWalFiles, segmentOf, walSegmentName } from "./wal_segments.ts";
 
 /** A checkpoint, which the start of a backup makes, may take long on a slow disk. */
 const CHECKPOINT_TIMEOUT_MS = 600_000;
@@ -28,8 +28,8 @@ const SESSION_SETTINGS = {
 
 /** A backup that has begun; it ends with its session. */
 interface Backup {
-  readonly place: Place;
-  readonly session: OwnConnection;
+  readonly place: InstanceContext;
+  readonly session: DedicatedConnection;
   readonly major: number;
   readonly slot: string;
   readonly segmentBytes: number;
@@ -70,7 +70,7 @@ select pg_catalog.pg_is_in_recovery() as standby,
   (select received_tli from pg_catalog.pg_stat_wal_receiver where status = 'streaming') as received`;
 
 /** A backup's WAL must be on one timeline. */
-function isBetween({ dataDir }: Place): InstanceError {
+function timelineMismatch({ dataDir }: InstanceContext): InstanceError {
   return new InstanceError(
     "command_failed",
     `The standby in "${dataDir}" follows another timeline than its last checkpoint is on: clone from the primary, or later`,
@@ -78,8 +78,11 @@ function isBetween({ dataDir }: Place): InstanceError {
 }
 
 /** Starts the backup. A temporary slot retains its WAL. */
-async function begin(place: Place, session: OwnConnection): Promise<Backup> {
-  const { major } = place.options.binaries;
+async function begin(
+  context: InstanceContext,
+  session: DedicatedConnection,
+): Promise<Backup> {
+  const { major } = context.options.binaries;
   const [now] = await session.run<
     { standby: boolean; received: number | null }
   >(
@@ -105,18 +108,20 @@ async function begin(place: Place, session: OwnConnection): Promise<Backup> {
     ["pgraft"],
     CHECKPOINT_TIMEOUT_MS,
   );
-  const control = await readControl(place.dataDir);
+  const control = await readControl(context.dataDir);
   if (typeof control === "string") {
     throw new InstanceError(
       "unreadable_data",
-      `The pg_control of "${place.dataDir}" cannot be used, ${control}: check the disk`,
+      `The pg_control of "${context.dataDir}" cannot be used, ${control}: check the disk`,
     );
   }
   const { segmentBytes, timeline } = control;
-  if (received !== null && received !== timeline) throw isBetween(place);
+  if (received !== null && received !== timeline) {
+    throw timelineMismatch(context);
+  }
   const startLsn = lsnOf(started?.lsn);
   return {
-    place,
+    place: context,
     session,
     major,
     slot,
@@ -164,17 +169,17 @@ async function* sendLog(
   backup: Backup,
   until: number,
 ): AsyncGenerator<Uint8Array<ArrayBuffer>> {
-  const { session, slot, segmentBytes, place, timeline } = backup;
+  const { session, slot, segmentBytes, place: context, timeline } = backup;
   backup.bytes = 0;
   if (backup.nextSegment >= until) return;
   for (; backup.nextSegment < until; backup.nextSegment++) {
-    const name = segmentName(timeline, backup.nextSegment, segmentBytes);
+    const name = walSegmentName(timeline, backup.nextSegment, segmentBytes);
     const before = backup.pieces;
     yield* sendFile(backup, `pg_wal/${name}`);
     if (backup.pieces > before) continue;
     throw new InstanceError(
       "command_failed",
-      `The log's file ${name} in "${place.dataDir}" is gone, since more log was written during the copy than max_slot_wal_keep_size allows: raise it, or install pg_basebackup`,
+      `The log's file ${name} in "${context.dataDir}" is gone, since more log was written during the copy than max_slot_wal_keep_size allows: raise it, or install pg_basebackup`,
     );
   }
   await session.run(
@@ -200,19 +205,21 @@ async function* sendFinishedLog(
 async function* finish(
   backup: Backup,
 ): AsyncGenerator<Uint8Array<ArrayBuffer>> {
-  const { session, place, segmentBytes, major } = backup;
+  const { session, place: context, segmentBytes, major } = backup;
   const stopping = session.run<{ lsn: string; label: string; map: string }>(
     stopStatement(major),
     [],
     CHECKPOINT_TIMEOUT_MS,
   );
-  yield* tellWhile(place, stopping);
+  yield* sendKeepalives(context, stopping);
   const [row] = await stopping;
   await checkTimeline(backup);
   const lastByte = lsnOf(row?.lsn) - 1;
   yield* sendLog(backup, segmentOf(lastByte, segmentBytes) + 1);
   // Fillers too (R17): recovery looks for newer timelines one number after the other.
-  for (const name of await listLog(place.dataDir, /^[0-9A-F]{8}\.history$/)) {
+  for (
+    const name of await listWalFiles(context.dataDir, /^[0-9A-F]{8}\.history$/)
+  ) {
     yield* sendFile(backup, `pg_wal/${name}`);
   }
   yield encodeBackup({
@@ -224,18 +231,20 @@ async function* finish(
 }
 
 /** A standby may have followed its upstream to another timeline meanwhile, where the copy's end then lies. */
-async function checkTimeline({ place, timeline }: Backup): Promise<void> {
-  const control = await readControl(place.dataDir);
+async function checkTimeline(
+  { place: context, timeline }: Backup,
+): Promise<void> {
+  const control = await readControl(context.dataDir);
   if (typeof control === "string") return;
   const { minRecoveryTimeline } = control;
   if (minRecoveryTimeline !== 0 && minRecoveryTimeline !== timeline) {
-    throw isBetween(place);
+    throw timelineMismatch(context);
   }
 }
 
 /** Sends keepalives until `work` settles. */
-async function* tellWhile(
-  { clock }: Place,
+async function* sendKeepalives(
+  { clock }: InstanceContext,
   work: Promise<unknown>,
 ): AsyncGenerator<Uint8Array<ArrayBuffer>> {
   const ended = work.then(() => true, () => true);
@@ -245,14 +254,14 @@ async function* tellWhile(
 }
 
 async function* send(
-  place: Place,
-  session: OwnConnection,
+  context: InstanceContext,
+  session: DedicatedConnection,
 ): AsyncGenerator<Uint8Array<ArrayBuffer>> {
-  const beginning = begin(place, session);
-  yield* tellWhile(place, beginning);
+  const beginning = begin(context, session);
+  yield* sendKeepalives(context, beginning);
   const backup = await beginning;
-  const { directories, tablespaces, files } = await listBackup(place.dataDir);
-  const control = await readControl(place.dataDir);
+  const { directories, tablespaces, files } = await listBackup(context.dataDir);
+  const control = await readControl(context.dataDir);
   yield encodeBackup({
     type: "begin",
     systemId: typeof control === "string" ? "" : control.systemId,
@@ -280,18 +289,18 @@ async function* send(
 }
 
 async function* sendOrSayWhyNot(
-  place: Place,
+  context: InstanceContext,
 ): AsyncGenerator<Uint8Array<ArrayBuffer>> {
-  let session: OwnConnection | null = null;
+  let session: DedicatedConnection | null = null;
   try {
-    session = await place.connections.open({
+    session = await context.connections.open({
       timeoutMs: STATEMENT_TIMEOUT_MS,
       settings: SESSION_SETTINGS,
     });
-    yield* send(place, session);
+    yield* send(context, session);
   } catch (error) {
     const why = messageOf(error);
-    place.options.log("warning", `A copy for another node failed: ${why}`);
+    context.options.log("warning", `A copy for another node failed: ${why}`);
     yield encodeBackup({ type: "failed", why });
   } finally {
     // The server ends a backup and drops its slot with the session that began it.
@@ -303,11 +312,13 @@ async function* sendOrSayWhyNot(
  * Streams a base backup for another node. One session stays open throughout, and its end cleans up. A streaming
  * standby is a valid source: it has the WAL up to the minimum recovery point in pg_control, which is sent last.
  *
- * @param place The instance.
+ * @param context The instance.
  * @returns The frames, produced on demand. The backup is aborted if the receiver stalls.
  */
-export function backup(place: Place): ReadableStream<Uint8Array<ArrayBuffer>> {
-  const pieces = sendOrSayWhyNot(place);
+export function streamBackup(
+  context: InstanceContext,
+): ReadableStream<Uint8Array<ArrayBuffer>> {
+  const pieces = sendOrSayWhyNot(context);
   let timer: { cancel(): void } | null = null;
   const end = async (): Promise<void> => {
     timer?.cancel();
@@ -319,8 +330,8 @@ export function backup(place: Place): ReadableStream<Uint8Array<ArrayBuffer>> {
       const { done, value } = await pieces.next();
       if (done) return controller.close();
       controller.enqueue(value);
-      timer = place.clock.after(READER_TIMEOUT_MS, () => {
-        place.options.log(
+      timer = context.clock.after(READER_TIMEOUT_MS, () => {
+        context.options.log(
           "warning",
           `A copy for another node was given up: nobody has read for ${READER_TIMEOUT_MS} ms`,
         );

@@ -2,16 +2,16 @@ import { assert, assertEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { randomBelow, seededRandom } from "../../base/mod.ts";
 import {
+  backupSentBy,
   following,
-  hasCaughtUp,
+  hasReplayedAll,
+  type InstanceKit,
   isStreaming,
-  type Kit,
-  type Made,
   PASSWORD,
   PROGRAMS,
   readRows,
-  sentBy,
-  until,
+  type TestInstance,
+  untilInstance,
   withKit,
   writeRow,
 } from "../../testing/pg/instance/instance_kit.ts";
@@ -22,9 +22,9 @@ import {
   encodeBackup,
 } from "./backup_frames.ts";
 import type { CloneOptions } from "./mod.ts";
-import { segmentName } from "./wal_segments.ts";
+import { walSegmentName } from "./wal_segments.ts";
 
-async function bare(kit: Kit, name: string): Promise<Made> {
+async function bare(kit: InstanceKit, name: string): Promise<TestInstance> {
   return await kit.make(name, {
     binaries: { ...PROGRAMS, hasBaseBackup: false },
   });
@@ -43,7 +43,7 @@ async function* cutAt(
 }
 
 function cloneFrom(
-  source: Made,
+  source: TestInstance,
   openBackup: () => AsyncIterable<Uint8Array>,
 ): CloneOptions {
   return {
@@ -55,14 +55,17 @@ function cloneFrom(
   };
 }
 
-async function streamsFrom(made: Made, source: Made): Promise<void> {
+async function streamsFrom(
+  made: TestInstance,
+  source: TestInstance,
+): Promise<void> {
   await made.instance.render(following(source, "b"));
   await made.instance.start();
-  await until("it streams", () => isStreaming(made));
-  await until("it has caught up", () => hasCaughtUp(made, source));
+  await untilInstance("it streams", () => isStreaming(made));
+  await untilInstance("it has caught up", () => hasReplayedAll(made, source));
 }
 
-async function sessionsAndSlots({ instance }: Made): Promise<number> {
+async function sessionsAndSlots({ instance }: TestInstance): Promise<number> {
   const [row] = await instance.query<{ count: string }>(
     `select (select count(*) from pg_replication_slots where temporary)
       + (select count(*) from pg_stat_activity where query ~ 'backup_st|start_backup' and pid <> pg_backend_pid())
@@ -84,7 +87,7 @@ Deno.test("clone() takes the data from the source's agent where there is no pg_b
     const progress: number[] = [];
     await copy.instance.clone({
       ...cloneFrom(source, () =>
-        sentBy(source, async (readBytes) => {
+        backupSentBy(source, async (readBytes) => {
           if (isWritten || readBytes < 1_000_000) return;
           isWritten = true;
           // More files of the log than recovery could find anywhere else.
@@ -102,7 +105,7 @@ Deno.test("clone() takes the data from the source's agent where there is no pg_b
     assert(names.includes("backup_label") && names.includes("standby.signal"));
     const slots = Deno.readDir(join(copy.dataDir, "pg_replslot"));
     assertEquals(await Array.fromAsync(slots), []);
-    await until(
+    await untilInstance(
       "the source keeps nothing of it",
       async () => await sessionsAndSlots(source) === 0,
     );
@@ -126,17 +129,18 @@ Deno.test("clone() takes the data from a standby's agent, while it replays what 
     const copy = await bare(kit, "b");
     await copy.instance.clone(
       cloneFrom(source, () =>
-        sentBy(source, async (readBytes) => {
+        backupSentBy(source, async (readBytes) => {
           if (readBytes < 1_000_000 * written || written > 8) return;
           written += 1;
           await writeRow(primary, written);
           if (written === 5) await primary.instance.query("checkpoint");
           await primary.instance.query("select pg_switch_wal()");
-          await until("it has the row", () => hasCaughtUp(source, primary));
+          await untilInstance("it has the row", () =>
+            hasReplayedAll(source, primary));
         })),
     );
     assert(written > 5);
-    await until(
+    await untilInstance(
       "the source keeps nothing of it",
       async () => await sessionsAndSlots(source) === 0,
     );
@@ -161,10 +165,13 @@ Deno.test("a standby without a stream makes no copies", () =>
       upstream: null,
     });
     await source.instance.reload();
-    await until("it streams no more", async () => !await isStreaming(source));
+    await untilInstance(
+      "it streams no more",
+      async () => !await isStreaming(source),
+    );
     const copy = await bare(kit, "b");
     await assertRejects(
-      () => copy.instance.clone(cloneFrom(source, () => sentBy(source))),
+      () => copy.instance.clone(cloneFrom(source, () => backupSentBy(source))),
       Error,
       "streams from none",
     );
@@ -175,9 +182,9 @@ Deno.test("clone() from an agent that goes in between leaves what was there, and
     const source = await kit.primary("a");
     const copy = await bare(kit, "b");
     const random = seededRandom(1);
-    await copy.instance.clone(cloneFrom(source, () => sentBy(source)));
+    await copy.instance.clone(cloneFrom(source, () => backupSentBy(source)));
     let wholeBytes = 0;
-    for await (const bytes of sentBy(source)) wholeBytes += bytes.length;
+    for await (const bytes of backupSentBy(source)) wholeBytes += bytes.length;
     const before = await copy.instance.inspect();
     const cuts = [0, 1, 7, 9, 300, wholeBytes - 1];
     for (let more = 0; more < 4; more++) {
@@ -187,7 +194,7 @@ Deno.test("clone() from an agent that goes in between leaves what was there, and
       await assertRejects(
         () =>
           copy.instance.clone(
-            cloneFrom(source, () => cutAt(sentBy(source), cut)),
+            cloneFrom(source, () => cutAt(backupSentBy(source), cut)),
           ),
         Error,
         "Cloning from the agent of",
@@ -198,7 +205,7 @@ Deno.test("clone() from an agent that goes in between leaves what was there, and
         .map(({ name }) => name).sort();
       assertEquals(names, ["a", "a.run", "b", "b.run"]);
     }
-    await until(
+    await untilInstance(
       "the source keeps nothing of them",
       async () => await sessionsAndSlots(source) === 0,
     );
@@ -223,8 +230,8 @@ await instance.clone({
 `;
 
 async function killInClone(
-  kit: Kit,
-  copy: Made,
+  kit: InstanceKit,
+  copy: TestInstance,
   task: Record<string, unknown>,
 ): Promise<void> {
   const script = join(kit.root, "cloner.ts");
@@ -258,7 +265,7 @@ Deno.test("an agent killed in the middle of a clone leaves one that counts as no
     await source.instance.setSlots(["pgraft_b"]);
     const copy = await bare(kit, "b");
     const part = join(kit.root, "part");
-    const pieces = await Array.fromAsync(sentBy(source));
+    const pieces = await Array.fromAsync(backupSentBy(source));
     const whole = new Uint8Array(
       await new Blob(
         pieces.map((piece) => piece.slice()),
@@ -276,7 +283,7 @@ Deno.test("an agent killed in the middle of a clone leaves one that counts as no
       assert(!left.some(({ name }) => name === "backup_label"));
       assertEquals((await copy.instance.inspect()).kind, "empty");
     }
-    await copy.instance.clone(cloneFrom(source, () => sentBy(source)));
+    await copy.instance.clone(cloneFrom(source, () => backupSentBy(source)));
     await streamsFrom(copy, source);
     assertEquals(await readRows(copy), [1]);
   }));
@@ -394,8 +401,8 @@ Deno.test("namesToCopy() leaves out what belongs to the running server", () => {
   );
 });
 
-Deno.test("segmentName() names the log's files as PostgreSQL does", () => {
-  assertEquals(segmentName(1, 1, 16 << 20), "000000010000000000000001");
-  assertEquals(segmentName(26, 256, 16 << 20), "0000001A0000000100000000");
-  assertEquals(segmentName(1, 5, 1 << 30), "000000010000000100000001");
+Deno.test("walSegmentName() names the log's files as PostgreSQL does", () => {
+  assertEquals(walSegmentName(1, 1, 16 << 20), "000000010000000000000001");
+  assertEquals(walSegmentName(26, 256, 16 << 20), "0000001A0000000100000000");
+  assertEquals(walSegmentName(1, 5, 1 << 30), "000000010000000100000001");
 });

@@ -1,12 +1,12 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import {
-  allTitles,
-  ALONE,
-  type Kit,
+  allProcessTitles,
+  type InstanceKit,
   LIMIT_MS,
   PASSWORD,
   PROGRAMS,
-  until,
+  STANDALONE,
+  untilInstance,
   withKit,
 } from "../../testing/pg/instance/instance_kit.ts";
 import { findBinaries, InstanceError, type InstanceErrorCode } from "./mod.ts";
@@ -28,7 +28,7 @@ async function refuses(
 
 /** A directory of programs: the real ones, but for those that are given as scripts. */
 async function programs(
-  kit: Kit,
+  kit: InstanceKit,
   scripts: Record<string, string>,
 ): Promise<string> {
   const real = await findBinaries(null);
@@ -164,7 +164,7 @@ Deno.test("start() says that the port is taken, and leaves nothing running", () 
     const { instance, port } = await kit.initialized("a");
     const listener = Deno.listen({ hostname: "127.0.0.1", port });
     kit.defer(() => listener.close());
-    await instance.render(ALONE);
+    await instance.render(STANDALONE);
     await refuses(
       "port_taken",
       /127\.0\.0\.1:\d+ is taken.*elsewhere/,
@@ -190,7 +190,7 @@ Deno.test("start() leaves out a parameter that PostgreSQL does not know, and say
     const { instance, log } = await kit.initialized("a", {
       parameters: new Map([["max_conections", "5"], ["work_mem", "5MB"]]),
     });
-    await instance.render(ALONE);
+    await instance.render(STANDALONE);
     await instance.start();
     await instance.keepClosed();
     assertEquals(await instance.reload(), null);
@@ -217,7 +217,7 @@ Deno.test("reload() says that a pg_hba rule can't be read any more, and the form
     });
     const bases = `${dataDir}/bases`;
     await Deno.writeTextFile(bases, "postgres\n");
-    await instance.render({ ...ALONE, hba: "open" });
+    await instance.render({ ...STANDALONE, hba: "open" });
     await instance.start();
     assertEquals(await instance.reload(), null);
     assertEquals(await instance.findRulesFault({ timeoutMs: LIMIT_MS }), null);
@@ -277,9 +277,9 @@ Deno.test("clone() ends at once when the copy cannot fit, and leaves the former 
       () => instance.clone(options),
     );
     assertEquals((await instance.inspect()).kind, "present");
-    await until(
+    await untilInstance(
       "its children are gone",
-      () => !allTitles().includes("sleep 1001"),
+      () => !allProcessTitles().includes("sleep 1001"),
     );
   }));
 
@@ -325,7 +325,7 @@ Deno.test({
       await refuses(
         "bad_setting",
         /cannot be next.*choose a higher/,
-        () => a.instance.layFillers(2),
+        () => a.instance.createFillerHistory(2),
       );
     }),
 });

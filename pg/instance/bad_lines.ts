@@ -1,8 +1,8 @@
 import { join } from "node:path";
-import type { OwnConnection } from "./connection.ts";
+import type { DedicatedConnection } from "./connection.ts";
 import { InstanceError } from "./errors.ts";
 import { lastLines } from "./faults.ts";
-import type { Place } from "./instance_context.ts";
+import type { InstanceContext } from "./instance_context.ts";
 import { runCommand } from "./processes.ts";
 
 /** How long an edit of a file may take. */
@@ -30,7 +30,7 @@ const BAD_LINES = `
 
 /** Finds the lines that prevent a reload. */
 export async function findBadLines(
-  connection: OwnConnection,
+  connection: DedicatedConnection,
   timeoutMs: number,
 ): Promise<BadLine[]> {
   return await connection.run<BadLine>(BAD_LINES, [], timeoutMs);
@@ -43,8 +43,10 @@ const SAID =
  * Finds the lines that prevent a start. It uses `postgres -C`, because any client can inject text into the server
  * log.
  */
-export async function findUnreadableLines(place: Place): Promise<BadLine[]> {
-  const { clock, dataDir, options: { binaries } } = place;
+export async function findUnreadableLines(
+  context: InstanceContext,
+): Promise<BadLine[]> {
+  const { clock, dataDir, options: { binaries } } = context;
   const { stderr } = await runCommand(
     join(binaries.dir, "postgres"),
     ["-D", dataDir, "-C", "server_version"],
@@ -64,15 +66,15 @@ export async function findUnreadableLines(place: Place): Promise<BadLine[]> {
  * Comments out lines that make PostgreSQL reject all settings. Otherwise its upstream could not be changed or
  * cleared, which would block a failover (R12).
  */
-export async function takeOut(
-  place: Place,
+export async function disableBadLines(
+  context: InstanceContext,
   bad: readonly BadLine[],
 ): Promise<void> {
   for (const [file, lines] of Map.groupBy(bad, (one) => one.file)) {
-    await commentOut(place, file, lines);
+    await commentOut(context, file, lines);
     for (const { line, why, name } of lines) {
-      if (leaveOut(place, name)) continue;
-      place.options.log(
+      if (leaveOut(context, name)) continue;
+      context.options.log(
         "warning",
         `Line ${line} of "${file}" kept PostgreSQL from all of its settings (${why}), and is a comment now: correct it`,
       );
@@ -84,7 +86,7 @@ export async function takeOut(
  * Drops an unknown user parameter, which pgraft would otherwise write again. Returns whether it was a user parameter.
  */
 function leaveOut(
-  { parameters, options }: Place,
+  { parameters, options }: InstanceContext,
   unknown: string | null,
 ): boolean {
   const name = unknown?.toLowerCase();
@@ -101,7 +103,7 @@ function leaveOut(
 }
 
 async function commentOut(
-  { clock }: Place,
+  { clock }: InstanceContext,
   file: string,
   bad: readonly BadLine[],
 ): Promise<void> {

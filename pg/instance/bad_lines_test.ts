@@ -1,10 +1,10 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import {
-  ALONE,
   LIMIT_MS,
-  type Made,
   readRows,
+  STANDALONE,
+  type TestInstance,
   withKit,
 } from "../../testing/pg/instance/instance_kit.ts";
 import { InstanceError } from "./mod.ts";
@@ -20,7 +20,7 @@ const MISTAKES = [
 ];
 
 async function append(
-  made: Made,
+  made: TestInstance,
   name: string,
   lines: string[],
 ): Promise<void> {
@@ -28,12 +28,12 @@ async function append(
   await Deno.writeTextFile(path, `${lines.join("\n")}\n`, { append: true });
 }
 
-async function linesWith(made: Made, name: string): Promise<string[]> {
+async function linesWith(made: TestInstance, name: string): Promise<string[]> {
   const text = await Deno.readTextFile(join(made.dataDir, name));
   return text.split("\n").filter((line) => line.startsWith("# pgraft: "));
 }
 
-function warnings({ log }: Made): string[] {
+function warnings({ log }: TestInstance): string[] {
   return log.filter((line) => line.startsWith("warning: "));
 }
 
@@ -45,7 +45,7 @@ Deno.test("a standby is cut from its upstream whatever the users have put into i
     const before = await Deno.stat(path);
     await append(b, "postgresql.conf", MISTAKES);
     await append(b, "postgresql.auto.conf", ["nonsense"]);
-    await b.instance.render(ALONE);
+    await b.instance.render(STANDALONE);
     assertEquals(await b.instance.reload({ ...LIMIT, of: "settings" }), null);
     const shown = await b.instance.query<{ conninfo: string; memory: string }>(
       `select current_setting('primary_conninfo') as conninfo,
@@ -103,7 +103,7 @@ Deno.test("words about a line that somebody had the server say change no file", 
     const a = await kit.initialized("a", {
       parameters: new Map([["shared_buffers", words]]),
     });
-    await a.instance.render(ALONE);
+    await a.instance.render(STANDALONE);
     const error = await assertRejects(
       () => a.instance.start(LIMIT),
       InstanceError,

@@ -1,6 +1,6 @@
 import { type Lsn, parseLsn, present } from "../../base/mod.ts";
-import type { OwnConnection } from "./connection.ts";
-import type { Place } from "./instance_context.ts";
+import type { DedicatedConnection } from "./connection.ts";
+import type { InstanceContext } from "./instance_context.ts";
 import { waitFor } from "./wait.ts";
 
 const SYNC_SETTINGS = { synchronous_commit: "on" };
@@ -13,18 +13,18 @@ const TERMINATE_TIMEOUT_MS = 2_000;
  * result is no longer needed.
  */
 async function terminate(
-  place: Place,
-  connection: OwnConnection,
+  context: InstanceContext,
+  connection: DedicatedConnection,
 ): Promise<void> {
   try {
-    await place.connections.run(
+    await context.connections.run(
       "work",
       "select pg_catalog.pg_terminate_backend($1::int)",
       [connection.pid],
       TERMINATE_TIMEOUT_MS,
     );
   } catch (error) {
-    place.options.log(
+    context.options.log(
       "warning",
       "A waiting commit of pgraft's own could not be ended",
       {
@@ -36,12 +36,12 @@ async function terminate(
 }
 
 /** R20: commits synchronously, and resolves when standbys have confirmed. */
-export async function barrier(
-  place: Place,
+export async function commitSynchronously(
+  context: InstanceContext,
   options: { readonly timeoutMs: number },
 ): Promise<{ lsn: Lsn }> {
   const { timeoutMs } = options;
-  const connection = await place.connections.open({
+  const connection = await context.connections.open({
     timeoutMs,
     settings: SYNC_SETTINGS,
   });
@@ -57,7 +57,7 @@ export async function barrier(
       lsn: present(parseLsn(rows[0]?.lsn ?? ""), "position of the barrier"),
     };
   } catch (error) {
-    await terminate(place, connection);
+    await terminate(context, connection);
     throw error;
   } finally {
     await connection.end();
@@ -65,12 +65,12 @@ export async function barrier(
 }
 
 /** Whether a synchronous commit waits, as it must under the placeholder (T8, R20). */
-export async function seenWaiting(
-  place: Place,
+export async function isCommitWaiting(
+  context: InstanceContext,
   options: { readonly timeoutMs: number },
 ): Promise<boolean> {
   const { timeoutMs } = options;
-  const connection = await place.connections.open({
+  const connection = await context.connections.open({
     timeoutMs,
     settings: SYNC_SETTINGS,
   });
@@ -80,8 +80,8 @@ export async function seenWaiting(
       isOver = true;
     });
   try {
-    return await waitFor(place.clock, { timeoutMs }, async () => {
-      const rows = await place.connections.run<{ waits: boolean }>(
+    return await waitFor(context.clock, { timeoutMs }, async () => {
+      const rows = await context.connections.run<{ waits: boolean }>(
         "work",
         "select wait_event is not distinct from 'SyncRep' as waits from pg_catalog.pg_stat_activity where pid = $1::int",
         [connection.pid],
@@ -91,7 +91,7 @@ export async function seenWaiting(
       return isOver ? false : null;
     }) ?? false;
   } finally {
-    await terminate(place, connection);
+    await terminate(context, connection);
     await connection.end();
     await commit;
   }

@@ -1,7 +1,7 @@
 import { join } from "node:path";
 import { systemClock } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
-import { exists } from "./files.ts";
+import { pathExists } from "./files.ts";
 import { runCommand } from "./processes.ts";
 
 /** PostgreSQL's programs, found and tried. */
@@ -64,7 +64,7 @@ export function syncRaceFixedIn(version: string): string | null {
 async function versionedPlaces(): Promise<string[]> {
   const found: { dir: string; major: number }[] = [];
   for (const { parent, name } of VERSIONED) {
-    if (!await exists(parent)) continue;
+    if (!await pathExists(parent)) continue;
     for await (const entry of Deno.readDir(parent)) {
       const match = name.exec(entry.name);
       if (match === null) continue;

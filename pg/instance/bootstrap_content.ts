@@ -4,15 +4,15 @@ import postgres from "postgres";
 import { messageOf } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
 import { commandFailed } from "./faults.ts";
-import { readIfThere } from "./files.ts";
-import type { Place } from "./instance_context.ts";
-import { type CommandResult, runCommand, sendSignal } from "./processes.ts";
+import { readInstanceFile } from "./files.ts";
+import type { InstanceContext } from "./instance_context.ts";
+import { runCommand, sendSignal, type SubprocessResult } from "./processes.ts";
 import { quoteIdentifier, quoteLiteral } from "./replication_role.ts";
-import type { FirstContent } from "./types.ts";
-import { pause, within } from "./wait.ts";
+import type { BootstrapContent } from "./types.ts";
+import { pauseOnClock, within } from "./wait.ts";
 
 /** The default: no initial content. */
-export const NO_CONTENT: FirstContent = {
+export const NO_CONTENT: BootstrapContent = {
   locale: null,
   initdbOptions: [],
   superuserPassword: null,
@@ -50,31 +50,31 @@ const SETTINGS: Readonly<Record<string, string>> = {
  * Creates the first user and database and runs the user's SQL in the staging directory. A crash or failure leaves
  * nothing, so it takes effect once or not at all.
  */
-export async function fill(
-  place: Place,
+export async function createBootstrapContent(
+  context: InstanceContext,
   dataDir: string,
-  content: FirstContent,
+  content: BootstrapContent,
 ): Promise<void> {
   const { user, database, sql } = content;
   if (user === null && database === null && sql === null) return;
-  const server = launch(place, dataDir);
+  const server = launch(context, dataDir);
   try {
-    await untilReady(place, server);
+    await untilReady(context, server);
     for (const [what, statement] of statementsOf(content)) {
-      await runIn(place, "postgres", statement, {
+      await runIn(context, "postgres", statement, {
         timeoutMs: STATEMENT_TIMEOUT_MS,
         failed: (why) => `${what} failed: ${why}; ${NOTHING_LEFT}`,
       });
     }
     if (sql !== null) {
-      await runIn(place, database ?? "postgres", sql.text, {
+      await runIn(context, database ?? "postgres", sql.text, {
         timeoutMs: SQL_TIMEOUT_MS,
         failed: (why) =>
           `The SQL of "${sql.path}" failed: ${why}; correct it: ${NOTHING_LEFT}`,
       });
     }
   } finally {
-    await stop(place, dataDir, server);
+    await stop(context, dataDir, server);
   }
   const result = await server.ended;
   if (result.code === 0) return;
@@ -82,7 +82,7 @@ export async function fill(
 }
 
 function statementsOf(
-  { user, database }: FirstContent,
+  { user, database }: BootstrapContent,
 ): (readonly [string, string])[] {
   const statements: (readonly [string, string])[] = [];
   if (user !== null) {
@@ -105,16 +105,16 @@ function statementsOf(
 }
 
 interface Server {
-  readonly ended: Promise<CommandResult>;
+  readonly ended: Promise<SubprocessResult>;
   readonly killing: AbortController;
   isOver: boolean;
 }
 
-function launch(place: Place, dataDir: string): Server {
-  const { binaries } = place.options;
+function launch(context: InstanceContext, dataDir: string): Server {
+  const { binaries } = context.options;
   const settings = {
     ...SETTINGS,
-    unix_socket_directories: `"${place.socketDirs[0]}"`,
+    unix_socket_directories: `"${context.socketDirs[0]}"`,
   };
   const args = Object.entries(settings).flatMap((
     [name, value],
@@ -124,7 +124,7 @@ function launch(place: Place, dataDir: string): Server {
     join(binaries.dir, "postgres"),
     ["-D", dataDir, ...args],
     {
-      clock: place.clock,
+      clock: context.clock,
       timeoutMs: 2 * SQL_TIMEOUT_MS,
       signal: killing.signal,
     },
@@ -137,19 +137,22 @@ function launch(place: Place, dataDir: string): Server {
   return server;
 }
 
-async function untilReady(place: Place, server: Server): Promise<void> {
-  const { clock } = place;
+async function untilReady(
+  context: InstanceContext,
+  server: Server,
+): Promise<void> {
+  const { clock } = context;
   const deadlineMs = clock.nowMs() + START_TIMEOUT_MS;
   while (!server.isOver) {
     try {
-      return await runIn(place, "postgres", "select 1", {
+      return await runIn(context, "postgres", "select 1", {
         timeoutMs: START_TIMEOUT_MS,
         failed: (why) => why,
       });
     } catch (error) {
       if (clock.nowMs() >= deadlineMs) throw error;
     }
-    await pause(clock, START_POLL_MS);
+    await pauseOnClock(clock, START_POLL_MS);
   }
   throw commandFailed(
     "Starting the new database",
@@ -159,22 +162,22 @@ async function untilReady(place: Place, server: Server): Promise<void> {
 }
 
 async function stop(
-  place: Place,
+  context: InstanceContext,
   dataDir: string,
   server: Server,
 ): Promise<void> {
-  const text = await readIfThere(join(dataDir, "postmaster.pid"));
+  const text = await readInstanceFile(join(dataDir, "postmaster.pid"));
   const pid = parseInt(text ?? "", 10);
   if (!server.isOver && pid > 0) sendSignal(pid, "SIGINT");
   const settled = server.ended.then(() => {}, () => {});
-  await within(place.clock, STOP_TIMEOUT_MS, settled, () => {
+  await within(context.clock, STOP_TIMEOUT_MS, settled, () => {
     server.killing.abort();
   });
 }
 
 /** Runs a text as one message, and so as one transaction, on a connection of its own. */
 async function runIn(
-  { options, socketDirs, clock }: Place,
+  { options, socketDirs, clock }: InstanceContext,
   database: string,
   text: string,
   how: {

@@ -1,16 +1,16 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import postgres from "postgres";
 import {
-  allTitles,
-  ALONE,
+  allProcessTitles,
   LIMIT_MS,
-  type Made,
   PASSWORD,
-  until,
+  STANDALONE,
+  type TestInstance,
+  untilInstance,
   withKit,
 } from "../../testing/pg/instance/instance_kit.ts";
 import { NO_CONTENT } from "./bootstrap_content.ts";
-import { exists } from "./files.ts";
+import { pathExists } from "./files.ts";
 import { InstanceError } from "./mod.ts";
 import { pidsIn, titleOf } from "./processes.ts";
 
@@ -18,7 +18,7 @@ const USER_PASSWORD = "app's \\ et-9f3";
 
 /** What a client reads over TCP, with a password. */
 async function readAs(
-  made: Made,
+  made: TestInstance,
   who: { user: string; database: string; pass: string },
   text: string,
 ): Promise<unknown[]> {
@@ -65,9 +65,9 @@ Deno.test("a new database has the user, the database and the SQL that were asked
       [state.controlState, state.segmentBytes, state.hasChecksums],
       ["shut down", 4 * 1024 * 1024, true],
     );
-    assertEquals(await exists(`${kit.root}/archived`), false);
-    assertEquals(await exists(`${kit.root}/a.run/server.log`), false);
-    await made.instance.render({ ...ALONE, hba: "open" });
+    assertEquals(await pathExists(`${kit.root}/archived`), false);
+    assertEquals(await pathExists(`${kit.root}/a.run/server.log`), false);
+    await made.instance.render({ ...STANDALONE, hba: "open" });
     await made.instance.start();
     await made.instance.promote({ timeoutMs: LIMIT_MS });
     const database = "shop's";
@@ -116,9 +116,9 @@ Deno.test("SQL that fails leaves nothing, says where in a sentence, and can be t
         }), InstanceError);
       assertMatch(error.message, words);
       assert(!error.message.includes("et-9f3"));
-      seen.push(allTitles());
+      seen.push(allProcessTitles());
       assertEquals(await made.instance.inspect(), { kind: "empty" });
-      assertEquals(await exists(`${made.dataDir}.pgraft-new`), false);
+      assertEquals(await pathExists(`${made.dataDir}.pgraft-new`), false);
       assertEquals(pidsIn(`${made.dataDir}.pgraft-new`), []);
     }
     const staging = `${made.dataDir}.pgraft-new`;
@@ -147,7 +147,7 @@ Deno.test("a server that a killed founder left in the making is ended before its
       },
     }).catch(() => {});
     const staging = `${made.dataDir}.pgraft-new`;
-    await until(
+    await untilInstance(
       "the SQL runs",
       () => pidsIn(staging).some((pid) => titleOf(pid).includes("SELECT")),
     );
@@ -157,5 +157,5 @@ Deno.test("a server that a killed founder left in the making is ended before its
     await made.instance.initialize();
     await slow;
     assertEquals(pidsIn(staging), []);
-    assertEquals(allTitles().includes(staging), false);
+    assertEquals(allProcessTitles().includes(staging), false);
   }));

@@ -6,9 +6,9 @@ import { diskFreeBytes } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
 import { commandFailed } from "./faults.ts";
 import {
-  exists,
   makePrivate,
-  readIfThere,
+  pathExists,
+  readInstanceFile,
   removeIfThere,
   renameDurably,
   syncPath,
@@ -16,7 +16,7 @@ import {
 } from "./files.ts";
 import { clearStaging, stagingOf } from "./initialize.ts";
 import { rewindMarker } from "./inspect.ts";
-import type { Place } from "./instance_context.ts";
+import type { InstanceContext } from "./instance_context.ts";
 import { pidsIn, runCommand } from "./processes.ts";
 import {
   writeClosedFiles,
@@ -38,17 +38,17 @@ const NOT_INHERITED: ReadonlyMap<string, string> = new Map([
   ["restore_command", ""],
 ]);
 
-function oldDir(place: Place): string {
-  return `${place.dataDir}.old`;
+function oldDir(context: InstanceContext): string {
+  return `${context.dataDir}.old`;
 }
 
 /** Throws if any process runs in the data directory. */
-export function checkStopped(place: Place, what: string): void {
-  const left = pidsIn(place.dataDir);
+export function checkStopped(context: InstanceContext, what: string): void {
+  const left = pidsIn(context.dataDir);
   if (left.length === 0) return;
   throw new InstanceError(
     "not_stopped",
-    `PostgreSQL runs in "${place.dataDir}" (${left.length} processes): stop it before the ${what}`,
+    `PostgreSQL runs in "${context.dataDir}" (${left.length} processes): stop it before the ${what}`,
   );
 }
 
@@ -68,15 +68,15 @@ function progressReader(
 }
 
 async function copyByProgram(
-  place: Place,
+  context: InstanceContext,
   staging: string,
   options: CloneOptions,
 ): Promise<void> {
-  const { binaries } = place.options;
-  const freeBytes = await diskFreeBytes(place);
+  const { binaries } = context.options;
+  const freeBytes = await diskFreeBytes(context);
   const tooSmall = new AbortController();
   let needBytes = 0;
-  const target = conninfo(upstreamConninfo(place, {
+  const target = conninfo(upstreamConninfo(context, {
     ...options.source,
     applicationName: options.applicationName ?? "pgraft_clone",
   }));
@@ -95,7 +95,7 @@ async function copyByProgram(
         target,
       ],
       {
-        clock: place.clock,
+        clock: context.clock,
         timeoutMs: CLONE_TIMEOUT_MS,
         signal: AbortSignal.any([
           tooSmall.signal,
@@ -118,14 +118,14 @@ async function copyByProgram(
     if (needBytes === 0) throw error;
     throw new InstanceError(
       "disk_full",
-      `The clone needs ${needBytes} bytes beside "${place.dataDir}" and ${freeBytes} are free: free some, or clone in place`,
+      `The clone needs ${needBytes} bytes beside "${context.dataDir}" and ${freeBytes} are free: free some, or clone in place`,
     );
   }
 }
 
 /** Without pg_basebackup the source's agent sends its files. */
 async function copyFromAgent(
-  place: Place,
+  context: InstanceContext,
   staging: string,
   options: CloneOptions,
   openBackup: NonNullable<CloneOptions["openBackup"]>,
@@ -133,7 +133,7 @@ async function copyFromAgent(
   const { source, systemId, onProgress, signal } = options;
   const from = `${source.host}:${source.port}`;
   try {
-    await writeBackup(place, staging, openBackup(signal), {
+    await writeBackup(context, staging, openBackup(signal), {
       systemId,
       from,
       ...onProgress === undefined ? {} : { onProgress },
@@ -161,14 +161,14 @@ function isTakenTablespace(error: unknown): boolean {
 }
 
 async function copy(
-  place: Place,
+  context: InstanceContext,
   staging: string,
   options: CloneOptions,
 ): Promise<void> {
   const { openBackup } = options;
-  if (place.options.binaries.hasBaseBackup) {
+  if (context.options.binaries.hasBaseBackup) {
     try {
-      return await copyByProgram(place, staging, options);
+      return await copyByProgram(context, staging, options);
     } catch (error) {
       if (!openBackup || !isTakenTablespace(error)) throw error;
     }
@@ -177,9 +177,9 @@ async function copy(
     await makePrivate(staging);
   }
   if (openBackup) {
-    return await copyFromAgent(place, staging, options, openBackup);
+    return await copyFromAgent(context, staging, options, openBackup);
   }
-  const { dir, major } = place.options.binaries;
+  const { dir, major } = context.options.binaries;
   throw new InstanceError(
     "no_binaries",
     `There is no pg_basebackup in "${dir}": install PostgreSQL's client package of version ${major}`,
@@ -207,84 +207,93 @@ async function checkCopy(
 }
 
 /** From here on a start of the copy by anybody is a closed standby without upstream (R25). */
-async function finishCopy(place: Place, staging: string): Promise<void> {
+async function finishCopy(
+  context: InstanceContext,
+  staging: string,
+): Promise<void> {
   const auto = join(staging, "postgresql.auto.conf");
-  const text = mergeAutoConf(await readIfThere(auto) ?? "", NOT_INHERITED);
+  const text = mergeAutoConf(await readInstanceFile(auto) ?? "", NOT_INHERITED);
   await writeDurably(auto, text);
-  await writeClosedFiles(place, staging);
+  await writeClosedFiles(context, staging);
   await writeStandbySignal(staging);
   await syncPath(staging);
 }
 
 /** An existing `.old` predates a clone that never streamed, so it is kept instead of that clone. */
-async function makeRoom(place: Place, keepOld: boolean): Promise<void> {
-  if (!await exists(place.dataDir)) return;
-  if (keepOld && !await exists(oldDir(place))) {
-    await renameDurably(place.dataDir, oldDir(place));
+async function makeRoom(
+  context: InstanceContext,
+  keepOld: boolean,
+): Promise<void> {
+  if (!await pathExists(context.dataDir)) return;
+  if (keepOld && !await pathExists(oldDir(context))) {
+    await renameDurably(context.dataDir, oldDir(context));
     return;
   }
-  const dropped = `${place.dataDir}.pgraft-dropped`;
-  await removeCopy(place, dropped);
-  await renameDurably(place.dataDir, dropped);
-  await removeCopy(place, dropped);
+  const dropped = `${context.dataDir}.pgraft-dropped`;
+  await removeCopy(context, dropped);
+  await renameDurably(context.dataDir, dropped);
+  await removeCopy(context, dropped);
 }
 
 /** Copies another server's data beside the data directory, and renames it when it is whole. */
-export async function clone(
-  place: Place,
+export async function cloneDataDir(
+  context: InstanceContext,
   options: CloneOptions,
 ): Promise<void> {
-  checkStopped(place, "clone");
-  const staging = stagingOf(place.dataDir);
-  await clearStaging(place);
-  await writePassFile(place, options);
+  checkStopped(context, "clone");
+  const staging = stagingOf(context.dataDir);
+  await clearStaging(context);
+  await writePassFile(context, options);
   if (!options.keepOld) {
     await options.beforeReplacing?.();
-    await makeRoom(place, false);
+    await makeRoom(context, false);
   }
   try {
     await makePrivate(staging);
-    await copy(place, staging, options);
+    await copy(context, staging, options);
     await checkCopy(staging, options);
-    await finishCopy(place, staging);
+    await finishCopy(context, staging);
     if (options.keepOld) {
       await options.beforeReplacing?.();
-      await makeRoom(place, true);
+      await makeRoom(context, true);
     }
-    await removeIfThere(rewindMarker(place.dataDir));
-    await renameDurably(staging, place.dataDir);
+    await removeIfThere(rewindMarker(context.dataDir));
+    await renameDurably(staging, context.dataDir);
   } finally {
-    await removeCopy(place, staging);
+    await removeCopy(context, staging);
   }
 }
 
 /** Removes the old data that a clone set aside. */
-export async function dropOld(place: Place): Promise<void> {
-  await removeCopy(place, oldDir(place));
+export async function dropOld(context: InstanceContext): Promise<void> {
+  await removeCopy(context, oldDir(context));
 }
 
 /** Deletes the data directory, and what clones and rewinds have left beside it. */
-export async function removeData(place: Place): Promise<void> {
-  checkStopped(place, "directory is deleted");
-  await clearStaging(place);
-  await dropOld(place);
-  await removeCopy(place, place.dataDir);
-  await removeIfThere(rewindMarker(place.dataDir));
+export async function removeData(context: InstanceContext): Promise<void> {
+  checkStopped(context, "directory is deleted");
+  await clearStaging(context);
+  await dropOld(context);
+  await removeCopy(context, context.dataDir);
+  await removeIfThere(rewindMarker(context.dataDir));
 }
 
 /** Renames the data directory together with its rewind marker. */
-export async function moveAside(place: Place, suffix: string): Promise<string> {
-  checkStopped(place, "directory is moved");
-  const target = `${place.dataDir}.${suffix}`;
-  if (!/^[\w.-]+$/.test(suffix) || await exists(target)) {
+export async function moveDataDirAside(
+  context: InstanceContext,
+  suffix: string,
+): Promise<string> {
+  checkStopped(context, "directory is moved");
+  const target = `${context.dataDir}.${suffix}`;
+  if (!/^[\w.-]+$/.test(suffix) || await pathExists(target)) {
     throw new InstanceError(
       "bad_directory",
       `"${target}" exists or is no name: choose another suffix`,
     );
   }
-  await renameDurably(place.dataDir, target);
-  if (await exists(rewindMarker(place.dataDir))) {
-    await renameDurably(rewindMarker(place.dataDir), rewindMarker(target));
+  await renameDurably(context.dataDir, target);
+  if (await pathExists(rewindMarker(context.dataDir))) {
+    await renameDurably(rewindMarker(context.dataDir), rewindMarker(target));
   }
   return target;
 }

@@ -5,11 +5,15 @@ import { removeIfThere } from "./files.ts";
 import { checkHbaRules } from "./hba_check.ts";
 import { ownedReason } from "./settings.ts";
 import { readTls } from "./tls.ts";
-import { modelIn, startInVain, type StartSite } from "./trial_start.ts";
+import {
+  runTrialStart,
+  templateDataDir,
+  type TrialStartContext,
+} from "./trial_start.ts";
 import type { InstanceOptions } from "./types.ts";
 
 /** A PostgreSQL setting in the node's file that PostgreSQL or pgraft rejects. */
-export interface GivenFault {
+export interface PostgresConfigProblem {
   /** The setting in `[postgresql]`, or the section below it. */
   readonly of: "parameters" | "hba" | "tls_cert";
   /** The parameter or rule; null where none is named. */
@@ -18,7 +22,7 @@ export interface GivenFault {
 }
 
 /** The PostgreSQL settings in the node's file. */
-export type Given = Pick<
+export type PostgresConfigInput = Pick<
   InstanceOptions,
   "parameters" | "hbaRules" | "dataDir" | "tls"
 >;
@@ -30,13 +34,13 @@ export type Given = Pick<
  * @param given The settings to check.
  * @returns Everything that is wrong.
  */
-export async function checkGiven(
+export async function checkPostgresConfig(
   binaries: Binaries,
-  { parameters, hbaRules, dataDir, tls }: Given,
-): Promise<GivenFault[]> {
+  { parameters, hbaRules, dataDir, tls }: PostgresConfigInput,
+): Promise<PostgresConfigProblem[]> {
   const runDir = await Deno.makeTempDir({ prefix: "pgraft-check-" });
   // If the data directory is unreadable, initdb creates a template.
-  const model = await modelIn(dataDir, binaries).catch(() => null);
+  const model = await templateDataDir(dataDir, binaries).catch(() => null);
   const site = { binaries, clock: systemClock(), runDir, model };
   try {
     const rules = await checkHbaRules(site, hbaRules, dataDir);
@@ -51,12 +55,12 @@ export async function checkGiven(
 }
 
 async function parameterFaults(
-  { binaries, ...site }: StartSite,
-  parameters: Given["parameters"],
-): Promise<GivenFault[]> {
+  { binaries, ...site }: TrialStartContext,
+  parameters: PostgresConfigInput["parameters"],
+): Promise<PostgresConfigProblem[]> {
   const of = "parameters";
   const names = [...parameters.keys()];
-  const faults = names.flatMap((name): GivenFault[] => {
+  const faults = names.flatMap((name): PostgresConfigProblem[] => {
     const reason = ownedReason(name);
     if (reason === null) return [];
     return [{ of, name, why: `pgraft owns it: ${reason}; remove it` }];
@@ -72,14 +76,14 @@ async function parameterFaults(
 }
 
 async function tlsFaults(
-  site: StartSite,
-  tls: NonNullable<Given["tls"]>,
-): Promise<GivenFault[]> {
-  const fault = (why: string): GivenFault[] => [
+  site: TrialStartContext,
+  tls: NonNullable<PostgresConfigInput["tls"]>,
+): Promise<PostgresConfigProblem[]> {
+  const fault = (why: string): PostgresConfigProblem[] => [
     { of: "tls_cert", name: null, why },
   ];
   try {
-    const said = await startInVain(site, {
+    const said = await runTrialStart(site, {
       hba: "local all all reject\n",
       more: await readTls(tls),
       settings: {

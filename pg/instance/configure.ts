@@ -2,22 +2,22 @@ import { join } from "node:path";
 import { LEAST_SETTING_NAMES, readControl } from "./control_file.ts";
 import { lastLines } from "./faults.ts";
 import { makePrivate, removeIfThere, writeDurably } from "./files.ts";
-import type { Place } from "./instance_context.ts";
+import type { InstanceContext } from "./instance_context.ts";
 import { runCommand } from "./processes.ts";
 import { writeParameters } from "./render.ts";
-import { formatSettings, wantedLeast } from "./settings.ts";
+import { configuredLimits, formatSettings } from "./settings.ts";
 import type { ConfigurationView } from "./types.ts";
 
 /** The timeout of an offline parameter check. */
 const CHECK_TIMEOUT_MS = 10_000;
 
 /** Writes new parameters. They take effect after a reload or restart. */
-export async function configure(
-  place: Place,
+export async function setUserParameters(
+  context: InstanceContext,
   parameters: ReadonlyMap<string, string>,
 ): Promise<boolean> {
-  place.parameters.current = parameters;
-  return await writeParameters(place, place.dataDir);
+  context.parameters.current = parameters;
+  return await writeParameters(context, context.dataDir);
 }
 
 /** The include directives of postgresql.conf. */
@@ -29,8 +29,8 @@ const INCLUDE = /^include(?:_dir|_if_exists)?$/i;
  */
 export async function checkParameters(
   { options: { binaries }, runDir, clock }:
-    & Pick<Place, "runDir" | "clock">
-    & { readonly options: Pick<Place["options"], "binaries"> },
+    & Pick<InstanceContext, "runDir" | "clock">
+    & { readonly options: Pick<InstanceContext["options"], "binaries"> },
   parameters: ReadonlyMap<string, string>,
 ): Promise<string | null> {
   const order = [...parameters.keys()].find((name) => INCLUDE.test(name));
@@ -81,19 +81,19 @@ where name = any(pg_catalog.string_to_array($1, ','))`;
 
 /** Asks a running server which of its parameters wait for a restart, and which it did not take. */
 export async function viewConfiguration(
-  place: Place,
+  context: InstanceContext,
   { timeoutMs }: { readonly timeoutMs: number },
 ): Promise<ConfigurationView> {
   const ask = <T>(text: string): Promise<T[]> =>
-    place.connections.run<T>("control", text, [], timeoutMs);
+    context.connections.run<T>("control", text, [], timeoutMs);
   const pending = await ask<{ name: string }>(PENDING);
   const faults = await ask<{ fault: string }>(FAULTS);
-  const toLower = await viewLower(place, timeoutMs);
+  const toLower = await viewLower(context, timeoutMs);
   const names = [...pending.map(({ name }) => name), ...toLower.byRestart];
   return {
     pendingRestart: [...new Set(names)].toSorted(),
     pendingPrimary: toLower.byPrimary,
-    fault: [...faults.map(({ fault }) => fault), place.tls.fault ?? []].flat()
+    fault: [...faults.map(({ fault }) => fault), context.tls.fault ?? []].flat()
       .join("; ") || null,
   };
 }
@@ -103,14 +103,14 @@ export async function viewConfiguration(
  * allows it (T30).
  */
 async function viewLower(
-  place: Place,
+  context: InstanceContext,
   timeoutMs: number,
 ): Promise<{ readonly byRestart: string[]; readonly byPrimary: string[] }> {
-  const wanted = wantedLeast(place.parameters.current);
-  const rows = await place.connections.run<
+  const wanted = configuredLimits(context.parameters.current);
+  const rows = await context.connections.run<
     { name: string; has: number; standby: boolean }
   >("control", LEAST, [LEAST_SETTING_NAMES.join(",")], timeoutMs);
-  const control = await readControl(place.dataDir);
+  const control = await readControl(context.dataDir);
   const asked = typeof control === "string" ? null : control.leastSettings;
   const above = rows.filter(({ name, has }) => has > (wanted.get(name) ?? has));
   const isByRestart = ({ name, has, standby }: typeof rows[number]): boolean =>
@@ -123,23 +123,25 @@ async function viewLower(
 }
 
 /** The limits that are higher in pg_control than in the parameters (T30). */
-export async function settingsToLower(place: Place): Promise<string[]> {
-  const control = await readControl(place.dataDir);
+export async function settingsToLower(
+  context: InstanceContext,
+): Promise<string[]> {
+  const control = await readControl(context.dataDir);
   if (typeof control === "string") return [];
-  const wanted = wantedLeast(place.parameters.current);
+  const wanted = configuredLimits(context.parameters.current);
   return [...control.leastSettings].filter(([name, least]) =>
     (wanted.get(name) ?? least) < least
   ).map(([name]) => name);
 }
 
 /** The limits that are lower on this standby than on its primary, which pauses replay (T30). */
-export async function settingsShort(
-  place: Place,
+export async function settingsBelowPrimary(
+  context: InstanceContext,
   { timeoutMs }: { readonly timeoutMs: number },
 ): Promise<string[]> {
-  const control = await readControl(place.dataDir);
+  const control = await readControl(context.dataDir);
   if (typeof control === "string") return [];
-  const rows = await place.connections.run<{ name: string; value: string }>(
+  const rows = await context.connections.run<{ name: string; value: string }>(
     "control",
     `select name, pg_catalog.current_setting(name) as value from pg_catalog.unnest(pg_catalog.string_to_array($1, ',')) as name`,
     [LEAST_SETTING_NAMES.join(",")],

@@ -75,7 +75,7 @@ export interface TcpLogin extends HostPort {
 }
 
 /** A dedicated connection. The caller must close it. */
-export interface OwnConnection {
+export interface DedicatedConnection {
   /** The backend's PID. */
   readonly pid: number;
   /** Runs one statement; without parameters also several, in one transaction. */
@@ -121,7 +121,7 @@ export interface Connections {
      * @default {false}
      */
     readonly isForUsers?: boolean;
-  }): Promise<OwnConnection>;
+  }): Promise<DedicatedConnection>;
   /** Closes the persistent connections; the next statement reconnects. */
   drop(): Promise<void>;
 }
@@ -134,7 +134,7 @@ interface Statement {
   readonly isKept: boolean;
 }
 
-interface Kept {
+interface PersistentConnections {
   has(name: ConnectionName): boolean;
   run<T>(name: ConnectionName, statement: Statement): Promise<T[]>;
   drop(): Promise<void>;
@@ -262,7 +262,7 @@ async function openOwn(
   target: Site,
   link: Link,
   timeoutMs: number,
-): Promise<OwnConnection> {
+): Promise<DedicatedConnection> {
   const run = async <T>(
     text: string,
     params: readonly unknown[],
@@ -293,7 +293,7 @@ async function openOwn(
   }
 }
 
-function createKept(target: Site): Kept {
+function createKept(target: Site): PersistentConnections {
   const kept = new Map<ConnectionName, Link>();
   return {
     has: (name) => kept.has(name),
@@ -350,7 +350,7 @@ export function createConnections(target: Target): Connections {
     open: (
       { timeoutMs, settings, database, user, tcp, isForUsers = false },
     ) => {
-      const open = (): Promise<OwnConnection> => {
+      const open = (): Promise<DedicatedConnection> => {
         const link = connect(
           { ...target, user: user ?? target.user, ...tcp && { tcp } },
           { ...settings, ...isForUsers ? {} : OWN_SETTINGS },
@@ -367,7 +367,7 @@ export function createConnections(target: Target): Connections {
 }
 
 /** SQLSTATE too_many_connections. */
-const NO_PLACE = "53300";
+const TOO_MANY_CONNECTIONS = "53300";
 /** Other clients may take a freed slot first. */
 const MAX_TRIES = 5;
 
@@ -381,7 +381,7 @@ async function withRoom<T>(
       return await run();
     } catch (error) {
       const isFull = error instanceof InstanceError &&
-        error.sqlState === NO_PLACE;
+        error.sqlState === TOO_MANY_CONNECTIONS;
       if (!isFull || tries === MAX_TRIES || !await makeRoom()) throw error;
     }
   }
@@ -389,7 +389,7 @@ async function withRoom<T>(
 
 async function runKept<T>(
   { clock, socketPath }: Site,
-  kept: Kept,
+  kept: PersistentConnections,
   name: ConnectionName,
   { text, params, timeoutMs }: Omit<Statement, "isKept">,
 ): Promise<T[]> {

@@ -5,7 +5,7 @@ import { cwdOf, pidsIn, sendSignal } from "./processes.ts";
  * Tracks the processes whose working directory is the data directory (R23). Scanning /proc is expensive, so it is
  * repeated only when all known ones have exited.
  */
-export interface Occupants {
+export interface DataDirProcesses {
   /** Whether any such process exists. */
   isAny(): boolean;
   /** Kills those not yet killed. Returns whether any remain. */
@@ -13,7 +13,7 @@ export interface Occupants {
 }
 
 /** Creates the tracker for a data directory. */
-export function createOccupants(dataDir: string): Occupants {
+export function createDataDirProcesses(dataDir: string): DataDirProcesses {
   let seen: number[] = [];
   let areKilled = false;
 

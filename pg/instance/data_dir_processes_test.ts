@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
-import { until } from "../../testing/pg/instance/instance_kit.ts";
-import { createOccupants } from "./data_dir_processes.ts";
+import { untilInstance } from "../../testing/pg/instance/instance_kit.ts";
+import { createDataDirProcesses } from "./data_dir_processes.ts";
 
 interface Sleeper extends AsyncDisposable {
   hasEnded(): boolean;
@@ -34,16 +34,19 @@ function sleepIn(directory: string): Sleeper {
 Deno.test("occupants are seen, killed, and newcomers with them once those have gone (R23)", async () => {
   const root = await Deno.makeTempDir({ prefix: "pgraft-occupants-" });
   try {
-    const occupants = createOccupants(root);
+    const occupants = createDataDirProcesses(root);
     assertEquals(occupants.isAny(), false);
     await using first = sleepIn(root);
     assertEquals(occupants.isAny(), true);
     await using second = sleepIn(root);
     assertEquals(occupants.kill(), true);
-    await until("both have gone", () => first.hasEnded() && second.hasEnded());
+    await untilInstance(
+      "both have gone",
+      () => first.hasEnded() && second.hasEnded(),
+    );
     await using third = sleepIn(root);
-    await until("nobody is left", () => !occupants.kill());
-    await until("the third has gone", third.hasEnded);
+    await untilInstance("nobody is left", () => !occupants.kill());
+    await untilInstance("the third has gone", third.hasEnded);
     assertEquals(occupants.isAny(), false);
   } finally {
     await Deno.remove(root, { recursive: true });

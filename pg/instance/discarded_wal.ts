@@ -1,13 +1,13 @@
 import { join } from "node:path";
 import { formatLsn, type Lsn, messageOf, parseLsn } from "../../base/mod.ts";
-import type { Place } from "./instance_context.ts";
+import type { InstanceContext } from "./instance_context.ts";
 import { runCommand } from "./processes.ts";
 
 /** A report must not hold up a rejoin. */
 const COUNT_TIMEOUT_MS = 60_000;
 
 /** The size and commit count of a WAL range. */
-export interface Count {
+export interface WalCount {
   /** The length of all records. */
   bytes: number;
   commits: number;
@@ -20,7 +20,10 @@ export interface Count {
  * @param count The totals to update.
  * @returns Takes the next piece of text.
  */
-export function counter(from: Lsn, count: Count): (text: string) => void {
+export function createWalCounter(
+  from: Lsn,
+  count: WalCount,
+): (text: string) => void {
   const ours = new Set<string>();
   let rest = "";
   const readLine = (line: string): void => {
@@ -47,17 +50,17 @@ export function counter(from: Lsn, count: Count): (text: string) => void {
 }
 
 /** Counts the WAL after an LSN on a timeline; null if that is not possible (R29). */
-export async function countGivenUp(
-  place: Place,
+export async function countDiscardedWal(
+  context: InstanceContext,
   timeline: number,
   from: Lsn,
 ): Promise<{ bytes: number; commits: number } | null> {
-  const { binaries, log } = place.options;
+  const { binaries, log } = context.options;
   if (!binaries.hasWalDump) return null;
-  const count: Count = { bytes: 0, commits: 0 };
+  const count: WalCount = { bytes: 0, commits: 0 };
   const args = [
     "-p",
-    join(place.dataDir, "pg_wal"),
+    join(context.dataDir, "pg_wal"),
     "-t",
     String(timeline),
     "-s",
@@ -69,9 +72,9 @@ export async function countGivenUp(
       join(binaries.dir, "pg_waldump"),
       args,
       {
-        clock: place.clock,
+        clock: context.clock,
         timeoutMs: COUNT_TIMEOUT_MS,
-        onOutput: counter(from, count),
+        onOutput: createWalCounter(from, count),
       },
     );
     const isUnreadable = /could not (open|locate|find file|read)/.test(stderr);

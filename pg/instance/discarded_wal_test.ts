@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { counter } from "./discarded_wal.ts";
+import { createWalCounter } from "./discarded_wal.ts";
 
 function line(
   resource: string,
@@ -12,7 +12,7 @@ function line(
 
 Deno.test("what is given up is what stands in the log, not what a segment that ended early left empty", () => {
   const count = { bytes: 0, commits: 0 };
-  const take = counter(0x3000110, count);
+  const take = createWalCounter(0x3000110, count);
   const text = [
     line("Transaction", 34, "0/03000110", "desc: COMMIT 2026-12-01"),
     line("XLOG", 24, "0/03000148", "desc: SWITCH"),

@@ -1,5 +1,5 @@
 import { InstanceError } from "./errors.ts";
-import type { CommandResult } from "./processes.ts";
+import type { SubprocessResult } from "./processes.ts";
 
 const MAX_LINES = 8;
 
@@ -20,7 +20,7 @@ export function faultLines(text: string): string {
 /** Says why a command failed. */
 export function commandFailed(
   what: string,
-  result: CommandResult,
+  result: SubprocessResult,
   wayOut: string,
 ): InstanceError {
   const said = faultLines(`${result.stdout}\n${result.stderr}`);

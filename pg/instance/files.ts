@@ -13,7 +13,7 @@ export async function syncPath(path: string): Promise<void> {
 }
 
 /** Whether there is something at the path. */
-export async function exists(path: string): Promise<boolean> {
+export async function pathExists(path: string): Promise<boolean> {
   try {
     await Deno.lstat(path);
     return true;
@@ -24,7 +24,7 @@ export async function exists(path: string): Promise<boolean> {
 }
 
 /** A file's text, or null when there is none. */
-export async function readIfThere(path: string): Promise<string | null> {
+export async function readInstanceFile(path: string): Promise<string | null> {
   try {
     return await Deno.readTextFile(path);
   } catch (error) {
@@ -91,7 +91,7 @@ export async function replaceIfChanged(
   path: string,
   content: string,
 ): Promise<boolean> {
-  if (await readIfThere(path) === content) return false;
+  if (await readInstanceFile(path) === content) return false;
   const draft = `${path}.pgraft-new`;
   try {
     await removeIfThere(draft);
@@ -108,7 +108,7 @@ export async function writeIfChanged(
   path: string,
   content: string,
 ): Promise<boolean> {
-  if (await readIfThere(path) === content) return false;
+  if (await readInstanceFile(path) === content) return false;
   await writeDurably(path, content);
   return true;
 }

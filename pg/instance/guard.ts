@@ -1,8 +1,8 @@
 import { join } from "node:path";
-import { asOrdinary } from "../../base/mod.ts";
+import { withNormalPriority } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
 import { writeDurably } from "./files.ts";
-import type { Place } from "./instance_context.ts";
+import type { InstanceContext } from "./instance_context.ts";
 import { childEnvironment } from "./processes.ts";
 import type { Guard } from "./types.ts";
 import { within } from "./wait.ts";
@@ -50,12 +50,12 @@ done
 `;
 
 async function untilReady(
-  place: Place,
+  context: InstanceContext,
   child: Deno.ChildProcess,
 ): Promise<void> {
   const reader = child.stdout.getReader();
   const first = await within(
-    place.clock,
+    context.clock,
     READY_TIMEOUT_MS,
     reader.read(),
     () => null,
@@ -70,19 +70,19 @@ async function untilReady(
 
 /** R8: starts a guard that outlives this process. Its token in the file takes over from any earlier guard. */
 export async function startGuard(
-  place: Place,
+  context: InstanceContext,
   options: { readonly graceMs: number },
 ): Promise<Guard> {
   const token = crypto.randomUUID();
-  const takeover = join(place.runDir, "guard.takeover");
+  const takeover = join(context.runDir, "guard.takeover");
   const steps = String(Math.ceil(options.graceMs / STEP_MS));
-  const { program, args } = asOrdinary("/bin/sh", [
+  const { program, args } = withNormalPriority("/bin/sh", [
     "-c",
     GUARD_SCRIPT,
     "pgraft-guard",
     token,
     takeover,
-    place.dataDir,
+    context.dataDir,
     steps,
     String(STOP_STEPS),
   ]);
@@ -98,7 +98,7 @@ export async function startGuard(
     detached: true,
   }).spawn();
   child.unref();
-  await untilReady(place, child);
+  await untilReady(context, child);
   // Write the token last, so that the earlier guard still acts if this agent dies first.
   await writeDurably(takeover, `${token}\n`);
   const writer = child.stdin.getWriter();

@@ -1,10 +1,10 @@
 import { assert, assertEquals } from "@std/assert";
 import {
-  ALONE,
-  type Kit,
+  type InstanceKit,
   LIMIT_MS,
-  type Made,
-  until,
+  STANDALONE,
+  type TestInstance,
+  untilInstance,
   withKit,
 } from "../../testing/pg/instance/instance_kit.ts";
 import { titleOf } from "./processes.ts";
@@ -23,7 +23,10 @@ Deno.stdout.writeSync(new TextEncoder().encode("guarded"));
 setInterval(() => {}, 1000);
 `;
 
-async function startAgent(kit: Kit, made: Made): Promise<Deno.ChildProcess> {
+async function startAgent(
+  kit: InstanceKit,
+  made: TestInstance,
+): Promise<Deno.ChildProcess> {
   const script = `${kit.root}/agent.ts`;
   await Deno.writeTextFile(script, AGENT);
   const door = new URL("./mod.ts", import.meta.url).href;
@@ -46,14 +49,14 @@ async function startAgent(kit: Kit, made: Made): Promise<Deno.ChildProcess> {
   return agent;
 }
 
-async function started(kit: Kit): Promise<Made> {
+async function started(kit: InstanceKit): Promise<TestInstance> {
   const made = await kit.initialized("a");
-  await made.instance.render(ALONE);
+  await made.instance.render(STANDALONE);
   await made.instance.start();
   return made;
 }
 
-function guards(made: Made): number {
+function guards(made: TestInstance): number {
   const names = [...Deno.readDirSync("/proc")].map(({ name }) => Number(name))
     .filter((pid) => pid > 0);
   return names.filter((pid) => {
@@ -73,11 +76,11 @@ Deno.test("the guard stops PostgreSQL when the agent was killed (R8)", () =>
     const agent = await startAgent(kit, made);
     assertEquals(guards(made), 1);
     await kill(agent);
-    await until(
+    await untilInstance(
       "PostgreSQL is stopped",
       async () => !await made.instance.isOccupied(),
     );
-    await until("the guard is gone", () => guards(made) === 0);
+    await untilInstance("the guard is gone", () => guards(made) === 0);
   }));
 
 Deno.test("the guard kills a postmaster that is frozen (R8, R23)", () =>
@@ -88,11 +91,11 @@ Deno.test("the guard kills a postmaster that is frozen (R8, R23)", () =>
     assert(postmaster !== null);
     Deno.kill(postmaster.pid, "SIGSTOP");
     await kill(agent);
-    await until(
+    await untilInstance(
       "PostgreSQL is stopped",
       async () => !await made.instance.isOccupied(),
     );
-    await until("the guard is gone", () => guards(made) === 0);
+    await untilInstance("the guard is gone", () => guards(made) === 0);
   }));
 
 Deno.test("a guard that was taken over leaves PostgreSQL alone (R8)", () =>
@@ -102,7 +105,7 @@ Deno.test("a guard that was taken over leaves PostgreSQL alone (R8)", () =>
     const guard = await made.instance.startGuard({ graceMs: LIMIT_MS });
     assertEquals(guards(made), 2);
     await kill(agent);
-    await until("the former guard is gone", () => guards(made) === 1);
+    await untilInstance("the former guard is gone", () => guards(made) === 1);
     assert(await made.instance.postmaster() !== null);
     await guard.release();
     assertEquals(guards(made), 0);

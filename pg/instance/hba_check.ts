@@ -1,6 +1,6 @@
 import type { NamedHbaRule } from "../cluster/mod.ts";
 import { lastLines } from "./faults.ts";
-import { startInVain, type StartSite } from "./trial_start.ts";
+import { runTrialStart, type TrialStartContext } from "./trial_start.ts";
 
 /** A rule that PostgreSQL refuses. */
 export interface HbaFault {
@@ -20,7 +20,7 @@ export interface HbaFault {
  * @throws {InstanceError} When it could not be asked.
  */
 export async function checkHbaRules(
-  site: StartSite,
+  site: TrialStartContext,
   rules: readonly NamedHbaRule[],
   dataDir: string,
 ): Promise<HbaFault[]> {
@@ -31,7 +31,7 @@ export async function checkHbaRules(
     return long.map(({ name }) => ({ name, why }));
   }
   const hba = rules.map(({ rule }) => `${withPaths(rule, dataDir)}\n`).join("");
-  const said = await startInVain(site, { hba });
+  const said = await runTrialStart(site, { hba });
   return said === null ? [] : faultsIn(said, rules);
 }
 

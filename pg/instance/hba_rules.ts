@@ -2,10 +2,10 @@ import { join } from "node:path";
 import type { Clock } from "../../base/mod.ts";
 import type { NamedHbaRule } from "../cluster/mod.ts";
 import { InstanceError } from "./errors.ts";
-import { readIfThere, writeDurably } from "./files.ts";
+import { readInstanceFile, writeDurably } from "./files.ts";
 import { checkHbaRules, describeFaults, isOneLine } from "./hba_check.ts";
 import type { HbaRuleSet, RulesFault, UserRules } from "./hba_types.ts";
-import { modelIn } from "./trial_start.ts";
+import { templateDataDir } from "./trial_start.ts";
 import type { InstanceOptions } from "./types.ts";
 
 /** The part of the instance context that this file needs. */
@@ -30,7 +30,7 @@ export async function readRules(
   { binaries, hbaRules }: InstanceOptions,
   runDir: string,
 ): Promise<UserRules> {
-  const text = await readIfThere(join(runDir, ACCEPTED_FILE));
+  const text = await readInstanceFile(join(runDir, ACCEPTED_FILE));
   const kept: Accepted | null = text === null ? null : JSON.parse(text);
   const accepted = kept?.major === binaries.major ? kept : null;
   return { wanted: { version: 0, rules: hbaRules }, accepted, fault: null };
@@ -44,7 +44,7 @@ export async function readRules(
  * @param like A data directory to use as the template of the trial start.
  * @returns What is wrong with them; null for nothing.
  */
-export async function settleRules(
+export async function validateAndSaveHbaRules(
   site: Site,
   like: string = site.dataDir,
 ): Promise<RulesFault | null> {
@@ -71,7 +71,7 @@ export async function checkRules(
   rules: readonly NamedHbaRule[],
   like: string = dataDir,
 ): Promise<string | null> {
-  const model = await modelIn(like, binaries);
+  const model = await templateDataDir(like, binaries);
   const site = { binaries, clock, runDir, model };
   const faults = await checkHbaRules(site, rules, dataDir);
   return faults.length === 0 ? null : describeFaults(faults);
@@ -82,7 +82,7 @@ export async function refuseBadRules(
   site: Site,
   like: string,
 ): Promise<void> {
-  const fault = await settleRules(site, like);
+  const fault = await validateAndSaveHbaRules(site, like);
   if (fault?.isShut !== true) return;
   throw new InstanceError(
     "bad_setting",

@@ -1,12 +1,12 @@
 import type { NamedHbaRule } from "../cluster/mod.ts";
 import { assertEquals, assertMatch, assertRejects } from "@std/assert";
 import {
-  ALONE,
-  type Kit,
+  type InstanceKit,
   PROGRAMS,
+  STANDALONE,
   withKit,
 } from "../../testing/pg/instance/instance_kit.ts";
-import { checkGiven } from "./config_check.ts";
+import { checkPostgresConfig } from "./config_check.ts";
 import { withoutPasswords } from "./hba_check.ts";
 import { rulesToOpen } from "./hba_rules.ts";
 import type { UserRules } from "./hba_types.ts";
@@ -22,20 +22,20 @@ const BAD: NamedHbaRule = {
 };
 
 /** The users' rules in the file of a server that clients may use. */
-async function rendered(kit: Kit, hbaRules: NamedHbaRule[]): Promise<{
+async function rendered(kit: InstanceKit, hbaRules: NamedHbaRule[]): Promise<{
   readonly rules: string[];
   readonly fault: Awaited<ReturnType<typeof settled>>;
 }> {
   const made = await kit.make("a", { hbaRules });
   const fault = await settled(made);
-  await made.instance.render({ ...ALONE, hba: "open" });
+  await made.instance.render({ ...STANDALONE, hba: "open" });
   const text = await Deno.readTextFile(`${made.dataDir}/pgraft_hba.conf`);
   const rules = [GOOD, TLS, BAD].map(({ rule }) => rule);
   return { rules: rules.filter((rule) => text.includes(rule)), fault };
 }
 
 async function settled(
-  { instance }: Awaited<ReturnType<Kit["make"]>>,
+  { instance }: Awaited<ReturnType<InstanceKit["make"]>>,
 ): Promise<{ readonly why: string; readonly isShut: boolean } | null> {
   return await instance.settleRules();
 }
@@ -95,14 +95,14 @@ Deno.test("no database is made to which nobody could log in", () =>
     assertEquals(await instance.inspect(), { kind: "empty" });
   }));
 
-Deno.test("checkGiven() names each parameter and rule that PostgreSQL refuses, without data", () =>
+Deno.test("checkPostgresConfig() names each parameter and rule that PostgreSQL refuses, without data", () =>
   withKit(async ({ root }) => {
     const lines = [
       "host all all",
       "host all all all scram",
       "local all all a\nb",
     ];
-    const faults = await checkGiven(PROGRAMS, {
+    const faults = await checkPostgresConfig(PROGRAMS, {
       dataDir: `${root}/none`,
       parameters: new Map([["port", "5433"], ["max_conections", "5"]]),
       hbaRules: [
@@ -118,7 +118,7 @@ Deno.test("checkGiven() names each parameter and rule that PostgreSQL refuses, w
       "hba host all all",
       "hba host all all all scram",
     ]);
-    const [two] = await checkGiven(PROGRAMS, {
+    const [two] = await checkPostgresConfig(PROGRAMS, {
       dataDir: `${root}/none`,
       parameters: new Map(),
       hbaRules: [{ name: "two", rule: lines[2] ?? "" }],

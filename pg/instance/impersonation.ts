@@ -6,7 +6,7 @@
  *
  * @param group The parameter that holds the name of the members' group.
  */
-export function posesAsMember(group: string): string {
+export function impersonatesMemberSql(group: string): string {
   return `application_name ~* '^pgraft_[0-9]+_' and usename <> ${group}
     and usename <> ${group} || '_' || pg_catalog.split_part(application_name, '_', 2)`;
 }
@@ -17,7 +17,7 @@ export function posesAsMember(group: string): string {
  *
  * @param group The parameter that holds the name of the members' group.
  */
-export function mustStopPosing(group: string): string {
-  return `backend_type = 'walsender' and ${posesAsMember(group)}
+export function revocableImpersonatorSql(group: string): string {
+  return `backend_type = 'walsender' and ${impersonatesMemberSql(group)}
     and usesysid in (select oid from pg_catalog.pg_roles where not rolsuper)`;
 }

@@ -1,6 +1,6 @@
 import { join } from "node:path";
 import { present } from "../../base/mod.ts";
-import { fill, NO_CONTENT } from "./bootstrap_content.ts";
+import { createBootstrapContent, NO_CONTENT } from "./bootstrap_content.ts";
 import { readControl } from "./control_file.ts";
 import { InstanceError } from "./errors.ts";
 import { commandFailed } from "./faults.ts";
@@ -12,14 +12,14 @@ import {
   writeDurably,
 } from "./files.ts";
 import { refuseBadRules } from "./hba_rules.ts";
-import { inspect } from "./inspect.ts";
-import type { Place } from "./instance_context.ts";
+import { inspectDataDir } from "./inspect.ts";
+import type { InstanceContext } from "./instance_context.ts";
 import { pidsIn, runCommand, sendSignal } from "./processes.ts";
 import { writeClosedFiles, writeStandbySignal } from "./render.ts";
 import { groupStatements } from "./replication_role.ts";
 import { runSingle } from "./single_user.ts";
 import { removeCopy } from "./tablespaces.ts";
-import type { FirstContent } from "./types.ts";
+import type { BootstrapContent } from "./types.ts";
 import { waitFor } from "./wait.ts";
 
 const INITDB_TIMEOUT_MS = 120_000;
@@ -35,24 +35,24 @@ export function stagingOf(dataDir: string): string {
 }
 
 /** Removes the staging directory and kills any server that an earlier agent left in it. */
-export async function clearStaging(place: Place): Promise<void> {
-  const staging = stagingOf(place.dataDir);
+export async function clearStaging(context: InstanceContext): Promise<void> {
+  const staging = stagingOf(context.dataDir);
   for (const pid of pidsIn(staging)) sendSignal(pid, "SIGKILL");
   await waitFor(
-    place.clock,
+    context.clock,
     { timeoutMs: KILL_TIMEOUT_MS },
     () => pidsIn(staging).length === 0 ? true : null,
   );
-  await removeCopy(place, staging);
+  await removeCopy(context, staging);
 }
 
 async function initdb(
-  place: Place,
+  context: InstanceContext,
   staging: string,
-  { superuserPassword, locale: wanted, initdbOptions }: FirstContent,
+  { superuserPassword, locale: wanted, initdbOptions }: BootstrapContent,
 ): Promise<void> {
-  const { binaries, superuser } = place.options;
-  const pwFile = join(place.runDir, "initdb.password");
+  const { binaries, superuser } = context.options;
+  const pwFile = join(context.runDir, "initdb.password");
   const args = [
     "-D",
     staging,
@@ -75,7 +75,7 @@ async function initdb(
       const result = await runCommand(
         join(binaries.dir, "initdb"),
         [...args, `--locale=${locale}`],
-        { clock: place.clock, timeoutMs: INITDB_TIMEOUT_MS },
+        { clock: context.clock, timeoutMs: INITDB_TIMEOUT_MS },
       );
       if (result.code === 0) return;
       const canTryNext = /invalid locale/.test(result.stderr) &&
@@ -95,15 +95,15 @@ async function initdb(
 
 /** Single-user mode: no port, no other session. */
 async function createReplicationGroup(
-  place: Place,
+  context: InstanceContext,
   staging: string,
 ): Promise<void> {
-  const { replicationUser } = place.options;
+  const { replicationUser } = context.options;
   const statements = [
     ...groupStatements(replicationUser, false),
     "CHECKPOINT",
   ];
-  const result = await runSingle(place, staging, statements);
+  const result = await runSingle(context, staging, statements);
   if (result.code === 0 && !/\b(ERROR|FATAL|PANIC):/.test(result.stderr)) {
     return;
   }
@@ -114,36 +114,36 @@ async function createReplicationGroup(
   );
 }
 
-async function checkEmpty(place: Place): Promise<void> {
-  const state = await inspect(place);
+async function checkEmpty(context: InstanceContext): Promise<void> {
+  const state = await inspectDataDir(context);
   if (state.kind === "empty") return;
   throw new InstanceError(
     "foreign_data",
     state.kind === "unusable"
       ? state.reason
-      : `"${place.dataDir}" holds the data of cluster ${state.systemId}: adopt it, or choose an empty directory`,
+      : `"${context.dataDir}" holds the data of cluster ${state.systemId}: adopt it, or choose an empty directory`,
   );
 }
 
 /** Makes a new cluster beside the data directory, and renames it when it is whole. */
-export async function initialize(
-  place: Place,
-  options: { readonly firstContent?: FirstContent } = {},
+export async function initializeDataDir(
+  context: InstanceContext,
+  options: { readonly firstContent?: BootstrapContent } = {},
 ): Promise<{ systemId: string }> {
-  await checkEmpty(place);
-  const staging = stagingOf(place.dataDir);
+  await checkEmpty(context);
+  const staging = stagingOf(context.dataDir);
   const content = options.firstContent ?? NO_CONTENT;
-  await clearStaging(place);
+  await clearStaging(context);
   try {
-    await initdb(place, staging, content);
-    await refuseBadRules(place, staging);
-    await createReplicationGroup(place, staging);
+    await initdb(context, staging, content);
+    await refuseBadRules(context, staging);
+    await createReplicationGroup(context, staging);
     // Remove initdb's sample files, so that they are not backed up as the user's.
     await removeIfThere(join(staging, "pg_hba.conf"));
     await removeIfThere(join(staging, "pg_ident.conf"));
-    await writeClosedFiles(place, staging);
+    await writeClosedFiles(context, staging);
     // This must precede standby.signal. It is the only time that the server is writable without a grant.
-    await fill(place, staging, content);
+    await createBootstrapContent(context, staging, content);
     await writeStandbySignal(staging);
     await syncPath(staging);
     const control = await readControl(staging);
@@ -153,9 +153,9 @@ export async function initialize(
         `initdb's pg_control cannot be used, ${control}: check the disk`,
       );
     }
-    await renameDurably(staging, place.dataDir);
+    await renameDurably(staging, context.dataDir);
     return { systemId: present(control.systemId, "system id") };
   } finally {
-    await clearStaging(place);
+    await clearStaging(context);
   }
 }

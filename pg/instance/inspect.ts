@@ -1,7 +1,7 @@
 import { join } from "node:path";
 import { readControl } from "./control_file.ts";
-import { exists, readIfThere } from "./files.ts";
-import type { Place } from "./instance_context.ts";
+import { pathExists, readInstanceFile } from "./files.ts";
+import type { InstanceContext } from "./instance_context.ts";
 import type { DataState } from "./types.ts";
 
 /** What a fresh file system has in its root. */
@@ -34,7 +34,7 @@ function unusable(reason: string): DataState {
  */
 export async function dataMajor(dataDir: string): Promise<number | null> {
   try {
-    const text = await readIfThere(join(dataDir, "PG_VERSION"));
+    const text = await readInstanceFile(join(dataDir, "PG_VERSION"));
     const major = parseInt(text ?? "", 10);
     return Number.isInteger(major) ? major : null;
   } catch (error) {
@@ -43,19 +43,19 @@ export async function dataMajor(dataDir: string): Promise<number | null> {
   }
 }
 
-type Site = Pick<Place, "dataDir" | "options">;
+type Site = Pick<InstanceContext, "dataDir" | "options">;
 
-async function look(place: Site): Promise<DataState> {
-  const { dataDir, options } = place;
+async function look(context: Site): Promise<DataState> {
+  const { dataDir, options } = context;
   const names = await namesIn(dataDir);
   if (names.length === 0) return { kind: "empty" };
-  const version = await readIfThere(join(dataDir, "PG_VERSION"));
+  const version = await readInstanceFile(join(dataDir, "PG_VERSION"));
   if (version === null) {
     return unusable(
       `"${dataDir}" holds files but no PostgreSQL data: choose an empty directory, or move them away`,
     );
   }
-  if (await exists(rewindMarker(dataDir))) {
+  if (await pathExists(rewindMarker(dataDir))) {
     return unusable(
       `A rewind of "${dataDir}" did not finish, so its data is part old, part new: clone it anew`,
     );
@@ -76,13 +76,13 @@ async function look(place: Site): Promise<DataState> {
 }
 
 /** Returns the state of the data directory without starting PostgreSQL. */
-export async function inspect(place: Site): Promise<DataState> {
+export async function inspectDataDir(context: Site): Promise<DataState> {
   try {
-    return await look(place);
+    return await look(context);
   } catch (error) {
     if (error instanceof Deno.errors.NotFound) {
       return unusable(
-        `"${place.dataDir}" lacks global/pg_control, so it is half a data directory: move it away, or clone it anew`,
+        `"${context.dataDir}" lacks global/pg_control, so it is half a data directory: move it away, or clone it anew`,
       );
     }
     if (
@@ -92,7 +92,7 @@ export async function inspect(place: Site): Promise<DataState> {
       throw error;
     }
     return unusable(
-      `"${place.dataDir}" cannot be read: it must be a directory that this user may enter`,
+      `"${context.dataDir}" cannot be read: it must be a directory that this user may enter`,
     );
   }
 }

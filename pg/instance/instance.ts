@@ -1,47 +1,55 @@
 import { present } from "../../base/mod.ts";
-import { adopt } from "./adopt.ts";
-import { backup } from "./backup_source.ts";
-import { barrier, seenWaiting } from "./barrier.ts";
-import { clone, dropOld, moveAside, removeData } from "./clone.ts";
+import { adoptDataDir } from "./adopt.ts";
+import { streamBackup } from "./backup_source.ts";
+import { commitSynchronously, isCommitWaiting } from "./barrier.ts";
+import {
+  cloneDataDir,
+  dropOld,
+  moveDataDirAside,
+  removeData,
+} from "./clone.ts";
 import {
   checkParameters,
-  configure,
-  settingsShort,
+  settingsBelowPrimary,
   settingsToLower,
+  setUserParameters,
   viewConfiguration,
 } from "./configure.ts";
 import { DEFAULT_QUERY_TIMEOUT_MS } from "./connection.ts";
-import { countGivenUp } from "./discarded_wal.ts";
+import { countDiscardedWal } from "./discarded_wal.ts";
 import { diskFreeBytes } from "./disk.ts";
 import { startGuard } from "./guard.ts";
-import { checkRules, settleRules } from "./hba_rules.ts";
+import { checkRules, validateAndSaveHbaRules } from "./hba_rules.ts";
 import type { ClientAccess } from "./hba_types.ts";
-import { initialize } from "./initialize.ts";
-import { inspect } from "./inspect.ts";
-import { type Place, prepare } from "./instance_context.ts";
+import { initializeDataDir } from "./initialize.ts";
+import { inspectDataDir } from "./inspect.ts";
+import {
+  type InstanceContext,
+  prepareInstanceContext,
+} from "./instance_context.ts";
 import { checkLogin, resetLoginCheckRole } from "./login_check.ts";
 import { readMark, writeMark } from "./mark.ts";
-import { observe } from "./observe.ts";
+import { observeServer } from "./observe.ts";
 import { findPostmaster } from "./postmaster.ts";
-import { untilEnded } from "./postmaster_exit.ts";
-import { probe } from "./probe.ts";
-import { promote } from "./promote.ts";
-import { promoteLowered } from "./promote_lower_limits.ts";
+import { waitForPostmasterExit } from "./postmaster_exit.ts";
+import { runWriteProbe } from "./probe.ts";
+import { promoteInstance } from "./promote.ts";
+import { promoteWithLowerLimits } from "./promote_lower_limits.ts";
 import { mayReceive } from "./receiving.ts";
-import { findRulesFault, reload } from "./reload.ts";
-import { keepClosed, render, setPlaceholders } from "./render.ts";
+import { findRulesFault, reloadServer } from "./reload.ts";
+import { keepClosed, renderServerFiles, setPlaceholders } from "./render.ts";
 import { setReplicationRoles } from "./replication_role.ts";
 import { rewind } from "./rewind.ts";
 import { rotateLog } from "./server_log.ts";
-import { endSessions, endWalSenders, setSlots } from "./sessions.ts";
-import { start } from "./start.ts";
-import { endOrphans, stop } from "./stop.ts";
+import { endSessions, endWalSenders, reconcileSlots } from "./sessions.ts";
+import { startPostmaster } from "./start.ts";
+import { killOrphans, stopPostmaster } from "./stop.ts";
 import {
-  history,
-  layFillers,
-  newestOf,
-  oldestLog,
-  removeFillers,
+  createFillerHistory,
+  findNewestTimeline,
+  oldestWalLsn,
+  readTimelineFork,
+  removeFillerHistory,
   timelineAt,
 } from "./timelines.ts";
 import type { Instance, InstanceOptions } from "./types.ts";
@@ -55,63 +63,63 @@ import type { Instance, InstanceOptions } from "./types.ts";
  */
 export function createInstance(options: InstanceOptions): Instance {
   const lost: { listener: () => void } = { listener: () => {} };
-  const place = createPlace(options, () => lost.listener());
+  const context = createPlace(options, () => lost.listener());
   /** Binds a function to the lazily prepared context. */
   const at = <A extends unknown[], R>(
-    run: (place: Place, ...args: A) => R | Promise<R>,
+    run: (context: InstanceContext, ...args: A) => R | Promise<R>,
   ): (...args: A) => Promise<R> =>
-  async (...args) => await run(await place(), ...args);
+  async (...args) => await run(await context(), ...args);
   return {
-    inspect: at(inspect),
-    initialize: at(initialize),
-    adopt: at(adopt),
-    newestTimeline: at(newestOf),
-    render: at(render),
+    inspect: at(inspectDataDir),
+    initialize: at(initializeDataDir),
+    adopt: at(adoptDataDir),
+    newestTimeline: at(findNewestTimeline),
+    render: at(renderServerFiles),
     keepClosed: at(keepClosed),
-    start: at(start),
-    stop: at(stop),
-    reload: at(reload),
+    start: at(startPostmaster),
+    stop: at(stopPostmaster),
+    reload: at(reloadServer),
     postmaster: at(findPostmaster),
-    untilEnded,
-    endOrphans: at(endOrphans),
+    waitForPostmasterExit,
+    endOrphans: at(killOrphans),
     isOccupied: at(({ occupants }) => occupants.isAny()),
     mayReceive: at(mayReceive),
-    observe: at(observe),
+    observe: at(observeServer),
     query: async (text, params = [], how = {}) =>
-      await query(await place(), text, params, how),
-    probe: at(probe),
-    barrier: at(barrier),
-    seenWaiting: at(seenWaiting),
-    promote: at(promote),
-    promoteLowered: at(promoteLowered),
+      await query(await context(), text, params, how),
+    probe: at(runWriteProbe),
+    barrier: at(commitSynchronously),
+    isCommitWaiting: at(isCommitWaiting),
+    promote: at(promoteInstance),
+    promoteWithLowerLimits: at(promoteWithLowerLimits),
     settingsToLower: at(settingsToLower),
     endSessions: at(endSessions),
     endWalSenders: at(endWalSenders),
-    ...clientAccess(place),
-    configure: at(configure),
+    ...clientAccess(context),
+    configure: at(setUserParameters),
     checkParameters: at(checkParameters),
     viewConfiguration: at(viewConfiguration),
-    settingsShort: at(settingsShort),
+    settingsBelowPrimary: at(settingsBelowPrimary),
     checkpoint: at(checkpoint),
     ensureCheckpoint: at(ensureCheckpoint),
-    setSlots: at(setSlots),
+    setSlots: at(reconcileSlots),
     setReplicationRoles: at(setReplicationRoles),
-    layFillers: at(layFillers),
-    removeFillers: at(removeFillers),
+    createFillerHistory: at(createFillerHistory),
+    removeFillerHistory: at(removeFillerHistory),
     timelineAt: at(timelineAt),
-    history: at(history),
-    clone: at(clone),
-    backup: at(backup),
+    history: at(readTimelineFork),
+    clone: at(cloneDataDir),
+    backup: at(streamBackup),
     dropOld: at(dropOld),
     rewind: at(rewind),
-    countGivenUp: at(countGivenUp),
-    moveAside: at(moveAside),
+    countDiscardedWal: at(countDiscardedWal),
+    moveAside: at(moveDataDirAside),
     removeData: at(removeData),
     startGuard: at(startGuard),
     writeMark: at(writeMark),
     readMark: at(readMark),
     rotateLog: at(rotateLog),
-    oldestLog: at(oldestLog),
+    oldestLog: at(oldestWalLsn),
     onConnectionLost(listener): void {
       lost.listener = listener;
     },
@@ -123,17 +131,17 @@ export function createInstance(options: InstanceOptions): Instance {
   };
 }
 
-function clientAccess(place: () => Promise<Place>): ClientAccess {
+function clientAccess(context: () => Promise<InstanceContext>): ClientAccess {
   return {
     wantRules: async (rules) => {
-      (await place()).rules.wanted = rules;
+      (await context()).rules.wanted = rules;
     },
-    settleRules: async () => settleRules(await place()),
-    acceptedRules: async () => (await place()).rules.accepted,
-    checkRules: async (rules) => checkRules(await place(), rules),
-    findRulesFault: async (options) => findRulesFault(await place(), options),
-    resetLoginCheckRole: async () => resetLoginCheckRole(await place()),
-    checkLogin: async (password) => checkLogin(await place(), password),
+    settleRules: async () => validateAndSaveHbaRules(await context()),
+    acceptedRules: async () => (await context()).rules.accepted,
+    checkRules: async (rules) => checkRules(await context(), rules),
+    findRulesFault: async (options) => findRulesFault(await context(), options),
+    resetLoginCheckRole: async () => resetLoginCheckRole(await context()),
+    checkLogin: async (password) => checkLogin(await context(), password),
   };
 }
 
@@ -141,10 +149,10 @@ function clientAccess(place: () => Promise<Place>): ClientAccess {
 function createPlace(
   options: InstanceOptions,
   onLost: () => void,
-): () => Promise<Place> {
-  let prepared: Promise<Place> | null = null;
+): () => Promise<InstanceContext> {
+  let prepared: Promise<InstanceContext> | null = null;
   return async () => {
-    prepared ??= prepare(options, onLost);
+    prepared ??= prepareInstanceContext(options, onLost);
     try {
       return await prepared;
     } catch (error) {
@@ -155,7 +163,7 @@ function createPlace(
 }
 
 async function query<T>(
-  place: Place,
+  context: InstanceContext,
   text: string,
   params: readonly unknown[],
   how: {
@@ -163,7 +171,7 @@ async function query<T>(
     readonly connection?: "control" | "probe" | "waits";
   },
 ): Promise<T[]> {
-  return await place.connections.run<T>(
+  return await context.connections.run<T>(
     how.connection ?? "control",
     text,
     params,
@@ -176,19 +184,19 @@ select from pg_catalog.pg_control_checkpoint()
 where pg_catalog.lpad(pg_catalog.upper(pg_catalog.to_hex(timeline_id)), 8, '0') = pg_catalog.substr(pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn()), 1, 8)`;
 
 async function ensureCheckpoint(
-  place: Place,
+  context: InstanceContext,
   options: { readonly timeoutMs: number },
 ): Promise<void> {
-  const found = await query(place, ON_OWN_TIMELINE, [], {});
-  if (found.length === 0) await checkpoint(place, options);
+  const found = await query(context, ON_OWN_TIMELINE, [], {});
+  if (found.length === 0) await checkpoint(context, options);
 }
 
 /** On a connection of its own, since it may take minutes. */
 async function checkpoint(
-  place: Place,
+  context: InstanceContext,
   options: { readonly timeoutMs: number },
 ): Promise<void> {
-  const connection = await place.connections.open(options);
+  const connection = await context.connections.open(options);
   try {
     await connection.run("checkpoint", [], options.timeoutMs);
   } finally {

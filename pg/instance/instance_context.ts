@@ -1,14 +1,21 @@
 import { basename, dirname, join } from "node:path";
-import { type Clock, ownNames, systemClock } from "../../base/mod.ts";
+import {
+  type Clock,
+  currentUserAndGroup,
+  systemClock,
+} from "../../base/mod.ts";
 import { type Connections, createConnections } from "./connection.ts";
-import { createOccupants, type Occupants } from "./data_dir_processes.ts";
+import {
+  createDataDirProcesses,
+  type DataDirProcesses,
+} from "./data_dir_processes.ts";
 import { InstanceError } from "./errors.ts";
-import { canChange, exists, makePrivate } from "./files.ts";
+import { canChange, makePrivate, pathExists } from "./files.ts";
 import { readRules } from "./hba_rules.ts";
 import type { UserRules } from "./hba_types.ts";
 import { type TlsState, writeTlsFiles } from "./tls.ts";
 import type { InstanceOptions, Postmaster } from "./types.ts";
-import { endUnproven } from "./unauthenticated.ts";
+import { terminateUnauthenticated } from "./unauthenticated.ts";
 
 /** The kernel's bound on a socket's path is 108 with its closing zero. */
 const MAX_SOCKET_PATH_BYTES = 106;
@@ -16,7 +23,7 @@ const LONGEST_SOCKET_NAME = ".s.PGSQL.65535.lock";
 const PUBLIC_SOCKET_DIR = "/var/run/postgresql";
 
 /** The resolved paths and shared state of an instance. */
-export interface Place {
+export interface InstanceContext {
   readonly options: InstanceOptions;
   readonly clock: Clock;
   /** As /proc shows it. */
@@ -40,7 +47,7 @@ export interface Place {
   readonly tls: TlsState;
   /** What was last rendered, for R27. */
   readonly rendered: { settings: ReadonlyMap<string, string> };
-  readonly occupants: Occupants;
+  readonly occupants: DataDirProcesses;
   /** The postmaster that was found last, once it listens. */
   readonly postmaster: { last: Postmaster | null };
   /** Custom placeholder settings that PostgreSQL only displays. */
@@ -55,18 +62,18 @@ async function findDataDir(path: string): Promise<string> {
   } catch (error) {
     if (!(error instanceof Deno.errors.PermissionDenied)) throw error;
   }
-  const problem = placeProblem(path);
+  const problem = dataDirParentProblem(path);
   if (problem !== null) throw new InstanceError("bad_directory", problem);
-  return await exists(path)
+  return await pathExists(path)
     ? await Deno.realPath(path)
     : join(await Deno.realPath(parent), basename(path));
 }
 
 /** Why a directory of data could not be replaced where it is; null where it could. */
-export function placeProblem(dataDir: string): string | null {
+export function dataDirParentProblem(dataDir: string): string | null {
   const parent = dirname(dataDir);
   if (canChange(parent)) return null;
-  const { user } = ownNames();
+  const { user } = currentUserAndGroup();
   return `"${dataDir}" is replaced as a whole when it is cloned, and ${user} can't make directories in "${parent}": ` +
     `chown ${user} "${parent}", or choose a directory in one that is ${user}'s`;
 }
@@ -105,10 +112,10 @@ async function socketDirOf(
 }
 
 /** Makes the run directory and finds the real paths. */
-export async function prepare(
+export async function prepareInstanceContext(
   options: InstanceOptions,
   onConnectionLost: () => void,
-): Promise<Place> {
+): Promise<InstanceContext> {
   if (Deno.uid() === 0) {
     throw new InstanceError(
       "is_root",
@@ -135,19 +142,19 @@ export async function prepare(
     login: { user: options.replicationUser },
     serverLog: join(runDir, "server.log"),
     logTurn: { last: Promise.resolve() },
-    ownUser: ownNames().user,
+    ownUser: currentUserAndGroup().user,
     connections: createConnections({
       clock,
       socketPath: join(socketDir, `.s.PGSQL.${options.listen.port}`),
       user: options.superuser,
       onLost: onConnectionLost,
-      makeRoom: () => endUnproven(dataDir, clock, options.log),
+      makeRoom: () => terminateUnauthenticated(dataDir, clock, options.log),
     }),
     parameters: { current: options.parameters },
     rules: await readRules(options, runDir),
     tls,
     rendered: { settings: new Map() },
-    occupants: createOccupants(dataDir),
+    occupants: createDataDirProcesses(dataDir),
     postmaster: { last: null },
     placeholders: { settings: new Map() },
   };

@@ -2,16 +2,16 @@ import { assert, assertEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import postgres from "postgres";
 import {
-  ALONE,
+  ABSENT_STANDBY,
   following,
-  hasCaughtUp,
+  hasReplayedAll,
+  type InstanceKit,
   isStreaming,
-  type Kit,
   LIMIT_MS,
-  type Made,
-  NOBODY,
   readRows,
-  until,
+  STANDALONE,
+  type TestInstance,
+  untilInstance,
   withKit,
   writeRow,
 } from "../../testing/pg/instance/instance_kit.ts";
@@ -35,7 +35,7 @@ Deno.test("initialize() makes a cluster that starts as a closed standby (R25)", 
     assert(state.hasChecksums);
     assertEquals(((await Deno.stat(dataDir)).mode ?? 0) & 0o777, 0o700);
     await Deno.stat(join(dataDir, "standby.signal"));
-    await instance.render(ALONE);
+    await instance.render(STANDALONE);
     await instance.start();
     const view = await instance.observe(LIMIT);
     assertEquals([view.inRecovery, view.systemId, view.sessions], [
@@ -52,9 +52,9 @@ Deno.test("initialize() makes a cluster that starts as a closed standby (R25)", 
 Deno.test("promote() takes the timeline that fillers leave, and leaves a standby's directory (R17, R25)", () =>
   withKit(async (kit) => {
     const { instance, dataDir } = await kit.initialized("a");
-    await instance.render(ALONE);
+    await instance.render(STANDALONE);
     await instance.start();
-    await instance.layFillers(7);
+    await instance.createFillerHistory(7);
     await instance.promote(LIMIT);
     assertEquals((await instance.observe(LIMIT)).timeline, 7);
     assertEquals((await instance.history(7))?.parent, 1);
@@ -67,13 +67,13 @@ Deno.test("promote() takes a standby whose replay was paused through all that it
     const a = await kit.primary("a");
     const b = await kit.standby("b", a);
     await b.instance.query("select pg_wal_replay_pause()");
-    await until("replay is paused", async () => {
+    await untilInstance("replay is paused", async () => {
       const view = await b.instance.observe(LIMIT);
       return view.replayPaused;
     });
     await writeRow(a, 1);
     const { flushLsn } = await a.instance.observe(LIMIT);
-    await until("b has it on disk", async () => {
+    await untilInstance("b has it on disk", async () => {
       const view = await b.instance.observe(LIMIT);
       return (view.receiveLsn ?? 0) >= (flushLsn ?? Infinity);
     });
@@ -89,15 +89,15 @@ Deno.test("a member that followed a timeline beyond fillers comes back on it aft
     const c = await kit.standby("c", a);
     await b.instance.setSlots(["pgraft_c"]);
     await a.instance.stop("fast");
-    await b.instance.layFillers(9);
+    await b.instance.createFillerHistory(9);
     await b.instance.promote(LIMIT);
     await c.instance.render(following(b, "c"));
     await c.instance.reload();
     await writeRow(b, 1);
-    await until("c has the row", () => hasCaughtUp(c, b));
+    await untilInstance("c has the row", () => hasReplayedAll(c, b));
     const before = (await c.instance.observe(LIMIT)).replayLsn ?? Infinity;
     await c.instance.stop("immediate");
-    await c.instance.render(ALONE);
+    await c.instance.render(STANDALONE);
     await c.instance.start();
     const view = await c.instance.observe(LIMIT);
     assert((view.replayLsn ?? 0) >= before);
@@ -106,7 +106,7 @@ Deno.test("a member that followed a timeline beyond fillers comes back on it aft
     const branch = await c.instance.history(9);
     assertEquals(await a.instance.timelineAt(branch?.switchLsn ?? 0), 2);
     assertEquals(await a.instance.timelineAt(2 ** 50), null);
-    await c.instance.layFillers(20);
+    await c.instance.createFillerHistory(20);
     await c.instance.promote(LIMIT);
     assertEquals((await c.instance.history(20))?.parent, 9);
   }));
@@ -134,7 +134,7 @@ Deno.test("a server that looks for newer timelines may open each filler from the
     let isOver = false;
     const lay = async (): Promise<void> => {
       try {
-        await instance.layFillers(200);
+        await instance.createFillerHistory(200);
       } finally {
         isOver = true;
       }
@@ -159,7 +159,7 @@ Deno.test("clone() makes a standby that streams", () =>
     const a = await kit.primary("a");
     await writeRow(a, 1);
     const b = await kit.standby("b", a);
-    await until("b has the row", () => hasCaughtUp(b, a));
+    await untilInstance("b has the row", () => hasReplayedAll(b, a));
     assertEquals(await readRows(b), [1]);
     const view = await a.instance.observe(LIMIT);
     assertEquals(view.replication.map(({ name, state }) => [name, state]), [[
@@ -174,18 +174,18 @@ Deno.test("a standby without upstream lets go of its walreceiver and waits (R12,
   withKit(async (kit) => {
     const a = await kit.primary("a");
     const b = await kit.standby("b", a);
-    await b.instance.render(ALONE);
+    await b.instance.render(STANDALONE);
     await b.instance.reload();
-    await until("the walreceiver is gone", async () => {
+    await untilInstance("the walreceiver is gone", async () => {
       const view = await b.instance.observe(LIMIT);
       return view.receiver === null && view.startupWaits;
     });
     await b.instance.render(following(a, "b"));
     await b.instance.reload();
-    await until("b streams again", () => isStreaming(b));
+    await untilInstance("b streams again", () => isStreaming(b));
   }));
 
-function clientOf(made: Made): postgres.Sql {
+function clientOf(made: TestInstance): postgres.Sql {
   return postgres({
     host: "127.0.0.1",
     port: made.port,
@@ -199,12 +199,12 @@ function clientOf(made: Made): postgres.Sql {
   });
 }
 
-const OPEN = { ...ALONE, hba: "open" as const };
+const OPEN = { ...STANDALONE, hba: "open" as const };
 const RULES = {
   hbaRules: [{ name: "app", rule: "host all app 127.0.0.1/32 trust" }],
 };
 
-async function isLetIn(made: Made): Promise<boolean> {
+async function isLetIn(made: TestInstance): Promise<boolean> {
   const sql = clientOf(made);
   try {
     await sql`select 1`;
@@ -227,7 +227,7 @@ Deno.test("a closed instance refuses clients and admits replication (R22)", () =
     await a.instance.render(OPEN);
     await a.instance.reload();
     assertEquals(await isLetIn(a), true);
-    await a.instance.render(ALONE);
+    await a.instance.render(STANDALONE);
     await a.instance.reload();
     assertEquals(await isLetIn(a), false);
   }));
@@ -243,11 +243,11 @@ Deno.test("endSessions() ends clients and leaves walsenders and ours (R22)", () 
     kit.defer(() => sql.end({ timeout: 1 }));
     await sql`select 1`;
     const busy = sql`select pg_sleep(1000)`.catch((error) => error.code);
-    await until(
+    await untilInstance(
       "the client is seen",
       async () => (await a.instance.observe(LIMIT)).sessions === 1,
     );
-    await a.instance.render(ALONE);
+    await a.instance.render(STANDALONE);
     await a.instance.reload();
     assertEquals(await a.instance.endSessions(LIMIT), 0);
     assert(["57P01", "CONNECTION_CLOSED"].includes(await busy));
@@ -265,31 +265,37 @@ Deno.test("endSessions() ends who came before and has not yet said who it is (R2
       port: a.port,
     });
     kit.defer(() => connection.close());
-    await until(
+    await untilInstance(
       "the server has a process for it",
       async () => await newcomers(a) === 1,
     );
-    await a.instance.render(ALONE);
+    await a.instance.render(STANDALONE);
     await a.instance.reload();
     assertEquals(await a.instance.endSessions(LIMIT), 0);
     assertEquals(await newcomers(a), 0);
   }));
 
-async function newcomers({ instance, dataDir }: Made): Promise<number> {
+async function newcomers({ instance, dataDir }: TestInstance): Promise<number> {
   const listed = await instance.query<{ pid: number }>(
     "select pid from pg_stat_activity",
   );
   return pidsIn(dataDir).length - listed.length - 1;
 }
 
-Deno.test("barrier() is released by a standby, and seenWaiting() sees a commit wait (R20, T8)", () =>
+Deno.test("barrier() is released by a standby, and isCommitWaiting() sees a commit wait (R20, T8)", () =>
   withKit(async (kit) => {
     const a = await kit.primary("a");
     const b = await kit.standby("b", a);
-    assertEquals(await a.instance.seenWaiting(LIMIT), false);
-    await a.instance.render({ ...ALONE, synchronousStandbyNames: NOBODY });
+    assertEquals(await a.instance.isCommitWaiting(LIMIT), false);
+    await a.instance.render({
+      ...STANDALONE,
+      synchronousStandbyNames: ABSENT_STANDBY,
+    });
     await a.instance.reload();
-    await until("a commit waits", () => a.instance.seenWaiting(LIMIT));
+    await untilInstance(
+      "a commit waits",
+      () => a.instance.isCommitWaiting(LIMIT),
+    );
     // R9: the probe waits for nobody.
     assertEquals((await a.instance.probe(LIMIT)).kind, "ok");
     const late = await assertRejects(
@@ -297,11 +303,14 @@ Deno.test("barrier() is released by a standby, and seenWaiting() sees a commit w
       InstanceError,
     );
     assertEquals(late.code, "timeout");
-    await until(
+    await untilInstance(
       "nobody waits any more",
       async () => (await a.instance.observe(LIMIT)).syncWaiters === 0,
     );
-    await a.instance.render({ ...ALONE, synchronousStandbyNames: "ANY 1 (b)" });
+    await a.instance.render({
+      ...STANDALONE,
+      synchronousStandbyNames: "ANY 1 (b)",
+    });
     await a.instance.reload();
     const { lsn } = await a.instance.barrier(LIMIT);
     const view = await a.instance.observe(LIMIT);
@@ -309,7 +318,10 @@ Deno.test("barrier() is released by a standby, and seenWaiting() sees a commit w
     assert(await isStreaming(b));
   }));
 
-async function busyBackend(kit: Kit, made: Made): Promise<number> {
+async function busyBackend(
+  kit: InstanceKit,
+  made: TestInstance,
+): Promise<number> {
   await made.instance.query("create role app login superuser");
   await made.instance.render(OPEN);
   await made.instance.reload();
@@ -318,7 +330,7 @@ async function busyBackend(kit: Kit, made: Made): Promise<number> {
   const rows = await sql<{ pid: number }[]>`select pg_backend_pid() as pid`;
   const endless = "do $$ begin loop perform 1; end loop; end $$";
   sql.unsafe(endless).catch(() => {});
-  await until("it is busy", async () => {
+  await untilInstance("it is busy", async () => {
     const found = await made.instance.query(
       "select from pg_stat_activity where query = $1 and state = 'active'",
       [endless],
@@ -337,7 +349,7 @@ Deno.test("an agent that comes back adopts the postmaster that runs", () =>
       listen: a.options.listen,
     });
     assertEquals(await instance.postmaster(), before);
-    await instance.render(ALONE);
+    await instance.render(STANDALONE);
     assertEquals((await instance.probe(LIMIT)).kind, "ok");
     assertEquals((await instance.observe(LIMIT)).drift, []);
     await instance.stop("fast");
@@ -369,7 +381,7 @@ Deno.test("stop() ends a backend that outlives its postmaster (R23)", () =>
     const postmaster = await a.instance.postmaster();
     assert(postmaster !== null);
     Deno.kill(postmaster.pid, "SIGKILL");
-    await until("only the backend is left", () => {
+    await untilInstance("only the backend is left", () => {
       const left = pidsIn(a.dataDir);
       return left.length === 1 && left[0] === backend;
     });

@@ -2,9 +2,9 @@ import { DEFAULT_QUERY_TIMEOUT_MS } from "./connection.ts";
 import { InstanceError } from "./errors.ts";
 import { LOGIN_CHECK_ROLE } from "./hba.ts";
 import type { LoginCheck } from "./hba_types.ts";
-import type { Place } from "./instance_context.ts";
+import type { InstanceContext } from "./instance_context.ts";
 import { QUIET_SETTINGS, quoteLiteral } from "./replication_role.ts";
-import { verifierOf } from "./verifier.ts";
+import { createScramVerifier } from "./verifier.ts";
 
 const TOO_MANY_CONNECTIONS = "53300";
 
@@ -15,10 +15,12 @@ const LOOPBACK_FOR: Readonly<Record<string, string>> = {
 };
 
 /** Creates or repairs the role of {@linkcode checkLogin}, and returns its new password. */
-export async function resetLoginCheckRole(place: Place): Promise<string> {
+export async function resetLoginCheckRole(
+  context: InstanceContext,
+): Promise<string> {
   const password = crypto.randomUUID();
   const timeoutMs = DEFAULT_QUERY_TIMEOUT_MS;
-  const connection = await place.connections.open({
+  const connection = await context.connections.open({
     timeoutMs,
     settings: { ...QUIET_SETTINGS, synchronous_commit: "local" },
   });
@@ -29,7 +31,7 @@ export async function resetLoginCheckRole(place: Place): Promise<string> {
       timeoutMs,
     );
     const verb = found.length === 0 ? "CREATE" : "ALTER";
-    const verifier = quoteLiteral(verifierOf(password));
+    const verifier = quoteLiteral(createScramVerifier(password));
     await connection.run(
       `${verb} ROLE ${LOGIN_CHECK_ROLE} WITH LOGIN CONNECTION LIMIT -1 VALID UNTIL 'infinity' PASSWORD ${verifier};
        GRANT CONNECT ON DATABASE postgres TO ${LOGIN_CHECK_ROLE}`,
@@ -49,12 +51,12 @@ export async function resetLoginCheckRole(place: Place): Promise<string> {
  * @throws {InstanceError} When PostgreSQL does not answer. The write probe judges that (R9).
  */
 export async function checkLogin(
-  place: Place,
+  context: InstanceContext,
   password: string,
 ): Promise<LoginCheck> {
-  const { host, port } = place.options.listen;
+  const { host, port } = context.options.listen;
   try {
-    const connection = await place.connections.open({
+    const connection = await context.connections.open({
       timeoutMs: DEFAULT_QUERY_TIMEOUT_MS,
       user: LOGIN_CHECK_ROLE,
       tcp: { host: LOOPBACK_FOR[host] ?? host, port, password },

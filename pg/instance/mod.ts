@@ -6,8 +6,12 @@
  */
 export { surveyAdoption } from "./adoption_survey.ts";
 export { type Binaries, findBinaries, syncRaceFixedIn } from "./binaries.ts";
-export { checkGiven, type Given, type GivenFault } from "./config_check.ts";
-export type { OwnConnection } from "./connection.ts";
+export {
+  checkPostgresConfig,
+  type PostgresConfigInput,
+  type PostgresConfigProblem,
+} from "./config_check.ts";
+export type { DedicatedConnection } from "./connection.ts";
 export type { ControlState } from "./control_file.ts";
 export { InstanceError, type InstanceErrorCode } from "./errors.ts";
 export { formatHba, type HbaOptions, OPERATION_ROLE } from "./hba.ts";
@@ -15,9 +19,9 @@ export type * from "./hba_types.ts";
 export { dataMajor } from "./inspect.ts";
 export { createInstance } from "./instance.ts";
 export type * from "./login_types.ts";
-export { isUnseenStandby } from "./promote_lower_limits.ts";
+export { isHotStandbyOffError } from "./promote_lower_limits.ts";
 export { quoteIdentifier } from "./replication_role.ts";
 export type { RewindOptions } from "./rewind.ts";
 export { ownedReason } from "./settings.ts";
 export type * from "./types.ts";
-export { verifierOf } from "./verifier.ts";
+export { createScramVerifier } from "./verifier.ts";

@@ -1,14 +1,17 @@
 import { type Lsn, parseLsn } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
-import { mustStopPosing, posesAsMember } from "./impersonation.ts";
-import type { Place } from "./instance_context.ts";
+import {
+  impersonatesMemberSql,
+  revocableImpersonatorSql,
+} from "./impersonation.ts";
+import type { InstanceContext } from "./instance_context.ts";
 import { IS_SESSION } from "./sessions.ts";
 import { OWNED_NAMES } from "./settings.ts";
 import type {
   Drift,
   ReceiverView,
   ReplicationView,
-  ServerView,
+  ServerObservation,
 } from "./types.ts";
 
 /**
@@ -35,7 +38,9 @@ select pg_catalog.json_build_object(
   'replication', (select coalesce(pg_catalog.json_agg(pg_catalog.json_build_object(
       'name', application_name, 'state', state, 'flushLsn', flush_lsn::pg_catalog.text,
       'replayLsn', replay_lsn::pg_catalog.text, 'pid', pid)), '[]')
-    from pg_catalog.pg_stat_replication where not (${posesAsMember("$3")})),
+    from pg_catalog.pg_stat_replication where not (${
+  impersonatesMemberSql("$3")
+})),
   'replicationRoles', (select coalesce(pg_catalog.json_object_agg(rolname, coalesce(case when rolreplication then rolpassword end, '')), '{}')
     from pg_catalog.pg_authid where rolcanlogin and (rolname = $3 or rolname ~ ('^' || $3 || '_[0-9]+$'))),
   'slots', (select coalesce(pg_catalog.json_agg(slot_name), '[]') from pg_catalog.pg_replication_slots
@@ -47,7 +52,7 @@ select pg_catalog.json_build_object(
       'replicationUsers', coalesce(pg_catalog.json_agg(distinct usename) filter (
         where usename = $3 or usename ~ ('^' || $3 || '_[0-9]+$')
           or (not pg_catalog.pg_is_in_recovery() and ${
-  mustStopPosing("$3")
+  revocableImpersonatorSql("$3")
 })), '[]'),
       'syncWaiters', pg_catalog.count(*) filter (where wait_event = 'SyncRep'),
       'startupWaits', coalesce(pg_catalog.bool_or(backend_type = 'startup'
@@ -71,7 +76,7 @@ interface RawReceiver extends Omit<ReceiverView, "latestEndLsn"> {
 
 interface RawView extends
   Pick<
-    ServerView,
+    ServerObservation,
     | "inRecovery"
     | "timeline"
     | "replayPaused"
@@ -87,7 +92,7 @@ interface RawView extends
   readonly slots: readonly string[];
   readonly replicationRoles: Readonly<Record<string, string>>;
   readonly activity: Pick<
-    ServerView,
+    ServerObservation,
     "sessions" | "replicationUsers" | "syncWaiters" | "startupWaits"
   >;
   readonly settings: Readonly<Record<string, string | null>>;
@@ -111,19 +116,19 @@ function driftOf(
 }
 
 /** Queries the state of the running server. */
-export async function observe(
-  place: Place,
+export async function observeServer(
+  context: InstanceContext,
   options: { readonly timeoutMs: number },
-): Promise<ServerView> {
-  const rendered = place.rendered.settings;
+): Promise<ServerObservation> {
+  const rendered = context.rendered.settings;
   const names = new Set([...OWNED_NAMES, ...rendered.keys()]);
-  const rows = await place.connections.run<{ view: string }>(
+  const rows = await context.connections.run<{ view: string }>(
     "control",
     OBSERVE,
     [
-      [...place.connections.ownPids()].join(","),
+      [...context.connections.ownPids()].join(","),
       [...names].join(","),
-      place.options.replicationUser,
+      context.options.replicationUser,
     ],
     options.timeoutMs,
   );

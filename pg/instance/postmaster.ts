@@ -1,36 +1,38 @@
 import { join } from "node:path";
-import { statOf } from "../../base/mod.ts";
-import { readIfThere, removeIfThere } from "./files.ts";
-import type { Place } from "./instance_context.ts";
+import { readProcessStat } from "../../base/mod.ts";
+import { readInstanceFile, removeIfThere } from "./files.ts";
+import type { InstanceContext } from "./instance_context.ts";
 import { cwdOf } from "./processes.ts";
 import type { Postmaster } from "./types.ts";
 
-function pidFile(place: Place): string {
-  return join(place.dataDir, "postmaster.pid");
+function pidFile(context: InstanceContext): string {
+  return join(context.dataDir, "postmaster.pid");
 }
 
 /**
  * Finds the data directory's postmaster, even if pgraft did not start it. The result is cached while that process
  * lives.
  */
-export async function findPostmaster(place: Place): Promise<Postmaster | null> {
-  const { last } = place.postmaster;
-  if (last !== null && isStill(place, last)) return last;
-  place.postmaster.last = null;
-  const text = await readIfThere(pidFile(place));
+export async function findPostmaster(
+  context: InstanceContext,
+): Promise<Postmaster | null> {
+  const { last } = context.postmaster;
+  if (last !== null && isStill(context, last)) return last;
+  context.postmaster.last = null;
+  const text = await readInstanceFile(pidFile(context));
   const [first = "", , , port = "", socketDir = ""] = (text ?? "").split("\n");
   // A minus stands before the pid of a server in single-user mode.
   const pid = parseInt(first, 10);
-  if (!(pid > 0) || cwdOf(pid) !== place.dataDir) return null;
-  const stat = statOf(pid);
+  if (!(pid > 0) || cwdOf(pid) !== context.dataDir) return null;
+  const stat = readProcessStat(pid);
   if (stat === null) return null;
   const { startTime } = stat;
   const found = {
     pid,
     startTime,
-    isForeign: isForeign(place, port, socketDir),
+    isForeign: isForeign(context, port, socketDir),
   };
-  if (socketDir !== "") place.postmaster.last = found;
+  if (socketDir !== "") context.postmaster.last = found;
   return found;
 }
 
@@ -43,22 +45,26 @@ const STATUS_LINE = 7;
  *
  * @param pid The expected postmaster; the result is null for any other.
  */
-export async function statusOf(
-  place: Place,
+export async function readPostmasterStatus(
+  context: InstanceContext,
   pid: number,
 ): Promise<string | null> {
-  const lines = (await readIfThere(pidFile(place)) ?? "").split("\n");
+  const lines = (await readInstanceFile(pidFile(context)) ?? "").split("\n");
   if (Number(lines[0]) !== pid) return null;
   return lines[STATUS_LINE]?.trim() ?? null;
 }
 
-function isStill({ dataDir }: Place, { pid, startTime }: Postmaster): boolean {
-  return cwdOf(pid) === dataDir && statOf(pid)?.startTime === startTime;
+function isStill(
+  { dataDir }: InstanceContext,
+  { pid, startTime }: Postmaster,
+): boolean {
+  return cwdOf(pid) === dataDir &&
+    readProcessStat(pid)?.startTime === startTime;
 }
 
 /** Port and first socket directory stand in the pid file once it listens. */
 function isForeign(
-  { options, socketDirs }: Place,
+  { options, socketDirs }: InstanceContext,
   port: string,
   socketDir: string,
 ): boolean {
@@ -70,14 +76,16 @@ function isForeign(
  * Removes a killed server's pid file and sockets (R23). The caller has seen that no process is left. Does nothing if
  * a server has started since.
  */
-export async function removeStaleFiles(place: Place): Promise<void> {
-  if (await findPostmaster(place) !== null) return;
-  await removeIfThere(pidFile(place));
-  for (const dir of place.socketDirs) {
-    const socket = join(dir, `.s.PGSQL.${place.options.listen.port}`);
-    const lock = await readIfThere(`${socket}.lock`);
+export async function removeStaleFiles(
+  context: InstanceContext,
+): Promise<void> {
+  if (await findPostmaster(context) !== null) return;
+  await removeIfThere(pidFile(context));
+  for (const dir of context.socketDirs) {
+    const socket = join(dir, `.s.PGSQL.${context.options.listen.port}`);
+    const lock = await readInstanceFile(`${socket}.lock`);
     // The second line names the data directory: another server's socket is not ours to remove.
-    if (lock?.split("\n")[1] !== place.dataDir) continue;
+    if (lock?.split("\n")[1] !== context.dataDir) continue;
     await removeIfThere(socket);
     await removeIfThere(`${socket}.lock`);
   }

@@ -5,7 +5,7 @@
  * @param pid The postmaster.
  * @returns True when the postmaster exits; false at once if the pipe is unavailable.
  */
-export async function untilEnded(pid: number): Promise<boolean> {
+export async function waitForPostmasterExit(pid: number): Promise<boolean> {
   const path = findPipe(pid);
   if (path === null) return false;
   try {

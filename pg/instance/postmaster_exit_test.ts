@@ -1,13 +1,13 @@
 import { assert, assertEquals } from "@std/assert";
 import {
-  type Made,
-  until,
+  type TestInstance,
+  untilInstance,
   withKit,
 } from "../../testing/pg/instance/instance_kit.ts";
-import { untilEnded } from "./postmaster_exit.ts";
+import { waitForPostmasterExit } from "./postmaster_exit.ts";
 import { pidsIn } from "./processes.ts";
 
-async function postmasterOf({ instance }: Made): Promise<number> {
+async function postmasterOf({ instance }: TestInstance): Promise<number> {
   const postmaster = await instance.postmaster();
   assert(postmaster !== null);
   return postmaster.pid;
@@ -15,13 +15,13 @@ async function postmasterOf({ instance }: Made): Promise<number> {
 
 function hears(pid: number): () => boolean {
   let isHeard = false;
-  void untilEnded(pid).then((heard) => {
+  void waitForPostmasterExit(pid).then((heard) => {
     isHeard = heard;
   });
   return () => isHeard;
 }
 
-Deno.test("untilEnded() hears of a postmaster's end though a session of its does not end, and endOrphans() ends that (R23)", () =>
+Deno.test("waitForPostmasterExit() hears of a postmaster's end though a session of its does not end, and endOrphans() ends that (R23)", () =>
   withKit(async (kit) => {
     const made = await kit.primary("a");
     const pid = await postmasterOf(made);
@@ -32,13 +32,16 @@ Deno.test("untilEnded() hears of a postmaster's end though a session of its does
     assert(session);
     Deno.kill(session.pid, "SIGSTOP");
     Deno.kill(pid, "SIGKILL");
-    await until("its end is heard", heard);
+    await untilInstance("its end is heard", heard);
     assert(pidsIn(made.dataDir).includes(session.pid));
     await made.instance.endOrphans();
-    await until("it has gone", async () => !await made.instance.isOccupied());
+    await untilInstance(
+      "it has gone",
+      async () => !await made.instance.isOccupied(),
+    );
   }));
 
-Deno.test("untilEnded() hears of a stop in order, and says so where there is nothing to hear", () =>
+Deno.test("waitForPostmasterExit() hears of a stop in order, and says so where there is nothing to hear", () =>
   withKit(async (kit) => {
     const made = await kit.primary("a");
     const pid = await postmasterOf(made);
@@ -46,8 +49,8 @@ Deno.test("untilEnded() hears of a stop in order, and says so where there is not
     const [child] = pidsIn(made.dataDir).filter((each) => each !== pid);
     assert(child !== undefined);
     // It can only read, so there is no second end.
-    assertEquals(await untilEnded(child), false);
+    assertEquals(await waitForPostmasterExit(child), false);
     await made.instance.stop("fast");
-    await until("its end is heard", heard);
-    assertEquals(await untilEnded(pid), false);
+    await untilInstance("its end is heard", heard);
+    assertEquals(await waitForPostmasterExit(pid), false);
   }));

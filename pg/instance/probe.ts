@@ -1,6 +1,6 @@
 import { messageOf, parseLsn } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
-import type { Place } from "./instance_context.ts";
+import type { InstanceContext } from "./instance_context.ts";
 import { findPostmaster } from "./postmaster.ts";
 import type { ProbeResult } from "./types.ts";
 import { within } from "./wait.ts";
@@ -16,9 +16,9 @@ select case when not pg_catalog.pg_is_in_recovery()
 /** A request for encryption: every postmaster answers it with one byte, whatever state it is in. */
 const SSL_REQUEST = new Uint8Array([0, 0, 0, 8, 4, 210, 22, 47]);
 
-type Knock = "answered" | "refused" | "silent";
+type PingResult = "answered" | "refused" | "silent";
 
-async function exchange(connection: Deno.UnixConn): Promise<Knock> {
+async function exchange(connection: Deno.UnixConn): Promise<PingResult> {
   try {
     await connection.write(SSL_REQUEST);
     const count = await connection.read(new Uint8Array(1));
@@ -34,11 +34,14 @@ function isRefusal(error: unknown): boolean {
 }
 
 /** Opens a new connection, because an existing session works even if the postmaster is frozen (R9). */
-async function knock(place: Place, timeoutMs: number): Promise<Knock> {
+async function pingPostmaster(
+  context: InstanceContext,
+  timeoutMs: number,
+): Promise<PingResult> {
   let connection: Deno.UnixConn | null = null;
-  const attempt = async (): Promise<Knock> => {
+  const attempt = async (): Promise<PingResult> => {
     try {
-      const path = place.connections.socketPath;
+      const path = context.connections.socketPath;
       connection = await Deno.connect({ transport: "unix", path });
     } catch (error) {
       // A frozen postmaster's queue fills up, and the kernel then says to try again.
@@ -48,10 +51,10 @@ async function knock(place: Place, timeoutMs: number): Promise<Knock> {
   };
   try {
     return await within(
-      place.clock,
+      context.clock,
       timeoutMs,
       attempt(),
-      (): Knock => "silent",
+      (): PingResult => "silent",
     );
   } finally {
     (connection as Deno.UnixConn | null)?.close();
@@ -71,9 +74,12 @@ function judge(error: unknown): ProbeResult {
   };
 }
 
-async function commit(place: Place, timeoutMs: number): Promise<ProbeResult> {
+async function commit(
+  context: InstanceContext,
+  timeoutMs: number,
+): Promise<ProbeResult> {
   try {
-    const rows = await place.connections.run<{ lsn: string | null }>(
+    const rows = await context.connections.run<{ lsn: string | null }>(
       "probe",
       LOCAL_COMMIT,
       [],
@@ -89,23 +95,23 @@ async function commit(place: Place, timeoutMs: number): Promise<ProbeResult> {
 }
 
 /** R9: tells whether the server can still commit, and why not. */
-export async function probe(
-  place: Place,
+export async function runWriteProbe(
+  context: InstanceContext,
   options: { readonly timeoutMs: number },
 ): Promise<ProbeResult> {
   const [knocked, first] = await Promise.all([
-    knock(place, options.timeoutMs),
-    commit(place, options.timeoutMs),
+    pingPostmaster(context, options.timeoutMs),
+    commit(context, options.timeoutMs),
   ]);
   let committed = first;
   if (committed.kind === "refused" || knocked === "refused") {
-    if (await findPostmaster(place) === null) {
-      const why = `No postmaster runs in "${place.dataDir}"`;
+    if (await findPostmaster(context) === null) {
+      const why = `No postmaster runs in "${context.dataDir}"`;
       return { kind: "gone", why };
     }
     // Retry once: `endSessions` also terminates connections that are being opened.
     if (committed.kind === "refused") {
-      committed = await commit(place, options.timeoutMs);
+      committed = await commit(context, options.timeoutMs);
     }
   }
   if (committed.kind === "hung" || knocked !== "silent") return committed;

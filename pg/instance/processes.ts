@@ -1,4 +1,4 @@
-import { asOrdinary, type Clock } from "../../base/mod.ts";
+import { type Clock, withNormalPriority } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
 
 /** More output than this of one command is cut off at the front. */
@@ -75,7 +75,7 @@ export interface CommandOptions {
 }
 
 /** How a command ended. */
-export interface CommandResult {
+export interface SubprocessResult {
   readonly code: number;
   readonly stdout: string;
   readonly stderr: string;
@@ -123,7 +123,7 @@ export async function runCommand(
   path: string,
   args: readonly string[],
   options: CommandOptions,
-): Promise<CommandResult> {
+): Promise<SubprocessResult> {
   const child = spawn(path, args, options);
   let end: "timeout" | "aborted" | null = null;
   const stop = (why: "timeout" | "aborted"): void => {
@@ -156,7 +156,7 @@ function spawn(
   options: CommandOptions,
 ): Deno.ChildProcess {
   try {
-    const line = asOrdinary(path, args);
+    const line = withNormalPriority(path, args);
     return new Deno.Command(line.program, {
       args: [...line.args],
       cwd: options.directory ?? "/",

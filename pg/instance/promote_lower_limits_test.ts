@@ -1,18 +1,18 @@
 import { assert, assertEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import {
-  ALONE,
   following,
-  hasCaughtUp,
+  hasReplayedAll,
   isStreaming,
   LIMIT_MS,
-  type Made,
   readRows,
-  until,
+  STANDALONE,
+  type TestInstance,
+  untilInstance,
   withKit,
   writeRow,
 } from "../../testing/pg/instance/instance_kit.ts";
-import { type InstanceError, isUnseenStandby } from "./mod.ts";
+import { type InstanceError, isHotStandbyOffError } from "./mod.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
 const HIGH = new Map([
@@ -20,7 +20,10 @@ const HIGH = new Map([
   ["max_prepared_transactions", "5"],
 ]);
 
-async function settingOf({ instance }: Made, name: string): Promise<number> {
+async function settingOf(
+  { instance }: TestInstance,
+  name: string,
+): Promise<number> {
   const [row] = await instance.query<{ value: string }>(
     "select current_setting($1) as value",
     [name],
@@ -29,13 +32,13 @@ async function settingOf({ instance }: Made, name: string): Promise<number> {
 }
 
 /** Starts it anew as a standby that nobody is followed by or follows. */
-async function startAnew({ instance }: Made): Promise<void> {
+async function startAnew({ instance }: TestInstance): Promise<void> {
   await instance.stop("fast");
-  await instance.render(ALONE);
+  await instance.render(STANDALONE);
   await instance.start();
 }
 
-Deno.test("promoteLowered() lowers what standbys must match, and loses nothing (T30)", () =>
+Deno.test("promoteWithLowerLimits() lowers what standbys must match, and loses nothing (T30)", () =>
   withKit(async (kit) => {
     const a = await kit.primary("a", { parameters: HIGH });
     await writeRow(a, 1);
@@ -46,7 +49,7 @@ Deno.test("promoteLowered() lowers what standbys must match, and loses nothing (
     ]);
     await startAnew(a);
     assertEquals(await settingOf(a, "max_connections"), 130);
-    await a.instance.promoteLowered({ timeline: 9, ...LIMIT });
+    await a.instance.promoteWithLowerLimits({ timeline: 9, ...LIMIT });
     assertEquals(await settingOf(a, "max_connections"), 100);
     assertEquals(await a.instance.settingsToLower(), []);
     assertEquals((await a.instance.observe(LIMIT)).timeline, 9);
@@ -66,19 +69,21 @@ Deno.test("a standby waits for its primary to have less, then for a restart (T30
       await instance.configure(new Map());
       await instance.reload();
     }
-    const pendingOf = async (made: Made): Promise<readonly string[][]> => {
+    const pendingOf = async (
+      made: TestInstance,
+    ): Promise<readonly string[][]> => {
       const seen = await made.instance.viewConfiguration(LIMIT);
       return [[...seen.pendingRestart], [...seen.pendingPrimary]];
     };
     assertEquals(await pendingOf(a), [names, []]);
     assertEquals(await pendingOf(b), [[], names]);
     await startAnew(a);
-    await a.instance.promoteLowered({ timeline: 9, ...LIMIT });
+    await a.instance.promoteWithLowerLimits({ timeline: 9, ...LIMIT });
     await writeRow(a, 1);
-    await until("b streams again", () => isStreaming(b));
-    await until("b has the row", () => hasCaughtUp(b, a));
+    await untilInstance("b streams again", () => isStreaming(b));
+    await untilInstance("b has the row", () => hasReplayedAll(b, a));
     await a.instance.reload();
-    await until("a has read its files again", async () => {
+    await untilInstance("a has read its files again", async () => {
       const [row] = await a.instance.query<{ pending: boolean }>(
         "select pending_restart as pending from pg_settings where name = 'hot_standby'",
       );
@@ -91,7 +96,7 @@ Deno.test("a standby waits for its primary to have less, then for a restart (T30
     await b.instance.start();
     assertEquals(await settingOf(b, "max_connections"), 100);
     assertEquals(await pendingOf(b), [[], []]);
-    await until("b streams with less", () => isStreaming(b));
+    await untilInstance("b streams with less", () => isStreaming(b));
   }));
 
 Deno.test("a promotion with less that is cut short is seen, and the next start is as before (T30)", () =>
@@ -102,12 +107,12 @@ Deno.test("a promotion with less that is cut short is seen, and the next start i
     await startAnew(a);
     // A timeline that was granted before is refused when the server runs already.
     await assertRejects(() =>
-      a.instance.promoteLowered({ timeline: 2, ...LIMIT })
+      a.instance.promoteWithLowerLimits({ timeline: 2, ...LIMIT })
     );
     const error = await assertRejects(() =>
       a.instance.observe(LIMIT)
     ) as InstanceError;
-    assert(isUnseenStandby(error), error.message);
+    assert(isHotStandbyOffError(error), error.message);
     await a.instance.stop("immediate");
     await a.instance.start();
     assertEquals(await settingOf(a, "max_connections"), 130);
@@ -125,12 +130,12 @@ Deno.test("what the data does not come up with is not lowered, and nothing is lo
     await a.instance.configure(new Map());
     await startAnew(a);
     await assertRejects(
-      () => a.instance.promoteLowered({ timeline: 9, ...LIMIT }),
+      () => a.instance.promoteWithLowerLimits({ timeline: 9, ...LIMIT }),
       Error,
       "max_prepared_transactions",
     );
     await a.instance.start();
-    await a.instance.layFillers(9);
+    await a.instance.createFillerHistory(9);
     await a.instance.promote(LIMIT);
     assertEquals(await settingOf(a, "max_prepared_transactions"), 5);
     await a.instance.query("commit prepared 'open'");

@@ -1,4 +1,4 @@
-import type { Place } from "./instance_context.ts";
+import type { InstanceContext } from "./instance_context.ts";
 import { pidsIn, titleOf } from "./processes.ts";
 
 /**
@@ -13,17 +13,17 @@ select exists (select from pg_catalog.pg_stat_get_wal_receiver() where pid is no
 
 /** Whether a standby receives, or may be about to (R12, T13). */
 export async function mayReceive(
-  place: Place,
+  context: InstanceContext,
   options: { readonly timeoutMs: number },
 ): Promise<boolean> {
-  const rows = await place.connections.run<{ may: boolean }>(
+  const rows = await context.connections.run<{ may: boolean }>(
     "work",
     QUESTION,
     [],
     options.timeoutMs,
   );
   if (rows[0]?.may ?? true) return true;
-  return pidsIn(place.dataDir).some((pid) =>
+  return pidsIn(context.dataDir).some((pid) =>
     titleOf(pid).includes("walreceiver")
   );
 }

@@ -1,8 +1,8 @@
 import { present } from "../../base/mod.ts";
-import { findBadLines, takeOut } from "./bad_lines.ts";
+import { disableBadLines, findBadLines } from "./bad_lines.ts";
 import { InstanceError } from "./errors.ts";
 import { withoutPasswords } from "./hba_check.ts";
-import type { Place } from "./instance_context.ts";
+import type { InstanceContext } from "./instance_context.ts";
 import { findPostmaster } from "./postmaster.ts";
 import { sendSignal } from "./processes.ts";
 import { waitFor } from "./wait.ts";
@@ -18,10 +18,10 @@ const HBA_FAULT = `
 
 /** The first error in the current pg_hba.conf, loaded or not; null for none. */
 export async function findRulesFault(
-  place: Place,
+  context: InstanceContext,
   { timeoutMs }: { readonly timeoutMs: number },
 ): Promise<string | null> {
-  const [row] = await place.connections.run<{ fault: string }>(
+  const [row] = await context.connections.run<{ fault: string }>(
     "control",
     HBA_FAULT,
     [],
@@ -46,10 +46,10 @@ interface Ordered {
 
 /** A new session has what the postmaster had loaded when it was forked. */
 async function lookAtNewSession(
-  place: Place,
+  context: InstanceContext,
   { since, atMs, pid, timeoutMs }: Ordered,
 ): Promise<Loaded | null> {
-  const connection = await place.connections.open({ timeoutMs });
+  const connection = await context.connections.open({ timeoutMs });
   try {
     const rows = await connection.run<Loaded>(
       `select pg_catalog.pg_conf_load_time() > $1::pg_catalog.timestamptz as loaded, (${HBA_FAULT}) as fault`,
@@ -58,9 +58,9 @@ async function lookAtNewSession(
     );
     const [seen] = rows;
     if (seen?.loaded) return seen;
-    if (place.clock.nowMs() - atMs < ASK_AFTER_MS) return null;
+    if (context.clock.nowMs() - atMs < ASK_AFTER_MS) return null;
     const bad = await findBadLines(connection, timeoutMs);
-    await takeOut(place, bad);
+    await disableBadLines(context, bad);
     if (bad.length > 0) sendSignal(pid, "SIGHUP");
     return null;
   } finally {
@@ -72,8 +72,8 @@ async function lookAtNewSession(
  * Reloads, and resolves when new sessions use the new files. The signal alone proves nothing, because the postmaster
  * may be slow to act (R22).
  */
-export async function reload(
-  place: Place,
+export async function reloadServer(
+  context: InstanceContext,
   options: {
     readonly timeoutMs?: number;
     readonly settle?: boolean;
@@ -81,18 +81,18 @@ export async function reload(
   } = {},
 ): Promise<string | null> {
   const timeoutMs = options.timeoutMs ?? DEFAULT_RELOAD_TIMEOUT_MS;
-  const postmaster = await findPostmaster(place);
+  const postmaster = await findPostmaster(context);
   if (postmaster === null) {
     throw new InstanceError(
       "no_connection",
-      `No PostgreSQL runs in "${place.dataDir}": start it`,
+      `No PostgreSQL runs in "${context.dataDir}": start it`,
     );
   }
   if (options.settle === false) {
     sendSignal(postmaster.pid, "SIGHUP");
     return null;
   }
-  const [before] = await place.connections.run<{ now: string }>(
+  const [before] = await context.connections.run<{ now: string }>(
     "control",
     "select pg_catalog.clock_timestamp()::pg_catalog.text as now",
     [],
@@ -101,16 +101,16 @@ export async function reload(
   const { pid } = postmaster;
   const { now: since } = present(before, "answer");
   sendSignal(pid, "SIGHUP");
-  const ordered = { since, atMs: place.clock.nowMs(), pid, timeoutMs };
+  const ordered = { since, atMs: context.clock.nowMs(), pid, timeoutMs };
   const after = await waitFor(
-    place.clock,
+    context.clock,
     { timeoutMs },
-    () => lookAtNewSession(place, ordered),
+    () => lookAtNewSession(context, ordered),
   );
   if (after === null) {
     throw new InstanceError(
       "timeout",
-      `PostgreSQL did not read its files again within ${timeoutMs} ms: see "${place.serverLog}" for an error in them`,
+      `PostgreSQL did not read its files again within ${timeoutMs} ms: see "${context.serverLog}" for an error in them`,
     );
   }
   if (after.fault === null) return null;

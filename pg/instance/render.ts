@@ -1,29 +1,29 @@
 import { join } from "node:path";
 import { readControl } from "./control_file.ts";
 import {
-  exists,
-  readIfThere,
+  pathExists,
+  readInstanceFile,
   replaceIfChanged,
   writeDurably,
   writeIfChanged,
 } from "./files.ts";
 import { formatHba, formatIdent, OWNED_FILE_MARK } from "./hba.ts";
 import { rulesToOpen } from "./hba_rules.ts";
-import type { Place } from "./instance_context.ts";
+import type { InstanceContext } from "./instance_context.ts";
 import type { ReplicationLogin } from "./login_types.ts";
 import { findPostmaster } from "./postmaster.ts";
-import { reload } from "./reload.ts";
+import { reloadServer } from "./reload.ts";
 import {
   DEFAULT_SETTINGS,
   fixedSettings,
   formatSettings,
-  type Given,
   mergeAutoConf,
   ownedSettings,
+  type UserParameters,
   userSettings,
 } from "./settings.ts";
 import { tlsSettings, writeTlsFiles } from "./tls.ts";
-import type { Rendering } from "./types.ts";
+import type { ServerFileSettings } from "./types.ts";
 
 const INCLUDE_LINE = "include_if_exists 'pgraft_parameters.conf'";
 
@@ -43,32 +43,32 @@ function escapePassField(value: string): string {
 
 /** Writes the password file, which only the instance's user can read, and connects as that role from now on. */
 export async function writePassFile(
-  place: Place,
+  context: InstanceContext,
   {
-    replicationUser = place.options.replicationUser,
+    replicationUser = context.options.replicationUser,
     replicationPassword: password,
   }: ReplicationLogin,
 ): Promise<boolean> {
-  place.login.user = replicationUser;
+  context.login.user = replicationUser;
   const line = `*:*:*:${escapePassField(replicationUser)}:${
     escapePassField(password)
   }\n`;
-  return await writeIfChanged(place.passFile, line);
+  return await writeIfChanged(context.passFile, line);
 }
 
 /** Backs up a file of an adopted directory, once. */
 export async function keepOriginal(path: string): Promise<void> {
-  const former = await readIfThere(path);
+  const former = await readInstanceFile(path);
   if (former === null || former.startsWith(OWNED_FILE_MARK)) return;
   const copy = `${path}.before-pgraft`;
-  if (!await exists(copy)) {
+  if (!await pathExists(copy)) {
     await writeDurably(copy, former);
   }
 }
 
 async function includeParameters(dataDir: string): Promise<boolean> {
   const path = join(dataDir, "postgresql.conf");
-  const former = await readIfThere(path) ?? "";
+  const former = await readInstanceFile(path) ?? "";
   if (former.trimEnd().endsWith(INCLUDE_LINE)) return false;
   const lines = former.split("\n").filter((line) =>
     line.trim() !== INCLUDE_LINE
@@ -80,10 +80,10 @@ async function includeParameters(dataDir: string): Promise<boolean> {
 
 /** Writes the default files, which keep a server closed that pgraft did not start (R25). */
 export async function writeClosedFiles(
-  place: Place,
+  context: InstanceContext,
   dataDir: string,
 ): Promise<boolean> {
-  const { options, ownUser } = place;
+  const { options, ownUser } = context;
   const hba = join(dataDir, "pg_hba.conf");
   const ident = join(dataDir, "pg_ident.conf");
   await keepOriginal(hba);
@@ -94,16 +94,16 @@ export async function writeClosedFiles(
       ident,
       formatIdent(options, ownUser, "closed"),
     ),
-    await writeParameters(place, dataDir),
+    await writeParameters(context, dataDir),
   ];
   return changed.includes(true);
 }
 
 /** The current parameters, with the minimum limits from pg_control. */
-export async function givenFor(
-  { parameters }: Place,
+export async function userParametersFor(
+  { parameters }: InstanceContext,
   dataDir: string,
-): Promise<Given> {
+): Promise<UserParameters> {
   const control = await readControl(dataDir);
   const least = typeof control === "string" ? new Map() : control.leastSettings;
   return { parameters: parameters.current, least };
@@ -111,17 +111,17 @@ export async function givenFor(
 
 /** Writes the parameters in force where the server reads them; returns whether that changed anything. */
 export async function writeParameters(
-  place: Place,
+  context: InstanceContext,
   dataDir: string,
 ): Promise<boolean> {
-  const { options } = place;
+  const { options } = context;
   const path = join(dataDir, "pgraft_parameters.conf");
-  const given = await givenFor(place, dataDir);
+  const given = await userParametersFor(context, dataDir);
   const settings = new Map([
     ...DEFAULT_SETTINGS,
     ...userSettings(given),
     ...fixedSettings(given),
-    ...place.placeholders.settings,
+    ...context.placeholders.settings,
     ...tlsSettings(options),
   ]);
   const text = `${OWNED_FILE_MARK}\n${formatSettings(settings)}`;
@@ -134,7 +134,7 @@ export async function writeParameters(
  * it exists. Returns whether they changed.
  */
 export function setPlaceholders(
-  { placeholders }: Place,
+  { placeholders }: InstanceContext,
   settings: ReadonlyMap<string, string>,
 ): boolean {
   const former = formatSettings(placeholders.settings);
@@ -145,39 +145,39 @@ export function setPlaceholders(
 /** R25: makes the next start that of a standby. */
 export async function writeStandbySignal(dataDir: string): Promise<void> {
   const path = join(dataDir, "standby.signal");
-  if (await exists(path)) return;
+  if (await pathExists(path)) return;
   await writeDurably(path, "");
 }
 
 /** Restores the closed default files and standby.signal after an outside edit or promotion (R25). */
-export async function keepClosed(place: Place): Promise<void> {
+export async function keepClosed(context: InstanceContext): Promise<void> {
   // Certificates are renewed, and must be read again.
-  const isRenewed = await writeTlsFiles(place.options, place.tls);
-  const isChanged = await writeClosedFiles(place, place.dataDir);
-  await writeStandbySignal(place.dataDir);
-  const isRunning = await findPostmaster(place) !== null;
+  const isRenewed = await writeTlsFiles(context.options, context.tls);
+  const isChanged = await writeClosedFiles(context, context.dataDir);
+  await writeStandbySignal(context.dataDir);
+  const isRunning = await findPostmaster(context) !== null;
   if (isRunning && (isRenewed || isChanged)) {
-    await reload(place, { settle: false });
+    await reloadServer(context, { settle: false });
   }
 }
 
 /** Writes the running server's configuration files (R27). */
-export async function render(
-  place: Place,
-  config: Rendering,
+export async function renderServerFiles(
+  context: InstanceContext,
+  config: ServerFileSettings,
 ): Promise<boolean> {
-  const { dataDir, options } = place;
+  const { dataDir, options } = context;
   const files = activeFiles(dataDir);
   const auto = join(dataDir, "postgresql.auto.conf");
   // Write the password first: a walreceiver needs it for the new upstream.
-  const isOtherLogin = await writePassFile(place, config);
-  const settings = ownedSettings(place, config);
-  const hbaRules = config.hba === "open" ? rulesToOpen(place.rules) : [];
+  const isOtherLogin = await writePassFile(context, config);
+  const settings = ownedSettings(context, config);
+  const hbaRules = config.hba === "open" ? rulesToOpen(context.rules) : [];
   const changed = [
     isOtherLogin,
     await replaceIfChanged(
       files.identFile,
-      formatIdent(options, place.ownUser, config.hba),
+      formatIdent(options, context.ownUser, config.hba),
     ),
     await replaceIfChanged(
       files.hbaFile,
@@ -185,9 +185,9 @@ export async function render(
     ),
     await writeIfChanged(
       auto,
-      mergeAutoConf(await readIfThere(auto) ?? "", settings),
+      mergeAutoConf(await readInstanceFile(auto) ?? "", settings),
     ),
   ];
-  place.rendered.settings = settings;
+  context.rendered.settings = settings;
   return changed.includes(true);
 }

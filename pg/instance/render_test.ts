@@ -2,15 +2,15 @@ import { NO_CONTENT } from "./bootstrap_content.ts";
 import { assert, assertEquals } from "@std/assert";
 import { basename, dirname } from "node:path";
 import {
-  allTitles,
-  ALONE,
+  ABSENT_STANDBY,
+  allProcessTitles,
   LIMIT_MS,
-  NOBODY,
   PASSWORD,
   PROGRAMS,
+  STANDALONE,
   withKit,
 } from "../../testing/pg/instance/instance_kit.ts";
-import { verifierOf } from "./verifier.ts";
+import { createScramVerifier } from "./verifier.ts";
 
 async function exists(path: string): Promise<boolean> {
   const names = await Array.fromAsync(Deno.readDir(dirname(path)));
@@ -18,7 +18,7 @@ async function exists(path: string): Promise<boolean> {
 }
 
 const LIMIT = { timeoutMs: LIMIT_MS };
-const SAFE = { ...ALONE, synchronousStandbyNames: NOBODY };
+const SAFE = { ...STANDALONE, synchronousStandbyNames: ABSENT_STANDBY };
 
 Deno.test("render() undoes an ALTER SYSTEM of what is owned, and keeps others (R27)", () =>
   withKit(async (kit) => {
@@ -39,7 +39,10 @@ Deno.test("render() undoes an ALTER SYSTEM of what is owned, and keeps others (R
     await instance.reload();
     const view = await instance.observe(LIMIT);
     assertEquals(view.drift, []);
-    assertEquals(view.settings.get("synchronous_standby_names"), NOBODY);
+    assertEquals(
+      view.settings.get("synchronous_standby_names"),
+      ABSENT_STANDBY,
+    );
     const [shown] = await instance.query<{ work_mem: string }>("show work_mem");
     assertEquals(shown?.work_mem, "7MB");
     assertEquals(await instance.render(SAFE), false);
@@ -104,7 +107,7 @@ Deno.test("a start by somebody else is a closed standby without upstream, even o
     const a = await kit.primary("a", {
       hbaRules: [{ name: "all", rule: "host all all all trust" }],
     });
-    await a.instance.render({ ...ALONE, hba: "open" });
+    await a.instance.render({ ...STANDALONE, hba: "open" });
     await a.instance.stop("fast");
     const { binaries, runDir } = a.options;
     const { success, stderr } = await new Deno.Command(
@@ -155,7 +158,7 @@ Deno.test("what an adopted directory had in pg_hba.conf is kept beside", () =>
 Deno.test("passwords are in no process list, log, error or configuration file", () =>
   withKit(async (kit) => {
     const seen: string[] = [];
-    const watch = setInterval(() => seen.push(allTitles()), 5);
+    const watch = setInterval(() => seen.push(allProcessTitles()), 5);
     try {
       const { instance } = await kit.make("c");
       await instance.initialize({
@@ -168,7 +171,10 @@ Deno.test("passwords are in no process list, log, error or configuration file", 
       });
       const a = await kit.primary("a");
       const b = await kit.standby("b", a);
-      const members = new Map([["pgraft_replication_2", verifierOf(PASSWORD)]]);
+      const members = new Map([[
+        "pgraft_replication_2",
+        createScramVerifier(PASSWORD),
+      ]]);
       await a.instance.setReplicationRoles({ members, isShared: true }, LIMIT);
       await b.instance.stop("fast");
       await b.instance.rewind({

@@ -1,7 +1,7 @@
-import type { OwnConnection } from "./connection.ts";
+import type { DedicatedConnection } from "./connection.ts";
 import { InstanceError } from "./errors.ts";
-import { mustStopPosing } from "./impersonation.ts";
-import type { Place } from "./instance_context.ts";
+import { revocableImpersonatorSql } from "./impersonation.ts";
+import type { InstanceContext } from "./instance_context.ts";
 import type { ReplicationRoles } from "./login_types.ts";
 import { sendSignal } from "./processes.ts";
 import { waitFor } from "./wait.ts";
@@ -64,11 +64,11 @@ interface Role {
  * @returns The roles that impersonated a member and lost REPLICATION.
  */
 export async function setReplicationRoles(
-  place: Place,
+  context: InstanceContext,
   wanted: ReplicationRoles,
   { timeoutMs }: { readonly timeoutMs: number },
 ): Promise<string[]> {
-  const connection = await place.connections.open({
+  const connection = await context.connections.open({
     timeoutMs,
     settings: { ...QUIET_SETTINGS, synchronous_commit: "local" },
   });
@@ -80,11 +80,11 @@ export async function setReplicationRoles(
     );
     const changed = server?.isStandby
       ? []
-      : await changeRoles(place, wanted, run);
-    const posing = server?.isStandby ? [] : await stopPosing(place, run);
-    await endStrangers(place, connection, { wanted, changed, timeoutMs });
+      : await changeRoles(context, wanted, run);
+    const posing = server?.isStandby ? [] : await stopPosing(context, run);
+    await endStrangers(context, connection, { wanted, changed, timeoutMs });
     for (const name of changed) {
-      const isOut = name !== place.options.replicationUser &&
+      const isOut = name !== context.options.replicationUser &&
         !wanted.members.has(name);
       // A role that owns objects cannot be dropped and stays disabled.
       if (isOut) {
@@ -101,11 +101,11 @@ type Run = <T>(text: string, ...params: string[]) => Promise<T[]>;
 
 /** Returns the roles that changed. */
 async function changeRoles(
-  place: Place,
+  context: InstanceContext,
   { members, isShared }: ReplicationRoles,
   run: Run,
 ): Promise<string[]> {
-  const group = place.options.replicationUser;
+  const group = context.options.replicationUser;
   const roles = await run<Role>(
     `select rolname as name, case when rolreplication then rolpassword end as verifier, rolcanlogin as "isOpen"
        from pg_catalog.pg_authid where rolname = $1 or rolname ~ ('^' || $1 || '_[0-9]+$')`,
@@ -141,12 +141,15 @@ async function changeRoles(
 /**
  * Revokes REPLICATION from impersonators before terminating them, so that they cannot reconnect.
  */
-async function stopPosing(place: Place, run: Run): Promise<string[]> {
+async function stopPosing(
+  context: InstanceContext,
+  run: Run,
+): Promise<string[]> {
   const found = await run<{ pid: number; name: string }>(
     `select pid, usename as name from pg_catalog.pg_stat_activity where ${
-      mustStopPosing("$1")
+      revocableImpersonatorSql("$1")
     }`,
-    place.options.replicationUser,
+    context.options.replicationUser,
   );
   const names = [...new Set(found.map(({ name }) => name))];
   for (const name of names) {
@@ -158,19 +161,19 @@ async function stopPosing(place: Place, run: Run): Promise<string[]> {
 
 /** Terminates sessions of unwanted roles and those that used an old password. */
 async function endStrangers(
-  place: Place,
-  connection: OwnConnection,
+  context: InstanceContext,
+  connection: DedicatedConnection,
   { wanted: { members, isShared }, changed, timeoutMs }: {
     readonly wanted: ReplicationRoles;
     readonly changed: readonly string[];
     readonly timeoutMs: number;
   },
 ): Promise<void> {
-  const group = place.options.replicationUser;
+  const group = context.options.replicationUser;
   const isWanted = (name: string): boolean =>
     members.has(name) || (isShared && name === group);
   const ended = new Set<number>();
-  const done = await waitFor(place.clock, { timeoutMs }, async () => {
+  const done = await waitFor(context.clock, { timeoutMs }, async () => {
     const sessions = await connection.run<{ pid: number; name: string }>(
       `select pid, usename as name from pg_catalog.pg_stat_activity
         where usename = $1 or usename ~ ('^' || $1 || '_[0-9]+$')`,

@@ -5,13 +5,13 @@ import {
   following,
   isStreaming,
   LIMIT_MS,
-  type Made,
   PASSWORD,
   PROGRAMS,
-  until,
+  type TestInstance,
+  untilInstance,
   withKit,
 } from "../../testing/pg/instance/instance_kit.ts";
-import { type ReplicationRoles, verifierOf } from "./mod.ts";
+import { createScramVerifier, type ReplicationRoles } from "./mod.ts";
 import { runCommand } from "./processes.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
@@ -22,13 +22,15 @@ const OUT = /authentication failed|not permitted|no pg_hba.conf entry/;
 
 /** Nobody shares a role, and these have their own, each with a password of its name. */
 function only(...names: readonly string[]): ReplicationRoles {
-  const members = new Map(names.map((name) => [name, verifierOf(name)]));
+  const members = new Map(
+    names.map((name) => [name, createScramVerifier(name)]),
+  );
   return { members, isShared: false };
 }
 
 /** What the server at a port says to somebody who asks for a file as pg_rewind does. */
 async function askForFile(
-  { port }: Made,
+  { port }: TestInstance,
   user: string,
   password: string,
 ): Promise<string> {
@@ -67,7 +69,7 @@ Deno.test("each member streams and reads files as its own role, until it is put 
       });
     await as(TWO);
     await b.instance.reload();
-    await until("b streams as its own role", () => isStreaming(b));
+    await untilInstance("b streams as its own role", () => isStreaming(b));
     assertEquals(await askForFile(a, TWO, TWO), "t");
     assertMatch(await askForFile(a, TWO, ONE), /authentication failed/);
 
@@ -88,7 +90,7 @@ Deno.test("another password ends who came in by the old one, and lets in by the 
   withKit(async (kit) => {
     const a = await kit.primary("a");
     await a.instance.setReplicationRoles(only(ONE), LIMIT);
-    const members = new Map([[ONE, verifierOf("another")]]);
+    const members = new Map([[ONE, createScramVerifier("another")]]);
     await a.instance.setReplicationRoles({ members, isShared: false }, LIMIT);
     assertMatch(await askForFile(a, ONE, ONE), /authentication failed/);
     assertEquals(await askForFile(a, ONE, "another"), "t");
@@ -134,7 +136,7 @@ Deno.test("who streams under a member's name counts for no standby, and loses th
     for (const name of ["pgraft_1_0_1", "PGRAFT_1_0_1"]) {
       await a.instance.setReplicationRoles(only(ONE, TWO), LIMIT);
       await streamAs(name);
-      await until("it streams", async () => {
+      await untilInstance("it streams", async () => {
         const rows = await a.instance.query(
           `select pid from pg_stat_replication where application_name = '${name}' and state = 'streaming'`,
         );
@@ -145,7 +147,7 @@ Deno.test("who streams under a member's name counts for no standby, and loses th
     }
     await a.instance.setReplicationRoles(wanted, LIMIT);
     await streamAs("pgraft_2_0_1");
-    await until("it streams as itself", () => isStreaming(b));
+    await untilInstance("it streams as itself", () => isStreaming(b));
     assertEquals(await seen(), [["pgraft_2_0_1"], [TWO]]);
     assertEquals(await a.instance.setReplicationRoles(wanted, LIMIT), []);
   }));

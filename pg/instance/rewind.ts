@@ -3,8 +3,8 @@ import { type HostPort, messageOf } from "../../base/mod.ts";
 import { checkStopped } from "./clone.ts";
 import { faultLines } from "./faults.ts";
 import { removeIfThere, syncPath, writeDurably } from "./files.ts";
-import { inspect, rewindMarker } from "./inspect.ts";
-import type { Place } from "./instance_context.ts";
+import { inspectDataDir, rewindMarker } from "./inspect.ts";
+import type { InstanceContext } from "./instance_context.ts";
 import type { ReplicationLogin } from "./login_types.ts";
 import { removeStaleFiles } from "./postmaster.ts";
 import { runCommand } from "./processes.ts";
@@ -27,8 +27,11 @@ export interface RewindOptions extends ReplicationLogin {
 }
 
 /** R29: why this directory cannot be rewound; null when it can. */
-function hindrance(place: Place, state: PresentData): string | null {
-  if (!place.options.binaries.hasRewind) return "there is no pg_rewind";
+function hindrance(
+  context: InstanceContext,
+  state: PresentData,
+): string | null {
+  if (!context.options.binaries.hasRewind) return "there is no pg_rewind";
   if (!state.hasChecksums && !state.walLogHints) {
     return "the data has neither checksums nor wal_log_hints";
   }
@@ -39,13 +42,13 @@ function hindrance(place: Place, state: PresentData): string | null {
 }
 
 async function run(
-  place: Place,
+  context: InstanceContext,
   options: RewindOptions,
   extra: readonly string[],
 ): Promise<{ code: number; said: string }> {
-  const { binaries } = place.options;
+  const { binaries } = context.options;
   const source = conninfo({
-    ...upstreamConninfo(place, {
+    ...upstreamConninfo(context, {
       ...options.source,
       applicationName: "pgraft_rewind",
     }),
@@ -54,11 +57,11 @@ async function run(
   try {
     const result = await runCommand(
       join(binaries.dir, "pg_rewind"),
-      ["-D", place.dataDir, `--source-server=${source}`, ...extra],
+      ["-D", context.dataDir, `--source-server=${source}`, ...extra],
       {
-        clock: place.clock,
+        clock: context.clock,
         // This lets the next agent find and kill an orphaned pg_rewind (R23).
-        directory: place.dataDir,
+        directory: context.dataDir,
         timeoutMs: options.timeoutMs,
         ...(options.signal === undefined ? {} : { signal: options.signal }),
       },
@@ -76,35 +79,35 @@ async function run(
  * required" is a failure: the caller knows from the epochs that the data has diverged.
  */
 export async function rewind(
-  place: Place,
+  context: InstanceContext,
   options: RewindOptions,
 ): Promise<RewindResult> {
-  checkStopped(place, "rewind");
-  const { dataDir } = place;
-  const state = await inspect(place);
+  checkStopped(context, "rewind");
+  const { dataDir } = context;
+  const state = await inspectDataDir(context);
   if (state.kind !== "present") {
     return {
       kind: "failed",
       why: state.kind === "empty" ? "there is no data" : state.reason,
     };
   }
-  const why = hindrance(place, state);
+  const why = hindrance(context, state);
   if (why !== null) return { kind: "failed", why };
-  await removeStaleFiles(place);
-  await writePassFile(place, options);
+  await removeStaleFiles(context);
+  await writePassFile(context, options);
   // T18: pg_rewind refuses a directory with a signal file where it must recover it first.
   await removeIfThere(join(dataDir, "standby.signal"));
   await syncPath(dataDir);
   try {
-    if (!/^shut down/.test(state.controlState)) await recover(place, options);
-    const trial = await run(place, options, ["--dry-run"]);
+    if (!/^shut down/.test(state.controlState)) await recover(context, options);
+    const trial = await run(context, options, ["--dry-run"]);
     if (trial.code !== 0) {
       return { kind: "failed", why: faultLines(trial.said) };
     }
     if (/no rewind required/.test(trial.said)) return notBelieved();
-    return await change(place, options);
+    return await change(context, options);
   } finally {
-    await writeClosedFiles(place, dataDir);
+    await writeClosedFiles(context, dataDir);
     await writeStandbySignal(dataDir);
   }
 }
@@ -113,12 +116,15 @@ export async function rewind(
  * Runs crash recovery first. pg_rewind would do that itself, but then no dry run is possible and any failure would
  * leave the marker.
  */
-async function recover(place: Place, options: RewindOptions): Promise<void> {
-  const { binaries } = place.options;
+async function recover(
+  context: InstanceContext,
+  options: RewindOptions,
+): Promise<void> {
+  const { binaries } = context.options;
   await runCommand(
     join(binaries.dir, "postgres"),
-    ["--single", "-D", place.dataDir, "template1"],
-    { clock: place.clock, timeoutMs: options.timeoutMs },
+    ["--single", "-D", context.dataDir, "template1"],
+    { clock: context.clock, timeoutMs: options.timeoutMs },
   );
 }
 
@@ -131,17 +137,17 @@ function notBelieved(): RewindResult {
 }
 
 async function change(
-  place: Place,
+  context: InstanceContext,
   options: RewindOptions,
 ): Promise<RewindResult> {
-  const { dataDir } = place;
+  const { dataDir } = context;
   const marker = rewindMarker(dataDir);
   const control = await Deno.readFile(join(dataDir, "global", "pg_control"));
   await writeDurably(marker, control);
-  const { code, said } = await run(place, options, []);
+  const { code, said } = await run(context, options, []);
   if (code !== 0) return { kind: "failed", why: faultLines(said) };
   const isNeeded = !/no rewind required/.test(said);
-  await writeClosedFiles(place, dataDir);
+  await writeClosedFiles(context, dataDir);
   await writeStandbySignal(dataDir);
   await removeIfThere(marker);
   await syncPath(join(dataDir, ".."));

@@ -1,16 +1,16 @@
 import { assert, assertEquals } from "@std/assert";
 import {
-  ALONE,
   following,
-  hasCaughtUp,
+  hasReplayedAll,
+  type InstanceKit,
   isStreaming,
-  type Kit,
   LIMIT_MS,
-  type Made,
   PASSWORD,
   PROGRAMS,
   readRows,
-  until,
+  STANDALONE,
+  type TestInstance,
+  untilInstance,
   withKit,
   writeRow,
 } from "../../testing/pg/instance/instance_kit.ts";
@@ -18,34 +18,34 @@ import {
 const LIMIT = { timeoutMs: LIMIT_MS };
 
 interface Pair {
-  readonly old: Made;
-  readonly next: Made;
+  readonly old: TestInstance;
+  readonly next: TestInstance;
   readonly switchLsn: number;
 }
 
 /** A primary that wrote on after its standby was promoted, and was then sealed as R12 says. */
 async function diverge(
-  kit: Kit,
-  tail: (old: Made) => Promise<unknown>,
+  kit: InstanceKit,
+  tail: (old: TestInstance) => Promise<unknown>,
   sealed = true,
 ): Promise<Pair> {
   const old = await kit.primary("a");
   await writeRow(old, 1);
   const next = await kit.standby("b", old);
-  await until("b has the row", () => hasCaughtUp(next, old));
-  await next.instance.render(ALONE);
+  await untilInstance("b has the row", () => hasReplayedAll(next, old));
+  await next.instance.render(STANDALONE);
   await next.instance.reload();
-  await until(
+  await untilInstance(
     "the walreceiver is gone",
     async () => (await next.instance.observe(LIMIT)).receiver === null,
   );
   await next.instance.setSlots(["pgraft_a"]);
-  await next.instance.layFillers(6);
+  await next.instance.createFillerHistory(6);
   await next.instance.promote(LIMIT);
   await writeRow(next, 2);
   await tail(old);
   await old.instance.stop("immediate");
-  await old.instance.render(ALONE);
+  await old.instance.render(STANDALONE);
   if (sealed) {
     await old.instance.start();
     await old.instance.stop("fast");
@@ -55,15 +55,15 @@ async function diverge(
   return { old, next, switchLsn: branch.switchLsn };
 }
 
-function sourceOf(made: Made): { host: string; port: number } {
+function sourceOf(made: TestInstance): { host: string; port: number } {
   return { host: "127.0.0.1", port: made.port };
 }
 
 async function follow({ old, next }: Pair): Promise<void> {
   await old.instance.render(following(next, "a"));
   await old.instance.start();
-  await until("the old primary streams", () => isStreaming(old));
-  await until("it has caught up", () => hasCaughtUp(old, next));
+  await untilInstance("the old primary streams", () => isStreaming(old));
+  await untilInstance("it has caught up", () => hasReplayedAll(old, next));
 }
 
 /** It is rewound, streams, and has what both had before. */
@@ -96,7 +96,7 @@ testRewind(
         await writeRow(old, 4);
       });
       const { old, switchLsn } = pair;
-      const lost = await old.instance.countGivenUp(2, switchLsn);
+      const lost = await old.instance.countDiscardedWal(2, switchLsn);
       assertEquals(lost?.commits, 2);
       assert((lost?.bytes ?? 0) > 0);
       await assertRewinds(pair);
@@ -118,7 +118,10 @@ testRewind(
     withKit(async (kit) => {
       const pair = await diverge(kit, (old) => old.instance.probe(LIMIT));
       const { old, switchLsn } = pair;
-      assertEquals((await old.instance.countGivenUp(2, switchLsn))?.commits, 0);
+      assertEquals(
+        (await old.instance.countDiscardedWal(2, switchLsn))?.commits,
+        0,
+      );
       await assertRewinds(pair);
     }),
 );
@@ -155,7 +158,7 @@ testRewind(
         timeoutMs: LIMIT_MS,
         signal: abort.signal,
       });
-      await until("the marker is there", async () => {
+      await untilInstance("the marker is there", async () => {
         const names = await Array.fromAsync(Deno.readDir(kit.root));
         return names.some(({ name }) => name === "a.rewinding");
       });
@@ -165,7 +168,7 @@ testRewind(
       assert(state.kind === "unusable" && /did not finish/.test(state.reason));
       await old.instance.clone({
         source: sourceOf(next),
-        replicationPassword: ALONE.replicationPassword,
+        replicationPassword: STANDALONE.replicationPassword,
         systemId: null,
         keepOld: true,
       });
@@ -216,7 +219,7 @@ testRewind(
           ...LIMIT,
           signal,
         });
-        await until(
+        await untilInstance(
           "it is seen",
           async () => await old.instance.isOccupied(),
         );

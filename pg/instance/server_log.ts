@@ -1,6 +1,6 @@
 import { messageOf } from "../../base/mod.ts";
-import { exists, removeIfThere } from "./files.ts";
-import type { Place } from "./instance_context.ts";
+import { pathExists, removeIfThere } from "./files.ts";
+import type { InstanceContext } from "./instance_context.ts";
 
 /** The default size at which the server log is rotated. */
 const MAX_LOG_BYTES = 16 * 1024 * 1024;
@@ -12,20 +12,20 @@ const CHUNK_BYTES = 64 * 1024;
  * Rotates a large server log; `server.log.1` is the newest archive. PostgreSQL keeps the file open, so it is copied
  * and truncated. Lines written between the two steps are lost.
  *
- * @param place The instance.
+ * @param context The instance.
  * @returns Whether the log was rotated.
  */
-export async function rotateLog(place: Place): Promise<boolean> {
-  const turn = place.logTurn;
-  const mine = turn.last.then(() => rotate(place));
+export async function rotateLog(context: InstanceContext): Promise<boolean> {
+  const turn = context.logTurn;
+  const mine = turn.last.then(() => rotate(context));
   turn.last = mine.catch(() => {});
   return await mine;
 }
 
 /** Creates the log file if needed and returns its size. */
-export async function openLog(place: Place): Promise<number> {
-  await rotateLog(place);
-  const { serverLog } = place;
+export async function openLog(context: InstanceContext): Promise<number> {
+  await rotateLog(context);
+  const { serverLog } = context;
   using file = await Deno.open(serverLog, {
     append: true,
     create: true,
@@ -34,15 +34,15 @@ export async function openLog(place: Place): Promise<number> {
   return (await file.stat()).size;
 }
 
-async function rotate(place: Place): Promise<boolean> {
-  const { serverLog, options } = place;
+async function rotate(context: InstanceContext): Promise<boolean> {
+  const { serverLog, options } = context;
   const { maxBytes = MAX_LOG_BYTES, files = LOG_FILES } = options.serverLog ??
     {};
-  if (!await exists(serverLog)) return false;
+  if (!await pathExists(serverLog)) return false;
   const { size } = await Deno.stat(serverLog);
   if (size <= maxBytes) return false;
   try {
-    if (files > 1) await putAside(place, files);
+    if (files > 1) await putAside(context, files);
   } catch (error) {
     // A log without bound would fill the disk that the data is on.
     options.log(
@@ -56,8 +56,11 @@ async function rotate(place: Place): Promise<boolean> {
   return true;
 }
 
-async function putAside(place: Place, files: number): Promise<void> {
-  const { serverLog } = place;
+async function putAside(
+  context: InstanceContext,
+  files: number,
+): Promise<void> {
+  const { serverLog } = context;
   const draft = `${serverLog}.pgraft-new`;
   // The oldest goes first, which makes room for the copy.
   await removeIfThere(`${serverLog}.${files - 1}`);
@@ -66,7 +69,7 @@ async function putAside(place: Place, files: number): Promise<void> {
     await copy(serverLog, draft);
     for (let number = files - 2; number >= 1; number--) {
       const from = `${serverLog}.${number}`;
-      if (await exists(from)) {
+      if (await pathExists(from)) {
         await Deno.rename(from, `${serverLog}.${number + 1}`);
       }
     }

@@ -1,12 +1,19 @@
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
-import { type Made, withKit } from "../../testing/pg/instance/instance_kit.ts";
-import { exists } from "./files.ts";
+import {
+  type TestInstance,
+  withKit,
+} from "../../testing/pg/instance/instance_kit.ts";
+import { pathExists } from "./files.ts";
 
 const MAX_BYTES = 64 * 1024;
 
 /** Has the server write numbered lines of 200 bytes. */
-async function chatter(made: Made, from: number, to: number): Promise<void> {
+async function chatter(
+  made: TestInstance,
+  from: number,
+  to: number,
+): Promise<void> {
   await made.instance.query(
     `do $$ begin for i in ${from}..${to} loop
        raise log 'line % %', i, repeat('x', 200); end loop; end $$`,
@@ -37,6 +44,6 @@ Deno.test("the server's log has a bound in size and number, loses no line, and g
     );
     const expected = Array.from({ length: 801 }, (_, at) => 800 + at);
     assertEquals(texts.flatMap(numbersIn), expected);
-    assertEquals(await exists(`${log}.3`), false);
+    assertEquals(await pathExists(`${log}.3`), false);
     assertEquals(((await Deno.stat(`${log}.1`)).mode ?? 0) & 0o777, 0o600);
   }));

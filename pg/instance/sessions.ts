@@ -1,9 +1,9 @@
-import { statOf } from "../../base/mod.ts";
+import { readProcessStat } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
-import type { Place } from "./instance_context.ts";
+import type { InstanceContext } from "./instance_context.ts";
 import { findPostmaster } from "./postmaster.ts";
 import { cwdOf, pidsIn, sendSignal, titleOf } from "./processes.ts";
-import { POLL_MS, waitFor } from "./wait.ts";
+import { INSTANCE_POLL_MS, waitFor } from "./wait.ts";
 
 const WAL_SENDERS_TIMEOUT_MS = 5_000;
 
@@ -35,17 +35,17 @@ interface Listed {
 }
 
 async function listActivity(
-  place: Place,
+  context: InstanceContext,
   timeoutMs: number,
 ): Promise<Listed[]> {
-  const listed = await place.connections.run<Listed>(
+  const listed = await context.connections.run<Listed>(
     "work",
     `select pid, ${IS_SESSION} as "isSession"
        from pg_catalog.pg_stat_activity`,
     [],
     timeoutMs,
   );
-  const own = place.connections.ownPids();
+  const own = context.connections.ownPids();
   return listed.map(({ pid, isSession }) => ({
     pid,
     isSession: isSession && !own.has(pid),
@@ -53,24 +53,24 @@ async function listActivity(
 }
 
 async function childrenAmong(
-  place: Place,
+  context: InstanceContext,
   pids: readonly number[],
 ): Promise<number[]> {
-  const postmaster = await findPostmaster(place);
+  const postmaster = await findPostmaster(context);
   if (postmaster === null) return [];
-  return pids.filter((pid) => statOf(pid)?.parent === postmaster.pid);
+  return pids.filter((pid) => readProcessStat(pid)?.parent === postmaster.pid);
 }
 
 /**
  * Backends that are still authenticating. They use the previous pg_hba rules and are not yet in pg_stat_activity.
  */
 async function listArrivals(
-  place: Place,
+  context: InstanceContext,
   timeoutMs: number,
 ): Promise<number[]> {
-  const before = await childrenAmong(place, pidsIn(place.dataDir));
+  const before = await childrenAmong(context, pidsIn(context.dataDir));
   const listed = new Set(
-    (await listActivity(place, timeoutMs)).map(({ pid }) => pid),
+    (await listActivity(context, timeoutMs)).map(({ pid }) => pid),
   );
   return before.filter((pid) =>
     !listed.has(pid) && !isUnlistedHelper(titleOf(pid))
@@ -84,23 +84,27 @@ async function listArrivals(
  * @returns How many are left when the deadline has passed.
  */
 export async function endSessions(
-  place: Place,
+  context: InstanceContext,
   options: { readonly timeoutMs: number },
 ): Promise<number> {
   const { timeoutMs } = options;
-  const arrivals = await listArrivals(place, timeoutMs);
+  const arrivals = await listArrivals(context, timeoutMs);
   let left = 0;
-  await waitFor(place.clock, { timeoutMs, everyMs: POLL_MS }, async () => {
-    const listed = await listActivity(place, timeoutMs);
-    const still = await childrenAmong(place, arrivals);
-    const ending = new Set([
-      ...listed.filter(({ isSession }) => isSession).map(({ pid }) => pid),
-      ...still.filter((pid) => !isOther(listed, pid)),
-    ]);
-    for (const pid of ending) sendSignal(pid, "SIGTERM");
-    left = ending.size;
-    return left === 0 ? true : null;
-  });
+  await waitFor(
+    context.clock,
+    { timeoutMs, everyMs: INSTANCE_POLL_MS },
+    async () => {
+      const listed = await listActivity(context, timeoutMs);
+      const still = await childrenAmong(context, arrivals);
+      const ending = new Set([
+        ...listed.filter(({ isSession }) => isSession).map(({ pid }) => pid),
+        ...still.filter((pid) => !isOther(listed, pid)),
+      ]);
+      for (const pid of ending) sendSignal(pid, "SIGTERM");
+      left = ending.size;
+      return left === 0 ? true : null;
+    },
+  );
   return left;
 }
 
@@ -111,10 +115,10 @@ function isOther(listed: readonly Listed[], pid: number): boolean {
 
 /** Terminates walsenders, so that their standbys reconnect under the current sync rule (R18). */
 export async function endWalSenders(
-  place: Place,
+  context: InstanceContext,
   names: readonly string[],
 ): Promise<void> {
-  const senders = await place.connections.run<{ pid: number; name: string }>(
+  const senders = await context.connections.run<{ pid: number; name: string }>(
     "work",
     "select pid, application_name as name from pg_catalog.pg_stat_replication",
     [],
@@ -126,9 +130,9 @@ export async function endWalSenders(
   ) => pid);
   for (const pid of pids) sendSignal(pid, "SIGTERM");
   const ended = await waitFor(
-    place.clock,
+    context.clock,
     { timeoutMs: WAL_SENDERS_TIMEOUT_MS },
-    () => pids.some((pid) => cwdOf(pid) === place.dataDir) ? null : true,
+    () => pids.some((pid) => cwdOf(pid) === context.dataDir) ? null : true,
   );
   if (ended !== null) return;
   throw new InstanceError(
@@ -151,20 +155,20 @@ interface Slot {
  * Creates missing slots, and recreates those that are invalidated or whose name a temporary or logical slot has taken
  * (T23). Drops pgraft's unwanted slots and terminates their walsenders.
  */
-export async function setSlots(
-  place: Place,
+export async function reconcileSlots(
+  context: InstanceContext,
   wanted: readonly string[],
 ): Promise<void> {
-  const there = await listSlots(place, wanted);
+  const there = await listSlots(context, wanted);
   const good = new Set<string>();
   for (const { name, isUseless } of there) {
     if (!name.startsWith(SLOT_PREFIX)) good.add(name);
-    else if (isUseless || !wanted.includes(name)) await dropSlot(place, name);
+    else if (isUseless || !wanted.includes(name)) await dropSlot(context, name);
     else good.add(name);
   }
   for (const name of wanted) {
     if (good.has(name)) continue;
-    await place.connections.run(
+    await context.connections.run(
       "work",
       "select pg_catalog.pg_create_physical_replication_slot($1, false)",
       [name],
@@ -175,10 +179,10 @@ export async function setSlots(
 
 /** Lists the persistent physical slots, and any slot with one of the names. */
 async function listSlots(
-  place: Place,
+  context: InstanceContext,
   names: readonly string[],
 ): Promise<Slot[]> {
-  return await place.connections.run<Slot>(
+  return await context.connections.run<Slot>(
     "work",
     `select slot_name as name, active_pid as pid,
          slot_type <> 'physical' or temporary or coalesce(wal_status, '') = 'lost' as "isUseless"
@@ -190,10 +194,10 @@ async function listSlots(
 }
 
 /** Retries, because the standby may reconnect before the slot is dropped. */
-async function dropSlot(place: Place, name: string): Promise<void> {
+async function dropSlot(context: InstanceContext, name: string): Promise<void> {
   const timeoutMs = WAL_SENDERS_TIMEOUT_MS;
-  const dropped = await waitFor(place.clock, { timeoutMs }, async () => {
-    const slot = (await listSlots(place, [name])).find((one) =>
+  const dropped = await waitFor(context.clock, { timeoutMs }, async () => {
+    const slot = (await listSlots(context, [name])).find((one) =>
       one.name === name
     );
     if (slot === undefined) return true;
@@ -201,7 +205,7 @@ async function dropSlot(place: Place, name: string): Promise<void> {
       sendSignal(slot.pid, "SIGTERM");
       return null;
     }
-    await place.connections.run(
+    await context.connections.run(
       "work",
       "select pg_catalog.pg_drop_replication_slot(slot_name) from pg_catalog.pg_replication_slots where slot_name = $1 and not active",
       [name],

@@ -1,9 +1,13 @@
-import type { Place } from "./instance_context.ts";
+import type { InstanceContext } from "./instance_context.ts";
 import { tlsPaths } from "./tls.ts";
-import type { InstanceOptions, Rendering, Upstream } from "./types.ts";
+import type {
+  InstanceOptions,
+  ServerFileSettings,
+  UpstreamConnection,
+} from "./types.ts";
 
 /** The credentials for connections to other members. */
-type Login = Pick<Place, "options" | "passFile" | "login">;
+type Login = Pick<InstanceContext, "options" | "passFile" | "login">;
 
 /** Fewer walsenders or slots than this do not serve a cluster and its clones. */
 const MIN_WAL_SENDERS = 10;
@@ -112,13 +116,13 @@ function atLeast(least: number, given: string | undefined): string {
 }
 
 /** The user's parameters, and the minimum limits from pg_control (T30). */
-export interface Given {
+export interface UserParameters {
   readonly parameters: ReadonlyMap<string, string>;
   readonly least: ReadonlyMap<string, number>;
 }
 
 /** The settings that every start needs, including one outside pgraft (R25) and pg_rewind's. */
-export function fixedSettings(given: Given): Map<string, string> {
+export function fixedSettings(given: UserParameters): Map<string, string> {
   const settings = standingSettings(given.parameters);
   for (const [name, least] of given.least) {
     const value = settings.get(name) ?? given.parameters.get(name);
@@ -130,7 +134,7 @@ export function fixedSettings(given: Given): Map<string, string> {
 }
 
 /** The configured values of the limits that a standby must at least match (T30). */
-export function wantedLeast(
+export function configuredLimits(
   parameters: ReadonlyMap<string, string>,
 ): Map<string, number> {
   const standing = standingSettings(parameters);
@@ -140,7 +144,7 @@ export function wantedLeast(
   }));
 }
 
-/** PostgreSQL's defaults for {@linkcode Given.least}. */
+/** PostgreSQL's defaults for {@linkcode UserParameters.least}. */
 const DEFAULT_LEAST: ReadonlyMap<string, number> = new Map([
   ["max_connections", 100],
   ["max_worker_processes", 8],
@@ -183,7 +187,7 @@ function standingSettings(
 /** The settings that pgraft passes on the command line, where ALTER SYSTEM cannot override them (R27). */
 export function commandLineSettings(
   options: InstanceOptions,
-  given: Given,
+  given: UserParameters,
   files: {
     readonly hbaFile: string;
     readonly identFile: string;
@@ -224,7 +228,7 @@ export function conninfo(parts: Readonly<Record<string, string>>): string {
 /** How this node reaches another PostgreSQL as its replication role. */
 export function upstreamConninfo(
   { options, passFile, login }: Login,
-  upstream: Omit<Upstream, "slotName">,
+  upstream: Omit<UpstreamConnection, "slotName">,
 ): Record<string, string> {
   return {
     host: upstream.host,
@@ -278,15 +282,15 @@ export const OWNED_NAMES: readonly string[] = [
 
 /** R27: the settings that can change while the server runs, last in postgresql.auto.conf. */
 export function ownedSettings(
-  place: Login & Pick<Place, "parameters">,
-  config: Rendering,
+  context: Login & Pick<InstanceContext, "parameters">,
+  config: ServerFileSettings,
 ): Map<string, string> {
   const { upstream } = config;
-  const parameters = place.parameters.current;
+  const parameters = context.parameters.current;
   const settings = new Map([
     [
       "primary_conninfo",
-      upstream === null ? "" : conninfo(upstreamConninfo(place, upstream)),
+      upstream === null ? "" : conninfo(upstreamConninfo(context, upstream)),
     ],
     ["primary_slot_name", upstream?.slotName ?? ""],
     ["synchronous_standby_names", config.synchronousStandbyNames],
@@ -307,7 +311,7 @@ export const DEFAULT_SETTINGS: readonly (readonly [string, string])[] = [
 ];
 
 /** The users' parameters that are theirs to set. */
-export function userSettings(given: Given): Map<string, string> {
+export function userSettings(given: UserParameters): Map<string, string> {
   const fixed = fixedSettings(given);
   const entries = [...given.parameters].map((
     [name, value],

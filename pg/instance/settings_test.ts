@@ -2,12 +2,12 @@ import { assertEquals } from "@std/assert";
 import { syncRaceFixedIn } from "./binaries.ts";
 import { crc32c } from "./control_file.ts";
 import {
+  configuredLimits,
   conninfo,
   fixedSettings,
   mergeAutoConf,
   quoteSetting,
   userSettings,
-  wantedLeast,
 } from "./settings.ts";
 import { ownedReason } from "./mod.ts";
 
@@ -115,8 +115,8 @@ Deno.test("a server gets at least what its log asks for, whatever is set (T30)",
   );
 });
 
-Deno.test("wantedLeast() says what the parameters ask for of the five (T30)", () => {
-  const wanted = wantedLeast(
+Deno.test("configuredLimits() says what the parameters ask for of the five (T30)", () => {
+  const wanted = configuredLimits(
     new Map([["max_connections", "40"], ["max_wal_senders", "3"]]),
   );
   assertEquals(Object.fromEntries(wanted), {

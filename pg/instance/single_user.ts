@@ -1,6 +1,6 @@
 import { join } from "node:path";
-import type { Place } from "./instance_context.ts";
-import { type CommandResult, runCommand } from "./processes.ts";
+import type { InstanceContext } from "./instance_context.ts";
+import { runCommand, type SubprocessResult } from "./processes.ts";
 
 const TIMEOUT_MS = 60_000;
 
@@ -23,13 +23,13 @@ const QUIET = [
  * pipe. The server must be stopped, and must not be a standby.
  */
 export async function runSingle(
-  place: Pick<Place, "clock" | "options">,
+  context: Pick<InstanceContext, "clock" | "options">,
   dataDir: string,
   statements: readonly string[],
   settings: ReadonlyMap<string, string> = new Map(),
   database = "postgres",
-): Promise<CommandResult> {
-  const { binaries } = place.options;
+): Promise<SubprocessResult> {
+  const { binaries } = context.options;
   const more = [...settings].flatMap((
     [name, value],
   ) => ["-c", `${name}=${value}`]);
@@ -37,7 +37,7 @@ export async function runSingle(
     join(binaries.dir, "postgres"),
     ["--single", "-D", dataDir, ...more, ...QUIET, database],
     {
-      clock: place.clock,
+      clock: context.clock,
       timeoutMs: TIMEOUT_MS,
       stdin: `${[OWN_PATH, ...statements].join("\n")}\n`,
     },

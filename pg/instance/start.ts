@@ -1,23 +1,27 @@
 import { join } from "node:path";
-import { formatHostPort, statOf } from "../../base/mod.ts";
-import { findUnreadableLines, takeOut } from "./bad_lines.ts";
+import { formatHostPort, readProcessStat } from "../../base/mod.ts";
+import { disableBadLines, findUnreadableLines } from "./bad_lines.ts";
 import { diskFreeBytes } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
 import { lastLines } from "./faults.ts";
-import { readIfThere, removeIfThere } from "./files.ts";
-import { inspect } from "./inspect.ts";
-import type { Place } from "./instance_context.ts";
-import { findPostmaster, removeStaleFiles, statusOf } from "./postmaster.ts";
+import { readInstanceFile, removeIfThere } from "./files.ts";
+import { inspectDataDir } from "./inspect.ts";
+import type { InstanceContext } from "./instance_context.ts";
+import {
+  findPostmaster,
+  readPostmasterStatus,
+  removeStaleFiles,
+} from "./postmaster.ts";
 import { pidsIn, runCommand } from "./processes.ts";
 import {
   activeFiles,
-  givenFor,
+  userParametersFor,
   writeClosedFiles,
   writeStandbySignal,
 } from "./render.ts";
 import { openLog } from "./server_log.ts";
-import { commandLineSettings, type Given } from "./settings.ts";
-import { removeFillers } from "./timelines.ts";
+import { commandLineSettings, type UserParameters } from "./settings.ts";
+import { removeFillerHistory } from "./timelines.ts";
 import { waitFor } from "./wait.ts";
 
 const DEFAULT_START_TIMEOUT_MS = 60_000;
@@ -35,11 +39,11 @@ const MAX_MENDS = 5;
 const LAUNCH_SCRIPT = 'log=$1; shift; "$@" </dev/null >>"$log" 2>&1 & echo $!';
 
 async function launch(
-  place: Place,
-  given: Given,
+  context: InstanceContext,
+  given: UserParameters,
   above: ReadonlyMap<string, string>,
 ): Promise<number> {
-  const { options, dataDir, socketDirs } = place;
+  const { options, dataDir, socketDirs } = context;
   const files = { ...activeFiles(dataDir), socketDirs };
   const settings = new Map([
     ...commandLineSettings(options, given, files),
@@ -55,29 +59,36 @@ async function launch(
       "-c",
       LAUNCH_SCRIPT,
       "sh",
-      place.serverLog,
+      context.serverLog,
       postgres,
       "-D",
       dataDir,
       ...args,
     ],
-    { clock: place.clock, timeoutMs: LAUNCH_TIMEOUT_MS },
+    { clock: context.clock, timeoutMs: LAUNCH_TIMEOUT_MS },
   );
   return parseInt(stdout, 10);
 }
 
-async function logSince(place: Place, offset: number): Promise<string> {
-  const text = await readIfThere(place.serverLog) ?? "";
+async function logSince(
+  context: InstanceContext,
+  offset: number,
+): Promise<string> {
+  const text = await readInstanceFile(context.serverLog) ?? "";
   const bytes = new TextEncoder().encode(text);
   return new TextDecoder().decode(bytes.subarray(offset));
 }
 
 /** Whether somebody else listens where the server would, or has locked its socket. */
-async function isPortTaken(place: Place): Promise<boolean> {
-  const { host: hostname, port } = place.options.listen;
-  for (const directory of place.socketDirs) {
-    const lock = await readIfThere(join(directory, `.s.PGSQL.${port}.lock`));
-    if (lock !== null && statOf(parseInt(lock, 10)) !== null) return true;
+async function isPortTaken(context: InstanceContext): Promise<boolean> {
+  const { host: hostname, port } = context.options.listen;
+  for (const directory of context.socketDirs) {
+    const lock = await readInstanceFile(
+      join(directory, `.s.PGSQL.${port}.lock`),
+    );
+    if (lock !== null && readProcessStat(parseInt(lock, 10)) !== null) {
+      return true;
+    }
   }
   try {
     Deno.listen({ hostname, port }).close();
@@ -91,9 +102,12 @@ async function isPortTaken(place: Place): Promise<boolean> {
  * Builds the error of a failed start. Its code comes from the port and the disk. The server log is only quoted,
  * because clients can inject text into it.
  */
-async function startFailed(place: Place, log: string): Promise<InstanceError> {
-  const { listen } = place.options;
-  if (await isPortTaken(place)) {
+async function startFailed(
+  context: InstanceContext,
+  log: string,
+): Promise<InstanceError> {
+  const { listen } = context.options;
+  if (await isPortTaken(context)) {
     return new InstanceError(
       "port_taken",
       `Port ${
@@ -101,57 +115,60 @@ async function startFailed(place: Place, log: string): Promise<InstanceError> {
       } is taken by another process: stop that one, or let PostgreSQL listen elsewhere`,
     );
   }
-  const freeBytes = await diskFreeBytes(place);
+  const freeBytes = await diskFreeBytes(context);
   if (freeBytes !== null && freeBytes < MIN_FREE_BYTES) {
     return new InstanceError(
       "disk_full",
-      `PostgreSQL did not start in "${place.dataDir}", no space is left on the disk: free some`,
+      `PostgreSQL did not start in "${context.dataDir}", no space is left on the disk: free some`,
     );
   }
   return new InstanceError(
     "start_failed",
-    `PostgreSQL did not start in "${place.dataDir}"; its log "${place.serverLog}" ends with: ${
+    `PostgreSQL did not start in "${context.dataDir}"; its log "${context.serverLog}" ends with: ${
       lastLines(log)
     }`,
   );
 }
 
-async function checkStartable(place: Place): Promise<void> {
-  const state = await inspect(place);
+async function checkStartable(context: InstanceContext): Promise<void> {
+  const state = await inspectDataDir(context);
   if (state.kind === "empty") {
     throw new InstanceError(
       "unreadable_data",
-      `"${place.dataDir}" is empty: initialize or clone it first`,
+      `"${context.dataDir}" is empty: initialize or clone it first`,
     );
   }
   if (state.kind === "unusable") {
     throw new InstanceError("unreadable_data", state.reason);
   }
-  const postmaster = await findPostmaster(place);
+  const postmaster = await findPostmaster(context);
   if (postmaster !== null) {
     throw new InstanceError(
       "already_running",
-      `PostgreSQL already runs in "${place.dataDir}" as process ${postmaster.pid}: stop it first, or adopt it`,
+      `PostgreSQL already runs in "${context.dataDir}" as process ${postmaster.pid}: stop it first, or adopt it`,
     );
   }
-  const left = pidsIn(place.dataDir);
+  const left = pidsIn(context.dataDir);
   if (left.length === 0) return;
   throw new InstanceError(
     "not_stopped",
     `Processes ${
       left.join(", ")
-    } of a former server are left in "${place.dataDir}": stop the instance first`,
+    } of a former server are left in "${context.dataDir}": stop the instance first`,
   );
 }
 
-type Answer = "ready" | "ended" | null;
+type StartupStatus = "ready" | "ended" | null;
 
-async function tryOnce(place: Place, pid: number): Promise<Answer> {
-  const stat = statOf(pid);
+async function tryOnce(
+  context: InstanceContext,
+  pid: number,
+): Promise<StartupStatus> {
+  const stat = readProcessStat(pid);
   if (stat === null || stat.state === "Z") return "ended";
-  if (await statusOf(place, pid) !== "ready") return null;
+  if (await readPostmasterStatus(context, pid) !== "ready") return null;
   try {
-    await place.connections.run("control", "select 1", [], TRY_TIMEOUT_MS);
+    await context.connections.run("control", "select 1", [], TRY_TIMEOUT_MS);
     return "ready";
   } catch (error) {
     if (error instanceof InstanceError && error.code !== "query_failed") {
@@ -167,76 +184,77 @@ async function tryOnce(place: Place, pid: number): Promise<Answer> {
 }
 
 /** A server that was started and has not answered yet. */
-export interface Started {
+export interface LaunchedServer {
   readonly pid: number;
   /** The server log's size at the start. */
   readonly logBytes: number;
 }
 
 /** Starts the server as a standby (R25), and resolves when it answers. */
-export async function start(
-  place: Place,
+export async function startPostmaster(
+  context: InstanceContext,
   options: { readonly timeoutMs?: number } = {},
 ): Promise<void> {
   const timeoutMs = options.timeoutMs ?? DEFAULT_START_TIMEOUT_MS;
   for (let mends = 0;; mends++) {
-    const started = await begin(place, null);
+    const started = await launchStandby(context, null);
     try {
-      return await untilAnswered(place, started, timeoutMs);
+      return await untilAnswered(context, started, timeoutMs);
     } catch (error) {
       const hasEnded = error instanceof InstanceError &&
         error.code === "start_failed";
       if (!hasEnded || mends === MAX_MENDS) throw error;
-      const bad = await findUnreadableLines(place);
+      const bad = await findUnreadableLines(context);
       if (bad.length === 0) throw error;
-      await takeOut(place, bad);
+      await disableBadLines(context, bad);
     }
   }
 }
 
 /** Overrides for a single start. */
-interface Special {
+interface StartOverrides {
   /** Replaces the minimum limits from pg_control. */
-  readonly given: Given;
+  readonly given: UserParameters;
   /** Overrides all other settings. */
   readonly above: ReadonlyMap<string, string>;
 }
 
 /** Starts the server as a standby (R25), and waits for nothing. */
-export async function begin(
-  place: Place,
-  special: Special | null,
-): Promise<Started> {
-  await checkStartable(place);
-  await removeStaleFiles(place);
-  await writeClosedFiles(place, place.dataDir);
-  await writeStandbySignal(place.dataDir);
-  await removeFillers(place);
-  await removeIfThere(join(place.dataDir, "promote"));
-  await place.connections.drop();
-  const logBytes = await openLog(place);
-  const given = special?.given ?? await givenFor(place, place.dataDir);
-  const pid = await launch(place, given, special?.above ?? new Map());
+export async function launchStandby(
+  context: InstanceContext,
+  special: StartOverrides | null,
+): Promise<LaunchedServer> {
+  await checkStartable(context);
+  await removeStaleFiles(context);
+  await writeClosedFiles(context, context.dataDir);
+  await writeStandbySignal(context.dataDir);
+  await removeFillerHistory(context);
+  await removeIfThere(join(context.dataDir, "promote"));
+  await context.connections.drop();
+  const logBytes = await openLog(context);
+  const given = special?.given ??
+    await userParametersFor(context, context.dataDir);
+  const pid = await launch(context, given, special?.above ?? new Map());
   return { pid, logBytes };
 }
 
 /** Resolves when a server that was started answers. */
 export async function untilAnswered(
-  place: Place,
-  { pid, logBytes }: Started,
+  context: InstanceContext,
+  { pid, logBytes }: LaunchedServer,
   timeoutMs: number,
 ): Promise<void> {
   const answer = await waitFor(
-    place.clock,
+    context.clock,
     { timeoutMs },
-    () => tryOnce(place, pid),
+    () => tryOnce(context, pid),
   );
   if (answer === "ready") return;
-  const log = await logSince(place, logBytes);
-  if (answer === "ended") throw await startFailed(place, log);
+  const log = await logSince(context, logBytes);
+  if (answer === "ended") throw await startFailed(context, log);
   throw new InstanceError(
     "timeout",
-    `PostgreSQL in "${place.dataDir}" runs but did not answer within ${timeoutMs} ms: wait, or stop it; its log ends with: ${
+    `PostgreSQL in "${context.dataDir}" runs but did not answer within ${timeoutMs} ms: wait, or stop it; its log ends with: ${
       lastLines(log)
     }`,
   );

@@ -1,6 +1,6 @@
-import { statOf } from "../../base/mod.ts";
+import { readProcessStat } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
-import type { Place } from "./instance_context.ts";
+import type { InstanceContext } from "./instance_context.ts";
 import { findPostmaster, removeStaleFiles } from "./postmaster.ts";
 import { pidsIn, sendSignal } from "./processes.ts";
 import { waitFor } from "./wait.ts";
@@ -11,33 +11,36 @@ const KILL_TIMEOUT_MS = 10_000;
 
 /** A stopped process reacts only to SIGKILL. */
 function isFrozen(pid: number): boolean {
-  return /^[Tt]$/.test(statOf(pid)?.state ?? "");
+  return /^[Tt]$/.test(readProcessStat(pid)?.state ?? "");
 }
 
 /**
  * Kills a dead postmaster's children (R23). They would exit by themselves, but at twice the cost, and late if busy.
  * Their acknowledged commits are already in the local WAL and on the required standbys.
  */
-export async function endOrphans(place: Place): Promise<void> {
-  if (await findPostmaster(place) === null) place.occupants.kill();
+export async function killOrphans(context: InstanceContext): Promise<void> {
+  if (await findPostmaster(context) === null) context.occupants.kill();
 }
 
-async function untilNobody(place: Place, timeoutMs: number): Promise<boolean> {
-  const look = (): true | null => place.occupants.isAny() ? null : true;
-  return await waitFor(place.clock, { timeoutMs }, look) ?? false;
+async function untilNobody(
+  context: InstanceContext,
+  timeoutMs: number,
+): Promise<boolean> {
+  const look = (): true | null => context.occupants.isAny() ? null : true;
+  return await waitFor(context.clock, { timeoutMs }, look) ?? false;
 }
 
-async function killAll(place: Place): Promise<void> {
+async function killAll(context: InstanceContext): Promise<void> {
   // Repeat, because a dying postmaster may still fork a child.
-  const look = (): true | null => place.occupants.kill() ? null : true;
+  const look = (): true | null => context.occupants.kill() ? null : true;
   if (
-    await waitFor(place.clock, { timeoutMs: KILL_TIMEOUT_MS }, look) === true
+    await waitFor(context.clock, { timeoutMs: KILL_TIMEOUT_MS }, look) === true
   ) return;
   throw new InstanceError(
     "stop_failed",
     `Processes ${
-      pidsIn(place.dataDir).join(", ")
-    } in "${place.dataDir}" survive SIGKILL, so the disk hangs: mend it, or reset the machine`,
+      pidsIn(context.dataDir).join(", ")
+    } in "${context.dataDir}" survive SIGKILL, so the disk hangs: mend it, or reset the machine`,
   );
 }
 
@@ -45,19 +48,21 @@ async function killAll(place: Place): Promise<void> {
  * Stops the server, and resolves when no process has its working directory in the data directory (R23).
  * The postmaster gets SIGINT or SIGQUIT, a backend never SIGINT (R26); what is left at the deadline is killed.
  */
-export async function stop(
-  place: Place,
+export async function stopPostmaster(
+  context: InstanceContext,
   mode: "fast" | "immediate",
   options: { readonly timeoutMs?: number } = {},
 ): Promise<void> {
-  const postmaster = await findPostmaster(place);
+  const postmaster = await findPostmaster(context);
   // Without a postmaster, what is left can only end by itself or be killed.
   const isAsked = postmaster !== null && !isFrozen(postmaster.pid);
   if (isAsked) {
     sendSignal(postmaster.pid, mode === "fast" ? "SIGINT" : "SIGQUIT");
   }
   const timeoutMs = options.timeoutMs ?? DEFAULT_TIMEOUTS_MS[mode];
-  if (!isAsked || !await untilNobody(place, timeoutMs)) await killAll(place);
-  await removeStaleFiles(place);
-  await place.connections.drop();
+  if (!isAsked || !await untilNobody(context, timeoutMs)) {
+    await killAll(context);
+  }
+  await removeStaleFiles(context);
+  await context.connections.drop();
 }

@@ -1,8 +1,13 @@
 import { basename, dirname, join } from "node:path";
-import { messageOf, ownNames } from "../../base/mod.ts";
+import { currentUserAndGroup, messageOf } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
-import { exists, makePrivate, readIfThere, removeIfThere } from "./files.ts";
-import type { Place } from "./instance_context.ts";
+import {
+  makePrivate,
+  pathExists,
+  readInstanceFile,
+  removeIfThere,
+} from "./files.ts";
+import type { InstanceContext } from "./instance_context.ts";
 
 /** The name of a copy's subdirectory in a tablespace location that is not empty. */
 const OWN_NAME = /^pgraft-[0-9a-f]{8}$/;
@@ -35,14 +40,16 @@ export async function makeLocation(
   location: string,
   staging: string,
 ): Promise<string> {
-  const place = placeOf(location);
-  await removeUnfinished(place, staging);
-  await makeSpace(place);
-  for (const name of await namesIn(place)) {
-    if (OWN_NAME.test(name)) await removeUnfinished(join(place, name), staging);
+  const context = placeOf(location);
+  await removeUnfinished(context, staging);
+  await makeSpace(context);
+  for (const name of await namesIn(context)) {
+    if (OWN_NAME.test(name)) {
+      await removeUnfinished(join(context, name), staging);
+    }
   }
-  if ((await namesIn(place)).length === 0) return place;
-  const own = join(place, `pgraft-${crypto.randomUUID().slice(0, 8)}`);
+  if ((await namesIn(context)).length === 0) return context;
+  const own = join(context, `pgraft-${crypto.randomUUID().slice(0, 8)}`);
   await makePrivate(own);
   return own;
 }
@@ -50,13 +57,13 @@ export async function makeLocation(
 /** Never uses a directory of another user, whatever the source requests. */
 async function makeSpace(path: string): Promise<void> {
   try {
-    if (!await exists(path) || (await Deno.stat(path)).uid === Deno.uid()) {
+    if (!await pathExists(path) || (await Deno.stat(path)).uid === Deno.uid()) {
       return await makePrivate(path);
     }
   } catch (error) {
     if (!(error instanceof Deno.errors.PermissionDenied)) throw error;
   }
-  const { user } = ownNames();
+  const { user } = currentUserAndGroup();
   throw new InstanceError(
     "bad_directory",
     `The source of the copy has a tablespace in "${path}", which ${user} can't use here: if that is right, make the directory and chown ${user} it`,
@@ -65,7 +72,7 @@ async function makeSpace(path: string): Promise<void> {
 
 /** Removes only this node's own unfinished copy. */
 async function removeUnfinished(path: string, staging: string): Promise<void> {
-  if (await readIfThere(join(path, UNFINISHED)) !== staging) return;
+  if (await readInstanceFile(join(path, UNFINISHED)) !== staging) return;
   await removeIfThere(path);
 }
 
@@ -84,21 +91,24 @@ export async function locationsOf(dataDir: string): Promise<string[]> {
  * Removes a data directory and the tablespace subdirectories created for it. A tablespace's top directory may hold
  * other files, so it is kept with a warning.
  *
- * @param place The instance.
+ * @param context The instance.
  * @param dataDir The copy; not the one that is used.
  */
-export async function removeCopy(place: Place, dataDir: string): Promise<void> {
-  if (!await exists(dataDir)) return;
+export async function removeCopy(
+  context: InstanceContext,
+  dataDir: string,
+): Promise<void> {
+  if (!await pathExists(dataDir)) return;
   const kept = new Set(
-    place.dataDir === dataDir ? [] : await locationsOf(place.dataDir),
+    context.dataDir === dataDir ? [] : await locationsOf(context.dataDir),
   );
   for (const location of await locationsOf(dataDir)) {
-    if (kept.has(location) || !await exists(location)) continue;
+    if (kept.has(location) || !await pathExists(location)) continue;
     if (OWN_NAME.test(basename(location))) {
-      await remove(place, location);
+      await remove(context, location);
       continue;
     }
-    place.options.log(
+    context.options.log(
       "warning",
       `What the former copy had of a tablespace stays in "${location}", as pgraft did not make that directory: remove its PG_… directory if nobody else needs it`,
     );
@@ -106,11 +116,14 @@ export async function removeCopy(place: Place, dataDir: string): Promise<void> {
   await removeIfThere(dataDir);
 }
 
-async function remove(place: Place, location: string): Promise<void> {
+async function remove(
+  context: InstanceContext,
+  location: string,
+): Promise<void> {
   try {
     await removeIfThere(location);
   } catch (error) {
-    place.options.log(
+    context.options.log(
       "warning",
       `"${location}" of a former copy could not be removed: ${
         messageOf(error)

@@ -1,27 +1,27 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import {
-  ALONE,
+  backupSentBy,
   following,
-  hasCaughtUp,
+  hasReplayedAll,
+  type InstanceKit,
   isStreaming,
-  type Kit,
-  type Made,
   PASSWORD,
   PROGRAMS,
   readRows,
-  sentBy,
-  until,
+  STANDALONE,
+  type TestInstance,
+  untilInstance,
   withKit,
 } from "../../testing/pg/instance/instance_kit.ts";
-import { exists } from "./files.ts";
+import { pathExists } from "./files.ts";
 import type { CloneOptions } from "./mod.ts";
 import { locationsOf, mapTablespaces } from "./tablespaces.ts";
 
 /** A primary with a row in a tablespace, and where that is. */
 async function withSpace(
-  kit: Kit,
-): Promise<{ source: Made; location: string }> {
+  kit: InstanceKit,
+): Promise<{ source: TestInstance; location: string }> {
   const source = await kit.primary("a");
   const location = join(kit.root, "space");
   await Deno.mkdir(location);
@@ -34,15 +34,15 @@ async function withSpace(
   return { source, location };
 }
 
-async function bare(kit: Kit, name: string): Promise<Made> {
+async function bare(kit: InstanceKit, name: string): Promise<TestInstance> {
   return await kit.make(name, {
     binaries: { ...PROGRAMS, hasBaseBackup: false },
   });
 }
 
 function cloneFrom(
-  source: Made,
-  openBackup: () => AsyncIterable<Uint8Array> = () => sentBy(source),
+  source: TestInstance,
+  openBackup: () => AsyncIterable<Uint8Array> = () => backupSentBy(source),
 ): CloneOptions {
   return {
     source: { host: "127.0.0.1", port: source.port },
@@ -53,8 +53,8 @@ function cloneFrom(
   };
 }
 
-async function* half(source: Made): AsyncGenerator<Uint8Array> {
-  const pieces = await Array.fromAsync(sentBy(source));
+async function* half(source: TestInstance): AsyncGenerator<Uint8Array> {
+  const pieces = await Array.fromAsync(backupSentBy(source));
   yield* pieces.slice(0, pieces.length / 2);
 }
 
@@ -63,11 +63,14 @@ async function namesIn(path: string): Promise<string[]> {
     .sort();
 }
 
-async function streams(made: Made, source: Made): Promise<void> {
+async function streams(
+  made: TestInstance,
+  source: TestInstance,
+): Promise<void> {
   await made.instance.render(following(source, "b"));
   await made.instance.start();
-  await until("it streams", () => isStreaming(made));
-  await until("it has caught up", () => hasCaughtUp(made, source));
+  await untilInstance("it streams", () => isStreaming(made));
+  await untilInstance("it has caught up", () => hasReplayedAll(made, source));
 }
 
 Deno.test("a member is cloned again and again with its tablespaces, beside what holds their places", () =>
@@ -80,14 +83,14 @@ Deno.test("a member is cloned again and again with its tablespaces, beside what 
     assertMatch(first, /\/space\/pgraft-[0-9a-f]{8}$/);
     await streams(copy, source);
     await source.instance.query("insert into public.t values (8)");
-    await until("it has the row", () => hasCaughtUp(copy, source));
+    await untilInstance("it has the row", () => hasReplayedAll(copy, source));
     await copy.instance.stop("fast");
     await copy.instance.clone(cloneFrom(source));
     const [second = ""] = await locationsOf(copy.dataDir);
-    assert(second !== first && await exists(first));
+    assert(second !== first && await pathExists(first));
     await streams(copy, source);
     await copy.instance.dropOld();
-    assertEquals(await exists(first), false);
+    assertEquals(await pathExists(first), false);
     assertEquals(await readRows(copy), [7, 8]);
     await copy.instance.stop("fast");
     // One that is torn leaves what was there.
@@ -120,7 +123,7 @@ Deno.test({
 Deno.test("a free place is taken, and what this node's own copy left unfinished is removed", () =>
   withKit(async (kit) => {
     const { source, location } = await withSpace(kit);
-    const frames = await Array.fromAsync(sentBy(source));
+    const frames = await Array.fromAsync(backupSentBy(source));
     await source.instance.stop("fast");
     await Deno.rename(location, `${location}.a`);
     const copy = await bare(kit, "b");
@@ -137,7 +140,7 @@ Deno.test("a free place is taken, and what this node's own copy left unfinished 
     await left(`${copy.dataDir}.pgraft-new`);
     await copy.instance.clone(cloneFrom(source, again));
     assertEquals(await locationsOf(copy.dataDir), [location]);
-    await copy.instance.render(ALONE);
+    await copy.instance.render(STANDALONE);
     await copy.instance.start();
     assertEquals(await readRows(copy), [7]);
     await copy.instance.stop("fast");

@@ -2,8 +2,8 @@ import { join } from "node:path";
 import { type Lsn, parseLsn } from "../../base/mod.ts";
 import { readControl } from "./control_file.ts";
 import { InstanceError } from "./errors.ts";
-import { readIfThere, removeIfThere, syncPath } from "./files.ts";
-import type { Place } from "./instance_context.ts";
+import { readInstanceFile, removeIfThere, syncPath } from "./files.ts";
+import type { InstanceContext } from "./instance_context.ts";
 
 /** PostgreSQL skips comments in history files, so a filler is one that has nothing else. */
 const FILLER_TEXT = "# Filler of pgraft: no server ever wrote this timeline.\n";
@@ -15,8 +15,8 @@ function historyName(timeline: number): string {
   return `${timeline.toString(16).toUpperCase().padStart(8, "0")}.history`;
 }
 
-function walDir(place: Place): string {
-  return join(place.dataDir, "pg_wal");
+function walDir(context: InstanceContext): string {
+  return join(context.dataDir, "pg_wal");
 }
 
 interface HistoryFile {
@@ -25,13 +25,13 @@ interface HistoryFile {
   readonly isFiller: boolean;
 }
 
-async function listHistory(place: Place): Promise<HistoryFile[]> {
+async function listHistory(context: InstanceContext): Promise<HistoryFile[]> {
   const found: HistoryFile[] = [];
-  for await (const { name } of Deno.readDir(walDir(place))) {
+  for await (const { name } of Deno.readDir(walDir(context))) {
     const match = /^([0-9A-F]{8})\.history$/.exec(name);
     if (match === null) continue;
-    const path = join(walDir(place), name);
-    const text = await readIfThere(path);
+    const path = join(walDir(context), name);
+    const text = await readInstanceFile(path);
     const isFiller = text !== null && FILLER_TEXT.startsWith(text);
     found.push({ timeline: parseInt(match[1] ?? "", 16), path, isFiller });
   }
@@ -40,10 +40,10 @@ async function listHistory(place: Place): Promise<HistoryFile[]> {
 
 /** The newest timeline in pg_control or in a real history file. */
 async function newestTimeline(
-  place: Place,
+  context: InstanceContext,
   files: readonly HistoryFile[],
 ): Promise<number> {
-  const control = await readControl(place.dataDir);
+  const control = await readControl(context.dataDir);
   const known = typeof control === "string"
     ? []
     : [control.timeline, control.minRecoveryTimeline];
@@ -54,16 +54,21 @@ async function newestTimeline(
 }
 
 /** The newest timeline of the directory, whoever wrote it. */
-export async function newestOf(place: Place): Promise<number> {
-  return await newestTimeline(place, await listHistory(place));
+export async function findNewestTimeline(
+  context: InstanceContext,
+): Promise<number> {
+  return await newestTimeline(context, await listHistory(context));
 }
 
 /**
  * Creates a filler atomically: a server in recovery keeps probing for newer timelines, and exits if it cannot open
  * such a file. Unlike a rename, a link never replaces an existing file.
  */
-async function layFiller(place: Place, timeline: number): Promise<void> {
-  const path = join(walDir(place), historyName(timeline));
+async function layFiller(
+  context: InstanceContext,
+  timeline: number,
+): Promise<void> {
+  const path = join(walDir(context), historyName(timeline));
   const draft = `${path}.pgraft-new`;
   await removeIfThere(draft);
   await Deno.writeTextFile(draft, FILLER_TEXT, {
@@ -79,13 +84,16 @@ async function layFiller(place: Place, timeline: number): Promise<void> {
  * R17: makes the next promotion take a timeline. PostgreSQL takes the first number that has no history file, so
  * every number in between gets one. They stay while this server is primary, since its standbys ask for each.
  */
-export async function layFillers(place: Place, target: number): Promise<void> {
-  const files = await listHistory(place);
-  const newest = await newestTimeline(place, files);
+export async function createFillerHistory(
+  context: InstanceContext,
+  target: number,
+): Promise<void> {
+  const files = await listHistory(context);
+  const newest = await newestTimeline(context, files);
   if (target <= newest || target - newest > MAX_FILLERS) {
     throw new InstanceError(
       "bad_setting",
-      `Timeline ${target} cannot be next in "${place.dataDir}", which is on ${newest}: choose a higher one, by ${MAX_FILLERS} at most`,
+      `Timeline ${target} cannot be next in "${context.dataDir}", which is on ${newest}: choose a higher one, by ${MAX_FILLERS} at most`,
     );
   }
   const taken = new Set(files.map(({ timeline }) => timeline));
@@ -97,8 +105,8 @@ export async function layFillers(place: Place, target: number): Promise<void> {
     if (!taken.has(timeline)) missing.push(timeline);
   }
   // Concurrently, because writes are down. A filler truncated by a crash is still a comment.
-  await Promise.all(missing.map((timeline) => layFiller(place, timeline)));
-  await syncPath(walDir(place));
+  await Promise.all(missing.map((timeline) => layFiller(context, timeline)));
+  await syncPath(walDir(context));
 }
 
 /**
@@ -108,23 +116,27 @@ export async function layFillers(place: Place, target: number): Promise<void> {
  * them it would not find the real one, and a member would come up on an older timeline than it had
  * acknowledged commits on.
  */
-export async function removeFillers(place: Place): Promise<void> {
-  const files = await listHistory(place);
+export async function removeFillerHistory(
+  context: InstanceContext,
+): Promise<void> {
+  const files = await listHistory(context);
   const real = files.filter(({ isFiller }) => !isFiller);
   const newest = Math.max(0, ...real.map(({ timeline }) => timeline));
   const idle = files.filter(({ isFiller, timeline }) =>
     isFiller && timeline > newest
   );
   for (const { path } of idle) await Deno.remove(path);
-  if (idle.length > 0) await syncPath(walDir(place));
+  if (idle.length > 0) await syncPath(walDir(context));
 }
 
 /** Where a timeline branched off, from its history file's last line. */
-export async function history(
-  place: Place,
+export async function readTimelineFork(
+  context: InstanceContext,
   timeline: number,
 ): Promise<{ parent: number; switchLsn: Lsn } | null> {
-  const text = await readIfThere(join(walDir(place), historyName(timeline)));
+  const text = await readInstanceFile(
+    join(walDir(context), historyName(timeline)),
+  );
   const line = (text ?? "").split("\n").filter((each) => /^\s*\d/.test(each))
     .at(-1);
   const match = /^\s*(\d+)\s+([0-9A-Fa-f]+\/[0-9A-Fa-f]+)/.exec(line ?? "");
@@ -144,12 +156,12 @@ interface Segment {
 }
 
 async function listSegments(
-  place: Place,
+  context: InstanceContext,
   segmentBytes: number,
 ): Promise<Segment[]> {
   const perHigh = 2 ** 32 / segmentBytes;
   const found: Segment[] = [];
-  for await (const { name } of Deno.readDir(walDir(place))) {
+  for await (const { name } of Deno.readDir(walDir(context))) {
     const match = SEGMENT_NAME.exec(name);
     if (match === null) continue;
     const [timeline = 0, high = 0, low = 0] = match.slice(1, 4).map((part) =>
@@ -166,13 +178,13 @@ async function listSegments(
  * a timeline known only from its history file has none.
  */
 export async function timelineAt(
-  place: Place,
+  context: InstanceContext,
   lsn: Lsn,
 ): Promise<number | null> {
-  const control = await readControl(place.dataDir);
+  const control = await readControl(context.dataDir);
   if (typeof control === "string" || lsn <= 0) return null;
   const wanted = Math.floor((lsn - 1) / control.segmentBytes);
-  const timelines = (await listSegments(place, control.segmentBytes))
+  const timelines = (await listSegments(context, control.segmentBytes))
     .filter(({ number }) => number === wanted)
     .map(({ timeline }) => timeline);
   return timelines.length === 0 ? null : Math.max(...timelines);
@@ -181,11 +193,14 @@ export async function timelineAt(
 /**
  * The start of the contiguous local WAL that ends at `lsn`. Older WAL cannot be streamed from here.
  */
-export async function oldestLog(place: Place, lsn: Lsn): Promise<Lsn | null> {
-  const control = await readControl(place.dataDir);
+export async function oldestWalLsn(
+  context: InstanceContext,
+  lsn: Lsn,
+): Promise<Lsn | null> {
+  const control = await readControl(context.dataDir);
   if (typeof control === "string" || lsn <= 0) return null;
   const { segmentBytes } = control;
-  const whole = (await listSegments(place, segmentBytes))
+  const whole = (await listSegments(context, segmentBytes))
     .filter(({ isPartial }) => !isPartial);
   const there = new Set(whole.map(({ number }) => number));
   let oldest = Math.floor((lsn - 1) / segmentBytes);

@@ -1,14 +1,14 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
 import {
-  type Made,
+  type TestInstance,
   withKit,
   writeRow,
 } from "../../testing/pg/instance/instance_kit.ts";
 
 const SEGMENT_BYTES = 16 * 1024 * 1024;
 
-async function endOf({ instance }: Made): Promise<number> {
+async function endOf({ instance }: TestInstance): Promise<number> {
   const { flushLsn } = await instance.observe({ timeoutMs: 5000 });
   assert(flushLsn !== null);
   return flushLsn;

@@ -1,8 +1,8 @@
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import { join } from "node:path";
-import { howToRead, messageOf } from "../../base/mod.ts";
+import { explainReadPermission, messageOf } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
-import { exists, makePrivate, writeIfChanged } from "./files.ts";
+import { makePrivate, pathExists, writeIfChanged } from "./files.ts";
 import type { InstanceOptions } from "./types.ts";
 
 const KINDS = ["cert", "key", "ca"] as const;
@@ -57,7 +57,7 @@ export async function writeTlsFiles(
     state.fault = null;
   } catch (error) {
     const why = messageOf(error);
-    if (!await exists(paths.key)) throw error;
+    if (!await pathExists(paths.key)) throw error;
     if (why !== state.fault) {
       log("error", `${why}. The ones before stay in use`);
     }
@@ -108,7 +108,7 @@ async function readPem(key: string, path: string): Promise<string> {
     if (/^-----BEGIN /m.test(text)) return text;
   } catch (error) {
     why = error instanceof Deno.errors.PermissionDenied
-      ? howToRead(path)
+      ? explainReadPermission(path)
       : messageOf(error);
   }
   throw new InstanceError(

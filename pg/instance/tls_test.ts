@@ -2,19 +2,19 @@ import { assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import postgres from "postgres";
 import {
-  ALONE,
   following,
-  hasCaughtUp,
-  type Kit,
+  hasReplayedAll,
+  type InstanceKit,
   LIMIT_MS,
-  type Made,
   PASSWORD,
   PROGRAMS,
-  until,
+  STANDALONE,
+  type TestInstance,
+  untilInstance,
   withKit,
   writeRow,
 } from "../../testing/pg/instance/instance_kit.ts";
-import { checkGiven, InstanceError } from "./mod.ts";
+import { checkPostgresConfig, InstanceError } from "./mod.ts";
 
 interface Certificates {
   readonly cert: string;
@@ -30,7 +30,10 @@ async function openssl(words: readonly string[]): Promise<void> {
 }
 
 /** An authority of that name, and a certificate that it has signed. */
-async function certificates(kit: Kit, name: string): Promise<Certificates> {
+async function certificates(
+  kit: InstanceKit,
+  name: string,
+): Promise<Certificates> {
   const at = (file: string): string => join(kit.root, `${name}.${file}`);
   const plain = ["-newkey", "rsa:2048", "-nodes", "-days", "2"];
   await openssl([
@@ -49,7 +52,7 @@ async function certificates(kit: Kit, name: string): Promise<Certificates> {
 }
 
 /** The connections of the replication role, and whether each is encrypted. */
-async function replicationOf(made: Made): Promise<string[]> {
+async function replicationOf(made: TestInstance): Promise<string[]> {
   const rows = await made.instance.query<{ seen: string }>(
     `select application_name || ' ' || ssl as seen from pg_stat_replication
        join pg_stat_ssl using (pid) order by 1`,
@@ -67,7 +70,7 @@ Deno.test("with certificates replication, clone and rewind go over TLS, to serve
     });
     await writeRow(a, 1);
     const b = await kit.standby("b", a, { tls });
-    await until("b has the row", () => hasCaughtUp(b, a));
+    await untilInstance("b has the row", () => hasReplayedAll(b, a));
     assertEquals(await replicationOf(a), ["b true"]);
     const mode = (await Deno.stat(join(a.options.runDir, "tls", "server.key")))
       .mode ?? 0;
@@ -88,7 +91,7 @@ Deno.test("with certificates replication, clone and rewind go over TLS, to serve
     assertMatch(refused.message, /certificate verify failed/);
 
     // Who does not ask for TLS is not let in, whatever the users' rules say.
-    await a.instance.render({ ...ALONE, hba: "open" });
+    await a.instance.render({ ...STANDALONE, hba: "open" });
     await a.instance.reload();
     for (const database of ["postgres", "template1"]) {
       const sql = postgres({
@@ -105,7 +108,7 @@ Deno.test("with certificates replication, clone and rewind go over TLS, to serve
     }
 
     await b.instance.stop("fast");
-    await b.instance.render(ALONE);
+    await b.instance.render(STANDALONE);
     await b.instance.start();
     await b.instance.promote({ timeoutMs: LIMIT_MS });
     await writeRow(b, 2);
@@ -119,7 +122,7 @@ Deno.test("with certificates replication, clone and rewind go over TLS, to serve
     assertEquals(rewound, { kind: "done" });
     await b.instance.render(following(a, "b"));
     await b.instance.start();
-    await until(
+    await untilInstance(
       "b streams over TLS again",
       async () => (await replicationOf(a)).includes("b true"),
     );
@@ -138,7 +141,7 @@ Deno.test("a renewed certificate is taken without a restart", () =>
     await a.instance.keepClosed();
     await b.instance.keepClosed();
     await a.instance.endWalSenders(["b"]);
-    await until(
+    await untilInstance(
       "b streams from the renewed server",
       async () => (await replicationOf(a)).includes("b true"),
     );
@@ -155,7 +158,7 @@ Deno.test("a renewed certificate is taken without a restart", () =>
     ]);
     await a.instance.stop("fast");
     await a.instance.start();
-    const faults = await checkGiven(PROGRAMS, { ...a.options, tls });
+    const faults = await checkPostgresConfig(PROGRAMS, { ...a.options, tls });
     assertEquals(faults.map(({ of }) => of), ["tls_cert"]);
   }));
 

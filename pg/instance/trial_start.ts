@@ -2,7 +2,7 @@ import { join } from "node:path";
 import type { Clock } from "../../base/mod.ts";
 import type { Binaries } from "./binaries.ts";
 import { commandFailed } from "./faults.ts";
-import { exists, makePrivate, removeIfThere } from "./files.ts";
+import { makePrivate, pathExists, removeIfThere } from "./files.ts";
 import { runCommand } from "./processes.ts";
 
 /** How long PostgreSQL may take to read its files, and to make the directory for that. */
@@ -28,7 +28,7 @@ const SETTINGS: Readonly<Record<string, string>> = {
 };
 
 /** The environment of a trial start. */
-export interface StartSite {
+export interface TrialStartContext {
   readonly binaries: Binaries;
   readonly clock: Clock;
   /** The parent of the temporary directory. */
@@ -55,8 +55,8 @@ export interface StartFiles {
  * @returns PostgreSQL's error output; null if all are valid.
  * @throws {InstanceError} If the trial could not run.
  */
-export async function startInVain(
-  site: StartSite,
+export async function runTrialStart(
+  site: TrialStartContext,
   { hba, more = {}, settings = {} }: StartFiles,
 ): Promise<string | null> {
   const { clock, runDir, binaries } = site;
@@ -101,7 +101,7 @@ export async function startInVain(
 }
 
 async function prepare(
-  { binaries, clock, model }: StartSite,
+  { binaries, clock, model }: TrialStartContext,
   directory: string,
 ): Promise<void> {
   await makePrivate(directory);
@@ -127,11 +127,11 @@ async function prepare(
 }
 
 /** Returns `dataDir` if it has a pg_control of this major version; otherwise null. */
-export async function modelIn(
+export async function templateDataDir(
   dataDir: string,
   { major }: Binaries,
 ): Promise<string | null> {
-  const isWhole = await exists(join(dataDir, "global/pg_control"));
+  const isWhole = await pathExists(join(dataDir, "global/pg_control"));
   if (!isWhole) return null;
   const version = await Deno.readTextFile(join(dataDir, "PG_VERSION"));
   return parseInt(version, 10) === major ? dataDir : null;

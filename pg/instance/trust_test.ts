@@ -2,12 +2,12 @@ import { assertEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import postgres from "postgres";
 import {
-  ALONE,
-  hasCaughtUp,
-  type Kit,
+  hasReplayedAll,
+  type InstanceKit,
   LIMIT_MS,
-  type Made,
-  until,
+  STANDALONE,
+  type TestInstance,
+  untilInstance,
   withKit,
 } from "../../testing/pg/instance/instance_kit.ts";
 import { InstanceError } from "./mod.ts";
@@ -23,13 +23,13 @@ const RULES = {
 
 /** A session of somebody who may log in, and nothing else. */
 async function loginAs(
-  kit: Kit,
-  made: Made,
+  kit: InstanceKit,
+  made: TestInstance,
   user: string,
   database = "postgres",
   connection: Record<string, string> = {},
 ): Promise<postgres.Sql> {
-  await made.instance.render({ ...ALONE, hba: "open" });
+  await made.instance.render({ ...STANDALONE, hba: "open" });
   await made.instance.reload();
   const sql = postgres({
     host: "127.0.0.1",
@@ -46,7 +46,7 @@ async function loginAs(
   return sql;
 }
 
-async function isSuperuser(made: Made, name: string): Promise<boolean> {
+async function isSuperuser(made: TestInstance, name: string): Promise<boolean> {
   const rows = await made.instance.query(
     "select from pg_catalog.pg_roles where rolname = $1 and rolsuper",
     [name],
@@ -75,7 +75,10 @@ Deno.test("no session of the agent runs a function that others made in public, o
        end $$`,
     );
     await a.instance.observe(LIMIT);
-    await until("the standby has the function", () => hasCaughtUp(b, a));
+    await untilInstance(
+      "the standby has the function",
+      () => hasReplayedAll(b, a),
+    );
     await b.instance.observe(LIMIT);
     assertEquals(await isSuperuser(a, "bob"), false);
     const left = (await Array.fromAsync(Deno.readDir(b.options.runDir))).map((
@@ -129,7 +132,10 @@ Deno.test("the owner of the database postgres does not keep the agent out, on no
        alter database postgres set idle_session_timeout = 1;
        alter database postgres set default_transaction_isolation = serializable`,
     );
-    await until("the standby has the settings", () => hasCaughtUp(b, a));
+    await untilInstance(
+      "the standby has the settings",
+      () => hasReplayedAll(b, a),
+    );
     for (const { instance } of [a, b]) {
       const session = await instance.open(LIMIT);
       try {
@@ -159,7 +165,7 @@ Deno.test("a statement that the agent gave up does not wait on for a lock of oth
         }),
       InstanceError,
     );
-    await until("nobody waits for the lock", async () => {
+    await untilInstance("nobody waits for the lock", async () => {
       const waiting = await instance.query(
         "select from pg_catalog.pg_stat_activity where wait_event_type = 'Lock'",
       );
@@ -196,7 +202,7 @@ Deno.test("endSessions() ends a client that calls itself as the agent's sessions
     }, false)`;
     assertEquals((await a.instance.observe(LIMIT)).sessions, 1);
     const busy = mallory`select pg_sleep(1000)`.catch((error) => error.code);
-    await a.instance.render(ALONE);
+    await a.instance.render(STANDALONE);
     await a.instance.reload();
     assertEquals(await a.instance.endSessions(LIMIT), 0);
     assertEquals(["57P01", "CONNECTION_CLOSED"].includes(await busy), true);
@@ -210,7 +216,10 @@ Deno.test("endSessions() ends a client that calls itself as the agent's sessions
     );
   }));
 
-async function endsWalSenderWithSql(kit: Kit, a: Made): Promise<void> {
+async function endsWalSenderWithSql(
+  kit: InstanceKit,
+  a: TestInstance,
+): Promise<void> {
   await a.instance.query("create role cdc login replication");
   const cdc = await loginAs(kit, a, "cdc", "postgres", {
     replication: "database",
@@ -221,7 +230,7 @@ async function endsWalSenderWithSql(kit: Kit, a: Made): Promise<void> {
   assertEquals((await a.instance.observe(LIMIT)).replication, []);
 }
 
-async function endsLoginAsArchiver(a: Made): Promise<void> {
+async function endsLoginAsArchiver(a: TestInstance): Promise<void> {
   using conn = await Deno.connect({ hostname: "127.0.0.1", port: a.port });
   const words = new TextEncoder().encode("user\0archiver\0\0");
   await conn.write(

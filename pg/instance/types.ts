@@ -1,7 +1,7 @@
 import type { Clock, HostPort, Lsn } from "../../base/mod.ts";
 import type { NamedHbaRule } from "../cluster/mod.ts";
 import type { Binaries } from "./binaries.ts";
-import type { OwnConnection } from "./connection.ts";
+import type { DedicatedConnection } from "./connection.ts";
 import type { ControlState } from "./control_file.ts";
 import type { ClientAccess } from "./hba_types.ts";
 import type { ReplicationLogin, ReplicationRoles } from "./login_types.ts";
@@ -99,7 +99,7 @@ export interface PresentData {
 }
 
 /** A standby's connection to its upstream. */
-export interface Upstream {
+export interface UpstreamConnection {
   /** The upstream's host. */
   readonly host: string;
   /** Its port. */
@@ -111,9 +111,9 @@ export interface Upstream {
 }
 
 /** The settings to write to the server's files. */
-export interface Rendering extends ReplicationLogin {
+export interface ServerFileSettings extends ReplicationLogin {
   /** The upstream; null for none (R12). */
-  readonly upstream: Upstream | null;
+  readonly upstream: UpstreamConnection | null;
   /** The rule, as PostgreSQL reads it (R5). */
   readonly synchronousStandbyNames: string;
   /** Whether clients get in (R22). */
@@ -165,7 +165,7 @@ export interface Drift {
 }
 
 /** One observation of a running server. */
-export interface ServerView {
+export interface ServerObservation {
   /** Whether it is a standby. */
   readonly inRecovery: boolean;
   /** A primary's current timeline, or the newest that a standby is known to have reached. */
@@ -296,7 +296,7 @@ export type AdoptionSurvey =
   };
 
 /** The initial content of a new database. */
-export interface FirstContent {
+export interface BootstrapContent {
   /** Its locale; null for C.UTF-8, or C. */
   readonly locale: string | null;
   /** Further options of initdb. */
@@ -320,7 +320,7 @@ export interface Instance extends ClientAccess {
   inspect(): Promise<DataState>;
   /** Makes a new cluster; a crash in between leaves no directory that looks whole. */
   initialize(options?: {
-    readonly firstContent?: FirstContent;
+    readonly firstContent?: BootstrapContent;
   }): Promise<{ readonly systemId: string }>;
   /** Takes over an existing, stopped database. Idempotent. */
   adopt(options: {
@@ -330,7 +330,7 @@ export interface Instance extends ClientAccess {
   /** The newest timeline in pg_control or in a real history file. */
   newestTimeline(): Promise<number>;
   /** Writes the running server's configuration files; returns whether any changed. */
-  render(config: Rendering): Promise<boolean>;
+  render(config: ServerFileSettings): Promise<boolean>;
   /** Restores the files that make any next start a closed standby (R25). */
   keepClosed(): Promise<void>;
   /** Starts as a standby, and resolves when it answers. There is no start as a primary. */
@@ -354,13 +354,13 @@ export interface Instance extends ClientAccess {
   /** The postmaster that runs in the data directory, whoever started it. */
   postmaster(): Promise<Postmaster | null>;
   /** Resolves with true when the postmaster exits; with false at once if it cannot be watched. */
-  untilEnded(pid: number): Promise<boolean>;
+  waitForPostmasterExit(pid: number): Promise<boolean>;
   /** R23: whether processes have their working directory in the data directory. */
   isOccupied(): Promise<boolean>;
   /** Kills those processes if there is no postmaster. Do not call it during a start. */
   endOrphans(): Promise<void>;
   /** Observes the server with one query. */
-  observe(options: Timeout): Promise<ServerView>;
+  observe(options: Timeout): Promise<ServerObservation>;
   /** Runs one statement on a persistent connection. It must be idempotent: it is retried if the connection breaks. */
   query<T>(
     text: string,
@@ -374,14 +374,14 @@ export interface Instance extends ClientAccess {
   /** R20: commits synchronously; resolves when standbys have confirmed, rejects at the deadline. */
   barrier(options: Timeout): Promise<{ readonly lsn: Lsn }>;
   /** T8, R20: whether a synchronous commit was seen waiting. */
-  seenWaiting(options: Timeout): Promise<boolean>;
+  isCommitWaiting(options: Timeout): Promise<boolean>;
   /** R19: promotes, and resolves when the server takes writes. */
   promote(options: Timeout): Promise<void>;
   /**
    * Like {@linkcode Instance.promote}, but restarts with `hot_standby` off, so that limits can go below those in
    * pg_control (T30).
    */
-  promoteLowered(
+  promoteWithLowerLimits(
     options: Timeout & { readonly timeline: number },
   ): Promise<void>;
   /** The limits that are higher in pg_control than configured. Only a primary can lower them (T30). */
@@ -399,7 +399,7 @@ export interface Instance extends ClientAccess {
   /** Which parameters wait for a restart, and which could not be taken. */
   viewConfiguration(options: Timeout): Promise<ConfigurationView>;
   /** The limits that are lower on this standby than on its primary (T30). */
-  settingsShort(options: Timeout): Promise<string[]>;
+  settingsBelowPrimary(options: Timeout): Promise<string[]>;
   /** Makes a checkpoint. */
   checkpoint(options: Timeout): Promise<void>;
   /** Makes sure that there is a checkpoint on a primary's own timeline, which its promotion may not have made. */
@@ -415,9 +415,9 @@ export interface Instance extends ClientAccess {
     options: Timeout,
   ): Promise<string[]>;
   /** R17: makes the next promotion take this timeline. */
-  layFillers(target: number): Promise<void>;
+  createFillerHistory(target: number): Promise<void>;
   /** R17: removes the fillers that lead to no real timeline. */
-  removeFillers(): Promise<void>;
+  removeFillerHistory(): Promise<void>;
   /**
    * The timeline of the WAL segment that holds an LSN; null for none. The timeline that a standby reports may be
    * outdated (R14).
@@ -444,7 +444,7 @@ export interface Instance extends ClientAccess {
     },
   ): Promise<RewindResult>;
   /** Counts the WAL that a rewind or clone discards; null if that is not possible (R29). */
-  countGivenUp(
+  countDiscardedWal(
     timeline: number,
     from: Lsn,
   ): Promise<{ readonly bytes: number; readonly commits: number } | null>;
@@ -486,7 +486,7 @@ export interface Instance extends ClientAccess {
        */
       readonly isForUsers?: boolean;
     },
-  ): Promise<OwnConnection>;
+  ): Promise<DedicatedConnection>;
   /** Closes the connections. PostgreSQL keeps running. */
   close(): Promise<void>;
 }

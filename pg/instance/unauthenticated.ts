@@ -16,7 +16,7 @@ const LEAVE_MS = 20;
  * @param log Logs the terminations.
  * @returns Whether there may be room now.
  */
-export async function endUnproven(
+export async function terminateUnauthenticated(
   dataDir: string,
   clock: Clock,
   log: InstanceLog,

@@ -1,8 +1,8 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import {
   LIMIT_MS,
-  type Made,
-  until,
+  type TestInstance,
+  untilInstance,
   withKit,
 } from "../../testing/pg/instance/instance_kit.ts";
 import { pidsIn, titleOf } from "./processes.ts";
@@ -14,7 +14,7 @@ const LOGINS = 105;
 const KEPT = 4;
 
 /** A client that says who it is, and never gives a password. */
-async function beginLogin({ port }: Made): Promise<Deno.TcpConn> {
+async function beginLogin({ port }: TestInstance): Promise<Deno.TcpConn> {
   const conn = await Deno.connect({ hostname: "127.0.0.1", port });
   const words = "user\0pgraft_replication\0database\0postgres\0\0";
   const packet = new Uint8Array(8 + words.length);
@@ -39,7 +39,7 @@ Deno.test("the agent gets in where strangers have begun logins at all places of 
         titleOf(pid).endsWith("authentication")
       ).length;
     // All but those that the agent keeps.
-    await until("no place is left", () => waiting() >= 100 - KEPT);
+    await untilInstance("no place is left", () => waiting() >= 100 - KEPT);
     const own = await instance.open({ timeoutMs: LIMIT_MS });
     assert(own.pid > 0);
     await own.end();
@@ -52,7 +52,7 @@ Deno.test("the agent gets in where strangers have begun logins at all places of 
 
 Deno.test("a login takes ten seconds at most, unless users say otherwise", async () => {
   await withKit(async (kit) => {
-    const read = async ({ instance }: Made): Promise<unknown> =>
+    const read = async ({ instance }: TestInstance): Promise<unknown> =>
       (await instance.query("show authentication_timeout"))[0];
     assertEquals(await read(await kit.primary("short")), {
       authentication_timeout: "10s",

@@ -12,7 +12,7 @@ const KEY_BYTES = 32;
  * @param password The password.
  * @returns Such as `SCRAM-SHA-256$4096:…$…:…`.
  */
-export function verifierOf(password: string): string {
+export function createScramVerifier(password: string): string {
   const salt = randomBytes(SALT_BYTES);
   const salted = pbkdf2Sync(password, salt, ROUNDS, KEY_BYTES, "sha256");
   const keyOf = (name: string): Uint8Array =>

@@ -1,7 +1,7 @@
 import type { Clock } from "../../base/mod.ts";
 
 /** The default poll interval. */
-export const POLL_MS = 5;
+export const INSTANCE_POLL_MS = 5;
 
 /**
  * Lets a moment pass.
@@ -9,7 +9,7 @@ export const POLL_MS = 5;
  * @param clock Whose time.
  * @param delayMs How long.
  */
-export function pause(clock: Clock, delayMs: number): Promise<void> {
+export function pauseOnClock(clock: Clock, delayMs: number): Promise<void> {
   return new Promise((resolve) => clock.after(delayMs, resolve));
 }
 
@@ -31,7 +31,7 @@ export async function waitFor<T>(
     const seen = await look();
     if (seen !== null) return seen;
     if (clock.nowMs() >= deadlineMs) return null;
-    await pause(clock, options.everyMs ?? POLL_MS);
+    await pauseOnClock(clock, options.everyMs ?? INSTANCE_POLL_MS);
   }
 }
 

@@ -18,7 +18,7 @@ function hex(value: number): string {
  * @param segmentBytes The WAL segment size.
  * @returns Its name.
  */
-export function segmentName(
+export function walSegmentName(
   timeline: number,
   segment: number,
   segmentBytes: number,
@@ -29,7 +29,7 @@ export function segmentName(
 }
 
 /** The names in pg_wal that match a pattern. */
-export async function listLog(
+export async function listWalFiles(
   dataDir: string,
   pattern: RegExp,
 ): Promise<string[]> {

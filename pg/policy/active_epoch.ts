@@ -1,23 +1,23 @@
 import {
   type ClusterCommand,
+  type ClusterPhase,
   type ClusterState,
   type Copy,
   copyOf,
+  countsForQuorum,
   currentPrimary,
   type DataMember,
   hasCopy,
-  isCounting,
-  isNamed,
+  isNamedInRules,
   isRuleChanging,
   isSameCopy,
   isSameRule,
   type MemberId,
   newestRule,
-  type Phase,
   type ProposedRule,
-  requiredOf,
+  requiredStandbyCount,
 } from "../cluster/mod.ts";
-import type { Finding, PolicyInput, PrimaryReport } from "./report.ts";
+import type { PolicyFinding, PolicyInput, PrimaryReport } from "./report.ts";
 
 /** A standby that lags by at most this much has caught up. The barrier proves the rest. */
 const CAUGHT_UP_BYTES = 1 << 20;
@@ -25,25 +25,25 @@ const CAUGHT_UP_BYTES = 1 << 20;
 /** The time limit of the primary's checkpoint before a switchover. */
 const HANDOVER_TIMEOUT_MS = 45_000;
 
-type Reign = Extract<Phase, { kind: "granted" | "open" }>;
+type ActivePhase = Extract<ClusterPhase, { kind: "granted" | "open" }>;
 
 /** Decides the next command while the primary is healthy: a switchover, a sync rule change or a member's removal. */
-export function decideReign(
+export function decideActiveEpoch(
   state: ClusterState,
-  phase: Reign,
+  phase: ActivePhase,
   input: PolicyInput,
-): { command: ClusterCommand | null; findings: Finding[] } {
-  const findings: Finding[] = [];
+): { command: ClusterCommand | null; findings: PolicyFinding[] } {
+  const findings: PolicyFinding[] = [];
   const command = switchover(state, phase, input) ??
     (state.paused ? null : ruleChange(state, phase, input, findings)) ??
-    forgotten(state, input);
+    decideRemoval(state, input);
   return { command, findings };
 }
 
 /** Begins a pending switchover once the primary's checkpoint is done, so that its shutdown is short (R32). */
 function switchover(
   state: ClusterState,
-  phase: Reign,
+  phase: ActivePhase,
   input: PolicyInput,
 ): ClusterCommand | null {
   if (phase.kind !== "open" || !phase.handover) return null;
@@ -89,9 +89,9 @@ export function reportOfPrimary(
 /** Adjusts the sync rule to the membership, one change at a time (R18). */
 function ruleChange(
   state: ClusterState,
-  { epoch }: Reign,
+  { epoch }: ActivePhase,
   input: PolicyInput,
-  findings: Finding[],
+  findings: PolicyFinding[],
 ): ClusterCommand | null {
   const rule = newestRule(state);
   const primary = reportOfPrimary(state, input);
@@ -122,7 +122,9 @@ function newcomerOf(state: ClusterState, primary: PrimaryReport): Copy | null {
   for (const member of state.members.values()) {
     const { id, counted } = member;
     const copy = copyOf(state, id);
-    if (counted || !isCounting({ ...member, counted: true }) || !copy) continue;
+    if (counted || !countsForQuorum({ ...member, counted: true }) || !copy) {
+      continue;
+    }
     // The primary has no lag, and does not appear in its own list of standbys.
     const reigns = isSameCopy(copy, currentPrimary(state));
     if (reigns || isCaughtUp(primary, copy)) return copy;
@@ -143,9 +145,9 @@ function wantedRule(
   rule: ProposedRule,
   primary: PrimaryReport,
   input: PolicyInput,
-  findings: Finding[],
+  findings: PolicyFinding[],
 ): ProposedRule {
-  const required = requiredOf(state);
+  const required = requiredStandbyCount(state);
   if (required === 0) return { standbys: [], required: 0 };
   const standbys = wantedStandbys(state, rule, primary, input);
   const [other, ...others] = othersOf(state);
@@ -169,9 +171,9 @@ function wantedRule(
 
 /** The members included in n, except the primary. */
 function othersOf(state: ClusterState): DataMember[] {
-  const reigning = currentPrimary(state);
+  const active = currentPrimary(state);
   return [...state.members.values()].filter((member) =>
-    member.id !== reigning?.id && isCounting(member)
+    member.id !== active?.id && countsForQuorum(member)
   );
 }
 
@@ -218,14 +220,14 @@ function isLost(
 }
 
 /** Removes a member that has left the Raft group, once no sync rule names it. */
-function forgotten(
+function decideRemoval(
   state: ClusterState,
   { raftMembers }: PolicyInput,
 ): ClusterCommand | null {
   for (const { id } of state.members.values()) {
     if (raftMembers.includes(id)) continue;
     const copy = copyOf(state, id);
-    if (!copy || !isNamed(state, copy)) return { type: "forget", id };
+    if (!copy || !isNamedInRules(state, copy)) return { type: "forget", id };
     if (!state.members.get(id)?.leaving) return { type: "leave", id };
   }
   return null;

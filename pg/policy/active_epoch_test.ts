@@ -1,12 +1,12 @@
 import { assert, assertEquals } from "@std/assert";
 import {
   alive,
+  applyAccepted,
   copy,
-  done,
-  inputOf,
   member,
-  membersOf,
+  membersById,
   openState,
+  policyInput,
   primaryReport,
   report,
   rule,
@@ -17,8 +17,8 @@ import {
   type ClusterState,
   type Copy,
   isCovered,
-  type Rule,
   type SyncMode,
+  type SyncRule,
 } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
 import type { Observation, PrimaryReport } from "./report.ts";
@@ -37,7 +37,7 @@ function commandOf(
     ...others,
   };
   const raftMembers = [...state.members.keys()];
-  return decide(state, inputOf(seen, { raftMembers })).command;
+  return decide(state, policyInput(seen, { raftMembers })).command;
 }
 
 /** What a proposed rule asks for: k and the copies; null for none. */
@@ -50,7 +50,7 @@ function proposed(
   if (command === null) return null;
   assert(command.type === "propose_rule", command.type);
   // It must fit the state that it was decided on.
-  done(state, command);
+  applyAccepted(state, command);
   return [command.required, command.standbys];
 }
 
@@ -66,12 +66,12 @@ function streaming(
 
 /** Nodes 1 and 2, and witnesses; node 1 reigns under the rules. */
 function two(
-  rules: readonly Rule[] = [rule([2], 1)],
+  rules: readonly SyncRule[] = [rule([2], 1)],
   mode: SyncMode = "quorum",
 ): ClusterState {
   return openState({
     mode,
-    members: membersOf(member(1), member(2)),
+    members: membersById(member(1), member(2)),
     rules,
     lastRule: rules.at(-1)?.number ?? 0,
   });
@@ -97,7 +97,7 @@ Deno.test("a rule that is what the membership asks for stays, whoever dies (R1, 
 
 Deno.test("a newcomer counts once it has caught up, and only then enters the rule (R4, R18)", () => {
   const state = openState({
-    members: membersOf(
+    members: membersById(
       member(1),
       member(2),
       member(3),
@@ -117,14 +117,14 @@ Deno.test("a newcomer counts once it has caught up, and only then enters the rul
     type: "count",
     id: 4,
   });
-  const counted = done(state, { type: "count", id: 4 });
+  const counted = applyAccepted(state, { type: "count", id: 4 });
   const [k, copies] = proposed(counted, { flushLsn, standbys: near }) ?? [];
   assertEquals([k, copies], [2, [copy(2), copy(3), copy(4)]]);
 });
 
 Deno.test("another copy of a member is no part of the rule before it has caught up (R3, R4)", () => {
   const state = openState({
-    members: membersOf(member(1), member(2), member(3, { incarnation: 31 })),
+    members: membersById(member(1), member(2), member(3, { incarnation: 31 })),
   });
   assertEquals(proposed(state, { standbys: streaming(2, 3) }), [1, [copy(2)]]);
   const both = { standbys: streaming(2, copy(3, 31)) };
@@ -142,7 +142,7 @@ Deno.test("a copy that is to be given up leaves the rule first (R4)", () => {
 Deno.test("who leaves or must not hold commits is taken out of the rule (R18)", () => {
   for (const patch of [{ leaving: true }, { tags: { nosync: true } }]) {
     const state = openState({
-      members: membersOf(member(1), member(2), member(3, patch)),
+      members: membersById(member(1), member(2), member(3, patch)),
     });
     assertEquals(proposed(state), [1, [copy(2)]]);
   }
@@ -150,7 +150,7 @@ Deno.test("who leaves or must not hold commits is taken out of the rule (R18)", 
 
 Deno.test("the rule changes by what the primary of this epoch tells, and not in a pause (R10, R33)", () => {
   const leaving = openState({
-    members: membersOf(member(1), member(2), member(3, { leaving: true })),
+    members: membersById(member(1), member(2), member(3, { leaving: true })),
   });
   assert(proposed(leaving) !== null);
   assertEquals(proposed(leaving, { epoch: 9 }), null);
@@ -193,7 +193,7 @@ Deno.test("a standby that dies while the rule goes back to it stops no writes (R
   const returning = two([rule([], 0), rule([2], 1, { number: 2 })]);
   const absent = { standbys: [], absent: [{ id: 2, ms: 1000 }] };
   assertEquals(proposed(returning, absent), [0, []]);
-  const again = done(returning, {
+  const again = applyAccepted(returning, {
     type: "propose_rule",
     epoch: 1,
     replaces: 2,
@@ -212,7 +212,7 @@ Deno.test("a standby that dies while the rule goes back to it stops no writes (R
 Deno.test("two founders go on as one when the other dies before it has a copy (R6)", () => {
   const state = openState({
     phase: { kind: "granted", epoch: 1 },
-    members: membersOf(member(1), member(2, { incarnation: null })),
+    members: membersById(member(1), member(2, { incarnation: null })),
     rules: [rule([], 1)],
   });
   const none = { standbys: [], absent: [{ id: 2, ms: 60_000 }] };
@@ -228,7 +228,7 @@ Deno.test("in mode strict a standby that must clone is replaced by its new copy 
   const needs = { 2: alive(report(2, { needsClone: true })) };
   const none = { standbys: [] };
   assertEquals(proposed(state, none, needs), [1, []]);
-  const entered = done(
+  const entered = applyAccepted(
     state,
     {
       type: "propose_rule",
@@ -251,13 +251,17 @@ Deno.test("mode off asks for nobody, and coming back asks for who has caught up 
 });
 
 Deno.test("a switchover begins after the checkpoint, and is dropped when its target is gone (R32)", () => {
-  const state = done(openState(), { type: "handover", epoch: 1, target: 3 });
+  const state = applyAccepted(openState(), {
+    type: "handover",
+    epoch: 1,
+    target: 3,
+  });
   assertEquals(commandOf(state), null);
   assertEquals(commandOf(state, { handover: 9 }), null);
   const command = commandOf(state, { handover: 1 });
   assert(command?.type === "attempt");
   assertEquals(command.attempt, { kind: "planned", target: 3 });
-  done(state, command);
+  applyAccepted(state, command);
   assertEquals(
     commandOf(state, { handover: 1 }, { 3: unheard("gone", 5) }),
     { type: "drop_handover", epoch: 1, number: 1 },
@@ -270,14 +274,14 @@ Deno.test("a member that left the group leaves the rule, and is forgotten then (
     2: alive(report(2)),
   };
   const next = (state: ClusterState): ClusterCommand | null =>
-    decide(state, inputOf(seen, { raftMembers: [1, 2] })).command;
+    decide(state, policyInput(seen, { raftMembers: [1, 2] })).command;
   let state = openState();
   const types: string[] = [];
   for (let command = next(state); command; command = next(state)) {
     types.push(command.type);
-    state = done(state, command);
+    state = applyAccepted(state, command);
     if (command.type !== "propose_rule") continue;
-    state = done(state, {
+    state = applyAccepted(state, {
       type: "retire_rules",
       epoch: 1,
       primary: copy(1),

@@ -7,7 +7,7 @@ const GATHER_MS = 500;
 const ADOPTION_GATHER_MS = 5000;
 
 /** Appoints exactly one member to create the database or to adopt its existing one (R34). */
-export function decideFounding(
+export function decideDatabaseBootstrap(
   state: ClusterState,
   input: PolicyInput,
 ): Decision {

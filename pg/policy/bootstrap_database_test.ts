@@ -1,29 +1,29 @@
 import { assertEquals } from "@std/assert";
 import {
   alive,
-  inputOf,
   member,
-  membersOf,
+  membersById,
+  policyInput,
   report,
   unheard,
 } from "../../testing/pg/policy/policy_kit.ts";
 import { type ClusterState, EMPTY_STATE } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
-import type { Observation, Report } from "./report.ts";
+import type { AgentReport, Observation } from "./report.ts";
 
 /** Three members that have registered; an attempt of node 1, where one is asked for. */
 function state(attempt = 0, founder = 1): ClusterState {
   const fresh = { incarnation: null, counted: false };
   return {
     ...EMPTY_STATE,
-    members: membersOf(member(1, fresh), member(2, fresh), member(3, fresh)),
+    members: membersById(member(1, fresh), member(2, fresh), member(3, fresh)),
     phase: attempt === 0
       ? { kind: "unformed" }
       : { kind: "founding", founder, attempt },
   };
 }
 
-function empty(id: number, patch: Partial<Report> = {}): Observation {
+function empty(id: number, patch: Partial<AgentReport> = {}): Observation {
   return alive(report(id, {
     pledge: 0,
     incarnation: null,
@@ -41,7 +41,7 @@ function appointed(
   of = state(),
   phaseMs = 10_000,
 ): readonly [number, number] | null {
-  const { command } = decide(of, inputOf(seen, { phaseMs }));
+  const { command } = decide(of, policyInput(seen, { phaseMs }));
   return command?.type === "appoint" ? [command.founder, command.after] : null;
 }
 
@@ -102,7 +102,7 @@ function adopter(
   of = state(),
   phaseMs = 10_000,
 ): number | null {
-  const input = inputOf(seen, { phaseMs });
+  const input = policyInput(seen, { phaseMs });
   const settings = { ...input.settings, adopts: true };
   const { command } = decide(of, { ...input, settings });
   return command?.type === "appoint" ? command.founder : null;

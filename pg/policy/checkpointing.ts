@@ -1,5 +1,5 @@
 import type { ClusterState } from "../cluster/mod.ts";
-import { ownReign } from "./local_copy.ts";
+import { localEpoch } from "./local_copy.ts";
 import type { LocalView } from "./view.ts";
 
 /**
@@ -18,9 +18,9 @@ export function wantsCheckpoint(
   isAwaited: boolean,
 ): boolean {
   const { server, saved, rendered, checkpointEpoch } = view;
-  const reigning = ownReign(state, view);
-  if (!reigning || server.kind !== "primary") return false;
-  const { phase: { kind, epoch } } = reigning;
+  const active = localEpoch(state, view);
+  if (!active || server.kind !== "primary") return false;
+  const { phase: { kind, epoch } } = active;
   if (saved.epoch !== epoch || checkpointEpoch === epoch) return false;
   const isOpen = kind === "open" && rendered.hba === "open";
   return isOpen || isAwaited;

@@ -4,8 +4,8 @@ import {
   grantedState,
   openState,
   primaryServer,
-  type Rendered,
-  viewOf,
+  type RenderedState,
+  testView,
   type ViewPatch,
 } from "../../testing/pg/policy/policy_kit.ts";
 import type { ClusterState } from "../cluster/mod.ts";
@@ -18,11 +18,11 @@ function opened(): ClusterState {
 
 function wants(
   state: ClusterState,
-  hba: Rendered["hba"],
+  hba: RenderedState["hba"],
   isAwaited: boolean,
   patch: ViewPatch = {},
 ): boolean {
-  const view = viewOf(2, {
+  const view = testView(2, {
     server: primaryServer({ timeline: 3 }),
     rendered: { hba, rule: 2 },
     saved: { pledge: 2, epoch: 2, upstream: null },

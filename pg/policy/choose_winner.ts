@@ -1,16 +1,16 @@
 import {
+  type ClusterPhase,
   type ClusterState,
   comparePositions,
   type Copy,
   copyOf,
   type Coverage,
   type DataMember,
+  type EpochEndReason,
   isSameCopy,
-  type LossReason,
   type Lsn,
   type MemberId,
   newestGrant,
-  type Phase,
   type Position,
   relationTo,
   type SealedAt,
@@ -18,7 +18,7 @@ import {
 } from "../cluster/mod.ts";
 
 /** A member that is sealed for the current attempt. */
-export interface Sealed {
+export interface SealedMember {
   readonly member: DataMember;
   readonly copy: Copy;
   readonly position: Position;
@@ -27,10 +27,10 @@ export interface Sealed {
 }
 
 /** The phase in which members seal for an attempt. */
-export type Sealing = Extract<Phase, { kind: "sealing" }>;
+export type SealingPhase = Extract<ClusterPhase, { kind: "sealing" }>;
 
 /** Failures after which a member may serve as a standby, but should not become primary again at once. */
-const LASTING_REASONS: readonly LossReason[] = [
+const LASTING_REASONS: readonly EpochEndReason[] = [
   "postmaster_hung",
   "disk_hung",
   "disk_full",
@@ -43,27 +43,27 @@ const LASTING_REASONS: readonly LossReason[] = [
  * left out if the others cover every sync rule. WAL that only they hold was never acknowledged (R2), and otherwise
  * the cluster could wait for them, or see them fail again, for ever.
  */
-export function choosable(
+export function selectCandidates(
   state: ClusterState,
-  phase: Sealing,
-  all: readonly Sealed[],
+  phase: SealingPhase,
+  all: readonly SealedMember[],
   blank: readonly SealedAt[],
   coverage: Coverage,
-): readonly Sealed[] {
+): readonly SealedMember[] {
   const alive = all.filter(({ isAlive }) => isAlive);
   const failed = failedOf(state, phase);
   const sound = alive.filter(({ member }) => member.id !== failed);
-  const suffices = (some: readonly Sealed[]): boolean =>
+  const suffices = (some: readonly SealedMember[]): boolean =>
     bringsWinner(state, some, coverage) &&
     (coverage !== "covered" ||
-      uncoveredRules(state, [...some.map(sealedAt), ...blank]).length === 0);
+      uncoveredRules(state, [...some.map(toSealedAt), ...blank]).length === 0);
   return [sound, alive].find(suffices) ?? all;
 }
 
 /** The primary that just had a persistent failure; 0 for none. */
 function failedOf(
   { history }: ClusterState,
-  { epoch, attempt }: Sealing,
+  { epoch, attempt }: SealingPhase,
 ): MemberId {
   const record = history.find((one) => one.epoch === epoch);
   const isLasting = attempt.kind === "automatic" && record !== undefined &&
@@ -74,10 +74,10 @@ function failedOf(
 /** Whether an eligible member among `some` has the highest position or can catch up to it. */
 function bringsWinner(
   state: ClusterState,
-  some: readonly Sealed[],
+  some: readonly SealedMember[],
   coverage: Coverage,
 ): boolean {
-  const best = highest(some);
+  const best = mostAdvanced(some);
   return best !== null && some.some((one) =>
     mayWin(state, one, coverage) &&
     (comparePositions(one.position, best.position) === 0 ||
@@ -88,20 +88,22 @@ function bringsWinner(
 /** A standby that has diverged cannot catch up by streaming. */
 export function canCatchUp(
   state: ClusterState,
-  { position }: Sealed,
-  best: Sealed,
+  { position }: SealedMember,
+  best: SealedMember,
 ): boolean {
   return relationTo(state, position, best.position.epoch).kind === "prefix";
 }
 
 /** Converts a sealed member to the form stored in a grant. */
-export function sealedAt({ copy, position }: Sealed): SealedAt {
+export function toSealedAt({ copy, position }: SealedMember): SealedAt {
   return { ...copy, position };
 }
 
 /** The first member with the highest position; null if the list is empty. */
-export function highest(sealed: readonly Sealed[]): Sealed | null {
-  let best: Sealed | null = null;
+export function mostAdvanced(
+  sealed: readonly SealedMember[],
+): SealedMember | null {
+  let best: SealedMember | null = null;
   for (const one of sealed) {
     if (!best || comparePositions(one.position, best.position) > 0) best = one;
   }
@@ -114,7 +116,7 @@ export function highest(sealed: readonly Sealed[]): Sealed | null {
  */
 export function mayWin(
   state: ClusterState,
-  { member, copy, isAlive }: Sealed,
+  { member, copy, isAlive }: SealedMember,
   coverage: Coverage,
 ): boolean {
   const isEntered = isSameCopy(copyOf(state, member.id), copy);
@@ -129,18 +131,18 @@ const READY_BYTES = 1 << 24;
  * Chooses among equal positions. Prefers the requested target, then a member that has not just failed, then a small
  * replay backlog, then the higher priority, then the previous primary (R16).
  */
-export function choose(
+export function chooseWinner(
   state: ClusterState,
-  phase: Sealing,
-  top: readonly Sealed[],
-): Sealed | null {
+  phase: SealingPhase,
+  top: readonly SealedMember[],
+): SealedMember | null {
   const { attempt } = phase;
   const failed = failedOf(state, phase);
   const old = newestGrant(state)?.winner ?? null;
   const target = attempt.kind === "automatic" ? null : attempt.target;
   const isMove = attempt.kind === "planned";
   const rank = (
-    { member, copy, position, replayLsn }: Sealed,
+    { member, copy, position, replayLsn }: SealedMember,
   ): number[] => [
     member.id === target ? 1 : 0,
     member.id === failed ? 0 : 1,

@@ -1,13 +1,13 @@
 import { assertEquals } from "@std/assert";
-import { attempt } from "../../testing/pg/cluster/command_kit.ts";
+import { attemptCommand } from "../../testing/pg/cluster/command_kit.ts";
 import {
   alive,
+  applyAccepted,
   copy,
-  done,
   grantAt,
   grantedState,
   member,
-  membersOf,
+  membersById,
   openState,
   sealedReport,
   sealingState,
@@ -15,14 +15,14 @@ import {
 } from "../../testing/pg/policy/policy_kit.ts";
 import {
   fiveNodes,
+  membersSealedAt,
   outcome,
-  sealedAt,
 } from "../../testing/pg/policy/sealing_kit.ts";
-import type { ClusterState, LossReason, Tags } from "../cluster/mod.ts";
+import type { ClusterState, EpochEndReason, Tags } from "../cluster/mod.ts";
 import type { Observation } from "./report.ts";
 
 Deno.test("the highest position wins, by epoch first (R14, R16)", () => {
-  assertEquals(outcome(sealedAt({ 2: 90, 3: 91 })), ["grant", 3]);
+  assertEquals(outcome(membersSealedAt({ 2: 90, 3: 91 })), ["grant", 3]);
   const state = sealingState({
     phase: {
       kind: "sealing",
@@ -41,21 +41,21 @@ Deno.test("the highest position wins, by epoch first (R14, R16)", () => {
 });
 
 Deno.test("among equals the priority wins, then who reigned, then the lowest number (R16)", () => {
-  const equal = sealedAt({ 1: 100, 2: 100, 3: 100 });
+  const equal = membersSealedAt({ 1: 100, 2: 100, 3: 100 });
   const withTags = (
     tags: Readonly<Record<number, Partial<Tags>>>,
   ): ClusterState =>
     sealingState({
-      members: membersOf(
+      members: membersById(
         ...[1, 2, 3].map((id) => member(id, { tags: tags[id] ?? {} })),
       ),
     });
   assertEquals(outcome(equal), ["grant", 1]);
-  assertEquals(outcome(sealedAt({ 2: 100, 3: 100 })), ["grant", 2]);
+  assertEquals(outcome(membersSealedAt({ 2: 100, 3: 100 })), ["grant", 2]);
   const priority = withTags({ 3: { failoverPriority: 200 } });
   assertEquals(outcome(equal, priority), ["grant", 3]);
   assertEquals(
-    outcome(sealedAt({ 1: 100, 2: 100, 3: 99 }), priority),
+    outcome(membersSealedAt({ 1: 100, 2: 100, 3: 99 }), priority),
     ["grant", 1],
   );
   const never = withTags({ 1: { nofailover: true }, 2: { nofailover: true } });
@@ -65,10 +65,10 @@ Deno.test("among equals the priority wins, then who reigned, then the lowest num
 Deno.test("a sealed member that has died is waited for only where the others don't cover (R2, R16)", () => {
   const dead = unheard("gone", 50, sealedReport(3, 200));
   assertEquals(
-    outcome({ ...sealedAt({ 2: 100 }), 3: dead }),
+    outcome({ ...membersSealedAt({ 2: 100 }), 3: dead }),
     ["highest_unreachable", null],
   );
-  const five = { ...sealedAt({ 2: 100, 4: 90, 5: 80 }), 3: dead };
+  const five = { ...membersSealedAt({ 2: 100, 4: 90, 5: 80 }), 3: dead };
   assertEquals(outcome(five, fiveNodes()), ["grant", 2]);
   const forced = sealingState({
     phase: {
@@ -78,26 +78,26 @@ Deno.test("a sealed member that has died is waited for only where the others don
       catchUp: null,
     },
   });
-  assertEquals(outcome({ ...sealedAt({ 2: 1 }), 3: dead }, forced), [
+  assertEquals(outcome({ ...membersSealedAt({ 2: 1 }), 3: dead }, forced), [
     "grant",
     2,
   ]);
 });
 
 Deno.test("who failed for a reason that lasts wins again only where the others don't cover (R16)", () => {
-  const lost = (reason: LossReason): ClusterState =>
-    done(openState(), attempt({ reason }));
-  const all = sealedAt({ 1: 200, 2: 90, 3: 100 });
+  const lost = (reason: EpochEndReason): ClusterState =>
+    applyAccepted(openState(), attemptCommand({ reason }));
+  const all = membersSealedAt({ 1: 200, 2: 90, 3: 100 });
   assertEquals(outcome(all, lost("postmaster_gone")), ["grant", 1]);
   assertEquals(outcome(all, lost("disk_full")), ["grant", 3]);
-  const few = sealedAt({ 1: 200, 2: 90 });
+  const few = membersSealedAt({ 1: 200, 2: 90 });
   assertEquals(outcome(few, lost("disk_full")), ["grant", 1]);
 });
 
 Deno.test("who failed covers, and another of the same position wins (R2, R16)", () => {
-  const state = done(
+  const state = applyAccepted(
     grantedState(),
-    attempt({
+    attemptCommand({
       epoch: 3,
       expected: { kind: "granted", epoch: 2 },
       reason: "takeover_failed",
@@ -117,14 +117,14 @@ Deno.test("who failed covers, and another of the same position wins (R2, R16)", 
 });
 
 Deno.test("who failed is not passed over for one that can never have its all (R16, R29)", () => {
-  const members = membersOf(
+  const members = membersById(
     member(1),
     member(2),
     member(3, { incarnation: 31 }),
   );
-  const state = done(
+  const state = applyAccepted(
     openState({ members }),
-    attempt({ reason: "takeover_failed" }),
+    attemptCommand({ reason: "takeover_failed" }),
   );
   // Node 3 holds the most and is not known; node 2 has something of its own.
   const seen = {

@@ -1,8 +1,12 @@
-import { type ClusterState, newestEpoch, type Phase } from "../cluster/mod.ts";
-import { decideReign } from "./active_epoch.ts";
-import { decideFounding } from "./bootstrap_database.ts";
+import {
+  type ClusterPhase,
+  type ClusterState,
+  newestEpoch,
+} from "../cluster/mod.ts";
+import { decideActiveEpoch } from "./active_epoch.ts";
+import { decideDatabaseBootstrap } from "./bootstrap_database.ts";
 import { assessPrimary } from "./primary_failure.ts";
-import type { Decision, Finding, PolicyInput } from "./report.ts";
+import type { Decision, PolicyFinding, PolicyInput } from "./report.ts";
 import { decideSealing } from "./sealing.ts";
 
 /**
@@ -18,7 +22,7 @@ export function decide(state: ClusterState, input: PolicyInput): Decision {
   switch (phase.kind) {
     case "unformed":
     case "founding":
-      return decideFounding(state, input);
+      return decideDatabaseBootstrap(state, input);
     case "sealing":
       // A pause stops automatic attempts, but not those that an operator requested (R33).
       return state.paused && phase.attempt.kind === "automatic"
@@ -26,7 +30,7 @@ export function decide(state: ClusterState, input: PolicyInput): Decision {
         : decideSealing(state, phase, input);
     case "granted":
     case "open":
-      return decideUnderReign(state, phase, input);
+      return decideWithPrimary(state, phase, input);
   }
 }
 
@@ -55,20 +59,20 @@ function paused(): Decision {
   };
 }
 
-function decideUnderReign(
+function decideWithPrimary(
   state: ClusterState,
-  phase: Extract<Phase, { kind: "granted" | "open" }>,
+  phase: Extract<ClusterPhase, { kind: "granted" | "open" }>,
   input: PolicyInput,
 ): Decision {
   const assessment = assessPrimary(state, input);
   if (assessment.kind !== "lost") {
-    const { command, findings } = decideReign(state, phase, input);
+    const { command, findings } = decideActiveEpoch(state, phase, input);
     const text = assessment.why;
     const own = { member: null, code: assessment.kind, text };
     return { command, findings: [own, ...findings] };
   }
   const { reason, detail, lostMs } = assessment;
-  const finding: Finding = { member: null, code: reason, text: detail };
+  const finding: PolicyFinding = { member: null, code: reason, text: detail };
   if (state.paused) {
     return { command: null, findings: [finding, ...paused().findings] };
   }

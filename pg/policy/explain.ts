@@ -9,13 +9,13 @@ import {
   type MemberId,
   newestRule,
 } from "../cluster/mod.ts";
-import type { Finding, Observation, PolicyInput } from "./report.ts";
+import type { Observation, PolicyFinding, PolicyInput } from "./report.ts";
 
 /** Answers for each member: is it the primary, and if not, why not? */
 export function explainMembers(
   state: ClusterState,
   input: PolicyInput,
-): Finding[] {
+): PolicyFinding[] {
   return [...state.members.values()].toSorted((a, b) => a.id - b.id)
     .map((member) => explainMember(state, member, input));
 }
@@ -24,7 +24,7 @@ function explainMember(
   state: ClusterState,
   member: DataMember,
   input: PolicyInput,
-): Finding {
+): PolicyFinding {
   const { id } = member;
   const seen = input.observations.get(id) ?? null;
   const primary = currentPrimary(state);
@@ -33,7 +33,8 @@ function explainMember(
       ? say(id, "primary", `Node ${id} is the primary`)
       : say(id, "taking_over", `Node ${id} takes over and is not open yet`);
   }
-  return unable(state, member, seen) ?? standsBy(state, id, seen, input);
+  return explainIneligible(state, member, seen) ??
+    explainStandby(state, id, seen, input);
 }
 
 function isOpen({ phase }: ClusterState): boolean {
@@ -41,11 +42,11 @@ function isOpen({ phase }: ClusterState): boolean {
 }
 
 /** Returns the reason why a member cannot be chosen in its current state; null if it can. */
-function unable(
+function explainIneligible(
   state: ClusterState,
   { id, tags, leaving, maintenance, incarnation }: DataMember,
   seen: Observation | null,
-): Finding | null {
+): PolicyFinding | null {
   const name = `Node ${id}`;
   if (seen === null || seen.agent !== "alive") {
     const what = seen?.agent === "gone" ? "is gone" : "is silent";
@@ -72,12 +73,12 @@ function unable(
     : null;
 }
 
-function standsBy(
+function explainStandby(
   state: ClusterState,
   id: MemberId,
   seen: Observation | null,
   { observations }: PolicyInput,
-): Finding {
+): PolicyFinding {
   const position = seen?.report?.position;
   if (!position) return say(id, "no_data", `Node ${id} has no valid data`);
   const ahead = [...observations].find(([other, { report }]) =>
@@ -105,6 +106,6 @@ function standsBy(
     : say(id, "candidate", `Node ${id} is at ${where}; nobody has more`);
 }
 
-function say(member: MemberId, code: string, text: string): Finding {
+function say(member: MemberId, code: string, text: string): PolicyFinding {
   return { member, code, text };
 }

@@ -1,10 +1,10 @@
 import { assertEquals } from "@std/assert";
 import {
   alive,
-  inputOf,
   member,
-  membersOf,
+  membersById,
   openState,
+  policyInput,
   primaryReport,
   report,
   sealedReport,
@@ -18,7 +18,7 @@ function codes(
   seen: Readonly<Record<number, Observation>>,
   state = openState(),
 ): string[] {
-  return explainMembers(state, inputOf(seen)).map(({ code }) => code);
+  return explainMembers(state, policyInput(seen)).map(({ code }) => code);
 }
 
 Deno.test("each member is told why it is the primary or not", () => {
@@ -36,7 +36,7 @@ Deno.test("each member is told why it is the primary or not", () => {
   };
   assertEquals(codes(odd), ["primary", "no_report", "no_data"]);
   const tagged = openState({
-    members: membersOf(
+    members: membersById(
       member(1),
       member(2, { tags: { nofailover: true } }),
       member(3, { incarnation: 31 }),

@@ -1,51 +1,54 @@
 import {
+  type ClusterPhase,
   type ClusterState,
   type Copy,
   copyOf,
   type Grant,
   grantOf,
-  isLeft,
+  hasLeftRules,
   isSameCopy,
-  type Phase,
   slotName,
   type Timeline,
 } from "../cluster/mod.ts";
-import type { Step } from "./steps.ts";
+import type { AgentStep } from "./steps.ts";
 import type { LocalView } from "./view.ts";
 
 /** A phase in which a member is or is becoming the primary. */
-export type Reign = Extract<Phase, { kind: "granted" | "open" }>;
+export type ActivePhase = Extract<ClusterPhase, { kind: "granted" | "open" }>;
 
 /** The active epoch's phase and grant. */
-export interface Reigning {
-  readonly phase: Reign;
+export interface ActiveEpoch {
+  readonly phase: ActivePhase;
   readonly grant: Grant;
 }
 
 /** The idle reasons of a healthy primary and a healthy standby. */
-export const CONTENT = { primary: "It reigns", standby: "It streams" } as const;
+export const HEALTHY_IDLE_REASONS = {
+  primary: "It reigns",
+  standby: "It streams",
+} as const;
 
 /** The active epoch if it was granted to the local copy; otherwise null. */
-export function ownReign(
+export function localEpoch(
   state: ClusterState,
   view: LocalView,
-): Reigning | null {
+): ActiveEpoch | null {
   const { phase } = state;
   if (phase.kind !== "granted" && phase.kind !== "open") return null;
   const grant = grantOf(state, phase.epoch);
-  if (!grant || !isSameCopy(grant.winner, ownCopy(view))) return null;
+  if (!grant || !isSameCopy(grant.winner, localCopy(view))) return null;
   return { phase, grant };
 }
 
 /** Nothing to do. */
-export function idle(why: string): Step {
+export function idle(why: string): AgentStep {
   return { kind: "idle", why };
 }
 
 /** The step that stops a hung server or orphaned processes, with the reason. */
-export function endUseless(
+export function stopBrokenServer(
   server: Extract<LocalView["server"], { kind: "hung" | "leftovers" }>,
-): Step {
+): AgentStep {
   const why = server.kind === "hung"
     ? server.detail
     : "Its postmaster has gone and left processes";
@@ -53,7 +56,7 @@ export function endUseless(
 }
 
 /** The copy that this node has; null for none. */
-export function ownCopy(
+export function localCopy(
   { id, saved: { incarnation } }: LocalView,
 ): Copy | null {
   return incarnation === null ? null : { id, incarnation };
@@ -67,28 +70,31 @@ export function hasData(state: ClusterState, view: LocalView): boolean {
 }
 
 /** Whether the local copy is the one registered in the replicated state. */
-export function isEntered(state: ClusterState, view: LocalView): boolean {
-  return isSameCopy(copyOf(state, view.id), ownCopy(view));
+export function isRegisteredCopy(
+  state: ClusterState,
+  view: LocalView,
+): boolean {
+  return isSameCopy(copyOf(state, view.id), localCopy(view));
 }
 
 /**
  * The epoch recorded for data that was promoted without a grant. Its timeline number may collide with a granted one.
  */
-export const NO_EPOCH = -1;
+export const UNGRANTED = -1;
 
 /** The step that marks a primary's data as ungranted, unless a grant made it primary (R33). */
-export function disown(
+export function markDataUngranted(
   state: ClusterState,
   view: LocalView,
   timeline: Timeline,
-): Step | null {
+): AgentStep | null {
   const { epoch } = view.saved;
   const grant = grantOf(state, epoch);
-  const reigned = isSameCopy(grant?.winner ?? null, ownCopy(view)) &&
+  const reigned = isSameCopy(grant?.winner ?? null, localCopy(view)) &&
     grant?.timeline === timeline;
-  return reigned || epoch === NO_EPOCH
+  return reigned || epoch === UNGRANTED
     ? null
-    : { kind: "own", epoch: NO_EPOCH };
+    : { kind: "own", epoch: UNGRANTED };
 }
 
 /**
@@ -96,12 +102,12 @@ export function disown(
  * belongs to no known epoch. So the copy has no position (R14), covers no rule and cannot follow, whatever its
  * timeline number and LSN are (T27).
  */
-export function isForeign(
+export function isUngrantedTimeline(
   state: ClusterState,
   { saved }: LocalView,
   timeline: Timeline,
 ): boolean {
-  if (saved.epoch === NO_EPOCH) return true;
+  if (saved.epoch === UNGRANTED) return true;
   let grant = grantOf(state, saved.epoch);
   if (!grant) return saved.epoch === 0 && timeline >= firstTimeline(state);
   for (;;) {
@@ -118,12 +124,12 @@ function firstTimeline({ grants }: ClusterState): Timeline {
 }
 
 /** Plans slots for all other members before they are needed (T23), and drops those of members that left. */
-export function slotsFor(
+export function planSlots(
   state: ClusterState,
   { id, slots }: LocalView,
-): Step | null {
+): AgentStep | null {
   const wanted = [...state.members.values()]
-    .filter((member) => member.id !== id && !isLeft(state, member))
+    .filter((member) => member.id !== id && !hasLeftRules(state, member))
     .map((member) => slotName(member.id)).toSorted();
   const isThere = wanted.length === slots.length &&
     wanted.every((name) => slots.includes(name));

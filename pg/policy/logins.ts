@@ -1,10 +1,10 @@
 import {
   type ClusterState,
-  isLeft,
+  hasLeftRules,
   REPLICATION_GROUP,
   roleName,
 } from "../cluster/mod.ts";
-import type { Step } from "./steps.ts";
+import type { AgentStep } from "./steps.ts";
 import type { LocalView } from "./view.ts";
 
 /** Maps the roles that may stream, clone and rewind to their password verifiers. */
@@ -12,7 +12,7 @@ function wantedRoles(state: ClusterState): Map<string, string> {
   const wanted = new Map<string, string>();
   for (const member of state.members.values()) {
     const { id, verifier } = member;
-    if (verifier === null || isLeft(state, member)) continue;
+    if (verifier === null || hasLeftRules(state, member)) continue;
     wanted.set(roleName(id), verifier);
   }
   return wanted;
@@ -22,7 +22,10 @@ function wantedRoles(state: ClusterState): Map<string, string> {
  * Plans the step that enables the wanted replication roles and disconnects all others. A standby gets its roles from
  * the primary, but must terminate unwanted sessions itself.
  */
-export function loginsFor(state: ClusterState, view: LocalView): Step | null {
+export function planLogins(
+  state: ClusterState,
+  view: LocalView,
+): AgentStep | null {
   const { server, logins: { roles, users } } = view;
   const members = wantedRoles(state);
   const isShared = state.replicationPassword !== null;
@@ -39,28 +42,30 @@ export function loginsFor(state: ClusterState, view: LocalView): Step | null {
 const MARK_CHARS = 12;
 
 /** A short fingerprint of a verifier. A member looks for its own among those that the primary reports. */
-export function markOf(verifier: string): string {
+export function verifierFingerprint(verifier: string): string {
   return verifier.slice(-MARK_CHARS);
 }
 
 /** The fingerprints of the member passwords that this server accepts. */
-export function admittedBy({ logins: { roles } }: LocalView): string[] {
-  return [...roles.values()].map(markOf);
+export function acceptedFingerprints(
+  { logins: { roles } }: LocalView,
+): string[] {
+  return [...roles.values()].map(verifierFingerprint);
 }
 
 /**
  * Proposes `exclude` for a leaving member that can no longer log in. That is certain only after the shared
  * replication role is retired.
  */
-export function excludeLeft(
+export function planExclusion(
   state: ClusterState,
   { server }: LocalView,
-): Step | null {
+): AgentStep | null {
   if (server.kind !== "primary" || state.replicationPassword !== null) {
     return null;
   }
   for (const member of state.members.values()) {
-    if (member.excluded || !isLeft(state, member)) continue;
+    if (member.excluded || !hasLeftRules(state, member)) continue;
     const { id } = member;
     return { kind: "propose", command: { type: "exclude", id } };
   }

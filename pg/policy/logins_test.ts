@@ -1,15 +1,15 @@
 import { assertEquals } from "@std/assert";
-import { kindOf } from "../../testing/pg/policy/plan_kit.ts";
+import { nextStepKind } from "../../testing/pg/policy/plan_kit.ts";
 import {
   copy,
   grantedState,
   member,
-  membersOf,
+  membersById,
   openState,
   primaryServer,
-  reigningView,
+  primaryTestView,
   rule,
-  viewOf,
+  testView,
 } from "../../testing/pg/policy/policy_kit.ts";
 import { type ClusterState, roleName } from "../cluster/mod.ts";
 import { plan } from "./plan.ts";
@@ -27,7 +27,7 @@ function owning(patch: Partial<ClusterState> = {}): ClusterState {
   const members = ALL.map((id) => member(id, { verifier: verifierOf(id) }));
   return openState({
     replicationPassword: null,
-    members: membersOf(...members),
+    members: membersById(...members),
     ...patch,
   });
 }
@@ -49,7 +49,7 @@ function leaving(excluded = false): ClusterState {
 
 Deno.test("a primary lets every member in as its own role, and nobody else", () => {
   const kindWith = (seen: Logins): string =>
-    kindOf(owning(), reigningView({ logins: seen }));
+    nextStepKind(owning(), primaryTestView({ logins: seen }));
   assertEquals(kindWith(logins(ALL)), "idle");
   assertEquals(kindWith(logins([1, 2])), "set_logins");
   assertEquals(kindWith(logins([...ALL, 4], ALL)), "set_logins");
@@ -60,27 +60,27 @@ Deno.test("a primary lets every member in as its own role, and nobody else", () 
   const shared = new Map(roles).set("pgraft_replication", "");
   assertEquals(kindWith({ roles: shared, users }), "set_logins");
   const upgrading = owning({ replicationPassword: "secret" });
-  const view = reigningView({ logins: { roles: shared, users } });
-  assertEquals(kindOf(upgrading, view), "idle");
+  const view = primaryTestView({ logins: { roles: shared, users } });
+  assertEquals(nextStepKind(upgrading, view), "idle");
 });
 
 Deno.test("roles come before the barrier, and one that can't be made keeps nobody from it (R20)", () => {
-  const members = membersOf(
+  const members = membersById(
     ...ALL.map((id) => member(id, { verifier: verifierOf(id) })),
   );
   const state = grantedState({ replicationPassword: null, members });
-  const view = viewOf(2, {
+  const view = testView(2, {
     server: primaryServer({ timeline: 3 }),
     rendered: { hba: "closed", rule: 2 },
     saved: { epoch: 2, pledge: 2, upstream: null },
     logins: logins([1, 2]),
   });
-  assertEquals(kindOf(state, view), "set_logins");
-  assertEquals(kindOf(state, { ...view, failures: 1 }), "barrier");
+  assertEquals(nextStepKind(state, view), "set_logins");
+  assertEquals(nextStepKind(state, { ...view, failures: 1 }), "barrier");
 });
 
 Deno.test("who is to leave is put out by the primary, which then tells so (R18)", () => {
-  const view = reigningView({ logins: logins(ALL) });
+  const view = primaryTestView({ logins: logins(ALL) });
   const step = plan(leaving(), view);
   assertEquals(
     step.kind === "set_logins" && [...step.members.keys()],
@@ -96,30 +96,30 @@ Deno.test("who is to leave is put out by the primary, which then tells so (R18)"
     kind: "propose",
     command: { type: "exclude", id: 3 },
   });
-  assertEquals(kindOf(leaving(true), gone), "idle");
+  assertEquals(nextStepKind(leaving(true), gone), "idle");
   // While all know one password nobody can say that.
   const upgrading = { ...leaving(), replicationPassword: "secret" };
-  assertEquals(kindOf(upgrading, gone), "idle");
+  assertEquals(nextStepKind(upgrading, gone), "idle");
 });
 
 Deno.test("a standby ends who may not stream any more", () => {
   const on = (users: readonly number[]): string =>
-    kindOf(
+    nextStepKind(
       leaving(),
-      viewOf(2, { logins: logins(ALL, users), slots: ["pgraft_1"] }),
+      testView(2, { logins: logins(ALL, users), slots: ["pgraft_1"] }),
     );
   assertEquals([on([]), on([1]), on([3])], ["idle", "idle", "set_logins"]);
 });
 
 Deno.test("a copy is taken once the primary lets this member in", () => {
   const state = owning({ rules: [rule([copy(2)], 1)] });
-  const view = viewOf(3, {
+  const view = testView(3, {
     data: { kind: "empty" },
     server: { kind: "stopped" },
   });
-  assertEquals(kindOf(state, view), "clone");
+  assertEquals(nextStepKind(state, view), "clone");
   const early = { ...view, isShutOut: true };
-  assertEquals(kindOf(state, early), "idle");
+  assertEquals(nextStepKind(state, early), "idle");
   assertEquals(
     reportOf(state, early).trouble,
     "Waiting until node 1 knows this member's own role",

@@ -1,14 +1,14 @@
 import {
+  type ClusterPhase,
   type ClusterState,
   grantOf,
   isSameCopy,
-  type Phase,
 } from "../cluster/mod.ts";
-import { idle, ownCopy } from "./local_copy.ts";
+import { idle, localCopy } from "./local_copy.ts";
 import { planFollowing } from "./plan_following.ts";
-import { planReign } from "./plan_primary.ts";
+import { planPrimary } from "./plan_primary.ts";
 import { planSealing } from "./plan_sealing.ts";
-import type { Step } from "./steps.ts";
+import type { AgentStep } from "./steps.ts";
 import type { LocalView } from "./view.ts";
 
 /**
@@ -20,7 +20,7 @@ import type { LocalView } from "./view.ts";
  * @param view The state of the local PostgreSQL.
  * @returns The next step.
  */
-export function plan(state: ClusterState, view: LocalView): Step {
+export function plan(state: ClusterState, view: LocalView): AgentStep {
   const { phase } = state;
   if (phase.kind === "unformed") {
     return idle("Waiting for a member to make the database");
@@ -30,7 +30,7 @@ export function plan(state: ClusterState, view: LocalView): Step {
     return { kind: "pledge", epoch: phase.epoch };
   }
   if (view.job) return idle(`Under way: ${view.job.kind}`);
-  const stranger = planStranger(state, view);
+  const stranger = planForeignData(state, view);
   if (stranger) return stranger;
   if (phase.kind === "sealing") return planSealing(state, phase, view);
   if (view.saved.pledge > phase.epoch) {
@@ -38,15 +38,15 @@ export function plan(state: ClusterState, view: LocalView): Step {
   }
   const grant = grantOf(state, phase.epoch);
   if (!grant) return idle("The grant is forgotten");
-  return isSameCopy(grant.winner, ownCopy(view))
-    ? planReign(state, { phase, grant }, view)
+  return isSameCopy(grant.winner, localCopy(view))
+    ? planPrimary(state, { phase, grant }, view)
     : planFollowing(state, { phase, grant }, view);
 }
 
 function planFounding(
-  phase: Extract<Phase, { kind: "founding" }>,
+  phase: Extract<ClusterPhase, { kind: "founding" }>,
   { id, data, saved, job, adopts }: LocalView,
-): Step {
+): AgentStep {
   const { founder, attempt } = phase;
   if (job) return idle(`Under way: ${job.kind}`);
   if (founder !== id) return idle(`Node ${founder} makes the database`);
@@ -75,7 +75,10 @@ function planFounding(
 }
 
 /** Never touches another cluster's database, unless this node created it in a bootstrap that it lost (R34). */
-function planStranger(state: ClusterState, view: LocalView): Step | null {
+function planForeignData(
+  state: ClusterState,
+  view: LocalView,
+): AgentStep | null {
   const { data, server, saved } = view;
   if (data.kind !== "present" || data.systemId === state.systemId) return null;
   if (saved.founding === 0) {

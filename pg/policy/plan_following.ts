@@ -4,65 +4,65 @@ import {
   copyOf,
   type Epoch,
   hasCopy,
+  type HistoryRelation,
   isBeyondBranch,
   type Lsn,
   type MemberId,
   newestRule,
   positionOf,
-  type Relation,
   relationTo,
 } from "../cluster/mod.ts";
 import {
-  CONTENT,
-  disown,
-  endUseless,
+  type ActiveEpoch,
   hasData,
+  HEALTHY_IDLE_REASONS,
   idle,
-  isEntered,
-  isForeign,
-  type Reigning,
-  slotsFor,
+  isRegisteredCopy,
+  isUngrantedTimeline,
+  markDataUngranted,
+  planSlots,
+  stopBrokenServer,
 } from "./local_copy.ts";
-import { loginsFor } from "./logins.ts";
-import { endOf, isEndKnown } from "./plan_sealing.ts";
-import type { Step } from "./steps.ts";
+import { planLogins } from "./logins.ts";
+import { isEndKnown, standbyEndLsn } from "./plan_sealing.ts";
+import type { AgentStep } from "./steps.ts";
 import type { LocalView, StandbyServer } from "./view.ts";
 
 /** Follows, rewinds or clones, decided by epochs (R29). */
 export function planFollowing(
   state: ClusterState,
-  reigning: Reigning,
+  active: ActiveEpoch,
   view: LocalView,
-): Step {
-  if (!hasData(state, view)) return planClone(state, reigning, view);
-  const { phase } = reigning;
+): AgentStep {
+  if (!hasData(state, view)) return planClone(state, active, view);
+  const { phase } = active;
   // Before the epoch opens, this standby may be the only one that can confirm the barrier (R21).
   const mayClone = phase.kind === "open" && view.server.kind !== "primary";
   if (view.mustClone && mayClone) {
-    return planClone(state, reigning, view);
+    return planClone(state, active, view);
   }
   const { server } = view;
   switch (server.kind) {
     case "starting":
-      return planStarting(state, reigning, view);
+      return planStarting(state, active, view);
     case "hung":
-      return mayOnlyBeSlow(reigning, server)
+      return mayOnlyBeSlow(active, server)
         ? idle("Waiting for PostgreSQL to answer")
-        : endUseless(server);
+        : stopBrokenServer(server);
     case "leftovers":
-      return endUseless(server);
+      return stopBrokenServer(server);
     case "primary": {
       // A server promoted without a grant is stopped at once, even during a pause (R33).
-      const why = `Node ${reigning.grant.winner.id} reigns`;
-      return disown(state, view, server.timeline) ??
+      const why = `Node ${active.grant.winner.id} reigns`;
+      return markDataUngranted(state, view, server.timeline) ??
         { kind: "stop", mode: "immediate", why };
     }
     case "stopped":
-      return isDamaged(view) ? planClone(state, reigning, view) : {
+      return isDamaged(view) ? planClone(state, active, view) : {
         kind: "start",
       };
     case "standby":
-      return planStandby(state, reigning, view, server);
+      return planStandby(state, active, view, server);
   }
 }
 
@@ -74,7 +74,7 @@ export const HUNG_PATIENCE_MS = 10_000;
  * and on both standbys at once it would block the primary's writes. Before the epoch opens there is no time to wait.
  */
 function mayOnlyBeSlow(
-  { phase }: Reigning,
+  { phase }: ActiveEpoch,
   { silentMs = Infinity }: Extract<LocalView["server"], { kind: "hung" }>,
 ): boolean {
   return phase.kind === "open" && silentMs < HUNG_PATIENCE_MS;
@@ -86,13 +86,13 @@ function mayOnlyBeSlow(
  */
 function planStarting(
   state: ClusterState,
-  reigning: Reigning,
+  active: ActiveEpoch,
   view: LocalView,
-): Step {
+): AgentStep {
   const { saved, rendered } = view;
-  const { phase: { epoch }, grant: { winner } } = reigning;
+  const { phase: { epoch }, grant: { winner } } = active;
   if (saved.rewound === 0) return idle("PostgreSQL starts");
-  if (saved.rewound !== epoch) return planClone(state, reigning, view);
+  if (saved.rewound !== epoch) return planClone(state, active, view);
   return saved.upstream === null || rendered.upstream === null
     ? { kind: "recover_from", epoch, upstream: winner.id }
     : idle("Recovering what was rewound");
@@ -108,48 +108,52 @@ export const MAX_START_FAILURES = 5;
 
 function planStandby(
   state: ClusterState,
-  reigning: Reigning,
+  active: ActiveEpoch,
   view: LocalView,
   server: StandbyServer,
-): Step {
-  const { phase: { epoch }, grant } = reigning;
+): AgentStep {
+  const { phase: { epoch }, grant } = active;
   const { saved, rendered } = view;
-  const entering = planEntering(state, reigning, view);
+  const entering = planCopyRegistration(state, active, view);
   if (entering) return entering;
   // A standby that streams in this epoch has the primary's history, so it can be the upstream too.
   const upstream = view.cascade ?? grant.winner.id;
   const follows = saved.upstream?.id === upstream &&
     saved.upstream.epoch === epoch;
-  if (follows && !isForeign(state, view, server.timeline)) {
+  if (follows && !isUngrantedTimeline(state, view, server.timeline)) {
     // The agent may have crashed after saving the upstream and before configuring PostgreSQL. The step is idempotent.
     if (rendered.upstream?.epoch !== epoch) {
       return { kind: "follow", epoch, upstream };
     }
-    if (isBroken(state, view, server)) return planClone(state, reigning, view);
+    if (isBroken(state, view, server)) return planClone(state, active, view);
     if (rendered.rule !== 0) return { kind: "set_rule", rule: null };
     // Open only after streaming starts: clients must not read commits that only an old primary has (T21).
     if (server.streaming && rendered.hba !== "open") return { kind: "open" };
-    return loginsFor(state, view) ?? slotsFor(state, view) ??
-      idle(server.streaming ? CONTENT.standby : "Waiting for the primary");
+    return planLogins(state, view) ?? planSlots(state, view) ??
+      idle(
+        server.streaming
+          ? HEALTHY_IDLE_REASONS.standby
+          : "Waiting for the primary",
+      );
   }
   // Disconnect first: the position must stop growing before a decision rests on it.
   if (saved.upstream !== null || server.receiver) {
     return { kind: "cut_upstream" };
   }
-  if (isForeign(state, view, server.timeline)) {
-    return planClone(state, reigning, view);
+  if (isUngrantedTimeline(state, view, server.timeline)) {
+    return planClone(state, active, view);
   }
   // After a restart the end of WAL is unknown until replay finishes. A diverged tail would go unnoticed and count as
   // WAL of the new epoch (T12).
   if (!isEndKnown(state, view, server)) return { kind: "finish_replay" };
-  const relation = relationOf(state, reigning, view, server);
+  const relation = relationOf(state, active, view, server);
   if (relation.kind === "prefix") {
     return { kind: "follow", epoch, upstream };
   }
   if (!server.replayDone) return idle("Replaying the local WAL");
   return relation.kind === "diverged"
-    ? planRejoin(state, reigning, view, relation)
-    : planClone(state, reigning, view);
+    ? planRejoin(state, active, view, relation)
+    : planClone(state, active, view);
 }
 
 /** Whether streaming can never resume: the next WAL was removed, or was never part of this history. */
@@ -167,13 +171,13 @@ function isBroken(
  * Registers a new copy, which counts for nothing until then (R3). The previous copy is gone, so there is no point in
  * waiting for sync rules that name it. They stay as they are, and the new copy does not cover them.
  */
-function planEntering(
+function planCopyRegistration(
   state: ClusterState,
-  { phase: { epoch } }: Reigning,
+  { phase: { epoch } }: ActiveEpoch,
   view: LocalView,
-): Step | null {
+): AgentStep | null {
   const { id, saved: { incarnation } } = view;
-  if (incarnation === null || isEntered(state, view)) return null;
+  if (incarnation === null || isRegisteredCopy(state, view)) return null;
   const member = state.members.get(id);
   if (!member) return idle("Waiting to be registered");
   const replaces = member.incarnation;
@@ -185,24 +189,24 @@ function planEntering(
 
 function relationOf(
   state: ClusterState,
-  { phase: { epoch } }: Reigning,
+  { phase: { epoch } }: ActiveEpoch,
   { saved }: LocalView,
   server: StandbyServer,
-): Relation {
-  const position = positionOf(state, saved.epoch, endOf(server));
+): HistoryRelation {
+  const position = positionOf(state, saved.epoch, standbyEndLsn(server));
   return relationTo(state, position, epoch);
 }
 
 function planRejoin(
   state: ClusterState,
-  reigning: Reigning,
+  active: ActiveEpoch,
   view: LocalView,
-  { sinceLsn, from }: Extract<Relation, { kind: "diverged" }>,
-): Step {
-  const { phase: { epoch }, grant } = reigning;
+  { sinceLsn, from }: Extract<HistoryRelation, { kind: "diverged" }>,
+): AgentStep {
+  const { phase: { epoch }, grant } = active;
   if (!grant.promoted) return idle("Waiting for the primary to promote");
   if (!view.canRewind || view.rewindFailed === epoch) {
-    return planClone(state, reigning, view, { sinceLsn, from });
+    return planClone(state, active, view, { sinceLsn, from });
   }
   const source = grant.winner.id;
   if (view.isShutOut) return idle(shutOutBy(source));
@@ -213,10 +217,10 @@ function planRejoin(
 
 function planClone(
   state: ClusterState,
-  { phase: { epoch }, grant }: Reigning,
+  { phase: { epoch }, grant }: ActiveEpoch,
   view: LocalView,
   lost: { readonly sinceLsn: Lsn; readonly from: Epoch } | null = null,
-): Step {
+): AgentStep {
   if (isHeldByRule(state, view)) {
     return { kind: "await_leave" };
   }

@@ -1,10 +1,10 @@
 import { assert, assertEquals } from "@std/assert";
 import {
   EMPTY,
-  kindOf,
+  nextStepKind,
+  runPlan,
   STOPPED,
   UNUSABLE,
-  walk,
 } from "../../testing/pg/policy/plan_kit.ts";
 import {
   copy,
@@ -15,14 +15,14 @@ import {
   primaryServer,
   rule,
   standby,
-  viewOf,
+  testView,
   type ViewPatch,
 } from "../../testing/pg/policy/policy_kit.ts";
-import type { ClusterState, Rule } from "../cluster/mod.ts";
+import type { ClusterState, SyncRule } from "../cluster/mod.ts";
 import { plan } from "./plan.ts";
 import { HUNG_PATIENCE_MS } from "./plan_following.ts";
 import { reportOf } from "./report_of.ts";
-import type { Step } from "./steps.ts";
+import type { AgentStep } from "./steps.ts";
 import type { LocalView, PrimaryServer, StandbyServer } from "./view.ts";
 
 /** Epoch 2 of node 2 is open, and node 1 or 3 looks what it has to do. */
@@ -35,7 +35,7 @@ function followed(patch: Partial<ClusterState> = {}): ClusterState {
 }
 
 function returning(server: StandbyServer, patch: ViewPatch = {}): LocalView {
-  return viewOf(1, {
+  return testView(1, {
     server,
     rendered: { hba: "closed", rule: 0 },
     ...patch,
@@ -44,7 +44,7 @@ function returning(server: StandbyServer, patch: ViewPatch = {}): LocalView {
 }
 
 Deno.test("a beginning follows, something beyond is rewound or cloned, by epochs (R29)", () => {
-  const at = (lsn: number, patch: ViewPatch = {}): Step =>
+  const at = (lsn: number, patch: ViewPatch = {}): AgentStep =>
     plan(
       followed({ rules: [] }),
       returning(cutStandby({ endLsn: lsn, replayLsn: lsn }), patch),
@@ -58,7 +58,7 @@ Deno.test("a beginning follows, something beyond is rewound or cloned, by epochs
     sinceLsn: 100,
     from: 1,
   });
-  const clone: Step = {
+  const clone: AgentStep = {
     kind: "clone",
     epoch: 2,
     source: 2,
@@ -73,14 +73,14 @@ Deno.test("a beginning follows, something beyond is rewound or cloned, by epochs
 
 Deno.test("nobody waits for a barrier to rewind, and only what is promoted is a source (R21)", () => {
   const view = returning(cutStandby({ endLsn: 101, replayLsn: 101 }));
-  assertEquals(kindOf(grantedState(), view), "rewind");
+  assertEquals(nextStepKind(grantedState(), view), "rewind");
   const [first, second] = grantedState().grants;
   assert(first && second);
   const early = grantedState({
     grants: [first, { ...second, promoted: false }],
   });
-  assertEquals(kindOf(early, view), "idle");
-  assertEquals(kindOf(early, returning(cutStandby())), "follow");
+  assertEquals(nextStepKind(early, view), "idle");
+  assertEquals(nextStepKind(early, returning(cutStandby())), "follow");
 });
 
 Deno.test("who must be rewound stays as it is until the primary has made a checkpoint (T17)", () => {
@@ -100,26 +100,29 @@ Deno.test("who must be rewound stays as it is until the primary has made a check
 
 Deno.test("half a record at the end is nothing beyond (R13)", () => {
   const half = { endLsn: 130, replayLsn: 100 };
-  assertEquals(kindOf(followed(), returning(cutStandby(half))), "follow");
+  assertEquals(nextStepKind(followed(), returning(cutStandby(half))), "follow");
   const replaying = cutStandby({ ...half, replayDone: false });
-  assertEquals(kindOf(followed(), returning(replaying)), "idle");
+  assertEquals(nextStepKind(followed(), returning(replaying)), "idle");
 });
 
 Deno.test("a stream of another epoch is cut before it is decided what to do (R12)", () => {
   assertEquals(
-    kindOf(followed(), viewOf(3, { saved: { pledge: 2 } })),
+    nextStepKind(followed(), testView(3, { saved: { pledge: 2 } })),
     "cut_upstream",
   );
-  assertEquals(kindOf(followed(), returning(standby())), "cut_upstream");
+  assertEquals(nextStepKind(followed(), returning(standby())), "cut_upstream");
   const told = { pledge: 2, upstream: { id: 1, epoch: 1 } };
   assertEquals(
-    kindOf(followed(), viewOf(3, { server: cutStandby(), saved: told })),
+    nextStepKind(
+      followed(),
+      testView(3, { server: cutStandby(), saved: told }),
+    ),
     "cut_upstream",
   );
 });
 
 Deno.test("a member that comes back follows, and lets readers in only when it streams (T21)", () => {
-  const { kinds } = walk(
+  const { kinds } = runPlan(
     followed(),
     returning(cutStandby(), {
       server: STOPPED,
@@ -129,14 +132,17 @@ Deno.test("a member that comes back follows, and lets readers in only when it st
     }),
   );
   assertEquals(kinds, ["start", "follow", "open", "set_slots"]);
-  const waiting = viewOf(3, {
+  const waiting = testView(3, {
     server: standby({ streaming: false }),
     rendered: { hba: "closed", rule: 0 },
     slots: ["pgraft_1", "pgraft_2"],
     saved: { pledge: 2, epoch: 2, upstream: { id: 2, epoch: 2 } },
   });
-  assertEquals(kindOf(followed(), waiting), "idle");
-  assertEquals(kindOf(followed(), { ...waiting, server: standby() }), "open");
+  assertEquals(nextStepKind(followed(), waiting), "idle");
+  assertEquals(
+    nextStepKind(followed(), { ...waiting, server: standby() }),
+    "open",
+  );
   const rendered = { ...waiting.rendered, hba: "open", rule: 7 } as const;
   const old = { ...waiting, rendered };
   assertEquals(plan(followed(), old), { kind: "set_rule", rule: null });
@@ -144,15 +150,15 @@ Deno.test("a member that comes back follows, and lets readers in only when it st
 
 Deno.test("a member obeys no epoch below its pledge (R15)", () => {
   const view = returning(cutStandby(), { saved: { pledge: 3 } });
-  assertEquals(kindOf(followed(), view), "idle");
+  assertEquals(nextStepKind(followed(), view), "idle");
 });
 
 Deno.test("log of an older timeline beyond the next one is cloned, when all of it is replayed (R17)", () => {
   const timeline = followed().grants[0]?.timeline ?? 0;
-  const kindAt = (patch: Partial<StandbyServer>): Step["kind"] =>
-    kindOf(
+  const kindAt = (patch: Partial<StandbyServer>): AgentStep["kind"] =>
+    nextStepKind(
       followed({ rules: [] }),
-      viewOf(3, {
+      testView(3, {
         server: standby({ timeline, streaming: false, ...patch }),
         slots: ["pgraft_1", "pgraft_2"],
         saved: { pledge: 2, epoch: 2, upstream: { id: 2, epoch: 2 } },
@@ -165,12 +171,12 @@ Deno.test("log of an older timeline beyond the next one is cloned, when all of i
 });
 
 Deno.test("a stream that can never go on is cloned, once no rule counts on the copy (R4)", () => {
-  const view = viewOf(3, {
+  const view = testView(3, {
     server: standby({ streaming: false, broken: "WAL removed" }),
     saved: { pledge: 2, epoch: 2, upstream: { id: 2, epoch: 2 } },
   });
-  const own = (rules: readonly Rule[]): Step["kind"] =>
-    kindOf(followed({ rules }), view);
+  const own = (rules: readonly SyncRule[]): AgentStep["kind"] =>
+    nextStepKind(followed({ rules }), view);
   const rest = { epoch: 2, primary: copy(2) };
   const named = rule([1, 3], 1, { number: 2, ...rest });
   assertEquals(own([named]), "await_leave");
@@ -180,13 +186,16 @@ Deno.test("a stream that can never go on is cloned, once no rule counts on the c
   );
   assertEquals(own([rule([1], 1, { number: 3, ...rest })]), "clone");
   // Before the barrier nobody was told of a commit that it holds (R21).
-  assertEquals(kindOf(grantedState(), view), "clone");
+  assertEquals(nextStepKind(grantedState(), view), "clone");
 });
 
 Deno.test("nothing is given up for a clone of a primary that is not heard (R4, R12)", () => {
   const patch = { canRewind: false } as const;
-  const at = (source: LocalView["source"], state = followed()): Step["kind"] =>
-    kindOf(
+  const at = (
+    source: LocalView["source"],
+    state = followed(),
+  ): AgentStep["kind"] =>
+    nextStepKind(
       state,
       returning(cutStandby({ endLsn: 101, replayLsn: 101 }), {
         ...patch,
@@ -199,10 +208,10 @@ Deno.test("nothing is given up for a clone of a primary that is not heard (R4, R
 });
 
 Deno.test("a standby that is slow is let be while somebody is open, and ended once it is hung (R9, R21)", () => {
-  const at = (state: ClusterState, silentMs?: number): Step["kind"] =>
-    kindOf(
+  const at = (state: ClusterState, silentMs?: number): AgentStep["kind"] =>
+    nextStepKind(
       state,
-      viewOf(3, {
+      testView(3, {
         server: {
           kind: "hung",
           detail: "",
@@ -219,7 +228,7 @@ Deno.test("a standby that is slow is let be while somebody is open, and ended on
 
 Deno.test("a server that is out of reach is ended with the reason that was seen", () => {
   const detail = "It was started with another port";
-  const view = viewOf(3, {
+  const view = testView(3, {
     server: { kind: "hung", detail },
     saved: { pledge: 2, epoch: 2, upstream: { id: 2, epoch: 2 } },
   });
@@ -232,8 +241,8 @@ Deno.test("a server that is out of reach is ended with the reason that was seen"
 
 Deno.test("a copy is taken anew by order only while somebody is open (R21)", () => {
   const view = returning(cutStandby(), { mustClone: true });
-  assertEquals(kindOf(followed({ rules: [] }), view), "clone");
-  assertEquals(kindOf(grantedState(), view), "follow");
+  assertEquals(nextStepKind(followed({ rules: [] }), view), "clone");
+  assertEquals(nextStepKind(grantedState(), view), "follow");
 });
 
 Deno.test("a copy is given up when the rule without it can't be met, and only then (R4)", () => {
@@ -246,16 +255,16 @@ Deno.test("a copy is given up when the rule without it can't be met, and only th
       ],
     });
   const view = returning(cutStandby(), { data: EMPTY, server: STOPPED });
-  assertEquals(kindOf(state([], 1), view), "clone");
-  assertEquals(kindOf(state([], 0), view), "await_leave");
-  assertEquals(kindOf(state([3], 1), view), "await_leave");
-  assertEquals(kindOf(state([1], 2), view), "await_leave");
+  assertEquals(nextStepKind(state([], 1), view), "clone");
+  assertEquals(nextStepKind(state([], 0), view), "await_leave");
+  assertEquals(nextStepKind(state([3], 1), view), "await_leave");
+  assertEquals(nextStepKind(state([1], 2), view), "await_leave");
 });
 
 Deno.test("a wiped or half written directory is cloned, and so is one that never starts (R29, R34)", () => {
   const state = followed({ rules: [] });
-  const at = (patch: ViewPatch): Step["kind"] =>
-    kindOf(state, returning(cutStandby(), { server: STOPPED, ...patch }));
+  const at = (patch: ViewPatch): AgentStep["kind"] =>
+    nextStepKind(state, returning(cutStandby(), { server: STOPPED, ...patch }));
   assertEquals(at({ data: EMPTY, saved: { incarnation: null } }), "clone");
   assertEquals(at({ data: UNUSABLE }), "clone");
   assertEquals(at({ saved: { incarnation: null } }), "clone");
@@ -265,8 +274,8 @@ Deno.test("a wiped or half written directory is cloned, and so is one that never
 
 Deno.test("a rewound copy streams from its source before it is consistent, and from nobody else (R29)", () => {
   const state = followed({ rules: [] });
-  const at = (patch: ViewPatch): Step["kind"] =>
-    kindOf(
+  const at = (patch: ViewPatch): AgentStep["kind"] =>
+    nextStepKind(
       state,
       returning(cutStandby(), { server: { kind: "starting" }, ...patch }),
     );
@@ -304,27 +313,30 @@ Deno.test("a new copy enters before it counts for anything, whatever rules name 
       },
     });
   }
-  const { kinds, state } = walk(followed(), view);
+  const { kinds, state } = runPlan(followed(), view);
   assertEquals(kinds, ["propose", "follow", "open"]);
   assertEquals(state.members.get(1)?.incarnation, 11);
 });
 
 Deno.test("a log on a timeline of nobody's grant is cloned, however its numbers compare (R14, T27)", () => {
   const state = followed({ rules: [] });
-  const at = (timeline: number): Step["kind"] =>
-    kindOf(state, returning(cutStandby({ timeline })));
+  const at = (timeline: number): AgentStep["kind"] =>
+    nextStepKind(state, returning(cutStandby({ timeline })));
   assertEquals([at(1), at(2)], ["follow", "follow"]);
   assertEquals([at(3), at(4)], ["clone", "clone"]);
 });
 
 Deno.test("a grant that is forgotten moves nothing", () => {
   const state = followed({ grants: [grantAt(1)] });
-  assertEquals(kindOf(state, returning(cutStandby())), "idle");
+  assertEquals(nextStepKind(state, returning(cutStandby())), "idle");
 });
 
 Deno.test("a job goes on to its end before anything else (R29)", () => {
   const job = { kind: "rewind", epoch: 2 } as const;
   const server: PrimaryServer = primaryServer();
-  assertEquals(kindOf(openState(), viewOf(2, { job, server })), "idle");
-  assertEquals(kindOf(followed(), returning(cutStandby(), { job })), "idle");
+  assertEquals(nextStepKind(openState(), testView(2, { job, server })), "idle");
+  assertEquals(
+    nextStepKind(followed(), returning(cutStandby(), { job })),
+    "idle",
+  );
 });

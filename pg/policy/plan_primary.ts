@@ -3,29 +3,29 @@ import {
   isRuleChanging,
   newestRule,
   positionOf,
-  type Rule,
+  type SyncRule,
 } from "../cluster/mod.ts";
 import {
-  CONTENT,
-  disown,
-  endUseless,
+  type ActiveEpoch,
+  HEALTHY_IDLE_REASONS,
   idle,
-  isForeign,
-  type Reigning,
-  slotsFor,
+  isUngrantedTimeline,
+  markDataUngranted,
+  planSlots,
+  stopBrokenServer,
 } from "./local_copy.ts";
-import { excludeLeft, loginsFor } from "./logins.ts";
-import { endOf, isEndKnown } from "./plan_sealing.ts";
+import { planExclusion, planLogins } from "./logins.ts";
+import { isEndKnown, standbyEndLsn } from "./plan_sealing.ts";
 import { isFenced } from "./self_fence.ts";
-import type { Step } from "./steps.ts";
+import type { AgentStep } from "./steps.ts";
 import type { LocalView, PrimaryServer, StandbyServer } from "./view.ts";
 
 /** Plans the winner's steps: promote, pass the barrier, open, and apply sync rule changes (R18 to R20). */
-export function planReign(
+export function planPrimary(
   state: ClusterState,
-  reigning: Reigning,
+  active: ActiveEpoch,
   view: LocalView,
-): Step {
+): AgentStep {
   const { server } = view;
   switch (server.kind) {
     case "starting":
@@ -33,27 +33,27 @@ export function planReign(
     case "hung":
     case "leftovers":
       // Once this copy was primary, only an attempt ends its epoch. It then seals like all other copies.
-      return hasReigned(reigning, view)
+      return wasPrimaryInEpoch(active, view)
         ? idle("The primary has failed; waiting for the next epoch")
-        : endUseless(server);
+        : stopBrokenServer(server);
     case "stopped":
       // A former primary restarts during the next attempt, which a pause postpones (R24, R33).
-      return hasReigned(reigning, view)
+      return wasPrimaryInEpoch(active, view)
         ? idle("PostgreSQL has stopped; waiting for the next epoch")
         : { kind: "start" };
     case "standby":
-      return hasReigned(reigning, view) ||
-          isPastTakeover(state, reigning, view, server)
+      return wasPrimaryInEpoch(active, view) ||
+          isPastTakeover(state, active, view, server)
         ? idle("The primary has failed; waiting for the next epoch")
-        : takeOver(state, reigning, view, server);
+        : takeOver(state, active, view, server);
     case "primary":
-      return reign(state, reigning, view, server);
+      return planPromoted(state, active, view, server);
   }
 }
 
 /** Whether this copy has been the primary of this epoch. If it has stopped since, it needs a new grant (R24). */
-export function hasReigned(
-  { phase, grant }: Reigning,
+export function wasPrimaryInEpoch(
+  { phase, grant }: ActiveEpoch,
   { saved }: LocalView,
 ): boolean {
   return saved.epoch === grant.epoch &&
@@ -67,33 +67,36 @@ export function hasReigned(
  */
 export function isPastTakeover(
   state: ClusterState,
-  { grant }: Reigning,
+  { grant }: ActiveEpoch,
   view: LocalView,
   server: StandbyServer,
 ): boolean {
   const { saved } = view;
   const { timeline } = server;
-  if (timeline >= grant.timeline || isForeign(state, view, timeline)) {
+  if (
+    timeline >= grant.timeline || isUngrantedTimeline(state, view, timeline)
+  ) {
     return true;
   }
   // Use the same end of WAL as the seal did: a partial last record does not count (R13).
   return saved.epoch !== grant.epoch && isEndKnown(state, view, server) &&
-    positionOf(state, saved.epoch, endOf(server)).epoch !== grant.parent;
+    positionOf(state, saved.epoch, standbyEndLsn(server)).epoch !==
+      grant.parent;
 }
 
 function takeOver(
   state: ClusterState,
-  { grant }: Reigning,
+  { grant }: ActiveEpoch,
   view: LocalView,
   server: StandbyServer,
-): Step {
+): AgentStep {
   const { saved, rendered } = view;
   const rule = newestRule(state);
   if (!rule) return idle("There is no rule");
   if (saved.upstream !== null || server.receiver) {
     return { kind: "cut_upstream" };
   }
-  const slots = slotsFor(state, view);
+  const slots = planSlots(state, view);
   // A missing slot costs its standby a clone at worst, so a failure here must not block the promotion (T23).
   if (slots && view.failures === 0) return slots;
   if (rendered.rule !== rule.number) return { kind: "set_rule", rule };
@@ -105,19 +108,19 @@ function takeOver(
   return { kind: "promote", timeline: grant.timeline };
 }
 
-function reign(
+function planPromoted(
   state: ClusterState,
-  reigning: Reigning,
+  active: ActiveEpoch,
   view: LocalView,
   server: PrimaryServer,
-): Step {
-  const { phase, grant } = reigning;
+): AgentStep {
+  const { phase, grant } = active;
   const { epoch } = phase;
   const rule = newestRule(state);
-  const isOther = isForeign(state, view, server.timeline);
+  const isOther = isUngrantedTimeline(state, view, server.timeline);
   if (view.saved.epoch !== epoch || !rule || isOther) {
     const why = `It was promoted without the grant of epoch ${epoch}`;
-    return disown(state, view, server.timeline) ??
+    return markDataUngranted(state, view, server.timeline) ??
       { kind: "stop", mode: "immediate", why };
   }
   if (!grant.promoted) {
@@ -125,11 +128,11 @@ function reign(
   }
   // Create roles before the barrier: the newest standby may be the only one that can confirm it. A failure here must
   // not block the takeover.
-  const logins = loginsFor(state, view);
+  const logins = planLogins(state, view);
   if (logins && view.failures === 0) return logins;
-  const fence = fenced(state, view, server);
+  const fence = planFence(state, view, server);
   if (fence) return fence;
-  const barrier = passBarrier(state, reigning, rule, view);
+  const barrier = planBarrier(state, active, rule, view);
   if (barrier) return barrier;
   if (phase.kind === "granted") {
     return { kind: "announce_opening", epoch, rule: rule.number };
@@ -140,16 +143,16 @@ function reign(
   if (!isDone && view.checkpointingFor !== handover.number) {
     return { kind: "checkpoint", handover: handover.number };
   }
-  return slotsFor(state, view) ?? excludeLeft(state, view) ??
-    idle(CONTENT.primary);
+  return planSlots(state, view) ?? planExclusion(state, view) ??
+    idle(HEALTHY_IDLE_REASONS.primary);
 }
 
 /** An isolated primary closes itself to clients when that costs no writes (R28, R30). */
-function fenced(
+function planFence(
   state: ClusterState,
   view: LocalView,
   server: PrimaryServer,
-): Step | null {
+): AgentStep | null {
   if (!isFenced(state, view)) return null;
   return view.rendered.hba !== "closed" || server.sessions > 0
     ? { kind: "close" }
@@ -157,12 +160,12 @@ function fenced(
 }
 
 /** Applies the newest sync rule and proves it with a barrier before anything depends on it (R18, R20). */
-function passBarrier(
+function planBarrier(
   state: ClusterState,
-  { phase }: Reigning,
-  rule: Rule,
+  { phase }: ActiveEpoch,
+  rule: SyncRule,
   view: LocalView,
-): Step | null {
+): AgentStep | null {
   const { epoch } = phase;
   // If the standby list may have been empty, a commit must be seen waiting before the real names are set (T8).
   const seeWaiting = view.mayHaveBeenEmpty && rule.required > 0;

@@ -1,26 +1,26 @@
 import {
   type CatchUp,
+  type ClusterPhase,
   type ClusterState,
   comparePositions,
   grantOf,
   isSameCopy,
   type Lsn,
   newestRule,
-  type Phase,
   positionOf,
 } from "../cluster/mod.ts";
 import {
-  disown,
-  endUseless,
   hasData,
   idle,
-  ownCopy,
-  ownReign,
+  localCopy,
+  localEpoch,
+  markDataUngranted,
+  stopBrokenServer,
 } from "./local_copy.ts";
-import type { Step } from "./steps.ts";
+import type { AgentStep } from "./steps.ts";
 import type { LocalView, StandbyServer } from "./view.ts";
 
-type Sealing = Extract<Phase, { kind: "sealing" }>;
+type Sealing = Extract<ClusterPhase, { kind: "sealing" }>;
 
 /** How long standbys keep streaming while the primary shuts down cleanly (R32). */
 export const PLANNED_STREAM_MS = 1500;
@@ -33,7 +33,7 @@ export function planSealing(
   state: ClusterState,
   phase: Sealing,
   view: LocalView,
-): Step {
+): AgentStep {
   if (!hasData(state, view)) return idle("No valid data to seal");
   const { server } = view;
   switch (server.kind) {
@@ -46,9 +46,9 @@ export function planSealing(
       };
     case "hung":
     case "leftovers":
-      return endUseless(server);
+      return stopBrokenServer(server);
     case "primary":
-      return disown(state, view, server.timeline) ?? {
+      return markDataUngranted(state, view, server.timeline) ?? {
         kind: "stop",
         mode: isOrderly(phase, view) ? "fast" : "immediate",
         why: `Epoch ${phase.epoch} begins`,
@@ -66,7 +66,7 @@ export function planSealing(
 }
 
 function isInCatchUp({ catchUp }: Sealing, view: LocalView): boolean {
-  const own = ownCopy(view);
+  const own = localCopy(view);
   return catchUp !== null &&
     (isSameCopy(catchUp.source, own) || isSameCopy(catchUp.target, own));
 }
@@ -90,11 +90,11 @@ function sealStandby(
   phase: Sealing,
   view: LocalView,
   server: StandbyServer,
-): Step {
+): AgentStep {
   const { catchUp, epoch } = phase;
   const { saved, rendered } = view;
   const isCut = saved.upstream === null && !server.receiver;
-  if (catchUp !== null && lacks(state, catchUp, view, server)) {
+  if (catchUp !== null && needsCatchUp(state, catchUp, view, server)) {
     const source = catchUp.source.id;
     const step = {
       kind: "catch_up",
@@ -122,14 +122,14 @@ function sealStandby(
 }
 
 /** Whether this copy is the catch-up target and may still lack WAL. */
-function lacks(
+function needsCatchUp(
   state: ClusterState,
   { target, epoch, lsn }: CatchUp,
   view: LocalView,
   server: StandbyServer,
 ): boolean {
-  if (!isSameCopy(target, ownCopy(view))) return false;
-  const position = positionOf(state, view.saved.epoch, endOf(server));
+  if (!isSameCopy(target, localCopy(view))) return false;
+  const position = positionOf(state, view.saved.epoch, standbyEndLsn(server));
   return !isEndKnown(state, view, server) ||
     comparePositions(position, { epoch, lsn }) < 0;
 }
@@ -157,10 +157,13 @@ export function isSealed(state: ClusterState, view: LocalView): boolean {
  * Whether this copy receives no WAL and its data is unusable: a rewind or clone is running, was interrupted, or has
  * not reached consistency. It can report only the last epoch that it followed.
  */
-export function isBlank(state: ClusterState, view: LocalView): boolean {
+export function isDetachedWithoutData(
+  state: ClusterState,
+  view: LocalView,
+): boolean {
   const { saved, server, job } = view;
   if (saved.incarnation === null || saved.epoch <= 0) return false;
-  if (saved.upstream !== null || ownReign(state, view)) return false;
+  if (saved.upstream !== null || localEpoch(state, view)) return false;
   if (job) return job.kind === "rewind" || job.kind === "clone";
   return server.kind === "starting"
     ? saved.rewound > 0
@@ -184,6 +187,8 @@ export function isEndKnown(
 }
 
 /** The end of a standby's WAL. A partial last record does not count, because PostgreSQL overwrites it (R13). */
-export function endOf({ replayDone, replayLsn, endLsn }: StandbyServer): Lsn {
+export function standbyEndLsn(
+  { replayDone, replayLsn, endLsn }: StandbyServer,
+): Lsn {
   return replayDone ? replayLsn : endLsn;
 }

@@ -1,26 +1,26 @@
 import { assert, assertEquals } from "@std/assert";
 import {
   EMPTY,
-  kindOf,
+  nextStepKind,
   STOPPED,
   UNUSABLE,
 } from "../../testing/pg/policy/plan_kit.ts";
 import {
+  applyAccepted,
   copy,
   cutStandby,
-  done,
   grantAt,
   primaryServer,
-  reigningView,
+  primaryTestView,
   rule,
   sealingState,
   standby,
-  viewOf,
+  testView,
   type ViewPatch,
 } from "../../testing/pg/policy/policy_kit.ts";
-import type { ClusterState, Rule } from "../cluster/mod.ts";
+import type { ClusterState, SyncRule } from "../cluster/mod.ts";
 import { plan } from "./plan.ts";
-import type { Step } from "./steps.ts";
+import type { AgentStep } from "./steps.ts";
 import type { LocalView, StandbyServer } from "./view.ts";
 
 function planned(target: number | null = 2): ClusterState {
@@ -36,27 +36,27 @@ function planned(target: number | null = 2): ClusterState {
 
 Deno.test("the pledge comes before everything else in an attempt, also beside a job (R11, R12)", () => {
   const views: readonly LocalView[] = [
-    viewOf(2),
-    reigningView(),
-    viewOf(3, { data: EMPTY, server: STOPPED, saved: { incarnation: null } }),
-    viewOf(3, { job: { kind: "clone", epoch: 1 } }),
-    viewOf(3, { server: { kind: "hung", detail: "" } }),
+    testView(2),
+    primaryTestView(),
+    testView(3, { data: EMPTY, server: STOPPED, saved: { incarnation: null } }),
+    testView(3, { job: { kind: "clone", epoch: 1 } }),
+    testView(3, { server: { kind: "hung", detail: "" } }),
   ];
   for (const view of views) {
     assertEquals(plan(sealingState(), view), { kind: "pledge", epoch: 2 });
   }
-  const job = viewOf(3, {
+  const job = testView(3, {
     job: { kind: "clone", epoch: 1 },
     saved: { pledge: 2 },
   });
-  assertEquals(kindOf(sealingState(), job), "idle");
+  assertEquals(nextStepKind(sealingState(), job), "idle");
 });
 
 Deno.test("a standby ends its stream, and only then is there nothing to do (R12, T13)", () => {
-  const at = (patch: ViewPatch): Step["kind"] =>
-    kindOf(
+  const at = (patch: ViewPatch): AgentStep["kind"] =>
+    nextStepKind(
       sealingState(),
-      viewOf(2, { ...patch, saved: { pledge: 2, ...patch.saved } }),
+      testView(2, { ...patch, saved: { pledge: 2, ...patch.saved } }),
     );
   assertEquals(at({}), "cut_upstream");
   assertEquals(at({ server: cutStandby() }), "cut_upstream");
@@ -69,16 +69,16 @@ Deno.test("a standby ends its stream, and only then is there nothing to do (R12,
 });
 
 Deno.test("a standby whose end is not known goes on to replay before it is sealed (R12, R13)", () => {
-  const view = viewOf(2, {
+  const view = testView(2, {
     server: cutStandby({ replayDone: false }),
     saved: { pledge: 2, upstream: null },
   });
-  assertEquals(kindOf(sealingState(), view), "finish_replay");
+  assertEquals(nextStepKind(sealingState(), view), "finish_replay");
 });
 
 Deno.test("a primary is ended and comes back as a closed standby (R12, R23)", () => {
-  const at = (server: LocalView["server"], state = sealingState()): Step =>
-    plan(state, reigningView({ server, saved: { pledge: 2 } }));
+  const at = (server: LocalView["server"], state = sealingState()): AgentStep =>
+    plan(state, primaryTestView({ server, saved: { pledge: 2 } }));
   assertEquals(at(primaryServer()), {
     kind: "stop",
     mode: "immediate",
@@ -97,30 +97,33 @@ Deno.test("a primary is ended and comes back as a closed standby (R12, R23)", ()
 });
 
 Deno.test("a planned end is in order, and standbys wait for it, for a while (R32, T25)", () => {
-  const old = (phaseMs: number, server: LocalView["server"]): Step =>
-    plan(planned(), reigningView({ phaseMs, server, saved: { pledge: 2 } }));
-  const modeOf = (step: Step): string =>
+  const old = (phaseMs: number, server: LocalView["server"]): AgentStep =>
+    plan(planned(), primaryTestView({ phaseMs, server, saved: { pledge: 2 } }));
+  const modeOf = (step: AgentStep): string =>
     step.kind === "stop" ? step.mode : step.kind;
   assertEquals(modeOf(old(1499, primaryServer())), "fast");
   assertEquals(modeOf(old(1500, primaryServer())), "immediate");
   assertEquals(modeOf(old(400, STOPPED)), "start");
-  const target = (phaseMs: number, server = standby()): Step["kind"] =>
-    kindOf(planned(), viewOf(2, { phaseMs, server, saved: { pledge: 2 } }));
+  const target = (phaseMs: number, server = standby()): AgentStep["kind"] =>
+    nextStepKind(
+      planned(),
+      testView(2, { phaseMs, server, saved: { pledge: 2 } }),
+    );
   assertEquals(target(1499), "idle");
   assertEquals(target(1500), "cut_upstream");
   assertEquals(target(0, standby({ streaming: false })), "cut_upstream");
-  const inOrder = reigningView({
+  const inOrder = primaryTestView({
     server: STOPPED,
     data: { kind: "present", systemId: "7000", timeline: 2, shutdownLsn: 100 },
     saved: { pledge: 2 },
   });
-  assertEquals(kindOf(planned(), inOrder), "idle");
-  assertEquals(kindOf(sealingState(), inOrder), "start");
+  assertEquals(nextStepKind(planned(), inOrder), "idle");
+  assertEquals(nextStepKind(sealingState(), inOrder), "start");
 });
 
 Deno.test("who ended in order comes up for the member that lacks its end, and for what it lacks itself (R16, R32)", () => {
   const lacking = (source: number, target = 2): ClusterState =>
-    done(planned(), {
+    applyAccepted(planned(), {
       type: "catch_up",
       epoch: 2,
       catchUp: {
@@ -130,18 +133,18 @@ Deno.test("who ended in order comes up for the member that lacks its end, and fo
         lsn: 100,
       },
     });
-  const inOrder = reigningView({
+  const inOrder = primaryTestView({
     server: STOPPED,
     data: { kind: "present", systemId: "7000", timeline: 2, shutdownLsn: 100 },
     saved: { pledge: 2 },
   });
-  assertEquals(kindOf(lacking(1), inOrder), "start");
-  assertEquals(kindOf(lacking(3), inOrder), "idle");
-  assertEquals(kindOf(lacking(3, 1), inOrder), "start");
+  assertEquals(nextStepKind(lacking(1), inOrder), "start");
+  assertEquals(nextStepKind(lacking(3), inOrder), "idle");
+  assertEquals(nextStepKind(lacking(3, 1), inOrder), "start");
 });
 
 Deno.test("a member streams what it lacks from a sealed one, and seals again (R16)", () => {
-  const state = done(sealingState(), {
+  const state = applyAccepted(sealingState(), {
     type: "catch_up",
     epoch: 2,
     catchUp: { source: copy(3), target: copy(2), epoch: 1, lsn: 150 },
@@ -149,7 +152,8 @@ Deno.test("a member streams what it lacks from a sealed one, and seals again (R1
   const at = (
     server: StandbyServer,
     upstream: LocalView["saved"]["upstream"],
-  ): Step => plan(state, viewOf(2, { server, saved: { pledge: 2, upstream } }));
+  ): AgentStep =>
+    plan(state, testView(2, { server, saved: { pledge: 2, upstream } }));
   assertEquals(at(standby(), { id: 1, epoch: 1 }).kind, "cut_upstream");
   assertEquals(at(cutStandby(), null), {
     kind: "catch_up",
@@ -167,15 +171,15 @@ Deno.test("a member streams what it lacks from a sealed one, and seals again (R1
     "idle",
   );
   // Somebody else's.
-  const other = viewOf(3, {
+  const other = testView(3, {
     server: cutStandby(),
     saved: { pledge: 2, upstream: null },
   });
-  assertEquals(kindOf(state, other), "idle");
+  assertEquals(nextStepKind(state, other), "idle");
 });
 
 Deno.test("a target streams until it has the source's position, by epoch first (R14, R16)", () => {
-  const state = done(
+  const state = applyAccepted(
     sealingState({
       grants: [grantAt(1), grantAt(2, { startLsn: 90 })],
       phase: {
@@ -191,13 +195,13 @@ Deno.test("a target streams until it has the source's position, by epoch first (
       catchUp: { source: copy(3), target: copy(2), epoch: 2, lsn: 150 },
     },
   );
-  const at = (server: StandbyServer, epoch: number): Step["kind"] =>
-    kindOf(
+  const at = (server: StandbyServer, epoch: number): AgentStep["kind"] =>
+    nextStepKind(
       state,
-      viewOf(2, { server, saved: { pledge: 3, epoch, upstream: null } }),
+      testView(2, { server, saved: { pledge: 3, epoch, upstream: null } }),
     );
-  const step: Step = { kind: "catch_up", epoch: 3, source: 3, follows: 2 };
-  const before = viewOf(2, {
+  const step: AgentStep = { kind: "catch_up", epoch: 3, source: 3, follows: 2 };
+  const before = testView(2, {
     server: cutStandby({ endLsn: 80, replayLsn: 80 }),
     saved: { pledge: 3, upstream: null },
   });
@@ -212,16 +216,16 @@ Deno.test("a target streams until it has the source's position, by epoch first (
 
 Deno.test("a member without valid data pledges and does nothing more (R11)", () => {
   for (const data of [EMPTY, UNUSABLE]) {
-    const view = viewOf(3, { data, server: STOPPED, saved: { pledge: 2 } });
-    assertEquals(kindOf(sealingState(), view), "idle");
+    const view = testView(3, { data, server: STOPPED, saved: { pledge: 2 } });
+    assertEquals(nextStepKind(sealingState(), view), "idle");
   }
 });
 
 Deno.test("the old primary leaves the disk to those who take over, unless it is alone (R6, R12)", () => {
-  const at = (rules: Rule[], phaseMs: number): Step["kind"] =>
-    kindOf(
+  const at = (rules: SyncRule[], phaseMs: number): AgentStep["kind"] =>
+    nextStepKind(
       sealingState({ rules }),
-      reigningView({ server: STOPPED, saved: { pledge: 2 }, phaseMs }),
+      primaryTestView({ server: STOPPED, saved: { pledge: 2 }, phaseMs }),
     );
   assertEquals(at([rule([copy(2), copy(3)], 1)], 100), "idle");
   assertEquals(at([rule([copy(2), copy(3)], 1)], 400), "start");

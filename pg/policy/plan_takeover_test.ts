@@ -2,27 +2,27 @@ import { assertEquals } from "@std/assert";
 import {
   committed,
   effectOf,
-  kindOf,
-  walk,
+  nextStepKind,
+  runPlan,
 } from "../../testing/pg/policy/plan_kit.ts";
 import {
+  applyAccepted,
   copy,
   cutStandby,
-  done,
   grantCommand,
   grantedState,
-  reigningView,
+  primaryTestView,
   sealingState,
   standby,
-  viewOf,
+  testView,
   type ViewPatch,
 } from "../../testing/pg/policy/policy_kit.ts";
 import { plan } from "./plan.ts";
-import type { Step } from "./steps.ts";
+import type { AgentStep } from "./steps.ts";
 import type { LocalView } from "./view.ts";
 
 Deno.test("a standby seals, wins, and has its is closed and replayed before it promotes (R12, R19, R20)", () => {
-  const before = viewOf(2, {
+  const before = testView(2, {
     server: standby({
       endLsn: 100,
       replayLsn: 80,
@@ -31,10 +31,10 @@ Deno.test("a standby seals, wins, and has its is closed and replayed before it p
     }),
     slots: [],
   });
-  const sealed = walk(sealingState(), before);
+  const sealed = runPlan(sealingState(), before);
   assertEquals(sealed.kinds, ["pledge", "cut_upstream"]);
-  const granted = done(sealed.state, grantCommand());
-  const { kinds, state } = walk(granted, sealed.view);
+  const granted = applyAccepted(sealed.state, grantCommand());
+  const { kinds, state } = runPlan(granted, sealed.view);
   assertEquals(kinds, [
     "set_slots",
     "set_rule",
@@ -52,9 +52,9 @@ Deno.test("a standby seals, wins, and has its is closed and replayed before it p
 });
 
 Deno.test("the old primary may win, as a closed standby that promotes anew (R16, R24)", () => {
-  const sealed = walk(sealingState(), reigningView());
+  const sealed = runPlan(sealingState(), primaryTestView());
   assertEquals(sealed.kinds, ["pledge", "stop", "start"]);
-  const granted = done(
+  const granted = applyAccepted(
     sealed.state,
     grantCommand({
       winner: copy(1),
@@ -62,7 +62,7 @@ Deno.test("the old primary may win, as a closed standby that promotes anew (R16,
       sealed: [{ ...copy(1), position: { epoch: 1, lsn: 100 } }],
     }),
   );
-  assertEquals(walk(granted, sealed.view).kinds, [
+  assertEquals(runPlan(granted, sealed.view).kinds, [
     "set_slots",
     "set_rule",
     "own",
@@ -75,8 +75,8 @@ Deno.test("the old primary may win, as a closed standby that promotes anew (R16,
 });
 
 Deno.test("a takeover goes on from wherever the agent died (R15)", () => {
-  const granted = done(sealingState(), grantCommand());
-  let view = viewOf(2, {
+  const granted = applyAccepted(sealingState(), grantCommand());
+  let view = testView(2, {
     server: cutStandby({ replayLsn: 80, replayDone: false }),
     saved: { pledge: 2, upstream: null },
     slots: [],
@@ -92,7 +92,7 @@ Deno.test("a takeover goes on from wherever the agent died (R15)", () => {
       barrier: 0,
       slots: [],
     };
-    const end = walk(state, again);
+    const end = runPlan(state, again);
     assertEquals(end.state.phase.kind, "open", step.kind);
     state = committed(state, view, step);
     view = effectOf(view, step);
@@ -101,14 +101,14 @@ Deno.test("a takeover goes on from wherever the agent died (R15)", () => {
 });
 
 Deno.test("nothing is promoted before each thing that it rests on (R13, R19)", () => {
-  const granted = done(sealingState(), grantCommand());
-  const ready = viewOf(2, {
+  const granted = applyAccepted(sealingState(), grantCommand());
+  const ready = testView(2, {
     server: cutStandby(),
     rendered: { hba: "closed", rule: 2 },
     saved: { pledge: 2, upstream: null, epoch: 2 },
   });
-  const at = (patch: ViewPatch): Step["kind"] =>
-    kindOf(granted, {
+  const at = (patch: ViewPatch): AgentStep["kind"] =>
+    nextStepKind(granted, {
       ...ready,
       ...patch,
       saved: { ...ready.saved, ...patch.saved },
@@ -140,20 +140,20 @@ Deno.test("nothing is promoted before each thing that it rests on (R13, R19)", (
 });
 
 Deno.test("what promoted and stopped before it could tell does not promote twice (R17, R24)", () => {
-  const granted = done(sealingState(), grantCommand());
-  const view = viewOf(2, {
+  const granted = applyAccepted(sealingState(), grantCommand());
+  const view = testView(2, {
     server: cutStandby({ timeline: 3 }),
     rendered: { hba: "closed", rule: 2 },
     saved: { pledge: 2, upstream: null, epoch: 2 },
   });
-  assertEquals(kindOf(granted, view), "idle");
+  assertEquals(nextStepKind(granted, view), "idle");
 });
 
 Deno.test("a winner that stops between promotion and opening is lost (R21, R24)", () => {
-  const at = (server: LocalView["server"]): Step["kind"] =>
-    kindOf(
+  const at = (server: LocalView["server"]): AgentStep["kind"] =>
+    nextStepKind(
       grantedState(),
-      viewOf(2, {
+      testView(2, {
         server,
         rendered: { hba: "closed", rule: 2 },
         saved: { pledge: 2, epoch: 2, upstream: null },

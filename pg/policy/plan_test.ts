@@ -1,38 +1,42 @@
 import { assertEquals } from "@std/assert";
 import {
   EMPTY,
-  kindOf,
+  nextStepKind,
+  runPlan,
   STOPPED,
   UNUSABLE,
-  walk,
 } from "../../testing/pg/policy/plan_kit.ts";
 import {
+  applyAccepted,
   cutStandby,
-  done,
   grantedState,
   member,
-  membersOf,
+  membersById,
   openState,
   primaryServer,
   sealingState,
-  viewOf,
+  testView,
   type ViewPatch,
 } from "../../testing/pg/policy/policy_kit.ts";
-import { type ClusterState, EMPTY_STATE, type Phase } from "../cluster/mod.ts";
+import {
+  type ClusterPhase,
+  type ClusterState,
+  EMPTY_STATE,
+} from "../cluster/mod.ts";
 import { plan } from "./plan.ts";
-import type { Step } from "./steps.ts";
+import type { AgentStep } from "./steps.ts";
 import type { LocalView } from "./view.ts";
 
 function founding(founder: number, attempt = 1): ClusterState {
-  const phase: Phase = { kind: "founding", founder, attempt };
-  return { ...EMPTY_STATE, members: membersOf(member(1), member(2)), phase };
+  const phase: ClusterPhase = { kind: "founding", founder, attempt };
+  return { ...EMPTY_STATE, members: membersById(member(1), member(2)), phase };
 }
 
 Deno.test("the founder makes the database and tells, the others wait (R34)", () => {
-  const at = (id: number, patch: ViewPatch = {}): Step =>
+  const at = (id: number, patch: ViewPatch = {}): AgentStep =>
     plan(
       founding(1, 3),
-      viewOf(id, {
+      testView(id, {
         data: EMPTY,
         server: STOPPED,
         ...patch,
@@ -53,7 +57,7 @@ Deno.test("the founder makes the database and tells, the others wait (R34)", () 
   assertEquals(at(1, own), { kind: "announce_founding", attempt: 3 });
   assertEquals(at(1, { data: made }).kind, "idle");
   assertEquals(at(1, { data: UNUSABLE }).kind, "idle");
-  assertEquals(kindOf(EMPTY_STATE, viewOf(1)), "idle");
+  assertEquals(nextStepKind(EMPTY_STATE, testView(1)), "idle");
 });
 
 Deno.test("a database that is adopted is never moved, wherever its adoption was cut short (R34)", () => {
@@ -64,14 +68,14 @@ Deno.test("a database that is adopted is never moved, wherever its adoption was 
     shutdownLsn: 1,
   } as const;
   const view = (id: number, patch: ViewPatch = {}): LocalView =>
-    viewOf(id, {
+    testView(id, {
       data,
       adopts: true,
       server: STOPPED,
       ...patch,
       saved: { incarnation: null, upstream: null, pledge: 0, ...patch.saved },
     });
-  const at = (id: number, patch: ViewPatch = {}): Step =>
+  const at = (id: number, patch: ViewPatch = {}): AgentStep =>
     plan(founding(1, 3), view(id, patch));
   assertEquals(at(1), { kind: "adopt", attempt: 3 });
   assertEquals(at(2).kind, "idle");
@@ -80,11 +84,11 @@ Deno.test("a database that is adopted is never moved, wherever its adoption was 
   assertEquals(at(1, done), { kind: "announce_founding", attempt: 3 });
   assertEquals(at(1, { ...done, adopts: false }).kind, "idle");
   // Another database has become the cluster's.
-  assertEquals(kindOf(openState(), view(3, done)), "idle");
+  assertEquals(nextStepKind(openState(), view(3, done)), "idle");
 });
 
 Deno.test("a founder opens only when others hold commits (R6, R34)", () => {
-  const state = done(founding(1), {
+  const state = applyAccepted(founding(1), {
     type: "found",
     founder: 1,
     attempt: 1,
@@ -94,13 +98,13 @@ Deno.test("a founder opens only when others hold commits (R6, R34)", () => {
     parameters: {},
     atMs: 0,
   });
-  const view = viewOf(1, {
+  const view = testView(1, {
     data: { kind: "present", systemId: "7000", timeline: 1, shutdownLsn: 1 },
     server: STOPPED,
     slots: [],
     saved: { pledge: 0, founding: 1, upstream: null },
   });
-  const { kinds, state: end } = walk(state, view);
+  const { kinds, state: end } = runPlan(state, view);
   assertEquals(end.phase.kind, "granted");
   assertEquals(kinds, [
     "start",
@@ -119,10 +123,13 @@ Deno.test("who made a database in vain keeps it aside and clones, a stranger's i
     shutdownLsn: 1,
   } as const;
   for (const state of [openState(), sealingState(), grantedState()]) {
-    const at = (founding: number, server: LocalView["server"]): Step["kind"] =>
-      kindOf(
+    const at = (
+      founding: number,
+      server: LocalView["server"],
+    ): AgentStep["kind"] =>
+      nextStepKind(
         state,
-        viewOf(3, { data: foreign, server, saved: { pledge: 2, founding } }),
+        testView(3, { data: foreign, server, saved: { pledge: 2, founding } }),
       );
     assertEquals(at(1, STOPPED), "move_aside");
     assertEquals(at(1, cutStandby()), "stop");

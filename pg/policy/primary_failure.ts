@@ -4,21 +4,21 @@ import {
   type Copy,
   copyOf,
   currentPrimary,
+  type EpochEndReason,
   isSameCopy,
-  type LossReason,
   type SealedAt,
   uncoveredRules,
 } from "../cluster/mod.ts";
 import type { Observation, PolicyInput } from "./report.ts";
 
 /** The health of the current primary. */
-export type Assessment =
+export type PrimaryAssessment =
   | { readonly kind: "fine"; readonly why: string }
   /** Something is wrong, but a failover is premature or would not help. */
   | { readonly kind: "watch"; readonly why: string }
   | {
     readonly kind: "lost";
-    readonly reason: LossReason;
+    readonly reason: EpochEndReason;
     readonly detail: string;
     /** How long ago the primary failed. */
     readonly lostMs: number;
@@ -28,7 +28,7 @@ export type Assessment =
 export function assessPrimary(
   state: ClusterState,
   input: PolicyInput,
-): Assessment {
+): PrimaryAssessment {
   const primary = currentPrimary(state);
   if (!primary) return { kind: "fine", why: "There is no primary" };
   const seen = input.observations.get(primary.id);
@@ -41,7 +41,7 @@ function assessAlive(
   { phase }: ClusterState,
   primary: Copy,
   { report, reportMs }: Observation,
-): Assessment {
+): PrimaryAssessment {
   const epoch = phase.kind === "granted" || phase.kind === "open"
     ? phase.epoch
     : 0;
@@ -75,7 +75,7 @@ function assessUnheard(
   primary: Copy,
   seen: Observation | null,
   input: PolicyInput,
-): Assessment {
+): PrimaryAssessment {
   const { settings } = input;
   const silentMs = seen?.silentMs ?? input.phaseMs;
   const isGone = seen?.agent === "gone";

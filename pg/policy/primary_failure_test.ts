@@ -1,21 +1,21 @@
 import { assertEquals } from "@std/assert";
 import {
   alive,
+  commandTypeOf,
   grantedState,
-  inputOf,
   member,
-  membersOf,
+  membersById,
   openState,
+  policyInput,
   primaryReport,
   report,
   rule,
   sealingState,
-  typeOf,
   unheard,
 } from "../../testing/pg/policy/policy_kit.ts";
 import { decide } from "./decide.ts";
 import { assessPrimary } from "./primary_failure.ts";
-import type { FollowReport, Observation, Report } from "./report.ts";
+import type { AgentReport, FollowReport, Observation } from "./report.ts";
 
 const FLOWS: FollowReport = {
   epoch: 1,
@@ -42,12 +42,12 @@ function kindOf(
   state = openState(),
   phaseMs = 10_000,
 ): string {
-  const found = assessPrimary(state, inputOf(observations, { phaseMs }));
+  const found = assessPrimary(state, policyInput(observations, { phaseMs }));
   return found.kind === "lost" ? found.reason : found.kind;
 }
 
 Deno.test("the primary's own agent says that the reign is lost (R7 a)", () => {
-  const told = (patch: Partial<Report>): string =>
+  const told = (patch: Partial<AgentReport>): string =>
     kindOf({ 1: alive(primaryReport({}, patch)), ...standbys(FLOWS) });
   assertEquals(told({}), "fine");
   assertEquals(
@@ -60,7 +60,7 @@ Deno.test("the primary's own agent says that the reign is lost (R7 a)", () => {
 });
 
 Deno.test("a primary whose directory is gone or another is lost, and one that has not told is not (R7 a)", () => {
-  const told = (told: Report | null): string =>
+  const told = (told: AgentReport | null): string =>
     kindOf({ 1: alive(told), ...standbys(FLOWS) });
   assertEquals(told(null), "watch");
   assertEquals(told(report(1, { pledge: 0, incarnation: null })), "watch");
@@ -139,7 +139,7 @@ Deno.test("an agent that stays gone is lost after its grace though the log flows
 
 Deno.test("an agent that left on purpose is not lost by its silence, but with its log (R8)", () => {
   const state = openState({
-    members: membersOf(member(1, { away: true }), member(2), member(3)),
+    members: membersById(member(1, { away: true }), member(2), member(3)),
   });
   assertEquals(
     kindOf({ 1: unheard("gone", 9000), ...standbys(FLOWS) }, state),
@@ -221,7 +221,7 @@ Deno.test("a leader that has not heard of the primary waits as long as for a sil
 
 Deno.test("a lost primary is an attempt on the next epoch, once (R10, R11)", () => {
   const seen = { 1: unheard("gone", 5), ...standbys(REFUSED) };
-  assertEquals(decide(openState(), inputOf(seen)).command, {
+  assertEquals(decide(openState(), policyInput(seen)).command, {
     type: "attempt",
     epoch: 2,
     expected: { kind: "open", epoch: 1 },
@@ -231,7 +231,7 @@ Deno.test("a lost primary is an attempt on the next epoch, once (R10, R11)", () 
     lostAtMs: 49_995,
     atMs: 50_000,
   });
-  assertEquals(typeOf(decide(sealingState(), inputOf(seen))), null);
+  assertEquals(commandTypeOf(decide(sealingState(), policyInput(seen))), null);
 });
 
 Deno.test("an attempt counts on who can't have acknowledged in the epoch, and needs somebody with data (R2, R6)", () => {
@@ -250,7 +250,7 @@ Deno.test("a pause begins no attempt, and says so (R33)", () => {
   const seen = { 1: unheard("gone", 5), ...standbys(REFUSED) };
   const { command, findings } = decide(
     openState({ paused: true }),
-    inputOf(seen),
+    policyInput(seen),
   );
   assertEquals(command, null);
   assertEquals(findings.map(({ code }) => code), ["node_gone", "paused"]);

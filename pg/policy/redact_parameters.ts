@@ -7,7 +7,7 @@ const MIN_SECRET_CHARS = 6;
  * Redacts parameter values in a PostgreSQL message. PostgreSQL quotes a value that it rejects and the report reaches
  * all members, but users with read access may see only parameter names.
  */
-export function hideValues(
+export function redactParameterValues(
   { configs }: ClusterState,
   text: string | null,
 ): string | null {

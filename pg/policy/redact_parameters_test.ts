@@ -1,8 +1,8 @@
 import { assertEquals } from "@std/assert";
 import { openState } from "../../testing/pg/policy/policy_kit.ts";
-import { hideValues } from "./redact_parameters.ts";
+import { redactParameterValues } from "./redact_parameters.ts";
 
-Deno.test("hideValues() leaves of a server's words all but what parameters are set to", () => {
+Deno.test("redactParameterValues() leaves of a server's words all but what parameters are set to", () => {
   const base = { version: 1, author: "", comment: "", atMs: 0 };
   const state = openState({
     configs: [
@@ -10,13 +10,16 @@ Deno.test("hideValues() leaves of a server's words all but what parameters are s
       { ...base, version: 2, parameters: { "app.key": "secret two" } },
     ],
   });
-  assertEquals(hideValues(state, null), null);
+  assertEquals(redactParameterValues(state, null), null);
   assertEquals(
-    hideValues(
+    redactParameterValues(
       state,
       'invalid value for "app.key": "secret two", not "secret"',
     ),
     'invalid value for "app.key": "…", not "…"',
   );
-  assertEquals(hideValues(state, "4MB is too much"), "4MB is too much");
+  assertEquals(
+    redactParameterValues(state, "4MB is too much"),
+    "4MB is too much",
+  );
 });

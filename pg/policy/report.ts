@@ -1,9 +1,9 @@
 import type {
   ClusterCommand,
   Copy,
+  CopyIncarnation,
   Epoch,
-  Incarnation,
-  LossReason,
+  EpochEndReason,
   Lsn,
   MemberId,
   Position,
@@ -73,11 +73,11 @@ export interface ConfigReport {
 }
 
 /** A member's role as clients see it. */
-export type SeenRole = "primary" | "standby" | "none";
+export type ClientVisibleRole = "primary" | "standby" | "none";
 
 /** The result of the user's role change command. */
 export interface RoleChange {
-  readonly role: SeenRole;
+  readonly role: ClientVisibleRole;
   readonly state: "running" | "done" | "timed_out" | "not_started";
   /** Null while the command runs, or if a signal ended it. */
   readonly exitCode: number | null;
@@ -96,7 +96,7 @@ export interface CopyProgress {
 }
 
 /** The state of its PostgreSQL that an agent periodically sends to all members (R10). */
-export interface Report {
+export interface AgentReport {
   readonly id: MemberId;
   /** A random ID of the agent's process. */
   readonly boot: string;
@@ -104,7 +104,7 @@ export interface Report {
   readonly sequence: number;
   readonly pledge: Epoch;
   /** The copy that the report describes; null for none. */
-  readonly incarnation: Incarnation | null;
+  readonly incarnation: CopyIncarnation | null;
   readonly state: InstanceState;
   readonly role: "primary" | "standby" | "none";
   /** The attempt that the copy is sealed for; 0 for none. */
@@ -117,7 +117,7 @@ export interface Report {
   readonly timeline: Timeline;
   readonly replayLsn: Lsn;
   /** Why the member failed as the primary of `lostEpoch`; null if it has not. */
-  readonly lost: LossReason | null;
+  readonly lost: EpochEndReason | null;
   readonly lostEpoch: Epoch;
   readonly lostDetail: string;
   /** How long ago the primary failed. */
@@ -157,7 +157,7 @@ export interface Observation {
   readonly silentMs: number;
   /** Like `silentMs`, but a new process at the member's address also resets it: that may still be starting (R7 c). */
   readonly absentMs: number;
-  readonly report: Report | null;
+  readonly report: AgentReport | null;
   /** How old its report is. */
   readonly reportMs: number;
 }
@@ -189,7 +189,7 @@ export interface PolicyInput {
 }
 
 /** One explanation from the policy, as a code and as text. */
-export interface Finding {
+export interface PolicyFinding {
   /** Null for the cluster as a whole. */
   readonly member: MemberId | null;
   readonly code: string;
@@ -199,5 +199,5 @@ export interface Finding {
 /** The command to propose, if any, and the reasons. */
 export interface Decision {
   readonly command: ClusterCommand | null;
-  readonly findings: readonly Finding[];
+  readonly findings: readonly PolicyFinding[];
 }

@@ -1,24 +1,33 @@
 import {
   type ClusterState,
+  type EpochEndReason,
   hasCopy,
-  type LossReason,
   newestRule,
   type Position,
   positionOf,
 } from "../cluster/mod.ts";
-import { CONTENT, hasData, isForeign, ownReign } from "./local_copy.ts";
-import { admittedBy } from "./logins.ts";
+import {
+  hasData,
+  HEALTHY_IDLE_REASONS,
+  isUngrantedTimeline,
+  localEpoch,
+} from "./local_copy.ts";
+import { acceptedFingerprints } from "./logins.ts";
 import { plan } from "./plan.ts";
-import { hasReigned, isPastTakeover } from "./plan_primary.ts";
-import { endOf, isBlank, isSealed } from "./plan_sealing.ts";
-import { hideValues } from "./redact_parameters.ts";
+import { isPastTakeover, wasPrimaryInEpoch } from "./plan_primary.ts";
+import {
+  isDetachedWithoutData,
+  isSealed,
+  standbyEndLsn,
+} from "./plan_sealing.ts";
+import { redactParameterValues } from "./redact_parameters.ts";
 import type {
+  AgentReport,
   FollowReport,
   InstanceState,
   PrimaryReport,
-  Report,
 } from "./report.ts";
-import type { Step } from "./steps.ts";
+import type { AgentStep } from "./steps.ts";
 import type { LocalView, ServerView } from "./view.ts";
 
 /** After this many failed takeover steps, another member is chosen. */
@@ -33,7 +42,7 @@ const TAKEOVER_STILL_MS = 15_000;
 const MAX_OPENING_FAILURES = 30;
 
 /** A report without its boot ID and sequence number. */
-export type UnnumberedReport = Omit<Report, "boot" | "sequence">;
+export type UnnumberedReport = Omit<AgentReport, "boot" | "sequence">;
 
 /** Builds the report on the local PostgreSQL for the other members (R10). */
 export function reportOf(
@@ -42,11 +51,11 @@ export function reportOf(
 ): UnnumberedReport {
   const { id, saved, server, data } = view;
   const sealed = isSealed(state, view);
-  const blank = isBlank(state, view);
+  const blank = isDetachedWithoutData(state, view);
   const { phase } = state;
   const isOut = phase.kind === "sealing" &&
     (sealed || (blank && saved.pledge >= phase.epoch));
-  const loss = lossOf(state, view);
+  const loss = primaryFailureOf(state, view);
   const step = plan(state, view);
   return {
     id,
@@ -65,7 +74,7 @@ export function reportOf(
     replayLsn: replayOf(view),
     lost: loss?.reason ?? null,
     lostEpoch: loss?.epoch ?? 0,
-    lostDetail: hideValues(state, loss?.detail ?? null) ?? "",
+    lostDetail: redactParameterValues(state, loss?.detail ?? null) ?? "",
     lostMs: loss ? view.lostMs : 0,
     ...loginsRefusedOf(state, view),
     primary: primaryReport(state, view),
@@ -73,16 +82,19 @@ export function reportOf(
     ...isAdopting(state, view) ? { adopts: true } : {},
     needsClone: step.kind === "await_leave",
     ...step.kind === "await_checkpoint" ? { awaitsCheckpoint: true } : {},
-    config: { ...view.config, fault: hideValues(state, view.config.fault) },
-    trouble: hideValues(state, troubleOf(view, reasonOf(step))),
+    config: {
+      ...view.config,
+      fault: redactParameterValues(state, view.config.fault),
+    },
+    trouble: redactParameterValues(state, troubleOf(view, reasonOf(step))),
   };
 }
 
 function loginsRefusedOf(
   state: ClusterState,
   { rendered, loginsRefused = null }: LocalView,
-): Pick<Report, "loginsRefused"> {
-  const why = hideValues(state, loginsRefused);
+): Pick<AgentReport, "loginsRefused"> {
+  const why = redactParameterValues(state, loginsRefused);
   return rendered.hba !== "open" || why === null ? {} : { loginsRefused: why };
 }
 
@@ -96,7 +108,7 @@ function stateOf(
   if (job?.kind === "rewind") return "rewinding";
   if (job) return "starting";
   if (sealed) return "sealed";
-  if (isStranger(state, view)) return "failed";
+  if (isForeignDatabase(state, view)) return "failed";
   switch (server.kind) {
     case "stopped":
       return data.kind === "unusable" || view.failures > 0
@@ -120,7 +132,7 @@ function isAdopting({ systemId }: ClusterState, view: LocalView): boolean {
 }
 
 /** Whether the data directory holds a database that pgraft did not create and that is not this cluster's. */
-function isStranger(state: ClusterState, view: LocalView): boolean {
+function isForeignDatabase(state: ClusterState, view: LocalView): boolean {
   const { systemId } = state;
   const { data, saved } = view;
   return !isAdopting(state, view) && data.kind === "present" &&
@@ -137,9 +149,11 @@ function positionOfView(
   const at = (lsn: number): Position => positionOf(state, saved.epoch, lsn);
   switch (server.kind) {
     case "standby":
-      return isForeign(state, view, server.timeline) ? null : at(endOf(server));
+      return isUngrantedTimeline(state, view, server.timeline)
+        ? null
+        : at(standbyEndLsn(server));
     case "primary":
-      return isForeign(state, view, server.timeline)
+      return isUngrantedTimeline(state, view, server.timeline)
         ? null
         : at(server.flushLsn);
     case "stopped":
@@ -165,17 +179,20 @@ function replayOf({ server }: LocalView): number {
 }
 
 /** Why a primary cannot continue its epoch. */
-export interface Loss {
+export interface PrimaryFailure {
   readonly epoch: number;
-  readonly reason: LossReason;
+  readonly reason: EpochEndReason;
   readonly detail: string;
 }
 
 /** Why this node cannot continue as primary; null if it can, or is not the primary (R7 a). */
-export function lossOf(state: ClusterState, view: LocalView): Loss | null {
-  const reigning = ownReign(state, view);
-  if (!reigning) return null;
-  const { phase } = reigning;
+export function primaryFailureOf(
+  state: ClusterState,
+  view: LocalView,
+): PrimaryFailure | null {
+  const active = localEpoch(state, view);
+  if (!active) return null;
+  const { phase } = active;
   const { server, failures, failure } = view;
   const { epoch } = phase;
   if (
@@ -185,16 +202,16 @@ export function lossOf(state: ClusterState, view: LocalView): Loss | null {
     const detail = `It can't open: ${failure}`;
     return { epoch, reason: "takeover_failed", detail };
   }
-  if (hasReigned(reigning, view)) return lostReign(epoch, view);
+  if (wasPrimaryInEpoch(active, view)) return serverFailureOf(epoch, view);
   const isPast = server.kind === "standby" &&
-    isPastTakeover(state, reigning, view, server);
+    isPastTakeover(state, active, view, server);
   if (isPast || failures >= MAX_TAKEOVER_FAILURES) {
     const detail = isPast
       ? "The winner's WAL position no longer matches the grant"
       : `It can't take over: ${failure}`;
     return { epoch, reason: "takeover_failed", detail };
   }
-  const isStill = !reigning.grant.promoted &&
+  const isStill = !active.grant.promoted &&
     view.stillMs >= TAKEOVER_STILL_MS;
   if (!isStill) return null;
   const detail = `Its takeover has stood still for ${
@@ -216,7 +233,10 @@ function awaitsStandbys(state: ClusterState, server: ServerView): boolean {
   return holding.length < rule.required;
 }
 
-function lostReign(epoch: number, { server }: LocalView): Loss | null {
+function serverFailureOf(
+  epoch: number,
+  { server }: LocalView,
+): PrimaryFailure | null {
   switch (server.kind) {
     case "primary":
       return server.failing ? { epoch, ...server.failing } : null;
@@ -247,7 +267,7 @@ function primaryReport(
     hasCheckpoint: checkpointEpoch === saved.epoch,
     handover: checkpointed,
     syncWaiters,
-    admitted: admittedBy(view),
+    admitted: acceptedFingerprints(view),
   };
 }
 
@@ -264,7 +284,7 @@ function followReport({ server, saved }: LocalView): FollowReport | null {
 }
 
 /** Describes what a step waits for; null for other steps. */
-function reasonOf(step: Step): string | null {
+function reasonOf(step: AgentStep): string | null {
   switch (step.kind) {
     case "idle":
       return step.why;
@@ -277,6 +297,8 @@ function reasonOf(step: Step): string | null {
 
 function troubleOf(view: LocalView, why: string | null): string | null {
   if (view.failures > 0) return view.failure;
-  if (why === CONTENT.primary || why === CONTENT.standby) return null;
+  if (
+    why === HEALTHY_IDLE_REASONS.primary || why === HEALTHY_IDLE_REASONS.standby
+  ) return null;
   return view.data.kind === "unusable" ? view.data.why : why;
 }

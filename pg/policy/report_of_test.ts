@@ -1,30 +1,30 @@
 import { assertEquals } from "@std/assert";
-import { attempt } from "../../testing/pg/cluster/command_kit.ts";
+import { attemptCommand } from "../../testing/pg/cluster/command_kit.ts";
 import {
+  applyAccepted,
   copy,
   cutStandby,
-  done,
   grantAt,
   grantCommand,
   grantedState,
   openState,
   primaryServer,
-  reigningView,
+  primaryTestView,
   rule,
   sealingState,
   standby,
-  viewOf,
+  testView,
   type ViewPatch,
 } from "../../testing/pg/policy/policy_kit.ts";
 import { isSealed } from "./plan_sealing.ts";
-import type { Report } from "./report.ts";
-import { lossOf, reportOf } from "./report_of.ts";
+import type { AgentReport } from "./report.ts";
+import { primaryFailureOf, reportOf } from "./report_of.ts";
 import { isFenced } from "./self_fence.ts";
 import {
+  type DurableState,
+  EMPTY_DURABLE_STATE,
   type LocalView,
-  NOTHING_SAVED,
-  patchSaved,
-  type Saved,
+  patchDurableState,
   type ServerView,
 } from "./view.ts";
 
@@ -32,8 +32,8 @@ import {
 function told(
   patch: ViewPatch = {},
   state = sealingState(),
-): Pick<Report, "sealed" | "position"> {
-  const view = viewOf(2, {
+): Pick<AgentReport, "sealed" | "position"> {
+  const view = testView(2, {
     server: cutStandby(),
     ...patch,
     saved: { pledge: 2, upstream: null, ...patch.saved },
@@ -72,16 +72,16 @@ Deno.test("a copy that is brought back seals with what it never followed alone (
   const unusable = { kind: "unusable", why: "A rewind broke" } as const;
   const stopped = { kind: "stopped" } as const;
   const seal = (patch: ViewPatch): unknown => {
-    const view = viewOf(3, {
+    const view = testView(3, {
       server: cutStandby(),
       ...patch,
       saved: { pledge: 3, upstream: null, ...patch.saved },
     });
-    const state = done(
+    const state = applyAccepted(
       grantedState({
         phase: { kind: "open", epoch: 2, handover: null },
       }),
-      attempt({ epoch: 3, expected: { kind: "open", epoch: 2 } }),
+      attemptCommand({ epoch: 3, expected: { kind: "open", epoch: 2 } }),
     );
     const { sealed, position, incarnation, followed } = reportOf(state, view);
     assertEquals(isSealed(state, view), false);
@@ -110,29 +110,38 @@ Deno.test("a copy keeps its name while it is brought back, and none that reigns 
   const job = { kind: "rewind", epoch: 1 } as const;
   const named = (view: LocalView): number | null =>
     reportOf(openState(), view).incarnation;
-  assertEquals(named(viewOf(2, { job, saved: { upstream: null } })), 20);
+  assertEquals(named(testView(2, { job, saved: { upstream: null } })), 20);
   const wiped = {
     data: { kind: "empty" },
     server: { kind: "stopped" },
   } as const;
-  assertEquals(named(reigningView(wiped)), null);
+  assertEquals(named(primaryTestView(wiped)), null);
 });
 
 Deno.test("a pledge never goes down, and what is rewound has not followed yet (R12, R29)", () => {
-  const at = (saved: Saved): number[] => [saved.epoch, saved.followed];
-  const first = patchSaved(NOTHING_SAVED, { incarnation: 7, epoch: 1 });
+  const at = (saved: DurableState): number[] => [saved.epoch, saved.followed];
+  const first = patchDurableState(EMPTY_DURABLE_STATE, {
+    incarnation: 7,
+    epoch: 1,
+  });
   assertEquals(at(first), [1, 1]);
-  const rewound = patchSaved(first, { epoch: 3, rewound: 3 });
+  const rewound = patchDurableState(first, { epoch: 3, rewound: 3 });
   assertEquals(at(rewound), [3, 1]);
   const upstream = { id: 2, epoch: 3 };
-  assertEquals(at(patchSaved(rewound, { upstream })), [3, 1]);
-  const consistent = patchSaved(rewound, { rewound: 0 });
-  assertEquals(at(patchSaved(consistent, { epoch: 3, upstream })), [3, 3]);
-  assertEquals(at(patchSaved(rewound, { rewound: 0 })), [3, 1]);
-  assertEquals(at(patchSaved(rewound, { epoch: -1 })), [-1, 1]);
-  assertEquals(at(patchSaved(rewound, { incarnation: 8, epoch: 2 })), [2, 2]);
-  const pledged = patchSaved(first, { pledge: 5 });
-  assertEquals(patchSaved(pledged, { pledge: 4 }).pledge, 5);
+  assertEquals(at(patchDurableState(rewound, { upstream })), [3, 1]);
+  const consistent = patchDurableState(rewound, { rewound: 0 });
+  assertEquals(at(patchDurableState(consistent, { epoch: 3, upstream })), [
+    3,
+    3,
+  ]);
+  assertEquals(at(patchDurableState(rewound, { rewound: 0 })), [3, 1]);
+  assertEquals(at(patchDurableState(rewound, { epoch: -1 })), [-1, 1]);
+  assertEquals(at(patchDurableState(rewound, { incarnation: 8, epoch: 2 })), [
+    2,
+    2,
+  ]);
+  const pledged = patchDurableState(first, { pledge: 5 });
+  assertEquals(patchDurableState(pledged, { pledge: 4 }).pledge, 5);
 });
 
 Deno.test("a standby that has restarted is not sealed before it has replayed all it has (R12, R13)", () => {
@@ -169,7 +178,7 @@ Deno.test("half a record of the epoch before is no log of the new one (R13, R14)
       catchUp: null,
     },
   });
-  const at = (server: ServerView): Pick<Report, "sealed" | "position"> =>
+  const at = (server: ServerView): Pick<AgentReport, "sealed" | "position"> =>
     told({ server, saved: { pledge: 3, epoch: 2 } }, state);
   const half = cutStandby({ endLsn: 195, replayLsn: 90 });
   assertEquals(at(half), { sealed: 3, position: { epoch: 1, lsn: 90 } });
@@ -207,8 +216,8 @@ Deno.test("a stopped server tells its end in a planned change only (R12, R32)", 
 });
 
 Deno.test("only data of this cluster under a name of its own has a position (R3, R34)", () => {
-  const position = (patch: ViewPatch): Report["position"] =>
-    reportOf(openState(), viewOf(2, patch)).position;
+  const position = (patch: ViewPatch): AgentReport["position"] =>
+    reportOf(openState(), testView(2, patch)).position;
   assertEquals(position({}), { epoch: 1, lsn: 100 });
   assertEquals(position({ job: { kind: "clone", epoch: 1 } }), null);
   assertEquals(position({ saved: { incarnation: null } }), null);
@@ -220,29 +229,29 @@ Deno.test("only data of this cluster under a name of its own has a position (R3,
     shutdownLsn: null,
   } as const;
   assertEquals(position({ data }), null);
-  assertEquals(reportOf(openState(), viewOf(2, { data })).state, "failed");
+  assertEquals(reportOf(openState(), testView(2, { data })).state, "failed");
 });
 
 Deno.test("a member says that it waits for leave, and what it waits for (R4)", () => {
-  const broken = viewOf(2, {
+  const broken = testView(2, {
     server: standby({ streaming: false, broken: "WAL removed" }),
   });
   assertEquals(reportOf(openState(), broken).needsClone, true);
-  assertEquals(reportOf(openState(), viewOf(2)).needsClone, false);
+  assertEquals(reportOf(openState(), testView(2)).needsClone, false);
   // Of one that streams nothing is to be said.
-  assertEquals(reportOf(openState(), viewOf(2)).trouble, null);
-  const waiting = viewOf(2, { server: standby({ streaming: false }) });
+  assertEquals(reportOf(openState(), testView(2)).trouble, null);
+  const waiting = testView(2, { server: standby({ streaming: false }) });
   assertEquals(
     reportOf(openState(), waiting).trouble,
     "Waiting for the primary",
   );
-  const failing = viewOf(2, { failures: 1, failure: "No space left" });
+  const failing = testView(2, { failures: 1, failure: "No space left" });
   assertEquals(reportOf(openState(), failing).trouble, "No space left");
 });
 
 Deno.test("a reign that was begun is lost with its server (R7 a, R24)", () => {
   const lost = (patch: ViewPatch): string | null =>
-    lossOf(openState(), reigningView(patch))?.reason ?? null;
+    primaryFailureOf(openState(), primaryTestView(patch))?.reason ?? null;
   assertEquals(lost({}), null);
   assertEquals(lost({ server: { kind: "stopped" } }), "postmaster_gone");
   assertEquals(lost({ server: { kind: "leftovers" } }), "postmaster_gone");
@@ -254,18 +263,18 @@ Deno.test("a reign that was begun is lost with its server (R7 a, R24)", () => {
   );
   const failing = { reason: "disk_full", detail: "" } as const;
   assertEquals(lost({ server: primaryServer({ failing }) }), "disk_full");
-  assertEquals(lossOf(openState(), viewOf(2)), null);
-  assertEquals(lossOf(sealingState(), reigningView()), null);
+  assertEquals(primaryFailureOf(openState(), testView(2)), null);
+  assertEquals(primaryFailureOf(sealingState(), primaryTestView()), null);
   const other = { incarnation: 11 };
   assertEquals(lost({ server: { kind: "stopped" }, saved: other }), null);
 });
 
 Deno.test("a takeover is lost when it fails often, or ended right after the promotion (R21)", () => {
-  const granted = done(sealingState(), grantCommand());
+  const granted = applyAccepted(sealingState(), grantCommand());
   const reason = (patch: ViewPatch): string | null =>
-    lossOf(
+    primaryFailureOf(
       granted,
-      viewOf(2, {
+      testView(2, {
         server: cutStandby(),
         ...patch,
         saved: { pledge: 2, upstream: null, ...patch.saved },
@@ -279,18 +288,21 @@ Deno.test("a takeover is lost when it fails often, or ended right after the prom
   assertEquals(reason({ stillMs: 15_000 }), "takeover_failed");
   const promoted = cutStandby({ timeline: 3 });
   assertEquals(reason({ server: promoted }), "takeover_failed");
-  const told = viewOf(2, {
+  const told = testView(2, {
     server: { kind: "stopped" },
     saved: { pledge: 2, epoch: 2, upstream: null },
   });
-  assertEquals(lossOf(grantedState(), told)?.reason, "postmaster_gone");
+  assertEquals(
+    primaryFailureOf(grantedState(), told)?.reason,
+    "postmaster_gone",
+  );
 });
 
 Deno.test("a barrier that fails is a loss only when standbys are there to hold it (R20, R21)", () => {
   const reason = (failures: number, streaming: boolean): string | null =>
-    lossOf(
+    primaryFailureOf(
       grantedState(),
-      viewOf(2, {
+      testView(2, {
         failures,
         server: primaryServer({
           timeline: 3,
@@ -322,9 +334,9 @@ Deno.test("half a record at the end of a winner's log does not stop its takeover
     phase: { kind: "granted", epoch: 3 },
   });
   const reason = (server: ServerView): string | null =>
-    lossOf(
+    primaryFailureOf(
       state,
-      viewOf(2, { server, saved: { pledge: 3, epoch: 2, upstream: null } }),
+      testView(2, { server, saved: { pledge: 3, epoch: 2, upstream: null } }),
     )?.reason ?? null;
   const half = cutStandby({ endLsn: 195, replayLsn: 90 });
   assertEquals(reason(half), null);
@@ -340,7 +352,7 @@ Deno.test("a primary closes itself when it is cut off, and mere elections cost n
     unacknowledgedMs: number,
     state = openState(),
   ): boolean => {
-    const view: LocalView = reigningView({ lonelyMs, unacknowledgedMs });
+    const view: LocalView = primaryTestView({ lonelyMs, unacknowledgedMs });
     return isFenced(state, view);
   };
   assertEquals(fenced(3000, 3000), true);

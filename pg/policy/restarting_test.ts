@@ -1,10 +1,10 @@
 import { assertEquals } from "@std/assert";
 import {
   alive,
-  inputOf,
   member,
-  membersOf,
+  membersById,
   openState,
+  policyInput,
   primaryReport,
   report,
   sealingState,
@@ -34,7 +34,7 @@ function whyNot({ state, seen = {}, missing = [], node }: Case): string | null {
     isReached: !missing.includes(id),
   }));
   const group = { hasLeader: missing.length < 2, voters };
-  const { observations } = inputOf(all);
+  const { observations } = policyInput(all);
   return whyNotRestart(state ?? openState(), observations, group, node ?? null);
 }
 
@@ -50,7 +50,7 @@ const DONE = { ...ORDER, outcome: { done: true, why: "" } };
 
 function withThird(patch: Parameters<typeof member>[1]): ClusterState {
   return openState({
-    members: membersOf(member(1), member(2), member(3, patch)),
+    members: membersById(member(1), member(2), member(3, patch)),
   });
 }
 

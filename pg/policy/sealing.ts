@@ -4,31 +4,31 @@ import {
   comparePositions,
   type Copy,
   copyOf,
+  countsForQuorum,
   type Coverage,
   type DataMember,
   describeRule,
   type Epoch,
   formatPosition,
   hasCopy,
-  isCounting,
   isSameCopy,
   newestGrant,
-  requiredOf,
-  type Rule,
+  requiredStandbyCount,
   type SealedAt,
+  type SyncRule,
   uncoveredRules,
 } from "../cluster/mod.ts";
 import {
   canCatchUp,
-  choosable,
-  choose,
-  highest,
+  chooseWinner,
   mayWin,
-  type Sealed,
-  sealedAt,
-  type Sealing,
+  mostAdvanced,
+  type SealedMember,
+  type SealingPhase,
+  selectCandidates,
+  toSealedAt,
 } from "./choose_winner.ts";
-import type { Decision, PolicyInput, Report } from "./report.ts";
+import type { AgentReport, Decision, PolicyInput } from "./report.ts";
 
 /** How long a switchover waits for its target and for the old primary's shutdown (R32). */
 export const PLANNED_WAIT_MS = 2000;
@@ -36,7 +36,7 @@ export const PLANNED_WAIT_MS = 2000;
 /** Grants the epoch once every sync rule in force is covered (R2), or explains what is missing. */
 export function decideSealing(
   state: ClusterState,
-  phase: Sealing,
+  phase: SealingPhase,
   input: PolicyInput,
 ): Decision {
   const abandoned = abandonCatchUp(phase, input);
@@ -48,12 +48,12 @@ export function decideSealing(
     ? reported.filter(({ isAlive }) => isAlive)
     : reported;
   const blank = sealedBlank(reports);
-  const covering = [...all.map(sealedAt), ...blank];
+  const covering = [...all.map(toSealedAt), ...blank];
   const uncovered = uncoveredRules(state, covering);
   const coverage = coverageOf(state, phase, uncovered, input);
   if (coverage === null) return waitFor(state, phase, uncovered, covering);
-  const sealed = choosable(state, phase, all, blank, coverage);
-  const best = highest(sealed);
+  const sealed = selectCandidates(state, phase, all, blank, coverage);
+  const best = mostAdvanced(sealed);
   if (!best) return say("no_data", "No sealed member has valid data");
   const lagBytes = coverage === "time" ? lagOf(state, best, input) : 0;
   const allowedBytes = state.maximumLagBytes ?? input.settings.maximumLagBytes;
@@ -72,7 +72,7 @@ export function decideSealing(
   const top = able.filter(({ position }) =>
     comparePositions(position, best.position) === 0
   );
-  const winner = choose(state, phase, top);
+  const winner = chooseWinner(state, phase, top);
   if (!winner) return catchUpFor(state, phase, able, best, input);
   const command = grantTo(state, phase, winner, {
     sealed,
@@ -96,7 +96,7 @@ interface SealReport {
   readonly member: DataMember;
   readonly copy: Copy;
   readonly isAlive: boolean;
-  readonly report: Report;
+  readonly report: AgentReport;
 }
 
 function sealReports(
@@ -113,7 +113,7 @@ function sealReports(
   });
 }
 
-function sealedMembers(reports: readonly SealReport[]): Sealed[] {
+function sealedMembers(reports: readonly SealReport[]): SealedMember[] {
   return reports.flatMap(({ member, copy, isAlive, report }) => {
     const { position, replayLsn } = report;
     return position === null
@@ -133,8 +133,8 @@ function sealedBlank(reports: readonly SealReport[]): SealedAt[] {
 
 function coverageOf(
   state: ClusterState,
-  { attempt }: Sealing,
-  uncovered: readonly Rule[],
+  { attempt }: SealingPhase,
+  uncovered: readonly SyncRule[],
   input: PolicyInput,
 ): Coverage | null {
   if (uncovered.length === 0) return "covered";
@@ -149,7 +149,7 @@ function coverageOf(
  */
 function isFencedByTime(
   state: ClusterState,
-  uncovered: readonly Rule[],
+  uncovered: readonly SyncRule[],
   { observations, settings, phaseMs }: PolicyInput,
 ): boolean {
   return uncovered.every(({ primary, required }) => {
@@ -172,7 +172,7 @@ function isFencedByTime(
 /** How many bytes a position lags behind the old primary's last reported flush LSN (R30). */
 function lagOf(
   state: ClusterState,
-  { position }: Sealed,
+  { position }: SealedMember,
   { observations }: PolicyInput,
 ): number {
   const old = newestGrant(state)?.winner;
@@ -187,8 +187,8 @@ function lagOf(
  */
 function isTooEarly(
   state: ClusterState,
-  { attempt }: Sealing,
-  sealed: readonly Sealed[],
+  { attempt }: SealingPhase,
+  sealed: readonly SealedMember[],
   { phaseMs, observations }: PolicyInput,
 ): boolean {
   if (attempt.kind === "automatic" || phaseMs >= PLANNED_WAIT_MS) return false;
@@ -205,7 +205,7 @@ function isTooEarly(
 
 /** Cancels a catch-up whose source is dead. The target seals again at its current position. */
 function abandonCatchUp(
-  { epoch, catchUp }: Sealing,
+  { epoch, catchUp }: SealingPhase,
   { observations, settings, phaseMs }: PolicyInput,
 ): Decision | null {
   if (!catchUp) return null;
@@ -225,9 +225,9 @@ function abandonCatchUp(
 /** No eligible member has the highest position, so the best of them first streams the missing WAL (R16). */
 function catchUpFor(
   state: ClusterState,
-  phase: Sealing,
-  willing: readonly Sealed[],
-  best: Sealed,
+  phase: SealingPhase,
+  willing: readonly SealedMember[],
+  best: SealedMember,
   { observations }: PolicyInput,
 ): Decision {
   const { epoch, catchUp } = phase;
@@ -237,8 +237,8 @@ function catchUpFor(
       "and nobody who may win can get it from there";
     return say("highest_unreachable", text);
   }
-  const runner = highest(able);
-  const target = choose(
+  const runner = mostAdvanced(able);
+  const target = chooseWinner(
     state,
     phase,
     able.filter(({ position }) =>
@@ -268,17 +268,17 @@ function catchUpFor(
 }
 
 interface Choice {
-  readonly sealed: readonly Sealed[];
+  readonly sealed: readonly SealedMember[];
   readonly blank: readonly SealedAt[];
   readonly coverage: Coverage;
-  readonly uncovered: readonly Rule[];
+  readonly uncovered: readonly SyncRule[];
   readonly input: PolicyInput;
 }
 
 function grantTo(
   state: ClusterState,
-  { epoch }: Sealing,
-  winner: Sealed,
+  { epoch }: SealingPhase,
+  winner: SealedMember,
   { sealed, blank, coverage, uncovered, input }: Choice,
 ): Extract<ClusterCommand, { type: "grant" }> {
   const { copy, position } = winner;
@@ -292,7 +292,7 @@ function grantTo(
     startLsn: position.lsn,
     ...ruleFor(state, copy, input),
     coverage,
-    sealed: [...sealed.map(sealedAt), ...blank],
+    sealed: [...sealed.map(toSealedAt), ...blank],
     why: whyChosen(winner, sealed),
     gaveUp: isForced ? uncovered.map(describeRule) : [],
     atMs: input.wallMs,
@@ -325,13 +325,13 @@ function ruleFor(
   winner: Copy,
   { observations, phaseMs, settings }: PolicyInput,
 ): { readonly standbys: readonly Copy[]; readonly required: number } {
-  const required = requiredOf(state);
+  const required = requiredStandbyCount(state);
   if (required === 0) return { standbys: [], required };
   const standbys: Copy[] = [];
   let isAnyReached = false;
   for (const member of state.members.values()) {
     const { id } = member;
-    if (id === winner.id || !isCounting(member)) continue;
+    if (id === winner.id || !countsForQuorum(member)) continue;
     const seen = observations.get(id);
     // A new leader may have no observation of the member yet. That is no reason to degrade.
     const isReached = seen
@@ -349,10 +349,13 @@ function ruleFor(
 
 /** Returns n, the number of data members from which k is computed. */
 function countOf({ members }: ClusterState): number {
-  return [...members.values()].filter(isCounting).length;
+  return [...members.values()].filter(countsForQuorum).length;
 }
 
-function whyChosen(winner: Sealed, sealed: readonly Sealed[]): string {
+function whyChosen(
+  winner: SealedMember,
+  sealed: readonly SealedMember[],
+): string {
   const others = sealed.filter((one) => one !== winner).map(
     ({ member, position }) => `node ${member.id} ${formatPosition(position)}`,
   );
@@ -365,8 +368,8 @@ function whyChosen(winner: Sealed, sealed: readonly Sealed[]): string {
 
 function waitFor(
   { members }: ClusterState,
-  { epoch }: Sealing,
-  uncovered: readonly Rule[],
+  { epoch }: SealingPhase,
+  uncovered: readonly SyncRule[],
   sealed: readonly Copy[],
 ): Decision {
   const missing = [...members.keys()].filter((id) =>

@@ -1,12 +1,12 @@
 import { assert, assertEquals } from "@std/assert";
 import {
   alive,
+  applyAccepted,
   copy,
-  done,
   grantAt,
-  inputOf,
   member,
-  membersOf,
+  membersById,
+  policyInput,
   primaryReport,
   report,
   rule,
@@ -16,10 +16,10 @@ import {
 } from "../../testing/pg/policy/policy_kit.ts";
 import {
   fiveNodes,
-  type Outcome,
+  membersSealedAt,
+  type ObservedMembers,
   outcome,
-  sealedAt,
-  type Seen,
+  type SealingOutcome,
 } from "../../testing/pg/policy/sealing_kit.ts";
 import type { ClusterState } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
@@ -27,16 +27,23 @@ import type { Observation } from "./report.ts";
 
 Deno.test("nobody who is in maintenance is granted an epoch, and what it holds counts", () => {
   const state = sealingState({
-    members: membersOf(member(1), member(2, { maintenance: true }), member(3)),
+    members: membersById(
+      member(1),
+      member(2, { maintenance: true }),
+      member(3),
+    ),
   });
-  assertEquals(outcome(sealedAt({ 2: 100, 3: 100 }), state), ["grant", 3]);
+  assertEquals(outcome(membersSealedAt({ 2: 100, 3: 100 }), state), [
+    "grant",
+    3,
+  ]);
 });
 
 Deno.test("an epoch waits until what is sealed covers every rule in force (R2)", () => {
   assertEquals(outcome({}), ["uncovered", null]);
-  assertEquals(outcome(sealedAt({ 2: 100 })), ["uncovered", null]);
-  assertEquals(outcome(sealedAt({ 2: 100, 3: 90 })), ["grant", 2]);
-  assertEquals(outcome(sealedAt({ 1: 100 })), ["grant", 1]);
+  assertEquals(outcome(membersSealedAt({ 2: 100 })), ["uncovered", null]);
+  assertEquals(outcome(membersSealedAt({ 2: 100, 3: 90 })), ["grant", 2]);
+  assertEquals(outcome(membersSealedAt({ 1: 100 })), ["grant", 1]);
   const two = sealingState({
     rules: [
       rule([2, 3], 1),
@@ -57,7 +64,7 @@ Deno.test("an epoch waits until what is sealed covers every rule in force (R2)",
 });
 
 Deno.test("reports of another attempt, of no data, of another copy cover nothing (R3, R10, R11)", () => {
-  const good = sealedAt({ 2: 100 });
+  const good = membersSealedAt({ 2: 100 });
   const others = [
     sealedReport(3, 90, { sealed: 1 }),
     sealedReport(3, 90, { sealed: 0 }),
@@ -72,34 +79,40 @@ Deno.test("reports of another attempt, of no data, of another copy cover nothing
 
 Deno.test("who must not win covers and is a source; the best of the others streams first (R16)", () => {
   const state = sealingState({
-    members: membersOf(
+    members: membersById(
       member(1),
       member(2),
       member(3, { tags: { nofailover: true } }),
     ),
   });
-  const seen = sealedAt({ 2: 80, 3: 100 });
-  const { command } = decide(state, inputOf(seen));
+  const seen = membersSealedAt({ 2: 80, 3: 100 });
+  const { command } = decide(state, policyInput(seen));
   assertEquals(command, {
     type: "catch_up",
     epoch: 2,
     catchUp: { source: copy(3), target: copy(2), epoch: 1, lsn: 100 },
   });
   assert(command);
-  const under = done(state, command);
+  const under = applyAccepted(state, command);
   assertEquals(outcome(seen, under), ["catching_up", null]);
-  assertEquals(outcome(sealedAt({ 2: 100, 3: 100 }), under), ["grant", 2]);
-  assertEquals(outcome(sealedAt({ 3: 100, 1: 90 }), state), ["catch_up", 1]);
+  assertEquals(outcome(membersSealedAt({ 2: 100, 3: 100 }), under), [
+    "grant",
+    2,
+  ]);
+  assertEquals(outcome(membersSealedAt({ 3: 100, 1: 90 }), state), [
+    "catch_up",
+    1,
+  ]);
 });
 
 Deno.test("a target that streams is not changed for another one (R16)", () => {
   const state = fiveNodes({ 5: { nofailover: true } });
-  const first = sealedAt({ 2: 80, 3: 70, 4: 60, 5: 100 });
-  const { command } = decide(state, inputOf(first));
+  const first = membersSealedAt({ 2: 80, 3: 70, 4: 60, 5: 100 });
+  const { command } = decide(state, policyInput(first));
   assert(command?.type === "catch_up" && command.catchUp?.target.id === 2);
-  const under = done(state, command);
+  const under = applyAccepted(state, command);
   const streaming = {
-    ...sealedAt({ 3: 70, 4: 60, 5: 100 }),
+    ...membersSealedAt({ 3: 70, 4: 60, 5: 100 }),
     2: alive(report(2, { pledge: 2 })),
   };
   assertEquals(outcome(streaming, under), ["catching_up", null]);
@@ -109,7 +122,7 @@ Deno.test("a target that streams is not changed for another one (R16)", () => {
 
 Deno.test("who has another history than the source is no target: it would have to rewind (R16, R29)", () => {
   const state = sealingState({
-    members: membersOf(
+    members: membersById(
       member(1),
       member(2),
       member(3, { tags: { nofailover: true } }),
@@ -132,36 +145,36 @@ Deno.test("who has another history than the source is no target: it would have t
   );
   const seen = { ...source, 1: at(1, 1, 100) };
   assertEquals(outcome(seen, state), ["catch_up", 1]);
-  const { command } = decide(state, inputOf(seen));
+  const { command } = decide(state, policyInput(seen));
   assert(command?.type === "catch_up");
   assertEquals(command.catchUp?.epoch, 2);
 });
 
 Deno.test("a catch-up ends with its source, so that its target seals again (R12, R16)", () => {
-  const state = done(fiveNodes({ 5: { nofailover: true } }), {
+  const state = applyAccepted(fiveNodes({ 5: { nofailover: true } }), {
     type: "catch_up",
     epoch: 2,
     catchUp: { source: copy(5), target: copy(2), epoch: 1, lsn: 100 },
   });
   const rest = {
-    ...sealedAt({ 3: 70, 4: 60 }),
+    ...membersSealedAt({ 3: 70, 4: 60 }),
     2: alive(report(2, { pledge: 2 })),
   };
   const gone = { ...rest, 5: unheard("gone", 5, sealedReport(5, 100)) };
   assertEquals(outcome(gone, state), ["catch_up", null]);
   const silent = { ...rest, 5: unheard("silent", 1000, sealedReport(5, 100)) };
   assertEquals(outcome(silent, state), ["catch_up", null]);
-  const there = { ...rest, ...sealedAt({ 5: 100 }) };
+  const there = { ...rest, ...membersSealedAt({ 5: 100 }) };
   assertEquals(outcome(there, state), ["catching_up", null]);
 });
 
 Deno.test("a grant carries the rule of all who count, dead or alive, and a timeline above all seen (R1, R6, R17)", () => {
   const seen = {
-    ...sealedAt({ 2: 100 }),
+    ...membersSealedAt({ 2: 100 }),
     3: alive(sealedReport(3, 90, { timeline: 7 })),
     1: unheard("gone", 5),
   };
-  const { command } = decide(sealingState(), inputOf(seen));
+  const { command } = decide(sealingState(), policyInput(seen));
   assert(command?.type === "grant");
   assertEquals(command.standbys, [copy(1), copy(3)]);
   assertEquals([command.required, command.timeline], [1, 11]);
@@ -170,7 +183,10 @@ Deno.test("a grant carries the rule of all who count, dead or alive, and a timel
 });
 
 Deno.test("a promotion by hand makes no timeline that is granted later (R17, T27)", () => {
-  const { command } = decide(sealingState(), inputOf(sealedAt({ 2: 1, 3: 1 })));
+  const { command } = decide(
+    sealingState(),
+    policyInput(membersSealedAt({ 2: 1, 3: 1 })),
+  );
   assert(command?.type === "grant");
   // A standby that knows of nothing but epoch 1's timeline, 2, makes 3, and 4 from there.
   assert(command.timeline > 4);
@@ -180,16 +196,16 @@ Deno.test("of two data members the last one is granted the degraded rule, and wa
   const two = (mode: "quorum" | "strict"): ClusterState =>
     sealingState({
       mode,
-      members: membersOf(member(1), member(2)),
+      members: membersById(member(1), member(2)),
       rules: [rule([2], 1)],
     });
   const ruleOf = (
-    other: Seen,
+    other: ObservedMembers,
     mode: "quorum" | "strict",
     phaseMs = 10_000,
   ): number[] => {
-    const seen = { ...sealedAt({ 2: 100 }), ...other };
-    const { command } = decide(two(mode), inputOf(seen, { phaseMs }));
+    const seen = { ...membersSealedAt({ 2: 100 }), ...other };
+    const { command } = decide(two(mode), policyInput(seen, { phaseMs }));
     assert(command?.type === "grant");
     return [command.required, command.standbys.length];
   };
@@ -204,10 +220,10 @@ Deno.test("of two data members the last one is granted the degraded rule, and wa
 
 Deno.test("mode off grants when the primary must have closed itself (R30)", () => {
   const off = sealingState({ mode: "off", rules: [rule([], 0)] });
-  const two = sealedAt({ 2: 100 });
-  const granted: Outcome = ["grant", 2];
-  const waits: Outcome = ["uncovered", null];
-  const cases: readonly [Seen, number, Outcome][] = [
+  const two = membersSealedAt({ 2: 100 });
+  const granted: SealingOutcome = ["grant", 2];
+  const waits: SealingOutcome = ["uncovered", null];
+  const cases: readonly [ObservedMembers, number, SealingOutcome][] = [
     [{ ...two, 1: unheard("gone", 1999, primaryReport()) }, 9000, waits],
     [{ ...two, 1: unheard("gone", 2000, primaryReport()) }, 9000, granted],
     [{ ...two, 1: alive(report(1)) }, 9000, waits],
@@ -231,8 +247,8 @@ Deno.test("mode off grants when the primary must have closed itself (R30)", () =
 
 Deno.test("mode off gives up no more than it may, as far as the old primary was heard (R30)", () => {
   const off = sealingState({ mode: "off", rules: [rule([], 0)] });
-  const heard = (flushLsn: number): Seen => ({
-    ...sealedAt({ 2: 100 }),
+  const heard = (flushLsn: number): ObservedMembers => ({
+    ...membersSealedAt({ 2: 100 }),
     1: unheard("gone", 9000, primaryReport({ flushLsn })),
   });
   assertEquals(outcome(heard(1100), off), ["grant", 2]);
@@ -271,17 +287,20 @@ Deno.test("a copy that streamed a reign it was not told of covers it, and is not
 });
 
 Deno.test("a forced attempt names the rules that it gives up (R31)", () => {
-  const state = done(sealingState(), {
+  const state = applyAccepted(sealingState(), {
     type: "force",
     epoch: 2,
     target: 2,
     atMs: 0,
   });
-  const { command } = decide(state, inputOf(sealedAt({ 2: 100 })));
+  const { command } = decide(state, policyInput(membersSealedAt({ 2: 100 })));
   assert(command?.type === "grant");
   assertEquals(command.coverage, "forced");
   assertEquals(command.gaveUp, ["node 1 needs 1 of 2, 3 (epoch 1)"]);
-  const covered = decide(state, inputOf(sealedAt({ 2: 100, 3: 90 })));
+  const covered = decide(
+    state,
+    policyInput(membersSealedAt({ 2: 100, 3: 90 })),
+  );
   assert(covered.command?.type === "grant");
   assertEquals(covered.command.coverage, "covered");
 });
@@ -291,14 +310,14 @@ Deno.test("a forced attempt takes a clone that has not entered when it holds the
   const seen = { 2: clone, 3: unheard("gone", 5) };
   assertEquals(outcome(seen), ["uncovered", null]);
   const force = { type: "force", epoch: 2, target: null, atMs: 0 } as const;
-  const forced = done(sealingState(), force);
-  const { command } = decide(forced, inputOf(seen));
+  const forced = applyAccepted(sealingState(), force);
+  const { command } = decide(forced, policyInput(seen));
   assert(command?.type === "grant");
   assertEquals(command.winner, copy(2, 21));
   // Where nothing is given up, it is left to those whom the rules name.
-  const beside = { ...sealedAt({ 3: 50 }), 2: clone };
+  const beside = { ...membersSealedAt({ 3: 50 }), 2: clone };
   const known = sealingState({ rules: [rule([copy(3)], 1)] });
-  assertEquals(outcome(beside, done(known, force)), ["catch_up", 3]);
+  assertEquals(outcome(beside, applyAccepted(known, force)), ["catch_up", 3]);
 });
 
 Deno.test("a forced attempt gives those who are there time to seal (R31)", () => {
@@ -310,10 +329,10 @@ Deno.test("a forced attempt gives those who are there time to seal (R31)", () =>
       catchUp: null,
     },
   });
-  const sealing = { ...sealedAt({ 2: 50 }), 3: alive(report(3)) };
+  const sealing = { ...membersSealedAt({ 2: 50 }), 3: alive(report(3)) };
   assertEquals(outcome(sealing, forced, 1999), ["forced", null]);
   assertEquals(outcome(sealing, forced, 2000), ["grant", 2]);
-  const gone = { ...sealedAt({ 2: 50 }), 3: unheard("gone", 5) };
+  const gone = { ...membersSealedAt({ 2: 50 }), 3: unheard("gone", 5) };
   assertEquals(outcome(gone, forced, 0), ["grant", 2]);
 });
 
@@ -327,28 +346,34 @@ Deno.test("a switchover waits for its target and the old primary, and goes back 
         catchUp: null,
       },
     });
-  const others = sealedAt({ 2: 100, 3: 100 });
+  const others = membersSealedAt({ 2: 100, 3: 100 });
   const stopping = { ...others, 1: alive(primaryReport()) };
   assertEquals(outcome(stopping, state(3), 1999), ["planned", null]);
   assertEquals(outcome(stopping, state(3), 2000), ["grant", 3]);
-  const all = sealedAt({ 1: 100, 2: 100, 3: 100 });
+  const all = membersSealedAt({ 1: 100, 2: 100, 3: 100 });
   assertEquals(outcome(all, state(3), 0), ["grant", 3]);
   assertEquals(outcome(all, state(null), 0), ["grant", 2]);
   // The target lacks the end of the log: another who has it, else the old primary.
-  assertEquals(outcome(sealedAt({ 1: 100, 2: 100, 3: 9 }), state(3), 0), [
-    "grant",
-    2,
-  ]);
-  assertEquals(outcome(sealedAt({ 1: 100, 2: 9, 3: 9 }), state(3), 0), [
+  assertEquals(
+    outcome(membersSealedAt({ 1: 100, 2: 100, 3: 9 }), state(3), 0),
+    [
+      "grant",
+      2,
+    ],
+  );
+  assertEquals(outcome(membersSealedAt({ 1: 100, 2: 9, 3: 9 }), state(3), 0), [
     "grant",
     1,
   ]);
-  const dead = { ...sealedAt({ 1: 100, 2: 100 }), 3: unheard("gone", 5) };
+  const dead = {
+    ...membersSealedAt({ 1: 100, 2: 100 }),
+    3: unheard("gone", 5),
+  };
   assertEquals(outcome(dead, state(3), 0), ["grant", 2]);
 });
 
 Deno.test("a pause holds an automatic attempt and lets a planned one go on (R33)", () => {
-  const seen = sealedAt({ 2: 100, 3: 100 });
+  const seen = membersSealedAt({ 2: 100, 3: 100 });
   assertEquals(outcome(seen, sealingState({ paused: true })), ["paused", null]);
   const planned = sealingState({
     paused: true,
@@ -364,11 +389,14 @@ Deno.test("a pause holds an automatic attempt and lets a planned one go on (R33)
 
 Deno.test("who leaves, or has a copy that is not known, does not win (R3, R18)", () => {
   const leaving = sealingState({
-    members: membersOf(member(1), member(2, { leaving: true }), member(3)),
+    members: membersById(member(1), member(2, { leaving: true }), member(3)),
   });
-  assertEquals(outcome(sealedAt({ 2: 100, 3: 100 }), leaving), ["grant", 3]);
+  assertEquals(outcome(membersSealedAt({ 2: 100, 3: 100 }), leaving), [
+    "grant",
+    3,
+  ]);
   const fresh = {
-    ...sealedAt({ 1: 90 }),
+    ...membersSealedAt({ 1: 90 }),
     2: alive(sealedReport(2, 100, { incarnation: 21 })),
   };
   assertEquals(outcome(fresh), ["catch_up", 1]);

@@ -3,7 +3,7 @@ import {
   currentPrimary,
   type MemberId,
   newestRule,
-  type Rule,
+  type SyncRule,
 } from "../cluster/mod.ts";
 import type { Observation, Observations } from "./report.ts";
 
@@ -184,7 +184,7 @@ function whyUnknown(seen: Observation | undefined): string {
 }
 
 function countStreaming(
-  rule: Rule | null,
+  rule: SyncRule | null,
   observations: Observations,
   primaryId: MemberId,
 ): number {
@@ -216,7 +216,7 @@ function writable(
 /** How many nodes may fail in the worst case while a majority remains and the sync rule can be met. */
 function spareNodes(
   { mode }: ClusterState,
-  rule: Rule | null,
+  rule: SyncRule | null,
   streaming: number,
   group: GroupView,
 ): number {

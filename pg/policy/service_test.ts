@@ -3,10 +3,10 @@ import {
   alive,
   copy,
   grantedState,
-  inputOf,
   member,
-  membersOf,
+  membersById,
   openState,
+  policyInput,
   primaryReport,
   report,
   rule,
@@ -41,13 +41,13 @@ function serviceOf(
   seen: Readonly<Record<number, Observation>> = HEALTHY,
   view: GroupView = group(3),
 ): Service {
-  return describeService(state, inputOf(seen).observations, view);
+  return describeService(state, policyInput(seen).observations, view);
 }
 
 function fiveNodes(...left: readonly number[]): Service {
   const ids = [1, 2, 3, 4, 5];
   const state = openState({
-    members: membersOf(...ids.map((id) => member(id))),
+    members: membersById(...ids.map((id) => member(id))),
     rules: [rule([2, 3, 4, 5], 2)],
   });
   const seen = { 1: alive(primaryReport({ standbys: streaming(...left) })) };
@@ -111,7 +111,7 @@ Deno.test("a survivor that commits alone is writable and unprotected", () => {
 });
 
 Deno.test("two copies and a witness stand the loss of one of them in mode quorum, not in strict", () => {
-  const members = membersOf(member(1), member(2));
+  const members = membersById(member(1), member(2));
   const rules = [rule([2], 1)];
   const seen = { 1: alive(primaryReport({ standbys: streaming(2) })) };
   const spare = (mode: "quorum" | "strict"): number =>
@@ -126,6 +126,9 @@ Deno.test("a primary where no client can log in is not writable, and no failure"
   assertEquals([service.code, service.writable], ["logins_refused", false]);
   assertStringIncludes(service.text, loginsRefused);
   assertStringIncludes(service.next ?? "", "serve --check");
-  const { command } = decide(openState(), inputOf({ ...HEALTHY, 1: refusing }));
-  assertEquals(command, decide(openState(), inputOf(HEALTHY)).command);
+  const { command } = decide(
+    openState(),
+    policyInput({ ...HEALTHY, 1: refusing }),
+  );
+  assertEquals(command, decide(openState(), policyInput(HEALTHY)).command);
 });

@@ -3,7 +3,7 @@ import type {
   Epoch,
   Lsn,
   MemberId,
-  Rule,
+  SyncRule,
   Timeline,
 } from "../cluster/mod.ts";
 
@@ -11,7 +11,7 @@ import type {
  * The next action of an agent on its PostgreSQL. Every step can be repeated, and the agent may crash during any of
  * them: the next step is always planned from the observed state.
  */
-export type Step =
+export type AgentStep =
   | { readonly kind: "idle"; readonly why: string }
   /** Waits until no sync rule names the copy that will be discarded (R4). */
   | { readonly kind: "await_leave" }
@@ -64,7 +64,7 @@ export type Step =
   | { readonly kind: "close" }
   | { readonly kind: "open" }
   /** Applies a sync rule; null for the placeholder. */
-  | { readonly kind: "set_rule"; readonly rule: Rule | null }
+  | { readonly kind: "set_rule"; readonly rule: SyncRule | null }
   | { readonly kind: "set_slots"; readonly wanted: readonly string[] }
   /** Enables the members' replication roles and terminates the sessions of all other replication roles. */
   | {
@@ -92,7 +92,7 @@ export type Step =
    */
   | {
     readonly kind: "barrier";
-    readonly rule: Rule;
+    readonly rule: SyncRule;
     readonly seeWaiting: boolean;
   }
   | {
@@ -104,7 +104,7 @@ export type Step =
   | {
     readonly kind: "retire_rules";
     readonly epoch: Epoch;
-    readonly rule: Rule;
+    readonly rule: SyncRule;
   }
   | { readonly kind: "checkpoint"; readonly handover: number }
   /** Rewinds a diverged copy to the primary's history, as a job (R29). */
@@ -125,7 +125,7 @@ export type Step =
   };
 
 /** Steps that leave the last observation valid, except for changes that the agent itself tracks. */
-export const KEEPS_VIEW: readonly Step["kind"][] = [
+export const KEEPS_VIEW: readonly AgentStep["kind"][] = [
   "pledge",
   "own",
   "set_rule",
@@ -134,7 +134,7 @@ export const KEEPS_VIEW: readonly Step["kind"][] = [
 ];
 
 /** Whether the step only waits for the next observation. */
-export function isWaiting({ kind }: Step): boolean {
+export function isWaiting({ kind }: AgentStep): boolean {
   return kind === "idle" || kind === "await_leave" ||
     kind === "await_checkpoint";
 }

@@ -1,7 +1,7 @@
 import type {
+  CopyIncarnation,
   Epoch,
-  Incarnation,
-  LossReason,
+  EpochEndReason,
   Lsn,
   MemberId,
   Timeline,
@@ -9,23 +9,23 @@ import type {
 import type { ConfigReport, StandbyView } from "./report.ts";
 
 /** The member and epoch that a standby is configured to stream from. */
-export interface Upstream {
+export interface UpstreamMember {
   readonly id: MemberId;
   readonly epoch: Epoch;
 }
 
 /** The agent's state on disk. It is synced before the agent acts on it (R12, R15). */
-export interface Saved {
+export interface DurableState {
   /** The agent follows no epoch below this one. */
   readonly pledge: Epoch;
   /** The identity of the data directory; null for none. */
-  readonly incarnation: Incarnation | null;
+  readonly incarnation: CopyIncarnation | null;
   /** The epoch that the data follows or was primary in. It determines the history that its LSNs belong to. */
   readonly epoch: Epoch;
   /** The last epoch that this copy was configured to follow or was primary in. It confirmed nothing in later ones. */
   readonly followed: Epoch;
   /** Where PostgreSQL may stream from. Saved before it is configured, cleared after it has disconnected. */
-  readonly upstream: Upstream | null;
+  readonly upstream: UpstreamMember | null;
   /**
    * The epoch that the copy was rewound to, until it is consistent again; 0 for none. Meanwhile PostgreSQL accepts no
    * queries and needs the source's WAL, and this field alone shows which history the copy is on.
@@ -38,7 +38,7 @@ export interface Saved {
 }
 
 /** The durable state of a new node. */
-export const NOTHING_SAVED: Saved = {
+export const EMPTY_DURABLE_STATE: DurableState = {
   pledge: 0,
   incarnation: null,
   epoch: 0,
@@ -53,7 +53,10 @@ export const NOTHING_SAVED: Saved = {
  * Applies a patch and keeps two invariants: the pledge never decreases (R12), and a rewound copy has not followed its
  * new epoch until it is consistent.
  */
-export function patchSaved(saved: Saved, patch: Partial<Saved>): Saved {
+export function patchDurableState(
+  saved: DurableState,
+  patch: Partial<DurableState>,
+): DurableState {
   const next = { ...saved, ...patch };
   const { incarnation, epoch } = patch;
   const followed = incarnation !== undefined
@@ -148,12 +151,12 @@ export interface PrimaryServer {
   readonly syncWaiters: number;
   /** Why the primary cannot serve; null if its write probe commits (R9). */
   readonly failing:
-    | { readonly reason: LossReason; readonly detail: string }
+    | { readonly reason: EpochEndReason; readonly detail: string }
     | null;
 }
 
 /** The settings last written to the server's files. A field is null until this process has written it. */
-export interface Rendered {
+export interface RenderedState {
   /**
    * `closing`: an earlier agent wrote a closed pg_hba.conf, but the reload and the end of all sessions are not
    * confirmed.
@@ -164,7 +167,7 @@ export interface Rendered {
   /**
    * The configured upstream, with the epoch in the `application_name`; also null if none is configured.
    */
-  readonly upstream: Upstream | null;
+  readonly upstream: UpstreamMember | null;
 }
 
 /** The replication roles that may log in, and those that are connected. */
@@ -185,12 +188,12 @@ export interface Job {
 /** The state of the local PostgreSQL: the only input of {@linkcode plan} besides the replicated state. */
 export interface LocalView {
   readonly id: MemberId;
-  readonly saved: Saved;
+  readonly saved: DurableState;
   readonly data: DataView;
   /** Whether the data directory holds an existing database for the cluster to adopt. */
   readonly adopts?: boolean;
   readonly server: ServerView;
-  readonly rendered: Rendered;
+  readonly rendered: RenderedState;
   readonly job: Job | null;
   /** The sync rule whose barrier has passed since PostgreSQL started; 0 for none. */
   readonly barrier: number;

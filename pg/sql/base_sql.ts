@@ -1,4 +1,4 @@
-import { BRIDGE_PORTS, REFUSED_HINT } from "./sql_socket.ts";
+import { BRIDGE_PORTS, NOT_ADMITTED_HINT } from "./sql_socket.ts";
 
 /** The SQL that precedes the generated functions: the roles, and the call to the node's agent. */
 
@@ -22,7 +22,7 @@ $pgraft$;`;
  * Refuses to install if a non-superuser owns a pgraft object or can create one. That user could later replace the
  * object with code that runs with the caller's privileges.
  */
-export const STRANGERS_SQL = `DO $pgraft$
+export const OWNERSHIP_CHECK_SQL = `DO $pgraft$
 DECLARE
   found record;
 BEGIN
@@ -91,10 +91,11 @@ LANGUAGE sql IMMUTABLE AS $$SELECT '${version}'::text$$;`;
 }
 
 /** Matches libpq's error when nothing listens, and the bridge's hint when it refuses a connection. */
-const NOTHING_HAPPENED = `Is the server running locally|HINT:  ${REFUSED_HINT}`;
+const NOTHING_HAPPENED =
+  `Is the server running locally|HINT:  ${NOT_ADMITTED_HINT}`;
 
 /** The maximum length of a hex-encoded call that is sent in the startup packet. */
-const MAX_CALL_AT_DOOR = 60_000;
+const MAX_STARTUP_CALL_LENGTH = 60_000;
 
 /**
  * Defines the function that calls the bridge of the local agent. Only its owner may execute it. A session cannot
@@ -116,7 +117,7 @@ DECLARE
   line CONSTANT text := 'pgraft bridge';
   deadline CONSTANT timestamptz := clock_timestamp() + wait_ms * interval '1 ms';
   call CONSTANT text := encode(convert_to(json_build_object('operation', operation, 'arguments', arguments)::text, 'UTF8'), 'hex');
-  is_short CONSTANT boolean := length(call) <= ${MAX_CALL_AT_DOOR};
+  is_short CONSTANT boolean := length(call) <= ${MAX_STARTUP_CALL_LENGTH};
   place text;
   is_in boolean := false;
   may_have_begun boolean := false;

@@ -1,6 +1,6 @@
 import { EXECUTE_FUNCTIONS } from "./functions_execute.ts";
-import { FIRST_FUNCTIONS } from "./functions_v1_0.ts";
-import { LATER_FUNCTIONS } from "./functions_v1_1.ts";
+import { V1_0_FUNCTIONS } from "./functions_v1_0.ts";
+import { V1_1_FUNCTIONS } from "./functions_v1_1.ts";
 import type { SqlFunction } from "./types.ts";
 
 /**
@@ -8,7 +8,7 @@ import type { SqlFunction } from "./types.ts";
  * reference in `docs/sql.md` are made from these rows.
  */
 export const SQL_FUNCTIONS: readonly SqlFunction[] = [
-  ...FIRST_FUNCTIONS,
-  ...LATER_FUNCTIONS,
+  ...V1_0_FUNCTIONS,
+  ...V1_1_FUNCTIONS,
   ...EXECUTE_FUNCTIONS,
 ];

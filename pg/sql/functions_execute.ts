@@ -1,4 +1,4 @@
-import { bareFunction, functionsOf } from "./rows.ts";
+import { declareSqlFunction, defineSqlFunctions } from "./rows.ts";
 import type { SqlFunction } from "./types.ts";
 
 /** The caller's FETCH submits the operation. See {@linkcode submitSql} for the reason. */
@@ -14,7 +14,7 @@ const EXECUTE_BODY = `DECLARE
 /** The functions of replicated SQL: statements that are committed to the Raft log before the primary runs them. */
 export const EXECUTE_FUNCTIONS: readonly SqlFunction[] = [
   {
-    ...bareFunction("Replicated SQL", "1.1", {
+    ...declareSqlFunction("Replicated SQL", "1.1", {
       name: "pgraft_execute",
       takes: "sql text, kind text = 'custom'",
       returns: "bigint",
@@ -22,7 +22,7 @@ export const EXECUTE_FUNCTIONS: readonly SqlFunction[] = [
       doc:
         "Puts statements into the Raft log; the primary runs them once, in order, in this database and with the caller's rights. Returns the operation's index once they have run, or raises how they failed; within a transaction block at once.",
     }),
-    does: {
+    implementation: {
       kind: "body",
       body: EXECUTE_BODY,
       former: {
@@ -32,7 +32,7 @@ export const EXECUTE_FUNCTIONS: readonly SqlFunction[] = [
       },
     },
   },
-  ...functionsOf("Replicated SQL", "1.1", [
+  ...defineSqlFunctions("Replicated SQL", "1.1", [
     {
       name: "pgraft_execute_result",
       takes: "operation bigint",

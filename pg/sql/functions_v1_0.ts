@@ -1,12 +1,12 @@
-import { functionsOf } from "./rows.ts";
+import { defineSqlFunctions } from "./rows.ts";
 import type { SqlFunction } from "./types.ts";
 
 /** The timeout of a membership change. */
 const MEMBERS_WAIT_MS = 75_000;
 
 /** The functions of version 1.0: node, members, log and health. */
-export const FIRST_FUNCTIONS: readonly SqlFunction[] = [
-  ...functionsOf("Node and members", "1.0", [
+export const V1_0_FUNCTIONS: readonly SqlFunction[] = [
+  ...defineSqlFunctions("Node and members", "1.0", [
     {
       name: "pgraft_init",
       returns: "boolean",
@@ -67,7 +67,7 @@ export const FIRST_FUNCTIONS: readonly SqlFunction[] = [
       doc: "The version of this node's agent, `pgraft 1.2.3`.",
     },
   ]),
-  ...functionsOf("State", "1.0", [
+  ...defineSqlFunctions("State", "1.0", [
     {
       name: "pgraft_get_state",
       returns: "text",
@@ -96,7 +96,7 @@ export const FIRST_FUNCTIONS: readonly SqlFunction[] = [
       doc: "JSON: `state`, `term`, `leader_id`, `last_log_index`.",
     },
   ]),
-  ...functionsOf("Log", "1.0", [
+  ...defineSqlFunctions("Log", "1.0", [
     {
       name: "pgraft_append_log",
       takes: "data text",
@@ -125,7 +125,7 @@ export const FIRST_FUNCTIONS: readonly SqlFunction[] = [
         "JSON: `last_log_index`, `last_log_term`, `commit_index` of the log of entries, as this node has it.",
     },
   ]),
-  ...functionsOf("Health and measurements", "1.0", [
+  ...defineSqlFunctions("Health and measurements", "1.0", [
     {
       name: "pgraft_get_cluster_health",
       returns: "text",

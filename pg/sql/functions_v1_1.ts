@@ -1,4 +1,4 @@
-import { bareFunction, functionsOf } from "./rows.ts";
+import { declareSqlFunction, defineSqlFunctions } from "./rows.ts";
 import type { SqlFunction } from "./types.ts";
 
 const CLUSTER_STATUS =
@@ -10,7 +10,7 @@ const LOG_STATS =
 
 /** The node and Raft status functions of version 1.1. */
 const STATE: readonly SqlFunction[] = [
-  ...functionsOf("Node and members", "1.1", [
+  ...defineSqlFunctions("Node and members", "1.1", [
     {
       name: "pgraft_get_version",
       returns: "text",
@@ -56,7 +56,7 @@ const STATE: readonly SqlFunction[] = [
       doc: "This node; `is_primary` is PostgreSQL's.",
     },
   ]),
-  ...functionsOf("State", "1.1", [
+  ...defineSqlFunctions("State", "1.1", [
     {
       name: "pgraft_status",
       returns: {
@@ -122,7 +122,7 @@ const STATE: readonly SqlFunction[] = [
 
 /** The log and key-value functions of version 1.1. */
 const DATA: readonly SqlFunction[] = [
-  ...functionsOf("Log", "1.1", [
+  ...defineSqlFunctions("Log", "1.1", [
     {
       name: "pgraft_replicate_entry",
       takes: "entry_data text",
@@ -179,7 +179,7 @@ const DATA: readonly SqlFunction[] = [
         "True once this node has applied everything that was committed before the call.",
     },
   ]),
-  ...functionsOf("Key-value store", "1.1", [
+  ...defineSqlFunctions("Key-value store", "1.1", [
     {
       name: "pgraft_kv_put",
       takes: "key text, value text",
@@ -238,19 +238,19 @@ const DATA: readonly SqlFunction[] = [
       doc: "Deletes all keys; true once that is committed. On the leader.",
     },
   ]),
-  refusing(
+  unsupportedFunction(
     "pgraft_kv_put_local",
     "key text, value text",
     "boolean",
     "pgraft_kv_put(key, value)",
   ),
-  refusing(
+  unsupportedFunction(
     "pgraft_kv_delete_local",
     "key text",
     "boolean",
     "pgraft_kv_delete(key)",
   ),
-  refusing(
+  unsupportedFunction(
     "pgraft_record_applied_index",
     "index bigint",
     "nothing",
@@ -258,7 +258,7 @@ const DATA: readonly SqlFunction[] = [
   ),
 ];
 
-function refusing(
+function unsupportedFunction(
   name: string,
   takes: string,
   returns: "boolean" | "nothing",
@@ -266,14 +266,14 @@ function refusing(
 ): SqlFunction {
   const doc = `Refused (0A000): use \`${instead}\`.`;
   return {
-    ...bareFunction("Key-value store", "1.1", {
+    ...declareSqlFunction("Key-value store", "1.1", {
       name,
       takes,
       returns,
       access: "admin",
       doc,
     }),
-    does: {
+    implementation: {
       kind: "refuse",
       why: `${name} would change one node without the others, and is not done`,
       instead: `Use ${instead}.`,
@@ -283,7 +283,7 @@ function refusing(
 
 /** The health and failover functions of version 1.1. */
 const OPERATING: readonly SqlFunction[] = [
-  ...functionsOf("Health and measurements", "1.1", [
+  ...defineSqlFunctions("Health and measurements", "1.1", [
     {
       name: "pgraft_is_healthy",
       returns: "boolean",
@@ -311,7 +311,7 @@ const OPERATING: readonly SqlFunction[] = [
       doc: "The last 1000 lines that this node's agent has logged.",
     },
   ]),
-  ...functionsOf("PostgreSQL's failover", "1.1", [
+  ...defineSqlFunctions("PostgreSQL's failover", "1.1", [
     {
       name: "pgraft_switchover",
       takes: "target integer = NULL",
@@ -342,7 +342,7 @@ const OPERATING: readonly SqlFunction[] = [
 ];
 
 /** The functions added in version 1.1, except those of replicated SQL. */
-export const LATER_FUNCTIONS: readonly SqlFunction[] = [
+export const V1_1_FUNCTIONS: readonly SqlFunction[] = [
   ...STATE,
   ...DATA,
   ...OPERATING,

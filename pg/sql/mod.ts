@@ -12,6 +12,6 @@ export {
   plainSql,
   signatureOf,
 } from "./script.ts";
-export { BRIDGE_PORTS, bridgePort, REFUSED_HINT } from "./sql_socket.ts";
+export { BRIDGE_PORTS, bridgePort, NOT_ADMITTED_HINT } from "./sql_socket.ts";
 export * from "./types.ts";
 export { SQL_VIEWS } from "./views.ts";

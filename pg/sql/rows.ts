@@ -50,13 +50,13 @@ function isType(text: string): text is SqlType {
  *
  * @example Usage
  * ```ts
- * import { fields } from "./rows.ts";
+ * import { parseSqlFields } from "./rows.ts";
  *
- * const [id] = fields("id integer");
+ * const [id] = parseSqlFields("id integer");
  * if (id?.type !== "integer") throw new Error("It is a number");
  * ```
  */
-export function fields(text: string): SqlField[] {
+export function parseSqlFields(text: string): SqlField[] {
   return text.split(",").map((part) => part.trim()).filter((part) =>
     part !== ""
   ).map((part) => {
@@ -73,7 +73,7 @@ export function fields(text: string): SqlField[] {
 
 function returnsOf(returns: FunctionRow["returns"]): SqlReturns {
   if (typeof returns === "object") {
-    return { kind: "rows", columns: fields(returns.rows) };
+    return { kind: "rows", columns: parseSqlFields(returns.rows) };
   }
   return returns === "nothing"
     ? { kind: "nothing" }
@@ -81,7 +81,7 @@ function returnsOf(returns: FunctionRow["returns"]): SqlReturns {
 }
 
 /** Expands the short definitions of the functions of one topic and version. */
-export function functionsOf(
+export function defineSqlFunctions(
   topic: SqlTopic,
   since: ExtensionVersion,
   rows: readonly FunctionRow[],
@@ -89,8 +89,8 @@ export function functionsOf(
   return rows.map((row) => {
     const access = row.access ?? "monitor";
     return {
-      ...bareFunction(topic, since, row),
-      does: {
+      ...declareSqlFunction(topic, since, row),
+      implementation: {
         kind: "call",
         operation: row.operation ?? row.name,
         waitMs: row.waitMs ?? WAIT_MS,
@@ -101,15 +101,15 @@ export function functionsOf(
 }
 
 /** Expands a short definition, without the implementation. */
-export function bareFunction(
+export function declareSqlFunction(
   topic: SqlTopic,
   since: ExtensionVersion,
   row: FunctionRow,
-): Omit<SqlFunction, "does"> {
+): Omit<SqlFunction, "implementation"> {
   return {
     name: row.name,
     topic,
-    arguments: fields(row.takes ?? ""),
+    arguments: parseSqlFields(row.takes ?? ""),
     returns: returnsOf(row.returns),
     volatility: "volatile",
     access: row.access ?? "monitor",

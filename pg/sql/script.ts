@@ -1,8 +1,8 @@
 import {
   callSql,
   dblinkSql,
+  OWNERSHIP_CHECK_SQL,
   ROLES_SQL,
-  STRANGERS_SQL,
   versionSql,
 } from "./base_sql.ts";
 import { executeSql, submitSql } from "./execute_sql.ts";
@@ -84,16 +84,16 @@ function rowsFrom(call: string, columns: readonly SqlField[]): string {
 }
 
 function bodyOf(row: SqlFunction): string {
-  const { does, returns } = row;
-  if (does.kind === "body") return does.body;
-  if (does.kind === "refuse") {
+  const { implementation, returns } = row;
+  if (implementation.kind === "body") return implementation.body;
+  if (implementation.kind === "refuse") {
     return `RAISE EXCEPTION ${
-      quoteText(does.why)
+      quoteText(implementation.why)
     } USING ERRCODE = 'feature_not_supported', HINT = ${
-      quoteText(does.instead)
+      quoteText(implementation.instead)
     };`;
   }
-  const call = callOf(does.operation, row.arguments, does);
+  const call = callOf(implementation.operation, row.arguments, implementation);
   switch (returns.kind) {
     case "value":
       return `RETURN (${call} ->> 'value')::${returns.type};`;
@@ -105,8 +105,10 @@ function bodyOf(row: SqlFunction): string {
 }
 
 /** A function with a custom body runs with the caller's privileges. */
-function securityOf({ does }: SqlFunction): string {
-  return `SECURITY ${does.kind === "body" ? "INVOKER" : "DEFINER"} ${PINNED}`;
+function securityOf({ implementation }: SqlFunction): string {
+  return `SECURITY ${
+    implementation.kind === "body" ? "INVOKER" : "DEFINER"
+  } ${PINNED}`;
 }
 
 function grantsOf(name: string, access: SqlFunction["access"]): string {
@@ -183,13 +185,19 @@ function baseOf(create: Create, version: ExtensionVersion): string[] {
 /** Returns the functions that a version creates or replaces, with that version's bodies. */
 function functionsOf(create: Create, version: ExtensionVersion): string[] {
   return SQL_FUNCTIONS.flatMap((row) => {
-    const former = row.does.kind === "body" ? row.does.former : undefined;
+    const former = row.implementation.kind === "body"
+      ? row.implementation.former
+      : undefined;
     if (former?.until === version) {
       return [functionSql("CREATE OR REPLACE", row)];
     }
     if (row.since !== version) return [];
-    const does = former ? { kind: "body", body: former.body } as const : null;
-    return [functionSql(create, does ? { ...row, does } : row)];
+    const implementation = former
+      ? { kind: "body", body: former.body } as const
+      : null;
+    return [
+      functionSql(create, implementation ? { ...row, implementation } : row),
+    ];
   });
 }
 
@@ -229,7 +237,13 @@ export function extensionFiles(): ExtensionFile[] {
     const guard = former === undefined
       ? '\\echo Use "CREATE EXTENSION pgraft" to load this file. \\quit'
       : `\\echo Use "ALTER EXTENSION pgraft UPDATE TO '${version}'" to load this file. \\quit`;
-    const text = [HEAD, guard, STRANGERS_SQL, ...partsOf("CREATE", version), ""]
+    const text = [
+      HEAD,
+      guard,
+      OWNERSHIP_CHECK_SQL,
+      ...partsOf("CREATE", version),
+      "",
+    ]
       .join("\n\n");
     return { name, text };
   });
@@ -242,12 +256,12 @@ export function plainSql(): string {
     "-- The same as CREATE EXTENSION pgraft, without an extension. Run it as a superuser, in one transaction.",
     "SET search_path = pg_catalog, pg_temp;",
     "CREATE SCHEMA IF NOT EXISTS pgraft;",
-    STRANGERS_SQL,
+    OWNERSHIP_CHECK_SQL,
     ...EXTENSION_VERSIONS.flatMap((version) =>
       partsOf("CREATE OR REPLACE", version)
     ),
     // Check again: an object that another user created meanwhile was replaced, but keeps its owner.
-    STRANGERS_SQL,
+    OWNERSHIP_CHECK_SQL,
     "",
   ].join("\n\n");
 }

@@ -5,7 +5,7 @@
 export const BRIDGE_PORTS = [7434, 7435] as const;
 
 /** The hint with which the bridge refuses a connection. It proves to the SQL caller that the call did not start. */
-export const REFUSED_HINT = "Nothing happened: try again";
+export const NOT_ADMITTED_HINT = "Nothing happened: try again";
 
 /**
  * Returns the port in the name of the bridge's socket.

@@ -56,13 +56,13 @@ export interface SqlFunction {
   readonly access: SqlAccess;
   readonly since: ExtensionVersion;
   /** The implementation. Functions that would bypass Raft only raise an error. */
-  readonly does: SqlDeed;
+  readonly implementation: SqlImplementation;
   /** One sentence for the reference, as Markdown. */
   readonly doc: string;
 }
 
 /** How a SQL function is implemented. */
-export type SqlDeed =
+export type SqlImplementation =
   | {
     readonly kind: "call";
     /** The bridge's operation. */

@@ -1,10 +1,10 @@
-import { fields } from "./rows.ts";
+import { parseSqlFields } from "./rows.ts";
 import type { SqlView } from "./types.ts";
 
 interface ViewRow {
   readonly schema?: "public";
   readonly name: string;
-  readonly has: string;
+  readonly columns: string;
   readonly operation?: string;
   readonly access?: "admin";
   readonly doc: string;
@@ -13,21 +13,21 @@ interface ViewRow {
 const ROWS: readonly ViewRow[] = [
   {
     name: "cluster_overview",
-    has:
+    columns:
       "node_id integer, name text, kind text, role text, state text, raft text, is_leader boolean, is_primary boolean, " +
       "host text, port integer, timeline bigint, lsn text, lag_bytes bigint, sync boolean, last_contact_ms bigint, trouble text",
     doc: "One row a member: `/v1/cluster` as SQL.",
   },
   {
     name: "replication",
-    has:
+    columns:
       "node_id integer, name text, role text, state text, epoch bigint, upstream integer, lsn text, replay_lsn text, " +
       "lag_bytes bigint, sync boolean, streaming boolean",
     doc: "How far each member with PostgreSQL is, by what its agent last told.",
   },
   {
     name: "failover_history",
-    has:
+    columns:
       "epoch bigint, kind text, reason text, detail text, from_id integer, to_id integer, timeline bigint, " +
       "start_lsn text, why text, lost_at timestamptz, detected_at timestamptz, granted_at timestamptz, " +
       "promoted_at timestamptz, opened_at timestamptz, gap_ms bigint",
@@ -36,14 +36,14 @@ const ROWS: readonly ViewRow[] = [
   },
   {
     name: "settings",
-    has:
+    columns:
       "name text, setting text, unit text, scope text, change text, file_setting text, state text, reason text, description text",
     doc:
       "Every `pgraft.*` setting with the value in force: what `SHOW` says is only what the server's files say.",
   },
   {
     name: "cluster_formation",
-    has:
+    columns:
       "cluster_name text, cluster_id text, state text, waiting_for text, num_nodes integer, voters integer, " +
       "reachable_nodes integer, has_quorum boolean",
     doc:
@@ -51,7 +51,7 @@ const ROWS: readonly ViewRow[] = [
   },
   {
     name: "election_activity",
-    has:
+    columns:
       "node_id integer, state text, leader_id bigint, current_term bigint, elections_triggered bigint, heartbeats_sent bigint, " +
       "heartbeat_interval_ms integer, election_timeout_ms integer",
     doc:
@@ -59,7 +59,7 @@ const ROWS: readonly ViewRow[] = [
   },
   {
     name: "network_status",
-    has:
+    columns:
       "node_id integer, name text, address text, is_reached boolean, sending boolean, receiving boolean, " +
       "rtt_ms double precision, messages_received bigint, messages_queued bigint, messages_dropped bigint",
     doc:
@@ -67,21 +67,21 @@ const ROWS: readonly ViewRow[] = [
   },
   {
     name: "health_status",
-    has:
+    columns:
       "overall_status text, healthy_nodes integer, total_nodes integer, failed_checks bigint, warnings text, errors text, " +
       "last_check timestamptz, last_healthy timestamptz",
     doc: "`pgraft_get_cluster_health()` as a row, with what is wrong in words.",
   },
   {
     name: "cluster_events",
-    has:
+    columns:
       "id bigint, event_type text, node_id integer, details text, timestamp timestamptz",
     doc:
       "The last 100 changes of primary, newest first: `id` is the epoch, `node_id` the new primary.",
   },
   {
     name: "kv",
-    has:
+    columns:
       "key text, value text, version bigint, created_at timestamptz, updated_at timestamptz",
     doc:
       "The store's keys in order, 10 000 at most, as this node has them. The times are those of the nodes that were asked to set them, NULL for a key from before pgraft kept any.",
@@ -89,42 +89,43 @@ const ROWS: readonly ViewRow[] = [
   {
     name: "log_index_mapping",
     access: "admin",
-    has:
+    columns:
       "raft_index bigint, operation_type text, target_table text, operation_data jsonb, applied_at timestamptz",
     doc:
       "The last 1000 operations of replicated SQL that have run, for `pgraft_admin`: `operation_data` has statements, database and role. `target_table` is NULL where they name none or several, or have more than 4096 characters.",
   },
   {
     name: "member_list",
-    has: '"memberID" text, "peerURLs" text, "clientURLs" text, status text',
+    columns: '"memberID" text, "peerURLs" text, "clientURLs" text, status text',
     doc: "`status` is `leader`, `follower` or `unavailable`.",
   },
   {
     name: "member_list_legacy",
-    has: '"memberID" text, "peerURLs" text, "clientURLs" text, status text',
+    columns: '"memberID" text, "peerURLs" text, "clientURLs" text, status text',
     operation: "member_list",
     doc: "The same.",
   },
   {
     name: "member_details",
-    has:
+    columns:
       '"ID" text, "Name" text, "PeerURLs" text, "ClientURLs" text, "IsLeader" boolean, "IsLearner" boolean',
     doc: "The members in etcd's words.",
   },
   {
     name: "cluster_info",
-    has:
+    columns:
       '"clusterID" text, "memberCount" integer, leader bigint, "raftTerm" bigint, "raftIndex" bigint, "raftAppliedIndex" bigint',
     doc: "`raftIndex` is what is committed.",
   },
   {
     name: "cluster_health",
-    has: 'member text, "isLeader" boolean, "isLearner" boolean, health boolean',
+    columns:
+      'member text, "isLeader" boolean, "isLearner" boolean, health boolean',
     doc: "Whether each member is reached.",
   },
   {
     name: "endpoint_status",
-    has:
+    columns:
       'endpoint text, "isLeader" boolean, "raftTerm" bigint, "raftIndex" bigint, "raftAppliedIndex" bigint, "dbSize" bigint, ' +
       'leader bigint, "leaderIndex" bigint, uptime bigint',
     doc:
@@ -132,41 +133,41 @@ const ROWS: readonly ViewRow[] = [
   },
   {
     name: "endpoint_health",
-    has: "endpoint text, health boolean, took text",
+    columns: "endpoint text, health boolean, took text",
     doc: "Whether this node can commit, tried by a linearizable read.",
   },
   {
     name: "endpoint_hashkv",
-    has: "endpoint text, hash bigint, hash_revision bigint",
+    columns: "endpoint text, hash bigint, hash_revision bigint",
     doc:
       "A checksum of this node's store; it goes through all of it. Equal revisions must have equal hashes on all nodes.",
   },
   {
     name: "kv_status",
-    has:
+    columns:
       "key text, value text, version bigint, create_revision bigint, mod_revision bigint",
     doc: "The store's keys in order, 10 000 at most, as this node has them.",
   },
   {
     name: "watch_status",
-    has:
+    columns:
       "watcher_id bigint, is_active boolean, watch_count bigint, watch_pending bigint",
     doc:
       "Who watches keys on this node, over HTTP: how many revisions each was told of, and how many it has not gone through yet.",
   },
   {
     name: "auth_status",
-    has: "enabled boolean, revision bigint",
+    columns: "enabled boolean, revision bigint",
     doc: "Whether this node's HTTP API has an admin token.",
   },
   {
     name: "alarm_list",
-    has: 'alarm text, "memberID" text',
+    columns: 'alarm text, "memberID" text',
     doc: "`NOSPACE` while this node's disk is full.",
   },
   {
     name: "snapshot_status",
-    has:
+    columns:
       "hash bigint, revision bigint, total_key bigint, total_size bigint, version text",
     doc:
       "This node's store: its checksum, revision, keys, bytes and the agent's version.",
@@ -174,7 +175,7 @@ const ROWS: readonly ViewRow[] = [
   {
     schema: "public",
     name: "pgraft_cluster_state",
-    has:
+    columns:
       "leader_id bigint, current_term bigint, state text, num_nodes integer, messages_processed bigint, heartbeats_sent bigint, " +
       "elections_triggered bigint, node_id integer, address text, port integer, worker_status text, initialized boolean, is_leader boolean",
     doc: "This node in one row.",
@@ -182,14 +183,14 @@ const ROWS: readonly ViewRow[] = [
   {
     schema: "public",
     name: "pgraft_cluster_overview",
-    has:
+    columns:
       "worker_state text, leader_id bigint, current_term bigint, state text, is_leader boolean, num_nodes integer, messages_processed bigint",
     doc: "The same, shorter.",
   },
   {
     schema: "public",
     name: "pgraft_nodes",
-    has:
+    columns:
       "node_id integer, address text, port integer, is_leader boolean, current_term bigint, state text",
     doc:
       "The members; `state` is `leader`, `follower`, `learner` or `unavailable`.",
@@ -197,13 +198,13 @@ const ROWS: readonly ViewRow[] = [
   {
     schema: "public",
     name: "pgraft_worker_status",
-    has: "worker_state text, is_running boolean",
+    columns: "worker_state text, is_running boolean",
     doc: "This node's agent.",
   },
   {
     schema: "public",
     name: "pgraft_log_status",
-    has:
+    columns:
       "node_id integer, log_size integer, last_index integer, commit_index integer, last_applied integer, replicated boolean, " +
       "committed boolean, applied boolean, errors integer",
     doc:
@@ -212,7 +213,7 @@ const ROWS: readonly ViewRow[] = [
   {
     schema: "public",
     name: "pgraft_kv_status",
-    has:
+    columns:
       "num_entries integer, active_entries integer, deleted_entries integer, total_operations bigint, puts bigint, gets bigint, " +
       "deletes bigint, last_applied_index bigint, status text",
     doc:
@@ -224,7 +225,7 @@ const ROWS: readonly ViewRow[] = [
 export const SQL_VIEWS: readonly SqlView[] = ROWS.map((row) => ({
   schema: row.schema ?? "pgraft",
   name: row.name,
-  columns: fields(row.has).map((field) => ({
+  columns: parseSqlFields(row.columns).map((field) => ({
     ...field,
     name: field.name.replaceAll('"', ""),
   })),

@@ -2,13 +2,13 @@ import { invariant, present } from "../../base/mod.ts";
 import { advanceCommit, appendReceived, truncateFrom } from "./entries.ts";
 import { conflictByTerm, lastIndex, termAt } from "./log.ts";
 import type { AppendRequest, Heartbeat, Message } from "./messages.ts";
-import { answer, answerWhenDurable } from "./outbox.ts";
+import { sendReply, sendReplyWhenDurable } from "./outbox.ts";
 import { becomeFollower } from "./roles.ts";
 import { type Core, endFastElections, resetElectionDeadline } from "./state.ts";
 import type { Index } from "./types.ts";
 
 /** Follows the sender as the leader of this term, and restarts the election timeout. */
-export function hearFromLeader(core: Core, message: Message): void {
+export function onLeaderContact(core: Core, message: Message): void {
   invariant(
     core.role !== "leader",
     `members ${core.id} and ${message.from} both lead term ${message.term}`,
@@ -31,13 +31,13 @@ export function onAppend(core: Core, request: AppendRequest): void {
   const { prevIndex, prevTerm } = request;
   if (prevIndex < log.baseIndex) {
     // A late or repeated request. Compacted entries are committed, so they match every leader's log.
-    acknowledge(core, request, core.commit);
+    acknowledgeAppend(core, request, core.commit);
     return;
   }
   if (termAt(log, prevIndex) !== prevTerm) {
     const hintIndex = conflictByTerm(log, prevIndex, prevTerm);
     const hintTerm = termAt(log, hintIndex) ?? 0;
-    answer(core, request, core.term, {
+    sendReply(core, request, core.term, {
       kind: "append_response",
       ok: false,
       index: prevIndex,
@@ -46,14 +46,14 @@ export function onAppend(core: Core, request: AppendRequest): void {
     });
     return;
   }
-  const matched = takeEntries(core, request);
+  const matched = appendNewEntries(core, request);
   // Beyond the entries of this message the log may differ from the leader's.
   advanceCommit(core, Math.max(core.commit, Math.min(request.commit, matched)));
-  acknowledge(core, request, matched);
+  acknowledgeAppend(core, request, matched);
 }
 
 /** Appends the new entries. Messages can arrive late or twice, so only a conflict truncates the log. */
-function takeEntries(core: Core, request: AppendRequest): Index {
+function appendNewEntries(core: Core, request: AppendRequest): Index {
   const { log } = core;
   const { entries, prevIndex } = request;
   let known = 0;
@@ -73,8 +73,12 @@ function takeEntries(core: Core, request: AppendRequest): Index {
   return prevIndex + entries.length;
 }
 
-function acknowledge(core: Core, request: AppendRequest, index: Index): void {
-  answerWhenDurable(core, request, {
+function acknowledgeAppend(
+  core: Core,
+  request: AppendRequest,
+  index: Index,
+): void {
+  sendReplyWhenDurable(core, request, {
     kind: "append_response",
     ok: true,
     index,
@@ -93,7 +97,7 @@ export function onHeartbeat(core: Core, heartbeat: Heartbeat): void {
   }
   const { round, sentAtMs } = heartbeat;
   if (round === 0) return;
-  answer(core, heartbeat, core.term, {
+  sendReply(core, heartbeat, core.term, {
     kind: "heartbeat_response",
     round,
     sentAtMs,

@@ -4,7 +4,7 @@ import { termAt } from "./log.ts";
 import { majorityValue } from "./quorum.ts";
 import { becomeFollower } from "./roles.ts";
 import { configurationOf, type Core, type LeaderState } from "./state.ts";
-import { abdicate } from "./transfer.ts";
+import { transferToBestSuccessor } from "./transfer.ts";
 
 /**
  * Commits the highest entry that a majority holds, if it is of the current term. Older entries commit only together
@@ -15,10 +15,10 @@ export function maybeCommit(core: Core): void {
   if (!leader) return;
   const index = majorityValue(matchesOfVoters(core, leader));
   if (index <= core.commit || termAt(core.log, index) !== core.term) return;
-  const configurationWasCommitted = configurationCommitted(core);
+  const configurationWasCommitted = isConfigurationCommitted(core);
   advanceCommit(core, index);
-  if (!configurationWasCommitted && configurationCommitted(core)) {
-    leaveIfRemoved(core, leader);
+  if (!configurationWasCommitted && isConfigurationCommitted(core)) {
+    stepDownIfRemoved(core, leader);
   }
 }
 
@@ -36,13 +36,13 @@ function matchesOfVoters(core: Core, leader: LeaderState): number[] {
 }
 
 /** Whether the current configuration is committed. */
-export function configurationCommitted(core: Core): boolean {
+export function isConfigurationCommitted(core: Core): boolean {
   return latestConfiguration(core.configurations).index <= core.commit;
 }
 
 /** A leader that removed itself steps down when the removal is committed (paper §6). */
-function leaveIfRemoved(core: Core, leader: LeaderState): void {
+function stepDownIfRemoved(core: Core, leader: LeaderState): void {
   if (core.removedAt === 0) return;
-  abdicate(core, leader);
+  transferToBestSuccessor(core, leader);
   becomeFollower(core, core.term, 0);
 }

@@ -1,5 +1,5 @@
 import { compactConfigurations } from "./configuration.ts";
-import { compact } from "./log.ts";
+import { dropLogPrefix } from "./log.ts";
 import type { Core } from "./state.ts";
 import type { Index, SnapshotMeta } from "./types.ts";
 
@@ -8,7 +8,7 @@ export function compactLog(core: Core, index: Index): void {
   const { log } = core;
   const target = Math.min(index, log.stableIndex);
   if (target <= log.baseIndex) return;
-  compact(log, target);
+  dropLogPrefix(log, target);
   core.outbox.snapshots.push({
     kind: "compact",
     index: log.baseIndex,

@@ -1,6 +1,6 @@
 import { assertEquals, assertThrows } from "@std/assert";
 import { InvariantError } from "../../base/mod.ts";
-import { configure } from "../../testing/raft/core/cluster_kit.ts";
+import { testConfiguration } from "../../testing/raft/core/cluster_kit.ts";
 import {
   changeConfiguration,
   compactConfigurations,
@@ -39,7 +39,7 @@ Deno.test("changeConfiguration() moves one member at a time or says why not", ()
     ["1 3", { kind: "lease_reads", enabled: true }, "[1 3] leases"],
   ];
   for (const [before, change, expected] of table) {
-    const configuration = configure(before);
+    const configuration = testConfiguration(before);
     const copy = structuredClone(configuration);
     const next = changeConfiguration(configuration, change);
     const outcome = typeof next === "string"
@@ -55,33 +55,36 @@ Deno.test("a member too many is refused instead of ending the leader", () => {
   const fields = { incarnation: 7, address: "a", promoteTo: null };
   const add = { kind: "add", id: 1000, ...fields } as const;
 
-  const full = changeConfiguration(configure(ids.join(" ")), add);
+  const full = changeConfiguration(testConfiguration(ids.join(" ")), add);
   assertEquals(full, "too_many_members");
 
-  const roomy = changeConfiguration(configure(ids.slice(1).join(" ")), add);
+  const roomy = changeConfiguration(
+    testConfiguration(ids.slice(1).join(" ")),
+    add,
+  );
   assertEquals(typeof roomy, "object");
 });
 
 Deno.test("a promoted member no longer waits for its promotion", () => {
   const change = { kind: "promote", id: 2, role: "voter" } as const;
-  const next = changeConfiguration(configure("1 2l>voter"), change);
+  const next = changeConfiguration(testConfiguration("1 2l>voter"), change);
   const members = typeof next === "string" ? [] : next.members;
   assertEquals(members.map((member) => member.promoteTo), [null, null]);
 });
 
 Deno.test("voters and witnesses vote, learners do not", () => {
-  assertEquals(votersOf(configure("1 2w 3l 4")), [1, 2, 4]);
+  assertEquals(votersOf(testConfiguration("1 2w 3l 4")), [1, 2, 4]);
 });
 
 Deno.test("a configuration survives its entry", () => {
-  const configuration = configure("1 2w 3l>voter", true);
+  const configuration = testConfiguration("1 2w 3l>voter", true);
   const decoded = decodeConfiguration(encodeConfiguration(configuration));
   assertEquals(decoded, configuration);
 });
 
 function history(): ConfigurationHistory {
   return [2, 5, 9].map((index): ConfigurationAt => {
-    return { index, configuration: configure(`${index}`) };
+    return { index, configuration: testConfiguration(`${index}`) };
   });
 }
 

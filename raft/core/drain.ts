@@ -22,7 +22,7 @@ export function drain(core: Core): Effects {
     }
     replicate(core, leader);
   }
-  const persist = takePersist(core);
+  const persist = takePersistBatch(core);
   const { outbox } = core;
   const { messages, reads, refused, changes, transfers } = outbox;
   const { snapshots, probes } = outbox;
@@ -40,7 +40,7 @@ export function drain(core: Core): Effects {
 }
 
 /** Builds the next batch to persist, and attaches the messages that may be sent only after it is durable. */
-function takePersist(core: Core): PersistBatch | null {
+function takePersistBatch(core: Core): PersistBatch | null {
   const { log, outbox } = core;
   const last = lastIndex(log);
   const hardState = changedHardState(core, log.savedIndex < last);

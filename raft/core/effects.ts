@@ -1,6 +1,6 @@
 import type { ChangeRefusal, ConfigurationChange } from "./configuration.ts";
 import type { CoreOptions } from "./limits.ts";
-import type { Message, Proposal, Refusal } from "./messages.ts";
+import type { Message, Proposal, ProposalRefusal } from "./messages.ts";
 import type {
   Entry,
   HardState,
@@ -11,7 +11,7 @@ import type {
 } from "./types.ts";
 
 /** An input of the core. */
-export type Input =
+export type CoreInput =
   /** Time has passed. */
   | { readonly kind: "tick" }
   /** Replaces the limits and timeouts. */
@@ -114,14 +114,14 @@ export type ReadOutcome =
 /** A proposal that this node or the leader refused to append. */
 export interface RefusedProposal {
   readonly id: number;
-  readonly reason: Refusal;
+  readonly reason: ProposalRefusal;
   /** Whether it was forwarded. If so, a duplicate of the message may still have been appended. */
   readonly forwarded: boolean;
   readonly leaderId: NodeId;
 }
 
 /** The result of a `change`. */
-export type ChangeOutcome =
+export type MembershipOutcome =
   | {
     readonly kind: "appended";
     readonly requestId: number;
@@ -145,7 +145,7 @@ export interface Effects {
   readonly persist: PersistBatch | null;
   readonly reads: ReadOutcome[];
   readonly refused: RefusedProposal[];
-  readonly changes: ChangeOutcome[];
+  readonly changes: MembershipOutcome[];
   readonly transfers: TransferOutcome[];
   readonly snapshots: SnapshotCommand[];
   /** Peers to probe. The result comes back as `peer_gone` or `peer_present`. */

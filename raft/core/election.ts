@@ -1,11 +1,11 @@
-import { draw } from "../../base/mod.ts";
+import { nextRandom } from "../../base/mod.ts";
 import {
   configurationAt,
   latestConfiguration,
   memberOf,
   votersOf,
 } from "./configuration.ts";
-import { configurationCommitted } from "./commit.ts";
+import { isConfigurationCommitted } from "./commit.ts";
 import { refuseVote } from "./held_votes.ts";
 import {
   FAST_ELECTION_STEP_MS,
@@ -16,9 +16,9 @@ import {
 import { isUpToDate, lastIndex, lastTerm } from "./log.ts";
 import type { VoteRequest, VoteResponse } from "./messages.ts";
 import {
-  answer,
-  answerWhenDurable,
   sendInTerm,
+  sendReply,
+  sendReplyWhenDurable,
   sendWhenDurable,
 } from "./outbox.ts";
 import { countVotes } from "./quorum.ts";
@@ -31,18 +31,18 @@ import {
 import {
   configurationOf,
   type Core,
-  diskStalled,
+  isDiskStalled,
+  localMember,
   mayHaveLeases,
-  ownMember,
   resetElectionDeadline,
 } from "./state.ts";
 import type { MemberRole } from "./types.ts";
 
 /** Whether this node may become a candidate. */
 export function mayCampaign(core: Core): boolean {
-  const role = ownMember(core)?.role ?? committedRole(core);
+  const role = localMember(core)?.role ?? committedRole(core);
   return (role === "voter" || role === "witness") && core.removedAt === 0 &&
-    core.receiving?.stage !== "installing" && !diskStalled(core);
+    core.receiving?.stage !== "installing" && !isDiskStalled(core);
 }
 
 /**
@@ -58,18 +58,18 @@ function committedRole(core: Core): MemberRole | undefined {
 /** Starts a pre-vote round, or only restarts the election timeout if this node may not campaign. */
 export function startElection(core: Core): void {
   resetElectionDeadline(core);
-  if (hasPromised(core)) return;
+  if (isBoundByLease(core)) return;
   if (!mayCampaign(core)) {
     becomeFollower(core, core.term, 0);
     return;
   }
   if (core.fast) {
     core.fastTries += 1;
-    retryWithin(core, core.options.heartbeatIntervalMs);
+    scheduleFastRetry(core, core.options.heartbeatIntervalMs);
   }
   becomePreCandidate(core);
-  askForVotes(core, "pre_vote");
-  settlePreVotes(core);
+  requestVotes(core, "pre_vote");
+  tallyPreVotes(core);
 }
 
 /** Starts an election without pre-vote, at the leader's request (dissertation §3.10). */
@@ -77,15 +77,15 @@ export function startTransferElection(core: Core): void {
   if (!mayCampaign(core)) return;
   becomeCandidate(core, true);
   resetElectionDeadline(core);
-  askForVotes(core, "vote");
+  requestVotes(core, "vote");
 }
 
 /** Whether a leader's lease may depend on this node. It must not campaign then, even on request. */
-function hasPromised(core: Core): boolean {
+function isBoundByLease(core: Core): boolean {
   return mayHaveLeases(core) && core.nowMs < core.stickyUntilMs;
 }
 
-function askForVotes(core: Core, kind: "pre_vote" | "vote"): void {
+function requestVotes(core: Core, kind: "pre_vote" | "vote"): void {
   const body = {
     kind,
     lastIndex: lastIndex(core.log),
@@ -107,7 +107,7 @@ export function onVoteRequest(core: Core, request: VoteRequest): void {
     return;
   }
   if (isRemoved(core, request)) {
-    tellRemoved(core, request);
+    replyRemoved(core, request);
     return;
   }
   if (isBoundToLeader(core, request)) {
@@ -125,14 +125,14 @@ function isPremature(core: Core, request: VoteRequest): boolean {
 
 /** Whether the candidate is missing from the committed configuration, and its log is behind. */
 function isRemoved(core: Core, request: VoteRequest): boolean {
-  if (!configurationCommitted(core)) return false;
+  if (!isConfigurationCommitted(core)) return false;
   const member = memberOf(configurationOf(core), request.from);
   if (member?.incarnation === request.fromIncarnation) return false;
   return !isUpToDate(core.log, request.lastIndex, request.lastTerm);
 }
 
-function tellRemoved(core: Core, request: VoteRequest): void {
-  answer(core, request, core.term, {
+function replyRemoved(core: Core, request: VoteRequest): void {
+  sendReply(core, request, core.term, {
     kind: request.kind === "vote" ? "vote_response" : "pre_vote_response",
     granted: false,
     removedAt: latestConfiguration(core.configurations).index,
@@ -172,10 +172,10 @@ export function decideVote(core: Core, request: VoteRequest): void {
   if (request.kind === "pre_vote") {
     if (!upToDate) {
       refuseVote(core, request);
-      hurryIfBetter(core);
+      campaignIfLeaderGone(core);
       return;
     }
-    answer(core, request, request.term, {
+    sendReply(core, request, request.term, {
       kind: "pre_vote_response",
       granted: true,
       removedAt: 0,
@@ -186,13 +186,13 @@ export function decideVote(core: Core, request: VoteRequest): void {
   const free = core.votedFor === 0 || core.votedFor === request.from;
   if (!free || !upToDate) {
     refuseVote(core, request);
-    if (!upToDate) hurryIfBetter(core);
+    if (!upToDate) campaignIfLeaderGone(core);
     return;
   }
   if (core.role !== "follower") becomeFollower(core, core.term, 0);
   core.votedFor = request.from;
   resetElectionDeadline(core);
-  answerWhenDurable(core, request, {
+  sendReplyWhenDurable(core, request, {
     kind: "vote_response",
     granted: true,
     removedAt: 0,
@@ -200,7 +200,7 @@ export function decideVote(core: Core, request: VoteRequest): void {
 }
 
 /** Campaigns at once if the leader is gone. Called when this node's log is more up to date than the candidate's. */
-function hurryIfBetter(core: Core): void {
+function campaignIfLeaderGone(core: Core): void {
   const idle = core.role === "follower" && core.gone.has(core.leaderId);
   if (idle) core.electionDeadlineMs = core.nowMs;
 }
@@ -222,25 +222,25 @@ export function onVoteResponse(core: Core, response: VoteResponse): void {
     // A granted pre-vote carries the next term; a refused one carries the voter's current term.
     if (response.granted && response.term !== core.term + 1) return;
     core.votes.set(response.from, response.granted);
-    settlePreVotes(core);
+    tallyPreVotes(core);
     return;
   }
   if (core.role !== "candidate" || response.term !== core.term) return;
   core.votes.set(response.from, response.granted);
-  settleVotes(core);
+  tallyVotes(core);
 }
 
-function settlePreVotes(core: Core): void {
+function tallyPreVotes(core: Core): void {
   const outcome = outcomeOf(core);
   if (outcome === "pending") return;
   if (outcome === "lost") {
-    giveUp(core);
+    onElectionLost(core);
     return;
   }
   becomeCandidate(core, false);
   // All votes must reach disk first, so even a fast election gets the full timeout.
   resetElectionDeadline(core);
-  askForVotes(core, "vote");
+  requestVotes(core, "vote");
 }
 
 /** Counts the candidate's own vote, which is durable now. */
@@ -249,7 +249,7 @@ export function onOwnVoteDurable(core: Core): void {
   const { term, votedFor } = core.durableHardState;
   if (term !== core.term || votedFor !== core.id) return;
   core.votes.set(core.id, true);
-  settleVotes(core);
+  tallyVotes(core);
 }
 
 /**
@@ -262,25 +262,25 @@ function outcomeOf(core: Core): ReturnType<typeof countVotes> {
   return countVotes(votersOf(configurationOf(core)), votes);
 }
 
-function settleVotes(core: Core): void {
+function tallyVotes(core: Core): void {
   const outcome = outcomeOf(core);
   if (outcome === "won") becomeLeader(core);
-  if (outcome === "lost") giveUp(core);
+  if (outcome === "lost") onElectionLost(core);
 }
 
 /** Becomes a follower after a lost election. A fast election is retried soon. */
-function giveUp(core: Core): void {
+function onElectionLost(core: Core): void {
   becomeFollower(core, core.term, 0);
   if (!core.fast) return;
   const span = FAST_RETRY_MAX_MS - FAST_RETRY_MIN_MS;
-  retryWithin(core, FAST_RETRY_MIN_MS + draw(core.random) * span);
+  scheduleFastRetry(core, FAST_RETRY_MIN_MS + nextRandom(core.random) * span);
 }
 
 /**
  * Schedules the next fast election. None can be won if a majority is gone, or if only this node cannot reach the
  * leader, so the delay backs off up to the election timeout.
  */
-function retryWithin(core: Core, pauseMs: number): void {
+function scheduleFastRetry(core: Core, pauseMs: number): void {
   const doublings = Math.max(0, core.fastTries - FAST_TRIES_BEFORE_BACKOFF);
   const grownMs = pauseMs * 2 ** doublings;
   core.electionDeadlineMs = core.nowMs +
@@ -300,7 +300,7 @@ export function scheduleFastElection(core: Core): void {
 
 /** The number of members that campaign before this one: voters before witnesses, then by id. */
 function rankOf(core: Core): number {
-  const own = ownMember(core);
+  const own = localMember(core);
   let rank = 0;
   for (const member of configurationOf(core).members) {
     const out = member.id === core.id || member.role === "learner" ||

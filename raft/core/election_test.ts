@@ -2,25 +2,25 @@ import { assert, assertEquals } from "@std/assert";
 import {
   addNode,
   configurationEntry,
-  configure,
   coreAt,
+  coreNode,
   crash,
-  deliver,
-  type Disk,
-  diskOf,
+  deliverAll,
+  deliverOne,
   elapse,
-  elect,
+  electNode,
   emptyDisk,
-  heal,
-  input,
+  healCluster,
   isolate,
-  message,
-  nodeOf,
-  pass,
   persist,
-  restart,
-  startCluster,
+  restartCore,
+  startCores,
+  stepCore,
   type TestCluster,
+  testConfiguration,
+  type TestDisk,
+  testDisk,
+  testMessage,
 } from "../../testing/raft/core/cluster_kit.ts";
 import type { Message, VoteRequest } from "./messages.ts";
 
@@ -35,7 +35,7 @@ function ask(request: Ask): Message {
     early: false,
     transfer: false,
   };
-  return { ...message(2, 1, request.term, body), ...request } as Message;
+  return { ...testMessage(2, 1, request.term, body), ...request } as Message;
 }
 
 /** The answers that member 1 has given, in short. */
@@ -57,17 +57,17 @@ function answerTo(
   request: Ask,
   prepare?: (cluster: TestCluster) => void,
 ): string {
-  const disk: Disk = diskOf(configure("1 2 3"), [1, 2, 5]);
-  const cluster = startCluster("1 2 3", {}, { 1: disk });
+  const disk: TestDisk = testDisk(testConfiguration("1 2 3"), [1, 2, 5]);
+  const cluster = startCores("1 2 3", {}, { 1: disk });
   prepare?.(cluster);
-  pass(cluster, ask(request));
+  deliverOne(cluster, ask(request));
   return answers(cluster).join();
 }
 
 /** Member 1 hears from member 3, which leads term 5. */
 function hearFrom3(cluster: TestCluster): void {
   const body = { kind: "heartbeat", commit: 1, round: 0, sentAtMs: 0 } as const;
-  pass(cluster, message(3, 1, 5, body));
+  deliverOne(cluster, testMessage(3, 1, 5, body));
 }
 
 Deno.test("a vote depends on term, log, former vote and leader alone", () => {
@@ -127,21 +127,21 @@ Deno.test("while its leader lives a node moves neither term nor vote, unless the
 });
 
 Deno.test("one vote a term: it survives restarts and the sight of a leader", () => {
-  const cluster = startCluster("1 2 3");
-  pass(cluster, ask({ kind: "vote", term: 6 }));
+  const cluster = startCores("1 2 3");
+  deliverOne(cluster, ask({ kind: "vote", term: 6 }));
   const other = {
     kind: "vote",
     term: 6,
     from: 3,
     fromIncarnation: 30,
   } as const;
-  pass(cluster, ask(other));
-  restart(cluster, 1);
-  pass(cluster, ask(other));
-  pass(cluster, ask({ kind: "vote", term: 6 }));
+  deliverOne(cluster, ask(other));
+  restartCore(cluster, 1);
+  deliverOne(cluster, ask(other));
+  deliverOne(cluster, ask({ kind: "vote", term: 6 }));
   const body = { kind: "heartbeat", commit: 1, round: 0, sentAtMs: 0 } as const;
-  pass(cluster, message(2, 1, 6, body));
-  pass(cluster, ask({ ...other, transfer: true }));
+  deliverOne(cluster, testMessage(2, 1, 6, body));
+  deliverOne(cluster, ask({ ...other, transfer: true }));
   assertEquals(answers(cluster), [
     "yes t6",
     "no t6",
@@ -152,13 +152,16 @@ Deno.test("one vote a term: it survives restarts and the sight of a leader", () 
 });
 
 Deno.test("a vote is said once it is durable, and forgotten with the crash before", () => {
-  const cluster = startCluster("1 2 3");
-  nodeOf(cluster, 1).autoPersist = false;
-  pass(cluster, ask({ kind: "vote", term: 6 }));
+  const cluster = startCores("1 2 3");
+  coreNode(cluster, 1).autoPersist = false;
+  deliverOne(cluster, ask({ kind: "vote", term: 6 }));
   assertEquals(answers(cluster), []);
   crash(cluster, 1);
-  restart(cluster, 1);
-  pass(cluster, ask({ kind: "vote", term: 6, from: 3, fromIncarnation: 30 }));
+  restartCore(cluster, 1);
+  deliverOne(
+    cluster,
+    ask({ kind: "vote", term: 6, from: 3, fromIncarnation: 30 }),
+  );
   persist(cluster, 1);
   assertEquals(answers(cluster), ["yes t6"]);
 });
@@ -168,7 +171,7 @@ Deno.test("an early vote needs evidence of the voter's own, and no leases", () =
   const after =
     (kind: "peer_gone" | "peer_present") => (cluster: TestCluster) => {
       hearFrom3(cluster);
-      input(cluster, 1, { kind, peer: 3 });
+      stepCore(cluster, 1, { kind, peer: 3 });
     };
   assertEquals(answerTo(request, after("peer_gone")), "yes t6");
   assertEquals(
@@ -177,25 +180,25 @@ Deno.test("an early vote needs evidence of the voter's own, and no leases", () =
     "held for a probe",
   );
   for (const kind of ["peer_gone", "peer_present"] as const) {
-    const cluster = startCluster("1 2 3");
+    const cluster = startCores("1 2 3");
     hearFrom3(cluster);
-    pass(cluster, ask(request));
-    assertEquals(nodeOf(cluster, 1).probes, [3]);
-    input(cluster, 1, { kind, peer: 3 });
+    deliverOne(cluster, ask(request));
+    assertEquals(coreNode(cluster, 1).probes, [3]);
+    stepCore(cluster, 1, { kind, peer: 3 });
     assertEquals(answers(cluster), [kind === "peer_gone" ? "yes t6" : "no t5"]);
   }
-  const leases = startCluster(configure("1 2 3", true));
+  const leases = startCores(testConfiguration("1 2 3", true));
   hearFrom3(leases);
-  input(leases, 1, { kind: "peer_gone", peer: 3 });
-  pass(leases, ask(request));
+  stepCore(leases, 1, { kind: "peer_gone", peer: 3 });
+  deliverOne(leases, ask(request));
   assertEquals(answers(leases), ["no t5"]);
 });
 
 Deno.test("a node without a configuration votes for nobody and never stands", () => {
-  const cluster = startCluster("2 3");
+  const cluster = startCores("2 3");
   addNode(cluster, 1, emptyDisk());
   for (const kind of ["pre_vote", "vote"] as const) {
-    pass(cluster, ask({ kind, term: 6 }));
+    deliverOne(cluster, ask({ kind, term: 6 }));
   }
   elapse(cluster, 3000, [1]);
   assertEquals(answers(cluster), ["no t0", "no t0"]);
@@ -204,13 +207,15 @@ Deno.test("a node without a configuration votes for nobody and never stands", ()
 
 Deno.test("the only voter leads at once, unless there may be others yet", () => {
   const roleAfterStart = (first: string, ...later: string[]): string => {
-    const disk = diskOf(configure(first));
+    const disk = testDisk(testConfiguration(first));
     for (const members of later) {
       const index = disk.entries.length + 1;
-      disk.entries.push(configurationEntry(index, 1, configure(members)));
+      disk.entries.push(
+        configurationEntry(index, 1, testConfiguration(members)),
+      );
     }
-    const cluster = startCluster("1", {}, { 1: disk });
-    input(cluster, 1, { kind: "tick" });
+    const cluster = startCores("1", {}, { 1: disk });
+    stepCore(cluster, 1, { kind: "tick" });
     return coreAt(cluster, 1).role;
   };
   assertEquals(roleAfterStart("1"), "leader");
@@ -219,38 +224,38 @@ Deno.test("the only voter leads at once, unless there may be others yet", () => 
 });
 
 Deno.test("a group that was just founded has a leader long before the timeout, also where members come late", () => {
-  const cluster = startCluster("1 2 3");
+  const cluster = startCores("1 2 3");
   cluster.lose = () => true;
-  for (const id of [1, 2, 3]) input(cluster, id, { kind: "founded" });
+  for (const id of [1, 2, 3]) stepCore(cluster, id, { kind: "founded" });
   elapse(cluster, 100);
   assertEquals(cluster.leaders.size, 0);
-  heal(cluster);
+  healCluster(cluster);
   elapse(cluster, cluster.options.electionTimeoutMs / 2);
   assertEquals(cluster.leaders.size, 1);
 });
 
 Deno.test("what another incarnation says or is told counts for nothing", () => {
-  const cluster = startCluster("1 2 3");
-  input(cluster, 1, { kind: "campaign" });
+  const cluster = startCores("1 2 3");
+  stepCore(cluster, 1, { kind: "campaign" });
   const body = {
     kind: "pre_vote_response",
     granted: true,
     removedAt: 0,
   } as const;
-  const grant = message(2, 1, 2, body);
-  pass(cluster, { ...grant, fromIncarnation: 21 });
-  pass(cluster, { ...grant, toIncarnation: 11 });
+  const grant = testMessage(2, 1, 2, body);
+  deliverOne(cluster, { ...grant, fromIncarnation: 21 });
+  deliverOne(cluster, { ...grant, toIncarnation: 11 });
   assertEquals(coreAt(cluster, 1).role, "pre_candidate");
-  pass(cluster, grant);
+  deliverOne(cluster, grant);
   assertEquals(coreAt(cluster, 1).role, "candidate");
 });
 
 Deno.test("a removed member that missed its removal is told so and stops asking", () => {
-  const cluster = startCluster("1 2 3");
-  elect(cluster, 1);
+  const cluster = startCores("1 2 3");
+  electNode(cluster, 1);
   isolate(cluster, 3);
   const change = { kind: "remove", id: 3 } as const;
-  input(cluster, 1, {
+  stepCore(cluster, 1, {
     kind: "change",
     requestId: 1,
     change,
@@ -258,7 +263,7 @@ Deno.test("a removed member that missed its removal is told so and stops asking"
     force: false,
   });
   elapse(cluster, 2000);
-  heal(cluster);
+  healCluster(cluster);
   elapse(cluster, 2000);
   assertEquals([coreAt(cluster, 1).role, coreAt(cluster, 1).term], [
     "leader",
@@ -271,11 +276,11 @@ Deno.test("a removed member that missed its removal is told so and stops asking"
 });
 
 Deno.test("a member that comes back after a long time does not depose the leader", () => {
-  const cluster = startCluster("1 2 3");
-  elect(cluster, 1);
+  const cluster = startCores("1 2 3");
+  electNode(cluster, 1);
   isolate(cluster, 3);
   elapse(cluster, 5000);
-  heal(cluster);
+  healCluster(cluster);
   elapse(cluster, 2000);
   assertEquals([coreAt(cluster, 1).role, coreAt(cluster, 1).term], [
     "leader",
@@ -285,22 +290,22 @@ Deno.test("a member that comes back after a long time does not depose the leader
 });
 
 Deno.test("a member of a lower term wins where its log is the best", () => {
-  const founding = configure("1 2 3");
-  const ahead: Disk = diskOf(founding, [1]);
+  const founding = testConfiguration("1 2 3");
+  const ahead: TestDisk = testDisk(founding, [1]);
   ahead.hardState = { term: 9, votedFor: 3, commit: 1 };
-  const disks = { 1: diskOf(founding, [1, 2]), 3: ahead };
-  const cluster = startCluster(founding, {}, disks);
+  const disks = { 1: testDisk(founding, [1, 2]), 3: ahead };
+  const cluster = startCores(founding, {}, disks);
   crash(cluster, 2);
   elapse(cluster, 6000);
   assertEquals(coreAt(cluster, 1).role, "leader");
 });
 
 Deno.test("a data member wins before a witness, and the witness where no data member can", () => {
-  const cluster = startCluster("1w 2 3");
+  const cluster = startCores("1w 2 3");
   elapse(cluster, 2000);
   assert(coreAt(cluster, 1).role !== "leader");
-  const founding = configure("1w 2 3");
-  const better = startCluster(founding, {}, { 1: diskOf(founding, [1, 2]) });
+  const founding = testConfiguration("1w 2 3");
+  const better = startCores(founding, {}, { 1: testDisk(founding, [1, 2]) });
   crash(better, 3);
   elapse(better, 6000);
   assertEquals([...better.leaders.values()][0], 1);
@@ -308,25 +313,29 @@ Deno.test("a data member wins before a witness, and the witness where no data me
 });
 
 Deno.test("when the leader's process is gone the others need no timeout to replace it", () => {
-  const cluster = startCluster("1 2 3");
-  elect(cluster, 1);
+  const cluster = startCores("1 2 3");
+  electNode(cluster, 1);
   elapse(cluster, 200);
   crash(cluster, 1);
-  for (const id of [2, 3]) input(cluster, id, { kind: "peer_gone", peer: 1 });
+  for (const id of [2, 3]) {
+    stepCore(cluster, id, { kind: "peer_gone", peer: 1 });
+  }
   elapse(cluster, 50);
   assertEquals(coreAt(cluster, 2).role, "leader");
 });
 
 Deno.test("survivors whose votes are split do not wait for the vote of the one that is gone", () => {
-  const cluster = startCluster("1 2 3");
-  elect(cluster, 1);
+  const cluster = startCores("1 2 3");
+  electNode(cluster, 1);
   elapse(cluster, 200);
   const { term } = coreAt(cluster, 1);
   crash(cluster, 1);
-  for (const id of [2, 3]) input(cluster, id, { kind: "peer_gone", peer: 1 });
+  for (const id of [2, 3]) {
+    stepCore(cluster, id, { kind: "peer_gone", peer: 1 });
+  }
   cluster.nowMs += 30;
-  for (const id of [2, 3]) input(cluster, id, { kind: "tick" });
-  deliver(cluster);
+  for (const id of [2, 3]) stepCore(cluster, id, { kind: "tick" });
+  deliverAll(cluster);
   const votes = [2, 3].map((id) => {
     const { term, votedFor } = coreAt(cluster, id).durableHardState;
     return { term, votedFor };
@@ -340,27 +349,27 @@ Deno.test("survivors whose votes are split do not wait for the vote of the one t
 });
 
 Deno.test("a leader without a quorum steps down within T, also after it was frozen", () => {
-  const cluster = startCluster("1 2 3");
-  const leader = elect(cluster, 1);
+  const cluster = startCores("1 2 3");
+  const leader = electNode(cluster, 1);
   elapse(cluster, 200);
   isolate(cluster, 1);
   elapse(cluster, 1000, [1]);
   assertEquals([leader.role, leader.leaderId], ["follower", 0]);
-  const frozen = startCluster("1 2 3");
-  const sleeper = elect(frozen, 1);
+  const frozen = startCores("1 2 3");
+  const sleeper = electNode(frozen, 1);
   elapse(frozen, 200);
   frozen.nowMs += 1000;
-  input(frozen, 1, { kind: "read", requestId: 1 });
+  stepCore(frozen, 1, { kind: "read", requestId: 1 });
   assertEquals(sleeper.role, "follower");
-  assertEquals(nodeOf(frozen, 1).reads.map(({ kind }) => kind), ["refused"]);
+  assertEquals(coreNode(frozen, 1).reads.map(({ kind }) => kind), ["refused"]);
 });
 
 Deno.test("a leader whose disk hangs gives leadership away", () => {
-  const cluster = startCluster("1 2 3");
-  elect(cluster, 1);
+  const cluster = startCores("1 2 3");
+  electNode(cluster, 1);
   elapse(cluster, 200);
-  nodeOf(cluster, 1).autoPersist = false;
-  input(cluster, 1, {
+  coreNode(cluster, 1).autoPersist = false;
+  stepCore(cluster, 1, {
     kind: "propose",
     proposals: [{ id: 1, kind: "command", data: new Uint8Array() }],
   });
@@ -369,66 +378,66 @@ Deno.test("a leader whose disk hangs gives leadership away", () => {
   elapse(cluster, 300);
   assertEquals(coreAt(cluster, 1).role, "follower");
   assert([2, 3].some((id) => coreAt(cluster, id).role === "leader"));
-  deliver(cluster);
+  deliverAll(cluster);
 });
 
 Deno.test("a fast election is won also where a write takes longer than a heartbeat", () => {
-  const cluster = startCluster("1 2 3");
-  elect(cluster, 1);
+  const cluster = startCores("1 2 3");
+  electNode(cluster, 1);
   elapse(cluster, 200);
   crash(cluster, 1);
   for (const id of [2, 3]) {
-    nodeOf(cluster, id).autoPersist = false;
-    input(cluster, id, { kind: "peer_gone", peer: 1 });
+    coreNode(cluster, id).autoPersist = false;
+    stepCore(cluster, id, { kind: "peer_gone", peer: 1 });
   }
-  deliver(cluster);
+  deliverAll(cluster);
   for (let writes = 0; writes < 6; writes++) {
     elapse(cluster, 150);
     for (const id of [2, 3]) persist(cluster, id);
-    deliver(cluster);
+    deliverAll(cluster);
   }
   assert([2, 3].some((id) => coreAt(cluster, id).role === "leader"));
 });
 
 Deno.test("a leader hears of no other election while it leads, and of a later term at once", () => {
-  const cluster = startCluster("1 2 3");
-  const leader = elect(cluster, 1);
+  const cluster = startCores("1 2 3");
+  const leader = electNode(cluster, 1);
   for (const kind of ["pre_vote", "vote"] as const) {
-    pass(cluster, ask({ kind, term: 9, early: true }));
+    deliverOne(cluster, ask({ kind, term: 9, early: true }));
   }
   assertEquals(answers(cluster), ["no t2", "no t2"]);
   assertEquals([leader.role, leader.term], ["leader", 2]);
-  const heartbeat = message(1, 2, 1, {
+  const heartbeat = testMessage(1, 2, 1, {
     kind: "heartbeat",
     commit: 1,
     round: 1,
     sentAtMs: 0,
   });
-  pass(cluster, heartbeat);
+  deliverOne(cluster, heartbeat);
   const answer = cluster.sent.at(-1);
   assertEquals([answer?.kind, answer?.term], ["heartbeat_response", 2]);
-  pass(
+  deliverOne(
     cluster,
-    message(2, 1, 9, { kind: "heartbeat_response", round: 0, sentAtMs: 0 }),
+    testMessage(2, 1, 9, { kind: "heartbeat_response", round: 0, sentAtMs: 0 }),
   );
   assertEquals([leader.role, leader.term], ["follower", 9]);
 });
 
 Deno.test("neither a pre-vote for another term nor an own vote for a past one counts", () => {
-  const cluster = startCluster("1 2 3");
-  const { core } = nodeOf(cluster, 1);
-  nodeOf(cluster, 1).autoPersist = false;
+  const cluster = startCores("1 2 3");
+  const { core } = coreNode(cluster, 1);
+  coreNode(cluster, 1).autoPersist = false;
   const grant = {
     kind: "pre_vote_response",
     granted: true,
     removedAt: 0,
   } as const;
-  input(cluster, 1, { kind: "campaign" });
-  pass(cluster, message(2, 1, 9, grant));
+  stepCore(cluster, 1, { kind: "campaign" });
+  deliverOne(cluster, testMessage(2, 1, 9, grant));
   assertEquals(core.role, "pre_candidate");
-  pass(cluster, message(2, 1, 2, grant));
-  input(cluster, 1, { kind: "campaign" });
-  pass(cluster, message(2, 1, 3, grant));
+  deliverOne(cluster, testMessage(2, 1, 2, grant));
+  stepCore(cluster, 1, { kind: "campaign" });
+  deliverOne(cluster, testMessage(2, 1, 3, grant));
   assertEquals([core.role, core.term], ["candidate", 3]);
   persist(cluster, 1, 1);
   assertEquals(core.votes.size, 0);
@@ -437,18 +446,18 @@ Deno.test("neither a pre-vote for another term nor an own vote for a past one co
 });
 
 Deno.test("with leases nobody hurries when the leader is gone, without them again somebody does", () => {
-  const cluster = startCluster(configure("1 2 3", true));
+  const cluster = startCores(testConfiguration("1 2 3", true));
   cluster.nowMs += 1000;
-  elect(cluster, 1);
+  electNode(cluster, 1);
   elapse(cluster, 200);
-  input(cluster, 2, { kind: "peer_gone", peer: 1 });
+  stepCore(cluster, 2, { kind: "peer_gone", peer: 1 });
   elapse(cluster, 50, [2]);
   assertEquals([coreAt(cluster, 2).role, coreAt(cluster, 2).fast], [
     "follower",
     false,
   ]);
   const change = { kind: "lease_reads", enabled: false } as const;
-  input(cluster, 1, {
+  stepCore(cluster, 1, {
     kind: "change",
     requestId: 1,
     change,
@@ -457,17 +466,19 @@ Deno.test("with leases nobody hurries when the leader is gone, without them agai
   });
   elapse(cluster, 200);
   crash(cluster, 1);
-  for (const id of [2, 3]) input(cluster, id, { kind: "peer_gone", peer: 1 });
+  for (const id of [2, 3]) {
+    stepCore(cluster, id, { kind: "peer_gone", peer: 1 });
+  }
   elapse(cluster, 50);
   assertEquals(coreAt(cluster, 2).role, "leader");
 });
 
 Deno.test("elections that can't be won become rare, also where the leader's process is gone", () => {
-  const cluster = startCluster("1 2 3");
-  elect(cluster, 1);
+  const cluster = startCores("1 2 3");
+  electNode(cluster, 1);
   elapse(cluster, 200);
   isolate(cluster, 3);
-  input(cluster, 3, { kind: "peer_gone", peer: 1 });
+  stepCore(cluster, 3, { kind: "peer_gone", peer: 1 });
   elapse(cluster, 3000);
   const before = cluster.sent.length;
   elapse(cluster, 10_000);

@@ -7,18 +7,18 @@ import {
   truncateConfigurations,
 } from "./configuration.ts";
 import {
-  append,
   appendNew,
+  appendToLog,
   entryAt,
+  entrySize,
   lastIndex,
-  sizeOf,
-  truncate,
+  truncateLog,
 } from "./log.ts";
 import type { Core, LeaderState } from "./state.ts";
 import type { Entry, EntryKind, Index } from "./types.ts";
 
 /** Appends a new entry on the leader. A configuration takes effect at once (paper §6). */
-export function appendOwn(
+export function appendAsLeader(
   core: Core,
   leader: LeaderState,
   kind: EntryKind,
@@ -26,14 +26,14 @@ export function appendOwn(
 ): Entry {
   invariant(core.role === "leader", `a ${core.role} can't create entries`);
   const entry = appendNew(core.log, core.term, kind, data);
-  leader.uncommittedBytes += sizeOf(entry);
+  leader.uncommittedBytes += entrySize(entry);
   noteConfiguration(core, entry);
   return entry;
 }
 
 /** Appends an entry that the leader sent. */
 export function appendReceived(core: Core, entry: Entry): void {
-  append(core.log, entry);
+  appendToLog(core.log, entry);
   noteConfiguration(core, entry);
 }
 
@@ -52,7 +52,7 @@ export function truncateFrom(core: Core, index: Index): void {
     index > core.commit,
     `entry ${index} is committed (up to ${core.commit}) and can't be dropped`,
   );
-  truncate(core.log, index);
+  truncateLog(core.log, index);
   truncateConfigurations(core.configurations, index);
   for (const persist of core.persists) {
     persist.lastIndex = Math.min(persist.lastIndex, index - 1);
@@ -68,17 +68,17 @@ export function advanceCommit(core: Core, index: Index): void {
   if (index <= core.commit) return;
   if (core.leader) {
     for (let at = core.commit + 1; at <= index; at++) {
-      core.leader.uncommittedBytes -= sizeOf(entryAt(core.log, at));
+      core.leader.uncommittedBytes -= entrySize(entryAt(core.log, at));
     }
   }
   const before = configurationAt(core.configurations, core.commit);
   core.commit = index;
   const after = configurationAt(core.configurations, index);
-  if (after.index > before.index) settleConfiguration(core, before, after);
+  if (after.index > before.index) updateRemovedAt(core, before, after);
 }
 
 /** Updates `removedAt` from the newly committed configuration. */
-function settleConfiguration(
+function updateRemovedAt(
   core: Core,
   before: ConfigurationAt,
   after: ConfigurationAt,
@@ -93,6 +93,6 @@ function settleConfiguration(
 export function recountUncommitted(core: Core, leader: LeaderState): void {
   leader.uncommittedBytes = 0;
   for (let at = core.commit + 1; at <= lastIndex(core.log); at++) {
-    leader.uncommittedBytes += sizeOf(entryAt(core.log, at));
+    leader.uncommittedBytes += entrySize(entryAt(core.log, at));
   }
 }

@@ -1,7 +1,12 @@
-import { appendOwn } from "./entries.ts";
-import type { Forward, ForwardRefused, Proposal, Refusal } from "./messages.ts";
+import { appendAsLeader } from "./entries.ts";
+import type {
+  ForwardRefused,
+  ForwardRequest,
+  Proposal,
+  ProposalRefusal,
+} from "./messages.ts";
 import { send } from "./outbox.ts";
-import { noteEager } from "./replication.ts";
+import { noteWaitingMember } from "./replication.ts";
 import type { Core, LeaderState } from "./state.ts";
 
 /** Appends proposals on the leader, or forwards them to it. */
@@ -18,9 +23,9 @@ export function onPropose(core: Core, proposals: readonly Proposal[]): void {
 }
 
 /** Appends proposals that another member forwarded, and reports the refused ones back. */
-export function onForward(core: Core, request: Forward): void {
-  noteEager(core, request.from);
-  const refused = new Map<Refusal, number[]>();
+export function onForward(core: Core, request: ForwardRequest): void {
+  noteWaitingMember(core, request.from);
+  const refused = new Map<ProposalRefusal, number[]>();
   for (const proposal of request.proposals) {
     const reason = core.leader
       ? appendProposal(core, core.leader, proposal)
@@ -51,19 +56,19 @@ function appendProposal(
   core: Core,
   leader: LeaderState,
   proposal: Proposal,
-): Refusal | null {
+): ProposalRefusal | null {
   const { maxEntryBytes, maxUncommittedBytes } = core.options;
   if (proposal.data.length > maxEntryBytes) return "too_large";
   if (leader.transfer) return "transferring";
   if (leader.uncommittedBytes >= maxUncommittedBytes) return "busy";
-  appendOwn(core, leader, proposal.kind, proposal.data);
+  appendAsLeader(core, leader, proposal.kind, proposal.data);
   return null;
 }
 
 function refuse(
   core: Core,
   proposals: readonly Proposal[],
-  reason: Refusal,
+  reason: ProposalRefusal,
 ): void {
   for (const { id } of proposals) {
     const { leaderId } = core;

@@ -2,7 +2,7 @@ import { maybePromote } from "./membership.ts";
 import type { HeartbeatResponse } from "./messages.ts";
 import { send } from "./outbox.ts";
 import { confirmReads } from "./reads.ts";
-import { pokeIfStuck } from "./replication.ts";
+import { probeIfStalled } from "./replication.ts";
 import { retrySnapshot } from "./snapshot_send.ts";
 import type { Core, LeaderState } from "./state.ts";
 
@@ -33,7 +33,7 @@ export function onHeartbeatResponse(
   progress.gone = false;
   progress.ackedRound = Math.max(progress.ackedRound, response.round);
   progress.leaseFromMs = Math.max(progress.leaseFromMs, response.sentAtMs);
-  pokeIfStuck(core, progress);
+  probeIfStalled(core, progress);
   confirmReads(core, leader);
   maybePromote(core, leader, progress);
 }

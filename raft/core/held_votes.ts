@@ -1,10 +1,10 @@
-import { answer } from "./outbox.ts";
+import { sendReply } from "./outbox.ts";
 import type { Core } from "./state.ts";
 import type { VoteRequest } from "./messages.ts";
 
 /** Refuses a vote or pre-vote, in the node's own term. */
 export function refuseVote(core: Core, request: VoteRequest): void {
-  answer(core, request, core.term, {
+  sendReply(core, request, core.term, {
     kind: request.kind === "vote" ? "vote_response" : "pre_vote_response",
     granted: false,
     removedAt: 0,

@@ -43,15 +43,15 @@ export const WITNESS_DELAY_RATIO = 1.5;
 /** The interval between a witness's attempts to transfer leadership to a data member, in election timeouts. */
 export const WITNESS_YIELD_INTERVAL_RATIO = 10;
 /** How long a new commit index waits for an append to carry it. */
-export const COMMIT_NEWS_DELAY_MS = 2;
+export const COMMIT_NOTIFY_DELAY_MS = 2;
 /** While an append is unacknowledged, new entries are batched for up to this long. */
-export const GATHER_MS = 1;
+export const APPEND_BATCH_DELAY_MS = 1;
 /** A batch of this many entries is sent without delay. */
-export const GATHER_ENTRIES = 256;
+export const APPEND_BATCH_ENTRIES = 256;
 /** A batch of this size is sent without delay. */
-export const GATHER_BYTES = 64 << 10;
+export const APPEND_BATCH_BYTES = 64 << 10;
 /** How long after its last request a member is notified of commits at once, in election timeouts. */
-export const EAGER_RATIO = 1;
+export const WAITING_MEMBER_RATIO = 1;
 /** When the leader's process is gone, the survivors campaign this far apart. */
 export const FAST_ELECTION_STEP_MS = 20;
 /** The minimum random delay before a failed fast election is retried. */

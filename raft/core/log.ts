@@ -14,7 +14,7 @@ export interface Log {
   savedIndex: Index;
   /** The last durable index. */
   stableIndex: Index;
-  /** The size of all entries, as {@linkcode sizeOf} counts. */
+  /** The size of all entries, as {@linkcode entrySize} counts. */
   sizeBytes: number;
 }
 
@@ -31,7 +31,7 @@ export function createLog(
       entry.index === baseIndex + 1 + i,
       `entry ${entry.index} stands where ${baseIndex + 1 + i} belongs`,
     );
-    sizeBytes += sizeOf(entry);
+    sizeBytes += entrySize(entry);
   }
   return {
     baseIndex,
@@ -44,7 +44,7 @@ export function createLog(
 }
 
 /** The size of an entry as all size limits count it. */
-export function sizeOf(entry: Entry): number {
+export function entrySize(entry: Entry): number {
   return entry.data.length + ENTRY_OVERHEAD_BYTES;
 }
 
@@ -77,7 +77,7 @@ export function entryAt(log: Log, index: Index): Entry {
 }
 
 /** The entries from `from` on, bounded by number and size, but at least one if there is one. */
-export function slice(
+export function sliceLog(
   log: Log,
   from: Index,
   maxEntries: number,
@@ -89,7 +89,7 @@ export function slice(
   let end = start;
   let bytes = 0;
   while (end < limit) {
-    bytes += sizeOf(present(log.entries[end], "an entry"));
+    bytes += entrySize(present(log.entries[end], "an entry"));
     if (bytes > maxBytes && end > start) break;
     end++;
   }
@@ -104,12 +104,12 @@ export function appendNew(
   data: Uint8Array,
 ): Entry {
   const entry: Entry = { index: lastIndex(log) + 1, term, kind, data };
-  append(log, entry);
+  appendToLog(log, entry);
   return entry;
 }
 
 /** Appends an entry, which must be the next. */
-export function append(log: Log, entry: Entry): void {
+export function appendToLog(log: Log, entry: Entry): void {
   invariant(
     entry.index === lastIndex(log) + 1 && entry.term >= lastTerm(log),
     `entry ${entry.index} of term ${entry.term} can't follow ${
@@ -117,21 +117,21 @@ export function append(log: Log, entry: Entry): void {
     } of term ${lastTerm(log)}`,
   );
   log.entries.push(entry);
-  log.sizeBytes += sizeOf(entry);
+  log.sizeBytes += entrySize(entry);
 }
 
 /** Drops the entries from `index` on. */
-export function truncate(log: Log, index: Index): void {
+export function truncateLog(log: Log, index: Index): void {
   invariant(index > log.baseIndex, `can't truncate at ${index}: compacted`);
   while (lastIndex(log) >= index) {
-    log.sizeBytes -= sizeOf(present(log.entries.pop(), "the last entry"));
+    log.sizeBytes -= entrySize(present(log.entries.pop(), "the last entry"));
   }
   log.savedIndex = Math.min(log.savedIndex, index - 1);
   log.stableIndex = Math.min(log.stableIndex, index - 1);
 }
 
 /** Discards the entries up to and including `index`. */
-export function compact(log: Log, index: Index): void {
+export function dropLogPrefix(log: Log, index: Index): void {
   if (index <= log.baseIndex) return;
   invariant(
     index <= log.stableIndex,
@@ -139,13 +139,13 @@ export function compact(log: Log, index: Index): void {
   );
   log.baseTerm = entryAt(log, index).term;
   for (const entry of log.entries.splice(0, index - log.baseIndex)) {
-    log.sizeBytes -= sizeOf(entry);
+    log.sizeBytes -= entrySize(entry);
   }
   log.baseIndex = index;
 }
 
 /** Empties the log and sets its base to an installed snapshot. */
-export function reset(log: Log, index: Index, term: Term): void {
+export function clearLog(log: Log, index: Index, term: Term): void {
   log.entries.length = 0;
   log.sizeBytes = 0;
   log.baseIndex = index;

@@ -1,28 +1,28 @@
 import { assertEquals, assertThrows } from "@std/assert";
 import { InvariantError } from "../../base/mod.ts";
-import { entry } from "../../testing/raft/core/cluster_kit.ts";
+import { testEntry } from "../../testing/raft/core/cluster_kit.ts";
 import {
-  append,
   appendNew,
-  compact,
+  appendToLog,
+  clearLog,
   conflictByTerm,
   createLog,
+  dropLogPrefix,
   ENTRY_OVERHEAD_BYTES,
   entryAt,
   isUpToDate,
   lastIndex,
   lastTerm,
   type Log,
-  reset,
-  slice,
+  sliceLog,
   termAt,
-  truncate,
+  truncateLog,
 } from "./log.ts";
 
 /** Entries 4 to 9 of terms 2 2 3 3 5 5 behind a base at 3 of term 1, each of 10 bytes. */
 function sample(): Log {
   const terms = [2, 2, 3, 3, 5, 5];
-  return createLog(3, 1, terms.map((term, i) => entry(4 + i, term, 10)));
+  return createLog(3, 1, terms.map((term, i) => testEntry(4 + i, term, 10)));
 }
 
 const SIZE = ENTRY_OVERHEAD_BYTES + 10;
@@ -44,7 +44,7 @@ Deno.test("a log knows terms from its base to its end, and nothing beyond", () =
   }
 });
 
-Deno.test("slice() keeps its bounds but always gives one entry", () => {
+Deno.test("sliceLog() keeps its bounds but always gives one entry", () => {
   const table = [
     { from: 4, entries: 9, bytes: 9999, expected: [4, 5, 6, 7, 8, 9] },
     { from: 4, entries: 2, bytes: 9999, expected: [4, 5] },
@@ -54,15 +54,17 @@ Deno.test("slice() keeps its bounds but always gives one entry", () => {
     { from: 10, entries: 9, bytes: 9999, expected: [] },
   ];
   for (const { from, entries, bytes, expected } of table) {
-    const indexes = slice(sample(), from, entries, bytes).map((e) => e.index);
+    const indexes = sliceLog(sample(), from, entries, bytes).map((e) =>
+      e.index
+    );
     assertEquals(indexes, expected);
   }
-  assertThrows(() => slice(sample(), 3, 1, 1), InvariantError);
+  assertThrows(() => sliceLog(sample(), 3, 1, 1), InvariantError);
 });
 
-Deno.test("append() refuses a gap, a repetition and a term that goes back", () => {
-  for (const wrong of [entry(11, 5), entry(9, 5), entry(10, 4)]) {
-    assertThrows(() => append(sample(), wrong), InvariantError);
+Deno.test("appendToLog() refuses a gap, a repetition and a term that goes back", () => {
+  for (const wrong of [testEntry(11, 5), testEntry(9, 5), testEntry(10, 4)]) {
+    assertThrows(() => appendToLog(sample(), wrong), InvariantError);
   }
   const log = sample();
   assertEquals(appendNew(log, 6, "noop", new Uint8Array()).index, 10);
@@ -72,7 +74,7 @@ Deno.test("append() refuses a gap, a repetition and a term that goes back", () =
 Deno.test("what is cut off counts neither as written nor as durable nor in bytes", () => {
   for (const index of [4, 7, 9, 10]) {
     const log = sample();
-    truncate(log, index);
+    truncateLog(log, index);
     const kept = index - 1;
     assertEquals([lastIndex(log), log.savedIndex, log.stableIndex], [
       kept,
@@ -81,13 +83,13 @@ Deno.test("what is cut off counts neither as written nor as durable nor in bytes
     ]);
     assertEquals(log.sizeBytes, (kept - 3) * SIZE);
   }
-  assertThrows(() => truncate(sample(), 3), InvariantError);
+  assertThrows(() => truncateLog(sample(), 3), InvariantError);
 });
 
-Deno.test("compact() keeps the term of its last entry and refuses what is not durable", () => {
+Deno.test("dropLogPrefix() keeps the term of its last entry and refuses what is not durable", () => {
   for (const index of [2, 3, 4, 7, 9]) {
     const log = sample();
-    compact(log, index);
+    dropLogPrefix(log, index);
     const base = Math.max(index, 3);
     assertEquals([log.baseIndex, log.baseTerm, lastIndex(log)], [
       base,
@@ -97,14 +99,14 @@ Deno.test("compact() keeps the term of its last entry and refuses what is not du
     assertEquals(log.sizeBytes, (9 - base) * SIZE);
   }
   const log = sample();
-  append(log, entry(10, 5));
-  assertThrows(() => compact(log, 10), InvariantError);
+  appendToLog(log, testEntry(10, 5));
+  assertThrows(() => dropLogPrefix(log, 10), InvariantError);
 });
 
-Deno.test("reset() leaves a durable, empty log behind the snapshot", () => {
+Deno.test("clearLog() leaves a durable, empty log behind the snapshot", () => {
   const log = sample();
-  append(log, entry(10, 5));
-  reset(log, 7, 4);
+  appendToLog(log, testEntry(10, 5));
+  clearLog(log, 7, 4);
   const { baseIndex, baseTerm, savedIndex, stableIndex, sizeBytes } = log;
   assertEquals([baseIndex, baseTerm, savedIndex, stableIndex, sizeBytes], [
     7,

@@ -7,20 +7,20 @@ import {
   memberOf,
   votersOf,
 } from "./configuration.ts";
-import { configurationCommitted, maybeCommit } from "./commit.ts";
-import type { Input } from "./effects.ts";
-import { appendOwn } from "./entries.ts";
+import { isConfigurationCommitted, maybeCommit } from "./commit.ts";
+import type { CoreInput } from "./effects.ts";
+import { appendAsLeader } from "./entries.ts";
 import { lastIndex } from "./log.ts";
 import { createProgress, type Progress } from "./progress.ts";
 import { majority } from "./quorum.ts";
 import { configurationOf, type Core, type LeaderState } from "./state.ts";
-import { isActive } from "./transfer.ts";
+import { isRecentlyActive } from "./transfer.ts";
 import type { Configuration } from "./types.ts";
 
-type ChangeInput = Extract<Input, { kind: "change" }>;
+type ChangeInput = Extract<CoreInput, { kind: "change" }>;
 
 /** Changes the configuration by one step (dissertation §4.1). */
-export function onChange(core: Core, input: ChangeInput): void {
+export function onMembershipChange(core: Core, input: ChangeInput): void {
   const { requestId, change } = input;
   const { leader, outbox } = core;
   const next = leader ? decideChange(core, leader, input) : "not_leader";
@@ -65,7 +65,7 @@ function obstacleToChange(
 ): ChangeRefusal | null {
   if (leader.transfer) return "transferring";
   if (core.commit < leader.termStartIndex) return "not_ready";
-  return configurationCommitted(core) ? null : "change_pending";
+  return isConfigurationCommitted(core) ? null : "change_pending";
 }
 
 function hasActiveMajority(
@@ -77,7 +77,7 @@ function hasActiveMajority(
   const active = voters.filter((voter) => {
     if (voter === core.id) return true;
     const progress = leader.progress.get(voter);
-    return progress !== undefined && isActive(core, progress);
+    return progress !== undefined && isRecentlyActive(core, progress);
   });
   return active.length >= majority(voters.length);
 }
@@ -87,7 +87,7 @@ export function hasCaughtUp(
   core: Core,
   progress: Progress | undefined,
 ): boolean {
-  return progress !== undefined && isActive(core, progress) &&
+  return progress !== undefined && isRecentlyActive(core, progress) &&
     progress.match > 0 &&
     lastIndex(core.log) - progress.match <= core.options.promotionLagEntries;
 }
@@ -115,7 +115,7 @@ function appendChange(
   next: Configuration,
 ): number {
   const data = encodeConfiguration(next);
-  const { index } = appendOwn(core, leader, "configuration", data);
+  const { index } = appendAsLeader(core, leader, "configuration", data);
   if (change.kind === "add") {
     // Start at the end of the log: the member's first response says how far to go back.
     const progress = createProgress(change.id, index, core.nowMs);

@@ -9,7 +9,7 @@ import type {
 } from "./types.ts";
 
 /** The fields of every message: sender, receiver and term. */
-export interface Envelope {
+export interface MessageEnvelope {
   readonly from: NodeId;
   readonly fromIncarnation: Incarnation;
   readonly to: NodeId;
@@ -20,7 +20,7 @@ export interface Envelope {
 }
 
 /** Asks whether a vote would be granted (dissertation §9.6), or for the vote itself (paper §5.2). */
-export interface VoteRequest extends Envelope {
+export interface VoteRequest extends MessageEnvelope {
   readonly kind: "pre_vote" | "vote";
   readonly lastIndex: Index;
   readonly lastTerm: Term;
@@ -31,7 +31,7 @@ export interface VoteRequest extends Envelope {
 }
 
 /** Answers a {@linkcode VoteRequest}. */
-export interface VoteResponse extends Envelope {
+export interface VoteResponse extends MessageEnvelope {
   readonly kind: "pre_vote_response" | "vote_response";
   readonly granted: boolean;
   /** Above 0: the sender's committed configuration, made at this index, has no such member. */
@@ -39,7 +39,7 @@ export interface VoteResponse extends Envelope {
 }
 
 /** Replicates entries (paper §5.3). */
-export interface AppendRequest extends Envelope {
+export interface AppendRequest extends MessageEnvelope {
   readonly kind: "append";
   readonly prevIndex: Index;
   readonly prevTerm: Term;
@@ -48,7 +48,7 @@ export interface AppendRequest extends Envelope {
 }
 
 /** Answers an {@linkcode AppendRequest}. A success is sent only after the entries are durable. */
-export interface AppendResponse extends Envelope {
+export interface AppendResponse extends MessageEnvelope {
   readonly kind: "append_response";
   readonly ok: boolean;
   /** With `ok` the last index known to match; else the `prevIndex` that did not. */
@@ -59,7 +59,7 @@ export interface AppendResponse extends Envelope {
 }
 
 /** Prevents elections, carries the commit index, and confirms leadership for reads. */
-export interface Heartbeat extends Envelope {
+export interface Heartbeat extends MessageEnvelope {
   readonly kind: "heartbeat";
   /** Never above the receiver's match index. */
   readonly commit: Index;
@@ -70,14 +70,14 @@ export interface Heartbeat extends Envelope {
 }
 
 /** Answers a {@linkcode Heartbeat}. */
-export interface HeartbeatResponse extends Envelope {
+export interface HeartbeatResponse extends MessageEnvelope {
   readonly kind: "heartbeat_response";
   readonly round: number;
   readonly sentAtMs: number;
 }
 
 /** Carries a snapshot chunk to a member that needs entries which the leader has compacted (paper §7). */
-export interface SnapshotChunk extends Envelope {
+export interface SnapshotChunk extends MessageEnvelope {
   readonly kind: "snapshot_chunk";
   readonly snapshot: SnapshotMeta;
   readonly offset: number;
@@ -85,7 +85,7 @@ export interface SnapshotChunk extends Envelope {
 }
 
 /** Answers a {@linkcode SnapshotChunk} with the receiver's progress. */
-export interface SnapshotResponse extends Envelope {
+export interface SnapshotResponse extends MessageEnvelope {
   readonly kind: "snapshot_response";
   readonly index: Index;
   /** The next byte wanted. */
@@ -95,12 +95,12 @@ export interface SnapshotResponse extends Envelope {
 }
 
 /** Tells the target of a transfer to start its election now (dissertation §3.10). */
-export interface TimeoutNow extends Envelope {
+export interface TimeoutNow extends MessageEnvelope {
   readonly kind: "timeout_now";
 }
 
 /** Asks the leader to hand leadership to the sender. */
-export interface TransferRequest extends Envelope {
+export interface TransferRequest extends MessageEnvelope {
   readonly kind: "transfer_request";
 }
 
@@ -113,30 +113,34 @@ export interface Proposal {
 }
 
 /** Forwards proposals to the leader. Their identity is inside `data`, given by the first node. */
-export interface Forward extends Envelope {
+export interface ForwardRequest extends MessageEnvelope {
   readonly kind: "forward";
   readonly proposals: readonly Proposal[];
 }
 
 /** Why a proposal was not appended. */
-export type Refusal = "not_leader" | "busy" | "transferring" | "too_large";
+export type ProposalRefusal =
+  | "not_leader"
+  | "busy"
+  | "transferring"
+  | "too_large";
 
 /** Says that forwarded proposals were not appended. */
-export interface ForwardRefused extends Envelope {
+export interface ForwardRefused extends MessageEnvelope {
   readonly kind: "forward_refused";
   readonly ids: readonly number[];
-  readonly reason: Refusal;
+  readonly reason: ProposalRefusal;
   readonly leaderId: NodeId;
 }
 
 /** Asks the leader for an index at which a read is linearizable (dissertation §6.4). */
-export interface ReadIndexRequest extends Envelope {
+export interface ReadIndexRequest extends MessageEnvelope {
   readonly kind: "read_index";
   readonly requestId: number;
 }
 
 /** Answers a {@linkcode ReadIndexRequest}; an index of 0 refuses. */
-export interface ReadIndexResponse extends Envelope {
+export interface ReadIndexResponse extends MessageEnvelope {
   readonly kind: "read_index_response";
   readonly requestId: number;
   readonly index: Index;
@@ -154,12 +158,12 @@ export type Message =
   | SnapshotResponse
   | TimeoutNow
   | TransferRequest
-  | Forward
+  | ForwardRequest
   | ForwardRefused
   | ReadIndexRequest
   | ReadIndexResponse;
 
 /** A message without its envelope. */
 export type MessageBody<M extends Message = Message> = M extends Message
-  ? Omit<M, keyof Envelope>
+  ? Omit<M, keyof MessageEnvelope>
   : never;

@@ -1,12 +1,12 @@
 import { memberOf } from "./configuration.ts";
-import type { Envelope, Message, MessageBody } from "./messages.ts";
+import type { Message, MessageBody, MessageEnvelope } from "./messages.ts";
 import { configurationOf, type Core } from "./state.ts";
 import type { Incarnation, NodeId, Term } from "./types.ts";
 
 /** Sends a message that need not wait for a disk write. */
 export function send(core: Core, to: NodeId, body: MessageBody): void {
   core.outbox.messages.push(
-    seal(core, to, incarnationOf(core, to), core.term, body),
+    withEnvelope(core, to, incarnationOf(core, to), core.term, body),
   );
 }
 
@@ -17,33 +17,39 @@ export function sendWhenDurable(
   body: MessageBody,
 ): void {
   core.outbox.deferred.push(
-    seal(core, to, incarnationOf(core, to), core.term, body),
+    withEnvelope(core, to, incarnationOf(core, to), core.term, body),
   );
 }
 
 /** The sender of a request. The reply goes to this incarnation, which the local configuration may not have yet. */
-export type Asker = Pick<Envelope, "from" | "fromIncarnation">;
+export type Requester = Pick<MessageEnvelope, "from" | "fromIncarnation">;
 
 /** Replies with the given term, because a pre-vote refers to a future term. */
-export function answer(
+export function sendReply(
   core: Core,
-  asker: Asker,
+  requester: Requester,
   term: Term,
   body: MessageBody,
 ): void {
   core.outbox.messages.push(
-    seal(core, asker.from, asker.fromIncarnation, term, body),
+    withEnvelope(core, requester.from, requester.fromIncarnation, term, body),
   );
 }
 
 /** Replies once this node's current state is durable. Used for granted votes and acknowledgements. */
-export function answerWhenDurable(
+export function sendReplyWhenDurable(
   core: Core,
-  asker: Asker,
+  requester: Requester,
   body: MessageBody,
 ): void {
   core.outbox.deferred.push(
-    seal(core, asker.from, asker.fromIncarnation, core.term, body),
+    withEnvelope(
+      core,
+      requester.from,
+      requester.fromIncarnation,
+      core.term,
+      body,
+    ),
   );
 }
 
@@ -55,7 +61,7 @@ export function sendInTerm(
   body: MessageBody,
 ): void {
   core.outbox.messages.push(
-    seal(core, to, incarnationOf(core, to), term, body),
+    withEnvelope(core, to, incarnationOf(core, to), term, body),
   );
 }
 
@@ -65,7 +71,7 @@ function incarnationOf(core: Core, to: NodeId): Incarnation {
   return memberOf(configurationOf(core), to)?.incarnation ?? 0;
 }
 
-function seal(
+function withEnvelope(
   core: Core,
   to: NodeId,
   toIncarnation: Incarnation,

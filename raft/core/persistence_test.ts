@@ -1,23 +1,23 @@
 import { assertEquals } from "@std/assert";
 import {
-  configure,
   coreAt,
+  coreNode,
   crash,
-  deliver,
-  diskOf,
+  deliverAll,
+  deliverOne,
   elapse,
-  elect,
-  entry,
-  input,
-  message,
-  nodeOf,
-  pass,
+  electNode,
   persist,
-  propose,
-  restart,
-  startCluster,
+  proposeAt,
+  restartCore,
+  startCores,
+  stepCore,
   termsOf,
   type TestCluster,
+  testConfiguration,
+  testDisk,
+  testEntry,
+  testMessage,
 } from "../../testing/raft/core/cluster_kit.ts";
 import type { Message } from "./messages.ts";
 import type { Entry, Term } from "./types.ts";
@@ -31,7 +31,13 @@ function append(
   commit = 1,
 ): Message {
   const kind = "append";
-  return message(from, 1, term, { kind, prevIndex, prevTerm, entries, commit });
+  return testMessage(from, 1, term, {
+    kind,
+    prevIndex,
+    prevTerm,
+    entries,
+    commit,
+  });
 }
 
 /** How far member 1 has acknowledged, answer by answer. */
@@ -45,10 +51,10 @@ function acknowledged(cluster: TestCluster): string[] {
 }
 
 Deno.test("entries are acknowledged once they are durable, in the order of their writes", () => {
-  const cluster = startCluster("1 2 3");
-  nodeOf(cluster, 1).autoPersist = false;
-  pass(cluster, append(2, 2, [1, 1], [entry(2, 2)]));
-  pass(cluster, append(2, 2, [2, 2], [entry(3, 2)]));
+  const cluster = startCores("1 2 3");
+  coreNode(cluster, 1).autoPersist = false;
+  deliverOne(cluster, append(2, 2, [1, 1], [testEntry(2, 2)]));
+  deliverOne(cluster, append(2, 2, [2, 2], [testEntry(3, 2)]));
   assertEquals(acknowledged(cluster), []);
   persist(cluster, 1, 1);
   assertEquals(acknowledged(cluster), ["ok 2 t2"]);
@@ -57,25 +63,25 @@ Deno.test("entries are acknowledged once they are durable, in the order of their
 });
 
 Deno.test("a repeated append is acknowledged no sooner than the first one", () => {
-  const cluster = startCluster("1 2 3");
-  nodeOf(cluster, 1).autoPersist = false;
-  const first = append(2, 2, [1, 1], [entry(2, 2)]);
-  pass(cluster, first);
-  pass(cluster, first);
+  const cluster = startCores("1 2 3");
+  coreNode(cluster, 1).autoPersist = false;
+  const first = append(2, 2, [1, 1], [testEntry(2, 2)]);
+  deliverOne(cluster, first);
+  deliverOne(cluster, first);
   assertEquals(acknowledged(cluster), []);
   persist(cluster, 1);
   assertEquals(acknowledged(cluster), ["ok 2 t2", "ok 2 t2"]);
 });
 
 Deno.test("the write of an entry that was replaced does not make its successor durable (ABA)", () => {
-  const cluster = startCluster("1 2 3");
-  const { core } = nodeOf(cluster, 1);
-  nodeOf(cluster, 1).autoPersist = false;
-  pass(cluster, append(2, 2, [1, 1], [entry(2, 2), entry(3, 2)]));
-  pass(cluster, append(3, 3, [1, 1], [entry(2, 3), entry(3, 3)]));
+  const cluster = startCores("1 2 3");
+  const { core } = coreNode(cluster, 1);
+  coreNode(cluster, 1).autoPersist = false;
+  deliverOne(cluster, append(2, 2, [1, 1], [testEntry(2, 2), testEntry(3, 2)]));
+  deliverOne(cluster, append(3, 3, [1, 1], [testEntry(2, 3), testEntry(3, 3)]));
   persist(cluster, 1, 1);
   assertEquals(core.log.stableIndex, 1);
-  pass(cluster, append(2, 4, [3, 3], [entry(4, 4)]));
+  deliverOne(cluster, append(2, 4, [3, 3], [testEntry(4, 4)]));
   persist(cluster, 1, 1);
   assertEquals(core.log.stableIndex, 3);
   persist(cluster, 1);
@@ -84,88 +90,91 @@ Deno.test("the write of an entry that was replaced does not make its successor d
 });
 
 Deno.test("a single node commits what is durable, and nothing before", () => {
-  const cluster = startCluster("1");
-  elect(cluster, 1);
-  nodeOf(cluster, 1).autoPersist = false;
-  propose(cluster, 1);
-  const { core } = nodeOf(cluster, 1);
+  const cluster = startCores("1");
+  electNode(cluster, 1);
+  coreNode(cluster, 1).autoPersist = false;
+  proposeAt(cluster, 1);
+  const { core } = coreNode(cluster, 1);
   assertEquals(core.commit, 2);
   persist(cluster, 1);
   assertEquals(core.commit, 3);
 });
 
 Deno.test("a leader's own copy counts once it is durable", () => {
-  const cluster = startCluster("1 2 3");
-  const leader = elect(cluster, 1);
-  nodeOf(cluster, 1).autoPersist = false;
+  const cluster = startCores("1 2 3");
+  const leader = electNode(cluster, 1);
+  coreNode(cluster, 1).autoPersist = false;
   crash(cluster, 3);
-  propose(cluster, 1);
-  deliver(cluster);
+  proposeAt(cluster, 1);
+  deliverAll(cluster);
   assertEquals([leader.commit, coreAt(cluster, 2).log.stableIndex], [2, 3]);
   persist(cluster, 1);
   assertEquals(leader.commit, 3);
 });
 
 Deno.test("a leader's followers alone can commit while its disk is slow", () => {
-  const cluster = startCluster("1 2 3");
-  const leader = elect(cluster, 1);
-  nodeOf(cluster, 1).autoPersist = false;
-  propose(cluster, 1);
-  deliver(cluster);
+  const cluster = startCores("1 2 3");
+  const leader = electNode(cluster, 1);
+  coreNode(cluster, 1).autoPersist = false;
+  proposeAt(cluster, 1);
+  deliverAll(cluster);
   assertEquals([leader.commit, leader.log.stableIndex], [3, 2]);
 });
 
 Deno.test("a candidate asks for votes, and counts its own, once that is durable", () => {
-  const cluster = startCluster("1 2 3");
-  nodeOf(cluster, 1).autoPersist = false;
-  input(cluster, 1, { kind: "campaign" });
-  deliver(cluster);
-  const { core } = nodeOf(cluster, 1);
+  const cluster = startCores("1 2 3");
+  coreNode(cluster, 1).autoPersist = false;
+  stepCore(cluster, 1, { kind: "campaign" });
+  deliverAll(cluster);
+  const { core } = coreNode(cluster, 1);
   assertEquals([core.role, core.votes.size], ["candidate", 0]);
   assertEquals(cluster.sent.some(({ kind }) => kind === "vote"), false);
   persist(cluster, 1);
-  deliver(cluster);
+  deliverAll(cluster);
   assertEquals(core.role, "leader");
 });
 
 Deno.test("a vote of its own that comes late does not count for a later election", () => {
-  const cluster = startCluster("1 2 3");
-  nodeOf(cluster, 1).autoPersist = false;
-  input(cluster, 1, { kind: "campaign" });
-  deliver(cluster);
+  const cluster = startCores("1 2 3");
+  coreNode(cluster, 1).autoPersist = false;
+  stepCore(cluster, 1, { kind: "campaign" });
+  deliverAll(cluster);
   const body = { kind: "heartbeat", commit: 1, round: 0, sentAtMs: 0 } as const;
-  pass(cluster, message(2, 1, 2, body));
+  deliverOne(cluster, testMessage(2, 1, 2, body));
   persist(cluster, 1);
-  const { core } = nodeOf(cluster, 1);
+  const { core } = coreNode(cluster, 1);
   assertEquals([core.role, core.votes.size, core.votedFor], ["follower", 0, 1]);
 });
 
 Deno.test("what a restart finds is what was durable: term, vote, commit and entries", () => {
-  const cluster = startCluster("1 2 3");
-  pass(cluster, append(2, 2, [1, 1], [entry(2, 2), entry(3, 2)], 3));
-  nodeOf(cluster, 1).autoPersist = false;
-  pass(cluster, append(2, 3, [3, 2], [entry(4, 3)], 4));
+  const cluster = startCores("1 2 3");
+  deliverOne(
+    cluster,
+    append(2, 2, [1, 1], [testEntry(2, 2), testEntry(3, 2)], 3),
+  );
+  coreNode(cluster, 1).autoPersist = false;
+  deliverOne(cluster, append(2, 3, [3, 2], [testEntry(4, 3)], 4));
   crash(cluster, 1);
-  restart(cluster, 1);
-  const { core } = nodeOf(cluster, 1);
+  restartCore(cluster, 1);
+  const { core } = coreNode(cluster, 1);
   assertEquals([core.term, termsOf(core)], [2, [1, 2, 2]]);
   assertEquals(core.commit <= 3, true);
 });
 
 Deno.test("a group that lost power at once keeps everything it had committed", () => {
-  const cluster = startCluster("1 2 3");
-  elect(cluster, 1);
+  const cluster = startCores("1 2 3");
+  electNode(cluster, 1);
   for (let round = 0; round < 5; round++) {
-    propose(cluster, 1, 3);
-    deliver(cluster);
+    proposeAt(cluster, 1, 3);
+    deliverAll(cluster);
   }
-  for (const id of [1, 2, 3]) nodeOf(cluster, id).autoPersist = false;
-  propose(cluster, 1, 3);
-  deliver(cluster);
+  for (const id of [1, 2, 3]) coreNode(cluster, id).autoPersist = false;
+  proposeAt(cluster, 1, 3);
+  deliverAll(cluster);
   for (const id of [1, 2, 3]) {
     crash(cluster, id);
-    restart(cluster, id);
-    nodeOf(cluster, id).autoPersist = true;
+    restartCore(cluster, id);
+    coreNode(cluster, id).autoPersist = true;
   }
   elapse(cluster, 4000);
   // The harness compares every commit with what was committed before.
@@ -177,10 +186,13 @@ Deno.test("a group that lost power at once keeps everything it had committed", (
 });
 
 Deno.test("a node that held a longer tail before its crash accepts the group's", () => {
-  const founding = configure("1 2 3");
-  const disks = { 1: diskOf(founding, [2, 2, 2]), 2: diskOf(founding, [3]) };
-  const cluster = startCluster(founding, {}, disks);
-  elect(cluster, 2);
+  const founding = testConfiguration("1 2 3");
+  const disks = {
+    1: testDisk(founding, [2, 2, 2]),
+    2: testDisk(founding, [3]),
+  };
+  const cluster = startCores(founding, {}, disks);
+  electNode(cluster, 2);
   elapse(cluster, 300);
   assertEquals(termsOf(coreAt(cluster, 1)), [1, 3, 4]);
 });

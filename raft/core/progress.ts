@@ -33,9 +33,9 @@ export interface Progress {
   /** The highest commit index sent to the member. */
   sentCommit: Index;
   /** Until when the member is notified of commits at once, because it forwards proposals or reads. */
-  eagerUntilMs: number;
+  waitingUntilMs: number;
   /** Until when entries are batched for the next append; Infinity if none are waiting. */
-  gatherDueMs: number;
+  batchDueMs: number;
   /** When the member last responded in this term. */
   lastContactMs: number;
   /** The highest read round that the member acknowledged. */
@@ -43,7 +43,7 @@ export interface Progress {
   /** When the last acknowledged heartbeat was sent, by the leader's clock. */
   leaseFromMs: number;
   /** When the member was last probed for a lost append. */
-  pokedAtMs: number;
+  probedAtMs: number;
   /** Whether the transport reports the member's process as gone. */
   gone: boolean;
   readonly inflight: Inflight[];
@@ -62,12 +62,12 @@ export function createProgress(
     next,
     state: { kind: "probe", sent: false },
     sentCommit: 0,
-    eagerUntilMs: -Infinity,
-    gatherDueMs: Infinity,
+    waitingUntilMs: -Infinity,
+    batchDueMs: Infinity,
     lastContactMs: nowMs,
     ackedRound: 0,
     leaseFromMs: -Infinity,
-    pokedAtMs: nowMs,
+    probedAtMs: nowMs,
     gone: false,
     inflight: [],
     inflightBytes: 0,
@@ -115,7 +115,7 @@ export function addInflight(
 }
 
 /** Records that the member has all entries up to `index`. Returns whether the match index advanced. */
-export function acknowledge(progress: Progress, index: Index): boolean {
+export function recordAck(progress: Progress, index: Index): boolean {
   let answered = 0;
   for (const sent of progress.inflight) {
     if (sent.lastIndex > index) break;
@@ -140,7 +140,7 @@ export function freeOneInflight(progress: Progress): void {
  *
  * @returns False if the rejection is stale.
  */
-export function reject(
+export function recordRejection(
   progress: Progress,
   rejected: Index,
   hint: Index,
@@ -165,5 +165,5 @@ function clearInflight(progress: Progress): void {
   progress.inflight.length = 0;
   progress.inflightBytes = 0;
   // Only a streaming follower gathers. A deadline left in the past would wake the leader without end.
-  progress.gatherDueMs = Infinity;
+  progress.batchDueMs = Infinity;
 }

@@ -1,19 +1,19 @@
 import { assertEquals } from "@std/assert";
 import {
-  acknowledge,
   addInflight,
   becomeProbe,
   becomeReplicate,
   createProgress,
   freeOneInflight,
   type Progress,
-  reject,
+  recordAck,
+  recordRejection,
 } from "./progress.ts";
 
 /** A member that streams: 5 is known to be there, 6 to 8 and 9 to 10 are on their way. */
 function streaming(): Progress {
   const progress = createProgress(2, 6, 0);
-  acknowledge(progress, 5);
+  recordAck(progress, 5);
   becomeReplicate(progress);
   addInflight(progress, 8, 300);
   addInflight(progress, 10, 200);
@@ -21,7 +21,7 @@ function streaming(): Progress {
   return progress;
 }
 
-Deno.test("acknowledge() frees what is answered, and moves forward only", () => {
+Deno.test("recordAck() frees what is answered, and moves forward only", () => {
   const table = [
     { ack: 4, news: false, match: 5, next: 11, inflightBytes: 500 },
     { ack: 5, news: false, match: 5, next: 11, inflightBytes: 500 },
@@ -32,7 +32,7 @@ Deno.test("acknowledge() frees what is answered, and moves forward only", () => 
   ];
   for (const { ack, news, ...expected } of table) {
     const progress = streaming();
-    assertEquals(acknowledge(progress, ack), news, `ack ${ack}`);
+    assertEquals(recordAck(progress, ack), news, `ack ${ack}`);
     const { match, next, inflightBytes } = progress;
     assertEquals({ match, next, inflightBytes }, expected, `ack ${ack}`);
   }
@@ -41,14 +41,14 @@ Deno.test("acknowledge() frees what is answered, and moves forward only", () => 
 Deno.test("a rejection of something older than what matches changes nothing", () => {
   for (const rejected of [0, 4, 5]) {
     const progress = streaming();
-    assertEquals(reject(progress, rejected, 0), false);
+    assertEquals(recordRejection(progress, rejected, 0), false);
     assertEquals(progress.state.kind, "replicate");
   }
 });
 
 Deno.test("a rejection while streaming starts a probe behind the last match", () => {
   const progress = streaming();
-  assertEquals(reject(progress, 8, 7), true);
+  assertEquals(recordRejection(progress, 8, 7), true);
   const { next, inflightBytes, inflight, state } = progress;
   assertEquals([next, inflightBytes, inflight.length, state.kind], [
     6,
@@ -70,7 +70,7 @@ Deno.test("a rejected probe goes back to the hint, at least one, and never below
     const progress = createProgress(2, next, 0);
     progress.match = match;
     progress.state = { kind: "probe", sent: true };
-    const news = reject(progress, rejected, hint);
+    const news = recordRejection(progress, rejected, hint);
     assertEquals([news, progress.next], [rejected === next - 1, expected]);
     assertEquals(progress.state, { kind: "probe", sent: !news });
   }
@@ -94,7 +94,7 @@ Deno.test("a member that is sent a snapshot ignores rejections", () => {
     isUnreadable: false,
     sentAtMs: 0,
   };
-  assertEquals(reject(progress, 5, 0), false);
+  assertEquals(recordRejection(progress, 5, 0), false);
 });
 
 Deno.test("room made by force and by a probe leaves no byte counted", () => {

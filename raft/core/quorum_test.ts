@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { draw } from "../../base/mod.ts";
+import { nextRandom } from "../../base/mod.ts";
 import { countVotes, majority, majorityValue } from "./quorum.ts";
 
 Deno.test("majority() is the smallest number of which two sets always meet", () => {
@@ -16,7 +16,10 @@ Deno.test("majorityValue() is the highest value that a majority has reached", ()
   const random = { state: 1 };
   for (let run = 0; run < 2000; run++) {
     const length = 1 + run % 7;
-    const values = Array.from({ length }, () => Math.floor(draw(random) * 5));
+    const values = Array.from(
+      { length },
+      () => Math.floor(nextRandom(random) * 5),
+    );
     const reached = (value: number): boolean =>
       values.filter((each) => each >= value).length >= majority(length);
     const expected = Math.max(...values.filter(reached));

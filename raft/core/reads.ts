@@ -1,4 +1,4 @@
-import { configurationCommitted } from "./commit.ts";
+import { isConfigurationCommitted } from "./commit.ts";
 import { latestConfiguration } from "./configuration.ts";
 import { LEASE_DRIFT_RATIO } from "./limits.ts";
 import type { ReadIndexRequest, ReadIndexResponse } from "./messages.ts";
@@ -6,7 +6,7 @@ import { send } from "./outbox.ts";
 import type { Progress } from "./progress.ts";
 import { majorityValue } from "./quorum.ts";
 import { refuseRead } from "./read_refusals.ts";
-import { noteEager } from "./replication.ts";
+import { noteWaitingMember } from "./replication.ts";
 import {
   configurationOf,
   type Core,
@@ -33,7 +33,7 @@ export function onRead(core: Core, requestId: number): void {
 /** Handles a follower's ReadIndex request (dissertation §6.4). */
 export function onReadIndex(core: Core, request: ReadIndexRequest): void {
   const read = { requestId: request.requestId, from: request.from };
-  noteEager(core, request.from);
+  noteWaitingMember(core, request.from);
   if (core.leader) takeRead(core, core.leader, read);
   else refuseRead(core, read, "no_leader");
 }
@@ -69,7 +69,7 @@ function takeRead(core: Core, leader: LeaderState, read: PendingRead): void {
  */
 export function leaseHolds(core: Core, leader: LeaderState): boolean {
   if (!configurationOf(core).leaseReads || leader.leaseRevoked) return false;
-  if (leader.transfer || !configurationCommitted(core)) return false;
+  if (leader.transfer || !isConfigurationCommitted(core)) return false;
   if (core.commit < leader.termStartIndex) return false;
   // A member that has not persisted this configuration would forget its promise after a restart.
   const { index } = latestConfiguration(core.configurations);

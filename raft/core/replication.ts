@@ -1,43 +1,43 @@
 import { invariant } from "../../base/mod.ts";
 import { maybeCommit } from "./commit.ts";
 import {
-  COMMIT_NEWS_DELAY_MS,
-  EAGER_RATIO,
-  GATHER_BYTES,
-  GATHER_ENTRIES,
-  GATHER_MS,
+  APPEND_BATCH_BYTES,
+  APPEND_BATCH_DELAY_MS,
+  APPEND_BATCH_ENTRIES,
+  COMMIT_NOTIFY_DELAY_MS,
+  WAITING_MEMBER_RATIO,
 } from "./limits.ts";
 import {
   conflictByTerm,
+  entrySize,
   lastIndex,
   type Log,
-  sizeOf,
-  slice,
+  sliceLog,
   termAt,
 } from "./log.ts";
 import type { AppendResponse } from "./messages.ts";
 import { send } from "./outbox.ts";
 import {
-  acknowledge,
   addInflight,
   becomeReplicate,
   freeOneInflight,
   type Progress,
-  reject,
+  recordAck,
+  recordRejection,
 } from "./progress.ts";
 import type { Core, LeaderState } from "./state.ts";
 import { maybePromote } from "./membership.ts";
-import { beginSnapshot } from "./snapshot_send.ts";
+import { startSendingSnapshot } from "./snapshot_send.ts";
 import { continueTransfer } from "./transfer.ts";
 import type { Entry, NodeId } from "./types.ts";
 
 /** Sends every member its missing entries, as far as its in-flight window allows (paper §5.3). */
 export function replicate(core: Core, leader: LeaderState): void {
-  const isDue = core.nowMs >= leader.newsDueMs;
-  if (isDue) leader.newsDueMs = Infinity;
+  const isDue = core.nowMs >= leader.commitNotifyDueMs;
+  if (isDue) leader.commitNotifyDueMs = Infinity;
   for (const progress of leader.progress.values()) {
     replicateTo(core, progress);
-    tellCommit(core, leader, progress, isDue);
+    sendCommitIndex(core, leader, progress, isDue);
   }
 }
 
@@ -46,7 +46,7 @@ function replicateTo(core: Core, progress: Progress): void {
   const { state } = progress;
   if (state.kind === "snapshot") return;
   if (progress.next <= log.baseIndex) {
-    beginSnapshot(core, progress);
+    startSendingSnapshot(core, progress);
     return;
   }
   if (state.kind === "probe") {
@@ -55,7 +55,7 @@ function replicateTo(core: Core, progress: Progress): void {
     sendAppend(core, progress, nextEntries(core, progress));
     return;
   }
-  if (isGathering(core, progress)) return;
+  if (isBatching(core, progress)) return;
   while (progress.next <= lastIndex(log) && hasRoom(core, progress)) {
     const entries = nextEntries(core, progress);
     sendAppend(core, progress, entries);
@@ -68,19 +68,20 @@ function replicateTo(core: Core, progress: Progress): void {
  * Whether to delay a small append briefly while another is unacknowledged. A message costs sender and receiver more
  * than the entries in it.
  */
-function isGathering(core: Core, progress: Progress): boolean {
+function isBatching(core: Core, progress: Progress): boolean {
   const { log } = core;
   const waiting = lastIndex(log) - progress.next + 1;
-  const isSmall = waiting > 0 && waiting < GATHER_ENTRIES &&
+  const isSmall = waiting > 0 && waiting < APPEND_BATCH_ENTRIES &&
     progress.inflight.length > 0 &&
-    bytesOf(slice(log, progress.next, waiting, GATHER_BYTES)) < GATHER_BYTES;
-  if (!isSmall || core.nowMs >= progress.gatherDueMs) {
-    progress.gatherDueMs = Infinity;
+    bytesOf(sliceLog(log, progress.next, waiting, APPEND_BATCH_BYTES)) <
+      APPEND_BATCH_BYTES;
+  if (!isSmall || core.nowMs >= progress.batchDueMs) {
+    progress.batchDueMs = Infinity;
     return false;
   }
-  progress.gatherDueMs = Math.min(
-    progress.gatherDueMs,
-    core.nowMs + GATHER_MS,
+  progress.batchDueMs = Math.min(
+    progress.batchDueMs,
+    core.nowMs + APPEND_BATCH_DELAY_MS,
   );
   return true;
 }
@@ -93,12 +94,12 @@ function hasRoom(core: Core, progress: Progress): boolean {
 
 function nextEntries(core: Core, progress: Progress): Entry[] {
   const { maxAppendEntries, maxAppendBytes } = core.options;
-  return slice(core.log, progress.next, maxAppendEntries, maxAppendBytes);
+  return sliceLog(core.log, progress.next, maxAppendEntries, maxAppendBytes);
 }
 
 function bytesOf(entries: readonly Entry[]): number {
   let bytes = 0;
-  for (const entry of entries) bytes += sizeOf(entry);
+  for (const entry of entries) bytes += entrySize(entry);
   return bytes;
 }
 
@@ -131,7 +132,7 @@ function termOf(log: Log, index: number): number {
  * Sends a member the new commit index: at once if it waits for a result, otherwise after a short delay in which an
  * append may carry the index.
  */
-function tellCommit(
+function sendCommitIndex(
   core: Core,
   leader: LeaderState,
   progress: Progress,
@@ -139,10 +140,10 @@ function tellCommit(
 ): void {
   const commit = Math.min(core.commit, progress.match);
   if (commit <= progress.sentCommit || progress.gone) return;
-  if (!isDue && core.nowMs >= progress.eagerUntilMs) {
-    leader.newsDueMs = Math.min(
-      leader.newsDueMs,
-      core.nowMs + COMMIT_NEWS_DELAY_MS,
+  if (!isDue && core.nowMs >= progress.waitingUntilMs) {
+    leader.commitNotifyDueMs = Math.min(
+      leader.commitNotifyDueMs,
+      core.nowMs + COMMIT_NOTIFY_DELAY_MS,
     );
     return;
   }
@@ -164,7 +165,7 @@ export function onAppendResponse(core: Core, response: AppendResponse): void {
     response.index <= lastIndex(core.log),
     `member ${progress.id} acknowledged ${response.index} beyond the log's end`,
   );
-  const news = acknowledge(progress, response.index);
+  const news = recordAck(progress, response.index);
   leaveProbe(progress);
   if (!news) return;
   maybeCommit(core);
@@ -180,7 +181,7 @@ function onRejected(
 ): void {
   const { hintIndex, hintTerm } = response;
   const hint = conflictByTerm(core.log, hintIndex, hintTerm);
-  reject(progress, response.index, hint);
+  recordRejection(progress, response.index, hint);
 }
 
 /** Resumes pipelining after a successful probe, or when the member no longer needs the snapshot. */
@@ -196,29 +197,29 @@ function leaveProbe(progress: Progress): void {
  * Sends an empty append to a member that stopped acknowledging. If an earlier append was lost, the member rejects
  * this one and goes back to the probe state.
  */
-export function pokeIfStuck(core: Core, progress: Progress): void {
+export function probeIfStalled(core: Core, progress: Progress): void {
   // Rate limit: reads can make heartbeats very frequent, and a probe may carry a full append.
-  if (core.nowMs - progress.pokedAtMs < core.options.heartbeatIntervalMs) {
+  if (core.nowMs - progress.probedAtMs < core.options.heartbeatIntervalMs) {
     return;
   }
   const { state } = progress;
   if (state.kind === "probe") {
-    progress.pokedAtMs = core.nowMs;
+    progress.probedAtMs = core.nowMs;
     state.sent = false;
     return;
   }
   if (state.kind !== "replicate" || progress.match >= progress.next - 1) return;
   // The entry before `next` was just compacted, so a snapshot is about to be sent.
   if (progress.next <= core.log.baseIndex) return;
-  progress.pokedAtMs = core.nowMs;
+  progress.probedAtMs = core.nowMs;
   if (!hasRoom(core, progress)) freeOneInflight(progress);
   sendAppend(core, progress, []);
 }
 
 /** Records that a member waits for results, so that it is notified of commits at once. */
-export function noteEager(core: Core, id: NodeId): void {
+export function noteWaitingMember(core: Core, id: NodeId): void {
   const progress = core.leader?.progress.get(id);
   if (!progress) return;
-  progress.eagerUntilMs = core.nowMs +
-    core.options.electionTimeoutMs * EAGER_RATIO;
+  progress.waitingUntilMs = core.nowMs +
+    core.options.electionTimeoutMs * WAITING_MEMBER_RATIO;
 }

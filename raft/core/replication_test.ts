@@ -1,38 +1,38 @@
 import { assert, assertEquals, assertThrows } from "@std/assert";
 import { InvariantError } from "../../base/mod.ts";
 import {
-  configure,
   coreAt,
+  coreNode,
   crash,
-  deliver,
-  type Disk,
-  diskOf,
+  deliverAll,
+  deliverOne,
   elapse,
-  elect,
-  entry,
-  heal,
-  input,
+  electNode,
+  healCluster,
   isolate,
-  message,
-  nodeOf,
-  pass,
-  propose,
-  startCluster,
+  proposeAt,
+  startCores,
+  stepCore,
   termsOf,
   type TestCluster,
+  testConfiguration,
+  type TestDisk,
+  testDisk,
+  testEntry,
+  testMessage,
 } from "../../testing/raft/core/cluster_kit.ts";
 import { latestConfiguration } from "./configuration.ts";
-import { COMMIT_NEWS_DELAY_MS } from "./limits.ts";
+import { COMMIT_NOTIFY_DELAY_MS } from "./limits.ts";
 import { lastIndex } from "./log.ts";
 import type { Message } from "./messages.ts";
 import { nextDeadlineMs } from "./timers.ts";
 import type { Entry, Term } from "./types.ts";
 
-const FOUNDING = configure("1 2 3");
+const FOUNDING = testConfiguration("1 2 3");
 
 /** Member 1 whose log holds the founding entry and then entries of these terms. */
 function follower(terms: readonly Term[]): TestCluster {
-  return startCluster(FOUNDING, {}, { 1: diskOf(FOUNDING, terms) });
+  return startCores(FOUNDING, {}, { 1: testDisk(FOUNDING, terms) });
 }
 
 /** An append of leader 2 in term 9 to member 1. */
@@ -42,10 +42,10 @@ function append(
   commit = 1,
 ): Message {
   const entries: Entry[] = terms.map((term, i) =>
-    entry(prevIndex + 1 + i, term)
+    testEntry(prevIndex + 1 + i, term)
   );
   const kind = "append";
-  return message(2, 1, 9, { kind, prevIndex, prevTerm, entries, commit });
+  return testMessage(2, 1, 9, { kind, prevIndex, prevTerm, entries, commit });
 }
 
 function answersOf(cluster: TestCluster): string[] {
@@ -85,8 +85,8 @@ Deno.test("a follower takes what matches, drops what contradicts, and hints wher
   ];
   for (const [why, held, request, answer, terms, commit] of table) {
     const cluster = follower(held);
-    pass(cluster, request);
-    const { core } = nodeOf(cluster, 1);
+    deliverOne(cluster, request);
+    const { core } = coreNode(cluster, 1);
     assertEquals([answersOf(cluster), termsOf(core), core.commit], [
       [answer],
       terms,
@@ -102,7 +102,7 @@ Deno.test("late and repeated appends never cut off what matched", () => {
   for (
     const each of [first, second, first, second, append([1, 1], []), first]
   ) {
-    pass(cluster, each);
+    deliverOne(cluster, each);
     const length = each === first && answersOf(cluster).length === 1 ? 2 : 4;
     assertEquals(lastIndex(coreAt(cluster, 1).log), length);
   }
@@ -110,9 +110,9 @@ Deno.test("late and repeated appends never cut off what matched", () => {
 
 Deno.test("a committed entry can't be dropped", () => {
   const cluster = follower([2, 2]);
-  pass(cluster, append([3, 2], [], 3));
+  deliverOne(cluster, append([3, 2], [], 3));
   assertThrows(
-    () => pass(cluster, append([1, 1], [3])),
+    () => deliverOne(cluster, append([1, 1], [3])),
     InvariantError,
     "is committed",
   );
@@ -126,16 +126,16 @@ Deno.test("a heartbeat commits no more than the log holds", () => {
     round: 0,
     sentAtMs: 0,
   } as const;
-  pass(cluster, message(2, 1, 9, body));
+  deliverOne(cluster, testMessage(2, 1, 9, body));
   assertEquals(coreAt(cluster, 1).commit, 2);
 });
 
 Deno.test("a leader's heartbeat names no commit beyond what the member is known to hold", () => {
-  const cluster = startCluster("1 2 3");
-  elect(cluster, 1);
+  const cluster = startCores("1 2 3");
+  electNode(cluster, 1);
   cluster.lose = ({ to, kind }) => to === 3 && kind === "append";
-  propose(cluster, 1, 5);
-  deliver(cluster);
+  proposeAt(cluster, 1, 5);
+  deliverAll(cluster);
   elapse(cluster, 300);
   for (const each of cluster.sent) {
     if (each.kind === "heartbeat" && each.to === 3) assert(each.commit <= 2);
@@ -144,12 +144,12 @@ Deno.test("a leader's heartbeat names no commit beyond what the member is known 
 });
 
 Deno.test("an older term's entry commits with one of the leader's own term only (figure 8)", () => {
-  const disks = { 1: diskOf(FOUNDING, [2]), 2: diskOf(FOUNDING, [2]) };
-  const cluster = startCluster(FOUNDING, { maxAppendEntries: 1 }, disks);
+  const disks = { 1: testDisk(FOUNDING, [2]), 2: testDisk(FOUNDING, [2]) };
+  const cluster = startCores(FOUNDING, { maxAppendEntries: 1 }, disks);
   crash(cluster, 3);
   cluster.lose = (each) =>
     each.kind === "append" && each.entries.some(({ term }) => term > 2);
-  const leader = elect(cluster, 1);
+  const leader = electNode(cluster, 1);
   elapse(cluster, 300);
   const answer = {
     kind: "append_response",
@@ -158,10 +158,10 @@ Deno.test("an older term's entry commits with one of the leader's own term only 
     hintIndex: 0,
     hintTerm: 0,
   } as const;
-  pass(cluster, message(2, 1, leader.term, answer));
+  deliverOne(cluster, testMessage(2, 1, leader.term, answer));
   assertEquals(leader.leader?.progress.get(2)?.match, 2);
   assertEquals(leader.commit, 1);
-  heal(cluster);
+  healCluster(cluster);
   elapse(cluster, 300);
   assertEquals(leader.commit, 3);
 });
@@ -183,13 +183,13 @@ Deno.test("a leader finds where logs part in as many probes as terms differ, not
     ["terms take turns", [2, 4, 6, 8, 10], [2, 3, 5, 7, 9], 7],
   ];
   for (const [why, leading, following, bound] of table) {
-    const disks: Record<number, Disk> = {
-      1: diskOf(FOUNDING, leading),
-      2: diskOf(FOUNDING, following),
+    const disks: Record<number, TestDisk> = {
+      1: testDisk(FOUNDING, leading),
+      2: testDisk(FOUNDING, following),
     };
-    const cluster = startCluster(FOUNDING, {}, disks);
+    const cluster = startCores(FOUNDING, {}, disks);
     crash(cluster, 3);
-    const leader = elect(cluster, 1);
+    const leader = electNode(cluster, 1);
     elapse(cluster, 50);
     assertEquals(termsOf(coreAt(cluster, 2)), termsOf(leader), why);
     const rejected = answersOf(cluster).filter((each) => each.startsWith("no"));
@@ -214,29 +214,29 @@ Deno.test("a leader sends no more than its window before an answer", () => {
     },
   ];
   for (const { expected, ...limits } of table) {
-    const cluster = startCluster("1 2 3", limits);
-    elect(cluster, 1);
+    const cluster = startCores("1 2 3", limits);
+    electNode(cluster, 1);
     const before = appendsTo(cluster, 2);
-    propose(cluster, 1, 20);
+    proposeAt(cluster, 1, 20);
     assertEquals(appendsTo(cluster, 2) - before, expected);
-    deliver(cluster);
-    elapse(cluster, COMMIT_NEWS_DELAY_MS);
+    deliverAll(cluster);
+    elapse(cluster, COMMIT_NOTIFY_DELAY_MS);
     assertEquals(coreAt(cluster, 2).commit, 22);
   }
 });
 
 Deno.test("lost appends, lost answers and a lost commit heal without further proposals", () => {
   for (const kind of ["append", "append_response", "heartbeat"]) {
-    const cluster = startCluster("1 2 3", {
+    const cluster = startCores("1 2 3", {
       maxInflightMessages: 2,
       maxAppendEntries: 1,
     });
-    elect(cluster, 1);
+    electNode(cluster, 1);
     elapse(cluster, 200);
     cluster.lose = (each) => each.kind === kind;
-    propose(cluster, 1, 5);
-    deliver(cluster);
-    heal(cluster);
+    proposeAt(cluster, 1, 5);
+    deliverAll(cluster);
+    healCluster(cluster);
     elapse(cluster, 1500);
     const commits = [1, 2, 3].map((id) => coreAt(cluster, id).commit);
     assertEquals(commits, [7, 7, 7], `lost: ${kind}`);
@@ -244,13 +244,13 @@ Deno.test("lost appends, lost answers and a lost commit heal without further pro
 });
 
 Deno.test("messages in any order lead to the same log", () => {
-  const cluster = startCluster("1 2 3", { maxAppendEntries: 1 });
-  elect(cluster, 1);
+  const cluster = startCores("1 2 3", { maxAppendEntries: 1 });
+  electNode(cluster, 1);
   for (let round = 0; round < 20; round++) {
-    propose(cluster, 1, 3);
+    proposeAt(cluster, 1, 3);
     cluster.wire.reverse();
     cluster.wire.push(...cluster.wire.slice(0, 2));
-    deliver(cluster);
+    deliverAll(cluster);
   }
   elapse(cluster, 500);
   const commits = [1, 2, 3].map((id) => coreAt(cluster, id).commit);
@@ -258,13 +258,13 @@ Deno.test("messages in any order lead to the same log", () => {
 });
 
 Deno.test("a deposed leader's tail gives way, and its bytes are not counted for ever", () => {
-  const cluster = startCluster("1 2 3", { maxUncommittedBytes: 1 << 20 });
-  elect(cluster, 1);
+  const cluster = startCores("1 2 3", { maxUncommittedBytes: 1 << 20 });
+  electNode(cluster, 1);
   elapse(cluster, 200);
   isolate(cluster, 1);
-  propose(cluster, 1, 10, 1000);
+  proposeAt(cluster, 1, 10, 1000);
   elapse(cluster, 3000);
-  heal(cluster);
+  healCluster(cluster);
   elapse(cluster, 3000);
   const leader = [1, 2, 3].map((id) => coreAt(cluster, id)).find((core) =>
     core.role === "leader"
@@ -282,25 +282,25 @@ function appendsTo(cluster: TestCluster, id: number): number {
 
 Deno.test("a leader that compacts beyond a slow stream survives the member's next answer", () => {
   const limits = { maxInflightMessages: 1, maxAppendEntries: 4 };
-  const cluster = startCluster("1 2 3", limits);
-  const leader = elect(cluster, 1);
+  const cluster = startCores("1 2 3", limits);
+  const leader = electNode(cluster, 1);
   elapse(cluster, 200);
   cluster.lose = ({ to, kind }) => to === 2 && kind === "append";
-  propose(cluster, 1, 40);
-  deliver(cluster);
+  proposeAt(cluster, 1, 40);
+  deliverAll(cluster);
   cluster.nowMs += 100;
   const { term, commit: index } = leader;
   const { index: configurationIndex, configuration } = latestConfiguration(
     leader.configurations,
   );
   const meta = { index, term, configuration, configurationIndex };
-  input(
+  stepCore(
     cluster,
     1,
     { kind: "snapshot_taken", snapshot: { ...meta, sizeBytes: 10 } },
     {
       kind: "message",
-      message: message(2, 1, term, {
+      message: testMessage(2, 1, term, {
         kind: "heartbeat_response",
         round: 1,
         sentAtMs: 0,
@@ -313,62 +313,62 @@ Deno.test("a leader that compacts beyond a slow stream survives the member's nex
 });
 
 Deno.test("frequent reads do not repeat a probe that is still being written", () => {
-  const cluster = startCluster("1 2 3");
-  elect(cluster, 1);
+  const cluster = startCores("1 2 3");
+  electNode(cluster, 1);
   elapse(cluster, 200);
-  nodeOf(cluster, 2).autoPersist = false;
+  coreNode(cluster, 2).autoPersist = false;
   const proposals = [{
     id: 1,
     kind: "command" as const,
     data: new Uint8Array(),
   }];
-  input(cluster, 1, { kind: "peer_gone", peer: 2 }, {
+  stepCore(cluster, 1, { kind: "peer_gone", peer: 2 }, {
     kind: "propose",
     proposals,
   });
-  deliver(cluster);
+  deliverAll(cluster);
   const before = appendsTo(cluster, 2);
   for (let requestId = 1; requestId <= 20; requestId++) {
-    input(cluster, 1, { kind: "read", requestId });
-    deliver(cluster);
+    stepCore(cluster, 1, { kind: "read", requestId });
+    deliverAll(cluster);
   }
   assertEquals(appendsTo(cluster, 2) - before <= 1, true);
 });
 
 Deno.test("what learners hold commits nothing", () => {
-  const cluster = startCluster("1 2 3 4l 5l 6l");
-  const leader = elect(cluster, 1);
+  const cluster = startCores("1 2 3 4l 5l 6l");
+  const leader = electNode(cluster, 1);
   elapse(cluster, 200);
   crash(cluster, 2);
   crash(cluster, 3);
-  propose(cluster, 1);
+  proposeAt(cluster, 1);
   elapse(cluster, 200);
   assertEquals([leader.commit, leader.leader?.progress.get(4)?.match], [2, 3]);
 });
 
 Deno.test("an append from before the compacted log is answered with what is committed", () => {
-  const disk = diskOf(FOUNDING, [2, 2, 2]);
-  const compacted: Disk = {
+  const disk = testDisk(FOUNDING, [2, 2, 2]);
+  const compacted: TestDisk = {
     ...disk,
     hardState: { term: 2, votedFor: 0, commit: 3 },
     entries: disk.entries.slice(2),
     baseIndex: 2,
     baseTerm: 2,
   };
-  const cluster = startCluster(FOUNDING, {}, { 1: compacted });
-  pass(cluster, append([1, 1], [2, 2]));
+  const cluster = startCores(FOUNDING, {}, { 1: compacted });
+  deliverOne(cluster, append([1, 1], [2, 2]));
   assertEquals(answersOf(cluster), ["ok 3"]);
-  pass(cluster, append([2, 2], [2, 2]));
+  deliverOne(cluster, append([2, 2], [2, 2]));
   assertEquals(answersOf(cluster), ["ok 3", "ok 4"]);
 });
 
 Deno.test("a leader does not spin when a follower dies while a batch for it is gathering", () => {
-  const cluster = startCluster("1 2 3");
-  elect(cluster, 1);
-  propose(cluster, 1);
-  propose(cluster, 1);
+  const cluster = startCores("1 2 3");
+  electNode(cluster, 1);
+  proposeAt(cluster, 1);
+  proposeAt(cluster, 1);
   isolate(cluster, 3);
-  input(cluster, 1, { kind: "peer_gone", peer: 3 });
+  stepCore(cluster, 1, { kind: "peer_gone", peer: 3 });
   elapse(cluster, 50);
   assert(nextDeadlineMs(coreAt(cluster, 1)) > cluster.nowMs);
 });

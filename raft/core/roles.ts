@@ -1,5 +1,5 @@
 import { invariant } from "../../base/mod.ts";
-import { appendOwn, recountUncommitted } from "./entries.ts";
+import { appendAsLeader, recountUncommitted } from "./entries.ts";
 import { refuseHeldVotes } from "./held_votes.ts";
 import { lastIndex } from "./log.ts";
 import { createProgress, type Progress } from "./progress.ts";
@@ -72,7 +72,7 @@ export function becomeLeader(core: Core): void {
     progress: initialProgress(core),
     termStartIndex: next,
     heartbeatDueMs: core.nowMs,
-    newsDueMs: Infinity,
+    commitNotifyDueMs: Infinity,
     dueMs: core.nowMs,
     round: 1,
     queuedReads: [],
@@ -83,7 +83,7 @@ export function becomeLeader(core: Core): void {
     uncommittedBytes: 0,
   };
   recountUncommitted(core, core.leader);
-  appendOwn(core, core.leader, "noop", new Uint8Array());
+  appendAsLeader(core, core.leader, "noop", new Uint8Array());
 }
 
 function initialProgress(core: Core): Map<NodeId, Progress> {

@@ -4,7 +4,7 @@ import { type Core, resetElectionDeadline } from "./state.ts";
 /**
  * Replaces the options. Shorter timeouts apply at once; promises made to the leader keep their old expiry.
  */
-export function retune(core: Core, options: CoreOptions): void {
+export function setCoreOptions(core: Core, options: CoreOptions): void {
   assertCoreOptions(options);
   core.options = options;
   const { leader } = core;

@@ -1,11 +1,11 @@
 import { compactConfigurations } from "./configuration.ts";
 import { advanceCommit } from "./entries.ts";
-import type { Input } from "./effects.ts";
-import { reset, termAt } from "./log.ts";
+import type { CoreInput } from "./effects.ts";
+import { clearLog, termAt } from "./log.ts";
 import { compactLog } from "./compaction.ts";
 import type { SnapshotChunk } from "./messages.ts";
-import { answer, answerWhenDurable, type Asker } from "./outbox.ts";
-import type { Core, Receiving } from "./state.ts";
+import { type Requester, sendReply, sendReplyWhenDurable } from "./outbox.ts";
+import type { Core, SnapshotReceiveState } from "./state.ts";
 import type { Index, SnapshotMeta } from "./types.ts";
 
 /** Handles a snapshot chunk from the leader (paper §7). */
@@ -17,7 +17,7 @@ export function onSnapshotChunk(core: Core, chunk: SnapshotChunk): void {
     respond(core, chunk, snapshot.index, 0, true);
     return;
   }
-  if (!continues(core.receiving, chunk)) {
+  if (!isSameTransfer(core.receiving, chunk)) {
     discardReceiving(core);
     core.receiving = {
       snapshot,
@@ -40,7 +40,10 @@ export function onSnapshotChunk(core: Core, chunk: SnapshotChunk): void {
 }
 
 /** Whether the chunk belongs to the current transfer. Two senders' snapshots may differ in their bytes. */
-function continues(receiving: Receiving | null, chunk: SnapshotChunk): boolean {
+function isSameTransfer(
+  receiving: SnapshotReceiveState | null,
+  chunk: SnapshotChunk,
+): boolean {
   return receiving !== null && receiving.from === chunk.from &&
     receiving.term === chunk.term &&
     receiving.snapshot.index === chunk.snapshot.index;
@@ -58,7 +61,7 @@ function discardReceiving(core: Core): void {
 /** Requests the next chunk, or starts the installation after the last one. */
 export function onChunkWritten(
   core: Core,
-  input: Extract<Input, { kind: "chunk_written" }>,
+  input: Extract<CoreInput, { kind: "chunk_written" }>,
 ): void {
   const { receiving } = core;
   if (!receiving || receiving.snapshot.index !== input.index) return;
@@ -91,7 +94,7 @@ export function onChunkFailed(core: Core, index: Index): void {
 }
 
 /** Updates the core after a received snapshot is durable and the state machine is restored. */
-export function onInstalled(core: Core, snapshot: SnapshotMeta): void {
+export function onSnapshotInstalled(core: Core, snapshot: SnapshotMeta): void {
   const { receiving, log } = core;
   core.receiving = null;
   core.snapshot = snapshot;
@@ -99,7 +102,7 @@ export function onInstalled(core: Core, snapshot: SnapshotMeta): void {
     advanceCommit(core, snapshot.index);
     compactLog(core, snapshot.index);
   } else {
-    reset(log, snapshot.index, snapshot.term);
+    clearLog(log, snapshot.index, snapshot.term);
     for (const persist of core.persists) {
       persist.lastIndex = Math.min(persist.lastIndex, snapshot.index);
     }
@@ -116,7 +119,7 @@ export function onInstalled(core: Core, snapshot: SnapshotMeta): void {
 
 function respond(
   core: Core,
-  asker: Asker,
+  requester: Requester,
   index: number,
   nextOffset: number,
   done: boolean,
@@ -124,6 +127,6 @@ function respond(
   const kind = "snapshot_response";
   const body = { kind, index, nextOffset, done } as const;
   // `done` also acknowledges entries, which may not be durable yet.
-  if (done) answerWhenDurable(core, asker, body);
-  else answer(core, asker, core.term, body);
+  if (done) sendReplyWhenDurable(core, requester, body);
+  else sendReply(core, requester, core.term, body);
 }

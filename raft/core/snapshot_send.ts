@@ -1,21 +1,21 @@
 import { invariant } from "../../base/mod.ts";
-import type { Input } from "./effects.ts";
-import { appendOwn } from "./entries.ts";
+import type { CoreInput } from "./effects.ts";
+import { appendAsLeader } from "./entries.ts";
 import { lastIndex } from "./log.ts";
 import type { SnapshotResponse } from "./messages.ts";
 import { send } from "./outbox.ts";
 import {
-  acknowledge,
   becomeProbe,
   becomeReplicate,
   becomeSnapshot,
   type Progress,
+  recordAck,
 } from "./progress.ts";
 import type { Core } from "./state.ts";
 import { continueTransfer } from "./transfer.ts";
 
 /** Sends the newest snapshot to a member whose next entry was compacted (paper §7). */
-export function beginSnapshot(core: Core, progress: Progress): void {
+export function startSendingSnapshot(core: Core, progress: Progress): void {
   if (progress.gone) return;
   const { snapshot } = core;
   invariant(
@@ -49,7 +49,7 @@ function requestChunk(core: Core, progress: Progress): void {
 /** Sends a chunk that the driver has read. */
 export function onChunkRead(
   core: Core,
-  input: Extract<Input, { kind: "chunk_read" }>,
+  input: Extract<CoreInput, { kind: "chunk_read" }>,
 ): void {
   const { leader } = core;
   const progress = leader?.progress.get(input.to);
@@ -64,7 +64,7 @@ export function onChunkRead(
     state.sentAtMs = core.nowMs;
     // The damaged snapshot must be replaced by one with a higher index. An idle cluster needs an entry for that.
     if (lastIndex(core.log) === snapshot.index) {
-      appendOwn(core, leader, "noop", new Uint8Array());
+      appendAsLeader(core, leader, "noop", new Uint8Array());
     }
     return;
   }
@@ -84,7 +84,7 @@ export function onSnapshotResponse(
   if (state.kind !== "snapshot") return;
   if (state.snapshot.index !== response.index) return;
   if (response.done) {
-    acknowledge(progress, response.index);
+    recordAck(progress, response.index);
     becomeReplicate(progress);
     continueTransfer(core, leader, progress);
     return;

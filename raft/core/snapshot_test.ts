@@ -1,26 +1,26 @@
 import { assert, assertEquals } from "@std/assert";
 import {
-  configure,
   coreAt,
+  coreNode,
   crash,
-  deliver,
-  diskOf,
+  deliverAll,
+  deliverOne,
   elapse,
-  elect,
-  entry,
-  heal,
-  input,
+  electNode,
+  healCluster,
   isolate,
-  message,
-  nodeOf,
-  obey,
-  pass,
   persist,
-  propose,
-  restart,
-  startCluster,
-  takeSnapshot,
+  proposeAt,
+  restartCore,
+  runSnapshotCommands,
+  snapshotNode,
+  startCores,
+  stepCore,
   type TestCluster,
+  testConfiguration,
+  testDisk,
+  testEntry,
+  testMessage,
 } from "../../testing/raft/core/cluster_kit.ts";
 import { lastIndex } from "./log.ts";
 import type { Message } from "./messages.ts";
@@ -28,7 +28,7 @@ import type { Message } from "./messages.ts";
 const META = {
   index: 9,
   term: 1,
-  configuration: configure("1 2 3"),
+  configuration: testConfiguration("1 2 3"),
   configurationIndex: 1,
   sizeBytes: 8,
 };
@@ -37,38 +37,38 @@ const META = {
 function chunk(from: number, term: number, offset: number): Message {
   const kind = "snapshot_chunk";
   const data = new Uint8Array(4);
-  return message(from, 2, term, { kind, snapshot: META, offset, data });
+  return testMessage(from, 2, term, { kind, snapshot: META, offset, data });
 }
 
 Deno.test("a piece written for the last leader's snapshot does not count for the next one's", () => {
-  const cluster = startCluster("1 2 3");
-  const node = nodeOf(cluster, 2);
+  const cluster = startCores("1 2 3");
+  const node = coreNode(cluster, 2);
   node.autoSnapshot = false;
-  pass(cluster, chunk(1, 2, 0));
-  obey(cluster, 2);
-  pass(cluster, chunk(1, 2, 4));
-  pass(cluster, chunk(3, 3, 0));
-  input(cluster, 2, { kind: "chunk_written", index: 9, nextOffset: 8 });
+  deliverOne(cluster, chunk(1, 2, 0));
+  runSnapshotCommands(cluster, 2);
+  deliverOne(cluster, chunk(1, 2, 4));
+  deliverOne(cluster, chunk(3, 3, 0));
+  stepCore(cluster, 2, { kind: "chunk_written", index: 9, nextOffset: 8 });
   const kinds = node.commands.map(({ kind }) => kind);
   assertEquals(kinds, ["write_chunk", "discard", "write_chunk"]);
 });
 
 Deno.test("a snapshot arrives though the leader takes newer ones meanwhile", () => {
-  const cluster = startCluster("1 2 3");
-  elect(cluster, 1);
+  const cluster = startCores("1 2 3");
+  electNode(cluster, 1);
   elapse(cluster, 100);
   isolate(cluster, 3);
-  propose(cluster, 1, 30);
-  deliver(cluster);
-  takeSnapshot(cluster, 1, 40);
-  heal(cluster);
-  nodeOf(cluster, 1).autoSnapshot = false;
+  proposeAt(cluster, 1, 30);
+  deliverAll(cluster);
+  snapshotNode(cluster, 1, 40);
+  healCluster(cluster);
+  coreNode(cluster, 1).autoSnapshot = false;
   for (let piece = 0; piece < 15; piece++) {
     elapse(cluster, 100);
-    propose(cluster, 1);
-    deliver(cluster);
-    takeSnapshot(cluster, 1, 40);
-    obey(cluster, 1);
+    proposeAt(cluster, 1);
+    deliverAll(cluster);
+    snapshotNode(cluster, 1, 40);
+    runSnapshotCommands(cluster, 1);
   }
   elapse(cluster, 200);
   assertEquals(coreAt(cluster, 3).commit, coreAt(cluster, 1).commit);
@@ -76,14 +76,14 @@ Deno.test("a snapshot arrives though the leader takes newer ones meanwhile", () 
 
 /** A group whose leader has compacted 30 entries that member 3 lacks. */
 function clusterWithLaggard(sizeBytes: number): TestCluster {
-  const cluster = startCluster("1 2 3");
-  elect(cluster, 1);
+  const cluster = startCores("1 2 3");
+  electNode(cluster, 1);
   elapse(cluster, 100);
   isolate(cluster, 3);
-  propose(cluster, 1, 30);
-  deliver(cluster);
-  takeSnapshot(cluster, 1, sizeBytes);
-  heal(cluster);
+  proposeAt(cluster, 1, 30);
+  deliverAll(cluster);
+  snapshotNode(cluster, 1, sizeBytes);
+  healCluster(cluster);
   return cluster;
 }
 
@@ -101,12 +101,12 @@ Deno.test("a member whose entries are compacted gets a snapshot in pieces, then 
     const cluster = clusterWithLaggard(Number(size));
     elapse(cluster, 300);
     assertEquals(offsets(cluster), expected);
-    propose(cluster, 1, 3);
+    proposeAt(cluster, 1, 3);
     elapse(cluster, 200);
     assertEquals(coreAt(cluster, 3).commit, coreAt(cluster, 1).commit);
     assertEquals(coreAt(cluster, 3).log.baseIndex, 32);
-    assertEquals(nodeOf(cluster, 3).disk.snapshot?.index, 32);
-    restart(cluster, 3);
+    assertEquals(coreNode(cluster, 3).disk.snapshot?.index, 32);
+    restartCore(cluster, 3);
     assertEquals(coreAt(cluster, 3).commit >= 32, true);
   }
 });
@@ -121,7 +121,7 @@ Deno.test("a lost piece is sent again, a repeated answer asks for nothing new", 
   const twice = clusterWithLaggard(12);
   twice.lose = (each) => {
     if (each.kind === "snapshot_response") {
-      input(twice, 1, { kind: "message", message: each });
+      stepCore(twice, 1, { kind: "message", message: each });
     }
     return false;
   };
@@ -137,8 +137,8 @@ Deno.test("a receiver that restarts begins anew, a leader that restarts is serve
       kind === "snapshot_chunk" && to === 3 && offsets(cluster).length > 4;
     elapse(cluster, 200);
     crash(cluster, id);
-    restart(cluster, id);
-    heal(cluster);
+    restartCore(cluster, id);
+    healCluster(cluster);
     elapse(cluster, 6000);
     const commits = [1, 2, 3].map((each) => coreAt(cluster, each).commit);
     assertEquals(new Set(commits).size, 1, `${commits} after ${id} restarted`);
@@ -146,11 +146,11 @@ Deno.test("a receiver that restarts begins anew, a leader that restarts is serve
 });
 
 Deno.test("a snapshot that is not ahead of the commit index is answered, not installed", () => {
-  const founding = configure("1 2 3");
-  const disk = diskOf(founding, [1, 1, 1, 1, 1, 1, 1, 1, 1]);
+  const founding = testConfiguration("1 2 3");
+  const disk = testDisk(founding, [1, 1, 1, 1, 1, 1, 1, 1, 1]);
   disk.hardState = { term: 1, votedFor: 0, commit: 9 };
-  const cluster = startCluster(founding, {}, { 2: disk });
-  pass(cluster, chunk(1, 2, 0));
+  const cluster = startCores(founding, {}, { 2: disk });
+  deliverOne(cluster, chunk(1, 2, 0));
   const answers = cluster.sent.filter(({ kind }) =>
     kind === "snapshot_response"
   );
@@ -158,46 +158,46 @@ Deno.test("a snapshot that is not ahead of the commit index is answered, not ins
     answers.map((each) => each.kind === "snapshot_response" && each.done),
     [true],
   );
-  assertEquals(nodeOf(cluster, 2).disk.snapshot, null);
+  assertEquals(coreNode(cluster, 2).disk.snapshot, null);
 });
 
 Deno.test("the log goes on behind a snapshot that it matches, and starts anew otherwise", () => {
-  const founding = configure("1 2 3");
+  const founding = testConfiguration("1 2 3");
   const table: [string, number, boolean, number][] = [
     ["matching", 1, true, 11],
     ["of another term", 2, false, 9],
   ];
   for (const [why, term, keepLog, last] of table) {
-    const disk = diskOf(founding, Array.from({ length: 10 }, () => term));
-    const cluster = startCluster(founding, {}, { 2: disk });
-    pass(cluster, chunk(1, 3, 0));
-    pass(cluster, chunk(1, 3, 4));
-    const { core } = nodeOf(cluster, 2);
+    const disk = testDisk(founding, Array.from({ length: 10 }, () => term));
+    const cluster = startCores(founding, {}, { 2: disk });
+    deliverOne(cluster, chunk(1, 3, 0));
+    deliverOne(cluster, chunk(1, 3, 4));
+    const { core } = coreNode(cluster, 2);
     assertEquals([core.commit, core.log.baseIndex, lastIndex(core.log)], [
       9,
       9,
       last,
     ], why);
-    assertEquals(nodeOf(cluster, 2).disk.baseIndex === 9, true);
+    assertEquals(coreNode(cluster, 2).disk.baseIndex === 9, true);
     assertEquals(core.log.entries.length > 0, keepLog);
   }
 });
 
 Deno.test("while a snapshot is installed nothing is appended, committed or campaigned for", () => {
-  const cluster = startCluster("1 2 3");
-  const node = nodeOf(cluster, 2);
-  pass(cluster, chunk(1, 2, 0));
+  const cluster = startCores("1 2 3");
+  const node = coreNode(cluster, 2);
+  deliverOne(cluster, chunk(1, 2, 0));
   node.autoSnapshot = false;
-  pass(cluster, chunk(1, 2, 4));
-  input(cluster, 2, { kind: "chunk_written", index: 9, nextOffset: 8 });
+  deliverOne(cluster, chunk(1, 2, 4));
+  stepCore(cluster, 2, { kind: "chunk_written", index: 9, nextOffset: 8 });
   assertEquals(node.commands.map(({ kind }) => kind), [
     "write_chunk",
     "install",
   ]);
-  const entries = [entry(2, 2)];
-  pass(
+  const entries = [testEntry(2, 2)];
+  deliverOne(
     cluster,
-    message(1, 2, 2, {
+    testMessage(1, 2, 2, {
       kind: "append",
       prevIndex: 1,
       prevTerm: 1,
@@ -205,7 +205,7 @@ Deno.test("while a snapshot is installed nothing is appended, committed or campa
       commit: 2,
     }),
   );
-  pass(cluster, message(1, 2, 2, { kind: "timeout_now" }));
+  deliverOne(cluster, testMessage(1, 2, 2, { kind: "timeout_now" }));
   elapse(cluster, 3000, [2]);
   assertEquals([node.core.role, node.core.commit, lastIndex(node.core.log)], [
     "follower",
@@ -213,7 +213,7 @@ Deno.test("while a snapshot is installed nothing is appended, committed or campa
     1,
   ]);
   node.commands.shift();
-  obey(cluster, 2);
+  runSnapshotCommands(cluster, 2);
   assertEquals([node.core.commit, lastIndex(node.core.log)], [9, 9]);
 });
 
@@ -225,13 +225,13 @@ Deno.test("compaction keeps a few entries, more for a member that is sent a snap
   ];
   for (const { sending, more, base } of table) {
     const cluster = clusterWithLaggard(40);
-    nodeOf(cluster, 1).autoSnapshot = !sending;
-    if (sending) deliver(cluster);
+    coreNode(cluster, 1).autoSnapshot = !sending;
+    if (sending) deliverAll(cluster);
     else elapse(cluster, 300);
     elapse(cluster, 200);
-    propose(cluster, 1, more);
-    deliver(cluster);
-    takeSnapshot(cluster, 1);
+    proposeAt(cluster, 1, more);
+    deliverAll(cluster);
+    snapshotNode(cluster, 1);
     assertEquals(
       coreAt(cluster, 1).log.baseIndex,
       base,
@@ -241,12 +241,12 @@ Deno.test("compaction keeps a few entries, more for a member that is sent a snap
 });
 
 Deno.test("only durable entries are compacted", () => {
-  const cluster = startCluster("1 2 3");
-  const leader = elect(cluster, 1);
-  nodeOf(cluster, 1).autoPersist = false;
-  propose(cluster, 1, 10);
-  deliver(cluster);
-  takeSnapshot(cluster, 1);
+  const cluster = startCores("1 2 3");
+  const leader = electNode(cluster, 1);
+  coreNode(cluster, 1).autoPersist = false;
+  proposeAt(cluster, 1, 10);
+  deliverAll(cluster);
+  snapshotNode(cluster, 1);
   assertEquals([leader.commit, leader.log.stableIndex, leader.log.baseIndex], [
     12,
     2,
@@ -255,45 +255,51 @@ Deno.test("only durable entries are compacted", () => {
 });
 
 Deno.test("a receiver asks for the piece it lacks, and begins anew in a new term", () => {
-  const cluster = startCluster("1 2 3");
+  const cluster = startCores("1 2 3");
   const wanted = (): number[] =>
     cluster.sent.flatMap((each) =>
       each.kind === "snapshot_response" ? [each.nextOffset] : []
     );
-  pass(cluster, chunk(1, 2, 4));
+  deliverOne(cluster, chunk(1, 2, 4));
   assertEquals(wanted(), [0]);
-  pass(cluster, chunk(1, 2, 0));
-  pass(cluster, chunk(1, 2, 0));
+  deliverOne(cluster, chunk(1, 2, 0));
+  deliverOne(cluster, chunk(1, 2, 0));
   assertEquals(wanted(), [0, 4, 4]);
-  nodeOf(cluster, 2).autoSnapshot = false;
-  pass(cluster, chunk(1, 3, 0));
-  const commands = nodeOf(cluster, 2).commands.map(({ kind }) => kind);
+  coreNode(cluster, 2).autoSnapshot = false;
+  deliverOne(cluster, chunk(1, 3, 0));
+  const commands = coreNode(cluster, 2).commands.map(({ kind }) => kind);
   assertEquals(commands, ["discard", "write_chunk"]);
 });
 
 Deno.test("a write from before an installed snapshot makes nothing behind it durable", () => {
-  const cluster = startCluster("1 2 3");
-  const node = nodeOf(cluster, 2);
+  const cluster = startCores("1 2 3");
+  const node = coreNode(cluster, 2);
   node.autoSnapshot = false;
   node.autoPersist = false;
-  const entries = Array.from({ length: 12 }, (_, i) => entry(2 + i, 2));
+  const entries = Array.from({ length: 12 }, (_, i) => testEntry(2 + i, 2));
   const kind = "append";
-  pass(
+  deliverOne(
     cluster,
-    message(1, 2, 2, { kind, prevIndex: 1, prevTerm: 1, entries, commit: 1 }),
+    testMessage(1, 2, 2, {
+      kind,
+      prevIndex: 1,
+      prevTerm: 1,
+      entries,
+      commit: 1,
+    }),
   );
-  pass(cluster, chunk(3, 3, 0));
-  input(cluster, 2, { kind: "chunk_written", index: 9, nextOffset: 4 });
-  pass(cluster, chunk(3, 3, 4));
-  input(cluster, 2, { kind: "chunk_written", index: 9, nextOffset: 8 });
-  pass(cluster, chunk(1, 4, 0));
-  input(cluster, 2, { kind: "installed", snapshot: META });
+  deliverOne(cluster, chunk(3, 3, 0));
+  stepCore(cluster, 2, { kind: "chunk_written", index: 9, nextOffset: 4 });
+  deliverOne(cluster, chunk(3, 3, 4));
+  stepCore(cluster, 2, { kind: "chunk_written", index: 9, nextOffset: 8 });
+  deliverOne(cluster, chunk(1, 4, 0));
+  stepCore(cluster, 2, { kind: "installed", snapshot: META });
   const { log } = node.core;
   assertEquals([log.stableIndex, lastIndex(log)], [9, 9]);
-  const next = [entry(10, 3), entry(11, 3)];
-  pass(
+  const next = [testEntry(10, 3), testEntry(11, 3)];
+  deliverOne(
     cluster,
-    message(1, 2, 4, {
+    testMessage(1, 2, 4, {
       kind,
       prevIndex: 9,
       prevTerm: 1,
@@ -309,28 +315,28 @@ Deno.test("a write from before an installed snapshot makes nothing behind it dur
 
 /** Member 3 needs a snapshot, which reaches to the end of the leader's log. */
 function startBehind(autoSnapshot: boolean): TestCluster {
-  const cluster = startCluster("1 2 3");
-  elect(cluster, 1);
+  const cluster = startCores("1 2 3");
+  electNode(cluster, 1);
   isolate(cluster, 3);
-  propose(cluster, 1, 5);
-  deliver(cluster);
-  nodeOf(cluster, 1).autoSnapshot = autoSnapshot;
-  takeSnapshot(cluster, 1);
-  heal(cluster);
+  proposeAt(cluster, 1, 5);
+  deliverAll(cluster);
+  coreNode(cluster, 1).autoSnapshot = autoSnapshot;
+  snapshotNode(cluster, 1);
+  healCluster(cluster);
   return cluster;
 }
 
 Deno.test("a snapshot that can't be read is asked for again after a pause, and a newer one can be taken", () => {
   const cluster = startBehind(false);
   elapse(cluster, 300);
-  const { commands } = nodeOf(cluster, 1);
+  const { commands } = coreNode(cluster, 1);
   const reads = (): number => {
     let count = 0;
     for (const command of commands.splice(0)) {
       if (command.kind !== "read_chunk") continue;
       const { to, snapshot, offset } = command;
       count += 1;
-      input(cluster, 1, {
+      stepCore(cluster, 1, {
         kind: "chunk_read",
         to,
         snapshot,
@@ -347,15 +353,15 @@ Deno.test("a snapshot that can't be read is asked for again after a pause, and a
   elapse(cluster, 200);
   assertEquals(reads(), 1);
   assert(coreAt(cluster, 1).commit > (coreAt(cluster, 1).snapshot?.index ?? 0));
-  takeSnapshot(cluster, 1);
-  nodeOf(cluster, 1).autoSnapshot = true;
+  snapshotNode(cluster, 1);
+  coreNode(cluster, 1).autoSnapshot = true;
   elapse(cluster, 1500);
   assertEquals(coreAt(cluster, 3).commit, coreAt(cluster, 1).commit);
 });
 
 Deno.test("a transfer goes on once a snapshot has brought the target to the end of the log", () => {
   const cluster = startBehind(true);
-  input(cluster, 1, { kind: "transfer", target: 3 });
+  stepCore(cluster, 1, { kind: "transfer", target: 3 });
   elapse(cluster, 900);
   assertEquals(coreAt(cluster, 3).role, "leader");
 });

@@ -1,5 +1,5 @@
 import type { RandomState } from "../../base/mod.ts";
-import { draw, invariant } from "../../base/mod.ts";
+import { invariant, nextRandom } from "../../base/mod.ts";
 import {
   configurationAt,
   type ConfigurationHistory,
@@ -10,7 +10,7 @@ import {
   votersOf,
 } from "./configuration.ts";
 import type {
-  ChangeOutcome,
+  MembershipOutcome,
   ReadOutcome,
   RefusedProposal,
   SnapshotCommand,
@@ -53,7 +53,7 @@ export interface ReadRound {
 }
 
 /** A leadership transfer in progress. */
-export interface Transfer {
+export interface LeadershipTransfer {
   readonly target: NodeId;
   readonly deadlineMs: number;
   sent: boolean;
@@ -66,7 +66,7 @@ export interface LeaderState {
   readonly termStartIndex: Index;
   heartbeatDueMs: number;
   /** When the delayed commit notifications are due; Infinity if there are none. */
-  newsDueMs: number;
+  commitNotifyDueMs: number;
   /** When the next heartbeat or quorum check is due. */
   dueMs: number;
   /** The last round that was sent out. */
@@ -75,7 +75,7 @@ export interface LeaderState {
   readonly queuedReads: PendingRead[];
   /** Unconfirmed rounds, oldest first. */
   readonly readRounds: ReadRound[];
-  transfer: Transfer | null;
+  transfer: LeadershipTransfer | null;
   /** When a leading witness next tries to transfer leadership. */
   yieldDueMs: number;
   /** Set for the rest of the term once another node may win an election despite the lease. */
@@ -85,7 +85,7 @@ export interface LeaderState {
 }
 
 /** A snapshot that is being received. */
-export interface Receiving {
+export interface SnapshotReceiveState {
   readonly snapshot: SnapshotMeta;
   readonly from: NodeId;
   readonly fromIncarnation: Incarnation;
@@ -114,7 +114,7 @@ export interface Outbox {
   deferred: Message[];
   reads: ReadOutcome[];
   refused: RefusedProposal[];
-  changes: ChangeOutcome[];
+  changes: MembershipOutcome[];
   transfers: TransferOutcome[];
   snapshots: SnapshotCommand[];
   probes: NodeId[];
@@ -158,7 +158,7 @@ export interface Core {
   readonly heldVotes: Map<NodeId, VoteRequest>;
   /** The index of the committed configuration that removed this node, or 0. */
   removedAt: Index;
-  receiving: Receiving | null;
+  receiving: SnapshotReceiveState | null;
   /** The votes of the current election. */
   readonly votes: Map<NodeId, boolean>;
   /** Whether the current election is part of a leadership transfer. */
@@ -239,7 +239,7 @@ export function createCore(start: CoreStart): Core {
     outbox: emptyOutbox(),
   };
   resetElectionDeadline(core);
-  if (isAlone(core)) {
+  if (isOnlyVoter(core)) {
     core.electionDeadlineMs = start.nowMs;
   } else if (mayHaveLeases(core)) {
     // Promises to the leader are not persisted, so assume that one was made just before the restart.
@@ -249,7 +249,7 @@ export function createCore(start: CoreStart): Core {
 }
 
 /** Whether this node is the only voter in every possible configuration, so that it can campaign at once. */
-function isAlone(core: Core): boolean {
+function isOnlyVoter(core: Core): boolean {
   return possibleConfigurations(core).every(({ configuration }) =>
     votersOf(configuration).every((id) => id === core.id)
   );
@@ -294,7 +294,7 @@ export function configurationOf(core: Core): Configuration {
 }
 
 /** This node's member in the current configuration, if the incarnation matches. */
-export function ownMember(core: Core): Member | undefined {
+export function localMember(core: Core): Member | undefined {
   const member = memberOf(configurationOf(core), core.id);
   return member?.incarnation === core.incarnation ? member : undefined;
 }
@@ -314,14 +314,14 @@ function possibleConfigurations(core: Core): ConfigurationHistory {
 
 /** Sets a random election deadline: T to 1.3 T from now, later for a witness. */
 export function resetElectionDeadline(core: Core): void {
-  const spread = 1 + draw(core.random) * (ELECTION_SPREAD_RATIO - 1);
-  const ratio = ownMember(core)?.role === "witness" ? WITNESS_DELAY_RATIO : 1;
+  const spread = 1 + nextRandom(core.random) * (ELECTION_SPREAD_RATIO - 1);
+  const ratio = localMember(core)?.role === "witness" ? WITNESS_DELAY_RATIO : 1;
   core.electionDeadlineMs = core.nowMs +
     core.options.electionTimeoutMs * spread * ratio;
 }
 
 /** Whether a disk write has been pending for `diskStallTimeoutMs`. */
-export function diskStalled(core: Core): boolean {
+export function isDiskStalled(core: Core): boolean {
   const oldest = core.persists[0];
   return oldest !== undefined &&
     core.nowMs - oldest.startedAtMs >= core.options.diskStallTimeoutMs;

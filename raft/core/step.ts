@@ -1,9 +1,9 @@
 import { invariant } from "../../base/mod.ts";
-import { hearFromLeader, onAppend, onHeartbeat } from "./append.ts";
+import { onAppend, onHeartbeat, onLeaderContact } from "./append.ts";
 import { maybeCommit } from "./commit.ts";
 import { onSnapshotTaken } from "./compaction.ts";
 import { latestConfiguration, memberOf } from "./configuration.ts";
-import type { Input } from "./effects.ts";
+import type { CoreInput } from "./effects.ts";
 import {
   onOwnVoteDurable,
   onVoteRequest,
@@ -14,19 +14,19 @@ import {
 } from "./election.ts";
 import { onForward, onForwardRefused, onPropose } from "./forward.ts";
 import { onHeartbeatResponse } from "./heartbeat.ts";
-import { onChange } from "./membership.ts";
+import { onMembershipChange } from "./membership.ts";
 import type { Message } from "./messages.ts";
-import { answer, send } from "./outbox.ts";
+import { send, sendReply } from "./outbox.ts";
 import { onPeerGone, onPeerPresent } from "./peer_liveness.ts";
 import { onRead, onReadIndex, onReadIndexResponse } from "./reads.ts";
 import { onAppendResponse } from "./replication.ts";
 import { becomeFollower } from "./roles.ts";
-import { retune } from "./set_options.ts";
+import { setCoreOptions } from "./set_options.ts";
 import {
   onChunkFailed,
   onChunkWritten,
-  onInstalled,
   onSnapshotChunk,
+  onSnapshotInstalled,
 } from "./snapshot_receive.ts";
 import { onChunkRead, onSnapshotResponse } from "./snapshot_send.ts";
 import type { Core } from "./state.ts";
@@ -40,14 +40,14 @@ import { startTransfer } from "./transfer.ts";
  * @param nowMs Monotonic time; never goes back.
  * @param input The input to process.
  */
-export function step(core: Core, nowMs: number, input: Input): void {
+export function step(core: Core, nowMs: number, input: CoreInput): void {
   core.nowMs = Math.max(core.nowMs, nowMs);
   onTime(core);
   switch (input.kind) {
     case "tick":
       return;
     case "retune":
-      return retune(core, input.options);
+      return setCoreOptions(core, input.options);
     case "message":
       return onMessage(core, input.message);
     case "propose":
@@ -57,7 +57,7 @@ export function step(core: Core, nowMs: number, input: Input): void {
     case "read":
       return onRead(core, input.requestId);
     case "change":
-      return onChange(core, input);
+      return onMembershipChange(core, input);
     case "transfer":
       core.outbox.transfers.push(startTransfer(core, input.target));
       return;
@@ -78,12 +78,14 @@ export function step(core: Core, nowMs: number, input: Input): void {
     case "chunk_failed":
       return onChunkFailed(core, input.index);
     case "installed":
-      return onInstalled(core, input.snapshot);
+      return onSnapshotInstalled(core, input.snapshot);
   }
 }
 
 function onMessage(core: Core, message: Message): void {
-  if (!concerns(core, message) || !enterTerm(core, message)) return;
+  if (!hasExpectedIncarnations(core, message) || !enterTerm(core, message)) {
+    return;
+  }
   switch (message.kind) {
     case "pre_vote":
     case "vote":
@@ -92,17 +94,17 @@ function onMessage(core: Core, message: Message): void {
     case "vote_response":
       return onVoteResponse(core, message);
     case "append":
-      hearFromLeader(core, message);
+      onLeaderContact(core, message);
       return onAppend(core, message);
     case "append_response":
       return onAppendResponse(core, message);
     case "heartbeat":
-      hearFromLeader(core, message);
+      onLeaderContact(core, message);
       return onHeartbeat(core, message);
     case "heartbeat_response":
       return onHeartbeatResponse(core, message);
     case "snapshot_chunk":
-      hearFromLeader(core, message);
+      onLeaderContact(core, message);
       return onSnapshotChunk(core, message);
     case "snapshot_response":
       return onSnapshotResponse(core, message);
@@ -126,7 +128,7 @@ function onMessage(core: Core, message: Message): void {
  * Whether a message is for this incarnation and, if it is a response, from the incarnation in the configuration.
  * Votes and acknowledgements of a wiped member's old incarnation must not count (docs/failover.md, R34).
  */
-function concerns(core: Core, message: Message): boolean {
+function hasExpectedIncarnations(core: Core, message: Message): boolean {
   if (message.to !== core.id || message.from === core.id) return false;
   const { toIncarnation } = message;
   if (toIncarnation !== 0 && toIncarnation !== core.incarnation) return false;
@@ -172,7 +174,7 @@ function enterTerm(core: Core, message: Message): boolean {
 /** Sends the current term to a deposed leader, which might not learn of it otherwise. */
 function answerOldLeader(core: Core, message: Message): void {
   if (message.kind !== "append" && message.kind !== "heartbeat") return;
-  answer(core, message, core.term, {
+  sendReply(core, message, core.term, {
     kind: "heartbeat_response",
     round: 0,
     sentAtMs: 0,

@@ -1,4 +1,4 @@
-import { draw } from "../../base/mod.ts";
+import { nextRandom } from "../../base/mod.ts";
 import { memberOf } from "./configuration.ts";
 import { startElection } from "./election.ts";
 import { broadcastHeartbeat } from "./heartbeat.ts";
@@ -10,28 +10,32 @@ import { becomeFollower } from "./roles.ts";
 import {
   configurationOf,
   type Core,
-  diskStalled,
+  isDiskStalled,
   type LeaderState,
 } from "./state.ts";
-import { abdicate, expireTransfer, startTransfer } from "./transfer.ts";
+import {
+  expireTransfer,
+  startTransfer,
+  transferToBestSuccessor,
+} from "./transfer.ts";
 
 /** Handles expired timers. Runs before every input, so that a node that was paused does not act on stale state. */
 export function onTime(core: Core): void {
   if (core.leader) {
-    lead(core, core.leader);
+    tickLeader(core, core.leader);
     return;
   }
   if (core.nowMs >= core.electionDeadlineMs) startElection(core);
 }
 
-function lead(core: Core, leader: LeaderState): void {
+function tickLeader(core: Core, leader: LeaderState): void {
   if (core.nowMs < leader.dueMs) return;
   if (core.nowMs >= quorumLostAtMs(core, leader)) {
     becomeFollower(core, core.term, 0);
     return;
   }
-  if (diskStalled(core)) {
-    abdicate(core, leader);
+  if (isDiskStalled(core)) {
+    transferToBestSuccessor(core, leader);
     becomeFollower(core, core.term, 0);
     return;
   }
@@ -61,24 +65,25 @@ function yieldAsWitness(core: Core, leader: LeaderState): void {
   if (leader.transfer || core.nowMs < leader.yieldDueMs) return;
   const configuration = configurationOf(core);
   if (memberOf(configuration, core.id)?.role !== "witness") return;
-  const heirs = configuration.members.filter((member) => {
+  const successors = configuration.members.filter((member) => {
     const progress = leader.progress.get(member.id);
     return member.role === "voter" && hasCaughtUp(core, progress);
   });
-  const heir = heirs[Math.floor(draw(core.random) * heirs.length)];
-  if (!heir) return;
+  const successor =
+    successors[Math.floor(nextRandom(core.random) * successors.length)];
+  if (!successor) return;
   leader.yieldDueMs = core.nowMs +
     core.options.electionTimeoutMs * WITNESS_YIELD_INTERVAL_RATIO;
-  startTransfer(core, heir.id);
+  startTransfer(core, successor.id);
 }
 
 /** When the core needs its next tick. */
 export function nextDeadlineMs(core: Core): number {
   const { leader } = core;
   if (!leader) return core.electionDeadlineMs;
-  let deadlineMs = Math.min(leader.dueMs, leader.newsDueMs);
-  for (const { gatherDueMs } of leader.progress.values()) {
-    deadlineMs = Math.min(deadlineMs, gatherDueMs);
+  let deadlineMs = Math.min(leader.dueMs, leader.commitNotifyDueMs);
+  for (const { batchDueMs } of leader.progress.values()) {
+    deadlineMs = Math.min(deadlineMs, batchDueMs);
   }
   return deadlineMs;
 }

@@ -41,7 +41,7 @@ export function continueTransfer(
   if (!transfer || transfer.target !== progress.id || transfer.sent) return;
   if (progress.match < lastIndex(core.log)) return;
   transfer.sent = true;
-  tellToStand(core, leader, progress.id);
+  sendTimeoutNow(core, leader, progress.id);
 }
 
 /** Aborts a transfer that timed out; this node stays the leader. */
@@ -53,12 +53,12 @@ export function expireTransfer(core: Core, leader: LeaderState): void {
 }
 
 /** Sends TimeoutNow to the best successor before this leader steps down. */
-export function abdicate(core: Core, leader: LeaderState): void {
+export function transferToBestSuccessor(core: Core, leader: LeaderState): void {
   const successor = bestSuccessor(core, leader);
-  if (successor !== 0) tellToStand(core, leader, successor);
+  if (successor !== 0) sendTimeoutNow(core, leader, successor);
 }
 
-function tellToStand(core: Core, leader: LeaderState, target: NodeId): void {
+function sendTimeoutNow(core: Core, leader: LeaderState, target: NodeId): void {
   // The target's election ignores leader stickiness, however late this message arrives.
   leader.leaseRevoked = true;
   send(core, target, { kind: "timeout_now" });
@@ -70,7 +70,10 @@ function bestSuccessor(core: Core, leader: LeaderState): NodeId {
   let bestRank = -Infinity;
   for (const member of configurationOf(core).members) {
     const progress = leader.progress.get(member.id);
-    if (!progress || member.role === "learner" || !isActive(core, progress)) {
+    if (
+      !progress || member.role === "learner" ||
+      !isRecentlyActive(core, progress)
+    ) {
       continue;
     }
     const rank = progress.match + (member.role === "voter" ? 0.5 : 0);
@@ -83,7 +86,7 @@ function bestSuccessor(core: Core, leader: LeaderState): NodeId {
 }
 
 /** Whether a member answered within an election timeout and its process is not gone. */
-export function isActive(core: Core, progress: Progress): boolean {
+export function isRecentlyActive(core: Core, progress: Progress): boolean {
   return !progress.gone &&
     core.nowMs - progress.lastContactMs < core.options.electionTimeoutMs;
 }

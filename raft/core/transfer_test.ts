@@ -1,55 +1,55 @@
 import { assert, assertEquals } from "@std/assert";
 import {
   coreAt,
-  deliver,
+  coreNode,
+  deliverAll,
+  deliverOne,
   elapse,
-  elect,
-  input,
-  message,
-  nodeOf,
-  pass,
-  propose,
-  startCluster,
+  electNode,
+  proposeAt,
+  startCores,
+  stepCore,
+  testMessage,
 } from "../../testing/raft/core/cluster_kit.ts";
 
 Deno.test("asking again for the same transfer does not put its end off", () => {
-  const cluster = startCluster("1 2 3");
-  elect(cluster, 1);
+  const cluster = startCores("1 2 3");
+  electNode(cluster, 1);
   elapse(cluster, 100);
   cluster.lose = ({ kind }) => kind === "timeout_now";
   for (let asked = 0; asked < 8; asked++) {
-    input(cluster, 2, { kind: "campaign" });
-    deliver(cluster);
+    stepCore(cluster, 2, { kind: "campaign" });
+    deliverAll(cluster);
     elapse(cluster, 300);
   }
-  assert(nodeOf(cluster, 1).transfers.includes("failed"));
+  assert(coreNode(cluster, 1).transfers.includes("failed"));
 });
 
 Deno.test("a witness hands leadership over also under load", () => {
-  const cluster = startCluster("1w 2 3");
+  const cluster = startCores("1w 2 3");
   cluster.lose = ({ kind }) => kind === "timeout_now";
-  elect(cluster, 1);
+  electNode(cluster, 1);
   cluster.lose = () => false;
   for (let round = 0; round < 240; round++) {
-    propose(cluster, 1);
+    proposeAt(cluster, 1);
     cluster.nowMs += 50;
-    input(cluster, 1, { kind: "tick" });
-    deliver(cluster);
+    stepCore(cluster, 1, { kind: "tick" });
+    deliverAll(cluster);
   }
   assertEquals(coreAt(cluster, 1).role, "follower");
 });
 
 Deno.test("a witness takes proposals between attempts to hand leadership over", () => {
-  const cluster = startCluster("1w 2 3");
+  const cluster = startCores("1w 2 3");
   cluster.lose = ({ kind }) => kind === "timeout_now";
-  const leader = elect(cluster, 1);
+  const leader = electNode(cluster, 1);
   let accepted = 0;
   for (let round = 0; round < 40; round++) {
     elapse(cluster, 100);
-    const refused = nodeOf(cluster, 1).refused.length;
-    propose(cluster, 1);
-    deliver(cluster);
-    if (nodeOf(cluster, 1).refused.length === refused) accepted++;
+    const refused = coreNode(cluster, 1).refused.length;
+    proposeAt(cluster, 1);
+    deliverAll(cluster);
+    if (coreNode(cluster, 1).refused.length === refused) accepted++;
   }
   assertEquals(leader.role, "leader");
   assert(accepted >= 10, `${accepted} of 40 proposals were accepted`);
@@ -57,15 +57,15 @@ Deno.test("a witness takes proposals between attempts to hand leadership over", 
 
 Deno.test("a transfer makes the target the leader and loses no proposal", () => {
   for (const target of [0, 3]) {
-    const cluster = startCluster("1 2 3");
-    elect(cluster, 1);
+    const cluster = startCores("1 2 3");
+    electNode(cluster, 1);
     elapse(cluster, 100);
-    propose(cluster, 1, 5);
-    input(cluster, 1, { kind: "transfer", target });
-    propose(cluster, 1);
-    deliver(cluster);
-    assertEquals(nodeOf(cluster, 1).transfers, ["started"]);
-    const refused = nodeOf(cluster, 1).refused.map(({ reason }) => reason);
+    proposeAt(cluster, 1, 5);
+    stepCore(cluster, 1, { kind: "transfer", target });
+    proposeAt(cluster, 1);
+    deliverAll(cluster);
+    assertEquals(coreNode(cluster, 1).transfers, ["started"]);
+    const refused = coreNode(cluster, 1).refused.map(({ reason }) => reason);
     assertEquals(refused, ["transferring"]);
     const leader = coreAt(cluster, target || 2);
     assertEquals([leader.role, leader.commit], ["leader", 8]);
@@ -73,14 +73,14 @@ Deno.test("a transfer makes the target the leader and loses no proposal", () => 
 });
 
 Deno.test("a transfer waits for the target to have the whole log", () => {
-  const cluster = startCluster("1 2 3");
-  elect(cluster, 1);
+  const cluster = startCores("1 2 3");
+  electNode(cluster, 1);
   elapse(cluster, 100);
   cluster.lose = ({ to, kind }) => to === 3 && kind === "append";
-  propose(cluster, 1, 5);
-  deliver(cluster);
-  input(cluster, 1, { kind: "transfer", target: 3 });
-  deliver(cluster);
+  proposeAt(cluster, 1, 5);
+  deliverAll(cluster);
+  stepCore(cluster, 1, { kind: "transfer", target: 3 });
+  deliverAll(cluster);
   assertEquals(cluster.sent.some(({ kind }) => kind === "timeout_now"), false);
   cluster.lose = () => false;
   elapse(cluster, 500);
@@ -88,41 +88,41 @@ Deno.test("a transfer waits for the target to have the whole log", () => {
 });
 
 Deno.test("only a leader transfers, and only to a voter", () => {
-  const cluster = startCluster("1 2 3l");
-  elect(cluster, 1);
+  const cluster = startCores("1 2 3l");
+  electNode(cluster, 1);
   for (const target of [1, 3, 9]) {
-    input(cluster, 1, { kind: "transfer", target });
+    stepCore(cluster, 1, { kind: "transfer", target });
   }
-  input(cluster, 2, { kind: "transfer", target: 1 });
-  assertEquals(nodeOf(cluster, 1).transfers, [
+  stepCore(cluster, 2, { kind: "transfer", target: 1 });
+  assertEquals(coreNode(cluster, 1).transfers, [
     "no_target",
     "no_target",
     "no_target",
   ]);
-  assertEquals(nodeOf(cluster, 2).transfers, ["not_leader"]);
+  assertEquals(coreNode(cluster, 2).transfers, ["not_leader"]);
 });
 
 Deno.test("a failed transfer is said, and the leader takes proposals again", () => {
-  const cluster = startCluster("1 2 3");
-  const leader = elect(cluster, 1);
+  const cluster = startCores("1 2 3");
+  const leader = electNode(cluster, 1);
   elapse(cluster, 100);
   cluster.lose = ({ kind }) => kind === "timeout_now";
-  input(cluster, 1, { kind: "transfer", target: 2 });
+  stepCore(cluster, 1, { kind: "transfer", target: 2 });
   elapse(cluster, 1200);
-  propose(cluster, 1);
-  deliver(cluster);
-  assertEquals(nodeOf(cluster, 1).transfers, ["started", "failed"]);
-  assertEquals([nodeOf(cluster, 1).refused, leader.commit], [[], 3]);
+  proposeAt(cluster, 1);
+  deliverAll(cluster);
+  assertEquals(coreNode(cluster, 1).transfers, ["started", "failed"]);
+  assertEquals([coreNode(cluster, 1).refused, leader.commit], [[], 3]);
 });
 
 Deno.test("an order to stand that comes late, or to a learner, changes nothing", () => {
-  const cluster = startCluster("1 2 3l");
-  const { term } = elect(cluster, 1);
+  const cluster = startCores("1 2 3l");
+  const { term } = electNode(cluster, 1);
   elapse(cluster, 100);
   const order = { kind: "timeout_now" } as const;
-  pass(cluster, message(1, 2, term - 1, order));
-  pass(cluster, message(1, 3, term, order));
-  deliver(cluster);
+  deliverOne(cluster, testMessage(1, 2, term - 1, order));
+  deliverOne(cluster, testMessage(1, 3, term, order));
+  deliverAll(cluster);
   assertEquals([2, 3].map((id) => coreAt(cluster, id).role), [
     "follower",
     "follower",
@@ -131,10 +131,10 @@ Deno.test("an order to stand that comes late, or to a learner, changes nothing",
 });
 
 Deno.test("a follower that is asked to campaign gets leadership from the leader", () => {
-  const cluster = startCluster("1 2 3");
-  elect(cluster, 1);
+  const cluster = startCores("1 2 3");
+  electNode(cluster, 1);
   elapse(cluster, 100);
-  input(cluster, 2, { kind: "campaign" });
-  deliver(cluster);
+  stepCore(cluster, 2, { kind: "campaign" });
+  deliverAll(cluster);
   assertEquals(coreAt(cluster, 2).role, "leader");
 });

@@ -1,19 +1,19 @@
 import { type Core, type Entry, entryAt, type Index } from "../core/mod.ts";
-import { type CommandId, decodeCommand } from "./command.ts";
-import { askMachine } from "./machine.ts";
+import { type CommandId, decodeSessionCommand } from "./command.ts";
+import { callStateMachine } from "./machine.ts";
 import type { DriverPorts } from "./ports.ts";
 import {
-  onApplied,
-  onExpired,
+  onProposalApplied,
+  onSessionExpired,
   onSessionOpened,
   type Proposals,
 } from "./proposals.ts";
 import {
-  admit,
+  admitCommand,
   createSessionTable,
-  keepResult,
   openSession,
   type SessionTable,
+  storeSessionResult,
 } from "./sessions.ts";
 import type { RaftOperation } from "../ports.ts";
 
@@ -74,23 +74,23 @@ function applyEntry(
   entry: Entry,
   nowMs: number,
 ): void {
-  const command = decodeCommand(entry.data);
+  const command = decodeSessionCommand(entry.data);
   if (command.kind === "open_session") {
     openSession(applier.sessions, command.session, entry.index);
     onSessionOpened(proposals, command.session);
     return;
   }
   const { id, operation } = command;
-  const admission = admit(applier.sessions, id, entry.index);
+  const admission = admitCommand(applier.sessions, id, entry.index);
   if (admission.kind === "expired") {
-    onExpired(proposals, id.session);
+    onSessionExpired(proposals, id.session);
     return;
   }
   const result = admission.kind === "duplicate"
     ? admission.result
     : applyNew(applier, ports, entry, id, operation);
   if (result === null || id.session !== proposals.session) return;
-  onApplied(proposals, ports, id.sequence, entry.index, result, nowMs);
+  onProposalApplied(proposals, ports, id.sequence, entry.index, result, nowMs);
 }
 
 /** Applies a new operation. A failure stops the node: skipping the entry would make this replica diverge. */
@@ -104,12 +104,12 @@ function applyNew(
   const { machine } = ports;
   const what = `on entry ${entry.index} of term ${entry.term} ` +
     `(${operation.kind}, ${operation.data.length} bytes)`;
-  const result = askMachine(what, () => {
+  const result = callStateMachine(what, () => {
     const answer = machine.applyOperation(operation, entry.index, entry.term);
     const last = machine.getLastAppliedIndex();
     if (last === entry.index) return answer;
     throw new Error(`its last applied index is ${last} afterwards`);
   });
-  keepResult(applier.sessions, id, result);
+  storeSessionResult(applier.sessions, id, result);
   return result;
 }

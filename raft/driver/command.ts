@@ -15,7 +15,7 @@ export interface CommandId {
 }
 
 /** The content of a command entry. */
-export type Command =
+export type SessionCommand =
   | { readonly kind: "open_session"; readonly session: number }
   | {
     readonly kind: "operation";
@@ -46,7 +46,7 @@ export function encodeOperation(
   operation: RaftOperation,
   slab: Slab,
 ): Uint8Array {
-  const bytes = slab.cut(COMMAND_HEADER_BYTES + operation.data.length);
+  const bytes = slab.allocate(COMMAND_HEADER_BYTES + operation.data.length);
   bytes[0] = OPERATION;
   writeUint48(bytes, 1, id.session);
   writeUint48(bytes, 7, id.sequence);
@@ -57,7 +57,7 @@ export function encodeOperation(
 }
 
 /** Decodes a command; the operation's data is a view. */
-export function decodeCommand(bytes: Uint8Array): Command {
+export function decodeSessionCommand(bytes: Uint8Array): SessionCommand {
   const session = readUint48(bytes, 1);
   if (bytes[0] === OPEN_SESSION) return { kind: "open_session", session };
   const kind = present(

@@ -2,11 +2,11 @@ import { messageOf, randomBelow } from "../../base/mod.ts";
 import {
   type Configuration,
   type Core,
+  type CoreInput,
   type CoreOptions,
   createCore,
   drain,
   type Effects,
-  type Input,
   latestConfiguration,
   nextDeadlineMs,
   type NodeId,
@@ -18,12 +18,12 @@ import { RaftError } from "../errors.ts";
 import type { StoredLog } from "../ports.ts";
 import { type Applier, applyCommitted, createApplier } from "./applier.ts";
 import {
-  createOperations,
+  createPendingOperations,
   failOperations,
   onChangeOutcome,
   onTransferOutcome,
-  type Operations,
   operationsDeadlineMs,
+  type PendingOperations,
   settleOperations,
 } from "./operations.ts";
 import {
@@ -35,13 +35,13 @@ import {
 import type { DriverPorts } from "./ports.ts";
 import {
   createProposals,
-  failAll,
-  onInstalled,
-  onRefused,
+  failProposals,
+  onProposalRefused,
   type Proposals,
-  resendAll,
-  sweep,
-  takeUnsent,
+  resendProposals,
+  resolveProposalsFromSnapshot,
+  sweepProposals,
+  takeUnsentProposals,
 } from "./proposals.ts";
 import {
   answerReads,
@@ -50,21 +50,21 @@ import {
   onReadOutcome,
   type Reads,
   sweepReads,
-  takeRequest,
+  takeReadRequest,
 } from "./reads.ts";
 import {
   createSnapshots,
+  executeSnapshotCommand,
   installSnapshot,
   isSnapshotDue,
-  performCommand,
   restoreMachine,
   type SnapshotPolicy,
   type Snapshots,
   takeSnapshot,
 } from "./snapshots.ts";
 
-/** The maximum number of rounds of feeding and draining the core in one `pump`. */
-const MAX_ROUNDS_PER_PUMP = 4;
+/** The maximum number of rounds of feeding and draining the core in one `runDriver`. */
+const MAX_ROUNDS_PER_TURN = 4;
 
 /** With at most this many entries, messages are sent before the disk write starts. */
 const MAX_ENTRIES_SENT_FIRST = 8;
@@ -86,15 +86,15 @@ export interface Driver {
   readonly persister: Persister;
   readonly proposals: Proposals;
   readonly reads: Reads;
-  readonly operations: Operations;
+  readonly operations: PendingOperations;
   readonly snapshots: Snapshots;
-  readonly inputs: Input[];
+  readonly inputs: CoreInput[];
   /** Why the driver stopped; null while it runs. */
   stopped: RaftError | null;
   /** The leader to which proposals were last sent. */
-  readonly served: { term: number; leaderId: NodeId };
+  readonly lastLeader: { term: number; leaderId: NodeId };
   /** The state last reported through the ports. */
-  readonly seen: {
+  readonly reported: {
     term: number;
     leaderId: NodeId;
     role: Role | null;
@@ -109,7 +109,7 @@ export interface Driver {
  * Creates a node's driver from its stored state.
  *
  * @param start Stored state, options and ports.
- * @returns A driver in the follower role; call `pump` to start it.
+ * @returns A driver in the follower role; call `runDriver` to start it.
  */
 export function createDriver(start: DriverStart): Driver {
   const { stored, options, policy } = start;
@@ -134,12 +134,12 @@ export function createDriver(start: DriverStart): Driver {
     persister: createPersister(),
     proposals: createProposals(),
     reads: createReads(1 + randomBelow(ports.random, 0x7fffffff)),
-    operations: createOperations(),
+    operations: createPendingOperations(),
     snapshots: createSnapshots(),
     inputs: [],
     stopped: null,
-    served: { term: 0, leaderId: 0 },
-    seen: {
+    lastLeader: { term: 0, leaderId: 0 },
+    reported: {
       term: -1,
       leaderId: 0,
       role: null,
@@ -164,21 +164,21 @@ export function createDriver(start: DriverStart): Driver {
   return driver;
 }
 
-/** Queues an input for the next `pump`. */
-export function input(driver: Driver, value: Input): void {
+/** Queues an input for the next `runDriver`. */
+export function enqueueInput(driver: Driver, value: CoreInput): void {
   if (driver.stopped) return;
   driver.inputs.push(value);
   driver.ports.wake();
 }
 
 /** Processes queued inputs and expired timers, and executes the effects. */
-export function pump(driver: Driver): void {
+export function runDriver(driver: Driver): void {
   if (driver.stopped) return;
-  guard(driver, () => turn(driver));
+  failOnThrow(driver, () => runTurn(driver));
 }
 
 /** Calls `run` and stops the node if it throws. */
-function guard({ ports }: Driver, run: () => void): void {
+function failOnThrow({ ports }: Driver, run: () => void): void {
   try {
     run();
   } catch (error) {
@@ -186,7 +186,7 @@ function guard({ ports }: Driver, run: () => void): void {
   }
 }
 
-function turn(driver: Driver): void {
+function runTurn(driver: Driver): void {
   const { core, ports, applier, proposals, reads } = driver;
   const nowMs = ports.nowMs();
   step(core, nowMs, { kind: "tick" });
@@ -195,47 +195,48 @@ function turn(driver: Driver): void {
     if (value.kind === "installed") applier.restoring = false;
   }
   const resendAfterMs = core.options.electionTimeoutMs;
-  sweep(proposals, nowMs, resendAfterMs);
+  sweepProposals(proposals, nowMs, resendAfterMs);
   sweepReads(reads, nowMs, resendAfterMs);
   let more = false;
-  for (let round = 0; round < MAX_ROUNDS_PER_PUMP; round++) {
+  for (let round = 0; round < MAX_ROUNDS_PER_TURN; round++) {
     noteLeader(driver);
-    const fed = feed(driver, nowMs);
+    const fed = submitPending(driver, nowMs);
     if (round > 0 && !fed) break;
-    perform(driver, drain(core));
+    executeEffects(driver, drain(core));
     more = applyCommitted(applier, core, ports, proposals);
     answerReads(reads, applier.restoring ? 0 : applier.applied);
   }
   settleOperations(driver.operations, core, nowMs);
-  tellOthers(driver);
+  reportChanges(driver);
   maybeSnapshot(driver);
   if (more) ports.wake();
 }
 
 /** Resends all proposals after a leader change, because the old leader may have lost them. */
 function noteLeader(driver: Driver): void {
-  const { core, served } = driver;
-  const same = core.term === served.term && core.leaderId === served.leaderId;
+  const { core, lastLeader } = driver;
+  const same = core.term === lastLeader.term &&
+    core.leaderId === lastLeader.leaderId;
   if (same || core.leaderId === 0) return;
-  served.term = core.term;
-  served.leaderId = core.leaderId;
-  resendAll(driver.proposals);
+  lastLeader.term = core.term;
+  lastLeader.leaderId = core.leaderId;
+  resendProposals(driver.proposals);
 }
 
 /** Passes pending proposals and reads to the core. Returns whether there were any. */
-function feed(driver: Driver, nowMs: number): boolean {
+function submitPending(driver: Driver, nowMs: number): boolean {
   const { core, ports, proposals, reads } = driver;
   const hasLeader = core.leaderId !== 0;
-  const unsent = takeUnsent(proposals, ports, hasLeader);
+  const unsent = takeUnsentProposals(proposals, ports, hasLeader);
   if (unsent.length > 0) {
     step(core, nowMs, { kind: "propose", proposals: unsent });
   }
-  const requestId = takeRequest(reads, nowMs, hasLeader);
+  const requestId = takeReadRequest(reads, nowMs, hasLeader);
   if (requestId !== null) step(core, nowMs, { kind: "read", requestId });
   return unsent.length > 0 || requestId !== null;
 }
 
-function perform(driver: Driver, effects: Effects): void {
+function executeEffects(driver: Driver, effects: Effects): void {
   const { ports, persister, core } = driver;
   if (effects.persist) {
     const { entries } = effects.persist;
@@ -244,7 +245,9 @@ function perform(driver: Driver, effects: Effects): void {
   }
   for (const message of effects.messages) ports.send(message);
   for (const outcome of effects.reads) onReadOutcome(driver.reads, outcome);
-  for (const refused of effects.refused) onRefused(driver.proposals, refused);
+  for (const refused of effects.refused) {
+    onProposalRefused(driver.proposals, refused);
+  }
   for (const outcome of effects.changes) {
     onChangeOutcome(driver.operations, core, outcome);
   }
@@ -257,13 +260,13 @@ function perform(driver: Driver, effects: Effects): void {
   }
   if (!isWorthSendingFirst(core, effects)) return write(driver);
   ports.afterSending(() => {
-    if (!driver.stopped) guard(driver, () => write(driver));
+    if (!driver.stopped) failOnThrow(driver, () => write(driver));
   });
 }
 
 function write(driver: Driver): void {
   writeNext(driver.persister, driver.ports, (seq) => {
-    input(driver, { kind: "persisted", seq });
+    enqueueInput(driver, { kind: "persisted", seq });
   });
 }
 
@@ -292,21 +295,28 @@ function performSnapshot(
     return;
   }
   const { snapshotChunkBytes } = core.options;
-  performCommand(snapshots, command, ports, snapshotChunkBytes, (value) => {
-    input(driver, value);
-  });
+  executeSnapshotCommand(
+    snapshots,
+    command,
+    ports,
+    snapshotChunkBytes,
+    (value) => {
+      enqueueInput(driver, value);
+    },
+  );
 }
 
 function install(driver: Driver, keepLog: boolean): void {
   const { ports, persister, snapshots, applier, policy } = driver;
   installSnapshot(snapshots, applier, policy, ports, (snapshot) => {
-    onInstalled(
+    resolveProposalsFromSnapshot(
       driver.proposals,
       ports,
       applier.sessions,
       snapshot.index,
     );
-    const finish = (): void => input(driver, { kind: "installed", snapshot });
+    const finish = (): void =>
+      enqueueInput(driver, { kind: "installed", snapshot });
     if (keepLog) return finish();
     const { index, term } = snapshot;
     persister.queue.push({ kind: "reset", index, term, done: finish });
@@ -325,38 +335,40 @@ export function snapshotNow(driver: Driver): void {
   const { snapshots, core, applier, ports } = driver;
   const nothingNew = applier.applied <= (core.snapshot?.index ?? 0);
   if (snapshots.taking || applier.restoring || nothingNew) return;
-  guard(driver, () => {
+  failOnThrow(driver, () => {
     takeSnapshot(snapshots, core, applier, ports, (value) => {
-      input(driver, value);
+      enqueueInput(driver, value);
     });
   });
 }
 
-function tellOthers(driver: Driver): void {
-  const { core, applier, seen, ports } = driver;
+function reportChanges(driver: Driver): void {
+  const { core, applier, reported, ports } = driver;
   const latest = latestConfiguration(core.configurations);
   const { configuration } = latest;
-  if (configuration !== seen.configuration) {
+  if (configuration !== reported.configuration) {
     const peers = configuration.members.filter(({ id }) => id !== core.id);
     const addresses = peers.map(({ id, address }) => [id, address] as const);
     ports.setPeers(new Map(addresses), latest);
   }
-  const same = core.term === seen.term && core.leaderId === seen.leaderId &&
-    core.role === seen.role && core.commit === seen.commit &&
-    applier.applied === seen.applied && core.snapshot === seen.snapshot &&
-    configuration === seen.configuration;
+  const same = core.term === reported.term &&
+    core.leaderId === reported.leaderId &&
+    core.role === reported.role && core.commit === reported.commit &&
+    applier.applied === reported.applied &&
+    core.snapshot === reported.snapshot &&
+    configuration === reported.configuration;
   if (same) return;
-  seen.role = core.role;
-  seen.applied = applier.applied;
-  seen.snapshot = core.snapshot;
-  seen.term = core.term;
-  seen.leaderId = core.leaderId;
-  seen.commit = core.commit;
-  seen.configuration = configuration;
+  reported.role = core.role;
+  reported.applied = applier.applied;
+  reported.snapshot = core.snapshot;
+  reported.term = core.term;
+  reported.leaderId = core.leaderId;
+  reported.commit = core.commit;
+  reported.configuration = configuration;
   ports.changed();
 }
 
-/** When `pump` must be called at the latest. */
+/** When `runDriver` must be called at the latest. */
 export function wakeAtMs(driver: Driver): number {
   return Math.min(
     nextDeadlineMs(driver.core),
@@ -371,7 +383,7 @@ export function stopDriver(driver: Driver, reason: RaftError): void {
   if (driver.stopped) return;
   driver.stopped = reason;
   driver.inputs.length = 0;
-  failAll(driver.proposals, reason);
+  failProposals(driver.proposals, reason);
   failReads(driver.reads, reason);
   failOperations(driver.operations, reason);
 }

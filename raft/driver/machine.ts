@@ -9,7 +9,7 @@ import type { RaftStateMachine } from "../ports.ts";
  * @param what The context for the error message: "on entry 7".
  * @param run Calls the machine.
  */
-export function askMachine<T>(what: string, run: () => T): T {
+export function callStateMachine<T>(what: string, run: () => T): T {
   try {
     return run();
   } catch (cause) {
@@ -28,17 +28,17 @@ export function beginMachineSnapshot(
   index: Index,
 ): Iterator<Uint8Array> {
   const what = `in its snapshot at ${index}`;
-  const pieces = askMachine(
+  const pieces = callStateMachine(
     what,
     () => machine.createSnapshot(index)[Symbol.iterator](),
   );
-  let ahead: IteratorResult<Uint8Array> | null = askMachine(
+  let ahead: IteratorResult<Uint8Array> | null = callStateMachine(
     what,
     () => pieces.next(),
   );
   return {
     next(): IteratorResult<Uint8Array> {
-      const piece = ahead ?? askMachine(what, () => pieces.next());
+      const piece = ahead ?? callStateMachine(what, () => pieces.next());
       ahead = null;
       return piece;
     },

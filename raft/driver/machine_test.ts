@@ -2,7 +2,7 @@ import { assertEquals, assertStringIncludes, assertThrows } from "@std/assert";
 import { RaftError } from "../errors.ts";
 import { createCounterMachine } from "../machines/mod.ts";
 import type { RaftStateMachine } from "../ports.ts";
-import { askMachine, beginMachineSnapshot } from "./machine.ts";
+import { beginMachineSnapshot, callStateMachine } from "./machine.ts";
 
 /** A machine whose snapshots are a generator, which copies nothing before it is asked to. */
 function lazyMachine(state: number[]): RaftStateMachine {
@@ -31,10 +31,10 @@ Deno.test("beginMachineSnapshot() takes an empty snapshot", () => {
   assertEquals(pieces.next().done, true);
 });
 
-Deno.test("askMachine() says that the machine failed, and where", () => {
+Deno.test("callStateMachine() says that the machine failed, and where", () => {
   const error = assertThrows(
     () =>
-      askMachine("on entry 7", () => {
+      callStateMachine("on entry 7", () => {
         throw new Error("division by zero");
       }),
     RaftError,

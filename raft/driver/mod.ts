@@ -9,7 +9,7 @@ export * from "./command.ts";
 export * from "./driver.ts";
 export type * from "./operations.ts";
 export { hasRoomForOperation } from "./operations.ts";
-export type { Persister, Write } from "./persister.ts";
+export type { DiskWrite, Persister } from "./persister.ts";
 export * from "./ports.ts";
 export type * from "./proposals.ts";
 export { addProposal } from "./proposals.ts";

@@ -1,9 +1,9 @@
 import {
-  type ChangeOutcome,
   type ChangeRefusal,
   type Core,
   type Index,
   MAX_MEMBERS,
+  type MembershipOutcome,
   type Term,
   termAt,
   type TransferOutcome,
@@ -14,7 +14,7 @@ import { RaftError } from "../errors.ts";
 export type OperationDone = (error: RaftError | null) => void;
 
 /** A pending membership change. */
-export interface PendingChange {
+export interface PendingMembershipChange {
   readonly deadlineMs: number;
   readonly done: OperationDone;
   /** The position of its entry, once appended. */
@@ -31,9 +31,9 @@ export interface PendingTransfer {
 }
 
 /** The pending membership changes and leadership transfers. */
-export interface Operations {
+export interface PendingOperations {
   nextRequestId: number;
-  readonly changes: Map<number, PendingChange>;
+  readonly changes: Map<number, PendingMembershipChange>;
   /** In request order. */
   transfers: PendingTransfer[];
 }
@@ -59,28 +59,29 @@ const REFUSALS: Readonly<Record<ChangeRefusal, string>> = {
 };
 
 /** Creates an empty table of pending operations. */
-export function createOperations(): Operations {
+export function createPendingOperations(): PendingOperations {
   return { nextRequestId: 1, changes: new Map(), transfers: [] };
 }
 
 /** Whether another operation fits. */
-export function hasRoomForOperation(book: Operations): boolean {
-  return book.changes.size + book.transfers.length < MAX_PENDING_OPERATIONS;
+export function hasRoomForOperation(operations: PendingOperations): boolean {
+  return operations.changes.size + operations.transfers.length <
+    MAX_PENDING_OPERATIONS;
 }
 
 /** Handles the core's result for a membership change. */
 export function onChangeOutcome(
-  book: Operations,
+  operations: PendingOperations,
   core: Core,
-  outcome: ChangeOutcome,
+  outcome: MembershipOutcome,
 ): void {
-  const pending = book.changes.get(outcome.requestId);
+  const pending = operations.changes.get(outcome.requestId);
   if (!pending) return;
   if (outcome.kind === "appended") {
     pending.entry = { index: outcome.index, term: outcome.term };
     return;
   }
-  book.changes.delete(outcome.requestId);
+  operations.changes.delete(outcome.requestId);
   const { reason } = outcome;
   const message = `The membership was not changed: ${REFUSALS[reason]}`;
   const code = reason === "not_leader" ? "not_leader" : "membership";
@@ -92,28 +93,30 @@ export function onChangeOutcome(
 
 /** Handles the core's result for a transfer request, or the transfer's later failure. */
 export function onTransferOutcome(
-  book: Operations,
+  operations: PendingOperations,
   outcome: TransferOutcome,
 ): void {
   if (outcome === "failed") {
-    endTransfers(book, ({ started }) => started, transferError(outcome));
+    endTransfers(operations, ({ started }) => started, transferError(outcome));
     return;
   }
   // Results arrive in request order.
-  const asked = book.transfers.find(({ started }) => !started);
+  const asked = operations.transfers.find(({ started }) => !started);
   if (!asked) return;
   asked.started = true;
   if (outcome === "started") return;
-  endTransfers(book, (each) => each === asked, transferError(outcome));
+  endTransfers(operations, (each) => each === asked, transferError(outcome));
 }
 
 function endTransfers(
-  book: Operations,
+  operations: PendingOperations,
   isMeant: (transfer: PendingTransfer) => boolean,
   error: RaftError | null,
 ): void {
-  const meant = book.transfers.filter(isMeant);
-  book.transfers = book.transfers.filter((transfer) => !isMeant(transfer));
+  const meant = operations.transfers.filter(isMeant);
+  operations.transfers = operations.transfers.filter((transfer) =>
+    !isMeant(transfer)
+  );
   for (const { done } of meant) done(error);
 }
 
@@ -141,28 +144,28 @@ function transferError(
 
 /** Completes the operations that have finished or timed out. */
 export function settleOperations(
-  book: Operations,
+  operations: PendingOperations,
   core: Core,
   nowMs: number,
 ): void {
-  for (const [id, pending] of book.changes) {
+  for (const [id, pending] of operations.changes) {
     const settled = settleChange(pending, core, nowMs);
     if (settled === "open") continue;
-    book.changes.delete(id);
+    operations.changes.delete(id);
     pending.done(settled);
   }
-  if (book.transfers.length === 0) return;
+  if (operations.transfers.length === 0) return;
   const isLed = core.leaderId !== 0 && core.leaderId !== core.id;
   const handedOver = ({ fromTerm }: PendingTransfer): boolean =>
     isLed && core.term > fromTerm;
-  endTransfers(book, handedOver, null);
+  endTransfers(operations, handedOver, null);
   const isLate = ({ deadlineMs }: PendingTransfer): boolean =>
     nowMs >= deadlineMs;
-  endTransfers(book, isLate, transferError("failed"));
+  endTransfers(operations, isLate, transferError("failed"));
 }
 
 function settleChange(
-  pending: PendingChange,
+  pending: PendingMembershipChange,
   core: Core,
   nowMs: number,
 ): RaftError | null | "open" {
@@ -179,17 +182,25 @@ function settleChange(
 }
 
 /** The earliest deadline of a pending operation. */
-export function operationsDeadlineMs(book: Operations): number {
+export function operationsDeadlineMs(operations: PendingOperations): number {
   let deadlineMs = Infinity;
-  for (const pending of [...book.changes.values(), ...book.transfers]) {
+  for (
+    const pending of [...operations.changes.values(), ...operations.transfers]
+  ) {
     deadlineMs = Math.min(deadlineMs, pending.deadlineMs);
   }
   return deadlineMs;
 }
 
 /** Fails every pending operation. */
-export function failOperations(book: Operations, error: RaftError): void {
-  const pending = [...book.changes.values(), ...book.transfers.splice(0)];
-  book.changes.clear();
+export function failOperations(
+  operations: PendingOperations,
+  error: RaftError,
+): void {
+  const pending = [
+    ...operations.changes.values(),
+    ...operations.transfers.splice(0),
+  ];
+  operations.changes.clear();
   for (const { done } of pending) done(error);
 }

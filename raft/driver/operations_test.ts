@@ -6,13 +6,13 @@ import {
   type Term,
 } from "../core/mod.ts";
 import {
-  createOperations,
+  createPendingOperations,
   onTransferOutcome,
-  type Operations,
+  type PendingOperations,
   settleOperations,
 } from "./operations.ts";
 
-function ask(book: Operations, ends: string[], name: string): void {
+function ask(book: PendingOperations, ends: string[], name: string): void {
   book.transfers.push({
     deadlineMs: 1000,
     fromTerm: 1,
@@ -37,7 +37,7 @@ function coreInTerm(term: Term): Core {
 }
 
 Deno.test("onTransferOutcome() refuses the transfer that was asked for, not an earlier one", () => {
-  const book = createOperations();
+  const book = createPendingOperations();
   const ends: string[] = [];
   ask(book, ends, "first");
   onTransferOutcome(book, "started");
@@ -52,7 +52,7 @@ Deno.test("onTransferOutcome() refuses the transfer that was asked for, not an e
 
 Deno.test("settleOperations() takes a leader that was elected again for no success", () => {
   const core = coreInTerm(2);
-  const book = createOperations();
+  const book = createPendingOperations();
   const ends: string[] = [];
   ask(book, ends, "first");
   ask(book, ends, "second");
@@ -68,7 +68,7 @@ Deno.test("settleOperations() takes a leader that was elected again for no succe
 
 Deno.test("settleOperations() ends every transfer that takes too long", () => {
   const core = coreInTerm(1);
-  const book = createOperations();
+  const book = createPendingOperations();
   const ends: string[] = [];
   ask(book, ends, "first");
   ask(book, ends, "second");

@@ -10,7 +10,7 @@ import type { LogBatch } from "../ports.ts";
 import type { DriverPorts } from "./ports.ts";
 
 /** A queued disk operation. */
-export type Write =
+export type DiskWrite =
   | {
     readonly kind: "append";
     /** Batches that become one write. */
@@ -27,7 +27,7 @@ export type Write =
 
 /** The disk write queue. Writes run one at a time, in order. */
 export interface Persister {
-  readonly queue: Write[];
+  readonly queue: DiskWrite[];
   busy: boolean;
 }
 
@@ -76,12 +76,12 @@ export function writeNext(
 
 function perform(
   ports: DriverPorts,
-  write: Write,
+  write: DiskWrite,
   done: (error: Error | null) => void,
 ): void {
   switch (write.kind) {
     case "append":
-      return ports.disk.append(join(write.batches), done);
+      return ports.disk.append(mergeBatches(write.batches), done);
     case "compact":
       return ports.disk.compact(write.index, write.term, done);
     case "reset":
@@ -90,7 +90,7 @@ function perform(
 }
 
 /** Merges batches. A later entry replaces the earlier entries from its index on. */
-function join(batches: readonly PersistBatch[]): LogBatch {
+function mergeBatches(batches: readonly PersistBatch[]): LogBatch {
   const [only] = batches;
   if (only && batches.length === 1) return only;
   let hardState: HardState | null = null;
@@ -109,7 +109,7 @@ function join(batches: readonly PersistBatch[]): LogBatch {
 
 function observe(
   ports: DriverPorts,
-  write: Extract<Write, { kind: "append" }>,
+  write: Extract<DiskWrite, { kind: "append" }>,
 ): void {
   let entries = 0;
   for (const batch of write.batches) entries += batch.entries.length;

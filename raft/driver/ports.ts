@@ -11,11 +11,11 @@ import type {
 import type { LogBatch, RaftStateMachine } from "../ports.ts";
 
 /** Called once, with null on success. */
-export type Done = (error: Error | null) => void;
+export type DiskCallback = (error: Error | null) => void;
 
 /** Writes one snapshot. */
 export interface DiskSnapshotWriter {
-  write(data: Uint8Array, done: Done): void;
+  write(data: Uint8Array, done: DiskCallback): void;
   /** Makes the snapshot durable and current, then passes its metadata to `done`. */
   commit(done: (result: SnapshotMeta | Error) => void): void;
   abort(): void;
@@ -24,10 +24,10 @@ export interface DiskSnapshotWriter {
 /**
  * A log store with callbacks, so that a simulator can schedule completions. A callback never runs synchronously.
  */
-export interface Disk {
-  append(batch: LogBatch, done: Done): void;
-  compact(index: Index, term: Term, done: Done): void;
-  reset(index: Index, term: Term, done: Done): void;
+export interface DriverDisk {
+  append(batch: LogBatch, done: DiskCallback): void;
+  compact(index: Index, term: Term, done: DiskCallback): void;
+  reset(index: Index, term: Term, done: DiskCallback): void;
   beginSnapshot(
     meta: Omit<SnapshotMeta, "sizeBytes">,
     done: (result: DiskSnapshotWriter | Error) => void,
@@ -62,7 +62,7 @@ export interface DriverObserver {
 
 /** The external dependencies of a driver. */
 export interface DriverPorts {
-  readonly disk: Disk;
+  readonly disk: DriverDisk;
   readonly machine: RaftStateMachine;
   readonly random: Random;
   readonly observer: DriverObserver;

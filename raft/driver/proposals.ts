@@ -1,16 +1,25 @@
 import {
-  createNumbered,
+  createSequenceMap,
   createSlab,
-  type Numbered,
   randomIdentity,
+  type SequenceMap,
   type Slab,
 } from "../../base/mod.ts";
-import type { Index, Proposal, Refusal, RefusedProposal } from "../core/mod.ts";
+import type {
+  Index,
+  Proposal,
+  ProposalRefusal,
+  RefusedProposal,
+} from "../core/mod.ts";
 import { RaftError } from "../errors.ts";
 import type { RaftOperation } from "../ports.ts";
 import { encodeOpenSession, encodeOperation } from "./command.ts";
 import type { DriverPorts } from "./ports.ts";
-import { resultOf, SESSION_WINDOW, type SessionTable } from "./sessions.ts";
+import {
+  SESSION_WINDOW,
+  sessionResultOf,
+  type SessionTable,
+} from "./sessions.ts";
 
 /** The outcome of a proposal: its result and log index, or an error. */
 export type ProposalOutcome =
@@ -22,7 +31,7 @@ export type ProposalOutcome =
   | { readonly kind: "failed"; readonly error: RaftError };
 
 /** A proposal that waits for its outcome. */
-export interface Waiter {
+export interface PendingProposal {
   readonly operation: RaftOperation;
   readonly deadlineMs: number;
   readonly proposedAtMs: number;
@@ -45,7 +54,7 @@ export interface Proposals {
   sessionSentAtMs: number;
   nextSequence: number;
   /** By sequence. */
-  readonly waiters: Numbered<Waiter>;
+  readonly waiters: SequenceMap<PendingProposal>;
   /** The sequence numbers added since the last send; some may have completed already. */
   readonly fresh: number[];
   /** Whether older proposals may need to be resent. */
@@ -61,7 +70,7 @@ export const MAX_PENDING_PROPOSALS = 8192;
 /** The interval between checks for timeouts and lost messages. */
 export const SWEEP_INTERVAL_MS = 50;
 /** The proposal id of the command that opens the session. */
-const OPENING = 0;
+const OPEN_SESSION_ID = 0;
 /** The number of attempts with distinct ids. Later ones share the last id, so their refusal proves nothing. */
 const MAX_ATTEMPTS = 16;
 
@@ -72,7 +81,7 @@ export function createProposals(): Proposals {
     sessionOpen: false,
     sessionSentAtMs: -Infinity,
     nextSequence: 1,
-    waiters: createNumbered(),
+    waiters: createSequenceMap(),
     fresh: [],
     rescan: false,
     slab: createSlab(),
@@ -84,22 +93,22 @@ const always = (): boolean => true;
 
 /** Adds a proposal; `done` is called once. It is no longer sent once `isWanted` returns false. */
 export function addProposal(
-  book: Proposals,
+  pending: Proposals,
   ports: DriverPorts,
   operation: RaftOperation,
   timeoutMs: number,
   done: (outcome: ProposalOutcome) => void,
   isWanted: () => boolean = always,
 ): void {
-  if (book.waiters.size >= MAX_PENDING_PROPOSALS) {
+  if (pending.waiters.size >= MAX_PENDING_PROPOSALS) {
     const message =
       `${MAX_PENDING_PROPOSALS} proposals of this node are under way; try again`;
     done({ kind: "failed", error: new RaftError("busy", message) });
     return;
   }
   const nowMs = ports.nowMs();
-  const sequence = book.nextSequence++;
-  book.waiters.set(sequence, {
+  const sequence = pending.nextSequence++;
+  pending.waiters.set(sequence, {
     operation,
     deadlineMs: nowMs + timeoutMs,
     proposedAtMs: nowMs,
@@ -109,18 +118,20 @@ export function addProposal(
     open: 0,
     sentAtMs: -Infinity,
   });
-  noteFresh(book, sequence);
-  if (book.sweepAtMs === Infinity) book.sweepAtMs = nowMs + SWEEP_INTERVAL_MS;
+  noteFresh(pending, sequence);
+  if (pending.sweepAtMs === Infinity) {
+    pending.sweepAtMs = nowMs + SWEEP_INTERVAL_MS;
+  }
 }
 
 /** Records a new proposal. Without a leader the list keeps growing, so a full list is replaced by a rescan. */
-function noteFresh(book: Proposals, sequence: number): void {
-  if (book.fresh.length < MAX_PENDING_PROPOSALS) {
-    book.fresh.push(sequence);
+function noteFresh(pending: Proposals, sequence: number): void {
+  if (pending.fresh.length < MAX_PENDING_PROPOSALS) {
+    pending.fresh.push(sequence);
     return;
   }
-  book.fresh.length = 0;
-  book.rescan = true;
+  pending.fresh.length = 0;
+  pending.rescan = true;
 }
 
 /**
@@ -129,19 +140,19 @@ function noteFresh(book: Proposals, sequence: number): void {
  *
  * @param hasLeader Whether a leader is known. Nothing is sent without one.
  */
-export function takeUnsent(
-  book: Proposals,
+export function takeUnsentProposals(
+  pending: Proposals,
   ports: DriverPorts,
   hasLeader: boolean,
 ): Proposal[] {
-  if (!hasLeader || (!book.rescan && book.fresh.length === 0)) return [];
+  if (!hasLeader || (!pending.rescan && pending.fresh.length === 0)) return [];
   const nowMs = ports.nowMs();
-  if (!book.sessionOpen) return takeOpening(book, ports, nowMs);
+  if (!pending.sessionOpen) return takeOpenSession(pending, ports, nowMs);
   const proposals: Proposal[] = [];
-  const ackedBelow = book.waiters.lowest ?? book.nextSequence;
+  const ackedBelow = pending.waiters.lowest ?? pending.nextSequence;
   let isHeldBack = false;
-  for (const sequence of book.rescan ? numbersOf(book) : book.fresh) {
-    const waiter = book.waiters.get(sequence);
+  for (const sequence of pending.rescan ? numbersOf(pending) : pending.fresh) {
+    const waiter = pending.waiters.get(sequence);
     if (waiter?.sentAtMs !== -Infinity) continue;
     isHeldBack = sequence >= ackedBelow + SESSION_WINDOW;
     if (isHeldBack) break;
@@ -150,13 +161,13 @@ export function takeUnsent(
     waiter.sentAtMs = nowMs;
     const attempt = Math.min(waiter.attempts++, MAX_ATTEMPTS - 1);
     waiter.open |= 1 << attempt;
-    const command = { session: book.session, sequence, ackedBelow };
-    const data = encodeOperation(command, waiter.operation, book.slab);
+    const command = { session: pending.session, sequence, ackedBelow };
+    const data = encodeOperation(command, waiter.operation, pending.slab);
     const id = sequence * MAX_ATTEMPTS + attempt;
     proposals.push({ id, kind: "command", data });
   }
-  book.rescan = isHeldBack;
-  book.fresh.length = 0;
+  pending.rescan = isHeldBack;
+  pending.fresh.length = 0;
   return proposals;
 }
 
@@ -164,37 +175,37 @@ function numbersOf({ waiters }: Proposals): number[] {
   return Array.from(waiters, ([sequence]) => sequence);
 }
 
-function takeOpening(
-  book: Proposals,
+function takeOpenSession(
+  pending: Proposals,
   ports: DriverPorts,
   nowMs: number,
 ): Proposal[] {
-  if (book.sessionSentAtMs !== -Infinity) return [];
-  if (book.session === 0) book.session = randomIdentity(ports.random);
-  book.sessionSentAtMs = nowMs;
-  const data = encodeOpenSession(book.session);
-  return [{ id: OPENING, kind: "command", data }];
+  if (pending.sessionSentAtMs !== -Infinity) return [];
+  if (pending.session === 0) pending.session = randomIdentity(ports.random);
+  pending.sessionSentAtMs = nowMs;
+  const data = encodeOpenSession(pending.session);
+  return [{ id: OPEN_SESSION_ID, kind: "command", data }];
 }
 
 /** Marks this node's session as open, so that the waiting proposals are sent. */
-export function onSessionOpened(book: Proposals, session: number): void {
-  if (session !== book.session || book.sessionOpen) return;
-  book.sessionOpen = true;
-  book.rescan = true;
+export function onSessionOpened(pending: Proposals, session: number): void {
+  if (session !== pending.session || pending.sessionOpen) return;
+  pending.sessionOpen = true;
+  pending.rescan = true;
 }
 
 /** Completes a proposal of this node that was applied, now or earlier. */
-export function onApplied(
-  book: Proposals,
+export function onProposalApplied(
+  pending: Proposals,
   ports: DriverPorts,
   sequence: number,
   index: Index,
   result: Uint8Array,
   nowMs: number,
 ): void {
-  const waiter = book.waiters.get(sequence);
+  const waiter = pending.waiters.get(sequence);
   if (!waiter) return;
-  book.waiters.delete(sequence);
+  pending.waiters.delete(sequence);
   ports.observer.committed?.(nowMs - waiter.proposedAtMs);
   waiter.done({ kind: "applied", index, result });
 }
@@ -204,34 +215,35 @@ export function onApplied(
  * applied and answered here, and later ones will be refused too. So no pending proposal was applied, and all can be
  * resent in a new session.
  */
-export function onExpired(book: Proposals, session: number): void {
-  if (session !== book.session) return;
-  book.session = 0;
-  book.sessionOpen = false;
-  for (const [, waiter] of book.waiters) waiter.open = 0;
-  resendAll(book);
+export function onSessionExpired(pending: Proposals, session: number): void {
+  if (session !== pending.session) return;
+  pending.session = 0;
+  pending.sessionOpen = false;
+  for (const [, waiter] of pending.waiters) waiter.open = 0;
+  resendProposals(pending);
 }
 
 /** Resolves pending proposals from an installed snapshot's sessions: this node never applies those entries. */
-export function onInstalled(
-  book: Proposals,
+export function resolveProposalsFromSnapshot(
+  pending: Proposals,
   ports: DriverPorts,
   table: SessionTable,
   index: Index,
 ): void {
-  if (book.session === 0) return;
-  const known = table.sessions.has(book.session);
+  if (pending.session === 0) return;
+  const known = table.sessions.has(pending.session);
   const nowMs = ports.nowMs();
-  for (const [sequence, waiter] of book.waiters) {
-    const result = resultOf(table, book.session, sequence);
-    if (result) onApplied(book, ports, sequence, index, result, nowMs);
-    else if (!known && waiter.open !== 0) {
-      book.waiters.delete(sequence);
+  for (const [sequence, waiter] of pending.waiters) {
+    const result = sessionResultOf(table, pending.session, sequence);
+    if (result) {
+      onProposalApplied(pending, ports, sequence, index, result, nowMs);
+    } else if (!known && waiter.open !== 0) {
+      pending.waiters.delete(sequence);
       waiter.done({ kind: "failed", error: expiredError() });
     }
   }
-  if (known) onSessionOpened(book, book.session);
-  else onExpired(book, book.session);
+  if (known) onSessionOpened(pending, pending.session);
+  else onSessionExpired(pending, pending.session);
 }
 
 function expiredError(): RaftError {
@@ -244,15 +256,18 @@ function expiredError(): RaftError {
  * Handles a refused proposal. A local refusal is certain. A forwarded message may have been duplicated and refused
  * only once, so its outcome stays unknown and it is resent.
  */
-export function onRefused(book: Proposals, refused: RefusedProposal): void {
+export function onProposalRefused(
+  pending: Proposals,
+  refused: RefusedProposal,
+): void {
   const { id, reason, forwarded } = refused;
-  if (id === OPENING) {
-    book.sessionSentAtMs = -Infinity;
+  if (id === OPEN_SESSION_ID) {
+    pending.sessionSentAtMs = -Infinity;
     return;
   }
   const sequence = Math.floor(id / MAX_ATTEMPTS);
   const attempt = id % MAX_ATTEMPTS;
-  const waiter = book.waiters.get(sequence);
+  const waiter = pending.waiters.get(sequence);
   if (!waiter) return;
   // Retried at the next sweep or leader change.
   waiter.sentAtMs = -Infinity;
@@ -261,11 +276,14 @@ export function onRefused(book: Proposals, refused: RefusedProposal): void {
   const certain = reason === "too_large" ||
     (reason === "busy" && waiter.open === 0);
   if (!certain) return;
-  book.waiters.delete(sequence);
+  pending.waiters.delete(sequence);
   waiter.done({ kind: "failed", error: refusalError(reason, waiter) });
 }
 
-function refusalError(reason: Refusal, waiter: Waiter): RaftError {
+function refusalError(
+  reason: ProposalRefusal,
+  waiter: PendingProposal,
+): RaftError {
   if (reason === "too_large") {
     const message =
       `An entry of ${waiter.operation.data.length} bytes exceeds ` +
@@ -278,38 +296,38 @@ function refusalError(reason: Refusal, waiter: Waiter): RaftError {
 }
 
 /** Marks all pending proposals for resending, for example after a leader change. */
-export function resendAll(book: Proposals): void {
-  for (const [, waiter] of book.waiters) waiter.sentAtMs = -Infinity;
-  book.sessionSentAtMs = -Infinity;
-  book.rescan = book.waiters.size > 0;
+export function resendProposals(pending: Proposals): void {
+  for (const [, waiter] of pending.waiters) waiter.sentAtMs = -Infinity;
+  pending.sessionSentAtMs = -Infinity;
+  pending.rescan = pending.waiters.size > 0;
 }
 
 /** Fails the proposals that timed out, and resends those that seem lost. */
-export function sweep(
-  book: Proposals,
+export function sweepProposals(
+  pending: Proposals,
   nowMs: number,
   resendAfterMs: number,
 ): void {
-  if (nowMs < book.sweepAtMs) return;
-  for (const [sequence, waiter] of book.waiters) {
+  if (nowMs < pending.sweepAtMs) return;
+  for (const [sequence, waiter] of pending.waiters) {
     const isOver = nowMs >= waiter.deadlineMs ||
       waiter.open === 0 && !waiter.isWanted();
     if (isOver) {
-      book.waiters.delete(sequence);
+      pending.waiters.delete(sequence);
       waiter.done({ kind: "failed", error: timeoutError(waiter) });
     } else if (nowMs - waiter.sentAtMs >= resendAfterMs) {
       waiter.sentAtMs = -Infinity;
-      book.rescan = true;
+      pending.rescan = true;
     }
   }
-  if (nowMs - book.sessionSentAtMs >= resendAfterMs) {
-    book.sessionSentAtMs = -Infinity;
+  if (nowMs - pending.sessionSentAtMs >= resendAfterMs) {
+    pending.sessionSentAtMs = -Infinity;
   }
-  const idle = book.waiters.size === 0;
-  book.sweepAtMs = idle ? Infinity : nowMs + SWEEP_INTERVAL_MS;
+  const idle = pending.waiters.size === 0;
+  pending.sweepAtMs = idle ? Infinity : nowMs + SWEEP_INTERVAL_MS;
 }
 
-function timeoutError(waiter: Waiter): RaftError {
+function timeoutError(waiter: PendingProposal): RaftError {
   if (waiter.open === 0) {
     const message = "No leader took the proposal in time; nothing happened";
     return new RaftError("no_quorum", message);
@@ -320,8 +338,8 @@ function timeoutError(waiter: Waiter): RaftError {
 }
 
 /** Fails every pending proposal. */
-export function failAll(book: Proposals, error: RaftError): void {
-  const waiters = Array.from(book.waiters, ([, waiter]) => waiter);
-  book.waiters.dropBelow(book.nextSequence);
+export function failProposals(pending: Proposals, error: RaftError): void {
+  const waiters = Array.from(pending.waiters, ([, waiter]) => waiter);
+  pending.waiters.dropBelow(pending.nextSequence);
   for (const waiter of waiters) waiter.done({ kind: "failed", error });
 }

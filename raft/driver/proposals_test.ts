@@ -1,25 +1,25 @@
 import { assertEquals } from "@std/assert";
 import { present, seededRandom } from "../../base/mod.ts";
-import { type CommandId, decodeCommand } from "./command.ts";
+import { type CommandId, decodeSessionCommand } from "./command.ts";
 import type { DriverPorts } from "./ports.ts";
 import {
   addProposal,
   createProposals,
-  onApplied,
+  onProposalApplied,
   onSessionOpened,
   type ProposalOutcome,
   type Proposals,
-  sweep,
   SWEEP_INTERVAL_MS,
-  takeUnsent,
+  sweepProposals,
+  takeUnsentProposals,
 } from "./proposals.ts";
 import {
-  admit,
+  admitCommand,
   createSessionTable,
-  keepResult,
   openSession,
   SESSION_WINDOW,
   type SessionTable,
+  storeSessionResult,
 } from "./sessions.ts";
 
 const TIMEOUT_MS = 60_000;
@@ -47,7 +47,7 @@ function createBench(): Bench {
     answered: [],
   };
   propose(bench);
-  takeUnsent(bench.book, ports, true);
+  takeUnsentProposals(bench.book, ports, true);
   openSession(bench.table, bench.book.session, 1);
   onSessionOpened(bench.book, bench.book.session);
   return bench;
@@ -63,8 +63,8 @@ function propose({ book, ports, answered }: Bench): void {
 }
 
 function take({ book, ports }: Bench): CommandId[] {
-  return takeUnsent(book, ports, true).map(({ data }) => {
-    const command = decodeCommand(data);
+  return takeUnsentProposals(book, ports, true).map(({ data }) => {
+    const command = decodeSessionCommand(data);
     if (command.kind !== "operation") throw new Error("no operation");
     return command.id;
   });
@@ -72,12 +72,12 @@ function take({ book, ports }: Bench): CommandId[] {
 
 /** Applies a command, as every member does and as the node that waits for it. */
 function apply({ book, ports, table }: Bench, id: CommandId): void {
-  assertEquals(admit(table, id, id.sequence).kind, "apply");
-  keepResult(table, id, RESULT);
-  onApplied(book, ports, id.sequence, id.sequence, RESULT, 0);
+  assertEquals(admitCommand(table, id, id.sequence).kind, "apply");
+  storeSessionResult(table, id, RESULT);
+  onProposalApplied(book, ports, id.sequence, id.sequence, RESULT, 0);
 }
 
-Deno.test("takeUnsent() lets no proposal go that is a window ahead of the oldest without an answer", () => {
+Deno.test("takeUnsentProposals() lets no proposal go that is a window ahead of the oldest without an answer", () => {
   const bench = createBench();
   const [lost, ...others] = take(bench);
   assertEquals([lost?.sequence, others], [1, []]);
@@ -112,7 +112,8 @@ Deno.test("a proposal that nobody wants any more is given to no leader, and sure
       (outcome) => outcomes.push(outcome),
       () => isWanted,
     );
-  const takenAfter = (): number => takeUnsent(book, ports, true).length;
+  const takenAfter = (): number =>
+    takeUnsentProposals(book, ports, true).length;
   add();
   // With the one of the bench.
   assertEquals(takenAfter(), 2);
@@ -120,7 +121,7 @@ Deno.test("a proposal that nobody wants any more is given to no leader, and sure
   isWanted = false;
 
   assertEquals(takenAfter(), 0);
-  sweep(book, SWEEP_INTERVAL_MS, TIMEOUT_MS);
+  sweepProposals(book, SWEEP_INTERVAL_MS, TIMEOUT_MS);
   const codes = outcomes.map((one) => one.kind === "failed" && one.error.code);
   // The first is in a log by now, so it is waited for.
   assertEquals(codes, ["no_quorum"]);

@@ -5,14 +5,14 @@ import { RaftError } from "../errors.ts";
 export type ReadDone = (error: RaftError | null) => void;
 
 /** A caller that waits for a linearizable read. */
-export interface Reader {
+export interface ReadWaiter {
   readonly deadlineMs: number;
   readonly done: ReadDone;
 }
 
 /** Reads that one request to the leader carries. */
 export interface ReadRequest {
-  readers: readonly Reader[];
+  readers: readonly ReadWaiter[];
   readonly sentAtMs: number;
 }
 
@@ -20,12 +20,12 @@ export interface ReadRequest {
 export interface Reads {
   nextRequestId: number;
   /** Reads for the next request. */
-  queued: Reader[];
+  queued: ReadWaiter[];
   /** Refused reads. They are retried at the next sweep, when there may be a leader. */
-  refused: Reader[];
+  refused: ReadWaiter[];
   readonly requests: Map<number, ReadRequest>;
   /** Confirmed reads, which wait until `index` is applied. */
-  ready: { readonly index: Index; readonly readers: readonly Reader[] }[];
+  ready: { readonly index: Index; readonly readers: readonly ReadWaiter[] }[];
   waiting: number;
   sweepAtMs: number;
 }
@@ -73,7 +73,7 @@ export function addRead(
 }
 
 /** Batches all queued reads into one request and returns its id; null without reads or without a leader. */
-export function takeRequest(
+export function takeReadRequest(
   reads: Reads,
   nowMs: number,
   hasLeader: boolean,
@@ -125,30 +125,30 @@ export function sweepReads(
 ): void {
   if (nowMs < reads.sweepAtMs) return;
   for (const [requestId, request] of reads.requests) {
-    request.readers = endLate(reads, request.readers, nowMs, lateError);
+    request.readers = failTimedOut(reads, request.readers, nowMs, lateError);
     if (nowMs - request.sentAtMs < resendAfterMs) continue;
     reads.requests.delete(requestId);
     for (const reader of request.readers) reads.queued.push(reader);
   }
   reads.queued.push(...reads.refused);
   reads.refused = [];
-  reads.queued = endLate(reads, reads.queued, nowMs, lateError);
+  reads.queued = failTimedOut(reads, reads.queued, nowMs, lateError);
   reads.ready = reads.ready.map(({ index, readers }) => ({
     index,
-    readers: endLate(reads, readers, nowMs, behindError),
+    readers: failTimedOut(reads, readers, nowMs, behindError),
   }));
   const idle = reads.waiting === 0;
   reads.sweepAtMs = idle ? Infinity : nowMs + READ_SWEEP_INTERVAL_MS;
 }
 
 /** Fails the reads that are past their deadline, and returns the others. */
-function endLate(
+function failTimedOut(
   reads: Reads,
-  readers: readonly Reader[],
+  readers: readonly ReadWaiter[],
   nowMs: number,
   error: () => RaftError,
-): Reader[] {
-  const inTime: Reader[] = [];
+): ReadWaiter[] {
+  const inTime: ReadWaiter[] = [];
   for (const reader of readers) {
     if (nowMs < reader.deadlineMs) inTime.push(reader);
     else finish(reads, reader, error());
@@ -183,7 +183,11 @@ export function failReads(reads: Reads, error: RaftError): void {
   for (const reader of readers) finish(reads, reader, error);
 }
 
-function finish(reads: Reads, reader: Reader, error: RaftError | null): void {
+function finish(
+  reads: Reads,
+  reader: ReadWaiter,
+  error: RaftError | null,
+): void {
   reads.waiting -= 1;
   reader.done(error);
 }

@@ -6,7 +6,7 @@ import {
   onReadOutcome,
   type Reads,
   sweepReads,
-  takeRequest,
+  takeReadRequest,
 } from "./reads.ts";
 
 const RESEND_AFTER_MS = 1000;
@@ -19,7 +19,7 @@ Deno.test("sweepReads() ends a read at its deadline, also when its request is un
   const reads = createReads(1);
   const ends: string[] = [];
   add(reads, ends, 100);
-  takeRequest(reads, 0, true);
+  takeReadRequest(reads, 0, true);
 
   sweepReads(reads, 99, RESEND_AFTER_MS);
   assertEquals(ends, []);
@@ -33,7 +33,7 @@ Deno.test("sweepReads() ends a confirmed read that the machine does not catch up
   const ends: string[] = [];
   add(reads, ends, 100);
   add(reads, ends, 500);
-  takeRequest(reads, 0, true);
+  takeReadRequest(reads, 0, true);
   onReadOutcome(reads, { kind: "ready", requestId: 1, index: 7 });
 
   sweepReads(reads, 130, RESEND_AFTER_MS);
@@ -46,10 +46,10 @@ Deno.test("sweepReads() asks again when the answer seems lost", () => {
   const reads = createReads(1);
   const ends: string[] = [];
   add(reads, ends, 5000);
-  takeRequest(reads, 0, true);
+  takeReadRequest(reads, 0, true);
 
   sweepReads(reads, 1000, RESEND_AFTER_MS);
-  const again = takeRequest(reads, 1000, true);
+  const again = takeReadRequest(reads, 1000, true);
   onReadOutcome(reads, { kind: "ready", requestId: again ?? 0, index: 7 });
   answerReads(reads, 7);
   assertEquals(ends, ["read"]);
@@ -60,7 +60,7 @@ Deno.test("onReadOutcome() answers what was asked before as well, and nothing th
   const ends: string[] = [];
   for (const name of ["lost", "answered", "later"]) {
     addRead(reads, 0, 5000, () => ends.push(name));
-    takeRequest(reads, 0, true);
+    takeReadRequest(reads, 0, true);
   }
   onReadOutcome(reads, { kind: "ready", requestId: 2, index: 7 });
   answerReads(reads, 6);

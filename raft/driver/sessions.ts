@@ -1,4 +1,8 @@
-import { createNumbered, invariant, type Numbered } from "../../base/mod.ts";
+import {
+  createSequenceMap,
+  invariant,
+  type SequenceMap,
+} from "../../base/mod.ts";
 import type { Index } from "../core/mod.ts";
 import type { CommandId } from "./command.ts";
 
@@ -8,11 +12,11 @@ export const MAX_SESSIONS = 1024;
 export const SESSION_WINDOW = 16384;
 
 /** The session of one proposer. */
-export interface Session {
+export interface ProposerSession {
   lastUsedIndex: Index;
   ackedBelow: number;
   /** Results by sequence number, kept until the proposer acknowledges them. */
-  readonly results: Numbered<Uint8Array>;
+  readonly results: SequenceMap<Uint8Array>;
 }
 
 /**
@@ -20,11 +24,11 @@ export interface Session {
  * the log alone.
  */
 export interface SessionTable {
-  readonly sessions: Map<number, Session>;
+  readonly sessions: Map<number, ProposerSession>;
 }
 
 /** The decision whether to apply a command. */
-export type Admission =
+export type CommandAdmission =
   /** The command is new. */
   | { readonly kind: "apply" }
   /** The command was applied before; `result` is null if the proposer has acknowledged it. */
@@ -52,7 +56,7 @@ export function openSession(
   table.sessions.set(id, {
     lastUsedIndex: index,
     ackedBelow: 0,
-    results: createNumbered(),
+    results: createSequenceMap(),
   });
 }
 
@@ -68,11 +72,11 @@ function dropOldest(table: SessionTable): void {
 }
 
 /** Decides whether a command is applied. */
-export function admit(
+export function admitCommand(
   table: SessionTable,
   id: CommandId,
   index: Index,
-): Admission {
+): CommandAdmission {
   const session = table.sessions.get(id.session);
   if (!session) return { kind: "expired" };
   session.lastUsedIndex = index;
@@ -84,14 +88,14 @@ export function admit(
   return result ? { kind: "duplicate", result } : { kind: "apply" };
 }
 
-function forget(session: Session, ackedBelow: number): void {
+function forget(session: ProposerSession, ackedBelow: number): void {
   if (ackedBelow <= session.ackedBelow) return;
   session.ackedBelow = ackedBelow;
   session.results.dropBelow(ackedBelow);
 }
 
 /** Keeps the result of a command that was applied. */
-export function keepResult(
+export function storeSessionResult(
   table: SessionTable,
   id: CommandId,
   result: Uint8Array,
@@ -106,7 +110,7 @@ export function keepResult(
 }
 
 /** The kept result of a command, or undefined. */
-export function resultOf(
+export function sessionResultOf(
   table: SessionTable,
   session: number,
   sequence: number,
@@ -167,7 +171,7 @@ function encodeSession(copy: SessionCopy): Uint8Array {
 /** Restores one session from a piece of {@linkcode snapshotSessions}. */
 export function restoreSession(table: SessionTable, piece: Uint8Array): void {
   const view = new DataView(piece.buffer, piece.byteOffset, piece.byteLength);
-  const results = createNumbered<Uint8Array>();
+  const results = createSequenceMap<Uint8Array>();
   let at = SESSION_HEADER_BYTES;
   for (let left = view.getUint32(24); left > 0; left--) {
     const length = view.getUint32(at + 8);

@@ -1,13 +1,16 @@
 import { invariant } from "../../base/mod.ts";
 
 /** The part of a snapshot to which a frame belongs. */
-export type Section = "sessions" | "machine";
+export type SnapshotSection = "sessions" | "machine";
 
 const HEADER_BYTES = 5;
-const SECTIONS: readonly Section[] = ["sessions", "machine"];
+const SECTIONS: readonly SnapshotSection[] = ["sessions", "machine"];
 
 /** Prefixes a piece of a snapshot with its length and section. */
-export function encodeFrame(section: Section, piece: Uint8Array): Uint8Array {
+export function encodeSnapshotFrame(
+  section: SnapshotSection,
+  piece: Uint8Array,
+): Uint8Array {
   const bytes = new Uint8Array(HEADER_BYTES + piece.length);
   new DataView(bytes.buffer).setUint32(0, piece.length);
   bytes[4] = SECTIONS.indexOf(section);
@@ -16,18 +19,18 @@ export function encodeFrame(section: Section, piece: Uint8Array): Uint8Array {
 }
 
 /** Splits a byte stream into snapshot frames. */
-export interface FrameReader {
+export interface SnapshotFrameReader {
   /** Adds bytes, and calls `found` for each complete frame. */
   push(
     bytes: Uint8Array,
-    found: (section: Section, piece: Uint8Array) => void,
+    found: (section: SnapshotSection, piece: Uint8Array) => void,
   ): void;
   /** How many bytes of an incomplete frame are left. */
   readonly pendingBytes: number;
 }
 
 /** Makes a reader of frames. */
-export function createFrameReader(): FrameReader {
+export function createSnapshotFrameReader(): SnapshotFrameReader {
   let pending = new Uint8Array();
   return {
     push(bytes, found): void {

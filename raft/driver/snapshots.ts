@@ -2,14 +2,14 @@ import { invariant } from "../../base/mod.ts";
 import {
   configurationAt,
   type Core,
-  type Input,
+  type CoreInput,
   type SnapshotCommand,
   type SnapshotMeta,
   termAt,
 } from "../core/mod.ts";
 import { DiskFullError, RaftError } from "../errors.ts";
 import type { Applier } from "./applier.ts";
-import { askMachine, beginMachineSnapshot } from "./machine.ts";
+import { beginMachineSnapshot, callStateMachine } from "./machine.ts";
 import type { DiskSnapshotWriter, DriverPorts } from "./ports.ts";
 import {
   createSessionTable,
@@ -17,13 +17,13 @@ import {
   snapshotSessions,
 } from "./sessions.ts";
 import {
-  createFrameReader,
-  encodeFrame,
-  type Section,
+  createSnapshotFrameReader,
+  encodeSnapshotFrame,
+  type SnapshotSection,
 } from "./snapshot_frames.ts";
 
 /** A snapshot that is being received. */
-export interface Incoming {
+export interface IncomingSnapshot {
   readonly index: number;
   writer: DiskSnapshotWriter | null;
 }
@@ -36,7 +36,7 @@ export interface Snapshots {
   unreadableIndex: number;
   /** The earliest time for the next snapshot after the disk was full. */
   notBeforeMs: number;
-  incoming: Incoming | null;
+  incoming: IncomingSnapshot | null;
 }
 
 /** When to take snapshots. */
@@ -91,7 +91,7 @@ export function takeSnapshot(
   core: Core,
   applier: Applier,
   ports: DriverPorts,
-  input: (input: Input) => void,
+  input: (input: CoreInput) => void,
 ): void {
   const index = applier.applied;
   const term = termAt(core.log, index);
@@ -150,10 +150,10 @@ function framesOf(
 }
 
 function framed(
-  section: Section,
+  section: SnapshotSection,
   piece: Uint8Array,
 ): IteratorResult<Uint8Array> {
-  return { done: false, value: encodeFrame(section, piece) };
+  return { done: false, value: encodeSnapshotFrame(section, piece) };
 }
 
 function writeFrames(
@@ -174,12 +174,12 @@ function writeFrames(
 }
 
 /** Executes a command of the core for sending or receiving a snapshot. */
-export function performCommand(
+export function executeSnapshotCommand(
   snapshots: Snapshots,
   command: SnapshotCommand,
   ports: DriverPorts,
   chunkBytes: number,
-  input: (input: Input) => void,
+  input: (input: CoreInput) => void,
 ): void {
   switch (command.kind) {
     case "read_chunk": {
@@ -217,11 +217,11 @@ function writeChunk(
   snapshots: Snapshots,
   command: Extract<SnapshotCommand, { kind: "write_chunk" }>,
   ports: DriverPorts,
-  input: (input: Input) => void,
+  input: (input: CoreInput) => void,
 ): void {
   const { snapshot, offset, data } = command;
   const { index } = snapshot;
-  const write = (incoming: Incoming): void => {
+  const write = (incoming: IncomingSnapshot): void => {
     incoming.writer?.write(data, (error) => {
       if (snapshots.incoming !== incoming) return;
       if (error) return failIncoming(snapshots, error, ports, input);
@@ -234,7 +234,7 @@ function writeChunk(
     return;
   }
   discard(snapshots);
-  const incoming: Incoming = { index, writer: null };
+  const incoming: IncomingSnapshot = { index, writer: null };
   snapshots.incoming = incoming;
   ports.disk.beginSnapshot(snapshot, (writer) => {
     if (snapshots.incoming !== incoming) {
@@ -253,7 +253,7 @@ function failIncoming(
   snapshots: Snapshots,
   error: Error,
   ports: DriverPorts,
-  input: (input: Input) => void,
+  input: (input: CoreInput) => void,
 ): void {
   const index = snapshots.incoming?.index ?? 0;
   if (!(error instanceof DiskFullError)) return ports.fail(error);
@@ -307,25 +307,25 @@ export function restoreMachine(
   const { restores } = applier;
   const sessions = createSessionTable();
   const what = `to restore the snapshot at ${index}`;
-  const restore = askMachine(
+  const restore = callStateMachine(
     what,
     () => ports.machine.restoreFromSnapshot(index),
   );
-  const reader = createFrameReader();
+  const reader = createSnapshotFrameReader();
   const readFrom = (offset: number): void => {
     ports.disk.readSnapshot(index, offset, policy.readBytes, (bytes) => {
       if (applier.restores !== restores) return;
       if (bytes instanceof Error) return ports.fail(bytes);
       reader.push(bytes, (section, piece) => {
         if (section === "sessions") restoreSession(sessions, piece);
-        else askMachine(what, () => restore.piece(piece));
+        else callStateMachine(what, () => restore.piece(piece));
       });
       const next = offset + bytes.length;
       if (bytes.length > 0 && next < sizeBytes) return readFrom(next);
       if (next < sizeBytes || reader.pendingBytes > 0) {
         return ports.fail(truncatedError(index, next, sizeBytes));
       }
-      askMachine(what, () => restore.done());
+      callStateMachine(what, () => restore.done());
       applier.sessions = sessions;
       applier.applied = index;
       restored();

@@ -1,15 +1,15 @@
 import { assert, assertEquals } from "@std/assert";
 import { present, seededRandom } from "../../base/mod.ts";
 import {
-  assertGoesOn,
+  type AcknowledgedLog,
+  acknowledgedLogsOf,
   assertHolds,
   assertSame,
   assertSnapshotReads,
-  lifeOfAStore,
-  NOTHING,
+  assertStillWritable,
+  NEW_STORE_LOG,
   scriptStore,
-  type Truth,
-  truthsOf,
+  storeScript,
 } from "../../testing/raft/file/crash_script.ts";
 import {
   type CrashPlan,
@@ -18,8 +18,8 @@ import {
   type MemoryFileSystem,
 } from "../../testing/raft/file/memory_file_system.ts";
 import {
-  entries,
   rejection,
+  storeEntries,
   TEST_IDENTITY,
   writeSnapshot,
 } from "../../testing/raft/file/store_kit.ts";
@@ -38,8 +38,8 @@ interface Moment {
   readonly opened: boolean;
 }
 
-const STEPS = lifeOfAStore();
-const TRUTHS = truthsOf(STEPS);
+const STEPS = storeScript();
+const TRUTHS = acknowledgedLogsOf(STEPS);
 
 /** Lives through the script and keeps the disk before each operation. */
 async function recordMoments(): Promise<Moment[]> {
@@ -68,7 +68,7 @@ async function recordMoments(): Promise<Moment[]> {
 }
 
 /** What a crash may show: what was acknowledged, or that and the step under way. */
-function allowed(moment: Moment): Truth[] {
+function allowed(moment: Moment): AcknowledgedLog[] {
   const at = moment.acknowledged;
   return TRUTHS.slice(at, at + 2);
 }
@@ -83,14 +83,14 @@ const TORN: CrashPlan = { writes: "sectors", names: "some" };
 
 async function assertSurvives(
   files: MemoryFileSystem,
-  truths: readonly Truth[],
+  truths: readonly AcknowledgedLog[],
   where: string,
 ): Promise<void> {
   const store = scriptStore(files);
   const stored = await store.open(TEST_IDENTITY);
   assertHolds(stored, truths, where);
   await assertSnapshotReads(store, stored);
-  const wanted = await assertGoesOn(store, stored);
+  const wanted = await assertStillWritable(store, stored);
   // Without closing: what is durable must do.
   const random = seededRandom(1);
   const after = files.crash({ writes: "lost", names: "lost" }, random);
@@ -229,7 +229,7 @@ async function liveUntilFailure(
     }
   } catch (error) {
     if (error instanceof StorageFailedError) {
-      const batch = { hardState: null, entries: entries(1, 1, 9) };
+      const batch = { hardState: null, entries: storeEntries(1, 1, 9) };
       await rejection(store.append(batch), StorageFailedError);
     }
     await store.close();
@@ -303,7 +303,10 @@ Deno.test("on a full disk a vote and a compaction still find room, and the latte
   let hardState = { term: 1, votedFor: 1, commit: 0 };
   let last = 0;
   const more = async (): Promise<void> => {
-    await store.append({ hardState, entries: entries(last + 1, last + 1, 1) });
+    await store.append({
+      hardState,
+      entries: storeEntries(last + 1, last + 1, 1),
+    });
     last++;
   };
   const refused = async (): Promise<void> => {
@@ -321,7 +324,7 @@ Deno.test("on a full disk a vote and a compaction still find room, and the latte
 Deno.test("a new store holds nothing", async () => {
   const store = scriptStore(createMemoryFileSystem());
   const stored = await store.open(TEST_IDENTITY);
-  assertHolds(stored, [NOTHING], "new");
+  assertHolds(stored, [NEW_STORE_LOG], "new");
   assertEquals(stored.identity, TEST_IDENTITY);
   await store.close();
 });

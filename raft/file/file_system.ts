@@ -63,7 +63,7 @@ export interface FileSystem {
  * @param name The file's name.
  * @returns Its content.
  */
-export async function readWhole(
+export async function readStoreFile(
   files: FileSystem,
   name: string,
 ): Promise<Uint8Array> {

@@ -12,19 +12,19 @@ const HIGH = 0x1_0000_0000;
  * @param at The byte offset.
  * @param value The number.
  */
-export function putNumber(view: DataView, at: number, value: number): void {
+export function setUint53(view: DataView, at: number, value: number): void {
   view.setUint32(at, value >>> 0, true);
   view.setUint32(at + 4, Math.floor(value / HIGH), true);
 }
 
 /**
- * Reads what {@linkcode putNumber} wrote.
+ * Reads what {@linkcode setUint53} wrote.
  *
  * @param view The buffer.
  * @param at The byte offset.
  * @returns The number.
  */
-export function getNumber(view: DataView, at: number): number {
+export function getUint53(view: DataView, at: number): number {
   return view.getUint32(at + 4, true) * HIGH + view.getUint32(at, true);
 }
 
@@ -34,7 +34,7 @@ export function getNumber(view: DataView, at: number): number {
  * @param bytes The bytes.
  * @returns The view.
  */
-export function viewOf(bytes: Uint8Array): DataView {
+export function dataViewOf(bytes: Uint8Array): DataView {
   return new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength);
 }
 
@@ -45,7 +45,7 @@ export function viewOf(bytes: Uint8Array): DataView {
  * @param bytes The bytes.
  * @returns Whether at most one bit is set.
  */
-export function isBlank(bytes: Uint8Array): boolean {
+export function isUnwritten(bytes: Uint8Array): boolean {
   let bits = 0;
   for (let at = 0; at < bytes.length; at++) {
     let byte = bytes[at] ?? 0;
@@ -62,7 +62,7 @@ export function isBlank(bytes: Uint8Array): boolean {
  * @param from The lowest offset to examine.
  * @returns The offset after the last byte that is not zero, `from` at least.
  */
-export function lastUsed(bytes: Uint8Array, from: number): number {
+export function trailingZerosStart(bytes: Uint8Array, from: number): number {
   let end = bytes.length;
   while (end > from && (bytes.byteOffset + end) % 8 !== 0) {
     if (bytes[end - 1] !== 0) return end;

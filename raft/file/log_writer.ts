@@ -11,15 +11,15 @@ import {
   encodeBatch,
   type LogPosition,
   MAX_RECORD_BYTES,
-  type RecordPlace,
+  type RecordPosition,
 } from "./record.ts";
 import type { RecoveredSegment } from "./recovery.ts";
 import {
   encodeSegmentHeader,
+  logSegmentName,
   SEGMENT_HEADER_BYTES,
-  segmentName,
 } from "./segment.ts";
-import type { SegmentSupply } from "./segment_allocator.ts";
+import type { SegmentAllocator } from "./segment_allocator.ts";
 
 /** Room at a segment's end for records without entries, so that a full disk can still be compacted. */
 const RESERVED_BYTES = 4096;
@@ -28,7 +28,7 @@ const RESERVED_BYTES = 4096;
 export interface LogWriter {
   readonly directory: string;
   readonly files: FileSystem;
-  readonly supply: SegmentSupply;
+  readonly allocator: SegmentAllocator;
   readonly identity: LogIdentity;
   readonly segmentBytes: number;
   readonly warn: (message: string) => void;
@@ -53,7 +53,7 @@ export interface LogWriter {
 }
 
 /** Awaits I/O and makes a failure permanent: the kernel may have marked unwritten pages as clean. */
-async function touch<T>(log: LogWriter, work: Promise<T>): Promise<T> {
+async function latchFailure<T>(log: LogWriter, work: Promise<T>): Promise<T> {
   try {
     return await work;
   } catch (error) {
@@ -66,7 +66,7 @@ function requireUsable(log: LogWriter): void {
   if (log.failure !== null) throw log.failure;
 }
 
-function place(log: LogWriter): RecordPlace {
+function nextRecordPosition(log: LogWriter): RecordPosition {
   return { sequence: log.sequence, offset: log.end, durable: log.durable };
 }
 
@@ -94,7 +94,7 @@ export async function appendBatch(
     );
   }
   await makeRoom(log, size, entries.length === 0 ? 0 : RESERVED_BYTES);
-  await writeRecord(log, encodeBatch(batch, place(log)));
+  await writeRecord(log, encodeBatch(batch, nextRecordPosition(log)));
   const lazy = entries.length === 0 && isCommitOnly(log, batch);
   if (!lazy) await syncLog(log);
   log.sealed = lazy;
@@ -104,7 +104,7 @@ export async function appendBatch(
     log.last = { index: last.index, term: last.term };
     log.maxIndex = Math.max(log.maxIndex, last.index);
   }
-  log.supply.prepare(log.sequence + 1);
+  log.allocator.prepare(log.sequence + 1);
 }
 
 function isCommitOnly(log: LogWriter, batch: LogBatch): boolean {
@@ -144,7 +144,7 @@ function requireLaterVote(before: HardState, after: HardState): void {
  * @param log The log.
  * @param base The position.
  */
-export async function compactLog(
+export async function compactSegments(
   log: LogWriter,
   base: LogPosition,
 ): Promise<void> {
@@ -187,7 +187,7 @@ async function moveBase(
   base: LogPosition,
 ): Promise<void> {
   await makeRoom(log, BASE_RECORD_BYTES, 0);
-  await writeRecord(log, encodeBase(kind, base, place(log)));
+  await writeRecord(log, encodeBase(kind, base, nextRecordPosition(log)));
   await syncLog(log);
   log.sealed = false;
   log.base = base;
@@ -200,7 +200,7 @@ async function removeOldest(log: LogWriter): Promise<boolean> {
   const oldest = log.older[0];
   if (oldest === undefined) return false;
   try {
-    await log.files.remove(segmentName(oldest.sequence));
+    await log.files.remove(logSegmentName(oldest.sequence));
   } catch (error) {
     log.warn(
       `Segment ${oldest.sequence} of the log in "${log.directory}" cannot be removed: ` +
@@ -213,12 +213,12 @@ async function removeOldest(log: LogWriter): Promise<boolean> {
 }
 
 async function writeRecord(log: LogWriter, bytes: Uint8Array): Promise<void> {
-  await touch(log, log.file.write(log.end, bytes));
+  await latchFailure(log, log.file.write(log.end, bytes));
   log.end += bytes.length;
 }
 
 async function syncLog(log: LogWriter): Promise<void> {
-  await touch(log, log.file.syncData());
+  await latchFailure(log, log.file.syncData());
   log.durable = log.end;
 }
 
@@ -254,12 +254,12 @@ async function makeRoom(
 async function takeSegment(
   log: LogWriter,
   sizeBytes: number,
-): ReturnType<SegmentSupply["take"]> {
+): ReturnType<SegmentAllocator["take"]> {
   try {
-    return await log.supply.take(log.sequence + 1, sizeBytes);
+    return await log.allocator.take(log.sequence + 1, sizeBytes);
   } catch (error) {
     if (error instanceof DiskFullError) throw error;
-    return await touch(log, Promise.reject(error));
+    return await latchFailure(log, Promise.reject(error));
   }
 }
 
@@ -269,7 +269,7 @@ async function takeSegment(
  *
  * @param log The log.
  */
-export async function sealLog(log: LogWriter): Promise<void> {
+export async function writeSyncMarkers(log: LogWriter): Promise<void> {
   if (log.sealed || log.failure !== null) return;
   const batch = { hardState: log.hardState, entries: [] };
   const ownSector = Math.ceil(log.end / SECTOR_BYTES) * SECTOR_BYTES;
@@ -277,7 +277,7 @@ export async function sealLog(log: LogWriter): Promise<void> {
   while (sealedAt < ownSector) {
     if (log.end + batchBytes(batch) > log.sizeBytes) return;
     sealedAt = log.end;
-    await writeRecord(log, encodeBatch(batch, place(log)));
+    await writeRecord(log, encodeBatch(batch, nextRecordPosition(log)));
   }
   log.sealed = true;
 }
@@ -289,10 +289,10 @@ export async function sealLog(log: LogWriter): Promise<void> {
  */
 export async function closeLog(log: LogWriter): Promise<void> {
   try {
-    await sealLog(log);
+    await writeSyncMarkers(log);
     if (log.failure === null && log.durable < log.end) await syncLog(log);
   } finally {
     log.file.close();
-    await log.supply.close();
+    await log.allocator.close();
   }
 }

@@ -12,9 +12,9 @@ export {
   encodeBase,
   encodeBatch,
   type LogPosition,
-  MAX_ENTRY_BYTES,
   MAX_RECORD_BYTES,
-  type RecordPlace,
+  MAX_RECORD_ENTRY_BYTES,
+  type RecordPosition,
 } from "./record.ts";
 export {
   type RecoveredLog,

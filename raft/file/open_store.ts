@@ -6,9 +6,13 @@ import {
   ForeignStoreError,
   StoreLockedError,
 } from "./errors.ts";
-import { type FileLock, type FileSystem, readWhole } from "./file_system.ts";
-import { lastUsed } from "./format.ts";
-import { type LogWriter, resetLog, sealLog } from "./log_writer.ts";
+import {
+  type FileLock,
+  type FileSystem,
+  readStoreFile,
+} from "./file_system.ts";
+import { trailingZerosStart } from "./format.ts";
+import { type LogWriter, resetLog, writeSyncMarkers } from "./log_writer.ts";
 import {
   type RecoveredLog,
   recoverSegments,
@@ -16,19 +20,19 @@ import {
 } from "./recovery.ts";
 import {
   encodeSegmentHeader,
+  logSegmentName,
   SEGMENT_HEADER_BYTES,
-  segmentName,
   segmentSequence,
 } from "./segment.ts";
 import {
-  createSegmentSupply,
-  type SegmentSupply,
+  createSegmentAllocator,
+  type SegmentAllocator,
 } from "./segment_allocator.ts";
 import { type SnapshotFile, snapshotName } from "./snapshot_file.ts";
 import {
   findSnapshots,
-  removeTemporary,
-  type SnapshotShelf,
+  removeTemporarySnapshots,
+  type SnapshotStore,
 } from "./snapshot_store.ts";
 
 const LOCK_NAME = "lock";
@@ -45,15 +49,15 @@ export interface StoreSettings {
 export interface OpenStore {
   readonly lock: FileLock;
   readonly log: LogWriter;
-  readonly shelf: SnapshotShelf;
+  readonly snapshots: SnapshotStore;
 }
 
 /** The directory's content at startup, before any repair. */
-interface Found {
+interface StoreScan {
   readonly identity: LogIdentity;
   readonly log: RecoveredLog | null;
   readonly segments: readonly SegmentBytes[];
-  readonly shelf: SnapshotShelf;
+  readonly snapshots: SnapshotStore;
   readonly join: "keep" | "reset";
 }
 
@@ -63,7 +67,7 @@ async function readSegments(settings: StoreSettings): Promise<SegmentBytes[]> {
   for (const name of (await files.list()).sort()) {
     const sequence = segmentSequence(name);
     if (sequence === null) continue;
-    const bytes = await readWhole(files, name);
+    const bytes = await readStoreFile(files, name);
     segments.push({ name: `${directory}/${name}`, sequence, bytes });
   }
   return segments;
@@ -84,31 +88,36 @@ function requireOwner(
   );
 }
 
-async function find(
+async function scanStore(
   settings: StoreSettings,
   identity: LogIdentity,
-): Promise<Found> {
+): Promise<StoreScan> {
   const { directory, files, warn } = settings;
   const segments = await readSegments(settings);
   const log = recoverSegments(segments);
   if (log !== null) requireOwner(directory, log.identity, identity);
-  const shelf = await findSnapshots(files, directory, identity.clusterId, warn);
-  const snapshot = shelf.kept[0] ?? null;
-  const damaged = shelf.damaged[0];
+  const snapshots = await findSnapshots(
+    files,
+    directory,
+    identity.clusterId,
+    warn,
+  );
+  const snapshot = snapshots.kept[0] ?? null;
+  const damaged = snapshots.damaged[0];
   if (log === null) {
     if (snapshot === null && damaged === undefined) {
-      return { identity, log, segments, shelf, join: "keep" };
+      return { identity, log, segments, snapshots, join: "keep" };
     }
-    const missing = `${directory}/${segmentName(1)}`;
+    const missing = `${directory}/${logSegmentName(1)}`;
     const what = "there are snapshots, but the log is missing";
     throw new CorruptLogError(missing, 0, what);
   }
-  const join = joinSnapshot(settings, log, snapshot, damaged);
-  return { identity: log.identity, log, segments, shelf, join };
+  const join = reconcileSnapshot(settings, log, snapshot, damaged);
+  return { identity: log.identity, log, segments, snapshots, join };
 }
 
 /** Decides whether the log matches the newest snapshot, or must be reset after an interrupted installation. */
-function joinSnapshot(
+function reconcileSnapshot(
   settings: StoreSettings,
   log: RecoveredLog,
   snapshot: SnapshotFile | null,
@@ -134,13 +143,13 @@ function joinSnapshot(
 }
 
 /** Zeroes a torn tail, and rewrites and syncs the records that may be only in the page cache. */
-async function mendTail(
+async function repairTail(
   settings: StoreSettings,
-  found: Found,
+  found: StoreScan,
   log: RecoveredLog,
 ): Promise<LogWriter["file"]> {
   const { tail } = log;
-  const name = segmentName(tail.sequence);
+  const name = logSegmentName(tail.sequence);
   const segment = present(
     found.segments.find((each) => each.sequence === tail.sequence),
     "last segment",
@@ -167,44 +176,44 @@ async function mendTail(
 }
 
 /** Keeps a blank segment that can serve as the next one, and deletes other leftover files. */
-async function tidy(
+async function removeLeftovers(
   settings: StoreSettings,
-  found: Found,
-  supply: SegmentSupply,
+  found: StoreScan,
+  allocator: SegmentAllocator,
 ): Promise<void> {
   const next = (found.log?.tail.sequence ?? 0) + 1;
   const unused = found.log?.unused ?? found.segments.map((s) => s.sequence);
   for (const sequence of found.log?.leftover ?? []) {
-    await settings.files.remove(segmentName(sequence));
+    await settings.files.remove(logSegmentName(sequence));
   }
   for (const { name, sequence, bytes } of found.segments) {
     if (!unused.includes(sequence)) continue;
-    if (sequence === next && lastUsed(bytes, 0) === 0) {
-      await supply.adopt(sequence);
+    if (sequence === next && trailingZerosStart(bytes, 0) === 0) {
+      await allocator.adopt(sequence);
     } else {
-      if (lastUsed(bytes, 0) > 0) {
+      if (trailingZerosStart(bytes, 0) > 0) {
         settings.warn(
           `File "${name}" has an incomplete segment header and is removed`,
         );
       }
-      await settings.files.remove(segmentName(sequence));
+      await settings.files.remove(logSegmentName(sequence));
     }
   }
-  await removeTemporary(settings.files);
+  await removeTemporarySnapshots(settings.files);
 }
 
 async function resumeLog(
   settings: StoreSettings,
-  supply: SegmentSupply,
-  found: Found,
+  allocator: SegmentAllocator,
+  found: StoreScan,
   recovered: RecoveredLog,
 ): Promise<LogWriter> {
-  const file = await mendTail(settings, found, recovered);
+  const file = await repairTail(settings, found, recovered);
   const { tail, segments, entries, base } = recovered;
   const last = entries.at(-1) ?? base;
   const log: LogWriter = {
     ...settings,
-    supply,
+    allocator,
     identity: recovered.identity,
     failure: null,
     hardState: recovered.hardState,
@@ -220,7 +229,7 @@ async function resumeLog(
     sealed: tail.sealed,
   };
   try {
-    const meta = found.shelf.kept[0]?.meta;
+    const meta = found.snapshots.kept[0]?.meta;
     if (found.join === "reset" && meta !== undefined) {
       settings.warn(
         `The log in "${settings.directory}" does not reach the snapshot at index ${meta.index}: ` +
@@ -228,7 +237,7 @@ async function resumeLog(
       );
       await resetLog(log, { index: meta.index, term: meta.term });
     }
-    await sealLog(log);
+    await writeSyncMarkers(log);
   } catch (error) {
     file.close();
     throw error;
@@ -238,7 +247,7 @@ async function resumeLog(
 
 async function beginLog(
   settings: StoreSettings,
-  supply: SegmentSupply,
+  allocator: SegmentAllocator,
   identity: LogIdentity,
 ): Promise<LogWriter> {
   const start = { index: 0, term: 0 };
@@ -250,7 +259,7 @@ async function beginLog(
     base: start,
     last: start,
   });
-  const first = await supply.take(1, settings.segmentBytes);
+  const first = await allocator.take(1, settings.segmentBytes);
   try {
     await first.file.write(0, header);
     await first.file.syncData();
@@ -260,7 +269,7 @@ async function beginLog(
   }
   return {
     ...settings,
-    supply,
+    allocator,
     identity,
     failure: null,
     hardState: { term: 0, votedFor: 0, commit: 0 },
@@ -278,7 +287,7 @@ async function beginLog(
 }
 
 /** Copies the entries' data if it is at most half of the segments: a view keeps its whole segment in memory. */
-function detach(found: Found, entries: Entry[]): Entry[] {
+function detach(found: StoreScan, entries: Entry[]): Entry[] {
   let held = 0;
   for (const segment of found.segments) held += segment.bytes.length;
   let needed = 0;
@@ -292,26 +301,26 @@ async function openLocked(
   identity: LogIdentity,
   lock: FileLock,
 ): Promise<{ store: OpenStore; stored: StoredLog }> {
-  const found = await find(settings, identity);
-  const supply = createSegmentSupply(settings.files, settings);
+  const found = await scanStore(settings, identity);
+  const allocator = createSegmentAllocator(settings.files, settings);
   try {
-    await tidy(settings, found, supply);
+    await removeLeftovers(settings, found, allocator);
     const log = found.log === null
-      ? await beginLog(settings, supply, identity)
-      : await resumeLog(settings, supply, found, found.log);
-    supply.prepare(log.sequence + 1);
+      ? await beginLog(settings, allocator, identity)
+      : await resumeLog(settings, allocator, found, found.log);
+    allocator.prepare(log.sequence + 1);
     const entries = found.join === "keep" ? found.log?.entries ?? [] : [];
     const stored: StoredLog = {
       identity: found.identity,
       hardState: log.hardState,
-      snapshot: found.shelf.kept[0]?.meta ?? null,
+      snapshot: found.snapshots.kept[0]?.meta ?? null,
       baseIndex: log.base.index,
       baseTerm: log.base.term,
       entries: detach(found, entries),
     };
-    return { store: { lock, log, shelf: found.shelf }, stored };
+    return { store: { lock, log, snapshots: found.snapshots }, stored };
   } catch (error) {
-    await supply.close();
+    await allocator.close();
     throw error;
   }
 }

@@ -6,16 +6,16 @@ import {
   seededRandom,
 } from "../../base/mod.ts";
 import {
+  type AcknowledgedLog,
   appendStep,
   assertHolds,
   assertSnapshotReads,
   compactStep,
-  NOTHING,
+  NEW_STORE_LOG,
   resetStep,
   scriptStore,
   snapshotStep,
-  type Step,
-  type Truth,
+  type StoreStep,
 } from "../../testing/raft/file/crash_script.ts";
 import {
   type CrashPlan,
@@ -23,7 +23,10 @@ import {
   type FileOperation,
   type MemoryFileSystem,
 } from "../../testing/raft/file/memory_file_system.ts";
-import { entry, TEST_IDENTITY } from "../../testing/raft/file/store_kit.ts";
+import {
+  storeEntry,
+  TEST_IDENTITY,
+} from "../../testing/raft/file/store_kit.ts";
 import type { Entry } from "../core/mod.ts";
 import type { StoredLog } from "../ports.ts";
 
@@ -38,7 +41,7 @@ function between(random: Random, low: number, high: number): number {
   return low + randomBelow(random, high - low + 1);
 }
 
-function randomAppend(random: Random, truth: Truth): Step {
+function randomAppend(random: Random, truth: AcknowledgedLog): StoreStep {
   const { hardState, log, base } = truth;
   const newTerm = random.next() < 0.2;
   const term = Math.max(1, hardState.term + (newTerm ? 1 : 0));
@@ -51,7 +54,7 @@ function randomAppend(random: Random, truth: Truth): Step {
   const list: Entry[] = [];
   for (let index = first; index < first + count; index++) {
     const size = randomBelow(random, random.next() < 0.05 ? 12_000 : 900);
-    const made = entry(index, term, size);
+    const made = storeEntry(index, term, size);
     if (random.next() < 0.2) made.data.fill(0);
     list.push(made);
   }
@@ -59,7 +62,7 @@ function randomAppend(random: Random, truth: Truth): Step {
   return appendStep(list, term, commit, votedFor);
 }
 
-function randomHardState(random: Random, truth: Truth): Step {
+function randomHardState(random: Random, truth: AcknowledgedLog): StoreStep {
   const { term, votedFor, commit } = truth.hardState;
   if (random.next() < 0.4) {
     return appendStep([], term + 1, commit, randomBelow(random, 4));
@@ -68,7 +71,10 @@ function randomHardState(random: Random, truth: Truth): Step {
   return appendStep([], term, later, votedFor);
 }
 
-function randomSnapshot(random: Random, truth: Truth): Step | null {
+function randomSnapshot(
+  random: Random,
+  truth: AcknowledgedLog,
+): StoreStep | null {
   const { snapshot, hardState, log } = truth;
   if (hardState.commit <= snapshot) return null;
   const index = between(random, snapshot + 1, hardState.commit);
@@ -76,7 +82,10 @@ function randomSnapshot(random: Random, truth: Truth): Step | null {
   return term === undefined ? null : snapshotStep(index, term);
 }
 
-function randomCompact(random: Random, truth: Truth): Step | null {
+function randomCompact(
+  random: Random,
+  truth: AcknowledgedLog,
+): StoreStep | null {
   const { snapshot, base, log } = truth;
   const highest = Math.min(snapshot, log.length);
   if (highest <= base) return null;
@@ -85,7 +94,7 @@ function randomCompact(random: Random, truth: Truth): Step | null {
   return term === undefined ? null : compactStep(index, term);
 }
 
-function randomInstall(random: Random, truth: Truth): Step {
+function randomInstall(random: Random, truth: AcknowledgedLog): StoreStep {
   const index = truth.log.length + between(random, 1, 5);
   const write = snapshotStep(index, truth.hardState.term);
   const finish = resetStep(index, truth.hardState.term);
@@ -98,7 +107,7 @@ function randomInstall(random: Random, truth: Truth): Step {
   };
 }
 
-function randomStep(random: Random, truth: Truth): Step {
+function randomStep(random: Random, truth: AcknowledgedLog): StoreStep {
   const dice = random.next();
   if (dice < 0.2) return randomHardState(random, truth);
   const step = dice < 0.3
@@ -112,7 +121,7 @@ function randomStep(random: Random, truth: Truth): Step {
 }
 
 /** The truth as a start found it: what it recovered is durable now. */
-function settled(stored: StoredLog, truth: Truth): Truth {
+function settled(stored: StoredLog, truth: AcknowledgedLog): AcknowledgedLog {
   return {
     ...truth,
     hardState: stored.hardState,
@@ -125,10 +134,10 @@ function settled(stored: StoredLog, truth: Truth): Truth {
 /** Runs until the power goes; returns what the next start may find. */
 async function live(
   files: MemoryFileSystem,
-  allowed: readonly Truth[],
+  allowed: readonly AcknowledgedLog[],
   random: Random,
   where: string,
-): Promise<readonly Truth[]> {
+): Promise<readonly AcknowledgedLog[]> {
   const store = scriptStore(files);
   let truths = allowed;
   try {
@@ -173,7 +182,7 @@ Deno.test("random lives with many crashes lose nothing acknowledged", async () =
   for (let seed = 1; seed <= LIVES; seed++) {
     const random = seededRandom(seed);
     let files = createMemoryFileSystem({ before: powerFor(60) });
-    let allowed: readonly Truth[] = [NOTHING];
+    let allowed: readonly AcknowledgedLog[] = [NEW_STORE_LOG];
     for (let crash = 0; crash < CRASHES; crash++) {
       const where = `seed ${seed}, life ${crash}`;
       allowed = await live(files, allowed, random, where);

@@ -3,15 +3,15 @@ import { invariant } from "../../base/mod.ts";
 import type { Entry, EntryKind, HardState, Index, Term } from "../core/mod.ts";
 import type { LogBatch } from "../ports.ts";
 import {
-  getNumber,
-  isBlank,
-  putNumber,
+  dataViewOf,
+  getUint53,
+  isUnwritten,
   SECTOR_BYTES,
-  viewOf,
+  setUint53,
 } from "./format.ts";
 
 /** The maximum size of an entry in a record. */
-export const MAX_ENTRY_BYTES = 64 * 1024 * 1024;
+export const MAX_RECORD_ENTRY_BYTES = 64 * 1024 * 1024;
 /** The largest record, and with it the largest batch. */
 export const MAX_RECORD_BYTES = 256 * 1024 * 1024;
 /** Records begin at multiples of this, so that no header lies in two sectors. */
@@ -30,7 +30,7 @@ const ENTRY_KINDS: readonly EntryKind[] = ["noop", "configuration", "command"];
 export type RecordKind = typeof KINDS[number];
 
 /** The position of a record, which its checksum covers. */
-export interface RecordPlace {
+export interface RecordPosition {
   /** The segment's number. */
   readonly sequence: number;
   /** Where in the segment the record begins. */
@@ -59,7 +59,7 @@ export interface RecordHeader {
 }
 
 /** The result of inspecting an offset: a valid record, blank space, a torn write, or corruption. */
-export type Finding =
+export type RecordInspection =
   | { readonly state: "record"; readonly header: RecordHeader }
   | { readonly state: "blank" | "torn" | "damaged"; readonly what: string };
 
@@ -118,12 +118,12 @@ function isZero(bytes: Uint8Array, from: number, to: number): boolean {
 }
 
 /** Fills in header and end mark of a record whose payload is in place. */
-function seal(
+function finishRecord(
   bytes: Uint8Array,
   view: DataView,
   kind: RecordKind,
   payload: number,
-  place: RecordPlace,
+  place: RecordPosition,
 ): Uint8Array {
   bytes[bytes.length - 1] = LAST_BYTE;
   bytes[0] = FIRST_BYTE;
@@ -147,7 +147,10 @@ function seal(
  * @returns The record's bytes.
  * @throws {RangeError} When an entry or the batch is too large.
  */
-export function encodeBatch(batch: LogBatch, place: RecordPlace): Uint8Array {
+export function encodeBatch(
+  batch: LogBatch,
+  place: RecordPosition,
+): Uint8Array {
   const payload = payloadBytes(batch);
   const size = recordBytes(payload);
   if (size > MAX_RECORD_BYTES) {
@@ -156,7 +159,7 @@ export function encodeBatch(batch: LogBatch, place: RecordPlace): Uint8Array {
     );
   }
   const bytes = new Uint8Array(size);
-  const view = viewOf(bytes);
+  const view = dataViewOf(bytes);
   let at = HEADER_BYTES;
   bytes[at] = batch.hardState === null ? 0 : 1;
   view.setUint32(at + 4, batch.entries.length, true);
@@ -166,7 +169,7 @@ export function encodeBatch(batch: LogBatch, place: RecordPlace): Uint8Array {
     at += HARD_STATE_BYTES;
   }
   putEntries(bytes, view, at, batch.entries);
-  return seal(bytes, view, "batch", payload, place);
+  return finishRecord(bytes, view, "batch", payload, place);
 }
 
 /**
@@ -181,9 +184,9 @@ export function putHardState(
   at: number,
   hardState: HardState,
 ): void {
-  putNumber(view, at, hardState.term);
-  putNumber(view, at + 8, hardState.commit);
-  putNumber(view, at + 16, hardState.votedFor);
+  setUint53(view, at, hardState.term);
+  setUint53(view, at + 8, hardState.commit);
+  setUint53(view, at + 16, hardState.votedFor);
 }
 
 /**
@@ -195,9 +198,9 @@ export function putHardState(
  */
 export function getHardState(view: DataView, at: number): HardState {
   return {
-    term: getNumber(view, at),
-    votedFor: getNumber(view, at + 16),
-    commit: getNumber(view, at + 8),
+    term: getUint53(view, at),
+    votedFor: getUint53(view, at + 16),
+    commit: getUint53(view, at + 8),
   };
 }
 
@@ -209,19 +212,19 @@ function putEntries(
 ): void {
   const first = entries[0];
   if (first === undefined) return;
-  putNumber(view, start, first.index);
+  setUint53(view, start, first.index);
   let at = start + 8;
   let index = first.index;
   for (const entry of entries) {
     const { data } = entry;
     invariant(entry.index === index, `entry ${entry.index} follows a gap`);
     index++;
-    if (data.length > MAX_ENTRY_BYTES) {
+    if (data.length > MAX_RECORD_ENTRY_BYTES) {
       throw new RangeError(
-        `Entry of ${data.length} bytes exceeds the limit of ${MAX_ENTRY_BYTES}: write less at once`,
+        `Entry of ${data.length} bytes exceeds the limit of ${MAX_RECORD_ENTRY_BYTES}: write less at once`,
       );
     }
-    putNumber(view, at, entry.term);
+    setUint53(view, at, entry.term);
     view.setUint32(at + 8, data.length, true);
     bytes[at + 12] = ENTRY_KINDS.indexOf(entry.kind) + 1;
     bytes.set(data, at + ENTRY_HEADER_BYTES);
@@ -240,13 +243,13 @@ function putEntries(
 export function encodeBase(
   kind: "compact" | "reset",
   base: LogPosition,
-  place: RecordPlace,
+  place: RecordPosition,
 ): Uint8Array {
   const bytes = new Uint8Array(BASE_RECORD_BYTES);
-  const view = viewOf(bytes);
-  putNumber(view, HEADER_BYTES, base.index);
-  putNumber(view, HEADER_BYTES + 8, base.term);
-  return seal(bytes, view, kind, 16, place);
+  const view = dataViewOf(bytes);
+  setUint53(view, HEADER_BYTES, base.index);
+  setUint53(view, HEADER_BYTES + 8, base.term);
+  return finishRecord(bytes, view, kind, 16, place);
 }
 
 /**
@@ -258,7 +261,7 @@ export function encodeBase(
  * @param sequence The segment's number.
  * @returns The header, or null when there is no valid one.
  */
-export function readHeader(
+export function readRecordHeader(
   bytes: Uint8Array,
   view: DataView,
   offset: number,
@@ -298,13 +301,15 @@ export function inspectRecord(
   view: DataView,
   offset: number,
   sequence: number,
-): Finding {
+): RecordInspection {
   const end = offset + HEADER_BYTES;
   if (end > bytes.length) return { state: "blank", what: "the file ends" };
-  const header = readHeader(bytes, view, offset, sequence);
+  const header = readRecordHeader(bytes, view, offset, sequence);
   if (header === null) {
     const raw = bytes.subarray(offset, end);
-    if (isBlank(raw)) return { state: "blank", what: "no record begins here" };
+    if (isUnwritten(raw)) {
+      return { state: "blank", what: "no record begins here" };
+    }
     const torn = raw[0] === 0 || raw[HEADER_BYTES - 1] === 0;
     return { state: torn ? "torn" : "damaged", what: "invalid record header" };
   }
@@ -340,10 +345,10 @@ export function decodeBatch(
   if (hardState !== null) at += HARD_STATE_BYTES;
   const entries: Entry[] = [];
   if (count === 0) return { hardState, entries };
-  let index = getNumber(view, at);
+  let index = getUint53(view, at);
   at += 8;
   for (let n = 0; n < count; n++) {
-    const term = getNumber(view, at);
+    const term = getUint53(view, at);
     const length = view.getUint32(at + 8, true);
     const kind = ENTRY_KINDS[(bytes[at + 12] ?? 0) - 1];
     invariant(kind !== undefined, `entry ${index} has an unknown kind`);
@@ -364,7 +369,7 @@ export function decodeBatch(
  */
 export function decodeBase(view: DataView, offset: number): LogPosition {
   return {
-    index: getNumber(view, offset + HEADER_BYTES),
-    term: getNumber(view, offset + HEADER_BYTES + 8),
+    index: getUint53(view, offset + HEADER_BYTES),
+    term: getUint53(view, offset + HEADER_BYTES + 8),
   };
 }

@@ -1,9 +1,13 @@
 import { assert, assertEquals } from "@std/assert";
 import { InvariantError, seededRandom } from "../../base/mod.ts";
-import { entries, entry, thrown } from "../../testing/raft/file/store_kit.ts";
+import {
+  storeEntries,
+  storeEntry,
+  thrown,
+} from "../../testing/raft/file/store_kit.ts";
 import type { HardState } from "../core/mod.ts";
 import type { LogBatch } from "../ports.ts";
-import { lastUsed, viewOf } from "./format.ts";
+import { dataViewOf, trailingZerosStart } from "./format.ts";
 import {
   BASE_RECORD_BYTES,
   batchBytes,
@@ -12,7 +16,7 @@ import {
   encodeBase,
   encodeBatch,
   inspectRecord,
-  MAX_ENTRY_BYTES,
+  MAX_RECORD_ENTRY_BYTES,
 } from "./record.ts";
 
 const PLACE = { sequence: 3, offset: 544, durable: 512 };
@@ -26,25 +30,28 @@ function inSegment(record: Uint8Array, size = 64 * 1024): Uint8Array {
 }
 
 function stateAt(bytes: Uint8Array): string {
-  return inspectRecord(bytes, viewOf(bytes), PLACE.offset, 3).state;
+  return inspectRecord(bytes, dataViewOf(bytes), PLACE.offset, 3).state;
 }
 
-const ZEROS = { ...entry(7, 2), data: new Uint8Array(3000) };
+const ZEROS = { ...storeEntry(7, 2), data: new Uint8Array(3000) };
 const BATCHES: readonly (readonly [string, LogBatch])[] = [
   ["only a hard state", { hardState: HARD_STATE, entries: [] }],
   ["nothing", { hardState: null, entries: [] }],
-  ["one entry", { hardState: null, entries: [entry(1, 1)] }],
-  ["an empty entry", { hardState: null, entries: [entry(1, 1, 0)] }],
+  ["one entry", { hardState: null, entries: [storeEntry(1, 1)] }],
+  ["an empty entry", { hardState: null, entries: [storeEntry(1, 1, 0)] }],
   ["all kinds", {
     hardState: HARD_STATE,
     entries: [
-      { ...entry(2 ** 45, 5), kind: "noop" },
-      { ...entry(2 ** 45 + 1, 2 ** 33), kind: "configuration" },
-      entry(2 ** 45 + 2, 2 ** 33, 1000),
+      { ...storeEntry(2 ** 45, 5), kind: "noop" },
+      { ...storeEntry(2 ** 45 + 1, 2 ** 33), kind: "configuration" },
+      storeEntry(2 ** 45 + 2, 2 ** 33, 1000),
     ],
   }],
-  ["zeros", { hardState: null, entries: [ZEROS, entry(8, 2)] }],
-  ["many entries", { hardState: HARD_STATE, entries: entries(5, 90, 4, 33) }],
+  ["zeros", { hardState: null, entries: [ZEROS, storeEntry(8, 2)] }],
+  ["many entries", {
+    hardState: HARD_STATE,
+    entries: storeEntries(5, 90, 4, 33),
+  }],
 ];
 
 for (const [what, batch] of BATCHES) {
@@ -53,11 +60,11 @@ for (const [what, batch] of BATCHES) {
     assertEquals(record.length, batchBytes(batch));
     assertEquals(record.length % 32, 0);
     const bytes = inSegment(record);
-    const finding = inspectRecord(bytes, viewOf(bytes), PLACE.offset, 3);
+    const finding = inspectRecord(bytes, dataViewOf(bytes), PLACE.offset, 3);
     assert(finding.state === "record");
     assertEquals(finding.header.durable, PLACE.durable);
     assertEquals(finding.header.sizeBytes, record.length);
-    const read = decodeBatch(bytes, viewOf(bytes), PLACE.offset);
+    const read = decodeBatch(bytes, dataViewOf(bytes), PLACE.offset);
     assertEquals(read.hardState, batch.hardState);
     const plain = (list: LogBatch["entries"]): unknown[] =>
       list.map((each) => ({ ...each, data: [...each.data] }));
@@ -87,7 +94,7 @@ for (const [what, batch] of BATCHES) {
     for (let round = 0; round < 200; round++) {
       const bytes = inSegment(record);
       let sector = 512;
-      for (; sector < lastUsed(bytes, 0); sector += 512) {
+      for (; sector < trailingZerosStart(bytes, 0); sector += 512) {
         if (random.next() < 0.4) bytes.fill(0, sector, sector + 512);
       }
       assert(stateAt(bytes) !== "damaged", `round ${round}`);
@@ -110,9 +117,9 @@ Deno.test("a record that moves the base is read as it was written", () => {
     const record = encodeBase(kind, base, PLACE);
     assertEquals(record.length, BASE_RECORD_BYTES);
     const bytes = inSegment(record);
-    const finding = inspectRecord(bytes, viewOf(bytes), PLACE.offset, 3);
+    const finding = inspectRecord(bytes, dataViewOf(bytes), PLACE.offset, 3);
     assert(finding.state === "record" && finding.header.kind === kind);
-    assertEquals(decodeBase(viewOf(bytes), PLACE.offset), base);
+    assertEquals(decodeBase(dataViewOf(bytes), PLACE.offset), base);
   }
 });
 
@@ -121,27 +128,33 @@ Deno.test("a record is valid only where it was written", () => {
   const bytes = new Uint8Array(4096);
   bytes.set(record, PLACE.offset);
   bytes.set(record, 1024);
-  const view = viewOf(bytes);
+  const view = dataViewOf(bytes);
   assertEquals(inspectRecord(bytes, view, 1024, 3).state, "damaged");
   assertEquals(inspectRecord(bytes, view, PLACE.offset, 4).state, "damaged");
   assertEquals(inspectRecord(bytes, view, PLACE.offset, 3).state, "record");
 });
 
 Deno.test("encodeBatch() refuses an entry over the limit, and a gap", () => {
-  const large = { ...entry(1, 1), data: new Uint8Array(MAX_ENTRY_BYTES + 1) };
+  const large = {
+    ...storeEntry(1, 1),
+    data: new Uint8Array(MAX_RECORD_ENTRY_BYTES + 1),
+  };
   const batch = { hardState: null, entries: [large] };
   thrown(() => encodeBatch(batch, PLACE), RangeError);
-  const gap = { hardState: null, entries: [entry(1, 1), entry(3, 1)] };
+  const gap = {
+    hardState: null,
+    entries: [storeEntry(1, 1), storeEntry(3, 1)],
+  };
   thrown(() => encodeBatch(gap, PLACE), InvariantError);
 });
 
-Deno.test("lastUsed() finds the last byte that is not zero, wherever a view begins", () => {
+Deno.test("trailingZerosStart() finds the last byte that is not zero, wherever a view begins", () => {
   for (let start = 0; start < 9; start++) {
     for (const used of [0, 1, 5, 8, 9, 31, 64]) {
       const bytes = new Uint8Array(200).subarray(start, start + 64);
       if (used > 0) bytes[used - 1] = 1;
-      assertEquals(lastUsed(bytes, 0), used);
-      assertEquals(lastUsed(bytes, 7), Math.max(7, used));
+      assertEquals(trailingZerosStart(bytes, 0), used);
+      assertEquals(trailingZerosStart(bytes, 7), Math.max(7, used));
     }
   }
 });

@@ -23,23 +23,23 @@ import { invariant, present } from "../../base/mod.ts";
 import type { Entry, HardState, Index } from "../core/mod.ts";
 import type { LogIdentity } from "../ports.ts";
 import { CorruptLogError } from "./errors.ts";
-import { lastUsed, viewOf } from "./format.ts";
+import { dataViewOf, trailingZerosStart } from "./format.ts";
 import {
   decodeBase,
   decodeBatch,
-  type Finding,
   inspectRecord,
   type LogPosition,
-  readHeader,
+  readRecordHeader,
   RECORD_ALIGNMENT,
+  type RecordInspection,
   type RecordKind,
 } from "./record.ts";
 import {
-  type HeadFinding,
-  inspectHead,
+  inspectSegmentHeader,
+  logSegmentName,
   SEGMENT_HEADER_BYTES,
   type SegmentHeader,
-  segmentName,
+  type SegmentHeaderInspection,
 } from "./segment.ts";
 
 /** A segment's file, as read. */
@@ -87,7 +87,7 @@ export interface RecoveredLog {
   readonly leftover: readonly number[];
 }
 
-interface Headed {
+interface SegmentWithHeader {
   readonly segment: SegmentBytes;
   readonly header: SegmentHeader;
 }
@@ -120,7 +120,7 @@ export function recoverSegments(
   segments: readonly SegmentBytes[],
 ): RecoveredLog | null {
   const heads = segments.map((segment) =>
-    inspectHead(segment.bytes, segment.name)
+    inspectSegmentHeader(segment.bytes, segment.name)
   );
   const active = heads.findLastIndex((head) => head.state === "header");
   for (let at = active + 1; at < segments.length; at++) {
@@ -145,8 +145,8 @@ export function recoverSegments(
     requireSameStore(first, header, segment);
     replay.maxIndex = 0;
     const next = run[at + 1]?.header ?? null;
-    if (next === null) tail = playTail(segment, replay);
-    else playWhole(segment, next.previousEnd, replay);
+    if (next === null) tail = replayLastSegment(segment, replay);
+    else replayClosedSegment(segment, next.previousEnd, replay);
     const { maxIndex } = replay;
     replay.segments.push({ sequence: segment.sequence, maxIndex });
   });
@@ -174,12 +174,18 @@ function segmentAt(
 
 /** Names another segment of the same directory. */
 function sibling(segment: SegmentBytes, sequence: number): string {
-  const prefix = segment.name.slice(0, -segmentName(segment.sequence).length);
-  return prefix + segmentName(sequence);
+  const prefix = segment.name.slice(
+    0,
+    -logSegmentName(segment.sequence).length,
+  );
+  return prefix + logSegmentName(sequence);
 }
 
-function requireUnused(segment: SegmentBytes, head: HeadFinding): void {
-  const proven = provenRecord(segment, 0, 0);
+function requireUnused(
+  segment: SegmentBytes,
+  head: SegmentHeaderInspection,
+): void {
+  const proven = findSyncEvidence(segment, 0, 0);
   if (head.state !== "damaged" && proven === null) return;
   throw new CorruptLogError(segment.name, 0, "invalid segment header");
 }
@@ -194,10 +200,10 @@ function requireFresh(segments: readonly SegmentBytes[]): null {
 /** Collects the consecutively numbered segments that end with the active one. */
 function contiguousRun(
   segments: readonly SegmentBytes[],
-  heads: readonly HeadFinding[],
+  heads: readonly SegmentHeaderInspection[],
   active: number,
-): Headed[] {
-  const run: Headed[] = [];
+): SegmentWithHeader[] {
+  const run: SegmentWithHeader[] = [];
   for (let at = active; at >= 0; at--) {
     const segment = segmentAt(segments, at);
     const follower = run[0]?.segment.sequence ?? segment.sequence + 1;
@@ -230,7 +236,7 @@ function requireSameStore(
 
 function requireComplete(
   replay: Replay,
-  first: Headed,
+  first: SegmentWithHeader,
   tail: RecoveredTail,
 ): void {
   if (replay.needsBase) {
@@ -247,18 +253,25 @@ function requireComplete(
 }
 
 /** Replays a segment other than the last. All of it was durable before the next one was started. */
-function playWhole(segment: SegmentBytes, end: number, replay: Replay): void {
-  const stop = playRecords(segment, end, replay);
+function replayClosedSegment(
+  segment: SegmentBytes,
+  end: number,
+  replay: Replay,
+): void {
+  const stop = replayRecords(segment, end, replay);
   if (stop.finding === null && stop.offset === end) return;
   const what = stop.finding?.what ?? "the next segment says it ends elsewhere";
   throw new CorruptLogError(segment.name, stop.offset, what);
 }
 
 /** Replays the last segment, whose last records may be torn. */
-function playTail(segment: SegmentBytes, replay: Replay): RecoveredTail {
+function replayLastSegment(
+  segment: SegmentBytes,
+  replay: Replay,
+): RecoveredTail {
   const { bytes, name, sequence } = segment;
-  const { offset, finding } = playRecords(segment, bytes.length, replay);
-  const usedEnd = lastUsed(bytes, offset);
+  const { offset, finding } = replayRecords(segment, bytes.length, replay);
+  const usedEnd = trailingZerosStart(bytes, offset);
   const tail = {
     sequence,
     end: offset,
@@ -271,7 +284,7 @@ function playTail(segment: SegmentBytes, replay: Replay): RecoveredTail {
   if (finding.state === "damaged") {
     throw new CorruptLogError(name, offset, finding.what);
   }
-  const proven = provenRecord(segment, offset + RECORD_ALIGNMENT, offset);
+  const proven = findSyncEvidence(segment, offset + RECORD_ALIGNMENT, offset);
   if (proven !== null) {
     const what = `${finding.what}, but a record at byte ${proven} ` +
       "was written after it was durable";
@@ -280,33 +293,36 @@ function playTail(segment: SegmentBytes, replay: Replay): RecoveredTail {
   return { ...tail, cut: finding.what };
 }
 
-function playRecords(
+function replayRecords(
   segment: SegmentBytes,
   end: number,
   replay: Replay,
-): { offset: number; finding: Exclude<Finding, { state: "record" }> | null } {
+): {
+  offset: number;
+  finding: Exclude<RecordInspection, { state: "record" }> | null;
+} {
   const { bytes, sequence } = segment;
-  const view = viewOf(bytes);
+  const view = dataViewOf(bytes);
   let offset = SEGMENT_HEADER_BYTES;
   replay.durable = 0;
   while (offset < end) {
     const finding = inspectRecord(bytes, view, offset, sequence);
     if (finding.state !== "record") return { offset, finding };
     replay.durable = finding.header.durable;
-    playRecord(segment, view, offset, finding.header.kind, replay);
+    replayRecord(segment, view, offset, finding.header.kind, replay);
     offset += finding.header.sizeBytes;
   }
   return { offset, finding: null };
 }
 
-function playRecord(
+function replayRecord(
   segment: SegmentBytes,
   view: DataView,
   offset: number,
   kind: RecordKind,
   replay: Replay,
 ): void {
-  if (kind === "batch") return playBatch(segment, view, offset, replay);
+  if (kind === "batch") return replayBatch(segment, view, offset, replay);
   const base = decodeBase(view, offset);
   replay.sealed = false;
   if (kind === "reset") {
@@ -326,7 +342,7 @@ function playRecord(
   }
 }
 
-function playBatch(
+function replayBatch(
   segment: SegmentBytes,
   view: DataView,
   offset: number,
@@ -360,16 +376,16 @@ function playBatch(
  *
  * @returns The record's offset, or null.
  */
-function provenRecord(
+function findSyncEvidence(
   segment: SegmentBytes,
   from: number,
   damage: number,
 ): number | null {
   const { bytes, sequence } = segment;
   invariant(from % RECORD_ALIGNMENT === 0, `search begins at ${from}`);
-  const view = viewOf(bytes);
+  const view = dataViewOf(bytes);
   for (let at = from; at < bytes.length; at += RECORD_ALIGNMENT) {
-    const header = readHeader(bytes, view, at, sequence);
+    const header = readRecordHeader(bytes, view, at, sequence);
     if (header !== null && header.durable > damage) return at;
   }
   return null;

@@ -2,16 +2,16 @@ import { crc32 } from "node:zlib";
 import { assert, assertEquals } from "@std/assert";
 import { present } from "../../base/mod.ts";
 import {
-  entries,
+  storeEntries,
   TEST_IDENTITY,
   thrown,
 } from "../../testing/raft/file/store_kit.ts";
 import type { LogBatch } from "../ports.ts";
 import { CorruptLogError, NewerFormatError } from "./errors.ts";
-import { viewOf } from "./format.ts";
+import { dataViewOf } from "./format.ts";
 import { encodeBase, encodeBatch, type LogPosition } from "./record.ts";
 import { recoverSegments, type SegmentBytes } from "./recovery.ts";
-import { encodeSegmentHeader, segmentName } from "./segment.ts";
+import { encodeSegmentHeader, logSegmentName } from "./segment.ts";
 
 const START: LogPosition = { index: 0, term: 0 };
 
@@ -56,11 +56,11 @@ function make(
     end += record.length;
     if (at < unsyncedFrom) durable = end;
   });
-  return { name: segmentName(sequence), sequence, bytes, end, offsets };
+  return { name: logSegmentName(sequence), sequence, bytes, end, offsets };
 }
 
 function batch(first: number, last: number, term: number): LogBatch {
-  return { hardState: null, entries: entries(first, last, term) };
+  return { hardState: null, entries: storeEntries(first, last, term) };
 }
 
 function termsOf(segments: readonly SegmentBytes[]): string {
@@ -114,15 +114,15 @@ for (const [what, parts, wanted] of PLAYS) {
 Deno.test("recoverSegments() finds no log where none was begun", () => {
   assertEquals(recoverSegments([]), null);
   const blank = new Uint8Array(4096);
-  const only = { name: segmentName(1), sequence: 1, bytes: blank };
+  const only = { name: logSegmentName(1), sequence: 1, bytes: blank };
   assertEquals(recoverSegments([only]), null);
 });
 
 Deno.test("recoverSegments() refuses when only a later blank segment is there", () => {
   const bytes = new Uint8Array(4096);
-  const name = segmentName(4);
+  const name = logSegmentName(4);
   const error = refusal([{ name: `d/${name}`, sequence: 4, bytes }]);
-  assertEquals(error.file, `d/${segmentName(3)}`);
+  assertEquals(error.file, `d/${logSegmentName(3)}`);
 });
 
 function twoSegments(): [Made, Made] {
@@ -143,9 +143,9 @@ Deno.test("recoverSegments() goes on over segments", () => {
 
 Deno.test("recoverSegments() names a missing segment", () => {
   const [first, second] = twoSegments();
-  assertEquals(refusal([second]).file, segmentName(1));
+  assertEquals(refusal([second]).file, logSegmentName(1));
   const third = make(3, [], { last: { index: 6, term: 2 } });
-  assertEquals(refusal([first, third]).file, segmentName(2));
+  assertEquals(refusal([first, third]).file, logSegmentName(2));
 });
 
 Deno.test("recoverSegments() misses no segment that was compacted or reset away", () => {
@@ -156,7 +156,7 @@ Deno.test("recoverSegments() misses no segment that was compacted or reset away"
   const reset = [{ reset: { index: 3, term: 2 } }, batch(4, 4, 2)];
   assertEquals(termsOf([make(2, reset, { last })]), "3:2| 4:2");
   const early = [batch(6, 7, 2), { compact: { index: 4, term: 1 } }];
-  assertEquals(refusal([make(2, early, { last })]).file, segmentName(1));
+  assertEquals(refusal([make(2, early, { last })]).file, logSegmentName(1));
 });
 
 Deno.test("recoverSegments() passes over what an interrupted compaction left", () => {
@@ -235,7 +235,7 @@ Deno.test("recoverSegments() refuses a torn header before records that were dura
 Deno.test("recoverSegments() refuses a commit index beyond the log", () => {
   const hardState = { term: 1, votedFor: 1, commit: 4 };
   const error = refusal([
-    make(1, [{ hardState, entries: entries(1, 3, 1) }]),
+    make(1, [{ hardState, entries: storeEntries(1, 3, 1) }]),
   ]);
   assert(error.message.includes("up to 4"), error.message);
 });
@@ -256,13 +256,13 @@ Deno.test("recoverSegments() refuses a gap, a strange segment, a renamed one", (
   });
   second.bytes.set(bytes);
   assertEquals(refusal([first, second]).file, second.name);
-  const renamed = { ...make(1, []), name: segmentName(2), sequence: 2 };
-  assertEquals(refusal([renamed]).file, segmentName(2));
+  const renamed = { ...make(1, []), name: logSegmentName(2), sequence: 2 };
+  assertEquals(refusal([renamed]).file, logSegmentName(2));
 });
 
 Deno.test("recoverSegments() names versions when a newer program wrote a segment", () => {
   const { bytes, name, sequence } = make(1, [batch(1, 1, 1)]);
-  const view = viewOf(bytes);
+  const view = dataViewOf(bytes);
   view.setUint32(8, 9, true);
   view.setUint32(504, crc32(bytes.subarray(0, 504)), true);
   const run = (): unknown => recoverSegments([{ bytes, name, sequence }]);

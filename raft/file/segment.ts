@@ -4,12 +4,12 @@ import type { HardState } from "../core/mod.ts";
 import type { LogIdentity } from "../ports.ts";
 import { NewerFormatError } from "./errors.ts";
 import {
+  dataViewOf,
   FORMAT_VERSION,
-  getNumber,
-  isBlank,
-  putNumber,
+  getUint53,
+  isUnwritten,
   SECTOR_BYTES,
-  viewOf,
+  setUint53,
 } from "./format.ts";
 import { getHardState, type LogPosition, putHardState } from "./record.ts";
 
@@ -38,8 +38,8 @@ export interface SegmentHeader {
   readonly last: LogPosition;
 }
 
-/** The result of inspecting a segment's header; see `Finding` for the states. */
-export type HeadFinding =
+/** The result of inspecting a segment's header; see `RecordInspection` for the states. */
+export type SegmentHeaderInspection =
   | { readonly state: "header"; readonly header: SegmentHeader }
   | { readonly state: "blank" | "torn" | "damaged" };
 
@@ -49,7 +49,7 @@ export type HeadFinding =
  * @param sequence Its number.
  * @returns The name; names sort as numbers do.
  */
-export function segmentName(sequence: number): string {
+export function logSegmentName(sequence: number): string {
   return `${String(sequence).padStart(16, "0")}.log`;
 }
 
@@ -80,19 +80,19 @@ export function encodeSegmentHeader(header: SegmentHeader): Uint8Array {
     );
   }
   const bytes = new Uint8Array(SEGMENT_HEADER_BYTES);
-  const view = viewOf(bytes);
+  const view = dataViewOf(bytes);
   bytes.set(MAGIC);
   view.setUint32(8, FORMAT_VERSION, true);
   view.setUint32(12, clusterId.length, true);
-  putNumber(view, 16, header.sequence);
-  putNumber(view, 24, identity.nodeId);
-  putNumber(view, 32, identity.incarnation);
+  setUint53(view, 16, header.sequence);
+  setUint53(view, 24, identity.nodeId);
+  setUint53(view, 32, identity.incarnation);
   putHardState(view, 40, header.hardState);
-  putNumber(view, 64, header.base.index);
-  putNumber(view, 72, header.base.term);
-  putNumber(view, 80, header.last.index);
-  putNumber(view, 88, header.last.term);
-  putNumber(view, 96, header.previousEnd);
+  setUint53(view, 64, header.base.index);
+  setUint53(view, 72, header.base.term);
+  setUint53(view, 80, header.last.index);
+  setUint53(view, 88, header.last.term);
+  setUint53(view, 96, header.previousEnd);
   bytes.set(clusterId, CLUSTER_AT);
   view.setUint32(CRC_AT, crc32(bytes.subarray(0, CRC_AT)), true);
   bytes[SEGMENT_HEADER_BYTES - 1] = LAST_BYTE;
@@ -107,17 +107,20 @@ export function encodeSegmentHeader(header: SegmentHeader): Uint8Array {
  * @returns The header, or why there is none.
  * @throws {NewerFormatError} When a newer version wrote it.
  */
-export function inspectHead(bytes: Uint8Array, name: string): HeadFinding {
+export function inspectSegmentHeader(
+  bytes: Uint8Array,
+  name: string,
+): SegmentHeaderInspection {
   if (bytes.length < SEGMENT_HEADER_BYTES) {
-    return isBlank(bytes) ? { state: "blank" } : { state: "torn" };
+    return isUnwritten(bytes) ? { state: "blank" } : { state: "torn" };
   }
   const head = bytes.subarray(0, SEGMENT_HEADER_BYTES);
-  const view = viewOf(head);
+  const view = dataViewOf(head);
   const whole = MAGIC.every((byte, at) => head[at] === byte) &&
     view.getUint32(CRC_AT, true) === crc32(head.subarray(0, CRC_AT)) &&
     head[SEGMENT_HEADER_BYTES - 1] === LAST_BYTE;
   if (!whole) {
-    if (isBlank(head)) return { state: "blank" };
+    if (isUnwritten(head)) return { state: "blank" };
     const torn = head[0] === 0 || head[SEGMENT_HEADER_BYTES - 1] === 0;
     return { state: torn ? "torn" : "damaged" };
   }
@@ -138,13 +141,13 @@ function decodeHeader(head: Uint8Array, view: DataView): SegmentHeader {
   return {
     identity: {
       clusterId: new TextDecoder().decode(clusterId),
-      nodeId: getNumber(view, 24),
-      incarnation: getNumber(view, 32),
+      nodeId: getUint53(view, 24),
+      incarnation: getUint53(view, 32),
     },
-    sequence: getNumber(view, 16),
-    previousEnd: getNumber(view, 96),
+    sequence: getUint53(view, 16),
+    previousEnd: getUint53(view, 96),
     hardState: getHardState(view, 40),
-    base: { index: getNumber(view, 64), term: getNumber(view, 72) },
-    last: { index: getNumber(view, 80), term: getNumber(view, 88) },
+    base: { index: getUint53(view, 64), term: getUint53(view, 72) },
+    last: { index: getUint53(view, 80), term: getUint53(view, 88) },
   };
 }

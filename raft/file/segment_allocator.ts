@@ -1,7 +1,7 @@
 import { messageOf } from "../../base/mod.ts";
 import { DiskFullError } from "./errors.ts";
 import type { FileSystem, StoreFile } from "./file_system.ts";
-import { segmentName } from "./segment.ts";
+import { logSegmentName } from "./segment.ts";
 
 /** The size of one zero-fill write; small, so that it does not delay syncs of the active segment. */
 const FILL_CHUNK_BYTES = 256 * 1024;
@@ -14,7 +14,7 @@ export interface BlankSegment {
 }
 
 /** Keeps one preallocated segment ready. */
-export interface SegmentSupply {
+export interface SegmentAllocator {
   /** Starts preallocating the next segment in the background, unless one is ready. */
   prepare(sequence: number): void;
   /**
@@ -29,8 +29,8 @@ export interface SegmentSupply {
   close(): Promise<void>;
 }
 
-/** Options for {@linkcode createSegmentSupply}. */
-export interface SegmentSupplyOptions {
+/** Options for {@linkcode createSegmentAllocator}. */
+export interface SegmentAllocatorOptions {
   /** The normal size of a segment. */
   readonly segmentBytes: number;
   /** Receives background failures. */
@@ -58,7 +58,7 @@ async function fill(
 /** Deletes a partly filled segment, to give a full disk its space back. */
 async function discard(files: FileSystem, blank: BlankSegment): Promise<void> {
   blank.file.close();
-  await files.remove(segmentName(blank.sequence));
+  await files.remove(logSegmentName(blank.sequence));
 }
 
 /**
@@ -68,10 +68,10 @@ async function discard(files: FileSystem, blank: BlankSegment): Promise<void> {
  * @param options The size and where warnings go.
  * @returns The preallocator.
  */
-export function createSegmentSupply(
+export function createSegmentAllocator(
   files: FileSystem,
-  options: SegmentSupplyOptions,
-): SegmentSupply {
+  options: SegmentAllocatorOptions,
+): SegmentAllocator {
   let spare: BlankSegment | null = null;
   let pending: Promise<void> | null = null;
   // Only one background attempt per segment, so that a nearly full disk is not filled repeatedly.
@@ -81,7 +81,7 @@ export function createSegmentSupply(
     const found = spare;
     const blank = found ?? {
       sequence,
-      file: await files.create(segmentName(sequence)),
+      file: await files.create(logSegmentName(sequence)),
       sizeBytes: 0,
     };
     spare = null;
@@ -122,7 +122,7 @@ export function createSegmentSupply(
       return taken;
     },
     adopt: async (sequence) => {
-      const file = await files.open(segmentName(sequence));
+      const file = await files.open(logSegmentName(sequence));
       spare = { sequence, file, sizeBytes: await file.size() };
       await file.syncData();
       await files.syncDirectory();

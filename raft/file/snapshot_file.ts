@@ -2,7 +2,7 @@ import { crc32 } from "node:zlib";
 import type { Configuration, Index, SnapshotMeta, Term } from "../core/mod.ts";
 import { CorruptLogError, NewerFormatError } from "./errors.ts";
 import type { StoreFile } from "./file_system.ts";
-import { FORMAT_VERSION, getNumber, putNumber, viewOf } from "./format.ts";
+import { dataViewOf, FORMAT_VERSION, getUint53, setUint53 } from "./format.ts";
 
 /** Each block of a snapshot's content has its own checksum, so that any part read can be checked. */
 export const SNAPSHOT_BLOCK_BYTES = 64 * 1024;
@@ -14,7 +14,7 @@ const TRAILER_BYTES = 32;
 const MAX_META_BYTES = 1024 * 1024;
 
 /** The header of a snapshot file. */
-export interface SnapshotHead {
+export interface SnapshotFileHeader {
   readonly clusterId: string;
   readonly index: Index;
   readonly term: Term;
@@ -61,10 +61,10 @@ export function isSnapshotName(name: string): boolean {
  * @param head The header.
  * @returns The bytes before the content.
  */
-export function encodeSnapshotHead(head: SnapshotHead): Uint8Array {
+export function encodeSnapshotFileHeader(head: SnapshotFileHeader): Uint8Array {
   const json = new TextEncoder().encode(JSON.stringify(head));
   const bytes = new Uint8Array(PREFIX_BYTES + json.length);
-  const view = viewOf(bytes);
+  const view = dataViewOf(bytes);
   bytes.set(MAGIC);
   view.setUint32(8, FORMAT_VERSION, true);
   view.setUint32(12, json.length, true);
@@ -81,16 +81,16 @@ export function encodeSnapshotHead(head: SnapshotHead): Uint8Array {
  * @param blockCrcs The checksum of each block.
  * @returns The bytes.
  */
-export function encodeSnapshotEnd(
+export function encodeSnapshotTrailer(
   head: Uint8Array,
   contentBytes: number,
   blockCrcs: readonly number[],
 ): Uint8Array {
   const table = blockCrcs.length * 4;
   const bytes = new Uint8Array(table + TRAILER_BYTES);
-  const view = viewOf(bytes);
+  const view = dataViewOf(bytes);
   blockCrcs.forEach((crc, at) => view.setUint32(at * 4, crc, true));
-  putNumber(view, table, contentBytes);
+  setUint53(view, table, contentBytes);
   view.setUint32(table + 8, SNAPSHOT_BLOCK_BYTES, true);
   view.setUint32(table + 12, crc32(head), true);
   view.setUint32(table + 16, crc32(bytes.subarray(0, table + 16)), true);
@@ -98,8 +98,8 @@ export function encodeSnapshotEnd(
   return bytes;
 }
 
-/** Corruption at an offset. `naming` catches it and adds the file's path. */
-class Damage extends Error {
+/** Corruption at an offset. `withPathInErrors` catches it and adds the file's path. */
+class SnapshotDamageError extends Error {
   readonly offset: number;
 
   constructor(offset: number, what: string) {
@@ -115,33 +115,37 @@ async function readPart(
 ): Promise<Uint8Array> {
   const bytes = new Uint8Array(length);
   const count = await file.read(offset, bytes);
-  if (count < length) throw new Damage(offset + count, "the file ends early");
+  if (count < length) {
+    throw new SnapshotDamageError(offset + count, "the file ends early");
+  }
   return bytes;
 }
 
 async function readHead(
   file: StoreFile,
   name: string,
-): Promise<{ bytes: Uint8Array; head: SnapshotHead }> {
+): Promise<{ bytes: Uint8Array; head: SnapshotFileHeader }> {
   const prefix = await readPart(file, 0, PREFIX_BYTES);
-  const view = viewOf(prefix);
+  const view = dataViewOf(prefix);
   if (!MAGIC.every((byte, at) => prefix[at] === byte)) {
-    throw new Damage(0, "it does not begin as a snapshot");
+    throw new SnapshotDamageError(0, "it does not begin as a snapshot");
   }
   const length = view.getUint32(12, true);
-  if (length > MAX_META_BYTES) throw new Damage(12, "its header is too long");
+  if (length > MAX_META_BYTES) {
+    throw new SnapshotDamageError(12, "its header is too long");
+  }
   const bytes = await readPart(file, 0, PREFIX_BYTES + length);
   const json = bytes.subarray(PREFIX_BYTES);
   const crc = crc32(json, crc32(bytes.subarray(0, 16)));
   if (crc !== view.getUint32(16, true)) {
-    throw new Damage(PREFIX_BYTES, "wrong checksum of its header");
+    throw new SnapshotDamageError(PREFIX_BYTES, "wrong checksum of its header");
   }
   const version = view.getUint32(8, true);
   if (version > FORMAT_VERSION) {
     throw new NewerFormatError(name, version, FORMAT_VERSION);
   }
   // The checksum and version are valid, so the JSON needs no validation.
-  const head: SnapshotHead = JSON.parse(new TextDecoder().decode(json));
+  const head: SnapshotFileHeader = JSON.parse(new TextDecoder().decode(json));
   return { bytes, head };
 }
 
@@ -152,23 +156,27 @@ async function readSnapshotFile(
   const size = await file.size();
   const { bytes, head } = await readHead(file, name);
   const trailerAt = size - TRAILER_BYTES;
-  if (trailerAt < bytes.length) throw new Damage(size, "the file ends early");
+  if (trailerAt < bytes.length) {
+    throw new SnapshotDamageError(size, "the file ends early");
+  }
   const trailer = await readPart(file, trailerAt, TRAILER_BYTES);
-  const view = viewOf(trailer);
-  const sizeBytes = getNumber(view, 0);
+  const view = dataViewOf(trailer);
+  const sizeBytes = getUint53(view, 0);
   const blocks = Math.ceil(sizeBytes / SNAPSHOT_BLOCK_BYTES);
   const tableAt = bytes.length + sizeBytes;
   const whole = END_MAGIC.every((byte, at) => trailer[24 + at] === byte) &&
     tableAt + blocks * 4 === trailerAt &&
     view.getUint32(12, true) === crc32(bytes);
-  if (!whole) throw new Damage(trailerAt, "its trailer does not fit");
+  if (!whole) {
+    throw new SnapshotDamageError(trailerAt, "its trailer does not fit");
+  }
   const table = await readPart(file, tableAt, blocks * 4);
   const crc = crc32(trailer.subarray(0, 16), crc32(table));
   if (crc !== view.getUint32(16, true)) {
-    throw new Damage(tableAt, "wrong checksum of its trailer");
+    throw new SnapshotDamageError(tableAt, "wrong checksum of its trailer");
   }
   const blockCrcs = new Uint32Array(blocks);
-  const tableView = viewOf(table);
+  const tableView = dataViewOf(table);
   for (let at = 0; at < blocks; at++) {
     blockCrcs[at] = tableView.getUint32(at * 4, true);
   }
@@ -201,17 +209,17 @@ async function readBlocks(
     const number = first + at / SNAPSHOT_BLOCK_BYTES;
     if (crc32(block) !== snapshot.blockCrcs[number]) {
       const where = snapshot.contentAt + from + at;
-      throw new Damage(where, "wrong checksum of a block");
+      throw new SnapshotDamageError(where, "wrong checksum of a block");
     }
   }
   return bytes.subarray(offset - from, end - from);
 }
 
-async function naming<T>(path: string, work: Promise<T>): Promise<T> {
+async function withPathInErrors<T>(path: string, work: Promise<T>): Promise<T> {
   try {
     return await work;
   } catch (error) {
-    if (!(error instanceof Damage)) throw error;
+    if (!(error instanceof SnapshotDamageError)) throw error;
     throw new CorruptLogError(path, error.offset, error.message);
   }
 }
@@ -239,7 +247,7 @@ export function checkSnapshotFile(
     }
     return snapshot;
   }
-  return naming(path, check());
+  return withPathInErrors(path, check());
 }
 
 /**
@@ -260,5 +268,5 @@ export function readSnapshotContent(
   offset: number,
   maxBytes: number,
 ): Promise<Uint8Array> {
-  return naming(path, readBlocks(file, snapshot, offset, maxBytes));
+  return withPathInErrors(path, readBlocks(file, snapshot, offset, maxBytes));
 }

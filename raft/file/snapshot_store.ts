@@ -10,8 +10,8 @@ import {
 import type { FileSystem, StoreFile } from "./file_system.ts";
 import {
   checkSnapshotFile,
-  encodeSnapshotEnd,
-  encodeSnapshotHead,
+  encodeSnapshotFileHeader,
+  encodeSnapshotTrailer,
   isSnapshotName,
   readSnapshotContent,
   SNAPSHOT_BLOCK_BYTES,
@@ -26,7 +26,7 @@ const MAX_UNSYNCED_BYTES = 8 * 1024 * 1024;
 const TEMPORARY_SUFFIX = ".tmp";
 
 /** The snapshots of a store. */
-export interface SnapshotShelf {
+export interface SnapshotStore {
   readonly directory: string;
   readonly files: FileSystem;
   readonly clusterId: string;
@@ -56,7 +56,7 @@ export async function findSnapshots(
   directory: string,
   clusterId: string,
   warn: (message: string) => void,
-): Promise<SnapshotShelf> {
+): Promise<SnapshotStore> {
   const names = (await files.list()).filter(isSnapshotName).sort().reverse();
   const kept: SnapshotFile[] = [];
   const damaged: CorruptLogError[] = [];
@@ -106,7 +106,9 @@ async function checkNamed(
  *
  * @param files The directory.
  */
-export async function removeTemporary(files: FileSystem): Promise<void> {
+export async function removeTemporarySnapshots(
+  files: FileSystem,
+): Promise<void> {
   for (const name of await files.list()) {
     if (name.endsWith(TEMPORARY_SUFFIX)) await files.remove(name);
   }
@@ -115,7 +117,7 @@ export async function removeTemporary(files: FileSystem): Promise<void> {
 /**
  * Reads a part of a snapshot.
  *
- * @param shelf The snapshots.
+ * @param snapshots The snapshots.
  * @param index The snapshot's index.
  * @param offset Where to begin.
  * @param maxBytes How much to read.
@@ -123,16 +125,16 @@ export async function removeTemporary(files: FileSystem): Promise<void> {
  * @throws {SnapshotGoneError} When it is not kept.
  * @throws {CorruptLogError} When it is damaged.
  */
-export async function readFromShelf(
-  shelf: SnapshotShelf,
+export async function readStoredSnapshot(
+  snapshots: SnapshotStore,
   index: Index,
   offset: number,
   maxBytes: number,
 ): Promise<Uint8Array> {
-  const snapshot = shelf.kept.find((each) => each.meta.index === index);
+  const snapshot = snapshots.kept.find((each) => each.meta.index === index);
   if (snapshot === undefined) throw new SnapshotGoneError(index);
-  const path = `${shelf.directory}/${snapshot.name}`;
-  const file = await shelf.files.open(snapshot.name);
+  const path = `${snapshots.directory}/${snapshot.name}`;
+  const file = await snapshots.files.open(snapshot.name);
   try {
     return await readSnapshotContent(file, snapshot, path, offset, maxBytes);
   } finally {
@@ -141,8 +143,8 @@ export async function readFromShelf(
 }
 
 /** A snapshot that is being written. */
-interface Writing {
-  readonly shelf: SnapshotShelf;
+interface SnapshotWriteState {
+  readonly snapshots: SnapshotStore;
   readonly meta: Omit<SnapshotMeta, "sizeBytes">;
   readonly temporary: string;
   readonly file: StoreFile;
@@ -156,27 +158,27 @@ interface Writing {
 /**
  * Begins to write a snapshot.
  *
- * @param shelf The snapshot store.
+ * @param snapshots The snapshot store.
  * @param meta The snapshot's metadata.
  * @returns Its writer.
  * @throws {DiskFullError} When there is no space; so do the writer's functions.
  */
-export async function writeToShelf(
-  shelf: SnapshotShelf,
+export async function createSnapshotWriter(
+  snapshots: SnapshotStore,
   meta: Omit<SnapshotMeta, "sizeBytes">,
 ): Promise<SnapshotWriter> {
-  const temporary = `${shelf.nextTemporary++}${TEMPORARY_SUFFIX}`;
+  const temporary = `${snapshots.nextTemporary++}${TEMPORARY_SUFFIX}`;
   const { index, term, configuration, configurationIndex } = meta;
-  const head = encodeSnapshotHead({
-    clusterId: shelf.clusterId,
+  const head = encodeSnapshotFileHeader({
+    clusterId: snapshots.clusterId,
     index,
     term,
     configuration,
     configurationIndex,
   });
-  const file = await shelf.files.create(temporary);
-  const writing: Writing = {
-    shelf,
+  const file = await snapshots.files.create(temporary);
+  const writing: SnapshotWriteState = {
+    snapshots,
     meta: { index, term, configuration, configurationIndex },
     temporary,
     file,
@@ -194,7 +196,10 @@ export async function writeToShelf(
   };
 }
 
-async function orAbort<T>(writing: Writing, work: Promise<T>): Promise<T> {
+async function orAbort<T>(
+  writing: SnapshotWriteState,
+  work: Promise<T>,
+): Promise<T> {
   try {
     return await work;
   } catch (error) {
@@ -204,15 +209,15 @@ async function orAbort<T>(writing: Writing, work: Promise<T>): Promise<T> {
   }
 }
 
-async function abortSnapshot(writing: Writing): Promise<void> {
+async function abortSnapshot(writing: SnapshotWriteState): Promise<void> {
   if (!writing.open) return;
   writing.open = false;
   writing.file.close();
-  await writing.shelf.files.remove(writing.temporary);
+  await writing.snapshots.files.remove(writing.temporary);
 }
 
 async function writeContent(
-  writing: Writing,
+  writing: SnapshotWriteState,
   data: Uint8Array,
 ): Promise<void> {
   const { index } = writing.meta;
@@ -227,7 +232,7 @@ async function writeContent(
   await writing.file.syncData();
 }
 
-function addChecksums(writing: Writing, data: Uint8Array): void {
+function addChecksums(writing: SnapshotWriteState, data: Uint8Array): void {
   const { blockCrcs, contentBytes } = writing;
   let at = 0;
   while (at < data.length) {
@@ -242,51 +247,53 @@ function addChecksums(writing: Writing, data: Uint8Array): void {
   }
 }
 
-async function commitSnapshot(writing: Writing): Promise<SnapshotMeta> {
-  const { shelf, file, head, contentBytes, blockCrcs } = writing;
+async function commitSnapshot(
+  writing: SnapshotWriteState,
+): Promise<SnapshotMeta> {
+  const { snapshots, file, head, contentBytes, blockCrcs } = writing;
   const { index, term } = writing.meta;
   invariant(writing.open, `the writer of snapshot ${index} is closed`);
-  const end = encodeSnapshotEnd(head, contentBytes, blockCrcs);
+  const end = encodeSnapshotTrailer(head, contentBytes, blockCrcs);
   await file.write(head.length + contentBytes, end);
   await file.syncData();
   const name = snapshotName(index, term);
-  shelf.arriving.add(name);
+  snapshots.arriving.add(name);
   try {
-    await shelf.files.rename(writing.temporary, name);
+    await snapshots.files.rename(writing.temporary, name);
     writing.open = false;
     file.close();
-    await shelf.files.syncDirectory();
+    await snapshots.files.syncDirectory();
     const meta = { ...writing.meta, sizeBytes: contentBytes };
-    const rest = shelf.kept.filter((each) => each.name !== name);
+    const rest = snapshots.kept.filter((each) => each.name !== name);
     rest.push({
       name,
       meta,
-      clusterId: shelf.clusterId,
+      clusterId: snapshots.clusterId,
       contentAt: head.length,
       blockCrcs: Uint32Array.from(blockCrcs),
     });
     rest.sort((a, b) => b.meta.index - a.meta.index);
-    shelf.kept = rest.slice(0, KEPT_SNAPSHOTS);
-    await removeOlder(shelf);
+    snapshots.kept = rest.slice(0, KEPT_SNAPSHOTS);
+    await removeOlder(snapshots);
     return meta;
   } finally {
-    shelf.arriving.delete(name);
+    snapshots.arriving.delete(name);
   }
 }
 
 /** Whether a snapshot must be kept. Checked per file, because others may be committed concurrently. */
-function isWanted(shelf: SnapshotShelf, name: string): boolean {
-  return shelf.arriving.has(name) ||
-    shelf.kept.some((each) => each.name === name);
+function isWanted(snapshots: SnapshotStore, name: string): boolean {
+  return snapshots.arriving.has(name) ||
+    snapshots.kept.some((each) => each.name === name);
 }
 
-async function removeOlder(shelf: SnapshotShelf): Promise<void> {
-  for (const name of await shelf.files.list()) {
-    if (!isSnapshotName(name) || isWanted(shelf, name)) continue;
+async function removeOlder(snapshots: SnapshotStore): Promise<void> {
+  for (const name of await snapshots.files.list()) {
+    if (!isSnapshotName(name) || isWanted(snapshots, name)) continue;
     try {
-      await shelf.files.remove(name);
+      await snapshots.files.remove(name);
     } catch (error) {
-      shelf.warn(
+      snapshots.warn(
         `Snapshot "${name}" cannot be removed: ${messageOf(error)}`,
       );
     }

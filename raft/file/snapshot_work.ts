@@ -15,7 +15,7 @@ export function createSnapshotWork(): SnapshotWork {
 }
 
 /** Tracks a promise until it settles. */
-export async function track<T>(
+export async function trackSnapshotWork<T>(
   { running }: SnapshotWork,
   promise: Promise<T>,
 ): Promise<T> {
@@ -35,13 +35,13 @@ export function trackWriter(
   work.writers.add(writer);
   const end = async <T>(promise: Promise<T>): Promise<T> => {
     try {
-      return await track(work, promise);
+      return await trackSnapshotWork(work, promise);
     } finally {
       work.writers.delete(writer);
     }
   };
   return {
-    write: (data) => track(work, writer.write(data)),
+    write: (data) => trackSnapshotWork(work, writer.write(data)),
     commit: () => end(writer.commit()),
     abort: () => end(writer.abort()),
   };

@@ -3,17 +3,22 @@ import type { Index } from "../core/mod.ts";
 import type { RaftLogStore } from "../ports.ts";
 import { denoFileSystem } from "./deno_file_system.ts";
 import type { FileSystem } from "./file_system.ts";
-import { appendBatch, closeLog, compactLog, resetLog } from "./log_writer.ts";
+import {
+  appendBatch,
+  closeLog,
+  compactSegments,
+  resetLog,
+} from "./log_writer.ts";
 import { type OpenStore, openStore, type StoreSettings } from "./open_store.ts";
 import {
-  readFromShelf,
-  type SnapshotShelf,
-  writeToShelf,
+  createSnapshotWriter,
+  readStoredSnapshot,
+  type SnapshotStore,
 } from "./snapshot_store.ts";
 import {
   createSnapshotWork,
   endSnapshotWork,
-  track,
+  trackSnapshotWork,
   trackWriter,
 } from "./snapshot_work.ts";
 
@@ -98,24 +103,24 @@ export function createFileLogStore(
     },
     append: async (batch) => await appendBatch(opened().log, batch),
     compact: async (index, term) => {
-      const { log, shelf } = opened();
-      requireSnapshot(shelf, index);
-      await compactLog(log, { index, term });
+      const { log, snapshots } = opened();
+      requireSnapshot(snapshots, index);
+      await compactSegments(log, { index, term });
     },
     reset: async (index, term) => {
-      const { log, shelf } = opened();
-      requireSnapshot(shelf, index);
+      const { log, snapshots } = opened();
+      requireSnapshot(snapshots, index);
       await resetLog(log, { index, term });
     },
     beginSnapshot: async (meta) => {
-      const begun = writeToShelf(opened().shelf, meta)
+      const begun = createSnapshotWriter(opened().snapshots, meta)
         .then((writer) => trackWriter(work, writer));
-      return await track(work, begun);
+      return await trackSnapshotWork(work, begun);
     },
     readSnapshot: async (index, offset, maxBytes) =>
-      await track(
+      await trackSnapshotWork(
         work,
-        readFromShelf(opened().shelf, index, offset, maxBytes),
+        readStoredSnapshot(opened().snapshots, index, offset, maxBytes),
       ),
     close: async () => {
       if (open === null) return;
@@ -132,7 +137,7 @@ export function createFileLogStore(
 }
 
 /** Entries may be discarded only when a durable snapshot covers them. */
-function requireSnapshot(shelf: SnapshotShelf, index: Index): void {
-  const newest = shelf.kept[0]?.meta.index ?? 0;
+function requireSnapshot(snapshots: SnapshotStore, index: Index): void {
+  const newest = snapshots.kept[0]?.meta.index ?? 0;
   invariant(index <= newest, `no snapshot reaches ${index}, only ${newest}`);
 }

@@ -4,13 +4,13 @@ import { InvariantError, present } from "../../base/mod.ts";
 import { assertSame } from "../../testing/raft/file/crash_script.ts";
 import {
   content,
-  entries,
-  entry,
-  inDirectory,
   rejection,
   snapshotOf,
+  storeEntries,
+  storeEntry,
   TEST_IDENTITY,
   thrown,
+  withStoreDirectory,
   writeSnapshot,
 } from "../../testing/raft/file/store_kit.ts";
 import type { StoredLog } from "../ports.ts";
@@ -22,7 +22,7 @@ import {
   SnapshotGoneError,
   StoreLockedError,
 } from "./errors.ts";
-import { segmentName } from "./segment.ts";
+import { logSegmentName } from "./segment.ts";
 import { snapshotName } from "./snapshot_file.ts";
 import { createFileLogStore, type FileLogStoreOptions } from "./store.ts";
 
@@ -50,12 +50,12 @@ async function flip(path: string, offset: number): Promise<void> {
 }
 
 Deno.test("a store has what was appended when it is opened again", () =>
-  inDirectory(async (path) => {
+  withStoreDirectory(async (path) => {
     const store = createFileLogStore(`${path}/a/b`, SMALL);
     const first = await store.open(TEST_IDENTITY);
     assertEquals(first.entries, []);
     assertEquals(first.snapshot, null);
-    const list = entries(1, 200, 3, 500);
+    const list = storeEntries(1, 200, 3, 500);
     for (let at = 0; at < list.length; at += 7) {
       const batch = list.slice(at, at + 7);
       await store.append({ hardState: HARD_STATE, entries: batch });
@@ -67,7 +67,7 @@ Deno.test("a store has what was appended when it is opened again", () =>
   }));
 
 Deno.test("open() keeps the incarnation that the store was made with", () =>
-  inDirectory(async (path) => {
+  withStoreDirectory(async (path) => {
     await stored(path);
     const store = createFileLogStore(path, SMALL);
     const found = await store.open({ ...TEST_IDENTITY, incarnation: 5 });
@@ -76,7 +76,7 @@ Deno.test("open() keeps the incarnation that the store was made with", () =>
   }));
 
 Deno.test("open() refuses a directory that is in use, and names it", () =>
-  inDirectory(async (path) => {
+  withStoreDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL);
     await store.open(TEST_IDENTITY);
     const error = await rejection(stored(path), StoreLockedError);
@@ -86,7 +86,7 @@ Deno.test("open() refuses a directory that is in use, and names it", () =>
   }));
 
 Deno.test("open() refuses a directory that another process uses", () =>
-  inDirectory(async (path) => {
+  withStoreDirectory(async (path) => {
     const module = new URL("./store.ts", import.meta.url).href;
     const program = `import { createFileLogStore } from "${module}";
       const store = createFileLogStore(${JSON.stringify(path)});
@@ -111,7 +111,7 @@ Deno.test("open() refuses a directory that another process uses", () =>
   }));
 
 Deno.test("open() refuses another cluster's or node's directory", () =>
-  inDirectory(async (path) => {
+  withStoreDirectory(async (path) => {
     await stored(path);
     const store = createFileLogStore(path, SMALL);
     for (const other of [{ clusterId: "other" }, { nodeId: 2 }]) {
@@ -123,7 +123,7 @@ Deno.test("open() refuses another cluster's or node's directory", () =>
   }));
 
 Deno.test("open() refuses a snapshot of another cluster", () =>
-  inDirectory(async (path) => {
+  withStoreDirectory(async (path) => {
     const other = createFileLogStore(`${path}/other`, SMALL);
     await other.open({ ...TEST_IDENTITY, clusterId: "other" });
     await writeSnapshot(other, 4, 1);
@@ -135,7 +135,7 @@ Deno.test("open() refuses a snapshot of another cluster", () =>
   }));
 
 Deno.test("open() refuses snapshots whose log is gone", () =>
-  inDirectory(async (path) => {
+  withStoreDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL);
     await store.open(TEST_IDENTITY);
     await writeSnapshot(store, 4, 1);
@@ -144,16 +144,16 @@ Deno.test("open() refuses snapshots whose log is gone", () =>
       if (name.endsWith(".log")) await Deno.remove(`${path}/${name}`);
     }
     const error = await rejection(stored(path), CorruptLogError);
-    assertEquals(error.file, `${path}/${segmentName(1)}`);
+    assertEquals(error.file, `${path}/${logSegmentName(1)}`);
   }));
 
 Deno.test("open() cuts a torn tail with a warning that names file and byte", () =>
-  inDirectory(async (path) => {
+  withStoreDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL);
     await store.open(TEST_IDENTITY);
-    await store.append({ hardState: null, entries: entries(1, 2, 1) });
+    await store.append({ hardState: null, entries: storeEntries(1, 2, 1) });
     await store.close();
-    const file = `${path}/${segmentName(1)}`;
+    const file = `${path}/${logSegmentName(1)}`;
     const bytes = await Deno.readFile(file);
     const end = bytes.findLastIndex((byte) => byte !== 0) + 1;
     bytes.set([0xa7, 1, 0, 0, 77], end);
@@ -170,9 +170,9 @@ Deno.test("open() cuts a torn tail with a warning that names file and byte", () 
   }));
 
 Deno.test("open() removes a segment that was never begun whole, with a warning", () =>
-  inDirectory(async (path) => {
+  withStoreDirectory(async (path) => {
     await stored(path);
-    const file = `${path}/${segmentName(2)}`;
+    const file = `${path}/${logSegmentName(2)}`;
     const bytes = await Deno.readFile(file);
     bytes.set([80, 71, 82, 65], 0);
     await Deno.writeFile(file, bytes);
@@ -186,13 +186,13 @@ Deno.test("open() removes a segment that was never begun whole, with a warning",
   }));
 
 Deno.test("open() refuses a flipped bit before the tail, with file and byte", () =>
-  inDirectory(async (path) => {
+  withStoreDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL);
     await store.open(TEST_IDENTITY);
-    await store.append({ hardState: null, entries: entries(1, 2, 1) });
-    await store.append({ hardState: null, entries: entries(3, 4, 1) });
+    await store.append({ hardState: null, entries: storeEntries(1, 2, 1) });
+    await store.append({ hardState: null, entries: storeEntries(3, 4, 1) });
     await store.close();
-    const file = `${path}/${segmentName(1)}`;
+    const file = `${path}/${logSegmentName(1)}`;
     await flip(file, 600);
     const before = await Deno.readFile(file);
     const error = await rejection(stored(path), CorruptLogError);
@@ -201,10 +201,10 @@ Deno.test("open() refuses a flipped bit before the tail, with file and byte", ()
   }));
 
 Deno.test("compact() removes the segments that a snapshot covers", () =>
-  inDirectory(async (path) => {
+  withStoreDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL);
     await store.open(TEST_IDENTITY);
-    const list = entries(1, 60, 3, 3000);
+    const list = storeEntries(1, 60, 3, 3000);
     for (const each of list) {
       await store.append({ hardState: HARD_STATE, entries: [each] });
     }
@@ -233,13 +233,16 @@ Deno.test("compact() removes the segments that a snapshot covers", () =>
   }));
 
 Deno.test("reset() drops the log and goes on after the snapshot", () =>
-  inDirectory(async (path) => {
+  withStoreDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL);
     await store.open(TEST_IDENTITY);
-    await store.append({ hardState: HARD_STATE, entries: entries(1, 90, 2) });
+    await store.append({
+      hardState: HARD_STATE,
+      entries: storeEntries(1, 90, 2),
+    });
     await writeSnapshot(store, 500, 3);
     await store.reset(500, 3);
-    await store.append({ hardState: null, entries: entries(501, 502, 3) });
+    await store.append({ hardState: null, entries: storeEntries(501, 502, 3) });
     await store.close();
     const found = await stored(path);
     assertEquals([found.baseIndex, found.baseTerm], [500, 3]);
@@ -248,10 +251,13 @@ Deno.test("reset() drops the log and goes on after the snapshot", () =>
   }));
 
 Deno.test("open() finishes the installation of a snapshot that the log does not reach", () =>
-  inDirectory(async (path) => {
+  withStoreDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL);
     await store.open(TEST_IDENTITY);
-    await store.append({ hardState: HARD_STATE, entries: entries(1, 9, 2) });
+    await store.append({
+      hardState: HARD_STATE,
+      entries: storeEntries(1, 9, 2),
+    });
     await writeSnapshot(store, 12, 3);
     await store.close();
     const found = await stored(path);
@@ -260,11 +266,14 @@ Deno.test("open() finishes the installation of a snapshot that the log does not 
   }));
 
 Deno.test("open() drops a log that conflicts with the snapshot, and keeps one that agrees", () =>
-  inDirectory(async (path) => {
+  withStoreDirectory(async (path) => {
     for (const term of [2, 3]) {
       const store = createFileLogStore(`${path}/${term}`, SMALL);
       await store.open(TEST_IDENTITY);
-      await store.append({ hardState: HARD_STATE, entries: entries(1, 9, 2) });
+      await store.append({
+        hardState: HARD_STATE,
+        entries: storeEntries(1, 9, 2),
+      });
       await writeSnapshot(store, 7, term);
       await store.close();
       const found = await stored(`${path}/${term}`);
@@ -274,10 +283,13 @@ Deno.test("open() drops a log that conflicts with the snapshot, and keeps one th
   }));
 
 Deno.test("open() names the missing snapshot that the log begins after", () =>
-  inDirectory(async (path) => {
+  withStoreDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL);
     await store.open(TEST_IDENTITY);
-    await store.append({ hardState: HARD_STATE, entries: entries(1, 9, 2) });
+    await store.append({
+      hardState: HARD_STATE,
+      entries: storeEntries(1, 9, 2),
+    });
     await writeSnapshot(store, 7, 2);
     await store.compact(6, 2);
     await store.close();
@@ -288,14 +300,14 @@ Deno.test("open() names the missing snapshot that the log begins after", () =>
   }));
 
 Deno.test("append() takes entries larger than a segment", () =>
-  inDirectory(async (path) => {
+  withStoreDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL);
     const first = await store.open(TEST_IDENTITY);
     const list = [
-      entry(1, 1),
-      entry(2, 1, 3_000_000),
-      entry(3, 1),
-      entry(4, 1),
+      storeEntry(1, 1),
+      storeEntry(2, 1, 3_000_000),
+      storeEntry(3, 1),
+      storeEntry(4, 1),
     ];
     for (const each of list) {
       await store.append({ hardState: null, entries: [each] });
@@ -305,23 +317,23 @@ Deno.test("append() takes entries larger than a segment", () =>
   }));
 
 Deno.test("append() refuses an entry over the limit, and the store goes on", () =>
-  inDirectory(async (path) => {
+  withStoreDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL);
     await store.open(TEST_IDENTITY);
     const data = new Uint8Array(64 * 1024 * 1024 + 1);
-    const large = { ...entry(1, 1), data };
+    const large = { ...storeEntry(1, 1), data };
     const work = store.append({ hardState: null, entries: [large] });
     await rejection(work, RangeError);
-    await store.append({ hardState: null, entries: [entry(1, 1)] });
+    await store.append({ hardState: null, entries: [storeEntry(1, 1)] });
     await store.close();
     assertEquals((await stored(path)).entries.length, 1);
   }));
 
 Deno.test("append() refuses what does not fit the log", () =>
-  inDirectory(async (path) => {
+  withStoreDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL);
     await store.open(TEST_IDENTITY);
-    const gap = store.append({ hardState: null, entries: [entry(2, 1)] });
+    const gap = store.append({ hardState: null, entries: [storeEntry(2, 1)] });
     await rejection(gap, InvariantError);
     const commit = store.append({
       hardState: { ...HARD_STATE, commit: 1 },
@@ -339,7 +351,7 @@ Deno.test("append() refuses what does not fit the log", () =>
   }));
 
 Deno.test("a snapshot is read in pieces, without its frame", () =>
-  inDirectory(async (path) => {
+  withStoreDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL);
     await store.open(TEST_IDENTITY);
     const size = 200_001;
@@ -368,7 +380,7 @@ Deno.test("a snapshot is read in pieces, without its frame", () =>
   }));
 
 Deno.test("the newest two snapshots are kept, and an aborted one is not", () =>
-  inDirectory(async (path) => {
+  withStoreDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL);
     await store.open(TEST_IDENTITY);
     for (const index of [1, 2, 3]) await writeSnapshot(store, index, 1);
@@ -383,7 +395,7 @@ Deno.test("the newest two snapshots are kept, and an aborted one is not", () =>
   }));
 
 Deno.test("open() removes what an interrupted snapshot left", () =>
-  inDirectory(async (path) => {
+  withStoreDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL);
     await store.open(TEST_IDENTITY);
     await store.close();
@@ -393,10 +405,13 @@ Deno.test("open() removes what an interrupted snapshot left", () =>
   }));
 
 Deno.test("open() passes over a damaged snapshot with a warning when the log has all since the older", () =>
-  inDirectory(async (path) => {
+  withStoreDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL);
     await store.open(TEST_IDENTITY);
-    await store.append({ hardState: HARD_STATE, entries: entries(1, 9, 2) });
+    await store.append({
+      hardState: HARD_STATE,
+      entries: storeEntries(1, 9, 2),
+    });
     await writeSnapshot(store, 4, 2);
     await writeSnapshot(store, 7, 2);
     await store.compact(3, 2);
@@ -412,10 +427,13 @@ Deno.test("open() passes over a damaged snapshot with a warning when the log has
   }));
 
 Deno.test("open() refuses a damaged snapshot that nothing replaces", () =>
-  inDirectory(async (path) => {
+  withStoreDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL);
     await store.open(TEST_IDENTITY);
-    await store.append({ hardState: HARD_STATE, entries: entries(1, 9, 2) });
+    await store.append({
+      hardState: HARD_STATE,
+      entries: storeEntries(1, 9, 2),
+    });
     await writeSnapshot(store, 7, 2);
     await store.compact(7, 2);
     await store.close();
@@ -431,7 +449,7 @@ Deno.test("open() refuses a damaged snapshot that nothing replaces", () =>
   }));
 
 Deno.test("readSnapshot() never hands out damaged content", () =>
-  inDirectory(async (path) => {
+  withStoreDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL);
     await store.open(TEST_IDENTITY);
     await writeSnapshot(store, 3, 1, 200_000);
@@ -443,14 +461,14 @@ Deno.test("readSnapshot() never hands out damaged content", () =>
   }));
 
 Deno.test("snapshots are written and read while the log is appended to", () =>
-  inDirectory(async (path) => {
+  withStoreDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL);
     await store.open(TEST_IDENTITY);
     const write = async (index: number): Promise<void> => {
       await writeSnapshot(store, index, 1, 100_000);
       await store.readSnapshot(index, 0, 100_000);
     };
-    const list = entries(1, 40, 1, 2000);
+    const list = storeEntries(1, 40, 1, 2000);
     const append = async (): Promise<void> => {
       for (const each of list) {
         await store.append({ hardState: null, entries: [each] });
@@ -464,7 +482,7 @@ Deno.test("snapshots are written and read while the log is appended to", () =>
   }));
 
 Deno.test("a snapshot that arrives while older ones are looked for is not removed", () =>
-  inDirectory(async (path) => {
+  withStoreDirectory(async (path) => {
     const looking = Promise.withResolvers<void>();
     const goOn = Promise.withResolvers<void>();
     const files = denoFileSystem(path);
@@ -493,7 +511,7 @@ Deno.test("a snapshot that arrives while older ones are looked for is not remove
   }));
 
 Deno.test("open() refuses a snapshot of a newer version", () =>
-  inDirectory(async (path) => {
+  withStoreDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL);
     await store.open(TEST_IDENTITY);
     await writeSnapshot(store, 3, 1);
@@ -513,12 +531,12 @@ Deno.test("createFileLogStore() refuses segments too small to use", () => {
 });
 
 Deno.test("close() waits for a snapshot that is being written, and leaves nothing of it", () =>
-  inDirectory(async (path) => {
+  withStoreDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL);
     await store.open(TEST_IDENTITY);
     await store.append({
       hardState: HARD_STATE,
-      entries: entries(1, 5, 3, 10),
+      entries: storeEntries(1, 5, 3, 10),
     });
     const writer = await store.beginSnapshot(snapshotOf(3, 3));
     const writing = writer.write(content(3, 3, 100_000));

@@ -10,7 +10,7 @@ import type { Incarnation, Index, NodeId } from "../core/mod.ts";
 import { isSignedBy, type MemberKeys } from "./keys.ts";
 
 /** The fields of a request that its proof covers. */
-export interface Claim {
+export interface SignedRequest {
   readonly method: string;
   readonly path: string;
   readonly clusterId: string;
@@ -30,7 +30,7 @@ export interface Claim {
 }
 
 /** The fields of a response that its proof covers. */
-export interface Answerer {
+export interface Responder {
   readonly nodeId: NodeId;
   readonly incarnation: Incarnation;
   readonly bootId: string;
@@ -39,7 +39,7 @@ export interface Answerer {
 }
 
 /** The proof that authenticates a request or a response. */
-export interface Proof {
+export interface AuthProof {
   /** The HMAC under the cluster secret. */
   readonly mac: string;
   /** The signatures by the sender's keys; empty if it has none. */
@@ -47,7 +47,7 @@ export interface Proof {
 }
 
 /** The result of authenticating a caller. */
-export type Verdict =
+export type PeerAuthResult =
   /** A member. */
   | "member"
   /** The caller knows the secret but is not a member. */
@@ -68,7 +68,9 @@ export type Verdict =
  *
  * @param claim The node's request.
  */
-export function removedContent({ configurationIndex }: Claim): Uint8Array {
+export function removedContent(
+  { configurationIndex }: SignedRequest,
+): Uint8Array {
   return encode(["removed", configurationIndex]);
 }
 
@@ -79,18 +81,25 @@ export interface Authenticator {
   /** Issues a short-lived, single-use challenge. */
   challenge(): string;
   /** Signs a request. */
-  prove(claim: Claim): Proof;
+  signRequest(signedRequest: SignedRequest): AuthProof;
   /** Verifies a request's proof and consumes its challenge. */
-  check(claim: Claim, proof: Proof): Verdict;
+  verifyRequest(signedRequest: SignedRequest, proof: AuthProof): PeerAuthResult;
   /** Signs the response to an authenticated request. */
-  proveAnswer(claim: Claim, answerer: Answerer): Proof;
+  signResponse(signedRequest: SignedRequest, responder: Responder): AuthProof;
   /**
    * Signs the response to an unauthenticated caller, with the keys only. An HMAC would let the caller test guesses of
    * the secret offline.
    */
-  proveToStranger(claim: Claim, answerer: Answerer): Proof;
+  signWithKeysOnly(
+    signedRequest: SignedRequest,
+    responder: Responder,
+  ): AuthProof;
   /** Verifies a response's proof. */
-  checkAnswer(claim: Claim, answerer: Answerer, proof: Proof): boolean;
+  verifyResponse(
+    signedRequest: SignedRequest,
+    responder: Responder,
+    proof: AuthProof,
+  ): boolean;
 }
 
 /** Options for {@linkcode createAuthenticator}. */
@@ -121,35 +130,38 @@ function encode(parts: Parts): Uint8Array {
   return new TextEncoder().encode(JSON.stringify(parts));
 }
 
-function partsOf(claim: Claim): (string | number)[] {
+function partsOf(signedRequest: SignedRequest): (string | number)[] {
   return [
-    claim.method,
-    claim.path,
-    claim.clusterId,
-    claim.from,
-    claim.incarnation,
-    claim.bootId,
-    claim.to,
-    claim.nonce,
-    claim.challenge,
-    createHash("sha256").update(claim.body).digest("hex"),
+    signedRequest.method,
+    signedRequest.path,
+    signedRequest.clusterId,
+    signedRequest.from,
+    signedRequest.incarnation,
+    signedRequest.bootId,
+    signedRequest.to,
+    signedRequest.nonce,
+    signedRequest.challenge,
+    createHash("sha256").update(signedRequest.body).digest("hex"),
   ];
 }
 
-function requestParts(claim: Claim): Parts {
-  return ["pgraft request", ...partsOf(claim)];
+function requestParts(signedRequest: SignedRequest): Parts {
+  return ["pgraft request", ...partsOf(signedRequest)];
 }
 
 /** The HMAC must stay compatible with version 0.1.0, so only the signature covers the newer fields. */
-function signedParts(claim: Claim): Parts {
-  const { version, configurationIndex } = claim;
-  return [...requestParts(claim), version, configurationIndex];
+function signedParts(signedRequest: SignedRequest): Parts {
+  const { version, configurationIndex } = signedRequest;
+  return [...requestParts(signedRequest), version, configurationIndex];
 }
 
-function answerParts(claim: Claim, answerer: Answerer): Parts {
-  const { nodeId, incarnation, bootId, content } = answerer;
+function responseParts(
+  signedRequest: SignedRequest,
+  responder: Responder,
+): Parts {
+  const { nodeId, incarnation, bootId, content } = responder;
   const said = content ? createHash("sha256").update(content) : null;
-  const parts = [nodeId, incarnation, bootId, ...partsOf(claim)];
+  const parts = [nodeId, incarnation, bootId, ...partsOf(signedRequest)];
   return ["pgraft answer", ...parts, said?.digest("hex") ?? ""];
 }
 
@@ -216,66 +228,78 @@ export function createAuthenticator(
   const { secret, keys } = options;
   const challenges = createChallenges(options);
 
-  function prove(parts: Parts, signed: Parts): Proof {
+  function prove(parts: Parts, signed: Parts): AuthProof {
     const signature = keys?.sign(encode(signed)) ?? "";
     return { mac: mac(secret(), parts), signature };
-  }
-
-  function isByMac({ mac: given }: Proof, parts: Parts): boolean {
-    return equal(given, mac(secret(), parts));
-  }
-
-  function identify(claim: Claim, proof: Proof): Verdict {
-    const member = keys?.memberOf(claim.from) ?? null;
-    // A member list from version 0.1.0 has no incarnations.
-    const isListed = member !== null &&
-      [0, claim.incarnation].includes(member.incarnation);
-    // Former members know the secret too, so a member with a key must sign.
-    if (isListed && member.key !== undefined) {
-      const isOwn = isSignedBy(
-        member.key,
-        encode(signedParts(claim)),
-        proof.signature,
-      );
-      return isOwn ? "member" : "wrong_key";
-    }
-    // A joining node does not know the members yet, so it checks them by the secret, like newcomers.
-    const knowsMembers = keys !== null && keys.index() > 0;
-    if (knowsMembers && !isListed && claim.configurationIndex > 0) {
-      const isNewer = keys.index() >= claim.configurationIndex;
-      return isNewer && keys.isCommitted() ? "removed" : "unknown_member";
-    }
-    if (!isByMac(proof, requestParts(claim))) return "wrong_secret";
-    return keys === null || isListed ? "member" : "newcomer";
   }
 
   return {
     configurationIndex: () => keys?.ownIndex() ?? 0,
     challenge: challenges.issue,
-    prove: (claim) => prove(requestParts(claim), signedParts(claim)),
-    check: (claim, proof) => {
-      const verdict = identify(claim, proof);
-      if (verdict === "unknown_member") keys?.onStranger();
+    signRequest: (signedRequest) =>
+      prove(requestParts(signedRequest), signedParts(signedRequest)),
+    verifyRequest: (signedRequest, proof) => {
+      const verdict = identifyPeer(options, signedRequest, proof);
+      if (verdict === "unknown_member") keys?.onUnknownPeer();
       if (verdict !== "member" && verdict !== "newcomer") return verdict;
-      const used = challenges.use(claim.challenge);
+      const used = challenges.use(signedRequest.challenge);
       return used === "fresh" ? verdict : used;
     },
-    proveAnswer: (claim, answerer) => {
-      const parts = answerParts(claim, answerer);
+    signResponse: (signedRequest, responder) => {
+      const parts = responseParts(signedRequest, responder);
       return prove(parts, parts);
     },
-    proveToStranger: (claim, answerer) => {
-      const signature = keys?.sign(encode(answerParts(claim, answerer))) ?? "";
+    signWithKeysOnly: (signedRequest, responder) => {
+      const signature =
+        keys?.sign(encode(responseParts(signedRequest, responder))) ?? "";
       return { mac: "", signature };
     },
-    checkAnswer: (claim, answerer, proof) => {
-      const parts = answerParts(claim, answerer);
-      const member = keys?.memberOf(answerer.nodeId);
-      if (member?.key === undefined) return isByMac(proof, parts);
-      const isOwn = member.incarnation === answerer.incarnation &&
+    verifyResponse: (signedRequest, responder, proof) => {
+      const parts = responseParts(signedRequest, responder);
+      const member = keys?.memberOf(responder.nodeId);
+      if (member?.key === undefined) return hasValidMac(secret(), proof, parts);
+      const isOwn = member.incarnation === responder.incarnation &&
         isSignedBy(member.key, encode(parts), proof.signature);
-      if (!isOwn) keys?.onStranger();
+      if (!isOwn) keys?.onUnknownPeer();
       return isOwn;
     },
   };
+}
+
+function identifyPeer(
+  { secret, keys }: AuthenticatorOptions,
+  signedRequest: SignedRequest,
+  proof: AuthProof,
+): PeerAuthResult {
+  const member = keys?.memberOf(signedRequest.from) ?? null;
+  // A member list from version 0.1.0 has no incarnations.
+  const isListed = member !== null &&
+    [0, signedRequest.incarnation].includes(member.incarnation);
+  // Former members know the secret too, so a member with a key must sign.
+  if (isListed && member.key !== undefined) {
+    const isOwn = isSignedBy(
+      member.key,
+      encode(signedParts(signedRequest)),
+      proof.signature,
+    );
+    return isOwn ? "member" : "wrong_key";
+  }
+  // A joining node does not know the members yet, so it checks them by the secret, like newcomers.
+  const knowsMembers = keys !== null && keys.index() > 0;
+  if (knowsMembers && !isListed && signedRequest.configurationIndex > 0) {
+    const isNewer = keys.index() >= signedRequest.configurationIndex;
+    return isNewer && keys.isCommitted() ? "removed" : "unknown_member";
+  }
+  if (!hasValidMac(secret(), proof, requestParts(signedRequest))) {
+    return "wrong_secret";
+  }
+  return keys === null || isListed ? "member" : "newcomer";
+}
+
+function hasValidMac(
+  secret: Uint8Array,
+  proof: AuthProof,
+  parts: Parts,
+): boolean {
+  return equal(proof.mac, mac(secret, parts));
 }

@@ -1,6 +1,10 @@
 import { assert, assertEquals } from "@std/assert";
 import type { Clock } from "../../base/mod.ts";
-import { type Authenticator, type Claim, createAuthenticator } from "./auth.ts";
+import {
+  type Authenticator,
+  createAuthenticator,
+  type SignedRequest,
+} from "./auth.ts";
 
 const MAX_USED = 3;
 const NOTHING = { mac: "", signature: "" };
@@ -24,7 +28,7 @@ function fixture(secret = "the secret"): {
   return { auth, advance: (ms) => nowMs += ms };
 }
 
-function claimFor(auth: Authenticator): Claim {
+function claimFor(auth: Authenticator): SignedRequest {
   return {
     method: "GET",
     path: "/raft/v1/stream/main",
@@ -41,47 +45,62 @@ function claimFor(auth: Authenticator): Claim {
   };
 }
 
-Deno.test("check() accepts a proof once", () => {
+Deno.test("verifyRequest() accepts a proof once", () => {
   const { auth } = fixture();
-  const claim = claimFor(auth);
-  const proof = auth.prove(claim);
-  assertEquals(auth.check(claim, proof), "member");
-  assertEquals(auth.check(claim, proof), "stale_challenge");
+  const signedRequest = claimFor(auth);
+  const proof = auth.signRequest(signedRequest);
+  assertEquals(auth.verifyRequest(signedRequest, proof), "member");
+  assertEquals(auth.verifyRequest(signedRequest, proof), "stale_challenge");
 });
 
-Deno.test("check() refuses a proof whose time is over", () => {
+Deno.test("verifyRequest() refuses a proof whose time is over", () => {
   const { auth, advance } = fixture();
-  const claim = claimFor(auth);
+  const signedRequest = claimFor(auth);
   advance(5001);
-  assertEquals(auth.check(claim, auth.prove(claim)), "stale_challenge");
+  assertEquals(
+    auth.verifyRequest(signedRequest, auth.signRequest(signedRequest)),
+    "stale_challenge",
+  );
 });
 
-Deno.test("check() refuses a used challenge for as long as it would be fresh", () => {
+Deno.test("verifyRequest() refuses a used challenge for as long as it would be fresh", () => {
   const { auth, advance } = fixture();
-  const claim = claimFor(auth);
-  assertEquals(auth.check(claim, auth.prove(claim)), "member");
+  const signedRequest = claimFor(auth);
+  assertEquals(
+    auth.verifyRequest(signedRequest, auth.signRequest(signedRequest)),
+    "member",
+  );
   advance(4999);
-  assertEquals(auth.check(claim, auth.prove(claim)), "stale_challenge");
+  assertEquals(
+    auth.verifyRequest(signedRequest, auth.signRequest(signedRequest)),
+    "stale_challenge",
+  );
 });
 
-Deno.test("check() refuses another secret", () => {
+Deno.test("verifyRequest() refuses another secret", () => {
   const { auth } = fixture();
-  const claim = claimFor(auth);
-  const proof = fixture("another").auth.prove(claim);
-  assertEquals(auth.check(claim, proof), "wrong_secret");
-  assertEquals(auth.check(claim, NOTHING), "wrong_secret");
+  const signedRequest = claimFor(auth);
+  const proof = fixture("another").auth.signRequest(signedRequest);
+  assertEquals(auth.verifyRequest(signedRequest, proof), "wrong_secret");
+  assertEquals(auth.verifyRequest(signedRequest, NOTHING), "wrong_secret");
 });
 
-Deno.test("check() refuses a challenge of another process", () => {
+Deno.test("verifyRequest() refuses a challenge of another process", () => {
   const { auth } = fixture();
-  const claim = claimFor(fixture().auth);
-  assertEquals(auth.check(claim, auth.prove(claim)), "stale_challenge");
-  const none = { ...claim, challenge: "" };
-  assertEquals(auth.check(none, auth.prove(none)), "stale_challenge");
+  const signedRequest = claimFor(fixture().auth);
+  assertEquals(
+    auth.verifyRequest(signedRequest, auth.signRequest(signedRequest)),
+    "stale_challenge",
+  );
+  const none = { ...signedRequest, challenge: "" };
+  assertEquals(
+    auth.verifyRequest(none, auth.signRequest(none)),
+    "stale_challenge",
+  );
 });
 
-Deno.test("check() refuses a claim of which anything has changed", async (t) => {
-  const changes: Partial<Claim>[] = [
+Deno.test("verifyRequest() refuses a claim of which anything has changed", async (t) => {
+  const changes: Partial<SignedRequest>[] = [
     { method: "POST" },
     { path: "/raft/v1/stream/bulk" },
     { clusterId: "d" },
@@ -95,34 +114,46 @@ Deno.test("check() refuses a claim of which anything has changed", async (t) => 
   for (const change of changes) {
     await t.step(Object.keys(change).join(), () => {
       const { auth } = fixture();
-      const claim = claimFor(auth);
-      const proof = auth.prove(claim);
-      const changed = { ...claim, ...change };
-      assertEquals(auth.check(changed, proof), "wrong_secret");
-      assertEquals(auth.check(claim, proof), "member");
+      const signedRequest = claimFor(auth);
+      const proof = auth.signRequest(signedRequest);
+      const changed = { ...signedRequest, ...change };
+      assertEquals(auth.verifyRequest(changed, proof), "wrong_secret");
+      assertEquals(auth.verifyRequest(signedRequest, proof), "member");
     });
   }
 });
 
-Deno.test("check() remembers a bounded number of used challenges, each until it has expired", () => {
+Deno.test("verifyRequest() remembers a bounded number of used challenges, each until it has expired", () => {
   const { auth, advance } = fixture();
   const claims = Array.from({ length: MAX_USED + 1 }, () => claimFor(auth));
-  const verdicts = claims.map((claim) => auth.check(claim, auth.prove(claim)));
+  const verdicts = claims.map((signedRequest) =>
+    auth.verifyRequest(signedRequest, auth.signRequest(signedRequest))
+  );
   assertEquals(verdicts, ["member", "member", "member", "busy"]);
   advance(5001);
   const fresh = claimFor(auth);
-  assertEquals(auth.check(fresh, auth.prove(fresh)), "member");
+  assertEquals(auth.verifyRequest(fresh, auth.signRequest(fresh)), "member");
 });
 
-Deno.test("checkAnswer() believes only who knows the secret, about this request alone", () => {
+Deno.test("verifyResponse() believes only who knows the secret, about this request alone", () => {
   const { auth } = fixture();
-  const claim = claimFor(auth);
+  const signedRequest = claimFor(auth);
   const server = { nodeId: 2, incarnation: 9, bootId: "s" };
-  const proof = auth.proveAnswer(claim, server);
-  assert(auth.checkAnswer(claim, server, proof));
-  assert(!auth.checkAnswer({ ...claim, nonce: "n2" }, server, proof));
-  assert(!auth.checkAnswer(claim, { ...server, bootId: "t" }, proof));
-  assert(!auth.checkAnswer(claim, server, NOTHING));
-  assert(!auth.checkAnswer(claim, server, auth.prove(claim)));
-  assert(!fixture("another").auth.checkAnswer(claim, server, proof));
+  const proof = auth.signResponse(signedRequest, server);
+  assert(auth.verifyResponse(signedRequest, server, proof));
+  assert(
+    !auth.verifyResponse({ ...signedRequest, nonce: "n2" }, server, proof),
+  );
+  assert(
+    !auth.verifyResponse(signedRequest, { ...server, bootId: "t" }, proof),
+  );
+  assert(!auth.verifyResponse(signedRequest, server, NOTHING));
+  assert(
+    !auth.verifyResponse(
+      signedRequest,
+      server,
+      auth.signRequest(signedRequest),
+    ),
+  );
+  assert(!fixture("another").auth.verifyResponse(signedRequest, server, proof));
 });

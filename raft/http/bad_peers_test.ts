@@ -5,11 +5,11 @@ import {
   authenticatorOf,
   introduce,
   proveHello,
-  QUICK,
-  startNode,
-  type TestNode,
-  until,
+  SHORT_TIMEOUTS,
+  startTransportNode,
+  type TransportTestNode,
   untilConnected,
+  untilTransport,
   withNodes,
 } from "../../testing/raft/http/transport_kit.ts";
 import { encodeFrames } from "./encode.ts";
@@ -83,7 +83,7 @@ function openBody(
 /** Two nodes that talk, one of which also has the fake for a peer. */
 async function besideFake(
   fake: FakePeer,
-  run: (victim: TestNode) => Promise<void>,
+  run: (victim: TransportTestNode) => Promise<void>,
 ): Promise<void> {
   try {
     await withNodes([{}, {}], async (a, b) => {
@@ -93,7 +93,10 @@ async function besideFake(
       await run(a);
       const before = a.messages.length;
       b.transport.send(message("heartbeat", 2));
-      await until("others are heard", () => a.messages.length > before);
+      await untilTransport(
+        "others are heard",
+        () => a.messages.length > before,
+      );
     });
   } finally {
     await fake.close();
@@ -140,7 +143,7 @@ Deno.test("createHttpTransport() drops a stream that carries what it must not, a
     await t.step(what, async () => {
       const fake = fakePeer((greet) => openBody(...chunks(greet())));
       await besideFake(fake, async (victim) => {
-        await until("it was opened again", () => fake.openings() >= 3);
+        await untilTransport("it was opened again", () => fake.openings() >= 3);
         assertEquals(victim.messages, []);
       });
     });
@@ -150,17 +153,17 @@ Deno.test("createHttpTransport() drops a stream that carries what it must not, a
 Deno.test("createHttpTransport() drops a stream that falls silent, and tries again", async () => {
   const fake = fakePeer((greet) => openBody(encodeFrames([greet()])));
   await besideFake(fake, async (victim) => {
-    await until("it was opened again", () => fake.openings() >= 2);
+    await untilTransport("it was opened again", () => fake.openings() >= 2);
     assert(!victim.evidence.includes("gone 9"));
   });
 });
 
 Deno.test("createHttpTransport() gives up an opening that is never answered", async () => {
   const fake = fakePeer(() => openBody());
-  const node = await startNode(1, { limits: { openTimeoutMs: 30 } });
+  const node = await startTransportNode(1, { limits: { openTimeoutMs: 30 } });
   try {
     node.transport.setPeers(new Map([[9, fake.address]]));
-    await until("it was opened again", () => fake.openings() >= 3);
+    await untilTransport("it was opened again", () => fake.openings() >= 3);
     assertEquals(node.evidence, []);
   } finally {
     await node.transport.stop();
@@ -182,7 +185,7 @@ Deno.test("createHttpTransport() survives connections that say nothing or nonsen
       introduce([a, b]);
       await untilConnected([a, b]);
       b.transport.send(message("heartbeat", 2));
-      await until("it is heard", () => a.messages.length === 1);
+      await untilTransport("it is heard", () => a.messages.length === 1);
     } finally {
       for (const connection of raw) connection.close();
     }
@@ -212,10 +215,10 @@ Deno.test("createHttpTransport() believes no server that does not know the secre
       { type: "message", message: message("vote", 9) },
     ]))
   );
-  const node = await startNode(1);
+  const node = await startTransportNode(1);
   try {
     node.transport.setPeers(new Map([[9, fake.address]]));
-    await until("it was refused", () => node.refusals.length > 0);
+    await untilTransport("it was refused", () => node.refusals.length > 0);
     assertEquals(node.refusals, ["9 unproven"]);
     assertEquals([node.messages, node.evidence], [[], []]);
   } finally {
@@ -230,10 +233,12 @@ Deno.test("createHttpTransport() tells that another process answers in a peer's 
     boots += 1;
     return openBody(encodeFrames([greet({ bootId: `boot ${boots}` })]));
   });
-  const node = await startNode(1, { limits: { ...QUICK, silenceMs: 60 } });
+  const node = await startTransportNode(1, {
+    limits: { ...SHORT_TIMEOUTS, silenceMs: 60 },
+  });
   try {
     node.transport.setPeers(new Map([[9, fake.address]]));
-    await until("it stood twice", () => node.evidence.length >= 3);
+    await untilTransport("it stood twice", () => node.evidence.length >= 3);
     const told = node.evidence.slice(0, 3);
     assertEquals(told, ["present 9", "gone 9", "present 9"]);
   } finally {

@@ -18,12 +18,12 @@ export interface ByteWriter {
  * @param sizeBytes The initial capacity.
  * @returns The buffer.
  */
-export function createWriter(sizeBytes: number): ByteWriter {
+export function createByteWriter(sizeBytes: number): ByteWriter {
   const bytes = new Uint8Array(Math.max(sizeBytes, 16));
   return { bytes, view: new DataView(bytes.buffer), at: 0 };
 }
 
-function claim(writer: ByteWriter, sizeBytes: number): number {
+function reserve(writer: ByteWriter, sizeBytes: number): number {
   const at = writer.at;
   const end = at + sizeBytes;
   if (end > writer.bytes.length) {
@@ -38,7 +38,7 @@ function claim(writer: ByteWriter, sizeBytes: number): number {
 
 /** Writes one byte. */
 export function putU8(writer: ByteWriter, value: number): void {
-  const at = claim(writer, 1);
+  const at = reserve(writer, 1);
   writer.bytes[at] = value;
 }
 
@@ -50,38 +50,38 @@ export function putBoolean(writer: ByteWriter, value: boolean): void {
 /** Writes a node's id, 0 for none. */
 export function putNodeId(writer: ByteWriter, value: number): void {
   invariant(isNodeId(value) || value === 0, `${value} is no node id`);
-  const at = claim(writer, 2);
+  const at = reserve(writer, 2);
   writer.view.setUint16(at, value);
 }
 
 /** Writes a number below 2^32. */
 export function putU32(writer: ByteWriter, value: number): void {
-  const at = claim(writer, 4);
+  const at = reserve(writer, 4);
   writer.view.setUint32(at, value);
 }
 
 /** Writes a whole number from 0 to 2^53 - 1. */
-export function putCount(writer: ByteWriter, value: number): void {
+export function putUint53(writer: ByteWriter, value: number): void {
   invariant(
     Number.isSafeInteger(value) && value >= 0,
     `${value} is no whole number from 0 to 2^53 - 1`,
   );
-  const at = claim(writer, 8);
+  const at = reserve(writer, 8);
   writer.view.setUint32(at, Math.floor(value / TWO_TO_32));
   writer.view.setUint32(at + 4, value >>> 0);
 }
 
 /** Writes any finite number. */
-export function putNumber(writer: ByteWriter, value: number): void {
+export function putFloat64(writer: ByteWriter, value: number): void {
   invariant(Number.isFinite(value), `${value} is not finite`);
-  const at = claim(writer, 8);
+  const at = reserve(writer, 8);
   writer.view.setFloat64(at, value);
 }
 
 /** Writes bytes with their length. */
 export function putBytes(writer: ByteWriter, value: Uint8Array): void {
   putU32(writer, value.length);
-  const at = claim(writer, value.length);
+  const at = reserve(writer, value.length);
   writer.bytes.set(value, at);
 }
 
@@ -103,7 +103,7 @@ export interface ByteReader {
  * @param bytes The input. Byte fields are returned as views of it.
  * @returns The reader, at the first byte.
  */
-export function createReader(bytes: Uint8Array<ArrayBuffer>): ByteReader {
+export function createByteReader(bytes: Uint8Array<ArrayBuffer>): ByteReader {
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
   return { bytes, view, at: 0 };
 }
@@ -158,7 +158,7 @@ export function takeU32(reader: ByteReader): number {
 }
 
 /** Reads a whole number from 0 to 2^53 - 1. */
-export function takeCount(reader: ByteReader): number {
+export function takeUint53(reader: ByteReader): number {
   const at = advance(reader, 8);
   const value = reader.view.getUint32(at) * TWO_TO_32 +
     reader.view.getUint32(at + 4);
@@ -169,7 +169,7 @@ export function takeCount(reader: ByteReader): number {
 }
 
 /** Reads any finite number. */
-export function takeNumber(reader: ByteReader): number {
+export function takeFloat64(reader: ByteReader): number {
   const value = reader.view.getFloat64(advance(reader, 8));
   if (!Number.isFinite(value)) {
     throw new FrameError(`Frame has ${value} where a number must be`);
@@ -194,7 +194,7 @@ export function takeLength(reader: ByteReader, minBytes: number): number {
 }
 
 /** Reads an enum value, encoded as its position in `names`. */
-export function takeName<const T extends string>(
+export function takeEnum<const T extends string>(
   reader: ByteReader,
   names: readonly T[],
 ): T {

@@ -1,37 +1,37 @@
 import type { NodeId } from "../core/mod.ts";
 import { formatAddress, type HostAndPort } from "./address.ts";
 import {
-  type Answerer,
   type Authenticator,
-  type Claim,
   removedContent,
+  type Responder,
+  type SignedRequest,
 } from "./auth.ts";
-import type { PeerWire } from "./dialer.ts";
-import type { PeerLine } from "./peer_connection.ts";
+import type { PeerDialer } from "./dialer.ts";
+import type { PeerConnection } from "./peer_connection.ts";
 import {
-  ANSWER_HEADERS,
   CHALLENGE_HEADER,
   CHALLENGE_PATH,
-  claimHeaders,
-  isOpeningRefusal,
+  HANDSHAKE_REFUSALS,
+  HandshakeRefusedError,
+  isHandshakeRefusal,
   NODE_HEADER,
-  OPENING_REFUSALS,
-  OpeningRefusedError,
-  proofIn,
+  type PeerIdentity,
   randomToken,
+  readProof,
+  readWireVersion,
   REFUSAL_HEADER,
-  type Self,
-  versionIn,
+  RESPONDER_HEADERS,
+  signedRequestHeaders,
   WIRE_VERSION,
 } from "./peer_protocol.ts";
 
 /** The two ends of a call, and how to connect and authenticate. */
 export interface PeerCall {
-  readonly self: Self;
+  readonly self: PeerIdentity;
   readonly peer: NodeId;
   readonly address: HostAndPort;
   readonly authenticator: Authenticator;
-  readonly wire: PeerWire;
+  readonly wire: PeerDialer;
 }
 
 /** One request. */
@@ -42,10 +42,10 @@ export interface PeerRequest {
 }
 
 /** The response to an accepted request. */
-export interface PeerAnswer {
+export interface PeerResponse {
   readonly response: Response;
   /** The request, needed to verify the response's proof. */
-  readonly claim: Claim;
+  readonly signedRequest: SignedRequest;
 }
 
 /**
@@ -55,31 +55,33 @@ export interface PeerAnswer {
  * @param address The peer's address.
  * @param run The operation.
  * @returns The result of `run`.
- * @throws {OpeningRefusedError} If either end rejects the other's certificate.
+ * @throws {HandshakeRefusedError} If either end rejects the other's certificate.
  */
-export async function orUntrusted<T>(
-  wire: PeerWire,
+export async function withTlsErrors<T>(
+  wire: PeerDialer,
   address: HostAndPort,
   run: () => Promise<T>,
 ): Promise<T> {
   try {
     return await run();
   } catch (error) {
-    const why = wire.whyUntrusted(error);
+    const why = wire.describeTlsError(error);
     if (why === null) throw error;
     const where = formatAddress(address);
-    throw new OpeningRefusedError("untrusted", `${where}: ${why}`);
+    throw new HandshakeRefusedError("untrusted", `${where}: ${why}`);
   }
 }
 
-async function ensureLetIn(response: Response, what: string): Promise<void> {
+async function ensureAccepted(response: Response, what: string): Promise<void> {
   if (response.ok) return;
   await response.body?.cancel();
   const named = response.headers.get(REFUSAL_HEADER);
-  const reason = isOpeningRefusal(named) ? named : "malformed";
-  throw new OpeningRefusedError(
+  const reason = isHandshakeRefusal(named) ? named : "malformed";
+  throw new HandshakeRefusedError(
     reason,
-    `${what} was refused with ${response.status}: ${OPENING_REFUSALS[reason]}`,
+    `${what} was refused with ${response.status}: ${
+      HANDSHAKE_REFUSALS[reason]
+    }`,
   );
 }
 
@@ -88,51 +90,51 @@ async function ensureLetIn(response: Response, what: string): Promise<void> {
  *
  * @param wire The dialer.
  * @param address The node's address.
- * @param line The connection.
+ * @param connection The connection.
  * @param signal Ends the request.
  * @returns The unverified id.
  */
-export async function askNodeId(
-  wire: PeerWire,
+export async function fetchNodeId(
+  wire: PeerDialer,
   address: HostAndPort,
-  line: PeerLine,
+  connection: PeerConnection,
   signal: AbortSignal,
 ): Promise<NodeId> {
-  const headers = await askChallenge(wire, address, line, signal);
+  const headers = await requestChallenge(wire, address, connection, signal);
   return Number(headers.get(NODE_HEADER));
 }
 
 async function fetchChallenge(
   { wire, address }: PeerCall,
-  line: PeerLine,
+  connection: PeerConnection,
   signal: AbortSignal,
 ): Promise<string> {
-  const headers = await askChallenge(wire, address, line, signal);
+  const headers = await requestChallenge(wire, address, connection, signal);
   return headers.get(CHALLENGE_HEADER) ?? "";
 }
 
-async function askChallenge(
-  wire: PeerWire,
+async function requestChallenge(
+  wire: PeerDialer,
   address: HostAndPort,
-  line: PeerLine,
+  connection: PeerConnection,
   signal: AbortSignal,
 ): Promise<Headers> {
   const request = { method: "GET", headers: new Headers() } as const;
-  const response = await orUntrusted(
+  const response = await withTlsErrors(
     wire,
     address,
-    () => line.ask(CHALLENGE_PATH, request, signal),
+    () => connection.request(CHALLENGE_PATH, request, signal),
   );
-  await ensureLetIn(response, "A request for a challenge");
+  await ensureAccepted(response, "A request for a challenge");
   await response.body?.cancel();
-  ensureUnderstood(response.headers);
+  ensureKnownVersion(response.headers);
   return response.headers;
 }
 
-function ensureUnderstood(headers: Headers): void {
-  const version = versionIn(headers);
+function ensureKnownVersion(headers: Headers): void {
+  const version = readWireVersion(headers);
   if (version <= WIRE_VERSION) return;
-  throw new OpeningRefusedError(
+  throw new HandshakeRefusedError(
     "newer_version",
     `Node ${headers.get(NODE_HEADER)} speaks version ${version}, ` +
       `this program knows up to ${WIRE_VERSION}: upgrade this node first`,
@@ -142,30 +144,35 @@ function ensureUnderstood(headers: Headers): void {
 /** A "removed" refusal must be authenticated, because the agent may close PostgreSQL in response. */
 function ensureRemovalProved(
   { authenticator }: PeerCall,
-  claim: Claim,
+  signedRequest: SignedRequest,
   headers: Headers,
 ): void {
   if (headers.get(REFUSAL_HEADER) !== "removed") return;
-  const content = removedContent(claim);
-  const answerer = { ...answererIn(claim, headers), content };
-  if (authenticator.checkAnswer(claim, answerer, proofIn(headers))) return;
-  throw new OpeningRefusedError(
+  const content = removedContent(signedRequest);
+  const responder = { ...responderOf(signedRequest, headers), content };
+  if (
+    authenticator.verifyResponse(signedRequest, responder, readProof(headers))
+  ) return;
+  throw new HandshakeRefusedError(
     "unproven",
-    `Node ${claim.to} did not prove that this node was removed`,
+    `Node ${signedRequest.to} did not prove that this node was removed`,
   );
 }
 
 /**
  * Reads the responder's identity from a response.
  *
- * @param claim The request.
+ * @param signedRequest The request.
  * @param headers The response headers.
  */
-export function answererIn(claim: Claim, headers: Headers): Answerer {
+export function responderOf(
+  signedRequest: SignedRequest,
+  headers: Headers,
+): Responder {
   return {
-    nodeId: claim.to,
-    incarnation: Number(headers.get(ANSWER_HEADERS.incarnation)),
-    bootId: headers.get(ANSWER_HEADERS.bootId) ?? "",
+    nodeId: signedRequest.to,
+    incarnation: Number(headers.get(RESPONDER_HEADERS.incarnation)),
+    bootId: headers.get(RESPONDER_HEADERS.bootId) ?? "",
   };
 }
 
@@ -174,22 +181,22 @@ export function answererIn(claim: Claim, headers: Headers): Answerer {
  *
  * @param call The two ends.
  * @param request The request.
- * @param line The connection.
+ * @param connection The connection.
  * @param signal Aborts the request and the reading of its response.
  * @returns The response, with its body unread.
- * @throws {OpeningRefusedError} If the peer refused the request, or either end rejects the other.
+ * @throws {HandshakeRefusedError} If the peer refused the request, or either end rejects the other.
  * @throws {TypeError} When the connection failed.
  */
 export async function callPeer(
   call: PeerCall,
   request: PeerRequest,
-  line: PeerLine,
+  connection: PeerConnection,
   signal: AbortSignal,
-): Promise<PeerAnswer> {
+): Promise<PeerResponse> {
   const { self, peer, authenticator, wire, address } = call;
   const { method, path, body } = request;
-  const challenge = await fetchChallenge(call, line, signal);
-  const claim: Claim = {
+  const challenge = await fetchChallenge(call, connection, signal);
+  const signedRequest: SignedRequest = {
     method,
     path,
     clusterId: self.clusterId,
@@ -203,14 +210,17 @@ export async function callPeer(
     configurationIndex: authenticator.configurationIndex(),
     body: body ?? new Uint8Array(0),
   };
-  const headers = claimHeaders(claim, authenticator.prove(claim));
+  const headers = signedRequestHeaders(
+    signedRequest,
+    authenticator.signRequest(signedRequest),
+  );
   const asked = { method, headers, ...(body === undefined ? {} : { body }) };
-  const response = await orUntrusted(
+  const response = await withTlsErrors(
     wire,
     address,
-    () => line.ask(path, asked, signal),
+    () => connection.request(path, asked, signal),
   );
-  ensureRemovalProved(call, claim, response.headers);
-  await ensureLetIn(response, `${method} ${path} to node ${peer}`);
-  return { response, claim };
+  ensureRemovalProved(call, signedRequest, response.headers);
+  await ensureAccepted(response, `${method} ${path} to node ${peer}`);
+  return { response, signedRequest };
 }

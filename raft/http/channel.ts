@@ -1,11 +1,11 @@
-import { type Edge, passOut } from "./fault_injector.ts";
+import { type FaultInjector, sendWithFaults } from "./fault_injector.ts";
 import type { Frame, HelloFrame } from "./frame.ts";
 import type { HttpTransportLimits } from "./limits.ts";
 import {
-  closeOutlet,
-  createOutlet,
-  type Outlet,
-  wakeOutlet,
+  closeOutgoingStream,
+  createOutgoingStream,
+  type OutgoingStream,
+  wakeOutgoingStream,
 } from "./outgoing_stream.ts";
 import {
   createSendQueue,
@@ -14,12 +14,12 @@ import {
 } from "./queue.ts";
 
 /** One channel to one peer: a send queue, and the outgoing stream while there is one. */
-export interface Lane {
+export interface Channel {
   readonly limits: HttpTransportLimits;
-  readonly edge: Edge;
+  readonly injector: FaultInjector;
   readonly queue: SendQueue;
   /** The sending end of the stream; null while none is established. */
-  outlet: Outlet | null;
+  stream: OutgoingStream | null;
   sentSinceTick: boolean;
   ticksSincePing: number;
   /** For how many ticks the same frames have waited. */
@@ -33,19 +33,19 @@ export interface Lane {
  *
  * @param limits The transport's limits.
  * @param queueLimits The send queue's capacity.
- * @param edge The fault injector for pings.
+ * @param injector The fault injector for pings.
  * @returns The channel.
  */
-export function createLane(
+export function createChannel(
   limits: HttpTransportLimits,
   queueLimits: SendQueueLimits,
-  edge: Edge,
-): Lane {
+  injector: FaultInjector,
+): Channel {
   return {
     limits,
-    edge,
+    injector,
     queue: createSendQueue(queueLimits),
-    outlet: null,
+    stream: null,
     sentSinceTick: false,
     ticksSincePing: 0,
     ticksStuck: 0,
@@ -56,83 +56,91 @@ export function createLane(
 /**
  * Switches to the peer's new stream and closes the previous one.
  *
- * @param lane The channel.
+ * @param channel The channel.
  * @param hello The stream's first frame.
  * @returns The stream's sending end.
  */
-export function openLane(lane: Lane, hello: HelloFrame): Outlet {
-  if (lane.outlet !== null) closeOutlet(lane.outlet);
-  lane.ticksStuck = 0;
-  const outlet = createOutlet({
+export function openChannel(
+  channel: Channel,
+  hello: HelloFrame,
+): OutgoingStream {
+  if (channel.stream !== null) closeOutgoingStream(channel.stream);
+  channel.ticksStuck = 0;
+  const outgoing = createOutgoingStream({
     hello,
-    queue: lane.queue,
-    maxChunkBytes: lane.limits.maxChunkBytes,
+    queue: channel.queue,
+    maxChunkBytes: channel.limits.maxChunkBytes,
     onClosed: () => {
-      if (lane.outlet === outlet) lane.outlet = null;
+      if (channel.stream === outgoing) channel.stream = null;
     },
   });
-  lane.outlet = outlet;
-  return outlet;
+  channel.stream = outgoing;
+  return outgoing;
 }
 
 /**
  * Queues a frame.
  *
- * @param lane The channel.
+ * @param channel The channel.
  * @param frame The frame.
  */
-export function sendOn(lane: Lane, frame: Frame): void {
-  lane.queue.offer(frame);
-  lane.sentSinceTick = true;
-  if (lane.outlet !== null) wakeOutlet(lane.outlet);
+export function sendOnChannel(channel: Channel, frame: Frame): void {
+  channel.queue.offer(frame);
+  channel.sentSinceTick = true;
+  if (channel.stream !== null) wakeOutgoingStream(channel.stream);
 }
 
 /**
  * Pings an idle stream, and closes a stalled one. Call it every `pingIntervalMs`.
  *
- * @param lane The channel.
+ * @param channel The channel.
  * @param nowMs The time that a ping carries.
  */
-export function tickLane(lane: Lane, nowMs: number): void {
-  const { stallMs, bulkOpenMs, pingIntervalMs } = lane.limits;
-  const patienceMs = lane.outlet === null ? bulkOpenMs : stallMs;
-  countStuck(lane);
-  if (lane.ticksStuck >= Math.ceil(patienceMs / pingIntervalMs)) {
-    return closeLane(lane);
+export function tickChannel(channel: Channel, nowMs: number): void {
+  const { stallMs, bulkOpenMs, pingIntervalMs } = channel.limits;
+  const patienceMs = channel.stream === null ? bulkOpenMs : stallMs;
+  countStuck(channel);
+  if (channel.ticksStuck >= Math.ceil(patienceMs / pingIntervalMs)) {
+    return closeChannel(channel);
   }
-  if (lane.outlet !== null) pingIdle(lane, nowMs);
+  if (channel.stream !== null) pingIdle(channel, nowMs);
 }
 
 /**
  * Closes the stream and drops the queued frames.
  *
- * @param lane The channel.
+ * @param channel The channel.
  */
-export function closeLane(lane: Lane): void {
-  if (lane.outlet !== null) closeOutlet(lane.outlet);
-  lane.queue.clear();
+export function closeChannel(channel: Channel): void {
+  if (channel.stream !== null) closeOutgoingStream(channel.stream);
+  channel.queue.clear();
 }
 
-function countStuck(lane: Lane): void {
-  const writes = lane.outlet?.writes ?? 0;
-  const moved = lane.queue.length() === 0 || writes !== lane.writesSeen;
-  lane.writesSeen = writes;
-  lane.ticksStuck = moved ? 0 : lane.ticksStuck + 1;
+function countStuck(channel: Channel): void {
+  const writes = channel.stream?.writes ?? 0;
+  const moved = channel.queue.length() === 0 || writes !== channel.writesSeen;
+  channel.writesSeen = writes;
+  channel.ticksStuck = moved ? 0 : channel.ticksStuck + 1;
 }
 
-function pingIdle(lane: Lane, nowMs: number): void {
-  const { rttIntervalMs, pingIntervalMs } = lane.limits;
+function pingIdle(channel: Channel, nowMs: number): void {
+  const { rttIntervalMs, pingIntervalMs } = channel.limits;
   const rttTicks = Math.ceil(rttIntervalMs / pingIntervalMs);
-  lane.ticksSincePing += 1;
-  const due = !lane.sentSinceTick || lane.ticksSincePing >= rttTicks;
-  if (due && lane.queue.length() === 0) {
-    lane.ticksSincePing = 0;
-    passOut(lane.edge, { type: "ping", sentAtMs: nowMs }, lane, sendPing);
+  channel.ticksSincePing += 1;
+  const due = !channel.sentSinceTick || channel.ticksSincePing >= rttTicks;
+  if (due && channel.queue.length() === 0) {
+    channel.ticksSincePing = 0;
+    sendWithFaults(
+      channel.injector,
+      { type: "ping", sentAtMs: nowMs },
+      channel,
+      sendPing,
+    );
   }
-  lane.sentSinceTick = false;
+  channel.sentSinceTick = false;
 }
 
 /** The stream may have closed while the ping was delayed. */
-function sendPing(lane: Lane, ping: Frame): void {
-  if (lane.outlet !== null) sendOn(lane, ping);
+function sendPing(channel: Channel, ping: Frame): void {
+  if (channel.stream !== null) sendOnChannel(channel, ping);
 }

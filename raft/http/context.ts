@@ -2,18 +2,18 @@ import type { Clock, Random } from "../../base/mod.ts";
 import type { NodeId } from "../core/mod.ts";
 import type { TransportEvents } from "../ports.ts";
 import type { Authenticator } from "./auth.ts";
-import type { PeerWire } from "./dialer.ts";
+import type { PeerDialer } from "./dialer.ts";
 import type { MemberKeys } from "./keys.ts";
 import type { HttpTransportLimits } from "./limits.ts";
-import type { OpeningRefusal, Self } from "./peer_protocol.ts";
+import type { HandshakeRefusal, PeerIdentity } from "./peer_protocol.ts";
 
 /** The dependencies that all peers of a transport share. */
 export interface PeerContext {
-  readonly self: Self;
+  readonly self: PeerIdentity;
   readonly authenticator: Authenticator;
   /** Null if members authenticate by the secret alone. */
   readonly keys: MemberKeys | null;
-  readonly wire: PeerWire;
+  readonly wire: PeerDialer;
   readonly limits: HttpTransportLimits;
   readonly clock: Clock;
   readonly random: Random;
@@ -21,7 +21,7 @@ export interface PeerContext {
   /** Receives a note from a peer's application layer. */
   readonly onNote: (peer: NodeId, data: Uint8Array) => void;
   /** Called once per reason, until a stream is established. */
-  readonly onRefused: (peer: NodeId, reason: OpeningRefusal) => void;
+  readonly onRefused: (peer: NodeId, reason: HandshakeRefusal) => void;
   /** Receives the description of a problem with a peer. */
   readonly onTrouble: (peer: NodeId, what: string) => void;
 }

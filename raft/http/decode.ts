@@ -1,18 +1,24 @@
-import type { Entry, Envelope, Index, Message, Proposal } from "../core/mod.ts";
+import type {
+  Entry,
+  Index,
+  Message,
+  MessageEnvelope,
+  Proposal,
+} from "../core/mod.ts";
 import {
   type ByteReader,
   bytesLeft,
-  createReader,
+  createByteReader,
   takeBoolean,
   takeBytes,
-  takeCount,
+  takeEnum,
+  takeFloat64,
   takeJson,
   takeLength,
-  takeName,
   takeNodeId,
   takeNodeIdOrNone,
-  takeNumber,
   takeU8,
+  takeUint53,
 } from "./bytes.ts";
 import {
   CONTROL_CODES,
@@ -21,7 +27,7 @@ import {
   type Frame,
   FrameError,
   MESSAGE_KINDS,
-  REFUSALS,
+  PROPOSAL_REFUSALS,
 } from "./frame.ts";
 import { helloFrom, snapshotMetaFrom } from "./meta.ts";
 
@@ -34,8 +40,8 @@ function takeEntries(reader: ByteReader, prevIndex: Index): Entry[] {
   for (let at = 1; at <= count; at++) {
     entries.push({
       index: prevIndex + at,
-      term: takeCount(reader),
-      kind: takeName(reader, ENTRY_KINDS),
+      term: takeUint53(reader),
+      kind: takeEnum(reader, ENTRY_KINDS),
       data: takeBytes(reader),
     });
   }
@@ -46,8 +52,8 @@ function takeProposals(reader: ByteReader): Proposal[] {
   const count = takeLength(reader, PROPOSAL_MIN_BYTES);
   const proposals: Proposal[] = [];
   for (let at = 0; at < count; at++) {
-    const id = takeCount(reader);
-    const kind = takeName(reader, ENTRY_KINDS);
+    const id = takeUint53(reader);
+    const kind = takeEnum(reader, ENTRY_KINDS);
     if (kind !== "command") {
       throw new FrameError(`Frame proposes a ${kind} entry`);
     }
@@ -58,16 +64,16 @@ function takeProposals(reader: ByteReader): Proposal[] {
 
 function takeIds(reader: ByteReader): number[] {
   const count = takeLength(reader, 8);
-  return Array.from({ length: count }, () => takeCount(reader));
+  return Array.from({ length: count }, () => takeUint53(reader));
 }
 
-function takeEnvelope(reader: ByteReader): Envelope {
+function takeEnvelope(reader: ByteReader): MessageEnvelope {
   return {
     from: takeNodeId(reader),
     to: takeNodeId(reader),
-    fromIncarnation: takeCount(reader),
-    toIncarnation: takeCount(reader),
-    term: takeCount(reader),
+    fromIncarnation: takeUint53(reader),
+    toIncarnation: takeUint53(reader),
+    term: takeUint53(reader),
   };
 }
 
@@ -79,8 +85,8 @@ function takeMessage(reader: ByteReader, kind: Message["kind"]): Message {
       return {
         kind,
         ...envelope,
-        lastIndex: takeCount(reader),
-        lastTerm: takeCount(reader),
+        lastIndex: takeUint53(reader),
+        lastTerm: takeUint53(reader),
         early: takeBoolean(reader),
         transfer: takeBoolean(reader),
       };
@@ -90,7 +96,7 @@ function takeMessage(reader: ByteReader, kind: Message["kind"]): Message {
         kind,
         ...envelope,
         granted: takeBoolean(reader),
-        removedAt: takeCount(reader),
+        removedAt: takeUint53(reader),
       };
     case "append":
       return takeAppend(reader, envelope);
@@ -99,34 +105,34 @@ function takeMessage(reader: ByteReader, kind: Message["kind"]): Message {
         kind,
         ...envelope,
         ok: takeBoolean(reader),
-        index: takeCount(reader),
-        hintIndex: takeCount(reader),
-        hintTerm: takeCount(reader),
+        index: takeUint53(reader),
+        hintIndex: takeUint53(reader),
+        hintTerm: takeUint53(reader),
       };
     case "heartbeat":
       return {
         kind,
         ...envelope,
-        commit: takeCount(reader),
-        round: takeCount(reader),
-        sentAtMs: takeNumber(reader),
+        commit: takeUint53(reader),
+        round: takeUint53(reader),
+        sentAtMs: takeFloat64(reader),
       };
     case "heartbeat_response":
       return {
         kind,
         ...envelope,
-        round: takeCount(reader),
-        sentAtMs: takeNumber(reader),
+        round: takeUint53(reader),
+        sentAtMs: takeFloat64(reader),
       };
     default:
       return takeRareMessage(reader, kind, envelope);
   }
 }
 
-function takeAppend(reader: ByteReader, envelope: Envelope): Message {
-  const prevIndex = takeCount(reader);
-  const prevTerm = takeCount(reader);
-  const commit = takeCount(reader);
+function takeAppend(reader: ByteReader, envelope: MessageEnvelope): Message {
+  const prevIndex = takeUint53(reader);
+  const prevTerm = takeUint53(reader);
+  const commit = takeUint53(reader);
   const entries = takeEntries(reader, prevIndex);
   if (!Number.isSafeInteger(prevIndex + entries.length)) {
     throw new FrameError("Frame has entries beyond the last index");
@@ -149,7 +155,7 @@ type RareKind = Exclude<
 function takeRareMessage(
   reader: ByteReader,
   kind: RareKind,
-  envelope: Envelope,
+  envelope: MessageEnvelope,
 ): Message {
   switch (kind) {
     case "snapshot_chunk":
@@ -157,15 +163,15 @@ function takeRareMessage(
         kind,
         ...envelope,
         snapshot: snapshotMetaFrom(takeJson(reader)),
-        offset: takeCount(reader),
+        offset: takeUint53(reader),
         data: takeBytes(reader),
       };
     case "snapshot_response":
       return {
         kind,
         ...envelope,
-        index: takeCount(reader),
-        nextOffset: takeCount(reader),
+        index: takeUint53(reader),
+        nextOffset: takeUint53(reader),
         done: takeBoolean(reader),
       };
     case "timeout_now":
@@ -178,17 +184,17 @@ function takeRareMessage(
         kind,
         ...envelope,
         ids: takeIds(reader),
-        reason: takeName(reader, REFUSALS),
+        reason: takeEnum(reader, PROPOSAL_REFUSALS),
         leaderId: takeNodeIdOrNone(reader),
       };
     case "read_index":
-      return { kind, ...envelope, requestId: takeCount(reader) };
+      return { kind, ...envelope, requestId: takeUint53(reader) };
     case "read_index_response":
       return {
         kind,
         ...envelope,
-        requestId: takeCount(reader),
-        index: takeCount(reader),
+        requestId: takeUint53(reader),
+        index: takeUint53(reader),
       };
   }
 }
@@ -199,9 +205,9 @@ function takeContent(reader: ByteReader): Frame {
     case CONTROL_CODES.hello:
       return helloFrom(takeJson(reader));
     case CONTROL_CODES.ping:
-      return { type: "ping", sentAtMs: takeNumber(reader) };
+      return { type: "ping", sentAtMs: takeFloat64(reader) };
     case CONTROL_CODES.pong:
-      return { type: "pong", sentAtMs: takeNumber(reader) };
+      return { type: "pong", sentAtMs: takeFloat64(reader) };
     case CONTROL_CODES.want_bulk:
       return { type: "want_bulk" };
     case CONTROL_CODES.note:
@@ -222,7 +228,7 @@ function takeContent(reader: ByteReader): Frame {
  * @throws {FrameError} If the bytes are not exactly one valid frame.
  */
 export function decodeFrame(content: Uint8Array<ArrayBuffer>): Frame {
-  const reader = createReader(content);
+  const reader = createByteReader(content);
   const frame = takeContent(reader);
   if (bytesLeft(reader) > 0) {
     throw new FrameError(`Frame has ${bytesLeft(reader)} bytes too many`);

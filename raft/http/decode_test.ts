@@ -6,7 +6,7 @@ import {
   seededRandom,
 } from "../../base/mod.ts";
 import { sampleMessages } from "../../testing/raft/http/sample_messages_kit.ts";
-import { encodeFrames, frameWeightBytes } from "./encode.ts";
+import { encodeFrames, estimateFrameBytes } from "./encode.ts";
 import { type Frame, FRAME_HEADER_BYTES, FrameError } from "./frame.ts";
 import { createFrameDecoder, decodeChunk } from "./frame_decoder.ts";
 
@@ -265,10 +265,10 @@ Deno.test("encodeFrames() refuses appended entries with a gap", () => {
   assert(error instanceof Error && error.name === "InvariantError");
 });
 
-Deno.test("frameWeightBytes() is never below what the bulk of a frame takes", () => {
+Deno.test("estimateFrameBytes() is never below what the bulk of a frame takes", () => {
   for (let seed = 1; seed <= 200; seed++) {
     for (const frame of sampleFrames(seededRandom(seed), 2000)) {
-      assert(frameWeightBytes(frame) >= encodeFrames([frame]).length);
+      assert(estimateFrameBytes(frame) >= encodeFrames([frame]).length);
     }
   }
 });

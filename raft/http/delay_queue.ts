@@ -1,22 +1,22 @@
 import type { Clock, Timer } from "../../base/mod.ts";
 
 /** A FIFO queue of delayed deliveries. */
-export interface DelayLine {
-  readonly limits: DelayLineLimits;
+export interface DelayQueue {
+  readonly limits: DelayQueueLimits;
   readonly clock: Clock;
-  readonly held: Held[];
+  readonly held: DelayedItem[];
   heldBytes: number;
   /** Fires when the first item is due; null while the queue is empty. */
   timer: Timer | null;
 }
 
-/** The capacity of a {@linkcode DelayLine}. */
-export interface DelayLineLimits {
+/** The capacity of a {@linkcode DelayQueue}. */
+export interface DelayQueueLimits {
   readonly maxBytes: number;
   readonly maxCount: number;
 }
 
-interface Held {
+interface DelayedItem {
   readonly dueMs: number;
   readonly weightBytes: number;
   readonly go: () => void;
@@ -29,75 +29,75 @@ interface Held {
  * @param clock The time source.
  * @returns The queue.
  */
-export function createDelayLine(
-  limits: DelayLineLimits,
+export function createDelayQueue(
+  limits: DelayQueueLimits,
   clock: Clock,
-): DelayLine {
+): DelayQueue {
   return { limits, clock, held: [], heldBytes: 0, timer: null };
 }
 
 /**
  * Delays an item, or drops it if the queue is full.
  *
- * @param line The queue.
+ * @param queue The queue.
  * @param delayMs The minimum delay. An item never overtakes an earlier one.
  * @param weightBytes The item's size.
  * @param go Delivers the item.
  */
-export function holdUp(
-  line: DelayLine,
+export function delay(
+  queue: DelayQueue,
   delayMs: number,
   weightBytes: number,
   go: () => void,
 ): void {
-  const { maxBytes, maxCount } = line.limits;
-  if (line.held.length >= maxCount) return;
-  if (line.heldBytes + weightBytes > maxBytes) return;
-  const dueMs = line.clock.nowMs() + delayMs;
-  line.held.push({ dueMs, weightBytes, go });
-  line.heldBytes += weightBytes;
-  schedule(line);
+  const { maxBytes, maxCount } = queue.limits;
+  if (queue.held.length >= maxCount) return;
+  if (queue.heldBytes + weightBytes > maxBytes) return;
+  const dueMs = queue.clock.nowMs() + delayMs;
+  queue.held.push({ dueMs, weightBytes, go });
+  queue.heldBytes += weightBytes;
+  schedule(queue);
 }
 
 /**
  * Delivers all items now, in order.
  *
- * @param line The queue.
+ * @param queue The queue.
  */
-export function releaseHeld(line: DelayLine): void {
-  letGoUntil(line, Infinity);
+export function flushDelayed(queue: DelayQueue): void {
+  deliverUntil(queue, Infinity);
 }
 
 /**
  * Drops all items.
  *
- * @param line The queue.
+ * @param queue The queue.
  */
-export function loseHeld(line: DelayLine): void {
-  line.timer?.cancel();
-  line.timer = null;
-  line.held.length = 0;
-  line.heldBytes = 0;
+export function dropDelayed(queue: DelayQueue): void {
+  queue.timer?.cancel();
+  queue.timer = null;
+  queue.held.length = 0;
+  queue.heldBytes = 0;
 }
 
-function schedule(line: DelayLine): void {
-  const first = line.held[0];
-  if (first === undefined || line.timer !== null) return;
-  const waitMs = Math.max(0, first.dueMs - line.clock.nowMs());
-  line.timer = line.clock.after(waitMs, () => {
-    line.timer = null;
-    letGoUntil(line, line.clock.nowMs());
+function schedule(queue: DelayQueue): void {
+  const first = queue.held[0];
+  if (first === undefined || queue.timer !== null) return;
+  const waitMs = Math.max(0, first.dueMs - queue.clock.nowMs());
+  queue.timer = queue.clock.after(waitMs, () => {
+    queue.timer = null;
+    deliverUntil(queue, queue.clock.nowMs());
   });
 }
 
-function letGoUntil(line: DelayLine, nowMs: number): void {
-  let first = line.held[0];
+function deliverUntil(queue: DelayQueue, nowMs: number): void {
+  let first = queue.held[0];
   while (first !== undefined && first.dueMs <= nowMs) {
-    line.held.shift();
-    line.heldBytes -= first.weightBytes;
+    queue.held.shift();
+    queue.heldBytes -= first.weightBytes;
     first.go();
-    first = line.held[0];
+    first = queue.held[0];
   }
-  if (first === undefined) loseHeld(line);
-  else schedule(line);
+  if (first === undefined) dropDelayed(queue);
+  else schedule(queue);
 }

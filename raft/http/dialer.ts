@@ -1,16 +1,22 @@
 import { connectTo, type RawHandler } from "../../base/mod.ts";
 import type { HostAndPort } from "./address.ts";
-import { listenAt, type Listener } from "./listener.ts";
-import { createLine, type PeerLine } from "./peer_connection.ts";
-import { createStreamLine, type StreamLine } from "./stream_connection.ts";
+import { listenAt, type PeerListener } from "./listener.ts";
+import {
+  createPeerConnection,
+  type PeerConnection,
+} from "./peer_connection.ts";
+import {
+  createStreamConnection,
+  type StreamConnection,
+} from "./stream_connection.ts";
 
 /** The HTTP version of a peer connection. */
-export type LineVersion = "http/1.1" | "h2";
+export type PeerHttpVersion = "http/1.1" | "h2";
 
 /** Listens for peers and connects to them. */
-export interface PeerWire {
+export interface PeerDialer {
   /** Serves peers. */
-  listen(where: HostAndPort, handler: RawHandler): Promise<Listener>;
+  listen(where: HostAndPort, handler: RawHandler): Promise<PeerListener>;
   /**
    * Creates a peer connection, which connects at its first request.
    *
@@ -18,17 +24,17 @@ export interface PeerWire {
    */
   dial(
     address: HostAndPort,
-    version: LineVersion,
+    version: PeerHttpVersion,
     signal: AbortSignal,
-  ): Promise<PeerLine>;
+  ): Promise<PeerConnection>;
   /**
    * Opens a dedicated connection for a stream.
    *
    * @param signal Ends the attempt.
    */
-  connect(address: HostAndPort, signal: AbortSignal): Promise<StreamLine>;
+  connect(address: HostAndPort, signal: AbortSignal): Promise<StreamConnection>;
   /** Explains an error that means that one end rejected the other's certificate; null for other errors. */
-  whyUntrusted(error: unknown): string | null;
+  describeTlsError(error: unknown): string | null;
 }
 
 /**
@@ -39,18 +45,18 @@ export interface PeerWire {
  *
  * @returns The dialer.
  */
-export function createClearWire(): PeerWire {
+export function createPlaintextDialer(): PeerDialer {
   return {
     listen: (where, handler) => Promise.resolve(listenAt(where, handler)),
     dial: (address, version) =>
-      Promise.resolve(createLine("http", address, clientOf(version))),
+      Promise.resolve(createPeerConnection("http", address, clientOf(version))),
     connect: async (address, signal) =>
-      createStreamLine(await connectTo(address, signal), address),
-    whyUntrusted: () => null,
+      createStreamConnection(await connectTo(address, signal), address),
+    describeTlsError: () => null,
   };
 }
 
-function clientOf(version: LineVersion): Deno.HttpClient {
+function clientOf(version: PeerHttpVersion): Deno.HttpClient {
   const isTwo = version === "h2";
   return Deno.createHttpClient({ http1: !isTwo, http2: isTwo });
 }

@@ -1,12 +1,16 @@
 import type { Clock } from "../../base/mod.ts";
 import { parseAddress } from "./address.ts";
-import { askNodeId, callPeer } from "./call.ts";
-import { type CalledPeer, type Caller, checkProof } from "./named_call.ts";
-import type { PeerLine } from "./peer_connection.ts";
-import { FEED_PATH } from "./peer_protocol.ts";
+import { callPeer, fetchNodeId } from "./call.ts";
+import {
+  type CalledPeer,
+  type PeerCaller,
+  verifyResponseProof,
+} from "./named_call.ts";
+import type { PeerConnection } from "./peer_connection.ts";
+import { DOWNLOAD_PATH } from "./peer_protocol.ts";
 
 /** The timeout and abort signal of a download. */
-export interface FeedPatience {
+export interface PeerDownloadOptions {
   /** The longest wait for the response, and then for each chunk. */
   readonly idleTimeoutMs: number;
   /**
@@ -50,14 +54,14 @@ function createWatchdog(
  * @param name The resource's name.
  * @param patience The idle timeout and abort signal.
  * @returns The chunks as they arrive. The consumer must check that the data is complete.
- * @throws {OpeningRefusedError} If the peer refused the request or failed authentication.
+ * @throws {HandshakeRefusedError} If the peer refused the request or failed authentication.
  * @throws {TypeError} When the connection failed.
  */
-export async function* openFeed(
-  caller: Caller,
+export async function* openDownload(
+  caller: PeerCaller,
   peer: CalledPeer,
   name: string,
-  { idleTimeoutMs, signal }: FeedPatience,
+  { idleTimeoutMs, signal }: PeerDownloadOptions,
 ): AsyncGenerator<Uint8Array<ArrayBuffer>> {
   const { self, authenticator, wire, clock } = caller;
   const address = parseAddress(peer.address);
@@ -66,17 +70,18 @@ export async function* openFeed(
   signal?.addEventListener("abort", end);
   if (signal?.aborted) end();
   const watchdog = createWatchdog(clock, idleTimeoutMs, abort, peer.address);
-  let line: PeerLine | null = null;
+  let connection: PeerConnection | null = null;
   try {
-    line = await wire.dial(address, "http/1.1", abort.signal);
-    const id = peer.id ?? await askNodeId(wire, address, line, abort.signal);
+    connection = await wire.dial(address, "http/1.1", abort.signal);
+    const id = peer.id ??
+      await fetchNodeId(wire, address, connection, abort.signal);
     const call = { self, peer: id, address, authenticator, wire };
-    const path = `${FEED_PATH}${name}`;
+    const path = `${DOWNLOAD_PATH}${name}`;
     const request = { method: "POST", path } as const;
-    const { response, claim } = await callPeer(
+    const { response, signedRequest } = await callPeer(
       call,
       request,
-      line,
+      connection,
       abort.signal,
     );
     if (response.body === null) return;
@@ -85,7 +90,7 @@ export async function* openFeed(
     const cancel = (): void => void reader.cancel().catch(() => {});
     abort.signal.addEventListener("abort", cancel, { once: true });
     try {
-      checkProof(caller, claim, response.headers, null);
+      verifyResponseProof(caller, signedRequest, response.headers, null);
       while (true) {
         watchdog.heard();
         const { done, value } = await reader.read();
@@ -101,6 +106,6 @@ export async function* openFeed(
   } finally {
     watchdog.end();
     signal?.removeEventListener("abort", end);
-    line?.close();
+    connection?.close();
   }
 }

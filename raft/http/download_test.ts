@@ -1,11 +1,11 @@
 import { assert, assertEquals, assertRejects } from "@std/assert";
 import { present } from "../../base/mod.ts";
 import {
-  type TestNode,
-  until,
+  type TransportTestNode,
+  untilTransport,
   withNodes,
 } from "../../testing/raft/http/transport_kit.ts";
-import { OpeningRefusedError } from "./peer_protocol.ts";
+import { HandshakeRefusedError } from "./peer_protocol.ts";
 import type { HttpTransportOptions } from "./transport.ts";
 
 const PIECE = new Uint8Array(64 * 1024).fill(7);
@@ -36,7 +36,7 @@ function source(count: number, end: "ends" | "is silent"): Source {
     });
   return {
     options: {
-      onFeed: (name) => Promise.resolve(name === "data" ? feed() : null),
+      onDownload: (name) => Promise.resolve(name === "data" ? feed() : null),
     },
     asked: () => asked,
     isCancelled: () => isCancelled,
@@ -44,45 +44,45 @@ function source(count: number, end: "ends" | "is silent"): Source {
 }
 
 async function read(
-  a: TestNode | undefined,
-  b: TestNode | undefined,
+  a: TransportTestNode | undefined,
+  b: TransportTestNode | undefined,
   name = "data",
-  patience = PATIENCE,
+  timeouts = PATIENCE,
 ): Promise<number> {
   const peer = { id: 2, address: present(b, "node 2").address };
   const { transport } = present(a, "node 1");
   let bytes = 0;
-  for await (const piece of transport.feed(peer, name, patience)) {
+  for await (const piece of transport.download(peer, name, timeouts)) {
     bytes += piece.length;
   }
   return bytes;
 }
 
-Deno.test("feed() brings all that a peer sends, to its end", async () => {
+Deno.test("download() brings all that a peer sends, to its end", async () => {
   const { options } = source(50, "ends");
   await withNodes([{}, options], async (a, b) => {
     assertEquals(await read(a, b), 50 * PIECE.length);
   });
 });
 
-Deno.test("feed() gives nothing to a node that does not know the secret", async () => {
+Deno.test("download() gives nothing to a node that does not know the secret", async () => {
   const { options, asked } = source(1, "ends");
   const guess = { secret: new TextEncoder().encode("a guess") };
   await withNodes([guess, options], async (a, b) => {
     const error = await read(a, b).catch((cause) => cause);
-    assert(error instanceof OpeningRefusedError);
+    assert(error instanceof HandshakeRefusedError);
     assertEquals([error.reason, asked()], ["wrong_secret", 0]);
   });
 });
 
-Deno.test("feed() refuses names that there are not", async () => {
+Deno.test("download() refuses names that there are not", async () => {
   const { options } = source(1, "ends");
   await withNodes([{}, options], async (a, b) => {
-    await assertRejects(() => read(a, b, "other"), OpeningRefusedError);
+    await assertRejects(() => read(a, b, "other"), HandshakeRefusedError);
   });
 });
 
-Deno.test("feed() gives a sender up that is silent for too long", async () => {
+Deno.test("download() gives a sender up that is silent for too long", async () => {
   const { options } = source(3, "is silent");
   await withNodes([{}, options], async (a, b) => {
     await assertRejects(
@@ -93,16 +93,16 @@ Deno.test("feed() gives a sender up that is silent for too long", async () => {
   });
 });
 
-Deno.test("feed() makes a sender no faster than its reader, and ends it with the reader", async () => {
+Deno.test("download() makes a sender no faster than its reader, and ends it with the reader", async () => {
   const endless = source(Infinity, "ends");
   await withNodes([{}, endless.options], async (a, b) => {
     const peer = { id: 2, address: present(b, "node 2").address };
     const { transport } = present(a, "node 1");
     let sinceLast = 0;
     let last = 0;
-    for await (const _piece of transport.feed(peer, "data", PATIENCE)) {
+    for await (const _piece of transport.download(peer, "data", PATIENCE)) {
       // A slow reader: what is under way is bounded, so the sender comes to a stand.
-      await until("the sender waits", () => {
+      await untilTransport("the sender waits", () => {
         sinceLast = endless.asked() === last ? sinceLast + 1 : 0;
         last = endless.asked();
         return sinceLast > 20;
@@ -110,16 +110,16 @@ Deno.test("feed() makes a sender no faster than its reader, and ends it with the
       break;
     }
     assert(endless.asked() > 0);
-    await until("the sender is told", endless.isCancelled);
+    await untilTransport("the sender is told", endless.isCancelled);
   });
 });
 
-Deno.test("feed() ends when its caller wants it to", async () => {
+Deno.test("download() ends when its caller wants it to", async () => {
   const endless = source(Infinity, "ends");
   await withNodes([{}, endless.options], async (a, b) => {
     const ending = new AbortController();
     const peer = { id: 2, address: present(b, "node 2").address };
-    const pieces = present(a, "node 1").transport.feed(peer, "data", {
+    const pieces = present(a, "node 1").transport.download(peer, "data", {
       ...PATIENCE,
       signal: ending.signal,
     });
@@ -128,6 +128,6 @@ Deno.test("feed() ends when its caller wants it to", async () => {
     await assertRejects(async () => {
       while (!(await pieces.next()).done);
     });
-    await until("the sender is told", endless.isCancelled);
+    await untilTransport("the sender is told", endless.isCancelled);
   });
 });

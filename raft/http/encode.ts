@@ -2,15 +2,15 @@ import { invariant } from "../../base/mod.ts";
 import type { AppendRequest, Entry, Message, Proposal } from "../core/mod.ts";
 import {
   type ByteWriter,
-  createWriter,
+  createByteWriter,
   putBoolean,
   putBytes,
-  putCount,
+  putFloat64,
   putJson,
   putNodeId,
-  putNumber,
   putU32,
   putU8,
+  putUint53,
 } from "./bytes.ts";
 import {
   CONTROL_CODES,
@@ -19,7 +19,7 @@ import {
   type Frame,
   FRAME_HEADER_BYTES,
   MESSAGE_KINDS,
-  REFUSALS,
+  PROPOSAL_REFUSALS,
 } from "./frame.ts";
 
 /** An upper bound for a frame without its data. Snapshot metadata may exceed it; the writer then grows. */
@@ -41,7 +41,7 @@ function dataBytes(
  * @param frame The frame.
  * @returns The size in bytes.
  */
-export function frameWeightBytes(frame: Frame): number {
+export function estimateFrameBytes(frame: Frame): number {
   if (frame.type === "hello") return 1024;
   if (frame.type === "note") return FIXED_BYTES + frame.data.length;
   if (frame.type !== "message") return FIXED_BYTES;
@@ -72,7 +72,7 @@ function putEntries(writer: ByteWriter, message: AppendRequest): void {
       entry.index === index,
       `appended entries follow each other: ${index} expected, got ${entry.index}`,
     );
-    putCount(writer, entry.term);
+    putUint53(writer, entry.term);
     putU8(writer, ENTRY_KINDS.indexOf(entry.kind));
     putBytes(writer, entry.data);
   }
@@ -84,7 +84,7 @@ function putProposals(
 ): void {
   putU32(writer, proposals.length);
   for (const proposal of proposals) {
-    putCount(writer, proposal.id);
+    putUint53(writer, proposal.id);
     putU8(writer, ENTRY_KINDS.indexOf(proposal.kind));
     putBytes(writer, proposal.data);
   }
@@ -94,38 +94,38 @@ function putBody(writer: ByteWriter, message: Message): void {
   switch (message.kind) {
     case "pre_vote":
     case "vote":
-      putCount(writer, message.lastIndex);
-      putCount(writer, message.lastTerm);
+      putUint53(writer, message.lastIndex);
+      putUint53(writer, message.lastTerm);
       putBoolean(writer, message.early);
       return putBoolean(writer, message.transfer);
     case "pre_vote_response":
     case "vote_response":
       putBoolean(writer, message.granted);
-      return putCount(writer, message.removedAt);
+      return putUint53(writer, message.removedAt);
     case "append":
-      putCount(writer, message.prevIndex);
-      putCount(writer, message.prevTerm);
-      putCount(writer, message.commit);
+      putUint53(writer, message.prevIndex);
+      putUint53(writer, message.prevTerm);
+      putUint53(writer, message.commit);
       return putEntries(writer, message);
     case "append_response":
       putBoolean(writer, message.ok);
-      putCount(writer, message.index);
-      putCount(writer, message.hintIndex);
-      return putCount(writer, message.hintTerm);
+      putUint53(writer, message.index);
+      putUint53(writer, message.hintIndex);
+      return putUint53(writer, message.hintTerm);
     case "heartbeat":
-      putCount(writer, message.commit);
-      putCount(writer, message.round);
-      return putNumber(writer, message.sentAtMs);
+      putUint53(writer, message.commit);
+      putUint53(writer, message.round);
+      return putFloat64(writer, message.sentAtMs);
     case "heartbeat_response":
-      putCount(writer, message.round);
-      return putNumber(writer, message.sentAtMs);
+      putUint53(writer, message.round);
+      return putFloat64(writer, message.sentAtMs);
     case "snapshot_chunk":
       putJson(writer, message.snapshot);
-      putCount(writer, message.offset);
+      putUint53(writer, message.offset);
       return putBytes(writer, message.data);
     case "snapshot_response":
-      putCount(writer, message.index);
-      putCount(writer, message.nextOffset);
+      putUint53(writer, message.index);
+      putUint53(writer, message.nextOffset);
       return putBoolean(writer, message.done);
     case "timeout_now":
     case "transfer_request":
@@ -134,14 +134,14 @@ function putBody(writer: ByteWriter, message: Message): void {
       return putProposals(writer, message.proposals);
     case "forward_refused":
       putU32(writer, message.ids.length);
-      for (const id of message.ids) putCount(writer, id);
-      putU8(writer, REFUSALS.indexOf(message.reason));
+      for (const id of message.ids) putUint53(writer, id);
+      putU8(writer, PROPOSAL_REFUSALS.indexOf(message.reason));
       return putNodeId(writer, message.leaderId);
     case "read_index":
-      return putCount(writer, message.requestId);
+      return putUint53(writer, message.requestId);
     case "read_index_response":
-      putCount(writer, message.requestId);
-      return putCount(writer, message.index);
+      putUint53(writer, message.requestId);
+      return putUint53(writer, message.index);
   }
 }
 
@@ -149,9 +149,9 @@ function putMessage(writer: ByteWriter, message: Message): void {
   putU8(writer, FIRST_MESSAGE_CODE + MESSAGE_KINDS.indexOf(message.kind));
   putNodeId(writer, message.from);
   putNodeId(writer, message.to);
-  putCount(writer, message.fromIncarnation);
-  putCount(writer, message.toIncarnation);
-  putCount(writer, message.term);
+  putUint53(writer, message.fromIncarnation);
+  putUint53(writer, message.toIncarnation);
+  putUint53(writer, message.term);
   putBody(writer, message);
 }
 
@@ -167,7 +167,7 @@ function putContent(writer: ByteWriter, frame: Frame): void {
     case "ping":
     case "pong":
       putU8(writer, CONTROL_CODES[frame.type]);
-      return putNumber(writer, frame.sentAtMs);
+      return putFloat64(writer, frame.sentAtMs);
     case "want_bulk":
       return putU8(writer, CONTROL_CODES.want_bulk);
     case "note":
@@ -195,8 +195,8 @@ function putContent(writer: ByteWriter, frame: Frame): void {
 export function encodeFrames(
   frames: readonly Frame[],
 ): Uint8Array<ArrayBuffer> {
-  const weight = frames.reduce((sum, f) => sum + frameWeightBytes(f), 0);
-  const writer = createWriter(weight);
+  const weight = frames.reduce((sum, f) => sum + estimateFrameBytes(f), 0);
+  const writer = createByteWriter(weight);
   for (const frame of frames) {
     const start = writer.at;
     putU32(writer, 0);

@@ -1,10 +1,10 @@
 import { assert, assertEquals } from "@std/assert";
 import { freePort } from "../../base/mod.ts";
 import {
-  startNode,
+  startTransportNode,
   TEST_SECRET,
-  type TestNode,
-  until,
+  type TransportTestNode,
+  untilTransport,
   withNodes,
 } from "../../testing/raft/http/transport_kit.ts";
 
@@ -40,7 +40,11 @@ function spawnNode(port: number, peerAddress: string): Child {
 
 /** Runs with a node here and a node in another process that know each other. */
 async function withChild(
-  run: (node: TestNode, child: Child, respawn: () => Child) => Promise<void>,
+  run: (
+    node: TransportTestNode,
+    child: Child,
+    respawn: () => Child,
+  ) => Promise<void>,
 ): Promise<void> {
   const children: Child[] = [];
   const port = freePort();
@@ -53,7 +57,10 @@ async function withChild(
     try {
       const child = respawn();
       node.transport.setPeers(new Map([[CHILD, `127.0.0.1:${port}`]]));
-      await until("it is there", () => node.evidence.includes("present 2"));
+      await untilTransport(
+        "it is there",
+        () => node.evidence.includes("present 2"),
+      );
       await run(node, child, respawn);
     } finally {
       for (const child of children) {
@@ -69,17 +76,26 @@ Deno.test("gone is told once when a peer's process is killed, and present when i
   await withChild(async (node, child, respawn) => {
     assertEquals(node.evidence, ["present 2"]);
     child.kill("SIGKILL");
-    await until("it is gone", () => node.evidence.includes("gone 2"));
+    await untilTransport("it is gone", () => node.evidence.includes("gone 2"));
     await child.over;
     assertEquals(node.evidence, ["present 2", "gone 2"]);
     node.transport.probe(CHILD);
-    await until("the probe's answer", () => node.evidence.length === 3);
+    await untilTransport(
+      "the probe's answer",
+      () => node.evidence.length === 3,
+    );
     assertEquals(node.evidence[2], "gone 2");
     respawn();
-    await until("it is back", () => node.evidence.at(-1) === "present 2");
+    await untilTransport(
+      "it is back",
+      () => node.evidence.at(-1) === "present 2",
+    );
     node.transport.probe(CHILD);
     const told = node.evidence.length;
-    await until("the probe's answer", () => node.evidence.length > told);
+    await untilTransport(
+      "the probe's answer",
+      () => node.evidence.length > told,
+    );
     assertEquals(node.evidence.at(-1), "present 2");
   });
 });
@@ -87,13 +103,13 @@ Deno.test("gone is told once when a peer's process is killed, and present when i
 Deno.test("gone is not told of a process that is only frozen", async () => {
   await withChild(async (node, child) => {
     child.kill("SIGSTOP");
-    await until("its stream is dropped", () => {
+    await untilTransport("its stream is dropped", () => {
       return node.transport.stats().get(CHILD)?.receivingSinceMs === null;
     });
     node.transport.probe(CHILD);
-    await until("the probe's answer", () => node.evidence.length > 1);
+    await untilTransport("the probe's answer", () => node.evidence.length > 1);
     child.kill("SIGCONT");
-    await until("its stream stands again", () => {
+    await untilTransport("its stream stands again", () => {
       return node.transport.stats().get(CHILD)?.receivingSinceMs !== null;
     });
     assert(!node.evidence.includes("gone 2"), node.evidence.join());
@@ -101,13 +117,13 @@ Deno.test("gone is not told of a process that is only frozen", async () => {
 });
 
 Deno.test("gone is not told of a peer that was never there, but by a probe", async () => {
-  const node = await startNode(1);
+  const node = await startTransportNode(1);
   try {
     node.transport.setPeers(new Map([[CHILD, `127.0.0.1:${freePort()}`]]));
     await new Promise((resolve) => setTimeout(resolve, 200));
     assertEquals(node.evidence, []);
     node.transport.probe(CHILD);
-    await until("the probe's answer", () => node.evidence.length > 0);
+    await untilTransport("the probe's answer", () => node.evidence.length > 0);
     node.transport.probe(7);
     assertEquals(node.evidence, ["gone 2", "present 7"]);
   } finally {
@@ -118,9 +134,9 @@ Deno.test("gone is not told of a peer that was never there, but by a probe", asy
 Deno.test("gone is told when a peer stops in good order", async () => {
   await withNodes([{}, {}], async (a, b) => {
     a.transport.setPeers(new Map([[2, b.address]]));
-    await until("it is there", () => a.evidence.includes("present 2"));
+    await untilTransport("it is there", () => a.evidence.includes("present 2"));
     await b.transport.stop();
-    await until("it is gone", () => a.evidence.includes("gone 2"));
+    await untilTransport("it is gone", () => a.evidence.includes("gone 2"));
   });
 });
 
@@ -131,15 +147,15 @@ Deno.test("a node that comes back is received from at once, however patient the 
   await withNodes([{ limits }], async (node) => {
     const came = (): number =>
       node.evidence.filter((each) => each === "present 2").length;
-    const first = await startNode(2, { listen });
+    const first = await startTransportNode(2, { listen });
     node.transport.setPeers(new Map([[2, first.address]]));
-    await until("it is there", () => came() === 1);
+    await untilTransport("it is there", () => came() === 1);
     await first.transport.stop();
-    await until("it is gone", () => node.evidence.includes("gone 2"));
-    const back = await startNode(2, { listen });
+    await untilTransport("it is gone", () => node.evidence.includes("gone 2"));
+    const back = await startTransportNode(2, { listen });
     try {
       back.transport.setPeers(new Map([[1, node.address]]));
-      await until("it is there again", () => came() === 2);
+      await untilTransport("it is there again", () => came() === 2);
     } finally {
       await back.transport.stop();
     }

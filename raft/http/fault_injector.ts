@@ -1,41 +1,41 @@
 import {
   type Clock,
   messageOf,
+  type PortState,
+  probePort,
   type Random,
-  type Reach,
-  reach,
 } from "../../base/mod.ts";
 import type { HostAndPort } from "./address.ts";
 import {
-  createDelayLine,
-  type DelayLine,
-  holdUp,
-  loseHeld,
-  releaseHeld,
+  createDelayQueue,
+  delay,
+  type DelayQueue,
+  dropDelayed,
+  flushDelayed,
 } from "./delay_queue.ts";
-import { frameWeightBytes } from "./encode.ts";
+import { estimateFrameBytes } from "./encode.ts";
 import type { PeerFault } from "./fault.ts";
 import type { Frame } from "./frame.ts";
 import type { HttpTransportLimits } from "./limits.ts";
 
 /** Injects faults into the traffic with one peer. All frames in both directions pass through it. */
-export interface Edge {
+export interface FaultInjector {
   readonly random: Random;
   /** The active fault. With null, frames pass directly. */
   fault: Required<PeerFault> | null;
-  readonly inward: DelayLine;
-  readonly outward: DelayLine;
+  readonly inward: DelayQueue;
+  readonly outward: DelayQueue;
 }
 
-/** Options for {@linkcode createEdge}. */
-export interface EdgeOptions {
+/** Options for {@linkcode createFaultInjector}. */
+export interface FaultInjectorOptions {
   readonly limits: HttpTransportLimits;
   readonly clock: Clock;
   readonly random: Random;
 }
 
 /** Receives a frame that was not dropped. */
-export type Pass<T> = (owner: T, frame: Frame) => void;
+export type FrameCallback<T> = (owner: T, frame: Frame) => void;
 
 /**
  * Creates the fault injector for a peer.
@@ -44,10 +44,10 @@ export type Pass<T> = (owner: T, frame: Frame) => void;
  * @param fault The initial fault, or null.
  * @returns The injector.
  */
-export function createEdge(
-  { limits, clock, random }: EdgeOptions,
+export function createFaultInjector(
+  { limits, clock, random }: FaultInjectorOptions,
   fault: Required<PeerFault> | null,
-): Edge {
+): FaultInjector {
   const held = {
     maxBytes: limits.maxQueueBytes,
     maxCount: limits.maxQueueMessages,
@@ -55,82 +55,82 @@ export function createEdge(
   return {
     random,
     fault,
-    inward: createDelayLine(held, clock),
-    outward: createDelayLine(held, clock),
+    inward: createDelayQueue(held, clock),
+    outward: createDelayQueue(held, clock),
   };
 }
 
 /**
  * Replaces the fault. Delayed frames are dropped if their direction is cut, and delivered at once if the delay ends.
  *
- * @param edge The injector.
+ * @param injector The injector.
  * @param fault The new fault, or null.
  */
-export function setEdgeFault(
-  edge: Edge,
+export function setInjectedFault(
+  injector: FaultInjector,
   fault: Required<PeerFault> | null,
 ): void {
-  edge.fault = fault;
-  if (fault?.cutIn) loseHeld(edge.inward);
-  if (fault?.cutOut) loseHeld(edge.outward);
+  injector.fault = fault;
+  if (fault?.cutIn) dropDelayed(injector.inward);
+  if (fault?.cutOut) dropDelayed(injector.outward);
   if (fault !== null && fault.delayMs > 0) return;
-  releaseHeld(edge.inward);
-  releaseHeld(edge.outward);
+  flushDelayed(injector.inward);
+  flushDelayed(injector.outward);
 }
 
 /**
  * Drops all delayed frames.
  *
- * @param edge The injector of a peer that is being released.
+ * @param injector The injector of a peer that is being released.
  */
-export function closeEdge(edge: Edge): void {
-  loseHeld(edge.inward);
-  loseHeld(edge.outward);
+export function closeFaultInjector(injector: FaultInjector): void {
+  dropDelayed(injector.inward);
+  dropDelayed(injector.outward);
 }
 
 /**
  * Delivers, delays or drops a frame from the peer.
  *
- * @param edge The injector.
+ * @param injector The injector.
  * @param frame The frame.
  * @param owner Handed to `go`.
  * @param go Receives the frame.
  */
-export function passIn<T>(
-  edge: Edge,
+export function receiveWithFaults<T>(
+  injector: FaultInjector,
   frame: Frame,
   owner: T,
-  go: Pass<T>,
+  go: FrameCallback<T>,
 ): void {
-  const { fault } = edge;
+  const { fault } = injector;
   if (fault === null) return go(owner, frame);
-  if (fault.cutIn || isLost(edge, fault, frame)) return;
-  passLater(edge.inward, fault, frame, () => go(owner, frame));
+  if (fault.cutIn || isLost(injector, fault, frame)) return;
+  passLater(injector.inward, fault, frame, () => go(owner, frame));
 }
 
 /**
  * Sends, delays or drops a frame for the peer.
  *
- * @param edge The injector.
+ * @param injector The injector.
  * @param frame The frame.
  * @param owner Handed to `go`.
  * @param go Sends the frame.
  */
-export function passOut<T>(
-  edge: Edge,
+export function sendWithFaults<T>(
+  injector: FaultInjector,
   frame: Frame,
   owner: T,
-  go: Pass<T>,
+  go: FrameCallback<T>,
 ): void {
-  const { fault } = edge;
+  const { fault } = injector;
   if (fault === null) return go(owner, frame);
-  if (fault.cutOut || isLost(edge, fault, frame)) return;
-  passLater(edge.outward, fault, frame, () => go(owner, frame));
+  if (fault.cutOut || isLost(injector, fault, frame)) return;
+  passLater(injector.outward, fault, frame, () => go(owner, frame));
 }
 
 /** Only Raft messages are dropped at random: the stream itself needs its control frames. */
 function isLost(
-  { random }: Edge,
+  { random }: FaultInjector,
   { drop }: Required<PeerFault>,
   frame: Frame,
 ): boolean {
@@ -138,13 +138,13 @@ function isLost(
 }
 
 function passLater(
-  line: DelayLine,
+  line: DelayQueue,
   { delayMs }: Required<PeerFault>,
   frame: Frame,
   go: () => void,
 ): void {
   if (delayMs === 0) return go();
-  holdUp(line, delayMs, frameWeightBytes(frame), go);
+  delay(line, delayMs, estimateFrameBytes(frame), go);
 }
 
 /**
@@ -153,47 +153,53 @@ function passLater(
  * @param edge The injector.
  * @returns Whether either direction is cut.
  */
-export function isCut({ fault }: Edge): boolean {
+export function hasInjectedPartition({ fault }: FaultInjector): boolean {
   return fault !== null && (fault.cutIn || fault.cutOut);
 }
 
 /**
  * Runs a request to the peer. During an injected partition it gets no response, not even a refusal.
  *
- * @param edge The injector.
+ * @param injector The injector.
  * @param signal Ends the wait.
  * @param run Makes the request; it must honour the signal.
  * @returns The result of `run`.
  * @throws {DOMException} The signal's reason, if no response arrived.
  */
-export async function askAcross<T>(
-  edge: Edge,
+export async function requestWithFaults<T>(
+  injector: FaultInjector,
   signal: AbortSignal,
   run: () => Promise<T>,
 ): Promise<T> {
   try {
-    return isCut(edge) ? await untilAborted(signal) : await run();
+    return hasInjectedPartition(injector)
+      ? await untilAborted(signal)
+      : await run();
   } finally {
     // A partition that began during the request also swallows the response.
-    if (isCut(edge)) await untilAborted(signal);
+    if (hasInjectedPartition(injector)) await untilAborted(signal);
   }
 }
 
 /**
- * Probes the peer's port with `reach`. During an injected partition the result is unknown.
+ * Probes the peer's port with `probePort`. During an injected partition the result is unknown.
  *
- * @param edge The injector.
+ * @param injector The injector.
  * @param address Where the peer is.
  * @param signal Ends the attempt.
  * @returns The port's state.
  */
-export async function reachAcross(
-  edge: Edge,
+export async function probeWithFaults(
+  injector: FaultInjector,
   address: HostAndPort,
   signal: AbortSignal,
-): Promise<Reach> {
+): Promise<PortState> {
   try {
-    return await askAcross(edge, signal, () => reach(address, signal));
+    return await requestWithFaults(
+      injector,
+      signal,
+      () => probePort(address, signal),
+    );
   } catch (error) {
     return { kind: "unknown", why: messageOf(error) };
   }

@@ -7,21 +7,21 @@ import {
 import { sampleMessage } from "../../testing/raft/http/sample_messages_kit.ts";
 import { faultFrom, type PeerFault } from "./fault.ts";
 import {
-  askAcross,
-  closeEdge,
-  createEdge,
-  type Edge,
-  isCut,
-  passIn,
-  passOut,
-  setEdgeFault,
+  closeFaultInjector,
+  createFaultInjector,
+  type FaultInjector,
+  hasInjectedPartition,
+  receiveWithFaults,
+  requestWithFaults,
+  sendWithFaults,
+  setInjectedFault,
 } from "./fault_injector.ts";
 import type { Frame } from "./frame.ts";
 import { type HttpTransportLimits, limitsFrom } from "./limits.ts";
 
 interface Fixture {
   readonly clock: ManualClock;
-  readonly edge: Edge;
+  readonly edge: FaultInjector;
   /** Sends pings that are numbered by their time. */
   readonly out: (...numbers: number[]) => void;
   readonly in: (...numbers: number[]) => void;
@@ -34,7 +34,7 @@ function fixture(
   limits: Partial<HttpTransportLimits> = {},
 ): Fixture {
   const clock = manualClock();
-  const edge = createEdge(
+  const injector = createFaultInjector(
     { limits: limitsFrom(limits), clock, random: seededRandom(1) },
     fault === null ? null : faultFrom(fault),
   );
@@ -44,36 +44,40 @@ function fixture(
   };
   return {
     clock,
-    edge,
+    edge: injector,
     passed,
     out: (...numbers) => {
       for (const sentAtMs of numbers) {
-        passOut(edge, { type: "ping", sentAtMs }, 1, note);
+        sendWithFaults(injector, { type: "ping", sentAtMs }, 1, note);
       }
     },
     in: (...numbers) => {
       for (const sentAtMs of numbers) {
-        passIn(edge, { type: "ping", sentAtMs }, -1, note);
+        receiveWithFaults(injector, { type: "ping", sentAtMs }, -1, note);
       }
     },
   };
 }
 
 function countPassed(drop: number, frame: Frame): number {
-  const { edge } = fixture({ drop });
+  const { edge: injector } = fixture({ drop });
   let count = 0;
   for (let at = 0; at < 1000; at++) {
-    passOut(edge, frame, null, () => count += 1);
-    passIn(edge, frame, null, () => count += 1);
+    sendWithFaults(injector, frame, null, () => count += 1);
+    receiveWithFaults(injector, frame, null, () => count += 1);
   }
   return count;
 }
 
 Deno.test("an edge lets everything pass at once when nothing is wrong", () => {
-  const { edge, clock, passed, ...send } = fixture(null);
+  const { edge: injector, clock, passed, ...send } = fixture(null);
   send.out(1, 2);
   send.in(3);
-  assertEquals([passed, clock.timers(), isCut(edge)], [[1, 2, -3], 0, false]);
+  assertEquals([passed, clock.timers(), hasInjectedPartition(injector)], [
+    [1, 2, -3],
+    0,
+    false,
+  ]);
 });
 
 Deno.test("an edge that is cut one way lets the other way pass, and nobody connect", () => {
@@ -84,7 +88,10 @@ Deno.test("an edge that is cut one way lets the other way pass, and nobody conne
     come(2);
   }
   assertEquals([inward.passed, outward.passed], [[1], [-2]]);
-  assertEquals([isCut(inward.edge), isCut(outward.edge)], [true, true]);
+  assertEquals([
+    hasInjectedPartition(inward.edge),
+    hasInjectedPartition(outward.edge),
+  ], [true, true]);
 });
 
 Deno.test("an edge loses its share of the messages, and none of a stream's own frames", () => {
@@ -99,7 +106,7 @@ Deno.test("an edge loses its share of the messages, and none of a stream's own f
 });
 
 Deno.test("an edge holds everything up, each way in order", () => {
-  const { clock, edge, passed, ...send } = fixture({ delayMs: 100 });
+  const { clock, edge: injector, passed, ...send } = fixture({ delayMs: 100 });
   send.out(1);
   clock.pass(60);
   send.out(2);
@@ -110,7 +117,7 @@ Deno.test("an edge holds everything up, each way in order", () => {
   clock.pass(1);
   assertEquals(passed, [1]);
   // A shorter delay overtakes nothing.
-  setEdgeFault(edge, faultFrom({ delayMs: 5 }));
+  setInjectedFault(injector, faultFrom({ delayMs: 5 }));
   send.out(4);
   clock.pass(59);
   assertEquals(passed, [1]);
@@ -124,26 +131,26 @@ Deno.test("an edge lets go of what it held up when the fault ends, and loses it 
   const ended = fixture({ delayMs: 100 });
   ended.out(1, 2);
   ended.in(3);
-  setEdgeFault(ended.edge, null);
+  setInjectedFault(ended.edge, null);
   ended.out(4);
   assertEquals(ended.passed, [-3, 1, 2, 4]);
 
   const cut = fixture({ delayMs: 100 });
   cut.out(1, 2);
   cut.in(3);
-  setEdgeFault(cut.edge, faultFrom({ cutOut: true }));
+  setInjectedFault(cut.edge, faultFrom({ cutOut: true }));
   assertEquals(cut.passed, [-3]);
 
   const deaf = fixture({ delayMs: 100 });
   deaf.out(1, 2);
   deaf.in(3);
-  setEdgeFault(deaf.edge, faultFrom({ cutIn: true }));
+  setInjectedFault(deaf.edge, faultFrom({ cutIn: true }));
   assertEquals(deaf.passed, [1, 2]);
 
   const closed = fixture({ delayMs: 100 });
   closed.out(1);
   closed.in(2);
-  closeEdge(closed.edge);
+  closeFaultInjector(closed.edge);
   for (const { clock } of [ended, cut, deaf, closed]) {
     assertEquals(clock.timers(), 0);
     clock.pass(1000);
@@ -162,17 +169,29 @@ Deno.test("an edge holds no more up than it may", () => {
   assertEquals(passed, [1, 2, 3, 6]);
 });
 
-Deno.test("askAcross() hears nothing across a cut, not even what was asked before", async () => {
-  const { edge } = fixture({ cutIn: true });
+Deno.test("requestWithFaults() hears nothing across a cut, not even what was asked before", async () => {
+  const { edge: injector } = fixture({ cutIn: true });
   const limit = new AbortController();
   let asked = 0;
-  const before = askAcross(edge, limit.signal, () => Promise.resolve(asked++));
-  setEdgeFault(edge, null);
+  const before = requestWithFaults(
+    injector,
+    limit.signal,
+    () => Promise.resolve(asked++),
+  );
+  setInjectedFault(injector, null);
   const answer = Promise.withResolvers<string>();
   const refusal = Promise.withResolvers<string>();
-  const during = askAcross(edge, limit.signal, () => answer.promise);
-  const refused = askAcross(edge, limit.signal, () => refusal.promise);
-  setEdgeFault(edge, faultFrom({ cutOut: true }));
+  const during = requestWithFaults(
+    injector,
+    limit.signal,
+    () => answer.promise,
+  );
+  const refused = requestWithFaults(
+    injector,
+    limit.signal,
+    () => refusal.promise,
+  );
+  setInjectedFault(injector, faultFrom({ cutOut: true }));
   answer.resolve("an answer");
   refusal.reject(new Error("Refused"));
   await Promise.resolve();
@@ -181,9 +200,13 @@ Deno.test("askAcross() hears nothing across a cut, not even what was asked befor
     await assertRejects(() => one, DOMException, "Time is up");
   }
   assertEquals(asked, 0);
-  setEdgeFault(edge, null);
+  setInjectedFault(injector, null);
   const open = new AbortController().signal;
-  const heard = await askAcross(edge, open, () => Promise.resolve("heard"));
+  const heard = await requestWithFaults(
+    injector,
+    open,
+    () => Promise.resolve("heard"),
+  );
   assertEquals(heard, "heard");
 });
 

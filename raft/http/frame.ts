@@ -94,7 +94,7 @@ export const MESSAGE_KINDS = [
 export const ENTRY_KINDS = ["noop", "configuration", "command"] as const;
 
 /** Why a proposal was refused, by its code on the wire. */
-export const REFUSALS = [
+export const PROPOSAL_REFUSALS = [
   "not_leader",
   "busy",
   "transferring",

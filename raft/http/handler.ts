@@ -3,46 +3,49 @@ import {
   messageOf,
   pause,
   type RawHandler,
-  type RawInfo,
+  type RawHandlerInfo,
 } from "../../base/mod.ts";
 import type { Incarnation, Message, NodeId } from "../core/mod.ts";
 import {
   type Authenticator,
-  type Claim,
-  type Proof,
+  type AuthProof,
   removedContent,
+  type SignedRequest,
 } from "./auth.ts";
 import { decodeFrame } from "./decode.ts";
 import type { HelloFrame } from "./frame.ts";
 import type { MemberKeys } from "./keys.ts";
 import type { HttpTransportLimits } from "./limits.ts";
 import { feedWhile } from "./member_feed.ts";
-import { beginOn, bodyOf, type Outlet } from "./outgoing_stream.ts";
 import {
-  ANSWER_HEADERS,
+  attachRawConnection,
+  createStreamBody,
+  type OutgoingStream,
+} from "./outgoing_stream.ts";
+import {
   CALL_PATH,
   CHALLENGE_HEADER,
   CHALLENGE_PATH,
-  claimOf,
-  FEED_PATH,
-  type LaneName,
-  LANES,
+  type ChannelName,
+  CHANNELS,
+  DOWNLOAD_PATH,
   MESSAGE_PATH,
   NODE_HEADER,
-  type OpeningRefusal,
   pathOf,
+  type PeerIdentity,
   proofHeaders,
-  proofIn,
-  REFUSAL_HEADER,
-  type Self,
+  readProof,
+  RESPONDER_HEADERS,
+  signedRequestOf,
   STREAM_PATH,
   VERSION_HEADER,
   WIRE_VERSION,
 } from "./peer_protocol.ts";
+import { refusalResponse, refuseBrowserRequest } from "./refusal_response.ts";
 
-/** Options for {@linkcode createHandler}. */
-export interface HandlerOptions {
-  readonly self: Self;
+/** Options for {@linkcode createPeerHandler}. */
+export interface PeerHandlerOptions {
+  readonly self: PeerIdentity;
   readonly authenticator: Authenticator;
   /** Who the members are; null where they know each other by the secret alone. */
   readonly keys: Pick<MemberKeys, "memberOf"> | null;
@@ -55,17 +58,17 @@ export interface HandlerOptions {
   /** Whether an injected partition separates this node from a peer. */
   readonly isCut: (peer: NodeId) => boolean;
   /** Creates the sending end of a stream; null if too many unknown peers have one. */
-  readonly openOutlet: (
+  readonly openOutgoingStream: (
     peer: NodeId,
-    lane: LaneName,
+    channel: ChannelName,
     hello: HelloFrame,
-  ) => Outlet | null;
+  ) => OutgoingStream | null;
   /** Receives a message from an authenticated member. */
   readonly onMessage: (message: Message) => void;
   /** Handles named calls from authenticated peers; null if there are none. */
   readonly onCall: CallHandler | null;
   /** Serves downloads to authenticated members; null if there are none. */
-  readonly onFeed: FeedHandler | null;
+  readonly onDownload: DownloadHandler | null;
 }
 
 /** The authenticated sender of a named call. */
@@ -87,49 +90,17 @@ export type CallHandler = (
  * Returns a download's body, or null if the name is unknown or too many downloads run. The body is read with
  * backpressure, and cancelled when the peer disconnects.
  */
-export type FeedHandler = (
+export type DownloadHandler = (
   name: string,
 ) => Promise<ReadableStream<Uint8Array<ArrayBuffer>> | null>;
 
 /** How long a request is held during an injected partition, as a multiple of `openTimeoutMs`. */
-const PATIENCE_RATIO = 2;
-
-const STATUS: Readonly<Record<OpeningRefusal, number>> = {
-  malformed: 400,
-  wrong_secret: 401,
-  stale_challenge: 401,
-  unproven: 401,
-  wrong_key: 401,
-  unknown_member: 403,
-  removed: 410,
-  newer_version: 400,
-  foreign_cluster: 403,
-  wrong_node: 421,
-  wrong_name: 421,
-  untrusted: 421,
-  unavailable: 503,
-};
-
-function refuse(
-  reason: OpeningRefusal,
-  detail: string,
-  proof: Readonly<Record<string, string>> = {},
-): Response {
-  const body = { status: STATUS[reason], title: reason, detail };
-  return Response.json(body, {
-    status: STATUS[reason],
-    headers: {
-      "content-type": "application/problem+json",
-      [REFUSAL_HEADER]: reason,
-      ...proof,
-    },
-  });
-}
+const PARTITION_HOLD_RATIO = 2;
 
 /** Reads a request body; null if it is too large, too slow or incomplete. */
 async function readBody(
   request: Request,
-  { limits, clock }: HandlerOptions,
+  { limits, clock }: PeerHandlerOptions,
 ): Promise<Uint8Array<ArrayBuffer> | null> {
   const bytes = new Uint8Array(limits.maxRequestBytes);
   if (request.body === null) return bytes.subarray(0, 0);
@@ -159,94 +130,103 @@ async function readBody(
 }
 
 /** The response headers that identify and authenticate this node. */
-function answerHeaders(
-  claim: Claim,
-  { self, authenticator }: HandlerOptions,
+function signedResponseHeaders(
+  signedRequest: SignedRequest,
+  { self, authenticator }: PeerHandlerOptions,
   content?: Uint8Array,
 ): Readonly<Record<string, string>> {
   const { nodeId, incarnation, bootId } = self;
-  const answerer = { nodeId, incarnation, bootId };
-  return answererHeaders(
+  const responder = { nodeId, incarnation, bootId };
+  return responderHeaders(
     self,
-    authenticator.proveAnswer(
-      claim,
-      content === undefined ? answerer : { ...answerer, content },
+    authenticator.signResponse(
+      signedRequest,
+      content === undefined ? responder : { ...responder, content },
     ),
   );
 }
 
-function answererHeaders(
-  { incarnation, bootId }: Self,
-  proof: Proof,
+function responderHeaders(
+  { incarnation, bootId }: PeerIdentity,
+  proof: AuthProof,
 ): Readonly<Record<string, string>> {
   return {
-    [ANSWER_HEADERS.incarnation]: String(incarnation),
-    [ANSWER_HEADERS.bootId]: bootId,
+    [RESPONDER_HEADERS.incarnation]: String(incarnation),
+    [RESPONDER_HEADERS.bootId]: bootId,
     ...proofHeaders(proof),
   };
 }
 
 /** Refuses a removed member. The caller is not authenticated, so the response has no HMAC. */
 function refuseRemoved(
-  claim: Claim,
-  { self, authenticator }: HandlerOptions,
+  signedRequest: SignedRequest,
+  { self, authenticator }: PeerHandlerOptions,
 ): Response {
   const { nodeId, incarnation, bootId } = self;
-  const content = removedContent(claim);
-  const answerer = { nodeId, incarnation, bootId, content };
-  return refuse(
+  const content = removedContent(signedRequest);
+  const responder = { nodeId, incarnation, bootId, content };
+  return refusalResponse(
     "removed",
-    `Node ${claim.from} was removed`,
-    answererHeaders(self, authenticator.proveToStranger(claim, answerer)),
+    `Node ${signedRequest.from} was removed`,
+    responderHeaders(
+      self,
+      authenticator.signWithKeysOnly(signedRequest, responder),
+    ),
   );
 }
 
 /** Authenticates a request. Returns the caller's status, or the refusal to send. */
-function examine(
-  claim: Claim,
-  proof: Proof,
-  options: HandlerOptions,
+function authenticateRequest(
+  signedRequest: SignedRequest,
+  proof: AuthProof,
+  options: PeerHandlerOptions,
 ): "member" | "newcomer" | Response {
   const { self, authenticator } = options;
-  if (claim.version > WIRE_VERSION) {
-    return refuse(
+  if (signedRequest.version > WIRE_VERSION) {
+    return refusalResponse(
       "newer_version",
-      `Node ${claim.from} speaks version ${claim.version}, ` +
+      `Node ${signedRequest.from} speaks version ${signedRequest.version}, ` +
         `this one knows up to ${WIRE_VERSION}: upgrade node ${self.nodeId} first`,
     );
   }
-  if (claim.clusterId !== self.clusterId) {
-    return refuse("foreign_cluster", "This node belongs to another cluster");
+  if (signedRequest.clusterId !== self.clusterId) {
+    return refusalResponse(
+      "foreign_cluster",
+      "This node belongs to another cluster",
+    );
   }
-  if (claim.to !== self.nodeId || claim.from === self.nodeId) {
-    return refuse("wrong_node", `This is node ${self.nodeId}`);
+  if (signedRequest.to !== self.nodeId || signedRequest.from === self.nodeId) {
+    return refusalResponse("wrong_node", `This is node ${self.nodeId}`);
   }
-  const verdict = authenticator.check(claim, proof);
+  const verdict = authenticator.verifyRequest(signedRequest, proof);
   switch (verdict) {
     case "member":
     case "newcomer":
       return verdict;
     case "removed":
-      return refuseRemoved(claim, options);
+      return refuseRemoved(signedRequest, options);
     case "unknown_member":
-      return refuse(verdict, "This node does not know the caller as a member");
-    case "wrong_key":
-      return refuse(
+      return refusalResponse(
         verdict,
-        `The request is not signed with the key of node ${claim.from}`,
+        "This node does not know the caller as a member",
+      );
+    case "wrong_key":
+      return refusalResponse(
+        verdict,
+        `The request is not signed with the key of node ${signedRequest.from}`,
       );
     case "wrong_secret":
-      return refuse(
+      return refusalResponse(
         "wrong_secret",
         "The request does not prove that it knows the cluster's secret",
       );
     case "stale_challenge":
-      return refuse(
+      return refusalResponse(
         "stale_challenge",
         "The challenge was used before or has expired; ask for another",
       );
     case "busy":
-      return refuse(
+      return refusalResponse(
         "unavailable",
         "Too many requests within a short time; try again",
       );
@@ -254,26 +234,35 @@ function examine(
 }
 
 function serveStream(
-  claim: Claim,
-  options: HandlerOptions,
-  { answerRaw }: RawInfo,
+  signedRequest: SignedRequest,
+  options: PeerHandlerOptions,
+  { answerRaw }: RawHandlerInfo,
 ): Response {
-  const lane = LANES.find((name) => `${STREAM_PATH}${name}` === claim.path);
-  if (claim.method !== "GET" || lane === undefined) {
-    return refuse("malformed", `There is no ${claim.method} ${claim.path}`);
+  const channel = CHANNELS.find((name) =>
+    `${STREAM_PATH}${name}` === signedRequest.path
+  );
+  if (signedRequest.method !== "GET" || channel === undefined) {
+    return refusalResponse(
+      "malformed",
+      `There is no ${signedRequest.method} ${signedRequest.path}`,
+    );
   }
-  const { clusterId, ...answerer } = options.self;
-  const proof = options.authenticator.proveAnswer(claim, answerer);
+  const { clusterId, ...responder } = options.self;
+  const proof = options.authenticator.signResponse(signedRequest, responder);
   const hello: HelloFrame = {
     type: "hello",
     clusterId,
-    ...answerer,
+    ...responder,
     proof: proof.mac,
     signature: proof.signature,
   };
-  const outlet = options.openOutlet(claim.from, lane, hello);
-  if (outlet === null) {
-    return refuse(
+  const outgoing = options.openOutgoingStream(
+    signedRequest.from,
+    channel,
+    hello,
+  );
+  if (outgoing === null) {
+    return refusalResponse(
       "unavailable",
       "Too many non-members have a stream; try again",
     );
@@ -283,24 +272,24 @@ function serveStream(
     "cache-control": "no-store",
   };
   if (answerRaw === undefined) {
-    return new Response(bodyOf(outlet), { headers });
+    return new Response(createStreamBody(outgoing), { headers });
   }
-  answerRaw((line) => beginOn(outlet, line));
+  answerRaw((line) => attachRawConnection(outgoing, line));
   return new Response(null, { headers });
 }
 
 function serveMessage(
-  claim: Claim,
+  signedRequest: SignedRequest,
   body: Uint8Array<ArrayBuffer>,
-  options: HandlerOptions,
+  options: PeerHandlerOptions,
 ): Response {
   try {
     const frame = decodeFrame(body);
     const fits = frame.type === "message" &&
-      frame.message.from === claim.from &&
-      frame.message.to === claim.to;
+      frame.message.from === signedRequest.from &&
+      frame.message.to === signedRequest.to;
     if (!fits) {
-      return refuse(
+      return refusalResponse(
         "malformed",
         "The body is not a message from the caller to this node",
       );
@@ -308,126 +297,134 @@ function serveMessage(
     options.onMessage(frame.message);
     return new Response(null, { status: 204 });
   } catch (error) {
-    return refuse("malformed", messageOf(error));
+    return refusalResponse("malformed", messageOf(error));
   }
 }
 
 /** Simulates a partition: responds only after the caller has disconnected or must have timed out. */
-async function keepSilent(
+async function simulatePartition(
   request: Request,
-  { clock, limits }: HandlerOptions,
+  { clock, limits }: PeerHandlerOptions,
 ): Promise<Response> {
-  const patienceMs = PATIENCE_RATIO * limits.openTimeoutMs;
+  const patienceMs = PARTITION_HOLD_RATIO * limits.openTimeoutMs;
   await pause(clock, patienceMs, request.signal);
-  return refuse("unavailable", "The caller is cut off from this node");
+  return refusalResponse("unavailable", "The caller is cut off from this node");
 }
 
 async function serve(
   request: Request,
-  options: HandlerOptions,
-  info: RawInfo,
+  options: PeerHandlerOptions,
+  info: RawHandlerInfo,
 ): Promise<Response> {
   const body = await readBody(request, options);
   if (body === null) {
-    return refuse(
+    return refusalResponse(
       "malformed",
       `The request body timed out, is incomplete or exceeds ${options.limits.maxRequestBytes} bytes`,
     );
   }
-  const claim = claimOf(request, body);
-  if (claim === null) {
-    return refuse("malformed", "The request does not identify its sender");
+  const signedRequest = signedRequestOf(request, body);
+  if (signedRequest === null) {
+    return refusalResponse(
+      "malformed",
+      "The request does not identify its sender",
+    );
   }
-  const standing = examine(claim, proofIn(request.headers), options);
+  const standing = authenticateRequest(
+    signedRequest,
+    readProof(request.headers),
+    options,
+  );
   if (standing instanceof Response) return standing;
   if (!options.isServing()) {
-    return refuse("unavailable", "The node is stopping");
+    return refusalResponse("unavailable", "The node is stopping");
   }
-  if (options.isCut(claim.from)) return await keepSilent(request, options);
+  if (options.isCut(signedRequest.from)) {
+    return await simulatePartition(request, options);
+  }
   const isMember = standing === "member";
-  if (claim.path.startsWith(CALL_PATH) && claim.method === "POST") {
-    return await serveCall(claim, body, isMember, options);
+  if (
+    signedRequest.path.startsWith(CALL_PATH) && signedRequest.method === "POST"
+  ) {
+    return await serveCall(signedRequest, body, isMember, options);
   }
   if (!isMember) {
-    return refuse("unknown_member", "Only members may use this path");
+    return refusalResponse("unknown_member", "Only members may use this path");
   }
-  if (claim.method !== "POST") return serveStream(claim, options, info);
-  if (claim.path === MESSAGE_PATH) return serveMessage(claim, body, options);
-  if (claim.path.startsWith(FEED_PATH)) return await serveFeed(claim, options);
-  return refuse("malformed", `There is no ${claim.method} ${claim.path}`);
+  if (signedRequest.method !== "POST") {
+    return serveStream(signedRequest, options, info);
+  }
+  if (signedRequest.path === MESSAGE_PATH) {
+    return serveMessage(signedRequest, body, options);
+  }
+  if (signedRequest.path.startsWith(DOWNLOAD_PATH)) {
+    return await serveDownload(signedRequest, options);
+  }
+  return refusalResponse(
+    "malformed",
+    `There is no ${signedRequest.method} ${signedRequest.path}`,
+  );
 }
 
 /** Serves a named call, and signs the response including its body. */
 async function serveCall(
-  claim: Claim,
+  signedRequest: SignedRequest,
   body: Uint8Array<ArrayBuffer>,
   isMember: boolean,
-  options: HandlerOptions,
+  options: PeerHandlerOptions,
 ): Promise<Response> {
-  const name = claim.path.slice(CALL_PATH.length);
-  const { from: id, incarnation } = claim;
+  const name = signedRequest.path.slice(CALL_PATH.length);
+  const { from: id, incarnation } = signedRequest;
   const caller = { id, incarnation, isMember };
   const content = await options.onCall?.(name, body, caller);
   if (content === undefined) {
-    return refuse("malformed", `There is no ${claim.method} ${claim.path}`);
+    return refusalResponse(
+      "malformed",
+      `There is no ${signedRequest.method} ${signedRequest.path}`,
+    );
   }
   return new Response(content, {
     headers: {
       "content-type": "application/json",
-      ...answerHeaders(claim, options, content),
+      ...signedResponseHeaders(signedRequest, options, content),
     },
   });
 }
 
 /** Version 0.1.0 lists members without their incarnations. */
-function isListed(claim: Claim, { keys }: HandlerOptions): boolean {
+function isListed(
+  signedRequest: SignedRequest,
+  { keys }: PeerHandlerOptions,
+): boolean {
   if (keys === null) return true;
-  const listed = keys.memberOf(claim.from)?.incarnation;
-  return listed === 0 || listed === claim.incarnation;
+  const listed = keys.memberOf(signedRequest.from)?.incarnation;
+  return listed === 0 || listed === signedRequest.incarnation;
 }
 
 /** Serves a download. As with a stream, the proof covers the responder, not the body. */
-async function serveFeed(
-  claim: Claim,
-  options: HandlerOptions,
+async function serveDownload(
+  signedRequest: SignedRequest,
+  options: PeerHandlerOptions,
 ): Promise<Response> {
-  const body = await options.onFeed?.(claim.path.slice(FEED_PATH.length)) ??
+  const body = await options.onDownload?.(
+    signedRequest.path.slice(DOWNLOAD_PATH.length),
+  ) ??
     null;
   if (body === null) {
-    return refuse(
+    return refusalResponse(
       "unavailable",
-      `There is no ${claim.method} ${claim.path}, or no room for another`,
+      `There is no ${signedRequest.method} ${signedRequest.path}, or no room for another`,
     );
   }
   const isAllowed = (): boolean =>
-    options.isServing() && isListed(claim, options);
+    options.isServing() && isListed(signedRequest, options);
   return new Response(feedWhile(body, isAllowed, options.clock), {
     headers: {
       "content-type": "application/octet-stream",
       "cache-control": "no-store",
-      ...answerHeaders(claim, options),
+      ...signedResponseHeaders(signedRequest, options),
     },
   });
-}
-
-/**
- * Refuses requests from web pages. Peers send no `Origin`, and use an IP address or one of the node's own host names.
- * Refusing other names prevents DNS rebinding.
- */
-function refusePage(
-  { headers, url }: Request,
-  names: ReadonlySet<string>,
-): Response | null {
-  if (headers.has("origin")) {
-    return refuse("malformed", "Only nodes are served here, no web pages");
-  }
-  const hostname = URL.parse(url)?.hostname ?? "";
-  const isAddress = /^\[|^\d+(\.\d+){3}$/.test(hostname);
-  if (isAddress || names.has(hostname)) return null;
-  return refuse(
-    "wrong_name",
-    `This node is not called "${hostname}"; use its raft.advertise or IP address`,
-  );
 }
 
 /**
@@ -436,20 +433,26 @@ function refusePage(
  * @param options This node's identity, limits and callbacks.
  * @returns The handler.
  */
-export function createHandler(options: HandlerOptions): RawHandler {
+export function createPeerHandler(options: PeerHandlerOptions): RawHandler {
   const { authenticator, limits } = options;
   // Counted by address, so that a stranger's unfinished requests take no place from members.
   const servedByHost = new Map<string, number>();
   return async (request, info) => {
     if (!options.isServing()) {
-      return refuse("unavailable", "The node is not accepting requests now");
+      return refusalResponse(
+        "unavailable",
+        "The node is not accepting requests now",
+      );
     }
-    const refusal = refusePage(request, options.names);
+    const refusal = refuseBrowserRequest(request, options.names);
     if (refusal !== null) return refusal;
     const host = "hostname" in info.remoteAddr ? info.remoteAddr.hostname : "";
     const served = servedByHost.get(host) ?? 0;
     if (served >= limits.maxServedRequests) {
-      return refuse("unavailable", "Too many requests at once; try again");
+      return refusalResponse(
+        "unavailable",
+        "Too many requests at once; try again",
+      );
     }
     if (request.method === "GET" && pathOf(request) === CHALLENGE_PATH) {
       const challenge = authenticator.challenge();

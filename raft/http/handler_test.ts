@@ -8,26 +8,29 @@ import {
 import type { Message } from "../core/mod.ts";
 import {
   type Authenticator,
-  type Claim,
+  type AuthProof,
   createAuthenticator,
-  type Proof,
   removedContent,
+  type SignedRequest,
 } from "./auth.ts";
 import { encodeFrames } from "./encode.ts";
 import { FRAME_HEADER_BYTES, type HelloFrame } from "./frame.ts";
-import { createHandler, type HandlerOptions } from "./handler.ts";
+import { createPeerHandler, type PeerHandlerOptions } from "./handler.ts";
 import { createKeyPair, type MemberKeys, signWith } from "./keys.ts";
 import { limitsFrom } from "./limits.ts";
-import { createOutlet, type Outlet } from "./outgoing_stream.ts";
+import {
+  createOutgoingStream,
+  type OutgoingStream,
+} from "./outgoing_stream.ts";
 import {
   CHALLENGE_HEADER,
   CHALLENGE_PATH,
-  claimHeaders,
-  FEED_PATH,
+  DOWNLOAD_PATH,
   MESSAGE_PATH,
-  proofIn,
   randomToken,
+  readProof,
   REFUSAL_HEADER,
+  signedRequestHeaders,
   STREAM_PATH,
   WIRE_VERSION,
 } from "./peer_protocol.ts";
@@ -39,7 +42,7 @@ const HERE: Deno.ServeHandlerInfo = {
   completed: Promise.resolve(),
 };
 
-const NOTHING: Proof = { mac: "", signature: "" };
+const NOTHING: AuthProof = { mac: "", signature: "" };
 
 interface Fixture {
   readonly handler: Deno.ServeHandler;
@@ -54,9 +57,9 @@ function feedOf(pieces: string[]): ReadableStream<Uint8Array<ArrayBuffer>> {
   );
 }
 
-function outletOf(hello: HelloFrame): Outlet {
+function outletOf(hello: HelloFrame): OutgoingStream {
   const { maxBulkQueueBytes: maxBytes, maxQueueMessages: maxMessages } = LIMITS;
-  return createOutlet({
+  return createOutgoingStream({
     hello,
     queue: createSendQueue({ maxBytes, maxMessages, maxUrgentMessages: 1 }),
     maxChunkBytes: LIMITS.maxChunkBytes,
@@ -66,11 +69,11 @@ function outletOf(hello: HelloFrame): Outlet {
 
 function fixture(
   authenticator = authenticatorOf(TEST_SECRET),
-  more: Partial<HandlerOptions> = {},
+  more: Partial<PeerHandlerOptions> = {},
 ): Fixture {
   const messages: Message[] = [];
   const opened: string[] = [];
-  const handler = createHandler({
+  const handler = createPeerHandler({
     self: { clusterId: "c", nodeId: 2, incarnation: 9, bootId: "b" },
     authenticator,
     names: new Set(["node2"]),
@@ -78,13 +81,13 @@ function fixture(
     clock: systemClock(),
     isServing: () => true,
     isCut: () => false,
-    openOutlet: (peer, lane, hello) => {
-      opened.push(`${peer} ${lane}`);
+    openOutgoingStream: (peer, channel, hello) => {
+      opened.push(`${peer} ${channel}`);
       return peer === 999 ? null : outletOf(hello);
     },
     onCall: (name, body) =>
       Promise.resolve(new TextEncoder().encode(`${name} ${body.length}`)),
-    onFeed: (name) =>
+    onDownload: (name) =>
       Promise.resolve(name === "much" ? feedOf(["a", "bc"]) : null),
     onMessage: (message) => messages.push(message),
     keys: null,
@@ -95,8 +98,8 @@ function fixture(
 
 async function claimBy(
   { handler }: Fixture,
-  changes: Partial<Claim> = {},
-): Promise<Claim> {
+  changes: Partial<SignedRequest> = {},
+): Promise<SignedRequest> {
   const url = `http://node2${CHALLENGE_PATH}`;
   const response = await handler(new Request(url), HERE);
   return {
@@ -118,13 +121,15 @@ async function claimBy(
 
 async function ask(
   { handler }: Fixture,
-  claim: Claim,
-  proof: Proof,
+  signedRequest: SignedRequest,
+  proof: AuthProof,
 ): Promise<[number, string | null]> {
-  const request = new Request(`http://node2${claim.path}`, {
-    method: claim.method,
-    headers: claimHeaders(claim, proof),
-    ...(claim.method === "GET" ? {} : { body: claim.body.slice() }),
+  const request = new Request(`http://node2${signedRequest.path}`, {
+    method: signedRequest.method,
+    headers: signedRequestHeaders(signedRequest, proof),
+    ...(signedRequest.method === "GET"
+      ? {}
+      : { body: signedRequest.body.slice() }),
   });
   const response = await handler(request, HERE);
   const answer = response.headers.get(REFUSAL_HEADER);
@@ -138,17 +143,17 @@ function vote(from: number, to: number): Uint8Array {
   return encodeFrames([{ type: "message", message }]).slice(FRAME_HEADER_BYTES);
 }
 
-Deno.test("createHandler() opens a stream for a peer that proves itself, once for each proof", async () => {
+Deno.test("createPeerHandler() opens a stream for a peer that proves itself, once for each proof", async () => {
   const node = fixture();
-  const claim = await claimBy(node);
-  const proof = node.authenticator.prove(claim);
-  assertEquals(await ask(node, claim, proof), [200, null]);
-  assertEquals(await ask(node, claim, proof), [401, "stale_challenge"]);
+  const signedRequest = await claimBy(node);
+  const proof = node.authenticator.signRequest(signedRequest);
+  assertEquals(await ask(node, signedRequest, proof), [200, null]);
+  assertEquals(await ask(node, signedRequest, proof), [401, "stale_challenge"]);
   assertEquals(node.opened, ["1 main"]);
 });
 
-Deno.test("createHandler() refuses openings, and says why", async (t) => {
-  const cases: [string, Partial<Claim>, number, string][] = [
+Deno.test("createPeerHandler() refuses openings, and says why", async (t) => {
+  const cases: [string, Partial<SignedRequest>, number, string][] = [
     ["another cluster", { clusterId: "d" }, 403, "foreign_cluster"],
     ["another node", { to: 3 }, 421, "wrong_node"],
     ["its own id", { from: 2 }, 421, "wrong_node"],
@@ -173,27 +178,27 @@ Deno.test("createHandler() refuses openings, and says why", async (t) => {
   for (const [what, changes, status, reason] of cases) {
     await t.step(what, async () => {
       const node = fixture();
-      const claim = await claimBy(node, changes);
-      const proof = node.authenticator.prove(claim);
-      assertEquals(await ask(node, claim, proof), [status, reason]);
+      const signedRequest = await claimBy(node, changes);
+      const proof = node.authenticator.signRequest(signedRequest);
+      assertEquals(await ask(node, signedRequest, proof), [status, reason]);
       assertEquals(node.messages, []);
     });
   }
 });
 
-Deno.test("createHandler() refuses who does not know the secret", async () => {
+Deno.test("createPeerHandler() refuses who does not know the secret", async () => {
   const node = fixture();
-  const claim = await claimBy(node);
-  const forged = authenticatorOf(new TextEncoder().encode("other")).prove(
-    claim,
+  const signedRequest = await claimBy(node);
+  const forged = authenticatorOf(new TextEncoder().encode("other")).signRequest(
+    signedRequest,
   );
   for (const proof of [forged, NOTHING]) {
-    assertEquals(await ask(node, claim, proof), [401, "wrong_secret"]);
+    assertEquals(await ask(node, signedRequest, proof), [401, "wrong_secret"]);
   }
   assertEquals(node.opened, []);
 });
 
-Deno.test("createHandler() answers no web page, also not under a name that leads here for a moment", async (t) => {
+Deno.test("createPeerHandler() answers no web page, also not under a name that leads here for a moment", async (t) => {
   const cases: [string, string, Record<string, string>, number][] = [
     ["its name", "node2", {}, 204],
     ["its name in capitals", "NODE2:7400", {}, 204],
@@ -217,7 +222,7 @@ Deno.test("createHandler() answers no web page, also not under a name that leads
   }
 });
 
-Deno.test("createHandler() takes a message from whom it names, and no other body", async (t) => {
+Deno.test("createPeerHandler() takes a message from whom it names, and no other body", async (t) => {
   const cases: [string, Uint8Array, number][] = [
     ["a message of the caller", vote(1, 2), 204],
     ["a message of another node", vote(3, 2), 400],
@@ -230,22 +235,25 @@ Deno.test("createHandler() takes a message from whom it names, and no other body
     await t.step(what, async () => {
       const node = fixture();
       const asked = { method: "POST", path: MESSAGE_PATH, body };
-      const claim = await claimBy(node, asked);
-      const proof = node.authenticator.prove(claim);
-      const [answered] = await ask(node, claim, proof);
+      const signedRequest = await claimBy(node, asked);
+      const proof = node.authenticator.signRequest(signedRequest);
+      const [answered] = await ask(node, signedRequest, proof);
       assertEquals(answered, status);
       assertEquals(node.messages.length, status === 204 ? 1 : 0);
     });
   }
 });
 
-Deno.test("createHandler() does not wait for a body for ever, and serves no more than its bound at once", async () => {
+Deno.test("createPeerHandler() does not wait for a body for ever, and serves no more than its bound at once", async () => {
   const node = fixture();
-  const claim = await claimBy(node, { method: "POST", path: MESSAGE_PATH });
+  const signedRequest = await claimBy(node, {
+    method: "POST",
+    path: MESSAGE_PATH,
+  });
   const hanging = (): Promise<Response> => {
     const request = new Request(`http://node2${MESSAGE_PATH}`, {
       method: "POST",
-      headers: claimHeaders(claim, NOTHING),
+      headers: signedRequestHeaders(signedRequest, NOTHING),
       body: new ReadableStream(),
     });
     return Promise.resolve(node.handler(request, HERE));
@@ -257,31 +265,33 @@ Deno.test("createHandler() does not wait for a body for ever, and serves no more
   assert((await hanging().then((answer) => answer.status)) === 400);
 });
 
-Deno.test("createHandler() feeds a peer that proves itself, and says who feeds it", async () => {
+Deno.test("createPeerHandler() feeds a peer that proves itself, and says who feeds it", async () => {
   const node = fixture();
-  const ask = async (path: string, proof?: Proof): Promise<Response> => {
-    const claim = await claimBy(node, { method: "POST", path });
-    const headers = claimHeaders(
-      claim,
-      proof ?? node.authenticator.prove(claim),
+  const ask = async (path: string, proof?: AuthProof): Promise<Response> => {
+    const signedRequest = await claimBy(node, { method: "POST", path });
+    const headers = signedRequestHeaders(
+      signedRequest,
+      proof ?? node.authenticator.signRequest(signedRequest),
     );
     const request = new Request(`http://node2${path}`, {
       method: "POST",
       headers,
     });
     const response = await node.handler(request, HERE);
-    const answerer = { nodeId: 2, incarnation: 9, bootId: "b" };
-    const answer = proofIn(response.headers);
+    const responder = { nodeId: 2, incarnation: 9, bootId: "b" };
+    const answer = readProof(response.headers);
     if (response.ok) {
-      assert(node.authenticator.checkAnswer(claim, answerer, answer));
+      assert(
+        node.authenticator.verifyResponse(signedRequest, responder, answer),
+      );
     }
     return response;
   };
-  assertEquals(await (await ask(`${FEED_PATH}much`)).text(), "abc");
+  assertEquals(await (await ask(`${DOWNLOAD_PATH}much`)).text(), "abc");
   for (
     const [path, proof, status] of [
-      [`${FEED_PATH}other`, undefined, 503],
-      [`${FEED_PATH}much`, NOTHING, 401],
+      [`${DOWNLOAD_PATH}other`, undefined, 503],
+      [`${DOWNLOAD_PATH}much`, NOTHING, 401],
     ] as const
   ) {
     const response = await ask(path, proof);
@@ -298,19 +308,19 @@ Deno.test("who only says that it was a member learns nothing of the secret, and 
     ownIndex: () => 10,
     isCommitted: () => true,
     sign: (data) => signWith([pair], data),
-    onStranger: () => {},
+    onUnknownPeer: () => {},
   };
   const rest = { ...LIMITS, secret: () => TEST_SECRET, clock: systemClock() };
   const node = fixture(createAuthenticator({ ...rest, keys }));
-  const claim = await claimBy(node, { configurationIndex: 5 });
+  const signedRequest = await claimBy(node, { configurationIndex: 5 });
   const { status, headers } = await node.handler(
-    new Request(`http://node2${claim.path}`, {
-      headers: claimHeaders(claim, NOTHING),
+    new Request(`http://node2${signedRequest.path}`, {
+      headers: signedRequestHeaders(signedRequest, NOTHING),
     }),
     HERE,
   );
   assertEquals([status, headers.get(REFUSAL_HEADER)], [410, "removed"]);
-  const proof = proofIn(headers);
+  const proof = readProof(headers);
   assertEquals(proof.mac, "");
 
   // A member that has just come, of which node 2 has not heard: somebody between them has changed its index to 5.
@@ -319,18 +329,18 @@ Deno.test("who only says that it was a member learns nothing of the secret, and 
     ...rest,
     keys: { ...keys, memberOf: () => listed },
   });
-  const isBelieved = (asked: Claim): boolean =>
-    member.checkAnswer(asked, {
+  const isBelieved = (asked: SignedRequest): boolean =>
+    member.verifyResponse(asked, {
       nodeId: 2,
       incarnation: 9,
       bootId: "b",
       content: removedContent(asked),
     }, proof);
-  assertEquals(isBelieved(claim), true);
-  assertEquals(isBelieved({ ...claim, configurationIndex: 50 }), false);
+  assertEquals(isBelieved(signedRequest), true);
+  assertEquals(isBelieved({ ...signedRequest, configurationIndex: 50 }), false);
 });
 
-Deno.test("createHandler() serves a member while another address holds all the requests it may", async () => {
+Deno.test("createPeerHandler() serves a member while another address holds all the requests it may", async () => {
   const node = fixture();
   const stranger: Deno.ServeHandlerInfo = {
     ...HERE,
@@ -340,8 +350,12 @@ Deno.test("createHandler() serves a member while another address holds all the r
     const init = { method: "POST", body: new ReadableStream() };
     return node.handler(new Request("http://node2/", init), stranger);
   });
-  const claim = await claimBy(node);
-  const answer = await ask(node, claim, node.authenticator.prove(claim));
+  const signedRequest = await claimBy(node);
+  const answer = await ask(
+    node,
+    signedRequest,
+    node.authenticator.signRequest(signedRequest),
+  );
   await Promise.all(held);
   assertEquals(answer, [200, null]);
 });
@@ -351,7 +365,7 @@ for (
     incarnation: 6,
   }]] as const
 ) {
-  Deno.test(`createHandler() ends the open feed of a member that is ${what}`, async () => {
+  Deno.test(`createPeerHandler() ends the open feed of a member that is ${what}`, async () => {
     let listed: { incarnation: number } | null = { incarnation: 5 };
     const cancelled = Promise.withResolvers<void>();
     const feed = new ReadableStream<Uint8Array<ArrayBuffer>>({
@@ -360,11 +374,14 @@ for (
     });
     const node = fixture(undefined, {
       keys: { memberOf: () => listed },
-      onFeed: () => Promise.resolve(feed),
+      onDownload: () => Promise.resolve(feed),
     });
-    const [method, path] = ["POST", `${FEED_PATH}backup`];
-    const claim = await claimBy(node, { method, path });
-    const headers = claimHeaders(claim, node.authenticator.prove(claim));
+    const [method, path] = ["POST", `${DOWNLOAD_PATH}backup`];
+    const signedRequest = await claimBy(node, { method, path });
+    const headers = signedRequestHeaders(
+      signedRequest,
+      node.authenticator.signRequest(signedRequest),
+    );
     const request = new Request(`http://node2${path}`, { method, headers });
     const reader = (await node.handler(request, HERE)).body?.getReader();
     assert(reader);

@@ -1,7 +1,7 @@
 import { type Clock, messageOf } from "../../base/mod.ts";
-import type { Claim } from "./auth.ts";
-import { callPeer, orUntrusted, type PeerCall } from "./call.ts";
-import { askAcross, type Edge } from "./fault_injector.ts";
+import type { SignedRequest } from "./auth.ts";
+import { callPeer, type PeerCall, withTlsErrors } from "./call.ts";
+import { type FaultInjector, requestWithFaults } from "./fault_injector.ts";
 import { type Frame, FrameError, type HelloFrame } from "./frame.ts";
 import {
   createFrameDecoder,
@@ -10,18 +10,18 @@ import {
 } from "./frame_decoder.ts";
 import type { HttpTransportLimits } from "./limits.ts";
 import {
-  type LaneName,
-  type OpeningRefusal,
-  OpeningRefusedError,
+  type ChannelName,
+  type HandshakeRefusal,
+  HandshakeRefusedError,
   STREAM_PATH,
 } from "./peer_protocol.ts";
-import type { StreamLine } from "./stream_connection.ts";
+import type { StreamConnection } from "./stream_connection.ts";
 
 /** Which stream to open. */
-export interface OpeningOptions {
+export interface HandshakeOptions {
   readonly call: PeerCall;
-  readonly edge: Edge;
-  readonly lane: LaneName;
+  readonly injector: FaultInjector;
+  readonly lane: ChannelName;
   readonly limits: HttpTransportLimits;
   readonly clock: Clock;
 }
@@ -30,7 +30,7 @@ export interface OpeningOptions {
 export interface OpenedStream {
   readonly kind: "opened";
   /** The connection, which the caller must close. */
-  readonly line: StreamLine;
+  readonly line: StreamConnection;
   readonly hello: HelloFrame;
   /** The frames that arrived together with the hello. */
   readonly first: readonly Frame[];
@@ -38,13 +38,13 @@ export interface OpenedStream {
 }
 
 /** Why a handshake failed. */
-export type OpeningFailure =
+export type HandshakeFailure =
   /** Nothing listens at the peer's address. */
   | { readonly kind: "refused" }
   /** The peer refused this node, or failed authentication. */
   | {
     readonly kind: "turned_away";
-    readonly reason: OpeningRefusal;
+    readonly reason: HandshakeRefusal;
     readonly why: string;
   }
   /** A timeout or another failure that says nothing about the peer's process. */
@@ -58,25 +58,25 @@ export type OpeningFailure =
  * @returns The stream, or why there is none.
  */
 export async function openStream(
-  options: OpeningOptions,
+  options: HandshakeOptions,
   abort: AbortController,
-): Promise<OpenedStream | OpeningFailure> {
-  const { call, edge, limits, clock } = options;
+): Promise<OpenedStream | HandshakeFailure> {
+  const { call, injector, limits, clock } = options;
   const { signal } = abort;
-  const held: { line: StreamLine | null } = { line: null };
+  const held: { line: StreamConnection | null } = { line: null };
   const timer = clock.after(limits.openTimeoutMs, () => {
     const why = `The peer did not answer within ${limits.openTimeoutMs} ms`;
     abort.abort(new DOMException(why, "AbortError"));
   });
   try {
-    return await askAcross(edge, signal, async () => {
+    return await requestWithFaults(injector, signal, async () => {
       const { wire, address } = call;
-      held.line = await orUntrusted(
+      held.line = await withTlsErrors(
         wire,
         address,
         () => wire.connect(address, signal),
       );
-      return await ask(options, held.line, signal);
+      return await performHandshake(options, held.line, signal);
     });
   } catch (error) {
     held.line?.close();
@@ -84,7 +84,7 @@ export async function openStream(
       return { kind: "refused" };
     }
     const why = messageOf(error);
-    if (!(error instanceof OpeningRefusedError)) {
+    if (!(error instanceof HandshakeRefusedError)) {
       return { kind: "unanswered", why };
     }
     return { kind: "turned_away", reason: error.reason, why };
@@ -112,26 +112,26 @@ export function checkAddressed(call: PeerCall, frames: readonly Frame[]): void {
   }
 }
 
-async function ask(
-  { call, lane, limits }: OpeningOptions,
-  line: StreamLine,
+async function performHandshake(
+  { call, lane: channel, limits }: HandshakeOptions,
+  connection: StreamConnection,
   signal: AbortSignal,
 ): Promise<OpenedStream> {
-  const request = { method: "GET", path: `${STREAM_PATH}${lane}` } as const;
-  const { claim } = await callPeer(call, request, line, signal);
+  const request = { method: "GET", path: `${STREAM_PATH}${channel}` } as const;
+  const { signedRequest } = await callPeer(call, request, connection, signal);
   const decoder = createFrameDecoder(limits);
-  const [hello, first] = await readHello(line, decoder);
-  checkHello(call, claim, hello);
+  const [hello, first] = await readHello(connection, decoder);
+  checkHello(call, signedRequest, hello);
   checkAddressed(call, first);
-  return { kind: "opened", line, hello, first, decoder };
+  return { kind: "opened", line: connection, hello, first, decoder };
 }
 
 async function readHello(
-  line: StreamLine,
+  connection: StreamConnection,
   decoder: FrameDecoder,
 ): Promise<[HelloFrame, Frame[]]> {
   while (true) {
-    const chunk = await line.read();
+    const chunk = await connection.read();
     if (!chunk) throw new FrameError("Stream ended before its hello");
     const [hello, ...rest] = decodeChunk(decoder, chunk);
     if (hello === undefined) continue;
@@ -140,22 +140,28 @@ async function readHello(
   }
 }
 
-function checkHello(call: PeerCall, claim: Claim, hello: HelloFrame): void {
+function checkHello(
+  call: PeerCall,
+  signedRequest: SignedRequest,
+  hello: HelloFrame,
+): void {
   if (hello.clusterId !== call.self.clusterId) {
-    throw new OpeningRefusedError(
+    throw new HandshakeRefusedError(
       "foreign_cluster",
       "The peer belongs to another cluster",
     );
   }
   if (hello.nodeId !== call.peer) {
-    throw new OpeningRefusedError(
+    throw new HandshakeRefusedError(
       "wrong_node",
       `The peer is node ${hello.nodeId}`,
     );
   }
   const { proof: mac, signature } = hello;
-  if (!call.authenticator.checkAnswer(claim, hello, { mac, signature })) {
-    throw new OpeningRefusedError(
+  if (
+    !call.authenticator.verifyResponse(signedRequest, hello, { mac, signature })
+  ) {
+    throw new HandshakeRefusedError(
       "unproven",
       "The peer's hello failed authentication",
     );

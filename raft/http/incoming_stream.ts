@@ -3,34 +3,34 @@ import type { Frame, HelloFrame } from "./frame.ts";
 import { decodeChunk } from "./frame_decoder.ts";
 import {
   checkAddressed,
+  type HandshakeFailure,
+  type HandshakeOptions,
   type OpenedStream,
-  type OpeningFailure,
-  type OpeningOptions,
   openStream,
 } from "./handshake.ts";
 
 /** How a stream ended, or why its handshake failed. */
 export type StreamEnd =
-  | OpeningFailure
+  | HandshakeFailure
   /** The stream was established and then ended. */
   | { readonly kind: "broken"; readonly stoodMs: number; readonly why: string };
 
 /** The receiving end of a stream that this node opens. */
-export interface StreamIn {
-  readonly options: StreamInOptions;
+export interface IncomingStream {
+  readonly options: IncomingStreamOptions;
   /** Ends the stream. */
   readonly abort: AbortController;
   /** Whether the handshake has succeeded. */
-  standing: boolean;
+  established: boolean;
   // Counts ticks instead of time, so that a stalled local event loop does not make peers look silent.
   ticksSinceBytes: number;
   ticksSinceMessage: number;
 }
 
-/** Options for {@linkcode createStreamIn}. */
-export interface StreamInOptions extends OpeningOptions {
+/** Options for {@linkcode createIncomingStream}. */
+export interface IncomingStreamOptions extends HandshakeOptions {
   /** Called when the handshake succeeds. */
-  readonly onStanding: (hello: HelloFrame) => void;
+  readonly onEstablished: (hello: HelloFrame) => void;
   /** Receives frames whose sender and receiver were checked. */
   readonly onFrames: (frames: readonly Frame[]) => void;
 }
@@ -39,13 +39,15 @@ export interface StreamInOptions extends OpeningOptions {
  * Makes the receiving end of a stream.
  *
  * @param options The peer and the callbacks.
- * @returns The stream; start it with `runStream`.
+ * @returns The stream; start it with `runIncomingStream`.
  */
-export function createStreamIn(options: StreamInOptions): StreamIn {
+export function createIncomingStream(
+  options: IncomingStreamOptions,
+): IncomingStream {
   return {
     options,
     abort: new AbortController(),
-    standing: false,
+    established: false,
     ticksSinceBytes: 0,
     ticksSinceMessage: 0,
   };
@@ -57,16 +59,18 @@ export function createStreamIn(options: StreamInOptions): StreamIn {
  * @param stream The stream; it runs once.
  * @returns How it ended.
  */
-export async function runStream(stream: StreamIn): Promise<StreamEnd> {
+export async function runIncomingStream(
+  stream: IncomingStream,
+): Promise<StreamEnd> {
   const { options, abort } = stream;
-  let opened: OpenedStream | OpeningFailure | null = null;
+  let opened: OpenedStream | HandshakeFailure | null = null;
   try {
     opened = await openStream(options, abort);
     if (opened.kind !== "opened") return opened;
     const sinceMs = options.clock.nowMs();
-    stream.standing = true;
-    options.onStanding(opened.hello);
-    const why = await readOn(stream, opened);
+    stream.established = true;
+    options.onEstablished(opened.hello);
+    const why = await readUntilEnd(stream, opened);
     const stoodMs = options.clock.nowMs() - sinceMs;
     return { kind: "broken", stoodMs, why };
   } finally {
@@ -80,16 +84,16 @@ export async function runStream(stream: StreamIn): Promise<StreamEnd> {
  *
  * @param stream The stream.
  */
-export function tickStream(stream: StreamIn): void {
-  if (!stream.standing) return;
-  const { limits, lane } = stream.options;
+export function tickIncomingStream(stream: IncomingStream): void {
+  if (!stream.established) return;
+  const { limits, lane: channel } = stream.options;
   const { silenceMs, bulkIdleMs, pingIntervalMs } = limits;
   stream.ticksSinceBytes += 1;
   stream.ticksSinceMessage += 1;
   if (stream.ticksSinceBytes > Math.ceil(silenceMs / pingIntervalMs)) {
     end(stream, "The peer sent no data within the timeout");
   }
-  if (lane !== "bulk") return;
+  if (channel !== "bulk") return;
   if (stream.ticksSinceMessage > Math.ceil(bulkIdleMs / pingIntervalMs)) {
     end(stream, "The bulk stream was idle");
   }
@@ -100,23 +104,23 @@ export function tickStream(stream: StreamIn): void {
  *
  * @param stream The stream.
  */
-export function closeStream(stream: StreamIn): void {
+export function closeIncomingStream(stream: IncomingStream): void {
   end(stream, "The node closed the stream");
 }
 
-function end({ abort }: StreamIn, why: string): void {
+function end({ abort }: IncomingStream, why: string): void {
   abort.abort(new DOMException(why, "AbortError"));
 }
 
 /** Reads until the stream ends; returns why. */
-async function readOn(
-  stream: StreamIn,
+async function readUntilEnd(
+  stream: IncomingStream,
   { line, decoder, first }: OpenedStream,
 ): Promise<string> {
   const { signal } = stream.abort;
   let frames = first;
   while (true) {
-    take(stream, frames);
+    deliverFrames(stream, frames);
     try {
       const chunk = await line.read();
       if (signal.aborted) return messageOf(signal.reason);
@@ -129,10 +133,10 @@ async function readOn(
   }
 }
 
-function take(stream: StreamIn, frames: readonly Frame[]): void {
-  const { edge, onFrames } = stream.options;
+function deliverFrames(stream: IncomingStream, frames: readonly Frame[]): void {
+  const { injector, onFrames } = stream.options;
   // During an injected partition the stream must look silent.
-  if (edge.fault?.cutIn) return;
+  if (injector.fault?.cutIn) return;
   stream.ticksSinceBytes = 0;
   if (frames.length === 0 || stream.abort.signal.aborted) return;
   if (frames.some((frame) => frame.type === "message")) {

@@ -29,7 +29,7 @@ export interface MemberKeys {
   /** Signs with every key pair that this node still has: a peer that was offline may know only an older one. */
   sign(data: Uint8Array): string;
   /** Called on contact with an unknown member or an unknown key. */
-  onStranger(): void;
+  onUnknownPeer(): void;
 }
 
 /** A member's key pair in its stored form. */

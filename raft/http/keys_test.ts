@@ -1,6 +1,10 @@
 import { assert, assertEquals } from "@std/assert";
 import { systemClock } from "../../base/mod.ts";
-import { type Authenticator, type Claim, createAuthenticator } from "./auth.ts";
+import {
+  type Authenticator,
+  createAuthenticator,
+  type SignedRequest,
+} from "./auth.ts";
 import {
   createKeyPair,
   type KeyPair,
@@ -32,7 +36,7 @@ function endOf(
     ownIndex: () => index,
     isCommitted: () => isCommitted,
     sign: (data) => signWith(pairs, data),
-    onStranger: () => strangers += 1,
+    onUnknownPeer: () => strangers += 1,
   };
   const auth = createAuthenticator({
     secret: () => new TextEncoder().encode(secret),
@@ -51,7 +55,7 @@ const CASES: readonly [
   what: string,
   caller: Omit<End, "members">,
   server: Partial<End>,
-  claim: Partial<Claim>,
+  claim: Partial<SignedRequest>,
   want: string,
 ][] = [
   ["a member", { pairs: [ONE] }, {}, {}, "member"],
@@ -132,16 +136,25 @@ const CASES: readonly [
 ];
 
 for (const [what, caller, server, changes, want] of CASES) {
-  Deno.test(`check() takes ${what} for ${want}`, () => {
+  Deno.test(`verifyRequest() takes ${what} for ${want}`, () => {
     const one = endOf({ members: BOTH, ...caller });
     const two = endOf({ members: BOTH, pairs: [TWO], ...server });
-    const claim = claimFor(two.auth, changes);
-    assertEquals(two.auth.check(claim, one.auth.prove(claim)), want);
+    const signedRequest = claimFor(two.auth, changes);
+    assertEquals(
+      two.auth.verifyRequest(
+        signedRequest,
+        one.auth.signRequest(signedRequest),
+      ),
+      want,
+    );
     assertEquals(two.strangers(), want === "unknown_member" ? 1 : 0);
   });
 }
 
-function claimFor(server: Authenticator, changes: Partial<Claim> = {}): Claim {
+function claimFor(
+  server: Authenticator,
+  changes: Partial<SignedRequest> = {},
+): SignedRequest {
   return {
     method: "GET",
     path: "/raft/v1/stream/main",
@@ -159,17 +172,20 @@ function claimFor(server: Authenticator, changes: Partial<Claim> = {}): Claim {
   };
 }
 
-Deno.test("check() refuses a signed claim that says another version or configuration", () => {
+Deno.test("verifyRequest() refuses a signed claim that says another version or configuration", () => {
   const one = endOf({ members: BOTH, pairs: [ONE] });
   const two = endOf({ members: BOTH, pairs: [TWO] });
-  const claim = claimFor(two.auth);
-  const proof = one.auth.prove(claim);
+  const signedRequest = claimFor(two.auth);
+  const proof = one.auth.signRequest(signedRequest);
   for (const change of [{ version: 1 }, { configurationIndex: 9 }]) {
-    assertEquals(two.auth.check({ ...claim, ...change }, proof), "wrong_key");
+    assertEquals(
+      two.auth.verifyRequest({ ...signedRequest, ...change }, proof),
+      "wrong_key",
+    );
   }
 });
 
-Deno.test("checkAnswer() believes a member's key, also where that has a newer one, and nobody with the secret alone", () => {
+Deno.test("verifyResponse() believes a member's key, also where that has a newer one, and nobody with the secret alone", () => {
   const one = endOf({ members: BOTH, pairs: [ONE] });
   const answers: [End, number, boolean][] = [
     [{ members: BOTH, pairs: [TWO] }, 22, true],
@@ -180,18 +196,21 @@ Deno.test("checkAnswer() believes a member's key, also where that has a newer on
   ];
   for (const [end, incarnation, want] of answers) {
     const { auth } = endOf(end);
-    const claim = claimFor(auth);
-    const answerer = { nodeId: 2, incarnation, bootId: "b2" };
-    const proof = auth.proveAnswer(claim, answerer);
-    assertEquals(one.auth.checkAnswer(claim, answerer, proof), want);
+    const signedRequest = claimFor(auth);
+    const responder = { nodeId: 2, incarnation, bootId: "b2" };
+    const proof = auth.signResponse(signedRequest, responder);
+    assertEquals(
+      one.auth.verifyResponse(signedRequest, responder, proof),
+      want,
+    );
   }
   assertEquals(one.strangers(), 3);
 
   // Who knows nobody yet has the secret only.
   const newcomer = endOf({ members: {}, pairs: [ONE] });
   const { auth } = endOf({ members: BOTH, pairs: [TWO] });
-  const claim = claimFor(auth);
-  const answerer = { nodeId: 2, incarnation: 22, bootId: "b2" };
-  const proof = auth.proveAnswer(claim, answerer);
-  assert(newcomer.auth.checkAnswer(claim, answerer, proof));
+  const signedRequest = claimFor(auth);
+  const responder = { nodeId: 2, incarnation: 22, bootId: "b2" };
+  const proof = auth.signResponse(signedRequest, responder);
+  assert(newcomer.auth.verifyResponse(signedRequest, responder, proof));
 });

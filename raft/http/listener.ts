@@ -1,7 +1,7 @@
 import type { HostAndPort } from "./address.ts";
 
 /** An HTTP server that the transport owns. */
-export interface Listener {
+export interface PeerListener {
   /** The listen address. */
   readonly address: HostAndPort;
   /** Closes the server and all its connections. */
@@ -18,7 +18,7 @@ export interface Listener {
 export function listenAt(
   where: HostAndPort,
   handler: Deno.ServeHandler,
-): Listener {
+): PeerListener {
   const abort = new AbortController();
   const server = Deno.serve(
     { ...where, signal: abort.signal, onListen: () => {} },

@@ -10,10 +10,14 @@
  * @module
  */
 export { formatAddress, type HostAndPort, parseAddress } from "./address.ts";
-export { createClearWire, type LineVersion, type PeerWire } from "./dialer.ts";
-export type { FeedPatience } from "./download.ts";
+export {
+  createPlaintextDialer,
+  type PeerDialer,
+  type PeerHttpVersion,
+} from "./dialer.ts";
+export type { PeerDownloadOptions } from "./download.ts";
 export type { PeerFault } from "./fault.ts";
-export type { CallHandler, CallingNode, FeedHandler } from "./handler.ts";
+export type { CallHandler, CallingNode, DownloadHandler } from "./handler.ts";
 export {
   createKeyPair,
   type KeyPair,
@@ -23,18 +27,21 @@ export {
   signWith,
 } from "./keys.ts";
 export * from "./limits.ts";
-export type { Listener } from "./listener.ts";
-export type { CalledPeer, CallPatience } from "./named_call.ts";
+export type { PeerListener } from "./listener.ts";
+export type { CalledPeer, NamedCallOptions } from "./named_call.ts";
 export {
-  createLine,
-  type LineRequest,
-  type PeerLine,
+  createPeerConnection,
+  type PeerConnection,
+  type PeerConnectionRequest,
 } from "./peer_connection.ts";
 export {
+  type HandshakeRefusal,
+  HandshakeRefusedError,
   isStreamPath,
-  type OpeningRefusal,
-  OpeningRefusedError,
 } from "./peer_protocol.ts";
 export type { PeerStats } from "./peer_stats.ts";
-export { createStreamLine, type StreamLine } from "./stream_connection.ts";
+export {
+  createStreamConnection,
+  type StreamConnection,
+} from "./stream_connection.ts";
 export * from "./transport.ts";

@@ -1,15 +1,15 @@
 import type { Clock } from "../../base/mod.ts";
 import type { NodeId } from "../core/mod.ts";
 import { parseAddress } from "./address.ts";
-import type { Authenticator, Claim } from "./auth.ts";
-import { answererIn, askNodeId, callPeer } from "./call.ts";
-import type { PeerWire } from "./dialer.ts";
-import type { PeerLine } from "./peer_connection.ts";
+import type { Authenticator, SignedRequest } from "./auth.ts";
+import { callPeer, fetchNodeId, responderOf } from "./call.ts";
+import type { PeerDialer } from "./dialer.ts";
+import type { PeerConnection } from "./peer_connection.ts";
 import {
   CALL_PATH,
-  OpeningRefusedError,
-  proofIn,
-  type Self,
+  HandshakeRefusedError,
+  type PeerIdentity,
+  readProof,
 } from "./peer_protocol.ts";
 
 /** The target of a call. */
@@ -21,7 +21,7 @@ export interface CalledPeer {
 }
 
 /** The timeout and abort signal of a call. */
-export interface CallPatience {
+export interface NamedCallOptions {
   /** The timeout of the whole call. */
   readonly timeoutMs: number;
   /**
@@ -33,10 +33,10 @@ export interface CallPatience {
 }
 
 /** The identity and dependencies with which this node calls peers. */
-export interface Caller {
-  readonly self: Self;
+export interface PeerCaller {
+  readonly self: PeerIdentity;
   readonly authenticator: Authenticator;
-  readonly wire: PeerWire;
+  readonly wire: PeerDialer;
   readonly clock: Clock;
 }
 
@@ -49,15 +49,15 @@ export interface Caller {
  * @param body The request body; under 1 KiB, or Deno's client stalls.
  * @param patience The timeout and abort signal.
  * @returns The response body.
- * @throws {OpeningRefusedError} If the peer refused the call or failed authentication.
+ * @throws {HandshakeRefusedError} If the peer refused the call or failed authentication.
  * @throws {TypeError} When the connection failed.
  */
 export async function callByName(
-  caller: Caller,
+  caller: PeerCaller,
   peer: CalledPeer,
   name: string,
   body: Uint8Array<ArrayBuffer>,
-  { timeoutMs, signal }: CallPatience,
+  { timeoutMs, signal }: NamedCallOptions,
 ): Promise<Uint8Array> {
   const { self, authenticator, wire, clock } = caller;
   const address = parseAddress(peer.address);
@@ -72,29 +72,30 @@ export async function callByName(
   const end = (): void => abort.abort(signal?.reason);
   signal?.addEventListener("abort", end);
   if (signal?.aborted) end();
-  let line: PeerLine | null = null;
+  let connection: PeerConnection | null = null;
   try {
-    line = await wire.dial(address, "h2", abort.signal);
-    const id = peer.id ?? await askNodeId(wire, address, line, abort.signal);
+    connection = await wire.dial(address, "h2", abort.signal);
+    const id = peer.id ??
+      await fetchNodeId(wire, address, connection, abort.signal);
     const call = { self, peer: id, address, authenticator, wire };
     const request = {
       method: "POST",
       path: `${CALL_PATH}${name}`,
       body,
     } as const;
-    const { response, claim } = await callPeer(
+    const { response, signedRequest } = await callPeer(
       call,
       request,
-      line,
+      connection,
       abort.signal,
     );
     const content = await response.bytes();
-    checkProof(caller, claim, response.headers, content);
+    verifyResponseProof(caller, signedRequest, response.headers, content);
     return content;
   } finally {
     timer.cancel();
     signal?.removeEventListener("abort", end);
-    line?.close();
+    connection?.close();
   }
 }
 
@@ -102,24 +103,26 @@ export async function callByName(
  * Verifies that a response comes from the peer that was called.
  *
  * @param caller This node.
- * @param claim The request.
+ * @param signedRequest The request.
  * @param headers The response headers.
  * @param content The response body; null if the proof covers only the responder.
- * @throws {OpeningRefusedError} If the proof is invalid.
+ * @throws {HandshakeRefusedError} If the proof is invalid.
  */
-export function checkProof(
-  { authenticator }: Caller,
-  claim: Claim,
+export function verifyResponseProof(
+  { authenticator }: PeerCaller,
+  signedRequest: SignedRequest,
   headers: Headers,
   content: Uint8Array | null,
 ): void {
-  const answerer = {
-    ...answererIn(claim, headers),
+  const responder = {
+    ...responderOf(signedRequest, headers),
     ...content === null ? {} : { content },
   };
-  if (authenticator.checkAnswer(claim, answerer, proofIn(headers))) return;
-  throw new OpeningRefusedError(
+  if (
+    authenticator.verifyResponse(signedRequest, responder, readProof(headers))
+  ) return;
+  throw new HandshakeRefusedError(
     "unproven",
-    `Node ${claim.to} did not prove who it is`,
+    `Node ${signedRequest.to} did not prove who it is`,
   );
 }

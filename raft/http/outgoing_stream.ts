@@ -1,32 +1,32 @@
-import type { RawAnswer, RawLine } from "../../base/mod.ts";
+import type { RawConnection, RawResponse } from "../../base/mod.ts";
 import { encodeFrames } from "./encode.ts";
 import type { HelloFrame } from "./frame.ts";
 import type { SendQueue } from "./queue.ts";
 
 /** The sending end of one stream: the body of a response. */
-export interface Outlet {
-  readonly options: OutletOptions;
+export interface OutgoingStream {
+  readonly options: OutgoingStreamOptions;
   /** The destination of the bytes; null until a body or connection is attached. */
-  sink: OutletSink | null;
+  sink: ByteSink | null;
   /** Resolves the reader's pending pull; null if there is none. */
-  answerPull: (() => void) | null;
+  resolvePull: (() => void) | null;
   /** Whether this turn's frames are about to be written. */
   scheduled: boolean;
   open: boolean;
   /** Whether the hello was written. */
-  greeted: boolean;
+  helloSent: boolean;
   /** How many writes there were so far. */
   writes: number;
 }
 
 /** The destination of an outgoing stream's bytes. */
-export interface OutletSink {
+export interface ByteSink {
   enqueue(bytes: Uint8Array<ArrayBuffer>): void;
   close(): void;
 }
 
-/** Options for {@linkcode createOutlet}. */
-export interface OutletOptions {
+/** Options for {@linkcode createOutgoingStream}. */
+export interface OutgoingStreamOptions {
   /** The first frame. */
   readonly hello: HelloFrame;
   /** The frames to send. This stream is the queue's only consumer. */
@@ -45,14 +45,16 @@ export interface OutletOptions {
  * @param options The hello, the queue and the write size.
  * @returns The stream, without a sink yet.
  */
-export function createOutlet(options: OutletOptions): Outlet {
+export function createOutgoingStream(
+  options: OutgoingStreamOptions,
+): OutgoingStream {
   return {
     options,
     sink: null,
-    answerPull: null,
+    resolvePull: null,
     scheduled: false,
     open: true,
-    greeted: false,
+    helloSent: false,
     writes: 0,
   };
 }
@@ -60,38 +62,41 @@ export function createOutlet(options: OutletOptions): Outlet {
 /**
  * Creates the response body that the peer reads.
  *
- * @param outlet The stream, without a sink yet.
+ * @param outgoing The stream, without a sink yet.
  * @returns The body.
  */
-export function bodyOf(
-  outlet: Outlet,
+export function createStreamBody(
+  outgoing: OutgoingStream,
 ): ReadableStream<Uint8Array<ArrayBuffer>> {
   return new ReadableStream<Uint8Array<ArrayBuffer>>({
     start: (controller) => {
-      outlet.sink = controller;
+      outgoing.sink = controller;
     },
-    pull: () => pullOutlet(outlet),
-    cancel: () => endOutlet(outlet),
+    pull: () => pullOutgoingStream(outgoing),
+    cancel: () => endOutgoingStream(outgoing),
   }, { highWaterMark: 0 });
 }
 
 /**
  * Writes the stream directly to a connection instead of a response body.
  *
- * @param outlet The stream, without a sink yet.
+ * @param outgoing The stream, without a sink yet.
  * @param line The connection.
  * @returns The callbacks for the connection's events.
  */
-export function beginOn(outlet: Outlet, line: RawLine): RawAnswer {
+export function attachRawConnection(
+  outgoing: OutgoingStream,
+  line: RawConnection,
+): RawResponse {
   let hasRoom = false;
   const fill = (): void => {
-    while (outlet.open && hasRoom) {
-      if (write(outlet)) continue;
-      outlet.answerPull = fill;
+    while (outgoing.open && hasRoom) {
+      if (write(outgoing)) continue;
+      outgoing.resolvePull = fill;
       return;
     }
   };
-  outlet.sink = {
+  outgoing.sink = {
     enqueue: (bytes) => {
       hasRoom = line.write(bytes);
     },
@@ -100,81 +105,83 @@ export function beginOn(outlet: Outlet, line: RawLine): RawAnswer {
   return {
     hasRoom: () => {
       // A newer stream on the channel may have replaced this one before the connection was ready.
-      if (!outlet.open) return line.end();
+      if (!outgoing.open) return line.end();
       hasRoom = true;
       fill();
     },
-    ended: () => endOutlet(outlet),
+    ended: () => endOutgoingStream(outgoing),
   };
 }
 
 /**
  * Handles the reader's pull.
  *
- * @param outlet The stream.
+ * @param outgoing The stream.
  * @returns A promise for the next write, or undefined if there is no need to wait.
  */
-export function pullOutlet(outlet: Outlet): Promise<void> | undefined {
-  if (!outlet.open || write(outlet)) return;
+export function pullOutgoingStream(
+  outgoing: OutgoingStream,
+): Promise<void> | undefined {
+  if (!outgoing.open || write(outgoing)) return;
   return new Promise<void>((resolve) => {
-    outlet.answerPull = resolve;
+    outgoing.resolvePull = resolve;
   });
 }
 
 /**
  * Schedules a write. Frames queued in the same turn are sent together.
  *
- * @param outlet The stream.
+ * @param outgoing The stream.
  */
-export function wakeOutlet(outlet: Outlet): void {
-  if (outlet.scheduled || outlet.answerPull === null) return;
-  outlet.scheduled = true;
-  queueMicrotask(() => flush(outlet));
+export function wakeOutgoingStream(outgoing: OutgoingStream): void {
+  if (outgoing.scheduled || outgoing.resolvePull === null) return;
+  outgoing.scheduled = true;
+  queueMicrotask(() => flush(outgoing));
 }
 
 /**
  * Handles the reader's disconnect, and drops the queued frames.
  *
- * @param outlet The stream.
+ * @param outgoing The stream.
  */
-export function endOutlet(outlet: Outlet): void {
-  if (!outlet.open) return;
-  outlet.open = false;
-  outlet.options.queue.clear();
-  outlet.answerPull?.();
-  outlet.answerPull = null;
-  outlet.options.onClosed();
+export function endOutgoingStream(outgoing: OutgoingStream): void {
+  if (!outgoing.open) return;
+  outgoing.open = false;
+  outgoing.options.queue.clear();
+  outgoing.resolvePull?.();
+  outgoing.resolvePull = null;
+  outgoing.options.onClosed();
 }
 
 /**
  * Closes the stream and drops the queued frames.
  *
- * @param outlet The stream.
+ * @param outgoing The stream.
  */
-export function closeOutlet(outlet: Outlet): void {
-  if (!outlet.open) return;
-  endOutlet(outlet);
-  outlet.sink?.close();
+export function closeOutgoingStream(outgoing: OutgoingStream): void {
+  if (!outgoing.open) return;
+  endOutgoingStream(outgoing);
+  outgoing.sink?.close();
 }
 
-function flush(outlet: Outlet): void {
-  outlet.scheduled = false;
-  const answer = outlet.answerPull;
-  if (!outlet.open || answer === null) return;
-  if (outlet.options.queue.length() === 0) return;
+function flush(outgoing: OutgoingStream): void {
+  outgoing.scheduled = false;
+  const answer = outgoing.resolvePull;
+  if (!outgoing.open || answer === null) return;
+  if (outgoing.options.queue.length() === 0) return;
   // Clear it first: enqueue() can run the reader synchronously, and the reader can cancel.
-  outlet.answerPull = null;
-  write(outlet);
+  outgoing.resolvePull = null;
+  write(outgoing);
   answer();
 }
 
 /** Writes the hello or the next queued frames. Returns whether it wrote anything. */
-function write(outlet: Outlet): boolean {
-  const { hello, queue, maxChunkBytes } = outlet.options;
-  if (outlet.greeted && queue.length() === 0) return false;
-  const frames = outlet.greeted ? queue.take(maxChunkBytes) : [hello];
-  outlet.greeted = true;
-  outlet.writes += 1;
-  outlet.sink?.enqueue(encodeFrames(frames));
+function write(outgoing: OutgoingStream): boolean {
+  const { hello, queue, maxChunkBytes } = outgoing.options;
+  if (outgoing.helloSent && queue.length() === 0) return false;
+  const frames = outgoing.helloSent ? queue.take(maxChunkBytes) : [hello];
+  outgoing.helloSent = true;
+  outgoing.writes += 1;
+  outgoing.sink?.enqueue(encodeFrames(frames));
   return true;
 }

@@ -1,17 +1,17 @@
 import { assertEquals } from "@std/assert";
-import { present, type RawLine, seededRandom } from "../../base/mod.ts";
+import { present, type RawConnection, seededRandom } from "../../base/mod.ts";
 import { sampleMessage } from "../../testing/raft/http/sample_messages_kit.ts";
 import type { Frame, HelloFrame } from "./frame.ts";
 import { createFrameDecoder, decodeChunk } from "./frame_decoder.ts";
 import {
-  beginOn,
-  bodyOf,
-  closeOutlet,
-  createOutlet,
-  endOutlet,
-  type Outlet,
-  pullOutlet,
-  wakeOutlet,
+  attachRawConnection,
+  closeOutgoingStream,
+  createOutgoingStream,
+  createStreamBody,
+  endOutgoingStream,
+  type OutgoingStream,
+  pullOutgoingStream,
+  wakeOutgoingStream,
 } from "./outgoing_stream.ts";
 import { createSendQueue, type SendQueue } from "./queue.ts";
 
@@ -27,7 +27,7 @@ const HELLO: HelloFrame = {
 
 interface Bare {
   readonly queue: SendQueue;
-  readonly outlet: Outlet;
+  readonly outlet: OutgoingStream;
   readonly closed: () => number;
 }
 
@@ -37,7 +37,7 @@ interface Fixture extends Bare {
 
 function fixture(): Fixture {
   const bare = bareFixture();
-  return { ...bare, body: bodyOf(bare.outlet) };
+  return { ...bare, body: createStreamBody(bare.outlet) };
 }
 
 function bareFixture(): Bare {
@@ -47,13 +47,13 @@ function bareFixture(): Bare {
     maxMessages: 100,
     maxUrgentMessages: 100,
   });
-  const outlet = createOutlet({
+  const outgoing = createOutgoingStream({
     hello: HELLO,
     queue,
     maxChunkBytes: 1000,
     onClosed: () => closed += 1,
   });
-  return { queue, outlet, closed: () => closed };
+  return { queue, outlet: outgoing, closed: () => closed };
 }
 
 function append(): Frame {
@@ -62,8 +62,8 @@ function append(): Frame {
   return { type: "message", message };
 }
 
-Deno.test("createOutlet() greets first, and writes what one turn queues at once", async () => {
-  const { queue, outlet, body } = fixture();
+Deno.test("createOutgoingStream() greets first, and writes what one turn queues at once", async () => {
+  const { queue, outlet: outgoing, body } = fixture();
   const reader = body.getReader();
   const decoder = createFrameDecoder({ maxFrameBytes: 10_000 });
   const read = async (): Promise<Frame[]> =>
@@ -73,61 +73,61 @@ Deno.test("createOutlet() greets first, and writes what one turn queues at once"
   await Promise.resolve();
   for (let at = 0; at < 3; at++) {
     queue.offer(append());
-    wakeOutlet(outlet);
+    wakeOutgoingStream(outgoing);
   }
   assertEquals((await next).length, 3);
-  closeOutlet(outlet);
+  closeOutgoingStream(outgoing);
   assertEquals((await reader.read()).done, true);
 });
 
-Deno.test("createOutlet() takes nothing from the queue before the reader asks", async () => {
-  const { queue, outlet, body } = fixture();
+Deno.test("createOutgoingStream() takes nothing from the queue before the reader asks", async () => {
+  const { queue, outlet: outgoing, body } = fixture();
   queue.offer(append());
-  wakeOutlet(outlet);
+  wakeOutgoingStream(outgoing);
   await Promise.resolve();
-  assertEquals([queue.length(), outlet.writes], [1, 0]);
+  assertEquals([queue.length(), outgoing.writes], [1, 0]);
   await body.cancel();
 });
 
-Deno.test("createOutlet() drops what waits and tells once, whichever end closes", async () => {
+Deno.test("createOutgoingStream() drops what waits and tells once, whichever end closes", async () => {
   for (const end of ["reader", "writer"]) {
-    const { queue, outlet, body, closed } = fixture();
+    const { queue, outlet: outgoing, body, closed } = fixture();
     queue.offer(append());
     if (end === "reader") await body.cancel();
-    closeOutlet(outlet);
-    closeOutlet(outlet);
-    wakeOutlet(outlet);
+    closeOutgoingStream(outgoing);
+    closeOutgoingStream(outgoing);
+    wakeOutgoingStream(outgoing);
     assertEquals([queue.length(), queue.dropped(), closed()], [0, 1, 1]);
   }
 });
 
-Deno.test("createOutlet() bears a reader that cancels while a write hands it the bytes", async () => {
-  const { queue, outlet, closed } = fixture();
-  await pullOutlet(outlet);
+Deno.test("createOutgoingStream() bears a reader that cancels while a write hands it the bytes", async () => {
+  const { queue, outlet: outgoing, closed } = fixture();
+  await pullOutgoingStream(outgoing);
   let chunks = 0;
-  outlet.sink = {
+  outgoing.sink = {
     enqueue: () => {
       chunks += 1;
-      endOutlet(outlet);
+      endOutgoingStream(outgoing);
     },
     close: () => {
       throw new TypeError("A cancelled stream cannot be closed");
     },
   };
-  const pulled = pullOutlet(outlet);
+  const pulled = pullOutgoingStream(outgoing);
   queue.offer(append());
-  wakeOutlet(outlet);
+  wakeOutgoingStream(outgoing);
   queue.offer(append());
   await pulled;
-  closeOutlet(outlet);
-  await pullOutlet(outlet);
-  assertEquals([chunks, outlet.writes, closed()], [1, 2, 1]);
-  assertEquals([queue.length(), outlet.answerPull], [0, null]);
+  closeOutgoingStream(outgoing);
+  await pullOutgoingStream(outgoing);
+  assertEquals([chunks, outgoing.writes, closed()], [1, 2, 1]);
+  assertEquals([queue.length(), outgoing.resolvePull], [0, null]);
 });
 
 /** A connection that has room for so many writes. */
 function createLine(room: number): {
-  readonly line: RawLine;
+  readonly line: RawConnection;
   readonly frames: Frame[];
   leave(room: number): void;
   isEnded(): boolean;
@@ -155,66 +155,66 @@ function createLine(room: number): {
   };
 }
 
-Deno.test("beginOn() greets once there is room, and writes what one turn queues at once", async () => {
-  const { queue, outlet } = bareFixture();
+Deno.test("attachRawConnection() greets once there is room, and writes what one turn queues at once", async () => {
+  const { queue, outlet: outgoing } = bareFixture();
   const { line, frames, isEnded } = createLine(Infinity);
-  const answer = beginOn(outlet, line);
+  const answer = attachRawConnection(outgoing, line);
   assertEquals(frames, []);
   answer.hasRoom();
   assertEquals(frames, [HELLO]);
   for (let at = 0; at < 3; at++) {
     queue.offer(append());
-    wakeOutlet(outlet);
+    wakeOutgoingStream(outgoing);
   }
   await Promise.resolve();
-  assertEquals([frames.length, outlet.writes], [4, 2]);
-  closeOutlet(outlet);
+  assertEquals([frames.length, outgoing.writes], [4, 2]);
+  closeOutgoingStream(outgoing);
   assertEquals(isEnded(), true);
 });
 
-Deno.test("beginOn() ends a connection whose stream was closed before it began", () => {
-  const { outlet } = bareFixture();
+Deno.test("attachRawConnection() ends a connection whose stream was closed before it began", () => {
+  const { outlet: outgoing } = bareFixture();
   const { line, frames, isEnded } = createLine(Infinity);
-  closeOutlet(outlet);
-  const answer = beginOn(outlet, line);
+  closeOutgoingStream(outgoing);
+  const answer = attachRawConnection(outgoing, line);
   answer.hasRoom();
   answer.ended();
   assertEquals([frames, isEnded()], [[], true]);
 });
 
-Deno.test("beginOn() leaves in the queue what the connection has no room for, and goes on when it has", async () => {
-  const { queue, outlet } = bareFixture();
+Deno.test("attachRawConnection() leaves in the queue what the connection has no room for, and goes on when it has", async () => {
+  const { queue, outlet: outgoing } = bareFixture();
   const { line, frames, leave } = createLine(1);
-  const answer = beginOn(outlet, line);
+  const answer = attachRawConnection(outgoing, line);
   answer.hasRoom();
   queue.offer(append());
-  wakeOutlet(outlet);
+  wakeOutgoingStream(outgoing);
   await Promise.resolve();
   assertEquals([frames.length, queue.length()], [1, 1]);
   leave(2);
   answer.hasRoom();
   assertEquals([frames.length, queue.length()], [2, 0]);
   for (let at = 0; at < 40; at++) queue.offer(append());
-  wakeOutlet(outlet);
+  wakeOutgoingStream(outgoing);
   await Promise.resolve();
   // A write gathers a thousand bytes, less than all of them take.
-  assertEquals([outlet.writes, queue.length() > 0], [3, true]);
+  assertEquals([outgoing.writes, queue.length() > 0], [3, true]);
   leave(Infinity);
   answer.hasRoom();
   assertEquals([frames.length, queue.length()], [42, 0]);
 });
 
-Deno.test("beginOn() drops what waits and tells once, whichever end closes", () => {
+Deno.test("attachRawConnection() drops what waits and tells once, whichever end closes", () => {
   for (const end of ["reader", "writer"]) {
-    const { queue, outlet, closed } = bareFixture();
+    const { queue, outlet: outgoing, closed } = bareFixture();
     const { line, frames } = createLine(1);
-    const answer = beginOn(outlet, line);
+    const answer = attachRawConnection(outgoing, line);
     answer.hasRoom();
     queue.offer(append());
-    if (end === "writer") closeOutlet(outlet);
+    if (end === "writer") closeOutgoingStream(outgoing);
     answer.ended();
     answer.hasRoom();
-    closeOutlet(outlet);
+    closeOutgoingStream(outgoing);
     assertEquals([queue.length(), closed(), frames.length], [0, 1, 1]);
   }
 });

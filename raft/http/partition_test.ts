@@ -2,12 +2,12 @@ import { assert, assertEquals, assertThrows } from "@std/assert";
 import { freePort, seededRandom } from "../../base/mod.ts";
 import { sampleMessage } from "../../testing/raft/http/sample_messages_kit.ts";
 import {
-  askByHand,
   introduce,
   proveHello,
-  type TestNode,
-  until,
+  sendRawRequest,
+  type TransportTestNode,
   untilConnected,
+  untilTransport,
   withNodes,
 } from "../../testing/raft/http/transport_kit.ts";
 import type { Message } from "../core/mod.ts";
@@ -40,7 +40,7 @@ function message(kind: Message["kind"], from: number, to: number): Message {
 
 /** Two nodes that receive from each other. */
 async function withPair(
-  run: (a: TestNode, b: TestNode) => Promise<void>,
+  run: (a: TransportTestNode, b: TransportTestNode) => Promise<void>,
 ): Promise<void> {
   await withNodes([{ limits: LIMITS }, { limits: LIMITS }], async (a, b) => {
     introduce([a, b]);
@@ -49,27 +49,30 @@ async function withPair(
   });
 }
 
-function receives(node: TestNode, from: number): boolean {
+function receives(node: TransportTestNode, from: number): boolean {
   const peer = node.transport.stats().get(from);
   return peer !== undefined && peer.receivingSinceMs !== null;
 }
 
-function dropped(node: TestNode, to: number): number {
+function dropped(node: TransportTestNode, to: number): number {
   return node.transport.stats().get(to)?.droppedMessages ?? 0;
 }
 
-async function untilApart(a: TestNode, b: TestNode): Promise<void> {
-  await until(
+async function untilApart(
+  a: TransportTestNode,
+  b: TransportTestNode,
+): Promise<void> {
+  await untilTransport(
     "both are silent",
     () => !receives(a, b.id) && !receives(b, a.id),
   );
 }
 
 /** Probes, and returns what was told. */
-async function probed(node: TestNode, peer: number): Promise<string> {
+async function probed(node: TransportTestNode, peer: number): Promise<string> {
   const told = node.evidence.length;
   node.transport.probe(peer);
-  await until("the probe's end", () => node.evidence.length > told);
+  await untilTransport("the probe's end", () => node.evidence.length > told);
   return node.evidence.at(-1) ?? "";
 }
 
@@ -82,7 +85,7 @@ Deno.test("setFault() cuts two nodes apart from either end, without evidence tha
         if (at.some((id) => id === 2)) b.transport.setFault(1, CUT);
         await untilApart(a, b);
         const uncut = [a, b].filter(({ id }) => !at.some((one) => one === id));
-        await until("no vote is carried", () => {
+        await untilTransport("no vote is carried", () => {
           a.transport.send(message("vote", 1, 2));
           b.transport.send(message("vote", 2, 1));
           return uncut.every((node) => dropped(node, 3 - node.id) > 5);
@@ -108,7 +111,10 @@ Deno.test("setFault() drops what waits and what is sent across a cut, and heals"
     await untilConnected([a, b]);
     a.transport.send(message("heartbeat", 1, 2));
     b.transport.send(message("heartbeat", 2, 1));
-    await until("both hear", () => a.messages.length + b.messages.length >= 2);
+    await untilTransport(
+      "both hear",
+      () => a.messages.length + b.messages.length >= 2,
+    );
     assertEquals(a.messages, [message("heartbeat", 2, 1)]);
     assertEquals(b.messages, [message("heartbeat", 1, 2)]);
   });
@@ -123,11 +129,11 @@ Deno.test("setFault() hides that a peer's process is gone, until the cut heals",
     await untilConnected([a, b]);
     a.transport.setFault(2, CUT);
     await b.transport.stop();
-    await until("its stream is over", () => !receives(a, 2));
+    await untilTransport("its stream is over", () => !receives(a, 2));
     assertEquals(await probed(a, 2), "present 2");
     assert(!a.evidence.includes("gone 2"), a.evidence.join());
     a.transport.setFault(2, null);
-    await until("it is gone", () => a.evidence.includes("gone 2"));
+    await untilTransport("it is gone", () => a.evidence.includes("gone 2"));
   });
 });
 
@@ -135,9 +141,9 @@ Deno.test("setFault() cuts one way only", async () => {
   await withPair(async (a, b) => {
     a.transport.setFault(2, { cutOut: true });
     a.transport.send(message("heartbeat", 1, 2));
-    await until("the other hears nothing", () => !receives(b, 1));
+    await untilTransport("the other hears nothing", () => !receives(b, 1));
     b.transport.send(message("heartbeat", 2, 1));
-    await until("it is heard", () => a.messages.length === 1);
+    await untilTransport("it is heard", () => a.messages.length === 1);
     assert(receives(a, 2));
     assertEquals([b.messages, b.evidence], [[], ["present 1"]]);
 
@@ -145,9 +151,9 @@ Deno.test("setFault() cuts one way only", async () => {
     await untilConnected([a, b]);
     a.transport.setFault(2, { cutIn: true });
     b.transport.send(message("append", 2, 1));
-    await until("it hears nothing", () => !receives(a, 2));
+    await untilTransport("it hears nothing", () => !receives(a, 2));
     a.transport.send(message("append", 1, 2));
-    await until("the other hears", () => b.messages.length === 1);
+    await untilTransport("the other hears", () => b.messages.length === 1);
     assert(receives(b, 1));
     assertEquals([a.messages.length, a.refusals], [1, []]);
   });
@@ -161,13 +167,13 @@ Deno.test("setFault() loses messages on streams that stand", async () => {
     // A ping that was sent after it has been answered: it has come, and was lost.
     for (let trips = 0; trips < 2; trips++) {
       const before = b.transport.stats().get(1)?.rttMs;
-      await until("a round trip", () => {
+      await untilTransport("a round trip", () => {
         return b.transport.stats().get(1)?.rttMs !== before;
       });
     }
     a.transport.setFault(2, null);
     a.transport.send(message("heartbeat", 1, 2));
-    await until("it is heard", () => b.messages.length > 0);
+    await untilTransport("it is heard", () => b.messages.length > 0);
     assertEquals(b.messages, [message("heartbeat", 1, 2)]);
     assertEquals(a.messages, []);
   });
@@ -182,7 +188,7 @@ Deno.test("setFault() holds messages up, in order and both ways", async () => {
       b.transport.send(message(kind, 2, 1));
     }
     assertEquals(a.transport.stats().get(2)?.queuedMessages, 0);
-    await until("all have come", () => {
+    await untilTransport("all have come", () => {
       return a.messages.length === 3 && b.messages.length === 3;
     });
     assertEquals(a.messages.map(({ kind }) => kind), [...kinds]);
@@ -197,7 +203,7 @@ Deno.test("setFault() holds for a peer that comes later, and refuses what is out
     introduce([a, b]);
     a.transport.send(message("vote", 1, 2));
     b.transport.send(message("vote", 2, 1));
-    await until("its vote is not carried", () => dropped(b, 1) > 0);
+    await untilTransport("its vote is not carried", () => dropped(b, 1) > 0);
     assertEquals([a.evidence, b.evidence], [[], []]);
     assertEquals([a.messages, b.messages], [[], []]);
   });
@@ -219,7 +225,7 @@ Deno.test("setFault() keeps a request from a peer that could not answer it", asy
     a.transport.setFault(2, { cutIn: true });
     a.transport.setPeers(new Map([[2, b.address]]));
     a.transport.send(message("vote", 1, 2));
-    await until("it is given up", () => dropped(a, 2) > 0);
+    await untilTransport("it is given up", () => dropped(a, 2) > 0);
     assertEquals(b.messages, []);
   });
 });
@@ -274,10 +280,13 @@ Deno.test("setFault() lets no stream stand whose opening was under way", async (
 });
 
 /** Hands a node a message of node 2 in a request; returns the answer's status. */
-async function post(node: TestNode, message: Message): Promise<number> {
+async function post(
+  node: TransportTestNode,
+  message: Message,
+): Promise<number> {
   const body = encodeFrames([{ type: "message", message }])
     .slice(FRAME_HEADER_BYTES);
-  const { status } = await askByHand(node.transport, {
+  const { status } = await sendRawRequest(node.transport, {
     method: "POST",
     path: MESSAGE_PATH,
     body,

@@ -2,41 +2,41 @@ import { invariant } from "../../base/mod.ts";
 import type { Message, NodeId } from "../core/mod.ts";
 import type { HostAndPort } from "./address.ts";
 import {
-  closeLane,
-  createLane,
-  type Lane,
-  openLane,
-  sendOn,
-  tickLane,
+  type Channel,
+  closeChannel,
+  createChannel,
+  openChannel,
+  sendOnChannel,
+  tickChannel,
 } from "./channel.ts";
 import type { PeerContext } from "./context.ts";
 import { withDeadline } from "./deadline.ts";
-import { frameWeightBytes } from "./encode.ts";
+import { estimateFrameBytes } from "./encode.ts";
 import type { PeerFault } from "./fault.ts";
 import {
-  closeEdge,
-  createEdge,
-  type Edge,
-  passIn,
-  passOut,
-  reachAcross,
-  setEdgeFault,
+  closeFaultInjector,
+  createFaultInjector,
+  type FaultInjector,
+  probeWithFaults,
+  receiveWithFaults,
+  sendWithFaults,
+  setInjectedFault,
 } from "./fault_injector.ts";
 import type { Frame, HelloFrame } from "./frame.ts";
-import type { Outlet } from "./outgoing_stream.ts";
-import type { LaneName } from "./peer_protocol.ts";
+import type { OutgoingStream } from "./outgoing_stream.ts";
+import type { ChannelName } from "./peer_protocol.ts";
 import {
   createReceiver,
-  hurryReceiver,
-  moveReceiver,
-  noteTurnedAway,
   type Receiver,
+  reconnectReceiver,
+  reportHandshakeRefusal,
+  setReceiverAddress,
   tickReceiver,
 } from "./receiver.ts";
 import {
-  type Courier,
-  createCourier,
-  sendByCourier,
+  createRequestSender,
+  type RequestSender,
+  sendInRequest,
 } from "./request_sender.ts";
 import { createTasks, type Tasks } from "./tasks.ts";
 
@@ -44,14 +44,14 @@ import { createTasks, type Tasks } from "./tasks.ts";
 export interface Peer {
   readonly context: PeerContext;
   readonly id: NodeId;
-  readonly edge: Edge;
+  readonly injector: FaultInjector;
   readonly stopping: AbortController;
   readonly tasks: Tasks;
   /** The sending side, by channel. */
-  readonly lanes: Readonly<Record<LaneName, Lane>>;
+  readonly channels: Readonly<Record<ChannelName, Channel>>;
   /** The receiving side. */
   readonly receiver: Receiver;
-  readonly courier: Courier;
+  readonly requestSender: RequestSender;
   /** The peer's address; null for a node that only calls this one. */
   address: HostAndPort | null;
   /** Whether a probe is under way. */
@@ -76,8 +76,8 @@ export function createPeer(
 ): Peer {
   const stopping = new AbortController();
   const tasks = createTasks();
-  const edge = createEdge(context, fault);
-  const shared = { context, peer: id, edge, tasks };
+  const injector = createFaultInjector(context, fault);
+  const shared = { context, peer: id, injector, tasks };
   const receiver = createReceiver({
     ...shared,
     onMessage: (message) => deliver(peer, message),
@@ -86,21 +86,21 @@ export function createPeer(
     },
     answer: (frame) => sendControl(peer, frame),
   });
-  const courier = createCourier({
+  const sender = createRequestSender({
     ...shared,
     stopping: stopping.signal,
-    onTurnedAway: ({ reason, message }) =>
-      noteTurnedAway(receiver, reason, message),
+    onRefused: ({ reason, message }) =>
+      reportHandshakeRefusal(receiver, reason, message),
   });
   const peer: Peer = {
     context,
     id,
-    edge,
+    injector,
     stopping,
     tasks,
-    lanes: createLanes(context, edge),
+    channels: createChannels(context, injector),
     receiver,
-    courier,
+    requestSender: sender,
     address: null,
     probing: false,
     droppedMessages: 0,
@@ -115,29 +115,29 @@ export function createPeer(
  * @param peer The peer.
  * @param address The address; null if the peer is no longer a member.
  */
-export function movePeer(peer: Peer, address: HostAndPort | null): void {
+export function setPeerAddress(peer: Peer, address: HostAndPort | null): void {
   const isSame = address?.hostname === peer.address?.hostname &&
     address?.port === peer.address?.port;
   if (peer.stopping.signal.aborted || isSame) return;
   peer.address = address;
-  moveReceiver(peer.receiver, address);
+  setReceiverAddress(peer.receiver, address);
 }
 
 /**
  * Accepts a stream that the peer opened, and closes the channel's previous one.
  *
  * @param peer The peer.
- * @param lane The stream's channel.
+ * @param channel The stream's channel.
  * @param hello The first frame to send.
  * @returns The stream's sending end.
  */
 export function acceptStream(
   peer: Peer,
-  lane: LaneName,
+  channel: ChannelName,
   hello: HelloFrame,
-): Outlet {
-  if (lane === "main") hurryReceiver(peer.receiver);
-  return openLane(peer.lanes[lane], hello);
+): OutgoingStream {
+  if (channel === "main") reconnectReceiver(peer.receiver);
+  return openChannel(peer.channels[channel], hello);
 }
 
 /**
@@ -146,8 +146,13 @@ export function acceptStream(
  * @param peer The peer that sent it.
  * @param message The message.
  */
-export function takeRequest(peer: Peer, message: Message): void {
-  passIn(peer.edge, { type: "message", message }, peer, deliverFrame);
+export function receivePostedMessage(peer: Peer, message: Message): void {
+  receiveWithFaults(
+    peer.injector,
+    { type: "message", message },
+    peer,
+    deliverFrame,
+  );
 }
 
 /**
@@ -160,12 +165,12 @@ export function sendToPeer(peer: Peer, message: Message): void {
   if (peer.stopping.signal.aborted) return;
   const frame: Frame = { type: "message", message };
   const { maxFrameBytes } = peer.context.limits;
-  if (frameWeightBytes(frame) > maxFrameBytes) {
+  if (estimateFrameBytes(frame) > maxFrameBytes) {
     peer.droppedMessages += 1;
     const why = `Dropped one ${message.kind} over ${maxFrameBytes} bytes`;
     return peer.context.onTrouble(peer.id, why);
   }
-  passOut(peer.edge, frame, peer, route);
+  sendWithFaults(peer.injector, frame, peer, route);
 }
 
 /**
@@ -174,7 +179,7 @@ export function sendToPeer(peer: Peer, message: Message): void {
  * @param peer The peer.
  * @param data The application's payload.
  */
-export function noteToPeer(peer: Peer, data: Uint8Array): void {
+export function sendNoteToPeer(peer: Peer, data: Uint8Array): void {
   invariant(
     data.length <= peer.context.limits.maxNoteBytes,
     `a note has at most ${peer.context.limits.maxNoteBytes} bytes, got ${data.length}`,
@@ -201,8 +206,8 @@ export function probePeer(peer: Peer): void {
  */
 export function tickPeer(peer: Peer): void {
   const nowMs = peer.context.clock.nowMs();
-  tickLane(peer.lanes.main, nowMs);
-  tickLane(peer.lanes.bulk, nowMs);
+  tickChannel(peer.channels.main, nowMs);
+  tickChannel(peer.channels.bulk, nowMs);
   askForBulk(peer);
   tickReceiver(peer.receiver);
 }
@@ -217,10 +222,10 @@ export function setPeerFault(
   peer: Peer,
   fault: Required<PeerFault> | null,
 ): void {
-  setEdgeFault(peer.edge, fault);
+  setInjectedFault(peer.injector, fault);
   if (!fault?.cutOut) return;
-  peer.lanes.main.queue.clear();
-  peer.lanes.bulk.queue.clear();
+  peer.channels.main.queue.clear();
+  peer.channels.bulk.queue.clear();
 }
 
 /**
@@ -228,9 +233,9 @@ export function setPeerFault(
  *
  * @param peer The peer.
  */
-export function endLanes({ lanes }: Peer): void {
-  closeLane(lanes.main);
-  closeLane(lanes.bulk);
+export function closeChannels({ channels }: Peer): void {
+  closeChannel(channels.main);
+  closeChannel(channels.bulk);
 }
 
 /**
@@ -239,8 +244,8 @@ export function endLanes({ lanes }: Peer): void {
  * @param peer The peer.
  * @returns True if it has no address, no outgoing stream and no running task.
  */
-export function isForgotten({ address, lanes, tasks }: Peer): boolean {
-  return address === null && !isOpen(lanes.main) && !isOpen(lanes.bulk) &&
+export function isPeerUnused({ address, channels, tasks }: Peer): boolean {
+  return address === null && !isOpen(channels.main) && !isOpen(channels.bulk) &&
     tasks.count() === 0;
 }
 
@@ -251,16 +256,16 @@ export function isForgotten({ address, lanes, tasks }: Peer): boolean {
  */
 export async function stopPeer(peer: Peer): Promise<void> {
   peer.stopping.abort();
-  closeEdge(peer.edge);
-  moveReceiver(peer.receiver, null);
-  endLanes(peer);
+  closeFaultInjector(peer.injector);
+  setReceiverAddress(peer.receiver, null);
+  closeChannels(peer);
   await peer.tasks.settled();
 }
 
-function createLanes(
+function createChannels(
   { limits }: PeerContext,
-  edge: Edge,
-): Readonly<Record<LaneName, Lane>> {
+  injector: FaultInjector,
+): Readonly<Record<ChannelName, Channel>> {
   const { maxUrgentMessages } = limits;
   const main = {
     maxBytes: limits.maxQueueBytes,
@@ -273,13 +278,13 @@ function createLanes(
     maxUrgentMessages,
   };
   return {
-    main: createLane(limits, main, edge),
-    bulk: createLane(limits, bulk, edge),
+    main: createChannel(limits, main, injector),
+    bulk: createChannel(limits, bulk, injector),
   };
 }
 
-function isOpen(lane: Lane): boolean {
-  return lane.outlet !== null;
+function isOpen(channel: Channel): boolean {
+  return channel.stream !== null;
 }
 
 function deliverFrame(peer: Peer, frame: Frame): void {
@@ -294,46 +299,46 @@ function deliver(peer: Peer, message: Message): void {
 
 /** Sends a frame on the main channel, on the bulk channel or in a request. */
 function route(peer: Peer, frame: Frame): void {
-  const { main } = peer.lanes;
+  const { main } = peer.channels;
   if (frame.type !== "message") {
-    if (isOpen(main)) sendOn(main, frame);
+    if (isOpen(main)) sendOnChannel(main, frame);
     return;
   }
   const { message } = frame;
   if (message.kind === "snapshot_chunk") return sendBulk(peer, frame);
-  if (isOpen(main)) return sendOn(main, frame);
-  sendByCourier(peer.courier, peer.address, message);
+  if (isOpen(main)) return sendOnChannel(main, frame);
+  sendInRequest(peer.requestSender, peer.address, message);
 }
 
 function sendBulk(peer: Peer, frame: Frame): void {
-  const { main, bulk } = peer.lanes;
+  const { main, bulk } = peer.channels;
   if (!isOpen(bulk) && !isOpen(main)) {
     peer.droppedMessages += 1;
     return;
   }
   const isFirst = bulk.queue.length() === 0;
-  sendOn(bulk, frame);
+  sendOnChannel(bulk, frame);
   if (isFirst) askForBulk(peer);
 }
 
 function askForBulk(peer: Peer): void {
-  const { bulk } = peer.lanes;
+  const { bulk } = peer.channels;
   if (isOpen(bulk) || bulk.queue.length() === 0) return;
   sendControl(peer, { type: "want_bulk" });
 }
 
 function sendControl(peer: Peer, frame: Frame): void {
-  passOut(peer.edge, frame, peer, route);
+  sendWithFaults(peer.injector, frame, peer, route);
 }
 
 async function probe(peer: Peer, address: HostAndPort): Promise<void> {
-  const { context, id, edge } = peer;
+  const { context, id, injector } = peer;
   peer.probing = true;
   const reached = await withDeadline(
     context.clock,
     context.limits.probeTimeoutMs,
     peer.stopping.signal,
-    (signal) => reachAcross(edge, address, signal),
+    (signal) => probeWithFaults(injector, address, signal),
   );
   peer.probing = false;
   if (peer.stopping.signal.aborted) return;

@@ -1,22 +1,22 @@
 import { formatAddress, type HostAndPort } from "./address.ts";
 
 /** An HTTP request on a peer connection. */
-export interface LineRequest {
+export interface PeerConnectionRequest {
   readonly method: "GET" | "POST";
   readonly headers: Headers;
   readonly body?: Uint8Array<ArrayBuffer>;
 }
 
 /** A single-purpose connection to one peer. The code that opens it must close it. */
-export interface PeerLine {
+export interface PeerConnection {
   /**
    * Sends a request for a path.
    *
    * @param signal Aborts the request and the reading of its response.
    */
-  ask(
+  request(
     path: string,
-    request: LineRequest,
+    request: PeerConnectionRequest,
     signal: AbortSignal,
   ): Promise<Response>;
   close(): void;
@@ -30,14 +30,14 @@ export interface PeerLine {
  * @param client The client; it is closed with the connection.
  * @returns The connection.
  */
-export function createLine(
+export function createPeerConnection(
   scheme: "http" | "https",
   address: HostAndPort,
   client: Deno.HttpClient,
-): PeerLine {
+): PeerConnection {
   const origin = `${scheme}://${formatAddress(address)}`;
   return {
-    ask: (path, request, signal) =>
+    request: (path, request, signal) =>
       fetch(origin + path, { ...request, signal, redirect: "error", client }),
     close: () => client.close(),
   };

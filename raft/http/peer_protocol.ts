@@ -1,5 +1,5 @@
 import type { Incarnation, NodeId } from "../core/mod.ts";
-import type { Claim, Proof } from "./auth.ts";
+import type { AuthProof, SignedRequest } from "./auth.ts";
 import { isNodeId } from "./bytes.ts";
 
 /**
@@ -9,7 +9,7 @@ import { isNodeId } from "./bytes.ts";
 export const WIRE_VERSION = 2;
 
 /** The identity that a node presents to its peers. */
-export interface Self {
+export interface PeerIdentity {
   readonly clusterId: string;
   readonly nodeId: NodeId;
   readonly incarnation: Incarnation;
@@ -18,13 +18,13 @@ export interface Self {
 }
 
 /** The two channels between a pair of nodes. Snapshot chunks use `bulk`, so they never delay other messages. */
-export const LANES = ["main", "bulk"] as const;
+export const CHANNELS = ["main", "bulk"] as const;
 
-/** One of {@linkcode LANES}. */
-export type LaneName = typeof LANES[number];
+/** One of {@linkcode CHANNELS}. */
+export type ChannelName = typeof CHANNELS[number];
 
 /** Why a peer refused this node, or failed authentication itself. */
-export type OpeningRefusal =
+export type HandshakeRefusal =
   /** The peer belongs to another cluster. */
   | "foreign_cluster"
   /** Another node answers at that address. */
@@ -52,8 +52,8 @@ export type OpeningRefusal =
   /** One end rejects the other's certificate. */
   | "untrusted";
 
-/** The text of each {@linkcode OpeningRefusal}, for the refused node. */
-export const OPENING_REFUSALS: Readonly<Record<OpeningRefusal, string>> = {
+/** The text of each {@linkcode HandshakeRefusal}, for the refused node. */
+export const HANDSHAKE_REFUSALS: Readonly<Record<HandshakeRefusal, string>> = {
   foreign_cluster: "it belongs to another cluster",
   wrong_node: "another node answers there",
   wrong_name:
@@ -72,13 +72,15 @@ export const OPENING_REFUSALS: Readonly<Record<OpeningRefusal, string>> = {
 };
 
 /**
- * Whether a text is a {@linkcode OpeningRefusal}.
+ * Whether a text is a {@linkcode HandshakeRefusal}.
  *
  * @param text The text.
  * @returns True for a known reason.
  */
-export function isOpeningRefusal(text: string | null): text is OpeningRefusal {
-  return text !== null && Object.hasOwn(OPENING_REFUSALS, text);
+export function isHandshakeRefusal(
+  text: string | null,
+): text is HandshakeRefusal {
+  return text !== null && Object.hasOwn(HANDSHAKE_REFUSALS, text);
 }
 
 /** The path that issues challenges. */
@@ -90,7 +92,7 @@ export const STREAM_PATH = "/raft/v1/stream/";
 /** The path prefix of named calls. */
 export const CALL_PATH = "/raft/v1/call/";
 /** The path prefix of downloads, whose bodies are too large for a call. */
-export const FEED_PATH = "/raft/v1/feed/";
+export const DOWNLOAD_PATH = "/raft/v1/feed/";
 /**
  * Whether a path belongs to a stream's handshake.
  *
@@ -104,7 +106,7 @@ export function isStreamPath(path: string): boolean {
 /** The header with the responder's id, for callers that know only its address. */
 export const NODE_HEADER = "raft-node";
 /** The headers that identify the responder. */
-export const ANSWER_HEADERS = {
+export const RESPONDER_HEADERS = {
   incarnation: "raft-incarnation",
   bootId: "raft-boot",
 } as const;
@@ -116,20 +118,20 @@ export const PROOF_HEADER = "raft-proof";
 const SIGNATURE_HEADER = "raft-signature";
 /** The header that carries the {@linkcode WIRE_VERSION} of a request or response. */
 export const VERSION_HEADER = "raft-version";
-/** The header that carries a {@linkcode OpeningRefusal}. */
+/** The header that carries a {@linkcode HandshakeRefusal}. */
 export const REFUSAL_HEADER = "raft-refusal";
 
 /** Thrown when a peer refused this node, or failed authentication itself. */
-export class OpeningRefusedError extends Error {
-  override readonly name = "OpeningRefusedError";
+export class HandshakeRefusedError extends Error {
+  override readonly name = "HandshakeRefusedError";
   /** The reason code. */
-  readonly reason: OpeningRefusal;
+  readonly reason: HandshakeRefusal;
 
   /**
    * @param reason The reason code.
    * @param message The error text.
    */
-  constructor(reason: OpeningRefusal, message: string) {
+  constructor(reason: HandshakeRefusal, message: string) {
     super(message);
     this.reason = reason;
   }
@@ -138,21 +140,24 @@ export class OpeningRefusedError extends Error {
 /**
  * Encodes a request's signed fields and proof as headers.
  *
- * @param claim The signed fields.
+ * @param signedRequest The signed fields.
  * @param proof Its proof.
  * @returns The headers. A web page cannot send them across origins without a CORS preflight.
  */
-export function claimHeaders(claim: Claim, proof: Proof): Headers {
+export function signedRequestHeaders(
+  signedRequest: SignedRequest,
+  proof: AuthProof,
+): Headers {
   return new Headers({
-    "raft-cluster": encodeURIComponent(claim.clusterId),
-    "raft-from": String(claim.from),
-    "raft-incarnation": String(claim.incarnation),
-    "raft-boot": claim.bootId,
-    "raft-to": String(claim.to),
-    "raft-nonce": claim.nonce,
-    "raft-configuration": String(claim.configurationIndex),
-    [VERSION_HEADER]: String(claim.version),
-    [CHALLENGE_HEADER]: claim.challenge,
+    "raft-cluster": encodeURIComponent(signedRequest.clusterId),
+    "raft-from": String(signedRequest.from),
+    "raft-incarnation": String(signedRequest.incarnation),
+    "raft-boot": signedRequest.bootId,
+    "raft-to": String(signedRequest.to),
+    "raft-nonce": signedRequest.nonce,
+    "raft-configuration": String(signedRequest.configurationIndex),
+    [VERSION_HEADER]: String(signedRequest.version),
+    [CHALLENGE_HEADER]: signedRequest.challenge,
     ...proofHeaders(proof),
   });
 }
@@ -163,7 +168,7 @@ export function claimHeaders(claim: Claim, proof: Proof): Headers {
  * @param proof The proof of a request or an answer.
  */
 export function proofHeaders(
-  { mac, signature }: Proof,
+  { mac, signature }: AuthProof,
 ): Readonly<Record<string, string>> {
   return { [PROOF_HEADER]: mac, [SIGNATURE_HEADER]: signature };
 }
@@ -173,7 +178,7 @@ export function proofHeaders(
  *
  * @param headers Its headers.
  */
-export function proofIn(headers: Headers): Proof {
+export function readProof(headers: Headers): AuthProof {
   return {
     mac: headers.get(PROOF_HEADER) ?? "",
     signature: headers.get(SIGNATURE_HEADER) ?? "",
@@ -185,7 +190,7 @@ export function proofIn(headers: Headers): Proof {
  *
  * @param headers The headers of a request or an answer.
  */
-export function versionIn(headers: Headers): number {
+export function readWireVersion(headers: Headers): number {
   return numberIn(headers, VERSION_HEADER) || 1;
 }
 
@@ -209,7 +214,10 @@ function clusterIn(headers: Headers): string | null {
  * @param body The body's bytes.
  * @returns The fields, or null if one is missing or invalid.
  */
-export function claimOf(request: Request, body: Uint8Array): Claim | null {
+export function signedRequestOf(
+  request: Request,
+  body: Uint8Array,
+): SignedRequest | null {
   const { headers } = request;
   const clusterId = clusterIn(headers);
   const from = numberIn(headers, "raft-from");
@@ -230,7 +238,7 @@ export function claimOf(request: Request, body: Uint8Array): Claim | null {
     to,
     nonce,
     challenge: headers.get(CHALLENGE_HEADER) ?? "",
-    version: versionIn(headers),
+    version: readWireVersion(headers),
     configurationIndex: numberIn(headers, "raft-configuration") || 0,
     body,
   };

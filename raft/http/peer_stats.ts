@@ -29,17 +29,17 @@ export interface PeerStats {
  * @param peer The peer.
  * @returns A copy of the current values.
  */
-export function statsOf(peer: Peer): PeerStats {
-  const { address, receiver, courier } = peer;
-  const { main, bulk } = peer.lanes;
+export function peerStatsOf(peer: Peer): PeerStats {
+  const { address, receiver, requestSender: sender } = peer;
+  const { main, bulk } = peer.channels;
   return {
     address: address === null ? null : formatAddress(address),
     receivingSinceMs: receiver.sinceMs,
-    sending: main.outlet !== null,
-    sendingBulk: bulk.outlet !== null,
+    sending: main.stream !== null,
+    sendingBulk: bulk.stream !== null,
     queuedMessages: main.queue.length() + bulk.queue.length(),
     queuedBytes: main.queue.bytes() + bulk.queue.bytes(),
-    droppedMessages: peer.droppedMessages + courier.droppedMessages +
+    droppedMessages: peer.droppedMessages + sender.droppedMessages +
       main.queue.dropped() + bulk.queue.dropped(),
     receivedMessages: peer.receivedMessages,
     rttMs: receiver.rttMs,

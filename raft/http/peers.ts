@@ -2,13 +2,13 @@ import type { NodeId } from "../core/mod.ts";
 import { parseAddress } from "./address.ts";
 import type { PeerContext } from "./context.ts";
 import { faultFrom, type PeerFault } from "./fault.ts";
-import { closeEdge } from "./fault_injector.ts";
+import { closeFaultInjector } from "./fault_injector.ts";
 import {
+  closeChannels,
   createPeer,
-  endLanes,
-  isForgotten,
-  movePeer,
+  isPeerUnused,
   type Peer,
+  setPeerAddress,
   setPeerFault,
   stopPeer,
   tickPeer,
@@ -42,10 +42,10 @@ export function createPeers(context: PeerContext): Peers {
  * @param id The peer's id.
  * @returns The peer; null for an unlisted node beyond `maxStrangers`.
  */
-export function admitPeer(peers: Peers, id: NodeId): Peer | null {
+export function getOrCreatePeer(peers: Peers, id: NodeId): Peer | null {
   const known = peers.byId.get(id);
   if (known !== undefined) return known;
-  if (!peers.addresses.has(id) && !hasRoomForStranger(peers)) return null;
+  if (!peers.addresses.has(id) && !hasRoomForUnlisted(peers)) return null;
   const peer = createPeer(peers.context, id, peers.faults.get(id) ?? null);
   peers.byId.set(id, peer);
   return peer;
@@ -57,18 +57,18 @@ export function admitPeer(peers: Peers, id: NodeId): Peer | null {
  * @param peers The table.
  * @param addresses The addresses by id; this node's own is ignored.
  */
-export function movePeers(
+export function setPeerAddresses(
   peers: Peers,
   addresses: ReadonlyMap<NodeId, string>,
 ): void {
   peers.addresses = addresses;
   for (const [id, peer] of peers.byId) {
-    if (!addresses.has(id)) movePeer(peer, null);
+    if (!addresses.has(id)) setPeerAddress(peer, null);
   }
   for (const [id, address] of addresses) {
     if (id === peers.context.self.nodeId) continue;
-    const peer = admitPeer(peers, id);
-    if (peer !== null) movePeer(peer, parseAddress(address));
+    const peer = getOrCreatePeer(peers, id);
+    if (peer !== null) setPeerAddress(peer, parseAddress(address));
   }
 }
 
@@ -99,7 +99,7 @@ export function setFaultOf(
  * @param id The peer's id.
  * @returns Whether either way is cut.
  */
-export function isCutApart({ faults }: Peers, id: NodeId): boolean {
+export function isPartitionedFrom({ faults }: Peers, id: NodeId): boolean {
   const fault = faults.get(id);
   return fault !== undefined && (fault.cutIn || fault.cutOut);
 }
@@ -112,10 +112,10 @@ export function isCutApart({ faults }: Peers, id: NodeId): boolean {
 export function tickPeers({ byId, context: { keys } }: Peers): void {
   for (const [id, peer] of byId) {
     // Deferred to the tick, because a leader that removes itself still needs the responses to its last entry.
-    if (keys !== null && keys.memberOf(id) === null) endLanes(peer);
+    if (keys !== null && keys.memberOf(id) === null) closeChannels(peer);
     tickPeer(peer);
-    if (!isForgotten(peer)) continue;
-    closeEdge(peer.edge);
+    if (!isPeerUnused(peer)) continue;
+    closeFaultInjector(peer.injector);
     byId.delete(id);
   }
 }
@@ -129,7 +129,7 @@ export async function stopPeers({ byId }: Peers): Promise<void> {
   await Promise.all([...byId.values()].map(stopPeer));
 }
 
-function hasRoomForStranger({ byId, addresses, context }: Peers): boolean {
+function hasRoomForUnlisted({ byId, addresses, context }: Peers): boolean {
   const strangers = [...byId.keys()].filter((id) => !addresses.has(id));
   return strangers.length < context.limits.maxStrangers;
 }

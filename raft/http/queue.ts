@@ -1,5 +1,5 @@
 import type { Frame, MessageFrame } from "./frame.ts";
-import { frameWeightBytes } from "./encode.ts";
+import { estimateFrameBytes } from "./encode.ts";
 
 /** The capacity of a {@linkcode SendQueue}. */
 export interface SendQueueLimits {
@@ -63,7 +63,7 @@ export function createSendQueue(limits: SendQueueLimits): SendQueue {
   }
 
   function offerOrdered(frame: Frame): void {
-    const weight = frameWeightBytes(frame);
+    const weight = estimateFrameBytes(frame);
     if (
       ordered.length >= limits.maxMessages ||
       orderedBytes + weight > limits.maxBytes
@@ -79,7 +79,7 @@ export function createSendQueue(limits: SendQueueLimits): SendQueue {
     let count = 0;
     let sum = 0;
     for (const frame of frames) {
-      const weight = frameWeightBytes(frame);
+      const weight = estimateFrameBytes(frame);
       if (count > 0 && sum + weight > maxBytes) break;
       count += 1;
       sum += weight;

@@ -2,7 +2,7 @@ import { assertEquals } from "@std/assert";
 import { seededRandom } from "../../base/mod.ts";
 import { sampleMessage } from "../../testing/raft/http/sample_messages_kit.ts";
 import type { Message } from "../core/mod.ts";
-import { frameWeightBytes } from "./encode.ts";
+import { estimateFrameBytes } from "./encode.ts";
 import type { Frame } from "./frame.ts";
 import { createSendQueue, type SendQueue } from "./queue.ts";
 
@@ -51,7 +51,7 @@ Deno.test("offer() drops the oldest when what is urgent is full", () => {
 
 Deno.test("offer() takes no more bytes than the limit", () => {
   const frames = Array.from({ length: 5 }, () => frame("append"));
-  const weights = frames.slice(0, 4).map(frameWeightBytes);
+  const weights = frames.slice(0, 4).map(estimateFrameBytes);
   const queue = createSendQueue({
     maxBytes: weights.reduce((sum, weight) => sum + weight),
     maxMessages: 100,
@@ -68,7 +68,10 @@ Deno.test("take() stops at about the size asked for, and hands out at least one"
   assertEquals(queue.take(1), frames.slice(0, 1));
   assertEquals(queue.take(1), frames.slice(1, 2));
   const [last] = frames.slice(2);
-  assertEquals(queue.bytes(), last === undefined ? 0 : frameWeightBytes(last));
+  assertEquals(
+    queue.bytes(),
+    last === undefined ? 0 : estimateFrameBytes(last),
+  );
 });
 
 Deno.test("clear() counts messages as dropped, and pings not", () => {

@@ -2,24 +2,24 @@ import type { Message, NodeId } from "../core/mod.ts";
 import type { HostAndPort } from "./address.ts";
 import type { PeerCall } from "./call.ts";
 import type { PeerContext } from "./context.ts";
-import { type Edge, passIn } from "./fault_injector.ts";
+import { type FaultInjector, receiveWithFaults } from "./fault_injector.ts";
 import type { Frame, HelloFrame } from "./frame.ts";
 import {
-  closeStream,
-  createStreamIn,
-  runStream,
+  closeIncomingStream,
+  createIncomingStream,
+  type IncomingStream,
+  runIncomingStream,
   type StreamEnd,
-  type StreamIn,
-  tickStream,
+  tickIncomingStream,
 } from "./incoming_stream.ts";
-import type { OpeningRefusal } from "./peer_protocol.ts";
+import type { HandshakeRefusal } from "./peer_protocol.ts";
 import {
-  createInlet,
-  hurryInlet,
-  type Inlet,
-  runInlet,
-  stopInlet,
-  tickInlet,
+  createReconnectingStream,
+  type ReconnectingStream,
+  reconnectNow,
+  runReconnectingStream,
+  stopReconnectingStream,
+  tickReconnectingStream,
 } from "./reconnecting_stream.ts";
 import type { Tasks } from "./tasks.ts";
 
@@ -29,11 +29,11 @@ export interface Receiver {
   /** The target for new streams; null without an address. */
   call: PeerCall | null;
   /** Keeps the main stream open; null without an address. */
-  inlet: Inlet | null;
+  main: ReconnectingStream | null;
   /** The bulk stream; null while there is none. */
-  bulk: StreamIn | null;
+  bulk: IncomingStream | null;
   /** The refusals reported since a stream was last established. */
-  readonly reported: Set<OpeningRefusal>;
+  readonly reported: Set<HandshakeRefusal>;
   /** The boot id in the peer's last hello. */
   bootId: string | null;
   /** When the main stream was established; null without one. */
@@ -46,7 +46,7 @@ export interface Receiver {
 export interface ReceiverOptions {
   readonly context: PeerContext;
   readonly peer: NodeId;
-  readonly edge: Edge;
+  readonly injector: FaultInjector;
   readonly tasks: Tasks;
   readonly onMessage: (message: Message) => void;
   readonly onNote: (data: Uint8Array) => void;
@@ -64,7 +64,7 @@ export function createReceiver(options: ReceiverOptions): Receiver {
   return {
     options,
     call: null,
-    inlet: null,
+    main: null,
     bulk: null,
     reported: new Set(),
     bootId: null,
@@ -79,24 +79,24 @@ export function createReceiver(options: ReceiverOptions): Receiver {
  * @param receiver The receiver.
  * @param address The peer's address; null to stay disconnected.
  */
-export function moveReceiver(
+export function setReceiverAddress(
   receiver: Receiver,
   address: HostAndPort | null,
 ): void {
   const { context, peer, tasks } = receiver.options;
-  if (receiver.bulk !== null) closeStream(receiver.bulk);
-  if (receiver.inlet !== null) stopInlet(receiver.inlet);
+  if (receiver.bulk !== null) closeIncomingStream(receiver.bulk);
+  if (receiver.main !== null) stopReconnectingStream(receiver.main);
   receiver.bulk = null;
-  receiver.inlet = null;
+  receiver.main = null;
   receiver.call = null;
   receiver.sinceMs = null;
   if (address === null) return;
   const { self, authenticator, wire } = context;
   const call = { self, peer, address, authenticator, wire };
-  const inlet = inletFor(receiver, call);
+  const reconnecting = createMainStream(receiver, call);
   receiver.call = call;
-  receiver.inlet = inlet;
-  tasks.own(runInlet(inlet));
+  receiver.main = reconnecting;
+  tasks.own(runReconnectingStream(reconnecting));
 }
 
 /**
@@ -104,8 +104,8 @@ export function moveReceiver(
  *
  * @param receiver The receiver.
  */
-export function hurryReceiver({ inlet }: Receiver): void {
-  if (inlet !== null) hurryInlet(inlet);
+export function reconnectReceiver({ main: reconnecting }: Receiver): void {
+  if (reconnecting !== null) reconnectNow(reconnecting);
 }
 
 /**
@@ -113,9 +113,9 @@ export function hurryReceiver({ inlet }: Receiver): void {
  *
  * @param receiver The receiver.
  */
-export function tickReceiver({ inlet, bulk }: Receiver): void {
-  if (inlet !== null) tickInlet(inlet);
-  if (bulk !== null) tickStream(bulk);
+export function tickReceiver({ main: reconnecting, bulk }: Receiver): void {
+  if (reconnecting !== null) tickReconnectingStream(reconnecting);
+  if (bulk !== null) tickIncomingStream(bulk);
 }
 
 /**
@@ -125,9 +125,9 @@ export function tickReceiver({ inlet, bulk }: Receiver): void {
  * @param reason The reason code.
  * @param why The error text.
  */
-export function noteTurnedAway(
+export function reportHandshakeRefusal(
   receiver: Receiver,
-  reason: OpeningRefusal,
+  reason: HandshakeRefusal,
   why: string,
 ): void {
   const { context, peer } = receiver.options;
@@ -137,16 +137,21 @@ export function noteTurnedAway(
   context.onRefused(peer, reason);
 }
 
-function inletFor(receiver: Receiver, call: PeerCall): Inlet {
-  const { context, peer, edge } = receiver.options;
-  return createInlet({
+function createMainStream(
+  receiver: Receiver,
+  call: PeerCall,
+): ReconnectingStream {
+  const { context, peer, injector } = receiver.options;
+  return createReconnectingStream({
     ...context,
     call,
-    edge,
-    onStanding: (hello) => takeHello(receiver, hello),
+    injector,
+    onEstablished: (hello) => takeHello(receiver, hello),
     onEnd: (end) => takeEnd(receiver, end),
     onFrames: (frames) => {
-      for (const frame of frames) passIn(edge, frame, receiver, takeFrame);
+      for (const frame of frames) {
+        receiveWithFaults(injector, frame, receiver, takeFrame);
+      }
     },
     onGone: () => context.events.gone(peer),
   });
@@ -167,7 +172,7 @@ function takeEnd(receiver: Receiver, end: StreamEnd): void {
   const { context, peer } = receiver.options;
   receiver.sinceMs = null;
   if (end.kind === "turned_away") {
-    noteTurnedAway(receiver, end.reason, end.why);
+    reportHandshakeRefusal(receiver, end.reason, end.why);
   }
   if (end.kind !== "broken") return;
   context.onTrouble(peer, `The stream from the peer broke: ${end.why}`);
@@ -198,22 +203,24 @@ function takeBulkFrame(receiver: Receiver, frame: Frame): void {
 }
 
 function openBulk(receiver: Receiver): void {
-  const { context, edge, tasks } = receiver.options;
+  const { context, injector, tasks } = receiver.options;
   const { call } = receiver;
   if (receiver.bulk !== null || call === null) return;
-  const stream = createStreamIn({
+  const stream = createIncomingStream({
     ...context,
     call,
-    edge,
+    injector,
     lane: "bulk",
-    onStanding: () => {},
+    onEstablished: () => {},
     onFrames: (frames) => {
-      for (const frame of frames) passIn(edge, frame, receiver, takeBulkFrame);
+      for (const frame of frames) {
+        receiveWithFaults(injector, frame, receiver, takeBulkFrame);
+      }
     },
   });
   receiver.bulk = stream;
   tasks.own(
-    runStream(stream).then(() => {
+    runIncomingStream(stream).then(() => {
       if (receiver.bulk === stream) receiver.bulk = null;
     }),
   );

@@ -1,26 +1,26 @@
 import { pause, type Random } from "../../base/mod.ts";
 import { withDeadline } from "./deadline.ts";
-import { reachAcross } from "./fault_injector.ts";
+import { probeWithFaults } from "./fault_injector.ts";
 import type { HelloFrame } from "./frame.ts";
 import {
-  closeStream,
-  createStreamIn,
-  runStream,
+  closeIncomingStream,
+  createIncomingStream,
+  type IncomingStream,
+  type IncomingStreamOptions,
+  runIncomingStream,
   type StreamEnd,
-  type StreamIn,
-  type StreamInOptions,
-  tickStream,
+  tickIncomingStream,
 } from "./incoming_stream.ts";
 import { retryDelayMs, type RetryState } from "./retry.ts";
 
-const LOOKS_AFTER_BREAK = 3;
+const PROBES_AFTER_BREAK = 3;
 
 /** Keeps the main channel's stream from one peer open, reconnecting as needed. */
-export interface Inlet {
-  readonly options: InletOptions;
+export interface ReconnectingStream {
+  readonly options: ReconnectingStreamOptions;
   readonly stopping: AbortController;
   /** The current stream, established or connecting; null before the first. */
-  stream: StreamIn | null;
+  stream: IncomingStream | null;
   /** Aborted to skip the current or the next retry delay. */
   waiting: AbortController;
   /** How many attempts in a row have failed. */
@@ -31,8 +31,9 @@ export interface Inlet {
   broke: boolean;
 }
 
-/** Options for {@linkcode createInlet}. */
-export interface InletOptions extends Omit<StreamInOptions, "lane"> {
+/** Options for {@linkcode createReconnectingStream}. */
+export interface ReconnectingStreamOptions
+  extends Omit<IncomingStreamOptions, "lane"> {
   readonly random: Random;
   /** Called when a stream ends or an attempt fails. */
   readonly onEnd: (end: StreamEnd) => void;
@@ -44,9 +45,11 @@ export interface InletOptions extends Omit<StreamInOptions, "lane"> {
  * Creates a reconnecting stream.
  *
  * @param options The peer and the callbacks.
- * @returns The stream; start it with `runInlet`.
+ * @returns The stream; start it with `runReconnectingStream`.
  */
-export function createInlet(options: InletOptions): Inlet {
+export function createReconnectingStream(
+  options: ReconnectingStreamOptions,
+): ReconnectingStream {
   return {
     options,
     stopping: new AbortController(),
@@ -59,102 +62,112 @@ export function createInlet(options: InletOptions): Inlet {
 }
 
 /**
- * Connects and reconnects. Resolves after `stopInlet`, when all work has ended.
+ * Connects and reconnects. Resolves after `stopReconnectingStream`, when all work has ended.
  *
- * @param inlet The stream; it can be run only once.
+ * @param reconnecting The stream; it can be run only once.
  */
-export async function runInlet(inlet: Inlet): Promise<void> {
-  const { limits, clock, random } = inlet.options;
-  const { signal } = inlet.stopping;
+export async function runReconnectingStream(
+  reconnecting: ReconnectingStream,
+): Promise<void> {
+  const { limits, clock, random } = reconnecting.options;
+  const { signal } = reconnecting.stopping;
   while (!signal.aborted) {
-    inlet.stream = nextStream(inlet);
-    const end = await runStream(inlet.stream);
+    reconnecting.stream = nextStream(reconnecting);
+    const end = await runIncomingStream(reconnecting.stream);
     if (signal.aborted) return;
-    // A `hurryInlet` call from before the break is stale.
-    if (end.kind === "broken") inlet.waiting = new AbortController();
-    const delayMs = retryDelayMs(await digest(inlet, end), limits, random);
+    // A `reconnectNow` call from before the break is stale.
+    if (end.kind === "broken") reconnecting.waiting = new AbortController();
+    const delayMs = retryDelayMs(
+      await recordStreamEnd(reconnecting, end),
+      limits,
+      random,
+    );
     if (signal.aborted) return;
-    if (delayMs > 0) await pause(clock, delayMs, inlet.waiting.signal);
-    inlet.waiting = new AbortController();
+    if (delayMs > 0) await pause(clock, delayMs, reconnecting.waiting.signal);
+    reconnecting.waiting = new AbortController();
   }
 }
 
 /**
  * Skips the retry delay, because the peer has just connected to this node.
  *
- * @param inlet The reconnecting stream.
+ * @param reconnecting The reconnecting stream.
  */
-export function hurryInlet(inlet: Inlet): void {
-  inlet.waiting.abort();
+export function reconnectNow(reconnecting: ReconnectingStream): void {
+  reconnecting.waiting.abort();
 }
 
 /**
  * Checks the current stream's timeouts. Call it every `pingIntervalMs`.
  *
- * @param inlet The reconnecting stream.
+ * @param reconnecting The reconnecting stream.
  */
-export function tickInlet(inlet: Inlet): void {
-  if (inlet.stream !== null) tickStream(inlet.stream);
+export function tickReconnectingStream(reconnecting: ReconnectingStream): void {
+  if (reconnecting.stream !== null) tickIncomingStream(reconnecting.stream);
 }
 
 /**
  * Ends the stream and all attempts.
  *
- * @param inlet The reconnecting stream.
+ * @param reconnecting The reconnecting stream.
  */
-export function stopInlet(inlet: Inlet): void {
-  inlet.stopping.abort();
-  inlet.waiting.abort();
-  if (inlet.stream !== null) closeStream(inlet.stream);
+export function stopReconnectingStream(reconnecting: ReconnectingStream): void {
+  reconnecting.stopping.abort();
+  reconnecting.waiting.abort();
+  if (reconnecting.stream !== null) closeIncomingStream(reconnecting.stream);
 }
 
-function nextStream(inlet: Inlet): StreamIn {
-  const { options } = inlet;
-  return createStreamIn({
+function nextStream(reconnecting: ReconnectingStream): IncomingStream {
+  const { options } = reconnecting;
+  return createIncomingStream({
     ...options,
     lane: "main",
-    onStanding: (hello: HelloFrame) => {
-      inlet.broke = false;
-      options.onStanding(hello);
+    onEstablished: (hello: HelloFrame) => {
+      reconnecting.broke = false;
+      options.onEstablished(hello);
     },
   });
 }
 
 /** Records how a stream or attempt ended, and returns the inputs for the retry delay. */
-async function digest(inlet: Inlet, end: StreamEnd): Promise<RetryState> {
-  const { options } = inlet;
+async function recordStreamEnd(
+  reconnecting: ReconnectingStream,
+  end: StreamEnd,
+): Promise<RetryState> {
+  const { options } = reconnecting;
   options.onEnd(end);
   if (end.kind !== "broken") {
-    inlet.failures += 1;
+    reconnecting.failures += 1;
     const refused = end.kind === "refused";
-    if (refused) noteRefused(inlet);
-    return { failures: inlet.failures, refused };
+    if (refused) noteRefused(reconnecting);
+    return { failures: reconnecting.failures, refused };
   }
-  inlet.broke = true;
-  inlet.failures = 0;
-  if (end.stoodMs >= options.limits.stableMs) inlet.quickBreaks = 0;
+  reconnecting.broke = true;
+  reconnecting.failures = 0;
+  if (end.stoodMs >= options.limits.stableMs) reconnecting.quickBreaks = 0;
   // Two processes with the same id must not disconnect each other in a tight loop, so the reconnect is delayed. The
   // port probe is not: a dead peer should be detected quickly.
-  const refused = inlet.quickBreaks > 0 && await refusesNow(inlet);
-  if (refused) noteRefused(inlet);
-  return { failures: inlet.quickBreaks++, refused };
+  const refused = reconnecting.quickBreaks > 0 &&
+    await refusesNow(reconnecting);
+  if (refused) noteRefused(reconnecting);
+  return { failures: reconnecting.quickBreaks++, refused };
 }
 
-function noteRefused(inlet: Inlet): void {
-  if (inlet.broke) inlet.options.onGone();
-  inlet.broke = false;
+function noteRefused(reconnecting: ReconnectingStream): void {
+  if (reconnecting.broke) reconnecting.options.onGone();
+  reconnecting.broke = false;
 }
 
 /** Probes the port a few times, because a dying process may close its streams before its listener. */
-async function refusesNow(inlet: Inlet): Promise<boolean> {
-  const { limits, clock, call, edge } = inlet.options;
-  const { signal } = inlet.stopping;
-  for (let look = 1; look <= LOOKS_AFTER_BREAK; look++) {
+async function refusesNow(reconnecting: ReconnectingStream): Promise<boolean> {
+  const { limits, clock, call, injector } = reconnecting.options;
+  const { signal } = reconnecting.stopping;
+  for (let look = 1; look <= PROBES_AFTER_BREAK; look++) {
     const reached = await withDeadline(
       clock,
       limits.openTimeoutMs,
       signal,
-      (within) => reachAcross(edge, call.address, within),
+      (within) => probeWithFaults(injector, call.address, within),
     );
     if (signal.aborted) return false;
     if (reached.kind === "refused") return true;

@@ -4,30 +4,30 @@ import { callPeer, type PeerCall } from "./call.ts";
 import type { PeerContext } from "./context.ts";
 import { withDeadline } from "./deadline.ts";
 import { encodeFrames } from "./encode.ts";
-import { askAcross, type Edge } from "./fault_injector.ts";
+import { type FaultInjector, requestWithFaults } from "./fault_injector.ts";
 import { FRAME_HEADER_BYTES } from "./frame.ts";
-import { MESSAGE_PATH, OpeningRefusedError } from "./peer_protocol.ts";
+import { HandshakeRefusedError, MESSAGE_PATH } from "./peer_protocol.ts";
 import type { Tasks } from "./tasks.ts";
 
 /** Sends single messages as HTTP requests while there is no stream to the peer. */
-export interface Courier {
-  readonly options: CourierOptions;
+export interface RequestSender {
+  readonly options: RequestSenderOptions;
   /** How many requests are under way. */
   inFlight: number;
   /** How many messages were dropped so far. */
   droppedMessages: number;
 }
 
-/** Options for {@linkcode createCourier}. */
-export interface CourierOptions {
+/** Options for {@linkcode createRequestSender}. */
+export interface RequestSenderOptions {
   readonly context: PeerContext;
   readonly peer: NodeId;
-  readonly edge: Edge;
+  readonly injector: FaultInjector;
   readonly tasks: Tasks;
   /** Aborted when the peer is stopped. */
   readonly stopping: AbortSignal;
   /** Called when the peer refuses a request. */
-  readonly onTurnedAway: (error: OpeningRefusedError) => void;
+  readonly onRefused: (error: HandshakeRefusedError) => void;
 }
 
 const BY_REQUEST: ReadonlySet<Message["kind"]> = new Set([
@@ -44,58 +44,60 @@ const BY_REQUEST: ReadonlySet<Message["kind"]> = new Set([
  * @param options The peer and the shared dependencies.
  * @returns The sender.
  */
-export function createCourier(options: CourierOptions): Courier {
+export function createRequestSender(
+  options: RequestSenderOptions,
+): RequestSender {
   return { options, inFlight: 0, droppedMessages: 0 };
 }
 
 /**
  * Sends an election message in an HTTP request. Drops any other message.
  *
- * @param courier The sender.
+ * @param sender The sender.
  * @param address The peer's address; null if unknown.
  * @param message The message.
  */
-export function sendByCourier(
-  courier: Courier,
+export function sendInRequest(
+  sender: RequestSender,
   address: HostAndPort | null,
   message: Message,
 ): void {
-  const { context, peer, tasks } = courier.options;
+  const { context, peer, tasks } = sender.options;
   const { self, authenticator, wire, limits } = context;
   const may = BY_REQUEST.has(message.kind) &&
-    courier.inFlight < limits.maxRequestsInFlight;
+    sender.inFlight < limits.maxRequestsInFlight;
   if (!may || address === null) {
-    courier.droppedMessages += 1;
+    sender.droppedMessages += 1;
     return;
   }
   const call = { self, peer, address, authenticator, wire };
-  tasks.own(attempt(courier, call, message));
+  tasks.own(attempt(sender, call, message));
 }
 
 async function attempt(
-  courier: Courier,
+  sender: RequestSender,
   call: PeerCall,
   message: Message,
 ): Promise<void> {
-  courier.inFlight += 1;
+  sender.inFlight += 1;
   try {
-    await carry(courier, call, message);
+    await postRaftMessage(sender, call, message);
   } catch (error) {
     // No retry here: the core repeats the election.
-    courier.droppedMessages += 1;
-    if (!(error instanceof OpeningRefusedError)) return;
-    courier.options.onTurnedAway(error);
+    sender.droppedMessages += 1;
+    if (!(error instanceof HandshakeRefusedError)) return;
+    sender.options.onRefused(error);
   } finally {
-    courier.inFlight -= 1;
+    sender.inFlight -= 1;
   }
 }
 
-async function carry(
-  { options }: Courier,
+async function postRaftMessage(
+  { options }: RequestSender,
   call: PeerCall,
   message: Message,
 ): Promise<void> {
-  const { context, edge, stopping } = options;
+  const { context, injector, stopping } = options;
   const frame = encodeFrames([{ type: "message", message }]);
   const body = frame.slice(FRAME_HEADER_BYTES);
   const post = { method: "POST", path: MESSAGE_PATH, body } as const;
@@ -104,13 +106,13 @@ async function carry(
     context.limits.requestTimeoutMs,
     stopping,
     async (signal) => {
-      const answer = await askAcross(edge, signal, async () => {
-        const line = await call.wire.dial(call.address, "h2", signal);
+      const answer = await requestWithFaults(injector, signal, async () => {
+        const connection = await call.wire.dial(call.address, "h2", signal);
         try {
-          const answer = await callPeer(call, post, line, signal);
+          const answer = await callPeer(call, post, connection, signal);
           await answer.response.body?.cancel();
         } finally {
-          line.close();
+          connection.close();
         }
       });
       return answer;

@@ -1,6 +1,6 @@
 import { formatAddress, type HostAndPort } from "./address.ts";
 import { FrameError } from "./frame.ts";
-import type { PeerLine } from "./peer_connection.ts";
+import type { PeerConnection } from "./peer_connection.ts";
 
 /** The read buffer's size, which also limits a response's headers. */
 const BUFFER_BYTES = 64 * 1024;
@@ -10,7 +10,7 @@ const LINE_END = "\r\n";
 const HEAD_END = LINE_END + LINE_END;
 
 /** A peer connection that receives an endless response. */
-export interface StreamLine extends PeerLine {
+export interface StreamConnection extends PeerConnection {
   /**
    * Reads the next chunk of the last response's body.
    *
@@ -29,10 +29,10 @@ export interface StreamLine extends PeerLine {
  * @param address The peer's address.
  * @returns The connection. It sends only GET requests, one at a time.
  */
-export function createStreamLine(
+export function createStreamConnection(
   conn: Deno.Conn,
   address: HostAndPort,
-): StreamLine {
+): StreamConnection {
   const buffer = new Uint8Array(BUFFER_BYTES);
   let rest = buffer.subarray(0, 0);
   let isOpen = true;
@@ -45,7 +45,7 @@ export function createStreamLine(
   }
 
   return {
-    async ask(path, { headers }, signal): Promise<Response> {
+    async request(path, { headers }, signal): Promise<Response> {
       signal.throwIfAborted();
       if (isStreaming) {
         throw new FrameError("The previous response has not ended");

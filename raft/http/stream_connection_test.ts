@@ -1,12 +1,15 @@
 import { assertEquals, assertRejects } from "@std/assert";
-import { createStreamLine, type StreamLine } from "./stream_connection.ts";
+import {
+  createStreamConnection,
+  type StreamConnection,
+} from "./stream_connection.ts";
 
 const HOSTNAME = "127.0.0.1";
 
 /** Runs a test with a line to a server that is given by what it does with its connection. */
 async function withLine(
   serve: (conn: Deno.Conn) => Promise<void>,
-  run: (line: StreamLine) => Promise<void>,
+  run: (line: StreamConnection) => Promise<void>,
 ): Promise<void> {
   using listener = Deno.listen({ hostname: HOSTNAME, port: 0 });
   const served = listener.accept().then(async (conn) => {
@@ -18,7 +21,7 @@ async function withLine(
   });
   const { port } = listener.addr;
   const conn = await Deno.connect({ hostname: HOSTNAME, port });
-  const line = createStreamLine(conn, { hostname: HOSTNAME, port });
+  const line = createStreamConnection(conn, { hostname: HOSTNAME, port });
   try {
     await run(line);
   } finally {
@@ -46,15 +49,15 @@ async function readRequest(conn: Deno.Conn): Promise<string> {
 }
 
 function ask(
-  line: StreamLine,
+  line: StreamConnection,
   path: string,
   signal = new AbortController().signal,
 ): Promise<Response> {
   const headers = new Headers({ "x-who": "me" });
-  return line.ask(path, { method: "GET", headers }, signal);
+  return line.request(path, { method: "GET", headers }, signal);
 }
 
-async function readAll(line: StreamLine): Promise<string> {
+async function readAll(line: StreamConnection): Promise<string> {
   let text = "";
   for (let piece = await line.read(); piece; piece = await line.read()) {
     text += new TextDecoder().decode(piece);
@@ -62,7 +65,7 @@ async function readAll(line: StreamLine): Promise<string> {
   return text;
 }
 
-Deno.test("createStreamLine() asks one thing after the other, and reads what follows the last answer to its end", async () => {
+Deno.test("createStreamConnection() asks one thing after the other, and reads what follows the last answer to its end", async () => {
   const asked: string[] = [];
   await withLine(async (conn) => {
     asked.push(await readRequest(conn));
@@ -89,7 +92,7 @@ Deno.test("createStreamLine() asks one thing after the other, and reads what fol
   );
 });
 
-Deno.test("createStreamLine() finds the end of a head that comes byte by byte", () =>
+Deno.test("createStreamConnection() finds the end of a head that comes byte by byte", () =>
   withLine(async (conn) => {
     await readRequest(conn);
     for (const byte of "HTTP/1.1 200 OK\r\na: b\r\n\r\nrest") {
@@ -101,7 +104,7 @@ Deno.test("createStreamLine() finds the end of a head that comes byte by byte", 
     assertEquals(await readAll(line), "rest");
   }));
 
-Deno.test("createStreamLine() understands the platform's own server", async () => {
+Deno.test("createStreamConnection() understands the platform's own server", async () => {
   const server = Deno.serve(
     { hostname: HOSTNAME, port: 0, onListen: () => {} },
     (request) =>
@@ -111,7 +114,7 @@ Deno.test("createStreamLine() understands the platform's own server", async () =
   );
   const { port } = server.addr;
   const conn = await Deno.connect({ hostname: HOSTNAME, port });
-  const line = createStreamLine(conn, { hostname: HOSTNAME, port });
+  const line = createStreamConnection(conn, { hostname: HOSTNAME, port });
   assertEquals((await ask(line, "/challenge")).status, 204);
   assertEquals((await ask(line, "/stream")).status, 200);
   assertEquals(await readAll(line), "ab");
@@ -123,7 +126,7 @@ function bytesOf(text: string): Uint8Array {
   return new TextEncoder().encode(text);
 }
 
-Deno.test("createStreamLine() asks for nothing more once an answer streams", () =>
+Deno.test("createStreamConnection() asks for nothing more once an answer streams", () =>
   withLine(async (conn) => {
     await readRequest(conn);
     await write(conn, "HTTP/1.1 200 OK\r\n\r\n");
@@ -145,7 +148,7 @@ const BAD_ANSWERS: readonly [what: string, text: string][] = [
 ];
 
 for (const [what, text] of BAD_ANSWERS) {
-  Deno.test(`createStreamLine() refuses an answer that ${what}`, () =>
+  Deno.test(`createStreamConnection() refuses an answer that ${what}`, () =>
     withLine(async (conn) => {
       await readRequest(conn);
       await write(conn, text);
@@ -154,7 +157,7 @@ for (const [what, text] of BAD_ANSWERS) {
     }));
 }
 
-Deno.test("createStreamLine() ends what is under way when its signal is aborted, or it is closed", async () => {
+Deno.test("createStreamConnection() ends what is under way when its signal is aborted, or it is closed", async () => {
   for (const ending of ["ask", "read", "close"]) {
     const abort = new AbortController();
     await withLine(async (conn) => {

@@ -14,38 +14,38 @@ import { type HostAndPort, parseAddress } from "./address.ts";
 import { createAuthenticator } from "./auth.ts";
 import { isNodeId } from "./bytes.ts";
 import type { PeerContext } from "./context.ts";
-import { createClearWire, type PeerWire } from "./dialer.ts";
-import { type FeedPatience, openFeed } from "./download.ts";
+import { createPlaintextDialer, type PeerDialer } from "./dialer.ts";
+import { openDownload, type PeerDownloadOptions } from "./download.ts";
 import type { PeerFault } from "./fault.ts";
 import {
   type CallHandler,
-  createHandler,
-  type FeedHandler,
+  createPeerHandler,
+  type DownloadHandler,
 } from "./handler.ts";
 import type { MemberKeys } from "./keys.ts";
 import { type HttpTransportLimits, limitsFrom } from "./limits.ts";
-import type { Listener } from "./listener.ts";
+import type { PeerListener } from "./listener.ts";
 import {
   callByName,
   type CalledPeer,
-  type CallPatience,
+  type NamedCallOptions,
 } from "./named_call.ts";
 import {
   acceptStream,
-  noteToPeer,
   probePeer,
+  receivePostedMessage,
+  sendNoteToPeer,
   sendToPeer,
-  takeRequest,
 } from "./peer.ts";
-import { type OpeningRefusal, randomToken } from "./peer_protocol.ts";
-import { type PeerStats, statsOf } from "./peer_stats.ts";
+import { type HandshakeRefusal, randomToken } from "./peer_protocol.ts";
+import { type PeerStats, peerStatsOf } from "./peer_stats.ts";
 import {
-  admitPeer,
   createPeers,
-  isCutApart,
-  movePeers,
+  getOrCreatePeer,
+  isPartitionedFrom,
   type Peers,
   setFaultOf,
+  setPeerAddresses,
   stopPeers,
   tickPeers,
 } from "./peers.ts";
@@ -80,7 +80,7 @@ export interface HttpTransportOptions {
    *
    * @default {plaintext}
    */
-  readonly wire?: PeerWire;
+  readonly wire?: PeerDialer;
   /** @default {systemClock()} */
   readonly clock?: Clock;
   /** @default {systemRandom()} */
@@ -88,7 +88,7 @@ export interface HttpTransportOptions {
   /** Overrides of the default limits. */
   readonly limits?: Partial<HttpTransportLimits>;
   /** Called when a peer refuses this node or fails authentication: once per reason, until a stream is established. */
-  readonly onRefused?: (peer: NodeId, reason: OpeningRefusal) => void;
+  readonly onRefused?: (peer: NodeId, reason: HandshakeRefusal) => void;
   /** Receives the description of a problem with a peer, for logging. */
   readonly onTrouble?: (peer: NodeId, what: string) => void;
   /** Receives notes from peers: see {@linkcode HttpTransport.note}. */
@@ -96,7 +96,7 @@ export interface HttpTransportOptions {
   /** Handles named calls from authenticated nodes. */
   readonly onCall?: CallHandler;
   /** Serves downloads to authenticated members. */
-  readonly onFeed?: FeedHandler;
+  readonly onDownload?: DownloadHandler;
 }
 
 /** A {@linkcode RaftTransport} over HTTP. */
@@ -113,15 +113,15 @@ export interface HttpTransport extends RaftTransport {
     peer: CalledPeer,
     name: string,
     body: Uint8Array<ArrayBuffer>,
-    patience: CallPatience,
+    timeouts: NamedCallOptions,
   ): Promise<Uint8Array>;
   /**
    * Downloads a named resource that is too large for a call. The sender is authenticated, the content is not.
    */
-  feed(
+  download(
     peer: CalledPeer,
     name: string,
-    patience: FeedPatience,
+    timeouts: PeerDownloadOptions,
   ): AsyncGenerator<Uint8Array<ArrayBuffer>>;
   /**
    * Sends opaque bytes to a peer's application layer, in order with other notes. They are dropped if there is no
@@ -156,7 +156,7 @@ function checkOptions(options: HttpTransportOptions): void {
  * Large request bodies stall in Deno's client. So each node opens a stream to every peer, and receives that peer's
  * messages in the response. Snapshot chunks use a second stream, which the receiver opens on demand. Each stream has
  * its own connection and is read directly from the socket. It is also written directly if the server can hand over
- * its sockets (see `RawInfo`). Requests use HTTP/2.
+ * its sockets (see `RawHandlerInfo`). Requests use HTTP/2.
  *
  * Requests and a stream's hello are authenticated by HMAC or by member keys. Later frames are not: only TLS protects
  * against an attacker who can write into a connection.
@@ -184,35 +184,35 @@ function checkOptions(options: HttpTransportOptions): void {
 export function createHttpTransport(
   options: HttpTransportOptions,
 ): HttpTransport {
-  const node = createNode(options);
+  const node = createTransportState(options);
   const { peers } = node;
   return {
     handler: node.handler,
     address: () => node.listener?.address ?? null,
     stats: () =>
-      new Map([...peers.byId].map(([id, peer]) => [id, statsOf(peer)])),
-    start: (events) => startNode(node, events, options.listen),
+      new Map([...peers.byId].map(([id, peer]) => [id, peerStatsOf(peer)])),
+    start: (events) => startTransport(node, events, options.listen),
     send: (message) => {
       const peer = peers.byId.get(message.to);
       if (peer !== undefined) sendToPeer(peer, message);
     },
     setPeers: (addresses) => setAddresses(node, addresses),
     probe: (id) => probe(node, id),
-    call: (peer, name, body, patience) =>
-      callByName(peers.context, peer, name, body, patience),
-    feed: (peer, name, patience) =>
-      openFeed(peers.context, peer, name, patience),
+    call: (peer, name, body, timeouts) =>
+      callByName(peers.context, peer, name, body, timeouts),
+    download: (peer, name, timeouts) =>
+      openDownload(peers.context, peer, name, timeouts),
     note: (id, data) => {
       const peer = peers.byId.get(id);
-      if (peer !== undefined) noteToPeer(peer, data);
+      if (peer !== undefined) sendNoteToPeer(peer, data);
     },
     setFault: (id, fault) => setFaultOf(peers, id, fault),
-    stop: () => stopNode(node),
+    stop: () => stopTransport(node),
   };
 }
 
 /** The state of a transport. */
-interface Node {
+interface TransportState {
   readonly peers: Peers;
   readonly handler: RawHandler;
   /** The members' latest addresses. They are applied once the transport has started. */
@@ -220,11 +220,11 @@ interface Node {
   /** The node's callbacks; null before the start and after the stop. */
   events: TransportEvents | null;
   stopped: boolean;
-  listener: Listener | null;
+  listener: PeerListener | null;
   timer: Timer | null;
 }
 
-function createNode(options: HttpTransportOptions): Node {
+function createTransportState(options: HttpTransportOptions): TransportState {
   checkOptions(options);
   const context = createContext(options, {
     message: (message) => node.events?.message(message),
@@ -232,23 +232,23 @@ function createNode(options: HttpTransportOptions): Node {
     present: (peer) => node.events?.present(peer),
   });
   const peers = createPeers(context);
-  const handler = createHandler({
+  const handler = createPeerHandler({
     ...context,
     names: namesOf(options),
     isServing: () => node.events !== null,
-    isCut: (id) => isCutApart(peers, id),
+    isCut: (id) => isPartitionedFrom(peers, id),
     onCall: options.onCall ?? null,
-    onFeed: options.onFeed ?? null,
-    openOutlet: (id, lane, hello) => {
-      const peer = admitPeer(peers, id);
-      return peer === null ? null : acceptStream(peer, lane, hello);
+    onDownload: options.onDownload ?? null,
+    openOutgoingStream: (id, channel, hello) => {
+      const peer = getOrCreatePeer(peers, id);
+      return peer === null ? null : acceptStream(peer, channel, hello);
     },
     onMessage: (message) => {
-      const peer = admitPeer(peers, message.from);
-      if (peer !== null) takeRequest(peer, message);
+      const peer = getOrCreatePeer(peers, message.from);
+      if (peer !== null) receivePostedMessage(peer, message);
     },
   });
-  const node: Node = {
+  const node: TransportState = {
     peers,
     handler,
     addresses: new Map(),
@@ -283,7 +283,7 @@ function createContext(
       clock,
     }),
     keys,
-    wire: options.wire ?? createClearWire(),
+    wire: options.wire ?? createPlaintextDialer(),
     limits,
     clock,
     random: options.random ?? systemRandom(),
@@ -294,8 +294,8 @@ function createContext(
   };
 }
 
-async function startNode(
-  node: Node,
+async function startTransport(
+  node: TransportState,
   events: TransportEvents,
   listen: HostAndPort | undefined,
 ): Promise<void> {
@@ -306,32 +306,35 @@ async function startNode(
   if (node.stopped) return;
   const { clock, limits } = node.peers.context;
   node.timer = every(clock, limits.pingIntervalMs, () => tickPeers(node.peers));
-  movePeers(node.peers, node.addresses);
+  setPeerAddresses(node.peers, node.addresses);
 }
 
-async function startListening(node: Node, listen: HostAndPort): Promise<void> {
+async function startListening(
+  node: TransportState,
+  listen: HostAndPort,
+): Promise<void> {
   const { wire } = node.peers.context;
   node.listener = await wire.listen(listen, node.handler);
   // A stop() during the await found no listener to close.
   if (node.stopped) await closeListener(node);
 }
 
-async function closeListener(node: Node): Promise<void> {
+async function closeListener(node: TransportState): Promise<void> {
   const { listener } = node;
   node.listener = null;
   await listener?.close();
 }
 
 function setAddresses(
-  node: Node,
+  node: TransportState,
   addresses: ReadonlyMap<NodeId, string>,
 ): void {
   for (const address of addresses.values()) parseAddress(address);
   node.addresses = new Map(addresses);
-  if (node.events !== null) movePeers(node.peers, node.addresses);
+  if (node.events !== null) setPeerAddresses(node.peers, node.addresses);
 }
 
-function probe({ events, peers, stopped }: Node, id: NodeId): void {
+function probe({ events, peers, stopped }: TransportState, id: NodeId): void {
   invariant(
     events !== null || stopped,
     "a transport probes once it has started",
@@ -341,7 +344,7 @@ function probe({ events, peers, stopped }: Node, id: NodeId): void {
   else events?.present(id);
 }
 
-async function stopNode(node: Node): Promise<void> {
+async function stopTransport(node: TransportState): Promise<void> {
   if (node.stopped) return;
   node.stopped = true;
   node.events = null;

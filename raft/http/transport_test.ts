@@ -5,11 +5,11 @@ import {
   sampleMessages,
 } from "../../testing/raft/http/sample_messages_kit.ts";
 import {
-  askByHand,
   introduce,
-  startNode,
-  until,
+  sendRawRequest,
+  startTransportNode,
   untilConnected,
+  untilTransport,
   withNodes,
 } from "../../testing/raft/http/transport_kit.ts";
 import type { AppendRequest, Message } from "../core/mod.ts";
@@ -52,7 +52,10 @@ Deno.test("send() carries every kind of message, both ways", async () => {
       const options = { from: a.id, to: b.id, maxDataBytes: 5000 };
       const sent = sampleMessages(seededRandom(5), options);
       for (const message of sent) a.transport.send(message);
-      await until("all have come", () => b.messages.length === sent.length);
+      await untilTransport(
+        "all have come",
+        () => b.messages.length === sent.length,
+      );
       const byKind = (kind: string): unknown =>
         b.messages.find((message) => message.kind === kind);
       for (const message of sent) assertEquals(byKind(message.kind), message);
@@ -76,7 +79,7 @@ Deno.test("note() reaches the layer above the peer in order, and is lost where n
       await untilConnected([a, b]);
       for (const text of ["one", "two", "three"]) tell(text);
       a.transport.note(7, new Uint8Array(1));
-      await until("all have come", () => heard.length >= 3);
+      await untilTransport("all have come", () => heard.length >= 3);
       assertEquals(heard, ["1 one", "1 two", "1 three"]);
     },
   );
@@ -89,7 +92,10 @@ Deno.test("send() keeps the order of appends, large and small", async () => {
     const sizes = [1, 100, 1_000_000, 7, 70_000, 1_000_000, 0, 9];
     const sent = sizes.map((sizeBytes) => append(1, 2, sizeBytes));
     for (const message of sent) a.transport.send(message);
-    await until("all have come", () => b.messages.length === sent.length);
+    await untilTransport(
+      "all have come",
+      () => b.messages.length === sent.length,
+    );
     const received = b.messages.map((message) =>
       message.kind === "append" ? message.entries[0]?.data.length : null
     );
@@ -108,7 +114,7 @@ Deno.test("send() carries large snapshot pieces on a stream of their own, opened
     for (let offset = 0; offset < 12; offset++) {
       a.transport.send({ ...template, data, offset });
     }
-    await until("all have come", () => b.messages.length === 12);
+    await untilTransport("all have come", () => b.messages.length === 12);
     const offsets = b.messages.map((message) =>
       message.kind === "snapshot_chunk" ? message.offset : null
     );
@@ -123,9 +129,12 @@ Deno.test("send() opens the bulk lane again after it was idle", async () => {
     await untilConnected([a, b]);
     for (let round = 1; round <= 3; round++) {
       a.transport.send(sample("snapshot_chunk", 1, 2));
-      await until("a piece has come", () => b.messages.length === round);
+      await untilTransport(
+        "a piece has come",
+        () => b.messages.length === round,
+      );
       assert(statsOf(a.transport, 2).sendingBulk);
-      await until("the stream is closed", () => {
+      await untilTransport("the stream is closed", () => {
         return !statsOf(a.transport, 2).sendingBulk;
       });
     }
@@ -141,17 +150,17 @@ Deno.test("send() delivers votes by request while the peer has no stream, and dr
     a.transport.send(sample("pre_vote", 1, 2));
     a.transport.send(append(1, 2, 10));
     a.transport.send(sample("snapshot_chunk", 1, 2));
-    await until("the vote has come", () => b.messages.length > 0);
+    await untilTransport("the vote has come", () => b.messages.length > 0);
     assertEquals(b.messages, [sample("pre_vote", 1, 2)]);
     assertEquals(statsOf(a.transport, 2).droppedMessages, 2);
     // The caller is no member for the other: it is answered on the stream that it opened.
     // Until then a caller may be forgotten between two of its requests.
-    await until(
+    await untilTransport(
       "its stream stands",
       () => b.transport.stats().get(1)?.sending === true,
     );
     b.transport.send(sample("pre_vote_response", 2, 1));
-    await until("the answer has come", () => a.messages.length > 0);
+    await untilTransport("the answer has come", () => a.messages.length > 0);
     assertEquals(a.messages, [sample("pre_vote_response", 2, 1)]);
   });
 });
@@ -162,10 +171,10 @@ Deno.test("send() drops what does not fit while the reader does not read, and en
     maxQueueBytes: 300_000,
     maxQueueMessages: 50,
   };
-  const node = await startNode(1, { limits });
+  const node = await startTransportNode(1, { limits });
   try {
     const stream = { method: "GET", path: `${STREAM_PATH}main` };
-    const response = await askByHand(node.transport, stream);
+    const response = await sendRawRequest(node.transport, stream);
     const body = present(response.body, "body");
     const reader = body.getReader();
     await reader.read();
@@ -175,7 +184,7 @@ Deno.test("send() drops what does not fit while the reader does not read, and en
     const stats = statsOf(node.transport, 2);
     assert(stats.queuedBytes <= 300_000);
     assert(stats.droppedMessages >= 34, `${stats.droppedMessages} dropped`);
-    await until("the stream is over", () => {
+    await untilTransport("the stream is over", () => {
       return node.transport.stats().get(2)?.sending !== true;
     });
     assertEquals((await drain(reader)) < 300_000, true);
@@ -193,7 +202,7 @@ Deno.test("send() drops a message over the frame limit", async () => {
     await untilConnected([a, b]);
     a.transport.send(append(1, 2, 10_000));
     a.transport.send(append(1, 2, 9_000));
-    await until("the smaller has come", () => b.messages.length === 1);
+    await untilTransport("the smaller has come", () => b.messages.length === 1);
     assertEquals(b.messages, [append(1, 2, 9_000)]);
     assert(
       troubles.includes("Dropped one append over 10000 bytes"),
@@ -209,7 +218,10 @@ Deno.test("createHttpTransport() measures the round trip and keeps an idle strea
     await untilConnected([a, b]);
     const sinceMs = statsOf(a.transport, 2).receivingSinceMs;
     await new Promise((resolve) => setTimeout(resolve, 400));
-    await until("a round trip", () => statsOf(a.transport, 2).rttMs !== null);
+    await untilTransport(
+      "a round trip",
+      () => statsOf(a.transport, 2).rttMs !== null,
+    );
     assertEquals(statsOf(a.transport, 2).receivingSinceMs, sinceMs);
   });
 });
@@ -223,7 +235,7 @@ Deno.test("createHttpTransport() tells once why it was refused, and connects whe
   for (const [reason, mine, theirs] of cases) {
     await withNodes([mine, theirs], async (a, b) => {
       introduce([a, b]);
-      await until("a refusal", () => a.refusals.length > 0);
+      await untilTransport("a refusal", () => a.refusals.length > 0);
       await new Promise((resolve) => setTimeout(resolve, 100));
       assertEquals(a.refusals, [`2 ${reason}`]);
       assertEquals(a.evidence, []);
@@ -237,7 +249,7 @@ Deno.test("createHttpTransport() tells once why it was refused, and connects whe
 Deno.test("createHttpTransport() tells when another node answers at a peer's address", async () => {
   await withNodes([{}, {}], async (a, b) => {
     a.transport.setPeers(new Map([[3, b.address]]));
-    await until("a refusal", () => a.refusals.length > 0);
+    await untilTransport("a refusal", () => a.refusals.length > 0);
     assertEquals(a.refusals, ["3 wrong_node"]);
   });
 });
@@ -264,7 +276,7 @@ Deno.test("setPeers() follows a peer to another address and lets go of one that 
     a.transport.setPeers(new Map([[2, b.address]]));
     await untilConnected([a, b]);
     a.transport.setPeers(new Map());
-    await until("b sends to a no more", () => {
+    await untilTransport("b sends to a no more", () => {
       return !statsOf(b.transport, 1).sending;
     });
     assertEquals(statsOf(a.transport, 2).address, null);
@@ -273,7 +285,7 @@ Deno.test("setPeers() follows a peer to another address and lets go of one that 
 
 Deno.test("stop() leaves nothing behind, even while peers are being sought", async () => {
   const silent = Deno.listen({ hostname: "127.0.0.1", port: freePort() });
-  const node = await startNode(1);
+  const node = await startTransportNode(1);
   node.transport.setPeers(
     new Map([
       [2, `127.0.0.1:${freePort()}`],

@@ -3,12 +3,12 @@ import type { RaftStateMachine, SnapshotRestore } from "../ports.ts";
 import { DIGEST_START, digestNumber } from "./digest.ts";
 import {
   ACCEPTED,
-  decodeRefusal,
-  encodeRefusal,
+  decodeMachineRefusal,
+  encodeMachineRefusal,
   type MachineRefusal,
-  unreadableResult,
+  unreadableResultError,
 } from "./result.ts";
-import { badSnapshot, lazyPieces } from "./snapshot_pieces.ts";
+import { badSnapshotError, lazyPieces } from "./snapshot_pieces.ts";
 
 /** An operation on a counter. */
 export type CounterOperation =
@@ -68,10 +68,10 @@ export function decodeCounterOperation(
  * @throws {RangeError} If the bytes are not a counter result.
  */
 export function decodeCounterResult(data: Uint8Array): CounterResult {
-  const refusal = decodeRefusal(data);
+  const refusal = decodeMachineRefusal(data);
   if (refusal !== null) return refusal;
   const value = untagged(ACCEPTED, data);
-  if (value === null) throw unreadableResult();
+  if (value === null) throw unreadableResultError();
   return { type: "value", value };
 }
 
@@ -105,11 +105,14 @@ export function createCounterMachine(): CounterMachine {
   function apply(data: Uint8Array): Uint8Array {
     const operation = decodeCounterOperation(data);
     if (operation === null) {
-      return encodeRefusal("malformed", "These bytes are no counter operation");
+      return encodeMachineRefusal(
+        "malformed",
+        "These bytes are no counter operation",
+      );
     }
     const by = operation.type === "get" ? 0 : operation.by;
     if (!Number.isSafeInteger(value + by)) {
-      return encodeRefusal(
+      return encodeMachineRefusal(
         "out_of_range",
         `The counter stands at ${value} and cannot be changed by ${by}`,
       );
@@ -157,12 +160,12 @@ function restoreNumber(done: (value: number) => void): SnapshotRestore {
     piece: (data) => {
       const value = untagged(SNAPSHOT_FORMAT, data);
       if (value === null || restored !== null) {
-        throw badSnapshot("it is not that of a counter");
+        throw badSnapshotError("it is not that of a counter");
       }
       restored = value;
     },
     done: () => {
-      if (restored === null) throw badSnapshot("it is empty");
+      if (restored === null) throw badSnapshotError("it is empty");
       done(restored);
     },
   };

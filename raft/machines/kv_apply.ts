@@ -1,5 +1,5 @@
 import type { ByteString } from "./byte_string.ts";
-import { LEASE_NOT_FOUND, performLease } from "./kv_lease_apply.ts";
+import { applyLeaseOperation, LEASE_NOT_FOUND } from "./kv_lease_apply.ts";
 import type {
   KvCompareAndSet,
   KvDelete,
@@ -10,9 +10,9 @@ import type {
 import type { KvRecord } from "./kv_record.ts";
 import { encodeKvResult } from "./kv_result.ts";
 import type { KvState } from "./kv_state.ts";
-import { performTransaction } from "./kv_transaction.ts";
+import { applyKvTransaction } from "./kv_transaction.ts";
 import { addedBytes, deleteKeys, setKey } from "./kv_write.ts";
-import { encodeRefusal } from "./result.ts";
+import { encodeMachineRefusal } from "./result.ts";
 
 /** etcd's error text. Clients compare it, so it must not change. */
 export const REVISION_COMPACTED =
@@ -29,36 +29,41 @@ export const REVISION_IN_FUTURE =
  * @param maxSizeBytes The store's size limit.
  * @returns The encoded result.
  */
-export function performKvOperation(
+export function applyKvOperation(
   state: KvState,
   operation: KvOperation | null,
   maxSizeBytes: number,
 ): Uint8Array {
   if (operation === null) {
-    return encodeRefusal("malformed", "These bytes are no key-value operation");
+    return encodeMachineRefusal(
+      "malformed",
+      "These bytes are no key-value operation",
+    );
   }
   switch (operation.type) {
     case "put":
     case "compare_and_set":
-      return performSet(state, operation, maxSizeBytes);
+      return applySet(state, operation, maxSizeBytes);
     case "delete":
       return encodeKvResult(deleteKeys(state, operation, state.revision + 1));
     case "transaction":
-      return performTransaction(state, operation, maxSizeBytes);
+      return applyKvTransaction(state, operation, maxSizeBytes);
     case "compact":
       return compact(state, operation.revision);
     default:
-      return performLease(state, operation);
+      return applyLeaseOperation(state, operation);
   }
 }
 
-function performSet(
+function applySet(
   state: KvState,
   operation: KvPut | KvCompareAndSet,
   maxSizeBytes: number,
 ): Uint8Array {
   const { key, value } = operation;
-  if (key === "") return encodeRefusal("invalid", "A key must not be empty");
+  if (key === "") {
+    return encodeMachineRefusal("invalid", "A key must not be empty");
+  }
   const before = state.records.get(key) ?? null;
   const added = value === null ? 0 : addedBytes(key, value, before);
   if (added > 0 && state.sizeBytes + added > maxSizeBytes) {
@@ -72,10 +77,10 @@ function performSet(
 function compact(state: KvState, compacted: number): Uint8Array {
   const { revision } = state;
   if (compacted <= state.compacted) {
-    return encodeRefusal("out_of_range", REVISION_COMPACTED);
+    return encodeMachineRefusal("out_of_range", REVISION_COMPACTED);
   }
   if (compacted > revision) {
-    return encodeRefusal("out_of_range", REVISION_IN_FUTURE);
+    return encodeMachineRefusal("out_of_range", REVISION_IN_FUTURE);
   }
   state.compacted = compacted;
   state.history.forget(compacted);
@@ -84,7 +89,7 @@ function compact(state: KvState, compacted: number): Uint8Array {
 
 /** The refusal of a write that would exceed the size limit. */
 function refuseFull(maxSizeBytes: number): Uint8Array {
-  return encodeRefusal(
+  return encodeMachineRefusal(
     "full",
     `The store is full: ${maxSizeBytes} bytes are allowed; delete keys or raise the limit on every member`,
   );
@@ -97,7 +102,7 @@ function put(
 ): Uint8Array {
   const { key, value, lease = 0, atMs = 0 } = operation;
   if (lease !== 0 && !state.leases.byId.has(lease)) {
-    return encodeRefusal("invalid", LEASE_NOT_FOUND);
+    return encodeMachineRefusal("invalid", LEASE_NOT_FOUND);
   }
   const revision = state.revision + 1;
   setKey(state, key, value, before, { revision, lease, atMs });

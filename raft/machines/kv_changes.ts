@@ -3,9 +3,9 @@ import type { KvRange } from "./kv_operation.ts";
 import { type KvState, recordBytes, spanOf } from "./kv_state.ts";
 
 /** The number of changes scanned per call. The last revision is always completed. */
-const MAX_LOOKED_AT = 1024;
+const MAX_SCANNED_CHANGES = 1024;
 /** The size of the changes per call, not counting the last revision. This much is buffered for a stalled watcher. */
-const MAX_ANSWER_BYTES = 64 * 1024;
+const MAX_CHANGES_BYTES = 64 * 1024;
 
 /** The key range and start revision for `KvMachine.changes`. */
 export interface KvChangesOptions extends KvRange {
@@ -38,7 +38,7 @@ export type KvChanges =
  * @param options The key range and start revision.
  * @returns Whole revisions, in order.
  */
-export function changesOf(
+export function readKvChanges(
   state: KvState,
   options: KvChangesOptions,
 ): KvChanges {
@@ -55,7 +55,7 @@ export function changesOf(
   for (const change of history.after(after)) {
     const { key, value, modRevision } = change.after;
     if (modRevision > through) {
-      if (looked >= MAX_LOOKED_AT || bytes >= MAX_ANSWER_BYTES) {
+      if (looked >= MAX_SCANNED_CHANGES || bytes >= MAX_CHANGES_BYTES) {
         return { type: "changes", revisions, through };
       }
       through = modRevision;

@@ -9,7 +9,7 @@ import type { KvLeaseChange, KvLeaseGrant, KvTick } from "./kv_operation.ts";
 import { encodeKvResult } from "./kv_result.ts";
 import type { KvState } from "./kv_state.ts";
 import { deleteKeys } from "./kv_write.ts";
-import { encodeRefusal } from "./result.ts";
+import { encodeMachineRefusal } from "./result.ts";
 
 /** etcd's error texts. Clients compare them, so they must not change. */
 export const LEASE_NOT_FOUND = "etcdserver: requested lease not found";
@@ -23,7 +23,7 @@ const LEASE_TTL_TOO_LARGE = "etcdserver: too large lease TTL";
  * @param operation The operation.
  * @returns The encoded result.
  */
-export function performLease(
+export function applyLeaseOperation(
   state: KvState,
   operation: KvLeaseGrant | KvLeaseChange | KvTick,
 ): Uint8Array {
@@ -40,13 +40,15 @@ export function performLease(
 
 function grant(state: KvState, { id, ttlMs }: KvLeaseGrant): Uint8Array {
   const { leases, revision } = state;
-  if (id === 0) return encodeRefusal("invalid", "A lease's number is from 1");
-  if (leases.byId.has(id)) return encodeRefusal("invalid", LEASE_EXISTS);
+  if (id === 0) {
+    return encodeMachineRefusal("invalid", "A lease's number is from 1");
+  }
+  if (leases.byId.has(id)) return encodeMachineRefusal("invalid", LEASE_EXISTS);
   if (ttlMs > MAX_LEASE_TTL_MS) {
-    return encodeRefusal("invalid", LEASE_TTL_TOO_LARGE);
+    return encodeMachineRefusal("invalid", LEASE_TTL_TOO_LARGE);
   }
   if (leases.byId.size >= MAX_LEASES) {
-    return encodeRefusal(
+    return encodeMachineRefusal(
       "full",
       `There are ${MAX_LEASES} leases, and no more are allowed; revoke some, or put more keys on one`,
     );
@@ -57,7 +59,7 @@ function grant(state: KvState, { id, ttlMs }: KvLeaseGrant): Uint8Array {
 
 function change(state: KvState, { type, id }: KvLeaseChange): Uint8Array {
   const lease = state.leases.byId.get(id);
-  if (!lease) return encodeRefusal("invalid", LEASE_NOT_FOUND);
+  if (!lease) return encodeMachineRefusal("invalid", LEASE_NOT_FOUND);
   if (type === "lease_revoke") endLease(state, lease);
   else startLease(state.leases, id, lease.ttlMs);
   const ttlMs = type === "lease_revoke" ? 0 : lease.ttlMs;

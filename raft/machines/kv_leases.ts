@@ -81,7 +81,7 @@ export function restoreLease(
  * @param to The new lease; 0 for none.
  * @returns False if the new lease does not exist.
  */
-export function moveKey(
+export function moveKeyToLease(
   leases: KvLeases,
   key: ByteString,
   from: number,
@@ -122,7 +122,7 @@ export function tickLeases(
  * @param id The lease's id.
  * @returns The time; 0 when there is no such lease.
  */
-export function remainingMs(leases: KvLeases, id: number): number {
+export function leaseRemainingMs(leases: KvLeases, id: number): number {
   const deadlineMs = leases.byId.get(id)?.deadlineMs ?? 0;
   return Math.max(0, deadlineMs - leases.clockMs - MAX_TICK_MS);
 }

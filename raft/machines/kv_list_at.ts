@@ -21,7 +21,7 @@ export interface KvListing {
  * @param limit How many records to return at most.
  * @returns The records, or null if the history no longer reaches the revision.
  */
-export function listAt(
+export function listAtRevision(
   state: KvState,
   range: KvRange,
   revision: number,

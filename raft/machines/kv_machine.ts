@@ -1,20 +1,20 @@
 import { invariant } from "../../base/mod.ts";
 import type { RaftStateMachine } from "../ports.ts";
 import type { ByteString } from "./byte_string.ts";
-import { performKvOperation } from "./kv_apply.ts";
+import { applyKvOperation } from "./kv_apply.ts";
 import {
-  changesOf,
   type KvChanges,
   type KvChangesOptions,
+  readKvChanges,
 } from "./kv_changes.ts";
-import { type KvLease, remainingMs } from "./kv_leases.ts";
-import { type KvListing, listAt } from "./kv_list_at.ts";
+import { type KvLease, leaseRemainingMs } from "./kv_leases.ts";
+import { type KvListing, listAtRevision } from "./kv_list_at.ts";
 import { decodeKvOperation, type KvRange } from "./kv_operation.ts";
 import type { KvRecord } from "./kv_record.ts";
 import { restoreKvState, snapshotKvState } from "./kv_snapshot.ts";
 import {
   createKvState,
-  digestState,
+  digestKvState,
   type KvState,
   recordOf,
   spanOf,
@@ -129,22 +129,22 @@ export function createKvMachine(options: KvMachineOptions = {}): KvMachine {
     get: (key) => state.records.get(key) ?? null,
     list: (range, { limit = 1000 } = {}) => list(state, range, limit),
     listAt: (range, revision, { limit = 1000 } = {}) =>
-      listAt(state, range, revision, limit),
-    changes: (options) => changesOf(state, options),
+      listAtRevision(state, range, revision, limit),
+    changes: (options) => readKvChanges(state, options),
     oldestRevision: () => state.history.floor() + 1,
     lease: (id) => state.leases.byId.get(id) ?? null,
-    remainingMs: (id) => remainingMs(state.leases, id),
+    remainingMs: (id) => leaseRemainingMs(state.leases, id),
     leaseIds: () => [...state.leases.byId.keys()].sort((a, b) => a - b),
     leaseCount: () => state.leases.byId.size,
     clockMs: () => state.leases.clockMs,
     revision: () => state.revision,
     size: () => state.keys.size(),
     sizeBytes: () => state.sizeBytes,
-    digest: () => digestState(state),
+    digest: () => digestKvState(state),
     applyOperation: ({ data }, index) => {
       invariant(index > lastApplied, "an operation is applied out of order");
       const operation = decodeKvOperation(data);
-      const result = performKvOperation(state, operation, maxSizeBytes);
+      const result = applyKvOperation(state, operation, maxSizeBytes);
       lastApplied = index;
       return result;
     },

@@ -2,11 +2,11 @@ import { assert, assertEquals } from "@std/assert";
 import { randomBelow, seededRandom } from "../../base/mod.ts";
 import {
   inRange,
-  type Model,
   modelApply,
   randomKey,
   randomOperation,
-  sorted,
+  type ReferenceKv,
+  sortedRecords,
 } from "../../testing/raft/machines/kv_model_kit.ts";
 import {
   createKvMachine,
@@ -64,7 +64,7 @@ Deno.test("createKvMachine() answers and holds what a plain model does", () => {
   for (let seed = 1; seed <= 20; seed++) {
     const random = seededRandom(seed);
     const machine = createKvMachine();
-    const model: Model = { records: new Map(), revision: 0 };
+    const model: ReferenceKv = { records: new Map(), revision: 0 };
     const keys = seed % 2 === 0 ? 20 : 3000;
     for (let step = 0; step < 2000; step++) {
       const operation = randomOperation(random, keys, model);
@@ -72,13 +72,15 @@ Deno.test("createKvMachine() answers and holds what a plain model does", () => {
     }
     assertEquals(machine.revision(), model.revision);
     assertEquals(machine.size(), model.records.size);
-    assertEquals(everything(machine), sorted(model));
+    assertEquals(everything(machine), sortedRecords(model));
     for (let probe = 0; probe < 50; probe++) {
       const range = {
         key: randomKey(random, keys),
         rangeEnd: randomKey(random, keys),
       };
-      const inside = sorted(model).filter(({ key }) => inRange(key, range));
+      const inside = sortedRecords(model).filter(({ key }) =>
+        inRange(key, range)
+      );
       assertEquals(machine.list(range, { limit: 3 }), {
         records: inside.slice(0, 3),
         count: inside.length,
@@ -96,7 +98,7 @@ Deno.test("createSnapshot() shows the state at its call, whatever is applied bet
   for (let seed = 1; seed <= 20; seed++) {
     const random = seededRandom(seed);
     const machine = createKvMachine();
-    const model: Model = { records: new Map(), revision: 0 };
+    const model: ReferenceKv = { records: new Map(), revision: 0 };
     const keys = seed % 4 === 0 ? 6000 : 300;
     const valueBytes = seed % 4 === 0 ? 1 : 3000;
     const step = (): void => {
@@ -110,7 +112,7 @@ Deno.test("createSnapshot() shows the state at its call, whatever is applied bet
     for (let i = 0; i < 2 * keys; i++) step();
     for (let round = 0; round < 2; round++) {
       const index = machine.getLastAppliedIndex();
-      const before = sorted(model);
+      const before = sortedRecords(model);
       const { revision } = model;
       const digest = machine.digest();
       const pieces: Uint8Array[] = [];
@@ -126,14 +128,14 @@ Deno.test("createSnapshot() shows the state at its call, whatever is applied bet
       assertEquals(copy.digest(), digest);
       assertEquals(copy.getLastAppliedIndex(), index);
     }
-    assertEquals(everything(machine), sorted(model));
+    assertEquals(everything(machine), sortedRecords(model));
   }
 });
 
 Deno.test("a restored store goes on exactly as its origin does", () => {
   const random = seededRandom(5);
   const machine = createKvMachine();
-  const model: Model = { records: new Map(), revision: 0 };
+  const model: ReferenceKv = { records: new Map(), revision: 0 };
   for (let i = 0; i < 500; i++) {
     apply(machine, randomOperation(random, 50, model));
   }

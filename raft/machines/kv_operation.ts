@@ -1,19 +1,19 @@
 import type { ByteString } from "./byte_string.ts";
 import {
-  createReader,
-  createWriter,
+  createVarintReader,
+  createVarintWriter,
   finishWriter,
-  numberSize,
+  isFullyRead,
+  lengthPrefixedSize,
   readByte,
   readByteString,
-  readCompletely,
-  type Reader,
-  readNumber,
-  sizedSize,
+  readVarint,
+  type VarintReader,
+  varintSize,
+  type VarintWriter,
   writeByte,
-  writeNumber,
-  type Writer,
-  writeSized,
+  writeLengthPrefixed,
+  writeVarint,
 } from "./wire.ts";
 
 /** A key range, as in etcd. */
@@ -220,13 +220,13 @@ export function prefixRange(prefix: ByteString): KvRange {
  * ```
  */
 export function encodeKvOperation(operation: KvOperation): Uint8Array {
-  const writer = createWriter(encodedSize(operation));
+  const writer = createVarintWriter(encodedSize(operation));
   writeOperation(writer, operation);
   return finishWriter(writer);
 }
 
 function writeOperation(
-  writer: Writer,
+  writer: VarintWriter,
   operation: KvOperation | KvRangeRead,
 ): void {
   switch (operation.type) {
@@ -236,8 +236,8 @@ function writeOperation(
     case "delete":
       writeByte(writer, DELETE);
       writeByte(writer, operation.returnPrevious ? RETURN_PREVIOUS : 0);
-      writeSized(writer, operation.key);
-      writeSized(writer, operation.rangeEnd);
+      writeLengthPrefixed(writer, operation.key);
+      writeLengthPrefixed(writer, operation.rangeEnd);
       break;
     case "compare_and_set":
       writeCompareAndSet(writer, operation);
@@ -245,9 +245,9 @@ function writeOperation(
     case "range":
       writeByte(writer, RANGE);
       writeByte(writer, 0);
-      writeSized(writer, operation.key);
-      writeSized(writer, operation.rangeEnd);
-      writeNumber(writer, operation.limit);
+      writeLengthPrefixed(writer, operation.key);
+      writeLengthPrefixed(writer, operation.rangeEnd);
+      writeVarint(writer, operation.limit);
       break;
     case "transaction":
       writeTransaction(writer, operation);
@@ -258,36 +258,36 @@ function writeOperation(
 }
 
 function writePut(
-  writer: Writer,
+  writer: VarintWriter,
   { key, value, returnPrevious, lease = 0, atMs = 0 }: KvPut,
 ): void {
   const previous = returnPrevious ? RETURN_PREVIOUS : 0;
   const leased = lease === 0 ? 0 : HAS_LEASE;
   writeByte(writer, PUT);
   writeByte(writer, previous | leased | timeFlag(atMs));
-  writeSized(writer, key);
-  writeSized(writer, value);
-  if (lease !== 0) writeNumber(writer, lease);
-  if (atMs !== 0) writeNumber(writer, atMs);
+  writeLengthPrefixed(writer, key);
+  writeLengthPrefixed(writer, value);
+  if (lease !== 0) writeVarint(writer, lease);
+  if (atMs !== 0) writeVarint(writer, atMs);
 }
 
 function timeFlag(atMs: number): number {
   return atMs === 0 ? 0 : HAS_TIME;
 }
 
-function readTime(reader: Reader, flags: number): number {
-  return (flags & HAS_TIME) === 0 ? 0 : readNumber(reader);
+function readTime(reader: VarintReader, flags: number): number {
+  return (flags & HAS_TIME) === 0 ? 0 : readVarint(reader);
 }
 
 /** The operations that consist of one or two numbers. */
 type NumbersOperation = KvLeaseGrant | KvLeaseChange | KvTick | KvCompact;
 
-function writeNumbers(writer: Writer, operation: NumbersOperation): void {
+function writeNumbers(writer: VarintWriter, operation: NumbersOperation): void {
   const [tag, first, second] = numbersOf(operation);
   writeByte(writer, tag);
   writeByte(writer, 0);
-  writeNumber(writer, first);
-  writeNumber(writer, second);
+  writeVarint(writer, first);
+  writeVarint(writer, second);
 }
 
 function numbersOf(
@@ -308,13 +308,13 @@ function numbersOf(
 }
 
 function readNumbers(
-  reader: Reader,
+  reader: VarintReader,
   tag: number,
   flags: number,
 ): NumbersOperation | null {
   if (flags !== 0) return null;
-  const first = readNumber(reader);
-  const second = readNumber(reader);
+  const first = readVarint(reader);
+  const second = readVarint(reader);
   switch (tag) {
     case LEASE_GRANT:
       return { type: "lease_grant", id: first, ttlMs: second };
@@ -338,7 +338,7 @@ function readNumbers(
  * @returns The operation, or null when the bytes are malformed.
  */
 export function decodeKvOperation(data: Uint8Array): KvOperation | null {
-  const reader = createReader(data);
+  const reader = createVarintReader(data);
   const tag = readByte(reader);
   const flags = readByte(reader);
   const operation = tag <= COMPARE_AND_SET
@@ -346,11 +346,11 @@ export function decodeKvOperation(data: Uint8Array): KvOperation | null {
     : tag === TRANSACTION
     ? readTransaction(reader, flags)
     : readNumbers(reader, tag, flags);
-  return readCompletely(reader) ? operation : null;
+  return isFullyRead(reader) ? operation : null;
 }
 
 function readTransaction(
-  reader: Reader,
+  reader: VarintReader,
   flags: number,
 ): KvTransaction | null {
   if ((flags & ~HAS_TIME) !== 0) return null;
@@ -364,10 +364,10 @@ function readTransaction(
 
 /** Reads a count and that many items; null if an item is malformed. */
 function readList<T>(
-  reader: Reader,
-  read: (reader: Reader) => T | null,
+  reader: VarintReader,
+  read: (reader: VarintReader) => T | null,
 ): T[] | null {
-  const count = readNumber(reader);
+  const count = readVarint(reader);
   const items: T[] = [];
   while (items.length < count && !reader.failed) {
     const item = read(reader);
@@ -377,7 +377,7 @@ function readList<T>(
   return items;
 }
 
-function readComparison(reader: Reader): KvComparison | null {
+function readComparison(reader: VarintReader): KvComparison | null {
   const relation = RELATIONS[readByte(reader)];
   const type = OPERANDS[readByte(reader)];
   const key = readByteString(reader);
@@ -385,54 +385,54 @@ function readComparison(reader: Reader): KvComparison | null {
   if (relation === undefined || type === undefined) return null;
   const operand = type === "value"
     ? { type, value: readByteString(reader) }
-    : { type, number: readNumber(reader) };
+    : { type, number: readVarint(reader) };
   return { key, rangeEnd, relation, operand };
 }
 
-function readStep(reader: Reader): KvStep | null {
+function readStep(reader: VarintReader): KvStep | null {
   const tag = readByte(reader);
   const flags = readByte(reader);
   if (tag === PUT || tag === DELETE) return readBody(reader, tag, flags);
   if (tag !== RANGE || flags !== 0) return null;
   const key = readByteString(reader);
   const rangeEnd = readByteString(reader);
-  return { type: "range", key, rangeEnd, limit: readNumber(reader) };
+  return { type: "range", key, rangeEnd, limit: readVarint(reader) };
 }
 
 function writeTransaction(
-  writer: Writer,
+  writer: VarintWriter,
   { comparisons, success, failure, atMs = 0 }: KvTransaction,
 ): void {
   writeByte(writer, TRANSACTION);
   writeByte(writer, timeFlag(atMs));
-  writeNumber(writer, comparisons.length);
+  writeVarint(writer, comparisons.length);
   for (const { key, rangeEnd, relation, operand } of comparisons) {
     writeByte(writer, RELATIONS.indexOf(relation));
     writeByte(writer, OPERANDS.indexOf(operand.type));
-    writeSized(writer, key);
-    writeSized(writer, rangeEnd);
-    if (operand.type === "value") writeSized(writer, operand.value);
-    else writeNumber(writer, operand.number);
+    writeLengthPrefixed(writer, key);
+    writeLengthPrefixed(writer, rangeEnd);
+    if (operand.type === "value") writeLengthPrefixed(writer, operand.value);
+    else writeVarint(writer, operand.number);
   }
   for (const steps of [success, failure]) {
-    writeNumber(writer, steps.length);
+    writeVarint(writer, steps.length);
     for (const step of steps) writeOperation(writer, step);
   }
-  if (atMs !== 0) writeNumber(writer, atMs);
+  if (atMs !== 0) writeVarint(writer, atMs);
 }
 
 function readBody(
-  reader: Reader,
+  reader: VarintReader,
   tag: typeof PUT | typeof DELETE,
   flags: number,
 ): KvPut | KvDelete | null;
 function readBody(
-  reader: Reader,
+  reader: VarintReader,
   tag: number,
   flags: number,
 ): KvPut | KvDelete | KvCompareAndSet | null;
 function readBody(
-  reader: Reader,
+  reader: VarintReader,
   tag: number,
   flags: number,
 ): KvPut | KvDelete | KvCompareAndSet | null {
@@ -442,7 +442,7 @@ function readBody(
   const key = readByteString(reader);
   const second = readByteString(reader);
   if (tag === PUT) {
-    const lease = (flags & HAS_LEASE) === 0 ? 0 : readNumber(reader);
+    const lease = (flags & HAS_LEASE) === 0 ? 0 : readVarint(reader);
     const atMs = readTime(reader, flags);
     return { type: "put", key, value: second, returnPrevious, lease, atMs };
   }
@@ -451,21 +451,21 @@ function readBody(
 }
 
 function readCompareAndSet(
-  reader: Reader,
+  reader: VarintReader,
   flags: number,
 ): KvCompareAndSet | null {
   if (flags > EXPECT_VALUE + SET_VALUE + HAS_TIME) return null;
   const key = readByteString(reader);
   const expected: KvExpectation = (flags & EXPECT_VALUE) !== 0
     ? { type: "value", value: readByteString(reader) }
-    : { type: "mod_revision", modRevision: readNumber(reader) };
+    : { type: "mod_revision", modRevision: readVarint(reader) };
   const value = (flags & SET_VALUE) !== 0 ? readByteString(reader) : null;
   const atMs = readTime(reader, flags);
   return { type: "compare_and_set", key, expected, value, atMs };
 }
 
 function writeCompareAndSet(
-  writer: Writer,
+  writer: VarintWriter,
   operation: KvCompareAndSet,
 ): void {
   const { expected, key, value, atMs = 0 } = operation;
@@ -473,26 +473,27 @@ function writeCompareAndSet(
   const sets = value === null ? 0 : SET_VALUE;
   writeByte(writer, COMPARE_AND_SET);
   writeByte(writer, expects | sets | timeFlag(atMs));
-  writeSized(writer, key);
-  if (expected.type === "value") writeSized(writer, expected.value);
-  else writeNumber(writer, expected.modRevision);
-  if (value !== null) writeSized(writer, value);
-  if (atMs !== 0) writeNumber(writer, atMs);
+  writeLengthPrefixed(writer, key);
+  if (expected.type === "value") writeLengthPrefixed(writer, expected.value);
+  else writeVarint(writer, expected.modRevision);
+  if (value !== null) writeLengthPrefixed(writer, value);
+  if (atMs !== 0) writeVarint(writer, atMs);
 }
 
 /** Exact for puts and deletes, so that the usual operations are written without a copy. */
 function encodedSize(operation: KvOperation): number {
   if (!("key" in operation)) return OTHER_BYTES;
-  const keySize = 2 + sizedSize(operation.key);
+  const keySize = 2 + lengthPrefixedSize(operation.key);
   switch (operation.type) {
     case "put": {
       const { lease = 0, atMs = 0 } = operation;
-      const leaseSize = lease === 0 ? 0 : numberSize(lease);
-      const timeSize = atMs === 0 ? 0 : numberSize(atMs);
-      return keySize + sizedSize(operation.value) + leaseSize + timeSize;
+      const leaseSize = lease === 0 ? 0 : varintSize(lease);
+      const timeSize = atMs === 0 ? 0 : varintSize(atMs);
+      return keySize + lengthPrefixedSize(operation.value) + leaseSize +
+        timeSize;
     }
     case "delete":
-      return keySize + sizedSize(operation.rangeEnd);
+      return keySize + lengthPrefixedSize(operation.rangeEnd);
     case "compare_and_set":
       return keySize + 16;
   }

@@ -1,11 +1,11 @@
 import type { ByteString } from "./byte_string.ts";
 import {
   readByteString,
-  type Reader,
-  readNumber,
-  writeNumber,
-  type Writer,
-  writeSized,
+  readVarint,
+  type VarintReader,
+  type VarintWriter,
+  writeLengthPrefixed,
+  writeVarint,
 } from "./wire.ts";
 
 /** The overhead counted per record, in addition to key and value. */
@@ -39,20 +39,20 @@ export type RecordFormat = "plain" | "leased" | "timed";
  * @param record The record.
  * @param format `timed` for snapshots; `leased` for results, which omit the timestamps.
  */
-export function writeRecord(
-  writer: Writer,
+export function writeKvRecord(
+  writer: VarintWriter,
   record: KvRecord,
   format: "leased" | "timed",
 ): void {
-  writeSized(writer, record.key);
-  writeSized(writer, record.value);
-  writeNumber(writer, record.createRevision);
-  writeNumber(writer, record.modRevision);
-  writeNumber(writer, record.version);
-  writeNumber(writer, record.lease);
+  writeLengthPrefixed(writer, record.key);
+  writeLengthPrefixed(writer, record.value);
+  writeVarint(writer, record.createRevision);
+  writeVarint(writer, record.modRevision);
+  writeVarint(writer, record.version);
+  writeVarint(writer, record.lease);
   if (format === "leased") return;
-  writeNumber(writer, record.createdAtMs);
-  writeNumber(writer, record.updatedAtMs);
+  writeVarint(writer, record.createdAtMs);
+  writeVarint(writer, record.updatedAtMs);
 }
 
 /**
@@ -62,13 +62,16 @@ export function writeRecord(
  * @param format The format in which it was written.
  * @returns The record, meaningless when the reader has failed.
  */
-export function readRecord(reader: Reader, format: RecordFormat): KvRecord {
+export function readKvRecord(
+  reader: VarintReader,
+  format: RecordFormat,
+): KvRecord {
   const key = readByteString(reader);
   const value = readByteString(reader);
-  const createRevision = readNumber(reader);
-  const modRevision = readNumber(reader);
-  const version = readNumber(reader);
-  const lease = format === "plain" ? 0 : readNumber(reader);
+  const createRevision = readVarint(reader);
+  const modRevision = readVarint(reader);
+  const version = readVarint(reader);
+  const lease = format === "plain" ? 0 : readVarint(reader);
   const isTimed = format === "timed";
   return {
     key,
@@ -77,7 +80,7 @@ export function readRecord(reader: Reader, format: RecordFormat): KvRecord {
     modRevision,
     version,
     lease,
-    createdAtMs: isTimed ? readNumber(reader) : 0,
-    updatedAtMs: isTimed ? readNumber(reader) : 0,
+    createdAtMs: isTimed ? readVarint(reader) : 0,
+    updatedAtMs: isTimed ? readVarint(reader) : 0,
   };
 }

@@ -1,22 +1,22 @@
-import { type KvRecord, readRecord, writeRecord } from "./kv_record.ts";
+import { type KvRecord, readKvRecord, writeKvRecord } from "./kv_record.ts";
 import {
   ACCEPTED,
-  decodeRefusal,
+  decodeMachineRefusal,
   type MachineRefusal,
-  unreadableResult,
+  unreadableResultError,
 } from "./result.ts";
 import {
-  createReader,
-  createWriter,
+  createVarintReader,
+  createVarintWriter,
   finishWriter,
-  numberSize,
+  isFullyRead,
   readByte,
-  readCompletely,
-  type Reader,
-  readNumber,
+  readVarint,
+  type VarintReader,
+  varintSize,
+  type VarintWriter,
   writeByte,
-  writeNumber,
-  type Writer,
+  writeVarint,
 } from "./wire.ts";
 
 /** The result of a put. */
@@ -128,7 +128,7 @@ const COMPACT = 8;
 export function encodeKvResult(
   result: Exclude<KvResult, MachineRefusal>,
 ): Uint8Array {
-  const writer = createWriter(4 + numberSize(result.revision));
+  const writer = createVarintWriter(4 + varintSize(result.revision));
   writeByte(writer, ACCEPTED);
   if (result.type === "transaction") writeTransaction(writer, result);
   else writeResult(writer, result);
@@ -143,7 +143,7 @@ type PlainResult =
   | KvCompactResult;
 
 /** Writes any result but a transaction's: a tag, the revision, a number, and its records if it has any. */
-function writeResult(writer: Writer, result: PlainResult): void {
+function writeResult(writer: VarintWriter, result: PlainResult): void {
   switch (result.type) {
     case "put":
       writeHead(writer, PUT, result.revision, 0);
@@ -176,32 +176,35 @@ function writeResult(writer: Writer, result: PlainResult): void {
 }
 
 function writeHead(
-  writer: Writer,
+  writer: VarintWriter,
   tag: number,
   revision: number,
   second: number,
 ): void {
   writeByte(writer, tag);
-  writeNumber(writer, revision);
-  writeNumber(writer, second);
+  writeVarint(writer, revision);
+  writeVarint(writer, second);
 }
 
-function writeOne(writer: Writer, record: KvRecord | null): void {
+function writeOne(writer: VarintWriter, record: KvRecord | null): void {
   writeByte(writer, record === null ? 0 : 1);
-  if (record !== null) writeRecord(writer, record, "leased");
+  if (record !== null) writeKvRecord(writer, record, "leased");
 }
 
-function writeRecords(writer: Writer, records: readonly KvRecord[]): void {
-  writeNumber(writer, records.length);
-  for (const record of records) writeRecord(writer, record, "leased");
+function writeRecords(
+  writer: VarintWriter,
+  records: readonly KvRecord[],
+): void {
+  writeVarint(writer, records.length);
+  for (const record of records) writeKvRecord(writer, record, "leased");
 }
 
 function writeTransaction(
-  writer: Writer,
+  writer: VarintWriter,
   { revision, succeeded, answers }: KvTransactionResult,
 ): void {
   writeHead(writer, TRANSACTION, revision, succeeded ? 1 : 0);
-  writeNumber(writer, answers.length);
+  writeVarint(writer, answers.length);
   for (const answer of answers) writeResult(writer, answer);
 }
 
@@ -213,22 +216,22 @@ function writeTransaction(
  * @throws {RangeError} If the bytes are not a key-value result.
  */
 export function decodeKvResult(data: Uint8Array): KvResult {
-  const refusal = decodeRefusal(data);
+  const refusal = decodeMachineRefusal(data);
   if (refusal !== null) return refusal;
-  const reader = createReader(data);
+  const reader = createVarintReader(data);
   readByte(reader);
   const tag = readByte(reader);
-  const revision = readNumber(reader);
-  const second = readNumber(reader);
+  const revision = readVarint(reader);
+  const second = readVarint(reader);
   const result = tag === TRANSACTION
     ? readTransaction(reader, revision, second === 1)
     : readResult(reader, tag, revision, second);
-  if (!readCompletely(reader)) throw unreadableResult();
+  if (!isFullyRead(reader)) throw unreadableResultError();
   return result;
 }
 
 function readResult(
-  reader: Reader,
+  reader: VarintReader,
   tag: number,
   revision: number,
   second: number,
@@ -242,12 +245,12 @@ function readResult(
     return { type: "compare_and_set", revision, succeeded, current };
   }
   const result = readStepResult(reader, tag, revision, second);
-  if (result.type === "range") throw unreadableResult();
+  if (result.type === "range") throw unreadableResultError();
   return result;
 }
 
 function readStepResult(
-  reader: Reader,
+  reader: VarintReader,
   tag: number,
   revision: number,
   second: number,
@@ -261,30 +264,30 @@ function readStepResult(
     case RANGE:
       return { type: "range", revision, count: second, records };
     default:
-      throw unreadableResult();
+      throw unreadableResultError();
   }
 }
 
 function readTransaction(
-  reader: Reader,
+  reader: VarintReader,
   revision: number,
   succeeded: boolean,
 ): KvTransactionResult {
-  const count = readNumber(reader);
+  const count = readVarint(reader);
   const answers: KvStepResult[] = [];
   while (answers.length < count && !reader.failed) {
     const tag = readByte(reader);
-    const own = readNumber(reader);
-    answers.push(readStepResult(reader, tag, own, readNumber(reader)));
+    const own = readVarint(reader);
+    answers.push(readStepResult(reader, tag, own, readVarint(reader)));
   }
   return { type: "transaction", revision, succeeded, answers };
 }
 
-function readRecords(reader: Reader): KvRecord[] {
+function readRecords(reader: VarintReader): KvRecord[] {
   const records: KvRecord[] = [];
-  const count = readNumber(reader);
+  const count = readVarint(reader);
   while (records.length < count && !reader.failed) {
-    records.push(readRecord(reader, "leased"));
+    records.push(readKvRecord(reader, "leased"));
   }
   return records;
 }

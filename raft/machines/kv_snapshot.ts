@@ -2,12 +2,12 @@ import type { SnapshotRestore } from "../ports.ts";
 import type { ByteString } from "./byte_string.ts";
 import { createKeyMap } from "./key_map.ts";
 import { createKvHistory } from "./kv_history.ts";
-import { type KvLeases, moveKey, restoreLease } from "./kv_leases.ts";
+import { type KvLeases, moveKeyToLease, restoreLease } from "./kv_leases.ts";
 import {
   type KvRecord,
-  readRecord,
+  readKvRecord,
   type RecordFormat,
-  writeRecord,
+  writeKvRecord,
 } from "./kv_record.ts";
 import {
   createKvState,
@@ -16,20 +16,20 @@ import {
   recordOf,
 } from "./kv_state.ts";
 import {
-  badSnapshot,
+  badSnapshotError,
   PIECE_BYTES,
   type PieceSource,
 } from "./snapshot_pieces.ts";
 import { createSortedKeys, type SortedKeys } from "./sorted_keys.ts";
 import {
-  createReader,
-  createWriter,
+  createVarintReader,
+  createVarintWriter,
   finishWriter,
+  isFullyRead,
   readByte,
-  readCompletely,
-  readNumber,
+  readVarint,
   writeByte,
-  writeNumber,
+  writeVarint,
 } from "./wire.ts";
 
 const FORMAT = 3;
@@ -75,7 +75,7 @@ export function snapshotKvState(state: KvState): PieceSource {
   };
 
   function recordsPiece(): Uint8Array | null {
-    const writer = createWriter(PIECE_BYTES);
+    const writer = createVarintWriter(PIECE_BYTES);
     writeByte(writer, RECORDS);
     let looked = 0;
     for (const key of keysOfBoth(state.keys, deleted, passed)) {
@@ -83,7 +83,7 @@ export function snapshotKvState(state: KvState): PieceSource {
       const record = before === undefined ? recordOf(state, key) : before;
       if (before !== undefined) old.remove(key);
       passed = key;
-      if (record !== null) writeRecord(writer, record, "timed");
+      if (record !== null) writeKvRecord(writer, record, "timed");
       looked += 1;
       if (writer.at >= PIECE_BYTES - 1024 || looked === KEYS_PER_PIECE) {
         return finishWriter(writer);
@@ -119,45 +119,45 @@ export function restoreKvState(
   let last: ByteString = "";
 
   function takeHeader(data: Uint8Array): void {
-    const reader = createReader(data);
+    const reader = createVarintReader(data);
     readByte(reader);
     const format = RECORD_FORMATS[readByte(reader)];
-    state.revision = readNumber(reader);
-    count = readNumber(reader);
+    state.revision = readVarint(reader);
+    count = readVarint(reader);
     if (format !== "plain") {
-      state.compacted = readNumber(reader);
-      state.leases.clockMs = readNumber(reader);
+      state.compacted = readVarint(reader);
+      state.leases.clockMs = readVarint(reader);
     }
-    if (format === undefined || !readCompletely(reader)) {
-      throw badSnapshot("its header is not that of a key-value store");
+    if (format === undefined || !isFullyRead(reader)) {
+      throw badSnapshotError("its header is not that of a key-value store");
     }
     recordFormat = format;
   }
 
   function takeLeases(data: Uint8Array): void {
-    const reader = createReader(data);
+    const reader = createVarintReader(data);
     readByte(reader);
     while (!reader.failed && reader.at < data.length) {
-      const id = readNumber(reader);
-      const ttlMs = readNumber(reader);
-      const deadlineMs = readNumber(reader);
+      const id = readVarint(reader);
+      const ttlMs = readVarint(reader);
+      const deadlineMs = readVarint(reader);
       restoreLease(state.leases, { id, ttlMs, deadlineMs });
     }
-    if (reader.failed) throw badSnapshot("a piece of leases is damaged");
+    if (reader.failed) throw badSnapshotError("a piece of leases is damaged");
   }
 
   function takeRecords(data: Uint8Array): void {
-    const reader = createReader(data);
+    const reader = createVarintReader(data);
     readByte(reader);
     while (!reader.failed && reader.at < data.length) {
-      const record = readRecord(reader, recordFormat);
+      const record = readKvRecord(reader, recordFormat);
       if (reader.failed || record.key <= last) {
-        throw badSnapshot("a piece is damaged or out of order");
+        throw badSnapshotError("a piece is damaged or out of order");
       }
       last = record.key;
       putRecord(state, record, null);
-      if (!moveKey(state.leases, record.key, 0, record.lease)) {
-        throw badSnapshot("a key has a lease that is not there");
+      if (!moveKeyToLease(state.leases, record.key, 0, record.lease)) {
+        throw badSnapshotError("a key has a lease that is not there");
       }
     }
   }
@@ -167,14 +167,14 @@ export function restoreKvState(
       if (count === -1 && data[0] === HEADER) takeHeader(data);
       else if (count !== -1 && data[0] === LEASES) takeLeases(data);
       else if (count !== -1 && data[0] === RECORDS) takeRecords(data);
-      else {throw badSnapshot(
+      else {throw badSnapshotError(
           "a piece has an unexpected type for a key-value store",
         );}
     },
     done: () => {
       state.history = createKvHistory(state.revision);
       if (count !== state.keys.size()) {
-        throw badSnapshot(`it has ${state.keys.size()} of ${count} keys`);
+        throw badSnapshotError(`it has ${state.keys.size()} of ${count} keys`);
       }
       done(state);
     },
@@ -184,13 +184,13 @@ export function restoreKvState(
 function headerPiece(
   { revision, keys, compacted, leases }: KvState,
 ): Uint8Array {
-  const writer = createWriter(32);
+  const writer = createVarintWriter(32);
   writeByte(writer, HEADER);
   writeByte(writer, FORMAT);
-  writeNumber(writer, revision);
-  writeNumber(writer, keys.size());
-  writeNumber(writer, compacted);
-  writeNumber(writer, leases.clockMs);
+  writeVarint(writer, revision);
+  writeVarint(writer, keys.size());
+  writeVarint(writer, compacted);
+  writeVarint(writer, leases.clockMs);
   return finishWriter(writer);
 }
 
@@ -199,12 +199,12 @@ function leasePieces({ byId }: KvLeases): Uint8Array[] {
   const leases = [...byId.values()];
   const pieces: Uint8Array[] = [];
   for (let at = 0; at < leases.length; at += LEASES_PER_PIECE) {
-    const writer = createWriter(LEASES_PER_PIECE);
+    const writer = createVarintWriter(LEASES_PER_PIECE);
     writeByte(writer, LEASES);
     for (const lease of leases.slice(at, at + LEASES_PER_PIECE)) {
-      writeNumber(writer, lease.id);
-      writeNumber(writer, lease.ttlMs);
-      writeNumber(writer, lease.deadlineMs);
+      writeVarint(writer, lease.id);
+      writeVarint(writer, lease.ttlMs);
+      writeVarint(writer, lease.deadlineMs);
     }
     pieces.push(finishWriter(writer));
   }

@@ -138,7 +138,7 @@ export function spanOf(range: KvRange): KeySpan {
  * @param state The state.
  * @returns 32 bits; equal for equal states, regardless of their history.
  */
-export function digestState(state: KvState): number {
+export function digestKvState(state: KvState): number {
   let digest = digestNumber(DIGEST_START, state.revision);
   digest = digestNumber(digest, state.compacted);
   digest = digestNumber(digest, state.leases.clockMs);

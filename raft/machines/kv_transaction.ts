@@ -22,7 +22,7 @@ import {
   MAX_RESULT_BYTES,
   setKey,
 } from "./kv_write.ts";
-import { encodeRefusal } from "./result.ts";
+import { encodeMachineRefusal } from "./result.ts";
 
 /** How many comparisons, and steps in each list, a transaction may have; etcd's bound. */
 export const MAX_TRANSACTION_STEPS = 128;
@@ -38,40 +38,40 @@ const MAX_COMPARED_KEYS = 10_000;
  * @param maxSizeBytes The store's size limit.
  * @returns The encoded result.
  */
-export function performTransaction(
+export function applyKvTransaction(
   state: KvState,
   transaction: KvTransaction,
   maxSizeBytes: number,
 ): Uint8Array {
   const { comparisons, success, failure, atMs = 0 } = transaction;
-  const fault = faultOf(transaction);
-  if (fault !== null) return encodeRefusal("invalid", fault);
+  const fault = validateTransaction(transaction);
+  if (fault !== null) return encodeMachineRefusal("invalid", fault);
   if (comparedKeys(state, comparisons) > MAX_COMPARED_KEYS) {
-    return encodeRefusal(
+    return encodeMachineRefusal(
       "invalid",
       `A transaction compares ${MAX_COMPARED_KEYS} keys at most; name smaller ranges`,
     );
   }
   const succeeded = comparisons.every((one) => holds(state, one));
   const steps = succeeded ? success : failure;
-  if (steps.some((step) => hasLostLease(state, step))) {
-    return encodeRefusal("invalid", LEASE_NOT_FOUND);
+  if (steps.some((step) => hasUnknownLease(state, step))) {
+    return encodeMachineRefusal("invalid", LEASE_NOT_FOUND);
   }
   const added = addedBySteps(state, steps);
   if (added > 0 && state.sizeBytes + added > maxSizeBytes) {
-    return encodeRefusal(
+    return encodeMachineRefusal(
       "full",
       `The store is full: ${maxSizeBytes} bytes are allowed; delete keys or raise the limit on every member`,
     );
   }
   const next = state.revision + 1;
-  const answers = steps.map((step) => take(state, step, next, atMs));
+  const answers = steps.map((step) => applyStep(state, step, next, atMs));
   const { revision } = state;
   return encodeKvResult({ type: "transaction", revision, succeeded, answers });
 }
 
 /** Validates a transaction without reading the store. Returns etcd's error text, which clients compare, or null. */
-function faultOf(
+function validateTransaction(
   { comparisons, success, failure }: KvTransaction,
 ): string | null {
   const lengths = [comparisons, success, failure].map(({ length }) => length);
@@ -134,17 +134,22 @@ function holdsFor(
 ): boolean {
   switch (operand.type) {
     case "value":
-      return record !== null && isSo(relation, record.value, operand.value);
+      return record !== null &&
+        compareValues(relation, record.value, operand.value);
     case "version":
-      return isSo(relation, record?.version ?? 0, operand.number);
+      return compareValues(relation, record?.version ?? 0, operand.number);
     case "create_revision":
-      return isSo(relation, record?.createRevision ?? 0, operand.number);
+      return compareValues(
+        relation,
+        record?.createRevision ?? 0,
+        operand.number,
+      );
     case "mod_revision":
-      return isSo(relation, record?.modRevision ?? 0, operand.number);
+      return compareValues(relation, record?.modRevision ?? 0, operand.number);
   }
 }
 
-function isSo<T extends number | ByteString>(
+function compareValues<T extends number | ByteString>(
   relation: KvRelation,
   left: T,
   right: T,
@@ -161,7 +166,7 @@ function isSo<T extends number | ByteString>(
   }
 }
 
-function hasLostLease(state: KvState, step: KvStep): boolean {
+function hasUnknownLease(state: KvState, step: KvStep): boolean {
   if (step.type !== "put" || (step.lease ?? 0) === 0) return false;
   return !state.leases.byId.has(step.lease ?? 0);
 }
@@ -177,7 +182,7 @@ function addedBySteps(state: KvState, steps: readonly KvStep[]): number {
   return added;
 }
 
-function take(
+function applyStep(
   state: KvState,
   step: KvStep,
   next: number,

@@ -1,5 +1,5 @@
 import type { ByteString } from "./byte_string.ts";
-import { moveKey } from "./kv_leases.ts";
+import { moveKeyToLease } from "./kv_leases.ts";
 import type { KvDelete } from "./kv_operation.ts";
 import type { KvRecord } from "./kv_record.ts";
 import type { KvDeleteResult } from "./kv_result.ts";
@@ -32,7 +32,7 @@ export function addedBytes(
 }
 
 /** The metadata of a put. */
-export interface Setting {
+export interface KvPutMeta {
   /** The revision of the put. */
   readonly revision: number;
   /** The id of an existing lease to attach the key to; 0 for none. */
@@ -55,7 +55,7 @@ export function setKey(
   key: ByteString,
   value: ByteString,
   before: KvRecord | null,
-  { revision, lease, atMs }: Setting,
+  { revision, lease, atMs }: KvPutMeta,
 ): void {
   state.revision = revision;
   const record: KvRecord = {
@@ -72,7 +72,7 @@ export function setKey(
   putRecord(state, record, before);
   state.history.note(record, before);
   const former = before?.lease ?? 0;
-  if (lease !== former) moveKey(state.leases, record.key, former, lease);
+  if (lease !== former) moveKeyToLease(state.leases, record.key, former, lease);
 }
 
 function tombstoneOf(key: ByteString, modRevision: number): KvRecord {
@@ -107,7 +107,9 @@ export function deleteKeys(
   deleteSpan(state, spanOf(operation), (record) => {
     deleted += 1;
     state.history.note(tombstoneOf(record.key, revision), record);
-    if (record.lease !== 0) moveKey(state.leases, record.key, record.lease, 0);
+    if (record.lease !== 0) {
+      moveKeyToLease(state.leases, record.key, record.lease, 0);
+    }
     if (!operation.returnPrevious || previousBytes >= MAX_RESULT_BYTES) {
       return;
     }

@@ -6,11 +6,12 @@ import {
   appendEntry,
   createLogState,
   digestLog,
-  entryAt,
+  enforceRetention,
+  entryAtPosition,
   type LogRetention,
-  retain,
+  type LogState,
 } from "./log_state.ts";
-import { encodeRefusal } from "./result.ts";
+import { encodeMachineRefusal } from "./result.ts";
 import { lazyPieces } from "./snapshot_pieces.ts";
 
 /** Settings of a log. They must be equal on all members, or the replicas diverge. */
@@ -97,10 +98,13 @@ export function createLogMachine(options: LogMachineOptions = {}): LogMachine {
   function append(data: Uint8Array): Uint8Array {
     const operation = decodeLogOperation(data);
     if (operation === null) {
-      return encodeRefusal("malformed", "These bytes are no log operation");
+      return encodeMachineRefusal(
+        "malformed",
+        "These bytes are no log operation",
+      );
     }
     appendEntry(state, operation.data);
-    retain(state, retention);
+    enforceRetention(state, retention);
     return encodeAppended(state.last);
   }
 
@@ -117,25 +121,10 @@ export function createLogMachine(options: LogMachineOptions = {}): LogMachine {
     });
   }
 
-  function readRange(from: number, options: LogReadOptions = {}): LogEntry[] {
-    const { limit = 1000, maxBytes = 1024 * 1024 } = options;
-    const entries: LogEntry[] = [];
-    let bytes = 0;
-    let position = Math.max(from, state.first);
-    while (position <= state.last && entries.length < limit) {
-      const data = present(entryAt(state, position), "an entry of the log");
-      bytes += data.length;
-      if (entries.length > 0 && bytes > maxBytes) break;
-      entries.push({ position, data: data.slice() });
-      position += 1;
-    }
-    return entries;
-  }
-
   return {
     // Copy, because a view would keep its whole page in memory.
-    read: (position) => entryAt(state, position)?.slice() ?? null,
-    readRange,
+    read: (position) => entryAtPosition(state, position)?.slice() ?? null,
+    readRange: (from, limits) => readRange(state, from, limits),
     firstPosition: () => state.first,
     lastPosition: () => state.last,
     sizeBytes: () => state.sizeBytes,
@@ -154,6 +143,28 @@ export function createLogMachine(options: LogMachineOptions = {}): LogMachine {
       }),
     getLastAppliedIndex: () => lastApplied,
   };
+}
+
+function readRange(
+  state: LogState,
+  from: number,
+  options: LogReadOptions = {},
+): LogEntry[] {
+  const { limit = 1000, maxBytes = 1024 * 1024 } = options;
+  const entries: LogEntry[] = [];
+  let bytes = 0;
+  let position = Math.max(from, state.first);
+  while (position <= state.last && entries.length < limit) {
+    const data = present(
+      entryAtPosition(state, position),
+      "an entry of the log",
+    );
+    bytes += data.length;
+    if (entries.length > 0 && bytes > maxBytes) break;
+    entries.push({ position, data: data.slice() });
+    position += 1;
+  }
+  return entries;
 }
 
 function checkRetention(options: LogMachineOptions): LogRetention {

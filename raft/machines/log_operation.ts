@@ -1,19 +1,19 @@
 import {
   ACCEPTED,
-  decodeRefusal,
+  decodeMachineRefusal,
   type MachineRefusal,
-  unreadableResult,
+  unreadableResultError,
 } from "./result.ts";
 import {
-  createReader,
-  createWriter,
+  createVarintReader,
+  createVarintWriter,
   finishWriter,
-  numberSize,
+  isFullyRead,
   readByte,
-  readCompletely,
-  readNumber,
+  readVarint,
+  varintSize,
   writeByte,
-  writeNumber,
+  writeVarint,
 } from "./wire.ts";
 
 /** An operation on a log. */
@@ -60,9 +60,9 @@ export function decodeLogOperation(data: Uint8Array): LogOperation | null {
  * @returns The result.
  */
 export function encodeAppended(position: number): Uint8Array {
-  const writer = createWriter(1 + numberSize(position));
+  const writer = createVarintWriter(1 + varintSize(position));
   writeByte(writer, ACCEPTED);
-  writeNumber(writer, position);
+  writeVarint(writer, position);
   return finishWriter(writer);
 }
 
@@ -74,11 +74,11 @@ export function encodeAppended(position: number): Uint8Array {
  * @throws {RangeError} If the bytes are not a log result.
  */
 export function decodeLogResult(data: Uint8Array): LogResult {
-  const refusal = decodeRefusal(data);
+  const refusal = decodeMachineRefusal(data);
   if (refusal !== null) return refusal;
-  const reader = createReader(data);
+  const reader = createVarintReader(data);
   readByte(reader);
-  const position = readNumber(reader);
-  if (!readCompletely(reader)) throw unreadableResult();
+  const position = readVarint(reader);
+  if (!isFullyRead(reader)) throw unreadableResultError();
   return { type: "appended", position };
 }

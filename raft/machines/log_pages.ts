@@ -35,7 +35,7 @@ export function createPage(first: number, entryBytes: number): LogPage {
  * @param entryBytes The entry's size.
  * @returns Whether it fits.
  */
-export function hasRoom(page: LogPage, entryBytes: number): boolean {
+export function pageHasRoom(page: LogPage, entryBytes: number): boolean {
   return page.ends.length < PAGE_ENTRIES &&
     pageBytes(page, page.ends.length) + entryBytes <= page.data.length;
 }
@@ -59,7 +59,7 @@ export function addToPage(page: LogPage, entry: Uint8Array): void {
  * @param position The entry's position in the log.
  * @returns A view of it.
  */
-export function viewOf(page: LogPage, position: number): Uint8Array {
+export function pageEntryAt(page: LogPage, position: number): Uint8Array {
   const number = position - page.first;
   const end = present(page.ends[number], "the end of an entry of a page");
   return page.data.subarray(pageBytes(page, number), end);

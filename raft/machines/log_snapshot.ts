@@ -2,17 +2,17 @@ import { present } from "../../base/mod.ts";
 import type { SnapshotRestore } from "../ports.ts";
 import { type LogPage, pageBytes, pageFor } from "./log_pages.ts";
 import { appendEntry, createLogState, type LogState } from "./log_state.ts";
-import { badSnapshot, type PieceSource } from "./snapshot_pieces.ts";
+import { badSnapshotError, type PieceSource } from "./snapshot_pieces.ts";
 import {
-  createReader,
-  createWriter,
+  createVarintReader,
+  createVarintWriter,
   finishWriter,
+  isFullyRead,
   readByte,
-  readCompletely,
-  readNumber,
+  readVarint,
   writeByte,
   writeBytes,
-  writeNumber,
+  writeVarint,
 } from "./wire.ts";
 
 const FORMAT = 1;
@@ -61,13 +61,13 @@ export function restoreLogState(
   let last = 0;
 
   function takeHeader(data: Uint8Array): void {
-    const reader = createReader(data);
+    const reader = createVarintReader(data);
     readByte(reader);
     const format = readByte(reader);
-    const first = readNumber(reader);
-    last = readNumber(reader);
-    if (format !== FORMAT || first < 1 || !readCompletely(reader)) {
-      throw badSnapshot("its header is not that of a log");
+    const first = readVarint(reader);
+    last = readVarint(reader);
+    if (format !== FORMAT || first < 1 || !isFullyRead(reader)) {
+      throw badSnapshotError("its header is not that of a log");
     }
     state = createLogState(first - 1);
   }
@@ -76,11 +76,11 @@ export function restoreLogState(
     piece: (data) => {
       if (state === null && data[0] === HEADER) takeHeader(data);
       else if (state !== null && data[0] === ENTRIES) takeEntries(state, data);
-      else throw badSnapshot("a piece has an unexpected type for a log");
+      else throw badSnapshotError("a piece has an unexpected type for a log");
     },
     done: () => {
       if (state?.last !== last) {
-        throw badSnapshot(`it ends before position ${last}`);
+        throw badSnapshotError(`it ends before position ${last}`);
       }
       done(state);
     },
@@ -88,18 +88,18 @@ export function restoreLogState(
 }
 
 function takeEntries(state: LogState, data: Uint8Array): void {
-  const reader = createReader(data);
+  const reader = createVarintReader(data);
   readByte(reader);
-  const first = readNumber(reader);
-  const count = readNumber(reader);
+  const first = readVarint(reader);
+  const count = readVarint(reader);
   const sizes: number[] = [];
   while (sizes.length < count && !reader.failed) {
-    sizes.push(readNumber(reader));
+    sizes.push(readVarint(reader));
   }
   const bytes = sizes.reduce((sum, size) => sum + size, 0);
   const whole = reader.at + bytes === data.length;
   if (reader.failed || !whole || first !== state.last + 1) {
-    throw badSnapshot("a piece is damaged or out of order");
+    throw badSnapshotError("a piece is damaged or out of order");
   }
   let at = reader.at;
   for (const size of sizes) {
@@ -109,11 +109,11 @@ function takeEntries(state: LogState, data: Uint8Array): void {
 }
 
 function headerPiece(first: number, last: number): Uint8Array {
-  const writer = createWriter(32);
+  const writer = createVarintWriter(32);
   writeByte(writer, HEADER);
   writeByte(writer, FORMAT);
-  writeNumber(writer, first);
-  writeNumber(writer, last);
+  writeVarint(writer, first);
+  writeVarint(writer, last);
   return finishWriter(writer);
 }
 
@@ -123,14 +123,14 @@ function pagePiece(page: LogPage, first: number, last: number): Uint8Array {
   const until = Math.min(page.ends.length, last - page.first + 1);
   const start = pageBytes(page, from);
   const end = pageBytes(page, until);
-  const writer = createWriter(32 + end - start + 3 * (until - from));
+  const writer = createVarintWriter(32 + end - start + 3 * (until - from));
   writeByte(writer, ENTRIES);
-  writeNumber(writer, page.first + from);
-  writeNumber(writer, until - from);
+  writeVarint(writer, page.first + from);
+  writeVarint(writer, until - from);
   let before = start;
   for (let number = from; number < until; number++) {
     const entryEnd = present(page.ends[number], "the end of an entry");
-    writeNumber(writer, entryEnd - before);
+    writeVarint(writer, entryEnd - before);
     before = entryEnd;
   }
   writeBytes(writer, page.data.subarray(start, end));

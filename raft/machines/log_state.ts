@@ -3,10 +3,10 @@ import { DIGEST_START, digestBytes, digestNumber } from "./digest.ts";
 import {
   addToPage,
   createPage,
-  hasRoom,
   type LogPage,
+  pageEntryAt,
   pageFor,
-  viewOf,
+  pageHasRoom,
 } from "./log_pages.ts";
 
 /** The state of a log machine. */
@@ -48,7 +48,7 @@ export function createLogState(before: number): LogState {
 export function appendEntry(state: LogState, entry: Uint8Array): void {
   state.last += 1;
   let page = state.pages.at(-1);
-  if (page === undefined || !hasRoom(page, entry.length)) {
+  if (page === undefined || !pageHasRoom(page, entry.length)) {
     page = createPage(state.last, entry.length);
     state.pages.push(page);
   }
@@ -62,7 +62,10 @@ export function appendEntry(state: LogState, entry: Uint8Array): void {
  * @param state The log.
  * @param retention The limits.
  */
-export function retain(state: LogState, retention: LogRetention): void {
+export function enforceRetention(
+  state: LogState,
+  retention: LogRetention,
+): void {
   const { retainEntries, retainBytes } = retention;
   while (
     state.first < state.last &&
@@ -70,7 +73,7 @@ export function retain(state: LogState, retention: LogRetention): void {
       state.last - state.first + 1 > retainEntries)
   ) {
     const oldest = present(state.pages[0], "the oldest page");
-    state.sizeBytes -= viewOf(oldest, state.first).length;
+    state.sizeBytes -= pageEntryAt(oldest, state.first).length;
     state.first += 1;
     if (state.first === oldest.first + oldest.ends.length) state.pages.shift();
   }
@@ -83,10 +86,13 @@ export function retain(state: LogState, retention: LogRetention): void {
  * @param position The entry's position.
  * @returns A view of it, or null when the log does not have it.
  */
-export function entryAt(state: LogState, position: number): Uint8Array | null {
+export function entryAtPosition(
+  state: LogState,
+  position: number,
+): Uint8Array | null {
   if (position < state.first || position > state.last) return null;
   const page = state.pages[pageFor(state.pages, position)];
-  return viewOf(present(page, "the page of an entry"), position);
+  return pageEntryAt(present(page, "the page of an entry"), position);
 }
 
 /**
@@ -98,7 +104,10 @@ export function entryAt(state: LogState, position: number): Uint8Array | null {
 export function digestLog(state: LogState): number {
   let digest = digestNumber(DIGEST_START, state.first);
   for (let position = state.first; position <= state.last; position++) {
-    const entry = present(entryAt(state, position), "an entry of the log");
+    const entry = present(
+      entryAtPosition(state, position),
+      "an entry of the log",
+    );
     digest = digestBytes(digest, entry);
   }
   return digest;

@@ -80,7 +80,7 @@ export {
   type LogResult,
 } from "./log_operation.ts";
 export {
-  decodeRefusal,
+  decodeMachineRefusal,
   type MachineRefusal,
   type MachineRefusalReason,
   REFUSAL_REASONS,

@@ -1,4 +1,4 @@
-import { createReader, readByte } from "./wire.ts";
+import { createVarintReader, readByte } from "./wire.ts";
 
 /** Why a machine refused an operation. Every member refuses the same ones. */
 export const REFUSAL_REASONS = [
@@ -30,7 +30,7 @@ const REFUSED = 1;
  * @param message A human-readable explanation.
  * @returns The result.
  */
-export function encodeRefusal(
+export function encodeMachineRefusal(
   reason: MachineRefusalReason,
   message: string,
 ): Uint8Array {
@@ -49,13 +49,13 @@ export function encodeRefusal(
  * @returns The refusal, or null when the operation was carried out.
  * @throws {RangeError} If the bytes are not a result of one of these state machines.
  */
-export function decodeRefusal(data: Uint8Array): MachineRefusal | null {
-  const reader = createReader(data);
+export function decodeMachineRefusal(data: Uint8Array): MachineRefusal | null {
+  const reader = createVarintReader(data);
   const status = readByte(reader);
   if (!reader.failed && status === ACCEPTED) return null;
   const reason = REFUSAL_REASONS[readByte(reader)];
   if (reader.failed || status !== REFUSED || reason === undefined) {
-    throw unreadableResult();
+    throw unreadableResultError();
   }
   const message = new TextDecoder().decode(data.subarray(reader.at));
   return { type: "refused", reason, message };
@@ -66,7 +66,7 @@ export function decodeRefusal(data: Uint8Array): MachineRefusal | null {
  *
  * @returns The error.
  */
-export function unreadableResult(): RangeError {
+export function unreadableResultError(): RangeError {
   return new RangeError(
     "Cannot decode the result of an operation: another program or version made it; run the same version on every member",
   );

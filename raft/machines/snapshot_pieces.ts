@@ -49,7 +49,7 @@ export function lazyPieces(source: PieceSource): IterableIterator<Uint8Array> {
  * @param what What is wrong with it, as a clause.
  * @returns The error.
  */
-export function badSnapshot(what: string): RangeError {
+export function badSnapshotError(what: string): RangeError {
   return new RangeError(
     `Cannot restore the snapshot: ${what}; take it again from another member`,
   );

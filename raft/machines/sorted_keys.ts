@@ -34,7 +34,7 @@ export interface SortedKeys {
 }
 
 /** A key's position, or its insertion point. */
-interface Place {
+interface KeyPosition {
   readonly block: number;
   readonly offset: number;
 }
@@ -59,7 +59,7 @@ export function createSortedKeys(): SortedKeys {
   let size = 0;
 
   function* keysFrom(
-    from: Place,
+    from: KeyPosition,
     end: ByteString | null,
   ): Generator<ByteString, void, undefined> {
     let { offset } = from;
@@ -92,12 +92,12 @@ export function createSortedKeys(): SortedKeys {
       return removed;
     },
     count: ({ start, end }) => {
-      const until = end === null ? size : rank(blocks, placeOf(blocks, end));
-      return Math.max(0, until - rank(blocks, placeOf(blocks, start)));
+      const until = end === null ? size : rank(blocks, positionOf(blocks, end));
+      return Math.max(0, until - rank(blocks, positionOf(blocks, start)));
     },
-    keys: ({ start, end }) => keysFrom(placeOf(blocks, start), end),
+    keys: ({ start, end }) => keysFrom(positionOf(blocks, start), end),
     keysAfter: (after) => {
-      const place = placeOf(blocks, after);
+      const place = positionOf(blocks, after);
       const there = blocks[place.block]?.[place.offset] === after;
       const offset = there ? place.offset + 1 : place.offset;
       return keysFrom({ block: place.block, offset }, null);
@@ -137,12 +137,12 @@ function offsetIn(block: ByteString[], key: ByteString): number {
   return low;
 }
 
-function placeOf(blocks: ByteString[][], key: ByteString): Place {
+function positionOf(blocks: ByteString[][], key: ByteString): KeyPosition {
   const block = blockFor(blocks, key);
   return { block, offset: offsetIn(blocks[block] ?? [], key) };
 }
 
-function rank(blocks: ByteString[][], place: Place): number {
+function rank(blocks: ByteString[][], place: KeyPosition): number {
   let before = place.offset;
   for (let b = 0; b < place.block; b++) before += blockAt(blocks, b).length;
   return before;
@@ -153,7 +153,7 @@ function insertKey(blocks: ByteString[][], key: ByteString): boolean {
     blocks.push([key]);
     return true;
   }
-  const { block: b, offset } = placeOf(blocks, key);
+  const { block: b, offset } = positionOf(blocks, key);
   const block = blockAt(blocks, b);
   if (block[offset] === key) return false;
   if (block.length < BLOCK_KEYS) {
@@ -173,26 +173,26 @@ function insertKey(blocks: ByteString[][], key: ByteString): boolean {
 }
 
 function removeKey(blocks: ByteString[][], key: ByteString): boolean {
-  const { block: b, offset } = placeOf(blocks, key);
+  const { block: b, offset } = positionOf(blocks, key);
   const block = blocks[b];
   if (block === undefined || block[offset] !== key) return false;
   block.splice(offset, 1);
-  tidy(blocks, b);
+  rebalanceBlock(blocks, b);
   return true;
 }
 
 function removeSpan(blocks: ByteString[][], span: KeySpan): ByteString[] {
   if (blocks.length === 0) return [];
   if (span.end !== null && span.end <= span.start) return [];
-  const from = placeOf(blocks, span.start);
+  const from = positionOf(blocks, span.start);
   const last = blocks.length - 1;
   const to = span.end === null
     ? { block: last, offset: blockAt(blocks, last).length }
-    : placeOf(blocks, span.end);
+    : positionOf(blocks, span.end);
   const first = blockAt(blocks, from.block);
   if (from.block === to.block) {
     const removed = first.splice(from.offset, to.offset - from.offset);
-    tidy(blocks, from.block);
+    rebalanceBlock(blocks, from.block);
     return removed;
   }
   invariant(from.block < to.block, "a stretch of keys ends before it begins");
@@ -202,13 +202,13 @@ function removeSpan(blocks: ByteString[][], span: KeySpan): ByteString[] {
   for (const block of [...between, tail]) {
     for (const key of block) removed.push(key);
   }
-  tidy(blocks, from.block + 1);
-  tidy(blocks, from.block);
+  rebalanceBlock(blocks, from.block + 1);
+  rebalanceBlock(blocks, from.block);
   return removed;
 }
 
 /** Drops an empty block and joins a small one to a neighbour. */
-function tidy(blocks: ByteString[][], index: number): void {
+function rebalanceBlock(blocks: ByteString[][], index: number): void {
   const block = blockAt(blocks, index);
   if (block.length === 0) {
     blocks.splice(index, 1);

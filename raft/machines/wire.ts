@@ -6,7 +6,7 @@ import { type ByteString, writeByteString } from "./byte_string.ts";
  * A read cursor. Reading past the end or invalid data sets `failed` and returns a zero value, so a decoder needs to
  * check only once, at its end.
  */
-export interface Reader {
+export interface VarintReader {
   readonly data: Uint8Array;
   readonly buffer: Buffer;
   at: number;
@@ -14,7 +14,7 @@ export interface Reader {
 }
 
 /** A write cursor in a growing buffer. */
-export interface Writer {
+export interface VarintWriter {
   data: Uint8Array;
   at: number;
 }
@@ -25,7 +25,7 @@ export interface Writer {
  * @param data The input.
  * @returns A reader at its first byte.
  */
-export function createReader(data: Uint8Array): Reader {
+export function createVarintReader(data: Uint8Array): VarintReader {
   const buffer = Buffer.from(data.buffer, data.byteOffset, data.byteLength);
   return { data, buffer, at: 0, failed: false };
 }
@@ -36,7 +36,7 @@ export function createReader(data: Uint8Array): Reader {
  * @param reader Advances by one byte.
  * @returns The byte.
  */
-export function readByte(reader: Reader): number {
+export function readByte(reader: VarintReader): number {
   const byte = reader.data[reader.at];
   if (byte === undefined) {
     reader.failed = true;
@@ -47,12 +47,12 @@ export function readByte(reader: Reader): number {
 }
 
 /**
- * Reads a number that {@linkcode writeNumber} wrote.
+ * Reads a number that {@linkcode writeVarint} wrote.
  *
  * @param reader Advances by 1 to 8 bytes.
  * @returns A whole number from 0 to 2^53 - 1.
  */
-export function readNumber(reader: Reader): number {
+export function readVarint(reader: VarintReader): number {
   let value = 0;
   let scale = 1;
   while (scale <= 2 ** 49) {
@@ -74,8 +74,8 @@ export function readNumber(reader: Reader): number {
  * @param reader Advances past it.
  * @returns The bytes as a byte string.
  */
-export function readByteString(reader: Reader): ByteString {
-  const length = readNumber(reader);
+export function readByteString(reader: VarintReader): ByteString {
+  const length = readVarint(reader);
   const end = reader.at + length;
   if (reader.failed || end > reader.data.length) {
     reader.failed = true;
@@ -92,7 +92,7 @@ export function readByteString(reader: Reader): ByteString {
  * @param reader The reader, after the last field.
  * @returns Whether the bytes were well formed.
  */
-export function readCompletely(reader: Reader): boolean {
+export function isFullyRead(reader: VarintReader): boolean {
   return !reader.failed && reader.at === reader.data.length;
 }
 
@@ -102,7 +102,7 @@ export function readCompletely(reader: Reader): boolean {
  * @param capacityBytes The expected size; exact saves a copy.
  * @returns An empty writer.
  */
-export function createWriter(capacityBytes: number): Writer {
+export function createVarintWriter(capacityBytes: number): VarintWriter {
   return { data: shortLivedBytes(capacityBytes), at: 0 };
 }
 
@@ -112,7 +112,7 @@ export function createWriter(capacityBytes: number): Writer {
  * @param writer Must not be written to any more.
  * @returns The written bytes, without spare capacity.
  */
-export function finishWriter(writer: Writer): Uint8Array {
+export function finishWriter(writer: VarintWriter): Uint8Array {
   const { data, at } = writer;
   return at === data.length ? data : data.slice(0, at);
 }
@@ -123,7 +123,7 @@ export function finishWriter(writer: Writer): Uint8Array {
  * @param writer Advances by one byte.
  * @param byte 0 to 255.
  */
-export function writeByte(writer: Writer, byte: number): void {
+export function writeByte(writer: VarintWriter, byte: number): void {
   reserve(writer, 1);
   writer.data[writer.at] = byte;
   writer.at += 1;
@@ -132,11 +132,11 @@ export function writeByte(writer: Writer, byte: number): void {
 /**
  * Writes a varint: seven bits per byte, the lowest first.
  *
- * @param writer Advances by {@linkcode numberSize} bytes.
+ * @param writer Advances by {@linkcode varintSize} bytes.
  * @param value A whole number from 0 to 2^53 - 1.
  */
-export function writeNumber(writer: Writer, value: number): void {
-  reserve(writer, numberSize(value));
+export function writeVarint(writer: VarintWriter, value: number): void {
+  reserve(writer, varintSize(value));
   const { data } = writer;
   let rest = value;
   while (rest >= 0x80) {
@@ -154,8 +154,11 @@ export function writeNumber(writer: Writer, value: number): void {
  * @param writer Advances past it.
  * @param value The bytes.
  */
-export function writeSized(writer: Writer, value: ByteString): void {
-  writeNumber(writer, value.length);
+export function writeLengthPrefixed(
+  writer: VarintWriter,
+  value: ByteString,
+): void {
+  writeVarint(writer, value.length);
   reserve(writer, value.length);
   writeByteString(value, writer.data, writer.at);
   writer.at += value.length;
@@ -167,7 +170,7 @@ export function writeSized(writer: Writer, value: ByteString): void {
  * @param writer Advances past them.
  * @param bytes The bytes.
  */
-export function writeBytes(writer: Writer, bytes: Uint8Array): void {
+export function writeBytes(writer: VarintWriter, bytes: Uint8Array): void {
   reserve(writer, bytes.length);
   writer.data.set(bytes, writer.at);
   writer.at += bytes.length;
@@ -179,23 +182,23 @@ export function writeBytes(writer: Writer, bytes: Uint8Array): void {
  * @param value A whole number from 0 to 2^53 - 1.
  * @returns 1 to 8 bytes.
  */
-export function numberSize(value: number): number {
+export function varintSize(value: number): number {
   let size = 1;
   for (let rest = value; rest >= 0x80; rest = Math.floor(rest / 128)) size += 1;
   return size;
 }
 
 /**
- * Returns the number of bytes that {@linkcode writeSized} writes.
+ * Returns the number of bytes that {@linkcode writeLengthPrefixed} writes.
  *
  * @param value The bytes.
  * @returns The size including the length prefix.
  */
-export function sizedSize(value: ByteString): number {
-  return numberSize(value.length) + value.length;
+export function lengthPrefixedSize(value: ByteString): number {
+  return varintSize(value.length) + value.length;
 }
 
-function reserve(writer: Writer, bytes: number): void {
+function reserve(writer: VarintWriter, bytes: number): void {
   const needed = writer.at + bytes;
   if (needed <= writer.data.length) return;
   const grown = new Uint8Array(Math.max(needed, writer.data.length * 2));

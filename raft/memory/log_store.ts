@@ -18,7 +18,7 @@ import type {
 /** The number of snapshots kept: the newest, and one that a member may still be receiving. */
 const KEPT_SNAPSHOTS = 2;
 
-interface Stored {
+interface MemoryStoreState {
   identity: LogIdentity | null;
   hardState: HardState;
   baseIndex: Index;
@@ -44,7 +44,7 @@ interface Stored {
  * ```
  */
 export function createMemoryLogStore(): RaftLogStore {
-  const stored: Stored = {
+  const stored: MemoryStoreState = {
     identity: null,
     hardState: { term: 0, votedFor: 0, commit: 0 },
     baseIndex: 0,
@@ -69,7 +69,7 @@ export function createMemoryLogStore(): RaftLogStore {
   };
 }
 
-function open(stored: Stored, identity: LogIdentity): StoredLog {
+function open(stored: MemoryStoreState, identity: LogIdentity): StoredLog {
   stored.identity ??= identity;
   const { clusterId, nodeId } = stored.identity;
   if (clusterId !== identity.clusterId || nodeId !== identity.nodeId) {
@@ -88,7 +88,10 @@ function open(stored: Stored, identity: LogIdentity): StoredLog {
   };
 }
 
-function append(stored: Stored, { hardState, entries }: LogBatch): void {
+function append(
+  stored: MemoryStoreState,
+  { hardState, entries }: LogBatch,
+): void {
   const [first] = entries;
   if (first) {
     const keep = first.index - stored.baseIndex - 1;
@@ -102,21 +105,21 @@ function append(stored: Stored, { hardState, entries }: LogBatch): void {
   if (hardState) stored.hardState = hardState;
 }
 
-function compact(stored: Stored, index: Index, term: Term): void {
+function compact(stored: MemoryStoreState, index: Index, term: Term): void {
   if (index <= stored.baseIndex) return;
   stored.entries.splice(0, index - stored.baseIndex);
   stored.baseIndex = index;
   stored.baseTerm = term;
 }
 
-function reset(stored: Stored, index: Index, term: Term): void {
+function reset(stored: MemoryStoreState, index: Index, term: Term): void {
   stored.entries.length = 0;
   stored.baseIndex = index;
   stored.baseTerm = term;
 }
 
 function writeSnapshot(
-  stored: Stored,
+  stored: MemoryStoreState,
   meta: Omit<SnapshotMeta, "sizeBytes">,
 ): SnapshotWriter {
   const pieces: Uint8Array<ArrayBuffer>[] = [];

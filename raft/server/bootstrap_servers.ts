@@ -10,7 +10,7 @@ import type { NewMember, RaftServer } from "./types.ts";
  * @throws {RaftError} If only some stores are empty. Those members lost their disks, and must be removed and added
  * again, never bootstrapped again.
  */
-export async function foundCluster(
+export async function bootstrapServers(
   servers: ReadonlyMap<NodeId, RaftServer>,
   addresses: ReadonlyMap<NodeId, string> = new Map(),
 ): Promise<void> {

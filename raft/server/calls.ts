@@ -4,16 +4,16 @@ import {
   addRead,
   COMMAND_HEADER_BYTES,
   type Driver,
+  enqueueInput,
   hasRoomForOperation,
-  input,
   type OperationDone,
   type ProposalOutcome,
 } from "../driver/mod.ts";
 import { RaftError } from "../errors.ts";
 import { RAFT_OPERATION_KINDS, type RaftOperation } from "../ports.ts";
-import { runningDriver, type ServerNode, withLeader } from "./node.ts";
+import { type RaftNodeState, runningDriver, withLeaderHint } from "./node.ts";
 import type {
-  Applied,
+  AppliedOperation,
   CallOptions,
   ChangeOptions,
   ProposeOptions,
@@ -21,14 +21,15 @@ import type {
 } from "./types.ts";
 
 /** The default timeout of a call. */
-export const DEFAULT_TIMEOUT_MS = 5000;
+export const DEFAULT_CALL_TIMEOUT_MS = 5000;
 
 /** Proposes an operation and waits until it is applied. */
-export function propose(
-  node: ServerNode,
+export function proposeRaftOperation(
+  node: RaftNodeState,
   operation: RaftOperation,
-  { timeoutMs = DEFAULT_TIMEOUT_MS, forward = true, isWanted }: ProposeOptions,
-): Promise<Applied> {
+  { timeoutMs = DEFAULT_CALL_TIMEOUT_MS, forward = true, isWanted }:
+    ProposeOptions,
+): Promise<AppliedOperation> {
   const driver = runningDriver(node);
   const { proposals, ports, core } = driver;
   checkOperation(node, operation);
@@ -36,7 +37,7 @@ export function propose(
     const message =
       "This node is not the leader; send the operation to the leader";
     const error = new RaftError("not_leader", message);
-    return Promise.reject(withLeader(driver, error));
+    return Promise.reject(withLeaderHint(driver, error));
   }
   return new Promise((resolve, reject) => {
     const done = (outcome: ProposalOutcome): void => {
@@ -50,7 +51,7 @@ export function propose(
 
 /** Validates locally, because the transport may be unable to carry an oversized operation to the leader. */
 function checkOperation(
-  { coreOptions }: ServerNode,
+  { coreOptions }: RaftNodeState,
   { kind, data }: RaftOperation,
 ): void {
   if (!RAFT_OPERATION_KINDS.includes(kind)) {
@@ -67,10 +68,11 @@ function checkOperation(
 }
 
 /** Runs a query on the state machine; linearizable by default. */
-export function read<T>(
-  node: ServerNode,
+export function readStateMachine<T>(
+  node: RaftNodeState,
   query: () => T,
-  { timeoutMs = DEFAULT_TIMEOUT_MS, consistency = "linearizable" }: ReadOptions,
+  { timeoutMs = DEFAULT_CALL_TIMEOUT_MS, consistency = "linearizable" }:
+    ReadOptions,
 ): Promise<T> {
   const { reads, ports } = runningDriver(node);
   return new Promise((resolve, reject) => {
@@ -90,17 +92,17 @@ export function read<T>(
 }
 
 /** Changes the configuration, and waits until that is committed. */
-export function change(
-  node: ServerNode,
+export function changeMembership(
+  node: RaftNodeState,
   value: ConfigurationChange,
   options: ChangeOptions = {},
 ): Promise<void> {
   const { expectedIndex = null, force = false } = options;
-  return operate(node, options, (driver, deadlineMs, done) => {
+  return runOperation(node, options, (driver, deadlineMs, done) => {
     const { operations } = driver;
     const requestId = operations.nextRequestId++;
     operations.changes.set(requestId, { deadlineMs, done, entry: null });
-    input(driver, {
+    enqueueInput(driver, {
       kind: "change",
       requestId,
       change: value,
@@ -111,24 +113,24 @@ export function change(
 }
 
 /** Transfers leadership, and waits until another member is the leader. */
-export function transfer(
-  node: ServerNode,
+export function requestLeadershipTransfer(
+  node: RaftNodeState,
   target: NodeId,
   options: CallOptions = {},
 ): Promise<void> {
   const { core } = runningDriver(node);
   if (core.role === "leader" && target === core.id) return Promise.resolve();
   const fromTerm = core.term;
-  return operate(node, options, (driver, deadlineMs, done) => {
+  return runOperation(node, options, (driver, deadlineMs, done) => {
     const { transfers } = driver.operations;
     transfers.push({ deadlineMs, fromTerm, done, started: false });
-    input(driver, { kind: "transfer", target });
+    enqueueInput(driver, { kind: "transfer", target });
   });
 }
 
-function operate(
-  node: ServerNode,
-  { timeoutMs = DEFAULT_TIMEOUT_MS }: CallOptions,
+function runOperation(
+  node: RaftNodeState,
+  { timeoutMs = DEFAULT_CALL_TIMEOUT_MS }: CallOptions,
   begin: (driver: Driver, deadlineMs: number, done: OperationDone) => void,
 ): Promise<void> {
   const driver = runningDriver(node);
@@ -139,7 +141,7 @@ function operate(
   }
   return new Promise((resolve, reject) => {
     begin(driver, node.clock.nowMs() + timeoutMs, (error) => {
-      if (error) reject(withLeader(driver, error));
+      if (error) reject(withLeaderHint(driver, error));
       else resolve();
     });
   });
@@ -147,7 +149,7 @@ function operate(
 
 /** Committed entries that are still in memory. */
 export function readLog(
-  node: ServerNode,
+  node: RaftNodeState,
   from: Index,
   limit: number,
 ): readonly Entry[] {

@@ -2,7 +2,7 @@ import { DEFAULT_CORE_OPTIONS } from "../core/mod.ts";
 import type { CoreOptions, NodeId } from "../core/mod.ts";
 import { COMMAND_HEADER_BYTES } from "../driver/mod.ts";
 import { RaftError } from "../errors.ts";
-import { idsProblem } from "./member_ids.ts";
+import { validateMemberIds } from "./member_ids.ts";
 
 /** An initial member of the cluster and its peer address. */
 export interface RaftEndpoint {
@@ -119,5 +119,5 @@ function sizeProblem(
 
 function nameProblem(config: RaftClusterConfig): string | null {
   if (config.clusterId === "") return "The cluster's id is empty; name it";
-  return idsProblem((config.nodeEndpoints ?? []).map(({ id }) => id));
+  return validateMemberIds((config.nodeEndpoints ?? []).map(({ id }) => id));
 }

@@ -3,17 +3,17 @@ import { crc32 } from "node:zlib";
 import { present } from "../../base/mod.ts";
 import {
   fileStores,
-  has,
-  inDirectory,
+  groupLeader,
   keysOf,
-  leaderOf,
+  nodeHasKey,
   putAll,
   raftError,
-  restart,
-  stopAll,
+  restartGroupNode,
+  stopGroup,
   type TestGroup,
-  until,
+  untilGroup,
   withGroup,
+  withGroupDirectory,
 } from "../../testing/raft/server/group_kit.ts";
 import {
   CorruptLogError,
@@ -36,10 +36,10 @@ const KEYS = keysOf("k", 40);
 async function withStoppedNode(
   run: (group: TestGroup, directory: string) => Promise<void>,
 ): Promise<void> {
-  await inDirectory(async (path) => {
+  await withGroupDirectory(async (path) => {
     await withGroup({ size: 1, storeOf: fileStores(path) }, async (group) => {
-      await putAll(await leaderOf(group), KEYS);
-      await stopAll(group);
+      await putAll(await groupLeader(group), KEYS);
+      await stopGroup(group);
       await run(group, `${path}/1`);
     });
   });
@@ -47,11 +47,11 @@ async function withStoppedNode(
 
 /** The acknowledged keys are there once the node runs. */
 async function assertNothingLost(group: TestGroup): Promise<void> {
-  const node = await restart(group, 1);
-  await until(
+  const node = await restartGroupNode(group, 1);
+  await untilGroup(
     group,
     "every key",
-    () => KEYS.every((key) => has(node, key)),
+    () => KEYS.every((key) => nodeHasKey(node, key)),
   );
 }
 
@@ -146,9 +146,9 @@ Deno.test("a node does not start on a log of a newer format, and leaves it alone
 });
 
 Deno.test("a node does not start on a directory that another one uses", async () => {
-  await inDirectory(async (path) => {
+  await withGroupDirectory(async (path) => {
     await withGroup({ size: 1, storeOf: fileStores(path) }, async (group) => {
-      const leader = await leaderOf(group);
+      const leader = await groupLeader(group);
       const server = serverOn(createFileLogStore(`${path}/1`));
       await assertRejects(() => server.start(), StoreLockedError);
       await server.stop();
@@ -169,9 +169,9 @@ Deno.test("a store that fails ends the node, and every call with it", async () =
       },
     };
   };
-  await inDirectory(async (path) => {
+  await withGroupDirectory(async (path) => {
     await withGroup({ size: 1, storeOf: storeOf(path) }, async (group) => {
-      const leader = await leaderOf(group);
+      const leader = await groupLeader(group);
       await putAll(leader, KEYS);
       failing.now = true;
 

@@ -1,5 +1,5 @@
 import { messageOf } from "../../base/mod.ts";
-import type { Disk, DiskSnapshotWriter } from "../driver/mod.ts";
+import type { DiskSnapshotWriter, DriverDisk } from "../driver/mod.ts";
 import type { RaftLogStore, SnapshotWriter } from "../ports.ts";
 
 /** The delay before a write is retried on a full disk. */
@@ -9,9 +9,9 @@ export const DISK_FULL_RETRY_MS = 200;
  * The pause between two pieces of a snapshot. All members take snapshots at about the same time, and encoding a piece
  * takes most of a millisecond of CPU. Without a pause, puts would wait for all pieces.
  */
-export const PIECE_PAUSE_MS = 3;
+export const SNAPSHOT_PIECE_PAUSE_MS = 3;
 
-/** Options for {@linkcode diskOf}. */
+/** Options for {@linkcode createDriverDisk}. */
 export interface DiskOptions {
   /** Whether an error means a full disk. The store is unchanged then, so the write can be retried. */
   readonly isFull: (error: unknown) => boolean;
@@ -26,7 +26,10 @@ export interface DiskOptions {
 }
 
 /** Adapts a promise-based store to the driver's callbacks. */
-export function diskOf(store: RaftLogStore, options: DiskOptions): Disk {
+export function createDriverDisk(
+  store: RaftLogStore,
+  options: DiskOptions,
+): DriverDisk {
   const answer = <T>(
     promise: Promise<T>,
     done: (result: T | Error) => void,
@@ -42,10 +45,10 @@ export function diskOf(store: RaftLogStore, options: DiskOptions): Disk {
   ): void => answer(promise, (result) => done(result ?? null));
   return {
     append: (batch, done) =>
-      finish(whenThereIsRoom(options, () => store.append(batch)), done),
+      finish(retryWhileDiskFull(options, () => store.append(batch)), done),
     compact: (index, term, done) => finish(store.compact(index, term), done),
     reset: (index, term, done) =>
-      finish(whenThereIsRoom(options, () => store.reset(index, term)), done),
+      finish(retryWhileDiskFull(options, () => store.reset(index, term)), done),
     beginSnapshot: (meta, done) =>
       answer(
         store.beginSnapshot(meta).then((writer) => writerOf(writer, finish)),
@@ -62,7 +65,7 @@ export function diskOf(store: RaftLogStore, options: DiskOptions): Disk {
     return {
       write: (data, done) =>
         finishWrite(
-          writer.write(data).then(() => options.pause(PIECE_PAUSE_MS)),
+          writer.write(data).then(() => options.pause(SNAPSHOT_PIECE_PAUSE_MS)),
           done,
         ),
       commit: (done) => answer(writer.commit(), done),
@@ -72,7 +75,7 @@ export function diskOf(store: RaftLogStore, options: DiskOptions): Disk {
 }
 
 /** Retries a write until the disk has space. A full disk is not fatal; a leader steps down meanwhile. */
-async function whenThereIsRoom(
+async function retryWhileDiskFull(
   options: DiskOptions,
   write: () => Promise<void>,
 ): Promise<void> {

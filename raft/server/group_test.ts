@@ -2,22 +2,22 @@ import { assert, assertEquals, assertGreater } from "@std/assert";
 import {
   fileStores,
   followerOf,
-  has,
-  inDirectory,
+  groupLeader,
+  groupNode,
+  isGroupNodeRunning,
   keysOf,
-  leaderOf,
   memoryStores,
-  nodeOf,
+  nodeHasKey,
   put,
   putAll,
   raftError,
-  restart,
-  runs,
-  stopAll,
+  restartGroupNode,
+  stopGroup,
   type TestGroup,
   type TestServer,
-  until,
+  untilGroup,
   withGroup,
+  withGroupDirectory,
 } from "../../testing/raft/server/group_kit.ts";
 
 const three = (): {
@@ -29,7 +29,7 @@ const three = (): {
 });
 
 async function assertAlike(group: TestGroup): Promise<void> {
-  const running = [...group.nodes.values()].filter(runs);
+  const running = [...group.nodes.values()].filter(isGroupNodeRunning);
   const digests: number[] = [];
   for (const { server, machine } of running) {
     digests.push(await server.read(() => machine.digest()));
@@ -43,7 +43,7 @@ function others(group: TestGroup, node: TestServer): TestServer[] {
 
 Deno.test("RaftServer elects one leader, whom all members name", async () => {
   await withGroup(three(), async (group) => {
-    const leader = await leaderOf(group);
+    const leader = await groupLeader(group);
 
     const roles = [...group.nodes.values()]
       .map(({ server }) => server.status().role).sort();
@@ -58,7 +58,7 @@ Deno.test("proposeOperation() on a follower is handed to the leader, and answere
 
     const [applied] = await putAll(follower, ["forwarded"]);
 
-    assert(has(follower, "forwarded"));
+    assert(nodeHasKey(follower, "forwarded"));
     assertGreater(applied?.index ?? 0, 1);
     await assertAlike(group);
   });
@@ -66,18 +66,18 @@ Deno.test("proposeOperation() on a follower is handed to the leader, and answere
 
 Deno.test("read() on a follower sees what was acknowledged on the leader before", async () => {
   await withGroup(three(), async (group) => {
-    const leader = await leaderOf(group);
+    const leader = await groupLeader(group);
     const follower = await followerOf(group);
     for (const key of keysOf("k", 50)) {
       await putAll(leader, [key]);
-      assert(await follower.server.read(() => has(follower, key)), key);
+      assert(await follower.server.read(() => nodeHasKey(follower, key)), key);
     }
   });
 });
 
 Deno.test("read() passes on what the query throws, and the node goes on", async () => {
   await withGroup(three(), async (group) => {
-    const leader = await leaderOf(group);
+    const leader = await groupLeader(group);
     const thrown = new TypeError("the query is wrong");
 
     const seen = await leader.server.read(() => {
@@ -91,13 +91,13 @@ Deno.test("read() passes on what the query throws, and the node goes on", async 
 
 Deno.test("transferLeadership() ends when the target leads", async () => {
   await withGroup(three(), async (group) => {
-    const leader = await leaderOf(group);
+    const leader = await groupLeader(group);
     const follower = await followerOf(group);
 
     await leader.server.transferLeadership(follower.id);
 
     assertEquals(leader.server.status().leaderId, follower.id);
-    await until(
+    await untilGroup(
       group,
       "the target leads",
       () => follower.server.status().role === "leader",
@@ -112,7 +112,7 @@ Deno.test("forceElection() on a follower makes it the leader", async () => {
 
     follower.server.forceElection();
 
-    await until(
+    await untilGroup(
       group,
       "it leads",
       () => follower.server.status().role === "leader",
@@ -122,35 +122,35 @@ Deno.test("forceElection() on a follower makes it the leader", async () => {
 
 Deno.test("stop() of a leader hands leadership over, and the others go on", async () => {
   await withGroup(three(), async (group) => {
-    const leader = await leaderOf(group);
+    const leader = await groupLeader(group);
     await putAll(leader, keysOf("before", 10));
 
     await leader.server.stop();
 
     assertEquals(await leader.server.stopped, null);
     const rest = others(group, leader).map(({ id }) => id);
-    const next = await leaderOf(group, rest);
+    const next = await groupLeader(group, rest);
     await putAll(next, keysOf("after", 10));
-    for (const key of keysOf("before", 10)) assert(has(next, key), key);
+    for (const key of keysOf("before", 10)) assert(nodeHasKey(next, key), key);
   });
 });
 
 Deno.test("a leader that dies is replaced, and comes back without losing anything", async () => {
   await withGroup(three(), async (group) => {
-    const leader = await leaderOf(group);
+    const leader = await groupLeader(group);
     const rest = others(group, leader).map(({ id }) => id);
     await putAll(leader, keysOf("before", 20));
 
     await leader.server.stop({ handOver: false });
-    const next = await leaderOf(group, rest);
+    const next = await groupLeader(group, rest);
     await putAll(next, keysOf("without", 20));
-    const back = await restart(group, leader.id);
+    const back = await restartGroupNode(group, leader.id);
 
     const keys = [...keysOf("before", 20), ...keysOf("without", 20)];
-    await until(
+    await untilGroup(
       group,
       "it catches up",
-      () => keys.every((key) => has(back, key)),
+      () => keys.every((key) => nodeHasKey(back, key)),
     );
     await assertAlike(group);
   });
@@ -158,41 +158,45 @@ Deno.test("a leader that dies is replaced, and comes back without losing anythin
 
 Deno.test("an isolated leader refuses reads and names no leader, the others go on, and it catches up", async () => {
   await withGroup(three(), async (group) => {
-    const leader = await leaderOf(group);
+    const leader = await groupLeader(group);
     await putAll(leader, ["before"]);
     group.network.isolate(leader.id, true);
 
     const read = leader.server.read(() => null, { timeoutMs: 1000 });
     assertEquals((await raftError(read)).code, "no_quorum");
-    await until(
+    await untilGroup(
       group,
       "no leader",
       () => leader.server.status().leaderId === 0,
     );
     const rest = others(group, leader).map(({ id }) => id);
-    const next = await leaderOf(group, rest);
+    const next = await groupLeader(group, rest);
     await putAll(next, ["meanwhile"]);
-    assertEquals(has(leader, "meanwhile"), false);
-    const stale = await leader.server.read(() => has(leader, "before"), {
+    assertEquals(nodeHasKey(leader, "meanwhile"), false);
+    const stale = await leader.server.read(() => nodeHasKey(leader, "before"), {
       consistency: "stale",
     });
     assert(stale);
 
     group.network.isolate(leader.id, false);
-    await until(group, "it catches up", () => has(leader, "meanwhile"));
+    await untilGroup(
+      group,
+      "it catches up",
+      () => nodeHasKey(leader, "meanwhile"),
+    );
     await assertAlike(group);
   });
 });
 
 Deno.test("members are added as learners, become voters, and are removed again", async () => {
   await withGroup(three(), async (group) => {
-    const leader = await leaderOf(group);
+    const leader = await groupLeader(group);
     await putAll(leader, keysOf("k", 100));
-    const added = await restart(group, 4);
+    const added = await restartGroupNode(group, 4);
     const { incarnation } = added.server.status();
 
     await leader.server.addMember({ id: 4, incarnation, address: "four" });
-    await until(
+    await untilGroup(
       group,
       "4 votes",
       () =>
@@ -200,12 +204,12 @@ Deno.test("members are added as learners, become voters, and are removed again",
           id === 4 && role === "voter" && address === "four"
         ),
     );
-    await until(
+    await untilGroup(
       group,
       "4 has everything",
-      () => keysOf("k", 100).every((key) => has(added, key)),
+      () => keysOf("k", 100).every((key) => nodeHasKey(added, key)),
     );
-    await until(group, "the change is over", () => {
+    await untilGroup(group, "the change is over", () => {
       const { commitIndex, configurationIndex } = leader.server.status();
       return commitIndex >= configurationIndex;
     });
@@ -220,9 +224,9 @@ Deno.test("members are added as learners, become voters, and are removed again",
 
 Deno.test("promoteMember() makes a voter of a learner that stayed one", async () => {
   await withGroup(three(), async (group) => {
-    const leader = await leaderOf(group);
+    const leader = await groupLeader(group);
     await putAll(leader, ["the term is open"]);
-    const added = await restart(group, 4);
+    const added = await restartGroupNode(group, 4);
     const { incarnation } = added.server.status();
     const member = {
       id: 4,
@@ -233,10 +237,10 @@ Deno.test("promoteMember() makes a voter of a learner that stayed one", async ()
 
     await leader.server.addMember(member);
     await putAll(leader, ["x"]);
-    await until(group, "4 has it", () => has(added, "x"));
+    await untilGroup(group, "4 has it", () => nodeHasKey(added, "x"));
     assertEquals(roleOf(leader, 4), "learner");
     // The leader hears of it a message later.
-    await until(group, "the leader knows", () => {
+    await untilGroup(group, "the leader knows", () => {
       const { members, commitIndex } = leader.server.status();
       return members.some(({ id, matchIndex }) =>
         id === 4 && matchIndex === commitIndex
@@ -254,20 +258,20 @@ function roleOf({ server }: TestServer, id: number): string | undefined {
 
 Deno.test("removeMember() of the leader itself hands leadership over", async () => {
   await withGroup(three(), async (group) => {
-    const leader = await leaderOf(group);
+    const leader = await groupLeader(group);
     const rest = others(group, leader).map(({ id }) => id);
     await putAll(leader, ["the term is open"]);
 
     await leader.server.removeMember(leader.id);
 
-    const next = await leaderOf(group, rest);
+    const next = await groupLeader(group, rest);
     assertEquals(next.server.status().members.map(({ id }) => id), rest);
     await putAll(next, ["after"]);
   });
 });
 
 Deno.test("all nodes restart over files with everything that was acknowledged", async () => {
-  await inDirectory(async (path) => {
+  await withGroupDirectory(async (path) => {
     const settings = {
       size: 3,
       storeOf: fileStores(path),
@@ -275,40 +279,42 @@ Deno.test("all nodes restart over files with everything that was acknowledged", 
     };
     await withGroup(settings, async (group) => {
       const keys = keysOf("k", 250);
-      await putAll(await leaderOf(group), keys);
-      const term = nodeOf(group, 1).server.status().term;
+      await putAll(await groupLeader(group), keys);
+      const term = groupNode(group, 1).server.status().term;
 
       for (let round = 0; round < 2; round++) {
-        await stopAll(group);
-        for (const id of [1, 2, 3]) await restart(group, id);
-        const leader = await leaderOf(group);
+        await stopGroup(group);
+        for (const id of [1, 2, 3]) await restartGroupNode(group, id);
+        const leader = await groupLeader(group);
         assertGreater(leader.server.status().term, term);
         await putAll(leader, [`round${round}`]);
         keys.push(`round${round}`);
         for (const node of group.nodes.values()) {
           await node.server.read(() => {
-            for (const key of keys) assert(has(node, key), `${node.id} ${key}`);
+            for (const key of keys) {
+              assert(nodeHasKey(node, key), `${node.id} ${key}`);
+            }
           });
         }
         await assertAlike(group);
       }
-      assertGreater(nodeOf(group, 1).server.status().snapshotIndex, 0);
+      assertGreater(groupNode(group, 1).server.status().snapshotIndex, 0);
     });
   });
 });
 
 for (const kind of ["memory", "files"] as const) {
   Deno.test(`a member that lags installs a snapshot while writes go on, over ${kind}`, async () => {
-    await inDirectory(async (path) => {
+    await withGroupDirectory(async (path) => {
       const storeOf = kind === "memory" ? memoryStores() : fileStores(path);
       const cluster = { snapshotDistance: 20 };
       await withGroup({ size: 3, storeOf, cluster }, async (group) => {
-        const leader = await leaderOf(group);
+        const leader = await groupLeader(group);
         const lagging = await followerOf(group);
         group.network.isolate(lagging.id, true);
         await putAll(leader, keysOf("away", 150));
         const { lastIndex } = lagging.server.status();
-        await until(
+        await untilGroup(
           group,
           "the leader's log to go on without it",
           () => leader.server.status().firstIndex > lastIndex + 1,
@@ -316,15 +322,19 @@ for (const kind of ["memory", "files"] as const) {
 
         const writing = putAll(leader, keysOf("meanwhile", 200));
         group.network.isolate(lagging.id, false);
-        await until(
+        await untilGroup(
           group,
           "the snapshot",
           () =>
             lagging.server.status().firstIndex > lastIndex + 1 &&
-            has(lagging, "away99"),
+            nodeHasKey(lagging, "away99"),
         );
         await writing;
-        await until(group, "it catches up", () => has(lagging, "meanwhile199"));
+        await untilGroup(
+          group,
+          "it catches up",
+          () => nodeHasKey(lagging, "meanwhile199"),
+        );
         await assertAlike(group);
       });
     });
@@ -333,30 +343,30 @@ for (const kind of ["memory", "files"] as const) {
 
 Deno.test("takeSnapshot() lets a node start from it", async () => {
   await withGroup({ ...three(), size: 1 }, async (group) => {
-    const node = await leaderOf(group);
+    const node = await groupLeader(group);
     await putAll(node, keysOf("k", 30));
     node.server.takeSnapshot();
-    const index = await until(
+    const index = await untilGroup(
       group,
       "the snapshot",
       () => node.server.status().snapshotIndex || null,
     );
     await putAll(node, ["after"]);
-    await stopAll(group);
+    await stopGroup(group);
 
-    const back = await restart(group, 1);
+    const back = await restartGroupNode(group, 1);
     assertEquals(back.server.status().snapshotIndex, index);
-    await until(
+    await untilGroup(
       group,
       "all of it",
-      () => [...keysOf("k", 30), "after"].every((key) => has(back, key)),
+      () => [...keysOf("k", 30), "after"].every((key) => nodeHasKey(back, key)),
     );
   });
 });
 
 Deno.test("readLog() shows committed entries, and only those that are still there", async () => {
   await withGroup({ ...three(), size: 1 }, async (group) => {
-    const { server } = await leaderOf(group);
+    const { server } = await groupLeader(group);
     const { index } = await server.proposeOperation(put("k"));
 
     const indexes = server.readLog(index, 10).map((entry) => entry.index);

@@ -1,7 +1,7 @@
 import { assert } from "@std/assert";
 import { freePort, present } from "../../base/mod.ts";
 import {
-  has,
+  nodeHasKey,
   put,
   type TestServer,
 } from "../../testing/raft/server/group_kit.ts";
@@ -9,7 +9,7 @@ import type { NodeId } from "../core/mod.ts";
 import { createHttpTransport } from "../http/mod.ts";
 import { createKvMachine } from "../machines/mod.ts";
 import { createMemoryLogStore } from "../memory/mod.ts";
-import { foundCluster } from "./bootstrap_servers.ts";
+import { bootstrapServers } from "./bootstrap_servers.ts";
 import { createRaftServer } from "./server.ts";
 
 const TIMEOUT_MS = 30_000;
@@ -46,7 +46,7 @@ Deno.test("three nodes over HTTP elect a leader, replicate, and lose their leade
   );
   try {
     const servers = nodes.map(({ id, server }) => [id, server] as const);
-    await foundCluster(new Map(servers), new Map(addresses));
+    await bootstrapServers(new Map(servers), new Map(addresses));
     const { server } = present(nodes[0], "node 1");
     await server.proposeOperation(put("before"), { timeoutMs: TIMEOUT_MS });
     const { leaderId } = server.status();
@@ -67,7 +67,7 @@ async function assertGoesOn(node: TestServer): Promise<void> {
   const options = { timeoutMs: TIMEOUT_MS };
   await node.server.proposeOperation(put(key), options);
   const seen = await node.server.read(
-    () => has(node, "before") && has(node, key),
+    () => nodeHasKey(node, "before") && nodeHasKey(node, key),
     options,
   );
   assert(seen, key);

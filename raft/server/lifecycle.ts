@@ -4,16 +4,16 @@ import {
   createDriver,
   type Driver,
   type DriverPorts,
-  input,
+  enqueueInput,
   stopDriver,
 } from "../driver/mod.ts";
 import { DiskFullError, RaftError } from "../errors.ts";
 import type { LogIdentity, RaftTransport, StoredLog } from "../ports.ts";
 import { DEFAULT_SNAPSHOT_DISTANCE } from "./config.ts";
-import { diskOf } from "./disk.ts";
-import { createLoop } from "./loop.ts";
-import { foundingProblem } from "./members.ts";
-import type { ServerNode } from "./node.ts";
+import { createDriverDisk } from "./disk.ts";
+import { createDriverLoop } from "./loop.ts";
+import { validateInitialMembers } from "./members.ts";
+import type { RaftNodeState } from "./node.ts";
 import type { NewMember } from "./types.ts";
 
 /** The size of one read while a snapshot is restored. */
@@ -26,8 +26,8 @@ const STOPPED_MESSAGE =
   "The node was stopped; create a new server on its store, or ask another member";
 
 /** Opens the store. */
-export async function initialize(
-  node: ServerNode,
+export async function initializeRaftNode(
+  node: RaftNodeState,
 ): Promise<{ identity: LogIdentity; isEmpty: boolean }> {
   const { phase, options, random } = node;
   if (phase.kind !== "new") {
@@ -43,8 +43,8 @@ export async function initialize(
 }
 
 /** Writes the first configuration into an empty store. */
-export async function bootstrap(
-  node: ServerNode,
+export async function bootstrapRaftNode(
+  node: RaftNodeState,
   members: readonly NewMember[],
 ): Promise<void> {
   const { phase, options } = node;
@@ -59,7 +59,7 @@ export async function bootstrap(
       "start the node, or give it an empty directory";
     throw new RaftError("bad_call", message);
   }
-  const problem = foundingProblem(members, options.id);
+  const problem = validateInitialMembers(members, options.id);
   if (problem) throw new RaftError("bad_call", problem);
   const entry = firstEntry(members);
   const hardState = { term: 1, votedFor: 0, commit: 1 };
@@ -87,8 +87,8 @@ function firstEntry(members: readonly NewMember[]): Entry {
 }
 
 /** Starts the driver and the transport. */
-export async function start(node: ServerNode): Promise<void> {
-  if (node.phase.kind === "new") await initialize(node);
+export async function startRaftNode(node: RaftNodeState): Promise<void> {
+  if (node.phase.kind === "new") await initializeRaftNode(node);
   const { phase, options } = node;
   if (phase.kind !== "open") {
     throw new RaftError("bad_call", "The node was started before");
@@ -104,7 +104,7 @@ export async function start(node: ServerNode): Promise<void> {
     ? options.transport(phase.stored.identity)
     : options.transport;
   const holder: { driver: Driver | null } = { driver: null };
-  const loop = createLoop(node.clock, () => holder.driver);
+  const loop = createDriverLoop(node.clock, () => holder.driver);
   const driver = createDriver({
     stored: phase.stored,
     options: node.coreOptions,
@@ -119,23 +119,23 @@ export async function start(node: ServerNode): Promise<void> {
   holder.driver = driver;
   node.phase = { kind: "running", driver, loop, transport };
   await transport.start({
-    message: (message) => input(driver, { kind: "message", message }),
-    gone: (peer) => input(driver, { kind: "peer_gone", peer }),
-    present: (peer) => input(driver, { kind: "peer_present", peer }),
+    message: (message) => enqueueInput(driver, { kind: "message", message }),
+    gone: (peer) => enqueueInput(driver, { kind: "peer_gone", peer }),
+    present: (peer) => enqueueInput(driver, { kind: "peer_present", peer }),
   });
-  if (phase.isFounded) input(driver, { kind: "founded" });
+  if (phase.isFounded) enqueueInput(driver, { kind: "founded" });
   loop.wake();
 }
 
 function portsOf(
-  node: ServerNode,
+  node: RaftNodeState,
   transport: RaftTransport,
   wake: () => void,
   driver: () => Driver | null,
 ): DriverPorts {
   const { options, clock } = node;
   return {
-    disk: diskOf(options.store, {
+    disk: createDriverDisk(options.store, {
       isFull: (error) => error instanceof DiskFullError,
       pause: (ms) => pause(clock, ms, node.stopping.signal),
       isStopped: () => node.phase.kind === "stopped",
@@ -155,15 +155,15 @@ function portsOf(
     fail: (error) => {
       invariant(error instanceof RaftError, "a driver fails with a RaftError");
       // If the shutdown itself fails, `stopped` rejects.
-      shutDown(node, error).catch((cause) => node.ended.reject(cause));
+      stopRaftNode(node, error).catch((cause) => node.ended.reject(cause));
     },
     changed: () => notify(node),
   };
 }
 
 /** Stops the node. Only the first call's reason is kept. */
-export async function shutDown(
-  node: ServerNode,
+export async function stopRaftNode(
+  node: RaftNodeState,
   reason: RaftError | null,
 ): Promise<void> {
   const { phase, options, stopping, ended } = node;
@@ -189,6 +189,6 @@ export async function shutDown(
   }
 }
 
-function notify({ listeners }: ServerNode): void {
+function notify({ listeners }: RaftNodeState): void {
   for (const listener of listeners) listener();
 }

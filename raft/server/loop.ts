@@ -1,5 +1,5 @@
 import type { Clock, Timer } from "../../base/mod.ts";
-import { type Driver, pump, wakeAtMs } from "../driver/mod.ts";
+import { type Driver, runDriver, wakeAtMs } from "../driver/mod.ts";
 
 /**
  * This many turns per `WINDOW_MS` run immediately, so that a single caller has no delay. Under load a turn waits
@@ -8,8 +8,8 @@ import { type Driver, pump, wakeAtMs } from "../driver/mod.ts";
 const QUIET_TURNS = 6;
 const WINDOW_MS = 1;
 
-/** Calls `pump` on request and at the driver's deadlines. */
-export interface Loop {
+/** Calls `runDriver` on request and at the driver's deadlines. */
+export interface DriverLoop {
   /** Schedules a turn. */
   wake(): void;
   /** Ends the loop. */
@@ -22,11 +22,13 @@ export interface Loop {
  * @param clock The time source.
  * @param driver The driver, null before it exists.
  */
-export function createLoop(clock: Clock, driver: () => Driver | null): Loop {
+export function createDriverLoop(
+  clock: Clock,
+  driver: () => Driver | null,
+): DriverLoop {
+  const isQuiet = createTurnCounter(clock);
   let scheduled = false;
   let stopped = false;
-  let windowStartMs = -Infinity;
-  let turnsInWindow = 0;
   let timer: Timer | null = null;
   let timerAtMs = Infinity;
   let immediate: ReturnType<typeof setImmediate> | null = null;
@@ -35,7 +37,7 @@ export function createLoop(clock: Clock, driver: () => Driver | null): Loop {
     scheduled = false;
     const node = driver();
     if (stopped || !node) return;
-    pump(node);
+    runDriver(node);
     arm(wakeAtMs(node));
   }
 
@@ -59,16 +61,6 @@ export function createLoop(clock: Clock, driver: () => Driver | null): Loop {
     else turn();
   }
 
-  function isQuiet(): boolean {
-    const nowMs = clock.nowMs();
-    if (nowMs - windowStartMs >= WINDOW_MS) {
-      windowStartMs = nowMs;
-      turnsInWindow = 0;
-    }
-    turnsInWindow += 1;
-    return turnsInWindow <= QUIET_TURNS;
-  }
-
   function wake(): void {
     if (scheduled || stopped) return;
     scheduled = true;
@@ -90,5 +82,20 @@ export function createLoop(clock: Clock, driver: () => Driver | null): Loop {
       timer?.cancel();
       if (immediate) clearImmediate(immediate);
     },
+  };
+}
+
+/** Returns a function that counts a turn and returns whether the turn may run immediately. */
+function createTurnCounter(clock: Clock): () => boolean {
+  let windowStartMs = -Infinity;
+  let turnsInWindow = 0;
+  return () => {
+    const nowMs = clock.nowMs();
+    if (nowMs - windowStartMs >= WINDOW_MS) {
+      windowStartMs = nowMs;
+      turnsInWindow = 0;
+    }
+    turnsInWindow += 1;
+    return turnsInWindow <= QUIET_TURNS;
   };
 }

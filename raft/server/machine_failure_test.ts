@@ -2,15 +2,15 @@ import { assert, assertEquals, assertMatch } from "@std/assert";
 import { present } from "../../base/mod.ts";
 import {
   followerOf,
-  has,
+  groupLeader,
   keysOf,
-  leaderOf,
   memoryStores,
+  nodeHasKey,
   putAll,
   raftError,
-  restart,
+  restartGroupNode,
   type TestGroup,
-  until,
+  untilGroup,
   withGroup,
 } from "../../testing/raft/server/group_kit.ts";
 import type { NodeId } from "../core/mod.ts";
@@ -54,7 +54,7 @@ async function withFault(
 
 Deno.test("a machine that throws stops its node before the entry, which is named and never skipped", async () => {
   await withFault(1, throwsInApply, async (group, fault) => {
-    const leader = await leaderOf(group);
+    const leader = await groupLeader(group);
     const [last] = await putAll(leader, ["before"]);
     fault.ids = [1];
 
@@ -70,21 +70,25 @@ Deno.test("a machine that throws stops its node before the entry, which is named
     assertEquals(await leader.server.stopped, error);
 
     // As long as the machine is broken, the node stops at the same place.
-    const again = await restart(group, 1);
+    const again = await restartGroupNode(group, 1);
     const second = await again.server.stopped;
     assertEquals(second?.code, "apply_failed");
 
     fault.ids = [];
-    const mended = await restart(group, 1);
-    await until(group, "it goes on from there", () => has(mended, "poison"));
-    assert(has(mended, "before"));
+    const mended = await restartGroupNode(group, 1);
+    await untilGroup(
+      group,
+      "it goes on from there",
+      () => nodeHasKey(mended, "poison"),
+    );
+    assert(nodeHasKey(mended, "before"));
     await putAll(mended, ["after"]);
   });
 });
 
 Deno.test("a follower whose machine throws stops alone, and catches up once it is mended", async () => {
   await withFault(3, throwsInApply, async (group, fault) => {
-    const leader = await leaderOf(group);
+    const leader = await groupLeader(group);
     const broken = await followerOf(group);
     await putAll(leader, ["before"]);
     fault.ids = [broken.id];
@@ -94,12 +98,12 @@ Deno.test("a follower whose machine throws stops alone, and catches up once it i
     await putAll(leader, keysOf("without", 20));
 
     fault.ids = [];
-    const mended = await restart(group, broken.id);
+    const mended = await restartGroupNode(group, broken.id);
     const keys = [...keysOf("meanwhile", 20), ...keysOf("without", 20)];
-    await until(
+    await untilGroup(
       group,
       "it catches up",
-      () => keys.every((key) => has(mended, key)),
+      () => keys.every((key) => nodeHasKey(mended, key)),
     );
     assertEquals(
       await mended.server.read(() => mended.machine.digest()),
@@ -114,7 +118,7 @@ Deno.test("a machine that forgets to count what it applied stops its node", asyn
     getLastAppliedIndex: () => isBroken() ? 0 : machine.getLastAppliedIndex(),
   });
   await withFault(1, forgets, async (group, fault) => {
-    const leader = await leaderOf(group);
+    const leader = await groupLeader(group);
     fault.ids = [1];
     const error = await raftError(putAll(leader, ["k"]));
     assertEquals(error.code, "apply_failed");
@@ -131,7 +135,7 @@ Deno.test("a machine that throws in its snapshot stops its node, and nothing is 
     },
   });
   await withFault(1, throwsInSnapshot, async (group, fault) => {
-    const leader = await leaderOf(group);
+    const leader = await groupLeader(group);
     const [last] = await putAll(leader, ["before"]);
     fault.ids = [1];
 
@@ -145,7 +149,7 @@ Deno.test("a machine that throws in its snapshot stops its node, and nothing is 
       new RegExp(`in its snapshot at ${index}`),
     );
     fault.ids = [];
-    const mended = await restart(group, 1);
-    await until(group, "all of it", () => has(mended, "before"));
+    const mended = await restartGroupNode(group, 1);
+    await untilGroup(group, "all of it", () => nodeHasKey(mended, "before"));
   });
 });

@@ -3,7 +3,7 @@ import type { NodeId } from "../core/mod.ts";
 const MAX_ID = 1000;
 
 /** Validates member ids. Returns an error message, or null. */
-export function idsProblem(ids: readonly NodeId[]): string | null {
+export function validateMemberIds(ids: readonly NodeId[]): string | null {
   const seen = new Set<NodeId>();
   for (const id of ids) {
     if (!Number.isInteger(id) || id < 1 || id > MAX_ID) {

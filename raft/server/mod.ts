@@ -3,9 +3,12 @@
  *
  * @module
  */
-export { foundCluster } from "./bootstrap_servers.ts";
+export { bootstrapServers } from "./bootstrap_servers.ts";
 export type { RaftClusterConfig, RaftEndpoint } from "./config.ts";
 export { createRaftServer } from "./server.ts";
-export { type LoneGroup, tryAlone } from "./single_member.ts";
+export {
+  type SingleMemberCluster,
+  startSingleMemberCluster,
+} from "./single_member.ts";
 export type { Leadership, MemberStatus, RaftStatus } from "./status.ts";
 export type * from "./types.ts";

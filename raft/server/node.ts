@@ -13,24 +13,24 @@ import type { Driver } from "../driver/mod.ts";
 import { RaftError } from "../errors.ts";
 import type { RaftTransport, StoredLog } from "../ports.ts";
 import { coreOptionsOf } from "./config.ts";
-import { idsProblem } from "./member_ids.ts";
-import type { Loop } from "./loop.ts";
+import { validateMemberIds } from "./member_ids.ts";
+import type { DriverLoop } from "./loop.ts";
 import type { RaftServerOptions } from "./types.ts";
 
 /** The lifecycle phase of a node. */
-export type Phase =
+export type RaftNodePhase =
   | { readonly kind: "new" }
   | { readonly kind: "open"; stored: StoredLog; isFounded: boolean }
   | {
     readonly kind: "running";
     readonly driver: Driver;
-    readonly loop: Loop;
+    readonly loop: DriverLoop;
     readonly transport: RaftTransport;
   }
   | { readonly kind: "stopped"; readonly reason: RaftError };
 
 /** The state of a server. */
-export interface ServerNode {
+export interface RaftNodeState {
   readonly options: RaftServerOptions;
   coreOptions: CoreOptions;
   readonly clock: Clock;
@@ -39,12 +39,12 @@ export interface ServerNode {
   /** Aborts disk retries and pauses when the node stops. */
   readonly stopping: AbortController;
   readonly ended: PromiseWithResolvers<RaftError | null>;
-  phase: Phase;
+  phase: RaftNodePhase;
 }
 
 /** Creates an uninitialized node. */
-export function createNode(options: RaftServerOptions): ServerNode {
-  const problem = idsProblem([options.id]);
+export function createRaftNodeState(options: RaftServerOptions): RaftNodeState {
+  const problem = validateMemberIds([options.id]);
   if (problem) throw new RaftError("bad_call", problem);
   return {
     options,
@@ -59,7 +59,7 @@ export function createNode(options: RaftServerOptions): ServerNode {
 }
 
 /** Returns the driver, or throws if the node is not running. */
-export function runningDriver({ phase }: ServerNode): Driver {
+export function runningDriver({ phase }: RaftNodeState): Driver {
   switch (phase.kind) {
     case "running":
       return phase.driver;
@@ -74,7 +74,7 @@ export function runningDriver({ phase }: ServerNode): Driver {
 }
 
 /** Adds the leader's id and address, if known, to a `not_leader` error. */
-export function withLeader({ core }: Driver, error: RaftError): RaftError {
+export function withLeaderHint({ core }: Driver, error: RaftError): RaftError {
   if (error.code !== "not_leader" || core.leaderId === 0) return error;
   const { configuration } = latestConfiguration(core.configurations);
   const address = memberOf(configuration, core.leaderId)?.address ?? "";

@@ -1,16 +1,16 @@
 import { assertEquals, assertMatch, assertThrows } from "@std/assert";
 import {
   followerOf,
+  groupLeader,
   type GroupSettings,
-  has,
   keysOf,
-  leaderOf,
   memoryStores,
+  nodeHasKey,
   put,
   putAll,
   raftError,
-  stopAll,
-  until,
+  stopGroup,
+  untilGroup,
   withGroup,
 } from "../../testing/raft/server/group_kit.ts";
 import { MAX_MEMBERS, type NodeId } from "../core/mod.ts";
@@ -46,20 +46,20 @@ function member(id: NodeId, incarnation = 7): NewMember {
 
 Deno.test("proposeOperation() without forwarding names the leader", async () => {
   await withGroup(settings(), async (group) => {
-    const leader = await leaderOf(group);
+    const leader = await groupLeader(group);
     const { server } = await followerOf(group);
 
     const work = server.proposeOperation(put("k"), { forward: false });
 
     const error = await assertRefused(work, "not_leader", /send .* leader/);
     assertEquals(error.leader, { id: leader.id, address: "" });
-    assertEquals(has(leader, "k"), false);
+    assertEquals(nodeHasKey(leader, "k"), false);
   });
 });
 
 Deno.test("changes and transfers on a follower name the leader", async () => {
   await withGroup(settings(), async (group) => {
-    const { id } = await leaderOf(group);
+    const { id } = await groupLeader(group);
     const { server } = await followerOf(group);
     for (
       const work of [
@@ -77,10 +77,10 @@ Deno.test("changes and transfers on a follower name the leader", async () => {
 
 Deno.test("a proposal that no leader takes ends as no_quorum, and is applied nowhere", async () => {
   await withGroup(settings(), async (group) => {
-    const { id } = await leaderOf(group);
+    const { id } = await groupLeader(group);
     const cutOff = await followerOf(group);
     group.network.isolate(cutOff.id, true);
-    await until(
+    await untilGroup(
       group,
       "no leader",
       () => cutOff.server.status().leaderId === 0,
@@ -90,16 +90,16 @@ Deno.test("a proposal that no leader takes ends as no_quorum, and is applied now
     await assertRefused(work, "no_quorum", /nothing happened/);
 
     group.network.isolate(cutOff.id, false);
-    const leader = await leaderOf(group);
+    const leader = await groupLeader(group);
     await putAll(leader, ["after"]);
     await cutOff.server.read(() => null);
-    assertEquals(has(cutOff, "k"), false, `after ${id} led`);
+    assertEquals(nodeHasKey(cutOff, "k"), false, `after ${id} led`);
   });
 });
 
 Deno.test("a proposal in the log of a leader that is cut off ends as outcome_unknown", async () => {
   await withGroup(settings(), async (group) => {
-    const leader = await leaderOf(group);
+    const leader = await groupLeader(group);
     await putAll(leader, ["before"]);
     group.network.isolate(leader.id, true);
 
@@ -111,7 +111,7 @@ Deno.test("a proposal in the log of a leader that is cut off ends as outcome_unk
 
 Deno.test("a change in the log of a leader that is cut off ends as outcome_unknown", async () => {
   await withGroup(settings(), async (group) => {
-    const leader = await leaderOf(group);
+    const leader = await groupLeader(group);
     await putAll(leader, ["before"]);
     group.network.isolate(leader.id, true);
 
@@ -123,7 +123,7 @@ Deno.test("a change in the log of a leader that is cut off ends as outcome_unkno
 
 Deno.test("one proposal too many is refused as busy, and those before it are kept", async () => {
   await withGroup(settings(1), async (group) => {
-    const { server } = await leaderOf(group);
+    const { server } = await groupLeader(group);
     const keys = keysOf("k", MAX_PENDING_PROPOSALS);
 
     const taken = keys.map((key) => server.proposeOperation(put(key)));
@@ -154,13 +154,13 @@ Deno.test("an operation over the limit is refused on any node, one at the limit 
     );
     await server.proposeOperation(fits);
 
-    assertEquals(has(follower, "key"), true);
+    assertEquals(nodeHasKey(follower, "key"), true);
   });
 });
 
 Deno.test("an operation of no known kind is refused, and the node goes on", async () => {
   await withGroup(settings(1), async (group) => {
-    const leader = await leaderOf(group);
+    const leader = await groupLeader(group);
     const kind: RaftOperationKind = JSON.parse('"no such kind"');
     const work = leader.server.proposeOperation({ ...put("k"), kind });
     await assertRefused(work, "bad_call", /"no such kind" is unknown; choose/);
@@ -170,7 +170,7 @@ Deno.test("an operation of no known kind is refused, and the node goes on", asyn
 
 Deno.test("changes of membership that make no sense are refused, and change nothing", async () => {
   await withGroup(settings(), async (group) => {
-    const leader = await leaderOf(group);
+    const leader = await groupLeader(group);
     await putAll(leader, ["the term is open"]);
     const { server } = leader;
     const before = server.status();
@@ -201,7 +201,7 @@ Deno.test("changes of membership that make no sense are refused, and change noth
 
 Deno.test("of two changes at once the second is refused", async () => {
   await withGroup(settings(), async (group) => {
-    const leader = await leaderOf(group);
+    const leader = await groupLeader(group);
     await putAll(leader, ["the term is open"]);
 
     const first = leader.server.addMember({ ...member(4), role: "learner" });
@@ -216,12 +216,12 @@ Deno.test("of two changes at once the second is refused", async () => {
 
 Deno.test("removeMember() does not leave the leader with a dead majority", async () => {
   await withGroup(settings(), async (group) => {
-    const leader = await leaderOf(group);
+    const leader = await groupLeader(group);
     await putAll(leader, ["the term is open"]);
     const [first, second] = [...group.nodes.values()]
       .filter((node) => node !== leader);
     await second?.server.stop();
-    await until(
+    await untilGroup(
       group,
       "the leader sees it",
       () => leader.server.status().members.some(({ gone }) => gone),
@@ -234,7 +234,7 @@ Deno.test("removeMember() does not leave the leader with a dead majority", async
 
 Deno.test("a group takes as many members as it can, and refuses one more", async () => {
   await withGroup(settings(1), async (group) => {
-    const { server } = await leaderOf(group);
+    const { server } = await groupLeader(group);
     await server.proposeOperation(put("the term is open"));
     const learner = (id: NodeId): NewMember => ({
       ...member(id),
@@ -254,7 +254,7 @@ Deno.test("a group takes as many members as it can, and refuses one more", async
 
 Deno.test("stop() ends every call that waits, and refuses every later one", async () => {
   await withGroup(settings(), async (group) => {
-    const leader = await leaderOf(group);
+    const leader = await groupLeader(group);
     await putAll(leader, ["the term is open"]);
     group.network.isolate(leader.id, true);
     const { server } = leader;
@@ -372,9 +372,9 @@ Deno.test("calls in the wrong order are refused, and say what comes first", asyn
 
 Deno.test("start() refuses a machine that has applied entries in another life", async () => {
   await withGroup(settings(1), async (group) => {
-    const used = await leaderOf(group);
+    const used = await groupLeader(group);
     await putAll(used, ["k"]);
-    await stopAll(group);
+    await stopGroup(group);
 
     const again = loneServer(1, {}, { stateMachine: used.machine });
     await assertRefused(again.start(), "bad_call", /start with a new/);

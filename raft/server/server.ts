@@ -1,11 +1,26 @@
-import { input, snapshotNow } from "../driver/mod.ts";
-import { change, propose, read, readLog, transfer } from "./calls.ts";
-import { bootstrap, initialize, shutDown, start } from "./lifecycle.ts";
+import { enqueueInput, snapshotNow } from "../driver/mod.ts";
+import {
+  changeMembership,
+  proposeRaftOperation,
+  readLog,
+  readStateMachine,
+  requestLeadershipTransfer,
+} from "./calls.ts";
+import {
+  bootstrapRaftNode,
+  initializeRaftNode,
+  startRaftNode,
+  stopRaftNode,
+} from "./lifecycle.ts";
 import { RaftError } from "../errors.ts";
-import { memberProblem } from "./members.ts";
-import { createNode, runningDriver, type ServerNode } from "./node.ts";
-import { tune } from "./tune.ts";
-import { leadershipOf, statusOf } from "./status.ts";
+import { validateNewMember } from "./members.ts";
+import {
+  createRaftNodeState,
+  type RaftNodeState,
+  runningDriver,
+} from "./node.ts";
+import { tuneRaftNode } from "./tune.ts";
+import { leadershipOf, raftStatusOf } from "./status.ts";
 import type { RaftServer, RaftServerOptions, StopOptions } from "./types.ts";
 
 /**
@@ -40,25 +55,26 @@ import type { RaftServer, RaftServerOptions, StopOptions } from "./types.ts";
  * ```
  */
 export function createRaftServer(options: RaftServerOptions): RaftServer {
-  const node = createNode(options);
+  const node = createRaftNodeState(options);
   return {
-    initialize: () => initialize(node),
-    bootstrap: (members) => bootstrap(node, members),
-    start: () => start(node),
+    initialize: () => initializeRaftNode(node),
+    bootstrap: (members) => bootstrapRaftNode(node, members),
+    start: () => startRaftNode(node),
     stop: (stopOptions = {}) => stop(node, stopOptions),
     stopped: node.ended.promise,
     proposeOperation: async (operation, proposeOptions = {}) =>
-      await propose(node, operation, proposeOptions),
+      await proposeRaftOperation(node, operation, proposeOptions),
     read: async (query, readOptions = {}) =>
-      await read(node, query, readOptions),
+      await readStateMachine(node, query, readOptions),
     ...membershipOf(node),
     transferLeadership: async (target = 0, callOptions = {}) =>
-      await transfer(node, target, callOptions),
-    forceElection: () => input(runningDriver(node), { kind: "campaign" }),
+      await requestLeadershipTransfer(node, target, callOptions),
+    forceElection: () =>
+      enqueueInput(runningDriver(node), { kind: "campaign" }),
     takeSnapshot: () => snapshotNow(runningDriver(node)),
-    tune: (tuning) => tune(node, tuning),
+    tune: (tuning) => tuneRaftNode(node, tuning),
     readLog: (from, limit) => readLog(node, from, limit),
-    status: () => statusOf(runningDriver(node)),
+    status: () => raftStatusOf(runningDriver(node)),
     term: () => runningDriver(node).core.term,
     leadership: () => leadershipOf(runningDriver(node)),
     onChange(listener): () => void {
@@ -78,34 +94,34 @@ type Membership = Pick<
   | "setLeaseReads"
 >;
 
-function membershipOf(node: ServerNode): Membership {
+function membershipOf(node: RaftNodeState): Membership {
   return {
     async addMember(
       { id, incarnation, address, key, role },
       options,
     ): Promise<void> {
-      const problem = memberProblem({ id, incarnation });
+      const problem = validateNewMember({ id, incarnation });
       if (problem) throw new RaftError("membership", problem);
       const promoteTo = role === "learner" ? null : role ?? "voter";
       const value = { kind: "add", id, incarnation, address } as const;
       const known = key === undefined ? {} : { key };
-      await change(node, { ...value, ...known, promoteTo }, options);
+      await changeMembership(node, { ...value, ...known, promoteTo }, options);
     },
     removeMember: async (id, options) =>
-      await change(node, { kind: "remove", id }, options),
+      await changeMembership(node, { kind: "remove", id }, options),
     promoteMember: async (id, role = "voter", options = {}) =>
-      await change(node, { kind: "promote", id, role }, options),
+      await changeMembership(node, { kind: "promote", id, role }, options),
     moveMember: async (id, address, options) =>
-      await change(node, { kind: "move", id, address }, options),
+      await changeMembership(node, { kind: "move", id, address }, options),
     rekeyMember: async (id, key, options) =>
-      await change(node, { kind: "rekey", id, key }, options),
+      await changeMembership(node, { kind: "rekey", id, key }, options),
     setLeaseReads: async (enabled, options) =>
-      await change(node, { kind: "lease_reads", enabled }, options),
+      await changeMembership(node, { kind: "lease_reads", enabled }, options),
   };
 }
 
 async function stop(
-  node: ServerNode,
+  node: RaftNodeState,
   options: StopOptions,
 ): Promise<void> {
   const { handOver = true, timeoutMs = node.coreOptions.electionTimeoutMs } =
@@ -114,6 +130,8 @@ async function stop(
   const leads = handOver && phase.kind === "running" &&
     phase.driver.core.role === "leader";
   // Stop even if the transfer fails.
-  if (leads) await transfer(node, 0, { timeoutMs }).catch(() => {});
-  await shutDown(node, null);
+  if (leads) {
+    await requestLeadershipTransfer(node, 0, { timeoutMs }).catch(() => {});
+  }
+  await stopRaftNode(node, null);
 }

@@ -15,7 +15,7 @@ import type { RaftServer, RaftServerOptions } from "./types.ts";
 const COPY_BYTES = 1 << 20;
 
 /** An in-memory single-member cluster, built from the log of a member whose cluster lost its quorum. */
-export interface LoneGroup {
+export interface SingleMemberCluster {
   /** The configuration of the old cluster. */
   readonly former: Configuration;
   /** The member. It is the leader, and commits to memory only. */
@@ -38,9 +38,9 @@ export interface LoneGroup {
  * @param options The member; its transport is not used.
  * @throws {RaftError} If the store is empty, or the node is not a member.
  */
-export async function tryAlone(
+export async function startSingleMemberCluster(
   options: Omit<RaftServerOptions, "transport">,
-): Promise<LoneGroup> {
+): Promise<SingleMemberCluster> {
   const { id, cluster, store } = options;
   const stored = await store.open({
     clusterId: cluster.clusterId,

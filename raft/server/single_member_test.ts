@@ -5,9 +5,9 @@ import {
 } from "../machines/mod.ts";
 import { createMemoryLogStore, createMemoryNetwork } from "../memory/mod.ts";
 import type { RaftLogStore } from "../ports.ts";
-import { foundCluster } from "./bootstrap_servers.ts";
+import { bootstrapServers } from "./bootstrap_servers.ts";
 import { createRaftServer } from "./server.ts";
-import { tryAlone } from "./single_member.ts";
+import { startSingleMemberCluster } from "./single_member.ts";
 import type { RaftServer } from "./types.ts";
 
 const CLUSTER = {
@@ -37,7 +37,7 @@ async function storesOf(
       transport: network.transport(at + 1),
     }),
   ]));
-  await foundCluster(servers);
+  await bootstrapServers(servers);
   for (let i = 0; i < count; i++) {
     await servers.get(1)?.proposeOperation(ONE_MORE);
     // What follows a snapshot is in the log only.
@@ -54,7 +54,7 @@ for (const snapshots of [false, true]) {
     if (!store) throw new Error("There are three stores");
     const attempt = async (keep: boolean): Promise<number> => {
       const stateMachine = createCounterMachine();
-      const group = await tryAlone({
+      const group = await startSingleMemberCluster({
         id: 1,
         cluster: CLUSTER,
         stateMachine,
@@ -88,7 +88,7 @@ for (const snapshots of [false, true]) {
 Deno.test("an empty store is no member that could go on", async () => {
   await assertRejects(
     () =>
-      tryAlone({
+      startSingleMemberCluster({
         id: 1,
         cluster: CLUSTER,
         stateMachine: createCounterMachine(),

@@ -2,11 +2,11 @@ import { assertEquals } from "@std/assert";
 import { createMemoryFileSystem } from "../../testing/raft/file/memory_file_system.ts";
 import {
   followerOf,
-  leaderOf,
-  nodeOf,
+  groupLeader,
+  groupNode,
   putAll,
   type TestGroup,
-  until,
+  untilGroup,
   withGroup,
 } from "../../testing/raft/server/group_kit.ts";
 import type { NodeId } from "../core/mod.ts";
@@ -56,7 +56,7 @@ async function assertAlike(group: TestGroup): Promise<void> {
 Deno.test("a member with a slow disk holds nobody up and has everything in the end", async () => {
   const disks = createDisks();
   await withGroup({ size: 3, storeOf: disks.storeOf }, async (group) => {
-    const leader = await leaderOf(group);
+    const leader = await groupLeader(group);
     const slow = await followerOf(group);
     disks.setWait(slow.id, () => pause(30));
     const applied = await putAll(leader, KEYS);
@@ -68,16 +68,16 @@ Deno.test("a member with a slow disk holds nobody up and has everything in the e
 Deno.test("a leader whose disk hangs is replaced, and follows when the disk is back", async () => {
   const disks = createDisks();
   await withGroup({ size: 3, storeOf: disks.storeOf }, async (group) => {
-    const old = await leaderOf(group);
+    const old = await groupLeader(group);
     await putAll(old, ["before"]);
     const hung = Promise.withResolvers<void>();
     disks.setWait(old.id, () => hung.promise);
     try {
       const [first] = [...group.nodes.keys()].filter((id) => id !== old.id);
-      const asked = nodeOf(group, first ?? 0);
+      const asked = groupNode(group, first ?? 0);
       // The followers are a majority, so writes go on even before it steps down.
       await putAll(asked, KEYS.slice(0, 20));
-      await until(group, "another leader", () => {
+      await untilGroup(group, "another leader", () => {
         const { leaderId } = asked.server.status();
         return leaderId !== 0 && leaderId !== old.id;
       });
@@ -86,7 +86,7 @@ Deno.test("a leader whose disk hangs is replaced, and follows when the disk is b
       hung.resolve();
       disks.setWait(old.id, null);
     }
-    await until(group, "the old leader follows", () => {
+    await untilGroup(group, "the old leader follows", () => {
       const { role, leaderId } = old.server.status();
       return role === "follower" && leaderId !== 0;
     });

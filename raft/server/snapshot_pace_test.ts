@@ -1,8 +1,8 @@
 import { assertEquals, assertGreater } from "@std/assert";
 import {
-  leaderOf,
+  groupLeader,
   putAll,
-  until,
+  untilGroup,
   withGroup,
 } from "../../testing/raft/server/group_kit.ts";
 import { createMemoryLogStore } from "../memory/mod.ts";
@@ -51,12 +51,12 @@ Deno.test("taking a snapshot lets others run between its pieces", async () => {
   const pace: Pace = { pieces: 0, crowded: 0, taken: false };
   const storeOf = (): RaftLogStore => watchedStore(pace);
   await withGroup({ size: 1, storeOf }, async (group) => {
-    const node = await leaderOf(group);
+    const node = await groupLeader(group);
     const value = "v".repeat(1000);
     await putAll(node, Array.from({ length: 300 }, (_, n) => `${n}${value}`));
     const { snapshotIndex } = node.server.status();
     node.server.takeSnapshot();
-    await until(
+    await untilGroup(
       group,
       "a snapshot",
       () => node.server.status().snapshotIndex > snapshotIndex,

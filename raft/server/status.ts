@@ -3,7 +3,7 @@ import {
   describeConfiguration,
   type Incarnation,
   type Index,
-  isActive,
+  isRecentlyActive,
   lastIndex,
   latestConfiguration,
   memberOf,
@@ -72,7 +72,7 @@ export function leadershipOf({ core }: Driver): Leadership {
 }
 
 /** Describes a driver's state. */
-export function statusOf(driver: Driver): RaftStatus {
+export function raftStatusOf(driver: Driver): RaftStatus {
   const { core, applier } = driver;
   const at = latestConfiguration(core.configurations);
   return {
@@ -117,7 +117,7 @@ function memberStatus({ core }: Driver, id: NodeId): MemberStatus {
       : progress
       ? core.nowMs - progress.lastContactMs
       : null,
-    active: own ? true : progress ? isActive(core, progress) : null,
+    active: own ? true : progress ? isRecentlyActive(core, progress) : null,
     gone: core.gone.has(id),
   };
 }

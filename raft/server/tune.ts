@@ -1,11 +1,11 @@
-import { input } from "../driver/mod.ts";
+import { enqueueInput } from "../driver/mod.ts";
 import { RaftError } from "../errors.ts";
 import { coreOptionsOf } from "./config.ts";
-import { runningDriver, type ServerNode } from "./node.ts";
+import { type RaftNodeState, runningDriver } from "./node.ts";
 import type { RaftTuning } from "./types.ts";
 
 /** Changes the timeouts and limits of a running node. */
-export function tune(node: ServerNode, tuning: RaftTuning): void {
+export function tuneRaftNode(node: RaftNodeState, tuning: RaftTuning): void {
   const driver = runningDriver(node);
   // Not `core.options`: the core applies an earlier change only in its next turn.
   const now = node.coreOptions;
@@ -30,5 +30,5 @@ export function tune(node: ServerNode, tuning: RaftTuning): void {
   };
   driver.policy = { ...driver.policy, distanceEntries: snapshotDistance };
   node.coreOptions = options;
-  input(driver, { kind: "retune", options });
+  enqueueInput(driver, { kind: "retune", options });
 }

@@ -124,7 +124,7 @@ export interface ChangeOptions extends CallOptions {
 }
 
 /** An operation's result and log index. */
-export interface Applied {
+export interface AppliedOperation {
   /** The log index. */
   readonly index: Index;
   /** What the state machine returned. */
@@ -184,7 +184,7 @@ export interface RaftServer {
   proposeOperation(
     operation: RaftOperation,
     options?: ProposeOptions,
-  ): Promise<Applied>;
+  ): Promise<AppliedOperation>;
   /** Reads the state machine. */
   read<T>(query: () => T, options?: ReadOptions): Promise<T>;
   /** Adds a member, first as a learner. Only on the leader. */

@@ -1,9 +1,12 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
-import { type TestNode, withNode } from "../../testing/server/api/api_kit.ts";
+import {
+  type ApiTestNode,
+  withNode,
+} from "../../testing/server/api/api_kit.ts";
 
 /** Asks as somebody who has no token. */
 async function askBare(
-  { api }: Pick<TestNode, "api">,
+  { api }: Pick<ApiTestNode, "api">,
   line: string,
   headers: Record<string, string> = {},
 ): Promise<readonly [status: number, text: string]> {

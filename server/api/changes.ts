@@ -1,14 +1,18 @@
-import { type Answer, jsonAnswer, type Route } from "../http/mod.ts";
-import { type CallEnd, digestOf, Problem } from "../request/mod.ts";
-import { cancelChange, commonProtocol, proposeTo } from "../state/mod.ts";
+import { jsonResponse, type Route, type RouteResponse } from "../http/mod.ts";
+import { type CallDeadline, Problem, shortDigestOf } from "../request/mod.ts";
+import {
+  cancelChange,
+  commonProtocol,
+  createPartProposer,
+} from "../state/mod.ts";
 import { type NodeContext, requireMember } from "./context.ts";
-import { anyText, defineRoute } from "./define_route.ts";
-import { readAs } from "./read_consistency.ts";
+import { defineRoute, stringParameter } from "./define_route.ts";
+import { readWithConsistency } from "./read_consistency.ts";
 import * as answers from "./responses.ts";
 
 /** The first protocol version in which members commit a change with its idempotency key. */
-const KEYS_PROTOCOL = 2;
-const ID = { id: anyText("The Idempotency-Key of the change") };
+const IDEMPOTENCY_PROTOCOL = 2;
+const ID = { id: stringParameter("The Idempotency-Key of the change") };
 
 /** The routes to query or cancel a change whose response the client never received. */
 export function changeRoutes(context: NodeContext): Route[] {
@@ -19,8 +23,8 @@ export function changeRoutes(context: NodeContext): Route[] {
       access: "read",
       summary: "The outcome of a change",
       params: ID,
-      answers: answers.CHANGE,
-      handle: ({ params }) => tell(context, params.id),
+      answers: answers.CHANGE_RESPONSE,
+      handle: ({ params }) => getChangeState(context, params.id),
     }),
     defineRoute({
       method: "DELETE",
@@ -28,38 +32,41 @@ export function changeRoutes(context: NodeContext): Route[] {
       access: "operate",
       summary: "Cancel a change that is not committed yet",
       params: ID,
-      answers: answers.CHANGE,
+      answers: answers.CHANGE_RESPONSE,
       handle: ({ params }, { end }) => cancel(context, params.id, end),
     }),
   ];
 }
 
-async function tell(context: NodeContext, id: string): Promise<Answer> {
+async function getChangeState(
+  context: NodeContext,
+  id: string,
+): Promise<RouteResponse> {
   const { machine } = context;
-  const { kind, ...more } = await readAs(
+  const { kind, ...more } = await readWithConsistency(
     context,
     false,
-    () => machine.change(digestOf(id)),
+    () => machine.change(shortDigestOf(id)),
   );
-  return jsonAnswer({ id, state: kind, ...more });
+  return jsonResponse({ id, state: kind, ...more });
 }
 
 async function cancel(
   context: NodeContext,
   id: string,
-  end: CallEnd,
-): Promise<Answer> {
+  end: CallDeadline,
+): Promise<RouteResponse> {
   requireMember(context);
   const { machine, raft } = context;
   const told = machine.members();
   // A member that has not registered has not served any request yet.
   const members = raft.status().members.filter(({ id }) => told.has(id));
-  if (commonProtocol(told, members) < KEYS_PROTOCOL) {
+  if (commonProtocol(told, members) < IDEMPOTENCY_PROTOCOL) {
     throw new Problem(
       "conflict",
       "Members of version 0.1.0 commit changes without idempotency keys, so the change cannot be cancelled: check whether it happened",
     );
   }
-  await cancelChange(proposeTo(raft), digestOf(id), end);
-  return await tell(context, id);
+  await cancelChange(createPartProposer(raft), shortDigestOf(id), end);
+  return await getChangeState(context, id);
 }

@@ -1,6 +1,6 @@
 import { type GroupView, whyNotRestart } from "../../pg/policy/mod.ts";
 import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
-import { type Answer, jsonAnswer, type Route } from "../http/mod.ts";
+import { jsonResponse, type Route, type RouteResponse } from "../http/mod.ts";
 import {
   memberPostgresToJson,
   primaryToJson,
@@ -8,8 +8,12 @@ import {
   syncToJson,
 } from "../postgres/mod.ts";
 import { Problem } from "../request/mod.ts";
-import { haOf, type NodeContext, raftStatus } from "./context.ts";
-import { defineRoute, MEMBER_ID, wholeOr } from "./define_route.ts";
+import { type NodeContext, raftStatus, requireHa } from "./context.ts";
+import {
+  defineRoute,
+  MEMBER_ID_PARAMETER,
+  optionalIntegerParameter,
+} from "./define_route.ts";
 import * as answers from "./responses.ts";
 
 /** The routes that show this node and its cluster. */
@@ -20,33 +24,33 @@ export function clusterRoutes(context: NodeContext): Route[] {
       path: "/v1/status",
       access: "read",
       summary: "This node",
-      answers: answers.STATUS,
-      handle: () => jsonAnswer(statusToJson(context)),
+      answers: answers.STATUS_RESPONSE,
+      handle: () => jsonResponse(statusToJson(context)),
     },
     {
       method: "GET",
       path: "/v1/cluster",
       access: "read",
       summary: "The cluster as this node sees it",
-      answers: answers.CLUSTER,
-      handle: () => jsonAnswer(clusterToJson(context)),
+      answers: answers.CLUSTER_RESPONSE,
+      handle: () => jsonResponse(clusterToJson(context)),
     },
     {
       method: "GET",
       path: "/v1/nodes",
       access: "read",
       summary: "The members",
-      answers: answers.NODES,
-      handle: () => jsonAnswer(nodesToJson(context)),
+      answers: answers.NODES_RESPONSE,
+      handle: () => jsonResponse(nodesToJson(context)),
     },
     defineRoute({
       method: "GET",
       path: "/v1/nodes/:id",
       access: "read",
       summary: "One member",
-      params: { id: MEMBER_ID },
-      answers: answers.ONE_NODE,
-      handle: ({ params }) => oneNode(context, params.id),
+      params: { id: MEMBER_ID_PARAMETER },
+      answers: answers.NODE_RESPONSE,
+      handle: ({ params }) => getNode(context, params.id),
     }),
     defineRoute({
       method: "GET",
@@ -54,21 +58,25 @@ export function clusterRoutes(context: NodeContext): Route[] {
       access: "read",
       summary: "Whether a node may be restarted now",
       query: {
-        node: wholeOr(null, "The node to restart; any node if omitted", {
-          min: 1,
-          max: 1000,
-        }),
+        node: optionalIntegerParameter(
+          null,
+          "The node to restart; any node if omitted",
+          {
+            min: 1,
+            max: 1000,
+          },
+        ),
       },
-      answers: answers.RESTART_CHECK,
+      answers: answers.RESTART_CHECK_RESPONSE,
       handle: ({ query }) => checkRestart(context, query.node),
     }),
   ];
 }
 
 /** A JSON object. */
-export type Json = Record<string, unknown>;
+export type ApiJson = Record<string, unknown>;
 
-function statusToJson(context: NodeContext): Json {
+function statusToJson(context: NodeContext): ApiJson {
   const stage = context.stage();
   const takesPart = stage === "running" || stage === "removed";
   return {
@@ -88,7 +96,7 @@ function statusToJson(context: NodeContext): Json {
   };
 }
 
-function raftToJson(raft: RaftStatus): Json {
+function raftToJson(raft: RaftStatus): ApiJson {
   return {
     role: raft.role,
     term: raft.term,
@@ -105,7 +113,7 @@ function raftToJson(raft: RaftStatus): Json {
 }
 
 /** The cluster as a node sees it, for `/v1/cluster`. */
-export function clusterToJson(context: NodeContext): Json {
+export function clusterToJson(context: NodeContext): ApiJson {
   const raft = raftStatus(context);
   const ha = context.ha();
   return {
@@ -115,7 +123,7 @@ export function clusterToJson(context: NodeContext): Json {
     // A leader steps down, and a follower forgets its leader, within an election timeout.
     has_quorum: raft.leaderId !== 0,
     paused: ha?.state().paused ?? false,
-    service: serviceOf(context, raft),
+    service: serviceStatusOf(context, raft),
     primary: ha ? primaryToJson(ha) : null,
     sync: ha ? syncToJson(ha) : null,
     members: raft.members.map((member) => memberToJson(context, raft, member)),
@@ -132,7 +140,7 @@ function groupOf(
     hasLeader: leaderId !== 0,
     voters: voters.map((member) => ({
       id: member.id,
-      isReached: isReached(context, member),
+      isReached: isReachable(context, member),
     })),
   };
 }
@@ -141,10 +149,10 @@ function groupOf(
  * Describes the service that clients get now, and the operator's next step. Null before the node has joined, and in a
  * cluster without PostgreSQL while there is a leader.
  */
-export function serviceOf(
+export function serviceStatusOf(
   context: NodeContext,
   raft: RaftStatus,
-): Json | null {
+): ApiJson | null {
   const ha = context.ha();
   if (ha === null) return null;
   if (raft.leaderId !== 0 && ha.state().members.size === 0) return null;
@@ -152,25 +160,28 @@ export function serviceOf(
 }
 
 /** Checks whether a node may be restarted now. If not, throws a conflict with the reason. */
-function checkRestart(context: NodeContext, node: number | null): Answer {
+function checkRestart(
+  context: NodeContext,
+  node: number | null,
+): RouteResponse {
   const raft = raftStatus(context);
-  if (node !== null) requireMember(raft, node);
-  const { state, watch } = haOf(context);
+  if (node !== null) findMemberOrThrow(raft, node);
+  const { state, reports } = requireHa(context);
   const why = whyNotRestart(
     state(),
-    watch.observations(),
+    reports.observations(),
     groupOf(context, raft),
     node,
   );
   if (why !== null) throw new Problem("conflict", why);
-  return jsonAnswer({ allowed: true });
+  return jsonResponse({ allowed: true });
 }
 
 function memberToJson(
   context: NodeContext,
   raft: RaftStatus,
   member: MemberStatus,
-): Json {
+): ApiJson {
   const info = context.machine.members().get(member.id);
   const ha = context.ha();
   return {
@@ -178,7 +189,7 @@ function memberToJson(
     name: info?.name ?? `node${member.id}`,
     kind: info?.kind ?? (member.role === "witness" ? "witness" : "data"),
     role: "none",
-    state: isReached(context, member) ? "running" : "stopped",
+    state: isReachable(context, member) ? "running" : "stopped",
     raft: member.id === raft.leaderId
       ? "leader"
       : member.role === "learner"
@@ -192,7 +203,7 @@ function memberToJson(
   };
 }
 
-function isReached(context: NodeContext, member: MemberStatus): boolean {
+function isReachable(context: NodeContext, member: MemberStatus): boolean {
   if (member.id === context.id) return true;
   return member.active ?? (!member.gone && context.peer(member.id) !== null);
 }
@@ -207,7 +218,7 @@ function lastContactMs(
   return ms === undefined || ms === null ? null : Math.round(ms);
 }
 
-function nodesToJson(context: NodeContext): Json {
+function nodesToJson(context: NodeContext): ApiJson {
   const raft = raftStatus(context);
   return {
     nodes: raft.members.map((member) => nodeToJson(context, raft, member)),
@@ -219,7 +230,7 @@ function nodeToJson(
   context: NodeContext,
   raft: RaftStatus,
   member: MemberStatus,
-): Json {
+): ApiJson {
   const info = context.machine.members().get(member.id);
   return {
     id: member.id,
@@ -232,16 +243,16 @@ function nodeToJson(
     leader: member.id === raft.leaderId,
     match_index: member.matchIndex,
     last_contact_ms: lastContactMs(context, member),
-    active: isReached(context, member),
+    active: isReachable(context, member),
   };
 }
 
-function oneNode(context: NodeContext, id: number): Answer {
+function getNode(context: NodeContext, id: number): RouteResponse {
   const raft = raftStatus(context);
-  return jsonAnswer(nodeToJson(context, raft, requireMember(raft, id)));
+  return jsonResponse(nodeToJson(context, raft, findMemberOrThrow(raft, id)));
 }
 
-function requireMember({ members }: RaftStatus, id: number): MemberStatus {
+function findMemberOrThrow({ members }: RaftStatus, id: number): MemberStatus {
   const member = members.find((one) => one.id === id);
   if (member) return member;
   throw new Problem("not_found", `Node ${id} is no member of the cluster`);

@@ -1,5 +1,5 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { type Json, withNode } from "../../testing/server/api/api_kit.ts";
+import { type TestJson, withNode } from "../../testing/server/api/api_kit.ts";
 
 Deno.test("a node shows itself, its cluster and its members", () =>
   withNode(async ({ ask, api }) => {
@@ -17,7 +17,7 @@ Deno.test("a node shows itself, its cluster and its members", () =>
       api,
     });
     assert(Number(uptime_ms) >= 0);
-    assertEquals(Object.keys(raft as Json), [
+    assertEquals(Object.keys(raft as TestJson), [
       "role",
       "term",
       "leader_id",
@@ -58,7 +58,7 @@ Deno.test("a node shows itself, its cluster and its members", () =>
 
     const nodes = (await ask("GET", "/v1/nodes")).body;
     assertEquals(nodes.configuration_index, 1);
-    const [node] = nodes.nodes as Json[];
+    const [node] = nodes.nodes as TestJson[];
     assert(node);
     const { incarnation, match_index, ...shown } = node;
     assertEquals(incarnation, own);

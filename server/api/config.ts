@@ -1,45 +1,53 @@
 import * as v from "valibot";
-import { type Answer, jsonAnswer, type Route } from "../http/mod.ts";
+import { jsonResponse, type Route, type RouteResponse } from "../http/mod.ts";
 import {
   changeConfig,
-  configInForce,
-  configOf,
+  type ConfigChange,
   configToJson,
   configVersionsToJson,
-  type ConfigWish,
+  currentClusterConfig,
   diffParameters,
+  flattenConfigVersion,
+  getConfigVersion,
   type HbaChange,
   type HighAvailability,
   type ParameterChanges,
-  readClusterChanges,
-  textOf,
+  parseClusterChanges,
 } from "../postgres/mod.ts";
-import { type Identity, mayDo } from "../request/mod.ts";
-import { haFor, haOf, type NodeContext } from "./context.ts";
-import { type Body, bodyOf, defineRoute, wholeOr } from "./define_route.ts";
+import { type CallerIdentity, hasRight } from "../request/mod.ts";
+import { type NodeContext, requireHa, requireHaForChange } from "./context.ts";
+import {
+  defineRoute,
+  jsonBody,
+  optionalIntegerParameter,
+  type RouteBody,
+} from "./define_route.ts";
 import * as answers from "./responses.ts";
 
 const MAX_AUTHOR_CHARS = 100;
 const MAX_COMMENT_CHARS = 500;
 
 /** The author and the comment of a configuration change. */
-export const BY = {
+export const AUTHOR_FIELDS = {
   author: v.optional(v.pipe(v.string(), v.maxLength(MAX_AUTHOR_CHARS)), ""),
   comment: v.optional(v.pipe(v.string(), v.maxLength(MAX_COMMENT_CHARS)), ""),
 };
 
 /** The authenticated caller of a change. */
-interface By {
-  readonly by: Identity;
+interface WithIdentity {
+  readonly by: CallerIdentity;
 }
 
 /** The author for the history. The claimed name is unverified, so the authenticated caller is always included. */
-export function authorOf({ caller }: Identity, said: string): string {
+export function formatConfigAuthor(
+  { caller }: CallerIdentity,
+  said: string,
+): string {
   return said === "" ? caller : `${said} (${caller})`;
 }
 
-const DECIDED_BY = {
-  ...BY,
+const CHANGE_FIELDS = {
+  ...AUTHOR_FIELDS,
   expected_version: v.optional(v.pipe(v.number(), v.integer(), v.minValue(1))),
 };
 const CHANGE_BODY = v.strictObject({
@@ -56,11 +64,11 @@ const CHANGE_BODY = v.strictObject({
   ),
   hba: v.optional(v.record(v.string(), v.nullable(v.string()))),
   hba_order: v.optional(v.array(v.string())),
-  ...DECIDED_BY,
+  ...CHANGE_FIELDS,
 });
 const ROLLBACK_BODY = v.strictObject({
   version: v.pipe(v.number(), v.integer(), v.minValue(1)),
-  ...DECIDED_BY,
+  ...CHANGE_FIELDS,
 });
 
 /** The routes of the configuration, which is the same for all members. */
@@ -68,8 +76,11 @@ export function configRoutes(context: NodeContext): Route[] {
   const change = <B extends object>(
     path: string,
     summary: string,
-    body: Body<B>,
-    handle: (ha: HighAvailability, body: B & By) => Promise<Answer>,
+    body: RouteBody<B>,
+    handle: (
+      ha: HighAvailability,
+      body: B & WithIdentity,
+    ) => Promise<RouteResponse>,
   ): Route =>
     defineRoute({
       method: "POST",
@@ -77,9 +88,12 @@ export function configRoutes(context: NodeContext): Route[] {
       access: "administer",
       summary,
       body,
-      answers: answers.CONFIG_CHANGED,
+      answers: answers.CONFIG_CHANGED_RESPONSE,
       handle: ({ body }, call) =>
-        handle(haFor(context, call), { ...body, by: call.identity }),
+        handle(requireHaForChange(context, call), {
+          ...body,
+          by: call.identity,
+        }),
     });
   return [
     defineRoute({
@@ -89,30 +103,33 @@ export function configRoutes(context: NodeContext): Route[] {
       summary:
         "PostgreSQL's parameters and the cluster's settings, for all members",
       query: {
-        version: wholeOr(null, "An earlier version of them", { min: 1 }),
+        version: optionalIntegerParameter(null, "An earlier version of them", {
+          min: 1,
+        }),
       },
-      answers: answers.CONFIG,
+      answers: answers.CONFIG_RESPONSE,
       handle: ({ query }, { identity }) =>
-        show(haOf(context), query.version, identity),
+        show(requireHa(context), query.version, identity),
     }),
     defineRoute({
       method: "GET",
       path: "/v1/config/history",
       access: "read",
       summary: "Their versions, newest first",
-      answers: answers.CONFIG_VERSIONS,
-      handle: (_input, { identity }) => showHistory(haOf(context), identity),
+      answers: answers.CONFIG_VERSIONS_RESPONSE,
+      handle: (_input, { identity }) =>
+        showHistory(requireHa(context), identity),
     }),
     change(
       "/v1/config",
       "Change PostgreSQL's parameters and the cluster's settings",
-      bodyOf(CHANGE_BODY),
+      jsonBody(CHANGE_BODY),
       set,
     ),
     change(
       "/v1/config/rollback",
       "Go back to a version of them",
-      bodyOf(ROLLBACK_BODY),
+      jsonBody(ROLLBACK_BODY),
       rollback,
     ),
   ];
@@ -122,33 +139,36 @@ export function configRoutes(context: NodeContext): Route[] {
 function show(
   ha: HighAvailability,
   version: number | null,
-  identity: Identity,
-): Answer {
+  identity: CallerIdentity,
+): RouteResponse {
   const config = version === null
-    ? configInForce(ha.state())
-    : configOf(ha.state(), version);
+    ? currentClusterConfig(ha.state())
+    : getConfigVersion(ha.state(), version);
   const json = configToJson(ha, config);
-  if (mayDo(identity, "administer")) return jsonAnswer(json);
+  if (hasRight(identity, "administer")) return jsonResponse(json);
   const names = Object.keys(config.parameters);
   const parameters = Object.fromEntries(names.map((name) => [name, null]));
   const hba = config.hba?.map(({ name }) => ({ name, rule: null })) ?? null;
-  return jsonAnswer({ ...json, parameters, hba });
+  return jsonResponse({ ...json, parameters, hba });
 }
 
-function showHistory(ha: HighAvailability, identity: Identity): Answer {
+function showHistory(
+  ha: HighAvailability,
+  identity: CallerIdentity,
+): RouteResponse {
   const json = configVersionsToJson(ha);
-  if (mayDo(identity, "administer")) return jsonAnswer(json);
+  if (hasRight(identity, "administer")) return jsonResponse(json);
   const versions = json.versions.map(({ changes, ...head }) => ({
     ...head,
     changes: changes && changes.map(({ name }) => ({ name })),
   }));
-  return jsonAnswer({ versions });
+  return jsonResponse({ versions });
 }
 
 async function set(
   ha: HighAvailability,
-  body: v.InferOutput<typeof CHANGE_BODY> & By,
-): Promise<Answer> {
+  body: v.InferOutput<typeof CHANGE_BODY> & WithIdentity,
+): Promise<RouteResponse> {
   const parameters: ParameterChanges = Object.fromEntries(
     Object.entries(body.parameters).map(([name, value]) => [
       name,
@@ -159,7 +179,7 @@ async function set(
         : String(value),
     ]),
   );
-  const cluster = readClusterChanges(
+  const cluster = parseClusterChanges(
     Object.fromEntries(
       Object.entries(body.cluster).map(([name, value]) => [
         name,
@@ -175,11 +195,11 @@ async function set(
 
 async function rollback(
   ha: HighAvailability,
-  body: v.InferOutput<typeof ROLLBACK_BODY> & By,
-): Promise<Answer> {
+  body: v.InferOutput<typeof ROLLBACK_BODY> & WithIdentity,
+): Promise<RouteResponse> {
   await ha.confirm();
   // Cluster settings that the old version lacks keep their values.
-  const { parameters, cluster = {}, hba: rules } = configOf(
+  const { parameters, cluster = {}, hba: rules } = getConfigVersion(
     ha.state(),
     body.version,
   );
@@ -193,22 +213,25 @@ async function rollback(
 
 async function put(
   ha: HighAvailability,
-  wish: Pick<ConfigWish, "parameters" | "replaces" | "cluster" | "hba">,
-  { by, author, comment, expected_version: expected }: By & {
+  request: Pick<ConfigChange, "parameters" | "replaces" | "cluster" | "hba">,
+  { by, author, comment, expected_version: expected }: WithIdentity & {
     readonly author: string;
     readonly comment: string;
     readonly expected_version?: number | undefined;
   },
-): Promise<Answer> {
-  const before = configInForce(ha.state());
+): Promise<RouteResponse> {
+  const before = currentClusterConfig(ha.state());
   const after = await changeConfig(ha, {
-    ...wish,
-    author: authorOf(by, author),
+    ...request,
+    author: formatConfigAuthor(by, author),
     comment,
     expectedVersion: expected ?? null,
   });
-  return jsonAnswer({
+  return jsonResponse({
     ...configToJson(ha, after),
-    changes: diffParameters(textOf(before), textOf(after)),
+    changes: diffParameters(
+      flattenConfigVersion(before),
+      flattenConfigVersion(after),
+    ),
   });
 }

@@ -1,6 +1,10 @@
 import { assertEquals } from "@std/assert";
-import { type Identity, NO_END, type Right } from "../request/mod.ts";
-import { authorOf, configRoutes } from "./config.ts";
+import {
+  type CallerIdentity,
+  NO_CALL_DEADLINE,
+  type Right,
+} from "../request/mod.ts";
+import { configRoutes, formatConfigAuthor } from "./config.ts";
 import type { NodeContext } from "./context.ts";
 
 const KEY = "AKIA-of-the-archive";
@@ -25,7 +29,7 @@ async function textFor(path: string, right: Right): Promise<string> {
     query: new URLSearchParams(),
     body: "",
     requestId: "",
-    end: NO_END,
+    end: NO_CALL_DEADLINE,
     identity: { caller: "token one", right },
   });
   return answer?.text ?? "";
@@ -41,8 +45,8 @@ for (const path of ["/v1/config", "/v1/config/history"]) {
   });
 }
 
-Deno.test("authorOf() always has by what a change was let in", () => {
-  const by: Identity = { caller: "token deploy", right: "administer" };
-  assertEquals(authorOf(by, ""), "token deploy");
-  assertEquals(authorOf(by, "alice"), "alice (token deploy)");
+Deno.test("formatConfigAuthor() always has by what a change was let in", () => {
+  const by: CallerIdentity = { caller: "token deploy", right: "administer" };
+  assertEquals(formatConfigAuthor(by, ""), "token deploy");
+  assertEquals(formatConfigAuthor(by, "alice"), "alice (token deploy)");
 });

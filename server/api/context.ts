@@ -6,25 +6,30 @@ import {
   type RaftServer,
   type RaftStatus,
 } from "../../raft/mod.ts";
-import type { Call } from "../http/mod.ts";
+import type { RouteCall } from "../http/mod.ts";
 import type {
-  Activity,
-  Journal,
-  LevelControl,
-  Picture,
+  ActivityRecorder,
+  EventJournal,
+  LogLevelControl,
+  ObservedState,
   Tracing,
 } from "../observe/mod.ts";
-import { type HighAvailability, withEnd } from "../postgres/mod.ts";
-import { type CallEnd, digestOf, Problem, withinCall } from "../request/mod.ts";
+import { type HighAvailability, withRequestDeadline } from "../postgres/mod.ts";
+import {
+  type CallDeadline,
+  Problem,
+  proposeLimitsFor,
+  shortDigestOf,
+} from "../request/mod.ts";
 import type { Router } from "../router/mod.ts";
 import {
   encodePartOperation,
+  IDEMPOTENCY_OK,
   type NodeMachine,
-  ONCE_ANSWERED,
-  type Part,
   type PartOperation,
   type ProposePart,
-  refuseCancelled,
+  type StatePart,
+  throwIfCancelled,
 } from "../state/mod.ts";
 
 /** The stage of a node's life cycle. */
@@ -37,7 +42,7 @@ export interface PeerView {
 }
 
 /** A change that only the leader carries out. */
-export type LeaderOrder =
+export type LeaderOperation =
   | { readonly kind: "transfer"; readonly target: number }
   | {
     readonly kind: "add";
@@ -92,57 +97,60 @@ export interface NodeContext {
   /** The local PostgreSQL; null for a witness. */
   instance(): Instance | null;
   /** Counters of client activity. */
-  readonly activity: Activity;
+  readonly activity: ActivityRecorder;
   /** Resets all counters to 0. */
   resetMetrics(): void;
   /** The events of the node and its cluster. */
-  readonly journal: Journal;
+  readonly journal: EventJournal;
   /** The current state from which the journal's events are derived. */
-  picture(): Picture;
+  picture(): ObservedState;
   /** Traces requests; null where that is off. */
   readonly tracing: Tracing | null;
   /** Controls the log level. */
-  readonly logLevel: LevelControl;
+  readonly logLevel: LogLevelControl;
   /** The router; null where the node has none. */
   router(): Router | null;
   /** Records a proposal's outcome: the error code, or null if it was applied. */
   proposalEnded(code: RaftErrorCode | null): void;
   /** Runs an operation on the leader, local or remote, unless the call's deadline has passed. */
-  order(order: LeaderOrder, end: CallEnd): Promise<void>;
+  order(order: LeaderOperation, end: CallDeadline): Promise<void>;
   /** Makes a member rotate its authentication key. */
-  renewKey(id: number, end: CallEnd): Promise<void>;
+  renewKey(id: number, end: CallDeadline): Promise<void>;
   /** The secret that new nodes need to join. */
   secret(): string;
   /** Rotates the cluster secret. */
-  changeSecret(end: CallEnd): Promise<void>;
+  changeSecret(end: CallDeadline): Promise<void>;
   /** Runs a function while joins are blocked, then rotates the secret. */
-  withoutNewcomers<T>(run: () => Promise<T>, end: CallEnd): Promise<T>;
+  withoutNewcomers<T>(run: () => Promise<T>, end: CallDeadline): Promise<T>;
 }
 
 /** A node's stage, and what it is waiting for. */
-export type Progress = Pick<NodeContext, "stage" | "waitingFor">;
+export type NodeProgress = Pick<NodeContext, "stage" | "waitingFor">;
 
 /** Returns the Raft status. Throws until the node has joined. */
 export function raftStatus(context: NodeContext): RaftStatus {
-  requirePart(context);
+  requireJoined(context);
   return context.raft.status();
 }
 
 /** Returns PostgreSQL's high availability. Throws until the node has joined. */
-export function haOf(context: NodeContext): HighAvailability {
+export function requireHa(context: NodeContext): HighAvailability {
   const ha = context.ha();
   if (ha) return ha;
   throw new Problem("no_quorum", "The node has not joined the cluster yet");
 }
 
-/** Like {@linkcode haOf}, for a mutating call: no change starts after the call's deadline. */
-export function haFor(context: NodeContext, { end }: Call): HighAvailability {
+/** Like {@linkcode requireHa}, for a mutating call: no change starts after the call's deadline. */
+export function requireHaForChange(
+  context: NodeContext,
+  { end }: RouteCall,
+): HighAvailability {
   requireMember(context);
-  return withEnd(haOf(context), end);
+  return withRequestDeadline(requireHa(context), end);
 }
 
 /** Throws while the node is still bootstrapping or joining. */
-export function requirePart({ stage, waitingFor }: Progress): void {
+export function requireJoined({ stage, waitingFor }: NodeProgress): void {
   const now = stage();
   if (now !== "founding" && now !== "joining") return;
   const detail = waitingFor() ?? "The node has not joined the cluster yet";
@@ -150,28 +158,28 @@ export function requirePart({ stage, waitingFor }: Progress): void {
 }
 
 /** Throws unless the node is a member. A removed node would wait for a leader forever. */
-export function requireMember(context: Progress): void {
-  requirePart(context);
+export function requireMember(context: NodeProgress): void {
+  requireJoined(context);
   if (context.stage() !== "removed") return;
   const detail = context.waitingFor() ?? "The node was removed";
   throw new Problem("no_quorum", detail);
 }
 
 /** Commits an operation and returns its result. With an idempotency key it is applied only once. */
-export async function propose(
+export async function proposeForCall(
   context: NodeContext,
-  call: Call,
-  part: Part,
+  call: RouteCall,
+  part: StatePart,
   data: Uint8Array,
 ): Promise<Uint8Array> {
   const key = call.end.key();
   const once = key && { key, fingerprint: fingerprintOf(call) };
   const commit: ProposePart = (operation, options) =>
     proposePart(context, operation, options);
-  const result = await commit({ part, once, data }, withinCall(call.end));
+  const result = await commit({ part, once, data }, proposeLimitsFor(call.end));
   if (!once) return result;
-  if (result[0] === ONCE_ANSWERED) return result.subarray(1);
-  await refuseCancelled(commit, call.end);
+  if (result[0] === IDEMPOTENCY_OK) return result.subarray(1);
+  await throwIfCancelled(commit, call.end);
   throw new Problem(
     "key_reused",
     "The Idempotency-Key was already used for a different request; use a new one",
@@ -212,8 +220,8 @@ export async function proposePart(
   }
 }
 
-function fingerprintOf({ request, body }: Call): Uint8Array {
+function fingerprintOf({ request, body }: RouteCall): Uint8Array {
   const { method, url } = request;
   const path = url.slice(url.indexOf("/", url.indexOf("//") + 2));
-  return digestOf(`${method} ${path}\n${body}`);
+  return shortDigestOf(`${method} ${path}\n${body}`);
 }

@@ -1,45 +1,49 @@
 import * as v from "valibot";
 import type {
-  Answer,
-  AnswerShape,
-  AnswerShapes,
-  BodyShape,
-  Call,
-  ParameterShape,
+  BodySpec,
+  ResponseSpec,
+  ResponseSpecs,
   Route,
+  RouteCall,
+  RouteParameterSpec,
+  RouteResponse,
 } from "../http/mod.ts";
-import { parseBody, wholeNumber, yesOrNoIn } from "./input.ts";
+import {
+  parseBody,
+  parseBooleanParameter,
+  parseIntegerParameter,
+} from "./input.ts";
 import { jsonSchemaOf } from "./json_schema.ts";
 
 /** The description and the parser of a path or query parameter. */
-export interface Parameter<T> extends ParameterShape {
+export interface RouteParameter<T> extends RouteParameterSpec {
   /** Parses the text, which is null if absent. Throws a problem that names the parameter if it is invalid. */
   read(name: string, text: string | null): T;
 }
 
 /** The description and the parser of a request body. */
-export interface Body<T> extends BodyShape {
+export interface RouteBody<T> extends BodySpec {
   /** Parses the body. Throws a problem that names the invalid field. */
   read(text: string): T;
 }
 
-type Parameters = Readonly<Record<string, Parameter<unknown>>>;
+type Parameters = Readonly<Record<string, RouteParameter<unknown>>>;
 type None = Readonly<Record<never, never>>;
 
 /** The parsed values of parameters. */
-type Read<P extends Parameters> = {
-  readonly [K in keyof P]: P[K] extends Parameter<infer T> ? T : never;
+type ParameterValues<P extends Parameters> = {
+  readonly [K in keyof P]: P[K] extends RouteParameter<infer T> ? T : never;
 };
 
 /** The validated input of a request. */
-export interface Input<P extends Parameters, Q extends Parameters, B> {
-  readonly params: Read<P>;
-  readonly query: Read<Q>;
+export interface RouteInput<P extends Parameters, Q extends Parameters, B> {
+  readonly params: ParameterValues<P>;
+  readonly query: ParameterValues<Q>;
   readonly body: B;
 }
 
 /** A route whose handler receives parsed, typed input. */
-export interface Definition<P extends Parameters, Q extends Parameters, B>
+export interface RouteDefinition<P extends Parameters, Q extends Parameters, B>
   extends
     Pick<
       Route,
@@ -47,12 +51,12 @@ export interface Definition<P extends Parameters, Q extends Parameters, B>
     > {
   readonly params?: P;
   readonly query?: Q;
-  readonly body?: Body<B>;
-  readonly answers: AnswerShapes;
+  readonly body?: RouteBody<B>;
+  readonly answers: ResponseSpecs;
   readonly handle: (
-    input: Input<P, Q, B>,
-    call: Call,
-  ) => Answer | Promise<Answer>;
+    input: RouteInput<P, Q, B>,
+    call: RouteCall,
+  ) => RouteResponse | Promise<RouteResponse>;
 }
 
 /**
@@ -65,7 +69,7 @@ export function defineRoute<
   P extends Parameters = None,
   Q extends Parameters = None,
   B = undefined,
->(definition: Definition<P, Q, B>): Route {
+>(definition: RouteDefinition<P, Q, B>): Route {
   const { params, query, body, handle } = definition;
   const paramNames = Object.entries(params ?? {});
   const queryNames = Object.entries(query ?? {});
@@ -76,20 +80,21 @@ export function defineRoute<
         params: readAll(
           paramNames,
           (name) => call.params[name] ?? null,
-        ) as Read<P>,
-        query: readAll(queryNames, (name) => call.query.get(name)) as Read<Q>,
+        ) as ParameterValues<P>,
+        query: readAll(queryNames, (name) =>
+          call.query.get(name)) as ParameterValues<Q>,
         body: body?.read(call.body) as B,
       }, call),
   };
 }
 
-const NOTHING: Readonly<Record<string, unknown>> = {};
+const NO_VALUES: Readonly<Record<string, unknown>> = {};
 
 function readAll(
-  parameters: readonly (readonly [string, Parameter<unknown>])[],
+  parameters: readonly (readonly [string, RouteParameter<unknown>])[],
   textOf: (name: string) => string | null,
 ): Readonly<Record<string, unknown>> {
-  if (parameters.length === 0) return NOTHING;
+  if (parameters.length === 0) return NO_VALUES;
   const values: Record<string, unknown> = {};
   for (const [name, parameter] of parameters) {
     values[name] = parameter.read(name, textOf(name));
@@ -98,9 +103,9 @@ function readAll(
 }
 
 /** A JSON body that is validated against a schema. */
-export function bodyOf<S extends v.GenericSchema>(
+export function jsonBody<S extends v.GenericSchema>(
   schema: S,
-): Body<v.InferOutput<S>> {
+): RouteBody<v.InferOutput<S>> {
   return {
     schema: jsonSchemaOf(schema),
     optional: v.safeParse(schema, {}).success,
@@ -109,7 +114,7 @@ export function bodyOf<S extends v.GenericSchema>(
 }
 
 /** A body without fields. */
-export const EMPTY_BODY: Body<unknown> = bodyOf(v.strictObject({}));
+export const EMPTY_BODY: RouteBody<unknown> = jsonBody(v.strictObject({}));
 
 /** Bounds of a number. */
 interface Bounds {
@@ -120,28 +125,31 @@ interface Bounds {
 }
 
 /** A required integer parameter. */
-export function whole(summary: string, bounds: Bounds = {}): Parameter<number> {
+export function integerParameter(
+  summary: string,
+  bounds: Bounds = {},
+): RouteParameter<number> {
   return {
     schema: numberSchema(bounds),
     summary,
     required: true,
-    read: (name, text) => wholeNumber(name, text ?? "", bounds),
+    read: (name, text) => parseIntegerParameter(name, text ?? "", bounds),
   };
 }
 
 /** An optional integer parameter. */
-export function wholeOr<T extends number | null>(
+export function optionalIntegerParameter<T extends number | null>(
   fallback: T,
   summary: string,
   bounds: Bounds = {},
-): Parameter<number | T> {
+): RouteParameter<number | T> {
   const schema = numberSchema(bounds);
   return {
     schema: fallback === null ? schema : { ...schema, default: fallback },
     summary,
     required: false,
     read: (name, text) =>
-      text === null ? fallback : wholeNumber(name, text, bounds),
+      text === null ? fallback : parseIntegerParameter(name, text, bounds),
   };
 }
 
@@ -154,34 +162,37 @@ function numberSchema({ min = 0, max }: Bounds): Record<string, unknown> {
 }
 
 /** A boolean parameter; false if absent. */
-export function yesOrNo(summary: string): Parameter<boolean> {
+export function booleanParameter(summary: string): RouteParameter<boolean> {
   return {
     schema: { enum: ["true", "false", ""], default: "false" },
     summary,
     required: false,
-    read: yesOrNoIn,
+    read: parseBooleanParameter,
   };
 }
 
 /** A string parameter; empty if absent. */
-export function anyText(
+export function stringParameter(
   summary: string,
   { required = false }: { readonly required?: boolean } = {},
-): Parameter<string> {
+): RouteParameter<string> {
   const schema = { type: "string" };
   return { schema, summary, required, read: (_name, text) => text ?? "" };
 }
 
 /** A member ID in a path. */
-export const MEMBER_ID: Parameter<number> = whole("The member's number", {
-  min: 1,
-  max: 1000,
-});
+export const MEMBER_ID_PARAMETER: RouteParameter<number> = integerParameter(
+  "The member's number",
+  {
+    min: 1,
+    max: 1000,
+  },
+);
 
 /** Describes a JSON response. */
-export function answerOf(
+export function jsonResponseSpec(
   summary: string,
   schema: v.GenericSchema,
-): AnswerShape {
+): ResponseSpec {
   return { summary, schema: jsonSchemaOf(schema) };
 }

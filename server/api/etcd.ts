@@ -7,64 +7,68 @@ import {
   REVISION_IN_FUTURE,
 } from "../../raft/machines/mod.ts";
 import {
-  type Answer,
-  type AnswerShapes,
-  type Call,
-  jsonAnswer,
+  jsonResponse,
+  type ResponseSpecs,
   type Route,
+  type RouteCall,
+  type RouteResponse,
 } from "../http/mod.ts";
 import { type NodeContext, raftStatus } from "./context.ts";
-import { type Body, defineRoute } from "./define_route.ts";
+import { defineRoute, type RouteBody } from "./define_route.ts";
 import {
-  BYTES,
+  BOOLEAN_FIELD,
+  BYTES_FIELD,
   etcdBody,
-  type Fields,
-  type FieldsOf,
-  FLAG,
-  inert,
-  KEY,
-  NATURAL,
-  rangeOf,
-  WHOLE,
+  type EtcdFields,
+  type EtcdValues,
+  INTEGER_FIELD,
+  KEY_FIELD,
+  keyRangeOf,
+  UNSIGNED_FIELD,
+  unsupportedField,
 } from "./etcd_body.ts";
 import { etcdProblem } from "./etcd_errors.ts";
-import { change } from "./kv.ts";
-import { readAs } from "./read_consistency.ts";
-import { etcdAnswer } from "./responses.ts";
+import { commitKvOperation } from "./kv.ts";
+import { readWithConsistency } from "./read_consistency.ts";
+import { etcdResponseSpec } from "./responses.ts";
 
 /** The maximum number of keys that a range returns, and the default limit. */
 const MAX_RANGE = 10_000;
 
 /** The fields of a put. */
-export const PUT = {
-  key: KEY,
-  value: BYTES,
-  lease: NATURAL,
-  prev_kv: FLAG,
-  ignore_value: inert(false),
-  ignore_lease: inert(false),
+export const ETCD_PUT_FIELDS = {
+  key: KEY_FIELD,
+  value: BYTES_FIELD,
+  lease: UNSIGNED_FIELD,
+  prev_kv: BOOLEAN_FIELD,
+  ignore_value: unsupportedField(false),
+  ignore_lease: unsupportedField(false),
 };
 /** The fields of a range. */
-export const RANGE = {
-  key: KEY,
-  range_end: BYTES,
-  limit: WHOLE,
-  revision: WHOLE,
-  serializable: FLAG,
-  keys_only: FLAG,
-  count_only: FLAG,
-  sort_order: inert("NONE", "ASCEND", 0, 1),
-  sort_target: inert("KEY", 0),
-  min_mod_revision: inert(0, "0"),
-  max_mod_revision: inert(0, "0"),
-  min_create_revision: inert(0, "0"),
-  max_create_revision: inert(0, "0"),
+export const ETCD_RANGE_FIELDS = {
+  key: KEY_FIELD,
+  range_end: BYTES_FIELD,
+  limit: INTEGER_FIELD,
+  revision: INTEGER_FIELD,
+  serializable: BOOLEAN_FIELD,
+  keys_only: BOOLEAN_FIELD,
+  count_only: BOOLEAN_FIELD,
+  sort_order: unsupportedField("NONE", "ASCEND", 0, 1),
+  sort_target: unsupportedField("KEY", 0),
+  min_mod_revision: unsupportedField(0, "0"),
+  max_mod_revision: unsupportedField(0, "0"),
+  min_create_revision: unsupportedField(0, "0"),
+  max_create_revision: unsupportedField(0, "0"),
 };
 /** The fields of a deletion. */
-export const DELETE = { key: KEY, range_end: BYTES, prev_kv: FLAG };
+export const ETCD_DELETE_FIELDS = {
+  key: KEY_FIELD,
+  range_end: BYTES_FIELD,
+  prev_kv: BOOLEAN_FIELD,
+};
 
 /** A key with its value, revisions and version. */
-export const RECORD = v.looseObject({
+export const ETCD_RECORD = v.looseObject({
   key: v.string(),
   create_revision: v.string(),
   mod_revision: v.string(),
@@ -74,26 +78,26 @@ export const RECORD = v.looseObject({
 const TEXT = v.string();
 
 /** An etcd-compatible route. */
-export interface EtcdRoute<F extends Fields> {
+export interface EtcdRoute<F extends EtcdFields> {
   readonly path: string;
   readonly access: Route["access"];
   readonly isData?: boolean;
   readonly summary: string;
   readonly fields: F;
-  readonly answers: AnswerShapes;
+  readonly answers: ResponseSpecs;
   readonly handle: (
     context: NodeContext,
-    body: FieldsOf<F>,
-    call: Call,
-  ) => Promise<Answer> | Answer;
+    body: EtcdValues<F>,
+    call: RouteCall,
+  ) => Promise<RouteResponse> | RouteResponse;
 }
 
 /** Creates a route that follows the conventions of etcd's gateway. */
-export function etcdRoute<F extends Fields>(
+export function etcdRoute<F extends EtcdFields>(
   context: NodeContext,
   { fields, handle, ...rest }: EtcdRoute<F>,
 ): Route {
-  const body: Body<FieldsOf<F>> = etcdBody(fields);
+  const body: RouteBody<EtcdValues<F>> = etcdBody(fields);
   return defineRoute({
     ...rest,
     method: "POST",
@@ -114,17 +118,17 @@ export function etcdRoutes(context: NodeContext): Route[] {
       access: "operate",
       isData: true,
       summary: "Set a key, as etcd does",
-      fields: PUT,
-      answers: etcdAnswer("The key is set", { prev_kv: RECORD }),
+      fields: ETCD_PUT_FIELDS,
+      answers: etcdResponseSpec("The key is set", { prev_kv: ETCD_RECORD }),
       handle: put,
     }),
     etcdRoute(context, {
       path: "/v3/kv/range",
       access: "read",
       summary: "Read keys, as etcd does",
-      fields: RANGE,
-      answers: etcdAnswer("The keys", {
-        kvs: v.array(RECORD),
+      fields: ETCD_RANGE_FIELDS,
+      answers: etcdResponseSpec("The keys", {
+        kvs: v.array(ETCD_RECORD),
         more: v.boolean(),
         count: TEXT,
       }),
@@ -135,10 +139,10 @@ export function etcdRoutes(context: NodeContext): Route[] {
       access: "operate",
       isData: true,
       summary: "Delete keys, as etcd does",
-      fields: DELETE,
-      answers: etcdAnswer("The keys are deleted", {
+      fields: ETCD_DELETE_FIELDS,
+      answers: etcdResponseSpec("The keys are deleted", {
         deleted: TEXT,
-        prev_kvs: v.array(RECORD),
+        prev_kvs: v.array(ETCD_RECORD),
       }),
       handle: remove,
     }),
@@ -147,7 +151,7 @@ export function etcdRoutes(context: NodeContext): Route[] {
       access: "read",
       summary: "The member's state",
       fields: {},
-      answers: etcdAnswer("The member's state", {
+      answers: etcdResponseSpec("The member's state", {
         version: TEXT,
         dbSize: TEXT,
         leader: TEXT,
@@ -164,10 +168,12 @@ export function etcdRoutes(context: NodeContext): Route[] {
 
 async function put(
   context: NodeContext,
-  { key, value, lease, prev_kv: withPrevious }: FieldsOf<typeof PUT>,
-  call: Call,
-): Promise<Answer> {
-  const result = await change(context, call, {
+  { key, value, lease, prev_kv: withPrevious }: EtcdValues<
+    typeof ETCD_PUT_FIELDS
+  >,
+  call: RouteCall,
+): Promise<RouteResponse> {
+  const result = await commitKvOperation(context, call, {
     type: "put",
     key,
     value,
@@ -175,30 +181,30 @@ async function put(
     lease,
     atMs: Date.now(),
   });
-  const header = headerOf(context, result.revision);
+  const header = etcdHeader(context, result.revision);
   const previous = result.type === "put" ? result.previous : null;
-  if (!previous) return jsonAnswer({ header });
-  return jsonAnswer({ header, prev_kv: recordToEtcd(previous) });
+  if (!previous) return jsonResponse({ header });
+  return jsonResponse({ header, prev_kv: recordToEtcd(previous) });
 }
 
 async function range(
   context: NodeContext,
-  body: FieldsOf<typeof RANGE>,
-): Promise<Answer> {
-  const range = rangeOf(body);
+  body: EtcdValues<typeof ETCD_RANGE_FIELDS>,
+): Promise<RouteResponse> {
+  const range = keyRangeOf(body);
   const { count_only: countOnly, keys_only: keysOnly } = body;
   const { kv } = context.machine;
-  const limit = limitOf(body);
-  const answer = await readAs(context, body.serializable, () => ({
+  const limit = rangeLimitOf(body);
+  const answer = await readWithConsistency(context, body.serializable, () => ({
     listing: body.revision > 0
-      ? listPast(context, range, body.revision, limit)
+      ? listAtRevision(context, range, body.revision, limit)
       : listRange(context, range, limit),
     revision: kv.revision(),
   }));
   const { records, count, more } = answer.listing;
-  const header = headerOf(context, answer.revision);
+  const header = etcdHeader(context, answer.revision);
   const kvs = records.map((record) => recordToEtcd(record, keysOnly));
-  return jsonAnswer({
+  return jsonResponse({
     header,
     ...(kvs.length > 0 ? { kvs } : {}),
     ...(more && !countOnly ? { more } : {}),
@@ -207,9 +213,9 @@ async function range(
 }
 
 /** How many keys a range returns. As in etcd, a limit of 0 or less counts as unset. */
-export function limitOf(
+export function rangeLimitOf(
   { limit, count_only: countOnly }: Pick<
-    FieldsOf<typeof RANGE>,
+    EtcdValues<typeof ETCD_RANGE_FIELDS>,
     "limit" | "count_only"
   >,
 ): number {
@@ -218,7 +224,7 @@ export function limitOf(
 }
 
 /** Reads a range at a revision. Throws if the revision is in the future or compacted. */
-function listPast(
+function listAtRevision(
   { machine: { kv } }: NodeContext,
   range: KvRange,
   revision: number,
@@ -243,21 +249,21 @@ function listRange(
 
 async function remove(
   context: NodeContext,
-  body: FieldsOf<typeof DELETE>,
-  call: Call,
-): Promise<Answer> {
+  body: EtcdValues<typeof ETCD_DELETE_FIELDS>,
+  call: RouteCall,
+): Promise<RouteResponse> {
   const withPrevious = body.prev_kv;
-  const result = await change(context, call, {
+  const result = await commitKvOperation(context, call, {
     type: "delete",
-    ...rangeOf(body),
+    ...keyRangeOf(body),
     returnPrevious: withPrevious,
   });
-  const header = headerOf(context, result.revision);
+  const header = etcdHeader(context, result.revision);
   if (result.type !== "delete" || result.deleted === 0) {
-    return jsonAnswer({ header });
+    return jsonResponse({ header });
   }
   const { deleted, previous } = result;
-  return jsonAnswer({
+  return jsonResponse({
     header,
     deleted: String(deleted),
     ...(withPrevious
@@ -266,14 +272,14 @@ async function remove(
   });
 }
 
-function status(context: NodeContext): Answer {
+function status(context: NodeContext): RouteResponse {
   const raft = raftStatus(context);
   const size = String(context.machine.kv.sizeBytes());
   const isLearner = raft.members.some(({ id, role }) =>
     id === context.id && role === "learner"
   );
-  return jsonAnswer({
-    header: headerOf(context, context.machine.kv.revision()),
+  return jsonResponse({
+    header: etcdHeader(context, context.machine.kv.revision()),
     version: context.version,
     dbSize: size,
     leader: String(raft.leaderId),
@@ -286,7 +292,7 @@ function status(context: NodeContext): Answer {
 }
 
 /** The `header` field of every etcd response. */
-export function headerOf(
+export function etcdHeader(
   context: NodeContext,
   revision: number,
 ): Record<string, string> {

@@ -1,11 +1,11 @@
 import type { KvRange } from "../../raft/machines/mod.ts";
-import { type JsonSchema, parseObject } from "../http/mod.ts";
+import { type JsonSchema, parseJsonObject } from "../http/mod.ts";
 import { Problem } from "../request/mod.ts";
-import type { Body } from "./define_route.ts";
+import type { RouteBody } from "./define_route.ts";
 import { fromBase64 } from "./input.ts";
 
 /** The description and the parser of a field in an etcd request. */
-export interface Field<T> {
+export interface EtcdField<T> {
   readonly schema: JsonSchema;
   readonly required?: boolean;
   /** Parses the value, which is undefined if absent. Throws a problem that names the field if it is invalid. */
@@ -13,92 +13,98 @@ export interface Field<T> {
 }
 
 /** The fields of a body. */
-export type Fields = Readonly<Record<string, Field<unknown>>>;
+export type EtcdFields = Readonly<Record<string, EtcdField<unknown>>>;
 
 /** The parsed values of the fields. */
-export type FieldsOf<F extends Fields> = {
-  readonly [K in keyof F]: F[K] extends Field<infer T> ? T : never;
+export type EtcdValues<F extends EtcdFields> = {
+  readonly [K in keyof F]: F[K] extends EtcdField<infer T> ? T : never;
 };
 
-function bad(name: string, detail: string): Problem {
+function invalidField(name: string, detail: string): Problem {
   return new Problem("bad_request", `${name}: ${detail}`);
 }
 
 /** Bytes in base64; empty if absent. */
-export const BYTES: Field<string> = {
+export const BYTES_FIELD: EtcdField<string> = {
   schema: { type: "string", contentEncoding: "base64" },
   read(name, value): string {
     if (value === undefined) return "";
     if (typeof value === "string") return fromBase64(name, value);
-    throw bad(name, "send base64 text");
+    throw invalidField(name, "send base64 text");
   },
 };
 
 /** A key, which is not empty. */
-export const KEY: Field<string> = {
-  ...BYTES,
+export const KEY_FIELD: EtcdField<string> = {
+  ...BYTES_FIELD,
   required: true,
   read(name, value): string {
-    const key = BYTES.read(name, value);
+    const key = BYTES_FIELD.read(name, value);
     if (key !== "") return key;
-    throw bad(name, "a key must not be empty");
+    throw invalidField(name, "a key must not be empty");
   },
 };
 
 /** An integer, as a number or a string; 0 if absent. */
-export const WHOLE: Field<number> = {
+export const INTEGER_FIELD: EtcdField<number> = {
   schema: { anyOf: [{ type: "string", format: "int64" }, { type: "integer" }] },
   read(name, value = 0): number {
     const number = typeof value === "string" ? Number(value) : value;
     if (typeof number === "number" && Number.isSafeInteger(number)) {
       return number;
     }
-    throw bad(name, "send a whole number");
+    throw invalidField(name, "send a whole number");
   },
 };
 
 /** A non-negative integer; 0 if absent. */
-export const NATURAL: Field<number> = {
-  schema: WHOLE.schema,
+export const UNSIGNED_FIELD: EtcdField<number> = {
+  schema: INTEGER_FIELD.schema,
   read(name, value): number {
-    const number = WHOLE.read(name, value);
+    const number = INTEGER_FIELD.read(name, value);
     if (number >= 0) return number;
-    throw bad(name, "this must not be negative");
+    throw invalidField(name, "this must not be negative");
   },
 };
 
 /** A boolean; false if absent. */
-export const FLAG: Field<boolean> = {
+export const BOOLEAN_FIELD: EtcdField<boolean> = {
   schema: { type: "boolean" },
   read(name, value = false): boolean {
     if (typeof value === "boolean") return value;
-    throw bad(name, "send true or false");
+    throw invalidField(name, "send true or false");
   },
 };
 
 /** An etcd field that pgraft does not support. Only values without effect are accepted. */
-export function inert(...accepted: readonly unknown[]): Field<null> {
+export function unsupportedField(
+  ...accepted: readonly unknown[]
+): EtcdField<null> {
   return {
     schema: { enum: accepted },
     read(name, value): null {
       if (value === undefined || accepted.includes(value)) return null;
-      throw bad(name, "this option is not supported; leave it out");
+      throw invalidField(name, "this option is not supported; leave it out");
     },
   };
 }
 
 /** A body in etcd's JSON. As in etcd, unknown fields are ignored. */
-export function etcdBody<F extends Fields>(fields: F): Body<FieldsOf<F>> {
-  const field = objectOf(fields);
+export function etcdBody<F extends EtcdFields>(
+  fields: F,
+): RouteBody<EtcdValues<F>> {
+  const field = objectField(fields);
   return {
     schema: field.schema,
     optional: Object.values(fields).every(({ required }) => !required),
-    read: (text) => field.read("", parseObject(text)),
+    read: (text) => field.read("", parseJsonObject(text)),
   };
 }
 
 /** A nested object. Errors name its fields by their full path. */
-export function objectOf<F extends Fields>(fields: F): Field<FieldsOf<F>> {
+export function objectField<F extends EtcdFields>(
+  fields: F,
+): EtcdField<EtcdValues<F>> {
   const entries = Object.entries(fields).map(([name, field]) => {
     const camel = camelCase(name);
     return [name, field, camel === name ? null : camel] as const;
@@ -114,8 +120,8 @@ export function objectOf<F extends Fields>(fields: F): Field<FieldsOf<F>> {
       ),
       ...(required.length > 0 ? { required } : {}),
     },
-    read(path, value): FieldsOf<F> {
-      if (!isObject(value)) throw bad(path, "send an object");
+    read(path, value): EtcdValues<F> {
+      if (!isObject(value)) throw invalidField(path, "send an object");
       const prefix = path === "" ? "" : `${path}.`;
       const read: Record<string, unknown> = {};
       for (const [name, field, other] of entries) {
@@ -125,7 +131,7 @@ export function objectOf<F extends Fields>(fields: F): Field<FieldsOf<F>> {
           : value[name] ?? value[other];
         read[name] = field.read(prefix + name, given);
       }
-      return read as FieldsOf<F>;
+      return read as EtcdValues<F>;
     },
   };
 }
@@ -135,7 +141,9 @@ function camelCase(name: string): string {
 }
 
 /** A field that is null if absent. */
-export function maybe<T>({ schema, read }: Field<T>): Field<T | null> {
+export function optionalField<T>(
+  { schema, read }: EtcdField<T>,
+): EtcdField<T | null> {
   return {
     schema,
     read: (name, value) => value === undefined ? null : read(name, value),
@@ -143,26 +151,26 @@ export function maybe<T>({ schema, read }: Field<T>): Field<T | null> {
 }
 
 /** A list; empty if absent. */
-export function listOf<T>(item: Field<T>): Field<readonly T[]> {
+export function listField<T>(item: EtcdField<T>): EtcdField<readonly T[]> {
   return {
     schema: { type: "array", items: item.schema },
     read(name, value = []): readonly T[] {
-      if (!Array.isArray(value)) throw bad(name, "send a list");
+      if (!Array.isArray(value)) throw invalidField(name, "send a list");
       return value.map((one: unknown, at) => item.read(`${name}[${at}]`, one));
     },
   };
 }
 
 /** An enum, given by name or by number; the first value if absent. */
-export function oneOf<const T extends string>(
+export function enumField<const T extends string>(
   ...names: readonly [T, ...T[]]
-): Field<T> {
+): EtcdField<T> {
   return {
     schema: { enum: [...names, ...names.keys()] },
     read(name, value = names[0]): T {
       const found = names.find((one, at) => one === value || at === value);
       if (found !== undefined) return found;
-      throw bad(name, `send one of ${names.join(", ")}`);
+      throw invalidField(name, `send one of ${names.join(", ")}`);
     },
   };
 }
@@ -172,7 +180,7 @@ function isObject(value: unknown): value is Record<string, unknown> {
 }
 
 /** The range that `key` and `range_end` mean. */
-export function rangeOf(
+export function keyRangeOf(
   { key, range_end: rangeEnd }: {
     readonly key: string;
     readonly range_end: string;

@@ -5,16 +5,25 @@ import {
   encodeKvOperation,
   type KvOperation,
 } from "../../raft/machines/mod.ts";
-import { type Answer, type Call, jsonAnswer, type Route } from "../http/mod.ts";
+import {
+  jsonResponse,
+  type Route,
+  type RouteCall,
+  type RouteResponse,
+} from "../http/mod.ts";
 import { Problem } from "../request/mod.ts";
-import { type NodeContext, propose } from "./context.ts";
-import { answerOf } from "./define_route.ts";
-import { etcdRoute, headerOf } from "./etcd.ts";
-import { FLAG, inert, NATURAL } from "./etcd_body.ts";
+import { type NodeContext, proposeForCall } from "./context.ts";
+import { jsonResponseSpec } from "./define_route.ts";
+import { etcdHeader, etcdRoute } from "./etcd.ts";
+import {
+  BOOLEAN_FIELD,
+  UNSIGNED_FIELD,
+  unsupportedField,
+} from "./etcd_body.ts";
 import { etcdProblem } from "./etcd_errors.ts";
-import { change } from "./kv.ts";
-import { readAs } from "./read_consistency.ts";
-import { etcdAnswer } from "./responses.ts";
+import { commitKvOperation } from "./kv.ts";
+import { readWithConsistency } from "./read_consistency.ts";
+import { etcdResponseSpec } from "./responses.ts";
 
 /** The shortest time to live; etcd rounds up, too. */
 const MIN_TTL_SECONDS = 1;
@@ -22,7 +31,7 @@ const ID_BYTES = 6;
 const LEASE_NOT_FOUND = "etcdserver: requested lease not found";
 
 const TEXT = v.string();
-const ID = { ID: NATURAL };
+const ID = { ID: UNSIGNED_FIELD };
 
 /** Etcd's lease and compaction routes. */
 export function etcdLeaseRoutes(context: NodeContext): Route[] {
@@ -32,8 +41,8 @@ export function etcdLeaseRoutes(context: NodeContext): Route[] {
       access: "operate",
       isData: true,
       summary: "Make a lease, as etcd does",
-      fields: { TTL: NATURAL, ...ID },
-      answers: etcdAnswer("The lease's ID and TTL in seconds", {
+      fields: { TTL: UNSIGNED_FIELD, ...ID },
+      answers: etcdResponseSpec("The lease's ID and TTL in seconds", {
         ID: TEXT,
         TTL: TEXT,
       }),
@@ -45,7 +54,7 @@ export function etcdLeaseRoutes(context: NodeContext): Route[] {
       isData: true,
       summary: "End a lease and its keys, as etcd does",
       fields: ID,
-      answers: etcdAnswer("The lease is revoked"),
+      answers: etcdResponseSpec("The lease is revoked"),
       handle: (context, { ID }, call) => revoke(context, ID, call),
     }),
     etcdRoute(context, {
@@ -55,7 +64,7 @@ export function etcdLeaseRoutes(context: NodeContext): Route[] {
       summary: "Renew a lease, as etcd does",
       fields: ID,
       answers: {
-        200: answerOf(
+        200: jsonResponseSpec(
           "The lease's TTL; absent if it has expired",
           v.looseObject({
             result: v.looseObject({ ID: TEXT, TTL: v.optional(TEXT) }),
@@ -70,8 +79,11 @@ export function etcdLeaseRoutes(context: NodeContext): Route[] {
       access: "operate",
       summary: "Compact the history up to a revision, as etcd does",
       // Compaction takes effect at once, so `physical` has nothing to wait for.
-      fields: { revision: NATURAL, physical: inert(false, true) },
-      answers: etcdAnswer("The history is compacted"),
+      fields: {
+        revision: UNSIGNED_FIELD,
+        physical: unsupportedField(false, true),
+      },
+      answers: etcdResponseSpec("The history is compacted"),
       handle: (context, { revision }, call) => compact(context, revision, call),
     }),
   ];
@@ -83,13 +95,16 @@ function readRoutes(context: NodeContext): Route[] {
       path: "/v3/lease/timetolive",
       access: "read",
       summary: "The remaining TTL of a lease, as in etcd",
-      fields: { ...ID, keys: FLAG },
-      answers: etcdAnswer("The TTL in seconds; -1 if there is no such lease", {
-        ID: TEXT,
-        TTL: TEXT,
-        grantedTTL: TEXT,
-        keys: v.array(TEXT),
-      }),
+      fields: { ...ID, keys: BOOLEAN_FIELD },
+      answers: etcdResponseSpec(
+        "The TTL in seconds; -1 if there is no such lease",
+        {
+          ID: TEXT,
+          TTL: TEXT,
+          grantedTTL: TEXT,
+          keys: v.array(TEXT),
+        },
+      ),
       handle: (context, { ID, keys }) => timeToLive(context, ID, keys),
     }),
     etcdRoute(context, {
@@ -97,7 +112,7 @@ function readRoutes(context: NodeContext): Route[] {
       access: "read",
       summary: "All leases, as etcd lists them",
       fields: {},
-      answers: etcdAnswer("The lease IDs", {
+      answers: etcdResponseSpec("The lease IDs", {
         leases: v.array(v.looseObject({ ID: TEXT })),
       }),
       handle: list,
@@ -109,8 +124,8 @@ async function grant(
   context: NodeContext,
   ttlSeconds: number,
   wanted: number,
-  call: Call,
-): Promise<Answer> {
+  call: RouteCall,
+): Promise<RouteResponse> {
   const seconds = Math.max(ttlSeconds, MIN_TTL_SECONDS);
   const id = wanted === 0 ? leaseIdFor(call) : wanted;
   const ttlMs = seconds * 1000;
@@ -118,13 +133,13 @@ async function grant(
     throw etcdProblem("etcdserver: too large lease TTL");
   }
   const operation: KvOperation = { type: "lease_grant", id, ttlMs };
-  const { revision } = await change(context, call, operation);
-  const header = headerOf(context, revision);
-  return jsonAnswer({ header, ID: String(id), TTL: String(seconds) });
+  const { revision } = await commitKvOperation(context, call, operation);
+  const header = etcdHeader(context, revision);
+  return jsonResponse({ header, ID: String(id), TTL: String(seconds) });
 }
 
 /** A retry gets the first attempt's result, so the same Idempotency-Key must lead to the same ID. */
-function leaseIdFor({ end }: Call): number {
+function leaseIdFor({ end }: RouteCall): number {
   const seed = end.key() ?? crypto.randomUUID();
   const bytes = createHash("sha256").update(seed).digest().subarray(
     0,
@@ -136,38 +151,43 @@ function leaseIdFor({ end }: Call): number {
 async function revoke(
   context: NodeContext,
   id: number,
-  call: Call,
-): Promise<Answer> {
-  const result = await change(context, call, { type: "lease_revoke", id });
-  return jsonAnswer({ header: headerOf(context, result.revision) });
+  call: RouteCall,
+): Promise<RouteResponse> {
+  const result = await commitKvOperation(context, call, {
+    type: "lease_revoke",
+    id,
+  });
+  return jsonResponse({ header: etcdHeader(context, result.revision) });
 }
 
 /** As in etcd, an expired lease is not an error: the response just has no TTL. */
 async function keepAlive(
   context: NodeContext,
   id: number,
-  call: Call,
-): Promise<Answer> {
+  call: RouteCall,
+): Promise<RouteResponse> {
   const data = encodeKvOperation({ type: "lease_renew", id });
-  const result = decodeKvResult(await propose(context, call, "kv", data));
+  const result = decodeKvResult(
+    await proposeForCall(context, call, "kv", data),
+  );
   if (result.type === "refused" && result.message !== LEASE_NOT_FOUND) {
     throw new Problem("bad_request", result.message);
   }
   const { revision, ttlMs } = result.type === "lease"
     ? result
     : { revision: context.machine.kv.revision(), ttlMs: 0 };
-  const header = headerOf(context, revision);
+  const header = etcdHeader(context, revision);
   const ttl = ttlMs === 0 ? {} : { TTL: String(ttlMs / 1000) };
-  return jsonAnswer({ result: { header, ID: String(id), ...ttl } });
+  return jsonResponse({ result: { header, ID: String(id), ...ttl } });
 }
 
 async function timeToLive(
   context: NodeContext,
   id: number,
   withKeys: boolean,
-): Promise<Answer> {
+): Promise<RouteResponse> {
   const { kv } = context.machine;
-  const { lease, revision, remainingMs } = await readAs(
+  const { lease, revision, remainingMs } = await readWithConsistency(
     context,
     false,
     () => ({
@@ -176,10 +196,10 @@ async function timeToLive(
       remainingMs: kv.remainingMs(id),
     }),
   );
-  const header = headerOf(context, revision);
-  if (!lease) return jsonAnswer({ header, ID: String(id), TTL: "-1" });
+  const header = etcdHeader(context, revision);
+  if (!lease) return jsonResponse({ header, ID: String(id), TTL: "-1" });
   const keys = withKeys ? [...lease.keys].sort() : [];
-  return jsonAnswer({
+  return jsonResponse({
     header,
     ID: String(id),
     TTL: String(Math.floor(remainingMs / 1000)),
@@ -188,22 +208,25 @@ async function timeToLive(
   });
 }
 
-async function list(context: NodeContext): Promise<Answer> {
+async function list(context: NodeContext): Promise<RouteResponse> {
   const { kv } = context.machine;
-  const { ids, revision } = await readAs(context, false, () => ({
+  const { ids, revision } = await readWithConsistency(context, false, () => ({
     ids: kv.leaseIds(),
     revision: kv.revision(),
   }));
-  const header = headerOf(context, revision);
+  const header = etcdHeader(context, revision);
   const leases = ids.map((id) => ({ ID: String(id) }));
-  return jsonAnswer({ header, ...(leases.length > 0 ? { leases } : {}) });
+  return jsonResponse({ header, ...(leases.length > 0 ? { leases } : {}) });
 }
 
 async function compact(
   context: NodeContext,
   revision: number,
-  call: Call,
-): Promise<Answer> {
-  const result = await change(context, call, { type: "compact", revision });
-  return jsonAnswer({ header: headerOf(context, result.revision) });
+  call: RouteCall,
+): Promise<RouteResponse> {
+  const result = await commitKvOperation(context, call, {
+    type: "compact",
+    revision,
+  });
+  return jsonResponse({ header: etcdHeader(context, result.revision) });
 }

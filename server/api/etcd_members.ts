@@ -1,9 +1,9 @@
 import * as v from "valibot";
 import type { MemberStatus } from "../../raft/mod.ts";
-import { type Answer, jsonAnswer, type Route } from "../http/mod.ts";
+import { jsonResponse, type Route, type RouteResponse } from "../http/mod.ts";
 import { type NodeContext, raftStatus } from "./context.ts";
-import { etcdRoute, headerOf } from "./etcd.ts";
-import { etcdAnswer } from "./responses.ts";
+import { etcdHeader, etcdRoute } from "./etcd.ts";
+import { etcdResponseSpec } from "./responses.ts";
 
 const MEMBER = v.looseObject({
   ID: v.string(),
@@ -21,16 +21,16 @@ export function etcdMemberRoutes(context: NodeContext): Route[] {
       access: "read",
       summary: "The members, as etcd lists them",
       fields: {},
-      answers: etcdAnswer("The members", { members: v.array(MEMBER) }),
+      answers: etcdResponseSpec("The members", { members: v.array(MEMBER) }),
       handle: list,
     }),
   ];
 }
 
-function list(context: NodeContext): Answer {
+function list(context: NodeContext): RouteResponse {
   const { members } = raftStatus(context);
-  return jsonAnswer({
-    header: headerOf(context, context.machine.kv.revision()),
+  return jsonResponse({
+    header: etcdHeader(context, context.machine.kv.revision()),
     members: members.map((member) => memberToEtcd(context, member)),
   });
 }

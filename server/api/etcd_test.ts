@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import {
-  type Json,
-  type TestNode,
+  type ApiTestNode,
+  type TestJson,
   withNode,
 } from "../../testing/server/api/api_kit.ts";
 
@@ -9,7 +9,7 @@ import {
  * A request and etcd 3.4's answer to it, without the header and on an empty store. Revisions are one
  * lower here, for etcd counts an empty store as revision 1.
  */
-type Exchange = readonly [route: string, request: Json, answer: Json];
+type Exchange = readonly [route: string, request: TestJson, answer: TestJson];
 
 const A = {
   key: "YQ==",
@@ -151,7 +151,7 @@ Deno.test("etcd's routes refuse what etcd does, and what they can't do", () =>
   }));
 
 /** Programs for etcd's gateway name no content type, or a form's, as curl does. */
-async function assertUntyped({ ask }: Pick<TestNode, "ask">): Promise<void> {
+async function assertUntyped({ ask }: Pick<ApiTestNode, "ask">): Promise<void> {
   const body = JSON.stringify({ key: "YQ==" });
   const form = { "content-type": "application/x-www-form-urlencoded" };
   assertEquals((await ask("POST", "/v3/kv/put", body, form)).status, 200);
@@ -172,7 +172,7 @@ Deno.test("a put of etcd's with an Idempotency-Key happens once", () =>
   }));
 
 /** Etcd's own example of a transaction, on keys that exist. */
-const COMPARES: readonly (readonly [Json, boolean])[] = [
+const COMPARES: readonly (readonly [TestJson, boolean])[] = [
   [{ target: "VERSION", version: "2" }, true],
   [{ target: "VERSION", result: "LESS", version: 3 }, true],
   [{ target: "CREATE", createRevision: "1" }, true],
@@ -256,7 +256,7 @@ Deno.test("a transaction of etcd's answers step by step, in one revision", () =>
 Deno.test("a transaction that etcd refuses is refused with its error", () =>
   withNode(async ({ ask }) => {
     const put = { request_put: { key: "YQ==" } };
-    const cases: [Json, RegExp][] = [
+    const cases: [TestJson, RegExp][] = [
       [{ success: [put, put] }, /^etcdserver: duplicate key given/],
       [
         { failure: Array(129).fill({ request_range: { key: "YQ==" } }) },
@@ -268,7 +268,7 @@ Deno.test("a transaction that etcd refuses is refused with its error", () =>
       assertEquals([status, body.code, body.message], [400, 3, body.error]);
       assertMatch(String(body.error), error);
     }
-    const ours: [Json, RegExp][] = [
+    const ours: [TestJson, RegExp][] = [
       [{ success: [{}] }, /^success\[0\]: send request_put/],
       [{ success: [{ ...put, request_range: { key: "YQ==" } }] }, /send one/],
       [{ success: [{ request_txn: {} }] }, /^success\[0\].request_txn: /],
@@ -288,7 +288,7 @@ Deno.test("a transaction that etcd refuses is refused with its error", () =>
 Deno.test("etcd's list of members names peers and clients", () =>
   withNode(async ({ ask, api }) => {
     const { body } = await ask("POST", "/v3/cluster/member/list", {});
-    const [member, ...more] = body.members as Json[];
+    const [member, ...more] = body.members as TestJson[];
     const { peerURLs, ...rest } = member ?? {};
     assertMatch(String(peerURLs), /^http:\/\/127\.0\.0\.1:\d+$/);
     assertEquals([rest, more], [{
@@ -338,11 +338,11 @@ Deno.test("a lease of etcd's is granted, kept alive, told of and revoked, with i
     });
     await ask("POST", "/v3/kv/put", { key: "Yw==" });
     const range = (await ask("POST", "/v3/kv/range", { key: "YQ==" })).body;
-    const [record] = range.kvs as Json[];
+    const [record] = range.kvs as TestJson[];
     assertEquals(record?.lease, "77");
 
     const alive = await ask("POST", "/v3/lease/keepalive", LEASE);
-    const result = alive.body.result as Json;
+    const result = alive.body.result as TestJson;
     assertEquals([result.ID, result.TTL], ["77", "600"]);
     const told = (await ask("POST", "/v3/lease/timetolive", {
       ...LEASE,
@@ -356,15 +356,15 @@ Deno.test("a lease of etcd's is granted, kept alive, told of and revoked, with i
       keys: ["YQ==", "Yg=="],
     });
     const all = (await ask("POST", "/v3/lease/leases", {})).body.leases;
-    assert((all as Json[]).some(({ ID }) => ID === "77"));
+    assert((all as TestJson[]).some(({ ID }) => ID === "77"));
 
     assertEquals((await ask("POST", "/v3/lease/revoke", LEASE)).status, 200);
     const left = (await ask("POST", "/v3/kv/range", EVERYTHING)).body;
-    assertEquals((left.kvs as Json[]).map(({ key }) => key), ["Yw=="]);
+    assertEquals((left.kvs as TestJson[]).map(({ key }) => key), ["Yw=="]);
     const gone = (await ask("POST", "/v3/lease/timetolive", LEASE)).body;
     assertEquals(gone.TTL, "-1");
     const dead = (await ask("POST", "/v3/lease/keepalive", LEASE)).body;
-    assertEquals("TTL" in (dead.result as Json), false);
+    assertEquals("TTL" in (dead.result as TestJson), false);
   }));
 
 Deno.test("a lease that nobody keeps alive ends with its keys, and watchers are told", () =>
@@ -396,7 +396,7 @@ Deno.test("leases and compactions that etcd refuses are refused with its error",
     const gone = "etcdserver: requested lease not found";
     const past = "etcdserver: mvcc: required revision has been compacted";
     const future = "etcdserver: mvcc: required revision is a future revision";
-    const cases: [string, Json, number, number, string][] = [
+    const cases: [string, TestJson, number, number, string][] = [
       ["kv/put", { key: "YQ==", lease: "5" }, 404, 5, gone],
       ["lease/revoke", { ID: "5" }, 404, 5, gone],
       ["lease/grant", LEASE, 400, 9, "etcdserver: lease already exists"],

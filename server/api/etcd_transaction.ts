@@ -5,61 +5,68 @@ import type {
   KvStep,
   KvStepResult,
 } from "../../raft/machines/mod.ts";
-import { type Answer, type Call, jsonAnswer, type Route } from "../http/mod.ts";
+import {
+  jsonResponse,
+  type Route,
+  type RouteCall,
+  type RouteResponse,
+} from "../http/mod.ts";
 import { Problem } from "../request/mod.ts";
 import type { NodeContext } from "./context.ts";
 import {
-  DELETE,
+  ETCD_DELETE_FIELDS,
+  ETCD_PUT_FIELDS,
+  ETCD_RANGE_FIELDS,
+  etcdHeader,
   etcdRoute,
-  headerOf,
-  limitOf,
-  PUT,
-  RANGE,
+  rangeLimitOf,
   recordToEtcd,
 } from "./etcd.ts";
 import {
-  BYTES,
-  type Field,
-  type FieldsOf,
-  inert,
-  KEY,
-  listOf,
-  maybe,
-  NATURAL,
-  objectOf,
-  oneOf,
-  rangeOf,
+  BYTES_FIELD,
+  enumField,
+  type EtcdField,
+  type EtcdValues,
+  KEY_FIELD,
+  keyRangeOf,
+  listField,
+  objectField,
+  optionalField,
+  UNSIGNED_FIELD,
+  unsupportedField,
 } from "./etcd_body.ts";
-import { change } from "./kv.ts";
-import { etcdAnswer } from "./responses.ts";
+import { commitKvOperation } from "./kv.ts";
+import { etcdResponseSpec } from "./responses.ts";
 
 const COMPARE = {
-  key: KEY,
-  range_end: BYTES,
-  result: oneOf("EQUAL", "GREATER", "LESS", "NOT_EQUAL"),
-  target: oneOf("VERSION", "CREATE", "MOD", "VALUE"),
-  version: NATURAL,
-  create_revision: NATURAL,
-  mod_revision: NATURAL,
-  value: BYTES,
+  key: KEY_FIELD,
+  range_end: BYTES_FIELD,
+  result: enumField("EQUAL", "GREATER", "LESS", "NOT_EQUAL"),
+  target: enumField("VERSION", "CREATE", "MOD", "VALUE"),
+  version: UNSIGNED_FIELD,
+  create_revision: UNSIGNED_FIELD,
+  mod_revision: UNSIGNED_FIELD,
+  value: BYTES_FIELD,
 };
 const STEP = {
-  request_put: maybe(objectOf(PUT)),
-  request_range: maybe(objectOf({ ...RANGE, revision: inert(0, "0") })),
-  request_delete_range: maybe(objectOf(DELETE)),
-  request_txn: noTransaction(),
+  request_put: optionalField(objectField(ETCD_PUT_FIELDS)),
+  request_range: optionalField(
+    objectField({ ...ETCD_RANGE_FIELDS, revision: unsupportedField(0, "0") }),
+  ),
+  request_delete_range: optionalField(objectField(ETCD_DELETE_FIELDS)),
+  request_txn: nestedTransactionField(),
 };
 const TRANSACTION = {
-  compare: listOf(objectOf(COMPARE)),
-  success: listOf(objectOf(STEP)),
-  failure: listOf(objectOf(STEP)),
+  compare: listField(objectField(COMPARE)),
+  success: listField(objectField(STEP)),
+  failure: listField(objectField(STEP)),
 };
 
-type Step = FieldsOf<typeof STEP>;
-type Body = FieldsOf<typeof TRANSACTION>;
+type Step = EtcdValues<typeof STEP>;
+type TransactionBody = EtcdValues<typeof TRANSACTION>;
 
 const RELATIONS: Readonly<
-  Record<FieldsOf<typeof COMPARE>["result"], KvRelation>
+  Record<EtcdValues<typeof COMPARE>["result"], KvRelation>
 > = {
   EQUAL: "equal",
   GREATER: "greater",
@@ -76,7 +83,7 @@ export function etcdTransactionRoutes(context: NodeContext): Route[] {
       isData: true,
       summary: "Run a transaction, as etcd does",
       fields: TRANSACTION,
-      answers: etcdAnswer("The results of the branch that ran", {
+      answers: etcdResponseSpec("The results of the branch that ran", {
         succeeded: v.boolean(),
         responses: v.array(v.looseObject({
           response_put: v.optional(v.looseObject({})),
@@ -89,7 +96,7 @@ export function etcdTransactionRoutes(context: NodeContext): Route[] {
   ];
 }
 
-function noTransaction(): Field<null> {
+function nestedTransactionField(): EtcdField<null> {
   return {
     schema: { type: "null" },
     read(name, value): null {
@@ -104,34 +111,34 @@ function noTransaction(): Field<null> {
 
 async function transact(
   context: NodeContext,
-  body: Body,
-  call: Call,
-): Promise<Answer> {
-  const result = await change(context, call, {
+  body: TransactionBody,
+  call: RouteCall,
+): Promise<RouteResponse> {
+  const result = await commitKvOperation(context, call, {
     type: "transaction",
     comparisons: body.compare.map(comparisonOf),
     success: body.success.map((step, at) => stepOf(step, `success[${at}]`)),
     failure: body.failure.map((step, at) => stepOf(step, `failure[${at}]`)),
     atMs: Date.now(),
   });
-  const header = headerOf(context, result.revision);
-  if (result.type !== "transaction") return jsonAnswer({ header });
+  const header = etcdHeader(context, result.revision);
+  if (result.type !== "transaction") return jsonResponse({ header });
   const { succeeded, answers } = result;
   const steps = succeeded ? body.success : body.failure;
   const responses = answers.map((answer, at) =>
     responseOf(answer, steps[at] ?? null)
   );
-  return jsonAnswer({
+  return jsonResponse({
     header,
     ...(succeeded ? { succeeded } : {}),
     ...(responses.length > 0 ? { responses } : {}),
   });
 }
 
-function comparisonOf(compare: FieldsOf<typeof COMPARE>): KvComparison {
+function comparisonOf(compare: EtcdValues<typeof COMPARE>): KvComparison {
   const { target } = compare;
   return {
-    ...rangeOf(compare),
+    ...keyRangeOf(compare),
     relation: RELATIONS[compare.result],
     operand: target === "VALUE"
       ? { type: "value", value: compare.value }
@@ -140,7 +147,7 @@ function comparisonOf(compare: FieldsOf<typeof COMPARE>): KvComparison {
 }
 
 function numberOperand(
-  compare: FieldsOf<typeof COMPARE>,
+  compare: EtcdValues<typeof COMPARE>,
   target: "VERSION" | "CREATE" | "MOD",
 ): KvComparison["operand"] {
   switch (target) {
@@ -167,11 +174,11 @@ function stepOf(step: Step, name: string): KvStep {
     return { type: "put", key, value, returnPrevious, lease };
   }
   if (range) {
-    return { type: "range", ...rangeOf(range), limit: limitOf(range) };
+    return { type: "range", ...keyRangeOf(range), limit: rangeLimitOf(range) };
   }
   if (remove) {
     const returnPrevious = remove.prev_kv;
-    return { type: "delete", ...rangeOf(remove), returnPrevious };
+    return { type: "delete", ...keyRangeOf(remove), returnPrevious };
   }
   throw new Problem(
     "bad_request",

@@ -4,40 +4,42 @@ import {
   type KvRevision,
   REVISION_COMPACTED,
 } from "../../raft/machines/mod.ts";
-import type { Answer, Route } from "../http/mod.ts";
+import type { Route, RouteResponse } from "../http/mod.ts";
 import { Problem } from "../request/mod.ts";
 import type { NodeContext } from "./context.ts";
-import { etcdRoute, headerOf, RECORD, recordToEtcd } from "./etcd.ts";
+import { ETCD_RECORD, etcdHeader, etcdRoute, recordToEtcd } from "./etcd.ts";
 import {
-  BYTES,
-  type Field,
-  type FieldsOf,
-  FLAG,
-  inert,
-  KEY,
-  listOf,
-  maybe,
-  objectOf,
-  oneOf,
-  rangeOf,
-  WHOLE,
+  BOOLEAN_FIELD,
+  BYTES_FIELD,
+  enumField,
+  type EtcdField,
+  type EtcdValues,
+  INTEGER_FIELD,
+  KEY_FIELD,
+  keyRangeOf,
+  listField,
+  objectField,
+  optionalField,
+  unsupportedField,
 } from "./etcd_body.ts";
 import { jsonSchemaOf } from "./json_schema.ts";
-import { startOf } from "./watch.ts";
+import { resolveWatchStart } from "./watch.ts";
 import type { WatchEnd, WatchFormat, WatchHub } from "./watch_hub.ts";
 
 const CREATE = {
-  key: KEY,
-  range_end: BYTES,
-  start_revision: WHOLE,
-  progress_notify: FLAG,
-  prev_kv: FLAG,
-  watch_id: WHOLE,
-  filters: listOf(oneOf("NOPUT", "NODELETE")),
-  fragment: inert(false),
+  key: KEY_FIELD,
+  range_end: BYTES_FIELD,
+  start_revision: INTEGER_FIELD,
+  progress_notify: BOOLEAN_FIELD,
+  prev_kv: BOOLEAN_FIELD,
+  watch_id: INTEGER_FIELD,
+  filters: listField(enumField("NOPUT", "NODELETE")),
+  fragment: unsupportedField(false),
 };
-const WATCH = { create_request: needed(maybe(objectOf(CREATE))) };
-type Create = FieldsOf<typeof CREATE>;
+const WATCH = {
+  create_request: requiredField(optionalField(objectField(CREATE))),
+};
+type CreateRequest = EtcdValues<typeof CREATE>;
 
 const RESULT = v.looseObject({
   result: v.looseObject({
@@ -48,7 +50,7 @@ const RESULT = v.looseObject({
     events: v.optional(v.array(v.looseObject({
       type: v.optional(v.string()),
       kv: v.optional(v.looseObject({})),
-      prev_kv: v.optional(RECORD),
+      prev_kv: v.optional(ETCD_RECORD),
     }))),
   }),
 });
@@ -73,7 +75,7 @@ export function etcdWatchRoutes(context: NodeContext, hub: WatchHub): Route[] {
   ];
 }
 
-function needed<T>(field: Field<T | null>): Field<T> {
+function requiredField<T>(field: EtcdField<T | null>): EtcdField<T> {
   return {
     schema: field.schema,
     required: true,
@@ -88,13 +90,13 @@ function needed<T>(field: Field<T | null>): Field<T> {
 async function watch(
   context: NodeContext,
   hub: WatchHub,
-  create: Create,
+  create: CreateRequest,
   request: Request,
-): Promise<Answer> {
+): Promise<RouteResponse> {
   const { start_revision: from } = create;
-  const start = await startOf(context, from > 0 ? from - 1 : null);
+  const start = await resolveWatchStart(context, from > 0 ? from - 1 : null);
   const stream = hub.watch({
-    ...rangeOf(create),
+    ...keyRangeOf(create),
     // As in etcd, a compacted revision is reported inside the stream.
     after: start.kind === "after" ? start.after : from - 1,
     format: etcdFormat(context, create),
@@ -110,14 +112,14 @@ async function watch(
 
 function etcdFormat(
   context: NodeContext,
-  create: Create,
+  create: CreateRequest,
 ): WatchFormat<string> {
   const { watch_id: id } = create;
   const line = (
     revision: number,
     result: Record<string, unknown>,
   ): string => {
-    const header = headerOf(context, revision);
+    const header = etcdHeader(context, revision);
     const watchId = id === 0 ? {} : { watch_id: String(id) };
     return `${JSON.stringify({ result: { header, ...watchId, ...result } })}\n`;
   };
@@ -129,13 +131,16 @@ function etcdFormat(
       return events.length === 0 ? null : line(one.revision, { events });
     },
     ended: (end) =>
-      line(context.machine.kv.revision(), { canceled: true, ...whyOf(end) }),
+      line(context.machine.kv.revision(), {
+        canceled: true,
+        ...cancelFieldsOf(end),
+      }),
   };
 }
 
 function eventsOf(
   { changes }: KvRevision,
-  { filters, prev_kv: withPrevious }: Create,
+  { filters, prev_kv: withPrevious }: CreateRequest,
 ): Record<string, unknown>[] {
   const isWanted = ({ after }: KvChange): boolean =>
     !filters.includes(after.version === 0 ? "NODELETE" : "NOPUT");
@@ -150,7 +155,7 @@ function eventsOf(
   });
 }
 
-function whyOf(end: WatchEnd): Record<string, string> {
+function cancelFieldsOf(end: WatchEnd): Record<string, string> {
   return end.kind === "compacted"
     ? {
       compact_revision: String(end.oldest),

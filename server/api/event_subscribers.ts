@@ -1,12 +1,12 @@
-import type { Journal, NodeEvent } from "../observe/mod.ts";
+import type { EventJournal, NodeEvent } from "../observe/mod.ts";
 import { Problem } from "../request/mod.ts";
 import { createBell } from "./bell.ts";
 
 /** The interval of keep-alive messages to a subscriber. */
-const ALIVE_INTERVAL_MS = 5000;
+const KEEP_ALIVE_INTERVAL_MS = 5000;
 
 /** Formats the messages of an event stream. */
-export interface FollowFormat<T> {
+export interface EventStreamFormat<T> {
   /** The first message. The subscriber has all events up to `after`. */
   started(after: number): T;
   /** An event; null if it is filtered out. */
@@ -18,8 +18,8 @@ export interface FollowFormat<T> {
 }
 
 /** The options of one subscription. */
-export interface FollowOptions<T> {
-  readonly journal: Journal;
+export interface EventStreamOptions<T> {
+  readonly journal: EventJournal;
   /** The sequence number of the last event that the subscriber has. */
   readonly after: number;
   /**
@@ -34,12 +34,12 @@ export interface FollowOptions<T> {
   readonly signal: AbortSignal;
   /** Aborted when the node stops. */
   readonly stopSignal: AbortSignal;
-  readonly format: FollowFormat<T>;
+  readonly format: EventStreamFormat<T>;
 }
 
 /** Serves a journal's subscribers. Each is only a cursor into the journal, without a queue. */
-export interface Followers {
-  follow<T>(options: FollowOptions<T>): ReadableStream<T>;
+export interface EventSubscribers {
+  follow<T>(options: EventStreamOptions<T>): ReadableStream<T>;
 }
 
 /**
@@ -47,7 +47,7 @@ export interface Followers {
  *
  * @param max The maximum number of concurrent subscribers.
  */
-export function createFollowers(max: number): Followers {
+export function createEventSubscribers(max: number): EventSubscribers {
   const state = { count: 0 };
   return {
     follow: (options) => {
@@ -58,32 +58,32 @@ export function createFollowers(max: number): Followers {
           { headers: { "retry-after": "1" } },
         );
       }
-      return createFollower(state, options);
+      return createEventStream(state, options);
     },
   };
 }
 
-interface Place {
+interface JournalCursor {
   after: number;
   /** Whether the cursor came from another journal and the gap is not reported yet. */
-  isStrange: boolean;
+  isForeign: boolean;
 }
 
 /** Returns the next message, or null if there is none. */
-function nextOf<T>(
-  { journal, format }: FollowOptions<T>,
-  place: Place,
+function nextChunk<T>(
+  { journal, format }: EventStreamOptions<T>,
+  cursor: JournalCursor,
 ): T | null {
   const oldest = journal.oldest();
-  if (place.isStrange || place.after + 1 < oldest) {
-    const count = place.isStrange ? null : oldest - place.after - 1;
-    place.isStrange = false;
-    place.after = oldest - 1;
-    return format.lost(count, place.after);
+  if (cursor.isForeign || cursor.after + 1 < oldest) {
+    const count = cursor.isForeign ? null : oldest - cursor.after - 1;
+    cursor.isForeign = false;
+    cursor.after = oldest - 1;
+    return format.lost(count, cursor.after);
   }
-  while (place.after < journal.last()) {
-    place.after += 1;
-    const event = journal.at(place.after);
+  while (cursor.after < journal.last()) {
+    cursor.after += 1;
+    const event = journal.at(cursor.after);
     const told = event ? format.event(event) : null;
     if (told !== null) return told;
   }
@@ -91,13 +91,13 @@ function nextOf<T>(
 }
 
 /** Creates a pull stream: events are looked up only when the client reads. */
-function createFollower<T>(
+function createEventStream<T>(
   state: { count: number },
-  options: FollowOptions<T>,
+  options: EventStreamOptions<T>,
 ): ReadableStream<T> {
   const { journal, format, signal, stopSignal, once } = options;
   const { after, isStranger = false } = options;
-  const place: Place = { after, isStrange: isStranger };
+  const cursor: JournalCursor = { after, isForeign: isStranger };
   const bell = createBell();
   let isEnded = false;
   let isQuiet = false;
@@ -117,7 +117,7 @@ function createFollower<T>(
 
   async function pull(out: ReadableStreamDefaultController<T>): Promise<void> {
     while (!isEnded) {
-      const told = nextOf(options, place);
+      const told = nextChunk(options, cursor);
       const chunk = told ?? (isQuiet ? format.alive() : null);
       if (stopSignal.aborted && told === null) out.enqueue(format.stopping());
       else if (chunk !== null) {
@@ -134,7 +134,7 @@ function createFollower<T>(
     start(out): void {
       state.count += 1;
       const forgetEvents = journal.onEvent(bell.ring);
-      const timer = setInterval(tick, ALIVE_INTERVAL_MS);
+      const timer = setInterval(tick, KEEP_ALIVE_INTERVAL_MS);
       signal.addEventListener("abort", leave);
       stopSignal.addEventListener("abort", bell.ring);
       forget = (): void => {

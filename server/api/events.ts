@@ -1,20 +1,28 @@
 import { type ServerSentEventMessage, ServerSentEventStream } from "@std/http";
 import { currentPrimary, newestGrant } from "../../pg/cluster/mod.ts";
-import type { Answer, Call, Route } from "../http/mod.ts";
+import type { Route, RouteCall, RouteResponse } from "../http/mod.ts";
 import {
   EVENT_KINDS,
-  type Journal,
+  type EventJournal,
   MAX_EVENTS,
   type NodeEvent,
-  type Picture,
+  type ObservedState,
 } from "../observe/mod.ts";
 import { Problem } from "../request/mod.ts";
 import type { NodeContext } from "./context.ts";
-import { anyText, defineRoute, wholeOr, yesOrNo } from "./define_route.ts";
-import { createFollowers, type Followers } from "./event_subscribers.ts";
+import {
+  booleanParameter,
+  defineRoute,
+  optionalIntegerParameter,
+  stringParameter,
+} from "./define_route.ts";
+import {
+  createEventSubscribers,
+  type EventSubscribers,
+} from "./event_subscribers.ts";
 
 /** The maximum number of concurrent event subscribers; more are refused as busy. */
-export const MAX_FOLLOWERS = 200;
+export const MAX_EVENT_SUBSCRIBERS = 200;
 /** The delay before a client reconnects. */
 const RETRY_MS = 1000;
 
@@ -26,22 +34,22 @@ type EventContext = Pick<
 
 /** The route that streams a node's events. */
 export function eventRoutes(context: EventContext): Route[] {
-  const followers = createFollowers(MAX_FOLLOWERS);
+  const subscribers = createEventSubscribers(MAX_EVENT_SUBSCRIBERS);
   return [defineRoute({
     method: "GET",
     path: "/v1/events",
     access: "read",
     summary: "Follow what happens on this node and in its cluster",
     query: {
-      last: wholeOr(
+      last: optionalIntegerParameter(
         0,
         "How many past events are sent first. The Last-Event-ID header takes precedence",
         { max: MAX_EVENTS },
       ),
-      kinds: anyText(
+      kinds: stringParameter(
         "The kinds of events to send, separated by commas; all when empty",
       ),
-      once: yesOrNo("End the stream after the past events"),
+      once: booleanParameter("End the stream after the past events"),
     },
     answers: {
       200: {
@@ -50,28 +58,28 @@ export function eventRoutes(context: EventContext): Route[] {
         schema: null,
       },
     },
-    handle: ({ query }, call) => follow(context, followers, query, call),
+    handle: ({ query }, call) => follow(context, subscribers, query, call),
   })];
 }
 
 function follow(
   { id, journal, picture, stopSignal }: EventContext,
-  followers: Followers,
+  subscribers: EventSubscribers,
   { last, kinds, once }: {
     readonly last: number;
     readonly kinds: string;
     readonly once: boolean;
   },
-  { request }: Call,
-): Answer {
+  { request }: RouteCall,
+): RouteResponse {
   const wanted = kindsOf(kinds);
   const known = request.headers.get("last-event-id");
-  const place = known === null
+  const cursor = known === null
     ? { after: Math.max(journal.oldest() - 1, journal.last() - last) }
-    : placeOf(journal, known);
-  const stream = followers.follow<ServerSentEventMessage>({
+    : cursorOf(journal, known);
+  const stream = subscribers.follow<ServerSentEventMessage>({
     journal,
-    ...place,
+    ...cursor,
     once,
     signal: request.signal,
     stopSignal,
@@ -80,7 +88,7 @@ function follow(
         event: "now",
         id: idOf(journal, after),
         retry: RETRY_MS,
-        data: JSON.stringify({ node: id, ...pictureToJson(picture()) }),
+        data: JSON.stringify({ node: id, ...observedStateToJson(picture()) }),
       }),
       event: (event) =>
         wanted && !wanted.has(event.kind) ? null : eventOf(id, journal, event),
@@ -123,7 +131,7 @@ function kindsOf(text: string): ReadonlySet<string> | null {
   );
 }
 
-function idOf({ boot }: Journal, sequence: number): string {
+function idOf({ boot }: EventJournal, sequence: number): string {
   return `${boot}-${sequence}`;
 }
 
@@ -131,8 +139,8 @@ function idOf({ boot }: Journal, sequence: number): string {
  * Finds where a reconnecting client resumes. An ID from another node, or from an earlier run of this one, gives no
  * position, so all retained events are sent.
  */
-function placeOf(
-  journal: Journal,
+function cursorOf(
+  journal: EventJournal,
   id: string,
 ): { readonly after: number; readonly isStranger: boolean } {
   const [, boot, number] = /^([0-9a-f]{8})-(\d{1,15})$/.exec(id) ?? [];
@@ -156,7 +164,7 @@ function lostText(count: number | null): string {
 
 function eventOf(
   node: number,
-  journal: Journal,
+  journal: EventJournal,
   { sequence, atMs, kind, text, fields }: NodeEvent,
 ): ServerSentEventMessage {
   const body = { node, at_ms: atMs, text, ...fields };
@@ -168,8 +176,8 @@ function eventOf(
 }
 
 /** The current state, sent at the start of a stream. */
-function pictureToJson(
-  { stage, raft, cluster, isDiskFull, members }: Picture,
+function observedStateToJson(
+  { stage, raft, cluster, isDiskFull, members }: ObservedState,
 ): Record<string, unknown> {
   const { phase, paused, mode } = cluster;
   const primary = phase.kind === "open" ? currentPrimary(cluster) : null;

@@ -1,12 +1,22 @@
 import { assert, assertEquals } from "@std/assert";
 import { readEvents, type StreamEvent } from "../../base/mod.ts";
-import { type TestNode, withNode } from "../../testing/server/api/api_kit.ts";
-import { createJournal, type Journal, MAX_EVENTS } from "../observe/mod.ts";
-import { createFollowers, type FollowFormat } from "./event_subscribers.ts";
+import {
+  type ApiTestNode,
+  withNode,
+} from "../../testing/server/api/api_kit.ts";
+import {
+  createEventJournal,
+  type EventJournal,
+  MAX_EVENTS,
+} from "../observe/mod.ts";
+import {
+  createEventSubscribers,
+  type EventStreamFormat,
+} from "./event_subscribers.ts";
 
 /** The events of a stream that ends by itself. */
 async function eventsOf(
-  node: TestNode,
+  node: ApiTestNode,
   query: string,
   headers: Record<string, string> = {},
 ): Promise<StreamEvent[]> {
@@ -107,7 +117,7 @@ Deno.test("malformed questions for events are refused", () =>
     }
   }));
 
-const FORMAT: FollowFormat<string> = {
+const FORMAT: EventStreamFormat<string> = {
   started: (after) => `after ${after}`,
   event: ({ sequence }) => `${sequence}`,
   lost: (count, after) => `lost ${count} to ${after}`,
@@ -115,16 +125,16 @@ const FORMAT: FollowFormat<string> = {
   stopping: () => "stopping",
 };
 
-function tell(journal: Journal, count: number): void {
+function tell(journal: EventJournal, count: number): void {
   for (let n = 0; n < count; n++) {
-    journal.tell({ kind: "paused", text: "", fields: {} });
+    journal.record({ kind: "paused", text: "", fields: {} });
   }
 }
 
 Deno.test("a follower that does not read holds nothing, and is told how much it has lost", async () => {
-  const journal = createJournal(() => 0);
+  const journal = createEventJournal(() => 0);
   const gone = new AbortController();
-  const stream = createFollowers(1).follow({
+  const stream = createEventSubscribers(1).follow({
     journal,
     after: 0,
     once: false,
@@ -147,8 +157,8 @@ Deno.test("a follower that does not read holds nothing, and is told how much it 
 });
 
 Deno.test("followers beyond the most are refused, until one goes", async () => {
-  const journal = createJournal(() => 0);
-  const followers = createFollowers(1);
+  const journal = createEventJournal(() => 0);
+  const subscribers = createEventSubscribers(1);
   const options = {
     journal,
     after: 0,
@@ -157,14 +167,14 @@ Deno.test("followers beyond the most are refused, until one goes", async () => {
     stopSignal: new AbortController().signal,
     format: FORMAT,
   };
-  const first = followers.follow(options);
+  const first = subscribers.follow(options);
   let code = "";
   try {
-    followers.follow(options);
+    subscribers.follow(options);
   } catch (error) {
     code = error instanceof Error && "code" in error ? String(error.code) : "";
   }
   assertEquals(code, "busy");
   await first.cancel();
-  await followers.follow(options).cancel();
+  await subscribers.follow(options).cancel();
 });

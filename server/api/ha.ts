@@ -1,36 +1,41 @@
 import * as v from "valibot";
 import {
-  type Answer,
-  type AnswerShapes,
-  type Call,
-  jsonAnswer,
+  jsonResponse,
+  type ResponseSpecs,
   type Route,
+  type RouteCall,
+  type RouteResponse,
 } from "../http/mod.ts";
 import {
   explainToJson,
   failOver,
   type HighAvailability,
+  historyRecordToJson,
   historyToJson,
-  orderWork,
-  recordToJson,
+  type MemberTaskRequest,
+  requestMemberTask,
   setMaintenance,
-  setMode,
   setPaused,
+  setSynchronousMode,
   setTags,
   switchOver,
   tagsToJson,
-  type WorkWish,
 } from "../postgres/mod.ts";
 import { Problem, type Right } from "../request/mod.ts";
-import { serviceOf } from "./cluster.ts";
-import { authorOf, BY } from "./config.ts";
-import { haFor, haOf, type NodeContext, raftStatus } from "./context.ts";
+import { serviceStatusOf } from "./cluster.ts";
+import { AUTHOR_FIELDS, formatConfigAuthor } from "./config.ts";
 import {
-  type Body,
-  bodyOf,
+  type NodeContext,
+  raftStatus,
+  requireHa,
+  requireHaForChange,
+} from "./context.ts";
+import {
   defineRoute,
   EMPTY_BODY,
-  MEMBER_ID,
+  jsonBody,
+  MEMBER_ID_PARAMETER,
+  type RouteBody,
 } from "./define_route.ts";
 import * as answers from "./responses.ts";
 
@@ -44,7 +49,7 @@ const RESTART_BODY = v.strictObject({ in_place: v.optional(v.boolean()) });
 const MAINTENANCE_BODY = v.strictObject({ maintenance: v.boolean() });
 const MODE_BODY = v.strictObject({
   mode: v.picklist(["quorum", "strict", "off"]),
-  ...BY,
+  ...AUTHOR_FIELDS,
 });
 const TAGS_BODY = v.strictObject({
   nofailover: v.optional(v.boolean()),
@@ -58,17 +63,21 @@ const TAGS_BODY = v.strictObject({
 });
 
 /** Creates a route that makes a cluster-wide change. */
-type MakeChange = <B>(
+type ChangeRouteFactory = <B>(
   access: Right,
   method: Route["method"],
   path: string,
   summary: string,
-  body: Body<B>,
-  answers: AnswerShapes,
-  handle: (ha: HighAvailability, body: B, call: Call) => Promise<Answer>,
+  body: RouteBody<B>,
+  answers: ResponseSpecs,
+  handle: (
+    ha: HighAvailability,
+    body: B,
+    call: RouteCall,
+  ) => Promise<RouteResponse>,
 ) => Route;
 
-function changing(context: NodeContext): MakeChange {
+function changeRouteFactory(context: NodeContext): ChangeRouteFactory {
   return (access, method, path, summary, body, answers, handle) =>
     defineRoute({
       method,
@@ -77,13 +86,14 @@ function changing(context: NodeContext): MakeChange {
       summary,
       body,
       answers,
-      handle: ({ body }, call) => handle(haFor(context, call), body, call),
+      handle: ({ body }, call) =>
+        handle(requireHaForChange(context, call), body, call),
     });
 }
 
 /** The routes of PostgreSQL's high availability. */
 export function haRoutes(context: NodeContext): Route[] {
-  const change = changing(context);
+  const change = changeRouteFactory(context);
   return [
     ...readRoutes(context),
     change(
@@ -91,20 +101,20 @@ export function haRoutes(context: NodeContext): Route[] {
       "POST",
       "/v1/switchover",
       "Switch over to another primary",
-      bodyOf(SWITCHOVER_BODY),
-      answers.NEW_PRIMARY,
-      toSwitch,
+      jsonBody(SWITCHOVER_BODY),
+      answers.NEW_PRIMARY_RESPONSE,
+      handleSwitchover,
     ),
     change(
       "administer",
       "POST",
       "/v1/failover",
       "Fail over to a standby",
-      bodyOf(FAILOVER_BODY),
-      answers.NEW_PRIMARY,
+      jsonBody(FAILOVER_BODY),
+      answers.NEW_PRIMARY_RESPONSE,
       async (ha, body) => {
         requireMajority(context);
-        return await toFailOver(ha, body);
+        return await handleFailover(ha, body);
       },
     ),
     change(
@@ -113,7 +123,7 @@ export function haRoutes(context: NodeContext): Route[] {
       "/v1/pause",
       "Suspend failover",
       EMPTY_BODY,
-      answers.PAUSED,
+      answers.PAUSE_RESPONSE,
       (ha) => pause(ha, true),
     ),
     change(
@@ -122,7 +132,7 @@ export function haRoutes(context: NodeContext): Route[] {
       "/v1/resume",
       "Resume failover",
       EMPTY_BODY,
-      answers.PAUSED,
+      answers.PAUSE_RESPONSE,
       (ha) => pause(ha, false),
     ),
     change(
@@ -130,8 +140,8 @@ export function haRoutes(context: NodeContext): Route[] {
       "PUT",
       "/v1/synchronous-mode",
       "Set the synchronous mode",
-      bodyOf(MODE_BODY),
-      answers.MODE,
+      jsonBody(MODE_BODY),
+      answers.SYNC_MODE_RESPONSE,
       setSync,
     ),
     ...memberRoutes(context),
@@ -143,7 +153,7 @@ function readRoutes(context: NodeContext): Route[] {
   const read = (
     path: string,
     summary: string,
-    answers: AnswerShapes,
+    answers: ResponseSpecs,
     toJson: (ha: HighAvailability) => Record<string, unknown>,
   ): Route => ({
     method: "GET",
@@ -151,29 +161,29 @@ function readRoutes(context: NodeContext): Route[] {
     access: "read",
     summary,
     answers,
-    handle: () => jsonAnswer(toJson(haOf(context))),
+    handle: () => jsonResponse(toJson(requireHa(context))),
   });
   return [
     read(
       "/v1/explain",
       "Explain the cluster's state",
-      answers.EXPLAINED,
+      answers.EXPLAIN_RESPONSE,
       (ha) => ({
-        service: serviceOf(context, raftStatus(context)),
+        service: serviceStatusOf(context, raftStatus(context)),
         ...explainToJson(ha),
       }),
     ),
     read(
       "/v1/failover/history",
       "The changes of primary",
-      answers.HISTORY,
+      answers.HISTORY_RESPONSE,
       historyToJson,
     ),
   ];
 }
 
 /** The member tasks that take no options. */
-const ORDERS = [
+const SIMPLE_TASKS = [
   ["operate", "reload", "Reload a member's PostgreSQL"],
   ["administer", "reinit", "Reinitialize a member's PostgreSQL"],
   [
@@ -190,20 +200,24 @@ function memberRoutes(context: NodeContext): Route[] {
     method: Route["method"],
     action: string,
     summary: string,
-    body: Body<B>,
-    answers: AnswerShapes,
-    handle: (ha: HighAvailability, id: number, body: B) => Promise<Answer>,
+    body: RouteBody<B>,
+    answers: ResponseSpecs,
+    handle: (
+      ha: HighAvailability,
+      id: number,
+      body: B,
+    ) => Promise<RouteResponse>,
   ): Route =>
     defineRoute({
       method,
       path: `/v1/nodes/:id/${action}`,
       access,
       summary,
-      params: { id: MEMBER_ID },
+      params: { id: MEMBER_ID_PARAMETER },
       body,
       answers,
       handle: ({ params, body }, call) =>
-        handle(haFor(context, call), params.id, body),
+        handle(requireHaForChange(context, call), params.id, body),
     });
   return [
     change(
@@ -211,8 +225,8 @@ function memberRoutes(context: NodeContext): Route[] {
       "PUT",
       "tags",
       "Set tags of a member",
-      bodyOf(TAGS_BODY),
-      answers.TAGS,
+      jsonBody(TAGS_BODY),
+      answers.TAGS_RESPONSE,
       putTags,
     ),
     change(
@@ -220,8 +234,8 @@ function memberRoutes(context: NodeContext): Route[] {
       "PUT",
       "maintenance",
       "Start or end maintenance of a member",
-      bodyOf(MAINTENANCE_BODY),
-      answers.MAINTENANCE,
+      jsonBody(MAINTENANCE_BODY),
+      answers.MAINTENANCE_RESPONSE,
       putMaintenance,
     ),
     change(
@@ -229,20 +243,20 @@ function memberRoutes(context: NodeContext): Route[] {
       "POST",
       "restart",
       "Restart a member's PostgreSQL",
-      bodyOf(RESTART_BODY),
-      answers.ORDERED,
+      jsonBody(RESTART_BODY),
+      answers.MEMBER_TASK_RESPONSE,
       (ha, id, { in_place: inPlace = false }) =>
-        order(ha, { id, kind: "restart", inPlace }),
+        assignTask(ha, { id, kind: "restart", inPlace }),
     ),
-    ...ORDERS.map(([right, kind, summary]) =>
+    ...SIMPLE_TASKS.map(([right, kind, summary]) =>
       change(
         right,
         "POST",
         kind,
         summary,
         EMPTY_BODY,
-        answers.ORDERED,
-        (ha, id) => order(ha, { id, kind, inPlace: false }),
+        answers.MEMBER_TASK_RESPONSE,
+        (ha, id) => assignTask(ha, { id, kind, inPlace: false }),
       )
     ),
   ];
@@ -252,72 +266,82 @@ async function putMaintenance(
   ha: HighAvailability,
   id: number,
   { maintenance }: v.InferOutput<typeof MAINTENANCE_BODY>,
-): Promise<Answer> {
+): Promise<RouteResponse> {
   await setMaintenance(ha, id, maintenance);
-  return jsonAnswer({ id, maintenance });
+  return jsonResponse({ id, maintenance });
 }
 
-async function order(ha: HighAvailability, wish: WorkWish): Promise<Answer> {
-  const { id, kind } = wish;
-  return jsonAnswer({ id, kind, order: await orderWork(ha, wish) });
+async function assignTask(
+  ha: HighAvailability,
+  request: MemberTaskRequest,
+): Promise<RouteResponse> {
+  const { id, kind } = request;
+  return jsonResponse({
+    id,
+    kind,
+    order: await requestMemberTask(ha, request),
+  });
 }
 
-async function toSwitch(
+async function handleSwitchover(
   ha: HighAvailability,
   { target }: v.InferOutput<typeof SWITCHOVER_BODY>,
-): Promise<Answer> {
+): Promise<RouteResponse> {
   const { primary, epoch, record } = await switchOver(ha, target ?? null);
-  return jsonAnswer({
+  return jsonResponse({
     primary,
     epoch,
-    record: record ? recordToJson(record) : null,
+    record: record ? historyRecordToJson(record) : null,
   });
 }
 
 /** Fails at once without a Raft majority. A failover cannot help then, even if it allows data loss. */
 function requireMajority(context: NodeContext): void {
-  const service = serviceOf(context, raftStatus(context));
+  const service = serviceStatusOf(context, raftStatus(context));
   if (service?.["code"] !== "no_majority") return;
   throw new Problem("no_quorum", `${service["text"]}. ${service["next"]}`);
 }
 
-async function toFailOver(
+async function handleFailover(
   ha: HighAvailability,
   body: v.InferOutput<typeof FAILOVER_BODY>,
-): Promise<Answer> {
+): Promise<RouteResponse> {
   const { primary, epoch, record } = await failOver(ha, {
     target: body.target ?? null,
     allowDataLoss: body.allow_data_loss,
   });
-  return jsonAnswer({
+  return jsonResponse({
     primary,
     epoch,
-    record: record ? recordToJson(record) : null,
+    record: record ? historyRecordToJson(record) : null,
   });
 }
 
 async function pause(
   ha: HighAvailability,
   paused: boolean,
-): Promise<Answer> {
+): Promise<RouteResponse> {
   await setPaused(ha, paused);
-  return jsonAnswer({ paused });
+  return jsonResponse({ paused });
 }
 
 async function setSync(
   ha: HighAvailability,
   { mode, author, comment }: v.InferOutput<typeof MODE_BODY>,
-  { identity }: Call,
-): Promise<Answer> {
-  await setMode(ha, mode, { author: authorOf(identity, author), comment });
-  return jsonAnswer({ mode });
+  { identity }: RouteCall,
+): Promise<RouteResponse> {
+  await setSynchronousMode(ha, mode, {
+    author: formatConfigAuthor(identity, author),
+    comment,
+  });
+  return jsonResponse({ mode });
 }
 
 async function putTags(
   ha: HighAvailability,
   id: number,
   body: v.InferOutput<typeof TAGS_BODY>,
-): Promise<Answer> {
+): Promise<RouteResponse> {
   const {
     failover_priority: failoverPriority,
     cascade_from: cascadeFrom,
@@ -326,5 +350,5 @@ async function putTags(
   const given = Object.entries({ ...flags, failoverPriority, cascadeFrom })
     .filter(([, value]) => value !== undefined);
   const tags = await setTags(ha, id, Object.fromEntries(given));
-  return jsonAnswer({ id, tags: tagsToJson(tags) });
+  return jsonResponse({ id, tags: tagsToJson(tags) });
 }

@@ -1,5 +1,5 @@
-import type { Report } from "../../pg/policy/mod.ts";
-import { type Answer, jsonAnswer, type Route } from "../http/mod.ts";
+import type { AgentReport } from "../../pg/policy/mod.ts";
+import { jsonResponse, type Route, type RouteResponse } from "../http/mod.ts";
 import { whyPrimaryRefusesLogins } from "../postgres/mod.ts";
 import type { NodeContext } from "./context.ts";
 import * as answers from "./responses.ts";
@@ -21,15 +21,15 @@ export function healthRoutes(
       path: "/livez",
       access: "open",
       summary: "Whether the process is alive",
-      answers: answers.LIVE,
-      handle: () => jsonAnswer({ live: true }),
+      answers: answers.LIVE_RESPONSE,
+      handle: () => jsonResponse({ live: true }),
     },
     {
       method: "GET",
       path: "/readyz",
       access: "open",
       summary: "Whether the node can serve",
-      answers: answers.READY,
+      answers: answers.READY_RESPONSE,
       handle: () => ready(context),
     },
     {
@@ -37,7 +37,7 @@ export function healthRoutes(
       path: "/health",
       access: "open",
       summary: "Whether the cluster can commit, in etcd's format",
-      answers: answers.HEALTH,
+      answers: answers.HEALTH_RESPONSE,
       handle: () => health(context),
     },
     {
@@ -45,21 +45,21 @@ export function healthRoutes(
       path: "/metrics",
       access: context.metricsNeedToken ? "read" : "open",
       summary: "Metrics for Prometheus",
-      answers: answers.METRICS,
+      answers: answers.METRICS_RESPONSE,
       handle: async () => metrics(await renderMetrics()),
     },
   ];
 }
 
-function ready(context: NodeContext): Answer {
-  const reason = notReadyReason(context) ?? databaseReason(
+function ready(context: NodeContext): RouteResponse {
+  const reason = notReadyReason(context) ?? postgresNotReadyReason(
     context.kind === "witness"
       ? null
-      : context.ha()?.watch.report(context.id) ?? "not started",
+      : context.ha()?.reports.report(context.id) ?? "not started",
   );
   return reason === null
-    ? jsonAnswer({ ready: true })
-    : jsonAnswer({ ready: false, reason }, 503);
+    ? jsonResponse({ ready: true })
+    : jsonResponse({ ready: false, reason }, 503);
 }
 
 /** Why the node can't serve, in words; null when it can. */
@@ -85,9 +85,9 @@ export function notReadyReason(context: NodeContext): string | null {
  *
  * @param report The agent's report; null for a node without PostgreSQL.
  */
-export function databaseReason(
+export function postgresNotReadyReason(
   report:
-    | Pick<Report, "state" | "primary" | "loginsRefused">
+    | Pick<AgentReport, "state" | "primary" | "loginsRefused">
     | "not started"
     | null,
 ): string | null {
@@ -104,16 +104,16 @@ export function databaseReason(
   return `PostgreSQL is ${state}; pgraft ctl status says more`;
 }
 
-function health(context: NodeContext): Answer {
+function health(context: NodeContext): RouteResponse {
   const ha = context.ha();
   const isLockedOut = ha !== null && whyPrimaryRefusesLogins(ha) !== null;
   const reason = notReadyReason(context) ?? (isLockedOut ? NO_LOGINS : null);
   return reason === null
-    ? jsonAnswer({ health: "true", reason: "" })
-    : jsonAnswer({ health: "false", reason }, 503);
+    ? jsonResponse({ health: "true", reason: "" })
+    : jsonResponse({ health: "false", reason }, 503);
 }
 
-function metrics(text: string): Answer {
+function metrics(text: string): RouteResponse {
   const contentType = "text/plain; version=0.0.4; charset=utf-8";
   return { status: 200, contentType, text };
 }

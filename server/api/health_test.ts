@@ -1,7 +1,7 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { withNode } from "../../testing/server/api/api_kit.ts";
 import { checkExposition } from "../../testing/server/observe/exposition.ts";
-import { databaseReason } from "./health.ts";
+import { postgresNotReadyReason } from "./health.ts";
 
 Deno.test("a node alone is live, ready and healthy, also to HEAD", () =>
   withNode(async ({ ask }) => {
@@ -48,7 +48,9 @@ Deno.test("metrics are a sound exposition that counts requests by route", () =>
 
 Deno.test("a node is ready when its own PostgreSQL serves, and not before", () => {
   const standby = { primary: null };
-  const primary = (open: boolean): Parameters<typeof databaseReason>[0] => ({
+  const primary = (
+    open: boolean,
+  ): Parameters<typeof postgresNotReadyReason>[0] => ({
     state: "running",
     primary: {
       epoch: 1,
@@ -61,13 +63,15 @@ Deno.test("a node is ready when its own PostgreSQL serves, and not before", () =
       syncWaiters: 0,
     },
   });
-  const ready: Parameters<typeof databaseReason>[0][] = [
+  const ready: Parameters<typeof postgresNotReadyReason>[0][] = [
     null,
     { ...standby, state: "streaming" },
     primary(true),
   ];
-  for (const report of ready) assertEquals(databaseReason(report), null);
-  const reasons: [Parameters<typeof databaseReason>[0], RegExp][] = [
+  for (const report of ready) {
+    assertEquals(postgresNotReadyReason(report), null);
+  }
+  const reasons: [Parameters<typeof postgresNotReadyReason>[0], RegExp][] = [
     ["not started", /has not started/],
     [{ ...standby, state: "cloning" }, /is cloning; pgraft ctl status says/],
     [{ ...standby, state: "starting" }, /is starting; /],
@@ -75,7 +79,7 @@ Deno.test("a node is ready when its own PostgreSQL serves, and not before", () =
     [{ ...standby, state: "streaming", loginsRefused: "a" }, /^No client can/],
   ];
   for (const [report, reason] of reasons) {
-    assertMatch(databaseReason(report) ?? "", reason);
+    assertMatch(postgresNotReadyReason(report) ?? "", reason);
   }
 });
 
@@ -87,7 +91,7 @@ Deno.test("what a server has said of its trouble is told to nobody who only asks
       "PostgreSQL did not start; its log ends with: invalid value: s3 --key=AKIA",
   } as const;
   assertEquals(
-    databaseReason(report),
+    postgresNotReadyReason(report),
     "PostgreSQL is stopped; pgraft ctl status says more",
   );
 });

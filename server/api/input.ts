@@ -3,7 +3,7 @@ import {
   byteStringToBytes,
   textToByteString,
 } from "../../raft/machines/mod.ts";
-import { parseObject } from "../http/mod.ts";
+import { parseJsonObject } from "../http/mod.ts";
 import { Problem } from "../request/mod.ts";
 
 /**
@@ -18,7 +18,7 @@ export function parseBody<S extends v.GenericSchema>(
   schema: S,
   body: string,
 ): v.InferOutput<S> {
-  const result = v.safeParse(schema, parseObject(body));
+  const result = v.safeParse(schema, parseJsonObject(body));
   if (result.success) return result.output;
   const details = result.issues.map((issue) =>
     `${v.getDotPath(issue) ?? "body"}: ${issue.message}`
@@ -27,7 +27,7 @@ export function parseBody<S extends v.GenericSchema>(
 }
 
 /** Parses an integer in a query or path. */
-export function wholeNumber(
+export function parseIntegerParameter(
   name: string,
   text: string,
   { min = 0, max = Number.MAX_SAFE_INTEGER }: { min?: number; max?: number } =
@@ -42,14 +42,17 @@ export function wholeNumber(
 }
 
 /** Parses a boolean in a query; false if absent. */
-export function yesOrNoIn(name: string, text: string | null): boolean {
+export function parseBooleanParameter(
+  name: string,
+  text: string | null,
+): boolean {
   if (text === null || text === "false") return false;
   if (text === "true" || text === "") return true;
   throw new Problem("bad_request", `${name}: "${text}" is not true or false`);
 }
 
 /** Converts a field given as text or base64 to a byte string; undefined if both are absent. */
-export function bytesOf(
+export function parseBytesField(
   name: string,
   text: string | undefined,
   base64: string | undefined,

@@ -9,19 +9,24 @@ import {
   prefixRange,
   textToByteString,
 } from "../../raft/machines/mod.ts";
-import { type Answer, type Call, jsonAnswer, type Route } from "../http/mod.ts";
-import { Problem } from "../request/mod.ts";
-import { type NodeContext, propose } from "./context.ts";
 import {
-  anyText,
-  bodyOf,
+  jsonResponse,
+  type Route,
+  type RouteCall,
+  type RouteResponse,
+} from "../http/mod.ts";
+import { Problem } from "../request/mod.ts";
+import { type NodeContext, proposeForCall } from "./context.ts";
+import {
+  booleanParameter,
   defineRoute,
-  wholeOr,
-  yesOrNo,
+  jsonBody,
+  optionalIntegerParameter,
+  stringParameter,
 } from "./define_route.ts";
 import { etcdProblem, isEtcdError } from "./etcd_errors.ts";
-import { bytesOf, bytesToJson } from "./input.ts";
-import { readAs } from "./read_consistency.ts";
+import { bytesToJson, parseBytesField } from "./input.ts";
+import { readWithConsistency } from "./read_consistency.ts";
 import * as answers from "./responses.ts";
 
 /** How many keys a list returns at most. */
@@ -37,8 +42,8 @@ const PUT_BODY = v.strictObject({
   if_value_base64: v.optional(v.string()),
 });
 
-const KEY = { key: anyText("The key; slashes need no escaping") };
-const STALE = { stale: yesOrNo("Reads this node's own copy") };
+const KEY = { key: stringParameter("The key; slashes need no escaping") };
+const STALE = { stale: booleanParameter("Reads this node's own copy") };
 
 /** The routes of the key-value store. */
 export function kvRoutes(context: NodeContext): Route[] {
@@ -49,13 +54,17 @@ export function kvRoutes(context: NodeContext): Route[] {
       access: "read",
       summary: "List keys by prefix",
       query: {
-        prefix: anyText("The key prefix"),
-        limit: wholeOr(DEFAULT_LIST, "How many at most; 0 only counts", {
-          max: MAX_LIST,
-        }),
+        prefix: stringParameter("The key prefix"),
+        limit: optionalIntegerParameter(
+          DEFAULT_LIST,
+          "How many at most; 0 only counts",
+          {
+            max: MAX_LIST,
+          },
+        ),
         ...STALE,
       },
-      answers: answers.KEYS,
+      answers: answers.KV_LIST_RESPONSE,
       handle: ({ query }) => list(context, query),
     }),
     defineRoute({
@@ -65,7 +74,7 @@ export function kvRoutes(context: NodeContext): Route[] {
       summary: "Read a key",
       params: KEY,
       query: STALE,
-      answers: answers.KEY,
+      answers: answers.KV_GET_RESPONSE,
       handle: ({ params, query }) => get(context, params.key, query.stale),
     }),
     defineRoute({
@@ -75,8 +84,8 @@ export function kvRoutes(context: NodeContext): Route[] {
       isData: true,
       summary: "Set a key, always or under a condition",
       params: KEY,
-      body: bodyOf(PUT_BODY),
-      answers: answers.CHANGED,
+      body: jsonBody(PUT_BODY),
+      answers: answers.KV_PUT_RESPONSE,
       handle: ({ params, body }, call) => put(context, params.key, body, call),
     }),
     defineRoute({
@@ -87,11 +96,15 @@ export function kvRoutes(context: NodeContext): Route[] {
       summary: "Delete a key, always or under a condition",
       params: KEY,
       query: {
-        if_revision: wholeOr(null, "Only if this is the key's mod_revision", {
-          min: 1,
-        }),
+        if_revision: optionalIntegerParameter(
+          null,
+          "Only if this is the key's mod_revision",
+          {
+            min: 1,
+          },
+        ),
       },
-      answers: answers.DELETED,
+      answers: answers.KV_DELETE_RESPONSE,
       handle: ({ params, query }, call) =>
         remove(context, params.key, query.if_revision, call),
     }),
@@ -102,14 +115,18 @@ async function get(
   context: NodeContext,
   name: string,
   stale: boolean,
-): Promise<Answer> {
+): Promise<RouteResponse> {
   const { kv } = context.machine;
   const key = textToByteString(name);
-  const { record, revision } = await readAs(context, stale, () => ({
-    record: kv.get(key),
-    revision: kv.revision(),
-  }));
-  if (record) return jsonAnswer({ ...recordToJson(record), revision });
+  const { record, revision } = await readWithConsistency(
+    context,
+    stale,
+    () => ({
+      record: kv.get(key),
+      revision: kv.revision(),
+    }),
+  );
+  if (record) return jsonResponse({ ...kvRecordToJson(record), revision });
   const detail = `The key "${name}" does not exist`;
   throw new Problem("not_found", detail, { extra: { revision } });
 }
@@ -121,16 +138,20 @@ async function list(
     readonly limit: number;
     readonly stale: boolean;
   },
-): Promise<Answer> {
+): Promise<RouteResponse> {
   const { kv } = context.machine;
   const range = prefixRange(textToByteString(prefix));
-  const { listing, revision } = await readAs(context, stale, () => ({
-    listing: kv.list(range, { limit }),
-    revision: kv.revision(),
-  }));
+  const { listing, revision } = await readWithConsistency(
+    context,
+    stale,
+    () => ({
+      listing: kv.list(range, { limit }),
+      revision: kv.revision(),
+    }),
+  );
   const { records, count, more } = listing;
-  return jsonAnswer({
-    kvs: records.map(recordToJson),
+  return jsonResponse({
+    kvs: records.map(kvRecordToJson),
     count,
     more,
     revision,
@@ -141,21 +162,25 @@ async function put(
   context: NodeContext,
   name: string,
   body: v.InferOutput<typeof PUT_BODY>,
-  call: Call,
-): Promise<Answer> {
-  const value = bytesOf("value", body.value, body.value_base64);
+  call: RouteCall,
+): Promise<RouteResponse> {
+  const value = parseBytesField("value", body.value, body.value_base64);
   if (value === undefined) {
     throw new Problem("bad_request", "value: send value or value_base64");
   }
-  const ifValue = bytesOf("if_value", body.if_value, body.if_value_base64);
+  const ifValue = parseBytesField(
+    "if_value",
+    body.if_value,
+    body.if_value_base64,
+  );
   const expected = expectationOf(body.if_revision, ifValue);
   const key = textToByteString(name);
   const atMs = Date.now();
   const operation: KvOperation = expected
     ? { type: "compare_and_set", key, expected, value, atMs }
     : { type: "put", key, value, returnPrevious: false, atMs };
-  const result = await change(context, call, operation);
-  return jsonAnswer({ revision: result.revision });
+  const result = await commitKvOperation(context, call, operation);
+  return jsonResponse({ revision: result.revision });
 }
 
 function expectationOf(
@@ -176,43 +201,45 @@ async function remove(
   context: NodeContext,
   name: string,
   modRevision: number | null,
-  call: Call,
-): Promise<Answer> {
+  call: RouteCall,
+): Promise<RouteResponse> {
   const key = textToByteString(name);
   if (modRevision === null) {
-    const result = await change(context, call, {
+    const result = await commitKvOperation(context, call, {
       type: "delete",
       key,
       rangeEnd: "",
       returnPrevious: false,
     });
     const deleted = result.type === "delete" ? result.deleted : 0;
-    return jsonAnswer({ revision: result.revision, deleted });
+    return jsonResponse({ revision: result.revision, deleted });
   }
-  const result = await change(context, call, {
+  const result = await commitKvOperation(context, call, {
     type: "compare_and_set",
     key,
     expected: { type: "mod_revision", modRevision },
     value: null,
   });
-  return jsonAnswer({ revision: result.revision, deleted: 1 });
+  return jsonResponse({ revision: result.revision, deleted: 1 });
 }
 
 /** The result of a key-value operation that was not refused. */
-export type KvDone = Exclude<KvResult, { type: "refused" }>;
+export type KvSuccess = Exclude<KvResult, { type: "refused" }>;
 
 /** Commits a key-value operation. Throws a problem if it is refused or its condition fails. */
-export async function change(
+export async function commitKvOperation(
   context: NodeContext,
-  call: Call,
+  call: RouteCall,
   operation: KvOperation,
-): Promise<KvDone> {
+): Promise<KvSuccess> {
   const data = encodeKvOperation(operation);
-  const result = decodeKvResult(await propose(context, call, "kv", data));
+  const result = decodeKvResult(
+    await proposeForCall(context, call, "kv", data),
+  );
   if (result.type === "refused") throw refusalProblem(result);
   if (result.type !== "compare_and_set" || result.succeeded) return result;
   const { current, revision } = result;
-  const extra = { revision, current: current ? recordToJson(current) : null };
+  const extra = { revision, current: current ? kvRecordToJson(current) : null };
   throw new Problem(
     "precondition_failed",
     current
@@ -231,7 +258,7 @@ function refusalProblem(
 }
 
 /** A record in JSON. */
-export function recordToJson(record: KvRecord): Record<string, unknown> {
+export function kvRecordToJson(record: KvRecord): Record<string, unknown> {
   return {
     ...bytesToJson("key", record.key),
     ...bytesToJson("value", record.value),

@@ -1,5 +1,8 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { type TestNode, withNode } from "../../testing/server/api/api_kit.ts";
+import {
+  type ApiTestNode,
+  withNode,
+} from "../../testing/server/api/api_kit.ts";
 
 const BYTES = btoa("\xff\0\x80");
 
@@ -113,7 +116,7 @@ Deno.test("a compare-and-set happens only when the key is as expected, and says 
 Deno.test("a repetition with its Idempotency-Key returns the first answer", () =>
   withNode(async ({ ask }) => {
     const put = (
-      { ask }: Pick<TestNode, "ask">,
+      { ask }: Pick<ApiTestNode, "ask">,
       value: string,
       key: string,
     ): Promise<unknown> =>

@@ -6,19 +6,24 @@ import {
   encodeLogOperation,
   type LogEntry,
 } from "../../raft/machines/mod.ts";
-import { type Answer, type Call, jsonAnswer, type Route } from "../http/mod.ts";
+import {
+  jsonResponse,
+  type Route,
+  type RouteCall,
+  type RouteResponse,
+} from "../http/mod.ts";
 import { Problem } from "../request/mod.ts";
 import { whenApplied } from "../state/mod.ts";
-import { type NodeContext, propose } from "./context.ts";
+import { type NodeContext, proposeForCall } from "./context.ts";
 import {
-  bodyOf,
+  booleanParameter,
   defineRoute,
-  whole,
-  wholeOr,
-  yesOrNo,
+  integerParameter,
+  jsonBody,
+  optionalIntegerParameter,
 } from "./define_route.ts";
-import { bytesOf, bytesToJson } from "./input.ts";
-import { readAs } from "./read_consistency.ts";
+import { bytesToJson, parseBytesField } from "./input.ts";
+import { readWithConsistency } from "./read_consistency.ts";
 import * as answers from "./responses.ts";
 
 const MAX_RANGE = 1000;
@@ -31,7 +36,7 @@ const APPEND_BODY = v.strictObject({
   data_base64: v.optional(v.string()),
 });
 
-const STALE = { stale: yesOrNo("Reads this node's own copy") };
+const STALE = { stale: booleanParameter("Reads this node's own copy") };
 
 /** The routes of the log. */
 export function logRoutes(context: NodeContext): Route[] {
@@ -42,8 +47,8 @@ export function logRoutes(context: NodeContext): Route[] {
       access: "operate",
       isData: true,
       summary: "Append an entry",
-      body: bodyOf(APPEND_BODY),
-      answers: answers.APPENDED,
+      body: jsonBody(APPEND_BODY),
+      answers: answers.LOG_APPEND_RESPONSE,
       handle: ({ body }, call) => append(context, body, call),
     }),
     defineRoute({
@@ -52,14 +57,14 @@ export function logRoutes(context: NodeContext): Route[] {
       access: "read",
       summary: "Read a range of entries",
       query: {
-        from: wholeOr(1, "The first position", { min: 1 }),
-        limit: wholeOr(DEFAULT_RANGE, "How many at most", {
+        from: optionalIntegerParameter(1, "The first position", { min: 1 }),
+        limit: optionalIntegerParameter(DEFAULT_RANGE, "How many at most", {
           min: 1,
           max: MAX_RANGE,
         }),
         ...STALE,
       },
-      answers: answers.ENTRIES,
+      answers: answers.LOG_ENTRIES_RESPONSE,
       handle: ({ query }) => range(context, query),
     }),
     defineRoute({
@@ -68,12 +73,16 @@ export function logRoutes(context: NodeContext): Route[] {
       access: "read",
       summary: "Wait until an entry is committed",
       query: {
-        index: whole("The entry's index", { min: 1 }),
-        timeout_ms: wholeOr(DEFAULT_WAIT_MS, "How long at most", {
-          max: MAX_WAIT_MS,
-        }),
+        index: integerParameter("The entry's index", { min: 1 }),
+        timeout_ms: optionalIntegerParameter(
+          DEFAULT_WAIT_MS,
+          "How long at most",
+          {
+            max: MAX_WAIT_MS,
+          },
+        ),
       },
-      answers: answers.ARRIVED,
+      answers: answers.LOG_WAIT_RESPONSE,
       handle: ({ query }, call) => wait(context, query, call),
     }),
     defineRoute({
@@ -81,9 +90,9 @@ export function logRoutes(context: NodeContext): Route[] {
       path: "/v1/log/:index",
       access: "read",
       summary: "Read an entry",
-      params: { index: whole("The entry's index", { min: 1 }) },
+      params: { index: integerParameter("The entry's index", { min: 1 }) },
       query: STALE,
-      answers: answers.ENTRY,
+      answers: answers.LOG_ENTRY_RESPONSE,
       handle: ({ params, query }) => read(context, params.index, query.stale),
     }),
   ];
@@ -92,9 +101,9 @@ export function logRoutes(context: NodeContext): Route[] {
 async function append(
   context: NodeContext,
   body: v.InferOutput<typeof APPEND_BODY>,
-  call: Call,
-): Promise<Answer> {
-  const bytes = bytesOf("data", body.data, body.data_base64);
+  call: RouteCall,
+): Promise<RouteResponse> {
+  const bytes = parseBytesField("data", body.data, body.data_base64);
   if (bytes === undefined) {
     throw new Problem("bad_request", "data: send data or data_base64");
   }
@@ -102,25 +111,31 @@ async function append(
     type: "append",
     data: byteStringToBytes(bytes),
   });
-  const result = decodeLogResult(await propose(context, call, "log", data));
+  const result = decodeLogResult(
+    await proposeForCall(context, call, "log", data),
+  );
   if (result.type === "refused") {
     throw new Problem("bad_request", result.message);
   }
-  return jsonAnswer({ index: result.position }, 201);
+  return jsonResponse({ index: result.position }, 201);
 }
 
 async function read(
   context: NodeContext,
   index: number,
   stale: boolean,
-): Promise<Answer> {
+): Promise<RouteResponse> {
   const { log } = context.machine;
-  const { data, first, last } = await readAs(context, stale, () => ({
-    data: log.read(index),
-    first: log.firstPosition(),
-    last: log.lastPosition(),
-  }));
-  if (data) return jsonAnswer(entryToJson({ position: index, data }));
+  const { data, first, last } = await readWithConsistency(
+    context,
+    stale,
+    () => ({
+      data: log.read(index),
+      first: log.firstPosition(),
+      last: log.lastPosition(),
+    }),
+  );
+  if (data) return jsonResponse(entryToJson({ position: index, data }));
   const detail = index < first
     ? `Entry ${index} is no longer kept; the oldest is ${first}`
     : `Entry ${index} does not exist yet; the newest is ${last}`;
@@ -136,14 +151,14 @@ async function range(
     readonly limit: number;
     readonly stale: boolean;
   },
-): Promise<Answer> {
+): Promise<RouteResponse> {
   const { log } = context.machine;
-  const answer = await readAs(context, stale, () => ({
+  const answer = await readWithConsistency(context, stale, () => ({
     entries: log.readRange(from, { limit }).map(entryToJson),
     first_index: log.firstPosition(),
     last_index: log.lastPosition(),
   }));
-  return jsonAnswer(answer);
+  return jsonResponse(answer);
 }
 
 async function wait(
@@ -152,8 +167,8 @@ async function wait(
     readonly index: number;
     readonly timeout_ms: number;
   },
-  call: Call,
-): Promise<Answer> {
+  call: RouteCall,
+): Promise<RouteResponse> {
   const { log } = context.machine;
   const arrived = await whenApplied(
     context,
@@ -162,7 +177,7 @@ async function wait(
     call.request.signal,
   );
   if (arrived) {
-    return jsonAnswer({ index, last_index: log.lastPosition() });
+    return jsonResponse({ index, last_index: log.lastPosition() });
   }
   throw new Problem(
     "outcome_unknown",

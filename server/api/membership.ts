@@ -1,21 +1,21 @@
 import * as v from "valibot";
 import type { RaftServer } from "../../raft/mod.ts";
-import { type Answer, jsonAnswer, type Route } from "../http/mod.ts";
-import { leaveRules, withEnd } from "../postgres/mod.ts";
-import { type CallEnd, Problem } from "../request/mod.ts";
+import { jsonResponse, type Route, type RouteResponse } from "../http/mod.ts";
+import { removeFromSyncRules, withRequestDeadline } from "../postgres/mod.ts";
+import { type CallDeadline, Problem } from "../request/mod.ts";
 import {
-  type LeaderOrder,
+  type LeaderOperation,
   type NodeContext,
-  type Progress,
+  type NodeProgress,
+  requireJoined,
   requireMember,
-  requirePart,
 } from "./context.ts";
 import {
-  bodyOf,
+  booleanParameter,
   defineRoute,
   EMPTY_BODY,
-  MEMBER_ID,
-  yesOrNo,
+  jsonBody,
+  MEMBER_ID_PARAMETER,
 } from "./define_route.ts";
 import * as answers from "./responses.ts";
 
@@ -34,8 +34,8 @@ const TRANSFER_BODY = v.strictObject({ target: v.optional(ID) });
 const ELECTION_WAIT_MS = 5000;
 
 /** The parts of the node that the membership and leadership routes use. */
-export interface OrderContext extends
-  Progress,
+export interface MembershipRouteContext extends
+  NodeProgress,
   Pick<
     NodeContext,
     | "id"
@@ -53,15 +53,15 @@ export interface OrderContext extends
 }
 
 /** The routes that change members and leadership. */
-export function orderRoutes(context: OrderContext): Route[] {
+export function membershipRoutes(context: MembershipRouteContext): Route[] {
   return [
     defineRoute({
       method: "POST",
       path: "/v1/nodes",
       access: "administer",
       summary: "Add a member",
-      body: bodyOf(ADD_BODY),
-      answers: answers.ADDED,
+      body: jsonBody(ADD_BODY),
+      answers: answers.NODE_ADDED_RESPONSE,
       handle: ({ body }, { end }) => add(context, body, end),
     }),
     defineRoute({
@@ -69,21 +69,21 @@ export function orderRoutes(context: OrderContext): Route[] {
       path: "/v1/nodes/:id",
       access: "administer",
       summary: "Remove a member",
-      params: { id: MEMBER_ID },
+      params: { id: MEMBER_ID_PARAMETER },
       query: {
-        force: yesOrNo(
+        force: booleanParameter(
           "Remove the member even if too few live members would remain",
         ),
-        keep_secret: yesOrNo(
+        keep_secret: booleanParameter(
           "Keep the cluster secret valid, although the removed member knows it",
         ),
       },
-      answers: answers.REMOVED,
+      answers: answers.NODE_REMOVED_RESPONSE,
       handle: async ({ params: { id }, query }, { end }) => {
         requireMember(context);
         const { force, keep_secret: keepsSecret } = query;
         await removeMember(context, id, { force, keepsSecret, end });
-        return jsonAnswer({ id, removed: true });
+        return jsonResponse({ id, removed: true });
       },
     }),
     ...secretRoutes(context),
@@ -92,8 +92,8 @@ export function orderRoutes(context: OrderContext): Route[] {
       path: "/v1/nodes/:id/promote",
       access: "administer",
       summary: "Make a learner a voter",
-      params: { id: MEMBER_ID },
-      answers: answers.PROMOTED,
+      params: { id: MEMBER_ID_PARAMETER },
+      answers: answers.NODE_PROMOTED_RESPONSE,
       handle: ({ params }, { end }) => promote(context, params.id, end),
     }),
     defineRoute({
@@ -101,8 +101,8 @@ export function orderRoutes(context: OrderContext): Route[] {
       path: "/v1/nodes/:id/key",
       access: "administer",
       summary: "Rotate a member's key",
-      params: { id: MEMBER_ID },
-      answers: answers.REKEYED,
+      params: { id: MEMBER_ID_PARAMETER },
+      answers: answers.KEY_RENEWED_RESPONSE,
       handle: ({ params }, { end }) => renewKey(context, params.id, end),
     }),
     ...leadershipRoutes(context),
@@ -110,15 +110,15 @@ export function orderRoutes(context: OrderContext): Route[] {
 }
 
 /** The routes for the secret that new nodes need to join. */
-function secretRoutes(context: OrderContext): Route[] {
-  const tell = (): Answer => jsonAnswer({ secret: context.secret() });
+function secretRoutes(context: MembershipRouteContext): Route[] {
+  const tell = (): RouteResponse => jsonResponse({ secret: context.secret() });
   return [
     defineRoute({
       method: "GET",
       path: "/v1/secret",
       access: "administer",
       summary: "The secret that lets new nodes into the cluster",
-      answers: answers.SECRET,
+      answers: answers.SECRET_RESPONSE,
       handle: () => {
         requireMember(context);
         return tell();
@@ -130,7 +130,7 @@ function secretRoutes(context: OrderContext): Route[] {
       access: "administer",
       summary: "Rotate the cluster secret",
       body: EMPTY_BODY,
-      answers: answers.SECRET,
+      answers: answers.SECRET_RESPONSE,
       handle: async (_input, { end }) => {
         requireMember(context);
         await context.changeSecret(end);
@@ -140,15 +140,15 @@ function secretRoutes(context: OrderContext): Route[] {
   ];
 }
 
-function leadershipRoutes(context: OrderContext): Route[] {
+function leadershipRoutes(context: MembershipRouteContext): Route[] {
   return [
     defineRoute({
       method: "POST",
       path: "/v1/transfer",
       access: "operate",
       summary: "Hand leadership over",
-      body: bodyOf(TRANSFER_BODY),
-      answers: answers.NEW_LEADER,
+      body: jsonBody(TRANSFER_BODY),
+      answers: answers.NEW_LEADER_RESPONSE,
       handle: ({ body }, { end }) => transfer(context, body.target ?? 0, end),
     }),
     defineRoute({
@@ -157,7 +157,7 @@ function leadershipRoutes(context: OrderContext): Route[] {
       access: "operate",
       summary: "Start an election on this node",
       body: EMPTY_BODY,
-      answers: answers.NEW_LEADER,
+      answers: answers.NEW_LEADER_RESPONSE,
       handle: () => election(context),
     }),
     defineRoute({
@@ -166,18 +166,18 @@ function leadershipRoutes(context: OrderContext): Route[] {
       access: "operate",
       summary: "Take a snapshot now",
       body: EMPTY_BODY,
-      answers: answers.STARTED,
+      answers: answers.SNAPSHOT_RESPONSE,
       handle: () => snapshot(context),
     }),
   ];
 }
 
 async function add(
-  context: OrderContext,
+  context: MembershipRouteContext,
   body: v.InferOutput<typeof ADD_BODY>,
-  end: CallEnd,
-): Promise<Answer> {
-  await order(context, {
+  end: CallDeadline,
+): Promise<RouteResponse> {
+  await runOnLeader(context, {
     kind: "add",
     id: body.id,
     incarnation: body.incarnation,
@@ -185,17 +185,17 @@ async function add(
     role: body.role,
     expectedIndex: body.expected_configuration_index ?? null,
   }, end);
-  return jsonAnswer({ id: body.id, added: true }, 201);
+  return jsonResponse({ id: body.id, added: true }, 201);
 }
 
 /** How a member is removed. */
-export interface RemoveOptions {
+export interface RemoveMemberOptions {
   /** Remove the member even if too few live members would remain. */
   readonly force: boolean;
   /** Keep the cluster secret valid, although the removed member knows it. */
   readonly keepsSecret: boolean;
   /** The deadline for starting the removal. */
-  readonly end: CallEnd;
+  readonly end: CallDeadline;
 }
 
 /**
@@ -208,66 +208,68 @@ export interface RemoveOptions {
 export async function removeMember(
   context: Pick<NodeContext, "ha" | "order" | "withoutNewcomers">,
   id: number,
-  { force, keepsSecret, end }: RemoveOptions,
+  { force, keepsSecret, end }: RemoveMemberOptions,
 ): Promise<void> {
   const ha = context.ha();
   // Remove the member from the sync rule and drop its walsender and slot before it leaves Raft (R18).
-  if (ha && !force) await leaveRules(withEnd(ha, end), id);
+  if (ha && !force) await removeFromSyncRules(withRequestDeadline(ha, end), id);
   const remove = (): Promise<void> =>
     context.order({ kind: "remove", id, force }, end);
   await (keepsSecret ? remove() : context.withoutNewcomers(remove, end));
 }
 
 async function promote(
-  context: OrderContext,
+  context: MembershipRouteContext,
   id: number,
-  end: CallEnd,
-): Promise<Answer> {
-  await order(context, { kind: "promote", id }, end);
-  return jsonAnswer({ id, promoted: true });
+  end: CallDeadline,
+): Promise<RouteResponse> {
+  await runOnLeader(context, { kind: "promote", id }, end);
+  return jsonResponse({ id, promoted: true });
 }
 
 async function renewKey(
-  context: OrderContext,
+  context: MembershipRouteContext,
   id: number,
-  end: CallEnd,
-): Promise<Answer> {
+  end: CallDeadline,
+): Promise<RouteResponse> {
   requireMember(context);
   await context.renewKey(id, end);
-  return jsonAnswer({ id, renewed: true });
+  return jsonResponse({ id, renewed: true });
 }
 
 async function transfer(
-  context: OrderContext,
+  context: MembershipRouteContext,
   target: number,
-  end: CallEnd,
-): Promise<Answer> {
-  requirePart(context);
+  end: CallDeadline,
+): Promise<RouteResponse> {
+  requireJoined(context);
   const { term } = context.raft.leadership();
-  await order(context, { kind: "transfer", target }, end);
+  await runOnLeader(context, { kind: "transfer", target }, end);
   // A follower still reports the former leader for a moment after the transfer.
-  return await newLeader(
+  return await waitForNewLeader(
     context,
     (leader) => target === 0 ? leader.term > term : leader.id === target,
   );
 }
 
-async function election(context: OrderContext): Promise<Answer> {
+async function election(
+  context: MembershipRouteContext,
+): Promise<RouteResponse> {
   requireMember(context);
   context.raft.forceElection();
-  return await newLeader(context, ({ id }) => id === context.id);
+  return await waitForNewLeader(context, ({ id }) => id === context.id);
 }
 
-function snapshot(context: OrderContext): Answer {
-  requirePart(context);
+function snapshot(context: MembershipRouteContext): RouteResponse {
+  requireJoined(context);
   context.raft.takeSnapshot();
-  return jsonAnswer({ started: true }, 202);
+  return jsonResponse({ started: true }, 202);
 }
 
-function order(
-  context: OrderContext,
-  value: LeaderOrder,
-  end: CallEnd,
+function runOnLeader(
+  context: MembershipRouteContext,
+  value: LeaderOperation,
+  end: CallDeadline,
 ): Promise<void> {
   requireMember(context);
   return context.order(value, end);
@@ -280,10 +282,10 @@ function order(
  * @param isExpected Whether a leader is the expected one.
  * @throws {Problem} If the expected leader is not seen in time.
  */
-export async function newLeader(
-  { raft }: Pick<OrderContext, "raft">,
+export async function waitForNewLeader(
+  { raft }: Pick<MembershipRouteContext, "raft">,
   isExpected: (leader: { id: number; term: number }) => boolean,
-): Promise<Answer> {
+): Promise<RouteResponse> {
   const holds = (): boolean => {
     const { leaderId: id, term } = raft.leadership();
     return id !== 0 && isExpected({ id, term });
@@ -300,7 +302,7 @@ export async function newLeader(
     forget();
   }
   const { leaderId, term } = raft.leadership();
-  if (holds()) return jsonAnswer({ leader_id: leaderId, term });
+  if (holds()) return jsonResponse({ leader_id: leaderId, term });
   throw new Problem(
     "outcome_unknown",
     "The requested leader was not seen in time; check /v1/cluster",

@@ -1,7 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import type { Leadership } from "../../raft/mod.ts";
-import { NO_END } from "../request/mod.ts";
-import { orderRoutes } from "./membership.ts";
+import { NO_CALL_DEADLINE } from "../request/mod.ts";
+import { membershipRoutes } from "./membership.ts";
 
 /** So many turns after its call at the latest a handler listens. */
 const MAX_TURNS = 100;
@@ -17,7 +17,7 @@ const FORMER: Leadership = {
 Deno.test("a transfer waits until this node hears of the leader that it made", async () => {
   const listeners = new Set<() => void>();
   let seen = FORMER;
-  const routes = orderRoutes({
+  const routes = membershipRoutes({
     ha: () => null,
     id: 2,
     stage: () => "running",
@@ -46,7 +46,7 @@ Deno.test("a transfer waits until this node hears of the leader that it made", a
     query: new URLSearchParams(),
     body: '{"target":3}',
     requestId: "r",
-    end: NO_END,
+    end: NO_CALL_DEADLINE,
     identity: { caller: "local operator", right: "administer" },
   }));
   for (let turns = 0; turns < MAX_TURNS && listeners.size === 0; turns++) {

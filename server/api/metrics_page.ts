@@ -1,9 +1,9 @@
 import { Problem } from "../request/mod.ts";
 
 /** How long a rendered page is cached. */
-const FRESH_MS = 1000;
+const CACHE_MS = 1000;
 /** The maximum number of responses per cached page. A scraper polls only every few seconds. */
-const MAX_ANSWERS = 50;
+const MAX_RESPONSES = 50;
 
 /** The body of `/metrics`, rendered at most once a second. */
 export interface MetricsPage {
@@ -14,7 +14,7 @@ export interface MetricsPage {
    */
   read(): Promise<string>;
   /** Drops the cached page. */
-  forget(): void;
+  invalidate(): void;
 }
 
 /**
@@ -33,17 +33,17 @@ export function createMetricsPage(
   return {
     read: () => {
       const now = nowMs();
-      if (page === null || now - page.atMs >= FRESH_MS) {
+      if (page === null || now - page.atMs >= CACHE_MS) {
         page = { text: Promise.resolve(render()), atMs: now, answers: 0 };
       }
       page.answers += 1;
-      if (page.answers <= MAX_ANSWERS) return page.text;
+      if (page.answers <= MAX_RESPONSES) return page.text;
       throw new Problem(
         "busy",
-        `More than ${MAX_ANSWERS} requests for /metrics arrived within a second`,
+        `More than ${MAX_RESPONSES} requests for /metrics arrived within a second`,
         { headers: { "retry-after": "1" } },
       );
     },
-    forget: () => void (page = null),
+    invalidate: () => void (page = null),
   };
 }

@@ -24,6 +24,6 @@ Deno.test("however many ask for the measurements, they are written once a second
   assertThrows(() => page.read(), Problem);
   nowMs = 1000;
   assertEquals([await askMany(), written], [450, 2]);
-  page.forget();
+  page.invalidate();
   assertEquals(await page.read(), "text 3");
 });

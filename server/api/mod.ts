@@ -18,10 +18,10 @@ import { haRoutes } from "./ha.ts";
 import { healthRoutes } from "./health.ts";
 import { kvRoutes } from "./kv.ts";
 import { logRoutes } from "./log.ts";
-import { orderRoutes } from "./membership.ts";
+import { membershipRoutes } from "./membership.ts";
 import { createMetricsPage } from "./metrics_page.ts";
 import { openapiRoute } from "./openapi.ts";
-import { upkeepRoutes } from "./process.ts";
+import { processRoutes } from "./process.ts";
 import { roleRoutes } from "./roles.ts";
 import { routerRoutes } from "./router.ts";
 import { sqlRoutes } from "./sql.ts";
@@ -29,34 +29,34 @@ import { tokenRoutes } from "./tokens.ts";
 import { watchRoutes } from "./watch.ts";
 import type { WatchHub } from "./watch_hub.ts";
 
-export { clusterToJson, type Json } from "./cluster.ts";
+export { type ApiJson, clusterToJson } from "./cluster.ts";
 export {
-  type LeaderOrder,
+  type LeaderOperation,
   type NodeContext,
+  type NodeProgress,
   type NodeStage,
   type PeerView,
-  type Progress,
   proposePart,
   raftStatus,
+  requireJoined,
   requireMember,
-  requirePart,
 } from "./context.ts";
 export { notReadyReason } from "./health.ts";
 export {
-  newLeader,
-  type OrderContext,
+  type MembershipRouteContext,
   removeMember,
-  type RemoveOptions,
+  type RemoveMemberOptions,
+  waitForNewLeader,
 } from "./membership.ts";
-export { readAs } from "./read_consistency.ts";
+export { readWithConsistency } from "./read_consistency.ts";
 export {
   createWatchHub,
+  type KeyWatchOptions,
   type WatchContext,
   type WatchEnd,
   type WatcherView,
   type WatchFormat,
   type WatchHub,
-  type WatchOptions,
 } from "./watch_hub.ts";
 
 /**
@@ -74,7 +74,7 @@ export function apiRoutes(
   const page = createMetricsPage(renderMetrics, () => context.nowMs());
   const resetMetrics = (): void => {
     context.resetMetrics();
-    page.forget();
+    page.invalidate();
   };
   const routes = [
     ...healthRoutes(context, page.read),
@@ -84,7 +84,7 @@ export function apiRoutes(
     ...etcdLeaseRoutes(context),
     ...etcdMemberRoutes(context),
     ...clusterRoutes(context),
-    ...orderRoutes(context),
+    ...membershipRoutes(context),
     ...haRoutes(context),
     ...configRoutes(context),
     ...tokenRoutes(context),
@@ -95,7 +95,7 @@ export function apiRoutes(
     ...kvRoutes(context),
     ...watchRoutes(context, hub),
     ...eventRoutes(context),
-    ...upkeepRoutes({ ...context, resetMetrics }),
+    ...processRoutes({ ...context, resetMetrics }),
     ...etcdWatchRoutes(context, hub),
   ];
   return [...routes, openapiRoute(context.version, routes)];

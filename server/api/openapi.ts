@@ -1,7 +1,7 @@
 import {
-  type AnswerShape,
-  jsonAnswer,
+  jsonResponse,
   type JsonSchema,
+  type ResponseSpec,
   type Route,
 } from "../http/mod.ts";
 import { PROBLEM_STATUS } from "../request/mod.ts";
@@ -10,7 +10,7 @@ import { defineRoute } from "./define_route.ts";
 /** The path of the OpenAPI document. */
 export const OPENAPI_PATH = "/openapi.json";
 
-const ANY_JSON: AnswerShape = { summary: "Done", schema: {} };
+const ANY_JSON: ResponseSpec = { summary: "Done", schema: {} };
 const PROBLEM = { $ref: "#/components/responses/problem" };
 
 /**
@@ -30,7 +30,7 @@ export function openapiRoute(version: string, others: readonly Route[]): Route {
     },
     handle: () => {
       text ??= openapiOf(version, [...others, route]);
-      return jsonAnswer(text);
+      return jsonResponse(text);
     },
   });
   let text: JsonSchema | null = null;
@@ -139,7 +139,7 @@ function bodyOf({ body }: Route): JsonSchema {
   };
 }
 
-function responseOf(shape: AnswerShape): JsonSchema {
+function responseOf(shape: ResponseSpec): JsonSchema {
   const { summary, contentType = "application/json", schema } = shape;
   return {
     description: summary,

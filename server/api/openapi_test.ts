@@ -1,12 +1,12 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import * as v from "valibot";
 import {
-  type Answer,
-  type TestNode,
+  type ApiTestNode,
+  type ApiTestResponse,
   withNode,
 } from "../../testing/server/api/api_kit.ts";
-import { misfits } from "../../testing/server/api/schema_kit.ts";
-import { changesSomething, type JsonSchema } from "../http/mod.ts";
+import { schemaViolations } from "../../testing/server/api/schema_kit.ts";
+import { isMutatingRoute, type JsonSchema } from "../http/mod.ts";
 import type { NodeContext } from "./context.ts";
 import { jsonSchemaOf } from "./json_schema.ts";
 import { apiRoutes, createWatchHub } from "./mod.ts";
@@ -172,7 +172,7 @@ interface Operation {
   >;
 }
 
-async function documentOf({ ask }: TestNode): Promise<Document> {
+async function documentOf({ ask }: ApiTestNode): Promise<Document> {
   const { status, body } = await ask("GET", "/openapi.json");
   assertEquals(status, 200);
   return body as unknown as Document;
@@ -191,11 +191,11 @@ function nameOf({ method, path }: { method: string; path: string }): string {
 }
 
 async function askSample(
-  node: TestNode,
+  node: ApiTestNode,
   route: string,
   { path, body, endless = false }: Omit<Sample, "status">,
   more: Record<string, string> = {},
-): Promise<Answer> {
+): Promise<ApiTestResponse> {
   const [method = "", own = ""] = route.split(" ");
   if (!endless) return await node.ask(method, path ?? own, body, more);
   const response = await node.fetch(path ?? own, {
@@ -260,7 +260,7 @@ Deno.test("every route answers as its description says", () =>
 
 Deno.test("no change happens that was cancelled before it came, and all others say that they were committed", () =>
   withNode(async ({ ask, ...node }) => {
-    const changing = new Set(ROUTES.filter(changesSomething).map(nameOf));
+    const changing = new Set(ROUTES.filter(isMutatingRoute).map(nameOf));
     const stateOf = async (method: string, id: string): Promise<unknown> =>
       (await ask(method, `/v1/changes/${id}`)).body.state;
     let checked = 0;
@@ -268,7 +268,7 @@ Deno.test("no change happens that was cancelled before it came, and all others s
       const happens = changing.has(route) && sample.status < 300;
       if (!happens || LOCAL.has(route) || route.includes("/changes/")) continue;
       checked += 1;
-      const send = (id: string): Promise<Answer> =>
+      const send = (id: string): Promise<ApiTestResponse> =>
         askSample({ ask, ...node }, route, sample, { "idempotency-key": id });
       const [early, done] = [`early-${checked}`, `done-${checked}`];
       assertEquals(await stateOf("DELETE", early), "cancelled");
@@ -283,7 +283,11 @@ Deno.test("no change happens that was cancelled before it came, and all others s
   }));
 
 /** Sees that an answer is one of those described: its status, its type and what it holds. */
-function checkAnswer(document: Document, route: string, answer: Answer): void {
+function checkAnswer(
+  document: Document,
+  route: string,
+  answer: ApiTestResponse,
+): void {
   const { responses } = operationOf(document, route);
   const type = answer.headers.get("content-type") ?? "";
   const told = responses[answer.status];
@@ -295,7 +299,7 @@ function checkAnswer(document: Document, route: string, answer: Answer): void {
   const schema = content[type]?.schema;
   assert(schema, `${route} answers ${answer.status} with ${type}`);
   if (!type.includes("json")) return;
-  assertEquals(misfits(schema, answer.body, "$", document), [], route);
+  assertEquals(schemaViolations(schema, answer.body, "$", document), [], route);
 }
 
 Deno.test("every body that is described is checked", () =>
@@ -307,7 +311,11 @@ Deno.test("every body that is described is checked", () =>
       const schema = requestBody?.content["application/json"]?.schema;
       if (!schema) continue;
       checked += 1;
-      assertEquals(misfits(schema, sample.body, "$", document), [], route);
+      assertEquals(
+        schemaViolations(schema, sample.body, "$", document),
+        [],
+        route,
+      );
       for (const body of wrongBodies(schema)) {
         const wrong = { ...sample, body };
         const answer = await askSample(node, route, wrong);
@@ -331,7 +339,7 @@ function wrongBodies(schema: JsonSchema): unknown[] {
   ];
   if (schema.required) wrong.push({});
   if (schema.additionalProperties === false) wrong.push({ no_such_field: 1 });
-  return wrong.filter((one) => misfits(schema, one).length > 0);
+  return wrong.filter((one) => schemaViolations(schema, one).length > 0);
 }
 
 Deno.test("every number and flag of a path or query that is described is checked", () =>

@@ -1,8 +1,8 @@
 import * as v from "valibot";
-import { type Answer, jsonAnswer, type Route } from "../http/mod.ts";
+import { jsonResponse, type Route, type RouteResponse } from "../http/mod.ts";
 import type { LogLevel } from "../observe/mod.ts";
 import type { NodeContext } from "./context.ts";
-import { bodyOf, defineRoute, EMPTY_BODY } from "./define_route.ts";
+import { defineRoute, EMPTY_BODY, jsonBody } from "./define_route.ts";
 import * as answers from "./responses.ts";
 
 const LEVELS = [
@@ -12,26 +12,26 @@ const LEVELS = [
   "error",
 ] as const satisfies readonly LogLevel[];
 
-const LEVEL_BODY = bodyOf(v.strictObject({
+const LEVEL_BODY = jsonBody(v.strictObject({
   level: v.nullable(v.picklist(LEVELS)),
 }));
 
 /** What these routes need of their node. */
-type UpkeepContext = Pick<
+type ProcessRouteContext = Pick<
   NodeContext,
   "journal" | "logLevel" | "resetMetrics"
 >;
 
 /** The routes that control a node's process: log level and metrics reset. */
-export function upkeepRoutes(context: UpkeepContext): Route[] {
+export function processRoutes(context: ProcessRouteContext): Route[] {
   return [
     defineRoute({
       method: "GET",
       path: "/v1/log-level",
       access: "read",
       summary: "This node's log level",
-      answers: answers.LOG_LEVEL,
-      handle: () => levelAnswer(context),
+      answers: answers.LOG_LEVEL_RESPONSE,
+      handle: () => levelResponse(context),
     }),
     defineRoute({
       method: "PUT",
@@ -40,7 +40,7 @@ export function upkeepRoutes(context: UpkeepContext): Route[] {
       summary:
         "Log at another level until this node's process ends; null goes back to what is configured",
       body: LEVEL_BODY,
-      answers: answers.LOG_LEVEL,
+      answers: answers.LOG_LEVEL_RESPONSE,
       handle: ({ body }) => setLevel(context, body.level),
     }),
     defineRoute({
@@ -49,40 +49,40 @@ export function upkeepRoutes(context: UpkeepContext): Route[] {
       access: "operate",
       summary: "Reset this node's counters and histograms",
       body: EMPTY_BODY,
-      answers: answers.RESET,
+      answers: answers.METRICS_RESET_RESPONSE,
       handle: () => reset(context),
     }),
   ];
 }
 
-function levelAnswer({ logLevel }: UpkeepContext): Answer {
-  return jsonAnswer({
+function levelResponse({ logLevel }: ProcessRouteContext): RouteResponse {
+  return jsonResponse({
     level: logLevel.current(),
     configured: logLevel.configured(),
   });
 }
 
 function setLevel(
-  context: UpkeepContext,
+  context: ProcessRouteContext,
   level: LogLevel | null,
-): Answer {
+): RouteResponse {
   const { logLevel, journal } = context;
   const before = logLevel.current();
   logLevel.override(level);
   const now = logLevel.current();
   if (now !== before) {
     const text = `This node logs at level ${now}`;
-    journal.tell({ kind: "log_level", text, fields: { level: now } });
+    journal.record({ kind: "log_level", text, fields: { level: now } });
   }
-  return levelAnswer(context);
+  return levelResponse(context);
 }
 
-function reset({ resetMetrics, journal }: UpkeepContext): Answer {
+function reset({ resetMetrics, journal }: ProcessRouteContext): RouteResponse {
   resetMetrics();
-  journal.tell({
+  journal.record({
     kind: "metrics_reset",
     text: "This node's metrics were reset",
     fields: {},
   });
-  return jsonAnswer({ reset: true });
+  return jsonResponse({ reset: true });
 }

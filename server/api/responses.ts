@@ -1,25 +1,25 @@
 import * as v from "valibot";
-import type { AnswerShapes } from "../http/mod.ts";
+import type { ResponseSpecs } from "../http/mod.ts";
 import { RIGHTS } from "../request/mod.ts";
-import { answerOf } from "./define_route.ts";
+import { jsonResponseSpec } from "./define_route.ts";
 
 /**
  * The response schemas. Objects are open: a later version may add fields, and clients ignore unknown ones.
  */
 
 const COUNT = v.pipe(v.number(), v.integer(), v.minValue(0));
-const MAYBE = v.nullable(COUNT);
+const NULLABLE_COUNT = v.nullable(COUNT);
 const TEXT = v.string();
 const FLAG = v.boolean();
 const ANY_OBJECT = v.looseObject({});
 
 /** Describes the response for one HTTP status. */
-function one(
+function singleResponse(
   summary: string,
   schema: v.GenericSchema,
   status = 200,
-): AnswerShapes {
-  return { [status]: answerOf(summary, schema) };
+): ResponseSpecs {
+  return { [status]: jsonResponseSpec(summary, schema) };
 }
 
 const LEADER = v.looseObject({ leader_id: COUNT, term: COUNT });
@@ -32,8 +32,8 @@ const NODE = v.looseObject({
   api: TEXT,
   version: TEXT,
   leader: FLAG,
-  match_index: MAYBE,
-  last_contact_ms: MAYBE,
+  match_index: NULLABLE_COUNT,
+  last_contact_ms: NULLABLE_COUNT,
   active: FLAG,
 });
 const MEMBER = v.looseObject({
@@ -45,13 +45,13 @@ const MEMBER = v.looseObject({
   raft: v.picklist(["leader", "follower", "learner"]),
   raft_address: TEXT,
   api: TEXT,
-  last_contact_ms: MAYBE,
+  last_contact_ms: NULLABLE_COUNT,
   tags: ANY_OBJECT,
   host: v.optional(TEXT),
   port: v.optional(COUNT),
   timeline: v.optional(COUNT),
   lsn: v.optional(v.nullable(TEXT)),
-  lag_bytes: v.optional(MAYBE),
+  lag_bytes: v.optional(NULLABLE_COUNT),
   open: v.optional(FLAG),
   trouble: v.optional(v.nullable(TEXT)),
   maintenance: v.optional(FLAG),
@@ -67,7 +67,7 @@ const SERVICE = v.nullable(v.looseObject({
 }));
 
 /** This node. */
-export const STATUS = one(
+export const STATUS_RESPONSE = singleResponse(
   "This node",
   v.looseObject({
     id: COUNT,
@@ -98,7 +98,7 @@ export const STATUS = one(
 );
 
 /** The cluster. */
-export const CLUSTER = one(
+export const CLUSTER_RESPONSE = singleResponse(
   "The cluster as this node sees it",
   v.looseObject({
     name: TEXT,
@@ -124,90 +124,99 @@ export const CLUSTER = one(
 );
 
 /** A node's log level. */
-export const LOG_LEVEL = one(
+export const LOG_LEVEL_RESPONSE = singleResponse(
   "The level in force, and that of the configuration",
   v.looseObject({ level: TEXT, configured: TEXT }),
 );
 
 /** The metrics were reset. */
-export const RESET = one("Done", v.looseObject({ reset: FLAG }));
+export const METRICS_RESET_RESPONSE = singleResponse(
+  "Done",
+  v.looseObject({ reset: FLAG }),
+);
 
 /** All members. */
-export const NODES = one(
+export const NODES_RESPONSE = singleResponse(
   "The members",
   v.looseObject({ nodes: v.array(NODE), configuration_index: COUNT }),
 );
 
 /** One member. */
-export const ONE_NODE = one("The member", NODE);
+export const NODE_RESPONSE = singleResponse("The member", NODE);
 
 /** A member was added. */
-export const ADDED = one(
+export const NODE_ADDED_RESPONSE = singleResponse(
   "The member was added",
   v.looseObject({ id: COUNT, added: FLAG }),
   201,
 );
 
 /** A member was removed. */
-export const REMOVED = one(
+export const NODE_REMOVED_RESPONSE = singleResponse(
   "The member was removed",
   v.looseObject({ id: COUNT, removed: FLAG }),
 );
 
 /** The secret that a new node needs to join. */
-export const SECRET = one("The secret", v.looseObject({ secret: TEXT }));
+export const SECRET_RESPONSE = singleResponse(
+  "The secret",
+  v.looseObject({ secret: TEXT }),
+);
 
 /** A learner was promoted. */
-export const PROMOTED = one(
+export const NODE_PROMOTED_RESPONSE = singleResponse(
   "The learner is now a voter",
   v.looseObject({ id: COUNT, promoted: FLAG }),
 );
 
 /** A member has a new key. */
-export const REKEYED = one(
+export const KEY_RENEWED_RESPONSE = singleResponse(
   "The member has a new key",
   v.looseObject({ id: COUNT, renewed: FLAG }),
 );
 
 /** The current Raft leader. */
-export const NEW_LEADER = one("The new leader", LEADER);
+export const NEW_LEADER_RESPONSE = singleResponse("The new leader", LEADER);
 
 /** A snapshot was started. */
-export const STARTED = one(
+export const SNAPSHOT_RESPONSE = singleResponse(
   "The snapshot was started",
   v.looseObject({ started: FLAG }),
   202,
 );
 
 /** The process is alive. */
-export const LIVE = one("The process is alive", v.looseObject({ live: FLAG }));
+export const LIVE_RESPONSE = singleResponse(
+  "The process is alive",
+  v.looseObject({ live: FLAG }),
+);
 
 const READINESS = v.looseObject({ ready: FLAG, reason: v.optional(TEXT) });
 
 /** Whether the node can serve. */
-export const READY: AnswerShapes = {
-  ...one("The node is ready", READINESS),
-  ...one("The check failed, with the reason", READINESS, 503),
+export const READY_RESPONSE: ResponseSpecs = {
+  ...singleResponse("The node is ready", READINESS),
+  ...singleResponse("The check failed, with the reason", READINESS, 503),
 };
 
 const ROLE_STATE = v.looseObject({ ok: FLAG });
 
 /** Whether a node has a role. */
-export const ROLE: AnswerShapes = {
-  ...one("The node has this role", ROLE_STATE),
-  ...one("The node does not have this role", ROLE_STATE, 503),
+export const ROLE_RESPONSE: ResponseSpecs = {
+  ...singleResponse("The node has this role", ROLE_STATE),
+  ...singleResponse("The node does not have this role", ROLE_STATE, 503),
 };
 
 const ETCD_HEALTH = v.looseObject({ health: TEXT, reason: TEXT });
 
 /** Whether the cluster can commit, in etcd's format. */
-export const HEALTH: AnswerShapes = {
-  ...one("The cluster can commit", ETCD_HEALTH),
-  ...one("The check failed, with the reason", ETCD_HEALTH, 503),
+export const HEALTH_RESPONSE: ResponseSpecs = {
+  ...singleResponse("The cluster can commit", ETCD_HEALTH),
+  ...singleResponse("The check failed, with the reason", ETCD_HEALTH, 503),
 };
 
 /** The Prometheus metrics. */
-export const METRICS: AnswerShapes = {
+export const METRICS_RESPONSE: ResponseSpecs = {
   200: {
     summary: "Metrics in Prometheus's text format",
     contentType: "text/plain; version=0.0.4; charset=utf-8",
@@ -222,17 +231,17 @@ const LOG_ENTRY = v.looseObject({
 });
 
 /** An entry was committed. */
-export const APPENDED = one(
+export const LOG_APPEND_RESPONSE = singleResponse(
   "The index of the committed entry",
   v.looseObject({ index: COUNT }),
   201,
 );
 
 /** An entry. */
-export const ENTRY = one("The entry", LOG_ENTRY);
+export const LOG_ENTRY_RESPONSE = singleResponse("The entry", LOG_ENTRY);
 
 /** Entries. */
-export const ENTRIES = one(
+export const LOG_ENTRIES_RESPONSE = singleResponse(
   "The entries, and the retained range",
   v.looseObject({
     entries: v.array(LOG_ENTRY),
@@ -242,7 +251,7 @@ export const ENTRIES = one(
 );
 
 /** The awaited entry is committed. */
-export const ARRIVED = one(
+export const LOG_WAIT_RESPONSE = singleResponse(
   "The entry is committed and applied on this node",
   v.looseObject({ index: COUNT, last_index: COUNT }),
 );
@@ -258,13 +267,13 @@ const RECORD = {
 };
 
 /** A key. */
-export const KEY = one(
+export const KV_GET_RESPONSE = singleResponse(
   "The key, and the store's revision",
   v.looseObject({ ...RECORD, revision: COUNT }),
 );
 
 /** Keys. */
-export const KEYS = one(
+export const KV_LIST_RESPONSE = singleResponse(
   "The keys, in order",
   v.looseObject({
     kvs: v.array(v.looseObject(RECORD)),
@@ -275,13 +284,13 @@ export const KEYS = one(
 );
 
 /** The revision of a change. */
-export const CHANGED = one(
+export const KV_PUT_RESPONSE = singleResponse(
   "The revision of the change",
   v.looseObject({ revision: COUNT }),
 );
 
 /** The result of a deletion. */
-export const DELETED = one(
+export const KV_DELETE_RESPONSE = singleResponse(
   "The store's revision, and how many keys are gone",
   v.looseObject({ revision: COUNT, deleted: COUNT }),
 );
@@ -294,15 +303,15 @@ const HEADER = v.looseObject({
 });
 
 /** Describes a response in etcd's JSON, which omits zero and empty fields. */
-export function etcdAnswer(
+export function etcdResponseSpec(
   summary: string,
   fields: Readonly<Record<string, v.GenericSchema>> = {},
-): AnswerShapes {
+): ResponseSpecs {
   const optional = Object.entries(fields).map(([name, field]) => [
     name,
     v.optional(field),
   ]);
-  return one(
+  return singleResponse(
     summary,
     v.looseObject({ header: HEADER, ...Object.fromEntries(optional) }),
   );
@@ -320,7 +329,7 @@ const HISTORY_RECORD = v.looseObject({
 });
 
 /** An explanation of the cluster's state. */
-export const EXPLAINED = one(
+export const EXPLAIN_RESPONSE = singleResponse(
   "An explanation of the cluster state",
   v.looseObject({
     service: SERVICE,
@@ -336,19 +345,19 @@ export const EXPLAINED = one(
 );
 
 /** Whether a node may be restarted. */
-export const RESTART_CHECK = one(
+export const RESTART_CHECK_RESPONSE = singleResponse(
   "A node may be restarted now",
   v.looseObject({ allowed: FLAG }),
 );
 
 /** The changes of primary. */
-export const HISTORY = one(
+export const HISTORY_RESPONSE = singleResponse(
   "The last changes of primary, newest first",
   v.looseObject({ history: v.array(HISTORY_RECORD) }),
 );
 
 /** The new primary. */
-export const NEW_PRIMARY = one(
+export const NEW_PRIMARY_RESPONSE = singleResponse(
   "The new primary, once it is open",
   v.looseObject({
     primary: COUNT,
@@ -358,25 +367,31 @@ export const NEW_PRIMARY = one(
 );
 
 /** Whether failover is suspended. */
-export const PAUSED = one("The new value", v.looseObject({ paused: FLAG }));
+export const PAUSE_RESPONSE = singleResponse(
+  "The new value",
+  v.looseObject({ paused: FLAG }),
+);
 
 /** The synchronous mode. */
-export const MODE = one("The new value", v.looseObject({ mode: TEXT }));
+export const SYNC_MODE_RESPONSE = singleResponse(
+  "The new value",
+  v.looseObject({ mode: TEXT }),
+);
 
 /** Tags of a member. */
-export const TAGS = one(
+export const TAGS_RESPONSE = singleResponse(
   "All tags of the member",
   v.looseObject({ id: COUNT, tags: ANY_OBJECT }),
 );
 
 /** Whether a member is in maintenance. */
-export const MAINTENANCE = one(
+export const MAINTENANCE_RESPONSE = singleResponse(
   "The new value",
   v.looseObject({ id: COUNT, maintenance: FLAG }),
 );
 
 /** A task was assigned to a member. */
-export const ORDERED = one(
+export const MEMBER_TASK_RESPONSE = singleResponse(
   "The task's number; GET /v1/cluster shows its outcome",
   v.looseObject({ id: COUNT, kind: TEXT, order: COUNT }),
 );
@@ -397,16 +412,19 @@ const CONFIG_FIELDS = {
 const CHANGES = v.array(v.looseObject({ name: TEXT }));
 
 /** Parameters of PostgreSQL. */
-export const CONFIG = one("The parameters", v.looseObject(CONFIG_FIELDS));
+export const CONFIG_RESPONSE = singleResponse(
+  "The parameters",
+  v.looseObject(CONFIG_FIELDS),
+);
 
 /** Changed parameters of PostgreSQL. */
-export const CONFIG_CHANGED = one(
+export const CONFIG_CHANGED_RESPONSE = singleResponse(
   "The parameters, and what changed",
   v.looseObject({ ...CONFIG_FIELDS, changes: CHANGES }),
 );
 
 /** Versions of the parameters. */
-export const CONFIG_VERSIONS = one(
+export const CONFIG_VERSIONS_RESPONSE = singleResponse(
   "The versions that are remembered",
   v.looseObject({
     versions: v.array(
@@ -422,24 +440,24 @@ const TOKEN_FIELDS = {
   expires_at_ms: v.nullable(v.number()),
 };
 /** A new token. */
-export const TOKEN_MADE: AnswerShapes = one(
+export const TOKEN_CREATED_RESPONSE: ResponseSpecs = singleResponse(
   "The token, which is shown only once",
   v.looseObject({ ...TOKEN_FIELDS, token: TEXT }),
   201,
 );
 /** The named tokens. */
-export const TOKENS: AnswerShapes = one(
+export const TOKENS_RESPONSE: ResponseSpecs = singleResponse(
   "All tokens, including expired ones, without their secrets",
   v.looseObject({ tokens: v.array(v.looseObject(TOKEN_FIELDS)) }),
 );
 /** A revoked token. */
-export const TOKEN_REVOKED: AnswerShapes = one(
+export const TOKEN_REVOKED_RESPONSE: ResponseSpecs = singleResponse(
   "The token is revoked",
   v.looseObject({ name: TEXT, revoked: FLAG }),
 );
 
 /** The outcome of a change. */
-export const CHANGE: AnswerShapes = one(
+export const CHANGE_RESPONSE: ResponseSpecs = singleResponse(
   "The state of the change",
   v.looseObject({
     id: TEXT,
@@ -457,20 +475,23 @@ export const CHANGE: AnswerShapes = one(
 
 const SQL_STATE = v.looseObject({ raft_index: COUNT, state: TEXT });
 /** The state of replicated statements after submission. */
-export const SQL_SUBMITTED: AnswerShapes = one(
+export const SQL_SUBMITTED_RESPONSE: ResponseSpecs = singleResponse(
   "The statements are in the log",
   SQL_STATE,
   201,
 );
 /** The state of replicated statements that were submitted earlier. */
-export const SQL_OPERATION: AnswerShapes = one(
+export const SQL_OPERATION_RESPONSE: ResponseSpecs = singleResponse(
   "The state of the statements",
   SQL_STATE,
 );
 /** The extension that was installed. */
-export const EXTENSION: AnswerShapes = one(
+export const EXTENSION_RESPONSE: ResponseSpecs = singleResponse(
   "The extension is installed",
   v.looseObject({ database: TEXT, action: TEXT, form: TEXT, version: TEXT }),
 );
 /** A router's state and statistics. */
-export const ROUTER: AnswerShapes = one("The router of this node", ANY_OBJECT);
+export const ROUTER_RESPONSE: ResponseSpecs = singleResponse(
+  "The router of this node",
+  ANY_OBJECT,
+);

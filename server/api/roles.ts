@@ -1,5 +1,5 @@
 import { currentPrimary } from "../../pg/cluster/mod.ts";
-import { jsonAnswer, type Route } from "../http/mod.ts";
+import { jsonResponse, type Route } from "../http/mod.ts";
 import { postgresStatus } from "../postgres/mod.ts";
 import type { NodeContext } from "./context.ts";
 import * as answers from "./responses.ts";
@@ -15,10 +15,10 @@ export function roleRoutes(context: NodeContext): Route[] {
     path,
     access: "open",
     summary,
-    answers: answers.ROLE,
+    answers: answers.ROLE_RESPONSE,
     handle: () => {
       const isSo = holds(context);
-      return jsonAnswer({ ok: isSo }, isSo ? 200 : 503);
+      return jsonResponse({ ok: isSo }, isSo ? 200 : 503);
     },
   });
   return [
@@ -52,7 +52,7 @@ function isReplica({ id, ha, machine }: NodeContext): boolean {
   const own = ha();
   const member = machine.cluster().members.get(id);
   if (own === null || !member || member.maintenance) return false;
-  const report = own.watch.report(id);
+  const report = own.reports.report(id);
   return !member.tags.noloadbalance && report?.state === "streaming" &&
     report.loginsRefused === undefined;
 }

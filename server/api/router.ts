@@ -1,7 +1,7 @@
 import { messageOf } from "../../base/mod.ts";
-import { type Answer, jsonAnswer, type Route } from "../http/mod.ts";
+import { jsonResponse, type Route, type RouteResponse } from "../http/mod.ts";
 import { Problem } from "../request/mod.ts";
-import { type LoopStats, type Router, routerToJson } from "../router/mod.ts";
+import { type Router, type RouterStats, routerToJson } from "../router/mod.ts";
 import type { NodeContext } from "./context.ts";
 import { defineRoute, EMPTY_BODY } from "./define_route.ts";
 import * as answers from "./responses.ts";
@@ -15,8 +15,9 @@ export function routerRoutes(context: NodeContext): Route[] {
       access: "operate",
       summary,
       body: EMPTY_BODY,
-      answers: answers.ROUTER,
-      handle: () => answer(context, (router) => router.setDrained(isDrained)),
+      answers: answers.ROUTER_RESPONSE,
+      handle: () =>
+        queryRouter(context, (router) => router.setDrained(isDrained)),
     });
   return [
     defineRoute({
@@ -24,18 +25,18 @@ export function routerRoutes(context: NodeContext): Route[] {
       path: "/v1/router",
       access: "read",
       summary: "The state and statistics of this node's router",
-      answers: answers.ROUTER,
-      handle: () => answer(context, (router) => router.stats()),
+      answers: answers.ROUTER_RESPONSE,
+      handle: () => queryRouter(context, (router) => router.stats()),
     }),
     drain("/v1/router/drain", "Take no new sessions on this node", true),
     drain("/v1/router/resume", "Take sessions on this node again", false),
   ];
 }
 
-async function answer(
+async function queryRouter(
   { router }: NodeContext,
-  ask: (router: Router) => Promise<LoopStats>,
-): Promise<Answer> {
+  ask: (router: Router) => Promise<RouterStats>,
+): Promise<RouteResponse> {
   const own = router();
   if (!own) {
     throw new Problem(
@@ -44,7 +45,7 @@ async function answer(
     );
   }
   try {
-    return jsonAnswer(routerToJson(await ask(own)));
+    return jsonResponse(routerToJson(await ask(own)));
   } catch (error) {
     throw new Problem("busy", messageOf(error));
   }

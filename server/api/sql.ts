@@ -1,18 +1,23 @@
 import * as v from "valibot";
-import { type Answer, type Call, jsonAnswer, type Route } from "../http/mod.ts";
+import {
+  jsonResponse,
+  type Route,
+  type RouteCall,
+  type RouteResponse,
+} from "../http/mod.ts";
 import {
   CONTROL_DATABASE,
-  install,
-  operationAt,
+  encodeSubmission,
+  findSqlOperation,
+  installExtension,
   operationToJson,
-  submissionCommand,
   submissionIndex,
-  whenRun,
+  waitForSqlOperation,
 } from "../postgres/mod.ts";
 import { Problem } from "../request/mod.ts";
-import { type NodeContext, propose, requireMember } from "./context.ts";
-import { bodyOf, defineRoute, whole } from "./define_route.ts";
-import { readAs } from "./read_consistency.ts";
+import { type NodeContext, proposeForCall, requireMember } from "./context.ts";
+import { defineRoute, integerParameter, jsonBody } from "./define_route.ts";
+import { readWithConsistency } from "./read_consistency.ts";
 import * as answers from "./responses.ts";
 
 /** How long an operation is waited for. */
@@ -37,8 +42,8 @@ export function sqlRoutes(context: NodeContext): Route[] {
       path: "/v1/sql",
       access: "administer",
       summary: "Run statements once on the primary",
-      body: bodyOf(SQL_BODY),
-      answers: answers.SQL_SUBMITTED,
+      body: jsonBody(SQL_BODY),
+      answers: answers.SQL_SUBMITTED_RESPONSE,
       handle: ({ body }, call) => submit(context, body, call),
     }),
     defineRoute({
@@ -46,8 +51,10 @@ export function sqlRoutes(context: NodeContext): Route[] {
       path: "/v1/sql/:index",
       access: "administer",
       summary: "The outcome of submitted statements",
-      params: { index: whole("The Raft index of the statements", { min: 1 }) },
-      answers: answers.SQL_OPERATION,
+      params: {
+        index: integerParameter("The Raft index of the statements", { min: 1 }),
+      },
+      answers: answers.SQL_OPERATION_RESPONSE,
       handle: ({ params }) => read(context, params.index),
     }),
     defineRoute({
@@ -55,8 +62,8 @@ export function sqlRoutes(context: NodeContext): Route[] {
       path: "/v1/extension",
       access: "administer",
       summary: "Install the extension",
-      body: bodyOf(EXTENSION_BODY),
-      answers: answers.EXTENSION,
+      body: jsonBody(EXTENSION_BODY),
+      answers: answers.EXTENSION_RESPONSE,
       handle: ({ body }) => installHere(context, body.database),
     }),
   ];
@@ -65,26 +72,36 @@ export function sqlRoutes(context: NodeContext): Route[] {
 async function submit(
   context: NodeContext,
   body: v.InferOutput<typeof SQL_BODY>,
-  call: Call,
-): Promise<Answer> {
+  call: RouteCall,
+): Promise<RouteResponse> {
   requireMember(context);
   const role = body.role ?? context.superuser;
-  const data = submissionCommand({ ...body, role });
-  const index = submissionIndex(await propose(context, call, "sql", data));
+  const data = encodeSubmission({ ...body, role });
+  const index = submissionIndex(
+    await proposeForCall(context, call, "sql", data),
+  );
   const operation = body.wait
-    ? await whenRun(context, index, RUN_WAIT_MS, call.request.signal)
-    : operationAt(context, index);
-  if (operation) return jsonAnswer(operationToJson(operation), 201);
-  return jsonAnswer({ raft_index: index, state: "waiting" }, 201);
+    ? await waitForSqlOperation(
+      context,
+      index,
+      RUN_WAIT_MS,
+      call.request.signal,
+    )
+    : findSqlOperation(context, index);
+  if (operation) return jsonResponse(operationToJson(operation), 201);
+  return jsonResponse({ raft_index: index, state: "waiting" }, 201);
 }
 
-async function read(context: NodeContext, index: number): Promise<Answer> {
-  const operation = await readAs(
+async function read(
+  context: NodeContext,
+  index: number,
+): Promise<RouteResponse> {
+  const operation = await readWithConsistency(
     context,
     false,
-    () => operationAt(context, index),
+    () => findSqlOperation(context, index),
   );
-  if (operation) return jsonAnswer(operationToJson(operation));
+  if (operation) return jsonResponse(operationToJson(operation));
   throw new Problem(
     "not_found",
     `There is no operation ${index}, or its result is no longer kept`,
@@ -94,11 +111,14 @@ async function read(context: NodeContext, index: number): Promise<Answer> {
 async function installHere(
   context: NodeContext,
   database: string,
-): Promise<Answer> {
+): Promise<RouteResponse> {
   const instance = context.instance();
   if (!instance) {
     throw new Problem("conflict", "This node has no PostgreSQL");
   }
-  const { files, action, form, version } = await install(instance, database);
-  return jsonAnswer({ database, action, form, version, files });
+  const { files, action, form, version } = await installExtension(
+    instance,
+    database,
+  );
+  return jsonResponse({ database, action, form, version, files });
 }

@@ -1,7 +1,12 @@
 import { createHash, randomBytes } from "node:crypto";
 import * as v from "valibot";
-import { type Answer, type Call, jsonAnswer, type Route } from "../http/mod.ts";
-import { type CallEnd, Problem, RIGHTS } from "../request/mod.ts";
+import {
+  jsonResponse,
+  type Route,
+  type RouteCall,
+  type RouteResponse,
+} from "../http/mod.ts";
+import { type CallDeadline, Problem, RIGHTS } from "../request/mod.ts";
 import {
   commonProtocol,
   encodeTokenCommand,
@@ -12,22 +17,22 @@ import {
   proposeStep,
   type TokenResult,
 } from "../state/mod.ts";
-import { type NodeContext, propose, proposePart } from "./context.ts";
-import { anyText, bodyOf, defineRoute } from "./define_route.ts";
-import { readAs } from "./read_consistency.ts";
+import { type NodeContext, proposeForCall, proposePart } from "./context.ts";
+import { defineRoute, jsonBody, stringParameter } from "./define_route.ts";
+import { readWithConsistency } from "./read_consistency.ts";
 import * as answers from "./responses.ts";
 
 const TOKEN_BYTES = 32;
 /** The prefix makes a leaked token recognizable. */
 const TOKEN_PREFIX = "pgraft_";
 /** A hundred years, so that every expiry is a valid date. */
-const MAX_LIFE_MS = 36_500 * 86_400_000;
+const MAX_LIFETIME_MS = 36_500 * 86_400_000;
 
 const CREATE_BODY = v.strictObject({
   name: v.string(),
   right: v.picklist(RIGHTS),
   expires_in_ms: v.optional(
-    v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(MAX_LIFE_MS)),
+    v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(MAX_LIFETIME_MS)),
   ),
 });
 
@@ -39,8 +44,8 @@ export function tokenRoutes(context: NodeContext): Route[] {
       path: "/v1/tokens",
       access: "administer",
       summary: "Create an API token",
-      body: bodyOf(CREATE_BODY),
-      answers: answers.TOKEN_MADE,
+      body: jsonBody(CREATE_BODY),
+      answers: answers.TOKEN_CREATED_RESPONSE,
       handle: ({ body }, { end }) => create(context, body, end),
     }),
     defineRoute({
@@ -48,7 +53,7 @@ export function tokenRoutes(context: NodeContext): Route[] {
       path: "/v1/tokens",
       access: "administer",
       summary: "List the tokens and their rights",
-      answers: answers.TOKENS,
+      answers: answers.TOKENS_RESPONSE,
       handle: () => list(context),
     }),
     defineRoute({
@@ -56,8 +61,8 @@ export function tokenRoutes(context: NodeContext): Route[] {
       path: "/v1/tokens/:name",
       access: "administer",
       summary: "Revoke a token",
-      params: { name: anyText("The token's name") },
-      answers: answers.TOKEN_REVOKED,
+      params: { name: stringParameter("The token's name") },
+      answers: answers.TOKEN_REVOKED_RESPONSE,
       handle: ({ params }, call) => revoke(context, params.name, call),
     }),
   ];
@@ -66,15 +71,15 @@ export function tokenRoutes(context: NodeContext): Route[] {
 async function create(
   context: NodeContext,
   { name, right, expires_in_ms: lifeMs }: v.InferOutput<typeof CREATE_BODY>,
-  end: CallEnd,
-): Promise<Answer> {
+  end: CallDeadline,
+): Promise<RouteResponse> {
   if (!isTokenName(name)) {
     throw new Problem(
       "bad_request",
       "name: it must be 1 to 63 letters, digits, dots and hyphens, and begin with a letter or digit",
     );
   }
-  await requireKnown(context);
+  await requireTokenSupport(context);
   const secret = TOKEN_PREFIX + randomBytes(TOKEN_BYTES).toString("base64url");
   const createdAtMs = Date.now();
   const token: NamedToken = {
@@ -91,23 +96,27 @@ async function create(
     await proposeStep(commit, { part: "tokens", data }, end),
   );
   if (result.kind === "refused") throw new Problem("conflict", result.why);
-  return jsonAnswer({ ...tokenToJson(token), token: secret }, 201);
+  return jsonResponse({ ...tokenToJson(token), token: secret }, 201);
 }
 
-async function list(context: NodeContext): Promise<Answer> {
-  const table = await readAs(context, false, () => context.machine.tokens());
-  return jsonAnswer({ tokens: [...table.values()].map(tokenToJson) });
+async function list(context: NodeContext): Promise<RouteResponse> {
+  const table = await readWithConsistency(
+    context,
+    false,
+    () => context.machine.tokens(),
+  );
+  return jsonResponse({ tokens: [...table.values()].map(tokenToJson) });
 }
 
 async function revoke(
   context: NodeContext,
   name: string,
-  call: Call,
-): Promise<Answer> {
-  await requireKnown(context);
+  call: RouteCall,
+): Promise<RouteResponse> {
+  await requireTokenSupport(context);
   const data = encodeTokenCommand({ type: "revoke", name });
-  const result = resultOf(await propose(context, call, "tokens", data));
-  if (result.kind === "done") return jsonAnswer({ name, revoked: true });
+  const result = resultOf(await proposeForCall(context, call, "tokens", data));
+  if (result.kind === "done") return jsonResponse({ name, revoked: true });
   throw new Problem("not_found", `There is no token "${name}"`);
 }
 
@@ -115,13 +124,17 @@ function resultOf(bytes: Uint8Array): TokenResult {
   return JSON.parse(new TextDecoder().decode(bytes));
 }
 
-async function requireKnown(context: NodeContext): Promise<void> {
+async function requireTokenSupport(context: NodeContext): Promise<void> {
   const { machine, raft } = context;
-  const isKnown = await readAs(context, false, () =>
-    mayChangeTokens(
-      machine.tokens(),
-      commonProtocol(machine.members(), raft.status().members),
-    ));
+  const isKnown = await readWithConsistency(
+    context,
+    false,
+    () =>
+      mayChangeTokens(
+        machine.tokens(),
+        commonProtocol(machine.members(), raft.status().members),
+      ),
+  );
   if (isKnown) return;
   throw new Problem(
     "conflict",

@@ -1,12 +1,12 @@
 import { assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import {
-  type Answer,
-  type TestNode,
+  type ApiTestNode,
+  type ApiTestResponse,
   withNode,
 } from "../../testing/server/api/api_kit.ts";
 
 async function create(
-  { ask }: TestNode,
+  { ask }: ApiTestNode,
   name: string,
   right: string,
   more: Readonly<Record<string, unknown>> = {},
@@ -18,10 +18,10 @@ async function create(
 }
 
 async function askWith(
-  { ask }: TestNode,
+  { ask }: ApiTestNode,
   token: string,
   line: string,
-): Promise<Answer> {
+): Promise<ApiTestResponse> {
   const [method = "", path = ""] = line.split(" ");
   const headers = { authorization: `Bearer ${token}` };
   return await ask(method, path, method === "GET" ? undefined : {}, headers);

@@ -6,13 +6,18 @@ import {
   prefixRange,
   textToByteString,
 } from "../../raft/machines/mod.ts";
-import type { Answer, Call, Route } from "../http/mod.ts";
+import type { Route, RouteCall, RouteResponse } from "../http/mod.ts";
 import { Problem } from "../request/mod.ts";
 import { type NodeContext, requireMember } from "./context.ts";
-import { anyText, defineRoute, wholeOr, yesOrNo } from "./define_route.ts";
-import { wholeNumber } from "./input.ts";
-import { recordToJson } from "./kv.ts";
-import { readAs } from "./read_consistency.ts";
+import {
+  booleanParameter,
+  defineRoute,
+  optionalIntegerParameter,
+  stringParameter,
+} from "./define_route.ts";
+import { parseIntegerParameter } from "./input.ts";
+import { kvRecordToJson } from "./kv.ts";
+import { readWithConsistency } from "./read_consistency.ts";
 import type { WatchEnd, WatchFormat, WatchHub } from "./watch_hub.ts";
 
 /** The delay before a client reconnects. */
@@ -27,14 +32,16 @@ export function watchRoutes(context: NodeContext, hub: WatchHub): Route[] {
       access: "read",
       summary: "Watch keys by server-sent events, from a revision",
       query: {
-        prefix: anyText("The key prefix"),
-        key: anyText("A single key to watch"),
-        from: wholeOr(
+        prefix: stringParameter("The key prefix"),
+        key: stringParameter("A single key to watch"),
+        from: optionalIntegerParameter(
           null,
           "The first revision; the next one if omitted. The Last-Event-ID header names the revision before it and takes precedence",
           { min: 1 },
         ),
-        previous: yesOrNo("Include the previous value of each changed key"),
+        previous: booleanParameter(
+          "Include the previous value of each changed key",
+        ),
       },
       answers: {
         200: {
@@ -57,8 +64,8 @@ async function watch(
     readonly from: number | null;
     readonly previous: boolean;
   },
-  { request }: Call,
-): Promise<Answer> {
+  { request }: RouteCall,
+): Promise<RouteResponse> {
   if (prefix !== "" && key !== "") {
     throw new Problem(
       "bad_request",
@@ -71,8 +78,8 @@ async function watch(
   const known = request.headers.get("last-event-id");
   const after = known === null
     ? from === null ? null : from - 1
-    : wholeNumber("Last-Event-ID", known);
-  const start = await startOf(context, after);
+    : parseIntegerParameter("Last-Event-ID", known);
+  const start = await resolveWatchStart(context, after);
   if (start.kind === "compacted") throw compactedProblem(start.oldest);
   const stream = hub.watch<ServerSentEventMessage>({
     ...range,
@@ -100,14 +107,18 @@ export type WatchStart =
  * @param after The last revision that the watcher has; null for the current one. That is read linearizably, so the
  * watch misses no later change and reports none that was acknowledged before the call.
  */
-export async function startOf(
+export async function resolveWatchStart(
   context: NodeContext,
   after: number | null,
 ): Promise<WatchStart> {
   requireMember(context);
   const { kv } = context.machine;
   if (after === null) {
-    const revision = await readAs(context, false, () => kv.revision());
+    const revision = await readWithConsistency(
+      context,
+      false,
+      () => kv.revision(),
+    );
     return { kind: "after", after: revision };
   }
   const oldest = kv.oldestRevision();
@@ -155,13 +166,13 @@ function changeToJson(
   { after, before }: KvChange,
   withPrevious: boolean,
 ): Record<string, unknown> {
-  const { key, key_base64, ...record } = recordToJson(after);
+  const { key, key_base64, ...record } = kvRecordToJson(after);
   const name = key === undefined ? { key_base64 } : { key };
   const change = after.version === 0
     ? { type: "delete", ...name, mod_revision: after.modRevision }
     : { type: "put", ...name, ...record };
   if (!withPrevious) return change;
-  return { ...change, previous: before ? recordToJson(before) : null };
+  return { ...change, previous: before ? kvRecordToJson(before) : null };
 }
 
 /** The event has no ID, so a reconnecting client sends the last revision that it received. */

@@ -40,7 +40,7 @@ export interface WatchFormat<T> {
 }
 
 /** The options of one watch. */
-export interface WatchOptions<T> extends KvRange {
+export interface KeyWatchOptions<T> extends KvRange {
   /** The last revision that the watcher knows. */
   readonly after: number;
   readonly format: WatchFormat<T>;
@@ -60,7 +60,7 @@ export interface WatcherView {
 /** Serves watchers. Each is only a cursor into the store's history, without a queue. */
 export interface WatchHub {
   /** Begins a watch. */
-  watch<T>(options: WatchOptions<T>): ReadableStream<T>;
+  watch<T>(options: KeyWatchOptions<T>): ReadableStream<T>;
   /** The number of watchers. */
   size(): number;
   /** All watchers, oldest first. */
@@ -69,18 +69,18 @@ export interface WatchHub {
 
 interface Watcher {
   /** Checks for changes, and ends the watch if they were compacted. */
-  look(): void;
+  poll(): void;
   /** Triggers a progress notification. */
   tick(): void;
   readonly at: WatcherView;
 }
 
-interface Hub {
+interface WatchHubState {
   readonly context: WatchContext;
   readonly watchers: Set<Watcher>;
   nextId: number;
   /** Stops listening for changes; null while there are no watchers. */
-  forget: (() => void) | null;
+  unsubscribe: (() => void) | null;
 }
 
 /**
@@ -89,7 +89,12 @@ interface Hub {
  * @param context The node.
  */
 export function createWatchHub(context: WatchContext): WatchHub {
-  const hub: Hub = { context, watchers: new Set(), nextId: 1, forget: null };
+  const hub: WatchHubState = {
+    context,
+    watchers: new Set(),
+    nextId: 1,
+    unsubscribe: null,
+  };
   return {
     size: () => hub.watchers.size,
     list: () => [...hub.watchers].map(({ at }) => ({ ...at })),
@@ -106,23 +111,23 @@ export function createWatchHub(context: WatchContext): WatchHub {
   };
 }
 
-function enlist(hub: Hub, watcher: Watcher): void {
+function addWatcher(hub: WatchHubState, watcher: Watcher): void {
   hub.watchers.add(watcher);
-  hub.forget ??= listen(hub);
+  hub.unsubscribe ??= listen(hub);
 }
 
-function dismiss(hub: Hub, watcher: Watcher): void {
+function removeWatcher(hub: WatchHubState, watcher: Watcher): void {
   hub.watchers.delete(watcher);
   if (hub.watchers.size > 0) return;
-  hub.forget?.();
-  hub.forget = null;
+  hub.unsubscribe?.();
+  hub.unsubscribe = null;
 }
 
-function listen({ context, watchers }: Hub): () => void {
+function listen({ context, watchers }: WatchHubState): () => void {
   const { raft, machine, stopSignal } = context;
   let last = machine.kv.revision();
   const all = (): void => {
-    for (const watcher of [...watchers]) watcher.look();
+    for (const watcher of [...watchers]) watcher.poll();
   };
   const forget = raft.onChange(() => {
     const revision = machine.kv.revision();
@@ -142,7 +147,10 @@ function listen({ context, watchers }: Hub): () => void {
 }
 
 /** Creates a pull stream: changes are looked up only when the client reads. */
-function createWatch<T>(hub: Hub, options: WatchOptions<T>): ReadableStream<T> {
+function createWatch<T>(
+  hub: WatchHubState,
+  options: KeyWatchOptions<T>,
+): ReadableStream<T> {
   const { format, signal } = options;
   const at = { id: hub.nextId++, told: 0, through: options.after };
   const bell = createBell();
@@ -150,29 +158,28 @@ function createWatch<T>(hub: Hub, options: WatchOptions<T>): ReadableStream<T> {
   let isEnded = false;
   let controller: ReadableStreamDefaultController<T> | null = null;
   const watcher: Watcher = {
-    look(): void {
+    poll(): void {
       // End the watch now. A client that is not reading would otherwise notice only on its next read.
-      const end = endOf(hub, at.through);
+      const end = endReasonOf(hub, at.through);
       if (end) finish(end);
       bell.ring();
     },
     tick(): void {
       isDue = true;
-      watcher.look();
+      watcher.poll();
     },
     at,
   };
   const leave = (): void => {
     isEnded = true;
     bell.ring();
-    dismiss(hub, watcher);
+    removeWatcher(hub, watcher);
     signal.removeEventListener("abort", abandon);
   };
   const finish = (end: WatchEnd): void => {
     if (isEnded) return;
     controller?.enqueue(format.ended(end));
-    controller?.close();
-    leave();
+    abandon();
   };
   const abandon = (): void => {
     if (isEnded) return;
@@ -180,11 +187,9 @@ function createWatch<T>(hub: Hub, options: WatchOptions<T>): ReadableStream<T> {
     leave();
   };
 
-  async function pull(
-    out: ReadableStreamDefaultController<T>,
-  ): Promise<void> {
+  async function pull(out: ReadableStreamDefaultController<T>): Promise<void> {
     while (!isEnded) {
-      const { chunks, through, end } = tellNext(hub, options, at.through);
+      const { chunks, through, end } = nextBatch(hub, options, at.through);
       if (end) return finish(end);
       at.through = through;
       at.told += chunks.length;
@@ -202,11 +207,11 @@ function createWatch<T>(hub: Hub, options: WatchOptions<T>): ReadableStream<T> {
   return new ReadableStream<T>({
     start(out): void {
       controller = out;
-      enlist(hub, watcher);
+      addWatcher(hub, watcher);
       signal.addEventListener("abort", abandon);
       out.enqueue(format.started(at.through));
       if (signal.aborted) abandon();
-      else watcher.look();
+      else watcher.poll();
     },
     pull,
     cancel: leave,
@@ -214,25 +219,28 @@ function createWatch<T>(hub: Hub, options: WatchOptions<T>): ReadableStream<T> {
 }
 
 /** Why a watch at revision `through` must end; null if it can continue. */
-function endOf({ context }: Hub, through: number): WatchEnd | null {
+function endReasonOf(
+  { context }: WatchHubState,
+  through: number,
+): WatchEnd | null {
   const { stopSignal, stage, machine } = context;
   if (stopSignal.aborted || stage() === "removed") return { kind: "stopping" };
   const oldest = machine.kv.oldestRevision();
   return through + 1 < oldest ? { kind: "compacted", oldest } : null;
 }
 
-interface Told<T> {
+interface WatchBatch<T> {
   readonly chunks: readonly T[];
   readonly through: number;
   readonly end: WatchEnd | null;
 }
 
 /** Returns the next chunks. Skips filtered revisions until there is a chunk or the history ends. */
-function tellNext<T>(
-  { context: { machine: { kv } } }: Hub,
-  { key, rangeEnd, format }: WatchOptions<T>,
+function nextBatch<T>(
+  { context: { machine: { kv } } }: WatchHubState,
+  { key, rangeEnd, format }: KeyWatchOptions<T>,
   after: number,
-): Told<T> {
+): WatchBatch<T> {
   let through = after;
   while (true) {
     const next = kv.changes({ key, rangeEnd, after: through });

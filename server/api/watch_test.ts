@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import {
-  type Json,
-  type TestNode,
+  type ApiTestNode,
+  type TestJson,
   withNode,
 } from "../../testing/server/api/api_kit.ts";
 
@@ -9,7 +9,7 @@ import {
 interface Event {
   readonly event: string;
   readonly id: string | null;
-  readonly data: Json;
+  readonly data: TestJson;
 }
 
 /** A stream of a node's, read part by part; ended at the end of its scope. */
@@ -21,7 +21,7 @@ interface Stream extends AsyncDisposable {
 }
 
 async function open(
-  node: TestNode,
+  node: ApiTestNode,
   path: string,
   separator: string,
   init: RequestInit = {},
@@ -73,7 +73,7 @@ function eventOf(text: string): Event {
 }
 
 function watch(
-  node: TestNode,
+  node: ApiTestNode,
   query: string,
   headers: Record<string, string> = {},
 ): Promise<Stream> {
@@ -224,7 +224,7 @@ Deno.test("malformed watches are refused, and name their field", () =>
     }
   }));
 
-function etcdWatch(node: TestNode, create: Json): Promise<Stream> {
+function etcdWatch(node: ApiTestNode, create: TestJson): Promise<Stream> {
   const body = JSON.stringify({ create_request: create });
   return open(node, "/v3/watch", "\n", { method: "POST", body });
 }

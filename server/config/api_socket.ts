@@ -1,10 +1,14 @@
-import { type ReadFile, readFileLayer } from "./config_file.ts";
-import { settleSocket } from "./derive.ts";
+import { type ConfigFileReader, readFileLayer } from "./config_file.ts";
+import { resolveApiSocket } from "./derive.ts";
 import { type Environment, readEnvironment } from "./environment.ts";
 import { DEFAULT_CONFIG_FILE } from "./load.ts";
-import { formatProblem } from "./origin.ts";
-import { collectGiven } from "./raw_settings.ts";
-import { settle, type Settling, valueOf } from "./resolve_values.ts";
+import { formatConfigProblem } from "./origin.ts";
+import { collectRawSettings } from "./raw_settings.ts";
+import {
+  type ResolveContext,
+  resolvedValueOf,
+  resolveValue,
+} from "./resolve_values.ts";
 import { settingOf } from "./setting_names.ts";
 import { API_SETTINGS, NODE_SETTINGS } from "./settings.ts";
 
@@ -13,7 +17,7 @@ export interface ApiSocketOptions {
   /** The node's configuration file; null for the default file. */
   readonly file: string | null;
   readonly env: Environment;
-  readonly readFile: ReadFile;
+  readonly readFile: ConfigFileReader;
 }
 
 /**
@@ -41,20 +45,20 @@ export async function findApiSocket(
     defaultPath: DEFAULT_CONFIG_FILE,
     readFile,
   });
-  const given = collectGiven([layer, readEnvironment(env)]);
-  const settling: Settling = {
+  const given = collectRawSettings([layer, readEnvironment(env)]);
+  const context: ResolveContext = {
     given: given.settings,
     values: new Map(),
     errors: [],
   };
   const { dataDir } = NODE_SETTINGS;
   const text = dataDir.default ?? "";
-  settle(settling, settingOf(dataDir), { text, from: null });
-  settleSocket(settling);
-  const path = valueOf(settling.values, API_SETTINGS.socket);
-  const wrong = [...layer.errors, ...settling.errors][0];
+  resolveValue(context, settingOf(dataDir), { text, from: null });
+  resolveApiSocket(context);
+  const path = resolvedValueOf(context.values, API_SETTINGS.socket);
+  const wrong = [...layer.errors, ...context.errors][0];
   if (path !== undefined && wrong === undefined) return path;
   throw new Error(
-    wrong === undefined ? "There is no api.socket" : formatProblem(wrong),
+    wrong === undefined ? "There is no api.socket" : formatConfigProblem(wrong),
   );
 }

@@ -1,10 +1,18 @@
-import { nearest } from "../../base/mod.ts";
-import type { Assignment, ConfigProblem, Layer } from "./origin.ts";
-import { lookUpName, type NameTarget, SETTINGS } from "./setting_names.ts";
+import { findNearestWord } from "../../base/mod.ts";
+import type {
+  ConfigLayer,
+  ConfigProblem,
+  SettingAssignment,
+} from "./origin.ts";
+import {
+  KNOWN_SETTINGS,
+  lookUpSettingName,
+  type NameTarget,
+} from "./setting_names.ts";
 import { BOOLEAN_TYPE } from "./value_types.ts";
 
 /** The settings from the command line. */
-export interface ArgumentsLayer extends Layer {
+export interface ArgumentsLayer extends ConfigLayer {
   /** The file of `--config`, or null. */
   readonly configFile: string | null;
 }
@@ -17,9 +25,9 @@ const SHORT_FLAGS: ReadonlyMap<string, string> = new Map([
   ["-D", "--daemonize"],
 ]);
 
-interface Reading {
+interface ArgumentParser {
   readonly rest: string[];
-  readonly assignments: Assignment[];
+  readonly assignments: SettingAssignment[];
   readonly errors: ConfigProblem[];
   configFile: string | null;
 }
@@ -40,7 +48,7 @@ function splitFlag(argument: string): Flag {
 }
 
 function nameOfFlag(flag: string): string {
-  const setting = SETTINGS.find((known) => known.flag === flag);
+  const setting = KNOWN_SETTINGS.find((known) => known.flag === flag);
   return setting?.name ?? flag.slice(2).replaceAll("-", "_");
 }
 
@@ -49,52 +57,52 @@ function isBoolean(target: NameTarget): boolean {
 }
 
 /** Takes the flag's value: the text after `=`, or else the next argument unless that is a flag. */
-function takeValue(flag: Flag, reading: Reading): string | null {
+function takeValue(flag: Flag, parser: ArgumentParser): string | null {
   if (flag.inline !== null) return flag.inline;
-  const next = reading.rest[0];
+  const next = parser.rest[0];
   if (next === undefined || next.startsWith("-")) return null;
-  reading.rest.shift();
+  parser.rest.shift();
   return next;
 }
 
 /** A boolean flag alone means true; it takes the next argument only when that is a boolean. */
-function takeBoolean(flag: Flag, reading: Reading): string {
-  const next = reading.rest[0];
+function takeBoolean(flag: Flag, parser: ArgumentParser): string {
+  const next = parser.rest[0];
   const isValue = next !== undefined && BOOLEAN_TYPE.parse(next).ok;
   return flag.inline === null && !isValue
     ? "true"
-    : takeValue(flag, reading) ?? "true";
+    : takeValue(flag, parser) ?? "true";
 }
 
-function refuse(reading: Reading, flag: string, message: string): void {
-  reading.errors.push({ origin: { kind: "flag", flag }, message });
+function refuse(parser: ArgumentParser, flag: string, message: string): void {
+  parser.errors.push({ origin: { kind: "flag", flag }, message });
 }
 
-function readConfigFlag(flag: Flag, reading: Reading): void {
-  const path = takeValue(flag, reading);
+function readConfigFlag(flag: Flag, parser: ArgumentParser): void {
+  const path = takeValue(flag, parser);
   if (path === null || path === "") {
-    return refuse(reading, flag.name, "A file is missing after it");
+    return refuse(parser, flag.name, "A file is missing after it");
   }
-  if (reading.configFile !== null && reading.configFile !== path) {
+  if (parser.configFile !== null && parser.configFile !== path) {
     return refuse(
-      reading,
+      parser,
       flag.name,
-      `Both ${reading.configFile} and ${path} are given`,
+      `Both ${parser.configFile} and ${path} are given`,
     );
   }
-  reading.configFile = path;
+  parser.configFile = path;
 }
 
-function readSetFlag(flag: Flag, reading: Reading): void {
-  const pair = takeValue(flag, reading) ?? "";
+function readSetFlag(flag: Flag, parser: ArgumentParser): void {
+  const pair = takeValue(flag, parser) ?? "";
   const equals = pair.indexOf("=");
   if (equals <= 0) {
-    return refuse(reading, flag.name, "The flag needs section.key=value");
+    return refuse(parser, flag.name, "The flag needs section.key=value");
   }
   const name = pair.slice(0, equals).trim();
   const origin = { kind: "flag", flag: `${flag.name} ${name}` } as const;
   const key = name.slice(name.lastIndexOf(".") + 1);
-  reading.assignments.push({
+  parser.assignments.push({
     name,
     key,
     text: pair.slice(equals + 1).trim(),
@@ -106,34 +114,34 @@ function unknownFlag(flag: string): string {
   const known = [
     "--config",
     "--set",
-    ...SETTINGS.map((setting) => setting.flag),
+    ...KNOWN_SETTINGS.map((setting) => setting.flag),
   ];
-  const meant = nearest(flag, known);
+  const meant = findNearestWord(flag, known);
   return `There is no such flag${
     meant === null ? "" : `; did you mean ${meant}`
   }`;
 }
 
-function readSettingFlag(flag: Flag, reading: Reading): void {
+function readSettingFlag(flag: Flag, parser: ArgumentParser): void {
   const name = nameOfFlag(flag.name);
-  const target = lookUpName(name, name);
+  const target = lookUpSettingName(name, name);
   if (target === null || target.kind === "free") {
     // Skip the next argument: it is most likely the flag's value, not a second mistake.
-    takeValue(flag, reading);
-    return refuse(reading, flag.name, unknownFlag(flag.name));
+    takeValue(flag, parser);
+    return refuse(parser, flag.name, unknownFlag(flag.name));
   }
   const takes = isBoolean(target) ? takeBoolean : takeValue;
-  const text = takes(flag, reading);
+  const text = takes(flag, parser);
   if (text === null && target.kind === "setting") {
     const { allowed } = target.setting.row.type;
     return refuse(
-      reading,
+      parser,
       flag.name,
       `A value is missing after it; allowed: ${allowed}`,
     );
   }
   const origin = { kind: "flag", flag: flag.name } as const;
-  reading.assignments.push({
+  parser.assignments.push({
     name,
     key: name,
     text: (text ?? "").trim(),
@@ -141,14 +149,14 @@ function readSettingFlag(flag: Flag, reading: Reading): void {
   });
 }
 
-function readArgument(argument: string, reading: Reading): void {
+function readArgument(argument: string, parser: ArgumentParser): void {
   const flag = splitFlag(argument);
   if (!flag.name.startsWith("--") || flag.name === "--") {
-    return refuse(reading, argument, "No such argument is expected here");
+    return refuse(parser, argument, "No such argument is expected here");
   }
-  if (flag.name === "--config") return readConfigFlag(flag, reading);
-  if (flag.name === "--set") return readSetFlag(flag, reading);
-  readSettingFlag(flag, reading);
+  if (flag.name === "--config") return readConfigFlag(flag, parser);
+  if (flag.name === "--set") return readSetFlag(flag, parser);
+  readSettingFlag(flag, parser);
 }
 
 /**
@@ -159,17 +167,17 @@ function readArgument(argument: string, reading: Reading): void {
  * @returns The settings and errors found.
  */
 export function readArguments(args: readonly string[]): ArgumentsLayer {
-  const reading: Reading = {
+  const parser: ArgumentParser = {
     rest: [...args],
     assignments: [],
     errors: [],
     configFile: null,
   };
   for (;;) {
-    const argument = reading.rest.shift();
+    const argument = parser.rest.shift();
     if (argument === undefined) break;
-    readArgument(argument, reading);
+    readArgument(argument, parser);
   }
-  const { assignments, errors, configFile } = reading;
+  const { assignments, errors, configFile } = parser;
   return { assignments, errors, warnings: [], configFile };
 }

@@ -1,7 +1,7 @@
 import { FREE_SECTIONS } from "./free_sections.ts";
 import { configValue, type NodeConfig } from "./node_config.ts";
 import { freeEntries } from "./report.ts";
-import { SETTINGS } from "./setting_names.ts";
+import { KNOWN_SETTINGS } from "./setting_names.ts";
 
 /**
  * Lists the settings that differ between two configurations. Returns names only, because values may be secret.
@@ -14,7 +14,7 @@ export function changedSettings(
   before: NodeConfig,
   after: NodeConfig,
 ): string[] {
-  const settings = SETTINGS.filter(({ section, property, row }) =>
+  const settings = KNOWN_SETTINGS.filter(({ section, property, row }) =>
     row.type.format(configValue(before, section, property)) !==
       row.type.format(configValue(after, section, property))
   ).map(({ name }) => name);

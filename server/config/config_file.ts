@@ -1,23 +1,23 @@
-import { howToRead, messageOf } from "../../base/mod.ts";
+import { explainReadPermission, messageOf } from "../../base/mod.ts";
 import { parseIni } from "./ini.ts";
-import type { Layer } from "./origin.ts";
+import type { ConfigLayer } from "./origin.ts";
 
 /** Reads a text file; null when there is none. Rejects when it cannot be read. */
-export type ReadFile = (path: string) => Promise<string | null>;
+export type ConfigFileReader = (path: string) => Promise<string | null>;
 
 /** A configuration is about a page long. A larger file was named by mistake. */
 const MAX_FILE_LENGTH = 1024 * 1024;
 
-const NOTHING: Layer = { assignments: [], errors: [], warnings: [] };
+const EMPTY_LAYER: ConfigLayer = { assignments: [], errors: [], warnings: [] };
 
-function failed(path: string, message: string): Layer {
+function failed(path: string, message: string): ConfigLayer {
   return {
-    ...NOTHING,
+    ...EMPTY_LAYER,
     errors: [{ origin: { kind: "file", path, line: 0 }, message }],
   };
 }
 
-function parseLayer(path: string, text: string): Layer {
+function parseLayer(path: string, text: string): ConfigLayer {
   const file = parseIni(text);
   return {
     assignments: file.entries.map(({ section, key, value, line }) => ({
@@ -40,7 +40,7 @@ export interface FileLayerOptions {
   readonly path: string | null;
   /** The file to use, if it exists, when `path` is null. */
   readonly defaultPath: string;
-  readonly readFile: ReadFile;
+  readonly readFile: ConfigFileReader;
 }
 
 /**
@@ -49,20 +49,22 @@ export interface FileLayerOptions {
  * @param options Which file, and how to read it.
  * @returns The file's settings; none if no file was named and the default file is missing.
  */
-export async function readFileLayer(options: FileLayerOptions): Promise<Layer> {
+export async function readFileLayer(
+  options: FileLayerOptions,
+): Promise<ConfigLayer> {
   const path = options.path ?? options.defaultPath;
   let text: string | null;
   try {
     text = await options.readFile(path);
   } catch (error) {
     const why = error instanceof Deno.errors.PermissionDenied
-      ? howToRead(path)
+      ? explainReadPermission(path)
       : messageOf(error);
     return failed(path, `The configuration cannot be read: ${why}`);
   }
   if (text === null) {
     return options.path === null
-      ? NOTHING
+      ? EMPTY_LAYER
       : failed(path, "There is no such file");
   }
   if (text.length > MAX_FILE_LENGTH) {

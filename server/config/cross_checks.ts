@@ -7,8 +7,8 @@ import {
   isUnspecified,
 } from "../../base/mod.ts";
 import { type ConfigProblem, formatOrigin } from "./origin.ts";
-import { type SettledValues, valueOf } from "./resolve_values.ts";
-import type { Setting } from "./setting_definition.ts";
+import { resolvedValueOf, type ResolvedValues } from "./resolve_values.ts";
+import type { SettingDefinition } from "./setting_definition.ts";
 import { settingOf } from "./setting_names.ts";
 import {
   API_SETTINGS,
@@ -24,8 +24,11 @@ import {
 const HEARTBEATS_PER_TIMEOUT = 3;
 
 /** Formats `section.key is value (origin)`. */
-function words(values: SettledValues, row: Setting<unknown>): string {
-  const value = valueOf(values, row);
+function describeSetting(
+  values: ResolvedValues,
+  row: SettingDefinition<unknown>,
+): string {
+  const value = resolvedValueOf(values, row);
   const settled = values.get(row);
   if (value === undefined || settled === undefined) return settingOf(row).name;
   const text = row.type.format(value);
@@ -34,47 +37,54 @@ function words(values: SettledValues, row: Setting<unknown>): string {
 }
 
 function problem(
-  values: SettledValues,
-  row: Setting<unknown>,
+  values: ResolvedValues,
+  row: SettingDefinition<unknown>,
   message: string,
 ): ConfigProblem {
   return { origin: values.get(row)?.origin ?? null, message };
 }
 
-function isWritten(values: SettledValues, row: Setting<unknown>): boolean {
+function isExplicit(
+  values: ResolvedValues,
+  row: SettingDefinition<unknown>,
+): boolean {
   const origin = values.get(row)?.origin;
   return origin !== undefined && origin.kind !== "default";
 }
 
-function checkTimes(values: SettledValues): ConfigProblem[] {
+function checkTimes(values: ResolvedValues): ConfigProblem[] {
   const heartbeat = RAFT_SETTINGS.heartbeatIntervalMs;
   const timeout = RAFT_SETTINGS.electionTimeoutMs;
-  const heartbeatMs = valueOf(values, heartbeat);
-  const timeoutMs = valueOf(values, timeout);
+  const heartbeatMs = resolvedValueOf(values, heartbeat);
+  const timeoutMs = resolvedValueOf(values, timeout);
   if (heartbeatMs === undefined || timeoutMs === undefined) return [];
   const leastMs = heartbeatMs * HEARTBEATS_PER_TIMEOUT;
   if (timeoutMs >= leastMs) return [];
-  const culprit = isWritten(values, timeout) ? timeout : heartbeat;
+  const culprit = isExplicit(values, timeout) ? timeout : heartbeat;
   return [problem(
     values,
     culprit,
-    `${words(values, timeout)} and ${words(values, heartbeat)}; ` +
+    `${describeSetting(values, timeout)} and ${
+      describeSetting(values, heartbeat)
+    }; ` +
       `allowed: an election timeout of at least ${HEARTBEATS_PER_TIMEOUT} heartbeats, ${
         formatDuration(leastMs)
       }`,
   )];
 }
 
-function checkFormation(values: SettledValues): ConfigProblem[] {
+function checkFormation(values: ResolvedValues): ConfigProblem[] {
   const { members, join } = CLUSTER_SETTINGS;
-  const founding = valueOf(values, members);
-  const peers = valueOf(values, join);
+  const founding = resolvedValueOf(values, members);
+  const peers = resolvedValueOf(values, join);
   if (founding === undefined || peers === undefined) return [];
   if (founding.length > 0 && peers.length > 0) {
     return [problem(
       values,
       join,
-      `${words(values, join)} and ${words(values, members)}; ` +
+      `${describeSetting(values, join)} and ${
+        describeSetting(values, members)
+      }; ` +
         `allowed: one of them, members for a node that founds the cluster, join for one that comes later`,
     )];
   }
@@ -87,34 +97,38 @@ function checkFormation(values: SettledValues): ConfigProblem[] {
   }];
 }
 
-function checkOwnMember(values: SettledValues): ConfigProblem[] {
-  const id = valueOf(values, NODE_SETTINGS.id);
-  const members = valueOf(values, CLUSTER_SETTINGS.members) ?? [];
+function checkOwnMember(values: ResolvedValues): ConfigProblem[] {
+  const id = resolvedValueOf(values, NODE_SETTINGS.id);
+  const members = resolvedValueOf(values, CLUSTER_SETTINGS.members) ?? [];
   if (id === undefined || members.length === 0) return [];
   const own = members.find((member) => member.id === id);
   if (own === undefined) {
     return [problem(
       values,
       CLUSTER_SETTINGS.members,
-      `${words(values, CLUSTER_SETTINGS.members)} without this node, ` +
+      `${
+        describeSetting(values, CLUSTER_SETTINGS.members)
+      } without this node, ` +
         `${
-          words(values, NODE_SETTINGS.id)
+          describeSetting(values, NODE_SETTINGS.id)
         }; add it, or set cluster.join instead`,
     )];
   }
-  const advertise = valueOf(values, RAFT_SETTINGS.advertise);
+  const advertise = resolvedValueOf(values, RAFT_SETTINGS.advertise);
   if (advertise === undefined) return [];
   if (formatHostPort(advertise) === formatHostPort(own.address)) return [];
   return [problem(
     values,
     RAFT_SETTINGS.advertise,
-    `${words(values, RAFT_SETTINGS.advertise)}, but cluster.members has ` +
+    `${
+      describeSetting(values, RAFT_SETTINGS.advertise)
+    }, but cluster.members has ` +
       `${id}@${formatHostPort(own.address)}; allowed: the same address in both`,
   )];
 }
 
 /** Why an address cannot be connected to, or null. HTTP addresses are used with `fetch`, which blocks some ports. */
-function whyNotReached(
+function unreachableReason(
   { host, port }: HostPort,
   isHttp: boolean,
 ): string | null {
@@ -122,34 +136,37 @@ function whyNotReached(
   return isHttp && isBlockedPort(port) ? "whose port HTTP clients block" : null;
 }
 
-function checkMemberAddresses(values: SettledValues): ConfigProblem[] {
-  const members = valueOf(values, CLUSTER_SETTINGS.members) ?? [];
-  const wrong = members.find(({ address }) => whyNotReached(address, true));
+function checkMemberAddresses(values: ResolvedValues): ConfigProblem[] {
+  const members = resolvedValueOf(values, CLUSTER_SETTINGS.members) ?? [];
+  const wrong = members.find(({ address }) => unreachableReason(address, true));
   if (wrong === undefined) return [];
   return [problem(
     values,
     CLUSTER_SETTINGS.members,
     `cluster.members has ${wrong.id}@${formatHostPort(wrong.address)}, ` +
       `${
-        whyNotReached(wrong.address, true)
+        unreachableReason(wrong.address, true)
       }; allowed: the address at which the peers reach the member`,
   )];
 }
 
-function checkAdvertised(values: SettledValues): ConfigProblem[] {
-  const members = valueOf(values, CLUSTER_SETTINGS.members) ?? [];
+function checkAdvertised(values: ResolvedValues): ConfigProblem[] {
+  const members = resolvedValueOf(values, CLUSTER_SETTINGS.members) ?? [];
   const rows = [
     RAFT_SETTINGS.advertise,
     API_SETTINGS.advertise,
     POSTGRESQL_SETTINGS.advertise,
   ];
   return rows.flatMap((row) => {
-    const address = valueOf(values, row);
+    const address = resolvedValueOf(values, row);
     if (address === undefined) return [];
-    const why = whyNotReached(address, row !== POSTGRESQL_SETTINGS.advertise);
+    const why = unreachableReason(
+      address,
+      row !== POSTGRESQL_SETTINGS.advertise,
+    );
     if (why === null) return [];
     const isFollowUp = isUnspecified(address.host) &&
-      row !== RAFT_SETTINGS.advertise && !isWritten(values, row);
+      row !== RAFT_SETTINGS.advertise && !isExplicit(values, row);
     // A bad address in cluster.members is reported by `checkMemberAddresses`.
     const isMember = members.some((member) =>
       formatHostPort(member.address) === formatHostPort(address)
@@ -158,7 +175,7 @@ function checkAdvertised(values: SettledValues): ConfigProblem[] {
     return [problem(
       values,
       row,
-      `${words(values, row)}, ${why}; set ${
+      `${describeSetting(values, row)}, ${why}; set ${
         settingOf(row).name
       } to the address at which others reach this node`,
     )];
@@ -166,24 +183,24 @@ function checkAdvertised(values: SettledValues): ConfigProblem[] {
 }
 
 /** How to create a valid secret. */
-const MAKE_SECRET =
+const SECRET_HINT =
   "openssl rand -hex 32, in a file of mode 600 that belongs to the user who runs pgraft";
 
 /** A node that bootstraps alone generates its secret. Every other node must be given the shared one. */
-function checkSecret(values: SettledValues): ConfigProblem[] {
+function checkSecret(values: ResolvedValues): ConfigProblem[] {
   const { secretFile, members, join } = CLUSTER_SETTINGS;
-  if (valueOf(values, secretFile) !== null) return [];
-  const joins = (valueOf(values, join) ?? []).length > 0;
-  const founders = (valueOf(values, members) ?? []).length;
+  if (resolvedValueOf(values, secretFile) !== null) return [];
+  const joins = (resolvedValueOf(values, join) ?? []).length > 0;
+  const founders = (resolvedValueOf(values, members) ?? []).length;
   // `checkFormation` reports when both or neither of members and join are set.
   if (joins === founders > 0 || founders === 1) return [];
   const isDefault = values.get(secretFile)?.origin.kind === "default";
   const missing = isDefault
     ? `cluster.secret_file is not set, nor is there ${secretFile.default}`
-    : words(values, secretFile);
+    : describeSetting(values, secretFile);
   const mend = joins
     ? "copy the secret of a member: its cluster.secret_file, or the file secret in its node.data_dir"
-    : `make one for all of them: ${MAKE_SECRET}`;
+    : `make one for all of them: ${SECRET_HINT}`;
   return [problem(
     values,
     isDefault ? joins ? join : members : secretFile,
@@ -192,11 +209,11 @@ function checkSecret(values: SettledValues): ConfigProblem[] {
 }
 
 interface Listener {
-  readonly row: Setting<unknown>;
+  readonly row: SettingDefinition<unknown>;
   readonly address: HostPort;
 }
 
-function listeners(values: SettledValues): Listener[] {
+function listeners(values: ResolvedValues): Listener[] {
   const rows = [
     RAFT_SETTINGS.listen,
     API_SETTINGS.listen,
@@ -206,7 +223,7 @@ function listeners(values: SettledValues): Listener[] {
     BRIDGE_SETTINGS.listen,
   ];
   return rows.flatMap((row) => {
-    const address = valueOf<HostPort | null>(values, row) ?? null;
+    const address = resolvedValueOf<HostPort | null>(values, row) ?? null;
     return address === null ? [] : [{ row, address }];
   });
 }
@@ -216,93 +233,98 @@ function collide(a: HostPort, b: HostPort): boolean {
     (a.host === b.host || isUnspecified(a.host) || isUnspecified(b.host));
 }
 
-function checkPorts(values: SettledValues): ConfigProblem[] {
+function checkPorts(values: ResolvedValues): ConfigProblem[] {
   const all = listeners(values);
   return all.flatMap((later, index) => {
     const earlier = all.slice(0, index).find((other) =>
       collide(other.address, later.address)
     );
     if (earlier === undefined) return [];
-    const culprit = isWritten(values, later.row) ? later.row : earlier.row;
+    const culprit = isExplicit(values, later.row) ? later.row : earlier.row;
     return [problem(
       values,
       culprit,
-      `${words(values, earlier.row)} and ` +
-        `${words(values, later.row)}; allowed: a port of its own for each`,
+      `${describeSetting(values, earlier.row)} and ` +
+        `${
+          describeSetting(values, later.row)
+        }; allowed: a port of its own for each`,
     )];
   });
 }
 
 /** Reports `row` if it is set and `needed` is not. */
-function needs(
-  values: SettledValues,
-  row: Setting<string | null>,
-  needed: Setting<string | null>,
+function checkDependency(
+  values: ResolvedValues,
+  row: SettingDefinition<string | null>,
+  needed: SettingDefinition<string | null>,
 ): ConfigProblem[] {
-  if ((valueOf(values, row) ?? null) === null) return [];
-  if (valueOf(values, needed) !== null) return [];
-  const message = `${words(values, row)}, but ${
+  if ((resolvedValueOf(values, row) ?? null) === null) return [];
+  if (resolvedValueOf(values, needed) !== null) return [];
+  const message = `${describeSetting(values, row)}, but ${
     settingOf(needed).name
   } is not set; set both or none`;
   return [problem(values, row, message)];
 }
 
-function checkApiTls(values: SettledValues): ConfigProblem[] {
+function checkApiTls(values: ResolvedValues): ConfigProblem[] {
   const { tlsCert, tlsKey, tlsCa, tlsVerifyClients } = API_SETTINGS;
   const problems = [
-    ...needs(values, tlsCert, tlsKey),
-    ...needs(values, tlsKey, tlsCert),
+    ...checkDependency(values, tlsCert, tlsKey),
+    ...checkDependency(values, tlsKey, tlsCert),
   ];
-  if (valueOf(values, tlsVerifyClients) !== true) return problems;
-  const missing = [tlsCert, tlsCa].find((row) => valueOf(values, row) === null);
+  if (resolvedValueOf(values, tlsVerifyClients) !== true) return problems;
+  const missing = [tlsCert, tlsCa].find((row) =>
+    resolvedValueOf(values, row) === null
+  );
   if (missing === undefined || problems.length > 0) return problems;
   return [problem(
     values,
     tlsVerifyClients,
-    `${words(values, tlsVerifyClients)}, but ${
+    `${describeSetting(values, tlsVerifyClients)}, but ${
       settingOf(missing).name
     } is not set; set it too`,
   )];
 }
 
 /** Loopback trust needs a loopback listener: forwarded remote clients could otherwise appear to be local. */
-function checkTrust(values: SettledValues): ConfigProblem[] {
+function checkTrust(values: ResolvedValues): ConfigProblem[] {
   const { listen, trustLoopback } = API_SETTINGS;
-  const address = valueOf(values, listen);
-  const isSafe = valueOf(values, trustLoopback) !== true ||
+  const address = resolvedValueOf(values, listen);
+  const isSafe = resolvedValueOf(values, trustLoopback) !== true ||
     address === undefined || isLoopback(address.host);
   if (isSafe) return [];
   return [problem(
     values,
     trustLoopback,
-    `${words(values, trustLoopback)} and ${
-      words(values, listen)
+    `${describeSetting(values, trustLoopback)} and ${
+      describeSetting(values, listen)
     }, which other machines reach; allowed: for trials on 127.0.0.1 only, so leave it out and use tokens`,
   )];
 }
 
-function checkApiFiles(values: SettledValues): ConfigProblem[] {
+function checkApiFiles(values: ResolvedValues): ConfigProblem[] {
   const { tokenFile, readTokenFile } = API_SETTINGS;
   const problems = [...checkTrust(values), ...checkApiTls(values)];
-  const token = valueOf(values, tokenFile) ?? null;
-  const readToken = valueOf(values, readTokenFile) ?? null;
+  const token = resolvedValueOf(values, tokenFile) ?? null;
+  const readToken = resolvedValueOf(values, readTokenFile) ?? null;
   if (readToken !== null && token === null) {
     problems.push(problem(
       values,
       readTokenFile,
       `${
-        words(values, readTokenFile)
+        describeSetting(values, readTokenFile)
       }, but api.token_file is not set; set it too`,
     ));
   }
-  const bridge = valueOf<HostPort | null>(values, BRIDGE_SETTINGS.listen) ??
-    null;
+  const bridge =
+    resolvedValueOf<HostPort | null>(values, BRIDGE_SETTINGS.listen) ??
+      null;
   if (bridge !== null && token === null) {
     problems.push(problem(
       values,
       BRIDGE_SETTINGS.listen,
       `${
-        words(values, BRIDGE_SETTINGS.listen)
+        describeSetting(values, BRIDGE_SETTINGS.listen)
       }, but api.token_file is not set, whose token is the password there; set it too`,
     ));
   }
@@ -310,7 +332,9 @@ function checkApiFiles(values: SettledValues): ConfigProblem[] {
     problems.push(problem(
       values,
       readTokenFile,
-      `${words(values, readTokenFile)}, the same as api.token_file; ` +
+      `${
+        describeSetting(values, readTokenFile)
+      }, the same as api.token_file; ` +
         "allowed: a file of its own, or the read token would allow changes too",
     ));
   }
@@ -318,73 +342,79 @@ function checkApiFiles(values: SettledValues): ConfigProblem[] {
 }
 
 /** The SQL listener has no TLS, so an administrator's traffic must stay on loopback. */
-function checkBridge(values: SettledValues): ConfigProblem[] {
+function checkBridge(values: ResolvedValues): ConfigProblem[] {
   const { listen } = BRIDGE_SETTINGS;
-  const address = valueOf<HostPort | null>(values, listen) ?? null;
+  const address = resolvedValueOf<HostPort | null>(values, listen) ?? null;
   if (address === null || isLoopback(address.host)) return [];
   return [problem(
     values,
     listen,
     `${
-      words(values, listen)
+      describeSetting(values, listen)
     }, which other machines reach, and there is no TLS; allowed: an address ` +
       "of loopback, which others reach through a tunnel such as that of ssh",
   )];
 }
 
-function checkPeerTls(values: SettledValues): ConfigProblem[] {
+function checkPeerTls(values: ResolvedValues): ConfigProblem[] {
   const { tlsCert, tlsOptional } = RAFT_SETTINGS;
-  const problems = checkAllThree(values, RAFT_SETTINGS);
-  const isAlone = valueOf(values, tlsOptional) === true &&
-    valueOf(values, tlsCert) === null;
+  const problems = checkTlsFiles(values, RAFT_SETTINGS);
+  const isAlone = resolvedValueOf(values, tlsOptional) === true &&
+    resolvedValueOf(values, tlsCert) === null;
   if (!isAlone || problems.length > 0) return problems;
   return [problem(
     values,
     tlsOptional,
     `${
-      words(values, tlsOptional)
+      describeSetting(values, tlsOptional)
     }, but raft.tls_cert is not set; set tls_cert, tls_key and tls_ca too, or leave it out`,
   )];
 }
 
-function checkServerTls(values: SettledValues): ConfigProblem[] {
-  return checkAllThree(values, POSTGRESQL_SETTINGS);
+function checkServerTls(values: ResolvedValues): ConfigProblem[] {
+  return checkTlsFiles(values, POSTGRESQL_SETTINGS);
 }
 
-function checkAllThree(
-  values: SettledValues,
+function checkTlsFiles(
+  values: ResolvedValues,
   { tlsCert, tlsKey, tlsCa }:
     | typeof RAFT_SETTINGS
     | typeof POSTGRESQL_SETTINGS,
 ): ConfigProblem[] {
   const rows = [tlsCert, tlsKey, tlsCa];
-  const given = rows.find((row) => (valueOf(values, row) ?? null) !== null);
-  const missing = rows.filter((row) => valueOf(values, row) === null);
+  const given = rows.find((row) =>
+    (resolvedValueOf(values, row) ?? null) !== null
+  );
+  const missing = rows.filter((row) => resolvedValueOf(values, row) === null);
   if (given === undefined || missing.length === 0) return [];
   const names = missing.map((row) => settingOf(row).name).join(" and ");
   return [problem(
     values,
     given,
-    `${words(values, given)}, but ${names} is not set; set all three or none`,
+    `${
+      describeSetting(values, given)
+    }, but ${names} is not set; set all three or none`,
   )];
 }
 
-function checkFirstContent(values: SettledValues): ConfigProblem[] {
+function checkFirstUser(values: ResolvedValues): ConfigProblem[] {
   const { firstUser, firstUserPasswordFile } = POSTGRESQL_SETTINGS;
-  if ((valueOf(values, firstUserPasswordFile) ?? null) === null) return [];
-  if (valueOf(values, firstUser) !== null) return [];
+  if ((resolvedValueOf(values, firstUserPasswordFile) ?? null) === null) {
+    return [];
+  }
+  if (resolvedValueOf(values, firstUser) !== null) return [];
   return [problem(
     values,
     firstUserPasswordFile,
     `${
-      words(values, firstUserPasswordFile)
+      describeSetting(values, firstUserPasswordFile)
     }, but postgresql.first_user is not set; set it too, or neither`,
   )];
 }
 
-function checkDirectories(values: SettledValues): ConfigProblem[] {
-  const node = valueOf(values, NODE_SETTINGS.dataDir);
-  const postgresql = valueOf(values, POSTGRESQL_SETTINGS.dataDir);
+function checkDirectories(values: ResolvedValues): ConfigProblem[] {
+  const node = resolvedValueOf(values, NODE_SETTINGS.dataDir);
+  const postgresql = resolvedValueOf(values, POSTGRESQL_SETTINGS.dataDir);
   if (node === undefined || postgresql === undefined) return [];
   const inside = `${node}/`.startsWith(
     postgresql === "/" ? "/" : `${postgresql}/`,
@@ -393,17 +423,19 @@ function checkDirectories(values: SettledValues): ConfigProblem[] {
   return [problem(
     values,
     POSTGRESQL_SETTINGS.dataDir,
-    `${words(values, POSTGRESQL_SETTINGS.dataDir)} and ${
-      words(values, NODE_SETTINGS.dataDir)
+    `${describeSetting(values, POSTGRESQL_SETTINGS.dataDir)} and ${
+      describeSetting(values, NODE_SETTINGS.dataDir)
     }; ` +
       "allowed: a directory of PostgreSQL's own that does not hold node.data_dir",
   )];
 }
 
 /** Without PostgreSQL, the postgresql, router and bridge settings have no effect and are not checked. */
-function meaningful(values: SettledValues): SettledValues {
-  if (valueOf(values, POSTGRESQL_SETTINGS.managed) !== false) return values;
-  const ignored = new Set<Setting<unknown>>([
+function relevantValues(values: ResolvedValues): ResolvedValues {
+  if (resolvedValueOf(values, POSTGRESQL_SETTINGS.managed) !== false) {
+    return values;
+  }
+  const ignored = new Set<SettingDefinition<unknown>>([
     ...Object.values(POSTGRESQL_SETTINGS),
     ...Object.values(ROUTER_SETTINGS),
     ...Object.values(BRIDGE_SETTINGS),
@@ -417,8 +449,8 @@ function meaningful(values: SettledValues): SettledValues {
  * @param all The valid values. Checks that need an invalid one are skipped.
  * @returns The conflicts.
  */
-export function crossCheck(all: SettledValues): ConfigProblem[] {
-  const values = meaningful(all);
+export function crossCheckSettings(all: ResolvedValues): ConfigProblem[] {
+  const values = relevantValues(all);
   return [
     checkTimes,
     checkFormation,
@@ -431,7 +463,7 @@ export function crossCheck(all: SettledValues): ConfigProblem[] {
     checkBridge,
     checkPeerTls,
     checkServerTls,
-    checkFirstContent,
+    checkFirstUser,
     checkDirectories,
   ].flatMap((check) => check(values));
 }

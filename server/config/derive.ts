@@ -4,12 +4,12 @@ import {
   isUnspecified,
 } from "../../base/mod.ts";
 import {
-  type Fallback,
-  settle,
-  type Settling,
-  valueOf,
+  type ResolveContext,
+  resolvedValueOf,
+  resolveValue,
+  type SettingFallback,
 } from "./resolve_values.ts";
-import type { Setting } from "./setting_definition.ts";
+import type { SettingDefinition } from "./setting_definition.ts";
 import { settingOf } from "./setting_names.ts";
 import {
   API_SETTINGS,
@@ -24,47 +24,51 @@ const READ_WRITE_PORT = 7432;
 const READ_ONLY_PORT = 7433;
 
 function derive(
-  settling: Settling,
-  row: Setting<unknown>,
-  fallback: Fallback | null,
+  context: ResolveContext,
+  row: SettingDefinition<unknown>,
+  fallback: SettingFallback | null,
 ): void {
-  settle(settling, settingOf(row), fallback);
+  resolveValue(context, settingOf(row), fallback);
 }
 
-function nameOfNode(settling: Settling): Fallback | null {
-  const id = valueOf(settling.values, NODE_SETTINGS.id);
+function nameOfNode(context: ResolveContext): SettingFallback | null {
+  const id = resolvedValueOf(context.values, NODE_SETTINGS.id);
   return id === undefined ? null : { text: `node${id}`, from: "node.id" };
 }
 
-function inDataDir(settling: Settling, name: string): Fallback | null {
-  const directory = valueOf(settling.values, NODE_SETTINGS.dataDir);
+function inDataDir(
+  context: ResolveContext,
+  name: string,
+): SettingFallback | null {
+  const directory = resolvedValueOf(context.values, NODE_SETTINGS.dataDir);
   if (directory === undefined) return null;
   const parent = directory === "/" ? "" : directory;
   return { text: `${parent}/${name}`, from: "node.data_dir" };
 }
 
-function raftAddress(settling: Settling): Fallback | null {
-  const id = valueOf(settling.values, NODE_SETTINGS.id);
-  const members = valueOf(settling.values, CLUSTER_SETTINGS.members) ?? [];
+function raftAddress(context: ResolveContext): SettingFallback | null {
+  const id = resolvedValueOf(context.values, NODE_SETTINGS.id);
+  const members = resolvedValueOf(context.values, CLUSTER_SETTINGS.members) ??
+    [];
   const own = members.find((member) => member.id === id);
   if (own !== undefined) {
     return { text: formatHostPort(own.address), from: "cluster.members" };
   }
-  const listen = valueOf(settling.values, RAFT_SETTINGS.listen);
+  const listen = resolvedValueOf(context.values, RAFT_SETTINGS.listen);
   return listen === undefined
     ? null
     : { text: formatHostPort(listen), from: "raft.listen" };
 }
 
 /** Peers cannot connect to a wildcard address, so the node's Raft host replaces it. */
-function reachable(
-  settling: Settling,
-  listenRow: Setting<HostPort>,
-): Fallback | null {
-  const listen = valueOf(settling.values, listenRow);
+function advertisedAddress(
+  context: ResolveContext,
+  listenRow: SettingDefinition<HostPort>,
+): SettingFallback | null {
+  const listen = resolvedValueOf(context.values, listenRow);
   if (listen === undefined) return null;
   const { name } = settingOf(listenRow);
-  const raft = valueOf(settling.values, RAFT_SETTINGS.advertise);
+  const raft = resolvedValueOf(context.values, RAFT_SETTINGS.advertise);
   if (!isUnspecified(listen.host) || raft === undefined) {
     return { text: formatHostPort(listen), from: name };
   }
@@ -73,8 +77,11 @@ function reachable(
 }
 
 /** The router uses PostgreSQL's listen host, so restricting PostgreSQL restricts the router too. */
-function besidePostgresql(settling: Settling, port: number): Fallback | null {
-  const listen = valueOf(settling.values, POSTGRESQL_SETTINGS.listen);
+function routerAddress(
+  context: ResolveContext,
+  port: number,
+): SettingFallback | null {
+  const listen = resolvedValueOf(context.values, POSTGRESQL_SETTINGS.listen);
   if (listen === undefined) return null;
   const text = formatHostPort({ host: listen.host, port });
   return { text, from: "postgresql.listen" };
@@ -83,44 +90,44 @@ function besidePostgresql(settling: Settling, port: number): Fallback | null {
 /**
  * Resolves the path of the API socket, which defaults to the data directory.
  *
- * @param settling The context; the value is added to it.
+ * @param context The context; the value is added to it.
  */
-export function settleSocket(settling: Settling): void {
-  derive(settling, API_SETTINGS.socket, inDataDir(settling, "api.sock"));
+export function resolveApiSocket(context: ResolveContext): void {
+  derive(context, API_SETTINGS.socket, inDataDir(context, "api.sock"));
 }
 
 /**
  * Resolves the settings whose defaults depend on other settings.
  *
- * @param settling The context; values and errors are added to it.
+ * @param context The context; values and errors are added to it.
  */
-export function settleDerived(settling: Settling): void {
-  derive(settling, NODE_SETTINGS.name, nameOfNode(settling));
+export function resolveDerivedValues(context: ResolveContext): void {
+  derive(context, NODE_SETTINGS.name, nameOfNode(context));
   derive(
-    settling,
+    context,
     POSTGRESQL_SETTINGS.dataDir,
-    inDataDir(settling, "pg"),
+    inDataDir(context, "pg"),
   );
-  settleSocket(settling);
-  derive(settling, RAFT_SETTINGS.advertise, raftAddress(settling));
+  resolveApiSocket(context);
+  derive(context, RAFT_SETTINGS.advertise, raftAddress(context));
   derive(
-    settling,
+    context,
     API_SETTINGS.advertise,
-    reachable(settling, API_SETTINGS.listen),
+    advertisedAddress(context, API_SETTINGS.listen),
   );
   derive(
-    settling,
+    context,
     POSTGRESQL_SETTINGS.advertise,
-    reachable(settling, POSTGRESQL_SETTINGS.listen),
+    advertisedAddress(context, POSTGRESQL_SETTINGS.listen),
   );
   derive(
-    settling,
+    context,
     ROUTER_SETTINGS.readWrite,
-    besidePostgresql(settling, READ_WRITE_PORT),
+    routerAddress(context, READ_WRITE_PORT),
   );
   derive(
-    settling,
+    context,
     ROUTER_SETTINGS.readOnly,
-    besidePostgresql(settling, READ_ONLY_PORT),
+    routerAddress(context, READ_ONLY_PORT),
   );
 }

@@ -5,7 +5,7 @@ import {
   TEST_FILE,
 } from "../../testing/server/config/config_kit.ts";
 import { loadConfiguration } from "./load.ts";
-import { formatProblem } from "./origin.ts";
+import { formatConfigProblem } from "./origin.ts";
 
 const EVERYTHING_WRONG = `raft_node_id = 0
 [node]
@@ -296,7 +296,9 @@ Deno.test("loadConfiguration() reports a file that cannot be read or is none", a
       env: {},
       readFile,
     });
-    assertEquals(result.ok ? [] : result.errors.map(formatProblem), [message]);
+    assertEquals(result.ok ? [] : result.errors.map(formatConfigProblem), [
+      message,
+    ]);
   }
 });
 

@@ -3,7 +3,7 @@ export interface FreeSection {
   readonly name: "postgresql.parameters" | "postgresql.hba";
   readonly help: string;
   /** Returns the error for an invalid entry, or null. The text follows the entry's name. */
-  readonly refuse: (key: string, value: string) => string | null;
+  readonly validate: (key: string, value: string) => string | null;
   readonly aliases: readonly string[];
 }
 
@@ -54,7 +54,7 @@ export const FREE_SECTIONS: readonly FreeSection[] = [
     name: "postgresql.parameters",
     help:
       "PostgreSQL's own parameters; used at bootstrap only, after which the replicated values apply",
-    refuse: (key) =>
+    validate: (key) =>
       /^[A-Za-z_][A-Za-z0-9_$]*(\.[A-Za-z_][A-Za-z0-9_$]*)*$/.test(key)
         ? null
         : "is no parameter's name; allowed: letters, digits, _ and $, with dots between parts",
@@ -68,7 +68,7 @@ export const FREE_SECTIONS: readonly FreeSection[] = [
     name: "postgresql.hba",
     help:
       "Rules of pg_hba.conf, in this order, after pgraft's own; the key names are free; they seed the first formation",
-    refuse: (_key, rule) => whyNoHbaRule(rule),
+    validate: (_key, rule) => whyNoHbaRule(rule),
     aliases: [],
   },
 ];

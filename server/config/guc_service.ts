@@ -1,16 +1,16 @@
 import { type Clock, messageOf, type Timer } from "../../base/mod.ts";
 import { logger } from "../observe/mod.ts";
 import {
-  type ClusterSettings,
-  type SetClusterSettings,
-  type SettingsResult,
-  timingFault,
+  type RaftTimingChange,
+  type RaftTimingResult,
+  type RaftTimingSettings,
+  validateRaftTiming,
 } from "../state/mod.ts";
 import {
-  SETTING_ROWS,
-  type SettingRow,
-  type SettingSource,
-  shownValue,
+  formatGucValue,
+  GUC_DEFINITIONS,
+  type GucDefinition,
+  type GucSource,
 } from "./guc_table.ts";
 import { LIVE_DEFAULTS, type LiveSettings } from "./live_settings.ts";
 import type { NodeConfig } from "./node_config.ts";
@@ -45,15 +45,15 @@ export interface SettingView {
 }
 
 /** The dependencies of the `pgraft.*` settings service. */
-export interface SettingsPorts {
+export interface GucServicePorts {
   readonly config: NodeConfig;
   readonly clock: Clock;
   /** The cluster facts that the read-only settings show. */
-  group(): Omit<SettingSource, "config" | "live">;
+  group(): Omit<GucSource, "config" | "live">;
   /** The Raft timing shared by all nodes. */
-  cluster(): ClusterSettings;
+  cluster(): RaftTimingSettings;
   /** Proposes a new Raft timing for all nodes. */
-  propose(change: SetClusterSettings): Promise<SettingsResult>;
+  propose(change: RaftTimingChange): Promise<RaftTimingResult>;
   /** Why the timing cannot change now; null if it can. */
   timesFixed(): string | null;
   /** Puts new settings into effect. */
@@ -67,7 +67,7 @@ export interface SettingsPorts {
 }
 
 /** A node's `pgraft.*` settings. */
-export interface Settings {
+export interface GucService {
   readonly live: Readonly<LiveSettings>;
   /** Every setting, for `pgraft.settings`. */
   views(): SettingView[];
@@ -76,23 +76,23 @@ export interface Settings {
   /** Called when the Raft timing, the members or the primary have changed. */
   groupChanged(): void;
   /** Returns whether PostgreSQL needs a reload, and clears the request. */
-  takeReloadWish(): boolean;
+  takeReloadRequest(): boolean;
   /** Writes the defaults before PostgreSQL's first start. */
   prepare(): Promise<void>;
   stop(): Promise<void>;
 }
 
-interface Memory {
-  readonly ports: SettingsPorts;
+interface GucServiceState {
+  readonly ports: GucServicePorts;
   readonly base: LiveSettings;
   live: LiveSettings;
   /** The values last read from PostgreSQL's files; null before the first read. */
   files: ReadonlyMap<string, string> | null;
   readonly refusals: Map<string, string>;
-  cluster: ClusterSettings | null;
+  cluster: RaftTimingSettings | null;
   /** The defaults last written to PostgreSQL's files. */
   written: ReadonlyMap<string, string>;
-  reloadWish: boolean;
+  needsReload: boolean;
   isStopped: boolean;
   readTimer: Timer | null;
   writeTimer: Timer | null;
@@ -100,7 +100,7 @@ interface Memory {
 }
 
 /** Creates the service, with the initial values from pgraft.conf. */
-export function createSettings(ports: SettingsPorts): Settings {
+export function createGucService(ports: GucServicePorts): GucService {
   const { raft, log } = ports.config;
   const base: LiveSettings = {
     ...LIVE_DEFAULTS,
@@ -109,7 +109,7 @@ export function createSettings(ports: SettingsPorts): Settings {
     snapshotDistance: raft.snapshotDistance,
     logLevel: log.level,
   };
-  const memory: Memory = {
+  const state: GucServiceState = {
     ports,
     base,
     live: { ...base },
@@ -117,7 +117,7 @@ export function createSettings(ports: SettingsPorts): Settings {
     refusals: new Map(),
     cluster: null,
     written: new Map(),
-    reloadWish: false,
+    needsReload: false,
     isStopped: false,
     readTimer: null,
     writeTimer: null,
@@ -125,110 +125,110 @@ export function createSettings(ports: SettingsPorts): Settings {
   };
   return {
     get live(): Readonly<LiveSettings> {
-      return memory.live;
+      return state.live;
     },
-    views: () => SETTING_ROWS.map((row) => viewOf(memory, row)),
-    configurationLoaded: () => scheduleRead(memory, READ_DELAY_MS),
-    groupChanged: () => groupChanged(memory),
-    takeReloadWish: () => {
-      const wished = memory.reloadWish;
-      memory.reloadWish = false;
+    views: () => GUC_DEFINITIONS.map((row) => viewOf(state, row)),
+    configurationLoaded: () => scheduleRead(state, READ_DELAY_MS),
+    groupChanged: () => groupChanged(state),
+    takeReloadRequest: () => {
+      const pending = state.needsReload;
+      state.needsReload = false;
       // The files are about to be rewritten, and the next read must see the new ones.
-      if (wished) postponeRead(memory);
-      return wished;
+      if (pending) postponeRead(state);
+      return pending;
     },
-    prepare: () => write(memory),
+    prepare: () => write(state),
     async stop(): Promise<void> {
-      memory.isStopped = true;
-      memory.readTimer?.cancel();
-      memory.writeTimer?.cancel();
-      await memory.work;
+      state.isStopped = true;
+      state.readTimer?.cancel();
+      state.writeTimer?.cancel();
+      await state.work;
     },
   };
 }
 
 /** Runs tasks one at a time, and none after `stop()`. */
-function enqueue(memory: Memory, run: () => Promise<void>): void {
-  memory.work = memory.work.then(async () => {
-    if (!memory.isStopped) await run();
+function enqueue(state: GucServiceState, run: () => Promise<void>): void {
+  state.work = state.work.then(async () => {
+    if (!state.isStopped) await run();
   }).catch((error) => {
     LOG.info("The pgraft.* settings could not be applied yet", {
       reason: messageOf(error),
     });
-    if (!memory.isStopped) scheduleRead(memory, BUSY_DELAY_MS);
+    if (!state.isStopped) scheduleRead(state, BUSY_DELAY_MS);
   });
 }
 
-function scheduleRead(memory: Memory, delayMs: number): void {
-  if (memory.isStopped || memory.readTimer) return;
-  memory.readTimer = memory.ports.clock.after(delayMs, () => {
-    memory.readTimer = null;
+function scheduleRead(state: GucServiceState, delayMs: number): void {
+  if (state.isStopped || state.readTimer) return;
+  state.readTimer = state.ports.clock.after(delayMs, () => {
+    state.readTimer = null;
     // Until the reload the files hold old values, which must not be taken for change requests.
-    const isEarly = memory.reloadWish || memory.ports.isBusy();
-    if (isEarly) scheduleRead(memory, BUSY_DELAY_MS);
-    else enqueue(memory, () => read(memory));
+    const isEarly = state.needsReload || state.ports.isBusy();
+    if (isEarly) scheduleRead(state, BUSY_DELAY_MS);
+    else enqueue(state, () => read(state));
   });
 }
 
-function postponeRead(memory: Memory): void {
-  if (memory.readTimer === null) return;
-  memory.readTimer.cancel();
-  memory.readTimer = null;
-  scheduleRead(memory, BUSY_DELAY_MS);
+function postponeRead(state: GucServiceState): void {
+  if (state.readTimer === null) return;
+  state.readTimer.cancel();
+  state.readTimer = null;
+  scheduleRead(state, BUSY_DELAY_MS);
 }
 
-async function read(memory: Memory): Promise<void> {
-  const former = memory.files;
-  const files = await memory.ports.readFiles();
-  memory.files = files;
-  const live = { ...memory.live };
-  const wish = { ...memory.live };
-  const wished: SettingRow[] = [];
-  for (const row of SETTING_ROWS) {
+async function read(state: GucServiceState): Promise<void> {
+  const former = state.files;
+  const files = await state.ports.readFiles();
+  state.files = files;
+  const live = { ...state.live };
+  const requested = { ...state.live };
+  const pending: GucDefinition[] = [];
+  for (const row of GUC_DEFINITIONS) {
     const text = files.get(row.name);
     if (text === undefined) continue;
     const isNew = former !== null && former.get(row.name) !== text;
     if (row.change.kind === "cluster") {
-      if (isNew && text !== shownValue(row.value(sourceOf(memory)))) {
-        const why = row.change.take(text, wish);
-        if (why === null) wished.push(row);
-        else refuse(memory, row, text, why);
-      } else if (isNew) memory.refusals.delete(row.name);
-    } else takeOver(memory, row, text, live);
+      if (isNew && text !== formatGucValue(row.value(sourceOf(state)))) {
+        const why = row.change.take(text, requested);
+        if (why === null) pending.push(row);
+        else refuse(state, row, text, why);
+      } else if (isNew) state.refusals.delete(row.name);
+    } else applyLocalSetting(state, row, text, live);
   }
-  if (JSON.stringify(live) !== JSON.stringify(memory.live)) {
-    memory.live = live;
-    memory.ports.apply(live);
+  if (JSON.stringify(live) !== JSON.stringify(state.live)) {
+    state.live = live;
+    state.ports.apply(live);
   }
-  if (wished.length > 0) await proposeTimes(memory, wished, wish);
+  if (pending.length > 0) await proposeTiming(state, pending, requested);
 }
 
 /** Applies or refuses a setting that is local to this node. */
-function takeOver(
-  memory: Memory,
-  row: SettingRow,
+function applyLocalSetting(
+  state: GucServiceState,
+  row: GucDefinition,
   text: string,
   live: LiveSettings,
 ): void {
   const { change } = row;
-  const now = shownValue(row.value(sourceOf(memory)));
+  const now = formatGucValue(row.value(sourceOf(state)));
   if (change.kind === "live") {
     const why = change.take(text, live);
-    if (why !== null) return refuse(memory, row, text, why);
-    memory.refusals.delete(row.name);
-    const next = shownValue(row.value({ ...sourceOf(memory), live }));
+    if (why !== null) return refuse(state, row, text, why);
+    state.refusals.delete(row.name);
+    const next = formatGucValue(row.value({ ...sourceOf(state), live }));
     if (next !== now) LOG.info(`${PREFIX}${row.name} is ${next} now`);
     return;
   }
   // An outdated default that pgraft itself wrote is not a change request.
-  if (text === now || text === memory.written.get(`${PREFIX}${row.name}`)) {
-    memory.refusals.delete(row.name);
+  if (text === now || text === state.written.get(`${PREFIX}${row.name}`)) {
+    state.refusals.delete(row.name);
     return;
   }
-  refuse(memory, row, text, reasonAgainst(row));
+  refuse(state, row, text, refusalReason(row));
 }
 
-function reasonAgainst({ change }: SettingRow): string {
+function refusalReason({ change }: GucDefinition): string {
   switch (change.kind) {
     case "restart":
       return `it needs a restart: set ${change.where} of pgraft.conf, and restart pgraft serve`;
@@ -241,38 +241,38 @@ function reasonAgainst({ change }: SettingRow): string {
 }
 
 function refuse(
-  memory: Memory,
-  row: SettingRow,
+  state: GucServiceState,
+  row: GucDefinition,
   text: string,
   why: string,
 ): void {
   const reason = `"${text}" is refused: ${why}`;
-  if (memory.refusals.get(row.name) === reason) return;
-  memory.refusals.set(row.name, reason);
-  const now = shownValue(row.value(sourceOf(memory)));
+  if (state.refusals.get(row.name) === reason) return;
+  state.refusals.set(row.name, reason);
+  const now = formatGucValue(row.value(sourceOf(state)));
   LOG.warning(
     `${PREFIX}${row.name} = ${reason}; it stays ${now === "" ? "empty" : now}`,
   );
 }
 
-async function proposeTimes(
-  memory: Memory,
-  rows: readonly SettingRow[],
+async function proposeTiming(
+  state: GucServiceState,
+  rows: readonly GucDefinition[],
   { heartbeatIntervalMs, electionTimeoutMs }: LiveSettings,
 ): Promise<void> {
   const change = { heartbeatIntervalMs, electionTimeoutMs };
-  const why = timingFault(change) ?? memory.ports.timesFixed() ??
-    await proposalFault(memory, change);
+  const why = validateRaftTiming(change) ?? state.ports.timesFixed() ??
+    await proposalFault(state, change);
   for (const row of rows) {
-    const text = memory.files?.get(row.name) ?? "";
-    if (why === null) memory.refusals.delete(row.name);
-    else refuse(memory, row, text, why);
+    const text = state.files?.get(row.name) ?? "";
+    if (why === null) state.refusals.delete(row.name);
+    else refuse(state, row, text, why);
   }
 }
 
 async function proposalFault(
-  { ports }: Memory,
-  change: SetClusterSettings,
+  { ports }: GucServiceState,
+  change: RaftTimingChange,
 ): Promise<string | null> {
   try {
     const result = await ports.propose(change);
@@ -285,23 +285,26 @@ async function proposalFault(
 }
 
 /** Applies the replicated Raft timing, and schedules a rewrite of the defaults if they changed. */
-function groupChanged(memory: Memory): void {
-  const { ports } = memory;
+function groupChanged(state: GucServiceState): void {
+  const { ports } = state;
   const cluster = ports.cluster();
-  if (cluster !== memory.cluster) {
-    memory.cluster = cluster;
-    adopt(memory, cluster);
+  if (cluster !== state.cluster) {
+    state.cluster = cluster;
+    applyClusterTiming(state, cluster);
   }
-  if (memory.writeTimer || memory.isStopped) return;
-  if (isSame(filesOf(memory), memory.written)) return;
-  memory.writeTimer = ports.clock.after(WRITE_DELAY_MS, () => {
-    memory.writeTimer = null;
-    enqueue(memory, () => write(memory));
+  if (state.writeTimer || state.isStopped) return;
+  if (isSame(defaultsToPublish(state), state.written)) return;
+  state.writeTimer = ports.clock.after(WRITE_DELAY_MS, () => {
+    state.writeTimer = null;
+    enqueue(state, () => write(state));
   });
 }
 
-function adopt(memory: Memory, cluster: ClusterSettings): void {
-  const { live, base, ports } = memory;
+function applyClusterTiming(
+  state: GucServiceState,
+  cluster: RaftTimingSettings,
+): void {
+  const { live, base, ports } = state;
   const {
     heartbeatIntervalMs = base.heartbeatIntervalMs,
     electionTimeoutMs = base.electionTimeoutMs,
@@ -309,24 +312,24 @@ function adopt(memory: Memory, cluster: ClusterSettings): void {
   const isAsBefore = heartbeatIntervalMs === live.heartbeatIntervalMs &&
     electionTimeoutMs === live.electionTimeoutMs;
   if (isAsBefore) return;
-  memory.live = { ...live, heartbeatIntervalMs, electionTimeoutMs };
+  state.live = { ...live, heartbeatIntervalMs, electionTimeoutMs };
   LOG.info("The Raft timing changed for all nodes", {
     heartbeatIntervalMs,
     electionTimeoutMs,
   });
-  ports.apply(memory.live);
+  ports.apply(state.live);
 }
 
 function withoutNulls(
-  { heartbeatIntervalMs, electionTimeoutMs }: ClusterSettings,
-): Partial<SetClusterSettings> {
+  { heartbeatIntervalMs, electionTimeoutMs }: RaftTimingSettings,
+): Partial<RaftTimingChange> {
   return {
     ...(heartbeatIntervalMs === null ? {} : { heartbeatIntervalMs }),
     ...(electionTimeoutMs === null ? {} : { electionTimeoutMs }),
   };
 }
 
-function sourceOf({ ports, live }: Memory): SettingSource {
+function sourceOf({ ports, live }: GucServiceState): GucSource {
   return { ...ports.group(), config: ports.config, live };
 }
 
@@ -334,21 +337,21 @@ function sourceOf({ ports, live }: Memory): SettingSource {
  * The defaults for PostgreSQL's files. Node-local settings get their values from pgraft.conf, so that ALTER SYSTEM
  * RESET returns to those.
  */
-function filesOf(memory: Memory): Map<string, string> {
-  const source = sourceOf(memory);
-  return new Map(SETTING_ROWS.map((row): [string, string] => {
-    const live = row.change.kind === "live" ? memory.base : memory.live;
+function defaultsToPublish(state: GucServiceState): Map<string, string> {
+  const source = sourceOf(state);
+  return new Map(GUC_DEFINITIONS.map((row): [string, string] => {
+    const live = row.change.kind === "live" ? state.base : state.live;
     return [
       `${PREFIX}${row.name}`,
-      shownValue(row.value({ ...source, live })),
+      formatGucValue(row.value({ ...source, live })),
     ];
   }));
 }
 
-async function write(memory: Memory): Promise<void> {
-  const files = filesOf(memory);
-  if (await memory.ports.writeFiles(files)) memory.reloadWish = true;
-  memory.written = files;
+async function write(state: GucServiceState): Promise<void> {
+  const files = defaultsToPublish(state);
+  if (await state.ports.writeFiles(files)) state.needsReload = true;
+  state.written = files;
 }
 
 function isSame(
@@ -358,12 +361,14 @@ function isSame(
   return JSON.stringify([...one]) === JSON.stringify([...other]);
 }
 
-function viewOf(memory: Memory, row: SettingRow): SettingView {
+function viewOf(state: GucServiceState, row: GucDefinition): SettingView {
   const { change } = row;
-  const setting = shownValue(row.value(sourceOf(memory)));
-  const fileSetting = memory.files?.get(row.name) ?? null;
-  const reason = memory.refusals.get(row.name) ??
-    (change.kind === "inert" ? change.why : laterReason(memory, row, setting));
+  const setting = formatGucValue(row.value(sourceOf(state)));
+  const fileSetting = state.files?.get(row.name) ?? null;
+  const reason = state.refusals.get(row.name) ??
+    (change.kind === "inert"
+      ? change.why
+      : staleFileReason(state, row, setting));
   return {
     name: `${PREFIX}${row.name}`,
     setting,
@@ -377,7 +382,7 @@ function viewOf(memory: Memory, row: SettingRow): SettingView {
       ? "restart"
       : "none",
     fileSetting,
-    state: memory.refusals.has(row.name) ||
+    state: state.refusals.has(row.name) ||
         (reason !== null && change.kind !== "inert")
       ? "refused"
       : change.kind === "inert"
@@ -389,16 +394,18 @@ function viewOf(memory: Memory, row: SettingRow): SettingView {
 }
 
 /** A local file may still hold an earlier value of a cluster-wide setting. */
-function laterReason(
-  memory: Memory,
-  row: SettingRow,
+function staleFileReason(
+  state: GucServiceState,
+  row: GucDefinition,
   setting: string,
 ): string | null {
-  const text = memory.files?.get(row.name);
+  const text = state.files?.get(row.name);
   if (row.change.kind !== "cluster" || text === undefined) return null;
-  const wish = { ...memory.live };
-  const isRead = row.change.take(text, wish) === null;
-  const shown = shownValue(row.value({ ...sourceOf(memory), live: wish }));
+  const requested = { ...state.live };
+  const isRead = row.change.take(text, requested) === null;
+  const shown = formatGucValue(
+    row.value({ ...sourceOf(state), live: requested }),
+  );
   if (isRead && shown === setting) return null;
   return `"${text}" is set in this server's files, and all nodes have ${setting}: it was set elsewhere or later`;
 }

@@ -1,19 +1,19 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { createMemoryClock, type MemoryClock } from "../../raft/mod.ts";
-import type { ClusterSettings, SetClusterSettings } from "../state/mod.ts";
-import { createSettings, type Settings } from "./guc_service.ts";
+import type { RaftTimingChange, RaftTimingSettings } from "../state/mod.ts";
+import { createGucService, type GucService } from "./guc_service.ts";
 import type { LiveSettings } from "./live_settings.ts";
 import { loadConfiguration } from "./load.ts";
 import type { NodeConfig } from "./node_config.ts";
 
 interface Bench {
-  readonly settings: Settings;
+  readonly settings: GucService;
   readonly clock: MemoryClock;
   readonly files: Map<string, string>;
   readonly applied: LiveSettings[];
-  readonly proposed: SetClusterSettings[];
+  readonly proposed: RaftTimingChange[];
   readonly group: {
-    cluster: ClusterSettings;
+    cluster: RaftTimingSettings;
     fixed: string | null;
     isPrimary: boolean;
   };
@@ -40,14 +40,14 @@ async function bench(): Promise<Bench> {
   const clock = createMemoryClock();
   const files = new Map<string, string>();
   const applied: LiveSettings[] = [];
-  const proposed: SetClusterSettings[] = [];
+  const proposed: RaftTimingChange[] = [];
   const written: Map<string, string>[] = [];
   const group: Bench["group"] = {
     cluster: { heartbeatIntervalMs: null, electionTimeoutMs: null },
     fixed: null,
     isPrimary: false,
   };
-  const settings = createSettings({
+  const settings = createGucService({
     config: await configOf(),
     clock,
     group: () => ({ members: 3, peers: "", isPrimary: group.isPrimary }),
@@ -72,7 +72,7 @@ async function bench(): Promise<Bench> {
     files.set(name.replace("pgraft.", ""), value);
   }
   const reload = async (): Promise<void> => {
-    settings.takeReloadWish();
+    settings.takeReloadRequest();
     settings.configurationLoaded();
     clock.advance(1000);
     for (let turns = 0; turns < 20; turns++) await Promise.resolve();
@@ -184,15 +184,15 @@ Deno.test("times that do not fit, or can't change now, are refused", async () =>
 Deno.test("what others have set is taken over, shown by the server, and wished to be read once", async () => {
   const one = await bench();
   await one.reload();
-  one.settings.takeReloadWish();
+  one.settings.takeReloadRequest();
   one.group.cluster = { heartbeatIntervalMs: 50, electionTimeoutMs: 500 };
   one.settings.groupChanged();
   one.clock.advance(1000);
   for (let turns = 0; turns < 20; turns++) await Promise.resolve();
   assertEquals(one.settings.live.heartbeatIntervalMs, 50);
   assertEquals(one.written.at(-1)?.get("pgraft.election_timeout"), "500");
-  assertEquals(one.settings.takeReloadWish(), true);
-  assertEquals(one.settings.takeReloadWish(), false);
+  assertEquals(one.settings.takeReloadRequest(), true);
+  assertEquals(one.settings.takeReloadRequest(), false);
   await one.settings.stop();
 });
 

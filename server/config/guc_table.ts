@@ -6,7 +6,7 @@ import { RAFT_SETTINGS } from "./settings.ts";
 import { BOOLEAN_TYPE, integerType, type ValueType } from "./value_types.ts";
 
 /** The inputs from which the `pgraft.*` values are computed. */
-export interface SettingSource {
+export interface GucSource {
   readonly config: NodeConfig;
   readonly live: LiveSettings;
   /** How many members there are. */
@@ -18,7 +18,7 @@ export interface SettingSource {
 }
 
 /** How a setting changes. */
-export type SettingChange =
+export type GucChange =
   /** At a reload, on this node. */
   | {
     readonly kind: "live";
@@ -38,15 +38,15 @@ export type SettingChange =
   | { readonly kind: "inert"; readonly why: string };
 
 /** One `pgraft.*` setting, without the prefix. */
-export interface SettingRow {
+export interface GucDefinition {
   readonly name: string;
   readonly unit?: "ms";
-  readonly change: SettingChange;
-  readonly value: (source: SettingSource) => string | number | boolean;
+  readonly change: GucChange;
+  readonly value: (source: GucSource) => string | number | boolean;
   readonly description: string;
 }
 
-function taking<T, K extends keyof LiveSettings>(
+function setterFor<T, K extends keyof LiveSettings>(
   type: ValueType<T>,
   key: K & (T extends LiveSettings[K] ? K : never),
 ): (text: string, live: LiveSettings) => string | null {
@@ -60,13 +60,13 @@ function taking<T, K extends keyof LiveSettings>(
 
 const MAX_PERIOD_MS = 60_000;
 
-const LIVE_ROWS: readonly SettingRow[] = [
+const LIVE_ROWS: readonly GucDefinition[] = [
   {
     name: "heartbeat_interval",
     unit: "ms",
     change: {
       kind: "cluster",
-      take: taking(
+      take: setterFor(
         RAFT_SETTINGS.heartbeatIntervalMs.type,
         "heartbeatIntervalMs",
       ),
@@ -79,7 +79,10 @@ const LIVE_ROWS: readonly SettingRow[] = [
     unit: "ms",
     change: {
       kind: "cluster",
-      take: taking(RAFT_SETTINGS.electionTimeoutMs.type, "electionTimeoutMs"),
+      take: setterFor(
+        RAFT_SETTINGS.electionTimeoutMs.type,
+        "electionTimeoutMs",
+      ),
     },
     value: ({ live }) => live.electionTimeoutMs,
     description:
@@ -89,7 +92,7 @@ const LIVE_ROWS: readonly SettingRow[] = [
     name: "snapshot_count",
     change: {
       kind: "live",
-      take: taking(RAFT_SETTINGS.snapshotDistance.type, "snapshotDistance"),
+      take: setterFor(RAFT_SETTINGS.snapshotDistance.type, "snapshotDistance"),
     },
     value: ({ live }) => live.snapshotDistance,
     description:
@@ -99,14 +102,17 @@ const LIVE_ROWS: readonly SettingRow[] = [
     name: "batch_size",
     change: {
       kind: "live",
-      take: taking(integerType({ min: 1, max: 10_000 }), "batchSize"),
+      take: setterFor(integerType({ min: 1, max: 10_000 }), "batchSize"),
     },
     value: ({ live }) => live.batchSize,
     description: "The most entries that a leader sends in one message",
   },
   {
     name: "log_level",
-    change: { kind: "live", take: taking(LOG_SETTINGS.level.type, "logLevel") },
+    change: {
+      kind: "live",
+      take: setterFor(LOG_SETTINGS.level.type, "logLevel"),
+    },
     value: ({ live }) => live.logLevel,
     description: "The least severe events that the agent logs",
   },
@@ -115,7 +121,7 @@ const LIVE_ROWS: readonly SettingRow[] = [
     unit: "ms",
     change: {
       kind: "live",
-      take: taking(
+      take: setterFor(
         integerType({ min: 1000, max: MAX_PERIOD_MS }),
         "healthPeriodMs",
       ),
@@ -125,25 +131,25 @@ const LIVE_ROWS: readonly SettingRow[] = [
   },
   {
     name: "health_verbose",
-    change: { kind: "live", take: taking(BOOLEAN_TYPE, "healthVerbose") },
+    change: { kind: "live", take: setterFor(BOOLEAN_TYPE, "healthVerbose") },
     value: ({ live }) => live.healthVerbose,
     description: "Whether every health check is logged, not only changes",
   },
   {
     name: "metrics_enabled",
-    change: { kind: "live", take: taking(BOOLEAN_TYPE, "metricsEnabled") },
+    change: { kind: "live", take: setterFor(BOOLEAN_TYPE, "metricsEnabled") },
     value: ({ live }) => live.metricsEnabled,
     description: "Whether /metrics answers",
   },
   {
     name: "trace_enabled",
-    change: { kind: "live", take: taking(BOOLEAN_TYPE, "traceEnabled") },
+    change: { kind: "live", take: setterFor(BOOLEAN_TYPE, "traceEnabled") },
     value: ({ live }) => live.traceEnabled,
     description: "Whether each SQL call is logged with how long it took",
   },
   {
     name: "forward_writes",
-    change: { kind: "live", take: taking(BOOLEAN_TYPE, "forwardWrites") },
+    change: { kind: "live", take: setterFor(BOOLEAN_TYPE, "forwardWrites") },
     value: ({ live }) => live.forwardWrites,
     description:
       "Whether a follower forwards writes to the leader instead of returning an error",
@@ -153,13 +159,13 @@ const LIVE_ROWS: readonly SettingRow[] = [
 function fromFile(
   name: string,
   where: string,
-  value: SettingRow["value"],
+  value: GucDefinition["value"],
   description: string,
-): SettingRow {
+): GucDefinition {
   return { name, change: { kind: "restart", where }, value, description };
 }
 
-const FILE_ROWS: readonly SettingRow[] = [
+const FILE_ROWS: readonly GucDefinition[] = [
   fromFile(
     "node_id",
     "id in [node]",
@@ -247,35 +253,40 @@ function urlOf(
   return `${tlsCert === null ? "http" : "https"}://${formatHostPort(address)}`;
 }
 
-function shown(
+function readOnlyRow(
   name: string,
   why: string,
-  value: SettingRow["value"],
+  value: GucDefinition["value"],
   description: string,
-): SettingRow {
+): GucDefinition {
   return { name, change: { kind: "shown", why }, value, description };
 }
 
 const MEMBERS_WHY =
   "the members are those of the Raft group: use pgraft_add_node and pgraft_remove_node, or pgraft ctl nodes";
 
-const SHOWN_ROWS: readonly SettingRow[] = [
-  shown(
+const READ_ONLY_ROWS: readonly GucDefinition[] = [
+  readOnlyRow(
     "cluster_size",
     MEMBERS_WHY,
     ({ members }) => members,
     "How many members there are",
   ),
-  shown("peers", MEMBERS_WHY, ({ peers }) => peers, "The members"),
-  shown("cluster_addresses", MEMBERS_WHY, ({ peers }) => peers, "The same"),
-  shown("initial_cluster", MEMBERS_WHY, ({ peers }) => peers, "The same"),
-  shown(
+  readOnlyRow("peers", MEMBERS_WHY, ({ peers }) => peers, "The members"),
+  readOnlyRow(
+    "cluster_addresses",
+    MEMBERS_WHY,
+    ({ peers }) => peers,
+    "The same",
+  ),
+  readOnlyRow("initial_cluster", MEMBERS_WHY, ({ peers }) => peers, "The same"),
+  readOnlyRow(
     "is_primary",
     "the group decides who is the primary: use pgraft_switchover",
     ({ isPrimary }) => isPrimary,
     "Whether this node is PostgreSQL's primary, soon after a change",
   ),
-  shown(
+  readOnlyRow(
     "enabled",
     "to switch pgraft off, use pgraft ctl pause or stop its service",
     () => true,
@@ -283,11 +294,11 @@ const SHOWN_ROWS: readonly SettingRow[] = [
   ),
 ];
 
-function inert(
+function ignoredRow(
   name: string,
   value: string | number | boolean,
   why: string,
-): SettingRow {
+): GucDefinition {
   return {
     name,
     change: { kind: "inert", why },
@@ -298,22 +309,22 @@ function inert(
 
 const NO_WORKER = "pgraft is no library in PostgreSQL and has no worker there";
 
-const INERT_ROWS: readonly SettingRow[] = [
-  inert("worker_enabled", true, NO_WORKER),
-  inert("worker_interval", 1000, NO_WORKER),
-  inert("go_library_path", "", NO_WORKER),
-  inert(
+const IGNORED_ROWS: readonly GucDefinition[] = [
+  ignoredRow("worker_enabled", true, NO_WORKER),
+  ignoredRow("worker_interval", 1000, NO_WORKER),
+  ignoredRow("go_library_path", "", NO_WORKER),
+  ignoredRow(
     "enable_auto_cluster_formation",
     true,
     "the nodes of [cluster] members always found it together",
   ),
-  inert(
+  ignoredRow(
     "initial_cluster_state",
     "new",
     "set members in [cluster] to bootstrap a cluster, or join to join one",
   ),
-  inert("max_log_entries", 10_000, "the log is cut by snapshot_count"),
-  inert(
+  ignoredRow("max_log_entries", 10_000, "the log is cut by snapshot_count"),
+  ignoredRow(
     "max_batch_delay",
     1,
     "entries gather for 1 ms at most while an append is unanswered",
@@ -321,15 +332,15 @@ const INERT_ROWS: readonly SettingRow[] = [
 ];
 
 /** Every setting, in the order of `pgraft.settings`. */
-export const SETTING_ROWS: readonly SettingRow[] = [
+export const GUC_DEFINITIONS: readonly GucDefinition[] = [
   ...LIVE_ROWS,
   ...FILE_ROWS,
-  ...SHOWN_ROWS,
-  ...INERT_ROWS,
+  ...READ_ONLY_ROWS,
+  ...IGNORED_ROWS,
 ];
 
 /** A value as PostgreSQL would show it. */
-export function shownValue(value: string | number | boolean): string {
+export function formatGucValue(value: string | number | boolean): string {
   if (typeof value === "boolean") return value ? "on" : "off";
   return String(value);
 }

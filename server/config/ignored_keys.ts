@@ -1,5 +1,5 @@
 /** Keys of the programs that pgraft replaces, which pgraft ignores. */
-export interface InertKeys {
+export interface IgnoredKeys {
   /** The reason and any replacement. The text follows "has no meaning here:". */
   readonly reason: string;
   /** Names in the form of an alias. */
@@ -7,7 +7,7 @@ export interface InertKeys {
 }
 
 /** All ignored keys, grouped by reason. */
-export const INERT_KEYS: readonly InertKeys[] = [
+export const IGNORED_KEYS: readonly IgnoredKeys[] = [
   {
     reason: "pgraft uses no shared memory of PostgreSQL",
     names: ["postgresql_shmem_key", "postgresql_shmem_size"],

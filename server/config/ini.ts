@@ -24,7 +24,7 @@ export interface IniFile {
   readonly errors: readonly IniError[];
 }
 
-type Read<T> = { readonly ok: true; readonly value: T } | {
+type ParseResult<T> = { readonly ok: true; readonly value: T } | {
   readonly ok: false;
   readonly message: string;
 };
@@ -52,7 +52,7 @@ function closingQuote(text: string, start: number): number {
   return -1;
 }
 
-function unescapeDouble(inner: string): Read<string> {
+function unescapeDouble(inner: string): ParseResult<string> {
   const wrong = /\\(?![\\"])/.exec(inner.replaceAll("\\\\", ""));
   if (wrong !== null) {
     return {
@@ -64,7 +64,7 @@ function unescapeDouble(inner: string): Read<string> {
   return { ok: true, value: inner.replaceAll(/\\([\\"])/g, "$1") };
 }
 
-function unquote(text: string): Read<string> {
+function unquote(text: string): ParseResult<string> {
   const isQuoted = opensQuote(text, 0) &&
     closingQuote(text, 0) === text.length - 1;
   if (!isQuoted) return { ok: true, value: text };
@@ -74,7 +74,7 @@ function unquote(text: string): Read<string> {
 }
 
 /** Strips the comment and trims the rest. Quotes are kept. */
-function withoutComment(text: string): Read<string> {
+function withoutComment(text: string): ParseResult<string> {
   for (let at = 0; at < text.length; at++) {
     if (opensQuote(text, at)) {
       const end = closingQuote(text, at);
@@ -92,7 +92,7 @@ function withoutComment(text: string): Read<string> {
   return { ok: true, value: text.trim() };
 }
 
-function readSection(line: string): Read<string> {
+function readSection(line: string): ParseResult<string> {
   const match = /^\[\s*([A-Za-z0-9_.-]+)\s*\]\s*(?:[;#].*)?$/.exec(line);
   if (match === null) {
     return {
@@ -103,7 +103,7 @@ function readSection(line: string): Read<string> {
   return { ok: true, value: match[1] ?? "" };
 }
 
-function readPair(line: string): Read<{ key: string; value: string }> {
+function readPair(line: string): ParseResult<{ key: string; value: string }> {
   const equals = line.indexOf("=");
   if (equals < 0) {
     return {

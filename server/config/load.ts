@@ -1,11 +1,11 @@
 import { invariant } from "../../base/mod.ts";
 import { readArguments } from "./arguments.ts";
-import { type ReadFile, readFileLayer } from "./config_file.ts";
-import { crossCheck } from "./cross_checks.ts";
-import { settleDerived } from "./derive.ts";
+import { type ConfigFileReader, readFileLayer } from "./config_file.ts";
+import { crossCheckSettings } from "./cross_checks.ts";
+import { resolveDerivedValues } from "./derive.ts";
 import {
+  CONFIG_FILE_VARIABLE,
   type Environment,
-  FILE_VARIABLE,
   readEnvironment,
 } from "./environment.ts";
 import {
@@ -14,32 +14,32 @@ import {
   type NodeConfig,
 } from "./node_config.ts";
 import {
-  compareProblems,
+  compareConfigProblems,
   type ConfigProblem,
   formatOrigin,
-  type Origin,
+  type SettingOrigin,
 } from "./origin.ts";
-import { collectGiven, type GivenTexts } from "./raw_settings.ts";
+import { collectRawSettings, type RawSettings } from "./raw_settings.ts";
 import {
-  settleAll,
-  type SettledValues,
-  type Settling,
-  valueOf,
+  resolveAllSettings,
+  type ResolveContext,
+  resolvedValueOf,
+  type ResolvedValues,
 } from "./resolve_values.ts";
-import { type KnownSetting, SETTINGS } from "./setting_names.ts";
+import { KNOWN_SETTINGS, type KnownSetting } from "./setting_names.ts";
 import { POSTGRESQL_SETTINGS } from "./settings.ts";
 
 /** The configuration file to use, if it exists, when no other is named. */
 export const DEFAULT_CONFIG_FILE = "/etc/pgraft/pgraft.conf";
 
 /** Options of {@linkcode loadConfiguration}. */
-export interface LoadOptions {
+export interface LoadConfigOptions {
   /** The arguments after the command, without flags of the command itself (`--check`, `--help`). */
   readonly args: readonly string[];
   /** The environment variables. */
   readonly env: Environment;
   /** How files are read. */
-  readonly readFile: ReadFile;
+  readonly readFile: ConfigFileReader;
   /**
    * The file to use, if it exists, when no other is named.
    *
@@ -49,12 +49,12 @@ export interface LoadOptions {
 }
 
 /** A configuration, or all of its errors. */
-export type LoadResult =
+export type LoadConfigResult =
   | {
     readonly ok: true;
     readonly config: NodeConfig;
     /** Where each value comes from, by `section.key`. */
-    readonly sources: ReadonlyMap<string, Origin>;
+    readonly sources: ReadonlyMap<string, SettingOrigin>;
     readonly warnings: readonly ConfigProblem[];
   }
   | {
@@ -63,7 +63,10 @@ export type LoadResult =
     readonly warnings: readonly ConfigProblem[];
   };
 
-async function isThere(path: string, readFile: ReadFile): Promise<boolean> {
+async function fileExists(
+  path: string,
+  readFile: ConfigFileReader,
+): Promise<boolean> {
   try {
     return await readFile(path) !== null;
   } catch {
@@ -74,18 +77,18 @@ async function isThere(path: string, readFile: ReadFile): Promise<boolean> {
 
 /** Finds the settings whose default names an optional file that is missing. */
 async function absentDefaults(
-  readFile: ReadFile,
+  readFile: ConfigFileReader,
 ): Promise<ReadonlySet<KnownSetting>> {
   const absent = new Set<KnownSetting>();
-  for (const setting of SETTINGS) {
+  for (const setting of KNOWN_SETTINGS) {
     const { defaultIfThere, default: path } = setting.row;
     if (defaultIfThere !== true || path === undefined) continue;
-    if (!await isThere(path, readFile)) absent.add(setting);
+    if (!await fileExists(path, readFile)) absent.add(setting);
   }
   return absent;
 }
 
-function freeValues(given: GivenTexts): FreeValues {
+function freeValues(given: RawSettings): FreeValues {
   const parameters = [...given.free.get("postgresql.parameters") ?? []];
   const hba = [...given.free.get("postgresql.hba") ?? []];
   return {
@@ -95,17 +98,17 @@ function freeValues(given: GivenTexts): FreeValues {
 }
 
 /** The `[postgresql]` settings that also apply to a witness. */
-const OF_WITNESSES = ["postgresql.managed", "postgresql.os_user"];
+const WITNESS_SETTINGS = ["postgresql.managed", "postgresql.os_user"];
 
 /** One warning for all settings that are ignored because PostgreSQL is not managed. */
-function ignoredNote(
-  values: SettledValues,
-  sources: ReadonlyMap<string, Origin>,
+function ignoredSettingsWarning(
+  values: ResolvedValues,
+  sources: ReadonlyMap<string, SettingOrigin>,
 ): ConfigProblem[] {
-  if (valueOf(values, POSTGRESQL_SETTINGS.managed) !== false) return [];
+  if (resolvedValueOf(values, POSTGRESQL_SETTINGS.managed) !== false) return [];
   const ignored = [...sources].flatMap(([name, origin]) => {
     const isIgnored = /^(postgresql|router)\./.test(name) &&
-      !OF_WITNESSES.includes(name);
+      !WITNESS_SETTINGS.includes(name);
     return isIgnored && origin.kind !== "default"
       ? [`${name} (${formatOrigin(origin)})`]
       : [];
@@ -121,11 +124,11 @@ function ignoredNote(
 }
 
 function sourcesOf(
-  given: GivenTexts,
-  values: SettledValues,
-): Map<string, Origin> {
-  const sources = new Map<string, Origin>();
-  for (const { name, row } of SETTINGS) {
+  given: RawSettings,
+  values: ResolvedValues,
+): Map<string, SettingOrigin> {
+  const sources = new Map<string, SettingOrigin>();
+  for (const { name, row } of KNOWN_SETTINGS) {
     const origin = values.get(row)?.origin;
     if (origin !== undefined) sources.set(name, origin);
   }
@@ -157,41 +160,41 @@ function sourcesOf(
  * ```
  */
 export async function loadConfiguration(
-  options: LoadOptions,
-): Promise<LoadResult> {
+  options: LoadConfigOptions,
+): Promise<LoadConfigResult> {
   const { args, env, readFile, defaultFile = DEFAULT_CONFIG_FILE } = options;
   const flags = readArguments(args);
-  const path = flags.configFile ?? (env[FILE_VARIABLE] || null);
+  const path = flags.configFile ?? (env[CONFIG_FILE_VARIABLE] || null);
   const file = await readFileLayer({
     path,
     defaultPath: defaultFile,
     readFile,
   });
-  const given = collectGiven([file, readEnvironment(env), flags]);
-  const settling: Settling = {
+  const given = collectRawSettings([file, readEnvironment(env), flags]);
+  const context: ResolveContext = {
     given: given.settings,
     values: new Map(),
     errors: [...given.errors],
   };
   const absent = await absentDefaults(readFile);
-  settleAll(
-    settling,
+  resolveAllSettings(
+    context,
     (setting) => absent.has(setting) ? "" : setting.row.default,
   );
-  settleDerived(settling);
-  const errors = [...settling.errors, ...crossCheck(settling.values)];
-  const sources = sourcesOf(given, settling.values);
+  resolveDerivedValues(context);
+  const errors = [...context.errors, ...crossCheckSettings(context.values)];
+  const sources = sourcesOf(given, context.values);
   const warnings = [
     ...given.warnings,
-    ...ignoredNote(settling.values, sources),
+    ...ignoredSettingsWarning(context.values, sources),
   ];
-  warnings.sort(compareProblems);
+  warnings.sort(compareConfigProblems);
   if (errors.length > 0) {
-    return { ok: false, errors: errors.sort(compareProblems), warnings };
+    return { ok: false, errors: errors.sort(compareConfigProblems), warnings };
   }
-  for (const { name, row } of SETTINGS) {
-    invariant(settling.values.has(row), `${name} has a value`);
+  for (const { name, row } of KNOWN_SETTINGS) {
+    invariant(context.values.has(row), `${name} has a value`);
   }
-  const config = buildConfig(settling.values, freeValues(given));
+  const config = buildConfig(context.values, freeValues(given));
   return { ok: true, config, sources, warnings };
 }

@@ -1,11 +1,11 @@
-import { setting } from "./setting_definition.ts";
-import { optionalType, PATH_TYPE, wordType } from "./value_types.ts";
+import { defineSetting } from "./setting_definition.ts";
+import { enumSettingType, optionalType, PATH_TYPE } from "./value_types.ts";
 
 /** `[log]`: what this node writes about itself. */
 export const LOG_SETTINGS = {
-  level: setting({
+  level: defineSetting({
     key: "level",
-    type: wordType(["debug", "info", "warning", "error", "fatal"], {
+    type: enumSettingType(["debug", "info", "warning", "error", "fatal"], {
       "0": "debug",
       "1": "info",
       "2": "warning",
@@ -17,14 +17,14 @@ export const LOG_SETTINGS = {
     help: "The least severe messages that are logged",
     aliases: ["log_level", "raft_log_level", "pgraft.log_level"],
   }),
-  format: setting({
+  format: defineSetting({
     key: "format",
-    type: wordType(["text", "json"]),
+    type: enumSettingType(["text", "json"]),
     default: "text",
     help: "The form of log lines",
     aliases: ["log_format"],
   }),
-  file: setting({
+  file: defineSetting({
     key: "file",
     type: optionalType(PATH_TYPE, "standard error"),
     default: "",
@@ -32,9 +32,9 @@ export const LOG_SETTINGS = {
       "The file to append the log to; SIGHUP opens it again after a rotation",
     aliases: ["log_file"],
   }),
-  audit: setting({
+  audit: defineSetting({
     key: "audit",
-    type: wordType(["control", "all", "off"]),
+    type: enumSettingType(["control", "all", "off"]),
     default: "control",
     help:
       "Which changing calls are logged: of cluster, nodes and configuration, those of keys and entries as well, or none",

@@ -6,8 +6,8 @@
  */
 export { type ApiSocketOptions, findApiSocket } from "./api_socket.ts";
 export { changedSettings } from "./changed_settings.ts";
-export type { ReadFile } from "./config_file.ts";
-export { type Environment, FILE_VARIABLE } from "./environment.ts";
+export type { ConfigFileReader } from "./config_file.ts";
+export { CONFIG_FILE_VARIABLE, type Environment } from "./environment.ts";
 export {
   FREE_SECTIONS,
   type FreeSection,
@@ -17,23 +17,23 @@ export {
   whyNoHbaRule,
 } from "./free_sections.ts";
 export {
-  createSettings,
-  type Settings,
-  type SettingsPorts,
+  createGucService,
+  type GucService,
+  type GucServicePorts,
   type SettingView,
 } from "./guc_service.ts";
 export {
-  SETTING_ROWS,
-  type SettingChange,
-  type SettingRow,
-  type SettingSource,
+  GUC_DEFINITIONS,
+  type GucChange,
+  type GucDefinition,
+  type GucSource,
 } from "./guc_table.ts";
 export type { LiveSettings } from "./live_settings.ts";
 export {
   DEFAULT_CONFIG_FILE,
+  type LoadConfigOptions,
+  type LoadConfigResult,
   loadConfiguration,
-  type LoadOptions,
-  type LoadResult,
 } from "./load.ts";
 export { LOG_SETTINGS } from "./log_settings.ts";
 export {
@@ -43,11 +43,11 @@ export {
 } from "./node_config.ts";
 export {
   type ConfigProblem,
+  formatConfigProblem,
   formatOrigin,
-  formatProblem,
-  type Origin,
+  type SettingOrigin,
 } from "./origin.ts";
-export { checkReport, settingsHelp } from "./report.ts";
+export { formatCheckReport, settingsHelp } from "./report.ts";
 export {
   checkSecretAccess,
   MIN_SECRET_LENGTH,
@@ -56,26 +56,26 @@ export {
   readSecretFile,
 } from "./secret_file.ts";
 export type {
-  Alias,
   RewrittenAlias,
   SectionTable,
   SectionValues,
-  Setting,
+  SettingAlias,
+  SettingDefinition,
 } from "./setting_definition.ts";
 export {
+  KNOWN_SETTINGS,
   type KnownSetting,
-  lookUpName,
+  lookUpSettingName,
   type NameTarget,
-  nearestName,
   type SectionName,
-  SETTINGS,
+  suggestSettingName,
   type ValuePart,
 } from "./setting_names.ts";
 export * from "./settings.ts";
 export {
   BOOLEAN_TYPE,
-  type FoundingMember,
-  type ParsedValue,
-  type Range,
+  type InitialMember,
+  type ParsedSettingValue,
+  type ValueRange,
   type ValueType,
 } from "./value_types.ts";

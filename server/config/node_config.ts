@@ -1,17 +1,17 @@
 import type { NamedHbaRule } from "../../pg/cluster/mod.ts";
 import type { LOG_SETTINGS } from "./log_settings.ts";
-import type { SettledValues } from "./resolve_values.ts";
+import type { ResolvedValues } from "./resolve_values.ts";
 import type { SectionTable, SectionValues } from "./setting_definition.ts";
 import type { SectionName } from "./setting_names.ts";
 import {
   type API_SETTINGS,
   type BRIDGE_SETTINGS,
   type CLUSTER_SETTINGS,
+  CONFIG_SECTIONS,
   type NODE_SETTINGS,
   type POSTGRESQL_SETTINGS,
   type RAFT_SETTINGS,
   type ROUTER_SETTINGS,
-  SECTIONS,
 } from "./settings.ts";
 
 /** The entries of the sections with free keys, in their order. */
@@ -37,7 +37,7 @@ export interface NodeConfig {
 
 function sectionOf<S extends SectionTable>(
   rows: S,
-  values: SettledValues,
+  values: ResolvedValues,
 ): SectionValues<S> {
   const entries = Object.entries(rows).map((
     [property, row],
@@ -54,23 +54,23 @@ function sectionOf<S extends SectionTable>(
  * @returns The configuration.
  */
 export function buildConfig(
-  values: SettledValues,
+  values: ResolvedValues,
   free: FreeValues,
 ): NodeConfig {
-  const postgresql = sectionOf(SECTIONS.postgresql, values);
-  const router = sectionOf(SECTIONS.router, values);
-  const bridge = sectionOf(SECTIONS.bridge, values);
+  const postgresql = sectionOf(CONFIG_SECTIONS.postgresql, values);
+  const router = sectionOf(CONFIG_SECTIONS.router, values);
+  const bridge = sectionOf(CONFIG_SECTIONS.bridge, values);
   return {
-    node: sectionOf(SECTIONS.node, values),
-    cluster: sectionOf(SECTIONS.cluster, values),
-    raft: sectionOf(SECTIONS.raft, values),
-    api: sectionOf(SECTIONS.api, values),
+    node: sectionOf(CONFIG_SECTIONS.node, values),
+    cluster: sectionOf(CONFIG_SECTIONS.cluster, values),
+    raft: sectionOf(CONFIG_SECTIONS.raft, values),
+    api: sectionOf(CONFIG_SECTIONS.api, values),
     postgresql: { ...postgresql, ...free },
     bridge: postgresql.managed ? bridge : { ...bridge, listen: null },
     router: postgresql.managed
       ? router
       : { ...router, readWrite: null, readOnly: null },
-    log: sectionOf(SECTIONS.log, values),
+    log: sectionOf(CONFIG_SECTIONS.log, values),
   };
 }
 

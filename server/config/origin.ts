@@ -1,5 +1,5 @@
 /** Where a value comes from. */
-export type Origin =
+export type SettingOrigin =
   | {
     readonly kind: "default";
     /** The settings that the default was derived from; null for a plain default. */
@@ -17,23 +17,23 @@ export type Origin =
 /** A configuration error or warning, with its location. */
 export interface ConfigProblem {
   /** Null if the problem is about a missing setting. */
-  readonly origin: Origin | null;
+  readonly origin: SettingOrigin | null;
   readonly message: string;
 }
 
 /** A value as it was written. */
-export interface Assignment {
+export interface SettingAssignment {
   /** `section.key`, or `key` where there is no section. */
   readonly name: string;
   /** The key alone. */
   readonly key: string;
   readonly text: string;
-  readonly origin: Origin;
+  readonly origin: SettingOrigin;
 }
 
 /** The assignments and problems of one source: file, environment or flags. */
-export interface Layer {
-  readonly assignments: readonly Assignment[];
+export interface ConfigLayer {
+  readonly assignments: readonly SettingAssignment[];
   readonly errors: readonly ConfigProblem[];
   readonly warnings: readonly ConfigProblem[];
 }
@@ -44,7 +44,7 @@ export interface Layer {
  * @param origin The origin.
  * @returns `file:line`, a flag, a variable, or `default`.
  */
-export function formatOrigin(origin: Origin): string {
+export function formatOrigin(origin: SettingOrigin): string {
   switch (origin.kind) {
     case "default":
       return origin.from === null ? "default" : `default, from ${origin.from}`;
@@ -63,7 +63,7 @@ export function formatOrigin(origin: Origin): string {
  * @param problem The problem.
  * @returns The location and the message.
  */
-export function formatProblem(problem: ConfigProblem): string {
+export function formatConfigProblem(problem: ConfigProblem): string {
   const { origin, message } = problem;
   if (origin === null || origin.kind === "default") return message;
   return `${formatOrigin(origin)}: ${message}`;
@@ -78,7 +78,10 @@ const ORDER = { file: 0, environment: 1, flag: 2, default: 3 } as const;
  * @param b The other.
  * @returns A number below, equal to or above 0, as for `sort`.
  */
-export function compareProblems(a: ConfigProblem, b: ConfigProblem): number {
+export function compareConfigProblems(
+  a: ConfigProblem,
+  b: ConfigProblem,
+): number {
   const [first, second] = [a, b].map(({ origin }) =>
     ORDER[origin?.kind ?? "default"]
   );

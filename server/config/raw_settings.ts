@@ -1,56 +1,56 @@
 import type { FreeSection } from "./free_sections.ts";
 import {
-  type Assignment,
+  type ConfigLayer,
   type ConfigProblem,
   formatOrigin,
-  type Layer,
-  type Origin,
+  type SettingAssignment,
+  type SettingOrigin,
 } from "./origin.ts";
 import {
   type KnownSetting,
-  lookUpName,
+  lookUpSettingName,
   type NameTarget,
-  nearestName,
+  suggestSettingName,
   type ValuePart,
 } from "./setting_names.ts";
-import { hasControl } from "./value_types.ts";
+import { hasControlCharacter } from "./value_types.ts";
 
 /** The unparsed value of a setting. */
-export interface GivenText {
+export interface RawValue {
   /** The name or alias that the user wrote. */
   readonly name: string;
   readonly text: string;
-  readonly origin: Origin;
+  readonly origin: SettingOrigin;
   /** The precedence of the source; the higher wins. */
   readonly rank: number;
 }
 
 /** The raw input for one setting: the whole value, or host and port under legacy names. */
-export type GivenParts = Partial<Record<ValuePart, GivenText>>;
+export type RawValueParts = Partial<Record<ValuePart, RawValue>>;
 
 /** All raw settings, after precedence is applied and before parsing. */
-export interface GivenTexts {
+export interface RawSettings {
   /** By the setting's name. */
-  readonly settings: ReadonlyMap<string, GivenParts>;
+  readonly settings: ReadonlyMap<string, RawValueParts>;
   /** By `section.key`, in the order of the sources. */
   readonly free: ReadonlyMap<
     FreeSection["name"],
-    ReadonlyMap<string, GivenText>
+    ReadonlyMap<string, RawValue>
   >;
   readonly errors: readonly ConfigProblem[];
   readonly warnings: readonly ConfigProblem[];
 }
 
-interface Collecting {
-  readonly settings: Map<string, GivenParts>;
-  readonly free: Map<FreeSection["name"], Map<string, GivenText>>;
+interface Collector {
+  readonly settings: Map<string, RawValueParts>;
+  readonly free: Map<FreeSection["name"], Map<string, RawValue>>;
   readonly errors: ConfigProblem[];
   readonly warnings: ConfigProblem[];
 }
 
 function conflict(
-  given: GivenText,
-  other: GivenText,
+  given: RawValue,
+  other: RawValue,
   name: string,
 ): ConfigProblem {
   const one = given.name === name ? name : `${given.name} (${name})`;
@@ -64,55 +64,55 @@ function conflict(
 }
 
 /** Within one source, a whole value conflicts with its parts. */
-function rivals(part: ValuePart): readonly ValuePart[] {
+function conflictingParts(part: ValuePart): readonly ValuePart[] {
   return part === "whole" ? ["whole", "host", "port"] : [part, "whole"];
 }
 
-function placeSetting(
-  collecting: Collecting,
+function addSetting(
+  collector: Collector,
   setting: KnownSetting,
   part: ValuePart,
-  given: GivenText,
+  given: RawValue,
 ): void {
-  const parts = collecting.settings.get(setting.name) ?? {};
-  for (const rival of rivals(part)) {
+  const parts = collector.settings.get(setting.name) ?? {};
+  for (const rival of conflictingParts(part)) {
     const other = parts[rival];
     if (other === undefined || other.rank < given.rank) continue;
     if (rival === part && other.text === given.text) continue;
-    collecting.errors.push(conflict(given, other, setting.name));
+    collector.errors.push(conflict(given, other, setting.name));
     return;
   }
   const kept = part === "whole" ? {} : parts;
-  collecting.settings.set(setting.name, { ...kept, [part]: given });
+  collector.settings.set(setting.name, { ...kept, [part]: given });
 }
 
-function placeFree(
-  collecting: Collecting,
+function addFreeEntry(
+  collector: Collector,
   section: FreeSection,
   key: string,
-  given: GivenText,
+  given: RawValue,
 ): void {
   const { origin } = given;
-  const refused = hasControl(given.text)
+  const refused = hasControlCharacter(given.text)
     ? "has a control character; allowed: text of one line"
-    : section.refuse(key, given.text);
+    : section.validate(key, given.text);
   if (refused !== null) {
     const message = `${section.name}.${key} ${refused}`;
-    collecting.errors.push({ origin, message });
+    collector.errors.push({ origin, message });
     return;
   }
-  const entries = collecting.free.get(section.name) ??
-    new Map<string, GivenText>();
+  const entries = collector.free.get(section.name) ??
+    new Map<string, RawValue>();
   const other = entries.get(key);
   if (other?.rank === given.rank && other.text !== given.text) {
-    collecting.errors.push(conflict(given, other, `${section.name}.${key}`));
+    collector.errors.push(conflict(given, other, `${section.name}.${key}`));
     return;
   }
-  collecting.free.set(section.name, entries.set(key, given));
+  collector.free.set(section.name, entries.set(key, given));
 }
 
-function unknown(assignment: Assignment): ConfigProblem {
-  const meant = nearestName(assignment.name);
+function unknown(assignment: SettingAssignment): ConfigProblem {
+  const meant = suggestSettingName(assignment.name);
   const hint = meant === null
     ? "; pgraft serve --help lists all settings"
     : `; did you mean ${meant}`;
@@ -122,34 +122,34 @@ function unknown(assignment: Assignment): ConfigProblem {
   };
 }
 
-function warnOnce(collecting: Collecting, warning: ConfigProblem): void {
-  const isKnown = collecting.warnings.some(({ message }) =>
+function warnOnce(collector: Collector, warning: ConfigProblem): void {
+  const isKnown = collector.warnings.some(({ message }) =>
     message === warning.message
   );
-  if (!isKnown) collecting.warnings.push(warning);
+  if (!isKnown) collector.warnings.push(warning);
 }
 
-function place(
-  collecting: Collecting,
+function addAssignment(
+  collector: Collector,
   target: NameTarget,
-  assignment: Assignment,
+  assignment: SettingAssignment,
   rank: number,
 ): void {
   const { name, text, origin } = assignment;
   switch (target.kind) {
     case "setting": {
       const given = { name, text: target.rewrite(text), origin, rank };
-      return placeSetting(collecting, target.setting, target.part, given);
+      return addSetting(collector, target.setting, target.part, given);
     }
     case "free":
-      return placeFree(collecting, target.section, target.key, {
+      return addFreeEntry(collector, target.section, target.key, {
         name,
         text,
         origin,
         rank,
       });
     case "inert":
-      warnOnce(collecting, {
+      warnOnce(collector, {
         origin,
         message: `${name} has no meaning here: ${target.reason}`,
       });
@@ -162,8 +162,10 @@ function place(
  * @param layers The sources, lowest precedence first.
  * @returns The winning values, and a problem for each unknown, ignored or duplicate name.
  */
-export function collectGiven(layers: readonly Layer[]): GivenTexts {
-  const collecting: Collecting = {
+export function collectRawSettings(
+  layers: readonly ConfigLayer[],
+): RawSettings {
+  const collector: Collector = {
     settings: new Map(),
     free: new Map(),
     errors: layers.flatMap((layer) => layer.errors),
@@ -171,10 +173,10 @@ export function collectGiven(layers: readonly Layer[]): GivenTexts {
   };
   for (const [rank, layer] of layers.entries()) {
     for (const assignment of layer.assignments) {
-      const target = lookUpName(assignment.name, assignment.key);
-      if (target === null) collecting.errors.push(unknown(assignment));
-      else place(collecting, target, assignment, rank);
+      const target = lookUpSettingName(assignment.name, assignment.key);
+      if (target === null) collector.errors.push(unknown(assignment));
+      else addAssignment(collector, target, assignment, rank);
     }
   }
-  return collecting;
+  return collector;
 }

@@ -1,10 +1,14 @@
 import { FREE_SECTIONS } from "./free_sections.ts";
 import { quoteIniValue } from "./ini.ts";
-import type { LoadResult } from "./load.ts";
+import type { LoadConfigResult } from "./load.ts";
 import { configValue, type NodeConfig } from "./node_config.ts";
-import { formatOrigin, formatProblem, type Origin } from "./origin.ts";
-import { type KnownSetting, SETTINGS } from "./setting_names.ts";
-import { SECTIONS } from "./settings.ts";
+import {
+  formatConfigProblem,
+  formatOrigin,
+  type SettingOrigin,
+} from "./origin.ts";
+import { KNOWN_SETTINGS, type KnownSetting } from "./setting_names.ts";
+import { CONFIG_SECTIONS } from "./settings.ts";
 
 const ASSIGNMENT_WIDTH = 48;
 const HELP_INDENT = "        ";
@@ -15,7 +19,7 @@ const SECRET_VALUE = /passw(or)?d\s*=/i;
 interface ReportLine {
   readonly key: string;
   readonly value: string;
-  readonly origin: Origin | undefined;
+  readonly origin: SettingOrigin | undefined;
 }
 
 function reportLine({ key, value, origin }: ReportLine): string {
@@ -48,11 +52,11 @@ export function freeEntries(
 }
 
 function settingsOf(section: string): readonly KnownSetting[] {
-  return SETTINGS.filter((setting) => setting.section === section);
+  return KNOWN_SETTINGS.filter((setting) => setting.section === section);
 }
 
 function sectionReport(
-  result: LoadResult & { readonly ok: true },
+  result: LoadConfigResult & { readonly ok: true },
   section: string,
 ): string[] {
   const lines = settingsOf(section).map(({ name, property, row, section }) => {
@@ -68,7 +72,9 @@ function sectionReport(
   return [`[${section}]`, ...lines];
 }
 
-function freeReport(result: LoadResult & { readonly ok: true }): string[] {
+function freeReport(
+  result: LoadConfigResult & { readonly ok: true },
+): string[] {
   return FREE_SECTIONS.flatMap(({ name }) => {
     const entries = freeEntries(result.config, name);
     if (entries.length === 0) return [];
@@ -86,27 +92,27 @@ function freeReport(result: LoadResult & { readonly ok: true }): string[] {
  * @param result The result of loading the configuration.
  * @returns The text, with a line feed at its end.
  */
-export function checkReport(result: LoadResult): string {
+export function formatCheckReport(result: LoadConfigResult): string {
   const warnings = result.warnings.map((warning) =>
-    `; warning: ${formatProblem(warning)}`
+    `; warning: ${formatConfigProblem(warning)}`
   );
   if (!result.ok) {
     const errors = result.errors.map((error) =>
-      `error: ${formatProblem(error)}`
+      `error: ${formatConfigProblem(error)}`
     );
     const count = errors.length === 1 ? "1 error" : `${errors.length} errors`;
     return [...errors, ...warnings, `; ${count} in the configuration`, ""].join(
       "\n",
     );
   }
-  const sections = Object.keys(SECTIONS).flatMap((section) => [
+  const sections = Object.keys(CONFIG_SECTIONS).flatMap((section) => [
     ...sectionReport(result, section),
     ...(section === "postgresql" ? freeReport(result) : []),
   ]);
   return [...sections, ...warnings, ""].join("\n");
 }
 
-function fallbackWords({ row }: KnownSetting): string {
+function describeDefault({ row }: KnownSetting): string {
   if (row.derived !== undefined) return `default: ${row.derived}`;
   if (row.default === undefined) return "required";
   if (row.default === "") return "default: empty";
@@ -120,7 +126,7 @@ function settingHelp(setting: KnownSetting): string[] {
   return [
     `  ${flag} ${row.type.placeholder}`,
     `${HELP_INDENT}${row.help}`,
-    `${HELP_INDENT}${fallbackWords(setting)}; allowed: ${row.type.allowed}`,
+    `${HELP_INDENT}${describeDefault(setting)}; allowed: ${row.type.allowed}`,
     `${HELP_INDENT}${row.key} in [${setting.section}], ${variable}`,
   ];
 }
@@ -131,7 +137,7 @@ function settingHelp(setting: KnownSetting): string[] {
  * @returns The text, with a line feed at its end.
  */
 export function settingsHelp(): string {
-  const sections = Object.keys(SECTIONS).flatMap((section) => [
+  const sections = Object.keys(CONFIG_SECTIONS).flatMap((section) => [
     `[${section}]`,
     ...settingsOf(section).flatMap(settingHelp),
     "",

@@ -5,8 +5,8 @@ import {
   MINIMAL_ARGS,
   TEST_FILE,
 } from "../../testing/server/config/config_kit.ts";
-import { checkReport, settingsHelp } from "./report.ts";
-import { SETTINGS } from "./setting_names.ts";
+import { formatCheckReport, settingsHelp } from "./report.ts";
+import { KNOWN_SETTINGS } from "./setting_names.ts";
 
 const SOURCES = {
   files: {
@@ -125,32 +125,32 @@ audit = control ; default
 ; warning: FILE:13: odd.cluster_size has no meaning here: the members are those of cluster.members, later those of the Raft log
 `;
 
-Deno.test("checkReport() shows every value with its source and no secret", async () => {
-  const report = checkReport(await loadFrom(SOURCES));
+Deno.test("formatCheckReport() shows every value with its source and no secret", async () => {
+  const report = formatCheckReport(await loadFrom(SOURCES));
   assertEquals(
     report.replaceAll(/ +;/g, " ;"),
     REPORT.replaceAll("FILE", TEST_FILE),
   );
 });
 
-Deno.test("checkReport() writes a file that comes to the same configuration", async () => {
+Deno.test("formatCheckReport() writes a file that comes to the same configuration", async () => {
   const sources = {
     ...SOURCES,
     files: { [TEST_FILE]: "[postgresql]\nsuperuser = 'a ; b'\n" },
   };
-  const report = checkReport(await loadFrom(sources));
+  const report = formatCheckReport(await loadFrom(sources));
   assertEquals(
     await configFrom({ files: { [TEST_FILE]: report } }),
     await configFrom(sources),
   );
 });
 
-Deno.test("checkReport() lists errors and warnings and counts the errors", async () => {
+Deno.test("formatCheckReport() lists errors and warnings and counts the errors", async () => {
   const one = await loadFrom({
     args: [...MINIMAL_ARGS, "--log-level=loud", "--daemonize"],
   });
   assertEquals(
-    checkReport(one),
+    formatCheckReport(one),
     'error: --log-level: log.level is "loud"; allowed: debug, info, warning, error, fatal\n' +
       "; warning: --daemonize: daemonize has no meaning here: pgraft runs in the foreground, and the service manager sets user, directory and limits\n" +
       "; 1 error in the configuration\n",
@@ -158,12 +158,14 @@ Deno.test("checkReport() lists errors and warnings and counts the errors", async
   const two = await loadFrom({
     args: [...MINIMAL_ARGS, "--log-level=loud", "--log-format=x"],
   });
-  assert(checkReport(two).endsWith("\n; 2 errors in the configuration\n"));
+  assert(
+    formatCheckReport(two).endsWith("\n; 2 errors in the configuration\n"),
+  );
 });
 
 Deno.test("settingsHelp() describes every setting with flag, variable and what is allowed", () => {
   const help = settingsHelp();
-  for (const { flag, variable, row } of SETTINGS) {
+  for (const { flag, variable, row } of KNOWN_SETTINGS) {
     for (const part of [`  ${flag} `, variable, row.help, row.type.allowed]) {
       assert(help.includes(part), `${part} must stand in the help`);
     }

@@ -1,22 +1,22 @@
 import { parseHostPort } from "../../base/mod.ts";
-import type { ConfigProblem, Origin } from "./origin.ts";
-import type { GivenParts, GivenText } from "./raw_settings.ts";
-import type { Setting } from "./setting_definition.ts";
-import { type KnownSetting, SETTINGS } from "./setting_names.ts";
+import type { ConfigProblem, SettingOrigin } from "./origin.ts";
+import type { RawValue, RawValueParts } from "./raw_settings.ts";
+import type { SettingDefinition } from "./setting_definition.ts";
+import { KNOWN_SETTINGS, type KnownSetting } from "./setting_names.ts";
 
 /** A parsed value and its origin. */
-export interface SettledValue {
+export interface ResolvedValue {
   readonly value: unknown;
-  readonly origin: Origin;
+  readonly origin: SettingOrigin;
 }
 
 /** The values that are known so far, by their rows in the table. */
-export type SettledValues = Map<Setting<unknown>, SettledValue>;
+export type ResolvedValues = Map<SettingDefinition<unknown>, ResolvedValue>;
 
 /** The raw settings, and the values and errors resolved so far. */
-export interface Settling {
-  readonly given: ReadonlyMap<string, GivenParts>;
-  readonly values: SettledValues;
+export interface ResolveContext {
+  readonly given: ReadonlyMap<string, RawValueParts>;
+  readonly values: ResolvedValues;
   readonly errors: ConfigProblem[];
 }
 
@@ -29,16 +29,16 @@ const MAX_SHOWN = 80;
  * @param row The setting's row.
  * @returns The value, or undefined when it could not be read.
  */
-export function valueOf<T>(
-  values: SettledValues,
-  row: Setting<T>,
+export function resolvedValueOf<T>(
+  values: ResolvedValues,
+  row: SettingDefinition<T>,
 ): T | undefined {
   // The cast is safe: a row only stores values that its own type parsed.
   return values.get(row)?.value as T | undefined;
 }
 
 /** Overrides the host and port of an address with those that were set separately. */
-function withParts(whole: string | null, parts: GivenParts): string | null {
+function withParts(whole: string | null, parts: RawValueParts): string | null {
   if (parts.host === undefined && parts.port === undefined) return whole;
   const base = whole === null ? null : parseHostPort(whole);
   if (whole !== null && base === null) return whole;
@@ -49,23 +49,23 @@ function withParts(whole: string | null, parts: GivenParts): string | null {
   return `${bare.includes(":") ? `[${bare}]` : bare}:${port}`;
 }
 
-function strongest(
-  texts: readonly (GivenText | undefined)[],
-): GivenText | null {
-  return texts.reduce<GivenText | null>((best, text) => {
+function highestRanked(
+  texts: readonly (RawValue | undefined)[],
+): RawValue | null {
+  return texts.reduce<RawValue | null>((best, text) => {
     if (text === undefined) return best;
     return best === null || text.rank > best.rank ? text : best;
   }, null);
 }
 
-function shown(text: string): string {
+function quoteTruncated(text: string): string {
   return JSON.stringify(
     text.length > MAX_SHOWN ? `${text.slice(0, MAX_SHOWN)}…` : text,
   );
 }
 
 /** The default for a setting that is unset or only partly set. */
-export interface Fallback {
+export interface SettingFallback {
   /** The value as it would be written. */
   readonly text: string;
   /** The settings that the default was derived from; null for a plain default. */
@@ -75,17 +75,17 @@ export interface Fallback {
 /**
  * Parses one setting and adds its value or error to the context.
  *
- * @param settling The context.
+ * @param context The context.
  * @param setting The setting.
  * @param fallback The default, or null if there is none.
  * @returns Whether there was a value, valid or not.
  */
-export function settle(
-  settling: Settling,
+export function resolveValue(
+  context: ResolveContext,
   setting: KnownSetting,
-  fallback: Fallback | null,
+  fallback: SettingFallback | null,
 ): boolean {
-  const parts = settling.given.get(setting.name) ?? {};
+  const parts = context.given.get(setting.name) ?? {};
   const { derived, type } = setting.row;
   // An empty derived setting counts as unset, unless empty means "off".
   const mayBeEmpty = derived === undefined || type.parse("").ok;
@@ -94,12 +94,12 @@ export function settle(
     : parts.whole;
   const text = withParts(written?.text ?? fallback?.text ?? null, parts);
   if (text === null) return false;
-  const source = strongest([written, parts.host, parts.port]);
-  const origin: Origin = source?.origin ??
+  const source = highestRanked([written, parts.host, parts.port]);
+  const origin: SettingOrigin = source?.origin ??
     { kind: "default", from: fallback?.from ?? null };
   const parsed = type.parse(text);
   if (parsed.ok) {
-    settling.values.set(setting.row, { value: parsed.value, origin });
+    context.values.set(setting.row, { value: parsed.value, origin });
     return true;
   }
   const label = source === null || source.name === setting.name
@@ -107,10 +107,10 @@ export function settle(
     : `${source.name} (${setting.name})`;
   const what = setting.row.leadsToSecret === true
     ? "a text that is not shown"
-    : shown(text);
+    : quoteTruncated(text);
   const reason = parsed.reason === undefined ? "" : `: ${parsed.reason}`;
   const message = `${label} is ${what}${reason}; allowed: ${type.allowed}`;
-  settling.errors.push({ origin, message });
+  context.errors.push({ origin, message });
   return true;
 }
 
@@ -121,19 +121,19 @@ function howToSet(setting: KnownSetting): string {
 /**
  * Resolves all settings except the derived ones.
  *
- * @param settling The context; values and errors are added to it.
+ * @param context The context; values and errors are added to it.
  * @param defaultOf Returns the text of a setting's default.
  */
-export function settleAll(
-  settling: Settling,
+export function resolveAllSettings(
+  context: ResolveContext,
   defaultOf: (setting: KnownSetting) => string | undefined,
 ): void {
-  for (const setting of SETTINGS) {
+  for (const setting of KNOWN_SETTINGS) {
     if (setting.row.derived !== undefined) continue;
     const text = defaultOf(setting);
     const fallback = text === undefined ? null : { text, from: null };
-    if (settle(settling, setting, fallback)) continue;
-    settling.errors.push({
+    if (resolveValue(context, setting, fallback)) continue;
+    context.errors.push({
       origin: null,
       message: `${setting.name} is not set and has no default; ${
         howToSet(setting)

@@ -1,4 +1,4 @@
-import { howToRead, messageOf } from "../../base/mod.ts";
+import { explainReadPermission, messageOf } from "../../base/mod.ts";
 import { readTextAsRoot } from "../os_user/mod.ts";
 
 /** The minimum length of a secret or token. */
@@ -47,7 +47,7 @@ function checkFile(path: string, info: Deno.FileInfo): void {
   if (info.uid !== ownUid && !isRoots) {
     throw new Error(
       `The secret ${path} belongs to user ${info.uid}, who can change it; ${
-        howToRead(path)
+        explainReadPermission(path)
       }`,
     );
   }
@@ -132,7 +132,7 @@ async function openSecret(path: string): Promise<Deno.FsFile> {
     return await Deno.open(path, { read: true });
   } catch (error) {
     const why = error instanceof Deno.errors.PermissionDenied
-      ? howToRead(path)
+      ? explainReadPermission(path)
       : messageOf(error);
     throw new Error(`The secret ${path} cannot be read: ${why}`, {
       cause: error,

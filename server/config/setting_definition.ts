@@ -11,10 +11,10 @@ export interface RewrittenAlias {
  * Another name for a setting. `key` matches in any section or none, `section.key` only in that section. Files of the
  * programs that pgraft replaces mostly have no sections.
  */
-export type Alias = string | RewrittenAlias;
+export type SettingAlias = string | RewrittenAlias;
 
 /** One row of the table of settings. */
-export interface Setting<T> {
+export interface SettingDefinition<T> {
   /** The key within its section of the file. */
   readonly key: string;
   readonly type: ValueType<T>;
@@ -28,7 +28,7 @@ export interface Setting<T> {
   readonly derived?: string;
   /** One line for the help, without a period. */
   readonly help: string;
-  readonly aliases?: readonly Alias[];
+  readonly aliases?: readonly SettingAlias[];
   /** Names that set only the host or only the port of an address. */
   readonly parts?: {
     readonly host?: readonly string[];
@@ -37,11 +37,11 @@ export interface Setting<T> {
 }
 
 /** The settings of one section, by property name. */
-export type SectionTable = Readonly<Record<string, Setting<unknown>>>;
+export type SectionTable = Readonly<Record<string, SettingDefinition<unknown>>>;
 
 /** The values of a section. */
 export type SectionValues<S extends SectionTable> = {
-  readonly [K in keyof S]: S[K] extends Setting<infer T> ? T : never;
+  readonly [K in keyof S]: S[K] extends SettingDefinition<infer T> ? T : never;
 };
 
 /**
@@ -50,6 +50,8 @@ export type SectionValues<S extends SectionTable> = {
  * @param row The row.
  * @returns The row.
  */
-export function setting<T>(row: Setting<T>): Setting<T> {
+export function defineSetting<T>(
+  row: SettingDefinition<T>,
+): SettingDefinition<T> {
   return row;
 }

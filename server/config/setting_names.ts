@@ -1,18 +1,22 @@
-import { editDistance, present, worthNaming } from "../../base/mod.ts";
+import {
+  editDistance,
+  maxSuggestionDistance,
+  present,
+} from "../../base/mod.ts";
 import { FREE_SECTIONS, type FreeSection } from "./free_sections.ts";
-import { INERT_KEYS } from "./ignored_keys.ts";
-import type { Setting } from "./setting_definition.ts";
-import { SECTIONS } from "./settings.ts";
+import { IGNORED_KEYS } from "./ignored_keys.ts";
+import type { SettingDefinition } from "./setting_definition.ts";
+import { CONFIG_SECTIONS } from "./settings.ts";
 
 /** The name of a section with fixed keys. */
-export type SectionName = keyof typeof SECTIONS;
+export type SectionName = keyof typeof CONFIG_SECTIONS;
 
 /** A setting with all of its names. */
 export interface KnownSetting {
   readonly section: SectionName;
   /** The property name in its section of `NodeConfig`. */
   readonly property: string;
-  readonly row: Setting<unknown>;
+  readonly row: SettingDefinition<unknown>;
   /** `section.key`. */
   readonly name: string;
   /** `--section-key`. */
@@ -43,17 +47,26 @@ export type NameTarget =
 export const VARIABLE_PREFIX = "PGRAFT_";
 
 function isSectionName(name: string): name is SectionName {
-  return Object.hasOwn(SECTIONS, name);
+  return Object.hasOwn(CONFIG_SECTIONS, name);
 }
 
 function listSettings(): KnownSetting[] {
-  return Object.entries(SECTIONS).flatMap(([section, rows]) => {
+  return Object.entries(CONFIG_SECTIONS).flatMap(([section, rows]) => {
     if (!isSectionName(section)) return [];
-    return Object.entries<Setting<unknown>>(rows).map(([property, row]) => {
-      const name = `${section}.${row.key}`;
-      const flag = `--${name.replaceAll(/[._]/g, "-")}`;
-      return { section, property, row, name, flag, variable: variableOf(name) };
-    });
+    return Object.entries<SettingDefinition<unknown>>(rows).map(
+      ([property, row]) => {
+        const name = `${section}.${row.key}`;
+        const flag = `--${name.replaceAll(/[._]/g, "-")}`;
+        return {
+          section,
+          property,
+          row,
+          name,
+          flag,
+          variable: variableOf(name),
+        };
+      },
+    );
   });
 }
 
@@ -63,10 +76,10 @@ function variableOf(name: string): string {
 }
 
 /** An alias is suggested only if no canonical name is equally close. */
-const ALIAS_MALUS = 0.5;
+const ALIAS_PENALTY = 0.5;
 
 /** Every setting, in the order of the file. */
-export const SETTINGS: readonly KnownSetting[] = listSettings();
+export const KNOWN_SETTINGS: readonly KnownSetting[] = listSettings();
 
 function* namesOf(setting: KnownSetting): Generator<[string, NameTarget]> {
   const kind = "setting";
@@ -94,28 +107,28 @@ function* freeNames(): Generator<[string, NameTarget]> {
   }
 }
 
-function* inertNames(): Generator<[string, NameTarget]> {
-  for (const { reason, names } of INERT_KEYS) {
+function* ignoredNames(): Generator<[string, NameTarget]> {
+  for (const { reason, names } of IGNORED_KEYS) {
     for (const name of names) yield [name, { kind: "inert", reason }];
   }
 }
 
 /** Every name with its target, settings first. `*` in a name is a wildcard. */
-export const ALL_NAMES: readonly (readonly [string, NameTarget])[] = [
-  ...SETTINGS.flatMap((setting) => [...namesOf(setting)]),
+export const ALL_SETTING_NAMES: readonly (readonly [string, NameTarget])[] = [
+  ...KNOWN_SETTINGS.flatMap((setting) => [...namesOf(setting)]),
   ...freeNames(),
-  ...inertNames(),
+  ...ignoredNames(),
 ];
 
-const TARGETS: ReadonlyMap<string, NameTarget> = new Map(ALL_NAMES);
+const TARGETS: ReadonlyMap<string, NameTarget> = new Map(ALL_SETTING_NAMES);
 
-const PATTERNS = ALL_NAMES.filter(([name]) => name.includes("*")).map((
+const PATTERNS = ALL_SETTING_NAMES.filter(([name]) => name.includes("*")).map((
   [name, target],
 ) => ({ pattern: new RegExp(`^${name.replace("*", "[a-z0-9_]+")}$`), target }));
 
 /** The first name in the list wins, so a setting's name takes precedence over a later alias. */
 const VARIABLES: ReadonlyMap<string, string> = new Map(
-  [...ALL_NAMES].reverse().map(([name]) => [variableOf(name), name]),
+  [...ALL_SETTING_NAMES].reverse().map(([name]) => [variableOf(name), name]),
 );
 
 function lookUpFree(name: string): NameTarget | null {
@@ -136,7 +149,10 @@ function lookUpFree(name: string): NameTarget | null {
  * @param key The bare key, which matches an alias in any section.
  * @returns The target, or null if the name is unknown.
  */
-export function lookUpName(name: string, key: string): NameTarget | null {
+export function lookUpSettingName(
+  name: string,
+  key: string,
+): NameTarget | null {
   const found = TARGETS.get(name) ?? lookUpFree(name);
   if (found !== null) return found;
   const alias = TARGETS.get(key);
@@ -148,7 +164,7 @@ export function lookUpName(name: string, key: string): NameTarget | null {
  * Finds the name that an environment variable stands for.
  *
  * @param variable The variable, with its prefix.
- * @returns A name for {@linkcode lookUpName}, or null when the variable is unknown.
+ * @returns A name for {@linkcode lookUpSettingName}, or null when the variable is unknown.
  */
 export function nameOfVariable(variable: string): string | null {
   const known = VARIABLES.get(variable);
@@ -168,16 +184,16 @@ export function nameOfVariable(variable: string): string | null {
  * @param name `section.key`, or `key`.
  * @returns The setting's name, preceded by the alias if that matched; null if nothing is close.
  */
-export function nearestName(name: string): string | null {
+export function suggestSettingName(name: string): string | null {
   let best: { words: string; score: number } | null = null;
   const key = keyOf(name);
-  for (const [known, target] of ALL_NAMES) {
+  for (const [known, target] of ALL_SETTING_NAMES) {
     if (target.kind !== "setting") continue;
     const whole = editDistance(name, known);
     const distance = Math.min(whole, editDistance(key, keyOf(known)));
-    if (distance > worthNaming(key)) continue;
+    if (distance > maxSuggestionDistance(key)) continue;
     const own = target.setting.name;
-    const score = distance + whole / 1000 + (known === own ? 0 : ALIAS_MALUS);
+    const score = distance + whole / 1000 + (known === own ? 0 : ALIAS_PENALTY);
     if (best !== null && best.score <= score) continue;
     best = { words: known === own ? own : `${known} (${own})`, score };
   }
@@ -194,9 +210,9 @@ function keyOf(name: string): string {
  * @param row A row of the table.
  * @returns The setting.
  */
-export function settingOf(row: Setting<unknown>): KnownSetting {
+export function settingOf(row: SettingDefinition<unknown>): KnownSetting {
   return present(
-    SETTINGS.find((setting) => setting.row === row),
+    KNOWN_SETTINGS.find((setting) => setting.row === row),
     `setting ${row.key}`,
   );
 }

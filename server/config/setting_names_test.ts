@@ -1,14 +1,14 @@
 import { assert, assertEquals } from "@std/assert";
 import {
-  ALL_NAMES,
-  lookUpName,
+  ALL_SETTING_NAMES,
+  KNOWN_SETTINGS,
+  lookUpSettingName,
   nameOfVariable,
-  nearestName,
-  SETTINGS,
+  suggestSettingName,
 } from "./setting_names.ts";
 
 function targetOf(name: string, key = name): string {
-  const target = lookUpName(name, key);
+  const target = lookUpSettingName(name, key);
   if (target === null) return "unknown";
   if (target.kind === "inert") return "inert";
   if (target.kind === "free") return `${target.section.name}:${target.key}`;
@@ -17,19 +17,19 @@ function targetOf(name: string, key = name): string {
 }
 
 Deno.test("no two settings share a name, a flag, a variable or an alias", () => {
-  const names = ALL_NAMES.map(([name]) => name);
+  const names = ALL_SETTING_NAMES.map(([name]) => name);
   const repeated = names.filter((name, index) => names.indexOf(name) !== index);
   assertEquals(repeated, []);
   for (const property of ["flag", "variable"] as const) {
     assertEquals(
-      new Set(SETTINGS.map((known) => known[property])).size,
-      SETTINGS.length,
+      new Set(KNOWN_SETTINGS.map((known) => known[property])).size,
+      KNOWN_SETTINGS.length,
     );
   }
 });
 
 Deno.test("every default is allowed and read as itself", () => {
-  for (const { name, row } of SETTINGS) {
+  for (const { name, row } of KNOWN_SETTINGS) {
     if (row.default === undefined) continue;
     const parsed = row.type.parse(row.default);
     assert(parsed.ok, `the default of ${name} must be allowed`);
@@ -38,7 +38,7 @@ Deno.test("every default is allowed and read as itself", () => {
 });
 
 Deno.test("every setting has a help of one line and either a default or a reason for none", () => {
-  for (const { name, row } of SETTINGS) {
+  for (const { name, row } of KNOWN_SETTINGS) {
     assert(row.help.length > 10 && !/\n|\.$/.test(row.help), `help of ${name}`);
     const isRequired = row.default === undefined && row.derived === undefined;
     assertEquals(isRequired, name === "node.id", name);
@@ -46,12 +46,14 @@ Deno.test("every setting has a help of one line and either a default or a reason
 });
 
 Deno.test("flags and variables follow from section and key", () => {
-  const setting = SETTINGS.find(({ name }) => name === "postgresql.data_dir");
+  const setting = KNOWN_SETTINGS.find(({ name }) =>
+    name === "postgresql.data_dir"
+  );
   assertEquals(setting?.flag, "--postgresql-data-dir");
   assertEquals(setting?.variable, "PGRAFT_POSTGRESQL_DATA_DIR");
 });
 
-Deno.test("lookUpName() finds settings by their own and their other names", () => {
+Deno.test("lookUpSettingName() finds settings by their own and their other names", () => {
   const table: readonly (readonly [string, string, string])[] = [
     ["raft.listen", "listen", "raft.listen"],
     ["raft_node_id", "raft_node_id", "node.id"],
@@ -132,7 +134,7 @@ Deno.test("nameOfVariable() finds settings, older names and free keys", () => {
   }
 });
 
-Deno.test("nearestName() names the setting that was meant", () => {
+Deno.test("suggestSettingName() names the setting that was meant", () => {
   const table: readonly (readonly [string, string | null])[] = [
     ["raft.electoin_timeout", "raft.election_timeout"],
     ["node.nam", "node.name"],
@@ -145,6 +147,6 @@ Deno.test("nearestName() names the setting that was meant", () => {
     ["cluster.something_else_altogether", null],
   ];
   for (const [name, nearest] of table) {
-    assertEquals(nearestName(name), nearest, name);
+    assertEquals(suggestSettingName(name), nearest, name);
   }
 });

@@ -5,22 +5,22 @@ import {
 } from "./alias_rewrites.ts";
 import { LOG_SETTINGS } from "./log_settings.ts";
 import { POSTGRESQL_SETTINGS } from "./postgresql_settings.ts";
-import { setting } from "./setting_definition.ts";
+import { defineSetting } from "./setting_definition.ts";
 import {
   ADDRESS_TYPE,
   BOOLEAN_TYPE,
   byteSizeType,
   durationType,
+  enumSettingType,
   integerType,
-  MEMBER_IDS,
+  MEMBER_ID_RANGE,
   MEMBERS_TYPE,
   NAME_TYPE,
-  NICE,
+  NICE_RANGE,
   optionalType,
   PATH_TYPE,
   PEERS_TYPE,
   USER_TYPE,
-  wordType,
 } from "./value_types.ts";
 
 const KB = 1024;
@@ -31,20 +31,20 @@ const DAY_MS = 24 * HOUR_MS;
 
 /** `[node]`: this node's identity. */
 export const NODE_SETTINGS = {
-  id: setting({
+  id: defineSetting({
     key: "id",
-    type: integerType(MEMBER_IDS),
+    type: integerType(MEMBER_ID_RANGE),
     help: "The ID of this node, unique in the cluster and permanent",
     aliases: ["node_id", "raft_node_id", "pgraft.node_id"],
   }),
-  name: setting({
+  name: defineSetting({
     key: "name",
     type: NAME_TYPE,
     derived: "node and node.id",
     help: "The name of this node in lists and logs",
     aliases: ["node_name", "pgraft.node_name", "pgraft.name"],
   }),
-  dataDir: setting({
+  dataDir: defineSetting({
     key: "data_dir",
     type: PATH_TYPE,
     default: "/var/lib/pgraft",
@@ -52,9 +52,9 @@ export const NODE_SETTINGS = {
       "The directory of the Raft log and of everything else that pgraft keeps",
     aliases: ["cluster.data_dir", "raft_data_dir", "pgraft.data_dir"],
   }),
-  nice: setting({
+  nice: defineSetting({
     key: "nice",
-    type: integerType(NICE),
+    type: integerType(NICE_RANGE),
     default: "-19",
     help:
       "The nice(1) value of pgraft, if it is permitted to set it; PostgreSQL does not inherit it",
@@ -63,7 +63,7 @@ export const NODE_SETTINGS = {
 
 /** `[cluster]`: the cluster that this node bootstraps or joins. */
 export const CLUSTER_SETTINGS = {
-  name: setting({
+  name: defineSetting({
     key: "name",
     type: NAME_TYPE,
     default: "pgraft_cluster",
@@ -77,7 +77,7 @@ export const CLUSTER_SETTINGS = {
       "pgraft.initial_cluster_token",
     ],
   }),
-  members: setting({
+  members: defineSetting({
     key: "members",
     type: MEMBERS_TYPE,
     default: "",
@@ -91,21 +91,21 @@ export const CLUSTER_SETTINGS = {
       "pgraft.initial_cluster",
     ].map((name) => ({ name, rewrite: membersFromPeers })),
   }),
-  join: setting({
+  join: defineSetting({
     key: "join",
     type: PEERS_TYPE,
     default: "",
     help:
       "Peers of a running cluster that this node joins, in place of members",
   }),
-  adopt: setting({
+  adopt: defineSetting({
     key: "adopt",
     type: BOOLEAN_TYPE,
     default: "false",
     help:
       "Whether bootstrap adopts a member's existing database; the same on all initial members",
   }),
-  secretFile: setting({
+  secretFile: defineSetting({
     key: "secret_file",
     type: optionalType(PATH_TYPE, "none"),
     default: "/etc/pgraft/secret",
@@ -114,15 +114,15 @@ export const CLUSTER_SETTINGS = {
     help:
       "The file with the secret that nodes need to join, the same on all of them; a node that bootstraps alone creates one in data_dir",
   }),
-  synchronousMode: setting({
+  synchronousMode: defineSetting({
     key: "synchronous_mode",
-    type: wordType(["quorum", "strict", "off"]),
+    type: enumSettingType(["quorum", "strict", "off"]),
     default: "quorum",
     help:
       "How standbys must confirm a commit; used at bootstrap only, after which the replicated value applies",
     aliases: [{ name: "synchronous_replication", rewrite: modeFromBoolean }],
   }),
-  maximumLagBytes: setting({
+  maximumLagBytes: defineSetting({
     key: "maximum_lag_on_failover",
     type: byteSizeType({ min: 0, max: 1024 * 1024 * MB }),
     default: "1MB",
@@ -139,7 +139,7 @@ export const CLUSTER_SETTING_NAMES: readonly string[] = [
 
 /** `[raft]`: consensus between the nodes. */
 export const RAFT_SETTINGS = {
-  listen: setting({
+  listen: defineSetting({
     key: "listen",
     type: ADDRESS_TYPE,
     default: "0.0.0.0:7400",
@@ -153,7 +153,7 @@ export const RAFT_SETTINGS = {
       port: ["raft_port", "rale_port", "pgraft_port"],
     },
   }),
-  advertise: setting({
+  advertise: defineSetting({
     key: "advertise",
     type: ADDRESS_TYPE,
     derived: "this node's address in cluster.members, else raft.listen",
@@ -166,7 +166,7 @@ export const RAFT_SETTINGS = {
       port: ["pgraft.port"],
     },
   }),
-  heartbeatIntervalMs: setting({
+  heartbeatIntervalMs: defineSetting({
     key: "heartbeat_interval",
     type: durationType({ min: 10, max: MINUTE_MS }, "ms"),
     default: "100ms",
@@ -178,7 +178,7 @@ export const RAFT_SETTINGS = {
       "pgraft.heartbeat_interval",
     ],
   }),
-  electionTimeoutMs: setting({
+  electionTimeoutMs: defineSetting({
     key: "election_timeout",
     type: durationType({ min: 100, max: 5 * MINUTE_MS }, "ms"),
     default: "1s",
@@ -191,7 +191,7 @@ export const RAFT_SETTINGS = {
       "pgraft.election_timeout",
     ],
   }),
-  snapshotDistance: setting({
+  snapshotDistance: defineSetting({
     key: "snapshot_distance",
     type: integerType({ min: 100, max: 100_000_000 }),
     default: "10000",
@@ -204,7 +204,7 @@ export const RAFT_SETTINGS = {
       "snapshot_count",
     ],
   }),
-  maxEntrySizeBytes: setting({
+  maxEntrySizeBytes: defineSetting({
     key: "max_entry_size",
     type: byteSizeType({ min: KB, max: 64 * MB }),
     default: "1MB",
@@ -215,7 +215,7 @@ export const RAFT_SETTINGS = {
       "pgraft.max_request_bytes",
     ],
   }),
-  tlsCert: setting({
+  tlsCert: defineSetting({
     key: "tls_cert",
     type: optionalType(PATH_TYPE, "no TLS"),
     default: "",
@@ -223,7 +223,7 @@ export const RAFT_SETTINGS = {
       "The certificate chain for mutual TLS with peers, PEM; all peer traffic then uses TLS",
     aliases: ["peer_cert_file", "pgraft.peer_cert_file"],
   }),
-  tlsKey: setting({
+  tlsKey: defineSetting({
     key: "tls_key",
     type: optionalType(PATH_TYPE, "no TLS"),
     default: "",
@@ -231,14 +231,14 @@ export const RAFT_SETTINGS = {
     help: "The private key of that certificate, PEM, without a passphrase",
     aliases: ["peer_key_file", "pgraft.peer_key_file"],
   }),
-  tlsCa: setting({
+  tlsCa: defineSetting({
     key: "tls_ca",
     type: optionalType(PATH_TYPE, "no TLS"),
     default: "",
     help: "The authorities that sign the certificates of all members, PEM",
     aliases: ["peer_trusted_ca_file", "pgraft.peer_trusted_ca_file"],
   }),
-  tlsOptional: setting({
+  tlsOptional: defineSetting({
     key: "tls_optional",
     type: BOOLEAN_TYPE,
     default: "false",
@@ -249,7 +249,7 @@ export const RAFT_SETTINGS = {
 
 /** `[api]`: the HTTP interface of this node. */
 export const API_SETTINGS = {
-  listen: setting({
+  listen: defineSetting({
     key: "listen",
     type: ADDRESS_TYPE,
     default: "127.0.0.1:8008",
@@ -257,7 +257,7 @@ export const API_SETTINGS = {
     aliases: [{ name: "pgraft.listen_client_urls", rewrite: addressFromUrl }],
     parts: { host: ["http_bind_address"], port: ["http_port", "api_port"] },
   }),
-  advertise: setting({
+  advertise: defineSetting({
     key: "advertise",
     type: ADDRESS_TYPE,
     derived:
@@ -268,47 +268,47 @@ export const API_SETTINGS = {
       rewrite: addressFromUrl,
     }],
   }),
-  socket: setting({
+  socket: defineSetting({
     key: "socket",
     type: PATH_TYPE,
     derived: "api.sock in node.data_dir",
     help:
       "The unix socket of the same interface, whose owner may do everything without a token",
   }),
-  socketGroup: setting({
+  socketGroup: defineSetting({
     key: "socket_group",
     type: optionalType(USER_TYPE, "the owner alone"),
     default: "",
     help: "The OS group whose members may use the socket as well",
   }),
-  trustLoopback: setting({
+  trustLoopback: defineSetting({
     key: "trust_loopback",
     type: BOOLEAN_TYPE,
     default: "false",
     help:
       "Whether every program on this machine may operate the cluster without a token: for trials only",
   }),
-  tokenFile: setting({
+  tokenFile: defineSetting({
     key: "token_file",
     type: optionalType(PATH_TYPE, "none"),
     default: "",
     leadsToSecret: true,
     help: "The file of a token that allows everything, over TCP",
   }),
-  readTokenFile: setting({
+  readTokenFile: defineSetting({
     key: "read_token_file",
     type: optionalType(PATH_TYPE, "none"),
     default: "",
     leadsToSecret: true,
     help: "The file of a token that allows reading",
   }),
-  metricsNeedToken: setting({
+  metricsNeedToken: defineSetting({
     key: "metrics_need_token",
     type: BOOLEAN_TYPE,
     default: "false",
     help: "Whether /metrics is for callers with a token only",
   }),
-  tlsCert: setting({
+  tlsCert: defineSetting({
     key: "tls_cert",
     type: optionalType(PATH_TYPE, "plain HTTP"),
     default: "",
@@ -316,7 +316,7 @@ export const API_SETTINGS = {
       "The certificate chain of the HTTP interface, PEM; it answers HTTPS only then",
     aliases: ["cert_file", "tls_cert_file", "pgraft.cert_file"],
   }),
-  tlsKey: setting({
+  tlsKey: defineSetting({
     key: "tls_key",
     type: optionalType(PATH_TYPE, "plain HTTP"),
     default: "",
@@ -324,7 +324,7 @@ export const API_SETTINGS = {
     help: "The private key of tls_cert, PEM",
     aliases: ["key_file", "tls_key_file", "pgraft.key_file"],
   }),
-  tlsCa: setting({
+  tlsCa: defineSetting({
     key: "tls_ca",
     type: optionalType(PATH_TYPE, "not checked"),
     default: "",
@@ -332,7 +332,7 @@ export const API_SETTINGS = {
       "The authorities that sign the certificates of HTTP interfaces and of their callers, PEM",
     aliases: ["trusted_ca_file", "tls_ca_file", "pgraft.trusted_ca_file"],
   }),
-  tlsVerifyClients: setting({
+  tlsVerifyClients: defineSetting({
     key: "tls_verify_clients",
     type: BOOLEAN_TYPE,
     default: "false",
@@ -346,90 +346,90 @@ export { POSTGRESQL_SETTINGS };
 
 /** `[router]`: the ports that route clients to the right node. */
 export const ROUTER_SETTINGS = {
-  readWrite: setting({
+  readWrite: defineSetting({
     key: "read_write",
     type: optionalType(ADDRESS_TYPE, "off"),
     derived: "port 7432 where PostgreSQL listens, postgresql.listen",
     help: "The port that leads to the primary",
   }),
-  readOnly: setting({
+  readOnly: defineSetting({
     key: "read_only",
     type: optionalType(ADDRESS_TYPE, "off"),
     derived: "port 7433 where PostgreSQL listens, postgresql.listen",
     help: "The port that leads to standbys in turn",
   }),
-  threads: setting({
+  threads: defineSetting({
     key: "threads",
     type: integerType({ min: 0, max: 64 }),
     default: "0",
     help:
       "How many threads pass bytes at most; 0 is one for each processor, up to 8",
   }),
-  maxConnections: setting({
+  maxConnections: defineSetting({
     key: "max_connections",
     type: integerType({ min: 1, max: 1_000_000 }),
     default: "10000",
     help:
       "How many sessions the router accepts at most, including waiting ones",
   }),
-  maxWaiting: setting({
+  maxWaiting: defineSetting({
     key: "max_waiting",
     type: integerType({ min: 0, max: 1_000_000 }),
     default: "2000",
     help:
       "How many sessions may wait for a node, half of them from one address",
   }),
-  maxLogins: setting({
+  maxLogins: defineSetting({
     key: "max_logins",
     type: integerType({ min: 0, max: 1_000_000 }),
     default: "0",
     help:
       "How many sessions may be logging in at once, half of them from one address; 0 is this node's share of half of PostgreSQL's max_connections",
   }),
-  waitTimeoutMs: setting({
+  waitTimeoutMs: defineSetting({
     key: "wait_timeout",
     type: durationType({ min: 0, max: HOUR_MS }, "ms"),
     default: "10s",
     help: "How long a new session waits for a primary before it is refused",
   }),
-  startupTimeoutMs: setting({
+  startupTimeoutMs: defineSetting({
     key: "startup_timeout",
     type: durationType({ min: 100, max: HOUR_MS }, "ms"),
     default: "10s",
     help: "How long a client may take to send its startup message",
   }),
-  connectTimeoutMs: setting({
+  connectTimeoutMs: defineSetting({
     key: "connect_timeout",
     type: durationType({ min: 10, max: 5 * MINUTE_MS }, "ms"),
     default: "2s",
     help:
       "How long a node may take to accept a session before another is tried",
   }),
-  idleTimeoutMs: setting({
+  idleTimeoutMs: defineSetting({
     key: "idle_timeout",
     type: durationType({ min: 0, max: 30 * DAY_MS }, "ms"),
     default: "0ms",
     help: "After how long without a byte a session is ended; 0 is never",
   }),
-  stallTimeoutMs: setting({
+  stallTimeoutMs: defineSetting({
     key: "stall_timeout",
     type: durationType({ min: 0, max: DAY_MS }, "ms"),
     default: "15min",
     help: "How long one side may leave the other's data unread; 0 is no limit",
   }),
-  maxLagBytes: setting({
+  maxLagBytes: defineSetting({
     key: "max_lag",
     type: byteSizeType({ min: 0, max: 1024 * 1024 * MB }),
     default: "16MB",
     help: "A standby that is further behind takes no new sessions",
   }),
-  readOnlyFallback: setting({
+  readOnlyFallback: defineSetting({
     key: "read_only_fallback",
     type: BOOLEAN_TYPE,
     default: "true",
     help: "Whether read_only leads to the primary while no standby can be read",
   }),
-  proxyProtocol: setting({
+  proxyProtocol: defineSetting({
     key: "proxy_protocol",
     type: BOOLEAN_TYPE,
     default: "false",
@@ -440,14 +440,14 @@ export const ROUTER_SETTINGS = {
 
 /** `[bridge]`: SQL functions and how they reach this node. */
 export const BRIDGE_SETTINGS = {
-  createExtension: setting({
+  createExtension: defineSetting({
     key: "create_extension",
     type: BOOLEAN_TYPE,
     default: "true",
     help:
       "Whether the extension pgraft is created and upgraded automatically in the database postgres",
   }),
-  listen: setting({
+  listen: defineSetting({
     key: "listen",
     type: optionalType(ADDRESS_TYPE, "off"),
     default: "",
@@ -457,7 +457,7 @@ export const BRIDGE_SETTINGS = {
 };
 
 /** The table of settings: every section with its rows, in the order of the file. */
-export const SECTIONS = {
+export const CONFIG_SECTIONS = {
   node: NODE_SETTINGS,
   cluster: CLUSTER_SETTINGS,
   raft: RAFT_SETTINGS,

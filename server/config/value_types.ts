@@ -10,7 +10,7 @@ import {
 } from "../../base/mod.ts";
 
 /** The result of parsing a value. `reason` adds detail to the error. */
-export type ParsedValue<T> =
+export type ParsedSettingValue<T> =
   | { readonly ok: true; readonly value: T }
   | { readonly ok: false; readonly reason?: string };
 
@@ -21,37 +21,40 @@ export interface ValueType<T> {
   /** Describes the valid values. The text follows "allowed:". */
   readonly allowed: string;
   /** Reads a value. */
-  parse(text: string): ParsedValue<T>;
+  parse(text: string): ParsedSettingValue<T>;
   /** Writes a value so that `parse` reads it back. */
   format(value: T): string;
 }
 
 /** The least and the greatest value that are allowed. */
-export interface Range {
+export interface ValueRange {
   readonly min: number;
   readonly max: number;
 }
 
 /** A member of the initial cluster. */
-export interface FoundingMember {
+export interface InitialMember {
   readonly id: number;
   /** Where its Raft peers reach it. */
   readonly address: HostPort;
 }
 
 /** The least and the greatest id of a member. */
-export const MEMBER_IDS: Range = { min: 1, max: 1000 };
+export const MEMBER_ID_RANGE: ValueRange = { min: 1, max: 1000 };
 
 /** The allowed nice values. */
-export const NICE: Range = { min: -20, max: 0 };
+export const NICE_RANGE: ValueRange = { min: -20, max: 0 };
 
 const REFUSED = { ok: false } as const;
 
-function accept<T>(value: T): ParsedValue<T> {
+function accept<T>(value: T): ParsedSettingValue<T> {
   return { ok: true, value };
 }
 
-function inRange(value: number | null, range: Range): ParsedValue<number> {
+function inRange(
+  value: number | null,
+  range: ValueRange,
+): ParsedSettingValue<number> {
   if (value === null || value < range.min || value > range.max) return REFUSED;
   return accept(value);
 }
@@ -62,7 +65,7 @@ function inRange(value: number | null, range: Range): ParsedValue<number> {
  * @param range The allowed range.
  * @returns The type.
  */
-export function integerType(range: Range): ValueType<number> {
+export function integerType(range: ValueRange): ValueType<number> {
   return {
     placeholder: "N",
     allowed: `a whole number from ${range.min} to ${range.max}`,
@@ -78,7 +81,7 @@ export function integerType(range: Range): ValueType<number> {
  * @param range The allowed range, in bytes.
  * @returns The type.
  */
-export function byteSizeType(range: Range): ValueType<number> {
+export function byteSizeType(range: ValueRange): ValueType<number> {
   const [min, max] = [range.min, range.max].map(formatByteSize);
   return {
     placeholder: "SIZE",
@@ -97,7 +100,7 @@ export function byteSizeType(range: Range): ValueType<number> {
  * @returns The type, with values in milliseconds.
  */
 export function durationType(
-  range: Range,
+  range: ValueRange,
   unit: DurationUnit,
 ): ValueType<number> {
   const [min, max] = [range.min, range.max].map(formatDuration);
@@ -139,7 +142,7 @@ export const BOOLEAN_TYPE: ValueType<boolean> = {
  * @param synonyms Alternative spellings.
  * @returns The type, which ignores case.
  */
-export function wordType<const W extends string>(
+export function enumSettingType<const W extends string>(
   words: readonly W[],
   synonyms: Readonly<Record<string, W>> = {},
 ): ValueType<W> {
@@ -173,7 +176,7 @@ export const USER_TYPE: ValueType<string> = {
   allowed: "1 to 63 bytes without control characters",
   parse: (text) => {
     const length = new TextEncoder().encode(text).length;
-    return length >= 1 && length <= 63 && !hasControl(text)
+    return length >= 1 && length <= 63 && !hasControlCharacter(text)
       ? accept(text)
       : REFUSED;
   },
@@ -185,7 +188,7 @@ export const PATH_TYPE: ValueType<string> = {
   placeholder: "PATH",
   allowed: "an absolute path",
   parse: (text) => {
-    if (!text.startsWith("/") || hasControl(text)) return REFUSED;
+    if (!text.startsWith("/") || hasControlCharacter(text)) return REFUSED;
     const trimmed = text.replace(/\/+$/, "");
     return accept(trimmed === "" ? "/" : trimmed);
   },
@@ -204,18 +207,18 @@ export const ADDRESS_TYPE: ValueType<HostPort> = {
 };
 
 /** The initial members: `1@10.0.0.1:7400, 2@[fd00::2]:7400`, or empty. */
-export const MEMBERS_TYPE: ValueType<readonly FoundingMember[]> = {
+export const MEMBERS_TYPE: ValueType<readonly InitialMember[]> = {
   placeholder: "MEMBERS",
   allowed:
     "a list like 1@10.0.0.1:7400, 2@10.0.0.2:7400 with ids from 1 to 1000",
   parse: (text) => {
-    const members: FoundingMember[] = [];
+    const members: InitialMember[] = [];
     for (const item of listItems(text)) {
       const member = parseMember(item);
       if (member === null) {
         return { ok: false, reason: `${JSON.stringify(item)} is no member` };
       }
-      const reason = repeats(member, members);
+      const reason = duplicateReason(member, members);
       if (reason !== null) return { ok: false, reason };
       members.push(member);
     }
@@ -272,7 +275,7 @@ export function optionalType<T>(
  * @param text The text.
  * @returns Whether there is one other than a tab.
  */
-export function hasControl(text: string): boolean {
+export function hasControlCharacter(text: string): boolean {
   return /[^\P{Cc}\t]/u.test(text);
 }
 
@@ -280,18 +283,20 @@ function listItems(text: string): string[] {
   return text.trim() === "" ? [] : text.split(",").map((item) => item.trim());
 }
 
-function parseMember(item: string): FoundingMember | null {
+function parseMember(item: string): InitialMember | null {
   const at = item.indexOf("@");
   const idText = item.slice(0, Math.max(at, 0));
   const address = parseHostPort(item.slice(at + 1));
   if (address === null || !/^\d{1,4}$/.test(idText)) return null;
   const id = Number(idText);
-  return id < MEMBER_IDS.min || id > MEMBER_IDS.max ? null : { id, address };
+  return id < MEMBER_ID_RANGE.min || id > MEMBER_ID_RANGE.max
+    ? null
+    : { id, address };
 }
 
-function repeats(
-  member: FoundingMember,
-  earlier: readonly FoundingMember[],
+function duplicateReason(
+  member: InitialMember,
+  earlier: readonly InitialMember[],
 ): string | null {
   const address = formatHostPort(member.address);
   for (const other of earlier) {

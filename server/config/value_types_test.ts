@@ -5,6 +5,7 @@ import {
   BOOLEAN_TYPE,
   byteSizeType,
   durationType,
+  enumSettingType,
   integerType,
   MEMBERS_TYPE,
   NAME_TYPE,
@@ -13,7 +14,6 @@ import {
   PEERS_TYPE,
   USER_TYPE,
   type ValueType,
-  wordType,
 } from "./value_types.ts";
 
 interface Row {
@@ -63,7 +63,7 @@ const ROWS: Readonly<Record<string, Row>> = {
     refused: ["", "maybe", "2", "tru"],
   },
   word: {
-    type: wordType(["info", "warning"], { warn: "warning" }),
+    type: enumSettingType(["info", "warning"], { warn: "warning" }),
     allowed: { info: "info", INFO: "info", warn: "warning" },
     refused: ["", "toString", "inf"],
   },

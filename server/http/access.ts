@@ -1,16 +1,16 @@
 import { isLoopback } from "../../base/mod.ts";
-import { type Identity, mayDo, Problem } from "../request/mod.ts";
-import { changesSomething, type Route } from "./route.ts";
+import { type CallerIdentity, hasRight, Problem } from "../request/mod.ts";
+import { isMutatingRoute, type Route } from "./route.ts";
 
 /** How a request arrived. File permissions protect the Unix socket; anybody can connect over TCP. */
-export type Entrance =
+export type RequestSource =
   | { readonly kind: "socket" }
   | { readonly kind: "tcp"; readonly host: string };
 
 /** The authentication rules for TCP. */
 export interface AccessRules {
   /** Returns a token's identity, or null if it is unknown. Runs in constant time. */
-  readonly identify: (token: string) => Identity | null;
+  readonly identify: (token: string) => CallerIdentity | null;
   /** Whether loopback clients get the operate right without a token. Meant for trying pgraft out. */
   readonly trustsLoopback: boolean;
   /** The `Host` values allowed for a trusted loopback request: `host:port` of this node and of loopback. */
@@ -20,12 +20,12 @@ export interface AccessRules {
 }
 
 /** The identity of a client on the Unix socket. */
-const LOCAL_OPERATOR: Identity = {
+const LOCAL_OPERATOR: CallerIdentity = {
   caller: "local operator",
   right: "administer",
 };
-const NOBODY: Identity = { caller: "nobody", right: null };
-const TRUSTED: Identity = { caller: "loopback", right: "operate" };
+const ANONYMOUS: CallerIdentity = { caller: "nobody", right: null };
+const TRUSTED: CallerIdentity = { caller: "loopback", right: "operate" };
 
 /** Headers that proxies add, besides `x-forwarded-…`. */
 const PROXY_HEADERS: ReadonlySet<string> = new Set([
@@ -54,14 +54,14 @@ export function checkAccess(
   rules: AccessRules,
   route: Pick<Route, "method" | "access" | "anyContentType">,
   request: Request,
-  from: Entrance,
-): Identity {
+  from: RequestSource,
+): CallerIdentity {
   const { access } = route;
-  if (access === "open") return NOBODY;
+  if (access === "open") return ANONYMOUS;
   if (from.kind === "socket") return LOCAL_OPERATOR;
   const identity = identityOf(rules, request, from.host);
   if (identity === TRUSTED) checkBrowser(rules, route, request);
-  if (mayDo(identity, access)) return identity;
+  if (hasRight(identity, access)) return identity;
   throw new Problem(
     "forbidden",
     `This needs the right to ${access}, and the call came with the right to ${identity.right} (${identity.caller})`,
@@ -72,10 +72,10 @@ function identityOf(
   rules: AccessRules,
   { headers }: Request,
   host: string,
-): Identity {
+): CallerIdentity {
   const authorization = headers.get("authorization");
   const isTrusted = authorization === null && rules.trustsLoopback &&
-    isLoopback(host) && !isHandedOn(headers);
+    isLoopback(host) && !isProxied(headers);
   if (isTrusted) return TRUSTED;
   const token = /^Bearer +(\S+) *$/i.exec(authorization ?? "")?.[1] ?? "";
   const identity = rules.identify(token);
@@ -93,7 +93,7 @@ function identityOf(
 }
 
 /** A local proxy may forward requests of remote clients. */
-function isHandedOn(headers: Headers): boolean {
+function isProxied(headers: Headers): boolean {
   return [...headers.keys()].some((name) =>
     PROXY_HEADERS.has(name) || name.startsWith("x-forwarded-")
   );
@@ -117,7 +117,7 @@ function checkBrowser(
   if (origin !== null && !hosts.has(origin.replace(/^https?:\/\//, ""))) {
     throw new Problem("forbidden", `The origin "${origin}" may not call`);
   }
-  if (changesSomething(route)) checkContentType(route, request);
+  if (isMutatingRoute(route)) checkContentType(route, request);
 }
 
 function checkContentType(

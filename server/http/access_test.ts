@@ -1,6 +1,6 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import { type Access, Problem, type Right } from "../request/mod.ts";
-import { type AccessRules, checkAccess, type Entrance } from "./access.ts";
+import { Problem, type Right, type RouteAccess } from "../request/mod.ts";
+import { type AccessRules, checkAccess, type RequestSource } from "./access.ts";
 
 const RULES: AccessRules = {
   identify: (token) => {
@@ -17,7 +17,7 @@ const TRUSTING: AccessRules = { ...RULES, trustsLoopback: true };
 
 interface Case {
   readonly name: string;
-  readonly access: Access;
+  readonly access: RouteAccess;
   /** @default {"127.0.0.1"} */
   readonly from?: string;
   /** @default {"GET" to read, else "POST"} */
@@ -275,7 +275,7 @@ Deno.test("who is refused is told how to get in, and nothing of a token", () => 
 function verdictOf(
   rules: AccessRules,
   one: Omit<Case, "name" | "want" | "from">,
-  from: Entrance,
+  from: RequestSource,
 ): string {
   const { access, headers = {}, anyContentType = false } = one;
   const isRead = access === "read" || access === "open";

@@ -3,9 +3,9 @@ import net from "node:net";
 import {
   connect,
   HOST,
-  until,
-  withFront,
-  write,
+  untilListener,
+  withHttpListener,
+  writeToListener,
 } from "../../testing/server/http/listener_kit.ts";
 
 /** An established connection of this process with itself, by its ports. */
@@ -58,8 +58,8 @@ function askFrom(host: string, port: number, to: number): Promise<string> {
     () =>
       socket.write("GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n"),
   );
-  socket.on("data", (piece: Uint8Array) => {
-    text += new TextDecoder().decode(piece);
+  socket.on("data", (chunk: Uint8Array) => {
+    text += new TextDecoder().decode(chunk);
   });
   socket.on("error", () => {});
   socket.on("close", () => resolve(text));
@@ -67,17 +67,20 @@ function askFrom(host: string, port: number, to: number): Promise<string> {
 }
 
 Deno.test("nobody gets around the front from another address under the port of somebody who is in", () =>
-  withFront({}, () => new Response("inside"), async (front) => {
-    using conn = await connect(front);
-    await write(conn, "GET / HTTP/1.1\r\nhost: a\r\n\r\n");
+  withHttpListener({}, () => new Response("inside"), async (httpListener) => {
+    using conn = await connect(httpListener);
+    await writeToListener(conn, "GET / HTTP/1.1\r\nhost: a\r\n\r\n");
     const buffer = new Uint8Array(4096);
     const count = await conn.read(buffer);
     assertMatch(
       new TextDecoder().decode(buffer.subarray(0, count ?? 0)),
       /inside$/,
     );
-    const outer = front.address.port;
-    await until("it is passed on", () => innerConnections(outer).length > 0);
+    const outer = httpListener.address.port;
+    await untilListener(
+      "it is passed on",
+      () => innerConnections(outer).length > 0,
+    );
     const answers: string[] = [];
     for (const { from, to } of innerConnections(outer)) {
       answers.push(await askFrom("127.0.0.2", from, to));

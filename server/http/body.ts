@@ -13,7 +13,7 @@ export const BODY_TIMEOUT_MS = 30_000;
  * @returns The text.
  * @throws {Problem} If the body exceeds either limit.
  */
-export function readText(
+export function readBodyText(
   request: Request,
   maxBytes: number,
   deadlines: Deadlines,
@@ -76,7 +76,7 @@ function tooLarge(maxBytes: number): Problem {
  * @param text The body; an empty one counts as `{}`.
  * @throws {Problem} If the body is not a JSON object.
  */
-export function parseObject(text: string): Record<string, unknown> {
+export function parseJsonObject(text: string): Record<string, unknown> {
   if (text === "") return {};
   let value: unknown;
   try {

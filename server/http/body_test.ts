@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertRejects, assertThrows } from "@std/assert";
 import { createDeadlines, systemClock } from "../../base/mod.ts";
 import { Problem } from "../request/mod.ts";
-import { parseObject, readText } from "./body.ts";
+import { parseJsonObject, readBodyText } from "./body.ts";
 
 const PATIENCE_MS = 30_000;
 
@@ -12,7 +12,7 @@ async function read(
 ): Promise<string> {
   const deadlines = createDeadlines(systemClock(), timeoutMs);
   try {
-    return await readText(request, 5, deadlines);
+    return await readBodyText(request, 5, deadlines);
   } finally {
     deadlines.stop();
   }
@@ -45,12 +45,12 @@ function requestOf(
 for (const sized of [true, false]) {
   const kind = sized ? "with a length" : "in chunks";
 
-  Deno.test(`readText() takes a body ${kind} up to its limit`, async () => {
+  Deno.test(`readBodyText() takes a body ${kind} up to its limit`, async () => {
     const { request } = requestOf("büß", { sized });
     assertEquals(await read(request), "büß");
   });
 
-  Deno.test(`readText() refuses a body ${kind} over its limit`, async () => {
+  Deno.test(`readBodyText() refuses a body ${kind} over its limit`, async () => {
     const { request } = requestOf("x".repeat(6), { sized });
     const error = await assertRejects(
       () => read(request),
@@ -60,7 +60,7 @@ for (const sized of [true, false]) {
   });
 }
 
-Deno.test("readText() stops to take chunks at its limit", async () => {
+Deno.test("readBodyText() stops to take chunks at its limit", async () => {
   const { request, wasCancelled } = requestOf("x".repeat(1000), {
     sized: false,
   });
@@ -71,7 +71,7 @@ Deno.test("readText() stops to take chunks at its limit", async () => {
 for (const headers of [{}, { "content-length": "5" }]) {
   const kind = "content-length" in headers ? "with a length" : "in chunks";
 
-  Deno.test(`readText() gives up on a body ${kind} that does not come`, async () => {
+  Deno.test(`readBodyText() gives up on a body ${kind} that does not come`, async () => {
     let end = (): void => {};
     const body = new ReadableStream<Uint8Array>({
       start: (controller) => {
@@ -86,18 +86,18 @@ for (const headers of [{}, { "content-length": "5" }]) {
   });
 }
 
-Deno.test("readText() takes no body for an empty one", async () => {
+Deno.test("readBodyText() takes no body for an empty one", async () => {
   assertEquals(await read(new Request("http://a/")), "");
 });
 
-Deno.test("parseObject() takes objects, and nothing for an empty one", () => {
-  assertEquals(parseObject('{"a":1}'), { a: 1 });
-  assertEquals(parseObject(""), {});
+Deno.test("parseJsonObject() takes objects, and nothing for an empty one", () => {
+  assertEquals(parseJsonObject('{"a":1}'), { a: 1 });
+  assertEquals(parseJsonObject(""), {});
 });
 
 for (const text of ["{", "null", "[]", "1", '"a"', " ", "\0"]) {
-  Deno.test(`parseObject() refuses ${JSON.stringify(text)}`, () => {
-    const error = assertThrows(() => parseObject(text), Problem);
+  Deno.test(`parseJsonObject() refuses ${JSON.stringify(text)}`, () => {
+    const error = assertThrows(() => parseJsonObject(text), Problem);
     assertEquals(error.code, "bad_request");
   });
 }

@@ -1,7 +1,7 @@
 import { createPrivateKey, type X509Certificate } from "node:crypto";
 import { isIP } from "node:net";
 import {
-  certificatesIn,
+  parseCertificates,
   TlsError,
   type TlsFiles,
   type TlsMaterial,
@@ -14,7 +14,7 @@ export interface TlsName {
 }
 
 /** How a certificate is used. */
-export interface TlsUse {
+export interface CertificateUsage {
   readonly name: TlsName;
   /** Whether the node also presents it as a client certificate. */
   readonly isCaller: boolean;
@@ -37,13 +37,13 @@ const MAX_CHAIN = 10;
  * @returns The certificate.
  * @throws {TlsError} If the certificate would be rejected; the message gives the remedy.
  */
-export function checkTls(
+export function checkCertificate(
   files: TlsFiles,
   material: TlsMaterial,
-  { name, isCaller }: TlsUse,
+  { name, isCaller }: CertificateUsage,
   now: Date,
 ): X509Certificate {
-  const chain = certificatesIn(material.cert);
+  const chain = parseCertificates(material.cert);
   const [own] = chain;
   if (!own) {
     throw new TlsError(
@@ -53,7 +53,7 @@ export function checkTls(
   checkKey(files, own, material.key);
   checkDates(files, own, now);
   if (material.ca !== null) {
-    checkChain(files, own, chain, certificatesIn(material.ca), now);
+    checkChain(files, own, chain, parseCertificates(material.ca), now);
   }
   checkName(files, own, name);
   checkPurpose(files, own, isCaller);
@@ -69,7 +69,7 @@ export function subjectOf({ subject }: X509Certificate): string {
   return subject.replaceAll("\n", ", ") || "no subject";
 }
 
-function day(date: Date): string {
+function formatUtc(date: Date): string {
   return `${date.toISOString().slice(0, 16).replace("T", " ")} UTC`;
 }
 
@@ -95,14 +95,14 @@ function checkDates(
   const ends = new Date(own.validTo);
   if (ends <= now) {
     throw new TlsError(
-      `${what} expired on ${day(ends)}; put a renewed one in its place`,
+      `${what} expired on ${formatUtc(ends)}; put a renewed one in its place`,
     );
   }
   const begins = new Date(own.validFrom);
   if (begins <= now) return;
   throw new TlsError(
     `${what} is not valid before ${
-      day(begins)
+      formatUtc(begins)
     }; correct the clock of this machine, or issue one anew`,
   );
 }
@@ -149,7 +149,7 @@ function checkAuthority(
     `${section}.tls_ca: the authority ${
       subjectOf(authority)
     } in ${path} expired on ${
-      day(ends)
+      formatUtc(ends)
     }; add its successor, and issue the certificates anew`,
   );
 }

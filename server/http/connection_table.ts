@@ -1,7 +1,7 @@
-import type { FrontLimits } from "./listener_limits.ts";
+import type { HttpListenerLimits } from "./listener_limits.ts";
 
 /** Why the server closed a connection. */
-export type CutReason =
+export type DisconnectReason =
   /** The client sent no complete header in time. */
   | "no_request"
   /** The connection had no request for too long. */
@@ -14,15 +14,15 @@ export type CutReason =
   | "full";
 
 /** The state needed to enforce the limits on one connection. */
-export interface Guest {
+export interface HttpConnection {
   /** The caller's address. */
   readonly host: string;
   readonly sinceMs: number;
-  hasAsked: boolean;
+  hasSentRequest: boolean;
   /** The number of active requests. */
   active: number;
   /** When the connection last became idle. */
-  quietSinceMs: number;
+  idleSinceMs: number;
   /** When the client stopped reading; null while it reads. */
   stalledSinceMs: number | null;
   /** Ends the connection. */
@@ -30,107 +30,121 @@ export interface Guest {
 }
 
 /** A listener's current connections and its cumulative disconnects. */
-export interface FrontStats {
+export interface HttpListenerStats {
   readonly connections: number;
-  readonly cuts: Readonly<Record<CutReason, number>>;
+  readonly cuts: Readonly<Record<DisconnectReason, number>>;
 }
 
 /** The connections of an HTTP listener. */
-export interface Book {
-  readonly guests: Set<Guest>;
-  readonly limits: FrontLimits;
-  readonly cuts: Record<CutReason, number>;
+export interface ConnectionTable {
+  readonly connections: Set<HttpConnection>;
+  readonly limits: HttpListenerLimits;
+  readonly cuts: Record<DisconnectReason, number>;
 }
 
 /** Creates an empty connection table. */
-export function createBook(limits: FrontLimits): Book {
+export function createConnectionTable(
+  limits: HttpListenerLimits,
+): ConnectionTable {
   const cuts = { no_request: 0, idle: 0, stalled: 0, displaced: 0, full: 0 };
-  return { guests: new Set(), limits, cuts };
+  return { connections: new Set(), limits, cuts };
 }
 
 /**
  * Adds a connection. A full table evicts the connection that has waited longest for its first request, or else the
  * one that has been idle longest. So silent connections cannot lock clients out.
  *
- * @param book The connection table.
+ * @param table The connection table.
  * @param nowMs The time.
  * @param cut Ends the connection.
  * @param host The caller's address.
  * @returns The connection; null if there was no room and it was closed.
  */
-export function admit(
-  book: Book,
+export function addConnection(
+  table: ConnectionTable,
   nowMs: number,
   cut: () => void,
   host: string,
-): Guest | null {
-  if (book.guests.size >= book.limits.maxConnections) {
-    const guest = displacedBy(host, book);
-    if (guest === null) {
-      book.cuts.full += 1;
+): HttpConnection | null {
+  if (table.connections.size >= table.limits.maxConnections) {
+    const connection = displacedBy(host, table);
+    if (connection === null) {
+      table.cuts.full += 1;
       cut();
       return null;
     }
-    end(book, guest, "displaced");
+    disconnect(table, connection, "displaced");
   }
-  const guest: Guest = {
+  const connection: HttpConnection = {
     host,
     sinceMs: nowMs,
-    hasAsked: false,
+    hasSentRequest: false,
     active: 0,
-    quietSinceMs: nowMs,
+    idleSinceMs: nowMs,
     stalledSinceMs: null,
     cut,
   };
-  book.guests.add(guest);
-  return guest;
+  table.connections.add(connection);
+  return connection;
 }
 
 /** Records the start of a request. */
-export function begin(guest: Guest): void {
-  guest.hasAsked = true;
-  guest.active += 1;
+export function noteRequestStarted(connection: HttpConnection): void {
+  connection.hasSentRequest = true;
+  connection.active += 1;
 }
 
 /** Records that a request was answered or its client disconnected. */
-export function finish(guest: Guest, nowMs: number): void {
-  guest.active -= 1;
-  if (guest.active === 0) guest.quietSinceMs = nowMs;
+export function noteRequestFinished(
+  connection: HttpConnection,
+  nowMs: number,
+): void {
+  connection.active -= 1;
+  if (connection.active === 0) connection.idleSinceMs = nowMs;
 }
 
 /** Closes the connections that have exceeded a time limit. */
-export function sweep(book: Book, nowMs: number): void {
-  for (const guest of book.guests) {
-    const reason = overstays(guest, book.limits, nowMs);
-    if (reason !== null) end(book, guest, reason);
+export function closeExpiredConnections(
+  table: ConnectionTable,
+  nowMs: number,
+): void {
+  for (const connection of table.connections) {
+    const reason = exceededLimit(connection, table.limits, nowMs);
+    if (reason !== null) disconnect(table, connection, reason);
   }
 }
 
-function overstays(
-  { sinceMs, hasAsked, active, quietSinceMs, stalledSinceMs }: Guest,
-  { firstRequestMs, idleMs, stallMs }: FrontLimits,
+function exceededLimit(
+  { sinceMs, hasSentRequest, active, idleSinceMs, stalledSinceMs }:
+    HttpConnection,
+  { firstRequestMs, idleMs, stallMs }: HttpListenerLimits,
   nowMs: number,
-): CutReason | null {
+): DisconnectReason | null {
   if (stalledSinceMs !== null && nowMs - stalledSinceMs > stallMs) {
     return "stalled";
   }
-  if (!hasAsked) return nowMs - sinceMs > firstRequestMs ? "no_request" : null;
-  return active === 0 && nowMs - quietSinceMs > idleMs ? "idle" : null;
+  if (!hasSentRequest) {
+    return nowMs - sinceMs > firstRequestMs ? "no_request" : null;
+  }
+  return active === 0 && nowMs - idleSinceMs > idleMs ? "idle" : null;
 }
 
 /**
  * An address with more than half of all places displaces only its own connections. It loses one to any other
  * address, if need be one with a request under way.
  */
-function displacedBy(host: string, { guests }: Book): Guest | null {
-  const crowd = majorityOf(guests);
+function displacedBy(
+  host: string,
+  { connections }: ConnectionTable,
+): HttpConnection | null {
+  const crowd = majorityOf(connections);
   const last = crowd.at(-1) ?? null;
-  if (last?.host === host) return leastWanted(crowd);
-  return leastWanted(crowd) ?? leastWanted(guests) ?? last;
+  if (last?.host === host) return evictionCandidate(crowd);
+  return evictionCandidate(crowd) ?? evictionCandidate(connections) ?? last;
 }
 
 /** Returns the connections of the address that has more than half of all, by Boyer and Moore's vote. */
-function majorityOf(guests: ReadonlySet<Guest>): Guest[] {
+function majorityOf(guests: ReadonlySet<HttpConnection>): HttpConnection[] {
   let candidate = "";
   let lead = 0;
   for (const { host } of guests) {
@@ -142,19 +156,25 @@ function majorityOf(guests: ReadonlySet<Guest>): Guest[] {
 }
 
 /** The set is in order of arrival. */
-function leastWanted(guests: Iterable<Guest>): Guest | null {
-  let idlest: Guest | null = null;
-  for (const guest of guests) {
-    if (!guest.hasAsked) return guest;
-    if (guest.active > 0) continue;
-    if (idlest && idlest.quietSinceMs <= guest.quietSinceMs) continue;
-    idlest = guest;
+function evictionCandidate(
+  guests: Iterable<HttpConnection>,
+): HttpConnection | null {
+  let idlest: HttpConnection | null = null;
+  for (const connection of guests) {
+    if (!connection.hasSentRequest) return connection;
+    if (connection.active > 0) continue;
+    if (idlest && idlest.idleSinceMs <= connection.idleSinceMs) continue;
+    idlest = connection;
   }
   return idlest;
 }
 
-function end(book: Book, guest: Guest, reason: CutReason): void {
-  book.cuts[reason] += 1;
-  book.guests.delete(guest);
-  guest.cut();
+function disconnect(
+  table: ConnectionTable,
+  connection: HttpConnection,
+  reason: DisconnectReason,
+): void {
+  table.cuts[reason] += 1;
+  table.connections.delete(connection);
+  connection.cut();
 }

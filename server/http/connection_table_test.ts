@@ -1,16 +1,16 @@
 import { assertEquals } from "@std/assert";
 import {
-  admit,
-  begin,
-  type Book,
-  createBook,
-  finish,
-  sweep,
+  addConnection,
+  closeExpiredConnections,
+  type ConnectionTable,
+  createConnectionTable,
+  noteRequestFinished,
+  noteRequestStarted,
 } from "./connection_table.ts";
-import { FRONT_LIMITS } from "./listener_limits.ts";
+import { HTTP_LISTENER_LIMITS } from "./listener_limits.ts";
 
 const LIMITS = {
-  ...FRONT_LIMITS,
+  ...HTTP_LISTENER_LIMITS,
   maxConnections: 2,
   firstRequestMs: 10,
   idleMs: 60,
@@ -19,13 +19,13 @@ const LIMITS = {
 
 /** Takes a connection in under a name; `gone` gets the names of those that were cut. */
 function enter(
-  book: Book,
+  table: ConnectionTable,
   gone: string[],
   name: string,
   atMs: number,
   host = "10.0.0.1",
-): ReturnType<typeof admit> {
-  return admit(book, atMs, () => gone.push(name), host);
+): ReturnType<typeof addConnection> {
+  return addConnection(table, atMs, () => gone.push(name), host);
 }
 
 type Happening = "ask" | "answer" | "stall" | "move";
@@ -62,75 +62,78 @@ const CASES: [
 
 for (const [what, happens, lastMs, reason] of CASES) {
   Deno.test(`a connection that ${what} is cut after ${lastMs} ms, not before`, () => {
-    const book = createBook(LIMITS);
+    const table = createConnectionTable(LIMITS);
     const gone: string[] = [];
-    const guest = enter(book, gone, "it", 0);
-    if (!guest) throw new Error("There was a place");
+    const connection = enter(table, gone, "it", 0);
+    if (!connection) throw new Error("There was a place");
     let at = 0;
     for (let nowMs = 0; nowMs <= lastMs; nowMs++) {
       for (; happens[at]?.[0] === nowMs; at++) {
         const what = happens[at]?.[1];
-        if (what === "ask") begin(guest);
-        else if (what === "answer") finish(guest, nowMs);
-        else guest.stalledSinceMs = what === "stall" ? nowMs : null;
+        if (what === "ask") noteRequestStarted(connection);
+        else if (what === "answer") noteRequestFinished(connection, nowMs);
+        else connection.stalledSinceMs = what === "stall" ? nowMs : null;
       }
-      sweep(book, nowMs);
+      closeExpiredConnections(table, nowMs);
     }
     assertEquals(gone, []);
-    sweep(book, lastMs + 1);
+    closeExpiredConnections(table, lastMs + 1);
     assertEquals(gone, ["it"]);
-    const cut = Object.entries(book.cuts).filter(([, count]) => count > 0);
+    const cut = Object.entries(table.cuts).filter(([, count]) => count > 0);
     assertEquals(cut, [[reason, 1]]);
   });
 }
 
 Deno.test("a connection with a request under way is never cut for its time", () => {
-  const book = createBook(LIMITS);
+  const table = createConnectionTable(LIMITS);
   const gone: string[] = [];
-  const guest = enter(book, gone, "watcher", 0);
-  if (!guest) throw new Error("There was a place");
-  begin(guest);
-  sweep(book, 1e9);
+  const connection = enter(table, gone, "watcher", 0);
+  if (!connection) throw new Error("There was a place");
+  noteRequestStarted(connection);
+  closeExpiredConnections(table, 1e9);
   assertEquals(gone, []);
 });
 
 Deno.test("when all places are taken, whoever has asked nothing goes first, then the idlest, then nobody", () => {
-  const book = createBook(LIMITS);
+  const table = createConnectionTable(LIMITS);
   const gone: string[] = [];
-  const busy = enter(book, gone, "busy", 0);
-  enter(book, gone, "silent", 1);
+  const busy = enter(table, gone, "busy", 0);
+  enter(table, gone, "silent", 1);
   if (!busy) throw new Error("There was a place");
-  begin(busy);
+  noteRequestStarted(busy);
 
-  const idle = enter(book, gone, "idle", 2);
+  const idle = enter(table, gone, "idle", 2);
   assertEquals(gone, ["silent"]);
   if (!idle) throw new Error("There was a place");
-  begin(idle);
-  finish(idle, 3);
+  noteRequestStarted(idle);
+  noteRequestFinished(idle, 3);
 
-  const last = enter(book, gone, "last", 4);
+  const last = enter(table, gone, "last", 4);
   assertEquals(gone, ["silent", "idle"]);
   if (!last) throw new Error("There was a place");
-  begin(last);
+  noteRequestStarted(last);
 
-  assertEquals(enter(book, gone, "late", 5), null);
+  assertEquals(enter(table, gone, "late", 5), null);
   assertEquals(gone, ["silent", "idle", "late"]);
-  assertEquals([book.guests.size, book.cuts.displaced, book.cuts.full], [
-    2,
-    2,
-    1,
-  ]);
+  assertEquals(
+    [table.connections.size, table.cuts.displaced, table.cuts.full],
+    [
+      2,
+      2,
+      1,
+    ],
+  );
 });
 
 Deno.test("an address that keeps all places busy loses one to another address, and can't take it back", () => {
-  const book = createBook({ ...LIMITS, maxConnections: 4 });
+  const table = createConnectionTable({ ...LIMITS, maxConnections: 4 });
   const gone: string[] = [];
   for (const name of ["a", "b", "c", "d"]) {
-    const guest = enter(book, gone, name, 0, "10.9.9.9");
-    if (guest) begin(guest);
+    const connection = enter(table, gone, name, 0, "10.9.9.9");
+    if (connection) noteRequestStarted(connection);
   }
-  enter(book, gone, "balancer", 1);
+  enter(table, gone, "balancer", 1);
   assertEquals(gone, ["d"]);
-  enter(book, gone, "e", 2, "10.9.9.9");
+  enter(table, gone, "e", 2, "10.9.9.9");
   assertEquals(gone, ["d", "e"]);
 });

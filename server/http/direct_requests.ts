@@ -1,18 +1,22 @@
 import type net from "node:net";
 import type {
-  BeginRawAnswer,
+  BeginRawResponse,
   Clock,
+  RawConnection,
   RawHandler,
-  RawLine,
 } from "../../base/mod.ts";
-import { begin, finish, type Guest } from "./connection_table.ts";
-import { type Head, readHead } from "./request_head.ts";
+import {
+  type HttpConnection,
+  noteRequestFinished,
+  noteRequestStarted,
+} from "./connection_table.ts";
+import { parseRequestHead, type RequestHead } from "./request_head.ts";
 
 /** A connection whose requests may be served without the inner server. */
-export interface DirectLine {
+export interface DirectConnection {
   readonly socket: net.Socket;
   readonly remote: Deno.NetAddr;
-  readonly guest: Guest;
+  readonly guest: HttpConnection;
   readonly clock: Clock;
   readonly handler: RawHandler<Deno.NetAddr>;
   /** Whether a GET of a path is answered here. */
@@ -28,35 +32,35 @@ export interface DirectLine {
  * The response body is written as it is produced, so a long stream of small chunks avoids the hop through the inner
  * server.
  *
- * @param line The connection.
+ * @param direct The connection.
  */
-export function receive(line: DirectLine): void {
-  const { socket } = line;
+export function serveDirectRequests(direct: DirectConnection): void {
+  const { socket } = direct;
   let seen = new Uint8Array(0);
   const leave = (): void => void socket.destroy();
-  const take = (piece: Uint8Array): void => {
-    seen = joined(seen, piece);
-    const found = readHead(seen);
+  const take = (chunk: Uint8Array): void => {
+    seen = concatenate(seen, chunk);
+    const found = parseRequestHead(seen);
     if (found.kind === "part") return;
     socket.off("data", take);
     socket.off("end", leave);
-    if (found.kind === "other" || !line.isDirect(found.head.target)) {
+    if (found.kind === "other" || !direct.isDirect(found.head.target)) {
       socket.pause();
       socket.unshift(seen);
-      line.passOn();
+      direct.passOn();
       socket.resume();
       return;
     }
     const isMore = found.endsAt < seen.length;
     // Our clients never pipeline requests.
     if (isMore) return void socket.destroy();
-    answer(line, found.head);
+    serveRequest(direct, found.head);
   };
   socket.on("data", take);
   socket.once("end", leave);
 }
 
-function joined(
+function concatenate(
   first: Uint8Array,
   second: Uint8Array,
 ): Uint8Array<ArrayBuffer> {
@@ -66,38 +70,38 @@ function joined(
   return both;
 }
 
-function answer(line: DirectLine, head: Head): void {
-  const { socket, guest, clock } = line;
+function serveRequest(direct: DirectConnection, head: RequestHead): void {
+  const { socket, guest: connection, clock } = direct;
   const gone = new AbortController();
   const leave = (): void => gone.abort();
   const interrupt = (): void => void socket.destroy();
   socket.once("close", leave);
   socket.once("end", interrupt);
   socket.on("data", interrupt);
-  begin(guest);
+  noteRequestStarted(connection);
   const settle = (isReusable: boolean): void => {
     socket.off("data", interrupt);
     socket.off("end", interrupt);
     socket.off("close", leave);
-    if (isReusable) receive(line);
+    if (isReusable) serveDirectRequests(direct);
     else socket.end();
   };
-  respond(line, head, gone.signal).then(settle).catch(interrupt)
-    .finally(() => finish(guest, clock.nowMs()));
+  respond(direct, head, gone.signal).then(settle).catch(interrupt)
+    .finally(() => noteRequestFinished(connection, clock.nowMs()));
 }
 
 /** Returns whether another request may follow. */
 async function respond(
-  line: DirectLine,
-  { target, headers }: Head,
+  direct: DirectConnection,
+  { target, headers }: RequestHead,
   signal: AbortSignal,
 ): Promise<boolean> {
-  const { handler, remote, socket } = line;
+  const { handler, remote, socket } = direct;
   const url = `http://${headers.get("host")}${target}`;
   const { promise: completed, resolve } = Promise.withResolvers<void>();
   try {
     const request = new Request(url, { headers, signal });
-    const raw: { begin: BeginRawAnswer | null } = { begin: null };
+    const raw: { begin: BeginRawResponse | null } = { begin: null };
     const response = await handler(request, {
       remoteAddr: remote,
       completed,
@@ -105,13 +109,15 @@ async function respond(
     });
     if (signal.aborted) {
       await response.body?.cancel();
-      raw.begin?.(NOWHERE).ended();
+      raw.begin?.(CLOSED_CONNECTION).ended();
       return false;
     }
     const isLast = response.body !== null || raw.begin !== null;
-    socket.write(headOf(response, isLast));
-    if (raw.begin !== null) await letGo(line, raw.begin, signal);
-    else if (response.body !== null) await pass(line, response.body, signal);
+    socket.write(formatResponseHead(response, isLast));
+    if (raw.begin !== null) await writeRawBody(direct, raw.begin, signal);
+    else if (response.body !== null) {
+      await pipeBody(direct, response.body, signal);
+    }
     return !isLast;
   } finally {
     resolve();
@@ -119,7 +125,7 @@ async function respond(
 }
 
 /** A body has no Content-Length: closing the connection ends it. */
-function headOf(
+function formatResponseHead(
   { status, statusText, headers }: Response,
   isLast: boolean,
 ): string {
@@ -131,25 +137,25 @@ function headOf(
 }
 
 /** Stands in for the connection of a client that has disconnected. */
-const NOWHERE: RawLine = { write: () => false, end: () => {} };
+const CLOSED_CONNECTION: RawConnection = { write: () => false, end: () => {} };
 
 /** Lets the handler write the body to the socket until either side ends. */
-async function letGo(
-  { socket, guest, clock }: DirectLine,
-  begin: BeginRawAnswer,
+async function writeRawBody(
+  { socket, guest: connection, clock }: DirectConnection,
+  begin: BeginRawResponse,
   signal: AbortSignal,
 ): Promise<void> {
   const { promise, resolve } = Promise.withResolvers<void>();
   const answer = begin({
     write(bytes): boolean {
       const hasRoom = socket.write(bytes);
-      if (!hasRoom) guest.stalledSinceMs = clock.nowMs();
+      if (!hasRoom) connection.stalledSinceMs = clock.nowMs();
       return hasRoom;
     },
     end: resolve,
   });
   const drained = (): void => {
-    guest.stalledSinceMs = null;
+    connection.stalledSinceMs = null;
     answer.hasRoom();
   };
   const stop = (): void => resolve();
@@ -163,8 +169,8 @@ async function letGo(
 }
 
 /** Copies the body with backpressure: at most one chunk is buffered. */
-async function pass(
-  { socket, guest, clock }: DirectLine,
+async function pipeBody(
+  { socket, guest: connection, clock }: DirectConnection,
   body: ReadableStream<Uint8Array>,
   signal: AbortSignal,
 ): Promise<void> {
@@ -182,9 +188,9 @@ async function pass(
       const { value, done } = await reader.read();
       if (done || signal.aborted) return;
       if (socket.write(value)) continue;
-      guest.stalledSinceMs = clock.nowMs();
+      connection.stalledSinceMs = clock.nowMs();
       await new Promise<void>((resolve) => goOn = resolve);
-      guest.stalledSinceMs = null;
+      connection.stalledSinceMs = null;
     }
   } finally {
     socket.off("drain", drained);

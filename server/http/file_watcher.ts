@@ -1,10 +1,10 @@
 import { type Clock, messageOf, type Timer } from "../../base/mod.ts";
 
 /** The interval between two polls of the files. */
-export const LOOK_INTERVAL_MS = 5000;
+export const FILE_POLL_INTERVAL_MS = 5000;
 
-/** The options of {@linkcode keepFresh}. */
-export interface RenewalOptions<T> {
+/** The options of {@linkcode watchFiles}. */
+export interface FileWatcherOptions<T> {
   readonly clock: Clock;
   /** The value in use at the start. */
   readonly initial: T;
@@ -18,21 +18,21 @@ export interface RenewalOptions<T> {
 }
 
 /** Polls files for changes. */
-export interface Renewal {
+export interface FileWatcher {
   /** Polls now, without waiting for the timer. */
-  look(): Promise<void>;
+  poll(): Promise<void>;
   stop(): Promise<void>;
 }
 
-interface State<T> {
-  readonly options: RenewalOptions<T>;
+interface FileWatcherState<T> {
+  readonly options: FileWatcherOptions<T>;
   current: T;
   /** A changed value from the last poll. It is applied when it is read a second time. */
   seen: T | null;
   /** The last failure. It is reported when it occurs a second time. */
   failure: { readonly why: string; isTold: boolean } | null;
   timer: Timer | null;
-  looking: Promise<void>;
+  polling: Promise<void>;
   isStopped: boolean;
 }
 
@@ -42,39 +42,39 @@ interface State<T> {
  *
  * @param options The reader and the callbacks.
  */
-export function keepFresh<T>(options: RenewalOptions<T>): Renewal {
-  const state: State<T> = {
+export function watchFiles<T>(options: FileWatcherOptions<T>): FileWatcher {
+  const state: FileWatcherState<T> = {
     options,
     current: options.initial,
     seen: null,
     failure: null,
     timer: null,
-    looking: Promise.resolve(),
+    polling: Promise.resolve(),
     isStopped: false,
   };
-  const look = (): Promise<void> => {
-    state.looking = state.looking.then(() => lookOnce(state));
-    return state.looking;
+  const poll = (): Promise<void> => {
+    state.polling = state.polling.then(() => pollOnce(state));
+    return state.polling;
   };
   const wait = (): void => {
     if (state.isStopped) return;
     state.timer = options.clock.after(
-      LOOK_INTERVAL_MS,
-      () => void look().then(wait),
+      FILE_POLL_INTERVAL_MS,
+      () => void poll().then(wait),
     );
   };
   wait();
   return {
-    look,
+    poll,
     stop: () => {
       state.isStopped = true;
       state.timer?.cancel();
-      return state.looking;
+      return state.polling;
     },
   };
 }
 
-async function lookOnce<T>(state: State<T>): Promise<void> {
+async function pollOnce<T>(state: FileWatcherState<T>): Promise<void> {
   const { read, isSame, take } = state.options;
   let found: T;
   try {
@@ -97,7 +97,7 @@ async function lookOnce<T>(state: State<T>): Promise<void> {
   take(found);
 }
 
-function noteFailure<T>(state: State<T>, why: string): void {
+function noteFailure<T>(state: FileWatcherState<T>, why: string): void {
   if (state.failure?.why !== why) {
     state.failure = { why, isTold: false };
     return;

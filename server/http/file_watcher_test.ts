@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import type { Clock } from "../../base/mod.ts";
-import { keepFresh } from "./file_watcher.ts";
+import { watchFiles } from "./file_watcher.ts";
 
 /** Time that stands still: tests look by themselves. */
 const STILL: Clock = { nowMs: () => 0, after: () => ({ cancel: () => {} }) };
@@ -26,10 +26,10 @@ const CASES: [what: string, reads: string[], told: string[]][] = [
 ];
 
 for (const [what, reads, told] of CASES) {
-  Deno.test(`keepFresh() of ${what} tells ${told.join(", ") || "nothing"}`, async () => {
+  Deno.test(`watchFiles() of ${what} tells ${told.join(", ") || "nothing"}`, async () => {
     const heard: string[] = [];
     let at = 0;
-    const renewal = keepFresh({
+    const renewal = watchFiles({
       clock: STILL,
       initial: "old",
       read: () => {
@@ -42,7 +42,7 @@ for (const [what, reads, told] of CASES) {
       take: (value) => heard.push(`took ${value}`),
       failed: (why) => heard.push(`failed ${why}`),
     });
-    for (let look = 0; look < reads.length; look++) await renewal.look();
+    for (let look = 0; look < reads.length; look++) await renewal.poll();
     await renewal.stop();
     assertEquals(heard, told);
   });

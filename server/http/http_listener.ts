@@ -9,29 +9,29 @@ import {
   type Timer,
 } from "../../base/mod.ts";
 import {
-  admit,
-  begin,
-  type Book,
-  createBook,
-  finish,
-  type FrontStats,
-  type Guest,
-  sweep,
+  addConnection,
+  closeExpiredConnections,
+  type ConnectionTable,
+  createConnectionTable,
+  type HttpConnection,
+  type HttpListenerStats,
+  noteRequestFinished,
+  noteRequestStarted,
 } from "./connection_table.ts";
-import { receive } from "./direct_requests.ts";
-import type { FrontLimits } from "./listener_limits.ts";
+import { serveDirectRequests } from "./direct_requests.ts";
+import type { HttpListenerLimits } from "./listener_limits.ts";
 import {
-  createTlsDoor,
-  type TlsDoor,
+  createTlsTerminator,
   type TlsSource,
+  type TlsTerminator,
 } from "./tls_terminator.ts";
 
-/** The options of {@linkcode openFront}. */
-export interface FrontOptions {
+/** The options of {@linkcode openHttpListener}. */
+export interface HttpListenerOptions {
   /** The listen address; port 0 picks a free port. */
   readonly where: { readonly hostname: string; readonly port: number };
   readonly handler: RawHandler<Deno.NetAddr>;
-  readonly limits: FrontLimits;
+  readonly limits: HttpListenerLimits;
   readonly clock: Clock;
   /** Null for a plaintext listener. */
   readonly tls: TlsSource | null;
@@ -49,9 +49,9 @@ export interface FrontOptions {
 }
 
 /** An HTTP server with connection limits and optional TLS. */
-export interface Front {
+export interface HttpListener {
   readonly address: { readonly hostname: string; readonly port: number };
-  stats(): FrontStats;
+  stats(): HttpListenerStats;
   /** Stops accepting connections and requests, and waits for the active requests. */
   shutdown(): Promise<void>;
   /** Closes all connections at once. */
@@ -63,22 +63,22 @@ const TLS_HANDSHAKE = 0x16;
 const INNER_HOST = "127.0.0.1";
 
 /** A connection, from the accept to its end. */
-interface Place {
+interface AcceptedClient {
   readonly remote: Deno.NetAddr;
-  readonly guest: Guest;
+  readonly guest: HttpConnection;
 }
 
-interface State {
-  readonly options: FrontOptions;
-  readonly book: Book;
+interface HttpListenerState {
+  readonly options: HttpListenerOptions;
+  readonly table: ConnectionTable;
   /** The clients, by the source port that the inner server sees. */
-  readonly byInnerPort: Map<number, Place>;
+  readonly byInnerPort: Map<number, AcceptedClient>;
   /** The clients in a TLS handshake, by their remote and local address. */
-  readonly shakingHands: Map<string, Place>;
+  readonly handshakes: Map<string, AcceptedClient>;
   readonly inner: Deno.HttpServer<Deno.NetAddr>;
   readonly innerAbort: AbortController;
   readonly outer: net.Server;
-  readonly door: TlsDoor | null;
+  readonly terminator: TlsTerminator | null;
   timer: Timer | null;
   closing: Promise<void> | null;
   /** Whether the inner server is shutting down. Deno throws if it is aborted then. */
@@ -95,7 +95,9 @@ interface State {
  * @returns The running listener.
  * @throws {Error} If the port cannot be bound.
  */
-export async function openFront(options: FrontOptions): Promise<Front> {
+export async function openHttpListener(
+  options: HttpListenerOptions,
+): Promise<HttpListener> {
   const state = createState(options);
   try {
     await listen(state.outer, options.where);
@@ -103,12 +105,12 @@ export async function openFront(options: FrontOptions): Promise<Front> {
     await close(state);
     throw error;
   }
-  watch(state);
-  const { book, outer, inner } = state;
+  scheduleSweep(state);
+  const { table, outer, inner } = state;
   const { hostname } = options.where;
   return {
     address: { hostname, port: portOf(outer) },
-    stats: () => ({ connections: book.guests.size, cuts: book.cuts }),
+    stats: () => ({ connections: table.connections.size, cuts: table.cuts }),
     async shutdown(): Promise<void> {
       state.isShut = true;
       outer.close();
@@ -121,26 +123,26 @@ export async function openFront(options: FrontOptions): Promise<Front> {
   };
 }
 
-function createState(options: FrontOptions): State {
+function createState(options: HttpListenerOptions): HttpListenerState {
   const innerAbort = new AbortController();
   const { signal } = innerAbort;
-  const state: State = {
+  const state: HttpListenerState = {
     options,
-    book: createBook(options.limits),
+    table: createConnectionTable(options.limits),
     byInnerPort: new Map(),
-    shakingHands: new Map(),
+    handshakes: new Map(),
     innerAbort,
     inner: Deno.serve(
       { hostname: INNER_HOST, port: 0, signal, onListen: () => {} },
-      (request, info) => answer(state, request, info),
+      (request, info) => handleInnerRequest(state, request, info),
     ),
     outer: net.createServer(
       { noDelay: true, allowHalfOpen: true },
-      (raw) => take(state, raw),
+      (raw) => acceptConnection(state, raw),
     ),
-    door: options.tls === null
+    terminator: options.tls === null
       ? null
-      : createTlsDoor(options.tls, options.limits.firstRequestMs, {
+      : createTlsTerminator(options.tls, options.limits.firstRequestMs, {
         open: (socket) => openSecure(state, socket),
         failed: options.onTlsFailure,
       }),
@@ -154,7 +156,7 @@ function createState(options: FrontOptions): State {
 
 function listen(
   outer: net.Server,
-  { hostname, port }: FrontOptions["where"],
+  { hostname, port }: HttpListenerOptions["where"],
 ): Promise<void> {
   const { promise, resolve, reject } = Promise.withResolvers<void>();
   outer.once("listening", resolve);
@@ -179,94 +181,100 @@ function portOf(outer: net.Server): number {
   return address.port;
 }
 
-function watch(state: State): void {
+function scheduleSweep(state: HttpListenerState): void {
   const { clock, limits } = state.options;
   state.timer = clock.after(limits.sweepIntervalMs, () => {
-    sweep(state.book, clock.nowMs());
-    watch(state);
+    closeExpiredConnections(state.table, clock.nowMs());
+    scheduleSweep(state);
   });
 }
 
-function close(state: State): Promise<void> {
+function close(state: HttpListenerState): Promise<void> {
   state.closing ??= closeAll(state);
   return state.closing;
 }
 
-async function whenEmpty(state: State): Promise<void> {
-  if (state.book.guests.size === 0) return;
+async function whenEmpty(state: HttpListenerState): Promise<void> {
+  if (state.table.connections.size === 0) return;
   const { promise, resolve } = Promise.withResolvers<void>();
   state.onEmpty = resolve;
   await promise;
 }
 
 async function closeAll(
-  { timer, door, outer, book, inner, innerAbort, isShut }: State,
+  { timer, terminator, outer, table, inner, innerAbort, isShut }:
+    HttpListenerState,
 ): Promise<void> {
   timer?.cancel();
-  door?.close();
+  terminator?.close();
   outer.close();
-  for (const guest of book.guests) guest.cut();
+  for (const connection of table.connections) connection.cut();
   if (!isShut) innerAbort.abort();
   await inner.finished;
 }
 
-function answer(
-  { byInnerPort, options: { handler, clock } }: State,
+function handleInnerRequest(
+  { byInnerPort, options: { handler, clock } }: HttpListenerState,
   request: Request,
   { remoteAddr, completed }: Deno.ServeHandlerInfo<Deno.NetAddr>,
 ): Response | Promise<Response> {
   // A client on another local address could use the same source port, and so bypass limits and certificates.
-  const place = remoteAddr.hostname === INNER_HOST
+  const client = remoteAddr.hostname === INNER_HOST
     ? byInnerPort.get(remoteAddr.port)
     : undefined;
-  if (!place) return new Response(null, { status: 403 });
-  const { guest, remote } = place;
-  begin(guest);
-  const end = (): void => finish(guest, clock.nowMs());
+  if (!client) return new Response(null, { status: 403 });
+  const { guest: connection, remote } = client;
+  noteRequestStarted(connection);
+  const end = (): void => noteRequestFinished(connection, clock.nowMs());
   completed.then(end, end);
   return handler(request, { remoteAddr: remote, completed });
 }
 
-function take(state: State, raw: net.Socket): void {
-  const { book, door, shakingHands, options } = state;
+function acceptConnection(state: HttpListenerState, raw: net.Socket): void {
+  const { table, terminator, handshakes, options } = state;
   const cut = (): void => void raw.destroy();
   raw.on("error", cut);
   const remote = remoteOf(raw);
-  const guest = admit(book, options.clock.nowMs(), cut, remote.hostname);
-  if (!guest) return;
-  const place = { remote, guest };
-  const ends = endsOf(raw);
+  const connection = addConnection(
+    table,
+    options.clock.nowMs(),
+    cut,
+    remote.hostname,
+  );
+  if (!connection) return;
+  const client = { remote, guest: connection };
+  const ends = addressPairOf(raw);
   raw.once("close", () => {
-    book.guests.delete(guest);
-    shakingHands.delete(ends);
-    if (book.guests.size === 0) state.onEmpty();
+    table.connections.delete(connection);
+    handshakes.delete(ends);
+    if (table.connections.size === 0) state.onEmpty();
   });
-  if (!door) return enter(state, place, raw);
-  shakingHands.set(ends, place);
-  if (!options.clearToo) return door.take(raw);
+  if (!terminator) return serveConnection(state, client, raw);
+  handshakes.set(ends, client);
+  if (!options.clearToo) return terminator.accept(raw);
   raw.once("data", (first: Uint8Array) => {
     raw.pause();
     raw.unshift(first);
-    if (first[0] === TLS_HANDSHAKE) return door.take(raw);
-    shakingHands.delete(ends);
-    enter(state, place, raw);
+    if (first[0] === TLS_HANDSHAKE) return terminator.accept(raw);
+    handshakes.delete(ends);
+    serveConnection(state, client, raw);
     raw.resume();
   });
 }
 
-function openSecure(state: State, socket: tls.TLSSocket): void {
-  const ends = endsOf(socket);
-  const place = state.shakingHands.get(ends);
-  state.shakingHands.delete(ends);
+function openSecure(state: HttpListenerState, socket: tls.TLSSocket): void {
+  const ends = addressPairOf(socket);
+  const client = state.handshakes.get(ends);
+  state.handshakes.delete(ends);
   // The connection was closed during the last step of its handshake.
-  if (!place) return void socket.destroy();
+  if (!client) return void socket.destroy();
   socket.on("error", () => socket.destroy());
   socket.setNoDelay(true);
-  enter(state, place, socket);
+  serveConnection(state, client, socket);
 }
 
 /** Identifies a connection. A TLS socket exposes its addresses, but not the underlying socket. */
-function endsOf(
+function addressPairOf(
   { remoteAddress, remotePort, localAddress, localPort }: net.Socket,
 ): string {
   return `${remoteAddress} ${remotePort} ${localAddress} ${localPort}`;
@@ -280,39 +288,47 @@ function remoteOf({ remoteAddress, remotePort }: net.Socket): Deno.NetAddr {
   };
 }
 
-function enter(state: State, place: Place, socket: net.Socket): void {
+function serveConnection(
+  state: HttpListenerState,
+  client: AcceptedClient,
+  socket: net.Socket,
+): void {
   const { isDirect, handler, clock } = state.options;
-  const passOn = (): void => carry(state, place, socket);
+  const passOn = (): void => proxyToInner(state, client, socket);
   if (isDirect === undefined) return passOn();
-  receive({ ...place, socket, handler, clock, isDirect, passOn });
+  serveDirectRequests({ ...client, socket, handler, clock, isDirect, passOn });
 }
 
 /** Proxies bytes between a client and the inner server. */
-function carry(state: State, place: Place, socket: net.Socket): void {
+function proxyToInner(
+  state: HttpListenerState,
+  client: AcceptedClient,
+  socket: net.Socket,
+): void {
   const { byInnerPort, inner, options: { clock } } = state;
-  const within = net.connect({
+  const innerSocket = net.connect({
     host: INNER_HOST,
     port: inner.addr.port,
     noDelay: true,
     allowHalfOpen: true,
   });
   let port = 0;
-  within.once("connect", () => {
-    port = within.localPort ?? 0;
-    byInnerPort.set(port, place);
+  innerSocket.once("connect", () => {
+    port = innerSocket.localPort ?? 0;
+    byInnerPort.set(port, client);
   });
-  within.on("error", () => within.destroy());
-  within.once("close", () => {
+  innerSocket.on("error", () => innerSocket.destroy());
+  innerSocket.once("close", () => {
     byInnerPort.delete(port);
     socket.destroySoon();
   });
   // Once the inner server has stopped writing, it does not read either.
-  within.once("end", () => within.destroy());
-  socket.once("close", () => within.destroy());
-  socket.once("end", () => within.end());
-  forward(socket, within, () => {});
-  forward(within, socket, (isStalled) => {
-    place.guest.stalledSinceMs = isStalled ? clock.nowMs() : null;
+  innerSocket.once("end", () => innerSocket.destroy());
+  socket.once("close", () => innerSocket.destroy());
+  socket.once("end", () => innerSocket.end());
+  forward(socket, innerSocket, () => {});
+  forward(innerSocket, socket, (isStalled) => {
+    client.guest.stalledSinceMs = isStalled ? clock.nowMs() : null;
   });
 }
 
@@ -322,8 +338,8 @@ function forward(
   to: net.Socket,
   stalled: (isStalled: boolean) => void,
 ): void {
-  from.on("data", (piece: Uint8Array) => {
-    if (to.write(piece)) return;
+  from.on("data", (chunk: Uint8Array) => {
+    if (to.write(chunk)) return;
     from.pause();
     stalled(true);
   });

@@ -2,28 +2,28 @@ import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { systemClock } from "../../base/mod.ts";
 import {
   connect,
-  createEndless,
+  createEndlessBody,
   HOST,
   readAll,
-  textOf,
-  until,
-  withFront,
-  write,
+  receivedText,
+  untilListener,
+  withHttpListener,
+  writeToListener,
 } from "../../testing/server/http/listener_kit.ts";
-import { openFront } from "./http_listener.ts";
-import { FRONT_LIMITS } from "./listener_limits.ts";
+import { openHttpListener } from "./http_listener.ts";
+import { HTTP_LISTENER_LIMITS } from "./listener_limits.ts";
 
 const hello = (): Response => new Response("hello");
 
 Deno.test("a front passes requests on, and says where they come from", () =>
-  withFront(
+  withHttpListener(
     {},
     (_request, { remoteAddr }) =>
       new Response(`${remoteAddr.hostname} ${remoteAddr.port}`),
-    async (front) => {
-      using conn = await connect(front);
+    async (httpListener) => {
+      using conn = await connect(httpListener);
       const { localAddr } = conn;
-      await write(conn, "GET / HTTP/1.0\r\n\r\n");
+      await writeToListener(conn, "GET / HTTP/1.0\r\n\r\n");
       assert(localAddr.transport === "tcp");
       assertMatch(
         await readAll(conn),
@@ -33,33 +33,37 @@ Deno.test("a front passes requests on, and says where they come from", () =>
   ));
 
 Deno.test("a header that comes byte by byte is cut, and meanwhile others are served", () =>
-  withFront({ firstRequestMs: 150 }, hello, async (front, url, client) => {
-    using conn = await connect(front);
-    let isOver = false;
-    const dripping = (async () => {
-      await write(conn, "GET / HTTP/1.1\r\nx-drip: ");
-      while (!isOver) {
-        await write(conn, "a").catch(() => {});
-        assertEquals(await textOf(url, client), "hello");
-      }
-    })();
-    assertEquals(await readAll(conn), "");
-    isOver = true;
-    await dripping;
-    assertEquals(front.stats().cuts.no_request, 1);
-  }));
+  withHttpListener(
+    { firstRequestMs: 150 },
+    hello,
+    async (httpListener, url, client) => {
+      using conn = await connect(httpListener);
+      let isOver = false;
+      const dripping = (async () => {
+        await writeToListener(conn, "GET / HTTP/1.1\r\nx-drip: ");
+        while (!isOver) {
+          await writeToListener(conn, "a").catch(() => {});
+          assertEquals(await receivedText(url, client), "hello");
+        }
+      })();
+      assertEquals(await readAll(conn), "");
+      isOver = true;
+      await dripping;
+      assertEquals(httpListener.stats().cuts.no_request, 1);
+    },
+  ));
 
 Deno.test("a connection that brings no second request is let go, one with an answer under way is not", () => {
   const held = Promise.withResolvers<Response>();
-  return withFront(
+  return withHttpListener(
     { idleMs: 100 },
     (request) => request.url.endsWith("/held") ? held.promise : hello(),
-    async (front, url, client) => {
-      const answer = textOf(`${url}held`, client);
-      using conn = await connect(front);
-      await write(conn, "GET / HTTP/1.1\r\nhost: a\r\n\r\nGET");
+    async (httpListener, url, client) => {
+      const answer = receivedText(`${url}held`, client);
+      using conn = await connect(httpListener);
+      await writeToListener(conn, "GET / HTTP/1.1\r\nhost: a\r\n\r\nGET");
       assertMatch(await readAll(conn), /hello$/);
-      assertEquals(front.stats().cuts.idle, 1);
+      assertEquals(httpListener.stats().cuts.idle, 1);
       held.resolve(new Response("late"));
       assertEquals(await answer, "late");
     },
@@ -67,33 +71,33 @@ Deno.test("a connection that brings no second request is let go, one with an ans
 });
 
 Deno.test("who never reads is cut, and no more waits for him than sockets hold", () => {
-  const { answer, sentBytes, isCancelled } = createEndless();
-  return withFront({ stallMs: 200 }, answer, async (front) => {
-    using conn = await connect(front);
-    await write(conn, "GET / HTTP/1.1\r\nhost: a\r\n\r\n");
-    await until("the stream is cancelled", isCancelled);
-    assertEquals(front.stats().cuts.stalled, 1);
+  const { answer, sentBytes, isCancelled } = createEndlessBody();
+  return withHttpListener({ stallMs: 200 }, answer, async (httpListener) => {
+    using conn = await connect(httpListener);
+    await writeToListener(conn, "GET / HTTP/1.1\r\nhost: a\r\n\r\n");
+    await untilListener("the stream is cancelled", isCancelled);
+    assertEquals(httpListener.stats().cuts.stalled, 1);
     // Three sockets of some MB each, and what is under way between them.
     assert(sentBytes() < 64 << 20, `${sentBytes()} bytes were taken`);
   });
 });
 
 Deno.test("a crowd that asks nothing keeps nobody out", () =>
-  withFront({ maxConnections: 8 }, hello, async (front, url) => {
+  withHttpListener({ maxConnections: 8 }, hello, async (httpListener, url) => {
     const crowd: Deno.Conn[] = [];
     try {
-      for (let n = 0; n < 40; n++) crowd.push(await connect(front));
+      for (let n = 0; n < 40; n++) crowd.push(await connect(httpListener));
       using client = Deno.createHttpClient({});
-      assertEquals(await textOf(url, client), "hello");
-      assert(front.stats().connections <= 8);
-      assert(front.stats().cuts.displaced >= 32);
+      assertEquals(await receivedText(url, client), "hello");
+      assert(httpListener.stats().connections <= 8);
+      assert(httpListener.stats().cuts.displaced >= 32);
     } finally {
       for (const conn of crowd) conn.close();
     }
   }));
 
 Deno.test("the inner server answers nobody who goes around the front", () =>
-  withFront({}, hello, async (_front, url, client) => {
+  withHttpListener({}, hello, async (_front, url, client) => {
     let seen = 0;
     for await (const port of listeningPorts()) {
       if (url === `http://${HOST}:${port}/`) continue;
@@ -123,36 +127,36 @@ async function* listeningPorts(): AsyncGenerator<number> {
 
 Deno.test("shutdown lets what was answered go out whole, and takes nobody in", () => {
   const large = "x".repeat(4 << 20);
-  return withFront(
+  return withHttpListener(
     {},
     () => new Response(large),
-    async (front, url, client) => {
-      using conn = await connect(front);
-      await write(conn, "GET / HTTP/1.0\r\n\r\n");
-      await until(
+    async (httpListener, url, client) => {
+      using conn = await connect(httpListener);
+      await writeToListener(conn, "GET / HTTP/1.0\r\n\r\n");
+      await untilListener(
         "the answer is under way",
-        () => front.stats().connections > 0,
+        () => httpListener.stats().connections > 0,
       );
       const first = new Uint8Array(1024);
       const count = await conn.read(first) ?? 0;
-      const ending = front.shutdown();
+      const ending = httpListener.shutdown();
       const text = await readAll(conn);
       await ending;
       assert(text.length + count > large.length);
-      await assertRejects(() => textOf(url, client));
+      await assertRejects(() => receivedText(url, client));
     },
   );
 });
 
 Deno.test("a front says which port is taken", () =>
-  withFront({}, hello, async ({ address }) => {
+  withHttpListener({}, hello, async ({ address }) => {
     const { port } = address;
     await assertRejects(
       () =>
-        openFront({
+        openHttpListener({
           where: { hostname: HOST, port },
           handler: hello,
-          limits: FRONT_LIMITS,
+          limits: HTTP_LISTENER_LIMITS,
           clock: systemClock(),
           tls: null,
           clearToo: false,

@@ -1,5 +1,5 @@
 /** The limits of an HTTP listener. */
-export interface FrontLimits {
+export interface HttpListenerLimits {
   /** The maximum number of concurrent connections. */
   readonly maxConnections: number;
   /** The time limit for the first complete header, including the TLS handshake. */
@@ -13,7 +13,7 @@ export interface FrontLimits {
 }
 
 /** The default limits. */
-export const FRONT_LIMITS: FrontLimits = {
+export const HTTP_LISTENER_LIMITS: HttpListenerLimits = {
   maxConnections: 4096,
   firstRequestMs: 10_000,
   idleMs: 60_000,

@@ -1,24 +1,28 @@
-import type { Reading, ReadMetric, Registry } from "../observe/mod.ts";
-import type { FrontStats } from "./connection_table.ts";
+import type {
+  CollectedMetric,
+  MetricRegistry,
+  MetricSample,
+} from "../observe/mod.ts";
+import type { HttpListenerStats } from "./connection_table.ts";
 
 /** The status of one HTTP listener. */
-export interface ServerView {
+export interface HttpListenerStatus {
   /** `api` or `peers`. */
   readonly name: string;
   /** Null until the listener has started. */
-  readonly stats: FrontStats | null;
+  readonly stats: HttpListenerStats | null;
   /** When the certificate expires; null without TLS. */
   readonly expiresAt: Date | null;
 }
 
-const METRICS: readonly ReadMetric<readonly ServerView[]>[] = [
+const METRICS: readonly CollectedMetric<readonly HttpListenerStatus[]>[] = [
   {
     name: "pgraft_server_connections",
     help:
       "Open connections of listeners with limits: those that other machines can reach, or that use TLS",
     type: "gauge",
     read: (servers) =>
-      servers.flatMap(({ name, stats }): Reading[] =>
+      servers.flatMap(({ name, stats }): MetricSample[] =>
         stats === null
           ? []
           : [{ labels: { server: name }, value: stats.connections }]
@@ -29,7 +33,7 @@ const METRICS: readonly ReadMetric<readonly ServerView[]>[] = [
     help: "Connections that were closed for exceeding a limit",
     type: "counter",
     read: (servers) =>
-      servers.flatMap(({ name, stats }): Reading[] =>
+      servers.flatMap(({ name, stats }): MetricSample[] =>
         Object.entries(stats?.cuts ?? {}).map(([reason, value]) => ({
           labels: { server: name, reason },
           value,
@@ -41,7 +45,7 @@ const METRICS: readonly ReadMetric<readonly ServerView[]>[] = [
     help: "When the certificate in use expires, as a Unix time",
     type: "gauge",
     read: (servers) =>
-      servers.flatMap(({ name, expiresAt }): Reading[] =>
+      servers.flatMap(({ name, expiresAt }): MetricSample[] =>
         expiresAt === null
           ? []
           : [{ labels: { server: name }, value: expiresAt.getTime() / 1000 }]
@@ -55,9 +59,9 @@ const METRICS: readonly ReadMetric<readonly ServerView[]>[] = [
  * @param registry The registry.
  * @param servers Returns the status of each listener.
  */
-export function defineServerMetrics(
-  registry: Registry,
-  servers: () => readonly ServerView[],
+export function defineListenerMetrics(
+  registry: MetricRegistry,
+  servers: () => readonly HttpListenerStatus[],
 ): void {
   registry.read(servers, METRICS);
 }

@@ -7,40 +7,57 @@
  *
  * @module
  */
-export type { AccessRules, Entrance } from "./access.ts";
-export { BODY_TIMEOUT_MS, parseObject } from "./body.ts";
-export { checkTls, type TlsName, type TlsUse } from "./certificate_checks.ts";
-export type { CutReason, FrontStats } from "./connection_table.ts";
+export type { AccessRules, RequestSource } from "./access.ts";
+export { BODY_TIMEOUT_MS, parseJsonObject } from "./body.ts";
 export {
-  keepFresh,
-  LOOK_INTERVAL_MS,
-  type Renewal,
-  type RenewalOptions,
+  type CertificateUsage,
+  checkCertificate,
+  type TlsName,
+} from "./certificate_checks.ts";
+export type {
+  DisconnectReason,
+  HttpListenerStats,
+} from "./connection_table.ts";
+export {
+  FILE_POLL_INTERVAL_MS,
+  type FileWatcher,
+  type FileWatcherOptions,
+  watchFiles,
 } from "./file_watcher.ts";
-export { type Front, type FrontOptions, openFront } from "./http_listener.ts";
-export { FRONT_LIMITS, type FrontLimits } from "./listener_limits.ts";
-export { defineServerMetrics, type ServerView } from "./listener_metrics.ts";
+export {
+  type HttpListener,
+  type HttpListenerOptions,
+  openHttpListener,
+} from "./http_listener.ts";
+export {
+  HTTP_LISTENER_LIMITS,
+  type HttpListenerLimits,
+} from "./listener_limits.ts";
+export {
+  defineListenerMetrics,
+  type HttpListenerStatus,
+} from "./listener_metrics.ts";
 export {
   createRequestHandler,
-  type HandleOptions,
   problemOf,
   type RequestHandler,
+  type RequestHandlerOptions,
 } from "./request_handler.ts";
-export { type Answer, jsonAnswer } from "./response.ts";
+export { jsonResponse, type RouteResponse } from "./response.ts";
 export {
-  type AnswerShape,
-  type AnswerShapes,
-  type BodyShape,
-  type Call,
-  changesSomething,
-  createRouteTable,
+  type BodySpec,
+  createHttpRouteTable,
+  type HttpRouteTable,
+  isMutatingRoute,
   type JsonSchema,
-  type Match,
-  type ParameterShape,
+  type ResponseSpec,
+  type ResponseSpecs,
   type Route,
-  type RouteTable,
+  type RouteCall,
+  type RouteMatch,
+  type RouteParameterSpec,
 } from "./route.ts";
-export { whyUntrusted } from "./tls_errors.ts";
+export { describeTlsError } from "./tls_errors.ts";
 export {
   readTlsFiles,
   TlsError,

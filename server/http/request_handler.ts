@@ -4,33 +4,33 @@ import {
   RaftError,
   type RaftErrorCode,
 } from "../../raft/mod.ts";
-import type { Audit } from "../observe/mod.ts";
+import type { AuditLog } from "../observe/mod.ts";
 import {
-  type CallEnd,
-  changeIdOf,
-  createCallEnd,
-  type Identity,
-  NO_END,
-  patienceOf,
+  type CallDeadline,
+  type CallerIdentity,
+  clientTimeoutOf,
+  createCallDeadline,
+  idempotencyKeyOf,
+  NO_CALL_DEADLINE,
   Problem,
   type ProblemCode,
   problemOfCall,
   problemResponse,
-  requireTime,
+  requireTimeLeft,
 } from "../request/mod.ts";
-import { type AccessRules, checkAccess, type Entrance } from "./access.ts";
-import { readText } from "./body.ts";
-import { responseOf } from "./response.ts";
+import { type AccessRules, checkAccess, type RequestSource } from "./access.ts";
+import { readBodyText } from "./body.ts";
+import { toHttpResponse } from "./response.ts";
 import {
-  changesSomething,
-  type Match,
+  type HttpRouteTable,
+  isMutatingRoute,
   type Route,
-  type RouteTable,
+  type RouteMatch,
 } from "./route.ts";
 
 /** The options of {@linkcode createRequestHandler}. */
-export interface HandleOptions {
-  readonly table: RouteTable;
+export interface RequestHandlerOptions {
+  readonly table: HttpRouteTable;
   readonly rules: AccessRules;
   /** The largest body. */
   readonly maxBodyBytes: number;
@@ -52,14 +52,14 @@ export interface HandleOptions {
     tookMs: number,
   ) => void;
   /** Records mutating calls. */
-  readonly audit: Audit;
+  readonly audit: AuditLog;
   /** Called for unexpected errors. */
   readonly onError: (error: unknown, requestId: string) => void;
   readonly nowMs: () => number;
 }
 
 /** Counts the active requests, and generates IDs for requests that have none. */
-interface Dispatcher extends HandleOptions {
+interface Dispatcher extends RequestHandlerOptions {
   readonly prefix: string;
   active: number;
   made: number;
@@ -68,7 +68,7 @@ interface Dispatcher extends HandleOptions {
 /** Handles a request from TCP or the Unix socket. */
 export type RequestHandler = (
   request: Request,
-  from: Entrance,
+  from: RequestSource,
 ) => Promise<Response>;
 
 /**
@@ -77,7 +77,9 @@ export type RequestHandler = (
  * @param options Routes, rules and bounds.
  * @returns The handler, for every port and socket of the node's API.
  */
-export function createRequestHandler(options: HandleOptions): RequestHandler {
+export function createRequestHandler(
+  options: RequestHandlerOptions,
+): RequestHandler {
   const prefix = crypto.getRandomValues(new Uint8Array(4)).toHex();
   const dispatcher: Dispatcher = { ...options, prefix, active: 0, made: 0 };
   return (request, from) => dispatch(dispatcher, request, from);
@@ -86,38 +88,38 @@ export function createRequestHandler(options: HandleOptions): RequestHandler {
 async function dispatch(
   dispatcher: Dispatcher,
   request: Request,
-  from: Entrance,
+  from: RequestSource,
 ): Promise<Response> {
   const startedAtMs = dispatcher.nowMs();
   const { path, search } = splitUrl(request.url);
   const match = dispatcher.table.find(request.method, path);
   const requestId = requestIdOf(dispatcher, request);
   const route = match.kind === "route" ? match.route : null;
-  const isChange = route !== null && changesSomething(route);
+  const isChange = route !== null && isMutatingRoute(route);
   dispatcher.begin(route);
   dispatcher.active += 1;
-  const trail: Trail = {
+  const state: RequestState = {
     startedAtMs,
     identity: null,
     body: "",
-    end: NO_END,
+    end: NO_CALL_DEADLINE,
   };
   let outcome = "done";
   let response: Response;
   try {
     if (dispatcher.active > dispatcher.maxRequests) throw tooMany(dispatcher);
-    response = await answer(
+    response = await runRoute(
       dispatcher,
       match,
       request,
       from,
       search,
       requestId,
-      trail,
+      state,
     );
   } catch (error) {
     await discardBody(request);
-    const problem = problemOfCall(problemOf(error, isChange), trail.end);
+    const problem = problemOfCall(problemOf(error, isChange), state.end);
     outcome = problem.code;
     response = failureResponse(dispatcher, problem, error, requestId);
   } finally {
@@ -128,13 +130,13 @@ async function dispatch(
   if (isChange) {
     const kind = route.isData ? "data" : "control";
     // Data writes are frequent, so build the audit record only if it will be logged.
-    if (outcome !== "done" || dispatcher.audit.wants(kind)) {
-      dispatcher.audit.tell({
+    if (outcome !== "done" || dispatcher.audit.isEnabled(kind)) {
+      dispatcher.audit.record({
         kind,
-        caller: trail.identity?.caller ?? "nobody",
+        caller: state.identity?.caller ?? "nobody",
         from: from.kind === "tcp" ? from.host : "unix socket",
         call: `${request.method} ${path}`,
-        request: trail.body,
+        request: state.body,
         outcome,
         tookMs,
         requestId,
@@ -146,21 +148,21 @@ async function dispatch(
 }
 
 /** The facts collected while a request is handled. */
-interface Trail {
+interface RequestState {
   readonly startedAtMs: number;
-  identity: Identity | null;
+  identity: CallerIdentity | null;
   body: string;
-  end: CallEnd;
+  end: CallDeadline;
 }
 
-async function answer(
+async function runRoute(
   dispatcher: Dispatcher,
-  match: Match,
+  match: RouteMatch,
   request: Request,
-  from: Entrance,
+  from: RequestSource,
   search: string,
   requestId: string,
-  trail: Trail,
+  state: RequestState,
 ): Promise<Response> {
   if (match.kind === "none") {
     throw new Problem("not_found", "There is no such route; see docs/api.md");
@@ -176,15 +178,15 @@ async function answer(
     throw new Problem("stopping", "The node is stopping; ask another one");
   }
   const identity = checkAccess(dispatcher.rules, route, request, from);
-  trail.identity = identity;
-  const end = endOf(dispatcher, route, request, trail);
-  trail.end = end;
+  state.identity = identity;
+  const end = deadlineOf(dispatcher, route, request, state);
+  state.end = end;
   const hasBody = request.method === "POST" || request.method === "PUT";
   const body = hasBody
-    ? await readText(request, dispatcher.maxBodyBytes, dispatcher.bodies)
+    ? await readBodyText(request, dispatcher.maxBodyBytes, dispatcher.bodies)
     : "";
-  trail.body = body;
-  requireTime(end);
+  state.body = body;
+  requireTimeLeft(end);
   const query = search === "" ? NO_QUERY : new URLSearchParams(search);
   const answer = await route.handle({
     request,
@@ -195,20 +197,25 @@ async function answer(
     identity,
     end,
   });
-  return responseOf(answer, requestId);
+  return toHttpResponse(answer, requestId);
 }
 
-function endOf(
+function deadlineOf(
   { nowMs }: Dispatcher,
   route: Route,
   request: Request,
-  { startedAtMs }: Trail,
-): CallEnd {
-  if (!changesSomething(route)) return NO_END;
-  const endMs = startedAtMs + patienceOf(request);
+  { startedAtMs }: RequestState,
+): CallDeadline {
+  if (!isMutatingRoute(route)) return NO_CALL_DEADLINE;
+  const endMs = startedAtMs + clientTimeoutOf(request);
   // Data writes arrive by the thousand per second and start at once, so skip the cost of the signal.
   const signal = route.isData ? null : request.signal;
-  return createCallEnd({ nowMs, endMs, signal, id: changeIdOf(request) });
+  return createCallDeadline({
+    nowMs,
+    endMs,
+    signal,
+    id: idempotencyKeyOf(request),
+  });
 }
 
 /** The shared empty query. It must not be modified. */

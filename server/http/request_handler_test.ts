@@ -1,12 +1,15 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { createDeadlines, systemClock } from "../../base/mod.ts";
 import { RaftError, type RaftErrorCode } from "../../raft/mod.ts";
-import { type AuditedCall, createAudit } from "../observe/mod.ts";
+import { type AuditedCall, createAuditLog } from "../observe/mod.ts";
 import { Problem } from "../request/mod.ts";
-import type { AccessRules, Entrance } from "./access.ts";
-import { createRequestHandler, type HandleOptions } from "./request_handler.ts";
-import { jsonAnswer } from "./response.ts";
-import { createRouteTable, type Route } from "./route.ts";
+import type { AccessRules, RequestSource } from "./access.ts";
+import {
+  createRequestHandler,
+  type RequestHandlerOptions,
+} from "./request_handler.ts";
+import { jsonResponse } from "./response.ts";
+import { createHttpRouteTable, type Route } from "./route.ts";
 
 type Handle = Route["handle"];
 type Handler = (request: Request) => Promise<Response>;
@@ -27,8 +30,8 @@ const RULES: AccessRules = {
 
 function handlerOf(
   handle: Handle,
-  options: Partial<HandleOptions> = {},
-  from: Entrance = { kind: "socket" },
+  options: Partial<RequestHandlerOptions> = {},
+  from: RequestSource = { kind: "socket" },
 ): Handler {
   const route = (
     method: Route["method"],
@@ -36,7 +39,7 @@ function handlerOf(
   ): Route => ({ method, path: "/a", access, summary: "", handle });
   const bodies = createDeadlines(systemClock(), 30_000);
   const handler = createRequestHandler({
-    table: createRouteTable([
+    table: createHttpRouteTable([
       route("GET", "read"),
       route("POST", "operate"),
       { ...route("GET", "open"), path: "/open" },
@@ -49,7 +52,7 @@ function handlerOf(
     apiOf: (id) => `api-${id}`,
     begin: () => {},
     observe: () => {},
-    audit: createAudit("off"),
+    audit: createAuditLog("off"),
     onError: () => {},
     nowMs: () => 0,
     ...options,
@@ -147,7 +150,7 @@ Deno.test("what no handler expected is 500, and told with the request's id", asy
 });
 
 Deno.test("X-Request-Id is taken over when it is sound, else made, each another", async () => {
-  const handler = handlerOf(() => jsonAnswer({}));
+  const handler = handlerOf(() => jsonResponse({}));
   const idOf = async (given: string | null): Promise<string> => {
     const headers = given === null ? {} : { "x-request-id": given };
     return (await handler(get("/a", headers))).headers.get("x-request-id") ??
@@ -165,7 +168,7 @@ Deno.test("X-Request-Id is taken over when it is sound, else made, each another"
 });
 
 Deno.test("a route that does not know the method names those it knows", async () => {
-  const response = await handlerOf(() => jsonAnswer({}))(
+  const response = await handlerOf(() => jsonResponse({}))(
     new Request("http://a/a", { method: "DELETE" }),
   );
   assertEquals(response.status, 405);
@@ -174,7 +177,7 @@ Deno.test("a route that does not know the method names those it knows", async ()
 });
 
 Deno.test("a path that leads nowhere is 404", async () => {
-  const response = await handlerOf(() => jsonAnswer({}))(get("/b"));
+  const response = await handlerOf(() => jsonResponse({}))(get("/b"));
   assertEquals([response.status, (await response.json()).code], [
     404,
     "not_found",
@@ -182,7 +185,7 @@ Deno.test("a path that leads nowhere is 404", async () => {
 });
 
 Deno.test("HEAD is answered as GET, without the body", async () => {
-  const handler = handlerOf(() => jsonAnswer({ a: 1 }));
+  const handler = handlerOf(() => jsonResponse({ a: 1 }));
   const response = await handler(new Request("http://a/a", { method: "HEAD" }));
   assertEquals([response.status, response.body], [200, null]);
   assertEquals(response.headers.get("content-type"), "application/json");
@@ -190,7 +193,7 @@ Deno.test("HEAD is answered as GET, without the body", async () => {
 
 Deno.test("a handler is given the path's query and body", async () => {
   const handler = handlerOf(({ query, body }) =>
-    jsonAnswer({ q: query.get("q"), body })
+    jsonResponse({ q: query.get("q"), body })
   );
   const read = await handler(get("/a?q=%C3%BC&q=2"));
   assertEquals(await read.json(), { q: "ü", body: "" });
@@ -210,7 +213,7 @@ Deno.test("more requests at once than allowed are refused as busy, and later one
   const held = Promise.withResolvers<void>();
   const handler = handlerOf(async () => {
     await held.promise;
-    return jsonAnswer({});
+    return jsonResponse({});
   });
   const first = [handler(get()), handler(get())];
 
@@ -226,7 +229,7 @@ Deno.test("more requests at once than allowed are refused as busy, and later one
 });
 
 Deno.test("a node that stops answers health only", async () => {
-  const handler = handlerOf(() => jsonAnswer({}), { isStopping: () => true });
+  const handler = handlerOf(() => jsonResponse({}), { isStopping: () => true });
   const refused = await handler(post("{}"));
   assertEquals([refused.status, (await refused.json()).code], [
     503,
@@ -239,7 +242,7 @@ Deno.test("every request is observed once, with its route, status and time", asy
   const seen: unknown[] = [];
   let begun = 0;
   let nowMs = 0;
-  const handler = handlerOf(() => jsonAnswer({}, 201), {
+  const handler = handlerOf(() => jsonResponse({}, 201), {
     nowMs: () => nowMs += 5,
     begin: () => begun += 1,
     observe: (route, request, status, tookMs) =>
@@ -261,12 +264,12 @@ Deno.test("every request is observed once, with its route, status and time", asy
 Deno.test("every changing call is written down with who, what and what came of it, and no other one", async () => {
   const told: AuditedCall[] = [];
   const handle: Handle = ({ body }) => {
-    if (body === "{}") return jsonAnswer({});
+    if (body === "{}") return jsonResponse({});
     throw new Problem("conflict", "Not now");
   };
   const audit = {
-    wants: () => true,
-    tell: (one: AuditedCall) => void told.push(one),
+    isEnabled: () => true,
+    record: (one: AuditedCall) => void told.push(one),
   };
   const local = handlerOf(handle, { audit });
   const handler = handlerOf(handle, { audit }, {
@@ -307,7 +310,7 @@ Deno.test("a change whose caller's time is over does not reach its handler; a re
   const asked: string[] = [];
   const handler = handlerOf(({ request }) => {
     asked.push(request.method);
-    return Promise.resolve(jsonAnswer({}));
+    return Promise.resolve(jsonResponse({}));
   });
   const headers = { "x-pgraft-timeout-ms": "0" };
   const late = new Request("http://a/a", { method: "POST", headers });
@@ -321,7 +324,7 @@ Deno.test("a change whose caller's time is over does not reach its handler; a re
 
 Deno.test("a change of which a first step is committed has not come to nothing when the next one fails", async () => {
   const handler = handlerOf(({ end }) => {
-    end.goOn();
+    end.markCommitted();
     return Promise.reject(new RaftError("no_quorum", "Nothing happened"));
   });
   const { code, detail } = await (await handler(post("{}"))).json();

@@ -1,24 +1,28 @@
 import { Buffer } from "node:buffer";
 
 /** The head of a request that has no body. */
-export interface Head {
+export interface RequestHead {
   /** The request target, verbatim. */
   readonly target: string;
   readonly headers: Headers;
 }
 
 /** The result of parsing the first bytes of a request. */
-export type HeadSeen =
+export type RequestHeadResult =
   /** The head is incomplete. */
   | { readonly kind: "part" }
   /** A complete head, and the offset after it. */
-  | { readonly kind: "whole"; readonly head: Head; readonly endsAt: number }
+  | {
+    readonly kind: "whole";
+    readonly head: RequestHead;
+    readonly endsAt: number;
+  }
   /** A request that needs Deno's server. */
   | { readonly kind: "other" };
 
 /** A longer head is left to the platform's server. */
 const MAX_HEAD_BYTES = 8192;
-const BEGINNING = "GET ";
+const GET_PREFIX = "GET ";
 const HEAD_END = "\r\n\r\n";
 const FIRST_LINE = /^GET (\/[!-~]*) HTTP\/1\.([01])$/;
 /**
@@ -27,7 +31,7 @@ const FIRST_LINE = /^GET (\/[!-~]*) HTTP\/1\.([01])$/;
  */
 const HEADER_LINE = /^([!#$%&'*+.^_`|~0-9A-Za-z-]+):([\t -~]*)$/;
 /** Headers that announce a body or another protocol. */
-const MORE: readonly string[] = [
+const UNSUPPORTED_HEADERS: readonly string[] = [
   "content-length",
   "transfer-encoding",
   "upgrade",
@@ -40,11 +44,11 @@ const MORE: readonly string[] = [
  * @param bytes The bytes received so far.
  * @returns The head, or why there is none.
  */
-export function readHead(bytes: Uint8Array): HeadSeen {
+export function parseRequestHead(bytes: Uint8Array): RequestHeadResult {
   const size = Math.min(bytes.length, MAX_HEAD_BYTES);
   const seen = Buffer.from(bytes.buffer, bytes.byteOffset, size);
-  const beginning = seen.toString("latin1", 0, BEGINNING.length);
-  if (!BEGINNING.startsWith(beginning)) return { kind: "other" };
+  const beginning = seen.toString("latin1", 0, GET_PREFIX.length);
+  if (!GET_PREFIX.startsWith(beginning)) return { kind: "other" };
   // A head may arrive byte by byte, so search the bytes and decode only once.
   const end = seen.indexOf(HEAD_END);
   if (end < 0) return { kind: size < MAX_HEAD_BYTES ? "part" : "other" };
@@ -54,7 +58,7 @@ export function readHead(bytes: Uint8Array): HeadSeen {
     : { kind: "whole", head, endsAt: end + HEAD_END.length };
 }
 
-function parse([first = "", ...lines]: readonly string[]): Head | null {
+function parse([first = "", ...lines]: readonly string[]): RequestHead | null {
   const [, target, minor] = FIRST_LINE.exec(first) ?? [];
   if (target === undefined) return null;
   const headers = new Headers();
@@ -66,6 +70,6 @@ function parse([first = "", ...lines]: readonly string[]): Head | null {
   // HTTP/1.0 closes the connection after a response unless keep-alive is agreed.
   const goesOn = minor === "1" || headers.get("connection") === "keep-alive";
   const isPlain = goesOn && headers.has("host") &&
-    !MORE.some((name) => headers.has(name));
+    !UNSUPPORTED_HEADERS.some((name) => headers.has(name));
   return isPlain ? { target, headers } : null;
 }

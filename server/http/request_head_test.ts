@@ -1,13 +1,13 @@
 import { assertEquals } from "@std/assert";
-import { type HeadSeen, readHead } from "./request_head.ts";
+import { parseRequestHead, type RequestHeadResult } from "./request_head.ts";
 
-function seenOf(text: string): HeadSeen {
-  return readHead(new TextEncoder().encode(text));
+function seenOf(text: string): RequestHeadResult {
+  return parseRequestHead(new TextEncoder().encode(text));
 }
 
 const PLAIN = "GET /stream/main HTTP/1.1\r\nHost: a:1\r\nX-Who:  b \r\n\r\n";
 
-Deno.test("readHead() reads a plain GET, and says where the next begins", () => {
+Deno.test("parseRequestHead() reads a plain GET, and says where the next begins", () => {
   const seen = seenOf(`${PLAIN}GET /next`);
   if (seen.kind !== "whole") throw new Error(`It is ${seen.kind}`);
   const { head: { target, headers }, endsAt } = seen;
@@ -16,12 +16,12 @@ Deno.test("readHead() reads a plain GET, and says where the next begins", () => 
   assertEquals(endsAt, PLAIN.length);
 });
 
-Deno.test("readHead() reads a plain GET of the older version that wants the connection kept", () => {
+Deno.test("parseRequestHead() reads a plain GET of the older version that wants the connection kept", () => {
   const text = "GET /a HTTP/1.0\r\nhost: a\r\nconnection: keep-alive\r\n\r\n";
   assertEquals(seenOf(text).kind, "whole");
 });
 
-Deno.test("readHead() waits for the rest, wherever a head is cut", () => {
+Deno.test("parseRequestHead() waits for the rest, wherever a head is cut", () => {
   for (let end = 0; end < PLAIN.length; end++) {
     assertEquals(seenOf(PLAIN.slice(0, end)).kind, "part", `after ${end}`);
   }
@@ -52,7 +52,7 @@ const OTHERS: readonly [what: string, text: string][] = [
 ];
 
 for (const [what, text] of OTHERS) {
-  Deno.test(`readHead() leaves alone ${what}`, () => {
+  Deno.test(`parseRequestHead() leaves alone ${what}`, () => {
     assertEquals(seenOf(text).kind, "other");
   });
 }

@@ -2,7 +2,7 @@
  * A handler's result, before the dispatcher adds its headers. Changing the headers of a `Response` afterwards would
  * double the cost of a small response.
  */
-export interface Answer {
+export interface RouteResponse {
   readonly status: number;
   readonly contentType: string;
   readonly text: string;
@@ -16,13 +16,16 @@ export interface Answer {
  * @param value The body.
  * @param status The HTTP status.
  */
-export function jsonAnswer(value: unknown, status = 200): Answer {
+export function jsonResponse(value: unknown, status = 200): RouteResponse {
   const text = `${JSON.stringify(value)}\n`;
   return { status, contentType: "application/json", text };
 }
 
 /** Converts a handler's result to a `Response`. */
-export function responseOf(answer: Answer, requestId: string): Response {
+export function toHttpResponse(
+  answer: RouteResponse,
+  requestId: string,
+): Response {
   if (answer.stream) return streamResponse(answer, answer.stream, requestId);
   return new Response(answer.text, {
     status: answer.status,
@@ -34,7 +37,7 @@ export function responseOf(answer: Answer, requestId: string): Response {
 }
 
 function streamResponse(
-  { status, contentType }: Answer,
+  { status, contentType }: RouteResponse,
   stream: ReadableStream<Uint8Array>,
   requestId: string,
 ): Response {

@@ -1,8 +1,12 @@
-import type { Access, CallEnd, Identity } from "../request/mod.ts";
-import type { Answer } from "./response.ts";
+import type {
+  CallDeadline,
+  CallerIdentity,
+  RouteAccess,
+} from "../request/mod.ts";
+import type { RouteResponse } from "./response.ts";
 
 /** The request, as a route handler receives it. */
-export interface Call {
+export interface RouteCall {
   readonly request: Request;
   /** The path's variable parts, decoded. */
   readonly params: Readonly<Record<string, string>>;
@@ -11,16 +15,16 @@ export interface Call {
   /** The body as text; empty for methods without one. */
   readonly body: string;
   readonly requestId: string;
-  readonly identity: Identity;
+  readonly identity: CallerIdentity;
   /** The deadline for starting a change. */
-  readonly end: CallEnd;
+  readonly end: CallDeadline;
 }
 
 /** A JSON Schema, of the dialect that OpenAPI 3.1 takes. */
 export type JsonSchema = Readonly<Record<string, unknown>>;
 
 /** Describes a path or query parameter. */
-export interface ParameterShape {
+export interface RouteParameterSpec {
   readonly schema: JsonSchema;
   /** A one-line description. */
   readonly summary: string;
@@ -28,14 +32,14 @@ export interface ParameterShape {
 }
 
 /** Describes a request body. */
-export interface BodyShape {
+export interface BodySpec {
   readonly schema: JsonSchema;
   /** Whether the body may be omitted, which counts as `{}`. */
   readonly optional: boolean;
 }
 
 /** Describes the response for one HTTP status. */
-export interface AnswerShape {
+export interface ResponseSpec {
   readonly summary: string;
   /** @default {"application/json"} */
   readonly contentType?: string;
@@ -44,13 +48,13 @@ export interface AnswerShape {
 }
 
 /** Responses by HTTP status. */
-export type AnswerShapes = Readonly<Record<number, AnswerShape>>;
+export type ResponseSpecs = Readonly<Record<number, ResponseSpec>>;
 
 /** One route. A last segment `:name*` matches the rest of the path, including slashes. */
 export interface Route {
   readonly method: "GET" | "POST" | "PUT" | "DELETE";
   readonly path: string;
-  readonly access: Access;
+  readonly access: RouteAccess;
   /**
    * Whether the route only writes keys or entries. Such calls arrive by the thousand per second.
    *
@@ -62,29 +66,29 @@ export interface Route {
   /** A one-line description. */
   readonly summary: string;
   /** @default {any text} */
-  readonly params?: Readonly<Record<string, ParameterShape>>;
+  readonly params?: Readonly<Record<string, RouteParameterSpec>>;
   /** @default {none} */
-  readonly query?: Readonly<Record<string, ParameterShape>>;
+  readonly query?: Readonly<Record<string, RouteParameterSpec>>;
   /** @default {the body is ignored} */
-  readonly body?: BodyShape;
+  readonly body?: BodySpec;
   /**
    * The responses other than problems.
    *
    * @default {200 with any JSON}
    */
-  readonly answers?: AnswerShapes;
-  readonly handle: (call: Call) => Answer | Promise<Answer>;
+  readonly answers?: ResponseSpecs;
+  readonly handle: (call: RouteCall) => RouteResponse | Promise<RouteResponse>;
 }
 
 /** Whether a route changes state. The right alone does not decide: some reads need more than the read right. */
-export function changesSomething(
+export function isMutatingRoute(
   { method, access }: Pick<Route, "method" | "access">,
 ): boolean {
   return method !== "GET" && (access === "operate" || access === "administer");
 }
 
 /** The result of a route lookup. */
-export type Match =
+export type RouteMatch =
   | {
     readonly kind: "route";
     readonly route: Route;
@@ -94,9 +98,9 @@ export type Match =
   | { readonly kind: "none" };
 
 /** Finds routes. */
-export interface RouteTable {
+export interface HttpRouteTable {
   readonly routes: readonly Route[];
-  find(method: string, path: string): Match;
+  find(method: string, path: string): RouteMatch;
 }
 
 interface Pattern {
@@ -112,7 +116,7 @@ const NO_PARAMS: Readonly<Record<string, string>> = {};
  *
  * @param routes The routes; the first match wins.
  */
-export function createRouteTable(routes: readonly Route[]): RouteTable {
+export function createHttpRouteTable(routes: readonly Route[]): HttpRouteTable {
   const exact = new Map<string, Route>();
   const patterns: Pattern[] = [];
   for (const route of routes) {
@@ -122,7 +126,7 @@ export function createRouteTable(routes: readonly Route[]): RouteTable {
   }
   return {
     routes,
-    find(method, path): Match {
+    find(method, path): RouteMatch {
       const wanted = method === "HEAD" ? "GET" : method;
       const route = exact.get(`${wanted} ${path}`) ??
         openRoute(exact, method, path);
@@ -147,7 +151,7 @@ function findPattern(
   patterns: readonly Pattern[],
   method: string,
   path: string,
-): Match {
+): RouteMatch {
   const parts = path.split("/");
   const allow = new Set<string>();
   for (const { route } of patterns.filter((p) => paramsOf(p.parts, parts))) {
@@ -172,20 +176,20 @@ function paramsOf(
   for (const [i, part] of pattern.entries()) {
     if (part.startsWith(":") && part.endsWith("*")) {
       const rest = parts.slice(i).join("/");
-      return rest === "" ? null : put(params, part.slice(1, -1), rest);
+      return rest === "" ? null : decodeParam(params, part.slice(1, -1), rest);
     }
     const actual = parts[i];
     if (actual === undefined) return null;
     if (!part.startsWith(":")) {
       if (part !== actual) return null;
-    } else if (actual === "" || !put(params, part.slice(1), actual)) {
+    } else if (actual === "" || !decodeParam(params, part.slice(1), actual)) {
       return null;
     }
   }
   return parts.length === pattern.length ? params : null;
 }
 
-function put(
+function decodeParam(
   params: Record<string, string>,
   name: string,
   encoded: string,

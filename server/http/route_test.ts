@@ -1,13 +1,13 @@
 import { assertEquals } from "@std/assert";
-import { type Answer, jsonAnswer } from "./response.ts";
-import { createRouteTable, type Route } from "./route.ts";
+import { jsonResponse, type RouteResponse } from "./response.ts";
+import { createHttpRouteTable, type Route } from "./route.ts";
 
 function route(method: Route["method"], path: string): Route {
-  const handle = (): Answer => jsonAnswer({});
+  const handle = (): RouteResponse => jsonResponse({});
   return { method, path, access: "open", summary: path, handle };
 }
 
-const TABLE = createRouteTable([
+const TABLE = createHttpRouteTable([
   route("GET", "/v1/log"),
   route("POST", "/v1/log"),
   route("GET", "/v1/log/wait"),

@@ -1,7 +1,7 @@
 import { messageOf } from "../../base/mod.ts";
 
 /** Explanations of Deno's client-side handshake errors. */
-const MEANINGS: readonly (readonly [RegExp, string])[] = [
+const EXPLANATIONS: readonly (readonly [RegExp, string])[] = [
   [
     /UnknownIssuer|BadSignature|CaUsedAsEndEntity/,
     "its certificate is not signed by an authority that this node trusts; compare tls_ca of the two",
@@ -43,11 +43,11 @@ const MEANINGS: readonly (readonly [RegExp, string])[] = [
  * @param error The error thrown by `fetch` or a connection.
  * @returns The explanation; null if it is not a TLS error.
  */
-export function whyUntrusted(error: unknown): string | null {
+export function describeTlsError(error: unknown): string | null {
   let text = "";
   for (let at = error; at instanceof Error; at = at.cause) {
     text += ` ${messageOf(at)}`;
   }
-  const found = MEANINGS.find(([pattern]) => pattern.test(text));
+  const found = EXPLANATIONS.find(([pattern]) => pattern.test(text));
   return found ? found[1] : null;
 }

@@ -1,5 +1,5 @@
 import { createPrivateKey, X509Certificate } from "node:crypto";
-import { howToRead, messageOf } from "../../base/mod.ts";
+import { explainReadPermission, messageOf } from "../../base/mod.ts";
 
 /** The paths of the TLS files, and the section that configures them. */
 export interface TlsFiles {
@@ -29,7 +29,7 @@ const WORLD_MODE = 0o007;
 const CERTIFICATE =
   /-----BEGIN CERTIFICATE-----[\s\S]+?-----END CERTIFICATE-----/g;
 const PRIVATE_KEY = /-----BEGIN (?:[A-Z]+ )?PRIVATE KEY-----/;
-const LOCKED_KEY =
+const ENCRYPTED_KEY =
   /-----BEGIN ENCRYPTED PRIVATE KEY-----|^Proc-Type:.*ENCRYPTED/m;
 
 /**
@@ -53,14 +53,14 @@ export async function readTlsFiles(files: TlsFiles): Promise<TlsMaterial> {
  *
  * @param text The text.
  */
-export function certificatesIn(text: string): X509Certificate[] {
+export function parseCertificates(text: string): X509Certificate[] {
   return (text.match(CERTIFICATE) ?? []).map((pem) => new X509Certificate(pem));
 }
 
 async function readCertificates(name: string, path: string): Promise<string> {
   const text = await readText(name, path);
   try {
-    if (certificatesIn(text).length > 0) return text;
+    if (parseCertificates(text).length > 0) return text;
   } catch (error) {
     throw new TlsError(
       `${name}: the certificate in ${path} can't be read (${
@@ -77,7 +77,7 @@ async function readCertificates(name: string, path: string): Promise<string> {
 async function readKey(name: string, path: string): Promise<string> {
   const text = await readText(name, path);
   await checkMode(name, path);
-  if (LOCKED_KEY.test(text)) {
+  if (ENCRYPTED_KEY.test(text)) {
     throw new TlsError(
       `${name}: the key in ${path} is under a passphrase, which nobody can type when the node starts; write it without one: openssl pkey -in ${path} -out NEW`,
     );
@@ -104,7 +104,7 @@ async function readText(name: string, path: string): Promise<string> {
     if (size <= MAX_FILE_BYTES) return await Deno.readTextFile(path);
   } catch (error) {
     const why = error instanceof Deno.errors.PermissionDenied
-      ? `can't be read; ${howToRead(path)}`
+      ? `can't be read; ${explainReadPermission(path)}`
       : `can't be read (${messageOf(error)}); correct the path`;
     throw new TlsError(`${name}: the file ${path} ${why}`, { cause: error });
   }

@@ -3,7 +3,7 @@ import { messageOf } from "../../base/mod.ts";
 import { TlsError, type TlsFiles, type TlsMaterial } from "./tls_files.ts";
 
 /** The time limit for the test handshake. */
-const TRIAL_TIMEOUT_MS = 5000;
+const HANDSHAKE_TIMEOUT_MS = 5000;
 
 /**
  * Runs a real handshake on loopback. It finds problems that the static checks miss, such as a weak signature.
@@ -13,7 +13,7 @@ const TRIAL_TIMEOUT_MS = 5000;
  * @param isCaller Whether the node also presents its certificate as a client.
  * @throws {TlsError} If the handshake fails.
  */
-export async function tryTls(
+export async function testHandshake(
   { section, cert, ca }: TlsFiles,
   material: TlsMaterial & { readonly ca: string },
   isCaller: boolean,
@@ -26,7 +26,7 @@ export async function tryTls(
     rejectUnauthorized: isCaller,
   });
   try {
-    await shakeHands(server, material, isCaller);
+    await runHandshake(server, material, isCaller);
   } catch (error) {
     throw new TlsError(
       `${section}.tls_cert: the certificate in ${cert} would not be accepted by a client that trusts ${ca} (${
@@ -39,7 +39,7 @@ export async function tryTls(
   }
 }
 
-async function shakeHands(
+async function runHandshake(
   server: tls.Server,
   { cert, key, ca }: TlsMaterial & { readonly ca: string },
   isCaller: boolean,
@@ -59,11 +59,11 @@ async function shakeHands(
   const port = typeof address === "object" ? address?.port ?? 0 : 0;
   const timer = setTimeout(
     () => greeted.reject(new Error("the handshake timed out")),
-    TRIAL_TIMEOUT_MS,
+    HANDSHAKE_TIMEOUT_MS,
   );
   try {
     const [conn] = await Promise.all([
-      call(port, ca, isCaller ? { cert, key } : null),
+      connectClient(port, ca, isCaller ? { cert, key } : null),
       greeted.promise,
     ]);
     conn.close();
@@ -72,7 +72,7 @@ async function shakeHands(
   }
 }
 
-async function call(
+async function connectClient(
   port: number,
   ca: string,
   shown: { readonly cert: string; readonly key: string } | null,

@@ -1,13 +1,17 @@
 import { type Clock, invariant } from "../../base/mod.ts";
-import { checkTls, subjectOf, type TlsUse } from "./certificate_checks.ts";
-import { keepFresh } from "./file_watcher.ts";
 import {
-  certificatesIn,
+  type CertificateUsage,
+  checkCertificate,
+  subjectOf,
+} from "./certificate_checks.ts";
+import { watchFiles } from "./file_watcher.ts";
+import {
+  parseCertificates,
   readTlsFiles,
   type TlsFiles,
   type TlsMaterial,
 } from "./tls_files.ts";
-import { tryTls } from "./tls_handshake.ts";
+import { testHandshake } from "./tls_handshake.ts";
 
 /** The events that a store reports for logging. */
 export interface TlsEvents {
@@ -22,7 +26,7 @@ export interface TlsEvents {
 /** Options for {@linkcode openTlsStore}. */
 export interface TlsStoreOptions {
   readonly files: TlsFiles;
-  readonly use: TlsUse;
+  readonly use: CertificateUsage;
   /** Whether clients must present a certificate signed by `files.ca`. */
   readonly asksCallers: boolean;
   readonly clock: Clock;
@@ -44,14 +48,14 @@ export interface TlsStore {
   /** When the current certificate expires. */
   expiresAt(): Date;
   /** Polls the files now, without waiting for the timer. */
-  look(): Promise<void>;
+  poll(): Promise<void>;
   stop(): Promise<void>;
 }
 
 const DAY_MS = 86_400_000;
 /** Daily warnings start this long before expiry, but not before the last third of the certificate's lifetime. */
-const ENDING_MS = 14 * DAY_MS;
-const ENDING_SHARE = 1 / 3;
+const EXPIRY_WARNING_MS = 14 * DAY_MS;
+const EXPIRY_WARNING_SHARE = 1 / 3;
 
 /**
  * Reads and verifies certificates, then watches their files.
@@ -67,14 +71,14 @@ export async function openTlsStore(
   const initial = await readTlsFiles(files);
   await verifyTls(files, initial, options.use, now());
   const listeners = new Set<() => void>();
-  const state: State = {
+  const state: TlsStoreState = {
     material: initial,
-    identity: identityOf(initial),
-    toldAtMs: -Infinity,
+    identity: certificateInfoOf(initial),
+    warnedAtMs: -Infinity,
   };
-  const tellEnding = (): void => tell(state, events, now());
+  const tellEnding = (): void => warnIfExpiring(state, events, now());
   tellEnding();
-  const renewal = keepFresh({
+  const renewal = watchFiles({
     clock,
     initial,
     read: async () => {
@@ -88,8 +92,8 @@ export async function openTlsStore(
     isSame,
     take: (material) => {
       state.material = material;
-      state.identity = identityOf(material);
-      state.toldAtMs = -Infinity;
+      state.identity = certificateInfoOf(material);
+      state.warnedAtMs = -Infinity;
       for (const listener of listeners) listener();
       events.renewed(state.identity.subject, state.identity.expiresAt);
     },
@@ -103,7 +107,7 @@ export async function openTlsStore(
       return () => void listeners.delete(listener);
     },
     expiresAt: () => state.identity.expiresAt,
-    look: renewal.look,
+    poll: renewal.poll,
     stop: renewal.stop,
   };
 }
@@ -120,34 +124,37 @@ export async function openTlsStore(
 export async function verifyTls(
   files: TlsFiles,
   material: TlsMaterial,
-  use: TlsUse,
+  use: CertificateUsage,
   now: Date,
 ): Promise<void> {
-  checkTls(files, material, use, now);
+  checkCertificate(files, material, use, now);
   const { ca } = material;
-  if (ca !== null) await tryTls(files, { ...material, ca }, use.isCaller);
+  if (ca !== null) {
+    await testHandshake(files, { ...material, ca }, use.isCaller);
+  }
 }
 
-interface State {
+interface TlsStoreState {
   material: TlsMaterial;
-  identity: Identity;
-  toldAtMs: number;
+  identity: CertificateInfo;
+  warnedAtMs: number;
 }
 
-interface Identity {
+interface CertificateInfo {
   readonly subject: string;
   readonly expiresAt: Date;
   /** When the expiry warnings start. */
   readonly endingAtMs: number;
 }
 
-function identityOf({ cert }: TlsMaterial): Identity {
-  const [own] = certificatesIn(cert);
+function certificateInfoOf({ cert }: TlsMaterial): CertificateInfo {
+  const [own] = parseCertificates(cert);
   invariant(own !== undefined, "what was read holds a certificate");
   const expiresAt = new Date(own.validTo);
   const endMs = expiresAt.getTime();
   const lifeMs = endMs - new Date(own.validFrom).getTime();
-  const endingAtMs = endMs - Math.min(ENDING_MS, lifeMs * ENDING_SHARE);
+  const endingAtMs = endMs -
+    Math.min(EXPIRY_WARNING_MS, lifeMs * EXPIRY_WARNING_SHARE);
   return { subject: subjectOf(own), expiresAt, endingAtMs };
 }
 
@@ -155,13 +162,17 @@ function isSame(a: TlsMaterial, b: TlsMaterial): boolean {
   return a.cert === b.cert && a.key === b.key && a.ca === b.ca;
 }
 
-function tell(state: State, { ending }: TlsEvents, now: Date): void {
+function warnIfExpiring(
+  state: TlsStoreState,
+  { ending }: TlsEvents,
+  now: Date,
+): void {
   const { subject, expiresAt, endingAtMs } = state.identity;
   if (now.getTime() < endingAtMs) return;
   const isOver = expiresAt <= now;
   // Report the expiry itself at once, regardless of the last warning.
-  const isNews = isOver && state.toldAtMs < expiresAt.getTime();
-  if (!isNews && now.getTime() - state.toldAtMs < DAY_MS) return;
-  state.toldAtMs = now.getTime();
+  const isNews = isOver && state.warnedAtMs < expiresAt.getTime();
+  if (!isNews && now.getTime() - state.warnedAtMs < DAY_MS) return;
+  state.warnedAtMs = now.getTime();
   ending(subject, expiresAt, isOver);
 }

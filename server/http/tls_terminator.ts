@@ -22,14 +22,14 @@ export interface TlsSource {
 }
 
 /** Terminates TLS on accepted sockets. */
-export interface TlsDoor {
+export interface TlsTerminator {
   /** Begins a handshake. */
-  take(raw: net.Socket): void;
+  accept(raw: net.Socket): void;
   close(): void;
 }
 
 /** Callbacks for the outcome of a handshake. */
-export interface TlsDoorEvents {
+export interface TlsTerminatorEvents {
   /** A handshake succeeded. */
   readonly open: (socket: tls.TLSSocket) => void;
   /** A handshake failed; its connection ends by itself. */
@@ -47,11 +47,11 @@ const MIN_VERSION = "TLSv1.2";
  * closes. With the default of two minutes an attacker could pile them up.
  * @param events The callbacks.
  */
-export function createTlsDoor(
+export function createTlsTerminator(
   source: TlsSource,
   handshakeMs: number,
-  { open, failed }: TlsDoorEvents,
-): TlsDoor {
+  { open, failed }: TlsTerminatorEvents,
+): TlsTerminator {
   const { asksCallers } = source;
   const server = tls.createServer({
     ...contextOf(source),
@@ -66,7 +66,7 @@ export function createTlsDoor(
     server.setSecureContext(contextOf(source))
   );
   return {
-    take: (raw) => void server.emit("connection", raw),
+    accept: (raw) => void server.emit("connection", raw),
     close: forget,
   };
 }

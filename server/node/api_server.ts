@@ -8,17 +8,17 @@ import { apiRoutes, type NodeContext, type WatchHub } from "../api/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
 import {
   BODY_TIMEOUT_MS,
+  createHttpRouteTable,
   createRequestHandler,
-  createRouteTable,
-  type Front,
-  FRONT_LIMITS,
-  openFront,
+  HTTP_LISTENER_LIMITS,
+  type HttpListener,
+  openHttpListener,
   type RequestHandler,
   type Route,
 } from "../http/mod.ts";
-import { type Audit, logger } from "../observe/mod.ts";
+import { type AuditLog, logger } from "../observe/mod.ts";
 import { serveSocket, type SocketServer } from "./api_socket.ts";
-import { createTlsTeller } from "./certificates.ts";
+import { logTlsFailures } from "./certificates.ts";
 import type { Node } from "./node.ts";
 import { accessRules } from "./tokens.ts";
 
@@ -33,7 +33,7 @@ const DRAIN_TIMEOUT_MS = 500;
 const LOG = logger("api");
 
 /** A running API server. */
-export interface Api {
+export interface ApiServer {
   readonly hostname: string;
   readonly port: number;
   /** Stops accepting requests, and aborts those in flight after a short wait. */
@@ -41,8 +41,8 @@ export interface Api {
 }
 
 /** The dependencies of the API besides the node. */
-export interface ApiParts {
-  readonly audit: Audit;
+export interface ApiServerOptions {
+  readonly audit: AuditLog;
   /** Serves key watches. */
   readonly hub: WatchHub;
   /** Renders the body of `/metrics`. */
@@ -50,22 +50,22 @@ export interface ApiParts {
 }
 
 /** Creates the request handler for both the TCP port and the Unix socket. */
-function handlerOf(
+function createApiHandler(
   node: Node,
   context: NodeContext,
-  { audit, hub, renderMetrics }: ApiParts,
-  load: Load,
+  { audit, hub, renderMetrics }: ApiServerOptions,
+  load: InFlightRequests,
   bodies: Deadlines,
 ): RequestHandler {
-  const { config, metrics, keys } = node;
-  const table = createRouteTable(apiRoutes(context, renderMetrics, hub));
+  const { config, metrics, credentials } = node;
+  const table = createHttpRouteTable(apiRoutes(context, renderMetrics, hub));
   const recorders = new Map(
     table.routes.map((route) => [route, metrics.http.route(route.path)]),
   );
   const other = metrics.http.route("other");
   return createRequestHandler({
     table,
-    rules: accessRules(config, keys.tokens, () => node.machine.tokens()),
+    rules: accessRules(config, credentials.tokens, () => node.machine.tokens()),
     maxBodyBytes: BODY_OVERHEAD_BYTES +
       config.raft.maxEntrySizeBytes * BODY_OVERHEAD_RATIO,
     bodies,
@@ -78,7 +78,7 @@ function handlerOf(
       recorderOf(recorders, route, other).started();
     },
     observe: (route, request, status, tookMs) => {
-      finishOne(load);
+      finishRequest(load);
       node.tracing?.answered(status);
       node.activity.ended(status < 400);
       const recorder = recorderOf(recorders, route, other);
@@ -98,28 +98,32 @@ function handlerOf(
 export async function serveApi(
   node: Node,
   context: NodeContext,
-  parts: ApiParts,
-): Promise<Api> {
-  const { config, keys } = node;
+  parts: ApiServerOptions,
+): Promise<ApiServer> {
+  const { config, credentials } = node;
   const { listen: { host, port }, trustLoopback } = config.api;
   if (trustLoopback) {
     LOG.warning(
       "Every program on this machine may operate the cluster without a token: api.trust_loopback is true, which is for trials only",
     );
   }
-  const load: Load = { active: 0, isStopping: false, onIdle: () => {} };
+  const load: InFlightRequests = {
+    active: 0,
+    isStopping: false,
+    onIdle: () => {},
+  };
   const clock = systemClock();
   const bodies = createDeadlines(clock, BODY_TIMEOUT_MS);
-  const handler = handlerOf(node, context, parts, load, bodies);
-  const server = await openFront({
+  const handler = createApiHandler(node, context, parts, load, bodies);
+  const server = await openHttpListener({
     where: { hostname: host, port },
     handler: (request, { remoteAddr: { hostname } }) =>
       handler(request, { kind: "tcp", host: hostname }),
-    limits: FRONT_LIMITS,
+    limits: HTTP_LISTENER_LIMITS,
     clock,
-    tls: keys.certificates.api,
+    tls: credentials.certificates.api,
     clearToo: false,
-    onTlsFailure: createTlsTeller("the API", clock),
+    onTlsFailure: logTlsFailures("the API", clock),
   });
   node.connections.api = server.stats;
   const socket = await openSocket(
@@ -146,7 +150,7 @@ export async function serveApi(
 /** Opens the Unix socket. Closes the TCP listener if that fails. */
 async function openSocket(
   config: NodeConfig,
-  server: Front,
+  server: HttpListener,
   handler: (request: Request) => Promise<Response>,
 ): Promise<SocketServer> {
   try {
@@ -158,19 +162,19 @@ async function openSocket(
 }
 
 /** The requests in flight. */
-interface Load {
+interface InFlightRequests {
   active: number;
   isStopping: boolean;
   /** Called when no request is in flight. */
   onIdle: () => void;
 }
 
-function finishOne(load: Load): void {
+function finishRequest(load: InFlightRequests): void {
   load.active -= 1;
   if (load.active === 0) load.onIdle();
 }
 
-async function whenIdle(load: Load): Promise<void> {
+async function whenIdle(load: InFlightRequests): Promise<void> {
   if (load.active === 0) return;
   const { promise, resolve } = Promise.withResolvers<void>();
   load.onIdle = resolve;

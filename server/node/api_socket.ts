@@ -4,7 +4,7 @@ import type { NodeConfig } from "../config/mod.ts";
 import { logger } from "../observe/mod.ts";
 
 /** How long a process that already listens on the socket may take to identify itself. */
-const WHO_TIMEOUT_MS = 1000;
+const IDENTIFY_TIMEOUT_MS = 1000;
 /** Only the owner may connect until the socket gets its final mode. */
 const OWNER_ONLY_MASK = 0o177;
 
@@ -30,8 +30,8 @@ export async function serveSocket(
   handler: (request: Request) => Promise<Response>,
 ): Promise<SocketServer> {
   const gid = socketGroup === null ? null : groupOf(socketGroup);
-  if (gid !== null) await checkWay(path, String(socketGroup), gid);
-  await clearWay(path);
+  if (gid !== null) await checkDirectoryAccess(path, String(socketGroup), gid);
+  await removeStaleSocket(path);
   const abort = new AbortController();
   const server = listen(path, abort.signal, handler);
   if (gid !== null) {
@@ -79,7 +79,7 @@ function listen(
 }
 
 /** Removes a stale socket left by a previous agent. */
-async function clearWay(path: string): Promise<void> {
+async function removeStaleSocket(path: string): Promise<void> {
   let found: Deno.FileInfo;
   try {
     found = await Deno.lstat(path);
@@ -92,7 +92,7 @@ async function clearWay(path: string): Promise<void> {
       `api.socket is ${path}, which exists and is not a socket: move it away, or choose another path`,
     );
   }
-  const owner = await whoListens(path);
+  const owner = await identifyListener(path);
   if (owner !== null) {
     throw new Error(
       `${owner} listens at the socket ${path} already: stop it, or set api.socket to another path`,
@@ -102,7 +102,7 @@ async function clearWay(path: string): Promise<void> {
 }
 
 /** Names the process that listens on a socket; null if there is none. */
-async function whoListens(path: string): Promise<string | null> {
+async function identifyListener(path: string): Promise<string | null> {
   using short = openSocketPath(path);
   try {
     const conn = await Deno.connect({ transport: "unix", path: short.path });
@@ -117,7 +117,7 @@ async function whoListens(path: string): Promise<string | null> {
   try {
     const response = await fetch("http://localhost/v1/status", {
       client,
-      signal: AbortSignal.timeout(WHO_TIMEOUT_MS),
+      signal: AbortSignal.timeout(IDENTIFY_TIMEOUT_MS),
     });
     const { id, name } = await response.json();
     return `The agent of node ${id} (${name})`;
@@ -135,7 +135,7 @@ function groupOf(name: string): number {
 }
 
 /** Checks that the socket's group can enter its directory. */
-async function checkWay(
+async function checkDirectoryAccess(
   path: string,
   group: string,
   gid: number,

@@ -1,22 +1,22 @@
 import { type Clock, messageOf, pause } from "../../base/mod.ts";
 import {
+  HandshakeRefusedError,
   type HttpTransport,
-  OpeningRefusedError,
 } from "../../raft/http/mod.ts";
 import type { NodeId, RaftServer } from "../../raft/mod.ts";
 import {
-  askFounding,
-  askToJoin,
-  decideFounding,
+  type BootstrapDecision,
+  bootstrapIdOf,
+  type BootstrapPeer,
+  type BootstrapResponse,
+  decideRaftBootstrap,
   type Founder,
   foundersOf,
-  type FoundingAnswer,
-  type FoundingDecision,
-  foundingIdOf,
-  type FoundingMember,
-  type Roster,
+  type MemberList,
+  queryBootstrapState,
+  requestJoin,
 } from "../peers/mod.ts";
-import { writeFounding } from "./founders_store.ts";
+import { saveFounders } from "./founders_store.ts";
 
 /** How often an empty node polls the other founding members. */
 const ASK_INTERVAL_MS = 150;
@@ -24,11 +24,11 @@ const ASK_INTERVAL_MS = 150;
 const JOIN_INTERVAL_MS = 500;
 
 /** The context in which a node with an empty directory bootstraps or joins a cluster. */
-export interface Entry {
+export interface JoinContext {
   readonly clusterId: string;
   readonly own: Founder;
   /** The founding members; empty for a node that joins. */
-  readonly members: readonly FoundingMember[];
+  readonly members: readonly BootstrapPeer[];
   /** Addresses of members of a running cluster. */
   readonly join: readonly string[];
   readonly directory: string;
@@ -37,52 +37,59 @@ export interface Entry {
   readonly clock: Clock;
   readonly signal: AbortSignal;
   /** Called with the member list, so that this node accepts their messages. */
-  readonly hear: (roster: Roster) => void;
+  readonly onMembers: (roster: MemberList) => void;
   /** Called with a description of what the node waits for; null when the wait is over. */
   readonly progress: (waitingFor: string | null) => void;
   /** Called with this node's bootstrap state, which peers query. */
-  readonly know: (answer: FoundingAnswer) => void;
+  readonly onBootstrapState: (answer: BootstrapResponse) => void;
 }
 
 /** Whether an empty node became a member, must request to join, or was stopped. */
-export type EntryOutcome = "founded" | "must_join" | "stopped";
+export type JoinOutcome = "founded" | "must_join" | "stopped";
 
 /**
  * Bootstraps the cluster with the other founding members, if all are empty (R34 in docs/failover.md).
  *
- * @param entry This node and its peers.
+ * @param context This node and its peers.
  * @returns Whether the cluster is founded, or exists already without this directory.
  */
-export async function foundTogether(entry: Entry): Promise<EntryOutcome> {
-  if (entry.members.length === 0) return "must_join";
-  const { own, clusterId, clock, signal } = entry;
+export async function bootstrapCluster(
+  context: JoinContext,
+): Promise<JoinOutcome> {
+  if (context.members.length === 0) return "must_join";
+  const { own, clusterId, clock, signal } = context;
   while (!signal.aborted) {
     const refusals = new Map<NodeId, string>();
-    const answers = await askAll(entry, refusals);
-    const decision = decideFounding(clusterId, own, entry.members, answers);
+    const answers = await queryFounders(context, refusals);
+    const decision = decideRaftBootstrap(
+      clusterId,
+      own,
+      context.members,
+      answers,
+    );
     if (decision.kind === "found") {
-      await found(entry, decision.founders);
+      await bootstrapRaft(context, decision.founders);
       return "founded";
     }
     if (decision.kind === "wiped") return "must_join";
-    tellWhatIKnow(entry, answers);
-    entry.progress(describeWait(decision, refusals));
+    publishBootstrapState(context, answers);
+    context.progress(describeWait(decision, refusals));
     await pause(clock, ASK_INTERVAL_MS, signal);
   }
   return "stopped";
 }
 
 /** Queries the other founding members. Collects the reasons of refused handshakes in `refusals`. */
-async function askAll(
-  { members, own, http, signal }: Entry,
+async function queryFounders(
+  { members, own, http, signal }: JoinContext,
   refusals: Map<NodeId, string>,
-): Promise<Map<NodeId, FoundingAnswer | null>> {
+): Promise<Map<NodeId, BootstrapResponse | null>> {
   const others = members.filter(({ id }) => id !== own.id);
   const answers = await Promise.all(others.map(async (member) => {
     try {
-      return await askFounding(http, member, signal);
+      return await queryBootstrapState(http, member, signal);
     } catch (error) {
-      if (error instanceof OpeningRefusedError) {
+      if (error instanceof HandshakeRefusedError) {
         refusals.set(member.id, error.message);
       }
       return null;
@@ -91,43 +98,43 @@ async function askAll(
   return new Map(others.map(({ id }, i) => [id, answers[i] ?? null]));
 }
 
-function tellWhatIKnow(
-  { clusterId, own, members, know }: Entry,
-  answers: ReadonlyMap<NodeId, FoundingAnswer | null>,
+function publishBootstrapState(
+  { clusterId, own, members, onBootstrapState }: JoinContext,
+  answers: ReadonlyMap<NodeId, BootstrapResponse | null>,
 ): void {
   const others = members.filter(({ id }) => id !== own.id);
   const founders = foundersOf(own, others, answers);
   const complete = founders.length === answers.size + 1;
-  know({
+  onBootstrapState({
     ...identityOf(own),
-    foundingId: complete ? foundingIdOf(clusterId, founders) : "",
+    foundingId: complete ? bootstrapIdOf(clusterId, founders) : "",
     founded: null,
   });
 }
 
 function identityOf(
   { incarnation, key }: Founder,
-): Pick<FoundingAnswer, "incarnation" | "key"> {
+): Pick<BootstrapResponse, "incarnation" | "key"> {
   return key === undefined ? { incarnation } : { incarnation, key };
 }
 
-async function found(
-  entry: Entry,
+async function bootstrapRaft(
+  context: JoinContext,
   founders: readonly Founder[],
 ): Promise<void> {
-  const { own, clusterId, directory, raft } = entry;
-  await writeFounding(directory, founders);
+  const { own, clusterId, directory, raft } = context;
+  await saveFounders(directory, founders);
   await raft.bootstrap(founders);
-  entry.know({
+  context.onBootstrapState({
     ...identityOf(own),
-    foundingId: foundingIdOf(clusterId, founders),
+    foundingId: bootstrapIdOf(clusterId, founders),
     founded: founders,
   });
-  entry.progress(null);
+  context.progress(null);
 }
 
 function describeWait(
-  { silent, disagreeing }: Extract<FoundingDecision, { kind: "wait" }>,
+  { silent, disagreeing }: Extract<BootstrapDecision, { kind: "wait" }>,
   refusals: ReadonlyMap<NodeId, string>,
 ): string {
   if (silent.length > 0) {
@@ -143,34 +150,34 @@ function describeWait(
 /**
  * Sends join requests to members of a running cluster until this node is a member.
  *
- * @param entry This node and its peers.
+ * @param context This node and its peers.
  * @param isMember Whether this node is a member yet.
  */
 export async function joinCluster(
-  entry: Entry,
+  context: JoinContext,
   isMember: () => boolean,
-): Promise<EntryOutcome> {
-  const { own, http, signal, clock } = entry;
+): Promise<JoinOutcome> {
+  const { own, http, signal, clock } = context;
   const peers = [
-    ...entry.join,
-    ...entry.members.filter(({ id }) => id !== own.id).map((m) => m.address),
+    ...context.join,
+    ...context.members.filter(({ id }) => id !== own.id).map((m) => m.address),
   ];
   const order = { kind: "join", ...own } as const;
   for (let at = 0; !signal.aborted && !isMember(); at++) {
     const where = peers[at % peers.length];
     if (!where) break;
     try {
-      entry.hear(await askToJoin(http, where, order, signal));
-      entry.progress(`Join accepted by ${where}; waiting for the leader`);
+      context.onMembers(await requestJoin(http, where, order, signal));
+      context.progress(`Join accepted by ${where}; waiting for the leader`);
     } catch (error) {
       if (signal.aborted) break;
-      entry.progress(
+      context.progress(
         `Requesting to join through ${where}: ${messageOf(error)}`,
       );
     }
     await pause(clock, JOIN_INTERVAL_MS, signal);
   }
   if (signal.aborted) return "stopped";
-  entry.progress(null);
+  context.progress(null);
   return "founded";
 }

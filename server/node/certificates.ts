@@ -1,12 +1,12 @@
 import type { Clock } from "../../base/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
 import {
+  type CertificateUsage,
   openTlsStore,
   readTlsFiles,
   TlsError,
   type TlsFiles,
   type TlsStore,
-  type TlsUse,
   verifyTls,
 } from "../http/mod.ts";
 import { logger } from "../observe/mod.ts";
@@ -17,9 +17,9 @@ export interface Certificates {
   readonly api: TlsStore | null;
 }
 
-interface Wanted {
+interface TlsRequirement {
   readonly files: TlsFiles;
-  readonly use: TlsUse;
+  readonly use: CertificateUsage;
   readonly asksCallers: boolean;
   /** The name of the listener in log lines. */
   readonly whose: string;
@@ -27,7 +27,7 @@ interface Wanted {
 
 const LOG = logger("tls");
 
-function wantedByPeers({ raft }: NodeConfig): Wanted | null {
+function peerTlsRequirement({ raft }: NodeConfig): TlsRequirement | null {
   const { tlsCert, tlsKey, tlsCa, advertise } = raft;
   if (tlsCert === null || tlsKey === null || tlsCa === null) return null;
   return {
@@ -41,7 +41,7 @@ function wantedByPeers({ raft }: NodeConfig): Wanted | null {
   };
 }
 
-function wantedByApi({ api }: NodeConfig): Wanted | null {
+function apiTlsRequirement({ api }: NodeConfig): TlsRequirement | null {
   const { tlsCert, tlsKey, tlsCa, tlsVerifyClients, advertise } = api;
   if (tlsCert === null || tlsKey === null) return null;
   return {
@@ -65,7 +65,9 @@ export async function certificateProblems(
   config: NodeConfig,
 ): Promise<{ setting: string; message: string }[]> {
   const problems: { setting: string; message: string }[] = [];
-  for (const wanted of [wantedByPeers(config), wantedByApi(config)]) {
+  for (
+    const wanted of [peerTlsRequirement(config), apiTlsRequirement(config)]
+  ) {
     if (wanted === null) continue;
     try {
       const material = await readTlsFiles(wanted.files);
@@ -91,9 +93,9 @@ export async function openCertificates(
   config: NodeConfig,
   clock: Clock,
 ): Promise<Certificates> {
-  const peers = await open(wantedByPeers(config), clock);
+  const peers = await open(peerTlsRequirement(config), clock);
   try {
-    return { peers, api: await open(wantedByApi(config), clock) };
+    return { peers, api: await open(apiTlsRequirement(config), clock) };
   } catch (error) {
     await peers?.stop();
     throw error;
@@ -109,7 +111,7 @@ export async function closeCertificates(
 }
 
 async function open(
-  wanted: Wanted | null,
+  wanted: TlsRequirement | null,
   clock: Clock,
 ): Promise<TlsStore | null> {
   if (wanted === null) return null;
@@ -148,7 +150,7 @@ async function open(
 }
 
 /** The minimum interval between two log lines about failed handshakes. */
-const TELL_INTERVAL_MS = 60_000;
+const LOG_INTERVAL_MS = 60_000;
 
 /**
  * Returns a function that logs failed TLS handshakes, rate-limited against floods.
@@ -156,25 +158,25 @@ const TELL_INTERVAL_MS = 60_000;
  * @param whose The name of the listener in log lines.
  * @param clock The time source.
  */
-export function createTlsTeller(
+export function logTlsFailures(
   whose: string,
   clock: Clock,
 ): (why: string) => void {
-  let toldAtMs = -Infinity;
-  let untold = 0;
+  let loggedAtMs = -Infinity;
+  let suppressed = 0;
   return (why) => {
     // Peers probe a port by connecting and disconnecting.
     if (/hang up|ECONNRESET/.test(why)) return;
     const nowMs = clock.nowMs();
-    if (nowMs - toldAtMs < TELL_INTERVAL_MS) {
-      untold += 1;
+    if (nowMs - loggedAtMs < LOG_INTERVAL_MS) {
+      suppressed += 1;
       return;
     }
     LOG.info(`An incoming TLS handshake for ${whose} failed`, {
       reason: why,
-      ...untold === 0 ? {} : { more: untold },
+      ...suppressed === 0 ? {} : { more: suppressed },
     });
-    toldAtMs = nowMs;
-    untold = 0;
+    loggedAtMs = nowMs;
+    suppressed = 0;
   };
 }

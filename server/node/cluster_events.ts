@@ -1,11 +1,11 @@
 import {
+  type ClusterPhase,
   type ClusterState,
   currentPrimary,
   type DataMember,
   type HistoryRecord,
-  type MemberOrder,
+  type MemberTask,
   newestGrant,
-  type Phase,
 } from "../../pg/cluster/mod.ts";
 import type { EventDraft } from "../observe/mod.ts";
 import { tagsToJson } from "../postgres/mod.ts";
@@ -25,20 +25,20 @@ export function clusterEvents(
     ...phaseEvents(before.phase, after.phase),
     ...primaryEvents(before, after),
     ...failoverEvents(before.history, after.history),
-    ...wishEvents(before, after),
+    ...pauseAndModeEvents(before, after),
     ...memberEvents(before, after),
     ...configEvents(before, after),
   ];
 }
 
-function phaseEvents(before: Phase, after: Phase): EventDraft[] {
+function phaseEvents(before: ClusterPhase, after: ClusterPhase): EventDraft[] {
   const [was, is] = [phaseText(before), phaseText(after)];
   if (was.text === is.text) return [];
   return [{ kind: "phase", ...is }];
 }
 
 function phaseText(
-  phase: Phase,
+  phase: ClusterPhase,
 ): Pick<EventDraft, "text" | "fields"> {
   const { kind } = phase;
   switch (kind) {
@@ -131,7 +131,10 @@ function failoverEvents(
   });
 }
 
-function wishEvents(before: ClusterState, after: ClusterState): EventDraft[] {
+function pauseAndModeEvents(
+  before: ClusterState,
+  after: ClusterState,
+): EventDraft[] {
   const events: EventDraft[] = [];
   const { paused, mode } = after;
   if (before.paused !== paused) {
@@ -201,7 +204,7 @@ function oneMemberEvents(
 
 function orderEvent(
   id: number,
-  { number, kind, outcome }: MemberOrder,
+  { number, kind, outcome }: MemberTask,
 ): EventDraft {
   const state = outcome === null
     ? "under way"

@@ -9,7 +9,7 @@ import { messageOf } from "../../base/mod.ts";
  * @param make Makes the directory.
  * @throws {Error} With the setting, its value and the system's reason.
  */
-export async function namingSetting(
+export async function createConfiguredDirectory(
   setting: string,
   path: string,
   make: () => Promise<unknown>,

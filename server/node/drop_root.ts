@@ -1,27 +1,27 @@
 import { dirname } from "node:path";
-import { type Account, findAccount } from "../../base/mod.ts";
+import { findAccount, type OsAccount } from "../../base/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
 import {
-  allowFiles,
   becomeUser,
-  handOver,
+  chownNodeDirectory,
   makeDirectoryFor,
+  raiseHardFileLimit,
 } from "../os_user/mod.ts";
-import { keepThreadProgram } from "../router/mod.ts";
-import { namingSetting } from "./configured_directory.ts";
+import { keepThreadModuleReadable } from "../router/mod.ts";
+import { createConfiguredDirectory } from "./configured_directory.ts";
 import {
-  closedPorts,
-  findOpenFile,
-  type GoodConfig,
-  isRootsWord,
+  findUntrustedFile,
+  isConfigRootOnly,
+  privilegedPortSettings,
+  type ValidConfig,
 } from "./host_checks.ts";
 import { raisePriority } from "./priority.ts";
 
 /** File descriptors needed besides the two for each router session. */
 const OTHER_FILES = 4096;
 
-/** Options of {@linkcode leaveRoot}. */
-export interface RootOptions {
+/** Options of {@linkcode dropRootPrivileges}. */
+export interface DropRootOptions {
   /** Whether the node will run. If not, nothing is created or changed. */
   readonly runs: boolean;
 }
@@ -34,24 +34,24 @@ export interface RootOptions {
  * @param options Whether the node will run.
  * @throws {Error} When there is no such user, or the system does not allow it.
  */
-export async function leaveRoot(
-  loaded: GoodConfig,
-  { runs }: RootOptions,
+export async function dropRootPrivileges(
+  loaded: ValidConfig,
+  { runs }: DropRootOptions,
 ): Promise<void> {
   const { config } = loaded;
   const account = accountOf(config.postgresql.osUser);
   const { name, uid, gid, home } = account;
   // A user who can write the configuration could choose the account that pgraft runs as.
-  const open = await findOpenFile(loaded, { uids: [0, uid], gids: [gid] });
+  const open = await findUntrustedFile(loaded, { uids: [0, uid], gids: [gid] });
   if (open !== null) throw new Error(open);
   if (runs) {
-    allowFiles(2 * config.router.maxConnections + OTHER_FILES);
+    raiseHardFileLimit(2 * config.router.maxConnections + OTHER_FILES);
     raisePriority(config.node.nice);
     // If os_user can edit the paths, root must not give that user ownership of them.
-    if (await isRootsWord(loaded)) await makeDirectories(config, account);
+    if (await isConfigRootOnly(loaded)) await makeDirectories(config, account);
   }
-  const findProgram = keepThreadProgram();
-  becomeUser(account, { lowPorts: closedPorts(config).length > 0 });
+  const findProgram = keepThreadModuleReadable();
+  becomeUser(account, { lowPorts: privilegedPortSettings(config).length > 0 });
   findProgram();
   // Set the environment as a login does, so that programs use this user's home directory.
   Deno.env.set("HOME", isDirectory(home) ? home : config.node.dataDir);
@@ -59,7 +59,7 @@ export async function leaveRoot(
   Deno.env.set("LOGNAME", name);
 }
 
-function accountOf(name: string): Account {
+function accountOf(name: string): OsAccount {
   const account = findAccount(name);
   if (account === null) {
     throw new Error(
@@ -75,16 +75,20 @@ function accountOf(name: string): Account {
 
 async function makeDirectories(
   { node, postgresql }: NodeConfig,
-  account: Account,
+  account: OsAccount,
 ): Promise<void> {
-  await namingSetting("data_dir in [node]", node.dataDir, async () => {
-    if (await makeDirectoryFor(node.dataDir, account)) return;
-    await handOver(node.dataDir, account);
-  });
+  await createConfiguredDirectory(
+    "data_dir in [node]",
+    node.dataDir,
+    async () => {
+      if (await makeDirectoryFor(node.dataDir, account)) return;
+      await chownNodeDirectory(node.dataDir, account);
+    },
+  );
   if (!postgresql.managed) return;
   // The data directory is created under a temporary name in its parent, then renamed.
   const { dataDir } = postgresql;
-  await namingSetting(
+  await createConfiguredDirectory(
     "data_dir in [postgresql]",
     dataDir,
     () => makeDirectoryFor(dirname(dataDir), account),

@@ -1,38 +1,38 @@
 import type { ClusterState } from "../../pg/cluster/mod.ts";
 import type { Leadership } from "../../raft/mod.ts";
 import type {
-  Journal,
-  Picture,
-  PictureMember,
-  PicturePostgres,
+  EventJournal,
+  ObservedMember,
+  ObservedPostgres,
+  ObservedState,
 } from "../observe/mod.ts";
-import type { ClusterSettings } from "../state/mod.ts";
+import type { RaftTimingSettings } from "../state/mod.ts";
 import { eventsBetween, isSamePostgres } from "./state_events.ts";
 
 /** The state that the recorder observes. All getters except `members` are cheap. */
-export interface Sights {
+export interface EventSources {
   stage(): string;
   waitingFor(): string | null;
   isDiskFull(): boolean;
   /** Null while Raft is not running. */
   leadership(): Leadership | null;
-  members(): readonly PictureMember[];
+  members(): readonly ObservedMember[];
   cluster(): ClusterState;
-  settings(): ClusterSettings;
+  settings(): RaftTimingSettings;
   /** The reported state of a member's PostgreSQL; null without a report. */
-  postgres(id: number): PicturePostgres | null;
+  postgres(id: number): ObservedPostgres | null;
 }
 
 /** Records state changes in a journal. */
-export interface Teller {
+export interface EventRecorder {
   /** Checks the node and the cluster for changes. Cheap if there are none. */
-  look(): void;
+  observe(): void;
   /** Checks the agents' reports for changes. */
-  lookAtPostgres(): void;
+  observePostgres(): void;
   /** Marks the log replay at startup as complete. Every later change is an event. */
   caughtUp(): void;
   /** The last observed state. */
-  picture(): Picture;
+  observedState(): ObservedState;
 }
 
 /**
@@ -40,17 +40,20 @@ export interface Teller {
  * produces no events.
  *
  * @param journal Receives the events.
- * @param sights The state to observe.
+ * @param sources The state to observe.
  */
-export function createTeller(journal: Journal, sights: Sights): Teller {
-  let seen: Picture = {
+export function createEventRecorder(
+  journal: EventJournal,
+  sources: EventSources,
+): EventRecorder {
+  let seen: ObservedState = {
     stage: "starting",
     waitingFor: null,
     isDiskFull: false,
     raft: null,
     members: [],
-    cluster: sights.cluster(),
-    settings: sights.settings(),
+    cluster: sources.cluster(),
+    settings: sources.settings(),
     postgres: new Map(),
   };
   let isCaughtUp = false;
@@ -60,54 +63,54 @@ export function createTeller(journal: Journal, sights: Sights): Teller {
     if (isCaughtUp) return;
     seen = {
       ...seen,
-      cluster: sights.cluster(),
-      settings: sights.settings(),
+      cluster: sources.cluster(),
+      settings: sources.settings(),
     };
   };
-  const take = (after: Picture): void => {
+  const take = (after: ObservedState): void => {
     const before = seen;
     seen = after;
-    for (const event of eventsBetween(before, after)) journal.tell(event);
+    for (const event of eventsBetween(before, after)) journal.record(event);
   };
   return {
-    picture: () => seen,
+    observedState: () => seen,
     caughtUp(): void {
       takeAsIs();
       isCaughtUp = true;
     },
-    look(): void {
+    observe(): void {
       takeAsIs();
-      if (isSame(seen, sights)) return;
-      const raft = sights.leadership();
+      if (isSame(seen, sources)) return;
+      const raft = sources.leadership();
       const isNewGroup = raft !== null &&
         raft.configurationIndex !== seen.raft?.configurationIndex;
-      const members = isNewGroup ? sights.members() : seen.members;
+      const members = isNewGroup ? sources.members() : seen.members;
       // Do not report existing members as added.
       if (!isCaughtUp) seen = { ...seen, members };
       take({
         ...seen,
-        stage: sights.stage(),
-        waitingFor: sights.waitingFor(),
-        isDiskFull: sights.isDiskFull(),
+        stage: sources.stage(),
+        waitingFor: sources.waitingFor(),
+        isDiskFull: sources.isDiskFull(),
         raft,
         members,
-        cluster: sights.cluster(),
-        settings: sights.settings(),
+        cluster: sources.cluster(),
+        settings: sources.settings(),
       });
     },
-    lookAtPostgres(): void {
-      const heard = heardNews(seen, sights);
+    observePostgres(): void {
+      const heard = changedPostgres(seen, sources);
       if (heard) take({ ...seen, postgres: heard });
     },
   };
 }
 
-function isSame(seen: Picture, sights: Sights): boolean {
-  const raft = sights.leadership();
-  return seen.stage === sights.stage() &&
-    seen.isDiskFull === sights.isDiskFull() &&
-    seen.cluster === sights.cluster() &&
-    seen.settings === sights.settings() && isSameRaft(seen.raft, raft);
+function isSame(seen: ObservedState, sources: EventSources): boolean {
+  const raft = sources.leadership();
+  return seen.stage === sources.stage() &&
+    seen.isDiskFull === sources.isDiskFull() &&
+    seen.cluster === sources.cluster() &&
+    seen.settings === sources.settings() && isSameRaft(seen.raft, raft);
 }
 
 function isSameRaft(
@@ -121,18 +124,18 @@ function isSameRaft(
 }
 
 /** Returns the state of every member's PostgreSQL if any changed, else null. */
-function heardNews(
-  seen: Picture,
-  sights: Sights,
-): Map<number, PicturePostgres> | null {
-  let isNews = false;
-  const heard = new Map<number, PicturePostgres>();
+function changedPostgres(
+  seen: ObservedState,
+  sources: EventSources,
+): Map<number, ObservedPostgres> | null {
+  let hasChanged = false;
+  const heard = new Map<number, ObservedPostgres>();
   for (const id of seen.cluster.members.keys()) {
     const former = seen.postgres.get(id);
-    const now = sights.postgres(id) ?? former;
+    const now = sources.postgres(id) ?? former;
     if (!now) continue;
-    isNews ||= !former || !isSamePostgres(former, now);
+    hasChanged ||= !former || !isSamePostgres(former, now);
     heard.set(id, now);
   }
-  return isNews ? heard : null;
+  return hasChanged ? heard : null;
 }

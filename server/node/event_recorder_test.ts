@@ -2,11 +2,11 @@ import { assertEquals } from "@std/assert";
 import { EMPTY_STATE } from "../../pg/cluster/mod.ts";
 import type { Leadership } from "../../raft/mod.ts";
 import {
-  createJournal,
-  type Journal,
-  type PicturePostgres,
+  createEventJournal,
+  type EventJournal,
+  type ObservedPostgres,
 } from "../observe/mod.ts";
-import { createTeller, type Sights } from "./event_recorder.ts";
+import { createEventRecorder, type EventSources } from "./event_recorder.ts";
 
 const LED: Leadership = {
   role: "follower",
@@ -16,7 +16,7 @@ const LED: Leadership = {
   configurationIndex: 1,
 };
 
-function sightsOf(): { -readonly [K in keyof Sights]: Sights[K] } {
+function sightsOf(): { -readonly [K in keyof EventSources]: EventSources[K] } {
   return {
     stage: () => "running",
     waitingFor: () => null,
@@ -29,7 +29,7 @@ function sightsOf(): { -readonly [K in keyof Sights]: Sights[K] } {
   };
 }
 
-function textsOf(journal: Journal): string[] {
+function textsOf(journal: EventJournal): string[] {
   return Array.from(
     { length: journal.last() },
     (_, at) => journal.at(at + 1)?.kind ?? "",
@@ -40,29 +40,29 @@ Deno.test("what a node finds in its log while it catches up is no news, and what
   const sights = sightsOf();
   const settings = { heartbeatIntervalMs: null, electionTimeoutMs: null };
   sights.settings = () => settings;
-  const journal = createJournal(() => 0);
-  const teller = createTeller(journal, sights);
-  teller.look();
+  const journal = createEventJournal(() => 0);
+  const teller = createEventRecorder(journal, sights);
+  teller.observe();
   const old = { ...EMPTY_STATE, paused: true };
   sights.leadership = () => LED;
   sights.cluster = () => old;
-  teller.look();
+  teller.observe();
   assertEquals(textsOf(journal), ["stage", "leader", "raft_role"]);
 
   teller.caughtUp();
   const news = { ...EMPTY_STATE, paused: false };
   sights.cluster = () => news;
-  teller.look();
-  teller.look();
+  teller.observe();
+  teller.observe();
   assertEquals(textsOf(journal).slice(3), ["paused"]);
 });
 
 Deno.test("members who were there while it caught up have not come in, and one more has", () => {
   const sights = sightsOf();
   sights.leadership = () => LED;
-  const journal = createJournal(() => 0);
-  const teller = createTeller(journal, sights);
-  teller.look();
+  const journal = createEventJournal(() => 0);
+  const teller = createEventRecorder(journal, sights);
+  teller.observe();
   sights.leadership = () => ({ ...LED, configurationIndex: 3 });
   sights.members = () =>
     [1, 2].map((id) => ({
@@ -70,7 +70,7 @@ Deno.test("members who were there while it caught up have not come in, and one m
       role: "voter",
       address: `a:${id}`,
     }));
-  teller.look();
+  teller.observe();
   teller.caughtUp();
   assertEquals(textsOf(journal).includes("members"), false);
   sights.leadership = () => ({ ...LED, configurationIndex: 5 });
@@ -80,7 +80,7 @@ Deno.test("members who were there while it caught up have not come in, and one m
       role: "learner",
       address: `a:${id}`,
     }));
-  teller.look();
+  teller.observe();
   assertEquals(textsOf(journal).at(-1), "members");
 });
 
@@ -93,8 +93,8 @@ Deno.test("members are asked for only when their configuration is another", () =
   };
   let term = 2;
   sights.leadership = () => ({ ...LED, term });
-  const teller = createTeller(createJournal(() => 0), sights);
-  for (; term < 10; term++) teller.look();
+  const teller = createEventRecorder(createEventJournal(() => 0), sights);
+  for (; term < 10; term++) teller.observe();
   assertEquals(asked, 1);
 });
 
@@ -103,18 +103,18 @@ Deno.test("what is heard of a PostgreSQL is told once, and again when it is anot
   const members = new Map([[2, {} as never]]);
   const state = { ...EMPTY_STATE, members };
   sights.cluster = () => state;
-  const journal = createJournal(() => 0);
-  const teller = createTeller(journal, sights);
+  const journal = createEventJournal(() => 0);
+  const teller = createEventRecorder(journal, sights);
   teller.caughtUp();
-  teller.look();
+  teller.observe();
   const before = journal.last();
-  let heard: PicturePostgres | null = null;
+  let heard: ObservedPostgres | null = null;
   sights.postgres = () => heard;
-  teller.lookAtPostgres();
+  teller.observePostgres();
   heard = { role: "standby", state: "streaming", trouble: null };
-  teller.lookAtPostgres();
-  teller.lookAtPostgres();
+  teller.observePostgres();
+  teller.observePostgres();
   heard = { ...heard, state: "stopped" };
-  teller.lookAtPostgres();
+  teller.observePostgres();
   assertEquals(journal.last() - before, 2);
 });

@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { pause, systemClock, writePrivate } from "../../base/mod.ts";
+import { pause, systemClock, writePrivateFile } from "../../base/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
 import {
   lockLocalNode,
@@ -66,7 +66,7 @@ export async function wipeLocalNode(config: NodeConfig): Promise<string[]> {
     );
   }
   await signalNode(dataDir, "stop");
-  await writePrivate(join(dataDir, WIPED_FILE), "");
+  await writePrivateFile(join(dataDir, WIPED_FILE), "");
   const lines: string[] = [];
   const instance = await stopLocalPostgres(config, (line) => lines.push(line));
   await instance?.removeData();
@@ -96,10 +96,10 @@ export async function rejoinLocalNode(
     using _lock = await lockLocalNode(config);
     await refuseRejoin(config, force);
     const wasRunning = await signalNode(dataDir, "suspend");
-    await writePrivate(join(dataDir, WIPED_FILE), "");
+    await writePrivateFile(join(dataDir, WIPED_FILE), "");
     lines.push(...await moveMemberAside(config));
     if (secret !== null) {
-      await writePrivate(join(dataDir, JOIN_SECRET_FILE), `${secret}\n`);
+      await writePrivateFile(join(dataDir, JOIN_SECRET_FILE), `${secret}\n`);
     }
     await Deno.remove(join(dataDir, WIPED_FILE));
     if (!wasRunning) {

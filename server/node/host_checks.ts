@@ -1,21 +1,25 @@
-import { findAccount, messageOf, ownNames } from "../../base/mod.ts";
+import { currentUserAndGroup, findAccount, messageOf } from "../../base/mod.ts";
 import {
   checkSecretAccess,
   type ConfigProblem,
   configValue,
-  type LoadResult,
+  KNOWN_SETTINGS,
+  type LoadConfigResult,
   type NodeConfig,
-  SETTINGS,
 } from "../config/mod.ts";
-import { follow, ROOT, type Trusted } from "../os_user/mod.ts";
-import { refusedByPostgres } from "../postgres/mod.ts";
+import {
+  resolveTrustedPath,
+  ROOT_ONLY,
+  type TrustedOwners,
+} from "../os_user/mod.ts";
+import { validatePostgresSettings } from "../postgres/mod.ts";
 import { certificateProblems } from "./certificates.ts";
 
 const FIRST_FREE_PORT = "/proc/sys/net/ipv4/ip_unprivileged_port_start";
 const CAP_NET_BIND_SERVICE = 1n << 10n;
 
 /** A configuration without errors. */
-export type GoodConfig = Extract<LoadResult, { readonly ok: true }>;
+export type ValidConfig = Extract<LoadConfigResult, { readonly ok: true }>;
 
 /**
  * Finds the first configuration file or hook that an untrusted user can change. These files decide what pgraft runs,
@@ -25,29 +29,33 @@ export type GoodConfig = Extract<LoadResult, { readonly ok: true }>;
  * @param trusted The users and groups that may change the files.
  * @returns The error message; null if all files are safe.
  */
-export async function findOpenFile(
-  { config, sources }: GoodConfig,
-  trusted: Trusted,
+export async function findUntrustedFile(
+  { config, sources }: ValidConfig,
+  trusted: TrustedOwners,
 ): Promise<string | null> {
   const files = filesOf(sources);
   const { onRoleChange } = config.postgresql;
   if (onRoleChange !== null) files.push(onRoleChange);
   for (const path of files) {
-    const way = await follow(path, trusted).catch(() => null);
+    const resolved = await resolveTrustedPath(path, trusted).catch(() => null);
     // An inaccessible file is reported later, when reading it fails.
-    if (way?.kind !== "others") continue;
-    return `${path} says what pgraft runs, and others can change ${way.path}: chown root ${way.path} && chmod go-w ${way.path}`;
+    if (resolved?.kind !== "others") continue;
+    return `${path} says what pgraft runs, and others can change ${resolved.path}: chown root ${resolved.path} && chmod go-w ${resolved.path}`;
   }
   return null;
 }
 
 /** Returns whether only root can change the configuration files. */
-export async function isRootsWord({ sources }: GoodConfig): Promise<boolean> {
-  const ways = filesOf(sources).map((path) => follow(path, ROOT));
+export async function isConfigRootOnly(
+  { sources }: ValidConfig,
+): Promise<boolean> {
+  const ways = filesOf(sources).map((path) =>
+    resolveTrustedPath(path, ROOT_ONLY)
+  );
   return (await Promise.all(ways)).every(({ kind }) => kind === "there");
 }
 
-function filesOf(sources: GoodConfig["sources"]): string[] {
+function filesOf(sources: ValidConfig["sources"]): string[] {
   const files = [...sources.values()].flatMap((origin) =>
     origin.kind === "file" ? [origin.path] : []
   );
@@ -62,21 +70,21 @@ function filesOf(sources: GoodConfig["sources"]): string[] {
  * @returns The configuration with its warnings, or the errors.
  */
 export async function checkHost(
-  loaded: GoodConfig,
+  loaded: ValidConfig,
   { withSecrets }: { readonly withSecrets: boolean },
-): Promise<LoadResult> {
+): Promise<LoadConfigResult> {
   const errors = [...userProblems(loaded), ...portProblems(loaded)];
   if (withSecrets) {
     errors.push(...await secretProblems(loaded));
     const problems = [
       ...await certificateProblems(loaded.config),
-      ...await refusedByPostgres(loaded.config),
+      ...await validatePostgresSettings(loaded.config),
     ];
     for (const one of problems) {
       errors.push(problemOf(loaded, one.setting, one.message));
     }
   }
-  const open = await findOpenFile(loaded, {
+  const open = await findUntrustedFile(loaded, {
     uids: [0, Deno.uid() ?? 0],
     gids: [Deno.gid() ?? 0],
   });
@@ -90,7 +98,7 @@ export async function checkHost(
 }
 
 function problemOf(
-  { sources }: GoodConfig,
+  { sources }: ValidConfig,
   name: string,
   message: string,
 ): ConfigProblem {
@@ -98,7 +106,7 @@ function problemOf(
 }
 
 /** Returns the names of the settings that use a privileged port. */
-export function closedPorts(
+export function privilegedPortSettings(
   { raft, api, router, bridge }: NodeConfig,
 ): string[] {
   const first = Number(Deno.readTextFileSync(FIRST_FREE_PORT));
@@ -114,26 +122,26 @@ export function closedPorts(
   );
 }
 
-function portProblems(loaded: GoodConfig): ConfigProblem[] {
+function portProblems(loaded: ValidConfig): ConfigProblem[] {
   const status = Deno.readTextFileSync("/proc/thread-self/status");
   const rights = BigInt(`0x${/^CapEff:\s*(\w+)/m.exec(status)?.[1] ?? 0}`);
   if ((rights & CAP_NET_BIND_SERVICE) !== 0n) return [];
-  return closedPorts(loaded.config).map((name) =>
+  return privilegedPortSettings(loaded.config).map((name) =>
     problemOf(
       loaded,
       name,
-      `${name} has a port on which ${ownNames().user} may not listen: choose a higher one, or give the service AmbientCapabilities=CAP_NET_BIND_SERVICE`,
+      `${name} has a port on which ${currentUserAndGroup().user} may not listen: choose a higher one, or give the service AmbientCapabilities=CAP_NET_BIND_SERVICE`,
     )
   );
 }
 
 /** Any user may run pgraft unless os_user is set explicitly. */
-function userProblems(loaded: GoodConfig): ConfigProblem[] {
+function userProblems(loaded: ValidConfig): ConfigProblem[] {
   const name = "postgresql.os_user";
   const { osUser } = loaded.config.postgresql;
   const isAsked = loaded.sources.get(name)?.kind !== "default";
   if (!isAsked || findAccount(osUser)?.uid === Deno.uid()) return [];
-  const { user } = ownNames();
+  const { user } = currentUserAndGroup();
   return [problemOf(
     loaded,
     name,
@@ -141,9 +149,9 @@ function userProblems(loaded: GoodConfig): ConfigProblem[] {
   )];
 }
 
-async function secretProblems(loaded: GoodConfig): Promise<ConfigProblem[]> {
+async function secretProblems(loaded: ValidConfig): Promise<ConfigProblem[]> {
   const problems: ConfigProblem[] = [];
-  for (const { name, section, property, row } of SETTINGS) {
+  for (const { name, section, property, row } of KNOWN_SETTINGS) {
     const path = configValue(loaded.config, section, property);
     // TLS keys are checked with their certificates.
     const isSecret = row.leadsToSecret === true && row.key !== "tls_key";

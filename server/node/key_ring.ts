@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { readIfThere, writePrivate } from "../../base/mod.ts";
+import { readTextFileIfExists, writePrivateFile } from "../../base/mod.ts";
 import {
   createKeyPair,
   type KeyPair,
@@ -38,7 +38,7 @@ export async function openKeyRing(directory: string): Promise<KeyRing> {
   const path = join(directory, FILE);
   const keep = async (pairs: readonly KeyPair[]): Promise<void> => {
     const file: KeyFile = { version: FILE_VERSION, pairs };
-    await writePrivate(path, `${JSON.stringify(file)}\n`);
+    await writePrivateFile(path, `${JSON.stringify(file)}\n`);
   };
   let pairs = await readPairs(path);
   if (pairs.length === 0) {
@@ -62,7 +62,7 @@ export async function openKeyRing(directory: string): Promise<KeyRing> {
 }
 
 async function readPairs(path: string): Promise<readonly KeyPair[]> {
-  const text = await readIfThere(path);
+  const text = await readTextFileIfExists(path);
   if (text === null) return [];
   const { version, pairs }: KeyFile = JSON.parse(text);
   if (version <= FILE_VERSION) return pairs;

@@ -4,7 +4,7 @@ import { MAX_TICK_MS } from "../../raft/machines/mod.ts";
 export const TICK_INTERVAL_MS = 500;
 
 /** The dependencies of the lease clock. */
-export interface LeaseClockParts {
+export interface LeaseClockOptions {
   /** This node's monotonic time. */
   readonly nowMs: () => number;
   /** Whether this node is the leader and leases exist. */
@@ -23,7 +23,9 @@ export interface LeaseClockParts {
  * @param parts The dependencies.
  * @returns To be called every {@linkcode TICK_INTERVAL_MS}; one call at a time.
  */
-export function createLeaseClock(parts: LeaseClockParts): () => Promise<void> {
+export function createLeaseClock(
+  parts: LeaseClockOptions,
+): () => Promise<void> {
   let begun: { readonly fromMs: number; readonly atMs: number } | null = null;
 
   // Read the replicated clock first: the measured interval must not start before that read.

@@ -1,8 +1,8 @@
 import { assertEquals, assertRejects } from "@std/assert";
-import { createLeaseClock, type LeaseClockParts } from "./lease_clock.ts";
+import { createLeaseClock, type LeaseClockOptions } from "./lease_clock.ts";
 
 interface Bench {
-  readonly parts: LeaseClockParts;
+  readonly parts: LeaseClockOptions;
   readonly ticks: [fromMs: number, byMs: number][];
   nowMs: number;
   clockMs: number;

@@ -9,59 +9,59 @@ import type { Leadership } from "../../raft/mod.ts";
 import { createWatchHub, type WatcherView } from "../api/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
 import {
-  createAudit,
-  createLevelControl,
-  type LevelControl,
+  createAuditLog,
+  createLogLevelControl,
   logger,
+  type LogLevelControl,
 } from "../observe/mod.ts";
-import { giveOrder } from "../peers/mod.ts";
+import { executeOnLeader } from "../peers/mod.ts";
 import { startHa } from "../postgres/mod.ts";
-import { NO_END, Problem } from "../request/mod.ts";
+import { NO_CALL_DEADLINE, Problem } from "../request/mod.ts";
 import {
+  CLUSTER_PROTOCOL,
   commonProtocol,
   encodeMemberInfo,
   encodePartOperation,
-  isSameInfo,
+  isSameMemberInfo,
   type MemberInfo,
-  PROTOCOL,
 } from "../state/mod.ts";
-import { type Api, serveApi } from "./api_server.ts";
+import { type ApiServer, serveApi } from "./api_server.ts";
 import {
-  type Entry,
-  type EntryOutcome,
-  foundTogether,
+  bootstrapCluster,
   joinCluster,
+  type JoinContext,
+  type JoinOutcome,
 } from "./bootstrap.ts";
-import type { Teller } from "./event_recorder.ts";
+import type { EventRecorder } from "./event_recorder.ts";
 import { createLeaseClock, TICK_INTERVAL_MS } from "./lease_clock.ts";
 import { markRemoved, registerKey } from "./membership.ts";
 import {
-  closeKeys,
-  contextOf,
-  type Keys,
+  advertisedRaftAddress,
+  closeCredentials,
+  type Credentials,
   type Node,
-  openKeys,
+  openCredentials,
   openNode,
-  ownAddress,
 } from "./node.ts";
-import { lookRepeatedly, tellerOf } from "./node_events.ts";
-import { ownKey } from "./peer_access.ts";
-import { refuseTakenPorts } from "./port_checks.ts";
-import { beginRouting } from "./routing.ts";
+import { createNodeContext } from "./node_context.ts";
+import { createNodeEventRecorder, startEventPolling } from "./node_events.ts";
+import { ownPublicKey } from "./peer_access.ts";
+import { checkPortsAvailable } from "./port_checks.ts";
+import { startNodeRouter } from "./routing.ts";
 import {
-  createSurface,
+  createSqlServices,
   NO_HOST,
   type NodeHost,
   renderMetrics,
-  type Surface,
+  type SqlServices,
 } from "./sql_services.ts";
 
 /** How long a stop waits for the leadership transfer. */
 const HAND_OVER_TIMEOUT_MS = 1000;
 /** The retry interval for publishing this node's member info. */
-const INTRODUCE_INTERVAL_MS = 500;
+const PUBLISH_RETRY_MS = 500;
 /** How many progress messages are remembered, to avoid logging them twice. */
-const MAX_TOLD = 64;
+const MAX_LOGGED_MESSAGES = 64;
 
 const LOG = logger("node");
 
@@ -70,7 +70,7 @@ export interface RunningNode {
   /** The address of the API. */
   readonly api: { readonly hostname: string; readonly port: number };
   /** Controls the log level. */
-  readonly logLevel: LevelControl;
+  readonly logLevel: LogLevelControl;
   /** Resolves when the node has ended, with the error that ended it, or null. */
   readonly ended: Promise<Error | null>;
   /** Transfers leadership, closes all streams and releases all resources. */
@@ -90,40 +90,42 @@ export async function startNode(
   version: string,
   host: NodeHost = NO_HOST,
 ): Promise<RunningNode> {
-  refuseTakenPorts(config);
-  const keys = await openKeys(config);
+  checkPortsAvailable(config);
+  const keys = await openCredentials(config);
   try {
     return await startWith(keys, config, version, host);
   } catch (error) {
-    await closeKeys(keys);
+    await closeCredentials(keys);
     throw error;
   }
 }
 
 async function startWith(
-  keys: Keys,
+  keys: Credentials,
   config: NodeConfig,
   version: string,
   host: NodeHost,
 ): Promise<RunningNode> {
   const { node, isEmpty } = await openNode(config, version, keys);
-  const serving = await beginServing(node, host, () => void endOnce(null));
-  const { teller, surface, api, logLevel } = serving;
+  const serving = await startServices(node, host, () => void endOnce(null));
+  const { recorder, sqlServices, api, logLevel } = serving;
   node.metrics.start();
-  lookRepeatedly(node, teller);
-  const listening = surface.listen();
-  const entering = listening.then(() => enter(node, teller, isEmpty));
+  startEventPolling(node, recorder);
+  const listening = sqlServices.listen();
+  const entering = listening.then(() =>
+    bootstrapAndStartRaft(node, recorder, isEmpty)
+  );
   const taking = entering.then((outcome) =>
-    takePart(node, { ...surface, teller }, outcome)
+    runAsMember(node, { ...sqlServices, recorder }, outcome)
   );
   const ended = Promise.withResolvers<Error | null>();
   let { onStop } = config.postgresql;
   const end = async (error: Error | null): Promise<void> => {
     node.stopping.abort();
     await listening.catch(() => {});
-    await Promise.all([api.stop(), surface.stop()]);
+    await Promise.all([api.stop(), sqlServices.stop()]);
     await stopParts(node, onStop);
-    await closeKeys(keys);
+    await closeCredentials(keys);
     node.metrics.stop();
     ended.resolve(error);
   };
@@ -152,39 +154,39 @@ async function startWith(
 }
 
 /** The services that serve clients and record events. */
-interface Serving {
-  readonly logLevel: LevelControl;
-  readonly teller: Teller;
-  readonly surface: Surface;
-  readonly api: Api;
+interface NodeServices {
+  readonly logLevel: LogLevelControl;
+  readonly recorder: EventRecorder;
+  readonly sqlServices: SqlServices;
+  readonly api: ApiServer;
 }
 
-async function beginServing(
+async function startServices(
   node: Node,
   host: NodeHost,
   stopNode: () => void,
-): Promise<Serving> {
+): Promise<NodeServices> {
   const { log } = node.config;
-  const teller = tellerOf(node);
-  const context = contextOf(node, {
-    logLevel: createLevelControl(log.level, host.setLevel),
-    picture: teller.picture,
+  const recorder = createNodeEventRecorder(node);
+  const context = createNodeContext(node, {
+    logLevel: createLogLevelControl(log.level, host.setLevel),
+    picture: recorder.observedState,
   });
-  const audit = createAudit(log.audit);
+  const audit = createAuditLog(log.audit);
   const hub = createWatchHub(context);
   const watchers = (): readonly WatcherView[] => hub.list();
   const parts = { host, audit, watchers, stopNode };
-  const surface = createSurface(node, context, parts);
+  const sqlServices = createSqlServices(node, context, parts);
   try {
     // Report a port conflict before other members rely on this node.
-    await beginRouting(node);
-    const renderMetrics = (): Promise<string> => metricsOf(node, surface);
+    await startNodeRouter(node);
+    const renderMetrics = (): Promise<string> => metricsOf(node, sqlServices);
     const api = await serveApi(node, context, { audit, hub, renderMetrics });
     const { hostname, port } = api;
     LOG.info("Serving the API", { address: `${hostname}:${port}` });
-    return { logLevel: context.logLevel, teller, surface, api };
+    return { logLevel: context.logLevel, recorder, sqlServices, api };
   } catch (error) {
-    await surface.stop();
+    await sqlServices.stop();
     await stopParts(node);
     throw error;
   }
@@ -203,34 +205,36 @@ async function stopParts(
 }
 
 /** Bootstraps the cluster if there is none, and starts the Raft server. */
-async function enter(
+async function bootstrapAndStartRaft(
   node: Node,
-  teller: Teller,
+  recorder: EventRecorder,
   isEmpty: boolean,
-): Promise<EntryOutcome> {
+): Promise<JoinOutcome> {
   const { raft } = node;
-  const outcome = isEmpty ? await foundTogether(entryOf(node)) : "founded";
+  const outcome = isEmpty
+    ? await bootstrapCluster(createJoinContext(node))
+    : "founded";
   if (outcome === "stopped") return outcome;
   await raft.start();
   node.raftRuns = true;
-  watch(node, teller);
+  watchLeadership(node, recorder);
   // A node that stopped after it was added, but before it received the membership, must join again.
   return raft.status().members.length === 0 ? "must_join" : outcome;
 }
 
 /** The services that are notified of changes once the node is a member. */
-type Listeners = Surface & { readonly teller: Teller };
+type Listeners = SqlServices & { readonly recorder: EventRecorder };
 
-async function takePart(
+async function runAsMember(
   node: Node,
-  surface: Listeners,
-  outcome: EntryOutcome,
+  sqlServices: Listeners,
+  outcome: JoinOutcome,
 ): Promise<void> {
   const { config } = node;
   if (outcome === "must_join") {
     node.stage = "joining";
     LOG.info("Joining a cluster", { cluster: config.cluster.name });
-    await joinCluster(entryOf(node), () => isMember(node));
+    await joinCluster(createJoinContext(node), () => isMember(node));
   }
   if (node.stopping.signal.aborted) return;
   // The node may already know that it was removed.
@@ -239,19 +243,19 @@ async function takePart(
     node.waitingFor = null;
   }
   node.raft.onChange(() => {
-    if (!node.stopping.signal.aborted) surface.groupChanged();
+    if (!node.stopping.signal.aborted) sqlServices.groupChanged();
   });
-  surface.groupChanged();
-  tellTime(node);
-  await beginHa(node, surface);
-  await introduce(node);
+  sqlServices.groupChanged();
+  startLeaseClock(node);
+  await beginHa(node, sqlServices);
+  await publishMemberInfo(node);
   await registerKey(node);
 }
 
 /** Renders `/metrics`, unless metrics are disabled. */
 async function metricsOf(
   node: Node,
-  { settings }: Surface,
+  { settings }: SqlServices,
 ): Promise<string> {
   if (!settings.live.metricsEnabled) {
     throw new Problem(
@@ -263,7 +267,7 @@ async function metricsOf(
 }
 
 /** Advances the lease clock whenever this node is the leader, until the node stops. */
-function tellTime({ raft, machine, stopping: { signal } }: Node): void {
+function startLeaseClock({ raft, machine, stopping: { signal } }: Node): void {
   const { kv } = machine;
   const clock = systemClock();
   const beat = createLeaseClock({
@@ -293,7 +297,7 @@ function tellTime({ raft, machine, stopping: { signal } }: Node): void {
 /** Starts managing PostgreSQL. The node must be a member first, or its reports do not count. */
 async function beginHa(
   node: Node,
-  { settings, keeper, teller }: Listeners,
+  { settings, installer, recorder }: Listeners,
 ): Promise<void> {
   const { config, raft, local, relay, machine } = node;
   await settings.prepare();
@@ -309,19 +313,19 @@ async function beginHa(
     electionTimeoutMs: () => settings.live.electionTimeoutMs,
     configurationLoaded(): void {
       settings.configurationLoaded();
-      keeper?.serverSeen();
+      installer?.serverSeen();
     },
-    takeReloadWish: () => settings.takeReloadWish(),
-    onNews(): void {
-      node.router?.poke();
-      teller.lookAtPostgres();
+    takeReloadRequest: () => settings.takeReloadRequest(),
+    onAgentUpdate(): void {
+      node.router?.refreshRoutes();
+      recorder.observePostgres();
     },
   });
 }
 
-function entryOf(node: Node): Entry {
+function createJoinContext(node: Node): JoinContext {
   const { config, identity } = node;
-  const told = new Set<string>();
+  const logged = new Set<string>();
   return {
     // Nodes that disagree on cluster.adopt must not bootstrap together.
     clusterId: config.cluster.adopt
@@ -330,8 +334,8 @@ function entryOf(node: Node): Entry {
     own: {
       id: config.node.id,
       incarnation: identity.incarnation,
-      address: formatHostPort(ownAddress(config)),
-      key: ownKey(node.access),
+      address: formatHostPort(advertisedRaftAddress(config)),
+      key: ownPublicKey(node.access),
     },
     members: config.cluster.members.map(({ id, address }) => ({
       id,
@@ -343,16 +347,16 @@ function entryOf(node: Node): Entry {
     raft: node.raft,
     clock: systemClock(),
     signal: node.stopping.signal,
-    hear: (roster) => node.relay.hear(roster),
+    onMembers: (roster) => node.relay.learnMembers(roster),
     progress: (waitingFor) => {
       node.waitingFor = waitingFor;
-      if (waitingFor === null || told.has(waitingFor)) return;
+      if (waitingFor === null || logged.has(waitingFor)) return;
       // Several peers are asked in turn: log each distinct message once.
-      if (told.size === MAX_TOLD) told.clear();
-      told.add(waitingFor);
+      if (logged.size === MAX_LOGGED_MESSAGES) logged.clear();
+      logged.add(waitingFor);
       LOG.info(waitingFor);
     },
-    know: (answer) => node.founding = answer,
+    onBootstrapState: (answer) => node.founding = answer,
   };
 }
 
@@ -370,7 +374,7 @@ const ROLES: Readonly<Record<Leadership["role"], string>> = {
 };
 
 /** Logs and counts what changes in the group. */
-function watch(node: Node, teller: Teller): void {
+function watchLeadership(node: Node, recorder: EventRecorder): void {
   const { raft, metrics } = node;
   let last: Pick<Leadership, "term" | "leaderId" | "role"> = {
     term: 0,
@@ -389,7 +393,7 @@ function watch(node: Node, teller: Teller): void {
     }
     last = { term, leaderId, role };
     followRemoval(node, now);
-    teller.look();
+    recorder.observe();
     node.router?.applied();
   };
   raft.onChange(look);
@@ -400,7 +404,7 @@ function followRemoval(node: Node, { removedAt }: Leadership): void {
 }
 
 /** Publishes this node's name, API address and version, unless the cluster already has them. */
-async function introduce(node: Node): Promise<void> {
+async function publishMemberInfo(node: Node): Promise<void> {
   const { config, machine, raft, version, stopping } = node;
   const info: MemberInfo = {
     id: config.node.id,
@@ -408,7 +412,7 @@ async function introduce(node: Node): Promise<void> {
     api: formatHostPort(config.api.advertise),
     kind: config.postgresql.managed ? "data" : "witness",
     version,
-    protocol: PROTOCOL,
+    protocol: CLUSTER_PROTOCOL,
   };
   const data = encodePartOperation({
     part: "members",
@@ -419,14 +423,14 @@ async function introduce(node: Node): Promise<void> {
     try {
       await announceAddress(node);
       await raft.read(() => {});
-      if (isSameInfo(machine.members().get(info.id), info)) return;
+      if (isSameMemberInfo(machine.members().get(info.id), info)) return;
       await raft.proposeOperation({ kind: "config_change", data });
       return;
     } catch (error) {
       LOG.debug("Could not publish this node's member info yet", {
         reason: messageOf(error),
       });
-      await whenChanged(node, INTRODUCE_INTERVAL_MS);
+      await whenChanged(node, PUBLISH_RETRY_MS);
     }
   }
 }
@@ -435,16 +439,16 @@ async function introduce(node: Node): Promise<void> {
 async function announceAddress(node: Node): Promise<void> {
   const { config, raft, identity, relay } = node;
   const { id } = config.node;
-  const address = formatHostPort(ownAddress(config));
+  const address = formatHostPort(advertisedRaftAddress(config));
   const own = raft.status().members.find((member) => member.id === id);
   if (!own || own.address === address) return;
   const { incarnation } = identity;
-  await giveOrder(relay.http(), raft, id, {
+  await executeOnLeader(relay.http(), raft, id, {
     kind: "join",
     id,
     incarnation,
     address,
-  }, NO_END);
+  }, NO_CALL_DEADLINE);
   LOG.info("Published this node's new address", { address });
 }
 

@@ -2,7 +2,7 @@ import { messageOf, openSocketPath } from "../../base/mod.ts";
 import { createInstance, type Instance } from "../../pg/instance/mod.ts";
 import type { NodeStage } from "../api/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
-import { binariesOf, instanceOptions } from "../postgres/mod.ts";
+import { instanceOptions, resolveNodeBinaries } from "../postgres/mod.ts";
 import { lockDataDirectory, signalNode } from "./process_control.ts";
 
 /** How long a command waits for a node that is starting, or for another command. */
@@ -57,7 +57,7 @@ export async function stopLocalPostgres(
   warn: (message: string) => void,
 ): Promise<Instance | null> {
   if (!config.postgresql.managed) return null;
-  const binaries = await binariesOf(config, () => Promise.resolve());
+  const binaries = await resolveNodeBinaries(config, () => Promise.resolve());
   const instance = createInstance(
     instanceOptions(config, {
       binaries,

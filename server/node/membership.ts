@@ -4,21 +4,29 @@ import {
   RaftError,
   type RaftServer,
 } from "../../raft/mod.ts";
-import type { LeaderOrder, NodeStage } from "../api/mod.ts";
+import type { LeaderOperation, NodeStage } from "../api/mod.ts";
 import { logger } from "../observe/mod.ts";
-import { askForNewKey, giveOrder, type PeerRelay } from "../peers/mod.ts";
-import { type CallEnd, NO_END, Problem } from "../request/mod.ts";
+import {
+  executeOnLeader,
+  type PeerRelay,
+  requestKeyRotation,
+} from "../peers/mod.ts";
+import {
+  type CallDeadline,
+  NO_CALL_DEADLINE,
+  Problem,
+} from "../request/mod.ts";
 import {
   beginCall,
   commonProtocol,
+  createPartProposer,
   encodeSecret,
   type NodeMachine,
   proposeStep,
-  proposeTo,
 } from "../state/mod.ts";
 import type { PeerAccess } from "./peer_access.ts";
-import { REMOVED, writeRemoval } from "./removal.ts";
-import { drawSecret } from "./secret.ts";
+import { NODE_REMOVED_MESSAGE, writeRemoval } from "./removal.ts";
+import { generateClusterSecret } from "./secret.ts";
 
 /** The first protocol version with member keys. */
 const KEYS_PROTOCOL = 2;
@@ -46,8 +54,8 @@ export interface MemberNode {
 export function markRemoved(node: MemberNode): void {
   if (node.stage === "removed") return;
   node.stage = "removed";
-  node.waitingFor = REMOVED;
-  LOG.warning(REMOVED);
+  node.waitingFor = NODE_REMOVED_MESSAGE;
+  LOG.warning(NODE_REMOVED_MESSAGE);
   writeRemoval(node.config.node.dataDir, node.identity.incarnation).catch((
     error,
   ) =>
@@ -68,7 +76,7 @@ export async function registerKey(node: MemberNode): Promise<void> {
   while (!signal.aborted && node.stage === "running") {
     if (listedKey(node) !== undefined) return;
     try {
-      if (knowsKeys(node)) await renewOwnKey(node, NO_END);
+      if (allSupportKeys(node)) await rotateOwnKey(node, NO_CALL_DEADLINE);
     } catch (error) {
       LOG.debug("Could not register this node's key yet", {
         reason: messageOf(error),
@@ -88,12 +96,12 @@ export async function registerKey(node: MemberNode): Promise<void> {
  */
 export async function changeMembers(
   node: MemberNode,
-  order: LeaderOrder,
-  end: CallEnd,
+  order: LeaderOperation,
+  end: CallDeadline,
 ): Promise<void> {
-  await beginCall(proposeTo(node.raft), end);
+  await beginCall(createPartProposer(node.raft), end);
   const { relay, raft, config } = node;
-  await giveOrder(relay.http(), raft, config.node.id, order, end);
+  await executeOnLeader(relay.http(), raft, config.node.id, order, end);
 }
 
 /**
@@ -104,20 +112,23 @@ export async function changeMembers(
  * @param end The deadline for starting the change.
  * @throws {Problem} If some member does not support keys yet, or the member is unreachable.
  */
-export async function renewKey(
+export async function rotateMemberKey(
   node: MemberNode,
   id: number,
-  end: CallEnd,
+  end: CallDeadline,
 ): Promise<void> {
-  await beginCall(proposeTo(node.raft), end);
-  if (id === node.config.node.id) return await renewOwnKey(node, end);
+  await beginCall(createPartProposer(node.raft), end);
+  if (id === node.config.node.id) return await rotateOwnKey(node, end);
   const member = node.raft.status().members.find((one) => one.id === id);
-  if (member) return await askForNewKey(node.relay.http(), member, end);
+  if (member) return await requestKeyRotation(node.relay.http(), member, end);
   throw new Problem("not_found", `Node ${id} is no member of the cluster`);
 }
 
-async function renewOwnKey(node: MemberNode, end: CallEnd): Promise<void> {
-  if (!knowsKeys(node)) {
+async function rotateOwnKey(
+  node: MemberNode,
+  end: CallDeadline,
+): Promise<void> {
+  if (!allSupportKeys(node)) {
     throw new Problem(
       "conflict",
       "Members of version 0.1.0 know each other by the cluster's secret: upgrade all nodes first",
@@ -126,7 +137,7 @@ async function renewOwnKey(node: MemberNode, end: CallEnd): Promise<void> {
   const { id } = node.config.node;
   const key = await node.access.keyRing().next(listedKey(node));
   const order = { kind: "rekey", id, key } as const;
-  await giveOrder(node.relay.http(), node.raft, id, order, end);
+  await executeOnLeader(node.relay.http(), node.raft, id, order, end);
   LOG.info("This node's member key was rotated");
 }
 
@@ -139,33 +150,33 @@ async function renewOwnKey(node: MemberNode, end: CallEnd): Promise<void> {
  * @param end The deadline for starting the change.
  * @returns What `run` returns.
  */
-export async function withoutNewcomers<T>(
+export async function withJoinsBlocked<T>(
   node: MemberNode,
   run: () => Promise<T>,
-  end: CallEnd,
+  end: CallDeadline,
 ): Promise<T> {
   // Until all members have keys, they authenticate with the secret.
-  if (!haveKeys(node)) return await run();
+  if (!allHaveKeys(node)) return await run();
   try {
     await proposeSecret(node, "", end);
   } catch (error) {
     // The block may still be committed. Lift it in the background.
     const isOpen = error instanceof RaftError &&
       error.code === "outcome_unknown";
-    if (isOpen) void letNewcomersIn(node);
+    if (isOpen) void unblockJoins(node);
     throw error;
   }
   try {
     return await run();
   } finally {
-    await letNewcomersIn(node);
+    await unblockJoins(node);
   }
 }
 
 /** Allows joins again. There is no deadline: joins must not stay blocked because the client is gone. */
-async function letNewcomersIn(node: MemberNode): Promise<void> {
+async function unblockJoins(node: MemberNode): Promise<void> {
   try {
-    await changeSecret(node, NO_END);
+    await rotateClusterSecret(node, NO_CALL_DEADLINE);
   } catch (error) {
     // This node may be the removed member.
     LOG.warning(
@@ -182,36 +193,36 @@ async function letNewcomersIn(node: MemberNode): Promise<void> {
  * @param end The deadline for starting the change.
  * @throws {Problem} If some members still authenticate with the secret.
  */
-export async function changeSecret(
+export async function rotateClusterSecret(
   node: MemberNode,
-  end: CallEnd,
+  end: CallDeadline,
 ): Promise<void> {
-  if (!haveKeys(node)) {
+  if (!allHaveKeys(node)) {
     throw new Problem(
       "conflict",
       "Members of version 0.1.0 know each other by the secret: upgrade all nodes first",
     );
   }
-  await proposeSecret(node, drawSecret(), end);
+  await proposeSecret(node, generateClusterSecret(), end);
   LOG.info("The cluster has a new secret: pgraft ctl secret show prints it");
 }
 
 async function proposeSecret(
   { raft }: MemberNode,
   secret: string,
-  end: CallEnd,
+  end: CallDeadline,
 ): Promise<void> {
   const step = { part: "settings", data: encodeSecret(secret) } as const;
-  await proposeStep(proposeTo(raft), step, end);
+  await proposeStep(createPartProposer(raft), step, end);
 }
 
-function haveKeys({ raft }: MemberNode): boolean {
+function allHaveKeys({ raft }: MemberNode): boolean {
   const { members } = raft.status().configuration;
   return members.every(({ key }) => key !== undefined);
 }
 
 /** Whether all members support keys. A member with a key does, even before it has published its protocol version. */
-function knowsKeys({ machine, raft }: MemberNode): boolean {
+function allSupportKeys({ machine, raft }: MemberNode): boolean {
   const { members } = raft.status().configuration;
   const others = members.filter(({ key }) => key === undefined);
   return others.length === 0 ||

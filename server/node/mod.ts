@@ -3,15 +3,19 @@
  *
  * @module
  */
-export { leaveRoot, type RootOptions } from "./drop_root.ts";
+export { type DropRootOptions, dropRootPrivileges } from "./drop_root.ts";
 export {
   rejoinLocalNode,
   type RejoinOptions,
   wipeLocalNode,
 } from "./former_member.ts";
-export { checkHost, type GoodConfig } from "./host_checks.ts";
+export { checkHost, type ValidConfig } from "./host_checks.ts";
 export { type RunningNode, startNode } from "./lifecycle.ts";
 export { stopLocalNode } from "./local_node.ts";
-export { openRecovery, type Recovery } from "./quorum_recovery.ts";
-export { type Loaded, runNode, type RunOptions } from "./run.ts";
+export { openQuorumRecovery, type QuorumRecovery } from "./quorum_recovery.ts";
+export {
+  type ConfigWithWarnings,
+  runNode,
+  type RunNodeOptions,
+} from "./run.ts";
 export type { NodeHost } from "./sql_services.ts";

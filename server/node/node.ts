@@ -1,7 +1,5 @@
-import { createHash } from "node:crypto";
 import { join } from "node:path";
 import {
-  formatHostPort,
   type HostPort,
   isLoopback,
   messageOf,
@@ -18,34 +16,32 @@ import {
   type LogIdentity,
   type RaftServer,
 } from "../../raft/mod.ts";
-import type { NodeContext, NodeStage } from "../api/mod.ts";
+import type { NodeStage } from "../api/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
-import type { FrontStats } from "../http/mod.ts";
+import type { HttpListenerStats } from "../http/mod.ts";
 import {
-  type Activity,
-  createActivity,
-  createJournal,
+  type ActivityRecorder,
+  createActivityRecorder,
+  createEventJournal,
+  createOtelObserver,
   createTracing,
+  type EventJournal,
   exportMetrics,
-  type Journal,
-  type LevelControl,
   logger,
-  mirrorOf,
   openTelemetry,
   type Otel,
-  type Picture,
   type Tracing,
 } from "../observe/mod.ts";
 import {
+  bootstrapIdOf,
+  type BootstrapResponse,
   createCallHandler,
-  createPeerWire,
+  createPeerDialer,
   type Founder,
-  type FoundingAnswer,
-  foundingIdOf,
   type PeerRelay,
 } from "../peers/mod.ts";
 import {
-  BACKUP_FEED,
+  BACKUP_DOWNLOAD,
   findPostgres,
   type HighAvailability,
   type LocalPostgres,
@@ -56,27 +52,24 @@ import { createNodeMachine, type NodeMachine } from "../state/mod.ts";
 import {
   type Certificates,
   closeCertificates,
-  createTlsTeller,
+  logTlsFailures,
   openCertificates,
 } from "./certificates.ts";
-import { namingSetting } from "./configured_directory.ts";
-import { readFounding } from "./founders_store.ts";
+import { createConfiguredDirectory } from "./configured_directory.ts";
+import { loadFounders } from "./founders_store.ts";
+import { markRemoved, rotateMemberKey } from "./membership.ts";
+import { createNodeMetrics, type NodeMetrics } from "./node_metrics.ts";
 import {
-  changeMembers,
-  changeSecret,
-  markRemoved,
-  renewKey,
-  withoutNewcomers,
-} from "./membership.ts";
-import {
-  createNodeMetrics,
-  type NodeMetrics,
-  proposalEndingOf,
-} from "./node_metrics.ts";
-import { createPeerAccess, ownKey, type PeerAccess } from "./peer_access.ts";
+  createPeerAccess,
+  ownPublicKey,
+  type PeerAccess,
+} from "./peer_access.ts";
 import { stageAtStart } from "./removal.ts";
-import { createSyncWaiters, type FindSyncWaiters } from "./sync_waiters.ts";
-import { openTokens, type TokenKeeper } from "./tokens.ts";
+import {
+  createSyncWaiterLookup,
+  type FindSyncWaiters,
+} from "./sync_waiters.ts";
+import { type FileTokenStore, openTokens } from "./tokens.ts";
 
 /** The state of a node, from its start to its end. */
 export interface Node {
@@ -95,7 +88,7 @@ export interface Node {
   raftRuns: boolean;
   waitingFor: string | null;
   diskFull: boolean;
-  founding: FoundingAnswer;
+  founding: BootstrapResponse;
   /** The local PostgreSQL; null for a witness. */
   readonly local: LocalPostgres | null;
   /** Finds the backends that wait for synchronous replication. */
@@ -103,24 +96,27 @@ export interface Node {
   /** Null until the node runs as a member. */
   ha: HighAvailability | null;
   /** Request statistics. */
-  readonly activity: Activity;
+  readonly activity: ActivityRecorder;
   /** Null if no router is configured or it has not started yet. */
   router: Router | null;
   /** The events of this node and its cluster. */
-  readonly journal: Journal;
+  readonly journal: EventJournal;
   /** Traces requests; null where that is off. */
   readonly tracing: Tracing | null;
-  readonly keys: Keys;
+  readonly credentials: Credentials;
   /** The credentials and membership for peer authentication. */
   readonly access: PeerAccess;
   /** Connection statistics of each port; null until it listens. */
-  readonly connections: Record<"api" | "peers", (() => FrontStats) | null>;
+  readonly connections: Record<
+    "api" | "peers",
+    (() => HttpListenerStats) | null
+  >;
 }
 
 /** A node's TLS certificates and API tokens. Both are reloaded when their files change. */
-export interface Keys {
+export interface Credentials {
   readonly certificates: Certificates;
-  readonly tokens: TokenKeeper;
+  readonly tokens: FileTokenStore;
 }
 
 /**
@@ -129,7 +125,9 @@ export interface Keys {
  * @param config The node's configuration.
  * @throws {Error} If a certificate or token is unusable.
  */
-export async function openKeys(config: NodeConfig): Promise<Keys> {
+export async function openCredentials(
+  config: NodeConfig,
+): Promise<Credentials> {
   const certificates = await openCertificates(config, CLOCK);
   try {
     return { certificates, tokens: await openTokens(config, CLOCK) };
@@ -140,7 +138,9 @@ export async function openKeys(config: NodeConfig): Promise<Keys> {
 }
 
 /** Stops watching the certificate and token files. */
-export async function closeKeys({ certificates, tokens }: Keys): Promise<void> {
+export async function closeCredentials(
+  { certificates, tokens }: Credentials,
+): Promise<void> {
   await closeCertificates(certificates);
   await tokens.stop();
 }
@@ -153,13 +153,13 @@ const CLOCK = systemClock();
  *
  * @param config The node's configuration.
  * @param version The program's version.
- * @param keys The node's certificates and tokens.
+ * @param credentials The node's certificates and tokens.
  * @returns The node, with Raft not yet started, and whether its directory is empty.
  */
 export async function openNode(
   config: NodeConfig,
   version: string,
-  keys: Keys,
+  credentials: Credentials,
 ): Promise<{ node: Node; isEmpty: boolean }> {
   const directory = config.node.dataDir;
   const local = await findPostgres(
@@ -180,7 +180,7 @@ export async function openNode(
   const otel = openTelemetry(version);
   const self = (): Node | null => holder.node;
   const metrics = createMetrics(config, version, relay, otel, self);
-  const journal = createJournal(() => Date.now());
+  const journal = createEventJournal(() => Date.now());
   const tracing = otel && createTracing(otel, {
     id: config.node.id,
     leaderId: () => holder.node?.raft.leadership().leaderId ?? 0,
@@ -189,10 +189,10 @@ export async function openNode(
   const traced = tracing?.machine(machine) ?? machine;
   const raft = makeRaft(config, relay, traced, observer, (full) => {
     if (holder.node) holder.node.diskFull = full;
-    tellFullness(full);
+    logDiskFull(full);
   });
   const { identity, isEmpty } = await raft.initialize();
-  const founders = await readFounding(directory) ?? [];
+  const founders = await loadFounders(directory) ?? [];
   await access.open();
   const node: Node = {
     config,
@@ -209,13 +209,13 @@ export async function openNode(
     diskFull: false,
     founding: foundingAnswer(identity, access, isEmpty ? null : founders),
     local,
-    syncWaiters: createSyncWaiters(local, CLOCK),
+    syncWaiters: createSyncWaiterLookup(local, CLOCK),
     ha: null,
-    activity: createActivity(() => relay.traffic),
+    activity: createActivityRecorder(() => relay.traffic),
     router: null,
     journal,
     tracing,
-    keys,
+    credentials,
     access,
     connections: { api: null, peers: null },
   };
@@ -226,7 +226,7 @@ export async function openNode(
 }
 
 async function makeDirectory(path: string): Promise<void> {
-  await namingSetting(
+  await createConfiguredDirectory(
     "data_dir in [node]",
     path,
     () => Deno.mkdir(join(path, "raft"), { recursive: true, mode: 0o700 }),
@@ -263,11 +263,11 @@ function makeRaft(
 /** Feeds the Raft driver's events to metrics and tracing, and records snapshots in the journal. */
 function observerOf(
   { observer }: NodeMetrics,
-  journal: Journal,
+  journal: EventJournal,
   tracing: Tracing | null,
 ): DriverObserver {
   const tell = (what: "taken" | "installed", sizeBytes: number): void =>
-    journal.tell({
+    journal.record({
       kind: "snapshot",
       text: what === "taken"
         ? `A snapshot of ${sizeBytes} bytes was taken`
@@ -290,7 +290,7 @@ function observerOf(
           messageOf(error)
         }; another one is taken in its place. Check this node's disk`;
       LOG.error(text);
-      journal.tell({
+      journal.record({
         kind: "snapshot",
         text,
         fields: { what: "unreadable", index },
@@ -314,11 +314,11 @@ function makeTransport(node: Node): HttpTransport {
     keys: node.access.membership,
     listen: { hostname: host, port },
     names: [host, config.raft.advertise.host],
-    wire: createPeerWire({
+    wire: createPeerDialer({
       clock: CLOCK,
-      tls: node.keys.certificates.peers,
+      tls: node.credentials.certificates.peers,
       isOptional: config.raft.tlsOptional,
-      onTlsFailure: createTlsTeller("peers", CLOCK),
+      onTlsFailure: logTlsFailures("peers", CLOCK),
       onListening: (stats) => node.connections.peers = stats,
     }),
     onRefused: (peer, reason) => {
@@ -331,16 +331,16 @@ function makeTransport(node: Node): HttpTransport {
       LOG.warning("A peer refused this node's connection", { peer, reason });
     },
     onTrouble: (peer, what) => LOG.info(what, { peer }),
-    onNote: (_peer, data) => node.ha?.takeNote(data),
-    onFeed: async (name) =>
-      name === BACKUP_FEED ? await node.ha?.backup() ?? null : null,
+    onNote: (_peer, data) => node.ha?.receiveReport(data),
+    onDownload: async (name) =>
+      name === BACKUP_DOWNLOAD ? await node.ha?.backup() ?? null : null,
     onCall: createCallHandler({
       id: config.node.id,
       http: node.relay.http,
       founding: () => node.founding,
       membership: node.access.membership,
-      renewKey: (end) => renewKey(node, config.node.id, end),
-      raft: () => takesPart(node) ? node.raft : null,
+      renewKey: (end) => rotateMemberKey(node, config.node.id, end),
+      raft: () => hasJoined(node) ? node.raft : null,
       syncWaiters: node.syncWaiters,
     }),
   });
@@ -350,17 +350,17 @@ function foundingAnswer(
   { clusterId, incarnation }: LogIdentity,
   access: PeerAccess,
   founded: readonly Founder[] | null,
-): FoundingAnswer {
-  const foundingId = founded ? foundingIdOf(clusterId, founded) : "";
-  return { incarnation, key: ownKey(access), foundingId, founded };
+): BootstrapResponse {
+  const foundingId = founded ? bootstrapIdOf(clusterId, founded) : "";
+  return { incarnation, key: ownPublicKey(access), foundingId, founded };
 }
 
 /** Whether the node is past bootstrap and join, so that its Raft server can be used. */
-export function takesPart({ stage }: Node): boolean {
+export function hasJoined({ stage }: Node): boolean {
   return stage === "running" || stage === "removed";
 }
 
-function tellFullness(full: boolean): void {
+function logDiskFull(full: boolean): void {
   if (full) {
     LOG.error(
       "The disk is full: writes wait until there is space, reads go on",
@@ -376,7 +376,7 @@ function createMetrics(
   node: () => Node | null,
 ): NodeMetrics {
   const metrics = createNodeMetrics({
-    mirror: otel && mirrorOf(otel.meter),
+    mirror: otel && createOtelObserver(otel.meter),
     node: {
       id: config.node.id,
       name: config.node.name,
@@ -385,11 +385,11 @@ function createMetrics(
     },
     status: () => {
       const now = node();
-      return now && takesPart(now) ? now.raft.status() : null;
+      return now && hasJoined(now) ? now.raft.status() : null;
     },
     peers: () => {
       const now = node();
-      return now && takesPart(now) ? relay.http().stats() : null;
+      return now && hasJoined(now) ? relay.http().stats() : null;
     },
     postgres: () => {
       const ha = node()?.ha;
@@ -401,7 +401,7 @@ function createMetrics(
     servers: () => {
       const now = node();
       if (!now) return [];
-      const { keys: { certificates }, connections } = now;
+      const { credentials: { certificates }, connections } = now;
       return (["api", "peers"] as const).map((name) => ({
         name,
         stats: connections[name]?.() ?? null,
@@ -414,84 +414,8 @@ function createMetrics(
 }
 
 /** Where peers reach this node. */
-export function ownAddress({ raft }: NodeConfig): HostPort {
+export function advertisedRaftAddress({ raft }: NodeConfig): HostPort {
   return raft.advertise;
-}
-
-/** The parts of the API context that are created outside the node. */
-export interface NodeControls {
-  readonly logLevel: LevelControl;
-  readonly picture: () => Picture;
-}
-
-/** Builds the context for the API handlers. */
-export function contextOf(
-  node: Node,
-  { logLevel, picture }: NodeControls,
-): NodeContext {
-  const { config } = node;
-  return {
-    id: config.node.id,
-    name: config.node.name,
-    clusterName: config.cluster.name,
-    clusterNumber: clusterNumberOf(config.cluster.name),
-    version: node.version,
-    kind: config.postgresql.managed ? "data" : "witness",
-    incarnation: node.identity.incarnation,
-    raftAddress: formatHostPort(ownAddress(config)),
-    apiAddress: formatHostPort(config.api.advertise),
-    schemes: {
-      peers: config.raft.tlsCert === null ? "http" : "https",
-      api: config.api.tlsCert === null ? "http" : "https",
-    },
-    serverLog: config.postgresql.managed
-      ? join(config.node.dataDir, "run", "server.log")
-      : null,
-    maxEntryBytes: config.raft.maxEntrySizeBytes,
-    metricsNeedToken: config.api.metricsNeedToken,
-    raft: node.raft,
-    machine: node.machine,
-    startedAtMs: node.startedAtMs,
-    nowMs: () => CLOCK.nowMs(),
-    stage: () => node.stage,
-    waitingFor: () => node.waitingFor,
-    isDiskFull: () => node.diskFull,
-    isStopping: () => node.stopping.signal.aborted,
-    stopSignal: node.stopping.signal,
-    ha: () => node.ha,
-    activity: node.activity,
-    resetMetrics(): void {
-      node.activity.reset();
-      node.metrics.registry.reset();
-    },
-    journal: node.journal,
-    tracing: node.tracing,
-    picture,
-    logLevel,
-    superuser: config.postgresql.superuser,
-    instance: () => node.local?.instance ?? null,
-    router: () => node.router,
-    peer: (id) => {
-      const stats = node.relay.http().stats().get(id);
-      if (!stats) return null;
-      return { lastContactMs: stats.receivingSinceMs === null ? null : 0 };
-    },
-    proposalEnded: (code) =>
-      node.metrics.proposalEnded(
-        code === null ? "applied" : proposalEndingOf(code),
-      ),
-    order: (order, end) => changeMembers(node, order, end),
-    renewKey: (id, end) => renewKey(node, id, end),
-    secret: () => new TextDecoder().decode(node.access.secret()),
-    changeSecret: (end) => changeSecret(node, end),
-    withoutNewcomers: (run, end) => withoutNewcomers(node, run, end),
-  };
-}
-
-/** Cluster ids in etcd are 64-bit numbers. */
-function clusterNumberOf(name: string): string {
-  const digest = createHash("sha256").update(name).digest();
-  return digest.readBigUInt64BE().toString();
 }
 
 /** Whether the API may be reached from other machines. */

@@ -1,15 +1,15 @@
 import { every, systemClock } from "../../base/mod.ts";
-import type { PicturePostgres } from "../observe/mod.ts";
-import { createTeller, type Teller } from "./event_recorder.ts";
+import type { ObservedPostgres } from "../observe/mod.ts";
+import { createEventRecorder, type EventRecorder } from "./event_recorder.ts";
 import type { Node } from "./node.ts";
 
 /** The poll interval for changes without a notification, such as an agent that went silent. */
-const LOOK_INTERVAL_MS = 500;
+const POLL_INTERVAL_MS = 500;
 
 /** Creates the recorder that writes state changes to the node's journal. The caller polls it. */
-export function tellerOf(node: Node): Teller {
+export function createNodeEventRecorder(node: Node): EventRecorder {
   const { raft, machine } = node;
-  const teller = createTeller(node.journal, {
+  const recorder = createEventRecorder(node.journal, {
     stage: () => node.stage,
     waitingFor: () => node.waitingFor,
     isDiskFull: () => node.diskFull,
@@ -17,8 +17,8 @@ export function tellerOf(node: Node): Teller {
     members: () => raft.status().members,
     cluster: () => machine.cluster(),
     settings: () => machine.settings(),
-    postgres(id): PicturePostgres | null {
-      const watch = node.ha?.watch;
+    postgres(id): ObservedPostgres | null {
+      const watch = node.ha?.reports;
       const report = watch?.report(id);
       if (!watch || !report) return null;
       if (!watch.isLost(id)) return report;
@@ -26,20 +26,20 @@ export function tellerOf(node: Node): Teller {
       return { role: "none", state: "stopped", trouble };
     },
   });
-  const catchUp = catchingUp(node, teller);
+  const catchUp = createCatchUpCheck(node, recorder);
   return {
-    ...teller,
-    look(): void {
-      teller.look();
+    ...recorder,
+    observe(): void {
+      recorder.observe();
       catchUp();
     },
   };
 }
 
 /** A linearizable read proves that all entries committed before it are applied. */
-function catchingUp(
+function createCatchUpCheck(
   node: Node,
-  teller: Teller,
+  recorder: EventRecorder,
 ): () => void {
   let state: "behind" | "asking" | "caught up" = "behind";
   return () => {
@@ -47,7 +47,7 @@ function catchingUp(
     if (state !== "behind" || !raftRuns) return;
     if (raft.leadership().leaderId === 0) return;
     state = "asking";
-    raft.read(() => teller.caughtUp()).then(
+    raft.read(() => recorder.caughtUp()).then(
       () => {
         state = "caught up";
       },
@@ -59,13 +59,13 @@ function catchingUp(
 }
 
 /** Polls for state changes until the node stops. */
-export function lookRepeatedly(node: Node, teller: Teller): void {
+export function startEventPolling(node: Node, recorder: EventRecorder): void {
   const look = (): void => {
-    teller.look();
-    teller.lookAtPostgres();
+    recorder.observe();
+    recorder.observePostgres();
   };
   look();
-  const timer = every(systemClock(), LOOK_INTERVAL_MS, look);
+  const timer = every(systemClock(), POLL_INTERVAL_MS, look);
   const { signal } = node.stopping;
   signal.addEventListener("abort", timer.cancel, { once: true });
 }

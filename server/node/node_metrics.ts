@@ -4,32 +4,32 @@ import type {
   RaftErrorCode,
   RaftStatus,
 } from "../../raft/mod.ts";
-import { defineServerMetrics, type ServerView } from "../http/mod.ts";
+import { defineListenerMetrics, type HttpListenerStatus } from "../http/mod.ts";
 import {
-  createRegistry,
+  createMetricRegistry,
   defineDriverMetrics,
   defineHttpMetrics,
   definePeerMetrics,
   definePostgresMetrics,
   defineProcessMetrics,
   defineRaftMetrics,
-  DELAY_SECONDS,
+  DELAY_BUCKETS_SECONDS,
   type EventLoopSampler,
   type HttpRecorder,
-  type Mirror,
+  type MetricObserver,
+  type MetricRegistry,
   type PeersStats,
   type PostgresStatus,
   type ProcessUsage,
   readProcessUsage,
-  type Registry,
   sampleEventLoop,
 } from "../observe/mod.ts";
-import { defineRouterMetrics, type LoopStats } from "../router/mod.ts";
+import { defineRouterMetrics, type RouterStats } from "../router/mod.ts";
 
 /** The outcome of a proposal: applied, refused without effect, or unknown. */
-export type ProposalEnding = "applied" | "refused" | "unknown";
+export type ProposalOutcomeLabel = "applied" | "refused" | "unknown";
 
-const ENDINGS: Readonly<Record<RaftErrorCode, ProposalEnding>> = {
+const OUTCOME_LABELS: Readonly<Record<RaftErrorCode, ProposalOutcomeLabel>> = {
   not_leader: "refused",
   no_quorum: "refused",
   busy: "refused",
@@ -48,12 +48,14 @@ const ENDINGS: Readonly<Record<RaftErrorCode, ProposalEnding>> = {
  * @param code The error's code.
  * @returns `refused` when nothing happened, else `unknown`.
  */
-export function proposalEndingOf(code: RaftErrorCode): ProposalEnding {
-  return ENDINGS[code];
+export function proposalOutcomeLabelOf(
+  code: RaftErrorCode,
+): ProposalOutcomeLabel {
+  return OUTCOME_LABELS[code];
 }
 
 /** The labels of `pgraft_node_info`. */
-export interface NodeIdentity {
+export interface NodeInfoLabels {
   readonly id: number;
   readonly name: string;
   /** Its cluster's name. */
@@ -64,7 +66,7 @@ export interface NodeIdentity {
 
 /** The sources of a node's metrics. */
 export interface NodeMetricsOptions {
-  readonly node: NodeIdentity;
+  readonly node: NodeInfoLabels;
   /** Returns the Raft status; null before there is one. */
   readonly status: () => RaftStatus | null;
   /** Returns the traffic with each peer; null before there is a transport. */
@@ -80,13 +82,13 @@ export interface NodeMetricsOptions {
    *
    * @default {() => null}
    */
-  readonly router?: () => LoopStats | null;
+  readonly router?: () => RouterStats | null;
   /**
    * Returns the status of the node's HTTP listeners.
    *
    * @default {() => []}
    */
-  readonly servers?: () => readonly ServerView[];
+  readonly servers?: () => readonly HttpListenerStatus[];
   /**
    * Measures the process.
    *
@@ -98,7 +100,7 @@ export interface NodeMetricsOptions {
    *
    * @default {null}
    */
-  readonly mirror?: Mirror | null;
+  readonly mirror?: MetricObserver | null;
   /**
    * Where time comes from.
    *
@@ -110,13 +112,13 @@ export interface NodeMetricsOptions {
 /** All metrics of a node. */
 export interface NodeMetrics {
   /** Accepts further metrics. Its `render()` produces the body of `/metrics`. */
-  readonly registry: Registry;
+  readonly registry: MetricRegistry;
   /** To be handed to the Raft server. */
   readonly observer: DriverObserver;
   /** Counts the requests of the HTTP API. */
   readonly http: HttpRecorder;
   /** A proposal of this node has ended. */
-  proposalEnded(ending: ProposalEnding): void;
+  proposalEnded(ending: ProposalOutcomeLabel): void;
   /**
    * Records the current leader; call it whenever that may have changed. Each new term with a leader counts as one
    * election.
@@ -128,7 +130,7 @@ export interface NodeMetrics {
   stop(): void;
 }
 
-function defineIdentity(registry: Registry, node: NodeIdentity): void {
+function defineIdentity(registry: MetricRegistry, node: NodeInfoLabels): void {
   const { id, name, cluster, version } = node;
   registry.gauges({
     name: "pgraft_node_info",
@@ -137,7 +139,7 @@ function defineIdentity(registry: Registry, node: NodeIdentity): void {
   }).with({ id: `${id}`, name, cluster, version }).set(1);
 }
 
-function defineElections(registry: Registry): NodeMetrics["sawLeader"] {
+function defineElections(registry: MetricRegistry): NodeMetrics["sawLeader"] {
   const elections = registry.counter({
     name: "pgraft_leader_changes_total",
     help: "Elected leaders that this node has seen",
@@ -150,7 +152,9 @@ function defineElections(registry: Registry): NodeMetrics["sawLeader"] {
   };
 }
 
-function defineProposals(registry: Registry): NodeMetrics["proposalEnded"] {
+function defineProposals(
+  registry: MetricRegistry,
+): NodeMetrics["proposalEnded"] {
   const proposals = registry.counters({
     name: "pgraft_proposals_total",
     help: "Proposals of this node by outcome",
@@ -166,13 +170,13 @@ function defineProposals(registry: Registry): NodeMetrics["proposalEnded"] {
 }
 
 function defineEventLoop(
-  registry: Registry,
+  registry: MetricRegistry,
   clock: Clock,
 ): Pick<NodeMetrics, "start" | "stop"> {
   const delays = registry.histogram({
     name: "pgraft_event_loop_delay_seconds",
     help: "How late timers ran: how long something held the event loop",
-    bounds: DELAY_SECONDS,
+    bounds: DELAY_BUCKETS_SECONDS,
   });
   let sampler: EventLoopSampler | null = null;
   return {
@@ -207,13 +211,13 @@ function defineEventLoop(
  */
 export function createNodeMetrics(options: NodeMetricsOptions): NodeMetrics {
   const { node, status, peers } = options;
-  const registry = createRegistry(options.mirror ?? null);
+  const registry = createMetricRegistry(options.mirror ?? null);
   defineIdentity(registry, node);
   defineRaftMetrics(registry, status);
   definePeerMetrics(registry, peers);
   definePostgresMetrics(registry, options.postgres ?? (() => null));
   defineRouterMetrics(registry, options.router ?? (() => null));
-  defineServerMetrics(registry, options.servers ?? (() => []));
+  defineListenerMetrics(registry, options.servers ?? (() => []));
   defineProcessMetrics(registry, options.process ?? readProcessUsage);
   return {
     registry,

@@ -7,7 +7,7 @@ import {
   createNodeMetrics,
   type NodeMetrics,
   type NodeMetricsOptions,
-  proposalEndingOf,
+  proposalOutcomeLabelOf,
 } from "./node_metrics.ts";
 
 const OTHER_MEMBER: MemberStatus = {
@@ -206,8 +206,8 @@ Deno.test("sawLeader() counts each term's leader once, and no term without one",
 Deno.test("proposalEnded() counts by outcome, all from 0", () => {
   const metrics = create();
   metrics.proposalEnded("applied");
-  metrics.proposalEnded(proposalEndingOf("busy"));
-  metrics.proposalEnded(proposalEndingOf("not_leader"));
+  metrics.proposalEnded(proposalOutcomeLabelOf("busy"));
+  metrics.proposalEnded(proposalOutcomeLabelOf("not_leader"));
 
   assertLines(render(metrics), [
     'pgraft_proposals_total{outcome="applied"} 1',
@@ -216,11 +216,11 @@ Deno.test("proposalEnded() counts by outcome, all from 0", () => {
   ]);
 });
 
-Deno.test("proposalEndingOf() never calls an open outcome refused", () => {
-  assertEquals(proposalEndingOf("outcome_unknown"), "unknown");
-  assertEquals(proposalEndingOf("stopped"), "unknown");
-  assertEquals(proposalEndingOf("apply_failed"), "unknown");
-  assertEquals(proposalEndingOf("storage_failed"), "unknown");
+Deno.test("proposalOutcomeLabelOf() never calls an open outcome refused", () => {
+  assertEquals(proposalOutcomeLabelOf("outcome_unknown"), "unknown");
+  assertEquals(proposalOutcomeLabelOf("stopped"), "unknown");
+  assertEquals(proposalOutcomeLabelOf("apply_failed"), "unknown");
+  assertEquals(proposalOutcomeLabelOf("storage_failed"), "unknown");
 });
 
 Deno.test("an HTTP recorder counts by route, method and class of status", () => {

@@ -4,11 +4,11 @@ import type { RaftServer } from "../../raft/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
 import { logger } from "../observe/mod.ts";
 import {
-  askMembers,
   createMembership,
   createPeerRelay,
   type Membership,
   type PeerRelay,
+  queryMemberList,
 } from "../peers/mod.ts";
 import { type KeyRing, openKeyRing } from "./key_ring.ts";
 import { currentSecret, readOwnSecret } from "./secret.ts";
@@ -64,7 +64,7 @@ export function createPeerAccess(options: PeerAccessOptions): PeerAccess {
     id: config.node.id,
     pairs: () => opened.keyRing?.pairs() ?? [],
     commitIndex: () => raft()?.status().commitIndex ?? 0,
-    onStranger: createMemberSearch(options, () => access),
+    onUnknownPeer: createMemberSearch(options, () => access),
   });
   const access: PeerAccess = {
     membership,
@@ -82,7 +82,7 @@ export function createPeerAccess(options: PeerAccessOptions): PeerAccess {
 }
 
 /** The public key that a node presents when it bootstraps or joins. */
-export function ownKey(access: PeerAccess): string {
+export function ownPublicKey(access: PeerAccess): string {
   return present(access.keyRing().pairs()[0], "a key pair").publicKey;
 }
 
@@ -98,11 +98,11 @@ function createMemberSearch(
   return () => {
     if (isBusy || options.signal.aborted) return;
     isBusy = true;
-    void search(options, access()).finally(() => isBusy = false);
+    void refreshMembers(options, access()).finally(() => isBusy = false);
   };
 }
 
-async function search(
+async function refreshMembers(
   { config, clock, signal }: PeerAccessOptions,
   { membership, relay }: PeerAccess,
 ): Promise<void> {
@@ -110,13 +110,13 @@ async function search(
   for (const member of members) {
     if (member.id === config.node.id || signal.aborted) continue;
     try {
-      const roster = await askMembers(relay.http(), member, signal);
+      const roster = await queryMemberList(relay.http(), member, signal);
       if (roster.index <= index) continue;
       LOG.info("A peer reported a newer member list", {
         peer: member.id,
         members: roster.members.map(({ id }) => id).join(", "),
       });
-      relay.hear(roster);
+      relay.learnMembers(roster);
       break;
     } catch (error) {
       const reason = messageOf(error);

@@ -7,7 +7,7 @@ import {
 import { freePort } from "../../base/mod.ts";
 import { loadConfiguration, type NodeConfig } from "../config/mod.ts";
 import { startNode } from "./lifecycle.ts";
-import { refuseTakenPorts } from "./port_checks.ts";
+import { checkPortsAvailable } from "./port_checks.ts";
 
 async function configOf(
   others: Readonly<Record<string, string>>,
@@ -42,7 +42,10 @@ Deno.test("a port that is taken is named with its setting", async () => {
   try {
     for (const [flag, setting] of cases) {
       const config = await configOf({ [flag]: place });
-      const { message } = assertThrows(() => refuseTakenPorts(config), Error);
+      const { message } = assertThrows(
+        () => checkPortsAvailable(config),
+        Error,
+      );
       assertEquals(
         message,
         `Port ${place} is taken by another process: stop that one, or set ${setting}`,
@@ -51,7 +54,7 @@ Deno.test("a port that is taken is named with its setting", async () => {
   } finally {
     listener.close();
   }
-  refuseTakenPorts(await configOf({}));
+  checkPortsAvailable(await configOf({}));
 });
 
 Deno.test("a directory that can't be is named with its setting", async () => {

@@ -8,26 +8,26 @@ import type { NodeConfig } from "../config/mod.ts";
  * @param config The node's configuration.
  * @throws {Error} When a port is taken, or an address is not this machine's.
  */
-export function refuseTakenPorts(
+export function checkPortsAvailable(
   { raft, api, bridge, router }: NodeConfig,
 ): void {
-  const places: [setting: string, place: HostPort | null][] = [
+  const addresses: [setting: string, place: HostPort | null][] = [
     ["listen in [raft]", raft.listen],
     ["listen in [api]", api.listen],
     ["listen in [bridge]", bridge.listen],
     ["read_write in [router]", router.readWrite],
     ["read_only in [router]", router.readOnly],
   ];
-  for (const [setting, place] of places) {
-    if (place !== null) tryToListen(setting, place);
+  for (const [setting, address] of addresses) {
+    if (address !== null) tryToListen(setting, address);
   }
 }
 
-function tryToListen(setting: string, place: HostPort): void {
+function tryToListen(setting: string, address: HostPort): void {
   try {
-    Deno.listen({ hostname: place.host, port: place.port }).close();
+    Deno.listen({ hostname: address.host, port: address.port }).close();
   } catch (error) {
-    const where = formatHostPort(place);
+    const where = formatHostPort(address);
     throw new Error(
       error instanceof Deno.errors.AddrInUse
         ? `Port ${where} is taken by another process: stop that one, or set ${setting}`

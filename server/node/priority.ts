@@ -1,4 +1,4 @@
-import { setNice, statOf } from "../../base/mod.ts";
+import { readProcessStat, setNice } from "../../base/mod.ts";
 import { logger } from "../observe/mod.ts";
 
 const LOG = logger("node");
@@ -30,7 +30,7 @@ export function raisePriority(nice: number): void {
  * Raise ours only if this process leads it, as a service does: a terminal's session has other processes.
  */
 function raiseSession(nice: number): void {
-  if (statOf(Deno.pid)?.session !== Deno.pid) return;
+  if (readProcessStat(Deno.pid)?.session !== Deno.pid) return;
   try {
     Deno.writeTextFileSync("/proc/self/autogroup", String(nice));
   } catch {

@@ -8,7 +8,12 @@
  * @module
  */
 import { join } from "node:path";
-import { pause, statOf, systemClock, writeAll } from "../../base/mod.ts";
+import {
+  pause,
+  readProcessStat,
+  systemClock,
+  writeAll,
+} from "../../base/mod.ts";
 
 /** The signal for each thing that a command can request of a running node. */
 export const STOP_SIGNALS = {
@@ -68,7 +73,7 @@ export async function holdPidFile(directory: string): Promise<Disposable> {
   });
   try {
     await file.lock(true);
-    const text = `${Deno.pid}\n${statOf(Deno.pid)?.startTime}\n`;
+    const text = `${Deno.pid}\n${readProcessStat(Deno.pid)?.startTime}\n`;
     await writeAll(file, new TextEncoder().encode(text));
     await file.truncate(text.length);
     return file;
@@ -94,7 +99,7 @@ export async function signalNode(
   });
   if (file === null || await file.tryLock(true)) return false;
   const [pid, startTime] = (await Deno.readTextFile(path)).split("\n");
-  if (!startTime || statOf(Number(pid))?.startTime !== startTime) {
+  if (!startTime || readProcessStat(Number(pid))?.startTime !== startTime) {
     throw new Error(
       `The node in ${directory} runs in another container or on another machine: run this command there`,
     );

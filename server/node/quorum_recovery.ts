@@ -1,7 +1,11 @@
 import { join } from "node:path";
-import { parseHostPort, reach } from "../../base/mod.ts";
+import { parseHostPort, probePort } from "../../base/mod.ts";
 import { createFileLogStore, StoreLockedError } from "../../raft/file/mod.ts";
-import { type LoneGroup, type Member, tryAlone } from "../../raft/mod.ts";
+import {
+  type Member,
+  type SingleMemberCluster,
+  startSingleMemberCluster,
+} from "../../raft/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
 import { createProposer } from "../postgres/mod.ts";
 import {
@@ -14,22 +18,22 @@ import { openKeyRing } from "./key_ring.ts";
 import { lockLocalNode, readLocalStatus } from "./local_node.ts";
 import { signalNode } from "./process_control.ts";
 import {
-  describeSurvey,
-  isAllOthers,
-  othersOf,
+  describeRecovery,
+  lostMemberIds,
+  namesAllLostMembers,
   recoveryCommands,
-  type Survey,
+  type RecoverySurvey,
   whyNotRecover,
 } from "./recovery_plan.ts";
-import { drawSecret } from "./secret.ts";
+import { generateClusterSecret } from "./secret.ts";
 
 /** How long another member has to answer. */
 const REACH_TIMEOUT_MS = 3000;
 /** How long reading the whole state may take. */
 const APPLY_TIMEOUT_MS = 60_000;
 
-/** The recovery of a surviving node after quorum loss. Nothing changes before {@linkcode Recovery.goOn}. */
-export interface Recovery extends AsyncDisposable {
+/** The recovery of a surviving node after quorum loss. Nothing changes before {@linkcode QuorumRecovery.commit}. */
+export interface QuorumRecovery extends AsyncDisposable {
   /** Describes the survivor's data and the possible loss, one sentence per line. */
   readonly lines: readonly string[];
   /** The nodes that must stay off permanently. */
@@ -41,7 +45,7 @@ export interface Recovery extends AsyncDisposable {
    *
    * @throws {Error} When a member has come back meanwhile.
    */
-  goOn(): Promise<{ readonly secret: string }>;
+  commit(): Promise<{ readonly secret: string }>;
   /** Whether the node was running. It then starts again by itself when this object is disposed of. */
   readonly wasRunning: boolean;
 }
@@ -52,7 +56,9 @@ export interface Recovery extends AsyncDisposable {
  * @param config The survivor's configuration.
  * @throws {Error} When the node must not go on without the others.
  */
-export async function openRecovery(config: NodeConfig): Promise<Recovery> {
+export async function openQuorumRecovery(
+  config: NodeConfig,
+): Promise<QuorumRecovery> {
   await using held = new AsyncDisposableStack();
   held.use(await lockLocalNode(config));
   const status = await readLocalStatus(config);
@@ -68,18 +74,18 @@ export async function openRecovery(config: NodeConfig): Promise<Recovery> {
   // The state is complete once the node has applied the first entry of its own term.
   await group.raft.read(() => {}, { timeoutMs: APPLY_TIMEOUT_MS });
   const survey = await surveyOf(config, group, machine);
-  refuse(survey);
+  checkRecoverable(survey);
   const kept = held.move();
   return {
     wasRunning,
-    lines: describeSurvey(survey),
-    lost: othersOf(survey),
-    isLost: (named) => isAllOthers(survey, named),
-    goOn: async () => {
+    lines: describeRecovery(survey),
+    lost: lostMemberIds(survey),
+    isLost: (named) => namesAllLostMembers(survey, named),
+    commit: async () => {
       // A member may have come back while the operator was answering.
-      refuse(await surveyOf(config, group, machine));
-      const secret = drawSecret();
-      await decide(config, group, survey, secret);
+      checkRecoverable(await surveyOf(config, group, machine));
+      const secret = generateClusterSecret();
+      await proposeRecovery(config, group, survey, secret);
       await group.keep();
       return { secret };
     },
@@ -87,7 +93,7 @@ export async function openRecovery(config: NodeConfig): Promise<Recovery> {
   };
 }
 
-function refuse(survey: Survey): void {
+function checkRecoverable(survey: RecoverySurvey): void {
   const why = whyNotRecover(survey);
   if (why !== null) throw new Error(why);
 }
@@ -95,12 +101,12 @@ function refuse(survey: Survey): void {
 async function openGroup(
   { cluster, node, raft }: NodeConfig,
   stateMachine: NodeMachine,
-): Promise<LoneGroup> {
+): Promise<SingleMemberCluster> {
   const directory = join(node.dataDir, "raft");
   try {
     // Opening the store would create the directory.
     await Deno.stat(directory);
-    return await tryAlone({
+    return await startSingleMemberCluster({
       id: node.id,
       cluster: {
         clusterId: cluster.name,
@@ -123,9 +129,9 @@ async function openGroup(
 
 async function surveyOf(
   { node: { id } }: NodeConfig,
-  { former: { members } }: LoneGroup,
+  { former: { members } }: SingleMemberCluster,
   machine: NodeMachine,
-): Promise<Survey> {
+): Promise<RecoverySurvey> {
   const others = members.filter((member) => member.id !== id);
   const answers = await Promise.all(others.map(isAnswering));
   return {
@@ -142,13 +148,13 @@ async function isAnswering({ address }: Member): Promise<boolean> {
   if (place === null) return false;
   const signal = AbortSignal.timeout(REACH_TIMEOUT_MS);
   const { host: hostname, port } = place;
-  return (await reach({ hostname, port }, signal)).kind === "listening";
+  return (await probePort({ hostname, port }, signal)).kind === "listening";
 }
 
-async function decide(
+async function proposeRecovery(
   { node: { id, dataDir } }: NodeConfig,
-  { raft, former }: LoneGroup,
-  survey: Survey,
+  { raft, former }: SingleMemberCluster,
+  survey: RecoverySurvey,
   secret: string,
 ): Promise<void> {
   // The old key is kept: former members need it to verify the notice of their removal.

@@ -12,7 +12,7 @@ import { nameNodes } from "../../pg/policy/mod.ts";
 import type { Member, NodeId } from "../../raft/mod.ts";
 
 /** The facts from which a recovery after quorum loss is planned. */
-export interface Survey {
+export interface RecoverySurvey {
   /** The survivor. */
   readonly id: NodeId;
   /** All members, the survivor among them. */
@@ -24,7 +24,7 @@ export interface Survey {
 }
 
 /** Returns all members except the survivor. */
-export function othersOf({ id, members }: Survey): NodeId[] {
+export function lostMemberIds({ id, members }: RecoverySurvey): NodeId[] {
   return members.map((member) => member.id).filter((one) => one !== id);
 }
 
@@ -34,9 +34,9 @@ export function othersOf({ id, members }: Survey): NodeId[] {
  * @param survey The facts about the cluster.
  * @returns The reason against it, with advice; null if only the operator's confirmation is needed.
  */
-export function whyNotRecover(survey: Survey): string | null {
+export function whyNotRecover(survey: RecoverySurvey): string | null {
   const { id, answering, state } = survey;
-  const others = othersOf(survey);
+  const others = lostMemberIds(survey);
   if (others.length === 0) {
     return `Node ${id} is the only member already, so no majority is missing: start it`;
   }
@@ -69,15 +69,18 @@ export function whyNotRecover(survey: Survey): string | null {
  * @param survey The facts about the cluster.
  * @param named The nodes.
  */
-export function isAllOthers(survey: Survey, named: readonly NodeId[]): boolean {
-  const others = new Set(othersOf(survey));
+export function namesAllLostMembers(
+  survey: RecoverySurvey,
+  named: readonly NodeId[],
+): boolean {
+  const others = new Set(lostMemberIds(survey));
   return others.symmetricDifference(new Set(named)).size === 0;
 }
 
 /** Describes the survivor's data and the possible loss, one sentence per line. */
-export function describeSurvey(survey: Survey): string[] {
+export function describeRecovery(survey: RecoverySurvey): string[] {
   const { id, members, state } = survey;
-  const lost = nameNodes(othersOf(survey));
+  const lost = nameNodes(lostMemberIds(survey));
   const voters = members.filter(({ role }) => role !== "learner");
   const lostVoters = voters.filter((member) => member.id !== id).length;
   const lines = [`Node ${id} would go on without ${lost}`];
@@ -115,7 +118,7 @@ export function describeSurvey(survey: Survey): string[] {
  * @param atMs The date and time.
  */
 export function recoveryCommands(
-  { id, state }: Survey,
+  { id, state }: RecoverySurvey,
   atMs: number,
 ): ClusterCommand[] {
   const { phase, members } = state;

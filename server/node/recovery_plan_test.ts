@@ -1,22 +1,22 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import {
   applyCommand,
+  type ClusterPhase,
   type ClusterState,
   EMPTY_STATE,
   NEW_MEMBER,
-  type Phase,
-  requiredOf,
+  requiredStandbyCount,
 } from "../../pg/cluster/mod.ts";
 import {
-  describeSurvey,
-  isAllOthers,
+  describeRecovery,
+  namesAllLostMembers,
   recoveryCommands,
-  type Survey,
+  type RecoverySurvey,
   whyNotRecover,
 } from "./recovery_plan.ts";
 
 /** Three data members; node 1 reigns in epoch 1, and needs one of the others. */
-function stateIn(phase: Phase): ClusterState {
+function stateIn(phase: ClusterPhase): ClusterState {
   const copies = [1, 2, 3].map((id) => ({ id, incarnation: id * 11 }));
   const [one = { id: 1, incarnation: 11 }, ...standbys] = copies;
   return {
@@ -47,7 +47,7 @@ function stateIn(phase: Phase): ClusterState {
 
 const OPEN = stateIn({ kind: "open", epoch: 1, handover: null });
 
-function survey(change: Partial<Survey> = {}): Survey {
+function survey(change: Partial<RecoverySurvey> = {}): RecoverySurvey {
   const members = [1, 2, 3].map((id) => ({
     id,
     address: `n${id}:7400`,
@@ -63,7 +63,7 @@ function withOwn(change: Partial<typeof NEW_MEMBER>): ClusterState {
   return { ...OPEN, members };
 }
 
-const CASES: [string, Partial<Survey>, RegExp | null][] = [
+const CASES: [string, Partial<RecoverySurvey>, RegExp | null][] = [
   ["nobody else answers", {}, null],
   ["it was the primary", { id: 1 }, null],
   ["another answers", { answering: [3] }, /answers for node 3 at n3:7400/],
@@ -90,17 +90,17 @@ for (const [run, change, want] of CASES) {
 }
 
 Deno.test("all others must be named, and nobody else", () => {
-  assertEquals(isAllOthers(survey(), [3, 1]), true);
+  assertEquals(namesAllLostMembers(survey(), [3, 1]), true);
   for (const named of [[], [1], [1, 2, 3], [1, 3, 4], [NaN]]) {
-    assertEquals(isAllOthers(survey(), named), false);
+    assertEquals(namesAllLostMembers(survey(), named), false);
   }
 });
 
 Deno.test("what the others may have is said before anything is done", () => {
-  const standby = describeSurvey(survey()).join("\n");
+  const standby = describeRecovery(survey()).join("\n");
   assertMatch(standby, /may be missing here: node 1 needs 1 of 2, 3/);
   assertMatch(standby, /writes that nodes 1, 3 committed without node/);
-  const primary = describeSurvey(survey({ id: 1 })).join("\n");
+  const primary = describeRecovery(survey({ id: 1 })).join("\n");
   assertMatch(primary, /it has every commit/);
 });
 
@@ -142,7 +142,7 @@ for (const [what, state] of STATES) {
       });
       const own = now.members.get(id);
       assertEquals([own?.maintenance, own?.tags.nofailover], [false, false]);
-      assertEquals(requiredOf(now), 0);
+      assertEquals(requiredStandbyCount(now), 0);
     });
   }
 }

@@ -1,14 +1,14 @@
 import { messageOf } from "../../base/mod.ts";
 import {
   changedSettings,
-  formatProblem,
-  type LoadResult,
+  formatConfigProblem,
+  type LoadConfigResult,
   type NodeConfig,
 } from "../config/mod.ts";
-import { type LevelControl, logger } from "../observe/mod.ts";
+import { logger, type LogLevelControl } from "../observe/mod.ts";
 
 /** The settings that change without a restart. */
-const LIVE: ReadonlySet<string> = new Set(["log.level"]);
+const RELOADABLE_SETTINGS: ReadonlySet<string> = new Set(["log.level"]);
 
 /** The settings that count only at the founding. After it, not even a restart applies them. */
 const SEEDS_ONLY =
@@ -16,12 +16,12 @@ const SEEDS_ONLY =
 
 const LOG = logger("node");
 
-/** Options of {@linkcode createReload}. */
+/** Options of {@linkcode createReloadHandler}. */
 export interface ReloadOptions {
   /** The configuration that the node was started with. */
   readonly config: NodeConfig;
-  readonly load: () => Promise<LoadResult>;
-  readonly logLevel: LevelControl;
+  readonly load: () => Promise<LoadConfigResult>;
+  readonly logLevel: LogLevelControl;
 }
 
 /**
@@ -31,7 +31,7 @@ export interface ReloadOptions {
  * @param options How to load the configuration.
  * @returns The handler. Signals that arrive during a reload cause one more reload.
  */
-export function createReload(
+export function createReloadHandler(
   { config, load, logLevel }: ReloadOptions,
 ): () => void {
   let inForce = config;
@@ -41,7 +41,7 @@ export function createReload(
   async function reload(): Promise<void> {
     const loaded = await load();
     if (!loaded.ok) {
-      const why = loaded.errors.map(formatProblem).join("; ");
+      const why = loaded.errors.map(formatConfigProblem).join("; ");
       LOG.error(
         `The configuration was read again and is wrong, so nothing changes: ${why}`,
       );
@@ -50,9 +50,9 @@ export function createReload(
     const changed = changedSettings(inForce, loaded.config);
     const ignored = changed.filter((name) => SEEDS_ONLY.test(name));
     const waiting = changed.filter((name) =>
-      !LIVE.has(name) && !SEEDS_ONLY.test(name)
+      !RELOADABLE_SETTINGS.has(name) && !SEEDS_ONLY.test(name)
     );
-    const taken = changed.filter((name) => LIVE.has(name));
+    const taken = changed.filter((name) => RELOADABLE_SETTINGS.has(name));
     const { level } = loaded.config.log;
     inForce = { ...inForce, log: { ...inForce.log, level } };
     if (taken.length > 0) logLevel.configure(level);

@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { readIfThere, writePrivate } from "../../base/mod.ts";
+import { readTextFileIfExists, writePrivateFile } from "../../base/mod.ts";
 import type { LogIdentity } from "../../raft/mod.ts";
 import type { NodeStage } from "../api/mod.ts";
 import { logger } from "../observe/mod.ts";
@@ -15,7 +15,7 @@ interface Removal {
 }
 
 /** The status message of a removed node. */
-export const REMOVED =
+export const NODE_REMOVED_MESSAGE =
   "The node was removed: on its machine, pgraft rejoin makes it a new member and pgraft wipe deletes its data";
 
 /**
@@ -36,12 +36,12 @@ export async function stageAtStart(
   if (log.isEmpty) {
     return { stage: "founding", waitingFor: "The node has just started" };
   }
-  const text = await readIfThere(join(directory, REMOVAL_FILE));
+  const text = await readTextFileIfExists(join(directory, REMOVAL_FILE));
   const removal: Removal | null = text === null ? null : JSON.parse(text);
   if (removal?.incarnation === log.identity.incarnation) {
-    LOG.warning(REMOVED);
+    LOG.warning(NODE_REMOVED_MESSAGE);
     relay.silence();
-    return { stage: "removed", waitingFor: REMOVED };
+    return { stage: "removed", waitingFor: NODE_REMOVED_MESSAGE };
   }
   return { stage: "running", waitingFor: null };
 }
@@ -58,7 +58,7 @@ export async function writeRemoval(
   incarnation: number,
 ): Promise<void> {
   const removal: Removal = { incarnation };
-  await writePrivate(
+  await writePrivateFile(
     join(directory, REMOVAL_FILE),
     `${JSON.stringify(removal)}\n`,
   );

@@ -1,7 +1,7 @@
 import { messageOf } from "../../base/mod.ts";
 import {
-  formatProblem,
-  type LoadResult,
+  formatConfigProblem,
+  type LoadConfigResult,
   type NodeConfig,
 } from "../config/mod.ts";
 import { configureLogging, logger, openLogFile } from "../observe/mod.ts";
@@ -14,21 +14,21 @@ import {
   STOP_SIGNALS,
   type StopRequest,
 } from "./process_control.ts";
-import { createReload } from "./reload.ts";
+import { createReloadHandler } from "./reload.ts";
 import type { NodeHost } from "./sql_services.ts";
 
 /** A configuration without errors. */
-export type Loaded = Pick<
-  Extract<LoadResult, { readonly ok: true }>,
+export type ConfigWithWarnings = Pick<
+  Extract<LoadConfigResult, { readonly ok: true }>,
   "config" | "warnings"
 >;
 
 /** Options that `pgraft serve` passes to {@linkcode runNode}. */
-export interface RunOptions {
+export interface RunNodeOptions {
   /** The program's version. */
   readonly version: string;
   /** Reads the configuration again. */
-  readonly load: () => Promise<LoadResult>;
+  readonly load: () => Promise<LoadConfigResult>;
 }
 
 const LOG = logger("node");
@@ -51,8 +51,8 @@ interface SignalState {
  * @returns The exit code.
  */
 export async function runNode(
-  { config, warnings }: Loaded,
-  options: RunOptions,
+  { config, warnings }: ConfigWithWarnings,
+  options: RunNodeOptions,
 ): Promise<number> {
   const { level, format, file: path } = config.log;
   using file = path === null ? null : await openLogFile(path);
@@ -62,7 +62,7 @@ export async function runNode(
     node: { id: config.node.id, name: config.node.name },
     ...file && { output: file },
   });
-  for (const warning of warnings) LOG.warning(formatProblem(warning));
+  for (const warning of warnings) LOG.warning(formatConfigProblem(warning));
   raisePriority(config.node.nice);
   const signals: SignalState = {
     exit: new AbortController(),
@@ -86,7 +86,7 @@ export async function runNode(
       // The command that suspended the node has checked the file as it is now.
       const loaded = await options.load();
       if (!loaded.ok) {
-        throw new Error(loaded.errors.map(formatProblem).join("; "));
+        throw new Error(loaded.errors.map(formatConfigProblem).join("; "));
       }
       current = loaded.config;
       if (signals.exit.signal.aborted) return 0;
@@ -126,7 +126,7 @@ function listenForSignals(
 /** Runs the node from one start to the next stop, and returns the exit code. */
 async function runOnce(
   config: NodeConfig,
-  { version, load }: RunOptions,
+  { version, load }: RunNodeOptions,
   signals: SignalState,
   host: NodeHost,
 ): Promise<number | "suspended"> {
@@ -139,7 +139,11 @@ async function runOnce(
     node = await startNode(config, version, host);
     held.use(await holdPidFile(dataDir));
   }
-  signals.reload = createReload({ config, load, logLevel: node.logLevel });
+  signals.reload = createReloadHandler({
+    config,
+    load,
+    logLevel: node.logLevel,
+  });
   held.defer(() => signals.reload = () => {});
   const end = await Promise.race([signals.request.promise, node.ended]);
   if (end === null) return 0;

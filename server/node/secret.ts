@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { readIfThere, writePrivate } from "../../base/mod.ts";
+import { readTextFileIfExists, writePrivateFile } from "../../base/mod.ts";
 import { type NodeConfig, readSecretFile } from "../config/mod.ts";
 import { logger } from "../observe/mod.ts";
 
@@ -12,7 +12,7 @@ const SECRET_BYTES = 32;
 const LOG = logger("node");
 
 /** Generates a random secret. */
-export function drawSecret(): string {
+export function generateClusterSecret(): string {
   return crypto.getRandomValues(new Uint8Array(SECRET_BYTES)).toHex();
 }
 
@@ -26,14 +26,16 @@ export function drawSecret(): string {
 export async function readOwnSecret(
   { cluster, node }: NodeConfig,
 ): Promise<string> {
-  const given = await readIfThere(join(node.dataDir, JOIN_SECRET_FILE));
+  const given = await readTextFileIfExists(
+    join(node.dataDir, JOIN_SECRET_FILE),
+  );
   if (given !== null) return given.trim();
   if (cluster.secretFile !== null) {
     return await readSecretFile(cluster.secretFile);
   }
   const path = join(node.dataDir, FILE);
-  if (await readIfThere(path) === null) {
-    await writePrivate(path, `${drawSecret()}\n`);
+  if (await readTextFileIfExists(path) === null) {
+    await writePrivateFile(path, `${generateClusterSecret()}\n`);
     LOG.info("Made the cluster's secret; nodes that join need a copy of it", {
       path,
     });
@@ -53,6 +55,6 @@ export function currentSecret(
 ): () => Uint8Array {
   const encoder = new TextEncoder();
   // No node knows this secret, so no node can join with it.
-  const none = drawSecret();
+  const none = generateClusterSecret();
   return () => encoder.encode((cluster() ?? own) || none);
 }

@@ -2,36 +2,36 @@ import { formatHostPort, systemClock } from "../../base/mod.ts";
 import { type ClusterState, currentPrimary } from "../../pg/cluster/mod.ts";
 import type { PeerStats } from "../../raft/http/mod.ts";
 import type { NodeContext, WatcherView } from "../api/mod.ts";
-import { createSettings, type Settings } from "../config/mod.ts";
-import { type Audit, logger, type LogLevel } from "../observe/mod.ts";
-import { askFounding } from "../peers/mod.ts";
+import { createGucService, type GucService } from "../config/mod.ts";
+import { type AuditLog, logger, type LogLevel } from "../observe/mod.ts";
+import { queryBootstrapState } from "../peers/mod.ts";
 import {
-  type Executor,
-  type ExtensionKeeper,
-  keepExtension,
-  startExecutor,
+  type ExtensionInstaller,
+  type SqlExecutor,
+  startExtensionInstaller,
+  startSqlExecutor,
 } from "../postgres/mod.ts";
 import {
   type BridgeContext,
   type BridgeListener,
   type BridgeUser,
-  type Link,
   type LogLine,
   MAX_CONNECTIONS,
-  type RunningHealthWatch,
+  type PeerLinkStats,
+  type RunningHealthMonitor,
   scramKeys,
   startBridge,
-  watchHealth,
+  startHealthMonitor,
 } from "../sql/mod.ts";
 import {
-  type ClusterSettings,
   encodePartOperation,
-  encodeSettings,
+  encodeRaftTiming,
   encodeSqlCommand,
-  type SettingsResult,
+  type RaftTimingResult,
+  type RaftTimingSettings,
   type SqlQueue,
 } from "../state/mod.ts";
-import { type Node, takesPart } from "./node.ts";
+import { hasJoined, type Node } from "./node.ts";
 
 /** The logging controls that the process gives to its node. */
 export interface NodeHost {
@@ -50,11 +50,11 @@ const STOP_DELAY_MS = 50;
 const LOG = logger("health");
 
 /** The dependencies of the SQL services besides the node. */
-export interface SurfaceParts {
+export interface SqlServicesOptions {
   /** The logging controls of the process. */
   readonly host: NodeHost;
   /** The audit log for calls that change state. */
-  readonly audit: Audit;
+  readonly audit: AuditLog;
   /** Lists the key watchers. */
   readonly watchers: () => readonly WatcherView[];
   /** Stops the node gracefully. */
@@ -62,10 +62,10 @@ export interface SurfaceParts {
 }
 
 /** The services behind a node's SQL interface. */
-export interface Surface {
-  readonly settings: Settings;
-  readonly keeper: ExtensionKeeper | null;
-  readonly health: RunningHealthWatch;
+export interface SqlServices {
+  readonly settings: GucService;
+  readonly installer: ExtensionInstaller | null;
+  readonly health: RunningHealthMonitor;
   /** Called after every Raft change. */
   groupChanged(): void;
   /** Starts accepting clients. */
@@ -80,27 +80,27 @@ export interface Surface {
  * @param context The context that the API and the bridge share.
  * @param parts The other dependencies.
  */
-export function createSurface(
+export function createSqlServices(
   node: Node,
   context: NodeContext,
-  { host, audit, watchers, stopNode }: SurfaceParts,
-): Surface {
+  { host, audit, watchers, stopNode }: SqlServicesOptions,
+): SqlServices {
   const { logLevel } = context;
   const settings = settingsOf(node, (level) => logLevel.configure(level));
-  const health = watchHealth({
+  const health = startHealthMonitor({
     node: context,
     clock: systemClock(),
     periodMs: () => settings.live.healthPeriodMs,
-    onLook: ({ status, warnings, errors }, isNews) => {
-      // A membership change does not show in the state that `act` compares.
-      if (takesPart(node)) settings.groupChanged();
+    onCheck: ({ status, warnings, errors }, isNews) => {
+      // A membership change does not show in the state that `notifyServices` compares.
+      if (hasJoined(node)) settings.groupChanged();
       const why = [...errors, ...warnings].join("; ");
       if (settings.live.healthVerbose || (isNews && why !== "")) {
         LOG.info(`The cluster's health is ${status}`, why ? { why } : {});
       }
     },
   });
-  const keeper = keeperOf(node);
+  const installer = installerOf(node);
   const executor = executorOf(node);
   const bridge = bridgeContextOf(node, context, {
     health,
@@ -111,13 +111,15 @@ export function createSurface(
     setDebug: (enabled) => logLevel.override(enabled ? "debug" : null),
   });
   const parts: { listener: BridgeListener | null } = { listener: null };
-  const seen: Seen = { settings: null, cluster: null, sql: null };
+  const seen: NotifiedState = { settings: null, cluster: null, sql: null };
   return {
     settings,
-    keeper,
+    installer,
     health,
     groupChanged: () => {
-      if (takesPart(node)) act(node, seen, { settings, keeper, executor });
+      if (hasJoined(node)) {
+        notifyServices(node, seen, { settings, installer, executor });
+      }
     },
     listen: async () => {
       parts.listener = await startBridge({
@@ -132,20 +134,20 @@ export function createSurface(
       health.stop();
       await parts.listener?.stop();
       await executor?.stop();
-      await keeper?.stop();
+      await installer?.stop();
       await settings.stop();
     },
   };
 }
 
 /** Notifies only the services whose state changed, because this runs for every batch of puts. */
-function act(
+function notifyServices(
   { machine }: Node,
-  seen: Seen,
-  { settings, keeper, executor }: {
-    readonly settings: Settings;
-    readonly keeper: ExtensionKeeper | null;
-    readonly executor: Executor | null;
+  seen: NotifiedState,
+  { settings, installer, executor }: {
+    readonly settings: GucService;
+    readonly installer: ExtensionInstaller | null;
+    readonly executor: SqlExecutor | null;
   },
 ): void {
   const isNews = seen.settings !== machine.settings() ||
@@ -156,38 +158,38 @@ function act(
   seen.sql = machine.sql();
   if (!isNews) return;
   settings.groupChanged();
-  keeper?.groupChanged();
+  installer?.groupChanged();
 }
 
 function settingsOf(
   node: Node,
   setLevel: (level: LogLevel) => void,
-): Settings {
+): GucService {
   const { config, raft, machine, local } = node;
-  return createSettings({
+  return createGucService({
     config,
     clock: systemClock(),
     group: () => {
-      const members = takesPart(node) ? raft.status().members : [];
+      const members = hasJoined(node) ? raft.status().members : [];
       return {
         members: members.length,
         peers: members.map(({ id, address }) => `${id}:${address}`).join(","),
-        isPrimary: reignOf(node) !== 0,
+        isPrimary: openPrimaryEpoch(node) !== 0,
       };
     },
     cluster: () => machine.settings(),
-    propose: async (change): Promise<SettingsResult> => {
-      const data = encodeSettings(change);
+    propose: async (change): Promise<RaftTimingResult> => {
+      const data = encodeRaftTiming(change);
       const { result } = await raft.proposeOperation({
         kind: "config_change",
         data: encodePartOperation({ part: "settings", once: null, data }),
       });
       return JSON.parse(new TextDecoder().decode(result));
     },
-    timesFixed: () => timesFixed(node),
+    timesFixed: () => whyTimingIsFixed(node),
     apply: (live) => {
       setLevel(live.logLevel);
-      if (!takesPart(node)) return;
+      if (!hasJoined(node)) return;
       raft.tune({
         heartbeatIntervalMs: live.heartbeatIntervalMs,
         electionTimeoutMs: live.electionTimeoutMs,
@@ -219,7 +221,7 @@ function settingsOf(
  * Why the Raft timing cannot change now, or null. In mode off, safety depends on it (R30), and nodes would not switch
  * at the same moment.
  */
-function timesFixed({ machine, raft }: Node): string | null {
+function whyTimingIsFixed({ machine, raft }: Node): string | null {
   if (machine.cluster().mode === "off") {
     return "with synchronous_mode off, failover is safe by these times: choose another mode first";
   }
@@ -229,31 +231,31 @@ function timesFixed({ machine, raft }: Node): string | null {
 }
 
 /** The epoch in which this node is the open primary; 0 while it is not. */
-function reignOf({ machine, config }: Node): number {
+function openPrimaryEpoch({ machine, config }: Node): number {
   const state = machine.cluster();
   const { phase } = state;
   const isOwn = currentPrimary(state)?.id === config.node.id;
   return phase.kind === "open" && isOwn ? phase.epoch : 0;
 }
 
-function keeperOf(node: Node): ExtensionKeeper | null {
+function installerOf(node: Node): ExtensionInstaller | null {
   const { local, config } = node;
   if (!local || !config.bridge.createExtension) return null;
-  return keepExtension({
+  return startExtensionInstaller({
     instance: local.instance,
     clock: systemClock(),
-    reignOf: () => takesPart(node) ? reignOf(node) : 0,
+    primaryEpoch: () => hasJoined(node) ? openPrimaryEpoch(node) : 0,
   });
 }
 
-function executorOf(node: Node): Executor | null {
+function executorOf(node: Node): SqlExecutor | null {
   const { local, raft, machine } = node;
   if (!local) return null;
-  return startExecutor({
+  return startSqlExecutor({
     instance: local.instance,
     clock: systemClock(),
     queue: () => machine.sql(),
-    reign: () => takesPart(node) ? reignOf(node) : 0,
+    primaryEpoch: () => hasJoined(node) ? openPrimaryEpoch(node) : 0,
     confirm: () => raft.read(() => {}),
     finish: async (index, outcome, sql) => {
       const data = encodeSqlCommand({ type: "finish", index, outcome, sql });
@@ -266,15 +268,15 @@ function executorOf(node: Node): Executor | null {
 }
 
 /** The replicated state at the last notification. */
-interface Seen {
-  settings: ClusterSettings | null;
+interface NotifiedState {
+  settings: RaftTimingSettings | null;
   cluster: ClusterState | null;
   sql: SqlQueue | null;
 }
 
-interface BridgeParts extends Omit<SurfaceParts, "audit"> {
-  readonly health: RunningHealthWatch;
-  readonly settings: Settings;
+interface BridgeParts extends Omit<SqlServicesOptions, "audit"> {
+  readonly health: RunningHealthMonitor;
+  readonly settings: GucService;
   readonly setDebug: (enabled: boolean) => void;
 }
 
@@ -297,7 +299,7 @@ function bridgeContextOf(
     watchers,
     identityAt: async (id, address) => {
       const { signal } = node.stopping;
-      return await askFounding(relay.http(), { id, address }, signal);
+      return await queryBootstrapState(relay.http(), { id, address }, signal);
     },
     stopNode: () => void setTimeout(stopNode, STOP_DELAY_MS),
     recentLogs: () => host.recentLogs(),
@@ -318,7 +320,7 @@ export async function renderMetrics(
   return metrics.registry.render();
 }
 
-function linkOf(stats: PeerStats | undefined): Link | null {
+function linkOf(stats: PeerStats | undefined): PeerLinkStats | null {
   if (!stats) return null;
   const { receivingSinceMs, ...rest } = stats;
   return { ...rest, receiving: receivingSinceMs !== null };
@@ -335,20 +337,23 @@ async function socketOf(
 }
 
 function tcpOf(
-  { config, keys }: Node,
+  { config, credentials }: Node,
 ): Parameters<typeof startBridge>[0]["tcp"] {
   const { listen } = config.bridge;
   if (!listen) return null;
-  const { tokens } = keys;
+  const { tokens } = credentials;
   const users = new Map<string, BridgeUser>();
   const take = (): void => {
     const { admin, read } = tokens.current();
     users.clear();
     if (admin) {
-      users.set("pgraft_admin", { keys: scramKeys(admin), asker: "admin" });
+      users.set("pgraft_admin", { keys: scramKeys(admin), principal: "admin" });
     }
     if (read) {
-      users.set("pgraft_monitor", { keys: scramKeys(read), asker: "monitor" });
+      users.set("pgraft_monitor", {
+        keys: scramKeys(read),
+        principal: "monitor",
+      });
     }
   };
   take();

@@ -1,8 +1,8 @@
 import type {
   EventDraft,
-  Picture,
-  PictureMember,
-  PicturePostgres,
+  ObservedMember,
+  ObservedPostgres,
+  ObservedState,
 } from "../observe/mod.ts";
 import { clusterEvents } from "./cluster_events.ts";
 
@@ -20,7 +20,10 @@ const ROLES: Readonly<Record<string, string>> = {
  * @param after The later state.
  * @returns The events, in reporting order.
  */
-export function eventsBetween(before: Picture, after: Picture): EventDraft[] {
+export function eventsBetween(
+  before: ObservedState,
+  after: ObservedState,
+): EventDraft[] {
   return [
     ...stageEvents(before, after),
     ...raftEvents(before, after),
@@ -33,8 +36,8 @@ export function eventsBetween(before: Picture, after: Picture): EventDraft[] {
 }
 
 function stageEvents(
-  before: Picture,
-  { stage, waitingFor }: Picture,
+  before: ObservedState,
+  { stage, waitingFor }: ObservedState,
 ): EventDraft[] {
   // Ignore `waitingFor`: it may change with every peer that the node contacts.
   if (before.stage === stage) return [];
@@ -45,8 +48,8 @@ function stageEvents(
 }
 
 function raftEvents(
-  { raft: was }: Picture,
-  { raft: is }: Picture,
+  { raft: was }: ObservedState,
+  { raft: is }: ObservedState,
 ): EventDraft[] {
   if (!is) return [];
   const events: EventDraft[] = [];
@@ -68,7 +71,10 @@ function raftEvents(
   return events;
 }
 
-function memberEvents(before: Picture, after: Picture): EventDraft[] {
+function memberEvents(
+  before: ObservedState,
+  after: ObservedState,
+): EventDraft[] {
   const index = after.raft?.configurationIndex ?? 0;
   if (index === 0 || index === before.raft?.configurationIndex) return [];
   const former = byId(before.members);
@@ -105,12 +111,15 @@ function memberEvents(before: Picture, after: Picture): EventDraft[] {
 }
 
 function byId(
-  members: readonly PictureMember[],
-): Map<number, PictureMember> {
+  members: readonly ObservedMember[],
+): Map<number, ObservedMember> {
   return new Map(members.map((one) => [one.id, one]));
 }
 
-function diskEvents(before: Picture, { isDiskFull }: Picture): EventDraft[] {
+function diskEvents(
+  before: ObservedState,
+  { isDiskFull }: ObservedState,
+): EventDraft[] {
   if (before.isDiskFull === isDiskFull) return [];
   const text = isDiskFull
     ? "This node's disk is full: writes wait until there is space"
@@ -118,7 +127,10 @@ function diskEvents(before: Picture, { isDiskFull }: Picture): EventDraft[] {
   return [{ kind: "disk", text, fields: { full: isDiskFull } }];
 }
 
-function settingsEvents(before: Picture, { settings }: Picture): EventDraft[] {
+function settingsEvents(
+  before: ObservedState,
+  { settings }: ObservedState,
+): EventDraft[] {
   const { heartbeatIntervalMs, electionTimeoutMs } = settings;
   const isSame = before.settings.heartbeatIntervalMs === heartbeatIntervalMs &&
     before.settings.electionTimeoutMs === electionTimeoutMs;
@@ -134,7 +146,10 @@ function settingsEvents(before: Picture, { settings }: Picture): EventDraft[] {
   }];
 }
 
-function postgresEvents(before: Picture, after: Picture): EventDraft[] {
+function postgresEvents(
+  before: ObservedState,
+  after: ObservedState,
+): EventDraft[] {
   return [...after.postgres].flatMap(([id, now]) => {
     const former = before.postgres.get(id);
     if (former && isSamePostgres(former, now)) return [];
@@ -151,8 +166,8 @@ function postgresEvents(before: Picture, after: Picture): EventDraft[] {
 
 /** Whether two observations are equal. Problem texts that differ only in numbers count as equal. */
 export function isSamePostgres(
-  one: PicturePostgres,
-  other: PicturePostgres,
+  one: ObservedPostgres,
+  other: ObservedPostgres,
 ): boolean {
   return one.role === other.role && one.state === other.state &&
     (one.trouble === other.trouble ||

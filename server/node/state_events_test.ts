@@ -7,10 +7,10 @@ import {
   type HistoryRecord,
   NEW_MEMBER,
 } from "../../pg/cluster/mod.ts";
-import type { Picture } from "../observe/mod.ts";
+import type { ObservedState } from "../observe/mod.ts";
 import { eventsBetween } from "./state_events.ts";
 
-const BEFORE: Picture = {
+const BEFORE: ObservedState = {
   stage: "running",
   waitingFor: null,
   raft: {
@@ -68,11 +68,13 @@ const RECORD: HistoryRecord = {
   givenUp: [],
 };
 
-function raft(change: Partial<Picture["raft"] & object>): Partial<Picture> {
+function raft(
+  change: Partial<ObservedState["raft"] & object>,
+): Partial<ObservedState> {
   return BEFORE.raft ? { raft: { ...BEFORE.raft, ...change } } : {};
 }
 
-function cluster(change: Partial<ClusterState>): Partial<Picture> {
+function cluster(change: Partial<ClusterState>): Partial<ObservedState> {
   return { cluster: { ...EMPTY_STATE, ...change } };
 }
 
@@ -83,8 +85,8 @@ function members(...all: DataMember[]): Partial<ClusterState> {
 interface Case {
   readonly name: string;
   /** @default {{}} */
-  readonly from?: Partial<Picture>;
-  readonly to: Partial<Picture>;
+  readonly from?: Partial<ObservedState>;
+  readonly to: Partial<ObservedState>;
   readonly want: readonly string[];
 }
 

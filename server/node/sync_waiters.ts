@@ -2,9 +2,9 @@ import type { Clock } from "../../base/mod.ts";
 import type { LocalPostgres } from "../postgres/mod.ts";
 
 /** The timeout of the query for waiting backends. */
-const LOOK_TIMEOUT_MS = 500;
+const QUERY_TIMEOUT_MS = 500;
 /** The minimum interval between queries. Router clients can trigger any number of requests, so these share a query. */
-const LOOK_EVERY_MS = 20;
+const QUERY_INTERVAL_MS = 20;
 
 /** Finds the pids of the local backends that wait for synchronous replication. */
 export type FindSyncWaiters = () => Promise<ReadonlySet<number>>;
@@ -16,7 +16,7 @@ export type FindSyncWaiters = () => Promise<ReadonlySet<number>>;
  * @param local This node's PostgreSQL; null where it has none.
  * @param clock The time source.
  */
-export function createSyncWaiters(
+export function createSyncWaiterLookup(
   local: LocalPostgres | null,
   clock: Clock,
 ): FindSyncWaiters {
@@ -28,13 +28,13 @@ export function createSyncWaiters(
     former: Promise<unknown>,
   ): Promise<ReadonlySet<number>> {
     await former;
-    const pauseMs = lookedMs + LOOK_EVERY_MS - clock.nowMs();
+    const pauseMs = lookedMs + QUERY_INTERVAL_MS - clock.nowMs();
     if (pauseMs > 0) {
       await new Promise<void>((resolve) => clock.after(pauseMs, resolve));
     }
     next = null;
     lookedMs = clock.nowMs();
-    return await look(local);
+    return await querySyncWaiters(local);
   }
 
   return () => {
@@ -45,14 +45,14 @@ export function createSyncWaiters(
   };
 }
 
-async function look(
+async function querySyncWaiters(
   local: LocalPostgres | null,
 ): Promise<ReadonlySet<number>> {
   if (!local) return new Set();
   const rows = await local.instance.query<{ pid: number }>(
     "select pid from pg_catalog.pg_stat_activity where wait_event = 'SyncRep'",
     [],
-    { timeoutMs: LOOK_TIMEOUT_MS, connection: "waits" },
+    { timeoutMs: QUERY_TIMEOUT_MS, connection: "waits" },
   );
   return new Set(rows.map(({ pid }) => pid));
 }

@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import type { LocalPostgres } from "../postgres/mod.ts";
-import { createSyncWaiters } from "./sync_waiters.ts";
+import { createSyncWaiterLookup } from "./sync_waiters.ts";
 
 Deno.test("one look answers all who asked before it began, and the next one comes after a pause", async () => {
   const looks: number[] = [];
@@ -16,14 +16,17 @@ Deno.test("one look answers all who asked before it began, and the next one come
       return Promise.resolve([{ pid: looks.length }]);
     },
   };
-  const find = createSyncWaiters({ instance } as unknown as LocalPostgres, {
-    nowMs: () => nowMs,
-    after: (ms, run) => {
-      nowMs += ms;
-      queueMicrotask(run);
-      return { cancel: () => {} };
+  const find = createSyncWaiterLookup(
+    { instance } as unknown as LocalPostgres,
+    {
+      nowMs: () => nowMs,
+      after: (ms, run) => {
+        nowMs += ms;
+        queueMicrotask(run);
+        return { cancel: () => {} };
+      },
     },
-  });
+  );
   const first = await Promise.all(Array.from({ length: 1000 }, () => find()));
   assertEquals(new Set(first.flatMap((waiters) => [...waiters])), new Set([1]));
   assertEquals([...await find()], [2]);
@@ -32,5 +35,5 @@ Deno.test("one look answers all who asked before it began, and the next one come
 
 Deno.test("nobody waits on a node without PostgreSQL", async () => {
   const clock = { nowMs: () => 0, after: () => ({ cancel: () => {} }) };
-  assertEquals(await createSyncWaiters(null, clock)(), new Set());
+  assertEquals(await createSyncWaiterLookup(null, clock)(), new Set());
 });

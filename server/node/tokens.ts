@@ -2,20 +2,20 @@ import type { Buffer } from "node:buffer";
 import { createHash, timingSafeEqual } from "node:crypto";
 import { type Clock, formatHostPort } from "../../base/mod.ts";
 import { type NodeConfig, readSecretFile } from "../config/mod.ts";
-import { type AccessRules, keepFresh, type Renewal } from "../http/mod.ts";
+import { type AccessRules, type FileWatcher, watchFiles } from "../http/mod.ts";
 import { logger } from "../observe/mod.ts";
-import type { Identity } from "../request/mod.ts";
+import type { CallerIdentity } from "../request/mod.ts";
 import { findToken, type TokenTable } from "../state/mod.ts";
 
 /** The API tokens from the node's files; null if not configured. */
-export interface Tokens {
+export interface FileTokens {
   readonly admin: string | null;
   readonly read: string | null;
 }
 
 /** A node's tokens, reloaded when their files change. */
-export interface TokenKeeper {
-  current(): Tokens;
+export interface FileTokenStore {
+  current(): FileTokens;
   /** Calls `listener` after every change. Returns a function that unsubscribes. */
   onChange(listener: () => void): () => void;
   stop(): Promise<void>;
@@ -33,25 +33,27 @@ const LOG = logger("api");
 export async function openTokens(
   { api }: NodeConfig,
   clock: Clock,
-): Promise<TokenKeeper> {
-  const read = async (): Promise<Tokens> => ({
+): Promise<FileTokenStore> {
+  const read = async (): Promise<FileTokens> => ({
     admin: await readIfNamed(api.tokenFile),
     read: await readIfNamed(api.readTokenFile),
   });
   const listeners = new Set<() => void>();
   let tokens = await read();
-  const renewal: Renewal | null = api.tokenFile === null ? null : keepFresh({
-    clock,
-    initial: tokens,
-    read,
-    isSame: (a, b) => a.admin === b.admin && a.read === b.read,
-    take: (found) => {
-      tokens = found;
-      for (const listener of listeners) listener();
-      LOG.info("New tokens are in use; the old ones are no longer accepted");
-    },
-    failed: (why) => LOG.error(`${why}; the tokens read before stay in use`),
-  });
+  const renewal: FileWatcher | null = api.tokenFile === null
+    ? null
+    : watchFiles({
+      clock,
+      initial: tokens,
+      read,
+      isSame: (a, b) => a.admin === b.admin && a.read === b.read,
+      take: (found) => {
+        tokens = found;
+        for (const listener of listeners) listener();
+        LOG.info("New tokens are in use; the old ones are no longer accepted");
+      },
+      failed: (why) => LOG.error(`${why}; the tokens read before stay in use`),
+    });
   return {
     current: () => tokens,
     onChange: (listener) => {
@@ -72,12 +74,12 @@ async function readIfNamed(path: string | null): Promise<string | null> {
  * Builds the rules that authenticate API clients over TCP.
  *
  * @param config The node's configuration.
- * @param keeper The tokens from the node's files.
+ * @param store The tokens from the node's files.
  * @param named The cluster's tokens, as this node knows them.
  */
 export function accessRules(
   { api: { listen, advertise, socket, trustLoopback } }: NodeConfig,
-  keeper: TokenKeeper,
+  store: FileTokenStore,
   named: () => TokenTable,
 ): AccessRules {
   const names = ["localhost", "127.0.0.1", "[::1]"];
@@ -86,8 +88,8 @@ export function accessRules(
     formatHostPort(listen),
     formatHostPort(advertise),
   ]);
-  let known = digestsOf(keeper.current());
-  keeper.onChange(() => known = digestsOf(keeper.current()));
+  let known = digestsOf(store.current());
+  store.onChange(() => known = digestsOf(store.current()));
   return {
     identify: (token) => {
       const asked = digest(token);
@@ -106,10 +108,10 @@ export function accessRules(
 /** A valid token and the identity of its holder. */
 interface KnownToken {
   readonly digest: Uint8Array;
-  readonly identity: Identity;
+  readonly identity: CallerIdentity;
 }
 
-function digestsOf({ admin, read }: Tokens): KnownToken[] {
+function digestsOf({ admin, read }: FileTokens): KnownToken[] {
   const rows = [
     ["token_file", admin, "administer"],
     ["read_token_file", read, "read"],
@@ -126,8 +128,8 @@ function digestsOf({ admin, read }: Tokens): KnownToken[] {
 function identify(
   known: readonly KnownToken[],
   asked: Uint8Array,
-): Identity | null {
-  let found: Identity | null = null;
+): CallerIdentity | null {
+  let found: CallerIdentity | null = null;
   for (const { digest, identity } of known) {
     if (timingSafeEqual(asked, digest)) found ??= identity;
   }

@@ -11,14 +11,14 @@ export interface ActivityCounts {
 }
 
 /** Cumulative counts of a node's Raft traffic. */
-export interface Traffic {
+export interface RaftTrafficCounts {
   readonly messagesReceived: number;
   readonly heartbeatsSent: number;
   readonly electionsStarted: number;
 }
 
 /** Counts client requests over HTTP and SQL. */
-export interface Activity {
+export interface ActivityRecorder {
   /** A request has ended. */
   ended(isGood: boolean): void;
   /** An entry of the log is proposed. */
@@ -37,16 +37,18 @@ export interface Activity {
  *
  * @example Usage
  * ```ts
- * import { createActivity } from "./activity.ts";
+ * import { createActivityRecorder } from "./activity.ts";
  *
  * const traffic = { messagesReceived: 1, heartbeatsSent: 2, electionsStarted: 3 };
- * const activity = createActivity(() => traffic);
+ * const activity = createActivityRecorder(() => traffic);
  * activity.ended(false);
  * activity.reset();
  * if (activity.counts().heartbeats !== 0) throw new Error("They are counted from the reset on");
  * ```
  */
-export function createActivity(traffic: () => Traffic): Activity {
+export function createActivityRecorder(
+  traffic: () => RaftTrafficCounts,
+): ActivityRecorder {
   const zero = {
     requests: 0,
     failed: 0,

@@ -1,5 +1,5 @@
-import type { Caller } from "../request/mod.ts";
-import { summaryOf } from "./audit_summary.ts";
+import type { AuditCaller } from "../request/mod.ts";
+import { summarizeRequest } from "./audit_summary.ts";
 import { logger } from "./logger.ts";
 
 /**
@@ -14,7 +14,7 @@ export type AuditKind = "control" | "data";
 /** A completed mutating call. */
 export interface AuditedCall {
   readonly kind: AuditKind;
-  readonly caller: Caller;
+  readonly caller: AuditCaller;
   /** The client's address, or a socket path. */
   readonly from: string;
   /** The method and path, or the name of an SQL function. */
@@ -33,14 +33,14 @@ export interface AuditedCall {
 }
 
 /** Logs mutating calls. */
-export interface Audit {
+export interface AuditLog {
   /** Whether authorized calls of a kind are logged. Denied calls are logged unless the mode is "off". */
-  wants(kind: AuditKind): boolean;
-  tell(call: AuditedCall): void;
+  isEnabled(kind: AuditKind): boolean;
+  record(call: AuditedCall): void;
 }
 
 /** The outcomes that mean access was denied. */
-const TURNED_AWAY: ReadonlySet<string> = new Set([
+const DENIED_OUTCOMES: ReadonlySet<string> = new Set([
   "unauthorized",
   "forbidden",
   "unsupported_media_type",
@@ -81,23 +81,23 @@ function createLimit(nowMs: () => number): () => number | null {
  * @param mode Which calls are logged.
  * @param nowMs The time.
  */
-export function createAudit(
+export function createAuditLog(
   mode: AuditMode,
   nowMs: () => number = () => performance.now(),
-): Audit {
+): AuditLog {
   const limit = createLimit(nowMs);
-  const wants = (kind: AuditKind): boolean =>
+  const isEnabled = (kind: AuditKind): boolean =>
     mode === "all" || (mode === "control" && kind === "control");
   return {
-    wants,
-    tell(entry): void {
-      const isRefused = TURNED_AWAY.has(entry.outcome);
-      if (mode === "off" || !(wants(entry.kind) || isRefused)) return;
+    isEnabled,
+    record(entry): void {
+      const isRefused = DENIED_OUTCOMES.has(entry.outcome);
+      if (mode === "off" || !(isEnabled(entry.kind) || isRefused)) return;
       const { caller, from, call, outcome, tookMs, requestId = null } = entry;
       const isAnonymous = caller === "nobody";
       const notLogged = isAnonymous ? limit() : 0;
       if (notLogged === null) return;
-      const request = summaryOf(entry.request);
+      const request = summarizeRequest(entry.request);
       LOG[isRefused ? "warning" : "info"]("A changing call was answered", {
         caller,
         from,

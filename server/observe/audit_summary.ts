@@ -1,5 +1,5 @@
 /** Fields whose values describe a call and are not secret. */
-const SHOWN: ReadonlySet<string> = new Set([
+const SAFE_FIELDS: ReadonlySet<string> = new Set([
   "mode",
   "name",
   "right",
@@ -31,13 +31,13 @@ const MAX_FIELDS = 32;
  *
  * @example Usage
  * ```ts
- * import { summaryOf } from "./audit_summary.ts";
+ * import { summarizeRequest } from "./audit_summary.ts";
  *
- * const said = summaryOf('{"target":2,"parameters":{"primary_conninfo":"password=x"},"comment":"y"}');
+ * const said = summarizeRequest('{"target":2,"parameters":{"primary_conninfo":"password=x"},"comment":"y"}');
  * if (said !== "target=2 parameters=(primary_conninfo) comment") throw new Error(`It says ${said}`);
  * ```
  */
-export function summaryOf(request: unknown): string | null {
+export function summarizeRequest(request: unknown): string | null {
   const fields = typeof request === "string" ? parsed(request) : request;
   if (typeof fields !== "object" || fields === null) return null;
   const entries = Object.entries(fields);
@@ -63,7 +63,9 @@ function fieldText(name: string, value: unknown): string {
     case "boolean":
       return `${shown}=${value}`;
     case "string":
-      return SHOWN.has(name) ? `${shown}=${value.slice(0, MAX_TEXT)}` : shown;
+      return SAFE_FIELDS.has(name)
+        ? `${shown}=${value.slice(0, MAX_TEXT)}`
+        : shown;
     case "object": {
       if (value === null) return `${shown}=null`;
       if (Array.isArray(value)) return `${shown}[${value.length}]`;

@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
-import { type AuditedCall, type AuditMode, createAudit } from "./audit.ts";
-import { summaryOf } from "./audit_summary.ts";
+import { type AuditedCall, type AuditMode, createAuditLog } from "./audit.ts";
+import { summarizeRequest } from "./audit_summary.ts";
 import { configureLogging } from "./configure_logging.ts";
 
 const CALL: AuditedCall = {
@@ -33,10 +33,10 @@ async function linesOf(
     },
   });
   let nowMs = 0;
-  const audit = createAudit(mode, () => nowMs);
+  const audit = createAuditLog(mode, () => nowMs);
   for (const call of calls) {
     nowMs += call.tookMs ?? 0;
-    audit.tell({ ...CALL, ...call });
+    audit.record({ ...CALL, ...call });
   }
   await logging.dispose();
   const text = written.map((one) => new TextDecoder().decode(one)).join("");
@@ -94,8 +94,8 @@ const SUMMARIES: [unknown, string | null][] = [
 
 for (const [request, want] of SUMMARIES) {
   const shown = JSON.stringify(request).slice(0, 60);
-  Deno.test(`summaryOf() says of ${shown} no more than may be read`, () => {
-    assertEquals(summaryOf(request), want);
+  Deno.test(`summarizeRequest() says of ${shown} no more than may be read`, () => {
+    assertEquals(summarizeRequest(request), want);
   });
 }
 

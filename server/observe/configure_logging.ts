@@ -8,14 +8,14 @@ import { type Clock, systemClock } from "../../base/mod.ts";
 import {
   createLineWriter,
   type LineWriter,
-  type LogOutput,
+  type LogDestination,
 } from "./line_writer.ts";
 import {
-  bodyText,
-  categoryText,
   createJsonFormatter,
   createTextFormatter,
-  type Formatter,
+  formatLogBody,
+  formatLogCategory,
+  type LogFormatter,
   type LoggingNode,
 } from "./log_format.ts";
 import { type LogLevel, ROOT_CATEGORY } from "./logger.ts";
@@ -33,7 +33,7 @@ export interface LoggingOptions {
    *
    * @default {Deno.stderr}
    */
-  readonly output?: LogOutput;
+  readonly output?: LogDestination;
   /**
    * Where time comes from.
    *
@@ -43,7 +43,7 @@ export interface LoggingOptions {
 }
 
 /** An event that was logged, as text. */
-export interface RecentEvent {
+export interface RecentLogEvent {
   readonly atMs: number;
   readonly level: string;
   /** The logger's category. */
@@ -58,7 +58,7 @@ const MAX_RECENT = 1000;
 /** A process's log. */
 export interface Logging {
   /** The last events, oldest first. */
-  recent(): readonly RecentEvent[];
+  recent(): readonly RecentLogEvent[];
   /** Changes the log level. */
   setLevel(level: LogLevel): void;
   /**
@@ -69,7 +69,10 @@ export interface Logging {
   dispose(): Promise<void>;
 }
 
-function createWriter(options: LoggingOptions, format: Formatter): LineWriter {
+function createWriter(
+  options: LoggingOptions,
+  format: LogFormatter,
+): LineWriter {
   return createLineWriter({
     output: options.output ?? Deno.stderr,
     clock: options.clock ?? systemClock(),
@@ -85,12 +88,12 @@ function createWriter(options: LoggingOptions, format: Formatter): LineWriter {
   });
 }
 
-function recentOf(record: LogRecord): RecentEvent {
+function recentOf(record: LogRecord): RecentLogEvent {
   return {
     atMs: record.timestamp,
     level: record.level,
-    source: categoryText(record),
-    message: bodyText(record),
+    source: formatLogCategory(record),
+    message: formatLogBody(record),
   };
 }
 
@@ -123,7 +126,7 @@ export function configureLogging(options: LoggingOptions): Logging {
     ? createJsonFormatter(options.node)
     : createTextFormatter(options.node);
   const writer = createWriter(options, format);
-  const recent: RecentEvent[] = [];
+  const recent: RecentLogEvent[] = [];
   const configureAt = (level: LogLevel): void =>
     configureSync({
       reset: true,

@@ -1,14 +1,17 @@
 import type { DriverObserver } from "../../raft/mod.ts";
-import { DISK_SECONDS, LATENCY_SECONDS } from "./histogram_buckets.ts";
-import type { Registry } from "./metric_registry.ts";
+import {
+  DISK_BUCKETS_SECONDS,
+  LATENCY_BUCKETS_SECONDS,
+} from "./histogram_buckets.ts";
+import type { MetricRegistry } from "./metric_registry.ts";
 
 function defineWork(
-  registry: Registry,
+  registry: MetricRegistry,
 ): Pick<Required<DriverObserver>, "persisted" | "applied" | "committed"> {
   const persist = registry.histogram({
     name: "pgraft_persist_duration_seconds",
     help: "Time to write a batch to disk",
-    bounds: DISK_SECONDS,
+    bounds: DISK_BUCKETS_SECONDS,
   });
   const persisted = registry.counter({
     name: "pgraft_persisted_entries_total",
@@ -25,7 +28,7 @@ function defineWork(
   const commit = registry.histogram({
     name: "pgraft_commit_duration_seconds",
     help: "Time from a proposal of this node until it was applied here",
-    bounds: LATENCY_SECONDS,
+    bounds: LATENCY_BUCKETS_SECONDS,
   });
   return {
     persisted: (entries, tookMs) => {
@@ -41,7 +44,7 @@ function defineWork(
 }
 
 function defineSnapshots(
-  registry: Registry,
+  registry: MetricRegistry,
 ): Pick<Required<DriverObserver>, "snapshotTaken" | "snapshotInstalled"> {
   const taken = registry.counter({
     name: "pgraft_snapshots_taken_total",
@@ -78,6 +81,6 @@ function defineSnapshots(
  * @param registry The registry.
  * @returns The observer to hand to the driver.
  */
-export function defineDriverMetrics(registry: Registry): DriverObserver {
+export function defineDriverMetrics(registry: MetricRegistry): DriverObserver {
   return { ...defineWork(registry), ...defineSnapshots(registry) };
 }

@@ -66,11 +66,11 @@ export interface NodeEvent extends EventDraft {
 }
 
 /** The last events of a node. */
-export interface Journal {
+export interface EventJournal {
   /** A random id that distinguishes the journals of two starts of a node. */
   readonly boot: string;
   /** Adds an event. */
-  tell(event: EventDraft): void;
+  record(event: EventDraft): void;
   /** The newest sequence number; 0 before the first event. */
   last(): number;
   /** The oldest retained sequence number; `last() + 1` if the journal is empty. */
@@ -86,14 +86,14 @@ export interface Journal {
  *
  * @param wallMs Unix time in milliseconds, used only for the events' timestamps.
  */
-export function createJournal(wallMs: () => number): Journal {
+export function createEventJournal(wallMs: () => number): EventJournal {
   const events: NodeEvent[] = [];
   const listeners = new Set<() => void>();
   let last = 0;
   const oldest = (): number => last - events.length + 1;
   return {
     boot: crypto.getRandomValues(new Uint8Array(4)).toHex(),
-    tell: (event) => {
+    record: (event) => {
       last += 1;
       events.push({ ...event, sequence: last, atMs: wallMs() });
       if (events.length > MAX_EVENTS) events.shift();

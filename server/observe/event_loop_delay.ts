@@ -1,4 +1,4 @@
-import { type Clock, delayToBeat, type Timer } from "../../base/mod.ts";
+import { type Clock, delayToNextTick, type Timer } from "../../base/mod.ts";
 
 /** The interval between samples of the event loop delay: long enough to cost an idle node nothing. */
 export const SAMPLE_INTERVAL_MS = 500;
@@ -23,7 +23,7 @@ export function sampleEventLoop(
 
   function arm(): Timer {
     const nowMs = clock.nowMs();
-    const delayMs = delayToBeat(nowMs, SAMPLE_INTERVAL_MS);
+    const delayMs = delayToNextTick(nowMs, SAMPLE_INTERVAL_MS);
     const dueMs = nowMs + delayMs;
     return clock.after(delayMs, () => {
       // A timer may run a fraction of a millisecond early.

@@ -1,5 +1,5 @@
 /** Upper bounds for requests and commits, which take from a fraction of a millisecond to a timeout. */
-export const LATENCY_SECONDS: readonly number[] = [
+export const LATENCY_BUCKETS_SECONDS: readonly number[] = [
   0.0005,
   0.001,
   0.002,
@@ -17,7 +17,7 @@ export const LATENCY_SECONDS: readonly number[] = [
 ];
 
 /** Upper bounds for one write to disk: below a millisecond with a cache, seconds when it hangs. */
-export const DISK_SECONDS: readonly number[] = [
+export const DISK_BUCKETS_SECONDS: readonly number[] = [
   0.00025,
   0.0005,
   0.001,
@@ -36,7 +36,7 @@ export const DISK_SECONDS: readonly number[] = [
 ];
 
 /** Upper bounds for the event loop delay. A snapshot may block the loop for at most 20 ms. */
-export const DELAY_SECONDS: readonly number[] = [
+export const DELAY_BUCKETS_SECONDS: readonly number[] = [
   0.001,
   0.002,
   0.005,

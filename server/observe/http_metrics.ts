@@ -1,5 +1,9 @@
-import { LATENCY_SECONDS } from "./histogram_buckets.ts";
-import { type Family, OTHER, type Registry } from "./metric_registry.ts";
+import { LATENCY_BUCKETS_SECONDS } from "./histogram_buckets.ts";
+import {
+  type MetricFamily,
+  type MetricRegistry,
+  OTHER_LABEL,
+} from "./metric_registry.ts";
 import type { Counter } from "./metric_series.ts";
 
 /** The methods that get their own label value. A client can send any method, so the set must be bounded. */
@@ -40,7 +44,7 @@ export interface HttpRecorder {
   route(pattern: string): RouteRecorder;
 }
 
-type Requests = Family<"route" | "method" | "status", Counter>;
+type Requests = MetricFamily<"route" | "method" | "status", Counter>;
 
 /** Caches the counters by method and status class, so that a lookup allocates nothing. */
 function createFinder(
@@ -50,7 +54,7 @@ function createFinder(
   const known = new Map<string, Counter[]>();
 
   function countersOf(method: string): Counter[] {
-    const name = METHODS.has(method) ? method : OTHER;
+    const name = METHODS.has(method) ? method : OTHER_LABEL;
     const found = known.get(name);
     if (found !== undefined) return found;
     const made: Counter[] = [];
@@ -63,8 +67,8 @@ function createFinder(
     const counters = countersOf(method);
     return counters[at] ??= requests.with({
       route,
-      method: METHODS.has(method) ? method : OTHER,
-      status: STATUS_CLASSES[at] ?? OTHER,
+      method: METHODS.has(method) ? method : OTHER_LABEL,
+      status: STATUS_CLASSES[at] ?? OTHER_LABEL,
     });
   };
 }
@@ -75,7 +79,7 @@ function createFinder(
  * @param registry The registry.
  * @returns The request recorder.
  */
-export function defineHttpMetrics(registry: Registry): HttpRecorder {
+export function defineHttpMetrics(registry: MetricRegistry): HttpRecorder {
   const requests = registry.counters({
     name: "pgraft_http_requests_total",
     help: "HTTP requests by route, method and class of status",
@@ -85,7 +89,7 @@ export function defineHttpMetrics(registry: Registry): HttpRecorder {
     name: "pgraft_http_request_duration_seconds",
     help: "Time until a response was handed over, by route",
     labels: ["route"],
-    bounds: LATENCY_SECONDS,
+    bounds: LATENCY_BUCKETS_SECONDS,
   });
   const inFlight = registry.gauge({
     name: "pgraft_http_requests_in_flight",

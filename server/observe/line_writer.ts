@@ -8,7 +8,7 @@ export const MAX_BATCH_CHARS = 64 * 1024;
 export const FLUSH_TIMEOUT_MS = 2000;
 
 /** Where lines go, such as `Deno.stderr`. */
-export interface LogOutput {
+export interface LogDestination {
   /** Writes some of the bytes without blocking the event loop. */
   write(bytes: Uint8Array): Promise<number>;
   /** Writes some of the bytes synchronously. */
@@ -31,7 +31,7 @@ export interface LineWriter {
 /** The options of {@linkcode createLineWriter}. */
 export interface LineWriterOptions {
   /** Where the lines go. */
-  readonly output: LogOutput;
+  readonly output: LogDestination;
   /** Where time comes from. */
   readonly clock: Clock;
   /** Formats the line that reports dropped lines. */
@@ -85,14 +85,17 @@ function advance(at: number, count: number): number {
   return at + count;
 }
 
-async function writeAll(output: LogOutput, bytes: Uint8Array): Promise<void> {
+async function writeAll(
+  output: LogDestination,
+  bytes: Uint8Array,
+): Promise<void> {
   let at = 0;
   while (at < bytes.length) {
     at = advance(at, await output.write(bytes.subarray(at)));
   }
 }
 
-function writeAllSync(output: LogOutput, bytes: Uint8Array): void {
+function writeAllSync(output: LogDestination, bytes: Uint8Array): void {
   let at = 0;
   while (at < bytes.length) {
     at = advance(at, output.writeSync(bytes.subarray(at)));

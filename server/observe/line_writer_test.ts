@@ -4,12 +4,12 @@ import {
   createLineWriter,
   FLUSH_TIMEOUT_MS,
   type LineWriter,
-  type LogOutput,
+  type LogDestination,
   MAX_QUEUED_CHARS,
 } from "./line_writer.ts";
 
 /** An output whose reads are up to the test. */
-interface ManualOutput extends LogOutput {
+interface ManualOutput extends LogDestination {
   /** What has been written. */
   text(): string;
   /** The write that is under way takes this many bytes at most, or all. */

@@ -1,8 +1,8 @@
 import { messageOf } from "../../base/mod.ts";
-import type { LogOutput } from "./line_writer.ts";
+import type { LogDestination } from "./line_writer.ts";
 
 /** A log file that can be rotated, by renaming or by truncating it. */
-export interface LogFile extends LogOutput, Disposable {
+export interface LogFile extends LogDestination, Disposable {
   /** Opens the path again. If that fails, lines keep going to the previous file. */
   reopen(): Promise<void>;
 }

@@ -1,5 +1,9 @@
 import type { LogRecord } from "@logtape/logtape";
-import { type Plain, plainFields, plainText } from "./log_values.ts";
+import {
+  type LogValue,
+  sanitizeLogFields,
+  sanitizeLogText,
+} from "./log_values.ts";
 
 /** The node that writes the log. */
 export interface LoggingNode {
@@ -8,10 +12,10 @@ export interface LoggingNode {
 }
 
 /** Formats an event as one line, without the newline. */
-export type Formatter = (record: LogRecord) => string;
+export type LogFormatter = (record: LogRecord) => string;
 
 /** Control, invisible and bidirectional characters, line and paragraph separators, and lone surrogates. */
-const UNSEEN = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}\p{Cs}]/gu;
+const UNPRINTABLE = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}\p{Cs}]/gu;
 
 const SHORT_ESCAPES: ReadonlyMap<string, string> = new Map([
   ["\n", "\\n"],
@@ -37,9 +41,9 @@ function escapeUnit(unit: string): string {
 }
 
 /** Keeps an event on one line, and neutralizes terminal escape sequences. */
-function escapeUnseen(text: string): string {
+function escapeUnprintable(text: string): string {
   return text.replace(
-    UNSEEN,
+    UNPRINTABLE,
     (one) => SHORT_ESCAPES.get(one) ?? one.split("").map(escapeUnit).join(""),
   );
 }
@@ -51,7 +55,7 @@ function messageText({ rawMessage, message }: LogRecord): string {
 }
 
 /** The category without the `pgraft` prefix. */
-export function categoryText({ category }: LogRecord): string {
+export function formatLogCategory({ category }: LogRecord): string {
   return (category[0] === "pgraft" ? category.slice(1) : category).join(".");
 }
 
@@ -59,12 +63,14 @@ function hasStacks({ level }: LogRecord): boolean {
   return level === "error" || level === "fatal";
 }
 
-function textValue(value: Plain): string {
-  if (typeof value !== "string") return escapeUnseen(JSON.stringify(value));
-  const escaped = escapeUnseen(value);
+function textValue(value: LogValue): string {
+  if (typeof value !== "string") {
+    return escapeUnprintable(JSON.stringify(value));
+  }
+  const escaped = escapeUnprintable(value);
   return escaped === value && BARE.test(value)
     ? value
-    : escapeUnseen(JSON.stringify(value));
+    : escapeUnprintable(JSON.stringify(value));
 }
 
 /**
@@ -73,13 +79,13 @@ function textValue(value: Plain): string {
  * @param node The node that writes.
  * @returns The formatter.
  */
-export function createTextFormatter(node: LoggingNode): Formatter {
-  const name = escapeUnseen(node.name);
+export function createTextFormatter(node: LoggingNode): LogFormatter {
+  const name = escapeUnprintable(node.name);
   return (record) => {
     const time = new Date(record.timestamp).toISOString();
     const level = record.level.toUpperCase().padEnd(7);
-    const category = escapeUnseen(categoryText(record));
-    return `${time} ${level} ${name} ${category}: ${bodyText(record)}`;
+    const category = escapeUnprintable(formatLogCategory(record));
+    return `${time} ${level} ${name} ${category}: ${formatLogBody(record)}`;
   };
 }
 
@@ -89,11 +95,15 @@ export function createTextFormatter(node: LoggingNode): Formatter {
  * @param record The event.
  * @returns The text, on one line and without secrets.
  */
-export function bodyText(record: LogRecord): string {
+export function formatLogBody(record: LogRecord): string {
   const stacks = hasStacks(record);
-  const fields = plainFields(record.properties, { errors: "text", stacks })
+  const fields = sanitizeLogFields(record.properties, {
+    errors: "text",
+    stacks,
+  })
     .map(([key, value]) => ` ${textValue(key)}=${textValue(value)}`);
-  return escapeUnseen(plainText(messageText(record))) + fields.join("");
+  return escapeUnprintable(sanitizeLogText(messageText(record))) +
+    fields.join("");
 }
 
 /**
@@ -102,20 +112,23 @@ export function bodyText(record: LogRecord): string {
  * @param node The node that writes.
  * @returns The formatter.
  */
-export function createJsonFormatter(node: LoggingNode): Formatter {
+export function createJsonFormatter(node: LoggingNode): LogFormatter {
   return (record) => {
     const stacks = hasStacks(record);
-    const fields = plainFields(record.properties, { errors: "object", stacks })
+    const fields = sanitizeLogFields(record.properties, {
+      errors: "object",
+      stacks,
+    })
       .map(([key, value]) => [RESERVED.has(key) ? `${key}_` : key, value]);
     const line = {
       time: new Date(record.timestamp).toISOString(),
       level: record.level,
       node: node.id,
       node_name: node.name,
-      category: categoryText(record),
-      message: plainText(messageText(record)),
+      category: formatLogCategory(record),
+      message: sanitizeLogText(messageText(record)),
       ...Object.fromEntries(fields),
     };
-    return escapeUnseen(JSON.stringify(line));
+    return escapeUnprintable(JSON.stringify(line));
   };
 }

@@ -1,7 +1,7 @@
 import type { LogLevel } from "./logger.ts";
 
 /** The log level of a process: the configured one, unless it is temporarily overridden. */
-export interface LevelControl {
+export interface LogLevelControl {
   /** The level in force. */
   current(): LogLevel;
   /** The level of the configuration. */
@@ -21,9 +21,9 @@ export interface LevelControl {
  *
  * @example Usage
  * ```ts
- * import { createLevelControl } from "./log_level.ts";
+ * import { createLogLevelControl } from "./log_level.ts";
  *
- * const control = createLevelControl("info", () => {});
+ * const control = createLogLevelControl("info", () => {});
  * control.override("debug");
  * control.configure("warning");
  * if (control.current() !== "debug") throw new Error("It stays until it is taken back");
@@ -31,10 +31,10 @@ export interface LevelControl {
  * if (control.current() !== "warning") throw new Error("The configuration counts again");
  * ```
  */
-export function createLevelControl(
+export function createLogLevelControl(
   first: LogLevel,
   apply: (level: LogLevel) => void,
-): LevelControl {
+): LogLevelControl {
   let configured = first;
   let wanted: LogLevel | null = null;
   let applied = first;

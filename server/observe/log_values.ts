@@ -2,34 +2,34 @@ import { messageOf } from "../../base/mod.ts";
 import { isSecretName, REDACTED, redactText } from "./redact.ts";
 
 /** The maximum nesting depth that is logged. */
-export const MAX_DEPTH = 5;
+export const MAX_LOG_DEPTH = 5;
 /** How many values one event shows, over all depths. */
-export const MAX_VALUES = 300;
+export const MAX_LOG_VALUES = 300;
 /** How much of one text an event shows. */
-export const MAX_TEXT_CHARS = 8192;
+export const MAX_LOG_TEXT_CHARS = 8192;
 
 /** A value that can be written as JSON, without secrets. */
-export type Plain =
+export type LogValue =
   | null
   | boolean
   | number
   | string
-  | readonly Plain[]
-  | { readonly [name: string]: Plain };
+  | readonly LogValue[]
+  | { readonly [name: string]: LogValue };
 
 /** How errors are shown. */
-export interface PlainOptions {
+export interface SanitizeOptions {
   /** Whether an error becomes one string or an object. */
   readonly errors: "text" | "object";
   /** Whether errors include their stack traces. */
   readonly stacks: boolean;
 }
 
-interface Walk extends PlainOptions {
+interface Walk extends SanitizeOptions {
   /** How many more values may be shown. */
   left: number;
   /** The enclosing objects, for cycle detection. */
-  readonly above: object[];
+  readonly ancestors: object[];
 }
 
 /**
@@ -38,14 +38,14 @@ interface Walk extends PlainOptions {
  * @param text Any text.
  * @returns The text that is safe to log.
  */
-export function plainText(text: string): string {
-  const more = text.length - MAX_TEXT_CHARS;
+export function sanitizeLogText(text: string): string {
+  const more = text.length - MAX_LOG_TEXT_CHARS;
   // Cut first: the search for secrets must not take long for a long text.
-  const shown = redactText(more > 0 ? text.slice(0, MAX_TEXT_CHARS) : text);
+  const shown = redactText(more > 0 ? text.slice(0, MAX_LOG_TEXT_CHARS) : text);
   return more > 0 ? `${shown} (${more} more)` : shown;
 }
 
-function plainNumber(value: number): Plain {
+function sanitizeNumber(value: number): LogValue {
   return Number.isFinite(value) ? value : String(value);
 }
 
@@ -57,7 +57,11 @@ function errorHead(error: Error, stacks: boolean): string {
 function errorText(error: Error, stacks: boolean): string {
   let text = errorHead(error, stacks);
   let cause = error.cause;
-  for (let depth = 1; depth < MAX_DEPTH && cause instanceof Error; depth++) {
+  for (
+    let depth = 1;
+    depth < MAX_LOG_DEPTH && cause instanceof Error;
+    depth++
+  ) {
     text += `; caused by ${errorHead(cause, stacks)}`;
     cause = cause.cause;
   }
@@ -66,11 +70,13 @@ function errorText(error: Error, stacks: boolean): string {
     : `${text}; caused by ${messageOf(cause)}`;
 }
 
-function plainError(error: Error, walk: Walk): Plain {
-  if (walk.errors === "text") return plainText(errorText(error, walk.stacks));
+function sanitizeError(error: Error, walk: Walk): LogValue {
+  if (walk.errors === "text") {
+    return sanitizeLogText(errorText(error, walk.stacks));
+  }
   const { name, message, stack, cause } = error;
   const code = "code" in error ? error.code : undefined;
-  return plainObject(
+  return sanitizeEntries(
     Object.entries({
       name,
       message,
@@ -82,11 +88,11 @@ function plainError(error: Error, walk: Walk): Plain {
   );
 }
 
-function plainObject(
+function sanitizeEntries(
   entries: Iterable<readonly [unknown, unknown]>,
   walk: Walk,
-): Plain {
-  const shown: [string, Plain][] = [];
+): LogValue {
+  const shown: [string, LogValue][] = [];
   for (const [key, value] of entries) {
     if (value === undefined) continue;
     const name = String(key);
@@ -95,61 +101,61 @@ function plainObject(
       break;
     }
     shown.push([
-      plainText(name),
-      plainValue(isSecretName(name) ? REDACTED : value, walk),
+      sanitizeLogText(name),
+      sanitizeValue(isSecretName(name) ? REDACTED : value, walk),
     ]);
   }
   return Object.fromEntries(shown);
 }
 
-function plainList(values: Iterable<unknown>, walk: Walk): Plain {
-  const shown: Plain[] = [];
+function sanitizeList(values: Iterable<unknown>, walk: Walk): LogValue {
+  const shown: LogValue[] = [];
   for (const value of values) {
     if (walk.left <= 0) {
       shown.push("[cut]");
       break;
     }
-    shown.push(plainValue(value, walk));
+    shown.push(sanitizeValue(value, walk));
   }
   return shown;
 }
 
-function plainInside(value: object, walk: Walk): Plain {
+function sanitizeContents(value: object, walk: Walk): LogValue {
   if (ArrayBuffer.isView(value) || value instanceof ArrayBuffer) {
     return `[${value.byteLength} bytes]`;
   }
   if (value instanceof Date) return String(value.toJSON());
-  if (value instanceof URL) return plainText(value.href);
-  if (value instanceof Error) return plainError(value, walk);
-  if (value instanceof Map) return plainObject(value, walk);
+  if (value instanceof URL) return sanitizeLogText(value.href);
+  if (value instanceof Error) return sanitizeError(value, walk);
+  if (value instanceof Map) return sanitizeEntries(value, walk);
   if (Array.isArray(value) || value instanceof Set) {
-    return plainList(value, walk);
+    return sanitizeList(value, walk);
   }
-  return plainObject(Object.entries(value), walk);
+  return sanitizeEntries(Object.entries(value), walk);
 }
 
-function plainReference(value: object, walk: Walk): Plain {
-  if (walk.above.includes(value)) return "[circular]";
-  if (walk.above.length >= MAX_DEPTH) return "[deep]";
-  walk.above.push(value);
+function sanitizeReference(value: object, walk: Walk): LogValue {
+  if (walk.ancestors.includes(value)) return "[circular]";
+  if (walk.ancestors.length >= MAX_LOG_DEPTH) return "[deep]";
+  walk.ancestors.push(value);
   try {
-    return plainInside(value, walk);
+    return sanitizeContents(value, walk);
   } catch {
     // A getter threw; the event matters more than this value.
     return "[unreadable]";
   } finally {
-    walk.above.pop();
+    walk.ancestors.pop();
   }
 }
 
-function plainValue(value: unknown, walk: Walk): Plain {
+function sanitizeValue(value: unknown, walk: Walk): LogValue {
   walk.left -= 1;
-  if (typeof value === "string") return plainText(value);
-  if (typeof value === "number") return plainNumber(value);
+  if (typeof value === "string") return sanitizeLogText(value);
+  if (typeof value === "number") return sanitizeNumber(value);
   if (typeof value === "boolean" || value === null) return value;
-  if (typeof value === "object") return plainReference(value, walk);
+  if (typeof value === "object") return sanitizeReference(value, walk);
   if (typeof value === "function") return "[function]";
-  return plainText(String(value));
+  return sanitizeLogText(String(value));
 }
 
 /**
@@ -159,10 +165,10 @@ function plainValue(value: unknown, walk: Walk): Plain {
  * @param options How errors are shown.
  * @returns The fields.
  */
-export function plainFields(
+export function sanitizeLogFields(
   fields: Readonly<Record<string, unknown>>,
-  options: PlainOptions,
-): [name: string, value: Plain][] {
-  const walk: Walk = { ...options, left: MAX_VALUES, above: [] };
-  return Object.entries(plainObject(Object.entries(fields), walk) ?? {});
+  options: SanitizeOptions,
+): [name: string, value: LogValue][] {
+  const walk: Walk = { ...options, left: MAX_LOG_VALUES, ancestors: [] };
+  return Object.entries(sanitizeEntries(Object.entries(fields), walk) ?? {});
 }

@@ -1,19 +1,19 @@
 import { assert, assertEquals } from "@std/assert";
 import {
-  MAX_TEXT_CHARS,
-  MAX_VALUES,
-  type Plain,
-  plainFields,
+  type LogValue,
+  MAX_LOG_TEXT_CHARS,
+  MAX_LOG_VALUES,
+  sanitizeLogFields,
 } from "./log_values.ts";
 
 const OBJECTS = { errors: "object", stacks: false } as const;
 const TEXTS = { errors: "text", stacks: false } as const;
 
-function plain(value: unknown): Plain | undefined {
-  return Object.fromEntries(plainFields({ value }, OBJECTS))["value"];
+function plain(value: unknown): LogValue | undefined {
+  return Object.fromEntries(sanitizeLogFields({ value }, OBJECTS))["value"];
 }
 
-Deno.test("plainFields() makes every kind of value writable as JSON", () => {
+Deno.test("sanitizeLogFields() makes every kind of value writable as JSON", () => {
   const circle: Record<string, unknown> = {};
   circle["self"] = circle;
   const hostile = {
@@ -21,7 +21,7 @@ Deno.test("plainFields() makes every kind of value writable as JSON", () => {
       throw new Error("No");
     },
   };
-  const table: readonly (readonly [unknown, Plain | undefined])[] = [
+  const table: readonly (readonly [unknown, LogValue | undefined])[] = [
     [1.5, 1.5],
     [NaN, "NaN"],
     [10n, "10"],
@@ -47,14 +47,14 @@ Deno.test("plainFields() makes every kind of value writable as JSON", () => {
   }
 });
 
-Deno.test("plainFields() shows the same object twice when it is no circle", () => {
+Deno.test("sanitizeLogFields() shows the same object twice when it is no circle", () => {
   const shared = { a: 1 };
   assertEquals(plain([shared, shared]), [shared, shared]);
 });
 
-Deno.test("plainFields() hides what stands under a secret's name at every depth", () => {
+Deno.test("sanitizeLogFields() hides what stands under a secret's name at every depth", () => {
   const hidden = "hunter2";
-  const fields = plainFields({
+  const fields = sanitizeLogFields({
     token: hidden,
     list: [{ userPassword: { inner: hidden } }],
     map: new Map([["secret", hidden]]),
@@ -65,21 +65,24 @@ Deno.test("plainFields() hides what stands under a secret's name at every depth"
   assertEquals(Object.fromEntries(fields)["token"], "[redacted]");
 });
 
-Deno.test("plainFields() shows errors with their causes", () => {
+Deno.test("sanitizeLogFields() shows errors with their causes", () => {
   const error = new TypeError("Outer", { cause: new Error("Inner") });
   assertEquals(plain(error), {
     name: "TypeError",
     message: "Outer",
     cause: { name: "Error", message: "Inner" },
   });
-  assertEquals(plainFields({ error }, TEXTS), [
+  assertEquals(sanitizeLogFields({ error }, TEXTS), [
     ["error", "TypeError: Outer; caused by Error: Inner"],
   ]);
-  const [[, text] = []] = plainFields({ error }, { ...TEXTS, stacks: true });
+  const [[, text] = []] = sanitizeLogFields({ error }, {
+    ...TEXTS,
+    stacks: true,
+  });
   assert(String(text).includes("log_values_test.ts"), String(text));
 });
 
-Deno.test("plainFields() ends at an error that is its own cause", () => {
+Deno.test("sanitizeLogFields() ends at an error that is its own cause", () => {
   const error = new Error("Round");
   error.cause = error;
   assertEquals(plain(error), {
@@ -87,22 +90,22 @@ Deno.test("plainFields() ends at an error that is its own cause", () => {
     message: "Round",
     cause: "[circular]",
   });
-  const [[, text] = []] = plainFields({ error }, TEXTS);
+  const [[, text] = []] = sanitizeLogFields({ error }, TEXTS);
   assertEquals(String(text).split("Round").length - 1, 5);
 });
 
-Deno.test("plainFields() bounds what one event shows", () => {
-  const list = plain(Array.from({ length: 10 * MAX_VALUES }, (_, i) => i));
+Deno.test("sanitizeLogFields() bounds what one event shows", () => {
+  const list = plain(Array.from({ length: 10 * MAX_LOG_VALUES }, (_, i) => i));
   assert(Array.isArray(list));
-  assertEquals(list.length, MAX_VALUES);
+  assertEquals(list.length, MAX_LOG_VALUES);
   assertEquals(list.at(-1), "[cut]");
   assertEquals(
-    plain("x".repeat(MAX_TEXT_CHARS + 5)),
-    `${"x".repeat(MAX_TEXT_CHARS)} (5 more)`,
+    plain("x".repeat(MAX_LOG_TEXT_CHARS + 5)),
+    `${"x".repeat(MAX_LOG_TEXT_CHARS)} (5 more)`,
   );
   const wide = Object.fromEntries(
     Array.from({ length: 999 }, (_, i) => [i, i]),
   );
-  const shown = plainFields(wide, OBJECTS);
-  assertEquals(shown.length, MAX_VALUES + 1);
+  const shown = sanitizeLogFields(wide, OBJECTS);
+  assertEquals(shown.length, MAX_LOG_VALUES + 1);
 });

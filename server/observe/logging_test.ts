@@ -10,10 +10,10 @@ import {
   type Logging,
   type LoggingOptions,
 } from "./configure_logging.ts";
-import type { LogOutput } from "./line_writer.ts";
+import type { LogDestination } from "./line_writer.ts";
 import { logger } from "./logger.ts";
 
-interface TextOutput extends LogOutput {
+interface TextOutput extends LogDestination {
   text(): string;
 }
 

@@ -21,7 +21,7 @@ export type MetricType = "counter" | "gauge" | "histogram";
  * @param name Its name.
  * @returns The first violation, or null.
  */
-export function faultOfMetricName(
+export function validateMetricName(
   type: MetricType,
   name: string,
 ): string | null {
@@ -50,7 +50,7 @@ export function faultOfMetricName(
  * @param name The name.
  * @returns The violation, or null.
  */
-export function faultOfLabelName(name: string): string | null {
+export function validateLabelName(name: string): string | null {
   if (!LABEL_NAME.test(name)) return `The label ${name} is not in lower case`;
   return RESERVED_LABELS.has(name) ? `The label ${name} is reserved` : null;
 }

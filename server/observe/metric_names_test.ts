@@ -1,7 +1,7 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { faultOfLabelName, faultOfMetricName } from "./metric_names.ts";
+import { validateLabelName, validateMetricName } from "./metric_names.ts";
 
-Deno.test("faultOfMetricName() takes names in base units only", () => {
+Deno.test("validateMetricName() takes names in base units only", () => {
   for (
     const [type, name] of [
       ["counter", "pgraft_proposals_total"],
@@ -12,11 +12,11 @@ Deno.test("faultOfMetricName() takes names in base units only", () => {
       ["histogram", "pgraft_message_size_bytes"],
     ] as const
   ) {
-    assertEquals(faultOfMetricName(type, name), null, name);
+    assertEquals(validateMetricName(type, name), null, name);
   }
 });
 
-Deno.test("faultOfMetricName() names each fault", () => {
+Deno.test("validateMetricName() names each fault", () => {
   const table = [
     ["counter", "pgraft_proposals", /end in _total/],
     ["gauge", "pgraft_proposals_total", /is no counter/],
@@ -31,13 +31,13 @@ Deno.test("faultOfMetricName() names each fault", () => {
     ["histogram", "pgraft_commit_duration", /unit/],
   ] as const;
   for (const [type, name, fault] of table) {
-    assertMatch(faultOfMetricName(type, name) ?? "", fault, name);
+    assertMatch(validateMetricName(type, name) ?? "", fault, name);
   }
 });
 
-Deno.test("faultOfLabelName() refuses what the format uses itself", () => {
-  assertEquals(faultOfLabelName("peer"), null);
-  assertMatch(faultOfLabelName("le") ?? "", /reserved/);
-  assertMatch(faultOfLabelName("__name__") ?? "", /lower case/);
-  assertMatch(faultOfLabelName('a"') ?? "", /lower case/);
+Deno.test("validateLabelName() refuses what the format uses itself", () => {
+  assertEquals(validateLabelName("peer"), null);
+  assertMatch(validateLabelName("le") ?? "", /reserved/);
+  assertMatch(validateLabelName("__name__") ?? "", /lower case/);
+  assertMatch(validateLabelName('a"') ?? "", /lower case/);
 });

@@ -1,21 +1,21 @@
 import { invariant } from "../../base/mod.ts";
 import {
-  faultOfLabelName,
-  faultOfMetricName,
   type MetricType,
+  validateLabelName,
+  validateMetricName,
 } from "./metric_names.ts";
 import {
-  type Cell,
   type Counter,
-  createCounterCell,
-  createGaugeCell,
-  createHistogramCell,
+  createCounterSeries,
+  createGaugeSeries,
+  createHistogramSeries,
   type Gauge,
   type Histogram,
-  type Tell,
+  type MetricSeries,
+  type ObserveValue,
 } from "./metric_series.ts";
 import {
-  formatHeader,
+  formatMetricHeader,
   formatSample,
   type LabelPairs,
 } from "./prometheus_text.ts";
@@ -24,7 +24,7 @@ import {
 export const MAX_SERIES = 1000;
 
 /** The label value of the overflow series; see {@linkcode MAX_SERIES}. */
-export const OTHER = "other";
+export const OTHER_LABEL = "other";
 
 /** The name and help text of a metric. */
 export interface MetricDefinition {
@@ -41,13 +41,13 @@ export interface LabelledDefinition<L extends string> extends MetricDefinition {
 }
 
 /** The buckets of a histogram. */
-export interface Buckets {
+export interface HistogramBuckets {
   /** The upper bounds, ascending. The +Inf bucket is added automatically. */
   readonly bounds: readonly number[];
 }
 
 /** The series of a metric with labels. */
-export interface Family<L extends string, T> {
+export interface MetricFamily<L extends string, T> {
   /**
    * Finds or creates the series for these label values. Cache the result on hot paths.
    *
@@ -58,7 +58,7 @@ export interface Family<L extends string, T> {
 }
 
 /** One value, collected at scrape time. */
-export interface Reading {
+export interface MetricSample {
   /**
    * The series' labels.
    *
@@ -69,7 +69,7 @@ export interface Reading {
 }
 
 /** A metric whose values are collected from a source at scrape time. */
-export interface ReadMetric<S> extends MetricDefinition {
+export interface CollectedMetric<S> extends MetricDefinition {
   /** A counter's value must never go down while the process lives. */
   readonly type: "counter" | "gauge";
   /**
@@ -78,52 +78,54 @@ export interface ReadMetric<S> extends MetricDefinition {
    * @param source The object to read from.
    * @returns One value, or one per series; null omits the metric.
    */
-  readonly read: (source: S) => number | null | readonly Reading[];
+  readonly read: (source: S) => number | null | readonly MetricSample[];
 }
 
 /** All values of a metric. */
-export interface MetricReadings extends MetricDefinition {
+export interface MetricSamples extends MetricDefinition {
   readonly type: "counter" | "gauge";
-  readonly readings: readonly Reading[];
+  readonly readings: readonly MetricSample[];
 }
 
 /** An additional consumer of histogram values. */
-export interface Mirror {
+export interface MetricObserver {
   /** Returns the callback for every value of a histogram. */
   histogram(
-    definition: MetricDefinition & Buckets,
+    definition: MetricDefinition & HistogramBuckets,
   ): (value: number, labels: Readonly<Record<string, string>>) => void;
 }
 
 /** All metrics of a process. */
-export interface Registry {
+export interface MetricRegistry {
   /** Defines a counter without labels. */
   counter(definition: MetricDefinition): Counter;
   /** Defines a counter with labels. */
   counters<L extends string>(
     definition: LabelledDefinition<L>,
-  ): Family<L, Counter>;
+  ): MetricFamily<L, Counter>;
   /** Defines a gauge without labels. */
   gauge(definition: MetricDefinition): Gauge;
   /** Defines a gauge with labels. */
-  gauges<L extends string>(definition: LabelledDefinition<L>): Family<L, Gauge>;
+  gauges<L extends string>(
+    definition: LabelledDefinition<L>,
+  ): MetricFamily<L, Gauge>;
   /** Defines a histogram without labels. */
-  histogram(definition: MetricDefinition & Buckets): Histogram;
+  histogram(definition: MetricDefinition & HistogramBuckets): Histogram;
   /** Defines a histogram with labels. */
   histograms<L extends string>(
-    definition: LabelledDefinition<L> & Buckets,
-  ): Family<L, Histogram>;
+    definition: LabelledDefinition<L> & HistogramBuckets,
+  ): MetricFamily<L, Histogram>;
   /**
    * Defines metrics that share one source, which is called once per scrape.
    *
    * @param source Returns the object to read from; null omits all these metrics.
    * @param metrics The metrics.
    */
-  read<S>(source: () => S | null, metrics: readonly ReadMetric<S>[]): void;
+  read<S>(source: () => S | null, metrics: readonly CollectedMetric<S>[]): void;
   /** Renders all metrics that have a value. */
   render(): string;
   /** Reads all counters and gauges, also those without a value. */
-  readings(): MetricReadings[];
+  readings(): MetricSamples[];
   /** Resets counters and histograms to 0. Gauges and collected metrics are unaffected. */
   reset(): void;
 }
@@ -136,18 +138,18 @@ function labelPairs(labels: Readonly<Record<string, string>>): LabelPairs {
 }
 
 /** Creates the series for a set of labels. */
-type Create<T> = (labels: Readonly<Record<string, string>>) => T;
+type SeriesFactory<T> = (labels: Readonly<Record<string, string>>) => T;
 
 interface FamilyParts<L extends string, T> {
-  readonly family: Family<L, T>;
+  readonly family: MetricFamily<L, T>;
   readonly writeAll: Writer;
-  readonly readAll: () => Reading[];
+  readonly readAll: () => MetricSample[];
   readonly resetAll: () => void;
 }
 
-function createFamily<L extends string, T extends Cell>(
+function createFamily<L extends string, T extends MetricSeries>(
   { name, labels }: LabelledDefinition<L>,
-  create: Create<T>,
+  create: SeriesFactory<T>,
 ): FamilyParts<L, T> {
   const series = new Map<string, { pairs: LabelPairs; cell: T }>();
 
@@ -155,9 +157,9 @@ function createFamily<L extends string, T extends Cell>(
     const key = JSON.stringify(pairs);
     const found = series.get(key);
     if (found !== undefined) return found.cell;
-    const isOther = pairs.every(([, value]) => value === OTHER);
+    const isOther = pairs.every(([, value]) => value === OTHER_LABEL);
     if (series.size >= MAX_SERIES && !isOther) {
-      return find(labels.map((label) => [label, OTHER]));
+      return find(labels.map((label) => [label, OTHER_LABEL]));
     }
     const cell = create(Object.fromEntries(pairs));
     series.set(key, { pairs, cell });
@@ -184,19 +186,22 @@ function createFamily<L extends string, T extends Cell>(
   };
 }
 
-function readingsOf<S>(metric: ReadMetric<S>, source: S): readonly Reading[] {
+function readingsOf<S>(
+  metric: CollectedMetric<S>,
+  source: S,
+): readonly MetricSample[] {
   const read = metric.read(source);
   return typeof read === "number" ? [{ value: read }] : read ?? [];
 }
 
-function writeReading<S>(metric: ReadMetric<S>, source: S): string {
+function writeReading<S>(metric: CollectedMetric<S>, source: S): string {
   const { name, type, help } = metric;
   const readings = readingsOf(metric, source);
   if (readings.length === 0) return "";
-  const samples = readings.map(({ labels = {}, value }: Reading) =>
+  const samples = readings.map(({ labels = {}, value }: MetricSample) =>
     formatSample(name, labelPairs(labels), value)
   );
-  return formatHeader(name, type, help) + samples.join("");
+  return formatMetricHeader(name, type, help) + samples.join("");
 }
 
 function checkBounds(name: string, bounds: readonly number[]): void {
@@ -207,38 +212,38 @@ function checkBounds(name: string, bounds: readonly number[]): void {
 }
 
 /** The registered metrics. */
-interface Book {
+interface RegistryState {
   readonly names: Set<string>;
   readonly writers: Writer[];
-  readonly readers: (() => MetricReadings[])[];
+  readonly readers: (() => MetricSamples[])[];
   readonly resets: (() => void)[];
 }
 
-function claim(
-  book: Book,
+function registerName(
+  state: RegistryState,
   type: MetricType,
   { name, help }: MetricDefinition,
 ): void {
-  const fault = faultOfMetricName(type, name);
+  const fault = validateMetricName(type, name);
   invariant(fault === null, fault ?? name);
-  invariant(!book.names.has(name), `${name} is defined twice`);
+  invariant(!state.names.has(name), `${name} is defined twice`);
   invariant(help !== "", `${name} says what it is`);
-  book.names.add(name);
+  state.names.add(name);
 }
 
-function single<T extends Cell>(
-  book: Book,
+function registerSingle<T extends MetricSeries>(
+  state: RegistryState,
   type: MetricType,
   definition: MetricDefinition,
   cell: T,
 ): T {
-  claim(book, type, definition);
+  registerName(state, type, definition);
   const { name, help } = definition;
-  const header = formatHeader(name, type, help);
-  book.writers.push(() => header + cell.write(name, []));
-  book.resets.push(cell.reset);
+  const header = formatMetricHeader(name, type, help);
+  state.writers.push(() => header + cell.write(name, []));
+  state.resets.push(cell.reset);
   if (type !== "histogram") {
-    book.readers.push(() => [{
+    state.readers.push(() => [{
       name,
       help,
       type,
@@ -248,46 +253,46 @@ function single<T extends Cell>(
   return cell;
 }
 
-function labelled<L extends string, T extends Cell>(
-  book: Book,
+function registerFamily<L extends string, T extends MetricSeries>(
+  state: RegistryState,
   type: MetricType,
   definition: LabelledDefinition<L>,
-  create: Create<T>,
-): Family<L, T> {
-  claim(book, type, definition);
+  create: SeriesFactory<T>,
+): MetricFamily<L, T> {
+  registerName(state, type, definition);
   const { name, help, labels } = definition;
   for (const label of labels) {
-    const fault = faultOfLabelName(label);
+    const fault = validateLabelName(label);
     invariant(fault === null, `${name}: ${fault}`);
   }
   const { family, writeAll, readAll, resetAll } = createFamily(
     definition,
     create,
   );
-  book.resets.push(resetAll);
+  state.resets.push(resetAll);
   if (type !== "histogram") {
-    book.readers.push(() => [{ name, help, type, readings: readAll() }]);
+    state.readers.push(() => [{ name, help, type, readings: readAll() }]);
   }
-  const header = formatHeader(name, type, help);
-  book.writers.push(() => {
+  const header = formatMetricHeader(name, type, help);
+  state.writers.push(() => {
     const samples = writeAll();
     return samples === "" ? "" : header + samples;
   });
   return family;
 }
 
-function readAll<S>(
-  book: Book,
+function registerCollected<S>(
+  state: RegistryState,
   source: () => S | null,
-  metrics: readonly ReadMetric<S>[],
+  metrics: readonly CollectedMetric<S>[],
 ): void {
-  for (const metric of metrics) claim(book, metric.type, metric);
-  book.writers.push(() => {
+  for (const metric of metrics) registerName(state, metric.type, metric);
+  state.writers.push(() => {
     const value = source();
     if (value === null) return "";
     return metrics.map((metric) => writeReading(metric, value)).join("");
   });
-  book.readers.push(() => {
+  state.readers.push(() => {
     const value = source();
     return metrics.map((metric) => ({
       name: metric.name,
@@ -301,14 +306,14 @@ function readAll<S>(
 /**
  * Creates an empty registry. A duplicate or unconventional name is a programming error and throws.
  *
- * @param mirror An additional consumer of histogram values; null for none.
+ * @param observer An additional consumer of histogram values; null for none.
  * @returns The registry.
  *
  * @example Usage
  * ```ts
- * import { createRegistry } from "./metric_registry.ts";
+ * import { createMetricRegistry } from "./metric_registry.ts";
  *
- * const registry = createRegistry();
+ * const registry = createMetricRegistry();
  * const elections = registry.counter({
  *   name: "pgraft_elections_total",
  *   help: "Elections that this node has seen",
@@ -317,8 +322,10 @@ function readAll<S>(
  * if (!registry.render().endsWith("pgraft_elections_total 1\n")) throw new Error("One was counted");
  * ```
  */
-export function createRegistry(mirror: Mirror | null = null): Registry {
-  const book: Book = {
+export function createMetricRegistry(
+  observer: MetricObserver | null = null,
+): MetricRegistry {
+  const state: RegistryState = {
     names: new Set(),
     writers: [],
     readers: [],
@@ -326,40 +333,43 @@ export function createRegistry(mirror: Mirror | null = null): Registry {
   };
   return {
     counter: (definition) =>
-      single(book, "counter", definition, createCounterCell()),
+      registerSingle(state, "counter", definition, createCounterSeries()),
     counters: (definition) =>
-      labelled(book, "counter", definition, createCounterCell),
-    gauge: (definition) => single(book, "gauge", definition, createGaugeCell()),
+      registerFamily(state, "counter", definition, createCounterSeries),
+    gauge: (definition) =>
+      registerSingle(state, "gauge", definition, createGaugeSeries()),
     gauges: (definition) =>
-      labelled(book, "gauge", definition, createGaugeCell),
+      registerFamily(state, "gauge", definition, createGaugeSeries),
     histogram: (definition) => {
       const { name, bounds } = definition;
       checkBounds(name, bounds);
-      const record = mirror?.histogram(definition);
-      const tell: Tell | null = record ? (value) => record(value, {}) : null;
-      const cell = createHistogramCell(bounds, tell);
-      return single(book, "histogram", definition, cell);
+      const record = observer?.histogram(definition);
+      const onValue: ObserveValue | null = record
+        ? (value) => record(value, {})
+        : null;
+      const cell = createHistogramSeries(bounds, onValue);
+      return registerSingle(state, "histogram", definition, cell);
     },
     histograms: (definition) => {
       const { name, bounds } = definition;
       checkBounds(name, bounds);
-      const record = mirror?.histogram(definition);
-      return labelled(
-        book,
+      const record = observer?.histogram(definition);
+      return registerFamily(
+        state,
         "histogram",
         definition,
         (labels) =>
-          createHistogramCell(
+          createHistogramSeries(
             bounds,
             record ? (value) => record(value, labels) : null,
           ),
       );
     },
-    read: (source, metrics) => readAll(book, source, metrics),
-    render: () => book.writers.map((write) => write()).join(""),
-    readings: () => book.readers.flatMap((read) => read()),
+    read: (source, metrics) => registerCollected(state, source, metrics),
+    render: () => state.writers.map((write) => write()).join(""),
+    readings: () => state.readers.flatMap((read) => read()),
     reset: () => {
-      for (const reset of book.resets) reset();
+      for (const reset of state.resets) reset();
     },
   };
 }

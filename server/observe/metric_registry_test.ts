@@ -1,7 +1,7 @@
 import { assertEquals, assertStringIncludes, assertThrows } from "@std/assert";
 import { InvariantError } from "../../base/mod.ts";
 import { checkExposition } from "../../testing/server/observe/exposition.ts";
-import { createRegistry, MAX_SERIES } from "./metric_registry.ts";
+import { createMetricRegistry, MAX_SERIES } from "./metric_registry.ts";
 
 function clean(text: string): string {
   assertEquals(checkExposition(text), [], text);
@@ -9,7 +9,7 @@ function clean(text: string): string {
 }
 
 Deno.test("render() writes counters and gauges with their headers", () => {
-  const registry = createRegistry();
+  const registry = createMetricRegistry();
   const made = registry.counter({ name: "pgraft_made_total", help: "Made" });
   const level = registry.gauge({ name: "pgraft_level", help: "Level" });
   made.add();
@@ -30,7 +30,7 @@ pgraft_level -2
 });
 
 Deno.test("render() writes a histogram cumulatively, a bound in its own bucket", () => {
-  const registry = createRegistry();
+  const registry = createMetricRegistry();
   const sizes = registry.histogram({
     name: "pgraft_size_bytes",
     help: "Sizes",
@@ -52,7 +52,7 @@ pgraft_size_bytes_count 5
 });
 
 Deno.test("render() writes one series for each combination of label values", () => {
-  const registry = createRegistry();
+  const registry = createMetricRegistry();
   const calls = registry.counters({
     name: "pgraft_calls_total",
     help: "Calls",
@@ -78,7 +78,7 @@ Deno.test("render() writes one series for each combination of label values", () 
 });
 
 Deno.test("render() escapes help texts and label values", () => {
-  const registry = createRegistry();
+  const registry = createMetricRegistry();
   const named = registry.gauges({
     name: "pgraft_named",
     help: 'A \\ and "\na line',
@@ -92,7 +92,7 @@ Deno.test("render() escapes help texts and label values", () => {
 });
 
 Deno.test("render() writes numbers as the format has them", () => {
-  const registry = createRegistry();
+  const registry = createMetricRegistry();
   const gauge = registry.gauge({ name: "pgraft_number", help: "A number" });
   const table: readonly (readonly [number, string])[] = [
     [Infinity, "+Inf"],
@@ -112,7 +112,7 @@ Deno.test("render() writes numbers as the format has them", () => {
 });
 
 Deno.test("read() asks its source once for all of its metrics, at each rendering", () => {
-  const registry = createRegistry();
+  const registry = createMetricRegistry();
   let asked = 0;
   registry.read(() => ++asked, [
     { name: "pgraft_a", help: "A", type: "gauge", read: (n) => n },
@@ -138,7 +138,7 @@ Deno.test("read() asks its source once for all of its metrics, at each rendering
 });
 
 Deno.test("read() leaves its metrics out while there is no source", () => {
-  const registry = createRegistry();
+  const registry = createMetricRegistry();
   registry.read((): number | null => null, [
     { name: "pgraft_a", help: "A", type: "gauge", read: (n) => n },
   ]);
@@ -146,7 +146,7 @@ Deno.test("read() leaves its metrics out while there is no source", () => {
 });
 
 Deno.test("with() counts what exceeds the limit of series together", () => {
-  const registry = createRegistry();
+  const registry = createMetricRegistry();
   const calls = registry.counters({
     name: "pgraft_calls_total",
     help: "Calls",
@@ -164,7 +164,7 @@ Deno.test("with() counts what exceeds the limit of series together", () => {
 });
 
 Deno.test("a registry refuses what breaks the conventions, and a name that is taken", () => {
-  const registry = createRegistry();
+  const registry = createMetricRegistry();
   registry.gauge({ name: "pgraft_taken", help: "Taken" });
   const faults: readonly (() => unknown)[] = [
     () => registry.counter({ name: "pgraft_taken", help: "Counter" }),
@@ -195,7 +195,7 @@ Deno.test("a registry refuses what breaks the conventions, and a name that is ta
 });
 
 Deno.test("a counter refuses to go down, and a histogram what is no number", () => {
-  const registry = createRegistry();
+  const registry = createMetricRegistry();
   const made = registry.counter({ name: "pgraft_made_total", help: "Made" });
   const times = registry.histogram({
     name: "pgraft_time_seconds",
@@ -208,7 +208,7 @@ Deno.test("a counter refuses to go down, and a histogram what is no number", () 
 });
 
 Deno.test("readings() reads counters and gauges, also those of a source, and those without a value", () => {
-  const registry = createRegistry();
+  const registry = createMetricRegistry();
   registry.counter({ name: "pgraft_made_total", help: "Made" }).add(2);
   const levels = registry.gauges({
     name: "pgraft_level",
@@ -242,7 +242,7 @@ Deno.test("readings() reads counters and gauges, also those of a source, and tho
 
 Deno.test("a mirror is told of every value of a histogram, with its labels", () => {
   const told: unknown[] = [];
-  const registry = createRegistry({
+  const registry = createMetricRegistry({
     histogram: ({ name }) => (value, labels) =>
       told.push([name, value, labels]),
   });
@@ -262,7 +262,7 @@ Deno.test("a mirror is told of every value of a histogram, with its labels", () 
 });
 
 Deno.test("reset() has counters and histograms begin at 0, and leaves gauges", () => {
-  const registry = createRegistry();
+  const registry = createMetricRegistry();
   registry.counter({ name: "pgraft_made_total", help: "Made" }).add(2);
   registry.gauge({ name: "pgraft_level", help: "Level" }).set(7);
   const calls = registry.counters({

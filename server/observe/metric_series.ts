@@ -1,7 +1,7 @@
 import { invariant } from "../../base/mod.ts";
 import {
   formatSample,
-  formatValue,
+  formatSampleValue,
   type LabelPairs,
 } from "./prometheus_text.ts";
 
@@ -42,10 +42,10 @@ export interface Histogram {
 }
 
 /** Passes an observed value to an additional consumer. */
-export type Tell = (value: number) => void;
+export type ObserveValue = (value: number) => void;
 
 /** One time series of a metric. */
-export interface Cell {
+export interface MetricSeries {
   /** Resets a counter or histogram to 0. A gauge keeps its value. */
   reset(): void;
   /** The current value; null for a histogram. */
@@ -59,7 +59,7 @@ export interface Cell {
  *
  * @returns A counter at 0.
  */
-export function createCounterCell(): Counter & Cell {
+export function createCounterSeries(): Counter & MetricSeries {
   let value = 0;
   return {
     add: (amount = 1) => {
@@ -79,7 +79,7 @@ export function createCounterCell(): Counter & Cell {
  *
  * @returns A gauge at 0.
  */
-export function createGaugeCell(): Gauge & Cell {
+export function createGaugeSeries(): Gauge & MetricSeries {
   let value = 0;
   return {
     set: (next) => {
@@ -98,13 +98,13 @@ export function createGaugeCell(): Gauge & Cell {
  * Makes a histogram.
  *
  * @param bounds The buckets' upper bounds, ascending, without infinity.
- * @param tell Called with every value; null for none.
+ * @param onValue Called with every value; null for none.
  * @returns An empty histogram.
  */
-export function createHistogramCell(
+export function createHistogramSeries(
   bounds: readonly number[],
-  tell: Tell | null = null,
-): Histogram & Cell {
+  onValue: ObserveValue | null = null,
+): Histogram & MetricSeries {
   const uppers = Float64Array.from(bounds);
   // The last bucket is infinity. The sum is in a typed array too: in a variable, every observation would box it
   // again.
@@ -117,7 +117,7 @@ export function createHistogramCell(
       while (bucket < uppers.length && value > (uppers[bucket] ?? 0)) bucket++;
       counts[bucket] = (counts[bucket] ?? 0) + 1;
       sums[0] = (sums[0] ?? 0) + value;
-      tell?.(value);
+      onValue?.(value);
     },
     value: () => null,
     reset: () => {
@@ -129,7 +129,7 @@ export function createHistogramCell(
       let seen = 0;
       for (const [i, count] of counts.entries()) {
         seen += count;
-        const le = formatValue(uppers[i] ?? Infinity);
+        const le = formatSampleValue(uppers[i] ?? Infinity);
         text += formatSample(`${name}_bucket`, [...pairs, ["le", le]], seen);
       }
       text += formatSample(`${name}_sum`, pairs, sums[0] ?? 0);

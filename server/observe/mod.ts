@@ -5,32 +5,32 @@
  * @module
  */
 export {
-  type Activity,
   type ActivityCounts,
-  createActivity,
-  type Traffic,
+  type ActivityRecorder,
+  createActivityRecorder,
+  type RaftTrafficCounts,
 } from "./activity.ts";
 export {
-  type Audit,
   type AuditedCall,
   type AuditKind,
+  type AuditLog,
   type AuditMode,
-  createAudit,
+  createAuditLog,
 } from "./audit.ts";
-export { summaryOf } from "./audit_summary.ts";
+export { summarizeRequest } from "./audit_summary.ts";
 export {
   configureLogging,
   type Logging,
   type LoggingOptions,
-  type RecentEvent,
+  type RecentLogEvent,
 } from "./configure_logging.ts";
 export { defineDriverMetrics } from "./driver_metrics.ts";
 export {
-  createJournal,
+  createEventJournal,
   EVENT_KINDS,
   type EventDraft,
+  type EventJournal,
   type EventKind,
-  type Journal,
   MAX_EVENTS,
   type NodeEvent,
 } from "./event_journal.ts";
@@ -39,16 +39,16 @@ export {
   SAMPLE_INTERVAL_MS,
   sampleEventLoop,
 } from "./event_loop_delay.ts";
-export { DELAY_SECONDS } from "./histogram_buckets.ts";
+export { DELAY_BUCKETS_SECONDS } from "./histogram_buckets.ts";
 export {
   defineHttpMetrics,
   type HttpRecorder,
   type RouteRecorder,
 } from "./http_metrics.ts";
-export type { LogOutput } from "./line_writer.ts";
+export type { LogDestination } from "./line_writer.ts";
 export { type LogFile, openLogFile } from "./log_file.ts";
 export type { LoggingNode } from "./log_format.ts";
-export { createLevelControl, type LevelControl } from "./log_level.ts";
+export { createLogLevelControl, type LogLevelControl } from "./log_level.ts";
 export {
   type LogFields,
   type Logger,
@@ -58,25 +58,25 @@ export {
 export * from "./metric_registry.ts";
 export type { Counter, Gauge, Histogram } from "./metric_series.ts";
 export type {
-  Picture,
-  PictureMember,
-  PicturePostgres,
+  ObservedMember,
+  ObservedPostgres,
+  ObservedState,
 } from "./observed_state.ts";
 export {
-  type Attributes,
-  type Context,
   type InstrumentOptions,
   type Meter,
-  type Observable,
+  type ObservableInstrument,
   type ObservableResult,
   openTelemetry,
   type Otel,
+  type OtelAttributes,
+  type OtelContext,
   type Span,
   type SpanContext,
   type SpanOptions,
   type Tracer,
 } from "./otel.ts";
-export { exportMetrics, mirrorOf } from "./otel_metrics.ts";
+export { createOtelObserver, exportMetrics } from "./otel_metrics.ts";
 export { definePeerMetrics, type PeersStats } from "./peer_metrics.ts";
 export {
   definePostgresMetrics,

@@ -1,16 +1,16 @@
 import type { ClusterState } from "../../pg/cluster/mod.ts";
 import type { Leadership } from "../../raft/mod.ts";
-import type { ClusterSettings } from "../state/mod.ts";
+import type { RaftTimingSettings } from "../state/mod.ts";
 
 /** A member of the Raft group. */
-export interface PictureMember {
+export interface ObservedMember {
   readonly id: number;
   readonly role: string;
   readonly address: string;
 }
 
 /** The reported state of a member's PostgreSQL. */
-export interface PicturePostgres {
+export interface ObservedPostgres {
   readonly role: string;
   readonly state: string;
   /** A description of the current problem, or null. */
@@ -18,15 +18,15 @@ export interface PicturePostgres {
 }
 
 /** One node's view of all state whose changes are events. */
-export interface Picture {
+export interface ObservedState {
   readonly stage: string;
   readonly waitingFor: string | null;
   /** Null while Raft is not running. */
   readonly raft: Leadership | null;
-  readonly members: readonly PictureMember[];
+  readonly members: readonly ObservedMember[];
   readonly cluster: ClusterState;
-  readonly settings: ClusterSettings;
+  readonly settings: RaftTimingSettings;
   readonly isDiskFull: boolean;
   /** By member id. */
-  readonly postgres: ReadonlyMap<number, PicturePostgres>;
+  readonly postgres: ReadonlyMap<number, ObservedPostgres>;
 }

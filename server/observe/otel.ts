@@ -12,40 +12,46 @@ export interface SpanContext {
 }
 
 /** The attributes of a span or measurement. */
-export type Attributes = Readonly<Record<string, string | number | boolean>>;
+export type OtelAttributes = Readonly<
+  Record<string, string | number | boolean>
+>;
 
 /** A timed operation in a trace. */
 export interface Span {
   spanContext(): SpanContext;
-  setAttributes(attributes: Attributes): void;
+  setAttributes(attributes: OtelAttributes): void;
   setStatus(status: { readonly code: number; readonly message?: string }): void;
   updateName(name: string): void;
   end(): void;
 }
 
 /** The context in which a span starts. */
-export interface Context {
+export interface OtelContext {
   getValue(key: symbol): unknown;
-  setValue(key: symbol, value: unknown): Context;
+  setValue(key: symbol, value: unknown): OtelContext;
 }
 
 /** How a span is started. */
 export interface SpanOptions {
   readonly kind?: number;
-  readonly attributes?: Attributes;
+  readonly attributes?: OtelAttributes;
 }
 
 /** Starts spans. */
 export interface Tracer {
-  startSpan(name: string, options: SpanOptions, context: Context): Span;
+  startSpan(name: string, options: SpanOptions, context: OtelContext): Span;
 }
 
 /** An instrument whose values are collected by a callback. */
-export type Observable = object;
+export type ObservableInstrument = object;
 
 /** Receives the values during a collection. */
 export interface ObservableResult {
-  observe(instrument: Observable, value: number, attributes: Attributes): void;
+  observe(
+    instrument: ObservableInstrument,
+    value: number,
+    attributes: OtelAttributes,
+  ): void;
 }
 
 /** Describes an instrument. */
@@ -60,12 +66,18 @@ export interface Meter {
   createHistogram(
     name: string,
     options: InstrumentOptions,
-  ): { record(value: number, attributes: Attributes): void };
-  createObservableCounter(name: string, options: InstrumentOptions): Observable;
-  createObservableGauge(name: string, options: InstrumentOptions): Observable;
+  ): { record(value: number, attributes: OtelAttributes): void };
+  createObservableCounter(
+    name: string,
+    options: InstrumentOptions,
+  ): ObservableInstrument;
+  createObservableGauge(
+    name: string,
+    options: InstrumentOptions,
+  ): ObservableInstrument;
   addBatchObservableCallback(
     read: (result: ObservableResult) => void,
-    instruments: Observable[],
+    instruments: ObservableInstrument[],
   ): void;
 }
 
@@ -73,13 +85,13 @@ export interface Meter {
 export const SPAN_KIND = { internal: 0, producer: 3, consumer: 4 } as const;
 
 /** The status of a span whose work failed. */
-export const STATUS_ERROR = 2;
+export const SPAN_STATUS_ERROR = 2;
 
 /** Deno's built-in tracer, meter and active context. */
 export interface Otel {
   readonly tracer: Tracer;
   readonly meter: Meter;
-  active(): Context;
+  active(): OtelContext;
 }
 
 /** The key of the span in a context, as defined by the OpenTelemetry API. */

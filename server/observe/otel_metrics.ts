@@ -1,5 +1,5 @@
-import type { MetricReadings, Mirror } from "./metric_registry.ts";
-import type { Meter, Observable } from "./otel.ts";
+import type { MetricObserver, MetricSamples } from "./metric_registry.ts";
+import type { Meter, ObservableInstrument } from "./otel.ts";
 
 /** The unit for each metric name suffix. */
 const UNITS: readonly (readonly [ending: RegExp, unit: string])[] = [
@@ -17,7 +17,7 @@ function unitOf(name: string): { readonly unit?: string } {
  *
  * @param meter The OpenTelemetry meter.
  */
-export function mirrorOf(meter: Meter): Mirror {
+export function createOtelObserver(meter: Meter): MetricObserver {
   return {
     histogram: ({ name, help, bounds }) => {
       const histogram = meter.createHistogram(name, {
@@ -38,9 +38,9 @@ export function mirrorOf(meter: Meter): Mirror {
  */
 export function exportMetrics(
   meter: Meter,
-  read: () => readonly MetricReadings[],
+  read: () => readonly MetricSamples[],
 ): void {
-  const instruments = new Map<string, Observable>(
+  const instruments = new Map<string, ObservableInstrument>(
     read().map(({ name, help, type }) => {
       const options = { description: help, ...unitOf(name) };
       return [

@@ -1,5 +1,9 @@
 import type { PeerStats } from "../../raft/http/mod.ts";
-import type { Reading, ReadMetric, Registry } from "./metric_registry.ts";
+import type {
+  CollectedMetric,
+  MetricRegistry,
+  MetricSample,
+} from "./metric_registry.ts";
 
 /** The traffic statistics, by peer ID. */
 export type PeersStats = ReadonlyMap<number, PeerStats>;
@@ -7,14 +11,14 @@ export type PeersStats = ReadonlyMap<number, PeerStats>;
 function perPeer(
   peers: PeersStats,
   read: (stats: PeerStats) => number | null,
-): Reading[] {
+): MetricSample[] {
   return [...peers].flatMap(([id, stats]) => {
     const value = read(stats);
     return value === null ? [] : [{ labels: { peer: `${id}` }, value }];
   });
 }
 
-function connections(peers: PeersStats): Reading[] {
+function connections(peers: PeersStats): MetricSample[] {
   return [...peers].flatMap(([id, { receivingSinceMs, sending }]) => [
     {
       labels: { peer: `${id}`, direction: "in" },
@@ -25,7 +29,7 @@ function connections(peers: PeersStats): Reading[] {
 }
 
 /** The transport may drop a peer's counters. Prometheus treats that as a counter reset. */
-const METRICS: readonly ReadMetric<PeersStats>[] = [
+const METRICS: readonly CollectedMetric<PeersStats>[] = [
   {
     name: "pgraft_peer_connected",
     help: "Whether the stream from the peer (in) or to it (out) is established",
@@ -72,7 +76,7 @@ const METRICS: readonly ReadMetric<PeersStats>[] = [
  * @param peers Returns the traffic with each peer; null before there is a transport.
  */
 export function definePeerMetrics(
-  registry: Registry,
+  registry: MetricRegistry,
   peers: () => PeersStats | null,
 ): void {
   registry.read(peers, METRICS);

@@ -1,4 +1,8 @@
-import type { Reading, ReadMetric, Registry } from "./metric_registry.ts";
+import type {
+  CollectedMetric,
+  MetricRegistry,
+  MetricSample,
+} from "./metric_registry.ts";
 
 /** The status of the local PostgreSQL, for metrics. */
 export interface PostgresStatus {
@@ -20,12 +24,12 @@ const ROLES = ["primary", "standby", "none"] as const;
 function gauge(
   name: string,
   help: string,
-  read: (status: PostgresStatus) => number | readonly Reading[] | null,
-): ReadMetric<PostgresStatus> {
+  read: (status: PostgresStatus) => number | readonly MetricSample[] | null,
+): CollectedMetric<PostgresStatus> {
   return { type: "gauge", name, help, read: (status) => read(status) ?? [] };
 }
 
-const METRICS: readonly ReadMetric<PostgresStatus>[] = [
+const METRICS: readonly CollectedMetric<PostgresStatus>[] = [
   gauge(
     "pgraft_postgresql_epoch",
     "The newest epoch that was granted",
@@ -76,7 +80,7 @@ const METRICS: readonly ReadMetric<PostgresStatus>[] = [
  * @param status Returns the status; null where there is none.
  */
 export function definePostgresMetrics(
-  registry: Registry,
+  registry: MetricRegistry,
   status: () => PostgresStatus | null,
 ): void {
   registry.read(status, METRICS);

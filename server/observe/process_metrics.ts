@@ -1,5 +1,5 @@
 import process from "node:process";
-import type { ReadMetric, Registry } from "./metric_registry.ts";
+import type { CollectedMetric, MetricRegistry } from "./metric_registry.ts";
 
 /** The resource usage of a process. */
 export interface ProcessUsage {
@@ -53,7 +53,7 @@ export function readProcessUsage(): ProcessUsage {
 }
 
 /** The names that every exporter uses, so that ready-made dashboards find them. */
-const METRICS: readonly ReadMetric<ProcessUsage>[] = [
+const METRICS: readonly CollectedMetric<ProcessUsage>[] = [
   {
     name: "process_resident_memory_bytes",
     help: "Resident memory of the process",
@@ -105,7 +105,7 @@ const METRICS: readonly ReadMetric<ProcessUsage>[] = [
  * @param usage Measures the process.
  */
 export function defineProcessMetrics(
-  registry: Registry,
+  registry: MetricRegistry,
   usage: () => ProcessUsage,
 ): void {
   registry.read(usage, METRICS);

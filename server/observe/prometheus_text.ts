@@ -1,4 +1,4 @@
-/** The content type of {@linkcode Registry.render}'s text. */
+/** The content type of {@linkcode MetricRegistry.render}'s text. */
 export const METRICS_CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8";
 
 /** Label names with their values, in the order in which they are written. */
@@ -10,7 +10,7 @@ export type LabelPairs = readonly (readonly [name: string, value: string])[];
  * @param value Any number.
  * @returns The number in the Prometheus text format.
  */
-export function formatValue(value: number): string {
+export function formatSampleValue(value: number): string {
   if (value === Infinity) return "+Inf";
   if (value === -Infinity) return "-Inf";
   return String(value);
@@ -33,7 +33,11 @@ function escapeLabelValue(text: string): string {
  * @param help The help text.
  * @returns Two lines.
  */
-export function formatHeader(name: string, type: string, help: string): string {
+export function formatMetricHeader(
+  name: string,
+  type: string,
+  help: string,
+): string {
   return `# HELP ${name} ${escapeHelp(help)}\n# TYPE ${name} ${type}\n`;
 }
 
@@ -64,5 +68,5 @@ export function formatSample(
   pairs: LabelPairs,
   value: number,
 ): string {
-  return `${name}${formatLabels(pairs)} ${formatValue(value)}\n`;
+  return `${name}${formatLabels(pairs)} ${formatSampleValue(value)}\n`;
 }

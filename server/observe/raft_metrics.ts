@@ -1,5 +1,9 @@
 import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
-import type { Reading, ReadMetric, Registry } from "./metric_registry.ts";
+import type {
+  CollectedMetric,
+  MetricRegistry,
+  MetricSample,
+} from "./metric_registry.ts";
 
 const ROLES: readonly RaftStatus["role"][] = [
   "follower",
@@ -11,8 +15,8 @@ const ROLES: readonly RaftStatus["role"][] = [
 function gauge(
   name: string,
   help: string,
-  read: ReadMetric<RaftStatus>["read"],
-): ReadMetric<RaftStatus> {
+  read: CollectedMetric<RaftStatus>["read"],
+): CollectedMetric<RaftStatus> {
   return { type: "gauge", name, help, read };
 }
 
@@ -20,14 +24,14 @@ function gauge(
 function perMember(
   { members }: RaftStatus,
   read: (member: MemberStatus) => number | null,
-): Reading[] {
+): MetricSample[] {
   return members.flatMap((member) => {
     const value = read(member);
     return value === null ? [] : [{ labels: { peer: `${member.id}` }, value }];
   });
 }
 
-const STATE: readonly ReadMetric<RaftStatus>[] = [
+const STATE: readonly CollectedMetric<RaftStatus>[] = [
   gauge("pgraft_term", "Raft term", ({ term }) => term),
   gauge(
     "pgraft_role",
@@ -52,7 +56,7 @@ const STATE: readonly ReadMetric<RaftStatus>[] = [
   ),
 ];
 
-const LOG: readonly ReadMetric<RaftStatus>[] = [
+const LOG: readonly CollectedMetric<RaftStatus>[] = [
   gauge(
     "pgraft_commit_index",
     "The last entry that this node knows to be committed",
@@ -110,7 +114,7 @@ const LOG: readonly ReadMetric<RaftStatus>[] = [
   ),
 ];
 
-const MEMBERS: readonly ReadMetric<RaftStatus>[] = [
+const MEMBERS: readonly CollectedMetric<RaftStatus>[] = [
   gauge(
     "pgraft_members",
     "Members of the Raft group by role",
@@ -155,7 +159,7 @@ const MEMBERS: readonly ReadMetric<RaftStatus>[] = [
  * @param status Returns the status; null before there is one.
  */
 export function defineRaftMetrics(
-  registry: Registry,
+  registry: MetricRegistry,
   status: () => RaftStatus | null,
 ): void {
   registry.read(status, [...STATE, ...LOG, ...MEMBERS]);

@@ -3,21 +3,21 @@ import {
   operationBytesOf,
   type RaftStateMachine,
 } from "../../raft/mod.ts";
-import { markOf } from "../state/mod.ts";
+import { traceContextOf } from "../state/mod.ts";
 import {
-  type Attributes,
-  type Context,
   type Otel,
+  type OtelAttributes,
+  type OtelContext,
   type Span,
   SPAN_KEY,
   SPAN_KIND,
+  SPAN_STATUS_ERROR,
   type SpanContext,
-  STATUS_ERROR,
 } from "./otel.ts";
-import { decodeMark, encodeMark } from "./trace_context.ts";
+import { decodeTraceContext, encodeTraceContext } from "./trace_context.ts";
 
 /** The maximum number of entries traced at once. Beyond it the oldest are dropped. */
-const MAX_FOLLOWED = 8192;
+const MAX_TRACED_ENTRIES = 8192;
 
 /** The spans of one proposal on the node that received it. */
 export interface ProposalTrace {
@@ -34,7 +34,7 @@ export interface Tracing {
   /** Records the response status of the current request. */
   answered(status: number): void;
   /** A proposal begins. */
-  propose(attributes: Attributes): ProposalTrace;
+  propose(attributes: OtelAttributes): ProposalTrace;
   /** Entries are being appended to this node's log. */
   appending(entries: readonly Entry[], isLeader: boolean): void;
   /** An entry is committed, and about to be applied. */
@@ -43,20 +43,20 @@ export interface Tracing {
   machine<M extends RaftStateMachine>(machine: M): M;
 }
 
-interface Followed {
+interface TracedEntry {
   readonly parent: SpanContext;
   /** The commit span: only on the leader, until the entry is committed. */
   commit: Span | null;
 }
 
-interface State {
+interface TracingState {
   readonly otel: Otel;
-  readonly node: Attributes;
+  readonly node: OtelAttributes;
   /** The current leader, 0 for none. */
   readonly leaderId: () => number;
   readonly ownId: number;
   /** The entries with a trace context that this process appended, by index. */
-  readonly followed: Map<number, Followed>;
+  readonly followed: Map<number, TracedEntry>;
   /** The spans of proposals being forwarded to the leader, by the span ID in their entries. */
   readonly forwards: Map<string, Span>;
 }
@@ -71,7 +71,7 @@ export function createTracing(
   otel: Otel,
   { id, leaderId }: { readonly id: number; readonly leaderId: () => number },
 ): Tracing {
-  const state: State = {
+  const state: TracingState = {
     otel,
     node: { "pgraft.node.id": id },
     leaderId,
@@ -83,7 +83,9 @@ export function createTracing(
     routed: (method, route) => nameRequest(state, method, route),
     answered: (status) => {
       const span = otel.active().getValue(SPAN_KEY);
-      if (status >= 500 && isSpan(span)) span.setStatus({ code: STATUS_ERROR });
+      if (status >= 500 && isSpan(span)) {
+        span.setStatus({ code: SPAN_STATUS_ERROR });
+      }
     },
     propose: (attributes) => propose(state, attributes),
     appending: (entries, isLeader) => {
@@ -100,7 +102,7 @@ export function createTracing(
         const known = state.followed.get(index);
         if (!known) return machine.applyOperation(operation, index, term);
         state.followed.delete(index);
-        const span = start(state, "pgraft.apply", known.parent, {
+        const span = startChildSpan(state, "pgraft.apply", known.parent, {
           "pgraft.entry.index": index,
         });
         try {
@@ -115,7 +117,7 @@ export function createTracing(
 
 /** Deno creates the request's span, but does not know the route. */
 function nameRequest(
-  { otel, node }: State,
+  { otel, node }: TracingState,
   method: string,
   route: string,
 ): void {
@@ -129,7 +131,10 @@ function isSpan(value: unknown): value is Span {
   return typeof value === "object" && value !== null && "updateName" in value;
 }
 
-function propose(state: State, attributes: Attributes): ProposalTrace {
+function propose(
+  state: TracingState,
+  attributes: OtelAttributes,
+): ProposalTrace {
   const { otel, node, leaderId, ownId, forwards } = state;
   const leader = leaderId();
   const span = otel.tracer.startSpan("pgraft.propose", {
@@ -137,17 +142,17 @@ function propose(state: State, attributes: Attributes): ProposalTrace {
   }, otel.active());
   const own = span.spanContext();
   if (leader !== ownId) {
-    const forward = start(state, "pgraft.forward", own, {
+    const forward = startChildSpan(state, "pgraft.forward", own, {
       "pgraft.leader.id": leader,
     }, SPAN_KIND.producer);
     forwards.set(own.spanId, forward);
   }
   return {
-    mark: encodeMark(own),
+    mark: encodeTraceContext(own),
     ended(code): void {
       endForward(state, own.spanId);
       if (code !== null) {
-        span.setStatus({ code: STATUS_ERROR, message: code });
+        span.setStatus({ code: SPAN_STATUS_ERROR, message: code });
       }
       span.end();
     },
@@ -155,29 +160,29 @@ function propose(state: State, attributes: Attributes): ProposalTrace {
 }
 
 /** Ends the forward span when the entry arrives from the leader or the proposal ends. */
-function endForward({ forwards }: State, spanId: string): void {
+function endForward({ forwards }: TracingState, spanId: string): void {
   forwards.get(spanId)?.end();
   forwards.delete(spanId);
 }
 
-function noteEntry(state: State, entry: Entry, isLeader: boolean): void {
+function noteEntry(state: TracingState, entry: Entry, isLeader: boolean): void {
   const bytes = operationBytesOf(entry);
-  const mark = bytes && markOf(bytes);
+  const mark = bytes && traceContextOf(bytes);
   const { followed } = state;
   // This entry may overwrite an uncommitted entry of a former leader.
   followed.get(entry.index)?.commit?.end();
   followed.delete(entry.index);
   if (!mark) return;
-  const parent = decodeMark(mark);
+  const parent = decodeTraceContext(mark);
   endForward(state, parent.spanId);
   const commit = isLeader
-    ? start(state, "pgraft.commit", parent, {
+    ? startChildSpan(state, "pgraft.commit", parent, {
       "pgraft.entry.index": entry.index,
       "pgraft.entry.term": entry.term,
     })
     : null;
   followed.set(entry.index, { parent, commit });
-  if (followed.size <= MAX_FOLLOWED) return;
+  if (followed.size <= MAX_TRACED_ENTRIES) return;
   for (const [index, { commit }] of followed) {
     commit?.end();
     followed.delete(index);
@@ -185,18 +190,18 @@ function noteEntry(state: State, entry: Entry, isLeader: boolean): void {
   }
 }
 
-function start(
-  { otel, node }: State,
+function startChildSpan(
+  { otel, node }: TracingState,
   name: string,
   parent: SpanContext,
-  attributes: Attributes,
+  attributes: OtelAttributes,
   kind: number = SPAN_KIND.internal,
 ): Span {
   const options = { kind, attributes: { ...node, ...attributes } };
-  return otel.tracer.startSpan(name, options, within(otel, parent));
+  return otel.tracer.startSpan(name, options, contextWithParent(otel, parent));
 }
 
-function within(otel: Otel, parent: SpanContext): Context {
+function contextWithParent(otel: Otel, parent: SpanContext): OtelContext {
   const spanContext = (): SpanContext => parent;
   return otel.active().setValue(SPAN_KEY, { spanContext });
 }

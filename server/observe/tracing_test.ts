@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
 import type { Entry, RaftStateMachine } from "../../raft/mod.ts";
 import { encodePartOperation } from "../state/mod.ts";
-import { type Context, type Otel, type Span, SPAN_KEY } from "./otel.ts";
+import { type Otel, type OtelContext, type Span, SPAN_KEY } from "./otel.ts";
 import { createTracing, type Tracing } from "./tracing.ts";
 
 /** A span as it was made, with what it came to. */
@@ -12,9 +12,9 @@ interface Made {
   status: string;
 }
 
-const NO_CONTEXT: Context = contextOf(new Map());
+const NO_CONTEXT: OtelContext = contextOf(new Map());
 
-function contextOf(values: ReadonlyMap<symbol, unknown>): Context {
+function contextOf(values: ReadonlyMap<symbol, unknown>): OtelContext {
   return {
     getValue: (key) => values.get(key),
     setValue: (key, value) => contextOf(new Map([...values, [key, value]])),
@@ -24,7 +24,7 @@ function contextOf(values: ReadonlyMap<symbol, unknown>): Context {
 /** What notes the spans that it is asked for; their ids count up. */
 function fakeOtel(): { otel: Otel; made: Made[] } {
   const made: Made[] = [];
-  const startSpan = (name: string, context: Context): Span => {
+  const startSpan = (name: string, context: OtelContext): Span => {
     const parent = context.getValue(SPAN_KEY) as Span | undefined;
     const one: Made = {
       name,
@@ -44,7 +44,7 @@ function fakeOtel(): { otel: Otel; made: Made[] } {
   };
   const otel = {
     tracer: {
-      startSpan: (name: string, _: unknown, context: Context) =>
+      startSpan: (name: string, _: unknown, context: OtelContext) =>
         startSpan(name, context),
     },
     meter: {},

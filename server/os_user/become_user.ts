@@ -1,5 +1,5 @@
-import type { Account } from "../../base/mod.ts";
-import { type Calls, withLibc } from "./user_libc.ts";
+import type { OsAccount } from "../../base/mod.ts";
+import { type UserLibcCalls, withLibc } from "./user_libc.ts";
 
 /** Constants of prctl(2) and capset(2). */
 const PR_SET_DUMPABLE = 4;
@@ -8,7 +8,7 @@ const CAPABILITY_VERSION = 0x20080522;
 const CAP_NET_BIND_SERVICE = 1 << 10;
 
 /** The capabilities to keep after dropping root. */
-export interface KeptRights {
+export interface KeptCapabilities {
   /** Whether the process may go on to listen on ports below 1024. */
   readonly lowPorts: boolean;
 }
@@ -21,7 +21,7 @@ export interface KeptRights {
  * @param kept The capabilities to keep. Child processes do not inherit them.
  * @throws {Error} If the system refuses. The process must then exit.
  */
-export function becomeUser(account: Account, kept: KeptRights): void {
+export function becomeUser(account: OsAccount, kept: KeptCapabilities): void {
   const { name, uid, gid } = account;
   withLibc((call) => {
     if (kept.lowPorts) call.prctl(PR_SET_KEEPCAPS, 1n, 0n, 0n, 0n);
@@ -35,8 +35,8 @@ export function becomeUser(account: Account, kept: KeptRights): void {
       );
     }
     // A container may lack the capability. The port check reports that later.
-    if (!kept.lowPorts || !keepOnly(call, CAP_NET_BIND_SERVICE)) {
-      keepOnly(call, 0);
+    if (!kept.lowPorts || !setCapabilities(call, CAP_NET_BIND_SERVICE)) {
+      setCapabilities(call, 0);
     }
     // Other processes of this user must not read from memory what root has loaded.
     call.prctl(PR_SET_DUMPABLE, 0n, 0n, 0n, 0n);
@@ -44,7 +44,7 @@ export function becomeUser(account: Account, kept: KeptRights): void {
 }
 
 /** Sets the capabilities of the calling thread and of the threads it starts later. */
-function keepOnly(call: Calls, rights: number): boolean {
+function setCapabilities(call: UserLibcCalls, rights: number): boolean {
   const self = new Uint32Array([CAPABILITY_VERSION, 0]);
   // Effective, permitted and inheritable sets, then the same for the upper 32 bits.
   const wanted = new Uint32Array([rights, rights, 0, 0, 0, 0]);

@@ -1,10 +1,14 @@
 import { lchownSync } from "node:fs";
 import { join } from "node:path";
-import type { Account } from "../../base/mod.ts";
-import { follow, isOpenToOthers, ROOT } from "./trusted_path.ts";
+import type { OsAccount } from "../../base/mod.ts";
+import {
+  isWritableByUntrusted,
+  resolveTrustedPath,
+  ROOT_ONLY,
+} from "./trusted_path.ts";
 
 /** The entries of a node's directory that older versions created as root. The user already owns the rest. */
-const ROOTS_PARTS = ["raft", "ha", "embedded", "founding.json"];
+const ROOT_OWNED_ENTRIES = ["raft", "ha", "embedded", "founding.json"];
 
 /**
  * As root, creates a directory and makes a user its owner. Does nothing if any user but root can change a part of the
@@ -16,17 +20,17 @@ const ROOTS_PARTS = ["raft", "ha", "embedded", "founding.json"];
  */
 export async function makeDirectoryFor(
   path: string,
-  account: Account,
+  account: OsAccount,
 ): Promise<boolean> {
-  const way = await follow(path, ROOT);
-  if (way.kind !== "missing") return false;
-  let at = way.path;
-  for (const name of way.left) {
+  const resolved = await resolveTrustedPath(path, ROOT_ONLY);
+  if (resolved.kind !== "missing") return false;
+  let at = resolved.path;
+  for (const name of resolved.left) {
     await Deno.mkdir(at, { mode: 0o755 });
     at = join(at, name);
   }
   await Deno.mkdir(at, { mode: 0o700 });
-  give(at, account);
+  chownToAccount(at, account);
   return true;
 }
 
@@ -39,36 +43,43 @@ export async function makeDirectoryFor(
  * @param account The new owner.
  * @throws {Error} If another user may have changed an entry.
  */
-export async function handOver(path: string, account: Account): Promise<void> {
-  const way = await follow(path, ROOT);
-  if (way.kind !== "there" || !way.info.isDirectory) return;
-  const names = (await Array.fromAsync(Deno.readDir(way.path)))
+export async function chownNodeDirectory(
+  path: string,
+  account: OsAccount,
+): Promise<void> {
+  const resolved = await resolveTrustedPath(path, ROOT_ONLY);
+  if (resolved.kind !== "there" || !resolved.info.isDirectory) return;
+  const names = (await Array.fromAsync(Deno.readDir(resolved.path)))
     .map(({ name }) => name).filter((name) => name !== "lost+found");
   // This is not a node's directory: the setting is probably wrong.
   if (names.length > 0 && !names.includes("raft")) return;
-  for (const name of ROOTS_PARTS) {
-    if (names.includes(name)) await giveTree(join(way.path, name), account);
+  for (const name of ROOT_OWNED_ENTRIES) {
+    if (names.includes(name)) {
+      await chownTree(join(resolved.path, name), account);
+    }
   }
-  give(way.path, account);
+  chownToAccount(resolved.path, account);
 }
 
-async function giveTree(path: string, account: Account): Promise<void> {
+async function chownTree(path: string, account: OsAccount): Promise<void> {
   const info = await Deno.lstat(path);
   const { uid, isDirectory, isFile, nlink } = info;
   // An earlier, interrupted start has already transferred it.
   if (uid !== 0) return;
   const hasOtherName = isFile && (nlink ?? 1) > 1;
-  if (hasOtherName || (!info.isSymlink && isOpenToOthers(info, ROOT))) {
+  if (
+    hasOtherName || (!info.isSymlink && isWritableByUntrusted(info, ROOT_ONLY))
+  ) {
     throw new Error(
       `"${path}" belongs to root, and others may have changed it: look at it, then chown -h ${account.name} it, or remove it`,
     );
   }
   if (isDirectory) {
     for await (const { name } of Deno.readDir(path)) {
-      await giveTree(join(path, name), account);
+      await chownTree(join(path, name), account);
     }
   }
-  give(path, account);
+  chownToAccount(path, account);
 }
 
 /**
@@ -77,6 +88,6 @@ async function giveTree(path: string, account: Account): Promise<void> {
  * @param path The file, in a directory that only root can change.
  * @param account The user.
  */
-export function give(path: string, { uid, gid }: Account): void {
+export function chownToAccount(path: string, { uid, gid }: OsAccount): void {
   lchownSync(path, uid, gid);
 }

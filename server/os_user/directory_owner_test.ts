@@ -1,14 +1,14 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
-import { type Account, findAccount } from "../../base/mod.ts";
-import { handOver, makeDirectoryFor } from "./mod.ts";
+import { findAccount, type OsAccount } from "../../base/mod.ts";
+import { chownNodeDirectory, makeDirectoryFor } from "./mod.ts";
 
 const IS_ROOT = Deno.uid() === 0;
 
 interface Place {
   /** Root's own, as /var/lib is. */
   readonly root: string;
-  readonly account: Account;
+  readonly account: OsAccount;
 }
 
 async function inPlace(run: (place: Place) => Promise<void>): Promise<void> {
@@ -101,7 +101,7 @@ async function makeFormer(path: string, uid: number): Promise<void> {
 
 Deno.test({
   name:
-    "handOver() gives a node's directory of 0.1.0 to its user, through no link and to the end of one that was cut short",
+    "chownNodeDirectory() gives a node's directory of 0.1.0 to its user, through no link and to the end of one that was cut short",
   ignore: !IS_ROOT,
   fn: () =>
     inPlace(async ({ root, account }) => {
@@ -117,7 +117,7 @@ Deno.test({
       // As where a start was killed in the middle.
       await Deno.chown(join(node, "ha", "file"), uid, uid);
 
-      await handOver(node, account);
+      await chownNodeDirectory(node, account);
 
       assertEquals(await ownersIn(node), {
         ".": uid,
@@ -139,25 +139,25 @@ Deno.test({
 
 Deno.test({
   name:
-    "handOver() gives an empty directory, and nothing that is another's or was named by mistake",
+    "chownNodeDirectory() gives an empty directory, and nothing that is another's or was named by mistake",
   ignore: !IS_ROOT,
   fn: () =>
     inPlace(async ({ root, account }) => {
       const { uid } = account;
       const empty = await make(join(root, "volume"), 0o755);
       await make(join(empty, "lost+found"), 0o700);
-      await handOver(empty, account);
+      await chownNodeDirectory(empty, account);
       assertEquals(await ownersIn(empty), { ".": uid, "lost+found": 0 });
 
       const other = await make(join(root, "etc"), 0o755);
       await make(join(other, "cron.d"), 0o755);
-      await handOver(other, account);
+      await chownNodeDirectory(other, account);
       assertEquals(await ownersIn(other), { ".": 0, "cron.d": 0 });
 
       // Whoever may write above a directory can put any other in its place.
       const theirs = await make(join(root, "theirs"), 0o755, uid);
       await makeFormer(join(theirs, "node"), uid);
-      await handOver(join(theirs, "node"), account);
+      await chownNodeDirectory(join(theirs, "node"), account);
       assertEquals((await ownersIn(join(theirs, "node"))).raft, 0);
 
       const node = join(root, "node");
@@ -165,7 +165,7 @@ Deno.test({
       const log = join(node, "raft", "file");
       await Deno.link(log, join(root, "another-name"));
       await assertRejects(
-        () => handOver(node, account),
+        () => chownNodeDirectory(node, account),
         Error,
         "others may have changed it: look at it",
       );

@@ -7,7 +7,7 @@ const RLIMIT_NOFILE = 7;
  *
  * @param files The required limit. A higher limit is kept.
  */
-export function allowFiles(files: number): void {
+export function raiseHardFileLimit(files: number): void {
   withLibc((call) => {
     const limit = new BigUint64Array(2);
     const bytes = new Uint8Array(limit.buffer);

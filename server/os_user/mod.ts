@@ -4,8 +4,17 @@
  *
  * @module
  */
-export { becomeUser, type KeptRights } from "./become_user.ts";
-export { give, handOver, makeDirectoryFor } from "./directory_owner.ts";
-export { allowFiles } from "./file_limit.ts";
+export { becomeUser, type KeptCapabilities } from "./become_user.ts";
+export {
+  chownNodeDirectory,
+  chownToAccount,
+  makeDirectoryFor,
+} from "./directory_owner.ts";
+export { raiseHardFileLimit } from "./file_limit.ts";
 export { readTextAsRoot } from "./read_as_root.ts";
-export { follow, ROOT, type Trusted, type Way } from "./trusted_path.ts";
+export {
+  type PathResolution,
+  resolveTrustedPath,
+  ROOT_ONLY,
+  type TrustedOwners,
+} from "./trusted_path.ts";

@@ -1,6 +1,6 @@
 import { constants, open } from "node:fs/promises";
 import { resolve } from "node:path";
-import { follow, ROOT } from "./trusted_path.ts";
+import { resolveTrustedPath, ROOT_ONLY } from "./trusted_path.ts";
 
 /**
  * Reads a configuration file as root. On a path that another user can change, root follows no link: it could lead to
@@ -11,8 +11,8 @@ import { follow, ROOT } from "./trusted_path.ts";
  */
 export async function readTextAsRoot(path: string): Promise<string> {
   const absolute = resolve(path);
-  const way = await follow(absolute, ROOT);
-  if (way.kind !== "others") return await Deno.readTextFile(absolute);
+  const resolved = await resolveTrustedPath(absolute, ROOT_ONLY);
+  if (resolved.kind !== "others") return await Deno.readTextFile(absolute);
   // Throws NotFound for a missing file, as the plain read does.
   await Deno.lstat(absolute);
   const file = await open(absolute, constants.O_RDONLY | constants.O_NONBLOCK);
@@ -27,6 +27,6 @@ export async function readTextAsRoot(path: string): Promise<string> {
     await file.close();
   }
   throw new Error(
-    `other users can change ${way.path}, and root follows no link there: name a regular file by its real path`,
+    `other users can change ${resolved.path}, and root follows no link there: name a regular file by its real path`,
   );
 }

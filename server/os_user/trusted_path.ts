@@ -1,7 +1,7 @@
 import { isAbsolute, join } from "node:path";
 
 /** The result of resolving a path through components that only trusted users can change. */
-export type Way =
+export type PathResolution =
   | {
     readonly kind: "there";
     readonly path: string;
@@ -23,18 +23,18 @@ const OTHERS_WRITE = 0o002;
 const STICKY = 0o1000;
 
 /** The users and groups that may change a path. */
-export interface Trusted {
+export interface TrustedOwners {
   readonly uids: readonly number[];
   readonly gids: readonly number[];
 }
 
 /** Trusts only root. */
-export const ROOT: Trusted = { uids: [0], gids: [] };
+export const ROOT_ONLY: TrustedOwners = { uids: [0], gids: [] };
 
 /** Whether an untrusted user can change a file's content or a directory's entries. */
-export function isOpenToOthers(
+export function isWritableByUntrusted(
   { uid, gid, mode, isDirectory }: Deno.FileInfo,
-  { uids, gids }: Trusted,
+  { uids, gids }: TrustedOwners,
 ): boolean {
   if (!uids.includes(uid ?? -1)) return true;
   const bits = mode ?? 0;
@@ -51,16 +51,21 @@ export function isOpenToOthers(
  * @param trusted The trusted users and groups.
  * @returns The resolved path, or the component at which resolution stopped.
  */
-export async function follow(path: string, trusted: Trusted): Promise<Way> {
+export async function resolveTrustedPath(
+  path: string,
+  trusted: TrustedOwners,
+): Promise<PathResolution> {
   let at = "/";
   let left = partsOf(path);
   for (let links = 0; links <= MAX_LINKS;) {
     const info = await Deno.lstat(at);
-    if (isOpenToOthers(info, trusted)) return { kind: "others", path: at };
+    if (isWritableByUntrusted(info, trusted)) {
+      return { kind: "others", path: at };
+    }
     const [name, ...rest] = left;
     if (name === undefined) return { kind: "there", path: at, info };
     const next = join(at, name);
-    const found = await lookAt(next);
+    const found = await lstatIfExists(next);
     if (found === null) return { kind: "missing", path: next, left: rest };
     if (!trusted.uids.includes(found.uid ?? -1)) {
       return { kind: "others", path: next };
@@ -82,7 +87,7 @@ function partsOf(path: string): string[] {
   return path.split("/").filter((part) => part !== "" && part !== ".");
 }
 
-async function lookAt(path: string): Promise<Deno.FileInfo | null> {
+async function lstatIfExists(path: string): Promise<Deno.FileInfo | null> {
   try {
     return await Deno.lstat(path);
   } catch (error) {

@@ -13,10 +13,10 @@ const SYMBOLS = {
 } as const;
 
 /** The loaded libc functions. */
-export type Calls = Deno.DynamicLibrary<typeof SYMBOLS>["symbols"];
+export type UserLibcCalls = Deno.DynamicLibrary<typeof SYMBOLS>["symbols"];
 
 /** Opens the C library for the duration of `run`. */
-export function withLibc<T>(run: (call: Calls) => T): T {
+export function withLibc<T>(run: (call: UserLibcCalls) => T): T {
   const library = Deno.dlopen("libc.so.6", SYMBOLS);
   try {
     return run(library.symbols);

@@ -12,10 +12,10 @@ export interface Founder {
 }
 
 /** A founding member as a node's configuration names it. */
-export type FoundingMember = Pick<Founder, "id" | "address">;
+export type BootstrapPeer = Pick<Founder, "id" | "address">;
 
 /** A member's response to a bootstrap query. */
-export interface FoundingAnswer {
+export interface BootstrapResponse {
   readonly incarnation: Incarnation;
   /** Its public key; a node of version 0.1.0 has none. */
   readonly key?: string;
@@ -29,7 +29,7 @@ export interface FoundingAnswer {
 }
 
 /** What a node with an empty directory does next. */
-export type FoundingDecision =
+export type BootstrapDecision =
   /** All members agree, or one has already bootstrapped with this node's incarnation. */
   | { readonly kind: "found"; readonly founders: readonly Founder[] }
   /** The cluster exists and does not know this directory: the member's disk was wiped. */
@@ -48,7 +48,7 @@ export type FoundingDecision =
  * @param clusterId The cluster.
  * @param founders All founding members.
  */
-export function foundingIdOf(
+export function bootstrapIdOf(
   clusterId: string,
   founders: readonly Founder[],
 ): string {
@@ -69,12 +69,12 @@ export function foundingIdOf(
  * @param members All founding members, as this node's configuration has them.
  * @param answers The other members' responses; null for no response.
  */
-export function decideFounding(
+export function decideRaftBootstrap(
   clusterId: string,
   own: Founder,
-  members: readonly FoundingMember[],
-  answers: ReadonlyMap<NodeId, FoundingAnswer | null>,
-): FoundingDecision {
+  members: readonly BootstrapPeer[],
+  answers: ReadonlyMap<NodeId, BootstrapResponse | null>,
+): BootstrapDecision {
   for (const answer of answers.values()) {
     const founders = answer?.founded;
     if (!founders) continue;
@@ -87,7 +87,7 @@ export function decideFounding(
   const silent = idsOf(others.filter(({ id }) => !answers.get(id)));
   if (silent.length > 0) return { kind: "wait", silent, disagreeing: [] };
   const founders = foundersOf(own, others, answers);
-  const foundingId = foundingIdOf(clusterId, founders);
+  const foundingId = bootstrapIdOf(clusterId, founders);
   const disagreeing = idsOf(
     others.filter(({ id }) => answers.get(id)?.foundingId !== foundingId),
   );
@@ -95,7 +95,7 @@ export function decideFounding(
   return { kind: "found", founders };
 }
 
-function idsOf(members: readonly FoundingMember[]): NodeId[] {
+function idsOf(members: readonly BootstrapPeer[]): NodeId[] {
   return members.map(({ id }) => id);
 }
 
@@ -109,8 +109,8 @@ function idsOf(members: readonly FoundingMember[]): NodeId[] {
  */
 export function foundersOf(
   own: Founder,
-  others: readonly FoundingMember[],
-  answers: ReadonlyMap<NodeId, FoundingAnswer | null>,
+  others: readonly BootstrapPeer[],
+  answers: ReadonlyMap<NodeId, BootstrapResponse | null>,
 ): Founder[] {
   const founders = [own];
   for (const { id, address } of others) {

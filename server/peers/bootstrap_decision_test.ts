@@ -1,10 +1,10 @@
 import { assertEquals, assertNotEquals } from "@std/assert";
 import {
-  decideFounding,
+  type BootstrapDecision,
+  bootstrapIdOf,
+  type BootstrapResponse,
+  decideRaftBootstrap,
   type Founder,
-  type FoundingAnswer,
-  type FoundingDecision,
-  foundingIdOf,
 } from "./bootstrap_decision.ts";
 
 const CLUSTER = "c";
@@ -15,15 +15,15 @@ const founder = (id: number, incarnation = id * 11): Founder => ({
 });
 const [ONE, TWO, THREE] = [founder(1), founder(2), founder(3)];
 const ALL = [ONE, TWO, THREE];
-const ID = foundingIdOf(CLUSTER, ALL);
+const ID = bootstrapIdOf(CLUSTER, ALL);
 
 /** A member whose directory is empty, and what it has agreed to. */
-function empty(of: Founder, foundingId = ID): FoundingAnswer {
+function empty(of: Founder, foundingId = ID): BootstrapResponse {
   return { incarnation: of.incarnation, foundingId, founded: null };
 }
 
-function founded(of: Founder, founders: readonly Founder[]): FoundingAnswer {
-  const foundingId = foundingIdOf(CLUSTER, founders);
+function founded(of: Founder, founders: readonly Founder[]): BootstrapResponse {
+  const foundingId = bootstrapIdOf(CLUSTER, founders);
   return { incarnation: of.incarnation, foundingId, founded: founders };
 }
 
@@ -32,14 +32,14 @@ const waitFor = (silent: number[], disagreeing: number[] = []): unknown => ({
   silent,
   disagreeing,
 });
-const FOUND: FoundingDecision = { kind: "found", founders: ALL };
+const FOUND: BootstrapDecision = { kind: "found", founders: ALL };
 const WIPED = { kind: "wiped" };
 
 /** Node 1 decides. */
 const CASES: [
   run: string,
-  two: FoundingAnswer | null,
-  three: FoundingAnswer | null,
+  two: BootstrapResponse | null,
+  three: BootstrapResponse | null,
   want: unknown,
 ][] = [
   ["nobody answers", null, null, waitFor([2, 3])],
@@ -65,7 +65,7 @@ const CASES: [
   ],
   [
     "one names another member, or another address",
-    empty(TWO, foundingIdOf(CLUSTER, [ONE, TWO])),
+    empty(TWO, bootstrapIdOf(CLUSTER, [ONE, TWO])),
     empty(THREE),
     waitFor([], [2]),
   ],
@@ -114,14 +114,14 @@ const CASES: [
 ];
 
 for (const [run, two, three, want] of CASES) {
-  Deno.test(`decideFounding() when ${run}`, () => {
+  Deno.test(`decideRaftBootstrap() when ${run}`, () => {
     const answers = new Map([[2, two], [3, three]]);
-    assertEquals(decideFounding(CLUSTER, ONE, ALL, answers), want);
+    assertEquals(decideRaftBootstrap(CLUSTER, ONE, ALL, answers), want);
   });
 }
 
-Deno.test("decideFounding() lets a node alone found at once", () => {
-  assertEquals(decideFounding(CLUSTER, ONE, [ONE], new Map()), {
+Deno.test("decideRaftBootstrap() lets a node alone found at once", () => {
+  assertEquals(decideRaftBootstrap(CLUSTER, ONE, [ONE], new Map()), {
     kind: "found",
     founders: [ONE],
   });
@@ -131,18 +131,18 @@ Deno.test("all members that decide on the same answers found the same", () => {
   const decisions = ALL.map((own) => {
     const others = ALL.filter((other) => other !== own).toReversed();
     const answers = new Map(others.map((one) => [one.id, empty(one)]));
-    return decideFounding(CLUSTER, own, ALL.toReversed(), answers);
+    return decideRaftBootstrap(CLUSTER, own, ALL.toReversed(), answers);
   });
   for (const decision of decisions) assertEquals(decision, FOUND);
 });
 
-Deno.test("foundingIdOf() knows clusters, members, directories and addresses apart, not their order", () => {
-  assertEquals(foundingIdOf(CLUSTER, ALL.toReversed()), ID);
+Deno.test("bootstrapIdOf() knows clusters, members, directories and addresses apart, not their order", () => {
+  assertEquals(bootstrapIdOf(CLUSTER, ALL.toReversed()), ID);
   const others = [
-    foundingIdOf("d", ALL),
-    foundingIdOf(CLUSTER, [ONE, TWO]),
-    foundingIdOf(CLUSTER, [ONE, TWO, founder(3, 99)]),
-    foundingIdOf(CLUSTER, [ONE, TWO, { ...THREE, address: "localhost:7400" }]),
+    bootstrapIdOf("d", ALL),
+    bootstrapIdOf(CLUSTER, [ONE, TWO]),
+    bootstrapIdOf(CLUSTER, [ONE, TWO, founder(3, 99)]),
+    bootstrapIdOf(CLUSTER, [ONE, TWO, { ...THREE, address: "localhost:7400" }]),
   ];
   for (const other of others) assertNotEquals(other, ID);
   assertEquals(new Set(others).size, others.length);

@@ -12,7 +12,7 @@ export type KnownMember = Pick<
 >;
 
 /** The members as of one configuration. */
-export interface Roster {
+export interface MemberList {
   /** The configuration's log index; 0 if a node of version 0.1.0 sent the list. */
   readonly index: Index;
   readonly members: readonly KnownMember[];
@@ -26,8 +26,8 @@ export interface Membership extends MemberKeys {
    * Records a peer's member list, which is used until the local log catches up. A joining node knows no members yet,
    * and a node that was down may not know the current leader.
    */
-  hear(roster: Roster): void;
-  roster(): Roster;
+  learn(roster: MemberList): void;
+  roster(): MemberList;
 }
 
 /** Options of {@linkcode createMembership}. */
@@ -38,10 +38,10 @@ export interface MembershipOptions {
   /** This node's commit index. */
   readonly commitIndex: () => Index;
   /** Called when a node connects that is not a known member. */
-  readonly onStranger: () => void;
+  readonly onUnknownPeer: () => void;
 }
 
-const NOBODY: Roster = { index: 0, members: [] };
+const NO_MEMBERS: MemberList = { index: 0, members: [] };
 
 /**
  * Creates an empty membership.
@@ -49,20 +49,20 @@ const NOBODY: Roster = { index: 0, members: [] };
  * @param options The node.
  */
 export function createMembership(
-  { id: ownId, pairs, commitIndex, onStranger }: MembershipOptions,
+  { id: ownId, pairs, commitIndex, onUnknownPeer }: MembershipOptions,
 ): Membership {
-  let own = NOBODY;
-  let heard = NOBODY;
+  let own = NO_MEMBERS;
+  let heard = NO_MEMBERS;
   const isOwn = (): boolean =>
     own.members.length > 0 && own.index >= heard.index;
-  const roster = (): Roster => isOwn() ? own : heard;
+  const roster = (): MemberList => isOwn() ? own : heard;
   const find = (id: NodeId): KnownMember | null =>
     roster().members.find((member) => member.id === id) ?? null;
   return {
     follow: ({ index, configuration }) => {
       own = { index, members: configuration.members };
     },
-    hear: (told) => {
+    learn: (told) => {
       if (told.index >= heard.index) heard = told;
     },
     roster,
@@ -72,6 +72,6 @@ export function createMembership(
     // Peers send only committed configurations.
     isCommitted: () => !isOwn() || own.index <= commitIndex(),
     sign: (data) => signWith(pairs(), data),
-    onStranger,
+    onUnknownPeer,
   };
 }

@@ -1,13 +1,13 @@
 import { isBlockedPort, parseHostPort } from "../../base/mod.ts";
 import type { MemberStatus, RaftServer, RaftStatus } from "../../raft/mod.ts";
-import type { LeaderOrder } from "../api/mod.ts";
-import { type CallEnd, Problem, requireTime } from "../request/mod.ts";
+import type { LeaderOperation } from "../api/mod.ts";
+import { type CallDeadline, Problem, requireTimeLeft } from "../request/mod.ts";
 
 /** How long a change of members or leadership may take. */
-export const ORDER_TIMEOUT_MS = 10_000;
+export const MEMBERSHIP_TIMEOUT_MS = 10_000;
 
 /** A node's request to join the cluster. */
-export interface JoinOrder {
+export interface JoinRequest {
   readonly kind: "join";
   readonly id: number;
   readonly incarnation: number;
@@ -17,84 +17,84 @@ export interface JoinOrder {
 }
 
 /** A member's request to replace its public key. */
-export interface RekeyOrder {
+export interface RekeyRequest {
   readonly kind: "rekey";
   readonly id: number;
   readonly key: string;
 }
 
 /** A request that only the leader executes. */
-export type Order = LeaderOrder | JoinOrder | RekeyOrder;
+export type MembershipRequest = LeaderOperation | JoinRequest | RekeyRequest;
 
 /**
  * Executes a request on the leader.
  *
  * @param raft This node, which must be the leader.
- * @param order The request.
+ * @param request The request.
  * @param end The deadline for starting the change and for learning its outcome.
  * @throws {RaftError} If this node is not the leader, or the change is refused.
  */
-export async function executeOrder(
+export async function executeMembershipRequest(
   raft: RaftServer,
-  order: Order,
-  end: CallEnd,
+  request: MembershipRequest,
+  end: CallDeadline,
 ): Promise<void> {
-  requireTime(end);
-  const timeoutMs = Math.min(ORDER_TIMEOUT_MS, end.leftMs());
-  checkOrder(raft, order);
-  switch (order.kind) {
+  requireTimeLeft(end);
+  const timeoutMs = Math.min(MEMBERSHIP_TIMEOUT_MS, end.remainingMs());
+  validateRequest(raft, request);
+  switch (request.kind) {
     case "transfer":
       // Use the full timeout. The leader aborts a transfer sooner, and only then is it certain to stay leader.
-      return await raft.transferLeadership(order.target, {
-        timeoutMs: ORDER_TIMEOUT_MS,
+      return await raft.transferLeadership(request.target, {
+        timeoutMs: MEMBERSHIP_TIMEOUT_MS,
       });
     case "remove": {
-      const { id, force } = order;
+      const { id, force } = request;
       return await raft.removeMember(id, { force, timeoutMs });
     }
     case "promote":
-      return await raft.promoteMember(order.id, "voter", { timeoutMs });
+      return await raft.promoteMember(request.id, "voter", { timeoutMs });
     case "add": {
-      const { kind: _, expectedIndex, ...member } = order;
+      const { kind: _, expectedIndex, ...member } = request;
       return await raft.addMember(member, {
         timeoutMs,
         ...(expectedIndex === null ? {} : { expectedIndex }),
       });
     }
     case "join":
-      return await admit(raft, order);
+      return await addJoiningNode(raft, request);
     case "rekey":
-      return await raft.rekeyMember(order.id, order.key, { timeoutMs });
+      return await raft.rekeyMember(request.id, request.key, { timeoutMs });
   }
 }
 
 /**
  * Validates a request. A committed invalid address would stop every member when it opens a stream to it.
  */
-function checkOrder(raft: RaftServer, order: Order): void {
+function validateRequest(raft: RaftServer, request: MembershipRequest): void {
   const { members, role } = raft.status();
-  switch (order.kind) {
+  switch (request.kind) {
     case "add":
     case "join": {
-      const address = parseHostPort(order.address);
+      const address = parseHostPort(request.address);
       if (address !== null && !isBlockedPort(address.port)) return;
       const why = address === null
         ? "is no host:port"
         : "has a port that clients of HTTP refuse; give the node another";
       throw new Problem(
         "bad_request",
-        `raft_address: "${order.address}" ${why}`,
+        `raft_address: "${request.address}" ${why}`,
       );
     }
     case "remove":
     case "promote":
       // A follower may not know the member yet.
-      if (role !== "leader" || members.some(({ id }) => id === order.id)) {
+      if (role !== "leader" || members.some(({ id }) => id === request.id)) {
         return;
       }
       throw new Problem(
         "not_found",
-        `Node ${order.id} is no member of the cluster`,
+        `Node ${request.id} is no member of the cluster`,
       );
     case "transfer":
     case "rekey":
@@ -103,19 +103,22 @@ function checkOrder(raft: RaftServer, order: Order): void {
 }
 
 /** Adds a joining node. A node that lost its disk replaces its former incarnation, unless that is still alive. */
-async function admit(raft: RaftServer, order: JoinOrder): Promise<void> {
-  const timeoutMs = ORDER_TIMEOUT_MS;
+async function addJoiningNode(
+  raft: RaftServer,
+  request: JoinRequest,
+): Promise<void> {
+  const timeoutMs = MEMBERSHIP_TIMEOUT_MS;
   const status = raft.status();
-  const former = status.members.find(({ id }) => id === order.id);
-  if (former?.incarnation === order.incarnation) {
-    if (former.address === order.address) return;
-    return await raft.moveMember(order.id, order.address, { timeoutMs });
+  const former = status.members.find(({ id }) => id === request.id);
+  if (former?.incarnation === request.incarnation) {
+    if (former.address === request.address) return;
+    return await raft.moveMember(request.id, request.address, { timeoutMs });
   }
-  refuseKeyless(status, order);
-  const { kind: _, ...member } = order;
+  refuseKeyless(status, request);
+  const { kind: _, ...member } = request;
   if (former) {
-    refuseDouble(status, former, order);
-    await raft.removeMember(order.id, { timeoutMs });
+    refuseDuplicateId(status, former, request);
+    await raft.removeMember(request.id, { timeoutMs });
   }
   await raft.addMember(member, { timeoutMs });
 }
@@ -123,7 +126,7 @@ async function admit(raft: RaftServer, order: JoinOrder): Promise<void> {
 /** Once all members have keys, no member may authenticate with the secret. */
 function refuseKeyless(
   { configuration }: RaftStatus,
-  { id, key }: JoinOrder,
+  { id, key }: JoinRequest,
 ): void {
   const haveKeys = configuration.members.every((member) => member.key);
   if (key !== undefined || !haveKeys) return;
@@ -133,15 +136,15 @@ function refuseKeyless(
   );
 }
 
-function refuseDouble(
+function refuseDuplicateId(
   status: RaftStatus,
   former: MemberStatus,
-  order: JoinOrder,
+  request: JoinRequest,
 ): void {
   if (status.role !== "leader" || former.active !== true) return;
   throw new Problem(
     "conflict",
-    `Node ${order.id} at ${former.address} is alive with another data directory; ` +
-      `stop it, or give the node at ${order.address} another id`,
+    `Node ${request.id} at ${former.address} is alive with another data directory; ` +
+      `stop it, or give the node at ${request.address} another id`,
   );
 }

@@ -4,38 +4,40 @@
  * @module
  */
 export {
-  decideFounding,
+  type BootstrapDecision,
+  bootstrapIdOf,
+  type BootstrapPeer,
+  type BootstrapResponse,
+  decideRaftBootstrap,
   type Founder,
   foundersOf,
-  type FoundingAnswer,
-  type FoundingDecision,
-  foundingIdOf,
-  type FoundingMember,
 } from "./bootstrap_decision.ts";
 export {
   createMembership,
   type KnownMember,
+  type MemberList,
   type Membership,
   type MembershipOptions,
-  type Roster,
 } from "./membership.ts";
 export {
-  executeOrder,
-  type JoinOrder,
-  type Order,
-  type RekeyOrder,
+  executeMembershipRequest,
+  type JoinRequest,
+  type MembershipRequest,
+  type RekeyRequest,
 } from "./membership_requests.ts";
-export { createPeerWire, type WireOptions } from "./peer_dialer.ts";
+export { createPeerDialer, type PeerDialerOptions } from "./peer_dialer.ts";
 export {
-  askForNewKey,
-  askFounding,
-  askMembers,
-  askSyncWaiters,
-  askToJoin,
   createCallHandler,
-  createPeerRelay,
-  giveOrder,
-  type PeerRelay,
+  executeOnLeader,
   type PeerService,
-  type Traffic,
+  queryBootstrapState,
+  queryMemberList,
+  queryPeerSyncWaiters,
+  requestJoin,
+  requestKeyRotation,
 } from "./peers.ts";
+export {
+  createPeerRelay,
+  type PeerRelay,
+  type RaftMessageCounts,
+} from "./peer_relay.ts";

@@ -1,25 +1,25 @@
 import type { Clock, RawHandler } from "../../base/mod.ts";
 import {
-  createClearWire,
-  createLine,
-  createStreamLine,
+  createPeerConnection,
+  createPlaintextDialer,
+  createStreamConnection,
   type HostAndPort,
   isStreamPath,
-  type Listener,
-  type PeerLine,
-  type PeerWire,
+  type PeerConnection,
+  type PeerDialer,
+  type PeerListener,
 } from "../../raft/http/mod.ts";
 import {
-  FRONT_LIMITS,
-  type FrontLimits,
-  type FrontStats,
-  openFront,
+  describeTlsError,
+  HTTP_LISTENER_LIMITS,
+  type HttpListenerLimits,
+  type HttpListenerStats,
+  openHttpListener,
   type TlsStore,
-  whyUntrusted,
 } from "../http/mod.ts";
 
-/** Options of {@linkcode createPeerWire}. */
-export interface WireOptions {
+/** Options of {@linkcode createPeerDialer}. */
+export interface PeerDialerOptions {
   readonly clock: Clock;
   /** The certificates; null without TLS. */
   readonly tls: TlsStore | null;
@@ -28,13 +28,16 @@ export interface WireOptions {
   /** Called with the reason of a failed incoming handshake. */
   readonly onTlsFailure: (why: string) => void;
   /** Called with a getter for connection statistics once the server listens. */
-  readonly onListening: (stats: () => FrontStats) => void;
+  readonly onListening: (stats: () => HttpListenerStats) => void;
 }
 
 /** A peer holds one or two streams and makes occasional calls. */
-const LIMITS: FrontLimits = { ...FRONT_LIMITS, maxConnections: 1024 };
+const LIMITS: HttpListenerLimits = {
+  ...HTTP_LISTENER_LIMITS,
+  maxConnections: 1024,
+};
 /** How long a peer may take to show whether it speaks TLS. */
-const GREETING_TIMEOUT_MS = 500;
+const TLS_PROBE_TIMEOUT_MS = 500;
 
 /**
  * Creates the dialer and listener for peer connections, with TLS if there are certificates. The listener enforces
@@ -42,10 +45,10 @@ const GREETING_TIMEOUT_MS = 500;
  *
  * @param options The certificates.
  */
-export function createPeerWire(options: WireOptions): PeerWire {
+export function createPeerDialer(options: PeerDialerOptions): PeerDialer {
   const { tls } = options;
-  const clear = createClearWire();
-  const listen: PeerWire["listen"] = (where, handler) =>
+  const clear = createPlaintextDialer();
+  const listen: PeerDialer["listen"] = (where, handler) =>
     listenBounded(options, where, handler);
   if (tls === null) return { ...clear, listen };
   return {
@@ -57,17 +60,20 @@ export function createPeerWire(options: WireOptions): PeerWire {
     connect: async (address, signal) =>
       await isClear(options, tls, address, signal)
         ? await clear.connect(address, signal)
-        : createStreamLine(await connectSecure(tls, address, signal), address),
-    whyUntrusted,
+        : createStreamConnection(
+          await connectSecure(tls, address, signal),
+          address,
+        ),
+    describeTlsError,
   };
 }
 
 async function listenBounded(
-  { clock, tls, isOptional, onTlsFailure, onListening }: WireOptions,
+  { clock, tls, isOptional, onTlsFailure, onListening }: PeerDialerOptions,
   where: HostAndPort,
   handler: RawHandler,
-): Promise<Listener> {
-  const server = await openFront({
+): Promise<PeerListener> {
+  const server = await openHttpListener({
     where,
     handler,
     limits: LIMITS,
@@ -85,7 +91,7 @@ async function listenBounded(
  * Dials with the current certificates; a connection lives only as long as its use. Always HTTP/1.1: over TLS, Deno's
  * HTTP/2 takes 1.5 times as long (bench:peers).
  */
-function dialSecure(tls: TlsStore, address: HostAndPort): PeerLine {
+function dialSecure(tls: TlsStore, address: HostAndPort): PeerConnection {
   const { cert, key, ca } = tls.current();
   const client = Deno.createHttpClient({
     http1: true,
@@ -94,7 +100,7 @@ function dialSecure(tls: TlsStore, address: HostAndPort): PeerLine {
     key,
     ...(ca === null ? {} : { caCerts: [ca] }),
   });
-  return createLine("https", address, client);
+  return createPeerConnection("https", address, client);
 }
 
 /** Connects and completes the mutual TLS handshake. */
@@ -124,7 +130,7 @@ async function connectSecure(
 }
 
 async function isClear(
-  { isOptional }: WireOptions,
+  { isOptional }: PeerDialerOptions,
   tls: TlsStore,
   address: HostAndPort,
   signal: AbortSignal,
@@ -140,11 +146,11 @@ async function speaksTls(
 ): Promise<boolean> {
   const { cert, key, ca } = tls.current();
   const caCerts = ca === null ? [] : [ca];
-  const greeting = greet({ hostname, port, caCerts, cert, key });
+  const greeting = tryHandshake({ hostname, port, caCerts, cert, key });
   const { promise: end, resolve } = Promise.withResolvers<false>();
   const give = (): void => resolve(false);
   // The probe cannot be aborted: with a silent address it stays pending until TCP times out.
-  const timer = setTimeout(give, GREETING_TIMEOUT_MS);
+  const timer = setTimeout(give, TLS_PROBE_TIMEOUT_MS);
   signal.addEventListener("abort", give, { once: true });
   try {
     return await Promise.race([greeting, end]);
@@ -154,7 +160,7 @@ async function speaksTls(
   }
 }
 
-async function greet(
+async function tryHandshake(
   options: Parameters<typeof Deno.connectTls>[0],
 ): Promise<boolean> {
   try {

@@ -3,7 +3,7 @@ import { RaftError } from "../../raft/mod.ts";
 import { Problem, type ProblemCode } from "../request/mod.ts";
 
 /** The response to a call between nodes. */
-export type RpcAnswer =
+export type RpcResponse =
   | { readonly ok: true; readonly value: unknown }
   | {
     readonly ok: false;
@@ -23,9 +23,9 @@ export function decodeJson(bytes: Uint8Array): unknown {
 }
 
 /** Runs a call's handler and wraps its result or error as a response. */
-export async function answerRpc(
+export async function runRpcHandler(
   run: () => Promise<unknown>,
-): Promise<RpcAnswer> {
+): Promise<RpcResponse> {
   try {
     return { ok: true, value: await run() };
   } catch (error) {
@@ -50,7 +50,7 @@ function codeOf(error: unknown): ProblemCode {
 }
 
 /** Returns the value of a response, or throws the problem that the peer reported. */
-export function valueOf(answer: RpcAnswer): unknown {
+export function unwrapRpcResponse(answer: RpcResponse): unknown {
   if (answer.ok) return answer.value;
   throw new Problem(answer.code, answer.detail);
 }

@@ -17,7 +17,7 @@ import { instanceOptions } from "./instance_options.ts";
  * @param log Receives the planned changes.
  * @throws {InstanceError} If the database cannot be adopted, with all reasons.
  */
-export async function refuseUnadoptable(
+export async function checkAdoptable(
   options: InstanceOptions,
   log: InstanceLog,
 ): Promise<void> {

@@ -1,10 +1,14 @@
 import type { Clock } from "../../base/mod.ts";
-import type { Observation, Observations, Report } from "../../pg/policy/mod.ts";
+import type {
+  AgentReport,
+  Observation,
+  Observations,
+} from "../../pg/policy/mod.ts";
 import type { NodeId } from "../../raft/mod.ts";
 
 /** The last report and the liveness of one member's agent. */
-interface Sighting {
-  report: Report | null;
+interface AgentRecord {
+  report: AgentReport | null;
   heardAtMs: number;
   /** When a process was last found at the member's address. */
   presentAtMs: number;
@@ -12,9 +16,9 @@ interface Sighting {
 }
 
 /** The latest reports of all agents. Every node keeps them, so that a new leader can decide at once. */
-export interface Watch {
+export interface AgentReports {
   /** Records a member's report. */
-  heard(report: Report): void;
+  record(report: AgentReport): void;
   /** Records that a member's process is up or gone. */
   presence(id: NodeId, present: boolean): void;
   /** The current observations of all agents. */
@@ -22,25 +26,25 @@ export interface Watch {
   /** Whether a member's agent is gone or silent. */
   isLost(id: NodeId): boolean;
   /** The newest report of a member; null when there is none. */
-  report(id: NodeId): Report | null;
+  report(id: NodeId): AgentReport | null;
 }
 
-/** Options of {@linkcode createWatch}. */
-export interface WatchOptions {
+/** Options of {@linkcode createAgentReports}. */
+export interface AgentReportsOptions {
   readonly clock: Clock;
   electionTimeoutMs(): number;
   /** Called after every new report or presence change. */
-  readonly onNews: () => void;
+  readonly onUpdate: () => void;
 }
 
 /** Creates an empty store of agent reports. */
-export function createWatch(
-  { clock, electionTimeoutMs, onNews }: WatchOptions,
-): Watch {
-  const sightings = new Map<NodeId, Sighting>();
+export function createAgentReports(
+  { clock, electionTimeoutMs, onUpdate }: AgentReportsOptions,
+): AgentReports {
+  const agents = new Map<NodeId, AgentRecord>();
   const startedAtMs = clock.nowMs();
-  const sightingOf = (id: NodeId): Sighting => {
-    const known = sightings.get(id);
+  const agentOf = (id: NodeId): AgentRecord => {
+    const known = agents.get(id);
     if (known) return known;
     const made = {
       report: null,
@@ -48,53 +52,53 @@ export function createWatch(
       presentAtMs: startedAtMs,
       goneSinceMs: null,
     };
-    sightings.set(id, made);
+    agents.set(id, made);
     return made;
   };
-  const observe = (sighting: Sighting): Observation => {
-    const { heardAtMs, report } = sighting;
+  const observe = (agent: AgentRecord): Observation => {
+    const { heardAtMs, report } = agent;
     const reportMs = clock.nowMs() - heardAtMs;
     // An agent that reports running late gets that much extra time, up to twice the timeout in total.
-    const leaveMs = Math.min(report?.lateMs ?? 0, electionTimeoutMs());
-    const silentMs = Math.max(0, reportMs - leaveMs);
+    const graceMs = Math.min(report?.lateMs ?? 0, electionTimeoutMs());
+    const silentMs = Math.max(0, reportMs - graceMs);
     return {
-      agent: sighting.goneSinceMs !== null
+      agent: agent.goneSinceMs !== null
         ? "gone"
         : silentMs >= electionTimeoutMs()
         ? "silent"
         : "alive",
       silentMs,
       absentMs: clock.nowMs() -
-        Math.max(sighting.heardAtMs, sighting.presentAtMs),
+        Math.max(agent.heardAtMs, agent.presentAtMs),
       report,
       reportMs,
     };
   };
   return {
-    heard(report): void {
-      const sighting = sightingOf(report.id);
-      if (isOlder(report, sighting.report)) return;
-      sighting.report = report;
-      sighting.heardAtMs = clock.nowMs();
-      sighting.goneSinceMs = null;
-      onNews();
+    record(report): void {
+      const agent = agentOf(report.id);
+      if (isOlder(report, agent.report)) return;
+      agent.report = report;
+      agent.heardAtMs = clock.nowMs();
+      agent.goneSinceMs = null;
+      onUpdate();
     },
     presence(id, present): void {
-      const sighting = sightingOf(id);
+      const agent = agentOf(id);
       // Only a report proves that the agent is back: its process may still be starting.
-      if (present) sighting.presentAtMs = clock.nowMs();
-      else sighting.goneSinceMs ??= clock.nowMs();
-      onNews();
+      if (present) agent.presentAtMs = clock.nowMs();
+      else agent.goneSinceMs ??= clock.nowMs();
+      onUpdate();
     },
     observations: () =>
-      new Map([...sightings].map(([id, one]) => [id, observe(one)])),
-    isLost: (id) => observe(sightingOf(id)).agent !== "alive",
-    report: (id) => sightings.get(id)?.report ?? null,
+      new Map([...agents].map(([id, one]) => [id, observe(one)])),
+    isLost: (id) => observe(agentOf(id)).agent !== "alive",
+    report: (id) => agents.get(id)?.report ?? null,
   };
 }
 
 /** Sequence numbers are comparable only within one boot of the agent (R10). */
-function isOlder(report: Report, known: Report | null): boolean {
+function isOlder(report: AgentReport, known: AgentReport | null): boolean {
   return known !== null && known.boot === report.boot &&
     known.sequence >= report.sequence;
 }

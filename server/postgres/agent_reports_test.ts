@@ -1,10 +1,10 @@
 import { assert, assertEquals } from "@std/assert";
-import type { Report } from "../../pg/policy/mod.ts";
+import type { AgentReport } from "../../pg/policy/mod.ts";
 import { createMemoryClock, type MemoryClock } from "../../raft/mod.ts";
-import { createWatch, type Watch } from "./agent_reports.ts";
+import { type AgentReports, createAgentReports } from "./agent_reports.ts";
 
 /** What an agent tells that has nothing to tell. */
-function report(id: number, patch: Partial<Report> = {}): Report {
+function report(id: number, patch: Partial<AgentReport> = {}): AgentReport {
   return {
     id,
     boot: "a",
@@ -30,81 +30,85 @@ function report(id: number, patch: Partial<Report> = {}): Report {
   };
 }
 
-function watching(): { clock: MemoryClock; watch: Watch; news: () => number } {
+function watching(): {
+  clock: MemoryClock;
+  watch: AgentReports;
+  news: () => number;
+} {
   const clock = createMemoryClock();
   let news = 0;
-  const watch = createWatch({
+  const reports = createAgentReports({
     clock,
     electionTimeoutMs: () => 1000,
-    onNews: () => {
+    onUpdate: () => {
       news += 1;
     },
   });
-  return { clock, watch, news: () => news };
+  return { clock, watch: reports, news: () => news };
 }
 
 Deno.test("an agent is silent after an election timeout without a report, and alive with the next (R7)", () => {
-  const { clock, watch } = watching();
-  watch.heard(report(2));
+  const { clock, watch: reports } = watching();
+  reports.record(report(2));
   clock.advance(999);
-  assertEquals(watch.observations().get(2)?.agent, "alive");
+  assertEquals(reports.observations().get(2)?.agent, "alive");
   clock.advance(1);
-  assertEquals(watch.observations().get(2)?.agent, "silent");
-  assert(watch.isLost(2));
-  watch.heard(report(2, { sequence: 2 }));
-  assertEquals(watch.observations().get(2)?.agent, "alive");
-  assertEquals(watch.observations().get(2)?.silentMs, 0);
+  assertEquals(reports.observations().get(2)?.agent, "silent");
+  assert(reports.isLost(2));
+  reports.record(report(2, { sequence: 2 }));
+  assertEquals(reports.observations().get(2)?.agent, "alive");
+  assertEquals(reports.observations().get(2)?.silentMs, 0);
 });
 
 Deno.test("who says that it runs late has that much more time, and twice the timeout at most (R7)", () => {
-  const { clock, watch } = watching();
-  watch.heard(report(2, { lateMs: 400 }));
-  watch.heard(report(3, { lateMs: 9000 }));
+  const { clock, watch: reports } = watching();
+  reports.record(report(2, { lateMs: 400 }));
+  reports.record(report(3, { lateMs: 9000 }));
   clock.advance(1399);
-  assert(!watch.isLost(2));
+  assert(!reports.isLost(2));
   clock.advance(1);
-  assert(watch.isLost(2));
+  assert(reports.isLost(2));
   clock.advance(599);
-  assert(!watch.isLost(3));
+  assert(!reports.isLost(3));
   clock.advance(1);
-  assert(watch.isLost(3));
+  assert(reports.isLost(3));
 });
 
 Deno.test("a process that is gone is gone until its agent reports, though another stands in its place (R7)", () => {
-  const { clock, watch } = watching();
-  watch.heard(report(2));
-  watch.presence(2, false);
-  assertEquals(watch.observations().get(2)?.agent, "gone");
+  const { clock, watch: reports } = watching();
+  reports.record(report(2));
+  reports.presence(2, false);
+  assertEquals(reports.observations().get(2)?.agent, "gone");
   clock.advance(700);
-  watch.presence(2, true);
+  reports.presence(2, true);
   clock.advance(100);
-  const seen = watch.observations().get(2);
+  const seen = reports.observations().get(2);
   assertEquals([seen?.agent, seen?.silentMs, seen?.absentMs], [
     "gone",
     800,
     100,
   ]);
-  watch.heard(report(2, { boot: "b" }));
-  assertEquals(watch.observations().get(2)?.agent, "alive");
+  reports.record(report(2, { boot: "b" }));
+  assertEquals(reports.observations().get(2)?.agent, "alive");
 });
 
 Deno.test("a report that another has overtaken counts for nothing (R10)", () => {
-  const { clock, watch, news } = watching();
-  watch.heard(report(2, { sequence: 5, pledge: 3 }));
+  const { clock, watch: reports, news } = watching();
+  reports.record(report(2, { sequence: 5, pledge: 3 }));
   clock.advance(10);
-  for (const sequence of [4, 5]) watch.heard(report(2, { sequence }));
-  assertEquals(watch.report(2)?.pledge, 3);
-  assertEquals(watch.observations().get(2)?.reportMs, 10);
+  for (const sequence of [4, 5]) reports.record(report(2, { sequence }));
+  assertEquals(reports.report(2)?.pledge, 3);
+  assertEquals(reports.observations().get(2)?.reportMs, 10);
   assertEquals(news(), 1);
   // Another process counts anew.
-  watch.heard(report(2, { boot: "b", sequence: 1, pledge: 4 }));
-  assertEquals(watch.report(2)?.pledge, 4);
+  reports.record(report(2, { boot: "b", sequence: 1, pledge: 4 }));
+  assertEquals(reports.report(2)?.pledge, 4);
 });
 
 Deno.test("a member that was never heard is silent from an election timeout on", () => {
-  const { clock, watch } = watching();
-  assert(!watch.isLost(9));
+  const { clock, watch: reports } = watching();
+  assert(!reports.isLost(9));
   clock.advance(1000);
-  assert(watch.isLost(9));
-  assertEquals(watch.report(9), null);
+  assert(reports.isLost(9));
+  assertEquals(reports.report(9), null);
 });

@@ -4,7 +4,7 @@ import type { Instance } from "../../pg/instance/mod.ts";
 const MAX_BACKUPS = 4;
 
 /** The bytes of a base backup that is sent to a peer. */
-export type Feed = ReadableStream<Uint8Array<ArrayBuffer>>;
+export type BackupStream = ReadableStream<Uint8Array<ArrayBuffer>>;
 
 /**
  * Serves base backups of an instance, with limited concurrency.
@@ -12,15 +12,15 @@ export type Feed = ReadableStream<Uint8Array<ArrayBuffer>>;
  * @param instance The source; null for a witness.
  * @returns A function that opens a backup, or returns null on a witness or at the limit.
  */
-export function createBackups(
+export function createBackupSource(
   instance: Instance | null,
-): () => Promise<Feed | null> {
+): () => Promise<BackupStream | null> {
   let running = 0;
   return async () => {
     if (instance === null || running >= MAX_BACKUPS) return null;
     running += 1;
     try {
-      return counted(await instance.backup(), () => running -= 1);
+      return withEndCallback(await instance.backup(), () => running -= 1);
     } catch (error) {
       running -= 1;
       throw error;
@@ -29,7 +29,7 @@ export function createBackups(
 }
 
 /** Calls `onEnd` once when the stream ends, fails or is cancelled. */
-function counted(feed: Feed, onEnd: () => void): Feed {
+function withEndCallback(feed: BackupStream, onEnd: () => void): BackupStream {
   const reader = feed.getReader();
   let hasEnded = false;
   const end = (): void => {

@@ -1,5 +1,5 @@
 import { messageOf } from "../../base/mod.ts";
-import type { FirstContent } from "../../pg/instance/mod.ts";
+import type { BootstrapContent } from "../../pg/instance/mod.ts";
 import { type NodeConfig, readPasswordFile } from "../config/mod.ts";
 
 /** The size limit of the bootstrap SQL. Larger content belongs in a restore. */
@@ -12,9 +12,9 @@ const MAX_SQL_BYTES = 16 * 1024 * 1024;
  * @returns The content, including passwords.
  * @throws {Error} When one of the files can't be used, with the setting that names it.
  */
-export async function readFirstContent(
+export async function readBootstrapContent(
   postgresql: NodeConfig["postgresql"],
-): Promise<FirstContent> {
+): Promise<BootstrapContent> {
   const { firstUser, firstSqlFile } = postgresql;
   return {
     locale: postgresql.initdbLocale,

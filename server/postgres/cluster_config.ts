@@ -9,10 +9,10 @@ import {
 import { ownedReason } from "../../pg/instance/mod.ts";
 import { CLUSTER_SETTING_NAMES, HBA_PREFIX } from "../config/mod.ts";
 import { Problem } from "../request/mod.ts";
-import { textOf } from "./cluster_settings.ts";
+import { flattenConfigVersion } from "./cluster_settings.ts";
 import type { HighAvailability } from "./ha.ts";
 import { changeHbaRules, type HbaChange } from "./hba_changes.ts";
-import { proposeWish } from "./propose_request.ts";
+import { proposeRequest } from "./propose_request.ts";
 import { refuseSyncRaces } from "./sync_races.ts";
 
 /** How many parameters may be set. */
@@ -25,7 +25,7 @@ const NAME = /^[a-z_][\w$]*(\.[a-z_][\w$]*)*$/;
 export type ParameterChanges = Readonly<Record<string, string | null>>;
 
 /** A change of the configuration of the whole cluster. */
-export interface ConfigWish {
+export interface ConfigChange {
   /** All of PostgreSQL's parameters when `replaces`, else those that change. */
   readonly parameters: ParameterChanges;
   readonly replaces: boolean;
@@ -47,7 +47,7 @@ export interface ParameterDifference {
 }
 
 /** Returns the current configuration, including the cluster settings. */
-export function configInForce(
+export function currentClusterConfig(
   state: ClusterState,
 ): ConfigVersion & { readonly cluster: ClusterSettings } {
   const newest = newestConfig(state);
@@ -56,7 +56,10 @@ export function configInForce(
 }
 
 /** Returns a version from the configuration history. */
-export function configOf(state: ClusterState, version: number): ConfigVersion {
+export function getConfigVersion(
+  state: ClusterState,
+  version: number,
+): ConfigVersion {
   const found = state.configs.find((one) => one.version === version);
   if (found) return found;
   const oldest = state.configs[0]?.version ?? 0;
@@ -88,12 +91,12 @@ export function diffParameters(
  */
 export async function changeConfig(
   ha: HighAvailability,
-  wish: ConfigWish,
+  request: ConfigChange,
 ): Promise<ConfigVersion> {
   await ha.confirm();
   const state = ha.state();
-  const current = configInForce(state);
-  const { expectedVersion } = wish;
+  const current = currentClusterConfig(state);
+  const { expectedVersion } = request;
   if (expectedVersion !== null && expectedVersion !== current.version) {
     throw new Problem(
       "precondition_failed",
@@ -101,19 +104,22 @@ export async function changeConfig(
       { extra: { version: current.version } },
     );
   }
-  const cluster = { ...current.cluster, ...wish.cluster };
+  const cluster = { ...current.cluster, ...request.cluster };
   const next = {
-    parameters: parametersOf(wish, current),
+    parameters: parametersOf(request, current),
     cluster,
-    ...hbaAfter(wish, current),
+    ...hbaAfter(request, current),
   };
-  if (diffParameters(textOf(current), textOf(next)).length === 0) {
+  if (
+    diffParameters(flattenConfigVersion(current), flattenConfigVersion(next))
+      .length === 0
+  ) {
     return current;
   }
-  await refuseUnfit(ha, current, next);
+  await validateParameters(ha, current, next);
   if (cluster.synchronousMode !== "off") refuseSyncRaces(state);
-  const { author, comment } = wish;
-  await proposeWish(ha, {
+  const { author, comment } = request;
+  await proposeRequest(ha, {
     type: "configure",
     after: current.version,
     ...next,
@@ -121,11 +127,11 @@ export async function changeConfig(
     comment,
     atMs: Date.now(),
   });
-  return configOf(ha.state(), current.version + 1);
+  return getConfigVersion(ha.state(), current.version + 1);
 }
 
 /** Sets the synchronous mode. The policy then adjusts the sync rule. */
-export async function setMode(
+export async function setSynchronousMode(
   ha: HighAvailability,
   mode: SyncMode,
   by: { readonly author: string; readonly comment: string },
@@ -144,11 +150,11 @@ export async function setMode(
   }
   // The first configuration version will record the mode.
   if (mode !== "off") refuseSyncRaces(ha.state());
-  await proposeWish(ha, { type: "mode", mode });
+  await proposeRequest(ha, { type: "mode", mode });
 }
 
 function hbaAfter(
-  { hba: change }: ConfigWish,
+  { hba: change }: ConfigChange,
   { hba }: ConfigVersion,
 ): Pick<ConfigVersion, "hba"> {
   if (hba) return { hba: change ? changeHbaRules(hba, change) : hba };
@@ -161,7 +167,7 @@ function hbaAfter(
 
 function parametersOf(
   { parameters: changes, replaces }: Pick<
-    ConfigWish,
+    ConfigChange,
     "parameters" | "replaces"
   >,
   current: ConfigVersion,
@@ -207,7 +213,7 @@ function faultOf(name: string, value: string | null): string | null {
 }
 
 /** Lets PostgreSQL validate the parameters before anything is changed. */
-async function refuseUnfit(
+async function validateParameters(
   ha: HighAvailability,
   current: ConfigVersion,
   { parameters, hba }: Pick<ConfigVersion, "parameters" | "hba">,

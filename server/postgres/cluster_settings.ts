@@ -17,7 +17,7 @@ export type ClusterChanges = Readonly<Record<string, string>>;
  *
  * @throws {Problem} If a name is unknown or a value is invalid.
  */
-export function readClusterChanges(
+export function parseClusterChanges(
   changes: ClusterChanges,
 ): Partial<ClusterSettings> {
   const unknown = Object.keys(changes).find((name) =>
@@ -53,7 +53,7 @@ function read<T>(name: string, type: ValueType<T>, text: string): T {
 }
 
 /** Formats cluster-wide settings in the syntax of `[cluster]`. Unset ones are omitted. */
-export function clusterToText(
+export function formatClusterSettings(
   { synchronousMode, maximumLagBytes }: ClusterSettings,
 ): Record<string, string> {
   return {
@@ -65,7 +65,7 @@ export function clusterToText(
 }
 
 /** Merges a version's PostgreSQL parameters and cluster settings into one record. Their names never collide. */
-export function textOf(
+export function flattenConfigVersion(
   { parameters, cluster, hba = [] }: Pick<
     ConfigVersion,
     "parameters" | "cluster" | "hba"
@@ -73,7 +73,7 @@ export function textOf(
 ): Record<string, string> {
   return {
     ...parameters,
-    ...cluster ? clusterToText(cluster) : {},
+    ...cluster ? formatClusterSettings(cluster) : {},
     ...hbaAsSettings(hba),
   };
 }

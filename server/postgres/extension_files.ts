@@ -1,9 +1,9 @@
 import { join } from "node:path";
-import { messageOf, readIfThere } from "../../base/mod.ts";
+import { messageOf, readTextFileIfExists } from "../../base/mod.ts";
 import { EXTENSION_VERSION, extensionFiles } from "../../pg/sql/mod.ts";
 
 /** The result of installing the extension's files. */
-export type FilesOutcome =
+export type ExtensionFilesResult =
   /** This version's files are in place. */
   | {
     readonly kind: "installed";
@@ -51,8 +51,10 @@ export function compareVersions(a: string, b: string): number {
  *
  * @param shareDir PostgreSQL's `SHAREDIR`.
  */
-export async function installFiles(shareDir: string): Promise<FilesOutcome> {
-  return await putFiles(join(shareDir, "extension"));
+export async function installExtensionFiles(
+  shareDir: string,
+): Promise<ExtensionFilesResult> {
+  return await writeExtensionFiles(join(shareDir, "extension"));
 }
 
 /**
@@ -61,8 +63,10 @@ export async function installFiles(shareDir: string): Promise<FilesOutcome> {
  *
  * @param directory PostgreSQL's extension directory.
  */
-export async function putFiles(directory: string): Promise<FilesOutcome> {
-  const there = await readIfThere(join(directory, "pgraft.control"));
+export async function writeExtensionFiles(
+  directory: string,
+): Promise<ExtensionFilesResult> {
+  const there = await readTextFileIfExists(join(directory, "pgraft.control"));
   const version = /^default_version\s*=\s*'([\d.]+)'/m.exec(there ?? "")?.[1];
   if (
     version !== undefined && compareVersions(version, EXTENSION_VERSION) > 0
@@ -81,7 +85,7 @@ export async function putFiles(directory: string): Promise<FilesOutcome> {
 }
 
 async function replace(path: string, text: string): Promise<void> {
-  if (await readIfThere(path) === text) return;
+  if (await readTextFileIfExists(path) === text) return;
   const draft = `${path}.${crypto.randomUUID()}.new`;
   try {
     await Deno.writeTextFile(draft, text, { createNew: true, mode: 0o644 });

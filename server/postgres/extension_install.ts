@@ -1,14 +1,14 @@
 import {
+  type DedicatedConnection,
   type Instance,
   InstanceError,
-  type OwnConnection,
 } from "../../pg/instance/mod.ts";
 import { EXTENSION_VERSION, plainSql } from "../../pg/sql/mod.ts";
 import { Problem } from "../request/mod.ts";
 import {
   compareVersions,
-  type FilesOutcome,
-  installFiles,
+  type ExtensionFilesResult,
+  installExtensionFiles,
 } from "./extension_files.ts";
 
 /** How long a statement about the extension may take. */
@@ -17,7 +17,7 @@ const STATEMENT_TIMEOUT_MS = 30_000;
 const LOCK_TIMEOUT = "5s";
 
 /** The result of creating or upgrading the functions in a database. */
-export interface CreateOutcome {
+export interface ExtensionCreateResult {
   readonly action: "created" | "upgraded" | "current" | "newer" | "standby";
   /** `plain` is the fallback to plain SQL if the server lacks the extension's files. */
   readonly form: "extension" | "plain" | null;
@@ -25,12 +25,12 @@ export interface CreateOutcome {
 }
 
 /** The result of installing both the files and the functions. */
-export interface InstallOutcome extends CreateOutcome {
-  readonly files: FilesOutcome;
+export interface ExtensionInstallResult extends ExtensionCreateResult {
+  readonly files: ExtensionFilesResult;
   readonly database: string;
 }
 
-interface There {
+interface InstalledState {
   readonly inRecovery: boolean;
   readonly extension: string | null;
   readonly offered: string | null;
@@ -42,7 +42,7 @@ interface There {
  * Reads only the catalogs, because the database's owner is not trusted. Lookalike functions that no superuser owns
  * count as absent, and the scripts refuse to install beside them.
  */
-const WHAT_IS_THERE = `
+const INSTALLED_STATE_QUERY = `
 select pg_catalog.pg_is_in_recovery() as "inRecovery",
   (select extversion from pg_catalog.pg_extension where extname = 'pgraft') as extension,
   (select default_version from pg_catalog.pg_available_extensions where name = 'pgraft') as offered,
@@ -61,11 +61,11 @@ select pg_catalog.pg_is_in_recovery() as "inRecovery",
  * @param database The database's name.
  * @throws {Problem} If PostgreSQL rejects the installation.
  */
-export async function install(
+export async function installExtension(
   instance: Instance,
   database: string,
-): Promise<InstallOutcome> {
-  const files = await installFilesOf(instance);
+): Promise<ExtensionInstallResult> {
+  const files = await installFilesForInstance(instance);
   try {
     return { files, database, ...await create(instance, database) };
   } catch (error) {
@@ -75,14 +75,14 @@ export async function install(
 }
 
 /** Installs the extension's files where this node's server looks for them. */
-export async function installFilesOf(
+export async function installFilesForInstance(
   instance: Instance,
-): Promise<FilesOutcome> {
+): Promise<ExtensionFilesResult> {
   const rows = await instance.query<{ setting: string }>(
     "select setting from pg_catalog.pg_config where name = 'SHAREDIR'",
   );
   const shareDir = rows[0]?.setting ?? "";
-  if (shareDir.startsWith("/")) return await installFiles(shareDir);
+  if (shareDir.startsWith("/")) return await installExtensionFiles(shareDir);
   const why = "The server does not say where it looks for extensions";
   return { kind: "not_writable", directory: shareDir, why, version: null };
 }
@@ -90,7 +90,7 @@ export async function installFilesOf(
 async function create(
   instance: Instance,
   database: string,
-): Promise<CreateOutcome> {
+): Promise<ExtensionCreateResult> {
   const connection = await instance.open({
     timeoutMs: STATEMENT_TIMEOUT_MS,
     database,
@@ -98,37 +98,41 @@ async function create(
     settings: { synchronous_commit: "local", lock_timeout: LOCK_TIMEOUT },
   });
   try {
-    return await createOver(connection);
+    return await createOrUpgrade(connection);
   } finally {
     await connection.end();
   }
 }
 
-async function createOver(connection: OwnConnection): Promise<CreateOutcome> {
+async function createOrUpgrade(
+  connection: DedicatedConnection,
+): Promise<ExtensionCreateResult> {
   const run = (sql: string): Promise<unknown[]> =>
     connection.run(sql, [], STATEMENT_TIMEOUT_MS);
-  const [there] = await connection.run<There>(
-    WHAT_IS_THERE,
+  const [installed] = await connection.run<InstalledState>(
+    INSTALLED_STATE_QUERY,
     [],
     STATEMENT_TIMEOUT_MS,
   );
-  if (!there || there.inRecovery) {
+  if (!installed || installed.inRecovery) {
     return { action: "standby", form: null, version: null };
   }
   const version = EXTENSION_VERSION;
-  const isOffered = there.offered !== null &&
-    compareVersions(there.offered, version) >= 0;
-  if (there.extension !== null) {
+  const isOffered = installed.offered !== null &&
+    compareVersions(installed.offered, version) >= 0;
+  if (installed.extension !== null) {
     const form = "extension";
-    const age = compareVersions(there.extension, version);
-    if (age > 0) return { action: "newer", form, version: there.extension };
+    const age = compareVersions(installed.extension, version);
+    if (age > 0) return { action: "newer", form, version: installed.extension };
     if (age === 0 || !isOffered) {
-      return { action: "current", form, version: there.extension };
+      return { action: "current", form, version: installed.extension };
     }
     await run(`ALTER EXTENSION pgraft UPDATE TO '${version}'`);
     return { action: "upgraded", form, version };
   }
-  if (there.plain !== null) return await upgradePlain(connection, there.plain);
+  if (installed.plain !== null) {
+    return await upgradePlain(connection, installed.plain);
+  }
   if (isOffered) {
     await run(`CREATE EXTENSION pgraft VERSION '${version}'`);
     return { action: "created", form: "extension", version };
@@ -138,9 +142,9 @@ async function createOver(connection: OwnConnection): Promise<CreateOutcome> {
 }
 
 async function upgradePlain(
-  connection: OwnConnection,
+  connection: DedicatedConnection,
   body: string,
-): Promise<CreateOutcome> {
+): Promise<ExtensionCreateResult> {
   const form = "plain";
   const version = /'([\d.]+)'/.exec(body)?.[1] ?? "0";
   const age = compareVersions(version, EXTENSION_VERSION);

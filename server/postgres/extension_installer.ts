@@ -2,7 +2,10 @@ import { type Clock, messageOf, type Timer } from "../../base/mod.ts";
 import type { Instance } from "../../pg/instance/mod.ts";
 import { EXTENSION_VERSION } from "../../pg/sql/mod.ts";
 import { logger } from "../observe/mod.ts";
-import { install, installFilesOf } from "./extension_install.ts";
+import {
+  installExtension,
+  installFilesForInstance,
+} from "./extension_install.ts";
 
 /** The control database. */
 export const CONTROL_DATABASE = "postgres";
@@ -15,16 +18,16 @@ const MAX_RETRY_MS = 60_000;
 
 const LOG = logger("extension");
 
-/** Options of {@linkcode keepExtension}. */
-export interface KeeperOptions {
+/** Options of {@linkcode startExtensionInstaller}. */
+export interface ExtensionInstallerOptions {
   readonly instance: Instance;
   readonly clock: Clock;
   /** The epoch in which this node is the open primary; 0 while it is not. */
-  reignOf(): number;
+  primaryEpoch(): number;
 }
 
 /** Keeps the extension installed and up to date in the control database. */
-export interface ExtensionKeeper {
+export interface ExtensionInstaller {
   /** Called when the primary may have changed. */
   groupChanged(): void;
   /** Called when the server responds, so that the extension's files can be installed. */
@@ -33,8 +36,10 @@ export interface ExtensionKeeper {
 }
 
 /** Starts the installer, which creates or upgrades the extension in the control database on each new primary. */
-export function keepExtension(options: KeeperOptions): ExtensionKeeper {
-  const { instance, clock, reignOf } = options;
+export function startExtensionInstaller(
+  options: ExtensionInstallerOptions,
+): ExtensionInstaller {
+  const { instance, clock, primaryEpoch } = options;
   let doneEpoch = 0;
   let retryMs = MIN_RETRY_MS;
   let hasFiles = false;
@@ -51,11 +56,11 @@ export function keepExtension(options: KeeperOptions): ExtensionKeeper {
   }
 
   async function attempt(): Promise<void> {
-    const epoch = reignOf();
+    const epoch = primaryEpoch();
     if (isStopped || epoch === doneEpoch) return;
     try {
       if (epoch === 0) return;
-      const { action, form, version, files } = await install(
+      const { action, form, version, files } = await installExtension(
         instance,
         CONTROL_DATABASE,
       );
@@ -82,14 +87,14 @@ export function keepExtension(options: KeeperOptions): ExtensionKeeper {
 
   return {
     groupChanged: () => {
-      const epoch = reignOf();
+      const epoch = primaryEpoch();
       if (epoch !== 0 && epoch !== doneEpoch) plan(DELAY_MS);
     },
     serverSeen: () => {
       if (hasFiles || isStopped) return;
       hasFiles = true;
       work = work.then(async () => {
-        hasFiles = await putFiles(instance);
+        hasFiles = await tryInstallFiles(instance);
       });
     },
     async stop(): Promise<void> {
@@ -101,9 +106,11 @@ export function keepExtension(options: KeeperOptions): ExtensionKeeper {
 }
 
 /** Installs the files. Returns false if a retry is needed. */
-async function putFiles(instance: Instance): Promise<boolean> {
+async function tryInstallFiles(instance: Instance): Promise<boolean> {
   try {
-    const { kind, directory, version } = await installFilesOf(instance);
+    const { kind, directory, version } = await installFilesForInstance(
+      instance,
+    );
     if (kind === "not_writable") {
       const way = `as root, run pgraft ctl extension files ${directory}`;
       if (version === null) {

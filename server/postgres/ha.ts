@@ -21,25 +21,29 @@ import {
   ownedReason,
   syncRaceFixedIn,
 } from "../../pg/instance/mod.ts";
-import { markOf, type Report, type SourceView } from "../../pg/policy/mod.ts";
+import {
+  type AgentReport,
+  type SourceView,
+  verifierFingerprint,
+} from "../../pg/policy/mod.ts";
 import type { HttpTransport } from "../../raft/http/mod.ts";
 import type { CallOptions, NodeId, RaftServer } from "../../raft/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
 import { logger } from "../observe/mod.ts";
-import { refuseUnadoptable } from "./adoption.ts";
-import { createWatch, type Watch } from "./agent_reports.ts";
-import { createBackups, type Feed } from "./backup_source.ts";
-import { binariesOf } from "./binaries.ts";
-import { readFirstContent } from "./bootstrap_content.ts";
+import { checkAdoptable } from "./adoption.ts";
+import { type AgentReports, createAgentReports } from "./agent_reports.ts";
+import { type BackupStream, createBackupSource } from "./backup_source.ts";
+import { resolveNodeBinaries } from "./binaries.ts";
+import { readBootstrapContent } from "./bootstrap_content.ts";
 import { instanceOptions } from "./instance_options.ts";
-import { type Leading, startLeading } from "./policy_loop.ts";
+import { type PolicyLoop, startPolicyLoop } from "./policy_loop.ts";
 import { createProposer, type Proposer } from "./proposer.ts";
 import { createRoleHook, type RoleHook } from "./role_hook.ts";
 
 /** How long PostgreSQL may run without its agent (R7, R8). */
 export const AGENT_GRACE_MS = 3000;
 /** The name of the download that a node without pg_basebackup requests from a peer. */
-export const BACKUP_FEED = "backup";
+export const BACKUP_DOWNLOAD = "backup";
 /** A backup source that is silent for this long counts as frozen or dead. */
 const BACKUP_IDLE_TIMEOUT_MS = 30_000;
 /** The timeout of the linearizable read that confirms the state (R15). The agent then retries. */
@@ -54,9 +58,9 @@ const LOG = logger("postgresql");
 
 /** The high availability service of a node: all agents' reports, the leader's policy loop and the local agent. */
 export interface HighAvailability {
-  readonly watch: Watch;
+  readonly reports: AgentReports;
   readonly proposer: Proposer;
-  readonly leading: Leading;
+  readonly policyLoop: PolicyLoop;
   readonly clock: Clock;
   state(): ClusterState;
   /** Resolves once all earlier commits are applied here, so that an operator's request sees no stale state. */
@@ -66,9 +70,9 @@ export interface HighAvailability {
   /** This node's PostgreSQL, which checks parameters and pg_hba rules; null on a witness. */
   readonly checker: Pick<Instance, "checkParameters" | "checkRules"> | null;
   /** Opens a base backup for a peer; null on a witness or at the concurrency limit. */
-  backup(): Promise<Feed | null>;
+  backup(): Promise<BackupStream | null>;
   /** Receives the encoded report of a peer's agent. */
-  takeNote(data: Uint8Array): void;
+  receiveReport(data: Uint8Array): void;
   /** Records that a peer's process is up or gone. */
   presence(id: NodeId, present: boolean): void;
   stop(onStop: NodeConfig["postgresql"]["onStop"]): Promise<void>;
@@ -92,9 +96,9 @@ export interface HaOptions {
   /** PostgreSQL has read its configuration files again. */
   configurationLoaded(): void;
   /** Returns and clears a pending request to reload PostgreSQL's configuration. */
-  takeReloadWish(): boolean;
+  takeReloadRequest(): boolean;
   /** Called when an agent's report or presence changes. */
-  onNews(): void;
+  onAgentUpdate(): void;
 }
 
 /** The local PostgreSQL, after it passed the startup checks. */
@@ -131,7 +135,7 @@ export async function findPostgres(
     );
   }
   await refuseBadCommand(postgresql.onRoleChange);
-  const binaries = await binariesOf(config, makeDirectory);
+  const binaries = await resolveNodeBinaries(config, makeDirectory);
   refuseSyncRace(binaries.version, cluster.synchronousMode);
   await makeDirectory();
   const log: InstanceLog = (level, message, fields) =>
@@ -144,7 +148,7 @@ export async function findPostgres(
     );
   }
   if (!await isManaged(join(node.dataDir, "ha"))) {
-    if (cluster.adopt) await refuseUnadoptable(options, log);
+    if (cluster.adopt) await checkAdoptable(options, log);
     else await refuseForeign(instance, postgresql.dataDir);
   }
   await refuseTakenPort(instance, postgresql.listen);
@@ -230,7 +234,7 @@ async function refuseBadDirectory(
   );
 }
 
-type Heard = Pick<
+type PeerAgentPorts = Pick<
   AgentPorts,
   | "isAgentLost"
   | "isStreaming"
@@ -243,21 +247,21 @@ type Heard = Pick<
 export async function startHa(options: HaOptions): Promise<HighAvailability> {
   const { config, raft, clock, state, electionTimeoutMs } = options;
   const proposer = createProposer(raft);
-  const parts: { leading: Leading | null; agent: Agent | null } = {
-    leading: null,
+  const parts: { policyLoop: PolicyLoop | null; agent: Agent | null } = {
+    policyLoop: null,
     agent: null,
   };
-  const watch = createWatch({
+  const reports = createAgentReports({
     clock,
     electionTimeoutMs,
-    onNews: () => {
-      parts.leading?.poke();
-      options.onNews();
+    onUpdate: () => {
+      parts.policyLoop?.wake();
+      options.onAgentUpdate();
     },
   });
-  const leading = startLeading({
+  const policyLoop = startPolicyLoop({
     raft,
-    watch,
+    reports,
     clock,
     proposer,
     state,
@@ -270,10 +274,42 @@ export async function startHa(options: HaOptions): Promise<HighAvailability> {
       adopts: config.cluster.adopt,
     },
   });
-  parts.leading = leading;
+  parts.policyLoop = policyLoop;
   const onChange = whenChanged(raft, state);
-  const forget = onChange(() => leading.poke());
-  const hook = createRoleHook({
+  const forget = onChange(() => policyLoop.wake());
+  const hook = configuredRoleHook(options);
+  parts.agent = await beginAgent(options, {
+    reports,
+    proposer,
+    onChange,
+    hook,
+  });
+  return {
+    reports,
+    proposer,
+    policyLoop,
+    clock,
+    state,
+    confirm: (patience) => raft.read(() => {}, patience),
+    onChange,
+    checker: options.local?.instance ?? null,
+    backup: createBackupSource(options.local?.instance ?? null),
+    receiveReport: (data) => reports.record(decodeReport(data)),
+    presence(id, present): void {
+      reports.presence(id, present);
+      if (!present) parts.agent?.wake();
+    },
+    async stop(onStop): Promise<void> {
+      await parts.agent?.stop(onStop);
+      await hook.stop(onStop === "stop");
+      forget();
+      await policyLoop.stop();
+    },
+  };
+}
+
+function configuredRoleHook({ config, clock }: HaOptions): RoleHook {
+  return createRoleHook({
     command: config.postgresql.onRoleChange,
     timeoutMs: config.postgresql.onRoleChangeTimeoutMs,
     env: {
@@ -285,29 +321,6 @@ export async function startHa(options: HaOptions): Promise<HighAvailability> {
     wallMs: () => Date.now(),
     log: (level, message, fields) => LOG[level](message, fields),
   });
-  parts.agent = await beginAgent(options, { watch, proposer, onChange, hook });
-  return {
-    watch,
-    proposer,
-    leading,
-    clock,
-    state,
-    confirm: (patience) => raft.read(() => {}, patience),
-    onChange,
-    checker: options.local?.instance ?? null,
-    backup: createBackups(options.local?.instance ?? null),
-    takeNote: (data) => watch.heard(decodeReport(data)),
-    presence(id, present): void {
-      watch.presence(id, present);
-      if (!present) parts.agent?.poke();
-    },
-    async stop(onStop): Promise<void> {
-      await parts.agent?.stop(onStop);
-      await hook.stop(onStop === "stop");
-      forget();
-      await leading.stop();
-    },
-  };
 }
 
 type OnChange = (listener: () => void) => () => void;
@@ -331,9 +344,9 @@ function whenChanged(raft: RaftServer, state: () => ClusterState): OnChange {
 
 async function beginAgent(
   options: HaOptions,
-  { watch, proposer, onChange, hook }: {
+  { reports, proposer, onChange, hook }: {
     hook: RoleHook;
-    watch: Watch;
+    reports: AgentReports;
     proposer: Proposer;
     onChange: OnChange;
   },
@@ -353,7 +366,7 @@ async function beginAgent(
     parameters: config.postgresql.parameters,
     hba: config.postgresql.hba,
     adopt: config.cluster.adopt,
-    firstContent: () => readFirstContent(config.postgresql),
+    firstContent: () => readBootstrapContent(config.postgresql),
     directory: join(dataDir, "ha"),
     get electionTimeoutMs(): number {
       return options.electionTimeoutMs();
@@ -368,36 +381,36 @@ async function beginAgent(
       confirm: () => raft.read(() => {}, { timeoutMs: CONFIRM_TIMEOUT_MS }),
       propose: (command) => proposer.propose(command),
       broadcast(seen): void {
-        hook.saw(seen);
+        hook.observe(seen);
         const roleChange = hook.last();
         const report = roleChange === null ? seen : { ...seen, roleChange };
-        watch.heard(report);
+        reports.record(report);
         const note = encodeReport(report);
         for (const member of raft.status().members) {
           if (member.id !== id) http().note(member.id, note);
         }
       },
       hasLeader: () => raft.status().leaderId !== 0,
-      ...whatIsHeard(watch),
+      ...peerAgentPorts(reports),
       isAdmitted: (verifier) =>
-        watch.report(currentPrimary(state())?.id ?? 0)?.primary?.admitted
-          ?.includes(markOf(verifier)) === true,
+        reports.report(currentPrimary(state())?.id ?? 0)?.primary?.admitted
+          ?.includes(verifierFingerprint(verifier)) === true,
       knowsOwnRoles: () => options.protocol() >= PROTOCOL_OF_ROLES,
       isRemoved: () => options.isRemoved(),
       openBackup: (from, signal) => openBackup(raft, http(), from, signal),
       wallMs: () => Date.now(),
       configurationLoaded: () => options.configurationLoaded(),
-      takeReloadWish: () => options.takeReloadWish(),
+      takeReloadRequest: () => options.takeReloadRequest(),
     },
   });
 }
 
 /** The agent's view of the other agents. The report of a lost agent is ignored. */
-function whatIsHeard(watch: Watch): Heard {
-  const report = (id: NodeId): Report | null =>
-    watch.isLost(id) ? null : watch.report(id);
+function peerAgentPorts(reports: AgentReports): PeerAgentPorts {
+  const report = (id: NodeId): AgentReport | null =>
+    reports.isLost(id) ? null : reports.report(id);
   return {
-    isAgentLost: (id) => watch.isLost(id),
+    isAgentLost: (id) => reports.isLost(id),
     isStreaming(id, epoch): boolean {
       const following = report(id)?.following;
       return following?.epoch === epoch && following.streaming;
@@ -421,17 +434,17 @@ function openBackup(
   const member = raft.status().members.find(({ id }) => id === from);
   if (!member) throw new Error(`Node ${from} is no member`);
   const { id, address } = member;
-  return http.feed({ id, address }, BACKUP_FEED, {
+  return http.download({ id, address }, BACKUP_DOWNLOAD, {
     idleTimeoutMs: BACKUP_IDLE_TIMEOUT_MS,
     ...signal ? { signal } : {},
   });
 }
 
-function encodeReport(report: Report): Uint8Array {
+function encodeReport(report: AgentReport): Uint8Array {
   return new TextEncoder().encode(JSON.stringify(report));
 }
 
 /** No validation: peers are authenticated and share a protocol version. */
-function decodeReport(data: Uint8Array): Report {
+function decodeReport(data: Uint8Array): AgentReport {
   return JSON.parse(new TextDecoder().decode(data));
 }

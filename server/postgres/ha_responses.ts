@@ -6,36 +6,39 @@ import {
   type DataMember,
   describeRule,
   type HistoryRecord,
-  type MemberOrder,
+  type MemberTask,
   newestGrant,
   newestRule,
-  type Rule,
+  type SyncRule,
   type Tags,
 } from "../../pg/cluster/mod.ts";
 import {
+  type AgentReport,
   type CopyProgress,
   describeService,
   explainMembers,
   type GroupView,
-  type Report,
   type RoleChange,
 } from "../../pg/policy/mod.ts";
 import type { PostgresStatus } from "../observe/mod.ts";
 import { diffParameters, type ParameterDifference } from "./cluster_config.ts";
-import { clusterToText, textOf } from "./cluster_settings.ts";
+import {
+  flattenConfigVersion,
+  formatClusterSettings,
+} from "./cluster_settings.ts";
 import type { HighAvailability } from "./ha.ts";
-import { troubleWords } from "./role_hook.ts";
+import { describeHookFailure } from "./role_hook.ts";
 
 /** A JSON object. */
-export type Json = Record<string, unknown>;
+export type HaJson = Record<string, unknown>;
 
 /** The open primary for `/v1/cluster`; null if there is none. */
-export function primaryToJson(ha: HighAvailability): Json | null {
+export function primaryToJson(ha: HighAvailability): HaJson | null {
   const state = ha.state();
   const grant = newestGrant(state);
   const primary = currentPrimary(state);
   if (state.phase.kind !== "open" || !grant || !primary) return null;
-  const report = ha.watch.report(primary.id);
+  const report = ha.reports.report(primary.id);
   return {
     id: primary.id,
     epoch: grant.epoch,
@@ -45,17 +48,17 @@ export function primaryToJson(ha: HighAvailability): Json | null {
 }
 
 /** The current availability for clients, for `/v1/cluster` and `/v1/explain`. */
-export function serviceToJson(ha: HighAvailability, group: GroupView): Json {
+export function serviceToJson(ha: HighAvailability, group: GroupView): HaJson {
   const { code, writable, spareNodes, text, next } = describeService(
     ha.state(),
-    ha.watch.observations(),
+    ha.reports.observations(),
     group,
   );
   return { code, writable, spare_nodes: spareNodes, text, next };
 }
 
 /** The sync rule for `/v1/cluster`; null if there is none. */
-export function syncToJson(ha: HighAvailability): Json | null {
+export function syncToJson(ha: HighAvailability): HaJson | null {
   const state = ha.state();
   const rule = newestRule(state);
   if (!rule) return null;
@@ -71,11 +74,11 @@ export function syncToJson(ha: HighAvailability): Json | null {
 export function memberPostgresToJson(
   ha: HighAvailability,
   id: number,
-): Json | null {
+): HaJson | null {
   const state = ha.state();
   const member = state.members.get(id);
   if (!member) return null;
-  const seen = ha.watch.observations().get(id);
+  const seen = ha.reports.observations().get(id);
   const report = seen?.report ?? null;
   const isHeard = seen?.agent === "alive";
   return {
@@ -86,7 +89,7 @@ export function memberPostgresToJson(
     timeline: report?.timeline ?? 0,
     lsn: report?.position ? formatLsn(report.position.lsn) : null,
     lag_bytes: lagOf(ha, state, report),
-    open: letsClientsIn(report),
+    open: acceptsClients(report),
     sync_waiters: report?.primary?.syncWaiters ?? 0,
     trouble: isHeard ? report?.trouble ?? null : "Its agent does not answer",
     copy: copyToJson(report?.copy),
@@ -101,22 +104,22 @@ export function memberPostgresToJson(
 /** Returns why no client can log in on the primary, or null. */
 export function whyPrimaryRefusesLogins(ha: HighAvailability): string | null {
   const id = currentPrimary(ha.state())?.id ?? 0;
-  return ha.watch.report(id)?.loginsRefused ?? null;
+  return ha.reports.report(id)?.loginsRefused ?? null;
 }
 
 /** Whether a primary is open and clients can log in there. */
-function letsClientsIn(report: Report | null): boolean {
+function acceptsClients(report: AgentReport | null): boolean {
   return report?.primary?.open === true && report.loginsRefused === undefined;
 }
 
 /** The progress of a member's clone; null if none is running. */
-function copyToJson(copy: CopyProgress | undefined): Json | null {
+function copyToJson(copy: CopyProgress | undefined): HaJson | null {
   if (!copy) return null;
   const { doneBytes, totalBytes } = copy;
   return { done_bytes: doneBytes, total_bytes: totalBytes };
 }
 
-function orderToJson({ number, kind, atMs, outcome }: MemberOrder): Json {
+function orderToJson({ number, kind, atMs, outcome }: MemberTask): HaJson {
   return {
     number,
     kind,
@@ -127,7 +130,7 @@ function orderToJson({ number, kind, atMs, outcome }: MemberOrder): Json {
 }
 
 /** The configuration version that a member has applied, and its pending parameters. */
-function memberConfigToJson(report: Report | null): Json {
+function memberConfigToJson(report: AgentReport | null): HaJson {
   const { version, pendingRestart, pendingPrimary = [], fault } =
     report?.config ?? { version: 0, pendingRestart: [], fault: null };
   return {
@@ -142,48 +145,48 @@ function memberConfigToJson(report: Report | null): Json {
 export function configToJson(
   ha: HighAvailability,
   config: ConfigVersion,
-): Json {
+): HaJson {
   const members = [...ha.state().members.keys()].toSorted((a, b) => a - b);
   return {
     ...configHeadToJson(config),
     parameters: config.parameters,
     hba: config.hba ?? null,
-    cluster: config.cluster ? clusterToText(config.cluster) : null,
+    cluster: config.cluster ? formatClusterSettings(config.cluster) : null,
     members: members.map((id) => ({
       id,
-      ...memberConfigToJson(ha.watch.report(id)),
+      ...memberConfigToJson(ha.reports.report(id)),
     })),
   };
 }
 
 function configHeadToJson(
   { version, author, comment, atMs }: ConfigVersion,
-): Json {
+): HaJson {
   return { version, author, comment, at_ms: atMs };
 }
 
 /** One version in the configuration history. */
-export interface VersionJson extends Json {
+export interface ConfigVersionJson extends HaJson {
   readonly changes: readonly ParameterDifference[] | null;
 }
 
 /** The retained versions, newest first, each with its changes (`/v1/config/history`). */
 export function configVersionsToJson(
   ha: HighAvailability,
-): { readonly versions: readonly VersionJson[] } {
+): { readonly versions: readonly ConfigVersionJson[] } {
   const { configs } = ha.state();
   const versions = configs.map((config, at) => ({
     ...configHeadToJson(config),
     // The changes of the oldest version are unknown once its predecessor is dropped.
     changes: at === 0 && config.version > 1 ? null : diffParameters(
-      textOf(configs[at - 1] ?? { parameters: {} }),
-      textOf(config),
+      flattenConfigVersion(configs[at - 1] ?? { parameters: {} }),
+      flattenConfigVersion(config),
     ),
   }));
   return { versions: versions.toReversed() };
 }
 
-function roleChangeToJson(change: RoleChange | undefined): Json | null {
+function roleChangeToJson(change: RoleChange | undefined): HaJson | null {
   if (change === undefined) return null;
   const { role, state, exitCode, atMs, tookMs, said } = change;
   const isGood = state === "running" || (state === "done" && exitCode === 0);
@@ -194,14 +197,14 @@ function roleChangeToJson(change: RoleChange | undefined): Json | null {
     at_ms: atMs,
     took_ms: tookMs,
     said,
-    trouble: isGood ? null : troubleWords(change),
+    trouble: isGood ? null : describeHookFailure(change),
   };
 }
 
 /** A member's tags for the API. */
 export function tagsToJson(
   { failoverPriority, cascadeFrom, ...flags }: Tags,
-): Json {
+): HaJson {
   return {
     ...flags,
     failover_priority: failoverPriority,
@@ -213,7 +216,7 @@ export function tagsToJson(
 function roleOf(
   state: ClusterState,
   { id }: DataMember,
-  report: Report | null,
+  report: AgentReport | null,
 ): string {
   if (!report) return "none";
   const reigns = currentPrimary(state)?.id === id;
@@ -224,10 +227,10 @@ function roleOf(
 function lagOf(
   ha: HighAvailability,
   state: ClusterState,
-  report: Report | null,
+  report: AgentReport | null,
 ): number | null {
   const primary = currentPrimary(state);
-  const flushLsn = ha.watch.report(primary?.id ?? 0)?.primary?.flushLsn;
+  const flushLsn = ha.reports.report(primary?.id ?? 0)?.primary?.flushLsn;
   if (flushLsn === undefined || !report?.position) return null;
   return Math.max(0, flushLsn - report.position.lsn);
 }
@@ -238,13 +241,13 @@ export function postgresStatus(
   id: number,
 ): PostgresStatus {
   const state = ha.state();
-  const report = ha.watch.report(id);
+  const report = ha.reports.report(id);
   const rule = newestRule(state);
   const gaps = state.history.flatMap(({ gapMs }) => gapMs ?? []);
   return {
     epoch: newestGrant(state)?.epoch ?? 0,
     role: report?.role ?? null,
-    open: letsClientsIn(report),
+    open: acceptsClients(report),
     lagBytes: lagOf(ha, state, report),
     syncWaiters: report?.primary?.syncWaiters ?? 0,
     degraded: rule !== null && isDegraded(state, rule),
@@ -253,14 +256,14 @@ export function postgresStatus(
   };
 }
 
-function isDegraded({ mode, members }: ClusterState, rule: Rule): boolean {
+function isDegraded({ mode, members }: ClusterState, rule: SyncRule): boolean {
   return mode !== "off" && rule.required === 0 && members.size > 1;
 }
 
 /** The policy's findings and next command (`/v1/explain`). */
-export function explainToJson(ha: HighAvailability): Json {
+export function explainToJson(ha: HighAvailability): HaJson {
   const state = ha.state();
-  const { input, decision } = ha.leading.consider();
+  const { input, decision } = ha.policyLoop.evaluate();
   return {
     phase: state.phase.kind,
     epoch: "epoch" in state.phase ? state.phase.epoch : 0,
@@ -274,12 +277,12 @@ export function explainToJson(ha: HighAvailability): Json {
 }
 
 /** The changes of primary, newest first (`/v1/failover/history`). */
-export function historyToJson(ha: HighAvailability): Json {
-  return { history: ha.state().history.toReversed().map(recordToJson) };
+export function historyToJson(ha: HighAvailability): HaJson {
+  return { history: ha.state().history.toReversed().map(historyRecordToJson) };
 }
 
 /** One history record. Times are Unix milliseconds; phases are durations in milliseconds. */
-export function recordToJson(record: HistoryRecord): Json {
+export function historyRecordToJson(record: HistoryRecord): HaJson {
   const { lostAtMs, detectedAtMs, grantedAtMs, promotedAtMs } = record;
   const { barrierAtMs, openedAtMs } = record;
   return {

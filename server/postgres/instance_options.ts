@@ -44,7 +44,7 @@ export function hbaOptions({ postgresql }: NodeConfig): HbaOptions {
 }
 
 /** Returns the pg_hba.conf of an open server, and the privileged roles that the router guards. */
-export function accessOf(config: NodeConfig): {
+export function routerAccessOf(config: NodeConfig): {
   readonly hba: string;
   readonly guarded: readonly string[];
   readonly ownHba: string;

@@ -3,17 +3,17 @@ import {
   currentPrimary,
   type DataMember,
   type MemberId,
-  type OrderKind,
+  type TaskKind,
 } from "../../pg/cluster/mod.ts";
 import { Problem } from "../request/mod.ts";
 import type { HighAvailability } from "./ha.ts";
 import { switchOver } from "./operator_requests.ts";
-import { proposeWish } from "./propose_request.ts";
+import { proposeRequest } from "./propose_request.ts";
 
 /** An operator's request for a task on a member. */
-export interface WorkWish {
+export interface MemberTaskRequest {
   readonly id: MemberId;
-  readonly kind: OrderKind;
+  readonly kind: TaskKind;
   /** Whether to restart a primary without a switchover, which interrupts service. */
   readonly inPlace: boolean;
 }
@@ -24,15 +24,17 @@ export interface WorkWish {
  * @returns The task's number, which identifies its outcome in the member's description.
  * @throws {Problem} When the member can't do it.
  */
-export async function orderWork(
+export async function requestMemberTask(
   ha: HighAvailability,
-  { id, kind, inPlace }: WorkWish,
+  { id, kind, inPlace }: MemberTaskRequest,
 ): Promise<number> {
   await ha.confirm();
   memberOf(ha.state(), id);
-  refuseAbsent(ha, id);
-  if (isPrimary(ha.state(), id)) await leaveReign(ha, id, kind, inPlace);
-  await proposeWish(ha, {
+  requireLiveAgent(ha, id);
+  if (isPrimary(ha.state(), id)) {
+    await switchOverIfNeeded(ha, id, kind, inPlace);
+  }
+  await proposeRequest(ha, {
     type: "order",
     id,
     kind,
@@ -42,10 +44,10 @@ export async function orderWork(
   return memberOf(ha.state(), id).order?.number ?? 0;
 }
 
-async function leaveReign(
+async function switchOverIfNeeded(
   ha: HighAvailability,
   id: MemberId,
-  kind: OrderKind,
+  kind: TaskKind,
   inPlace: boolean,
 ): Promise<void> {
   if (kind === "reinit") {
@@ -66,7 +68,7 @@ export async function setMaintenance(
   await ha.confirm();
   memberOf(ha.state(), id);
   if (maintenance && isPrimary(ha.state(), id)) await switchOver(ha, null);
-  await proposeWish(ha, { type: "maintenance", id, maintenance });
+  await proposeRequest(ha, { type: "maintenance", id, maintenance });
 }
 
 function memberOf({ members }: ClusterState, id: MemberId): DataMember {
@@ -80,8 +82,8 @@ function isPrimary(state: ClusterState, id: MemberId): boolean {
 }
 
 /** An agent that is down would run the task at some unexpected later time. */
-function refuseAbsent(ha: HighAvailability, id: MemberId): void {
-  if (!ha.watch.isLost(id)) return;
+function requireLiveAgent(ha: HighAvailability, id: MemberId): void {
+  if (!ha.reports.isLost(id)) return;
   throw new Problem(
     "conflict",
     `The agent of node ${id} does not answer; start it first`,

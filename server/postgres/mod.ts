@@ -10,47 +10,47 @@
  */
 export { plainSql } from "../../pg/sql/mod.ts";
 export { type AdoptionReport, reportAdoption } from "./adoption.ts";
-export type { Watch } from "./agent_reports.ts";
-export type { Feed } from "./backup_source.ts";
+export type { AgentReports } from "./agent_reports.ts";
+export type { BackupStream } from "./backup_source.ts";
 export {
-  binariesOf,
+  findSharedPostgres,
+  resolveNodeBinaries,
   type SharedPostgres,
-  sharePostgres,
-  type SharingOptions,
+  type SharedPostgresOptions,
 } from "./binaries.ts";
 export {
   changeConfig,
-  configInForce,
-  configOf,
-  type ConfigWish,
+  type ConfigChange,
+  currentClusterConfig,
   diffParameters,
+  getConfigVersion,
   type ParameterChanges,
   type ParameterDifference,
-  setMode,
+  setSynchronousMode,
 } from "./cluster_config.ts";
 export {
   type ClusterChanges,
-  readClusterChanges,
-  textOf,
+  flattenConfigVersion,
+  parseClusterChanges,
 } from "./cluster_settings.ts";
 export {
-  type FilesOutcome,
-  installFiles,
-  putFiles,
+  type ExtensionFilesResult,
+  installExtensionFiles,
+  writeExtensionFiles,
 } from "./extension_files.ts";
 export {
-  type CreateOutcome,
-  install,
-  type InstallOutcome,
+  type ExtensionCreateResult,
+  type ExtensionInstallResult,
+  installExtension,
 } from "./extension_install.ts";
 export {
   CONTROL_DATABASE,
-  type ExtensionKeeper,
-  type KeeperOptions,
-  keepExtension,
+  type ExtensionInstaller,
+  type ExtensionInstallerOptions,
+  startExtensionInstaller,
 } from "./extension_installer.ts";
 export {
-  BACKUP_FEED,
+  BACKUP_DOWNLOAD,
   findPostgres,
   type HaOptions,
   type HighAvailability,
@@ -59,50 +59,61 @@ export {
 } from "./ha.ts";
 export {
   configToJson,
+  type ConfigVersionJson,
   configVersionsToJson,
   explainToJson,
+  type HaJson,
+  historyRecordToJson,
   historyToJson,
-  type Json,
   memberPostgresToJson,
   postgresStatus,
   primaryToJson,
-  recordToJson,
   serviceToJson,
   syncToJson,
   tagsToJson,
-  type VersionJson,
   whyPrimaryRefusesLogins,
 } from "./ha_responses.ts";
 export type { HbaChange } from "./hba_changes.ts";
-export { accessOf, instanceOptions } from "./instance_options.ts";
-export { orderWork, setMaintenance, type WorkWish } from "./member_tasks.ts";
+export { instanceOptions, routerAccessOf } from "./instance_options.ts";
 export {
-  type ChangeOutcome,
+  type MemberTaskRequest,
+  requestMemberTask,
+  setMaintenance,
+} from "./member_tasks.ts";
+export {
   failOver,
-  type FailoverWish,
-  leaveRules,
+  type FailoverRequest,
+  type PrimaryChangeResult,
+  removeFromSyncRules,
   setPaused,
   setTags,
   switchOver,
 } from "./operator_requests.ts";
-export type { Leading } from "./policy_loop.ts";
+export type { PolicyLoop } from "./policy_loop.ts";
 export { createProposer, type Proposer } from "./proposer.ts";
-export { withEnd } from "./request_deadline.ts";
+export { withRequestDeadline } from "./request_deadline.ts";
 export {
-  type Executor,
-  type ExecutorOptions,
-  startExecutor,
+  type SqlExecutor,
+  type SqlExecutorOptions,
+  startSqlExecutor,
 } from "./sql_executor.ts";
-export { refusalOf, statementWords, withoutValues } from "./sql_statements.ts";
 export {
-  operationAt,
+  redactSqlLiterals,
+  statementWords,
+  whyNotReplicable,
+} from "./sql_statements.ts";
+export {
+  encodeSubmission,
+  findSqlOperation,
   type OperationSource,
   operationToJson,
   SQL_KINDS,
-  type Submission,
-  submissionCommand,
+  type SqlSubmission,
   submissionIndex,
-  whenRun,
+  waitForSqlOperation,
 } from "./submit_sql.ts";
 export { targetTableOf } from "./target_table.ts";
-export { refusedByPostgres, type SettingFault } from "./validate_settings.ts";
+export {
+  type SettingFault,
+  validatePostgresSettings,
+} from "./validate_settings.ts";

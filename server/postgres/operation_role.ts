@@ -1,7 +1,7 @@
 import {
+  type DedicatedConnection,
   InstanceError,
   OPERATION_ROLE,
-  type OwnConnection,
   quoteIdentifier,
 } from "../../pg/instance/mod.ts";
 import { logger } from "../observe/mod.ts";
@@ -63,7 +63,7 @@ end $$`;
 }
 
 /** A session that outlived its agent, or its deadline, could still commit. */
-async function endFormerRuns(own: OwnConnection): Promise<void> {
+async function endFormerRuns(own: DedicatedConnection): Promise<void> {
   const ended = await own.run(
     `select pg_catalog.pg_terminate_backend(pid, ${END_TIMEOUT_MS}) from (${FORMER_RUNS} offset 0) as former`,
     [],
@@ -83,7 +83,9 @@ async function endFormerRuns(own: OwnConnection): Promise<void> {
  * @param own A superuser's session.
  * @throws {Error} If a session has not terminated.
  */
-export async function removeOperationRole(own: OwnConnection): Promise<void> {
+export async function removeOperationRole(
+  own: DedicatedConnection,
+): Promise<void> {
   await endFormerRuns(own);
   try {
     await own.run(`drop role if exists ${OPERATION_ROLE}`, [], TIMEOUT_MS);
@@ -91,11 +93,11 @@ export async function removeOperationRole(own: OwnConnection): Promise<void> {
     const hasObjects = error instanceof InstanceError &&
       error.sqlState === "2BP01";
     if (!hasObjects) throw error;
-    await setAside(own);
+    await retireRole(own);
   }
 }
 
-async function setAside(own: OwnConnection): Promise<void> {
+async function retireRole(own: DedicatedConnection): Promise<void> {
   const name = `pgraft_left_${crypto.randomUUID().slice(0, 8)}`;
   await own.run(
     `${revokeAll(OPERATION_ROLE)};
@@ -119,7 +121,7 @@ async function setAside(own: OwnConnection): Promise<void> {
  * @param isSuper Whether the operation's role is a superuser.
  */
 export async function makeOperationRole(
-  own: OwnConnection,
+  own: DedicatedConnection,
   { role }: SqlOperation,
   isSuper: boolean,
 ): Promise<void> {

@@ -4,8 +4,8 @@ import {
   currentPrimary,
   describeRule,
   type Epoch,
+  hasLeftRules,
   type HistoryRecord,
-  isLeft,
   type MemberId,
   newestEpoch,
   NO_TAGS,
@@ -14,8 +14,8 @@ import {
 } from "../../pg/cluster/mod.ts";
 import { Problem } from "../request/mod.ts";
 import type { HighAvailability } from "./ha.ts";
-import { proposeWish } from "./propose_request.ts";
-import { whenState } from "./wait_for_state.ts";
+import { proposeRequest } from "./propose_request.ts";
+import { waitForClusterState } from "./wait_for_state.ts";
 
 /** The maximum lag of a switchover target. The target receives the remaining WAL before the grant. */
 const MAX_TARGET_LAG_BYTES = 16 << 20;
@@ -23,7 +23,7 @@ const MAX_TARGET_LAG_BYTES = 16 << 20;
 const CHANGE_TIMEOUT_MS = 60_000;
 
 /** The result of a switchover or failover. */
-export interface ChangeOutcome {
+export interface PrimaryChangeResult {
   readonly primary: MemberId;
   readonly epoch: Epoch;
   readonly record: HistoryRecord | null;
@@ -39,7 +39,7 @@ export interface ChangeOutcome {
 export async function switchOver(
   ha: HighAvailability,
   target: MemberId | null,
-): Promise<ChangeOutcome> {
+): Promise<PrimaryChangeResult> {
   await ha.confirm();
   const state = ha.state();
   const { phase } = state;
@@ -54,8 +54,8 @@ export async function switchOver(
   }
   checkTarget(ha, state, target);
   const { epoch } = phase;
-  await proposeWish(ha, { type: "handover", epoch, target });
-  return await whenReigning(ha, epoch, target);
+  await proposeRequest(ha, { type: "handover", epoch, target });
+  return await waitForNewPrimary(ha, epoch, target);
 }
 
 function checkTarget(
@@ -64,11 +64,13 @@ function checkTarget(
   target: MemberId | null,
 ): void {
   if (target !== null) {
-    const why = whyNot(ha, state, target);
+    const why = whyNoSwitchover(ha, state, target);
     if (why !== null) throw new Problem("conflict", why);
     return;
   }
-  const reasons = [...state.members.keys()].map((id) => whyNot(ha, state, id));
+  const reasons = [...state.members.keys()].map((id) =>
+    whyNoSwitchover(ha, state, id)
+  );
   if (reasons.some((why) => why === null)) return;
   throw new Problem(
     "conflict",
@@ -77,18 +79,18 @@ function checkTarget(
 }
 
 /** Why a member can't be switched over to; null when it can. */
-function whyNot(
+function whyNoSwitchover(
   ha: HighAvailability,
   state: ClusterState,
   id: MemberId,
 ): string | null {
-  const why = whyUnfit(ha, state, id);
+  const why = whyIneligible(ha, state, id);
   if (why !== null) return why;
   const name = `node ${id}`;
-  const report = ha.watch.report(id);
+  const report = ha.reports.report(id);
   if (!report?.following?.streaming) return `${name} does not stream`;
   const primary = currentPrimary(state);
-  const flushLsn = ha.watch.report(primary?.id ?? 0)?.primary?.flushLsn ?? 0;
+  const flushLsn = ha.reports.report(primary?.id ?? 0)?.primary?.flushLsn ?? 0;
   const lagBytes = flushLsn - (report.position?.lsn ?? 0);
   return lagBytes > MAX_TARGET_LAG_BYTES
     ? `${name} is ${lagBytes} bytes behind`
@@ -96,7 +98,7 @@ function whyNot(
 }
 
 /** Why a member cannot become primary, regardless of its WAL position; null if it can. */
-function whyUnfit(
+function whyIneligible(
   ha: HighAvailability,
   state: ClusterState,
   id: MemberId,
@@ -108,7 +110,7 @@ function whyUnfit(
   if (member.tags.nofailover) return `${name} has the tag nofailover`;
   if (member.maintenance) return `${name} is in maintenance`;
   if (member.leaving) return `${name} is leaving`;
-  const seen = ha.watch.observations().get(id);
+  const seen = ha.reports.observations().get(id);
   if (seen?.agent !== "alive") return `the agent of ${name} does not answer`;
   return seen.report === null || !copyOf(state, id)
     ? `${name} has no data yet`
@@ -116,7 +118,7 @@ function whyUnfit(
 }
 
 /** An operator's request for a failover. */
-export interface FailoverWish {
+export interface FailoverRequest {
   readonly target: MemberId | null;
   /** Permission to discard commits that no reachable member has (R31). */
   readonly allowDataLoss: boolean;
@@ -129,8 +131,8 @@ export interface FailoverWish {
  */
 export async function failOver(
   ha: HighAvailability,
-  { target, allowDataLoss }: FailoverWish,
-): Promise<ChangeOutcome> {
+  { target, allowDataLoss }: FailoverRequest,
+): Promise<PrimaryChangeResult> {
   await ha.confirm();
   const state = ha.state();
   const { phase } = state;
@@ -140,10 +142,10 @@ export async function failOver(
   if (target !== null && !state.members.has(target)) {
     throw new Problem("not_found", `Node ${target} is no data member`);
   }
-  refuseAbsent(ha, target);
+  requireLiveTarget(ha, target);
   if (!allowDataLoss) {
     refuseLoss(ha, state);
-    refuseInVain(ha, state, target);
+    requireCandidate(ha, state, target);
   }
   const kind = allowDataLoss ? "forced" : "planned";
   if (phase.kind === "sealing") {
@@ -151,11 +153,16 @@ export async function failOver(
       throw new Problem("conflict", "An attempt is under way; see /v1/explain");
     }
     const { epoch } = phase;
-    await proposeWish(ha, { type: "force", epoch, target, atMs: Date.now() });
-    return await whenReigning(ha, epoch - 1, target);
+    await proposeRequest(ha, {
+      type: "force",
+      epoch,
+      target,
+      atMs: Date.now(),
+    });
+    return await waitForNewPrimary(ha, epoch - 1, target);
   }
   const epoch = newestEpoch(state);
-  await proposeWish(ha, {
+  await proposeRequest(ha, {
     type: "attempt",
     epoch: epoch + 1,
     expected: { kind: phase.kind, epoch: phase.epoch },
@@ -166,25 +173,28 @@ export async function failOver(
     lostAtMs: Date.now(),
     atMs: Date.now(),
   });
-  return await whenReigning(ha, epoch, target);
+  return await waitForNewPrimary(ha, epoch, target);
 }
 
 /** Refuses a failover that would stop the primary while no other member can take over. */
-function refuseInVain(
+function requireCandidate(
   ha: HighAvailability,
   state: ClusterState,
   target: MemberId | null,
 ): void {
   const asked = target === null ? [...state.members.keys()] : [target];
-  const reasons = asked.map((id) => whyUnfit(ha, state, id));
+  const reasons = asked.map((id) => whyIneligible(ha, state, id));
   if (reasons.includes(null)) return;
   throw new Problem("conflict", `Nobody can take over: ${reasons.join("; ")}`);
 }
 
 /** Refuses a target that is down or has no valid data: the attempt would wait for it in vain. */
-function refuseAbsent(ha: HighAvailability, target: MemberId | null): void {
+function requireLiveTarget(
+  ha: HighAvailability,
+  target: MemberId | null,
+): void {
   if (target === null) return;
-  const seen = ha.watch.observations().get(target);
+  const seen = ha.reports.observations().get(target);
   const isThere = seen?.agent === "alive" &&
     (seen.report?.position ?? null) !== null;
   if (isThere) return;
@@ -196,7 +206,7 @@ function refuseAbsent(ha: HighAvailability, target: MemberId | null): void {
 
 /** Refuses a failover that could lose commits. Names the missing members and the uncovered sync rules (R31). */
 function refuseLoss(ha: HighAvailability, state: ClusterState): void {
-  const seen = ha.watch.observations();
+  const seen = ha.reports.observations();
   const there = [...state.members.keys()].filter((id) =>
     seen.get(id)?.agent === "alive" &&
     (seen.get(id)?.report?.position ?? null) !== null
@@ -223,12 +233,12 @@ function refuseLoss(ha: HighAvailability, state: ClusterState): void {
 }
 
 /** Waits until an epoch after `since` is open, or the switchover is cancelled. */
-async function whenReigning(
+async function waitForNewPrimary(
   ha: HighAvailability,
   since: Epoch,
   target: MemberId | null,
-): Promise<ChangeOutcome> {
-  const state = await whenState(
+): Promise<PrimaryChangeResult> {
+  const state = await waitForClusterState(
     ha,
     CHANGE_TIMEOUT_MS,
     ({ phase }) =>
@@ -267,7 +277,7 @@ export async function setPaused(
   ha: HighAvailability,
   paused: boolean,
 ): Promise<void> {
-  await proposeWish(ha, { type: "pause", paused });
+  await proposeRequest(ha, { type: "pause", paused });
 }
 
 /** Changes some tags of a member. */
@@ -280,7 +290,7 @@ export async function setTags(
   const member = ha.state().members.get(id);
   if (!member) throw new Problem("not_found", `Node ${id} is no data member`);
   const tags = { ...NO_TAGS, ...member.tags, ...change };
-  await proposeWish(ha, { type: "tags", id, tags });
+  await proposeRequest(ha, { type: "tags", id, tags });
   return tags;
 }
 
@@ -288,23 +298,24 @@ export async function setTags(
  * Removes a leaving member from all sync rules and waits until the primary has cut off its replication (R18). After
  * that no commit depends on its copy, and it receives no more WAL.
  */
-export async function leaveRules(
+export async function removeFromSyncRules(
   ha: HighAvailability,
   id: MemberId,
 ): Promise<void> {
   if (!ha.state().members.has(id)) return;
-  await proposeWish(ha, { type: "leave", id });
-  const isOut = (now: ClusterState): boolean => whyNotOut(now, id) === null;
-  const state = await whenState(ha, CHANGE_TIMEOUT_MS, isOut);
-  const why = whyNotOut(state, id);
+  await proposeRequest(ha, { type: "leave", id });
+  const isOut = (now: ClusterState): boolean =>
+    whyNotRemovable(now, id) === null;
+  const state = await waitForClusterState(ha, CHANGE_TIMEOUT_MS, isOut);
+  const why = whyNotRemovable(state, id);
   if (why !== null) throw new Problem("conflict", why);
 }
 
 /** Why a leaving member cannot be removed yet; null if it can. */
-function whyNotOut(state: ClusterState, id: MemberId): string | null {
+function whyNotRemovable(state: ClusterState, id: MemberId): string | null {
   const member = state.members.get(id);
   if (!member) return null;
-  if (!isLeft(state, member)) {
+  if (!hasLeftRules(state, member)) {
     return `Node ${id} is still part of a sync rule; see /v1/explain`;
   }
   // Until the last member is upgraded from pgraft 0.1.0, all members share one replication password.

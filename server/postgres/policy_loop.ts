@@ -8,8 +8,11 @@ import {
 } from "../../pg/policy/mod.ts";
 import type { RaftServer, Term } from "../../raft/mod.ts";
 import { logger } from "../observe/mod.ts";
-import type { Watch } from "./agent_reports.ts";
-import { CALM_LOOK_MS, lookAgainMs } from "./policy_interval.ts";
+import type { AgentReports } from "./agent_reports.ts";
+import {
+  POLICY_IDLE_POLL_MS,
+  policyPollIntervalMs,
+} from "./policy_interval.ts";
 import type { Proposer } from "./proposer.ts";
 
 /** How long a new leader waits for its first entry to be applied before it retries. */
@@ -19,10 +22,10 @@ const PROPOSE_TIMEOUT_MS = 2000;
 
 const LOG = logger("ha");
 
-/** Options of {@linkcode startLeading}. */
-export interface LeadingOptions {
+/** Options of {@linkcode startPolicyLoop}. */
+export interface PolicyLoopOptions {
   readonly raft: RaftServer;
-  readonly watch: Watch;
+  readonly reports: AgentReports;
   readonly clock: Clock;
   readonly settings: PolicySettings;
   readonly proposer: Proposer;
@@ -30,102 +33,102 @@ export interface LeadingOptions {
 }
 
 /** The loop that runs the failover policy while this node is the Raft leader. */
-export interface Leading {
+export interface PolicyLoop {
   /** Wakes the loop to evaluate the policy at once. */
-  poke(): void;
+  wake(): void;
   /** Evaluates the policy on this node's view, without proposing anything. */
-  consider(): { readonly input: PolicyInput; readonly decision: Decision };
+  evaluate(): { readonly input: PolicyInput; readonly decision: Decision };
   stop(): Promise<void>;
 }
 
-interface Memory {
-  readonly options: LeadingOptions;
+interface PolicyLoopState {
+  readonly options: PolicyLoopOptions;
   stopped: boolean;
-  poked: boolean;
+  isWoken: boolean;
   wake: (() => void) | null;
   /** The last term in which this leader applied an entry of that term (R10). */
   confirmedTerm: Term;
   phase: string;
   phaseSinceMs: number;
-  told: string;
+  lastLogged: string;
 }
 
 /** Starts the policy loop of a node. */
-export function startLeading(options: LeadingOptions): Leading {
-  const memory: Memory = {
+export function startPolicyLoop(options: PolicyLoopOptions): PolicyLoop {
+  const loop: PolicyLoopState = {
     options,
     stopped: false,
-    poked: false,
+    isWoken: false,
     wake: null,
     confirmedTerm: 0,
     phase: "",
     phaseSinceMs: options.clock.nowMs(),
-    told: "",
+    lastLogged: "",
   };
-  const running = run(memory);
-  const poke = (): void => {
-    memory.poked = true;
-    memory.wake?.();
+  const running = run(loop);
+  const wake = (): void => {
+    loop.isWoken = true;
+    loop.wake?.();
   };
   return {
-    poke,
-    consider: () => consider(memory),
+    wake,
+    evaluate: () => evaluatePolicy(loop),
     async stop(): Promise<void> {
-      memory.stopped = true;
-      poke();
+      loop.stopped = true;
+      wake();
       await running;
     },
   };
 }
 
-async function run(memory: Memory): Promise<void> {
-  while (!memory.stopped) {
+async function run(loop: PolicyLoopState): Promise<void> {
+  while (!loop.stopped) {
     try {
-      if (await mayDecide(memory)) await decideOnce(memory);
+      if (await mayDecide(loop)) await decideOnce(loop);
     } catch (error) {
       LOG.info("A decision was not committed", { reason: messageOf(error) });
     }
-    await nap(memory);
+    await sleep(loop);
   }
 }
 
-async function nap(memory: Memory): Promise<void> {
-  if (!memory.poked && !memory.stopped) {
+async function sleep(loop: PolicyLoopState): Promise<void> {
+  if (!loop.isWoken && !loop.stopped) {
     const { promise, resolve } = Promise.withResolvers<void>();
-    const timer = memory.options.clock.after(napMs(memory), resolve);
-    memory.wake = resolve;
+    const timer = loop.options.clock.after(sleepMs(loop), resolve);
+    loop.wake = resolve;
     await promise;
-    memory.wake = null;
+    loop.wake = null;
     timer.cancel();
   }
-  memory.poked = false;
+  loop.isWoken = false;
 }
 
 /** A follower can poll slowly: it is woken when it becomes the leader. */
-function napMs({ options, phaseSinceMs }: Memory): number {
-  const { raft, watch, clock } = options;
-  if (raft.leadership().role !== "leader") return CALM_LOOK_MS;
+function sleepMs({ options, phaseSinceMs }: PolicyLoopState): number {
+  const { raft, reports, clock } = options;
+  if (raft.leadership().role !== "leader") return POLICY_IDLE_POLL_MS;
   const phaseMs = clock.nowMs() - phaseSinceMs;
-  return lookAgainMs(options.state(), watch.observations(), phaseMs);
+  return policyPollIntervalMs(options.state(), reports.observations(), phaseMs);
 }
 
 /** A leader may decide only after it has applied all entries committed before its term (R10). */
-async function mayDecide(memory: Memory): Promise<boolean> {
-  const { raft } = memory.options;
+async function mayDecide(loop: PolicyLoopState): Promise<boolean> {
+  const { raft } = loop.options;
   const { role, term } = raft.leadership();
   if (role !== "leader") return false;
-  if (memory.confirmedTerm === term) return true;
+  if (loop.confirmedTerm === term) return true;
   await raft.read(() => {}, { timeoutMs: CONFIRM_TIMEOUT_MS });
   const now = raft.leadership();
   if (now.role !== "leader" || now.term !== term) return false;
-  memory.confirmedTerm = term;
+  loop.confirmedTerm = term;
   return true;
 }
 
-async function decideOnce(memory: Memory): Promise<void> {
-  const { proposer } = memory.options;
-  const { decision: { command, findings } } = consider(memory);
-  tell(memory, findings.map(({ text }) => text).join("; "), command);
+async function decideOnce(loop: PolicyLoopState): Promise<void> {
+  const { proposer } = loop.options;
+  const { decision: { command, findings } } = evaluatePolicy(loop);
+  logDecision(loop, findings.map(({ text }) => text).join("; "), command);
   if (!command) return;
   const result = await proposer.propose(command, {
     timeoutMs: PROPOSE_TIMEOUT_MS,
@@ -134,42 +137,42 @@ async function decideOnce(memory: Memory): Promise<void> {
   if (result.kind === "refused") {
     LOG.info(`The state machine refused a policy decision: ${result.why}`);
   }
-  memory.poked = true;
+  loop.isWoken = true;
 }
 
-function tell(
-  memory: Memory,
+function logDecision(
+  loop: PolicyLoopState,
   why: string,
   command: ClusterCommand | null,
 ): void {
   if (!command) return;
   const text = `Deciding: ${command.type}; ${why}`;
-  if (text === memory.told) return;
-  memory.told = text;
+  if (text === loop.lastLogged) return;
+  loop.lastLogged = text;
   const isGrave = command.type === "attempt" || command.type === "grant";
   if (isGrave) LOG.warning(text);
   else LOG.info(text);
 }
 
-function consider(
-  memory: Memory,
+function evaluatePolicy(
+  loop: PolicyLoopState,
 ): { readonly input: PolicyInput; readonly decision: Decision } {
-  const { raft, watch, clock, settings } = memory.options;
-  const state = memory.options.state();
+  const { raft, reports, clock, settings } = loop.options;
+  const state = loop.options.state();
   const { phase } = state;
   // A pending switchover has its own deadline, so it counts as a separate phase here.
   const handover = phase.kind === "open" ? phase.handover?.number ?? 0 : 0;
   const epoch = "epoch" in phase ? phase.epoch : 0;
   const name = `${phase.kind} ${epoch} ${handover}`;
   const nowMs = clock.nowMs();
-  if (name !== memory.phase) {
-    memory.phase = name;
-    memory.phaseSinceMs = nowMs;
+  if (name !== loop.phase) {
+    loop.phase = name;
+    loop.phaseSinceMs = nowMs;
   }
   const input: PolicyInput = {
-    observations: watch.observations(),
+    observations: reports.observations(),
     settings,
-    phaseMs: nowMs - memory.phaseSinceMs,
+    phaseMs: nowMs - loop.phaseSinceMs,
     raftMembers: raft.status().members.map(({ id }) => id),
     wallMs: Date.now(),
   };

@@ -3,7 +3,7 @@ import { Problem } from "../request/mod.ts";
 import type { HighAvailability } from "./ha.ts";
 
 /** Commits an operator's command. Throws a conflict if the state machine refuses it. */
-export async function proposeWish(
+export async function proposeRequest(
   ha: HighAvailability,
   command: ClusterCommand,
 ): Promise<void> {

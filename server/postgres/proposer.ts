@@ -1,11 +1,11 @@
 import {
   type ClusterCommand,
   type CommandResult,
-  encodeCommand,
+  encodeClusterCommand,
 } from "../../pg/cluster/mod.ts";
 import type { ProposeOptions, RaftServer } from "../../raft/mod.ts";
-import type { CallEnd } from "../request/mod.ts";
-import { proposeStep, proposeTo } from "../state/mod.ts";
+import type { CallDeadline } from "../request/mod.ts";
+import { createPartProposer, proposeStep } from "../state/mod.ts";
 
 /** Proposes cluster commands to Raft. */
 export interface Proposer {
@@ -19,16 +19,19 @@ export interface Proposer {
     options?: ProposeOptions,
   ): Promise<CommandResult>;
   /** Proposes a command as one step of a request, within the request's deadline. */
-  proposeFor(command: ClusterCommand, end: CallEnd): Promise<CommandResult>;
+  proposeFor(
+    command: ClusterCommand,
+    end: CallDeadline,
+  ): Promise<CommandResult>;
 }
 
 /** Creates a proposer on a Raft server. */
 export function createProposer(
   raft: Pick<RaftServer, "proposeOperation">,
 ): Proposer {
-  const commit = proposeTo(raft);
+  const commit = createPartProposer(raft);
   const stepOf = (command: ClusterCommand) =>
-    ({ part: "cluster", data: encodeCommand(command) }) as const;
+    ({ part: "cluster", data: encodeClusterCommand(command) }) as const;
   return {
     propose: async (command, options = {}) =>
       resultOf(await commit({ ...stepOf(command), once: null }, options)),

@@ -1,4 +1,4 @@
-import { type CallEnd, withinCall } from "../request/mod.ts";
+import { type CallDeadline, proposeLimitsFor } from "../request/mod.ts";
 import type { HighAvailability } from "./ha.ts";
 
 /**
@@ -8,10 +8,13 @@ import type { HighAvailability } from "./ha.ts";
  * @param ha The node's high availability service.
  * @param end The request's deadline.
  */
-export function withEnd(ha: HighAvailability, end: CallEnd): HighAvailability {
+export function withRequestDeadline(
+  ha: HighAvailability,
+  end: CallDeadline,
+): HighAvailability {
   return {
     ...ha,
-    confirm: () => ha.confirm({ timeoutMs: withinCall(end).timeoutMs }),
+    confirm: () => ha.confirm({ timeoutMs: proposeLimitsFor(end).timeoutMs }),
     proposer: {
       ...ha.proposer,
       propose: (command) => ha.proposer.proposeFor(command, end),

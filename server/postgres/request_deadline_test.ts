@@ -1,11 +1,11 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import type { ClusterState } from "../../pg/cluster/mod.ts";
 import type { RaftServer } from "../../raft/mod.ts";
-import { createCallEnd } from "../request/mod.ts";
+import { createCallDeadline } from "../request/mod.ts";
 import type { HighAvailability } from "./ha.ts";
 import { setTags } from "./operator_requests.ts";
 import { createProposer } from "./proposer.ts";
-import { withEnd } from "./request_deadline.ts";
+import { withRequestDeadline } from "./request_deadline.ts";
 
 const GIVEN_UP = "No leader took the proposal in time; nothing happened";
 
@@ -26,7 +26,7 @@ Deno.test("tags are not changed once their caller has given up, though a leader 
     confirm: () => Promise.resolve(caller.abort()),
     proposer: createProposer(raft),
   };
-  const end = createCallEnd({
+  const end = createCallDeadline({
     nowMs: () => 0,
     endMs: 5000,
     signal: caller.signal,
@@ -34,7 +34,7 @@ Deno.test("tags are not changed once their caller has given up, though a leader 
   });
 
   const change = setTags(
-    withEnd(ha as HighAvailability, end),
+    withRequestDeadline(ha as HighAvailability, end),
     1,
     { nofailover: true },
   );

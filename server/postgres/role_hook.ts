@@ -1,13 +1,17 @@
-import { asOrdinary, type Clock, messageOf } from "../../base/mod.ts";
+import { type Clock, messageOf, withNormalPriority } from "../../base/mod.ts";
 import type { InstanceLog } from "../../pg/instance/mod.ts";
-import type { Report, RoleChange, SeenRole } from "../../pg/policy/mod.ts";
+import type {
+  AgentReport,
+  ClientVisibleRole,
+  RoleChange,
+} from "../../pg/policy/mod.ts";
 
 /** How much of the command's stderr is kept. */
-const MAX_SAID_BYTES = 4096;
+const MAX_STDERR_BYTES = 4096;
 /** How long a stop waits for a command before it is killed. */
 const STOP_TIMEOUT_MS = 5000;
 /** How long a killed command's output is waited for. */
-const SAID_TIMEOUT_MS = 200;
+const STDERR_TIMEOUT_MS = 200;
 
 /** Options of {@linkcode createRoleHook}. */
 export interface RoleHookOptions {
@@ -24,16 +28,16 @@ export interface RoleHookOptions {
 /** Runs a command in the background when this node's role changes. Nothing waits for the command. */
 export interface RoleHook {
   /** Receives the local agent's report. */
-  saw(report: Report): void;
+  observe(report: AgentReport): void;
   /** The state of the latest run; null before the first. */
   last(): RoleChange | null;
   /** Stops the hook. If PostgreSQL has stopped too, the command first runs for the role `none`. */
   stop(isStopped: boolean): Promise<void>;
 }
 
-interface Wish {
-  readonly role: SeenRole;
-  readonly former: SeenRole | null;
+interface RoleTransition {
+  readonly role: ClientVisibleRole;
+  readonly former: ClientVisibleRole | null;
   readonly epoch: number;
   readonly timeline: number;
 }
@@ -47,21 +51,21 @@ interface Wish {
 export function createRoleHook(options: RoleHookOptions): RoleHook {
   const { command } = options;
   const state: {
-    role: SeenRole | null;
-    told: SeenRole | null;
-    next: Wish | null;
+    role: ClientVisibleRole | null;
+    told: ClientVisibleRole | null;
+    next: RoleTransition | null;
     last: RoleChange | null;
     running: Promise<void> | null;
   } = { role: null, told: null, next: null, last: null, running: null };
   const killing = new AbortController();
 
   async function work(program: string): Promise<void> {
-    for (let wish = state.next; wish !== null; wish = state.next) {
+    for (let request = state.next; request !== null; request = state.next) {
       state.next = null;
-      if (killing.signal.aborted || wish.role === state.told) continue;
+      if (killing.signal.aborted || request.role === state.told) continue;
       const former = state.told;
-      state.told = wish.role;
-      await run({ ...options, command: program }, { ...wish, former }, {
+      state.told = request.role;
+      await run({ ...options, command: program }, { ...request, former }, {
         signal: killing.signal,
         onNews: (change) => {
           state.last = change;
@@ -70,7 +74,11 @@ export function createRoleHook(options: RoleHookOptions): RoleHook {
     }
   }
 
-  function wish(role: SeenRole, epoch: number, timeline: number): void {
+  function request(
+    role: ClientVisibleRole,
+    epoch: number,
+    timeline: number,
+  ): void {
     if (command === null || role === state.role) return;
     state.role = role;
     state.next = { role, former: null, epoch, timeline };
@@ -80,14 +88,14 @@ export function createRoleHook(options: RoleHookOptions): RoleHook {
   }
 
   return {
-    saw(report): void {
+    observe(report): void {
       const role = roleOf(report, state.role);
       const epoch = report.primary?.epoch ?? report.following?.epoch ?? 0;
-      if (role !== null) wish(role, epoch, report.timeline);
+      if (role !== null) request(role, epoch, report.timeline);
     },
     last: () => state.last,
     async stop(isStopped): Promise<void> {
-      if (isStopped) wish("none", 0, 0);
+      if (isStopped) request("none", 0, 0);
       const timer = options.clock.after(
         STOP_TIMEOUT_MS,
         () => killing.abort(),
@@ -101,27 +109,30 @@ export function createRoleHook(options: RoleHookOptions): RoleHook {
 }
 
 /** The role as clients see it. A new primary keeps its former role until it opens; a primary that closed has none. */
-function roleOf(report: Report, former: SeenRole | null): SeenRole | null {
+function roleOf(
+  report: AgentReport,
+  former: ClientVisibleRole | null,
+): ClientVisibleRole | null {
   if (report.role !== "primary") return report.role;
   if (report.primary?.open) return "primary";
   return former === "primary" ? "none" : former;
 }
 
-interface Running {
+interface HookRun {
   readonly signal: AbortSignal;
   readonly onNews: (change: RoleChange) => void;
 }
 
 async function run(
   options: RoleHookOptions & { readonly command: string },
-  wish: Wish,
-  { signal, onNews }: Running,
+  request: RoleTransition,
+  { signal, onNews }: HookRun,
 ): Promise<void> {
   const { clock, log, command } = options;
   const begunMs = clock.nowMs();
-  const begun = { role: wish.role, atMs: options.wallMs() };
+  const begun = { role: request.role, atMs: options.wallMs() };
   onNews({ ...begun, state: "running", exitCode: null, tookMs: 0, said: "" });
-  const end = await spawnAndWait(options, wish, signal);
+  const end = await spawnAndWait(options, request, signal);
   const change: RoleChange = {
     ...begun,
     ...end,
@@ -133,14 +144,18 @@ async function run(
   log(
     isGood ? "info" : "warning",
     isGood
-      ? `on_role_change for ${wish.role} is done`
-      : `on_role_change (${command}) for ${wish.role} ${troubleWords(change)}`,
+      ? `on_role_change for ${request.role} is done`
+      : `on_role_change (${command}) for ${request.role} ${
+        describeHookFailure(change)
+      }`,
     { tookMs, ...(said === "" ? {} : { said }) },
   );
 }
 
 /** Describes how a run of the hook failed. */
-export function troubleWords({ state, exitCode, said }: RoleChange): string {
+export function describeHookFailure(
+  { state, exitCode, said }: RoleChange,
+): string {
   switch (state) {
     case "timed_out":
       return "did not end in time and was killed: see on_role_change_timeout";
@@ -151,18 +166,18 @@ export function troubleWords({ state, exitCode, said }: RoleChange): string {
   }
 }
 
-type End = Pick<RoleChange, "state" | "exitCode" | "said">;
+type HookResult = Pick<RoleChange, "state" | "exitCode" | "said">;
 
 async function spawnAndWait(
   { command, env, timeoutMs, clock }: RoleHookOptions & {
     readonly command: string;
   },
-  { role, former, epoch, timeline }: Wish,
+  { role, former, epoch, timeline }: RoleTransition,
   signal: AbortSignal,
-): Promise<End> {
+): Promise<HookResult> {
   let child: Deno.ChildProcess;
   try {
-    const { program, args } = asOrdinary(command, [role]);
+    const { program, args } = withNormalPriority(command, [role]);
     child = new Deno.Command(program, {
       args: [...args],
       cwd: "/",
@@ -220,13 +235,13 @@ function collect(
       const { done, value } = await reader.read();
       if (done) return;
       text = (text + decoder.decode(value, { stream: true }))
-        .slice(0, MAX_SAID_BYTES);
+        .slice(0, MAX_STDERR_BYTES);
     }
   })().catch(() => {});
   return {
     async end(): Promise<string> {
       const timer = clock.after(
-        SAID_TIMEOUT_MS,
+        STDERR_TIMEOUT_MS,
         () => reader.cancel().catch(() => {}),
       );
       await reading;

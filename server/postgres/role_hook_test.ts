@@ -1,15 +1,19 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { systemClock } from "../../base/mod.ts";
-import type { Report, RoleChange } from "../../pg/policy/mod.ts";
-import { createRoleHook, type RoleHook, troubleWords } from "./role_hook.ts";
+import type { AgentReport, RoleChange } from "../../pg/policy/mod.ts";
+import {
+  createRoleHook,
+  describeHookFailure,
+  type RoleHook,
+} from "./role_hook.ts";
 
 const LIMIT_MS = 10_000;
 
 function report(
-  role: Report["role"],
+  role: AgentReport["role"],
   open: boolean | null = null,
-): Report {
+): AgentReport {
   const primary = open === null ? null : {
     epoch: 3,
     flushLsn: 1,
@@ -108,7 +112,7 @@ Deno.test("the command is told each role that clients find, once", () =>
     const hook = await kit.hook(
       'echo "$1 $PGRAFT_FORMER_ROLE $PGRAFT_NODE_ID $PGRAFT_EPOCH $PGRAFT_TIMELINE" >> out',
     );
-    const steps: readonly (readonly [Report, string])[] = [
+    const steps: readonly (readonly [AgentReport, string])[] = [
       [report("standby"), "standby"],
       [report("standby"), "standby"],
       // A winner that has not opened is what it was.
@@ -118,7 +122,7 @@ Deno.test("the command is told each role that clients find, once", () =>
       [report("none"), "none"],
     ];
     for (const [seen, role] of steps) {
-      hook.saw(seen);
+      hook.observe(seen);
       const { state, exitCode } = await ended(hook, role);
       assertEquals([state, exitCode], ["done", 0]);
     }
@@ -135,13 +139,13 @@ Deno.test("of roles that change while the command runs only the last is told", (
     const hook = await kit.hook(
       'echo "$1" >> out; while [ ! -e go ]; do sleep 0.02; done',
     );
-    hook.saw(report("standby"));
+    hook.observe(report("standby"));
     await until(async () => (await kit.written()).length || null);
     for (const seen of [report("none"), report("primary", true)]) {
-      hook.saw(seen);
+      hook.observe(seen);
     }
-    hook.saw(report("none"));
-    hook.saw(report("primary", true));
+    hook.observe(report("none"));
+    hook.observe(report("primary", true));
     await Deno.writeTextFile(join(kit.directory, "go"), "");
     await ended(hook, "primary");
     await hook.stop(false);
@@ -151,18 +155,18 @@ Deno.test("of roles that change while the command runs only the last is told", (
 Deno.test("how it ended is kept and said: by itself, at the deadline with its children, or not at all", () =>
   withScript(async (kit) => {
     const failing = await kit.hook("echo no such address >&2; exit 3");
-    failing.saw(report("standby"));
+    failing.observe(report("standby"));
     const { exitCode, said, atMs, ...rest } = await ended(failing, "standby");
     assertEquals([exitCode, said, atMs], [3, "no such address", 1000]);
     assertEquals(
-      troubleWords({ exitCode, said, atMs, ...rest }),
+      describeHookFailure({ exitCode, said, atMs, ...rest }),
       "ended with 3",
     );
     assertMatch(kit.log.join("\n"), /warning: on_role_change .* ended with 3/);
     await failing.stop(false);
 
     const slow = await kit.hook('sleep 3600 & echo "$!" >> out; wait', 200);
-    slow.saw(report("standby"));
+    slow.observe(report("standby"));
     const late = await ended(slow, "standby");
     assertEquals([late.state, late.exitCode], ["timed_out", null]);
     const [pid] = await kit.written();
@@ -176,10 +180,10 @@ Deno.test("how it ended is kept and said: by itself, at the deadline with its ch
 
     const missing = await kit.hook("");
     await Deno.remove(join(kit.directory, "hook"));
-    missing.saw(report("standby"));
+    missing.observe(report("standby"));
     const none = await ended(missing, "standby");
     assertEquals(none.state, "not_started");
-    assertMatch(troubleWords(none), /could not be run/);
+    assertMatch(describeHookFailure(none), /could not be run/);
     await missing.stop(false);
   }));
 
@@ -188,12 +192,12 @@ Deno.test("a stop ends the command that runs, and tells of PostgreSQL's end wher
     const hook = await kit.hook(
       'echo "$1" >> out; [ "$1" = none ] || sleep 3600',
     );
-    hook.saw(report("standby"));
+    hook.observe(report("standby"));
     await until(async () => (await kit.written()).length || null);
     await hook.stop(false);
     assertEquals(hook.last()?.exitCode, null);
     const other = await kit.hook('echo "$1" >> out');
-    other.saw(report("primary", true));
+    other.observe(report("primary", true));
     await ended(other, "primary");
     await other.stop(true);
     assertEquals((await kit.written()).slice(-2), ["primary", "none"]);
@@ -209,7 +213,7 @@ Deno.test("without a command nothing is run", async () => {
     wallMs: () => 0,
     log: () => {},
   });
-  hook.saw(report("standby"));
+  hook.observe(report("standby"));
   assertEquals(hook.last(), null);
   await hook.stop(true);
 });

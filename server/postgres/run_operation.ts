@@ -1,9 +1,9 @@
 import { messageOf, present } from "../../base/mod.ts";
 import {
+  type DedicatedConnection,
   type Instance,
   InstanceError,
   OPERATION_ROLE,
-  type OwnConnection,
   quoteIdentifier,
 } from "../../pg/instance/mod.ts";
 import { RAFT_OPERATION_KINDS } from "../../raft/mod.ts";
@@ -21,36 +21,36 @@ const GRACE_MS = 5000;
 /** How long one of the agent's own statements may take. */
 const OWN_TIMEOUT_MS = 10_000;
 /** An operation fails after this many interrupted attempts on a server that stayed up. */
-const MAX_BREAKS = 5;
+const MAX_INTERRUPTIONS = 5;
 /** The SQLSTATE for an error that has none: query_canceled. */
-const GIVEN_UP = "57014";
+const QUERY_CANCELED = "57014";
 /** The session starts with the user's search_path, which must apply only to the user's statements. */
 const OWN_PATH = "set local search_path = pg_catalog, pg_temp";
 
 const LOG = logger("execute");
 
 /** The result of an operation, before it is committed to the Raft log. */
-export type Verdict = Omit<SqlOutcome, "epoch" | "atMs">;
+export type SqlAttemptResult = Omit<SqlOutcome, "epoch" | "atMs">;
 
-const DONE: Verdict = { state: "done", sqlState: "", message: "" };
+const DONE: SqlAttemptResult = { state: "done", sqlState: "", message: "" };
 
 /** One attempt to run an operation. The executor can close its connections. */
-export interface Run {
+export interface SqlAttempt {
   readonly instance: Instance;
   readonly operation: SqlOperation;
   /** The errors that interrupted earlier attempts on this node while the server stayed up. */
   readonly breaks: unknown[];
   /** Open connections. */
-  readonly open: Set<OwnConnection>;
+  readonly open: Set<DedicatedConnection>;
 }
 
 /**
  * Transient errors, usually from the server, the network or a concurrent transaction, cause a retry. The statements
  * can raise these codes too, so retries are bounded: the queue must not block forever.
  */
-const PASSING = /^(08|53|57P|25006|58|40001$|40P01$)/;
+const TRANSIENT_SQLSTATE = /^(08|53|57P|25006|58|40001$|40P01$)/;
 
-function failed(sqlState: string, message: string): Verdict {
+function failed(sqlState: string, message: string): SqlAttemptResult {
   return { state: "failed", sqlState, message };
 }
 
@@ -61,10 +61,10 @@ function failed(sqlState: string, message: string): Verdict {
  * @returns The result. On success the standbys have confirmed it like any commit.
  * @throws {Error} If the outcome is unknown. The caller must retry.
  */
-export async function runOperation(run: Run): Promise<Verdict> {
+export async function runOperation(run: SqlAttempt): Promise<SqlAttemptResult> {
   const { instance, operation } = run;
   try {
-    const verdict = await runOver(run);
+    const verdict = await attemptOperation(run);
     // An earlier attempt may have committed without any standby's confirmation.
     if (verdict.state === "done") {
       await instance.barrier({ timeoutMs: OWN_TIMEOUT_MS });
@@ -72,7 +72,7 @@ export async function runOperation(run: Run): Promise<Verdict> {
     return verdict;
   } catch (error) {
     const sqlState = sqlStateOf(error);
-    if (sqlState === "" || PASSING.test(sqlState)) throw error;
+    if (sqlState === "" || TRANSIENT_SQLSTATE.test(sqlState)) throw error;
     return failureBy(error, operation);
   }
 }
@@ -83,20 +83,20 @@ function sqlStateOf(error: unknown): string {
   return isNamed ? error.sqlState ?? "" : "";
 }
 
-function failureBy(error: unknown, { index }: SqlOperation): Verdict {
+function failureBy(error: unknown, { index }: SqlOperation): SqlAttemptResult {
   const sqlState = sqlStateOf(error);
   const text = messageOf(error).replace(/^PostgreSQL refused: /, "")
     .replace(` (SQLSTATE ${sqlState})`, "");
   return failed(
-    sqlState || GIVEN_UP,
+    sqlState || QUERY_CANCELED,
     errorWithoutValues(text) || `Operation ${index} failed`,
   );
 }
 
 async function withConnection<T>(
-  { instance, open, operation }: Run,
+  { instance, open, operation }: SqlAttempt,
   who: { readonly user?: string; readonly isForUsers: boolean },
-  use: (connection: OwnConnection) => Promise<T>,
+  use: (connection: DedicatedConnection) => Promise<T>,
 ): Promise<T> {
   const connection = await instance.open({
     timeoutMs: OWN_TIMEOUT_MS,
@@ -119,11 +119,11 @@ async function withConnection<T>(
   }
 }
 
-async function runOver(run: Run): Promise<Verdict> {
+async function attemptOperation(run: SqlAttempt): Promise<SqlAttemptResult> {
   const { operation } = run;
   const { database, role } = operation;
   return await withConnection(run, { isForUsers: false }, async (own) => {
-    const schema = await lookAtSchema(own);
+    const schema = await inspectSchema(own);
     if (schema !== "ready") {
       const text = schema === "missing"
         ? `The extension pgraft is not in the database "${database}": create it there`
@@ -134,7 +134,7 @@ async function runOver(run: Run): Promise<Verdict> {
     const ready = await prepare(own, operation);
     if (ready.applied) return DONE;
     // Only now is it certain that no earlier attempt has committed or still can.
-    if (run.breaks.length >= MAX_BREAKS) {
+    if (run.breaks.length >= MAX_INTERRUPTIONS) {
       return failureBy(run.breaks.at(-1), operation);
     }
     if (ready.isSuper === null) {
@@ -142,7 +142,7 @@ async function runOver(run: Run): Promise<Verdict> {
     }
     try {
       await makeOperationRole(own, operation, ready.isSuper);
-      const token = await drawToken(own, operation);
+      const token = await fetchOperationToken(own, operation);
       return await withConnection(
         run,
         { user: OPERATION_ROLE, isForUsers: true },
@@ -180,8 +180,8 @@ from (
 ) as o join pg_catalog.pg_roles as r on r.oid = o.owner`;
 const USED_OBJECT_COUNT = 4;
 
-async function lookAtSchema(
-  own: OwnConnection,
+async function inspectSchema(
+  own: DedicatedConnection,
 ): Promise<"ready" | "missing" | "foreign"> {
   const [row] = await own.run<{ there: number; trusted: number }>(
     USED_OBJECTS,
@@ -199,7 +199,7 @@ interface Ready {
 }
 
 async function prepare(
-  own: OwnConnection,
+  own: DedicatedConnection,
   { index, role }: SqlOperation,
 ): Promise<Ready> {
   const [ready] = await own.run<Ready>(
@@ -213,8 +213,8 @@ async function prepare(
 }
 
 /** Gets the token that is needed to mark the operation as applied. The user's statements never see it. */
-async function drawToken(
-  own: OwnConnection,
+async function fetchOperationToken(
+  own: DedicatedConnection,
   { index }: SqlOperation,
 ): Promise<string> {
   const [row] = await own.run<{ token: string }>(
@@ -235,10 +235,10 @@ const RUN_STATEMENTS = `do $$begin
 end$$`;
 
 async function runStatements(
-  session: OwnConnection,
+  session: DedicatedConnection,
   { index, term, kind, role, sql }: SqlOperation,
   token: string,
-): Promise<Verdict> {
+): Promise<SqlAttemptResult> {
   const own = (text: string, params: readonly unknown[] = []) =>
     session.run(text, params, OWN_TIMEOUT_MS);
   const name = quoteIdentifier(role);

@@ -1,9 +1,13 @@
 import { type Clock, messageOf, type Timer } from "../../base/mod.ts";
-import type { Instance, OwnConnection } from "../../pg/instance/mod.ts";
+import type { DedicatedConnection, Instance } from "../../pg/instance/mod.ts";
 import { logger } from "../observe/mod.ts";
-import { nextOperation, type SqlOutcome, type SqlQueue } from "../state/mod.ts";
+import {
+  nextSqlOperation,
+  type SqlOutcome,
+  type SqlQueue,
+} from "../state/mod.ts";
 import { runOperation } from "./run_operation.ts";
-import { withoutValues } from "./sql_statements.ts";
+import { redactSqlLiterals } from "./sql_statements.ts";
 
 /** The first retry delay after an attempt with an unknown outcome. It doubles with each attempt. */
 const MIN_RETRY_MS = 100;
@@ -11,14 +15,14 @@ const MAX_RETRY_MS = 2000;
 
 const LOG = logger("execute");
 
-/** Options of {@linkcode startExecutor}. */
-export interface ExecutorOptions {
+/** Options of {@linkcode startSqlExecutor}. */
+export interface SqlExecutorOptions {
   readonly instance: Instance;
   readonly clock: Clock;
   /** The operations as this node knows them. */
   queue(): SqlQueue;
   /** The epoch in which this node is the open primary; 0 while it is not. */
-  reign(): number;
+  primaryEpoch(): number;
   /** Resolves once everything committed before is applied here. */
   confirm(): Promise<void>;
   /** Commits an operation's outcome to the Raft log. */
@@ -31,18 +35,18 @@ export interface ExecutorOptions {
 }
 
 /** Runs replicated SQL while this node is the primary, one operation after the other. */
-export interface Executor {
+export interface SqlExecutor {
   /** Called when the queue or the primary may have changed. */
   groupChanged(): void;
   stop(): Promise<void>;
 }
 
-interface Memory {
-  readonly options: ExecutorOptions;
+interface ExecutorState {
+  readonly options: SqlExecutorOptions;
   /** Open connections. */
-  readonly open: Set<OwnConnection>;
+  readonly open: Set<DedicatedConnection>;
   /** The current operation, and the errors that interrupted its attempts. */
-  turn: { readonly index: number; readonly breaks: unknown[] };
+  current: { readonly index: number; readonly breaks: unknown[] };
   isStopped: boolean;
   isWorking: boolean;
   retryMs: number;
@@ -51,11 +55,11 @@ interface Memory {
 }
 
 /** Starts to run replicated SQL. */
-export function startExecutor(options: ExecutorOptions): Executor {
-  const memory: Memory = {
+export function startSqlExecutor(options: SqlExecutorOptions): SqlExecutor {
+  const state: ExecutorState = {
     options,
     open: new Set(),
-    turn: { index: 0, breaks: [] },
+    current: { index: 0, breaks: [] },
     isStopped: false,
     isWorking: false,
     retryMs: MIN_RETRY_MS,
@@ -63,68 +67,68 @@ export function startExecutor(options: ExecutorOptions): Executor {
     work: Promise.resolve(),
   };
   return {
-    groupChanged: () => poke(memory),
+    groupChanged: () => wake(state),
     async stop(): Promise<void> {
-      memory.isStopped = true;
-      memory.timer?.cancel();
-      await Promise.all([...memory.open].map((one) => one.end()));
-      await memory.work;
+      state.isStopped = true;
+      state.timer?.cancel();
+      await Promise.all([...state.open].map((one) => one.end()));
+      await state.work;
     },
   };
 }
 
-function hasTurn({ options, isStopped }: Memory): boolean {
-  return !isStopped && options.reign() !== 0 &&
-    nextOperation(options.queue()) !== null;
+function hasWork({ options, isStopped }: ExecutorState): boolean {
+  return !isStopped && options.primaryEpoch() !== 0 &&
+    nextSqlOperation(options.queue()) !== null;
 }
 
-function poke(memory: Memory): void {
-  if (memory.isWorking || memory.timer || !hasTurn(memory)) return;
-  memory.isWorking = true;
-  memory.work = drain(memory).finally(() => {
-    memory.isWorking = false;
+function wake(state: ExecutorState): void {
+  if (state.isWorking || state.timer || !hasWork(state)) return;
+  state.isWorking = true;
+  state.work = drain(state).finally(() => {
+    state.isWorking = false;
   });
 }
 
-async function drain(memory: Memory): Promise<void> {
+async function drain(state: ExecutorState): Promise<void> {
   try {
-    while (hasTurn(memory)) await runNext(memory);
-    memory.retryMs = MIN_RETRY_MS;
+    while (hasWork(state)) await runNext(state);
+    state.retryMs = MIN_RETRY_MS;
   } catch (error) {
-    if (memory.isStopped) return;
+    if (state.isStopped) return;
     LOG.info("Retrying a replicated SQL operation", {
       reason: messageOf(error),
     });
-    memory.timer = memory.options.clock.after(memory.retryMs, () => {
-      memory.timer = null;
-      poke(memory);
+    state.timer = state.options.clock.after(state.retryMs, () => {
+      state.timer = null;
+      wake(state);
     });
-    memory.retryMs = Math.min(2 * memory.retryMs, MAX_RETRY_MS);
+    state.retryMs = Math.min(2 * state.retryMs, MAX_RETRY_MS);
   }
 }
 
-async function runNext(memory: Memory): Promise<void> {
-  const { options, open } = memory;
+async function runNext(state: ExecutorState): Promise<void> {
+  const { options, open } = state;
   // The local state may be stale: another node may be the primary and have run the operation.
   await options.confirm();
-  const epoch = options.reign();
-  const operation = nextOperation(options.queue());
-  if (epoch === 0 || operation === null || memory.isStopped) return;
-  if (memory.turn.index !== operation.index) {
-    memory.turn = { index: operation.index, breaks: [] };
+  const epoch = options.primaryEpoch();
+  const operation = nextSqlOperation(options.queue());
+  if (epoch === 0 || operation === null || state.isStopped) return;
+  if (state.current.index !== operation.index) {
+    state.current = { index: operation.index, breaks: [] };
   }
   const verdict = await runOperation({
     instance: options.instance,
     operation,
-    breaks: memory.turn.breaks,
+    breaks: state.current.breaks,
     open,
   });
-  if (memory.isStopped) return;
+  if (state.isStopped) return;
   const outcome = { ...verdict, epoch, atMs: Date.now() };
   await options.finish(
     operation.index,
     outcome,
-    withoutValues(operation.sql),
+    redactSqlLiterals(operation.sql),
   );
-  memory.retryMs = MIN_RETRY_MS;
+  state.retryMs = MIN_RETRY_MS;
 }

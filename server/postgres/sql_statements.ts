@@ -92,7 +92,7 @@ export function statementWords(sql: string): string[][] {
  * @param sql One or more statements.
  * @returns The beginning of each statement, without the content of dollar-quoted strings.
  */
-export function plainStatements(sql: string): string[] {
+export function normalizeStatements(sql: string): string[] {
   return Array.from(
     statements(sql),
     (lexemes) => lexemes.map(({ text }) => text).join(""),
@@ -112,13 +112,13 @@ const MAX_SHOWN_CHARACTERS = 2000;
  *
  * @example Usage
  * ```ts
- * import { withoutValues } from "./sql_statements.ts";
+ * import { redactSqlLiterals } from "./sql_statements.ts";
  *
- * const shown = withoutValues("create role app password 'secret'");
+ * const shown = redactSqlLiterals("create role app password 'secret'");
  * if (shown !== "create role app password '...'") throw new Error("The password must be out");
  * ```
  */
-export function withoutValues(sql: string): string {
+export function redactSqlLiterals(sql: string): string {
   let shown = "";
   for (const { text } of lexemes(sql)) {
     const isValue = /^(?:[eE]?'|\$.*\$$)/.test(text);
@@ -192,7 +192,7 @@ function begins(words: readonly string[], pattern: string): boolean {
  * @param sql One or more statements.
  * @returns The reason for refusing them; null if they are accepted.
  */
-export function refusalOf(sql: string): string | null {
+export function whyNotReplicable(sql: string): string | null {
   const statements = statementWords(sql);
   if (statements.length === 0) return "There is no statement";
   for (const words of statements) {

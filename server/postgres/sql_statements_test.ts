@@ -1,5 +1,9 @@
 import { assertEquals, assertNotEquals } from "@std/assert";
-import { refusalOf, statementWords, withoutValues } from "./sql_statements.ts";
+import {
+  redactSqlLiterals,
+  statementWords,
+  whyNotReplicable,
+} from "./sql_statements.ts";
 
 const WORDS: readonly (readonly [string, string[][]])[] = [
   ["select 1", [["SELECT"]]],
@@ -40,8 +44,8 @@ const REFUSED = [
   "-- nothing",
 ];
 for (const sql of REFUSED) {
-  Deno.test(`refusalOf() refuses ${JSON.stringify(sql)}`, () => {
-    assertNotEquals(refusalOf(sql), null);
+  Deno.test(`whyNotReplicable() refuses ${JSON.stringify(sql)}`, () => {
+    assertNotEquals(whyNotReplicable(sql), null);
   });
 }
 
@@ -56,12 +60,12 @@ const TAKEN = [
   "select 1 as commit",
 ];
 for (const sql of TAKEN) {
-  Deno.test(`refusalOf() takes ${JSON.stringify(sql)}`, () => {
-    assertEquals(refusalOf(sql), null);
+  Deno.test(`whyNotReplicable() takes ${JSON.stringify(sql)}`, () => {
+    assertEquals(whyNotReplicable(sql), null);
   });
 }
 
-Deno.test("withoutValues() shows no value, however it is written", () => {
+Deno.test("redactSqlLiterals() shows no value, however it is written", () => {
   const cases: readonly (readonly [string, string])[] = [
     ["create role a password 'x'", "create role a password '...'"],
     [
@@ -74,6 +78,6 @@ Deno.test("withoutValues() shows no value, however it is written", () => {
     ["alter role a password $$x", "alter role a password '...'"],
     ['select "A $x$" from t', 'select "A $x$" from t'],
   ];
-  for (const [sql, shown] of cases) assertEquals(withoutValues(sql), shown);
-  assertEquals(withoutValues("select 1,".repeat(1000)).length, 2003);
+  for (const [sql, shown] of cases) assertEquals(redactSqlLiterals(sql), shown);
+  assertEquals(redactSqlLiterals("select 1,".repeat(1000)).length, 2003);
 });

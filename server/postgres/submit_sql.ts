@@ -11,7 +11,7 @@ import {
   type SqlResult,
   whenApplied,
 } from "../state/mod.ts";
-import { refusalOf, withoutValues } from "./sql_statements.ts";
+import { redactSqlLiterals, whyNotReplicable } from "./sql_statements.ts";
 
 /** The operation kinds allowed for replicated SQL. */
 export const SQL_KINDS: readonly RaftOperationKind[] = RAFT_OPERATION_KINDS
@@ -24,7 +24,7 @@ export interface OperationSource {
 }
 
 /** A request to run SQL in a database as a role. */
-export interface Submission {
+export interface SqlSubmission {
   readonly sql: string;
   readonly kind: string;
   readonly database: string;
@@ -42,8 +42,8 @@ function isKind(kind: string): kind is RaftOperationKind {
  * @returns The command.
  * @throws {Problem} If the submission is invalid. Nothing was appended.
  */
-export function submissionCommand(
-  { sql, kind, database, role }: Submission,
+export function encodeSubmission(
+  { sql, kind, database, role }: SqlSubmission,
 ): Uint8Array {
   if (!isKind(kind)) {
     throw new Problem(
@@ -54,7 +54,7 @@ export function submissionCommand(
   if (database === "" || role === "") {
     throw new Problem("bad_request", "Name the database and the role");
   }
-  const why = refusalOf(sql);
+  const why = whyNotReplicable(sql);
   if (why !== null) throw new Problem("bad_request", why);
   const atMs = Date.now();
   return encodeSqlCommand({ type: "submit", kind, sql, database, role, atMs });
@@ -76,7 +76,7 @@ export function submissionIndex(result: Uint8Array): number {
 }
 
 /** Finds an operation by index in the local state; null if it is unknown. */
-export function operationAt(
+export function findSqlOperation(
   { machine }: Pick<OperationSource, "machine">,
   index: number,
 ): SqlOperation | null {
@@ -84,7 +84,7 @@ export function operationAt(
 }
 
 /** Waits until an operation has finished or the timeout expires. */
-export async function whenRun(
+export async function waitForSqlOperation(
   context: OperationSource,
   index: number,
   timeoutMs: number,
@@ -92,11 +92,11 @@ export async function whenRun(
 ): Promise<SqlOperation | null> {
   await whenApplied(
     context,
-    () => (operationAt(context, index)?.outcome ?? null) !== null,
+    () => (findSqlOperation(context, index)?.outcome ?? null) !== null,
     timeoutMs,
     signal,
   );
-  return operationAt(context, index);
+  return findSqlOperation(context, index);
 }
 
 /** Formats an operation for HTTP and SQL. Literals are redacted, because they may be passwords. */
@@ -112,7 +112,7 @@ export function operationToJson(
     error: outcome?.message || null,
     database: operation.database,
     role: operation.role,
-    sql: withoutValues(operation.sql),
+    sql: redactSqlLiterals(operation.sql),
     submitted_at: new Date(operation.submittedAtMs).toISOString(),
     finished_at: outcome ? new Date(outcome.atMs).toISOString() : null,
     epoch: outcome?.epoch ?? null,

@@ -1,4 +1,4 @@
-import { plainStatements } from "./sql_statements.ts";
+import { normalizeStatements } from "./sql_statements.ts";
 
 const NAME = String
   .raw`(?:"(?:[^"]|"")*"|[A-Za-z_\u0080-\uffff][\w$\u0080-\uffff]*)`;
@@ -43,7 +43,7 @@ const TARGET = new RegExp(
  */
 export function targetTableOf(sql: string): string | null {
   if (sql.length > MAX_CHARACTERS) return null;
-  const targets = new Set(plainStatements(sql).map(targetOf));
+  const targets = new Set(normalizeStatements(sql).map(targetOf));
   const [target = null] = targets;
   return targets.size === 1 ? target : null;
 }

@@ -1,6 +1,6 @@
 import { messageOf } from "../../base/mod.ts";
 import {
-  checkGiven,
+  checkPostgresConfig,
   dataMajor,
   findBinaries,
   InstanceError,
@@ -22,7 +22,7 @@ export interface SettingFault {
  * @param config The node's configuration.
  * @returns The rejected settings; empty if PostgreSQL is not managed or not installed yet.
  */
-export async function refusedByPostgres(
+export async function validatePostgresSettings(
   config: NodeConfig,
 ): Promise<SettingFault[]> {
   const { postgresql } = config;
@@ -31,11 +31,14 @@ export async function refusedByPostgres(
   try {
     const major = version ??
       (binDir === null ? await dataMajor(dataDir).catch(() => null) : null);
-    const faults = await checkGiven(await findBinaries(binDir, major), {
-      ...hbaOptions(config),
-      parameters,
-      dataDir,
-    });
+    const faults = await checkPostgresConfig(
+      await findBinaries(binDir, major),
+      {
+        ...hbaOptions(config),
+        parameters,
+        dataDir,
+      },
+    );
     return faults.map(({ of, name, why }) => {
       const setting = `postgresql.${of}${name === null ? "" : `.${name}`}`;
       return { setting, message: `${setting} is refused: ${why}` };

@@ -9,7 +9,7 @@ import type { HighAvailability } from "./ha.ts";
  * @param holds The condition.
  * @returns The state then, or at the deadline.
  */
-export async function whenState(
+export async function waitForClusterState(
   ha: HighAvailability,
   timeoutMs: number,
   holds: (state: ClusterState) => boolean,

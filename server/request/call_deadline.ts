@@ -3,13 +3,13 @@ import type { ProposeOptions } from "../../raft/mod.ts";
 import { Problem, type ProblemCode } from "./problem.ts";
 
 /** The deadline by which a call must start its change. */
-export interface CallEnd {
+export interface CallDeadline {
   /** The remaining time: 0 after the deadline, Infinity if there is none. */
-  leftMs(): number;
+  remainingMs(): number;
   /** Records that an irreversible step was committed. The remaining steps run even if the client has gone. */
-  goOn(): void;
+  markCommitted(): void;
   /** Whether an irreversible step was committed. */
-  goesOn(): boolean;
+  hasCommitted(): boolean;
   /**
    * The idempotency key by which the first step can be cancelled until it commits; null afterwards or without a key.
    */
@@ -20,18 +20,18 @@ export interface CallEnd {
 const TIMEOUT_HEADER = "x-pgraft-timeout-ms";
 
 /** The deadline for work that no client waits for. */
-export const NO_END: CallEnd = {
-  leftMs: () => Infinity,
-  goOn: () => {},
-  goesOn: () => false,
+export const NO_CALL_DEADLINE: CallDeadline = {
+  remainingMs: () => Infinity,
+  markCommitted: () => {},
+  hasCommitted: () => false,
   key: () => null,
 };
 
 /** The time limit for committing one step, even if the client would wait longer. */
 const STEP_TIMEOUT_MS = 5000;
 
-/** The options of {@linkcode createCallEnd}. */
-export interface CallEndOptions {
+/** The options of {@linkcode createCallDeadline}. */
+export interface CallDeadlineOptions {
   readonly nowMs: () => number;
   /** The deadline on the `nowMs` clock; Infinity if the client set none. */
   readonly endMs: number;
@@ -46,30 +46,30 @@ export interface CallEndOptions {
  *
  * @param options The time limit, the abort signal and the idempotency key.
  */
-export function createCallEnd(
-  { nowMs, endMs, signal, id }: CallEndOptions,
-): CallEnd {
+export function createCallDeadline(
+  { nowMs, endMs, signal, id }: CallDeadlineOptions,
+): CallDeadline {
   let goesOn = false;
   return {
-    leftMs(): number {
+    remainingMs(): number {
       if (goesOn) return Infinity;
       return signal?.aborted ? 0 : Math.max(endMs - nowMs(), 0);
     },
-    goOn(): void {
+    markCommitted(): void {
       goesOn = true;
     },
-    goesOn: () => goesOn,
-    key: () => goesOn || id === null ? null : digestOf(id),
+    hasCommitted: () => goesOn,
+    key: () => goesOn || id === null ? null : shortDigestOf(id),
   };
 }
 
 /** The options for proposing a step: no leader receives it after the deadline, and the proposal settles by then. */
-export function withinCall(
-  end: CallEnd,
+export function proposeLimitsFor(
+  end: CallDeadline,
 ): Required<Pick<ProposeOptions, "timeoutMs" | "isWanted">> {
   return {
-    timeoutMs: Math.min(STEP_TIMEOUT_MS, end.leftMs()),
-    isWanted: () => end.leftMs() > 0,
+    timeoutMs: Math.min(STEP_TIMEOUT_MS, end.remainingMs()),
+    isWanted: () => end.remainingMs() > 0,
   };
 }
 
@@ -79,8 +79,8 @@ export function withinCall(
  * @param end The call's deadline.
  * @throws {Problem} If the deadline has passed.
  */
-export function requireTime(end: CallEnd): void {
-  if (end.leftMs() > 0) return;
+export function requireTimeLeft(end: CallDeadline): void {
+  if (end.remainingMs() > 0) return;
   throw new Problem(
     "no_quorum",
     "The client's timeout expired before the change could start; nothing happened",
@@ -100,8 +100,10 @@ const NOTHING_HAPPENED: ReadonlySet<ProblemCode> = new Set([
  * @param problem The step's problem.
  * @param end The call's deadline.
  */
-export function problemOfCall(problem: Problem, end: CallEnd): Problem {
-  if (!end.goesOn() || !NOTHING_HAPPENED.has(problem.code)) return problem;
+export function problemOfCall(problem: Problem, end: CallDeadline): Problem {
+  if (!end.hasCommitted() || !NOTHING_HAPPENED.has(problem.code)) {
+    return problem;
+  }
   return new Problem(
     "outcome_unknown",
     "Only the first step of the change is committed: no leader accepted the next one. Check the cluster's state and repeat the request",
@@ -116,7 +118,7 @@ export function problemOfCall(problem: Problem, end: CallEnd): Problem {
  * @returns Milliseconds; Infinity without the header.
  * @throws {Problem} If the header is not a number.
  */
-export function patienceOf({ headers }: Request): number {
+export function clientTimeoutOf({ headers }: Request): number {
   const text = headers.get(TIMEOUT_HEADER);
   if (text === null) return Infinity;
   if (/^\d{1,9}$/.test(text)) return Number(text);
@@ -129,7 +131,7 @@ export function patienceOf({ headers }: Request): number {
 const DIGEST_BYTES = 16;
 
 /** Hashes a text to 16 bytes. Idempotency keys are stored in this form. */
-export function digestOf(text: string): Uint8Array {
+export function shortDigestOf(text: string): Uint8Array {
   return createHash("sha256").update(text).digest().subarray(0, DIGEST_BYTES);
 }
 
@@ -140,7 +142,7 @@ export function digestOf(text: string): Uint8Array {
  * @returns The key; null without the header.
  * @throws {Problem} If the key is invalid.
  */
-export function changeIdOf({ headers }: Request): string | null {
+export function idempotencyKeyOf({ headers }: Request): string | null {
   const id = headers.get("idempotency-key");
   if (id === null || /^[\x21-\x7e]{1,128}$/.test(id)) return id;
   throw new Problem(

@@ -1,23 +1,23 @@
 import { assertEquals, assertThrows } from "@std/assert";
 import {
-  type CallEnd,
-  createCallEnd,
-  NO_END,
-  patienceOf,
-  requireTime,
+  type CallDeadline,
+  clientTimeoutOf,
+  createCallDeadline,
+  NO_CALL_DEADLINE,
+  requireTimeLeft,
 } from "./call_deadline.ts";
 import { Problem } from "./problem.ts";
 
 interface Bench {
   nowMs: number;
   readonly caller: AbortController;
-  readonly end: CallEnd;
+  readonly end: CallDeadline;
 }
 
 function createBench(): Bench {
   const caller = new AbortController();
   const bench = { nowMs: 100 };
-  const end = createCallEnd({
+  const end = createCallDeadline({
     nowMs: () => bench.nowMs,
     endMs: 150,
     signal: caller.signal,
@@ -28,34 +28,34 @@ function createBench(): Bench {
 
 Deno.test("nothing of a call begins once its time is over", () => {
   const bench = createBench();
-  requireTime(bench.end);
-  assertEquals(bench.end.leftMs(), 50);
+  requireTimeLeft(bench.end);
+  assertEquals(bench.end.remainingMs(), 50);
 
   bench.nowMs = 150;
-  const { code } = assertThrows(() => requireTime(bench.end), Problem);
-  assertEquals([code, bench.end.leftMs()], ["no_quorum", 0]);
+  const { code } = assertThrows(() => requireTimeLeft(bench.end), Problem);
+  assertEquals([code, bench.end.remainingMs()], ["no_quorum", 0]);
 });
 
 Deno.test("nothing of a call begins once its caller has hung up", () => {
   const { caller, end } = createBench();
   caller.abort();
 
-  assertThrows(() => requireTime(end), Problem, "nothing happened");
+  assertThrows(() => requireTimeLeft(end), Problem, "nothing happened");
 });
 
 Deno.test("what follows on a committed step needs no caller", () => {
   const bench = createBench();
-  bench.end.goOn();
+  bench.end.markCommitted();
   bench.nowMs = 1000;
   bench.caller.abort();
 
-  requireTime(bench.end);
-  requireTime(NO_END);
+  requireTimeLeft(bench.end);
+  requireTimeLeft(NO_CALL_DEADLINE);
 });
 
-Deno.test("patienceOf() takes whole milliseconds, and refuses what is none", () => {
+Deno.test("clientTimeoutOf() takes whole milliseconds, and refuses what is none", () => {
   const asked = (value?: string): number =>
-    patienceOf(
+    clientTimeoutOf(
       new Request("http://a/", {
         headers: value === undefined ? {} : { "X-Pgraft-Timeout-Ms": value },
       }),

@@ -5,16 +5,16 @@
  * @module
  */
 export {
-  type CallEnd,
-  type CallEndOptions,
-  changeIdOf,
-  createCallEnd,
-  digestOf,
-  NO_END,
-  patienceOf,
+  type CallDeadline,
+  type CallDeadlineOptions,
+  clientTimeoutOf,
+  createCallDeadline,
+  idempotencyKeyOf,
+  NO_CALL_DEADLINE,
   problemOfCall,
-  requireTime,
-  withinCall,
+  proposeLimitsFor,
+  requireTimeLeft,
+  shortDigestOf,
 } from "./call_deadline.ts";
 export {
   Problem,
@@ -24,10 +24,10 @@ export {
   problemResponse,
 } from "./problem.ts";
 export {
-  type Access,
-  type Caller,
-  type Identity,
-  mayDo,
+  type AuditCaller,
+  type CallerIdentity,
+  hasRight,
   type Right,
   RIGHTS,
+  type RouteAccess,
 } from "./rights.ts";

@@ -8,10 +8,10 @@ export const RIGHTS = ["read", "operate", "administer"] as const;
 export type Right = typeof RIGHTS[number];
 
 /** The right that a route requires; "open" needs no authentication. */
-export type Access = "open" | Right;
+export type RouteAccess = "open" | Right;
 
 /** A caller, identified by how it authenticated. */
-export type Caller =
+export type AuditCaller =
   /** A named token. */
   | `token ${string}`
   /** A client of the node's Unix socket. */
@@ -28,8 +28,8 @@ export type Caller =
   | "nobody";
 
 /** A caller and its right. */
-export interface Identity {
-  readonly caller: Caller;
+export interface CallerIdentity {
+  readonly caller: AuditCaller;
   /** Null if the caller may use only unauthenticated routes. */
   readonly right: Right | null;
 }
@@ -40,6 +40,9 @@ export interface Identity {
  * @param identity The caller.
  * @param right The right; each includes those before it.
  */
-export function mayDo({ right: own }: Identity, right: Right): boolean {
+export function hasRight(
+  { right: own }: CallerIdentity,
+  right: Right,
+): boolean {
   return own !== null && RIGHTS.indexOf(own) >= RIGHTS.indexOf(right);
 }

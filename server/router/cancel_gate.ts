@@ -14,8 +14,8 @@ export interface HeldCancel {
   readonly pid: number;
 }
 
-/** The dependencies of {@linkcode createCancelJudge}. */
-export interface CancelQuestions {
+/** The dependencies of {@linkcode createCancelGate}. */
+export interface CancelGateOptions {
   readonly clock: Clock;
   /** Whether an epoch is still open. */
   isLive(epoch: Epoch): boolean;
@@ -29,7 +29,7 @@ export interface CancelQuestions {
 }
 
 /** Decides when cancel requests may be forwarded to the primary. */
-export interface CancelJudge {
+export interface CancelGate {
   /** Queues a request. Its verdict follows later. */
   add(request: HeldCancel): void;
   /** Resolves when no request is held. That happens soon after the open epoch ends. */
@@ -37,16 +37,16 @@ export interface CancelJudge {
 }
 
 /** The minimum interval between queries. Clients can send any number of requests, so all held ones share a query. */
-const ASK_EVERY_MS = 20;
+const QUERY_INTERVAL_MS = 20;
 
 /**
  * Holds cancel requests back while their backends wait for standbys. PostgreSQL would end the wait and report success
  * for a commit that no standby has (T1). A failed query counts as waiting.
  *
- * @param questions The dependencies.
+ * @param options The dependencies.
  */
-export function createCancelJudge(questions: CancelQuestions): CancelJudge {
-  const { clock } = questions;
+export function createCancelGate(options: CancelGateOptions): CancelGate {
+  const { clock } = options;
   /** Each request, and whether it was held because its statement waited. */
   const held = new Map<HeldCancel, boolean>();
   let running: Promise<void> | null = null;
@@ -54,12 +54,12 @@ export function createCancelJudge(questions: CancelQuestions): CancelJudge {
 
   async function run(): Promise<void> {
     while (held.size > 0) {
-      const pauseMs = askedMs + ASK_EVERY_MS - clock.nowMs();
+      const pauseMs = askedMs + QUERY_INTERVAL_MS - clock.nowMs();
       if (pauseMs > 0) {
         await new Promise<void>((resolve) => clock.after(pauseMs, resolve));
       }
       askedMs = clock.nowMs();
-      await judgeAll(questions, held);
+      await checkHeldCancels(options, held);
     }
   }
 
@@ -81,8 +81,8 @@ export function createCancelJudge(questions: CancelQuestions): CancelJudge {
   };
 }
 
-async function judgeAll(
-  { isLive, syncWaiters, settle }: CancelQuestions,
+async function checkHeldCancels(
+  { isLive, syncWaiters, settle }: CancelGateOptions,
   held: Map<HeldCancel, boolean>,
 ): Promise<void> {
   const end = (request: HeldCancel, verdict: CancelVerdict): void => {

@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
 import {
-  type CancelJudge,
-  createCancelJudge,
+  type CancelGate,
+  createCancelGate,
   type HeldCancel,
 } from "./cancel_gate.ts";
 
@@ -9,7 +9,7 @@ import {
 type Answers = readonly (readonly number[] | null)[];
 
 interface Trial {
-  readonly judge: CancelJudge;
+  readonly judge: CancelGate;
   readonly verdicts: string[];
   /** Which processes were asked about, and when. */
   readonly asked: { readonly pids: readonly number[]; readonly atMs: number }[];
@@ -20,7 +20,7 @@ function begin(answers: Answers, livesFor = Infinity): Trial {
   const verdicts: string[] = [];
   const asked: Trial["asked"] = [];
   let nowMs = 1000;
-  const judge = createCancelJudge({
+  const judge = createCancelGate({
     clock: {
       nowMs: () => nowMs,
       after: (ms, run) => {

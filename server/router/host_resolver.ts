@@ -6,14 +6,14 @@ const MAX_AGE_MS = 5000;
 /** The cache size. A cluster has far fewer members. */
 const MAX_NAMES = 1000;
 
-interface Known {
+interface CachedHost {
   address: string | null;
   askedAtMs: number;
   isAsking: boolean;
 }
 
 /** Resolves host names in the background. */
-export interface Names {
+export interface HostResolver {
   /** Returns the cached address of a host; null until the first lookup succeeds. */
   addressOf(host: string): string | null;
 }
@@ -22,19 +22,22 @@ export interface Names {
  * Creates a caching host resolver.
  *
  * @param nowMs The time source.
- * @param onNews Called when an address changes.
+ * @param onChange Called when an address changes.
  */
-export function createNames(nowMs: () => number, onNews: () => void): Names {
-  const all = new Map<string, Known>();
+export function createHostResolver(
+  nowMs: () => number,
+  onChange: () => void,
+): HostResolver {
+  const all = new Map<string, CachedHost>();
 
-  async function ask(host: string, known: Known): Promise<void> {
+  async function ask(host: string, known: CachedHost): Promise<void> {
     known.isAsking = true;
     known.askedAtMs = nowMs();
     try {
       const { address } = await lookup(host);
       const isNew = address !== known.address;
       known.address = address;
-      if (isNew) onNews();
+      if (isNew) onChange();
     } catch {
       // Keep the last known address.
     } finally {

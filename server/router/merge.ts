@@ -1,8 +1,8 @@
 import {
-  ENDINGS,
-  type LoopStats,
-  REFUSALS,
-  type Sought,
+  type CancelLookupResult,
+  CLIENT_REFUSAL_REASONS,
+  type RouterStats,
+  SESSION_END_REASONS,
   type TargetCount,
 } from "./loop/mod.ts";
 
@@ -12,18 +12,18 @@ import {
  * @param parts The statistics of each loop, the listening loop first.
  * @returns The router's statistics.
  */
-export function mergeStats(parts: readonly LoopStats[]): LoopStats {
+export function mergeStats(parts: readonly RouterStats[]): RouterStats {
   const [first] = parts;
   if (first === undefined) {
     throw new Error("There are no router statistics to merge");
   }
-  const sum = (of: (part: LoopStats) => number): number =>
+  const sum = (of: (part: RouterStats) => number): number =>
     parts.reduce((total, part) => total + of(part), 0);
-  const most = (of: (part: LoopStats) => number): number =>
+  const most = (of: (part: RouterStats) => number): number =>
     Math.max(...parts.map(of));
   const sums = <K extends string>(
     keys: readonly K[],
-    of: (part: LoopStats) => Readonly<Record<K, number>>,
+    of: (part: RouterStats) => Readonly<Record<K, number>>,
   ): Record<K, number> =>
     Object.fromEntries(
       keys.map((key) => [key, sum((part) => of(part)[key])]),
@@ -38,8 +38,8 @@ export function mergeStats(parts: readonly LoopStats[]): LoopStats {
     longestWaitMs: most(({ longestWaitMs }) => longestWaitMs),
     longestWaitEverMs: most(({ longestWaitEverMs }) => longestWaitEverMs),
     accepted: sum(({ accepted }) => accepted),
-    refused: sums(REFUSALS, ({ refused }) => refused),
-    ended: sums(ENDINGS, ({ ended }) => ended),
+    refused: sums(CLIENT_REFUSAL_REASONS, ({ refused }) => refused),
+    ended: sums(SESSION_END_REASONS, ({ ended }) => ended),
     heldCancels: sum(({ heldCancels }) => heldCancels),
     droppedCancels: sum(({ droppedCancels }) => droppedCancels),
     bytesFromClients: sum(({ bytesFromClients }) => bytesFromClients),
@@ -63,7 +63,9 @@ function mergeSessions(counts: readonly TargetCount[]): TargetCount[] {
  * @param parts The result of each loop.
  * @returns Whether any loop adopted the request, and all candidate servers.
  */
-export function mergeSought(parts: readonly Sought[]): Sought {
+export function mergeCancelLookups(
+  parts: readonly CancelLookupResult[],
+): CancelLookupResult {
   return {
     isTaken: parts.some(({ isTaken }) => isTaken),
     targets: parts.flatMap(({ targets }) => targets),

@@ -1,9 +1,9 @@
-import type { LoopStats } from "./loop/mod.ts";
-import { mergeSought, mergeStats } from "./merge.ts";
+import type { RouterStats } from "./loop/mod.ts";
+import { mergeCancelLookups, mergeStats } from "./merge.ts";
 import { assertEquals } from "@std/assert";
 
 /** A loop of whose figures each is a multiple of `unit`. */
-function statsOf(unit: number, change: Partial<LoopStats> = {}): LoopStats {
+function statsOf(unit: number, change: Partial<RouterStats> = {}): RouterStats {
   return {
     threads: [3, 4],
     isDrained: true,
@@ -61,13 +61,13 @@ Deno.test("mergeStats() adds up what loops did, and takes the longest of what th
   );
 });
 
-Deno.test("mergeSought() says that a request was taken over where one loop says so", () => {
+Deno.test("mergeCancelLookups() says that a request was taken over where one loop says so", () => {
   const target = { member: 1, epoch: 7, host: "10.0.0.1", port: 5432 };
   const no = { isTaken: false, targets: [target] };
   const yes = { isTaken: true, targets: [] };
-  assertEquals(mergeSought([no, no]), {
+  assertEquals(mergeCancelLookups([no, no]), {
     isTaken: false,
     targets: [target, target],
   });
-  assertEquals(mergeSought([no, yes]).isTaken, true);
+  assertEquals(mergeCancelLookups([no, yes]).isTaken, true);
 });

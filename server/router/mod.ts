@@ -4,15 +4,15 @@
  * @module
  */
 export {
-  keepThreadProgram,
-  type LoopPorts,
-  type LoopStats,
+  keepThreadModuleReadable,
+  type ListeningPorts,
+  type RouterStats,
   type TargetCount,
 } from "./loop/mod.ts";
 export {
   type Router,
   type RouterConfig,
-  type RouterPorts,
+  type RouterDependencies,
   startRouter,
 } from "./router.ts";
 export { defineRouterMetrics } from "./router_metrics.ts";

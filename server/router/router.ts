@@ -5,26 +5,30 @@ import type { ClusterState, Epoch, MemberId } from "../../pg/cluster/mod.ts";
 import type { Observations } from "../../pg/policy/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
 import { logger } from "../observe/mod.ts";
-import { type CancelJudge, createCancelJudge } from "./cancel_gate.ts";
-import { createNames, type Names } from "./host_resolver.ts";
+import { type CancelGate, createCancelGate } from "./cancel_gate.ts";
+import { createHostResolver, type HostResolver } from "./host_resolver.ts";
 import type {
-  AccessSettings,
-  Address,
-  Lease,
-  LoopPorts,
+  HbaCheckSettings,
+  ListeningPorts,
   LoopSettings,
-  LoopStats,
+  RouteLease,
+  RouterStats,
+  SocketAddress,
 } from "./loop/mod.ts";
 import {
-  EMPTY_TABLE,
+  computeRoutingTable,
+  EMPTY_ROUTING_TABLE,
   hbaTextsOf,
-  routesOf,
-  type RouteTable,
+  type RoutingTable,
 } from "./routes/mod.ts";
-import { type Crew, type CrewNews, startCrew } from "./thread_pool.ts";
+import {
+  startThreadPool,
+  type ThreadPool,
+  type ThreadPoolEvent,
+} from "./thread_pool.ts";
 
 /** The router's dependencies on its node. */
-export interface RouterPorts {
+export interface RouterDependencies {
   readonly clock: Clock;
   /** The replicated state as it is applied here. */
   state(): ClusterState;
@@ -44,60 +48,60 @@ export interface RouterConfig {
   readonly router: NodeConfig["router"];
   readonly raft: Pick<NodeConfig["raft"], "electionTimeoutMs">;
   /** The servers' client authentication rules. */
-  readonly access: AccessSettings;
+  readonly access: HbaCheckSettings;
 }
 
 /** A node's router. */
 export interface Router {
   /** The listening ports. */
-  readonly doors: LoopPorts;
+  readonly ports: ListeningPorts;
   /** Recomputes the routes. Call it when the state or a report may have changed. */
-  poke(): void;
+  refreshRoutes(): void;
   /** Recomputes the routes if the state changed. Call it after log entries are applied. */
   applied(): void;
   /** Collects current statistics. */
-  stats(): Promise<LoopStats>;
+  stats(): Promise<RouterStats>;
   /** The last collected statistics, or null. */
-  lastStats(): LoopStats | null;
+  lastStats(): RouterStats | null;
   /** Stops or resumes accepting sessions. Established sessions continue. */
-  setDrained(isDrained: boolean): Promise<LoopStats>;
+  setDrained(isDrained: boolean): Promise<RouterStats>;
   /** Stops the router and ends all its sessions. */
   stop(): Promise<void>;
 }
 
 /** Route refreshes per election timeout. With several, one may be late. */
-const LOOKS_PER_TIMEOUT = 4;
+const REFRESHES_PER_TIMEOUT = 4;
 /** Lease renewals per election timeout, while sessions need the lease. */
 const CONFIRMATIONS_PER_TIMEOUT = 3;
 const STATS_TIMEOUT_MS = 2000;
 /** The maximum number of threads if none is configured. */
-const MAX_OWN_THREADS = 8;
+const MAX_DEFAULT_THREADS = 8;
 /** The delay before a restart after the threads have failed. */
 const RESTART_MS = 1000;
 /** The maximum number of concurrent statistics requests. */
-const MAX_ASKERS = 1000;
+const MAX_STATS_REQUESTS = 1000;
 
 const LOG = logger("router");
 
-interface Life {
-  readonly ports: RouterPorts;
+interface RouterRun {
+  readonly ports: RouterDependencies;
   readonly config: RouterConfig;
   readonly settings: LoopSettings;
-  readonly names: Names;
-  crew: Crew | null;
+  readonly resolver: HostResolver;
+  pool: ThreadPool | null;
   table: string;
   state: ClusterState | null;
   /** The current route lease. */
-  lease: Lease;
+  lease: RouteLease;
   /** Whether a loop has requested a renewal. */
   isLeaseWanted: boolean;
   confirming: Promise<void> | null;
   isDrained: boolean;
   isStopping: boolean;
-  last: LoopStats | null;
+  last: RouterStats | null;
   sequence: number;
-  readonly askers: Map<number, (stats: LoopStats) => void>;
-  readonly judge: CancelJudge;
+  readonly statsRequests: Map<number, (stats: RouterStats) => void>;
+  readonly cancelGate: CancelGate;
 }
 
 /**
@@ -110,17 +114,20 @@ interface Life {
  */
 export async function startRouter(
   config: RouterConfig,
-  ports: RouterPorts,
+  ports: RouterDependencies,
 ): Promise<Router | null> {
   const { readWrite, readOnly } = config.router;
   if (readWrite === null && readOnly === null) return null;
   const settings = await settingsOf(config);
-  const life: Life = {
+  const run: RouterRun = {
     ports,
     config,
     settings,
-    names: createNames(() => ports.clock.nowMs(), () => look(life)),
-    crew: null,
+    resolver: createHostResolver(
+      () => ports.clock.nowMs(),
+      () => refreshRoutes(run),
+    ),
+    pool: null,
     table: "",
     state: null,
     lease: { untilMs: -Infinity, renewMs: -Infinity },
@@ -130,135 +137,137 @@ export async function startRouter(
     isStopping: false,
     last: null,
     sequence: 0,
-    askers: new Map(),
-    judge: createCancelJudge({
+    statsRequests: new Map(),
+    cancelGate: createCancelGate({
       clock: ports.clock,
-      isLive: (epoch) => isLive(life, epoch),
+      isLive: (epoch) => isLive(run, epoch),
       syncWaiters: ports.syncWaiters,
       settle: ({ loop, id }, verdict) =>
-        life.crew?.orderOne(loop, { kind: "cancel", id, verdict }),
+        run.pool?.sendTo(loop, { kind: "cancel", id, verdict }),
     }),
   };
-  const doors = await begin(life);
-  const everyMs = config.raft.electionTimeoutMs / LOOKS_PER_TIMEOUT;
-  const timer = every(ports.clock, everyMs, () => tick(life));
+  const doors = await startThreads(run);
+  const everyMs = config.raft.electionTimeoutMs / REFRESHES_PER_TIMEOUT;
+  const timer = every(ports.clock, everyMs, () => tick(run));
   return {
-    doors,
-    poke: () => look(life),
+    ports: doors,
+    refreshRoutes: () => refreshRoutes(run),
     applied: () => {
-      if (ports.state() !== life.state) look(life);
+      if (ports.state() !== run.state) refreshRoutes(run);
     },
     stats: async () => {
-      const { crew } = life;
-      if (crew && crew.nowMs() >= life.lease.renewMs) await confirm(life);
-      return await askStats(life);
+      const { pool } = run;
+      if (pool && pool.nowMs() >= run.lease.renewMs) await confirm(run);
+      return await requestStats(run);
     },
-    lastStats: () => life.last,
+    lastStats: () => run.last,
     setDrained: (isDrained) => {
-      life.isDrained = isDrained;
-      life.crew?.order({ kind: "drain", isDrained });
+      run.isDrained = isDrained;
+      run.pool?.send({ kind: "drain", isDrained });
       LOG.info(
         isDrained
           ? "The router is drained and accepts no new sessions"
           : "The router accepts sessions again",
       );
-      return askStats(life);
+      return requestStats(run);
     },
     stop: async () => {
-      life.isStopping = true;
+      run.isStopping = true;
       timer.cancel();
-      await life.crew?.stop();
-      await life.confirming;
-      await life.judge.idle();
+      await run.pool?.stop();
+      await run.confirming;
+      await run.cancelGate.idle();
     },
   };
 }
 
-async function begin(life: Life): Promise<LoopPorts> {
-  life.table = "";
-  const crew = await startCrew(
-    life.settings,
-    (news, loop) => hear(life, news, loop),
+async function startThreads(run: RouterRun): Promise<ListeningPorts> {
+  run.table = "";
+  const pool = await startThreadPool(
+    run.settings,
+    (event, loop) => handlePoolEvent(run, event, loop),
   );
-  life.crew = crew;
-  const { read_write: readWrite, read_only: readOnly } = crew.ports;
+  run.pool = pool;
+  const { read_write: readWrite, read_only: readOnly } = pool.ports;
   LOG.info("The router listens", { readWrite, readOnly });
-  crew.order({ kind: "drain", isDrained: life.isDrained });
-  look(life);
-  void crew.ended.then((why) => {
-    life.crew = null;
-    if (life.isStopping) return;
+  pool.send({ kind: "drain", isDrained: run.isDrained });
+  refreshRoutes(run);
+  void pool.ended.then((why) => {
+    run.pool = null;
+    if (run.isStopping) return;
     LOG.error("The router stopped unexpectedly and is restarting", {
       reason: why,
     });
-    beginAgain(life);
+    scheduleRestart(run);
   });
-  return crew.ports;
+  return pool.ports;
 }
 
-function beginAgain(life: Life): void {
-  life.ports.clock.after(RESTART_MS, () => {
-    if (life.isStopping) return;
-    begin(life).catch((error) => {
+function scheduleRestart(run: RouterRun): void {
+  run.ports.clock.after(RESTART_MS, () => {
+    if (run.isStopping) return;
+    startThreads(run).catch((error) => {
       LOG.error(messageOf(error));
-      beginAgain(life);
+      scheduleRestart(run);
     });
   });
 }
 
-function tick(life: Life): void {
+function tick(run: RouterRun): void {
   // An agent's silence causes no event, so poll.
-  look(life);
-  if (life.isLeaseWanted) void confirm(life);
+  refreshRoutes(run);
+  if (run.isLeaseWanted) void confirm(run);
 }
 
 /** Renews the lease. Concurrent callers share one renewal. */
-function confirm(life: Life): Promise<void> {
-  return life.confirming ??= takeLease(life).finally(() =>
-    life.confirming = null
-  );
+function confirm(run: RouterRun): Promise<void> {
+  return run.confirming ??= takeLease(run).finally(() => run.confirming = null);
 }
 
 /**
  * A linearizable read applies everything committed before it began. The lease ends one election timeout after that
  * start, so this node misses a change of primary for one election timeout at most.
  */
-async function takeLease(life: Life): Promise<void> {
-  const { crew, config, ports } = life;
-  if (!crew) return;
+async function takeLease(run: RouterRun): Promise<void> {
+  const { pool, config, ports } = run;
+  if (!pool) return;
   const { electionTimeoutMs } = config.raft;
-  const startedMs = crew.nowMs();
+  const startedMs = pool.nowMs();
   try {
     await ports.confirm(electionTimeoutMs);
   } catch {
     // The old lease expires. If a renewal is still wanted, the next tick retries.
     return;
   }
-  life.isLeaseWanted = false;
-  life.lease = {
+  run.isLeaseWanted = false;
+  run.lease = {
     untilMs: startedMs + electionTimeoutMs,
     renewMs: startedMs + electionTimeoutMs / CONFIRMATIONS_PER_TIMEOUT,
   };
-  look(life);
-  crew.order({ kind: "lease", ...life.lease });
+  refreshRoutes(run);
+  pool.send({ kind: "lease", ...run.lease });
 }
 
 /** Computes the routing table and sends it to the loops if it changed. */
-function look(life: Life): void {
-  const { crew, ports, config, names } = life;
-  if (!crew) return;
+function refreshRoutes(run: RouterRun): void {
+  const { pool, ports, config, resolver } = run;
+  if (!pool) return;
   const seen = ports.observations();
   const state = ports.state();
-  life.state = state;
+  run.state = state;
   const { maxLagBytes, readOnlyFallback, maxLogins } = config.router;
   const routes = seen === null
-    ? EMPTY_TABLE
-    : routesOf(state, seen, { maxLagBytes, readOnlyFallback, maxLogins });
-  const table = addressed(routes, names);
+    ? EMPTY_ROUTING_TABLE
+    : computeRoutingTable(state, seen, {
+      maxLagBytes,
+      readOnlyFallback,
+      maxLogins,
+    });
+  const table = resolveHosts(routes, resolver);
   const text = JSON.stringify(table);
-  if (text === life.table) return;
-  life.table = text;
-  crew.order({
+  if (text === run.table) return;
+  run.table = text;
+  pool.send({
     kind: "table",
     table,
     hba: hbaTextsOf(state, table.hbaVersions),
@@ -266,9 +275,12 @@ function look(life: Life): void {
 }
 
 /** Resolves the host names in a routing table. Omits targets that are not resolved yet. */
-function addressed(routes: RouteTable, names: Names): RouteTable {
+function resolveHosts(
+  routes: RoutingTable,
+  resolver: HostResolver,
+): RoutingTable {
   const resolve = <T extends HostPort>(target: T | null): T | null => {
-    const host = target && names.addressOf(target.host);
+    const host = target && resolver.addressOf(target.host);
     return target && host ? { ...target, host } : null;
   };
   const primary = resolve(routes.primary);
@@ -284,50 +296,54 @@ function addressed(routes: RouteTable, names: Names): RouteTable {
   };
 }
 
-function hear(life: Life, news: CrewNews, loop: number): void {
-  switch (news.kind) {
+function handlePoolEvent(
+  run: RouterRun,
+  event: ThreadPoolEvent,
+  loop: number,
+): void {
+  switch (event.kind) {
     case "stats": {
-      life.last = news.stats;
-      life.askers.get(news.sequence)?.(news.stats);
-      life.askers.delete(news.sequence);
+      run.last = event.stats;
+      run.statsRequests.get(event.sequence)?.(event.stats);
+      run.statsRequests.delete(event.sequence);
       return;
     }
     case "wanted":
-      life.isLeaseWanted = true;
-      return void confirm(life);
+      run.isLeaseWanted = true;
+      return void confirm(run);
     case "log":
-      return LOG[news.level](news.message, { ...news.fields });
+      return LOG[event.level](event.message, { ...event.fields });
     case "cancel": {
-      const { id, pid, target: { member, epoch } } = news;
-      return life.judge.add({ loop, id, member, epoch, pid });
+      const { id, pid, target: { member, epoch } } = event;
+      return run.cancelGate.add({ loop, id, member, epoch, pid });
     }
   }
 }
 
 /** Whether an epoch is open and the router is not stopping. */
-function isLive({ ports, isStopping }: Life, epoch: Epoch): boolean {
+function isLive({ ports, isStopping }: RouterRun, epoch: Epoch): boolean {
   const { phase } = ports.state();
   return !isStopping && phase.kind === "open" && phase.epoch === epoch;
 }
 
-async function askStats(life: Life): Promise<LoopStats> {
-  const { crew, askers, ports } = life;
-  if (!crew || askers.size >= MAX_ASKERS) {
+async function requestStats(run: RouterRun): Promise<RouterStats> {
+  const { pool, statsRequests, ports } = run;
+  if (!pool || statsRequests.size >= MAX_STATS_REQUESTS) {
     throw new Error("The router is restarting or overloaded; try again");
   }
-  const { promise, resolve, reject } = Promise.withResolvers<LoopStats>();
-  const sequence = ++life.sequence;
-  askers.set(sequence, resolve);
+  const { promise, resolve, reject } = Promise.withResolvers<RouterStats>();
+  const sequence = ++run.sequence;
+  statsRequests.set(sequence, resolve);
   const timer = ports.clock.after(
     STATS_TIMEOUT_MS,
     () => reject(new Error("The router does not answer")),
   );
-  crew.order({ kind: "stats", sequence });
+  pool.send({ kind: "stats", sequence });
   try {
     return await promise;
   } finally {
     timer.cancel();
-    askers.delete(sequence);
+    statsRequests.delete(sequence);
   }
 }
 
@@ -335,7 +351,10 @@ async function settingsOf(
   { router, access }: RouterConfig,
 ): Promise<LoopSettings> {
   const { readWrite, readOnly, threads, ...rest } = router;
-  const ownThreads = Math.min(navigator.hardwareConcurrency, MAX_OWN_THREADS);
+  const ownThreads = Math.min(
+    navigator.hardwareConcurrency,
+    MAX_DEFAULT_THREADS,
+  );
   return {
     ...rest,
     access,
@@ -347,7 +366,9 @@ async function settingsOf(
   };
 }
 
-async function addressFor(place: HostPort | null): Promise<Address | null> {
+async function addressFor(
+  place: HostPort | null,
+): Promise<SocketAddress | null> {
   if (place === null) return null;
   if (isIP(place.host) !== 0) return place;
   const { address } = await lookup(place.host);

@@ -1,26 +1,26 @@
 import { connect } from "node:net";
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import {
-  ASK_TLS,
-  openScene,
-  type Scene,
-  serverOf,
+  fakeServerOf,
+  GREETING_BYTES,
+  openRouterFixture,
+  type RouterFixture,
   startupPacket,
-  WELCOME_BYTES,
-  type Wire,
+  type TestConnection,
+  TLS_REQUEST_PACKET,
 } from "../../testing/server/router/router_kit.ts";
 import {
-  primaryTells,
-  seenOf,
+  reportsByMember,
+  routedPrimaryReport,
 } from "../../testing/server/router/routes_kit.ts";
 
 const FOREIGN = [10, 9, 9, 9];
 
 /** A client that a balancer brings from another machine. */
 async function dialFrom(
-  scene: Scene,
+  scene: RouterFixture,
   address: readonly number[],
-): Promise<Wire> {
+): Promise<TestConnection> {
   const wire = await scene.dial();
   await wire.send(proxyHeader(address));
   return wire;
@@ -35,12 +35,12 @@ function proxyHeader(address: readonly number[]): Uint8Array {
 
 /** What a router says to bytes that come from 127.0.0.9, which is no address of this machine's own. */
 async function answerToOutsider(
-  scene: Scene,
+  scene: RouterFixture,
   bytes: Uint8Array,
 ): Promise<string> {
   const socket = connect({
     host: "127.0.0.1",
-    port: scene.router.doors.read_write ?? 0,
+    port: scene.router.ports.read_write ?? 0,
     localAddress: "127.0.0.9",
   });
   try {
@@ -53,8 +53,8 @@ async function answerToOutsider(
   }
 }
 
-function openBehindBalancer(hba: string): Promise<Scene> {
-  return openScene({ proxyProtocol: true }, {}, hba);
+function openBehindBalancer(hba: string): Promise<RouterFixture> {
+  return openRouterFixture({ proxyProtocol: true }, {}, hba);
 }
 
 Deno.test("a rule for local clients lets nobody in who comes through a router from elsewhere", async () => {
@@ -70,17 +70,17 @@ Deno.test("a rule for local clients lets nobody in who comes through a router fr
     'no pg_hba.conf entry for host "10.9.9.9", user "u", database "u", no encryption',
   );
   // The server has seen no startup packet.
-  assertEquals(await (await serverOf(scene, 1).next()).rest(), "");
+  assertEquals(await (await fakeServerOf(scene, 1).next()).rest(), "");
   const local = await dialFrom(scene, [127, 0, 0, 1]);
   await local.send(startupPacket());
-  await serverOf(scene, 1).session();
-  await local.take(WELCOME_BYTES);
+  await fakeServerOf(scene, 1).session();
+  await local.take(GREETING_BYTES);
   const { refused } = await scene.router.stats();
   assertEquals(refused.not_allowed, 1);
 });
 
 Deno.test("an address of loopback that is not this machine's own has its own rule", async () => {
-  await using scene = await openScene(
+  await using scene = await openRouterFixture(
     {},
     {},
     "host all all 127.0.0.1/32 trust",
@@ -107,9 +107,9 @@ Deno.test("behind TLS every login must come to the same from both addresses", as
     "hostssl all monitor 127.0.0.0/8 trust\nhostssl all all all scram-sha-256",
   );
   const stranger = await dialFrom(scene, FOREIGN);
-  await stranger.send(ASK_TLS);
-  const server = await serverOf(scene, 1).next();
-  await server.take(ASK_TLS.length);
+  await stranger.send(TLS_REQUEST_PACKET);
+  const server = await fakeServerOf(scene, 1).next();
+  await server.take(TLS_REQUEST_PACKET.length);
   await server.send("S");
   assertEquals(await stranger.take(1), Uint8Array.of(78));
   await stranger.send(startupPacket());
@@ -125,15 +125,15 @@ Deno.test("a rule for everybody lets the superuser in from nowhere else", async 
   await using scene = await openBehindBalancer(
     "host all postgres 10.9.9.8/32 scram-sha-256\nhost all all all scram-sha-256",
   );
-  const login = async (last: number): Promise<Wire> => {
+  const login = async (last: number): Promise<TestConnection> => {
     const wire = await dialFrom(scene, [10, 9, 9, last]);
     await wire.send(startupPacket(undefined, "user\0postgres\0\0"));
     return wire;
   };
   assertStringIncludes(await (await login(9)).rest(), "C28000");
   await login(8);
-  await serverOf(scene, 1).next();
-  const passed = await serverOf(scene, 1).next();
+  await fakeServerOf(scene, 1).next();
+  const passed = await fakeServerOf(scene, 1).next();
   await passed.take(startupPacket(undefined, "user\0postgres\0\0").length);
 });
 
@@ -144,9 +144,9 @@ Deno.test("a router applies the cluster's newest rules, and the older ones for a
     hbaVersion: number,
     ...rules: string[]
   ): Promise<string> => {
-    const { report, ...seen } = primaryTells(1, 1);
+    const { report, ...seen } = routedPrimaryReport(1, 1);
     scene.know({
-      seen: seenOf([1, {
+      seen: reportsByMember([1, {
         ...seen,
         report: report && { ...report, hbaVersion },
       }]),
@@ -161,7 +161,7 @@ Deno.test("a router applies the cluster's newest rules, and the older ones for a
     });
     return (await scene.router.stats()).why;
   };
-  const login = async (): Promise<Wire> => {
+  const login = async (): Promise<TestConnection> => {
     const client = await dialFrom(scene, FOREIGN);
     await client.send(startupPacket());
     return client;
@@ -171,21 +171,21 @@ Deno.test("a router applies the cluster's newest rules, and the older ones for a
     await configure(0);
     await configure(1, ...rules);
     const client = await login();
-    assertEquals(await (await serverOf(scene, 1).next()).rest(), "");
+    assertEquals(await (await fakeServerOf(scene, 1).next()).rest(), "");
     assertStringIncludes(await client.rest(), "no pg_hba.conf entry");
   }
   assertStringIncludes(await configure(3, local, password), "not known here");
   await configure(2, local, password);
   const client = await login();
-  await serverOf(scene, 1).session();
-  await client.take(WELCOME_BYTES);
+  await fakeServerOf(scene, 1).session();
+  await client.take(GREETING_BYTES);
 });
 
 Deno.test("a login that is sent along with a request for TLS reaches no server", async () => {
-  await using scene = await openScene();
+  await using scene = await openRouterFixture();
   const client = await scene.dial();
-  await client.send(Uint8Array.of(...ASK_TLS, ...startupPacket()));
-  const server = serverOf(scene, 1);
+  await client.send(Uint8Array.of(...TLS_REQUEST_PACKET, ...startupPacket()));
+  const server = fakeServerOf(scene, 1);
   await scene.until(({ refused }) => refused.bad_startup + server.count() > 0);
   assertEquals(server.count(), 0);
   assertStringIncludes(await client.rest(), "data follows");

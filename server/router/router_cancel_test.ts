@@ -1,31 +1,31 @@
 import { assert, assertEquals } from "@std/assert";
 import { present } from "../../base/mod.ts";
 import {
-  ASK_TLS,
   cancelPacket,
   type FakeServer,
-  message,
-  openScene,
-  type Scene,
-  untilAsked,
-  WELCOME_BYTES,
+  GREETING_BYTES,
+  openRouterFixture,
+  protocolMessage,
+  type RouterFixture,
+  TLS_REQUEST_PACKET,
+  untilCancelsLookedUp,
 } from "../../testing/server/router/router_kit.ts";
 import {
   openPhase,
   sealingPhase,
 } from "../../testing/server/router/routes_kit.ts";
 
-function primaryOf({ servers }: Scene): FakeServer {
+function primaryOf({ servers }: RouterFixture): FakeServer {
   return present(servers[0], "server 1");
 }
 
 const CANCEL_BYTES = 16;
 
 Deno.test("a router carries a cancel request to the server of its session only", async () => {
-  await using scene = await openScene();
+  await using scene = await openRouterFixture();
   const client = await scene.login("read_only");
   await present(scene.servers[1], "server 2").session();
-  await client.take(WELCOME_BYTES);
+  await client.take(GREETING_BYTES);
   const cancel = await scene.dial();
   await cancel.send(cancelPacket(1, 1001));
   const carried = await present(scene.servers[1], "server 2").next();
@@ -36,17 +36,17 @@ Deno.test("a router carries a cancel request to the server of its session only",
 });
 
 Deno.test("a router carries a cancel request that it can't place to the servers of sessions that it can't read", async () => {
-  await using scene = await openScene();
+  await using scene = await openRouterFixture();
   // A session behind TLS: its key can't be seen.
   const hidden = await scene.dial();
-  await hidden.send(ASK_TLS);
+  await hidden.send(TLS_REQUEST_PACKET);
   const primary = await primaryOf(scene).next();
-  await primary.take(ASK_TLS.length);
+  await primary.take(TLS_REQUEST_PACKET.length);
   await primary.send("S");
   await hidden.take(1);
   const reader = await scene.login("read_only");
   await present(scene.servers[1], "server 2").session();
-  await reader.take(WELCOME_BYTES);
+  await reader.take(GREETING_BYTES);
   const cancel = await scene.dial();
   await cancel.send(cancelPacket(77, 78));
   const carried = await primaryOf(scene).next();
@@ -57,10 +57,10 @@ Deno.test("a router carries a cancel request that it can't place to the servers 
 });
 
 Deno.test("a router drops a cancel request with a key that no server gave out, and asks nobody about it", async () => {
-  await using scene = await openScene();
+  await using scene = await openRouterFixture();
   const client = await scene.login();
   await primaryOf(scene).session();
-  await client.take(WELCOME_BYTES);
+  await client.take(GREETING_BYTES);
   for (const [pid, key] of [[1, 1002], [2, 1001], [77, 78]] as const) {
     const cancel = await scene.dial();
     await cancel.send(cancelPacket(pid, key));
@@ -71,11 +71,11 @@ Deno.test("a router drops a cancel request with a key that no server gave out, a
 });
 
 Deno.test("a flood of cancel requests from one address reaches a server a few times only", async () => {
-  await using scene = await openScene();
+  await using scene = await openRouterFixture();
   const hidden = await scene.dial();
-  await hidden.send(ASK_TLS);
+  await hidden.send(TLS_REQUEST_PACKET);
   const primary = await primaryOf(scene).next();
-  await primary.take(ASK_TLS.length);
+  await primary.take(TLS_REQUEST_PACKET.length);
   await primary.send("S");
   await hidden.take(1);
   const count = 500;
@@ -91,7 +91,7 @@ Deno.test("a flood of cancel requests from one address reaches a server a few ti
 });
 
 Deno.test("a second cancel request for a statement changes nothing while the first is under way", async () => {
-  await using scene = await openScene();
+  await using scene = await openRouterFixture();
   await hold(scene);
   const again = await scene.dial();
   await again.send(cancelPacket(1, 1001));
@@ -101,10 +101,10 @@ Deno.test("a second cancel request for a statement changes nothing while the fir
 });
 
 Deno.test("a router carries a cancel request whose sender has left", async () => {
-  await using scene = await openScene();
+  await using scene = await openRouterFixture();
   const client = await scene.login();
   await primaryOf(scene).session();
-  await client.take(WELCOME_BYTES);
+  await client.take(GREETING_BYTES);
   const cancel = await scene.dial();
   await cancel.send(cancelPacket(1, 1001));
   cancel[Symbol.dispose]();
@@ -113,26 +113,26 @@ Deno.test("a router carries a cancel request whose sender has left", async () =>
 });
 
 /** A session whose statement waits for standbys, and a cancel request that is held for it. */
-async function hold(scene: Scene): Promise<{
+async function hold(scene: RouterFixture): Promise<{
   server: Awaited<ReturnType<FakeServer["session"]>>;
-  client: Awaited<ReturnType<Scene["login"]>>;
-  cancel: Awaited<ReturnType<Scene["dial"]>>;
+  client: Awaited<ReturnType<RouterFixture["login"]>>;
+  cancel: Awaited<ReturnType<RouterFixture["dial"]>>;
 }> {
   const client = await scene.login();
   const server = await primaryOf(scene).session();
-  await client.take(WELCOME_BYTES);
+  await client.take(GREETING_BYTES);
   scene.know({ waits: true });
   const cancel = await scene.dial();
   await cancel.send(cancelPacket(1, 1001));
   await scene.until(({ cancels }) => cancels === 1);
-  await untilAsked(scene);
+  await untilCancelsLookedUp(scene);
   return { client, server, cancel };
 }
 
 Deno.test("a router holds a cancel request while the commit waits, and drops it when the statement is over", async () => {
-  await using scene = await openScene();
+  await using scene = await openRouterFixture();
   const { server, client, cancel } = await hold(scene);
-  await server.send(message("Z", "I"));
+  await server.send(protocolMessage("Z", "I"));
   await client.take(6);
   scene.know({ waits: false });
   assertEquals(await cancel.rest(), "");
@@ -142,7 +142,7 @@ Deno.test("a router holds a cancel request while the commit waits, and drops it 
 });
 
 Deno.test("a router carries a held cancel request on where the statement goes on after the wait", async () => {
-  await using scene = await openScene();
+  await using scene = await openRouterFixture();
   await hold(scene);
   scene.know({ waits: false });
   const carried = await primaryOf(scene).next();
@@ -150,7 +150,7 @@ Deno.test("a router carries a held cancel request on where the statement goes on
 });
 
 Deno.test("a router drops a held cancel request when the reign is over", async () => {
-  await using scene = await openScene();
+  await using scene = await openRouterFixture();
   const { cancel, client } = await hold(scene);
   scene.know({ phase: sealingPhase(2) });
   assertEquals(await cancel.rest(), "");

@@ -1,16 +1,16 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import {
-  ASK_TLS,
-  openScene,
-  serverOf,
-  stand,
-  WELCOME_BYTES,
-  type Wire,
+  establishSession,
+  fakeServerOf,
+  GREETING_BYTES,
+  openRouterFixture,
+  type TestConnection,
+  TLS_REQUEST_PACKET,
 } from "../../testing/server/router/router_kit.ts";
 
 Deno.test("a router has few sessions logging in at once, and leads the next when one is in", async () => {
-  await using scene = await openScene({ maxLogins: 4 });
-  const server = serverOf(scene, 1);
+  await using scene = await openRouterFixture({ maxLogins: 4 });
+  const server = fakeServerOf(scene, 1);
   // Half of them from one address.
   const stuck = await scene.login();
   await server.next();
@@ -20,20 +20,23 @@ Deno.test("a router has few sessions logging in at once, and leads the next when
   await scene.until(({ waiting }) => waiting === 1);
   assertEquals(server.count(), 2);
   await server.session();
-  await first.take(WELCOME_BYTES);
+  await first.take(GREETING_BYTES);
   await scene.until(() => server.count() === 3);
   const third = await scene.login();
   await scene.until(({ waiting }) => waiting === 1);
   // One that hangs up leaves its place too.
   stuck[Symbol.dispose]();
   await server.session();
-  await second.take(WELCOME_BYTES);
+  await second.take(GREETING_BYTES);
   await server.session();
-  await third.take(WELCOME_BYTES);
+  await third.take(GREETING_BYTES);
 });
 
 Deno.test("a client that finds no place to log in is told why", async () => {
-  await using scene = await openScene({ maxLogins: 1, waitTimeoutMs: 300 });
+  await using scene = await openRouterFixture({
+    maxLogins: 1,
+    waitTimeoutMs: 300,
+  });
   await scene.login();
   const late = await scene.login();
   const said = await late.rest();
@@ -45,10 +48,10 @@ Deno.test("a client that finds no place to log in is told why", async () => {
 
 /** A session behind TLS, of which nothing can be read but how much is said. */
 async function encrypt(
-  client: Wire,
-  server: Wire,
-): Promise<(from: Wire, size: number) => Promise<void>> {
-  await server.take(ASK_TLS.length);
+  client: TestConnection,
+  server: TestConnection,
+): Promise<(from: TestConnection, size: number) => Promise<void>> {
+  await server.take(TLS_REQUEST_PACKET.length);
   await server.send("S");
   await client.take(1);
   return async (from, size) => {
@@ -58,10 +61,10 @@ async function encrypt(
 }
 
 Deno.test("a session behind TLS is in when its server has spoken at length for the second time", async () => {
-  await using scene = await openScene({ maxLogins: 1 });
+  await using scene = await openRouterFixture({ maxLogins: 1 });
   const client = await scene.dial();
-  await client.send(ASK_TLS);
-  const server = await serverOf(scene, 1).next();
+  await client.send(TLS_REQUEST_PACKET);
+  const server = await fakeServerOf(scene, 1).next();
   const say = await encrypt(client, server);
   const next = await scene.login();
   // Greeting and certificate, then the question for a password.
@@ -74,12 +77,12 @@ Deno.test("a session behind TLS is in when its server has spoken at length for t
   const { waiting } = await scene.router.stats();
   assertEquals(waiting, 1);
   await say(server, 420);
-  await serverOf(scene, 1).session();
-  await next.take(WELCOME_BYTES);
+  await fakeServerOf(scene, 1).session();
+  await next.take(GREETING_BYTES);
 });
 
 Deno.test("clients of one address that say nothing don't shut others out", async () => {
-  await using scene = await openScene({ maxConnections: 200 });
+  await using scene = await openRouterFixture({ maxConnections: 200 });
   const silent = await Promise.all(
     Array.from({ length: 700 }, () => scene.dial()),
   );
@@ -89,6 +92,6 @@ Deno.test("clients of one address that say nothing don't shut others out", async
   assertEquals([opening, refused.too_many], [600, 100]);
   for (const wire of silent) wire[Symbol.dispose]();
   await scene.until(({ opening }) => opening === 0);
-  const { client } = await stand(scene);
+  const { client } = await establishSession(scene);
   assert(client);
 });

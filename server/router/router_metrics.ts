@@ -1,23 +1,27 @@
-import type { Reading, ReadMetric, Registry } from "../observe/mod.ts";
-import type { LoopStats } from "./loop/mod.ts";
+import type {
+  CollectedMetric,
+  MetricRegistry,
+  MetricSample,
+} from "../observe/mod.ts";
+import type { RouterStats } from "./loop/mod.ts";
 
 function metric(
   type: "gauge" | "counter",
   name: string,
   help: string,
-  read: (stats: LoopStats) => number | readonly Reading[],
-): ReadMetric<LoopStats> {
+  read: (stats: RouterStats) => number | readonly MetricSample[],
+): CollectedMetric<RouterStats> {
   return { type, name, help, read };
 }
 
-function byReason(counts: Readonly<Record<string, number>>): Reading[] {
+function byReason(counts: Readonly<Record<string, number>>): MetricSample[] {
   return Object.entries(counts).map(([reason, value]) => ({
     labels: { reason },
     value,
   }));
 }
 
-const METRICS: readonly ReadMetric<LoopStats>[] = [
+const METRICS: readonly CollectedMetric<RouterStats>[] = [
   metric(
     "gauge",
     "pgraft_router_sessions",
@@ -113,8 +117,8 @@ const METRICS: readonly ReadMetric<LoopStats>[] = [
  * @param stats Returns the router's statistics; null if there is no router.
  */
 export function defineRouterMetrics(
-  registry: Registry,
-  stats: () => LoopStats | null,
+  registry: MetricRegistry,
+  stats: () => RouterStats | null,
 ): void {
   registry.read(stats, METRICS);
 }

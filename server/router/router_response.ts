@@ -1,4 +1,4 @@
-import type { LoopStats } from "./loop/mod.ts";
+import type { RouterStats } from "./loop/mod.ts";
 
 /**
  * Formats the router's statistics for `GET /v1/router`.
@@ -6,7 +6,7 @@ import type { LoopStats } from "./loop/mod.ts";
  * @param stats The statistics.
  * @returns JSON.
  */
-export function routerToJson(stats: LoopStats): Record<string, unknown> {
+export function routerToJson(stats: RouterStats): Record<string, unknown> {
   return {
     threads: stats.threads,
     drained: stats.isDrained,

@@ -5,32 +5,35 @@ import {
   assertStringIncludes,
 } from "@std/assert";
 import {
-  ASK_TLS,
   echo,
-  message,
-  openScene,
-  serverOf,
-  stand,
+  establishSession,
+  fakeServerOf,
+  GREETING_BYTES,
+  openRouterFixture,
+  protocolMessage,
   startupPacket,
-  WELCOME_BYTES,
+  TLS_REQUEST_PACKET,
 } from "../../testing/server/router/router_kit.ts";
 import {
   openPhase,
-  primaryTells,
+  reportsByMember,
+  routedPrimaryReport,
+  routedStandbyReport,
   sealingPhase,
-  seenOf,
-  standbyTells,
 } from "../../testing/server/router/routes_kit.ts";
 
 const NEXT_REIGN = {
   phase: openPhase(2),
   grant: { winner: 2, epoch: 2 },
-  seen: seenOf([2, primaryTells(2, 2)], [3, standbyTells(3, 2)]),
+  seen: reportsByMember([2, routedPrimaryReport(2, 2)], [
+    3,
+    routedStandbyReport(3, 2),
+  ]),
 };
 
 Deno.test("a router leads writers to the primary and passes on what they say", async () => {
-  await using scene = await openScene();
-  const { client, server } = await stand(scene);
+  await using scene = await openRouterFixture();
+  const { client, server } = await establishSession(scene);
   await echo(client, server, "to the server");
   await echo(server, client, "to the client");
   const { sessions } = await scene.router.stats();
@@ -40,13 +43,13 @@ Deno.test("a router leads writers to the primary and passes on what they say", a
 });
 
 Deno.test("a router lets writers wait for a primary, and leads them when it opens", async () => {
-  await using scene = await openScene({}, { phase: sealingPhase(2) });
+  await using scene = await openRouterFixture({}, { phase: sealingPhase(2) });
   const clients = [await scene.login(), await scene.login()];
   await scene.until(({ waiting }) => waiting === 2);
   scene.know(NEXT_REIGN);
   for (const client of clients) {
-    await serverOf(scene, 2).session();
-    await client.take(WELCOME_BYTES);
+    await fakeServerOf(scene, 2).session();
+    await client.take(GREETING_BYTES);
   }
   const { waiting, longestWaitEverMs } = await scene.router.stats();
   assertEquals(waiting, 0);
@@ -54,7 +57,7 @@ Deno.test("a router lets writers wait for a primary, and leads them when it open
 });
 
 Deno.test("a router turns a writer away that has waited long enough, and says why", async () => {
-  await using scene = await openScene(
+  await using scene = await openRouterFixture(
     { waitTimeoutMs: 200 },
     { phase: sealingPhase(2) },
   );
@@ -66,28 +69,31 @@ Deno.test("a router turns a writer away that has waited long enough, and says wh
 });
 
 Deno.test("a router tells a client that asked for TLS in clear why it is turned away", async () => {
-  await using scene = await openScene(
+  await using scene = await openRouterFixture(
     { waitTimeoutMs: 100 },
     { phase: sealingPhase(2) },
   );
   const client = await scene.dial();
-  await client.send(ASK_TLS);
+  await client.send(TLS_REQUEST_PACKET);
   assertEquals(await client.take(1), Uint8Array.of("N".charCodeAt(0)));
   await client.send(startupPacket());
   assertStringIncludes(await client.rest(), "57P03");
 });
 
 Deno.test("a router turns clients away beyond its limits", async () => {
-  await using scene = await openScene({ maxWaiting: 1, maxConnections: 2 }, {
+  await using scene = await openRouterFixture({
+    maxWaiting: 1,
+    maxConnections: 2,
+  }, {
     phase: sealingPhase(2),
   });
   await scene.login();
   await scene.until(({ waiting }) => waiting === 1);
   assertStringIncludes(await (await scene.login()).rest(), "53300");
   scene.know(NEXT_REIGN);
-  await serverOf(scene, 2).session();
+  await fakeServerOf(scene, 2).session();
   const second = await scene.login();
-  await serverOf(scene, 2).session();
+  await fakeServerOf(scene, 2).session();
   assertStringIncludes(await (await scene.login()).rest(), "53300");
   const { refused } = await scene.router.stats();
   assertEquals([refused.waiting_full, refused.too_many], [1, 1]);
@@ -95,13 +101,13 @@ Deno.test("a router turns clients away beyond its limits", async () => {
   await scene.until(({ sessions }) =>
     sessions.every(({ count }) => count === 1)
   );
-  await stand(scene, 2);
+  await establishSession(scene, 2);
 });
 
 Deno.test("a router ends sessions of an epoch when it applies the attempt on the next", async () => {
-  await using scene = await openScene();
-  const writer = await stand(scene);
-  const reader = await stand(scene, 2, "read_only");
+  await using scene = await openRouterFixture();
+  const writer = await establishSession(scene);
+  const reader = await establishSession(scene, 2, "read_only");
   scene.know({ phase: sealingPhase(2) });
   assertEquals(await writer.client.rest(), "");
   assertEquals(await writer.server.rest(), "");
@@ -111,10 +117,10 @@ Deno.test("a router ends sessions of an epoch when it applies the attempt on the
 });
 
 Deno.test("a router ends readers of the standby that takes over", async () => {
-  await using scene = await openScene();
+  await using scene = await openRouterFixture();
   const [second, third] = [
-    await stand(scene, 2, "read_only"),
-    await stand(scene, 3, "read_only"),
+    await establishSession(scene, 2, "read_only"),
+    await establishSession(scene, 3, "read_only"),
   ];
   scene.know({ ...NEXT_REIGN, phase: { kind: "granted", epoch: 2 } });
   assertEquals(await second.client.rest(), "");
@@ -122,69 +128,69 @@ Deno.test("a router ends readers of the standby that takes over", async () => {
 });
 
 Deno.test("a router that has lost the quorum lets new writers wait and old sessions be", async () => {
-  await using scene = await openScene();
-  const old = await stand(scene);
+  await using scene = await openRouterFixture();
+  const old = await establishSession(scene);
   scene.know({ hasContact: false });
   await scene.until(({ isTrusted }) => !isTrusted);
   const client = await scene.login();
   await scene.until(({ waiting }) => waiting === 1);
-  await stand(scene, 2, "read_only");
+  await establishSession(scene, 2, "read_only");
   await echo(old.client, old.server, "still here");
   scene.know({ hasContact: true });
-  await serverOf(scene, 1).session();
-  await client.take(WELCOME_BYTES);
+  await fakeServerOf(scene, 1).session();
+  await client.take(GREETING_BYTES);
 });
 
 Deno.test("a router asks for the state to be confirmed while writers come, and only then", async () => {
-  await using scene = await openScene();
-  await stand(scene, 2, "read_only");
+  await using scene = await openRouterFixture();
+  await establishSession(scene, 2, "read_only");
   assertEquals(scene.confirms(), 0);
   const count = 20;
-  for (let left = count; left > 0; left--) await stand(scene);
+  for (let left = count; left > 0; left--) await establishSession(scene);
   assert(scene.confirms() >= 1);
   assert(scene.confirms() <= count);
 });
 
 Deno.test("a router leads readers to standbys in turn, and past one that can't be reached", async () => {
-  await using scene = await openScene();
-  await stand(scene, 2, "read_only");
-  await stand(scene, 3, "read_only");
-  serverOf(scene, 2)[Symbol.dispose]();
-  await stand(scene, 3, "read_only");
-  await stand(scene, 3, "read_only");
-  serverOf(scene, 3)[Symbol.dispose]();
-  await stand(scene, 1, "read_only");
+  await using scene = await openRouterFixture();
+  await establishSession(scene, 2, "read_only");
+  await establishSession(scene, 3, "read_only");
+  fakeServerOf(scene, 2)[Symbol.dispose]();
+  await establishSession(scene, 3, "read_only");
+  await establishSession(scene, 3, "read_only");
+  fakeServerOf(scene, 3)[Symbol.dispose]();
+  await establishSession(scene, 1, "read_only");
 });
 
 Deno.test("a router lets readers wait where they must not go to the primary", async () => {
-  await using scene = await openScene({
+  await using scene = await openRouterFixture({
     readOnlyFallback: false,
     waitTimeoutMs: 200,
-  }, { seen: seenOf([1, primaryTells(1, 1)]) });
+  }, { seen: reportsByMember([1, routedPrimaryReport(1, 1)]) });
   const text = await (await scene.login("read_only")).rest();
   assertStringIncludes(text, "57P03");
-  assertEquals(serverOf(scene, 1).count(), 0);
+  assertEquals(fakeServerOf(scene, 1).count(), 0);
 });
 
 Deno.test("a router tries a primary that can't be reached until the client has waited enough", async () => {
-  await using scene = await openScene({ waitTimeoutMs: 400 });
-  serverOf(scene, 1)[Symbol.dispose]();
+  await using scene = await openRouterFixture({ waitTimeoutMs: 400 });
+  fakeServerOf(scene, 1)[Symbol.dispose]();
   const text = await (await scene.login()).rest();
   assertStringIncludes(text, "08006");
   assertStringIncludes(text, "node 1 can't be reached");
 });
 
 Deno.test("a router closes bad clients by their deadlines, and others are unhurt", async () => {
-  await using scene = await openScene({
+  await using scene = await openRouterFixture({
     startupTimeoutMs: 300,
     stallTimeoutMs: 300,
   });
-  const good = await stand(scene);
+  const good = await establishSession(scene);
   const [silent, half, strange, deaf] = [
     await scene.dial(),
     await scene.dial(),
     await scene.dial(),
-    await stand(scene),
+    await establishSession(scene),
   ];
   await half.send(startupPacket().subarray(0, 10));
   await strange.send("GET / HTTP/1.1\r\n\r\n");
@@ -206,8 +212,8 @@ Deno.test("a router closes bad clients by their deadlines, and others are unhurt
 });
 
 Deno.test("a router passes on that one side writes no more", async () => {
-  await using scene = await openScene();
-  const { client, server } = await stand(scene);
+  await using scene = await openRouterFixture();
+  const { client, server } = await establishSession(scene);
   await client.conn.closeWrite();
   assertEquals(await server.rest(), "");
   await echo(server, client, "an answer all the same");
@@ -217,8 +223,8 @@ Deno.test("a router passes on that one side writes no more", async () => {
 });
 
 Deno.test("a router holds a fast side back and loses no byte", async () => {
-  await using scene = await openScene();
-  const { client, server } = await stand(scene);
+  await using scene = await openRouterFixture();
+  const { client, server } = await establishSession(scene);
   const bytes = new Uint8Array(16 << 20);
   for (let at = 0; at < bytes.length; at += 4) {
     bytes[at] = at >>> 16;
@@ -245,35 +251,35 @@ function asText(bytes: Uint8Array): string {
 }
 
 Deno.test("a router takes the client's address from a balancer, and nobody without one", async () => {
-  await using scene = await openScene({ proxyProtocol: true });
+  await using scene = await openRouterFixture({ proxyProtocol: true });
   const client = await scene.dial();
   const signature = [13, 10, 13, 10, 0, 13, 10, 81, 85, 73, 84, 10];
   const address = [10, 1, 2, 3, 10, 9, 9, 9, 0x1f, 0x90, 0x1d, 8];
   await client.send(Uint8Array.of(...signature, 0x21, 0x11, 0, 12, ...address));
   await client.send(startupPacket());
-  await serverOf(scene, 1).session();
-  await client.take(WELCOME_BYTES);
+  await fakeServerOf(scene, 1).session();
+  await client.take(GREETING_BYTES);
   assertStringIncludes(await (await scene.login()).rest(), "PROXY");
 });
 
 Deno.test("a router goes on in clear where the server does not encrypt, and blindly where it does", async () => {
-  await using scene = await openScene();
+  await using scene = await openRouterFixture();
   const [clear, blind] = [await scene.dial(), await scene.dial()];
-  const warning = message("N", "RSyncRepWaitForLSN\0\0");
-  await clear.send(ASK_TLS);
-  const plain = await serverOf(scene, 1).next();
-  await plain.take(ASK_TLS.length);
+  const warning = protocolMessage("N", "RSyncRepWaitForLSN\0\0");
+  await clear.send(TLS_REQUEST_PACKET);
+  const plain = await fakeServerOf(scene, 1).next();
+  await plain.take(TLS_REQUEST_PACKET.length);
   await plain.send("N");
   await clear.take(1);
   await clear.send(startupPacket());
   await plain.take(startupPacket().length);
-  await plain.send(message("Z", "I"));
+  await plain.send(protocolMessage("Z", "I"));
   await clear.take(6);
   await plain.send(warning);
   assertEquals(await clear.rest(), "");
-  await blind.send(ASK_TLS);
-  const server = await serverOf(scene, 1).next();
-  await server.take(ASK_TLS.length);
+  await blind.send(TLS_REQUEST_PACKET);
+  const server = await fakeServerOf(scene, 1).next();
+  await server.take(TLS_REQUEST_PACKET.length);
   await server.send("S");
   await blind.take(1);
   await server.send(warning);
@@ -281,58 +287,58 @@ Deno.test("a router goes on in clear where the server does not encrypt, and blin
 });
 
 Deno.test("a router makes a lost connection of a success that nobody else holds", async () => {
-  await using scene = await openScene();
-  const { client, server } = await stand(scene);
+  await using scene = await openRouterFixture();
+  const { client, server } = await establishSession(scene);
   await server.send(Uint8Array.of(
-    ...message("D", "a row"),
-    ...message("N", "SWARNING\0RSyncRepWaitForLSN\0\0"),
-    ...message("C", "COMMIT\0"),
-    ...message("Z", "I"),
+    ...protocolMessage("D", "a row"),
+    ...protocolMessage("N", "SWARNING\0RSyncRepWaitForLSN\0\0"),
+    ...protocolMessage("C", "COMMIT\0"),
+    ...protocolMessage("Z", "I"),
   ));
   assertEquals(
     await client.rest(),
-    new TextDecoder().decode(message("D", "a row")),
+    new TextDecoder().decode(protocolMessage("D", "a row")),
   );
   const { ended } = await scene.router.stats();
   assertEquals(ended.cancelled_wait, 1);
 });
 
 Deno.test("a router that is drained takes nobody new, and resumes", async () => {
-  await using scene = await openScene();
-  const old = await stand(scene);
+  await using scene = await openRouterFixture();
+  const old = await establishSession(scene);
   const { isDrained } = await scene.router.setDrained(true);
   assertEquals(isDrained, true);
   await assertRejects(() => scene.dial(), Deno.errors.ConnectionRefused);
   await echo(old.client, old.server, "still here");
   await scene.router.setDrained(false);
-  await stand(scene);
+  await establishSession(scene);
 });
 
 Deno.test("a router ends sessions in which nothing is said, where that is wanted", async () => {
-  await using scene = await openScene({ idleTimeoutMs: 300 });
-  const { client } = await stand(scene);
+  await using scene = await openRouterFixture({ idleTimeoutMs: 300 });
+  const { client } = await establishSession(scene);
   assertEquals(await client.rest(), "");
   const { ended } = await scene.router.stats();
   assertEquals(ended.idle, 1);
 });
 
 Deno.test("a router says that its port is taken", async () => {
-  await using scene = await openScene();
-  const port = scene.router.doors.read_write ?? 0;
+  await using scene = await openRouterFixture();
+  const port = scene.router.ports.read_write ?? 0;
   await assertRejects(
-    () => openScene({ readWrite: { host: "127.0.0.1", port } }),
+    () => openRouterFixture({ readWrite: { host: "127.0.0.1", port } }),
     Error,
     "is taken by another process",
   );
 });
 
 Deno.test("a router keeps nothing of many short sessions", async () => {
-  await using scene = await openScene();
+  await using scene = await openRouterFixture();
   const countFiles = (): number =>
     [...Deno.readDirSync("/proc/self/fd")].length;
   const round = async (count: number): Promise<void> => {
     for (let left = count; left > 0; left--) {
-      const { client, server } = await stand(scene);
+      const { client, server } = await establishSession(scene);
       (left % 2 === 0 ? client : server)[Symbol.dispose]();
       await (left % 2 === 0 ? server : client).rest();
       client[Symbol.dispose]();

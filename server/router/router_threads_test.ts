@@ -1,33 +1,33 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import {
-  ASK_TLS,
   cancelPacket,
   echo,
-  message,
-  openScene,
-  type Scene,
-  serverOf,
-  stand,
-  untilAsked,
-  type Wire,
+  establishSession,
+  fakeServerOf,
+  openRouterFixture,
+  protocolMessage,
+  type RouterFixture,
+  type TestConnection,
+  TLS_REQUEST_PACKET,
+  untilCancelsLookedUp,
 } from "../../testing/server/router/router_kit.ts";
 import { sealingPhase } from "../../testing/server/router/routes_kit.ts";
 
 const THREADS = 3;
 const CANCEL_BYTES = 16;
 
-type Session = Awaited<ReturnType<typeof stand>>;
+type Session = Awaited<ReturnType<typeof establishSession>>;
 
 /** Fills a router with sessions until all of its threads have some of them, and as many as the others. */
 async function crowd(
-  scene: Scene,
+  scene: RouterFixture,
   id = 1,
   door: "read_write" | "read_only" = "read_write",
 ): Promise<Session[]> {
   const sessions: Session[] = [];
   const add = async (count: number): Promise<void> => {
     while (sessions.length < count) {
-      sessions.push(await stand(scene, id, door));
+      sessions.push(await establishSession(scene, id, door));
     }
   };
   await add(5);
@@ -41,7 +41,7 @@ async function crowd(
 }
 
 Deno.test("a router gets threads as clients come, and each serves as many of them", async () => {
-  await using scene = await openScene({ threads: THREADS });
+  await using scene = await openRouterFixture({ threads: THREADS });
   const sessions = await crowd(scene);
   for (const { client, server } of sessions) {
     await echo(client, server, "to the server");
@@ -56,13 +56,13 @@ Deno.test("a router gets threads as clients come, and each serves as many of the
 });
 
 Deno.test("a router with one thread stays with it", async () => {
-  await using scene = await openScene({ threads: 1 });
-  for (let left = 12; left > 0; left--) await stand(scene);
+  await using scene = await openRouterFixture({ threads: 1 });
+  for (let left = 12; left > 0; left--) await establishSession(scene);
   assertEquals((await scene.router.stats()).threads, [12]);
 });
 
 Deno.test("a router's threads end all sessions of an epoch when the attempt on the next is applied", async () => {
-  await using scene = await openScene({ threads: THREADS });
+  await using scene = await openRouterFixture({ threads: THREADS });
   const sessions = await crowd(scene);
   scene.know({ phase: sealingPhase(2) });
   for (const { client, server } of sessions) {
@@ -74,7 +74,7 @@ Deno.test("a router's threads end all sessions of an epoch when the attempt on t
 });
 
 Deno.test("a router's threads keep its limits together, and give back what is free again", async () => {
-  await using scene = await openScene({
+  await using scene = await openRouterFixture({
     threads: THREADS,
     maxConnections: 16,
     // Half of them from one address.
@@ -87,7 +87,7 @@ Deno.test("a router's threads keep its limits together, and give back what is fr
     server[Symbol.dispose]();
   }
   await scene.until(({ threads }) => threads.every((count) => count <= 3));
-  for (let left = 13; left > 0; left--) await stand(scene);
+  for (let left = 13; left > 0; left--) await establishSession(scene);
   assertStringIncludes(await (await scene.login()).rest(), "53300");
   scene.know({ phase: sealingPhase(2) });
   await scene.until(({ threads }) => threads.every((count) => count === 0));
@@ -100,11 +100,11 @@ Deno.test("a router's threads keep its limits together, and give back what is fr
 });
 
 Deno.test("a router's threads lead readers to standbys in turn, all together", async () => {
-  await using scene = await openScene({ threads: THREADS });
+  await using scene = await openRouterFixture({ threads: THREADS });
   const sessions = await crowd(scene);
   for (let left = 5; left > 0; left--) {
-    sessions.push(await stand(scene, 2, "read_only"));
-    sessions.push(await stand(scene, 3, "read_only"));
+    sessions.push(await establishSession(scene, 2, "read_only"));
+    sessions.push(await establishSession(scene, 3, "read_only"));
   }
   const { sessions: counts } = await scene.router.stats();
   assertEquals(
@@ -114,33 +114,33 @@ Deno.test("a router's threads lead readers to standbys in turn, all together", a
 });
 
 Deno.test("a cancel request reaches its session in whatever thread that is", async () => {
-  await using scene = await openScene({ threads: THREADS });
+  await using scene = await openRouterFixture({ threads: THREADS });
   const sessions = await crowd(scene);
-  const reader = await stand(scene, 2, "read_only");
+  const reader = await establishSession(scene, 2, "read_only");
   for (const at of sessions.keys()) {
     const packet = cancelPacket(at + 1, 1001 + at);
     const cancel = await scene.dial();
     await cancel.send(packet);
-    const carried = await serverOf(scene, 1).next();
+    const carried = await fakeServerOf(scene, 1).next();
     assertEquals(await carried.take(CANCEL_BYTES), packet);
     carried[Symbol.dispose]();
     assertEquals(await cancel.rest(), "");
   }
   await echo(reader.client, reader.server, "unhurt");
-  assertEquals(serverOf(scene, 1).count(), 2 * sessions.length);
-  assertEquals(serverOf(scene, 2).count(), 1);
+  assertEquals(fakeServerOf(scene, 1).count(), 2 * sessions.length);
+  assertEquals(fakeServerOf(scene, 2).count(), 1);
   await scene.until(({ cancels }) => cancels === 0);
 });
 
 Deno.test("a cancel request that no thread can place goes once to every server with sessions that can't be read", async () => {
-  await using scene = await openScene({ threads: THREADS });
+  await using scene = await openRouterFixture({ threads: THREADS });
   // Sessions behind TLS in all threads: their keys can't be seen.
   await crowd(scene);
   for (let left = THREADS; left > 0; left--) {
     const hidden = await scene.dial("read_only");
-    await hidden.send(ASK_TLS);
-    const server = await serverOf(scene, left % 2 === 1 ? 2 : 3).next();
-    await server.take(ASK_TLS.length);
+    await hidden.send(TLS_REQUEST_PACKET);
+    const server = await fakeServerOf(scene, left % 2 === 1 ? 2 : 3).next();
+    await server.take(TLS_REQUEST_PACKET.length);
     await server.send("S");
     await hidden.take(1);
   }
@@ -160,66 +160,69 @@ Deno.test("a cancel request that no thread can place goes once to every server w
 });
 
 /** Sends a cancel request for each session, all of which wait for standbys. */
-async function holdCancels(scene: Scene, count: number): Promise<Wire[]> {
+async function holdCancels(
+  scene: RouterFixture,
+  count: number,
+): Promise<TestConnection[]> {
   scene.know({ waits: true });
-  const wires: Wire[] = [];
+  const wires: TestConnection[] = [];
   for (let at = 0; at < count; at++) {
     const wire = await scene.dial();
     await wire.send(cancelPacket(at + 1, 1001 + at));
     wires.push(wire);
   }
   await scene.until(({ cancels }) => cancels === count);
-  await untilAsked(scene);
+  await untilCancelsLookedUp(scene);
   return wires;
 }
 
 Deno.test("a cancel request of another thread is held while the commit waits, and dropped when the statement is over", async () => {
-  await using scene = await openScene({ threads: THREADS });
+  await using scene = await openRouterFixture({ threads: THREADS });
   const sessions = await crowd(scene);
   const cancels = await holdCancels(scene, sessions.length);
   for (const [at, { server, client }] of sessions.entries()) {
     // The first one's statement goes on after the wait.
     if (at === 0) continue;
-    await server.send(message("Z", "I"));
+    await server.send(protocolMessage("Z", "I"));
     await client.take(6);
   }
   scene.know({ waits: false });
-  const carried = await serverOf(scene, 1).next();
+  const carried = await fakeServerOf(scene, 1).next();
   assertEquals(await carried.take(CANCEL_BYTES), cancelPacket(1, 1001));
   carried[Symbol.dispose]();
   for (const cancel of cancels) assertEquals(await cancel.rest(), "");
-  assertEquals(serverOf(scene, 1).count(), sessions.length + 1);
+  assertEquals(fakeServerOf(scene, 1).count(), sessions.length + 1);
   assertEquals((await scene.router.stats()).heldCancels, sessions.length);
 });
 
 Deno.test("a cancel request of another thread is dropped when the reign is over", async () => {
-  await using scene = await openScene({ threads: THREADS });
+  await using scene = await openRouterFixture({ threads: THREADS });
   const sessions = await crowd(scene);
   const cancels = await holdCancels(scene, sessions.length);
   scene.know({ phase: sealingPhase(2) });
   for (const cancel of cancels) assertEquals(await cancel.rest(), "");
-  assertEquals(serverOf(scene, 1).count(), sessions.length);
+  assertEquals(fakeServerOf(scene, 1).count(), sessions.length);
 });
 
 Deno.test("a router's threads drain and resume together", async () => {
-  await using scene = await openScene({ threads: THREADS });
+  await using scene = await openRouterFixture({ threads: THREADS });
   const [session] = await crowd(scene);
   await scene.router.setDrained(true);
   const isRefused = await scene.dial().then(() => false, () => true);
   assert(isRefused);
   if (session) await echo(session.client, session.server, "still here");
   await scene.router.setDrained(false);
-  for (let left = THREADS; left > 0; left--) await stand(scene);
+  for (let left = THREADS; left > 0; left--) await establishSession(scene);
 });
 
 Deno.test("a router's threads keep nothing of many short sessions", async () => {
-  await using scene = await openScene({ threads: THREADS });
+  await using scene = await openRouterFixture({ threads: THREADS });
   const countFiles = (): number =>
     [...Deno.readDirSync("/proc/self/fd")].length;
   await crowd(scene);
   const before = countFiles();
   for (let left = 300; left > 0; left--) {
-    const { client, server } = await stand(scene);
+    const { client, server } = await establishSession(scene);
     const [first, second] = left % 2 === 0
       ? [client, server]
       : [server, client];

@@ -1,20 +1,25 @@
 import { messageOf } from "../../base/mod.ts";
 import type {
-  LoopNews,
-  LoopOrder,
-  LoopPorts,
+  ListeningPorts,
   LoopSettings,
   LoopStart,
+  ThreadCommand,
+  ThreadEvent,
 } from "./loop/mod.ts";
-import { type Libc, openLibc, THREAD_NAME, threadProgram } from "./loop/mod.ts";
+import {
+  type Libc,
+  openLibc,
+  THREAD_NAME,
+  threadModuleUrl,
+} from "./loop/mod.ts";
 
 /** One of a router's loops in its thread. */
 export interface RouterThread {
-  readonly ports: LoopPorts;
+  readonly ports: ListeningPorts;
   /** The loop's monotonic time in milliseconds. */
   nowMs(): number;
   /** Sends a command to the thread. */
-  order(order: LoopOrder): void;
+  send(order: ThreadCommand): void;
   /** Resolves when the thread has ended: with the reason of a failure, else null. */
   readonly ended: Promise<string | null>;
   /** Stops the thread and ends all its sessions. */
@@ -22,7 +27,7 @@ export interface RouterThread {
 }
 
 /** A thread's index, shared memory and handover eventfd. */
-export type ThreadPlace = Omit<LoopStart, "settings" | "wakeFd">;
+export type ThreadIdentity = Omit<LoopStart, "settings" | "wakeFd">;
 
 /**
  * Creates a non-blocking eventfd.
@@ -30,7 +35,7 @@ export type ThreadPlace = Omit<LoopStart, "settings" | "wakeFd">;
  * @param libc The C library.
  * @returns The descriptor. The caller closes it.
  */
-export function openCounter({ call }: Libc): number {
+export function openEventFd({ call }: Libc): number {
   return call.eventfd(0, EVENTFD_FLAGS);
 }
 
@@ -41,48 +46,48 @@ const EVENTFD_FLAGS = 0o2004000;
  *
  * @param settings The router settings, with hosts resolved to IP addresses.
  * @param place The thread's index and shared resources.
- * @param onNews Receives the thread's events.
+ * @param onEvent Receives the thread's events.
  * @returns The thread, which listens.
  * @throws {Error} When it can't listen.
  */
 export async function startThread(
   settings: LoopSettings,
-  place: ThreadPlace,
-  onNews: (news: LoopNews) => void,
+  place: ThreadIdentity,
+  onEvent: (event: ThreadEvent) => void,
 ): Promise<RouterThread> {
   const libc = openLibc();
-  const wakeFd = openCounter(libc);
-  const worker = new Worker(threadProgram(), {
+  const wakeFd = openEventFd(libc);
+  const worker = new Worker(threadModuleUrl(), {
     type: "module",
     name: THREAD_NAME,
   });
   const start: LoopStart = { settings, wakeFd, ...place };
-  const ready = Promise.withResolvers<LoopPorts>();
+  const ready = Promise.withResolvers<ListeningPorts>();
   const ended = Promise.withResolvers<string | null>();
-  const life: Life = { why: null, isOver: false };
-  worker.onmessage = ({ data }: MessageEvent<LoopNews>): void => {
+  const state: ThreadState = { why: null, isOver: false };
+  worker.onmessage = ({ data }: MessageEvent<ThreadEvent>): void => {
     if (data.kind === "here") worker.postMessage(start);
     else if (data.kind === "ready") ready.resolve(data.ports);
-    else if (data.kind === "failed") life.why = data.why;
+    else if (data.kind === "failed") state.why = data.why;
     else if (data.kind === "stopped") finish();
-    else onNews(data);
+    else onEvent(data);
   };
   worker.onerror = (event): void => {
     event.preventDefault();
-    life.why ??= event.message;
+    state.why ??= event.message;
     finish();
   };
   function finish(): void {
-    if (life.isOver) return;
-    life.isOver = true;
+    if (state.isOver) return;
+    state.isOver = true;
     worker.terminate();
     libc.call.close(wakeFd);
     libc.close();
-    ready.reject(new Error(life.why ?? "The router has stopped"));
-    ended.resolve(life.why);
+    ready.reject(new Error(state.why ?? "The router has stopped"));
+    ended.resolve(state.why);
   }
-  const order = (value: LoopOrder): void => {
-    if (!life.isOver) send(worker, libc, wakeFd, value);
+  const order = (value: ThreadCommand): void => {
+    if (!state.isOver) send(worker, libc, wakeFd, value);
   };
   const stop = async (): Promise<void> => {
     order({ kind: "stop" });
@@ -90,8 +95,8 @@ export async function startThread(
   };
   try {
     const ports = await ready.promise;
-    const nowMs = (): number => life.isOver ? Infinity : libc.nowMs();
-    return { ports, nowMs, order, ended: ended.promise, stop };
+    const nowMs = (): number => state.isOver ? Infinity : libc.nowMs();
+    return { ports, nowMs, send: order, ended: ended.promise, stop };
   } catch (error) {
     await ended.promise;
     throw new Error(
@@ -102,7 +107,7 @@ export async function startThread(
   }
 }
 
-interface Life {
+interface ThreadState {
   why: string | null;
   isOver: boolean;
 }
@@ -111,7 +116,7 @@ function send(
   worker: Worker,
   { call }: Libc,
   wakeFd: number,
-  order: LoopOrder,
+  order: ThreadCommand,
 ): void {
   worker.postMessage(order);
   call.eventfd_write(wakeFd, 1n);

@@ -1,63 +1,63 @@
 import { messageOf } from "../../base/mod.ts";
 import { logger } from "../observe/mod.ts";
 import {
-  type Board,
+  type CancelLookupResult,
   type Libc,
-  type LoopNews,
-  type LoopOrder,
-  type LoopPorts,
+  type ListeningPorts,
   type LoopSettings,
-  type LoopStats,
-  openBoard,
   openLibc,
-  type Sought,
+  openSharedState,
+  type RouterStats,
+  type SharedState,
+  type ThreadCommand,
+  type ThreadEvent,
 } from "./loop/mod.ts";
-import { mergeSought, mergeStats } from "./merge.ts";
-import { openCounter, type RouterThread, startThread } from "./thread.ts";
+import { mergeCancelLookups, mergeStats } from "./merge.ts";
+import { openEventFd, type RouterThread, startThread } from "./thread.ts";
 
 /** The thread events that the pool passes on to the main thread's router. */
-export type CrewNews = Extract<
-  LoopNews,
+export type ThreadPoolEvent = Extract<
+  ThreadEvent,
   { readonly kind: "wanted" | "stats" | "cancel" | "log" }
 >;
 
 /** The router's threads, each with one event loop. The first listens; more start as clients arrive. */
-export interface Crew {
-  readonly ports: LoopPorts;
+export interface ThreadPool {
+  readonly ports: ListeningPorts;
   /** The loops' monotonic time in milliseconds. */
   nowMs(): number;
   /** Sends a command to all threads that it concerns. */
-  order(order: LoopOrder): void;
+  send(command: ThreadCommand): void;
   /** Sends a command to one thread. */
-  orderOne(loop: number, order: LoopOrder): void;
+  sendTo(loop: number, command: ThreadCommand): void;
   /** Resolves when all threads have ended: with the reason of a failure, else null. */
   readonly ended: Promise<string | null>;
   /** Stops all threads and their sessions. */
   stop(): Promise<void>;
 }
 
-interface Life {
+interface ThreadPoolState {
   readonly settings: LoopSettings;
-  readonly onNews: (news: CrewNews, loop: number) => void;
+  readonly onEvent: (event: ThreadPoolEvent, loop: number) => void;
   readonly libc: Libc;
-  readonly board: Board;
+  readonly shared: SharedState;
   readonly threads: RouterThread[];
   /** The eventfds that signal handed clients. They outlive all threads, so that no write hits a reused descriptor. */
   readonly handFds: number[];
   /** The last routing table and lease, which are replayed to threads that start later. */
-  readonly standing: Map<string, LoopOrder>;
-  readonly stats: Gathering<LoopStats>;
-  readonly sought: Gathering<Sought>;
+  readonly lastCommands: Map<string, ThreadCommand>;
+  readonly stats: PendingResponses<RouterStats>;
+  readonly lookups: PendingResponses<CancelLookupResult>;
   readonly ended: PromiseWithResolvers<string | null>;
   growing: Promise<void> | null;
   ending: Promise<void> | null;
 }
 
 /** Collects the responses of several threads, by request, until all have arrived. */
-type Gathering<T> = Map<string, { left: number; readonly parts: T[] }>;
+type PendingResponses<T> = Map<string, { left: number; readonly parts: T[] }>;
 
 /** Beyond this many pending requests the oldest is dropped: some thread is not responding. */
-const MAX_QUESTIONS = 1000;
+const MAX_PENDING_REQUESTS = 1000;
 
 const LOG = logger("router");
 
@@ -65,125 +65,136 @@ const LOG = logger("router");
  * Starts the pool with its first thread.
  *
  * @param settings The router settings, with hosts resolved to IP addresses.
- * @param onNews Receives each event and the index of its loop.
+ * @param onEvent Receives each event and the index of its loop.
  * @returns The pool, already listening.
  * @throws {Error} When it can't listen.
  */
-export async function startCrew(
+export async function startThreadPool(
   settings: LoopSettings,
-  onNews: (news: CrewNews, loop: number) => void,
-): Promise<Crew> {
-  const life: Life = {
+  onEvent: (event: ThreadPoolEvent, loop: number) => void,
+): Promise<ThreadPool> {
+  const pool: ThreadPoolState = {
     settings,
-    onNews,
+    onEvent,
     libc: openLibc(),
-    board: openBoard(),
+    shared: openSharedState(),
     threads: [],
     handFds: [],
-    standing: new Map(),
+    lastCommands: new Map(),
     stats: new Map(),
-    sought: new Map(),
+    lookups: new Map(),
     ended: Promise.withResolvers(),
     growing: null,
     ending: null,
   };
   let first: RouterThread;
   try {
-    first = await startLoop(life, settings);
+    first = await startLoop(pool, settings);
   } catch (error) {
-    closeFiles(life);
+    closeFiles(pool);
     throw error;
   }
   return {
     ports: first.ports,
     nowMs: first.nowMs,
-    order: (order) => orderAll(life, order),
-    orderOne: (loop, order) => life.threads[loop]?.order(order),
-    ended: life.ended.promise,
-    stop: () => end(life, null),
+    send: (command) => broadcast(pool, command),
+    sendTo: (loop, command) => pool.threads[loop]?.send(command),
+    ended: pool.ended.promise,
+    stop: () => end(pool, null),
   };
 }
 
 async function startLoop(
-  life: Life,
+  pool: ThreadPoolState,
   settings: LoopSettings,
 ): Promise<RouterThread> {
-  const { threads, handFds, board, libc } = life;
+  const { threads, handFds, shared, libc } = pool;
   const index = threads.length;
-  const handFd = openCounter(libc);
+  const handFd = openEventFd(libc);
   handFds.push(handFd);
-  const place = { index, memory: board.memory, handFd };
+  const place = { index, memory: shared.memory, handFd };
   const thread = await startThread(
     settings,
     place,
-    (news) => hear(life, news, index),
+    (event) => handleThreadEvent(pool, event, index),
   );
   threads.push(thread);
-  for (const order of life.standing.values()) thread.order(order);
-  board.join(handFd);
-  void thread.ended.then((why) => end(life, why));
+  for (const command of pool.lastCommands.values()) thread.send(command);
+  shared.addLoop(handFd);
+  void thread.ended.then((why) => end(pool, why));
   return thread;
 }
 
-function orderAll({ threads, standing, stats }: Life, order: LoopOrder): void {
-  const { kind } = order;
-  if (kind === "table" || kind === "lease") standing.set(kind, order);
+function broadcast(
+  { threads, lastCommands, stats }: ThreadPoolState,
+  command: ThreadCommand,
+): void {
+  const { kind } = command;
+  if (kind === "table" || kind === "lease") lastCommands.set(kind, command);
   if (kind === "stats") {
-    begin(stats, `${order.sequence}`, threads.length);
+    expectResponses(stats, `${command.sequence}`, threads.length);
   }
   // Only the first thread listens.
   const whom = kind === "drain" ? threads.slice(0, 1) : threads;
-  for (const thread of whom) thread.order(order);
+  for (const thread of whom) thread.send(command);
 }
 
-function hear(life: Life, news: LoopNews, loop: number): void {
-  const { threads, onNews } = life;
-  switch (news.kind) {
+function handleThreadEvent(
+  pool: ThreadPoolState,
+  event: ThreadEvent,
+  loop: number,
+): void {
+  const { threads, onEvent } = pool;
+  switch (event.kind) {
     case "crowded":
-      life.growing ??= grow(life).finally(() => life.growing = null);
+      pool.growing ??= addThread(pool).finally(() => pool.growing = null);
       return;
     case "stats": {
-      const parts = gather(life.stats, `${news.sequence}`, news.stats);
-      if (parts) onNews({ ...news, stats: mergeStats(parts) }, loop);
+      const parts = addResponse(pool.stats, `${event.sequence}`, event.stats);
+      if (parts) onEvent({ ...event, stats: mergeStats(parts) }, loop);
       return;
     }
     case "seek": {
       const others = threads.filter((_, at) => at !== loop);
-      begin(life.sought, `${loop} ${news.id}`, others.length);
-      for (const thread of others) thread.order({ ...news, asker: loop });
+      expectResponses(pool.lookups, `${loop} ${event.id}`, others.length);
+      for (const thread of others) thread.send({ ...event, asker: loop });
       return;
     }
     case "sought": {
-      const { asker, id } = news;
-      const parts = gather(life.sought, `${asker} ${id}`, news);
+      const { asker, id } = event;
+      const parts = addResponse(pool.lookups, `${asker} ${id}`, event);
       if (!parts) return;
-      const answer = { kind: "sought", id, ...mergeSought(parts) } as const;
-      return threads[asker]?.order(answer);
+      const answer = {
+        kind: "sought",
+        id,
+        ...mergeCancelLookups(parts),
+      } as const;
+      return threads[asker]?.send(answer);
     }
     case "errand_done":
-      return threads[news.asker]?.order({ kind: "errand_done", id: news.id });
+      return threads[event.asker]?.send({ kind: "errand_done", id: event.id });
     case "wanted":
     case "cancel":
     case "log":
-      return onNews(news, loop);
+      return onEvent(event, loop);
   }
 }
 
 /** Registers a request that expects `left` responses. */
-function begin<T>(
-  gathering: Gathering<T>,
+function expectResponses<T>(
+  gathering: PendingResponses<T>,
   question: string,
   left: number,
 ): void {
   const [oldest] = gathering.keys();
-  const isFull = gathering.size >= MAX_QUESTIONS;
+  const isFull = gathering.size >= MAX_PENDING_REQUESTS;
   if (isFull && oldest !== undefined) gathering.delete(oldest);
   gathering.set(question, { left, parts: [] });
 }
 
 /** Adds a response. Returns all responses if it was the last. */
-function gather<T>(
-  gathering: Gathering<T>,
+function addResponse<T>(
+  gathering: PendingResponses<T>,
   question: string,
   part: T,
 ): readonly T[] | null {
@@ -197,11 +208,11 @@ function gather<T>(
 }
 
 /** Starts another thread. If that fails, the running threads serve all clients, only slower. */
-async function grow(life: Life): Promise<void> {
-  if (life.ending) return;
+async function addThread(pool: ThreadPoolState): Promise<void> {
+  if (pool.ending) return;
   try {
-    await startLoop(life, {
-      ...life.settings,
+    await startLoop(pool, {
+      ...pool.settings,
       listen: { read_write: null, read_only: null },
     });
   } catch (error) {
@@ -212,22 +223,25 @@ async function grow(life: Life): Promise<void> {
 }
 
 /** The threads depend on each other, so all stop when one ends. */
-function end(life: Life, why: string | null): Promise<void> {
-  return life.ending ??= endAll(life, why);
+function end(pool: ThreadPoolState, why: string | null): Promise<void> {
+  return pool.ending ??= endAll(pool, why);
 }
 
-async function endAll(life: Life, why: string | null): Promise<void> {
-  await life.growing;
-  await Promise.all(life.threads.map((thread) => thread.stop()));
-  closeFiles(life);
-  life.ended.resolve(why);
+async function endAll(
+  pool: ThreadPoolState,
+  why: string | null,
+): Promise<void> {
+  await pool.growing;
+  await Promise.all(pool.threads.map((thread) => thread.stop()));
+  closeFiles(pool);
+  pool.ended.resolve(why);
 }
 
 /** Closes the eventfds, and the sockets of clients that are still queued between loops. */
-function closeFiles({ libc, board, handFds }: Life): void {
+function closeFiles({ libc, shared, handFds }: ThreadPoolState): void {
   for (const loop of handFds.keys()) {
     for (;;) {
-      const client = board.take(loop);
+      const client = shared.take(loop);
       if (client === null) break;
       libc.call.close(client.fd);
     }

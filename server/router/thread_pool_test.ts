@@ -1,6 +1,6 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
-import type { LoopOrder, LoopSettings } from "./loop/mod.ts";
-import { type Crew, startCrew } from "./thread_pool.ts";
+import type { LoopSettings, ThreadCommand } from "./loop/mod.ts";
+import { startThreadPool, type ThreadPool } from "./thread_pool.ts";
 
 const HOST = "127.0.0.1";
 /** So often that one file which is left each time is more than what Deno keeps of the first and last threads. */
@@ -30,13 +30,13 @@ function assertKept(before: number): void {
 
 /** Runs a test with a crew of two threads, each of which has clients that have said nothing yet. */
 async function withCrew(
-  run: (crew: Crew, clients: readonly Deno.TcpConn[]) => Promise<void>,
+  run: (crew: ThreadPool, clients: readonly Deno.TcpConn[]) => Promise<void>,
 ): Promise<void> {
   const figures: { threads: readonly number[] } = { threads: [] };
   let heard = Promise.withResolvers<void>();
-  const crew = await startCrew(SETTINGS, (news) => {
-    if (news.kind !== "stats") return;
-    figures.threads = news.stats.threads;
+  const crew = await startThreadPool(SETTINGS, (event) => {
+    if (event.kind !== "stats") return;
+    figures.threads = event.stats.threads;
     heard.resolve();
   });
   const clients: Deno.TcpConn[] = [];
@@ -45,7 +45,7 @@ async function withCrew(
       const port = crew.ports.read_write ?? 0;
       clients.push(await Deno.connect({ hostname: HOST, port }));
       heard = Promise.withResolvers();
-      crew.order({ kind: "stats", sequence });
+      crew.send({ kind: "stats", sequence });
       await heard.promise;
     }
     await run(crew, clients);
@@ -68,7 +68,7 @@ Deno.test("a crew ends as a whole where one of its threads fails, and says why",
   for (let round = 0; round < ROUNDS; round++) {
     const loop = round % 2;
     await withCrew(async (crew, clients) => {
-      crew.orderOne(loop, { kind: "table" } as unknown as LoopOrder);
+      crew.sendTo(loop, { kind: "table" } as unknown as ThreadCommand);
       assertStringIncludes(await crew.ended ?? "", "undefined");
       await assertAllEnded(clients);
     });

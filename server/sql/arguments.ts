@@ -1,9 +1,9 @@
 import { SqlProblem } from "./sql_errors.ts";
-import type { Argument } from "./statement.ts";
+import type { BridgeArgument } from "./statement.ts";
 
 /** Returns a required text argument. */
-export function textAt(
-  args: readonly Argument[],
+export function requireTextArgument(
+  args: readonly BridgeArgument[],
   at: number,
   name: string,
 ): string {
@@ -13,8 +13,8 @@ export function textAt(
 }
 
 /** Returns a required numeric argument within a range. */
-export function numberAt(
-  args: readonly Argument[],
+export function requireNumberArgument(
+  args: readonly BridgeArgument[],
   at: number,
   name: string,
   { min = 0, max = Number.MAX_SAFE_INTEGER } = {},
@@ -29,8 +29,8 @@ export function numberAt(
 }
 
 /** Returns a required boolean argument. */
-export function booleanAt(
-  args: readonly Argument[],
+export function requireBooleanArgument(
+  args: readonly BridgeArgument[],
   at: number,
   name: string,
 ): boolean {
@@ -39,7 +39,7 @@ export function booleanAt(
   throw missing(name, value);
 }
 
-function missing(name: string, value: Argument | undefined): SqlProblem {
+function missing(name: string, value: BridgeArgument | undefined): SqlProblem {
   return value === null || value === undefined
     ? new SqlProblem("22004", `${name} is NULL: give a value`)
     : new SqlProblem("42804", `${name}: ${value} is of another type`);

@@ -1,18 +1,18 @@
 import { SQL_FUNCTIONS } from "../../pg/sql/mod.ts";
 import type { AuditKind } from "../observe/mod.ts";
-import type { Caller } from "../request/mod.ts";
-import { type Asker, changesSomething } from "./execute_statement.ts";
-import type { Argument, Statement } from "./statement.ts";
+import type { AuditCaller } from "../request/mod.ts";
+import { isMutatingStatement, type Principal } from "./execute_statement.ts";
+import type { BridgeArgument, BridgeStatement } from "./statement.ts";
 
 /** The audit record of a call. */
 export interface AuditedStatement {
   readonly kind: AuditKind;
-  readonly caller: Caller;
+  readonly caller: AuditCaller;
   readonly call: string;
-  readonly request: Readonly<Record<string, Argument>>;
+  readonly request: Readonly<Record<string, BridgeArgument>>;
 }
 
-const CALLERS: Readonly<Record<Asker, Caller>> = {
+const CALLERS: Readonly<Record<Principal, AuditCaller>> = {
   extension: "sql function",
   monitor: "sql monitor",
   admin: "sql admin",
@@ -38,21 +38,21 @@ const EXECUTE_ARGUMENTS = ["sql", "kind", "database", "role"] as const;
  * Builds the audit record of a statement; null if the statement changes nothing.
  *
  * @param statement The parsed statement.
- * @param asker The authenticated client.
+ * @param principal The authenticated client.
  */
-export function auditedOf(
-  statement: Statement,
-  asker: Asker,
+export function auditRecordOf(
+  statement: BridgeStatement,
+  principal: Principal,
 ): AuditedStatement | null {
   if (statement.kind !== "call" && statement.kind !== "select") return null;
   const name = statement.kind === "call" ? statement.operation : statement.name;
-  if (READING.has(name) || !changesSomething(statement)) return null;
+  if (READING.has(name) || !isMutatingStatement(statement)) return null;
   const operation = operationOf(name);
   const values = statement.arguments ?? [];
   const names = argumentsOf(name, operation, values.length);
   return {
     kind: DATA.has(operation) ? "data" : "control",
-    caller: CALLERS[asker],
+    caller: CALLERS[principal],
     call: name,
     request: Object.fromEntries(
       values.map((value, at) => [names[at] ?? `argument ${at + 1}`, value]),
@@ -61,7 +61,7 @@ export function auditedOf(
 }
 
 function operationOf(name: string): string {
-  const does = SQL_FUNCTIONS.find((one) => one.name === name)?.does;
+  const does = SQL_FUNCTIONS.find((one) => one.name === name)?.implementation;
   return does?.kind === "call" ? does.operation : name;
 }
 
@@ -72,7 +72,8 @@ function argumentsOf(
 ): readonly string[] {
   if (name === "pgraft_execute") return EXECUTE_ARGUMENTS;
   const row = SQL_FUNCTIONS.find((one) =>
-    one.does.kind === "call" && one.does.operation === operation &&
+    one.implementation.kind === "call" &&
+    one.implementation.operation === operation &&
     one.arguments.length === count
   );
   return row?.arguments.map((one) => one.name) ?? [];

@@ -1,22 +1,25 @@
-import { type Line, LineError } from "./client_connection.ts";
-import type { Asker } from "./execute_statement.ts";
 import {
-  authentication,
+  type ClientConnection,
+  ClientProtocolError,
+} from "./client_connection.ts";
+import type { Principal } from "./execute_statement.ts";
+import {
   CANCEL_REQUEST,
+  concatMessages,
+  encodeAuthentication,
+  encodeNotification,
   errorResponse,
   GSS_REQUEST,
-  joined,
   negotiateVersion,
-  notification,
   parameterStatus,
-  PROTOCOL,
+  PG_PROTOCOL_VERSION,
   readyForQuery,
   SSL_REQUEST,
 } from "./messages.ts";
 import { beginScram, decoyKeys, type ScramKeys } from "./scram.ts";
 
 /** How clients authenticate. */
-export type Guard =
+export type AuthMethod =
   /** Trust: only PostgreSQL's OS user can open the socket. */
   | { readonly kind: "trusted" }
   /** A password, checked with SCRAM. */
@@ -25,11 +28,11 @@ export type Guard =
 /** A user that may connect over TCP. */
 export interface BridgeUser {
   readonly keys: ScramKeys;
-  readonly asker: Exclude<Asker, "extension">;
+  readonly principal: Exclude<Principal, "extension">;
 }
 
 /** The timeout for each message during authentication. */
-const ENTRANCE_TIMEOUT_MS = 5000;
+const AUTH_TIMEOUT_MS = 5000;
 /** PostgreSQL's limit for a startup message. */
 const MAX_FIRST_BYTES = 10_000;
 /** The extension's startup message may contain a call. */
@@ -42,37 +45,37 @@ const SASL = { begin: 10, go_on: 11, end: 12 } as const;
 const MECHANISM = "SCRAM-SHA-256";
 
 /** A client that passed authentication. */
-export interface Entered {
-  readonly asker: Asker;
+export interface AuthenticatedClient {
+  readonly principal: Principal;
   /** The call in the extension's startup message, in statement syntax; null if there is none. */
   readonly call: string | null;
 }
 
 /**
- * Reads the startup message and authenticates the client. Call {@linkcode welcome} next.
+ * Reads the startup message and authenticates the client. Call {@linkcode sendReady} next.
  *
- * @param line The client.
+ * @param connection The client.
  * @param guard The authentication method.
  * @returns The client; null if it failed to authenticate or disconnected.
- * @throws {LineError} If the client violates the protocol.
+ * @throws {ClientProtocolError} If the client violates the protocol.
  */
-export async function letIn(
-  line: Line,
-  guard: Guard,
-): Promise<Entered | null> {
+export async function authenticate(
+  connection: ClientConnection,
+  guard: AuthMethod,
+): Promise<AuthenticatedClient | null> {
   const isTrusted = guard.kind === "trusted";
-  const first = await readFirst(
-    line,
+  const first = await readStartupMessage(
+    connection,
     isTrusted ? MAX_FIRST_WITH_CALL_BYTES : MAX_FIRST_BYTES,
   );
   if (first === null) return null;
   const { user, options, minor } = first;
-  if (minor !== 0) await write(line, negotiateVersion());
-  if (isTrusted) return { asker: "extension", call: options };
-  const asker = await checkPassword(line, user, guard.users);
-  if (asker !== null) return { asker, call: null };
+  if (minor !== 0) await write(connection, negotiateVersion());
+  if (isTrusted) return { principal: "extension", call: options };
+  const principal = await checkPassword(connection, user, guard.users);
+  if (principal !== null) return { principal, call: null };
   await write(
-    line,
+    connection,
     errorResponse({
       severity: "FATAL",
       sqlState: "28P01",
@@ -87,59 +90,65 @@ export async function letIn(
 /**
  * Sends AuthenticationOk, the server parameters and ReadyForQuery.
  *
- * @param line The client.
+ * @param connection The client.
  * @param version The pgraft version for `server_version`.
  * @param answer The result of the call in the startup message; null if there was none.
  */
-export async function welcome(
-  line: Line,
+export async function sendReady(
+  connection: ClientConnection,
   version: string,
   answer: string | null,
 ): Promise<void> {
   await write(
-    line,
-    joined([
-      authentication(0),
+    connection,
+    concatMessages([
+      encodeAuthentication(0),
       parameterStatus("server_version", `15.0 (pgraft ${version})`),
       parameterStatus("server_encoding", "UTF8"),
       parameterStatus("client_encoding", "UTF8"),
       parameterStatus("DateStyle", "ISO, MDY"),
       parameterStatus("integer_datetimes", "on"),
       parameterStatus("standard_conforming_strings", "on"),
-      ...answer === null ? [] : [notification("answer", answer)],
+      ...answer === null ? [] : [encodeNotification("answer", answer)],
       readyForQuery(),
     ]),
   );
 }
 
-async function write(line: Line, bytes: Uint8Array): Promise<void> {
-  await line.write(bytes, ENTRANCE_TIMEOUT_MS);
+async function write(
+  connection: ClientConnection,
+  bytes: Uint8Array,
+): Promise<void> {
+  await connection.write(bytes, AUTH_TIMEOUT_MS);
 }
 
 /** The fields of a startup message. */
-interface First {
+interface StartupMessage {
   readonly user: string;
   readonly options: string | null;
   readonly minor: number;
 }
 
-async function readFirst(line: Line, maxBytes: number): Promise<First | null> {
+async function readStartupMessage(
+  connection: ClientConnection,
+  maxBytes: number,
+): Promise<StartupMessage | null> {
   for (let refusals = 0; refusals <= MAX_REFUSALS; refusals++) {
-    const message = await line.next({
+    const message = await connection.next({
       isFirst: true,
       maxBytes,
-      timeoutMs: ENTRANCE_TIMEOUT_MS,
+      timeoutMs: AUTH_TIMEOUT_MS,
     });
     if (message === null || message.body.length < 4) return null;
     const { body } = message;
     const code = new DataView(body.buffer, body.byteOffset).getUint32(0);
     if (code === CANCEL_REQUEST) return null;
     if (code === SSL_REQUEST || code === GSS_REQUEST) {
-      await write(line, new TextEncoder().encode("N"));
+      await write(connection, new TextEncoder().encode("N"));
       continue;
     }
-    if (code >>> 16 !== PROTOCOL >>> 16) {
-      throw new LineError("The client speaks another protocol");
+    if (code >>> 16 !== PG_PROTOCOL_VERSION >>> 16) {
+      throw new ClientProtocolError("The client speaks another protocol");
     }
     const words = new TextDecoder().decode(body.subarray(4)).split("\0");
     const said = (name: string): string | null => {
@@ -152,21 +161,21 @@ async function readFirst(line: Line, maxBytes: number): Promise<First | null> {
       minor: code & 0xffff,
     };
   }
-  throw new LineError("The client sent too many encryption requests");
+  throw new ClientProtocolError("The client sent too many encryption requests");
 }
 
 async function checkPassword(
-  line: Line,
+  connection: ClientConnection,
   name: string,
   users: ReadonlyMap<string, BridgeUser>,
-): Promise<Asker | null> {
+): Promise<Principal | null> {
   const user = users.get(name) ?? null;
   const encoder = new TextEncoder();
   await write(
-    line,
-    authentication(SASL.begin, encoder.encode(`${MECHANISM}\0\0`)),
+    connection,
+    encodeAuthentication(SASL.begin, encoder.encode(`${MECHANISM}\0\0`)),
   );
-  const initial = await readPassword(line);
+  const initial = await readPassword(connection);
   if (initial === null) return null;
   const end = initial.indexOf(0);
   const mechanism = new TextDecoder().decode(initial.subarray(0, end));
@@ -175,21 +184,26 @@ async function checkPassword(
   const exchange = beginScram(user?.keys ?? decoyKeys(name), clientFirst);
   if (exchange === null) return null;
   await write(
-    line,
-    authentication(SASL.go_on, encoder.encode(exchange.serverFirst)),
+    connection,
+    encodeAuthentication(SASL.go_on, encoder.encode(exchange.serverFirst)),
   );
-  const final = await readPassword(line);
+  const final = await readPassword(connection);
   if (final === null) return null;
   const serverFinal = exchange.finish(new TextDecoder().decode(final));
   if (serverFinal === null || user === null) return null;
-  await write(line, authentication(SASL.end, encoder.encode(serverFinal)));
-  return user.asker;
+  await write(
+    connection,
+    encodeAuthentication(SASL.end, encoder.encode(serverFinal)),
+  );
+  return user.principal;
 }
 
-async function readPassword(line: Line): Promise<Uint8Array | null> {
-  const message = await line.next({
+async function readPassword(
+  connection: ClientConnection,
+): Promise<Uint8Array | null> {
+  const message = await connection.next({
     maxBytes: MAX_PASSWORD_BYTES,
-    timeoutMs: ENTRANCE_TIMEOUT_MS,
+    timeoutMs: AUTH_TIMEOUT_MS,
   });
   return message?.type === "p" ? message.body : null;
 }

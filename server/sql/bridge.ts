@@ -1,10 +1,10 @@
 import { join } from "node:path";
 import { formatHostPort, type HostPort } from "../../base/mod.ts";
 import { bridgePort } from "../../pg/sql/mod.ts";
-import { type Audit, logger } from "../observe/mod.ts";
+import { type AuditLog, logger } from "../observe/mod.ts";
 import type { BridgeUser } from "./authentication.ts";
 import type { BridgeContext } from "./context.ts";
-import { type BridgeListener, takeIn } from "./listener.ts";
+import { acceptClients, type BridgeListener } from "./listener.ts";
 
 const LOG = logger("bridge");
 
@@ -12,7 +12,7 @@ const LOG = logger("bridge");
 export interface BridgeOptions {
   readonly context: BridgeContext;
   /** The audit log for calls that change state. */
-  readonly audit: Audit;
+  readonly audit: AuditLog;
   readonly traces: () => boolean;
   /** The socket; null without a PostgreSQL. */
   readonly socket: BridgeSocket | null;
@@ -44,13 +44,13 @@ export async function startBridge(
   if (socket) {
     const listener = await listenAt(socket);
     const guard = { kind: "trusted" } as const;
-    listeners.push(takeIn(listener, { ...shared, guard }));
+    listeners.push(acceptClients(listener, { ...shared, guard }));
   }
   if (tcp) {
     const { host: hostname, port } = tcp.listen;
     const listener = Deno.listen({ hostname, port });
     const guard = { kind: "scram", users: tcp.users } as const;
-    listeners.push(takeIn(listener, { ...shared, guard }));
+    listeners.push(acceptClients(listener, { ...shared, guard }));
     LOG.info("The bridge listens", { address: formatHostPort(tcp.listen) });
   }
   return {

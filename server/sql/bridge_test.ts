@@ -1,9 +1,9 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { freePort } from "../../base/mod.ts";
 import type { ProposeOptions } from "../../raft/mod.ts";
-import { unfounded } from "../../testing/server/sql/bridge_kit.ts";
+import { contextBeforeBootstrap } from "../../testing/server/sql/bridge_kit.ts";
 import type { NodeContext } from "../api/mod.ts";
-import { type AuditedCall, createAudit } from "../observe/mod.ts";
+import { type AuditedCall, createAuditLog } from "../observe/mod.ts";
 import type { BridgeUser } from "./authentication.ts";
 import { startBridge } from "./bridge.ts";
 import type { BridgeContext } from "./context.ts";
@@ -62,13 +62,13 @@ Deno.test({
   fn: async () => {
     const port = freePort();
     const users = new Map<string, BridgeUser>([
-      ["pgraft_admin", { keys: scramKeys("all"), asker: "admin" }],
-      ["pgraft_monitor", { keys: scramKeys("some"), asker: "monitor" }],
+      ["pgraft_admin", { keys: scramKeys("all"), principal: "admin" }],
+      ["pgraft_monitor", { keys: scramKeys("some"), principal: "monitor" }],
     ]);
     const audited: AuditedCall[] = [];
     const bridge = await startBridge({
-      context: unfounded(),
-      audit: { wants: () => true, tell: (one) => audited.push(one) },
+      context: contextBeforeBootstrap(),
+      audit: { isEnabled: () => true, record: (one) => audited.push(one) },
       traces: () => false,
       socket: null,
       tcp: { listen: { host: "127.0.0.1", port }, users },
@@ -133,7 +133,7 @@ Deno.test({
 });
 
 Deno.test("the bridge lets go of who does not speak its protocol, and serves others", () =>
-  withSocket(unfounded(), async (path) => {
+  withSocket(contextBeforeBootstrap(), async (path) => {
     assertEquals(((await Deno.stat(path)).mode ?? 0) & 0o777, 0o600);
     const greetings = [
       "GET / HTTP/1.1\r\n\r\n",
@@ -189,7 +189,7 @@ async function withSocket(
   const directory = await Deno.makeTempDir({ prefix: "pgraft-bridge-" });
   const bridge = await startBridge({
     context,
-    audit: createAudit("off"),
+    audit: createAuditLog("off"),
     traces: () => false,
     socket: { directory, port: 5432 },
     tcp: null,
@@ -203,14 +203,14 @@ async function withSocket(
 }
 
 Deno.test("a call that comes along with a connection is answered with its opening", () =>
-  withSocket(unfounded(), async (path) => {
+  withSocket(contextBeforeBootstrap(), async (path) => {
     const { conn, told } = await bring(path, "pgraft_get_leader");
     using _ = conn;
     assertMatch(told, /A\0\0\0.\0{4}answer\0\{"value":0\}\0Z/s);
   }));
 
 Deno.test("a call that comes along and fails is told of when it is asked for", () =>
-  withSocket(unfounded(), async (path) => {
+  withSocket(contextBeforeBootstrap(), async (path) => {
     const { conn, told } = await bring(path, "nothing");
     using _ = conn;
     assertEquals(told.includes("answer"), false);
@@ -220,7 +220,7 @@ Deno.test("a call that comes along and fails is told of when it is asked for", (
 
 Deno.test("a call that takes long does not keep its client at the door", async () => {
   const done = Promise.withResolvers<void>();
-  const context = unfounded();
+  const context = contextBeforeBootstrap();
   const raft = { read: () => done.promise } as unknown as NodeContext["raft"];
   const node: NodeContext = { ...context.node, stage: () => "running", raft };
   await withSocket({ ...context, node }, async (path) => {
@@ -236,7 +236,7 @@ Deno.test("a call that takes long does not keep its client at the door", async (
 
 Deno.test("a change whose client has gone before a leader took it is not wanted any more", async () => {
   const asked = Promise.withResolvers<() => boolean>();
-  const context = unfounded();
+  const context = contextBeforeBootstrap();
   const raft = {
     leadership: () => ({ leaderId: 1 }),
     proposeOperation: (_: unknown, { isWanted }: Required<ProposeOptions>) => {

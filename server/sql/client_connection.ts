@@ -6,12 +6,12 @@ export interface ClientMessage {
 }
 
 /** The client violated the protocol or timed out. */
-export class LineError extends Error {
-  override readonly name = "LineError";
+export class ClientProtocolError extends Error {
+  override readonly name = "ClientProtocolError";
 }
 
 /** A client connection that is read message by message. Every wait has a timeout. */
-export interface Line {
+export interface ClientConnection {
   /** The next message; null when the client has hung up. */
   next(options: {
     readonly isFirst?: boolean;
@@ -26,7 +26,7 @@ export interface Line {
 const CHUNK_BYTES = 4096;
 
 /** The read buffer. Its first `length` bytes are received but not yet consumed. */
-interface Held {
+interface ReadBuffer {
   bytes: Uint8Array;
   length: number;
 }
@@ -34,7 +34,7 @@ interface Held {
 /** Reads until `count` bytes are buffered; false at end of stream. The buffer grows only once for a long message. */
 async function fill(
   conn: Deno.Conn,
-  held: Held,
+  held: ReadBuffer,
   count: number,
 ): Promise<boolean> {
   if (held.bytes.length < count) {
@@ -50,7 +50,7 @@ async function fill(
   return true;
 }
 
-function take(held: Held, count: number): Uint8Array {
+function take(held: ReadBuffer, count: number): Uint8Array {
   const taken = held.bytes.slice(0, count);
   const rest = held.bytes.subarray(count, held.length);
   const bytes = new Uint8Array(Math.max(CHUNK_BYTES, rest.length));
@@ -62,7 +62,7 @@ function take(held: Held, count: number): Uint8Array {
 
 async function readMessage(
   conn: Deno.Conn,
-  held: Held,
+  held: ReadBuffer,
   isFirst: boolean,
   maxBytes: number,
 ): Promise<ClientMessage | null> {
@@ -71,7 +71,7 @@ async function readMessage(
   const { buffer, byteOffset } = held.bytes;
   const length = new DataView(buffer, byteOffset).getUint32(head);
   if (length < 4 || length > maxBytes) {
-    throw new LineError(
+    throw new ClientProtocolError(
       `A message of ${length} bytes came, and ${maxBytes} are allowed`,
     );
   }
@@ -83,8 +83,8 @@ async function readMessage(
 }
 
 /** Wraps a socket as a client connection. */
-export function createLine(conn: Deno.Conn): Line {
-  const held: Held = {
+export function createClientConnection(conn: Deno.Conn): ClientConnection {
+  const held: ReadBuffer = {
     bytes: new Uint8Array(CHUNK_BYTES),
     length: 0,
   };
@@ -109,7 +109,9 @@ export function createLine(conn: Deno.Conn): Line {
       return await run();
     } catch (error) {
       if (isLate) {
-        throw new LineError(`The client timed out after ${timeoutMs} ms`);
+        throw new ClientProtocolError(
+          `The client timed out after ${timeoutMs} ms`,
+        );
       }
       throw error;
     } finally {

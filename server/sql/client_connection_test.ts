@@ -1,5 +1,8 @@
 import { assertEquals, assertRejects } from "@std/assert";
-import { createLine, LineError } from "./client_connection.ts";
+import {
+  ClientProtocolError,
+  createClientConnection,
+} from "./client_connection.ts";
 
 /** A connection that gives what was sent in pieces of a size. */
 function connOf(sent: Uint8Array, pieceBytes: number): Deno.Conn {
@@ -36,7 +39,7 @@ for (const pieceBytes of [1, 7, 5000, 1 << 20]) {
       new Uint8Array(size).fill(i + 1)
     );
     const sent = new Blob(bodies.map((body) => messageOf("Q", body)));
-    const line = createLine(
+    const line = createClientConnection(
       connOf(new Uint8Array(await sent.arrayBuffer()), pieceBytes),
     );
     for (const body of bodies) {
@@ -50,15 +53,18 @@ Deno.test("a message that is too long, or shorter than its length, is refused", 
   for (const length of [0, 3, 1001]) {
     const sent = new Uint8Array(5);
     new DataView(sent.buffer).setUint32(1, length);
-    const line = createLine(connOf(sent, 100));
+    const line = createClientConnection(connOf(sent, 100));
     await assertRejects(
       () => line.next({ maxBytes: 1000, timeoutMs: 1000 }),
-      LineError,
+      ClientProtocolError,
     );
   }
 });
 
 Deno.test("a client that hangs up in the middle of a message has said nothing", async () => {
   const sent = messageOf("Q", new Uint8Array(100)).subarray(0, 50);
-  assertEquals(await createLine(connOf(sent, 10)).next(OPTIONS), null);
+  assertEquals(
+    await createClientConnection(connOf(sent, 10)).next(OPTIONS),
+    null,
+  );
 });

@@ -1,11 +1,11 @@
 import type { NodeContext, WatcherView } from "../api/mod.ts";
 import type { SettingView } from "../config/mod.ts";
-import type { Activity, Traffic } from "../observe/mod.ts";
-import type { CallEnd } from "../request/mod.ts";
-import type { Argument } from "./statement.ts";
+import type { ActivityRecorder, RaftTrafficCounts } from "../observe/mod.ts";
+import type { CallDeadline } from "../request/mod.ts";
+import type { BridgeArgument } from "./statement.ts";
 
 /** The identity of a node that is to be added as a member. */
-export interface NodeIdentity {
+export interface JoinerIdentity {
   /** The identity of its data directory. */
   readonly incarnation: number;
   /** Its public key; a node of version 0.1.0 has none. */
@@ -21,13 +21,13 @@ export interface LogLine {
 }
 
 /** A state-changing call in progress. */
-export interface PendingChange {
+export interface PendingSqlCall {
   readonly operation: string;
-  readonly arguments: readonly Argument[];
+  readonly arguments: readonly BridgeArgument[];
 }
 
 /** The cluster's health as this node sees it. */
-export interface Health {
+export interface ClusterHealth {
   readonly status: "ok" | "warning" | "error" | "critical";
   readonly healthyNodes: number;
   readonly totalNodes: number;
@@ -36,9 +36,9 @@ export interface Health {
 }
 
 /** Checks the cluster's health periodically. */
-export interface HealthWatch {
+export interface HealthMonitor {
   /** Runs a check now. */
-  look(): Health;
+  check(): ClusterHealth;
   /** The Unix time in milliseconds of the last check and of the last healthy one; null if there was none. */
   lastCheckMs(): number | null;
   lastHealthyMs(): number | null;
@@ -47,7 +47,7 @@ export interface HealthWatch {
 }
 
 /** The traffic with one peer since this node started. */
-export interface Link {
+export interface PeerLinkStats {
   /** Whether the outgoing and the incoming stream are established. */
   readonly sending: boolean;
   readonly receiving: boolean;
@@ -61,23 +61,23 @@ export interface Link {
 /** The node as the bridge's operations access it. */
 export interface BridgeContext {
   readonly node: NodeContext;
-  readonly activity: Activity;
-  readonly health: HealthWatch;
+  readonly activity: ActivityRecorder;
+  readonly health: HealthMonitor;
   /** Changes that came over the bridge and are under way. */
-  readonly pending: Set<PendingChange>;
+  readonly pending: Set<PendingSqlCall>;
   /** Operations on keys that came over the bridge. */
   readonly keys: { puts: number; deletes: number; gets: number };
   /** Appends over the bridge that failed. */
   readonly failedAppends: { count: number };
   /** Connections to the bridge now, and how many there may be. */
   readonly connections: { now: number; readonly max: number };
-  traffic(): Traffic;
+  traffic(): RaftTrafficCounts;
   /** The traffic with another node; null where there is none. */
-  link(id: number): Link | null;
+  link(id: number): PeerLinkStats | null;
   /** The key watchers on this node. */
   watchers(): readonly WatcherView[];
   /** Queries the identity of the node at an address. */
-  identityAt(id: number, address: string): Promise<NodeIdentity>;
+  identityAt(id: number, address: string): Promise<JoinerIdentity>;
   /** Schedules a graceful stop of the node. */
   stopNode(): void;
   recentLogs(): readonly LogLine[];
@@ -91,8 +91,8 @@ export interface BridgeContext {
 }
 
 /** Implements an SQL function or view, and returns a value or rows. It starts no change after the deadline. */
-export type Operation = (
+export type BridgeOperation = (
   context: BridgeContext,
-  args: readonly Argument[],
-  end: CallEnd,
+  args: readonly BridgeArgument[],
+  end: CallDeadline,
 ) => unknown;

@@ -5,29 +5,29 @@ import {
   type SqlFunction,
   type SqlType,
 } from "../../pg/sql/mod.ts";
-import type { CallEnd } from "../request/mod.ts";
-import type { BridgeContext, PendingChange } from "./context.ts";
-import { OPERATIONS } from "./operations/all.ts";
+import type { CallDeadline } from "../request/mod.ts";
+import type { BridgeContext, PendingSqlCall } from "./context.ts";
+import { BRIDGE_OPERATIONS } from "./operations/all.ts";
 import { SqlProblem } from "./sql_errors.ts";
-import type { Argument, Statement } from "./statement.ts";
+import type { BridgeArgument, BridgeStatement } from "./statement.ts";
 
 /** A result set: column names, and rows as text. */
-export interface Answer {
+export interface ResultSet {
   readonly columns: readonly string[];
   readonly rows: readonly (readonly (string | null)[])[];
 }
 
 /** The authenticated client: a role, or the extension, which has checked its caller's privileges itself. */
-export type Asker = "extension" | "monitor" | "admin";
+export type Principal = "extension" | "monitor" | "admin";
 
 /** The principal and the deadline of a statement. */
-export interface Caller {
-  readonly asker: Asker;
-  readonly end: CallEnd;
+export interface SqlCaller {
+  readonly principal: Principal;
+  readonly end: CallDeadline;
 }
 
 /** An operation's name, and whether it changes state. */
-interface Known {
+interface OperationInfo {
   readonly operation: string;
   readonly changes: boolean;
 }
@@ -35,17 +35,20 @@ interface Known {
 const CHANGING: ReadonlySet<string> = new Set([
   // Called from a function that has its own SQL body.
   "pgraft_execute",
-  ...SQL_FUNCTIONS.flatMap(({ does }) =>
-    does.kind === "call" && does.changes ? [does.operation] : []
+  ...SQL_FUNCTIONS.flatMap(({ implementation }) =>
+    implementation.kind === "call" && implementation.changes
+      ? [implementation.operation]
+      : []
   ),
 ]);
 
 /** Whether a statement changes state, so that its outcome may be unknown after a failure. */
-export function changesSomething(statement: Statement): boolean {
+export function isMutatingStatement(statement: BridgeStatement): boolean {
   if (statement.kind === "call") return CHANGING.has(statement.operation);
   if (statement.kind !== "select") return false;
-  return SQL_FUNCTIONS.some(({ name, does }) =>
-    name === statement.name && does.kind === "call" && does.changes
+  return SQL_FUNCTIONS.some(({ name, implementation }) =>
+    name === statement.name && implementation.kind === "call" &&
+    implementation.changes
   );
 }
 
@@ -56,17 +59,17 @@ export function changesSomething(statement: Statement): boolean {
  * @param statement The parsed statement.
  * @param caller The principal and the deadline.
  * @returns The result set.
- * @throws {Error} When it failed; see `failureOf`.
+ * @throws {Error} When it failed; see `toSqlError`.
  */
-export async function answer(
+export async function executeStatement(
   context: BridgeContext,
-  statement: Extract<Statement, { kind: "call" | "select" }>,
-  caller: Caller,
-): Promise<Answer> {
+  statement: Extract<BridgeStatement, { kind: "call" | "select" }>,
+  caller: SqlCaller,
+): Promise<ResultSet> {
   if (statement.kind === "select") {
-    return await answerSelect(context, statement, caller);
+    return await executeSelect(context, statement, caller);
   }
-  if (caller.asker !== "extension") {
+  if (caller.principal !== "extension") {
     throw new SqlProblem("42501", "Only the extension may use CALL");
   }
   const { operation } = statement;
@@ -78,11 +81,11 @@ export async function answer(
 
 async function run(
   context: BridgeContext,
-  { operation, changes }: Known,
-  args: readonly Argument[],
-  end: CallEnd,
+  { operation, changes }: OperationInfo,
+  args: readonly BridgeArgument[],
+  end: CallDeadline,
 ): Promise<unknown> {
-  const perform = OPERATIONS.get(operation);
+  const perform = BRIDGE_OPERATIONS.get(operation);
   if (!perform) {
     throw new SqlProblem(
       "42883",
@@ -91,7 +94,7 @@ async function run(
     );
   }
   if (!changes) return await perform(context, args, end);
-  const change: PendingChange = { operation, arguments: args };
+  const change: PendingSqlCall = { operation, arguments: args };
   context.pending.add(change);
   try {
     return await perform(context, args, end);
@@ -108,21 +111,21 @@ function asciiJson(value: unknown): string {
   );
 }
 
-async function answerSelect(
+async function executeSelect(
   context: BridgeContext,
-  { name, arguments: args }: Extract<Statement, { kind: "select" }>,
-  { asker, end }: Caller,
-): Promise<Answer> {
+  { name, arguments: args }: Extract<BridgeStatement, { kind: "select" }>,
+  { principal, end }: SqlCaller,
+): Promise<ResultSet> {
   if (args === null) {
     const view = SQL_VIEWS.find((one) => one.name === name);
     if (!view) {
       throw new SqlProblem("42P01", `There is no view "${name}" here`);
     }
-    if (asker === "monitor" && view.access === "admin") {
+    if (principal === "monitor" && view.access === "admin") {
       throw new SqlProblem("42501", `Only pgraft_admin may read ${name}`);
     }
     const known = { operation: view.operation, changes: false };
-    return shown(view.columns, await run(context, known, [], end));
+    return toResultSet(view.columns, await run(context, known, [], end));
   }
   const row = SQL_FUNCTIONS.find((one) => one.name === name && fits(one, args));
   if (!row) {
@@ -131,35 +134,35 @@ async function answerSelect(
       `There is no function ${name} that takes these values`,
     );
   }
-  if (asker === "monitor" && row.access === "admin") {
+  if (principal === "monitor" && row.access === "admin") {
     throw new SqlProblem("42501", `Only pgraft_admin may call ${name}`);
   }
-  return await answerFunction(context, row, args, end);
+  return await executeFunction(context, row, args, end);
 }
 
-async function answerFunction(
+async function executeFunction(
   context: BridgeContext,
   row: SqlFunction,
-  args: readonly Argument[],
-  end: CallEnd,
-): Promise<Answer> {
-  const { does, returns } = row;
-  if (does.kind === "refuse") {
-    throw new SqlProblem("0A000", does.why, does.instead);
+  args: readonly BridgeArgument[],
+  end: CallDeadline,
+): Promise<ResultSet> {
+  const { implementation, returns } = row;
+  if (implementation.kind === "refuse") {
+    throw new SqlProblem("0A000", implementation.why, implementation.instead);
   }
-  if (does.kind === "body") {
+  if (implementation.kind === "body") {
     throw new SqlProblem(
       "0A000",
       `${row.name} needs a database: call it in PostgreSQL`,
     );
   }
-  const result = await run(context, does, args, end);
+  const result = await run(context, implementation, args, end);
   return returns.kind === "rows"
-    ? shown(returns.columns, result)
+    ? toResultSet(returns.columns, result)
     : { columns: [row.name], rows: [[asText(result)]] };
 }
 
-function fits(row: SqlFunction, args: readonly Argument[]): boolean {
+function fits(row: SqlFunction, args: readonly BridgeArgument[]): boolean {
   const { arguments: fields } = row;
   if (args.length > fields.length) return false;
   return fields.every(({ type, default: fallback }, i) => {
@@ -170,7 +173,7 @@ function fits(row: SqlFunction, args: readonly Argument[]): boolean {
   });
 }
 
-function isOf(value: Exclude<Argument, null>, type: SqlType): boolean {
+function isOf(value: Exclude<BridgeArgument, null>, type: SqlType): boolean {
   switch (type) {
     case "boolean":
       return typeof value === "boolean";
@@ -185,7 +188,7 @@ function isOf(value: Exclude<Argument, null>, type: SqlType): boolean {
   }
 }
 
-function shown(columns: readonly SqlField[], result: unknown): Answer {
+function toResultSet(columns: readonly SqlField[], result: unknown): ResultSet {
   const rows = Array.isArray(result) ? result : [];
   return {
     columns: columns.map(({ name }) => name),

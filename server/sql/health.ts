@@ -6,7 +6,7 @@ import {
   syncToJson,
   whyPrimaryRefusesLogins,
 } from "../postgres/mod.ts";
-import type { Health, HealthWatch } from "./context.ts";
+import type { ClusterHealth, HealthMonitor } from "./context.ts";
 
 /** The states of a healthy PostgreSQL. */
 const GOOD_STATES: ReadonlySet<unknown> = new Set(["running", "streaming"]);
@@ -15,11 +15,11 @@ const GOOD_STATES: ReadonlySet<unknown> = new Set(["running", "streaming"]);
  * Rates the cluster from this node's view: critical if writes are impossible, error if a member is down, warning if
  * something needs attention.
  */
-export function healthOf(node: NodeContext): Health {
+export function checkClusterHealth(node: NodeContext): ClusterHealth {
   const stage = node.stage();
   if (stage !== "running") {
     const why = node.waitingFor() ?? `The node is ${stage}`;
-    return unwell("critical", why, stage === "removed" ? 1 : 0);
+    return unhealthyStatus("critical", why, stage === "removed" ? 1 : 0);
   }
   const { members, leaderId } = node.raft.status();
   const ha = node.ha();
@@ -73,45 +73,47 @@ export function healthOf(node: NodeContext): Health {
   };
 }
 
-function unwell(
-  status: Health["status"],
+function unhealthyStatus(
+  status: ClusterHealth["status"],
   why: string,
   totalNodes: number,
-): Health {
+): ClusterHealth {
   return { status, healthyNodes: 0, totalNodes, warnings: [], errors: [why] };
 }
 
 /** A health monitor with a running timer. */
-export interface RunningHealthWatch extends HealthWatch {
+export interface RunningHealthMonitor extends HealthMonitor {
   stop(): void;
 }
 
-/** Options of {@linkcode watchHealth}. */
-export interface HealthWatchOptions {
+/** Options of {@linkcode startHealthMonitor}. */
+export interface HealthMonitorOptions {
   readonly node: NodeContext;
   readonly clock: Clock;
   /** The interval between checks. It is read again before each wait. */
   readonly periodMs: () => number;
   /** Called after every check, with whether the status changed. */
-  readonly onLook: (health: Health, isNews: boolean) => void;
+  readonly onCheck: (health: ClusterHealth, isNews: boolean) => void;
 }
 
 /** Starts periodic health checks. They read only local state, so they are cheap. */
-export function watchHealth(options: HealthWatchOptions): RunningHealthWatch {
-  const { node, clock, periodMs, onLook } = options;
+export function startHealthMonitor(
+  options: HealthMonitorOptions,
+): RunningHealthMonitor {
+  const { node, clock, periodMs, onCheck } = options;
   let checkedMs: number | null = null;
   let healthyMs: number | null = null;
   let failed = 0;
-  let last: Health["status"] | null = null;
+  let last: ClusterHealth["status"] | null = null;
   let timer: Timer | null = null;
   let isStopped = false;
 
-  function look(): Health {
-    const health = healthOf(node);
+  function check(): ClusterHealth {
+    const health = checkClusterHealth(node);
     checkedMs = Date.now();
     if (health.status === "ok") healthyMs = checkedMs;
     else failed += 1;
-    onLook(health, health.status !== last);
+    onCheck(health, health.status !== last);
     last = health.status;
     return health;
   }
@@ -119,14 +121,14 @@ export function watchHealth(options: HealthWatchOptions): RunningHealthWatch {
   function again(): void {
     if (isStopped) return;
     timer = clock.after(periodMs(), () => {
-      if (node.stage() === "running") look();
+      if (node.stage() === "running") check();
       again();
     });
   }
 
   again();
   return {
-    look,
+    check,
     lastCheckMs: () => checkedMs,
     lastHealthyMs: () => healthyMs,
     failedChecks: () => failed,

@@ -1,7 +1,11 @@
 import { messageOf } from "../../base/mod.ts";
-import { REFUSED_HINT } from "../../pg/sql/mod.ts";
+import { NOT_ADMITTED_HINT } from "../../pg/sql/mod.ts";
 import { logger } from "../observe/mod.ts";
-import { createLine, type Line, LineError } from "./client_connection.ts";
+import {
+  type ClientConnection,
+  ClientProtocolError,
+  createClientConnection,
+} from "./client_connection.ts";
 import { errorResponse } from "./messages.ts";
 import { serveSession, type SessionOptions } from "./session.ts";
 
@@ -25,40 +29,45 @@ export interface BridgeListener {
  * @param listener The listening socket, which `stop` closes.
  * @param options The session options.
  */
-export function takeIn(
+export function acceptClients(
   listener: Deno.Listener<Deno.Conn>,
   options: Omit<SessionOptions, "from">,
 ): BridgeListener {
-  const lines = new Map<Line, Promise<void>>();
+  const clients = new Map<ClientConnection, Promise<void>>();
   let isStopping = false;
 
-  async function serve(line: Line, from: string): Promise<void> {
+  async function serve(
+    connection: ClientConnection,
+    from: string,
+  ): Promise<void> {
     const { connections } = options.context;
     connections.now += 1;
     try {
-      await serveSession(line, { ...options, from });
+      await serveSession(connection, { ...options, from });
     } catch (error) {
       // Disconnects are normal. Log only protocol errors and timeouts.
-      if (error instanceof LineError) {
+      if (error instanceof ClientProtocolError) {
         LOG.info("The SQL listener disconnected a client", {
           reason: messageOf(error),
         });
       }
     } finally {
       connections.now -= 1;
-      line.close();
-      lines.delete(line);
+      connection.close();
+      clients.delete(connection);
     }
   }
 
   const accepting = (async () => {
     for await (const conn of listener) {
       if ("setNoDelay" in conn) (conn as Deno.TcpConn).setNoDelay(true);
-      const line = createLine(conn);
+      const connection = createClientConnection(conn);
       const isFull = options.context.connections.now >= MAX_CONNECTIONS;
-      lines.set(
-        line,
-        isFull ? refuse(line, lines) : serve(line, addressOf(conn)),
+      clients.set(
+        connection,
+        isFull
+          ? refuse(connection, clients)
+          : serve(connection, addressOf(conn)),
       );
     }
   })().catch((error) => {
@@ -74,12 +83,12 @@ export function takeIn(
       isStopping = true;
       listener.close();
       await accepting;
-      const left = [...lines.values()];
+      const left = [...clients.values()];
       const { promise, resolve } = Promise.withResolvers<void>();
       const timer = setTimeout(resolve, DRAIN_TIMEOUT_MS);
       await Promise.race([Promise.all(left), promise]);
       clearTimeout(timer);
-      for (const line of lines.keys()) line.close();
+      for (const connection of clients.keys()) connection.close();
       await Promise.all(left);
     },
   };
@@ -91,16 +100,18 @@ function addressOf({ remoteAddr }: Deno.Conn): string {
 }
 
 async function refuse(
-  line: Line,
-  lines: Map<Line, Promise<void>>,
+  connection: ClientConnection,
+  clients: Map<ClientConnection, Promise<void>>,
 ): Promise<void> {
   const fields = {
     severity: "FATAL",
     sqlState: "53300",
     message: `The bridge serves ${MAX_CONNECTIONS} clients already`,
-    hint: `${REFUSED_HINT}.`,
+    hint: `${NOT_ADMITTED_HINT}.`,
   } as const;
-  await line.write(errorResponse(fields), REFUSE_TIMEOUT_MS).catch(() => {});
-  line.close();
-  lines.delete(line);
+  await connection.write(errorResponse(fields), REFUSE_TIMEOUT_MS).catch(
+    () => {},
+  );
+  connection.close();
+  clients.delete(connection);
 }

@@ -1,5 +1,5 @@
 /** Version 3.0 of PostgreSQL's protocol. */
-export const PROTOCOL = 196_608;
+export const PG_PROTOCOL_VERSION = 196_608;
 /** The codes of first messages that request TLS, GSSAPI or a query cancellation. */
 export const SSL_REQUEST = 80_877_103;
 export const GSS_REQUEST = 80_877_104;
@@ -47,7 +47,10 @@ function int16(value: number): Uint8Array {
 }
 
 /** Encodes an authentication message. Code 0 without data is AuthenticationOk. */
-export function authentication(code: number, data?: Uint8Array): Uint8Array {
+export function encodeAuthentication(
+  code: number,
+  data?: Uint8Array,
+): Uint8Array {
   return framed("R", data ? [int32(code), data] : [int32(code)]);
 }
 
@@ -62,7 +65,10 @@ export function parameterStatus(name: string, value: string): Uint8Array {
 }
 
 /** Encodes NotificationResponse. `payload` must be ASCII. */
-export function notification(channel: string, payload: string): Uint8Array {
+export function encodeNotification(
+  channel: string,
+  payload: string,
+): Uint8Array {
   return framed("A", [int32(0), text(channel), text(payload)]);
 }
 
@@ -122,7 +128,7 @@ export function errorResponse(fields: ErrorFields): Uint8Array {
 }
 
 /** Joins messages into one write. */
-export function joined(messages: readonly Uint8Array[]): Uint8Array {
+export function concatMessages(messages: readonly Uint8Array[]): Uint8Array {
   const bytes = new Uint8Array(
     messages.reduce((sum, message) => sum + message.length, 0),
   );

@@ -11,20 +11,20 @@ export {
 } from "./bridge.ts";
 export type {
   BridgeContext,
-  Health,
-  HealthWatch,
-  Link,
+  ClusterHealth,
+  HealthMonitor,
+  JoinerIdentity,
   LogLine,
-  NodeIdentity,
-  PendingChange,
+  PeerLinkStats,
+  PendingSqlCall,
 } from "./context.ts";
-export type { Asker } from "./execute_statement.ts";
+export type { Principal } from "./execute_statement.ts";
 export {
-  healthOf,
-  type HealthWatchOptions,
-  type RunningHealthWatch,
-  watchHealth,
+  checkClusterHealth,
+  type HealthMonitorOptions,
+  type RunningHealthMonitor,
+  startHealthMonitor,
 } from "./health.ts";
 export { type BridgeListener, MAX_CONNECTIONS } from "./listener.ts";
 export { type ScramKeys, scramKeys } from "./scram.ts";
-export type { Argument } from "./statement.ts";
+export type { BridgeArgument } from "./statement.ts";

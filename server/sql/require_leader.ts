@@ -1,11 +1,18 @@
 import type { ProposeOptions } from "../../raft/mod.ts";
-import { type CallEnd, Problem, withinCall } from "../request/mod.ts";
+import {
+  type CallDeadline,
+  Problem,
+  proposeLimitsFor,
+} from "../request/mod.ts";
 import type { BridgeContext } from "./context.ts";
 
 /** Returns the options for proposing a write within the deadline. Throws on a follower, unless writes are forwarded. */
-export function writing(context: BridgeContext, end: CallEnd): ProposeOptions {
+export function proposeOptions(
+  context: BridgeContext,
+  end: CallDeadline,
+): ProposeOptions {
   requireLeader(context);
-  return { ...withinCall(end), forward: context.forwardsWrites() };
+  return { ...proposeLimitsFor(end), forward: context.forwardsWrites() };
 }
 
 /**

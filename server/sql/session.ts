@@ -1,29 +1,37 @@
 import { messageOf } from "../../base/mod.ts";
 import { problemOf } from "../http/mod.ts";
-import { type Audit, logger } from "../observe/mod.ts";
-import { type CallEnd, createCallEnd, problemOfCall } from "../request/mod.ts";
-import { auditedOf } from "./audit_record.ts";
-import { type Guard, letIn, welcome } from "./authentication.ts";
+import { type AuditLog, logger } from "../observe/mod.ts";
 import {
+  type CallDeadline,
+  createCallDeadline,
+  problemOfCall,
+} from "../request/mod.ts";
+import { auditRecordOf } from "./audit_record.ts";
+import { authenticate, type AuthMethod, sendReady } from "./authentication.ts";
+import {
+  type ClientConnection,
   type ClientMessage,
-  type Line,
-  LineError,
+  ClientProtocolError,
 } from "./client_connection.ts";
 import type { BridgeContext } from "./context.ts";
-import { answer, type Asker, changesSomething } from "./execute_statement.ts";
+import {
+  executeStatement,
+  isMutatingStatement,
+  type Principal,
+} from "./execute_statement.ts";
 import {
   commandComplete,
+  concatMessages,
   dataRow,
   emptyQuery,
   type ErrorFields,
   errorResponse,
-  joined,
   parameterStatus,
   readyForQuery,
   rowDescription,
 } from "./messages.ts";
-import { failureOf, SqlProblem } from "./sql_errors.ts";
-import { parseStatement, type Statement } from "./statement.ts";
+import { SqlProblem, toSqlError } from "./sql_errors.ts";
+import { type BridgeStatement, parseStatement } from "./statement.ts";
 
 /** How long a session may be idle. */
 const IDLE_TIMEOUT_MS = 600_000;
@@ -36,17 +44,17 @@ const CALL_OVERHEAD_BYTES = 65_536;
  * How long the startup response is delayed for the result of the startup call. A client that waits there wakes at
  * once.
  */
-const DOOR_WAIT_MS = 50;
+const STARTUP_CALL_WAIT_MS = 50;
 /** The longest result that is sent with the startup response: PostgreSQL's limit for a notification. */
-const MAX_DOOR_ANSWER_CHARS = 8000;
+const MAX_STARTUP_RESULT_CHARS = 8000;
 
 const LOG = logger("bridge");
 
 /** Options of {@linkcode serveSession}. */
 export interface SessionOptions {
   readonly context: BridgeContext;
-  readonly guard: Guard;
-  readonly audit: Audit;
+  readonly guard: AuthMethod;
+  readonly audit: AuditLog;
   /** The client's address. */
   readonly from: string;
   /** Whether each call is logged. */
@@ -55,52 +63,55 @@ export interface SessionOptions {
 
 /** Serves one client until it disconnects or violates the protocol. */
 export async function serveSession(
-  line: Line,
+  connection: ClientConnection,
   { context, guard, traces, audit, from }: SessionOptions,
 ): Promise<void> {
-  const entered = await letIn(line, guard);
-  if (entered === null) return;
+  const client = await authenticate(connection, guard);
+  if (client === null) return;
   const { node } = context;
-  const { asker, call } = entered;
+  const { principal, call } = client;
   const maxBytes = CALL_OVERHEAD_BYTES + CALL_RATIO * node.maxEntryBytes;
-  const ear = listenOn(line, maxBytes);
-  const { signal } = ear;
-  const asking = { context, asker, traces: traces(), audit, from, signal };
-  const brought = call === null
+  const reader = createMessageReader(connection, maxBytes);
+  const { signal } = reader;
+  const query = { context, principal, traces: traces(), audit, from, signal };
+  const startupCall = call === null
     ? null
-    : carryOut(asking, new TextEncoder().encode(`CALL ${call}`), null);
-  const answer = brought && await soon(brought);
-  await welcome(line, node.version, answer);
+    : runQuery(query, new TextEncoder().encode(`CALL ${call}`), null);
+  const answer = startupCall && await earlyResult(startupCall);
+  await sendReady(connection, node.version, answer);
   // The extension's calls and results are ASCII, which all of its encodings include.
   let isUtf8 = true;
   while (true) {
-    const message = await ear.next();
+    const message = await reader.next();
     if (message === null || message.type === "X") return;
     if (message.type !== "Q") {
       const text = "The bridge speaks the simple query protocol only";
-      throw new LineError(text);
+      throw new ClientProtocolError(text);
     }
-    const asking = { context, asker, traces: traces(), audit, from, signal };
-    const outcome = await carryOut(asking, message.body, brought);
+    const query = { context, principal, traces: traces(), audit, from, signal };
+    const outcome = await runQuery(query, message.body, startupCall);
     if (outcome.kind === "done" && outcome.encoding !== null) {
       isUtf8 = outcome.encoding === "UTF8";
     }
-    await line.write(bytesOf(outcome, isUtf8), WRITE_TIMEOUT_MS);
+    await connection.write(bytesOf(outcome, isUtf8), WRITE_TIMEOUT_MS);
   }
 }
 
 /** Reads a client's messages and detects its disconnect. */
-interface Ear {
+interface MessageReader {
   next(): Promise<ClientMessage | null>;
   /** Aborted when the client disconnects. */
   readonly signal: AbortSignal;
 }
 
 /** Reads one message ahead, to detect a disconnect while a call is running. */
-function listenOn(line: Line, maxBytes: number): Ear {
+function createMessageReader(
+  connection: ClientConnection,
+  maxBytes: number,
+): MessageReader {
   const gone = new AbortController();
   const listen = (): Promise<ClientMessage | null> => {
-    const message = line.next({ maxBytes, timeoutMs: IDLE_TIMEOUT_MS });
+    const message = connection.next({ maxBytes, timeoutMs: IDLE_TIMEOUT_MS });
     message.then(
       (said) => said?.type === "X" || said === null ? gone.abort() : undefined,
       () => gone.abort(),
@@ -118,11 +129,11 @@ function listenOn(line: Line, maxBytes: number): Ear {
   };
 }
 
-interface Asking {
+interface QueryContext {
   readonly context: BridgeContext;
-  readonly asker: Asker;
+  readonly principal: Principal;
   readonly traces: boolean;
-  readonly audit: Audit;
+  readonly audit: AuditLog;
   readonly from: string;
   /** Aborted when the client has gone. */
   readonly signal: AbortSignal;
@@ -141,47 +152,49 @@ type Outcome =
   | { readonly kind: "failed"; readonly fields: ErrorFields };
 
 /** Returns the result of the startup call if it is ready in time and short enough, else null. */
-async function soon(outcome: Promise<Outcome>): Promise<string | null> {
+async function earlyResult(outcome: Promise<Outcome>): Promise<string | null> {
   const { promise, resolve } = Promise.withResolvers<null>();
-  const timer = setTimeout(() => resolve(null), DOOR_WAIT_MS);
+  const timer = setTimeout(() => resolve(null), STARTUP_CALL_WAIT_MS);
   const first = await Promise.race([outcome, promise]);
   clearTimeout(timer);
   if (first?.kind !== "done" || first.json === null) return null;
-  return first.json.length > MAX_DOOR_ANSWER_CHARS ? null : first.json;
+  return first.json.length > MAX_STARTUP_RESULT_CHARS ? null : first.json;
 }
 
 function bytesOf(outcome: Outcome, isUtf8: boolean): Uint8Array {
   if (outcome.kind === "done") {
-    return joined([...outcome.messages, readyForQuery()]);
+    return concatMessages([...outcome.messages, readyForQuery()]);
   }
   const fields = isUtf8 ? outcome.fields : inAscii(outcome.fields);
-  return joined([errorResponse(fields), readyForQuery()]);
+  return concatMessages([errorResponse(fields), readyForQuery()]);
 }
 
-async function carryOut(
-  asking: Asking,
+async function runQuery(
+  query: QueryContext,
   body: Uint8Array,
-  brought: Promise<Outcome> | null,
+  startupCall: Promise<Outcome> | null,
 ): Promise<Outcome> {
-  const { activity } = asking.context;
-  const startedAtMs = asking.context.node.nowMs();
-  const { signal } = asking;
-  const { nowMs } = asking.context.node;
-  const end = createCallEnd({ nowMs, endMs: Infinity, signal, id: null });
-  let statement: Statement | null = null;
+  const { activity } = query.context;
+  const startedAtMs = query.context.node.nowMs();
+  const { signal } = query;
+  const { nowMs } = query.context.node;
+  const end = createCallDeadline({ nowMs, endMs: Infinity, signal, id: null });
+  let statement: BridgeStatement | null = null;
   try {
     statement = parseStatement(textOfQuery(body));
-    if (statement.kind === "answer" && brought) return await brought;
-    const outcome = await outcomeOf(asking, statement, end);
+    if (statement.kind === "answer" && startupCall) return await startupCall;
+    const outcome = await outcomeOf(query, statement, end);
     activity.ended(true);
-    writeDown(asking, statement, "done", startedAtMs);
+    auditStatement(query, statement, "done", startedAtMs);
     return outcome;
   } catch (error) {
     activity.ended(false);
-    const changes = statement !== null && changesSomething(statement);
+    const changes = statement !== null && isMutatingStatement(statement);
     const problem = problemOfCall(problemOf(error, changes), end);
-    const fields = failureOf(problem, changes);
-    if (statement) writeDown(asking, statement, fields.sqlState, startedAtMs);
+    const fields = toSqlError(problem, changes);
+    if (statement) {
+      auditStatement(query, statement, fields.sqlState, startedAtMs);
+    }
     if (fields.sqlState === "XX000") {
       LOG.error("A call failed", { reason: messageOf(error) });
     }
@@ -189,16 +202,16 @@ async function carryOut(
   }
 }
 
-function writeDown(
-  { audit, asker, from, context: { node } }: Asking,
-  statement: Statement,
+function auditStatement(
+  { audit, principal, from, context: { node } }: QueryContext,
+  statement: BridgeStatement,
   outcome: string,
   startedAtMs: number,
 ): void {
-  const audited = auditedOf(statement, asker);
+  const audited = auditRecordOf(statement, principal);
   if (!audited) return;
   const tookMs = node.nowMs() - startedAtMs;
-  audit.tell({ ...audited, from, outcome, tookMs });
+  audit.record({ ...audited, from, outcome, tookMs });
 }
 
 function textOfQuery(body: Uint8Array): string {
@@ -213,9 +226,9 @@ function textOfQuery(body: Uint8Array): string {
 }
 
 async function outcomeOf(
-  { context, asker, traces }: Asking,
-  statement: Statement,
-  end: CallEnd,
+  { context, principal, traces }: QueryContext,
+  statement: BridgeStatement,
+  end: CallDeadline,
 ): Promise<Outcome> {
   const kind = "done";
   switch (statement.kind) {
@@ -225,7 +238,7 @@ async function outcomeOf(
       throw new SqlProblem("55000", "The startup message contained no call");
     case "set_encoding": {
       const encoding = statement.encoding.toUpperCase();
-      if (asker !== "extension" && encoding !== "UTF8") {
+      if (principal !== "extension" && encoding !== "UTF8") {
         throw new SqlProblem("22023", "The bridge speaks UTF8 only");
       }
       const messages = [
@@ -236,8 +249,12 @@ async function outcomeOf(
     }
     default: {
       const startedAtMs = context.node.nowMs();
-      const caller = { asker, end };
-      const { columns, rows } = await answer(context, statement, caller);
+      const caller = { principal, end };
+      const { columns, rows } = await executeStatement(
+        context,
+        statement,
+        caller,
+      );
       if (traces) {
         const name = statement.kind === "call"
           ? statement.operation

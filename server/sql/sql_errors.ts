@@ -54,7 +54,7 @@ export class SqlProblem extends Problem {
  * @param error What was thrown.
  * @param changes Whether the failed statement changes state.
  */
-export function failureOf(error: unknown, changes: boolean): ErrorFields {
+export function toSqlError(error: unknown, changes: boolean): ErrorFields {
   const problem = problemOf(error, changes);
   const { leader, extra } = problem.options;
   const isNotLeader = problem.code === "not_leader";

@@ -1,21 +1,21 @@
 import { Problem } from "../request/mod.ts";
 
 /** An argument of an SQL function. */
-export type Argument = string | number | boolean | null;
+export type BridgeArgument = string | number | boolean | null;
 
 /** A parsed client statement. */
-export type Statement =
+export type BridgeStatement =
   /** A call from the extension. The result is one row of JSON. */
   | {
     readonly kind: "call";
     readonly operation: string;
-    readonly arguments: readonly Argument[];
+    readonly arguments: readonly BridgeArgument[];
   }
   /** A user's SELECT of a function or view. The result has ordinary columns. */
   | {
     readonly kind: "select";
     readonly name: string;
-    readonly arguments: readonly Argument[] | null;
+    readonly arguments: readonly BridgeArgument[] | null;
   }
   /** Fetches the result of the call in the extension's startup message. */
   | { readonly kind: "answer" }
@@ -48,7 +48,7 @@ const MAX_ARGUMENTS = 8;
  * if (asked.kind !== "select" || asked.arguments?.[0] !== "a'b") throw new Error("A key was asked for");
  * ```
  */
-export function parseStatement(text: string): Statement {
+export function parseStatement(text: string): BridgeStatement {
   const call = CALL.exec(text);
   if (call) return parseCall(call[1] ?? "");
   if (text === "ANSWER") return { kind: "answer" };
@@ -73,7 +73,7 @@ function notUnderstood(): Problem {
   );
 }
 
-function parseCall(hex: string): Statement {
+function parseCall(hex: string): BridgeStatement {
   try {
     const json = new TextDecoder("utf-8", { fatal: true }).decode(
       Uint8Array.fromHex(hex),
@@ -92,7 +92,7 @@ function parseCall(hex: string): Statement {
   throw new Problem("bad_request", "The call can't be read");
 }
 
-function asArgument(value: unknown): Argument {
+function asArgument(value: unknown): BridgeArgument {
   if (
     value === null || typeof value === "string" || typeof value === "boolean"
   ) return value;
@@ -100,9 +100,9 @@ function asArgument(value: unknown): Argument {
   throw new Problem("bad_request", "A value of the call is out of range");
 }
 
-function parseValues(text: string): Argument[] {
+function parseValues(text: string): BridgeArgument[] {
   if (text.trim() === "") return [];
-  const values: Argument[] = [];
+  const values: BridgeArgument[] = [];
   let at = 0;
   while (values.length < MAX_ARGUMENTS) {
     VALUE.lastIndex = at;
@@ -117,7 +117,7 @@ function parseValues(text: string): Argument[] {
   throw notUnderstood();
 }
 
-function valueOf([, word, number, quoted]: RegExpExecArray): Argument {
+function valueOf([, word, number, quoted]: RegExpExecArray): BridgeArgument {
   if (quoted !== undefined) return quoted.replaceAll("''", "'");
   if (number !== undefined) return Number(number);
   const lower = (word ?? "").toLowerCase();

@@ -5,7 +5,7 @@ import {
 import { SqlProblem } from "./sql_errors.ts";
 
 /** Decodes UTF-8; null if the bytes are not valid PostgreSQL text. */
-export function textOf(bytes: Uint8Array): string | null {
+export function decodeSqlText(bytes: Uint8Array): string | null {
   try {
     const text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true })
       .decode(bytes);
@@ -16,9 +16,9 @@ export function textOf(bytes: Uint8Array): string | null {
 }
 
 /** Formats a byte string as text, or in bytea hex format if it is not valid text. */
-export function shownText(bytes: string): string {
+export function formatTextOrHex(bytes: string): string {
   const plain = byteStringToBytes(bytes);
-  return textOf(plain) ?? `\\x${plain.toHex()}`;
+  return decodeSqlText(plain) ?? `\\x${plain.toHex()}`;
 }
 
 /**
@@ -28,7 +28,7 @@ export function shownText(bytes: string): string {
  * @throws {SqlProblem} If the bytes are not valid text.
  */
 export function requireText(bytes: Uint8Array, what: string): string {
-  const text = textOf(bytes);
+  const text = decodeSqlText(bytes);
   if (text !== null) return text;
   throw new SqlProblem(
     "22021",
@@ -38,11 +38,11 @@ export function requireText(bytes: Uint8Array, what: string): string {
 }
 
 /** Like {@linkcode requireText}, for a byte string. */
-export function requireTextOf(bytes: string, what: string): string {
+export function requireByteStringText(bytes: string, what: string): string {
   return requireText(byteStringToBytes(bytes), what);
 }
 
 /** Encodes text as a UTF-8 byte string for the key-value store. */
-export function bytesOfText(text: string): string {
+export function encodeSqlText(text: string): string {
   return bytesToByteString(new TextEncoder().encode(text));
 }

@@ -5,11 +5,11 @@ import {
   type SqlField,
   type SqlType,
 } from "../../pg/sql/mod.ts";
-import { unfounded } from "../../testing/server/sql/bridge_kit.ts";
-import { NO_END } from "../request/mod.ts";
-import { OPERATIONS } from "./operations/all.ts";
-import { failureOf } from "./sql_errors.ts";
-import type { Argument } from "./statement.ts";
+import { contextBeforeBootstrap } from "../../testing/server/sql/bridge_kit.ts";
+import { NO_CALL_DEADLINE } from "../request/mod.ts";
+import { BRIDGE_OPERATIONS } from "./operations/all.ts";
+import { toSqlError } from "./sql_errors.ts";
+import type { BridgeArgument } from "./statement.ts";
 
 /** What a node says of itself before it takes part; null where that is more than one value. */
 const ANSWERS: Readonly<Record<string, unknown>> = {
@@ -53,7 +53,7 @@ const ANSWERS: Readonly<Record<string, unknown>> = {
 
 const LEADS = /"(is_leader|isLeader)":true|"leader"|"leader_id":[1-9]/;
 
-function valueOf(type: SqlType): Argument {
+function valueOf(type: SqlType): BridgeArgument {
   if (type === "text") return "127.0.0.1:1";
   return type === "boolean" ? false : 9;
 }
@@ -63,27 +63,31 @@ async function assertSaid(
   operation: string,
   args: readonly SqlField[],
 ): Promise<void> {
-  const perform = OPERATIONS.get(operation);
+  const perform = BRIDGE_OPERATIONS.get(operation);
   const values = args.map(({ type }) => valueOf(type));
   if (!(name in ANSWERS)) {
     const said = await Promise.resolve().then(() =>
-      perform?.(unfounded(), values, NO_END)
-    ).catch((error) => failureOf(error, false).sqlState);
+      perform?.(contextBeforeBootstrap(), values, NO_CALL_DEADLINE)
+    ).catch((error) => toSqlError(error, false).sqlState);
     // Who asks whether it is a certain node is told first that it is not.
     const expected = name === "pgraft_init" && args.length > 0
       ? "55000"
       : "RF002";
     return assertEquals(said, expected);
   }
-  const said = await perform?.(unfounded(), values, NO_END);
+  const said = await perform?.(
+    contextBeforeBootstrap(),
+    values,
+    NO_CALL_DEADLINE,
+  );
   if (ANSWERS[name] !== null) assertEquals(said, ANSWERS[name]);
   const text = typeof said === "string" ? said : JSON.stringify(said);
   assertEquals(LEADS.exec(text), null);
 }
 
-for (const { name, does, arguments: args } of SQL_FUNCTIONS) {
-  if (does.kind !== "call") continue;
-  const { operation } = does;
+for (const { name, implementation, arguments: args } of SQL_FUNCTIONS) {
+  if (implementation.kind !== "call") continue;
+  const { operation } = implementation;
   const takes = args.map(({ type }) => type).join(", ");
   Deno.test(`${name}(${takes}) of a node that is not founded claims no lead`, () =>
     assertSaid(name, operation, args));

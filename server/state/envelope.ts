@@ -1,7 +1,7 @@
 import { invariant, present, shortLivedBytes } from "../../base/mod.ts";
 
 /** The parts of a node's replicated state. */
-export const PARTS = [
+export const STATE_PARTS = [
   "kv",
   "log",
   "members",
@@ -11,11 +11,11 @@ export const PARTS = [
   "tokens",
 ] as const;
 
-/** One of {@linkcode PARTS}. */
-export type Part = typeof PARTS[number];
+/** One of {@linkcode STATE_PARTS}. */
+export type StatePart = typeof STATE_PARTS[number];
 
 /** Identifies a retried request, and detects a different request that reuses the key. */
-export interface OnceKey {
+export interface IdempotencyKey {
   /** A 16-byte digest of the caller's key. */
   readonly key: Uint8Array;
   /** A 16-byte digest of the request. */
@@ -24,8 +24,8 @@ export interface OnceKey {
 
 /** An operation for one of the parts. */
 export interface PartOperation {
-  readonly part: Part;
-  readonly once: OnceKey | null;
+  readonly part: StatePart;
+  readonly once: IdempotencyKey | null;
   /**
    * The request's trace context. It does not affect the state.
    *
@@ -35,23 +35,23 @@ export interface PartOperation {
   readonly data: Uint8Array;
 }
 
-const ONCE_FLAG = 0x80;
-const MARK_FLAG = 0x40;
+const IDEMPOTENCY_FLAG = 0x80;
+const TRACE_FLAG = 0x40;
 const PART_BITS = 0x3f;
 const DIGEST_BYTES = 16;
 /** The trace ID, the span ID and the flags. */
-const MARK_BYTES = 25;
+const TRACE_CONTEXT_BYTES = 25;
 
 /** Encodes an operation: a byte for the part, the optional idempotency key and trace context, then the data. */
 export function encodePartOperation(operation: PartOperation): Uint8Array {
   const { part, once, mark = null, data } = operation;
   const onceEnd = once ? 1 + 2 * DIGEST_BYTES : 1;
-  const header = mark ? onceEnd + MARK_BYTES : onceEnd;
+  const header = mark ? onceEnd + TRACE_CONTEXT_BYTES : onceEnd;
   const bytes = shortLivedBytes(header + data.length);
-  bytes[0] = PARTS.indexOf(part) | (once ? ONCE_FLAG : 0) |
-    (mark ? MARK_FLAG : 0);
+  bytes[0] = STATE_PARTS.indexOf(part) | (once ? IDEMPOTENCY_FLAG : 0) |
+    (mark ? TRACE_FLAG : 0);
   if (mark) {
-    invariant(mark.length === MARK_BYTES, "a mark has 25 bytes");
+    invariant(mark.length === TRACE_CONTEXT_BYTES, "a mark has 25 bytes");
     bytes.set(mark, onceEnd);
   }
   if (once) {
@@ -71,11 +71,16 @@ export function encodePartOperation(operation: PartOperation): Uint8Array {
 export function decodePartOperation(bytes: Uint8Array): PartOperation {
   const first = bytes[0] ?? 0xff;
   const index = first & PART_BITS;
-  const part = present(PARTS[index], `part ${index} of the replicated state`);
-  const onceEnd = onceEndOf(first);
-  const header = (first & MARK_FLAG) === 0 ? onceEnd : onceEnd + MARK_BYTES;
+  const part = present(
+    STATE_PARTS[index],
+    `part ${index} of the replicated state`,
+  );
+  const onceEnd = idempotencyKeyEnd(first);
+  const header = (first & TRACE_FLAG) === 0
+    ? onceEnd
+    : onceEnd + TRACE_CONTEXT_BYTES;
   const data = bytes.subarray(header);
-  if ((first & ONCE_FLAG) === 0) return { part, once: null, data };
+  if ((first & IDEMPOTENCY_FLAG) === 0) return { part, once: null, data };
   return {
     part,
     once: {
@@ -86,8 +91,8 @@ export function decodePartOperation(bytes: Uint8Array): PartOperation {
   };
 }
 
-function onceEndOf(first: number): number {
-  return (first & ONCE_FLAG) === 0 ? 1 : 1 + 2 * DIGEST_BYTES;
+function idempotencyKeyEnd(first: number): number {
+  return (first & IDEMPOTENCY_FLAG) === 0 ? 1 : 1 + 2 * DIGEST_BYTES;
 }
 
 /**
@@ -96,9 +101,9 @@ function onceEndOf(first: number): number {
  * @param bytes The output of {@linkcode encodePartOperation}.
  * @returns A view of the trace context, or null if there is none.
  */
-export function markOf(bytes: Uint8Array): Uint8Array | null {
+export function traceContextOf(bytes: Uint8Array): Uint8Array | null {
   const first = bytes[0] ?? 0;
-  if ((first & MARK_FLAG) === 0) return null;
-  const from = onceEndOf(first);
-  return bytes.subarray(from, from + MARK_BYTES);
+  if ((first & TRACE_FLAG) === 0) return null;
+  const from = idempotencyKeyEnd(first);
+  return bytes.subarray(from, from + TRACE_CONTEXT_BYTES);
 }

@@ -2,9 +2,9 @@ import { assertEquals, assertThrows } from "@std/assert";
 import {
   decodePartOperation,
   encodePartOperation,
-  markOf,
   type PartOperation,
-  PARTS,
+  STATE_PARTS,
+  traceContextOf,
 } from "./envelope.ts";
 
 const ONCE = {
@@ -12,7 +12,7 @@ const ONCE = {
   fingerprint: new Uint8Array(16).fill(2),
 };
 
-for (const part of PARTS) {
+for (const part of STATE_PARTS) {
   for (const once of [null, ONCE]) {
     for (const data of [new Uint8Array(), Uint8Array.of(0, 255, 7)]) {
       const operation: PartOperation = { part, once, data };
@@ -33,7 +33,7 @@ Deno.test("encodePartOperation() refuses a once-key of another length", () => {
   );
 });
 
-for (const first of [PARTS.length, 0x7f, 0xff]) {
+for (const first of [STATE_PARTS.length, 0x7f, 0xff]) {
   Deno.test(`decodePartOperation() refuses part ${first}`, () => {
     assertThrows(() => decodePartOperation(Uint8Array.of(first)));
   });
@@ -49,8 +49,11 @@ for (const once of [null, ONCE]) {
     const data = Uint8Array.of(5, 6);
     const bytes = encodePartOperation({ part: "sql", once, mark, data });
     assertEquals(decodePartOperation(bytes), { part: "sql", once, data });
-    assertEquals(markOf(bytes), mark);
+    assertEquals(traceContextOf(bytes), mark);
     const plain = encodePartOperation({ part: "sql", once, data });
-    assertEquals([markOf(plain), bytes.length - plain.length], [null, 25]);
+    assertEquals([traceContextOf(plain), bytes.length - plain.length], [
+      null,
+      25,
+    ]);
   });
 }

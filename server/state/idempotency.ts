@@ -1,40 +1,40 @@
 import {
   bytesToByteString,
   byteStringToBytes,
-  decodeRefusal,
+  decodeMachineRefusal,
 } from "../../raft/machines/mod.ts";
-import type { OnceKey } from "./envelope.ts";
+import type { IdempotencyKey } from "./envelope.ts";
 
 /** The number of idempotency keys retained. The oldest by log position is evicted first. */
-export const MAX_ONCE_KEYS = 100_000;
+export const MAX_IDEMPOTENCY_KEYS = 100_000;
 
-interface Answer {
+interface StoredResult {
   readonly fingerprint: string;
   readonly result: Uint8Array;
 }
 
 /** The results of requests with an idempotency key. Part of the replicated state. */
-export interface OnceTable {
+export interface IdempotencyTable {
   /** In the order in which the requests were first applied. */
-  readonly answers: Map<string, Answer>;
+  readonly answers: Map<string, StoredResult>;
 }
 
 /** The result of looking up an idempotency key. */
-export type OnceVerdict =
+export type IdempotencyLookup =
   | { readonly kind: "new" }
   | { readonly kind: "repeated"; readonly result: Uint8Array }
   | { readonly kind: "reused" };
 
 /** The first byte of the result of an operation with an idempotency key. */
-export const ONCE_ANSWERED = 0;
+export const IDEMPOTENCY_OK = 0;
 /** The result of an operation whose idempotency key was used for a different request. */
-export const ONCE_REUSED = 1;
+export const IDEMPOTENCY_KEY_REUSED = 1;
 
 /** The fingerprint of a cancellation, which takes a request's key to block it. No real request has this fingerprint. */
-export const CANCELLED: Uint8Array = new Uint8Array(16);
+export const CANCELLED_FINGERPRINT: Uint8Array = new Uint8Array(16);
 
 /** The fingerprint of the marker before a membership or leadership change, which bypasses the state machine. */
-export const BEGUN: Uint8Array = new Uint8Array(16).fill(1);
+export const BEGUN_FINGERPRINT: Uint8Array = new Uint8Array(16).fill(1);
 
 /** The known outcome of a request. */
 export type ChangeState =
@@ -50,12 +50,15 @@ export type ChangeState =
   | { readonly kind: "over" };
 
 /** Makes an empty table. */
-export function createOnceTable(): OnceTable {
+export function createIdempotencyTable(): IdempotencyTable {
   return { answers: new Map() };
 }
 
 /** Looks a request up. */
-export function lookUpOnce(table: OnceTable, once: OnceKey): OnceVerdict {
+export function lookUpIdempotencyKey(
+  table: IdempotencyTable,
+  once: IdempotencyKey,
+): IdempotencyLookup {
   const answer = table.answers.get(bytesToByteString(once.key));
   if (!answer) return { kind: "new" };
   const same = answer.fingerprint === bytesToByteString(once.fingerprint);
@@ -65,12 +68,17 @@ export function lookUpOnce(table: OnceTable, once: OnceKey): OnceVerdict {
 }
 
 /** Returns the outcome of a request by its key alone. */
-export function stateOfChange(table: OnceTable, key: Uint8Array): ChangeState {
+export function stateOfChange(
+  table: IdempotencyTable,
+  key: Uint8Array,
+): ChangeState {
   const answer = table.answers.get(bytesToByteString(key));
   if (!answer) return { kind: "unknown" };
-  if (answer.fingerprint === bytesToByteString(BEGUN)) return { kind: "begun" };
-  if (answer.fingerprint === bytesToByteString(CANCELLED)) {
-    const hasForgotten = table.answers.size >= MAX_ONCE_KEYS;
+  if (answer.fingerprint === bytesToByteString(BEGUN_FINGERPRINT)) {
+    return { kind: "begun" };
+  }
+  if (answer.fingerprint === bytesToByteString(CANCELLED_FINGERPRINT)) {
+    const hasForgotten = table.answers.size >= MAX_IDEMPOTENCY_KEYS;
     return { kind: hasForgotten ? "over" : "cancelled" };
   }
   const why = refusalIn(answer.result.subarray(1));
@@ -82,16 +90,16 @@ const OPENING_BRACE = 0x7b;
 /** The key-value store and the log return binary results; all other parts return JSON. */
 function refusalIn(result: Uint8Array): string | null {
   if (result[0] !== OPENING_BRACE) {
-    return decodeRefusal(result)?.message ?? null;
+    return decodeMachineRefusal(result)?.message ?? null;
   }
   const said = JSON.parse(new TextDecoder().decode(result));
   return said.kind === "refused" ? said.why : null;
 }
 
 /** Stores a result. */
-export function keepOnce(
-  table: OnceTable,
-  once: OnceKey,
+export function storeIdempotentResult(
+  table: IdempotencyTable,
+  once: IdempotencyKey,
   result: Uint8Array,
 ): void {
   const { answers } = table;
@@ -99,30 +107,32 @@ export function keepOnce(
     fingerprint: bytesToByteString(once.fingerprint),
     result,
   });
-  if (answers.size <= MAX_ONCE_KEYS) return;
+  if (answers.size <= MAX_IDEMPOTENCY_KEYS) return;
   for (const oldest of answers.keys()) {
     answers.delete(oldest);
     return;
   }
 }
 
-const ANSWERS_PER_PIECE = 256;
+const RESULTS_PER_PIECE = 256;
 const HEADER_BYTES = 36;
 
 /** Encodes the table as it is now, piece by piece. */
-export function snapshotOnce(table: OnceTable): Iterable<Uint8Array> {
+export function snapshotIdempotencyTable(
+  table: IdempotencyTable,
+): Iterable<Uint8Array> {
   return encodePieces([...table.answers]);
 }
 
 function* encodePieces(
-  answers: readonly [string, Answer][],
+  answers: readonly [string, StoredResult][],
 ): Iterable<Uint8Array> {
-  for (let at = 0; at < answers.length; at += ANSWERS_PER_PIECE) {
-    yield encodePiece(answers.slice(at, at + ANSWERS_PER_PIECE));
+  for (let at = 0; at < answers.length; at += RESULTS_PER_PIECE) {
+    yield encodePiece(answers.slice(at, at + RESULTS_PER_PIECE));
   }
 }
 
-function encodePiece(answers: readonly [string, Answer][]): Uint8Array {
+function encodePiece(answers: readonly [string, StoredResult][]): Uint8Array {
   let size = 0;
   for (const [, { result }] of answers) size += HEADER_BYTES + result.length;
   const bytes = new Uint8Array(size);
@@ -138,8 +148,11 @@ function encodePiece(answers: readonly [string, Answer][]): Uint8Array {
   return bytes;
 }
 
-/** Restores a piece made by {@linkcode snapshotOnce}. */
-export function restoreOnce(table: OnceTable, piece: Uint8Array): void {
+/** Restores a piece made by {@linkcode snapshotIdempotencyTable}. */
+export function restoreIdempotencyTable(
+  table: IdempotencyTable,
+  piece: Uint8Array,
+): void {
   const view = new DataView(piece.buffer, piece.byteOffset, piece.byteLength);
   let at = 0;
   while (at < piece.length) {

@@ -1,15 +1,15 @@
 import { assertEquals } from "@std/assert";
-import type { OnceKey } from "./envelope.ts";
+import type { IdempotencyKey } from "./envelope.ts";
 import {
-  CANCELLED,
-  createOnceTable,
-  keepOnce,
-  lookUpOnce,
-  MAX_ONCE_KEYS,
-  type OnceTable,
-  restoreOnce,
-  snapshotOnce,
+  CANCELLED_FINGERPRINT,
+  createIdempotencyTable,
+  type IdempotencyTable,
+  lookUpIdempotencyKey,
+  MAX_IDEMPOTENCY_KEYS,
+  restoreIdempotencyTable,
+  snapshotIdempotencyTable,
   stateOfChange,
+  storeIdempotentResult,
 } from "./idempotency.ts";
 
 function digest(n: number): Uint8Array {
@@ -18,58 +18,69 @@ function digest(n: number): Uint8Array {
   return bytes;
 }
 
-function keyOf(n: number, request = 0): OnceKey {
+function keyOf(n: number, request = 0): IdempotencyKey {
   return { key: digest(n), fingerprint: digest(request) };
 }
 
-function restored(pieces: Iterable<Uint8Array>): OnceTable {
-  const table = createOnceTable();
-  for (const piece of pieces) restoreOnce(table, piece);
+function restored(pieces: Iterable<Uint8Array>): IdempotencyTable {
+  const table = createIdempotencyTable();
+  for (const piece of pieces) restoreIdempotencyTable(table, piece);
   return table;
 }
 
-Deno.test("lookUpOnce() knows a repetition from a key that came with another request", () => {
-  const table = createOnceTable();
-  assertEquals(lookUpOnce(table, keyOf(1)), { kind: "new" });
+Deno.test("lookUpIdempotencyKey() knows a repetition from a key that came with another request", () => {
+  const table = createIdempotencyTable();
+  assertEquals(lookUpIdempotencyKey(table, keyOf(1)), { kind: "new" });
   const result = Uint8Array.of(7, 8);
-  keepOnce(table, keyOf(1), result);
+  storeIdempotentResult(table, keyOf(1), result);
 
-  assertEquals(lookUpOnce(table, keyOf(1)), { kind: "repeated", result });
-  assertEquals(lookUpOnce(table, keyOf(1, 5)), { kind: "reused" });
-  assertEquals(lookUpOnce(table, keyOf(2)), { kind: "new" });
+  assertEquals(lookUpIdempotencyKey(table, keyOf(1)), {
+    kind: "repeated",
+    result,
+  });
+  assertEquals(lookUpIdempotencyKey(table, keyOf(1, 5)), { kind: "reused" });
+  assertEquals(lookUpIdempotencyKey(table, keyOf(2)), { kind: "new" });
 });
 
 Deno.test("the key that came first goes first once there are too many, however often it is asked for", () => {
-  const table = createOnceTable();
-  for (let n = 0; n < MAX_ONCE_KEYS; n++) {
-    keepOnce(table, keyOf(n), Uint8Array.of(n & 255));
+  const table = createIdempotencyTable();
+  for (let n = 0; n < MAX_IDEMPOTENCY_KEYS; n++) {
+    storeIdempotentResult(table, keyOf(n), Uint8Array.of(n & 255));
   }
-  assertEquals(lookUpOnce(table, keyOf(0)).kind, "repeated");
+  assertEquals(lookUpIdempotencyKey(table, keyOf(0)).kind, "repeated");
 
-  keepOnce(table, keyOf(MAX_ONCE_KEYS), new Uint8Array());
-  assertEquals(table.answers.size, MAX_ONCE_KEYS);
-  assertEquals(lookUpOnce(table, keyOf(0)).kind, "new");
-  assertEquals(lookUpOnce(table, keyOf(1)).kind, "repeated");
+  storeIdempotentResult(table, keyOf(MAX_IDEMPOTENCY_KEYS), new Uint8Array());
+  assertEquals(table.answers.size, MAX_IDEMPOTENCY_KEYS);
+  assertEquals(lookUpIdempotencyKey(table, keyOf(0)).kind, "new");
+  assertEquals(lookUpIdempotencyKey(table, keyOf(1)).kind, "repeated");
 
   // A copy forgets in the same order, or the members come apart.
-  const copy = restored(snapshotOnce(table));
+  const copy = restored(snapshotIdempotencyTable(table));
   for (const one of [table, copy]) {
-    keepOnce(one, keyOf(MAX_ONCE_KEYS + 1), new Uint8Array());
-    assertEquals(one.answers.size, MAX_ONCE_KEYS);
-    assertEquals(lookUpOnce(one, keyOf(1)).kind, "new");
-    assertEquals(lookUpOnce(one, keyOf(2)).kind, "repeated");
+    storeIdempotentResult(
+      one,
+      keyOf(MAX_IDEMPOTENCY_KEYS + 1),
+      new Uint8Array(),
+    );
+    assertEquals(one.answers.size, MAX_IDEMPOTENCY_KEYS);
+    assertEquals(lookUpIdempotencyKey(one, keyOf(1)).kind, "new");
+    assertEquals(lookUpIdempotencyKey(one, keyOf(2)).kind, "repeated");
   }
 });
 
 Deno.test("a snapshot is the table of the moment it was begun", () => {
-  const table = createOnceTable();
+  const table = createIdempotencyTable();
   for (let n = 0; n < 1000; n++) {
-    keepOnce(table, keyOf(n, n), new Uint8Array(n % 300).fill(n & 255));
+    storeIdempotentResult(
+      table,
+      keyOf(n, n),
+      new Uint8Array(n % 300).fill(n & 255),
+    );
   }
   const before = new Map(table.answers);
-  const pieces = snapshotOnce(table)[Symbol.iterator]();
+  const pieces = snapshotIdempotencyTable(table)[Symbol.iterator]();
   const taken = [pieces.next().value ?? new Uint8Array()];
-  keepOnce(table, keyOf(5000), new Uint8Array(1));
+  storeIdempotentResult(table, keyOf(5000), new Uint8Array(1));
   for (let next = pieces.next(); !next.done; next = pieces.next()) {
     taken.push(next.value);
   }
@@ -79,12 +90,16 @@ Deno.test("a snapshot is the table of the moment it was begun", () => {
 });
 
 Deno.test("a cancelled request surely did not happen, unless so many came that one may be forgotten", () => {
-  const table = createOnceTable();
+  const table = createIdempotencyTable();
   const { key } = keyOf(0);
-  keepOnce(table, { key, fingerprint: CANCELLED }, new Uint8Array(2));
-  for (let n = 1; n < MAX_ONCE_KEYS; n++) {
+  storeIdempotentResult(
+    table,
+    { key, fingerprint: CANCELLED_FINGERPRINT },
+    new Uint8Array(2),
+  );
+  for (let n = 1; n < MAX_IDEMPOTENCY_KEYS; n++) {
     assertEquals(stateOfChange(table, key).kind, "cancelled");
-    keepOnce(table, keyOf(n), new Uint8Array(2));
+    storeIdempotentResult(table, keyOf(n), new Uint8Array(2));
   }
   assertEquals(stateOfChange(table, key).kind, "over");
 });

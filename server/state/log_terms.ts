@@ -14,13 +14,13 @@ export interface TermSpan {
  *
  * @example Usage
  * ```ts
- * import { noteTerm, termAt, type TermSpan } from "./log_terms.ts";
+ * import { noteTerm, termAtPosition, type TermSpan } from "./log_terms.ts";
  *
  * const spans: TermSpan[] = [];
  * noteTerm(spans, 1, 4, 1);
  * noteTerm(spans, 2, 4, 1);
  * noteTerm(spans, 3, 7, 1);
- * if (spans.length !== 2 || termAt(spans, 2) !== 4) throw new Error("Entries 1 and 2 are of term 4");
+ * if (spans.length !== 2 || termAtPosition(spans, 2) !== 4) throw new Error("Entries 1 and 2 are of term 4");
  * ```
  */
 export function noteTerm(
@@ -40,6 +40,9 @@ export function noteTerm(
  * @param position The entry's position.
  * @returns The term; 0 for an entry from before terms were kept.
  */
-export function termAt(spans: readonly TermSpan[], position: number): number {
+export function termAtPosition(
+  spans: readonly TermSpan[],
+  position: number,
+): number {
   return spans.findLast(({ from }) => from <= position)?.term ?? 0;
 }

@@ -10,7 +10,7 @@ export interface MemberInfo {
   readonly kind: "data" | "witness";
   readonly version: string;
   /**
-   * The newest {@linkcode PROTOCOL} that the node supports.
+   * The newest {@linkcode CLUSTER_PROTOCOL} that the node supports.
    *
    * @default {1}
    */
@@ -37,7 +37,10 @@ export function snapshotMembers(table: MemberTable): Uint8Array[] {
 }
 
 /** Whether two registrations are equal. */
-export function isSameInfo(a: MemberInfo | undefined, b: MemberInfo): boolean {
+export function isSameMemberInfo(
+  a: MemberInfo | undefined,
+  b: MemberInfo,
+): boolean {
   return a !== undefined && a.id === b.id && a.name === b.name &&
     a.api === b.api && a.kind === b.kind && a.version === b.version &&
     a.protocol === b.protocol;

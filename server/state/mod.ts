@@ -7,21 +7,21 @@
 export { type ClusterSecret, encodeSecret } from "./cluster_secret.ts";
 export {
   encodePartOperation,
-  markOf,
-  type OnceKey,
-  type Part,
+  type IdempotencyKey,
   type PartOperation,
-  PARTS,
+  STATE_PARTS,
+  type StatePart,
+  traceContextOf,
 } from "./envelope.ts";
 export {
   type ChangeState,
-  MAX_ONCE_KEYS,
-  ONCE_ANSWERED,
-  ONCE_REUSED,
+  IDEMPOTENCY_KEY_REUSED,
+  IDEMPOTENCY_OK,
+  MAX_IDEMPOTENCY_KEYS,
 } from "./idempotency.ts";
 export {
   encodeMemberInfo,
-  isSameInfo,
+  isSameMemberInfo,
   type MemberInfo,
   type MemberTable,
 } from "./members.ts";
@@ -29,19 +29,19 @@ export { createNodeMachine, type NodeMachine } from "./node_machine.ts";
 export {
   beginCall,
   cancelChange,
+  createPartProposer,
   type ProposePart,
   proposeStep,
-  proposeTo,
-  refuseCancelled,
+  throwIfCancelled,
 } from "./propose_change.ts";
-export { commonProtocol, PROTOCOL } from "./protocol.ts";
+export { CLUSTER_PROTOCOL, commonProtocol } from "./protocol.ts";
 export {
-  type ClusterSettings,
-  encodeSettings,
+  encodeRaftTiming,
   MIN_HEARTBEATS,
-  type SetClusterSettings,
-  type SettingsResult,
-  timingFault,
+  type RaftTimingChange,
+  type RaftTimingResult,
+  type RaftTimingSettings,
+  validateRaftTiming,
 } from "./raft_timing.ts";
 export * from "./sql_queue.ts";
 export {

@@ -1,7 +1,7 @@
 import {
   applyCommand,
   type ClusterState,
-  decodeCommand,
+  decodeClusterCommand,
   decodeState,
   EMPTY_STATE,
   encodeState,
@@ -26,31 +26,31 @@ import {
 } from "./cluster_secret.ts";
 import {
   decodePartOperation,
-  type OnceKey,
+  type IdempotencyKey,
   type PartOperation,
 } from "./envelope.ts";
 import {
   type ChangeState,
-  createOnceTable,
-  keepOnce,
-  lookUpOnce,
-  ONCE_ANSWERED,
-  ONCE_REUSED,
-  type OnceTable,
-  restoreOnce,
-  snapshotOnce,
+  createIdempotencyTable,
+  IDEMPOTENCY_KEY_REUSED,
+  IDEMPOTENCY_OK,
+  type IdempotencyTable,
+  lookUpIdempotencyKey,
+  restoreIdempotencyTable,
+  snapshotIdempotencyTable,
   stateOfChange,
+  storeIdempotentResult,
 } from "./idempotency.ts";
-import { noteTerm, termAt, type TermSpan } from "./log_terms.ts";
+import { noteTerm, termAtPosition, type TermSpan } from "./log_terms.ts";
 import {
   applyMemberInfo,
   type MemberTable,
   snapshotMembers,
 } from "./members.ts";
 import {
-  applySettings,
-  type ClusterSettings,
-  NO_CLUSTER_SETTINGS,
+  applyRaftTiming,
+  type RaftTimingSettings,
+  UNSET_RAFT_TIMING,
 } from "./raft_timing.ts";
 import {
   applySql,
@@ -76,7 +76,7 @@ export interface NodeMachine extends RaftStateMachine {
   /** The term in which an entry of the log was committed; 0 where that is not known. */
   logTerm(position: number): Term;
   /** The Raft timing shared by all nodes. */
-  settings(): ClusterSettings;
+  settings(): RaftTimingSettings;
   /** The secret that new nodes need to join. */
   secret(): ClusterSecret;
   /** Statements for the primary to run. */
@@ -87,14 +87,14 @@ export interface NodeMachine extends RaftStateMachine {
   change(key: Uint8Array): ChangeState;
 }
 
-interface State {
+interface NodeMachineState {
   readonly kv: KvMachine;
   readonly log: LogMachine;
   members: MemberTable;
-  once: OnceTable;
+  once: IdempotencyTable;
   cluster: ClusterState;
   logTerms: TermSpan[];
-  settings: ClusterSettings;
+  settings: RaftTimingSettings;
   secret: ClusterSecret;
   sql: SqlQueue;
   tokens: TokenTable;
@@ -121,14 +121,14 @@ const SECTIONS = {
  * @returns The machine.
  */
 export function createNodeMachine(): NodeMachine {
-  const state: State = {
+  const state: NodeMachineState = {
     kv: createKvMachine(),
     log: createLogMachine(),
     members: new Map(),
-    once: createOnceTable(),
+    once: createIdempotencyTable(),
     cluster: EMPTY_STATE,
     logTerms: [],
-    settings: NO_CLUSTER_SETTINGS,
+    settings: UNSET_RAFT_TIMING,
     secret: null,
     sql: EMPTY_SQL_QUEUE,
     tokens: NO_TOKENS,
@@ -139,7 +139,7 @@ export function createNodeMachine(): NodeMachine {
     log: state.log,
     members: () => state.members,
     cluster: () => state.cluster,
-    logTerm: (position) => termAt(state.logTerms, position),
+    logTerm: (position) => termAtPosition(state.logTerms, position),
     settings: () => state.settings,
     secret: () => state.secret,
     sql: () => state.sql,
@@ -154,40 +154,44 @@ export function createNodeMachine(): NodeMachine {
 }
 
 /** An operation's position in the Raft log. */
-interface At {
+interface EntryPosition {
   readonly index: Index;
   readonly term: Term;
 }
 
-function apply(state: State, { data }: RaftOperation, at: At): Uint8Array {
+function apply(
+  state: NodeMachineState,
+  { data }: RaftOperation,
+  at: EntryPosition,
+): Uint8Array {
   const operation = decodePartOperation(data);
   state.applied = at.index;
   return operation.once
-    ? applyOnce(state, operation, operation.once, at)
+    ? applyIdempotent(state, operation, operation.once, at)
     : applyPart(state, operation, at);
 }
 
-function applyOnce(
-  state: State,
+function applyIdempotent(
+  state: NodeMachineState,
   operation: PartOperation,
-  once: OnceKey,
-  at: At,
+  once: IdempotencyKey,
+  at: EntryPosition,
 ): Uint8Array {
-  const verdict = lookUpOnce(state.once, once);
-  if (verdict.kind === "reused") return Uint8Array.of(ONCE_REUSED);
+  const verdict = lookUpIdempotencyKey(state.once, once);
+  if (verdict.kind === "reused") return Uint8Array.of(IDEMPOTENCY_KEY_REUSED);
   if (verdict.kind === "repeated") return verdict.result;
   const inner = applyPart(state, operation, at);
   const result = new Uint8Array(1 + inner.length);
-  result[0] = ONCE_ANSWERED;
+  result[0] = IDEMPOTENCY_OK;
   result.set(inner, 1);
-  keepOnce(state.once, once, result);
+  storeIdempotentResult(state.once, once, result);
   return result;
 }
 
 function applyPart(
-  state: State,
+  state: NodeMachineState,
   { part, data }: PartOperation,
-  at: At,
+  at: EntryPosition,
 ): Uint8Array {
   switch (part) {
     case "kv":
@@ -198,7 +202,7 @@ function applyPart(
       applyMemberInfo(state.members, data);
       return new Uint8Array();
     case "cluster": {
-      const applied = applyCommand(state.cluster, decodeCommand(data));
+      const applied = applyCommand(state.cluster, decodeClusterCommand(data));
       state.cluster = applied.state;
       return encodeJson(applied.result);
     }
@@ -208,7 +212,7 @@ function applyPart(
         state.secret = secret;
         return encodeJson({ kind: "done" });
       }
-      const applied = applySettings(state.settings, data);
+      const applied = applyRaftTiming(state.settings, data);
       state.settings = applied.state;
       return encodeJson(applied.result);
     }
@@ -227,7 +231,11 @@ function applyPart(
   }
 }
 
-function applyLog(state: State, data: Uint8Array, at: At): Uint8Array {
+function applyLog(
+  state: NodeMachineState,
+  data: Uint8Array,
+  at: EntryPosition,
+): Uint8Array {
   const { log, logTerms } = state;
   const before = log.lastPosition();
   const result = log.applyOperation({ kind: "wal_entry", data }, at.index);
@@ -246,11 +254,14 @@ function decodeJson<T>(bytes: Uint8Array): T {
   return JSON.parse(new TextDecoder().decode(bytes));
 }
 
-function createSnapshot(state: State, index: Index): Iterable<Uint8Array> {
+function createSnapshot(
+  state: NodeMachineState,
+  index: Index,
+): Iterable<Uint8Array> {
   // All parts are captured now; their pieces are pulled later.
   return joinSections([
     [SECTIONS.members, snapshotMembers(state.members)],
-    [SECTIONS.once, snapshotOnce(state.once)],
+    [SECTIONS.once, snapshotIdempotencyTable(state.once)],
     [SECTIONS.cluster, [encodeState(state.cluster)]],
     [SECTIONS.logTerms, [encodeJson(state.logTerms)]],
     [SECTIONS.settings, settingsPieces(state)],
@@ -262,7 +273,7 @@ function createSnapshot(state: State, index: Index): Iterable<Uint8Array> {
 }
 
 /** Version 0.1.0 keeps only the last piece, so the secret goes first. */
-function settingsPieces({ settings, secret }: State): Uint8Array[] {
+function settingsPieces({ settings, secret }: NodeMachineState): Uint8Array[] {
   const pieces = [encodeJson(settings)];
   return secret === null ? pieces : [encodeSecret(secret), ...pieces];
 }
@@ -279,7 +290,7 @@ function joinSections(
       for (const { section, pieces } of iterators) {
         const next = pieces.next();
         if (!next.done) {
-          return { done: false, value: mark(section, next.value) };
+          return { done: false, value: prefixSection(section, next.value) };
         }
       }
       return { done: true, value: undefined };
@@ -293,21 +304,21 @@ function joinSections(
   return { [Symbol.iterator]: () => iterator };
 }
 
-function mark(section: number, piece: Uint8Array): Uint8Array {
+function prefixSection(section: number, piece: Uint8Array): Uint8Array {
   const bytes = new Uint8Array(1 + piece.length);
   bytes[0] = section;
   bytes.set(piece, 1);
   return bytes;
 }
 
-function restore(state: State, index: Index): SnapshotRestore {
+function restore(state: NodeMachineState, index: Index): SnapshotRestore {
   const kv = state.kv.restoreFromSnapshot(index);
   const log = state.log.restoreFromSnapshot(index);
   const members: MemberTable = new Map();
-  const once = createOnceTable();
+  const once = createIdempotencyTable();
   let cluster = EMPTY_STATE;
   let logTerms: TermSpan[] = [];
-  let settings = NO_CLUSTER_SETTINGS;
+  let settings = UNSET_RAFT_TIMING;
   let secret: ClusterSecret = null;
   const operations: SqlOperation[] = [];
   const tokens = new Map<string, NamedToken>();
@@ -322,7 +333,7 @@ function restore(state: State, index: Index): SnapshotRestore {
         case SECTIONS.members:
           return applyMemberInfo(members, piece);
         case SECTIONS.once:
-          return restoreOnce(once, piece);
+          return restoreIdempotencyTable(once, piece);
         case SECTIONS.cluster:
           cluster = decodeState(piece);
           return;

@@ -1,16 +1,27 @@
 import { assert, assertEquals, assertThrows } from "@std/assert";
-import { type ClusterCommand, encodeCommand } from "../../pg/cluster/mod.ts";
+import {
+  type ClusterCommand,
+  encodeClusterCommand,
+} from "../../pg/cluster/mod.ts";
 import {
   encodeKvOperation,
   encodeLogOperation,
   textToByteString,
 } from "../../raft/machines/mod.ts";
 import { encodeSecret } from "./cluster_secret.ts";
-import { encodePartOperation, type OnceKey, type Part } from "./envelope.ts";
-import { ONCE_ANSWERED, ONCE_REUSED } from "./idempotency.ts";
-import { encodeMemberInfo, isSameInfo, type MemberInfo } from "./members.ts";
+import {
+  encodePartOperation,
+  type IdempotencyKey,
+  type StatePart,
+} from "./envelope.ts";
+import { IDEMPOTENCY_KEY_REUSED, IDEMPOTENCY_OK } from "./idempotency.ts";
+import {
+  encodeMemberInfo,
+  isSameMemberInfo,
+  type MemberInfo,
+} from "./members.ts";
 import { createNodeMachine, type NodeMachine } from "./node_machine.ts";
-import { encodeSettings } from "./raft_timing.ts";
+import { encodeRaftTiming } from "./raft_timing.ts";
 import { encodeSqlCommand } from "./sql_queue.ts";
 import { encodeTokenCommand } from "./tokens.ts";
 
@@ -50,7 +61,11 @@ function append(data: string): Uint8Array {
 /** Applies operations one after the other. */
 function applierOf(
   machine: NodeMachine,
-): (part: Part, data: Uint8Array, once?: OnceKey | null) => Uint8Array {
+): (
+  part: StatePart,
+  data: Uint8Array,
+  once?: IdempotencyKey | null,
+) => Uint8Array {
   return (part, data, once = null) =>
     machine.applyOperation(
       {
@@ -93,7 +108,7 @@ function tokenOf(name: string): Uint8Array {
   });
 }
 
-function onceOf(key: number, request: number): OnceKey {
+function onceOf(key: number, request: number): IdempotencyKey {
   return {
     key: new Uint8Array(16).fill(key),
     fingerprint: new Uint8Array(16).fill(request),
@@ -128,7 +143,7 @@ Deno.test("a repeated request is answered as the first time and changes nothing"
   const plain = apply("log", append("b"));
   const again = apply("log", append("a"), once);
 
-  assertEquals(first[0], ONCE_ANSWERED);
+  assertEquals(first[0], IDEMPOTENCY_OK);
   assertEquals(again, first);
   assert(plain[0] !== undefined);
   assertEquals(machine.log.lastPosition(), 2);
@@ -141,7 +156,7 @@ Deno.test("a key that came with another request changes nothing and says so", ()
 
   assertEquals(
     apply("kv", put("a", "2"), onceOf(1, 2)),
-    Uint8Array.of(ONCE_REUSED),
+    Uint8Array.of(IDEMPOTENCY_KEY_REUSED),
   );
   assertEquals(machine.kv.get("a")?.value, "1");
   assertEquals(machine.getLastAppliedIndex(), 2);
@@ -155,8 +170,8 @@ Deno.test("a snapshot holds all parts of one moment, whatever is applied while i
     apply("log", append(`entry ${n}`));
   }
   apply("members", encodeMemberInfo(INFO));
-  apply("cluster", encodeCommand(REGISTER));
-  apply("settings", encodeSettings(SETTINGS));
+  apply("cluster", encodeClusterCommand(REGISTER));
+  apply("settings", encodeRaftTiming(SETTINGS));
   apply("settings", encodeSecret("another"));
   apply("sql", submission("select 1"));
   apply("tokens", tokenOf("a"));
@@ -172,8 +187,11 @@ Deno.test("a snapshot holds all parts of one moment, whatever is applied while i
     apply("kv", put(`new ${n}`, "after"), onceOf(n, 250));
     apply("log", append("after"));
     apply("members", encodeMemberInfo({ ...INFO, name: `after ${n}` }));
-    apply("cluster", encodeCommand({ ...REGISTER, port: n }));
-    apply("settings", encodeSettings({ ...SETTINGS, heartbeatIntervalMs: n }));
+    apply("cluster", encodeClusterCommand({ ...REGISTER, port: n }));
+    apply(
+      "settings",
+      encodeRaftTiming({ ...SETTINGS, heartbeatIntervalMs: n }),
+    );
     apply("sql", submission(`select ${n}`));
     apply("tokens", tokenOf(`after ${n}`));
   }
@@ -187,7 +205,7 @@ Deno.test("a snapshot holds all parts of one moment, whatever is applied while i
 
   // It goes on as the original did: repetitions are still known.
   const known = applierOf(copy)("kv", put("key 7", "before"), onceOf(7, 7));
-  assertEquals(known[0], ONCE_ANSWERED);
+  assertEquals(known[0], IDEMPOTENCY_OK);
   assertEquals(copy.kv.revision(), 200);
 });
 
@@ -247,9 +265,9 @@ Deno.test("a snapshot of a later version is refused by its section", () => {
   );
 });
 
-Deno.test("isSameInfo() notices a change of every field", () => {
-  assert(isSameInfo(INFO, { ...INFO }));
-  assert(!isSameInfo(undefined, INFO));
+Deno.test("isSameMemberInfo() notices a change of every field", () => {
+  assert(isSameMemberInfo(INFO, { ...INFO }));
+  assert(!isSameMemberInfo(undefined, INFO));
   const changes: Partial<MemberInfo>[] = [
     { id: 3 },
     { name: "b" },
@@ -258,6 +276,6 @@ Deno.test("isSameInfo() notices a change of every field", () => {
     { version: "2" },
   ];
   for (const change of changes) {
-    assert(!isSameInfo(INFO, { ...INFO, ...change }));
+    assert(!isSameMemberInfo(INFO, { ...INFO, ...change }));
   }
 });

@@ -1,8 +1,16 @@
 import { encodeKvOperation } from "../../raft/machines/mod.ts";
 import type { ProposeOptions, RaftServer } from "../../raft/mod.ts";
-import { type CallEnd, Problem, withinCall } from "../request/mod.ts";
+import {
+  type CallDeadline,
+  Problem,
+  proposeLimitsFor,
+} from "../request/mod.ts";
 import { encodePartOperation, type PartOperation } from "./envelope.ts";
-import { BEGUN, CANCELLED, ONCE_ANSWERED } from "./idempotency.ts";
+import {
+  BEGUN_FINGERPRINT,
+  CANCELLED_FINGERPRINT,
+  IDEMPOTENCY_OK,
+} from "./idempotency.ts";
 
 /** Commits an operation and returns the result of applying it on this node. */
 export type ProposePart = (
@@ -11,7 +19,7 @@ export type ProposePart = (
 ) => Promise<Uint8Array>;
 
 /** Creates a function that proposes operations directly to Raft, without metrics or tracing. */
-export function proposeTo(
+export function createPartProposer(
   raft: Pick<RaftServer, "proposeOperation">,
 ): ProposePart {
   return async (operation, options) => {
@@ -22,7 +30,7 @@ export function proposeTo(
 }
 
 /** An operation without effect, also on members of version 0.1.0. */
-const NOTHING: Pick<PartOperation, "part" | "data"> = {
+const NO_OP: Pick<PartOperation, "part" | "data"> = {
   part: "kv",
   data: encodeKvOperation({
     type: "transaction",
@@ -45,22 +53,22 @@ const NOTHING: Pick<PartOperation, "part" | "data"> = {
 export async function proposeStep(
   propose: ProposePart,
   step: Pick<PartOperation, "part" | "data">,
-  end: CallEnd,
+  end: CallDeadline,
 ): Promise<Uint8Array> {
   const key = end.key();
   if (key !== null) {
     // With a random fingerprint, an attempt never gets the stored result of another, which may have covered less.
     const fingerprint = crypto.getRandomValues(new Uint8Array(key.length));
     const operation = { ...step, once: { key, fingerprint } };
-    const said = await propose(operation, withinCall(end));
-    if (said[0] === ONCE_ANSWERED) {
-      end.goOn();
+    const said = await propose(operation, proposeLimitsFor(end));
+    if (said[0] === IDEMPOTENCY_OK) {
+      end.markCommitted();
       return said.subarray(1);
     }
-    await refuseCancelled(propose, end);
+    await throwIfCancelled(propose, end);
   }
-  const result = await propose({ ...step, once: null }, withinCall(end));
-  end.goOn();
+  const result = await propose({ ...step, once: null }, proposeLimitsFor(end));
+  end.markCommitted();
   return result;
 }
 
@@ -74,13 +82,13 @@ export async function proposeStep(
  */
 export async function beginCall(
   propose: ProposePart,
-  end: CallEnd,
+  end: CallDeadline,
 ): Promise<void> {
   const key = end.key();
   if (key === null) return;
-  const operation = { ...NOTHING, once: { key, fingerprint: BEGUN } };
-  const said = await propose(operation, withinCall(end));
-  if (said[0] !== ONCE_ANSWERED) await refuseCancelled(propose, end);
+  const operation = { ...NO_OP, once: { key, fingerprint: BEGUN_FINGERPRINT } };
+  const said = await propose(operation, proposeLimitsFor(end));
+  if (said[0] !== IDEMPOTENCY_OK) await throwIfCancelled(propose, end);
 }
 
 /**
@@ -94,10 +102,14 @@ export async function beginCall(
 export async function cancelChange(
   propose: ProposePart,
   key: Uint8Array,
-  end: CallEnd,
+  end: CallDeadline,
 ): Promise<boolean> {
-  const operation = { ...NOTHING, once: { key, fingerprint: CANCELLED } };
-  return (await propose(operation, withinCall(end)))[0] === ONCE_ANSWERED;
+  const operation = {
+    ...NO_OP,
+    once: { key, fingerprint: CANCELLED_FINGERPRINT },
+  };
+  return (await propose(operation, proposeLimitsFor(end)))[0] ===
+    IDEMPOTENCY_OK;
 }
 
 /**
@@ -107,9 +119,9 @@ export async function cancelChange(
  * @param end The call's deadline.
  * @throws {Problem} If the call was cancelled.
  */
-export async function refuseCancelled(
+export async function throwIfCancelled(
   propose: ProposePart,
-  end: CallEnd,
+  end: CallDeadline,
 ): Promise<void> {
   const key = end.key();
   if (key === null || !await cancelChange(propose, key, end)) return;

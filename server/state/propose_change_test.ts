@@ -1,8 +1,13 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import { encodeKvOperation } from "../../raft/machines/mod.ts";
-import { createCallEnd, digestOf, NO_END, Problem } from "../request/mod.ts";
+import {
+  createCallDeadline,
+  NO_CALL_DEADLINE,
+  Problem,
+  shortDigestOf,
+} from "../request/mod.ts";
 import { encodePartOperation, type PartOperation } from "./envelope.ts";
-import { ONCE_ANSWERED } from "./idempotency.ts";
+import { IDEMPOTENCY_OK } from "./idempotency.ts";
 import { createNodeMachine, type NodeMachine } from "./node_machine.ts";
 import {
   beginCall,
@@ -12,7 +17,7 @@ import {
 } from "./propose_change.ts";
 
 const ID = "change 1";
-const KEY = digestOf(ID);
+const KEY = shortDigestOf(ID);
 const PUT = {
   part: "kv",
   data: encodeKvOperation({
@@ -72,13 +77,13 @@ function attempt(number: number): Entry {
   const fingerprint = new Uint8Array(16).fill(number);
   const once = { key: KEY, fingerprint };
   const run = async ({ propose }: Group): Promise<boolean> =>
-    (await propose({ ...PUT, once }, {}))[0] === ONCE_ANSWERED;
+    (await propose({ ...PUT, once }, {}))[0] === IDEMPOTENCY_OK;
   return [`attempt ${number}`, run];
 }
 
 const CANCEL: Entry = [
   "cancel",
-  ({ propose }) => cancelChange(propose, KEY, NO_END),
+  ({ propose }) => cancelChange(propose, KEY, NO_CALL_DEADLINE),
 ];
 
 Deno.test("a change and its cancellation: in all orders the first entry decides for good, over snapshots too", async () => {
@@ -101,13 +106,13 @@ Deno.test("a change and its cancellation: in all orders the first entry decides 
   }
 });
 
-function callOf(id: string | null): ReturnType<typeof createCallEnd> {
-  return createCallEnd({ nowMs: () => 0, endMs: 1, signal: null, id });
+function callOf(id: string | null): ReturnType<typeof createCallDeadline> {
+  return createCallDeadline({ nowMs: () => 0, endMs: 1, signal: null, id });
 }
 
 Deno.test("nothing of a call is committed once it was cancelled", async () => {
   const group = createGroup();
-  await cancelChange(group.propose, KEY, NO_END);
+  await cancelChange(group.propose, KEY, NO_CALL_DEADLINE);
   const steps = [
     () => proposeStep(group.propose, PUT, callOf(ID)),
     () => beginCall(group.propose, callOf(ID)),
@@ -130,7 +135,7 @@ Deno.test("only the first step of a call stands under its key, and each attempt 
   await proposeStep(propose, PUT, callOf(ID));
   await proposeStep(propose, PUT, callOf(null));
   assertEquals(group.machine.kv.revision(), 4);
-  assertEquals(await cancelChange(propose, KEY, NO_END), false);
+  assertEquals(await cancelChange(propose, KEY, NO_CALL_DEADLINE), false);
 });
 
 Deno.test("a change that the state refused has changed nothing, and says why", async () => {
@@ -161,7 +166,7 @@ Deno.test("what is begun can't be cancelled any more, and may be begun again", a
   const { machine, propose } = createGroup();
   for (let attempts = 0; attempts < 2; attempts++) {
     await beginCall(propose, callOf(ID));
-    assertEquals(await cancelChange(propose, KEY, NO_END), false);
+    assertEquals(await cancelChange(propose, KEY, NO_CALL_DEADLINE), false);
     assertEquals(machine.change(KEY), { kind: "begun" });
   }
 });

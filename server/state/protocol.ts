@@ -6,7 +6,7 @@ import type { MemberTable } from "./members.ts";
  *
  * Version 1 is pgraft 0.1.0, which reports no version. Version 2 adds member keys, tokens and the version field.
  */
-export const PROTOCOL = 2;
+export const CLUSTER_PROTOCOL = 2;
 
 /** The version of a member that has not reported one. */
 const FIRST_PROTOCOL = 1;

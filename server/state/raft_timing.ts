@@ -1,22 +1,22 @@
 /** The Raft timing shared by all nodes. While a value is null, each node uses its configuration file. */
-export interface ClusterSettings {
+export interface RaftTimingSettings {
   readonly heartbeatIntervalMs: number | null;
   readonly electionTimeoutMs: number | null;
 }
 
 /** Nothing was set yet. */
-export const NO_CLUSTER_SETTINGS: ClusterSettings = {
+export const UNSET_RAFT_TIMING: RaftTimingSettings = {
   heartbeatIntervalMs: null,
   electionTimeoutMs: null,
 };
 
 /** Sets both values at once, so that they stay consistent. */
-export type SetClusterSettings = {
-  readonly [K in keyof ClusterSettings]: number;
+export type RaftTimingChange = {
+  readonly [K in keyof RaftTimingSettings]: number;
 };
 
 /** The result of a timing change. */
-export type SettingsResult =
+export type RaftTimingResult =
   | { readonly kind: "done" }
   | { readonly kind: "refused"; readonly why: string };
 
@@ -28,14 +28,14 @@ export const MIN_HEARTBEATS = 3;
  *
  * @example Usage
  * ```ts
- * import { timingFault } from "./raft_timing.ts";
+ * import { validateRaftTiming } from "./raft_timing.ts";
  *
- * const fault = timingFault({ heartbeatIntervalMs: 500, electionTimeoutMs: 1000 });
+ * const fault = validateRaftTiming({ heartbeatIntervalMs: 500, electionTimeoutMs: 1000 });
  * if (fault === null) throw new Error("Two heartbeats are too few");
  * ```
  */
-export function timingFault(
-  { heartbeatIntervalMs, electionTimeoutMs }: SetClusterSettings,
+export function validateRaftTiming(
+  { heartbeatIntervalMs, electionTimeoutMs }: RaftTimingChange,
 ): string | null {
   if (heartbeatIntervalMs * MIN_HEARTBEATS <= electionTimeoutMs) return null;
   return `election_timeout (${electionTimeoutMs} ms) must be at least ${MIN_HEARTBEATS} times ` +
@@ -43,17 +43,17 @@ export function timingFault(
 }
 
 /** Encodes a change. */
-export function encodeSettings(change: SetClusterSettings): Uint8Array {
+export function encodeRaftTiming(change: RaftTimingChange): Uint8Array {
   return new TextEncoder().encode(JSON.stringify(change));
 }
 
 /** Applies a change. Returns the new state and the result. */
-export function applySettings(
-  former: ClusterSettings,
+export function applyRaftTiming(
+  former: RaftTimingSettings,
   data: Uint8Array,
-): { readonly state: ClusterSettings; readonly result: SettingsResult } {
-  const change: SetClusterSettings = JSON.parse(new TextDecoder().decode(data));
-  const why = timingFault(change);
+): { readonly state: RaftTimingSettings; readonly result: RaftTimingResult } {
+  const change: RaftTimingChange = JSON.parse(new TextDecoder().decode(data));
+  const why = validateRaftTiming(change);
   return why === null
     ? { state: change, result: { kind: "done" } }
     : { state: former, result: { kind: "refused", why } };

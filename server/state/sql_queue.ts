@@ -68,7 +68,9 @@ export const MAX_SQL_RESULTS = 1000;
 export const MAX_SQL_RESULT_CHARS = 2 << 20;
 
 /** The next operation to run; null if there is none. */
-export function nextOperation({ operations }: SqlQueue): SqlOperation | null {
+export function nextSqlOperation(
+  { operations }: SqlQueue,
+): SqlOperation | null {
   return operations.find(({ outcome }) => outcome === null) ?? null;
 }
 
@@ -134,7 +136,7 @@ function finish(
   { index, outcome, sql }: Extract<SqlCommand, { type: "finish" }>,
   openEpoch: number,
 ): { readonly queue: SqlQueue; readonly result: SqlResult } {
-  const isNext = nextOperation(queue)?.index === index;
+  const isNext = nextSqlOperation(queue)?.index === index;
   if (!isNext || outcome.epoch !== openEpoch) {
     const why = isNext
       ? `Epoch ${outcome.epoch} is over`

@@ -5,7 +5,7 @@ import {
   encodeSqlCommand,
   MAX_SQL_RESULTS,
   MAX_SQL_WAITING,
-  nextOperation,
+  nextSqlOperation,
   type SqlQueue,
   type SqlResult,
 } from "./sql_queue.ts";
@@ -48,7 +48,7 @@ Deno.test("operations are queued in the order of the log, under its index", () =
     { kind: "queued", index: 5 },
     { kind: "queued", index: 9 },
   ]);
-  assertEquals(nextOperation(second.queue)?.index, 5);
+  assertEquals(nextSqlOperation(second.queue)?.index, 5);
 });
 
 Deno.test("only the operation whose turn it is is finished, once, by the reigning primary", () => {
@@ -58,7 +58,7 @@ Deno.test("only the operation whose turn it is is finished, once, by the reignin
   assertEquals(finished(queue, 5, { openEpoch: 0 }).result.kind, "refused");
   const done = finished(queue, 5);
   assertEquals(done.result, { kind: "done" });
-  assertEquals(nextOperation(done.queue)?.index, 9);
+  assertEquals(nextSqlOperation(done.queue)?.index, 9);
   assertEquals(finished(done.queue, 5).result.kind, "refused");
 });
 
@@ -78,5 +78,5 @@ Deno.test("the oldest results go first, and nothing that waits does", () => {
   queue = submitted(queue, 9999).queue;
   assertEquals(queue.operations.length, MAX_SQL_RESULTS + 1);
   assertEquals(queue.operations[0]?.index, 6);
-  assertEquals(nextOperation(queue)?.index, 9999);
+  assertEquals(nextSqlOperation(queue)?.index, 9999);
 });

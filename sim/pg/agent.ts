@@ -1,43 +1,53 @@
 import type { MemberId } from "../../pg/cluster/mod.ts";
 import {
+  type AgentReport,
+  type AgentStep,
   decide,
   isFenced,
   isWaiting,
   KEEPS_VIEW,
   type LocalView,
-  lossOf,
   type Observation,
   plan,
-  type Report,
+  primaryFailureOf,
   reportOf,
-  type Step,
   wantsCheckpoint,
 } from "../../pg/policy/mod.ts";
-import { between, schedule, tell } from "../mod.ts";
+import { randomBetween, schedule, traceLine } from "../mod.ts";
 import { writeProbe } from "./commit.ts";
-import { ELECTION_TIMEOUT_MS, propose, readIndex } from "./consensus.ts";
+import {
+  ELECTION_TIMEOUT_MS,
+  proposeSimCommand,
+  readIndex,
+} from "./consensus.ts";
 import {
   commitCommand,
-  type Doer,
-  save,
+  saveSimState,
+  type SimCoroutine,
+  type SimStepContext,
   StepFailed,
-  type Work,
 } from "./coroutine.ts";
-import { passesBoth, sendOver } from "./net.ts";
+import { isPgLinkUpBothWays, sendOverPgLink } from "./net.ts";
 import {
-  type Agent,
+  appliedSimState,
   clockOf,
-  count,
-  type Heard,
+  countSimEvent,
   isFrozen,
-  type PgNode,
   type PgSim,
-  stateOf,
-  verifierOf,
+  type SimAgent,
+  type SimPgNode,
+  type SimReceivedReport,
+  simVerifierOf,
 } from "./node.ts";
-import { look, noteProbe, type Seen, seenAgain, viewOf } from "./observe.ts";
-import { perform } from "./perform.ts";
-import { noteFailure, runWork, struck } from "./scheduler.ts";
+import {
+  noteProbe,
+  observeSimNode,
+  refreshSimObservation,
+  type SimObservation,
+  simViewOf,
+} from "./observe.ts";
+import { performSimStep } from "./perform.ts";
+import { noteFailure, runCoroutine, withCrashPoint } from "./scheduler.ts";
 import { killServer } from "./server.ts";
 
 const REPORT_MS = 100;
@@ -45,23 +55,23 @@ const PROBE_MS = 500;
 const POLICY_MS = 20;
 const TICK_MS = 15;
 /** How long PostgreSQL may run without an agent (R7, R8). */
-export const AGENT_GRACE_MS = 3000;
+export const SIM_AGENT_GRACE_MS = 3000;
 
 /** Starts an agent from the node's durable state. */
-export function startAgent(sim: PgSim, node: PgNode): void {
+export function startSimAgent(sim: PgSim, node: SimPgNode): void {
   if (node.agent || node.id === sim.gone) return;
   node.lives += 1;
   const { world } = sim;
-  const floor = Math.floor(node.durableApplied * between(world, 0.5, 1));
-  const agent: Agent = {
+  const floor = Math.floor(node.durableApplied * randomBetween(world, 0.5, 1));
+  const agent: SimAgent = {
     life: node.lives,
     bootedAtMs: world.nowMs,
-    isLooking: false,
+    isObserving: false,
     isActing: false,
     confirmed: false,
     // The files show the new agent whether the primary was closed and needs a barrier.
     rendered: {
-      hba: node.toldClosed ? "closing" : null,
+      hba: node.areFilesClosed ? "closing" : null,
       rule: null,
       upstream: null,
     },
@@ -97,24 +107,24 @@ export function startAgent(sim: PgSim, node: PgNode): void {
     findings: "",
   };
   node.agent = agent;
-  tell(world, () => `${node.id} agent starts at ${floor}`);
-  const doer: Doer = { sim, node, agent };
-  runWork(doer, policyLoop(doer));
-  runWork(doer, reportLoop(doer));
+  traceLine(world, () => `${node.id} agent starts at ${floor}`);
+  const context: SimStepContext = { sim, node, agent };
+  runCoroutine(context, policyLoop(context));
+  runCoroutine(context, reportLoop(context));
   if (node.isWitness) return;
-  runWork(doer, stepLoop(doer));
-  runWork(doer, probeLoop(doer));
-  runWork(doer, checkpointLoop(doer));
+  runCoroutine(context, stepLoop(context));
+  runCoroutine(context, probeLoop(context));
+  runCoroutine(context, checkpointLoop(context));
 }
 
 /** Crashes an agent. PostgreSQL keeps running until the guard's grace period ends (R8). */
-export function crashAgent(sim: PgSim, node: PgNode): void {
+export function crashAgent(sim: PgSim, node: SimPgNode): void {
   if (!node.agent) return;
   node.agent = null;
   const { life } = { life: node.lives };
-  count(sim, "agent crashes");
-  tell(sim.world, () => `${node.id} agent is gone`);
-  schedule(sim.world, AGENT_GRACE_MS, () => {
+  countSimEvent(sim, "agent crashes");
+  traceLine(sim.world, () => `${node.id} agent is gone`);
+  schedule(sim.world, SIM_AGENT_GRACE_MS, () => {
     if (!node.agent && node.lives === life && !isFrozen(sim, node)) {
       killServer(sim, node);
     }
@@ -122,47 +132,57 @@ export function crashAgent(sim: PgSim, node: PgNode): void {
 }
 
 /** The last observation, and whether it is still valid after the step that followed. */
-interface Kept extends Seen {
+interface CachedObservation extends SimObservation {
   readonly isGood: boolean;
 }
 
 /** Reuses the last observation if it is still valid, or if the next step is a pledge. */
-function* nextView(doer: Doer, kept: Kept | null): Work<LocalView> {
-  const { sim, node, agent } = doer;
-  if (kept === null || agent.job !== null) return yield* lookAndTell(doer);
-  const again = viewOf(sim, node, agent, seenAgain(agent, kept));
-  const holds = kept.isGood ||
-    plan(stateOf(sim, agent), again).kind === "pledge";
-  return holds ? again : yield* lookAndTell(doer);
+function* nextView(
+  context: SimStepContext,
+  cached: CachedObservation | null,
+): SimCoroutine<LocalView> {
+  const { sim, node, agent } = context;
+  if (cached === null || agent.job !== null) {
+    return yield* observeAndReport(context);
+  }
+  const again = simViewOf(
+    sim,
+    node,
+    agent,
+    refreshSimObservation(agent, cached),
+  );
+  const holds = cached.isGood ||
+    plan(appliedSimState(sim, agent), again).kind === "pledge";
+  return holds ? again : yield* observeAndReport(context);
 }
 
-function* stepLoop(doer: Doer): Work {
-  const { sim, node, agent } = doer;
-  yield* confirmState(doer);
-  let kept: Kept | null = null;
+function* stepLoop(context: SimStepContext): SimCoroutine {
+  const { sim, node, agent } = context;
+  yield* confirmState(context);
+  let cached: CachedObservation | null = null;
   for (;;) {
-    const state = stateOf(sim, agent);
+    const state = appliedSimState(sim, agent);
     if (!state.members.has(node.id)) {
-      yield* registerSelf(doer);
+      yield* registerSelf(context);
       yield 50;
       continue;
     }
-    const view: LocalView = yield* nextView(doer, kept);
-    kept = { server: view.server, data: view.data, isGood: false };
+    const view: LocalView = yield* nextView(context, cached);
+    cached = { server: view.server, data: view.data, isGood: false };
     if (view.saved.rewound > 0 && view.server.kind === "standby") {
-      yield* save(doer, { rewound: 0 });
+      yield* saveSimState(context, { rewound: 0 });
     }
-    const step = plan(stateOf(sim, agent), view);
+    const step = plan(appliedSimState(sim, agent), view);
     if (isWaiting(step)) {
       yield TICK_MS;
       continue;
     }
-    tell(sim.world, () => `${node.id} ${describe(step)}`);
+    traceLine(sim.world, () => `${node.id} ${describe(step)}`);
     agent.isActing = true;
     try {
-      yield* struck(doer, step.kind, perform(doer, step));
+      yield* withCrashPoint(context, step.kind, performSimStep(context, step));
       if (agent.failedKind === step.kind) agent.failures = 0;
-      kept = { ...kept, isGood: KEEPS_VIEW.includes(step.kind) };
+      cached = { ...cached, isGood: KEEPS_VIEW.includes(step.kind) };
     } catch (error) {
       if (!(error instanceof StepFailed)) throw error;
       noteFailure(sim, node, agent, step.kind, error);
@@ -173,13 +193,13 @@ function* stepLoop(doer: Doer): Work {
   }
 }
 
-function describe(step: Step): string {
+function describe(step: AgentStep): string {
   return JSON.stringify(step).slice(0, 160);
 }
 
 /** Waits until the agent has applied all entries that were committed when it started (R15). */
-function* confirmState(doer: Doer): Work {
-  const { sim, node, agent } = doer;
+function* confirmState(context: SimStepContext): SimCoroutine {
+  const { sim, node, agent } = context;
   let index = Infinity;
   while (agent.applied < index || index === Infinity) {
     if (index === Infinity) {
@@ -187,45 +207,45 @@ function* confirmState(doer: Doer): Work {
         index = Math.min(index, at);
       });
     }
-    yield* watchAlone(doer);
+    yield* fenceWithoutQuorum(context);
     yield 30;
   }
   agent.confirmed = true;
 }
 
 /** Fences a primary that was left running, even without a quorum (R28, R30). */
-function* watchAlone(doer: Doer): Work {
-  const { sim, node, agent } = doer;
-  const view = viewOf(sim, node, agent);
+function* fenceWithoutQuorum(context: SimStepContext): SimCoroutine {
+  const { sim, node, agent } = context;
+  const view = simViewOf(sim, node, agent);
   const mayBeOpen = view.server.kind === "primary" &&
     view.rendered.hba !== "closed";
-  if (!mayBeOpen || !isFenced(stateOf(sim, agent), view)) return;
+  if (!mayBeOpen || !isFenced(appliedSimState(sim, agent), view)) return;
   try {
-    yield* perform(doer, { kind: "close" });
+    yield* performSimStep(context, { kind: "close" });
   } catch (error) {
     if (!(error instanceof StepFailed)) throw error;
   }
 }
 
-function* registerSelf(doer: Doer): Work {
-  const { node, sim } = doer;
+function* registerSelf(context: SimStepContext): SimCoroutine {
+  const { node, sim } = context;
   if (!sim.consensus.members.has(node.id)) return;
   try {
-    yield* commitCommand(doer, {
+    yield* commitCommand(context, {
       type: "register",
       id: node.id,
       host: `node${node.id}`,
       port: 5432,
       version: "15.10",
       mode: "quorum",
-      verifier: verifierOf(node.id),
+      verifier: simVerifierOf(node.id),
     });
   } catch (error) {
     if (!(error instanceof StepFailed)) throw error;
   }
 }
 
-function* probeLoop({ sim, node, agent }: Doer): Work {
+function* probeLoop({ sim, node, agent }: SimStepContext): SimCoroutine {
   for (;;) {
     yield PROBE_MS / 2;
     noteProbe(sim, node, agent);
@@ -241,7 +261,7 @@ function* probeLoop({ sim, node, agent }: Doer): Work {
 }
 
 /** Runs checkpoints in the background, because they can be slow. Standbys learn of them from reports (T17). */
-function* checkpointLoop({ sim, node, agent }: Doer): Work {
+function* checkpointLoop({ sim, node, agent }: SimStepContext): SimCoroutine {
   for (;;) {
     yield TICK_MS;
     const { proc } = node;
@@ -249,12 +269,14 @@ function* checkpointLoop({ sim, node, agent }: Doer): Work {
     const isAwaited = [...agent.heard].some(([id, { report }]) =>
       id !== node.id && report?.awaitsCheckpoint
     );
-    const view = viewOf(sim, node, agent);
-    if (!proc || !wantsCheckpoint(stateOf(sim, agent), view, isAwaited)) {
+    const view = simViewOf(sim, node, agent);
+    if (
+      !proc || !wantsCheckpoint(appliedSimState(sim, agent), view, isAwaited)
+    ) {
       continue;
     }
     yield Math.max(0, proc.checkpointerStalledUntilMs - sim.world.nowMs);
-    yield between(sim.world, 5, 300);
+    yield randomBetween(sim.world, 5, 300);
     if (node.proc !== proc || proc.mode !== "primary") continue;
     writeProbe(sim, node, proc, "checkpoint");
     agent.checkpointEpoch = epoch;
@@ -262,22 +284,22 @@ function* checkpointLoop({ sim, node, agent }: Doer): Work {
 }
 
 /** Sends reports during long steps. A witness sends only heartbeats. */
-function* reportLoop(doer: Doer): Work {
-  const { sim, node, agent } = doer;
+function* reportLoop(context: SimStepContext): SimCoroutine {
+  const { sim, node, agent } = context;
   for (;;) {
     if (node.isWitness || !agent.confirmed) send(sim, node, agent, null);
-    else if (agent.isActing) yield* lookAndTell(doer);
+    else if (agent.isActing) yield* observeAndReport(context);
     yield REPORT_MS;
   }
 }
 
-function* lookAndTell(doer: Doer): Work<LocalView> {
-  const { sim, node, agent } = doer;
-  const seen = yield* look(doer);
-  const state = stateOf(sim, agent);
+function* observeAndReport(context: SimStepContext): SimCoroutine<LocalView> {
+  const { sim, node, agent } = context;
+  const seen = yield* observeSimNode(context);
+  const state = appliedSimState(sim, agent);
   notePhase(sim, node, agent);
-  const view = viewOf(sim, node, agent, seen);
-  const loss = lossOf(state, view);
+  const view = simViewOf(sim, node, agent, seen);
+  const loss = primaryFailureOf(state, view);
   agent.lostSinceMs = loss ? agent.lostSinceMs ?? clockOf(sim, node) : null;
   agent.sequence += 1;
   send(sim, node, agent, {
@@ -290,40 +312,43 @@ function* lookAndTell(doer: Doer): Work<LocalView> {
 
 function send(
   sim: PgSim,
-  node: PgNode,
-  agent: Agent,
-  report: Report | null,
+  node: SimPgNode,
+  agent: SimAgent,
+  report: AgentReport | null,
 ): void {
   const boot = agent.life;
   const sequence = agent.sequence;
   for (const other of sim.nodes.values()) {
-    sendOver(sim.net, node.id, other.id, () => {
-      const { agent: hearer } = other;
-      if (!hearer || isFrozen(sim, other)) return;
-      hear(sim, hearer, node.id, { report, boot, sequence });
+    sendOverPgLink(sim.net, node.id, other.id, () => {
+      const { agent: receiver } = other;
+      if (!receiver || isFrozen(sim, other)) return;
+      receiveReport(sim, receiver, node.id, { report, boot, sequence });
     });
   }
 }
 
 /** Keeps the newest report of the newest boot, regardless of arrival order (R10). */
-function hear(
+function receiveReport(
   { world }: PgSim,
-  hearer: Agent,
+  receiver: SimAgent,
   from: MemberId,
-  { report, boot, sequence }: Pick<Heard, "report" | "boot" | "sequence">,
+  { report, boot, sequence }: Pick<
+    SimReceivedReport,
+    "report" | "boot" | "sequence"
+  >,
 ): void {
   const { nowMs } = world;
-  const known = hearer.heard.get(from);
+  const known = receiver.heard.get(from);
   const isNewer = !known || boot > known.boot ||
     (boot === known.boot && sequence > known.sequence);
   if (known && boot >= known.boot) known.heardAtMs = nowMs;
   if (!isNewer) return;
   const atMs = { reportAtMs: nowMs, heardAtMs: nowMs };
-  hearer.heard.set(from, { report, boot, sequence, ...atMs });
+  receiver.heard.set(from, { report, boot, sequence, ...atMs });
 }
 
-function notePhase(sim: PgSim, node: PgNode, agent: Agent): void {
-  const { phase } = stateOf(sim, agent);
+function notePhase(sim: PgSim, node: SimPgNode, agent: SimAgent): void {
+  const { phase } = appliedSimState(sim, agent);
   const key = "epoch" in phase ? `${phase.kind} ${phase.epoch}` : phase.kind;
   if (agent.phaseKey === key) return;
   agent.phaseKey = key;
@@ -331,18 +356,18 @@ function notePhase(sim: PgSim, node: PgNode, agent: Agent): void {
 }
 
 /** Runs the policy on a node that considers itself the leader and has applied an entry of its term (R10). */
-function* policyLoop({ sim, node, agent }: Doer): Work {
+function* policyLoop({ sim, node, agent }: SimStepContext): SimCoroutine {
   for (;;) {
     yield POLICY_MS;
     notePhase(sim, node, agent);
     if (agent.leads === 0 || agent.applied < agent.ownIndex) continue;
     if (agent.proposing) continue;
-    const state = stateOf(sim, agent);
+    const state = appliedSimState(sim, agent);
     const { command, findings } = decide(state, {
       observations: observe(sim, node, agent),
       settings: {
         electionTimeoutMs: ELECTION_TIMEOUT_MS,
-        agentGraceMs: AGENT_GRACE_MS,
+        agentGraceMs: SIM_AGENT_GRACE_MS,
         maximumLagBytes: 1 << 20,
       },
       phaseMs: clockOf(sim, node) - agent.phaseSinceMs,
@@ -353,18 +378,18 @@ function* policyLoop({ sim, node, agent }: Doer): Work {
     if (!command) continue;
     agent.proposing = true;
     const applied = agent.applied;
-    propose(sim, node, command, (index) => {
+    proposeSimCommand(sim, node, command, (index) => {
       agent.proposing = false;
       if (index === null) return;
-      tell(sim.world, () => `${node.id} decided at ${applied}`);
+      traceLine(sim.world, () => `${node.id} decided at ${applied}`);
     });
   }
 }
 
 function observe(
   sim: PgSim,
-  node: PgNode,
-  agent: Agent,
+  node: SimPgNode,
+  agent: SimAgent,
 ): Map<MemberId, Observation> {
   const { nowMs } = sim.world;
   const found = new Map<MemberId, Observation>();
@@ -374,7 +399,7 @@ function observe(
     const silentMs = (nowMs - heardAtMs) * node.clockRate;
     // A broken stream and a refused reconnect mean that the process is gone.
     const isGone = other.agent === null && !isFrozen(sim, other) &&
-      passesBoth(sim.net, node.id, other.id) && silentMs > 10;
+      isPgLinkUpBothWays(sim.net, node.id, other.id) && silentMs > 10;
     const kind = silentMs < ELECTION_TIMEOUT_MS ? "alive" : "silent";
     found.set(other.id, {
       agent: isGone ? "gone" : kind,

@@ -3,25 +3,25 @@ import {
   type ClusterState,
   type CommandResult,
   type Copy,
+  countsForQuorum,
   grantOf,
-  isCounting,
   isSameCopy,
-  mixedRules,
-  type Rule,
+  type SyncRule,
+  transitionalRules,
 } from "../../pg/cluster/mod.ts";
-import { tell, Violation } from "../mod.ts";
+import { traceLine, Violation } from "../mod.ts";
 import {
-  type Checks,
-  count,
-  type PgNode,
+  committedState,
+  countSimEvent,
+  type PgChecks,
   type PgProcess,
   type PgSim,
-  truth,
+  type SimPgNode,
 } from "./node.ts";
-import { endOf, holds, type WalRecord } from "./wal.ts";
+import { hasWalRecord, simWalEnd, type WalRecord } from "./wal.ts";
 
 /** Creates the invariant checker's state. */
-export function createChecks(): Checks {
+export function createPgChecks(): PgChecks {
   return {
     acknowledged: new Map(),
     seen: new Map(),
@@ -36,14 +36,14 @@ export function createChecks(): Checks {
 /** Records and checks a commit that was acknowledged to a client. */
 export function noteAcknowledged(
   sim: PgSim,
-  node: PgNode,
+  node: SimPgNode,
   proc: PgProcess,
   record: WalRecord,
   by: number,
 ): void {
   const { checks } = sim;
   const { epoch } = proc;
-  count(sim, "acknowledged");
+  countSimEvent(sim, "acknowledged");
   if (epoch <= 0) {
     throw new Violation(
       `Node ${node.id} acknowledges row ${record.row} without a grant`,
@@ -54,8 +54,8 @@ export function noteAcknowledged(
   checks.acknowledged.set(record.row, { record, epoch });
   if (epoch >= checks.openEpoch) return;
   // The confirmation was in flight when its standby sealed. That is safe if the new primary has the row.
-  if (checks.openNode && holds(checks.openNode.disk.wal, record)) {
-    count(sim, "acknowledged late");
+  if (checks.openNode && hasWalRecord(checks.openNode.disk.wal, record)) {
+    countSimEvent(sim, "acknowledged late");
     return;
   }
   throw new Violation(
@@ -67,14 +67,16 @@ export function noteAcknowledged(
 /** An acknowledged commit must satisfy at least one sync rule of its epoch. */
 function checkReplicated(
   sim: PgSim,
-  node: PgNode,
+  node: SimPgNode,
   record: WalRecord,
   epoch: number,
   by: number,
 ): void {
-  const rules = truth(sim).rules.filter((rule) => rule.epoch === epoch);
+  const rules = committedState(sim).rules.filter((rule) =>
+    rule.epoch === epoch
+  );
   if (rules.length === 0) return;
-  const isMet = [...rules, ...mixedRules(rules)].some((
+  const isMet = [...rules, ...transitionalRules(rules)].some((
     { standbys, required },
   ) => required <= by && countHolding(sim, standbys, record) >= required);
   if (isMet) return;
@@ -98,38 +100,39 @@ function countHolding(
     if (!disk) return false;
     const { wiped } = disk;
     const isLate = wiped !== null && world.nowMs - wiped.atMs < UNDER_WAY_MS;
-    return holds(disk.wal, record) || isLate && holds(wiped.wal, record);
+    return hasWalRecord(disk.wal, record) ||
+      isLate && hasWalRecord(wiped.wal, record);
   }).length;
 }
 
 /** A client connected to a primary, which must have all acknowledged and previously read rows. */
-export function noteOpen(sim: PgSim, node: PgNode, proc: PgProcess): void {
+export function noteOpen(sim: PgSim, node: SimPgNode, proc: PgProcess): void {
   const { checks } = sim;
   const { epoch } = proc;
   if (epoch <= 0 || epoch < checks.openEpoch) return;
   if (epoch > checks.openEpoch) {
-    tell(sim.world, () => `${node.id} is open in epoch ${epoch}`);
-    count(sim, "openings");
+    traceLine(sim.world, () => `${node.id} is open in epoch ${epoch}`);
+    countSimEvent(sim, "openings");
     checks.openEpoch = epoch;
-    checks.openLsn = endOf(node.disk.wal);
+    checks.openLsn = simWalEnd(node.disk.wal);
     checks.openNode = node;
     checkHolds(sim, node, `opens in epoch ${epoch}`);
   }
 }
 
-function checkHolds(sim: PgSim, node: PgNode, what: string): void {
+function checkHolds(sim: PgSim, node: SimPgNode, what: string): void {
   const { checks } = sim;
   const { wal } = node.disk;
   for (const [row, { record, epoch }] of checks.acknowledged) {
-    if (holds(wal, record)) continue;
+    if (hasWalRecord(wal, record)) continue;
     throw new Violation(
       `Node ${node.id} ${what} without row ${row}, acknowledged in epoch ${epoch}`,
     );
   }
   for (const [row, { record, epoch }] of checks.seen) {
-    if (holds(wal, record)) continue;
+    if (hasWalRecord(wal, record)) continue;
     if (checks.warned.has(row)) {
-      count(sim, "warned rows lost");
+      countSimEvent(sim, "warned rows lost");
       checks.seen.delete(row);
       continue;
     }
@@ -140,7 +143,7 @@ function checkHolds(sim: PgSim, node: PgNode, what: string): void {
 }
 
 /** Records that a client read all visible rows of a primary. */
-export function noteRead(sim: PgSim, node: PgNode, proc: PgProcess): void {
+export function noteRead(sim: PgSim, node: SimPgNode, proc: PgProcess): void {
   const { checks } = sim;
   const { records } = node.disk.wal;
   if (proc.mode !== "primary" || proc.epoch <= 0) return;
@@ -151,13 +154,13 @@ export function noteRead(sim: PgSim, node: PgNode, proc: PgProcess): void {
     if (!record || record.row === 0) continue;
     // Stop at a row whose commit still waits. The next read continues here.
     if (proc.hidden.has(record.row)) return;
-    see(sim, node, proc, record);
+    noteRowRead(sim, node, proc, record);
   }
 }
 
-function see(
+function noteRowRead(
   sim: PgSim,
-  node: PgNode,
+  node: SimPgNode,
   { epoch }: PgProcess,
   record: WalRecord,
 ): void {
@@ -166,12 +169,14 @@ function see(
   if (checks.seen.has(row)) return;
   checks.seen.set(row, { record, epoch });
   const { openNode, openEpoch } = checks;
-  if (epoch >= openEpoch || !openNode || holds(openNode.disk.wal, record)) {
+  if (
+    epoch >= openEpoch || !openNode || hasWalRecord(openNode.disk.wal, record)
+  ) {
     return;
   }
   checks.seen.delete(row);
   if (checks.warned.has(row)) {
-    count(sim, "rows read in the window of R28");
+    countSimEvent(sim, "rows read in the window of R28");
     return;
   }
   throw new Violation(
@@ -189,19 +194,21 @@ export function checkCommitted(
   result: CommandResult,
 ): void {
   if (result.kind === "refused") {
-    count(sim, "commands refused");
+    countSimEvent(sim, "commands refused");
     return;
   }
   if (command.type === "grant") {
     checkGrant(sim, before, after, command);
-    count(sim, `granted ${command.coverage}`);
+    countSimEvent(sim, `granted ${command.coverage}`);
   }
-  if (command.type === "attempt") count(sim, `attempt: ${command.reason}`);
+  if (command.type === "attempt") {
+    countSimEvent(sim, `attempt: ${command.reason}`);
+  }
   if (command.type === "propose_rule") {
     checkRequired(sim, command.required);
-    count(sim, "rules proposed");
+    countSimEvent(sim, "rules proposed");
   }
-  if (command.type === "catch_up") count(sim, "catch-ups");
+  if (command.type === "catch_up") countSimEvent(sim, "catch-ups");
 }
 
 type GrantCommand = Extract<ClusterCommand, { type: "grant" }>;
@@ -225,10 +232,10 @@ function checkGrant(
   }
   checkRequired(sim, required);
   if (coverage !== "covered") {
-    giveUp(sim, node, epoch);
+    dropGuarantees(sim, node, epoch);
     return;
   }
-  for (const rule of [...before.rules, ...mixedRules(before.rules)]) {
+  for (const rule of [...before.rules, ...transitionalRules(before.rules)]) {
     checkCovered(sim, rule, epoch, node);
   }
   checkHolds(sim, node, `is granted epoch ${epoch}`);
@@ -251,7 +258,7 @@ function mayRequire(
   { members, mode }: ClusterState,
   required: number,
 ): boolean {
-  const counting = [...members.values()].filter(isCounting).length;
+  const counting = [...members.values()].filter(countsForQuorum).length;
   const wanted = mode === "off" ? 0 : Math.floor(counting / 2);
   const isAlone = required === 0 && mode === "quorum" && counting === 2;
   return required === wanted || isAlone;
@@ -283,9 +290,9 @@ function checkSealed({ nodes }: PgSim, epoch: number, copy: Copy): void {
 /** Checks on the nodes themselves that a sync rule's primary can no longer get k confirmations. */
 function checkCovered(
   sim: PgSim,
-  rule: Rule,
+  rule: SyncRule,
   epoch: number,
-  winner: PgNode,
+  winner: SimPgNode,
 ): void {
   const { primary, standbys, required, number } = rule;
   // Epochs before an uncovered grant have no guarantees (R30, R31).
@@ -315,20 +322,20 @@ function checkCovered(
 }
 
 /** Drops the guarantees for the rows that an uncovered grant discards (R30, R31). */
-function giveUp(sim: PgSim, winner: PgNode, epoch: number): void {
+function dropGuarantees(sim: PgSim, winner: SimPgNode, epoch: number): void {
   const { checks } = sim;
   checks.voidBelow = epoch;
   for (const promised of [checks.acknowledged, checks.seen]) {
     for (const [row, { record }] of promised) {
-      if (holds(winner.disk.wal, record)) continue;
+      if (hasWalRecord(winner.disk.wal, record)) continue;
       promised.delete(row);
-      count(sim, "rows given up");
+      countSimEvent(sim, "rows given up");
     }
   }
 }
 
 /** Checks whether a copy is the node's current data directory. */
-export function isCopyOf(node: PgNode, copy: Copy | null): boolean {
+export function isCopyOf(node: SimPgNode, copy: Copy | null): boolean {
   const { incarnation } = node.saved;
   return incarnation !== null &&
     isSameCopy({ id: node.id, incarnation }, copy);

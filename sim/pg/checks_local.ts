@@ -1,10 +1,10 @@
-import type { Saved } from "../../pg/policy/mod.ts";
+import type { DurableState } from "../../pg/policy/mod.ts";
 import { Violation } from "../mod.ts";
-import type { PgNode, PgSim } from "./node.ts";
-import { holds, isPrefix } from "./wal.ts";
+import type { PgSim, SimPgNode } from "./node.ts";
+import { hasWalRecord, isPrefix } from "./wal.ts";
 
 /** Checks the durable state that an agent is about to save. */
-export function checkSaved(node: PgNode, next: Saved): void {
+export function checkSaved(node: SimPgNode, next: DurableState): void {
   const { saved } = node;
   if (next.pledge < saved.pledge) {
     throw new Violation(
@@ -21,7 +21,7 @@ export function checkSaved(node: PgNode, next: Saved): void {
 }
 
 /** A postmaster may start only on a complete data directory that no process uses (R23, R29). */
-export function checkStart(_sim: PgSim, node: PgNode): void {
+export function checkStart(_sim: PgSim, node: SimPgNode): void {
   const { disk, proc } = node;
   if (proc) {
     throw new Violation(
@@ -36,7 +36,11 @@ export function checkStart(_sim: PgSim, node: PgNode): void {
 }
 
 /** When PostgreSQL accepts a stream, the standby's WAL must be a prefix of the upstream's (R29, T27). */
-export function checkJoin(_sim: PgSim, node: PgNode, upstream: PgNode): void {
+export function checkJoin(
+  _sim: PgSim,
+  node: SimPgNode,
+  upstream: SimPgNode,
+): void {
   if (isPrefix(node.disk.wal, upstream.disk.wal)) return;
   throw new Violation(
     `Node ${node.id} streams from ${upstream.id}, whose log is another`,
@@ -44,13 +48,13 @@ export function checkJoin(_sim: PgSim, node: PgNode, upstream: PgNode): void {
 }
 
 /** A copy that is discarded must not be the only one with an acknowledged row (R4). */
-export function checkDiscard(sim: PgSim, node: PgNode, what: string): void {
+export function checkDiscard(sim: PgSim, node: SimPgNode, what: string): void {
   const others = [...sim.nodes.values()].filter((one) =>
     one !== node && one.disk.kind === "present" && !one.disk.marker
   );
   for (const [row, { record }] of sim.checks.acknowledged) {
-    if (!holds(node.disk.wal, record)) continue;
-    if (others.some(({ disk }) => holds(disk.wal, record))) continue;
+    if (!hasWalRecord(node.disk.wal, record)) continue;
+    if (others.some(({ disk }) => hasWalRecord(disk.wal, record))) continue;
     throw new Violation(
       `Node ${node.id} ${what} the only copy that holds row ${row}`,
     );

@@ -1,43 +1,51 @@
-import { between, chance, pick, schedule } from "../mod.ts";
+import { chance, pickRandom, randomBetween, schedule } from "../mod.ts";
 import { noteOpen, noteRead } from "./checks.ts";
 import { commitRow } from "./commit.ts";
 import {
-  count,
+  countSimEvent,
   isFrozen,
-  type PgNode,
   type PgProcess,
   type PgSim,
-  type Session,
+  type SimPgNode,
+  type SimSession,
 } from "./node.ts";
 
 const CLIENT_TIMEOUT_MS = 3000;
 
-type Life = Generator<number, void, void>;
+type ClientCoroutine = Generator<number, void, void>;
 
 /** Starts clients that write and read on any server that admits them. */
-export function startClients(sim: PgSim, clients: number): void {
+export function startPgSimClients(sim: PgSim, clients: number): void {
   for (let client = 1; client <= clients; client++) {
     // Some clients stay connected to standbys, so they have a session during a promotion (R22).
-    const isSitter = client % 3 === 0;
-    live(sim, clientLife(sim, client, isSitter));
+    const staysConnected = client % 3 === 0;
+    runClient(sim, clientLoop(sim, client, staysConnected));
   }
 }
 
-function live(sim: PgSim, life: Life): void {
-  const { done, value } = life.next();
-  if (!done) schedule(sim.world, Math.max(0.01, value), () => live(sim, life));
+function runClient(sim: PgSim, coroutine: ClientCoroutine): void {
+  const { done, value } = coroutine.next();
+  if (!done) {
+    schedule(sim.world, Math.max(0.01, value), () => runClient(sim, coroutine));
+  }
 }
 
-function* clientLife(sim: PgSim, client: number, isSitter: boolean): Life {
+function* clientLoop(
+  sim: PgSim,
+  client: number,
+  staysConnected: boolean,
+): ClientCoroutine {
   const { world } = sim;
   for (;;) {
-    yield between(world, 5, 60);
-    const node = chooseNode(sim, isSitter);
+    yield randomBetween(world, 5, 60);
+    const node = chooseNode(sim, staysConnected);
     const proc = node?.proc;
     if (!node || !proc || !canConnect(sim, node, proc)) continue;
-    const session: Session = { client, ended: false };
+    const session: SimSession = { client, ended: false };
     proc.sessions.add(session);
-    const operations = Math.ceil(between(world, 1, isSitter ? 200 : 30));
+    const operations = Math.ceil(
+      randomBetween(world, 1, staysConnected ? 200 : 30),
+    );
     for (let i = 0; i < operations && !session.ended; i++) {
       yield* operate(sim, node, proc, session);
     }
@@ -46,13 +54,18 @@ function* clientLife(sim: PgSim, client: number, isSitter: boolean): Life {
   }
 }
 
-function chooseNode(sim: PgSim, isSitter: boolean): PgNode | undefined {
+function chooseNode(
+  sim: PgSim,
+  staysConnected: boolean,
+): SimPgNode | undefined {
   const data = [...sim.nodes.values()].filter(({ isWitness }) => !isWitness);
-  if (isSitter || chance(sim.world, 0.1)) return pick(sim.world, data);
+  if (staysConnected || chance(sim.world, 0.1)) {
+    return pickRandom(sim.world, data);
+  }
   return data.find(({ proc }) => proc?.hbaOpen && proc.mode === "primary");
 }
 
-function canConnect(sim: PgSim, node: PgNode, proc: PgProcess): boolean {
+function canConnect(sim: PgSim, node: SimPgNode, proc: PgProcess): boolean {
   return proc.hasPostmaster && proc.hbaOpen && proc.mode !== "starting" &&
     !isFrozen(sim, node) &&
     sim.world.nowMs >= proc.postmasterFrozenUntilMs &&
@@ -61,12 +74,12 @@ function canConnect(sim: PgSim, node: PgNode, proc: PgProcess): boolean {
 
 function* operate(
   sim: PgSim,
-  node: PgNode,
+  node: SimPgNode,
   proc: PgProcess,
-  session: Session,
-): Life {
+  session: SimSession,
+): ClientCoroutine {
   const { world } = sim;
-  yield between(world, 5, 80);
+  yield randomBetween(world, 5, 80);
   if (session.ended || node.proc !== proc || isFrozen(sim, node)) return;
   if (proc.mode !== "primary") return;
   noteOpen(sim, node, proc);
@@ -74,12 +87,12 @@ function* operate(
   if (chance(world, 0.3)) return;
   const waiter = commitRow(sim, node, session);
   if (!waiter) return;
-  count(sim, "writes");
+  countSimEvent(sim, "writes");
   const endMs = world.nowMs + CLIENT_TIMEOUT_MS;
   while (
     waiter.outcome === "waits" && world.nowMs < endMs && !session.ended
   ) yield 3;
   // T3: when a client disconnects, its backend keeps waiting.
-  if (waiter.outcome === "waits") count(sim, "writes unknown");
-  if (waiter.outcome === "warned") count(sim, "writes warned");
+  if (waiter.outcome === "waits") countSimEvent(sim, "writes unknown");
+  if (waiter.outcome === "warned") countSimEvent(sim, "writes warned");
 }

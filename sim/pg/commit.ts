@@ -1,23 +1,29 @@
-import { between, schedule, tell } from "../mod.ts";
+import { randomBetween, schedule, traceLine } from "../mod.ts";
 import { noteAcknowledged } from "./checks.ts";
-import type { PgNode, PgProcess, PgSim, Session, Waiter } from "./node.ts";
-import { onProcess } from "./process.ts";
-import { pumpAll } from "./streaming.ts";
-import { writeRecord } from "./wal.ts";
+import type {
+  PgProcess,
+  PgSim,
+  SimPgNode,
+  SimSession,
+  WaitingCommit,
+} from "./node.ts";
+import { scheduleInServer } from "./process.ts";
+import { sendPendingWal } from "./streaming.ts";
+import { writeWalRecord } from "./wal.ts";
 
 /** Commits a row in a session. The returned object receives the outcome later. */
 export function commitRow(
   sim: PgSim,
-  node: PgNode,
-  session: Session,
-): Waiter | null {
+  node: SimPgNode,
+  session: SimSession,
+): WaitingCommit | null {
   const { proc } = node;
   if (!proc?.hasPostmaster || proc.mode !== "primary" || session.ended) {
     return null;
   }
   const { world } = sim;
   const row = sim.nextRow++;
-  const waiter: Waiter = {
+  const waiter: WaitingCommit = {
     row,
     ordinal: -1,
     end: 0,
@@ -26,15 +32,15 @@ export function commitRow(
   };
   flushSoon(sim, node, proc, () => {
     if (session.ended) return;
-    const bytes = Math.floor(between(world, 20, 400));
-    const record = writeRecord(node.disk.wal, {
+    const bytes = Math.floor(randomBetween(world, 20, 400));
+    const record = writeWalRecord(node.disk.wal, {
       kind: "row",
       epoch: proc.epoch,
       row,
       bytes,
     });
     Object.assign(waiter, { ordinal: record.ordinal, end: record.end });
-    tell(world, () => `${node.id} flushes row ${row} to ${record.end}`);
+    traceLine(world, () => `${node.id} flushes row ${row} to ${record.end}`);
     // SyncRepWaitForLSN reads the flag that the checkpointer publishes, not the list itself (T8).
     if (!proc.isListDefined) {
       waiter.outcome = "acknowledged";
@@ -43,7 +49,7 @@ export function commitRow(
       proc.hidden.add(row);
       proc.waiters.push(waiter);
     }
-    pumpAll(sim, proc);
+    sendPendingWal(sim, proc);
   });
   return waiter;
 }
@@ -51,12 +57,12 @@ export function commitRow(
 /** Runs something once the disk has synced. */
 export function flushSoon(
   sim: PgSim,
-  node: PgNode,
+  node: SimPgNode,
   proc: PgProcess,
   run: () => void,
 ): void {
   const { world } = sim;
-  onProcess(sim, node, proc, between(world, 0.2, 2), () => {
+  scheduleInServer(sim, node, proc, randomBetween(world, 0.2, 2), () => {
     const until = Math.max(node.diskHungUntilMs, node.diskFullUntilMs);
     if (world.nowMs >= until) run();
     else {
@@ -70,15 +76,15 @@ export function flushSoon(
 /** Writes a probe or checkpoint record without waiting for standbys. */
 export function writeProbe(
   sim: PgSim,
-  node: PgNode,
+  node: SimPgNode,
   proc: PgProcess,
   kind: "probe" | "checkpoint" = "probe",
 ): number {
-  const { end } = writeRecord(node.disk.wal, {
+  const { end } = writeWalRecord(node.disk.wal, {
     kind,
     epoch: proc.epoch,
-    bytes: Math.floor(between(sim.world, 20, 80)),
+    bytes: Math.floor(randomBetween(sim.world, 20, 80)),
   });
-  pumpAll(sim, proc);
+  sendPendingWal(sim, proc);
   return end;
 }

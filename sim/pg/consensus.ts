@@ -3,16 +3,22 @@ import {
   type ClusterCommand,
   EMPTY_STATE,
 } from "../../pg/cluster/mod.ts";
-import { between, chance, pick, schedule, tell } from "../mod.ts";
+import {
+  chance,
+  pickRandom,
+  randomBetween,
+  schedule,
+  traceLine,
+} from "../mod.ts";
 import { checkCommitted } from "./checks.ts";
-import { passes, passesBoth, sendOver } from "./net.ts";
+import { isPgLinkUp, isPgLinkUpBothWays, sendOverPgLink } from "./net.ts";
 import {
   type Consensus,
-  count,
+  countSimEvent,
   isFrozen,
-  type Pending,
-  type PgNode,
   type PgSim,
+  type SimPgNode,
+  type SimProposal,
 } from "./node.ts";
 
 /** How long a leader may be silent before an election. */
@@ -34,17 +40,19 @@ export function createConsensus(members: Iterable<number>): Consensus {
   };
 }
 
-function isUp(sim: PgSim, node: PgNode | undefined): node is PgNode {
+function isUp(sim: PgSim, node: SimPgNode | undefined): node is SimPgNode {
   return node?.agent !== null && node !== undefined && !isFrozen(sim, node);
 }
 
 /** Whether a node reaches a majority of the members, itself included. */
-export function hasMajority(sim: PgSim, node: PgNode): boolean {
+export function hasMajority(sim: PgSim, node: SimPgNode): boolean {
   const { members } = sim.consensus;
   let reached = 0;
   for (const id of members) {
     const other = sim.nodes.get(id);
-    if (isUp(sim, other) && passesBoth(sim.net, node.id, id)) reached += 1;
+    if (isUp(sim, other) && isPgLinkUpBothWays(sim.net, node.id, id)) {
+      reached += 1;
+    }
   }
   return reached * 2 > members.size;
 }
@@ -59,23 +67,23 @@ export function superviseElections(sim: PgSim): void {
   } else {
     const goneMs = world.nowMs - consensus.leaderGoodAtMs;
     const isGone = !leads && leader !== undefined && !isFrozen(sim, leader);
-    if (goneMs > (isGone ? 30 : consensus.timeoutMs)) elect(sim);
+    if (goneMs > (isGone ? 30 : consensus.timeoutMs)) electSimLeader(sim);
   }
   schedule(world, 20, () => superviseElections(sim));
 }
 
 /** Starts a new term, led by a random node that reaches a majority. */
-export function elect(sim: PgSim): void {
+export function electSimLeader(sim: PgSim): void {
   const { world, consensus, nodes } = sim;
   const able = [...nodes.values()].filter((node) =>
     consensus.members.has(node.id) && isUp(sim, node) && hasMajority(sim, node)
   );
-  const winner = pick(world, able);
+  const winner = pickRandom(world, able);
   if (!winner?.agent) return;
   consensus.term += 1;
   consensus.leader = winner.id;
   consensus.leaderGoodAtMs = world.nowMs;
-  consensus.timeoutMs = ELECTION_TIMEOUT_MS * between(world, 1, 1.3);
+  consensus.timeoutMs = ELECTION_TIMEOUT_MS * randomBetween(world, 1, 1.3);
   const { pending } = consensus;
   consensus.pending = [];
   for (const one of pending) if (chance(world, 0.5)) commit(sim, one);
@@ -84,18 +92,18 @@ export function elect(sim: PgSim): void {
   agent.term = consensus.term;
   agent.leaderHint = winner.id;
   agent.ownIndex = Infinity;
-  count(sim, "leader changes");
-  tell(world, () => `${winner.id} leads term ${consensus.term}`);
+  countSimEvent(sim, "leader changes");
+  traceLine(world, () => `${winner.id} leads term ${consensus.term}`);
   const { term } = consensus;
-  schedule(world, between(world, 2, 20), () => {
+  schedule(world, randomBetween(world, 2, 20), () => {
     if (consensus.term !== term || winner.agent !== agent) return;
     agent.ownIndex = consensus.states.length - 1;
     announceCommit(sim, winner);
   });
-  beat(sim, winner, term);
+  sendHeartbeats(sim, winner, term);
 }
 
-function beat(sim: PgSim, node: PgNode, term: number): void {
+function sendHeartbeats(sim: PgSim, node: SimPgNode, term: number): void {
   const { agent } = node;
   if (!agent || agent.leads !== term) return;
   if (sim.consensus.term === term && hasMajority(sim, node)) {
@@ -107,15 +115,15 @@ function beat(sim: PgSim, node: PgNode, term: number): void {
     agent.leaderHint = 0;
     return;
   }
-  schedule(sim.world, HEARTBEAT_MS, () => beat(sim, node, term));
+  schedule(sim.world, HEARTBEAT_MS, () => sendHeartbeats(sim, node, term));
 }
 
-function announceCommit(sim: PgSim, leader: PgNode): void {
+function announceCommit(sim: PgSim, leader: SimPgNode): void {
   const { consensus, nodes, net } = sim;
   const index = consensus.states.length - 1;
   const { term } = consensus;
   for (const node of nodes.values()) {
-    sendOver(net, leader.id, node.id, () => {
+    sendOverPgLink(net, leader.id, node.id, () => {
       const { agent } = node;
       if (!agent || term < agent.term) return;
       const hear = (): void => {
@@ -141,12 +149,12 @@ function announceCommit(sim: PgSim, leader: PgNode): void {
   }
 }
 
-function applySoon(sim: PgSim, node: PgNode): void {
+function applySoon(sim: PgSim, node: SimPgNode): void {
   const { agent } = node;
   const { world } = sim;
   if (!agent || agent.applied >= agent.commit) return;
   const lagMs = Math.max(0, agent.lagUntilMs - world.nowMs);
-  const laterMs = chance(world, 0.2) ? between(world, 0, 15) : 0.05;
+  const laterMs = chance(world, 0.2) ? randomBetween(world, 0, 15) : 0.05;
   schedule(world, lagMs + laterMs, () => {
     if (node.agent !== agent || agent.applied >= agent.commit) return;
     if (isFrozen(sim, node) || world.nowMs < agent.lagUntilMs) {
@@ -161,9 +169,9 @@ function applySoon(sim: PgSim, node: PgNode): void {
 }
 
 /** Proposes a command. `done` gets the index, or null if the outcome is unknown. */
-export function propose(
+export function proposeSimCommand(
   sim: PgSim,
-  node: PgNode,
+  node: SimPgNode,
   command: ClusterCommand,
   done: (index: number | null) => void,
 ): void {
@@ -179,20 +187,20 @@ export function propose(
   const leaderId = agent?.leaderHint ?? 0;
   const leader = sim.nodes.get(leaderId);
   if (!leader) return;
-  sendOver(net, node.id, leaderId, () => {
+  sendOverPgLink(net, node.id, leaderId, () => {
     const term = leader.agent?.leads ?? 0;
     if (term === 0) return;
-    const one: Pending = {
+    const one: SimProposal = {
       command,
       term,
       done: (index) =>
-        sendOver(net, leaderId, node.id, () => {
+        sendOverPgLink(net, leaderId, node.id, () => {
           end(index);
         }),
     };
     if (term !== consensus.term) {
       // A deposed leader accepts the proposal, but it is never committed.
-      count(sim, "proposals to a deposed leader");
+      countSimEvent(sim, "proposals to a deposed leader");
       return;
     }
     consensus.pending.push(one);
@@ -200,9 +208,9 @@ export function propose(
   });
 }
 
-function replicate(sim: PgSim, leader: PgNode, one: Pending): void {
+function replicate(sim: PgSim, leader: SimPgNode, one: SimProposal): void {
   const { world, consensus } = sim;
-  schedule(world, between(world, 0.5, 5), () => {
+  schedule(world, randomBetween(world, 0.5, 5), () => {
     if (!consensus.pending.includes(one) || one.term !== consensus.term) return;
     if (!isUp(sim, leader) || !hasMajority(sim, leader)) {
       schedule(world, 20, () => replicate(sim, leader, one));
@@ -214,14 +222,14 @@ function replicate(sim: PgSim, leader: PgNode, one: Pending): void {
   });
 }
 
-function commit(sim: PgSim, { command, done }: Pending): void {
+function commit(sim: PgSim, { command, done }: SimProposal): void {
   const { states, results } = sim.consensus;
   const before = states.at(-1) ?? EMPTY_STATE;
   const { state, result } = applyCommand(before, command);
   states.push(state);
   results.push(result);
   const index = states.length - 1;
-  tell(sim.world, () => {
+  traceLine(sim.world, () => {
     const short = JSON.stringify(command).slice(0, 220);
     const why = result.kind === "refused" ? ` REFUSED: ${result.why}` : "";
     return `log ${index}: ${short}${why}`;
@@ -233,21 +241,21 @@ function commit(sim: PgSim, { command, done }: Pending): void {
 /** Runs a read-index. `done` gets the index up to which the node must apply (R15). */
 export function readIndex(
   sim: PgSim,
-  node: PgNode,
+  node: SimPgNode,
   done: (index: number) => void,
 ): void {
   const { net, consensus } = sim;
   const leaderId = node.agent?.leaderHint ?? 0;
   const leader = sim.nodes.get(leaderId);
   if (!leader) return;
-  sendOver(net, node.id, leaderId, () => {
+  sendOverPgLink(net, node.id, leaderId, () => {
     const { agent } = leader;
     if (!agent || agent.leads !== consensus.term) return;
     if (consensus.leader !== leaderId || agent.ownIndex === Infinity) return;
     const index = consensus.states.length - 1;
     if (!hasMajority(sim, leader)) return;
-    if (passes(net, leaderId, node.id)) {
-      sendOver(net, leaderId, node.id, () => done(index));
+    if (isPgLinkUp(net, leaderId, node.id)) {
+      sendOverPgLink(net, leaderId, node.id, () => done(index));
     }
   });
 }

@@ -1,12 +1,12 @@
 import type { ClusterCommand } from "../../pg/cluster/mod.ts";
-import { patchSaved, type Saved } from "../../pg/policy/mod.ts";
-import { between } from "../mod.ts";
+import { type DurableState, patchDurableState } from "../../pg/policy/mod.ts";
+import { randomBetween } from "../mod.ts";
 import { checkSaved } from "./checks_local.ts";
-import { propose } from "./consensus.ts";
-import type { Agent, PgNode, PgProcess, PgSim } from "./node.ts";
+import { proposeSimCommand } from "./consensus.ts";
+import type { PgProcess, PgSim, SimAgent, SimPgNode } from "./node.ts";
 
 /** A coroutine in virtual time. It yields delays in milliseconds, and the agent may crash at any yield. */
-export type Work<T = void> = Generator<number, T, void>;
+export type SimCoroutine<T = void> = Generator<number, T, void>;
 
 /** Thrown when a step fails. The agent counts the failure and plans again. */
 export class StepFailed extends Error {
@@ -14,22 +14,22 @@ export class StepFailed extends Error {
 }
 
 /** The simulation, node and agent that run a step. */
-export interface Doer {
+export interface SimStepContext {
   readonly sim: PgSim;
-  readonly node: PgNode;
-  readonly agent: Agent;
+  readonly node: SimPgNode;
+  readonly agent: SimAgent;
 }
 
 /** The default timeout of a wait within a step. */
 export const DEADLINE_MS = 4000;
 
 /** Waits until a condition holds. The step fails on timeout. */
-export function* until(
-  { sim }: Doer,
+export function* waitInStep(
+  { sim }: SimStepContext,
   holds: () => boolean,
   what: string,
   deadlineMs: number = DEADLINE_MS,
-): Work {
+): SimCoroutine {
   const endMs = sim.world.nowMs + deadlineMs;
   while (!holds()) {
     if (sim.world.nowMs > endMs) throw new StepFailed(`${what} took too long`);
@@ -38,33 +38,43 @@ export function* until(
 }
 
 /** Saves and syncs the agent's durable state (R12, R15). */
-export function* save({ sim, node }: Doer, patch: Partial<Saved>): Work {
+export function* saveSimState(
+  { sim, node }: SimStepContext,
+  patch: Partial<DurableState>,
+): SimCoroutine {
   const { world } = sim;
   const hungMs = Math.max(0, node.diskHungUntilMs - world.nowMs);
-  yield hungMs + between(world, 0.2, 4);
-  const next = patchSaved(node.saved, patch);
+  yield hungMs + randomBetween(world, 0.2, 4);
+  const next = patchDurableState(node.saved, patch);
   checkSaved(node, next);
   node.saved = next;
 }
 
 /** Returns the running server, or fails the step. */
-export function serverOf({ node }: Doer): PgProcess {
+export function requireSimServer({ node }: SimStepContext): PgProcess {
   const { proc } = node;
   if (!proc?.hasPostmaster) throw new StepFailed("PostgreSQL does not run");
   return proc;
 }
 
 /** Proposes a command and waits until this node has applied it. */
-export function* commitCommand(doer: Doer, command: ClusterCommand): Work {
-  const { sim, node, agent } = doer;
+export function* commitCommand(
+  context: SimStepContext,
+  command: ClusterCommand,
+): SimCoroutine {
+  const { sim, node, agent } = context;
   let answer: number | null | undefined;
-  propose(sim, node, command, (index) => {
+  proposeSimCommand(sim, node, command, (index) => {
     answer = index;
   });
-  yield* until(doer, () => answer !== undefined, `Committing ${command.type}`);
+  yield* waitInStep(
+    context,
+    () => answer !== undefined,
+    `Committing ${command.type}`,
+  );
   const index = answer ?? null;
   if (index === null) throw new StepFailed(`${command.type} got no answer`);
-  yield* until(doer, () => agent.applied >= index, "Applying it");
+  yield* waitInStep(context, () => agent.applied >= index, "Applying it");
   const result = sim.consensus.results[index - 1];
   if (result?.kind === "refused") throw new StepFailed(result.why);
 }

@@ -1,16 +1,27 @@
 import { NO_TAGS } from "../../pg/cluster/mod.ts";
 import type { ClusterCommand } from "../../pg/cluster/mod.ts";
-import { between, chance, pick, schedule, tell } from "../mod.ts";
-import { crashAgent, startAgent } from "./agent.ts";
-import { elect, propose } from "./consensus.ts";
-import { setCut } from "./net.ts";
-import { count, type PgNode, type PgSim, truth } from "./node.ts";
+import {
+  chance,
+  pickRandom,
+  randomBetween,
+  schedule,
+  traceLine,
+} from "../mod.ts";
+import { crashAgent, startSimAgent } from "./agent.ts";
+import { electSimLeader, proposeSimCommand } from "./consensus.ts";
+import { setPgLinkCut } from "./net.ts";
+import {
+  committedState,
+  countSimEvent,
+  type PgSim,
+  type SimPgNode,
+} from "./node.ts";
 import { FREEZE_MS } from "./observe.ts";
 import {
   killServer,
   orphanServer,
-  promoteServer,
-  startServer,
+  promoteSimServer,
+  startSimServer,
 } from "./server.ts";
 import { cancelWaits } from "./waits.ts";
 
@@ -40,51 +51,53 @@ const STEP_KINDS = [
 
 type Fault = (sim: PgSim) => void;
 
-function dataNodes(sim: PgSim): PgNode[] {
+function dataNodes(sim: PgSim): SimPgNode[] {
   return [...sim.nodes.values()].filter(({ isWitness }) => !isWitness);
 }
 
-function anyData(sim: PgSim): PgNode | undefined {
-  return pick(sim.world, dataNodes(sim));
+function anyData(sim: PgSim): SimPgNode | undefined {
+  return pickRandom(sim.world, dataNodes(sim));
 }
 
 /** Returns the primary according to the committed log. */
-export function reigning(sim: PgSim): PgNode | undefined {
-  const { phase, grants } = truth(sim);
+export function grantedSimPrimary(sim: PgSim): SimPgNode | undefined {
+  const { phase, grants } = committedState(sim);
   if (phase.kind !== "open" && phase.kind !== "granted") return undefined;
   return sim.nodes.get(grants.at(-1)?.winner.id ?? 0);
 }
 
-function victim(sim: PgSim): PgNode | undefined {
-  return chance(sim.world, 0.6) ? reigning(sim) ?? anyData(sim) : anyData(sim);
+function victim(sim: PgSim): SimPgNode | undefined {
+  return chance(sim.world, 0.6)
+    ? grantedSimPrimary(sim) ?? anyData(sim)
+    : anyData(sim);
 }
 
-function reviveLater(sim: PgSim, node: PgNode): void {
+function reviveLater(sim: PgSim, node: SimPgNode): void {
   const quick = chance(sim.world, 0.4);
   const downMs = quick
-    ? between(sim.world, 5, 300)
-    : between(sim.world, 300, 9000);
-  schedule(sim.world, downMs, () => startAgent(sim, node));
+    ? randomBetween(sim.world, 5, 300)
+    : randomBetween(sim.world, 300, 9000);
+  schedule(sim.world, downMs, () => startSimAgent(sim, node));
 }
 
 /** Crashes the next agent that runs a step of this kind, after `after` sub-actions, and restarts it later. */
-export function setAmbush(sim: PgSim, kind: string, after: number): void {
-  const strike = (node: PgNode): void => {
+export function setCrashPoint(sim: PgSim, kind: string, after: number): void {
+  const strike = (node: SimPgNode): void => {
     crashAgent(sim, node);
-    const downMs = between(sim.world, 5, 4500);
-    schedule(sim.world, downMs, () => startAgent(sim, node));
+    const downMs = randomBetween(sim.world, 5, 4500);
+    schedule(sim.world, downMs, () => startSimAgent(sim, node));
   };
-  sim.ambush = { kind, after, strike };
+  sim.crashPoint = { kind, after, strike };
 }
 
 /** Kills a node's agent and PostgreSQL at once. */
-export function killNode(sim: PgSim, node: PgNode): void {
+export function killNode(sim: PgSim, node: SimPgNode): void {
   crashAgent(sim, node);
   killServer(sim, node);
 }
 
 /** Partitions a set of nodes from the others, in one or both directions. */
-export function cutOff(
+export function partitionPgNodes(
   sim: PgSim,
   inside: readonly number[],
   way: "in" | "out" | "both" = "both",
@@ -92,41 +105,44 @@ export function cutOff(
   for (const a of inside) {
     for (const b of sim.nodes.keys()) {
       if (inside.includes(b)) continue;
-      if (way !== "in") setCut(sim.net, a, b, true);
-      if (way !== "out") setCut(sim.net, b, a, true);
+      if (way !== "in") setPgLinkCut(sim.net, a, b, true);
+      if (way !== "out") setPgLinkCut(sim.net, b, a, true);
     }
   }
 }
 
 function cutFor(sim: PgSim, inside: readonly number[]): void {
-  const way = pick(sim.world, ["in", "out", "both", "both", "both"] as const);
-  cutOff(sim, inside, way);
+  const way = pickRandom(
+    sim.world,
+    ["in", "out", "both", "both", "both"] as const,
+  );
+  partitionPgNodes(sim, inside, way);
   const quick = chance(sim.world, 0.3);
   const ms = quick
-    ? between(sim.world, 50, 900)
-    : between(sim.world, 900, 9000);
+    ? randomBetween(sim.world, 50, 900)
+    : randomBetween(sim.world, 900, 9000);
   schedule(sim.world, ms, () => {
     for (const a of inside) {
       for (const b of sim.nodes.keys()) {
-        setCut(sim.net, a, b, false);
-        setCut(sim.net, b, a, false);
+        setPgLinkCut(sim.net, a, b, false);
+        setPgLinkCut(sim.net, b, a, false);
       }
     }
   });
 }
 
 /** Proposes an operator's command through a random node. */
-export function command(sim: PgSim, one: ClusterCommand): void {
+export function proposeAsOperator(sim: PgSim, one: ClusterCommand): void {
   const alive = [...sim.nodes.values()].filter(({ agent }) => agent);
-  const node = pick(sim.world, alive);
-  if (node) propose(sim, node, one, () => {});
+  const node = pickRandom(sim.world, alive);
+  if (node) proposeSimCommand(sim, node, one, () => {});
 }
 
 /** Checks that all standbys stream and are in the only sync rule. Only then may a fault destroy a copy. */
-export function isWhole(sim: PgSim): boolean {
-  const { phase, rules, members } = truth(sim);
+export function isFullyReplicated(sim: PgSim): boolean {
+  const { phase, rules, members } = committedState(sim);
   if (phase.kind !== "open" || rules.length !== 1) return false;
-  const primary = reigning(sim);
+  const primary = grantedSimPrimary(sim);
   return dataNodes(sim).every((node) =>
     node === primary || !members.has(node.id) ||
     (node.proc?.receiver?.upstream === primary &&
@@ -138,7 +154,7 @@ export function isWhole(sim: PgSim): boolean {
 }
 
 /** Checks that every copy is complete and on a granted timeline. Only one at a time may be promoted manually. */
-function isUnspoilt(sim: PgSim): boolean {
+function areCopiesIntact(sim: PgSim): boolean {
   return dataNodes(sim).every(({ disk }) =>
     disk.kind === "present" && !disk.marker &&
     disk.wal.records.at(-1)?.epoch !== -1
@@ -149,9 +165,9 @@ function isUnspoilt(sim: PgSim): boolean {
  * Checks that a manual promotion leaves another usable copy: a standby that streams from the node would follow it. A
  * winner is excluded, because its sync rule is already set and it would acknowledge commits without a grant.
  */
-function maySpoil(sim: PgSim, node: PgNode): boolean {
+function mayPromoteByHand(sim: PgSim, node: SimPgNode): boolean {
   const { id } = node;
-  return node !== reigning(sim) && isUnspoilt(sim) &&
+  return node !== grantedSimPrimary(sim) && areCopiesIntact(sim) &&
     dataNodes(sim).every(({ disk, proc, saved }) =>
       disk.conninfo?.upstream !== id && proc?.conninfo?.upstream !== id &&
       saved.upstream?.id !== id
@@ -159,7 +175,7 @@ function maySpoil(sim: PgSim, node: PgNode): boolean {
 }
 
 /** Kills PostgreSQL and wipes its data directory. */
-export function loseDirectory(sim: PgSim, node: PgNode): void {
+export function loseDirectory(sim: PgSim, node: SimPgNode): void {
   const { disk } = node;
   killServer(sim, node);
   disk.kind = "empty";
@@ -169,10 +185,10 @@ export function loseDirectory(sim: PgSim, node: PgNode): void {
 }
 
 /** Promotes a standby manually, bypassing pgraft. */
-export function promoteByHand(sim: PgSim, node: PgNode): void {
+export function promoteByHand(sim: PgSim, node: SimPgNode): void {
   const { proc } = node;
   if (!proc?.hasPostmaster || proc.mode !== "standby" || proc.promoting) return;
-  promoteServer(sim, node, proc, { epoch: -1, timeline: 0 });
+  promoteSimServer(sim, node, proc, { epoch: -1, timeline: 0 });
 }
 
 const FAULTS: readonly (readonly [string, number, Fault])[] = [
@@ -206,7 +222,7 @@ const FAULTS: readonly (readonly [string, number, Fault])[] = [
   ["freeze node", 4, (sim) => {
     const node = victim(sim);
     if (node) {
-      node.frozenUntilMs = sim.world.nowMs + between(sim.world, 50, 5000);
+      node.frozenUntilMs = sim.world.nowMs + randomBetween(sim.world, 50, 5000);
     }
   }],
   ["freeze postmaster", 2, (sim) => {
@@ -218,7 +234,7 @@ const FAULTS: readonly (readonly [string, number, Fault])[] = [
     if (node) cutFor(sim, [node.id]);
   }],
   ["cut pair off", 5, (sim) => {
-    const primary = reigning(sim);
+    const primary = grantedSimPrimary(sim);
     const other = anyData(sim);
     if (primary && other && primary !== other) {
       cutFor(sim, [primary.id, other.id]);
@@ -228,19 +244,19 @@ const FAULTS: readonly (readonly [string, number, Fault])[] = [
     const a = anyData(sim);
     const b = anyData(sim);
     if (!a || !b || a === b) return;
-    setCut(sim.net, a.id, b.id, true);
-    schedule(sim.world, between(sim.world, 100, 6000), () => {
-      setCut(sim.net, a.id, b.id, false);
+    setPgLinkCut(sim.net, a.id, b.id, true);
+    schedule(sim.world, randomBetween(sim.world, 100, 6000), () => {
+      setPgLinkCut(sim.net, a.id, b.id, false);
     });
   }],
   ["bad network", 3, (sim) => {
     Object.assign(sim.net, {
-      lossRatio: between(sim.world, 0, 0.3),
-      repeatRatio: between(sim.world, 0, 0.3),
-      maxDelayMs: between(sim.world, 2, 80),
-      tardyRatio: between(sim.world, 0, 0.05),
+      lossRatio: randomBetween(sim.world, 0, 0.3),
+      repeatRatio: randomBetween(sim.world, 0, 0.3),
+      maxDelayMs: randomBetween(sim.world, 2, 80),
+      tardyRatio: randomBetween(sim.world, 0, 0.05),
     });
-    schedule(sim.world, between(sim.world, 300, 5000), () => {
+    schedule(sim.world, randomBetween(sim.world, 300, 5000), () => {
       Object.assign(sim.net, {
         lossRatio: 0,
         repeatRatio: 0,
@@ -252,71 +268,74 @@ const FAULTS: readonly (readonly [string, number, Fault])[] = [
   ["full disk", 2, (sim) => {
     const node = victim(sim);
     if (!node) return;
-    node.diskFullUntilMs = sim.world.nowMs + between(sim.world, 200, 4000);
+    node.diskFullUntilMs = sim.world.nowMs +
+      randomBetween(sim.world, 200, 4000);
   }],
   ["hung disk", 2, (sim) => {
     const node = victim(sim);
     if (!node) return;
-    node.diskHungUntilMs = sim.world.nowMs + between(sim.world, 200, 5000);
+    node.diskHungUntilMs = sim.world.nowMs +
+      randomBetween(sim.world, 200, 5000);
   }],
   ["ambush", 14, (sim) => {
-    const kind = pick(sim.world, STEP_KINDS) ?? "pledge";
-    setAmbush(sim, kind, Math.floor(between(sim.world, 0, 6)));
+    const kind = pickRandom(sim.world, STEP_KINDS) ?? "pledge";
+    setCrashPoint(sim, kind, Math.floor(randomBetween(sim.world, 0, 6)));
   }],
-  ["change leader", 5, (sim) => elect(sim)],
+  ["change leader", 5, (sim) => electSimLeader(sim)],
   ["lagging applier", 4, (sim) => {
-    const { agent } = pick(sim.world, [...sim.nodes.values()]) ?? {};
+    const { agent } = pickRandom(sim.world, [...sim.nodes.values()]) ?? {};
     if (agent) {
-      agent.lagUntilMs = sim.world.nowMs + between(sim.world, 50, 2500);
+      agent.lagUntilMs = sim.world.nowMs + randomBetween(sim.world, 50, 2500);
     }
   }],
   ["cancelled waits", 3, (sim) => {
-    const { proc } = reigning(sim) ?? {};
+    const { proc } = grantedSimPrimary(sim) ?? {};
     if (proc) cancelWaits(sim, proc);
   }],
   ["stalled checkpointer", 3, (sim) => {
     for (const { proc } of dataNodes(sim)) {
       if (proc) {
         proc.checkpointerStalledUntilMs = sim.world.nowMs +
-          between(sim.world, 100, 3000);
+          randomBetween(sim.world, 100, 3000);
       }
     }
   }],
   ["held replay", 4, (sim) => {
     const { proc } = anyData(sim) ?? {};
     if (proc) {
-      proc.replayHeldUntilMs = sim.world.nowMs + between(sim.world, 200, 4000);
+      proc.replayHeldUntilMs = sim.world.nowMs +
+        randomBetween(sim.world, 200, 4000);
     }
   }],
   ["start by the system", 3, (sim) => {
     const node = dataNodes(sim).find(({ proc, disk }) =>
       !proc && disk.kind === "present" && !disk.marker
     );
-    if (node) startServer(sim, node);
+    if (node) startSimServer(sim, node);
   }],
   ["promotion by hand", 1, (sim) => {
     const node = anyData(sim);
-    if (!node || !maySpoil(sim, node)) return;
+    if (!node || !mayPromoteByHand(sim, node)) return;
     promoteByHand(sim, node);
   }],
   ["promotion on an island", 1, (sim) => {
     const node = anyData(sim);
-    if (!node || !maySpoil(sim, node)) return;
+    if (!node || !mayPromoteByHand(sim, node)) return;
     cutFor(sim, [node.id]);
-    schedule(sim.world, between(sim.world, 10, 300), () => {
-      if (maySpoil(sim, node)) promoteByHand(sim, node);
+    schedule(sim.world, randomBetween(sim.world, 10, 300), () => {
+      if (mayPromoteByHand(sim, node)) promoteByHand(sim, node);
     });
   }],
   ["wiped directory", 2, (sim) => {
     const node = victim(sim);
-    if (node && isWhole(sim)) loseDirectory(sim, node);
+    if (node && isFullyReplicated(sim)) loseDirectory(sim, node);
   }],
   ["switchover", 8, (sim) => {
-    const { phase } = truth(sim);
+    const { phase } = committedState(sim);
     if (phase.kind !== "open") return;
     const { epoch } = phase;
     const target = chance(sim.world, 0.5) ? anyData(sim)?.id ?? null : null;
-    command(sim, { type: "handover", epoch, target });
+    proposeAsOperator(sim, { type: "handover", epoch, target });
   }],
   ["tags", 3, (sim) => {
     const node = anyData(sim);
@@ -325,48 +344,48 @@ const FAULTS: readonly (readonly [string, number, Fault])[] = [
       ...NO_TAGS,
       nofailover: chance(sim.world, 0.4),
       nosync: chance(sim.world, 0.25),
-      failoverPriority: pick(sim.world, [50, 100, 200]) ?? 100,
+      failoverPriority: pickRandom(sim.world, [50, 100, 200]) ?? 100,
       cascadeFrom: chance(sim.world, 0.25) ? anyData(sim)?.id ?? null : null,
     };
-    command(sim, { type: "tags", id: node.id, tags });
+    proposeAsOperator(sim, { type: "tags", id: node.id, tags });
   }],
   ["mode", 2, (sim) => {
     const modes = ["quorum", "strict", "off"] as const;
-    const mode = pick(sim.world, modes) ?? "quorum";
-    command(sim, { type: "mode", mode });
+    const mode = pickRandom(sim.world, modes) ?? "quorum";
+    proposeAsOperator(sim, { type: "mode", mode });
   }],
   ["pause", 1, (sim) => {
-    command(sim, { type: "pause", paused: true });
-    schedule(sim.world, between(sim.world, 500, 5000), () => {
-      command(sim, { type: "pause", paused: false });
+    proposeAsOperator(sim, { type: "pause", paused: true });
+    schedule(sim.world, randomBetween(sim.world, 500, 5000), () => {
+      proposeAsOperator(sim, { type: "pause", paused: false });
     });
   }],
   ["leave", 1, (sim) => {
     const node = anyData(sim);
-    if (!node || !isWhole(sim) || sim.nodes.size < 4) return;
-    if (node === reigning(sim)) return;
-    command(sim, { type: "leave", id: node.id });
+    if (!node || !isFullyReplicated(sim) || sim.nodes.size < 4) return;
+    if (node === grantedSimPrimary(sim)) return;
+    proposeAsOperator(sim, { type: "leave", id: node.id });
     leaveWhenFree(sim, node);
   }],
 ];
 
 /** Whether a rule in force names a copy of a member. */
-export function isNamedById(sim: PgSim, member: number): boolean {
-  return truth(sim).rules.some(({ standbys, primary }) =>
+export function isInAnySyncRule(sim: PgSim, member: number): boolean {
+  return committedState(sim).rules.some(({ standbys, primary }) =>
     primary.id === member || standbys.some(({ id }) => id === member)
   );
 }
 
 /** The member leaves the group once no rule names it, and comes back as a new one. */
-export function leaveWhenFree(sim: PgSim, node: PgNode): void {
+export function leaveWhenFree(sim: PgSim, node: SimPgNode): void {
   schedule(sim.world, 500, () => {
-    if (!truth(sim).members.get(node.id)?.leaving) return;
-    if (isNamedById(sim, node.id)) {
+    if (!committedState(sim).members.get(node.id)?.leaving) return;
+    if (isInAnySyncRule(sim, node.id)) {
       leaveWhenFree(sim, node);
       return;
     }
     sim.consensus.members.delete(node.id);
-    schedule(sim.world, between(sim.world, 500, 4000), () => {
+    schedule(sim.world, randomBetween(sim.world, 500, 4000), () => {
       sim.consensus.members.add(node.id);
     });
   });
@@ -377,21 +396,21 @@ const TOTAL_WEIGHT = FAULTS.reduce((sum, [, weight]) => sum + weight, 0);
 /** Injects random faults until `running` is cleared. */
 export function startFaults(sim: PgSim): void {
   const { world } = sim;
-  schedule(world, between(world, 100, 2500), () => {
+  schedule(world, randomBetween(world, 100, 2500), () => {
     if (!sim.running) return;
-    strike(sim);
-    if (chance(world, 0.25)) strike(sim);
+    injectFault(sim);
+    if (chance(world, 0.25)) injectFault(sim);
     startFaults(sim);
   });
 }
 
-function strike(sim: PgSim): void {
-  let left = between(sim.world, 0, TOTAL_WEIGHT);
+function injectFault(sim: PgSim): void {
+  let left = randomBetween(sim.world, 0, TOTAL_WEIGHT);
   for (const [name, weight, fault] of FAULTS) {
     left -= weight;
     if (left > 0) continue;
-    count(sim, `fault: ${name}`);
-    tell(sim.world, () => `== ${name}`);
+    countSimEvent(sim, `fault: ${name}`);
+    traceLine(sim.world, () => `== ${name}`);
     fault(sim);
     return;
   }

@@ -1,45 +1,64 @@
-import type { Step } from "../../pg/policy/mod.ts";
-import { between, chance, tell } from "../mod.ts";
+import type { AgentStep } from "../../pg/policy/mod.ts";
+import { chance, randomBetween, traceLine } from "../mod.ts";
 import { checkDiscard } from "./checks_local.ts";
-import { type Doer, save, StepFailed, type Work } from "./coroutine.ts";
-import { passesBoth } from "./net.ts";
-import { admits, count, type PgNode, type PgProcess } from "./node.ts";
+import {
+  saveSimState,
+  type SimCoroutine,
+  type SimStepContext,
+  StepFailed,
+} from "./coroutine.ts";
+import { isPgLinkUpBothWays } from "./net.ts";
+import {
+  acceptsMemberLogin,
+  countSimEvent,
+  type PgProcess,
+  type SimPgNode,
+} from "./node.ts";
 import { runJob } from "./scheduler.ts";
 import { performStop } from "./stop.ts";
-import { copyWal, createWal, endOf, timelineOf, writeRecord } from "./wal.ts";
+import {
+  copyWal,
+  createWal,
+  simWalEnd,
+  timelineOf,
+  writeWalRecord,
+} from "./wal.ts";
 
-type JobStep = Extract<Step, { kind: "initialize" | "clone" | "rewind" }>;
+type JobStep = Extract<AgentStep, { kind: "initialize" | "clone" | "rewind" }>;
 
 /** Starts a background job. The agent's main loop continues. */
-export function* performJob(doer: Doer, step: JobStep): Work {
-  const { agent } = doer;
+export function* performJob(
+  context: SimStepContext,
+  step: JobStep,
+): SimCoroutine {
+  const { agent } = context;
   const epoch = step.kind === "initialize" ? 0 : step.epoch;
   agent.job = { kind: step.kind, epoch };
-  runJob(doer, step.kind, jobOf(doer, step));
+  runJob(context, step.kind, jobOf(context, step));
   yield 1;
 }
 
-function jobOf(doer: Doer, step: JobStep): Work {
+function jobOf(context: SimStepContext, step: JobStep): SimCoroutine {
   switch (step.kind) {
     case "initialize":
-      return initialize(doer, step.attempt);
+      return initialize(context, step.attempt);
     case "clone":
-      return clone(doer, step.source);
+      return clone(context, step.source);
     case "rewind":
-      return rewind(doer, step.source);
+      return rewind(context, step.source);
   }
 }
 
-function* initialize(doer: Doer, attempt: number): Work {
-  const { node, sim } = doer;
-  yield between(sim.world, 50, 400);
+function* initialize(context: SimStepContext, attempt: number): SimCoroutine {
+  const { node, sim } = context;
+  yield randomBetween(sim.world, 50, 400);
   const { disk } = node;
   disk.wal = createWal();
   disk.roles = new Map();
   disk.systemId = `system-${sim.nextIncarnation}`;
-  writeRecord(disk.wal, { kind: "init", epoch: 0, bytes: 100 });
+  writeWalRecord(disk.wal, { kind: "init", epoch: 0, bytes: 100 });
   disk.knownTimeline = 1;
-  yield* save(doer, {
+  yield* saveSimState(context, {
     incarnation: sim.nextIncarnation++,
     epoch: 0,
     founding: attempt,
@@ -49,9 +68,9 @@ function* initialize(doer: Doer, attempt: number): Work {
 
 /** Returns the source of a clone or rewind, which must be the primary of the job's epoch. */
 function sourceOf(
-  { sim, node, agent }: Doer,
+  { sim, node, agent }: SimStepContext,
   id: number,
-): { readonly source: PgNode; readonly server: PgProcess } {
+): { readonly source: SimPgNode; readonly server: PgProcess } {
   const source = sim.nodes.get(id);
   const server = source?.proc;
   if (!source || !server?.hasPostmaster || server.mode !== "primary") {
@@ -60,29 +79,29 @@ function sourceOf(
   if (server.epoch !== agent.job?.epoch) {
     throw new StepFailed(`Node ${id} is not the primary of that epoch`);
   }
-  if (!passesBoth(sim.net, node.id, id)) {
+  if (!isPgLinkUpBothWays(sim.net, node.id, id)) {
     throw new StepFailed(`Node ${id} is not reached`);
   }
-  if (!admits(source, node.id)) {
+  if (!acceptsMemberLogin(source, node.id)) {
     throw new StepFailed(`Node ${id} does not let it in`);
   }
   return { source, server };
 }
 
-function* clone(doer: Doer, from: number): Work {
-  const { node, sim, agent } = doer;
+function* clone(context: SimStepContext, from: number): SimCoroutine {
+  const { node, sim, agent } = context;
   const { disk } = node;
-  sourceOf(doer, from);
-  yield* performStop(doer, "immediate");
+  sourceOf(context, from);
+  yield* performStop(context, "immediate");
   if (node.proc) throw new StepFailed("PostgreSQL does not end");
-  const { source, server } = sourceOf(doer, from);
+  const { source, server } = sourceOf(context, from);
   yield 1;
   disk.marker = "clone";
-  yield between(sim.world, 50, 700);
+  yield randomBetween(sim.world, 50, 700);
   if (source.proc !== server) throw new StepFailed("The source has stopped");
   checkDiscard(sim, node, "clones over");
-  yield between(sim.world, 1, 50);
-  sourceOf(doer, from);
+  yield randomBetween(sim.world, 1, 50);
+  sourceOf(context, from);
   if (source.proc !== server) throw new StepFailed("The source has stopped");
   disk.kind = "present";
   disk.systemId = source.disk.systemId;
@@ -92,7 +111,7 @@ function* clone(doer: Doer, from: number): Work {
   disk.shutdownLsn = null;
   disk.consistentLsn = 0;
   const incarnation = sim.nextIncarnation++;
-  yield* save(doer, {
+  yield* saveSimState(context, {
     incarnation,
     epoch: agent.job?.epoch ?? 0,
     upstream: null,
@@ -102,18 +121,21 @@ function* clone(doer: Doer, from: number): Work {
   yield 1;
   disk.marker = null;
   agent.rendered = { hba: null, rule: null, upstream: null };
-  count(sim, "clones");
-  tell(sim.world, () => `${node.id} is a clone of ${from}: ${incarnation}`);
+  countSimEvent(sim, "clones");
+  traceLine(
+    sim.world,
+    () => `${node.id} is a clone of ${from}: ${incarnation}`,
+  );
 }
 
 /** Rewinds a stopped server. A marker is set while the directory is inconsistent (R29). */
-function* rewind(doer: Doer, from: number): Work {
-  const { node, sim, agent } = doer;
+function* rewind(context: SimStepContext, from: number): SimCoroutine {
+  const { node, sim, agent } = context;
   const { disk } = node;
-  yield* performStop(doer, "fast");
+  yield* performStop(context, "fast");
   if (node.proc) throw new StepFailed("PostgreSQL does not end");
   const epoch = agent.job?.epoch ?? 0;
-  const { source, server } = sourceOf(doer, from);
+  const { source, server } = sourceOf(context, from);
   yield 2;
   disk.shutdownLsn = null;
   disk.marker = "rewind";
@@ -122,19 +144,19 @@ function* rewind(doer: Doer, from: number): Work {
     agent.rewindFailed = epoch;
     throw new StepFailed("pg_rewind gave up");
   }
-  yield between(sim.world, 20, 300);
+  yield randomBetween(sim.world, 20, 300);
   if (source.proc !== server) throw new StepFailed("The source has stopped");
   checkDiscard(sim, node, "rewinds over");
   disk.wal = copyWal(source.disk.wal);
   disk.roles = source.disk.roles;
-  yield between(sim.world, 0, 50);
+  yield randomBetween(sim.world, 0, 50);
   if (source.proc !== server) throw new StepFailed("The source has stopped");
-  disk.consistentLsn = endOf(source.disk.wal);
+  disk.consistentLsn = simWalEnd(source.disk.wal);
   disk.knownTimeline = timelineOf(disk.wal);
-  yield* save(doer, { epoch, upstream: null, rewound: epoch });
+  yield* saveSimState(context, { epoch, upstream: null, rewound: epoch });
   yield 2;
   disk.marker = null;
   agent.rendered = { hba: null, rule: null, upstream: null };
-  count(sim, "rewinds");
-  tell(sim.world, () => `${node.id} is rewound to ${from}`);
+  countSimEvent(sim, "rewinds");
+  traceLine(sim.world, () => `${node.id} is rewound to ${from}`);
 }

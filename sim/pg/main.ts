@@ -11,7 +11,7 @@
  */
 import { parseArgs } from "@std/cli/parse-args";
 import { randomBelow, systemRandom } from "../../base/mod.ts";
-import { refuseUnknown, wholeNumber } from "../arguments.ts";
+import { parseIntegerOption, rejectUnknownOption } from "../arguments.ts";
 import { simulatePg } from "./run.ts";
 import { runScenario, SCENARIOS } from "./scenarios.ts";
 
@@ -143,7 +143,7 @@ export function runPgSimulator(args: string[]): number {
   const flags = parseArgs(args, {
     string: ["seed", "seeds", "from", "budget-ms"],
     boolean: ["pg", "until-failure", "ci", "scenarios"],
-    unknown: refuseUnknown,
+    unknown: rejectUnknownOption,
   });
   if (flags.scenarios) {
     const broken = playScenarios();
@@ -151,13 +151,13 @@ export function runPgSimulator(args: string[]): number {
   }
   if (flags.ci) return runCi();
   if (flags.seed !== undefined) {
-    return replay(wholeNumber("seed", flags.seed, 1));
+    return replay(parseIntegerOption("seed", flags.seed, 1));
   }
   const failed = runPgSeeds({
-    from: wholeNumber("from", flags.from, 1),
-    seeds: wholeNumber("seeds", flags.seeds, DEFAULT_SEEDS),
+    from: parseIntegerOption("from", flags.from, 1),
+    seeds: parseIntegerOption("seeds", flags.seeds, DEFAULT_SEEDS),
     untilFailure: flags["until-failure"] === true,
-    budgetMs: wholeNumber("budget-ms", flags["budget-ms"], Infinity),
+    budgetMs: parseIntegerOption("budget-ms", flags["budget-ms"], Infinity),
   });
   return failed === 0 ? 0 : 1;
 }

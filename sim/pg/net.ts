@@ -1,7 +1,7 @@
-import { between, chance, schedule, type World } from "../mod.ts";
+import { chance, randomBetween, schedule, type World } from "../mod.ts";
 
 /** Links between machines: late, lossy, cut one way or both. */
-export interface Net {
+export interface PgSimNetwork {
   readonly world: World;
   readonly cut: Set<string>;
   lossRatio: number;
@@ -14,7 +14,7 @@ export interface Net {
 const MAX_TARDY_MS = 3000;
 
 /** Makes links without faults. */
-export function createNet(world: World): Net {
+export function createNet(world: World): PgSimNetwork {
   return {
     world,
     cut: new Set(),
@@ -26,18 +26,26 @@ export function createNet(world: World): Net {
 }
 
 /** Checks whether a link works in one direction. */
-export function passes({ cut }: Net, from: number, to: number): boolean {
+export function isPgLinkUp(
+  { cut }: PgSimNetwork,
+  from: number,
+  to: number,
+): boolean {
   return from === to || !cut.has(`${from}>${to}`);
 }
 
 /** Checks whether a link works in both directions. */
-export function passesBoth(net: Net, a: number, b: number): boolean {
-  return passes(net, a, b) && passes(net, b, a);
+export function isPgLinkUpBothWays(
+  net: PgSimNetwork,
+  a: number,
+  b: number,
+): boolean {
+  return isPgLinkUp(net, a, b) && isPgLinkUp(net, b, a);
 }
 
 /** Cuts or restores a link in one direction. */
-export function setCut(
-  { cut }: Net,
+export function setPgLinkCut(
+  { cut }: PgSimNetwork,
   from: number,
   to: number,
   isCut: boolean,
@@ -47,8 +55,8 @@ export function setCut(
 }
 
 /** Sends a message that may be lost, repeated or late. */
-export function sendOver(
-  net: Net,
+export function sendOverPgLink(
+  net: PgSimNetwork,
   from: number,
   to: number,
   deliver: () => void,
@@ -59,15 +67,15 @@ export function sendOver(
     if (from !== to && chance(world, net.lossRatio)) continue;
     const isTardy = chance(world, net.tardyRatio);
     const maxMs = isTardy ? MAX_TARDY_MS : net.maxDelayMs;
-    const underWay = isTardy && passes(net, from, to);
-    schedule(world, between(world, 0.05, maxMs), () => {
-      if (underWay || passes(net, from, to)) deliver();
+    const underWay = isTardy && isPgLinkUp(net, from, to);
+    schedule(world, randomBetween(world, 0.05, maxMs), () => {
+      if (underWay || isPgLinkUp(net, from, to)) deliver();
     });
   }
 }
 
 /** Removes all network faults. */
-export function healNet(net: Net): void {
+export function healNet(net: PgSimNetwork): void {
   net.cut.clear();
   net.lossRatio = 0;
   net.repeatRatio = 0;

@@ -2,12 +2,17 @@ import {
   type ClusterCommand,
   type ClusterState,
   type CommandResult,
-  type Incarnation,
+  type CopyIncarnation,
   roleName,
 } from "../../pg/cluster/mod.ts";
-import type { Job, Rendered, Report, Saved } from "../../pg/policy/mod.ts";
+import type {
+  AgentReport,
+  DurableState,
+  Job,
+  RenderedState,
+} from "../../pg/policy/mod.ts";
 import type { World } from "../mod.ts";
-import type { Net } from "./net.ts";
+import type { PgSimNetwork } from "./net.ts";
 import type { Wal, WalRecord } from "./wal.ts";
 
 /** `synchronous_standby_names` as the server reads it. */
@@ -47,35 +52,35 @@ export interface PgDisk {
 }
 
 /** Returns the password verifier of a member's role. */
-export function verifierOf(id: number): string {
+export function simVerifierOf(id: number): string {
   return `verifier of ${id}`;
 }
 
 /** Checks whether a server accepts a member's login. */
-export function admits({ disk }: PgNode, id: number): boolean {
-  return disk.roles.get(roleName(id)) === verifierOf(id);
+export function acceptsMemberLogin({ disk }: SimPgNode, id: number): boolean {
+  return disk.roles.get(roleName(id)) === simVerifierOf(id);
 }
 
 /** A client's session. */
-export interface Session {
+export interface SimSession {
   readonly client: number;
   ended: boolean;
 }
 
 /** A commit that waits for standbys, or has stopped waiting. */
-export interface Waiter {
+export interface WaitingCommit {
   readonly row: number;
   readonly ordinal: number;
   readonly end: number;
-  readonly session: Session;
+  readonly session: SimSession;
   outcome: "waits" | "acknowledged" | "warned" | "lost";
 }
 
 /** A replication connection: a walsender here, a walreceiver there. */
-export interface Stream {
-  readonly standby: PgNode;
+export interface SimWalStream {
+  readonly standby: SimPgNode;
   readonly standbyLife: number;
-  readonly upstream: PgNode;
+  readonly upstream: SimPgNode;
   readonly upstreamLife: number;
   readonly name: string;
   /** The number of records that the standby has received. */
@@ -110,12 +115,12 @@ export interface PgProcess {
   receivedLsn: number | null;
   replayed: number;
   replayHeldUntilMs: number;
-  receiver: Stream | null;
+  receiver: SimWalStream | null;
   retryAtMs: number;
   heardAtMs: number;
-  readonly senders: Set<Stream>;
-  readonly sessions: Set<Session>;
-  waiters: Waiter[];
+  readonly senders: Set<SimWalStream>;
+  readonly sessions: Set<SimSession>;
+  waiters: WaitingCommit[];
   /** Rows that are not visible yet because their commits wait (T4). */
   readonly hidden: Set<number>;
   /** The epoch of the promotion; 0 for a standby, -1 for a promotion without a grant. */
@@ -125,8 +130,8 @@ export interface PgProcess {
 }
 
 /** The last report and heartbeat that an agent received from a member. */
-export interface Heard {
-  report: Report | null;
+export interface SimReceivedReport {
+  report: AgentReport | null;
   boot: number;
   sequence: number;
   reportAtMs: number;
@@ -134,14 +139,14 @@ export interface Heard {
 }
 
 /** An agent's in-memory state, which a crash loses. */
-export interface Agent {
+export interface SimAgent {
   readonly life: number;
   readonly bootedAtMs: number;
-  isLooking: boolean;
+  isObserving: boolean;
   isActing: boolean;
   /** Whether a read-index has confirmed the agent's state (R15). */
   confirmed: boolean;
-  rendered: Rendered;
+  rendered: RenderedState;
   job: Job | null;
   barrier: number;
   checkpointed: number;
@@ -163,7 +168,7 @@ export interface Agent {
   lostSinceMs: number | null;
   readonly absentSinceMs: Map<number, number>;
   sequence: number;
-  readonly heard: Map<number, Heard>;
+  readonly heard: Map<number, SimReceivedReport>;
   /** Raft: the applied index, the commit index, and the term that the node believes it leads. */
   applied: number;
   commit: number;
@@ -179,16 +184,16 @@ export interface Agent {
 }
 
 /** A simulated machine. */
-export interface PgNode {
+export interface SimPgNode {
   readonly id: number;
   readonly isWitness: boolean;
   /** Whether the server's files were last written as closed. Survives an agent's restart. */
-  toldClosed: boolean;
+  areFilesClosed: boolean;
   readonly disk: PgDisk;
-  saved: Saved;
+  saved: DurableState;
   slots: string[];
   proc: PgProcess | null;
-  agent: Agent | null;
+  agent: SimAgent | null;
   lives: number;
   frozenUntilMs: number;
   diskHungUntilMs: number;
@@ -199,23 +204,23 @@ export interface PgNode {
 }
 
 /** A row that must survive failovers. */
-export interface Promised {
+export interface GuaranteedRow {
   readonly record: WalRecord;
   readonly epoch: number;
 }
 
 /** The invariant checker's record of all such rows. */
-export interface Checks {
+export interface PgChecks {
   /** Rows whose commit was acknowledged to the client. */
-  readonly acknowledged: Map<number, Promised>;
+  readonly acknowledged: Map<number, GuaranteedRow>;
   /** Rows that a client read on a granted primary. */
-  readonly seen: Map<number, Promised>;
+  readonly seen: Map<number, GuaranteedRow>;
   /** Rows whose wait was cancelled: visible, but not guaranteed (T1, R28). */
   readonly warned: Set<number>;
   /** The highest epoch in which a client connected. */
   openEpoch: number;
   openLsn: number;
-  openNode: PgNode | null;
+  openNode: SimPgNode | null;
   /** The epoch of the last uncovered grant. Earlier epochs have no guarantees (R30, R31). */
   voidBelow: number;
 }
@@ -235,34 +240,34 @@ export interface Consensus {
   leaderGoodAtMs: number;
   timeoutMs: number;
   /** Proposals that a leader accepted but has not committed. The next leader may commit them. */
-  pending: Pending[];
+  pending: SimProposal[];
 }
 
 /** An uncommitted proposal. */
-export interface Pending {
+export interface SimProposal {
   readonly command: ClusterCommand;
   readonly term: number;
   readonly done: (index: number) => void;
 }
 
 /** A crash that is injected in the middle of a step. */
-export interface Ambush {
+export interface CrashPoint {
   readonly kind: string;
   readonly after: number;
-  readonly strike: (node: PgNode) => void;
+  readonly strike: (node: SimPgNode) => void;
 }
 
 /** The whole state of a simulation run. */
 export interface PgSim {
   readonly world: World;
-  readonly net: Net;
-  readonly nodes: Map<number, PgNode>;
+  readonly net: PgSimNetwork;
+  readonly nodes: Map<number, SimPgNode>;
   readonly consensus: Consensus;
-  readonly checks: Checks;
+  readonly checks: PgChecks;
   /** The pending crash, which happens after a number of sub-actions of a given step. */
-  ambush: Ambush | null;
+  crashPoint: CrashPoint | null;
   nextRow: number;
-  nextIncarnation: Incarnation;
+  nextIncarnation: CopyIncarnation;
   running: boolean;
   /** The probability that a rewind fails midway. */
   rewindFailure: number;
@@ -272,41 +277,44 @@ export interface PgSim {
 }
 
 /** Increments a counter. The counters reveal a run that exercised nothing. */
-export function count(sim: PgSim, name: string, by: number = 1): void {
+export function countSimEvent(sim: PgSim, name: string, by: number = 1): void {
   sim.counts.set(name, (sim.counts.get(name) ?? 0) + by);
 }
 
 /** The clock of a node. */
-export function clockOf({ world }: PgSim, { clockRate }: PgNode): number {
+export function clockOf({ world }: PgSim, { clockRate }: SimPgNode): number {
   return world.nowMs * clockRate;
 }
 
 /** Checks whether a node is frozen now. */
-export function isFrozen({ world }: PgSim, node: PgNode): boolean {
+export function isFrozen({ world }: PgSim, node: SimPgNode): boolean {
   return world.nowMs < node.frozenUntilMs;
 }
 
 /** The state that an agent has applied. */
-export function stateOf({ consensus }: PgSim, agent: Agent): ClusterState {
+export function appliedSimState(
+  { consensus }: PgSim,
+  agent: SimAgent,
+): ClusterState {
   const state = consensus.states[agent.applied];
   if (!state) throw new Error("an agent applied more than there is");
   return state;
 }
 
 /** Returns the latest committed state, which agents may not have applied yet. */
-export function truth({ consensus }: PgSim): ClusterState {
+export function committedState({ consensus }: PgSim): ClusterState {
   const state = consensus.states.at(-1);
   if (!state) throw new Error("there is no state");
   return state;
 }
 
 /** Makes a machine with an empty directory. */
-export function createNode(
+export function createSimPgNode(
   id: number,
   isWitness: boolean,
   clockRate: number,
-  saved: Saved,
-): PgNode {
+  saved: DurableState,
+): SimPgNode {
   return {
     id,
     isWitness,
@@ -325,7 +333,7 @@ export function createNode(
       roles: new Map(),
     },
     saved,
-    toldClosed: true,
+    areFilesClosed: true,
     slots: [],
     proc: null,
     agent: null,

@@ -7,33 +7,33 @@ import {
 import {
   type DataView,
   type LocalView,
-  markOf,
   type PrimaryReport,
   type PrimaryServer,
   type ServerView,
   type SourceView,
   type StandbyServer,
+  verifierFingerprint,
 } from "../../pg/policy/mod.ts";
-import { between, chance } from "../mod.ts";
+import { chance, randomBetween } from "../mod.ts";
 import { ELECTION_TIMEOUT_MS } from "./consensus.ts";
-import type { Doer, Work } from "./coroutine.ts";
+import type { SimCoroutine, SimStepContext } from "./coroutine.ts";
 import {
-  type Agent,
+  appliedSimState,
   clockOf,
-  type PgNode,
   type PgProcess,
   type PgSim,
-  stateOf,
-  verifierOf,
+  type SimAgent,
+  type SimPgNode,
+  simVerifierOf,
 } from "./node.ts";
 import { flushedBy } from "./waits.ts";
-import { endAfter, endOf, timelineOf } from "./wal.ts";
+import { endAfter, simWalEnd, timelineOf } from "./wal.ts";
 
 /** The control connection's timeout, after which the postmaster counts as hung. */
 const HUNG_AFTER_MS = 500;
 
 /** An observation of the server and the data directory, taken at different moments. */
-export interface Seen {
+export interface SimObservation {
   readonly server: ServerView;
   readonly data: DataView;
 }
@@ -46,39 +46,44 @@ const LOOK_MS = 3;
  * Observes the node as an agent does: the result is already old when it is returned. Retries if the durable state
  * changed or a job ended meanwhile (R12).
  */
-export function* look({ sim, node, agent }: Doer): Work<Seen> {
+export function* observeSimNode(
+  { sim, node, agent }: SimStepContext,
+): SimCoroutine<SimObservation> {
   const { world } = sim;
   // Serialize observations, so that an older one is never reported after a newer one.
-  while (agent.isLooking) yield 0.5;
-  agent.isLooking = true;
+  while (agent.isObserving) yield 0.5;
+  agent.isObserving = true;
   for (;;) {
     const { saved } = node;
     const { job } = agent;
     const server = serverOf(sim, node, agent);
     const isSlow = chance(world, 0.05);
-    yield between(world, 0.1, isSlow ? SLOW_LOOK_MS : LOOK_MS);
+    yield randomBetween(world, 0.1, isSlow ? SLOW_LOOK_MS : LOOK_MS);
     const data = dataOf(node);
-    yield between(world, 0.1, 1);
+    yield randomBetween(world, 0.1, 1);
     const isOld = job !== null && agent.job !== job;
     if (isOld || node.saved !== saved) continue;
-    agent.isLooking = false;
+    agent.isObserving = false;
     return { server, data };
   }
 }
 
 /** Updates an observation with the agent's own changes: closing has ended all sessions. */
-export function seenAgain({ rendered }: Agent, seen: Seen): Seen {
+export function refreshSimObservation(
+  { rendered }: SimAgent,
+  seen: SimObservation,
+): SimObservation {
   return rendered.hba === "closed" && "sessions" in seen.server
     ? { ...seen, server: { ...seen.server, sessions: 0 } }
     : seen;
 }
 
 /** Builds the agent's view of its PostgreSQL, from `seen` or else from the current state. */
-export function viewOf(
+export function simViewOf(
   sim: PgSim,
-  node: PgNode,
-  agent: Agent,
-  seen: Seen | null = null,
+  node: SimPgNode,
+  agent: SimAgent,
+  seen: SimObservation | null = null,
 ): LocalView {
   const now = clockOf(sim, node);
   const server = seen?.server ?? serverOf(sim, node, agent);
@@ -98,8 +103,8 @@ export function viewOf(
         roleName(standby.id)
       ),
     },
-    isShutOut: !heardOfPrimary(sim, agent)?.admitted?.includes(
-      markOf(verifierOf(node.id)),
+    isShutOut: !primaryReportOf(sim, agent)?.admitted?.includes(
+      verifierFingerprint(simVerifierOf(node.id)),
     ),
     checkpointEpoch: agent.checkpointEpoch,
     checkpointed: agent.checkpointed,
@@ -125,7 +130,7 @@ export function viewOf(
   };
 }
 
-function noteState(agent: Agent, server: ServerView, now: number): void {
+function noteState(agent: SimAgent, server: ServerView, now: number): void {
   const replayLsn = server.kind === "standby" ? server.replayLsn : 0;
   const state = `${agent.phaseKey} ${server.kind} ${replayLsn}`;
   if (state === agent.state) return;
@@ -134,15 +139,15 @@ function noteState(agent: Agent, server: ServerView, now: number): void {
 }
 
 /** Derives from the primary's newest report whether it has made a checkpoint (T17). */
-function sourceOf(sim: PgSim, agent: Agent): SourceView {
-  const primary = heardOfPrimary(sim, agent);
+function sourceOf(sim: PgSim, agent: SimAgent): SourceView {
+  const primary = primaryReportOf(sim, agent);
   if (!primary) return "unheard";
   return primary.hasCheckpoint ? "checkpointed" : "reigns";
 }
 
 /** Returns the current primary's report, or null if it is missing or stale. */
-function heardOfPrimary(sim: PgSim, agent: Agent): PrimaryReport | null {
-  const state = stateOf(sim, agent);
+function primaryReportOf(sim: PgSim, agent: SimAgent): PrimaryReport | null {
+  const state = appliedSimState(sim, agent);
   const heard = agent.heard.get(currentPrimary(state)?.id ?? 0);
   const primary = heard?.report?.primary;
   const isHeard = heard !== undefined && "epoch" in state.phase &&
@@ -152,8 +157,12 @@ function heardOfPrimary(sim: PgSim, agent: Agent): PrimaryReport | null {
 }
 
 /** Chooses the cascading source from the newest reports, as a real agent does. */
-function cascadeOf(sim: PgSim, node: PgNode, agent: Agent): number | null {
-  const state = stateOf(sim, agent);
+function cascadeOf(
+  sim: PgSim,
+  node: SimPgNode,
+  agent: SimAgent,
+): number | null {
+  const state = appliedSimState(sim, agent);
   const source = state.members.get(node.id)?.tags.cascadeFrom ?? null;
   const { phase } = state;
   if (source === null || phase.kind !== "open") return null;
@@ -167,7 +176,7 @@ function cascadeOf(sim: PgSim, node: PgNode, agent: Agent): number | null {
     : null;
 }
 
-function dataOf({ disk, proc }: PgNode): DataView {
+function dataOf({ disk, proc }: SimPgNode): DataView {
   if (disk.marker) return { kind: "unusable", why: `A ${disk.marker} broke` };
   if (disk.kind === "empty") return { kind: "empty" };
   return {
@@ -178,7 +187,7 @@ function dataOf({ disk, proc }: PgNode): DataView {
   };
 }
 
-function serverOf(sim: PgSim, node: PgNode, agent: Agent): ServerView {
+function serverOf(sim: PgSim, node: SimPgNode, agent: SimAgent): ServerView {
   const { proc } = node;
   if (!proc) return { kind: "stopped" };
   if (!proc.hasPostmaster) return { kind: "leftovers" };
@@ -196,7 +205,7 @@ export const FREEZE_MS = 5000;
 
 function standbyOf(
   sim: PgSim,
-  { id, disk, clockRate }: PgNode,
+  { id, disk, clockRate }: SimPgNode,
   proc: PgProcess,
 ): StandbyServer {
   const replayLsn = endAfter(disk.wal, proc.replayed);
@@ -220,9 +229,9 @@ function standbyOf(
 
 function primaryOf(
   sim: PgSim,
-  node: PgNode,
+  node: SimPgNode,
   proc: PgProcess,
-  agent: Agent,
+  agent: SimAgent,
 ): PrimaryServer {
   const { nowMs } = sim.world;
   const standbys = [...proc.senders].flatMap(({ name, flushLsn }) => {
@@ -232,7 +241,7 @@ function primaryOf(
       : [];
   });
   const absent: { id: number; ms: number }[] = [];
-  for (const id of stateOf(sim, agent).members.keys()) {
+  for (const id of appliedSimState(sim, agent).members.keys()) {
     if (id === node.id) continue;
     if (standbys.some(({ copy }) => copy.id === id)) {
       agent.absentSinceMs.delete(id);
@@ -244,7 +253,7 @@ function primaryOf(
   }
   return {
     kind: "primary",
-    flushLsn: endOf(node.disk.wal),
+    flushLsn: simWalEnd(node.disk.wal),
     timeline: timelineOf(node.disk.wal),
     sessions: proc.sessions.size,
     standbys,
@@ -256,7 +265,7 @@ function primaryOf(
 
 function failingOf(
   { world: { nowMs } }: PgSim,
-  { diskHungUntilMs, diskFullUntilMs }: PgNode,
+  { diskHungUntilMs, diskFullUntilMs }: SimPgNode,
 ): PrimaryServer["failing"] {
   if (nowMs < diskFullUntilMs) {
     return { reason: "disk_full", detail: "The disk is full" };
@@ -268,18 +277,18 @@ function failingOf(
 }
 
 /** The synchronous probe of R28: whether k standbys hold what was written a moment ago. */
-export function noteProbe(sim: PgSim, node: PgNode, agent: Agent): void {
+export function noteProbe(sim: PgSim, node: SimPgNode, agent: SimAgent): void {
   const { proc } = node;
   if (proc?.mode !== "primary") {
     agent.probeLsn = 0;
     agent.acknowledgedAtMs = sim.world.nowMs;
     return;
   }
-  const rule = newestRule(stateOf(sim, agent));
+  const rule = newestRule(appliedSimState(sim, agent));
   const isMet = !rule ||
     flushedBy(proc, proc.list.names, agent.probeLsn) >= rule.required;
   if (isMet) {
     agent.acknowledgedAtMs = sim.world.nowMs;
-    agent.probeLsn = endOf(node.disk.wal);
+    agent.probeLsn = simWalEnd(node.disk.wal);
   }
 }

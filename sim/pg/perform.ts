@@ -1,84 +1,91 @@
 import { applicationName, roleName, UNCOUNTED } from "../../pg/cluster/mod.ts";
-import type { Step, Upstream } from "../../pg/policy/mod.ts";
-import { between } from "../mod.ts";
+import type { AgentStep, UpstreamMember } from "../../pg/policy/mod.ts";
+import { randomBetween } from "../mod.ts";
 import { writeProbe } from "./commit.ts";
 import {
   commitCommand,
-  type Doer,
-  save,
-  serverOf,
+  requireSimServer,
+  saveSimState,
+  type SimCoroutine,
+  type SimStepContext,
   StepFailed,
-  until,
-  type Work,
+  waitInStep,
 } from "./coroutine.ts";
 import { performJob } from "./jobs.ts";
-import { barrier, retireRules, setRule } from "./primary_steps.ts";
-import { endSession, onProcess } from "./process.ts";
-import { runWork } from "./scheduler.ts";
 import {
-  promoteServer,
-  reload,
+  performBarrier,
+  performRetireRules,
+  performSetRule,
+} from "./primary_steps.ts";
+import { endSimSession, scheduleInServer } from "./process.ts";
+import { runCoroutine } from "./scheduler.ts";
+import {
+  promoteSimServer,
+  reloadSimServer,
   renderClosed,
   setHba,
-  startServer,
+  startSimServer,
 } from "./server.ts";
 import { performStop } from "./stop.ts";
 import { endSender } from "./streaming.ts";
 import { timelineOf } from "./wal.ts";
 
 /** Executes a planned step. */
-export function* perform(doer: Doer, step: Step): Work {
+export function* performSimStep(
+  context: SimStepContext,
+  step: AgentStep,
+): SimCoroutine {
   switch (step.kind) {
     case "idle":
     case "await_leave":
     case "await_checkpoint":
       return;
     case "pledge":
-      return yield* save(doer, { pledge: step.epoch });
+      return yield* saveSimState(context, { pledge: step.epoch });
     case "propose":
-      return yield* commitCommand(doer, step.command);
+      return yield* commitCommand(context, step.command);
     case "move_aside":
-      return yield* moveAside(doer);
+      return yield* moveAside(context);
     case "stop":
-      return yield* performStop(doer, step.mode);
+      return yield* performStop(context, step.mode);
     case "start":
-      return yield* start(doer);
+      return yield* start(context);
     case "cut_upstream":
-      return yield* cutUpstream(doer);
+      return yield* cutUpstream(context);
     case "follow":
-      return yield* follow(doer, step.epoch, step.upstream, step.epoch);
+      return yield* follow(context, step.epoch, step.upstream, step.epoch);
     case "recover_from":
-      return yield* recoverFrom(doer, step.epoch, step.upstream);
+      return yield* recoverFrom(context, step.epoch, step.upstream);
     case "catch_up":
-      return yield* follow(doer, step.epoch, step.source, step.follows);
+      return yield* follow(context, step.epoch, step.source, step.follows);
     case "close":
-      return yield* close(doer);
+      return yield* close(context);
     case "open":
-      return yield* open(doer);
+      return yield* open(context);
     case "set_rule":
-      return yield* setRule(doer, step.rule);
+      return yield* performSetRule(context, step.rule);
     case "set_slots":
       yield 2;
-      doer.node.slots = [...step.wanted];
+      context.node.slots = [...step.wanted];
       return;
     case "set_logins":
-      return yield* setLogins(doer, step.members);
+      return yield* setLogins(context, step.members);
     case "own":
-      return yield* save(doer, { epoch: step.epoch });
+      return yield* saveSimState(context, { epoch: step.epoch });
     case "adopt":
       throw new Error("No modelled member has a database to adopt");
     case "initialize":
     case "clone":
     case "rewind":
-      return yield* performJob(doer, step);
+      return yield* performJob(context, step);
     default:
-      return yield* performReign(doer, step);
+      return yield* performPrimaryStep(context, step);
   }
 }
 
-function* performReign(
-  doer: Doer,
-  step: Extract<Step, {
+function* performPrimaryStep(
+  context: SimStepContext,
+  step: Extract<AgentStep, {
     kind:
       | "announce_founding"
       | "finish_replay"
@@ -89,14 +96,14 @@ function* performReign(
       | "retire_rules"
       | "checkpoint";
   }>,
-): Work {
-  const { node, sim, agent } = doer;
+): SimCoroutine {
+  const { node, sim, agent } = context;
   const { saved: { incarnation } } = node;
   const winner = { id: node.id, incarnation: incarnation ?? 0 };
   const atMs = Math.round(sim.world.nowMs);
   switch (step.kind) {
     case "announce_founding":
-      return yield* commitCommand(doer, {
+      return yield* commitCommand(context, {
         type: "found",
         founder: node.id,
         attempt: step.attempt,
@@ -106,23 +113,23 @@ function* performReign(
         atMs,
       });
     case "finish_replay":
-      return yield* finishReplay(doer);
+      return yield* finishReplay(context);
     case "promote":
-      return yield* promote(doer, step.timeline);
+      return yield* promote(context, step.timeline);
     case "announce_promotion":
-      return yield* commitCommand(doer, {
+      return yield* commitCommand(context, {
         type: "promoted",
         epoch: step.epoch,
         winner,
-        switchLsn: switchOf(doer, step.timeline),
+        switchLsn: switchOf(context, step.timeline),
         atMs,
       });
     case "barrier":
-      return yield* barrier(doer, step.rule, step.seeWaiting);
+      return yield* performBarrier(context, step.rule, step.seeWaiting);
     case "announce_opening": {
       const { epoch, rule } = step;
       const gap = { barrierAtMs: atMs, gapMs: null, atMs };
-      return yield* commitCommand(doer, {
+      return yield* commitCommand(context, {
         type: "opened",
         epoch,
         winner,
@@ -131,18 +138,21 @@ function* performReign(
       });
     }
     case "retire_rules":
-      return yield* retireRules(doer, step, winner);
+      return yield* performRetireRules(context, step, winner);
     case "checkpoint":
       agent.checkpointingFor = step.handover;
-      return runWork(doer, checkpoint(doer, step.handover));
+      return runCoroutine(context, checkpoint(context, step.handover));
   }
 }
 
 /** Runs a checkpoint in the background. A stalled checkpointer delays it. */
-function* checkpoint({ sim, node, agent }: Doer, handover: number): Work {
+function* checkpoint(
+  { sim, node, agent }: SimStepContext,
+  handover: number,
+): SimCoroutine {
   const { proc } = node;
   const stallMs = (proc?.checkpointerStalledUntilMs ?? 0) - sim.world.nowMs;
-  yield Math.max(0, stallMs) + between(sim.world, 2, 30);
+  yield Math.max(0, stallMs) + randomBetween(sim.world, 2, 30);
   if (proc?.hasPostmaster && node.proc === proc) {
     writeProbe(sim, node, proc, "checkpoint");
     agent.checkpointed = handover;
@@ -152,12 +162,12 @@ function* checkpoint({ sim, node, agent }: Doer, handover: number): Work {
 
 /** The primary updates the roles. Every server ends the walsenders of removed roles. */
 function* setLogins(
-  doer: Doer,
+  context: SimStepContext,
   members: ReadonlyMap<string, string>,
-): Work {
-  const { node, sim } = doer;
-  const proc = serverOf(doer);
-  yield between(sim.world, 1, 10);
+): SimCoroutine {
+  const { node, sim } = context;
+  const proc = requireSimServer(context);
+  yield randomBetween(sim.world, 1, 10);
   if (node.proc !== proc) throw new StepFailed("It ended meanwhile");
   if (proc.mode === "primary") node.disk.roles = members;
   for (const stream of [...proc.senders]) {
@@ -165,16 +175,16 @@ function* setLogins(
   }
 }
 
-function* moveAside(doer: Doer): Work {
+function* moveAside(context: SimStepContext): SimCoroutine {
   yield 5;
-  const { disk } = doer.node;
+  const { disk } = context.node;
   disk.kind = "empty";
   disk.wal = { records: [], tail: 0, history: [] };
-  yield* save(doer, { incarnation: null, founding: 0, epoch: 0 });
+  yield* saveSimState(context, { incarnation: null, founding: 0, epoch: 0 });
 }
 
-function* start(doer: Doer): Work {
-  const { node, agent, sim } = doer;
+function* start(context: SimStepContext): SimCoroutine {
+  const { node, agent, sim } = context;
   if (node.proc) throw new StepFailed("Processes are left");
   yield 1;
   if (node.disk.kind === "empty" || node.disk.marker) {
@@ -183,10 +193,10 @@ function* start(doer: Doer): Work {
   renderClosed(node);
   // Fillers must not be there when a standby starts (R17).
   node.disk.knownTimeline = timelineOf(node.disk.wal);
-  yield* save(doer, { upstream: null });
+  yield* saveSimState(context, { upstream: null });
   yield 1;
   if (node.proc) throw new StepFailed("Processes are left");
-  const proc = startServer(sim, node);
+  const proc = startSimServer(sim, node);
   agent.rendered = { hba: "closed", rule: 0, upstream: null };
   agent.barrier = 0;
   agent.mayHaveBeenEmpty = false;
@@ -200,96 +210,106 @@ function* start(doer: Doer): Work {
 }
 
 /** Stops the walreceiver, and only then records that the node has no upstream (R12). */
-function* cutUpstream(doer: Doer): Work {
-  const { node, sim } = doer;
+function* cutUpstream(context: SimStepContext): SimCoroutine {
+  const { node, sim } = context;
   yield 1;
   node.disk.conninfo = null;
-  doer.agent.rendered = { ...doer.agent.rendered, upstream: null };
-  reload(sim, node);
-  yield* until(
-    doer,
+  context.agent.rendered = { ...context.agent.rendered, upstream: null };
+  reloadSimServer(sim, node);
+  yield* waitInStep(
+    context,
     () => !node.proc?.conninfo && !node.proc?.receiver,
     "Ending the walreceiver",
   );
-  yield* save(doer, { upstream: null });
+  yield* saveSimState(context, { upstream: null });
 }
 
 function* follow(
-  doer: Doer,
+  context: SimStepContext,
   epoch: number,
   upstream: number,
   follows: number,
-): Work {
-  const { node } = doer;
-  serverOf(doer);
+): SimCoroutine {
+  const { node } = context;
+  requireSimServer(context);
   const pledge = Math.max(node.saved.pledge, follows);
-  yield* save(doer, {
+  yield* saveSimState(context, {
     upstream: { id: upstream, epoch },
     epoch: follows,
     pledge,
   });
-  yield* stream(doer, { id: upstream, epoch });
+  yield* stream(context, { id: upstream, epoch });
 }
 
-function* recoverFrom(doer: Doer, epoch: number, upstream: number): Work {
-  serverOf(doer);
-  yield* save(doer, { upstream: { id: upstream, epoch }, pledge: epoch });
-  yield* stream(doer, { id: upstream, epoch: UNCOUNTED });
+function* recoverFrom(
+  context: SimStepContext,
+  epoch: number,
+  upstream: number,
+): SimCoroutine {
+  requireSimServer(context);
+  yield* saveSimState(context, {
+    upstream: { id: upstream, epoch },
+    pledge: epoch,
+  });
+  yield* stream(context, { id: upstream, epoch: UNCOUNTED });
 }
 
-function* stream(doer: Doer, upstream: Upstream): Work {
-  const { node, sim } = doer;
+function* stream(
+  context: SimStepContext,
+  upstream: UpstreamMember,
+): SimCoroutine {
+  const { node, sim } = context;
   const { saved: { incarnation } } = node;
   yield 1;
   const copy = { id: node.id, incarnation: incarnation ?? 0 };
   const name = applicationName(copy, upstream.epoch);
   node.disk.conninfo = { upstream: upstream.id, name };
-  reload(sim, node);
+  reloadSimServer(sim, node);
   yield 1;
-  doer.agent.rendered = { ...doer.agent.rendered, upstream };
+  context.agent.rendered = { ...context.agent.rendered, upstream };
 }
 
-function* close(doer: Doer): Work {
-  const { node, sim, agent } = doer;
-  const proc = serverOf(doer);
+function* close(context: SimStepContext): SimCoroutine {
+  const { node, sim, agent } = context;
+  const proc = requireSimServer(context);
   agent.barrier = 0;
   // The files first, then the server: an agent may die in between.
-  node.toldClosed = true;
-  yield between(sim.world, 0.2, 2);
+  node.areFilesClosed = true;
+  yield randomBetween(sim.world, 0.2, 2);
   setHba(sim, node, false);
-  yield* until(doer, () => !proc.hbaOpen, "Closing", 1500);
+  yield* waitInStep(context, () => !proc.hbaOpen, "Closing", 1500);
   yield 1;
-  for (const session of [...proc.sessions]) endSession(proc, session);
+  for (const session of [...proc.sessions]) endSimSession(proc, session);
   yield 2;
   agent.rendered = { ...agent.rendered, hba: "closed" };
 }
 
-function* open(doer: Doer): Work {
-  const { node, sim, agent } = doer;
-  const proc = serverOf(doer);
+function* open(context: SimStepContext): SimCoroutine {
+  const { node, sim, agent } = context;
+  const proc = requireSimServer(context);
   setHba(sim, node, true);
   agent.rendered = { ...agent.rendered, hba: "open" };
-  yield* until(doer, () => proc.hbaOpen, "Opening", 1500);
+  yield* waitInStep(context, () => proc.hbaOpen, "Opening", 1500);
 }
 
-function* finishReplay(doer: Doer): Work {
-  const { node, sim } = doer;
-  const proc = serverOf(doer);
-  for (const session of [...proc.sessions]) endSession(proc, session);
+function* finishReplay(context: SimStepContext): SimCoroutine {
+  const { node, sim } = context;
+  const proc = requireSimServer(context);
+  for (const session of [...proc.sessions]) endSimSession(proc, session);
   proc.replayHeldUntilMs = Math.min(
     proc.replayHeldUntilMs,
     sim.world.nowMs + 20,
   );
-  yield* until(
-    doer,
+  yield* waitInStep(
+    context,
     () => proc.replayed === node.disk.wal.records.length,
     "Replaying",
   );
 }
 
-function* promote(doer: Doer, timeline: number): Work {
-  const { node, sim } = doer;
-  const proc = serverOf(doer);
+function* promote(context: SimStepContext, timeline: number): SimCoroutine {
+  const { node, sim } = context;
+  const proc = requireSimServer(context);
   // Fillers for the numbers between make the next free one the granted one (R17).
   node.disk.knownTimeline = Math.max(node.disk.knownTimeline, timeline - 1);
   yield 1;
@@ -298,22 +318,22 @@ function* promote(doer: Doer, timeline: number): Work {
   if (!proc.promoting) {
     proc.promoting = true;
     // Once requested, the promotion completes even if the agent dies.
-    onProcess(sim, node, proc, between(sim.world, 5, 80), () => {
+    scheduleInServer(sim, node, proc, randomBetween(sim.world, 5, 80), () => {
       if (proc.mode === "standby") {
-        promoteServer(sim, node, proc, { epoch, timeline });
+        promoteSimServer(sim, node, proc, { epoch, timeline });
       }
     });
   }
-  yield* until(
-    doer,
+  yield* waitInStep(
+    context,
     () => node.proc !== proc || proc.mode === "primary",
     "Promoting",
   );
-  yield between(sim.world, 0, 30);
+  yield randomBetween(sim.world, 0, 30);
 }
 
 /** Returns a timeline's switch point from its history. */
-function switchOf({ node }: Doer, timeline: number): number {
+function switchOf({ node }: SimStepContext, timeline: number): number {
   const { history } = node.disk.wal;
   const start = history.find((one) => one.timeline === timeline);
   if (!start) throw new StepFailed(`It is not on timeline ${timeline}`);

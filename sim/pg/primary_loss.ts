@@ -1,13 +1,18 @@
-import type { Copy, Rule } from "../../pg/cluster/mod.ts";
-import { between, tell, Violation } from "../mod.ts";
+import type { Copy, SyncRule } from "../../pg/cluster/mod.ts";
+import { randomBetween, traceLine, Violation } from "../mod.ts";
 import { isCopyOf } from "./checks.ts";
-import { killNode, reigning } from "./faults.ts";
-import { count, type PgNode, type PgSim, truth } from "./node.ts";
+import { grantedSimPrimary, killNode } from "./faults.ts";
+import {
+  committedState,
+  countSimEvent,
+  type PgSim,
+  type SimPgNode,
+} from "./node.ts";
 
 /** The maximum delay between the end of the faults and the loss of the primary. */
 const LATEST_LOSS_MS = 4000;
 /** The time within which writes must resume. */
-const OUTLIVE_MS = 30_000;
+const WRITES_RESUME_MS = 30_000;
 
 /**
  * Kills the primary permanently while the healed cluster is still recovering, and checks that writes resume. This
@@ -22,23 +27,23 @@ export function losePrimary(
   runUntil: (ms: number, holds: () => boolean) => boolean,
 ): void {
   const { world } = sim;
-  runUntil(between(world, 0, LATEST_LOSS_MS), () => false);
-  const victim = reigning(sim);
-  if (!victim || !mustOutlive(sim, victim)) return;
-  tell(world, () => `== ${victim.id} is lost for good`);
+  runUntil(randomBetween(world, 0, LATEST_LOSS_MS), () => false);
+  const victim = grantedSimPrimary(sim);
+  if (!victim || !mustSurviveLoss(sim, victim)) return;
+  traceLine(world, () => `== ${victim.id} is lost for good`);
   sim.gone = victim.id;
   killNode(sim, victim);
   const before = sim.counts.get("acknowledged") ?? 0;
   const isOutlived = runUntil(
-    OUTLIVE_MS,
+    WRITES_RESUME_MS,
     () => (sim.counts.get("acknowledged") ?? 0) > before,
   );
   if (!isOutlived) {
     throw new Violation(
-      `Node ${victim.id} is lost, and nobody writes for ${OUTLIVE_MS} ms`,
+      `Node ${victim.id} is lost, and nobody writes for ${WRITES_RESUME_MS} ms`,
     );
   }
-  count(sim, "primaries outlived");
+  countSimEvent(sim, "primaries outlived");
   sim.gone = 0;
 }
 
@@ -46,8 +51,8 @@ export function losePrimary(
  * Checks whether the survivors can prove that they hold every commit. Each copy in a sync rule of an opened epoch
  * must be intact, or be under repair without ever having followed that epoch. At least one must be intact.
  */
-function mustOutlive(sim: PgSim, victim: PgNode): boolean {
-  const { mode, phase, rules } = truth(sim);
+function mustSurviveLoss(sim: PgSim, victim: SimPgNode): boolean {
+  const { mode, phase, rules } = committedState(sim);
   if (mode !== "quorum" || sim.counts.has("promotions without a grant")) {
     return false;
   }
@@ -56,17 +61,17 @@ function mustOutlive(sim: PgSim, victim: PgNode): boolean {
   );
   // A copy on a later epoch holds all earlier commits, and can prove it once its agent has recorded that epoch.
   const newest = Math.max(
-    ...others.filter(isWhole).map(({ disk, saved }) =>
+    ...others.filter(isIntact).map(({ disk, saved }) =>
       Math.min(disk.wal.records.at(-1)?.epoch ?? 0, saved.epoch)
     ),
   );
-  const isKept = (copy: Copy, { primary, epoch }: Rule): boolean =>
+  const isKept = (copy: Copy, { primary, epoch }: SyncRule): boolean =>
     copy.id === victim.id ||
     others.some((node) =>
       isCopyOf(node, copy) &&
-      (isWhole(node) || (copy !== primary && node.saved.followed < epoch))
+      (isIntact(node) || (copy !== primary && node.saved.followed < epoch))
     );
-  const counts = (rule: Rule): boolean =>
+  const counts = (rule: SyncRule): boolean =>
     rule.epoch < newest ||
     (rule.required > 0 &&
       [rule.primary, ...rule.standbys].every((copy) => isKept(copy, rule)));
@@ -74,9 +79,9 @@ function mustOutlive(sim: PgSim, victim: PgNode): boolean {
   const opened = rules.filter(({ epoch }) =>
     phase.kind !== "granted" || epoch !== phase.epoch
   );
-  return others.some(isWhole) && opened.every(counts);
+  return others.some(isIntact) && opened.every(counts);
 }
 
-function isWhole({ disk, saved }: PgNode): boolean {
+function isIntact({ disk, saved }: SimPgNode): boolean {
   return disk.kind === "present" && !disk.marker && saved.rewound === 0;
 }

@@ -1,16 +1,16 @@
 import { schedule } from "../mod.ts";
 import {
   isFrozen,
-  type PgNode,
   type PgProcess,
   type PgSim,
-  type Session,
+  type SimPgNode,
+  type SimSession,
 } from "./node.ts";
 
 /** Schedules an event in a server. It is dropped if the server dies, and delayed while the node is frozen. */
-export function onProcess(
+export function scheduleInServer(
   sim: PgSim,
-  node: PgNode,
+  node: SimPgNode,
   proc: PgProcess,
   delayMs: number,
   run: () => void,
@@ -19,13 +19,13 @@ export function onProcess(
     if (node.proc !== proc || !proc.hasPostmaster) return;
     if (isFrozen(sim, node)) {
       const thawMs = node.frozenUntilMs - sim.world.nowMs + 0.01;
-      onProcess(sim, node, proc, thawMs, run);
+      scheduleInServer(sim, node, proc, thawMs, run);
     } else run();
   });
 }
 
 /** Ends a session as SIGTERM does: a waiting commit stays in the WAL, unacknowledged (T2, R26). */
-export function endSession(proc: PgProcess, session: Session): void {
+export function endSimSession(proc: PgProcess, session: SimSession): void {
   session.ended = true;
   proc.sessions.delete(session);
   const others = proc.waiters.filter((one) => one.session !== session);

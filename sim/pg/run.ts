@@ -1,28 +1,34 @@
-import { NO_TAGS, requiredOf } from "../../pg/cluster/mod.ts";
-import { NOTHING_SAVED } from "../../pg/policy/mod.ts";
+import { NO_TAGS, requiredStandbyCount } from "../../pg/cluster/mod.ts";
+import { EMPTY_DURABLE_STATE } from "../../pg/policy/mod.ts";
 import {
-  between,
   chance,
   createWorld,
-  pick,
+  pickRandom,
+  randomBetween,
   runNext,
   schedule,
-  tell,
+  traceLine,
   Violation,
 } from "../mod.ts";
-import { startAgent } from "./agent.ts";
-import { createChecks } from "./checks.ts";
-import { startClients } from "./clients.ts";
+import { startSimAgent } from "./agent.ts";
+import { createPgChecks } from "./checks.ts";
+import { startPgSimClients } from "./clients.ts";
 import { createConsensus, superviseElections } from "./consensus.ts";
 import {
-  command,
-  isNamedById,
-  isWhole,
-  reigning,
+  grantedSimPrimary,
+  isFullyReplicated,
+  isInAnySyncRule,
+  proposeAsOperator,
   startFaults,
 } from "./faults.ts";
 import { createNet, healNet } from "./net.ts";
-import { count, createNode, type PgNode, type PgSim, truth } from "./node.ts";
+import {
+  committedState,
+  countSimEvent,
+  createSimPgNode,
+  type PgSim,
+  type SimPgNode,
+} from "./node.ts";
 import { losePrimary } from "./primary_loss.ts";
 
 /** Options of {@linkcode simulatePg}. */
@@ -49,7 +55,7 @@ const RECOVERY_MS = 60_000;
 const OPERATOR_MS = 20_000;
 
 /** The number of data members and witnesses. */
-export interface Shape {
+export interface SimTopology {
   readonly data: number;
   readonly witness: boolean;
   /** @default {0} */
@@ -59,30 +65,31 @@ export interface Shape {
 /** Creates empty nodes and starts their agents, which bootstrap the cluster. */
 export function createPgSim(
   seed: number,
-  shape: Shape | null = null,
+  shape: SimTopology | null = null,
   trace: ((line: string) => void) | null = null,
 ): PgSim {
   const world = createWorld(seed);
   world.trace = trace;
-  const { data, witness, moreWitnesses = 0 } = shape ?? pick<Shape>(world, [
-    { data: 3, witness: false },
-    { data: 3, witness: false },
-    { data: 2, witness: true },
-    { data: 4, witness: false },
-    { data: 5, witness: false },
-  ]) ?? { data: 3, witness: false };
-  const nodes = new Map<number, PgNode>();
+  const { data, witness, moreWitnesses = 0 } = shape ??
+    pickRandom<SimTopology>(world, [
+      { data: 3, witness: false },
+      { data: 3, witness: false },
+      { data: 2, witness: true },
+      { data: 4, witness: false },
+      { data: 5, witness: false },
+    ]) ?? { data: 3, witness: false };
+  const nodes = new Map<number, SimPgNode>();
   for (let id = 1; id <= data + moreWitnesses + (witness ? 1 : 0); id++) {
-    const rate = between(world, 0.97, 1.03);
-    nodes.set(id, createNode(id, id > data, rate, NOTHING_SAVED));
+    const rate = randomBetween(world, 0.97, 1.03);
+    nodes.set(id, createSimPgNode(id, id > data, rate, EMPTY_DURABLE_STATE));
   }
   const sim: PgSim = {
     world,
     net: createNet(world),
     nodes,
     consensus: createConsensus(nodes.keys()),
-    checks: createChecks(),
-    ambush: null,
+    checks: createPgChecks(),
+    crashPoint: null,
     nextRow: 1,
     nextIncarnation: 1001,
     running: true,
@@ -90,7 +97,7 @@ export function createPgSim(
     gone: 0,
     counts: new Map(),
   };
-  for (const node of nodes.values()) startAgent(sim, node);
+  for (const node of nodes.values()) startSimAgent(sim, node);
   superviseElections(sim);
   return sim;
 }
@@ -106,16 +113,16 @@ export function simulatePg(options: PgSimOptions): PgSimReport {
   const { seed, faultsMs = FAULTS_MS, trace = null } = options;
   const sim = createPgSim(seed, null, trace);
   const { world } = sim;
-  startClients(sim, 3 + Math.floor(between(world, 0, 4)));
-  if (chance(world, 0.8)) runUntil(sim, 8000, () => isWhole(sim));
+  startPgSimClients(sim, 3 + Math.floor(randomBetween(world, 0, 4)));
+  if (chance(world, 0.8)) runUntil(sim, 8000, () => isFullyReplicated(sim));
   startFaults(sim);
   runUntil(sim, faultsMs, () => false);
   sim.running = false;
-  heal(sim);
+  healPgSim(sim);
   if (chance(world, 0.5)) {
     losePrimary(sim, (ms, holds) => runUntil(sim, ms, holds));
   }
-  recover(sim);
+  checkPgRecovery(sim);
   return {
     seed,
     simulatedMs: world.nowMs,
@@ -136,10 +143,10 @@ export function runUntil(
 }
 
 /** Removes all faults, and undoes the operator's pause, tags and mode `off`. */
-export function heal(sim: PgSim): void {
-  tell(sim.world, () => "== the faults end");
+export function healPgSim(sim: PgSim): void {
+  traceLine(sim.world, () => "== the faults end");
   const { world, net, nodes, consensus } = sim;
-  sim.ambush = null;
+  sim.crashPoint = null;
   const healedAtMs = world.nowMs;
   healNet(net);
   for (const node of nodes.values()) {
@@ -154,18 +161,22 @@ export function heal(sim: PgSim): void {
     }
   }
   const again = (): void => {
-    const state = truth(sim);
+    const state = committedState(sim);
     for (const node of nodes.values()) {
-      startAgent(sim, node);
+      startSimAgent(sim, node);
       // A leaving member finishes leaving, then rejoins as a new member.
       if (!state.members.get(node.id)?.leaving) consensus.members.add(node.id);
-      else if (!isNamedById(sim, node.id)) consensus.members.delete(node.id);
+      else if (!isInAnySyncRule(sim, node.id)) {
+        consensus.members.delete(node.id);
+      }
     }
-    if (state.mode === "off") command(sim, { type: "mode", mode: "quorum" });
-    if (state.paused) command(sim, { type: "pause", paused: false });
+    if (state.mode === "off") {
+      proposeAsOperator(sim, { type: "mode", mode: "quorum" });
+    }
+    if (state.paused) proposeAsOperator(sim, { type: "pause", paused: false });
     for (const { id, tags } of state.members.values()) {
       if (tags.nofailover || tags.nosync || tags.cascadeFrom !== null) {
-        command(sim, { type: "tags", id, tags: NO_TAGS });
+        proposeAsOperator(sim, { type: "tags", id, tags: NO_TAGS });
       }
     }
     // The operator forces a failover if a manual promotion ruined the last usable copy, or a sync rule relied only on
@@ -177,7 +188,12 @@ export function heal(sim: PgSim): void {
       phase.kind === "sealing" && isLate && (isSpoilt || isOnlyOneLost(sim))
     ) {
       const { epoch } = phase;
-      command(sim, { type: "force", epoch, target: null, atMs: world.nowMs });
+      proposeAsOperator(sim, {
+        type: "force",
+        epoch,
+        target: null,
+        atMs: world.nowMs,
+      });
     }
     schedule(world, 300, again);
   };
@@ -186,13 +202,13 @@ export function heal(sim: PgSim): void {
 
 /** Checks whether a primary with k = 0 has lost its data directory. */
 function isOnlyOneLost(sim: PgSim): boolean {
-  return truth(sim).rules.some(({ primary, required }) =>
+  return committedState(sim).rules.some(({ primary, required }) =>
     required === 0 && sim.nodes.get(primary.id)?.disk.kind === "empty"
   );
 }
 
 /** Checks that a healed cluster recovers fully and accepts writes in time. */
-export function recover(sim: PgSim): void {
+export function checkPgRecovery(sim: PgSim): void {
   const before = sim.counts.get("acknowledged") ?? 0;
   const isWritten = (): boolean =>
     (sim.counts.get("acknowledged") ?? 0) > before;
@@ -200,10 +216,10 @@ export function recover(sim: PgSim): void {
   const isDone = runUntil(sim, RECOVERY_MS, () => {
     if (sim.world.nowMs < nextLookMs) return false;
     nextLookMs = sim.world.nowMs + 50;
-    return isWritten() && isWhole(sim) && isComplete(sim);
+    return isWritten() && isFullyReplicated(sim) && isComplete(sim);
   });
   if (!isDone && isLeftToAdoption(sim)) {
-    count(sim, "left to adoption");
+    countSimEvent(sim, "left to adoption");
     return;
   }
   if (!isDone) {
@@ -217,7 +233,7 @@ export function recover(sim: PgSim): void {
 
 /** Checks whether manual promotions ruined every copy, directly or by streaming, so that forcing cannot help. */
 function isLeftToAdoption(sim: PgSim): boolean {
-  const { phase } = truth(sim);
+  const { phase } = committedState(sim);
   const leader = sim.nodes.get(sim.consensus.leader);
   return sim.counts.has("promotions without a grant") &&
     phase.kind === "sealing" && phase.attempt.kind === "forced" &&
@@ -225,18 +241,19 @@ function isLeftToAdoption(sim: PgSim): boolean {
 }
 
 function isComplete(sim: PgSim): boolean {
-  const { members, rules } = truth(sim);
+  const { members, rules } = committedState(sim);
   const data = [...sim.nodes.values()].filter(({ isWitness }) => !isWitness);
   return members.size === data.length &&
     [...members.values()].every(({ counted, leaving }) =>
       counted && !leaving
-    ) && rules.length === 1 && rules[0]?.required === requiredOf(truth(sim)) &&
+    ) && rules.length === 1 &&
+    rules[0]?.required === requiredStandbyCount(committedState(sim)) &&
     rules[0].standbys.length === data.length - 1 &&
-    reigning(sim)?.proc?.hbaOpen === true;
+    grantedSimPrimary(sim)?.proc?.hbaOpen === true;
 }
 
 function describe(sim: PgSim): string {
-  const { phase, rules, members } = truth(sim);
+  const { phase, rules, members } = committedState(sim);
   const nodes = [...sim.nodes.values()].map(({ id, saved, disk, proc }) =>
     `${id}: ${JSON.stringify(saved)} ${disk.marker ?? disk.kind} ${
       proc?.mode ?? "stopped"

@@ -1,34 +1,46 @@
 import type { ClusterCommand } from "../../pg/cluster/mod.ts";
 import { Violation } from "../mod.ts";
-import { crashAgent, startAgent } from "./agent.ts";
-import { startClients } from "./clients.ts";
-import { elect } from "./consensus.ts";
-import { command, cutOff, isWhole, killNode, reigning } from "./faults.ts";
-import { setCut } from "./net.ts";
-import { type PgNode, type PgSim, truth } from "./node.ts";
-import { createPgSim, heal, recover, runUntil, type Shape } from "./run.ts";
+import { crashAgent, startSimAgent } from "./agent.ts";
+import { startPgSimClients } from "./clients.ts";
+import { electSimLeader } from "./consensus.ts";
+import {
+  grantedSimPrimary,
+  isFullyReplicated,
+  killNode,
+  partitionPgNodes,
+  proposeAsOperator,
+} from "./faults.ts";
+import { setPgLinkCut } from "./net.ts";
+import { committedState, type PgSim, type SimPgNode } from "./node.ts";
+import {
+  checkPgRecovery,
+  createPgSim,
+  healPgSim,
+  runUntil,
+  type SimTopology,
+} from "./run.ts";
 
 /** The cluster that a scenario controls. */
-export interface Stage {
+export interface ScenarioCluster {
   readonly sim: PgSim;
   /** Advances time. */
   wait(ms: number): void;
   /** Advances time until a condition holds. Fails on timeout. */
   until(what: string, holds: () => boolean, ms?: number): void;
   /** The primary according to the committed log. */
-  primary(): PgNode;
+  primary(): SimPgNode;
   /** The other data members, lowest number first. */
-  standbys(): PgNode[];
-  node(id: number): PgNode;
+  standbys(): SimPgNode[];
+  node(id: number): SimPgNode;
   /** Kills a node's agent and PostgreSQL. */
-  kill(node: PgNode): void;
-  revive(node: PgNode): void;
-  crashAgent(node: PgNode): void;
+  kill(node: SimPgNode): void;
+  revive(node: SimPgNode): void;
+  crashAgent(node: SimPgNode): void;
   /** Cuts the link between two nodes in both directions. */
-  cut(a: PgNode, b: PgNode): void;
-  isolate(...nodes: PgNode[]): void;
-  mend(): void;
-  order(command: ClusterCommand): void;
+  cut(a: SimPgNode, b: SimPgNode): void;
+  isolate(...nodes: SimPgNode[]): void;
+  healLinks(): void;
+  propose(command: ClusterCommand): void;
   /** The epoch that is open; 0 for none. */
   openEpoch(): number;
   acknowledged(): number;
@@ -37,77 +49,80 @@ export interface Stage {
 }
 
 /** A sequence of events that breaks a cluster if a failover rule is missing. */
-export interface Scenario {
+export interface SimScenario {
   readonly name: string;
-  readonly shape: Shape;
-  readonly play: (stage: Stage) => void;
+  readonly shape: SimTopology;
+  readonly play: (cluster: ScenarioCluster) => void;
 }
 
 /** Bootstraps a cluster and starts its clients. */
-export function createStage(
+export function createScenarioCluster(
   seed: number,
-  shape: Shape,
+  shape: SimTopology,
   trace: ((line: string) => void) | null,
-): Stage {
+): ScenarioCluster {
   const sim = createPgSim(seed, shape, trace);
-  startClients(sim, 6);
-  const stage = stageOf(sim);
+  startPgSimClients(sim, 6);
+  const cluster = controlsOf(sim);
   const hasFormed = (): boolean =>
-    truth(sim).members.size === shape.data && isWhole(sim);
-  stage.until("the cluster has formed", hasFormed, 15_000);
-  stage.wait(300);
-  return stage;
+    committedState(sim).members.size === shape.data && isFullyReplicated(sim);
+  cluster.until("the cluster has formed", hasFormed, 15_000);
+  cluster.wait(300);
+  return cluster;
 }
 
-function stageOf(sim: PgSim): Stage {
+function controlsOf(sim: PgSim): ScenarioCluster {
   const expect = (holds: boolean, what: string): void => {
     if (!holds) throw new Violation(what);
   };
-  const present = (node: PgNode | undefined): PgNode => {
+  const present = (node: SimPgNode | undefined): SimPgNode => {
     if (!node) throw new Violation("There is no such node");
     return node;
   };
-  const stage: Stage = {
+  const cluster: ScenarioCluster = {
     sim,
     expect,
     wait: (ms) => void runUntil(sim, ms, () => false),
     until: (what, holds, ms = 20_000) =>
       expect(holds() || runUntil(sim, ms, holds), `Not in ${ms} ms: ${what}`),
-    primary: () => present(reigning(sim)),
+    primary: () => present(grantedSimPrimary(sim)),
     standbys: () =>
       [...sim.nodes.values()].filter((node) =>
-        !node.isWitness && node !== reigning(sim)
+        !node.isWitness && node !== grantedSimPrimary(sim)
       ),
     node: (id) => present(sim.nodes.get(id)),
     kill: (node) => killNode(sim, node),
-    revive: (node) => startAgent(sim, node),
+    revive: (node) => startSimAgent(sim, node),
     crashAgent: (node) => crashAgent(sim, node),
     cut: (a, b) => {
-      setCut(sim.net, a.id, b.id, true);
-      setCut(sim.net, b.id, a.id, true);
+      setPgLinkCut(sim.net, a.id, b.id, true);
+      setPgLinkCut(sim.net, b.id, a.id, true);
     },
-    isolate: (...nodes) => cutOff(sim, nodes.map(({ id }) => id)),
-    mend: () => sim.net.cut.clear(),
-    order: (one) => command(sim, one),
+    isolate: (...nodes) => partitionPgNodes(sim, nodes.map(({ id }) => id)),
+    healLinks: () => sim.net.cut.clear(),
+    propose: (one) => proposeAsOperator(sim, one),
     openEpoch: () => {
-      const { phase } = truth(sim);
+      const { phase } = committedState(sim);
       return phase.kind === "open" ? phase.epoch : 0;
     },
     acknowledged: () => sim.counts.get("acknowledged") ?? 0,
   };
-  return stage;
+  return cluster;
 }
 
 /** Repeats elections until the given node wins, at most 50 times. */
-export function letLead({ sim }: Stage, node: PgNode): void {
+export function forceSimLeader(
+  { sim }: ScenarioCluster,
+  node: SimPgNode,
+): void {
   for (let tries = 0; tries < 50 && sim.consensus.leader !== node.id; tries++) {
-    elect(sim);
+    electSimLeader(sim);
   }
 }
 
 /** Ends a scenario: heals the cluster, and checks that it recovers without violations. */
-export function endStage({ sim }: Stage): void {
+export function finishScenario({ sim }: ScenarioCluster): void {
   sim.running = false;
-  heal(sim);
-  recover(sim);
+  healPgSim(sim);
+  checkPgRecovery(sim);
 }

@@ -1,17 +1,21 @@
-import { schedule, tell } from "../mod.ts";
-import { type Doer, StepFailed, type Work } from "./coroutine.ts";
+import { schedule, traceLine } from "../mod.ts";
 import {
-  type Agent,
-  count,
+  type SimCoroutine,
+  type SimStepContext,
+  StepFailed,
+} from "./coroutine.ts";
+import {
+  countSimEvent,
   isFrozen,
-  type PgNode,
   type PgSim,
+  type SimAgent,
+  type SimPgNode,
 } from "./node.ts";
 
 /** Runs a coroutine until its agent dies, pausing it while the node is frozen. */
-export function runWork(
-  { sim, node, agent }: Doer,
-  work: Work,
+export function runCoroutine(
+  { sim, node, agent }: SimStepContext,
+  work: SimCoroutine,
   failed: (error: StepFailed) => void = () => {},
 ): void {
   const { world } = sim;
@@ -33,14 +37,18 @@ export function runWork(
 }
 
 /** Runs a job in the background. */
-export function runJob(doer: Doer, kind: string, work: Work): void {
-  const { agent, sim, node } = doer;
-  const whole = function* (): Work {
-    yield* struck(doer, kind, work);
+export function runJob(
+  context: SimStepContext,
+  kind: string,
+  work: SimCoroutine,
+): void {
+  const { agent, sim, node } = context;
+  const whole = function* (): SimCoroutine {
+    yield* withCrashPoint(context, kind, work);
     agent.job = null;
     agent.failures = 0;
   };
-  runWork(doer, whole(), (error) => {
+  runCoroutine(context, whole(), (error) => {
     agent.job = null;
     noteFailure(sim, node, agent, kind, error);
   });
@@ -49,27 +57,31 @@ export function runJob(doer: Doer, kind: string, work: Work): void {
 /** Records a failed step. */
 export function noteFailure(
   { world }: PgSim,
-  { id }: PgNode,
-  agent: Agent,
+  { id }: SimPgNode,
+  agent: SimAgent,
   kind: string,
   error: StepFailed,
 ): void {
   agent.failures = agent.failedKind === kind ? agent.failures + 1 : 1;
   agent.failedKind = kind;
   agent.failure = error.message;
-  tell(world, () => `${id} ${kind} fails: ${error.message}`);
+  traceLine(world, () => `${id} ${kind} fails: ${error.message}`);
 }
 
 /** Runs a step, and crashes the agent midway if a crash is pending for this kind of step. */
-export function* struck(doer: Doer, kind: string, work: Work): Work {
-  const { sim, node } = doer;
+export function* withCrashPoint(
+  context: SimStepContext,
+  kind: string,
+  work: SimCoroutine,
+): SimCoroutine {
+  const { sim, node } = context;
   let turns = 0;
   for (;;) {
-    const { ambush } = sim;
-    if (ambush?.kind === kind && ambush.after === turns) {
-      sim.ambush = null;
-      count(sim, `ambush: ${kind}`);
-      ambush.strike(node);
+    const { crashPoint } = sim;
+    if (crashPoint?.kind === kind && crashPoint.after === turns) {
+      sim.crashPoint = null;
+      countSimEvent(sim, `ambush: ${kind}`);
+      crashPoint.strike(node);
       yield 1;
     }
     const { done, value } = work.next();

@@ -1,23 +1,23 @@
-import { between, chance, schedule, tell } from "../mod.ts";
+import { chance, randomBetween, schedule, traceLine } from "../mod.ts";
 import { checkJoin } from "./checks_local.ts";
-import { passes, passesBoth } from "./net.ts";
+import { isPgLinkUp, isPgLinkUpBothWays } from "./net.ts";
 import {
-  admits,
+  acceptsMemberLogin,
   isFrozen,
-  type PgNode,
   type PgProcess,
   type PgSim,
-  type Stream,
+  type SimPgNode,
+  type SimWalStream,
 } from "./node.ts";
 import {
   appendRecord,
   endAfter,
-  endOf,
   SEGMENT_BYTES,
+  simWalEnd,
   timelineOf,
   type WalRecord,
 } from "./wal.ts";
-import { releaseBy } from "./waits.ts";
+import { releaseWaitingCommits } from "./waits.ts";
 
 const RETRY_MS = 100;
 /** A replication connection is dropped after this much silence. */
@@ -27,7 +27,7 @@ const MAX_BATCH = 8;
 /** Connects a standby to its configured upstream, if possible. */
 export function tryConnect(
   sim: PgSim,
-  node: PgNode,
+  node: SimPgNode,
   proc: PgProcess,
 ): void {
   const { world, net, nodes } = sim;
@@ -47,7 +47,9 @@ export function tryConnect(
   proc.retryAtMs = world.nowMs + RETRY_MS;
   const upstream = nodes.get(conninfo.upstream);
   const server = upstream?.proc;
-  if (!upstream || !server || !passesBoth(net, node.id, upstream.id)) return;
+  if (!upstream || !server || !isPgLinkUpBothWays(net, node.id, upstream.id)) {
+    return;
+  }
   const isThere = server.hasPostmaster && server.mode !== "starting" &&
     world.nowMs >= server.postmasterFrozenUntilMs && !isFrozen(sim, upstream);
   if (!isThere) return;
@@ -56,23 +58,23 @@ export function tryConnect(
 }
 
 /** PostgreSQL compares timeline numbers and switch points, never WAL contents (T27). */
-function isRefused({ id, disk }: PgNode, upstream: PgNode): boolean {
-  if (!admits(upstream, id)) return true;
+function isRefused({ id, disk }: SimPgNode, upstream: SimPgNode): boolean {
+  if (!acceptsMemberLogin(upstream, id)) return true;
   if (disk.systemId !== upstream.disk.systemId) return true;
   const theirs = upstream.disk.wal;
   const timeline = timelineOf(disk.wal);
   const at = theirs.history.findIndex((one) => one.timeline === timeline);
   const next = theirs.history[at + 1];
-  if (at < 0 || (next && endOf(disk.wal) > next.lsn)) return true;
-  return endOf(disk.wal) > endOf(theirs);
+  if (at < 0 || (next && simWalEnd(disk.wal) > next.lsn)) return true;
+  return simWalEnd(disk.wal) > simWalEnd(theirs);
 }
 
 function connect(
   sim: PgSim,
-  node: PgNode,
+  node: SimPgNode,
   proc: PgProcess,
   { upstream, server }: {
-    readonly upstream: PgNode;
+    readonly upstream: SimPgNode;
     readonly server: PgProcess;
   },
 ): void {
@@ -81,9 +83,9 @@ function connect(
   checkJoin(sim, node, upstream);
   wal.tail = 0;
   // T12: streaming restarts at the beginning of a segment, and so does the receive LSN.
-  proc.receivedLsn = Math.floor(endOf(wal) / SEGMENT_BYTES) * SEGMENT_BYTES;
+  proc.receivedLsn = Math.floor(simWalEnd(wal) / SEGMENT_BYTES) * SEGMENT_BYTES;
   proc.heardAtMs = world.nowMs;
-  const stream: Stream = {
+  const stream: SimWalStream = {
     standby: node,
     standbyLife: proc.life,
     upstream,
@@ -100,33 +102,37 @@ function connect(
   };
   proc.receiver = stream;
   server.senders.add(stream);
-  tell(world, () => `${node.id} streams from ${upstream.id}`);
-  acknowledge(sim, stream, endOf(wal));
+  traceLine(world, () => `${node.id} streams from ${upstream.id}`);
+  acknowledge(sim, stream, simWalEnd(wal));
   keepAlive(sim, stream);
   pump(sim, stream);
 }
 
 /** Sends pending WAL to all standbys. */
-export function pumpAll(sim: PgSim, { senders }: PgProcess): void {
+export function sendPendingWal(sim: PgSim, { senders }: PgProcess): void {
   for (const stream of senders) pump(sim, stream);
 }
 
-function pump(sim: PgSim, stream: Stream): void {
+function pump(sim: PgSim, stream: SimWalStream): void {
   const { upstream, sent } = stream;
   if (stream.underWay || stream.senderEnded) return;
   if (sent >= upstream.disk.wal.records.length) return;
   stream.underWay = true;
-  schedule(sim.world, between(sim.world, 0.1, 2), () => arrive(sim, stream));
+  schedule(
+    sim.world,
+    randomBetween(sim.world, 0.1, 2),
+    () => arrive(sim, stream),
+  );
 }
 
-function arrive(sim: PgSim, stream: Stream): void {
+function arrive(sim: PgSim, stream: SimWalStream): void {
   const { standby, upstream, sent } = stream;
   const { world, net } = sim;
   const proc = standby.proc;
   if (stream.receiverEnded || stream.senderEnded) return;
   if (!proc || proc.receiver !== stream) return;
   const isHeld = isFrozen(sim, standby) || isFrozen(sim, upstream) ||
-    !passes(net, upstream.id, standby.id) ||
+    !isPgLinkUp(net, upstream.id, standby.id) ||
     world.nowMs < standby.diskHungUntilMs ||
     world.nowMs < standby.diskFullUntilMs;
   if (isHeld) {
@@ -135,7 +141,7 @@ function arrive(sim: PgSim, stream: Stream): void {
   }
   stream.underWay = false;
   const records = upstream.disk.wal.records;
-  const batch = Math.ceil(between(world, 0, MAX_BATCH));
+  const batch = Math.ceil(randomBetween(world, 0, MAX_BATCH));
   const upTo = Math.min(records.length, sent + batch);
   const isTorn = chance(world, 0.1);
   take(sim, standby, proc, records.slice(sent, isTorn ? upTo - 1 : upTo));
@@ -144,19 +150,21 @@ function arrive(sim: PgSim, stream: Stream): void {
   const { wal } = standby.disk;
   const next = records[stream.sent];
   if (isTorn && next) {
-    wal.tail = Math.floor((next.end - next.lsn) * between(world, 0.1, 0.95));
+    wal.tail = Math.floor(
+      (next.end - next.lsn) * randomBetween(world, 0.1, 0.95),
+    );
   }
-  proc.receivedLsn = Math.max(proc.receivedLsn ?? 0, endOf(wal) + wal.tail);
+  proc.receivedLsn = Math.max(proc.receivedLsn ?? 0, simWalEnd(wal) + wal.tail);
   proc.heardAtMs = world.nowMs;
   stream.heardAtMs = world.nowMs;
-  acknowledge(sim, stream, endOf(wal) + wal.tail);
+  acknowledge(sim, stream, simWalEnd(wal) + wal.tail);
   pump(sim, stream);
-  pumpAll(sim, proc);
+  sendPendingWal(sim, proc);
 }
 
 function take(
   { world }: PgSim,
-  { disk }: PgNode,
+  { disk }: SimPgNode,
   proc: PgProcess,
   records: readonly WalRecord[],
 ): void {
@@ -167,7 +175,7 @@ function take(
 }
 
 /** Sends the walreceiver's flush LSN. A reply in flight arrives even if the walreceiver has exited. */
-function acknowledge(sim: PgSim, stream: Stream, lsn: number): void {
+function acknowledge(sim: PgSim, stream: SimWalStream, lsn: number): void {
   const { world, net } = sim;
   let tries = 50;
   const arriveBack = (): void => {
@@ -175,58 +183,59 @@ function acknowledge(sim: PgSim, stream: Stream, lsn: number): void {
     const proc = upstream.proc;
     if (stream.senderEnded || proc?.life !== stream.upstreamLife) return;
     const isHeld = isFrozen(sim, upstream) ||
-      !passes(net, standby.id, upstream.id);
+      !isPgLinkUp(net, standby.id, upstream.id);
     if (isHeld) {
       if (--tries > 0) schedule(world, 20, arriveBack);
       return;
     }
     stream.repliedAtMs = world.nowMs;
     stream.flushLsn = Math.max(stream.flushLsn, lsn);
-    releaseBy(sim, stream);
+    releaseWaitingCommits(sim, stream);
   };
-  schedule(world, between(world, 0.2, 3), arriveBack);
+  schedule(world, randomBetween(world, 0.2, 3), arriveBack);
 }
 
 /** Exchanges keepalives periodically. */
-function keepAlive(sim: PgSim, stream: Stream): void {
+function keepAlive(sim: PgSim, stream: SimWalStream): void {
   const { world, net } = sim;
   schedule(world, 200, () => {
     const { standby, upstream } = stream;
     if (stream.receiverEnded || stream.senderEnded) return;
     const isAwake = !isFrozen(sim, standby) && !isFrozen(sim, upstream);
-    if (isAwake && passes(net, upstream.id, standby.id)) {
+    if (isAwake && isPgLinkUp(net, upstream.id, standby.id)) {
       stream.heardAtMs = world.nowMs;
       if (standby.proc) standby.proc.heardAtMs = world.nowMs;
     }
-    if (isAwake && passes(net, standby.id, upstream.id)) {
+    if (isAwake && isPgLinkUp(net, standby.id, upstream.id)) {
       stream.repliedAtMs = world.nowMs;
-      releaseBy(sim, stream);
+      releaseWaitingCommits(sim, stream);
     }
     keepAlive(sim, stream);
   });
 }
 
 /** Ends the walreceiver. The walsender notices when the network allows. */
-export function endReceiver(sim: PgSim, stream: Stream): void {
+export function endReceiver(sim: PgSim, stream: SimWalStream): void {
   if (stream.receiverEnded) return;
   stream.receiverEnded = true;
   const { standby, upstream } = stream;
   if (standby.proc?.receiver === stream) {
     standby.proc.receiver = null;
-    standby.proc.retryAtMs = sim.world.nowMs + between(sim.world, 5, RETRY_MS);
+    standby.proc.retryAtMs = sim.world.nowMs +
+      randomBetween(sim.world, 5, RETRY_MS);
   }
   const hangUp = (): void => {
     if (stream.senderEnded) return;
     const isHeld = isFrozen(sim, upstream) ||
-      !passes(sim.net, standby.id, upstream.id);
+      !isPgLinkUp(sim.net, standby.id, upstream.id);
     if (isHeld) schedule(sim.world, 50, hangUp);
     else endSender(stream);
   };
-  schedule(sim.world, between(sim.world, 3, 8), hangUp);
+  schedule(sim.world, randomBetween(sim.world, 3, 8), hangUp);
 }
 
 /** Ends the walsender. Later replies are lost. */
-export function endSender(stream: Stream): void {
+export function endSender(stream: SimWalStream): void {
   stream.senderEnded = true;
   const { upstream, standby } = stream;
   upstream.proc?.senders.delete(stream);
@@ -236,6 +245,6 @@ export function endSender(stream: Stream): void {
 }
 
 /** Returns a standby's replay LSN. */
-export function replayedEnd({ disk }: PgNode, proc: PgProcess): number {
+export function replayedEnd({ disk }: SimPgNode, proc: PgProcess): number {
   return endAfter(disk.wal, proc.replayed);
 }

@@ -2,18 +2,18 @@ import { PLACEHOLDER_NAME } from "../../pg/cluster/mod.ts";
 import { chance } from "../mod.ts";
 import { noteAcknowledged } from "./checks.ts";
 import type {
-  PgNode,
   PgProcess,
   PgSim,
-  Stream,
+  SimPgNode,
+  SimWalStream,
   SyncList,
-  Waiter,
+  WaitingCommit,
 } from "./node.ts";
 
 const EMPTY_LIST: SyncList = { required: 0, names: [] };
 
 /** Parses `ANY k ("a", "b")` as PostgreSQL does. */
-export function readList(text: string): SyncList {
+export function parseSimSyncList(text: string): SyncList {
   const match = /^ANY (\d+) \((.*)\)$/.exec(text);
   if (!match) return EMPTY_LIST;
   const names = (match[2] ?? "").split(", ").map((name) =>
@@ -43,7 +43,7 @@ export function flushedBy(
 }
 
 /** Each walsender publishes whether its own copy of the list names it. */
-function isCandidate({ name, list }: Stream): boolean {
+function isCandidate({ name, list }: SimWalStream): boolean {
   return list.names.includes(name);
 }
 
@@ -51,7 +51,7 @@ function isCandidate({ name, list }: Stream): boolean {
  * Handles a standby's reply: releases the commits that have as many confirmations as this walsender's list requires.
  * Whether another standby counts depends on that standby's walsender, not on this list.
  */
-export function releaseBy(sim: PgSim, stream: Stream): void {
+export function releaseWaitingCommits(sim: PgSim, stream: SimWalStream): void {
   const { upstream: node, list } = stream;
   const { proc } = node;
   if (!proc || proc.mode !== "primary" || list.required === 0) return;
@@ -71,19 +71,19 @@ export function releaseBy(sim: PgSim, stream: Stream): void {
 
 function resolve(
   proc: PgProcess,
-  waiter: Waiter,
-  outcome: Waiter["outcome"],
+  waiter: WaitingCommit,
+  outcome: WaitingCommit["outcome"],
 ): void {
   waiter.outcome = outcome;
   proc.hidden.delete(waiter.row);
 }
 
 /** Ends all waiting commits with the same outcome. */
-export function resolveAll(
+export function endAllCommitWaits(
   proc: PgProcess,
   outcome: "acknowledged" | "lost",
   sim?: PgSim,
-  node?: PgNode,
+  node?: SimPgNode,
 ): void {
   const { waiters } = proc;
   proc.waiters = [];

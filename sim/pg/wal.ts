@@ -37,7 +37,7 @@ export function createWal(): Wal {
 }
 
 /** Returns the end LSN of the last complete record. */
-export function endOf({ records }: Wal): number {
+export function simWalEnd({ records }: Wal): number {
   return records.at(-1)?.end ?? 0;
 }
 
@@ -52,7 +52,7 @@ export function endAfter({ records }: Wal, count: number): number {
 }
 
 /** Whether a log holds a record. */
-export function holds({ records }: Wal, record: WalRecord): boolean {
+export function hasWalRecord({ records }: Wal, record: WalRecord): boolean {
   return records[record.ordinal] === record;
 }
 
@@ -69,7 +69,7 @@ export function appendRecord(wal: Wal, record: WalRecord): void {
 }
 
 /** Makes the next record of a log and appends it. */
-export function writeRecord(
+export function writeWalRecord(
   wal: Wal,
   { kind, epoch, row = 0, bytes, timeline = timelineOf(wal) }: {
     readonly kind: WalRecord["kind"];
@@ -79,7 +79,7 @@ export function writeRecord(
     readonly timeline?: number;
   },
 ): WalRecord {
-  const lsn = endOf(wal);
+  const lsn = simWalEnd(wal);
   const ordinal = wal.records.length;
   const end = lsn + bytes;
   const record = { ordinal, lsn, end, timeline, epoch, kind, row };
@@ -91,7 +91,7 @@ export function writeRecord(
 export function isPrefix(a: Wal, b: Wal): boolean {
   const last = a.records.at(-1);
   // Diverged logs never merge, so it is enough to compare the last record.
-  return last === undefined || holds(b, last);
+  return last === undefined || hasWalRecord(b, last);
 }
 
 /** Returns an independent copy. */

@@ -3,7 +3,7 @@ import type { Io } from "../../cli/io.ts";
 import { main } from "../../cli/main.ts";
 
 /** What a test's command line finds. */
-export interface TestWorld {
+export interface FakeIoOptions {
   readonly env?: Readonly<Record<string, string>>;
   readonly input?: string | Uint8Array;
   /** Files by path. */
@@ -19,7 +19,7 @@ export interface TestWorld {
 }
 
 /** How a command line ended. */
-export interface Ended {
+export interface CliResult {
   readonly code: number;
   readonly out: string;
   readonly err: string;
@@ -34,8 +34,8 @@ function bytesOf(data: string | Uint8Array): Uint8Array {
 /** Runs a command line in this process. */
 export async function runMain(
   args: readonly string[],
-  world: TestWorld = {},
-): Promise<Ended> {
+  world: FakeIoOptions = {},
+): Promise<CliResult> {
   const written: number[] = [];
   const textOut = (): string =>
     new TextDecoder().decode(new Uint8Array(written));
@@ -76,7 +76,7 @@ export async function runMain(
 }
 
 /** A request that the stand-in got. */
-export interface Seen {
+export interface RecordedRequest {
   readonly method: string;
   /** With its query. */
   readonly path: string;
@@ -86,21 +86,21 @@ export interface Seen {
 }
 
 /** What the stand-in answers; null to break the connection. */
-export type Answer = (
-  seen: Seen,
+export type FakeResponder = (
+  seen: RecordedRequest,
   count: number,
 ) => Response | Promise<Response>;
 
 /** A node's API as docs/api.md describes it, with answers that a test chooses. */
-export interface StandIn extends AsyncDisposable {
+export interface FakeNode extends AsyncDisposable {
   /** `host:port`. */
   readonly api: string;
-  readonly seen: readonly Seen[];
+  readonly seen: readonly RecordedRequest[];
 }
 
 /** Starts a stand-in for a node's API. */
-export function standIn(answer: Answer): StandIn {
-  const seen: Seen[] = [];
+export function startFakeNode(answer: FakeResponder): FakeNode {
+  const seen: RecordedRequest[] = [];
   const port = freePort();
   const stop = new AbortController();
   const server = Deno.serve({
@@ -131,7 +131,7 @@ export function standIn(answer: Answer): StandIn {
 }
 
 /** Makes an error as the API answers it. */
-export function problem(
+export function fakeProblem(
   status: number,
   code: string,
   more: Readonly<Record<string, unknown>> = {},

@@ -4,7 +4,7 @@ import { messageOf } from "../../base/mod.ts";
  * What became of a request: `ok`, `refused` (nothing happened) or `unknown` (it may have happened, or may
  * yet).
  */
-export type Answer<T> =
+export type NodeClientResult<T> =
   | { readonly kind: "ok"; readonly status: number; readonly value: T }
   | {
     readonly kind: "refused" | "unknown";
@@ -17,7 +17,7 @@ export type Answer<T> =
   };
 
 /** How sure it is that a request that was not answered with success did nothing. */
-export type Grade = Exclude<Answer<unknown>["kind"], "ok">;
+export type FailureCertainty = Exclude<NodeClientResult<unknown>["kind"], "ok">;
 
 /** A key as the API shows it. */
 export interface KeyValue {
@@ -71,22 +71,28 @@ export interface NodeClient extends Disposable {
     path: string,
     body?: unknown,
     options?: WriteOptions,
-  ): Promise<Answer<unknown>>;
+  ): Promise<NodeClientResult<unknown>>;
   /** Reads a key, linearizable; null when it is absent. */
-  get(key: string, options?: RequestOptions): Promise<Answer<KeyValue | null>>;
+  get(
+    key: string,
+    options?: RequestOptions,
+  ): Promise<NodeClientResult<KeyValue | null>>;
   /** Reads a key from the node's own copy; null when it is absent. */
   getStale(
     key: string,
     options?: RequestOptions,
-  ): Promise<Answer<KeyValue | null>>;
+  ): Promise<NodeClientResult<KeyValue | null>>;
   /** Writes a key, unconditionally or as compare-and-set. */
   put(
     key: string,
     value: string,
     options?: PutOptions,
-  ): Promise<Answer<Written>>;
+  ): Promise<NodeClientResult<Written>>;
   /** Appends to the log; the answer's value is the entry's position. */
-  append(data: string, options?: WriteOptions): Promise<Answer<number>>;
+  append(
+    data: string,
+    options?: WriteOptions,
+  ): Promise<NodeClientResult<number>>;
   /** Tells whether the node says that it is ready. */
   isReady(options?: RequestOptions): Promise<boolean>;
   /** Returns the id of the leader as the node knows it, 0 for none. */
@@ -134,7 +140,7 @@ export function createNodeClient(options: NodeClientOptions): NodeClient {
   async function read(
     path: string,
     options?: RequestOptions,
-  ): Promise<Answer<KeyValue | null>> {
+  ): Promise<NodeClientResult<KeyValue | null>> {
     const answer = await request("GET", path, undefined, options);
     if (answer.kind === "ok") return { ...answer, value: keyValueOf(answer) };
     return answer.status === 404
@@ -200,7 +206,7 @@ async function send(
   method: string,
   body: unknown,
   { idempotencyKey, timeoutMs = DEFAULT_TIMEOUT_MS }: WriteOptions,
-): Promise<Answer<unknown>> {
+): Promise<NodeClientResult<unknown>> {
   const headers = new Headers(line.headers);
   if (body !== undefined) headers.set("content-type", "application/json");
   if (idempotencyKey !== undefined) {
@@ -232,7 +238,7 @@ function answerOf(
   response: Response,
   text: string,
   method: string,
-): Answer<unknown> {
+): NodeClientResult<unknown> {
   const { status } = response;
   const value = parseJson(text);
   if (response.ok) return { kind: "ok", status, value };
@@ -244,13 +250,16 @@ function answerOf(
   };
 }
 
-function gradeOf(status: number, method: string): Grade {
+function gradeOf(status: number, method: string): FailureCertainty {
   return method !== "GET" && OUTCOME_UNKNOWN.has(status)
     ? "unknown"
     : "refused";
 }
 
-function unanswered(error: unknown, didNothing: boolean): Answer<never> {
+function unanswered(
+  error: unknown,
+  didNothing: boolean,
+): NodeClientResult<never> {
   const isTimeout = error instanceof DOMException &&
     error.name === "TimeoutError";
   return {

@@ -1,5 +1,9 @@
-import { type Answer, createNodeClient, type NodeClient } from "./client.ts";
-import { freePorts } from "./ports.ts";
+import {
+  createNodeClient,
+  type NodeClient,
+  type NodeClientResult,
+} from "./client.ts";
+import { allocatePorts } from "./ports.ts";
 import { assertEquals } from "@std/assert";
 
 type Respond = (request: Request) => Response | Promise<Response>;
@@ -43,7 +47,7 @@ function silence(request: Request): Promise<Response> {
 }
 
 /** Compares what `want` names. */
-function assertIncludes(answer: Answer<unknown>, want: object): void {
+function assertIncludes(answer: NodeClientResult<unknown>, want: object): void {
   assertEquals({ ...answer, ...want }, { ...answer });
 }
 
@@ -74,7 +78,7 @@ Deno.test("get() takes 404 for an absent key", () =>
 const grades: Array<[
   name: string,
   respond: Respond,
-  run: (client: NodeClient) => Promise<Answer<unknown>>,
+  run: (client: NodeClient) => Promise<NodeClientResult<unknown>>,
   want: object,
 ]> = [
   [
@@ -146,7 +150,7 @@ Deno.test("a put is unknown that dies with a connection from before, although fe
 });
 
 Deno.test("a put to a port that nobody listens on is refused", async () => {
-  const [port] = freePorts(1);
+  const [port] = allocatePorts(1);
   using client = createNodeClient({ api: `127.0.0.1:${port}` });
 
   assertIncludes(await client.put("a", "1"), {

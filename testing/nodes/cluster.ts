@@ -1,11 +1,11 @@
 import { present, V8_FLAGS } from "../../base/mod.ts";
 import { join, resolve } from "node:path";
 import { createNodeClient, type NodeClient } from "./client.ts";
-import { examine } from "./diagnose.ts";
+import { diagnoseProcesses } from "./diagnose.ts";
 import type { Host } from "./network.ts";
-import { freePorts } from "./ports.ts";
+import { allocatePorts } from "./ports.ts";
 import { type ManagedProcess, startProcess } from "./process.ts";
-import { DEFAULT_TIMEOUT_MS, until } from "./until.ts";
+import { until, UNTIL_TIMEOUT_MS } from "./until.ts";
 import { giveToNodes } from "./user.ts";
 
 const HOST = "127.0.0.1";
@@ -59,7 +59,7 @@ export interface ClusterOptions {
   /**
    * How long the nodes have to become ready.
    *
-   * @default {DEFAULT_TIMEOUT_MS}
+   * @default {UNTIL_TIMEOUT_MS}
    */
   readonly readyTimeoutMs?: number;
   /**
@@ -67,7 +67,7 @@ export interface ClusterOptions {
    *
    * @default {() => ({})}
    */
-  readonly ownFlags?: (place: NodePlace) => Readonly<Record<string, string>>;
+  readonly ownFlags?: (place: NodeLocation) => Readonly<Record<string, string>>;
   /**
    * Is run before the first node starts, with the directory that holds all others.
    *
@@ -84,7 +84,7 @@ export interface ClusterOptions {
 }
 
 /** Where a node is. */
-export interface NodePlace {
+export interface NodeLocation {
   /** Its number. */
   readonly id: number;
   /** Where it takes in its peers, as `host:port`. */
@@ -132,7 +132,7 @@ export interface ClusterNode {
 }
 
 /** Nodes of one cluster, ended and cleared away at the end of their scope. */
-export interface Cluster extends AsyncDisposable {
+export interface NodeCluster extends AsyncDisposable {
   /** The nodes, by id. */
   readonly nodes: readonly ClusterNode[];
   /** Returns a node. */
@@ -161,7 +161,7 @@ export interface Cluster extends AsyncDisposable {
  */
 export async function startCluster(
   options: ClusterOptions = {},
-): Promise<Cluster> {
+): Promise<NodeCluster> {
   const root = await Deno.makeTempDir({
     prefix: "pgraft-nodes-",
     ...(options.directory === undefined
@@ -185,7 +185,7 @@ export async function startCluster(
     await cluster.ready(options.readyTimeoutMs);
     return cluster;
   } catch (error) {
-    const seen = await examine(cluster.up());
+    const seen = await diagnoseProcesses(cluster.up());
     await cluster[Symbol.asyncDispose]();
     throw new Error(`The cluster did not start\n${seen}${cluster.output()}`, {
       cause: error,
@@ -203,7 +203,7 @@ export async function startCluster(
  */
 export async function withCluster<T>(
   options: ClusterOptions,
-  run: (cluster: Cluster) => Promise<T>,
+  run: (cluster: NodeCluster) => Promise<T>,
 ): Promise<T> {
   await using cluster = await startCluster(options);
   try {
@@ -219,13 +219,13 @@ function createCluster(
   nodes: ClusterNode[],
   root: string,
   options: ClusterOptions,
-): Cluster {
+): NodeCluster {
   const up = (): ClusterNode[] => nodes.filter((node) => node.isUp());
   return {
     nodes,
     node: (id) => present(nodes.find((node) => node.id === id), `node ${id}`),
     add: (id, flags) => {
-      const [raft = 0, api = 0] = freePorts(2);
+      const [raft = 0, api = 0] = allocatePorts(2);
       const place = placeOf(root, options, id, raft, api);
       const node = createNode(place, wordsOf(root, options, place, flags));
       nodes.push(node);
@@ -235,7 +235,7 @@ function createCluster(
     ready: async (timeoutMs) => {
       await Promise.all(up().map((node) => node.ready(timeoutMs)));
     },
-    leader: (timeoutMs = DEFAULT_TIMEOUT_MS) =>
+    leader: (timeoutMs = UNTIL_TIMEOUT_MS) =>
       until(() => agreedLeader(up()), {
         what: "all nodes know one leader",
         timeoutMs,
@@ -267,7 +267,7 @@ function createNodes(
   options: ClusterOptions,
 ): ClusterNode[] {
   const size = options.size ?? 3;
-  const ports = freePorts(2 * size);
+  const ports = allocatePorts(2 * size);
   const places = Array.from(
     { length: size },
     (_, at) =>
@@ -289,7 +289,7 @@ function placeOf(
   id: number,
   raft: number,
   api: number,
-): NodePlace {
+): NodeLocation {
   const host = hosts?.[id - 1];
   const address = host?.address ?? HOST;
   return {
@@ -312,7 +312,7 @@ function secretIn(root: string): string {
 function wordsOf(
   root: string,
   options: ClusterOptions,
-  place: NodePlace,
+  place: NodeLocation,
   own: Readonly<Record<string, string | null>>,
 ): string[] {
   return [
@@ -341,7 +341,10 @@ function flagsOf(flags: Readonly<Record<string, string | null>>): string[] {
   );
 }
 
-function createNode(place: NodePlace, words: readonly string[]): ClusterNode {
+function createNode(
+  place: NodeLocation,
+  words: readonly string[],
+): ClusterNode {
   const name = `node ${place.id}`;
   const client = createNodeClient({ api: place.api, token: place.token });
   const start = (): ManagedProcess => {
@@ -383,7 +386,7 @@ function createNode(place: NodePlace, words: readonly string[]): ClusterNode {
 
 async function terminate(
   process: ManagedProcess,
-  timeoutMs = DEFAULT_TIMEOUT_MS,
+  timeoutMs = UNTIL_TIMEOUT_MS,
 ): Promise<number> {
   process.signal("SIGTERM");
   const { code } = await until(() => process.status(), {
@@ -397,7 +400,7 @@ async function terminate(
 async function ready(
   process: ManagedProcess,
   client: NodeClient,
-  timeoutMs = DEFAULT_TIMEOUT_MS,
+  timeoutMs = UNTIL_TIMEOUT_MS,
 ): Promise<void> {
   const look = async (): Promise<true | null> =>
     await client.isReady({ timeoutMs: PROBE_TIMEOUT_MS }) || null;

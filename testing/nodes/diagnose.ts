@@ -16,7 +16,9 @@ interface Examined {
  * @param nodes The processes, still there.
  * @returns A line for each.
  */
-export async function examine(nodes: readonly Examined[]): Promise<string> {
+export async function diagnoseProcesses(
+  nodes: readonly Examined[],
+): Promise<string> {
   const lines = await Promise.all(nodes.map(async (node) => {
     const { pid } = node.process();
     const answer = await answerOf(node.api);

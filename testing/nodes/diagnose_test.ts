@@ -1,7 +1,7 @@
 import { assertMatch } from "@std/assert";
-import { examine } from "./diagnose.ts";
+import { diagnoseProcesses } from "./diagnose.ts";
 
-Deno.test("examine() tells who answers, and what the threads of who does not wait for", async () => {
+Deno.test("diagnoseProcesses() tells who answers, and what the threads of who does not wait for", async () => {
   await using server = Deno.serve(
     { hostname: "127.0.0.1", port: 0, onListen: () => {} },
     () => new Response("here", { status: 503 }),
@@ -10,7 +10,7 @@ Deno.test("examine() tells who answers, and what the threads of who does not wai
   const { port } = server.addr;
   // Nobody listens there.
   const api = "127.0.0.1:1";
-  const text = await examine([
+  const text = await diagnoseProcesses([
     { id: 1, api: `127.0.0.1:${port}`, process },
     { id: 2, api, process },
   ]);

@@ -12,15 +12,15 @@ import {
   type HistoryOperation,
   type KvInput,
   type KvOutput,
-  type LogInput,
-  type LogOutput,
+  type LogModelInput,
+  type LogModelOutput,
 } from "../../sim/mod.ts";
 import {
-  type Answer,
-  type Cluster,
   type ClusterNode,
   createNodeClient,
   type NodeClient,
+  type NodeClientResult,
+  type NodeCluster,
   until,
 } from "./mod.ts";
 import { logOf } from "./node_kit.ts";
@@ -32,13 +32,13 @@ const KEYS = ["a", "b", "c"];
 /** What clients asked and were told, and when. */
 export interface Histories {
   readonly kv: HistoryOperation<KvInput, KvOutput>[];
-  readonly log: HistoryOperation<LogInput, LogOutput>[];
+  readonly log: HistoryOperation<LogModelInput, LogModelOutput>[];
 }
 
 /** What strikes, in words, and the strike itself, which waits until clients are served again. */
 export type Fault = readonly [
   string,
-  (cluster: Cluster, histories: Histories) => Promise<void>,
+  (cluster: NodeCluster, histories: Histories) => Promise<void>,
 ];
 
 /** Asks once and records what came of it; what certainly did nothing leaves no trace. */
@@ -46,7 +46,7 @@ async function record<I, O>(
   history: HistoryOperation<I, O>[],
   client: number,
   input: I,
-  ask: () => Promise<Answer<O>>,
+  ask: () => Promise<NodeClientResult<O>>,
 ): Promise<O | null> {
   const calledAt = performance.now();
   const answer = await ask();
@@ -69,7 +69,10 @@ async function record<I, O>(
   return null;
 }
 
-function mapped<T, O>(answer: Answer<T>, output: (value: T) => O): Answer<O> {
+function mapped<T, O>(
+  answer: NodeClientResult<T>,
+  output: (value: T) => O,
+): NodeClientResult<O> {
   return answer.kind === "ok"
     ? { ...answer, value: output(answer.value) }
     : answer;
@@ -78,7 +81,7 @@ function mapped<T, O>(answer: Answer<T>, output: (value: T) => O): Answer<O> {
 async function askKv(
   client: NodeClient,
   input: KvInput,
-): Promise<Answer<KvOutput>> {
+): Promise<NodeClientResult<KvOutput>> {
   switch (input.type) {
     case "get":
       return mapped(
@@ -109,8 +112,8 @@ async function askKv(
 
 async function askLog(
   client: NodeClient,
-  input: LogInput,
-): Promise<Answer<LogOutput>> {
+  input: LogModelInput,
+): Promise<NodeClientResult<LogModelOutput>> {
   if (input.type === "append") {
     return mapped(
       await client.append(input.value),
@@ -185,7 +188,7 @@ async function runLogClient(
   const random = seededRandom(id);
   let end = 0;
   for (let n = 0; isOn(); n++) {
-    const input: LogInput = randomBelow(random, 2) === 0
+    const input: LogModelInput = randomBelow(random, 2) === 0
       ? { type: "append", value: `${id}.${n}` }
       : { type: "read", position: end + 1 + randomBelow(random, 3) };
     const output = await record(
@@ -217,7 +220,10 @@ export async function letRun(
 }
 
 /** Reads everything at the end, through every node. */
-async function readAll(cluster: Cluster, histories: Histories): Promise<void> {
+async function readAll(
+  cluster: NodeCluster,
+  histories: Histories,
+): Promise<void> {
   for (const { id, client } of cluster.nodes) {
     for (const key of KEYS) {
       const input = { type: "get", key } as const;
@@ -243,7 +249,7 @@ function assertLinearizable({ kv, log }: Histories): void {
 
 /** Every acknowledged entry stands in every copy, at the position that was told. */
 async function assertSameLogs(
-  cluster: Cluster,
+  cluster: NodeCluster,
   { log }: Histories,
 ): Promise<void> {
   const [first = [], ...others] = await until(async () => {
@@ -266,7 +272,7 @@ async function assertSameLogs(
  * @param faults What strikes, one after the other, each with its name.
  */
 export async function checkHistories(
-  cluster: Cluster,
+  cluster: NodeCluster,
   faults: readonly Fault[],
 ): Promise<void> {
   const histories: Histories = { kv: [], log: [] };

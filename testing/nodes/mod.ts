@@ -5,22 +5,22 @@
  * @module
  */
 export {
-  type Answer,
   createNodeClient,
-  type Grade,
+  type FailureCertainty,
   type KeyValue,
   type NodeClient,
   type NodeClientOptions,
+  type NodeClientResult,
   type PutOptions,
   type RequestOptions,
   type WriteOptions,
   type Written,
 } from "./client.ts";
 export {
-  type Cluster,
   type ClusterNode,
   type ClusterOptions,
-  type NodePlace,
+  type NodeCluster,
+  type NodeLocation,
   startCluster,
   withCluster,
 } from "./cluster.ts";
@@ -31,12 +31,12 @@ export {
   runInOwnNetwork,
   startNetwork,
 } from "./network.ts";
-export { freePorts } from "./ports.ts";
+export { allocatePorts } from "./ports.ts";
 export {
   type ManagedProcess,
   type ProcessOptions,
   startProcess,
 } from "./process.ts";
-export { DEFAULT_TIMEOUT_MS, until, type UntilOptions } from "./until.ts";
+export { until, UNTIL_TIMEOUT_MS, type UntilOptions } from "./until.ts";
 export { giveToNodes, nodeUser } from "./user.ts";
-export { type Wait, WAITS_VARIABLE } from "./waits.ts";
+export { type RecordedWait, WAITS_VARIABLE } from "./waits.ts";

@@ -1,5 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
-import { type Answer, type ClusterNode, until } from "./mod.ts";
+import { type ClusterNode, type NodeClientResult, until } from "./mod.ts";
 
 /** What tests read of a node's `GET /v1/status`. */
 export interface Status {
@@ -17,7 +17,7 @@ export interface Status {
 }
 
 /** What tests read of a member in `GET /v1/nodes`. */
-export interface MemberView {
+export interface NodeListEntry {
   readonly id: number;
   readonly incarnation: number;
   readonly role: string;
@@ -26,22 +26,22 @@ export interface MemberView {
 }
 
 /** The value of an answer that must be a success. */
-export function valueOf<T>(answer: Answer<T>): T {
+export function okValue<T>(answer: NodeClientResult<T>): T {
   if (answer.kind === "ok") return answer.value;
   throw new Error(`${answer.status} ${answer.code}: ${answer.detail}`);
 }
 
 /** Reads a node's status. */
-export async function statusOf({ client }: ClusterNode): Promise<Status> {
-  return valueOf(await client.request("GET", "/v1/status")) as Status;
+export async function getStatus({ client }: ClusterNode): Promise<Status> {
+  return okValue(await client.request("GET", "/v1/status")) as Status;
 }
 
 /** Reads the members as a node knows them. */
-export async function membersOf(
+export async function getMembers(
   { client }: ClusterNode,
-): Promise<MemberView[]> {
-  const answer = valueOf(await client.request("GET", "/v1/nodes"));
-  return (answer as { nodes: MemberView[] }).nodes;
+): Promise<NodeListEntry[]> {
+  const answer = okValue(await client.request("GET", "/v1/nodes"));
+  return (answer as { nodes: NodeListEntry[] }).nodes;
 }
 
 /** Why a node says that it is not ready. */
@@ -74,7 +74,7 @@ export async function logOf({ client }: ClusterNode): Promise<string[]> {
   const entries: string[] = [];
   while (true) {
     const path = `/v1/log?stale=true&limit=1000&from=${entries.length + 1}`;
-    const page = valueOf(await client.request("GET", path)) as {
+    const page = okValue(await client.request("GET", path)) as {
       entries: { data: string }[];
     };
     if (page.entries.length === 0) return entries;
@@ -83,7 +83,7 @@ export async function logOf({ client }: ClusterNode): Promise<string[]> {
 }
 
 /** Tells whether there is something at a path. */
-export async function exists(path: string): Promise<boolean> {
+export async function isOnDisk(path: string): Promise<boolean> {
   try {
     await Deno.lstat(path);
     return true;

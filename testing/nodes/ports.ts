@@ -1,5 +1,5 @@
 import {
-  freePorts as findFreePorts,
+  freePorts,
   HIGHEST_FREE_PORT,
   LOWEST_FREE_PORT,
 } from "../../base/mod.ts";
@@ -15,9 +15,9 @@ const MAX_HANDED_OUT = (HIGHEST_FREE_PORT - LOWEST_FREE_PORT) / 2;
  * @returns Ports that nobody listens on.
  * @throws {Error} When none are found in many tries.
  */
-export function freePorts(count: number): number[] {
+export function allocatePorts(count: number): number[] {
   if (handedOut.size + count > MAX_HANDED_OUT) handedOut.clear();
-  const ports = findFreePorts(count, {
+  const ports = freePorts(count, {
     isTaken: (port) => handedOut.has(port),
   });
   for (const port of ports) handedOut.add(port);

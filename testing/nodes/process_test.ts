@@ -1,4 +1,4 @@
-import { statOf } from "../../base/mod.ts";
+import { readProcessStat } from "../../base/mod.ts";
 import { type ManagedProcess, startProcess } from "./process.ts";
 import { until } from "./until.ts";
 import { assert, assertEquals, assertMatch, assertThrows } from "@std/assert";
@@ -49,7 +49,7 @@ Deno.test("the end of its scope kills a process, also a frozen one", async () =>
     await until(() => one.output().includes("up") || null, { what: "it runs" });
     one.signal("SIGSTOP");
     await until(
-      () => statOf(one.pid)?.state === "T" || null,
+      () => readProcessStat(one.pid)?.state === "T" || null,
       { what: "it is frozen" },
     );
     assertEquals(one.status(), null);

@@ -3,13 +3,16 @@ import { join } from "node:path";
 import type { ClusterNode } from "./mod.ts";
 
 /** The exit code and the output of a command. */
-export interface Said {
+export interface RecoverOutput {
   readonly code: number;
   readonly text: string;
 }
 
 /** Runs a command such as `stop --postgres` with a node's configuration. */
-export type LocalCommand = (line: string, input?: string) => Promise<Said>;
+export type LocalCommand = (
+  line: string,
+  input?: string,
+) => Promise<RecoverOutput>;
 
 /**
  * Returns a function that runs commands with the configuration that a node runs with now.

@@ -2,7 +2,7 @@ import { messageOf } from "../../base/mod.ts";
 import { noteWait } from "./waits.ts";
 
 /** How long a condition is waited for: on a machine that has much else to do, all takes long, and nothing is wrong. */
-export const DEFAULT_TIMEOUT_MS = 60_000;
+export const UNTIL_TIMEOUT_MS = 60_000;
 
 const FIRST_PAUSE_MS = 2;
 const LONGEST_PAUSE_MS = 50;
@@ -14,7 +14,7 @@ export interface UntilOptions {
   /**
    * How long.
    *
-   * @default {DEFAULT_TIMEOUT_MS}
+   * @default {UNTIL_TIMEOUT_MS}
    */
   readonly timeoutMs?: number;
   /** Is asked before each look; what it returns is the error that makes further waiting vain. */
@@ -42,7 +42,7 @@ export async function until<T>(
   look: () => T | null | Promise<T | null>,
   options: UntilOptions,
 ): Promise<T> {
-  const { what, timeoutMs = DEFAULT_TIMEOUT_MS, vain = () => null } = options;
+  const { what, timeoutMs = UNTIL_TIMEOUT_MS, vain = () => null } = options;
   const startMs = performance.now();
   const deadlineMs = startMs + timeoutMs;
   let last: unknown = null;

@@ -1,11 +1,11 @@
-import { type Account, findAccount } from "../../base/mod.ts";
+import { findAccount, type OsAccount } from "../../base/mod.ts";
 
 /**
  * Says as whom nodes run that this process starts.
  *
  * @returns The user that they become; null where this process is not root, and they are its own user's.
  */
-export function nodeUser(): Account | null {
+export function nodeUser(): OsAccount | null {
   if (Deno.uid() !== 0) return null;
   const account = findAccount("postgres") ?? findAccount("nobody");
   if (account) return account;

@@ -1,26 +1,26 @@
 import { join } from "node:path";
 import { present } from "../../base/mod.ts";
-import { installFiles } from "../../server/postgres/mod.ts";
+import { installExtensionFiles } from "../../server/postgres/mod.ts";
 import {
-  type Cluster,
+  allocatePorts,
   type ClusterNode,
   type ClusterOptions,
-  freePorts,
+  type NodeCluster,
   startCluster,
   until,
 } from "../nodes/mod.ts";
 import { LEDGER_TABLE } from "./ledger.ts";
-import { createPgNode, type PgNode, type PgPlace } from "./node.ts";
-import { processesIn, processesNaming, signalTo } from "./processes.ts";
+import { createPgNode, type PgLocation, type PgNode } from "./node.ts";
+import { pidsInDirectory, processesNaming, signalPid } from "./processes.ts";
 import {
-  type ClusterView,
   type ExplainView,
+  type PgClusterView,
   readCluster,
   readExplain,
   readHistory,
   type RecordView,
 } from "./views.ts";
-import type { Place } from "./wire.ts";
+import type { WireAddress } from "./wire.ts";
 
 /** How a cluster with PostgreSQL is started. */
 export interface PgClusterOptions {
@@ -110,30 +110,30 @@ export interface PgCluster extends AsyncDisposable {
   /** The nodes with PostgreSQL, by id. */
   readonly nodes: readonly PgNode[];
   /** The nodes, witnesses included. */
-  readonly cluster: Cluster;
+  readonly cluster: NodeCluster;
   /** The directory that holds everything. */
   readonly root: string;
   /** Where all the servers are, in the order of their nodes. */
-  hosts(): Place[];
+  hosts(): WireAddress[];
   /** Where all the routers lead to the primary, in the order of their nodes. */
-  routers(): Place[];
+  routers(): WireAddress[];
   /** Returns a node. */
   node(id: number): PgNode;
   /** The picture that a node that is up and knows a leader has. */
-  view(): Promise<ClusterView>;
+  view(): Promise<PgClusterView>;
   /** Why things are as they are, as the leader holds. */
   explain(): Promise<ExplainView>;
   /** The changes of primary, newest first. */
   history(): Promise<RecordView[]>;
   /** Waits until a primary is open, in an epoch after `since`. */
-  opened(since?: number, timeoutMs?: number): Promise<Reign>;
+  opened(since?: number, timeoutMs?: number): Promise<PrimaryEpoch>;
   /** The nodes with PostgreSQL but the primary. */
   standbys(): Promise<PgNode[]>;
   /**
    * Waits until a primary is open, everyone else streams, and one rule is in force that waits for the
    * usual number.
    */
-  settled(timeoutMs?: number): Promise<Reign>;
+  settled(timeoutMs?: number): Promise<PrimaryEpoch>;
   /** Moves Raft's leadership to a node. */
   lead(node: ClusterNode): Promise<void>;
   /** Starts one more node with PostgreSQL, which joins; it is one of the nodes from now on. */
@@ -145,7 +145,7 @@ export interface PgCluster extends AsyncDisposable {
 }
 
 /** Who reigns. */
-export interface Reign {
+export interface PrimaryEpoch {
   /** The primary. */
   readonly primary: PgNode;
   /** Its epoch. */
@@ -173,9 +173,9 @@ export async function startPgCluster(
 ): Promise<PgCluster> {
   const size = options.size ?? 3;
   const ports = new Map(
-    freePorts(size).map((port, at): [number, number] => [at + 1, port]),
+    allocatePorts(size).map((port, at): [number, number] => [at + 1, port]),
   );
-  const places = new Map<number, PgPlace>();
+  const places = new Map<number, PgLocation>();
   let top = "";
   const cluster = await startCluster({
     size: size + (options.witness ? 1 : 0),
@@ -190,7 +190,7 @@ export async function startPgCluster(
       const dataDir = options.isRoots
         ? join(directory, "pg")
         : `${directory}.pg`;
-      const [readWrite = 0, readOnly = 0] = freePorts(2);
+      const [readWrite = 0, readOnly = 0] = allocatePorts(2);
       places.set(id, { port, dataDir, router: { readWrite, readOnly } });
       return {
         "config": join(top, "pgraft.conf"),
@@ -219,7 +219,7 @@ export async function startPgCluster(
     createPgNode(cluster.node(id), place)
   );
   const made = createPgCluster(cluster, nodes, top, (id) => {
-    const [port = 0] = freePorts(1);
+    const [port = 0] = allocatePorts(1);
     ports.set(id, port);
     const peers = cluster.up().map(({ raft }) => raft).join(",");
     const agent = cluster.add(id, { "cluster-join": peers });
@@ -296,7 +296,7 @@ async function putExtensionFiles(): Promise<void> {
       () => true,
       () => false,
     );
-    if (isThere) await installFiles(directory);
+    if (isThere) await installExtensionFiles(directory);
   }
 }
 
@@ -304,27 +304,27 @@ async function putExtensionFiles(): Promise<void> {
 async function endAllIn(root: string): Promise<void> {
   const real = await Deno.realPath(root);
   await until(() => {
-    const left = [...processesIn(real), ...processesNaming(`${real}/`)];
-    for (const pid of left) signalTo(pid, "SIGKILL");
+    const left = [...pidsInDirectory(real), ...processesNaming(`${real}/`)];
+    for (const pid of left) signalPid(pid, "SIGKILL");
     return left.length === 0 || null;
   }, { what: `nobody works in ${root} any more` });
 }
 
 function createPgCluster(
-  cluster: Cluster,
+  cluster: NodeCluster,
   nodes: PgNode[],
   root: string,
   join: (id: number) => PgNode,
 ): PgCluster {
   const node = (id: number): PgNode => nodeIn(nodes, id);
   const leader = (): Promise<ClusterNode> => leaderOf(cluster);
-  const view = async (): Promise<ClusterView> =>
+  const view = async (): Promise<PgClusterView> =>
     await readCluster(await leader());
 
   async function opened(
     since = 0,
     timeoutMs = SETTLE_TIMEOUT_MS,
-  ): Promise<Reign> {
+  ): Promise<PrimaryEpoch> {
     return await until(async () => {
       const { primary } = await view();
       if (!primary || primary.epoch <= since) return null;
@@ -382,7 +382,7 @@ function createPgCluster(
 }
 
 async function moveLeadership(
-  cluster: Cluster,
+  cluster: NodeCluster,
   to: ClusterNode,
 ): Promise<void> {
   const from = await leaderOf(cluster);
@@ -396,12 +396,12 @@ async function moveLeadership(
   );
 }
 
-function writersOf({ router }: PgNode): Place {
+function writersOf({ router }: PgNode): WireAddress {
   return { host: HOST, port: router.readWrite };
 }
 
 /** The node that holds itself for the leader; after a failure that may take an election. */
-async function leaderOf(cluster: Cluster): Promise<ClusterNode> {
+async function leaderOf(cluster: NodeCluster): Promise<ClusterNode> {
   return await until(async () => {
     for (const one of cluster.up()) {
       const options = { timeoutMs: 1000 };
@@ -413,9 +413,9 @@ async function leaderOf(cluster: Cluster): Promise<ClusterNode> {
 
 /** Who reigns over members that all stream, under the usual rule alone; what it is not yet is thrown. */
 async function settledReign(
-  cluster: Cluster,
+  cluster: NodeCluster,
   nodes: readonly PgNode[],
-): Promise<Reign> {
+): Promise<PrimaryEpoch> {
   const at = await leaderOf(cluster);
   const { primary, members, sync } = await readCluster(at);
   const { rules } = await readExplain(at);

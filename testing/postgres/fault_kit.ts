@@ -1,7 +1,7 @@
 import { join } from "node:path";
 import { until } from "../nodes/mod.ts";
 import type { PgNode } from "./mod.ts";
-import type { Blow } from "./scenario_kit.ts";
+import type { FaultUnderLoad } from "./scenario_kit.ts";
 
 const BIN_DIRS = ["/usr/lib/postgresql/15/bin", "/usr/local/pgsql/bin"];
 
@@ -9,8 +9,8 @@ const BIN_DIRS = ["/usr/lib/postgresql/15/bin", "/usr/local/pgsql/bin"];
  * Kills the primary after it has committed transactions that no standby has: both are dead meanwhile, since
  * frozen ones would still find them in their sockets. They are rows of writer 0, whom no ledger knows.
  */
-export async function leaveTail(
-  { cluster, reign: { primary } }: Blow,
+export async function killWithUnreplicatedWal(
+  { cluster, reign: { primary } }: FaultUnderLoad,
   count: number,
   sql = "insert into ledger values (0, 0)",
 ): Promise<void> {
@@ -79,7 +79,10 @@ export async function findProgram(name: string): Promise<string> {
 }
 
 /** Waits until a node has written something since its agent was last started. */
-export async function untilSaid(node: PgNode, pattern: RegExp): Promise<void> {
+export async function untilLogged(
+  node: PgNode,
+  pattern: RegExp,
+): Promise<void> {
   await until(() => pattern.test(node.agent.process().output()) || null, {
     what: `node ${node.id} writes ${pattern}`,
   });

@@ -1,7 +1,7 @@
 import { until } from "../nodes/mod.ts";
 import {
   connectPostgres,
-  type Place,
+  type WireAddress,
   type WireConnection,
   WireError,
 } from "./wire.ts";
@@ -10,10 +10,10 @@ import {
  * What a client was told of a row: `acknowledged`, `failed` (it is not there), or `unknown` (the answer did
  * not come, or came with the warning that nobody waited for the standbys).
  */
-export type Outcome = "acknowledged" | "failed" | "unknown";
+export type InsertOutcome = "acknowledged" | "failed" | "unknown";
 
 /** One row that a client tried to insert, once. */
-export interface Row {
+export interface LedgerRow {
   /** Which client. */
   readonly writer: number;
   /** Its number of the row; never used again. */
@@ -22,7 +22,7 @@ export interface Row {
   readonly sentMs: number;
   /** When its outcome was known. */
   readonly endMs: number;
-  readonly outcome: Outcome;
+  readonly outcome: InsertOutcome;
   /** What went wrong, in words; empty when nothing did. */
   readonly why: string;
 }
@@ -30,7 +30,7 @@ export interface Row {
 /** Clients that insert rows without an end, and remember what they were told. */
 export interface Ledger extends AsyncDisposable {
   /** All rows so far, by the time of their outcome. */
-  rows(): readonly Row[];
+  rows(): readonly LedgerRow[];
   /** Waits until so many more rows are acknowledged that were sent after now. */
   untilAcknowledged(count: number, timeoutMs?: number): Promise<void>;
   /** Ends the clients; what is under way is waited for. */
@@ -40,7 +40,7 @@ export interface Ledger extends AsyncDisposable {
 /** How a ledger is kept. */
 export interface LedgerOptions {
   /** The servers, in the order in which clients try them. */
-  readonly hosts: readonly Place[];
+  readonly hosts: readonly WireAddress[];
   /**
    * How many clients write.
    *
@@ -86,7 +86,7 @@ const CANCELLED = /canceling (the )?wait for synchronous replication/;
 export function startLedger(options: LedgerOptions): Ledger {
   const { hosts, writers = 2, everyMs = 2, spread = false } = options;
   const { connectMs = CONNECT_MS } = options;
-  const rows: Row[] = [];
+  const rows: LedgerRow[] = [];
   const stopping = new AbortController();
   const running = Array.from(
     { length: writers },
@@ -119,13 +119,13 @@ export function startLedger(options: LedgerOptions): Ledger {
 
 interface Writer {
   /** May grow while it writes. */
-  readonly hosts: readonly Place[];
+  readonly hosts: readonly WireAddress[];
   /** Which of them it tries first. */
   readonly first: number;
   readonly writer: number;
   readonly everyMs: number;
   readonly connectMs: number;
-  readonly rows: Row[];
+  readonly rows: LedgerRow[];
   readonly stopping: AbortController;
 }
 
@@ -133,7 +133,7 @@ async function write(self: Writer): Promise<void> {
   const { stopping: { signal }, everyMs, rows, writer } = self;
   let connection: WireConnection | null = null;
   for (let number = 1; !signal.aborted;) {
-    connection ??= await connectToPrimary(turned(self), self.connectMs);
+    connection ??= await connectToWritable(turned(self), self.connectMs);
     if (connection === null) {
       await pause(BETWEEN_TRIES_MS);
       continue;
@@ -149,7 +149,7 @@ async function write(self: Writer): Promise<void> {
   connection?.[Symbol.dispose]();
 }
 
-function turned({ hosts, first }: Writer): Place[] {
+function turned({ hosts, first }: Writer): WireAddress[] {
   return [...hosts.slice(first), ...hosts.slice(0, first)];
 }
 
@@ -157,10 +157,10 @@ async function insert(
   connection: WireConnection,
   writer: number,
   number: number,
-): Promise<Row> {
+): Promise<LedgerRow> {
   const sentMs = performance.now();
   const sql = `insert into ${LEDGER_TABLE} values (${writer}, ${number})`;
-  const ended = (outcome: Outcome, why: string): Row => ({
+  const ended = (outcome: InsertOutcome, why: string): LedgerRow => ({
     writer,
     number,
     sentMs,
@@ -182,8 +182,8 @@ async function insert(
 }
 
 /** One round through the hosts: the first that takes writes, or null. */
-export async function connectToPrimary(
-  hosts: readonly Place[],
+export async function connectToWritable(
+  hosts: readonly WireAddress[],
   timeoutMs = CONNECT_MS,
 ): Promise<WireConnection | null> {
   for (const place of hosts) {

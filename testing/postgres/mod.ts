@@ -7,44 +7,44 @@
 export {
   type PgCluster,
   type PgClusterOptions,
-  type Reign,
+  type PrimaryEpoch,
   SHARE_DIRECTORIES,
   startPgCluster,
   withPgCluster,
 } from "./cluster.ts";
 export {
-  connectToPrimary,
+  connectToWritable,
+  type InsertOutcome,
   type Ledger,
   LEDGER_TABLE,
   type LedgerOptions,
-  type Outcome,
-  type Row,
+  type LedgerRow,
   startLedger,
 } from "./ledger.ts";
-export { type PgNode, type PgPlace } from "./node.ts";
+export { type PgLocation, type PgNode } from "./node.ts";
 export {
   commandLineOf,
-  processesIn,
+  pidsInDirectory,
   processesNaming,
-  signalTo,
+  signalPid,
 } from "./processes.ts";
 export { checkLedger, type LedgerVerdict } from "./verdict.ts";
 export {
-  type ClusterView,
   type ExplainView,
   type FindingView,
-  type MemberView,
+  type PgClusterView,
+  type PgMemberView,
   type RecordView,
 } from "./views.ts";
 export {
   connectPostgres,
-  message,
-  type Place,
+  frontendMessage,
   requestCancel,
-  type Result,
   startup,
+  type WireAddress,
   type WireConnection,
+  type WireConnectOptions,
   WireError,
   type WireFailure,
-  type WireOptions,
+  type WireResult,
 } from "./wire.ts";

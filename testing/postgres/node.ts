@@ -2,15 +2,19 @@ import { join } from "node:path";
 import { type ClusterNode, until } from "../nodes/mod.ts";
 import {
   freezeAllIn,
+  pidsInDirectory,
   postmasterIn,
-  processesIn,
   processesNaming,
-  signalTo,
+  signalPid,
 } from "./processes.ts";
-import { connectPostgres, type Result, type WireConnection } from "./wire.ts";
+import {
+  connectPostgres,
+  type WireConnection,
+  type WireResult,
+} from "./wire.ts";
 
 /** Where a node's PostgreSQL is. */
-export interface PgPlace {
+export interface PgLocation {
   /** Its port on loopback. */
   readonly port: number;
   /** Its data directory. */
@@ -20,7 +24,7 @@ export interface PgPlace {
 }
 
 /** A node with PostgreSQL, and everything that can befall it; each fault tells when it began. */
-export interface PgNode extends PgPlace {
+export interface PgNode extends PgLocation {
   /** Its number. */
   readonly id: number;
   /** Its agent. */
@@ -44,9 +48,9 @@ export interface PgNode extends PgPlace {
   /** Starts the agent again. */
   restart(): void;
   /** Runs statements as a client does. */
-  query(sql: string, timeoutMs?: number): Promise<Result>;
+  query(sql: string, timeoutMs?: number): Promise<WireResult>;
   /** Runs statements over the agent's own socket, where it is closed too. */
-  queryLocally(sql: string, timeoutMs?: number): Promise<Result>;
+  queryLocally(sql: string, timeoutMs?: number): Promise<WireResult>;
   /** Opens a client's connection, to `postgres` unless told otherwise. */
   connect(database?: string): Promise<WireConnection>;
   /** Waits until the server has ended with all processes. */
@@ -62,12 +66,12 @@ const EVERYDAY =
   /starting up$|not yet accepting|Consistent recovery state has not|waiting for WAL to become|^\t|received SIGHUP|" changed to "/;
 
 /** Adds to a node what it takes to break its PostgreSQL. */
-export function createPgNode(agent: ClusterNode, place: PgPlace): PgNode {
+export function createPgNode(agent: ClusterNode, place: PgLocation): PgNode {
   const { port, dataDir } = place;
   const runDir = join(agent.directory, "run");
-  const processes = (): number[] => processesIn(dataDir);
+  const processes = (): number[] => pidsInDirectory(dataDir);
   const signalAll = (signal: Deno.Signal): void => {
-    for (const pid of processes()) signalTo(pid, signal);
+    for (const pid of processes()) signalPid(pid, signal);
   };
   return {
     ...place,
@@ -79,7 +83,7 @@ export function createPgNode(agent: ClusterNode, place: PgPlace): PgNode {
       const pid = postmasterIn(dataDir);
       if (pid === null) throw new Error(`Node ${agent.id} has no postmaster`);
       const nowMs = performance.now();
-      signalTo(pid, "SIGKILL");
+      signalPid(pid, "SIGKILL");
       return nowMs;
     },
     killAgent: () => agent.kill(),
@@ -87,7 +91,7 @@ export function createPgNode(agent: ClusterNode, place: PgPlace): PgNode {
       const guards = processesNaming(dataDir);
       const all = [agent.process().pid, ...guards, ...processes()];
       const nowMs = performance.now();
-      for (const pid of new Set(all)) signalTo(pid, "SIGKILL");
+      for (const pid of new Set(all)) signalPid(pid, "SIGKILL");
       await agent.kill();
       await until(() => {
         signalAll("SIGKILL");

@@ -23,7 +23,7 @@ function isWithin(path: string | null, directory: string): boolean {
  * @param directory The directory, by its real path.
  * @returns Their ids.
  */
-export function processesIn(directory: string): number[] {
+export function pidsInDirectory(directory: string): number[] {
   return pids().filter((pid) =>
     isWithin(orNull(() => Deno.readLinkSync(`/proc/${pid}/cwd`)), directory)
   );
@@ -50,7 +50,7 @@ export function commandLineOf(pid: number): string | null {
 }
 
 /** Sends a signal; that the process is gone is fine. */
-export function signalTo(pid: number, signal: Deno.Signal): void {
+export function signalPid(pid: number, signal: Deno.Signal): void {
   try {
     Deno.kill(pid, signal);
   } catch (error) {
@@ -64,7 +64,7 @@ export function signalTo(pid: number, signal: Deno.Signal): void {
 export function postmasterIn(dataDir: string): number | null {
   const text = orNull(() => Deno.readTextFileSync(`${dataDir}/postmaster.pid`));
   const pid = Number(text?.split("\n")[0] ?? NaN);
-  return processesIn(dataDir).includes(pid) ? pid : null;
+  return pidsInDirectory(dataDir).includes(pid) ? pid : null;
 }
 
 /** Freezes a postmaster and all of its children; none that it forks meanwhile is missed. Tells when it began. */
@@ -72,13 +72,13 @@ export function freezeAllIn(dataDir: string): number {
   const frozen = new Set<number>();
   const first = postmasterIn(dataDir);
   const next = (): number[] =>
-    [...first === null ? [] : [first], ...processesIn(dataDir)]
+    [...first === null ? [] : [first], ...pidsInDirectory(dataDir)]
       .filter((pid) => !frozen.has(pid));
   let left = next();
   const sinceMs = performance.now();
   for (; left.length > 0; left = next()) {
     for (const pid of left) {
-      signalTo(pid, "SIGSTOP");
+      signalPid(pid, "SIGSTOP");
       frozen.add(pid);
     }
   }

@@ -6,7 +6,7 @@ import {
   type PgCluster,
   type PgClusterOptions,
   type PgNode,
-  type Place,
+  type WireAddress,
   WireError,
 } from "./mod.ts";
 
@@ -31,12 +31,12 @@ export interface RouterView {
 }
 
 /** Where a node's router leads writers. */
-export function writersOf({ router }: PgNode): Place {
+export function writersOf({ router }: PgNode): WireAddress {
   return { host: HOST, port: router.readWrite };
 }
 
 /** Where a node's router leads readers. */
-export function readersOf({ router }: PgNode): Place {
+export function readersOf({ router }: PgNode): WireAddress {
   return { host: HOST, port: router.readOnly };
 }
 
@@ -57,8 +57,8 @@ export async function untilRouter(
 }
 
 /** The port of the server that a session was led to, and whether that is a standby. */
-export async function ledTo(
-  place: Place,
+export async function routedTo(
+  place: WireAddress,
 ): Promise<{ port: number; isStandby: boolean }> {
   using connection = await connectPostgres({ place, timeoutMs: 15_000 });
   const { rows } = await connection.query(
@@ -69,7 +69,7 @@ export async function ledTo(
 }
 
 /** What a client saw that was led somewhere. */
-export interface Sighting {
+export interface RoutingSample {
   readonly port: number;
   readonly isStandby: boolean;
   /** When it was asked for. */
@@ -79,9 +79,9 @@ export interface Sighting {
 }
 
 /** Clients that ask again and again where writers are led. */
-export interface Crowd extends AsyncDisposable {
+export interface RoutingProbes extends AsyncDisposable {
   /** What was seen. */
-  sightings(): readonly Sighting[];
+  sightings(): readonly RoutingSample[];
   /** Sessions that broke while they asked, which every failover does to some. */
   broken(): number;
   /** Waits until so many more were led that began after now. */
@@ -89,15 +89,18 @@ export interface Crowd extends AsyncDisposable {
 }
 
 /** Starts clients, each with its router. */
-export function startCrowd(places: readonly Place[], size: number): Crowd {
-  const sightings: Sighting[] = [];
+export function startRoutingProbes(
+  places: readonly WireAddress[],
+  size: number,
+): RoutingProbes {
+  const sightings: RoutingSample[] = [];
   const stopping = new AbortController();
   let broken = 0;
-  const run = async (place: Place): Promise<void> => {
+  const run = async (place: WireAddress): Promise<void> => {
     while (!stopping.signal.aborted) {
       const beganMs = performance.now();
       try {
-        const { port, isStandby } = await ledTo(place);
+        const { port, isStandby } = await routedTo(place);
         const tookMs = performance.now() - beganMs;
         sightings.push({ port, isStandby, beganMs, tookMs });
       } catch (error) {

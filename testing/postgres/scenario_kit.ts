@@ -1,21 +1,21 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { type Answer, until } from "../nodes/mod.ts";
+import { type NodeClientResult, until } from "../nodes/mod.ts";
 import {
   checkLedger,
   type Ledger,
   type LedgerVerdict,
   type PgCluster,
   type PgNode,
-  type Reign,
+  type PrimaryEpoch,
   startLedger,
 } from "./mod.ts";
 
 /** What has befallen a cluster under clients that write. */
-export interface Blow {
+export interface FaultUnderLoad {
   readonly cluster: PgCluster;
   readonly ledger: Ledger;
   /** Who reigned before. */
-  readonly reign: Reign;
+  readonly reign: PrimaryEpoch;
 }
 
 /** A change of primary is answered when it is over. */
@@ -26,7 +26,7 @@ export async function post(
   { agent }: PgNode,
   path: string,
   body: unknown,
-): Promise<Answer<unknown>> {
+): Promise<NodeClientResult<unknown>> {
   return await agent.client.request("POST", path, body, {
     timeoutMs: CHANGE_TIMEOUT_MS,
   });
@@ -38,7 +38,7 @@ export const ROWS = 40;
 /** Runs faults under clients that write; nothing that was acknowledged may be missing at the end. */
 export async function underLoad(
   cluster: PgCluster,
-  run: (blow: Blow) => Promise<void>,
+  run: (blow: FaultUnderLoad) => Promise<void>,
 ): Promise<void> {
   const { primary } = await cluster.settled();
   await primary.query("truncate ledger");
@@ -56,16 +56,19 @@ export function assertSound({ primaries, ...faults }: LedgerVerdict): void {
 }
 
 /** Waits until another reign is open and acknowledges rows. */
-export async function overcome(
-  { cluster, ledger, reign }: Blow,
-): Promise<Reign> {
+export async function untilFailedOver(
+  { cluster, ledger, reign }: FaultUnderLoad,
+): Promise<PrimaryEpoch> {
   const next = await cluster.opened(reign.epoch);
   await ledger.untilAcknowledged(ROWS);
   return next;
 }
 
 /** A scenario: a promise, and what makes it hard to keep. */
-export type Scenario = readonly [string, (blow: Blow) => Promise<void>];
+export type PgTestScenario = readonly [
+  string,
+  (blow: FaultUnderLoad) => Promise<void>,
+];
 
 /**
  * Runs scenarios one after the other on one cluster; the first that fails ends it, since the others would
@@ -74,7 +77,7 @@ export type Scenario = readonly [string, (blow: Blow) => Promise<void>];
 export async function runScenarios(
   t: Deno.TestContext,
   cluster: PgCluster,
-  scenarios: readonly Scenario[],
+  scenarios: readonly PgTestScenario[],
 ): Promise<void> {
   for (const [name, run] of scenarios) {
     const isOk = await t.step(name, async () => {
@@ -89,7 +92,7 @@ export async function runScenarios(
 }
 
 /** Asks a node for work, and waits until it is done. */
-export async function order(
+export async function completeMemberTask(
   cluster: PgCluster,
   node: PgNode,
   kind: string,
@@ -114,18 +117,18 @@ export async function order(
 }
 
 /** A member takes its copy from a standby rather than from the primary. */
-export const CLONE_FROM_STANDBY: Scenario = [
+export const CLONE_FROM_STANDBY: PgTestScenario = [
   "a copy is taken from a standby that is tagged for it",
   async (blow) => {
     const { cluster, reign: { primary } } = blow;
     const [standby, source] = await cluster.standbys();
     assert(standby && source);
-    const tag = (clonefrom: boolean): Promise<Answer<unknown>> =>
+    const tag = (clonefrom: boolean): Promise<NodeClientResult<unknown>> =>
       primary.agent.client.request("PUT", `/v1/nodes/${source.id}/tags`, {
         clonefrom,
       });
     assertEquals((await tag(true)).kind, "ok");
-    await order(cluster, standby, "reinit");
+    await completeMemberTask(cluster, standby, "reinit");
     assertEquals((await tag(false)).kind, "ok");
     assertMatch(
       standby.agent.output(),

@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { until } from "../nodes/mod.ts";
 import type { PgCluster, PgNode } from "./mod.ts";
-import { rowsOf, valueOf } from "./sql_kit.ts";
+import { rowsOf, sqlValue } from "./sql_kit.ts";
 
 /** How long an operation may take to be run, failovers and all. */
 const RUN_TIMEOUT_MS = 60_000;
@@ -99,7 +99,7 @@ export async function assertRunOnce(
   const { primary } = await cluster.settled();
   await until(
     async () =>
-      await valueOf(
+      await sqlValue(
           primary,
           `select state from pgraft_execute_result(${last.index})`,
         ) === "done" || null,

@@ -13,12 +13,12 @@ import {
 } from "./mod.ts";
 
 /** What a statement came to: its rows, or the code and words of its error. */
-export type Outcome =
+export type SqlTestResult =
   | { readonly rows: readonly (readonly (string | null)[])[] }
   | { readonly code: string; readonly text: string };
 
 /** Runs a statement on a node, as somebody. */
-export async function ask(
+export async function trySql(
   node: PgNode,
   sql: string,
   { role, before, database, timeoutMs = 15_000 }: {
@@ -28,7 +28,7 @@ export async function ask(
     readonly database?: string;
     readonly timeoutMs?: number;
   } = {},
-): Promise<Outcome> {
+): Promise<SqlTestResult> {
   using connection = await connectPostgres({
     place: { host: "127.0.0.1", port: node.port },
     ...database === undefined ? {} : { database },
@@ -48,18 +48,18 @@ export async function ask(
 export async function rowsOf(
   node: PgNode,
   sql: string,
-  options: Parameters<typeof ask>[2] = {},
+  options: Parameters<typeof trySql>[2] = {},
 ): Promise<readonly (readonly (string | null)[])[]> {
-  const outcome = await ask(node, sql, options);
+  const outcome = await trySql(node, sql, options);
   if ("rows" in outcome) return outcome.rows;
   throw new Error(`${sql}: ${outcome.code} ${outcome.text}`);
 }
 
 /** The one value of a statement. */
-export async function valueOf(
+export async function sqlValue(
   node: PgNode,
   sql: string,
-  options: Parameters<typeof ask>[2] = {},
+  options: Parameters<typeof trySql>[2] = {},
 ): Promise<string | null> {
   return (await rowsOf(node, sql, options))[0]?.[0] ?? null;
 }
@@ -69,9 +69,9 @@ export async function assertFails(
   node: PgNode,
   sql: string,
   code: string,
-  options: Parameters<typeof ask>[2] = {},
+  options: Parameters<typeof trySql>[2] = {},
 ): Promise<string> {
-  const outcome = await ask(node, sql, options);
+  const outcome = await trySql(node, sql, options);
   assert("code" in outcome, `${sql} did not fail`);
   assertEquals([outcome.code, sql], [code, sql], outcome.text);
   return outcome.text;
@@ -98,7 +98,7 @@ export async function withSqlCluster(
     await withPgCluster({ ...options, extension: true }, async (cluster) => {
       await untilInstalled(cluster);
       const [node] = cluster.nodes;
-      const share = node && await valueOf(
+      const share = node && await sqlValue(
         node,
         "select setting from pg_config where name = 'SHAREDIR'",
       );
@@ -126,7 +126,7 @@ async function exists(path: string): Promise<boolean> {
 export async function untilInstalled(cluster: PgCluster): Promise<void> {
   for (const node of cluster.nodes) {
     await until(
-      async () => await valueOf(node, "select pgraft_test()") === "t" || null,
+      async () => await sqlValue(node, "select pgraft_test()") === "t" || null,
       { what: `node ${node.id} has the extension` },
     );
   }
@@ -140,7 +140,7 @@ export async function untilSettingsRead(node: PgNode): Promise<void> {
   const sql = "select file_setting is not null from pgraft.settings " +
     "where name = 'pgraft.election_timeout'";
   await until(
-    async () => await valueOf(node, sql) === "t" || null,
+    async () => await sqlValue(node, sql) === "t" || null,
     { what: `node ${node.id} has read its server's files` },
   );
 }

@@ -1,13 +1,13 @@
 import { until } from "../nodes/mod.ts";
 import type { PgCluster } from "./cluster.ts";
-import { type Ledger, LEDGER_TABLE, type Row } from "./ledger.ts";
+import { type Ledger, LEDGER_TABLE, type LedgerRow } from "./ledger.ts";
 import type { PgNode } from "./node.ts";
-import type { Result } from "./wire.ts";
+import type { WireResult } from "./wire.ts";
 
 /** What came of a ledger; every list is empty when all is well. */
 export interface LedgerVerdict {
   /** Rows that were acknowledged and are not there. */
-  readonly lost: readonly Row[];
+  readonly lost: readonly LedgerRow[];
   /** Rows that stand there more than once. */
   readonly twice: readonly string[];
   /** Rows that are there although the client was told that they are not, or that nobody wrote. */
@@ -66,7 +66,7 @@ export async function checkLedger(
 }
 
 /** A standby lets readers in a moment after it began to stream. */
-async function untilServed(node: PgNode): Promise<Result> {
+async function untilServed(node: PgNode): Promise<WireResult> {
   return await until(() => node.query("select pg_is_in_recovery()"), {
     what: `node ${node.id} lets clients in`,
   });

@@ -1,7 +1,7 @@
-import type { Answer, ClusterNode } from "../nodes/mod.ts";
+import type { ClusterNode, NodeClientResult } from "../nodes/mod.ts";
 
 /** What tests read of `GET /v1/cluster`. */
-export interface ClusterView {
+export interface PgClusterView {
   readonly leader_id: number;
   readonly paused: boolean;
   readonly primary: {
@@ -16,11 +16,11 @@ export interface ClusterView {
     readonly required: number;
     readonly degraded: boolean;
   } | null;
-  readonly members: readonly MemberView[];
+  readonly members: readonly PgMemberView[];
 }
 
 /** What tests read of a member. */
-export interface MemberView {
+export interface PgMemberView {
   readonly id: number;
   readonly kind: "data" | "witness";
   readonly role: string;
@@ -78,7 +78,7 @@ const READ_TIMEOUT_MS = 1000;
 /** Reads what a node says; an error when it does not. */
 async function read(node: ClusterNode, path: string): Promise<unknown> {
   const options = { timeoutMs: READ_TIMEOUT_MS };
-  const answer: Answer<unknown> = await node.client.request(
+  const answer: NodeClientResult<unknown> = await node.client.request(
     "GET",
     path,
     undefined,
@@ -91,8 +91,8 @@ async function read(node: ClusterNode, path: string): Promise<unknown> {
 }
 
 /** Reads a node's picture of the cluster. */
-export async function readCluster(node: ClusterNode): Promise<ClusterView> {
-  return await read(node, "/v1/cluster") as ClusterView;
+export async function readCluster(node: ClusterNode): Promise<PgClusterView> {
+  return await read(node, "/v1/cluster") as PgClusterView;
 }
 
 /** Reads why a node holds that things are as they are. */

@@ -1,12 +1,12 @@
 /** Where a server is reached. */
-export type Place =
+export type WireAddress =
   | { readonly host: string; readonly port: number }
   | { readonly socket: string };
 
 /** How a connection is opened. */
-export interface WireOptions {
+export interface WireConnectOptions {
   /** Where the server is. */
-  readonly place: Place;
+  readonly place: WireAddress;
   /**
    * As whom.
    *
@@ -28,7 +28,7 @@ export interface WireOptions {
 }
 
 /** What a statement returned. */
-export interface Result {
+export interface WireResult {
   /** Its rows, as text. */
   readonly rows: readonly (readonly (string | null)[])[];
   /** The warnings that came with it. */
@@ -63,7 +63,7 @@ export interface WireConnection extends Disposable {
    * @param timeoutMs How long it may take; afterwards the connection is closed without a cancel request.
    * @throws {WireError} When it fails.
    */
-  query(sql: string, timeoutMs?: number): Promise<Result>;
+  query(sql: string, timeoutMs?: number): Promise<WireResult>;
   /** What a cancel request of its statements names: process and key. */
   readonly cancelKey: Uint8Array;
   /** What the server told of itself when it let it in. */
@@ -91,7 +91,7 @@ interface Message {
  * @throws {WireError} When the server does not let it in in time.
  */
 export async function connectPostgres(
-  options: WireOptions,
+  options: WireConnectOptions,
 ): Promise<WireConnection> {
   const { place, user = "postgres", database = "postgres" } = options;
   const timeoutMs = options.timeoutMs ?? DEFAULT_CONNECT_MS;
@@ -118,7 +118,7 @@ export async function connectPostgres(
   return {
     query: (sql, queryMs = DEFAULT_QUERY_MS) =>
       line.within(queryMs, sql, async () => {
-        await line.send(message("Q", `${sql}\0`));
+        await line.send(frontendMessage("Q", `${sql}\0`));
         return await readResult(line);
       }),
     cancelKey,
@@ -134,7 +134,7 @@ export async function connectPostgres(
  * @param cancelKey Of the connection that runs the statement.
  */
 export async function requestCancel(
-  place: Place,
+  place: WireAddress,
   cancelKey: Uint8Array,
 ): Promise<void> {
   using conn = await dial(place);
@@ -147,7 +147,10 @@ export async function requestCancel(
   await conn.read(new Uint8Array(1));
 }
 
-async function dial(place: Place, signal?: AbortSignal): Promise<Deno.Conn> {
+async function dial(
+  place: WireAddress,
+  signal?: AbortSignal,
+): Promise<Deno.Conn> {
   if ("socket" in place) {
     return await Deno.connect({ transport: "unix", path: place.socket });
   }
@@ -272,7 +275,7 @@ function checked({ type, body }: Message): Message {
   return { type, body };
 }
 
-async function readResult(line: Line): Promise<Result> {
+async function readResult(line: Line): Promise<WireResult> {
   let rows: (string | null)[][] = [];
   const warnings: string[] = [];
   let failure: ReadonlyMap<string, string> | null = null;
@@ -305,7 +308,7 @@ export function startup(user: string, database: string): Uint8Array {
 }
 
 /** Makes a message of a client. */
-export function message(type: string, body: string): Uint8Array {
+export function frontendMessage(type: string, body: string): Uint8Array {
   const text = ENCODER.encode(body);
   const bytes = new Uint8Array(5 + text.length);
   bytes[0] = type.charCodeAt(0);

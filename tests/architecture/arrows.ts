@@ -11,7 +11,7 @@ import {
 } from "./rules.ts";
 
 /** Something that a rule forbids. */
-export interface Violation {
+export interface RuleViolation {
   /** The file. */
   readonly path: string;
   /** The line, from 1. */
@@ -63,7 +63,7 @@ export function checkImport(
   path: string,
   one: Import,
   paths: ReadonlySet<string>,
-): Violation[] {
+): RuleViolation[] {
   const messages = [
     one.target === null ? null : wrongArrow(path, one.target),
     one.target === null ? null : pastDoor(path, one.target, paths),

@@ -1,4 +1,4 @@
-import type { Violation } from "./arrows.ts";
+import type { RuleViolation } from "./arrows.ts";
 import type { Import } from "./imports.ts";
 
 /** The imports of every file. */
@@ -10,8 +10,8 @@ export type Graph = ReadonlyMap<string, readonly Import[]>;
  * @param graph The imports of every file.
  * @returns A violation for each import that closes a cycle, with the way round.
  */
-export function findCycles(graph: Graph): Violation[] {
-  const found: Violation[] = [];
+export function findCycles(graph: Graph): RuleViolation[] {
+  const found: RuleViolation[] = [];
   const done = new Set<string>();
   const way: string[] = [];
 

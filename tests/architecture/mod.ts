@@ -4,14 +4,14 @@
  *
  * @module
  */
-import { checkImport, type Violation } from "./arrows.ts";
+import { checkImport, type RuleViolation } from "./arrows.ts";
 import { findCycles } from "./cycles.ts";
 import { importsOf } from "./imports.ts";
 import { parseSource } from "./source.ts";
 import { checkSql } from "./sql.ts";
 import { checkTidy } from "./tidy.ts";
 
-export type { Violation } from "./arrows.ts";
+export type { RuleViolation } from "./arrows.ts";
 
 /**
  * Checks the house.
@@ -21,7 +21,7 @@ export type { Violation } from "./arrows.ts";
  */
 export function checkArchitecture(
   files: ReadonlyMap<string, string>,
-): Violation[] {
+): RuleViolation[] {
   const paths = new Set(files.keys());
   const sources = [...files].map(([path, text]) =>
     [path, parseSource(text)] as const
@@ -47,6 +47,8 @@ export function checkArchitecture(
  * @param violation What breaks it.
  * @returns One line.
  */
-export function describe({ path, line, message }: Violation): string {
+export function describeRuleViolation(
+  { path, line, message }: RuleViolation,
+): string {
   return `${path}:${line}: ${message}`;
 }

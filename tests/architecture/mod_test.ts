@@ -1,4 +1,4 @@
-import { checkArchitecture, describe } from "./mod.ts";
+import { checkArchitecture, describeRuleViolation } from "./mod.ts";
 import { assertEquals } from "@std/assert";
 
 interface Case {
@@ -432,6 +432,6 @@ for (const { name, files, want } of cases) {
   Deno.test(`checkArchitecture() ${name}`, () => {
     const found = checkArchitecture(new Map(Object.entries(files)));
 
-    assertEquals(found.map(describe), want);
+    assertEquals(found.map(describeRuleViolation), want);
   });
 }

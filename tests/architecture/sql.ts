@@ -1,4 +1,4 @@
-import { isForTests, type Violation } from "./arrows.ts";
+import { isForTests, type RuleViolation } from "./arrows.ts";
 import { NO_SQL_FOLDERS, SQL_FOLDERS, SQL_GRAMMAR } from "./rules.ts";
 import { lineAt, type Source } from "./source.ts";
 
@@ -22,7 +22,7 @@ const VALUES = /'(?:[^']|'')*'/g;
  * @param source The file.
  * @returns What is wrong with it.
  */
-export function checkSql(path: string, source: Source): Violation[] {
+export function checkSql(path: string, source: Source): RuleViolation[] {
   const isIn = (folder: string): boolean => path.startsWith(`${folder}/`);
   if (
     isForTests(path) || !SQL_FOLDERS.some(isIn) || NO_SQL_FOLDERS.some(isIn)

@@ -1,4 +1,4 @@
-import { isForTests, isPure, type Violation } from "./arrows.ts";
+import { isForTests, isPure, type RuleViolation } from "./arrows.ts";
 import {
   IMPURE_WORDS,
   MAX_FILE_LINES,
@@ -17,7 +17,7 @@ import type { Source } from "./source.ts";
  * @param source The file.
  * @returns What is wrong with it.
  */
-export function checkTidy(path: string, source: Source): Violation[] {
+export function checkTidy(path: string, source: Source): RuleViolation[] {
   const lines = source.code.trimEnd().split("\n");
   return [
     ...isForTests(path) ? [] : tooLong(path, lines),
@@ -35,7 +35,7 @@ function isRoots(path: string): boolean {
     !SHIPPED.test(path);
 }
 
-function tooLong(path: string, lines: readonly string[]): Violation[] {
+function tooLong(path: string, lines: readonly string[]): RuleViolation[] {
   const found = longFunctions(path, lines);
   if (lines.length <= MAX_FILE_LINES) return found;
   const message = `${lines.length} lines, more than ${MAX_FILE_LINES}`;
@@ -47,7 +47,7 @@ function wordsIn(
   words: ReadonlyMap<string, RegExp>,
   path: string,
   rule: string,
-): Violation[] {
+): RuleViolation[] {
   return lines.flatMap((text, i) =>
     [...words].filter(([, pattern]) => pattern.test(`${text} `))
       .map(([word]) => ({ path, line: i + 1, message: `${rule} ${word}` }))
@@ -61,8 +61,11 @@ const METHOD = /^(?:[a-z]+ )*\*?#?[\w$]+(?:<.*>)?\(/;
 const NO_METHOD = /^(?:if|for|while|switch|return|throw|await|new|else)\b/;
 const SIGNATURE_END = /\)(?:: [^=]*)? \{$/;
 
-function longFunctions(path: string, lines: readonly string[]): Violation[] {
-  const found: Violation[] = [];
+function longFunctions(
+  path: string,
+  lines: readonly string[],
+): RuleViolation[] {
+  const found: RuleViolation[] = [];
   for (const [i, line] of lines.entries()) {
     if (!beginsFunction(lines, i)) continue;
     const length = endOf(lines, i) - i + 1;

@@ -1,4 +1,4 @@
-import { message, startup } from "../../testing/postgres/mod.ts";
+import { frontendMessage, startup } from "../../testing/postgres/mod.ts";
 
 /** Where a flood goes. */
 export interface FloodTarget {
@@ -73,7 +73,7 @@ export const FLOODS: readonly Flood[] = [
       if (await conn.read(HELD) === null) return;
       // Rows come as they are read: in FROM, the series would be made as a whole before, and that takes the processor.
       const sql = "select repeat('x', 1000), generate_series(1, 1000000)";
-      await conn.write(message("Q", `${sql}\0`));
+      await conn.write(frontendMessage("Q", `${sql}\0`));
       while (await conn.read(HELD.subarray(0, 16)) !== null) await pause(1000);
     },
   },

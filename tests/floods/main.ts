@@ -12,13 +12,15 @@ import {
 } from "./floods.ts";
 
 /** What the program is told. */
-export interface FloodOrder extends FloodSize {
+export interface FloodArguments extends FloodSize {
   readonly name: string;
   readonly target: FloodTarget;
 }
 
 if (import.meta.main) {
-  const { name, target, ...size }: FloodOrder = JSON.parse(Deno.args[0] ?? "");
+  const { name, target, ...size }: FloodArguments = JSON.parse(
+    Deno.args[0] ?? "",
+  );
   const flood = present(FLOODS.find((one) => one.name === name), name);
   const count = await playFlood(flood, target, size);
   await Deno.stdout.write(new TextEncoder().encode(String(count)));

@@ -18,7 +18,7 @@ import {
   READER,
   STRANGER,
 } from "./floods.ts";
-import type { FloodOrder } from "./main.ts";
+import type { FloodArguments } from "./main.ts";
 
 const HOST = "127.0.0.1";
 
@@ -28,7 +28,7 @@ export const FLOODED: PgClusterOptions = {
 };
 
 /** Lets a cluster outlive all floods, one after the other. */
-export async function outliveAll(
+export async function surviveAllFloods(
   t: Deno.TestContext,
   cluster: PgCluster,
   size: FloodSize,
@@ -87,7 +87,7 @@ async function untilWritten(ledger: Ledger, ms: number): Promise<void> {
 }
 
 /** From a process of its own, so that it holds up no client of the test. */
-async function runFlood(order: FloodOrder): Promise<number> {
+async function runFlood(order: FloodArguments): Promise<number> {
   const program = new URL("./main.ts", import.meta.url).pathname;
   const { success, stdout, stderr } = await new Deno.Command(Deno.execPath(), {
     args: ["run", "-A", program, JSON.stringify(order)],

@@ -13,34 +13,34 @@ import {
 } from "../../server/api/mod.ts";
 import {
   BODY_TIMEOUT_MS,
+  createHttpRouteTable,
   createRequestHandler,
-  createRouteTable,
-  FRONT_LIMITS,
-  type HandleOptions,
+  HTTP_LISTENER_LIMITS,
+  type HttpRouteTable,
   type JsonSchema,
-  openFront,
+  openHttpListener,
+  type RequestHandlerOptions,
   type Route,
-  type RouteTable,
 } from "../../server/http/mod.ts";
-import { createAudit } from "../../server/observe/mod.ts";
-import { misfits } from "../../testing/server/api/schema_kit.ts";
+import { createAuditLog } from "../../server/observe/mod.ts";
+import { schemaViolations } from "../../testing/server/api/schema_kit.ts";
 import {
-  inputOf,
-  parseAsked,
-  readAnswer,
+  fuzzInputOf,
+  parseFuzzRequest,
+  readFuzzResponse,
   requestOf,
-  sayRequest,
+  sendFuzzRequest,
 } from "./http.ts";
-import { MAX_ENTRY_BYTES, openMemoryNode } from "./memory_node.ts";
-import { jsonOf, mutateValue, oddText, oneIn, pick } from "./mutate.ts";
+import { FUZZ_ENTRY_BYTES, openMemoryNode } from "./memory_node.ts";
+import { draw, jsonOf, mutateValue, oddText, oneIn } from "./mutate.ts";
 import {
   type Bytes,
+  type FuzzTarget,
+  fuzzVector,
   inTime,
+  maxResponseBytesFor,
   must,
-  roomFor,
-  type Target,
-  until,
-  way,
+  untilTarget,
 } from "./target.ts";
 
 const HOST = "127.0.0.1";
@@ -60,7 +60,7 @@ const TOKENS: Readonly<Record<Caller, string>> = {
 };
 
 /** What callers are known by. */
-function rulesOf(): HandleOptions["rules"] {
+function rulesOf(): RequestHandlerOptions["rules"] {
   return {
     identify: (token) =>
       token === TOKENS.admin
@@ -83,8 +83,8 @@ function credentials(caller: Caller): readonly [name: string, value: string] {
 function valueOf(random: Random, schema: JsonSchema): unknown {
   const { type, anyOf, items, properties } = schema;
   if ("const" in schema) return schema.const;
-  if (Array.isArray(schema.enum)) return pick(random, schema.enum);
-  if (Array.isArray(anyOf)) return valueOf(random, pick(random, anyOf) ?? {});
+  if (Array.isArray(schema.enum)) return draw(random, schema.enum);
+  if (Array.isArray(anyOf)) return valueOf(random, draw(random, anyOf) ?? {});
   if (schema.contentEncoding === "base64") return btoa(textOf(random));
   switch (type) {
     case "string":
@@ -116,7 +116,7 @@ function valueOf(random: Random, schema: JsonSchema): unknown {
 }
 
 function textOf(random: Random): string {
-  return pick(random, ["a", "b", "a/b", "k", "1", "60", "127.0.0.1:9"]);
+  return draw(random, ["a", "b", "a/b", "k", "1", "60", "127.0.0.1:9"]);
 }
 
 function number(random: Random): number {
@@ -125,7 +125,7 @@ function number(random: Random): number {
 
 /** Makes a request of a route as its description has it, then changes it. */
 function ask(random: Random, routes: readonly Route[], caller: Caller): Bytes {
-  const route = present(pick(random, routes), "a route");
+  const route = present(draw(random, routes), "a route");
   const { params = {}, query = {}, body, method } = route;
   const one = (schema: JsonSchema | undefined): string =>
     encodeURIComponent(String(valueOf(random, schema ?? { type: "string" })));
@@ -139,7 +139,7 @@ function ask(random: Random, routes: readonly Route[], caller: Caller): Bytes {
   const value = body ? valueOf(random, body.schema) : {};
   const said = oneIn(random, 2) ? value : mutateValue(random, value);
   const hasBody = method === "POST" || method === "PUT";
-  return inputOf(random, {
+  return fuzzInputOf(random, {
     method,
     target: asked.length === 0 ? path : `${path}?${asked.join("&")}`,
     headers: [
@@ -156,28 +156,28 @@ function ask(random: Random, routes: readonly Route[], caller: Caller): Bytes {
 
 /** What answers in this process, and what it could not. */
 interface Served {
-  readonly table: RouteTable;
+  readonly table: HttpRouteTable;
   readonly handler: Deno.ServeHandler<Deno.NetAddr>;
   readonly failures: string[];
 }
 
 function serve(
   context: NodeContext,
-  table: RouteTable,
+  table: HttpRouteTable,
   bodies: Deadlines,
 ): Served {
   const failures: string[] = [];
   const handler = createRequestHandler({
     table,
     rules: rulesOf(),
-    maxBodyBytes: 2 * MAX_ENTRY_BYTES,
+    maxBodyBytes: 2 * FUZZ_ENTRY_BYTES,
     bodies,
     maxRequests: 4096,
     isStopping: () => false,
     apiOf: () => "",
     begin: () => {},
     observe: () => {},
-    audit: createAudit("off"),
+    audit: createAuditLog("off"),
     onError: (error) =>
       void failures.push(
         error instanceof Error
@@ -218,12 +218,12 @@ function checkAnswer(
   must(isKnown || route.access === "open", `${path} is answered to a stranger`);
   const schema = route.answers?.[status]?.schema;
   if (!schema || isBodiless || !type.includes("json")) return;
-  const wrong = misfits(schema, JSON.parse(text.split("\n")[0] ?? ""));
+  const wrong = schemaViolations(schema, JSON.parse(text.split("\n")[0] ?? ""));
   must(wrong.length === 0, `${method} ${path}: ${wrong.join("; ")}`);
 }
 
 async function take(served: Served, input: Bytes): Promise<void> {
-  const parsed = parseAsked(input);
+  const parsed = parseFuzzRequest(input);
   const abort = new AbortController();
   const request = parsed && requestOf(parsed, abort.signal);
   if (!request) return;
@@ -239,9 +239,9 @@ async function take(served: Served, input: Bytes): Promise<void> {
     const type = response.headers.get("content-type") ?? "";
     const isStream = type === "text/event-stream" ||
       response.headers.has("x-accel-buffering");
-    const reading = readAnswer(
+    const reading = readFuzzResponse(
       response,
-      roomFor(MAX_ANSWER_BYTES, input),
+      maxResponseBytesFor(MAX_ANSWER_BYTES, input),
       isStream,
     );
     const text = await inTime(`the rest of ${method} ${url}`, reading);
@@ -276,7 +276,7 @@ async function askProperly(port: number): Promise<void> {
 }
 
 /** The API: every route as its description has it, changed, by callers with and without rights. */
-export async function openApi(): Promise<Target> {
+export async function openApi(): Promise<FuzzTarget> {
   await using stack = new AsyncDisposableStack();
   const node = stack.use(await openMemoryNode());
   const { context } = node;
@@ -284,11 +284,11 @@ export async function openApi(): Promise<Target> {
   const routes = apiRoutes(context, () => "up 1\n", hub);
   const bodies = createDeadlines(systemClock(), BODY_TIMEOUT_MS);
   stack.defer(() => bodies.stop());
-  const served = serve(context, createRouteTable(routes), bodies);
-  const front = await openFront({
+  const served = serve(context, createHttpRouteTable(routes), bodies);
+  const front = await openHttpListener({
     where: { hostname: HOST, port: 0 },
     handler: served.handler,
-    limits: FRONT_LIMITS,
+    limits: HTTP_LISTENER_LIMITS,
     clock: systemClock(),
     tls: null,
     clearToo: false,
@@ -302,28 +302,28 @@ export async function openApi(): Promise<Target> {
   const inProcess = (input: Bytes): Promise<void> => take(served, input);
   return {
     ways: [
-      way("requests of an administrator", 40, {
+      fuzzVector("requests of an administrator", 40, {
         make: by("admin"),
         take: inProcess,
         mayChange: true,
       }),
-      way("requests of a reader", 20, {
+      fuzzVector("requests of a reader", 20, {
         make: by("reader"),
         take: inProcess,
       }),
-      way("requests of a stranger", 20, {
+      fuzzVector("requests of a stranger", 20, {
         make: by("stranger"),
         take: inProcess,
       }),
-      way("strangers' connections", 3, {
+      fuzzVector("strangers' connections", 3, {
         make: by("stranger"),
-        take: (input) => sayRequest(port, input, MAX_ANSWER_BYTES),
+        take: (input) => sendFuzzRequest(port, input, MAX_ANSWER_BYTES),
       }),
     ],
     state: node.state,
     examine: async () => {
       await askProperly(port);
-      await until(
+      await untilTarget(
         "nobody is left",
         () => hub.size() === 0 && front.stats().connections === 0,
       );

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { type Failure, runInputs } from "./run.ts";
+import { type FuzzFailure, runInputs } from "./run.ts";
 import { TARGETS } from "./targets.ts";
 
 /** What an attack is told on its command line, as JSON. */
@@ -16,18 +16,18 @@ export interface AttackOptions {
 }
 
 /** What an attack says, a line of JSON each. */
-export type AttackNews =
+export type AttackEvent =
   /** The batch that begins with this seed is next. */
   | { readonly kind: "batch"; readonly seed: number }
   | {
     readonly kind: "end";
     readonly taken: number;
     readonly failure:
-      | Omit<Failure, "input"> & { readonly input: string | null }
+      | Omit<FuzzFailure, "input"> & { readonly input: string | null }
       | null;
   };
 
-function tell(news: AttackNews): void {
+function tell(news: AttackEvent): void {
   const line = new TextEncoder().encode(`${JSON.stringify(news)}\n`);
   for (let at = 0; at < line.length;) {
     at += Deno.stdout.writeSync(line.subarray(at));

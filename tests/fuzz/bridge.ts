@@ -7,25 +7,32 @@ import {
   systemClock,
 } from "../../base/mod.ts";
 import { SQL_FUNCTIONS, SQL_VIEWS } from "../../pg/sql/mod.ts";
-import { createActivity, createAudit } from "../../server/observe/mod.ts";
+import {
+  createActivityRecorder,
+  createAuditLog,
+} from "../../server/observe/mod.ts";
 import { Problem } from "../../server/request/mod.ts";
-import { createLine, LineError } from "../../server/sql/client_connection.ts";
+import {
+  ClientProtocolError,
+  createClientConnection,
+} from "../../server/sql/client_connection.ts";
 import {
   type BridgeContext,
   type BridgeUser,
   scramKeys,
   startBridge,
-  watchHealth,
+  startHealthMonitor,
 } from "../../server/sql/mod.ts";
 import { serveSession, type SessionOptions } from "../../server/sql/session.ts";
 import { parseStatement } from "../../server/sql/statement.ts";
 import {
-  message,
+  protocolMessage,
   startupPacket,
 } from "../../testing/server/router/router_kit.ts";
 import { type MemoryNode, openMemoryNode } from "./memory_node.ts";
 import {
-  bytesOf,
+  draw,
+  fuzzBytes,
   join,
   jsonOf,
   mutate,
@@ -33,29 +40,28 @@ import {
   oddText,
   oddValue,
   oneIn,
-  pick,
 } from "./mutate.ts";
-import { cutsOf, say } from "./raw.ts";
+import { cutsOf, sendToPort } from "./raw.ts";
 import {
   type Bytes,
+  type FuzzTarget,
+  type FuzzVector,
+  fuzzVector,
   inTime,
+  maxResponseBytesFor,
   must,
-  roomFor,
-  type Target,
-  until,
-  type Way,
-  way,
+  untilTarget,
 } from "./target.ts";
 
 const PASSWORD = "fuzz";
 const NONCE = "fuzz";
 const MAX_ANSWER_BYTES = 1_000_000;
 /** Stands where the client's proof belongs, which nobody knows before the server has spoken. */
-const PROOF = bytesOf("{{proof}}");
+const PROOF = fuzzBytes("{{proof}}");
 /** They wait for what may come, without a look at their caller. */
 const LASTING = new Set(["pgraft_commit_log", "pgraft_execute_wait"]);
-const FUNCTIONS = SQL_FUNCTIONS.filter(({ does }) =>
-  does.kind !== "call" || !LASTING.has(does.operation)
+const FUNCTIONS = SQL_FUNCTIONS.filter(({ implementation }) =>
+  implementation.kind !== "call" || !LASTING.has(implementation.operation)
 );
 const SSL_REQUEST = 80_877_103;
 
@@ -63,7 +69,7 @@ function valueOf(random: Random, type: string): unknown {
   if (oneIn(random, 5)) return oddValue(random);
   if (type === "boolean") return oneIn(random, 2);
   if (type === "text" || type === "jsonb") {
-    return pick(random, ["a", "b/1", "{}"]);
+    return draw(random, ["a", "b/1", "{}"]);
   }
   return type === "timestamptz" ? "2026-01-01" : randomBelow(random, 9);
 }
@@ -80,9 +86,9 @@ function literal(value: unknown): string {
 /** What a person asks: one function with values, or one view. */
 function select(random: Random): string {
   if (oneIn(random, 4)) {
-    return `SELECT * FROM pgraft.${pick(random, SQL_VIEWS)?.name};`;
+    return `SELECT * FROM pgraft.${draw(random, SQL_VIEWS)?.name};`;
   }
-  const one = pick(random, FUNCTIONS);
+  const one = draw(random, FUNCTIONS);
   const values = (one?.arguments ?? []).map(({ type }) =>
     literal(valueOf(random, type))
   );
@@ -91,8 +97,8 @@ function select(random: Random): string {
 
 /** What the extension asks. */
 function call(random: Random): string {
-  const one = pick(random, FUNCTIONS);
-  const does = one?.does;
+  const one = draw(random, FUNCTIONS);
+  const does = one?.implementation;
   const operation = does?.kind === "call" ? does.operation : "pgraft_execute";
   const values = (one?.arguments ?? []).map(({ type }) =>
     valueOf(random, type)
@@ -105,7 +111,7 @@ function call(random: Random): string {
 }
 
 function statement(random: Random): Bytes {
-  const text = bytesOf(
+  const text = fuzzBytes(
     oneIn(random, 3) ? `CALL ${call(random)}` : select(random),
   );
   return oneIn(random, 2) ? mutate(random, text) : text;
@@ -124,7 +130,7 @@ function startup(user: string, rest = ""): Bytes {
     .slice();
 }
 
-const FIRST = message("p", `SCRAM-SHA-256\0\0\0\0\x1en,,n=,r=${NONCE}`);
+const FIRST = protocolMessage("p", `SCRAM-SHA-256\0\0\0\0\x1en,,n=,r=${NONCE}`);
 
 /** Whoever does not know the password: all but the proof is right, or was. */
 function strange(random: Random): Bytes {
@@ -134,11 +140,11 @@ function strange(random: Random): Bytes {
   const parts = [
     ...oneIn(random, 4) ? [startupPacket(SSL_REQUEST).slice()] : [],
     startup(
-      pick(random, ["pgraft_admin", "pgraft_monitor", "pgraft_admin", "x"]),
+      draw(random, ["pgraft_admin", "pgraft_monitor", "pgraft_admin", "x"]),
     ),
     FIRST,
-    message("p", final),
-    message("Q", "select pgraft_kv_put('stolen', '1')\0"),
+    protocolMessage("p", final),
+    protocolMessage("Q", "select pgraft_kv_put('stolen', '1')\0"),
   ];
   return join(
     ...parts.map((part) =>
@@ -150,22 +156,24 @@ function strange(random: Random): Bytes {
 /** Statements, and what else may come after a login. */
 function statements(random: Random): Bytes {
   const many = Array.from({ length: 1 + randomBelow(random, 3) }, () => {
-    const one = message("Q", join(statement(random), Uint8Array.of(0)));
+    const one = protocolMessage("Q", join(statement(random), Uint8Array.of(0)));
     return oneIn(random, 5) ? mutate(random, one.slice()) : one;
   });
-  if (oneIn(random, 8)) many.push(message("P", "\0select 1\0\0\0"));
+  if (oneIn(random, 8)) many.push(protocolMessage("P", "\0select 1\0\0\0"));
   return join(...many);
 }
 
 function known(random: Random): Bytes {
-  const user = pick(random, ["pgraft_admin", "pgraft_monitor"]);
+  const user = draw(random, ["pgraft_admin", "pgraft_monitor"]);
   return join(startup(user), FIRST, PROOF, statements(random));
 }
 
 function trusted(random: Random): Bytes {
   const brought = oneIn(random, 2) ? `options\0${call(random)}\0` : "";
   const first = startup("pgraft", brought);
-  const answer = brought === "" ? new Uint8Array() : message("Q", "ANSWER\0");
+  const answer = brought === ""
+    ? new Uint8Array()
+    : protocolMessage("Q", "ANSWER\0");
   return join(
     oneIn(random, 5) ? mutate(random, first) : first,
     answer,
@@ -186,7 +194,7 @@ function createProver(keys: BridgeUser["keys"]): Prover {
     const all = `n=,r=${NONCE},${serverFirst},${without}`;
     const signature = createHmac("sha256", stored).update(all).digest();
     const proof = clientKey.map((byte, at) => byte ^ (signature[at] ?? 0));
-    return message("p", `${without},p=${proof.toBase64()}`).slice();
+    return protocolMessage("p", `${without},p=${proof.toBase64()}`).slice();
   };
 }
 
@@ -255,14 +263,14 @@ async function attend(
   try {
     await inTime(
       "the end of a session",
-      serveSession(createLine(conn), options),
+      serveSession(createClientConnection(conn), options),
     );
   } catch (error) {
-    if (!(error instanceof LineError)) throw error;
+    if (!(error instanceof ClientProtocolError)) throw error;
   }
   const said = heard();
   must(
-    said.length <= roomFor(MAX_ANSWER_BYTES, input),
+    said.length <= maxResponseBytesFor(MAX_ANSWER_BYTES, input),
     `${said.length} bytes came back`,
   );
   const kinds = kindsOf(said);
@@ -283,15 +291,15 @@ function contextOf(
     electionsStarted: 0,
     electionTerm: 0,
   };
-  const health = watchHealth({
+  const health = startHealthMonitor({
     node,
     clock: systemClock(),
     periodMs: () => 60_000,
-    onLook: () => {},
+    onCheck: () => {},
   });
   return {
     node,
-    activity: createActivity(() => traffic),
+    activity: createActivityRecorder(() => traffic),
     health,
     pending: new Set(),
     keys: { puts: 0, deletes: 0, gets: 0 },
@@ -329,13 +337,13 @@ async function askProperly(port: number, prove: Prover): Promise<void> {
   await hear(",i=4096");
   await conn.write(prove(heard));
   await hear("Z\0\0\0\x05I");
-  await conn.write(message("Q", "select pgraft_get_leader()\0"));
+  await conn.write(protocolMessage("Q", "select pgraft_get_leader()\0"));
   await hear("SELECT 1");
   must(latin1(heard).includes("\0\x01\0\0\0\x011"), "Another node leads");
 }
 
 /** The SQL bridge: statements, logins and sessions of all who may come. */
-export async function openBridge(): Promise<Target> {
+export async function openBridge(): Promise<FuzzTarget> {
   await using stack = new AsyncDisposableStack();
   const node = stack.use(await openMemoryNode());
   const context = contextOf(node);
@@ -343,10 +351,10 @@ export async function openBridge(): Promise<Target> {
   const keys = scramKeys(PASSWORD);
   const prove = createProver(keys);
   const users = new Map<string, BridgeUser>([
-    ["pgraft_admin", { keys, asker: "admin" }],
-    ["pgraft_monitor", { keys, asker: "monitor" }],
+    ["pgraft_admin", { keys, principal: "admin" }],
+    ["pgraft_monitor", { keys, principal: "monitor" }],
   ]);
-  const shared = { context, audit: createAudit("off"), traces: () => false };
+  const shared = { context, audit: createAuditLog("off"), traces: () => false };
   const port = freePort();
   const listen = { host: "127.0.0.1", port };
   const bridge = await startBridge({
@@ -356,38 +364,40 @@ export async function openBridge(): Promise<Target> {
   });
   stack.defer(() => bridge.stop());
   const ending = stack.move();
-  const session = (guard: SessionOptions["guard"]): Way["take"] => (input) =>
-    attend(input, { ...shared, guard, from: "fuzz" }, prove);
+  const session =
+    (guard: SessionOptions["guard"]): FuzzVector["take"] => (input) =>
+      attend(input, { ...shared, guard, from: "fuzz" }, prove);
   const byPassword = session({ kind: "scram", users });
   return {
     ways: [
-      way("statements", 30, {
+      fuzzVector("statements", 30, {
         make: statement,
         take: takeStatement,
       }),
-      way("sessions of strangers", 30, {
+      fuzzVector("sessions of strangers", 30, {
         make: strange,
         take: byPassword,
       }),
-      way("sessions with a password", 20, {
+      fuzzVector("sessions with a password", 20, {
         make: known,
         take: byPassword,
         mayChange: true,
       }),
-      way("sessions of the extension", 20, {
+      fuzzVector("sessions of the extension", 20, {
         make: trusted,
         take: session({ kind: "trusted" }),
         mayChange: true,
       }),
-      way("strangers' connections", 3, {
+      fuzzVector("strangers' connections", 3, {
         make: strange,
-        take: async (input) => void await say(port, input, MAX_ANSWER_BYTES),
+        take: async (input) =>
+          void await sendToPort(port, input, MAX_ANSWER_BYTES),
       }),
     ],
     state: node.state,
     examine: async () => {
       await askProperly(port, prove);
-      await until("nobody is left", () => context.connections.now === 0);
+      await untilTarget("nobody is left", () => context.connections.now === 0);
     },
     [Symbol.asyncDispose]: () => ending.disposeAsync(),
   };

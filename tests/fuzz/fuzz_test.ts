@@ -1,12 +1,15 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { seededRandom } from "../../base/mod.ts";
 import { mutate, noise } from "./mutate.ts";
-import { BATCH, type Failure, runInputs } from "./run.ts";
-import type { Target, Way } from "./target.ts";
+import { BATCH, type FuzzFailure, runInputs } from "./run.ts";
+import type { FuzzTarget, FuzzVector } from "./target.ts";
 import { TARGETS } from "./targets.ts";
 
 /** A target with one way, and what is wrong with it. */
-function targetOf(faults: Partial<Way>, state = (): string => ""): Target {
+function targetOf(
+  faults: Partial<FuzzVector>,
+  state = (): string => "",
+): FuzzTarget {
   return {
     ways: [{
       name: "the way",
@@ -23,10 +26,10 @@ function targetOf(faults: Partial<Way>, state = (): string => ""): Target {
 }
 
 async function run(
-  target: Target,
+  target: FuzzTarget,
   seed = 1,
   inputs = 2 * BATCH,
-): Promise<Failure | null> {
+): Promise<FuzzFailure | null> {
   const onBatch = (): void => {};
   const { failure } = await runInputs({
     target,

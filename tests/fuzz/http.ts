@@ -1,18 +1,18 @@
 import { type Random, randomBelow } from "../../base/mod.ts";
 import {
-  bytesOf,
+  draw,
   EDGES,
+  fuzzBytes,
   join,
   mutate,
   oddText,
   oneIn,
-  pick,
 } from "./mutate.ts";
-import { say } from "./raw.ts";
+import { sendToPort } from "./raw.ts";
 import { type Bytes, must } from "./target.ts";
 
 /** A request before it is bytes. */
-export interface Asked {
+export interface FuzzRequest {
   readonly method: string;
   /** Path and query. */
   readonly target: string;
@@ -49,10 +49,13 @@ const ODD_HEADERS: readonly (readonly [string, string])[] = [
 ];
 
 /** Changes a request in its parts: another method, headers twice, swapped, gone, or thousands of them. */
-export function mutateAsked(random: Random, asked: Asked): Asked {
+export function mutateFuzzRequest(
+  random: Random,
+  asked: FuzzRequest,
+): FuzzRequest {
   if (oneIn(random, 3)) return asked;
   const headers = asked.headers.filter(() => !oneIn(random, 15));
-  if (oneIn(random, 4)) headers.push(pick(random, ODD_HEADERS) ?? ["a", "b"]);
+  if (oneIn(random, 4)) headers.push(draw(random, ODD_HEADERS) ?? ["a", "b"]);
   if (oneIn(random, 10) && headers[0]) headers.push(headers[0]);
   if (oneIn(random, 10)) headers.push(["x-odd", oddText(random)]);
   if (oneIn(random, 500)) {
@@ -67,7 +70,7 @@ export function mutateAsked(random: Random, asked: Asked): Asked {
     ? mutateTarget(random, asked.target)
     : asked.target;
   const method = oneIn(random, 20)
-    ? pick(random, METHODS) ?? "GET"
+    ? draw(random, METHODS) ?? "GET"
     : asked.method;
   return { ...asked, method, target, headers };
 }
@@ -77,7 +80,7 @@ function mutateTarget(random: Random, target: string): string {
   const parts = target.split(/(?=[/?&=])/);
   const at = randomBelow(random, parts.length);
   const odd = oneIn(random, 2)
-    ? String(pick(random, EDGES))
+    ? String(draw(random, EDGES))
     : encodeURIComponent(oddText(random).toWellFormed());
   const raw = oneIn(random, 4)
     ? oddText(random).replaceAll(/[^!-~]/g, "%ff")
@@ -88,12 +91,12 @@ function mutateTarget(random: Random, target: string): string {
 }
 
 /** Writes a request for a connection; its length is nearly always right. */
-export function encodeAsked(
+export function encodeFuzzRequest(
   random: Random,
-  { method, target, headers, body }: Asked,
+  { method, target, headers, body }: FuzzRequest,
 ): Bytes {
   const isChunked = body.length > 0 && oneIn(random, 10);
-  const length = oneIn(random, 30) ? pick(random, EDGES) ?? 0 : body.length;
+  const length = oneIn(random, 30) ? draw(random, EDGES) ?? 0 : body.length;
   const framing = isChunked
     ? "transfer-encoding: chunked"
     : `content-length: ${length}`;
@@ -102,16 +105,16 @@ export function encodeAsked(
     ...headers.map(([name, value]) => `${name}: ${value}`),
     ...body.length > 0 || oneIn(random, 20) ? [framing] : [],
   ];
-  const head = bytesOf(`${lines.join("\r\n")}\r\n\r\n`);
+  const head = fuzzBytes(`${lines.join("\r\n")}\r\n\r\n`);
   if (!isChunked) return join(head, body);
-  const size = bytesOf(`${body.length.toString(16)}\r\n`);
-  return join(head, size, body, bytesOf("\r\n0\r\n\r\n"));
+  const size = fuzzBytes(`${body.length.toString(16)}\r\n`);
+  return join(head, size, body, fuzzBytes("\r\n0\r\n\r\n"));
 }
 
 /** Makes an input of a request: its parts changed, and now and then its bytes. */
-export function inputOf(random: Random, asked: Asked): Bytes {
+export function fuzzInputOf(random: Random, asked: FuzzRequest): Bytes {
   if (oneIn(random, 20)) return h2Of(random, asked);
-  const bytes = encodeAsked(random, mutateAsked(random, asked));
+  const bytes = encodeFuzzRequest(random, mutateFuzzRequest(random, asked));
   return oneIn(random, 8) ? mutate(random, bytes) : bytes;
 }
 
@@ -132,7 +135,10 @@ const END_STREAM = 1;
 const MAX_H2_TEXT = 126;
 
 /** Writes a request as HTTP/2 has it, whose frames are then changed. */
-function h2Of(random: Random, { method, target, headers, body }: Asked): Bytes {
+function h2Of(
+  random: Random,
+  { method, target, headers, body }: FuzzRequest,
+): Bytes {
   const fields = [
     [":method", method],
     [":scheme", "http"],
@@ -141,7 +147,7 @@ function h2Of(random: Random, { method, target, headers, body }: Asked): Bytes {
     ...headers.filter(([name]) => name !== "host"),
   ].flatMap(([name = "", value = ""]) => {
     const texts = [name, value].map((text) =>
-      bytesOf(text).slice(0, MAX_H2_TEXT)
+      fuzzBytes(text).slice(0, MAX_H2_TEXT)
     );
     // Neither indexed nor compressed.
     return [
@@ -154,13 +160,13 @@ function h2Of(random: Random, { method, target, headers, body }: Asked): Bytes {
     h2Frame(HEADERS, END_HEADERS, join(...fields)),
     h2Frame(DATA, END_STREAM, body.slice(0, 1000)),
   ].map((frame) => oneIn(random, 3) ? mutate(random, frame) : frame);
-  return join(bytesOf("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"), ...frames);
+  return join(fuzzBytes("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"), ...frames);
 }
 
 const HEAD_END = "\r\n\r\n";
 
 /** What a server makes of a request's bytes. */
-export interface Parsed {
+export interface ParsedFuzzRequest {
   readonly method: string;
   readonly url: string;
   readonly headers: Headers;
@@ -168,7 +174,7 @@ export interface Parsed {
 }
 
 /** Reads a request as the platform's server would; null for what that refuses by itself. */
-export function parseAsked(bytes: Bytes): Parsed | null {
+export function parseFuzzRequest(bytes: Bytes): ParsedFuzzRequest | null {
   const text = new TextDecoder("latin1").decode(bytes);
   const end = text.indexOf(HEAD_END);
   const [first = "", ...lines] = text.slice(0, Math.max(0, end)).split("\r\n");
@@ -191,7 +197,7 @@ export function parseAsked(bytes: Bytes): Parsed | null {
 
 /** Makes a request of what was read; null for methods that the platform refuses. */
 export function requestOf(
-  { method, url, headers, body }: Parsed,
+  { method, url, headers, body }: ParsedFuzzRequest,
   signal: AbortSignal,
 ): Request | null {
   const hasBody = method !== "GET" && method !== "HEAD";
@@ -209,7 +215,7 @@ export function requestOf(
 }
 
 /** Reads an answer up to a bound; what streams is left then. */
-export async function readAnswer(
+export async function readFuzzResponse(
   response: Response,
   maxBytes: number,
   isStream: boolean,
@@ -232,15 +238,15 @@ export async function readAnswer(
 /**
  * Says a request, or nearly one, to a port.
  *
- * @throws {Finding} When nobody hangs up, too much comes back, or the answer is an error that nobody expected.
+ * @throws {FuzzFinding} When nobody hangs up, too much comes back, or the answer is an error that nobody expected.
  */
-export async function sayRequest(
+export async function sendFuzzRequest(
   port: number,
   input: Bytes,
   maxBytes: number,
 ): Promise<void> {
   const heard = new TextDecoder("latin1").decode(
-    await say(port, input, maxBytes),
+    await sendToPort(port, input, maxBytes),
   );
   must(!/^HTTP\/1\.[01] 500/.test(heard), `It fails: ${heard.slice(0, 300)}`);
 }

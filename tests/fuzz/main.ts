@@ -9,8 +9,8 @@
  */
 import { parseArgs } from "@std/cli/parse-args";
 import { randomBelow, systemRandom } from "../../base/mod.ts";
-import { ArgumentsError, wholeNumber } from "../../sim/mod.ts";
-import type { AttackNews, AttackOptions } from "./attack.ts";
+import { ArgumentsError, parseIntegerOption } from "../../sim/mod.ts";
+import type { AttackEvent, AttackOptions } from "./attack.ts";
 import { BATCH } from "./run.ts";
 import { TARGETS } from "./targets.ts";
 
@@ -27,7 +27,7 @@ const HEAP_MB = 512;
 /** A longer input is not printed. */
 const MAX_PRINTED_CHARS = 2000;
 
-type End = Extract<AttackNews, { kind: "end" }>;
+type End = Extract<AttackEvent, { kind: "end" }>;
 
 function print(line: string): void {
   Deno.stdout.writeSync(new TextEncoder().encode(`${line}\n`));
@@ -82,7 +82,7 @@ async function run(options: AttackOptions): Promise<End> {
 
 async function* newsOf(
   output: ReadableStream<Uint8Array<ArrayBuffer>>,
-): AsyncGenerator<AttackNews> {
+): AsyncGenerator<AttackEvent> {
   let rest = "";
   for await (const text of output.pipeThrough(new TextDecoderStream())) {
     const lines = (rest + text).split("\n");
@@ -120,9 +120,9 @@ async function fuzz(args: string[]): Promise<number> {
   }
   const targets = target === undefined ? [...TARGETS.keys()] : [target];
   const fresh = randomBelow(systemRandom(), 1_000_000) * BATCH;
-  const seed = wholeNumber("seed", flags.seed, fresh);
-  const minutes = wholeNumber("minutes", flags.minutes, NO_END);
-  const inputs = wholeNumber(
+  const seed = parseIntegerOption("seed", flags.seed, fresh);
+  const minutes = parseIntegerOption("minutes", flags.minutes, NO_END);
+  const inputs = parseIntegerOption(
     "inputs",
     flags.inputs,
     flags.minutes === undefined ? DEFAULT_INPUTS : NO_END,

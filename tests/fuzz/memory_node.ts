@@ -1,15 +1,15 @@
 import { systemClock } from "../../base/mod.ts";
 import {
+  bootstrapServers,
   createMemoryLogStore,
   createMemoryNetwork,
   createRaftServer,
-  foundCluster,
 } from "../../raft/mod.ts";
 import type { NodeContext } from "../../server/api/mod.ts";
 import {
-  createActivity,
-  createJournal,
-  createLevelControl,
+  createActivityRecorder,
+  createEventJournal,
+  createLogLevelControl,
 } from "../../server/observe/mod.ts";
 import { Problem } from "../../server/request/mod.ts";
 import { createNodeMachine } from "../../server/state/mod.ts";
@@ -22,7 +22,7 @@ export interface MemoryNode extends AsyncDisposable {
 }
 
 /** The largest entry: small, so that bounds are met. */
-export const MAX_ENTRY_BYTES = 16_384;
+export const FUZZ_ENTRY_BYTES = 16_384;
 
 const TRAFFIC = { messagesReceived: 0, heartbeatsSent: 0, electionsStarted: 0 };
 
@@ -36,13 +36,16 @@ export async function openMemoryNode(): Promise<MemoryNode> {
     cluster: {
       clusterId: "fuzz",
       snapshotDistance: 1000,
-      maxEntrySizeBytes: MAX_ENTRY_BYTES,
+      maxEntrySizeBytes: FUZZ_ENTRY_BYTES,
     },
     stateMachine: machine,
     store: createMemoryLogStore(),
     transport: createMemoryNetwork().transport(1),
   });
-  await foundCluster(new Map([[1, raft]]), new Map([[1, "127.0.0.1:7400"]]));
+  await bootstrapServers(
+    new Map([[1, raft]]),
+    new Map([[1, "127.0.0.1:7400"]]),
+  );
   await raft.read(() => {});
   const stopping = new AbortController();
   const context = contextOf({ machine, raft, stopSignal: stopping.signal });
@@ -79,7 +82,7 @@ function contextOf({ machine, raft, stopSignal }: Parts): NodeContext {
     apiAddress: "127.0.0.1:7401",
     schemes: { peers: "http", api: "http" },
     serverLog: null,
-    maxEntryBytes: MAX_ENTRY_BYTES,
+    maxEntryBytes: FUZZ_ENTRY_BYTES,
     metricsNeedToken: false,
     raft,
     machine,
@@ -94,9 +97,9 @@ function contextOf({ machine, raft, stopSignal }: Parts): NodeContext {
     ha: () => null,
     superuser: "postgres",
     instance: () => null,
-    activity: createActivity(() => TRAFFIC),
+    activity: createActivityRecorder(() => TRAFFIC),
     resetMetrics: () => {},
-    journal: createJournal(() => Date.now()),
+    journal: createEventJournal(() => Date.now()),
     picture: () => ({
       stage: "running",
       waitingFor: null,
@@ -108,7 +111,7 @@ function contextOf({ machine, raft, stopSignal }: Parts): NodeContext {
       postgres: new Map(),
     }),
     tracing: null,
-    logLevel: createLevelControl("info", () => {}),
+    logLevel: createLogLevelControl("info", () => {}),
     router: () => null,
     proposalEnded: () => {},
     // A second member that is none would take the majority with it.

@@ -86,9 +86,9 @@ const MAX_FLOOD_BYTES = 100_000;
 const FLOOD_RATIO = 200;
 
 /** Draws one of a list. */
-export function pick<T>(random: Random, from: readonly [T, ...T[]]): T;
-export function pick<T>(random: Random, from: readonly T[]): T | undefined;
-export function pick<T>(random: Random, from: readonly T[]): T | undefined {
+export function draw<T>(random: Random, from: readonly [T, ...T[]]): T;
+export function draw<T>(random: Random, from: readonly T[]): T | undefined;
+export function draw<T>(random: Random, from: readonly T[]): T | undefined {
   return from[randomBelow(random, from.length)];
 }
 
@@ -98,7 +98,7 @@ export function oneIn(random: Random, count: number): boolean {
 }
 
 /** Encodes text; halves of surrogate pairs become what they become. */
-export function bytesOf(text: string): Bytes {
+export function fuzzBytes(text: string): Bytes {
   return ENCODER.encode(text);
 }
 
@@ -124,14 +124,14 @@ export function noise(random: Random, maxBytes = MAX_NOISE_BYTES): Bytes {
 /** Draws one character many times over. */
 export function runOf(random: Random): string {
   const most = oneIn(random, 10) ? MAX_RUN : 20;
-  return pick(random, RUNS).repeat(randomBelow(random, most));
+  return draw(random, RUNS).repeat(randomBelow(random, most));
 }
 
 /** Draws a text that is odd somewhere. */
 export function oddText(random: Random): string {
   if (oneIn(random, FLOOD_RATIO)) return "a".repeat(MAX_FLOOD_BYTES);
   const count = 1 + randomBelow(random, 3);
-  return Array.from({ length: count }, () => pick(random, SPECIALS)).join("");
+  return Array.from({ length: count }, () => draw(random, SPECIALS)).join("");
 }
 
 /** Where a change begins and ends. */
@@ -183,7 +183,7 @@ const insert: Change = (random, bytes) => {
   const texts = [oddText, runOf] as const;
   const foreign = oneIn(random, 2)
     ? noise(random)
-    : bytesOf(pick(random, texts)(random));
+    : fuzzBytes(draw(random, texts)(random));
   return join(bytes.subarray(0, at), foreign, bytes.subarray(at));
 };
 
@@ -191,13 +191,13 @@ const append: Change = (random, bytes) => join(bytes, noise(random));
 
 /** Wherever lengths, counts and ids are, this comes upon them. */
 const setNumber: Change = (random, bytes) => {
-  const size = pick(random, [1, 2, 4, 4, 8]);
+  const size = draw(random, [1, 2, 4, 4, 8]);
   if (bytes.length < size) return bytes;
   const changed = bytes.slice();
   const view = new DataView(changed.buffer);
   const at = randomBelow(random, bytes.length - size + 1);
   const near = bytes.length - at + randomBelow(random, 3) - 1;
-  const value = oneIn(random, 3) ? near : pick(random, EDGES) ?? 0;
+  const value = oneIn(random, 3) ? near : draw(random, EDGES) ?? 0;
   if (size === 1) view.setUint8(at, value);
   else if (size === 2) view.setUint16(at, value);
   else view.setUint32(at + size - 4, value);
@@ -239,7 +239,7 @@ const CHANGES = [
 export function mutate(random: Random, bytes: Bytes): Bytes {
   let changed = bytes;
   for (let left = randomBelow(random, MAX_CHANGES + 1); left > 0; left--) {
-    changed = pick(random, CHANGES)(random, changed);
+    changed = draw(random, CHANGES)(random, changed);
   }
   return changed;
 }
@@ -254,9 +254,9 @@ export function oddValue(random: Random): unknown {
     case 1:
       return oneIn(random, 2);
     case 2:
-      return pick(random, EDGES);
+      return draw(random, EDGES);
     case 3:
-      return -(pick(random, EDGES) ?? 0) - random.next();
+      return -(draw(random, EDGES) ?? 0) - random.next();
     case 4:
       return 2 ** randomBelow(random, 70);
     case 5:
@@ -290,8 +290,8 @@ export function jsonOf(random: Random, value: unknown): Bytes {
   if (oneIn(random, 100)) {
     const depth = randomBelow(random, MAX_DEPTH);
     const inner = `${"[".repeat(depth)}${text}${"]".repeat(depth)}`;
-    return bytesOf(oneIn(random, 2) ? inner : `{"a":${inner}}`);
+    return fuzzBytes(oneIn(random, 2) ? inner : `{"a":${inner}}`);
   }
-  if (oneIn(random, 50)) return bytesOf(text.replace("{", `{"__proto__":1,`));
-  return oneIn(random, 10) ? mutate(random, bytesOf(text)) : bytesOf(text);
+  if (oneIn(random, 50)) return fuzzBytes(text.replace("{", `{"__proto__":1,`));
+  return oneIn(random, 10) ? mutate(random, fuzzBytes(text)) : fuzzBytes(text);
 }

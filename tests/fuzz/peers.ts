@@ -20,64 +20,64 @@ import {
 } from "../../raft/http/frame_decoder.ts";
 import {
   createHttpTransport,
-  createStreamLine,
+  createStreamConnection,
   DEFAULT_LIMITS,
   type HttpTransport,
 } from "../../raft/http/mod.ts";
 import {
-  ANSWER_HEADERS,
   CALL_PATH,
   CHALLENGE_HEADER,
   CHALLENGE_PATH,
-  claimOf,
-  FEED_PATH,
+  DOWNLOAD_PATH,
   MESSAGE_PATH,
   PROOF_HEADER,
+  RESPONDER_HEADERS,
+  signedRequestOf,
   STREAM_PATH,
 } from "../../raft/http/peer_protocol.ts";
 import { RaftError, type RaftServer } from "../../raft/mod.ts";
-import type { FrontStats } from "../../server/http/mod.ts";
-import { readHead } from "../../server/http/request_head.ts";
+import type { HttpListenerStats } from "../../server/http/mod.ts";
+import { parseRequestHead } from "../../server/http/request_head.ts";
 import {
   createCallHandler,
   createMembership,
-  createPeerWire,
+  createPeerDialer,
 } from "../../server/peers/mod.ts";
 import { sampleMessage } from "../../testing/raft/http/sample_messages_kit.ts";
 import {
-  type Asked,
-  inputOf,
-  parseAsked,
-  readAnswer,
+  fuzzInputOf,
+  type FuzzRequest,
+  parseFuzzRequest,
+  readFuzzResponse,
   requestOf,
-  sayRequest,
+  sendFuzzRequest,
 } from "./http.ts";
 import { openMemoryNode } from "./memory_node.ts";
 import {
-  bytesOf,
+  draw,
+  fuzzBytes,
   join,
   jsonOf,
   mutate,
   mutateValue,
   oneIn,
-  pick,
   runOf,
 } from "./mutate.ts";
 import { cutsOf } from "./raw.ts";
 import {
   type Bytes,
+  type FuzzTarget,
+  type FuzzVector,
+  fuzzVector,
   inTime,
+  maxResponseBytesFor,
   must,
-  roomFor,
-  type Target,
-  until,
-  type Way,
-  way,
+  untilTarget,
 } from "./target.ts";
 
 const HOST = "127.0.0.1";
 const CLUSTER = "fuzz";
-const SECRET = bytesOf("what all members know");
+const SECRET = fuzzBytes("what all members know");
 const MAX_ANSWER_BYTES = 200_000;
 /** Stand where belongs what nobody can know beforehand. */
 const CHALLENGE = "{{challenge}}";
@@ -94,7 +94,7 @@ function frame(random: Random): Frame {
     case 1:
       return { type: "want_bulk" };
     case 2:
-      return { type: "note", data: bytesOf("a note") };
+      return { type: "note", data: fuzzBytes("a note") };
     case 3:
       return {
         type: "hello",
@@ -106,7 +106,7 @@ function frame(random: Random): Frame {
         signature: "",
       };
     default: {
-      const kind = pick(random, MESSAGE_KINDS) ?? "vote";
+      const kind = draw(random, MESSAGE_KINDS) ?? "vote";
       const options = { from: 3, to: 1, maxDataBytes: 100 };
       return { type: "message", message: sampleMessage(random, kind, options) };
     }
@@ -161,7 +161,7 @@ function body(random: Random, target: string): Bytes {
     return oneIn(random, 2) ? mutate(random, content) : content;
   }
   if (!target.startsWith(CALL_PATH)) return new Uint8Array();
-  const order = pick(random, [
+  const order = draw(random, [
     { kind: "join", id: 2, incarnation: 3, address: "127.0.0.1:9" },
     {
       kind: "add",
@@ -188,12 +188,12 @@ const TARGETS = [
   `${CALL_PATH}order`,
   `${CALL_PATH}founding`,
   `${CALL_PATH}sync_wait`,
-  `${FEED_PATH}backup`,
+  `${DOWNLOAD_PATH}backup`,
   CHALLENGE_PATH,
 ];
 
-function asked(random: Random, proof: string): Asked {
-  const target = pick(random, TARGETS) ?? CHALLENGE_PATH;
+function asked(random: Random, proof: string): FuzzRequest {
+  const target = draw(random, TARGETS) ?? CHALLENGE_PATH;
   const isGet = target.startsWith(STREAM_PATH) || target === CHALLENGE_PATH;
   return {
     method: isGet ? "GET" : "POST",
@@ -215,8 +215,9 @@ function asked(random: Random, proof: string): Asked {
 }
 
 const strange = (random: Random): Bytes =>
-  inputOf(random, asked(random, pick(random, ["", TOKEN, TOKEN + TOKEN])));
-const proved = (random: Random): Bytes => inputOf(random, asked(random, PROOF));
+  fuzzInputOf(random, asked(random, draw(random, ["", TOKEN, TOKEN + TOKEN])));
+const proved = (random: Random): Bytes =>
+  fuzzInputOf(random, asked(random, PROOF));
 
 /** A node's transport, and what has come through it. */
 interface Peer {
@@ -231,7 +232,9 @@ interface Peer {
 async function startPeer(nodeId: number, raft: RaftServer): Promise<Peer> {
   const seen = { messages: 0, calls: 0, feeds: 0 };
   const heard = { friend: 0 };
-  const front: { stats: () => FrontStats | null } = { stats: () => null };
+  const front: { stats: () => HttpListenerStats | null } = {
+    stats: () => null,
+  };
   const answer = createCallHandler({
     id: 1,
     http: () => transport,
@@ -240,7 +243,7 @@ async function startPeer(nodeId: number, raft: RaftServer): Promise<Peer> {
       id: 1,
       pairs: () => [],
       commitIndex: () => 0,
-      onStranger: () => {},
+      onUnknownPeer: () => {},
     }),
     renewKey: () => Promise.resolve(),
     raft: () => raft,
@@ -252,7 +255,7 @@ async function startPeer(nodeId: number, raft: RaftServer): Promise<Peer> {
     clusterId: CLUSTER,
     secret: SECRET,
     listen: { hostname: HOST, port: 0 },
-    wire: createPeerWire({
+    wire: createPeerDialer({
       clock: systemClock(),
       tls: null,
       isOptional: false,
@@ -263,9 +266,9 @@ async function startPeer(nodeId: number, raft: RaftServer): Promise<Peer> {
       seen.calls += 1;
       return answer(name, body, caller);
     },
-    onFeed: () => {
+    onDownload: () => {
       seen.feeds += 1;
-      return Promise.resolve(ReadableStream.from([bytesOf("a copy")]));
+      return Promise.resolve(ReadableStream.from([fuzzBytes("a copy")]));
     },
   });
   await transport.start({
@@ -307,7 +310,7 @@ const AUTHENTICATOR = createAuthenticator({
 
 /** Hands a request to the handler, with a fresh challenge and a right proof where the input has room for them. */
 async function ask({ handler }: HttpTransport, input: Bytes): Promise<void> {
-  const parsed = parseAsked(input);
+  const parsed = parseFuzzRequest(input);
   if (!parsed) return;
   const info = {
     remoteAddr: { transport: "tcp", hostname: HOST, port: 9 },
@@ -323,12 +326,12 @@ async function ask({ handler }: HttpTransport, input: Bytes): Promise<void> {
   const request = requestOf(parsed, abort.signal);
   if (!request) return;
   if (headers.get(PROOF_HEADER) === PROOF) {
-    const claim = claimOf(
+    const claim = signedRequestOf(
       request,
       request.body ? parsed.body : new Uint8Array(),
     );
     if (claim) {
-      request.headers.set(PROOF_HEADER, AUTHENTICATOR.prove(claim).mac);
+      request.headers.set(PROOF_HEADER, AUTHENTICATOR.signRequest(claim).mac);
     }
   }
   const response = await inTime(
@@ -344,7 +347,11 @@ async function ask({ handler }: HttpTransport, input: Bytes): Promise<void> {
     response.headers.get("content-type") === "application/octet-stream";
   await inTime(
     request.url,
-    readAnswer(response, roomFor(MAX_ANSWER_BYTES, input), isStream),
+    readFuzzResponse(
+      response,
+      maxResponseBytesFor(MAX_ANSWER_BYTES, input),
+      isStream,
+    ),
   );
   abort.abort();
 }
@@ -352,11 +359,11 @@ async function ask({ handler }: HttpTransport, input: Bytes): Promise<void> {
 /** What a peer answers to a request for a stream, which may be anybody's that took its place. */
 function answer(random: Random): Bytes {
   const head = [
-    `HTTP/1.1 ${pick(random, [200, 200, 204, 401, 503])} OK`,
+    `HTTP/1.1 ${draw(random, [200, 200, 204, 401, 503])} OK`,
     "content-type: application/octet-stream",
-    `${ANSWER_HEADERS.bootId}: ${TOKEN}`,
+    `${RESPONDER_HEADERS.bootId}: ${TOKEN}`,
   ].join("\r\n");
-  return join(mutate(random, bytesOf(`${head}\r\n\r\n`)), frames(random));
+  return join(mutate(random, fuzzBytes(`${head}\r\n\r\n`)), frames(random));
 }
 
 async function takeAnswer(input: Bytes): Promise<void> {
@@ -375,11 +382,14 @@ async function takeAnswer(input: Bytes): Promise<void> {
     write: (bytes) => Promise.resolve(bytes.length),
     close: () => {},
   };
-  const line = createStreamLine(conn as Deno.Conn, { hostname: HOST, port: 9 });
+  const line = createStreamConnection(conn as Deno.Conn, {
+    hostname: HOST,
+    port: 9,
+  });
   const request = { method: "GET", headers: new Headers() } as const;
   const { signal } = new AbortController();
   try {
-    await line.ask(CHALLENGE_PATH, request, signal);
+    await line.request(CHALLENGE_PATH, request, signal);
     const decoder = createFrameDecoder(DEFAULT_LIMITS);
     for (let piece = await line.read(); piece; piece = await line.read()) {
       decodeChunk(decoder, piece);
@@ -395,15 +405,15 @@ async function takeAnswer(input: Bytes): Promise<void> {
 /** Heads, some with long runs before what no header may hold: patterns that try all ways take long for those. */
 function head(random: Random): Bytes {
   if (!oneIn(random, 30)) return strange(random);
-  const value = `${runOf(random)}${pick(random, ["\x01", "a", "\x7f\x80"])}`;
-  return bytesOf(`GET /a HTTP/1.1\r\nhost: a\r\nx:${value}\r\n\r\n`);
+  const value = `${runOf(random)}${draw(random, ["\x01", "a", "\x7f\x80"])}`;
+  return fuzzBytes(`GET /a HTTP/1.1\r\nhost: a\r\nx:${value}\r\n\r\n`);
 }
 
 /** What a head is found to be does not depend on how much follows. */
 function takeHead(input: Bytes): void {
-  const whole = readHead(input);
+  const whole = parseRequestHead(input);
   for (const part of cutsOf(input).slice(0, 1)) {
-    const early = readHead(part);
+    const early = parseRequestHead(part);
     must(
       early.kind === "part" || early.kind === whole.kind,
       `It is ${early.kind} by ${part.length} bytes, and ${whole.kind} by all`,
@@ -412,7 +422,7 @@ function takeHead(input: Bytes): void {
 }
 
 /** The peer port: frames, requests with and without a proof, and what peers answer. */
-export async function openPeers(): Promise<Target> {
+export async function openPeers(): Promise<FuzzTarget> {
   await using stack = new AsyncDisposableStack();
   const node = stack.use(await openMemoryNode());
   const raft = steady(node.context.raft);
@@ -434,44 +444,44 @@ export async function openPeers(): Promise<Target> {
     maxDataBytes: 1,
   });
   const { seen, heard } = victim;
-  const byRequest: Way["take"] = (input) => ask(victim.transport, input);
+  const byRequest: FuzzVector["take"] = (input) => ask(victim.transport, input);
   return {
     ways: [
-      way("frames", 35, {
+      fuzzVector("frames", 35, {
         make: frames,
         take: takeFrames,
       }),
-      way("heads of requests", 15, {
+      fuzzVector("heads of requests", 15, {
         make: head,
         take: takeHead,
       }),
-      way("peers' answers", 15, {
+      fuzzVector("peers' answers", 15, {
         make: answer,
         take: takeAnswer,
       }),
-      way("requests without a proof", 15, {
+      fuzzVector("requests without a proof", 15, {
         make: strange,
         take: byRequest,
       }),
-      way("requests with a proof", 15, {
+      fuzzVector("requests with a proof", 15, {
         make: proved,
         take: byRequest,
         mayChange: true,
       }),
-      way("strangers' connections", 2, {
+      fuzzVector("strangers' connections", 2, {
         make: strange,
-        take: (input) => sayRequest(port, input, MAX_ANSWER_BYTES),
+        take: (input) => sendFuzzRequest(port, input, MAX_ANSWER_BYTES),
       }),
     ],
     state: () => `${JSON.stringify(seen)} ${node.state()}`,
     examine: async () => {
       const before = heard.friend;
-      await until("a peer is heard", () => {
+      await untilTarget("a peer is heard", () => {
         friend.transport.send(vote);
         return heard.friend > before;
       });
       // Its own stream, and what is asked beside.
-      await until("strangers have gone", () => victim.connections() <= 2);
+      await untilTarget("strangers have gone", () => victim.connections() <= 2);
     },
     [Symbol.asyncDispose]: () => ending.disposeAsync(),
   };

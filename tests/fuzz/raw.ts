@@ -1,5 +1,5 @@
 import { join } from "./mutate.ts";
-import { type Bytes, inTime, must, roomFor } from "./target.ts";
+import { type Bytes, inTime, maxResponseBytesFor, must } from "./target.ts";
 
 const CHUNK_BYTES = 65_536;
 /** What begins so is answered only while its sender can still speak; that ends after a moment. */
@@ -31,9 +31,9 @@ export function cutsOf(bytes: Uint8Array): readonly Uint8Array[] {
  * @param port The port, on loopback.
  * @param bytes What is said, in pieces; then nothing more is.
  * @param maxBytes How much may come back, beside what repeats the input.
- * @throws {Finding} When more does, or nobody hangs up.
+ * @throws {FuzzFinding} When more does, or nobody hangs up.
  */
-export async function say(
+export async function sendToPort(
   port: number,
   bytes: Bytes,
   maxBytes: number,
@@ -44,7 +44,7 @@ export async function say(
     const speaking = speak(conn, bytes);
     const heard = await inTime(
       "the end of a connection",
-      listen(conn, roomFor(maxBytes, bytes)),
+      listen(conn, maxResponseBytesFor(maxBytes, bytes)),
     );
     await speaking;
     return heard;

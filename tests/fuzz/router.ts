@@ -6,27 +6,37 @@ import {
 } from "../../base/mod.ts";
 import { type Router, startRouter } from "../../server/router/mod.ts";
 import {
-  type Answers,
-  createAnswers,
-  encodeRefusal,
+  type BackendParser,
+  createBackendParser,
+  encodeClientRefusal,
   MAX_STARTUP_BYTES,
-  readAnswers,
+  parseBackendMessages,
+  parseFirstPacket,
   readLogin,
-  readOpening,
   readProxyHeader,
 } from "../../server/router/wire/mod.ts";
 import {
   cancelPacket,
-  message,
+  GREETING_BYTES,
+  HEALTHY_CLUSTER,
+  protocolMessage,
+  serverGreeting,
   startupPacket,
-  welcome,
-  WELCOME_BYTES,
-  WELL,
 } from "../../testing/server/router/router_kit.ts";
-import { memberOf, stateOf } from "../../testing/server/router/routes_kit.ts";
-import { EDGES, join, mutate, oneIn, pick } from "./mutate.ts";
-import { cutsOf, say } from "./raw.ts";
-import { type Bytes, inTime, must, type Target, until, way } from "./target.ts";
+import {
+  routedMember,
+  routedState,
+} from "../../testing/server/router/routes_kit.ts";
+import { draw, EDGES, join, mutate, oneIn } from "./mutate.ts";
+import { cutsOf, sendToPort } from "./raw.ts";
+import {
+  type Bytes,
+  type FuzzTarget,
+  fuzzVector,
+  inTime,
+  must,
+  untilTarget,
+} from "./target.ts";
 
 const HOST = "127.0.0.1";
 const SSL_REQUEST = 80_877_103;
@@ -40,27 +50,27 @@ const MAX_ANSWER_BYTES = 300_000;
 function opening(random: Random): Bytes {
   const asks = [SSL_REQUEST, GSS_REQUEST].filter(() => oneIn(random, 3))
     .map((code) => startupPacket(code));
-  const minor = pick(random, [0, 0, 2, 9999]);
+  const minor = draw(random, [0, 0, 2, 9999]);
   const user = `user\0u${
     randomBelow(random, 9)
   }\0database\0d\0options\0-c a=b\0\0`;
   const first = oneIn(random, 4)
-    ? cancelPacket(randomBelow(random, 100), pick(random, EDGES) ?? 0)
+    ? cancelPacket(randomBelow(random, 100), draw(random, EDGES) ?? 0)
     : startupPacket(196_608, user);
   if (minor > 0) new DataView(first.buffer).setUint16(6, minor);
   const parts = [...asks, first].map((part) => mutate(random, part.slice()));
-  if (oneIn(random, 2)) parts.push(message("Q", "select 1\0").slice());
+  if (oneIn(random, 2)) parts.push(protocolMessage("Q", "select 1\0").slice());
   return join(...parts);
 }
 
 /** What is once found out about a beginning holds however much follows. */
 function takeOpening(input: Bytes): void {
-  const whole = readOpening(input);
+  const whole = parseFirstPacket(input);
   const isTooMuch = input.length >= MAX_STARTUP_BYTES &&
     whole.kind === "partial";
   must(!isTooMuch, "More is waited for than a startup packet may be long");
   for (const size of placesIn(input)) {
-    const early = readOpening(input.subarray(0, size));
+    const early = parseFirstPacket(input.subarray(0, size));
     must(
       early.kind === "partial" || early.kind === whole.kind,
       `It is ${early.kind} by ${size} bytes, and ${whole.kind} by all`,
@@ -105,21 +115,21 @@ function takeHeader(input: Bytes): void {
   );
 }
 
-const REFUSAL = encodeRefusal({ code: "57P03", message: "m", hint: "h" });
+const REFUSAL = encodeClientRefusal({ code: "57P03", message: "m", hint: "h" });
 
 /** What a server says, which may be anybody's that took its place. */
 function answers(random: Random): Bytes {
   const parts = [
-    welcome(randomBelow(random, 9), 7),
-    message("N", "SWARNING\0RSyncRepWaitForLSN\0\0"),
-    message("D", "\0\x01\0\0\0\x01a"),
-    message("Z", "I"),
+    serverGreeting(randomBelow(random, 9), 7),
+    protocolMessage("N", "SWARNING\0RSyncRepWaitForLSN\0\0"),
+    protocolMessage("D", "\0\x01\0\0\0\x01a"),
+    protocolMessage("Z", "I"),
     REFUSAL,
   ].filter(() => !oneIn(random, 3));
   return mutate(random, join(...parts));
 }
 
-function sumOf({ pid, key, readyCount, isLost, left }: Answers): string {
+function sumOf({ pid, key, readyCount, isLost, left }: BackendParser): string {
   return JSON.stringify({
     pid,
     key,
@@ -131,16 +141,16 @@ function sumOf({ pid, key, readyCount, isLost, left }: Answers): string {
 
 /** Pieces say the same as the whole, unless a session was ended in the middle. */
 function takeAnswers(input: Bytes): void {
-  const whole = createAnswers();
-  const passed = readAnswers(whole, input, input.length);
+  const whole = createBackendParser();
+  const passed = parseBackendMessages(whole, input, input.length);
   must(
     passed >= 0 && passed <= input.length,
     `${passed} of ${input.length} bytes pass`,
   );
-  const pieces = createAnswers();
+  const pieces = createBackendParser();
   let isCut = false;
   for (const part of cutsOf(input)) {
-    isCut ||= readAnswers(pieces, part, part.length) < part.length;
+    isCut ||= parseBackendMessages(pieces, part, part.length) < part.length;
     if (isCut) break;
   }
   must(
@@ -191,7 +201,11 @@ async function serve(conn: Deno.TcpConn): Promise<void> {
     if (code === CANCEL_REQUEST) return;
     const asks: boolean = !isIn &&
       (code === SSL_REQUEST || code === GSS_REQUEST);
-    const answer = asks ? Uint8Array.of(78) : isIn ? said : welcome(7, 7);
+    const answer = asks
+      ? Uint8Array.of(78)
+      : isIn
+      ? said
+      : serverGreeting(7, 7);
     isIn ||= !asks;
     for (let at = 0; at < answer.length;) {
       at += await conn.write(answer.subarray(at));
@@ -203,11 +217,11 @@ async function startBefore(
   { port }: Upstream,
   proxyProtocol: boolean,
 ): Promise<Router> {
-  const { phase, grant, seen } = WELL;
-  const state = stateOf(
+  const { phase, grant, seen } = HEALTHY_CLUSTER;
+  const state = routedState(
     phase,
     grant,
-    [1, 2, 3].map((id) => memberOf(id, { port })),
+    [1, 2, 3].map((id) => routedMember(id, { port })),
   );
   const router = await startRouter({
     router: {
@@ -263,48 +277,59 @@ async function exchange(
 }
 
 /** The router: what clients begin with, what servers say, and both over real sockets. */
-export async function openRouter(): Promise<Target> {
+export async function openRouter(): Promise<FuzzTarget> {
   await using stack = new AsyncDisposableStack();
   const upstream = stack.use(openUpstream());
   const router = await startBefore(upstream, false);
   stack.defer(() => router.stop());
   const balanced = await startBefore(upstream, true);
   stack.defer(() => balanced.stop());
-  const { read_write: port, read_only: other } = router.doors;
+  const { read_write: port, read_only: other } = router.ports;
   const doors = [present(port, "a port"), present(other, "a port")];
   const standing = await Deno.connect({ hostname: HOST, port: port ?? 0 });
   stack.defer(() => standing.close());
-  await exchange(standing, startupPacket(), WELCOME_BYTES);
+  await exchange(standing, startupPacket(), GREETING_BYTES);
   const ending = stack.move();
   return {
     ways: [
-      way("how clients begin", 40, { make: opening, take: takeOpening }),
-      way("a balancer's header", 20, { make: proxied, take: takeHeader }),
-      way("what servers say", 30, { make: answers, take: takeAnswers }),
-      way("clients' connections", 4, {
+      fuzzVector("how clients begin", 40, { make: opening, take: takeOpening }),
+      fuzzVector("a balancer's header", 20, {
+        make: proxied,
+        take: takeHeader,
+      }),
+      fuzzVector("what servers say", 30, { make: answers, take: takeAnswers }),
+      fuzzVector("clients' connections", 4, {
         make: opening,
         take: async (input) => {
           const door = doors[input.length % doors.length] ?? 0;
-          await say(door, input, MAX_ANSWER_BYTES);
+          await sendToPort(door, input, MAX_ANSWER_BYTES);
         },
       }),
-      way("a balancer's connections", 2, {
+      fuzzVector("a balancer's connections", 2, {
         make: proxied,
         take: async (input) => {
-          await say(balanced.doors.read_write ?? 0, input, MAX_ANSWER_BYTES);
+          await sendToPort(
+            balanced.ports.read_write ?? 0,
+            input,
+            MAX_ANSWER_BYTES,
+          );
         },
       }),
     ],
     state: () => "",
     examine: async () => {
       // It stands since the first batch: no thread has ended, and nobody was cut off.
-      const heard = await exchange(standing, message("Q", "select 1\0"), 14);
+      const heard = await exchange(
+        standing,
+        protocolMessage("Q", "select 1\0"),
+        14,
+      );
       must(heard[0] === 81, "A session that stands hears something else");
-      await until(
+      await untilTarget(
         "one session is left",
         async () => await clientsOf(router) === 1,
       );
-      await until(
+      await untilTarget(
         "nobody is left",
         async () => await clientsOf(balanced) === 0,
       );

@@ -3,11 +3,11 @@ import { randomBelow, seededRandom } from "../../base/mod.ts";
 import { join } from "./mutate.ts";
 import {
   type Bytes,
-  Finding,
+  FuzzFinding,
+  type FuzzTarget,
+  type FuzzVector,
   must,
-  type Target,
-  until,
-  type Way,
+  untilTarget,
 } from "./target.ts";
 
 /** Inputs between two looks at the target; all of them come the same way. */
@@ -28,7 +28,7 @@ const MAX_RSS_BYTES = 1024 ** 3;
 const SMALLER_TIMEOUT_MS = 20_000;
 
 /** Something that must hold does not. */
-export interface Failure {
+export interface FuzzFailure {
   readonly way: string;
   /** The seed of the first input that replays it. */
   readonly seed: number;
@@ -40,8 +40,8 @@ export interface Failure {
 }
 
 /** What of a run is told while it goes on. */
-export interface RunOptions {
-  readonly target: Target;
+export interface FuzzRunOptions {
+  readonly target: FuzzTarget;
   readonly seed: number;
   readonly inputs: number;
   /** When no further batch is begun, by `performance.now()`. */
@@ -58,8 +58,8 @@ export interface RunOptions {
  * @returns How many were taken, and what failed.
  */
 export async function runInputs(
-  { target, seed, inputs, untilMs, onBatch }: RunOptions,
-): Promise<{ readonly taken: number; readonly failure: Failure | null }> {
+  { target, seed, inputs, untilMs, onBatch }: FuzzRunOptions,
+): Promise<{ readonly taken: number; readonly failure: FuzzFailure | null }> {
   const watch = watchStrays();
   try {
     await target.examine();
@@ -83,7 +83,7 @@ export async function runInputs(
 }
 
 /** The way that an input comes follows from its seed. */
-function wayOf({ ways }: Target, seed: number): Way {
+function wayOf({ ways }: FuzzTarget, seed: number): FuzzVector {
   const random = seededRandom(Math.floor(seed / BATCH));
   let left = randomBelow(
     random,
@@ -98,7 +98,7 @@ function wayOf({ ways }: Target, seed: number): Way {
 
 /** Inputs that are being taken. */
 interface Batch {
-  readonly way: Way;
+  readonly way: FuzzVector;
   readonly underWay: Set<Promise<void>>;
   readonly found: { readonly seed: number; readonly error: unknown }[];
   /** The seeds of those that were answered late. */
@@ -106,10 +106,10 @@ interface Batch {
 }
 
 async function runBatch(
-  way: Way,
+  way: FuzzVector,
   first: number,
   count: number,
-): Promise<Failure | null> {
+): Promise<FuzzFailure | null> {
   const batch: Batch = { way, underWay: new Set(), found: [], slow: [] };
   const { underWay, found, slow } = batch;
   for (let seed = first; seed < first + count && found.length === 0; seed++) {
@@ -146,7 +146,10 @@ function takeOne({ way, underWay, found, slow }: Batch, seed: number): void {
 }
 
 /** Measures what an input takes of a processor, whatever else the machine does. */
-async function weigh(way: Way, input: Bytes): Promise<Finding | null> {
+async function weigh(
+  way: FuzzVector,
+  input: Bytes,
+): Promise<FuzzFinding | null> {
   let leastMs = Infinity;
   let mayTakeMs = MAX_PROCESSOR_MS.atOnce;
   for (let left = WEIGHINGS; left > 0; left--) {
@@ -160,13 +163,13 @@ async function weigh(way: Way, input: Bytes): Promise<Finding | null> {
     leastMs = Math.min(leastMs, (user + system) / 1000);
     if (leastMs <= mayTakeMs) return null;
   }
-  return new Finding(`One input takes ${leastMs} ms of a processor`);
+  return new FuzzFinding(`One input takes ${leastMs} ms of a processor`);
 }
 
 /** A batch that was taken, and how things were before. */
 interface Taken {
-  readonly target: Target;
-  readonly way: Way;
+  readonly target: FuzzTarget;
+  readonly way: FuzzVector;
   readonly first: number;
   readonly count: number;
   readonly before: string;
@@ -177,7 +180,7 @@ interface Taken {
 /** Looks at the target after a batch. */
 async function examine(
   { target, way, first, count, before, files, watch }: Taken,
-): Promise<Failure | null> {
+): Promise<FuzzFailure | null> {
   try {
     const now = target.state();
     const isKept = way.mayChange || now === before;
@@ -186,7 +189,7 @@ async function examine(
     // An error that nobody catches is told of a turn later.
     await new Promise((resolve) => setTimeout(resolve));
     const most = files + MAX_MORE_FILES;
-    await until(
+    await untilTarget(
       `no more than ${most} files are open`,
       () => countFiles() <= most,
     );
@@ -201,7 +204,7 @@ async function examine(
 }
 
 function whyOf(error: unknown): string {
-  if (error instanceof Finding) return error.message;
+  if (error instanceof FuzzFinding) return error.message;
   return error instanceof Error ? error.stack ?? error.message : String(error);
 }
 
@@ -237,7 +240,7 @@ function watchStrays(): Strays {
 }
 
 /** Leaves out what is not needed to fail. */
-async function makeSmaller(way: Way, input: Bytes): Promise<Bytes> {
+async function makeSmaller(way: FuzzVector, input: Bytes): Promise<Bytes> {
   const fails = async (smaller: Bytes): Promise<boolean> => {
     try {
       await way.take(smaller);

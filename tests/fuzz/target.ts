@@ -4,7 +4,7 @@ import type { Random } from "../../base/mod.ts";
 export type Bytes = Uint8Array<ArrayBuffer>;
 
 /** One way in: how its inputs are made, and what takes them. */
-export interface Way {
+export interface FuzzVector {
   readonly name: string;
   /** How many batches come this way, measured against the target's other ways. */
   readonly weight: number;
@@ -17,28 +17,28 @@ export interface Way {
 }
 
 /** What is attacked, in this process. */
-export interface Target extends AsyncDisposable {
-  readonly ways: readonly Way[];
+export interface FuzzTarget extends AsyncDisposable {
+  readonly ways: readonly FuzzVector[];
   /** All that only those may change who have proved themselves, as text. */
   state(): string;
   /** Sees that a well-behaved client gets right answers, and that nothing is left of those before it. */
   examine(): Promise<void>;
 }
 
-/** Makes a {@linkcode Way}; one that changes nothing, unless it says so. */
-export function way(
+/** Makes a {@linkcode FuzzVector}; one that changes nothing, unless it says so. */
+export function fuzzVector(
   name: string,
   weight: number,
   { make, take, mayChange = false }:
-    & Pick<Way, "make" | "take">
-    & Partial<Pick<Way, "mayChange">>,
-): Way {
+    & Pick<FuzzVector, "make" | "take">
+    & Partial<Pick<FuzzVector, "mayChange">>,
+): FuzzVector {
   return { name, weight, mayChange, make, take };
 }
 
 /** What must hold does not. */
-export class Finding extends Error {
-  override readonly name = "Finding";
+export class FuzzFinding extends Error {
+  override readonly name = "FuzzFinding";
 }
 
 /**
@@ -46,10 +46,10 @@ export class Finding extends Error {
  *
  * @param holds Whether it does.
  * @param message What is wrong if not.
- * @throws {Finding} When it does not.
+ * @throws {FuzzFinding} When it does not.
  */
 export function must(holds: boolean, message: string): asserts holds {
-  if (!holds) throw new Finding(message);
+  if (!holds) throw new FuzzFinding(message);
 }
 
 /** An answer may repeat what it is about, and write each byte of that as an escape of JSON. */
@@ -61,7 +61,10 @@ const REPEAT_RATIO = 6;
  * @param maxBytes What may, whatever was sent.
  * @param input What was sent.
  */
-export function roomFor(maxBytes: number, input: Uint8Array): number {
+export function maxResponseBytesFor(
+  maxBytes: number,
+  input: Uint8Array,
+): number {
   return maxBytes + REPEAT_RATIO * input.length;
 }
 
@@ -73,9 +76,9 @@ const LOOK_MS = 5;
  *
  * @param what What that is.
  * @param isSo Whether it is so.
- * @throws {Finding} When it never is.
+ * @throws {FuzzFinding} When it never is.
  */
-export async function until(
+export async function untilTarget(
   what: string,
   isSo: () => boolean | Promise<boolean>,
 ): Promise<void> {
@@ -91,12 +94,12 @@ export async function until(
  *
  * @param what Whose.
  * @param answer It.
- * @throws {Finding} When it does not.
+ * @throws {FuzzFinding} When it does not.
  */
 export async function inTime<T>(what: string, answer: Promise<T>): Promise<T> {
   const late = Promise.withResolvers<never>();
   const timer = setTimeout(
-    () => late.reject(new Finding(`Never came: ${what}`)),
+    () => late.reject(new FuzzFinding(`Never came: ${what}`)),
     PATIENCE_MS,
   );
   try {

@@ -2,10 +2,10 @@ import { openApi } from "./api.ts";
 import { openBridge } from "./bridge.ts";
 import { openPeers } from "./peers.ts";
 import { openRouter } from "./router.ts";
-import type { Target } from "./target.ts";
+import type { FuzzTarget } from "./target.ts";
 
 /** What is attacked, by name. */
-export const TARGETS: ReadonlyMap<string, () => Promise<Target>> = new Map([
+export const TARGETS: ReadonlyMap<string, () => Promise<FuzzTarget>> = new Map([
   ["router", openRouter],
   ["bridge", openBridge],
   ["peers", openPeers],

@@ -5,7 +5,7 @@ import {
   withCertificates,
 } from "../../testing/certificates/mod.ts";
 import {
-  freePorts,
+  allocatePorts,
   giveToNodes,
   startProcess,
   until,
@@ -52,7 +52,7 @@ async function withSubject(
     const tokenFile = join(directory, "token");
     await Deno.writeTextFile(tokenFile, TOKEN, { mode: 0o600 });
     await giveToNodes(tokenFile);
-    const [raft = 0, port = 0] = freePorts(2);
+    const [raft = 0, port = 0] = allocatePorts(2);
     await using node = startProcess({
       name: "node",
       command: Deno.execPath(),

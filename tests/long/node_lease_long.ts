@@ -1,5 +1,9 @@
 import { assert, assertEquals } from "@std/assert";
-import { type Cluster, until, withCluster } from "../../testing/nodes/mod.ts";
+import {
+  type NodeCluster,
+  until,
+  withCluster,
+} from "../../testing/nodes/mod.ts";
 
 const TTL_SECONDS = 2;
 const CALL_TIMEOUT_MS = 2000;
@@ -10,7 +14,7 @@ type Json = Readonly<Record<string, unknown>>;
 
 /** Asks whichever node answers; null when none did. */
 async function ask(
-  cluster: Cluster,
+  cluster: NodeCluster,
   path: string,
   body: Json,
 ): Promise<Json | null> {
@@ -28,7 +32,7 @@ async function ask(
 }
 
 /** Keeps a lease alive once; the moment before the call that did it, by this test's own clock. */
-function keepAlive(cluster: Cluster, id: number): Promise<number> {
+function keepAlive(cluster: NodeCluster, id: number): Promise<number> {
   return until(async () => {
     const sentMs = performance.now();
     const answer = await ask(cluster, "lease/keepalive", { ID: id });
@@ -39,7 +43,7 @@ function keepAlive(cluster: Cluster, id: number): Promise<number> {
   }, { what: `lease ${id} is kept alive` });
 }
 
-async function grant(cluster: Cluster, id: number): Promise<void> {
+async function grant(cluster: NodeCluster, id: number): Promise<void> {
   const lease = { ID: id, TTL: TTL_SECONDS };
   assert(await ask(cluster, "lease/grant", lease));
   const put = await ask(cluster, "kv/put", { key: KEY, lease: id });
@@ -47,14 +51,14 @@ async function grant(cluster: Cluster, id: number): Promise<void> {
 }
 
 /** When the key was first seen to be gone. */
-function whenGone(cluster: Cluster): Promise<number> {
+function whenGone(cluster: NodeCluster): Promise<number> {
   return until(async () => {
     const answer = await ask(cluster, "kv/range", { key: KEY });
     return answer && !("kvs" in answer) ? performance.now() : null;
   }, { what: "the key goes with its lease" });
 }
 
-type Overthrow = (cluster: Cluster) => Promise<() => Promise<void>>;
+type Overthrow = (cluster: NodeCluster) => Promise<() => Promise<void>>;
 
 const kill: Overthrow = async (cluster) => {
   const leader = await cluster.leader();

@@ -6,16 +6,16 @@ import {
   withPgCluster,
 } from "../../testing/postgres/mod.ts";
 import {
-  overcome,
+  type PgTestScenario,
   runScenarios,
-  type Scenario,
+  untilFailedOver,
 } from "../../testing/postgres/scenario_kit.ts";
 
-const SCENARIOS: readonly Scenario[] = [
+const SCENARIOS: readonly PgTestScenario[] = [
   ["the primary's agent is killed and stays away", async (blow) => {
     const { primary } = blow.reign;
     await primary.killAgent();
-    const next = await overcome(blow);
+    const next = await untilFailedOver(blow);
     assert(next.primary !== primary);
     // R8: its guard has seen to it.
     await primary.stopped();
@@ -25,7 +25,7 @@ const SCENARIOS: readonly Scenario[] = [
     const { primary } = blow.reign;
     primary.agent.freeze();
     try {
-      const next = await overcome(blow);
+      const next = await untilFailedOver(blow);
       assert(next.primary !== primary);
     } finally {
       primary.thaw();
@@ -34,11 +34,11 @@ const SCENARIOS: readonly Scenario[] = [
   ["two primaries die one after the other", async (blow) => {
     const { cluster, reign } = blow;
     await reign.primary.kill();
-    const second = await overcome(blow);
+    const second = await untilFailedOver(blow);
     reign.primary.restart();
     await cluster.settled();
     await second.primary.kill();
-    await overcome({ ...blow, reign: second });
+    await untilFailedOver({ ...blow, reign: second });
     second.primary.restart();
   }],
   ["a new primary dies before the old one is back", async (blow) => {
@@ -46,7 +46,7 @@ const SCENARIOS: readonly Scenario[] = [
     await reign.primary.kill();
     const second = await cluster.opened(reign.epoch);
     second.primary.killPostmaster();
-    await overcome({ ...blow, reign: second });
+    await untilFailedOver({ ...blow, reign: second });
     reign.primary.restart();
   }],
   ["both standbys are frozen for a while", async (blow) => {
@@ -96,7 +96,7 @@ const STATES = [
   /Open as primary/,
 ];
 
-const DEATHS: readonly Scenario[] = STATES.map((state) => [
+const DEATHS: readonly PgTestScenario[] = STATES.map((state) => [
   `the winner's agent dies once it has written ${state}`,
   async (blow) => {
     const { cluster, reign } = blow;
@@ -112,12 +112,12 @@ const DEATHS: readonly Scenario[] = STATES.map((state) => [
     await winner.killAgent();
     reign.primary.restart();
     winner.restart();
-    await overcome(blow);
+    await untilFailedOver(blow);
   },
 ]);
 
 /** Beside the winner, whoever seals and follows may die as well. */
-const OTHERS: readonly Scenario[] = [
+const OTHERS: readonly PgTestScenario[] = [
   /Deciding: attempt/,
   /Deciding: grant/,
   /Following node/,
@@ -140,7 +140,7 @@ const OTHERS: readonly Scenario[] = [
     await victim.killAgent();
     victim.restart();
     reign.primary.restart();
-    await overcome(blow);
+    await untilFailedOver(blow);
   },
 ]);
 

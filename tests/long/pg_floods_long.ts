@@ -1,8 +1,8 @@
 import { withPgCluster } from "../../testing/postgres/mod.ts";
-import { FLOODED, outliveAll } from "../floods/survive.ts";
+import { FLOODED, surviveAllFloods } from "../floods/survive.ts";
 
 Deno.test("floods of one address, ten seconds each", (t) =>
   withPgCluster(
     FLOODED,
-    (cluster) => outliveAll(t, cluster, { seconds: 10, share: 1 }),
+    (cluster) => surviveAllFloods(t, cluster, { seconds: 10, share: 1 }),
   ));

@@ -1,12 +1,12 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { until } from "../../testing/nodes/mod.ts";
 import { join } from "node:path";
-import { ownerOf, untilSaid } from "../../testing/postgres/fault_kit.ts";
+import { ownerOf, untilLogged } from "../../testing/postgres/fault_kit.ts";
 import {
   commandLineOf,
   type PgCluster,
   type PgNode,
-  processesIn,
+  pidsInDirectory,
   processesNaming,
   withPgCluster,
 } from "../../testing/postgres/mod.ts";
@@ -51,7 +51,7 @@ Deno.test("no password is in a process list, a log line or an answer", () =>
     const watch = setInterval(() => {
       const pids = [
         ...processesNaming(cluster.root),
-        ...processesIn(cluster.root),
+        ...pidsInDirectory(cluster.root),
       ];
       for (const pid of pids) seen.push(commandLineOf(pid) ?? "");
     }, 20);
@@ -139,7 +139,7 @@ Deno.test({
         await primary.kill();
         await cluster.opened(epoch);
         primary.restart();
-        await untilSaid(primary, /Following node|Starting PostgreSQL/);
+        await untilLogged(primary, /Following node|Starting PostgreSQL/);
         await cluster.settled();
       });
     } finally {

@@ -2,11 +2,11 @@ import { assert, assertEquals } from "@std/assert";
 import { until } from "../../testing/nodes/mod.ts";
 import { type PgNode, withPgCluster } from "../../testing/postgres/mod.ts";
 import {
-  type Blow,
-  overcome,
+  type FaultUnderLoad,
+  type PgTestScenario,
   post,
   runScenarios,
-  type Scenario,
+  untilFailedOver,
 } from "../../testing/postgres/scenario_kit.ts";
 
 /** What the servers are founded with; each scenario asks for ten less than the one before. */
@@ -14,7 +14,7 @@ const FOUNDED_WITH = 150;
 
 /** Asks for less of what standbys must match, and for the change of primary on whose way it comes about. */
 async function lower(
-  { reign: { primary } }: Blow,
+  { reign: { primary } }: FaultUnderLoad,
   connections: number,
 ): Promise<() => Promise<unknown>> {
   const parameters = { max_connections: connections };
@@ -54,9 +54,9 @@ const MOMENTS:
 
 const DEATHS = ["its agent", "all of it"] as const;
 
-const SCENARIOS: readonly Scenario[] = MOMENTS.flatMap(
+const SCENARIOS: readonly PgTestScenario[] = MOMENTS.flatMap(
   ([moment, holds], at) =>
-    DEATHS.map((death, nth): Scenario => [
+    DEATHS.map((death, nth): PgTestScenario => [
       `the winner ${moment}, and ${death} dies`,
       async (blow) => {
         const standbys = await blow.cluster.standbys();
@@ -77,12 +77,12 @@ const SCENARIOS: readonly Scenario[] = MOMENTS.flatMap(
         await (death === "its agent" ? winner.killAgent() : winner.kill());
         winner.restart();
         await changed();
-        await overcome(blow);
+        await untilFailedOver(blow);
       },
     ]),
 );
 
-const LAST: Scenario = [
+const LAST: PgTestScenario = [
   "in the end everybody has less",
   async (blow) => {
     const wanted = FOUNDED_WITH - 50 - 10 * SCENARIOS.length;

@@ -4,8 +4,8 @@ import {
   type Ledger,
   type PgCluster,
   type PgNode,
-  type Place,
   startLedger,
+  type WireAddress,
   withPgCluster,
 } from "../../testing/postgres/mod.ts";
 import { assertSound, ROWS } from "../../testing/postgres/scenario_kit.ts";
@@ -17,7 +17,7 @@ const MEMBERS_TIMEOUT_MS = 120_000;
 /** Runs something under clients that learn of new hosts while they write. */
 async function underGrowingLoad(
   cluster: PgCluster,
-  run: (ledger: Ledger, hosts: Place[]) => Promise<void>,
+  run: (ledger: Ledger, hosts: WireAddress[]) => Promise<void>,
 ): Promise<void> {
   const hosts = cluster.hosts();
   await using ledger = startLedger({ hosts });
@@ -29,7 +29,7 @@ async function underGrowingLoad(
 
 async function join(
   cluster: PgCluster,
-  hosts: Place[],
+  hosts: WireAddress[],
   id: number,
 ): Promise<void> {
   const { port } = cluster.add(id);

@@ -1,17 +1,20 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { type Answer, until } from "../../testing/nodes/mod.ts";
-import { leaveTail, untilSaid } from "../../testing/postgres/fault_kit.ts";
+import { type NodeClientResult, until } from "../../testing/nodes/mod.ts";
+import {
+  killWithUnreplicatedWal,
+  untilLogged,
+} from "../../testing/postgres/fault_kit.ts";
 import {
   commandLineOf,
   type PgNode,
   processesNaming,
-  signalTo,
+  signalPid,
   withPgCluster,
 } from "../../testing/postgres/mod.ts";
 import {
-  overcome,
+  type PgTestScenario,
   runScenarios,
-  type Scenario,
+  untilFailedOver,
 } from "../../testing/postgres/scenario_kit.ts";
 
 /** Changes so much that a rewind takes a while. */
@@ -27,22 +30,22 @@ function rewindOf({ dataDir }: PgNode): number | null {
   }) ?? null;
 }
 
-const SCENARIOS: readonly Scenario[] = [
+const SCENARIOS: readonly PgTestScenario[] = [
   ["a rewind is killed in the middle: the copy is cloned", async (blow) => {
     const { reign: { primary } } = blow;
     await primary.query(MUCH, 60_000);
-    await leaveTail(blow, 1, CHANGE_MUCH);
-    await overcome(blow);
+    await killWithUnreplicatedWal(blow, 1, CHANGE_MUCH);
+    await untilFailedOver(blow);
     primary.restart();
     const pid = await until(() => rewindOf(primary), {
       what: "a rewind is under way",
       timeoutMs: 60_000,
     });
     await primary.killAgent();
-    signalTo(pid, "SIGKILL");
+    signalPid(pid, "SIGKILL");
     await Deno.stat(`${primary.dataDir}.rewinding`);
     primary.restart();
-    await untilSaid(primary, /Cloned from node/);
+    await untilLogged(primary, /Cloned from node/);
   }],
   ["a standby loses its data directory", async ({ cluster }) => {
     const [standby] = await cluster.standbys();
@@ -50,20 +53,20 @@ const SCENARIOS: readonly Scenario[] = [
     await standby.kill();
     await Deno.remove(standby.dataDir, { recursive: true });
     standby.restart();
-    await untilSaid(standby, /Cloned from node/);
+    await untilLogged(standby, /Cloned from node/);
   }],
   ["a dead primary comes back without its data directory", async (blow) => {
     const { reign: { primary } } = blow;
     await primary.kill();
     await Deno.remove(primary.dataDir, { recursive: true });
-    await overcome(blow);
+    await untilFailedOver(blow);
     primary.restart();
-    await untilSaid(primary, /Cloned from node/);
+    await untilLogged(primary, /Cloned from node/);
   }],
 ];
 
 /** A clone takes a while, and another reigns at once. */
-const FROZEN_SOURCE: readonly Scenario[] = [
+const FROZEN_SOURCE: readonly PgTestScenario[] = [
   [
     "the source of a clone freezes: another reigns and is cloned (R29)",
     async (blow) => {
@@ -80,8 +83,8 @@ const FROZEN_SOURCE: readonly Scenario[] = [
       await until(hasBegun, { what: "it is being cloned" });
       primary.freeze();
       try {
-        await untilSaid(standby, /Ending a clone that stands still/);
-        await overcome(blow);
+        await untilLogged(standby, /Ending a clone that stands still/);
+        await untilFailedOver(blow);
       } finally {
         primary.thaw();
       }
@@ -95,7 +98,7 @@ Deno.test("somebody writes when", (t) =>
 Deno.test("no acknowledged row is lost, in the long run, when", (t) =>
   withPgCluster({}, (cluster) => runScenarios(t, cluster, SCENARIOS)));
 
-const AWAY: readonly Scenario[] = [
+const AWAY: readonly PgTestScenario[] = [
   [
     "a standby was away for longer than its log is kept: it is cloned",
     async (blow) => {
@@ -116,7 +119,7 @@ const AWAY: readonly Scenario[] = [
         return rows[0]?.[0] === "t" || null;
       }, { what: "the standby's log is gone", timeoutMs: 120_000 });
       standby.restart();
-      await untilSaid(standby, /Cloned from node/);
+      await untilLogged(standby, /Cloned from node/);
       await cluster.settled();
     },
   ],
@@ -146,7 +149,7 @@ Deno.test("a forced failover gives up what nobody else has, and only when that i
     standby.restart();
     // The witness leads, whose picture is the newest.
     const leader = await cluster.cluster.leader();
-    const force = (allow: boolean): Promise<Answer<unknown>> =>
+    const force = (allow: boolean): Promise<NodeClientResult<unknown>> =>
       leader.client.request("POST", "/v1/failover", {
         allow_data_loss: allow,
       }, { timeoutMs: 90_000 });

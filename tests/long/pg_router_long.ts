@@ -8,9 +8,9 @@ import {
   withPgCluster,
 } from "../../testing/postgres/mod.ts";
 import {
-  ledTo,
+  routedTo,
   routerOf,
-  startCrowd,
+  startRoutingProbes,
   writersOf,
 } from "../../testing/postgres/router_kit.ts";
 import { assertSound, ROWS } from "../../testing/postgres/scenario_kit.ts";
@@ -27,7 +27,7 @@ const PARAMETERS = { max_connections: "400" };
 Deno.test("200 clients through three routers outlive failovers: none hangs, none is led astray", () =>
   withPgCluster({ parameters: PARAMETERS }, async (cluster) => {
     await using ledger = startLedger({ hosts: cluster.routers(), writers: 6 });
-    await using crowd = startCrowd(cluster.routers(), CLIENTS);
+    await using crowd = startRoutingProbes(cluster.routers(), CLIENTS);
     await crowd.untilLed(CLIENTS);
     for (let round = 0; round < 4; round++) {
       const before = await cluster.settled();
@@ -68,7 +68,7 @@ function usageOf(pid: number): { files: number; bytes: number } {
 async function comeAndGo(place: PgNode, count: number): Promise<void> {
   let left = count;
   await Promise.all(Array.from({ length: AT_ONCE }, async () => {
-    while (left-- > 0) await ledTo(writersOf(place)).catch(() => {});
+    while (left-- > 0) await routedTo(writersOf(place)).catch(() => {});
   }));
 }
 

@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { startProcess } from "../../testing/nodes/mod.ts";
-import { valueOf } from "../../testing/nodes/node_kit.ts";
+import { okValue } from "../../testing/nodes/node_kit.ts";
 import { withPgCluster } from "../../testing/postgres/mod.ts";
 import { post, underLoad } from "../../testing/postgres/scenario_kit.ts";
 
@@ -24,7 +24,7 @@ Deno.test("a starved machine causes no failover and no failed switchover", () =>
         for (let round = 0; round < SWITCHOVERS; round++) {
           await ledger.untilAcknowledged(ROWS_BETWEEN);
           const { primary } = await cluster.settled();
-          valueOf(await post(primary, "/v1/switchover", {}));
+          okValue(await post(primary, "/v1/switchover", {}));
         }
         await cluster.settled();
         const changes = (await cluster.history()).slice(0, -1);

@@ -1,12 +1,12 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { giveToNodes } from "../../testing/nodes/mod.ts";
-import { leaveTail } from "../../testing/postgres/fault_kit.ts";
+import { killWithUnreplicatedWal } from "../../testing/postgres/fault_kit.ts";
 import { type PgCluster, withPgCluster } from "../../testing/postgres/mod.ts";
 import {
-  overcome,
+  type PgTestScenario,
   runScenarios,
-  type Scenario,
+  untilFailedOver,
 } from "../../testing/postgres/scenario_kit.ts";
 
 /** A certificate that is its own authority, for all members. */
@@ -38,14 +38,14 @@ async function assertEncrypted(cluster: PgCluster): Promise<void> {
   assertEquals(rows, [["t"], ["t"]]);
 }
 
-const SCENARIOS: readonly Scenario[] = [
+const SCENARIOS: readonly PgTestScenario[] = [
   [
     "the primary's node is killed with a tail of its own, and comes back",
     async (blow) => {
       const { cluster, reign: { primary } } = blow;
       await assertEncrypted(cluster);
-      await leaveTail(blow, 3);
-      const next = await overcome(blow);
+      await killWithUnreplicatedWal(blow, 3);
+      const next = await untilFailedOver(blow);
       assert(next.primary !== primary);
       primary.restart();
       await assertEncrypted(cluster);
@@ -53,7 +53,7 @@ const SCENARIOS: readonly Scenario[] = [
   ],
   ["the postmaster is killed", async (blow) => {
     blow.reign.primary.killPostmaster();
-    await overcome(blow);
+    await untilFailedOver(blow);
     await assertEncrypted(blow.cluster);
   }],
 ];

@@ -5,14 +5,14 @@ import {
   withCertificates,
 } from "../../testing/certificates/mod.ts";
 import {
-  type Cluster,
   type ClusterNode,
+  type NodeCluster,
   until,
   withCluster,
 } from "../../testing/nodes/mod.ts";
 
 /** Puts without a pause, through whichever node is up; each must be answered in the end. */
-function startPutting(cluster: Cluster): {
+function startPutting(cluster: NodeCluster): {
   untilPut(more: number): Promise<void>;
   stop(): Promise<void>;
 } {

@@ -1,16 +1,16 @@
 /** What things may be set to, as far as the answers to those who changed them tell. */
-export interface Expected {
+export interface ExpectedValues {
   /** Notes that somebody begins to set things. */
-  begin(things: Things): Setting;
+  begin(things: ValuesByName): ExpectedChange;
   /** The values that each thing may have now. */
   possible(): ReadonlyMap<string, ReadonlySet<string>>;
 }
 
 /** Names of things and what they are set to. */
-export type Things = Readonly<Record<string, string>>;
+export type ValuesByName = Readonly<Record<string, string>>;
 
 /** Somebody who sets things. */
-export interface Setting {
+export interface ExpectedChange {
   /** Notes what was answered. What has no sure answer may happen later, too. */
   end(kind: "ok" | "refused" | "unknown"): void;
 }
@@ -23,7 +23,7 @@ interface Thing {
 }
 
 /** Begins with nothing known. */
-export function createExpected(): Expected {
+export function createExpected(): ExpectedValues {
   const known = new Map<string, Thing>();
   const thing = (name: string): Thing => {
     const found = known.get(name) ??
@@ -32,7 +32,7 @@ export function createExpected(): Expected {
     return found;
   };
   return {
-    begin(things): Setting {
+    begin(things): ExpectedChange {
       const own = { isAlone: true };
       for (const name of Object.keys(things)) {
         const { running } = thing(name);

@@ -1,29 +1,29 @@
 import { type Random, randomBelow } from "../../base/mod.ts";
-import type { Things } from "./expected.ts";
+import type { ValuesByName } from "./expected.ts";
 
 /** What an operator asks of a node. */
-export interface Request {
+export interface OperatorCall {
   readonly method: "POST" | "PUT" | "DELETE";
   readonly path: string;
   readonly body?: unknown;
   /** What it sets. */
-  readonly sets?: Things;
+  readonly sets?: ValuesByName;
   /** Whether it can't be meant, and must be refused. */
   readonly isWrong?: boolean;
 }
 
 /** Draws one of some. */
-export function pick<T>(random: Random, some: readonly [T, ...T[]]): T {
+export function pickOption<T>(random: Random, some: readonly [T, ...T[]]): T {
   return some[randomBelow(random, some.length)] ?? some[0];
 }
 
-type Operation = (random: Random) => Request;
+type Operation = (random: Random) => OperatorCall;
 
 const nodeOf = (random: Random): number => 1 + randomBelow(random, 3);
 
 function parameter(name: string, ...values: [string, ...string[]]): Operation {
   return (random) => {
-    const value = pick(random, values);
+    const value = pickOption(random, values);
     const body = { parameters: { [name]: value } };
     const sets = { [`parameter ${name}`]: value };
     return { method: "POST", path: "/v1/config", body, sets };
@@ -33,7 +33,7 @@ function parameter(name: string, ...values: [string, ...string[]]): Operation {
 function tag(name: string, ...values: [unknown, ...unknown[]]): Operation {
   return (random) => {
     const id = nodeOf(random);
-    const value = pick(random, values);
+    const value = pickOption(random, values);
     return {
       method: "PUT",
       path: `/v1/nodes/${id}/tags`,
@@ -51,12 +51,16 @@ function order(kind: string, body: unknown = {}): Operation {
   });
 }
 
-function plain(path: string, body: unknown = {}, sets: Things = {}): Operation {
+function plain(
+  path: string,
+  body: unknown = {},
+  sets: ValuesByName = {},
+): Operation {
   return () => ({ method: "POST", path, body, sets });
 }
 
 function wrong(
-  method: Request["method"],
+  method: OperatorCall["method"],
   path: string,
   body?: unknown,
 ): Operation {
@@ -64,13 +68,13 @@ function wrong(
 }
 
 /** What operators do in a year, and what they mistype. */
-export const OPERATIONS: readonly [Operation, ...Operation[]] = [
+export const OPERATOR_ACTIONS: readonly [Operation, ...Operation[]] = [
   parameter("work_mem", "4MB", "8MB", "16MB"),
   parameter("log_min_duration_statement", "1s", "5s"),
   parameter("max_connections", "110", "120"),
   parameter("application_name", "one", "two words"),
   (random) => {
-    const mode = pick(random, ["quorum", "strict"]);
+    const mode = pickOption(random, ["quorum", "strict"]);
     const path = "/v1/synchronous-mode";
     return { method: "PUT", path, body: { mode }, sets: { mode } };
   },
@@ -89,7 +93,7 @@ export const OPERATIONS: readonly [Operation, ...Operation[]] = [
   tag("failover_priority", 1, 2, 3),
   (random) => {
     const id = nodeOf(random);
-    const maintenance = pick(random, [true, false, false]);
+    const maintenance = pickOption(random, [true, false, false]);
     const path = `/v1/nodes/${id}/maintenance`;
     const sets = { [`maintenance ${id}`]: String(maintenance) };
     return { method: "PUT", path, body: { maintenance }, sets };
@@ -105,7 +109,7 @@ export const OPERATIONS: readonly [Operation, ...Operation[]] = [
   order("password"),
   order("key"),
   (random) => {
-    const value = pick(random, ["1", "2", "3"]);
+    const value = pickOption(random, ["1", "2", "3"]);
     const sets = { "key a": value };
     return { method: "PUT", path: "/v1/kv/a", body: { value }, sets };
   },

@@ -7,8 +7,12 @@ import {
   type PgNode,
   startLedger,
 } from "../../testing/postgres/mod.ts";
-import { createExpected, type Expected } from "./expected.ts";
-import { OPERATIONS, pick, type Request } from "./operations.ts";
+import { createExpected, type ExpectedValues } from "./expected.ts";
+import {
+  OPERATOR_ACTIONS,
+  type OperatorCall,
+  pickOption,
+} from "./operations.ts";
 
 /** How a game is played. */
 export interface PlayOptions {
@@ -29,7 +33,7 @@ const WRITE_TIMEOUT_MS = 1500;
 const OPERATIONS_A_FAULT = 6;
 
 interface Game extends PlayOptions {
-  readonly expected: Expected;
+  readonly expected: ExpectedValues;
   /** Who is down or frozen; one at a time. */
   broken: { readonly node: PgNode; readonly mend: () => void } | null;
   done: number;
@@ -67,7 +71,11 @@ async function operate(game: Game, who: string): Promise<void> {
   while (game.goesOn(game.done)) {
     game.done += 1;
     if (randomBelow(game.random, OPERATIONS_A_FAULT) === 0) breakOrMend(game);
-    await ask(game, who, pick(game.random, OPERATIONS)(game.random));
+    await ask(
+      game,
+      who,
+      pickOption(game.random, OPERATOR_ACTIONS)(game.random),
+    );
     await findTruth(game);
   }
 }
@@ -94,7 +102,11 @@ function breakOrMend(game: Game): void {
   game.broken = { node, mend: () => void dead.then(() => node.restart()) };
 }
 
-async function ask(game: Game, who: string, request: Request): Promise<void> {
+async function ask(
+  game: Game,
+  who: string,
+  request: OperatorCall,
+): Promise<void> {
   const { cluster, random, expected, broken, tell } = game;
   const up = cluster.nodes.filter((node) => node !== broken?.node);
   const node = up[randomBelow(random, up.length)] ?? up[0];
@@ -176,7 +188,7 @@ async function readHealth(game: Game): Promise<Health> {
 async function restore(game: Game): Promise<void> {
   const { cluster } = game;
   if (game.broken) breakOrMend(game);
-  const all = cluster.nodes.flatMap(({ id }): Request[] => [
+  const all = cluster.nodes.flatMap(({ id }): OperatorCall[] => [
     {
       method: "PUT",
       path: `/v1/nodes/${id}/maintenance`,
@@ -193,7 +205,7 @@ async function restore(game: Game): Promise<void> {
       },
     },
   ]);
-  const resume: Request = {
+  const resume: OperatorCall = {
     method: "POST",
     path: "/v1/resume",
     body: {},

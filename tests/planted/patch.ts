@@ -39,7 +39,7 @@ export interface PlantedBug {
 export type PgBug = Omit<PlantedBug, "simulator" | "steps">;
 
 /** Reads a file of the tree. */
-export type ReadFile = (file: string) => Promise<string>;
+export type ReadSourceFile = (file: string) => Promise<string>;
 
 /** Thrown when a patch does not fit the tree. */
 export class PatchError extends Error {
@@ -56,7 +56,7 @@ export class PatchError extends Error {
  */
 export async function patchedFiles(
   bug: PlantedBug,
-  read: ReadFile,
+  read: ReadSourceFile,
 ): Promise<Map<string, string>> {
   const files = new Map<string, string>();
   for (const edit of bug.edits) {

@@ -1,7 +1,7 @@
 import type { PgBug } from "./patch.ts";
 
 /** Mistakes about promotion, barriers, rules, fences and rejoining. */
-export const PG_REIGN_BUGS: readonly PgBug[] = [
+export const PG_EPOCH_BUGS: readonly PgBug[] = [
   {
     name: "pg_opens_before_its_barrier",
     wrong: "A winner opens before k standbys hold a commit of its epoch.",
@@ -96,8 +96,9 @@ export const PG_REIGN_BUGS: readonly PgBug[] = [
     standsFor: "R10, R17, R24",
     edits: [{
       file: "pg/policy/plan_primary.ts",
-      old: "  if (timeline >= grant.timeline || isForeign",
-      new: "  if (isForeign",
+      old: `  if (
+    timeline >= grant.timeline || isUngrantedTimeline`,
+      new: "  if (isUngrantedTimeline",
     }],
     seeds: 300,
   },
@@ -108,15 +109,15 @@ export const PG_REIGN_BUGS: readonly PgBug[] = [
     edits: [
       {
         file: "pg/policy/plan_primary.ts",
-        old: `      return hasReigned(reigning, view) ||
-          isPastTakeover(state, reigning, view, server)
+        old: `      return wasPrimaryInEpoch(active, view) ||
+          isPastTakeover(state, active, view, server)
         ?`,
         new: `      return false
         ?`,
       },
       {
         file: "pg/policy/plan_primary.ts",
-        old: `      return hasReigned(reigning, view)
+        old: `      return wasPrimaryInEpoch(active, view)
         ? idle("PostgreSQL has stopped; waiting for the next epoch")
         : { kind: "start" };`,
         new: `      return { kind: "start" };`,
@@ -144,7 +145,7 @@ export const PG_REIGN_BUGS: readonly PgBug[] = [
     standsFor: "R11, R33",
     edits: [{
       file: "pg/policy/plan_following.ts",
-      old: `      return disown(state, view, server.timeline) ??
+      old: `      return markDataUngranted(state, view, server.timeline) ??
         { kind: "stop", mode: "immediate", why };
     }`,
       new: `      return idle(why);
@@ -158,7 +159,7 @@ export const PG_REIGN_BUGS: readonly PgBug[] = [
     standsFor: "R12",
     edits: [{
       file: "pg/policy/plan_sealing.ts",
-      old: `      return disown(state, view, server.timeline) ?? {
+      old: `      return markDataUngranted(state, view, server.timeline) ?? {
         kind: "stop",
         mode: isOrderly(phase, view) ? "fast" : "immediate",
         why: \`Epoch \${phase.epoch} begins\`,
@@ -196,8 +197,8 @@ export const PG_REIGN_BUGS: readonly PgBug[] = [
     standsFor: "R22, R28, R30",
     edits: [{
       file: "sim/pg/agent.ts",
-      old: '      hba: node.toldClosed ? "closing" : null,',
-      new: '      hba: node.toldClosed ? "closed" : null,',
+      old: `      hba: node.areFilesClosed ? "closing" : null,`,
+      new: `      hba: node.areFilesClosed ? "closed" : null,`,
     }],
     says: "the next one closes",
     seeds: 1,
@@ -219,7 +220,8 @@ export const PG_REIGN_BUGS: readonly PgBug[] = [
     standsFor: "R14, R17, T27",
     edits: [{
       file: "pg/policy/local_copy.ts",
-      old: "  if (saved.epoch === NO_EPOCH) return true;\n",
+      old: `  if (saved.epoch === UNGRANTED) return true;
+`,
       new: "  if (saved.epoch !== 0) return false;\n",
     }],
     seeds: 200,

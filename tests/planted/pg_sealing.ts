@@ -102,7 +102,7 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
     edits: [{
       file: "pg/cluster/rules.ts",
       old:
-        "  return [...state.rules, ...mixedRules(state.rules)].filter((rule) =>",
+        "  return [...state.rules, ...transitionalRules(state.rules)].filter((rule) =>",
       new: "  return state.rules.slice(-1).filter((rule) =>",
     }],
     seeds: 300,

@@ -11,8 +11,8 @@ export const ELECTION_BUGS: readonly PlantedBug[] = [
     edits: [
       {
         file: "raft/core/election.ts",
-        old: "answerWhenDurable(core, request, {",
-        new: "answer(core, request, core.term, {",
+        old: "sendReplyWhenDurable(core, request, {",
+        new: "sendReply(core, request, core.term, {",
       },
     ],
     seeds: 20,
@@ -107,10 +107,10 @@ export const ELECTION_BUGS: readonly PlantedBug[] = [
     edits: [
       {
         file: "raft/core/election.ts",
-        old: `  askForVotes(core, "pre_vote");
-  settlePreVotes(core);`,
+        old: `  requestVotes(core, "pre_vote");
+  tallyPreVotes(core);`,
         new: `  becomeCandidate(core, false);
-  askForVotes(core, "vote");`,
+  requestVotes(core, "vote");`,
       },
     ],
     seeds: 20,

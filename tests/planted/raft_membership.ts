@@ -17,15 +17,22 @@ export const MEMBERSHIP_BUGS: readonly PlantedBug[] = [
       },
       {
         file: "raft/core/outbox.ts",
-        old: "seal(core, asker.from, asker.fromIncarnation, term, body)",
+        old:
+          "withEnvelope(core, requester.from, requester.fromIncarnation, term, body)",
         new:
-          "seal(core, asker.from, incarnationOf(core, asker.from), term, body)",
+          "withEnvelope(core, requester.from, incarnationOf(core, requester.from), term, body)",
       },
       {
         file: "raft/core/outbox.ts",
-        old: "seal(core, asker.from, asker.fromIncarnation, core.term, body)",
+        old: `withEnvelope(
+      core,
+      requester.from,
+      requester.fromIncarnation,
+      core.term,
+      body,
+    )`,
         new:
-          "seal(core, asker.from, incarnationOf(core, asker.from), core.term, body)",
+          "withEnvelope(core, requester.from, incarnationOf(core, requester.from), core.term, body)",
       },
     ],
     seeds: 2500,
@@ -67,7 +74,7 @@ export const MEMBERSHIP_BUGS: readonly PlantedBug[] = [
     edits: [
       {
         file: "raft/core/membership.ts",
-        old: `return configurationCommitted(core) ? null : "change_pending";`,
+        old: `return isConfigurationCommitted(core) ? null : "change_pending";`,
         new: `return core.commit < 0 ? "change_pending" : null;`,
       },
     ],

@@ -97,9 +97,9 @@ export const READ_BUGS: readonly PlantedBug[] = [
         file: "raft/core/reads.ts",
         old:
           `if (!configurationOf(core).leaseReads || leader.leaseRevoked) return false;
-  if (leader.transfer || !configurationCommitted(core)) return false;`,
+  if (leader.transfer || !isConfigurationCommitted(core)) return false;`,
         new: `if (!configurationOf(core).leaseReads) return false;
-  if (!configurationCommitted(core)) return false;`,
+  if (!isConfigurationCommitted(core)) return false;`,
       },
     ],
     seeds: 50,

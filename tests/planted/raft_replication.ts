@@ -121,8 +121,8 @@ function matchesOfVoters(`,
     edits: [
       {
         file: "raft/core/append.ts",
-        old: "  answerWhenDurable(core, request, {",
-        new: "  answer(core, request, core.term, {",
+        old: "  sendReplyWhenDurable(core, request, {",
+        new: "  sendReply(core, request, core.term, {",
       },
     ],
     seeds: 20,
@@ -134,13 +134,13 @@ function matchesOfVoters(`,
     edits: [
       {
         file: "raft/core/heartbeat.ts",
-        old: `  pokeIfStuck(core, progress);
+        old: `  probeIfStalled(core, progress);
 `,
         new: "",
       },
       {
         file: "raft/core/heartbeat.ts",
-        old: `import { pokeIfStuck } from "./replication.ts";
+        old: `import { probeIfStalled } from "./replication.ts";
 `,
         new: "",
       },
@@ -154,7 +154,8 @@ function matchesOfVoters(`,
     edits: [
       {
         file: "raft/core/entries.ts",
-        old: "core.leader.uncommittedBytes -= sizeOf(entryAt(core.log, at));",
+        old:
+          "core.leader.uncommittedBytes -= entrySize(entryAt(core.log, at));",
         new:
           "core.leader.uncommittedBytes -= entryAt(core.log, at).data.length;",
       },

@@ -62,8 +62,8 @@ export const SNAPSHOT_BUGS: readonly PlantedBug[] = [
     edits: [
       {
         file: "raft/core/snapshot_send.ts",
-        old: "acknowledge(progress, response.index);",
-        new: "acknowledge(progress, core.snapshot?.index ?? response.index);",
+        old: "recordAck(progress, response.index);",
+        new: "recordAck(progress, core.snapshot?.index ?? response.index);",
       },
     ],
     seeds: 100,

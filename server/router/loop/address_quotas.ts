@@ -17,7 +17,7 @@ export type Quota = typeof QUOTAS[number];
  * Counters per client address, in memory shared by all loops. Addresses are hashed to a fixed number of slots, which
  * bounds the memory. Addresses that collide count as one.
  */
-export interface Addresses {
+export interface AddressQuotas {
   /** The slot of an address. An IPv6 /64 network counts as one address. */
   slotOf(host: string): number;
   /** Takes one unit of a quota. Returns false if that exceeds `inAll` in total or `forOne` for this address. */
@@ -43,7 +43,7 @@ const COUNTS = CANCELS + 1 + SLOTS;
 const WORDS = COUNTS + QUOTAS.length * (1 + SLOTS);
 
 /** The size of the counters in shared memory. */
-export const ADDRESSES_BYTES: number = 4 * WORDS;
+export const ADDRESS_QUOTAS_BYTES: number = 4 * WORDS;
 
 /** In a rate counter the low bits hold the count and the high bits the second. */
 const RATE_BITS = 10;
@@ -56,10 +56,10 @@ const SECOND_MASK = (1 << (31 - RATE_BITS)) - 1;
  * @param memory The memory.
  * @param offset The byte offset of the counters.
  */
-export function openAddresses(
+export function openAddressQuotas(
   memory: SharedArrayBuffer,
   offset: number,
-): Addresses {
+): AddressQuotas {
   const words = new Int32Array(memory, offset, WORDS);
   // With a random seed, an attacker cannot predict collisions.
   const drawn = crypto.getRandomValues(new Int32Array(1))[0] ?? 0;
@@ -75,7 +75,7 @@ export function openAddresses(
   return {
     slotOf: (host) => {
       const bytes = ipBytes(host) ?? new Uint8Array();
-      return hash(seed, bytes.subarray(0, NETWORK_BYTES)) % SLOTS;
+      return seededHash(seed, bytes.subarray(0, NETWORK_BYTES)) % SLOTS;
     },
     claim: (quota, slot, inAll, forOne = Math.ceil(inAll / 2)) => {
       const base = baseOf(quota);
@@ -118,7 +118,7 @@ function takeRate(
 }
 
 /** FNV-1a with a seed. */
-export function hash(seed: number, bytes: Uint8Array): number {
+export function seededHash(seed: number, bytes: Uint8Array): number {
   let value = seed;
   for (const byte of bytes) value = Math.imul(value ^ byte, 0x01000193);
   // Mix in the high bits: the low bits of a product depend only on the factors' low bits.

@@ -1,15 +1,18 @@
 import { assert, assertEquals, assertNotEquals } from "@std/assert";
 import {
-  ADDRESSES_BYTES,
+  ADDRESS_QUOTAS_BYTES,
   MAX_ADDRESS_CANCELS_PER_S,
   MAX_UNKNOWN_CANCELS_PER_S,
-  openAddresses,
+  openAddressQuotas,
 } from "./address_quotas.ts";
-import { KEYS_BYTES, openKeys } from "./cancel_keys.ts";
+import { CANCEL_KEYS_BYTES, openCancelKeyFilter } from "./cancel_keys.ts";
 
 Deno.test("an address has the same place in all threads, and a network of 64 bits has one", () => {
-  const memory = new SharedArrayBuffer(ADDRESSES_BYTES);
-  const [one, other] = [openAddresses(memory, 0), openAddresses(memory, 0)];
+  const memory = new SharedArrayBuffer(ADDRESS_QUOTAS_BYTES);
+  const [one, other] = [
+    openAddressQuotas(memory, 0),
+    openAddressQuotas(memory, 0),
+  ];
   assertEquals(one.slotOf("10.0.0.1"), other.slotOf("10.0.0.1"));
   assertEquals(one.slotOf("2001:db8::1"), one.slotOf("2001:db8:0:0:7:8:9:a"));
   const hosts = Array.from({ length: 200 }, (_, at) => `10.0.0.${at}`);
@@ -19,8 +22,11 @@ Deno.test("an address has the same place in all threads, and a network of 64 bit
 });
 
 Deno.test("claim() gives one address half of what there is, and again what was given back", () => {
-  const memory = new SharedArrayBuffer(ADDRESSES_BYTES);
-  const [one, other] = [openAddresses(memory, 0), openAddresses(memory, 0)];
+  const memory = new SharedArrayBuffer(ADDRESS_QUOTAS_BYTES);
+  const [one, other] = [
+    openAddressQuotas(memory, 0),
+    openAddressQuotas(memory, 0),
+  ];
   const claims = (slot: number): boolean[] =>
     [one, other, one].map(({ claim }) => claim("logins", slot, 4));
   assertEquals(claims(1), [true, true, false]);
@@ -32,7 +38,10 @@ Deno.test("claim() gives one address half of what there is, and again what was g
 });
 
 Deno.test("claimCancel() gives so many in a second to one address, and to all", () => {
-  const addresses = openAddresses(new SharedArrayBuffer(ADDRESSES_BYTES), 0);
+  const addresses = openAddressQuotas(
+    new SharedArrayBuffer(ADDRESS_QUOTAS_BYTES),
+    0,
+  );
   const given = (slot: number, nowMs: number): number =>
     Array.from({ length: 1000 }, () => addresses.claimCancel(slot, nowMs))
       .filter((isGiven) => isGiven).length;
@@ -44,8 +53,11 @@ Deno.test("claimCancel() gives so many in a second to one address, and to all", 
 });
 
 Deno.test("a key is known while a session has it", () => {
-  const memory = new SharedArrayBuffer(KEYS_BYTES);
-  const [one, other] = [openKeys(memory, 0), openKeys(memory, 0)];
+  const memory = new SharedArrayBuffer(CANCEL_KEYS_BYTES);
+  const [one, other] = [
+    openCancelKeyFilter(memory, 0),
+    openCancelKeyFilter(memory, 0),
+  ];
   one.add(7, "00ff");
   assertEquals(other.mayHave(7, "00ff"), true);
   assertEquals(other.mayHave(8, "00ff"), false);

@@ -1,22 +1,22 @@
-import type { Target } from "../routes/mod.ts";
+import type { RoutingTarget } from "../routes/mod.ts";
 import type {
+  CancelLookup,
+  CancelLookupResult,
   CancelRequest,
   CancelVerdict,
-  Errand,
-  Sought,
 } from "./messages.ts";
-import { EVENT } from "./poller.ts";
-import { ONLY_ITS_END } from "./relay.ts";
+import { POLL_EVENT } from "./poller.ts";
+import { HANGUP_ONLY } from "./relay.ts";
 import {
-  addEnd,
-  type Cancel,
-  type Carrier,
-  endSession,
-  leaveLogin,
-  leavePlace,
-  look,
-  type Loop,
-  type Session,
+  addEndpoint,
+  type CancelConnection,
+  closeRouterSession,
+  type PendingCancel,
+  releaseLoginSlot,
+  releaseSessionSlot,
+  type RouterLoop,
+  type RouterSession,
+  setPollInterest,
 } from "./state.ts";
 
 /** The limit of pending cancel requests. More are dropped, which PostgreSQL's protocol allows. */
@@ -29,91 +29,95 @@ const MAX_CANCELS = 1000;
  * that no standby has (T1).
  */
 export function beginCancel(
-  loop: Loop,
-  session: Session,
+  loop: RouterLoop,
+  session: RouterSession,
   { pid, key }: Omit<CancelRequest, "packet">,
 ): void {
   const request = { pid, key, packet: session.held };
-  const aimed = aimOf(loop, request);
-  if (!mayBegin(loop, session, aimed, request)) {
+  const targetSession = findTargetSession(loop, request);
+  if (!mayBegin(loop, session, targetSession, request)) {
     loop.counters.droppedCancels += 1;
-    return endSession(loop, session);
+    return closeRouterSession(loop, session);
   }
   if (session.server) loop.poller.remove(session.server.fd);
-  leaveLogin(loop, session);
+  releaseLoginSlot(loop, session);
   session.server = null;
   session.target = null;
   session.stage = "cancelling";
   session.deadlineMs = Infinity;
-  leavePlace(loop, session);
-  look(loop, session.client, ONLY_ITS_END);
-  const onDone = (): void => endSession(loop, session);
-  const cancel = enterCancel(loop, request, aimed, onDone);
-  if (aimed?.target) return direct(loop, cancel, [aimed.target]);
-  if (loop.board.loops() === 1) {
-    return direct(loop, cancel, hiddenTargets(loop));
+  releaseSessionSlot(loop, session);
+  setPollInterest(loop, session.client, HANGUP_ONLY);
+  const onDone = (): void => closeRouterSession(loop, session);
+  const cancel = registerCancel(loop, request, targetSession, onDone);
+  if (targetSession?.target) {
+    return dispatchCancel(loop, cancel, [targetSession.target]);
   }
-  loop.tell({ kind: "seek", id: cancel.id, ...request });
+  if (loop.shared.loops() === 1) {
+    return dispatchCancel(loop, cancel, hiddenTargets(loop));
+  }
+  loop.emit({ kind: "seek", id: cancel.id, ...request });
 }
 
 /** Whether to process a cancel request at all. This keeps floods away from other threads and from the servers. */
 function mayBegin(
-  { cancels, board, nowMs }: Loop,
-  { slot }: Session,
-  aimed: Session | null,
+  { cancels, shared, nowMs }: RouterLoop,
+  { slot }: RouterSession,
+  targetSession: RouterSession | null,
   { pid, key }: CancelRequest,
 ): boolean {
   if (cancels.size >= MAX_CANCELS) return false;
-  if (aimed) return !isUnderWay(aimed, cancels);
-  return board.keys.mayHave(pid, key) ||
-    board.addresses.claimCancel(slot, nowMs);
+  if (targetSession) return !isUnderWay(targetSession, cancels);
+  return shared.keys.mayHave(pid, key) ||
+    shared.quotas.claimCancel(slot, nowMs);
 }
 
 /** Whether a request for the same statement has not ended yet. */
 function isUnderWay(
-  { answers, cancel }: Session,
-  cancels: Loop["cancels"],
+  { parser, cancel }: RouterSession,
+  cancels: RouterLoop["cancels"],
 ): boolean {
   return cancel !== null && cancels.has(cancel.id) &&
-    cancel.aim?.readyCount === answers?.readyCount;
+    cancel.aim?.readyCount === parser?.readyCount;
 }
 
 /** Adopts another loop's cancel request if its target session is in this loop, and reports the result. */
-export function takeOverCancel(
-  loop: Loop,
-  { asker, id, ...request }: CancelRequest & Errand,
+export function adoptCancel(
+  loop: RouterLoop,
+  { asker, id, ...request }: CancelRequest & CancelLookup,
 ): void {
   const isFull = loop.cancels.size >= MAX_CANCELS;
-  const aimed = isFull ? null : aimOf(loop, request);
-  const target = aimed?.target ?? null;
+  const targetSession = isFull ? null : findTargetSession(loop, request);
+  const target = targetSession?.target ?? null;
   const targets = target === null ? hiddenTargets(loop) : [];
-  loop.tell({ kind: "sought", asker, id, isTaken: target !== null, targets });
-  if (aimed === null || target === null) return;
-  const onDone = (): void => loop.tell({ kind: "errand_done", asker, id });
-  if (isUnderWay(aimed, loop.cancels)) return onDone();
-  direct(loop, enterCancel(loop, request, aimed, onDone), [target]);
+  loop.emit({ kind: "sought", asker, id, isTaken: target !== null, targets });
+  if (targetSession === null || target === null) return;
+  const onDone = (): void => loop.emit({ kind: "errand_done", asker, id });
+  if (isUnderWay(targetSession, loop.cancels)) return onDone();
+  dispatchCancel(loop, registerCancel(loop, request, targetSession, onDone), [
+    target,
+  ]);
 }
 
 /** If no other loop adopted a cancel request, forwards it to all servers that have sessions with unknown keys. */
-export function goOnSeeking(
-  loop: Loop,
+export function applyCancelLookup(
+  loop: RouterLoop,
   id: number,
-  { isTaken, targets }: Sought,
+  { isTaken, targets }: CancelLookupResult,
 ): void {
   const cancel = loop.cancels.get(id);
   if (!cancel || isTaken) return;
-  direct(loop, cancel, distinct([...hiddenTargets(loop), ...targets]));
+  dispatchCancel(loop, cancel, distinct([...hiddenTargets(loop), ...targets]));
 }
 
 /** Finishes a cancel request that another loop adopted. */
-export function endErrand(loop: Loop, id: number): void {
+export function finishAdoptedCancel(loop: RouterLoop, id: number): void {
   const cancel = loop.cancels.get(id);
   if (cancel) endIfDone(loop, cancel);
 }
 
 /** Forwards or drops a held cancel request according to the verdict. */
-export function judgeCancel(
-  loop: Loop,
+export function applyCancelVerdict(
+  loop: RouterLoop,
   id: number,
   verdict: CancelVerdict,
 ): void {
@@ -124,14 +128,14 @@ export function judgeCancel(
   if (verdict === "after_wait") loop.counters.heldCancels += 1;
   const isGone = cancel.aim === null
     ? verdict === "after_wait"
-    : !isStillAtIt(cancel.aim);
+    : !isStatementRunning(cancel.aim);
   const isOver = verdict === "over" || target.epoch !== loop.table.epoch;
-  if (!isOver && !isGone) carry(loop, cancel, target);
+  if (!isOver && !isGone) forwardCancel(loop, cancel, target);
   endIfDone(loop, cancel);
 }
 
 /** Drops held requests whose epoch has ended. */
-export function dropOldCancels(loop: Loop): void {
+export function dropOldCancels(loop: RouterLoop): void {
   for (const cancel of [...loop.cancels.values()]) {
     if (!cancel.held || cancel.held.epoch === loop.table.epoch) continue;
     cancel.held = null;
@@ -139,61 +143,61 @@ export function dropOldCancels(loop: Loop): void {
   }
 }
 
-function enterCancel(
-  loop: Loop,
+function registerCancel(
+  loop: RouterLoop,
   { pid, packet }: CancelRequest,
-  aimed: Session | null,
+  targetSession: RouterSession | null,
   onDone: () => void,
-): Cancel {
-  const cancel: Cancel = {
+): PendingCancel {
+  const cancel: PendingCancel = {
     id: loop.nextId++,
     pid,
     packet,
-    aim: aimed === null ? null : {
-      session: aimed,
-      readyCount: aimed.answers?.readyCount ?? 0,
+    aim: targetSession === null ? null : {
+      session: targetSession,
+      readyCount: targetSession.parser?.readyCount ?? 0,
     },
     held: null,
-    carriers: 0,
+    connections: 0,
     onDone,
   };
   loop.cancels.set(cancel.id, cancel);
-  if (aimed) aimed.cancel = cancel;
+  if (targetSession) targetSession.cancel = cancel;
   return cancel;
 }
 
 /** Forwards a request to standbys at once. For a primary, holds it and requests a verdict. */
-function direct(
-  loop: Loop,
-  cancel: Cancel,
-  targets: readonly Target[],
+function dispatchCancel(
+  loop: RouterLoop,
+  cancel: PendingCancel,
+  targets: readonly RoutingTarget[],
 ): void {
   for (const target of targets) {
-    if (target.epoch === 0) carry(loop, cancel, target);
+    if (target.epoch === 0) forwardCancel(loop, cancel, target);
     else {
       cancel.held = target;
-      loop.tell({ kind: "cancel", id: cancel.id, target, pid: cancel.pid });
+      loop.emit({ kind: "cancel", id: cancel.id, target, pid: cancel.pid });
     }
   }
   endIfDone(loop, cancel);
 }
 
 /** Whether the target statement is still running. The session's next statement must not be cancelled. */
-function isStillAtIt(
-  { session, readyCount }: NonNullable<Cancel["aim"]>,
+function isStatementRunning(
+  { session, readyCount }: NonNullable<PendingCancel["aim"]>,
 ): boolean {
   return session.stage === "open" &&
-    session.answers?.readyCount === readyCount;
+    session.parser?.readyCount === readyCount;
 }
 
-function aimOf(
-  loop: Loop,
+function findTargetSession(
+  loop: RouterLoop,
   { pid, key }: Pick<CancelRequest, "pid" | "key">,
-): Session | null {
-  if (!loop.board.keys.mayHave(pid, key)) return null;
+): RouterSession | null {
+  if (!loop.shared.keys.mayHave(pid, key)) return null;
   for (const session of loop.sessions) {
-    const { answers } = session;
-    if (answers && answers.pid === pid && answers.key === key) return session;
+    const { parser } = session;
+    if (parser && parser.pid === pid && parser.key === key) return session;
   }
   return null;
 }
@@ -202,14 +206,14 @@ function aimOf(
  * The servers on which this loop has sessions with unknown keys. A load balancer may also deliver a request for a
  * session of another node's router, so behind one this returns every server with a session here.
  */
-function hiddenTargets({ sessions, settings }: Loop): Target[] {
-  const hidden = [...sessions].filter(({ stage, answers }) =>
-    stage === "open" && (answers === null || settings.proxyProtocol)
+function hiddenTargets({ sessions, settings }: RouterLoop): RoutingTarget[] {
+  const hidden = [...sessions].filter(({ stage, parser }) =>
+    stage === "open" && (parser === null || settings.proxyProtocol)
   );
   return distinct(hidden.flatMap(({ target }) => target ?? []));
 }
 
-function distinct(targets: readonly Target[]): Target[] {
+function distinct(targets: readonly RoutingTarget[]): RoutingTarget[] {
   return [
     ...new Map(
       targets.map((target) => [`${target.member} ${target.epoch}`, target]),
@@ -218,31 +222,39 @@ function distinct(targets: readonly Target[]): Target[] {
 }
 
 /** Sends the request on a new connection and waits until the server closes it. */
-function carry(loop: Loop, cancel: Cancel, target: Target): void {
+function forwardCancel(
+  loop: RouterLoop,
+  cancel: PendingCancel,
+  target: RoutingTarget,
+): void {
   const fd = loop.sockets.connect(target);
   if (fd === null) return;
-  const end = addEnd(loop, fd, EVENT.writable, (events) => {
+  const end = addEndpoint(loop, fd, POLL_EVENT.writable, (events) => {
     const { packet } = cancel;
-    const isSent = events & EVENT.writable && loop.sockets.isConnected(fd) &&
+    const isSent = events & POLL_EVENT.writable &&
+      loop.sockets.isConnected(fd) &&
       loop.sockets.send(fd, packet, packet.length) === packet.length;
-    if (isSent) look(loop, end, ONLY_ITS_END);
-    else dropCarrier(loop, carrier);
+    if (isSent) setPollInterest(loop, end, HANGUP_ONLY);
+    else closeCancelConnection(loop, connection);
   });
   const deadlineMs = loop.nowMs + loop.settings.connectTimeoutMs;
-  const carrier: Carrier = { end, cancel, deadlineMs };
-  cancel.carriers += 1;
-  loop.carriers.add(carrier);
+  const connection: CancelConnection = { end, cancel, deadlineMs };
+  cancel.connections += 1;
+  loop.cancelConnections.add(connection);
 }
 
 /** Closes a cancel connection. The request is finished when its last connection closes. */
-export function dropCarrier(loop: Loop, carrier: Carrier): void {
-  loop.carriers.delete(carrier);
-  loop.poller.remove(carrier.end.fd);
-  carrier.cancel.carriers -= 1;
-  endIfDone(loop, carrier.cancel);
+export function closeCancelConnection(
+  loop: RouterLoop,
+  connection: CancelConnection,
+): void {
+  loop.cancelConnections.delete(connection);
+  loop.poller.remove(connection.end.fd);
+  connection.cancel.connections -= 1;
+  endIfDone(loop, connection.cancel);
 }
 
-function endIfDone(loop: Loop, cancel: Cancel): void {
-  if (cancel.held !== null || cancel.carriers > 0) return;
+function endIfDone(loop: RouterLoop, cancel: PendingCancel): void {
+  if (cancel.held !== null || cancel.connections > 0) return;
   if (loop.cancels.delete(cancel.id)) cancel.onDone();
 }

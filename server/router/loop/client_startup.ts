@@ -1,46 +1,52 @@
 import { formatHostPort } from "../../../base/mod.ts";
-import { readOpening, readProxyHeader } from "../wire/mod.ts";
+import { parseFirstPacket, readProxyHeader } from "../wire/mod.ts";
 import { beginCancel } from "./cancels.ts";
-import { beginToRead, endOnRefusal, goOn, refuse, seek } from "./connecting.ts";
-import { EVENT } from "./poller.ts";
-import { onClient } from "./relay.ts";
-import type { Handed } from "./shared_state.ts";
 import {
-  addEnd,
-  endSession,
-  leaveOpening,
-  type Loop,
-  type Session,
+  connectClient,
+  forwardStartup,
+  refuseClient,
+  sendPendingRefusal,
+  startBackendParser,
+} from "./connecting.ts";
+import { POLL_EVENT } from "./poller.ts";
+import { onClientEvents } from "./relay.ts";
+import type { HandedClient } from "./shared_state.ts";
+import {
+  addEndpoint,
+  closeRouterSession,
+  releaseStartupSlot,
+  type RouterLoop,
+  type RouterSession,
 } from "./state.ts";
 
 /** How many clients may be in startup, in addition to the session limit. */
-export const MAX_OPENING = 1000;
+export const MAX_CLIENTS_IN_STARTUP = 1000;
 const ENCRYPTION_REQUEST_BYTES = 8;
 
 /** Creates the session for a newly accepted client that was assigned to this loop. */
-export function admit(
-  loop: Loop,
-  { fd, door, from: { host, port } }: Handed,
+export function startClientSession(
+  loop: RouterLoop,
+  { fd, door: portKind, from: { host, port } }: HandedClient,
 ): void {
-  const { settings, nowMs, board, counters } = loop;
-  const slot = board.addresses.slotOf(host);
+  const { settings, nowMs, shared, counters } = loop;
+  const slot = shared.quotas.slotOf(host);
   // Allow a burst from one address, but leave room for other addresses.
-  const limit = settings.maxConnections + MAX_OPENING;
-  if (!board.addresses.claim("opening", slot, limit)) {
+  const limit = settings.maxConnections + MAX_CLIENTS_IN_STARTUP;
+  if (!shared.quotas.claim("opening", slot, limit)) {
     counters.refused.too_many += 1;
-    board.leave(loop.index);
+    shared.releaseClient(loop.index);
     loop.libc.call.close(fd);
     return;
   }
   counters.accepted += 1;
   loop.isCalm = false;
-  const client = addEnd(loop, fd, EVENT.readable, (events) => {
-    if (session.stage === "open") onClient(loop, session, events);
-    else onClientBefore(loop, session, events);
+  const client = addEndpoint(loop, fd, POLL_EVENT.readable, (events) => {
+    if (session.stage === "open") onClientEvents(loop, session, events);
+    else onClientDuringStartup(loop, session, events);
   });
-  const session: Session = {
+  const session: RouterSession = {
     id: loop.nextId++,
-    door,
+    portKind,
     from: formatHostPort({ host, port }),
     host,
     slot,
@@ -51,19 +57,19 @@ export function admit(
     awaitsHeader: settings.proxyProtocol,
     asksEncryption: false,
     target: null,
-    answers: null,
+    parser: null,
     hasOpening: true,
     hasLogin: false,
     awaitsLogin: false,
     hasAsked: false,
-    speeches: 0,
+    longResponses: 0,
     hasKey: false,
     deadlineMs: nowMs + settings.startupTimeoutMs,
-    seekingMs: 0,
+    routingSinceMs: 0,
     retryMs: 0,
-    trouble: "",
+    connectError: "",
     failed: new Set(),
-    movedMs: nowMs,
+    lastTrafficMs: nowMs,
     isClientGone: false,
     cancel: null,
   };
@@ -73,34 +79,38 @@ export function admit(
 const NOTHING = new Uint8Array();
 
 /** Handles client socket events before the session is open. */
-function onClientBefore(loop: Loop, session: Session, events: number): void {
+function onClientDuringStartup(
+  loop: RouterLoop,
+  session: RouterSession,
+  events: number,
+): void {
   switch (session.stage) {
     case "opening":
       return receive(loop, session);
     case "refusing":
-      return endOnRefusal(loop, session);
+      return sendPendingRefusal(loop, session);
     case "cancelling":
       return dropClient(loop, session);
     default:
       // The client disconnected while it waited for a server.
-      if (events !== 0) endSession(loop, session);
+      if (events !== 0) closeRouterSession(loop, session);
   }
 }
 
 /** The cancel request continues without its client. */
-function dropClient(loop: Loop, session: Session): void {
+function dropClient(loop: RouterLoop, session: RouterSession): void {
   if (session.isClientGone) return;
   session.isClientGone = true;
   loop.poller.remove(session.client.fd);
 }
 
-function receive(loop: Loop, session: Session): void {
+function receive(loop: RouterLoop, session: RouterSession): void {
   const got = loop.sockets.receive(session.client.fd, loop.buffer);
   if (got === -1) return;
-  if (got <= 0) return endSession(loop, session);
+  if (got <= 0) return closeRouterSession(loop, session);
   session.held = joined(session.held, loop.buffer.subarray(0, got));
-  if (session.awaitsHeader && !takeHeader(loop, session)) return;
-  if (session.held.length > 0) takeOpening(loop, session);
+  if (session.awaitsHeader && !consumeProxyHeader(loop, session)) return;
+  if (session.held.length > 0) handleFirstPacket(loop, session);
 }
 
 function joined(first: Uint8Array, second: Uint8Array): Uint8Array {
@@ -111,13 +121,13 @@ function joined(first: Uint8Array, second: Uint8Array): Uint8Array {
 }
 
 /** Consumes the PROXY header. Returns false if it is incomplete or invalid. */
-function takeHeader(loop: Loop, session: Session): boolean {
+function consumeProxyHeader(loop: RouterLoop, session: RouterSession): boolean {
   const header = readProxyHeader(session.held);
   switch (header.kind) {
     case "partial":
       return false;
     case "bad":
-      refuse(
+      refuseClient(
         loop,
         session,
         "bad_startup",
@@ -128,8 +138,10 @@ function takeHeader(loop: Loop, session: Session): boolean {
       session.awaitsHeader = false;
       session.held = session.held.slice(header.size);
       if (header.from === null) return true;
-      if (!loop.access.mayTell(session.host, header.from.host, loop.nowMs)) {
-        refuse(
+      if (
+        !loop.access.mayClaimAddress(session.host, header.from.host, loop.nowMs)
+      ) {
+        refuseClient(
           loop,
           session,
           "bad_startup",
@@ -140,20 +152,20 @@ function takeHeader(loop: Loop, session: Session): boolean {
       session.from = formatHostPort(header.from);
       session.host = header.from.host;
       // All clients share the load balancer's address, so release its quota and use the client's.
-      leaveOpening(loop, session);
-      session.slot = loop.board.addresses.slotOf(header.from.host);
+      releaseStartupSlot(loop, session);
+      session.slot = loop.shared.quotas.slotOf(header.from.host);
       return true;
   }
 }
 
-function takeOpening(loop: Loop, session: Session): void {
-  const opening = readOpening(session.held);
+function handleFirstPacket(loop: RouterLoop, session: RouterSession): void {
+  const opening = parseFirstPacket(session.held);
   session.asksEncryption = false;
   switch (opening.kind) {
     case "partial":
       return;
     case "bad":
-      return refuse(loop, session, "bad_startup", opening.why);
+      return refuseClient(loop, session, "bad_startup", opening.why);
   }
   // What follows would reach the server before the router has checked the login.
   if (
@@ -161,9 +173,9 @@ function takeOpening(loop: Loop, session: Session): void {
     session.held.length > ENCRYPTION_REQUEST_BYTES
   ) {
     const why = "data follows its request for encryption";
-    return refuse(loop, session, "bad_startup", why);
+    return refuseClient(loop, session, "bad_startup", why);
   }
-  leaveOpening(loop, session);
+  releaseStartupSlot(loop, session);
   switch (opening.kind) {
     case "cancel":
       return beginCancel(loop, session, opening);
@@ -171,12 +183,12 @@ function takeOpening(loop: Loop, session: Session): void {
       session.asksEncryption = true;
       break;
     case "session":
-      beginToRead(session);
+      startBackendParser(session);
       break;
     case "tls":
       break;
   }
   // If a server declined encryption, the session is already connected to it.
-  if (session.server) goOn(loop, session, session.server);
-  else seek(loop, session);
+  if (session.server) forwardStartup(loop, session, session.server);
+  else connectClient(loop, session);
 }

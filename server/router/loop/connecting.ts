@@ -1,131 +1,143 @@
-import type { Target } from "../routes/mod.ts";
+import type { RoutingTarget } from "../routes/mod.ts";
 import {
-  createAnswers,
-  encodeRefusal,
+  type ClientRefusal,
+  createBackendParser,
+  encodeClientRefusal,
   type Login,
   readLogin,
-  type Refusal,
 } from "../wire/mod.ts";
-import type { Passage } from "./hba_check.ts";
-import { takeLogin } from "./logins.ts";
-import type { RefusalReason } from "./messages.ts";
-import { EVENT } from "./poller.ts";
-import { ONLY_ITS_END, onServer, openPump } from "./relay.ts";
+import type { RelayedConnection } from "./hba_check.ts";
+import { claimLoginSlot } from "./logins.ts";
+import type { ClientRefusalReason } from "./messages.ts";
+import { POLL_EVENT } from "./poller.ts";
+import { HANGUP_ONLY, onServerEvents, startRelay } from "./relay.ts";
 import {
-  addEnd,
-  cutSession,
-  type End,
-  endSession,
-  leaveLogin,
-  logLine,
-  look,
-  type Loop,
-  type Session,
-  stopWaiting,
+  addEndpoint,
+  closeRouterSession,
+  type Endpoint,
+  leaveWaitingRoom,
+  logRateLimited,
+  releaseLoginSlot,
+  type RouterLoop,
+  type RouterSession,
+  setPollInterest,
+  terminateSession,
 } from "./state.ts";
 
 /** The delay before an unreachable node is tried again. */
 const RETRY_MS = 100;
 
 /** Connects a client to a server after its first packet. If there is no server, the client waits. */
-export function seek(loop: Loop, session: Session): void {
-  if (!loop.board.place(loop.settings.maxConnections)) {
-    return refuse(loop, session, "too_many");
+export function connectClient(loop: RouterLoop, session: RouterSession): void {
+  if (!loop.shared.claimSession(loop.settings.maxConnections)) {
+    return refuseClient(loop, session, "too_many");
   }
-  session.seekingMs = loop.nowMs;
-  lead(loop, session);
+  session.routingSinceMs = loop.nowMs;
+  connectToTarget(loop, session);
 }
 
-function lead(loop: Loop, session: Session): void {
-  look(loop, session.client, ONLY_ITS_END);
+function connectToTarget(loop: RouterLoop, session: RouterSession): void {
+  setPollInterest(loop, session.client, HANGUP_ONLY);
   for (;;) {
-    const target = session.retryMs > loop.nowMs ? null : choose(loop, session);
-    if (target === null) return letWait(loop, session);
-    if (!takeLogin(loop, session)) return letWait(loop, session);
+    const target = session.retryMs > loop.nowMs
+      ? null
+      : chooseTarget(loop, session);
+    if (target === null) return enterWaitingRoom(loop, session);
+    if (!claimLoginSlot(loop, session)) return enterWaitingRoom(loop, session);
     if (beginConnect(loop, session, target)) return;
     noteFailure(session, target);
   }
 }
 
 /** Whether the routes were confirmed within the last election timeout. */
-export function isTrusted(loop: Loop): boolean {
+export function hasRouteLease(loop: RouterLoop): boolean {
   return loop.nowMs < loop.lease.untilMs;
 }
 
 /** Returns the primary while the route lease is valid. Requests a renewal when one is due. */
-function trustedPrimary(loop: Loop, target: Target | null): Target | null {
+function trustedPrimary(
+  loop: RouterLoop,
+  target: RoutingTarget | null,
+): RoutingTarget | null {
   if (!loop.isLeaseWanted && loop.nowMs >= loop.lease.renewMs) {
     loop.isLeaseWanted = true;
-    loop.tell({ kind: "wanted" });
+    loop.emit({ kind: "wanted" });
   }
-  return isTrusted(loop) ? target : null;
+  return hasRouteLease(loop) ? target : null;
 }
 
 /** Chooses a session's server; null if there is none. The primary is chosen only under a valid lease. */
-function choose(loop: Loop, { door, failed }: Session): Target | null {
+function chooseTarget(
+  loop: RouterLoop,
+  { portKind, failed }: RouterSession,
+): RoutingTarget | null {
   const { table } = loop;
-  if (door === "read_write") {
+  if (portKind === "read_write") {
     const primary = trustedPrimary(loop, table.primary);
     return primary && !failed.has(primary.member) ? primary : null;
   }
   const { standbys } = table;
   for (let left = standbys.length; left > 0; left--) {
-    const standby = standbys[loop.board.turn(standbys.length)];
+    const standby = standbys[loop.shared.nextRoundRobin(standbys.length)];
     if (standby && !failed.has(standby.member)) return standby;
   }
   const fallback = trustedPrimary(loop, table.fallback);
   return fallback && !failed.has(fallback.member) ? fallback : null;
 }
 
-function letWait(loop: Loop, session: Session): void {
-  const { settings, waiting, board: { addresses } } = loop;
-  leaveLogin(loop, session);
+function enterWaitingRoom(loop: RouterLoop, session: RouterSession): void {
+  const { settings, waiting, shared: { quotas } } = loop;
+  releaseLoginSlot(loop, session);
   const isNew = session.stage !== "waiting" && session.failed.size === 0;
   const limit = isNew ? settings.maxWaiting : Infinity;
-  if (!addresses.claim("waiting", session.slot, limit)) {
-    return refuse(loop, session, "waiting_full");
+  if (!quotas.claim("waiting", session.slot, limit)) {
+    return refuseClient(loop, session, "waiting_full");
   }
   if (session.failed.size > 0 && session.retryMs <= loop.nowMs) {
     session.failed.clear();
     session.retryMs = loop.nowMs + RETRY_MS;
   }
   session.stage = "waiting";
-  session.deadlineMs = session.seekingMs + settings.waitTimeoutMs;
+  session.deadlineMs = session.routingSinceMs + settings.waitTimeoutMs;
   waiting.add(session);
 }
 
 /** Retries all waiting sessions in order of arrival. */
-export function leadWaiting(loop: Loop): void {
+export function retryWaitingSessions(loop: RouterLoop): void {
   loop.isLoginFree = false;
   if (loop.waiting.size === 0) return;
   for (const session of [...loop.waiting]) {
     if (session.retryMs > loop.nowMs) continue;
-    if (session.awaitsLogin && !takeLogin(loop, session)) continue;
-    stopWaiting(loop, session);
-    lead(loop, session);
+    if (session.awaitsLogin && !claimLoginSlot(loop, session)) continue;
+    leaveWaitingRoom(loop, session);
+    connectToTarget(loop, session);
   }
 }
 
 /** Begins to connect; false when that failed at once. */
 function beginConnect(
-  loop: Loop,
-  session: Session,
-  target: Target,
+  loop: RouterLoop,
+  session: RouterSession,
+  target: RoutingTarget,
 ): boolean {
   const fd = loop.sockets.connect(target);
   if (fd === null) return false;
   session.target = target;
   session.stage = "connecting";
   session.deadlineMs = loop.nowMs + loop.settings.connectTimeoutMs;
-  session.server = addEnd(loop, fd, EVENT.writable, (events) => {
-    if (session.stage === "open") onServer(loop, session, events);
-    else onServerBefore(loop, session, events);
+  session.server = addEndpoint(loop, fd, POLL_EVENT.writable, (events) => {
+    if (session.stage === "open") onServerEvents(loop, session, events);
+    else onServerDuringStartup(loop, session, events);
   });
   return true;
 }
 
 /** Handles server socket events before the session is open. */
-function onServerBefore(loop: Loop, session: Session, events: number): void {
+function onServerDuringStartup(
+  loop: RouterLoop,
+  session: RouterSession,
+  events: number,
+): void {
   const { server } = session;
   if (!server) return;
   switch (session.stage) {
@@ -135,50 +147,58 @@ function onServerBefore(loop: Loop, session: Session, events: number): void {
       return onEncryptionAnswer(loop, session, server);
     default:
       // The server closed the connection before the client sent its startup packet.
-      if (events & ~EVENT.writable) endSession(loop, session);
+      if (events & ~POLL_EVENT.writable) closeRouterSession(loop, session);
   }
 }
 
-function onConnected(loop: Loop, session: Session, server: End): void {
+function onConnected(
+  loop: RouterLoop,
+  session: RouterSession,
+  server: Endpoint,
+): void {
   if (!loop.sockets.isConnected(server.fd)) return failConnect(loop, session);
-  const waitedMs = loop.nowMs - session.seekingMs;
+  const waitedMs = loop.nowMs - session.routingSinceMs;
   const { counters } = loop;
   counters.longestWaitEverMs = Math.max(counters.longestWaitEverMs, waitedMs);
-  const { from, door, target } = session;
-  logLine(loop, "debug", "A session begins", {
+  const { from, portKind, target } = session;
+  logRateLimited(loop, "debug", "A session begins", {
     client: from,
-    door,
+    door: portKind,
     member: target?.member ?? 0,
   });
-  goOn(loop, session, server);
+  forwardStartup(loop, session, server);
 }
 
 /** Forwards the client's first packet. The socket's send buffer is empty, so all of it fits. */
-export function goOn(loop: Loop, session: Session, server: End): void {
-  const { held, asksEncryption, answers } = session;
+export function forwardStartup(
+  loop: RouterLoop,
+  session: RouterSession,
+  server: Endpoint,
+): void {
+  const { held, asksEncryption, parser } = session;
   if (!asksEncryption) {
-    const isClear = answers !== null;
+    const isClear = parser !== null;
     const login = isClear ? readLogin(held) : null;
-    if (!mayPass(loop, session, isClear ? "none" : "tls", login)) return;
+    if (!checkHba(loop, session, isClear ? "none" : "tls", login)) return;
   }
   session.held = new Uint8Array();
-  session.movedMs = loop.nowMs;
+  session.lastTrafficMs = loop.nowMs;
   const sent = loop.sockets.send(server.fd, held, held.length);
-  if (sent !== held.length) return endSession(loop, session);
+  if (sent !== held.length) return closeRouterSession(loop, session);
   loop.counters.bytes[0] = (loop.counters.bytes[0] ?? 0) + sent;
   if (asksEncryption) {
     session.stage = "asking";
     session.deadlineMs = loop.nowMs + loop.settings.startupTimeoutMs;
-    return look(loop, server, EVENT.readable);
+    return setPollInterest(loop, server, POLL_EVENT.readable);
   }
-  openPump(loop, session, server);
+  startRelay(loop, session, server);
 }
 
 /** Checks the client's real address against pg_hba.conf, and refuses the client if the check fails. */
-function mayPass(
-  loop: Loop,
-  session: Session,
-  encryption: Passage["encryption"],
+function checkHba(
+  loop: RouterLoop,
+  session: RouterSession,
+  encryption: RelayedConnection["encryption"],
   login: Login | null,
 ): boolean {
   const { server, target, host } = session;
@@ -194,14 +214,14 @@ function mayPass(
   };
   const why = loop.access.refuse(passage, loop.nowMs);
   if (why === null) return true;
-  leaveServer(loop, session);
-  refuse(loop, session, "not_allowed", why);
+  disconnectServer(loop, session);
+  refuseClient(loop, session, "not_allowed", why);
   return false;
 }
 
 /** Starts parsing the server's messages in an unencrypted session. */
-export function beginToRead(session: Session): void {
-  session.answers = createAnswers();
+export function startBackendParser(session: RouterSession): void {
+  session.parser = createBackendParser();
 }
 
 const REFUSES_ENCRYPTION = "N".charCodeAt(0);
@@ -209,60 +229,68 @@ const TAKES_GSS = "G".charCodeAt(0);
 const ONE_BYTE = new Uint8Array(1);
 
 /** Handles the response to an encryption request: the session becomes opaque, or the client starts over in clear. */
-function onEncryptionAnswer(loop: Loop, session: Session, server: End): void {
+function onEncryptionAnswer(
+  loop: RouterLoop,
+  session: RouterSession,
+  server: Endpoint,
+): void {
   const got = loop.sockets.receive(server.fd, ONE_BYTE);
   if (got === -1) return;
   const { client } = session;
   const [answer] = ONE_BYTE;
   if (got === 1 && answer !== REFUSES_ENCRYPTION) {
     const encryption = answer === TAKES_GSS ? "gss" : "tls";
-    if (!mayPass(loop, session, encryption, null)) return;
+    if (!checkHba(loop, session, encryption, null)) return;
     // GSS sends no certificate, so one long message less is expected.
-    if (encryption === "gss") session.speeches = 1;
+    if (encryption === "gss") session.longResponses = 1;
   }
   if (got !== 1 || loop.sockets.send(client.fd, ONE_BYTE, 1) !== 1) {
-    return endSession(loop, session);
+    return closeRouterSession(loop, session);
   }
   if (answer !== REFUSES_ENCRYPTION) {
-    return openPump(loop, session, server);
+    return startRelay(loop, session, server);
   }
   session.stage = "opening";
   session.deadlineMs = loop.nowMs + loop.settings.startupTimeoutMs;
-  look(loop, server, ONLY_ITS_END);
-  look(loop, client, EVENT.readable);
+  setPollInterest(loop, server, HANGUP_ONLY);
+  setPollInterest(loop, client, POLL_EVENT.readable);
 }
 
 /** Tries another server after a failed connect. Nothing has been sent to the client yet. */
-export function failConnect(loop: Loop, session: Session): void {
+export function failConnect(loop: RouterLoop, session: RouterSession): void {
   const { target } = session;
   if (target) noteFailure(session, target);
-  leaveServer(loop, session);
-  lead(loop, session);
+  disconnectServer(loop, session);
+  connectToTarget(loop, session);
 }
 
-function noteFailure(session: Session, { member, host, port }: Target): void {
+function noteFailure(
+  session: RouterSession,
+  { member, host, port }: RoutingTarget,
+): void {
   session.failed.add(member);
-  session.trouble = `node ${member} can't be reached at ${host} port ${port}`;
+  session.connectError =
+    `node ${member} can't be reached at ${host} port ${port}`;
 }
 
 /** Routes a session again if it is still connecting. Otherwise terminates it. */
-export function uproot(loop: Loop, session: Session): void {
+export function rerouteSession(loop: RouterLoop, session: RouterSession): void {
   if (session.stage !== "connecting") {
-    return cutSession(loop, session, "epoch_over");
+    return terminateSession(loop, session, "epoch_over");
   }
-  leaveServer(loop, session);
-  lead(loop, session);
+  disconnectServer(loop, session);
+  connectToTarget(loop, session);
 }
 
-function leaveServer(loop: Loop, session: Session): void {
-  leaveLogin(loop, session);
+function disconnectServer(loop: RouterLoop, session: RouterSession): void {
+  releaseLoginSlot(loop, session);
   if (session.server) loop.poller.remove(session.server.fd);
   session.server = null;
   session.target = null;
 }
 
 /** Ends or reroutes the sessions that the routing table no longer allows. */
-export function endOldSessions(loop: Loop): void {
+export function endOldSessions(loop: RouterLoop): void {
   const { epoch, readers } = loop.table;
   for (const session of [...loop.sessions]) {
     const { target } = session;
@@ -270,31 +298,35 @@ export function endOldSessions(loop: Loop): void {
     const mayLive = target.epoch === 0
       ? readers.includes(target.member)
       : target.epoch === epoch;
-    if (!mayLive) uproot(loop, session);
+    if (!mayLive) rerouteSession(loop, session);
   }
 }
 
 /** Refuses a client whose wait has timed out. */
-export function refuseLate(loop: Loop, session: Session): void {
-  const { trouble, awaitsLogin } = session;
-  if (awaitsLogin) return refuse(loop, session, "logins_full");
-  const isKnown = trouble !== "" && loop.table.why === "" && isTrusted(loop);
-  if (isKnown) refuse(loop, session, "unreachable", trouble);
-  else refuse(loop, session, "wait_timeout");
+export function refuseAfterWait(
+  loop: RouterLoop,
+  session: RouterSession,
+): void {
+  const { connectError, awaitsLogin } = session;
+  if (awaitsLogin) return refuseClient(loop, session, "logins_full");
+  const isKnown = connectError !== "" && loop.table.why === "" &&
+    hasRouteLease(loop);
+  if (isKnown) refuseClient(loop, session, "unreachable", connectError);
+  else refuseClient(loop, session, "wait_timeout");
 }
 
 /** Refuses a client with an ErrorResponse. */
-export function refuse(
-  loop: Loop,
-  session: Session,
-  reason: RefusalReason,
+export function refuseClient(
+  loop: RouterLoop,
+  session: RouterSession,
+  reason: ClientRefusalReason,
   detail = "",
 ): void {
   loop.counters.refused[reason] += 1;
   const refusal = refusalOf(loop, session, reason, detail);
-  logLine(loop, "info", "The router refused a client", {
+  logRateLimited(loop, "info", "The router refused a client", {
     client: session.from,
-    door: session.door,
+    door: session.portKind,
     reason,
     detail: refusal.message,
   });
@@ -303,18 +335,18 @@ export function refuse(
   }
   loop.sockets.send(
     session.client.fd,
-    ...sized(encodeRefusal(refusal)),
+    ...sized(encodeClientRefusal(refusal)),
   );
-  endSession(loop, session);
+  closeRouterSession(loop, session);
 }
 
 /** A client that requests encryption can display an error only after the request is declined. */
 function declineEncryption(
-  loop: Loop,
-  session: Session,
-  refusal: Refusal,
+  loop: RouterLoop,
+  session: RouterSession,
+  refusal: ClientRefusal,
 ): void {
-  stopWaiting(loop, session);
+  leaveWaitingRoom(loop, session);
   if (
     loop.sockets.send(
       session.client.fd,
@@ -322,20 +354,23 @@ function declineEncryption(
       1,
     ) !== 1
   ) {
-    return endSession(loop, session);
+    return closeRouterSession(loop, session);
   }
   session.stage = "refusing";
-  session.held = encodeRefusal(refusal);
+  session.held = encodeClientRefusal(refusal);
   session.deadlineMs = loop.nowMs + loop.settings.startupTimeoutMs;
-  look(loop, session.client, EVENT.readable);
+  setPollInterest(loop, session.client, POLL_EVENT.readable);
 }
 
 /** Sends the pending refusal once the client has sent its unencrypted startup packet. */
-export function endOnRefusal(loop: Loop, session: Session): void {
+export function sendPendingRefusal(
+  loop: RouterLoop,
+  session: RouterSession,
+): void {
   if (loop.sockets.receive(session.client.fd, loop.buffer) > 0) {
     loop.sockets.send(session.client.fd, ...sized(session.held));
   }
-  endSession(loop, session);
+  closeRouterSession(loop, session);
 }
 
 function sized(bytes: Uint8Array): [Uint8Array, number] {
@@ -343,19 +378,19 @@ function sized(bytes: Uint8Array): [Uint8Array, number] {
 }
 
 function refusalOf(
-  loop: Loop,
-  { door }: Session,
-  reason: RefusalReason,
+  loop: RouterLoop,
+  { portKind }: RouterSession,
+  reason: ClientRefusalReason,
   detail: string,
-): Refusal {
+): ClientRefusal {
   const { settings, table } = loop;
   const again = "Try again; pgraft ctl status shows the cluster.";
   switch (reason) {
     case "wait_timeout": {
-      const what = door === "read_write"
+      const what = portKind === "read_write"
         ? "no primary takes sessions"
         : "no node can be read";
-      const why = isTrusted(loop)
+      const why = hasRouteLease(loop)
         ? table.why
         : "this node has no contact with a majority of the cluster";
       const because = why === "" ? "" : `: ${why}`;

@@ -1,19 +1,19 @@
 import { ipBytes } from "../../../base/mod.ts";
 import {
-  type Detour,
-  type Fit,
-  fitsAddress,
+  findEncryptedHbaBypass,
+  findHbaBypass,
+  type HbaBypass,
+  type HbaMatch,
   type HbaOrigin,
-  isWithin,
-  type Objection,
-  objectionTo,
-  objectionToHidden,
+  isInNetwork,
+  matchHbaAddress,
   parseHba,
+  type ProxiedLogin,
 } from "../../../pg/hba/mod.ts";
 import type { Login } from "../wire/mod.ts";
 
 /** The servers' client authentication rules. */
-export interface AccessSettings {
+export interface HbaCheckSettings {
   /** pgraft's own pg_hba lines, which come before the users' rules. */
   readonly ownHba?: string;
   /** The rules of this node's file. They count until the cluster has its own. */
@@ -23,7 +23,7 @@ export interface AccessSettings {
 }
 
 /** A client connection that is about to be relayed to a server. */
-export interface Passage {
+export interface RelayedConnection {
   /** The client's IP address. */
   readonly client: string;
   /** The router's address, which the server sees as the client's. */
@@ -31,26 +31,26 @@ export interface Passage {
   readonly server: string;
   /** The versions of the rules that the server may apply; null if they are not known. */
   readonly hbaVersions: readonly number[] | null;
-  readonly encryption: Detour["encryption"];
+  readonly encryption: ProxiedLogin["encryption"];
   /** Null if the startup packet is encrypted or unreadable. */
   readonly login: Login | null;
 }
 
 /** Checks a client's real address against pg_hba.conf, because PostgreSQL sees only the router's. */
-export interface Access {
+export interface HbaCheck {
   /** Takes the cluster's rules, by version. */
   setRules(texts: ReadonlyMap<number, string>): void;
   /**
    * Whether a proxy may claim this client address in a PROXY header. Local clients skip the check, so a remote proxy
    * must not claim a local address.
    */
-  mayTell(teller: string, client: string, nowMs: number): boolean;
+  mayClaimAddress(proxy: string, client: string, nowMs: number): boolean;
   /** Returns why a client is rejected, in PostgreSQL's wording; null if it is allowed. */
-  refuse(passage: Passage, nowMs: number): string | null;
+  refuse(connection: RelayedConnection, nowMs: number): string | null;
 }
 
 /** An address of this machine, and its network. */
-interface Interface {
+interface NetworkInterface {
   readonly address: Uint8Array;
   readonly mask: Uint8Array;
 }
@@ -65,15 +65,15 @@ const MAX_ANSWERS = 1000;
  *
  * @param settings The rules.
  */
-export function createAccess(settings: AccessSettings): Access {
+export function createHbaCheck(settings: HbaCheckSettings): HbaCheck {
   const ofFile = createRuleCheck(settings, settings.hba);
   let checks = new Map<number, RuleCheck>();
-  const own: { interfaces: readonly Interface[]; untilMs: number } = {
+  const own: { interfaces: readonly NetworkInterface[]; untilMs: number } = {
     interfaces: [],
     untilMs: -Infinity,
   };
 
-  function interfacesAt(nowMs: number): readonly Interface[] {
+  function interfacesAt(nowMs: number): readonly NetworkInterface[] {
     if (nowMs >= own.untilMs) {
       own.interfaces = readInterfaces();
       own.untilMs = nowMs + INTERFACES_MS;
@@ -88,26 +88,26 @@ export function createAccess(settings: AccessSettings): Access {
         checks.get(version) ?? createRuleCheck(settings, text),
       ]));
     },
-    mayTell: (teller, client, nowMs) => {
+    mayClaimAddress: (proxy, client, nowMs) => {
       const interfaces = interfacesAt(nowMs);
       const isHere = (host: string): boolean =>
         isOwn(ipBytes(host) ?? new Uint8Array(), interfaces);
-      return !isHere(client) || isHere(teller);
+      return !isHere(client) || isHere(proxy);
     },
-    refuse: (passage, nowMs) => {
+    refuse: (connection, nowMs) => {
       const interfaces = interfacesAt(nowMs);
-      const client = originOf(passage.client, passage.server, interfaces);
-      const seen = originOf(passage.seen, passage.server, interfaces);
+      const client = originOf(connection.client, connection.server, interfaces);
+      const seen = originOf(connection.seen, connection.server, interfaces);
       // A local client could also connect to the server directly from this machine's address.
       if (!client || !seen || isOwn(client.address, interfaces)) return null;
-      const { encryption, login, hbaVersions } = passage;
+      const { encryption, login, hbaVersions } = connection;
       if (hbaVersions === null) {
         return "the pg_hba rules of the server are changing: try again";
       }
       for (const version of hbaVersions) {
         const check = checks.get(version) ?? ofFile;
         const objection = check({ client, seen, encryption }, login);
-        if (objection) return wordsOf(objection, passage);
+        if (objection) return describeObjection(objection, connection);
       }
       return null;
     },
@@ -116,34 +116,34 @@ export function createAccess(settings: AccessSettings): Access {
 
 /** Checks a client against one set of rules. The login is null if it is encrypted. */
 type RuleCheck = (
-  detour: Omit<Detour, "login" | "guarded">,
+  detour: Omit<ProxiedLogin, "login" | "guarded">,
   login: Login | null,
-) => Objection | null;
+) => HbaBypass | null;
 
 function createRuleCheck(
-  { ownHba = "", guarded }: AccessSettings,
+  { ownHba = "", guarded }: HbaCheckSettings,
   text: string,
 ): RuleCheck {
   const rules = parseHba(`${ownHba}\n${text}`);
-  const answers = new Map<string, Objection | null>();
+  const answers = new Map<string, HbaBypass | null>();
   return (detour, login) => {
     if (login !== null) {
-      return objectionTo(rules, { ...detour, login, guarded });
+      return findHbaBypass(rules, { ...detour, login, guarded });
     }
     const key =
       [detour.client, detour.seen].flatMap((origin) =>
-        rules.map(({ address }) => fitsAddress(address, origin)[0])
+        rules.map(({ address }) => matchHbaAddress(address, origin)[0])
       ).join("") + detour.encryption;
     const known = answers.get(key);
     if (known !== undefined) return known;
-    const answer = objectionToHidden(rules, detour);
+    const answer = findEncryptedHbaBypass(rules, detour);
     if (answers.size >= MAX_ANSWERS) answers.clear();
     answers.set(key, answer);
     return answer;
   };
 }
 
-function readInterfaces(): Interface[] {
+function readInterfaces(): NetworkInterface[] {
   return Deno.networkInterfaces().flatMap(({ address, netmask }) => {
     const [own, mask] = [ipBytes(address), ipBytes(netmask)];
     return own && mask ? [{ address: own, mask }] : [];
@@ -152,7 +152,7 @@ function readInterfaces(): Interface[] {
 
 function isOwn(
   address: Uint8Array,
-  interfaces: readonly Interface[],
+  interfaces: readonly NetworkInterface[],
 ): boolean {
   return interfaces.some((one) => isSame(one.address, address));
 }
@@ -169,14 +169,14 @@ function isSame(one: Uint8Array, other: Uint8Array): boolean {
 function originOf(
   host: string,
   server: string,
-  interfaces: readonly Interface[],
+  interfaces: readonly NetworkInterface[],
 ): HbaOrigin | null {
   const [address, at] = [ipBytes(host), ipBytes(server)];
   if (!address || !at) return null;
-  const fit = (holds: boolean, otherwise: Fit = "no"): Fit =>
+  const fit = (holds: boolean, otherwise: HbaMatch = "no"): HbaMatch =>
     holds ? "yes" : otherwise;
-  const isIn = (networks: readonly Interface[]): boolean =>
-    networks.some((one) => isWithin(address, one.address, one.mask));
+  const isIn = (networks: readonly NetworkInterface[]): boolean =>
+    networks.some((one) => isInNetwork(address, one.address, one.mask));
   if (isOwn(at, interfaces)) {
     return {
       address,
@@ -185,7 +185,7 @@ function originOf(
     };
   }
   const shared = interfaces.filter((one) =>
-    isWithin(at, one.address, one.mask)
+    isInNetwork(at, one.address, one.mask)
   );
   return {
     address,
@@ -194,15 +194,15 @@ function originOf(
   };
 }
 
-const ENCRYPTIONS: Readonly<Record<Detour["encryption"], string>> = {
+const ENCRYPTIONS: Readonly<Record<ProxiedLogin["encryption"], string>> = {
   none: "no encryption",
   tls: "SSL encryption",
   gss: "GSS encryption",
 };
 
-function wordsOf(
-  objection: Objection,
-  { client, seen, encryption, login }: Passage,
+function describeObjection(
+  objection: HbaBypass,
+  { client, seen, encryption, login }: RelayedConnection,
 ): string {
   const what = login === null
     ? []

@@ -1,5 +1,5 @@
 /** The libc functions that the router calls. */
-export const SYMBOLS = {
+export const LIBC_SYMBOLS = {
   socket: { parameters: ["i32", "i32", "i32"], result: "i32" },
   bind: { parameters: ["i32", "buffer", "u32"], result: "i32" },
   listen: { parameters: ["i32", "i32"], result: "i32" },
@@ -33,11 +33,11 @@ export const SYMBOLS = {
 } as const;
 
 /** The C library as Deno opens it. */
-export type Library = Deno.DynamicLibrary<typeof SYMBOLS>;
+export type LibcLibrary = Deno.DynamicLibrary<typeof LIBC_SYMBOLS>;
 
 /** The C library, opened by one thread and used by that thread. */
 export interface Libc {
-  readonly call: Library["symbols"];
+  readonly call: LibcLibrary["symbols"];
   /** This thread's errno. */
   errno(): number;
   /** Monotonic time, the same in all threads and processes of the machine. */
@@ -65,7 +65,7 @@ const RLIMIT_NOFILE = 7;
  * @throws {Error} If it is missing: the router needs Linux with glibc.
  */
 export function openLibc(): Libc {
-  const library = Deno.dlopen("libc.so.6", SYMBOLS);
+  const library = Deno.dlopen("libc.so.6", LIBC_SYMBOLS);
   const call = library.symbols;
   const pointer = call.__errno_location();
   if (pointer === null) throw new Error("The C library has no errno");

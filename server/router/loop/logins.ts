@@ -1,22 +1,29 @@
-import { leaveLogin, type Loop, type Session } from "./state.ts";
+import {
+  releaseLoginSlot,
+  type RouterLoop,
+  type RouterSession,
+} from "./state.ts";
 
 /**
  * After authentication a server sends more than this at once: its parameters and ReadyForQuery. Earlier messages are
  * shorter, except for the TLS certificate. PostgreSQL 15 with a small certificate sends 783 bytes, challenges of 65
  * and 115, and finally 491.
  */
-const WELCOME_BYTES = 300;
+const LONG_RESPONSE_BYTES = 300;
 /** The number of long server responses in a TLS login: the certificate, and the one after authentication. */
-const TLS_SPEECHES = 2;
+const TLS_LONG_RESPONSES = 2;
 
 /**
  * Claims a login slot for a session; false if none is free. Any client can start a login, and each login uses one of
  * PostgreSQL's connection slots.
  */
-export function takeLogin(loop: Loop, session: Session): boolean {
+export function claimLoginSlot(
+  loop: RouterLoop,
+  session: RouterSession,
+): boolean {
   if (session.hasLogin) return true;
-  const { addresses } = loop.board;
-  session.hasLogin = addresses.claim(
+  const { quotas } = loop.shared;
+  session.hasLogin = quotas.claim(
     "logins",
     session.slot,
     loop.table.maxLogins,
@@ -26,26 +33,28 @@ export function takeLogin(loop: Loop, session: Session): boolean {
 }
 
 /** Detects from the relayed traffic when the server has authenticated a session. */
-export function followLogin(
-  loop: Loop,
-  session: Session,
+export function trackLogin(
+  loop: RouterLoop,
+  session: RouterSession,
   isServer: boolean,
   size: number,
 ): void {
-  const { answers } = session;
-  if (answers !== null) {
-    if (answers.readyCount === 0 && !answers.isLost) return;
+  const { parser } = session;
+  if (parser !== null) {
+    if (parser.readyCount === 0 && !parser.isLost) return;
     // The session can be cancelled from now on.
     session.hasKey = true;
-    loop.board.keys.add(answers.pid, answers.key);
-    return leaveLogin(loop, session);
+    loop.shared.keys.add(parser.pid, parser.key);
+    return releaseLoginSlot(loop, session);
   }
   if (!isServer) {
     session.hasAsked = true;
     return;
   }
-  if (!session.hasAsked || size < WELCOME_BYTES) return;
+  if (!session.hasAsked || size < LONG_RESPONSE_BYTES) return;
   session.hasAsked = false;
-  session.speeches += 1;
-  if (session.speeches === TLS_SPEECHES) leaveLogin(loop, session);
+  session.longResponses += 1;
+  if (session.longResponses === TLS_LONG_RESPONSES) {
+    releaseLoginSlot(loop, session);
+  }
 }

@@ -1,34 +1,37 @@
 import { messageOf } from "../../../base/mod.ts";
 import {
+  adoptCancel,
+  applyCancelLookup,
+  applyCancelVerdict,
   dropOldCancels,
-  endErrand,
-  goOnSeeking,
-  judgeCancel,
-  takeOverCancel,
+  finishAdoptedCancel,
 } from "./cancels.ts";
-import { admit, MAX_OPENING } from "./client_startup.ts";
-import { endOldSessions, leadWaiting } from "./connecting.ts";
+import {
+  MAX_CLIENTS_IN_STARTUP,
+  startClientSession,
+} from "./client_startup.ts";
+import { endOldSessions, retryWaitingSessions } from "./connecting.ts";
 import { type Libc, raiseFileLimit } from "./libc.ts";
 import {
-  type Door,
-  DOORS,
-  type LoopNews,
-  type LoopOrder,
-  type LoopPorts,
+  type ListeningPorts,
   type LoopSettings,
+  PORT_KINDS,
+  type PortKind,
+  type ThreadCommand,
+  type ThreadEvent,
 } from "./messages.ts";
-import { EVENT } from "./poller.ts";
-import type { Handed } from "./shared_state.ts";
-import type { Address } from "./sockets.ts";
+import { POLL_EVENT } from "./poller.ts";
+import type { HandedClient } from "./shared_state.ts";
+import type { SocketAddress } from "./sockets.ts";
 import {
-  createLoop,
-  endSession,
-  logLine,
-  type Loop,
-  type LoopPlace,
+  closeRouterSession,
+  createRouterLoop,
+  logRateLimited,
+  type LoopIdentity,
+  type RouterLoop,
 } from "./state.ts";
-import { statsOf } from "./stats.ts";
-import { sweep } from "./sweep.ts";
+import { collectLoopStats } from "./stats.ts";
+import { sweepSessions } from "./sweep.ts";
 
 /** How often deadlines are checked: while sessions wait or connect, and while all are established. */
 const SWEEP_MS = 100;
@@ -49,7 +52,7 @@ export interface LoopInbox {
   /** An eventfd that counts clients handed to this loop. */
   readonly handFd: number;
   /** Returns the next `count` commands. */
-  take(count: number): Promise<readonly LoopOrder[]>;
+  take(count: number): Promise<readonly ThreadCommand[]>;
 }
 
 /**
@@ -59,70 +62,70 @@ export interface LoopInbox {
  * @param settings The router settings. The first loop listens and hands clients to the others.
  * @param place The loop's index and the shared state.
  * @param inbox The source of commands.
- * @param tell Sends an event to the main thread.
+ * @param emit Sends an event to the main thread.
  */
-export async function runLoop(
+export async function runRouterLoop(
   libc: Libc,
   settings: LoopSettings,
-  place: LoopPlace,
+  place: LoopIdentity,
   inbox: LoopInbox,
-  tell: (news: LoopNews) => void,
+  emit: (event: ThreadEvent) => void,
 ): Promise<void> {
-  const bounded = boundByFiles(libc, settings, place, tell);
-  const loop = createLoop(libc, place, bounded, tell);
+  const bounded = boundByFiles(libc, settings, place, emit);
+  const loop = createRouterLoop(libc, place, bounded, emit);
   try {
     const ports = listenAll(loop);
-    tell({ kind: "ready", ports });
+    emit({ kind: "ready", ports });
     let woken = 0;
     const count = new BigUint64Array(1);
-    loop.poller.add(inbox.wakeFd, EVENT.readable, () => {
+    loop.poller.add(inbox.wakeFd, POLL_EVENT.readable, () => {
       libc.call.eventfd_read(inbox.wakeFd, count);
       woken = Number(count[0]);
     });
-    loop.poller.add(inbox.handFd, EVENT.readable, () => {
+    loop.poller.add(inbox.handFd, POLL_EVENT.readable, () => {
       libc.call.eventfd_read(inbox.handFd, count);
       takeHanded(loop);
     });
     let sweptMs = loop.nowMs;
     for (let isStopped = false; !isStopped;) {
       woken = 0;
-      loop.poller.wait(patienceMs(loop), () => {
+      loop.poller.wait(pollTimeoutMs(loop), () => {
         loop.nowMs = libc.nowMs();
       });
       if (loop.isLoginFree) {
-        leadWaiting(loop);
-        loop.poller.settle();
+        retryWaitingSessions(loop);
+        loop.poller.closeRemoved();
       }
       if (woken > 0) {
-        for (const order of await inbox.take(woken)) {
-          if (order.kind === "stop") isStopped = true;
-          else obey(loop, order);
-          loop.poller.settle();
+        for (const command of await inbox.take(woken)) {
+          if (command.kind === "stop") isStopped = true;
+          else handleCommand(loop, command);
+          loop.poller.closeRemoved();
         }
         // Time has passed while the loop awaited the commands.
         loop.nowMs = libc.nowMs();
       }
       if (loop.nowMs - sweptMs < SWEEP_MS) continue;
       sweptMs = loop.nowMs;
-      sweep(loop);
-      loop.poller.settle();
+      sweepSessions(loop);
+      loop.poller.closeRemoved();
       if (loop.pausedUntilMs > 0) resumeAccepting(loop);
     }
   } catch (error) {
-    tell({ kind: "failed", why: messageOf(error) });
+    emit({ kind: "failed", why: messageOf(error) });
   } finally {
-    for (const session of [...loop.sessions]) endSession(loop, session);
-    for (const { end } of loop.carriers) loop.poller.remove(end.fd);
+    for (const session of [...loop.sessions]) closeRouterSession(loop, session);
+    for (const { end } of loop.cancelConnections) loop.poller.remove(end.fd);
     stopListening(loop);
     loop.poller.close();
-    tell({ kind: "stopped" });
+    emit({ kind: "stopped" });
   }
 }
 
 /** How long the loop may sleep while nothing happens. */
-function patienceMs(loop: Loop): number {
+function pollTimeoutMs(loop: RouterLoop): number {
   if (loop.pausedUntilMs > 0) return SWEEP_MS;
-  if (loop.sessions.size + loop.carriers.size === 0) return -1;
+  if (loop.sessions.size + loop.cancelConnections.size === 0) return -1;
   return loop.isCalm ? CALM_SWEEP_MS : SWEEP_MS;
 }
 
@@ -130,15 +133,17 @@ function patienceMs(loop: Loop): number {
 function boundByFiles(
   libc: Libc,
   settings: LoopSettings,
-  { index }: LoopPlace,
-  tell: (news: LoopNews) => void,
+  { index }: LoopIdentity,
+  emit: (event: ThreadEvent) => void,
 ): LoopSettings {
   const limit = raiseFileLimit(libc);
-  const fitting = Math.floor((limit - OTHER_FILES - MAX_OPENING) / 2);
+  const fitting = Math.floor(
+    (limit - OTHER_FILES - MAX_CLIENTS_IN_STARTUP) / 2,
+  );
   if (fitting >= settings.maxConnections) return settings;
   const maxConnections = Math.max(1, fitting);
   if (index > 0) return { ...settings, maxConnections };
-  tell({
+  emit({
     kind: "log",
     level: "warning",
     message:
@@ -149,110 +154,126 @@ function boundByFiles(
   return { ...settings, maxConnections };
 }
 
-function obey(loop: Loop, order: LoopOrder): void {
-  switch (order.kind) {
+function handleCommand(loop: RouterLoop, command: ThreadCommand): void {
+  switch (command.kind) {
     case "table":
-      loop.table = order.table;
-      loop.access.setRules(order.hba);
+      loop.table = command.table;
+      loop.access.setRules(command.hba);
       for (const session of loop.waiting) session.retryMs = 0;
       endOldSessions(loop);
       dropOldCancels(loop);
-      return leadWaiting(loop);
+      return retryWaitingSessions(loop);
     case "lease":
-      loop.lease = order;
+      loop.lease = command;
       loop.isLeaseWanted = false;
-      return leadWaiting(loop);
+      return retryWaitingSessions(loop);
     case "drain":
-      if (loop.isDrained === order.isDrained) return;
-      loop.isDrained = order.isDrained;
-      if (order.isDrained) return stopListening(loop);
+      if (loop.isDrained === command.isDrained) return;
+      loop.isDrained = command.isDrained;
+      if (command.isDrained) return stopListening(loop);
       return listenAgain(loop);
     case "cancel":
-      return judgeCancel(loop, order.id, order.verdict);
+      return applyCancelVerdict(loop, command.id, command.verdict);
     case "seek":
-      return takeOverCancel(loop, order);
+      return adoptCancel(loop, command);
     case "sought":
-      return goOnSeeking(loop, order.id, order);
+      return applyCancelLookup(loop, command.id, command);
     case "errand_done":
-      return endErrand(loop, order.id);
+      return finishAdoptedCancel(loop, command.id);
     case "stats": {
-      const { sequence } = order;
-      return loop.tell({ kind: "stats", sequence, stats: statsOf(loop) });
+      const { sequence } = command;
+      return loop.emit({
+        kind: "stats",
+        sequence,
+        stats: collectLoopStats(loop),
+      });
     }
     case "stop":
       return;
   }
 }
 
-function listenAll(loop: Loop): LoopPorts {
-  const ports: Record<Door, number | null> = {
+function listenAll(loop: RouterLoop): ListeningPorts {
+  const ports: Record<PortKind, number | null> = {
     read_write: null,
     read_only: null,
   };
-  for (const door of DOORS) {
-    const address = loop.addresses[door];
+  for (const portKind of PORT_KINDS) {
+    const address = loop.addresses[portKind];
     if (address === null) continue;
-    const port = listenAt(loop, door, address);
-    ports[door] = port;
+    const port = listenAt(loop, portKind, address);
+    ports[portKind] = port;
     // If port 0 was configured, keep the assigned port from now on.
-    loop.addresses[door] = { host: address.host, port };
+    loop.addresses[portKind] = { host: address.host, port };
   }
   return ports;
 }
 
-function listenAt(loop: Loop, door: Door, address: Address): number {
+function listenAt(
+  loop: RouterLoop,
+  portKind: PortKind,
+  address: SocketAddress,
+): number {
   const { fd, port } = loop.sockets.listen(address);
-  loop.listeners.set(fd, door);
-  loop.poller.add(fd, EVENT.readable, () => acceptSome(loop, door, fd));
+  loop.listeners.set(fd, portKind);
+  loop.poller.add(
+    fd,
+    POLL_EVENT.readable,
+    () => acceptSome(loop, portKind, fd),
+  );
   return port;
 }
 
-function acceptSome(loop: Loop, door: Door, listener: number): void {
+function acceptSome(
+  loop: RouterLoop,
+  portKind: PortKind,
+  listener: number,
+): void {
   for (let left = MAX_ACCEPTS; left > 0; left--) {
     const taken = loop.sockets.accept(listener);
     if (taken === null) return;
     if (taken === "full") return pauseAccepting(loop);
-    place(loop, { door, ...taken });
+    assignClient(loop, { door: portKind, ...taken });
   }
 }
 
 /** Assigns a client to the least loaded loop. */
-function place(loop: Loop, client: Handed): void {
-  const { board, settings, libc } = loop;
-  const clients = board.clients().reduce((sum, count) => sum + count, 0);
-  if (clients >= settings.maxConnections + MAX_OPENING) {
+function assignClient(loop: RouterLoop, client: HandedClient): void {
+  const { shared, settings, libc } = loop;
+  const clients = shared.clients().reduce((sum, count) => sum + count, 0);
+  if (clients >= settings.maxConnections + MAX_CLIENTS_IN_STARTUP) {
     loop.counters.refused.too_many += 1;
     libc.call.close(client.fd);
     return;
   }
-  const index = board.enter();
-  if (index === loop.index) admit(loop, client);
+  const index = shared.assignClient();
+  if (index === loop.index) startClientSession(loop, client);
   else {
-    board.hand(index, client);
-    libc.call.eventfd_write(board.wakeFd(index), 1n);
+    shared.hand(index, client);
+    libc.call.eventfd_write(shared.wakeFd(index), 1n);
   }
-  const loops = board.loops();
+  const loops = shared.loops();
   const isCrowded = clients >= loops * CLIENTS_PER_LOOP &&
     loops < settings.threads;
-  if (!isCrowded || loop.toldLoops === loops) return;
-  loop.toldLoops = loops;
-  loop.tell({ kind: "crowded" });
+  if (!isCrowded || loop.loopsAtLastRequest === loops) return;
+  loop.loopsAtLastRequest = loops;
+  loop.emit({ kind: "crowded" });
 }
 
 /** Takes the clients that the first loop accepted for this one. */
-function takeHanded(loop: Loop): void {
+function takeHanded(loop: RouterLoop): void {
   for (;;) {
-    const client = loop.board.take(loop.index);
+    const client = loop.shared.take(loop.index);
     if (client === null) return;
-    admit(loop, client);
+    startClientSession(loop, client);
   }
 }
 
 /** Without a pause, epoll would report the same pending client again and again. */
-function pauseAccepting(loop: Loop): void {
+function pauseAccepting(loop: RouterLoop): void {
   loop.pausedUntilMs = loop.nowMs + PAUSE_MS;
   for (const fd of loop.listeners.keys()) loop.poller.change(fd, 0);
-  logLine(
+  logRateLimited(
     loop,
     "warning",
     "Too many open files: the router pauses accepting clients",
@@ -260,27 +281,27 @@ function pauseAccepting(loop: Loop): void {
   );
 }
 
-function resumeAccepting(loop: Loop): void {
+function resumeAccepting(loop: RouterLoop): void {
   if (loop.nowMs < loop.pausedUntilMs) return;
   loop.pausedUntilMs = 0;
   for (const fd of loop.listeners.keys()) {
-    loop.poller.change(fd, EVENT.readable);
+    loop.poller.change(fd, POLL_EVENT.readable);
   }
 }
 
-function stopListening(loop: Loop): void {
+function stopListening(loop: RouterLoop): void {
   for (const fd of loop.listeners.keys()) loop.poller.remove(fd);
   loop.listeners.clear();
 }
 
 /** If another process took the port meanwhile, the router stays drained until the operator retries. */
-function listenAgain(loop: Loop): void {
+function listenAgain(loop: RouterLoop): void {
   try {
     listenAll(loop);
   } catch (error) {
     stopListening(loop);
     loop.isDrained = true;
-    logLine(loop, "warning", "The router can't listen again", {
+    logRateLimited(loop, "warning", "The router can't listen again", {
       reason: messageOf(error),
     });
   }

@@ -1,19 +1,19 @@
-import type { RouteTable, Target } from "../routes/mod.ts";
-import type { AccessSettings } from "./hba_check.ts";
-import type { Address } from "./sockets.ts";
+import type { RoutingTable, RoutingTarget } from "../routes/mod.ts";
+import type { HbaCheckSettings } from "./hba_check.ts";
+import type { SocketAddress } from "./sockets.ts";
 
 /** Which port a client came through. */
-export type Door = "read_write" | "read_only";
+export type PortKind = "read_write" | "read_only";
 
 /** The port kinds, in reporting order. */
-export const DOORS: readonly Door[] = ["read_write", "read_only"];
+export const PORT_KINDS: readonly PortKind[] = ["read_write", "read_only"];
 
 /** Router settings. Times are in milliseconds. */
 export interface LoopSettings {
   /** The listen address of each port; null if disabled. */
-  readonly listen: Readonly<Record<Door, Address | null>>;
+  readonly listen: Readonly<Record<PortKind, SocketAddress | null>>;
   /** The servers' client authentication rules. */
-  readonly access: AccessSettings;
+  readonly access: HbaCheckSettings;
   /** The maximum number of threads. */
   readonly threads: number;
   /** The maximum number of sessions. */
@@ -35,7 +35,7 @@ export interface LoopSettings {
 }
 
 /** How long the routes may be trusted, by the machine's monotonic clock. */
-export interface Lease {
+export interface RouteLease {
   readonly untilMs: number;
   /** From this time on, a loop that uses the lease requests a renewal. */
   readonly renewMs: number;
@@ -49,27 +49,27 @@ export interface CancelRequest {
 }
 
 /** Identifies a cancel request that one loop looks up in the others: that loop's index and its request id. */
-export interface Errand {
+export interface CancelLookup {
   readonly asker: number;
   readonly id: number;
 }
 
 /** Whether a loop adopted a cancel request; if not, its servers with sessions whose keys are unknown. */
-export interface Sought {
+export interface CancelLookupResult {
   readonly isTaken: boolean;
-  readonly targets: readonly Target[];
+  readonly targets: readonly RoutingTarget[];
 }
 
 /** A command from the main thread to a router thread. */
-export type LoopOrder =
+export type ThreadCommand =
   /** The routing table, with host names resolved. */
   | {
     readonly kind: "table";
-    readonly table: RouteTable;
+    readonly table: RoutingTable;
     /** The pg_hba rules that the table names, by version. */
     readonly hba: ReadonlyMap<number, string>;
   }
-  | ({ readonly kind: "lease" } & Lease)
+  | ({ readonly kind: "lease" } & RouteLease)
   | { readonly kind: "drain"; readonly isDrained: boolean }
   /** The verdict on a held cancel request. */
   | {
@@ -78,9 +78,9 @@ export type LoopOrder =
     readonly verdict: CancelVerdict;
   }
   /** Look up the target session of another loop's cancel request. */
-  | ({ readonly kind: "seek" } & Errand & CancelRequest)
+  | ({ readonly kind: "seek" } & CancelLookup & CancelRequest)
   /** The merged lookup result of the other loops. */
-  | ({ readonly kind: "sought"; readonly id: number } & Sought)
+  | ({ readonly kind: "sought"; readonly id: number } & CancelLookupResult)
   /** The adopting loop has finished the request. */
   | { readonly kind: "errand_done"; readonly id: number }
   | { readonly kind: "stats"; readonly sequence: number }
@@ -92,10 +92,10 @@ export type LoopOrder =
 export type CancelVerdict = "at_once" | "after_wait" | "over";
 
 /** An event from a router thread to the main thread. */
-export type LoopNews =
+export type ThreadEvent =
   /** The thread is ready for its start message. */
   | { readonly kind: "here" }
-  | { readonly kind: "ready"; readonly ports: LoopPorts }
+  | { readonly kind: "ready"; readonly ports: ListeningPorts }
   | { readonly kind: "failed"; readonly why: string }
   /** The number of clients calls for another thread. */
   | { readonly kind: "crowded" }
@@ -104,19 +104,19 @@ export type LoopNews =
   | {
     readonly kind: "stats";
     readonly sequence: number;
-    readonly stats: LoopStats;
+    readonly stats: RouterStats;
   }
   /** Requests a verdict on a cancel request for a session on the primary. */
   | {
     readonly kind: "cancel";
     readonly id: number;
-    readonly target: Target;
+    readonly target: RoutingTarget;
     readonly pid: number;
   }
   /** Requests a lookup of a cancel request's session in the other loops. */
   | ({ readonly kind: "seek"; readonly id: number } & CancelRequest)
-  | ({ readonly kind: "sought" } & Errand & Sought)
-  | ({ readonly kind: "errand_done" } & Errand)
+  | ({ readonly kind: "sought" } & CancelLookup & CancelLookupResult)
+  | ({ readonly kind: "errand_done" } & CancelLookup)
   | {
     readonly kind: "log";
     readonly level: "debug" | "info" | "warning";
@@ -126,10 +126,10 @@ export type LoopNews =
   | { readonly kind: "stopped" };
 
 /** The number of each listening port; null if disabled. */
-export type LoopPorts = Readonly<Record<Door, number | null>>;
+export type ListeningPorts = Readonly<Record<PortKind, number | null>>;
 
 /** The reasons for refusing a client, as counted in the statistics. */
-export const REFUSALS = [
+export const CLIENT_REFUSAL_REASONS = [
   /** No primary or readable node became available in time. */
   "wait_timeout",
   /** The waiting room is full. */
@@ -148,11 +148,11 @@ export const REFUSALS = [
   "startup_timeout",
 ] as const;
 
-/** One of {@linkcode REFUSALS}. */
-export type RefusalReason = typeof REFUSALS[number];
+/** One of {@linkcode CLIENT_REFUSAL_REASONS}. */
+export type ClientRefusalReason = typeof CLIENT_REFUSAL_REASONS[number];
 
 /** The reasons for which the router ends an established session. */
-export const ENDINGS = [
+export const SESSION_END_REASONS = [
   /** The session's epoch has ended, or its standby is being promoted. */
   "epoch_over",
   /** The idle timeout expired. */
@@ -163,12 +163,12 @@ export const ENDINGS = [
   "cancelled_wait",
 ] as const;
 
-/** One of {@linkcode ENDINGS}. */
-export type EndingReason = typeof ENDINGS[number];
+/** One of {@linkcode SESSION_END_REASONS}. */
+export type SessionEndReason = typeof SESSION_END_REASONS[number];
 
 /** The number of sessions from one port to one server. */
 export interface TargetCount {
-  readonly door: Door;
+  readonly door: PortKind;
   readonly member: number;
   /** 0 for a standby. */
   readonly epoch: number;
@@ -176,7 +176,7 @@ export interface TargetCount {
 }
 
 /** The statistics of a router or of one of its loops. */
-export interface LoopStats {
+export interface RouterStats {
   /** How many clients each of the loops has. */
   readonly threads: readonly number[];
   readonly isDrained: boolean;
@@ -195,8 +195,8 @@ export interface LoopStats {
   /** The longest wait so far that ended in a connection. */
   readonly longestWaitEverMs: number;
   readonly accepted: number;
-  readonly refused: Readonly<Record<RefusalReason, number>>;
-  readonly ended: Readonly<Record<EndingReason, number>>;
+  readonly refused: Readonly<Record<ClientRefusalReason, number>>;
+  readonly ended: Readonly<Record<SessionEndReason, number>>;
   /** Cancel requests that were held because a commit waited for standbys. */
   readonly heldCancels: number;
   /** Cancel requests that were dropped: no session of this router has their key, or there were too many. */

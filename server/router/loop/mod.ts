@@ -3,17 +3,17 @@
  *
  * @module
  */
-export { type Addresses, type Quota, QUOTAS } from "./address_quotas.ts";
-export type { Keys } from "./cancel_keys.ts";
-export type { AccessSettings } from "./hba_check.ts";
-export { type Libc, type Library, openLibc, SYMBOLS } from "./libc.ts";
+export { type AddressQuotas, type Quota, QUOTAS } from "./address_quotas.ts";
+export type { CancelKeyFilter } from "./cancel_keys.ts";
+export type { HbaCheckSettings } from "./hba_check.ts";
+export { type Libc, LIBC_SYMBOLS, type LibcLibrary, openLibc } from "./libc.ts";
 export * from "./messages.ts";
 export {
-  type Board,
-  type Handed,
+  type HandedClient,
   MAX_LOOPS,
-  openBoard,
+  openSharedState,
+  type SharedState,
 } from "./shared_state.ts";
-export type { Address } from "./sockets.ts";
-export { keepThreadProgram, threadProgram } from "./thread_module.ts";
+export type { SocketAddress } from "./sockets.ts";
+export { keepThreadModuleReadable, threadModuleUrl } from "./thread_module.ts";
 export { type LoopStart, THREAD_NAME } from "./worker.ts";

@@ -1,7 +1,7 @@
 import type { Libc } from "./libc.ts";
 
 /** The epoll event flags. */
-export const EVENT = {
+export const POLL_EVENT = {
   readable: 0x001,
   writable: 0x004,
   broken: 0x008,
@@ -21,16 +21,16 @@ const EVENT_WORDS = IS_PACKED ? 3 : 4;
 const FD_WORD = IS_PACKED ? 1 : 2;
 
 /** Handles the epoll events of a socket. */
-export type Handler = (events: number) => void;
+export type PollHandler = (events: number) => void;
 
 /** Waits for many sockets at once. */
 export interface Poller {
-  add(fd: number, interest: number, handler: Handler): void;
+  add(fd: number, interest: number, handler: PollHandler): void;
   change(fd: number, interest: number): void;
   /** Unregisters a socket. It is closed later, when no event of this iteration can refer to its descriptor. */
   remove(fd: number): void;
   /** Closes the removed sockets. Do not call it while events are dispatched. */
-  settle(): void;
+  closeRemoved(): void;
   /** Waits for events (-1: no timeout), calls `onWake`, then dispatches the events. */
   wait(timeoutMs: number, onWake: () => void): void;
   close(): void;
@@ -39,7 +39,7 @@ export interface Poller {
 /** Makes a poller. */
 export function createPoller({ call }: Libc): Poller {
   const epoll = call.epoll_create1(CLOSE_ON_EXEC);
-  const handlers: (Handler | undefined)[] = [];
+  const handlers: (PollHandler | undefined)[] = [];
   const closing: number[] = [];
   const one = new Int32Array(EVENT_WORDS);
   const many = new Int32Array(EVENT_WORDS * MAX_EVENTS);
@@ -50,12 +50,12 @@ export function createPoller({ call }: Libc): Poller {
     call.epoll_ctl(epoll, operation, fd, one);
   }
 
-  const settle = (): void => {
+  const closeRemoved = (): void => {
     for (const fd of closing) call.close(fd);
     closing.length = 0;
   };
   return {
-    settle,
+    closeRemoved,
     add: (fd, interest, handler) => {
       handlers[fd] = handler;
       control(ADD, fd, interest);
@@ -73,10 +73,10 @@ export function createPoller({ call }: Libc): Poller {
         const fd = many[at * EVENT_WORDS + FD_WORD] ?? 0;
         handlers[fd]?.(many[at * EVENT_WORDS] ?? 0);
       }
-      settle();
+      closeRemoved();
     },
     close: () => {
-      settle();
+      closeRemoved();
       call.close(epoll);
     },
   };

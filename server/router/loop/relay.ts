@@ -1,133 +1,159 @@
-import { readAnswers } from "../wire/mod.ts";
-import { followLogin } from "./logins.ts";
-import { EVENT } from "./poller.ts";
+import { parseBackendMessages } from "../wire/mod.ts";
+import { trackLogin } from "./logins.ts";
+import { POLL_EVENT } from "./poller.ts";
 import {
-  cutSession,
-  type End,
-  endSession,
-  look,
-  type Loop,
-  type Session,
+  closeRouterSession,
+  type Endpoint,
+  type RouterLoop,
+  type RouterSession,
+  setPollInterest,
+  terminateSession,
 } from "./state.ts";
 
 /** The epoll interest for a connection that is not being read: only its closing. */
-export const ONLY_ITS_END: number = EVENT.peerEnded;
+export const HANGUP_ONLY: number = POLL_EVENT.peerEnded;
 
 /** Starts relaying in both directions. */
-export function openPump(loop: Loop, session: Session, server: End): void {
+export function startRelay(
+  loop: RouterLoop,
+  session: RouterSession,
+  server: Endpoint,
+): void {
   session.stage = "open";
-  session.movedMs = loop.nowMs;
+  session.lastTrafficMs = loop.nowMs;
   // The client's first packet may have been forwarded already.
   session.hasAsked = true;
   // The end of an encrypted login may go undetected, so a deadline releases its login slot.
-  session.deadlineMs = session.answers === null
+  session.deadlineMs = session.parser === null
     ? loop.nowMs + loop.settings.startupTimeoutMs
     : Infinity;
   const { stallTimeoutMs } = loop.settings;
   if (stallTimeoutMs > 0) {
-    loop.sockets.limitSilence(session.client.fd, stallTimeoutMs);
-    loop.sockets.limitSilence(server.fd, stallTimeoutMs);
+    loop.sockets.setUserTimeout(session.client.fd, stallTimeoutMs);
+    loop.sockets.setUserTimeout(server.fd, stallTimeoutMs);
   }
-  look(loop, session.client, EVENT.readable);
-  look(loop, server, EVENT.readable);
+  setPollInterest(loop, session.client, POLL_EVENT.readable);
+  setPollInterest(loop, server, POLL_EVENT.readable);
 }
 
 /** Handles events on a session's client socket. */
-export function onClient(loop: Loop, session: Session, events: number): void {
+export function onClientEvents(
+  loop: RouterLoop,
+  session: RouterSession,
+  events: number,
+): void {
   const { server, client } = session;
-  if (server) onEnd(loop, session, events, client, server, false);
+  if (server) onEndpointEvents(loop, session, events, client, server, false);
 }
 
 /** Handles events on a session's server socket. */
-export function onServer(loop: Loop, session: Session, events: number): void {
+export function onServerEvents(
+  loop: RouterLoop,
+  session: RouterSession,
+  events: number,
+): void {
   const { server, client } = session;
-  if (server) onEnd(loop, session, events, server, client, true);
+  if (server) onEndpointEvents(loop, session, events, server, client, true);
 }
 
-function onEnd(
-  loop: Loop,
-  session: Session,
+function onEndpointEvents(
+  loop: RouterLoop,
+  session: RouterSession,
   events: number,
-  from: End,
-  to: End,
+  from: Endpoint,
+  to: Endpoint,
   isServer: boolean,
 ): void {
-  if (events & EVENT.writable) {
+  if (events & POLL_EVENT.writable) {
     flush(loop, session, from, to);
     if (session.stage !== "open") return;
   }
-  if (events & EVENT.readable) pass(loop, session, from, to, isServer);
-  else if (events & (EVENT.broken | EVENT.hungUp)) endSession(loop, session);
+  if (events & POLL_EVENT.readable) forward(loop, session, from, to, isServer);
+  else if (events & (POLL_EVENT.broken | POLL_EVENT.hungUp)) {
+    closeRouterSession(loop, session);
+  }
 }
 
 /** Forwards received bytes, as many as the other side accepts. */
-function pass(
-  loop: Loop,
-  session: Session,
-  from: End,
-  to: End,
+function forward(
+  loop: RouterLoop,
+  session: RouterSession,
+  from: Endpoint,
+  to: Endpoint,
   isServer: boolean,
 ): void {
   const { buffer, sockets, counters } = loop;
   const got = sockets.receive(from.fd, buffer);
   if (got <= 0) {
-    if (got === 0) return passEnd(loop, session, from, to);
-    if (got === -2) endSession(loop, session);
+    if (got === 0) return forwardHalfClose(loop, session, from, to);
+    if (got === -2) closeRouterSession(loop, session);
     return;
   }
-  session.movedMs = loop.nowMs;
+  session.lastTrafficMs = loop.nowMs;
   const at = isServer ? 1 : 0;
   counters.bytes[at] = (counters.bytes[at] ?? 0) + got;
-  const { answers } = session;
-  const size = isServer && answers !== null
-    ? readAnswers(answers, buffer, got)
+  const { parser } = session;
+  const size = isServer && parser !== null
+    ? parseBackendMessages(parser, buffer, got)
     : got;
-  if (session.hasLogin) followLogin(loop, session, isServer, got);
+  if (session.hasLogin) trackLogin(loop, session, isServer, got);
   const sent = size === 0 ? 0 : sockets.send(to.fd, buffer, size);
-  if (size < got) return cutSession(loop, session, "cancelled_wait");
+  if (size < got) return terminateSession(loop, session, "cancelled_wait");
   if (sent === size) return;
-  if (sent === -2) return endSession(loop, session);
+  if (sent === -2) return closeRouterSession(loop, session);
   // Backpressure: stop reading until the other side has accepted the rest.
   to.pending = buffer.slice(sent, size);
-  to.tookMs = loop.nowMs;
-  look(loop, to, to.interest | EVENT.writable);
-  look(loop, from, from.interest & ~EVENT.readable);
+  to.lastWriteMs = loop.nowMs;
+  setPollInterest(loop, to, to.interest | POLL_EVENT.writable);
+  setPollInterest(loop, from, from.interest & ~POLL_EVENT.readable);
 }
 
 /** Forwards a half-close. The other direction stays open. */
-function passEnd(loop: Loop, session: Session, from: End, to: End): void {
+function forwardHalfClose(
+  loop: RouterLoop,
+  session: RouterSession,
+  from: Endpoint,
+  to: Endpoint,
+): void {
   from.hasEnded = true;
-  look(loop, from, from.interest & ~EVENT.readable);
+  setPollInterest(loop, from, from.interest & ~POLL_EVENT.readable);
   if (to.pending !== null) return;
   endWriting(loop, session, from, to);
 }
 
 function endWriting(
-  loop: Loop,
-  session: Session,
-  from: End,
-  to: End,
+  loop: RouterLoop,
+  session: RouterSession,
+  from: Endpoint,
+  to: Endpoint,
 ): void {
-  if (to.hasEnded && from.pending === null) return endSession(loop, session);
+  if (to.hasEnded && from.pending === null) {
+    return closeRouterSession(loop, session);
+  }
   loop.sockets.endWriting(to.fd);
 }
 
 /** Writes pending bytes to `to`. Resumes reading `from` once all are written. */
-function flush(loop: Loop, session: Session, to: End, from: End): void {
+function flush(
+  loop: RouterLoop,
+  session: RouterSession,
+  to: Endpoint,
+  from: Endpoint,
+): void {
   const { pending } = to;
   if (pending === null) return;
   const sent = loop.sockets.send(to.fd, pending, pending.length);
-  if (sent === -2) return endSession(loop, session);
+  if (sent === -2) return closeRouterSession(loop, session);
   if (sent > 0) {
-    to.tookMs = loop.nowMs;
-    session.movedMs = loop.nowMs;
+    to.lastWriteMs = loop.nowMs;
+    session.lastTrafficMs = loop.nowMs;
   }
   if (sent < pending.length) {
     to.pending = pending.subarray(sent);
     return;
   }
   to.pending = null;
-  look(loop, to, to.interest & ~EVENT.writable);
+  setPollInterest(loop, to, to.interest & ~POLL_EVENT.writable);
   if (from.hasEnded) endWriting(loop, session, from, to);
-  else look(loop, from, from.interest | EVENT.readable);
+  else setPollInterest(loop, from, from.interest | POLL_EVENT.readable);
 }

@@ -1,50 +1,54 @@
 import {
-  type Addresses,
-  ADDRESSES_BYTES,
-  openAddresses,
+  ADDRESS_QUOTAS_BYTES,
+  type AddressQuotas,
+  openAddressQuotas,
 } from "./address_quotas.ts";
-import { type Keys, KEYS_BYTES, openKeys } from "./cancel_keys.ts";
-import { type Door, DOORS } from "./messages.ts";
-import { type Address, decodeAddress, encodeAddress } from "./sockets.ts";
+import {
+  CANCEL_KEYS_BYTES,
+  type CancelKeyFilter,
+  openCancelKeyFilter,
+} from "./cancel_keys.ts";
+import { PORT_KINDS, type PortKind } from "./messages.ts";
+import { decodeAddress, encodeAddress, type SocketAddress } from "./sockets.ts";
 
 /** The maximum number of loops of a router. */
 export const MAX_LOOPS = 64;
 
 /** A client that one loop accepted and another serves. */
-export interface Handed {
+export interface HandedClient {
   readonly fd: number;
-  readonly door: Door;
-  readonly from: Address;
+  readonly door: PortKind;
+  readonly from: SocketAddress;
 }
 
 /** The counters and client handover queues that all loops share. */
-export interface Board {
+export interface SharedState {
   readonly memory: SharedArrayBuffer;
   /** The quotas per client address. */
-  readonly addresses: Addresses;
+  readonly quotas: AddressQuotas;
   /** The cancel keys of all unencrypted sessions. */
-  readonly keys: Keys;
+  readonly keys: CancelKeyFilter;
   /** The number of loops that serve clients. */
   loops(): number;
   /** Registers the next loop, with the eventfd that signals handed clients to it. */
-  join(wakeFd: number): void;
+  addLoop(wakeFd: number): void;
   /** The eventfd that signals handed clients to a loop. */
   wakeFd(loop: number): number;
   /** The number of clients of each loop. */
   clients(): number[];
   /** Picks the least loaded loop whose queue has room, and counts a client for it. */
-  enter(): number;
+  assignClient(): number;
   /** Decrements a loop's client count. */
-  leave(loop: number): void;
+  releaseClient(loop: number): void;
   /** Counts a session that has or awaits a server. Returns false if that exceeds `limit`. */
-  place(limit: number): boolean;
-  unplace(): void;
+  claimSession(limit: number): boolean;
+  releaseSession(): void;
   /** Returns the next round-robin index below `count`. */
-  turn(count: number): number;
+  nextRoundRobin(count: number): number;
   /** Queues a client for the loop that was picked for it. Only the first loop calls this. */
-  hand(loop: number, handed: Handed): void;
+  hand(loop: number, handed: HandedClient): void;
   /** Dequeues a handed client; null if there is none. Only the queue's own loop calls this. */
-  take(loop: number): Handed | null;
+  take(loop: number): HandedClient | null;
 }
 
 /** The capacity of each loop's handover queue. */
@@ -68,7 +72,7 @@ const LOOP_WORDS = 4;
 const COUNTER_WORDS = HEAD_WORDS + MAX_LOOPS * LOOP_WORDS;
 const RING_BYTES = RING_SLOTS * SLOT_BYTES;
 const ADDRESSES_AT = 4 * COUNTER_WORDS + MAX_LOOPS * RING_BYTES;
-const KEYS_AT = ADDRESSES_AT + ADDRESSES_BYTES;
+const KEYS_AT = ADDRESSES_AT + ADDRESS_QUOTAS_BYTES;
 
 /**
  * Opens the memory that a router's loops share.
@@ -76,11 +80,11 @@ const KEYS_AT = ADDRESSES_AT + ADDRESSES_BYTES;
  * @param memory The buffer from another thread. A new one is allocated if omitted.
  * @returns The shared state.
  */
-export function openBoard(
+export function openSharedState(
   memory: SharedArrayBuffer = new SharedArrayBuffer(
-    KEYS_AT + KEYS_BYTES,
+    KEYS_AT + CANCEL_KEYS_BYTES,
   ),
-): Board {
+): SharedState {
   const words = new Int32Array(memory, 0, COUNTER_WORDS);
   const at = (loop: number, word: number): number =>
     HEAD_WORDS + loop * LOOP_WORDS + word;
@@ -99,10 +103,10 @@ export function openBoard(
     ((read(at(loop, PUT)) - read(at(loop, TAKEN))) | 0) >= RING_SLOTS;
   return {
     memory,
-    addresses: openAddresses(memory, ADDRESSES_AT),
-    keys: openKeys(memory, KEYS_AT),
+    quotas: openAddressQuotas(memory, ADDRESSES_AT),
+    keys: openCancelKeyFilter(memory, KEYS_AT),
     loops: () => read(LOOPS),
-    join: (wakeFd) => {
+    addLoop: (wakeFd) => {
       Atomics.store(words, at(read(LOOPS), WAKE_FD), wakeFd);
       Atomics.add(words, LOOPS, 1);
     },
@@ -112,7 +116,7 @@ export function openBoard(
         { length: read(LOOPS) },
         (_, loop) => read(at(loop, CLIENTS)),
       ),
-    enter: () => {
+    assignClient: () => {
       let least = 0;
       for (let loop = 1; loop < read(LOOPS); loop++) {
         const isLess = read(at(loop, CLIENTS)) < read(at(least, CLIENTS));
@@ -121,14 +125,14 @@ export function openBoard(
       Atomics.add(words, at(least, CLIENTS), 1);
       return least;
     },
-    leave: (loop) => {
+    releaseClient: (loop) => {
       Atomics.sub(words, at(loop, CLIENTS), 1);
     },
-    place: (limit) => claim(PLACED, limit),
-    unplace: () => {
+    claimSession: (limit) => claim(PLACED, limit),
+    releaseSession: () => {
       Atomics.sub(words, PLACED, 1);
     },
-    turn: (count) => (Atomics.add(words, TURN, 1) >>> 0) % count,
+    nextRoundRobin: (count) => (Atomics.add(words, TURN, 1) >>> 0) % count,
     hand: (loop, handed) => {
       write(slotOf(loop, read(at(loop, PUT))), handed);
       Atomics.add(words, at(loop, PUT), 1);
@@ -143,22 +147,25 @@ export function openBoard(
   };
 }
 
-function write(slot: DataView, { fd, door, from }: Handed): void {
+function write(
+  slot: DataView,
+  { fd, door: portKind, from }: HandedClient,
+): void {
   const address = encodeAddress(from) ?? new Uint8Array();
   slot.setInt32(0, fd);
-  slot.setInt32(4, DOORS.indexOf(door));
+  slot.setInt32(4, PORT_KINDS.indexOf(portKind));
   slot.setInt32(8, address.length);
   for (const [at, byte] of address.entries()) {
     slot.setUint8(4 * SLOT_WORDS + at, byte);
   }
 }
 
-function parse(slot: DataView): Handed {
+function parse(slot: DataView): HandedClient {
   const bytes = new Uint8Array(slot.getInt32(8));
   for (const at of bytes.keys()) bytes[at] = slot.getUint8(4 * SLOT_WORDS + at);
   return {
     fd: slot.getInt32(0),
-    door: DOORS[slot.getInt32(4)] ?? "read_write",
+    door: PORT_KINDS[slot.getInt32(4)] ?? "read_write",
     from: decodeAddress(bytes),
   };
 }

@@ -2,7 +2,7 @@ import { ipBytes, ipText } from "../../../base/mod.ts";
 import { ERRNO, type Libc } from "./libc.ts";
 
 /** A socket address. The host is an IP address, never a name. */
-export interface Address {
+export interface SocketAddress {
   readonly host: string;
   readonly port: number;
 }
@@ -48,7 +48,9 @@ export class ListenError extends Error {
  * @param address An address of IPv4 or IPv6.
  * @returns A `sockaddr`; null if the host is not an IP address.
  */
-export function encodeAddress({ host, port }: Address): Uint8Array | null {
+export function encodeAddress(
+  { host, port }: SocketAddress,
+): Uint8Array | null {
   const own = ipBytes(host);
   if (own === null) return null;
   const isLong = own.length > 4;
@@ -66,7 +68,7 @@ export function encodeAddress({ host, port }: Address): Uint8Array | null {
  * @param bytes A `sockaddr`.
  * @returns The address.
  */
-export function decodeAddress(bytes: Uint8Array): Address {
+export function decodeAddress(bytes: Uint8Array): SocketAddress {
   const view = new DataView(bytes.buffer, bytes.byteOffset);
   const port = view.getUint16(2);
   const isV4 = view.getUint16(0, true) === AF_INET;
@@ -76,13 +78,15 @@ export function decodeAddress(bytes: Uint8Array): Address {
 
 /** The non-blocking socket calls of one thread. */
 export interface Sockets {
-  listen(address: Address): { readonly fd: number; readonly port: number };
+  listen(
+    address: SocketAddress,
+  ): { readonly fd: number; readonly port: number };
   /** Accepts a connection; null if none is pending, `full` if file descriptors have run out. */
   accept(
     listener: number,
-  ): { readonly fd: number; readonly from: Address } | "full" | null;
+  ): { readonly fd: number; readonly from: SocketAddress } | "full" | null;
   /** Begins to connect; null when that failed at once. */
-  connect(address: Address): number | null;
+  connect(address: SocketAddress): number | null;
   /** The local IP address of a connection. */
   ownHost(fd: number): string;
   /** Whether the connect succeeded. Call it once the socket is writable. */
@@ -94,7 +98,7 @@ export interface Sockets {
   /** Shuts down the write side. */
   endWriting(fd: number): void;
   /** Sets TCP_USER_TIMEOUT: the kernel drops the connection if the peer accepts no data for `ms`. */
-  limitSilence(fd: number, ms: number): void;
+  setUserTimeout(fd: number, ms: number): void;
 }
 
 /** Sets an integer socket option. */
@@ -192,13 +196,13 @@ export function createSockets(libc: Libc): Sockets {
     endWriting: (fd) => {
       call.shutdown(fd, SHUT_WR);
     },
-    limitSilence: (fd, ms) => set(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, ms),
+    setUserTimeout: (fd, ms) => set(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, ms),
   };
 }
 
 function listenAt(
   libc: Libc,
-  address: Address,
+  address: SocketAddress,
   open: (address: Uint8Array) => number,
   set: SetOption,
 ): { fd: number; port: number } {

@@ -1,36 +1,40 @@
-import { EMPTY_TABLE, type RouteTable, type Target } from "../routes/mod.ts";
-import type { Answers } from "../wire/mod.ts";
-import { type Access, createAccess } from "./hba_check.ts";
+import {
+  EMPTY_ROUTING_TABLE,
+  type RoutingTable,
+  type RoutingTarget,
+} from "../routes/mod.ts";
+import type { BackendParser } from "../wire/mod.ts";
+import { createHbaCheck, type HbaCheck } from "./hba_check.ts";
 import type { Libc } from "./libc.ts";
 import {
-  type Door,
-  type EndingReason,
-  ENDINGS,
-  type Lease,
-  type LoopNews,
+  CLIENT_REFUSAL_REASONS,
+  type ClientRefusalReason,
   type LoopSettings,
-  type RefusalReason,
-  REFUSALS,
+  type PortKind,
+  type RouteLease,
+  SESSION_END_REASONS,
+  type SessionEndReason,
+  type ThreadEvent,
 } from "./messages.ts";
 import { createPoller, type Poller } from "./poller.ts";
-import type { Board } from "./shared_state.ts";
-import { type Address, createSockets, type Sockets } from "./sockets.ts";
+import type { SharedState } from "./shared_state.ts";
+import { createSockets, type SocketAddress, type Sockets } from "./sockets.ts";
 
 /** One of a session's two connections. */
-export interface End {
+export interface Endpoint {
   readonly fd: number;
   /** The epoll interest mask. */
   interest: number;
   /** Bytes not yet written to this socket. */
   pending: Uint8Array | null;
   /** When the socket last accepted pending bytes. */
-  tookMs: number;
+  lastWriteMs: number;
   /** Whether the peer has shut down writing. */
   hasEnded: boolean;
 }
 
 /** The stage of a session. */
-export type Stage =
+export type SessionStage =
   /** Reading the client's startup packet. */
   | "opening"
   /** In the waiting room. */
@@ -48,27 +52,27 @@ export type Stage =
   | "closed";
 
 /** A client connection and its server connection. */
-export interface Session {
+export interface RouterSession {
   readonly id: number;
-  readonly door: Door;
+  readonly portKind: PortKind;
   /** The client's host and port, for the log. */
   from: string;
   /** The client's IP address. */
   host: string;
   /** The quota slot of the client's address. */
   slot: number;
-  readonly client: End;
-  server: End | null;
-  stage: Stage;
+  readonly client: Endpoint;
+  server: Endpoint | null;
+  stage: SessionStage;
   /** Bytes from the client that are not forwarded yet. */
   held: Uint8Array;
   /** Whether a PROXY header is expected next. */
   awaitsHeader: boolean;
   /** Whether the held bytes are an encryption request. */
   asksEncryption: boolean;
-  target: Target | null;
+  target: RoutingTarget | null;
   /** The parser of server messages; null in an encrypted session. */
-  answers: Answers | null;
+  parser: BackendParser | null;
   /** Whether the session holds a unit of the "opening" quota. */
   hasOpening: boolean;
   /** Whether the session holds a login slot. */
@@ -80,93 +84,93 @@ export interface Session {
    * those.
    */
   hasAsked: boolean;
-  speeches: number;
+  longResponses: number;
   /** Whether the session's cancel key is in the shared filter. */
   hasKey: boolean;
   /** The deadline of the current stage. */
   deadlineMs: number;
   /** When the search for a server began; 0 before that. */
-  seekingMs: number;
+  routingSinceMs: number;
   /** The earliest time of the next connect attempt. */
   retryMs: number;
   /** Why the last connect failed; empty if none did. */
-  trouble: string;
+  connectError: string;
   /** The members that were unreachable. */
   readonly failed: Set<number>;
   /** The time of the last traffic. */
-  movedMs: number;
+  lastTrafficMs: number;
   /** Whether the client of a cancel request has disconnected. The request continues. */
   isClientGone: boolean;
   /** The last cancel request for this session, or null. */
-  cancel: Cancel | null;
+  cancel: PendingCancel | null;
 }
 
 /** A cancel request under way. */
-export interface Cancel {
+export interface PendingCancel {
   readonly id: number;
   readonly pid: number;
   readonly packet: Uint8Array;
   /** The target session, if unencrypted, and its ReadyForQuery count when the request arrived. */
   readonly aim:
-    | { readonly session: Session; readonly readyCount: number }
+    | { readonly session: RouterSession; readonly readyCount: number }
     | null;
   /** The primary for which the request is held until the verdict. */
-  held: Target | null;
+  held: RoutingTarget | null;
   /** The number of connections that are forwarding the request. */
-  carriers: number;
+  connections: number;
   /** Called when all is done. */
   readonly onDone: () => void;
 }
 
 /** A server connection that forwards a cancel request. */
-export interface Carrier {
-  readonly end: End;
-  readonly cancel: Cancel;
+export interface CancelConnection {
+  readonly end: Endpoint;
+  readonly cancel: PendingCancel;
   readonly deadlineMs: number;
 }
 
 /** The counters of a loop. */
-export interface Counters {
+export interface LoopCounters {
   accepted: number;
   longestWaitEverMs: number;
   heldCancels: number;
   droppedCancels: number;
-  readonly refused: Record<RefusalReason, number>;
-  readonly ended: Record<EndingReason, number>;
+  readonly refused: Record<ClientRefusalReason, number>;
+  readonly ended: Record<SessionEndReason, number>;
   /** Bytes from clients and from servers. A typed array avoids allocating a number on each update. */
   readonly bytes: Float64Array;
 }
 
 /** One of a router's loops. */
-export interface Loop {
+export interface RouterLoop {
   /** The loop's index. Loop 0 listens. */
   readonly index: number;
   /** The state shared with the other loops. */
-  readonly board: Board;
+  readonly shared: SharedState;
   readonly libc: Libc;
   readonly sockets: Sockets;
   readonly poller: Poller;
   readonly settings: LoopSettings;
-  readonly access: Access;
-  readonly tell: (news: LoopNews) => void;
+  readonly access: HbaCheck;
+  readonly emit: (event: ThreadEvent) => void;
   /** The receive buffer for all sockets. */
   readonly buffer: Uint8Array;
-  readonly sessions: Set<Session>;
+  readonly sessions: Set<RouterSession>;
   /** The waiting room, in order of arrival. */
-  readonly waiting: Set<Session>;
+  readonly waiting: Set<RouterSession>;
   /** The pending cancel requests of this loop, by id. */
-  readonly cancels: Map<number, Cancel>;
-  readonly carriers: Set<Carrier>;
-  readonly listeners: Map<number, Door>;
+  readonly cancels: Map<number, PendingCancel>;
+  readonly cancelConnections: Set<CancelConnection>;
+  readonly listeners: Map<number, PortKind>;
   /** The listen address of each port, kept while the router is drained. */
-  readonly addresses: Record<Door, Address | null>;
-  readonly counters: Counters;
+  readonly addresses: Record<PortKind, SocketAddress | null>;
+  readonly counters: LoopCounters;
   /** The number of loops when this one last requested another. */
-  toldLoops: number;
+  loopsAtLastRequest: number;
   /** Whether all sessions were established at the last sweep, and no client has arrived since. */
   isCalm: boolean;
-  table: RouteTable;
-  lease: Lease;
+  table: RoutingTable;
+  lease: RouteLease;
   /** Whether a lease renewal has been requested. */
   isLeaseWanted: boolean;
   isDrained: boolean;
@@ -185,34 +189,34 @@ export interface Loop {
 const BUFFER_BYTES = 64 * 1024;
 
 /** A loop's index and the state it shares with the other loops. */
-export interface LoopPlace {
+export interface LoopIdentity {
   readonly index: number;
-  readonly board: Board;
+  readonly shared: SharedState;
 }
 
 /** Makes a loop without sessions. */
-export function createLoop(
+export function createRouterLoop(
   libc: Libc,
-  { index, board }: LoopPlace,
+  { index, shared }: LoopIdentity,
   settings: LoopSettings,
-  tell: (news: LoopNews) => void,
-): Loop {
+  emit: (event: ThreadEvent) => void,
+): RouterLoop {
   const zeros = <K extends string>(keys: readonly K[]): Record<K, number> =>
     Object.fromEntries(keys.map((key) => [key, 0])) as Record<K, number>;
   return {
     index,
-    board,
+    shared,
     libc,
     sockets: createSockets(libc),
     poller: createPoller(libc),
     settings,
-    access: createAccess(settings.access),
-    tell,
+    access: createHbaCheck(settings.access),
+    emit,
     buffer: new Uint8Array(BUFFER_BYTES),
     sessions: new Set(),
     waiting: new Set(),
     cancels: new Map(),
-    carriers: new Set(),
+    cancelConnections: new Set(),
     listeners: new Map(),
     addresses: { ...settings.listen },
     counters: {
@@ -220,13 +224,13 @@ export function createLoop(
       longestWaitEverMs: 0,
       heldCancels: 0,
       droppedCancels: 0,
-      refused: zeros(REFUSALS),
-      ended: zeros(ENDINGS),
+      refused: zeros(CLIENT_REFUSAL_REASONS),
+      ended: zeros(SESSION_END_REASONS),
       bytes: new Float64Array(2),
     },
-    toldLoops: 0,
+    loopsAtLastRequest: 0,
     isCalm: true,
-    table: EMPTY_TABLE,
+    table: EMPTY_ROUTING_TABLE,
     lease: { untilMs: 0, renewMs: 0 },
     isLeaseWanted: false,
     isDrained: false,
@@ -240,76 +244,98 @@ export function createLoop(
 }
 
 /** Creates an endpoint and registers it with the poller. */
-export function addEnd(
-  loop: Loop,
+export function addEndpoint(
+  loop: RouterLoop,
   fd: number,
   interest: number,
   handler: (events: number) => void,
-): End {
+): Endpoint {
   loop.poller.add(fd, interest, handler);
   const { nowMs } = loop;
-  return { fd, interest, pending: null, tookMs: nowMs, hasEnded: false };
+  return { fd, interest, pending: null, lastWriteMs: nowMs, hasEnded: false };
 }
 
 /** Changes the epoll interest of an endpoint. */
-export function look(loop: Loop, end: End, interest: number): void {
+export function setPollInterest(
+  loop: RouterLoop,
+  end: Endpoint,
+  interest: number,
+): void {
   if (end.interest === interest) return;
   end.interest = interest;
   loop.poller.change(end.fd, interest);
 }
 
 /** Closes a session in any stage and releases its quotas. */
-export function endSession(loop: Loop, session: Session): void {
+export function closeRouterSession(
+  loop: RouterLoop,
+  session: RouterSession,
+): void {
   if (session.stage === "closed") return;
   session.stage = "closed";
-  leavePlace(loop, session);
-  leaveOpening(loop, session);
-  leaveLogin(loop, session);
+  releaseSessionSlot(loop, session);
+  releaseStartupSlot(loop, session);
+  releaseLoginSlot(loop, session);
   forgetKey(loop, session);
   if (!session.isClientGone) loop.poller.remove(session.client.fd);
   if (session.server) loop.poller.remove(session.server.fd);
   session.server = null;
   loop.sessions.delete(session);
-  loop.board.leave(loop.index);
-  stopWaiting(loop, session);
+  loop.shared.releaseClient(loop.index);
+  leaveWaitingRoom(loop, session);
 }
 
 /** Stops counting a session towards max_connections. */
-export function leavePlace({ board }: Loop, session: Session): void {
-  if (session.seekingMs > 0) board.unplace();
-  session.seekingMs = 0;
+export function releaseSessionSlot(
+  { shared }: RouterLoop,
+  session: RouterSession,
+): void {
+  if (session.routingSinceMs > 0) shared.releaseSession();
+  session.routingSinceMs = 0;
 }
 
 /** Releases the session's unit of the "opening" quota. */
-export function leaveOpening({ board }: Loop, session: Session): void {
-  if (session.hasOpening) board.addresses.release("opening", session.slot);
+export function releaseStartupSlot(
+  { shared }: RouterLoop,
+  session: RouterSession,
+): void {
+  if (session.hasOpening) shared.quotas.release("opening", session.slot);
   session.hasOpening = false;
 }
 
 /** Releases the session's login slot. Another login may start in the same iteration. */
-export function leaveLogin(loop: Loop, session: Session): void {
+export function releaseLoginSlot(
+  loop: RouterLoop,
+  session: RouterSession,
+): void {
   if (!session.hasLogin) return;
   session.hasLogin = false;
-  loop.board.addresses.release("logins", session.slot);
+  loop.shared.quotas.release("logins", session.slot);
   loop.isLoginFree = true;
 }
 
-function forgetKey({ board }: Loop, { hasKey, answers }: Session): void {
-  if (hasKey && answers) board.keys.remove(answers.pid, answers.key);
+function forgetKey(
+  { shared }: RouterLoop,
+  { hasKey, parser }: RouterSession,
+): void {
+  if (hasKey && parser) shared.keys.remove(parser.pid, parser.key);
 }
 
 /** Removes a session from the waiting room, if it is there. */
-export function stopWaiting({ board, waiting }: Loop, session: Session): void {
+export function leaveWaitingRoom(
+  { shared, waiting }: RouterLoop,
+  session: RouterSession,
+): void {
   if (waiting.delete(session)) {
-    board.addresses.release("waiting", session.slot);
+    shared.quotas.release("waiting", session.slot);
   }
 }
 
 const LOG_LINES_PER_S = 20;
 
 /** Logs a line, rate-limited so that a flood of clients does not flood the log. */
-export function logLine(
-  loop: Loop,
+export function logRateLimited(
+  loop: RouterLoop,
   level: "debug" | "info" | "warning",
   message: string,
   fields: Readonly<Record<string, unknown>>,
@@ -320,22 +346,22 @@ export function logLine(
   }
   if (loop.logLeft === 0) return;
   loop.logLeft -= 1;
-  loop.tell({ kind: "log", level, message, fields });
+  loop.emit({ kind: "log", level, message, fields });
 }
 
 /** Terminates an established session and counts the reason. */
-export function cutSession(
-  loop: Loop,
-  session: Session,
-  reason: EndingReason,
+export function terminateSession(
+  loop: RouterLoop,
+  session: RouterSession,
+  reason: SessionEndReason,
 ): void {
   loop.counters.ended[reason] += 1;
-  const { from, target, door } = session;
-  endSession(loop, session);
+  const { from, target, portKind } = session;
+  closeRouterSession(loop, session);
   const level = reason === "cancelled_wait" ? "warning" : "debug";
-  logLine(loop, level, "The router terminated a session", {
+  logRateLimited(loop, level, "The router terminated a session", {
     client: from,
-    door,
+    door: portKind,
     member: target?.member ?? 0,
     reason,
   });

@@ -1,9 +1,9 @@
-import { isTrusted } from "./connecting.ts";
-import type { LoopStats, TargetCount } from "./messages.ts";
-import type { Loop } from "./state.ts";
+import { hasRouteLease } from "./connecting.ts";
+import type { RouterStats, TargetCount } from "./messages.ts";
+import type { RouterLoop } from "./state.ts";
 
 /** Collects the statistics of a loop. */
-export function statsOf(loop: Loop): LoopStats {
+export function collectLoopStats(loop: RouterLoop): RouterStats {
   const { counters, table, waiting, nowMs } = loop;
   const counts = new Map<
     string,
@@ -11,23 +11,25 @@ export function statsOf(loop: Loop): LoopStats {
   >();
   let opening = 0;
   let cancels = 0;
-  for (const { stage, target, door } of loop.sessions) {
+  for (const { stage, target, portKind } of loop.sessions) {
     if (stage === "cancelling") cancels += 1;
     else if (target === null && stage !== "waiting") opening += 1;
     if (target === null) continue;
     const { member, epoch } = target;
-    const key = `${door} ${member} ${epoch}`;
+    const key = `${portKind} ${member} ${epoch}`;
     const known = counts.get(key);
     if (known) known.count += 1;
-    else counts.set(key, { door, member, epoch, count: 1 });
+    else counts.set(key, { door: portKind, member, epoch, count: 1 });
   }
-  const waits = [...waiting].map(({ seekingMs }) => nowMs - seekingMs);
+  const waits = [...waiting].map(({ routingSinceMs }) =>
+    nowMs - routingSinceMs
+  );
   return {
-    threads: loop.board.clients(),
+    threads: loop.shared.clients(),
     isDrained: loop.isDrained,
-    isTrusted: isTrusted(loop),
+    isTrusted: hasRouteLease(loop),
     epoch: table.epoch,
-    why: isTrusted(loop)
+    why: hasRouteLease(loop)
       ? table.why
       : "This node has no contact with a majority of the cluster",
     sessions: [...counts.values()],

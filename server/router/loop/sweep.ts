@@ -1,33 +1,40 @@
-import { dropCarrier } from "./cancels.ts";
-import { failConnect, leadWaiting, refuse, refuseLate } from "./connecting.ts";
+import { closeCancelConnection } from "./cancels.ts";
 import {
-  cutSession,
-  type End,
-  endSession,
-  leaveLogin,
-  type Loop,
-  type Session,
+  failConnect,
+  refuseAfterWait,
+  refuseClient,
+  retryWaitingSessions,
+} from "./connecting.ts";
+import {
+  closeRouterSession,
+  type Endpoint,
+  releaseLoginSlot,
+  type RouterLoop,
+  type RouterSession,
+  terminateSession,
 } from "./state.ts";
 
 /** Enforces all timeouts and retries the waiting sessions. */
-export function sweep(loop: Loop): void {
-  loop.isCalm = loop.carriers.size === 0;
+export function sweepSessions(loop: RouterLoop): void {
+  loop.isCalm = loop.cancelConnections.size === 0;
   for (const session of [...loop.sessions]) sweepSession(loop, session);
-  for (const carrier of [...loop.carriers]) {
-    if (carrier.deadlineMs <= loop.nowMs) dropCarrier(loop, carrier);
+  for (const connection of [...loop.cancelConnections]) {
+    if (connection.deadlineMs <= loop.nowMs) {
+      closeCancelConnection(loop, connection);
+    }
   }
-  leadWaiting(loop);
+  retryWaitingSessions(loop);
 }
 
-function sweepSession(loop: Loop, session: Session): void {
+function sweepSession(loop: RouterLoop, session: RouterSession): void {
   const { nowMs, settings } = loop;
   if (session.stage === "open") {
-    if (session.deadlineMs <= nowMs) leaveLogin(loop, session);
-    if (isStalled(loop, session)) cutSession(loop, session, "stalled");
+    if (session.deadlineMs <= nowMs) releaseLoginSlot(loop, session);
+    if (isStalled(loop, session)) terminateSession(loop, session, "stalled");
     else if (
       settings.idleTimeoutMs > 0 &&
-      nowMs - session.movedMs >= settings.idleTimeoutMs
-    ) cutSession(loop, session, "idle");
+      nowMs - session.lastTrafficMs >= settings.idleTimeoutMs
+    ) terminateSession(loop, session, "idle");
     return;
   }
   loop.isCalm = false;
@@ -36,23 +43,26 @@ function sweepSession(loop: Loop, session: Session): void {
     case "opening":
       // A client that sent nothing is taken for a load balancer's health check and gets no error.
       if (session.held.length > 0) {
-        return refuse(loop, session, "startup_timeout");
+        return refuseClient(loop, session, "startup_timeout");
       }
       loop.counters.refused.startup_timeout += 1;
-      return endSession(loop, session);
+      return closeRouterSession(loop, session);
     case "waiting":
-      return refuseLate(loop, session);
+      return refuseAfterWait(loop, session);
     case "connecting":
       return failConnect(loop, session);
     default:
-      return endSession(loop, session);
+      return closeRouterSession(loop, session);
   }
 }
 
-function isStalled(loop: Loop, { client, server }: Session): boolean {
+function isStalled(
+  loop: RouterLoop,
+  { client, server }: RouterSession,
+): boolean {
   const { stallTimeoutMs } = loop.settings;
   if (stallTimeoutMs === 0) return false;
-  const isStuck = (end: End): boolean =>
-    end.pending !== null && loop.nowMs - end.tookMs >= stallTimeoutMs;
+  const isStuck = (end: Endpoint): boolean =>
+    end.pending !== null && loop.nowMs - end.lastWriteMs >= stallTimeoutMs;
   return isStuck(client) || (server !== null && isStuck(server));
 }

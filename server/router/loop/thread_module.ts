@@ -12,7 +12,7 @@ const PROGRAM_ROOT = new URL(IS_SOURCE ? "../../../" : "./", OWN_URL).href;
 const place = { url: PROGRAM };
 
 /** Returns the URL of the module that router threads run. */
-export function threadProgram(): string {
+export function threadModuleUrl(): string {
   return place.url;
 }
 
@@ -22,7 +22,7 @@ export function threadProgram(): string {
  *
  * @returns A function to call as the new user. It selects a readable path.
  */
-export function keepThreadProgram(): () => void {
+export function keepThreadModuleReadable(): () => void {
   if (Deno.build.standalone || !OWN_URL.startsWith("file:")) return () => {};
   const directory = openSync(fileURLToPath(PROGRAM_ROOT), "r");
   return () => {

@@ -7,11 +7,11 @@ const ROOT = new URL("../../../", import.meta.url).pathname;
 /** Becomes another user, who can't get to the program any more, and starts a thread. */
 const PROGRAM = `
 import { becomeUser } from "./server/os_user/mod.ts";
-import { keepThreadProgram, THREAD_NAME, threadProgram } from "./server/router/loop/mod.ts";
-const find = keepThreadProgram();
+import { keepThreadModuleReadable, THREAD_NAME, threadModuleUrl } from "./server/router/loop/mod.ts";
+const find = keepThreadModuleReadable();
 becomeUser(JSON.parse(Deno.args[0]), { lowPorts: false });
 find();
-const thread = new Worker(threadProgram(), { type: "module", name: THREAD_NAME });
+const thread = new Worker(threadModuleUrl(), { type: "module", name: THREAD_NAME });
 thread.onmessage = ({ data }) => {
   console.log(data.kind);
   Deno.exit(0);

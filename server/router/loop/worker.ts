@@ -4,11 +4,11 @@
  *
  * @module
  */
-import { becomeOrdinary } from "../../../base/mod.ts";
+import { resetPriority } from "../../../base/mod.ts";
 import { openLibc } from "./libc.ts";
-import { runLoop } from "./loop.ts";
-import type { LoopNews, LoopOrder, LoopSettings } from "./messages.ts";
-import { openBoard } from "./shared_state.ts";
+import { runRouterLoop } from "./loop.ts";
+import type { LoopSettings, ThreadCommand, ThreadEvent } from "./messages.ts";
+import { openSharedState } from "./shared_state.ts";
 
 /** The first message to a router thread. */
 export interface LoopStart {
@@ -27,27 +27,27 @@ export const THREAD_NAME = "pgraft_router";
 
 interface WorkerScope {
   readonly name?: string;
-  postMessage(news: LoopNews): void;
+  postMessage(event: ThreadEvent): void;
   close(): void;
   onmessage: ((event: MessageEvent) => void) | null;
 }
 
 /** Commands that were received but not yet processed. */
-const ORDERS: LoopOrder[] = [];
+const COMMANDS: ThreadCommand[] = [];
 const ARRIVAL: { notify: () => void } = { notify: () => {} };
 
 /** Waits until `count` commands have arrived, and returns them. */
-async function take(count: number): Promise<LoopOrder[]> {
-  while (ORDERS.length < count) {
+async function take(count: number): Promise<ThreadCommand[]> {
+  while (COMMANDS.length < count) {
     await new Promise<void>((resolve) => ARRIVAL.notify = resolve);
   }
-  return ORDERS.splice(0, count);
+  return COMMANDS.splice(0, count);
 }
 
 function begin(scope: WorkerScope): void {
   scope.onmessage = ({ data }: MessageEvent<LoopStart>): void => {
-    scope.onmessage = ({ data }: MessageEvent<LoopOrder>): void => {
-      ORDERS.push(data);
+    scope.onmessage = ({ data }: MessageEvent<ThreadCommand>): void => {
+      COMMANDS.push(data);
       ARRIVAL.notify();
     };
     void run(scope, data);
@@ -60,14 +60,14 @@ async function run(
   { settings, wakeFd, handFd, index, memory }: LoopStart,
 ): Promise<void> {
   // Relaying client traffic needs no priority over PostgreSQL.
-  becomeOrdinary();
+  resetPriority();
   const libc = openLibc();
-  await runLoop(
+  await runRouterLoop(
     libc,
     settings,
-    { index, board: openBoard(memory) },
+    { index, shared: openSharedState(memory) },
     { wakeFd, handFd, take },
-    (news) => scope.postMessage(news),
+    (event) => scope.postMessage(event),
   );
   libc.close();
   scope.close();

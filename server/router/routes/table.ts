@@ -5,11 +5,11 @@ import {
   grantOf,
   type MemberId,
 } from "../../../pg/cluster/mod.ts";
-import type { Observations, Report } from "../../../pg/policy/mod.ts";
+import type { AgentReport, Observations } from "../../../pg/policy/mod.ts";
 import { hbaVersionsOf, type MemberHbaVersions } from "./member_hba.ts";
 
 /** The server that a session is routed to. */
-export interface Target {
+export interface RoutingTarget {
   readonly member: MemberId;
   /** The primary's epoch; 0 for a standby. */
   readonly epoch: Epoch;
@@ -18,17 +18,17 @@ export interface Target {
 }
 
 /** Where new sessions may go, and which old ones may stay. */
-export interface RouteTable {
+export interface RoutingTable {
   /** The epoch whose sessions on the primary may continue. 0 ends all of them. */
   readonly epoch: Epoch;
   /** Where new read-write sessions go. */
-  readonly primary: Target | null;
+  readonly primary: RoutingTarget | null;
   /** Why there is no primary; empty if there is one. */
   readonly why: string;
   /** The targets of new read-only sessions, used round robin. */
-  readonly standbys: readonly Target[];
+  readonly standbys: readonly RoutingTarget[];
   /** The target of read-only sessions while no standby qualifies. */
-  readonly fallback: Target | null;
+  readonly fallback: RoutingTarget | null;
   /** The members whose standby sessions may continue. */
   readonly readers: readonly MemberId[];
   /** The limit of concurrent logins through this router. */
@@ -37,7 +37,7 @@ export interface RouteTable {
 }
 
 /** The table before anything is known. */
-export const EMPTY_TABLE: RouteTable = {
+export const EMPTY_ROUTING_TABLE: RoutingTable = {
   epoch: 0,
   primary: null,
   why: "This node has not joined its cluster yet",
@@ -49,7 +49,7 @@ export const EMPTY_TABLE: RouteTable = {
 };
 
 /** The settings that affect routing. */
-export interface RouteRules {
+export interface RoutingSettings {
   /** A standby that is further behind takes no new sessions. */
   readonly maxLagBytes: number;
   /** Whether readers go to the primary while no standby qualifies. */
@@ -72,23 +72,23 @@ const MIN_LOGINS = 4;
  * @param rules The routing settings.
  * @returns The table.
  */
-export function routesOf(
+export function computeRoutingTable(
   state: ClusterState,
   seen: Observations,
-  rules: RouteRules,
-): RouteTable {
+  rules: RoutingSettings,
+): RoutingTable {
   const { phase, members } = state;
-  const reigning = "epoch" in phase ? grantOf(state, phase.epoch) : null;
+  const grant = "epoch" in phase ? grantOf(state, phase.epoch) : null;
   // The winner of a grant loses its read-only sessions; a sealing standby keeps them (R12, R19 in docs/failover.md).
-  const winner = phase.kind === "sealing" ? 0 : reigning?.winner.id ?? 0;
+  const winner = phase.kind === "sealing" ? 0 : grant?.winner.id ?? 0;
   const readers = [...members.keys()].filter((id) => id !== winner);
   const epoch = phase.kind === "open" ? phase.epoch : 0;
-  const maxLogins = rules.maxLogins > 0 ? rules.maxLogins : shareOf(state);
+  const maxLogins = rules.maxLogins > 0 ? rules.maxLogins : loginShareOf(state);
   const hbaVersions = hbaVersionsOf(state, seen);
   const member = members.get(winner);
   if (epoch === 0 || !member) {
     return {
-      ...EMPTY_TABLE,
+      ...EMPTY_ROUTING_TABLE,
       readers,
       maxLogins,
       hbaVersions,
@@ -102,7 +102,7 @@ export function routesOf(
     : null;
   const flushLsn = report?.primary?.flushLsn ?? 0;
   const standbys = [...members.values()].filter((one) => {
-    if (one.id === winner || isKeptFree(one)) return false;
+    if (one.id === winner || isExcludedFromReads(one)) return false;
     if (!(one.id in hbaVersions)) return false;
     const about = seen.get(one.id);
     return about?.agent === "alive" && about.report !== null &&
@@ -128,7 +128,7 @@ export function routesOf(
  * This router's share of login slots. All routers together leave half of max_connections to authenticated clients,
  * however many logins others start.
  */
-function shareOf({ configs, members }: ClusterState): number {
+function loginShareOf({ configs, members }: ClusterState): number {
   const given = Number(configs.at(-1)?.parameters["max_connections"]);
   const maxConnections = given > 0 ? given : DEFAULT_MAX_CONNECTIONS;
   const share = Math.floor(maxConnections / 2 / members.size);
@@ -150,16 +150,18 @@ function whyClosed({ phase }: ClusterState): string {
 }
 
 /** Whether a member is excluded from new read-only sessions. */
-function isKeptFree({ tags, maintenance, leaving }: DataMember): boolean {
+function isExcludedFromReads(
+  { tags, maintenance, leaving }: DataMember,
+): boolean {
   return tags.noloadbalance || maintenance || leaving;
 }
 
-function targetOf({ id, host, port }: DataMember, epoch: Epoch): Target {
+function targetOf({ id, host, port }: DataMember, epoch: Epoch): RoutingTarget {
   return { member: id, epoch, host, port };
 }
 
 function mayRead(
-  { role, state, following, replayLsn }: Report,
+  { role, state, following, replayLsn }: AgentReport,
   epoch: Epoch,
   leastLsn: number,
 ): boolean {

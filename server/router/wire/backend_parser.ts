@@ -1,4 +1,4 @@
-import { keyOf } from "./startup.ts";
+import { formatCancelKey } from "./startup.ts";
 
 const KEY_DATA = "K".charCodeAt(0);
 const NOTICE = "N".charCodeAt(0);
@@ -10,7 +10,7 @@ const MAX_KEPT_BYTES = 4096;
 const HEADER_BYTES = 5;
 
 /** The state of the parser for server messages in an unencrypted session. */
-export interface Answers {
+export interface BackendParser {
   /** The type and length of the next message, as far as received. */
   readonly header: Uint8Array;
   headerSize: number;
@@ -23,7 +23,7 @@ export interface Answers {
   keptSize: number;
   /** The backend's pid; 0 before BackendKeyData. */
   pid: number;
-  /** The cancel key, as {@linkcode keyOf} formats it. */
+  /** The cancel key, as {@linkcode formatCancelKey} formats it. */
   key: string;
   /** The number of ReadyForQuery messages so far. */
   readyCount: number;
@@ -37,7 +37,7 @@ export interface Answers {
  * @returns The initial state, as plain data. An own accessor would cost each session a hidden class, which V8 keeps
  * long after the session ends.
  */
-export function createAnswers(): Answers {
+export function createBackendParser(): BackendParser {
   return {
     header: new Uint8Array(HEADER_BYTES),
     headerSize: 0,
@@ -61,8 +61,8 @@ export function createAnswers(): Answers {
  * @returns How many bytes may be forwarded: all, or those before the warning about a cancelled wait for standbys.
  * Nothing after that warning may be forwarded.
  */
-export function readAnswers(
-  self: Answers,
+export function parseBackendMessages(
+  self: BackendParser,
   bytes: Uint8Array,
   size: number,
 ): number {
@@ -90,7 +90,7 @@ export function readAnswers(
   return size;
 }
 
-function begin(self: Answers, type: number, size: number): void {
+function begin(self: BackendParser, type: number, size: number): void {
   self.type = type;
   self.left = Math.max(0, size - 4);
   if (size < 4) self.isLost = true;
@@ -102,7 +102,7 @@ function begin(self: Answers, type: number, size: number): void {
   self.keptSize = 0;
 }
 
-function keep(self: Answers, bytes: Uint8Array): void {
+function keep(self: BackendParser, bytes: Uint8Array): void {
   if (self.kept === null) return;
   const some = bytes.subarray(0, self.kept.length - self.keptSize);
   self.kept.set(some, self.keptSize);
@@ -110,14 +110,14 @@ function keep(self: Answers, bytes: Uint8Array): void {
 }
 
 /** Processes a complete message. Returns whether the session may continue. */
-function end(self: Answers): boolean {
+function end(self: BackendParser): boolean {
   const { kept, type } = self;
   self.kept = null;
   if (kept === null) return true;
-  if (type === NOTICE) return !tellsOfCancelledWait(kept);
+  if (type === NOTICE) return !isCancelledWaitNotice(kept);
   if (kept.length >= 4) {
     self.pid = new DataView(kept.buffer).getInt32(0);
-    self.key = keyOf(kept.subarray(4));
+    self.key = formatCancelKey(kept.subarray(4));
   }
   return true;
 }
@@ -127,6 +127,6 @@ function sizeAt(bytes: Uint8Array, at: number): number {
     ((bytes[at + 2] ?? 0) << 8) | (bytes[at + 3] ?? 0);
 }
 
-function tellsOfCancelledWait(body: Uint8Array): boolean {
+function isCancelledWaitNotice(body: Uint8Array): boolean {
   return new TextDecoder().decode(body).split("\0").includes(CANCELLED_WAIT);
 }

@@ -1,5 +1,5 @@
 /** The SQLSTATE, message and hint with which a client is refused. */
-export interface Refusal {
+export interface ClientRefusal {
   readonly code: "57P03" | "53300" | "08006" | "08P01" | "28000";
   readonly message: string;
   readonly hint: string;
@@ -14,7 +14,9 @@ export const NO_ENCRYPTION: Uint8Array = Uint8Array.of("N".charCodeAt(0));
  * @param refusal The error fields.
  * @returns An `ErrorResponse`.
  */
-export function encodeRefusal({ code, message, hint }: Refusal): Uint8Array {
+export function encodeClientRefusal(
+  { code, message, hint }: ClientRefusal,
+): Uint8Array {
   const fields = [
     "SFATAL",
     "VFATAL",

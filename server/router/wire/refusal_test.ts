@@ -1,8 +1,12 @@
 import { assertEquals } from "@std/assert";
-import { encodeRefusal } from "./refusal.ts";
+import { encodeClientRefusal } from "./refusal.ts";
 
-Deno.test("encodeRefusal() writes an error as PostgreSQL does", () => {
-  const bytes = encodeRefusal({ code: "57P03", message: "no", hint: "wait" });
+Deno.test("encodeClientRefusal() writes an error as PostgreSQL does", () => {
+  const bytes = encodeClientRefusal({
+    code: "57P03",
+    message: "no",
+    hint: "wait",
+  });
   const view = new DataView(bytes.buffer);
   assertEquals(
     [bytes[0], view.getUint32(1)],

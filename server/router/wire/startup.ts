@@ -1,5 +1,5 @@
 /** The kind of a client's first packet. */
-export type Opening =
+export type FirstPacket =
   /** More bytes are needed. */
   | { readonly kind: "partial" }
   /** An SSLRequest or GSSENCRequest. The client waits for a one-byte response. */
@@ -29,7 +29,7 @@ const MAX_CANCEL_BYTES = 12 + 256;
  * @param bytes The bytes received so far.
  * @returns The kind of packet.
  */
-export function readOpening(bytes: Uint8Array): Opening {
+export function parseFirstPacket(bytes: Uint8Array): FirstPacket {
   if (bytes[0] === TLS_HANDSHAKE) return { kind: "tls" };
   if (bytes.length < 8) {
     const isOdd = bytes.length >= 2 && (bytes[0] !== 0 || bytes[1] !== 0);
@@ -55,7 +55,7 @@ export function readOpening(bytes: Uint8Array): Opening {
       return {
         kind: "cancel",
         pid: view.getInt32(8),
-        key: keyOf(bytes.subarray(12, size)),
+        key: formatCancelKey(bytes.subarray(12, size)),
       };
   }
   if (code >>> 16 < 2 || code >>> 16 > 3) {
@@ -86,7 +86,7 @@ const PROTOCOL_3 = 3;
 export function readLogin(packet: Uint8Array): Login | null {
   const view = new DataView(packet.buffer, packet.byteOffset, packet.length);
   if (view.getUint16(4) !== PROTOCOL_3) return null;
-  const said = new Map<string, string>();
+  const parameters = new Map<string, string>();
   const end = view.getUint32(0);
   const next = (at: number): number => packet.indexOf(0, at) + 1;
   for (let at = 8; at < end && packet[at] !== 0;) {
@@ -94,15 +94,15 @@ export function readLogin(packet: Uint8Array): Login | null {
     const after = next(value);
     if (value === 0 || after === 0 || after > end) return null;
     // If a parameter repeats, its last value counts.
-    said.set(textOf(packet, at, value), textOf(packet, value, after));
+    parameters.set(textOf(packet, at, value), textOf(packet, value, after));
     at = after;
   }
-  const user = said.get("user") ?? "";
-  const replication = (said.get("replication") ?? "off").toLowerCase();
+  const user = parameters.get("user") ?? "";
+  const replication = (parameters.get("replication") ?? "off").toLowerCase();
   const isPhysical = replication !== "database" &&
     !["0", "no", "n", "off", "of", ""].includes(replication) &&
     !"false".startsWith(replication);
-  return { user, database: said.get("database") || user, isPhysical };
+  return { user, database: parameters.get("database") || user, isPhysical };
 }
 
 function textOf(packet: Uint8Array, start: number, end: number): string {
@@ -111,10 +111,10 @@ function textOf(packet: Uint8Array, start: number, end: number): string {
 }
 
 /** Formats a cancel key as a string for comparison. */
-export function keyOf(bytes: Uint8Array): string {
+export function formatCancelKey(bytes: Uint8Array): string {
   return bytes.toHex();
 }
 
-function bad(why: string): Opening {
+function bad(why: string): FirstPacket {
   return { kind: "bad", why };
 }

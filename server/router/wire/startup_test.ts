@@ -1,5 +1,10 @@
 import { assertEquals } from "@std/assert";
-import { type Login, type Opening, readLogin, readOpening } from "./startup.ts";
+import {
+  type FirstPacket,
+  type Login,
+  parseFirstPacket,
+  readLogin,
+} from "./startup.ts";
 
 function packet(
   size: number,
@@ -18,7 +23,7 @@ const TEXT = [...new TextEncoder().encode("user\0u\0\0")];
 const SESSION = packet(8 + TEXT.length, 196_608, TEXT);
 const CANCEL = packet(16, 80_877_102, [0, 0, 1, 2, 0xab, 0xcd, 0, 1]);
 
-const CASES: readonly (readonly [string, Uint8Array, Opening["kind"]])[] = [
+const CASES: readonly (readonly [string, Uint8Array, FirstPacket["kind"]])[] = [
   ["nothing", new Uint8Array(), "partial"],
   ["three bytes of a length", SESSION.subarray(0, 3), "partial"],
   ["half a startup packet", SESSION.subarray(0, 12), "partial"],
@@ -44,13 +49,13 @@ const CASES: readonly (readonly [string, Uint8Array, Opening["kind"]])[] = [
 ];
 
 for (const [what, bytes, kind] of CASES) {
-  Deno.test(`readOpening() takes ${what} for ${kind}`, () => {
-    assertEquals(readOpening(bytes).kind, kind);
+  Deno.test(`parseFirstPacket() takes ${what} for ${kind}`, () => {
+    assertEquals(parseFirstPacket(bytes).kind, kind);
   });
 }
 
-Deno.test("readOpening() reads whom a cancel request aims at", () => {
-  assertEquals(readOpening(CANCEL), {
+Deno.test("parseFirstPacket() reads whom a cancel request aims at", () => {
+  assertEquals(parseFirstPacket(CANCEL), {
     kind: "cancel",
     pid: 258,
     key: "abcd0001",

@@ -1,4 +1,4 @@
-import type { Operation } from "../context.ts";
+import type { BridgeOperation } from "../context.ts";
 import { EXECUTE_OPERATIONS } from "./execute.ts";
 import { FAILOVER_OPERATIONS } from "./failover.ts";
 import { GROUP_VIEWS } from "./group_view.ts";
@@ -10,7 +10,7 @@ import { MEMBER_VIEWS } from "./members_view.ts";
 import { STATE_OPERATIONS } from "./state.ts";
 
 /** All operations by name. */
-export const OPERATIONS: ReadonlyMap<string, Operation> = new Map([
+export const BRIDGE_OPERATIONS: ReadonlyMap<string, BridgeOperation> = new Map([
   ...Object.entries(STATE_OPERATIONS),
   ...Object.entries(MEMBER_OPERATIONS),
   ...Object.entries(MEMBER_VIEWS),

@@ -1,46 +1,48 @@
 import {
   proposePart,
-  readAs,
+  readWithConsistency,
+  requireJoined,
   requireMember,
-  requirePart,
 } from "../../api/mod.ts";
 import {
-  operationAt,
+  encodeSubmission,
+  findSqlOperation,
   operationToJson,
-  submissionCommand,
+  redactSqlLiterals,
   submissionIndex,
   targetTableOf,
-  whenRun,
-  withoutValues,
+  waitForSqlOperation,
 } from "../../postgres/mod.ts";
-import { type CallEnd, withinCall } from "../../request/mod.ts";
-import { numberAt, textAt } from "../arguments.ts";
-import type { BridgeContext, Operation } from "../context.ts";
+import { type CallDeadline, proposeLimitsFor } from "../../request/mod.ts";
+import { requireNumberArgument, requireTextArgument } from "../arguments.ts";
+import type { BridgeContext, BridgeOperation } from "../context.ts";
 import { isoTime } from "../iso_time.ts";
 import { SqlProblem } from "../sql_errors.ts";
-import type { Argument } from "../statement.ts";
+import type { BridgeArgument } from "../statement.ts";
 
 /** How long to wait for an operation: about twice its statement timeout. */
 const RUN_WAIT_MS = 55_000;
 
 async function submit(
   { node }: BridgeContext,
-  args: readonly Argument[],
-  end: CallEnd,
+  args: readonly BridgeArgument[],
+  end: CallDeadline,
 ): Promise<number> {
   requireMember(node);
-  const data = submissionCommand({
-    sql: textAt(args, 0, "sql"),
-    kind: textAt(args, 1, "kind"),
-    database: textAt(args, 2, "database"),
-    role: textAt(args, 3, "role"),
+  const data = encodeSubmission({
+    sql: requireTextArgument(args, 0, "sql"),
+    kind: requireTextArgument(args, 1, "kind"),
+    database: requireTextArgument(args, 2, "database"),
+    role: requireTextArgument(args, 3, "role"),
   });
   const operation = { part: "sql", once: null, data } as const;
-  return submissionIndex(await proposePart(node, operation, withinCall(end)));
+  return submissionIndex(
+    await proposePart(node, operation, proposeLimitsFor(end)),
+  );
 }
 
-function indexOf(args: readonly Argument[]): number {
-  return numberAt(args, 0, "operation", { min: 1 });
+function indexOf(args: readonly BridgeArgument[]): number {
+  return requireNumberArgument(args, 0, "operation", { min: 1 });
 }
 
 function unknown(index: number): SqlProblem {
@@ -51,7 +53,7 @@ function unknown(index: number): SqlProblem {
 }
 
 function mapping({ node }: BridgeContext): unknown {
-  requirePart(node);
+  requireJoined(node);
   return node.machine.sql().operations.flatMap((operation) => {
     const { index, kind, sql, database, role, outcome } = operation;
     if (outcome?.state !== "done") return [];
@@ -60,7 +62,7 @@ function mapping({ node }: BridgeContext): unknown {
       operation_type: kind,
       target_table: targetTableOf(sql),
       operation_data: {
-        sql: withoutValues(sql),
+        sql: redactSqlLiterals(sql),
         database,
         role,
         epoch: outcome.epoch,
@@ -71,19 +73,28 @@ function mapping({ node }: BridgeContext): unknown {
 }
 
 /** The operations for replicated SQL. */
-export const EXECUTE_OPERATIONS: Readonly<Record<string, Operation>> = {
+export const EXECUTE_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   pgraft_execute: submit,
   log_index_mapping: mapping,
   pgraft_execute_wait: async ({ node }, args) => {
     const index = indexOf(args);
     const never = new AbortController().signal;
-    const operation = await whenRun(node, index, RUN_WAIT_MS, never);
+    const operation = await waitForSqlOperation(
+      node,
+      index,
+      RUN_WAIT_MS,
+      never,
+    );
     if (!operation) throw unknown(index);
     return [operationToJson(operation)];
   },
   pgraft_execute_result: async ({ node }, args) => {
     const index = indexOf(args);
-    const operation = await readAs(node, false, () => operationAt(node, index));
+    const operation = await readWithConsistency(
+      node,
+      false,
+      () => findSqlOperation(node, index),
+    );
     if (!operation) throw unknown(index);
     return [operationToJson(operation)];
   },

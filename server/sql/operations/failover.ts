@@ -7,16 +7,16 @@ import {
   memberPostgresToJson,
   switchOver,
   syncToJson,
-  withEnd,
+  withRequestDeadline,
 } from "../../postgres/mod.ts";
 import { Problem } from "../../request/mod.ts";
-import { numberAt } from "../arguments.ts";
-import type { BridgeContext, Operation } from "../context.ts";
+import { requireNumberArgument } from "../arguments.ts";
+import type { BridgeContext, BridgeOperation } from "../context.ts";
 import { isoTime } from "../iso_time.ts";
-import { nameOf } from "./state.ts";
+import { memberDisplayName } from "./state.ts";
 
 /** Returns the high availability service. Throws until the node runs as a member. */
-export function haOf({ node }: BridgeContext): HighAvailability {
+export function requireBridgeHa({ node }: BridgeContext): HighAvailability {
   const ha = node.ha();
   if (ha) return ha;
   throw new Problem(
@@ -53,7 +53,9 @@ interface Finding {
 
 function explain(context: BridgeContext): unknown {
   // The cast is safe: this process built the value.
-  const { findings, members } = explainToJson(haOf(context)) as unknown as {
+  const { findings, members } = explainToJson(
+    requireBridgeHa(context),
+  ) as unknown as {
     readonly findings: readonly Finding[];
     readonly members: readonly Finding[];
   };
@@ -65,15 +67,15 @@ function explain(context: BridgeContext): unknown {
 }
 
 function replication(context: BridgeContext): unknown {
-  const ha = haOf(context);
+  const ha = requireBridgeHa(context);
   const sync = syncToJson(ha)?.standbys;
   const ids = Array.isArray(sync) ? sync : [];
   return [...ha.state().members.keys()].map((id) => {
     const postgres = memberPostgresToJson(ha, id);
-    const report = ha.watch.report(id);
+    const report = ha.reports.report(id);
     return {
       node_id: id,
-      name: nameOf(context, id),
+      name: memberDisplayName(context, id),
       role: postgres?.role,
       state: postgres?.state,
       epoch: report?.position?.epoch ?? 0,
@@ -90,20 +92,20 @@ function replication(context: BridgeContext): unknown {
 }
 
 /** The operations for switchover, failover history and replication status. */
-export const FAILOVER_OPERATIONS: Readonly<Record<string, Operation>> = {
+export const FAILOVER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   pgraft_switchover: async (context, args, end) => {
     requireMember(context.node);
     const target = (args[0] ?? null) === null
       ? null
-      : numberAt(args, 0, "target", { min: 1, max: 1000 });
+      : requireNumberArgument(args, 0, "target", { min: 1, max: 1000 });
     const { primary, epoch } = await switchOver(
-      withEnd(haOf(context), end),
+      withRequestDeadline(requireBridgeHa(context), end),
       target,
     );
     return [{ primary_id: primary, epoch }];
   },
   pgraft_explain: explain,
   pgraft_failover_history: (context) =>
-    haOf(context).state().history.toReversed().map(recordRow),
+    requireBridgeHa(context).state().history.toReversed().map(recordRow),
   replication,
 };

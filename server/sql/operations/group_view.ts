@@ -1,12 +1,18 @@
 import { raftStatus } from "../../api/mod.ts";
-import type { BridgeContext, Operation } from "../context.ts";
+import type { BridgeContext, BridgeOperation } from "../context.ts";
 import { isoTime } from "../iso_time.ts";
-import { haOf } from "./failover.ts";
-import { isReached, leaderOf, nameOf, stateOf, statusOf } from "./state.ts";
+import { requireBridgeHa } from "./failover.ts";
+import {
+  isMemberReachable,
+  knownLeaderId,
+  memberDisplayName,
+  raftStateName,
+  raftStatusOrNull,
+} from "./state.ts";
 
 function formation(context: BridgeContext): unknown {
   const { node } = context;
-  const members = statusOf(context)?.members ?? [];
+  const members = raftStatusOrNull(context)?.members ?? [];
   return [{
     cluster_name: node.clusterName,
     cluster_id: node.clusterNumber,
@@ -14,8 +20,10 @@ function formation(context: BridgeContext): unknown {
     waiting_for: node.waitingFor(),
     num_nodes: members.length,
     voters: members.filter(({ role }) => role !== "learner").length,
-    reachable_nodes: members.filter((one) => isReached(context, one)).length,
-    has_quorum: leaderOf(context) !== 0,
+    reachable_nodes: members.filter((one) =>
+      isMemberReachable(context, one)
+    ).length,
+    has_quorum: knownLeaderId(context) !== 0,
   }];
 }
 
@@ -28,9 +36,9 @@ function elections(context: BridgeContext): unknown {
   };
   return [{
     node_id: context.node.id,
-    state: stateOf(context),
-    leader_id: leaderOf(context),
-    current_term: statusOf(context)?.term ?? 0,
+    state: raftStateName(context),
+    leader_id: knownLeaderId(context),
+    current_term: raftStatusOrNull(context)?.term ?? 0,
     elections_triggered: electionsStarted,
     heartbeats_sent: heartbeatsSent,
     heartbeat_interval_ms: ms("heartbeat_interval"),
@@ -45,9 +53,9 @@ function network(context: BridgeContext): unknown {
     const link = context.link(member.id);
     return {
       node_id: member.id,
-      name: nameOf(context, member.id),
+      name: memberDisplayName(context, member.id),
       address: member.address,
-      is_reached: isReached(context, member),
+      is_reached: isMemberReachable(context, member),
       sending: link?.sending ?? false,
       receiving: link?.receiving ?? false,
       rtt_ms: link?.rttMs ?? null,
@@ -59,7 +67,7 @@ function network(context: BridgeContext): unknown {
 }
 
 function health({ health }: BridgeContext): unknown {
-  const seen = health.look();
+  const seen = health.check();
   return [{
     overall_status: seen.status,
     healthy_nodes: seen.healthyNodes,
@@ -73,13 +81,13 @@ function health({ health }: BridgeContext): unknown {
 }
 
 /** The views of the cluster and of this node's role in it. */
-export const GROUP_VIEWS: Readonly<Record<string, Operation>> = {
+export const GROUP_VIEWS: Readonly<Record<string, BridgeOperation>> = {
   cluster_formation: formation,
   election_activity: elections,
   network_status: network,
   health_status: health,
   cluster_events: (context) =>
-    haOf(context).state().history.toReversed().map((record) => ({
+    requireBridgeHa(context).state().history.toReversed().map((record) => ({
       id: record.epoch,
       event_type: record.kind,
       node_id: record.to,

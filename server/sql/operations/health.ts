@@ -1,12 +1,12 @@
 import { notReadyReason, raftStatus } from "../../api/mod.ts";
-import { booleanAt } from "../arguments.ts";
-import type { BridgeContext, Operation } from "../context.ts";
+import { requireBooleanArgument } from "../arguments.ts";
+import type { BridgeContext, BridgeOperation } from "../context.ts";
 import { isoTime } from "../iso_time.ts";
-import { isReached, uptimeSeconds } from "./state.ts";
+import { isMemberReachable, uptimeSeconds } from "./state.ts";
 
 function clusterHealth(context: BridgeContext): string {
   const { health } = context;
-  const seen = health.look();
+  const seen = health.check();
   return JSON.stringify({
     overall_status: seen.status,
     healthy_nodes: seen.healthyNodes,
@@ -58,7 +58,7 @@ function quorum(context: BridgeContext): string {
     has_quorum: leaderId !== 0,
     voters: voters.length,
     required: Math.floor(voters.length / 2) + 1,
-    reachable: voters.filter((one) => isReached(context, one)).length,
+    reachable: voters.filter((one) => isMemberReachable(context, one)).length,
     leader_id: leaderId,
   });
 }
@@ -89,11 +89,11 @@ function samplesOf(text: string): unknown[] {
 }
 
 /** The operations for health, metrics, logs and settings. */
-export const HEALTH_OPERATIONS: Readonly<Record<string, Operation>> = {
+export const HEALTH_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   pgraft_get_cluster_health: clusterHealth,
-  pgraft_is_cluster_healthy: ({ health }) => health.look().status === "ok",
+  pgraft_is_cluster_healthy: ({ health }) => health.check().status === "ok",
   pgraft_is_healthy: ({ node }) => {
-    const trouble = node.ha()?.watch.report(node.id)?.trouble ?? null;
+    const trouble = node.ha()?.reports.report(node.id)?.trouble ?? null;
     return notReadyReason(node) === null && trouble === null;
   },
   pgraft_get_performance_metrics: performance,
@@ -105,7 +105,7 @@ export const HEALTH_OPERATIONS: Readonly<Record<string, Operation>> = {
   },
   pgraft_get_metrics: async ({ metricsText }) => samplesOf(await metricsText()),
   pgraft_set_debug: ({ setDebug }, args) => {
-    setDebug(booleanAt(args, 0, "enabled"));
+    setDebug(requireBooleanArgument(args, 0, "enabled"));
     return true;
   },
   pgraft_get_logs: ({ recentLogs }) =>

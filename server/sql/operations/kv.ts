@@ -7,16 +7,20 @@ import {
 import {
   proposePart,
   raftStatus,
-  readAs,
+  readWithConsistency,
   requireMember,
 } from "../../api/mod.ts";
-import { type CallEnd, Problem } from "../../request/mod.ts";
-import { textAt } from "../arguments.ts";
-import type { BridgeContext, Operation } from "../context.ts";
+import { type CallDeadline, Problem } from "../../request/mod.ts";
+import { requireTextArgument } from "../arguments.ts";
+import type { BridgeContext, BridgeOperation } from "../context.ts";
 import { isoTime } from "../iso_time.ts";
-import { writing } from "../require_leader.ts";
-import type { Argument } from "../statement.ts";
-import { bytesOfText, requireTextOf, shownText } from "../text_encoding.ts";
+import { proposeOptions } from "../require_leader.ts";
+import type { BridgeArgument } from "../statement.ts";
+import {
+  encodeSqlText,
+  formatTextOrHex,
+  requireByteStringText,
+} from "../text_encoding.ts";
 
 /** How many keys a list has at most. */
 const MAX_KEYS = 10_000;
@@ -28,11 +32,11 @@ type Done = Exclude<KvResult, { type: "refused" }>;
 async function change(
   context: BridgeContext,
   operation: KvOperation,
-  end: CallEnd,
+  end: CallDeadline,
 ): Promise<Done> {
   const { node } = context;
   requireMember(node);
-  const options = writing(context, end);
+  const options = proposeOptions(context, end);
   const data = encodeKvOperation(operation);
   const result = decodeKvResult(
     await proposePart(node, { part: "kv", once: null, data }, options),
@@ -43,21 +47,21 @@ async function change(
 }
 
 /** Returns the key argument; null if it is NULL or empty. */
-function keyOf(args: readonly Argument[]): string | null {
+function keyOf(args: readonly BridgeArgument[]): string | null {
   const key = args[0] ?? null;
   return key === null || key === ""
     ? null
-    : bytesOfText(textAt(args, 0, "key"));
+    : encodeSqlText(requireTextArgument(args, 0, "key"));
 }
 
 async function put(
   context: BridgeContext,
-  args: readonly Argument[],
-  end: CallEnd,
+  args: readonly BridgeArgument[],
+  end: CallDeadline,
 ): Promise<boolean> {
   const key = keyOf(args);
   if (key === null || (args[1] ?? null) === null) return false;
-  const value = bytesOfText(textAt(args, 1, "value"));
+  const value = encodeSqlText(requireTextArgument(args, 1, "value"));
   const atMs = Date.now();
   const set = { type: "put", key, value, returnPrevious: false, atMs } as const;
   await change(context, set, end);
@@ -67,8 +71,8 @@ async function put(
 
 async function remove(
   context: BridgeContext,
-  args: readonly Argument[],
-  end: CallEnd,
+  args: readonly BridgeArgument[],
+  end: CallDeadline,
 ): Promise<boolean> {
   const key = keyOf(args);
   if (key === null) return false;
@@ -84,27 +88,35 @@ async function remove(
 
 async function get(
   context: BridgeContext,
-  args: readonly Argument[],
+  args: readonly BridgeArgument[],
 ): Promise<string | null> {
   const key = keyOf(args);
   if (key === null) return null;
   const { node } = context;
-  const record = await readAs(node, false, () => node.machine.kv.get(key));
+  const record = await readWithConsistency(
+    node,
+    false,
+    () => node.machine.kv.get(key),
+  );
   context.keys.gets += 1;
   return record === null
     ? null
-    : requireTextOf(record.value, `The value of "${args[0]}"`);
+    : requireByteStringText(record.value, `The value of "${args[0]}"`);
 }
 
 async function exists(
   context: BridgeContext,
-  args: readonly Argument[],
+  args: readonly BridgeArgument[],
 ): Promise<boolean> {
   const key = keyOf(args);
   if (key === null) return false;
   const { node } = context;
   context.keys.gets += 1;
-  return await readAs(node, false, () => node.machine.kv.get(key) !== null);
+  return await readWithConsistency(
+    node,
+    false,
+    () => node.machine.kv.get(key) !== null,
+  );
 }
 
 function stats(context: BridgeContext): Record<string, number> {
@@ -127,8 +139,8 @@ function listHere({ node }: BridgeContext): unknown {
   raftStatus(node);
   const { records } = node.machine.kv.list(EVERYTHING, { limit: MAX_KEYS });
   return records.map((record) => ({
-    key: shownText(record.key),
-    value: shownText(record.value),
+    key: formatTextOrHex(record.key),
+    value: formatTextOrHex(record.value),
     version: record.version,
     create_revision: record.createRevision,
     mod_revision: record.modRevision,
@@ -143,18 +155,18 @@ function timeOf(atMs: number): string | null {
 }
 
 /** The operations on the key-value store. */
-export const KV_OPERATIONS: Readonly<Record<string, Operation>> = {
+export const KV_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   pgraft_kv_put: put,
   pgraft_kv_get: get,
   pgraft_kv_delete: remove,
   pgraft_kv_exists: exists,
   pgraft_kv_list_keys: async ({ node }) => {
-    const keys = await readAs(
+    const keys = await readWithConsistency(
       node,
       false,
       () => node.machine.kv.list(EVERYTHING, { limit: MAX_KEYS }).records,
     );
-    return JSON.stringify(keys.map(({ key }) => shownText(key)));
+    return JSON.stringify(keys.map(({ key }) => formatTextOrHex(key)));
   },
   pgraft_kv_get_stats: (context) => [stats(context)],
   pgraft_kv_status: (context) => {

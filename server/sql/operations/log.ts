@@ -5,16 +5,16 @@ import {
 import {
   proposePart,
   raftStatus,
-  readAs,
+  readWithConsistency,
   requireMember,
 } from "../../api/mod.ts";
-import { type CallEnd, Problem } from "../../request/mod.ts";
+import { type CallDeadline, Problem } from "../../request/mod.ts";
 import { whenApplied } from "../../state/mod.ts";
-import { numberAt, textAt } from "../arguments.ts";
-import type { BridgeContext, Operation } from "../context.ts";
-import { writing } from "../require_leader.ts";
+import { requireNumberArgument, requireTextArgument } from "../arguments.ts";
+import type { BridgeContext, BridgeOperation } from "../context.ts";
+import { proposeOptions } from "../require_leader.ts";
 import { SqlProblem } from "../sql_errors.ts";
-import type { Argument } from "../statement.ts";
+import type { BridgeArgument } from "../statement.ts";
 import { requireText } from "../text_encoding.ts";
 
 /** How long an entry is waited for. */
@@ -30,7 +30,7 @@ interface Entry {
 async function append(
   context: BridgeContext,
   text: string,
-  end: CallEnd,
+  end: CallDeadline,
 ): Promise<true> {
   const { node } = context;
   const data = encodeLogOperation({
@@ -39,7 +39,7 @@ async function append(
   });
   try {
     requireMember(node);
-    const options = writing(context, end);
+    const options = proposeOptions(context, end);
     const operation = { part: "log", once: null, data } as const;
     const result = decodeLogResult(
       await proposePart(node, operation, options),
@@ -59,7 +59,7 @@ async function readEntry(
   index: number,
 ): Promise<Entry> {
   const { log } = node.machine;
-  const read = await readAs(node, false, () => ({
+  const read = await readWithConsistency(node, false, () => ({
     data: log.read(index),
     term: node.machine.logTerm(index),
     first: log.firstPosition(),
@@ -133,10 +133,10 @@ function logStatus({ node, failedAppends }: BridgeContext): unknown {
 
 async function appendInTerm(
   context: BridgeContext,
-  args: readonly Argument[],
-  end: CallEnd,
+  args: readonly BridgeArgument[],
+  end: CallDeadline,
 ): Promise<true> {
-  const term = numberAt(args, 0, "term");
+  const term = requireNumberArgument(args, 0, "term");
   const now = raftStatus(context.node).term;
   if (term !== now) {
     throw new Problem(
@@ -144,17 +144,19 @@ async function appendInTerm(
       `invalid term ${term}: the present one is ${now}`,
     );
   }
-  return await append(context, textAt(args, 1, "data"), end);
+  return await append(context, requireTextArgument(args, 1, "data"), end);
 }
 
 function positionOf(value: readonly unknown[]): number {
-  return numberAt(value as (number | null)[], 0, "index", { min: 1 });
+  return requireNumberArgument(value as (number | null)[], 0, "index", {
+    min: 1,
+  });
 }
 
 /** The operations on the replicated log. */
-export const LOG_OPERATIONS: Readonly<Record<string, Operation>> = {
+export const LOG_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   pgraft_append_log: (context, args, end) =>
-    append(context, textAt(args, 0, "data"), end),
+    append(context, requireTextArgument(args, 0, "data"), end),
   pgraft_log_append: appendInTerm,
   pgraft_read_log: async (context, args) =>
     JSON.stringify(await readEntry(context, positionOf(args))),

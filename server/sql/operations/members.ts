@@ -6,17 +6,21 @@ import {
   parseHostPort,
 } from "../../../base/mod.ts";
 import {
-  type LeaderOrder,
+  type LeaderOperation,
   raftStatus,
   removeMember,
   requireMember,
 } from "../../api/mod.ts";
-import { type CallEnd, Problem } from "../../request/mod.ts";
-import { numberAt, textAt } from "../arguments.ts";
-import type { BridgeContext, NodeIdentity, Operation } from "../context.ts";
+import { type CallDeadline, Problem } from "../../request/mod.ts";
+import { requireNumberArgument, requireTextArgument } from "../arguments.ts";
+import type {
+  BridgeContext,
+  BridgeOperation,
+  JoinerIdentity,
+} from "../context.ts";
 import { requireLeader } from "../require_leader.ts";
 import { SqlProblem } from "../sql_errors.ts";
-import type { Argument } from "../statement.ts";
+import type { BridgeArgument } from "../statement.ts";
 
 const IDS = { min: 1, max: 1000 };
 const PORTS = { min: 1, max: 65_535 };
@@ -38,16 +42,16 @@ function requireRunning({ node }: BridgeContext): true {
   return true;
 }
 
-function init(context: BridgeContext, args: readonly Argument[]): true {
+function init(context: BridgeContext, args: readonly BridgeArgument[]): true {
   if (args.length > 0) requireOwn(context, args);
   return requireRunning(context);
 }
 
 function requireOwn(
   { node }: BridgeContext,
-  args: readonly Argument[],
+  args: readonly BridgeArgument[],
 ): void {
-  const id = numberAt(args, 0, "node_id", IDS);
+  const id = requireNumberArgument(args, 0, "node_id", IDS);
   const given = addressAt(args, 1, 2);
   const member = node.ha()?.state().members.get(node.id);
   const own = [
@@ -72,33 +76,33 @@ function isSameAddress(a: HostPort, b: HostPort): boolean {
 }
 
 function addressAt(
-  args: readonly Argument[],
+  args: readonly BridgeArgument[],
   hostAt: number,
   portAt: number,
 ): HostPort {
-  const host = textAt(args, hostAt, "address").trim();
+  const host = requireTextArgument(args, hostAt, "address").trim();
   if (host === "") {
     throw new SqlProblem("22023", "invalid address: it is empty");
   }
-  return { host, port: numberAt(args, portAt, "port", PORTS) };
+  return { host, port: requireNumberArgument(args, portAt, "port", PORTS) };
 }
 
 async function add(
   context: BridgeContext,
-  args: readonly Argument[],
-  end: CallEnd,
+  args: readonly BridgeArgument[],
+  end: CallDeadline,
 ): Promise<true> {
   requireRunning(context);
   requireLeader(context);
   const { node } = context;
   const isShort = args.length === 2;
-  const id = numberAt(args, isShort ? 1 : 0, "node_id", IDS);
+  const id = requireNumberArgument(args, isShort ? 1 : 0, "node_id", IDS);
   const address = isShort
     ? peerAt(args)
     : formatHostPort(addressAt(args, 1, 2));
   refuseDouble(context, id, address);
   const { incarnation, key } = await identityOf(context, id, address);
-  const order: LeaderOrder = {
+  const order: LeaderOperation = {
     kind: "add",
     id,
     incarnation,
@@ -111,8 +115,8 @@ async function add(
   return true;
 }
 
-function peerAt(args: readonly Argument[]): string {
-  const peer = textAt(args, 0, "peer").trim();
+function peerAt(args: readonly BridgeArgument[]): string {
+  const peer = requireTextArgument(args, 0, "peer").trim();
   const at = parseHostPort(peer);
   if (at) return formatHostPort(at);
   throw new SqlProblem("22023", `invalid address: "${peer}" is no host:port`);
@@ -138,7 +142,7 @@ async function identityOf(
   context: BridgeContext,
   id: number,
   address: string,
-): Promise<NodeIdentity> {
+): Promise<JoinerIdentity> {
   try {
     return await context.identityAt(id, address);
   } catch (error) {
@@ -152,11 +156,11 @@ async function identityOf(
 
 async function remove(
   context: BridgeContext,
-  args: readonly Argument[],
-  end: CallEnd,
+  args: readonly BridgeArgument[],
+  end: CallDeadline,
 ): Promise<true> {
   requireRunning(context);
-  const id = numberAt(args, 0, "node_id", IDS);
+  const id = requireNumberArgument(args, 0, "node_id", IDS);
   requireLeader(context);
   const { node } = context;
   if (!raftStatus(node).members.some((member) => member.id === id)) {
@@ -186,7 +190,7 @@ function queue({ pending }: BridgeContext): unknown {
 }
 
 /** The operations on the membership. */
-export const MEMBER_OPERATIONS: Readonly<Record<string, Operation>> = {
+export const MEMBER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   pgraft_init: init,
   pgraft_start: requireRunning,
   pgraft_stop: (context) => {

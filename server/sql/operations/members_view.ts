@@ -1,6 +1,10 @@
 import { clusterToJson, raftStatus } from "../../api/mod.ts";
-import type { BridgeContext, Operation } from "../context.ts";
-import { isReached, nameOf, uptimeSeconds } from "./state.ts";
+import type { BridgeContext, BridgeOperation } from "../context.ts";
+import {
+  isMemberReachable,
+  memberDisplayName,
+  uptimeSeconds,
+} from "./state.ts";
 
 function url(scheme: string, address: string): string {
   return address === "" ? "" : `${scheme}://${address}`;
@@ -19,7 +23,7 @@ function memberList(context: BridgeContext): unknown {
     clientURLs: url(api, apiOf(context, member.id)),
     status: member.id === leaderId
       ? "leader"
-      : isReached(context, member)
+      : isMemberReachable(context, member)
       ? "follower"
       : "unavailable",
   }));
@@ -30,7 +34,7 @@ function memberDetails(context: BridgeContext): unknown {
   const { peers, api } = context.node.schemes;
   return members.map((member) => ({
     ID: String(member.id),
-    Name: nameOf(context, member.id),
+    Name: memberDisplayName(context, member.id),
     PeerURLs: url(peers, member.address),
     ClientURLs: url(api, apiOf(context, member.id)),
     IsLeader: member.id === leaderId,
@@ -41,10 +45,10 @@ function memberDetails(context: BridgeContext): unknown {
 function clusterHealth(context: BridgeContext): unknown {
   const { members, leaderId } = raftStatus(context.node);
   return members.map((member) => ({
-    member: nameOf(context, member.id),
+    member: memberDisplayName(context, member.id),
     isLeader: member.id === leaderId,
     isLearner: member.role === "learner",
-    health: isReached(context, member),
+    health: isMemberReachable(context, member),
   }));
 }
 
@@ -131,7 +135,7 @@ function overview({ node }: BridgeContext): unknown {
 }
 
 /** The views of the members. */
-export const MEMBER_VIEWS: Readonly<Record<string, Operation>> = {
+export const MEMBER_VIEWS: Readonly<Record<string, BridgeOperation>> = {
   cluster_overview: overview,
   member_list: memberList,
   member_details: memberDetails,

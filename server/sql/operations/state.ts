@@ -1,18 +1,18 @@
 import { parseHostPort } from "../../../base/mod.ts";
 import { currentPrimary, newestGrant } from "../../../pg/cluster/mod.ts";
 import type { MemberStatus, RaftStatus } from "../../../raft/mod.ts";
-import { newLeader, raftStatus, requireMember } from "../../api/mod.ts";
-import type { BridgeContext, Operation } from "../context.ts";
+import { raftStatus, requireMember, waitForNewLeader } from "../../api/mod.ts";
+import type { BridgeContext, BridgeOperation } from "../context.ts";
 
 /** Returns the Raft status; null while the node bootstraps or joins. */
-export function statusOf({ node }: BridgeContext): RaftStatus | null {
+export function raftStatusOrNull({ node }: BridgeContext): RaftStatus | null {
   const stage = node.stage();
   return stage === "running" || stage === "removed" ? node.raft.status() : null;
 }
 
 /** This node's Raft role, as the SQL functions name it. */
-export function stateOf(context: BridgeContext): string {
-  const role = statusOf(context)?.role;
+export function raftStateName(context: BridgeContext): string {
+  const role = raftStatusOrNull(context)?.role;
   if (role === undefined || context.node.stage() !== "running") {
     return "unknown";
   }
@@ -20,16 +20,17 @@ export function stateOf(context: BridgeContext): string {
 }
 
 /** The leader that this node knows; 0 for none. */
-export function leaderOf(context: BridgeContext): number {
-  return statusOf(context)?.leaderId ?? 0;
+export function knownLeaderId(context: BridgeContext): number {
+  return raftStatusOrNull(context)?.leaderId ?? 0;
 }
 
 function termOf(context: BridgeContext): number {
-  return statusOf(context)?.term ?? 0;
+  return raftStatusOrNull(context)?.term ?? 0;
 }
 
 function leads(context: BridgeContext): boolean {
-  return stateOf(context) === "leader" && leaderOf(context) === context.node.id;
+  return raftStateName(context) === "leader" &&
+    knownLeaderId(context) === context.node.id;
 }
 
 /** The node's stage as a legacy background worker state. */
@@ -52,7 +53,7 @@ export function uptimeSeconds({ node }: BridgeContext): number {
 }
 
 /** Whether a member is reachable, as far as this node knows. */
-export function isReached(
+export function isMemberReachable(
   { node }: BridgeContext,
   member: MemberStatus,
 ): boolean {
@@ -62,7 +63,7 @@ export function isReached(
 }
 
 /** A member's name. */
-export function nameOf({ node }: BridgeContext, id: number): string {
+export function memberDisplayName({ node }: BridgeContext, id: number): string {
   return node.machine.members().get(id)?.name ?? `node${id}`;
 }
 
@@ -87,9 +88,9 @@ function clusterStatus(context: BridgeContext): Record<string, unknown> {
   return {
     node_id: context.node.id,
     current_term: termOf(context),
-    leader_id: leaderOf(context),
-    state: stateOf(context),
-    num_nodes: statusOf(context)?.members.length ?? 0,
+    leader_id: knownLeaderId(context),
+    state: raftStateName(context),
+    num_nodes: raftStatusOrNull(context)?.members.length ?? 0,
     messages_processed: messagesReceived,
     heartbeats_sent: heartbeatsSent,
     elections_triggered: electionsStarted,
@@ -100,20 +101,20 @@ function ownStatus(context: BridgeContext): Record<string, unknown> {
   const { node } = context;
   const ha = node.ha();
   const state = ha?.state();
-  const report = ha?.watch.report(node.id);
+  const report = ha?.reports.report(node.id);
   const isOpen = state?.phase.kind === "open";
-  const leaderId = leaderOf(context);
+  const leaderId = knownLeaderId(context);
   return {
     node_id: node.id,
     node_name: node.name,
     state: node.stage(),
     waiting_for: node.waitingFor(),
-    raft_state: stateOf(context),
+    raft_state: raftStateName(context),
     term: termOf(context),
     leader_id: leaderId,
     is_leader: leads(context),
     has_quorum: leaderId !== 0,
-    num_nodes: statusOf(context)?.members.length ?? 0,
+    num_nodes: raftStatusOrNull(context)?.members.length ?? 0,
     primary_id: state && isOpen ? currentPrimary(state)?.id ?? 0 : 0,
     epoch: state ? newestGrant(state)?.epoch ?? 0 : 0,
     postgres_role: report?.role ?? null,
@@ -139,17 +140,17 @@ function clusterState(context: BridgeContext): Record<string, unknown> {
 }
 
 function memberState(context: BridgeContext, member: MemberStatus): string {
-  if (member.id === leaderOf(context)) return "leader";
-  if (!isReached(context, member)) return "unavailable";
+  if (member.id === knownLeaderId(context)) return "leader";
+  if (!isMemberReachable(context, member)) return "unavailable";
   return member.role === "learner" ? "learner" : "follower";
 }
 
 /** The operations that report the state of this node and the cluster. */
-export const STATE_OPERATIONS: Readonly<Record<string, Operation>> = {
+export const STATE_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   pgraft_version: ({ node }) => `pgraft ${node.version}`,
   pgraft_get_version: ({ node }) => `pgraft-${node.version}`,
-  pgraft_get_state: stateOf,
-  pgraft_get_leader: leaderOf,
+  pgraft_get_state: raftStateName,
+  pgraft_get_leader: knownLeaderId,
   pgraft_get_term: termOf,
   pgraft_is_leader: leads,
   pgraft_get_worker_state: workerState,
@@ -158,9 +159,9 @@ export const STATE_OPERATIONS: Readonly<Record<string, Operation>> = {
   pgraft_test_v1: () => 1,
   pgraft_get_stats: (context) =>
     JSON.stringify({
-      state: stateOf(context),
+      state: raftStateName(context),
       term: termOf(context),
-      leader_id: leaderOf(context),
+      leader_id: knownLeaderId(context),
       last_log_index: context.node.machine.log.lastPosition(),
     }),
   pgraft_get_nodes: (context) =>
@@ -181,9 +182,9 @@ export const STATE_OPERATIONS: Readonly<Record<string, Operation>> = {
     JSON.stringify(
       raftStatus(context.node).members.map((member) => ({
         id: member.id,
-        name: nameOf(context, member.id),
+        name: memberDisplayName(context, member.id),
         address: member.address,
-        active: isReached(context, member),
+        active: isMemberReachable(context, member),
       })),
     ),
   pgraft_get_node_info: (context) => {
@@ -199,15 +200,15 @@ export const STATE_OPERATIONS: Readonly<Record<string, Operation>> = {
   pgraft_status: (context) => [ownStatus(context)],
   pgraft_get_cluster_status: (context) => [clusterStatus(context)],
   pgraft_get_cluster_status_v1: (context) => [{
-    node_count: statusOf(context)?.members.length ?? 0,
+    node_count: raftStatusOrNull(context)?.members.length ?? 0,
     is_leader: leads(context),
-    leader_id: leaderOf(context),
-    has_quorum: leaderOf(context) !== 0,
+    leader_id: knownLeaderId(context),
+    has_quorum: knownLeaderId(context) !== 0,
   }],
   pgraft_force_election: async ({ node }) => {
     requireMember(node);
     node.raft.forceElection();
-    await newLeader(node, ({ id }) => id === node.id);
+    await waitForNewLeader(node, ({ id }) => id === node.id);
     return true;
   },
   pgraft_cluster_state: (context) => [clusterState(context)],

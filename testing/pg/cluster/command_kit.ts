@@ -1,14 +1,14 @@
 import type {
   AttemptCommand,
+  BootstrapDatabaseCommand,
   ClusterCommand,
-  FoundCommand,
   RegisterCommand,
 } from "../../../pg/cluster/commands.ts";
 import { type ClusterState, EMPTY_STATE } from "../../../pg/cluster/types.ts";
-import { done } from "./state_kit.ts";
+import { applyAccepted } from "./state_kit.ts";
 
 /** Has a member register. */
-export function register(
+export function registerCommand(
   id: number,
   mode: "quorum" | "off" = "quorum",
 ): RegisterCommand {
@@ -23,7 +23,10 @@ export function register(
 }
 
 /** Has a founder say that it has made the database. */
-export function found(founder: number, attempt: number): FoundCommand {
+export function foundCommand(
+  founder: number,
+  attempt: number,
+): BootstrapDatabaseCommand {
   return {
     type: "found",
     founder,
@@ -37,7 +40,9 @@ export function found(founder: number, attempt: number): FoundCommand {
 }
 
 /** Begins an attempt at epoch 2. */
-export function attempt(patch: Partial<AttemptCommand> = {}): AttemptCommand {
+export function attemptCommand(
+  patch: Partial<AttemptCommand> = {},
+): AttemptCommand {
   return {
     type: "attempt",
     epoch: 2,
@@ -52,18 +57,23 @@ export function attempt(patch: Partial<AttemptCommand> = {}): AttemptCommand {
 }
 
 /** Three members that have registered, none of them with a database. */
-export function registered(): ClusterState {
-  return done(EMPTY_STATE, register(1), register(2), register(3));
+export function registeredState(): ClusterState {
+  return applyAccepted(
+    EMPTY_STATE,
+    registerCommand(1),
+    registerCommand(2),
+    registerCommand(3),
+  );
 }
 
 /** A database that was just made, with the first version of its configuration. */
 export function foundedState(): ClusterState {
   const appointed = { type: "appoint", founder: 1, after: 0 } as const;
-  return done(registered(), appointed, found(1, 1));
+  return applyAccepted(registeredState(), appointed, foundCommand(1, 1));
 }
 
 /** Sets a parameter, on a version that must be the newest. */
-export function configure(after: number, value: string): ClusterCommand {
+export function configureCommand(after: number, value: string): ClusterCommand {
   return {
     type: "configure",
     after,

@@ -12,7 +12,7 @@ import {
   type Grant,
   type MemberId,
   NO_TAGS,
-  type Rule,
+  type SyncRule,
   type Tags,
 } from "../../../pg/cluster/types.ts";
 
@@ -47,7 +47,7 @@ export function member(
 }
 
 /** Members by their numbers. */
-export function membersOf(
+export function membersById(
   ...members: readonly DataMember[]
 ): ReadonlyMap<MemberId, DataMember> {
   return new Map(members.map((one) => [one.id, one]));
@@ -57,8 +57,8 @@ export function membersOf(
 export function rule(
   standbys: readonly (MemberId | Copy)[],
   required: number,
-  patch: Partial<Rule> = {},
-): Rule {
+  patch: Partial<SyncRule> = {},
+): SyncRule {
   return {
     number: 1,
     epoch: 1,
@@ -88,7 +88,7 @@ export function openState(patch: Partial<ClusterState> = {}): ClusterState {
     ...EMPTY_STATE,
     systemId: "7000",
     replicationPassword: "secret",
-    members: membersOf(member(1), member(2), member(3)),
+    members: membersById(member(1), member(2), member(3)),
     phase: { kind: "open", epoch: 1, handover: null },
     rules: [rule([2, 3], 1)],
     grants: [grantAt(1)],
@@ -148,7 +148,7 @@ export function grantCommand(patch: Partial<GrantCommand> = {}): GrantCommand {
 }
 
 /** Applies commands that must all be taken. */
-export function done(
+export function applyAccepted(
   state: ClusterState,
   ...commands: readonly ClusterCommand[]
 ): ClusterState {
@@ -164,7 +164,10 @@ export function done(
 }
 
 /** Applies a command that must be refused and change nothing; why. */
-export function refused(state: ClusterState, command: ClusterCommand): string {
+export function applyRefused(
+  state: ClusterState,
+  command: ClusterCommand,
+): string {
   const applied = applyCommand(state, command);
   const { result } = applied;
   invariant(result.kind === "refused", `${command.type} was taken`);

@@ -6,7 +6,7 @@ import {
   findBinaries,
   type Instance,
   type InstanceOptions,
-  type Rendering,
+  type ServerFileSettings,
 } from "../../../pg/instance/mod.ts";
 import { pidsIn, titleOf } from "../../../pg/instance/processes.ts";
 import { quoteLiteral } from "../../../pg/instance/replication_role.ts";
@@ -19,13 +19,13 @@ export const PROGRAMS = await findBinaries(null);
 export const PASSWORD = "se'c:r\\et-9f3";
 
 /** A synchronous name that nobody has. */
-export const NOBODY = "pgraft_nobody";
+export const ABSENT_STANDBY = "pgraft_nobody";
 
 /** How long a server may take for anything. */
 export const LIMIT_MS = 20_000;
 
 /** What the tests start from: nobody followed, closed. */
-export const ALONE: Rendering = {
+export const STANDALONE: ServerFileSettings = {
   upstream: null,
   replicationPassword: PASSWORD,
   synchronousStandbyNames: "",
@@ -34,7 +34,7 @@ export const ALONE: Rendering = {
 };
 
 /** An instance with what it was made of. */
-export interface Made {
+export interface TestInstance {
   readonly instance: Instance;
   readonly options: InstanceOptions;
   readonly dataDir: string;
@@ -43,25 +43,28 @@ export interface Made {
 }
 
 /** What a test has. */
-export interface Kit {
+export interface InstanceKit {
   readonly root: string;
-  make(name: string, more?: Partial<InstanceOptions>): Promise<Made>;
+  make(name: string, more?: Partial<InstanceOptions>): Promise<TestInstance>;
   /** Makes one that is initialized. */
-  initialized(name: string, more?: Partial<InstanceOptions>): Promise<Made>;
+  initialized(
+    name: string,
+    more?: Partial<InstanceOptions>,
+  ): Promise<TestInstance>;
   /** Makes one that takes writes and is alone. */
-  primary(name: string, more?: Partial<InstanceOptions>): Promise<Made>;
+  primary(name: string, more?: Partial<InstanceOptions>): Promise<TestInstance>;
   /** Makes one that streams from another. */
   standby(
     name: string,
-    of: Made,
+    of: TestInstance,
     more?: Partial<InstanceOptions>,
-  ): Promise<Made>;
+  ): Promise<TestInstance>;
   /** Runs afterwards, whatever happens. */
   defer(run: () => Promise<unknown> | void): void;
 }
 
 /** Waits until something holds, and fails by its name when it does not. */
-export async function until(
+export async function untilInstance(
   what: string,
   look: () => Promise<boolean> | boolean,
 ): Promise<void> {
@@ -74,9 +77,9 @@ export async function until(
 }
 
 /** How `standby` follows `of`. */
-export function following(of: Made, name: string): Rendering {
+export function following(of: TestInstance, name: string): ServerFileSettings {
   return {
-    ...ALONE,
+    ...STANDALONE,
     upstream: {
       host: "127.0.0.1",
       port: of.port,
@@ -108,7 +111,7 @@ async function clear(root: string): Promise<void> {
   const names = (await Array.fromAsync(Deno.readDir(root))).map(({ name }) =>
     join(root, name)
   );
-  await until(`nobody is left in ${root}`, () => {
+  await untilInstance(`nobody is left in ${root}`, () => {
     const left = names.flatMap(pidsIn);
     for (const pid of left) Deno.kill(pid, "SIGKILL");
     return left.length === 0;
@@ -145,8 +148,11 @@ async function makeTemplate(): Promise<string> {
   return made.dataDir;
 }
 
-function kitIn(root: string, undo: (() => Promise<unknown> | void)[]): Kit {
-  const kit: Kit = {
+function kitIn(
+  root: string,
+  undo: (() => Promise<unknown> | void)[],
+): InstanceKit {
+  const kit: InstanceKit = {
     root,
     make: (name, more = {}) => {
       const log: string[] = [];
@@ -178,7 +184,7 @@ function kitIn(root: string, undo: (() => Promise<unknown> | void)[]): Kit {
     },
     primary: async (name, more) => {
       const made = await kit.initialized(name, more);
-      await made.instance.render(ALONE);
+      await made.instance.render(STANDALONE);
       await made.instance.start();
       await made.instance.promote({ timeoutMs: LIMIT_MS });
       await openShared(made);
@@ -193,11 +199,11 @@ function kitIn(root: string, undo: (() => Promise<unknown> | void)[]): Kit {
         replicationPassword: PASSWORD,
         systemId: null,
         keepOld: false,
-        openBackup: () => sentBy(of),
+        openBackup: () => backupSentBy(of),
       });
       await made.instance.render(following(of, name));
       await made.instance.start();
-      await until(`${name} streams`, () => isStreaming(made));
+      await untilInstance(`${name} streams`, () => isStreaming(made));
       return made;
     },
     defer: (run) => undo.push(run),
@@ -206,7 +212,7 @@ function kitIn(root: string, undo: (() => Promise<unknown> | void)[]): Kit {
 }
 
 /** Lets everybody in as the role that members of pgraft 0.1.0 share, which is enough for most tests. */
-export async function openShared({ instance }: Made): Promise<void> {
+export async function openShared({ instance }: TestInstance): Promise<void> {
   await instance.query(
     `alter role pgraft_replication login replication password ${
       quoteLiteral(PASSWORD)
@@ -215,8 +221,8 @@ export async function openShared({ instance }: Made): Promise<void> {
 }
 
 /** What a source's agent sends; `between` runs when some of it has been read. */
-export async function* sentBy(
-  source: Made,
+export async function* backupSentBy(
+  source: TestInstance,
   between: (readBytes: number) => Promise<void> = () => Promise.resolve(),
 ): AsyncGenerator<Uint8Array> {
   let readBytes = 0;
@@ -228,15 +234,15 @@ export async function* sentBy(
 }
 
 /** Whether a standby streams. */
-export async function isStreaming(made: Made): Promise<boolean> {
+export async function isStreaming(made: TestInstance): Promise<boolean> {
   const view = await made.instance.observe({ timeoutMs: LIMIT_MS });
   return view.receiver?.status === "streaming";
 }
 
 /** Whether a standby has replayed all that its upstream has on disk now. */
-export async function hasCaughtUp(
-  standby: Made,
-  primary: Made,
+export async function hasReplayedAll(
+  standby: TestInstance,
+  primary: TestInstance,
 ): Promise<boolean> {
   const there = await primary.instance.observe({ timeoutMs: LIMIT_MS });
   const here = await standby.instance.observe({ timeoutMs: LIMIT_MS });
@@ -283,7 +289,7 @@ async function runFileAsUser(): Promise<string> {
 
 /** Runs a test with instances, and clears everything away whatever happens. */
 export async function withKit(
-  test: (kit: Kit) => Promise<void>,
+  test: (kit: InstanceKit) => Promise<void>,
 ): Promise<void> {
   if (Deno.uid() === 0) {
     const failure = await (asUser.outcome ??= runFileAsUser());
@@ -301,20 +307,20 @@ export async function withKit(
 }
 
 /** The titles of every process of this machine, as anybody can read them. */
-export function allTitles(): string {
+export function allProcessTitles(): string {
   const pids = [...Deno.readDirSync("/proc")].map(({ name }) => Number(name))
     .filter((pid) => pid > 0);
   return pids.map(titleOf).join("\n");
 }
 
 /** Makes a table with a row. */
-export async function writeRow(made: Made, id: number): Promise<void> {
+export async function writeRow(made: TestInstance, id: number): Promise<void> {
   await made.instance.query("create table if not exists public.t (id int)");
   await made.instance.query("insert into public.t values ($1::int)", [id]);
 }
 
 /** Reads the rows of that table. */
-export async function readRows(made: Made): Promise<number[]> {
+export async function readRows(made: TestInstance): Promise<number[]> {
   const rows = await made.instance.query<{ id: number }>(
     "select id from public.t order by id",
   );

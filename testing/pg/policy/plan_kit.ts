@@ -1,11 +1,19 @@
 import type { ClusterState } from "../../../pg/cluster/mod.ts";
 import { plan } from "../../../pg/policy/plan.ts";
-import { isWaiting, type Step } from "../../../pg/policy/steps.ts";
+import { type AgentStep, isWaiting } from "../../../pg/policy/steps.ts";
 import type { LocalView } from "../../../pg/policy/view.ts";
-import { copy, cutStandby, done, primaryServer } from "./policy_kit.ts";
+import {
+  applyAccepted,
+  copy,
+  cutStandby,
+  primaryServer,
+} from "./policy_kit.ts";
 
 /** The next step's kind. */
-export function kindOf(state: ClusterState, view: LocalView): Step["kind"] {
+export function nextStepKind(
+  state: ClusterState,
+  view: LocalView,
+): AgentStep["kind"] {
   return plan(state, view).kind;
 }
 
@@ -19,7 +27,7 @@ export const UNUSABLE = { kind: "unusable", why: "half" } as const;
 export const STOPPED = { kind: "stopped" } as const;
 
 /** What a step does to what is seen, as the agent does it. */
-export function effectOf(view: LocalView, step: Step): LocalView {
+export function effectOf(view: LocalView, step: AgentStep): LocalView {
   const { saved, rendered } = view;
   const server = view.server.kind === "standby" ? view.server : cutStandby();
   switch (step.kind) {
@@ -94,12 +102,12 @@ export function effectOf(view: LocalView, step: Step): LocalView {
 export function committed(
   state: ClusterState,
   view: LocalView,
-  step: Step,
+  step: AgentStep,
 ): ClusterState {
   const winner = copy(view.id, view.saved.incarnation ?? 0);
   switch (step.kind) {
     case "announce_promotion":
-      return done(state, {
+      return applyAccepted(state, {
         type: "promoted",
         epoch: step.epoch,
         winner,
@@ -107,7 +115,7 @@ export function committed(
         atMs: 0,
       });
     case "announce_opening":
-      return done(state, {
+      return applyAccepted(state, {
         type: "opened",
         epoch: step.epoch,
         winner,
@@ -117,14 +125,14 @@ export function committed(
         atMs: 0,
       });
     case "retire_rules":
-      return done(state, {
+      return applyAccepted(state, {
         type: "retire_rules",
         epoch: step.epoch,
         primary: winner,
         rule: step.rule.number,
       });
     case "propose":
-      return done(state, step.command);
+      return applyAccepted(state, step.command);
     default:
       return state;
   }
@@ -137,14 +145,14 @@ function told(view: LocalView): LocalView {
 }
 
 /** The steps that were taken, and what they led to. */
-export interface Walk {
+export interface PlanRun {
   readonly kinds: readonly string[];
   readonly view: LocalView;
   readonly state: ClusterState;
 }
 
 /** Takes step after step until there is nothing to do. */
-export function walk(state: ClusterState, view: LocalView): Walk {
+export function runPlan(state: ClusterState, view: LocalView): PlanRun {
   const kinds: string[] = [];
   for (let i = 0; i < 30; i += 1) {
     const step = plan(state, view);

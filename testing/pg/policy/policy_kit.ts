@@ -1,33 +1,36 @@
 import { type MemberId, slotName } from "../../../pg/cluster/mod.ts";
 import type {
+  AgentReport,
   Observation,
   PolicyInput,
   PolicySettings,
   PrimaryReport,
-  Report,
 } from "../../../pg/policy/report.ts";
 import {
+  type DurableState,
+  EMPTY_DURABLE_STATE,
   type LocalView,
-  NOTHING_SAVED,
   type PrimaryServer,
-  type Rendered,
-  type Saved,
+  type RenderedState,
   type StandbyServer,
 } from "../../../pg/policy/view.ts";
 import { copy } from "../cluster/state_kit.ts";
 
-export type { Rendered };
+export type { RenderedState };
 export * from "../cluster/state_kit.ts";
 
 /** An election timeout of a second, and three for an agent that is gone. */
-export const SETTINGS: PolicySettings = {
+export const POLICY_SETTINGS: PolicySettings = {
   electionTimeoutMs: 1000,
   agentGraceMs: 3000,
   maximumLagBytes: 1000,
 };
 
 /** What a standby of node 1 in epoch 1 tells, at 100. */
-export function report(id: MemberId, patch: Partial<Report> = {}): Report {
+export function report(
+  id: MemberId,
+  patch: Partial<AgentReport> = {},
+): AgentReport {
   return {
     id,
     boot: "b",
@@ -63,8 +66,8 @@ export function report(id: MemberId, patch: Partial<Report> = {}): Report {
 export function sealedReport(
   id: MemberId,
   lsn: number,
-  patch: Partial<Report> = {},
-): Report {
+  patch: Partial<AgentReport> = {},
+): AgentReport {
   return report(id, {
     pledge: 2,
     state: "sealed",
@@ -78,8 +81,8 @@ export function sealedReport(
 /** What node 1 tells of its reign of epoch 1: nodes 2 and 3 stream. */
 export function primaryReport(
   patch: Partial<PrimaryReport> = {},
-  others: Partial<Report> = {},
-): Report {
+  others: Partial<AgentReport> = {},
+): AgentReport {
   return report(1, {
     state: "running",
     role: "primary",
@@ -105,7 +108,7 @@ export function primaryReport(
 
 /** A member whose agent is heard. */
 export function alive(
-  told: Report | null,
+  told: AgentReport | null,
   patch: Partial<Observation> = {},
 ): Observation {
   const now = { silentMs: 10, absentMs: 10, reportMs: 0 };
@@ -116,14 +119,14 @@ export function alive(
 export function unheard(
   agent: "gone" | "silent",
   silentMs: number,
-  told: Report | null = null,
+  told: AgentReport | null = null,
 ): Observation {
   const since = { silentMs, absentMs: silentMs, reportMs: silentMs };
   return { agent, report: told, ...since };
 }
 
 /** What the leader knows: of each member by its number. */
-export function inputOf(
+export function policyInput(
   observations: Readonly<Record<number, Observation>>,
   patch: Partial<PolicyInput> = {},
 ): PolicyInput {
@@ -131,7 +134,7 @@ export function inputOf(
     observations: new Map(
       Object.entries(observations).map(([id, one]) => [Number(id), one]),
     ),
-    settings: SETTINGS,
+    settings: POLICY_SETTINGS,
     phaseMs: 10_000,
     raftMembers: [1, 2, 3],
     wallMs: 50_000,
@@ -183,17 +186,17 @@ export function primaryServer(
 export type ViewPatch =
   & Partial<Omit<LocalView, "saved" | "rendered">>
   & {
-    readonly saved?: Partial<Saved>;
-    readonly rendered?: Partial<Rendered>;
+    readonly saved?: Partial<DurableState>;
+    readonly rendered?: Partial<RenderedState>;
   };
 
 /** What a standby of node 1 in epoch 1 sees of itself, with nothing to do. */
-export function viewOf(
+export function testView(
   id: MemberId,
   { saved: savedPatch, ...patch }: ViewPatch = {},
 ): LocalView {
-  const saved: Saved = {
-    ...NOTHING_SAVED,
+  const saved: DurableState = {
+    ...EMPTY_DURABLE_STATE,
     pledge: 1,
     incarnation: id * 10,
     epoch: 1,
@@ -244,8 +247,8 @@ export function viewOf(
 }
 
 /** What node 1 sees of itself while it reigns in epoch 1, open, with nothing to do. */
-export function reigningView(patch: ViewPatch = {}): LocalView {
-  return viewOf(1, {
+export function primaryTestView(patch: ViewPatch = {}): LocalView {
+  return testView(1, {
     server: primaryServer(),
     rendered: { hba: "open", rule: 1 },
     barrier: 1,
@@ -255,7 +258,7 @@ export function reigningView(patch: ViewPatch = {}): LocalView {
 }
 
 /** The kind of a decision's command. */
-export function typeOf(
+export function commandTypeOf(
   { command }: { readonly command: { readonly type: string } | null },
 ): string | null {
   return command?.type ?? null;

@@ -8,26 +8,26 @@ import { decide } from "../../../pg/policy/decide.ts";
 import type { Observation } from "../../../pg/policy/report.ts";
 import {
   alive,
-  inputOf,
   member,
-  membersOf,
+  membersById,
+  policyInput,
   rule,
   sealedReport,
   sealingState,
 } from "./policy_kit.ts";
 
 /** What the leader sees of members, by their numbers. */
-export type Seen = Record<number, Observation>;
+export type ObservedMembers = Record<number, Observation>;
 /** What is decided, and about whom. */
-export type Outcome = readonly [string | null, number | null];
+export type SealingOutcome = readonly [string | null, number | null];
 
 /** What is decided in an attempt, and whom it is about. */
 export function outcome(
-  seen: Seen,
+  seen: ObservedMembers,
   state = sealingState(),
   phaseMs = 10_000,
-): Outcome {
-  const { command, findings } = decide(state, inputOf(seen, { phaseMs }));
+): SealingOutcome {
+  const { command, findings } = decide(state, policyInput(seen, { phaseMs }));
   if (command?.type === "grant") {
     // What is decided must also be taken (R2).
     const { result } = applyCommand(state, command);
@@ -41,7 +41,9 @@ export function outcome(
 }
 
 /** Members that are sealed, where their logs end. */
-export function sealedAt(lsns: Readonly<Record<number, number>>): Seen {
+export function membersSealedAt(
+  lsns: Readonly<Record<number, number>>,
+): ObservedMembers {
   return Object.fromEntries(
     Object.entries(lsns).map(([id, lsn]) => [
       id,
@@ -55,7 +57,7 @@ export function fiveNodes(
   tags: Readonly<Record<number, Partial<Tags>>> = {},
 ): ClusterState {
   return sealingState({
-    members: membersOf(
+    members: membersById(
       ...[1, 2, 3, 4, 5].map((id) => member(id, { tags: tags[id] ?? {} })),
     ),
     rules: [rule([2, 3, 4, 5], 2)],

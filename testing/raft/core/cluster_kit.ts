@@ -6,9 +6,9 @@ import {
 } from "../../../raft/core/configuration.ts";
 import { drain } from "../../../raft/core/drain.ts";
 import type {
-  ChangeOutcome,
+  CoreInput,
   Effects,
-  Input,
+  MembershipOutcome,
   PersistBatch,
   ReadOutcome,
   RefusedProposal,
@@ -16,9 +16,18 @@ import type {
   TransferOutcome,
 } from "../../../raft/core/effects.ts";
 import type { CoreOptions } from "../../../raft/core/limits.ts";
-import { entryAt, lastIndex, sizeOf, termAt } from "../../../raft/core/log.ts";
+import {
+  entryAt,
+  entrySize,
+  lastIndex,
+  termAt,
+} from "../../../raft/core/log.ts";
 import type { Message } from "../../../raft/core/messages.ts";
-import { type Core, createCore, ownMember } from "../../../raft/core/state.ts";
+import {
+  type Core,
+  createCore,
+  localMember,
+} from "../../../raft/core/state.ts";
 import { step } from "../../../raft/core/step.ts";
 import type {
   Configuration,
@@ -29,19 +38,19 @@ import type {
   Term,
 } from "../../../raft/core/types.ts";
 import {
-  configure,
-  type Disk,
-  diskOf,
   emptyDisk,
   TEST_OPTIONS,
+  testConfiguration,
+  type TestDisk,
+  testDisk,
 } from "./fixtures.ts";
 
 export * from "./fixtures.ts";
 
 /** One node and everything that came out of it. */
-export interface TestNode {
+export interface CoreTestNode {
   core: Core;
-  readonly disk: Disk;
+  readonly disk: TestDisk;
   up: boolean;
   /** Whether batches become durable at once; else `persist` does it. */
   autoPersist: boolean;
@@ -51,7 +60,7 @@ export interface TestNode {
   readonly commands: SnapshotCommand[];
   readonly reads: ReadOutcome[];
   readonly refused: RefusedProposal[];
-  readonly changes: ChangeOutcome[];
+  readonly changes: MembershipOutcome[];
   readonly transfers: TransferOutcome[];
   readonly probes: NodeId[];
 }
@@ -60,7 +69,7 @@ export interface TestNode {
 export interface TestCluster {
   nowMs: number;
   readonly options: CoreOptions;
-  readonly nodes: Map<NodeId, TestNode>;
+  readonly nodes: Map<NodeId, CoreTestNode>;
   /** Messages on their way, oldest first. */
   wire: Message[];
   /** Every message that was sent. */
@@ -72,10 +81,10 @@ export interface TestCluster {
 }
 
 /** Starts a group whose members all hold the founding configuration, or what `disks` says. */
-export function startCluster(
+export function startCores(
   members: string | Configuration,
   options: Partial<CoreOptions> = {},
-  disks: Readonly<Record<NodeId, Disk>> = {},
+  disks: Readonly<Record<NodeId, TestDisk>> = {},
 ): TestCluster {
   const cluster: TestCluster = {
     nowMs: 1_000_000,
@@ -87,9 +96,11 @@ export function startCluster(
     leaders: new Map(),
     committed: new Map(),
   };
-  const founding = typeof members === "string" ? configure(members) : members;
+  const founding = typeof members === "string"
+    ? testConfiguration(members)
+    : members;
   for (const { id, incarnation } of founding.members) {
-    addNode(cluster, id, disks[id] ?? diskOf(founding), incarnation);
+    addNode(cluster, id, disks[id] ?? testDisk(founding), incarnation);
   }
   return cluster;
 }
@@ -98,10 +109,10 @@ export function startCluster(
 export function addNode(
   cluster: TestCluster,
   id: NodeId,
-  disk: Disk = emptyDisk(),
+  disk: TestDisk = emptyDisk(),
   incarnation = id * 10,
-): TestNode {
-  const node: TestNode = {
+): CoreTestNode {
+  const node: CoreTestNode = {
     core: coreOf(cluster, id, disk, incarnation),
     disk,
     up: true,
@@ -122,7 +133,7 @@ export function addNode(
 function coreOf(
   cluster: TestCluster,
   id: NodeId,
-  disk: Disk,
+  disk: TestDisk,
   incarnation: number,
 ): Core {
   const { options, nowMs } = cluster;
@@ -140,44 +151,48 @@ function coreOf(
 }
 
 /** The node with an id. */
-export function nodeOf(cluster: TestCluster, id: NodeId): TestNode {
+export function coreNode(cluster: TestCluster, id: NodeId): CoreTestNode {
   return present(cluster.nodes.get(id), `node ${id}`);
 }
 
 /** The core of the node with an id. */
 export function coreAt(cluster: TestCluster, id: NodeId): Core {
-  return nodeOf(cluster, id).core;
+  return coreNode(cluster, id).core;
 }
 
 /** Stops a node; what was not durable is lost. */
 export function crash(cluster: TestCluster, id: NodeId): void {
-  const node = nodeOf(cluster, id);
+  const node = coreNode(cluster, id);
   node.up = false;
   node.unsynced.length = 0;
   node.commands.length = 0;
 }
 
 /** Starts a node again with what its disk holds. */
-export function restart(cluster: TestCluster, id: NodeId): void {
-  const node = nodeOf(cluster, id);
+export function restartCore(cluster: TestCluster, id: NodeId): void {
+  const node = coreNode(cluster, id);
   node.core = coreOf(cluster, id, node.disk, node.core.incarnation);
   node.up = true;
 }
 
 /** Steps one node and does what comes of it; messages stay on the wire. */
-export function input(
+export function stepCore(
   cluster: TestCluster,
   id: NodeId,
-  ...inputs: readonly Input[]
+  ...inputs: readonly CoreInput[]
 ): void {
-  const node = nodeOf(cluster, id);
+  const node = coreNode(cluster, id);
   if (!node.up) return;
   for (const each of inputs) step(node.core, cluster.nowMs, each);
   perform(cluster, node, drain(node.core));
   check(cluster, node);
 }
 
-function perform(cluster: TestCluster, node: TestNode, done: Effects): void {
+function perform(
+  cluster: TestCluster,
+  node: CoreTestNode,
+  done: Effects,
+): void {
   cluster.wire.push(...done.messages);
   cluster.sent.push(...done.messages);
   node.reads.push(...done.reads);
@@ -188,7 +203,7 @@ function perform(cluster: TestCluster, node: TestNode, done: Effects): void {
   node.commands.push(...done.snapshots);
   if (done.persist) node.unsynced.push(done.persist);
   if (node.autoPersist) persist(cluster, node.core.id);
-  if (node.autoSnapshot) obey(cluster, node.core.id);
+  if (node.autoSnapshot) runSnapshotCommands(cluster, node.core.id);
 }
 
 /** Makes the oldest `count` batches durable, and says so. */
@@ -197,14 +212,14 @@ export function persist(
   id: NodeId,
   count = Infinity,
 ): void {
-  const node = nodeOf(cluster, id);
+  const node = coreNode(cluster, id);
   for (const batch of node.unsynced.splice(0, count)) {
     write(node.disk, batch);
-    input(cluster, id, { kind: "persisted", seq: batch.seq });
+    stepCore(cluster, id, { kind: "persisted", seq: batch.seq });
   }
 }
 
-function write(disk: Disk, batch: PersistBatch): void {
+function write(disk: TestDisk, batch: PersistBatch): void {
   if (batch.hardState) disk.hardState = batch.hardState;
   const [first] = batch.entries;
   if (!first) return;
@@ -213,21 +228,21 @@ function write(disk: Disk, batch: PersistBatch): void {
 }
 
 /** Obeys the snapshot commands of a node in their order. */
-export function obey(cluster: TestCluster, id: NodeId): void {
-  const node = nodeOf(cluster, id);
+export function runSnapshotCommands(cluster: TestCluster, id: NodeId): void {
+  const node = coreNode(cluster, id);
   for (let command; (command = node.commands.shift());) {
     // A store does what it is told in order.
     if (command.kind === "install") persist(cluster, id);
     const answer = obeyOne(node.disk, command, cluster.options);
-    if (answer) input(cluster, id, answer);
+    if (answer) stepCore(cluster, id, answer);
   }
 }
 
 function obeyOne(
-  disk: Disk,
+  disk: TestDisk,
   command: SnapshotCommand,
   options: CoreOptions,
-): Input | null {
+): CoreInput | null {
   switch (command.kind) {
     case "read_chunk": {
       const { to, snapshot, offset } = command;
@@ -259,18 +274,18 @@ function obeyOne(
 }
 
 /** Delivers what is on the wire, and what comes of it, until nothing is. */
-export function deliver(cluster: TestCluster): void {
+export function deliverAll(cluster: TestCluster): void {
   for (let count = 0; cluster.wire.length > 0; count++) {
     invariant(count < 20_000, "the nodes never stop talking");
     const message = present(cluster.wire.shift(), "a message");
-    pass(cluster, message);
+    deliverOne(cluster, message);
   }
 }
 
 /** Delivers one message, unless it is lost. */
-export function pass(cluster: TestCluster, message: Message): void {
+export function deliverOne(cluster: TestCluster, message: Message): void {
   if (cluster.lose(message) || !cluster.nodes.has(message.to)) return;
-  input(cluster, message.to, { kind: "message", message });
+  stepCore(cluster, message.to, { kind: "message", message });
 }
 
 /** Lets time pass in steps of 10 ms for the given nodes, or all, and delivers. */
@@ -281,16 +296,16 @@ export function elapse(
 ): void {
   for (let left = ms; left > 0; left -= 10) {
     cluster.nowMs += Math.min(10, left);
-    for (const id of ids) input(cluster, id, { kind: "tick" });
-    deliver(cluster);
+    for (const id of ids) stepCore(cluster, id, { kind: "tick" });
+    deliverAll(cluster);
   }
 }
 
 /** Lets a node that hears of no leader win an election. */
-export function elect(cluster: TestCluster, id: NodeId): Core {
-  input(cluster, id, { kind: "campaign" });
-  deliver(cluster);
-  const { core } = nodeOf(cluster, id);
+export function electNode(cluster: TestCluster, id: NodeId): Core {
+  stepCore(cluster, id, { kind: "campaign" });
+  deliverAll(cluster);
+  const { core } = coreNode(cluster, id);
   invariant(core.role === "leader", `node ${id} was not elected`);
   return core;
 }
@@ -301,12 +316,12 @@ export function isolate(cluster: TestCluster, ...ids: NodeId[]): void {
 }
 
 /** Heals the network. */
-export function heal(cluster: TestCluster): void {
+export function healCluster(cluster: TestCluster): void {
   cluster.lose = () => false;
 }
 
 /** Proposes entries of `sizeBytes` at a node; messages stay on the wire. */
-export function propose(
+export function proposeAt(
   cluster: TestCluster,
   id: NodeId,
   count = 1,
@@ -316,16 +331,16 @@ export function propose(
     const data = new Uint8Array(sizeBytes);
     return { id: i + 1, kind: "command" as const, data };
   });
-  input(cluster, id, { kind: "propose", proposals });
+  stepCore(cluster, id, { kind: "propose", proposals });
 }
 
 /** A snapshot of what a node has committed. */
-export function takeSnapshot(
+export function snapshotNode(
   cluster: TestCluster,
   id: NodeId,
   sizeBytes = 10,
 ): SnapshotMeta {
-  const node = nodeOf(cluster, id);
+  const node = coreNode(cluster, id);
   const { core } = node;
   const index = core.commit;
   const term = present(termAt(core.log, index), "the committed term");
@@ -341,12 +356,12 @@ export function takeSnapshot(
     sizeBytes,
   };
   node.disk.snapshot = snapshot;
-  input(cluster, id, { kind: "snapshot_taken", snapshot });
+  stepCore(cluster, id, { kind: "snapshot_taken", snapshot });
   return snapshot;
 }
 
 /** What must hold after every step, whatever a test does. */
-function check(cluster: TestCluster, node: TestNode): void {
+function check(cluster: TestCluster, node: CoreTestNode): void {
   const { core } = node;
   if (core.role === "leader") {
     const other = cluster.leaders.get(core.term) ?? core.id;
@@ -370,7 +385,7 @@ function checkAccounts(core: Core): void {
   if (!core.leader) return;
   let bytes = 0;
   for (let at = core.commit + 1; at <= lastIndex(core.log); at++) {
-    bytes += sizeOf(entryAt(core.log, at));
+    bytes += entrySize(entryAt(core.log, at));
   }
   invariant(
     core.leader.uncommittedBytes === bytes,
@@ -403,6 +418,6 @@ function checkConfigurations(core: Core): void {
         decodeConfiguration(last.data).members.length,
     `node ${core.id} is not under the newest configuration of its log`,
   );
-  const own = ownMember(core);
+  const own = localMember(core);
   invariant(!own || own.id === core.id, "a node took another for itself");
 }

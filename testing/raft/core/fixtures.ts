@@ -18,7 +18,7 @@ import type {
 } from "../../../raft/core/types.ts";
 
 /** What a node's disk holds. */
-export interface Disk {
+export interface TestDisk {
   hardState: HardState;
   entries: Entry[];
   baseIndex: Index;
@@ -36,7 +36,10 @@ export const TEST_OPTIONS: CoreOptions = {
 };
 
 /** Reads members as `describeConfiguration` writes them: `1 2 3w 4l`; `4l>voter` is to be promoted. */
-export function configure(members: string, leaseReads = false): Configuration {
+export function testConfiguration(
+  members: string,
+  leaseReads = false,
+): Configuration {
   return {
     leaseReads,
     members: members.split(" ").map((word): Member => {
@@ -55,7 +58,7 @@ export function configure(members: string, leaseReads = false): Configuration {
 }
 
 /** An entry of `size` bytes, or with the given data. */
-export function entry(
+export function testEntry(
   index: Index,
   term: Term,
   data: Uint8Array | number = 1,
@@ -75,12 +78,12 @@ export function configurationEntry(
 }
 
 /** A disk that holds the founding configuration as entry 1, then entries of the given terms. */
-export function diskOf(
+export function testDisk(
   configuration: Configuration,
   terms: readonly Term[] = [],
-): Disk {
+): TestDisk {
   const entries = [configurationEntry(1, 1, configuration)];
-  for (const [i, term] of terms.entries()) entries.push(entry(i + 2, term));
+  for (const [i, term] of terms.entries()) entries.push(testEntry(i + 2, term));
   const term = terms[terms.length - 1] ?? 1;
   return {
     hardState: { term, votedFor: 0, commit: 1 },
@@ -92,7 +95,7 @@ export function diskOf(
 }
 
 /** A disk that was never written. */
-export function emptyDisk(): Disk {
+export function emptyDisk(): TestDisk {
   return {
     hardState: { term: 0, votedFor: 0, commit: 0 },
     entries: [],
@@ -103,7 +106,7 @@ export function emptyDisk(): Disk {
 }
 
 /** A message as a peer under the cluster's own incarnations would send it. */
-export function message(
+export function testMessage(
   from: NodeId,
   to: NodeId,
   term: Term,

@@ -3,13 +3,18 @@ import type { Entry, HardState } from "../../../raft/core/mod.ts";
 import type { FileSystem } from "../../../raft/file/file_system.ts";
 import { createFileLogStore } from "../../../raft/file/store.ts";
 import type { LogBatch, RaftLogStore, StoredLog } from "../../../raft/ports.ts";
-import { content, entries, entry, writeSnapshot } from "./store_kit.ts";
+import {
+  content,
+  storeEntries,
+  storeEntry,
+  writeSnapshot,
+} from "./store_kit.ts";
 
 /** Small segments, so that a short script fills several. */
 export const SCRIPT_SEGMENT_BYTES = 8 * 1024;
 
 /** What was acknowledged, without regard to what was compacted away. */
-export interface Truth {
+export interface AcknowledgedLog {
   /** Every entry by index; null where only a snapshot tells it. */
   readonly log: readonly (Entry | null)[];
   readonly hardState: HardState;
@@ -22,13 +27,13 @@ export interface Truth {
 }
 
 /** One call of the store. */
-export interface Step {
+export interface StoreStep {
   readonly run: (store: RaftLogStore) => Promise<unknown>;
-  readonly after: (truth: Truth) => Truth;
+  readonly after: (truth: AcknowledgedLog) => AcknowledgedLog;
 }
 
 /** The truth of a new store. */
-export const NOTHING: Truth = {
+export const NEW_STORE_LOG: AcknowledgedLog = {
   log: [],
   hardState: { term: 0, votedFor: 0, commit: 0 },
   syncedCommit: 0,
@@ -42,7 +47,7 @@ export function appendStep(
   term: number,
   commit: number,
   votedFor = 1,
-): Step {
+): StoreStep {
   const hardState = { term, votedFor, commit };
   const batch: LogBatch = { hardState, entries: list };
   return {
@@ -59,7 +64,7 @@ export function appendStep(
 }
 
 /** A step of that name. */
-export function snapshotStep(index: number, term: number): Step {
+export function snapshotStep(index: number, term: number): StoreStep {
   return {
     run: (store) => writeSnapshot(store, index, term),
     after: (truth) =>
@@ -70,7 +75,7 @@ export function snapshotStep(index: number, term: number): Step {
   };
 }
 
-function installed(truth: Truth, index: number): Truth {
+function installed(truth: AcknowledgedLog, index: number): AcknowledgedLog {
   const log = new Array<Entry | null>(index).fill(null);
   const hardState = { ...truth.hardState, commit: index };
   return {
@@ -83,7 +88,7 @@ function installed(truth: Truth, index: number): Truth {
 }
 
 /** A step of that name. */
-export function compactStep(index: number, term: number): Step {
+export function compactStep(index: number, term: number): StoreStep {
   return {
     run: (store) => store.compact(index, term),
     after: (truth) => ({ ...truth, base: index }),
@@ -91,7 +96,7 @@ export function compactStep(index: number, term: number): Step {
 }
 
 /** A step of that name. */
-export function resetStep(index: number, term: number): Step {
+export function resetStep(index: number, term: number): StoreStep {
   return {
     run: (store) => store.reset(index, term),
     after: (truth) => installed(truth, index),
@@ -99,41 +104,41 @@ export function resetStep(index: number, term: number): Step {
 }
 
 /** Everything a store is asked for in its life, in short. */
-export function lifeOfAStore(): Step[] {
-  const zeros: Entry = { ...entry(11, 2), data: new Uint8Array(2000) };
+export function storeScript(): StoreStep[] {
+  const zeros: Entry = { ...storeEntry(11, 2), data: new Uint8Array(2000) };
   return [
     appendStep([], 1, 0),
-    appendStep(entries(1, 1, 1), 1, 0),
-    appendStep(entries(2, 6, 1, 300), 1, 1),
+    appendStep(storeEntries(1, 1, 1), 1, 0),
+    appendStep(storeEntries(2, 6, 1, 300), 1, 1),
     appendStep([], 1, 4),
     appendStep([], 1, 6),
-    appendStep(entries(7, 10, 1, 200), 1, 6),
+    appendStep(storeEntries(7, 10, 1, 200), 1, 6),
     appendStep([], 2, 6, 0),
-    appendStep(entries(8, 10, 2, 200), 2, 6),
+    appendStep(storeEntries(8, 10, 2, 200), 2, 6),
     appendStep([zeros], 2, 8),
     appendStep([], 2, 9),
-    appendStep(entries(12, 14, 2, 600), 2, 10),
-    appendStep(entries(15, 15, 2, 20_000), 2, 11),
+    appendStep(storeEntries(12, 14, 2, 600), 2, 10),
+    appendStep(storeEntries(15, 15, 2, 20_000), 2, 11),
     snapshotStep(9, 2),
     compactStep(8, 2),
-    appendStep(entries(16, 18, 2, 900), 2, 14),
+    appendStep(storeEntries(16, 18, 2, 900), 2, 14),
     appendStep([], 3, 14, 2),
-    appendStep(entries(17, 19, 3, 900), 3, 15, 2),
+    appendStep(storeEntries(17, 19, 3, 900), 3, 15, 2),
     appendStep([], 3, 17, 2),
     snapshotStep(17, 3),
     compactStep(17, 3),
-    appendStep(entries(20, 22, 3, 1000), 3, 19, 2),
-    appendStep(entries(21, 22, 4, 10), 4, 19, 3),
-    appendStep(entries(23, 25, 4, 800), 4, 20, 3),
+    appendStep(storeEntries(20, 22, 3, 1000), 3, 19, 2),
+    appendStep(storeEntries(21, 22, 4, 10), 4, 19, 3),
+    appendStep(storeEntries(23, 25, 4, 800), 4, 20, 3),
     snapshotStep(40, 5),
     resetStep(40, 5),
-    appendStep(entries(41, 43, 5, 700), 5, 41, 3),
-    appendStep(entries(44, 46, 5, 700), 5, 42, 3),
+    appendStep(storeEntries(41, 43, 5, 700), 5, 41, 3),
+    appendStep(storeEntries(44, 46, 5, 700), 5, 42, 3),
     appendStep([], 5, 44, 3),
-    appendStep(entries(47, 47, 5), 5, 46, 3),
+    appendStep(storeEntries(47, 47, 5), 5, 46, 3),
     snapshotStep(44, 5),
     compactStep(43, 5),
-    appendStep(entries(48, 49, 5, 500), 5, 47, 3),
+    appendStep(storeEntries(48, 49, 5, 500), 5, 47, 3),
   ];
 }
 
@@ -147,9 +152,11 @@ export function scriptStore(
 }
 
 /** Returns the truth after each number of steps. */
-export function truthsOf(steps: readonly Step[]): Truth[] {
-  const truths = [NOTHING];
-  let truth = NOTHING;
+export function acknowledgedLogsOf(
+  steps: readonly StoreStep[],
+): AcknowledgedLog[] {
+  const truths = [NEW_STORE_LOG];
+  let truth = NEW_STORE_LOG;
   for (const step of steps) {
     truth = step.after(truth);
     truths.push(truth);
@@ -158,7 +165,10 @@ export function truthsOf(steps: readonly Step[]): Truth[] {
 }
 
 /** Says how a recovered log differs from the truth, or null when it does not. */
-export function difference(stored: StoredLog, truth: Truth): string | null {
+export function difference(
+  stored: StoredLog,
+  truth: AcknowledgedLog,
+): string | null {
   const last = stored.baseIndex + stored.entries.length;
   const { hardState } = stored;
   if (last !== truth.log.length) {
@@ -179,7 +189,10 @@ export function difference(stored: StoredLog, truth: Truth): string | null {
   return differentEntry(stored, truth);
 }
 
-function differentEntry(stored: StoredLog, truth: Truth): string | null {
+function differentEntry(
+  stored: StoredLog,
+  truth: AcknowledgedLog,
+): string | null {
   for (const found of stored.entries) {
     const wanted = truth.log[found.index - 1] ?? null;
     if (wanted === null) return `has entry ${found.index} of nowhere`;
@@ -194,9 +207,9 @@ function differentEntry(stored: StoredLog, truth: Truth): string | null {
 /** Asserts that a store holds one of some truths, and nothing is missing between snapshot and log. */
 export function assertHolds(
   stored: StoredLog,
-  truths: readonly Truth[],
+  truths: readonly AcknowledgedLog[],
   where: string,
-): Truth {
+): AcknowledgedLog {
   assert(
     stored.baseIndex <= (stored.snapshot?.index ?? 0),
     `${where}: base ${stored.baseIndex} without snapshot`,
@@ -211,14 +224,14 @@ export function assertHolds(
 }
 
 /** Asserts that an open store goes on: it takes more, and has it when opened again without power. */
-export async function assertGoesOn(
+export async function assertStillWritable(
   store: RaftLogStore,
   stored: StoredLog,
 ): Promise<StoredLog> {
   const last = stored.baseIndex + stored.entries.length;
   const term = stored.hardState.term + 1;
   const hardState = { term, votedFor: 9, commit: stored.hardState.commit };
-  const more = entries(last + 1, last + 2, term, 100);
+  const more = storeEntries(last + 1, last + 2, term, 100);
   await store.append({ hardState, entries: more });
   return {
     ...stored,

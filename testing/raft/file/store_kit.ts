@@ -16,19 +16,19 @@ export function content(index: number, term: number, size = 40): Uint8Array {
 }
 
 /** Makes an entry. */
-export function entry(index: number, term: number, size = 40): Entry {
+export function storeEntry(index: number, term: number, size = 40): Entry {
   return { index, term, kind: "command", data: content(index, term, size) };
 }
 
 /** Makes entries of one term. */
-export function entries(
+export function storeEntries(
   first: number,
   last: number,
   term: number,
   size = 40,
 ): Entry[] {
   const made: Entry[] = [];
-  for (let at = first; at <= last; at++) made.push(entry(at, term, size));
+  for (let at = first; at <= last; at++) made.push(storeEntry(at, term, size));
   return made;
 }
 
@@ -88,7 +88,7 @@ export function thrown<E extends Error>(
 }
 
 /** Runs a test in a directory that is removed afterwards. */
-export async function inDirectory(
+export async function withStoreDirectory(
   run: (path: string) => Promise<void>,
 ): Promise<void> {
   const path = await Deno.makeTempDir();

@@ -3,7 +3,7 @@ import type { Configuration, Entry, Message } from "../../../raft/core/mod.ts";
 import {
   ENTRY_KINDS,
   MESSAGE_KINDS,
-  REFUSALS,
+  PROPOSAL_REFUSALS,
 } from "../../../raft/http/frame.ts";
 
 /** Random messages of every kind, for tests. */
@@ -168,7 +168,7 @@ export function sampleMessage(
         kind,
         ...envelope,
         ids: Array.from({ length: randomBelow(random, 5) }, anyNumber),
-        reason: pick(random, REFUSALS, "busy"),
+        reason: pick(random, PROPOSAL_REFUSALS, "busy"),
         leaderId: randomBelow(random, 1001),
       };
     case "read_index":

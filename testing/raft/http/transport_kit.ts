@@ -3,8 +3,8 @@ import type { Message, NodeId } from "../../../raft/core/mod.ts";
 import { formatAddress } from "../../../raft/http/address.ts";
 import {
   type Authenticator,
-  type Claim,
   createAuthenticator,
+  type SignedRequest,
 } from "../../../raft/http/auth.ts";
 import type { HelloFrame } from "../../../raft/http/frame.ts";
 import {
@@ -14,9 +14,9 @@ import {
 import {
   CHALLENGE_HEADER,
   CHALLENGE_PATH,
-  claimHeaders,
-  claimOf,
   randomToken,
+  signedRequestHeaders,
+  signedRequestOf,
   WIRE_VERSION,
 } from "../../../raft/http/peer_protocol.ts";
 import {
@@ -26,7 +26,7 @@ import {
 } from "../../../raft/http/transport.ts";
 
 /** What a node under test was told, in order. */
-export interface Seen {
+export interface TransportTestEvents {
   readonly messages: Message[];
   /** `gone 2`, `present 2` and the like. */
   readonly evidence: string[];
@@ -35,14 +35,14 @@ export interface Seen {
 }
 
 /** A transport that listens on a free port of loopback, and what it told. */
-export interface TestNode extends Seen {
+export interface TransportTestNode extends TransportTestEvents {
   readonly id: NodeId;
   readonly transport: HttpTransport;
   readonly address: string;
 }
 
 /** Short times, so that tests do not wait long for what takes its time. */
-export const QUICK: Partial<HttpTransportLimits> = {
+export const SHORT_TIMEOUTS: Partial<HttpTransportLimits> = {
   pingIntervalMs: 20,
   rttIntervalMs: 40,
   silenceMs: 300,
@@ -70,16 +70,21 @@ export function authenticatorOf(secret: Uint8Array): Authenticator {
 
 /** Makes the hello by which a fake peer proves itself to a node that has asked it for a stream. */
 export function proveHello(request: Request, hello: HelloFrame): HelloFrame {
-  const claim = claimOf(request, new Uint8Array(0));
-  if (claim === null) throw new Error("The request does not say who asks");
-  const { mac } = authenticatorOf(TEST_SECRET).proveAnswer(claim, hello);
+  const signedRequest = signedRequestOf(request, new Uint8Array(0));
+  if (signedRequest === null) {
+    throw new Error("The request does not say who asks");
+  }
+  const { mac } = authenticatorOf(TEST_SECRET).signResponse(
+    signedRequest,
+    hello,
+  );
   return { ...hello, proof: mac };
 }
 
 /** Asks node 1 for something as node 2, past its port. */
-export async function askByHand(
+export async function sendRawRequest(
   { handler }: HttpTransport,
-  { method, path, body }: Pick<Claim, "method" | "path"> & {
+  { method, path, body }: Pick<SignedRequest, "method" | "path"> & {
     readonly body?: Uint8Array<ArrayBuffer>;
   },
 ): Promise<Response> {
@@ -89,7 +94,7 @@ export async function askByHand(
     completed: Promise.resolve(),
   };
   const challenge = await handler(new Request(origin + CHALLENGE_PATH), info);
-  const claim: Claim = {
+  const signedRequest: SignedRequest = {
     method,
     path,
     clusterId: "cluster-a",
@@ -103,16 +108,16 @@ export async function askByHand(
     configurationIndex: 0,
     body: body ?? new Uint8Array(0),
   };
-  const headers = claimHeaders(
-    claim,
-    authenticatorOf(TEST_SECRET).prove(claim),
+  const headers = signedRequestHeaders(
+    signedRequest,
+    authenticatorOf(TEST_SECRET).signRequest(signedRequest),
   );
   const request = { method, headers, ...(body === undefined ? {} : { body }) };
   return await handler(new Request(origin + path, request), info);
 }
 
 /** Waits until something is so, and fails by saying what was waited for. */
-export async function until(
+export async function untilTransport(
   what: string,
   isSo: () => boolean,
 ): Promise<void> {
@@ -124,11 +129,15 @@ export async function until(
 }
 
 /** Starts a node. */
-export async function startNode(
+export async function startTransportNode(
   id: NodeId,
   options: Partial<HttpTransportOptions> = {},
-): Promise<TestNode> {
-  const seen: Seen = { messages: [], evidence: [], refusals: [] };
+): Promise<TransportTestNode> {
+  const seen: TransportTestEvents = {
+    messages: [],
+    evidence: [],
+    refusals: [],
+  };
   const transport = createHttpTransport({
     nodeId: id,
     incarnation: id * 11,
@@ -137,7 +146,7 @@ export async function startNode(
     listen: { hostname: "127.0.0.1", port: freePort() },
     onRefused: (peer, reason) => seen.refusals.push(`${peer} ${reason}`),
     ...options,
-    limits: { ...QUICK, ...options.limits },
+    limits: { ...SHORT_TIMEOUTS, ...options.limits },
   });
   await transport.start({
     message: (message) => seen.messages.push(message),
@@ -150,14 +159,16 @@ export async function startNode(
 }
 
 /** Tells every node where all of them are. */
-export function introduce(nodes: readonly TestNode[]): void {
+export function introduce(nodes: readonly TransportTestNode[]): void {
   const addresses = new Map(nodes.map((node) => [node.id, node.address]));
   for (const node of nodes) node.transport.setPeers(addresses);
 }
 
 /** Waits until every node receives from every other. */
-export function untilConnected(nodes: readonly TestNode[]): Promise<void> {
-  return until(
+export function untilConnected(
+  nodes: readonly TransportTestNode[],
+): Promise<void> {
+  return untilTransport(
     "every stream stands",
     () =>
       nodes.every((node) =>
@@ -171,12 +182,12 @@ export function untilConnected(nodes: readonly TestNode[]): Promise<void> {
 /** Runs a test with connected nodes, and stops them whatever happens. */
 export async function withNodes(
   options: readonly Partial<HttpTransportOptions>[],
-  run: (...nodes: TestNode[]) => Promise<void>,
+  run: (...nodes: TransportTestNode[]) => Promise<void>,
 ): Promise<void> {
-  const nodes: TestNode[] = [];
+  const nodes: TransportTestNode[] = [];
   try {
     for (const each of options) {
-      nodes.push(await startNode(nodes.length + 1, each));
+      nodes.push(await startTransportNode(nodes.length + 1, each));
     }
     await run(...nodes);
   } finally {

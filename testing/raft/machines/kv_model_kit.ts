@@ -10,7 +10,7 @@ import type {
 } from "../../../raft/machines/mod.ts";
 
 /** The same store, written as plainly as possible. */
-export interface Model {
+export interface ReferenceKv {
   readonly records: Map<string, KvRecord>;
   revision: number;
 }
@@ -25,12 +25,12 @@ export function inRange(
 }
 
 /** All records, in order of key. */
-export function sorted(model: Model): KvRecord[] {
+export function sortedRecords(model: ReferenceKv): KvRecord[] {
   return [...model.records.values()].sort((a, b) => a.key < b.key ? -1 : 1);
 }
 
 function modelSet(
-  model: Model,
+  model: ReferenceKv,
   key: string,
   value: string,
   revision = model.revision + 1,
@@ -50,18 +50,20 @@ function modelSet(
 }
 
 function modelDelete(
-  model: Model,
+  model: ReferenceKv,
   range: KvRange,
   revision = model.revision + 1,
 ): KvRecord[] {
-  const deleted = sorted(model).filter(({ key }) => inRange(key, range));
+  const deleted = sortedRecords(model).filter(({ key }) => inRange(key, range));
   for (const { key } of deleted) model.records.delete(key);
   if (deleted.length > 0) model.revision = revision;
   return deleted;
 }
 
-function modelHolds(model: Model, comparison: KvComparison): boolean {
-  const found = sorted(model).filter(({ key }) => inRange(key, comparison));
+function modelHolds(model: ReferenceKv, comparison: KvComparison): boolean {
+  const found = sortedRecords(model).filter(({ key }) =>
+    inRange(key, comparison)
+  );
   const { operand, relation } = comparison;
   const sides = (found.length === 0 ? [null] : found).map((record) => {
     if (operand.type === "value") return [record?.value ?? null, operand.value];
@@ -83,9 +85,13 @@ function modelHolds(model: Model, comparison: KvComparison): boolean {
   });
 }
 
-function modelStep(model: Model, step: KvStep, revision: number): KvStepResult {
+function modelStep(
+  model: ReferenceKv,
+  step: KvStep,
+  revision: number,
+): KvStepResult {
   if (step.type === "range") {
-    const found = sorted(model).filter(({ key }) => inRange(key, step));
+    const found = sortedRecords(model).filter(({ key }) => inRange(key, step));
     return {
       type: "range",
       revision: model.revision,
@@ -116,7 +122,10 @@ export type ModelOperation = Extract<
 >;
 
 /** What the store answers to an operation, which it carries out. */
-export function modelApply(model: Model, operation: ModelOperation): KvResult {
+export function modelApply(
+  model: ReferenceKv,
+  operation: ModelOperation,
+): KvResult {
   if (operation.type === "delete") {
     const deleted = modelDelete(model, operation);
     return {
@@ -168,7 +177,7 @@ export function randomKey(random: Random, keys: number): string {
 export function randomOperation(
   random: Random,
   keys: number,
-  model: Model,
+  model: ReferenceKv,
 ): ModelOperation {
   const key = randomKey(random, keys);
   const value = `v${randomBelow(random, 3)}`;
@@ -206,7 +215,7 @@ function pick<T>(random: Random, items: readonly [T, ...T[]]): T {
 function randomComparison(
   random: Random,
   keys: number,
-  model: Model,
+  model: ReferenceKv,
 ): KvComparison {
   const key = randomKey(random, keys);
   const known = model.records.get(key);
@@ -254,7 +263,7 @@ function randomSteps(random: Random, keys: number): KvStep[] {
 function randomTransaction(
   random: Random,
   keys: number,
-  model: Model,
+  model: ReferenceKv,
 ): ModelOperation {
   const comparisons = Array.from(
     { length: randomBelow(random, 3) },

@@ -15,10 +15,10 @@ import {
   type MemoryNetwork,
 } from "../../../raft/memory/mod.ts";
 import type { RaftLogStore, RaftOperation } from "../../../raft/ports.ts";
-import { foundCluster } from "../../../raft/server/bootstrap_servers.ts";
+import { bootstrapServers } from "../../../raft/server/bootstrap_servers.ts";
 import { createRaftServer } from "../../../raft/server/server.ts";
 import type {
-  Applied,
+  AppliedOperation,
   ProposeOptions,
   RaftServer,
   RaftServerOptions,
@@ -101,15 +101,15 @@ export async function withGroup(
   const group: TestGroup = { network, nodes: new Map(), settings };
   for (let id = 1; id <= settings.size; id++) makeNode(group, id);
   try {
-    await foundCluster(serversOf(group));
+    await bootstrapServers(serversOf(group));
     await run(group);
   } finally {
-    await stopAll(group);
+    await stopGroup(group);
   }
 }
 
 /** Runs a test in a directory that is removed afterwards. */
-export async function inDirectory(
+export async function withGroupDirectory(
   run: (path: string) => Promise<void>,
 ): Promise<void> {
   const path = await Deno.makeTempDir({ prefix: "pgraft-test-" });
@@ -126,13 +126,13 @@ export function serversOf({ nodes }: TestGroup): Map<NodeId, RaftServer> {
 }
 
 /** Stops every node, the followers like the leader: without a goodbye. */
-export async function stopAll({ nodes }: TestGroup): Promise<void> {
+export async function stopGroup({ nodes }: TestGroup): Promise<void> {
   const servers = [...nodes.values()].map(({ server }) => server);
   await Promise.all(servers.map((server) => server.stop({ handOver: false })));
 }
 
 /** Makes a node anew on the store that it had, and starts it. */
-export async function restart(
+export async function restartGroupNode(
   group: TestGroup,
   id: NodeId,
 ): Promise<TestServer> {
@@ -142,12 +142,12 @@ export async function restart(
 }
 
 /** The node with an id. */
-export function nodeOf({ nodes }: TestGroup, id: NodeId): TestServer {
+export function groupNode({ nodes }: TestGroup, id: NodeId): TestServer {
   return present(nodes.get(id), `node ${id}`);
 }
 
 /** Whether a node runs. */
-export function runs({ server }: TestServer): boolean {
+export function isGroupNodeRunning({ server }: TestServer): boolean {
   try {
     return server.status().id > 0;
   } catch {
@@ -159,7 +159,7 @@ export function runs({ server }: TestServer): boolean {
  * Waits until `look` finds something, looking again whenever one of the nodes changes, and now and then: whether a peer
  * is gone is no change that a node tells of.
  */
-export async function until<T>(
+export async function untilGroup<T>(
   { nodes }: TestGroup,
   what: string,
   look: () => T | null | undefined | false,
@@ -176,7 +176,9 @@ export async function until<T>(
   const looking = setInterval(check, LOOK_INTERVAL_MS);
   const timer = setTimeout(() => {
     const seen = all.map((node) =>
-      runs(node) ? node.server.status().summary : `${node.id} is stopped`
+      isGroupNodeRunning(node)
+        ? node.server.status().summary
+        : `${node.id} is stopped`
     );
     reject(new Error(`Never came: ${what}; ${seen.join("; ")}`));
   }, DEADLINE_MS);
@@ -191,22 +193,22 @@ export async function until<T>(
 }
 
 /** Waits for a leader that all of these nodes follow. */
-export async function leaderOf(
+export async function groupLeader(
   group: TestGroup,
   ids: readonly NodeId[] = [...group.nodes.keys()],
 ): Promise<TestServer> {
-  return await until(group, `a leader of ${ids.join(", ")}`, () => {
-    const states = ids.map((id) => nodeOf(group, id))
-      .filter(runs).map(({ server }) => server.status());
+  return await untilGroup(group, `a leader of ${ids.join(", ")}`, () => {
+    const states = ids.map((id) => groupNode(group, id))
+      .filter(isGroupNodeRunning).map(({ server }) => server.status());
     const leaderId = states[0]?.leaderId ?? 0;
     const agreed = states.every((state) => state.leaderId === leaderId);
-    return agreed && ids.includes(leaderId) && nodeOf(group, leaderId);
+    return agreed && ids.includes(leaderId) && groupNode(group, leaderId);
   });
 }
 
 /** A node that follows. */
 export async function followerOf(group: TestGroup): Promise<TestServer> {
-  const leader = await leaderOf(group);
+  const leader = await groupLeader(group);
   const others = [...group.nodes.values()].filter((node) => node !== leader);
   return present(others[0], "a follower");
 }
@@ -227,8 +229,8 @@ export async function putAll(
   { server }: TestServer,
   keys: readonly string[],
   options: ProposeOptions = {},
-): Promise<Applied[]> {
-  const applied: Applied[] = [];
+): Promise<AppliedOperation[]> {
+  const applied: AppliedOperation[] = [];
   for (const key of keys) {
     const done = await server.proposeOperation(put(key), options);
     if (decodeKvResult(done.result).type !== "put") {
@@ -245,7 +247,7 @@ export function keysOf(prefix: string, count: number): string[] {
 }
 
 /** Whether a node's machine has a key now. */
-export function has({ machine }: TestServer, key: string): boolean {
+export function nodeHasKey({ machine }: TestServer, key: string): boolean {
   return machine.get(textToByteString(key)) !== null;
 }
 

@@ -1,23 +1,23 @@
 import { freePort } from "../../../base/mod.ts";
 import {
-  formatProblem,
+  formatConfigProblem,
   loadConfiguration,
 } from "../../../server/config/mod.ts";
 import { startNode } from "../../../server/node/mod.ts";
 
 /** What an answer came to. */
-export interface Answer {
+export interface ApiTestResponse {
   readonly status: number;
   readonly headers: Headers;
   /** Its JSON, or its text where it is none. */
-  readonly body: Json;
+  readonly body: TestJson;
 }
 
 /** A JSON object, or something else under its own name. */
-export type Json = Readonly<Record<string, unknown>>;
+export type TestJson = Readonly<Record<string, unknown>>;
 
 /** A node of a cluster of one, in this process. */
-export interface TestNode {
+export interface ApiTestNode {
   readonly api: string;
   /** Its unix socket. */
   readonly socket: string;
@@ -29,7 +29,7 @@ export interface TestNode {
     path: string,
     body?: unknown,
     headers?: Record<string, string>,
-  ): Promise<Answer>;
+  ): Promise<ApiTestResponse>;
 }
 
 /** The token that allows everything. */
@@ -44,7 +44,7 @@ const READY_TIMEOUT_MS = 10_000;
  * @param flags Further settings.
  */
 export async function withNode(
-  run: (node: TestNode) => Promise<void>,
+  run: (node: ApiTestNode) => Promise<void>,
   flags: readonly string[] = [],
 ): Promise<void> {
   const directory = await Deno.makeTempDir({ prefix: "pgraft-api-" });
@@ -70,11 +70,11 @@ export async function withNode(
   });
   try {
     if (!loaded.ok) {
-      throw new Error(loaded.errors.map(formatProblem).join("; "));
+      throw new Error(loaded.errors.map(formatConfigProblem).join("; "));
     }
     const running = await startNode(loaded.config, "1.2.3");
     const client = Deno.createHttpClient({});
-    const node: TestNode = {
+    const node: ApiTestNode = {
       api,
       socket: loaded.config.api.socket,
       fetch: (path, init = {}) => {
@@ -96,7 +96,7 @@ export async function withNode(
   }
 }
 
-async function untilReady({ ask }: TestNode): Promise<void> {
+async function untilReady({ ask }: ApiTestNode): Promise<void> {
   const deadlineMs = performance.now() + READY_TIMEOUT_MS;
   while (true) {
     const { status, body } = await ask("GET", "/readyz");
@@ -119,7 +119,7 @@ async function ask(
   path: string,
   body?: unknown,
   headers: Record<string, string> = {},
-): Promise<Answer> {
+): Promise<ApiTestResponse> {
   const response = await fetch(`http://${api}${path}`, {
     client,
     method,
@@ -140,7 +140,7 @@ async function ask(
   };
 }
 
-function parse(text: string): Json {
+function parse(text: string): TestJson {
   try {
     return JSON.parse(text);
   } catch {

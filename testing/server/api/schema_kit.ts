@@ -10,7 +10,7 @@ import type { JsonSchema } from "../../../server/http/mod.ts";
  * @param root What `$ref` leads into.
  * @returns What is wrong; empty when it fits.
  */
-export function misfits(
+export function schemaViolations(
   schema: JsonSchema,
   value: unknown,
   path = "$",
@@ -37,7 +37,7 @@ const CHECKS: Readonly<Record<string, (check: Check) => string[]>> = {
   format: () => [],
   contentEncoding: () => [],
   $ref: ({ rule, value, path, root }) =>
-    misfits(at(root, String(rule)), value, path, root),
+    schemaViolations(at(root, String(rule)), value, path, root),
   type: ({ rule, value, path }) =>
     isOfType(value, String(rule)) ? [] : [`${path}: this is no ${rule}`],
   enum: ({ rule, value, path }) =>
@@ -55,13 +55,15 @@ const CHECKS: Readonly<Record<string, (check: Check) => string[]>> = {
   maxLength: ({ rule, value, path }) =>
     String(value).length <= Number(rule) ? [] : [`${path}: too long`],
   anyOf: ({ rule, value, path, root }) => {
-    const found = schemasOf(rule).map((one) => misfits(one, value, path, root));
+    const found = schemasOf(rule).map((one) =>
+      schemaViolations(one, value, path, root)
+    );
     return found.some(({ length }) => length === 0) ? [] : found.flat();
   },
   items: ({ rule, value, path, root }) =>
     Array.isArray(value)
       ? value.flatMap((one, i) =>
-        misfits(schemaOf(rule), one, `${path}[${i}]`, root)
+        schemaViolations(schemaOf(rule), one, `${path}[${i}]`, root)
       )
       : [],
   required: ({ rule, value, path }) =>
@@ -71,7 +73,7 @@ const CHECKS: Readonly<Record<string, (check: Check) => string[]>> = {
   properties: ({ rule, value, path, root }) =>
     Object.entries(objectOf(rule)).flatMap(([name, schema]) =>
       name in objectOf(value)
-        ? misfits(
+        ? schemaViolations(
           schemaOf(schema),
           objectOf(value)[name],
           `${path}.${name}`,
@@ -87,7 +89,7 @@ const CHECKS: Readonly<Record<string, (check: Check) => string[]>> = {
     return others.flatMap(([name, one]) =>
       rule === false
         ? [`${path}.${name}: this is too much`]
-        : misfits(schemaOf(rule), one, `${path}.${name}`, root)
+        : schemaViolations(schemaOf(rule), one, `${path}.${name}`, root)
     );
   },
 };

@@ -1,9 +1,9 @@
 import {
+  type LoadConfigResult,
   loadConfiguration,
-  type LoadResult,
 } from "../../../server/config/load.ts";
 import type { NodeConfig } from "../../../server/config/node_config.ts";
-import { formatProblem } from "../../../server/config/origin.ts";
+import { formatConfigProblem } from "../../../server/config/origin.ts";
 
 /** What a test's node is configured by. */
 export interface TestSources {
@@ -17,7 +17,7 @@ export interface TestSources {
 export const TEST_FILE = "/etc/pgraft.conf";
 
 /** Loads a configuration from memory. */
-export function loadFrom(sources: TestSources): Promise<LoadResult> {
+export function loadFrom(sources: TestSources): Promise<LoadConfigResult> {
   const { args = [], env = {}, files = {} } = sources;
   return loadConfiguration({
     args,
@@ -31,7 +31,9 @@ export function loadFrom(sources: TestSources): Promise<LoadResult> {
 /** Loads a configuration that must be right. */
 export async function configFrom(sources: TestSources): Promise<NodeConfig> {
   const result = await loadFrom(sources);
-  if (!result.ok) throw new Error(result.errors.map(formatProblem).join("\n"));
+  if (!result.ok) {
+    throw new Error(result.errors.map(formatConfigProblem).join("\n"));
+  }
   return result.config;
 }
 
@@ -41,8 +43,8 @@ export async function problemsFrom(
 ): Promise<{ errors: string[]; warnings: string[] }> {
   const result = await loadFrom(sources);
   return {
-    errors: result.ok ? [] : result.errors.map(formatProblem),
-    warnings: result.warnings.map(formatProblem),
+    errors: result.ok ? [] : result.errors.map(formatConfigProblem),
+    warnings: result.warnings.map(formatConfigProblem),
   };
 }
 

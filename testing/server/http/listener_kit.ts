@@ -1,29 +1,36 @@
 import { type RawHandler, systemClock } from "../../../base/mod.ts";
-import { type Front, openFront } from "../../../server/http/http_listener.ts";
 import {
-  FRONT_LIMITS,
-  type FrontLimits,
+  type HttpListener,
+  openHttpListener,
+} from "../../../server/http/http_listener.ts";
+import {
+  HTTP_LISTENER_LIMITS,
+  type HttpListenerLimits,
 } from "../../../server/http/listener_limits.ts";
 
 export const HOST = "127.0.0.1";
 const PATIENCE_MS = 10_000;
-const QUICK: Partial<FrontLimits> = { sweepIntervalMs: 10 };
+const QUICK: Partial<HttpListenerLimits> = { sweepIntervalMs: 10 };
 
 /** What differs from the defaults. */
-export interface FrontTestOptions extends Partial<FrontLimits> {
+export interface ListenerTestOptions extends Partial<HttpListenerLimits> {
   readonly isDirect?: (path: string) => boolean;
 }
 
 /** Runs a test with a front, and closes it whatever happens. */
-export async function withFront(
-  { isDirect, ...limits }: FrontTestOptions,
+export async function withHttpListener(
+  { isDirect, ...limits }: ListenerTestOptions,
   handler: RawHandler<Deno.NetAddr>,
-  run: (front: Front, url: string, client: Deno.HttpClient) => Promise<void>,
+  run: (
+    httpListener: HttpListener,
+    url: string,
+    client: Deno.HttpClient,
+  ) => Promise<void>,
 ): Promise<void> {
-  const front = await openFront({
+  const httpListener = await openHttpListener({
     where: { hostname: HOST, port: 0 },
     handler,
-    limits: { ...FRONT_LIMITS, ...QUICK, ...limits },
+    limits: { ...HTTP_LISTENER_LIMITS, ...QUICK, ...limits },
     clock: systemClock(),
     tls: null,
     clearToo: false,
@@ -32,24 +39,31 @@ export async function withFront(
   });
   using client = Deno.createHttpClient({});
   try {
-    await run(front, `http://${HOST}:${front.address.port}/`, client);
+    await run(
+      httpListener,
+      `http://${HOST}:${httpListener.address.port}/`,
+      client,
+    );
   } finally {
-    await front.close();
+    await httpListener.close();
   }
 }
 
-export async function textOf(
+export async function receivedText(
   url: string,
   client: Deno.HttpClient,
 ): Promise<string> {
   return await (await fetch(url, { client })).text();
 }
 
-export function connect({ address }: Front): Promise<Deno.TcpConn> {
+export function connect({ address }: HttpListener): Promise<Deno.TcpConn> {
   return Deno.connect({ hostname: HOST, port: address.port });
 }
 
-export async function write(conn: Deno.Conn, text: string): Promise<void> {
+export async function writeToListener(
+  conn: Deno.Conn,
+  text: string,
+): Promise<void> {
   const bytes = new TextEncoder().encode(text);
   for (let at = 0; at < bytes.length;) {
     at += await conn.write(bytes.subarray(at));
@@ -68,7 +82,10 @@ export async function readAll(conn: Deno.Conn): Promise<string> {
   }
 }
 
-export async function until(what: string, isSo: () => boolean): Promise<void> {
+export async function untilListener(
+  what: string,
+  isSo: () => boolean,
+): Promise<void> {
   const deadlineMs = performance.now() + PATIENCE_MS;
   while (!isSo()) {
     if (performance.now() > deadlineMs) throw new Error(`Never so: ${what}`);
@@ -77,15 +94,15 @@ export async function until(what: string, isSo: () => boolean): Promise<void> {
 }
 
 /** A body without an end, and how much of it was taken. */
-export interface Endless {
+export interface EndlessBody {
   answer(): Response;
   sentBytes(): number;
   isCancelled(): boolean;
 }
 
 /** Makes a body without an end. */
-export function createEndless(): Endless {
-  const piece = new Uint8Array(65_536);
+export function createEndlessBody(): EndlessBody {
+  const chunk = new Uint8Array(65_536);
   let sentBytes = 0;
   let isCancelled = false;
   return {
@@ -93,8 +110,8 @@ export function createEndless(): Endless {
       new Response(
         new ReadableStream({
           pull(controller): void {
-            sentBytes += piece.length;
-            controller.enqueue(piece);
+            sentBytes += chunk.length;
+            controller.enqueue(chunk);
           },
           cancel(): void {
             isCancelled = true;

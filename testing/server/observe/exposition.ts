@@ -1,6 +1,6 @@
 import {
-  faultOfMetricName,
   type MetricType,
+  validateMetricName,
 } from "../../../server/observe/metric_names.ts";
 
 interface Sample {
@@ -181,7 +181,7 @@ function checkMetric(metric: MetricText, report: Report): void {
   if (type === null || !isMetricType(type)) {
     return report(line, `${name} has no TYPE line that is known`);
   }
-  const fault = faultOfMetricName(type, name);
+  const fault = validateMetricName(type, name);
   if (fault !== null) report(line, fault);
   if (metric.samples.length === 0) report(line, `${name} has no sample`);
   checkSamples(metric, report);
@@ -191,7 +191,7 @@ function checkMetric(metric: MetricText, report: Report): void {
 /**
  * For tests: checks Prometheus text against the format and the naming conventions.
  *
- * @param text The output of {@linkcode Registry.render} or of another exporter.
+ * @param text The output of {@linkcode MetricRegistry.render} or of another exporter.
  * @returns The problems, each with its line number.
  */
 export function checkExposition(text: string): string[] {

@@ -1,20 +1,20 @@
 import { assertEquals } from "@std/assert";
 import { present, systemClock } from "../../../base/mod.ts";
-import type { ClusterState, Phase } from "../../../pg/cluster/mod.ts";
+import type { ClusterPhase, ClusterState } from "../../../pg/cluster/mod.ts";
 import type { Observations } from "../../../pg/policy/mod.ts";
 import type { NodeConfig } from "../../../server/config/mod.ts";
 import {
-  type LoopStats,
   type Router,
+  type RouterStats,
   startRouter,
 } from "../../../server/router/mod.ts";
 import {
-  memberOf,
   openPhase,
-  primaryTells,
-  seenOf,
-  standbyTells,
-  stateOf,
+  reportsByMember,
+  routedMember,
+  routedPrimaryReport,
+  routedStandbyReport,
+  routedState,
 } from "./routes_kit.ts";
 
 const HOST = "127.0.0.1";
@@ -24,7 +24,7 @@ const DECODER = new TextDecoder();
 const PATIENCE_MS = 20_000;
 
 /** Three servers, of which node 1 is the primary of epoch 1, and a router before them. */
-export interface Scene extends AsyncDisposable {
+export interface RouterFixture extends AsyncDisposable {
   /** How often the router had its node confirm the state. */
   confirms(): number;
   /** How often it asked who waits for standbys. */
@@ -32,18 +32,18 @@ export interface Scene extends AsyncDisposable {
   readonly router: Router;
   readonly servers: readonly FakeServer[];
   /** Changes what the router's node knows. */
-  know(change: Partial<Knowledge>): void;
+  know(change: Partial<FakeClusterView>): void;
   /** Opens a client's connection. */
-  dial(door?: "read_write" | "read_only"): Promise<Wire>;
+  dial(door?: "read_write" | "read_only"): Promise<TestConnection>;
   /** Opens a client's connection and says who it is. */
-  login(door?: "read_write" | "read_only"): Promise<Wire>;
+  login(door?: "read_write" | "read_only"): Promise<TestConnection>;
   /** Waits until the router's figures are as wanted. */
-  until(holds: (stats: LoopStats) => boolean): Promise<LoopStats>;
+  until(holds: (stats: RouterStats) => boolean): Promise<RouterStats>;
 }
 
 /** What the router's node knows. */
-export interface Knowledge {
-  readonly phase: Phase;
+export interface FakeClusterView {
+  readonly phase: ClusterPhase;
   readonly grant: { readonly winner: number; readonly epoch: number };
   readonly seen: Observations;
   readonly configs: ClusterState["configs"];
@@ -54,7 +54,7 @@ export interface Knowledge {
 }
 
 /** A connection, and what has come over it. */
-export interface Wire extends Disposable {
+export interface TestConnection extends Disposable {
   readonly conn: Deno.TcpConn;
   send(bytes: Uint8Array | string): Promise<void>;
   /** Waits until so many bytes are there, and takes them. */
@@ -67,9 +67,9 @@ export interface Wire extends Disposable {
 export interface FakeServer extends Disposable {
   readonly port: number;
   /** The next connection that comes. */
-  next(): Promise<Wire>;
+  next(): Promise<TestConnection>;
   /** The next session: its startup packet is answered, with a process and key of its own. */
-  session(): Promise<Wire>;
+  session(): Promise<TestConnection>;
   /** How many connections have come. */
   count(): number;
 }
@@ -89,7 +89,7 @@ export function startupPacket(
 }
 
 /** A request for TLS. */
-export const ASK_TLS: Uint8Array = startupPacket(80_877_103);
+export const TLS_REQUEST_PACKET: Uint8Array = startupPacket(80_877_103);
 
 /** Makes a cancel request. */
 export function cancelPacket(pid: number, key: number): Uint8Array {
@@ -102,7 +102,10 @@ export function cancelPacket(pid: number, key: number): Uint8Array {
 }
 
 /** Makes a message of the protocol. */
-export function message(type: string, body: string | Uint8Array): Uint8Array {
+export function protocolMessage(
+  type: string,
+  body: string | Uint8Array,
+): Uint8Array {
   const text = typeof body === "string" ? ENCODER.encode(body) : body;
   const bytes = new Uint8Array(5 + text.length);
   bytes[0] = type.charCodeAt(0);
@@ -112,28 +115,28 @@ export function message(type: string, body: string | Uint8Array): Uint8Array {
 }
 
 /** What a server says at the start of a session that nobody has to prove. */
-export function welcome(pid: number, key: number): Uint8Array {
+export function serverGreeting(pid: number, key: number): Uint8Array {
   const numbers = new Uint8Array(8);
   new DataView(numbers.buffer).setUint32(0, pid);
   new DataView(numbers.buffer).setUint32(4, key);
   return Uint8Array.of(
-    ...message("R", new Uint8Array(4)),
-    ...message("K", numbers),
-    ...message("Z", "I"),
+    ...protocolMessage("R", new Uint8Array(4)),
+    ...protocolMessage("K", numbers),
+    ...protocolMessage("Z", "I"),
   );
 }
 
-/** How long {@linkcode welcome} is. */
-export const WELCOME_BYTES = 9 + 13 + 6;
+/** How long {@linkcode serverGreeting} is. */
+export const GREETING_BYTES = 9 + 13 + 6;
 
 /** What is said of three nodes while all is well: node 1 is the primary of epoch 1. */
-export const WELL: Knowledge = {
+export const HEALTHY_CLUSTER: FakeClusterView = {
   phase: openPhase(1),
   grant: { winner: 1, epoch: 1 },
-  seen: seenOf(
-    [1, primaryTells(1, 1)],
-    [2, standbyTells(2, 1)],
-    [3, standbyTells(3, 1)],
+  seen: reportsByMember(
+    [1, routedPrimaryReport(1, 1)],
+    [2, routedStandbyReport(2, 1)],
+    [3, routedStandbyReport(3, 1)],
   ),
   configs: [],
   hasContact: true,
@@ -158,16 +161,20 @@ const SETTINGS: NodeConfig["router"] = {
 };
 
 /** Starts servers and a router before them. */
-export async function openScene(
+export async function openRouterFixture(
   settings: Partial<NodeConfig["router"]> = {},
-  known: Partial<Knowledge> = {},
+  known: Partial<FakeClusterView> = {},
   hba = "host all all all trust",
-): Promise<Scene> {
+): Promise<RouterFixture> {
   await using stack = new AsyncDisposableStack();
   const servers = [1, 2, 3].map(() => stack.use(openServer()));
-  const members = servers.map(({ port }, at) => memberOf(at + 1, { port }));
-  const now = { known: { ...WELL, ...known }, confirms: 0, questions: 0 };
-  const cache: { of: Knowledge | null; state: ClusterState | null } = {
+  const members = servers.map(({ port }, at) => routedMember(at + 1, { port }));
+  const now = {
+    known: { ...HEALTHY_CLUSTER, ...known },
+    confirms: 0,
+    questions: 0,
+  };
+  const cache: { of: FakeClusterView | null; state: ClusterState | null } = {
     of: null,
     state: null,
   };
@@ -181,7 +188,7 @@ export async function openScene(
       const { phase, grant, configs } = now.known;
       if (cache.of !== now.known) cache.state = null;
       cache.of = now.known;
-      return cache.state ??= { ...stateOf(phase, grant, members), configs };
+      return cache.state ??= { ...routedState(phase, grant, members), configs };
     },
     observations: () => now.known.seen,
     confirm: () => {
@@ -196,11 +203,11 @@ export async function openScene(
     },
   });
   if (!router) throw new Error("No port is set");
-  const wires: Wire[] = [];
+  const wires: TestConnection[] = [];
   const ending = stack.move();
-  const { doors } = router;
-  const dial: Scene["dial"] = async (door = "read_write") => {
-    const conn = await Deno.connect({ hostname: HOST, port: doors[door] ?? 0 });
+  const { ports } = router;
+  const dial: RouterFixture["dial"] = async (door = "read_write") => {
+    const conn = await Deno.connect({ hostname: HOST, port: ports[door] ?? 0 });
     const wire = wireOf(conn);
     wires.push(wire);
     return wire;
@@ -237,38 +244,47 @@ export async function openScene(
 }
 
 /** Waits until it was asked about every cancel request that is held now. */
-export async function untilAsked(scene: Scene): Promise<void> {
+export async function untilCancelsLookedUp(
+  scene: RouterFixture,
+): Promise<void> {
   // The question under way may be an older one.
   const enough = scene.questions() + 2;
   await scene.until(() => scene.questions() >= enough);
 }
 
 /** One of a scene's servers. */
-export function serverOf({ servers }: Scene, id: number): FakeServer {
+export function fakeServerOf(
+  { servers }: RouterFixture,
+  id: number,
+): FakeServer {
   return present(servers[id - 1], `server ${id}`);
 }
 
 /** A session that stands, seen from both ends. */
-export async function stand(
-  scene: Scene,
+export async function establishSession(
+  scene: RouterFixture,
   id = 1,
   door: "read_write" | "read_only" = "read_write",
-): Promise<{ client: Wire; server: Wire }> {
+): Promise<{ client: TestConnection; server: TestConnection }> {
   const client = await scene.login(door);
-  const server = await serverOf(scene, id).session();
-  await client.take(WELCOME_BYTES);
+  const server = await fakeServerOf(scene, id).session();
+  await client.take(GREETING_BYTES);
   return { client, server };
 }
 
 /** Sends a text from one end to the other. */
-export async function echo(from: Wire, to: Wire, text: string): Promise<void> {
+export async function echo(
+  from: TestConnection,
+  to: TestConnection,
+  text: string,
+): Promise<void> {
   await from.send(text);
   assertEquals(DECODER.decode(await to.take(text.length)), text);
 }
 
 function openServer(): FakeServer {
   const listener = Deno.listen({ hostname: HOST, port: 0 });
-  const wires: Wire[] = [];
+  const wires: TestConnection[] = [];
   let isClosed = false;
   let taken = 0;
   let arrived = Promise.withResolvers<void>();
@@ -280,7 +296,7 @@ function openServer(): FakeServer {
     }
   })();
   accepting.catch(() => {});
-  const next = async (): Promise<Wire> => {
+  const next = async (): Promise<TestConnection> => {
     while (taken >= wires.length) {
       arrived = Promise.withResolvers();
       await inTime(arrived.promise, "a connection");
@@ -294,7 +310,7 @@ function openServer(): FakeServer {
       const wire = await next();
       await wire.take(startupPacket().length);
       const number = taken;
-      await wire.send(welcome(number, 1000 + number));
+      await wire.send(serverGreeting(number, 1000 + number));
       return wire;
     },
     count: () => wires.length,
@@ -306,7 +322,7 @@ function openServer(): FakeServer {
   };
 }
 
-function wireOf(conn: Deno.TcpConn): Wire {
+function wireOf(conn: Deno.TcpConn): TestConnection {
   let held = new Uint8Array();
   let isClosed = false;
   const chunk = new Uint8Array(65_536);

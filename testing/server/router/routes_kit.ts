@@ -1,20 +1,20 @@
 import {
+  type ClusterPhase,
   type ClusterState,
   type DataMember,
   EMPTY_STATE,
   type Epoch,
   type MemberId,
   NO_TAGS,
-  type Phase,
 } from "../../../pg/cluster/mod.ts";
 import type {
+  AgentReport,
   Observation,
   Observations,
-  Report,
 } from "../../../pg/policy/mod.ts";
 
 /** A member of the state below. */
-export function memberOf(
+export function routedMember(
   id: MemberId,
   patch: Partial<DataMember> = {},
 ): DataMember {
@@ -37,10 +37,10 @@ export function memberOf(
 }
 
 /** Three members; `winner` was granted `epoch`, and the phase is as said. */
-export function stateOf(
-  phase: Phase,
+export function routedState(
+  phase: ClusterPhase,
   { winner, epoch }: { readonly winner: MemberId; readonly epoch: Epoch },
-  members: readonly DataMember[] = [1, 2, 3].map((id) => memberOf(id)),
+  members: readonly DataMember[] = [1, 2, 3].map((id) => routedMember(id)),
 ): ClusterState {
   return {
     ...EMPTY_STATE,
@@ -58,12 +58,12 @@ export function stateOf(
 }
 
 /** An epoch that is open. */
-export function openPhase(epoch: Epoch): Phase {
+export function openPhase(epoch: Epoch): ClusterPhase {
   return { kind: "open", epoch, handover: null };
 }
 
 /** An attempt on an epoch. */
-export function sealingPhase(epoch: Epoch): Phase {
+export function sealingPhase(epoch: Epoch): ClusterPhase {
   return {
     kind: "sealing",
     epoch,
@@ -72,7 +72,7 @@ export function sealingPhase(epoch: Epoch): Phase {
   };
 }
 
-const SILENT_REPORT: Report = {
+const SILENT_REPORT: AgentReport = {
   id: 0,
   boot: "b",
   sequence: 1,
@@ -96,7 +96,7 @@ const SILENT_REPORT: Report = {
 };
 
 /** What a primary tells that is open in an epoch, at 1000. */
-export function primaryTells(
+export function routedPrimaryReport(
   id: MemberId,
   epoch: Epoch,
   open = true,
@@ -120,10 +120,10 @@ export function primaryTells(
 }
 
 /** What a standby tells that streams in an epoch. */
-export function standbyTells(
+export function routedStandbyReport(
   id: MemberId,
   epoch: Epoch,
-  patch: Partial<Report> = {},
+  patch: Partial<AgentReport> = {},
 ): Observation {
   return observed({
     ...SILENT_REPORT,
@@ -140,12 +140,12 @@ export function standbyTells(
   });
 }
 
-function observed(report: Report): Observation {
+function observed(report: AgentReport): Observation {
   return { agent: "alive", silentMs: 0, absentMs: 0, report, reportMs: 0 };
 }
 
 /** What is known, by member. */
-export function seenOf(
+export function reportsByMember(
   ...all: readonly (readonly [MemberId, Observation])[]
 ): Observations {
   return new Map(all);

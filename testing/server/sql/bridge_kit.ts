@@ -1,11 +1,11 @@
 import type { NodeContext } from "../../../server/api/mod.ts";
-import { createActivity } from "../../../server/observe/mod.ts";
+import { createActivityRecorder } from "../../../server/observe/mod.ts";
 import type { BridgeContext } from "../../../server/sql/context.ts";
-import { watchHealth } from "../../../server/sql/health.ts";
+import { startHealthMonitor } from "../../../server/sql/health.ts";
 import { createNodeMachine } from "../../../server/state/mod.ts";
 
 /** A node that waits for others to found its cluster with. */
-export function unfounded(): BridgeContext {
+export function contextBeforeBootstrap(): BridgeContext {
   const node: Partial<NodeContext> = {
     id: 1,
     name: "node1",
@@ -30,7 +30,7 @@ export function unfounded(): BridgeContext {
   const context: Partial<BridgeContext> = {
     // Whoever asks for more than there is of such a node fails the test.
     node: node as NodeContext,
-    activity: createActivity(() => traffic),
+    activity: createActivityRecorder(() => traffic),
     pending: new Set(),
     connections: { now: 0, max: 10 },
     traffic: () => traffic,
@@ -44,11 +44,11 @@ export function unfounded(): BridgeContext {
     metricsText: () => Promise.resolve("up 1\n"),
     setDebug: () => {},
     stopNode: () => {},
-    health: watchHealth({
+    health: startHealthMonitor({
       node: node as NodeContext,
       clock: { nowMs: () => 0, after: () => ({ cancel: () => {} }) },
       periodMs: () => 1000,
-      onLook: () => {},
+      onCheck: () => {},
     }),
     forwardsWrites: () => false,
   };

@@ -1,0 +1,91 @@
+import { createHash } from "node:crypto";
+import { join } from "node:path";
+import { formatHostPort, systemClock } from "../../base/mod.ts";
+import type { NodeContext } from "../api/mod.ts";
+import type { LogLevelControl, ObservedState } from "../observe/mod.ts";
+import {
+  changeMembers,
+  rotateClusterSecret,
+  rotateMemberKey,
+  withJoinsBlocked,
+} from "./membership.ts";
+import { proposalOutcomeLabelOf } from "./node_metrics.ts";
+import { advertisedRaftAddress, type Node } from "./node.ts";
+
+const CLOCK = systemClock();
+
+/** The parts of the API context that are created outside the node. */
+export interface NodeControls {
+  readonly logLevel: LogLevelControl;
+  readonly picture: () => ObservedState;
+}
+
+/** Builds the context for the API handlers. */
+export function createNodeContext(
+  node: Node,
+  { logLevel, picture }: NodeControls,
+): NodeContext {
+  const { config } = node;
+  return {
+    id: config.node.id,
+    name: config.node.name,
+    clusterName: config.cluster.name,
+    clusterNumber: clusterNumberOf(config.cluster.name),
+    version: node.version,
+    kind: config.postgresql.managed ? "data" : "witness",
+    incarnation: node.identity.incarnation,
+    raftAddress: formatHostPort(advertisedRaftAddress(config)),
+    apiAddress: formatHostPort(config.api.advertise),
+    schemes: {
+      peers: config.raft.tlsCert === null ? "http" : "https",
+      api: config.api.tlsCert === null ? "http" : "https",
+    },
+    serverLog: config.postgresql.managed
+      ? join(config.node.dataDir, "run", "server.log")
+      : null,
+    maxEntryBytes: config.raft.maxEntrySizeBytes,
+    metricsNeedToken: config.api.metricsNeedToken,
+    raft: node.raft,
+    machine: node.machine,
+    startedAtMs: node.startedAtMs,
+    nowMs: () => CLOCK.nowMs(),
+    stage: () => node.stage,
+    waitingFor: () => node.waitingFor,
+    isDiskFull: () => node.diskFull,
+    isStopping: () => node.stopping.signal.aborted,
+    stopSignal: node.stopping.signal,
+    ha: () => node.ha,
+    activity: node.activity,
+    resetMetrics(): void {
+      node.activity.reset();
+      node.metrics.registry.reset();
+    },
+    journal: node.journal,
+    tracing: node.tracing,
+    picture,
+    logLevel,
+    superuser: config.postgresql.superuser,
+    instance: () => node.local?.instance ?? null,
+    router: () => node.router,
+    peer: (id) => {
+      const stats = node.relay.http().stats().get(id);
+      if (!stats) return null;
+      return { lastContactMs: stats.receivingSinceMs === null ? null : 0 };
+    },
+    proposalEnded: (code) =>
+      node.metrics.proposalEnded(
+        code === null ? "applied" : proposalOutcomeLabelOf(code),
+      ),
+    order: (order, end) => changeMembers(node, order, end),
+    renewKey: (id, end) => rotateMemberKey(node, id, end),
+    secret: () => new TextDecoder().decode(node.access.secret()),
+    changeSecret: (end) => rotateClusterSecret(node, end),
+    withoutNewcomers: (run, end) => withJoinsBlocked(node, run, end),
+  };
+}
+
+/** Cluster ids in etcd are 64-bit numbers. */
+function clusterNumberOf(name: string): string {
+  const digest = createHash("sha256").update(name).digest();
+  return digest.readBigUInt64BE().toString();
+}

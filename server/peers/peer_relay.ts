@@ -1,0 +1,155 @@
+import type { HttpTransport } from "../../raft/http/mod.ts";
+import {
+  type Message,
+  type NodeId,
+  RaftError,
+  type RaftTransport,
+  type TransportEvents,
+} from "../../raft/mod.ts";
+import type { MemberList, Membership } from "./membership.ts";
+
+/** Counts of Raft's messages, which only grow. */
+export interface RaftMessageCounts {
+  messagesReceived: number;
+  heartbeatsSent: number;
+  /** The number of terms in which this node started a vote or pre-vote. */
+  electionsStarted: number;
+  /** The last of these terms. */
+  electionTerm: number;
+}
+
+function countSent(traffic: RaftMessageCounts, { kind, term }: Message): void {
+  if (kind === "heartbeat") traffic.heartbeatsSent += 1;
+  const asks = kind === "pre_vote" || kind === "vote";
+  if (!asks || traffic.electionTerm === term) return;
+  traffic.electionTerm = term;
+  traffic.electionsStarted += 1;
+}
+
+/** A transport that exists before the Raft node that uses it, and answers calls meanwhile. */
+export interface PeerRelay {
+  readonly transport: RaftTransport;
+  /** Calls `listener` when a peer's process is found up or gone. */
+  onPresence(listener: (peer: NodeId, present: boolean) => void): void;
+  /** Attaches the HTTP transport, once the identity of the data directory is known. */
+  attach(http: HttpTransport): Promise<void>;
+  /** The attached HTTP transport. */
+  http(): HttpTransport;
+  /** Counts of Raft messages since the start. */
+  readonly traffic: RaftMessageCounts;
+  /**
+   * Adopts a peer's member list. A node receives only over streams that it opens, so a node that just joined or was
+   * down must know the leader before it can receive from it.
+   */
+  learnMembers(roster: MemberList): void;
+  /**
+   * Stops all Raft traffic permanently. A removed node must not vote for another former member that is unaware of its
+   * own removal.
+   */
+  silence(): void;
+}
+
+function addressesOf(
+  { roster }: Membership,
+  ownId: NodeId,
+): ReadonlyMap<NodeId, string> {
+  const others = roster().members.filter(({ id }) => id !== ownId);
+  return new Map(others.map(({ id, address }) => [id, address]));
+}
+
+interface RelayState {
+  http: HttpTransport | null;
+  events: TransportEvents | null;
+  listener: (peer: NodeId, present: boolean) => void;
+  isSilent: boolean;
+}
+
+function deliveryTo(
+  state: RelayState,
+  traffic: RaftMessageCounts,
+): TransportEvents {
+  return {
+    message: (message) => {
+      traffic.messagesReceived += 1;
+      if (!state.isSilent) state.events?.message(message);
+    },
+    gone: (peer) => {
+      state.events?.gone(peer);
+      state.listener(peer, false);
+    },
+    present: (peer) => {
+      state.events?.present(peer);
+      state.listener(peer, true);
+    },
+  };
+}
+
+/**
+ * Makes a relay without a transport.
+ *
+ * @param ownId This node's id.
+ * @param membership The cluster membership.
+ */
+export function createPeerRelay(
+  ownId: NodeId,
+  membership: Membership,
+): PeerRelay {
+  const state: RelayState = {
+    http: null,
+    events: null,
+    listener: () => {},
+    isSilent: false,
+  };
+  const traffic: RaftMessageCounts = {
+    messagesReceived: 0,
+    heartbeatsSent: 0,
+    electionsStarted: 0,
+    electionTerm: 0,
+  };
+  const callMembers = (): void => {
+    if (!state.isSilent) http().setPeers(addressesOf(membership, ownId));
+  };
+  const http = (): HttpTransport => {
+    if (state.http) return state.http;
+    throw new RaftError("bad_call", "The transport is not attached yet");
+  };
+  return {
+    http,
+    traffic,
+    onPresence(listener): void {
+      state.listener = listener;
+    },
+    learnMembers(roster): void {
+      membership.learn(roster);
+      callMembers();
+    },
+    silence(): void {
+      state.isSilent = true;
+      state.http?.setPeers(new Map());
+    },
+    async attach(real): Promise<void> {
+      state.http = real;
+      await real.start(deliveryTo(state, traffic));
+    },
+    transport: {
+      start(events): Promise<void> {
+        state.events = events;
+        return Promise.resolve();
+      },
+      send: (message) => {
+        if (state.isSilent) return;
+        countSent(traffic, message);
+        http().send(message);
+      },
+      setPeers(_peers, at): void {
+        if (at !== undefined) membership.follow(at);
+        callMembers();
+      },
+      probe: (peer) => http().probe(peer),
+      async stop(): Promise<void> {
+        state.events = null;
+        await http().stop();
+      },
+    },
+  };
+}
