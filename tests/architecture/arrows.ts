@@ -37,7 +37,7 @@ export function isTest(path: string): boolean {
  * @returns Whether it is a test or helps tests.
  */
 export function isForTests(path: string): boolean {
-  return isTest(path) || within(path, KITS_FOLDER);
+  return isTest(path) || isInFolder(path, KITS_FOLDER);
 }
 
 /**
@@ -48,7 +48,7 @@ export function isForTests(path: string): boolean {
  */
 export function isPure(path: string): boolean {
   return !isTest(path) &&
-    PURE_FOLDERS.some((folder) => within(mirroredPath(path), folder));
+    PURE_FOLDERS.some((folder) => isInFolder(mirroredPath(path), folder));
 }
 
 /**
@@ -89,12 +89,12 @@ function pastDoor(
   paths: ReadonlySet<string>,
 ): string | null {
   const folder = folderOf(target, paths);
-  if (!target.endsWith(".ts") || folder === "." || within(path, folder)) {
+  if (!target.endsWith(".ts") || folder === "." || isInFolder(path, folder)) {
     return null;
   }
-  if (PAST_DOORS.some((one) => within(path, one))) return null;
-  if (isTest(path) && within(target, folderOf(path, paths))) return null;
-  if (within(target, KITS_FOLDER)) return null;
+  if (PAST_DOORS.some((one) => isInFolder(path, one))) return null;
+  if (isTest(path) && isInFolder(target, folderOf(path, paths))) return null;
+  if (isInFolder(target, KITS_FOLDER)) return null;
   const door = `${folder}/mod.ts`;
   if (target !== door) return `${target} is past the door ${door}`;
   const deep = folder.split("/").length > MAX_DOOR_DEPTH;
@@ -109,7 +109,7 @@ function impureImport(path: string, one: Import): string | null {
   const allowed = [...PURE_FOLDERS, ...PURE_MAY_IMPORT];
   if (
     target !== null &&
-    allowed.some((folder) => within(mirroredPath(target), folder))
+    allowed.some((folder) => isInFolder(mirroredPath(target), folder))
   ) {
     return null;
   }
@@ -119,7 +119,7 @@ function impureImport(path: string, one: Import): string | null {
 /** Maps a kit to the product folder whose rules it follows: `testing/raft/a.ts` to `raft/a.ts`. */
 function mirroredPath(path: string): string {
   const rest = path.slice(KITS_FOLDER.length + 1);
-  return within(path, KITS_FOLDER) && SHIPPED.test(rest) ? rest : path;
+  return isInFolder(path, KITS_FOLDER) && SHIPPED.test(rest) ? rest : path;
 }
 
 function topOf(path: string): string {
@@ -135,6 +135,7 @@ function folderOf(path: string, paths: ReadonlySet<string>): string {
   return folder;
 }
 
-function within(path: string, folder: string): boolean {
+/** Returns whether a file is in a folder or below it. */
+export function isInFolder(path: string, folder: string): boolean {
   return path.startsWith(`${folder}/`);
 }

@@ -6,7 +6,9 @@
  */
 import { checkImport, type RuleViolation } from "./arrows.ts";
 import { findCycles } from "./cycles.ts";
+import { findDuplicateExports } from "./exported_names.ts";
 import { importsOf } from "./imports.ts";
+import { checkLayout } from "./layout.ts";
 import { parseSource } from "./source.ts";
 import { checkSql } from "./sql.ts";
 import { checkTidy } from "./tidy.ts";
@@ -33,7 +35,9 @@ export function checkArchitecture(
     ...[...graph].flatMap(([path, imports]) =>
       imports.flatMap((one) => checkImport(path, one, paths))
     ),
+    ...[...graph].flatMap(([path, imports]) => checkLayout(path, imports)),
     ...findCycles(graph),
+    ...findDuplicateExports(sources),
     ...sources.flatMap(([path, source]) => [
       ...checkTidy(path, source),
       ...checkSql(path, source),

@@ -426,6 +426,82 @@ const cases: Case[] = [
     files: { "base/a.ts": "a();\n".repeat(501) },
     want: ["base/a.ts:501: 501 lines, more than 500"],
   },
+  {
+    name: "lets a folder of server import a lower one",
+    files: {
+      "server/api/a.ts": 'import "../http/mod.ts";',
+      "server/http/mod.ts": "",
+    },
+    want: [],
+  },
+  {
+    name: "refuses an import of a higher folder of server",
+    files: {
+      "server/http/a.ts": 'import "../api/mod.ts";',
+      "server/api/mod.ts": "",
+    },
+    want: ["server/http/a.ts:1: server/http may not import server/api"],
+  },
+  {
+    name: "refuses a folder of server that is not listed",
+    files: { "server/misc/a.ts": "" },
+    want: ["server/misc/a.ts:1: server/misc is not listed in SERVER_FOLDERS"],
+  },
+  {
+    name: "refuses a test kit outside testing",
+    files: { "raft/test_support.ts": "", "tests/a_kit.ts": "" },
+    want: [
+      "raft/test_support.ts:1: A test kit belongs in testing/",
+      "tests/a_kit.ts:1: A test kit belongs in testing/",
+    ],
+  },
+  {
+    name: "lets tests and benchmarks import kits, and kits import internals",
+    files: {
+      "raft/a_test.ts": 'import "../testing/raft/a_kit.ts";',
+      "bench/a.ts": 'import "../testing/raft/a_kit.ts";',
+      "testing/raft/a_kit.ts": 'import "../../raft/a.ts";',
+    },
+    want: [],
+  },
+  {
+    name: "refuses a test kit in the product and in the simulator",
+    files: {
+      "raft/a.ts": 'import "../testing/raft/a_kit.ts";',
+      "sim/a.ts": 'import "../testing/raft/a_kit.ts";',
+    },
+    want: [
+      "raft/a.ts:1: Only tests and benchmarks may import testing/",
+      "sim/a.ts:1: Only tests and benchmarks may import testing/",
+    ],
+  },
+  {
+    name: "holds a kit to the arrows of the folder that it mirrors",
+    files: { "testing/raft/a_kit.ts": 'import "../../pg/mod.ts";' },
+    want: ["testing/raft/a_kit.ts:1: raft may not import pg"],
+  },
+  {
+    name: "refuses a name that two files export",
+    files: {
+      "base/a.ts": "export const a = 1;\nexport type B = 1;",
+      "tests/a.ts": "export async function* a() {}\nexport interface B {}",
+    },
+    want: [
+      "tests/a.ts:1: a is also exported by base/a.ts",
+      "tests/a.ts:2: B is also exported by base/a.ts",
+    ],
+  },
+  {
+    name:
+      "does not count overloads, re-exports, private names and std as duplicates",
+    files: {
+      "base/a.ts": "export function a(): void;\nexport function a() {}",
+      "base/b.ts": "const a = 1;",
+      "base/mod.ts": 'export { a } from "./a.ts";',
+      "std/a.ts": "export const a = 1;",
+    },
+    want: [],
+  },
 ];
 
 for (const { name, files, want } of cases) {

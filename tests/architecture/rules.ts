@@ -88,3 +88,31 @@ export const SQL_GRAMMAR: ReadonlySet<string> = new Set(
     "not nullif on or over row select set then union update using values when where with " +
     "bigint bit boolean int integer smallint").split(" "),
 );
+
+/**
+ * The folders of `server/`, lowest first. A folder imports only folders before it, so there is no cycle between
+ * them. A folder that is not listed may not exist.
+ */
+export const SERVER_FOLDERS: readonly string[] = [
+  "os_user",
+  "request",
+  "state",
+  "observe",
+  "http",
+  "config",
+  "postgres",
+  "router",
+  "api",
+  "peers",
+  "sql",
+  "node",
+];
+
+/** File names that mark a test kit. Such a file belongs in {@linkcode KITS_FOLDER}. */
+export const KIT_FILE_NAME = /(?:[/_](?:kit|fixtures)|\/test_\w+)\.ts$/;
+
+/** Folders in which every file may import a test kit. Elsewhere only tests may. */
+export const KIT_USERS: readonly string[] = [KITS_FOLDER, "tests", "bench"];
+
+/** Folders whose exported names need not be unique: `std` must use the names of the packages that it replaces. */
+export const FOREIGN_NAME_FOLDERS: readonly string[] = ["std"];
