@@ -1,3 +1,4 @@
+import { createWaker, type Waker } from "../../base/mod.ts";
 import {
   type Epoch,
   type Lsn,
@@ -217,15 +218,6 @@ export interface LocalObservations {
   driftFromLsn: Lsn;
 }
 
-/** Wakes a sleeping loop. A wake-up before the sleep is not lost. */
-export interface Waker {
-  wake(): void;
-  /** Resolves on a wake-up since the last sleep, or after the timeout. */
-  sleep(timeoutMs: number): Promise<void>;
-  /** Whether the loop is sleeping. */
-  isSleeping(): boolean;
-}
-
 /** Creates the agent's initial state. */
 export function createAgentState(
   options: AgentOptions,
@@ -293,7 +285,7 @@ export function createAgentState(
     isViewGood: false,
     lookedAtMs: -Infinity,
     observations: createObservations(nowMs),
-    waker: createWaker(options),
+    waker: createWaker(options.clock),
     lateness: PUNCTUAL,
   };
 }
@@ -355,28 +347,5 @@ function createObservations(nowMs: number): LocalObservations {
     closedAtMs: nowMs,
     loadedAt: "",
     driftFromLsn: 0,
-  };
-}
-
-function createWaker({ clock }: AgentOptions): Waker {
-  let poked = false;
-  let wake: (() => void) | null = null;
-  return {
-    wake(): void {
-      poked = true;
-      wake?.();
-    },
-    async sleep(timeoutMs): Promise<void> {
-      if (!poked) {
-        const { promise, resolve } = Promise.withResolvers<void>();
-        const timer = clock.after(timeoutMs, resolve);
-        wake = resolve;
-        await promise;
-        wake = null;
-        timer.cancel();
-      }
-      poked = false;
-    },
-    isSleeping: () => wake !== null,
   };
 }

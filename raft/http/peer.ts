@@ -1,4 +1,9 @@
-import { invariant } from "../../base/mod.ts";
+import {
+  createTasks,
+  invariant,
+  type Tasks,
+  withDeadline,
+} from "../../base/mod.ts";
 import type { Message, NodeId } from "../core/mod.ts";
 import type { HostAndPort } from "./address.ts";
 import {
@@ -10,7 +15,6 @@ import {
   tickChannel,
 } from "./channel.ts";
 import type { PeerContext } from "./context.ts";
-import { withDeadline } from "./deadline.ts";
 import { estimateFrameBytes } from "./encode.ts";
 import type { PeerFault } from "./fault.ts";
 import {
@@ -38,7 +42,6 @@ import {
   type RequestSender,
   sendInRequest,
 } from "./request_sender.ts";
-import { createTasks, type Tasks } from "./tasks.ts";
 
 /** One peer: the streams in both directions, and their counters. */
 export interface Peer {

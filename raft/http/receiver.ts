@@ -1,3 +1,4 @@
+import { type Tasks } from "../../base/mod.ts";
 import type { Message, NodeId } from "../core/mod.ts";
 import type { HostAndPort } from "./address.ts";
 import type { PeerCall } from "./call.ts";
@@ -21,7 +22,6 @@ import {
   stopReconnectingStream,
   tickReconnectingStream,
 } from "./reconnecting_stream.ts";
-import type { Tasks } from "./tasks.ts";
 
 /** The receiving side of one peer: the streams that this node opens to it. */
 export interface Receiver {

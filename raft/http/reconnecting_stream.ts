@@ -1,5 +1,4 @@
-import { pause, type Random } from "../../base/mod.ts";
-import { withDeadline } from "./deadline.ts";
+import { pause, type Random, withDeadline } from "../../base/mod.ts";
 import { probeWithFaults } from "./fault_injector.ts";
 import type { HelloFrame } from "./frame.ts";
 import {

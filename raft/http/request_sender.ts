@@ -1,13 +1,12 @@
+import { type Tasks, withDeadline } from "../../base/mod.ts";
 import type { Message, NodeId } from "../core/mod.ts";
 import type { HostAndPort } from "./address.ts";
 import { callPeer, type PeerCall } from "./call.ts";
 import type { PeerContext } from "./context.ts";
-import { withDeadline } from "./deadline.ts";
 import { encodeFrames } from "./encode.ts";
 import { type FaultInjector, requestWithFaults } from "./fault_injector.ts";
 import { FRAME_HEADER_BYTES } from "./frame.ts";
 import { HandshakeRefusedError, MESSAGE_PATH } from "./peer_protocol.ts";
-import type { Tasks } from "./tasks.ts";
 
 /** Sends single messages as HTTP requests while there is no stream to the peer. */
 export interface RequestSender {

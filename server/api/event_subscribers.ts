@@ -1,6 +1,6 @@
+import { createWaker, systemClock } from "../../base/mod.ts";
 import type { EventJournal, NodeEvent } from "../observe/mod.ts";
 import { Problem } from "../request/mod.ts";
-import { createBell } from "./bell.ts";
 
 /** The interval of keep-alive messages to a subscriber. */
 const KEEP_ALIVE_INTERVAL_MS = 5000;
@@ -98,7 +98,7 @@ function createEventStream<T>(
   const { journal, format, signal, stopSignal, once } = options;
   const { after, isStranger = false } = options;
   const cursor: JournalCursor = { after, isForeign: isStranger };
-  const bell = createBell();
+  const waker = createWaker(systemClock());
   let isEnded = false;
   let isQuiet = false;
   let forget = (): void => {};
@@ -108,11 +108,11 @@ function createEventStream<T>(
     isEnded = true;
     state.count -= 1;
     forget();
-    bell.ring();
+    waker.wake();
   };
   const tick = (): void => {
     isQuiet = true;
-    bell.ring();
+    waker.wake();
   };
 
   async function pull(out: ReadableStreamDefaultController<T>): Promise<void> {
@@ -125,7 +125,7 @@ function createEventStream<T>(
         return out.enqueue(chunk);
       }
       if (once || stopSignal.aborted) leave();
-      else await bell.rung();
+      else await waker.sleep();
     }
     out.close();
   }
@@ -133,15 +133,15 @@ function createEventStream<T>(
   return new ReadableStream<T>({
     start(out): void {
       state.count += 1;
-      const forgetEvents = journal.onEvent(bell.ring);
+      const forgetEvents = journal.onEvent(waker.wake);
       const timer = setInterval(tick, KEEP_ALIVE_INTERVAL_MS);
       signal.addEventListener("abort", leave);
-      stopSignal.addEventListener("abort", bell.ring);
+      stopSignal.addEventListener("abort", waker.wake);
       forget = (): void => {
         forgetEvents();
         clearInterval(timer);
         signal.removeEventListener("abort", leave);
-        stopSignal.removeEventListener("abort", bell.ring);
+        stopSignal.removeEventListener("abort", waker.wake);
       };
       if (signal.aborted) leave();
       out.enqueue(format.started(after));

@@ -1,6 +1,6 @@
+import { createWaker, systemClock } from "../../base/mod.ts";
 import type { KvRange, KvRevision } from "../../raft/machines/mod.ts";
 import { Problem } from "../request/mod.ts";
-import { createBell } from "./bell.ts";
 import type { NodeContext } from "./context.ts";
 
 /** How many watchers a node serves at once; more are refused as busy. */
@@ -153,7 +153,7 @@ function createWatch<T>(
 ): ReadableStream<T> {
   const { format, signal } = options;
   const at = { id: hub.nextId++, told: 0, through: options.after };
-  const bell = createBell();
+  const waker = createWaker(systemClock());
   let isDue = false;
   let isEnded = false;
   let controller: ReadableStreamDefaultController<T> | null = null;
@@ -162,7 +162,7 @@ function createWatch<T>(
       // End the watch now. A client that is not reading would otherwise notice only on its next read.
       const end = endReasonOf(hub, at.through);
       if (end) finish(end);
-      bell.ring();
+      waker.wake();
     },
     tick(): void {
       isDue = true;
@@ -172,7 +172,7 @@ function createWatch<T>(
   };
   const leave = (): void => {
     isEnded = true;
-    bell.ring();
+    waker.wake();
     removeWatcher(hub, watcher);
     signal.removeEventListener("abort", abandon);
   };
@@ -200,7 +200,7 @@ function createWatch<T>(
         const progress = format.progress(through);
         if (progress !== null) return out.enqueue(progress);
       }
-      await bell.rung();
+      await waker.sleep();
     }
   }
 

@@ -68,7 +68,10 @@ Deno.test("a crew ends as a whole where one of its threads fails, and says why",
   for (let round = 0; round < ROUNDS; round++) {
     const loop = round % 2;
     await withCrew(async (crew, clients) => {
-      crew.sendTo(loop, { kind: "table" } as unknown as ThreadCommand);
+      crew.sendTo(
+        loop,
+        { kind: "table", hba: new Map() } as unknown as ThreadCommand,
+      );
       assertStringIncludes(await crew.ended ?? "", "undefined");
       await assertAllEnded(clients);
     });
