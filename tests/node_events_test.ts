@@ -3,13 +3,12 @@ import { join } from "node:path";
 import { readEvents } from "../base/mod.ts";
 import {
   type ClusterNode,
+  RUN_PGRAFT,
   startProcess,
   until,
   withCluster,
 } from "../testing/nodes/mod.ts";
 import { okValue, untilWritten } from "../testing/nodes/node_kit.ts";
-
-const MAIN = join(import.meta.dirname ?? ".", "..", "main.ts");
 
 /** Everything that a node remembers, as `kind text`. */
 async function remembered({ client }: ClusterNode): Promise<string[]> {
@@ -74,7 +73,7 @@ Deno.test("ctl watch prints every revision once and in order across leaders and 
     await using watching = startProcess({
       name: "ctl watch",
       command: Deno.execPath(),
-      args: ["run", "-A", MAIN, "ctl", "--api", apis].concat(
+      args: [...RUN_PGRAFT, "ctl", "--api", apis].concat(
         ["--quiet", "watch", "k", "--json", "--from", "1"],
       ),
     });

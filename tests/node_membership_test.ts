@@ -4,6 +4,7 @@ import { present } from "../base/mod.ts";
 import {
   type ClusterNode,
   giveToNodes,
+  RUN_PGRAFT,
   startProcess,
   until,
   withCluster,
@@ -16,8 +17,6 @@ import {
   unreadyReason,
   untilWritten,
 } from "../testing/nodes/node_kit.ts";
-
-const MAIN = join(import.meta.dirname ?? ".", "..", "main.ts");
 
 async function untilMember(
   at: ClusterNode,
@@ -196,9 +195,7 @@ Deno.test("founders without a secret refuse to start, also on one machine, and s
       name: "open",
       command: Deno.execPath(),
       args: [
-        "run",
-        "-A",
-        MAIN,
+        ...RUN_PGRAFT,
         "serve",
         "--node-id=1",
         `--node-data-dir=${directory}/data`,

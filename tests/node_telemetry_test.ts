@@ -1,9 +1,12 @@
 import { assert, assertEquals } from "@std/assert";
-import { join } from "node:path";
 import { present } from "../base/mod.ts";
-import { allocatePorts, until, withCluster } from "../testing/nodes/mod.ts";
+import {
+  allocatePorts,
+  RUN_PGRAFT,
+  until,
+  withCluster,
+} from "../testing/nodes/mod.ts";
 
-const MAIN = join(import.meta.dirname ?? ".", "..", "main.ts");
 const TRACE = "0af7651916cd43dd8448eb211c80319c";
 const CALLER = "b7ad6b7169203331";
 
@@ -90,9 +93,7 @@ Deno.test("one trace leads from the client's request over the forward and the co
     "env",
     ...receiver.env,
     Deno.execPath(),
-    "run",
-    "-A",
-    MAIN,
+    ...RUN_PGRAFT,
   ];
   await withCluster({ command }, async (cluster) => {
     const leader = await cluster.leader();
@@ -149,7 +150,7 @@ Deno.test("one trace leads from the client's request over the forward and the co
 Deno.test("without OTEL_DENO nothing is exported", async () => {
   await using receiver = receive();
   const env = receiver.env.filter((one) => !one.startsWith("OTEL_DENO"));
-  const command = ["env", ...env, Deno.execPath(), "run", "-A", MAIN];
+  const command = ["env", ...env, Deno.execPath(), ...RUN_PGRAFT];
   await withCluster({ size: 1, command }, async (cluster) => {
     const { client } = await cluster.leader();
     assertEquals((await client.put("color", "blue")).kind, "ok");

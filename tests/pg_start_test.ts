@@ -8,6 +8,7 @@ import { join } from "node:path";
 import {
   allocatePorts,
   giveToNodes,
+  RUN_PGRAFT,
   startProcess,
   until,
 } from "../testing/nodes/mod.ts";
@@ -16,8 +17,6 @@ import {
   listing,
   ownerOf,
 } from "../testing/postgres/fault_kit.ts";
-
-const MAIN = join(import.meta.dirname ?? ".", "..", "main.ts");
 
 /** A node that can't be what it is asked to be: how it ends, and what it says. */
 async function startInVain(
@@ -47,7 +46,7 @@ async function startInVain(
   await using node = startProcess({
     name: "a node that cannot start",
     command: Deno.execPath(),
-    args: ["run", "-A", MAIN, "serve", ...words],
+    args: [...RUN_PGRAFT, "serve", ...words],
   });
   const { code } = await until(() => node.status(), {
     what: `it ends; it has written ${node.output()}`,

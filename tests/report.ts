@@ -2,8 +2,8 @@
 export interface TestReport {
   /** How many tests and steps passed. */
   readonly passed: number;
-  /** How many failed. */
-  readonly failed: number;
+  /** The tests and steps that failed, as `file: name`. */
+  readonly failed: readonly string[];
   /** Those that did not run, as `file: name`. */
   readonly skipped: readonly string[];
   /** How long each file's tests took, in seconds. */
@@ -46,14 +46,15 @@ const ENTITIES: ReadonlyMap<string, string> = new Map([
  */
 export function readReport(xml: string): TestReport {
   let passed = 0;
-  let failed = 0;
+  const failed: string[] = [];
   const skipped: string[] = [];
   const seconds = new Map<string, number>();
   for (const [, name = "", file = "", time, body = ""] of xml.matchAll(CASE)) {
     const own = name.includes(STEP) ? 0 : Number(time);
     seconds.set(file, (seconds.get(file) ?? 0) + own);
-    if (/<(failure|error)\b/.test(body)) failed += 1;
-    else if (body.includes("<skipped")) {
+    if (/<(failure|error)\b/.test(body)) {
+      failed.push(`${plain(file)}: ${plain(name)}`);
+    } else if (body.includes("<skipped")) {
       skipped.push(`${plain(file)}: ${plain(name)}`);
     } else passed += 1;
   }
@@ -83,14 +84,18 @@ export function judgeTestRuns(
 ): TestVerdict {
   const skipped = runs.flatMap(({ report }) => report.skipped);
   const broken = runs.flatMap(brokenRun);
-  const lines = [...skipped.map((name) => `Skipped: ${name}`), ...broken];
+  const failed = runs.flatMap(({ report }) => report.failed);
+  const lines = [
+    ...failed.map((name) => `Failed: ${name}`),
+    ...skipped.map((name) => `Skipped: ${name}`),
+    ...broken,
+  ];
   if (strict && skipped.length > 0) {
     lines.push("Skipped tests are failures where CI is set");
   }
 
   const passed = runs.reduce((sum, { report }) => sum + report.passed, 0);
-  const failed = runs.reduce((sum, { report }) => sum + report.failed, 0);
-  const failures = failed + broken.length;
+  const failures = failed.length + broken.length;
   const counts = `${passed} passed, ${failures} failed`;
   const tail = skipped.length > 0 ? `, ${skipped.length} skipped` : "";
   const good = failures === 0 && !(strict && skipped.length > 0);
@@ -98,10 +103,10 @@ export function judgeTestRuns(
 }
 
 function brokenRun({ report, exitCode }: TestRun): string[] {
-  if (exitCode !== 0 && report.failed === 0) {
+  if (exitCode !== 0 && report.failed.length === 0) {
     return [`deno test ended with code ${exitCode} although no test failed`];
   }
-  if (exitCode === 0 && report.passed + report.failed === 0) {
+  if (exitCode === 0 && report.passed + report.failed.length === 0) {
     return ["No test ran"];
   }
   return [];

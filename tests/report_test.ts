@@ -18,7 +18,7 @@ const XML = `<?xml version="1.0" encoding="UTF-8"?>
 
 const NONE: TestReport = {
   passed: 0,
-  failed: 0,
+  failed: [],
   skipped: [],
   seconds: new Map(),
 };
@@ -26,7 +26,7 @@ const NONE: TestReport = {
 Deno.test("readReport() counts every kind of result and names what was skipped", () => {
   assertEquals(readReport(XML), {
     passed: 2,
-    failed: 1,
+    failed: ["./a_test.ts: bad"],
     skipped: ['./a_test.ts: "x" &lt;'],
     seconds: new Map([["./a_test.ts", 0.003]]),
   });
@@ -47,13 +47,13 @@ const cases: readonly Case[] = [
   ],
   [
     "fails a run with a failure",
-    [{ ...NONE, passed: 3, failed: 2 }, 1, false],
+    [{ ...NONE, passed: 3, failed: ["a", "b"] }, 1, false],
     "3 passed, 2 failed",
     1,
   ],
   [
     "fails a run with a failure even if deno says 0",
-    [{ ...NONE, failed: 2 }, 0, false],
+    [{ ...NONE, failed: ["a", "b"] }, 0, false],
     "0 passed, 2 failed",
     1,
   ],
@@ -102,7 +102,10 @@ Deno.test("judgeTestRuns() names what was skipped", () => {
 
 Deno.test("judgeTestRuns() adds runs up, and fails them all for one that broke", () => {
   const good = { report: { ...NONE, passed: 3 }, exitCode: 0 };
-  const bad = { report: { ...NONE, passed: 4, failed: 2 }, exitCode: 1 };
+  const bad = {
+    report: { ...NONE, passed: 4, failed: ["a", "b"] },
+    exitCode: 1,
+  };
   const broken = { report: { ...NONE, passed: 5 }, exitCode: 1 };
 
   assertEquals(judgeTestRuns([good, good], true), {

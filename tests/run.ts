@@ -1,9 +1,11 @@
 /**
  * Runs the tests and closes with their counts, alone on the last line.
  *
- * Arguments go to `deno test`: `deno task test raft/core`, `deno task test --filter vote`. Without any, the
- * tests that start whole nodes run one file after the other, since what they see depends on time; beside them,
- * with what the processors have left, runs everything else, one thing after the other too. `--quick` leaves out
+ * Arguments go to `deno test`: `deno task test raft/core`, `deno task test --filter vote`. Without any, two
+ * lanes run side by side. One starts the tests with whole nodes, a file at a time. The other runs everything else at
+ * a lower priority, and then takes files from the same queue.
+ *
+ * `--quick` leaves out
  * what needs PostgreSQL, and `--slowest` tells at the end which files took longest and what they waited for.
  *
  * Types are not checked here, but by `deno task check`.
@@ -17,18 +19,23 @@ import { join } from "node:path";
 import { pathToFileURL } from "node:url";
 import { InstanceError } from "../pg/instance/mod.ts";
 import { findSharedPostgres } from "../server/postgres/mod.ts";
-import { WAITS_VARIABLE } from "../testing/nodes/mod.ts";
+import {
+  BUNDLE_VARIABLE,
+  LANE_VARIABLE,
+  nodeUser,
+  WAITS_VARIABLE,
+} from "../testing/nodes/mod.ts";
 import { findMemory } from "./memory.ts";
 import { judgeTestRuns, readReport, type TestRun } from "./report.ts";
 import { readSlowest } from "./slowest.ts";
-import { findTests, type TestGroups } from "./sorts.ts";
+import { findTests, RUNS_ALONE, type TestGroups } from "./sorts.ts";
 
 const ROOT = join(import.meta.dirname ?? ".", "..");
 /** Leaves most of the processors to the clusters; at the lowest priority, servers would miss their deadlines. */
 const BESIDE = ["nice", "-n", "10"];
 
 /** What is asked of this run. */
-interface Wish {
+interface RunRequest {
   /** Whether what needs PostgreSQL is left out. */
   readonly quick: boolean;
   /** Whether the slowest files are told. */
@@ -38,12 +45,12 @@ interface Wish {
 }
 
 /** Where reports go, and what the tests find in their environment. */
-interface Place {
+interface RunContext {
   readonly directory: string;
   readonly env: Readonly<Record<string, string>>;
 }
 
-async function run({ quick, slowest, args }: Wish): Promise<number> {
+async function run({ quick, slowest, args }: RunRequest): Promise<number> {
   const memory = await findMemory();
   const directory = await Deno.makeTempDir({
     prefix: "pgraft-tests-",
@@ -56,15 +63,15 @@ async function run({ quick, slowest, args }: Wish): Promise<number> {
       ...memory === null ? {} : { TMPDIR: memory },
       ...slowest ? { [WAITS_VARIABLE]: waits } : {},
     };
-    const place = { directory, env };
+    const context = { directory, env };
     const sorts = await findTests();
     const left = quick ? sorts.postgres : [];
     const runs = args.length > 0
-      ? [await runTests(place, "all", ["--doc", ...args, ...ignore(left)])]
-      : await runAll(place, sorts, left);
+      ? [await runTests(context, ["--doc", ...args, ...ignore(left)])]
+      : await runAll(context, sorts, left);
     const { lines, code } = judgeTestRuns(runs, isStrict());
     const told = slowest ? readSlowest(runs, await textOf(waits)) : [];
-    await print(`\n${[...told, ...lines].join("\n")}\n`);
+    print(new TextEncoder().encode(`\n${[...told, ...lines].join("\n")}\n`));
     return code;
   } finally {
     await Deno.remove(directory, { recursive: true });
@@ -73,32 +80,92 @@ async function run({ quick, slowest, args }: Wish): Promise<number> {
 
 /** Runs all tests but those that are left out. */
 async function runAll(
-  place: Place,
+  context: RunContext,
   { clusters, servers, units }: TestGroups,
   left: readonly string[],
 ): Promise<TestRun[]> {
   const wanted = (files: readonly string[]): string[] =>
     files.filter((file) => !left.includes(file));
-  const runs = await Promise.all([
-    runOneByOne(place, [["clusters", wanted(clusters)]]),
-    runOneByOne(place, [
-      ["units", [await joinTests(place, wanted(units))]],
-      ["examples", [
+  const env = {
+    ...context.env,
+    [BUNDLE_VARIABLE]: await bundleProgram(context),
+  };
+  const lane = (number: number): RunContext => ({
+    ...context,
+    env: { ...env, [LANE_VARIABLE]: String(number) },
+  });
+  const alone = wanted(clusters).filter((file) => RUNS_ALONE.test(file));
+  const queue = wanted(clusters).filter((file) => !alone.includes(file));
+  const runs: TestRun[] = [];
+  const drain = async (at: RunContext, files: string[]): Promise<void> => {
+    for (let file = files.shift(); file; file = files.shift()) {
+      runs.push(await runTests(at, [file]));
+    }
+  };
+  const runOthers = async (at: RunContext): Promise<void> => {
+    runs.push(
+      await runTests(
+        at,
+        [await joinTests(context, "units", wanted(units))],
+        BESIDE,
+      ),
+    );
+    runs.push(
+      await runTests(at, [
         "--doc",
         ...ignore([...clusters, ...servers, ...units]),
-      ]],
-      ["servers", wanted(servers)],
-    ], BESIDE),
+      ], BESIDE),
+    );
+    if (wanted(servers).length === 0) return;
+    runs.push(
+      await runTests(at, [await joinTests(context, "servers", servers)], [
+        ...BESIDE,
+        ...asNodeUser(),
+      ]),
+    );
+  };
+  const first = drain(lane(0), alone);
+  await Promise.all([
+    first.then(() => drain(lane(0), queue)),
+    Promise.all([first, runOthers(lane(1))]).then(() => drain(lane(1), queue)),
   ]);
-  return runs.flat();
+  return runs;
+}
+
+/** Root runs no PostgreSQL. In a user namespace root's process counts as an ordinary user. */
+function asNodeUser(): string[] {
+  const user = nodeUser();
+  return user === null ? [] : [
+    "unshare",
+    "--user",
+    `--map-user=${user.uid}`,
+    `--map-group=${user.gid}`,
+  ];
+}
+
+/** Bundles the program once, for the hundreds of nodes that the tests start. The demo still runs from source. */
+async function bundleProgram({ directory }: RunContext): Promise<string> {
+  const folder = join(directory, "bundle");
+  const path = join(folder, "pgraft.js");
+  const { success, stderr } = await new Deno.Command(Deno.execPath(), {
+    args: ["bundle", "-o", path, "main.ts"],
+    cwd: ROOT,
+  }).output();
+  if (!success) throw new Error(new TextDecoder().decode(stderr));
+  // The pinned versions of PostgreSQL are read from beside the program.
+  for (const name of ["deno.json", "deno.lock"]) {
+    await Deno.copyFile(join(ROOT, "pg/embedded", name), join(folder, name));
+  }
+  return path;
 }
 
 /** Makes one module of many: to load it once, rather than each file and all that it imports, saves minutes. */
 async function joinTests(
-  { directory }: Place,
+  { directory }: RunContext,
+  name: string,
   files: readonly string[],
 ): Promise<string> {
-  const path = join(directory, "units.ts");
+  const path = join(directory, `${name}.ts`);
   const lines = files.map((file) =>
     `import ${JSON.stringify(pathToFileURL(join(ROOT, file)).href)};\n`
   );
@@ -106,73 +173,43 @@ async function joinTests(
   return path;
 }
 
-/** Runs named groups of tests one after the other, but those that are empty. */
-async function runOneByOne(
-  place: Place,
-  groups: readonly (readonly [name: string, args: readonly string[]])[],
-  beside: readonly string[] = [],
-): Promise<TestRun[]> {
-  const runs: TestRun[] = [];
-  for (const [name, args] of groups) {
-    if (args.length === 0) continue;
-    runs.push(await runTests(place, name, args, beside));
-  }
-  return runs;
-}
-
 function ignore(files: readonly string[]): string[] {
   // Without a path, all would be.
   return files.length === 0 ? [] : [`--ignore=${files.join(",")}`];
 }
 
-/** Runs some; what others say beside it comes when they are over, not in between. */
+/** Runs `deno test`. In a lane its output is printed at its end, so that the two lanes do not mix their lines. */
 async function runTests(
-  { directory, env }: Place,
-  name: string,
+  { directory, env }: RunContext,
   args: readonly string[],
-  beside: readonly string[] = [],
+  prefix: readonly string[] = [],
 ): Promise<TestRun> {
-  const report = join(directory, `${name}.xml`);
-  const said = join(directory, `${name}.txt`);
-  const isBeside = beside.length > 0;
+  const report = join(directory, `${crypto.randomUUID()}.xml`);
   const [command = "", ...words] = [
-    ...beside,
+    ...prefix,
     ...[Deno.execPath(), "test", "-A", "--no-check", `--junit-path=${report}`],
     `--config=${join(ROOT, "deno.json")}`,
     ...args,
   ];
-  const child = new Deno.Command(command, {
+  const output = LANE_VARIABLE in env ? "piped" : "inherit";
+  const result = await new Deno.Command(command, {
     args: words,
     stdin: "null",
-    stdout: isBeside ? "piped" : "inherit",
-    stderr: isBeside ? "piped" : "inherit",
+    stdout: output,
+    stderr: output,
     env,
-  }).spawn();
-  if (isBeside) await keep(child, said);
-  const { code } = await child.status;
-  if (isBeside) await print(await Deno.readTextFile(said));
-  return { report: readReport(await textOf(report)), exitCode: code };
-}
-
-/** Writes down what a program says, on either way. */
-async function keep(child: Deno.ChildProcess, path: string): Promise<void> {
-  using file = await Deno.open(path, { create: true, append: true });
-  const take = async (stream: ReadableStream<Uint8Array>): Promise<void> => {
-    for await (const piece of stream) await writeAll(file, piece);
-  };
-  await Promise.all([take(child.stdout), take(child.stderr)]);
-}
-
-async function writeAll(file: Deno.FsFile, piece: Uint8Array): Promise<void> {
-  for (let at = 0; at < piece.length;) {
-    at += await file.write(piece.subarray(at));
+  }).output();
+  if (output === "piped") {
+    print(result.stdout);
+    print(result.stderr);
   }
+  return { report: readReport(await textOf(report)), exitCode: result.code };
 }
 
-async function print(text: string): Promise<void> {
-  await new Blob([text]).stream().pipeTo(Deno.stdout.writable, {
-    preventClose: true,
-  });
+function print(bytes: Uint8Array): void {
+  for (let at = 0; at < bytes.length;) {
+    at += Deno.stdout.writeSync(bytes.subarray(at));
+  }
 }
 
 /** What is installed comes first; one from npm is found last of all, by its place in PATH. */

@@ -1,8 +1,7 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { giveToNodes, nodeUser } from "../testing/nodes/mod.ts";
+import { giveToNodes, nodeUser, RUN_PGRAFT } from "../testing/nodes/mod.ts";
 
-const MAIN = join(import.meta.dirname ?? ".", "..", "main.ts");
 const IS_ROOT = Deno.uid() === 0;
 const LOW_PORT = 623;
 
@@ -57,7 +56,7 @@ function check(
   ...more: string[]
 ): Promise<{ code: number; said: string }> {
   const serve = ["serve", "--check", "--config", config, ...more];
-  return run([Deno.execPath(), "run", "-A", MAIN, ...serve]);
+  return run([Deno.execPath(), ...RUN_PGRAFT, ...serve]);
 }
 
 Deno.test({
@@ -135,7 +134,7 @@ Deno.test({
         const serve = ["serve", "--config", config, "--raft-tls-cert=/none"];
         const more = ["--raft-tls-key=/none", "--raft-tls-ca=/none"];
         const { code, said } = await run([
-          ...[Deno.execPath(), "run", "-A", MAIN],
+          ...[Deno.execPath(), ...RUN_PGRAFT],
           ...[...serve, ...more],
         ]);
         assertEquals(code !== 0, true, said);
@@ -169,7 +168,7 @@ Deno.test({
     inPlace(async (place) => {
       const { uid } = nodeUser() ?? { uid: 0 };
       const as = ["unshare", "--user", `--map-user=${uid}`];
-      const words = [Deno.execPath(), "run", "-A", MAIN, "serve", "--check"];
+      const words = [Deno.execPath(), ...RUN_PGRAFT, "serve", "--check"];
       const own = await run([...as, ...words, "--config", place.config]);
       assertEquals(own.code, 0, own.said);
       const other = await run([

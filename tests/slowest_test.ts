@@ -3,7 +3,7 @@ import { readSlowest } from "./slowest.ts";
 
 Deno.test("readSlowest() names the slowest files first, and what they waited for, whichever node it was", () => {
   const seconds = new Map([["./a_test.ts", 1], ["./tests/b_test.ts", 25.04]]);
-  const report = { passed: 2, failed: 0, skipped: [], seconds };
+  const report = { passed: 2, failed: [], skipped: [], seconds };
   const waits = [
     ["node 1 is ready", 1500],
     ["a node leads", 1600],

@@ -21,6 +21,13 @@ const POSTGRES_KIT =
   /from "[^"]*\/(?:instance_kit|testing\/postgres\/\w+)\.ts"/;
 
 /**
+ * Cluster tests that must not run beside another cluster: they fill the processors themselves, or change the extension's
+ * files in PostgreSQL's share directory.
+ */
+export const RUNS_ALONE =
+  /\/(?:demo|node_upgrade|pg_embedded|pg_execute\w*|pg_floods|pg_router|pg_sql)_test\.ts$/;
+
+/**
  * Sorts the test files.
  *
  * @returns Their paths from the root of the repository.

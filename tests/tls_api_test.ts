@@ -11,11 +11,10 @@ import {
   allocatePorts,
   giveToNodes,
   type ManagedProcess,
+  RUN_PGRAFT,
   startProcess,
   until,
 } from "../testing/nodes/mod.ts";
-
-const MAIN = join(import.meta.dirname ?? ".", "..", "main.ts");
 
 interface ApiNode {
   readonly api: string;
@@ -35,7 +34,7 @@ async function withApiNode(
     name: "node",
     command: Deno.execPath(),
     args: [
-      ...["run", "-A", MAIN, "serve", "--node-id=1"],
+      ...[...RUN_PGRAFT, "serve", "--node-id=1"],
       `--node-data-dir=${join(directory, "data")}`,
       `--cluster-members=1@127.0.0.1:${raft}`,
       `--raft-listen=127.0.0.1:${raft}`,
@@ -63,7 +62,7 @@ interface Said {
 
 async function ctl(words: readonly string[]): Promise<Said> {
   const { code, stdout, stderr } = await new Deno.Command(Deno.execPath(), {
-    args: ["run", "-A", MAIN, "ctl", ...words],
+    args: [...RUN_PGRAFT, "ctl", ...words],
     stdin: "null",
   }).output();
   const decoder = new TextDecoder();
@@ -283,7 +282,7 @@ Deno.test("serve and serve --check say what is wrong with certificates, and noth
     ];
     for (const [more, code] of [[["--check"], 2], [[], 1]] as const) {
       const said = await new Deno.Command(Deno.execPath(), {
-        args: ["run", "-A", MAIN, ...words, ...more],
+        args: [...RUN_PGRAFT, ...words, ...more],
         stdin: "null",
       }).output();
       const text = new TextDecoder().decode(said.stdout) +

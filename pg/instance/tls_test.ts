@@ -35,13 +35,30 @@ async function certificates(
   name: string,
 ): Promise<Certificates> {
   const at = (file: string): string => join(kit.root, `${name}.${file}`);
-  const plain = ["-newkey", "rsa:2048", "-nodes", "-days", "2"];
+  const plain = [
+    "-newkey",
+    "ec",
+    "-pkeyopt",
+    "ec_paramgen_curve:prime256v1",
+    "-nodes",
+    "-days",
+    "2",
+  ];
   await openssl([
     ...["req", "-x509", ...plain, "-subj", `/CN=${name}`],
     ...["-keyout", at("ca.key"), "-out", at("ca.crt")],
   ]);
   await openssl([
-    ...["req", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=server"],
+    ...[
+      "req",
+      "-newkey",
+      "ec",
+      "-pkeyopt",
+      "ec_paramgen_curve:prime256v1",
+      "-nodes",
+      "-subj",
+      "/CN=server",
+    ],
     ...["-keyout", at("key"), "-out", at("csr")],
   ]);
   await openssl([

@@ -1,6 +1,6 @@
+import { RUN_PGRAFT } from "./program.ts";
 import { join } from "node:path";
 
-const MAIN = join(import.meta.dirname ?? ".", "..", "main.ts");
 const LIBRARY =
   `/usr/lib/${Deno.build.arch}-linux-gnu/faketime/libfaketimeMT.so.1`;
 
@@ -76,7 +76,7 @@ export async function withClocks(
     const command = [
       ...["env", "FAKETIME_NO_CACHE=1", "FAKETIME_DONT_FAKE_MONOTONIC=1"],
       ...["sh", "-c", SCRIPT, directory],
-      ...[Deno.execPath(), "run", "-A", MAIN],
+      ...[Deno.execPath(), ...RUN_PGRAFT],
     ];
     const binDir = postgres === null
       ? ""

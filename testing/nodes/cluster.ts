@@ -1,4 +1,5 @@
-import { present, V8_FLAGS } from "../../base/mod.ts";
+import { RUN_PGRAFT } from "./program.ts";
+import { present } from "../../base/mod.ts";
 import { join, resolve } from "node:path";
 import { createNodeClient, type NodeClient } from "./client.ts";
 import { diagnoseProcesses } from "./diagnose.ts";
@@ -9,7 +10,6 @@ import { until, UNTIL_TIMEOUT_MS } from "./until.ts";
 import { giveToNodes } from "./user.ts";
 
 const HOST = "127.0.0.1";
-const MAIN = join(import.meta.dirname ?? ".", "..", "..", "main.ts");
 const PROBE_TIMEOUT_MS = 1000;
 
 /** How a cluster is started. */
@@ -318,7 +318,7 @@ function wordsOf(
   return [
     ...options.hosts?.[place.id - 1]?.enter ?? [],
     ...options.areServices ? ["setsid"] : [],
-    ...options.command ?? [Deno.execPath(), "run", "-A", V8_FLAGS, MAIN],
+    ...options.command ?? [Deno.execPath(), ...RUN_PGRAFT],
     "serve",
     ...flagsOf({
       "node-id": String(place.id),

@@ -31,12 +31,13 @@ export {
   runInOwnNetwork,
   startNetwork,
 } from "./network.ts";
-export { allocatePorts } from "./ports.ts";
+export { allocatePorts, LANE_VARIABLE } from "./ports.ts";
 export {
   type ManagedProcess,
   type ProcessOptions,
   startProcess,
 } from "./process.ts";
+export { BUNDLE_VARIABLE, RUN_PGRAFT } from "./program.ts";
 export { until, UNTIL_TIMEOUT_MS, type UntilOptions } from "./until.ts";
 export { giveToNodes, nodeUser } from "./user.ts";
 export { type RecordedWait, WAITS_VARIABLE } from "./waits.ts";

@@ -6,7 +6,12 @@ import {
 
 /** Nobody listens on them between their choice and their use, so only memory keeps them apart. */
 const handedOut = new Set<number>();
-const MAX_HANDED_OUT = (HIGHEST_FREE_PORT - LOWEST_FREE_PORT) / 2;
+const MAX_HANDED_OUT = (HIGHEST_FREE_PORT - LOWEST_FREE_PORT) / 4;
+
+/** The variable that tells the runner's two lanes apart: 0 takes even ports and 1 odd ones, so they never collide. */
+export const LANE_VARIABLE = "TEST_LANE";
+
+const LANE = Number(Deno.env.get(LANE_VARIABLE) ?? 0);
 
 /**
  * Finds free ports on loopback. A process is given none twice.
@@ -18,7 +23,7 @@ const MAX_HANDED_OUT = (HIGHEST_FREE_PORT - LOWEST_FREE_PORT) / 2;
 export function allocatePorts(count: number): number[] {
   if (handedOut.size + count > MAX_HANDED_OUT) handedOut.clear();
   const ports = freePorts(count, {
-    isTaken: (port) => handedOut.has(port),
+    isTaken: (port) => port % 2 !== LANE || handedOut.has(port),
   });
   for (const port of ports) handedOut.add(port);
   return ports;

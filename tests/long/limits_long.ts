@@ -7,11 +7,11 @@ import {
 import {
   allocatePorts,
   giveToNodes,
+  RUN_PGRAFT,
   startProcess,
   until,
 } from "../../testing/nodes/mod.ts";
 
-const MAIN = join(import.meta.dirname ?? ".", "..", "..", "main.ts");
 const HOST = "127.0.0.1";
 const TOKEN = "a-token-of-some-length";
 /** How many there are, where a scene says nothing else. */
@@ -57,7 +57,7 @@ async function withSubject(
       name: "node",
       command: Deno.execPath(),
       args: [
-        ...["run", "-A", MAIN, "serve", "--node-id=1"],
+        ...[...RUN_PGRAFT, "serve", "--node-id=1"],
         `--node-data-dir=${join(directory, "data")}`,
         `--cluster-members=1@${HOST}:${raft}`,
         `--raft-listen=${HOST}:${raft}`,

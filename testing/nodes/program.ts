@@ -1,0 +1,15 @@
+import { join } from "node:path";
+import { V8_FLAGS } from "../../base/mod.ts";
+
+/** The variable by which the test runner names a bundle of the program. It starts in a third of the time. */
+export const BUNDLE_VARIABLE = "TEST_BUNDLE";
+
+const BUNDLE = Deno.env.get(BUNDLE_VARIABLE);
+
+/** The arguments of `deno` that run pgraft as the binary runs. */
+export const RUN_PGRAFT: readonly string[] = [
+  ...["run", "-A", V8_FLAGS],
+  ...BUNDLE === undefined
+    ? [join(import.meta.dirname ?? ".", "..", "..", "main.ts")]
+    : ["--no-config", "--unstable-no-legacy-abort", BUNDLE],
+];
