@@ -315,6 +315,14 @@ const cases: Case[] = [
     ],
   },
   {
+    name: "lets the code that root runs open no file by itself",
+    files: {
+      "cli/serve.ts": "await Deno.open(a);",
+      "server/node/a.ts": "await Deno.open(a);",
+    },
+    want: ["cli/serve.ts:1: Code that root runs may not open a file"],
+  },
+  {
     name: "does not take text for impure code",
     files: {
       "pg/cluster/a.ts":

@@ -58,6 +58,26 @@ export const IMPURE_WORDS: ReadonlyMap<string, RegExp> = new Map([
  */
 export const ROOTS_FOLDER = "server/os_user";
 
+/**
+ * The code that runs before a process of root's has become the node's user. `secret_file.ts` is exempt: it reads the
+ * configuration through {@linkcode ROOTS_FOLDER}, and secrets only later.
+ */
+export const RUNS_AS_ROOT =
+  /^(?:cli\/(?:main|serve|recover|local_commands|node_flags)|server\/node\/drop_root|server\/config\/(?!secret_file)\w+)\.ts$/;
+
+/** What that code may not do by itself, because the node's user could have prepared the path. */
+export const FILE_WORDS: ReadonlyMap<string, RegExp> = new Map([
+  [
+    "open a file",
+    /\bDeno\.(?:open|create|read|write|copyFile)|\b(?:readTextFileIfExists|writeFileDurably)\(/,
+  ],
+  [
+    "change a file",
+    /\bDeno\.(?:mkdir|remove|rename|chmod|truncate|symlink|link)/,
+  ],
+  ["start a program", /\bDeno\.Command\b/],
+]);
+
 /** The folders that are shipped. */
 export const SHIPPED = /^(?:main\.ts|(?:base|cli|pg|raft|server)\/)/;
 

@@ -1,10 +1,12 @@
 import { isForTests, isPure, type RuleViolation } from "./arrows.ts";
 import {
+  FILE_WORDS,
   IMPURE_WORDS,
   MAX_FILE_LINES,
   MAX_FUNCTION_LINES,
   ROOTS_FOLDER,
   ROOTS_WORDS,
+  RUNS_AS_ROOT,
   SHIPPED,
 } from "./rules.ts";
 import type { Source } from "./source.ts";
@@ -24,6 +26,9 @@ export function checkTidy(path: string, source: Source): RuleViolation[] {
     ...isRoots(path)
       ? []
       : wordsIn(lines, ROOTS_WORDS, path, `Only ${ROOTS_FOLDER} may say`),
+    ...RUNS_AS_ROOT.test(path) && !isForTests(path)
+      ? wordsIn(lines, FILE_WORDS, path, "Code that root runs may not")
+      : [],
     ...isPure(path)
       ? wordsIn(lines, IMPURE_WORDS, path, "A pure folder may not say")
       : [],
