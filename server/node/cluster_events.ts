@@ -8,7 +8,11 @@ import {
   newestGrant,
 } from "../../pg/cluster/mod.ts";
 import type { EventDraft } from "../observe/mod.ts";
-import { tagsToJson } from "../postgres/mod.ts";
+import {
+  diffParameters,
+  flattenConfigVersion,
+  tagsToJson,
+} from "../postgres/mod.ts";
 
 /**
  * Derives events from the difference between two states of the PostgreSQL cluster.
@@ -223,18 +227,14 @@ function orderEvent(
 function configEvents(before: ClusterState, after: ClusterState): EventDraft[] {
   const [was, is] = [before.configs.at(-1), after.configs.at(-1)];
   if (!is || was?.version === is.version) return [];
-  const former = was?.parameters ?? {};
-  const names = new Set([
-    ...Object.keys(former),
-    ...Object.keys(is.parameters),
-  ]);
-  const changed = [...names].filter((name) =>
-    former[name] !== is.parameters[name]
-  ).toSorted();
+  const changed = diffParameters(
+    was ? flattenConfigVersion(was) : {},
+    flattenConfigVersion(is),
+  ).map(({ name }) => name);
   const { version, author, comment } = is;
   return [{
     kind: "config",
-    text: `Version ${version} of PostgreSQL's parameters: ${
+    text: `Version ${version} of the configuration: ${
       changed.join(", ") || "no change"
     }`,
     fields: { version, author, comment, changed },

@@ -215,7 +215,7 @@ const CASES: readonly Case[] = [
       }],
     }),
     want: [
-      "config: Version 1 of PostgreSQL's parameters: jit, primary_conninfo",
+      "config: Version 1 of the configuration: jit, primary_conninfo",
     ],
   },
   {
