@@ -1,3 +1,5 @@
+import { systemClock, type Timer } from "../../base/mod.ts";
+
 /** Where a server is reached. */
 export type WireAddress =
   | { readonly host: string; readonly port: number }
@@ -72,6 +74,7 @@ export interface WireConnection extends Disposable {
 
 /** Who measures gives up sooner. */
 const DEFAULT_CONNECT_MS = 10_000;
+const ABORT_DELAY_MS = 50;
 const DEFAULT_QUERY_MS = 20_000;
 const PROTOCOL = 196_608;
 const CANCEL = 80_877_102;
@@ -155,13 +158,22 @@ async function dial(
     return await Deno.connect({ transport: "unix", path: place.socket });
   }
   const { host: hostname, port } = place;
-  const conn = await Deno.connect({
-    hostname,
-    port,
-    ...signal ? { signal } : {},
-  });
-  conn.setNoDelay(true);
-  return conn;
+  // Deno leaks the socket if the abort comes between the connection and its promise's resolution. A busy process
+  // makes that likely at a deadline, so a connection that is already made gets time to be handed over first.
+  const delayed = new AbortController();
+  const abort = (): void => {
+    timer = systemClock().after(ABORT_DELAY_MS, () => delayed.abort());
+  };
+  let timer = null as Timer | null;
+  signal?.addEventListener("abort", abort);
+  try {
+    const conn = await Deno.connect({ hostname, port, signal: delayed.signal });
+    conn.setNoDelay(true);
+    return conn;
+  } finally {
+    signal?.removeEventListener("abort", abort);
+    timer?.cancel();
+  }
 }
 
 interface Line {
