@@ -105,7 +105,7 @@ Deno.test("a fourth node joins, is removed, says so, and takes no part any more"
     );
     assertMatch(
       (await getStatus(fourth)).waiting_for ?? "",
-      /was removed; give it an empty directory and let it join/,
+      /was removed.*pgraft rejoin/,
     );
     assertMatch(fourth.output(), /The node was removed/);
     const put = await fourth.client.put("a", "3", { timeoutMs: 10_000 });

@@ -316,6 +316,12 @@ async function trustsNoOwner(cluster: PgCluster): Promise<void> {
     });
     assertMatch(JSON.stringify(answer), /3F000/);
   }
+  // CREATE OR REPLACE would leave this function dave's, and he could replace its body later.
+  const asDave = { database: "shop_dave", role: "dave" };
+  const wrapper = "public.pgraft_get_leader()";
+  await rowsOf(primary, trap(`${wrapper} returns bigint`, "dave"), asDave);
+  assertMatch(JSON.stringify(await install("shop_dave")), /belongs to dave/);
+  await rowsOf(primary, `drop function ${wrapper}`, asDave);
   assertEquals((await install("shop_dave")).kind, "ok");
   await client.request("POST", "/v1/sql", {
     sql: "select 1",

@@ -5,6 +5,7 @@ import {
   assertNotEquals,
 } from "@std/assert";
 import { join } from "node:path";
+import { findBinaries } from "../pg/instance/mod.ts";
 import {
   allocatePorts,
   giveToNodes,
@@ -78,6 +79,16 @@ async function filesIn(directory: string): Promise<string[]> {
   return found.sort();
 }
 
+/** Returns a supported major version that this machine does not have. */
+async function missingMajor(): Promise<string> {
+  for (const major of [14, 15, 16, 17]) {
+    if (await findBinaries(null, major).catch(() => null) === null) {
+      return String(major);
+    }
+  }
+  return "18";
+}
+
 Deno.test("serve says in a sentence what is wrong with PostgreSQL, before it changes anything:", async (t) => {
   await t.step(
     "there are no binaries where they should be",
@@ -85,6 +96,18 @@ Deno.test("serve says in a sentence what is wrong with PostgreSQL, before it cha
       inDirectory(async (root) => {
         const said = await startInVain(root, { "postgresql-bin-dir": root });
         assertMatch(said, /no .*postgres.*(install|set|correct|bin_dir)/i);
+        assertEquals(await filesIn(root), [join(root, "secret")]);
+      }),
+  );
+
+  await t.step(
+    "a version is not installed, and nobody has asked for a download",
+    () =>
+      inDirectory(async (root) => {
+        const said = await startInVain(root, {
+          "postgresql-version": await missingMajor(),
+        });
+        assertMatch(said, /from_npm = true/);
         assertEquals(await filesIn(root), [join(root, "secret")]);
       }),
   );

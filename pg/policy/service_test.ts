@@ -125,7 +125,7 @@ Deno.test("a primary where no client can log in is not writable, and no failure"
   const service = serviceOf(openState(), { ...HEALTHY, 1: refusing });
   assertEquals([service.code, service.writable], ["logins_refused", false]);
   assertStringIncludes(service.text, loginsRefused);
-  assertStringIncludes(service.next ?? "", "serve --check");
+  assertStringIncludes(service.next ?? "", "ctl config set");
   const { command } = decide(
     openState(),
     policyInput({ ...HEALTHY, 1: refusing }),

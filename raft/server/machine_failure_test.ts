@@ -66,7 +66,7 @@ Deno.test("a machine that throws stops its node before the entry, which is named
       error.message,
       new RegExp(`entry ${index} of term \\d+ \\(custom`),
     );
-    assertMatch(error.message, /no such branch; mend the machine/);
+    assertMatch(error.message, /no such branch; fix the state machine/);
     assertEquals(await leader.server.stopped, error);
 
     // As long as the machine is broken, the node stops at the same place.
