@@ -5,7 +5,7 @@ import {
 } from "./connection.ts";
 
 /** The table that the writer fills. */
-export const DEMO_TABLE = "pgraft_demo";
+export const DEMO_TABLE = "demo_rows";
 
 const CONNECT_TIMEOUT_MS = 250;
 const STATEMENT_TIMEOUT_MS = 500;
