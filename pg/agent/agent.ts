@@ -1,4 +1,4 @@
-import { messageOf, pause } from "../../base/mod.ts";
+import { backoffMs, messageOf, pause, withTimeout } from "../../base/mod.ts";
 import {
   type AgentStep,
   isFenced,
@@ -7,46 +7,40 @@ import {
   type LocalView,
   plan,
 } from "../policy/mod.ts";
-import { type AgentState, createAgentState } from "./agent_state.ts";
+import { type AgentState, loadAgentState } from "./agent_state.ts";
+import { keepCheckpointed } from "./checkpoints.ts";
 import { proveConfiguration, reconcileConfig } from "./configuring.ts";
-import { loadDurableState } from "./durable_state_store.ts";
+import { updateDurableState } from "./durable_state_store.ts";
 import { executeStep } from "./execute_step.ts";
+import { clearFailures, recordFailure, recordStart } from "./failures.ts";
 import { holdGuard, releaseGuard } from "./guarding.ts";
-import { endStaleJob } from "./jobs.ts";
+import { dropOldData, endStaleJob } from "./job_runner.ts";
+import { expireView, setViewReusable } from "./latest_view.ts";
+import { confirmClusterState } from "./leader_contact.ts";
 import {
-  dropOldData,
-  keepCheckpointed,
   keepNextStartClosed,
   reloadIfRequested,
   restartWithPrimaryLimits,
   rotateServerLog,
-  undoDrift,
 } from "./maintenance.ts";
 import { runPendingTask } from "./member_tasks.ts";
 import { observeNode, refreshView } from "./observe_node.ts";
 import { cleanUpOrphans } from "./orphans.ts";
-import { loadMemberPassword } from "./password_file.ts";
 import { AGENT_POLL_MS, pollIntervalMs } from "./poll_interval.ts";
 import type { Agent, AgentOptions } from "./ports.ts";
-import { startProbing } from "./probing.ts";
-import { loadProvenConfig } from "./proven_config_store.ts";
+import { probeUntilStopped } from "./probing.ts";
 import { reconcileHba } from "./reconcile_hba.ts";
 import { keepRegistered } from "./registering.ts";
-import { loadServerFiles } from "./server_files_store.ts";
-import { announceShutdown, pauseFor, stopRemovedServer } from "./shutdown.ts";
-import {
-  closeServer,
-  reconcileLogin,
-  updateDurableState,
-} from "./standby_steps.ts";
+import { reconcileLogin, undoDrift } from "./server_files.ts";
+import { announceShutdown, stopRemovedServer } from "./shutdown.ts";
+import { closeServer } from "./standby_steps.ts";
 
 /** The interval between reports during a long step. */
 const STEP_REPORT_MS = 200;
 /** The delay after a failed step. It doubles with each failure. */
-const FIRST_RETRY_MS = 50;
-const MAX_RETRY_MS = 2000;
+const RETRY = { firstMs: 50, maxMs: 2000 };
 /** Steps that leave the last observation valid, except for changes that the agent itself tracks. */
-const KEEP_LOOK: ReadonlySet<AgentStep["kind"]> = new Set([
+const REUSES_VIEW: ReadonlySet<AgentStep["kind"]> = new Set([
   ...KEEPS_VIEW,
   // These steps refresh the observation themselves.
   "promote",
@@ -72,7 +66,7 @@ const YOUNG_MS = 5;
 /** How long a stop waits for running work. */
 const STOP_TIMEOUT_MS = 2000;
 /** The interval between repeated log lines about waiting for a leader. */
-const TELL_INTERVAL_MS = 60_000;
+const LOG_INTERVAL_MS = 60_000;
 
 /**
  * Starts the agent. It reconciles the local PostgreSQL with the replicated state, step by step, and reports its
@@ -82,27 +76,12 @@ const TELL_INTERVAL_MS = 60_000;
  * @returns The agent.
  */
 export async function startAgent(options: AgentOptions): Promise<Agent> {
-  const { directory, instance } = options;
+  const { directory, instance, clock } = options;
   await Deno.mkdir(directory, { recursive: true, mode: 0o700 });
-  const own = await loadMemberPassword(directory);
-  const agent = createAgentState(
-    options,
-    await loadDurableState(directory),
-    own,
-  );
-  agent.config = { ...agent.config, proven: await loadProvenConfig(directory) };
-  agent.lettingIn.inForce = await instance.acceptedRules();
-  const files = await loadServerFiles(directory);
-  agent.files = files ?? agent.files;
-  // Files written by an earlier version admit and use another replication role.
-  if (files) agent.login = "";
-  if (files?.hba === "closed") {
-    // The previous agent may have exited before the reload, or before all sessions had ended.
-    agent.rendered = { ...agent.rendered, hba: "closing" };
-  }
+  const agent = await loadAgentState(options);
   instance.onConnectionLost(() => agent.waker.wake());
   const forget = options.ports.onChange(() => agent.waker.wake());
-  const probing = startProbing(agent);
+  const probing = probeUntilStopped(agent);
   const running = run(agent);
   const registering = keepRegistered(agent);
   return {
@@ -112,20 +91,10 @@ export async function startAgent(options: AgentOptions): Promise<Agent> {
       forget();
       agent.stopping.abort();
       agent.waker.wake();
-      await probing.stop();
-      await withinStop(agent, Promise.all([running, registering]));
-      await withinStop(
-        agent,
-        Promise.all([
-          agent.jobEnded,
-          agent.upkeepEnded,
-          agent.logEnded,
-          agent.askingEnded,
-          agent.dropEnded,
-          agent.checkpointEnded,
-          agent.contactEnded,
-        ]),
-      );
+      await probing;
+      const limits = { clock, timeoutMs: STOP_TIMEOUT_MS };
+      await withTimeout(Promise.all([running, registering]), limits);
+      await withTimeout(agent.tasks.settled(), limits);
       await end(agent, onStop);
     },
   };
@@ -138,13 +107,6 @@ async function end(agent: AgentState, onStop: "keep" | "stop"): Promise<void> {
   }
   await releaseGuard(agent);
   await instance.close();
-}
-
-async function withinStop(
-  agent: AgentState,
-  work: Promise<unknown>,
-): Promise<void> {
-  await Promise.race([work, pauseFor(agent, STOP_TIMEOUT_MS)]);
 }
 
 async function run(agent: AgentState): Promise<void> {
@@ -161,15 +123,14 @@ async function run(agent: AgentState): Promise<void> {
 /** Waits for a read-index. The state applied at startup may be outdated, so the agent must not act on it (R15). */
 async function confirm(agent: AgentState): Promise<void> {
   const { ports, log, clock } = agent.options;
-  let toldAtMs = -Infinity;
-  while (!agent.stopping.signal.aborted && !agent.confirmed) {
-    if (agent.options.ports.isRemoved()) return;
+  let loggedAtMs = -Infinity;
+  while (!agent.stopping.signal.aborted && !agent.contact.isConfirmed) {
+    if (ports.isRemoved()) return;
     try {
-      await ports.confirm();
-      agent.confirmed = true;
+      await confirmClusterState(agent);
     } catch (error) {
-      if (clock.nowMs() - toldAtMs >= TELL_INTERVAL_MS) {
-        toldAtMs = clock.nowMs();
+      if (clock.nowMs() - loggedAtMs >= LOG_INTERVAL_MS) {
+        loggedAtMs = clock.nowMs();
         log("info", `Waiting for a leader: ${messageOf(error)}`);
       }
       await superviseWithoutQuorum(agent);
@@ -187,7 +148,7 @@ async function superviseWithoutQuorum(agent: AgentState): Promise<void> {
     const view = await observeNode(agent);
     await guardRunningPrimary(agent);
     const isOpen = view.server.kind === "primary" &&
-      agent.rendered.hba !== "closed";
+      agent.files.rendered.hba !== "closed";
     if (!isOpen || !isFenced(agent.options.ports.state(), view)) return;
     agent.options.log(
       "warning",
@@ -201,9 +162,9 @@ async function superviseWithoutQuorum(agent: AgentState): Promise<void> {
 
 async function reconcileOnce(agent: AgentState): Promise<void> {
   if (agent.options.ports.isRemoved()) return await stopRemovedServer(agent);
-  const before = agent.view?.server.kind;
+  const before = agent.observed.view?.server.kind;
   const view = recentView(agent) ?? await observeNode(agent);
-  agent.isViewGood = false;
+  setViewReusable(agent, false);
   const { kind } = view.server;
   if (kind === "leftovers" && kind !== before) {
     await cleanUpOrphans(agent, view);
@@ -215,7 +176,9 @@ async function reconcileOnce(agent: AgentState): Promise<void> {
   endStaleJob(agent);
   const step = plan(agent.options.ports.state(), view);
   if (isWaiting(step)) {
-    if (agent.job === null && !isFoundingFailed(agent)) succeeded(agent);
+    if (agent.jobs.running === null && !isFoundingFailed(agent)) {
+      clearFailures(agent);
+    }
     await guardRunningPrimary(agent);
     await reconcileLogin(agent);
     await reconcileConfig(agent);
@@ -230,9 +193,9 @@ async function reconcileOnce(agent: AgentState): Promise<void> {
     return;
   }
   const startedAtMs = agent.options.clock.nowMs();
-  if (IS_JOB.has(step.kind) && startedAtMs < agent.jobRetryAtMs) {
+  if (IS_JOB.has(step.kind) && startedAtMs < agent.jobs.retryAtMs) {
     // Sleep at most one poll interval, so that reports continue.
-    const pauseMs = agent.jobRetryAtMs - startedAtMs;
+    const pauseMs = agent.jobs.retryAtMs - startedAtMs;
     await agent.waker.sleep(Math.min(pauseMs, pollIntervalMs(agent)));
     return;
   }
@@ -240,9 +203,9 @@ async function reconcileOnce(agent: AgentState): Promise<void> {
   const tookMs = agent.options.clock.nowMs() - startedAtMs;
   agent.options.log("debug", `Did ${step.kind}`, { ms: Math.round(tookMs) });
   // A job's outcome is known only when it ends.
-  if (!IS_JOB.has(step.kind)) succeeded(agent);
-  agent.isViewGood = KEEP_LOOK.has(step.kind);
-  if (!agent.isViewGood) agent.lookedAtMs = -Infinity;
+  if (!IS_JOB.has(step.kind)) clearFailures(agent);
+  if (REUSES_VIEW.has(step.kind)) setViewReusable(agent, true);
+  else expireView(agent);
 }
 
 /** Records a successful start once PostgreSQL accepts queries. A rewound copy is then consistent. */
@@ -250,20 +213,17 @@ async function noteConsistent(
   agent: AgentState,
   { server }: LocalView,
 ): Promise<void> {
-  const answers = server.kind === "standby" || server.kind === "primary";
-  if (answers) agent.failedStarts = 0;
-  if (answers && agent.isUnproven) {
-    agent.isUnproven = false;
-    await proveConfiguration(agent);
-  }
-  if (answers && agent.saved.rewound > 0) {
+  if (server.kind !== "standby" && server.kind !== "primary") return;
+  recordStart(agent, "ok");
+  if (agent.config.isStartPending) await proveConfiguration(agent);
+  if (agent.durable.saved.rewound > 0) {
     await updateDurableState(agent, { rewound: 0 });
   }
 }
 
 /** Starts a guard for a primary that an earlier agent left running. */
 async function guardRunningPrimary(agent: AgentState): Promise<void> {
-  if (agent.view?.server.kind === "primary") await holdGuard(agent);
+  if (agent.observed.view?.server.kind === "primary") await holdGuard(agent);
 }
 
 /**
@@ -271,11 +231,11 @@ async function guardRunningPrimary(agent: AgentState): Promise<void> {
  * or for a pledge, which needs none.
  */
 function recentView(agent: AgentState): LocalView | null {
-  const isYoung = agent.options.clock.nowMs() - agent.lookedAtMs < YOUNG_MS;
+  const isYoung = agent.options.clock.nowMs() - agent.observed.atMs < YOUNG_MS;
   const view = refreshView(agent);
-  if (!view || agent.job !== null) return null;
+  if (!view || agent.jobs.running !== null) return null;
   const isPledge = plan(agent.options.ports.state(), view).kind === "pledge";
-  return agent.isViewGood || isYoung || isPledge ? view : null;
+  return agent.observed.isReusable || isYoung || isPledge ? view : null;
 }
 
 async function executeWhileReporting(
@@ -284,7 +244,7 @@ async function executeWhileReporting(
 ): Promise<void> {
   const { clock } = agent.options;
   const ended = new AbortController();
-  const telling = (async () => {
+  const reporting = (async () => {
     while (!ended.signal.aborted) {
       await pause(clock, STEP_REPORT_MS, ended.signal);
       if (ended.signal.aborted) return;
@@ -296,30 +256,21 @@ async function executeWhileReporting(
     await executeStep(agent, step);
   } finally {
     ended.abort();
-    await telling;
+    await reporting;
   }
 }
 
 function isFoundingFailed(
-  { options, jobRetryAtMs, failures }: AgentState,
+  { options, jobs, failures }: AgentState,
 ): boolean {
   const { clock, ports } = options;
-  return failures > 0 && ports.state().phase.kind === "founding" &&
-    clock.nowMs() < jobRetryAtMs + FOUNDING_FAILED_MS;
-}
-
-function succeeded(agent: AgentState): void {
-  if (agent.failures === 0) return;
-  agent.failures = 0;
-  agent.failure = "";
+  return failures.count > 0 && ports.state().phase.kind === "founding" &&
+    clock.nowMs() < jobs.retryAtMs + FOUNDING_FAILED_MS;
 }
 
 async function noteFailure(agent: AgentState, failure: string): Promise<void> {
   if (agent.stopping.signal.aborted) return;
-  agent.failures += 1;
-  agent.lookedAtMs = -Infinity;
-  if (failure !== agent.failure) agent.options.log("warning", failure);
-  agent.failure = failure;
-  const retryMs = FIRST_RETRY_MS * 2 ** Math.min(agent.failures - 1, 10);
-  await agent.waker.sleep(Math.min(retryMs, MAX_RETRY_MS));
+  expireView(agent);
+  recordFailure(agent, failure);
+  await agent.waker.sleep(backoffMs(agent.failures.count, RETRY));
 }

@@ -6,7 +6,7 @@ import {
 } from "../cluster/mod.ts";
 import type { AgentState } from "./agent_state.ts";
 import { commitBarrier } from "./primary_steps.ts";
-import { updateServerFiles } from "./standby_steps.ts";
+import { recordRendered, updateServerFiles } from "./server_files.ts";
 
 /** Proposes the new database as the cluster's. Only one founder is accepted (R34). */
 export async function announceFounding(
@@ -14,7 +14,7 @@ export async function announceFounding(
   attempt: number,
 ): Promise<void> {
   const { instance, ports, id, log } = agent.options;
-  const { incarnation } = agent.saved;
+  const { incarnation } = agent.durable.saved;
   const data = await instance.inspect();
   if (data.kind !== "present" || incarnation === null) {
     throw new Error("The database that was made is not there");
@@ -34,7 +34,7 @@ export async function announceFounding(
     maximumLagBytes: agent.options.maximumLagBytes,
     hba: agent.options.hba,
     timeline: await instance.newestTimeline() + 1,
-    isAdopted: agent.saved.adopted === data.systemId,
+    isAdopted: agent.durable.saved.adopted === data.systemId,
     atMs: ports.wallMs(),
   });
   if (result.kind === "done") {
@@ -49,27 +49,27 @@ export async function announcePromotion(
   timeline: Timeline,
 ): Promise<void> {
   const { instance, ports, id } = agent.options;
-  const { incarnation } = agent.saved;
+  const { incarnation } = agent.durable.saved;
   const history = await instance.history(timeline);
   if (!history || incarnation === null) {
     throw new Error(`There is no history of timeline ${timeline}`);
   }
-  const telling = ports.propose({
+  const proposed = ports.propose({
     type: "promoted",
     epoch,
     winner: { id, incarnation },
     switchLsn: history.switchLsn,
     atMs: ports.wallMs(),
   });
-  const [told] = await Promise.all([telling, tryBarrier(agent)]);
-  if (told.kind === "refused") throw new Error(told.why);
+  const [result] = await Promise.all([proposed, tryBarrier(agent)]);
+  if (result.kind === "refused") throw new Error(result.why);
 }
 
 /** Tries the barrier while `promoted` is being committed. If it fails, a later step retries. */
 async function tryBarrier(agent: AgentState): Promise<void> {
   const rule = newestRule(agent.options.ports.state());
-  const isKnown = rule !== null && agent.rendered.rule === rule.number &&
-    !agent.mayHaveBeenEmpty && rule.standbys.length >= rule.required;
+  const isKnown = rule !== null && agent.files.rendered.rule === rule.number &&
+    !agent.files.mayHaveBeenEmpty && rule.standbys.length >= rule.required;
   if (!isKnown) return;
   await commitBarrier(agent, rule, false).catch(() => {});
 }
@@ -81,11 +81,11 @@ export async function announceOpening(
   rule: number,
 ): Promise<void> {
   const { ports, id, clock } = agent.options;
-  const { incarnation } = agent.saved;
+  const { incarnation } = agent.durable.saved;
   if (incarnation === null) throw new Error("There is no data");
   const nowMs = clock.nowMs();
   const wallMs = ports.wallMs();
-  const sinceMs = nowMs - agent.barrierAtMs;
+  const sinceMs = nowMs - agent.barrier.passedAtMs;
   const proposed = ports.propose({
     type: "opened",
     epoch,
@@ -103,15 +103,18 @@ async function openOnce(
   agent: AgentState,
   proposed: Promise<CommandResult>,
 ): Promise<void> {
-  agent.rendered = { ...agent.rendered, hba: null };
+  recordRendered(agent, { hba: null });
   const [result] = await Promise.all([
     proposed,
     updateServerFiles(agent, { hba: "open" }),
   ]);
   if (result.kind === "refused") throw new Error(result.why);
   await agent.options.instance.reload({ settle: false });
-  agent.rendered = { ...agent.rendered, hba: "open" };
-  agent.options.log("info", `Open as primary (epoch ${agent.saved.epoch})`);
+  recordRendered(agent, { hba: "open" });
+  agent.options.log(
+    "info",
+    `Open as primary (epoch ${agent.durable.saved.epoch})`,
+  );
 }
 
 /** How long writes were unavailable; null at bootstrap. */

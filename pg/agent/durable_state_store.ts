@@ -1,6 +1,11 @@
 import { join } from "node:path";
 import { readTextFileIfExists, writePrivateFile } from "../../base/mod.ts";
-import { type DurableState, EMPTY_DURABLE_STATE } from "../policy/mod.ts";
+import {
+  type DurableState,
+  EMPTY_DURABLE_STATE,
+  patchDurableState,
+} from "../policy/mod.ts";
+import type { AgentContext } from "./agent_context.ts";
 
 const FILE = "agent.json";
 /** The version of that file; 0.1.0 did not write one. */
@@ -8,6 +13,20 @@ const FILE_VERSION = 1;
 
 interface SavedFile extends DurableState {
   readonly version: number;
+}
+
+/** The state that survives a restart. */
+export interface WithDurable extends AgentContext {
+  readonly durable: {
+    saved: DurableState;
+    /** Resolves when the pending save is done. */
+    saving: Promise<void>;
+  };
+}
+
+/** Creates `agent.durable`. */
+export function createDurablePart(saved: DurableState): WithDurable["durable"] {
+  return { saved, saving: Promise.resolve() };
 }
 
 /**
@@ -53,4 +72,19 @@ export async function saveDurableState(
 ): Promise<void> {
   const file: SavedFile = { version: FILE_VERSION, ...saved };
   await writePrivateFile(join(directory, FILE), `${JSON.stringify(file)}\n`);
+}
+
+/** Updates the durable state. Call it before acting on the change. */
+export async function updateDurableState(
+  agent: WithDurable,
+  patch: Partial<DurableState>,
+): Promise<void> {
+  // One after the other: a job and the loop both save, and neither may undo the other's.
+  const saving = agent.durable.saving.then(async () => {
+    const saved = patchDurableState(agent.durable.saved, patch);
+    await saveDurableState(agent.options.directory, saved);
+    agent.durable.saved = saved;
+  });
+  agent.durable.saving = saving.catch(() => {});
+  await saving;
 }

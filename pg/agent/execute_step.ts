@@ -6,6 +6,7 @@ import {
   announceOpening,
   announcePromotion,
 } from "./announce.ts";
+import { beginCheckpoint } from "./checkpoints.ts";
 import {
   beginAdopt,
   beginClone,
@@ -33,9 +34,8 @@ import {
   recoverFrom,
   setForeignDataAside,
   startClosedStandby,
-  stopServer,
 } from "./standby_steps.ts";
-import { beginCheckpoint } from "./switchover_checkpoint.ts";
+import { stopServer } from "./stop_server.ts";
 
 /**
  * Executes one step. An exception means that the step failed: the agent observes again, then retries or plans another
@@ -144,7 +144,7 @@ async function promoteAndAnnounce(
 ): Promise<void> {
   await promoteToTimeline(agent, timeline);
   await Promise.all([
-    announcePromotion(agent, agent.saved.epoch, timeline),
+    announcePromotion(agent, agent.durable.saved.epoch, timeline),
     observeNode(agent),
   ]);
 }

@@ -1,16 +1,20 @@
-import { messageOf, randomIdentity } from "../../base/mod.ts";
+import { randomIdentity } from "../../base/mod.ts";
 import type { Epoch, MemberId } from "../cluster/mod.ts";
-import { type AgentStep, isJobStale } from "../policy/mod.ts";
+import type { AgentStep } from "../policy/mod.ts";
 import type { AgentState } from "./agent_state.ts";
+import { updateDurableState } from "./durable_state_store.ts";
+import {
+  prepareToKeepOldData,
+  recordCopyProgress,
+  recordFailedRewind,
+  setMustClone,
+  startJob,
+} from "./job_runner.ts";
 import { loginOf } from "./login.ts";
-import { forgetServer, updateDurableState } from "./standby_steps.ts";
+import { forgetServer } from "./stop_server.ts";
 
 /** How long a rewind may take. */
 const REWIND_TIMEOUT_MS = 3_600_000;
-
-/** The delay before a failed job is retried. It doubles with each failure. */
-const FIRST_PAUSE_MS = 100;
-const MAX_PAUSE_MS = 5000;
 
 /** Creates the database in the background. */
 export function beginInitialize(agent: AgentState, attempt: number): void {
@@ -45,7 +49,7 @@ export function beginAdopt(agent: AgentState, attempt: number): void {
     const data = await instance.inspect();
     if (data.kind !== "present") throw new Error("There is nothing to adopt");
     log("info", `Adopting the database ${data.systemId}`, { attempt });
-    const resumes = agent.saved.adopted === data.systemId;
+    const resumes = agent.durable.saved.adopted === data.systemId;
     // Record the adoption first, so that it resumes after a crash.
     await updateDurableState(agent, {
       incarnation: null,
@@ -69,10 +73,8 @@ export function beginClone(
     const from = copySource(agent, epoch) ?? source;
     const address = addressOf(agent, from);
     log("info", `Cloning from node ${from}`);
-    // Wait for a pending removal, which could otherwise delete the data that this clone sets aside.
-    await agent.dropEnded;
-    agent.mayHaveOldData = true;
-    if (await hasServer(agent)) await instance.stop("fast");
+    await prepareToKeepOldData(agent);
+    if (await instance.isOccupied()) await instance.stop("fast");
     forgetServer(agent);
     if (lost) await reportDiscardedWal(agent, epoch, lost);
     // The old copy receives no more WAL, but counts until it is replaced (R12).
@@ -90,10 +92,8 @@ export function beginClone(
           upstream: null,
         }),
       signal,
-      onProgress: (doneBytes, totalBytes) => {
-        if (doneBytes !== agent.copy?.doneBytes) noteMoved(agent);
-        agent.copy = { doneBytes, totalBytes };
-      },
+      onProgress: (doneBytes, totalBytes) =>
+        recordCopyProgress(agent, { doneBytes, totalBytes }),
       openBackup: (signal) => ports.openBackup(from, signal),
     });
     const incarnation = randomIdentity(random);
@@ -105,7 +105,7 @@ export function beginClone(
       rewound: 0,
       founding: 0,
     });
-    agent.mustClone = false;
+    setMustClone(agent, false);
     log("info", `Cloned from node ${from}`);
   });
 }
@@ -118,7 +118,7 @@ function copySource(
   { options: { ports, id: ownId }, failures }: AgentState,
   epoch: Epoch,
 ): MemberId | null {
-  if (failures > 0) return null;
+  if (failures.count > 0) return null;
   const fit = [...ports.state().members.values()].find(({ id, tags }) =>
     id !== ownId && tags.clonefrom && ports.isStreaming(id, epoch)
   );
@@ -145,78 +145,15 @@ export function beginRewind(
       signal,
     });
     if (result.kind === "failed") {
-      agent.rewindFailed = epoch;
+      recordFailedRewind(agent, epoch);
       log("warning", `The rewind failed, a clone follows: ${result.why}`);
       return;
     }
-    await instance.writeMark(String(agent.saved.incarnation));
+    await instance.writeMark(String(agent.durable.saved.incarnation));
     // The data is now on the epoch's history: WAL after the fork point comes from the source.
     await updateDurableState(agent, { epoch, upstream: null, rewound: epoch });
     log("info", `Rewound to node ${source}`);
   });
-}
-
-/** Aborts a stalled clone or rewind of an earlier epoch (R29). */
-export function endStaleJob(agent: AgentState): void {
-  const { job, jobAbort, jobMovedAtMs, options: { ports, clock, log } } = agent;
-  if (job === null || jobAbort.signal.aborted) return;
-  const stillMs = clock.nowMs() - jobMovedAtMs;
-  if (!isJobStale(ports.state(), job, stillMs)) return;
-  log(
-    "warning",
-    `Ending a ${job.kind} that has stalled: a newer epoch has begun`,
-  );
-  jobAbort.abort();
-}
-
-function noteMoved(agent: AgentState): void {
-  agent.jobMovedAtMs = agent.options.clock.nowMs();
-}
-
-function startJob(
-  agent: AgentState,
-  job: NonNullable<AgentState["job"]>,
-  run: (signal: AbortSignal) => Promise<void>,
-): void {
-  agent.job = job;
-  agent.jobAbort = new AbortController();
-  noteMoved(agent);
-  const signals = [agent.stopping.signal, agent.jobAbort.signal];
-  const ended = run(AbortSignal.any(signals)).then(() => {
-    agent.failures = 0;
-  }).catch((error) => noteJobFailure(agent, job.kind, messageOf(error)))
-    .finally(
-      () => {
-        agent.job = null;
-        agent.copy = null;
-        agent.lookedAtMs = -Infinity;
-        agent.isViewGood = false;
-        agent.waker.wake();
-      },
-    );
-  agent.jobEnded = ended;
-}
-
-/** Schedules a retry with backoff. A repeated error is logged once. */
-function noteJobFailure(
-  agent: AgentState,
-  kind: string,
-  failure: string,
-): void {
-  const { log, clock } = agent.options;
-  if (failure !== agent.failure) {
-    log("warning", `The ${kind} failed: ${failure}`);
-  }
-  const pauseMs = FIRST_PAUSE_MS * 2 ** Math.min(agent.failures, 10);
-  agent.failures += 1;
-  agent.failure = failure;
-  agent.jobRetryAtMs = clock.nowMs() + Math.min(pauseMs, MAX_PAUSE_MS);
-}
-
-async function hasServer(
-  { options: { instance } }: AgentState,
-): Promise<boolean> {
-  return await instance.isOccupied();
 }
 
 function addressOf(

@@ -3,14 +3,14 @@ const REMEMBERED_MS = 10_000;
 
 /** How late an agent has been with its reports. */
 export interface Lateness {
-  readonly toldAtMs: number;
+  readonly reportedAtMs: number;
   readonly worstMs: number;
   readonly worstAtMs: number;
 }
 
 /** The value before the first report. */
 export const PUNCTUAL: Lateness = {
-  toldAtMs: Infinity,
+  reportedAtMs: Infinity,
   worstMs: 0,
   worstAtMs: -Infinity,
 };
@@ -30,11 +30,11 @@ export function latenessAt(
     readonly stopMs: number;
   },
 ): Lateness {
-  const lateMs = Math.max(0, nowMs - before.toldAtMs - dueAfterMs);
+  const lateMs = Math.max(0, nowMs - before.reportedAtMs - dueAfterMs);
   const isForgotten = nowMs - before.worstAtMs >= REMEMBERED_MS;
   const isNews = lateMs < stopMs && (isForgotten || lateMs > before.worstMs);
   return {
-    toldAtMs: nowMs,
+    reportedAtMs: nowMs,
     worstMs: isNews ? lateMs : isForgotten ? 0 : before.worstMs,
     worstAtMs: isNews ? nowMs : before.worstAtMs,
   };

@@ -1,11 +1,30 @@
 import { messageOf } from "../../base/mod.ts";
 import type { ClusterState, Epoch, Timeline } from "../cluster/mod.ts";
-import type { AgentState } from "./agent_state.ts";
-import { configureStart, resetConfigStatus } from "./configuring.ts";
-import { holdGuard } from "./guarding.ts";
+import {
+  configureStart,
+  recordConfigFault,
+  resetConfigStatus,
+  type WithConfig,
+} from "./configuring.ts";
+import type { WithDurable } from "./durable_state_store.ts";
+import { holdGuard, type WithGuard } from "./guarding.ts";
 
 /** How long the server may take to stop, to start and to promote. */
 const LOWER_TIMEOUT_MS = 60_000;
+
+/** The promotion with `hot_standby` off (T30). */
+export interface WithLowering extends WithConfig, WithDurable, WithGuard {
+  readonly lowering: {
+    isRunning: boolean;
+    /** The epoch in which such a promotion failed; 0 for none. */
+    failedEpoch: Epoch;
+  };
+}
+
+/** Creates `agent.lowering`. */
+export function createLoweringPart(): WithLowering["lowering"] {
+  return { isRunning: false, failedEpoch: 0 };
+}
 
 /**
  * Promotes with lower values of the settings that standbys must match, if so configured and the change of primary was
@@ -15,12 +34,12 @@ const LOWER_TIMEOUT_MS = 60_000;
  * @returns Whether it promoted so; otherwise nothing has changed.
  */
 export async function tryPromoteWithLowerLimits(
-  agent: AgentState,
+  agent: WithLowering,
   timeline: Timeline,
 ): Promise<boolean> {
   const { instance, ports, log } = agent.options;
-  const { epoch } = agent.saved;
-  if (agent.loweringFailed === epoch) return false;
+  const { epoch } = agent.durable.saved;
+  if (agent.lowering.failedEpoch === epoch) return false;
   if (!isAskedFor(ports.state(), epoch)) return false;
   await configureStart(agent);
   const names = await instance.settingsToLower();
@@ -29,21 +48,21 @@ export async function tryPromoteWithLowerLimits(
     "info",
     `Restarting PostgreSQL during the promotion to lower ${names.join(", ")}`,
   );
-  agent.isLowering = true;
+  agent.lowering.isRunning = true;
   try {
     await instance.promoteWithLowerLimits({
       timeline,
       timeoutMs: LOWER_TIMEOUT_MS,
     });
   } catch (error) {
-    agent.loweringFailed = epoch;
+    agent.lowering.failedEpoch = epoch;
     const fault = `${names.join(", ")} could not be lowered: ${
       messageOf(error)
     }`;
-    agent.config = { ...agent.config, fault };
+    recordConfigFault(agent, fault);
     throw new Error(fault);
   } finally {
-    agent.isLowering = false;
+    agent.lowering.isRunning = false;
   }
   await holdGuard(agent);
   resetConfigStatus(agent);

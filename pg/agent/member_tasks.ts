@@ -1,21 +1,35 @@
 import type { MemberTask, TaskOutcome } from "../cluster/mod.ts";
-import type { AgentState } from "./agent_state.ts";
 import { refreshConfigStatus } from "./configuring.ts";
-import { stopServer } from "./standby_steps.ts";
+import { setMustClone } from "./job_runner.ts";
+import { requestPasswordRotation } from "./password_file.ts";
+import { stopServer, type WithRunningServer } from "./stop_server.ts";
 
 const DONE: TaskOutcome = { done: true, why: "" };
 /** A task that has not started within this time expires. */
 const MAX_AGE_MS = 600_000;
 
+/** The operator's task for this member. */
+export interface WithMemberTask extends WithRunningServer {
+  readonly memberTask: {
+    /** The number of the last started task; 0 for none. */
+    started: number;
+  };
+}
+
+/** Creates `agent.memberTask`. */
+export function createMemberTaskPart(): WithMemberTask["memberTask"] {
+  return { started: 0 };
+}
+
 /** Runs the member's pending task when the agent is idle. */
-export async function runPendingTask(agent: AgentState): Promise<void> {
+export async function runPendingTask(agent: WithMemberTask): Promise<void> {
   const { ports, id } = agent.options;
   const { phase, members } = ports.state();
   const order = members.get(id)?.order ?? null;
-  if (!order || order.outcome !== null || agent.job !== null) return;
+  if (!order || order.outcome !== null || agent.jobs.running !== null) return;
   // Do not disturb a member during a change of primary.
   if (phase.kind !== "open" || phase.handover) return;
-  const outcome = agent.orderNumber === order.number
+  const outcome = agent.memberTask.started === order.number
     ? outcomeOf(agent, order)
     : await begin(agent, order);
   if (outcome === null) return;
@@ -24,7 +38,7 @@ export async function runPendingTask(agent: AgentState): Promise<void> {
 
 /** Starts a task. Returns the outcome if it is known at once. */
 async function begin(
-  agent: AgentState,
+  agent: WithMemberTask,
   order: MemberTask,
 ): Promise<TaskOutcome | null> {
   const { options } = agent;
@@ -32,7 +46,7 @@ async function begin(
   const why = whyNot(agent, order);
   if (why !== null) return { done: false, why };
   options.log("info", `An operator asks for a ${kind}`);
-  agent.orderNumber = number;
+  agent.memberTask.started = number;
   switch (kind) {
     case "reload":
       await options.instance.reload();
@@ -43,22 +57,22 @@ async function begin(
       agent.waker.wake();
       return null;
     case "reinit":
-      agent.mustClone = true;
+      setMustClone(agent, true);
       agent.waker.wake();
       return null;
     case "password":
-      if (!options.ports.knowsOwnRoles()) {
+      if (!options.ports.supportsMemberRoles()) {
         const why = "Members share a password until the last one is upgraded";
         return { done: false, why };
       }
-      agent.mustRotatePassword = true;
+      requestPasswordRotation(agent);
       return null;
   }
 }
 
 /** Since the request, the task may have expired or the member may have become primary. */
 function whyNot(
-  { view, options: { ports } }: AgentState,
+  { observed: { view }, options: { ports } }: WithMemberTask,
   { kind, inPlace, atMs }: MemberTask,
 ): string | null {
   if (ports.wallMs() - atMs > MAX_AGE_MS) {
@@ -75,7 +89,7 @@ function whyNot(
 
 /** The outcome of a started task; null while it runs. */
 function outcomeOf(
-  { view, mustClone, mustRotatePassword, own, options: { ports } }: AgentState,
+  { observed: { view }, jobs, password, options: { ports } }: WithMemberTask,
   { kind }: MemberTask,
 ): TaskOutcome | null {
   const server = view?.server;
@@ -87,11 +101,11 @@ function outcomeOf(
         ? DONE
         : null;
     case "password":
-      return !mustRotatePassword && ports.isAdmitted(own.verifier)
+      return !password.mustRotate && ports.isAdmitted(password.current.verifier)
         ? DONE
         : null;
     case "reinit":
-      return !mustClone && server?.kind === "standby" && server.streaming
+      return !jobs.mustClone && server?.kind === "standby" && server.streaming
         ? DONE
         : null;
   }

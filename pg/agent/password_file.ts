@@ -1,6 +1,7 @@
 import { join } from "node:path";
 import { readTextFileIfExists, writePrivateFile } from "../../base/mod.ts";
 import { createScramVerifier } from "../instance/mod.ts";
+import type { AgentContext } from "./agent_context.ts";
 
 const FILE = "replication.json";
 const PASSWORD_BYTES = 24;
@@ -11,8 +12,24 @@ export interface MemberPassword {
   readonly verifier: string;
 }
 
+/** The password of this member's replication role. */
+export interface WithPassword extends AgentContext {
+  readonly password: {
+    current: MemberPassword;
+    /** Whether an operator has requested a new password. */
+    mustRotate: boolean;
+  };
+}
+
+/** Creates `agent.password`. */
+export function createPasswordPart(
+  current: MemberPassword,
+): WithPassword["password"] {
+  return { current, mustRotate: false };
+}
+
 /** Generates a password. It takes effect once it is saved and registered. */
-export function generateMemberPassword(): MemberPassword {
+function generateMemberPassword(): MemberPassword {
   const password = crypto.getRandomValues(new Uint8Array(PASSWORD_BYTES))
     .toHex();
   return { password, verifier: createScramVerifier(password) };
@@ -24,15 +41,35 @@ export async function loadMemberPassword(
 ): Promise<MemberPassword> {
   const text = await readTextFileIfExists(join(directory, FILE));
   if (text !== null) return JSON.parse(text);
-  const drawn = generateMemberPassword();
-  await saveMemberPassword(directory, drawn);
-  return drawn;
+  const password = generateMemberPassword();
+  await saveMemberPassword(directory, password);
+  return password;
 }
 
 /** Keeps a password for the next start, too. */
-export async function saveMemberPassword(
+async function saveMemberPassword(
   directory: string,
-  own: MemberPassword,
+  password: MemberPassword,
 ): Promise<void> {
-  await writePrivateFile(join(directory, FILE), `${JSON.stringify(own)}\n`);
+  await writePrivateFile(
+    join(directory, FILE),
+    `${JSON.stringify(password)}\n`,
+  );
+}
+
+/** Requests a new password at the next registration. */
+export function requestPasswordRotation({ password }: WithPassword): void {
+  password.mustRotate = true;
+}
+
+/** Registers a new password, then saves it. After a crash in between, the agent registers the old one again. */
+export async function rotatePassword(
+  { password, options }: WithPassword,
+  register: (verifier: string) => Promise<unknown>,
+): Promise<void> {
+  const next = generateMemberPassword();
+  await register(next.verifier);
+  await saveMemberPassword(options.directory, next);
+  password.current = next;
+  password.mustRotate = false;
 }

@@ -1,5 +1,7 @@
 import { delayToNextTick } from "../../base/mod.ts";
-import type { AgentState } from "./agent_state.ts";
+import type { WithDurable } from "./durable_state_store.ts";
+import type { WithObserved } from "./latest_view.ts";
+import { noteValue, type Since } from "./since.ts";
 
 /** The idle poll interval. Events wake the agent earlier. */
 export const AGENT_POLL_MS = 500;
@@ -13,9 +15,22 @@ const ALARM_POLL_MS = 10;
 const ALARM_MS = 500;
 const LATE_POLL_MS = 50;
 
+/** What the poll interval depends on. */
+export interface WithPolling extends WithDurable, WithObserved {
+  readonly polling: {
+    /** Whether the upstream's agent is lost. */
+    alarm: Since<boolean>;
+  };
+}
+
+/** Creates `agent.polling`. */
+export function createPollingPart(nowMs: number): WithPolling["polling"] {
+  return { alarm: { value: false, sinceMs: nowMs } };
+}
+
 /** The delay until the next observation. */
-export function pollIntervalMs(agent: AgentState): number {
-  const { options, saved, view, observations } = agent;
+export function pollIntervalMs(agent: WithPolling): number {
+  const { options, durable: { saved }, observed: { view }, polling } = agent;
   const { phase, mode, members } = options.ports.state();
   if (phase.kind === "sealing" || phase.kind === "granted") {
     return ALARM_POLL_MS;
@@ -24,17 +39,15 @@ export function pollIntervalMs(agent: AgentState): number {
   const isAlarmed = server?.kind === "standby" && saved.upstream !== null &&
     !server.refused && options.ports.isAgentLost(saved.upstream.id);
   const nowMs = options.clock.nowMs();
-  observations.alarmSinceMs = isAlarmed
-    ? observations.alarmSinceMs ?? nowMs
-    : null;
-  if (observations.alarmSinceMs === null) {
+  polling.alarm = noteValue(polling.alarm, isAlarmed, nowMs);
+  if (!isAlarmed) {
     const quietMs = mode === "off" ? OFF_POLL_MS : AGENT_POLL_MS;
     const periodMs = Math.min(quietMs, options.electionTimeoutMs / 2);
     return delayToNextTick(nowMs, periodMs);
   }
   if (members.get(saved.upstream?.id ?? 0)?.away) return AWAY_POLL_MS;
   // An agent may be gone for long while its PostgreSQL goes on.
-  return nowMs - observations.alarmSinceMs < ALARM_MS
+  return nowMs - polling.alarm.sinceMs < ALARM_MS
     ? ALARM_POLL_MS
     : LATE_POLL_MS;
 }

@@ -41,7 +41,7 @@ export interface AgentPorts {
   /** Whether the primary reports that it accepts this verifier's password. */
   isAdmitted(verifier: string): boolean;
   /** Whether all members support per-member roles. No command may use them before that. */
-  knowsOwnRoles(): boolean;
+  supportsMemberRoles(): boolean;
   /** Whether this node was removed from the cluster. */
   isRemoved(): boolean;
   /** The oldest LSN that a member can stream to others; null if not reported. */

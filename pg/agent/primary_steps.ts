@@ -12,15 +12,21 @@ import {
 } from "../cluster/mod.ts";
 import type { AgentStep } from "../policy/mod.ts";
 import type { AgentState } from "./agent_state.ts";
+import { recordBarrier } from "./barrier.ts";
+import { updateDurableState } from "./durable_state_store.ts";
 import { holdGuard } from "./guarding.ts";
+import { OBSERVE_TIMEOUT_MS } from "./latest_view.ts";
 import { tryPromoteWithLowerLimits } from "./lower_limits.ts";
+import { recordLogins, recordSlots } from "./observe_postgres.ts";
+import { recordAcknowledgedCommit } from "./probing.ts";
 import {
-  closeServer,
   reconcileLogin,
+  recordRendered,
   reloadSettings,
-  updateDurableState,
+  setMayHaveBeenEmpty,
   updateServerFiles,
-} from "./standby_steps.ts";
+} from "./server_files.ts";
+import { closeServer } from "./standby_steps.ts";
 import { pollAgentCondition } from "./until.ts";
 
 /** How long a promotion may take before it counts as failed. */
@@ -31,7 +37,6 @@ const BARRIER_TIMEOUT_MS = 2000;
 const SEE_WAITING_TIMEOUT_MS = 5000;
 /** How often the barrier's holders are counted. */
 const BARRIER_POLL_MS = 2;
-const LOOK_TIMEOUT_MS = 1000;
 /** How long roles may take to be changed, and sessions under them to end. */
 const LOGINS_TIMEOUT_MS = 5000;
 
@@ -44,15 +49,16 @@ export async function applySyncRule(
   const names = rule === null
     ? PLACEHOLDER_LIST
     : synchronousStandbyNames(rule);
-  const isTakeover = rule !== null && agent.view?.server.kind === "standby";
+  const isTakeover = rule !== null &&
+    agent.observed.view?.server.kind === "standby";
   if (isTakeover) return await preparePromotion(agent, rule, names);
   const changed = await updateServerFiles(agent, { names });
   // The list in effect is unknown until the reload is confirmed.
-  if (changed) agent.rendered = { ...agent.rendered, rule: null };
-  if (agent.rendered.rule === null) await reloadSettings(agent);
-  if (names === "") agent.mayHaveBeenEmpty = true;
+  if (changed) recordRendered(agent, { rule: null });
+  if (agent.files.rendered.rule === null) await reloadSettings(agent);
+  if (names === "") setMayHaveBeenEmpty(agent, true);
   if (rule) await endOldSenders(agent, rule);
-  agent.rendered = { ...agent.rendered, rule: rule?.number ?? 0 };
+  recordRendered(agent, { rule: rule?.number ?? 0 });
   if (rule && changed) log("info", `Commits wait for ${names || "nobody"}`);
 }
 
@@ -72,8 +78,8 @@ async function preparePromotion(
     closeServer(agent, { names }),
     grant ? instance.createFillerHistory(grant.timeline) : null,
   ]);
-  if (names === "") agent.mayHaveBeenEmpty = true;
-  agent.rendered = { ...agent.rendered, rule: rule.number };
+  if (names === "") setMayHaveBeenEmpty(agent, true);
+  recordRendered(agent, { rule: rule.number });
   log("info", `Commits will wait for ${names || "nobody"}`);
 }
 
@@ -85,7 +91,7 @@ async function endOldSenders(agent: AgentState, rule: SyncRule): Promise<void> {
   const { ports, instance } = agent.options;
   const state = ports.state();
   if (!isRuleChanging(state)) return;
-  const seen = await instance.observe({ timeoutMs: LOOK_TIMEOUT_MS });
+  const seen = await instance.observe({ timeoutMs: OBSERVE_TIMEOUT_MS });
   const names = seen.replication.map(({ name }) => name).filter((name) => {
     const named = copyOfName(name);
     return named !== null && mustReconnect(state, rule, named.copy);
@@ -99,7 +105,7 @@ export async function applySlots(
   wanted: readonly string[],
 ): Promise<void> {
   await agent.options.instance.setSlots(wanted);
-  agent.slots = wanted;
+  recordSlots(agent, wanted);
 }
 
 /** Enables the members' replication roles and disconnects unwanted ones. */
@@ -120,10 +126,12 @@ export async function setLogins(
       `The role ${role} streamed under the name of a member, as if it were a standby: its session was ended, and it may not stream any more (NOREPLICATION). See docs/security.md`,
     );
   }
-  agent.logins = {
-    roles: agent.view?.server.kind === "primary" ? members : agent.logins.roles,
+  recordLogins(agent, {
+    roles: agent.observed.view?.server.kind === "primary"
+      ? members
+      : agent.postgres.logins.roles,
     users: [],
-  };
+  });
 }
 
 /** Saves the data's epoch before any WAL of that epoch is written. */
@@ -133,7 +141,7 @@ export async function recordDataEpoch(
 ): Promise<void> {
   await updateDurableState(agent, {
     epoch,
-    pledge: Math.max(agent.saved.pledge, epoch),
+    pledge: Math.max(agent.durable.saved.pledge, epoch),
   });
 }
 
@@ -160,14 +168,14 @@ export async function commitBarrier(
   rule: SyncRule,
   seeWaiting: boolean,
 ): Promise<void> {
-  const { instance, clock, log } = agent.options;
+  const { instance, log } = agent.options;
   if (seeWaiting) {
     await applySyncRule(agent, null);
     const timeoutMs = SEE_WAITING_TIMEOUT_MS;
     if (!await instance.isCommitWaiting({ timeoutMs })) {
       throw new Error("No commit was seen waiting under the placeholder name");
     }
-    agent.mayHaveBeenEmpty = false;
+    setMayHaveBeenEmpty(agent, false);
     log("info", "A commit was seen waiting under the placeholder name");
     await applySyncRule(agent, rule);
   }
@@ -178,9 +186,8 @@ export async function commitBarrier(
     everyMs: BARRIER_POLL_MS,
     holds: async () => await countHolders(agent, rule, lsn) >= rule.required,
   });
-  agent.barrier = rule.number;
-  agent.barrierAtMs = clock.nowMs();
-  agent.observations.acknowledgedAtMs = clock.nowMs();
+  recordBarrier(agent, rule.number);
+  recordAcknowledgedCommit(agent);
   log("info", `The barrier of rule ${rule.number} stands`);
 }
 
@@ -191,7 +198,7 @@ async function countHolders(
 ): Promise<number> {
   if (rule.required === 0) return 0;
   const { instance } = agent.options;
-  const seen = await instance.observe({ timeoutMs: LOOK_TIMEOUT_MS });
+  const seen = await instance.observe({ timeoutMs: OBSERVE_TIMEOUT_MS });
   const holders = new Set<string>();
   for (const { name, flushLsn } of seen.replication) {
     const named = copyOfName(name);

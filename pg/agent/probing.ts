@@ -1,56 +1,97 @@
 import { delayToNextTick, pause } from "../../base/mod.ts";
-import type { AgentState } from "./agent_state.ts";
+import { type ClusterState, type Lsn, newestRule } from "../cluster/mod.ts";
+import type { PrimaryServer, ServerView } from "../policy/mod.ts";
+import type { WithReports } from "./report.ts";
 
 /** The interval of the write probe. Its WAL lets standbys treat silence as a failure (R7). */
 const PROBE_INTERVAL_MS = 500;
 /** How long a commit may take before the server counts as hung (R9). */
 const PROBE_TIMEOUT_MS = 1200;
 
-/** The running write probe. */
-export interface Probing {
-  stop(): Promise<void>;
+/** The results of the write probe. */
+export interface WithProbe extends WithReports {
+  readonly probe: {
+    /** The LSN of the last successful probe; 0 for none. */
+    lsn: Lsn;
+    /** When that probe started. */
+    startedAtMs: number;
+    /** When the last commit was made that k standbys are known to hold. */
+    acknowledgedAtMs: number;
+    failing: PrimaryServer["failing"];
+  };
 }
 
-/** Starts the write probe of a primary (R9). */
-export function startProbing(agent: AgentState): Probing {
-  const running = probeUntilStopped(agent);
-  return { stop: () => running };
+/** Creates `agent.probe`. */
+export function createProbePart(nowMs: number): WithProbe["probe"] {
+  return { lsn: 0, startedAtMs: nowMs, acknowledgedAtMs: nowMs, failing: null };
 }
 
-async function probeUntilStopped(agent: AgentState): Promise<void> {
+/** Runs the write probe of a primary (R9). */
+export async function probeUntilStopped(agent: WithProbe): Promise<void> {
   const { options: { clock }, stopping: { signal } } = agent;
   while (!signal.aborted) {
-    if (agent.view?.server.kind === "primary") await probeOnce(agent);
+    if (agent.observed.view?.server.kind === "primary") await probeOnce(agent);
     const delayMs = delayToNextTick(clock.nowMs(), PROBE_INTERVAL_MS);
     await pause(clock, delayMs, signal);
   }
 }
 
-async function probeOnce(agent: AgentState): Promise<void> {
+async function probeOnce(agent: WithProbe): Promise<void> {
   const { instance, clock } = agent.options;
-  const { observations } = agent;
+  const { probe } = agent;
   const startedAtMs = clock.nowMs();
   // Allow more time on an overloaded machine.
-  const timeoutMs = PROBE_TIMEOUT_MS + agent.lateness.worstMs;
+  const timeoutMs = PROBE_TIMEOUT_MS + agent.reports.lateness.worstMs;
   const result = await instance.probe({ timeoutMs });
   switch (result.kind) {
     case "ok":
-      observations.probeLsn = result.lsn;
-      observations.probedAtMs = startedAtMs;
-      observations.failing = null;
+      probe.lsn = result.lsn;
+      probe.startedAtMs = startedAtMs;
+      probe.failing = null;
       return;
     case "alive":
       // "Too many clients", a long checkpoint, standbys that are waited for: it lives (R9).
-      observations.failing = /no space left|disk full/i.test(result.why)
+      probe.failing = /no space left|disk full/i.test(result.why)
         ? { reason: "disk_full", detail: result.why }
         : null;
       break;
     case "hung":
-      observations.failing = { reason: "postmaster_hung", detail: result.why };
+      probe.failing = { reason: "postmaster_hung", detail: result.why };
       break;
     case "refused":
     case "gone":
       break;
   }
   agent.waker.wake();
+}
+
+/** The probe's own commit, once k standbys of the rule hold it, is a synchronous probe (R28). */
+export function noteProbeAcknowledged(
+  { probe }: WithProbe,
+  state: ClusterState,
+  server: ServerView,
+): void {
+  const rule = newestRule(state);
+  if (server.kind !== "primary" || !rule || probe.lsn === 0) return;
+  const holding = rule.standbys.filter((copy) =>
+    server.standbys.some((standby) =>
+      standby.copy.id === copy.id &&
+      standby.copy.incarnation === copy.incarnation &&
+      standby.flushLsn >= probe.lsn
+    )
+  );
+  if (holding.length >= rule.required) {
+    probe.acknowledgedAtMs = probe.startedAtMs;
+  }
+}
+
+/** Records that k standbys have just confirmed another commit than the probe (R28). */
+export function recordAcknowledgedCommit({ probe, options }: WithProbe): void {
+  probe.acknowledgedAtMs = options.clock.nowMs();
+}
+
+/** Forgets the probes of a stopped server. */
+export function forgetProbe({ probe }: WithProbe): void {
+  probe.failing = null;
+  probe.lsn = 0;
 }

@@ -1,8 +1,13 @@
 import { join } from "node:path";
 import { readTextFileIfExists, writePrivateFile } from "../../base/mod.ts";
-import type { ProvenConfig } from "./agent_state.ts";
 
 const FILE = "proven_parameters.json";
+
+/** Parameters that a server has started with. */
+export interface ProvenConfig {
+  readonly version: number;
+  readonly parameters: Readonly<Record<string, string>>;
+}
 
 /** Keeps the parameters that the server has started with. */
 export async function saveProvenConfig(

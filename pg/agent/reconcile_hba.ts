@@ -1,67 +1,108 @@
 import { messageOf } from "../../base/mod.ts";
 import { clusterSettings, newestConfig } from "../cluster/mod.ts";
-import type { AgentState } from "./agent_state.ts";
+import type { HbaRuleSet, RulesFault } from "../instance/mod.ts";
+import type { WithJobs } from "./job_runner.ts";
+import { isServerUp } from "./latest_view.ts";
 import { checkClientLogins, wantedHbaRules } from "./login_checks.ts";
-import { updateServerFiles } from "./standby_steps.ts";
+import { updateServerFiles, type WithFiles } from "./server_files.ts";
 
 /** The delay before the rules are checked or proposed again after an attempt that failed. */
 const RETRY_MS = 2000;
+
+/** The status of the user's pg_hba rules. */
+export interface WithHba extends WithFiles, WithJobs {
+  readonly hba: {
+    isChecking: boolean;
+    /** The configuration version whose rules PostgreSQL parsed last. */
+    checkedVersion: number | null;
+    /** When the rules may be checked again after a check that could not run. */
+    retryAtMs: number;
+    /** The rules by which the server admits clients; null until PostgreSQL has accepted a set. */
+    inForce: HbaRuleSet | null;
+    /** Whether PostgreSQL must still reload the accepted rules. */
+    mustReload: boolean;
+    /** Why the configured rules were rejected; null if they were not. */
+    refused: RulesFault | null;
+  };
+}
+
+/** Creates `agent.hba`. */
+export function createHbaPart(inForce: HbaRuleSet | null): WithHba["hba"] {
+  return {
+    isChecking: false,
+    checkedVersion: null,
+    retryAtMs: -Infinity,
+    inForce,
+    mustReload: false,
+    refused: null,
+  };
+}
 
 /**
  * Puts the cluster's pg_hba rules in force once this node's PostgreSQL has accepted all of them, and checks that
  * clients can log in. The checks run in the background, so no change of primary waits for them.
  */
-export async function reconcileHba(agent: AgentState): Promise<void> {
-  const { lettingIn, options: { instance, log, clock } } = agent;
-  if (lettingIn.isAsking) return;
-  if (lettingIn.mustReload) {
+export async function reconcileHba(agent: WithHba): Promise<void> {
+  const { hba, options: { instance, log, clock } } = agent;
+  if (hba.isChecking) return;
+  if (hba.mustReload) {
     if (isOpen(agent)) {
       await updateServerFiles(agent, {});
       await instance.reload({ settle: false });
     }
-    lettingIn.mustReload = false;
-    lettingIn.inForce = await instance.acceptedRules();
+    hba.mustReload = false;
+    hba.inForce = await instance.acceptedRules();
   }
   const task = nextTask(agent);
   if (task === null) return;
-  lettingIn.isAsking = true;
-  agent.askingEnded = task(agent).catch((error) => {
-    log("warning", messageOf(error));
-    lettingIn.retryAtMs = clock.nowMs() + RETRY_MS;
-  }).finally(() => {
-    lettingIn.isAsking = false;
-    if (lettingIn.mustReload) agent.waker.wake();
-  });
+  hba.isChecking = true;
+  agent.tasks.own(
+    task(agent).catch((error) => {
+      log("warning", messageOf(error));
+      hba.retryAtMs = clock.nowMs() + RETRY_MS;
+    }).finally(() => {
+      hba.isChecking = false;
+      if (hba.mustReload) agent.waker.wake();
+    }),
+  );
 }
 
-function isOpen({ view, rendered }: AgentState): boolean {
-  const kind = view?.server.kind;
-  return (kind === "primary" || kind === "standby") && rendered.hba === "open";
+function isOpen(agent: WithHba): boolean {
+  return isServerUp(agent) && agent.files.rendered.hba === "open";
 }
 
 function nextTask(
-  agent: AgentState,
-): ((agent: AgentState) => Promise<void>) | null {
-  const { lettingIn, view, job, options: { clock, ports } } = agent;
+  agent: WithHba,
+): ((agent: WithHba) => Promise<void>) | null {
+  const {
+    hba,
+    observed: { view },
+    jobs: { running: job },
+    options: { clock, ports },
+  } = agent;
   if (view?.data.kind !== "present" || job !== null) return null;
   const nowMs = clock.nowMs();
-  const mayTry = nowMs >= lettingIn.retryAtMs;
+  const mayTry = nowMs >= hba.retryAtMs;
   const { version } = wantedHbaRules(agent);
-  if (mayTry && version !== lettingIn.checkedVersion) return checkWantedRules;
+  if (mayTry && version !== hba.checkedVersion) return checkWantedRules;
   if (!isOpen(agent)) return null;
   const mustSeed = version === 0 && view.server.kind === "primary" &&
-    ports.knowsOwnRoles();
+    ports.supportsMemberRoles();
   if (mayTry && mustSeed) return seedClusterRules;
-  return nowMs >= lettingIn.loginCheckAtMs ? checkClientLogins : null;
+  return nowMs >= agent.loginCheck.dueAtMs ? checkLogins : null;
 }
 
-async function checkWantedRules(agent: AgentState): Promise<void> {
-  const { lettingIn, options: { instance, log, hba } } = agent;
+async function checkLogins(agent: WithHba): Promise<void> {
+  if (await checkClientLogins(agent)) agent.hba.mustReload = true;
+}
+
+async function checkWantedRules(agent: WithHba): Promise<void> {
+  const { hba, options: { instance, log, hba: fromFile } } = agent;
   const wanted = wantedHbaRules(agent);
-  const isFirst = lettingIn.checkedVersion === null;
+  const isFirst = hba.checkedVersion === null;
   if (
-    isFirst && hba.length > 0 &&
-    JSON.stringify(hba) !== JSON.stringify(wanted.rules)
+    isFirst && fromFile.length > 0 &&
+    JSON.stringify(fromFile) !== JSON.stringify(wanted.rules)
   ) {
     log(
       "warning",
@@ -69,10 +110,10 @@ async function checkWantedRules(agent: AgentState): Promise<void> {
     );
   }
   await instance.wantRules(wanted);
-  const fault = await instance.settleRules();
-  lettingIn.checkedVersion = wanted.version;
-  lettingIn.refused = fault;
-  lettingIn.mustReload = true;
+  const fault = await instance.validateWantedRules();
+  hba.checkedVersion = wanted.version;
+  hba.refused = fault;
+  hba.mustReload = true;
   if (fault === null) return;
   const effect = fault.isShut
     ? "No client can log in"
@@ -85,10 +126,10 @@ async function checkWantedRules(agent: AgentState): Promise<void> {
 
 /** A cluster of pgraft 0.1.0 has no rules of its own. It takes the primary's once all members are upgraded. */
 async function seedClusterRules(
-  { lettingIn, options }: AgentState,
+  { hba, options }: WithHba,
 ): Promise<void> {
   const { ports, id, clock } = options;
-  lettingIn.retryAtMs = clock.nowMs() + RETRY_MS;
+  hba.retryAtMs = clock.nowMs() + RETRY_MS;
   const config = newestConfig(ports.state());
   if (config === null) return;
   await ports.propose({
@@ -96,9 +137,31 @@ async function seedClusterRules(
     after: config.version,
     parameters: config.parameters,
     cluster: clusterSettings(ports.state()),
-    hba: lettingIn.inForce?.rules ?? options.hba,
+    hba: hba.inForce?.rules ?? options.hba,
     author: `node ${id}`,
     comment: "The primary's pg_hba rules at the end of the upgrade",
     atMs: ports.wallMs(),
   });
+}
+
+/** Returns what is wrong with this node's pg_hba rules, or null. */
+export function describeHbaFault(
+  { hba: { refused }, loginCheck: { parseError } }: WithHba,
+): string | null {
+  if (refused !== null) return refused.why;
+  return parseError === null
+    ? null
+    : `PostgreSQL can't read its pg_hba.conf: ${parseError}`;
+}
+
+/** Returns why no client can log in on this node, or null. */
+export function whyLoginsFail(agent: WithHba): string | null {
+  const { refused, inForce } = agent.hba;
+  const { parseError, result: login } = agent.loginCheck;
+  if (refused?.isShut) return refused.why;
+  if (inForce?.rules.length === 0) return "there is no pg_hba rule";
+  if (login.kind === "refused") return describeHbaFault(agent) ?? login.why;
+  // A standby tries no login, so it cannot tell whether it still has the rules of a closed server.
+  const isStandby = agent.observed.view?.server.kind === "standby";
+  return isStandby && parseError !== null ? describeHbaFault(agent) : null;
 }

@@ -1,6 +1,6 @@
 import { delayToNextTick, messageOf, pause } from "../../base/mod.ts";
 import type { AgentState } from "./agent_state.ts";
-import { generateMemberPassword, saveMemberPassword } from "./password_file.ts";
+import { rotatePassword } from "./password_file.ts";
 
 /** The interval between checks that the registration is current. */
 const REGISTER_INTERVAL_MS = 500;
@@ -11,7 +11,7 @@ export async function keepRegistered(agent: AgentState): Promise<void> {
   const { clock, log } = options;
   while (!stopping.signal.aborted) {
     try {
-      if (agent.confirmed) await registerOnce(agent);
+      if (agent.contact.isConfirmed) await registerOnce(agent);
     } catch (error) {
       log("info", `Could not register yet: ${messageOf(error)}`);
     }
@@ -21,25 +21,25 @@ export async function keepRegistered(agent: AgentState): Promise<void> {
 }
 
 async function registerOnce(agent: AgentState): Promise<void> {
-  const { id, address, version, mode, ports, directory } = agent.options;
+  const { id, address, version, mode, ports } = agent.options;
   const known = ports.state().members.get(id);
   const { host, port } = address;
-  const verifier = ports.knowsOwnRoles() ? agent.own.verifier : undefined;
+  const verifier = ports.supportsMemberRoles()
+    ? agent.password.current.verifier
+    : undefined;
   const isKnown = known?.host === host && known.port === port &&
     known.version === version &&
     (verifier === undefined || known.verifier === verifier);
-  const told = { type: "register", id, host, port, version, mode } as const;
-  if (verifier !== undefined && agent.mustRotatePassword) {
-    // Propose before saving: after a crash in between, the agent registers the old password again.
-    const drawn = generateMemberPassword();
-    await ports.propose({ ...told, verifier: drawn.verifier });
-    await saveMemberPassword(directory, drawn);
-    agent.own = drawn;
-    agent.mustRotatePassword = false;
+  const command = { type: "register", id, host, port, version, mode } as const;
+  if (verifier !== undefined && agent.password.mustRotate) {
+    await rotatePassword(
+      agent,
+      (verifier) => ports.propose({ ...command, verifier }),
+    );
     agent.waker.wake();
   } else if (!isKnown) {
     await ports.propose({
-      ...told,
+      ...command,
       ...verifier === undefined ? {} : { verifier },
     });
   } else if (known.away && !agent.stopping.signal.aborted) {

@@ -1,45 +1,59 @@
-import type { ClusterState } from "../cluster/mod.ts";
+import type { ClusterState, Lsn } from "../cluster/mod.ts";
 import { type LocalView, reportOf } from "../policy/mod.ts";
-import type { AgentState } from "./agent_state.ts";
-import { latenessAt } from "./lateness.ts";
+import { type Lateness, latenessAt, PUNCTUAL } from "./lateness.ts";
 import { AGENT_POLL_MS } from "./poll_interval.ts";
+import type { WithHba } from "./reconcile_hba.ts";
 
 /** Lateness of at least this much is logged. */
 const STARVED_MS = 400;
 
+/** The reports that this agent has sent. */
+export interface WithReports extends WithHba {
+  readonly reports: {
+    readonly boot: string;
+    sequence: number;
+    lateness: Lateness;
+  };
+}
+
+/** Creates `agent.reports`. */
+export function createReportsPart(): WithReports["reports"] {
+  return { boot: crypto.randomUUID(), sequence: 0, lateness: PUNCTUAL };
+}
+
 /** Sends this member's report to all members. */
 export function broadcastReport(
-  agent: AgentState,
+  agent: WithReports,
   state: ClusterState,
   view: LocalView,
+  oldestLsn: Lsn | null,
 ): void {
-  agent.sequence += 1;
+  agent.reports.sequence += 1;
   const lateMs = noteLateness(agent);
-  const { boot, sequence, copy } = agent;
-  const { lsn } = agent.observations.oldestLog;
-  const { inForce, login } = agent.lettingIn;
+  const { reports: { boot, sequence }, jobs: { copy }, hba: { inForce } } =
+    agent;
   const report = {
     ...reportOf(state, view),
     ...copy === null ? {} : { copy },
-    ...lsn === null ? {} : { oldestLsn: lsn },
+    ...oldestLsn === null ? {} : { oldestLsn },
     ...lateMs === 0 ? {} : { lateMs },
     ...inForce && { hbaVersion: inForce.version },
-    ...login.kind === "full" && { isFull: true },
+    ...agent.loginCheck.result.kind === "full" && { isFull: true },
     boot,
     sequence,
   };
   agent.options.ports.broadcast(report);
 }
 
-function noteLateness(agent: AgentState): number {
+function noteLateness(agent: WithReports): number {
   const { clock, electionTimeoutMs, log } = agent.options;
-  const { worstMs } = agent.lateness;
-  agent.lateness = latenessAt(agent.lateness, {
+  const { worstMs } = agent.reports.lateness;
+  agent.reports.lateness = latenessAt(agent.reports.lateness, {
     nowMs: clock.nowMs(),
     dueAfterMs: AGENT_POLL_MS,
     stopMs: electionTimeoutMs,
   });
-  const lateMs = Math.round(agent.lateness.worstMs);
+  const lateMs = Math.round(agent.reports.lateness.worstMs);
   if (lateMs >= STARVED_MS && worstMs < STARVED_MS) {
     log(
       "warning",

@@ -1,7 +1,14 @@
 import { join } from "node:path";
-import type { ServerFiles } from "./agent_state.ts";
+import type { UpstreamConnection } from "../instance/mod.ts";
 
 const FILE = "files.json";
+
+/** The variable settings in the server's files. */
+export interface ServerFiles {
+  readonly upstream: UpstreamConnection | null;
+  readonly names: string;
+  readonly hba: "closed" | "open";
+}
 
 /**
  * Saves the rendered settings for an agent that takes over a running server. No fsync is needed: after a machine

@@ -1,8 +1,8 @@
-import { messageOf } from "../../base/mod.ts";
+import { messageOf, withTimeout } from "../../base/mod.ts";
 import { currentPrimary } from "../cluster/mod.ts";
 import type { AgentState } from "./agent_state.ts";
 import { reportAgentStopped } from "./registering.ts";
-import { stopServer } from "./standby_steps.ts";
+import { stopServer } from "./stop_server.ts";
 import { pollAgentCondition } from "./until.ts";
 
 /** How long a shutdown waits for its announcement or switchover. */
@@ -10,7 +10,7 @@ const LEAVE_TIMEOUT_MS = 1500;
 /** The poll interval of that wait. */
 const LEAVE_POLL_MS = 10;
 /** The interval between checks that a removed node's PostgreSQL is still stopped. */
-const RETIRED_LOOK_MS = 1000;
+const REMOVED_POLL_MS = 1000;
 
 /**
  * If the primary keeps running, announces that so that no failover starts (R8). Otherwise switches over first.
@@ -19,7 +19,7 @@ export async function announceShutdown(
   agent: AgentState,
   onStop: "keep" | "stop",
 ): Promise<void> {
-  if (agent.view?.server.kind !== "primary") return;
+  if (agent.observed.view?.server.kind !== "primary") return;
   const leaving = onStop === "keep"
     ? reportAgentStopped(agent, true)
     : handOver(agent);
@@ -29,7 +29,8 @@ export async function announceShutdown(
       `Could not announce the shutdown: ${messageOf(error)}`,
     );
   });
-  await Promise.race([bounded, pauseFor(agent, LEAVE_TIMEOUT_MS)]);
+  const { clock } = agent.options;
+  await withTimeout(bounded, { clock, timeoutMs: LEAVE_TIMEOUT_MS });
 }
 
 async function handOver(agent: AgentState): Promise<void> {
@@ -64,15 +65,5 @@ export async function stopRemovedServer(agent: AgentState): Promise<void> {
   if (await instance.isOccupied()) {
     await stopServer(agent, "fast", "This node was removed from the cluster");
   }
-  await agent.waker.sleep(RETIRED_LOOK_MS);
-}
-
-/** Lets a while pass. */
-export async function pauseFor(
-  { options }: AgentState,
-  ms: number,
-): Promise<void> {
-  const { promise, resolve } = Promise.withResolvers<void>();
-  options.clock.after(ms, resolve);
-  await promise;
+  await agent.waker.sleep(REMOVED_POLL_MS);
 }

@@ -7,29 +7,35 @@ import {
   slotName,
   UNCOUNTED,
 } from "../cluster/mod.ts";
-import { InstanceError, type ServerFileSettings } from "../instance/mod.ts";
+import { InstanceError } from "../instance/mod.ts";
+import type { AgentStep, UpstreamMember } from "../policy/mod.ts";
+import type { AgentState } from "./agent_state.ts";
+import { forgetBarrier } from "./barrier.ts";
 import {
-  type AgentStep,
-  type DurableState,
-  patchDurableState,
-  type UpstreamMember,
-} from "../policy/mod.ts";
-import { type AgentState, UNKNOWN_OLDEST_WAL } from "./agent_state.ts";
-import { configureStart, revertToProvenConfig } from "./configuring.ts";
-import { saveDurableState } from "./durable_state_store.ts";
-import { loginOf } from "./login.ts";
-import { resetLoginCheck, wantedHbaRules } from "./login_checks.ts";
-import { saveServerFiles } from "./server_files_store.ts";
+  configureStart,
+  markStartPending,
+  revertToProvenConfig,
+} from "./configuring.ts";
+import { updateDurableState } from "./durable_state_store.ts";
+import { recordStart } from "./failures.ts";
+import { OBSERVE_TIMEOUT_MS } from "./latest_view.ts";
+import { resumeReplay } from "./observe_standby.ts";
+import {
+  recordRendered,
+  reloadSettings,
+  setMayHaveBeenEmpty,
+  updateServerFiles,
+} from "./server_files.ts";
+import { forgetServer, stopServer } from "./stop_server.ts";
 import { pollAgentCondition } from "./until.ts";
+import { recordNewUpstream } from "./upstream_activity.ts";
 
 /** How long the walreceiver has to end. */
 const CUT_TIMEOUT_MS = 5000;
 /** How often in a row the walreceiver must be seen gone. */
-const GONE_LOOKS = 2;
+const GONE_CHECKS = 2;
 /** How long one wait for the end of replay lasts before it is looked at again. */
 const REPLAY_TIMEOUT_MS = 2000;
-/** The timeout of an observation within a step. */
-const LOOK_TIMEOUT_MS = 1000;
 /** The poll interval within a step. */
 const POLL_MS = 2;
 /** How long sessions have to end. */
@@ -39,109 +45,11 @@ const START_TIMEOUT_MS = 3000;
 /** The same after a rewind, when PostgreSQL may need to stream before it accepts queries. */
 const REWOUND_START_TIMEOUT_MS = 300;
 
-/** Updates the durable state. Call it before acting on the change. */
-export async function updateDurableState(
-  agent: AgentState,
-  patch: Partial<DurableState>,
-): Promise<void> {
-  // One after the other: a job and the loop both save, and neither may undo the other's.
-  const saving = agent.saving.then(async () => {
-    const saved = patchDurableState(agent.saved, patch);
-    await saveDurableState(agent.options.directory, saved);
-    agent.saved = saved;
-  });
-  agent.saving = saving.catch(() => {});
-  await saving;
-}
-
 /** Pledges to obey no older epoch (R12). */
 export async function pledge(agent: AgentState, epoch: Epoch): Promise<void> {
-  if (epoch > agent.saved.pledge) {
+  if (epoch > agent.durable.saved.pledge) {
     await updateDurableState(agent, { pledge: epoch });
   }
-}
-
-/** Rewrites the server's files. Omitted fields keep their values. */
-export async function updateServerFiles(
-  agent: AgentState,
-  change: {
-    readonly upstream?: ServerFileSettings["upstream"];
-    readonly names?: string;
-    readonly hba?: "closed" | "open";
-  },
-): Promise<boolean> {
-  const { instance } = agent.options;
-  const former = agent.files;
-  const files = {
-    upstream: change.upstream === undefined ? former.upstream : change.upstream,
-    names: change.names ?? former.names,
-    hba: change.hba ?? former.hba,
-  };
-  const login = loginOf(agent);
-  await instance.wantRules(wantedHbaRules(agent));
-  const changed = await instance.render({
-    ...login,
-    upstream: files.upstream,
-    synchronousStandbyNames: files.names,
-    hba: files.hba,
-    owned: new Map(),
-  });
-  if (files.hba !== former.hba) resetLoginCheck(agent);
-  agent.files = files;
-  agent.login = login.replicationPassword;
-  agent.observations.renderedAtMs = agent.options.clock.nowMs();
-  agent.observations.drift = { drift: [], lsn: agent.observations.drift.lsn };
-  await saveServerFiles(agent.options.directory, files);
-  return changed;
-}
-
-/** Updates a running server's files when the member's replication login has changed. */
-export async function reconcileLogin(agent: AgentState): Promise<void> {
-  const { login, view, options: { instance } } = agent;
-  const isUp = view?.server.kind === "primary" ||
-    view?.server.kind === "standby";
-  const isKept = login === null ||
-    login === loginOf(agent).replicationPassword;
-  if (!isUp || isKept) return;
-  if (await updateServerFiles(agent, {})) {
-    await instance.reload({ settle: false });
-  }
-}
-
-/** Reloads the settings. A pg_hba error is logged once and not thrown. */
-export async function reloadSettings(agent: AgentState): Promise<void> {
-  const { observations, options: { instance, log } } = agent;
-  const fault = await instance.reload({ of: "settings" });
-  if (fault !== null && fault !== observations.hbaFault) log("warning", fault);
-  observations.hbaFault = fault;
-}
-
-/** Ends PostgreSQL with all of its processes (R23); the guard has nothing left to watch. */
-export async function stopServer(
-  agent: AgentState,
-  mode: "fast" | "immediate",
-  why: string,
-): Promise<void> {
-  const { instance, log } = agent.options;
-  log("info", `Stopping PostgreSQL (${mode}): ${why}`);
-  await instance.stop(mode);
-  forgetServer(agent);
-}
-
-/** Resets all state about the stopped server. */
-export function forgetServer(agent: AgentState): void {
-  agent.rendered = { hba: null, rule: null, upstream: null };
-  agent.barrier = 0;
-  agent.slots = [];
-  agent.mayHaveBeenEmpty = true;
-  agent.observations.failing = null;
-  agent.observations.hungSinceMs = null;
-  agent.observations.probeLsn = 0;
-  agent.observations.replayWaited = false;
-  agent.observations.replayPausedSinceMs = null;
-  agent.observations.timeline = { endLsn: -1, timeline: 0 };
-  agent.observations.drift = { drift: [], lsn: 0 };
-  agent.observations.oldestLog = UNKNOWN_OLDEST_WAL;
 }
 
 /** Starts it as a closed standby without upstream, with the placeholder in its list (R5, R12, R25). */
@@ -156,24 +64,24 @@ export async function startClosedStandby(agent: AgentState): Promise<void> {
   });
   await updateDurableState(agent, { upstream: null });
   log("info", "Starting PostgreSQL as a closed standby");
-  agent.isUnproven = true;
-  const timeoutMs = agent.saved.rewound > 0
+  markStartPending(agent);
+  const timeoutMs = agent.durable.saved.rewound > 0
     ? REWOUND_START_TIMEOUT_MS
     : START_TIMEOUT_MS;
   try {
     await instance.start({ timeoutMs });
   } catch (error) {
     const code = error instanceof InstanceError ? error.code : null;
-    const isOfValues = code === "start_failed" &&
+    const isReverted = code === "start_failed" &&
       await revertToProvenConfig(agent, messageOf(error));
-    if (code === "start_failed" && !isOfValues) agent.failedStarts += 1;
+    if (code === "start_failed" && !isReverted) recordStart(agent, "failed");
     if (code !== "timeout") throw error;
     log("info", "PostgreSQL recovers");
   }
   forgetServer(agent);
-  agent.rendered = { hba: "closed", rule: 0, upstream: null };
+  recordRendered(agent, { hba: "closed", rule: 0, upstream: null });
   // The list has held the placeholder since before the server came up (T8).
-  agent.mayHaveBeenEmpty = false;
+  setMayHaveBeenEmpty(agent, false);
 }
 
 /** Ends the stream for good, and sees the walreceiver gone: nothing is acknowledged after this (R12, T13). */
@@ -181,39 +89,23 @@ export async function cutUpstream(agent: AgentState): Promise<void> {
   const { instance } = agent.options;
   await resumeReplay(agent);
   await updateServerFiles(agent, { upstream: null });
-  agent.rendered = { ...agent.rendered, upstream: null };
+  recordRendered(agent, { upstream: null });
   await reloadSettings(agent);
   // The startup process may be about to launch another walreceiver, so require consecutive checks after the reload.
-  let goneLooks = 0;
+  let goneChecks = 0;
   await pollAgentCondition(agent, {
     what: "the walreceiver has ended",
     timeoutMs: CUT_TIMEOUT_MS,
     everyMs: POLL_MS,
     holds: async () => {
       const mayReceive = await instance.mayReceive({
-        timeoutMs: LOOK_TIMEOUT_MS,
+        timeoutMs: OBSERVE_TIMEOUT_MS,
       });
-      goneLooks = mayReceive ? 0 : goneLooks + 1;
-      return goneLooks >= GONE_LOOKS;
+      goneChecks = mayReceive ? 0 : goneChecks + 1;
+      return goneChecks >= GONE_CHECKS;
     },
   });
   await updateDurableState(agent, { upstream: null });
-}
-
-/**
- * Resumes a paused replay, which blocks any change of upstream (R12, T37). A pause caused by insufficient settings
- * needs a restart instead (T30).
- */
-export async function resumeReplay(agent: AgentState): Promise<void> {
-  const { observations, options: { instance, log } } = agent;
-  if (observations.replayPausedSinceMs === null) return;
-  const timeoutMs = LOOK_TIMEOUT_MS;
-  if ((await instance.settingsBelowPrimary({ timeoutMs })).length > 0) return;
-  log("info", "Resuming the replay that somebody has paused");
-  await instance.query("select pg_catalog.pg_wal_replay_resume()", [], {
-    timeoutMs,
-  });
-  observations.replayPausedSinceMs = null;
 }
 
 /** Saves the epoch and upstream, then starts streaming (R15). */
@@ -222,7 +114,7 @@ export async function followUpstream(
   epoch: Epoch,
   upstream: MemberId,
 ): Promise<void> {
-  const pledged = Math.max(agent.saved.pledge, epoch);
+  const pledged = Math.max(agent.durable.saved.pledge, epoch);
   await updateDurableState(agent, {
     epoch,
     pledge: pledged,
@@ -265,13 +157,11 @@ async function stream(
   const { id, epoch } = upstream;
   const { instance, ports, clock, id: ownId } = agent.options;
   const member = ports.state().members.get(id);
-  const { incarnation } = agent.saved;
+  const { incarnation } = agent.durable.saved;
   if (!member || incarnation === null) {
     throw new Error(`Node ${id} is no data member`);
   }
-  const nowMs = clock.nowMs();
-  agent.observations.heardAtMs = nowMs;
-  agent.observations.followedAtMs = nowMs;
+  recordNewUpstream(agent, clock.nowMs());
   await updateServerFiles(agent, {
     upstream: {
       host: member.host,
@@ -281,13 +171,13 @@ async function stream(
     },
   });
   await instance.reload({ settle: false });
-  agent.rendered = { ...agent.rendered, upstream };
+  recordRendered(agent, { upstream });
 }
 
 /** Unblocks replay: resumes it and terminates sessions that may delay it (R13). */
 export async function finishReplay(agent: AgentState): Promise<void> {
   const { instance, log } = agent.options;
-  const seen = await instance.observe({ timeoutMs: LOOK_TIMEOUT_MS });
+  const seen = await instance.observe({ timeoutMs: OBSERVE_TIMEOUT_MS });
   if (seen.replayPaused) {
     await instance.query("select pg_catalog.pg_wal_replay_resume()");
   }
@@ -301,10 +191,13 @@ export async function finishReplay(agent: AgentState): Promise<void> {
 export async function openServer(agent: AgentState): Promise<void> {
   await updateServerFiles(agent, { hba: "open" });
   await agent.options.instance.reload({ settle: false });
-  agent.rendered = { ...agent.rendered, hba: "open" };
-  const { view } = agent;
+  recordRendered(agent, { hba: "open" });
+  const { view } = agent.observed;
   const role = view?.server.kind === "primary" ? "primary" : "standby";
-  agent.options.log("info", `Open as ${role} (epoch ${agent.saved.epoch})`);
+  agent.options.log(
+    "info",
+    `Open as ${role} (epoch ${agent.durable.saved.epoch})`,
+  );
 }
 
 /** Lets only control and replication in, and ends all other sessions (R22). */
@@ -314,7 +207,7 @@ export async function closeServer(
 ): Promise<void> {
   const { instance } = agent.options;
   // Terminated sessions may leave commits that no standby holds, so a new barrier is needed (R28).
-  agent.barrier = 0;
+  forgetBarrier(agent);
   await updateServerFiles(agent, { hba: "closed", ...beside });
   await instance.reload();
   const timeoutMs = END_SESSIONS_TIMEOUT_MS;
@@ -322,12 +215,12 @@ export async function closeServer(
   if (left > 0) {
     const why = `${left} sessions do not end`;
     // A standby loses nothing by a stop, and may be all that can take over.
-    if (agent.view?.server.kind === "standby") {
+    if (agent.observed.view?.server.kind === "standby") {
       await stopServer(agent, "immediate", why);
     }
     throw new Error(why);
   }
-  agent.rendered = { ...agent.rendered, hba: "closed" };
+  recordRendered(agent, { hba: "closed" });
 }
 
 /** Keeps a directory that is not the cluster's under another name (R34). */

@@ -1,4 +1,5 @@
-import type { AgentState } from "./agent_state.ts";
+import { pollUntil } from "../../base/mod.ts";
+import type { AgentContext } from "./agent_context.ts";
 
 /** What is waited for. */
 export interface AgentCondition {
@@ -10,17 +11,11 @@ export interface AgentCondition {
 
 /** Waits for a condition, with a deadline; ends early when the agent stops. */
 export async function pollAgentCondition(
-  { options, stopping }: AgentState,
+  { options, stopping }: AgentContext,
   { what, timeoutMs, everyMs, holds }: AgentCondition,
 ): Promise<void> {
   const { clock } = options;
-  const deadlineMs = clock.nowMs() + timeoutMs;
-  while (!await holds()) {
-    if (stopping.signal.aborted || clock.nowMs() > deadlineMs) {
-      throw new Error(`Timed out after ${timeoutMs} ms waiting until ${what}`);
-    }
-    const { promise, resolve } = Promise.withResolvers<void>();
-    clock.after(everyMs, resolve);
-    await promise;
-  }
+  const limits = { clock, timeoutMs, everyMs, signal: stopping.signal };
+  if (await pollUntil(async () => await holds() || null, limits)) return;
+  throw new Error(`Timed out after ${timeoutMs} ms waiting until ${what}`);
 }

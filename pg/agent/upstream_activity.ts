@@ -1,34 +1,63 @@
-import type { LocalObservations } from "./agent_state.ts";
+import type { AgentContext } from "./agent_context.ts";
 
 /** An observation of the walreceiver's activity. */
 export interface UpstreamActivity {
   /** A value that changes with every message. */
-  readonly heard: string;
+  readonly messageId: string;
   /** How long ago the last message came, by the server's clock, which may jump. */
   readonly agoMs: number;
+}
+
+/** The activity of a standby's upstream. */
+export interface WithUpstream extends AgentContext {
+  readonly upstream: {
+    /** Identifies the last message. */
+    messageId: string;
+    messageAtMs: number;
+    checkedAtMs: number;
+    /** When the standby was pointed at this upstream. */
+    followedAtMs: number;
+  };
+}
+
+/** Creates `agent.upstream`. */
+export function createUpstreamPart(nowMs: number): WithUpstream["upstream"] {
+  return {
+    messageId: "",
+    messageAtMs: nowMs,
+    checkedAtMs: -Infinity,
+    followedAtMs: nowMs,
+  };
 }
 
 /**
  * Records when the upstream last sent a message. PostgreSQL's clock may jump, so the time is clamped to the interval
  * since the last observation.
  *
- * @param observations The record to update.
+ * @param upstream The record to update.
  * @param sign The observation; null without a walreceiver.
  * @param nowMs The time on this node's own clock.
- * @returns Whether a message arrived since the last observation.
  */
 export function recordUpstreamActivity(
-  observations: Pick<LocalObservations, "heard" | "heardAtMs" | "listenedAtMs">,
+  upstream: WithUpstream["upstream"],
   sign: UpstreamActivity | null,
   nowMs: number,
-): boolean {
-  const { listenedAtMs } = observations;
-  observations.listenedAtMs = nowMs;
-  if (sign === null || sign.heard === observations.heard) return false;
-  observations.heard = sign.heard;
-  observations.heardAtMs = Math.min(
+): void {
+  const { checkedAtMs } = upstream;
+  upstream.checkedAtMs = nowMs;
+  if (sign === null || sign.messageId === upstream.messageId) return;
+  upstream.messageId = sign.messageId;
+  upstream.messageAtMs = Math.min(
     nowMs,
-    Math.max(listenedAtMs, nowMs - sign.agoMs),
+    Math.max(checkedAtMs, nowMs - sign.agoMs),
   );
-  return true;
+}
+
+/** Restarts the measurement of silence for a new upstream. */
+export function recordNewUpstream(
+  { upstream }: WithUpstream,
+  nowMs: number,
+): void {
+  upstream.messageAtMs = nowMs;
+  upstream.followedAtMs = nowMs;
 }

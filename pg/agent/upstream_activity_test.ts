@@ -1,22 +1,25 @@
 import { assertEquals } from "@std/assert";
-import { recordUpstreamActivity } from "./upstream_activity.ts";
+import {
+  createUpstreamPart,
+  recordUpstreamActivity,
+} from "./upstream_activity.ts";
 
 const HOUR_MS = 3_600_000;
 
 Deno.test("a clock that jumps between two looks does not silence an upstream", () => {
-  const observations = { heard: "", heardAtMs: 0, listenedAtMs: -Infinity };
+  const upstream = createUpstreamPart(0);
   const cases = [
     // What the first look finds may be long past.
-    [1000, { heard: "a", agoMs: 300 }, true, 700],
-    [1100, { heard: "a", agoMs: 400 }, false, 700],
-    [1200, { heard: "b", agoMs: 20 }, true, 1180],
-    [1300, { heard: "c", agoMs: HOUR_MS }, true, 1200],
-    [1400, null, false, 1200],
-    [1500, { heard: "d", agoMs: HOUR_MS }, true, 1400],
-    [1600, { heard: "e", agoMs: -HOUR_MS }, true, 1600],
+    [1000, { messageId: "a", agoMs: 300 }, 700],
+    [1100, { messageId: "a", agoMs: 400 }, 700],
+    [1200, { messageId: "b", agoMs: 20 }, 1180],
+    [1300, { messageId: "c", agoMs: HOUR_MS }, 1200],
+    [1400, null, 1200],
+    [1500, { messageId: "d", agoMs: HOUR_MS }, 1400],
+    [1600, { messageId: "e", agoMs: -HOUR_MS }, 1600],
   ] as const;
-  for (const [nowMs, sign, isNew, heardAtMs] of cases) {
-    assertEquals(recordUpstreamActivity(observations, sign, nowMs), isNew);
-    assertEquals(observations.heardAtMs, heardAtMs);
+  for (const [nowMs, sign, messageAtMs] of cases) {
+    recordUpstreamActivity(upstream, sign, nowMs);
+    assertEquals(upstream.messageAtMs, messageAtMs);
   }
 });

@@ -37,7 +37,7 @@ async function rendered(kit: InstanceKit, hbaRules: NamedHbaRule[]): Promise<{
 async function settled(
   { instance }: Awaited<ReturnType<InstanceKit["make"]>>,
 ): Promise<{ readonly why: string; readonly isShut: boolean } | null> {
-  return await instance.settleRules();
+  return await instance.validateWantedRules();
 }
 
 Deno.test("the last whole set of rules that PostgreSQL accepted counts, over restarts, and no part of another", () =>

@@ -33,13 +33,13 @@ export interface UserRules {
 
 /** The part of an instance that decides and checks whether clients can log in. */
 export interface ClientAccess {
-  /** Sets the pg_hba rules that shall be in force. They replace accepted rules only after `settleRules`. */
+  /** Sets the pg_hba rules that shall be in force. They replace accepted rules only after `validateWantedRules`. */
   wantRules(rules: HbaRuleSet): Promise<void>;
   /**
    * Has PostgreSQL parse the wanted rules. An accepted set is stored durably, and the next `render` writes it. If
    * PostgreSQL refuses one rule, the previous set stays in force.
    */
-  settleRules(): Promise<RulesFault | null>;
+  validateWantedRules(): Promise<RulesFault | null>;
   /** Returns the newest set that PostgreSQL accepted, or null. */
   acceptedRules(): Promise<HbaRuleSet | null>;
   /** Returns why PostgreSQL would refuse the rules, or null. Needs no running server. */

@@ -136,7 +136,7 @@ function clientAccess(context: () => Promise<InstanceContext>): ClientAccess {
     wantRules: async (rules) => {
       (await context()).rules.wanted = rules;
     },
-    settleRules: async () => validateAndSaveHbaRules(await context()),
+    validateWantedRules: async () => validateAndSaveHbaRules(await context()),
     acceptedRules: async () => (await context()).rules.accepted,
     checkRules: async (rules) => checkRules(await context(), rules),
     findRulesFault: async (options) => findRulesFault(await context(), options),

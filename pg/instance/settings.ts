@@ -299,9 +299,6 @@ export function ownedSettings(
   for (const [name, value] of RETENTION) {
     if (!parameters.has(name)) settings.set(name, value);
   }
-  for (const [name, value] of config.owned) {
-    settings.set(name.toLowerCase(), value);
-  }
   return settings;
 }
 

@@ -118,8 +118,6 @@ export interface ServerFileSettings extends ReplicationLogin {
   readonly synchronousStandbyNames: string;
   /** Whether clients get in (R22). */
   readonly hba: "closed" | "open";
-  /** Further owned settings; they win over the built-in ones. */
-  readonly owned: ReadonlyMap<string, string>;
 }
 
 /** The walreceiver of a standby. */

@@ -395,7 +395,7 @@ async function beginAgent(
       isAdmitted: (verifier) =>
         reports.report(currentPrimary(state())?.id ?? 0)?.primary?.admitted
           ?.includes(verifierFingerprint(verifier)) === true,
-      knowsOwnRoles: () => options.protocol() >= PROTOCOL_OF_ROLES,
+      supportsMemberRoles: () => options.protocol() >= PROTOCOL_OF_ROLES,
       isRemoved: () => options.isRemoved(),
       openBackup: (from, signal) => openBackup(raft, http(), from, signal),
       wallMs: () => Date.now(),

@@ -11,6 +11,7 @@ import { importsOf } from "./imports.ts";
 import { checkLayout } from "./layout.ts";
 import { parseSource } from "./source.ts";
 import { checkSql } from "./sql.ts";
+import { checkStateOwners } from "./state_owners.ts";
 import { checkTidy } from "./tidy.ts";
 
 export type { RuleViolation } from "./arrows.ts";
@@ -37,6 +38,7 @@ export function checkArchitecture(
     ),
     ...[...graph].flatMap(([path, imports]) => checkLayout(path, imports)),
     ...findCycles(graph),
+    ...checkStateOwners(sources),
     ...findDuplicateExports(sources),
     ...sources.flatMap(([path, source]) => [
       ...checkTidy(path, source),

@@ -30,6 +30,34 @@ const cases: Case[] = [
     ],
   },
   {
+    name: "lets only the owner write a part of the agent's state",
+    files: {
+      "pg/agent/a.ts":
+        "export interface WithA extends B { readonly a: A }\nagent.a.x = 1; a.y ??= 2; a.z.clear();",
+      "pg/agent/b.ts": [
+        "if (agent.a.x === 1 || a.x >= 2) local.push(a.x);",
+        "agent.a.x = 1;",
+        "alias.x ||= 1;",
+        "a.x++;",
+        "delete a.x;",
+        "a.z.set(1, 2);",
+        "Object.assign(agent.a, {});",
+      ].join("\n"),
+      "pg/agent/c.ts": "export interface WithC { readonly a: A }",
+      "pg/agent/a_test.ts": "agent.a.x = 1;",
+      "sim/a.ts": "agent.a.x = 1;",
+    },
+    want: [
+      "pg/agent/b.ts:2: Only its owner may write agent.a.x",
+      "pg/agent/b.ts:3: Only its owner may write alias.x",
+      "pg/agent/b.ts:4: Only its owner may write a.x",
+      "pg/agent/b.ts:5: Only its owner may write a.x",
+      "pg/agent/b.ts:6: Only its owner may write a.z",
+      "pg/agent/b.ts:7: Only its owner may write agent.a",
+      "pg/agent/c.ts:1: a is already owned by pg/agent/a.ts",
+    ],
+  },
+  {
     name: "lets arrows point down",
     files: {
       "main.ts": `import "./cli/mod.ts";`,

@@ -136,3 +136,6 @@ export const KIT_USERS: readonly string[] = [KITS_FOLDER, "tests", "bench"];
 
 /** Folders whose exported names need not be unique: `std` must use the names of the packages that it replaces. */
 export const FOREIGN_NAME_FOLDERS: readonly string[] = ["std"];
+
+/** The folder whose state is split into parts that only their owner files write. */
+export const OWNED_STATE_FOLDER = "pg/agent";

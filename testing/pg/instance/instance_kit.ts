@@ -30,7 +30,6 @@ export const STANDALONE: ServerFileSettings = {
   replicationPassword: PASSWORD,
   synchronousStandbyNames: "",
   hba: "closed",
-  owned: new Map(),
 };
 
 /** An instance with what it was made of. */

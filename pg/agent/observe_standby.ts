@@ -1,0 +1,157 @@
+import { formatLsn } from "../../base/mod.ts";
+import type { Lsn } from "../cluster/mod.ts";
+import type { ServerObservation } from "../instance/mod.ts";
+import type { StandbyServer } from "../policy/mod.ts";
+import type { WithDurable } from "./durable_state_store.ts";
+import { OBSERVE_TIMEOUT_MS } from "./latest_view.ts";
+import { isRefused } from "./refusal.ts";
+import { noteValue, type Since } from "./since.ts";
+import {
+  recordUpstreamActivity,
+  type WithUpstream,
+} from "./upstream_activity.ts";
+
+/** How long streaming may be down before the agent checks whether it can resume. */
+const BROKEN_AFTER_MS = 300;
+/** How long replay may be paused before the agent checks for insufficient settings. */
+const PAUSED_MS = 1000;
+const NOT_PAUSED: Since<boolean> = { value: false, sinceMs: 0 };
+
+/** A standby's replay at the last observation (R13). */
+export interface WithReplay extends WithDurable, WithUpstream {
+  readonly replay: {
+    lsn: Lsn;
+    /** Whether the startup process waited for more WAL. */
+    wasWaiting: boolean;
+    paused: Since<boolean>;
+    /** The cached timeline of the WAL segment that holds `endLsn`. */
+    timeline: { readonly endLsn: Lsn; readonly timeline: number };
+  };
+}
+
+/** Creates `agent.replay`. */
+export function createReplayPart(): WithReplay["replay"] {
+  return {
+    lsn: -1,
+    wasWaiting: false,
+    paused: NOT_PAUSED,
+    timeline: { endLsn: -1, timeline: 0 },
+  };
+}
+
+/** Builds the view of a standby, and tracks its replay and its upstream. */
+export async function observeStandby(
+  agent: WithReplay,
+  seen: ServerObservation,
+): Promise<StandbyServer> {
+  const { replay, durable: { saved }, options } = agent;
+  const nowMs = options.clock.nowMs();
+  const receiveLsn = seen.receiveLsn ?? 0;
+  const replayLsn = seen.replayLsn ?? 0;
+  const sign = seen.receiver && {
+    messageId: `${seen.receiver.lastMessageAt} ${receiveLsn}`,
+    agoMs: seen.receiver.heardAgoMs ?? 0,
+  };
+  recordUpstreamActivity(agent.upstream, sign, nowMs);
+  const streaming = seen.receiver?.status === "streaming";
+  const unmoved = seen.startupWaits && replay.wasWaiting &&
+    replay.lsn === replayLsn;
+  replay.lsn = replayLsn;
+  replay.wasWaiting = seen.startupWaits;
+  replay.paused = noteValue(replay.paused, seen.replayPaused, nowMs);
+  const replayDone = unmoved ||
+    (seen.receiveLsn !== null && replayLsn >= receiveLsn);
+  const endLsn = Math.max(receiveLsn, replayLsn);
+  return {
+    kind: "standby",
+    endLsn,
+    replayLsn,
+    replayDone,
+    receiver: seen.receiver !== null ||
+      (seen.settings.get("primary_conninfo") ?? "") !== "",
+    streaming,
+    silentMs: nowMs - agent.upstream.messageAtMs,
+    refused: !streaming && saved.upstream !== null &&
+      await isUpstreamRefusing(agent),
+    timeline: await timelineOf(agent, seen),
+    sessions: seen.sessions,
+    broken: streaming ? null : brokenStream(agent, endLsn, nowMs),
+  };
+}
+
+/**
+ * The timeline at the end of WAL, from the segment files. A standby may report an outdated timeline, which would hide
+ * an ungranted promotion (R33).
+ */
+async function timelineOf(
+  { replay, options }: WithReplay,
+  { receiver, receiveLsn, replayLsn, timeline }: ServerObservation,
+): Promise<number> {
+  if (receiver?.status === "streaming") return receiver.receivedTli;
+  const endLsn = Math.max(receiveLsn ?? 0, replayLsn ?? 0);
+  if (replay.timeline.endLsn !== endLsn) {
+    const found = await options.instance.timelineAt(endLsn);
+    replay.timeline = { endLsn, timeline: found ?? timeline };
+  }
+  return replay.timeline.timeline;
+}
+
+async function isUpstreamRefusing(
+  { durable: { saved }, options }: WithReplay,
+): Promise<boolean> {
+  const { ports } = options;
+  const upstream = ports.state().members.get(saved.upstream?.id ?? 0);
+  return upstream !== undefined && await isRefused(upstream);
+}
+
+/**
+ * Detects that the upstream has removed the WAL that this standby needs. It uses the upstream's report, because any
+ * client can inject text into a server log.
+ */
+function brokenStream(
+  { upstream, durable: { saved }, options: { ports } }: WithReplay,
+  endLsn: Lsn,
+  nowMs: number,
+): string | null {
+  const downMs = nowMs -
+    Math.max(upstream.messageAtMs, upstream.followedAtMs);
+  if (saved.upstream === null || downMs < BROKEN_AFTER_MS) return null;
+  const { id } = saved.upstream;
+  const oldestLsn = ports.oldestLogOf(id);
+  if (oldestLsn === null || endLsn >= oldestLsn) return null;
+  return `Node ${id} has no log from before ${formatLsn(oldestLsn)}, and ${
+    formatLsn(endLsn)
+  } comes next`;
+}
+
+/**
+ * Resumes a paused replay, which blocks any change of upstream (R12, T37). A pause caused by insufficient settings
+ * needs a restart instead (T30).
+ */
+export async function resumeReplay(agent: WithReplay): Promise<void> {
+  const { replay, options: { instance, log } } = agent;
+  if (!replay.paused.value) return;
+  const timeoutMs = OBSERVE_TIMEOUT_MS;
+  if ((await instance.settingsBelowPrimary({ timeoutMs })).length > 0) return;
+  log("info", "Resuming the replay that somebody has paused");
+  await instance.query("select pg_catalog.pg_wal_replay_resume()", [], {
+    timeoutMs,
+  });
+  replay.paused = NOT_PAUSED;
+}
+
+/** Whether a paused replay is due for a check. If so, the wait for the next check begins. */
+export function takePausedReplayCheck(
+  { replay, options }: WithReplay,
+): boolean {
+  const nowMs = options.clock.nowMs();
+  const { value: isPaused, sinceMs } = replay.paused;
+  if (!isPaused || nowMs - sinceMs < PAUSED_MS) return false;
+  replay.paused = { value: true, sinceMs: nowMs };
+  return true;
+}
+
+/** Forgets the replay of a stopped server. */
+export function forgetReplay({ replay }: WithReplay): void {
+  Object.assign(replay, createReplayPart());
+}
