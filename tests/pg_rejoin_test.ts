@@ -64,7 +64,7 @@ const SCENARIOS: readonly PgTestScenario[] = [
       const [standby] = await cluster.standbys();
       assert(standby);
       await runAsOwner(standby, "pg_ctl", ["promote", "--no-wait"]);
-      await untilLogged(standby, /Stopping PostgreSQL .*reigns/);
+      await untilLogged(standby, /Stopping PostgreSQL .*is the primary/);
       const after = await cluster.settled();
       assertEquals([after.primary.id, after.epoch], [
         reign.primary.id,

@@ -17,7 +17,7 @@ export async function announceFounding(
   const { incarnation } = agent.durable.saved;
   const data = await instance.inspect();
   if (data.kind !== "present" || incarnation === null) {
-    throw new Error("The database that was made is not there");
+    throw new Error("The new database is missing from the data directory");
   }
   const result = await ports.propose({
     type: "found",
@@ -82,7 +82,9 @@ export async function announceOpening(
 ): Promise<void> {
   const { ports, id, clock } = agent.options;
   const { incarnation } = agent.durable.saved;
-  if (incarnation === null) throw new Error("There is no data");
+  if (incarnation === null) {
+    throw new Error("This node has no valid data directory");
+  }
   const nowMs = clock.nowMs();
   const wallMs = ports.wallMs();
   const sinceMs = nowMs - agent.barrier.passedAtMs;

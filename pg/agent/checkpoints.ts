@@ -69,7 +69,7 @@ async function cancelSwitchover(
   handover: number,
   why: string,
 ): Promise<void> {
-  log("warning", `The switchover is given up: ${why}`);
+  log("warning", `Cancelling the switchover after a failed checkpoint: ${why}`);
   await ports.propose({
     type: "drop_handover",
     epoch: saved.epoch,
@@ -98,7 +98,14 @@ export function keepCheckpointed(agent: WithCheckpoints): void {
       agent.checkpoints.epoch = epoch;
       agent.waker.wake();
     })
-    .catch((error) => log("info", `No checkpoint yet: ${messageOf(error)}`))
+    .catch((error) =>
+      log(
+        "info",
+        `The checkpoint after the promotion failed and will be retried: ${
+          messageOf(error)
+        }`,
+      )
+    )
     .finally(() => {
       agent.checkpoints.isRunningForEpoch = false;
     });

@@ -124,9 +124,9 @@ export async function refreshConfigStatus(agent: WithConfig): Promise<void> {
     agent.config.fault = fault;
     const names = pendingRestart.join(", ");
     if (names === "" || names === before) return;
-    log("info", `These wait for a restart: ${names}`);
+    log("info", `Settings that wait for a restart: ${names}`);
   } catch (error) {
-    log("info", `Its settings could not be looked at: ${messageOf(error)}`);
+    log("info", `Could not query PostgreSQL's settings: ${messageOf(error)}`);
   }
 }
 

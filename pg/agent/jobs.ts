@@ -22,7 +22,7 @@ export function beginInitialize(agent: AgentState, attempt: number): void {
     const { instance, random, log, adopt } = agent.options;
     if (adopt) {
       throw new Error(
-        "This node shall adopt a database and has none: set adopt in [cluster] alike on all nodes",
+        "This node has no database to adopt: give adopt in [cluster] the same value on all nodes",
       );
     }
     log("info", "Making a new database with initdb");

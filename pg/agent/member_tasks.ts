@@ -83,7 +83,7 @@ function whyNot(
     return "The primary cannot be reinitialized: it is the source of all clones";
   }
   return kind === "restart" && !inPlace
-    ? "It is the primary by now; ask again"
+    ? "The node has become the primary; request the restart again"
     : null;
 }
 

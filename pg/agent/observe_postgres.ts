@@ -100,7 +100,7 @@ export async function observePostgres(
     if (postmaster.isForeign) {
       // The server is a closed standby, useless until pgraft restarts it (R25).
       const detail =
-        "It was started with another port or socket than [postgresql] has, out of the agent's reach";
+        "PostgreSQL was started with another port or socket than [postgresql] has, so the agent cannot connect";
       return { kind: "hung", detail };
     }
     if (isHotStandbyOffError(error) && !agent.lowering.isRunning) {

@@ -188,7 +188,7 @@ export async function commitBarrier(
   });
   recordBarrier(agent, rule.number);
   recordAcknowledgedCommit(agent);
-  log("info", `The barrier of rule ${rule.number} stands`);
+  log("info", `The barrier of rule ${rule.number} has passed`);
 }
 
 async function countHolders(

@@ -76,7 +76,7 @@ export async function startClosedStandby(agent: AgentState): Promise<void> {
       await revertToProvenConfig(agent, messageOf(error));
     if (code === "start_failed" && !isReverted) recordStart(agent, "failed");
     if (code !== "timeout") throw error;
-    log("info", "PostgreSQL recovers");
+    log("info", "PostgreSQL is still in recovery");
   }
   forgetServer(agent);
   recordRendered(agent, { hba: "closed", rule: 0, upstream: null });
@@ -213,7 +213,7 @@ export async function closeServer(
   const timeoutMs = END_SESSIONS_TIMEOUT_MS;
   const left = await instance.endSessions({ timeoutMs });
   if (left > 0) {
-    const why = `${left} sessions do not end`;
+    const why = `Could not terminate ${left} sessions`;
     // A standby loses nothing by a stop, and may be all that can take over.
     if (agent.observed.view?.server.kind === "standby") {
       await stopServer(agent, "immediate", why);

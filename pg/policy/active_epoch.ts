@@ -126,8 +126,8 @@ function newcomerOf(state: ClusterState, primary: PrimaryReport): Copy | null {
       continue;
     }
     // The primary has no lag, and does not appear in its own list of standbys.
-    const reigns = isSameCopy(copy, currentPrimary(state));
-    if (reigns || isCaughtUp(primary, copy)) return copy;
+    const isPrimary = isSameCopy(copy, currentPrimary(state));
+    if (isPrimary || isCaughtUp(primary, copy)) return copy;
   }
   return null;
 }

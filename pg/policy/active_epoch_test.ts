@@ -64,7 +64,7 @@ function streaming(
   }));
 }
 
-/** Nodes 1 and 2, and witnesses; node 1 reigns under the rules. */
+/** Nodes 1 and 2, and witnesses; node 1 is the primary under the rules. */
 function two(
   rules: readonly SyncRule[] = [rule([2], 1)],
   mode: SyncMode = "quorum",

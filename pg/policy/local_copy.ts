@@ -22,11 +22,8 @@ export interface ActiveEpoch {
   readonly grant: Grant;
 }
 
-/** The idle reasons of a healthy primary and a healthy standby. */
-export const HEALTHY_IDLE_REASONS = {
-  primary: "It reigns",
-  standby: "It streams",
-} as const;
+/** The step of a primary that serves clients, or of a standby that streams. */
+export const HEALTHY_IDLE: AgentStep = { kind: "idle", isHealthy: true };
 
 /** The active epoch if it was granted to the local copy; otherwise null. */
 export function localEpoch(
@@ -40,9 +37,9 @@ export function localEpoch(
   return { phase, grant };
 }
 
-/** Nothing to do. */
+/** The step of a member that must wait, with the reason. */
 export function idle(why: string): AgentStep {
-  return { kind: "idle", why };
+  return { kind: "idle", isHealthy: false, why };
 }
 
 /** The step that stops a hung server or orphaned processes, with the reason. */
@@ -51,7 +48,7 @@ export function stopBrokenServer(
 ): AgentStep {
   const why = server.kind === "hung"
     ? server.detail
-    : "Its postmaster has gone and left processes";
+    : "The postmaster has exited and left processes";
   return { kind: "stop", mode: "immediate", why };
 }
 
@@ -90,9 +87,9 @@ export function markDataUngranted(
 ): AgentStep | null {
   const { epoch } = view.saved;
   const grant = grantOf(state, epoch);
-  const reigned = isSameCopy(grant?.winner ?? null, localCopy(view)) &&
+  const wasGranted = isSameCopy(grant?.winner ?? null, localCopy(view)) &&
     grant?.timeline === timeline;
-  return reigned || epoch === UNGRANTED
+  return wasGranted || epoch === UNGRANTED
     ? null
     : { kind: "own", epoch: UNGRANTED };
 }

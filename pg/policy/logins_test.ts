@@ -122,6 +122,6 @@ Deno.test("a copy is taken once the primary lets this member in", () => {
   assertEquals(nextStepKind(state, early), "idle");
   assertEquals(
     reportOf(state, early).trouble,
-    "Waiting until node 1 knows this member's own role",
+    "Waiting until node 1 accepts this member's replication role",
   );
 });

@@ -37,7 +37,9 @@ export function plan(state: ClusterState, view: LocalView): AgentStep {
     return idle(`Pledged to epoch ${view.saved.pledge}`);
   }
   const grant = grantOf(state, phase.epoch);
-  if (!grant) return idle("The grant is forgotten");
+  if (!grant) {
+    return idle("The cluster state no longer has the grant of this epoch");
+  }
   return isSameCopy(grant.winner, localCopy(view))
     ? planPrimary(state, { phase, grant }, view)
     : planFollowing(state, { phase, grant }, view);
@@ -67,7 +69,10 @@ function planFounding(
         );
       }
       return saved.incarnation === null
-        ? { kind: "move_aside", why: "A founding was cut short" }
+        ? {
+          kind: "move_aside",
+          why: "The creation of the database was interrupted",
+        }
         : { kind: "announce_founding", attempt };
     case "unusable":
       return idle(data.why);

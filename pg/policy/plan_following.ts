@@ -15,7 +15,7 @@ import {
 import {
   type ActiveEpoch,
   hasData,
-  HEALTHY_IDLE_REASONS,
+  HEALTHY_IDLE,
   idle,
   isRegisteredCopy,
   isUngrantedTimeline,
@@ -53,7 +53,7 @@ export function planFollowing(
       return stopBrokenServer(server);
     case "primary": {
       // A server promoted without a grant is stopped at once, even during a pause (R33).
-      const why = `Node ${active.grant.winner.id} reigns`;
+      const why = `Node ${active.grant.winner.id} is the primary`;
       return markDataUngranted(state, view, server.timeline) ??
         { kind: "stop", mode: "immediate", why };
     }
@@ -95,7 +95,7 @@ function planStarting(
   if (saved.rewound !== epoch) return planClone(state, active, view);
   return saved.upstream === null || rendered.upstream === null
     ? { kind: "recover_from", epoch, upstream: winner.id }
-    : idle("Recovering what was rewound");
+    : idle("Recovering after the rewind");
 }
 
 /** Whether PostgreSQL failed to start so often that the data is considered damaged. */
@@ -130,11 +130,7 @@ function planStandby(
     // Open only after streaming starts: clients must not read commits that only an old primary has (T21).
     if (server.streaming && rendered.hba !== "open") return { kind: "open" };
     return planLogins(state, view) ?? planSlots(state, view) ??
-      idle(
-        server.streaming
-          ? HEALTHY_IDLE_REASONS.standby
-          : "Waiting for the primary",
-      );
+      (server.streaming ? HEALTHY_IDLE : idle("Waiting for the primary"));
   }
   // Disconnect first: the position must stop growing before a decision rests on it.
   if (saved.upstream !== null || server.receiver) {
@@ -234,7 +230,7 @@ function planClone(
 }
 
 function shutOutBy(primary: MemberId): string {
-  return `Waiting until node ${primary} knows this member's own role`;
+  return `Waiting until node ${primary} accepts this member's replication role`;
 }
 
 /** How long a copy that the newest sync rule omits waits for older rules to be retired. */

@@ -85,7 +85,7 @@ Deno.test("nobody waits for a barrier to rewind, and only what is promoted is a 
 
 Deno.test("who must be rewound stays as it is until the primary has made a checkpoint (T17)", () => {
   const view = returning(cutStandby({ endLsn: 101, replayLsn: 101 }), {
-    source: "reigns",
+    source: "promoted",
   });
   const waits = { kind: "await_checkpoint", source: 2 } as const;
   assertEquals(plan(followed(), view), waits);
@@ -203,8 +203,8 @@ Deno.test("nothing is given up for a clone of a primary that is not heard (R4, R
       }),
     );
   assertEquals(at("unheard", grantedState()), "idle");
-  assertEquals(at("reigns", grantedState()), "clone");
-  assertEquals(at("reigns", followed({ rules: [] })), "clone");
+  assertEquals(at("promoted", grantedState()), "clone");
+  assertEquals(at("promoted", followed({ rules: [] })), "clone");
 });
 
 Deno.test("a standby that is slow is let be while somebody is open, and ended once it is hung (R9, R21)", () => {

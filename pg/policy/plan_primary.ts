@@ -7,7 +7,7 @@ import {
 } from "../cluster/mod.ts";
 import {
   type ActiveEpoch,
-  HEALTHY_IDLE_REASONS,
+  HEALTHY_IDLE,
   idle,
   isUngrantedTimeline,
   markDataUngranted,
@@ -92,7 +92,7 @@ function takeOver(
 ): AgentStep {
   const { saved, rendered } = view;
   const rule = newestRule(state);
-  if (!rule) return idle("There is no rule");
+  if (!rule) return idle("There is no sync rule");
   if (saved.upstream !== null || server.receiver) {
     return { kind: "cut_upstream" };
   }
@@ -119,7 +119,7 @@ function planPromoted(
   const rule = newestRule(state);
   const isOther = isUngrantedTimeline(state, view, server.timeline);
   if (view.saved.epoch !== epoch || !rule || isOther) {
-    const why = `It was promoted without the grant of epoch ${epoch}`;
+    const why = `PostgreSQL was promoted without the grant of epoch ${epoch}`;
     return markDataUngranted(state, view, server.timeline) ??
       { kind: "stop", mode: "immediate", why };
   }
@@ -144,7 +144,7 @@ function planPromoted(
     return { kind: "checkpoint", handover: handover.number };
   }
   return planSlots(state, view) ?? planExclusion(state, view) ??
-    idle(HEALTHY_IDLE_REASONS.primary);
+    HEALTHY_IDLE;
 }
 
 /** An isolated primary closes itself to clients when that costs no writes (R28, R30). */

@@ -56,7 +56,7 @@ export function planSealing(
     case "stopped":
       // Both the source and the target of a catch-up must be running.
       if (isInCatchUp(phase, view)) return { kind: "start" };
-      if (isSealed(state, view)) return idle("Sealed, stopped in order");
+      if (isSealed(state, view)) return idle("Sealed after a clean shutdown");
       return mayWait(state, view)
         ? idle("Delaying crash recovery while the standbys seal")
         : { kind: "start" };

@@ -115,7 +115,10 @@ function assessUnheard(
   }
   if (state.mode === "off" && wal.kind === "flows") {
     // The primary cannot be fenced and acknowledges commits without standbys (R30).
-    return { kind: "watch", why: `${what}, and its PostgreSQL lives on` };
+    return {
+      kind: "watch",
+      why: `${what}, and its PostgreSQL is still running`,
+    };
   }
   const isAway = state.members.get(primary.id)?.away ?? false;
   if (isAway) return { kind: "watch", why: `${what}, on purpose` };

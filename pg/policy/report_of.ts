@@ -6,12 +6,7 @@ import {
   type Position,
   positionOf,
 } from "../cluster/mod.ts";
-import {
-  hasData,
-  HEALTHY_IDLE_REASONS,
-  isUngrantedTimeline,
-  localEpoch,
-} from "./local_copy.ts";
+import { hasData, isUngrantedTimeline, localEpoch } from "./local_copy.ts";
 import { acceptedFingerprints } from "./logins.ts";
 import { plan } from "./plan.ts";
 import { isPastTakeover, wasPrimaryInEpoch } from "./plan_primary.ts";
@@ -86,7 +81,7 @@ export function reportOf(
       ...view.config,
       fault: redactParameterValues(state, view.config.fault),
     },
-    trouble: redactParameterValues(state, troubleOf(view, reasonOf(step))),
+    trouble: redactParameterValues(state, troubleOf(view, step)),
   };
 }
 
@@ -199,7 +194,7 @@ export function primaryFailureOf(
     phase.kind === "granted" && failures >= MAX_OPENING_FAILURES &&
     !awaitsStandbys(state, server)
   ) {
-    const detail = `It can't open: ${failure}`;
+    const detail = `The primary can't open: ${failure}`;
     return { epoch, reason: "takeover_failed", detail };
   }
   if (wasPrimaryInEpoch(active, view)) return serverFailureOf(epoch, view);
@@ -208,7 +203,7 @@ export function primaryFailureOf(
   if (isPast || failures >= MAX_TAKEOVER_FAILURES) {
     const detail = isPast
       ? "The winner's WAL position no longer matches the grant"
-      : `It can't take over: ${failure}`;
+      : `The winner can't take over: ${failure}`;
     return { epoch, reason: "takeover_failed", detail };
   }
   const isStill = !active.grant.promoted &&
@@ -283,22 +278,13 @@ function followReport({ server, saved }: LocalView): FollowReport | null {
   };
 }
 
-/** Describes what a step waits for; null for other steps. */
-function reasonOf(step: AgentStep): string | null {
-  switch (step.kind) {
-    case "idle":
-      return step.why;
-    case "await_checkpoint":
-      return `It must be rewound: waiting for a checkpoint of node ${step.source}`;
-    default:
-      return null;
-  }
-}
-
-function troubleOf(view: LocalView, why: string | null): string | null {
+/** Describes the member's problem or what it waits for; null if there is neither. */
+function troubleOf(view: LocalView, step: AgentStep): string | null {
   if (view.failures > 0) return view.failure;
-  if (
-    why === HEALTHY_IDLE_REASONS.primary || why === HEALTHY_IDLE_REASONS.standby
-  ) return null;
-  return view.data.kind === "unusable" ? view.data.why : why;
+  if (step.kind === "idle" && step.isHealthy) return null;
+  if (view.data.kind === "unusable") return view.data.why;
+  if (step.kind === "idle") return step.why;
+  return step.kind === "await_checkpoint"
+    ? `The standby must be rewound: waiting for a checkpoint of node ${step.source}`
+    : null;
 }

@@ -313,7 +313,7 @@ Deno.test("a barrier that fails is a loss only when standbys are there to hold i
     )?.reason ?? null;
   assertEquals(reason(29, true), null);
   assertEquals(reason(30, true), "takeover_failed");
-  // They clone, say: another reign would have them begin again.
+  // They clone, say: another epoch would have them begin again.
   assertEquals(reason(30, false), null);
 });
 

@@ -65,7 +65,7 @@ export function decideSealing(
     );
   }
   if (isTooEarly(state, phase, sealed, input)) {
-    const text = "Waiting for members that are there to seal";
+    const text = "Waiting for the reachable members to seal";
     return say(phase.attempt.kind, text);
   }
   const able = sealed.filter((one) => mayWin(state, one, coverage));

@@ -14,7 +14,7 @@ export function isJobStale(
   stillMs: number,
 ): boolean {
   const isCopy = kind === "clone" || kind === "rewind";
-  const reigns = phase.kind === "granted" || phase.kind === "open";
-  return isCopy && reigns && epoch < phase.epoch &&
+  const hasPrimary = phase.kind === "granted" || phase.kind === "open";
+  return isCopy && hasPrimary && epoch < phase.epoch &&
     stillMs >= STALE_JOB_PATIENCE_MS;
 }

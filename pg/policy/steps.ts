@@ -12,7 +12,8 @@ import type {
  * them: the next step is always planned from the observed state.
  */
 export type AgentStep =
-  | { readonly kind: "idle"; readonly why: string }
+  | { readonly kind: "idle"; readonly isHealthy: true }
+  | { readonly kind: "idle"; readonly isHealthy: false; readonly why: string }
   /** Waits until no sync rule names the copy that will be discarded (R4). */
   | { readonly kind: "await_leave" }
   /** Waits until the primary reports the checkpoint that a rewind needs (T17). */

@@ -75,7 +75,7 @@ export function patchDurableState(
 export type SourceView =
   /** The primary's agent is unreachable or has not reported its promotion. */
   | "unheard"
-  | "reigns"
+  | "promoted"
   /** The primary has run a checkpoint on its timeline (T17). */
   | "checkpointed";
 

@@ -419,7 +419,7 @@ function peerAgentPorts(reports: AgentReports): PeerAgentPorts {
     sourceOf(id, epoch): SourceView {
       const primary = report(id)?.primary;
       if (primary?.epoch !== epoch) return "unheard";
-      return primary.hasCheckpoint ? "checkpointed" : "reigns";
+      return primary.hasCheckpoint ? "checkpointed" : "promoted";
     },
     oldestLogOf: (id) => report(id)?.oldestLsn ?? null,
   };

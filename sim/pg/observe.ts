@@ -142,7 +142,7 @@ function noteState(agent: SimAgent, server: ServerView, now: number): void {
 function sourceOf(sim: PgSim, agent: SimAgent): SourceView {
   const primary = primaryReportOf(sim, agent);
   if (!primary) return "unheard";
-  return primary.hasCheckpoint ? "checkpointed" : "reigns";
+  return primary.hasCheckpoint ? "checkpointed" : "promoted";
 }
 
 /** Returns the current primary's report, or null if it is missing or stale. */

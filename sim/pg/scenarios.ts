@@ -223,7 +223,11 @@ const EARLIER_SCENARIOS: readonly SimScenario[] = [
       cluster.wait(700);
       cluster.kill(old);
       cluster.healLinks();
-      cluster.until("the other reigns", () => cluster.openEpoch() > 1, 10_000);
+      cluster.until(
+        "the other is the primary",
+        () => cluster.openEpoch() > 1,
+        10_000,
+      );
       cluster.expect(cluster.primary() !== a, "Who must not win has won");
     },
   },
@@ -249,7 +253,11 @@ const EARLIER_SCENARIOS: readonly SimScenario[] = [
       cluster.wait(700);
       cluster.kill(old);
       cluster.healLinks();
-      cluster.until("the other reigns", () => cluster.openEpoch() > 2, 10_000);
+      cluster.until(
+        "the other is the primary",
+        () => cluster.openEpoch() > 2,
+        10_000,
+      );
       cluster.expect(cluster.primary() === b, "Who must not win has won");
     },
   },

@@ -108,7 +108,7 @@ export const LATER_SCENARIOS: readonly SimScenario[] = [
       if (cluster.primary() !== old) {
         cluster.propose({ type: "handover", epoch: first, target: old.id });
         cluster.until(
-          "node 2 reigns",
+          "node 2 is the primary",
           () => cluster.openEpoch() > first && cluster.primary() === old,
         );
         cluster.wait(1500);
@@ -439,7 +439,7 @@ export const LATER_SCENARIOS: readonly SimScenario[] = [
       const first = cluster.openEpoch();
       cluster.propose({ type: "handover", epoch: first, target: old.id });
       cluster.until(
-        "node 3 reigns",
+        "node 3 is the primary",
         () => cluster.openEpoch() > 0 && cluster.primary() === old,
       );
       cluster.isolate(old);

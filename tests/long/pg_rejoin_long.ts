@@ -83,7 +83,7 @@ const FROZEN_SOURCE: readonly PgTestScenario[] = [
       await until(hasBegun, { what: "it is being cloned" });
       primary.freeze();
       try {
-        await untilLogged(standby, /Ending a clone that stands still/);
+        await untilLogged(standby, /Ending a clone that has stalled/);
         await untilFailedOver(blow);
       } finally {
         primary.thaw();
