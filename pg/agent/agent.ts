@@ -61,7 +61,11 @@ const IS_JOB: ReadonlySet<AgentStep["kind"]> = new Set([
 /** How long a failed founder reports its failure and is skipped, unless it is the only candidate. */
 const FOUNDING_FAILED_MS = 30_000;
 
-/** How long an observation counts as current. */
+/**
+ * How long an observation counts as current. This saves little: the winner skipped one observation before a step in 7
+ * measured failovers. But it keeps a waiting agent's observations apart. Two in a row without progress mean that replay
+ * is done, which decides a sealed standby's position, so the startup process needs time to run between them (R13).
+ */
 const YOUNG_MS = 5;
 /** How long a stop waits for running work. */
 const STOP_TIMEOUT_MS = 2000;
@@ -229,6 +233,9 @@ async function guardRunningPrimary(agent: AgentState): Promise<void> {
 /**
  * Returns the last observation if it can be reused: right after a step that keeps it valid, while it is very recent,
  * or for a pledge, which needs none.
+ *
+ * Measured over 7 failovers on two overloaded cores: an observation took 2.3 ms at least and 7.1 ms in the median. The
+ * winner skips three observations after steps (21 ms at the median) and usually one before its pledge (7 ms).
  */
 function recentView(agent: AgentState): LocalView | null {
   const isYoung = agent.options.clock.nowMs() - agent.observed.atMs < YOUNG_MS;
