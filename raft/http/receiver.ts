@@ -1,4 +1,4 @@
-import { type Tasks } from "../../base/mod.ts";
+import type { Tasks } from "../../base/mod.ts";
 import type { Message, NodeId } from "../core/mod.ts";
 import type { HostAndPort } from "./address.ts";
 import type { PeerCall } from "./call.ts";
