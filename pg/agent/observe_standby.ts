@@ -5,6 +5,11 @@ import type { StandbyServer } from "../policy/mod.ts";
 import type { WithDurable } from "./durable_state_store.ts";
 import { OBSERVE_TIMEOUT_MS } from "./latest_view.ts";
 import { isRefused } from "./refusal.ts";
+import {
+  NO_REPLAY_PROGRESS,
+  type ReplayProgress,
+  trackReplay,
+} from "./replay_progress.ts";
 import { noteValue, type Since } from "./since.ts";
 import {
   recordUpstreamActivity,
@@ -20,9 +25,7 @@ const NOT_PAUSED: Since<boolean> = { value: false, sinceMs: 0 };
 /** A standby's replay at the last observation (R13). */
 export interface WithReplay extends WithDurable, WithUpstream {
   readonly replay: {
-    lsn: Lsn;
-    /** Whether the startup process waited for more WAL. */
-    wasWaiting: boolean;
+    progress: ReplayProgress;
     paused: Since<boolean>;
     /** The cached timeline of the WAL segment that holds `endLsn`. */
     timeline: { readonly endLsn: Lsn; readonly timeline: number };
@@ -32,8 +35,7 @@ export interface WithReplay extends WithDurable, WithUpstream {
 /** Creates `agent.replay`. */
 export function createReplayPart(): WithReplay["replay"] {
   return {
-    lsn: -1,
-    wasWaiting: false,
+    progress: NO_REPLAY_PROGRESS,
     paused: NOT_PAUSED,
     timeline: { endLsn: -1, timeline: 0 },
   };
@@ -54,19 +56,14 @@ export async function observeStandby(
   };
   recordUpstreamActivity(agent.upstream, sign, nowMs);
   const streaming = seen.receiver?.status === "streaming";
-  const unmoved = seen.startupWaits && replay.wasWaiting &&
-    replay.lsn === replayLsn;
-  replay.lsn = replayLsn;
-  replay.wasWaiting = seen.startupWaits;
+  replay.progress = trackReplay(replay.progress, seen, nowMs);
   replay.paused = noteValue(replay.paused, seen.replayPaused, nowMs);
-  const replayDone = unmoved ||
-    (seen.receiveLsn !== null && replayLsn >= receiveLsn);
   const endLsn = Math.max(receiveLsn, replayLsn);
   return {
     kind: "standby",
     endLsn,
     replayLsn,
-    replayDone,
+    replayDone: replay.progress.isDone,
     receiver: seen.receiver !== null ||
       (seen.settings.get("primary_conninfo") ?? "") !== "",
     streaming,
