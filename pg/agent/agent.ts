@@ -63,8 +63,8 @@ const FOUNDING_FAILED_MS = 30_000;
 
 /**
  * How long an observation counts as current. This saves little: the winner skipped one observation before a step in 7
- * measured failovers. But it keeps a waiting agent's observations apart. Two in a row without progress mean that replay
- * is done, which decides a sealed standby's position, so the startup process needs time to run between them (R13).
+ * measured failovers. But it keeps a waiting agent's observations apart. Without it each wake-up would query
+ * PostgreSQL again, and the two polls of R13 could come at the same moment.
  */
 const YOUNG_MS = 5;
 /** How long a stop waits for running work. */

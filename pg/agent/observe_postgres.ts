@@ -19,7 +19,7 @@ import { OBSERVE_TIMEOUT_MS } from "./latest_view.ts";
 import type { WithLowering } from "./lower_limits.ts";
 import { observeStandby, type WithReplay } from "./observe_standby.ts";
 import { watchPostmasterExit, type WithPostmaster } from "./orphans.ts";
-import type { WithProbe } from "./probing.ts";
+import { STARVED_SERVER_MS, type WithProbe } from "./probing.ts";
 import { recordDrift } from "./server_files.ts";
 
 /** How long PostgreSQL may be unresponsive before it counts as hung. */
@@ -94,7 +94,8 @@ export async function observePostgres(
       const detail = `PostgreSQL has not answered for ${
         Math.round(silentMs)
       } ms`;
-      if (silentMs >= HUNG_MS) return { kind: "hung", detail, silentMs };
+      const limitMs = await instance.isStarved() ? STARVED_SERVER_MS : HUNG_MS;
+      if (silentMs >= limitMs) return { kind: "hung", detail, silentMs };
       return keepLast(agent);
     }
     if (postmaster.isForeign) {

@@ -8,6 +8,12 @@ const PROBE_INTERVAL_MS = 500;
 /** How long a commit may take before the server counts as hung (R9). */
 const PROBE_TIMEOUT_MS = 1200;
 
+/**
+ * How long a server that is short of processor time may stay silent. The agent's own lateness does not show that,
+ * because the agent runs at a higher priority.
+ */
+export const STARVED_SERVER_MS = 5000;
+
 /** The results of the write probe. */
 export interface WithProbe extends WithReports {
   readonly probe: {
@@ -42,7 +48,14 @@ async function probeOnce(agent: WithProbe): Promise<void> {
   const startedAtMs = clock.nowMs();
   // Allow more time on an overloaded machine.
   const timeoutMs = PROBE_TIMEOUT_MS + agent.reports.lateness.worstMs;
-  const result = await instance.probe({ timeoutMs });
+  let result = await instance.probe({ timeoutMs });
+  while (
+    result.kind === "hung" && !agent.stopping.signal.aborted &&
+    clock.nowMs() - startedAtMs < STARVED_SERVER_MS &&
+    await instance.isStarved()
+  ) {
+    result = await instance.probe({ timeoutMs });
+  }
   switch (result.kind) {
     case "ok":
       probe.lsn = result.lsn;

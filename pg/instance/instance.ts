@@ -43,6 +43,7 @@ import { rewind } from "./rewind.ts";
 import { rotateLog } from "./server_log.ts";
 import { endSessions, endWalSenders, reconcileSlots } from "./sessions.ts";
 import { startPostmaster } from "./start.ts";
+import { isServerStarved } from "./starvation.ts";
 import { killOrphans, stopPostmaster } from "./stop.ts";
 import {
   createFillerHistory,
@@ -82,6 +83,7 @@ export function createInstance(options: InstanceOptions): Instance {
     postmaster: at(findPostmaster),
     waitForPostmasterExit,
     endOrphans: at(killOrphans),
+    isStarved: at(isServerStarved),
     isOccupied: at(({ occupants }) => occupants.isAny()),
     mayReceive: at(mayReceive),
     observe: at(observeServer),

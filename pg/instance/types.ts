@@ -355,6 +355,8 @@ export interface Instance extends ClientAccess {
   waitForPostmasterExit(pid: number): Promise<boolean>;
   /** R23: whether processes have their working directory in the data directory. */
   isOccupied(): Promise<boolean>;
+  /** Whether a server that answers late is only short of processor time. */
+  isStarved(): Promise<boolean>;
   /** Kills those processes if there is no postmaster. Do not call it during a start. */
   endOrphans(): Promise<void>;
   /** Observes the server with one query. */
