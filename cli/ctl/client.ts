@@ -13,6 +13,7 @@ import {
 } from "./attempt.ts";
 import { pauseCommand } from "./pause.ts";
 import {
+  coversEarlierAttempts,
   isRetryableProblem,
   mayHaveHappened,
   toApiFailure,
@@ -267,9 +268,13 @@ async function tryEachNode(
     // For a read, keep the node's earlier error: it is more useful than a timeout of the last attempt.
     const isSilence = outcome.kind === "timeout" && request.method === "GET";
     if (!isSilence || !outcomes.has(name)) outcomes.set(name, outcome);
+    const wasUncertain = callState.isUncertain && request.method !== "GET";
     callState.isUncertain ||= isOutcomeUnknown(outcome);
     if (mayRetry(outcome, request)) continue;
     if (outcome.kind !== "problem") throw failureFor(caller, callState);
+    if (wasUncertain && !coversEarlierAttempts(outcome.problem)) {
+      throw uncertainFailure(callState);
+    }
     const failure = toApiFailure(outcome.problem, name);
     throw isOutcomeUnknown(outcome)
       ? failure.with(changeHints(callState))

@@ -125,6 +125,32 @@ for (const [name, line, refusal, code, words] of final) {
   });
 }
 
+const refusedRetries: Array<[string[], number, string, number]> = [
+  [PUT, 401, "unauthorized", 4],
+  [PUT, 403, "forbidden", 4],
+  [PUT, 409, "conflict", 4],
+  [PUT, 413, "too_large", 4],
+  [PUT, 412, "precondition_failed", 1],
+  [GET, 401, "unauthorized", 1],
+];
+
+for (const [line, status, refusal, want] of refusedRetries) {
+  Deno.test(`ctl exits ${want} when a ${line[1]} of unknown outcome is refused with ${status} on retry`, async () => {
+    await using node = startFakeNode((_seen, count) =>
+      count === 1
+        ? fakeProblem(504, "outcome_unknown")
+        : fakeProblem(status, refusal)
+    );
+    const { code, err } = await runMain(["ctl", "--api", node.api, ...line]);
+    const id = node.seen[0]?.headers.get("idempotency-key");
+
+    assertEquals([code, node.seen.length], [want, 2]);
+    assertStringIncludes(err, `Detail of ${refusal}`);
+    assertEquals(err.includes("not known"), want === 4);
+    assertEquals(err.includes(`pgraft ctl change ${id}`), want === 4);
+  });
+}
+
 const exhausted: Array<[string, string[], () => Response, number]> = [
   ["no leader", GET, () => fakeProblem(503, "not_leader"), 3],
   ["no quorum for a change", PUT, () => fakeProblem(503, "no_quorum"), 3],

@@ -110,6 +110,16 @@ export function mayHaveHappened(problem: ProblemResponse): boolean {
 }
 
 /**
+ * Checks whether the refusal of a retry proves that the earlier attempts had no effect either. The state machine checks
+ * a condition after it has looked up the idempotency key. Any other refusal can come before that lookup.
+ *
+ * @param problem The refusal.
+ */
+export function coversEarlierAttempts({ code }: ProblemResponse): boolean {
+  return code === "precondition_failed";
+}
+
+/**
  * Converts an error response to a command failure.
  *
  * @param problem The problem.
