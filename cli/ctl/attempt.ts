@@ -1,4 +1,4 @@
-import { messageOf } from "../../base/mod.ts";
+import { messageOf, systemClock, withDeadline } from "../../base/mod.ts";
 import { readBounded } from "../io.ts";
 import { type ProblemResponse, readProblem } from "./problem.ts";
 
@@ -160,19 +160,17 @@ async function send(
  * @param request The request.
  * @returns The outcome. Network errors are returned, not thrown.
  */
-export async function sendOnce(
+export function sendOnce(
   attempt: RequestAttempt,
   request: ApiRequest,
 ): Promise<AttemptOutcome> {
-  const limit = new AbortController();
-  const timer = setTimeout(() => limit.abort(), attempt.limitMs);
-  try {
-    const signal = AbortSignal.any([attempt.signal, limit.signal]);
-    return await send(attempt, request, signal);
-  } catch (error) {
-    if (attempt.signal.aborted) return { kind: "interrupted" };
-    return limit.signal.aborted ? { kind: "timeout" } : outcomeOfError(error);
-  } finally {
-    clearTimeout(timer);
-  }
+  const { limitMs, signal: interrupt } = attempt;
+  return withDeadline(systemClock(), limitMs, interrupt, async (signal) => {
+    try {
+      return await send(attempt, request, signal);
+    } catch (error) {
+      if (interrupt.aborted) return { kind: "interrupted" };
+      return signal.aborted ? { kind: "timeout" } : outcomeOfError(error);
+    }
+  });
 }

@@ -2,7 +2,9 @@ import {
   formatDuration,
   messageOf,
   openSocketPath,
+  pause,
   type SocketPath,
+  systemClock,
 } from "../../base/mod.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
 import {
@@ -11,7 +13,6 @@ import {
   responseMarginMs,
   sendOnce,
 } from "./attempt.ts";
-import { pauseCommand } from "./pause.ts";
 import {
   coversEarlierAttempts,
   isRetryableProblem,
@@ -310,7 +311,7 @@ async function call(
     if (pauseMs === FIRST_PAUSE_MS && why !== undefined) {
       await onRetry(describeOutcome(why));
     }
-    await pauseCommand(Math.min(pauseMs, leftMs), signal);
+    await pause(systemClock(), Math.min(pauseMs, leftMs), signal);
     if (signal.aborted) throw interruption(callState);
     pauseMs = Math.min(pauseMs * 2, MAX_PAUSE_MS);
   }

@@ -1,6 +1,10 @@
-import { readEvents, type StreamEvent } from "../../base/mod.ts";
+import {
+  pause,
+  readEvents,
+  type StreamEvent,
+  systemClock,
+} from "../../base/mod.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
-import { pauseCommand } from "./pause.ts";
 import { ApiFailure } from "./problem.ts";
 import { type CtlSession, printNote } from "./session.ts";
 
@@ -54,7 +58,7 @@ export async function followEventStream(
       retryUntilMs = performance.now() + timeoutMs;
       await printNote(session, "The stream ended; opening it again");
     }
-    await pauseCommand(RECONNECT_PAUSE_MS, signal);
+    await pause(systemClock(), RECONNECT_PAUSE_MS, signal);
   }
   return EXIT.interrupted;
 }

@@ -1,3 +1,4 @@
+import { pause, systemClock } from "../../base/mod.ts";
 import { EXIT } from "../exit_codes.ts";
 import {
   asObject,
@@ -7,7 +8,6 @@ import {
 } from "./json_fields.ts";
 import { printEntries } from "./log_entries.ts";
 import { awaitEntry } from "./log_wait.ts";
-import { pauseCommand } from "./pause.ts";
 import { formatQuery } from "./query.ts";
 import type { CtlSession } from "./session.ts";
 
@@ -72,7 +72,7 @@ async function follow(
     const there = await awaitEntry(client, next, session.timeoutMs);
     if (there === null) continue;
     const after = await printFrom(session, next, base64);
-    if (after === next) await pauseCommand(UNREAD_PAUSE_MS, signal);
+    if (after === next) await pause(systemClock(), UNREAD_PAUSE_MS, signal);
     next = after;
   }
   return EXIT.interrupted;

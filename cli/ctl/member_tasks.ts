@@ -1,3 +1,4 @@
+import { pollUntil, systemClock } from "../../base/mod.ts";
 import type { CliCommand } from "../command.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
 import {
@@ -19,7 +20,6 @@ import {
   stringField,
 } from "./json_fields.ts";
 import { NODE_TYPE } from "./node_names.ts";
-import { pauseCommand } from "./pause.ts";
 import { formatMemberState } from "./postgres.ts";
 import {
   ctlCommand,
@@ -112,9 +112,8 @@ async function waitForTask(
   order: number,
 ): Promise<JsonFields> {
   const { signal, timeoutMs } = session;
-  const deadlineMs = performance.now() + timeoutMs;
   let lastPrinted = "";
-  while (!signal.aborted) {
+  const done = await pollUntil(async () => {
     const member = (await readMembers(session)).find((one) =>
       numberField(one, "id") === node
     );
@@ -125,17 +124,16 @@ async function waitForTask(
       await printNote(session, `Node ${node}: ${state}`);
     }
     lastPrinted = step;
-    if (member && isDone(member, order)) return member;
-    if (performance.now() >= deadlineMs) {
-      throw new CommandFailure(
-        `Node ${node} has not finished in time; it goes on`,
-        EXIT.unknown,
-        ["pgraft ctl status shows how far it is"],
-      );
-    }
-    await pauseCommand(POLL_MS, signal);
-  }
-  throw new CommandFailure("Interrupted; the node goes on", EXIT.interrupted);
+    return member && isDone(member, order) ? member : null;
+  }, { clock: systemClock(), timeoutMs, everyMs: POLL_MS, signal });
+  if (done) return done;
+  throw signal.aborted
+    ? new CommandFailure("Interrupted; the node goes on", EXIT.interrupted)
+    : new CommandFailure(
+      `Node ${node} has not finished in time; it goes on`,
+      EXIT.unknown,
+      ["pgraft ctl status shows how far it is"],
+    );
 }
 
 /** Checks whether a node has finished the task and is back in service. */
@@ -214,23 +212,26 @@ async function restartPending(
 }
 
 async function waitForLowerLimits(session: CtlSession): Promise<void> {
-  const deadlineMs = performance.now() + LOWER_TIMEOUT_MS;
-  while (!session.signal.aborted) {
+  const { signal } = session;
+  const isLowered = await pollUntil(async () => {
     const members = await readMembers(session);
-    if (!members.some((one) => waitsFor("pending_primary", one))) return;
-    if (performance.now() >= deadlineMs) {
-      throw new CommandFailure(
-        "The primary has as much as before of what standbys must match",
-        EXIT.failure,
-        ["pgraft ctl config show says of what, and whether it was refused"],
-      );
-    }
-    await pauseCommand(POLL_MS, session.signal);
-  }
-  throw new CommandFailure(
-    "Interrupted; nothing is half done",
-    EXIT.interrupted,
-  );
+    return members.some((one) => waitsFor("pending_primary", one))
+      ? null
+      : true;
+  }, {
+    clock: systemClock(),
+    timeoutMs: LOWER_TIMEOUT_MS,
+    everyMs: POLL_MS,
+    signal,
+  });
+  if (isLowered) return;
+  throw signal.aborted
+    ? new CommandFailure("Interrupted; nothing is half done", EXIT.interrupted)
+    : new CommandFailure(
+      "The primary has not lowered its limits, so the standbys cannot lower theirs",
+      EXIT.failure,
+      ["pgraft ctl config show lists the parameters, and any that were refused"],
+    );
 }
 
 async function printFinished(

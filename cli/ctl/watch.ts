@@ -1,9 +1,8 @@
-import { messageOf } from "../../base/mod.ts";
+import { messageOf, pause, systemClock } from "../../base/mod.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
 import { optionalValueOption, type OptionSpec } from "../options.ts";
 import { escapeLine } from "../style.ts";
 import { secondsType } from "../text_types.ts";
-import { pauseCommand } from "./pause.ts";
 import { ApiFailure } from "./problem.ts";
 import type { CtlSession } from "./session.ts";
 
@@ -89,7 +88,7 @@ export async function printOrWatch(
         ? `${JSON.stringify({ time, ...body })}\n`
         : `${CLEAR_SCREEN}${title}\n\n${text}\n`,
     );
-    await pauseCommand(intervalMs, signal);
+    await pause(systemClock(), intervalMs, signal);
   }
   return EXIT.interrupted;
 }

@@ -1,5 +1,4 @@
-import { messageOf } from "../../base/mod.ts";
-import { pauseCommand } from "../ctl/pause.ts";
+import { messageOf, pause, systemClock } from "../../base/mod.ts";
 import { EXIT } from "../exit_codes.ts";
 import type { Io } from "../io.ts";
 import { createPaint, escapeLine } from "../style.ts";
@@ -138,7 +137,7 @@ async function refreshScreen(live: LiveState): Promise<void> {
     const over = measure(live);
     if (io.outIsTerminal) await draw(live);
     else if (over !== null) await io.out(`${eventLine(over)}\n`);
-    await pauseCommand(FRAME_MS, signal);
+    await pause(systemClock(), FRAME_MS, signal);
   }
 }
 
@@ -160,7 +159,7 @@ async function check(live: LiveState): Promise<void> {
     } finally {
       connection?.close();
     }
-    await pauseCommand(VERIFY_EVERY_MS, signal);
+    await pause(systemClock(), VERIFY_EVERY_MS, signal);
   }
 }
 

@@ -1,6 +1,6 @@
-import { createWaker, systemClock } from "../../base/mod.ts";
 import type { EventJournal, NodeEvent } from "../observe/mod.ts";
 import { Problem } from "../request/mod.ts";
+import { followStream } from "./follow.ts";
 
 /** The interval of keep-alive messages to a subscriber. */
 const KEEP_ALIVE_INTERVAL_MS = 5000;
@@ -90,7 +90,6 @@ function nextChunk<T>(
   return null;
 }
 
-/** Creates a pull stream: events are looked up only when the client reads. */
 function createEventStream<T>(
   state: { count: number },
   options: EventStreamOptions<T>,
@@ -98,55 +97,28 @@ function createEventStream<T>(
   const { journal, format, signal, stopSignal, once } = options;
   const { after, isStranger = false } = options;
   const cursor: JournalCursor = { after, isForeign: isStranger };
-  const waker = createWaker(systemClock());
-  let isEnded = false;
-  let isQuiet = false;
-  let forget = (): void => {};
-
-  const leave = (): void => {
-    if (isEnded) return;
-    isEnded = true;
-    state.count -= 1;
-    forget();
-    waker.wake();
-  };
-  const tick = (): void => {
-    isQuiet = true;
-    waker.wake();
-  };
-
-  async function pull(out: ReadableStreamDefaultController<T>): Promise<void> {
-    while (!isEnded) {
-      const told = nextChunk(options, cursor);
-      const chunk = told ?? (isQuiet ? format.alive() : null);
-      if (stopSignal.aborted && told === null) out.enqueue(format.stopping());
-      else if (chunk !== null) {
-        isQuiet = false;
-        return out.enqueue(chunk);
-      }
-      if (once || stopSignal.aborted) leave();
-      else await waker.sleep();
-    }
-    out.close();
-  }
-
-  return new ReadableStream<T>({
-    start(out): void {
-      state.count += 1;
-      const forgetEvents = journal.onEvent(waker.wake);
-      const timer = setInterval(tick, KEEP_ALIVE_INTERVAL_MS);
-      signal.addEventListener("abort", leave);
-      stopSignal.addEventListener("abort", waker.wake);
-      forget = (): void => {
-        forgetEvents();
-        clearInterval(timer);
-        signal.removeEventListener("abort", leave);
-        stopSignal.removeEventListener("abort", waker.wake);
-      };
-      if (signal.aborted) leave();
-      out.enqueue(format.started(after));
+  return followStream({
+    signal,
+    first: format.started(after),
+    keepAlive: () => format.alive(),
+    next: (end) => {
+      const chunk = nextChunk(options, cursor);
+      if (chunk !== null) return [chunk];
+      if (stopSignal.aborted) end(format.stopping());
+      else if (once) end();
+      return [];
     },
-    pull,
-    cancel: leave,
+    subscribe: ({ changed, tick }) => {
+      state.count += 1;
+      const unsubscribe = journal.onEvent(changed);
+      const timer = setInterval(tick, KEEP_ALIVE_INTERVAL_MS);
+      stopSignal.addEventListener("abort", changed);
+      return () => {
+        state.count -= 1;
+        unsubscribe();
+        clearInterval(timer);
+        stopSignal.removeEventListener("abort", changed);
+      };
+    },
   });
 }

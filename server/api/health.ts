@@ -1,5 +1,6 @@
 import type { AgentReport } from "../../pg/policy/mod.ts";
 import { jsonResponse, type Route, type RouteResponse } from "../http/mod.ts";
+import { METRICS_CONTENT_TYPE } from "../observe/mod.ts";
 import { whyPrimaryRefusesLogins } from "../postgres/mod.ts";
 import type { NodeContext } from "./context.ts";
 import * as answers from "./responses.ts";
@@ -114,6 +115,5 @@ function health(context: NodeContext): RouteResponse {
 }
 
 function metrics(text: string): RouteResponse {
-  const contentType = "text/plain; version=0.0.4; charset=utf-8";
-  return { status: 200, contentType, text };
+  return { status: 200, contentType: METRICS_CONTENT_TYPE, text };
 }

@@ -1,4 +1,5 @@
 import * as v from "valibot";
+import { systemClock, waitForChange } from "../../base/mod.ts";
 import type { RaftServer } from "../../raft/mod.ts";
 import { jsonResponse, type Route, type RouteResponse } from "../http/mod.ts";
 import { removeFromSyncRules, withRequestDeadline } from "../postgres/mod.ts";
@@ -290,17 +291,10 @@ export async function waitForNewLeader(
     const { leaderId: id, term } = raft.leadership();
     return id !== 0 && isExpected({ id, term });
   };
-  const { promise, resolve } = Promise.withResolvers<void>();
-  const timer = setTimeout(resolve, ELECTION_WAIT_MS);
-  const forget = raft.onChange(() => {
-    if (holds()) resolve();
+  await waitForChange((listener) => raft.onChange(listener), holds, {
+    clock: systemClock(),
+    timeoutMs: ELECTION_WAIT_MS,
   });
-  try {
-    if (!holds()) await promise;
-  } finally {
-    clearTimeout(timer);
-    forget();
-  }
   const { leaderId, term } = raft.leadership();
   if (holds()) return jsonResponse({ leader_id: leaderId, term });
   throw new Problem(

@@ -1,5 +1,6 @@
 import * as v from "valibot";
 import type { ResponseSpecs } from "../http/mod.ts";
+import { METRICS_CONTENT_TYPE } from "../observe/mod.ts";
 import { RIGHTS } from "../request/mod.ts";
 import { jsonResponseSpec } from "./define_route.ts";
 
@@ -219,7 +220,7 @@ export const HEALTH_RESPONSE: ResponseSpecs = {
 export const METRICS_RESPONSE: ResponseSpecs = {
   200: {
     summary: "Metrics in Prometheus's text format",
-    contentType: "text/plain; version=0.0.4; charset=utf-8",
+    contentType: METRICS_CONTENT_TYPE,
     schema: null,
   },
 };

@@ -1,7 +1,7 @@
-import { createWaker, systemClock } from "../../base/mod.ts";
 import type { KvRange, KvRevision } from "../../raft/machines/mod.ts";
 import { Problem } from "../request/mod.ts";
 import type { NodeContext } from "./context.ts";
+import { followStream, type StreamListener } from "./follow.ts";
 
 /** How many watchers a node serves at once; more are refused as busy. */
 export const MAX_WATCHERS = 2000;
@@ -67,11 +67,7 @@ export interface WatchHub {
   list(): readonly WatcherView[];
 }
 
-interface Watcher {
-  /** Checks for changes, and ends the watch if they were compacted. */
-  poll(): void;
-  /** Triggers a progress notification. */
-  tick(): void;
+interface Watcher extends StreamListener {
   readonly at: WatcherView;
 }
 
@@ -127,7 +123,7 @@ function listen({ context, watchers }: WatchHubState): () => void {
   const { raft, machine, stopSignal } = context;
   let last = machine.kv.revision();
   const all = (): void => {
-    for (const watcher of [...watchers]) watcher.poll();
+    for (const watcher of [...watchers]) watcher.changed();
   };
   const forget = raft.onChange(() => {
     const revision = machine.kv.revision();
@@ -146,75 +142,32 @@ function listen({ context, watchers }: WatchHubState): () => void {
   };
 }
 
-/** Creates a pull stream: changes are looked up only when the client reads. */
 function createWatch<T>(
   hub: WatchHubState,
   options: KeyWatchOptions<T>,
 ): ReadableStream<T> {
   const { format, signal } = options;
   const at = { id: hub.nextId++, told: 0, through: options.after };
-  const waker = createWaker(systemClock());
-  let isDue = false;
-  let isEnded = false;
-  let controller: ReadableStreamDefaultController<T> | null = null;
-  const watcher: Watcher = {
-    poll(): void {
-      // End the watch now. A client that is not reading would otherwise notice only on its next read.
-      const end = endReasonOf(hub, at.through);
-      if (end) finish(end);
-      waker.wake();
+  return followStream({
+    signal,
+    first: format.started(at.through),
+    keepAlive: () => format.progress(at.through),
+    mustEnd: () => {
+      const reason = endReasonOf(hub, at.through);
+      return reason && format.ended(reason);
     },
-    tick(): void {
-      isDue = true;
-      watcher.poll();
+    next: (end) => {
+      const batch = nextBatch(hub, options, at.through);
+      if (batch.end) end(format.ended(batch.end));
+      at.through = batch.through;
+      at.told += batch.chunks.length;
+      return batch.chunks;
     },
-    at,
-  };
-  const leave = (): void => {
-    isEnded = true;
-    waker.wake();
-    removeWatcher(hub, watcher);
-    signal.removeEventListener("abort", abandon);
-  };
-  const finish = (end: WatchEnd): void => {
-    if (isEnded) return;
-    controller?.enqueue(format.ended(end));
-    abandon();
-  };
-  const abandon = (): void => {
-    if (isEnded) return;
-    controller?.close();
-    leave();
-  };
-
-  async function pull(out: ReadableStreamDefaultController<T>): Promise<void> {
-    while (!isEnded) {
-      const { chunks, through, end } = nextBatch(hub, options, at.through);
-      if (end) return finish(end);
-      at.through = through;
-      at.told += chunks.length;
-      for (const chunk of chunks) out.enqueue(chunk);
-      if (chunks.length > 0) return;
-      if (isDue) {
-        isDue = false;
-        const progress = format.progress(through);
-        if (progress !== null) return out.enqueue(progress);
-      }
-      await waker.sleep();
-    }
-  }
-
-  return new ReadableStream<T>({
-    start(out): void {
-      controller = out;
+    subscribe: (listener) => {
+      const watcher = { ...listener, at };
       addWatcher(hub, watcher);
-      signal.addEventListener("abort", abandon);
-      out.enqueue(format.started(at.through));
-      if (signal.aborted) abandon();
-      else watcher.poll();
+      return () => removeWatcher(hub, watcher);
     },
-    pull,
-    cancel: leave,
   });
 }
 
