@@ -37,9 +37,11 @@ const NAME_TYPE = textType("NAME");
 const TEXT_TYPE = textType("TEXT");
 
 const BY_OPTIONS = {
-  comment: valueOption(TEXT_TYPE, { help: "Why, for the history" }),
+  comment: valueOption(TEXT_TYPE, {
+    help: "The reason for the change, recorded in the history",
+  }),
   expect: valueOption(VERSION_TYPE, {
-    help: "Only if this is the version in force",
+    help: "Fail unless this is the current version",
   }),
 };
 
@@ -126,14 +128,14 @@ const SHOW: CliCommand = ctlCommand({
     "Show PostgreSQL's parameters and the cluster's settings, the same for all members",
   about: [
     `The settings of the cluster are ${CLUSTER_SETTING_NAMES.join(" and ")}.`,
-    "What the configuration files say counts at the founding only.",
+    "The values in the configuration files apply only at bootstrap.",
   ],
   examples: [
-    { line: "pgraft ctl config show", does: "What is in force" },
-    { line: "pgraft ctl config show 3", does: "What version 3 said" },
+    { line: "pgraft ctl config show", does: "Show the current configuration" },
+    { line: "pgraft ctl config show 3", does: "Show version 3" },
   ],
   options: {},
-  args: { version: optionalArgument(VERSION_TYPE, "Another version") },
+  args: { version: optionalArgument(VERSION_TYPE, "An earlier version") },
   run: async ({ args: { version } }, session) => {
     const config = await fetchConfig(session, version);
     const lines = settingsAt(config).map(lineOf);
@@ -152,7 +154,10 @@ const GET: CliCommand = ctlCommand({
   path: "ctl config get",
   summary:
     "Show a parameter of PostgreSQL, or a setting of the cluster, as it is set for all members",
-  examples: [{ line: "pgraft ctl config get work_mem", does: "Its value" }],
+  examples: [{
+    line: "pgraft ctl config get work_mem",
+    does: "Print the value of work_mem",
+  }],
   options: {},
   args: { name: requiredArgument(NAME_TYPE, "The parameter or setting") },
   run: async ({ args: { name } }, session) => {
@@ -163,8 +168,8 @@ const GET: CliCommand = ctlCommand({
       throw new CommandFailure(
         `${quoteInput(key)} is not set; ${
           isClusterSetting(key)
-            ? "the leader's file counts"
-            : "PostgreSQL's own value counts"
+            ? "the value in the leader's configuration file applies"
+            : "PostgreSQL's default applies"
         }`,
         EXIT.failure,
       );
@@ -180,7 +185,7 @@ function readAssignment(text: string): [string, string] {
   throw new CommandFailure(
     `${quoteInput(text)} sets nothing; write NAME=VALUE`,
     EXIT.usage,
-    ["--unset NAME gives a parameter back to PostgreSQL"],
+    ["--unset NAME resets a parameter to PostgreSQL's default"],
   );
 }
 
@@ -230,7 +235,7 @@ async function changeConfig(
   await printSuccess(session, answer, text.join("\n"));
   await printNote(
     session,
-    "pgraft ctl config show tells who waits for a restart; pgraft ctl restart --pending does it",
+    "pgraft ctl config show lists the nodes that need a restart; pgraft ctl restart --pending restarts them",
   );
   return EXIT.ok;
 }
@@ -271,19 +276,18 @@ const SET: CliCommand = ctlCommand({
   about: [
     `The settings of the cluster are ${
       CLUSTER_SETTING_NAMES.join(" and ")
-    }; they count at once, and can't be unset.`,
+    }; they apply at once and cannot be unset.`,
     "hba.NAME is a pg_hba rule. A new rule goes last; hba_order=NAME,... moves the named rules to the top.",
-    "PostgreSQL is asked first whether it takes the values. What can change while it runs counts at " +
-    "once, the rest after a restart.",
+    "PostgreSQL validates the values first. A parameter applies at once, unless it needs a restart.",
   ],
   examples: [
     {
       line: "pgraft ctl config set work_mem=64MB log_min_duration_statement=1s",
-      does: "Set two at once",
+      does: "Set two parameters in one version",
     },
     {
       line: "pgraft ctl config set synchronous_mode=strict",
-      does: "Have commits wait rather than be on one disk only",
+      does: "Block commits while no standby is available",
     },
     {
       line:
@@ -292,17 +296,22 @@ const SET: CliCommand = ctlCommand({
     },
     {
       line: "pgraft ctl config set --unset work_mem",
-      does: "PostgreSQL's own value again",
+      does: "Reset work_mem to PostgreSQL's default",
     },
   ],
   options: {
     ...BY_OPTIONS,
     unset: listOption(NAME_TYPE, {
-      help: "Give a parameter back to PostgreSQL",
+      help: "Reset a parameter to PostgreSQL's default",
       fallback: "none",
     }),
   },
-  args: { parameters: restArguments("NAME=VALUE", "What to set") },
+  args: {
+    parameters: restArguments(
+      "NAME=VALUE",
+      "The parameters, rules or settings to set",
+    ),
+  },
   run: async ({ options, args }, session) => {
     const given = [
       ...args.parameters.map(readAssignment),
@@ -320,10 +329,12 @@ const SET: CliCommand = ctlCommand({
 
 const ROLLBACK: CliCommand = ctlCommand({
   path: "ctl config rollback",
-  summary:
-    "Set PostgreSQL's parameters and the cluster's settings to what they were in a version",
-  about: ["This makes a new version; none is lost."],
-  examples: [{ line: "pgraft ctl config rollback 3", does: "As in version 3" }],
+  summary: "Restore an earlier version of the configuration",
+  about: ["A rollback adds a new version to the history."],
+  examples: [{
+    line: "pgraft ctl config rollback 3",
+    does: "Restore version 3",
+  }],
   options: BY_OPTIONS,
   args: {
     version: requiredArgument(VERSION_TYPE, "The version to go back to"),
@@ -338,14 +349,17 @@ const DIFF: CliCommand = ctlCommand({
   examples: [
     {
       line: "pgraft ctl config diff 3",
-      does: "From version 3 to what is in force",
+      does: "Compare version 3 with the current version",
     },
-    { line: "pgraft ctl config diff 3 5", does: "From version 3 to 5" },
+    { line: "pgraft ctl config diff 3 5", does: "Compare versions 3 and 5" },
   ],
   options: {},
   args: {
     from: requiredArgument(VERSION_TYPE, "The earlier version"),
-    to: optionalArgument(VERSION_TYPE, "The later one; else what is in force"),
+    to: optionalArgument(
+      VERSION_TYPE,
+      "The later version; by default the current one",
+    ),
   },
   run: async ({ args: { from, to } }, session) => {
     const before = new Map(settingsAt(await fetchConfig(session, from)));
@@ -370,7 +384,7 @@ const HISTORY: CliCommand = ctlCommand({
   summary: "Show the versions of the configuration, newest first",
   examples: [{
     line: "pgraft ctl config history",
-    does: "Who changed what, and when",
+    does: "List the changes with their authors and times",
   }],
   options: {},
   args: {},
@@ -395,7 +409,10 @@ export const CONFIG_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
     path: "ctl config",
     summary:
       "PostgreSQL's parameters and the cluster's settings, for all members",
-    examples: [{ line: "pgraft ctl config show", does: "What is in force" }],
+    examples: [{
+      line: "pgraft ctl config show",
+      does: "Show the current configuration",
+    }],
     options: {},
   }),
   SHOW,

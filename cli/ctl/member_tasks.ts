@@ -39,7 +39,7 @@ const COPY_TIMEOUT_MS = 6 * HOUR_MS;
 function timeout(timeoutMs: number, words: string): OptionSpec<number> {
   return optionWithDefault(secondsType("TIME", 1, DAY_MS), timeoutMs, {
     short: "t",
-    help: "How long it may take",
+    help: "How long to wait for the node",
     fallback: `default ${words}`,
   });
 }
@@ -279,36 +279,37 @@ const RESTART: CliCommand = ctlCommand({
   summary:
     "Restart PostgreSQL on a node, or on all of them one after the other",
   about: [
-    "A primary is switched away from first, so that writes stand still as shortly as in a switchover. " +
-    "With --all and --pending standbys come first, and each is waited for. What standbys must match is " +
-    "lowered on the way of the change of primary, and then with --pending on the others.",
-    "--check restarts nothing: it exits with 1 and the reason while another node is not back, something is " +
-    "under way, or too few nodes would be left. Ask it between two nodes when you restart or upgrade them yourself.",
+    "A primary switches over first, so writes pause only briefly. With --all and --pending the nodes restart " +
+    "one at a time, standbys first. A standby can lower a limit such as max_connections only after the " +
+    "primary has, so --pending may restart it again.",
+    "--check restarts nothing. It prints the reason and exits with 1 if another node is down, an operation is " +
+    "in progress, or too few nodes would remain. Run it before each node of a manual restart or upgrade.",
   ],
   examples: [
-    { line: "pgraft ctl restart 2", does: "Node 2 only" },
+    { line: "pgraft ctl restart 2", does: "Restart PostgreSQL on node 2" },
     {
       line: "pgraft ctl restart --pending",
-      does: "All that wait for it after a change of the configuration",
+      does: "Apply changed parameters that need a restart",
     },
     {
       line: "pgraft ctl restart --check 2",
-      does: "Restart nothing: may node 2 be restarted now?",
+      does: "Check whether node 2 may be restarted now",
     },
   ],
   options: {
     all: flagOption({ help: "Every node with PostgreSQL" }),
-    pending: flagOption({ help: "Those whose settings wait for a restart" }),
+    pending: flagOption({ help: "Every node with a pending restart" }),
     check: flagOption({
-      help: "Only ask whether NODE, or else any node, may be restarted now",
+      help:
+        "Only check whether NODE (by default any node) may be restarted now",
     }),
     inPlace: flagOption({
       help:
-        "Restart a primary as it is, though writes wait until one is open again",
+        "Restart a primary without a switchover; writes wait until a primary is open",
     }),
-    timeout: timeout(WORK_TIMEOUT_MS, "5m a node"),
+    timeout: timeout(WORK_TIMEOUT_MS, "5min per node"),
   },
-  args: { node: optionalArgument(NODE_TYPE, "The node that is meant") },
+  args: { node: optionalArgument(NODE_TYPE, "The node's ID or name") },
   run: async ({ options, args: { node } }, session) => {
     const { all, pending, inPlace, check } = options;
     if (check && (all || pending || inPlace)) {
@@ -327,10 +328,10 @@ const RESTART: CliCommand = ctlCommand({
 
 const RELOAD: CliCommand = ctlCommand({
   path: "ctl reload",
-  summary: "Have PostgreSQL on a node read its configuration again",
-  examples: [{ line: "pgraft ctl reload --all", does: "On every node" }],
+  summary: "Reload PostgreSQL's configuration on a node",
+  examples: [{ line: "pgraft ctl reload --all", does: "Reload every node" }],
   options: { all: flagOption({ help: "Every node with PostgreSQL" }) },
-  args: { node: optionalArgument(NODE_TYPE, "The node that is meant") },
+  args: { node: optionalArgument(NODE_TYPE, "The node's ID or name") },
   run: async ({ options: { all }, args: { node } }, session) => {
     exactlyOne([node !== null, all], "NODE and --all");
     const nodes = node !== null
@@ -344,15 +345,15 @@ const PASSWORD: CliCommand = ctlCommand({
   path: "ctl password",
   summary: "Give a node another password for replication",
   about: [
-    "The node draws it and keeps it to itself. Whoever streams by the old one is ended, and the node comes back by " +
-    "the new one at once: no write is lost, and few wait.",
+    "The node generates the password and does not reveal it. Replication connections with the old password " +
+    "are closed, and the node reconnects at once. No write is lost; commits may wait briefly.",
   ],
   examples: [{
     line: "pgraft ctl password --all",
     does: "Every node, one after the other",
   }],
   options: { all: flagOption({ help: "Every node with PostgreSQL" }) },
-  args: { node: optionalArgument(NODE_TYPE, "The node that is meant") },
+  args: { node: optionalArgument(NODE_TYPE, "The node's ID or name") },
   run: async ({ options: { all }, args: { node } }, session) => {
     exactlyOne([node !== null, all], "NODE and --all");
     const nodes = node !== null
@@ -367,14 +368,14 @@ const PASSWORD: CliCommand = ctlCommand({
 
 const REINIT: CliCommand = ctlCommand({
   path: "ctl reinit",
-  summary: "Have a standby take a new copy of the primary's data",
+  summary: "Replace a standby's data with a new clone",
   about: [
-    "Its own data is kept beside until the new copy streams, and is then removed. Where commits count " +
-    "on it, it waits until they count on others.",
+    "The standby keeps its old data until the new copy streams. If commits depend on this standby, it first " +
+    "waits until other standbys confirm them.",
   ],
-  examples: [{ line: "pgraft ctl reinit 3 --yes", does: "Node 3 anew" }],
+  examples: [{ line: "pgraft ctl reinit 3 --yes", does: "Clone node 3 again" }],
   options: { yes: YES_OPTION, timeout: timeout(COPY_TIMEOUT_MS, "6h") },
-  args: { node: requiredArgument(NODE_TYPE, "The node that is meant") },
+  args: { node: requiredArgument(NODE_TYPE, "The node's ID or name") },
   run: async ({ options: { yes }, args: { node } }, session) => {
     const lines = [
       `The data of node ${node} is replaced by a copy of the primary's.`,
@@ -389,18 +390,18 @@ const REINIT: CliCommand = ctlCommand({
 
 const MAINTENANCE: CliCommand = ctlCommand({
   path: "ctl maintenance",
-  summary: "Begin or end work on a node",
+  summary: "Turn a node's maintenance mode on or off",
   about: [
-    "A node in maintenance is led no clients to by the router and is never primary; it goes on to " +
-    "stream and to hold commits. A primary hands its reign over first.",
+    "A node in maintenance gets no clients from the routers and is never promoted. It still streams and " +
+    "confirms commits. A primary switches over first.",
   ],
   examples: [
     { line: "pgraft ctl maintenance 2 on", does: "Before work on node 2" },
-    { line: "pgraft ctl maintenance 2 off", does: "After it" },
+    { line: "pgraft ctl maintenance 2 off", does: "After the work" },
   ],
-  options: { timeout: timeout(WORK_TIMEOUT_MS, "5m") },
+  options: { timeout: timeout(WORK_TIMEOUT_MS, "5min") },
   args: {
-    node: requiredArgument(NODE_TYPE, "The node that is meant"),
+    node: requiredArgument(NODE_TYPE, "The node's ID or name"),
     state: requiredArgument(choiceType("STATE", ["on", "off"]), "on or off"),
   },
   run: async ({ args: { node, state } }, session) => {
