@@ -27,6 +27,8 @@ export function judgeDocumentation(output: string, success: boolean): string[] {
   if (count === 0 || count !== findings.length) return [output.trim()];
   return findings
     .filter(({ rule, isMember }) => rule !== "missing-jsdoc" || !isMember)
+    // A schema carries its own description, and its type is inferred on purpose.
+    .filter(({ path }) => !path.includes("server/schemas/"))
     .map(({ path, line, rule, message }) =>
       `${path}:${line}: ${message} (${rule})`
     );

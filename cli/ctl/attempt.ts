@@ -1,6 +1,7 @@
 import { messageOf, systemClock, withDeadline } from "../../base/mod.ts";
 import { readBounded } from "../io.ts";
 import { type ProblemResponse, readProblem } from "./problem.ts";
+import { parseJsonBody } from "./validate.ts";
 
 /** The maximum size of a response body. */
 const MAX_RESPONSE_BYTES = 256 * 1024 * 1024;
@@ -61,14 +62,6 @@ export interface RequestAttempt {
   readonly signal: AbortSignal;
 }
 
-function parseJson(text: string): unknown {
-  try {
-    return JSON.parse(text);
-  } catch {
-    return undefined;
-  }
-}
-
 async function readResponse(response: Response): Promise<AttemptOutcome> {
   const bytes = response.body === null
     ? new Uint8Array()
@@ -78,7 +71,7 @@ async function readResponse(response: Response): Promise<AttemptOutcome> {
     return { kind: "broken", reason };
   }
   const text = new TextDecoder().decode(bytes);
-  const body = parseJson(text);
+  const body = parseJsonBody(text);
   if (!response.ok) {
     return { kind: "problem", problem: readProblem(response.status, body) };
   }

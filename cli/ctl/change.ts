@@ -1,20 +1,21 @@
+import { CHANGE_RESPONSE, type ChangeJson } from "../../server/schemas/mod.ts";
 import type { CliCommand } from "../command.ts";
 import { EXIT } from "../exit_codes.ts";
 import { flagOption, requiredArgument } from "../options.ts";
 import { escapeLine } from "../style.ts";
 import { textType } from "../text_types.ts";
-import { asObject, formatField, type JsonFields } from "./json_fields.ts";
 import { ctlCommand, type CtlSession, printResult } from "./session.ts";
+import { formatCell } from "./table.ts";
 
-function describeChange(id: string, answer: JsonFields): string {
-  switch (answer["state"]) {
+function describeChange(id: string, answer: ChangeJson): string {
+  switch (answer.state) {
     case "committed":
       return "The change was committed; any work that it started continues (pgraft ctl status)";
     case "begun":
       return "The change was started: pgraft ctl nodes list shows whether it was applied";
     case "refused":
       return `The change was refused and had no effect: ${
-        formatField(answer, "why")
+        formatCell(answer.why)
       }`;
     case "cancelled":
       return "The change was cancelled: it was not applied, and never will be";
@@ -30,16 +31,14 @@ async function printChange(
   id: string,
   cancels: boolean,
 ): Promise<number> {
-  const answer = asObject(
-    await session.client.call({
-      method: cancels ? "DELETE" : "GET",
-      path: `/v1/changes/${encodeURIComponent(id)}`,
-      isIdempotent: true,
-    }),
-  );
+  const answer = await session.client.call(CHANGE_RESPONSE, {
+    method: cancels ? "DELETE" : "GET",
+    path: `/v1/changes/${encodeURIComponent(id)}`,
+    isIdempotent: true,
+  });
   await printResult(session, answer, escapeLine(describeChange(id, answer)));
   const isKnown = !["unknown", "begun", "over"].includes(
-    formatField(answer, "state"),
+    answer.state,
   );
   return isKnown ? EXIT.ok : EXIT.unknown;
 }

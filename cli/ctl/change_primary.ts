@@ -1,3 +1,9 @@
+import {
+  EXPLAIN_RESPONSE,
+  type ExplainJson,
+  NEW_PRIMARY_RESPONSE,
+  type NewPrimaryJson,
+} from "../../server/schemas/mod.ts";
 import type { CliCommand } from "../command.ts";
 import { EXIT } from "../exit_codes.ts";
 import {
@@ -9,15 +15,8 @@ import {
 import { escapeLine } from "../style.ts";
 import { secondsType } from "../text_types.ts";
 import { confirmAction, YES_OPTION } from "./confirmation.ts";
-import {
-  asObject,
-  type JsonFields,
-  numberField,
-  objectsField,
-  stringField,
-} from "./json_fields.ts";
 import { TARGET_TYPE } from "./node_names.ts";
-import { formatPhases, syncRulesField } from "./postgres.ts";
+import { formatPhases } from "./postgres.ts";
 import { ApiFailure } from "./problem.ts";
 import { ctlCommand, type CtlSession, printSuccess } from "./session.ts";
 
@@ -42,21 +41,16 @@ interface PrimaryChangeRequest {
 }
 
 /** Reads before the change. This moves a responsive node to the front, where it gets the whole timeout. */
-function readExplain({ client }: CtlSession): Promise<unknown> {
-  return client.call({
-    method: "GET",
-    path: "/v1/explain",
-    isIdempotent: true,
-  });
+function readExplain({ client }: CtlSession): Promise<ExplainJson> {
+  return client.get(EXPLAIN_RESPONSE, "/v1/explain");
 }
 
 /** Formats the unsealed nodes and uncovered sync rules of a refused failover, one per line. */
 function lossHints(error: unknown): string[] {
   if (!(error instanceof ApiFailure)) return [];
-  const missing = error.problem.body["missing"];
-  const rules = syncRulesField(error.problem.body);
+  const { missing = [], rules = [] } = error.problem.body;
   return [
-    ...(Array.isArray(missing) && missing.length > 0
+    ...(missing.length > 0
       ? [`Not sealed: node ${missing.join(", node ")}`]
       : []),
     ...rules.map((rule) => `Would be given up: ${rule}`),
@@ -64,18 +58,15 @@ function lossHints(error: unknown): string[] {
 }
 
 /** Describes the change of primary from its history record. */
-function changeLines(answer: JsonFields): string[] {
-  const record = asObject(answer["record"]);
+function changeLines(answer: NewPrimaryJson): string[] {
+  const { record } = answer;
   const phases = formatPhases(record);
-  const why = stringField(record, "why") ?? "";
-  const gaveUp = record["gave_up"];
+  const why = record?.why ?? "";
   return [
-    `Node ${numberField(answer, "primary")} is the primary in epoch ${
-      numberField(answer, "epoch")
-    }`,
+    `Node ${answer.primary} is the primary in epoch ${answer.epoch}`,
     ...(phases === "" ? [] : [`Took ${phases}`]),
     ...(why === "" ? [] : [`Chosen because: ${why}`]),
-    ...(Array.isArray(gaveUp) ? gaveUp.map((rule) => `Gave up: ${rule}`) : []),
+    ...(record?.gave_up ?? []).map((rule) => `Gave up: ${rule}`),
   ];
 }
 
@@ -84,16 +75,14 @@ async function changePrimary(
   { path, body }: PrimaryChangeRequest,
 ): Promise<number> {
   try {
-    const answer = asObject(
-      await session.client.call({
-        method: "POST",
-        path,
-        body,
-        isIdempotent: false,
-        isLong: true,
-        checkCommand: HISTORY,
-      }),
-    );
+    const answer = await session.client.call(NEW_PRIMARY_RESPONSE, {
+      method: "POST",
+      path,
+      body,
+      isIdempotent: false,
+      isLong: true,
+      checkCommand: HISTORY,
+    });
     await printSuccess(
       session,
       answer,
@@ -108,19 +97,17 @@ async function changePrimary(
 }
 
 /** The warnings that the operator confirms before a failover. */
-function warnings(explained: JsonFields, allowDataLoss: boolean): string[] {
-  const away = objectsField(explained, "members").filter((one) =>
-    UNSEALABLE.has(stringField(one, "code") ?? "")
-  );
+function warnings(explained: ExplainJson, allowDataLoss: boolean): string[] {
+  const away = explained.members.filter((one) => UNSEALABLE.has(one.code));
   return [
     "All sessions of the primary are ended, and another node takes over.",
-    ...away.map((one) => stringField(one, "text") ?? ""),
+    ...away.map((one) => one.text),
     ...(allowDataLoss
       ? [
         "Acknowledged commits may be lost for good. Each sync rule below is given up unless",
         "the reachable nodes cover it. Copies that followed such a rule cannot rejoin until they are",
         "rewound or cloned:",
-        ...syncRulesField(explained).map((rule) => `  ${rule}`),
+        ...explained.rules.map((rule) => `  ${rule}`),
       ]
       : []),
   ];
@@ -203,7 +190,7 @@ export const FAILOVER_COMMAND: CliCommand = ctlCommand({
   },
   run: async ({ options, args: { target } }, session) => {
     const { allowDataLoss, yes } = options;
-    const explained = asObject(await readExplain(session));
+    const explained = await readExplain(session);
     await confirmAction(session, {
       lines: warnings(explained, allowDataLoss),
       yes,

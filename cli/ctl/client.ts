@@ -1,4 +1,6 @@
+import type * as v from "valibot";
 import {
+  backoffMs,
   formatDuration,
   messageOf,
   openSocketPath,
@@ -6,6 +8,7 @@ import {
   type SocketPath,
   systemClock,
 } from "../../base/mod.ts";
+import type { JsonOf } from "../../server/schemas/mod.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
 import {
   type ApiRequest,
@@ -19,11 +22,10 @@ import {
   mayHaveHappened,
   toApiFailure,
 } from "./problem.ts";
+import { validateResponse } from "./validate.ts";
 
-/** The pause after the first round of all addresses; it doubles with each. */
-const FIRST_PAUSE_MS = 50;
-/** The longest pause between two rounds. */
-const MAX_PAUSE_MS = 1000;
+/** The pause between two rounds over all addresses. */
+const RETRY_PAUSE = { firstMs: 50, maxMs: 1000 };
 
 /** The client's TLS certificates and key, as PEM. */
 export interface ClientTls {
@@ -65,9 +67,15 @@ export interface CtlClient {
   /**
    * Tries the nodes in order until one responds.
    *
-   * @throws {CommandFailure} When no node responds in time, or a node refuses the request.
+   * @throws {CommandFailure} When no node responds in time, a node refuses the request, or the response does not fit
+   * the schema.
    */
-  call(request: ApiRequest): Promise<unknown>;
+  call<S extends v.GenericSchema>(
+    schema: S,
+    request: ApiRequest,
+  ): Promise<JsonOf<S>>;
+  /** Like `call`, for a plain GET request. */
+  get<S extends v.GenericSchema>(schema: S, path: string): Promise<JsonOf<S>>;
   /** Closes the connections. */
   close(): void;
 }
@@ -284,10 +292,29 @@ async function tryEachNode(
   return null;
 }
 
-async function call(
+/** Validates a successful response. A change with an unreadable response must not look like a refused one. */
+function validate<S extends v.GenericSchema>(
+  schema: S,
+  body: unknown,
+  callState: CallState,
+): JsonOf<S> {
+  const { method, path } = callState.request;
+  try {
+    return validateResponse(schema, body, `The response to ${method} ${path}`);
+  } catch (error) {
+    if (method === "GET") throw error;
+    throw new CommandFailure(messageOf(error), EXIT.unknown, [
+      checkHint(callState.request),
+      ...changeHints(callState),
+    ]);
+  }
+}
+
+async function call<S extends v.GenericSchema>(
   caller: ClientState,
+  schema: S,
   request: ApiRequest,
-): Promise<unknown> {
+): Promise<JsonOf<S>> {
   const { token, timeoutMs, signal, onRetry } = caller.options;
   const callState: CallState = {
     request,
@@ -297,10 +324,9 @@ async function call(
     outcomes: new Map(),
     isUncertain: false,
   };
-  let pauseMs = FIRST_PAUSE_MS;
-  for (;;) {
+  for (let round = 1;; round++) {
     const answer = await tryEachNode(caller, callState);
-    if (answer !== null) return answer.body;
+    if (answer !== null) return validate(schema, answer.body, callState);
     const outcomes = [...callState.outcomes.values()];
     const isNobody = outcomes.every(({ kind }) => kind === "unreachable");
     const leftMs = callState.deadlineMs - performance.now();
@@ -308,12 +334,12 @@ async function call(
       throw failureFor(caller, callState);
     }
     const why = outcomes.find(({ kind }) => kind !== "unreachable");
-    if (pauseMs === FIRST_PAUSE_MS && why !== undefined) {
+    if (round === 1 && why !== undefined) {
       await onRetry(describeOutcome(why));
     }
+    const pauseMs = backoffMs(round, RETRY_PAUSE);
     await pause(systemClock(), Math.min(pauseMs, leftMs), signal);
     if (signal.aborted) throw interruption(callState);
-    pauseMs = Math.min(pauseMs * 2, MAX_PAUSE_MS);
   }
 }
 
@@ -358,7 +384,9 @@ export function createCtlClient(options: CtlClientOptions): CtlClient {
   const caller: ClientState = { options, endpoints: lines };
   return {
     nodeTimeoutMs: timeoutMs / endpoints.length,
-    call: (request) => call(caller, request),
+    call: (schema, request) => call(caller, schema, request),
+    get: (schema, path) =>
+      call(caller, schema, { method: "GET", path, isIdempotent: true }),
     close: () => held.forEach((one) => one[Symbol.dispose]()),
   };
 }

@@ -4,6 +4,14 @@ import {
   HBA_PREFIX,
   hbaAsSettings,
 } from "../../server/config/mod.ts";
+import {
+  CONFIG_CHANGED_RESPONSE,
+  CONFIG_RESPONSE,
+  CONFIG_VERSIONS_RESPONSE,
+  type ConfigChangeJson,
+  type ConfigHeadJson,
+  type ConfigJson,
+} from "../../server/schemas/mod.ts";
 import { type CliCommand, type CommandGroup, defineGroup } from "../command.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
 import {
@@ -17,20 +25,13 @@ import {
 import { escapeLine } from "../style.ts";
 import { textType, wholeNumberType } from "../text_types.ts";
 import {
-  asObject,
-  formatField,
-  type JsonFields,
-  numberField,
-  objectsField,
-  stringField,
-} from "./json_fields.ts";
-import {
   ctlCommand,
   type CtlSession,
   printNote,
   printResult,
   printSuccess,
 } from "./session.ts";
+import { formatCell } from "./table.ts";
 
 const VERSION_TYPE = wholeNumberType("VERSION", 1, Number.MAX_SAFE_INTEGER);
 const NAME_TYPE = textType("NAME");
@@ -45,70 +46,48 @@ const BY_OPTIONS = {
   }),
 };
 
-async function get(session: CtlSession, path: string): Promise<JsonFields> {
-  const { client } = session;
-  return asObject(
-    await client.call({ method: "GET", path, isIdempotent: true }),
-  );
-}
-
 function fetchConfig(
   session: CtlSession,
   version: number | null,
-): Promise<JsonFields> {
+): Promise<ConfigJson> {
   const query = version === null ? "" : `?version=${version}`;
-  return get(session, `/v1/config${query}`);
+  return session.client.get(CONFIG_RESPONSE, `/v1/config${query}`);
 }
 
 /** Printed for a value that the node reveals only to administrators. */
 const HIDDEN = "(only administrators see it)";
 
 /** Lists the cluster settings, then PostgreSQL's parameters. Old versions have no cluster settings. */
-function settingsAt(config: JsonFields): [string, string][] {
-  const cluster = config["cluster"] ? asObject(config["cluster"]) : {};
-  const rules = objectsField(config, "hba").map((one) => ({
-    name: formatField(one, "name"),
-    rule: stringField(one, "rule"),
-  }));
-  return [cluster, asObject(config["parameters"]), hbaAsSettings(rules)]
-    .flatMap((
-      some,
-    ) => Object.entries(some)).map((
-      [name, text],
-    ) => [name, text === null ? HIDDEN : String(text)]);
+function settingsAt(config: ConfigJson): [string, string][] {
+  return [
+    config.cluster ?? {},
+    config.parameters,
+    hbaAsSettings(config.hba ?? []),
+  ].flatMap((some) => Object.entries(some)).map((
+    [name, text],
+  ) => [name, text ?? HIDDEN]);
 }
 
 function lineOf([name, text]: [string, string]): string {
   return escapeLine(`${name} = ${text}`);
 }
 
-function formatVersionHeader(config: JsonFields): string {
-  const atMs = numberField(config, "at_ms") ?? 0;
-  const comment = stringField(config, "comment") ?? "";
+function formatVersionHeader(config: ConfigHeadJson): string {
+  const { at_ms: atMs, comment } = config;
   return escapeLine(
-    `Version ${formatField(config, "version")}, ${
-      new Date(atMs).toISOString()
-    }, by ${formatField(config, "author")}${
-      comment === "" ? "" : `: ${comment}`
-    }`,
+    `Version ${config.version}, ${new Date(atMs).toISOString()}, by ${
+      formatCell(config.author)
+    }${comment === "" ? "" : `: ${comment}`}`,
   );
 }
 
-function namesAt(member: JsonFields, field: string): string[] {
-  const names = member[field];
-  return Array.isArray(names) ? names.map(String) : [];
-}
-
 /** Describes the members that have not fully applied the current version. */
-function memberLines(config: JsonFields): string[] {
-  return objectsField(config, "members").flatMap((member) => {
-    const id = formatField(member, "id");
-    const fault = stringField(member, "fault");
-    const names = namesAt(member, "pending_restart");
-    const lowers = namesAt(member, "pending_primary");
-    const has = numberField(member, "version") ?? 0;
+function memberLines(config: ConfigJson): string[] {
+  return config.members.flatMap((member) => {
+    const { id, fault, version: has } = member;
+    const { pending_restart: names, pending_primary: lowers } = member;
     return [
-      ...(has === numberField(config, "version")
+      ...(has === config.version
         ? []
         : [`Node ${id} has version ${has} so far`]),
       ...(names.length === 0
@@ -201,25 +180,23 @@ export function currentAuthor({ io }: CtlSession): string {
 async function changeConfig(
   session: CtlSession,
   path: string,
-  body: JsonFields,
+  body: object,
   by: { readonly comment: string | null; readonly expect: number | null },
 ): Promise<number> {
-  const before = numberField(await fetchConfig(session, null), "version") ?? 0;
-  const answer = asObject(
-    await session.client.call({
-      method: "POST",
-      path,
-      body: {
-        ...body,
-        author: currentAuthor(session),
-        comment: by.comment ?? "",
-        expected_version: by.expect ?? before,
-      },
-      isIdempotent: false,
-      checkCommand: "pgraft ctl config history",
-    }),
-  );
-  const lines = objectsField(answer, "changes").map(changeLine);
+  const { version: before } = await fetchConfig(session, null);
+  const answer = await session.client.call(CONFIG_CHANGED_RESPONSE, {
+    method: "POST",
+    path,
+    body: {
+      ...body,
+      author: currentAuthor(session),
+      comment: by.comment ?? "",
+      expected_version: by.expect ?? before,
+    },
+    isIdempotent: false,
+    checkCommand: "pgraft ctl config history",
+  });
+  const lines = answer.changes.map(changeLine);
   if (lines.length === 0) {
     await printSuccess(
       session,
@@ -229,7 +206,7 @@ async function changeConfig(
     return EXIT.ok;
   }
   const text = [
-    `Version ${formatField(answer, "version")} is in force`,
+    `Version ${answer.version} is in force`,
     ...lines,
   ];
   await printSuccess(session, answer, text.join("\n"));
@@ -240,9 +217,9 @@ async function changeConfig(
   return EXIT.ok;
 }
 
-function changeLine(one: JsonFields): string {
-  const name = formatField(one, "name");
-  const [from, to] = [stringField(one, "from"), stringField(one, "to")];
+function changeLine(
+  { name, from = null, to = null }: ConfigChangeJson,
+): string {
   if (from === null && to === null) return escapeLine(`~ ${name} ${HIDDEN}`);
   if (to === null) return escapeLine(`- ${name} = ${from}`);
   if (from === null) return escapeLine(`+ ${name} = ${to}`);
@@ -250,7 +227,7 @@ function changeLine(one: JsonFields): string {
 }
 
 /** Sorts assignments into the fields of `POST /v1/config`. */
-function changeBody(given: readonly [string, string | null][]): JsonFields {
+function changeBody(given: readonly [string, string | null][]): object {
   const body: {
     parameters: Record<string, string | null>;
     cluster: Record<string, string>;
@@ -389,13 +366,14 @@ const HISTORY: CliCommand = ctlCommand({
   options: {},
   args: {},
   run: async (_call, session) => {
-    const answer = await get(session, "/v1/config/history");
-    const text = objectsField(answer, "versions").map((version) =>
+    const answer = await session.client.get(
+      CONFIG_VERSIONS_RESPONSE,
+      "/v1/config/history",
+    );
+    const text = answer.versions.map((version) =>
       [
         formatVersionHeader(version),
-        ...objectsField(version, "changes").map((one) =>
-          `  ${changeLine(one)}`
-        ),
+        ...(version.changes ?? []).map((one) => `  ${changeLine(one)}`),
       ].join("\n")
     ).join("\n");
     await printResult(session, answer, text);

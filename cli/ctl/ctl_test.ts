@@ -1,5 +1,6 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { freePort } from "../../base/mod.ts";
+import { CLUSTER_RESPONSE, STATUS_RESPONSE } from "../../server/schemas/mod.ts";
 import {
   type FakeIoOptions,
   fakeProblem,
@@ -7,6 +8,7 @@ import {
   runMain,
 } from "../../testing/cli/cli_kit.ts";
 import { ctl, fakeRoutes } from "../../testing/cli/ctl_kit.ts";
+import { sampleOf } from "../../testing/server/api/sample_kit.ts";
 
 const MEMBERS = [
   {
@@ -29,7 +31,7 @@ const MEMBERS = [
   },
 ];
 
-const CLUSTER = {
+const CLUSTER = sampleOf(CLUSTER_RESPONSE, {
   name: "c1",
   leader_id: 1,
   term: 3,
@@ -38,9 +40,8 @@ const CLUSTER = {
   primary: null,
   sync: null,
   members: MEMBERS,
-};
-
-const STATUS = {
+});
+const STATUS = sampleOf(STATUS_RESPONSE, {
   id: 1,
   name: "node1",
   version: "0.1.0",
@@ -49,8 +50,7 @@ const STATUS = {
   uptime_ms: 1500,
   disk_full: false,
   raft: { role: "leader", commit_index: 9, applied_index: 9 },
-};
-
+});
 const BOTH = fakeRoutes({
   "GET /v1/cluster": CLUSTER,
   "GET /v1/status": STATUS,
@@ -300,12 +300,12 @@ const answers: Array<[string[], unknown, string]> = [
   [["kv", "put", "k", "v", "-q"], { revision: 6, created: false }, ""],
   [
     ["kv", "delete", "k"],
-    { revision: 7, deleted: true },
+    { revision: 7, deleted: 1 },
     "Deleted at revision 7\n",
   ],
   [
     ["kv", "delete", "k"],
-    { revision: 7, deleted: false },
+    { revision: 7, deleted: 0 },
     "There was no such key\n",
   ],
   [["kv", "get", "k"], { key: "k", value: "v\x1b" }, "v\x1b"],
@@ -475,4 +475,36 @@ Deno.test("a port where nobody listens is named with what to do", async () => {
   assertEquals([code, out], [1, ""]);
   assertStringIncludes(err, `${api} (Connection refused)`);
   assertStringIncludes(err, "pgraft serve");
+});
+
+Deno.test("a response that does not fit its schema is refused with the field's name", async () => {
+  const wrong = (): Response => Response.json({ revision: "secret" });
+  const read = await ctl(["kv", "get", "k"], wrong);
+  assertEquals([read.code, read.out], [1, ""]);
+  assertStringIncludes(
+    read.err,
+    "The response to GET /v1/kv/k has an unexpected format: revision is not of type number",
+  );
+  assertEquals(read.err.includes("secret"), false);
+
+  const change = await ctl(["kv", "put", "k", "v"], () => new Response("{}"));
+  assertEquals(change.code, 4);
+  assertStringIncludes(change.err, "revision is missing");
+  assertStringIncludes(change.err, "pgraft ctl change ");
+});
+
+Deno.test("status accepts the new fields and states of a later version, and --json prints them", async () => {
+  const members = [{ zone: "a", ...CLUSTER.members[0], state: "upgrading" }];
+  const cluster = { region: "b", ...CLUSTER, members };
+  const node = fakeRoutes({
+    "GET /v1/cluster": cluster,
+    "GET /v1/status": STATUS,
+  });
+
+  assertStringIncludes((await ctl(["status"], node)).out, "upgrading");
+  const { out } = await ctl(["status", "--json"], node);
+  assertEquals(
+    JSON.stringify(JSON.parse(out).cluster),
+    JSON.stringify(cluster),
+  );
 });

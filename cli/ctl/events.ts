@@ -1,69 +1,52 @@
+import * as v from "valibot";
 import type { StreamEvent } from "../../base/mod.ts";
 import { EVENT_KINDS, MAX_EVENTS } from "../../server/observe/mod.ts";
+import {
+  JOURNAL_EVENT,
+  NOTICE_EVENT,
+  NOW_EVENT,
+} from "../../server/schemas/mod.ts";
 import type { CliCommand } from "../command.ts";
 import { flagOption, listOption, optionWithDefault } from "../options.ts";
 import { escapeLine } from "../style.ts";
 import { choiceType, wholeNumberType } from "../text_types.ts";
 import { followEventStream } from "./follow.ts";
-import {
-  asObject,
-  formatField,
-  type JsonFields,
-  numberField,
-  stringField,
-} from "./json_fields.ts";
 import { formatQuery } from "./query.ts";
 import { ctlCommand, type CtlSession, printNote } from "./session.ts";
+import { parseEventData } from "./validate.ts";
 
 const DEFAULT_LAST = 10;
 /** The length of the longest event kind. */
 const KIND_WIDTH = Math.max(...EVENT_KINDS.map((kind) => kind.length));
 
-function dataOf({ data }: StreamEvent): JsonFields {
-  try {
-    return asObject(JSON.parse(data));
-  } catch {
-    return {};
-  }
-}
-
 /** Formats an event as a line of text. */
-function lineOf({ event }: StreamEvent, data: JsonFields): string {
-  const atMs = numberField(data, "at_ms");
-  const time = atMs === null ? "-" : new Date(atMs).toISOString();
+function lineOf(event: StreamEvent): string {
+  const { at_ms: atMs, node, text } = parseEventData(JOURNAL_EVENT, event);
+  const kind = event.event.padEnd(KIND_WIDTH);
   return escapeLine(
-    `${time}  node ${formatField(data, "node")}  ${event.padEnd(KIND_WIDTH)}  ${
-      stringField(data, "text") ?? ""
-    }`,
+    `${new Date(atMs).toISOString()}  node ${node}  ${kind}  ${text}`,
   );
 }
 
 /** Formats a control message of the stream. Returns null for an ordinary event. */
-function noteOf(event: string, data: JsonFields): string | null {
-  switch (event) {
-    case "now":
-      return `Following node ${formatField(data, "node")}, which is ${
-        formatField(data, "stage")
-      }: leader ${formatField(data, "leader_id")} in term ${
-        formatField(data, "term")
-      }, primary ${formatField(data, "primary")}`;
-    case "lost":
-    case "end":
-      return stringField(data, "detail") ?? event;
-    default:
-      return null;
+function noteOf(event: StreamEvent): string | null {
+  if (event.event === "lost" || event.event === "end") {
+    return parseEventData(NOTICE_EVENT, event).detail;
   }
+  if (event.event !== "now") return null;
+  const now = parseEventData(NOW_EVENT, event);
+  return `Following node ${now.node}, which is ${now.stage}: leader ${now.leader_id} in term ${now.term}, primary ${now.primary}`;
 }
 
 async function print(session: CtlSession, event: StreamEvent): Promise<void> {
   const { io, json } = session;
-  const data = dataOf(event);
   if (json) {
+    const data = parseEventData(v.object({}), event);
     const line = { event: event.event, id: event.id, ...data };
     return await io.out(`${JSON.stringify(line)}\n`);
   }
-  const message = noteOf(event.event, data);
-  if (message === null) await io.out(`${lineOf(event, data)}\n`);
+  const message = noteOf(event);
+  if (message === null) await io.out(`${lineOf(event)}\n`);
   else await printNote(session, escapeLine(message));
 }
 

@@ -1,17 +1,14 @@
+import {
+  EXPLAIN_RESPONSE,
+  type ExplainJson,
+  type FindingJson,
+} from "../../server/schemas/mod.ts";
 import type { CliCommand } from "../command.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
 import { optionalArgument } from "../options.ts";
 import { escapeLine } from "../style.ts";
-import {
-  asObject,
-  formatField,
-  type JsonFields,
-  numberField,
-  objectsField,
-  stringField,
-} from "./json_fields.ts";
 import { NODE_TYPE } from "./node_names.ts";
-import { serviceLines, syncRulesField } from "./postgres.ts";
+import { serviceLines } from "./postgres.ts";
 import { ctlCommand, type CtlSession } from "./session.ts";
 import { printOrWatch, WATCH_OPTION, type WatchOutput } from "./watch.ts";
 
@@ -24,16 +21,15 @@ const PHASE_DESCRIPTIONS: ReadonlyMap<string, string> = new Map([
   ["open", "a primary was chosen and opened"],
 ]);
 
-function phaseLine(answer: JsonFields): string {
-  const phase = formatField(answer, "phase");
-  const epoch = numberField(answer, "epoch") ?? 0;
+function phaseLine(answer: ExplainJson): string {
+  const { phase, epoch } = answer;
   const words = PHASE_DESCRIPTIONS.get(phase);
   return escapeLine([
     `Phase ${phase}`,
     ...(epoch === 0 ? [] : [` of epoch ${epoch}`]),
     ...(words === undefined ? [] : [`: ${words}`]),
-    `; mode ${formatField(answer, "mode")}`,
-    ...(answer["paused"] === true
+    `; mode ${answer.mode}`,
+    ...(answer.paused
       ? ["; paused: a primary that is lost is not replaced"]
       : []),
   ].join(""));
@@ -46,30 +42,28 @@ function section(title: string, lines: readonly string[]): string[] {
 }
 
 /** Prefixes a finding with its member, unless the text already starts with the node. */
-function findingText(finding: JsonFields): string {
-  const text = stringField(finding, "text") ?? "";
-  const member = numberField(finding, "member");
+function findingText(finding: FindingJson): string {
+  const { text, member } = finding;
   return escapeLine(
     member === null || /^node /i.test(text) ? text : `Node ${member}: ${text}`,
   );
 }
 
-function formatExplanation(answer: JsonFields, { paint }: CtlSession): string {
-  const next = stringField(answer, "next");
+function formatExplanation(answer: ExplainJson, { paint }: CtlSession): string {
+  const { next } = answer;
   return [
     ...serviceLines(answer, paint),
     phaseLine(answer),
-    ...section("Members", objectsField(answer, "members").map(findingText)),
-    ...section("Rules in force", syncRulesField(answer).map(escapeLine)),
-    ...section("Findings", objectsField(answer, "findings").map(findingText)),
+    ...section("Members", answer.members.map(findingText)),
+    ...section("Rules in force", answer.rules.map(escapeLine)),
+    ...section("Findings", answer.findings.map(findingText)),
     ...section("Next", next === null ? [] : [next]),
   ].join("\n");
 }
 
-function filterByNode(answer: JsonFields, node: number): JsonFields {
-  const isOf = (one: JsonFields): boolean =>
-    numberField(one, "member") === node;
-  const members = objectsField(answer, "members").filter(isOf);
+function filterByNode(answer: ExplainJson, node: number): ExplainJson {
+  const isOf = (one: FindingJson): boolean => one.member === node;
+  const members = answer.members.filter(isOf);
   if (members.length === 0) {
     throw new CommandFailure(
       `Node ${node} is not a member with PostgreSQL`,
@@ -77,7 +71,7 @@ function filterByNode(answer: JsonFields, node: number): JsonFields {
       ["pgraft ctl status shows which members are there"],
     );
   }
-  const findings = objectsField(answer, "findings").filter(isOf);
+  const findings = answer.findings.filter(isOf);
   return { ...answer, members, findings };
 }
 
@@ -85,13 +79,7 @@ async function fetchExplanation(
   session: CtlSession,
   node: number | null,
 ): Promise<WatchOutput> {
-  const answer = asObject(
-    await session.client.call({
-      method: "GET",
-      path: "/v1/explain",
-      isIdempotent: true,
-    }),
-  );
+  const answer = await session.client.get(EXPLAIN_RESPONSE, "/v1/explain");
   if (node === null) {
     return {
       body: answer,
@@ -101,8 +89,8 @@ async function fetchExplanation(
   }
   const body = filterByNode(answer, node);
   const lines = [
-    ...objectsField(body, "members"),
-    ...objectsField(body, "findings"),
+    ...body.members,
+    ...body.findings,
   ];
   const text = lines.map(findingText).join("\n");
   return { body, text, exitCode: EXIT.ok };

@@ -2,6 +2,10 @@ import { resolve } from "node:path";
 import { resolveTrustedPath, ROOT_ONLY } from "../../server/os_user/mod.ts";
 import { plainSql, writeExtensionFiles } from "../../server/postgres/mod.ts";
 import {
+  EXTENSION_RESPONSE,
+  type ExtensionJson,
+} from "../../server/schemas/mod.ts";
+import {
   type CliCommand,
   type CommandGroup,
   defineCommand,
@@ -10,7 +14,6 @@ import {
 import { CommandFailure, EXIT } from "../exit_codes.ts";
 import { optionWithDefault, requiredArgument } from "../options.ts";
 import { FILE_TYPE, type TextType } from "../text_types.ts";
-import { asObject, formatField } from "./json_fields.ts";
 import { ctlCommand, printSuccess } from "./session.ts";
 
 const DATABASE_TYPE: TextType<string> = {
@@ -28,20 +31,18 @@ const ACTIONS: ReadonlyMap<string, string> = new Map([
   ["standby", "is made on the primary only; this node is a standby"],
 ]);
 
-function describeInstall(answer: ReturnType<typeof asObject>): string {
-  const files = asObject(answer["files"]);
-  const where = formatField(files, "directory");
-  const action = formatField(answer, "action");
-  const put = formatField(files, "kind") === "not_writable"
+function describeInstall(answer: ExtensionJson): string {
+  const { files } = answer;
+  const where = files.directory;
+  const { action } = answer;
+  const put = files.kind === "not_writable"
     ? `The node may not put its files into ${where}; as root run there: pgraft ctl extension files ${where}`
     : `Its files are in ${where}`;
-  const version = answer["version"] === null
-    ? ""
-    : ` ${formatField(answer, "version")}`;
-  const form = answer["form"] === "plain" ? " as plain SQL" : "";
+  const version = answer.version === null ? "" : ` ${answer.version}`;
+  const form = answer.form === "plain" ? " as plain SQL" : "";
   return `The extension pgraft${version} ${
     ACTIONS.get(action) ?? action
-  }${form} in the database ${formatField(answer, "database")}\n${put}`;
+  }${form} in the database ${answer.database}\n${put}`;
 }
 
 /** Its owner could replace a new file by a link, and root would change the mode of the link's target. */
@@ -93,15 +94,13 @@ export const EXTENSION_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
     },
     args: {},
     run: async ({ options }, session) => {
-      const answer = asObject(
-        await session.client.call({
-          method: "POST",
-          path: "/v1/extension",
-          body: { database: options.database },
-          isIdempotent: false,
-          isLocal: true,
-        }),
-      );
+      const answer = await session.client.call(EXTENSION_RESPONSE, {
+        method: "POST",
+        path: "/v1/extension",
+        body: { database: options.database },
+        isIdempotent: false,
+        isLocal: true,
+      });
       await printSuccess(session, answer, describeInstall(answer));
       return EXIT.ok;
     },

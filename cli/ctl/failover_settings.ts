@@ -1,3 +1,11 @@
+import {
+  CLUSTER_RESPONSE,
+  EXPLAIN_RESPONSE,
+  type MemberJson,
+  PAUSE_RESPONSE,
+  SYNC_MODE_RESPONSE,
+  TAGS_RESPONSE,
+} from "../../server/schemas/mod.ts";
 import type { CliCommand } from "../command.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
 import {
@@ -8,13 +16,6 @@ import {
 } from "../options.ts";
 import { choiceType } from "../text_types.ts";
 import { currentAuthor } from "./config.ts";
-import {
-  asObject,
-  formatField,
-  type JsonFields,
-  numberField,
-  objectsField,
-} from "./json_fields.ts";
 import { NODE_TYPE, type NodeName, resolveNodeNames } from "./node_names.ts";
 import {
   ctlCommand,
@@ -28,7 +29,7 @@ async function setPaused(
   session: CtlSession,
   paused: boolean,
 ): Promise<number> {
-  const answer = await session.client.call({
+  const answer = await session.client.call(PAUSE_RESPONSE, {
     method: "POST",
     path: paused ? "/v1/pause" : "/v1/resume",
     body: {},
@@ -67,14 +68,8 @@ const RESUME: CliCommand = ctlCommand({
 const MODES = ["quorum", "strict", "off"] as const;
 
 async function showMode(session: CtlSession): Promise<number> {
-  const answer = asObject(
-    await session.client.call({
-      method: "GET",
-      path: "/v1/explain",
-      isIdempotent: true,
-    }),
-  );
-  const mode = formatField(answer, "mode");
+  const answer = await session.client.get(EXPLAIN_RESPONSE, "/v1/explain");
+  const { mode } = answer;
   await printResult(session, { mode }, mode);
   return EXIT.ok;
 }
@@ -106,7 +101,7 @@ const MODE: CliCommand = ctlCommand({
   },
   run: async ({ args: { mode } }, session) => {
     if (mode === null) return await showMode(session);
-    const answer = await session.client.call({
+    const answer = await session.client.call(SYNC_MODE_RESPONSE, {
       method: "PUT",
       path: "/v1/synchronous-mode",
       body: { mode, author: currentAuthor(session) },
@@ -173,23 +168,17 @@ function readTag(
   throw badTag(text);
 }
 
-function tagsText(node: number, tags: JsonFields): string {
-  const words = Object.keys(tags).map((key) => `${key}=${tags[key] ?? "none"}`);
+function tagsText(node: number, tags: MemberJson["tags"]): string {
+  const words = Object.entries(tags).map(([key, value]) =>
+    `${key}=${value ?? "none"}`
+  );
   return `Node ${node}: ${words.join(" ")}`;
 }
 
 async function showTags(session: CtlSession, node: number): Promise<number> {
-  const cluster = asObject(
-    await session.client.call({
-      method: "GET",
-      path: "/v1/cluster",
-      isIdempotent: true,
-    }),
-  );
-  const member = objectsField(cluster, "members").find((one) =>
-    numberField(one, "id") === node
-  );
-  const tags = asObject(member?.["tags"]);
+  const cluster = await session.client.get(CLUSTER_RESPONSE, "/v1/cluster");
+  const member = cluster.members.find((one) => one.id === node);
+  const tags = member?.tags ?? {};
   if (Object.keys(tags).length === 0) {
     throw new CommandFailure(
       `Node ${node} is not a member with PostgreSQL`,
@@ -234,18 +223,16 @@ const TAGS: CliCommand = ctlCommand({
   run: async ({ args: { node, tags } }, session) => {
     if (tags.length === 0) return await showTags(session, node);
     const given = Object.fromEntries(tags.map(readTag));
-    const answer = asObject(
-      await session.client.call({
-        method: "PUT",
-        path: `/v1/nodes/${node}/tags`,
-        body: await resolveNodeNames(session.client, given),
-        isIdempotent: true,
-      }),
-    );
+    const answer = await session.client.call(TAGS_RESPONSE, {
+      method: "PUT",
+      path: `/v1/nodes/${node}/tags`,
+      body: await resolveNodeNames(session.client, given),
+      isIdempotent: true,
+    });
     await printSuccess(
       session,
       answer,
-      tagsText(node, asObject(answer["tags"])),
+      tagsText(node, answer.tags),
     );
     return EXIT.ok;
   },

@@ -2,7 +2,17 @@ import { assertEquals, assertStringIncludes } from "@std/assert";
 import { fakeProblem } from "../../testing/cli/cli_kit.ts";
 import { ctl, fakeRoutes } from "../../testing/cli/ctl_kit.ts";
 
-const TAGS = { nofailover: true, nosync: false, failover_priority: 100 };
+const TAGS = {
+  nofailover: true,
+  nosync: false,
+  failover_priority: 100,
+  noloadbalance: false,
+  clonefrom: false,
+  cascade_from: null,
+};
+
+const TAGS_TEXT =
+  "Node 3: nofailover=true nosync=false failover_priority=100 noloadbalance=false clonefrom=false cascade_from=none\n";
 
 const NODE = fakeRoutes({
   "POST /v1/pause": { paused: true },
@@ -34,19 +44,19 @@ const cases: Array<[string[], string, unknown, string]> = [
     ["tags", "3", "nofailover=true", "nosync=no", "failover_priority=0"],
     "PUT /v1/nodes/3/tags",
     { nofailover: true, nosync: false, failover_priority: 0 },
-    "Node 3: nofailover=true nosync=false failover_priority=100\n",
+    TAGS_TEXT,
   ],
   [
     ["tags", "3", "nofailover"],
     "PUT /v1/nodes/3/tags",
     { nofailover: true },
-    "Node 3: nofailover=true nosync=false failover_priority=100\n",
+    TAGS_TEXT,
   ],
   [
     ["tags", "3"],
     "GET /v1/cluster",
     null,
-    "Node 3: nofailover=true nosync=false failover_priority=100\n",
+    TAGS_TEXT,
   ],
 ];
 

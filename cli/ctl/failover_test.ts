@@ -1,5 +1,6 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { freePort } from "../../base/mod.ts";
+import { HISTORY_RESPONSE } from "../../server/schemas/mod.ts";
 import {
   fakeProblem,
   type FakeResponder,
@@ -7,8 +8,9 @@ import {
   startFakeNode,
 } from "../../testing/cli/cli_kit.ts";
 import { ctl, fakeRoutes } from "../../testing/cli/ctl_kit.ts";
+import { sampleOf } from "../../testing/server/api/sample_kit.ts";
 
-const RECORD = {
+const RECORD = sampleOf(HISTORY_RESPONSE.entries.history.item, {
   epoch: 4,
   kind: "switchover",
   reason: "switchover",
@@ -20,7 +22,7 @@ const RECORD = {
   phases_ms: { detect: 0, seal: 31, promote: 20, barrier: 8, open: 1 },
   gap_ms: 77,
   given_up: [{ id: 1, bytes: 2048, commits: 3 }],
-};
+});
 const CHANGED = { primary: 2, epoch: 4, record: RECORD };
 
 const EXPLAINED = {

@@ -1,3 +1,4 @@
+import * as v from "valibot";
 import {
   pause,
   readEvents,
@@ -68,7 +69,7 @@ async function openStream(
   { path, lastEventId }: FollowedStream,
 ): Promise<ReadableStream<Uint8Array<ArrayBuffer>>> {
   const last = lastEventId();
-  const body = await client.call({
+  const body = await client.call(v.unknown(), {
     method: "GET",
     path: path(),
     isIdempotent: true,

@@ -122,7 +122,7 @@ Deno.test("ctl events prints what has happened and ends, with --once", async () 
     ["events", "--once", "--last", "5", "--kind", "leader", "--kind", "phase"],
     () =>
       stream(
-        `event:now\nid:aaaaaaaa-4\ndata:{"node":1,"stage":"running","leader_id":2,"term":3,"primary":0}\n\n${LEADER}`,
+        `event:now\nid:aaaaaaaa-4\ndata:{"node":1,"stage":"running","leader_id":2,"term":3,"primary":0,"role":"follower","members":[1,2],"disk_full":false,"phase":"unformed","epoch":0,"paused":false,"mode":"quorum"}\n\n${LEADER}`,
       ),
   );
   assertEquals([code, out], [

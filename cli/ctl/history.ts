@@ -1,17 +1,14 @@
+import {
+  HISTORY_RESPONSE,
+  type HistoryRecordJson,
+} from "../../server/schemas/mod.ts";
 import type { CliCommand } from "../command.ts";
 import { EXIT } from "../exit_codes.ts";
 import { optionWithDefault } from "../options.ts";
 import { wholeNumberType } from "../text_types.ts";
-import {
-  asObject,
-  formatField,
-  type JsonFields,
-  numberField,
-  objectsField,
-} from "./json_fields.ts";
 import { FAILOVER_PHASES, formatRoundedBytes } from "./postgres.ts";
 import { ctlCommand, type CtlSession } from "./session.ts";
-import { type TableCell, tableLines } from "./table.ts";
+import { formatCell, type TableCell, tableLines } from "./table.ts";
 import { printOrWatch, WATCH_OPTION, type WatchOutput } from "./watch.ts";
 
 /** The number of history records that a node keeps. */
@@ -30,51 +27,40 @@ const COLUMNS = [
   "GIVEN UP",
 ];
 
-function nodeText(record: JsonFields, key: string): string {
-  const id = numberField(record, key) ?? 0;
+function nodeText(id: number): string {
   return id === 0 ? "-" : String(id);
 }
 
-function whenText(record: JsonFields): string {
-  const ms = numberField(record, "lost_at_ms");
-  return ms === null ? "-" : new Date(ms).toISOString();
-}
-
 /** Describes the WAL that members discarded, and the sync rules that a forced failover gave up. */
-function discardedCell(record: JsonFields): TableCell {
+function discardedCell(record: HistoryRecordJson): TableCell {
   // Skip discarded WAL without commits: a server's shutdown also writes WAL.
-  const lost = objectsField(record, "given_up").filter((one) =>
-    numberField(one, "commits") !== 0
-  );
+  const lost = record.given_up.filter((one) => one.commits !== 0);
   const parts = lost.map((one) => {
-    const commits = numberField(one, "commits");
+    const { commits } = one;
     const counted = commits === null
       ? ""
       : `, ${commits} ${commits === 1 ? "commit" : "commits"}`;
-    const bytes = numberField(one, "bytes");
+    const { bytes } = one;
     const amount = bytes === null ? "not counted" : formatRoundedBytes(bytes);
-    return `node ${formatField(one, "id")}: ${amount}${counted}`;
+    return `node ${one.id}: ${amount}${counted}`;
   });
-  const rules = record["gave_up"];
-  const forced = Array.isArray(rules)
-    ? rules.map((rule) => `rule: ${rule}`)
-    : [];
+  const forced = record.gave_up.map((rule) => `rule: ${rule}`);
   const text = [...forced, ...parts].join("; ");
   if (text === "") return "-";
   return forced.length === 0 ? text : { text, style: "red" };
 }
 
-function recordRow(record: JsonFields): TableCell[] {
-  const phases = asObject(record["phases_ms"]);
+function recordRow(record: HistoryRecordJson): TableCell[] {
+  const phases = record.phases_ms;
   return [
-    formatField(record, "epoch"),
-    whenText(record),
-    formatField(record, "kind"),
-    nodeText(record, "from"),
-    nodeText(record, "to"),
-    formatField(record, "reason"),
-    formatField(record, "gap_ms"),
-    ...FAILOVER_PHASES.map((phase) => formatField(phases, phase)),
+    formatCell(record.epoch),
+    new Date(record.lost_at_ms).toISOString(),
+    record.kind,
+    nodeText(record.from),
+    nodeText(record.to),
+    record.reason,
+    formatCell(record.gap_ms),
+    ...FAILOVER_PHASES.map((phase) => formatCell(phases[phase])),
     discardedCell(record),
   ];
 }
@@ -83,14 +69,8 @@ async function fetchHistory(
   { client, paint }: CtlSession,
   limit: number,
 ): Promise<WatchOutput> {
-  const answer = asObject(
-    await client.call({
-      method: "GET",
-      path: "/v1/failover/history",
-      isIdempotent: true,
-    }),
-  );
-  const history = objectsField(answer, "history").slice(0, limit);
+  const answer = await client.get(HISTORY_RESPONSE, "/v1/failover/history");
+  const history = answer.history.slice(0, limit);
   const lines = tableLines(COLUMNS, history.map(recordRow), paint);
   return {
     body: { ...answer, history },

@@ -1,3 +1,11 @@
+import {
+  ETCD_DONE_RESPONSE,
+  KV_DELETE_RESPONSE,
+  KV_GET_RESPONSE,
+  KV_LIST_RESPONSE,
+  KV_PUT_RESPONSE,
+  type KvRecordJson,
+} from "../../server/schemas/mod.ts";
 import { type CliCommand, type CommandGroup, defineGroup } from "../command.ts";
 import { EXIT } from "../exit_codes.ts";
 import {
@@ -9,13 +17,6 @@ import {
 } from "../options.ts";
 import { escapeLine } from "../style.ts";
 import { type TextType, textType, wholeNumberType } from "../text_types.ts";
-import {
-  asObject,
-  formatField,
-  type JsonFields,
-  objectsField,
-  stringField,
-} from "./json_fields.ts";
 import {
   BASE64_INPUT_OPTION,
   BASE64_OUTPUT_OPTION,
@@ -34,7 +35,7 @@ import {
   printResult,
   printSuccess,
 } from "./session.ts";
-import { type TableCell, tableLines } from "./table.ts";
+import { formatCell, type TableCell, tableLines } from "./table.ts";
 
 const DEFAULT_LIMIT = 100;
 
@@ -70,12 +71,9 @@ const GET: CliCommand = ctlCommand({
   options: { stale: STALE_OPTION, base64: BASE64_OUTPUT_OPTION },
   args: { key: requiredArgument(KEY_TYPE, "The key") },
   run: async ({ options, args }, session) => {
-    const answer = asObject(
-      await session.client.call({
-        method: "GET",
-        path: pathOf(args.key, { stale: options.stale ? "true" : null }),
-        isIdempotent: true,
-      }),
+    const answer = await session.client.get(
+      KV_GET_RESPONSE,
+      pathOf(args.key, { stale: options.stale ? "true" : null }),
     );
     if (session.json) await printResult(session, answer, "");
     else await printPayload(session, answer, "value", options.base64);
@@ -88,19 +86,17 @@ async function put(
   key: string,
   body: Readonly<Record<string, unknown>>,
 ): Promise<number> {
-  const answer = asObject(
-    await session.client.call({
-      method: "PUT",
-      path: pathOf(key),
-      body,
-      isIdempotent: true,
-    }),
-  );
-  const what = answer["created"] === true ? "Created" : "Changed";
+  const answer = await session.client.call(KV_PUT_RESPONSE, {
+    method: "PUT",
+    path: pathOf(key),
+    body,
+    isIdempotent: true,
+  });
+  const what = "created" in answer && answer.created ? "Created" : "Changed";
   await printSuccess(
     session,
     answer,
-    `${what} at revision ${formatField(answer, "revision")}`,
+    `${what} at revision ${answer.revision}`,
   );
   return EXIT.ok;
 }
@@ -216,19 +212,17 @@ const DELETE: CliCommand = ctlCommand({
   args: { key: requiredArgument(KEY_TYPE, "The key") },
   run: async ({ options, args }, session) => {
     const { ifRevision } = options;
-    const answer = asObject(
-      await session.client.call({
-        method: "DELETE",
-        path: pathOf(args.key, {
-          if_revision: ifRevision === null ? null : String(ifRevision),
-        }),
-        isIdempotent: true,
+    const answer = await session.client.call(KV_DELETE_RESPONSE, {
+      method: "DELETE",
+      path: pathOf(args.key, {
+        if_revision: ifRevision === null ? null : String(ifRevision),
       }),
-    );
-    const isGone = answer["deleted"] === false || answer["deleted"] === 0;
+      isIdempotent: true,
+    });
+    const isGone = answer.deleted === 0;
     const words = isGone
       ? "There was no such key"
-      : `Deleted at revision ${formatField(answer, "revision")}`;
+      : `Deleted at revision ${answer.revision}`;
     await printSuccess(session, answer, words);
     return EXIT.ok;
   },
@@ -249,7 +243,7 @@ const COMPACT: CliCommand = ctlCommand({
     revision: requiredArgument(wholeNumberType("REVISION", 1), "The revision"),
   },
   run: async ({ args }, session) => {
-    const answer = await session.client.call({
+    const answer = await session.client.call(ETCD_DONE_RESPONSE, {
       method: "POST",
       path: "/v3/kv/compaction",
       body: { revision: String(args.revision) },
@@ -262,8 +256,8 @@ const COMPACT: CliCommand = ctlCommand({
 });
 
 /** Escapes a key only if the output is a terminal. */
-function keyLine(kv: JsonFields, { io }: CtlSession): string {
-  const key = stringField(kv, "key") ?? "";
+function keyLine(kv: KvRecordJson, { io }: CtlSession): string {
+  const key = kv.key ?? "";
   return io.outIsTerminal ? escapeLine(key) : key;
 }
 
@@ -300,17 +294,11 @@ const LIST: CliCommand = ctlCommand({
       limit: String(limit),
       stale: stale ? "true" : null,
     });
-    const answer = asObject(
-      await session.client.call({
-        method: "GET",
-        path: `/v1/kv${query}`,
-        isIdempotent: true,
-      }),
-    );
-    const kvs = objectsField(answer, "kvs");
+    const answer = await session.client.get(KV_LIST_RESPONSE, `/v1/kv${query}`);
+    const { kvs } = answer;
     const rows = kvs.map((kv): TableCell[] => [
-      stringField(kv, "key") ?? "",
-      formatField(kv, "mod_revision"),
+      kv.key ?? "",
+      formatCell(kv.mod_revision),
       formatPayload(kv, "value", base64),
     ]);
     const header = keys ? [] : ["KEY", "MOD_REVISION", "VALUE"];
@@ -320,7 +308,7 @@ const LIST: CliCommand = ctlCommand({
     if (session.json || lines.length > 0) {
       await printResult(session, answer, lines.join("\n"));
     }
-    if (answer["more"] === true) {
+    if (answer.more) {
       await printNote(session, `There are more than ${limit}; raise --limit`);
     }
     return EXIT.ok;

@@ -1,7 +1,10 @@
+import {
+  NEW_LEADER_RESPONSE,
+  SNAPSHOT_RESPONSE,
+} from "../../server/schemas/mod.ts";
 import type { CliCommand } from "../command.ts";
 import { EXIT } from "../exit_codes.ts";
 import { optionalArgument } from "../options.ts";
-import { asObject, formatField } from "./json_fields.ts";
 import { TARGET_TYPE } from "./node_names.ts";
 import { ctlCommand, type CtlSession, printSuccess } from "./session.ts";
 
@@ -10,19 +13,15 @@ async function moveLeadership(
   path: string,
   body: unknown,
 ): Promise<number> {
-  const answer = asObject(
-    await session.client.call({
-      method: "POST",
-      path,
-      body,
-      isIdempotent: false,
-      // An election is local to the contacted node. A transfer goes through the Raft group.
-      isLocal: path === "/v1/election",
-    }),
-  );
-  const words = `Node ${formatField(answer, "leader_id")} leads in term ${
-    formatField(answer, "term")
-  }`;
+  const answer = await session.client.call(NEW_LEADER_RESPONSE, {
+    method: "POST",
+    path,
+    body,
+    isIdempotent: false,
+    // An election is local to the contacted node. A transfer goes through the Raft group.
+    isLocal: path === "/v1/election",
+  });
+  const words = `Node ${answer.leader_id} leads in term ${answer.term}`;
   await printSuccess(session, answer, words);
   return EXIT.ok;
 }
@@ -72,7 +71,7 @@ export const LEADERSHIP_COMMANDS: readonly CliCommand[] = [
     options: {},
     args: {},
     run: async (_call, session) => {
-      const answer = await session.client.call({
+      const answer = await session.client.call(SNAPSHOT_RESPONSE, {
         method: "POST",
         path: "/v1/snapshot",
         body: {},

@@ -1,4 +1,9 @@
 import { formatDuration } from "../../base/mod.ts";
+import {
+  LOG_APPEND_RESPONSE,
+  LOG_ENTRIES_RESPONSE,
+  LOG_ENTRY_RESPONSE,
+} from "../../server/schemas/mod.ts";
 import { type CliCommand, type CommandGroup, defineGroup } from "../command.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
 import {
@@ -8,7 +13,6 @@ import {
   requiredArgument,
 } from "../options.ts";
 import { type TextType, textType, wholeNumberType } from "../text_types.ts";
-import { asObject, formatField, objectsField } from "./json_fields.ts";
 import { printEntries } from "./log_entries.ts";
 import { tailLog } from "./log_follow.ts";
 import { awaitEntry } from "./log_wait.ts";
@@ -28,6 +32,7 @@ import {
   printResult,
   printSuccess,
 } from "./session.ts";
+import { formatCell } from "./table.ts";
 
 const DEFAULT_LIMIT = 100;
 const DEFAULT_TAIL = 10;
@@ -61,15 +66,13 @@ const APPEND: CliCommand = ctlCommand({
       base64,
       name: "DATA",
     });
-    const answer = asObject(
-      await session.client.call({
-        method: "POST",
-        path: "/v1/log",
-        body: payloadField(payload, "data"),
-        isIdempotent: true,
-      }),
-    );
-    await printResult(session, answer, formatField(answer, "index"));
+    const answer = await session.client.call(LOG_APPEND_RESPONSE, {
+      method: "POST",
+      path: "/v1/log",
+      body: payloadField(payload, "data"),
+      isIdempotent: true,
+    });
+    await printResult(session, answer, formatCell(answer.index));
     return EXIT.ok;
   },
 });
@@ -80,12 +83,9 @@ async function readEntry(
   options: { readonly stale: boolean; readonly base64: boolean },
 ): Promise<number> {
   const query = formatQuery({ stale: options.stale ? "true" : null });
-  const answer = asObject(
-    await session.client.call({
-      method: "GET",
-      path: `/v1/log/${index}${query}`,
-      isIdempotent: true,
-    }),
+  const answer = await session.client.get(
+    LOG_ENTRY_RESPONSE,
+    `/v1/log/${index}${query}`,
   );
   if (session.json) await printResult(session, answer, "");
   else await printPayload(session, answer, "data", options.base64);
@@ -132,15 +132,12 @@ const READ: CliCommand = ctlCommand({
       limit: String(limit),
       stale: stale ? "true" : null,
     });
-    const answer = asObject(
-      await session.client.call({
-        method: "GET",
-        path: `/v1/log${query}`,
-        isIdempotent: true,
-      }),
+    const answer = await session.client.get(
+      LOG_ENTRIES_RESPONSE,
+      `/v1/log${query}`,
     );
     if (session.json) await printResult(session, answer, "");
-    else await printEntries(session, objectsField(answer, "entries"), base64);
+    else await printEntries(session, answer.entries, base64);
     return EXIT.ok;
   },
 });

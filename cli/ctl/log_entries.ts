@@ -1,5 +1,5 @@
+import type { LogEntryJson } from "../../server/schemas/mod.ts";
 import { escapeLine } from "../style.ts";
-import { formatField, type JsonFields } from "./json_fields.ts";
 import { formatPayload } from "./payload.ts";
 import type { CtlSession } from "./session.ts";
 
@@ -12,12 +12,12 @@ import type { CtlSession } from "./session.ts";
  */
 export async function printEntries(
   { io, json }: CtlSession,
-  entries: readonly JsonFields[],
+  entries: readonly LogEntryJson[],
   base64: boolean,
 ): Promise<void> {
   for (const entry of entries) {
     const line = json ? JSON.stringify(entry) : escapeLine(
-      `${formatField(entry, "index")}  ${formatPayload(entry, "data", base64)}`,
+      `${entry.index}  ${formatPayload(entry, "data", base64)}`,
     );
     await io.out(`${line}\n`);
   }

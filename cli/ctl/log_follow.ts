@@ -1,11 +1,6 @@
 import { pause, systemClock } from "../../base/mod.ts";
+import { type JsonOf, LOG_ENTRIES_RESPONSE } from "../../server/schemas/mod.ts";
 import { EXIT } from "../exit_codes.ts";
-import {
-  asObject,
-  type JsonFields,
-  numberField,
-  objectsField,
-} from "./json_fields.ts";
 import { printEntries } from "./log_entries.ts";
 import { awaitEntry } from "./log_wait.ts";
 import { formatQuery } from "./query.ts";
@@ -29,18 +24,12 @@ async function readPage(
   { client }: CtlSession,
   from: number | null,
   limit: number,
-): Promise<JsonFields> {
+): Promise<JsonOf<typeof LOG_ENTRIES_RESPONSE>> {
   const query = formatQuery({
     from: from === null ? null : String(from),
     limit: String(limit),
   });
-  return asObject(
-    await client.call({
-      method: "GET",
-      path: `/v1/log${query}`,
-      isIdempotent: true,
-    }),
-  );
+  return await client.get(LOG_ENTRIES_RESPONSE, `/v1/log${query}`);
 }
 
 /** Prints all entries from an index on, and returns the next index. */
@@ -52,12 +41,12 @@ async function printFrom(
   let next = from;
   for (;;) {
     const page = await readPage(session, next, PAGE);
-    const entries = objectsField(page, "entries");
+    const { entries } = page;
     await printEntries(session, entries, base64);
-    const last = numberField(entries.at(-1) ?? {}, "index");
-    if (last === null || last < next) return next;
+    const last = entries.at(-1)?.index;
+    if (last === undefined || last < next) return next;
     next = last + 1;
-    if (last >= (numberField(page, "last_index") ?? 0)) return next;
+    if (last >= page.last_index) return next;
   }
 }
 
@@ -91,8 +80,8 @@ export async function tailLog(
 ): Promise<number> {
   const { lines, base64 } = options;
   const ends = await readPage(session, null, 1);
-  const last = numberField(ends, "last_index") ?? 0;
-  const first = numberField(ends, "first_index") ?? 1;
+  const last = ends.last_index;
+  const first = ends.first_index;
   const from = Math.max(1, first, last - lines + 1);
   const next = last < from ? from : await printFrom(session, from, base64);
   return options.follow ? await follow(session, next, base64) : EXIT.ok;

@@ -1,3 +1,4 @@
+import { LOG_WAIT_RESPONSE } from "../../server/schemas/mod.ts";
 import type { CtlClient } from "./client.ts";
 import { ApiFailure } from "./problem.ts";
 
@@ -28,7 +29,11 @@ export async function awaitEntry(
   try {
     // Disable retries: status 504 is an expected result here.
     return {
-      body: await client.call({ method: "GET", path, isIdempotent: false }),
+      body: await client.call(LOG_WAIT_RESPONSE, {
+        method: "GET",
+        path,
+        isIdempotent: false,
+      }),
     };
   } catch (error) {
     if (isTimeout(error)) return null;

@@ -1,4 +1,11 @@
 import { pollUntil, systemClock } from "../../base/mod.ts";
+import {
+  CLUSTER_RESPONSE,
+  MAINTENANCE_RESPONSE,
+  MEMBER_TASK_RESPONSE,
+  type MemberJson,
+  RESTART_CHECK_RESPONSE,
+} from "../../server/schemas/mod.ts";
 import type { CliCommand } from "../command.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
 import {
@@ -11,14 +18,6 @@ import {
 import { escapeLine } from "../style.ts";
 import { choiceType, secondsType } from "../text_types.ts";
 import { confirmAction, YES_OPTION } from "./confirmation.ts";
-import {
-  asObject,
-  formatField,
-  type JsonFields,
-  numberField,
-  objectsField,
-  stringField,
-} from "./json_fields.ts";
 import { NODE_TYPE } from "./node_names.ts";
 import { formatMemberState } from "./postgres.ts";
 import {
@@ -27,6 +26,7 @@ import {
   printNote,
   printSuccess,
 } from "./session.ts";
+import { formatCell } from "./table.ts";
 
 const POLL_MS = 200;
 const HOUR_MS = 3_600_000;
@@ -44,21 +44,13 @@ function timeout(timeoutMs: number, words: string): OptionSpec<number> {
   });
 }
 
-async function readMembers({ client }: CtlSession): Promise<JsonFields[]> {
-  const cluster = asObject(
-    await client.call({
-      method: "GET",
-      path: "/v1/cluster",
-      isIdempotent: true,
-    }),
-  );
-  return objectsField(cluster, "members").filter((one) =>
-    stringField(one, "kind") === "data"
-  );
+async function readMembers({ client }: CtlSession): Promise<MemberJson[]> {
+  const cluster = await client.get(CLUSTER_RESPONSE, "/v1/cluster");
+  return cluster.members.filter((one) => one.kind === "data");
 }
 
-function isPrimary(member: JsonFields): boolean {
-  return stringField(member, "role") === "primary";
+function isPrimary(member: MemberJson): boolean {
+  return member.role === "primary";
 }
 
 interface TaskRequest {
@@ -71,32 +63,27 @@ async function runTask(
   session: CtlSession,
   node: number,
   { kind, inPlace }: TaskRequest,
-): Promise<JsonFields> {
-  const answer = asObject(
-    await session.client.call({
-      method: "POST",
-      path: `/v1/nodes/${node}/${kind}`,
-      body: inPlace ? { in_place: true } : {},
-      isIdempotent: false,
-      isLong: true,
-      checkCommand: "pgraft ctl status",
-    }),
-  );
-  const order = numberField(answer, "order") ?? 0;
+): Promise<void> {
+  const answer = await session.client.call(MEMBER_TASK_RESPONSE, {
+    method: "POST",
+    path: `/v1/nodes/${node}/${kind}`,
+    body: inPlace ? { in_place: true } : {},
+    isIdempotent: false,
+    isLong: true,
+    checkCommand: "pgraft ctl status",
+  });
+  const { order } = answer;
   const member = await waitForTask(session, node, order);
   if (kind === "restart") refuseFormerSettings(member);
-  return answer;
 }
 
 /** Stops a rolling restart if the server fell back to its previous settings: the other nodes would fail too. */
-function refuseFormerSettings(member: JsonFields): void {
-  const fault = stringField(asObject(member["config"]), "fault");
+function refuseFormerSettings(member: MemberJson): void {
+  const fault = member.config?.fault ?? null;
   if (fault === null) return;
   throw new CommandFailure(
     escapeLine(
-      `Node ${
-        formatField(member, "id")
-      } runs with its former settings: ${fault}`,
+      `Node ${member.id} runs with its former settings: ${fault}`,
     ),
     EXIT.failure,
     [
@@ -110,13 +97,11 @@ async function waitForTask(
   session: CtlSession,
   node: number,
   order: number,
-): Promise<JsonFields> {
+): Promise<MemberJson> {
   const { signal, timeoutMs } = session;
   let lastPrinted = "";
   const done = await pollUntil(async () => {
-    const member = (await readMembers(session)).find((one) =>
-      numberField(one, "id") === node
-    );
+    const member = (await readMembers(session)).find((one) => one.id === node);
     const state = member ? formatMemberState(member) : "";
     // Print one line per 10 % of a clone.
     const step = state.replace(/\d %$/, "");
@@ -137,32 +122,31 @@ async function waitForTask(
 }
 
 /** Checks whether a node has finished the task and is back in service. */
-function isDone(member: JsonFields, order: number): boolean {
-  const asked = asObject(member["order"]);
-  const id = formatField(member, "id");
-  if (numberField(asked, "number") !== order) {
+function isDone(member: MemberJson, order: number): boolean {
+  const asked = member.order;
+  const { id } = member;
+  if (asked?.number !== order) {
     throw new CommandFailure(
       `Node ${id} was asked for something else meanwhile`,
       EXIT.failure,
     );
   }
-  if (stringField(asked, "state") === "refused") {
+  if (asked.state === "refused") {
     throw new CommandFailure(
-      escapeLine(`Node ${id} refuses: ${formatField(asked, "why")}`),
+      escapeLine(`Node ${id} refuses: ${formatCell(asked.why)}`),
       EXIT.failure,
     );
   }
-  const state = stringField(member, "state");
-  return stringField(asked, "state") === "done" &&
+  const { state } = member;
+  return asked.state === "done" &&
     (state === "streaming" || state === "running" && isPrimary(member));
 }
 
 function waitsFor(
   what: "pending_restart" | "pending_primary",
-  member: JsonFields,
+  member: MemberJson,
 ): boolean {
-  const pending = asObject(member["config"])[what];
-  return Array.isArray(pending) && pending.length > 0;
+  return (member.config?.[what] ?? []).length > 0;
 }
 
 async function readPendingRestarts(session: CtlSession): Promise<number[]> {
@@ -173,9 +157,9 @@ async function readPendingRestarts(session: CtlSession): Promise<number[]> {
 }
 
 /** Sorts standbys first, so that the primary switches over to a standby that was already restarted. */
-function standbysFirst(members: readonly JsonFields[]): number[] {
+function standbysFirst(members: readonly MemberJson[]): number[] {
   return members.toSorted((a, b) => Number(isPrimary(a)) - Number(isPrimary(b)))
-    .flatMap((one) => numberField(one, "id") ?? []);
+    .map(({ id }) => id);
 }
 
 async function runOnNodes(
@@ -264,11 +248,10 @@ async function checkRestart(
   session: CtlSession,
   node: number | null,
 ): Promise<number> {
-  const answer = await session.client.call({
-    method: "GET",
-    path: `/v1/restart${node === null ? "" : `?node=${node}`}`,
-    isIdempotent: true,
-  });
+  const answer = await session.client.get(
+    RESTART_CHECK_RESPONSE,
+    `/v1/restart${node === null ? "" : `?node=${node}`}`,
+  );
   const name = node === null ? "A node" : `Node ${node}`;
   await printSuccess(session, answer, `${name} may be restarted`);
   return EXIT.ok;
@@ -406,7 +389,7 @@ const MAINTENANCE: CliCommand = ctlCommand({
   },
   run: async ({ args: { node, state } }, session) => {
     const maintenance = state === "on";
-    const answer = await session.client.call({
+    const answer = await session.client.call(MAINTENANCE_RESPONSE, {
       method: "PUT",
       path: `/v1/nodes/${node}/maintenance`,
       body: { maintenance },

@@ -1,13 +1,8 @@
+import { NODES_RESPONSE } from "../../server/schemas/mod.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
 import { quoteInput } from "../options.ts";
 import { type TextType, wholeNumberType } from "../text_types.ts";
 import type { CtlClient } from "./client.ts";
-import {
-  asObject,
-  numberField,
-  objectsField,
-  stringField,
-} from "./json_fields.ts";
 
 const MAX_NODE_ID = 1000;
 
@@ -58,15 +53,7 @@ function isNodeName(value: unknown): value is NodeName {
  * @throws {CommandFailure} When no member or more than one has that name.
  */
 async function findNodeId(client: CtlClient, name: string): Promise<number> {
-  const answer = await client.call({
-    method: "GET",
-    path: "/v1/nodes",
-    isIdempotent: true,
-  });
-  const members = objectsField(asObject(answer), "nodes").flatMap((node) => {
-    const id = numberField(node, "id");
-    return id === null ? [] : [{ id, name: stringField(node, "name") ?? "" }];
-  });
+  const { nodes: members } = await client.get(NODES_RESPONSE, "/v1/nodes");
   const [found, ...more] = members.filter((one) => one.name === name);
   if (found !== undefined && more.length === 0) return found.id;
   const names = members.map(({ id, name }) => `${quoteInput(name)} (${id})`);

@@ -1,4 +1,15 @@
 import { formatHostPort, parseHost, parseHostPort } from "../../base/mod.ts";
+import {
+  CLUSTER_RESPONSE,
+  type ClusterJson,
+  KEY_RENEWED_RESPONSE,
+  type MemberJson,
+  NODE_ADDED_RESPONSE,
+  NODE_PROMOTED_RESPONSE,
+  NODE_REMOVED_RESPONSE,
+  type NodeJson,
+  NODES_RESPONSE,
+} from "../../server/schemas/mod.ts";
 import { type CliCommand, type CommandGroup, defineGroup } from "../command.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
 import {
@@ -10,14 +21,6 @@ import {
 } from "../options.ts";
 import { choiceType, textType, wholeNumberType } from "../text_types.ts";
 import { confirmAction, YES_OPTION } from "./confirmation.ts";
-import {
-  asObject,
-  formatField,
-  type JsonFields,
-  numberField,
-  objectsField,
-  stringField,
-} from "./json_fields.ts";
 import { NODE_ID_TYPE, NODE_TYPE } from "./node_names.ts";
 import {
   hasPostgres,
@@ -27,7 +30,7 @@ import {
 } from "./postgres.ts";
 import { ctlCommand, type CtlSession, printSuccess } from "./session.ts";
 import { formatElapsed } from "./status.ts";
-import { type TableCell, tableLines } from "./table.ts";
+import { formatCell, type TableCell, tableLines } from "./table.ts";
 import { printOrWatch, WATCH_OPTION, type WatchOutput } from "./watch.ts";
 
 const MAX_PORT = 65535;
@@ -47,44 +50,41 @@ const COLUMNS = [
 /** Additional columns, shown if any member has PostgreSQL. */
 const MORE_COLUMNS = ["POSTGRESQL", "STATE", "ADDRESS", ...POSTGRES_COLUMNS];
 
-function raftCells(node: JsonFields): TableCell[] {
+function raftCells(node: NodeJson): TableCell[] {
   return [
-    formatField(node, "id"),
-    formatField(node, "name"),
-    formatField(node, "role"),
-    node["leader"] === true ? { text: "yes", style: "bold" } : "no",
-    formatField(node, "raft_address"),
-    formatField(node, "api"),
-    formatField(node, "match_index"),
-    node["active"] === false
-      ? { text: "no", style: "red" }
-      : formatField(node, "active"),
-    formatElapsed(node, "last_contact_ms"),
+    formatCell(node.id),
+    node.name,
+    node.role,
+    node.leader ? { text: "yes", style: "bold" } : "no",
+    node.raft_address,
+    formatCell(node.api),
+    formatCell(node.match_index),
+    node.active ? "yes" : { text: "no", style: "red" },
+    formatElapsed(node.last_contact_ms),
   ];
 }
 
-function moreCells(cluster: JsonFields, member: JsonFields): TableCell[] {
-  if (!hasPostgres(member)) return MORE_COLUMNS.map(() => "-");
-  const host = stringField(member, "host") ?? "";
-  const port = numberField(member, "port");
+function moreCells(
+  cluster: ClusterJson,
+  member: MemberJson | undefined,
+): TableCell[] {
+  if (!member || !hasPostgres(member)) return MORE_COLUMNS.map(() => "-");
+  const { host = "", port } = member;
   return [
-    formatField(member, "role"),
+    member.role,
     stateCell(member),
-    port === null ? "-" : formatHostPort({ host, port }),
+    port === undefined ? "-" : formatHostPort({ host, port }),
     ...postgresCells(cluster, member),
   ];
 }
 
 async function fetchNodes({ client, paint }: CtlSession): Promise<WatchOutput> {
-  const ask = async (path: string): Promise<JsonFields> =>
-    asObject(await client.call({ method: "GET", path, isIdempotent: true }));
-  const nodes = await ask("/v1/nodes");
-  const cluster = await ask("/v1/cluster");
-  const members = objectsField(cluster, "members");
+  const nodes = await client.get(NODES_RESPONSE, "/v1/nodes");
+  const cluster = await client.get(CLUSTER_RESPONSE, "/v1/cluster");
+  const { members } = cluster;
   const isShown = members.some(hasPostgres);
-  const rows = objectsField(nodes, "nodes").map((node) => {
-    const id = numberField(node, "id");
-    const member = members.find((one) => numberField(one, "id") === id) ?? {};
+  const rows = nodes.nodes.map((node) => {
+    const member = members.find((one) => one.id === node.id);
     return [
       ...raftCells(node),
       ...(isShown ? moreCells(cluster, member) : []),
@@ -168,7 +168,7 @@ const ADD: CliCommand = ctlCommand({
   run: async ({ options, args }, session) => {
     const { incarnation, role, expectedConfiguration } = options;
     const address = raftAddress(args.address, args.port);
-    const body = await session.client.call({
+    const body = await session.client.call(NODE_ADDED_RESPONSE, {
       method: "POST",
       path: "/v1/nodes",
       body: {
@@ -227,7 +227,7 @@ const REMOVE: CliCommand = ctlCommand({
       ...(keepSecret ? { keep_secret: "true" } : {}),
     });
     const path = `/v1/nodes/${args.id}`;
-    const body = await session.client.call({
+    const body = await session.client.call(NODE_REMOVED_RESPONSE, {
       method: "DELETE",
       path: query.size === 0 ? path : `${path}?${query}`,
       isIdempotent: false,
@@ -254,7 +254,7 @@ const PROMOTE: CliCommand = ctlCommand({
   options: {},
   args: { id: requiredArgument(NODE_TYPE, "The node's ID or name") },
   run: async ({ args }, session) => {
-    const body = await session.client.call({
+    const body = await session.client.call(NODE_PROMOTED_RESPONSE, {
       method: "POST",
       path: `/v1/nodes/${args.id}/promote`,
       body: {},
@@ -288,18 +288,13 @@ const ROTATE_KEY: CliCommand = ctlCommand({
   },
   run: async ({ args }, session) => {
     const { client } = session;
-    const list = {
-      method: "GET",
-      path: "/v1/nodes",
-      isIdempotent: true,
-    } as const;
     const ids = args.id === null
-      ? objectsField(asObject(await client.call(list)), "nodes").flatMap((
-        node,
-      ) => numberField(node, "id") ?? [])
+      ? (await client.get(NODES_RESPONSE, "/v1/nodes")).nodes.map(({ id }) =>
+        id
+      )
       : [args.id];
     for (const id of ids) {
-      const body = await client.call({
+      const body = await client.call(KEY_RENEWED_RESPONSE, {
         method: "POST",
         path: `/v1/nodes/${id}/key`,
         body: {},

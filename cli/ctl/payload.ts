@@ -3,7 +3,6 @@ import { CommandFailure, EXIT } from "../exit_codes.ts";
 import { flagOption, type OptionSpec, valueOption } from "../options.ts";
 import { escapeLines } from "../style.ts";
 import { FILE_TYPE } from "../text_types.ts";
-import { type JsonFields, stringField } from "./json_fields.ts";
 import { type CtlSession, printNote, readNamedFile } from "./session.ts";
 
 /** The argument that means standard input. */
@@ -44,6 +43,13 @@ interface PayloadSource {
 export type Payload =
   | { readonly text: string }
   | { readonly base64: string };
+
+type PayloadName = "key" | "value" | "data";
+
+/** The part of a response that holds a payload. */
+type PayloadFields = {
+  readonly [K in PayloadName | `${PayloadName}_base64`]?: string | undefined;
+};
 
 async function payloadBytes(
   session: CtlSession,
@@ -128,10 +134,13 @@ export function payloadField(
  * @param name `value` or `data`.
  * @returns The bytes.
  */
-export function decodePayloadField(from: JsonFields, name: string): Uint8Array {
-  const base64 = stringField(from, `${name}_base64`);
+export function decodePayloadField(
+  from: PayloadFields,
+  name: PayloadName,
+): Uint8Array {
+  const base64 = from[`${name}_base64`] ?? null;
   return base64 === null
-    ? new TextEncoder().encode(stringField(from, name) ?? "")
+    ? new TextEncoder().encode(from[name] ?? "")
     : Buffer.from(base64, "base64");
 }
 
@@ -144,11 +153,11 @@ export function decodePayloadField(from: JsonFields, name: string): Uint8Array {
  * @returns The text, or base64 if the data is not valid UTF-8.
  */
 export function formatPayload(
-  from: JsonFields,
-  name: string,
+  from: PayloadFields,
+  name: PayloadName,
   base64: boolean,
 ): string {
-  const text = stringField(from, name);
+  const text = from[name] ?? null;
   return base64 || text === null
     ? Buffer.from(decodePayloadField(from, name)).toString("base64")
     : text;
@@ -164,8 +173,8 @@ export function formatPayload(
  */
 export async function printPayload(
   session: CtlSession,
-  from: JsonFields,
-  name: string,
+  from: PayloadFields,
+  name: PayloadName,
   base64: boolean,
 ): Promise<void> {
   const { io } = session;
@@ -174,7 +183,7 @@ export async function printPayload(
     return await io.out(`${Buffer.from(bytes).toString("base64")}\n`);
   }
   if (!io.outIsTerminal) return await io.out(bytes);
-  const text = stringField(from, name);
+  const text = from[name] ?? null;
   if (text === null) {
     await printNote(
       session,

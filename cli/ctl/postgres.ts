@@ -1,13 +1,11 @@
+import type {
+  ClusterJson,
+  ExplainJson,
+  HistoryRecordJson,
+  MemberJson,
+} from "../../server/schemas/mod.ts";
 import { escapeLine, type Paint, type TextStyle } from "../style.ts";
-import {
-  asObject,
-  formatField,
-  type JsonFields,
-  numberField,
-  objectsField,
-  stringField,
-} from "./json_fields.ts";
-import type { TableCell } from "./table.ts";
+import { formatCell, type TableCell } from "./table.ts";
 
 /** Columns that {@linkcode postgresCells} fills. */
 export const POSTGRES_COLUMNS: readonly string[] = [
@@ -53,8 +51,8 @@ export function formatRoundedBytes(bytes: number): string {
  * @param member The member, of `/v1/cluster`.
  * @returns The cell, coloured by health.
  */
-export function stateCell(member: JsonFields): TableCell {
-  const style = STATE_STYLES.get(formatField(member, "state"));
+export function stateCell(member: MemberJson): TableCell {
+  const style = STATE_STYLES.get(member.state);
   const text = formatMemberState(member);
   return style === undefined ? text : { text, style };
 }
@@ -65,12 +63,11 @@ export function stateCell(member: JsonFields): TableCell {
  * @param member The member, of `/v1/cluster`.
  * @returns Such as `streaming`, or `cloning 45 %`.
  */
-export function formatMemberState(member: JsonFields): string {
-  const state = formatField(member, "state");
-  const copy = asObject(member["copy"]);
-  const totalBytes = numberField(copy, "total_bytes") ?? 0;
-  if (totalBytes === 0) return state;
-  const share = (numberField(copy, "done_bytes") ?? 0) / totalBytes;
+export function formatMemberState(
+  { state, copy }: Pick<MemberJson, "state" | "copy">,
+): string {
+  if (!copy || copy.total_bytes === 0) return state;
+  const share = copy.done_bytes / copy.total_bytes;
   return `${state} ${Math.min(100, Math.floor(share * 100))} %`;
 }
 
@@ -80,17 +77,12 @@ export function formatMemberState(member: JsonFields): string {
  * @param member The member, of `/v1/cluster`.
  * @returns True if the member has a timeline field.
  */
-export function hasPostgres(member: JsonFields): boolean {
-  return numberField(member, "timeline") !== null;
+export function hasPostgres(member: MemberJson): boolean {
+  return member.timeline !== undefined;
 }
 
-function syncIds(cluster: JsonFields): readonly unknown[] {
-  const ids = asObject(cluster["sync"])["standbys"];
-  return Array.isArray(ids) ? ids : [];
-}
-
-function lagText(member: JsonFields): string {
-  const bytes = numberField(member, "lag_bytes");
+function lagText(member: MemberJson): string {
+  const bytes = member.lag_bytes ?? null;
   return bytes === null ? "-" : formatRoundedBytes(bytes);
 }
 
@@ -102,15 +94,15 @@ function lagText(member: JsonFields): string {
  * @returns Cells for {@linkcode POSTGRES_COLUMNS}.
  */
 export function postgresCells(
-  cluster: JsonFields,
-  member: JsonFields,
+  cluster: ClusterJson,
+  member: MemberJson,
 ): TableCell[] {
   if (!hasPostgres(member)) return POSTGRES_COLUMNS.map(() => "-");
-  const timeline = numberField(member, "timeline") ?? 0;
-  const isStandby = stringField(member, "role") !== "primary";
+  const timeline = member.timeline ?? 0;
+  const isStandby = member.role !== "primary";
   // The sync rule also lists a standby that is down, although commits do not wait for it.
-  const holds = syncIds(cluster).includes(numberField(member, "id")) &&
-    stringField(member, "state") === "streaming";
+  const holds = cluster.sync?.standbys.includes(member.id) &&
+    member.state === "streaming";
   return [
     timeline === 0 ? "-" : String(timeline),
     isStandby ? lagText(member) : "-",
@@ -125,16 +117,13 @@ export function postgresCells(
  * @param paint How to colour.
  * @returns The lines; none for a cluster without PostgreSQL or a node of an older version.
  */
-export function serviceLines(answer: JsonFields, paint: Paint): string[] {
-  const service = asObject(answer["service"]);
-  const text = stringField(service, "text");
-  if (text === null) return [];
-  const next = stringField(service, "next");
-  const style = service["writable"] !== true
-    ? "red"
-    : next === null
-    ? "green"
-    : "yellow";
+export function serviceLines(
+  answer: ClusterJson | ExplainJson,
+  paint: Paint,
+): string[] {
+  if (!answer.service) return [];
+  const { text, next, writable } = answer.service;
+  const style = !writable ? "red" : next === null ? "green" : "yellow";
   return [
     paint(style, escapeLine(text)),
     ...(next === null ? [] : [escapeLine(`Next: ${next}`)]),
@@ -147,34 +136,27 @@ export function serviceLines(answer: JsonFields, paint: Paint): string[] {
  * @param member The member, of `/v1/cluster`.
  * @returns For example `restart pending, nofailover`. May be empty.
  */
-export function formatMemberNotes(member: JsonFields): string {
-  const config = asObject(member["config"]);
-  const pending = config["pending_restart"];
-  const tags = Object.entries(asObject(member["tags"])).filter((
+export function formatMemberNotes(member: MemberJson): string {
+  const { pending_restart: pending = [], fault = null } = member.config ?? {};
+  const tags = Object.entries(member.tags).filter((
     [name, value],
   ) => value === true || (name === "cascade_from" && value !== null));
   return [
-    ...(member["maintenance"] === true ? ["maintenance"] : []),
-    ...(Array.isArray(pending) && pending.length > 0
-      ? ["restart pending"]
-      : []),
-    ...(stringField(config, "fault") === null ? [] : ["settings refused"]),
+    ...(member.maintenance ? ["maintenance"] : []),
+    ...(pending.length > 0 ? ["restart pending"] : []),
+    ...(fault === null ? [] : ["settings refused"]),
     ...tags.map(([name, value]) => value === true ? name : `${name}=${value}`),
   ].join(", ");
 }
 
 /** Describes the synchronous mode and the sync rule. */
-function describeSync(cluster: JsonFields): string[] {
-  const sync = asObject(cluster["sync"]);
-  const mode = stringField(sync, "mode");
-  if (mode === null) return [];
-  const required = numberField(sync, "required") ?? 0;
+function describeSync({ sync }: ClusterJson): string[] {
+  if (sync === null) return [];
+  const { mode, required } = sync;
   const held = required === 0
     ? "commits wait for no standby"
-    : `commits need ${required} of ${
-      syncIds(cluster).join(", ") || "nobody yet"
-    }`;
-  const degraded = sync["degraded"] === true ? ["DEGRADED"] : [];
+    : `commits need ${required} of ${sync.standbys.join(", ") || "nobody yet"}`;
+  const degraded = sync.degraded ? ["DEGRADED"] : [];
   return [`mode ${mode}`, held, ...degraded];
 }
 
@@ -185,26 +167,25 @@ function describeSync(cluster: JsonFields): string[] {
  * @returns The line and its colour, or null if no member has PostgreSQL.
  */
 export function postgresLine(
-  cluster: JsonFields,
+  cluster: ClusterJson,
 ): { readonly text: string; readonly style: TextStyle } | null {
-  const members = objectsField(cluster, "members");
+  const { members } = cluster;
   if (!members.some(hasPostgres)) return null;
-  const primary = asObject(cluster["primary"]);
-  const id = numberField(primary, "id");
-  const member = members.find((one) => numberField(one, "id") === id) ?? {};
-  const degraded = asObject(cluster["sync"])["degraded"] === true;
+  const { primary } = cluster;
+  const member = members.find((one) => one.id === primary?.id);
+  const degraded = cluster.sync?.degraded;
   // Only the member's own agent reports its role.
-  const isHeard = stringField(member, "role") === "primary";
+  const isHeard = member?.role === "primary";
   const words = [
-    ...(id === null ? ["no open primary; pgraft ctl explain tells why"] : [
-      `primary ${formatField(member, "name")} (${id})`,
+    ...(primary === null ? ["no open primary; pgraft ctl explain tells why"] : [
+      `primary ${formatCell(member?.name)} (${primary.id})`,
       ...(isHeard ? [] : ["NOT REPORTING; pgraft ctl explain tells why"]),
-      `epoch ${formatField(primary, "epoch")}`,
-      `timeline ${formatField(primary, "timeline")}`,
+      `epoch ${primary.epoch}`,
+      `timeline ${primary.timeline}`,
     ]),
     ...describeSync(cluster),
   ];
-  const style = id === null || !isHeard ? "red" : degraded ? "yellow" : "green";
+  const style = !isHeard ? "red" : degraded ? "yellow" : "green";
   return { text: words.join(", "), style };
 }
 
@@ -214,32 +195,19 @@ export function postgresLine(
  * @param cluster `/v1/cluster`.
  * @returns One line per problem.
  */
-export function memberProblemLines(cluster: JsonFields): string[] {
-  return objectsField(cluster, "members").flatMap((member) => {
-    const trouble = stringField(member, "trouble") ?? "";
-    const change = asObject(member["role_change"]);
-    const failed = stringField(change, "trouble") ?? "";
-    const name = `${formatField(member, "name")} (${
-      formatField(member, "id")
-    })`;
+export function memberProblemLines(cluster: ClusterJson): string[] {
+  return cluster.members.flatMap((member) => {
+    const trouble = member.trouble ?? "";
+    const change = member.role_change;
+    const failed = change?.trouble ?? "";
+    const name = `${member.name} (${member.id})`;
     return [
       ...(trouble === "" ? [] : [`${name}: ${trouble}`]),
       ...(failed === "" ? [] : [
-        `${name}: on_role_change for ${formatField(change, "role")} ${failed}`,
+        `${name}: on_role_change for ${change?.role} ${failed}`,
       ]),
     ];
   });
-}
-
-/**
- * Extracts the sync rules from a response or an error.
- *
- * @param from The response body.
- * @returns The description of each rule.
- */
-export function syncRulesField(from: JsonFields): string[] {
-  const rules = from["rules"];
-  return Array.isArray(rules) ? rules.map(String) : [];
 }
 
 /** The phases of a change of primary, in their order. */
@@ -257,10 +225,11 @@ export const FAILOVER_PHASES = [
  * @param record The history record.
  * @returns For example `seal 31 ms, promote 20 ms`; empty if no duration is known.
  */
-export function formatPhases(record: JsonFields): string {
-  const phases = asObject(record["phases_ms"]);
+export function formatPhases(
+  record: Pick<HistoryRecordJson, "phases_ms"> | null,
+): string {
   return FAILOVER_PHASES.flatMap((phase) => {
-    const ms = numberField(phases, phase);
+    const ms = record?.phases_ms[phase] ?? null;
     return ms === null ? [] : [`${phase} ${ms} ms`];
   }).join(", ");
 }

@@ -1,4 +1,6 @@
 import { assertEquals } from "@std/assert";
+import { CLUSTER_RESPONSE, type MemberJson } from "../../server/schemas/mod.ts";
+import { sampleOf } from "../../testing/server/api/sample_kit.ts";
 import {
   formatMemberState,
   formatPhases,
@@ -27,11 +29,12 @@ const STANDBY = {
 };
 const WITNESS = { id: 3, name: "node3", role: "none" };
 
-const CLUSTER = {
+const MEMBER = CLUSTER_RESPONSE.entries.members.item;
+const CLUSTER = sampleOf(CLUSTER_RESPONSE, {
   primary: { id: 1, epoch: 3, timeline: 2, lsn: "0/3000060" },
   sync: { mode: "quorum", standbys: [2], required: 1, degraded: false },
   members: [PRIMARY, STANDBY, WITNESS],
-};
+});
 
 const amounts: Array<[number, string]> = [
   [0, "0 B"],
@@ -58,9 +61,17 @@ Deno.test("postgresCells() shows timeline, lag and whether commits count on a me
     ["-", "-", "-"],
   ]);
   const unheard = { ...STANDBY, id: 4, timeline: 0, lag_bytes: null };
-  assertEquals(postgresCells(CLUSTER, unheard), ["-", "-", "no"]);
+  assertEquals(postgresCells(CLUSTER, sampleOf(MEMBER, unheard)), [
+    "-",
+    "-",
+    "no",
+  ]);
   const dead = { ...STANDBY, role: "none", state: "stopped" };
-  assertEquals(postgresCells(CLUSTER, dead), ["2", "1.5 kB", "no"]);
+  assertEquals(postgresCells(CLUSTER, sampleOf(MEMBER, dead)), [
+    "2",
+    "1.5 kB",
+    "no",
+  ]);
 });
 
 const lines: Array<[string, unknown, string, string]> = [
@@ -116,24 +127,33 @@ for (const [name, change, text, style] of lines) {
 }
 
 Deno.test("postgresLine() says nothing of a cluster without PostgreSQL", () => {
-  assertEquals(postgresLine({ members: [WITNESS] }), null);
+  assertEquals(
+    postgresLine(sampleOf(CLUSTER_RESPONSE, { members: [WITNESS] })),
+    null,
+  );
 });
 
 Deno.test("memberProblemLines() names the members that have some", () => {
   const members = [PRIMARY, { ...STANDBY, trouble: "The disk is full" }];
-  assertEquals(memberProblemLines({ members }), [
+  assertEquals(memberProblemLines(sampleOf(CLUSTER_RESPONSE, { members })), [
     "node2 (2): The disk is full",
   ]);
 });
 
 Deno.test("formatPhases() leaves out what is not known", () => {
-  const phases_ms = { detect: 0, seal: 30, promote: null, barrier: null };
+  const phases_ms = {
+    detect: 0,
+    seal: 30,
+    promote: null,
+    barrier: null,
+    open: null,
+  };
   assertEquals(formatPhases({ phases_ms }), "detect 0 ms, seal 30 ms");
-  assertEquals(formatPhases({}), "");
+  assertEquals(formatPhases(null), "");
 });
 
 Deno.test("formatMemberState() says how far a copy is, as soon as that is known", () => {
-  const cloning = (copy: unknown): string =>
+  const cloning = (copy: MemberJson["copy"]): string =>
     formatMemberState({ state: "cloning", copy });
   assertEquals(formatMemberState({ state: "streaming" }), "streaming");
   assertEquals(cloning(null), "cloning");

@@ -1,10 +1,10 @@
+import * as v from "valibot";
+import { PROBLEM_RESPONSE } from "../../server/schemas/mod.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
-import {
-  asObject,
-  type JsonFields,
-  numberField,
-  stringField,
-} from "./json_fields.ts";
+
+/** An error can also come from a proxy, so no field is required. */
+const PROBLEM_BODY = v.partial(PROBLEM_RESPONSE);
+type ProblemBody = v.InferOutput<typeof PROBLEM_BODY>;
 
 /** An error response of the API. */
 export interface ProblemResponse {
@@ -16,7 +16,7 @@ export interface ProblemResponse {
   /** A hint that names the leader, or null. */
   readonly leader: string | null;
   /** The whole body. */
-  readonly body: JsonFields;
+  readonly body: ProblemBody;
 }
 
 /** The codes that mean the request had no effect, so any request can be retried. */
@@ -50,14 +50,8 @@ const ADVICE: ReadonlyMap<string, string> = new Map([
   ],
 ]);
 
-function leaderHint(body: JsonFields): string | null {
-  const leader = asObject(body["leader"]);
-  const id = numberField(leader, "id");
-  const api = stringField(leader, "api");
-  if (id === null) return null;
-  return api === null
-    ? `Node ${id} leads`
-    : `Node ${id} leads; try --api ${api}`;
+function leaderHint({ leader }: ProblemBody): string | null {
+  return leader ? `Node ${leader.id} leads; try --api ${leader.api}` : null;
 }
 
 /**
@@ -68,14 +62,14 @@ function leaderHint(body: JsonFields): string | null {
  * @returns The problem.
  */
 export function readProblem(status: number, body: unknown): ProblemResponse {
-  const fields = asObject(body);
-  const code = stringField(fields, "code");
-  const said = stringField(fields, "detail") ?? stringField(fields, "title");
+  const fields: ProblemBody = v.is(PROBLEM_BODY, body) ? body : {};
+  const code = typeof fields.code === "string" ? fields.code : null;
+  const said = fields.detail ?? fields.title;
   return {
     status,
     code,
     detail: said ?? `The response had status ${status} and no details`,
-    requestId: stringField(fields, "request_id"),
+    requestId: fields.request_id ?? null,
     leader: leaderHint(fields),
     body: fields,
   };
@@ -133,9 +127,9 @@ export function toApiFailure(
   return new ApiFailure(problem, address);
 }
 
-function currentValueHints(body: JsonFields): string[] {
+function currentValueHints(body: ProblemBody): string[] {
   return "current" in body
-    ? [`Current value: ${JSON.stringify(body["current"])}`]
+    ? [`Current value: ${JSON.stringify(body.current)}`]
     : [];
 }
 

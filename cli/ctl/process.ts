@@ -1,8 +1,11 @@
+import {
+  LOG_LEVEL_RESPONSE,
+  METRICS_RESET_RESPONSE,
+} from "../../server/schemas/mod.ts";
 import { type CliCommand, type CommandGroup, defineGroup } from "../command.ts";
 import { EXIT } from "../exit_codes.ts";
 import { optionalArgument } from "../options.ts";
 import { choiceType } from "../text_types.ts";
-import { asObject, formatField } from "./json_fields.ts";
 import { ctlCommand, type CtlSession, printSuccess } from "./session.ts";
 
 const LEVEL_TYPE = choiceType("LEVEL", [
@@ -18,20 +21,18 @@ async function showOrSetLevel(
   level: string | null,
 ): Promise<number> {
   const path = "/v1/log-level";
-  const answer = asObject(
-    await session.client.call(
-      level === null ? { method: "GET", path, isIdempotent: true } : {
-        method: "PUT",
-        path,
-        body: { level: level === "configured" ? null : level },
-        isIdempotent: true,
-        isLocal: true,
-      },
-    ),
+  const answer = await session.client.call(
+    LOG_LEVEL_RESPONSE,
+    level === null ? { method: "GET", path, isIdempotent: true } : {
+      method: "PUT",
+      path,
+      body: { level: level === "configured" ? null : level },
+      isIdempotent: true,
+      isLocal: true,
+    },
   );
-  const words = `The node logs at level ${
-    formatField(answer, "level")
-  }; configured is ${formatField(answer, "configured")}`;
+  const words =
+    `The node logs at level ${answer.level}; configured is ${answer.configured}`;
   await printSuccess(session, answer, words);
   return EXIT.ok;
 }
@@ -84,7 +85,7 @@ export const PROCESS_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
     options: {},
     args: {},
     run: async (_call, session) => {
-      const answer = await session.client.call({
+      const answer = await session.client.call(METRICS_RESET_RESPONSE, {
         method: "POST",
         path: "/v1/metrics/reset",
         body: {},

@@ -1,65 +1,52 @@
+import { ROUTER_RESPONSE, type RouterJson } from "../../server/schemas/mod.ts";
 import { type CliCommand, type CommandGroup, defineGroup } from "../command.ts";
 import { EXIT } from "../exit_codes.ts";
-import {
-  asObject,
-  formatField,
-  type JsonFields,
-  numberField,
-  objectsField,
-  stringField,
-} from "./json_fields.ts";
 import { formatRoundedBytes } from "./postgres.ts";
 import { ctlCommand, type CtlSession, printSuccess } from "./session.ts";
-import { tableLines } from "./table.ts";
+import { formatCell, tableLines } from "./table.ts";
 import { printOrWatch, WATCH_OPTION, type WatchOutput } from "./watch.ts";
 
 const COLUMNS = ["PORT", "NODE", "ROLE", "EPOCH", "SESSIONS"];
 
-function sessionRow(one: JsonFields): string[] {
-  const epoch = numberField(one, "epoch") ?? 0;
+function sessionRow(one: RouterJson["sessions"][number]): string[] {
+  const { epoch } = one;
   return [
-    formatField(one, "port"),
-    formatField(one, "node"),
-    formatField(one, "role"),
+    one.port,
+    formatCell(one.node),
+    one.role,
     epoch === 0 ? "-" : String(epoch),
-    formatField(one, "count"),
+    formatCell(one.count),
   ];
 }
 
 /** Formats counts by reason, omitting zeros. */
-function reasonsText(counts: JsonFields): string {
+function reasonsText(counts: Readonly<Record<string, number>>): string {
   const parts = Object.entries(counts).filter(([, count]) => count !== 0)
     .map(([reason, count]) => `${count} ${reason}`);
   return parts.length === 0 ? "none" : parts.join(", ");
 }
 
-function stateText(router: JsonFields): string {
-  if (router["drained"] === true) {
+function stateText(router: RouterJson): string {
+  if (router.drained) {
     return "Drained: the router accepts no new sessions";
   }
-  const why = stringField(router, "why_waiting");
+  const why = router.why_waiting;
   return why === null ? "The router accepts sessions" : `Writers wait: ${why}`;
 }
 
 function routerText(
-  router: JsonFields,
+  router: RouterJson,
   paint: CtlSession["paint"],
 ): string {
-  const rows = objectsField(router, "sessions").map(sessionRow);
-  const bytes = (key: string): string =>
-    formatRoundedBytes(numberField(router, key) ?? 0);
+  const rows = router.sessions.map(sessionRow);
   return [
     stateText(router),
-    `Waiting: ${formatField(router, "waiting")}, the longest for ${
-      formatField(router, "longest_wait_ms")
-    } ms; opening: ${formatField(router, "opening")}; cancel requests: ${
-      formatField(router, "cancels")
-    }`,
-    `Since its start: ${formatField(router, "accepted")} accepted; refused: ${
-      reasonsText(asObject(router["refused"]))
-    }; ended: ${reasonsText(asObject(router["ended"]))}`,
-    `Bytes: ${bytes("bytes_from_clients")} from clients, ${
-      bytes("bytes_from_servers")
+    `Waiting: ${router.waiting}, the longest for ${router.longest_wait_ms} ms; opening: ${router.opening}; cancel requests: ${router.cancels}`,
+    `Since its start: ${router.accepted} accepted; refused: ${
+      reasonsText(router.refused)
+    }; ended: ${reasonsText(router.ended)}`,
+    `Bytes: ${formatRoundedBytes(router.bytes_from_clients)} from clients, ${
+      formatRoundedBytes(router.bytes_from_servers)
     } from servers`,
     ...rows.length === 0 ? [] : ["", ...tableLines(COLUMNS, rows, paint)],
   ].join("\n");
@@ -68,13 +55,7 @@ function routerText(
 async function fetchRouterStatus(
   { client, paint }: CtlSession,
 ): Promise<WatchOutput> {
-  const router = asObject(
-    await client.call({
-      method: "GET",
-      path: "/v1/router",
-      isIdempotent: true,
-    }),
-  );
+  const router = await client.get(ROUTER_RESPONSE, "/v1/router");
   return {
     body: router,
     text: routerText(router, paint),
@@ -86,14 +67,14 @@ async function drain(
   session: CtlSession,
   what: "drain" | "resume",
 ): Promise<number> {
-  const answer = await session.client.call({
+  const answer = await session.client.call(ROUTER_RESPONSE, {
     method: "POST",
     path: `/v1/router/${what}`,
     body: {},
     isIdempotent: true,
     isLocal: true,
   });
-  await printSuccess(session, answer, stateText(asObject(answer)));
+  await printSuccess(session, answer, stateText(answer));
   return EXIT.ok;
 }
 

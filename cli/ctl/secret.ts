@@ -1,22 +1,20 @@
+import { SECRET_RESPONSE } from "../../server/schemas/mod.ts";
 import { type CliCommand, type CommandGroup, defineGroup } from "../command.ts";
 import { EXIT } from "../exit_codes.ts";
 import { escapeLine } from "../style.ts";
-import { asObject, formatField } from "./json_fields.ts";
 import { ctlCommand, type CtlSession } from "./session.ts";
 
 async function printSecret(
   { client, io, json }: CtlSession,
   method: "GET" | "POST",
 ): Promise<number> {
-  const answer = await client.call({
+  const answer = await client.call(SECRET_RESPONSE, {
     method,
     path: "/v1/secret",
     ...(method === "POST" ? { body: {} } : {}),
     isIdempotent: method === "GET",
   });
-  const text = json
-    ? JSON.stringify(answer)
-    : escapeLine(formatField(asObject(answer), "secret"));
+  const text = json ? JSON.stringify(answer) : escapeLine(answer.secret);
   await io.out(`${text}\n`);
   return EXIT.ok;
 }

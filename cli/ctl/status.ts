@@ -1,14 +1,13 @@
+import {
+  CLUSTER_RESPONSE,
+  type ClusterJson,
+  type MemberJson,
+  STATUS_RESPONSE,
+  type StatusJson,
+} from "../../server/schemas/mod.ts";
 import type { CliCommand } from "../command.ts";
 import { EXIT } from "../exit_codes.ts";
 import { escapeLine } from "../style.ts";
-import {
-  asObject,
-  formatField,
-  type JsonFields,
-  numberField,
-  objectsField,
-  stringField,
-} from "./json_fields.ts";
 import {
   formatMemberNotes,
   hasPostgres,
@@ -20,44 +19,42 @@ import {
   stateCell,
 } from "./postgres.ts";
 import { ctlCommand, type CtlSession } from "./session.ts";
-import { type TableCell, tableLines } from "./table.ts";
+import { formatCell, type TableCell, tableLines } from "./table.ts";
 import { printOrWatch, WATCH_OPTION, type WatchOutput } from "./watch.ts";
 
 /**
  * Formats an elapsed time.
  *
- * @param from The object.
- * @param key The field with the milliseconds.
+ * @param ms The time in milliseconds.
  * @returns `12 ms` or `3.4 s`; a hyphen where it is not known.
  */
-export function formatElapsed(from: JsonFields, key: string): string {
-  const ms = numberField(from, key);
+export function formatElapsed(ms: number | null): string {
   if (ms === null) return "-";
   return ms < 1000 ? `${Math.round(ms)} ms` : `${(ms / 1000).toFixed(1)} s`;
 }
 
 function memberRow(
-  member: JsonFields,
+  member: MemberJson,
   cells: readonly TableCell[],
   hasNotes: boolean,
 ): TableCell[] {
-  const raft = formatField(member, "raft");
+  const { raft } = member;
   return [
-    formatField(member, "id"),
-    formatField(member, "name"),
-    formatField(member, "kind"),
-    formatField(member, "role"),
+    formatCell(member.id),
+    member.name,
+    member.kind,
+    member.role,
     raft === "leader" ? { text: raft, style: "bold" } : raft,
     stateCell(member),
     ...cells,
-    formatElapsed(member, "last_contact_ms"),
+    formatElapsed(member.last_contact_ms),
     ...(hasNotes ? [formatMemberNotes(member)] : []),
   ];
 }
 
 /** Formats the member table. The PostgreSQL columns are omitted if no member has PostgreSQL. */
-function memberLines(cluster: JsonFields, { paint }: CtlSession): string[] {
-  const members = objectsField(cluster, "members");
+function memberLines(cluster: ClusterJson, { paint }: CtlSession): string[] {
+  const { members } = cluster;
   const isShown = members.some(hasPostgres);
   const hasNotes = members.some((one) => formatMemberNotes(one) !== "");
   const columns = [
@@ -77,33 +74,31 @@ function memberLines(cluster: JsonFields, { paint }: CtlSession): string[] {
   return tableLines(columns, rows, paint);
 }
 
-function hasLeader(cluster: JsonFields): boolean {
-  return (numberField(cluster, "leader_id") ?? 0) !== 0;
+function hasLeader(cluster: ClusterJson): boolean {
+  return cluster.leader_id !== 0;
 }
 
-function describeLeader(cluster: JsonFields): string {
+function describeLeader(cluster: ClusterJson): string {
   if (!hasLeader(cluster)) return "no leader";
-  const id = numberField(cluster, "leader_id");
-  const leader = objectsField(cluster, "members").find((one) =>
-    numberField(one, "id") === id
-  );
-  return `leader ${formatField(leader ?? {}, "name")} (${id})`;
+  const id = cluster.leader_id;
+  const leader = cluster.members.find((one) => one.id === id);
+  return `leader ${formatCell(leader?.name)} (${id})`;
 }
 
-function clusterLine(cluster: JsonFields, { paint }: CtlSession): string {
-  const isGood = cluster["has_quorum"] === true && hasLeader(cluster);
+function clusterLine(cluster: ClusterJson, { paint }: CtlSession): string {
+  const isGood = cluster.has_quorum && hasLeader(cluster);
   const words = [
     describeLeader(cluster),
-    `term ${formatField(cluster, "term")}`,
-    cluster["has_quorum"] === true ? "quorum" : "no quorum",
-    ...(cluster["paused"] === true ? ["paused"] : []),
+    `term ${cluster.term}`,
+    cluster.has_quorum ? "quorum" : "no quorum",
+    ...(cluster.paused ? ["paused"] : []),
   ];
   const text = escapeLine(words.join(", "));
-  const name = escapeLine(formatField(cluster, "name"));
+  const name = escapeLine(cluster.name);
   return `Cluster ${name}: ${paint(isGood ? "green" : "red", text)}`;
 }
 
-function postgresLines(cluster: JsonFields, { paint }: CtlSession): string[] {
+function postgresLines(cluster: ClusterJson, { paint }: CtlSession): string[] {
   const line = postgresLine(cluster);
   return line === null
     ? []
@@ -111,40 +106,38 @@ function postgresLines(cluster: JsonFields, { paint }: CtlSession): string[] {
 }
 
 /** Problems are printed below the table, which has no room for sentences. */
-function problemSection(cluster: JsonFields, { paint }: CtlSession): string[] {
+function problemSection(cluster: ClusterJson, { paint }: CtlSession): string[] {
   const lines = memberProblemLines(cluster);
   return lines.length === 0
     ? []
     : ["", ...lines.map((line) => paint("yellow", escapeLine(line)))];
 }
 
-function nodeLine(node: JsonFields): string {
-  const raft = asObject(node["raft"]);
-  const waiting = stringField(node, "waiting_for") ?? "";
-  const serverLog = stringField(node, "server_log") ?? "";
+function nodeLine(node: StatusJson): string {
+  const { raft } = node;
+  const waiting = node.waiting_for ?? "";
+  const serverLog = node.server_log ?? "";
   const words = [
-    formatField(node, "state"),
-    formatField(raft, "role"),
-    `applied ${formatField(raft, "applied_index")} of ${
-      formatField(raft, "commit_index")
+    node.state,
+    formatCell(raft?.role),
+    `applied ${formatCell(raft?.applied_index)} of ${
+      formatCell(raft?.commit_index)
     }`,
-    `up ${formatElapsed(node, "uptime_ms")}`,
-    `version ${formatField(node, "version")}`,
-    ...(node["disk_full"] === true ? ["disk full"] : []),
+    `up ${formatElapsed(node.uptime_ms)}`,
+    `version ${node.version}`,
+    ...(node.disk_full ? ["disk full"] : []),
     ...(serverLog === "" ? [] : [`PostgreSQL's log ${serverLog}`]),
     ...(waiting === "" ? [] : [`waiting for ${waiting}`]),
   ];
-  const name = `${formatField(node, "name")} (${formatField(node, "id")})`;
+  const name = `${node.name} (${node.id})`;
   return escapeLine(`This node ${name}: ${words.join(", ")}`);
 }
 
 async function fetchStatus(session: CtlSession): Promise<WatchOutput> {
   const { client } = session;
-  const ask = (path: string): Promise<unknown> =>
-    client.call({ method: "GET", path, isIdempotent: true });
-  const cluster = asObject(await ask("/v1/cluster"));
-  const node = asObject(await ask("/v1/status"));
-  const isGood = cluster["has_quorum"] === true && hasLeader(cluster);
+  const cluster = await client.get(CLUSTER_RESPONSE, "/v1/cluster");
+  const node = await client.get(STATUS_RESPONSE, "/v1/status");
+  const isGood = cluster.has_quorum && hasLeader(cluster);
   const lines = [
     ...serviceLines(cluster, session.paint),
     clusterLine(cluster, session),

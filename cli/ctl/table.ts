@@ -6,6 +6,11 @@ export type TableCell = string | {
   readonly style: TextStyle;
 };
 
+/** Formats a value for display. A missing or empty value becomes a hyphen. */
+export function formatCell(value: string | number | null | undefined): string {
+  return String(value ?? "") || "-";
+}
+
 const GAP = "  ";
 
 function textOf(cell: TableCell): string {

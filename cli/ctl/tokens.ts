@@ -1,16 +1,14 @@
 import { RIGHTS } from "../../server/request/mod.ts";
+import {
+  TOKEN_CREATED_RESPONSE,
+  TOKEN_REVOKED_RESPONSE,
+  type TokenJson,
+  TOKENS_RESPONSE,
+} from "../../server/schemas/mod.ts";
 import { type CliCommand, type CommandGroup, defineGroup } from "../command.ts";
 import { EXIT } from "../exit_codes.ts";
 import { requiredArgument, requiredOption, valueOption } from "../options.ts";
 import { choiceType, secondsType, textType } from "../text_types.ts";
-import {
-  asObject,
-  formatField,
-  type JsonFields,
-  numberField,
-  objectsField,
-  stringField,
-} from "./json_fields.ts";
 import {
   ctlCommand,
   type CtlSession,
@@ -28,8 +26,7 @@ const NAME = requiredArgument(
   "The token's name: letters, digits, dots and hyphens",
 );
 
-function timeText(token: JsonFields, key: string): string | null {
-  const ms = numberField(token, key);
+function timeText(ms: number | null): string | null {
   return ms === null ? null : new Date(ms).toISOString();
 }
 
@@ -64,21 +61,19 @@ const CREATE: CliCommand = ctlCommand({
   },
   args: { name: NAME },
   run: async ({ options: { right, expires }, args: { name } }, session) => {
-    const body = asObject(
-      await session.client.call({
-        method: "POST",
-        path: "/v1/tokens",
-        body: {
-          name,
-          right,
-          ...(expires === null ? {} : { expires_in_ms: expires }),
-        },
-        isIdempotent: false,
-        checkCommand: "pgraft ctl token list",
-      }),
-    );
-    await printResult(session, body, stringField(body, "token") ?? "");
-    const end = timeText(body, "expires_at_ms");
+    const body = await session.client.call(TOKEN_CREATED_RESPONSE, {
+      method: "POST",
+      path: "/v1/tokens",
+      body: {
+        name,
+        right,
+        ...(expires === null ? {} : { expires_in_ms: expires }),
+      },
+      isIdempotent: false,
+      checkCommand: "pgraft ctl token list",
+    });
+    await printResult(session, body, body.token);
+    const end = timeText(body.expires_at_ms);
     const until = end === null ? "until it is revoked" : `until ${end}`;
     await printNote(
       session,
@@ -90,25 +85,19 @@ const CREATE: CliCommand = ctlCommand({
 
 const COLUMNS = ["NAME", "RIGHT", "CREATED", "EXPIRES"];
 
-function expiryCell(token: JsonFields): TableCell {
-  const end = timeText(token, "expires_at_ms");
+function expiryCell(token: TokenJson): TableCell {
+  const end = timeText(token.expires_at_ms);
   if (end === null) return "never";
   const hasExpired = Date.parse(end) <= Date.now();
   return hasExpired ? { text: `${end} (expired)`, style: "red" } : end;
 }
 
 async function list(session: CtlSession): Promise<number> {
-  const body = asObject(
-    await session.client.call({
-      method: "GET",
-      path: "/v1/tokens",
-      isIdempotent: true,
-    }),
-  );
-  const rows = objectsField(body, "tokens").map((token) => [
-    formatField(token, "name"),
-    formatField(token, "right"),
-    timeText(token, "created_at_ms") ?? "-",
+  const body = await session.client.get(TOKENS_RESPONSE, "/v1/tokens");
+  const rows = body.tokens.map((token) => [
+    token.name,
+    token.right,
+    timeText(token.created_at_ms) ?? "-",
     expiryCell(token),
   ]);
   const text = tableLines(COLUMNS, rows, session.paint).join("\n");
@@ -138,7 +127,7 @@ const REVOKE: CliCommand = ctlCommand({
   options: {},
   args: { name: NAME },
   run: async ({ args: { name } }, session) => {
-    const body = await session.client.call({
+    const body = await session.client.call(TOKEN_REVOKED_RESPONSE, {
       method: "DELETE",
       path: `/v1/tokens/${encodeURIComponent(name)}`,
       isIdempotent: true,

@@ -1,34 +1,26 @@
 import type { StreamEvent } from "../../base/mod.ts";
+import {
+  KV_CHANGE_EVENT,
+  type KvChangeJson,
+  NOTICE_EVENT,
+} from "../../server/schemas/mod.ts";
 import type { CliCommand } from "../command.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
 import { flagOption, optionalArgument, valueOption } from "../options.ts";
 import { escapeLine } from "../style.ts";
 import { textType, wholeNumberType } from "../text_types.ts";
 import { followEventStream } from "./follow.ts";
-import {
-  asObject,
-  formatField,
-  type JsonFields,
-  objectsField,
-  stringField,
-} from "./json_fields.ts";
 import { BASE64_OUTPUT_OPTION, formatPayload } from "./payload.ts";
 import { ApiFailure } from "./problem.ts";
 import { formatQuery } from "./query.ts";
 import { ctlCommand, type CtlSession } from "./session.ts";
+import { formatCell } from "./table.ts";
+import { parseEventData } from "./validate.ts";
 
-function parse({ data }: StreamEvent): JsonFields {
-  try {
-    return asObject(JSON.parse(data));
-  } catch {
-    return {};
-  }
-}
-
-function lineOf(change: JsonFields, base64: boolean): string {
-  const type = stringField(change, "type") ?? "";
+function lineOf(change: KvChangeJson, base64: boolean): string {
+  const { type } = change;
   const parts = [
-    formatField(change, "mod_revision"),
+    formatCell(change.mod_revision),
     type,
     formatPayload(change, "key", false),
     ...type === "put" ? [formatPayload(change, "value", base64)] : [],
@@ -38,11 +30,12 @@ function lineOf(change: JsonFields, base64: boolean): string {
 
 async function print(
   { io, json }: CtlSession,
-  data: JsonFields,
+  event: StreamEvent,
   base64: boolean,
 ): Promise<void> {
+  const data = parseEventData(KV_CHANGE_EVENT, event);
   if (json) return await io.out(`${JSON.stringify(data)}\n`);
-  for (const change of objectsField(data, "changes")) {
+  for (const change of data.changes) {
     await io.out(`${lineOf(change, base64)}\n`);
   }
 }
@@ -68,13 +61,12 @@ async function watch(
       lastEventId: () => lastEventId,
       once: false,
       onEvent: async (event) => {
-        const data = parse(event);
         if (event.event === "compacted") {
           throw compactedFailure(
-            stringField(data, "detail") ?? "Changes are forgotten",
+            parseEventData(NOTICE_EVENT, event).detail,
           );
         }
-        if (event.event === "change") await print(session, data, base64);
+        if (event.event === "change") await print(session, event, base64);
         lastEventId = event.id ?? lastEventId;
         return null;
       },

@@ -1,4 +1,4 @@
-import { asObject, stringField } from "../ctl/json_fields.ts";
+import { readProblem } from "../ctl/problem.ts";
 import type { DemoNodeProcess } from "./node.ts";
 import type { DemoAction } from "./screen.ts";
 import type { DemoClusterStatus } from "./view.ts";
@@ -31,9 +31,10 @@ async function switchOver(
     body: "{}",
     signal: AbortSignal.timeout(SWITCHOVER_TIMEOUT_MS),
   });
-  const answer = asObject(await response.json());
+  const answer: unknown = await response.json();
   if (response.ok) return { kind: "done", what: "the primary was changed" };
-  const why = stringField(answer, "detail") ?? `status ${response.status}`;
+  const why = readProblem(response.status, answer).body.detail ??
+    `status ${response.status}`;
   return { kind: "refused", why: `There was no switchover: ${why}` };
 }
 

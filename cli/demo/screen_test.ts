@@ -1,4 +1,6 @@
 import { assertEquals } from "@std/assert";
+import { CLUSTER_RESPONSE } from "../../server/schemas/mod.ts";
+import { sampleOf } from "../../testing/server/api/sample_kit.ts";
 import { createPaint } from "../style.ts";
 import { type DemoScreen, fitToTerminal, renderDemoScreen } from "./screen.ts";
 import { parseDemoStatus } from "./view.ts";
@@ -44,7 +46,7 @@ const PICTURE: DemoScreen = {
     condition: id === 1 ? "killed" : "running",
     ports: { postgres: 5430 + id },
   })),
-  view: parseDemoStatus(BODY),
+  view: parseDemoStatus(sampleOf(CLUSTER_RESPONSE, BODY)),
   acknowledged: 1234,
   silentMs: 12,
   lost: 0,

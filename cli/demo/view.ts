@@ -1,10 +1,5 @@
-import {
-  asObject,
-  type JsonFields,
-  numberField,
-  objectsField,
-  stringField,
-} from "../ctl/json_fields.ts";
+import * as v from "valibot";
+import { CLUSTER_RESPONSE, type MemberJson } from "../../server/schemas/mod.ts";
 import type { DemoNodeProcess } from "./node.ts";
 
 /** A member's status, from `/v1/cluster`. */
@@ -30,31 +25,28 @@ export interface DemoClusterStatus {
 
 const STATUS_TIMEOUT_MS = 400;
 
-function memberOf(member: JsonFields): DemoMemberStatus {
+function memberOf(member: MemberJson): DemoMemberStatus {
   return {
-    id: numberField(member, "id") ?? 0,
-    role: stringField(member, "role") ?? "none",
-    state: stringField(member, "state") ?? "-",
-    isOpen: member["open"] === true,
-    raft: stringField(member, "raft") ?? "-",
-    timeline: numberField(member, "timeline"),
-    lagBytes: numberField(member, "lag_bytes"),
+    id: member.id,
+    role: member.role,
+    state: member.state,
+    isOpen: member.open === true,
+    raft: member.raft,
+    timeline: member.timeline ?? null,
+    lagBytes: member.lag_bytes ?? null,
   };
 }
 
 /** Parses the response of `/v1/cluster`. */
 export function parseDemoStatus(body: unknown): DemoClusterStatus {
-  const cluster = asObject(body);
-  const primary = asObject(cluster["primary"]);
-  const id = numberField(primary, "id");
+  const cluster = v.parse(CLUSTER_RESPONSE, body);
+  const { primary } = cluster;
   return {
-    term: numberField(cluster, "term") ?? 0,
-    hasQuorum: cluster["has_quorum"] === true,
-    primary: id === null
-      ? null
-      : { id, epoch: numberField(primary, "epoch") ?? 0 },
-    required: numberField(asObject(cluster["sync"]), "required") ?? 0,
-    members: objectsField(cluster, "members").map(memberOf),
+    term: cluster.term,
+    hasQuorum: cluster.has_quorum,
+    primary: primary && { id: primary.id, epoch: primary.epoch },
+    required: cluster.sync?.required ?? 0,
+    members: cluster.members.map(memberOf),
   };
 }
 

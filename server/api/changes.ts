@@ -1,14 +1,19 @@
-import { jsonResponse, type Route, type RouteResponse } from "../http/mod.ts";
+import type { Route, RouteResponse } from "../http/mod.ts";
 import { type CallDeadline, Problem, shortDigestOf } from "../request/mod.ts";
+import { CHANGE_RESPONSE } from "../schemas/mod.ts";
 import {
   cancelChange,
   commonProtocol,
   createPartProposer,
 } from "../state/mod.ts";
 import { type NodeContext, requireMember } from "./context.ts";
-import { defineRoute, stringParameter } from "./define_route.ts";
+import {
+  defineRoute,
+  jsonAnswers,
+  respondWith,
+  stringParameter,
+} from "./define_route.ts";
 import { readWithConsistency } from "./read_consistency.ts";
-import * as answers from "./responses.ts";
 
 /** The first protocol version in which members commit a change with its idempotency key. */
 const IDEMPOTENCY_PROTOCOL = 2;
@@ -23,7 +28,7 @@ export function changeRoutes(context: NodeContext): Route[] {
       access: "read",
       summary: "The outcome of a change",
       params: ID,
-      answers: answers.CHANGE_RESPONSE,
+      answers: jsonAnswers(CHANGE_RESPONSE),
       handle: ({ params }) => getChangeState(context, params.id),
     }),
     defineRoute({
@@ -32,7 +37,7 @@ export function changeRoutes(context: NodeContext): Route[] {
       access: "operate",
       summary: "Cancel a change that is not committed yet",
       params: ID,
-      answers: answers.CHANGE_RESPONSE,
+      answers: jsonAnswers(CHANGE_RESPONSE),
       handle: ({ params }, { end }) => cancel(context, params.id, end),
     }),
   ];
@@ -48,7 +53,7 @@ async function getChangeState(
     false,
     () => machine.change(shortDigestOf(id)),
   );
-  return jsonResponse({ id, state: kind, ...more });
+  return respondWith(CHANGE_RESPONSE, { id, state: kind, ...more });
 }
 
 async function cancel(

@@ -1,6 +1,6 @@
 import { type GroupView, whyNotRestart } from "../../pg/policy/mod.ts";
 import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
-import { jsonResponse, type Route, type RouteResponse } from "../http/mod.ts";
+import type { Route, RouteResponse } from "../http/mod.ts";
 import {
   memberPostgresToJson,
   primaryToJson,
@@ -8,13 +8,27 @@ import {
   syncToJson,
 } from "../postgres/mod.ts";
 import { Problem } from "../request/mod.ts";
+import {
+  CLUSTER_RESPONSE,
+  type ClusterJson,
+  type JsonOf,
+  type MemberJson,
+  NODE_RESPONSE,
+  type NodeJson,
+  NODES_RESPONSE,
+  RESTART_CHECK_RESPONSE,
+  type ServiceJson,
+  STATUS_RESPONSE,
+  type StatusJson,
+} from "../schemas/mod.ts";
 import { type NodeContext, raftStatus, requireHa } from "./context.ts";
 import {
   defineRoute,
+  jsonAnswers,
   MEMBER_ID_PARAMETER,
   optionalIntegerParameter,
+  respondWith,
 } from "./define_route.ts";
-import * as answers from "./responses.ts";
 
 /** The routes that show this node and its cluster. */
 export function clusterRoutes(context: NodeContext): Route[] {
@@ -24,24 +38,24 @@ export function clusterRoutes(context: NodeContext): Route[] {
       path: "/v1/status",
       access: "read",
       summary: "This node",
-      answers: answers.STATUS_RESPONSE,
-      handle: () => jsonResponse(statusToJson(context)),
+      answers: jsonAnswers(STATUS_RESPONSE),
+      handle: () => respondWith(STATUS_RESPONSE, statusToJson(context)),
     },
     {
       method: "GET",
       path: "/v1/cluster",
       access: "read",
       summary: "The cluster as this node sees it",
-      answers: answers.CLUSTER_RESPONSE,
-      handle: () => jsonResponse(clusterToJson(context)),
+      answers: jsonAnswers(CLUSTER_RESPONSE),
+      handle: () => respondWith(CLUSTER_RESPONSE, clusterToJson(context)),
     },
     {
       method: "GET",
       path: "/v1/nodes",
       access: "read",
       summary: "The members",
-      answers: answers.NODES_RESPONSE,
-      handle: () => jsonResponse(nodesToJson(context)),
+      answers: jsonAnswers(NODES_RESPONSE),
+      handle: () => respondWith(NODES_RESPONSE, nodesToJson(context)),
     },
     defineRoute({
       method: "GET",
@@ -49,7 +63,7 @@ export function clusterRoutes(context: NodeContext): Route[] {
       access: "read",
       summary: "One member",
       params: { id: MEMBER_ID_PARAMETER },
-      answers: answers.NODE_RESPONSE,
+      answers: jsonAnswers(NODE_RESPONSE),
       handle: ({ params }) => getNode(context, params.id),
     }),
     defineRoute({
@@ -67,16 +81,13 @@ export function clusterRoutes(context: NodeContext): Route[] {
           },
         ),
       },
-      answers: answers.RESTART_CHECK_RESPONSE,
+      answers: jsonAnswers(RESTART_CHECK_RESPONSE),
       handle: ({ query }) => checkRestart(context, query.node),
     }),
   ];
 }
 
-/** A JSON object. */
-export type ApiJson = Record<string, unknown>;
-
-function statusToJson(context: NodeContext): ApiJson {
+function statusToJson(context: NodeContext): StatusJson {
   const stage = context.stage();
   const takesPart = stage === "running" || stage === "removed";
   return {
@@ -96,7 +107,7 @@ function statusToJson(context: NodeContext): ApiJson {
   };
 }
 
-function raftToJson(raft: RaftStatus): ApiJson {
+function raftToJson(raft: RaftStatus): StatusJson["raft"] {
   return {
     role: raft.role,
     term: raft.term,
@@ -113,7 +124,7 @@ function raftToJson(raft: RaftStatus): ApiJson {
 }
 
 /** The cluster as a node sees it, for `/v1/cluster`. */
-export function clusterToJson(context: NodeContext): ApiJson {
+export function clusterToJson(context: NodeContext): Required<ClusterJson> {
   const raft = raftStatus(context);
   const ha = context.ha();
   return {
@@ -152,7 +163,7 @@ function groupOf(
 export function serviceStatusOf(
   context: NodeContext,
   raft: RaftStatus,
-): ApiJson | null {
+): ServiceJson | null {
   const ha = context.ha();
   if (ha === null) return null;
   if (raft.leaderId !== 0 && ha.state().members.size === 0) return null;
@@ -174,14 +185,14 @@ function checkRestart(
     node,
   );
   if (why !== null) throw new Problem("conflict", why);
-  return jsonResponse({ allowed: true });
+  return respondWith(RESTART_CHECK_RESPONSE, { allowed: true });
 }
 
 function memberToJson(
   context: NodeContext,
   raft: RaftStatus,
   member: MemberStatus,
-): ApiJson {
+): MemberJson {
   const info = context.machine.members().get(member.id);
   const ha = context.ha();
   return {
@@ -218,7 +229,7 @@ function lastContactMs(
   return ms === undefined || ms === null ? null : Math.round(ms);
 }
 
-function nodesToJson(context: NodeContext): ApiJson {
+function nodesToJson(context: NodeContext): JsonOf<typeof NODES_RESPONSE> {
   const raft = raftStatus(context);
   return {
     nodes: raft.members.map((member) => nodeToJson(context, raft, member)),
@@ -230,7 +241,7 @@ function nodeToJson(
   context: NodeContext,
   raft: RaftStatus,
   member: MemberStatus,
-): ApiJson {
+): NodeJson {
   const info = context.machine.members().get(member.id);
   return {
     id: member.id,
@@ -249,7 +260,10 @@ function nodeToJson(
 
 function getNode(context: NodeContext, id: number): RouteResponse {
   const raft = raftStatus(context);
-  return jsonResponse(nodeToJson(context, raft, findMemberOrThrow(raft, id)));
+  return respondWith(
+    NODE_RESPONSE,
+    nodeToJson(context, raft, findMemberOrThrow(raft, id)),
+  );
 }
 
 function findMemberOrThrow({ members }: RaftStatus, id: number): MemberStatus {

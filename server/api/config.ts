@@ -1,5 +1,5 @@
 import * as v from "valibot";
-import { jsonResponse, type Route, type RouteResponse } from "../http/mod.ts";
+import type { Route, RouteResponse } from "../http/mod.ts";
 import {
   changeConfig,
   type ConfigChange,
@@ -15,14 +15,20 @@ import {
   parseClusterChanges,
 } from "../postgres/mod.ts";
 import { type CallerIdentity, hasRight } from "../request/mod.ts";
+import {
+  CONFIG_CHANGED_RESPONSE,
+  CONFIG_RESPONSE,
+  CONFIG_VERSIONS_RESPONSE,
+} from "../schemas/mod.ts";
 import { type NodeContext, requireHa, requireHaForChange } from "./context.ts";
 import {
   defineRoute,
+  jsonAnswers,
   jsonBody,
   optionalIntegerParameter,
+  respondWith,
   type RouteBody,
 } from "./define_route.ts";
-import * as answers from "./responses.ts";
 
 const MAX_AUTHOR_CHARS = 100;
 const MAX_COMMENT_CHARS = 500;
@@ -88,7 +94,7 @@ export function configRoutes(context: NodeContext): Route[] {
       access: "administer",
       summary,
       body,
-      answers: answers.CONFIG_CHANGED_RESPONSE,
+      answers: jsonAnswers(CONFIG_CHANGED_RESPONSE),
       handle: ({ body }, call) =>
         handle(requireHaForChange(context, call), {
           ...body,
@@ -107,7 +113,7 @@ export function configRoutes(context: NodeContext): Route[] {
           min: 1,
         }),
       },
-      answers: answers.CONFIG_RESPONSE,
+      answers: jsonAnswers(CONFIG_RESPONSE),
       handle: ({ query }, { identity }) =>
         show(requireHa(context), query.version, identity),
     }),
@@ -116,7 +122,7 @@ export function configRoutes(context: NodeContext): Route[] {
       path: "/v1/config/history",
       access: "read",
       summary: "Their versions, newest first",
-      answers: answers.CONFIG_VERSIONS_RESPONSE,
+      answers: jsonAnswers(CONFIG_VERSIONS_RESPONSE),
       handle: (_input, { identity }) =>
         showHistory(requireHa(context), identity),
     }),
@@ -145,11 +151,13 @@ function show(
     ? currentClusterConfig(ha.state())
     : getConfigVersion(ha.state(), version);
   const json = configToJson(ha, config);
-  if (hasRight(identity, "administer")) return jsonResponse(json);
+  if (hasRight(identity, "administer")) {
+    return respondWith(CONFIG_RESPONSE, json);
+  }
   const names = Object.keys(config.parameters);
   const parameters = Object.fromEntries(names.map((name) => [name, null]));
   const hba = config.hba?.map(({ name }) => ({ name, rule: null })) ?? null;
-  return jsonResponse({ ...json, parameters, hba });
+  return respondWith(CONFIG_RESPONSE, { ...json, parameters, hba });
 }
 
 function showHistory(
@@ -157,12 +165,14 @@ function showHistory(
   identity: CallerIdentity,
 ): RouteResponse {
   const json = configVersionsToJson(ha);
-  if (hasRight(identity, "administer")) return jsonResponse(json);
+  if (hasRight(identity, "administer")) {
+    return respondWith(CONFIG_VERSIONS_RESPONSE, json);
+  }
   const versions = json.versions.map(({ changes, ...head }) => ({
     ...head,
     changes: changes && changes.map(({ name }) => ({ name })),
   }));
-  return jsonResponse({ versions });
+  return respondWith(CONFIG_VERSIONS_RESPONSE, { versions });
 }
 
 async function set(
@@ -227,7 +237,7 @@ async function put(
     comment,
     expectedVersion: expected ?? null,
   });
-  return jsonResponse({
+  return respondWith(CONFIG_CHANGED_RESPONSE, {
     ...configToJson(ha, after),
     changes: diffParameters(
       flattenConfigVersion(before),

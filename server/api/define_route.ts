@@ -1,13 +1,14 @@
 import * as v from "valibot";
-import type {
-  BodySpec,
-  ResponseSpec,
-  ResponseSpecs,
-  Route,
-  RouteCall,
-  RouteParameterSpec,
-  RouteResponse,
+import {
+  type BodySpec,
+  jsonResponse,
+  type ResponseSpecs,
+  type Route,
+  type RouteCall,
+  type RouteParameterSpec,
+  type RouteResponse,
 } from "../http/mod.ts";
+import type { JsonOf } from "../schemas/mod.ts";
 import {
   parseBody,
   parseBooleanParameter,
@@ -189,10 +190,20 @@ export const MEMBER_ID_PARAMETER: RouteParameter<number> = integerParameter(
   },
 );
 
-/** Describes a JSON response. */
-export function jsonResponseSpec(
-  summary: string,
-  schema: v.GenericSchema,
-): ResponseSpec {
-  return { summary, schema: jsonSchemaOf(schema) };
+/** Describes a route's JSON response, which has the same schema for each status. */
+export function jsonAnswers(
+  schema: v.GenericSchema & { readonly description: string },
+  statuses: readonly number[] = [200],
+): ResponseSpecs {
+  const spec = { summary: schema.description, schema: jsonSchemaOf(schema) };
+  return Object.fromEntries(statuses.map((status) => [status, spec]));
+}
+
+/** Creates a JSON response. The compiler checks the body against the schema; nothing is checked at run time. */
+export function respondWith<S extends v.GenericSchema>(
+  _schema: S,
+  body: NoInfer<JsonOf<S>>,
+  status = 200,
+): RouteResponse {
+  return jsonResponse(body, status);
 }

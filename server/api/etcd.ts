@@ -1,4 +1,3 @@
-import * as v from "valibot";
 import {
   type KvListing,
   type KvRange,
@@ -6,15 +5,27 @@ import {
   REVISION_COMPACTED,
   REVISION_IN_FUTURE,
 } from "../../raft/machines/mod.ts";
-import {
-  jsonResponse,
-  type ResponseSpecs,
-  type Route,
-  type RouteCall,
-  type RouteResponse,
+import type {
+  ResponseSpecs,
+  Route,
+  RouteCall,
+  RouteResponse,
 } from "../http/mod.ts";
+import {
+  ETCD_DELETE_RESPONSE,
+  ETCD_PUT_RESPONSE,
+  ETCD_RANGE_RESPONSE,
+  ETCD_STATUS_RESPONSE,
+  type EtcdHeaderJson,
+  type EtcdRecordJson,
+} from "../schemas/mod.ts";
 import { type NodeContext, raftStatus } from "./context.ts";
-import { defineRoute, type RouteBody } from "./define_route.ts";
+import {
+  defineRoute,
+  jsonAnswers,
+  respondWith,
+  type RouteBody,
+} from "./define_route.ts";
 import {
   BOOLEAN_FIELD,
   BYTES_FIELD,
@@ -30,7 +41,6 @@ import {
 import { etcdProblem } from "./etcd_errors.ts";
 import { commitKvOperation } from "./kv.ts";
 import { readWithConsistency } from "./read_consistency.ts";
-import { etcdResponseSpec } from "./responses.ts";
 
 /** The maximum number of keys that a range returns, and the default limit. */
 const MAX_RANGE = 10_000;
@@ -66,16 +76,6 @@ export const ETCD_DELETE_FIELDS = {
   range_end: BYTES_FIELD,
   prev_kv: BOOLEAN_FIELD,
 };
-
-/** A key with its value, revisions and version. */
-export const ETCD_RECORD = v.looseObject({
-  key: v.string(),
-  create_revision: v.string(),
-  mod_revision: v.string(),
-  version: v.string(),
-  value: v.optional(v.string()),
-});
-const TEXT = v.string();
 
 /** An etcd-compatible route. */
 export interface EtcdRoute<F extends EtcdFields> {
@@ -119,7 +119,7 @@ export function etcdRoutes(context: NodeContext): Route[] {
       isData: true,
       summary: "Set a key, as etcd does",
       fields: ETCD_PUT_FIELDS,
-      answers: etcdResponseSpec("The key is set", { prev_kv: ETCD_RECORD }),
+      answers: jsonAnswers(ETCD_PUT_RESPONSE),
       handle: put,
     }),
     etcdRoute(context, {
@@ -127,11 +127,7 @@ export function etcdRoutes(context: NodeContext): Route[] {
       access: "read",
       summary: "Read keys, as etcd does",
       fields: ETCD_RANGE_FIELDS,
-      answers: etcdResponseSpec("The keys", {
-        kvs: v.array(ETCD_RECORD),
-        more: v.boolean(),
-        count: TEXT,
-      }),
+      answers: jsonAnswers(ETCD_RANGE_RESPONSE),
       handle: range,
     }),
     etcdRoute(context, {
@@ -140,10 +136,7 @@ export function etcdRoutes(context: NodeContext): Route[] {
       isData: true,
       summary: "Delete keys, as etcd does",
       fields: ETCD_DELETE_FIELDS,
-      answers: etcdResponseSpec("The keys are deleted", {
-        deleted: TEXT,
-        prev_kvs: v.array(ETCD_RECORD),
-      }),
+      answers: jsonAnswers(ETCD_DELETE_RESPONSE),
       handle: remove,
     }),
     etcdRoute(context, {
@@ -151,16 +144,7 @@ export function etcdRoutes(context: NodeContext): Route[] {
       access: "read",
       summary: "The member's state",
       fields: {},
-      answers: etcdResponseSpec("The member's state", {
-        version: TEXT,
-        dbSize: TEXT,
-        leader: TEXT,
-        raftIndex: TEXT,
-        raftTerm: TEXT,
-        raftAppliedIndex: TEXT,
-        dbSizeInUse: TEXT,
-        isLearner: v.boolean(),
-      }),
+      answers: jsonAnswers(ETCD_STATUS_RESPONSE),
       handle: status,
     }),
   ];
@@ -183,8 +167,11 @@ async function put(
   });
   const header = etcdHeader(context, result.revision);
   const previous = result.type === "put" ? result.previous : null;
-  if (!previous) return jsonResponse({ header });
-  return jsonResponse({ header, prev_kv: recordToEtcd(previous) });
+  if (!previous) return respondWith(ETCD_PUT_RESPONSE, { header });
+  return respondWith(ETCD_PUT_RESPONSE, {
+    header,
+    prev_kv: recordToEtcd(previous),
+  });
 }
 
 async function range(
@@ -204,7 +191,7 @@ async function range(
   const { records, count, more } = answer.listing;
   const header = etcdHeader(context, answer.revision);
   const kvs = records.map((record) => recordToEtcd(record, keysOnly));
-  return jsonResponse({
+  return respondWith(ETCD_RANGE_RESPONSE, {
     header,
     ...(kvs.length > 0 ? { kvs } : {}),
     ...(more && !countOnly ? { more } : {}),
@@ -260,10 +247,10 @@ async function remove(
   });
   const header = etcdHeader(context, result.revision);
   if (result.type !== "delete" || result.deleted === 0) {
-    return jsonResponse({ header });
+    return respondWith(ETCD_DELETE_RESPONSE, { header });
   }
   const { deleted, previous } = result;
-  return jsonResponse({
+  return respondWith(ETCD_DELETE_RESPONSE, {
     header,
     deleted: String(deleted),
     ...(withPrevious
@@ -278,7 +265,7 @@ function status(context: NodeContext): RouteResponse {
   const isLearner = raft.members.some(({ id, role }) =>
     id === context.id && role === "learner"
   );
-  return jsonResponse({
+  return respondWith(ETCD_STATUS_RESPONSE, {
     header: etcdHeader(context, context.machine.kv.revision()),
     version: context.version,
     dbSize: size,
@@ -295,7 +282,7 @@ function status(context: NodeContext): RouteResponse {
 export function etcdHeader(
   context: NodeContext,
   revision: number,
-): Record<string, string> {
+): EtcdHeaderJson {
   return {
     cluster_id: context.clusterNumber,
     member_id: String(context.id),
@@ -308,7 +295,7 @@ export function etcdHeader(
 export function recordToEtcd(
   record: KvRecord,
   keysOnly = false,
-): Record<string, string> {
+): EtcdRecordJson {
   return {
     key: btoa(record.key),
     create_revision: String(record.createRevision),

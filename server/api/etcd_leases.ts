@@ -1,19 +1,20 @@
 import { createHash } from "node:crypto";
-import * as v from "valibot";
 import {
   decodeKvResult,
   encodeKvOperation,
   type KvOperation,
 } from "../../raft/machines/mod.ts";
-import {
-  jsonResponse,
-  type Route,
-  type RouteCall,
-  type RouteResponse,
-} from "../http/mod.ts";
+import type { Route, RouteCall, RouteResponse } from "../http/mod.ts";
 import { Problem } from "../request/mod.ts";
+import {
+  ETCD_DONE_RESPONSE,
+  ETCD_GRANT_RESPONSE,
+  ETCD_KEEP_ALIVE_RESPONSE,
+  ETCD_LEASES_RESPONSE,
+  ETCD_TTL_RESPONSE,
+} from "../schemas/mod.ts";
 import { type NodeContext, proposeForCall } from "./context.ts";
-import { jsonResponseSpec } from "./define_route.ts";
+import { jsonAnswers, respondWith } from "./define_route.ts";
 import { etcdHeader, etcdRoute } from "./etcd.ts";
 import {
   BOOLEAN_FIELD,
@@ -23,14 +24,12 @@ import {
 import { etcdProblem } from "./etcd_errors.ts";
 import { commitKvOperation } from "./kv.ts";
 import { readWithConsistency } from "./read_consistency.ts";
-import { etcdResponseSpec } from "./responses.ts";
 
 /** The shortest time to live; etcd rounds up, too. */
 const MIN_TTL_SECONDS = 1;
 const ID_BYTES = 6;
 const LEASE_NOT_FOUND = "etcdserver: requested lease not found";
 
-const TEXT = v.string();
 const ID = { ID: UNSIGNED_FIELD };
 
 /** Etcd's lease and compaction routes. */
@@ -42,10 +41,7 @@ export function etcdLeaseRoutes(context: NodeContext): Route[] {
       isData: true,
       summary: "Make a lease, as etcd does",
       fields: { TTL: UNSIGNED_FIELD, ...ID },
-      answers: etcdResponseSpec("The lease's ID and TTL in seconds", {
-        ID: TEXT,
-        TTL: TEXT,
-      }),
+      answers: jsonAnswers(ETCD_GRANT_RESPONSE),
       handle: (context, { TTL, ID }, call) => grant(context, TTL, ID, call),
     }),
     etcdRoute(context, {
@@ -54,7 +50,7 @@ export function etcdLeaseRoutes(context: NodeContext): Route[] {
       isData: true,
       summary: "End a lease and its keys, as etcd does",
       fields: ID,
-      answers: etcdResponseSpec("The lease is revoked"),
+      answers: jsonAnswers(ETCD_DONE_RESPONSE),
       handle: (context, { ID }, call) => revoke(context, ID, call),
     }),
     etcdRoute(context, {
@@ -63,14 +59,7 @@ export function etcdLeaseRoutes(context: NodeContext): Route[] {
       isData: true,
       summary: "Renew a lease, as etcd does",
       fields: ID,
-      answers: {
-        200: jsonResponseSpec(
-          "The lease's TTL; absent if it has expired",
-          v.looseObject({
-            result: v.looseObject({ ID: TEXT, TTL: v.optional(TEXT) }),
-          }),
-        ),
-      },
+      answers: jsonAnswers(ETCD_KEEP_ALIVE_RESPONSE),
       handle: (context, { ID }, call) => keepAlive(context, ID, call),
     }),
     ...readRoutes(context),
@@ -83,7 +72,7 @@ export function etcdLeaseRoutes(context: NodeContext): Route[] {
         revision: UNSIGNED_FIELD,
         physical: unsupportedField(false, true),
       },
-      answers: etcdResponseSpec("The history is compacted"),
+      answers: jsonAnswers(ETCD_DONE_RESPONSE),
       handle: (context, { revision }, call) => compact(context, revision, call),
     }),
   ];
@@ -96,15 +85,7 @@ function readRoutes(context: NodeContext): Route[] {
       access: "read",
       summary: "The remaining TTL of a lease, as in etcd",
       fields: { ...ID, keys: BOOLEAN_FIELD },
-      answers: etcdResponseSpec(
-        "The TTL in seconds; -1 if there is no such lease",
-        {
-          ID: TEXT,
-          TTL: TEXT,
-          grantedTTL: TEXT,
-          keys: v.array(TEXT),
-        },
-      ),
+      answers: jsonAnswers(ETCD_TTL_RESPONSE),
       handle: (context, { ID, keys }) => timeToLive(context, ID, keys),
     }),
     etcdRoute(context, {
@@ -112,9 +93,7 @@ function readRoutes(context: NodeContext): Route[] {
       access: "read",
       summary: "All leases, as etcd lists them",
       fields: {},
-      answers: etcdResponseSpec("The lease IDs", {
-        leases: v.array(v.looseObject({ ID: TEXT })),
-      }),
+      answers: jsonAnswers(ETCD_LEASES_RESPONSE),
       handle: list,
     }),
   ];
@@ -135,7 +114,11 @@ async function grant(
   const operation: KvOperation = { type: "lease_grant", id, ttlMs };
   const { revision } = await commitKvOperation(context, call, operation);
   const header = etcdHeader(context, revision);
-  return jsonResponse({ header, ID: String(id), TTL: String(seconds) });
+  return respondWith(ETCD_GRANT_RESPONSE, {
+    header,
+    ID: String(id),
+    TTL: String(seconds),
+  });
 }
 
 /** A retry gets the first attempt's result, so the same Idempotency-Key must lead to the same ID. */
@@ -157,7 +140,9 @@ async function revoke(
     type: "lease_revoke",
     id,
   });
-  return jsonResponse({ header: etcdHeader(context, result.revision) });
+  return respondWith(ETCD_DONE_RESPONSE, {
+    header: etcdHeader(context, result.revision),
+  });
 }
 
 /** As in etcd, an expired lease is not an error: the response just has no TTL. */
@@ -178,7 +163,9 @@ async function keepAlive(
     : { revision: context.machine.kv.revision(), ttlMs: 0 };
   const header = etcdHeader(context, revision);
   const ttl = ttlMs === 0 ? {} : { TTL: String(ttlMs / 1000) };
-  return jsonResponse({ result: { header, ID: String(id), ...ttl } });
+  return respondWith(ETCD_KEEP_ALIVE_RESPONSE, {
+    result: { header, ID: String(id), ...ttl },
+  });
 }
 
 async function timeToLive(
@@ -197,9 +184,15 @@ async function timeToLive(
     }),
   );
   const header = etcdHeader(context, revision);
-  if (!lease) return jsonResponse({ header, ID: String(id), TTL: "-1" });
+  if (!lease) {
+    return respondWith(ETCD_TTL_RESPONSE, {
+      header,
+      ID: String(id),
+      TTL: "-1",
+    });
+  }
   const keys = withKeys ? [...lease.keys].sort() : [];
-  return jsonResponse({
+  return respondWith(ETCD_TTL_RESPONSE, {
     header,
     ID: String(id),
     TTL: String(Math.floor(remainingMs / 1000)),
@@ -216,7 +209,10 @@ async function list(context: NodeContext): Promise<RouteResponse> {
   }));
   const header = etcdHeader(context, revision);
   const leases = ids.map((id) => ({ ID: String(id) }));
-  return jsonResponse({ header, ...(leases.length > 0 ? { leases } : {}) });
+  return respondWith(ETCD_LEASES_RESPONSE, {
+    header,
+    ...(leases.length > 0 ? { leases } : {}),
+  });
 }
 
 async function compact(
@@ -228,5 +224,7 @@ async function compact(
     type: "compact",
     revision,
   });
-  return jsonResponse({ header: etcdHeader(context, result.revision) });
+  return respondWith(ETCD_DONE_RESPONSE, {
+    header: etcdHeader(context, result.revision),
+  });
 }

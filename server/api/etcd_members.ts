@@ -1,17 +1,9 @@
-import * as v from "valibot";
 import type { MemberStatus } from "../../raft/mod.ts";
-import { jsonResponse, type Route, type RouteResponse } from "../http/mod.ts";
+import type { Route, RouteResponse } from "../http/mod.ts";
+import { ETCD_MEMBERS_RESPONSE, type EtcdMemberJson } from "../schemas/mod.ts";
 import { type NodeContext, raftStatus } from "./context.ts";
+import { jsonAnswers, respondWith } from "./define_route.ts";
 import { etcdHeader, etcdRoute } from "./etcd.ts";
-import { etcdResponseSpec } from "./responses.ts";
-
-const MEMBER = v.looseObject({
-  ID: v.string(),
-  name: v.optional(v.string()),
-  peerURLs: v.array(v.string()),
-  clientURLs: v.optional(v.array(v.string())),
-  isLearner: v.optional(v.boolean()),
-});
 
 /** Etcd's routes about members. */
 export function etcdMemberRoutes(context: NodeContext): Route[] {
@@ -21,7 +13,7 @@ export function etcdMemberRoutes(context: NodeContext): Route[] {
       access: "read",
       summary: "The members, as etcd lists them",
       fields: {},
-      answers: etcdResponseSpec("The members", { members: v.array(MEMBER) }),
+      answers: jsonAnswers(ETCD_MEMBERS_RESPONSE),
       handle: list,
     }),
   ];
@@ -29,7 +21,7 @@ export function etcdMemberRoutes(context: NodeContext): Route[] {
 
 function list(context: NodeContext): RouteResponse {
   const { members } = raftStatus(context);
-  return jsonResponse({
+  return respondWith(ETCD_MEMBERS_RESPONSE, {
     header: etcdHeader(context, context.machine.kv.revision()),
     members: members.map((member) => memberToEtcd(context, member)),
   });
@@ -39,7 +31,7 @@ function list(context: NodeContext): RouteResponse {
 function memberToEtcd(
   { machine, schemes }: NodeContext,
   { id, address, role }: MemberStatus,
-): Record<string, unknown> {
+): EtcdMemberJson {
   const info = machine.members().get(id);
   return {
     ID: String(id),

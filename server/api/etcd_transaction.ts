@@ -1,18 +1,14 @@
-import * as v from "valibot";
 import type {
   KvComparison,
   KvRelation,
   KvStep,
   KvStepResult,
 } from "../../raft/machines/mod.ts";
-import {
-  jsonResponse,
-  type Route,
-  type RouteCall,
-  type RouteResponse,
-} from "../http/mod.ts";
+import type { Route, RouteCall, RouteResponse } from "../http/mod.ts";
 import { Problem } from "../request/mod.ts";
+import { ETCD_TXN_RESPONSE, type EtcdStepJson } from "../schemas/mod.ts";
 import type { NodeContext } from "./context.ts";
+import { jsonAnswers, respondWith } from "./define_route.ts";
 import {
   ETCD_DELETE_FIELDS,
   ETCD_PUT_FIELDS,
@@ -36,7 +32,6 @@ import {
   unsupportedField,
 } from "./etcd_body.ts";
 import { commitKvOperation } from "./kv.ts";
-import { etcdResponseSpec } from "./responses.ts";
 
 const COMPARE = {
   key: KEY_FIELD,
@@ -83,14 +78,7 @@ export function etcdTransactionRoutes(context: NodeContext): Route[] {
       isData: true,
       summary: "Run a transaction, as etcd does",
       fields: TRANSACTION,
-      answers: etcdResponseSpec("The results of the branch that ran", {
-        succeeded: v.boolean(),
-        responses: v.array(v.looseObject({
-          response_put: v.optional(v.looseObject({})),
-          response_range: v.optional(v.looseObject({})),
-          response_delete_range: v.optional(v.looseObject({})),
-        })),
-      }),
+      answers: jsonAnswers(ETCD_TXN_RESPONSE),
       handle: transact,
     }),
   ];
@@ -122,13 +110,15 @@ async function transact(
     atMs: Date.now(),
   });
   const header = etcdHeader(context, result.revision);
-  if (result.type !== "transaction") return jsonResponse({ header });
+  if (result.type !== "transaction") {
+    return respondWith(ETCD_TXN_RESPONSE, { header });
+  }
   const { succeeded, answers } = result;
   const steps = succeeded ? body.success : body.failure;
   const responses = answers.map((answer, at) =>
     responseOf(answer, steps[at] ?? null)
   );
-  return jsonResponse({
+  return respondWith(ETCD_TXN_RESPONSE, {
     header,
     ...(succeeded ? { succeeded } : {}),
     ...(responses.length > 0 ? { responses } : {}),
@@ -189,7 +179,7 @@ function stepOf(step: Step, name: string): KvStep {
 function responseOf(
   answer: KvStepResult,
   step: Step | null,
-): Record<string, unknown> {
+): EtcdStepJson {
   const header = { revision: String(answer.revision) };
   switch (answer.type) {
     case "put": {

@@ -1,4 +1,3 @@
-import * as v from "valibot";
 import {
   type KvChange,
   type KvRevision,
@@ -6,8 +5,14 @@ import {
 } from "../../raft/machines/mod.ts";
 import type { Route, RouteResponse } from "../http/mod.ts";
 import { Problem } from "../request/mod.ts";
+import {
+  ETCD_WATCH_RESPONSE,
+  type EtcdEventJson,
+  type EtcdWatchJson,
+} from "../schemas/mod.ts";
 import type { NodeContext } from "./context.ts";
-import { ETCD_RECORD, etcdHeader, etcdRoute, recordToEtcd } from "./etcd.ts";
+import { jsonAnswers } from "./define_route.ts";
+import { etcdHeader, etcdRoute, recordToEtcd } from "./etcd.ts";
 import {
   BOOLEAN_FIELD,
   BYTES_FIELD,
@@ -22,7 +27,6 @@ import {
   optionalField,
   unsupportedField,
 } from "./etcd_body.ts";
-import { jsonSchemaOf } from "./json_schema.ts";
 import { resolveWatchStart } from "./watch.ts";
 import type { WatchEnd, WatchFormat, WatchHub } from "./watch_hub.ts";
 
@@ -41,20 +45,6 @@ const WATCH = {
 };
 type CreateRequest = EtcdValues<typeof CREATE>;
 
-const RESULT = v.looseObject({
-  result: v.looseObject({
-    header: v.looseObject({ revision: v.string() }),
-    created: v.optional(v.boolean()),
-    canceled: v.optional(v.boolean()),
-    compact_revision: v.optional(v.string()),
-    events: v.optional(v.array(v.looseObject({
-      type: v.optional(v.string()),
-      kv: v.optional(v.looseObject({})),
-      prev_kv: v.optional(ETCD_RECORD),
-    }))),
-  }),
-});
-
 /** Etcd's route that watches keys. */
 export function etcdWatchRoutes(context: NodeContext, hub: WatchHub): Route[] {
   return [
@@ -63,12 +53,7 @@ export function etcdWatchRoutes(context: NodeContext, hub: WatchHub): Route[] {
       access: "read",
       summary: "Watch keys, as etcd does: a line of JSON for each revision",
       fields: WATCH,
-      answers: {
-        200: {
-          summary: "Lines of JSON, until the client or the node ends the watch",
-          schema: jsonSchemaOf(RESULT),
-        },
-      },
+      answers: jsonAnswers(ETCD_WATCH_RESPONSE),
       handle: (context, { create_request: create }, { request }) =>
         watch(context, hub, create, request),
     }),
@@ -117,7 +102,7 @@ function etcdFormat(
   const { watch_id: id } = create;
   const line = (
     revision: number,
-    result: Record<string, unknown>,
+    result: EtcdWatchJson,
   ): string => {
     const header = etcdHeader(context, revision);
     const watchId = id === 0 ? {} : { watch_id: String(id) };
@@ -141,7 +126,7 @@ function etcdFormat(
 function eventsOf(
   { changes }: KvRevision,
   { filters, prev_kv: withPrevious }: CreateRequest,
-): Record<string, unknown>[] {
+): EtcdEventJson[] {
   const isWanted = ({ after }: KvChange): boolean =>
     !filters.includes(after.version === 0 ? "NODELETE" : "NOPUT");
   return changes.filter(isWanted).map(({ after, before }) => {
@@ -155,7 +140,7 @@ function eventsOf(
   });
 }
 
-function cancelFieldsOf(end: WatchEnd): Record<string, string> {
+function cancelFieldsOf(end: WatchEnd): EtcdWatchJson {
   return end.kind === "compacted"
     ? {
       compact_revision: String(end.oldest),

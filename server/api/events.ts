@@ -9,6 +9,7 @@ import {
   type ObservedState,
 } from "../observe/mod.ts";
 import { Problem } from "../request/mod.ts";
+import type { JsonOf, NOW_EVENT } from "../schemas/mod.ts";
 import type { NodeContext } from "./context.ts";
 import {
   booleanParameter,
@@ -178,7 +179,7 @@ function eventOf(
 /** The current state, sent at the start of a stream. */
 function observedStateToJson(
   { stage, raft, cluster, isDiskFull, members }: ObservedState,
-): Record<string, unknown> {
+): Omit<JsonOf<typeof NOW_EVENT>, "node"> {
   const { phase, paused, mode } = cluster;
   const primary = phase.kind === "open" ? currentPrimary(cluster) : null;
   const grant = newestGrant(cluster);

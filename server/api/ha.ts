@@ -1,10 +1,9 @@
 import * as v from "valibot";
-import {
-  jsonResponse,
-  type ResponseSpecs,
-  type Route,
-  type RouteCall,
-  type RouteResponse,
+import type {
+  ResponseSpecs,
+  Route,
+  RouteCall,
+  RouteResponse,
 } from "../http/mod.ts";
 import {
   explainToJson,
@@ -22,6 +21,16 @@ import {
   tagsToJson,
 } from "../postgres/mod.ts";
 import { Problem, type Right } from "../request/mod.ts";
+import {
+  EXPLAIN_RESPONSE,
+  HISTORY_RESPONSE,
+  MAINTENANCE_RESPONSE,
+  MEMBER_TASK_RESPONSE,
+  NEW_PRIMARY_RESPONSE,
+  PAUSE_RESPONSE,
+  SYNC_MODE_RESPONSE,
+  TAGS_RESPONSE,
+} from "../schemas/mod.ts";
 import { serviceStatusOf } from "./cluster.ts";
 import { AUTHOR_FIELDS, formatConfigAuthor } from "./config.ts";
 import {
@@ -33,11 +42,12 @@ import {
 import {
   defineRoute,
   EMPTY_BODY,
+  jsonAnswers,
   jsonBody,
   MEMBER_ID_PARAMETER,
+  respondWith,
   type RouteBody,
 } from "./define_route.ts";
-import * as answers from "./responses.ts";
 
 const ID = v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(1000));
 const SWITCHOVER_BODY = v.strictObject({ target: v.optional(ID) });
@@ -102,7 +112,7 @@ export function haRoutes(context: NodeContext): Route[] {
       "/v1/switchover",
       "Switch over to another primary",
       jsonBody(SWITCHOVER_BODY),
-      answers.NEW_PRIMARY_RESPONSE,
+      jsonAnswers(NEW_PRIMARY_RESPONSE),
       handleSwitchover,
     ),
     change(
@@ -111,7 +121,7 @@ export function haRoutes(context: NodeContext): Route[] {
       "/v1/failover",
       "Fail over to a standby",
       jsonBody(FAILOVER_BODY),
-      answers.NEW_PRIMARY_RESPONSE,
+      jsonAnswers(NEW_PRIMARY_RESPONSE),
       async (ha, body) => {
         requireMajority(context);
         return await handleFailover(ha, body);
@@ -123,7 +133,7 @@ export function haRoutes(context: NodeContext): Route[] {
       "/v1/pause",
       "Suspend failover",
       EMPTY_BODY,
-      answers.PAUSE_RESPONSE,
+      jsonAnswers(PAUSE_RESPONSE),
       (ha) => pause(ha, true),
     ),
     change(
@@ -132,7 +142,7 @@ export function haRoutes(context: NodeContext): Route[] {
       "/v1/resume",
       "Resume failover",
       EMPTY_BODY,
-      answers.PAUSE_RESPONSE,
+      jsonAnswers(PAUSE_RESPONSE),
       (ha) => pause(ha, false),
     ),
     change(
@@ -141,7 +151,7 @@ export function haRoutes(context: NodeContext): Route[] {
       "/v1/synchronous-mode",
       "Set the synchronous mode",
       jsonBody(MODE_BODY),
-      answers.SYNC_MODE_RESPONSE,
+      jsonAnswers(SYNC_MODE_RESPONSE),
       setSync,
     ),
     ...memberRoutes(context),
@@ -150,36 +160,26 @@ export function haRoutes(context: NodeContext): Route[] {
 
 /** The read-only routes. */
 function readRoutes(context: NodeContext): Route[] {
-  const read = (
-    path: string,
-    summary: string,
-    answers: ResponseSpecs,
-    toJson: (ha: HighAvailability) => Record<string, unknown>,
-  ): Route => ({
+  return [{
     method: "GET",
-    path,
+    path: "/v1/explain",
     access: "read",
-    summary,
-    answers,
-    handle: () => jsonResponse(toJson(requireHa(context))),
-  });
-  return [
-    read(
-      "/v1/explain",
-      "Explain the cluster's state",
-      answers.EXPLAIN_RESPONSE,
-      (ha) => ({
-        service: serviceStatusOf(context, raftStatus(context)),
-        ...explainToJson(ha),
-      }),
-    ),
-    read(
-      "/v1/failover/history",
-      "The changes of primary",
-      answers.HISTORY_RESPONSE,
-      historyToJson,
-    ),
-  ];
+    summary: "Explain the cluster's state",
+    answers: jsonAnswers(EXPLAIN_RESPONSE),
+    handle: () => {
+      const ha = requireHa(context);
+      const service = serviceStatusOf(context, raftStatus(context));
+      return respondWith(EXPLAIN_RESPONSE, { service, ...explainToJson(ha) });
+    },
+  }, {
+    method: "GET",
+    path: "/v1/failover/history",
+    access: "read",
+    summary: "The changes of primary",
+    answers: jsonAnswers(HISTORY_RESPONSE),
+    handle: () =>
+      respondWith(HISTORY_RESPONSE, historyToJson(requireHa(context))),
+  }];
 }
 
 /** The member tasks that take no options. */
@@ -226,7 +226,7 @@ function memberRoutes(context: NodeContext): Route[] {
       "tags",
       "Set tags of a member",
       jsonBody(TAGS_BODY),
-      answers.TAGS_RESPONSE,
+      jsonAnswers(TAGS_RESPONSE),
       putTags,
     ),
     change(
@@ -235,7 +235,7 @@ function memberRoutes(context: NodeContext): Route[] {
       "maintenance",
       "Start or end maintenance of a member",
       jsonBody(MAINTENANCE_BODY),
-      answers.MAINTENANCE_RESPONSE,
+      jsonAnswers(MAINTENANCE_RESPONSE),
       putMaintenance,
     ),
     change(
@@ -244,7 +244,7 @@ function memberRoutes(context: NodeContext): Route[] {
       "restart",
       "Restart a member's PostgreSQL",
       jsonBody(RESTART_BODY),
-      answers.MEMBER_TASK_RESPONSE,
+      jsonAnswers(MEMBER_TASK_RESPONSE),
       (ha, id, { in_place: inPlace = false }) =>
         assignTask(ha, { id, kind: "restart", inPlace }),
     ),
@@ -255,7 +255,7 @@ function memberRoutes(context: NodeContext): Route[] {
         kind,
         summary,
         EMPTY_BODY,
-        answers.MEMBER_TASK_RESPONSE,
+        jsonAnswers(MEMBER_TASK_RESPONSE),
         (ha, id) => assignTask(ha, { id, kind, inPlace: false }),
       )
     ),
@@ -268,7 +268,7 @@ async function putMaintenance(
   { maintenance }: v.InferOutput<typeof MAINTENANCE_BODY>,
 ): Promise<RouteResponse> {
   await setMaintenance(ha, id, maintenance);
-  return jsonResponse({ id, maintenance });
+  return respondWith(MAINTENANCE_RESPONSE, { id, maintenance });
 }
 
 async function assignTask(
@@ -276,7 +276,7 @@ async function assignTask(
   request: MemberTaskRequest,
 ): Promise<RouteResponse> {
   const { id, kind } = request;
-  return jsonResponse({
+  return respondWith(MEMBER_TASK_RESPONSE, {
     id,
     kind,
     order: await requestMemberTask(ha, request),
@@ -288,7 +288,7 @@ async function handleSwitchover(
   { target }: v.InferOutput<typeof SWITCHOVER_BODY>,
 ): Promise<RouteResponse> {
   const { primary, epoch, record } = await switchOver(ha, target ?? null);
-  return jsonResponse({
+  return respondWith(NEW_PRIMARY_RESPONSE, {
     primary,
     epoch,
     record: record ? historyRecordToJson(record) : null,
@@ -298,8 +298,8 @@ async function handleSwitchover(
 /** Fails at once without a Raft majority. A failover cannot help then, even if it allows data loss. */
 function requireMajority(context: NodeContext): void {
   const service = serviceStatusOf(context, raftStatus(context));
-  if (service?.["code"] !== "no_majority") return;
-  throw new Problem("no_quorum", `${service["text"]}. ${service["next"]}`);
+  if (service?.code !== "no_majority") return;
+  throw new Problem("no_quorum", `${service.text}. ${service.next}`);
 }
 
 async function handleFailover(
@@ -310,7 +310,7 @@ async function handleFailover(
     target: body.target ?? null,
     allowDataLoss: body.allow_data_loss,
   });
-  return jsonResponse({
+  return respondWith(NEW_PRIMARY_RESPONSE, {
     primary,
     epoch,
     record: record ? historyRecordToJson(record) : null,
@@ -322,7 +322,7 @@ async function pause(
   paused: boolean,
 ): Promise<RouteResponse> {
   await setPaused(ha, paused);
-  return jsonResponse({ paused });
+  return respondWith(PAUSE_RESPONSE, { paused });
 }
 
 async function setSync(
@@ -334,7 +334,7 @@ async function setSync(
     author: formatConfigAuthor(identity, author),
     comment,
   });
-  return jsonResponse({ mode });
+  return respondWith(SYNC_MODE_RESPONSE, { mode });
 }
 
 async function putTags(
@@ -350,5 +350,5 @@ async function putTags(
   const given = Object.entries({ ...flags, failoverPriority, cascadeFrom })
     .filter(([, value]) => value !== undefined);
   const tags = await setTags(ha, id, Object.fromEntries(given));
-  return jsonResponse({ id, tags: tagsToJson(tags) });
+  return respondWith(TAGS_RESPONSE, { id, tags: tagsToJson(tags) });
 }

@@ -1,9 +1,14 @@
 import type { AgentReport } from "../../pg/policy/mod.ts";
-import { jsonResponse, type Route, type RouteResponse } from "../http/mod.ts";
+import type { Route, RouteResponse } from "../http/mod.ts";
 import { METRICS_CONTENT_TYPE } from "../observe/mod.ts";
 import { whyPrimaryRefusesLogins } from "../postgres/mod.ts";
+import {
+  HEALTH_RESPONSE,
+  LIVE_RESPONSE,
+  READY_RESPONSE,
+} from "../schemas/mod.ts";
 import type { NodeContext } from "./context.ts";
-import * as answers from "./responses.ts";
+import { jsonAnswers, respondWith } from "./define_route.ts";
 
 /** Entries that may be committed but not yet applied while a node still counts as ready. */
 const READY_LAG_ENTRIES = 10_000;
@@ -22,15 +27,15 @@ export function healthRoutes(
       path: "/livez",
       access: "open",
       summary: "Whether the process is alive",
-      answers: answers.LIVE_RESPONSE,
-      handle: () => jsonResponse({ live: true }),
+      answers: jsonAnswers(LIVE_RESPONSE),
+      handle: () => respondWith(LIVE_RESPONSE, { live: true }),
     },
     {
       method: "GET",
       path: "/readyz",
       access: "open",
       summary: "Whether the node can serve",
-      answers: answers.READY_RESPONSE,
+      answers: jsonAnswers(READY_RESPONSE, [200, 503]),
       handle: () => ready(context),
     },
     {
@@ -38,7 +43,7 @@ export function healthRoutes(
       path: "/health",
       access: "open",
       summary: "Whether the cluster can commit, in etcd's format",
-      answers: answers.HEALTH_RESPONSE,
+      answers: jsonAnswers(HEALTH_RESPONSE, [200, 503]),
       handle: () => health(context),
     },
     {
@@ -46,7 +51,13 @@ export function healthRoutes(
       path: "/metrics",
       access: context.metricsNeedToken ? "read" : "open",
       summary: "Metrics for Prometheus",
-      answers: answers.METRICS_RESPONSE,
+      answers: {
+        200: {
+          summary: "Metrics in Prometheus's text format",
+          contentType: METRICS_CONTENT_TYPE,
+          schema: null,
+        },
+      },
       handle: async () => metrics(await renderMetrics()),
     },
   ];
@@ -59,8 +70,8 @@ function ready(context: NodeContext): RouteResponse {
       : context.ha()?.reports.report(context.id) ?? "not started",
   );
   return reason === null
-    ? jsonResponse({ ready: true })
-    : jsonResponse({ ready: false, reason }, 503);
+    ? respondWith(READY_RESPONSE, { ready: true })
+    : respondWith(READY_RESPONSE, { ready: false, reason }, 503);
 }
 
 /** Why the node can't serve, in words; null when it can. */
@@ -110,8 +121,8 @@ function health(context: NodeContext): RouteResponse {
   const isLockedOut = ha !== null && whyPrimaryRefusesLogins(ha) !== null;
   const reason = notReadyReason(context) ?? (isLockedOut ? NO_LOGINS : null);
   return reason === null
-    ? jsonResponse({ health: "true", reason: "" })
-    : jsonResponse({ health: "false", reason }, 503);
+    ? respondWith(HEALTH_RESPONSE, { health: "true", reason: "" })
+    : respondWith(HEALTH_RESPONSE, { health: "false", reason }, 503);
 }
 
 function metrics(text: string): RouteResponse {

@@ -1,10 +1,11 @@
-import { invariant } from "../../base/mod.ts";
 import type * as v from "valibot";
+import { invariant } from "../../base/mod.ts";
 import type { JsonSchema } from "../http/mod.ts";
 
 /** The properties of a valibot schema that the conversion reads. */
 interface SchemaView {
   readonly type: string;
+  readonly description?: string;
   readonly entries?: Readonly<Record<string, SchemaView>>;
   readonly wrapped?: SchemaView;
   readonly item?: SchemaView;
@@ -40,7 +41,11 @@ export function jsonSchemaOf(schema: v.GenericSchema): JsonSchema {
 }
 
 function convert(schema: SchemaView): JsonSchema {
-  const base = convertType(schema);
+  const { description } = schema;
+  const base: JsonSchema = {
+    ...convertType(schema),
+    ...(description ? { description } : {}),
+  };
   const steps = (schema.pipe ?? []).filter(({ kind }) => kind !== "schema");
   return steps.reduce((made, step) => ({ ...made, ...keywordOf(step) }), base);
 }

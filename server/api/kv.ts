@@ -9,25 +9,28 @@ import {
   prefixRange,
   textToByteString,
 } from "../../raft/machines/mod.ts";
-import {
-  jsonResponse,
-  type Route,
-  type RouteCall,
-  type RouteResponse,
-} from "../http/mod.ts";
+import type { Route, RouteCall, RouteResponse } from "../http/mod.ts";
 import { Problem } from "../request/mod.ts";
+import {
+  KV_DELETE_RESPONSE,
+  KV_GET_RESPONSE,
+  KV_LIST_RESPONSE,
+  KV_PUT_RESPONSE,
+  type KvRecordJson,
+} from "../schemas/mod.ts";
 import { type NodeContext, proposeForCall } from "./context.ts";
 import {
   booleanParameter,
   defineRoute,
+  jsonAnswers,
   jsonBody,
   optionalIntegerParameter,
+  respondWith,
   stringParameter,
 } from "./define_route.ts";
 import { etcdProblem, isEtcdError } from "./etcd_errors.ts";
 import { bytesToJson, parseBytesField } from "./input.ts";
 import { readWithConsistency } from "./read_consistency.ts";
-import * as answers from "./responses.ts";
 
 /** How many keys a list returns at most. */
 const MAX_LIST = 10_000;
@@ -64,7 +67,7 @@ export function kvRoutes(context: NodeContext): Route[] {
         ),
         ...STALE,
       },
-      answers: answers.KV_LIST_RESPONSE,
+      answers: jsonAnswers(KV_LIST_RESPONSE),
       handle: ({ query }) => list(context, query),
     }),
     defineRoute({
@@ -74,7 +77,7 @@ export function kvRoutes(context: NodeContext): Route[] {
       summary: "Read a key",
       params: KEY,
       query: STALE,
-      answers: answers.KV_GET_RESPONSE,
+      answers: jsonAnswers(KV_GET_RESPONSE),
       handle: ({ params, query }) => get(context, params.key, query.stale),
     }),
     defineRoute({
@@ -85,7 +88,7 @@ export function kvRoutes(context: NodeContext): Route[] {
       summary: "Set a key, always or under a condition",
       params: KEY,
       body: jsonBody(PUT_BODY),
-      answers: answers.KV_PUT_RESPONSE,
+      answers: jsonAnswers(KV_PUT_RESPONSE),
       handle: ({ params, body }, call) => put(context, params.key, body, call),
     }),
     defineRoute({
@@ -104,7 +107,7 @@ export function kvRoutes(context: NodeContext): Route[] {
           },
         ),
       },
-      answers: answers.KV_DELETE_RESPONSE,
+      answers: jsonAnswers(KV_DELETE_RESPONSE),
       handle: ({ params, query }, call) =>
         remove(context, params.key, query.if_revision, call),
     }),
@@ -126,7 +129,12 @@ async function get(
       revision: kv.revision(),
     }),
   );
-  if (record) return jsonResponse({ ...kvRecordToJson(record), revision });
+  if (record) {
+    return respondWith(KV_GET_RESPONSE, {
+      ...kvRecordToJson(record),
+      revision,
+    });
+  }
   const detail = `The key "${name}" does not exist`;
   throw new Problem("not_found", detail, { extra: { revision } });
 }
@@ -150,7 +158,7 @@ async function list(
     }),
   );
   const { records, count, more } = listing;
-  return jsonResponse({
+  return respondWith(KV_LIST_RESPONSE, {
     kvs: records.map(kvRecordToJson),
     count,
     more,
@@ -180,7 +188,7 @@ async function put(
     ? { type: "compare_and_set", key, expected, value, atMs }
     : { type: "put", key, value, returnPrevious: false, atMs };
   const result = await commitKvOperation(context, call, operation);
-  return jsonResponse({ revision: result.revision });
+  return respondWith(KV_PUT_RESPONSE, { revision: result.revision });
 }
 
 function expectationOf(
@@ -212,7 +220,10 @@ async function remove(
       returnPrevious: false,
     });
     const deleted = result.type === "delete" ? result.deleted : 0;
-    return jsonResponse({ revision: result.revision, deleted });
+    return respondWith(KV_DELETE_RESPONSE, {
+      revision: result.revision,
+      deleted,
+    });
   }
   const result = await commitKvOperation(context, call, {
     type: "compare_and_set",
@@ -220,7 +231,10 @@ async function remove(
     expected: { type: "mod_revision", modRevision },
     value: null,
   });
-  return jsonResponse({ revision: result.revision, deleted: 1 });
+  return respondWith(KV_DELETE_RESPONSE, {
+    revision: result.revision,
+    deleted: 1,
+  });
 }
 
 /** The result of a key-value operation that was not refused. */
@@ -258,7 +272,7 @@ function refusalProblem(
 }
 
 /** A record in JSON. */
-export function kvRecordToJson(record: KvRecord): Record<string, unknown> {
+export function kvRecordToJson(record: KvRecord): KvRecordJson {
   return {
     ...bytesToJson("key", record.key),
     ...bytesToJson("value", record.value),

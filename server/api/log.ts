@@ -6,25 +6,28 @@ import {
   encodeLogOperation,
   type LogEntry,
 } from "../../raft/machines/mod.ts";
-import {
-  jsonResponse,
-  type Route,
-  type RouteCall,
-  type RouteResponse,
-} from "../http/mod.ts";
+import type { Route, RouteCall, RouteResponse } from "../http/mod.ts";
 import { Problem } from "../request/mod.ts";
+import {
+  LOG_APPEND_RESPONSE,
+  LOG_ENTRIES_RESPONSE,
+  LOG_ENTRY_RESPONSE,
+  LOG_WAIT_RESPONSE,
+  type LogEntryJson,
+} from "../schemas/mod.ts";
 import { whenApplied } from "../state/mod.ts";
 import { type NodeContext, proposeForCall } from "./context.ts";
 import {
   booleanParameter,
   defineRoute,
   integerParameter,
+  jsonAnswers,
   jsonBody,
   optionalIntegerParameter,
+  respondWith,
 } from "./define_route.ts";
 import { bytesToJson, parseBytesField } from "./input.ts";
 import { readWithConsistency } from "./read_consistency.ts";
-import * as answers from "./responses.ts";
 
 const MAX_RANGE = 1000;
 const DEFAULT_RANGE = 100;
@@ -48,7 +51,7 @@ export function logRoutes(context: NodeContext): Route[] {
       isData: true,
       summary: "Append an entry",
       body: jsonBody(APPEND_BODY),
-      answers: answers.LOG_APPEND_RESPONSE,
+      answers: jsonAnswers(LOG_APPEND_RESPONSE, [201]),
       handle: ({ body }, call) => append(context, body, call),
     }),
     defineRoute({
@@ -64,7 +67,7 @@ export function logRoutes(context: NodeContext): Route[] {
         }),
         ...STALE,
       },
-      answers: answers.LOG_ENTRIES_RESPONSE,
+      answers: jsonAnswers(LOG_ENTRIES_RESPONSE),
       handle: ({ query }) => range(context, query),
     }),
     defineRoute({
@@ -82,7 +85,7 @@ export function logRoutes(context: NodeContext): Route[] {
           },
         ),
       },
-      answers: answers.LOG_WAIT_RESPONSE,
+      answers: jsonAnswers(LOG_WAIT_RESPONSE),
       handle: ({ query }, call) => wait(context, query, call),
     }),
     defineRoute({
@@ -92,7 +95,7 @@ export function logRoutes(context: NodeContext): Route[] {
       summary: "Read an entry",
       params: { index: integerParameter("The entry's index", { min: 1 }) },
       query: STALE,
-      answers: answers.LOG_ENTRY_RESPONSE,
+      answers: jsonAnswers(LOG_ENTRY_RESPONSE),
       handle: ({ params, query }) => read(context, params.index, query.stale),
     }),
   ];
@@ -117,7 +120,7 @@ async function append(
   if (result.type === "refused") {
     throw new Problem("bad_request", result.message);
   }
-  return jsonResponse({ index: result.position }, 201);
+  return respondWith(LOG_APPEND_RESPONSE, { index: result.position }, 201);
 }
 
 async function read(
@@ -135,7 +138,12 @@ async function read(
       last: log.lastPosition(),
     }),
   );
-  if (data) return jsonResponse(entryToJson({ position: index, data }));
+  if (data) {
+    return respondWith(
+      LOG_ENTRY_RESPONSE,
+      entryToJson({ position: index, data }),
+    );
+  }
   const detail = index < first
     ? `Entry ${index} is no longer kept; the oldest is ${first}`
     : `Entry ${index} does not exist yet; the newest is ${last}`;
@@ -158,7 +166,7 @@ async function range(
     first_index: log.firstPosition(),
     last_index: log.lastPosition(),
   }));
-  return jsonResponse(answer);
+  return respondWith(LOG_ENTRIES_RESPONSE, answer);
 }
 
 async function wait(
@@ -177,7 +185,10 @@ async function wait(
     call.request.signal,
   );
   if (arrived) {
-    return jsonResponse({ index, last_index: log.lastPosition() });
+    return respondWith(LOG_WAIT_RESPONSE, {
+      index,
+      last_index: log.lastPosition(),
+    });
   }
   throw new Problem(
     "outcome_unknown",
@@ -186,6 +197,6 @@ async function wait(
   );
 }
 
-function entryToJson({ position, data }: LogEntry): Record<string, unknown> {
+function entryToJson({ position, data }: LogEntry): LogEntryJson {
   return { index: position, ...bytesToJson("data", bytesToByteString(data)) };
 }

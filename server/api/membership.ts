@@ -1,9 +1,18 @@
 import * as v from "valibot";
 import { systemClock, waitForChange } from "../../base/mod.ts";
 import type { RaftServer } from "../../raft/mod.ts";
-import { jsonResponse, type Route, type RouteResponse } from "../http/mod.ts";
+import type { Route, RouteResponse } from "../http/mod.ts";
 import { removeFromSyncRules, withRequestDeadline } from "../postgres/mod.ts";
 import { type CallDeadline, Problem } from "../request/mod.ts";
+import {
+  KEY_RENEWED_RESPONSE,
+  NEW_LEADER_RESPONSE,
+  NODE_ADDED_RESPONSE,
+  NODE_PROMOTED_RESPONSE,
+  NODE_REMOVED_RESPONSE,
+  SECRET_RESPONSE,
+  SNAPSHOT_RESPONSE,
+} from "../schemas/mod.ts";
 import {
   type LeaderOperation,
   type NodeContext,
@@ -15,10 +24,11 @@ import {
   booleanParameter,
   defineRoute,
   EMPTY_BODY,
+  jsonAnswers,
   jsonBody,
   MEMBER_ID_PARAMETER,
+  respondWith,
 } from "./define_route.ts";
-import * as answers from "./responses.ts";
 
 const ID = v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(1000));
 const INDEX = v.pipe(v.number(), v.integer(), v.minValue(0));
@@ -62,7 +72,7 @@ export function membershipRoutes(context: MembershipRouteContext): Route[] {
       access: "administer",
       summary: "Add a member",
       body: jsonBody(ADD_BODY),
-      answers: answers.NODE_ADDED_RESPONSE,
+      answers: jsonAnswers(NODE_ADDED_RESPONSE, [201]),
       handle: ({ body }, { end }) => add(context, body, end),
     }),
     defineRoute({
@@ -79,12 +89,12 @@ export function membershipRoutes(context: MembershipRouteContext): Route[] {
           "Keep the cluster secret valid, although the removed member knows it",
         ),
       },
-      answers: answers.NODE_REMOVED_RESPONSE,
+      answers: jsonAnswers(NODE_REMOVED_RESPONSE),
       handle: async ({ params: { id }, query }, { end }) => {
         requireMember(context);
         const { force, keep_secret: keepsSecret } = query;
         await removeMember(context, id, { force, keepsSecret, end });
-        return jsonResponse({ id, removed: true });
+        return respondWith(NODE_REMOVED_RESPONSE, { id, removed: true });
       },
     }),
     ...secretRoutes(context),
@@ -94,7 +104,7 @@ export function membershipRoutes(context: MembershipRouteContext): Route[] {
       access: "administer",
       summary: "Make a learner a voter",
       params: { id: MEMBER_ID_PARAMETER },
-      answers: answers.NODE_PROMOTED_RESPONSE,
+      answers: jsonAnswers(NODE_PROMOTED_RESPONSE),
       handle: ({ params }, { end }) => promote(context, params.id, end),
     }),
     defineRoute({
@@ -103,7 +113,7 @@ export function membershipRoutes(context: MembershipRouteContext): Route[] {
       access: "administer",
       summary: "Rotate a member's key",
       params: { id: MEMBER_ID_PARAMETER },
-      answers: answers.KEY_RENEWED_RESPONSE,
+      answers: jsonAnswers(KEY_RENEWED_RESPONSE),
       handle: ({ params }, { end }) => renewKey(context, params.id, end),
     }),
     ...leadershipRoutes(context),
@@ -112,14 +122,15 @@ export function membershipRoutes(context: MembershipRouteContext): Route[] {
 
 /** The routes for the secret that new nodes need to join. */
 function secretRoutes(context: MembershipRouteContext): Route[] {
-  const tell = (): RouteResponse => jsonResponse({ secret: context.secret() });
+  const tell = (): RouteResponse =>
+    respondWith(SECRET_RESPONSE, { secret: context.secret() });
   return [
     defineRoute({
       method: "GET",
       path: "/v1/secret",
       access: "administer",
       summary: "The secret that lets new nodes into the cluster",
-      answers: answers.SECRET_RESPONSE,
+      answers: jsonAnswers(SECRET_RESPONSE),
       handle: () => {
         requireMember(context);
         return tell();
@@ -131,7 +142,7 @@ function secretRoutes(context: MembershipRouteContext): Route[] {
       access: "administer",
       summary: "Rotate the cluster secret",
       body: EMPTY_BODY,
-      answers: answers.SECRET_RESPONSE,
+      answers: jsonAnswers(SECRET_RESPONSE),
       handle: async (_input, { end }) => {
         requireMember(context);
         await context.changeSecret(end);
@@ -149,7 +160,7 @@ function leadershipRoutes(context: MembershipRouteContext): Route[] {
       access: "operate",
       summary: "Hand leadership over",
       body: jsonBody(TRANSFER_BODY),
-      answers: answers.NEW_LEADER_RESPONSE,
+      answers: jsonAnswers(NEW_LEADER_RESPONSE),
       handle: ({ body }, { end }) => transfer(context, body.target ?? 0, end),
     }),
     defineRoute({
@@ -158,7 +169,7 @@ function leadershipRoutes(context: MembershipRouteContext): Route[] {
       access: "operate",
       summary: "Start an election on this node",
       body: EMPTY_BODY,
-      answers: answers.NEW_LEADER_RESPONSE,
+      answers: jsonAnswers(NEW_LEADER_RESPONSE),
       handle: () => election(context),
     }),
     defineRoute({
@@ -167,7 +178,7 @@ function leadershipRoutes(context: MembershipRouteContext): Route[] {
       access: "operate",
       summary: "Take a snapshot now",
       body: EMPTY_BODY,
-      answers: answers.SNAPSHOT_RESPONSE,
+      answers: jsonAnswers(SNAPSHOT_RESPONSE, [202]),
       handle: () => snapshot(context),
     }),
   ];
@@ -186,7 +197,7 @@ async function add(
     role: body.role,
     expectedIndex: body.expected_configuration_index ?? null,
   }, end);
-  return jsonResponse({ id: body.id, added: true }, 201);
+  return respondWith(NODE_ADDED_RESPONSE, { id: body.id, added: true }, 201);
 }
 
 /** How a member is removed. */
@@ -225,7 +236,7 @@ async function promote(
   end: CallDeadline,
 ): Promise<RouteResponse> {
   await runOnLeader(context, { kind: "promote", id }, end);
-  return jsonResponse({ id, promoted: true });
+  return respondWith(NODE_PROMOTED_RESPONSE, { id, promoted: true });
 }
 
 async function renewKey(
@@ -235,7 +246,7 @@ async function renewKey(
 ): Promise<RouteResponse> {
   requireMember(context);
   await context.renewKey(id, end);
-  return jsonResponse({ id, renewed: true });
+  return respondWith(KEY_RENEWED_RESPONSE, { id, renewed: true });
 }
 
 async function transfer(
@@ -264,7 +275,7 @@ async function election(
 function snapshot(context: MembershipRouteContext): RouteResponse {
   requireJoined(context);
   context.raft.takeSnapshot();
-  return jsonResponse({ started: true }, 202);
+  return respondWith(SNAPSHOT_RESPONSE, { started: true }, 202);
 }
 
 function runOnLeader(
@@ -296,7 +307,9 @@ export async function waitForNewLeader(
     timeoutMs: ELECTION_WAIT_MS,
   });
   const { leaderId, term } = raft.leadership();
-  if (holds()) return jsonResponse({ leader_id: leaderId, term });
+  if (holds()) {
+    return respondWith(NEW_LEADER_RESPONSE, { leader_id: leaderId, term });
+  }
   throw new Problem(
     "outcome_unknown",
     "The requested leader was not seen in time; check /v1/cluster",

@@ -1,3 +1,4 @@
+import * as v from "valibot";
 import {
   jsonResponse,
   type JsonSchema,
@@ -5,7 +6,9 @@ import {
   type Route,
 } from "../http/mod.ts";
 import { PROBLEM_STATUS } from "../request/mod.ts";
+import { PROBLEM_RESPONSE } from "../schemas/mod.ts";
 import { defineRoute } from "./define_route.ts";
+import { jsonSchemaOf } from "./json_schema.ts";
 
 /** The path of the OpenAPI document. */
 export const OPENAPI_PATH = "/openapi.json";
@@ -148,23 +151,10 @@ function responseOf(shape: ResponseSpec): JsonSchema {
 }
 
 function problemSchema(): JsonSchema {
-  return {
-    type: "object",
-    properties: {
-      type: { type: "string" },
-      title: { type: "string" },
-      status: { type: "integer" },
-      code: {
-        description: "What went wrong; etcd's routes may name gRPC's number",
-        anyOf: [{ enum: Object.keys(PROBLEM_STATUS) }, { type: "integer" }],
-      },
-      detail: { type: "string" },
-      request_id: { type: "string" },
-      leader: {
-        type: "object",
-        properties: { id: { type: "integer" }, api: { type: "string" } },
-      },
-    },
-    required: ["type", "title", "status", "code", "detail", "request_id"],
-  };
+  const { entries } = PROBLEM_RESPONSE;
+  const code = v.union([
+    v.picklist(Object.keys(PROBLEM_STATUS)),
+    entries.status,
+  ]);
+  return jsonSchemaOf(v.object({ ...entries, code }));
 }

@@ -1,9 +1,15 @@
 import * as v from "valibot";
-import { jsonResponse, type Route, type RouteResponse } from "../http/mod.ts";
+import type { Route, RouteResponse } from "../http/mod.ts";
 import type { LogLevel } from "../observe/mod.ts";
+import { LOG_LEVEL_RESPONSE, METRICS_RESET_RESPONSE } from "../schemas/mod.ts";
 import type { NodeContext } from "./context.ts";
-import { defineRoute, EMPTY_BODY, jsonBody } from "./define_route.ts";
-import * as answers from "./responses.ts";
+import {
+  defineRoute,
+  EMPTY_BODY,
+  jsonAnswers,
+  jsonBody,
+  respondWith,
+} from "./define_route.ts";
 
 const LEVELS = [
   "debug",
@@ -30,7 +36,7 @@ export function processRoutes(context: ProcessRouteContext): Route[] {
       path: "/v1/log-level",
       access: "read",
       summary: "This node's log level",
-      answers: answers.LOG_LEVEL_RESPONSE,
+      answers: jsonAnswers(LOG_LEVEL_RESPONSE),
       handle: () => levelResponse(context),
     }),
     defineRoute({
@@ -40,7 +46,7 @@ export function processRoutes(context: ProcessRouteContext): Route[] {
       summary:
         "Log at another level until this node's process ends; null goes back to what is configured",
       body: LEVEL_BODY,
-      answers: answers.LOG_LEVEL_RESPONSE,
+      answers: jsonAnswers(LOG_LEVEL_RESPONSE),
       handle: ({ body }) => setLevel(context, body.level),
     }),
     defineRoute({
@@ -49,14 +55,14 @@ export function processRoutes(context: ProcessRouteContext): Route[] {
       access: "operate",
       summary: "Reset this node's counters and histograms",
       body: EMPTY_BODY,
-      answers: answers.METRICS_RESET_RESPONSE,
+      answers: jsonAnswers(METRICS_RESET_RESPONSE),
       handle: () => reset(context),
     }),
   ];
 }
 
 function levelResponse({ logLevel }: ProcessRouteContext): RouteResponse {
-  return jsonResponse({
+  return respondWith(LOG_LEVEL_RESPONSE, {
     level: logLevel.current(),
     configured: logLevel.configured(),
   });
@@ -84,5 +90,5 @@ function reset({ resetMetrics, journal }: ProcessRouteContext): RouteResponse {
     text: "This node's metrics were reset",
     fields: {},
   });
-  return jsonResponse({ reset: true });
+  return respondWith(METRICS_RESET_RESPONSE, { reset: true });
 }

@@ -1,8 +1,9 @@
 import { currentPrimary } from "../../pg/cluster/mod.ts";
-import { jsonResponse, type Route } from "../http/mod.ts";
+import type { Route } from "../http/mod.ts";
 import { postgresStatus } from "../postgres/mod.ts";
+import { ROLE_RESPONSE } from "../schemas/mod.ts";
 import type { NodeContext } from "./context.ts";
-import * as answers from "./responses.ts";
+import { jsonAnswers, respondWith } from "./define_route.ts";
 
 /** The unauthenticated role checks for load balancers. The HTTP status is the result. */
 export function roleRoutes(context: NodeContext): Route[] {
@@ -15,10 +16,10 @@ export function roleRoutes(context: NodeContext): Route[] {
     path,
     access: "open",
     summary,
-    answers: answers.ROLE_RESPONSE,
+    answers: jsonAnswers(ROLE_RESPONSE, [200, 503]),
     handle: () => {
       const isSo = holds(context);
-      return jsonResponse({ ok: isSo }, isSo ? 200 : 503);
+      return respondWith(ROLE_RESPONSE, { ok: isSo }, isSo ? 200 : 503);
     },
   });
   return [

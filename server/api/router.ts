@@ -1,10 +1,15 @@
 import { messageOf } from "../../base/mod.ts";
-import { jsonResponse, type Route, type RouteResponse } from "../http/mod.ts";
+import type { Route, RouteResponse } from "../http/mod.ts";
 import { Problem } from "../request/mod.ts";
 import { type Router, type RouterStats, routerToJson } from "../router/mod.ts";
+import { ROUTER_RESPONSE } from "../schemas/mod.ts";
 import type { NodeContext } from "./context.ts";
-import { defineRoute, EMPTY_BODY } from "./define_route.ts";
-import * as answers from "./responses.ts";
+import {
+  defineRoute,
+  EMPTY_BODY,
+  jsonAnswers,
+  respondWith,
+} from "./define_route.ts";
 
 /** The routes of this node's router. */
 export function routerRoutes(context: NodeContext): Route[] {
@@ -15,7 +20,7 @@ export function routerRoutes(context: NodeContext): Route[] {
       access: "operate",
       summary,
       body: EMPTY_BODY,
-      answers: answers.ROUTER_RESPONSE,
+      answers: jsonAnswers(ROUTER_RESPONSE),
       handle: () =>
         queryRouter(context, (router) => router.setDrained(isDrained)),
     });
@@ -25,7 +30,7 @@ export function routerRoutes(context: NodeContext): Route[] {
       path: "/v1/router",
       access: "read",
       summary: "The state and statistics of this node's router",
-      answers: answers.ROUTER_RESPONSE,
+      answers: jsonAnswers(ROUTER_RESPONSE),
       handle: () => queryRouter(context, (router) => router.stats()),
     }),
     drain("/v1/router/drain", "Take no new sessions on this node", true),
@@ -45,7 +50,7 @@ async function queryRouter(
     );
   }
   try {
-    return jsonResponse(routerToJson(await ask(own)));
+    return respondWith(ROUTER_RESPONSE, routerToJson(await ask(own)));
   } catch (error) {
     throw new Problem("busy", messageOf(error));
   }

@@ -1,10 +1,5 @@
 import * as v from "valibot";
-import {
-  jsonResponse,
-  type Route,
-  type RouteCall,
-  type RouteResponse,
-} from "../http/mod.ts";
+import type { Route, RouteCall, RouteResponse } from "../http/mod.ts";
 import {
   CONTROL_DATABASE,
   encodeSubmission,
@@ -15,10 +10,20 @@ import {
   waitForSqlOperation,
 } from "../postgres/mod.ts";
 import { Problem } from "../request/mod.ts";
+import {
+  EXTENSION_RESPONSE,
+  SQL_OPERATION_RESPONSE,
+  SQL_SUBMITTED_RESPONSE,
+} from "../schemas/mod.ts";
 import { type NodeContext, proposeForCall, requireMember } from "./context.ts";
-import { defineRoute, integerParameter, jsonBody } from "./define_route.ts";
+import {
+  defineRoute,
+  integerParameter,
+  jsonAnswers,
+  jsonBody,
+  respondWith,
+} from "./define_route.ts";
 import { readWithConsistency } from "./read_consistency.ts";
-import * as answers from "./responses.ts";
 
 /** How long an operation is waited for. */
 const RUN_WAIT_MS = 55_000;
@@ -43,7 +48,7 @@ export function sqlRoutes(context: NodeContext): Route[] {
       access: "administer",
       summary: "Run statements once on the primary",
       body: jsonBody(SQL_BODY),
-      answers: answers.SQL_SUBMITTED_RESPONSE,
+      answers: jsonAnswers(SQL_SUBMITTED_RESPONSE, [201]),
       handle: ({ body }, call) => submit(context, body, call),
     }),
     defineRoute({
@@ -54,7 +59,7 @@ export function sqlRoutes(context: NodeContext): Route[] {
       params: {
         index: integerParameter("The Raft index of the statements", { min: 1 }),
       },
-      answers: answers.SQL_OPERATION_RESPONSE,
+      answers: jsonAnswers(SQL_OPERATION_RESPONSE),
       handle: ({ params }) => read(context, params.index),
     }),
     defineRoute({
@@ -63,7 +68,7 @@ export function sqlRoutes(context: NodeContext): Route[] {
       access: "administer",
       summary: "Install the extension",
       body: jsonBody(EXTENSION_BODY),
-      answers: answers.EXTENSION_RESPONSE,
+      answers: jsonAnswers(EXTENSION_RESPONSE),
       handle: ({ body }) => installHere(context, body.database),
     }),
   ];
@@ -88,8 +93,13 @@ async function submit(
       call.request.signal,
     )
     : findSqlOperation(context, index);
-  if (operation) return jsonResponse(operationToJson(operation), 201);
-  return jsonResponse({ raft_index: index, state: "waiting" }, 201);
+  if (operation) {
+    return respondWith(SQL_SUBMITTED_RESPONSE, operationToJson(operation), 201);
+  }
+  return respondWith(SQL_SUBMITTED_RESPONSE, {
+    raft_index: index,
+    state: "waiting",
+  }, 201);
 }
 
 async function read(
@@ -101,7 +111,9 @@ async function read(
     false,
     () => findSqlOperation(context, index),
   );
-  if (operation) return jsonResponse(operationToJson(operation));
+  if (operation) {
+    return respondWith(SQL_OPERATION_RESPONSE, operationToJson(operation));
+  }
   throw new Problem(
     "not_found",
     `There is no operation ${index}, or its result is no longer kept`,
@@ -120,5 +132,11 @@ async function installHere(
     instance,
     database,
   );
-  return jsonResponse({ database, action, form, version, files });
+  return respondWith(EXTENSION_RESPONSE, {
+    database,
+    action,
+    form,
+    version,
+    files,
+  });
 }

@@ -1,12 +1,13 @@
 import { createHash, randomBytes } from "node:crypto";
 import * as v from "valibot";
-import {
-  jsonResponse,
-  type Route,
-  type RouteCall,
-  type RouteResponse,
-} from "../http/mod.ts";
+import type { Route, RouteCall, RouteResponse } from "../http/mod.ts";
 import { type CallDeadline, Problem, RIGHTS } from "../request/mod.ts";
+import {
+  TOKEN_CREATED_RESPONSE,
+  TOKEN_REVOKED_RESPONSE,
+  type TokenJson,
+  TOKENS_RESPONSE,
+} from "../schemas/mod.ts";
 import {
   commonProtocol,
   encodeTokenCommand,
@@ -18,9 +19,14 @@ import {
   type TokenResult,
 } from "../state/mod.ts";
 import { type NodeContext, proposeForCall, proposePart } from "./context.ts";
-import { defineRoute, jsonBody, stringParameter } from "./define_route.ts";
+import {
+  defineRoute,
+  jsonAnswers,
+  jsonBody,
+  respondWith,
+  stringParameter,
+} from "./define_route.ts";
 import { readWithConsistency } from "./read_consistency.ts";
-import * as answers from "./responses.ts";
 
 const TOKEN_BYTES = 32;
 /** The prefix makes a leaked token recognizable. */
@@ -45,7 +51,7 @@ export function tokenRoutes(context: NodeContext): Route[] {
       access: "administer",
       summary: "Create an API token",
       body: jsonBody(CREATE_BODY),
-      answers: answers.TOKEN_CREATED_RESPONSE,
+      answers: jsonAnswers(TOKEN_CREATED_RESPONSE, [201]),
       handle: ({ body }, { end }) => create(context, body, end),
     }),
     defineRoute({
@@ -53,7 +59,7 @@ export function tokenRoutes(context: NodeContext): Route[] {
       path: "/v1/tokens",
       access: "administer",
       summary: "List the tokens and their rights",
-      answers: answers.TOKENS_RESPONSE,
+      answers: jsonAnswers(TOKENS_RESPONSE),
       handle: () => list(context),
     }),
     defineRoute({
@@ -62,7 +68,7 @@ export function tokenRoutes(context: NodeContext): Route[] {
       access: "administer",
       summary: "Revoke a token",
       params: { name: stringParameter("The token's name") },
-      answers: answers.TOKEN_REVOKED_RESPONSE,
+      answers: jsonAnswers(TOKEN_REVOKED_RESPONSE),
       handle: ({ params }, call) => revoke(context, params.name, call),
     }),
   ];
@@ -96,7 +102,10 @@ async function create(
     await proposeStep(commit, { part: "tokens", data }, end),
   );
   if (result.kind === "refused") throw new Problem("conflict", result.why);
-  return jsonResponse({ ...tokenToJson(token), token: secret }, 201);
+  return respondWith(TOKEN_CREATED_RESPONSE, {
+    ...tokenToJson(token),
+    token: secret,
+  }, 201);
 }
 
 async function list(context: NodeContext): Promise<RouteResponse> {
@@ -105,7 +114,9 @@ async function list(context: NodeContext): Promise<RouteResponse> {
     false,
     () => context.machine.tokens(),
   );
-  return jsonResponse({ tokens: [...table.values()].map(tokenToJson) });
+  return respondWith(TOKENS_RESPONSE, {
+    tokens: [...table.values()].map(tokenToJson),
+  });
 }
 
 async function revoke(
@@ -116,7 +127,9 @@ async function revoke(
   await requireTokenSupport(context);
   const data = encodeTokenCommand({ type: "revoke", name });
   const result = resultOf(await proposeForCall(context, call, "tokens", data));
-  if (result.kind === "done") return jsonResponse({ name, revoked: true });
+  if (result.kind === "done") {
+    return respondWith(TOKEN_REVOKED_RESPONSE, { name, revoked: true });
+  }
   throw new Problem("not_found", `There is no token "${name}"`);
 }
 
@@ -144,7 +157,7 @@ async function requireTokenSupport(context: NodeContext): Promise<void> {
 
 function tokenToJson(
   { name, right, createdAtMs, expiresAtMs }: NamedToken,
-): Readonly<Record<string, unknown>> {
+): TokenJson {
   return {
     name,
     right,

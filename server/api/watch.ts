@@ -8,6 +8,7 @@ import {
 } from "../../raft/machines/mod.ts";
 import type { Route, RouteCall, RouteResponse } from "../http/mod.ts";
 import { Problem } from "../request/mod.ts";
+import type { KvChangeJson } from "../schemas/mod.ts";
 import { type NodeContext, requireMember } from "./context.ts";
 import {
   booleanParameter,
@@ -165,10 +166,10 @@ function revisionEvent(
 function changeToJson(
   { after, before }: KvChange,
   withPrevious: boolean,
-): Record<string, unknown> {
+): KvChangeJson {
   const { key, key_base64, ...record } = kvRecordToJson(after);
   const name = key === undefined ? { key_base64 } : { key };
-  const change = after.version === 0
+  const change: KvChangeJson = after.version === 0
     ? { type: "delete", ...name, mod_revision: after.modRevision }
     : { type: "put", ...name, ...record };
   if (!withPrevious) return change;

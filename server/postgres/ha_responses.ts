@@ -21,7 +21,22 @@ import {
   type RoleChange,
 } from "../../pg/policy/mod.ts";
 import type { PostgresStatus } from "../observe/mod.ts";
-import { diffParameters, type ParameterDifference } from "./cluster_config.ts";
+import type {
+  ClusterJson,
+  CONFIG_VERSIONS_RESPONSE,
+  ConfigHeadJson,
+  ConfigJson,
+  ExplainJson,
+  HISTORY_RESPONSE,
+  HistoryRecordJson,
+  JsonOf,
+  MemberConfigJson,
+  MemberJson,
+  MemberPostgresJson,
+  ServiceJson,
+  TagsJson,
+} from "../schemas/mod.ts";
+import { diffParameters } from "./cluster_config.ts";
 import {
   flattenConfigVersion,
   formatClusterSettings,
@@ -29,11 +44,8 @@ import {
 import type { HighAvailability } from "./ha.ts";
 import { describeHookFailure } from "./role_hook.ts";
 
-/** A JSON object. */
-export type HaJson = Record<string, unknown>;
-
 /** The open primary for `/v1/cluster`; null if there is none. */
-export function primaryToJson(ha: HighAvailability): HaJson | null {
+export function primaryToJson(ha: HighAvailability): ClusterJson["primary"] {
   const state = ha.state();
   const grant = newestGrant(state);
   const primary = currentPrimary(state);
@@ -48,7 +60,10 @@ export function primaryToJson(ha: HighAvailability): HaJson | null {
 }
 
 /** The current availability for clients, for `/v1/cluster` and `/v1/explain`. */
-export function serviceToJson(ha: HighAvailability, group: GroupView): HaJson {
+export function serviceToJson(
+  ha: HighAvailability,
+  group: GroupView,
+): ServiceJson {
   const { code, writable, spareNodes, text, next } = describeService(
     ha.state(),
     ha.reports.observations(),
@@ -58,7 +73,7 @@ export function serviceToJson(ha: HighAvailability, group: GroupView): HaJson {
 }
 
 /** The sync rule for `/v1/cluster`; null if there is none. */
-export function syncToJson(ha: HighAvailability): HaJson | null {
+export function syncToJson(ha: HighAvailability): ClusterJson["sync"] {
   const state = ha.state();
   const rule = newestRule(state);
   if (!rule) return null;
@@ -74,7 +89,7 @@ export function syncToJson(ha: HighAvailability): HaJson | null {
 export function memberPostgresToJson(
   ha: HighAvailability,
   id: number,
-): HaJson | null {
+): MemberPostgresJson & Pick<MemberJson, "role" | "state" | "tags"> | null {
   const state = ha.state();
   const member = state.members.get(id);
   if (!member) return null;
@@ -113,13 +128,17 @@ function acceptsClients(report: AgentReport | null): boolean {
 }
 
 /** The progress of a member's clone; null if none is running. */
-function copyToJson(copy: CopyProgress | undefined): HaJson | null {
+function copyToJson(
+  copy: CopyProgress | undefined,
+): MemberPostgresJson["copy"] {
   if (!copy) return null;
   const { doneBytes, totalBytes } = copy;
   return { done_bytes: doneBytes, total_bytes: totalBytes };
 }
 
-function orderToJson({ number, kind, atMs, outcome }: MemberTask): HaJson {
+function orderToJson(
+  { number, kind, atMs, outcome }: MemberTask,
+): MemberPostgresJson["order"] {
   return {
     number,
     kind,
@@ -130,7 +149,7 @@ function orderToJson({ number, kind, atMs, outcome }: MemberTask): HaJson {
 }
 
 /** The configuration version that a member has applied, and its pending parameters. */
-function memberConfigToJson(report: AgentReport | null): HaJson {
+function memberConfigToJson(report: AgentReport | null): MemberConfigJson {
   const { version, pendingRestart, pendingPrimary = [], fault } =
     report?.config ?? { version: 0, pendingRestart: [], fault: null };
   return {
@@ -145,7 +164,7 @@ function memberConfigToJson(report: AgentReport | null): HaJson {
 export function configToJson(
   ha: HighAvailability,
   config: ConfigVersion,
-): HaJson {
+): Required<ConfigJson> {
   const members = [...ha.state().members.keys()].toSorted((a, b) => a - b);
   return {
     ...configHeadToJson(config),
@@ -161,19 +180,14 @@ export function configToJson(
 
 function configHeadToJson(
   { version, author, comment, atMs }: ConfigVersion,
-): HaJson {
+): ConfigHeadJson {
   return { version, author, comment, at_ms: atMs };
-}
-
-/** One version in the configuration history. */
-export interface ConfigVersionJson extends HaJson {
-  readonly changes: readonly ParameterDifference[] | null;
 }
 
 /** The retained versions, newest first, each with its changes (`/v1/config/history`). */
 export function configVersionsToJson(
   ha: HighAvailability,
-): { readonly versions: readonly ConfigVersionJson[] } {
+): JsonOf<typeof CONFIG_VERSIONS_RESPONSE> {
   const { configs } = ha.state();
   const versions = configs.map((config, at) => ({
     ...configHeadToJson(config),
@@ -186,7 +200,9 @@ export function configVersionsToJson(
   return { versions: versions.toReversed() };
 }
 
-function roleChangeToJson(change: RoleChange | undefined): HaJson | null {
+function roleChangeToJson(
+  change: RoleChange | undefined,
+): MemberPostgresJson["role_change"] {
   if (change === undefined) return null;
   const { role, state, exitCode, atMs, tookMs, said } = change;
   const isGood = state === "running" || (state === "done" && exitCode === 0);
@@ -204,7 +220,7 @@ function roleChangeToJson(change: RoleChange | undefined): HaJson | null {
 /** A member's tags for the API. */
 export function tagsToJson(
   { failoverPriority, cascadeFrom, ...flags }: Tags,
-): HaJson {
+): TagsJson {
   return {
     ...flags,
     failover_priority: failoverPriority,
@@ -217,7 +233,7 @@ function roleOf(
   state: ClusterState,
   { id }: DataMember,
   report: AgentReport | null,
-): string {
+): MemberJson["role"] {
   if (!report) return "none";
   const reigns = currentPrimary(state)?.id === id;
   if (report.role === "primary") return reigns ? "primary" : "none";
@@ -261,7 +277,9 @@ function isDegraded({ mode, members }: ClusterState, rule: SyncRule): boolean {
 }
 
 /** The policy's findings and next command (`/v1/explain`). */
-export function explainToJson(ha: HighAvailability): HaJson {
+export function explainToJson(
+  ha: HighAvailability,
+): Omit<ExplainJson, "service"> {
   const state = ha.state();
   const { input, decision } = ha.policyLoop.evaluate();
   return {
@@ -277,12 +295,14 @@ export function explainToJson(ha: HighAvailability): HaJson {
 }
 
 /** The changes of primary, newest first (`/v1/failover/history`). */
-export function historyToJson(ha: HighAvailability): HaJson {
+export function historyToJson(
+  ha: HighAvailability,
+): JsonOf<typeof HISTORY_RESPONSE> {
   return { history: ha.state().history.toReversed().map(historyRecordToJson) };
 }
 
 /** One history record. Times are Unix milliseconds; phases are durations in milliseconds. */
-export function historyRecordToJson(record: HistoryRecord): HaJson {
+export function historyRecordToJson(record: HistoryRecord): HistoryRecordJson {
   const { lostAtMs, detectedAtMs, grantedAtMs, promotedAtMs } = record;
   const { barrierAtMs, openedAtMs } = record;
   return {

@@ -59,10 +59,8 @@ export {
 } from "./ha.ts";
 export {
   configToJson,
-  type ConfigVersionJson,
   configVersionsToJson,
   explainToJson,
-  type HaJson,
   historyRecordToJson,
   historyToJson,
   memberPostgresToJson,

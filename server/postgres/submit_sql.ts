@@ -4,6 +4,7 @@ import {
   type RaftServer,
 } from "../../raft/mod.ts";
 import { Problem } from "../request/mod.ts";
+import type { JsonOf, SQL_OPERATION_RESPONSE } from "../schemas/mod.ts";
 import {
   encodeSqlCommand,
   type NodeMachine,
@@ -102,7 +103,7 @@ export async function waitForSqlOperation(
 /** Formats an operation for HTTP and SQL. Literals are redacted, because they may be passwords. */
 export function operationToJson(
   operation: SqlOperation,
-): Record<string, unknown> {
+): JsonOf<typeof SQL_OPERATION_RESPONSE> {
   const { outcome } = operation;
   return {
     raft_index: operation.index,

@@ -1,3 +1,4 @@
+import type { RouterJson } from "../schemas/mod.ts";
 import type { RouterStats } from "./loop/mod.ts";
 
 /**
@@ -6,7 +7,7 @@ import type { RouterStats } from "./loop/mod.ts";
  * @param stats The statistics.
  * @returns JSON.
  */
-export function routerToJson(stats: RouterStats): Record<string, unknown> {
+export function routerToJson(stats: RouterStats): Required<RouterJson> {
   return {
     threads: stats.threads,
     drained: stats.isDrained,

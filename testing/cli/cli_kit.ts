@@ -1,6 +1,10 @@
 import { freePort } from "../../base/mod.ts";
 import type { Io } from "../../cli/io.ts";
 import { main } from "../../cli/main.ts";
+import {
+  routeOfRequest,
+  withRequiredFields,
+} from "../server/api/sample_kit.ts";
 
 /** What a test's command line finds. */
 export interface FakeIoOptions {
@@ -98,6 +102,18 @@ export interface FakeNode extends AsyncDisposable {
   readonly seen: readonly RecordedRequest[];
 }
 
+/** Fills in the required fields that a test left out of a successful JSON response. */
+async function completed(
+  { method, path }: RecordedRequest,
+  response: Response,
+): Promise<Response> {
+  const [spec] = Object.values(routeOfRequest(method, path)?.answers ?? {});
+  const isJson = response.headers.get("content-type") === "application/json";
+  if (!response.ok || !isJson || !spec?.schema) return response;
+  const body = withRequiredFields(spec.schema, await response.json());
+  return Response.json(body, { status: response.status });
+}
+
 /** Starts a stand-in for a node's API. */
 export function startFakeNode(answer: FakeResponder): FakeNode {
   const seen: RecordedRequest[] = [];
@@ -118,7 +134,7 @@ export function startFakeNode(answer: FakeResponder): FakeNode {
       body: text === "" ? null : JSON.parse(text),
     };
     seen.push(one);
-    return answer(one, seen.length);
+    return await completed(one, await answer(one, seen.length));
   });
   return {
     api: `127.0.0.1:${port}`,

@@ -114,6 +114,7 @@ export const SQL_GRAMMAR: ReadonlySet<string> = new Set(
  * them. A folder that is not listed may not exist.
  */
 export const SERVER_FOLDERS: readonly string[] = [
+  "schemas",
   "os_user",
   "request",
   "state",

@@ -45,20 +45,10 @@ function recordRow(record: HistoryRecord): Record<string, unknown> {
   };
 }
 
-interface Finding {
-  readonly member: number | null;
-  readonly code: string;
-  readonly text: string;
-}
-
 function explain(context: BridgeContext): unknown {
-  // The cast is safe: this process built the value.
   const { findings, members } = explainToJson(
     requireBridgeHa(context),
-  ) as unknown as {
-    readonly findings: readonly Finding[];
-    readonly members: readonly Finding[];
-  };
+  );
   return [...findings, ...members].map(({ member, code, text }) => ({
     member,
     code,

@@ -84,36 +84,10 @@ async function endpointHealth({ node }: BridgeContext): Promise<unknown> {
   return [{ endpoint: node.apiAddress, health, took }];
 }
 
-/** A member of `/v1/cluster`, as far as the view shows it. */
-interface MemberJson {
-  readonly id: number;
-  readonly name: string;
-  readonly kind: string;
-  readonly role: string;
-  readonly state: string;
-  readonly raft: string;
-  readonly last_contact_ms: number | null;
-  readonly host?: string;
-  readonly port?: number;
-  readonly timeline?: number;
-  readonly lsn?: string | null;
-  readonly lag_bytes?: number | null;
-  readonly trouble?: string | null;
-}
-
-/** The part of `/v1/cluster` that the view shows. */
-interface ClusterJson {
-  readonly leader_id: number;
-  readonly primary: { readonly id: number } | null;
-  readonly sync: { readonly standbys: readonly number[] } | null;
-  readonly members: readonly MemberJson[];
-}
-
 function overview({ node }: BridgeContext): unknown {
-  // The cast is safe: this process built the value.
   const { leader_id, primary, sync, members } = clusterToJson(
     node,
-  ) as unknown as ClusterJson;
+  );
   return members.map((member) => ({
     node_id: member.id,
     name: member.name,

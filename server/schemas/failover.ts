@@ -1,0 +1,131 @@
+import * as v from "valibot";
+import { described, type JsonOf, responseSchema, UINT } from "./fields.ts";
+
+/** The service that a PostgreSQL client would get if it connected now. */
+export const SERVICE_SCHEMA = described(
+  v.optional(v.nullable(v.object({
+    code: v.string(),
+    writable: v.boolean(),
+    spare_nodes: described(UINT, "How many more nodes may fail"),
+    text: v.string(),
+    next: described(v.nullable(v.string()), "What the operator should do"),
+  }))),
+  "What clients get now; null in a cluster without PostgreSQL. Not in 0.1.0",
+);
+
+/** The service that clients get now. */
+export type ServiceJson = NonNullable<JsonOf<typeof SERVICE_SCHEMA>>;
+
+/** The synchronous mode. */
+export const SYNC_MODE_SCHEMA = v.picklist(["quorum", "strict", "off"]);
+
+const FINDING = v.object({
+  member: described(v.nullable(UINT), "Null for the whole cluster"),
+  code: v.string(),
+  text: v.string(),
+});
+/** A finding of the failover policy. */
+export type FindingJson = JsonOf<typeof FINDING>;
+
+export const EXPLAIN_RESPONSE = responseSchema(
+  "An explanation of the cluster state",
+  {
+    service: SERVICE_SCHEMA,
+    phase: v.picklist(["unformed", "founding", "sealing", "granted", "open"]),
+    epoch: UINT,
+    paused: v.boolean(),
+    mode: SYNC_MODE_SCHEMA,
+    rules: described(v.array(v.string()), "The sync rules in force"),
+    next: described(
+      v.nullable(v.string()),
+      "The command that this node would propose as the leader",
+    ),
+    findings: v.array(FINDING),
+    members: v.array(FINDING),
+  },
+);
+/** An explanation of the cluster state. */
+export type ExplainJson = JsonOf<typeof EXPLAIN_RESPONSE>;
+
+/** The time or duration of a step; null until it has happened. Clocks differ, so a duration can be negative. */
+const STEP_MS = v.nullable(v.number());
+
+const RECORD = v.object({
+  epoch: UINT,
+  kind: described(
+    v.picklist(["founding", "failover", "switchover", "forced", "restart"]),
+    "After a restart the old primary is the primary again",
+  ),
+  reason: v.string(),
+  detail: v.string(),
+  from: described(UINT, "The old primary; 0 for none"),
+  to: described(UINT, "The new primary; 0 until it is chosen"),
+  timeline: UINT,
+  start_lsn: v.string(),
+  why: described(v.string(), "Why the new primary was chosen"),
+  gave_up: described(
+    v.array(v.string()),
+    "The sync rules that a forced failover abandoned",
+  ),
+  sealed: described(
+    v.array(v.object({ id: UINT, epoch: UINT, lsn: v.nullable(v.string()) })),
+    "Where each member's WAL ended",
+  ),
+  lost_at_ms: described(
+    v.number(),
+    "Each time is by the clock of the node that proposed the step",
+  ),
+  detected_at_ms: v.number(),
+  granted_at_ms: STEP_MS,
+  promoted_at_ms: STEP_MS,
+  barrier_at_ms: STEP_MS,
+  opened_at_ms: STEP_MS,
+  phases_ms: v.object({
+    detect: v.number(),
+    seal: STEP_MS,
+    promote: STEP_MS,
+    barrier: STEP_MS,
+    open: STEP_MS,
+  }),
+  gap_ms: described(
+    v.nullable(v.number()),
+    "How long the probes saw no acknowledged write",
+  ),
+  given_up: described(
+    v.array(
+      v.object({
+        id: UINT,
+        bytes: v.nullable(UINT),
+        commits: v.nullable(UINT),
+      }),
+    ),
+    "The WAL that members discarded; null where it was not counted",
+  ),
+});
+/** One change of primary. */
+export type HistoryRecordJson = JsonOf<typeof RECORD>;
+
+export const HISTORY_RESPONSE = responseSchema(
+  "The last 100 changes of primary, newest first",
+  { history: v.array(RECORD) },
+);
+
+export const NEW_PRIMARY_RESPONSE = responseSchema(
+  "The new primary, once it is open",
+  { primary: UINT, epoch: UINT, record: v.nullable(RECORD) },
+);
+/** The result of a switchover or failover. */
+export type NewPrimaryJson = JsonOf<typeof NEW_PRIMARY_RESPONSE>;
+
+export const PAUSE_RESPONSE = responseSchema("The new value", {
+  paused: v.boolean(),
+});
+
+export const SYNC_MODE_RESPONSE = responseSchema("The new value", {
+  mode: SYNC_MODE_SCHEMA,
+});
+
+export const RESTART_CHECK_RESPONSE = responseSchema(
+  "A node may be restarted now",
+  { allowed: v.boolean() },
+);

@@ -1,0 +1,15 @@
+/**
+ * The only description of the API's JSON responses. The server's types, the validation in `pgraft ctl`, OpenAPI and
+ * `docs/api.md` all come from these schemas. The folder imports only valibot, so that `ctl` starts fast.
+ *
+ * `ctl` also talks to older nodes: make a new field `v.optional`. Then run `deno task api:reference`.
+ *
+ * @module
+ */
+export type { JsonOf } from "./fields.ts";
+export * from "./cluster.ts";
+export * from "./config.ts";
+export * from "./etcd.ts";
+export * from "./failover.ts";
+export * from "./node.ts";
+export * from "./store.ts";
