@@ -1,4 +1,4 @@
-import { messageOf } from "../../base/mod.ts";
+import { messageOf, pollUntil, systemClock } from "../../base/mod.ts";
 import { tableLines } from "../ctl/table.ts";
 import { EXIT } from "../exit_codes.ts";
 import type { Io } from "../io.ts";
@@ -55,16 +55,17 @@ async function awaitRows(
   writer: DemoWriter,
   { timeoutMs, signal }: DemoWaitOptions,
 ): Promise<void> {
-  const deadlineMs = performance.now() + timeoutMs;
-  while (writer.sinceMark() < ROWS) {
-    signal.throwIfAborted();
-    if (performance.now() > deadlineMs) {
-      throw new DemoFailure(
-        `Only ${writer.sinceMark()} of ${ROWS} rows were acknowledged within ${timeoutMs} ms`,
-      );
-    }
-    await new Promise((resolve) => setTimeout(resolve, POLL_MS));
-  }
+  const hasRows = await pollUntil(() => writer.sinceMark() >= ROWS || null, {
+    clock: systemClock(),
+    timeoutMs,
+    everyMs: POLL_MS,
+    signal,
+  });
+  if (hasRows) return;
+  signal.throwIfAborted();
+  throw new DemoFailure(
+    `Only ${writer.sinceMark()} of ${ROWS} rows were acknowledged within ${timeoutMs} ms`,
+  );
 }
 
 /** Verifies the rows on the primary, and on the killed node once it has caught up. */
@@ -84,19 +85,14 @@ async function verifyServers(
   const standby = openDemoConnection(target);
   try {
     const primary = await verifyDemoRows(connection, ledger);
-    const deadlineMs = performance.now() + timeoutMs;
-    while (true) {
-      signal.throwIfAborted();
-      const returned = await verifyDemoRows(standby, ledger).catch(() => null);
-      const isLate = performance.now() > deadlineMs;
-      if (returned !== null && (returned.lost <= primary.lost || isLate)) {
-        return { primary, returned };
-      }
-      if (isLate) {
-        throw new DemoFailure(`Node ${killed} does not let clients in`);
-      }
-      await new Promise((resolve) => setTimeout(resolve, POLL_MS));
-    }
+    let returned = null as DemoRowCheck | null;
+    await pollUntil(async () => {
+      returned = await verifyDemoRows(standby, ledger).catch(() => null);
+      return returned !== null && returned.lost <= primary.lost || null;
+    }, { clock: systemClock(), timeoutMs, everyMs: POLL_MS, signal });
+    signal.throwIfAborted();
+    if (returned !== null) return { primary, returned };
+    throw new DemoFailure(`Node ${killed} does not let clients in`);
   } finally {
     connection.close();
     standby.close();

@@ -1,5 +1,10 @@
 import { join } from "node:path";
-import { freePorts, type OsAccount } from "../../base/mod.ts";
+import {
+  freePorts,
+  type OsAccount,
+  pollUntil,
+  systemClock,
+} from "../../base/mod.ts";
 import { chownToAccount } from "../../server/os_user/mod.ts";
 import { type DemoTarget, openDemoConnection } from "./connection.ts";
 import {
@@ -165,24 +170,18 @@ export async function waitForDemoStatus(
   { timeoutMs, signal }: DemoWaitOptions,
   holds: (view: DemoClusterStatus) => boolean,
 ): Promise<DemoClusterStatus> {
-  const deadlineMs = performance.now() + timeoutMs;
-  while (true) {
-    signal.throwIfAborted();
+  const found = await pollUntil(async () => {
     const view = await fetchDemoStatus(nodes);
     if (view !== null && holds(view)) return view;
-    const hasEnded = nodes.some((node) => node.condition() === "ended");
-    if (hasEnded || performance.now() > deadlineMs) {
-      const why = hasEnded
-        ? "A node exited"
-        : `Timed out after ${timeoutMs} ms`;
-      throw new DemoFailure(
-        `${why} while waiting until ${what}. The nodes logged\n${await collectLogTails(
-          nodes,
-        )}`,
-      );
-    }
-    await new Promise((resolve) => setTimeout(resolve, POLL_MS));
-  }
+    return nodes.some((node) => node.condition() === "ended") ? "ended" : null;
+  }, { clock: systemClock(), timeoutMs, everyMs: POLL_MS, signal });
+  signal.throwIfAborted();
+  if (found !== null && found !== "ended") return found;
+  const why = found ? "A node exited" : `Timed out after ${timeoutMs} ms`;
+  const logs = await collectLogTails(nodes);
+  throw new DemoFailure(
+    `${why} while waiting until ${what}. The nodes logged\n${logs}`,
+  );
 }
 
 /** Checks that there is a primary, that all other nodes stream, and that commits are synchronous. */

@@ -1,3 +1,5 @@
+import { systemClock, withTimeout } from "../../base/mod.ts";
+
 import postgres from "postgres";
 
 /** A server's address and credentials. */
@@ -35,17 +37,12 @@ const SYNC_WAIT_CANCELLED = /canceling (the )?wait for synchronous replication/;
 const CONNECT_TIMEOUT_S = 5;
 
 async function within<T>(promise: Promise<T>, timeoutMs: number): Promise<T> {
-  const { promise: timeUp, reject } = Promise.withResolvers<never>();
-  const timer = setTimeout(
-    () => reject(new Error(`No answer within ${timeoutMs} ms`)),
+  const result = await withTimeout(promise, {
+    clock: systemClock(),
     timeoutMs,
-  );
-  try {
-    return await Promise.race([promise, timeUp]);
-  } finally {
-    clearTimeout(timer);
-    promise.catch(() => {});
-  }
+  });
+  if (result === null) throw new Error(`No answer within ${timeoutMs} ms`);
+  return result.value;
 }
 
 /**

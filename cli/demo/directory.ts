@@ -1,4 +1,5 @@
 import { dirname, join } from "node:path";
+import { pollUntil, systemClock } from "../../base/mod.ts";
 import {
   processesUsing,
   processStartTime,
@@ -86,18 +87,17 @@ async function removeSockets(root: string): Promise<void> {
  * @throws {Error} When a process does not end.
  */
 export async function removeDemoDirectory(root: string): Promise<void> {
-  const deadlineMs = performance.now() + END_TIMEOUT_MS;
-  for (let left = processesUsing(root); left.length > 0;) {
+  let left: number[] = [];
+  await pollUntil(() => {
+    left = processesUsing(root);
     for (const pid of left) signalDemoProcess(pid, "SIGKILL");
-    await new Promise((resolve) => setTimeout(resolve, POLL_MS));
-    left = processesUsing(root).filter((pid) => processStartTime(pid) !== null);
-    if (performance.now() > deadlineMs && left.length > 0) {
-      throw new Error(
-        `Processes ${
-          left.join(", ")
-        } of "${root}" do not end: kill them, and remove it`,
-      );
-    }
+    return left.length === 0 || null;
+  }, { clock: systemClock(), timeoutMs: END_TIMEOUT_MS, everyMs: POLL_MS });
+  if (left.length > 0) {
+    const pids = left.join(", ");
+    throw new Error(
+      `Processes ${pids} of "${root}" do not end: kill them, and remove it`,
+    );
   }
   await removeSockets(root);
   await Deno.remove(root, { recursive: true });

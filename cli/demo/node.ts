@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { V8_FLAGS } from "../../base/mod.ts";
+import { systemClock, V8_FLAGS, withTimeout } from "../../base/mod.ts";
 import {
   demoProcessesIn,
   processesUsing,
@@ -144,12 +144,9 @@ export function createDemoNode(
     thaw();
     if (child === null) return;
     signalDemoProcess(child.pid, "SIGTERM");
-    const timer = setTimeout(
-      () => signalAll(all, "SIGKILL"),
-      STOP_TIMEOUT_MS,
-    );
+    const limits = { clock: systemClock(), timeoutMs: STOP_TIMEOUT_MS };
+    if (!await withTimeout(ended, limits)) signalAll(all, "SIGKILL");
     await ended;
-    clearTimeout(timer);
   }
 
   function thaw(): void {

@@ -1,4 +1,10 @@
-import { findAccount, messageOf, type OsAccount } from "../../base/mod.ts";
+import {
+  findAccount,
+  messageOf,
+  type OsAccount,
+  pollUntil,
+  systemClock,
+} from "../../base/mod.ts";
 import {
   createDemoTable,
   type DemoCluster,
@@ -87,14 +93,18 @@ async function awaitFirstRow(
   writer: DemoWriter,
   signal: AbortSignal,
 ): Promise<void> {
-  const deadlineMs = performance.now() + FIRST_ROW_TIMEOUT_MS;
-  while (writer.ledger().acknowledged === 0) {
-    signal.throwIfAborted();
-    if (performance.now() > deadlineMs) {
-      throw new Error(`No row was written within ${FIRST_ROW_TIMEOUT_MS} ms`);
-    }
-    await new Promise((resolve) => setTimeout(resolve, POLL_MS));
-  }
+  const hasRow = await pollUntil(
+    () => writer.ledger().acknowledged > 0 || null,
+    {
+      clock: systemClock(),
+      timeoutMs: FIRST_ROW_TIMEOUT_MS,
+      everyMs: POLL_MS,
+      signal,
+    },
+  );
+  if (hasRow) return;
+  signal.throwIfAborted();
+  throw new Error(`No row was written within ${FIRST_ROW_TIMEOUT_MS} ms`);
 }
 
 async function startDemo(

@@ -1,3 +1,4 @@
+import { pause, systemClock } from "../../base/mod.ts";
 import {
   connectToDemoPrimary,
   type DemoConnection,
@@ -37,10 +38,6 @@ export interface DemoWriter {
   sinceMark(): number;
   /** Stops the writer after the insert in progress. */
   stop(): Promise<void>;
-}
-
-function pause(delayMs: number): Promise<void> {
-  return new Promise((resolve) => setTimeout(resolve, delayMs));
 }
 
 interface WriterState {
@@ -94,11 +91,12 @@ async function write(state: WriterState): Promise<void> {
       CONNECT_TIMEOUT_MS,
     );
     if (connection === null) {
-      await pause(BETWEEN_TRIES_MS);
+      await pause(systemClock(), BETWEEN_TRIES_MS);
       continue;
     }
-    if (await insert(state, connection)) await pause(BETWEEN_ROWS_MS);
-    else connection = null;
+    if (await insert(state, connection)) {
+      await pause(systemClock(), BETWEEN_ROWS_MS);
+    } else connection = null;
   }
   connection?.close();
 }

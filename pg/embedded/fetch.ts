@@ -1,4 +1,5 @@
 import { dirname, join } from "node:path";
+import { systemClock, withDeadline } from "../../base/mod.ts";
 import { EmbeddedError } from "./errors.ts";
 import type { PinnedPackage } from "./pins.ts";
 
@@ -19,7 +20,11 @@ function denoPath(): string {
   return Deno.build.standalone ? "deno" : "/proc/self/exe";
 }
 
-async function runDeno(directory: string, pin: PinnedPackage): Promise<string> {
+async function runDeno(
+  directory: string,
+  pin: PinnedPackage,
+  signal: AbortSignal,
+): Promise<string> {
   const args = [
     "run",
     "--config",
@@ -30,22 +35,20 @@ async function runDeno(directory: string, pin: PinnedPackage): Promise<string> {
     join(directory, "where.ts"),
     pin.name,
   ];
-  const deadline = new AbortController();
-  const timer = setTimeout(() => deadline.abort(), FETCH_TIMEOUT_MS);
   try {
     const { success, stdout, stderr } = await new Deno.Command(denoPath(), {
       args,
       cwd: directory,
       env: { NO_COLOR: "1", DENO_NO_UPDATE_CHECK: "1" },
       stdin: "null",
-      signal: deadline.signal,
+      signal,
     }).output();
     const decoder = new TextDecoder();
     if (success) return decoder.decode(stdout).trim();
     const said = decoder.decode(stderr).trim().split("\n").slice(-MAX_LINES)
       .map((line) => line.trim()).join(" | ");
     throw new EmbeddedError(
-      deadline.signal.aborted
+      signal.aborted
         ? `npm did not deliver ${pin.specifier} within ${FETCH_TIMEOUT_MS} ms`
         : `${pin.specifier} could not be fetched: ${said}`,
     );
@@ -54,8 +57,6 @@ async function runDeno(directory: string, pin: PinnedPackage): Promise<string> {
     throw new EmbeddedError(
       `There is no deno in PATH: install Deno to download ${pin.specifier}`,
     );
-  } finally {
-    clearTimeout(timer);
   }
 }
 
@@ -77,7 +78,18 @@ export async function fetchPackage(pin: PinnedPackage): Promise<string> {
       Deno.writeTextFile(join(directory, "where.ts"), SCRIPT),
     ]);
     // The script prints `<package>/native/bin/postgres`.
-    return dirname(dirname(dirname(await runDeno(directory, pin))));
+    return dirname(
+      dirname(
+        dirname(
+          await withDeadline(
+            systemClock(),
+            FETCH_TIMEOUT_MS,
+            undefined,
+            (signal) => runDeno(directory, pin, signal),
+          ),
+        ),
+      ),
+    );
   } finally {
     await Deno.remove(directory, { recursive: true });
   }

@@ -1,12 +1,17 @@
 import { join } from "node:path";
-import { formatLsn, type Lsn, messageOf, parseLsn } from "../../base/mod.ts";
+import {
+  formatLsn,
+  type Lsn,
+  messageOf,
+  parseLsn,
+  withTimeout,
+} from "../../base/mod.ts";
 import { listBackup } from "./backup_files.ts";
 import { encodeBackup, MAX_PIECE_BYTES } from "./backup_frames.ts";
 import type { DedicatedConnection } from "./connection.ts";
 import { readControl } from "./control_file.ts";
 import { InstanceError } from "./errors.ts";
 import type { InstanceContext } from "./instance_context.ts";
-import { within } from "./wait.ts";
 import { listWalFiles, segmentOf, walSegmentName } from "./wal_segments.ts";
 
 /** A checkpoint, which the start of a backup makes, may take long on a slow disk. */
@@ -248,7 +253,7 @@ async function* sendKeepalives(
   work: Promise<unknown>,
 ): AsyncGenerator<Uint8Array<ArrayBuffer>> {
   const ended = work.then(() => true, () => true);
-  while (!await within(clock, TELL_EVERY_MS, ended, () => false)) {
+  while (!await withTimeout(ended, { clock, timeoutMs: TELL_EVERY_MS })) {
     yield encodeBackup({ type: "wait" });
   }
 }

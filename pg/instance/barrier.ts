@@ -1,7 +1,6 @@
-import { type Lsn, parseLsn, present } from "../../base/mod.ts";
+import { type Lsn, parseLsn, pollUntil, present } from "../../base/mod.ts";
 import type { DedicatedConnection } from "./connection.ts";
-import type { InstanceContext } from "./instance_context.ts";
-import { waitFor } from "./wait.ts";
+import { INSTANCE_POLL_MS, type InstanceContext } from "./instance_context.ts";
 
 const SYNC_SETTINGS = { synchronous_commit: "on" };
 const SYNC_COMMIT =
@@ -80,7 +79,7 @@ export async function isCommitWaiting(
       isOver = true;
     });
   try {
-    return await waitFor(context.clock, { timeoutMs }, async () => {
+    return await pollUntil(async () => {
       const rows = await context.connections.run<{ waits: boolean }>(
         "work",
         "select wait_event is not distinct from 'SyncRep' as waits from pg_catalog.pg_stat_activity where pid = $1::int",
@@ -89,7 +88,7 @@ export async function isCommitWaiting(
       );
       if (rows[0]?.waits === true) return true;
       return isOver ? false : null;
-    }) ?? false;
+    }, { clock: context.clock, timeoutMs, everyMs: INSTANCE_POLL_MS }) ?? false;
   } finally {
     await terminate(context, connection);
     await connection.end();

@@ -1,7 +1,7 @@
 import { join } from "node:path";
 import { Writable } from "node:stream";
 import postgres from "postgres";
-import { messageOf } from "../../base/mod.ts";
+import { messageOf, pause, withTimeout } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
 import { commandFailed } from "./faults.ts";
 import { readInstanceFile } from "./files.ts";
@@ -9,7 +9,6 @@ import type { InstanceContext } from "./instance_context.ts";
 import { runCommand, sendSignal, type SubprocessResult } from "./processes.ts";
 import { quoteIdentifier, quoteLiteral } from "./replication_role.ts";
 import type { BootstrapContent } from "./types.ts";
-import { pauseOnClock, within } from "./wait.ts";
 
 /** The default: no initial content. */
 export const NO_CONTENT: BootstrapContent = {
@@ -152,7 +151,7 @@ async function untilReady(
     } catch (error) {
       if (clock.nowMs() >= deadlineMs) throw error;
     }
-    await pauseOnClock(clock, START_POLL_MS);
+    await pause(clock, START_POLL_MS);
   }
   throw commandFailed(
     "Starting the new database",
@@ -170,9 +169,8 @@ async function stop(
   const pid = parseInt(text ?? "", 10);
   if (!server.isOver && pid > 0) sendSignal(pid, "SIGINT");
   const settled = server.ended.then(() => {}, () => {});
-  await within(context.clock, STOP_TIMEOUT_MS, settled, () => {
-    server.killing.abort();
-  });
+  const limits = { clock: context.clock, timeoutMs: STOP_TIMEOUT_MS };
+  if (!await withTimeout(settled, limits)) server.killing.abort();
 }
 
 /** Runs a text as one message, and so as one transaction, on a connection of its own. */
@@ -199,14 +197,14 @@ async function runIn(
     connection: { application_name: "pgraft_founding" },
   });
   try {
-    const answer = await within<unknown>(
+    const result = await withTimeout<unknown>(sql.unsafe(text).simple(), {
       clock,
-      how.timeoutMs,
-      sql.unsafe(text).simple(),
-      () => {
-        throw new Error(`it took longer than ${how.timeoutMs / 1000} s`);
-      },
-    );
+      timeoutMs: how.timeoutMs,
+    });
+    if (result === null) {
+      throw new Error(`it took longer than ${how.timeoutMs / 1000} s`);
+    }
+    const answer = result.value;
     if (Array.isArray(answer)) return;
     // The library gives a stream to write to, which fails when the connection ends.
     if (answer instanceof Writable) answer.on("error", () => {});

@@ -1,9 +1,8 @@
 import { createConnection } from "node:net";
 import postgres from "postgres";
-import type { Clock, HostPort } from "../../base/mod.ts";
+import { type Clock, type HostPort, withTimeout } from "../../base/mod.ts";
 import { messageOf } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
-import { within } from "./wait.ts";
 
 /** The persistent connections, one per purpose, so that a slow one blocks no other. */
 export type ConnectionName = "control" | "probe" | "work" | "waits";
@@ -250,12 +249,12 @@ async function runOnce<T>(
       return [...rows] as unknown as T[];
     },
   );
-  return await within(target.clock, timeoutMs, answer, () => {
-    throw new InstanceError(
-      "timeout",
-      `PostgreSQL did not answer at "${target.socketPath}" within ${timeoutMs} ms: its disk or the machine may be stuck`,
-    );
-  });
+  const result = await withTimeout(answer, { clock: target.clock, timeoutMs });
+  if (result !== null) return result.value;
+  throw new InstanceError(
+    "timeout",
+    `PostgreSQL did not answer at "${target.socketPath}" within ${timeoutMs} ms: its disk or the machine may be stuck`,
+  );
 }
 
 async function openOwn(

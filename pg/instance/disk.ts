@@ -1,8 +1,8 @@
 import { statfs } from "node:fs/promises";
 import { dirname } from "node:path";
+import { withTimeout } from "../../base/mod.ts";
 import { pathExists } from "./files.ts";
 import type { InstanceContext } from "./instance_context.ts";
-import { within } from "./wait.ts";
 
 /** A hung disk does not answer. */
 const STATFS_TIMEOUT_MS = 2_000;
@@ -18,10 +18,6 @@ async function ask(context: InstanceContext): Promise<number | null> {
 export async function diskFreeBytes(
   context: InstanceContext,
 ): Promise<number | null> {
-  return await within(
-    context.clock,
-    STATFS_TIMEOUT_MS,
-    ask(context),
-    () => null,
-  );
+  const limits = { clock: context.clock, timeoutMs: STATFS_TIMEOUT_MS };
+  return (await withTimeout(ask(context), limits))?.value ?? null;
 }

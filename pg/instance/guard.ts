@@ -1,11 +1,10 @@
 import { join } from "node:path";
-import { withNormalPriority } from "../../base/mod.ts";
+import { withNormalPriority, withTimeout } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
 import { writeDurably } from "./files.ts";
 import type { InstanceContext } from "./instance_context.ts";
 import { childEnvironment } from "./processes.ts";
 import type { Guard } from "./types.ts";
-import { within } from "./wait.ts";
 
 const READY_TIMEOUT_MS = 5_000;
 const STEP_MS = 100;
@@ -54,12 +53,8 @@ async function untilReady(
   child: Deno.ChildProcess,
 ): Promise<void> {
   const reader = child.stdout.getReader();
-  const first = await within(
-    context.clock,
-    READY_TIMEOUT_MS,
-    reader.read(),
-    () => null,
-  );
+  const limits = { clock: context.clock, timeoutMs: READY_TIMEOUT_MS };
+  const first = (await withTimeout(reader.read(), limits))?.value ?? null;
   await reader.cancel();
   if (first !== null && first.done === false) return;
   throw new InstanceError(

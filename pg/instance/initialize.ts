@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { present } from "../../base/mod.ts";
+import { pollUntil, present } from "../../base/mod.ts";
 import { createBootstrapContent, NO_CONTENT } from "./bootstrap_content.ts";
 import { readControl } from "./control_file.ts";
 import { InstanceError } from "./errors.ts";
@@ -13,14 +13,13 @@ import {
 } from "./files.ts";
 import { refuseBadRules } from "./hba_rules.ts";
 import { inspectDataDir } from "./inspect.ts";
-import type { InstanceContext } from "./instance_context.ts";
+import { INSTANCE_POLL_MS, type InstanceContext } from "./instance_context.ts";
 import { pidsIn, runCommand, sendSignal } from "./processes.ts";
 import { writeClosedFiles, writeStandbySignal } from "./render.ts";
 import { groupStatements } from "./replication_role.ts";
 import { runSingle } from "./single_user.ts";
 import { removeCopy } from "./tablespaces.ts";
 import type { BootstrapContent } from "./types.ts";
-import { waitFor } from "./wait.ts";
 
 const INITDB_TIMEOUT_MS = 120_000;
 /** How long a killed process may take to go. */
@@ -38,11 +37,11 @@ export function stagingOf(dataDir: string): string {
 export async function clearStaging(context: InstanceContext): Promise<void> {
   const staging = stagingOf(context.dataDir);
   for (const pid of pidsIn(staging)) sendSignal(pid, "SIGKILL");
-  await waitFor(
-    context.clock,
-    { timeoutMs: KILL_TIMEOUT_MS },
-    () => pidsIn(staging).length === 0 ? true : null,
-  );
+  await pollUntil(() => pidsIn(staging).length === 0 ? true : null, {
+    clock: context.clock,
+    timeoutMs: KILL_TIMEOUT_MS,
+    everyMs: INSTANCE_POLL_MS,
+  });
   await removeCopy(context, staging);
 }
 

@@ -159,3 +159,6 @@ export async function prepareInstanceContext(
     placeholders: { settings: new Map() },
   };
 }
+
+/** The default interval at which PostgreSQL is polled. */
+export const INSTANCE_POLL_MS = 5;

@@ -1,9 +1,8 @@
-import { messageOf, parseLsn } from "../../base/mod.ts";
+import { messageOf, parseLsn, withTimeout } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
 import type { InstanceContext } from "./instance_context.ts";
 import { findPostmaster } from "./postmaster.ts";
 import type { ProbeResult } from "./types.ts";
-import { within } from "./wait.ts";
 
 /**
  * The probe commits locally, whatever the role's or database's default is. It skips the write on a standby, which
@@ -50,12 +49,8 @@ async function pingPostmaster(
     return await exchange(connection);
   };
   try {
-    return await within(
-      context.clock,
-      timeoutMs,
-      attempt(),
-      (): PingResult => "silent",
-    );
+    const limits = { clock: context.clock, timeoutMs };
+    return (await withTimeout(attempt(), limits))?.value ?? "silent";
   } finally {
     (connection as Deno.UnixConn | null)?.close();
   }

@@ -1,7 +1,7 @@
+import { pollUntil } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
 import type { InstanceContext } from "./instance_context.ts";
 import { writeStandbySignal } from "./render.ts";
-import { waitFor } from "./wait.ts";
 
 /** T24: pg_promote's own wait looks ten times a second, which is too slow. */
 const PROMOTE_POLL_MS = 2;
@@ -34,19 +34,15 @@ export async function untilPromoted(
   context: InstanceContext,
   timeoutMs: number,
 ): Promise<void> {
-  const isPrimary = await waitFor(
-    context.clock,
-    { timeoutMs, everyMs: PROMOTE_POLL_MS },
-    async () => {
-      const rows = await context.connections.run<{ standby: boolean }>(
-        "work",
-        "select pg_catalog.pg_is_in_recovery() as standby",
-        [],
-        timeoutMs,
-      );
-      return rows[0]?.standby === false ? true : null;
-    },
-  );
+  const isPrimary = await pollUntil(async () => {
+    const rows = await context.connections.run<{ standby: boolean }>(
+      "work",
+      "select pg_catalog.pg_is_in_recovery() as standby",
+      [],
+      timeoutMs,
+    );
+    return rows[0]?.standby === false ? true : null;
+  }, { clock: context.clock, timeoutMs, everyMs: PROMOTE_POLL_MS });
   if (isPrimary === null) {
     throw new InstanceError(
       "timeout",

@@ -1,8 +1,8 @@
 import { join } from "node:path";
-import { readProcessStat } from "../../base/mod.ts";
+import { pollUntil, readProcessStat } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
 import { writeDurably } from "./files.ts";
-import type { InstanceContext } from "./instance_context.ts";
+import { INSTANCE_POLL_MS, type InstanceContext } from "./instance_context.ts";
 import { readPostmasterStatus } from "./postmaster.ts";
 import { sendSignal } from "./processes.ts";
 import { untilPromoted } from "./promote.ts";
@@ -11,7 +11,6 @@ import { configuredLimits } from "./settings.ts";
 import { launchStandby, untilAnswered } from "./start.ts";
 import { stopPostmaster } from "./stop.ts";
 import { createFillerHistory } from "./timelines.ts";
-import { waitFor } from "./wait.ts";
 
 /** The connection error of a standby with `hot_standby` off. */
 const UNSEEN = "the database system is not accepting connections";
@@ -65,8 +64,8 @@ async function untilRecovering(
   pid: number,
   timeoutMs: number,
 ): Promise<void> {
-  await waitFor(context.clock, { timeoutMs }, async () => {
+  await pollUntil(async () => {
     if (readProcessStat(pid) === null) return true;
     return await readPostmasterStatus(context, pid) === "standby" || null;
-  });
+  }, { clock: context.clock, timeoutMs, everyMs: INSTANCE_POLL_MS });
 }

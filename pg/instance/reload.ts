@@ -1,11 +1,10 @@
-import { present } from "../../base/mod.ts";
+import { pollUntil, present } from "../../base/mod.ts";
 import { disableBadLines, findBadLines } from "./bad_lines.ts";
 import { InstanceError } from "./errors.ts";
 import { withoutPasswords } from "./hba_check.ts";
-import type { InstanceContext } from "./instance_context.ts";
+import { INSTANCE_POLL_MS, type InstanceContext } from "./instance_context.ts";
 import { findPostmaster } from "./postmaster.ts";
 import { sendSignal } from "./processes.ts";
-import { waitFor } from "./wait.ts";
 
 const DEFAULT_RELOAD_TIMEOUT_MS = 5_000;
 /** If a reload takes longer than this, the files are checked for bad lines. */
@@ -102,11 +101,11 @@ export async function reloadServer(
   const { now: since } = present(before, "answer");
   sendSignal(pid, "SIGHUP");
   const ordered = { since, atMs: context.clock.nowMs(), pid, timeoutMs };
-  const after = await waitFor(
-    context.clock,
-    { timeoutMs },
-    () => lookAtNewSession(context, ordered),
-  );
+  const after = await pollUntil(() => lookAtNewSession(context, ordered), {
+    clock: context.clock,
+    timeoutMs,
+    everyMs: INSTANCE_POLL_MS,
+  });
   if (after === null) {
     throw new InstanceError(
       "timeout",

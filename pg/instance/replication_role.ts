@@ -1,10 +1,10 @@
+import { pollUntil } from "../../base/mod.ts";
 import type { DedicatedConnection } from "./connection.ts";
 import { InstanceError } from "./errors.ts";
 import { revocableImpersonatorSql } from "./impersonation.ts";
-import type { InstanceContext } from "./instance_context.ts";
+import { INSTANCE_POLL_MS, type InstanceContext } from "./instance_context.ts";
 import type { ReplicationRoles } from "./login_types.ts";
 import { sendSignal } from "./processes.ts";
-import { waitFor } from "./wait.ts";
 
 /** What pg_rewind needs on its source, by its documentation. */
 const REWIND_FUNCTIONS: readonly string[] = [
@@ -173,7 +173,7 @@ async function endStrangers(
   const isWanted = (name: string): boolean =>
     members.has(name) || (isShared && name === group);
   const ended = new Set<number>();
-  const done = await waitFor(context.clock, { timeoutMs }, async () => {
+  const done = await pollUntil(async () => {
     const sessions = await connection.run<{ pid: number; name: string }>(
       `select pid, usename as name from pg_catalog.pg_stat_activity
         where usename = $1 or usename ~ ('^' || $1 || '_[0-9]+$')`,
@@ -190,7 +190,7 @@ async function endStrangers(
       sendSignal(pid, "SIGTERM");
     }
     return strangers.length === 0 ? true : null;
-  });
+  }, { clock: context.clock, timeoutMs, everyMs: INSTANCE_POLL_MS });
   if (done !== null) return;
   throw new InstanceError(
     "timeout",

@@ -1,9 +1,8 @@
-import { readProcessStat } from "../../base/mod.ts";
+import { pollUntil, readProcessStat } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
-import type { InstanceContext } from "./instance_context.ts";
+import { INSTANCE_POLL_MS, type InstanceContext } from "./instance_context.ts";
 import { findPostmaster } from "./postmaster.ts";
 import { cwdOf, pidsIn, sendSignal, titleOf } from "./processes.ts";
-import { INSTANCE_POLL_MS, waitFor } from "./wait.ts";
 
 const WAL_SENDERS_TIMEOUT_MS = 5_000;
 
@@ -90,21 +89,17 @@ export async function endSessions(
   const { timeoutMs } = options;
   const arrivals = await listArrivals(context, timeoutMs);
   let left = 0;
-  await waitFor(
-    context.clock,
-    { timeoutMs, everyMs: INSTANCE_POLL_MS },
-    async () => {
-      const listed = await listActivity(context, timeoutMs);
-      const still = await childrenAmong(context, arrivals);
-      const ending = new Set([
-        ...listed.filter(({ isSession }) => isSession).map(({ pid }) => pid),
-        ...still.filter((pid) => !isOther(listed, pid)),
-      ]);
-      for (const pid of ending) sendSignal(pid, "SIGTERM");
-      left = ending.size;
-      return left === 0 ? true : null;
-    },
-  );
+  await pollUntil(async () => {
+    const listed = await listActivity(context, timeoutMs);
+    const still = await childrenAmong(context, arrivals);
+    const ending = new Set([
+      ...listed.filter(({ isSession }) => isSession).map(({ pid }) => pid),
+      ...still.filter((pid) => !isOther(listed, pid)),
+    ]);
+    for (const pid of ending) sendSignal(pid, "SIGTERM");
+    left = ending.size;
+    return left === 0 ? true : null;
+  }, { clock: context.clock, timeoutMs, everyMs: INSTANCE_POLL_MS });
   return left;
 }
 
@@ -129,10 +124,13 @@ export async function endWalSenders(
     { pid },
   ) => pid);
   for (const pid of pids) sendSignal(pid, "SIGTERM");
-  const ended = await waitFor(
-    context.clock,
-    { timeoutMs: WAL_SENDERS_TIMEOUT_MS },
+  const ended = await pollUntil(
     () => pids.some((pid) => cwdOf(pid) === context.dataDir) ? null : true,
+    {
+      clock: context.clock,
+      timeoutMs: WAL_SENDERS_TIMEOUT_MS,
+      everyMs: INSTANCE_POLL_MS,
+    },
   );
   if (ended !== null) return;
   throw new InstanceError(
@@ -196,7 +194,7 @@ async function listSlots(
 /** Retries, because the standby may reconnect before the slot is dropped. */
 async function dropSlot(context: InstanceContext, name: string): Promise<void> {
   const timeoutMs = WAL_SENDERS_TIMEOUT_MS;
-  const dropped = await waitFor(context.clock, { timeoutMs }, async () => {
+  const dropped = await pollUntil(async () => {
     const slot = (await listSlots(context, [name])).find((one) =>
       one.name === name
     );
@@ -212,7 +210,7 @@ async function dropSlot(context: InstanceContext, name: string): Promise<void> {
       timeoutMs,
     );
     return null;
-  });
+  }, { clock: context.clock, timeoutMs, everyMs: INSTANCE_POLL_MS });
   if (dropped !== null) return;
   throw new InstanceError(
     "timeout",

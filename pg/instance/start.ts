@@ -1,12 +1,12 @@
 import { join } from "node:path";
-import { formatHostPort, readProcessStat } from "../../base/mod.ts";
+import { formatHostPort, pollUntil, readProcessStat } from "../../base/mod.ts";
 import { disableBadLines, findUnreadableLines } from "./bad_lines.ts";
 import { diskFreeBytes } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
 import { lastLines } from "./faults.ts";
 import { readInstanceFile, removeIfThere } from "./files.ts";
 import { inspectDataDir } from "./inspect.ts";
-import type { InstanceContext } from "./instance_context.ts";
+import { INSTANCE_POLL_MS, type InstanceContext } from "./instance_context.ts";
 import {
   findPostmaster,
   readPostmasterStatus,
@@ -22,7 +22,6 @@ import {
 import { openLog } from "./server_log.ts";
 import { commandLineSettings, type UserParameters } from "./settings.ts";
 import { removeFillerHistory } from "./timelines.ts";
-import { waitFor } from "./wait.ts";
 
 const DEFAULT_START_TIMEOUT_MS = 60_000;
 const LAUNCH_TIMEOUT_MS = 10_000;
@@ -244,11 +243,11 @@ export async function untilAnswered(
   { pid, logBytes }: LaunchedServer,
   timeoutMs: number,
 ): Promise<void> {
-  const answer = await waitFor(
-    context.clock,
-    { timeoutMs },
-    () => tryOnce(context, pid),
-  );
+  const answer = await pollUntil(() => tryOnce(context, pid), {
+    clock: context.clock,
+    timeoutMs,
+    everyMs: INSTANCE_POLL_MS,
+  });
   if (answer === "ready") return;
   const log = await logSince(context, logBytes);
   if (answer === "ended") throw await startFailed(context, log);

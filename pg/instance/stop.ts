@@ -1,9 +1,8 @@
-import { readProcessStat } from "../../base/mod.ts";
+import { pollUntil, readProcessStat } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
-import type { InstanceContext } from "./instance_context.ts";
+import { INSTANCE_POLL_MS, type InstanceContext } from "./instance_context.ts";
 import { findPostmaster, removeStaleFiles } from "./postmaster.ts";
 import { pidsIn, sendSignal } from "./processes.ts";
-import { waitFor } from "./wait.ts";
 
 const DEFAULT_TIMEOUTS_MS = { fast: 60_000, immediate: 5_000 } as const;
 /** How long a killed process may take to exit; it may be blocked in I/O. */
@@ -27,14 +26,22 @@ async function untilNobody(
   timeoutMs: number,
 ): Promise<boolean> {
   const look = (): true | null => context.occupants.isAny() ? null : true;
-  return await waitFor(context.clock, { timeoutMs }, look) ?? false;
+  return await pollUntil(look, {
+    clock: context.clock,
+    timeoutMs,
+    everyMs: INSTANCE_POLL_MS,
+  }) ?? false;
 }
 
 async function killAll(context: InstanceContext): Promise<void> {
   // Repeat, because a dying postmaster may still fork a child.
   const look = (): true | null => context.occupants.kill() ? null : true;
   if (
-    await waitFor(context.clock, { timeoutMs: KILL_TIMEOUT_MS }, look) === true
+    await pollUntil(look, {
+      clock: context.clock,
+      timeoutMs: KILL_TIMEOUT_MS,
+      everyMs: INSTANCE_POLL_MS,
+    }) === true
   ) return;
   throw new InstanceError(
     "stop_failed",

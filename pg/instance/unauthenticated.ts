@@ -1,4 +1,4 @@
-import type { Clock } from "../../base/mod.ts";
+import { type Clock, pause } from "../../base/mod.ts";
 import { pidsIn, sendSignal, titleOf } from "./processes.ts";
 import type { InstanceLog } from "./types.ts";
 
@@ -29,6 +29,6 @@ export async function terminateUnauthenticated(
     "PostgreSQL had no free connection slot: unauthenticated connections were terminated",
     { logins: pids.length },
   );
-  await new Promise<void>((resolve) => clock.after(LEAVE_MS, resolve));
+  await pause(clock, LEAVE_MS);
   return true;
 }

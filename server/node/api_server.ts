@@ -3,6 +3,7 @@ import {
   type Deadlines,
   messageOf,
   systemClock,
+  withTimeout,
 } from "../../base/mod.ts";
 import { apiRoutes, type NodeContext, type WatchHub } from "../api/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
@@ -183,10 +184,10 @@ async function whenIdle(load: InFlightRequests): Promise<void> {
 
 /** Waits for `work`, for the drain timeout at most. */
 async function withinDrain(work: Promise<unknown>): Promise<void> {
-  const { promise, resolve } = Promise.withResolvers<void>();
-  const timer = setTimeout(resolve, DRAIN_TIMEOUT_MS);
-  await Promise.race([work, promise]);
-  clearTimeout(timer);
+  await withTimeout(work, {
+    clock: systemClock(),
+    timeoutMs: DRAIN_TIMEOUT_MS,
+  });
 }
 
 function recorderOf<T>(

@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { pause, systemClock, writePrivateFile } from "../../base/mod.ts";
+import { pollUntil, systemClock, writePrivateFile } from "../../base/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
 import {
   lockLocalNode,
@@ -168,11 +168,15 @@ async function moveMemberAside(config: NodeConfig): Promise<string[]> {
 
 /** Returns null once the node is a member, or what it still waits for at the deadline. */
 async function waitForMembership(config: NodeConfig): Promise<string | null> {
-  const signal = AbortSignal.timeout(JOIN_TIMEOUT_MS);
-  for (;;) {
+  let waitingFor: string | null = null;
+  const isRunning = await pollUntil(async () => {
     const status = await readLocalStatus(config);
-    if (status?.state === "running") return null;
-    if (signal.aborted) return status?.waiting_for ?? "see its log";
-    await pause(systemClock(), JOIN_POLL_MS, signal);
-  }
+    waitingFor = status?.waiting_for ?? null;
+    return status?.state === "running" || null;
+  }, {
+    clock: systemClock(),
+    timeoutMs: JOIN_TIMEOUT_MS,
+    everyMs: JOIN_POLL_MS,
+  });
+  return isRunning ? null : waitingFor ?? "see its log";
 }

@@ -3,6 +3,7 @@ import {
   formatHostPort,
   messageOf,
   systemClock,
+  withTimeout,
 } from "../../base/mod.ts";
 import { encodeKvOperation } from "../../raft/machines/mod.ts";
 import type { Leadership } from "../../raft/mod.ts";
@@ -458,12 +459,8 @@ async function whenChanged(
   timeoutMs: number,
 ): Promise<void> {
   const { promise, resolve } = Promise.withResolvers<void>();
-  const timer = setTimeout(resolve, timeoutMs);
-  const end = (): void => resolve();
-  const forget = raft.onChange(end);
-  stopping.signal.addEventListener("abort", end);
-  await promise;
-  clearTimeout(timer);
+  const forget = raft.onChange(() => resolve());
+  const { signal } = stopping;
+  await withTimeout(promise, { clock: systemClock(), timeoutMs, signal });
   forget();
-  stopping.signal.removeEventListener("abort", end);
 }

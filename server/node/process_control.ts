@@ -9,7 +9,7 @@
  */
 import { join } from "node:path";
 import {
-  pause,
+  pollUntil,
   readProcessStat,
   systemClock,
   writeAll,
@@ -37,11 +37,11 @@ async function waitForLock(
   file: Deno.FsFile,
   signal: AbortSignal,
 ): Promise<boolean> {
-  while (!await file.tryLock(true)) {
-    if (signal.aborted) return false;
-    await pause(systemClock(), LOCK_POLL_MS, signal);
-  }
-  return true;
+  const isLocked = async (): Promise<true | null> =>
+    await file.tryLock(true) || null;
+  const limits = { clock: systemClock(), timeoutMs: Infinity, signal };
+  return await pollUntil(isLocked, { ...limits, everyMs: LOCK_POLL_MS }) ??
+    false;
 }
 
 /**

@@ -1,4 +1,4 @@
-import type { Clock } from "../../base/mod.ts";
+import { type Clock, pause } from "../../base/mod.ts";
 import type { LocalPostgres } from "../postgres/mod.ts";
 
 /** The timeout of the query for waiting backends. */
@@ -30,7 +30,7 @@ export function createSyncWaiterLookup(
     await former;
     const pauseMs = lookedMs + QUERY_INTERVAL_MS - clock.nowMs();
     if (pauseMs > 0) {
-      await new Promise<void>((resolve) => clock.after(pauseMs, resolve));
+      await pause(clock, pauseMs);
     }
     next = null;
     lookedMs = clock.nowMs();

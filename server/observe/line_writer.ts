@@ -1,4 +1,4 @@
-import type { Clock } from "../../base/mod.ts";
+import { type Clock, withTimeout } from "../../base/mod.ts";
 
 /** The queue limit for a slow reader. Further lines are dropped, and the loss is logged. */
 export const MAX_QUEUED_CHARS = 4 * 1024 * 1024;
@@ -102,17 +102,6 @@ function writeAllSync(output: LogDestination, bytes: Uint8Array): void {
   }
 }
 
-/** Resolves with the promise or after a time; the promise must not reject. */
-function within(
-  clock: Clock,
-  limitMs: number,
-  done: Promise<void>,
-): Promise<void> {
-  const { promise, resolve } = Promise.withResolvers<void>();
-  const timer = clock.after(limitMs, resolve);
-  return Promise.race([promise, done]).finally(() => timer.cancel());
-}
-
 /**
  * Makes a writer of lines.
  *
@@ -172,7 +161,9 @@ export function createLineWriter(options: LineWriterOptions): LineWriter {
     flushSync,
     close: async () => {
       isClosed = true;
-      if (pumping !== null) await within(clock, FLUSH_TIMEOUT_MS, pumping);
+      if (pumping !== null) {
+        await withTimeout(pumping, { clock, timeoutMs: FLUSH_TIMEOUT_MS });
+      }
       // Discard the lines that a stalled reader has not taken, so that the exit does not retry them.
       queue.lines = [];
       queue.lost = 0;

@@ -1,4 +1,9 @@
-import type { Clock, RawHandler } from "../../base/mod.ts";
+import {
+  type Clock,
+  type RawHandler,
+  systemClock,
+  withTimeout,
+} from "../../base/mod.ts";
 import {
   createPeerConnection,
   createPlaintextDialer,
@@ -147,17 +152,13 @@ async function speaksTls(
   const { cert, key, ca } = tls.current();
   const caCerts = ca === null ? [] : [ca];
   const greeting = tryHandshake({ hostname, port, caCerts, cert, key });
-  const { promise: end, resolve } = Promise.withResolvers<false>();
-  const give = (): void => resolve(false);
   // The probe cannot be aborted: with a silent address it stays pending until TCP times out.
-  const timer = setTimeout(give, TLS_PROBE_TIMEOUT_MS);
-  signal.addEventListener("abort", give, { once: true });
-  try {
-    return await Promise.race([greeting, end]);
-  } finally {
-    clearTimeout(timer);
-    signal.removeEventListener("abort", give);
-  }
+  const limits = {
+    clock: systemClock(),
+    timeoutMs: TLS_PROBE_TIMEOUT_MS,
+    signal,
+  };
+  return (await withTimeout(greeting, limits))?.value ?? false;
 }
 
 async function tryHandshake(

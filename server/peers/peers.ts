@@ -1,4 +1,4 @@
-import { messageOf } from "../../base/mod.ts";
+import { messageOf, systemClock, waitForChange } from "../../base/mod.ts";
 import type {
   CallHandler,
   CallingNode,
@@ -361,17 +361,10 @@ async function awaitLeader(
     ![0, formerId].includes(raft.status().leaderId);
   requireTimeLeft(end);
   if (isKnown()) return raft.status().leaderId;
-  const { promise, resolve } = Promise.withResolvers<void>();
-  const timer = setTimeout(
-    resolve,
-    Math.min(LEADER_WAIT_MS, end.remainingMs()),
-  );
-  const forget = raft.onChange(() => {
-    if (isKnown()) resolve();
+  await waitForChange(raft.onChange, isKnown, {
+    clock: systemClock(),
+    timeoutMs: Math.min(LEADER_WAIT_MS, end.remainingMs()),
   });
-  await promise;
-  clearTimeout(timer);
-  forget();
   requireTimeLeft(end);
   if (isKnown()) return raft.status().leaderId;
   throw new Problem("no_quorum", "No leader is known; try again when there is");

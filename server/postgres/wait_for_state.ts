@@ -1,3 +1,4 @@
+import { waitForChange } from "../../base/mod.ts";
 import type { ClusterState } from "../../pg/cluster/mod.ts";
 import type { HighAvailability } from "./ha.ts";
 
@@ -14,15 +15,7 @@ export async function waitForClusterState(
   timeoutMs: number,
   holds: (state: ClusterState) => boolean,
 ): Promise<ClusterState> {
-  const { promise, resolve } = Promise.withResolvers<void>();
-  const look = (): void => {
-    if (holds(ha.state())) resolve();
-  };
-  const timer = ha.clock.after(timeoutMs, resolve);
-  const forget = ha.onChange(look);
-  look();
-  await promise;
-  timer.cancel();
-  forget();
+  const limits = { clock: ha.clock, timeoutMs };
+  await waitForChange(ha.onChange, () => holds(ha.state()), limits);
   return ha.state();
 }

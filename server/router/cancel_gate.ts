@@ -1,4 +1,4 @@
-import type { Clock } from "../../base/mod.ts";
+import { type Clock, pause } from "../../base/mod.ts";
 import type { Epoch, MemberId } from "../../pg/cluster/mod.ts";
 import type { CancelVerdict } from "./loop/mod.ts";
 
@@ -56,7 +56,7 @@ export function createCancelGate(options: CancelGateOptions): CancelGate {
     while (held.size > 0) {
       const pauseMs = askedMs + QUERY_INTERVAL_MS - clock.nowMs();
       if (pauseMs > 0) {
-        await new Promise<void>((resolve) => clock.after(pauseMs, resolve));
+        await pause(clock, pauseMs);
       }
       askedMs = clock.nowMs();
       await checkHeldCancels(options, held);

@@ -1,4 +1,4 @@
-import { messageOf } from "../../base/mod.ts";
+import { messageOf, systemClock, withTimeout } from "../../base/mod.ts";
 import { NOT_ADMITTED_HINT } from "../../pg/sql/mod.ts";
 import { logger } from "../observe/mod.ts";
 import {
@@ -84,10 +84,8 @@ export function acceptClients(
       listener.close();
       await accepting;
       const left = [...clients.values()];
-      const { promise, resolve } = Promise.withResolvers<void>();
-      const timer = setTimeout(resolve, DRAIN_TIMEOUT_MS);
-      await Promise.race([Promise.all(left), promise]);
-      clearTimeout(timer);
+      const limits = { clock: systemClock(), timeoutMs: DRAIN_TIMEOUT_MS };
+      await withTimeout(Promise.all(left), limits);
       for (const connection of clients.keys()) connection.close();
       await Promise.all(left);
     },

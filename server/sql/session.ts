@@ -1,4 +1,4 @@
-import { messageOf } from "../../base/mod.ts";
+import { messageOf, systemClock, withTimeout } from "../../base/mod.ts";
 import { problemOf } from "../http/mod.ts";
 import { type AuditLog, logger } from "../observe/mod.ts";
 import {
@@ -153,10 +153,8 @@ type Outcome =
 
 /** Returns the result of the startup call if it is ready in time and short enough, else null. */
 async function earlyResult(outcome: Promise<Outcome>): Promise<string | null> {
-  const { promise, resolve } = Promise.withResolvers<null>();
-  const timer = setTimeout(() => resolve(null), STARTUP_CALL_WAIT_MS);
-  const first = await Promise.race([outcome, promise]);
-  clearTimeout(timer);
+  const limits = { clock: systemClock(), timeoutMs: STARTUP_CALL_WAIT_MS };
+  const first = (await withTimeout(outcome, limits))?.value;
   if (first?.kind !== "done" || first.json === null) return null;
   return first.json.length > MAX_STARTUP_RESULT_CHARS ? null : first.json;
 }

@@ -1,3 +1,4 @@
+import { systemClock, waitForChange } from "../../base/mod.ts";
 import type { RaftServer } from "../../raft/mod.ts";
 
 /**
@@ -16,19 +17,7 @@ export async function whenApplied(
   signal: AbortSignal,
 ): Promise<boolean> {
   if (holds()) return true;
-  const { promise, resolve } = Promise.withResolvers<void>();
-  const timer = setTimeout(resolve, timeoutMs);
-  const forget = raft.onChange(() => {
-    if (holds()) resolve();
-  });
-  const give = (): void => resolve();
-  signal.addEventListener("abort", give);
-  try {
-    await promise;
-    return holds();
-  } finally {
-    clearTimeout(timer);
-    forget();
-    signal.removeEventListener("abort", give);
-  }
+  const limits = { clock: systemClock(), timeoutMs, signal };
+  await waitForChange(raft.onChange, holds, limits);
+  return holds();
 }

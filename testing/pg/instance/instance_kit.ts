@@ -1,6 +1,12 @@
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
-import { findAccount, freePort, systemClock } from "../../../base/mod.ts";
+import {
+  findAccount,
+  freePort,
+  pollUntil,
+  systemClock,
+} from "../../../base/mod.ts";
+import { INSTANCE_POLL_MS } from "../../../pg/instance/instance_context.ts";
 import {
   createInstance,
   findBinaries,
@@ -10,7 +16,6 @@ import {
 } from "../../../pg/instance/mod.ts";
 import { pidsIn, titleOf } from "../../../pg/instance/processes.ts";
 import { quoteLiteral } from "../../../pg/instance/replication_role.ts";
-import { waitFor } from "../../../pg/instance/wait.ts";
 
 /** The programs that are tested; some of what a PostgreSQL from npm lacks is told by its `has…`. */
 export const PROGRAMS = await findBinaries(null);
@@ -67,11 +72,11 @@ export async function untilInstance(
   what: string,
   look: () => Promise<boolean> | boolean,
 ): Promise<void> {
-  const seen = await waitFor(
-    systemClock(),
-    { timeoutMs: LIMIT_MS },
-    async () => await look() ? true : null,
-  );
+  const seen = await pollUntil(async () => await look() ? true : null, {
+    clock: systemClock(),
+    timeoutMs: LIMIT_MS,
+    everyMs: INSTANCE_POLL_MS,
+  });
   if (seen === null) throw new Error(`This did not come true: ${what}`);
 }
 
