@@ -1,4 +1,9 @@
-import { type Clock, messageOf } from "../../base/mod.ts";
+import {
+  type Clock,
+  createWaker,
+  messageOf,
+  type Waker,
+} from "../../base/mod.ts";
 import type { ClusterCommand, ClusterState } from "../../pg/cluster/mod.ts";
 import {
   decide,
@@ -44,8 +49,7 @@ export interface PolicyLoop {
 interface PolicyLoopState {
   readonly options: PolicyLoopOptions;
   stopped: boolean;
-  isWoken: boolean;
-  wake: (() => void) | null;
+  readonly waker: Waker;
   /** The last term in which this leader applied an entry of that term (R10). */
   confirmedTerm: Term;
   phase: string;
@@ -58,18 +62,14 @@ export function startPolicyLoop(options: PolicyLoopOptions): PolicyLoop {
   const loop: PolicyLoopState = {
     options,
     stopped: false,
-    isWoken: false,
-    wake: null,
+    waker: createWaker(options.clock),
     confirmedTerm: 0,
     phase: "",
     phaseSinceMs: options.clock.nowMs(),
     lastLogged: "",
   };
   const running = run(loop);
-  const wake = (): void => {
-    loop.isWoken = true;
-    loop.wake?.();
-  };
+  const { wake } = loop.waker;
   return {
     wake,
     evaluate: () => evaluatePolicy(loop),
@@ -88,20 +88,8 @@ async function run(loop: PolicyLoopState): Promise<void> {
     } catch (error) {
       LOG.info("A decision was not committed", { reason: messageOf(error) });
     }
-    await sleep(loop);
+    if (!loop.stopped) await loop.waker.sleep(sleepMs(loop));
   }
-}
-
-async function sleep(loop: PolicyLoopState): Promise<void> {
-  if (!loop.isWoken && !loop.stopped) {
-    const { promise, resolve } = Promise.withResolvers<void>();
-    const timer = loop.options.clock.after(sleepMs(loop), resolve);
-    loop.wake = resolve;
-    await promise;
-    loop.wake = null;
-    timer.cancel();
-  }
-  loop.isWoken = false;
 }
 
 /** A follower can poll slowly: it is woken when it becomes the leader. */
@@ -137,7 +125,7 @@ async function decideOnce(loop: PolicyLoopState): Promise<void> {
   if (result.kind === "refused") {
     LOG.info(`The state machine refused a policy decision: ${result.why}`);
   }
-  loop.isWoken = true;
+  loop.waker.wake();
 }
 
 function logDecision(
