@@ -1,4 +1,4 @@
-import type { Random } from "../../base/mod.ts";
+import { backoffMs, type Random } from "../../base/mod.ts";
 import type { HttpTransportLimits } from "./limits.ts";
 
 /**
@@ -30,8 +30,9 @@ export function retryDelayMs(
 ): number {
   if (state.failures === 0) return 0;
   const isRestart = state.refused && state.failures <= MANY_REFUSALS;
-  const highest = isRestart ? limits.retryRefusedMs : limits.retryMaxMs;
-  const doubled = limits.retryMinMs * 2 ** Math.min(state.failures - 1, 16);
-  const delayMs = Math.min(doubled, highest);
+  const delayMs = backoffMs(state.failures, {
+    firstMs: limits.retryMinMs,
+    maxMs: isRestart ? limits.retryRefusedMs : limits.retryMaxMs,
+  });
   return delayMs * (0.5 + random.next() / 2);
 }

@@ -1,4 +1,9 @@
-import { type Clock, messageOf, type Timer } from "../../base/mod.ts";
+import {
+  backoffMs,
+  type Clock,
+  messageOf,
+  type Timer,
+} from "../../base/mod.ts";
 import type { Instance } from "../../pg/instance/mod.ts";
 import { EXTENSION_VERSION } from "../../pg/sql/mod.ts";
 import { logger } from "../observe/mod.ts";
@@ -12,9 +17,8 @@ export const CONTROL_DATABASE = "postgres";
 
 /** The delay after a primary opens, so that clients are served first. */
 const DELAY_MS = 300;
-/** The first retry delay. It doubles with each failure. */
-const MIN_RETRY_MS = 1000;
-const MAX_RETRY_MS = 60_000;
+/** The retry delay. It doubles with each failure. */
+const RETRY = { firstMs: 1000, maxMs: 60_000 };
 
 const LOG = logger("extension");
 
@@ -41,7 +45,7 @@ export function startExtensionInstaller(
 ): ExtensionInstaller {
   const { instance, clock, primaryEpoch } = options;
   let doneEpoch = 0;
-  let retryMs = MIN_RETRY_MS;
+  let failures = 0;
   let hasFiles = false;
   let timer: Timer | null = null;
   let isStopped = false;
@@ -76,12 +80,11 @@ export function startExtensionInstaller(
         });
       }
       doneEpoch = epoch;
-      retryMs = MIN_RETRY_MS;
+      failures = 0;
     } catch (error) {
       const reason = messageOf(error);
       LOG.warning("Could not install the extension; retrying", { reason });
-      plan(retryMs);
-      retryMs = Math.min(2 * retryMs, MAX_RETRY_MS);
+      plan(backoffMs(++failures, RETRY));
     }
   }
 

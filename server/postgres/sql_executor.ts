@@ -1,4 +1,9 @@
-import { type Clock, messageOf, type Timer } from "../../base/mod.ts";
+import {
+  backoffMs,
+  type Clock,
+  messageOf,
+  type Timer,
+} from "../../base/mod.ts";
 import type { DedicatedConnection, Instance } from "../../pg/instance/mod.ts";
 import { logger } from "../observe/mod.ts";
 import {
@@ -9,9 +14,8 @@ import {
 import { runOperation } from "./run_operation.ts";
 import { redactSqlLiterals } from "./sql_statements.ts";
 
-/** The first retry delay after an attempt with an unknown outcome. It doubles with each attempt. */
-const MIN_RETRY_MS = 100;
-const MAX_RETRY_MS = 2000;
+/** The retry delay after an attempt with an unknown outcome. It doubles with each attempt. */
+const RETRY = { firstMs: 100, maxMs: 2000 };
 
 const LOG = logger("execute");
 
@@ -49,7 +53,7 @@ interface ExecutorState {
   current: { readonly index: number; readonly breaks: unknown[] };
   isStopped: boolean;
   isWorking: boolean;
-  retryMs: number;
+  failures: number;
   timer: Timer | null;
   work: Promise<void>;
 }
@@ -62,7 +66,7 @@ export function startSqlExecutor(options: SqlExecutorOptions): SqlExecutor {
     current: { index: 0, breaks: [] },
     isStopped: false,
     isWorking: false,
-    retryMs: MIN_RETRY_MS,
+    failures: 0,
     timer: null,
     work: Promise.resolve(),
   };
@@ -93,17 +97,17 @@ function wake(state: ExecutorState): void {
 async function drain(state: ExecutorState): Promise<void> {
   try {
     while (hasWork(state)) await runNext(state);
-    state.retryMs = MIN_RETRY_MS;
+    state.failures = 0;
   } catch (error) {
     if (state.isStopped) return;
     LOG.info("Retrying a replicated SQL operation", {
       reason: messageOf(error),
     });
-    state.timer = state.options.clock.after(state.retryMs, () => {
+    const delayMs = backoffMs(++state.failures, RETRY);
+    state.timer = state.options.clock.after(delayMs, () => {
       state.timer = null;
       wake(state);
     });
-    state.retryMs = Math.min(2 * state.retryMs, MAX_RETRY_MS);
   }
 }
 
@@ -130,5 +134,5 @@ async function runNext(state: ExecutorState): Promise<void> {
     outcome,
     redactSqlLiterals(operation.sql),
   );
-  state.retryMs = MIN_RETRY_MS;
+  state.failures = 0;
 }
