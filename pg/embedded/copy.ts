@@ -1,4 +1,5 @@
 import { dirname, isAbsolute, join, normalize, relative } from "node:path";
+import { pathExists } from "../../base/mod.ts";
 import { EmbeddedError } from "./errors.ts";
 
 /** How many files are copied at once. */
@@ -87,16 +88,6 @@ function escapesPackage(path: string): boolean {
   return isAbsolute(path) || normalize(path).startsWith("..");
 }
 
-async function exists(path: string): Promise<boolean> {
-  try {
-    await Deno.lstat(path);
-    return true;
-  } catch (error) {
-    if (error instanceof Deno.errors.NotFound) return false;
-    throw error;
-  }
-}
-
 /** Removes temporary copies left by a crash. A recent one may still be in use by another process. */
 async function removeOldDrafts(destination: string): Promise<void> {
   for await (const { name } of Deno.readDir(dirname(destination))) {
@@ -113,7 +104,7 @@ async function putInPlace(draft: string, destination: string): Promise<void> {
   try {
     await Deno.rename(draft, destination);
   } catch (error) {
-    if (!await exists(destination)) throw error;
+    if (!await pathExists(destination)) throw error;
   }
   await syncDirectory(dirname(destination));
 }
@@ -129,7 +120,7 @@ export async function copyPackage(
   destination: string,
   fetch: () => Promise<string>,
 ): Promise<boolean> {
-  if (await exists(destination)) return false;
+  if (await pathExists(destination)) return false;
   const from = await fetch();
   await Deno.mkdir(dirname(destination), {
     recursive: true,
@@ -143,6 +134,6 @@ export async function copyPackage(
     await putInPlace(draft, destination);
     return true;
   } finally {
-    if (await exists(draft)) await Deno.remove(draft, { recursive: true });
+    if (await pathExists(draft)) await Deno.remove(draft, { recursive: true });
   }
 }

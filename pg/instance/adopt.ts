@@ -1,8 +1,8 @@
 import { join } from "node:path";
+import { removeIfThere, syncPath } from "../../base/mod.ts";
 import { surveyAdoption, wasManaged } from "./adoption_survey.ts";
 import { InstanceError } from "./errors.ts";
 import { commandFailed } from "./faults.ts";
-import { removeIfThere, syncPath } from "./files.ts";
 import { refuseBadRules } from "./hba_rules.ts";
 import type { InstanceContext } from "./instance_context.ts";
 import { removeStaleFiles } from "./postmaster.ts";

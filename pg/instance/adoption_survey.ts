@@ -1,8 +1,14 @@
 import { basename, dirname, join } from "node:path";
-import { currentUserAndGroup, messageOf, systemClock } from "../../base/mod.ts";
+import {
+  currentUserAndGroup,
+  listNames,
+  messageOf,
+  pathExists,
+  readTextFileIfExists,
+  systemClock,
+} from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
 import { lastLines } from "./faults.ts";
-import { pathExists, readInstanceFile } from "./files.ts";
 import { OWNED_FILE_MARK } from "./hba.ts";
 import { inspectDataDir } from "./inspect.ts";
 import { dataDirParentProblem } from "./instance_context.ts";
@@ -108,7 +114,7 @@ function runningProblems({ dataDir }: Site): string[] {
 
 /** Whether pgraft managed the directory before, in which case it wrote standby.signal. */
 export async function wasManaged(dataDir: string): Promise<boolean> {
-  const hba = await readInstanceFile(join(dataDir, "pg_hba.conf"));
+  const hba = await readTextFileIfExists(join(dataDir, "pg_hba.conf"));
   return hba?.startsWith(OWNED_FILE_MARK) ?? false;
 }
 
@@ -131,16 +137,6 @@ async function stateProblems(
       ? `"${dataDir}" is a standby's: adopt its primary's, or promote it and stop it in order`
       : `PostgreSQL was not stopped in order in "${dataDir}" (it was left "${controlState}"): start it, and stop it with pg_ctl stop -m fast`,
   ];
-}
-
-async function namesIn(path: string): Promise<string[]> {
-  try {
-    return (await Array.fromAsync(Deno.readDir(path))).map(({ name }) => name)
-      .sort();
-  } catch (error) {
-    if (error instanceof Deno.errors.NotFound) return [];
-    throw error;
-  }
 }
 
 /** The current settings; null without a postgresql.conf, as in Debian's clusters. */
@@ -255,7 +251,7 @@ async function fileChanges(
 }
 
 async function ruleLines(path: string): Promise<string[]> {
-  const text = await readInstanceFile(path) ?? "";
+  const text = await readTextFileIfExists(path) ?? "";
   if (text.startsWith(OWNED_FILE_MARK)) return [];
   return text.split("\n").map((line) => line.trim().replaceAll(/\s+/g, " "))
     .filter((line) => line !== "" && !line.startsWith("#"));
@@ -282,7 +278,7 @@ function settingChanges(
 }
 
 async function slotNotes(dataDir: string): Promise<string[]> {
-  const slots = await namesIn(join(dataDir, "pg_replslot"));
+  const slots = await listNames(join(dataDir, "pg_replslot"));
   const others = slots.filter((name) => !name.startsWith("pgraft_"));
   if (others.length === 0) return [];
   return [

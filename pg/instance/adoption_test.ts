@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { chmod } from "node:fs/promises";
-import { systemClock } from "../../base/mod.ts";
+import { pathExists, systemClock } from "../../base/mod.ts";
 import {
   type InstanceKit,
   LIMIT_MS,
@@ -12,7 +12,6 @@ import {
   withKit,
   writeRow,
 } from "../../testing/pg/instance/instance_kit.ts";
-import { pathExists } from "./files.ts";
 import { InstanceError, surveyAdoption } from "./mod.ts";
 import { runCommand } from "./processes.ts";
 import { runSingle } from "./single_user.ts";

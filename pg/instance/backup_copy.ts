@@ -1,5 +1,5 @@
 import { basename, isAbsolute, join } from "node:path";
-import { writeAll } from "../../base/mod.ts";
+import { removeIfThere, syncPath, writeAll } from "../../base/mod.ts";
 import {
   BackupFormatError,
   type BackupFrame,
@@ -7,13 +7,7 @@ import {
 } from "./backup_frames.ts";
 import { diskFreeBytes } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
-import {
-  asDiskFull,
-  makePrivate,
-  removeIfThere,
-  syncPath,
-  writeDurably,
-} from "./files.ts";
+import { asDiskFull, makePrivate, writeDurably } from "./files.ts";
 import type { InstanceContext } from "./instance_context.ts";
 import { makeLocation, mapTablespaces, UNFINISHED } from "./tablespaces.ts";
 

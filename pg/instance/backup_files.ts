@@ -1,4 +1,5 @@
 import { join } from "node:path";
+import { nullIfMissing } from "../../base/mod.ts";
 
 /** A file of a data directory, and how long it is. */
 export interface BackupFile {
@@ -100,13 +101,8 @@ interface Found {
 }
 
 async function entriesOf(path: string): Promise<Deno.DirEntry[]> {
-  try {
-    return await Array.fromAsync(Deno.readDir(path));
-  } catch (error) {
-    // Dropped since its parent was read.
-    if (error instanceof Deno.errors.NotFound) return [];
-    throw error;
-  }
+  // The directory may have been dropped since its parent was read.
+  return await nullIfMissing(Array.fromAsync(Deno.readDir(path))) ?? [];
 }
 
 async function sizeOf(path: string): Promise<number | null> {

@@ -1,7 +1,6 @@
 import { join } from "node:path";
-import { systemClock } from "../../base/mod.ts";
+import { pathExists, systemClock } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
-import { pathExists } from "./files.ts";
 import { runCommand } from "./processes.ts";
 
 /** PostgreSQL's programs, found and tried. */

@@ -1,10 +1,14 @@
 import { join } from "node:path";
 import { Writable } from "node:stream";
 import postgres from "postgres";
-import { messageOf, pause, withTimeout } from "../../base/mod.ts";
+import {
+  messageOf,
+  pause,
+  readTextFileIfExists,
+  withTimeout,
+} from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
 import { commandFailed } from "./faults.ts";
-import { readInstanceFile } from "./files.ts";
 import type { InstanceContext } from "./instance_context.ts";
 import { runCommand, sendSignal, type SubprocessResult } from "./processes.ts";
 import { quoteIdentifier, quoteLiteral } from "./replication_role.ts";
@@ -165,7 +169,7 @@ async function stop(
   dataDir: string,
   server: Server,
 ): Promise<void> {
-  const text = await readInstanceFile(join(dataDir, "postmaster.pid"));
+  const text = await readTextFileIfExists(join(dataDir, "postmaster.pid"));
   const pid = parseInt(text ?? "", 10);
   if (!server.isOver && pid > 0) sendSignal(pid, "SIGINT");
   const settled = server.ended.then(() => {}, () => {});

@@ -1,5 +1,6 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import postgres from "postgres";
+import { pathExists } from "../../base/mod.ts";
 import {
   allProcessTitles,
   LIMIT_MS,
@@ -10,7 +11,6 @@ import {
   withKit,
 } from "../../testing/pg/instance/instance_kit.ts";
 import { NO_CONTENT } from "./bootstrap_content.ts";
-import { pathExists } from "./files.ts";
 import { InstanceError } from "./mod.ts";
 import { pidsIn, titleOf } from "./processes.ts";
 

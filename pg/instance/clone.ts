@@ -1,19 +1,17 @@
 import { join } from "node:path";
-import { messageOf } from "../../base/mod.ts";
+import {
+  messageOf,
+  pathExists,
+  readTextFileIfExists,
+  removeIfThere,
+  syncPath,
+} from "../../base/mod.ts";
 import { writeBackup } from "./backup_copy.ts";
 import { readControl } from "./control_file.ts";
 import { diskFreeBytes } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
 import { commandFailed } from "./faults.ts";
-import {
-  makePrivate,
-  pathExists,
-  readInstanceFile,
-  removeIfThere,
-  renameDurably,
-  syncPath,
-  writeDurably,
-} from "./files.ts";
+import { makePrivate, renameDurably, writeDurably } from "./files.ts";
 import { clearStaging, stagingOf } from "./initialize.ts";
 import { rewindMarker } from "./inspect.ts";
 import type { InstanceContext } from "./instance_context.ts";
@@ -212,7 +210,10 @@ async function finishCopy(
   staging: string,
 ): Promise<void> {
   const auto = join(staging, "postgresql.auto.conf");
-  const text = mergeAutoConf(await readInstanceFile(auto) ?? "", NOT_INHERITED);
+  const text = mergeAutoConf(
+    await readTextFileIfExists(auto) ?? "",
+    NOT_INHERITED,
+  );
   await writeDurably(auto, text);
   await writeClosedFiles(context, staging);
   await writeStandbySignal(staging);

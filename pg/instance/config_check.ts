@@ -1,7 +1,6 @@
-import { messageOf, systemClock } from "../../base/mod.ts";
+import { messageOf, removeIfThere, systemClock } from "../../base/mod.ts";
 import type { Binaries } from "./binaries.ts";
 import { checkParameters } from "./configure.ts";
-import { removeIfThere } from "./files.ts";
 import { checkHbaRules } from "./hba_check.ts";
 import { ownedReason } from "./settings.ts";
 import { readTls } from "./tls.ts";

@@ -1,7 +1,8 @@
 import { join } from "node:path";
+import { removeIfThere } from "../../base/mod.ts";
 import { LEAST_SETTING_NAMES, readControl } from "./control_file.ts";
 import { lastLines } from "./faults.ts";
-import { makePrivate, removeIfThere, writeDurably } from "./files.ts";
+import { makePrivate, writeDurably } from "./files.ts";
 import type { InstanceContext } from "./instance_context.ts";
 import { runCommand } from "./processes.ts";
 import { writeParameters } from "./render.ts";

@@ -1,7 +1,6 @@
 import { statfs } from "node:fs/promises";
 import { dirname } from "node:path";
-import { withTimeout } from "../../base/mod.ts";
-import { pathExists } from "./files.ts";
+import { pathExists, withTimeout } from "../../base/mod.ts";
 import type { InstanceContext } from "./instance_context.ts";
 
 /** A hung disk does not answer. */

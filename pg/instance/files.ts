@@ -1,51 +1,12 @@
 import { accessSync, constants } from "node:fs";
 import { dirname } from "node:path";
+import {
+  readTextFileIfExists,
+  removeIfThere,
+  syncPath,
+  writePrivateFile,
+} from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
-
-/** Calls fsync on a file or directory. */
-export async function syncPath(path: string): Promise<void> {
-  const file = await Deno.open(path);
-  try {
-    await file.sync();
-  } finally {
-    file.close();
-  }
-}
-
-/** Whether there is something at the path. */
-export async function pathExists(path: string): Promise<boolean> {
-  try {
-    await Deno.lstat(path);
-    return true;
-  } catch (error) {
-    if (isAbsent(error)) return false;
-    throw error;
-  }
-}
-
-/** A file's text, or null when there is none. */
-export async function readInstanceFile(path: string): Promise<string | null> {
-  try {
-    return await Deno.readTextFile(path);
-  } catch (error) {
-    if (isAbsent(error)) return null;
-    throw error;
-  }
-}
-
-/** Removes a file or tree if it exists. */
-export async function removeIfThere(path: string): Promise<void> {
-  try {
-    await Deno.remove(path, { recursive: true });
-  } catch (error) {
-    if (!isAbsent(error)) throw error;
-  }
-}
-
-function isAbsent(error: unknown): boolean {
-  return error instanceof Deno.errors.NotFound ||
-    error instanceof Deno.errors.NotADirectory;
-}
 
 /** Creates a directory if needed and sets mode 0700. */
 export async function makePrivate(path: string): Promise<void> {
@@ -68,19 +29,11 @@ export async function writeDurably(
   path: string,
   content: string | Uint8Array,
 ): Promise<void> {
-  const draft = `${path}.pgraft-new`;
-  const data = typeof content === "string"
-    ? new TextEncoder().encode(content)
-    : content;
   try {
-    await removeIfThere(draft);
-    await Deno.writeFile(draft, data, { mode: 0o600, createNew: true });
-    await syncPath(draft);
-    await Deno.rename(draft, path);
+    await writePrivateFile(path, content, `${path}.pgraft-new`);
   } catch (error) {
     throw asDiskFull(error, path);
   }
-  await syncPath(dirname(path));
 }
 
 /**
@@ -91,7 +44,7 @@ export async function replaceIfChanged(
   path: string,
   content: string,
 ): Promise<boolean> {
-  if (await readInstanceFile(path) === content) return false;
+  if (await readTextFileIfExists(path) === content) return false;
   const draft = `${path}.pgraft-new`;
   try {
     await removeIfThere(draft);
@@ -108,7 +61,7 @@ export async function writeIfChanged(
   path: string,
   content: string,
 ): Promise<boolean> {
-  if (await readInstanceFile(path) === content) return false;
+  if (await readTextFileIfExists(path) === content) return false;
   await writeDurably(path, content);
   return true;
 }

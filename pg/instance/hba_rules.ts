@@ -1,8 +1,8 @@
 import { join } from "node:path";
-import type { Clock } from "../../base/mod.ts";
+import { type Clock, readTextFileIfExists } from "../../base/mod.ts";
 import type { NamedHbaRule } from "../cluster/mod.ts";
 import { InstanceError } from "./errors.ts";
-import { readInstanceFile, writeDurably } from "./files.ts";
+import { writeDurably } from "./files.ts";
 import { checkHbaRules, describeFaults, isOneLine } from "./hba_check.ts";
 import type { HbaRuleSet, RulesFault, UserRules } from "./hba_types.ts";
 import { templateDataDir } from "./trial_start.ts";
@@ -30,7 +30,7 @@ export async function readRules(
   { binaries, hbaRules }: InstanceOptions,
   runDir: string,
 ): Promise<UserRules> {
-  const text = await readInstanceFile(join(runDir, ACCEPTED_FILE));
+  const text = await readTextFileIfExists(join(runDir, ACCEPTED_FILE));
   const kept: Accepted | null = text === null ? null : JSON.parse(text);
   const accepted = kept?.major === binaries.major ? kept : null;
   return { wanted: { version: 0, rules: hbaRules }, accepted, fault: null };

@@ -1,16 +1,10 @@
 import { join } from "node:path";
-import { pollUntil, present } from "../../base/mod.ts";
+import { pollUntil, present, removeIfThere, syncPath } from "../../base/mod.ts";
 import { createBootstrapContent, NO_CONTENT } from "./bootstrap_content.ts";
 import { readControl } from "./control_file.ts";
 import { InstanceError } from "./errors.ts";
 import { commandFailed } from "./faults.ts";
-import {
-  makePrivate,
-  removeIfThere,
-  renameDurably,
-  syncPath,
-  writeDurably,
-} from "./files.ts";
+import { makePrivate, renameDurably, writeDurably } from "./files.ts";
 import { refuseBadRules } from "./hba_rules.ts";
 import { inspectDataDir } from "./inspect.ts";
 import { INSTANCE_POLL_MS, type InstanceContext } from "./instance_context.ts";

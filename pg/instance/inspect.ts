@@ -1,6 +1,6 @@
 import { join } from "node:path";
+import { listNames, pathExists, readTextFileIfExists } from "../../base/mod.ts";
 import { readControl } from "./control_file.ts";
-import { pathExists, readInstanceFile } from "./files.ts";
 import type { InstanceContext } from "./instance_context.ts";
 import type { DataState } from "./types.ts";
 
@@ -13,12 +13,7 @@ export function rewindMarker(dataDir: string): string {
 }
 
 async function namesIn(path: string): Promise<string[]> {
-  const names: string[] = [];
-  try {
-    for await (const { name } of Deno.readDir(path)) names.push(name);
-  } catch (error) {
-    if (!(error instanceof Deno.errors.NotFound)) throw error;
-  }
+  const names = await listNames(path);
   return names.filter((name) => !HARMLESS_NAMES.includes(name));
 }
 
@@ -34,7 +29,7 @@ function unusable(reason: string): DataState {
  */
 export async function dataMajor(dataDir: string): Promise<number | null> {
   try {
-    const text = await readInstanceFile(join(dataDir, "PG_VERSION"));
+    const text = await readTextFileIfExists(join(dataDir, "PG_VERSION"));
     const major = parseInt(text ?? "", 10);
     return Number.isInteger(major) ? major : null;
   } catch (error) {
@@ -49,7 +44,7 @@ async function look(context: Site): Promise<DataState> {
   const { dataDir, options } = context;
   const names = await namesIn(dataDir);
   if (names.length === 0) return { kind: "empty" };
-  const version = await readInstanceFile(join(dataDir, "PG_VERSION"));
+  const version = await readTextFileIfExists(join(dataDir, "PG_VERSION"));
   if (version === null) {
     return unusable(
       `"${dataDir}" holds files but no PostgreSQL data: choose an empty directory, or move them away`,

@@ -2,6 +2,7 @@ import { basename, dirname, join } from "node:path";
 import {
   type Clock,
   currentUserAndGroup,
+  pathExists,
   systemClock,
 } from "../../base/mod.ts";
 import { type Connections, createConnections } from "./connection.ts";
@@ -10,7 +11,7 @@ import {
   type DataDirProcesses,
 } from "./data_dir_processes.ts";
 import { InstanceError } from "./errors.ts";
-import { canChange, makePrivate, pathExists } from "./files.ts";
+import { canChange, makePrivate } from "./files.ts";
 import { readRules } from "./hba_rules.ts";
 import type { UserRules } from "./hba_types.ts";
 import { type TlsState, writeTlsFiles } from "./tls.ts";

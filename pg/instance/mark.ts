@@ -1,5 +1,6 @@
 import { join } from "node:path";
-import { readInstanceFile, writeDurably } from "./files.ts";
+import { readTextFileIfExists } from "../../base/mod.ts";
+import { writeDurably } from "./files.ts";
 import type { InstanceContext } from "./instance_context.ts";
 
 /** In the data directory, so that it goes wherever the data goes: to a clone, and with a rewind. */
@@ -18,6 +19,6 @@ export async function writeMark(
 export async function readMark(
   context: InstanceContext,
 ): Promise<string | null> {
-  const text = await readInstanceFile(join(context.dataDir, FILE));
+  const text = await readTextFileIfExists(join(context.dataDir, FILE));
   return text === null ? null : text.trim();
 }

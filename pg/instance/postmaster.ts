@@ -1,6 +1,9 @@
 import { join } from "node:path";
-import { readProcessStat } from "../../base/mod.ts";
-import { readInstanceFile, removeIfThere } from "./files.ts";
+import {
+  readProcessStat,
+  readTextFileIfExists,
+  removeIfThere,
+} from "../../base/mod.ts";
 import type { InstanceContext } from "./instance_context.ts";
 import { cwdOf } from "./processes.ts";
 import type { Postmaster } from "./types.ts";
@@ -19,7 +22,7 @@ export async function findPostmaster(
   const { last } = context.postmaster;
   if (last !== null && isStill(context, last)) return last;
   context.postmaster.last = null;
-  const text = await readInstanceFile(pidFile(context));
+  const text = await readTextFileIfExists(pidFile(context));
   const [first = "", , , port = "", socketDir = ""] = (text ?? "").split("\n");
   // A minus stands before the pid of a server in single-user mode.
   const pid = parseInt(first, 10);
@@ -49,7 +52,9 @@ export async function readPostmasterStatus(
   context: InstanceContext,
   pid: number,
 ): Promise<string | null> {
-  const lines = (await readInstanceFile(pidFile(context)) ?? "").split("\n");
+  const lines = (await readTextFileIfExists(pidFile(context)) ?? "").split(
+    "\n",
+  );
   if (Number(lines[0]) !== pid) return null;
   return lines[STATUS_LINE]?.trim() ?? null;
 }
@@ -83,7 +88,7 @@ export async function removeStaleFiles(
   await removeIfThere(pidFile(context));
   for (const dir of context.socketDirs) {
     const socket = join(dir, `.s.PGSQL.${context.options.listen.port}`);
-    const lock = await readInstanceFile(`${socket}.lock`);
+    const lock = await readTextFileIfExists(`${socket}.lock`);
     // The second line names the data directory: another server's socket is not ours to remove.
     if (lock?.split("\n")[1] !== context.dataDir) continue;
     await removeIfThere(socket);

@@ -1,12 +1,7 @@
 import { join } from "node:path";
+import { pathExists, readTextFileIfExists } from "../../base/mod.ts";
 import { readControl } from "./control_file.ts";
-import {
-  pathExists,
-  readInstanceFile,
-  replaceIfChanged,
-  writeDurably,
-  writeIfChanged,
-} from "./files.ts";
+import { replaceIfChanged, writeDurably, writeIfChanged } from "./files.ts";
 import { formatHba, formatIdent, OWNED_FILE_MARK } from "./hba.ts";
 import { rulesToOpen } from "./hba_rules.ts";
 import type { InstanceContext } from "./instance_context.ts";
@@ -58,7 +53,7 @@ export async function writePassFile(
 
 /** Backs up a file of an adopted directory, once. */
 export async function keepOriginal(path: string): Promise<void> {
-  const former = await readInstanceFile(path);
+  const former = await readTextFileIfExists(path);
   if (former === null || former.startsWith(OWNED_FILE_MARK)) return;
   const copy = `${path}.before-pgraft`;
   if (!await pathExists(copy)) {
@@ -68,7 +63,7 @@ export async function keepOriginal(path: string): Promise<void> {
 
 async function includeParameters(dataDir: string): Promise<boolean> {
   const path = join(dataDir, "postgresql.conf");
-  const former = await readInstanceFile(path) ?? "";
+  const former = await readTextFileIfExists(path) ?? "";
   if (former.trimEnd().endsWith(INCLUDE_LINE)) return false;
   const lines = former.split("\n").filter((line) =>
     line.trim() !== INCLUDE_LINE
@@ -185,7 +180,7 @@ export async function renderServerFiles(
     ),
     await writeIfChanged(
       auto,
-      mergeAutoConf(await readInstanceFile(auto) ?? "", settings),
+      mergeAutoConf(await readTextFileIfExists(auto) ?? "", settings),
     ),
   ];
   context.rendered.settings = settings;

@@ -1,8 +1,13 @@
 import { join } from "node:path";
-import { type HostPort, messageOf } from "../../base/mod.ts";
+import {
+  type HostPort,
+  messageOf,
+  removeIfThere,
+  syncPath,
+} from "../../base/mod.ts";
 import { checkStopped } from "./clone.ts";
 import { faultLines } from "./faults.ts";
-import { removeIfThere, syncPath, writeDurably } from "./files.ts";
+import { writeDurably } from "./files.ts";
 import { inspectDataDir, rewindMarker } from "./inspect.ts";
 import type { InstanceContext } from "./instance_context.ts";
 import type { ReplicationLogin } from "./login_types.ts";

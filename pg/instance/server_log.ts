@@ -1,5 +1,4 @@
-import { messageOf } from "../../base/mod.ts";
-import { pathExists, removeIfThere } from "./files.ts";
+import { messageOf, pathExists, removeIfThere } from "../../base/mod.ts";
 import type { InstanceContext } from "./instance_context.ts";
 
 /** The default size at which the server log is rotated. */

@@ -1,10 +1,10 @@
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
+import { pathExists } from "../../base/mod.ts";
 import {
   type TestInstance,
   withKit,
 } from "../../testing/pg/instance/instance_kit.ts";
-import { pathExists } from "./files.ts";
 
 const MAX_BYTES = 64 * 1024;
 

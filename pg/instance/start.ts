@@ -1,10 +1,15 @@
 import { join } from "node:path";
-import { formatHostPort, pollUntil, readProcessStat } from "../../base/mod.ts";
+import {
+  formatHostPort,
+  pollUntil,
+  readProcessStat,
+  readTextFileIfExists,
+  removeIfThere,
+} from "../../base/mod.ts";
 import { disableBadLines, findUnreadableLines } from "./bad_lines.ts";
 import { diskFreeBytes } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
 import { lastLines } from "./faults.ts";
-import { readInstanceFile, removeIfThere } from "./files.ts";
 import { inspectDataDir } from "./inspect.ts";
 import { INSTANCE_POLL_MS, type InstanceContext } from "./instance_context.ts";
 import {
@@ -73,7 +78,7 @@ async function logSince(
   context: InstanceContext,
   offset: number,
 ): Promise<string> {
-  const text = await readInstanceFile(context.serverLog) ?? "";
+  const text = await readTextFileIfExists(context.serverLog) ?? "";
   const bytes = new TextEncoder().encode(text);
   return new TextDecoder().decode(bytes.subarray(offset));
 }
@@ -82,7 +87,7 @@ async function logSince(
 async function isPortTaken(context: InstanceContext): Promise<boolean> {
   const { host: hostname, port } = context.options.listen;
   for (const directory of context.socketDirs) {
-    const lock = await readInstanceFile(
+    const lock = await readTextFileIfExists(
       join(directory, `.s.PGSQL.${port}.lock`),
     );
     if (lock !== null && readProcessStat(parseInt(lock, 10)) !== null) {

@@ -1,12 +1,14 @@
 import { basename, dirname, join } from "node:path";
-import { currentUserAndGroup, messageOf } from "../../base/mod.ts";
-import { InstanceError } from "./errors.ts";
 import {
-  makePrivate,
+  currentUserAndGroup,
+  listNames,
+  messageOf,
   pathExists,
-  readInstanceFile,
+  readTextFileIfExists,
   removeIfThere,
-} from "./files.ts";
+} from "../../base/mod.ts";
+import { InstanceError } from "./errors.ts";
+import { makePrivate } from "./files.ts";
 import type { InstanceContext } from "./instance_context.ts";
 
 /** The name of a copy's subdirectory in a tablespace location that is not empty. */
@@ -17,15 +19,6 @@ export const UNFINISHED = "pgraft_unfinished_copy";
 /** The tablespace's location without a copy's subdirectory. */
 function placeOf(location: string): string {
   return OWN_NAME.test(basename(location)) ? dirname(location) : location;
-}
-
-async function namesIn(path: string): Promise<string[]> {
-  try {
-    return (await Array.fromAsync(Deno.readDir(path))).map(({ name }) => name);
-  } catch (error) {
-    if (error instanceof Deno.errors.NotFound) return [];
-    throw error;
-  }
 }
 
 /**
@@ -43,12 +36,12 @@ export async function makeLocation(
   const context = placeOf(location);
   await removeUnfinished(context, staging);
   await makeSpace(context);
-  for (const name of await namesIn(context)) {
+  for (const name of await listNames(context)) {
     if (OWN_NAME.test(name)) {
       await removeUnfinished(join(context, name), staging);
     }
   }
-  if ((await namesIn(context)).length === 0) return context;
+  if ((await listNames(context)).length === 0) return context;
   const own = join(context, `pgraft-${crypto.randomUUID().slice(0, 8)}`);
   await makePrivate(own);
   return own;
@@ -72,7 +65,7 @@ async function makeSpace(path: string): Promise<void> {
 
 /** Removes only this node's own unfinished copy. */
 async function removeUnfinished(path: string, staging: string): Promise<void> {
-  if (await readInstanceFile(join(path, UNFINISHED)) !== staging) return;
+  if (await readTextFileIfExists(join(path, UNFINISHED)) !== staging) return;
   await removeIfThere(path);
 }
 
@@ -80,7 +73,7 @@ async function removeUnfinished(path: string, staging: string): Promise<void> {
 export async function locationsOf(dataDir: string): Promise<string[]> {
   const links = join(dataDir, "pg_tblspc");
   const found: string[] = [];
-  for (const name of await namesIn(links)) {
+  for (const name of await listNames(links)) {
     const { isSymlink } = await Deno.lstat(join(links, name));
     if (isSymlink) found.push(await Deno.readLink(join(links, name)));
   }

@@ -1,5 +1,6 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
+import { pathExists } from "../../base/mod.ts";
 import {
   backupSentBy,
   following,
@@ -14,7 +15,6 @@ import {
   untilInstance,
   withKit,
 } from "../../testing/pg/instance/instance_kit.ts";
-import { pathExists } from "./files.ts";
 import type { CloneOptions } from "./mod.ts";
 import { locationsOf, mapTablespaces } from "./tablespaces.ts";
 

@@ -1,8 +1,13 @@
 import { join } from "node:path";
-import { type Lsn, parseLsn } from "../../base/mod.ts";
+import {
+  type Lsn,
+  parseLsn,
+  readTextFileIfExists,
+  removeIfThere,
+  syncPath,
+} from "../../base/mod.ts";
 import { readControl } from "./control_file.ts";
 import { InstanceError } from "./errors.ts";
-import { readInstanceFile, removeIfThere, syncPath } from "./files.ts";
 import type { InstanceContext } from "./instance_context.ts";
 
 /** PostgreSQL skips comments in history files, so a filler is one that has nothing else. */
@@ -31,7 +36,7 @@ async function listHistory(context: InstanceContext): Promise<HistoryFile[]> {
     const match = /^([0-9A-F]{8})\.history$/.exec(name);
     if (match === null) continue;
     const path = join(walDir(context), name);
-    const text = await readInstanceFile(path);
+    const text = await readTextFileIfExists(path);
     const isFiller = text !== null && FILLER_TEXT.startsWith(text);
     found.push({ timeline: parseInt(match[1] ?? "", 16), path, isFiller });
   }
@@ -134,7 +139,7 @@ export async function readTimelineFork(
   context: InstanceContext,
   timeline: number,
 ): Promise<{ parent: number; switchLsn: Lsn } | null> {
-  const text = await readInstanceFile(
+  const text = await readTextFileIfExists(
     join(walDir(context), historyName(timeline)),
   );
   const line = (text ?? "").split("\n").filter((each) => /^\s*\d/.test(each))

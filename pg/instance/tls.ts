@@ -1,8 +1,12 @@
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import { join } from "node:path";
-import { explainReadPermission, messageOf } from "../../base/mod.ts";
+import {
+  explainReadPermission,
+  messageOf,
+  pathExists,
+} from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
-import { makePrivate, pathExists, writeIfChanged } from "./files.ts";
+import { makePrivate, writeIfChanged } from "./files.ts";
 import type { InstanceOptions } from "./types.ts";
 
 const KINDS = ["cert", "key", "ca"] as const;

@@ -1,8 +1,8 @@
 import { join } from "node:path";
-import type { Clock } from "../../base/mod.ts";
+import { type Clock, pathExists, removeIfThere } from "../../base/mod.ts";
 import type { Binaries } from "./binaries.ts";
 import { commandFailed } from "./faults.ts";
-import { makePrivate, pathExists, removeIfThere } from "./files.ts";
+import { makePrivate } from "./files.ts";
 import { runCommand } from "./processes.ts";
 
 /** How long PostgreSQL may take to read its files, and to make the directory for that. */

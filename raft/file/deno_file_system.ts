@@ -1,4 +1,4 @@
-import { writeAll } from "../../base/mod.ts";
+import { nullIfMissing, writeAll } from "../../base/mod.ts";
 import { DiskFullError } from "./errors.ts";
 import type { FileLock, FileSystem, StoreFile } from "./file_system.ts";
 
@@ -68,12 +68,7 @@ async function syncPath(path: string): Promise<void> {
 }
 
 async function isDirectory(path: string): Promise<boolean> {
-  try {
-    return (await Deno.stat(path)).isDirectory;
-  } catch (error) {
-    if (error instanceof Deno.errors.NotFound) return false;
-    throw error;
-  }
+  return (await nullIfMissing(Deno.stat(path)))?.isDirectory ?? false;
 }
 
 async function makeDirectory(path: string): Promise<void> {

@@ -1,4 +1,8 @@
-import { explainReadPermission, messageOf } from "../../base/mod.ts";
+import {
+  explainReadPermission,
+  messageOf,
+  nullIfMissing,
+} from "../../base/mod.ts";
 import { readTextAsRoot } from "../os_user/mod.ts";
 
 /** The minimum length of a secret or token. */
@@ -19,14 +23,9 @@ const ROOTS_OTHERS_MODE = 0o037;
  * @throws {Error} When it cannot be read.
  */
 export async function readFileIfThere(path: string): Promise<string | null> {
-  try {
-    return await (Deno.uid() === 0
-      ? readTextAsRoot(path)
-      : Deno.readTextFile(path));
-  } catch (error) {
-    if (error instanceof Deno.errors.NotFound) return null;
-    throw error;
-  }
+  return await nullIfMissing(
+    Deno.uid() === 0 ? readTextAsRoot(path) : Deno.readTextFile(path),
+  );
 }
 
 async function readBounded(file: Deno.FsFile): Promise<Uint8Array> {

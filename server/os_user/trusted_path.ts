@@ -1,4 +1,5 @@
 import { isAbsolute, join } from "node:path";
+import { nullIfMissing } from "../../base/mod.ts";
 
 /** The result of resolving a path through components that only trusted users can change. */
 export type PathResolution =
@@ -88,10 +89,5 @@ function partsOf(path: string): string[] {
 }
 
 async function lstatIfExists(path: string): Promise<Deno.FileInfo | null> {
-  try {
-    return await Deno.lstat(path);
-  } catch (error) {
-    if (error instanceof Deno.errors.NotFound) return null;
-    throw error;
-  }
+  return await nullIfMissing(Deno.lstat(path));
 }

@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { messageOf } from "../../base/mod.ts";
+import { messageOf, nullIfMissing } from "../../base/mod.ts";
 import {
   EmbeddedError,
   embeddedMajors,
@@ -21,13 +21,7 @@ const EMBEDDED_DIRECTORY = "embedded";
 const LOG = logger("postgresql");
 
 async function exists(path: string): Promise<boolean> {
-  try {
-    await Deno.stat(path);
-    return true;
-  } catch (error) {
-    if (error instanceof Deno.errors.NotFound) return false;
-    throw error;
-  }
+  return await nullIfMissing(Deno.stat(path)) !== null;
 }
 
 async function findInstalled(

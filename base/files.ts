@@ -1,0 +1,103 @@
+import { dirname } from "node:path";
+
+/**
+ * Awaits a file operation whose path may be missing.
+ *
+ * @param operation The operation.
+ * @returns Its result, or null if there is nothing at the path.
+ */
+export async function nullIfMissing<T>(
+  operation: Promise<T>,
+): Promise<T | null> {
+  try {
+    return await operation;
+  } catch (error) {
+    if (error instanceof Deno.errors.NotFound) return null;
+    throw error;
+  }
+}
+
+/** A path below a regular file does not exist either. */
+function nullIfBelowFile(error: unknown): null {
+  if (error instanceof Deno.errors.NotADirectory) return null;
+  throw error;
+}
+
+/** Returns whether there is something at the path. A broken link counts. */
+export async function pathExists(path: string): Promise<boolean> {
+  return await nullIfMissing(Deno.lstat(path)).catch(nullIfBelowFile) !== null;
+}
+
+/** Removes a file or tree if it exists. */
+export async function removeIfThere(path: string): Promise<void> {
+  await nullIfMissing(Deno.remove(path, { recursive: true })).catch(
+    nullIfBelowFile,
+  );
+}
+
+/** Returns the sorted names in a directory, or none if it is missing. */
+export async function listNames(path: string): Promise<string[]> {
+  const entries = await nullIfMissing(Array.fromAsync(Deno.readDir(path)));
+  return (entries ?? []).map(({ name }) => name).sort();
+}
+
+/** Calls fsync on a file or directory. */
+export async function syncPath(path: string): Promise<void> {
+  using file = await Deno.open(path);
+  await file.sync();
+}
+
+/**
+ * Reads a text file that may be missing.
+ *
+ * @param path Its path.
+ * @returns The text, or null if the file does not exist.
+ */
+export async function readTextFileIfExists(
+  path: string,
+): Promise<string | null> {
+  return await nullIfMissing(Deno.readTextFile(path)).catch(nullIfBelowFile);
+}
+
+/**
+ * Writes the whole buffer. On a nearly full disk, a single `write()` may write only a part.
+ *
+ * @param file An open file.
+ * @param data The bytes to write at the current position.
+ */
+export async function writeAll(
+  file: Pick<Deno.FsFile, "write">,
+  data: Uint8Array,
+): Promise<void> {
+  for (let at = 0; at < data.length;) at += await file.write(data.subarray(at));
+}
+
+/**
+ * Atomically replaces a file, with mode 0600, and syncs the file and its directory.
+ *
+ * @param path Its path.
+ * @param content The text or bytes.
+ * @param draft The temporary file, in the same directory.
+ */
+export async function writePrivateFile(
+  path: string,
+  content: string | Uint8Array,
+  draft = `${path}.new`,
+): Promise<void> {
+  const data = typeof content === "string"
+    ? new TextEncoder().encode(content)
+    : content;
+  // A temporary file left by an earlier attempt could have another mode.
+  await Deno.remove(draft).catch(() => {});
+  {
+    using file = await Deno.open(draft, {
+      write: true,
+      createNew: true,
+      mode: 0o600,
+    });
+    await writeAll(file, data);
+    await file.sync();
+  }
+  await Deno.rename(draft, path);
+  await syncPath(dirname(path));
+}

@@ -1,0 +1,48 @@
+import { assertEquals, assertRejects } from "@std/assert";
+import { join } from "node:path";
+import {
+  listNames,
+  pathExists,
+  readTextFileIfExists,
+  removeIfThere,
+  writePrivateFile,
+} from "./files.ts";
+
+Deno.test("writePrivateFile() writes all where the disk takes a part at a time", async () => {
+  const directory = await Deno.makeTempDir({ prefix: "pgraft-private-" });
+  const { write } = Deno.FsFile.prototype;
+  // As a disk does that is nearly full.
+  Deno.FsFile.prototype.write = function (data): Promise<number> {
+    return write.call(this, data.subarray(0, 7));
+  };
+  try {
+    const path = join(directory, "agent.json");
+    const text = '{"version":1,"pledge":7}';
+    await writePrivateFile(path, text);
+    assertEquals(await readTextFileIfExists(path), text);
+  } finally {
+    Deno.FsFile.prototype.write = write;
+    await Deno.remove(directory, { recursive: true });
+  }
+});
+
+Deno.test("a missing path is no error for the file helpers, but other failures are", async () => {
+  const root = await Deno.makeTempDir();
+  try {
+    await writePrivateFile(`${root}/b`, Uint8Array.of(66));
+    await Deno.symlink("nowhere", `${root}/a`);
+    assertEquals(await listNames(root), ["a", "b"]);
+    assertEquals(await pathExists(`${root}/a`), true);
+    assertEquals(await readTextFileIfExists(`${root}/b`), "B");
+    for (const path of [`${root}/c`, `${root}/b/c`]) {
+      assertEquals(await pathExists(path), false);
+      assertEquals(await readTextFileIfExists(path), null);
+      await removeIfThere(path);
+    }
+    await assertRejects(() => readTextFileIfExists(root));
+    await assertRejects(() => listNames(`${root}/b`));
+  } finally {
+    await removeIfThere(root);
+  }
+  assertEquals(await listNames(root), []);
+});
