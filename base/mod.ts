@@ -23,6 +23,7 @@ export * from "./nice.ts";
 export * from "./ports.ts";
 export * from "./probe_port.ts";
 export * from "./process_stat.ts";
+export * from "./processes.ts";
 export * from "./random.ts";
 export * from "./raw_response.ts";
 export * from "./sequence_map.ts";

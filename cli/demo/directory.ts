@@ -1,10 +1,6 @@
 import { dirname, join } from "node:path";
-import { pollUntil, systemClock } from "../../base/mod.ts";
-import {
-  processesUsing,
-  processStartTime,
-  signalDemoProcess,
-} from "./processes.ts";
+import { pollUntil, sendSignal, systemClock } from "../../base/mod.ts";
+import { processesUsing, processStartTime } from "./processes.ts";
 
 /** The name prefix of demo directories. */
 const PREFIX = "pgraft-demo-";
@@ -90,7 +86,7 @@ export async function removeDemoDirectory(root: string): Promise<void> {
   let left: number[] = [];
   await pollUntil(() => {
     left = processesUsing(root);
-    for (const pid of left) signalDemoProcess(pid, "SIGKILL");
+    for (const pid of left) sendSignal(pid, "SIGKILL");
     return left.length === 0 || null;
   }, { clock: systemClock(), timeoutMs: END_TIMEOUT_MS, everyMs: POLL_MS });
   if (left.length > 0) {

@@ -1,11 +1,11 @@
 import { join } from "node:path";
-import { systemClock, V8_FLAGS, withTimeout } from "../../base/mod.ts";
 import {
-  demoProcessesIn,
-  processesUsing,
-  signalAll,
-  signalDemoProcess,
-} from "./processes.ts";
+  sendSignal,
+  systemClock,
+  V8_FLAGS,
+  withTimeout,
+} from "../../base/mod.ts";
+import { demoProcessesIn, processesUsing, signalAll } from "./processes.ts";
 
 /** Where a node of the demo listens, on loopback. */
 export interface DemoNodePorts {
@@ -143,7 +143,7 @@ export function createDemoNode(
   async function stop(): Promise<void> {
     thaw();
     if (child === null) return;
-    signalDemoProcess(child.pid, "SIGTERM");
+    sendSignal(child.pid, "SIGTERM");
     const limits = { clock: systemClock(), timeoutMs: STOP_TIMEOUT_MS };
     if (!await withTimeout(ended, limits)) signalAll(all, "SIGKILL");
     await ended;
@@ -151,7 +151,7 @@ export function createDemoNode(
 
   function thaw(): void {
     signalAll(servers, "SIGCONT");
-    if (child !== null) signalDemoProcess(child.pid, "SIGCONT");
+    if (child !== null) sendSignal(child.pid, "SIGCONT");
     if (condition === "frozen") condition = "running";
   }
 
@@ -171,7 +171,7 @@ export function createDemoNode(
       if (child === null) return;
       condition = "frozen";
       // Freeze the agent first, so that it does not see PostgreSQL hang.
-      signalDemoProcess(child.pid, "SIGSTOP");
+      sendSignal(child.pid, "SIGSTOP");
       signalAll(servers, "SIGSTOP");
     },
     thaw,

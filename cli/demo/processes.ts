@@ -1,17 +1,13 @@
-import { readProcessStat } from "../../base/mod.ts";
+import {
+  cwdOf,
+  listPids,
+  readCommandLine,
+  readProcessStat,
+  sendSignal,
+} from "../../base/mod.ts";
 
 function pids(): number[] {
-  return [...Deno.readDirSync("/proc")].map(({ name }) => Number(name))
-    .filter((pid) => Number.isInteger(pid) && pid !== Deno.pid);
-}
-
-/** Reads from /proc. Returns null if the process has exited or belongs to another user. */
-function orNull<T>(read: () => T): T | null {
-  try {
-    return read();
-  } catch {
-    return null;
-  }
+  return listPids().filter((pid) => pid !== Deno.pid);
 }
 
 function isWithin(path: string | null, directory: string): boolean {
@@ -36,9 +32,7 @@ export function processStartTime(pid: number): string | null {
  * @returns Their ids.
  */
 export function demoProcessesIn(directory: string): number[] {
-  return pids().filter((pid) =>
-    isWithin(orNull(() => Deno.readLinkSync(`/proc/${pid}/cwd`)), directory)
-  );
+  return pids().filter((pid) => isWithin(cwdOf(pid), directory));
 }
 
 /**
@@ -48,22 +42,10 @@ export function demoProcessesIn(directory: string): number[] {
  * @returns The PIDs, excluding this process.
  */
 export function processesUsing(directory: string): number[] {
-  const naming = pids().filter((pid) => {
-    const words = orNull(() => Deno.readTextFileSync(`/proc/${pid}/cmdline`));
-    return words?.split("\0").some((word) => isWithin(word, directory)) ??
-      false;
-  });
+  const naming = pids().filter((pid) =>
+    readCommandLine(pid).some((word) => isWithin(word, directory))
+  );
   return [...new Set([...demoProcessesIn(directory), ...naming])];
-}
-
-/** Sends a signal, ignoring a process that has already exited. */
-export function signalDemoProcess(pid: number, signal: Deno.Signal): void {
-  try {
-    Deno.kill(pid, signal);
-  } catch (error) {
-    if (error instanceof Deno.errors.NotFound) return;
-    if (!(error instanceof TypeError)) throw error;
-  }
 }
 
 /** Signals the processes that `find` returns until it returns no new one, so that no new fork is missed. */
@@ -72,7 +54,7 @@ export function signalAll(find: () => number[], signal: Deno.Signal): void {
   let left = find();
   while (left.length > 0) {
     for (const pid of left) {
-      signalDemoProcess(pid, signal);
+      sendSignal(pid, signal);
       signalled.add(pid);
     }
     left = find().filter((pid) => !signalled.has(pid));

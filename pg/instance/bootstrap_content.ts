@@ -5,12 +5,13 @@ import {
   messageOf,
   pause,
   readTextFileIfExists,
+  sendSignal,
   withTimeout,
 } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
 import { commandFailed } from "./faults.ts";
 import type { InstanceContext } from "./instance_context.ts";
-import { runCommand, sendSignal, type SubprocessResult } from "./processes.ts";
+import { runCommand, type SubprocessResult } from "./processes.ts";
 import { quoteIdentifier, quoteLiteral } from "./replication_role.ts";
 import type { BootstrapContent } from "./types.ts";
 

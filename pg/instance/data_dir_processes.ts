@@ -1,5 +1,6 @@
 import { existsSync } from "node:fs";
-import { cwdOf, pidsIn, sendSignal } from "./processes.ts";
+import { cwdOf, sendSignal } from "../../base/mod.ts";
+import { pidsIn } from "./processes.ts";
 
 /**
  * Tracks the processes whose working directory is the data directory (R23). Scanning /proc is expensive, so it is

@@ -1,5 +1,11 @@
 import { join } from "node:path";
-import { pollUntil, present, removeIfThere, syncPath } from "../../base/mod.ts";
+import {
+  pollUntil,
+  present,
+  removeIfThere,
+  sendSignal,
+  syncPath,
+} from "../../base/mod.ts";
 import { createBootstrapContent, NO_CONTENT } from "./bootstrap_content.ts";
 import { readControl } from "./control_file.ts";
 import { InstanceError } from "./errors.ts";
@@ -8,7 +14,7 @@ import { makePrivate, renameDurably, writeDurably } from "./files.ts";
 import { refuseBadRules } from "./hba_rules.ts";
 import { inspectDataDir } from "./inspect.ts";
 import { INSTANCE_POLL_MS, type InstanceContext } from "./instance_context.ts";
-import { pidsIn, runCommand, sendSignal } from "./processes.ts";
+import { pidsIn, runCommand } from "./processes.ts";
 import { writeClosedFiles, writeStandbySignal } from "./render.ts";
 import { groupStatements } from "./replication_role.ts";
 import { runSingle } from "./single_user.ts";

@@ -1,11 +1,11 @@
 import { join } from "node:path";
 import {
+  cwdOf,
   readProcessStat,
   readTextFileIfExists,
   removeIfThere,
 } from "../../base/mod.ts";
 import type { InstanceContext } from "./instance_context.ts";
-import { cwdOf } from "./processes.ts";
 import type { Postmaster } from "./types.ts";
 
 function pidFile(context: InstanceContext): string {

@@ -1,4 +1,10 @@
-import { type Clock, withNormalPriority } from "../../base/mod.ts";
+import {
+  type Clock,
+  cwdOf,
+  listPids,
+  readCommandLine,
+  withNormalPriority,
+} from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
 
 /** More output than this of one command is cut off at the front. */
@@ -9,40 +15,12 @@ const PASSED_ON = ["PATH", "TZ", "LD_LIBRARY_PATH"];
 
 /** R23: the processes that have their working directory in the data directory. */
 export function pidsIn(dataDir: string): number[] {
-  const found: number[] = [];
-  for (const { name } of Deno.readDirSync("/proc")) {
-    if (!/^\d+$/.test(name)) continue;
-    if (cwdOf(Number(name)) === dataDir) found.push(Number(name));
-  }
-  return found;
-}
-
-/** A process's working directory; null for one that is gone, a zombie, or somebody else's. */
-export function cwdOf(pid: number): string | null {
-  try {
-    return Deno.readLinkSync(`/proc/${pid}/cwd`);
-  } catch {
-    return null;
-  }
+  return listPids().filter((pid) => cwdOf(pid) === dataDir);
 }
 
 /** The title or arguments of a process. */
 export function titleOf(pid: number): string {
-  try {
-    return Deno.readTextFileSync(`/proc/${pid}/cmdline`).replaceAll("\0", " ")
-      .trim();
-  } catch {
-    return "";
-  }
-}
-
-/** Sends a signal; ignores a process that has exited. */
-export function sendSignal(pid: number, name: Deno.Signal): void {
-  try {
-    Deno.kill(pid, name);
-  } catch (error) {
-    if (!(error instanceof Deno.errors.NotFound)) throw error;
-  }
+  return readCommandLine(pid).join(" ").trim();
 }
 
 /** The environment of children. */

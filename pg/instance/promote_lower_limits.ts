@@ -1,10 +1,9 @@
 import { join } from "node:path";
-import { pollUntil, readProcessStat } from "../../base/mod.ts";
+import { pollUntil, readProcessStat, sendSignal } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
 import { writeDurably } from "./files.ts";
 import { INSTANCE_POLL_MS, type InstanceContext } from "./instance_context.ts";
 import { readPostmasterStatus } from "./postmaster.ts";
-import { sendSignal } from "./processes.ts";
 import { untilPromoted } from "./promote.ts";
 import { writeParameters } from "./render.ts";
 import { configuredLimits } from "./settings.ts";

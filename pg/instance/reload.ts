@@ -1,10 +1,9 @@
-import { pollUntil, present } from "../../base/mod.ts";
+import { pollUntil, present, sendSignal } from "../../base/mod.ts";
 import { disableBadLines, findBadLines } from "./bad_lines.ts";
 import { InstanceError } from "./errors.ts";
 import { withoutPasswords } from "./hba_check.ts";
 import { INSTANCE_POLL_MS, type InstanceContext } from "./instance_context.ts";
 import { findPostmaster } from "./postmaster.ts";
-import { sendSignal } from "./processes.ts";
 
 const DEFAULT_RELOAD_TIMEOUT_MS = 5_000;
 /** If a reload takes longer than this, the files are checked for bad lines. */

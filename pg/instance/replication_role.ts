@@ -1,10 +1,9 @@
-import { pollUntil } from "../../base/mod.ts";
+import { pollUntil, sendSignal } from "../../base/mod.ts";
 import type { DedicatedConnection } from "./connection.ts";
 import { InstanceError } from "./errors.ts";
 import { revocableImpersonatorSql } from "./impersonation.ts";
 import { INSTANCE_POLL_MS, type InstanceContext } from "./instance_context.ts";
 import type { ReplicationRoles } from "./login_types.ts";
-import { sendSignal } from "./processes.ts";
 
 /** What pg_rewind needs on its source, by its documentation. */
 const REWIND_FUNCTIONS: readonly string[] = [

@@ -1,8 +1,13 @@
-import { pollUntil, readProcessStat } from "../../base/mod.ts";
+import {
+  cwdOf,
+  pollUntil,
+  readProcessStat,
+  sendSignal,
+} from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
 import { INSTANCE_POLL_MS, type InstanceContext } from "./instance_context.ts";
 import { findPostmaster } from "./postmaster.ts";
-import { cwdOf, pidsIn, sendSignal, titleOf } from "./processes.ts";
+import { pidsIn, titleOf } from "./processes.ts";
 
 const WAL_SENDERS_TIMEOUT_MS = 5_000;
 

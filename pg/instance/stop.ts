@@ -1,8 +1,8 @@
-import { pollUntil, readProcessStat } from "../../base/mod.ts";
+import { pollUntil, readProcessStat, sendSignal } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
 import { INSTANCE_POLL_MS, type InstanceContext } from "./instance_context.ts";
 import { findPostmaster, removeStaleFiles } from "./postmaster.ts";
-import { pidsIn, sendSignal } from "./processes.ts";
+import { pidsIn } from "./processes.ts";
 
 const DEFAULT_TIMEOUTS_MS = { fast: 60_000, immediate: 5_000 } as const;
 /** How long a killed process may take to exit; it may be blocked in I/O. */

@@ -1,5 +1,5 @@
-import { type Clock, pause } from "../../base/mod.ts";
-import { pidsIn, sendSignal, titleOf } from "./processes.ts";
+import { type Clock, pause, sendSignal } from "../../base/mod.ts";
+import { pidsIn, titleOf } from "./processes.ts";
 import type { InstanceLog } from "./types.ts";
 
 /** The process title of a backend that waits for a network client to authenticate. */
