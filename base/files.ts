@@ -63,12 +63,15 @@ export async function readTextFileIfExists(
  * Writes the whole buffer. On a nearly full disk, a single `write()` may write only a part.
  *
  * @param file An open file.
- * @param data The bytes to write at the current position.
+ * @param content The text or bytes to write at the current position.
  */
 export async function writeAll(
   file: Pick<Deno.FsFile, "write">,
-  data: Uint8Array,
+  content: string | Uint8Array,
 ): Promise<void> {
+  const data = typeof content === "string"
+    ? new TextEncoder().encode(content)
+    : content;
   for (let at = 0; at < data.length;) at += await file.write(data.subarray(at));
 }
 
@@ -84,9 +87,6 @@ export async function writePrivateFile(
   content: string | Uint8Array,
   draft = `${path}.new`,
 ): Promise<void> {
-  const data = typeof content === "string"
-    ? new TextEncoder().encode(content)
-    : content;
   // A temporary file left by an earlier attempt could have another mode.
   await Deno.remove(draft).catch(() => {});
   {
@@ -95,7 +95,7 @@ export async function writePrivateFile(
       createNew: true,
       mode: 0o600,
     });
-    await writeAll(file, data);
+    await writeAll(file, content);
     await file.sync();
   }
   await Deno.rename(draft, path);

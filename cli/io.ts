@@ -1,3 +1,4 @@
+import { writeAll } from "../base/mod.ts";
 import { CommandFailure, EXIT } from "./exit_codes.ts";
 
 /** The maximum input from a file or standard input. It equals the largest configurable entry size. */
@@ -29,18 +30,6 @@ export interface Io {
   readonly isRoot: boolean;
   /** The date and time. */
   now(): Date;
-}
-
-interface Writer {
-  write(bytes: Uint8Array): Promise<number>;
-}
-
-async function writeAll(
-  writer: Writer,
-  data: string | Uint8Array,
-): Promise<void> {
-  let rest = typeof data === "string" ? new TextEncoder().encode(data) : data;
-  while (rest.length > 0) rest = rest.subarray(await writer.write(rest));
 }
 
 /**

@@ -1,5 +1,5 @@
 import { dirname, isAbsolute, join, normalize, relative } from "node:path";
-import { pathExists } from "../../base/mod.ts";
+import { pathExists, syncPath } from "../../base/mod.ts";
 import { EmbeddedError } from "./errors.ts";
 
 /** How many files are copied at once. */
@@ -22,15 +22,6 @@ async function listFiles(from: string, below: string): Promise<string[]> {
     else if (entry.isFile) found.push(path);
   }
   return found;
-}
-
-async function syncDirectory(path: string): Promise<void> {
-  const directory = await Deno.open(path);
-  try {
-    await directory.sync();
-  } finally {
-    directory.close();
-  }
 }
 
 async function copyOne(from: string, to: string): Promise<void> {
@@ -61,7 +52,7 @@ async function copyFiles(from: string, to: string): Promise<void> {
   };
   await Promise.all(Array.from({ length: COPIES_AT_ONCE }, worker));
   await makeLinks(from, to);
-  for (const path of all) await syncDirectory(join(to, path));
+  for (const path of all) await syncPath(join(to, path));
 }
 
 function parentsOf(path: string): string[] {
@@ -106,7 +97,7 @@ async function putInPlace(draft: string, destination: string): Promise<void> {
   } catch (error) {
     if (!await pathExists(destination)) throw error;
   }
-  await syncDirectory(dirname(destination));
+  await syncPath(dirname(destination));
 }
 
 /**

@@ -1,4 +1,4 @@
-import { nullIfMissing, writeAll } from "../../base/mod.ts";
+import { nullIfMissing, syncPath, writeAll } from "../../base/mod.ts";
 import { DiskFullError } from "./errors.ts";
 import type { FileLock, FileSystem, StoreFile } from "./file_system.ts";
 
@@ -56,15 +56,6 @@ function denoFile(file: Deno.FsFile, name: string): StoreFile {
     syncData: () => file.syncData(),
     close: () => file.close(),
   };
-}
-
-async function syncPath(path: string): Promise<void> {
-  const directory = await Deno.open(path);
-  try {
-    await directory.sync();
-  } finally {
-    directory.close();
-  }
 }
 
 async function isDirectory(path: string): Promise<boolean> {

@@ -1,3 +1,4 @@
+import { writeAll } from "../../base/mod.ts";
 import { formatAddress, type HostAndPort } from "./address.ts";
 import { FrameError } from "./frame.ts";
 import type { PeerConnection } from "./peer_connection.ts";
@@ -76,12 +77,6 @@ function headOf(path: string, headers: Headers, host: string): Uint8Array {
   for (const [name, value] of headers) lines.push(`${name}: ${value}`);
   lines.push("connection: keep-alive");
   return new TextEncoder().encode(lines.join(LINE_END) + HEAD_END);
-}
-
-async function writeAll(conn: Deno.Conn, bytes: Uint8Array): Promise<void> {
-  for (let at = 0; at < bytes.length;) {
-    at += await conn.write(bytes.subarray(at));
-  }
 }
 
 /** Reads to the end of the headers. Returns them and the total number of bytes read. */

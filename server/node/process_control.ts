@@ -9,6 +9,7 @@
  */
 import { join } from "node:path";
 import {
+  nullIfMissing,
   pollUntil,
   readProcessStat,
   systemClock,
@@ -93,10 +94,7 @@ export async function signalNode(
   request: StopRequest,
 ): Promise<boolean> {
   const path = join(directory, PID_FILE);
-  using file = await Deno.open(path).catch((error) => {
-    if (error instanceof Deno.errors.NotFound) return null;
-    throw error;
-  });
+  using file = await nullIfMissing(Deno.open(path));
   if (file === null || await file.tryLock(true)) return false;
   const [pid, startTime] = (await Deno.readTextFile(path)).split("\n");
   if (!startTime || readProcessStat(Number(pid))?.startTime !== startTime) {
