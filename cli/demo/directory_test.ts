@@ -1,6 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
-import { freePorts } from "../../base/mod.ts";
+import { freePorts, sendSignal } from "../../base/mod.ts";
 import {
   createDemoDirectory,
   removeDemoDirectory,
@@ -8,13 +8,55 @@ import {
 } from "./directory.ts";
 import { processesUsing, processStartTime } from "./processes.ts";
 
+/** Starts a process under another program's name. It runs until it gets a signal. */
+async function startAs(
+  program: string,
+  args: readonly string[],
+  cwd = "/",
+): Promise<Deno.ChildProcess> {
+  const script = `exec -a "$0" sh -c 'echo; read line' "$@"`;
+  const child = new Deno.Command("bash", {
+    args: ["-c", script, program, ...args],
+    cwd,
+    stdout: "piped",
+    stdin: "piped",
+  }).spawn();
+  for await (const _ of child.stdout) break;
+  return child;
+}
+
+Deno.test("removeDemoDirectory() ends nodes, guards and PostgreSQL, and no process of the user", async () => {
+  const root = await createDemoDirectory();
+  const started = await Promise.all([
+    startAs("pgraft", ["serve", "--config", `${root}/node1.conf`]),
+    startAs("/bin/sh", ["pgraft-guard", `${root}/node1/pg`]),
+    startAs("/usr/bin/postgres", ["-D", `${root}/node1/pg`]),
+    startAs("postgres: walwriter", [], root),
+    startAs("tail", ["-f", `${root}/node1.log`]),
+    startAs("bash", [], root),
+    startAs("psql", ["-h", `${root}/node1/run`, "postgres"]),
+    startAs("pgraft", ["serve", "--config", "/etc/pgraft.conf"], root),
+  ]);
+  try {
+    await removeDemoDirectory(root);
+  } finally {
+    for (const { pid } of started) sendSignal(pid, "SIGTERM");
+  }
+  const ends = await Promise.all(started.map(({ status }) => status));
+  await Promise.all(started.map(({ stdin }) => stdin.close()));
+  assertEquals(ends.map(({ signal }) => signal), [
+    ...Array(4).fill("SIGKILL"),
+    ...Array(4).fill("SIGTERM"),
+  ]);
+});
+
 Deno.test("removeStaleDemos() ends what a killed demo left, and leaves the living ones alone", async () => {
   const [own, living, dead] = [
     await createDemoDirectory(),
     await createDemoDirectory(),
     await createDemoDirectory(),
   ];
-  const left = new Deno.Command("sleep", { args: ["600"], cwd: dead }).spawn();
+  await using left = await startAs("postgres: checkpointer", [], dead);
   try {
     // The same process id of another beginning is another process.
     await Deno.writeTextFile(join(dead, "demo.pid"), `${Deno.pid} 1\n`);
@@ -22,6 +64,7 @@ Deno.test("removeStaleDemos() ends what a killed demo left, and leaves the livin
     const swept = await removeStaleDemos(own);
     assert(swept.includes(dead) && !swept.includes(living));
     await left.status;
+    await left.stdin.close();
     assertEquals(processStartTime(left.pid), null);
     assertEquals((await Deno.stat(living)).isDirectory, true);
   } finally {

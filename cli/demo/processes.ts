@@ -6,8 +6,22 @@ import {
   sendSignal,
 } from "../../base/mod.ts";
 
-function pids(): number[] {
-  return listPids().filter((pid) => pid !== Deno.pid);
+/** The programs of PostgreSQL that a node runs. Clients such as psql belong to the user. */
+const SERVER_PROGRAM =
+  /(?:^|\/)(?:postgres|initdb|pg_(?:basebackup|ctl|rewind|waldump))$/;
+/** A node starts PostgreSQL's programs through these. */
+const LAUNCHER = /(?:^|\/)(?:sh|nice)$/;
+
+function isPostgres([program = "", ...args]: readonly string[]): boolean {
+  // The postmaster's children replace their command line with a title.
+  if (program.startsWith("postgres: ")) return true;
+  const programs = LAUNCHER.test(program) ? args : [program];
+  return programs.some((word) => SERVER_PROGRAM.test(word));
+}
+
+function isNodeOrGuard(words: readonly string[]): boolean {
+  return words.includes("pgraft-guard") ||
+    words.some((word, at) => word === "serve" && words[at + 1] === "--config");
 }
 
 function isWithin(path: string | null, directory: string): boolean {
@@ -26,26 +40,32 @@ export function processStartTime(pid: number): string | null {
 }
 
 /**
- * Finds the processes whose working directory is in or below a directory, as PostgreSQL's is.
+ * Finds PostgreSQL's processes whose working directory is in or below a directory.
  *
  * @param directory The directory, by its real path.
- * @returns Their ids.
+ * @returns Their PIDs.
  */
 export function demoProcessesIn(directory: string): number[] {
-  return pids().filter((pid) => isWithin(cwdOf(pid), directory));
+  return listPids().filter((pid) =>
+    isWithin(cwdOf(pid), directory) && isPostgres(readCommandLine(pid))
+  );
 }
 
 /**
- * Finds the processes that use a directory as their working directory, or in an argument as nodes and guards do.
+ * Finds the nodes, guards and PostgreSQL processes of a directory. The user's own processes, such as a shell in the
+ * directory or `tail -f` on a log, are not among them.
  *
  * @param directory The directory, by its real path.
- * @returns The PIDs, excluding this process.
+ * @returns Their PIDs.
  */
 export function processesUsing(directory: string): number[] {
-  const naming = pids().filter((pid) =>
-    readCommandLine(pid).some((word) => isWithin(word, directory))
-  );
-  return [...new Set([...demoProcessesIn(directory), ...naming])];
+  return listPids().filter((pid) => {
+    const words = readCommandLine(pid);
+    const isNamed = words.some((word) => isWithin(word, directory));
+    return isPostgres(words)
+      ? isNamed || isWithin(cwdOf(pid), directory)
+      : isNamed && isNodeOrGuard(words);
+  });
 }
 
 /** Signals the processes that `find` returns until it returns no new one, so that no new fork is missed. */
