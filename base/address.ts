@@ -67,14 +67,24 @@ export function parsePort(text: string): number | null {
  * ```
  */
 export function parseHostPort(text: string): HostPort | null {
-  const colon = text.lastIndexOf(":");
-  if (colon < 0) return null;
-  const written = text.slice(0, colon);
+  const written = splitHostPort(text);
+  if (written === null) return null;
+  const host = parseHost(text.slice(0, text.lastIndexOf(":")));
+  return host === null ? null : { host, port: written.port };
+}
+
+/**
+ * Splits `host:port` and leaves the host as it is written, an IPv6 zone included.
+ *
+ * @param text For example `[fe80::1%2]:7400`.
+ * @returns The parts, the host without brackets; null if the text has another form.
+ */
+export function splitHostPort(text: string): HostPort | null {
   // Without brackets, the port cannot be distinguished from the last group of an IPv6 address.
-  if (written.includes(":") && !written.startsWith("[")) return null;
-  const host = parseHost(written);
-  const port = parsePort(text.slice(colon + 1));
-  return host === null || port === null ? null : { host, port };
+  const match = /^(?:\[([0-9a-f:.%]+)\]|([^\s:/[\]]+)):(\d+)$/i.exec(text);
+  const host = match?.[1] ?? match?.[2];
+  const port = parsePort(match?.[3] ?? "");
+  return host === undefined || port === null ? null : { host, port };
 }
 
 /**

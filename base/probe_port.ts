@@ -1,3 +1,4 @@
+import type { HostPort } from "./address.ts";
 import { messageOf } from "./errors.ts";
 
 /** The result of probing a TCP port. */
@@ -9,12 +10,6 @@ export type PortState =
   /** The probe was inconclusive. */
   | { readonly kind: "unknown"; readonly why: string };
 
-/** The TCP address to connect to. */
-export interface PortAddress {
-  readonly hostname: string;
-  readonly port: number;
-}
-
 /**
  * Opens a TCP connection.
  *
@@ -23,7 +18,7 @@ export interface PortAddress {
  * @returns The connection.
  */
 export async function connectTo(
-  address: PortAddress,
+  address: HostPort,
   signal: AbortSignal,
 ): Promise<Deno.TcpConn> {
   const ending = new AbortController();
@@ -33,7 +28,8 @@ export async function connectTo(
   signal.throwIfAborted();
   signal.addEventListener("abort", end, { once: true });
   try {
-    return await Deno.connect({ ...address, signal: ending.signal });
+    const { host: hostname, port } = address;
+    return await Deno.connect({ hostname, port, signal: ending.signal });
   } finally {
     signal.removeEventListener("abort", end);
   }
@@ -47,7 +43,7 @@ export async function connectTo(
  * @returns The state of the port.
  */
 export async function probePort(
-  address: PortAddress,
+  address: HostPort,
   signal: AbortSignal,
 ): Promise<PortState> {
   try {

@@ -4,7 +4,7 @@ import { probePort } from "./probe_port.ts";
 Deno.test("probePort() tells a port that refuses from one that listens and from no answer", async () => {
   const { signal } = new AbortController();
   const listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
-  const address = { hostname: "127.0.0.1", port: listener.addr.port };
+  const address = { host: "127.0.0.1", port: listener.addr.port };
   assertEquals((await probePort(address, signal)).kind, "listening");
   listener.close();
   assertEquals((await probePort(address, signal)).kind, "refused");

@@ -5,11 +5,10 @@
  * @module
  */
 import { join } from "node:path";
-import { systemClock, type Timer } from "../base/mod.ts";
+import { formatHostPort, systemClock, type Timer } from "../base/mod.ts";
 import type { Message } from "../raft/core/mod.ts";
 import {
   createHttpTransport,
-  formatAddress,
   type HttpTransport,
   type PeerDialer,
 } from "../raft/http/mod.ts";
@@ -94,14 +93,14 @@ async function createNode(
     incarnation: nodeId,
     clusterId: "bench",
     secret: SECRET,
-    listen: { hostname: HOST, port: 0 },
+    listen: { host: HOST, port: 0 },
   });
 }
 
 function addressOf(node: HttpTransport): string {
   const address = node.address();
   if (address === null) throw new Error("The node does not listen");
-  return formatAddress({ hostname: HOST, port: address.port });
+  return formatHostPort({ host: HOST, port: address.port });
 }
 
 function envelope(

@@ -77,7 +77,7 @@ async function withImpostor(
       sign: (data) => signWith(pairs, data),
       onUnknownPeer: () => {},
     },
-    listen: { hostname: "127.0.0.1", port: freePort() },
+    listen: { host: "127.0.0.1", port: freePort() },
     onRefused: (_peer, reason) => refusals.push(reason),
   });
   await impostor.start({

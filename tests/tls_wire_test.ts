@@ -1,8 +1,7 @@
 import { assert, assertEquals, assertRejects } from "@std/assert";
-import { systemClock } from "../base/mod.ts";
+import { formatHostPort, systemClock } from "../base/mod.ts";
 import {
   createHttpTransport,
-  formatAddress,
   HandshakeRefusedError,
   type HttpTransport,
 } from "../raft/http/mod.ts";
@@ -78,7 +77,7 @@ async function withPeers(
         incarnation: id,
         clusterId: "cluster",
         secret: new TextEncoder().encode("a secret of some length"),
-        listen: { hostname: HOST, port: ports[at] ?? 0 },
+        listen: { host: HOST, port: ports[at] ?? 0 },
         wire: createPeerDialer({
           clock: systemClock(),
           tls,
@@ -111,7 +110,7 @@ async function withPeers(
 function addressOf({ transport }: Peer): string {
   const address = transport.address();
   assert(address);
-  return formatAddress(address);
+  return formatHostPort(address);
 }
 
 function isConnected({ transport }: Peer): boolean {

@@ -11,6 +11,6 @@ const REFUSAL_TIMEOUT_MS = 50;
  */
 export async function isRefused({ host, port }: HostPort): Promise<boolean> {
   const signal = AbortSignal.timeout(REFUSAL_TIMEOUT_MS);
-  const { kind } = await probePort({ hostname: host, port }, signal);
+  const { kind } = await probePort({ host, port }, signal);
   return kind === "refused";
 }

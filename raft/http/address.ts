@@ -1,8 +1,4 @@
-/** Where a node listens. */
-export interface HostAndPort {
-  readonly hostname: string;
-  readonly port: number;
-}
+import { type HostPort, splitHostPort } from "../../base/mod.ts";
 
 /**
  * Parses `host:port`. An IPv6 address must be in brackets.
@@ -15,29 +11,11 @@ export interface HostAndPort {
  * ```ts
  * import { parseAddress } from "./address.ts";
  *
- * if (parseAddress("[::1]:7400").hostname !== "::1") throw new Error("No host");
+ * if (parseAddress("[::1]:7400").host !== "::1") throw new Error("No host");
  * ```
  */
-export function parseAddress(address: string): HostAndPort {
-  const match = /^(?:\[([0-9a-f:.%]+)\]|([^\s:/[\]]+)):(\d{1,5})$/i.exec(
-    address,
-  );
-  const hostname = match?.[1] ?? match?.[2];
-  const port = Number(match?.[3]);
-  if (hostname === undefined || !(port >= 1 && port <= 65535)) {
-    throw new TypeError(`Address "${address}" is not host:port`);
-  }
-  return { hostname, port };
-}
-
-/**
- * Writes an address as `host:port`.
- *
- * @param address Its parts.
- * @returns The text, an IPv6 address in brackets.
- */
-export function formatAddress({ hostname, port }: HostAndPort): string {
-  return hostname.includes(":")
-    ? `[${hostname}]:${port}`
-    : `${hostname}:${port}`;
+export function parseAddress(address: string): HostPort {
+  const parts = splitHostPort(address);
+  if (parts !== null) return parts;
+  throw new TypeError(`Address "${address}" is not host:port`);
 }

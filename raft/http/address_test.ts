@@ -1,11 +1,19 @@
 import { assertEquals } from "@std/assert";
-import { formatAddress, parseAddress } from "./address.ts";
+import { formatHostPort } from "../../base/mod.ts";
+import { parseAddress } from "./address.ts";
 
 Deno.test("parseAddress() reads names, IPv4 and IPv6, and formatAddress() writes them back", () => {
-  for (const text of ["node1:7400", "10.0.0.1:1", "[fe80::1]:65535"]) {
-    assertEquals(formatAddress(parseAddress(text)), text);
+  for (
+    const text of [
+      "node1:7400",
+      "10.0.0.1:1",
+      "[fe80::1%2]:1",
+      "[fe80::1]:65535",
+    ]
+  ) {
+    assertEquals(formatHostPort(parseAddress(text)), text);
   }
-  assertEquals(parseAddress("[::1]:7400"), { hostname: "::1", port: 7400 });
+  assertEquals(parseAddress("[::1]:7400"), { host: "::1", port: 7400 });
 });
 
 Deno.test("parseAddress() refuses what is not host:port", async (t) => {

@@ -173,7 +173,7 @@ Deno.test("createHttpTransport() gives up an opening that is never answered", as
 
 Deno.test("createHttpTransport() survives connections that say nothing or nonsense", async () => {
   await withNodes([{}, {}], async (a, b) => {
-    const { hostname, port } = present(a.transport.address(), "address");
+    const { host: hostname, port } = present(a.transport.address(), "address");
     const raw: Deno.TcpConn[] = [];
     try {
       for (let count = 0; count < 20; count++) {
@@ -194,7 +194,10 @@ Deno.test("createHttpTransport() survives connections that say nothing or nonsen
 
 Deno.test("createHttpTransport() refuses a request with an invalid Host header", async () => {
   await withNodes([{}], async (node) => {
-    const { hostname, port } = present(node.transport.address(), "address");
+    const { host: hostname, port } = present(
+      node.transport.address(),
+      "address",
+    );
     for (const line of ["GET /raft/v1/stream/main", "POST /raft/v1/message"]) {
       using connection = await Deno.connect({ hostname, port });
       const text = `${line} HTTP/1.1\r\nHost: (a: b\r\n\r\n`;

@@ -1,5 +1,5 @@
+import { formatHostPort, type HostPort } from "../../base/mod.ts";
 import type { NodeId } from "../core/mod.ts";
-import { formatAddress, type HostAndPort } from "./address.ts";
 import {
   type Authenticator,
   removedContent,
@@ -29,7 +29,7 @@ import {
 export interface PeerCall {
   readonly self: PeerIdentity;
   readonly peer: NodeId;
-  readonly address: HostAndPort;
+  readonly address: HostPort;
   readonly authenticator: Authenticator;
   readonly wire: PeerDialer;
 }
@@ -59,7 +59,7 @@ export interface PeerResponse {
  */
 export async function withTlsErrors<T>(
   wire: PeerDialer,
-  address: HostAndPort,
+  address: HostPort,
   run: () => Promise<T>,
 ): Promise<T> {
   try {
@@ -67,7 +67,7 @@ export async function withTlsErrors<T>(
   } catch (error) {
     const why = wire.describeTlsError(error);
     if (why === null) throw error;
-    const where = formatAddress(address);
+    const where = formatHostPort(address);
     throw new HandshakeRefusedError("untrusted", `${where}: ${why}`);
   }
 }
@@ -96,7 +96,7 @@ async function ensureAccepted(response: Response, what: string): Promise<void> {
  */
 export async function fetchNodeId(
   wire: PeerDialer,
-  address: HostAndPort,
+  address: HostPort,
   connection: PeerConnection,
   signal: AbortSignal,
 ): Promise<NodeId> {
@@ -115,7 +115,7 @@ async function fetchChallenge(
 
 async function requestChallenge(
   wire: PeerDialer,
-  address: HostAndPort,
+  address: HostPort,
   connection: PeerConnection,
   signal: AbortSignal,
 ): Promise<Headers> {

@@ -1,5 +1,4 @@
-import { connectTo, type RawHandler } from "../../base/mod.ts";
-import type { HostAndPort } from "./address.ts";
+import { connectTo, type HostPort, type RawHandler } from "../../base/mod.ts";
 import { listenAt, type PeerListener } from "./listener.ts";
 import {
   createPeerConnection,
@@ -16,14 +15,14 @@ export type PeerHttpVersion = "http/1.1" | "h2";
 /** Listens for peers and connects to them. */
 export interface PeerDialer {
   /** Serves peers. */
-  listen(where: HostAndPort, handler: RawHandler): Promise<PeerListener>;
+  listen(where: HostPort, handler: RawHandler): Promise<PeerListener>;
   /**
    * Creates a peer connection, which connects at its first request.
    *
    * @param signal Aborts any protocol detection.
    */
   dial(
-    address: HostAndPort,
+    address: HostPort,
     version: PeerHttpVersion,
     signal: AbortSignal,
   ): Promise<PeerConnection>;
@@ -32,7 +31,7 @@ export interface PeerDialer {
    *
    * @param signal Ends the attempt.
    */
-  connect(address: HostAndPort, signal: AbortSignal): Promise<StreamConnection>;
+  connect(address: HostPort, signal: AbortSignal): Promise<StreamConnection>;
   /** Explains an error that means that one end rejected the other's certificate; null for other errors. */
   describeTlsError(error: unknown): string | null;
 }

@@ -25,7 +25,7 @@ function spawnNode(port: number, peerAddress: string): Child {
       incarnation: 1,
       clusterId: "cluster-a",
       secret: new Uint8Array([${TEST_SECRET}]),
-      listen: { hostname: "127.0.0.1", port: ${port} },
+      listen: { host: "127.0.0.1", port: ${port} },
     });
     await node.start({ message() {}, gone() {}, present() {} });
     node.setPeers(new Map([[1, ${JSON.stringify(peerAddress)}]]));
@@ -143,7 +143,7 @@ Deno.test("gone is told when a peer stops in good order", async () => {
 Deno.test("a node that comes back is received from at once, however patient the wait for it", async () => {
   const LONG_MS = 60_000;
   const limits = { retryMinMs: LONG_MS, retryRefusedMs: LONG_MS };
-  const listen = { hostname: "127.0.0.1", port: freePort() };
+  const listen = { host: "127.0.0.1", port: freePort() };
   await withNodes([{ limits }], async (node) => {
     const came = (): number =>
       node.evidence.filter((each) => each === "present 2").length;

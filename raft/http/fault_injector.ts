@@ -1,11 +1,11 @@
 import {
   type Clock,
+  type HostPort,
   messageOf,
   type PortState,
   probePort,
   type Random,
 } from "../../base/mod.ts";
-import type { HostAndPort } from "./address.ts";
 import {
   createDelayQueue,
   delay,
@@ -191,7 +191,7 @@ export async function requestWithFaults<T>(
  */
 export async function probeWithFaults(
   injector: FaultInjector,
-  address: HostAndPort,
+  address: HostPort,
   signal: AbortSignal,
 ): Promise<PortState> {
   try {

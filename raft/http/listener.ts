@@ -1,9 +1,9 @@
-import type { HostAndPort } from "./address.ts";
+import type { HostPort } from "../../base/mod.ts";
 
 /** An HTTP server that the transport owns. */
 export interface PeerListener {
   /** The listen address. */
-  readonly address: HostAndPort;
+  readonly address: HostPort;
   /** Closes the server and all its connections. */
   close(): Promise<void>;
 }
@@ -16,17 +16,22 @@ export interface PeerListener {
  * @returns The server.
  */
 export function listenAt(
-  where: HostAndPort,
+  where: HostPort,
   handler: Deno.ServeHandler,
 ): PeerListener {
   const abort = new AbortController();
   const server = Deno.serve(
-    { ...where, signal: abort.signal, onListen: () => {} },
+    {
+      hostname: where.host,
+      port: where.port,
+      signal: abort.signal,
+      onListen: () => {},
+    },
     handler,
   );
   const { hostname, port } = server.addr;
   return {
-    address: { hostname, port },
+    address: { host: hostname, port },
     close: async () => {
       // Not shutdown(): it waits for streams that never end.
       abort.abort();

@@ -9,7 +9,7 @@
  *
  * @module
  */
-export { formatAddress, type HostAndPort, parseAddress } from "./address.ts";
+export { parseAddress } from "./address.ts";
 export {
   createPlaintextDialer,
   type PeerDialer,

@@ -1,11 +1,11 @@
 import {
   createTasks,
+  type HostPort,
   invariant,
   type Tasks,
   withDeadline,
 } from "../../base/mod.ts";
 import type { Message, NodeId } from "../core/mod.ts";
-import type { HostAndPort } from "./address.ts";
 import {
   type Channel,
   closeChannel,
@@ -56,7 +56,7 @@ export interface Peer {
   readonly receiver: Receiver;
   readonly requestSender: RequestSender;
   /** The peer's address; null for a node that only calls this one. */
-  address: HostAndPort | null;
+  address: HostPort | null;
   /** Whether a probe is under way. */
   probing: boolean;
   /** The number of messages dropped before they reached a channel or the request sender. */
@@ -118,8 +118,8 @@ export function createPeer(
  * @param peer The peer.
  * @param address The address; null if the peer is no longer a member.
  */
-export function setPeerAddress(peer: Peer, address: HostAndPort | null): void {
-  const isSame = address?.hostname === peer.address?.hostname &&
+export function setPeerAddress(peer: Peer, address: HostPort | null): void {
+  const isSame = address?.host === peer.address?.host &&
     address?.port === peer.address?.port;
   if (peer.stopping.signal.aborted || isSame) return;
   peer.address = address;
@@ -334,7 +334,7 @@ function sendControl(peer: Peer, frame: Frame): void {
   sendWithFaults(peer.injector, frame, peer, route);
 }
 
-async function probe(peer: Peer, address: HostAndPort): Promise<void> {
+async function probe(peer: Peer, address: HostPort): Promise<void> {
   const { context, id, injector } = peer;
   peer.probing = true;
   const reached = await withDeadline(

@@ -1,4 +1,4 @@
-import { formatAddress, type HostAndPort } from "./address.ts";
+import { formatHostPort, type HostPort } from "../../base/mod.ts";
 
 /** An HTTP request on a peer connection. */
 export interface PeerConnectionRequest {
@@ -32,10 +32,10 @@ export interface PeerConnection {
  */
 export function createPeerConnection(
   scheme: "http" | "https",
-  address: HostAndPort,
+  address: HostPort,
   client: Deno.HttpClient,
 ): PeerConnection {
-  const origin = `${scheme}://${formatAddress(address)}`;
+  const origin = `${scheme}://${formatHostPort(address)}`;
   return {
     request: (path, request, signal) =>
       fetch(origin + path, { ...request, signal, redirect: "error", client }),

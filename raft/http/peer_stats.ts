@@ -1,4 +1,4 @@
-import { formatAddress } from "./address.ts";
+import { formatHostPort } from "../../base/mod.ts";
 import type { Peer } from "./peer.ts";
 
 /** Traffic statistics for one peer. */
@@ -33,7 +33,7 @@ export function peerStatsOf(peer: Peer): PeerStats {
   const { address, receiver, requestSender: sender } = peer;
   const { main, bulk } = peer.channels;
   return {
-    address: address === null ? null : formatAddress(address),
+    address: address === null ? null : formatHostPort(address),
     receivingSinceMs: receiver.sinceMs,
     sending: main.stream !== null,
     sendingBulk: bulk.stream !== null,

@@ -1,6 +1,5 @@
-import type { Tasks } from "../../base/mod.ts";
+import type { HostPort, Tasks } from "../../base/mod.ts";
 import type { Message, NodeId } from "../core/mod.ts";
-import type { HostAndPort } from "./address.ts";
 import type { PeerCall } from "./call.ts";
 import type { PeerContext } from "./context.ts";
 import { type FaultInjector, receiveWithFaults } from "./fault_injector.ts";
@@ -81,7 +80,7 @@ export function createReceiver(options: ReceiverOptions): Receiver {
  */
 export function setReceiverAddress(
   receiver: Receiver,
-  address: HostAndPort | null,
+  address: HostPort | null,
 ): void {
   const { context, peer, tasks } = receiver.options;
   if (receiver.bulk !== null) closeIncomingStream(receiver.bulk);

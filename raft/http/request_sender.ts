@@ -1,6 +1,5 @@
-import { type Tasks, withDeadline } from "../../base/mod.ts";
+import { type HostPort, type Tasks, withDeadline } from "../../base/mod.ts";
 import type { Message, NodeId } from "../core/mod.ts";
-import type { HostAndPort } from "./address.ts";
 import { callPeer, type PeerCall } from "./call.ts";
 import type { PeerContext } from "./context.ts";
 import { encodeFrames } from "./encode.ts";
@@ -58,7 +57,7 @@ export function createRequestSender(
  */
 export function sendInRequest(
   sender: RequestSender,
-  address: HostAndPort | null,
+  address: HostPort | null,
   message: Message,
 ): void {
   const { context, peer, tasks } = sender.options;

@@ -1,5 +1,4 @@
-import { writeAll } from "../../base/mod.ts";
-import { formatAddress, type HostAndPort } from "./address.ts";
+import { formatHostPort, type HostPort, writeAll } from "../../base/mod.ts";
 import { FrameError } from "./frame.ts";
 import type { PeerConnection } from "./peer_connection.ts";
 
@@ -32,7 +31,7 @@ export interface StreamConnection extends PeerConnection {
  */
 export function createStreamConnection(
   conn: Deno.Conn,
-  address: HostAndPort,
+  address: HostPort,
 ): StreamConnection {
   const buffer = new Uint8Array(BUFFER_BYTES);
   let rest = buffer.subarray(0, 0);
@@ -52,7 +51,7 @@ export function createStreamConnection(
         throw new FrameError("The previous response has not ended");
       }
       signal.addEventListener("abort", close, { once: true });
-      await writeAll(conn, headOf(path, headers, formatAddress(address)));
+      await writeAll(conn, headOf(path, headers, formatHostPort(address)));
       const [head, filled] = await readHead(conn, buffer);
       rest = buffer.subarray(head.length, filled);
       const response = responseOf(head);

@@ -21,7 +21,7 @@ async function withLine(
   });
   const { port } = listener.addr;
   const conn = await Deno.connect({ hostname: HOSTNAME, port });
-  const line = createStreamConnection(conn, { hostname: HOSTNAME, port });
+  const line = createStreamConnection(conn, { host: HOSTNAME, port });
   try {
     await run(line);
   } finally {
@@ -114,7 +114,7 @@ Deno.test("createStreamConnection() understands the platform's own server", asyn
   );
   const { port } = server.addr;
   const conn = await Deno.connect({ hostname: HOSTNAME, port });
-  const line = createStreamConnection(conn, { hostname: HOSTNAME, port });
+  const line = createStreamConnection(conn, { host: HOSTNAME, port });
   assertEquals((await ask(line, "/challenge")).status, 204);
   assertEquals((await ask(line, "/stream")).status, 200);
   assertEquals(await readAll(line), "ab");

@@ -1,6 +1,7 @@
 import {
   type Clock,
   every,
+  type HostPort,
   invariant,
   type Random,
   type RawHandler,
@@ -10,7 +11,7 @@ import {
 } from "../../base/mod.ts";
 import type { Incarnation, NodeId } from "../core/mod.ts";
 import type { RaftTransport, TransportEvents } from "../ports.ts";
-import { type HostAndPort, parseAddress } from "./address.ts";
+import { parseAddress } from "./address.ts";
 import { createAuthenticator } from "./auth.ts";
 import { isNodeId } from "./bytes.ts";
 import type { PeerContext } from "./context.ts";
@@ -67,7 +68,7 @@ export interface HttpTransportOptions {
    */
   readonly keys?: MemberKeys;
   /** Where to listen; port 0 picks a free one. Without it only `handler` serves. */
-  readonly listen?: HostAndPort;
+  readonly listen?: HostPort;
   /**
    * The host names by which peers call this node, besides `localhost` and IP addresses. Other names are refused, to
    * prevent DNS rebinding.
@@ -104,7 +105,7 @@ export interface HttpTransport extends RaftTransport {
   /** The handler for peer requests, for mounting in another server. */
   readonly handler: RawHandler;
   /** Returns the listen address; null before the start, or without `listen`. */
-  address(): HostAndPort | null;
+  address(): HostPort | null;
   /**
    * Makes a named call to a node, member or not, and returns the authenticated response. Used for requests other than
    * Raft messages.
@@ -174,7 +175,7 @@ function checkOptions(options: HttpTransportOptions): void {
  *   incarnation: 7,
  *   clusterId: "example",
  *   secret: crypto.getRandomValues(new Uint8Array(32)),
- *   listen: { hostname: "127.0.0.1", port: 0 },
+ *   listen: { host: "127.0.0.1", port: 0 },
  * });
  * await transport.start({ message: () => {}, gone: () => {}, present: () => {} });
  * transport.setPeers(new Map([[2, "127.0.0.1:7402"]]));
@@ -261,7 +262,7 @@ function createTransportState(options: HttpTransportOptions): TransportState {
 }
 
 function namesOf(
-  { listen, names = listen ? [listen.hostname] : [] }: HttpTransportOptions,
+  { listen, names = listen ? [listen.host] : [] }: HttpTransportOptions,
 ): ReadonlySet<string> {
   return new Set(["localhost", ...names.map((name) => name.toLowerCase())]);
 }
@@ -297,7 +298,7 @@ function createContext(
 async function startTransport(
   node: TransportState,
   events: TransportEvents,
-  listen: HostAndPort | undefined,
+  listen: HostPort | undefined,
 ): Promise<void> {
   const begun = node.events !== null || node.stopped;
   invariant(!begun, "a transport starts once");
@@ -311,7 +312,7 @@ async function startTransport(
 
 async function startListening(
   node: TransportState,
-  listen: HostAndPort,
+  listen: HostPort,
 ): Promise<void> {
   const { wire } = node.peers.context;
   node.listener = await wire.listen(listen, node.handler);

@@ -32,7 +32,7 @@ function nodeAt(id: NodeId, port: number): TestServer {
         nodeId,
         incarnation,
         secret: SECRET,
-        listen: { hostname: "127.0.0.1", port },
+        listen: { host: "127.0.0.1", port },
       }),
   });
   return { id, server, machine };

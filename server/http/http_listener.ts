@@ -3,6 +3,7 @@ import type tls from "node:tls";
 import {
   type Clock,
   formatHostPort,
+  type HostPort,
   invariant,
   messageOf,
   type RawHandler,
@@ -29,7 +30,7 @@ import {
 /** The options of {@linkcode openHttpListener}. */
 export interface HttpListenerOptions {
   /** The listen address; port 0 picks a free port. */
-  readonly where: { readonly hostname: string; readonly port: number };
+  readonly where: HostPort;
   readonly handler: RawHandler<Deno.NetAddr>;
   readonly limits: HttpListenerLimits;
   readonly clock: Clock;
@@ -50,7 +51,7 @@ export interface HttpListenerOptions {
 
 /** An HTTP server with connection limits and optional TLS. */
 export interface HttpListener {
-  readonly address: { readonly hostname: string; readonly port: number };
+  readonly address: HostPort;
   stats(): HttpListenerStats;
   /** Stops accepting connections and requests, and waits for the active requests. */
   shutdown(): Promise<void>;
@@ -107,9 +108,9 @@ export async function openHttpListener(
   }
   scheduleSweep(state);
   const { table, outer, inner } = state;
-  const { hostname } = options.where;
+  const { host } = options.where;
   return {
-    address: { hostname, port: portOf(outer) },
+    address: { host, port: portOf(outer) },
     stats: () => ({ connections: table.connections.size, cuts: table.cuts }),
     async shutdown(): Promise<void> {
       state.isShut = true;
@@ -156,19 +157,19 @@ function createState(options: HttpListenerOptions): HttpListenerState {
 
 function listen(
   outer: net.Server,
-  { hostname, port }: HttpListenerOptions["where"],
+  { host, port }: HostPort,
 ): Promise<void> {
   const { promise, resolve, reject } = Promise.withResolvers<void>();
   outer.once("listening", resolve);
   outer.once("error", (error) => {
-    const where = formatHostPort({ host: hostname, port });
+    const where = formatHostPort({ host, port });
     reject(
       new Error(`Can't listen at ${where}: ${messageOf(error)}`, {
         cause: error,
       }),
     );
   });
-  outer.listen(port, hostname);
+  outer.listen(port, host);
   return promise;
 }
 

@@ -154,7 +154,7 @@ Deno.test("a front says which port is taken", () =>
     await assertRejects(
       () =>
         openHttpListener({
-          where: { hostname: HOST, port },
+          where: { host: HOST, port },
           handler: hello,
           limits: HTTP_LISTENER_LIMITS,
           clock: systemClock(),

@@ -35,7 +35,7 @@ const LOG = logger("api");
 
 /** A running API server. */
 export interface ApiServer {
-  readonly hostname: string;
+  readonly host: string;
   readonly port: number;
   /** Stops accepting requests, and aborts those in flight after a short wait. */
   stop(): Promise<void>;
@@ -117,7 +117,7 @@ export async function serveApi(
   const bodies = createDeadlines(clock, BODY_TIMEOUT_MS);
   const handler = createApiHandler(node, context, parts, load, bodies);
   const server = await openHttpListener({
-    where: { hostname: host, port },
+    where: { host, port },
     handler: (request, { remoteAddr: { hostname } }) =>
       handler(request, { kind: "tcp", host: hostname }),
     limits: HTTP_LISTENER_LIMITS,

@@ -1,6 +1,7 @@
 import {
   every,
   formatHostPort,
+  type HostPort,
   messageOf,
   systemClock,
   withTimeout,
@@ -69,7 +70,7 @@ const LOG = logger("node");
 /** A running node. */
 export interface RunningNode {
   /** The address of the API. */
-  readonly api: { readonly hostname: string; readonly port: number };
+  readonly api: HostPort;
   /** Controls the log level. */
   readonly logLevel: LogLevelControl;
   /** Resolves when the node has ended, with the error that ended it, or null. */
@@ -140,7 +141,7 @@ async function startWith(
     return endOnce(error);
   });
   return {
-    api: { hostname: api.hostname, port: api.port },
+    api: { host: api.host, port: api.port },
     logLevel,
     ended: ended.promise,
     async stop(options): Promise<void> {
@@ -183,8 +184,8 @@ async function startServices(
     await startNodeRouter(node);
     const renderMetrics = (): Promise<string> => metricsOf(node, sqlServices);
     const api = await serveApi(node, context, { audit, hub, renderMetrics });
-    const { hostname, port } = api;
-    LOG.info("Serving the API", { address: `${hostname}:${port}` });
+    const { host, port } = api;
+    LOG.info("Serving the API", { address: `${host}:${port}` });
     return { logLevel: context.logLevel, recorder, sqlServices, api };
   } catch (error) {
     await sqlServices.stop();

@@ -312,7 +312,7 @@ function makeTransport(node: Node): HttpTransport {
     clusterId: config.cluster.name,
     secret: node.access.secret,
     keys: node.access.membership,
-    listen: { hostname: host, port },
+    listen: { host, port },
     names: [host, config.raft.advertise.host],
     wire: createPeerDialer({
       clock: CLOCK,

@@ -147,8 +147,7 @@ async function isAnswering({ address }: Member): Promise<boolean> {
   const place = parseHostPort(address);
   if (place === null) return false;
   const signal = AbortSignal.timeout(REACH_TIMEOUT_MS);
-  const { host: hostname, port } = place;
-  return (await probePort({ hostname, port }, signal)).kind === "listening";
+  return (await probePort(place, signal)).kind === "listening";
 }
 
 async function proposeRecovery(

@@ -1,5 +1,6 @@
 import {
   type Clock,
+  type HostPort,
   type RawHandler,
   systemClock,
   withTimeout,
@@ -8,7 +9,6 @@ import {
   createPeerConnection,
   createPlaintextDialer,
   createStreamConnection,
-  type HostAndPort,
   isStreamPath,
   type PeerConnection,
   type PeerDialer,
@@ -75,7 +75,7 @@ export function createPeerDialer(options: PeerDialerOptions): PeerDialer {
 
 async function listenBounded(
   { clock, tls, isOptional, onTlsFailure, onListening }: PeerDialerOptions,
-  where: HostAndPort,
+  where: HostPort,
   handler: RawHandler,
 ): Promise<PeerListener> {
   const server = await openHttpListener({
@@ -96,7 +96,7 @@ async function listenBounded(
  * Dials with the current certificates; a connection lives only as long as its use. Always HTTP/1.1: over TLS, Deno's
  * HTTP/2 takes 1.5 times as long (bench:peers).
  */
-function dialSecure(tls: TlsStore, address: HostAndPort): PeerConnection {
+function dialSecure(tls: TlsStore, address: HostPort): PeerConnection {
   const { cert, key, ca } = tls.current();
   const client = Deno.createHttpClient({
     http1: true,
@@ -111,7 +111,7 @@ function dialSecure(tls: TlsStore, address: HostAndPort): PeerConnection {
 /** Connects and completes the mutual TLS handshake. */
 async function connectSecure(
   tls: TlsStore,
-  { hostname, port }: HostAndPort,
+  { host: hostname, port }: HostPort,
   signal: AbortSignal,
 ): Promise<Deno.TlsConn> {
   signal.throwIfAborted();
@@ -137,7 +137,7 @@ async function connectSecure(
 async function isClear(
   { isOptional }: PeerDialerOptions,
   tls: TlsStore,
-  address: HostAndPort,
+  address: HostPort,
   signal: AbortSignal,
 ): Promise<boolean> {
   return isOptional && !await speaksTls(tls, address, signal);
@@ -146,7 +146,7 @@ async function isClear(
 /** Probes for TLS. A plaintext server fails the handshake at once. */
 async function speaksTls(
   tls: TlsStore,
-  { hostname, port }: HostAndPort,
+  { host: hostname, port }: HostPort,
   signal: AbortSignal,
 ): Promise<boolean> {
   const { cert, key, ca } = tls.current();

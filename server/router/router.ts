@@ -13,7 +13,6 @@ import type {
   LoopSettings,
   RouteLease,
   RouterStats,
-  SocketAddress,
 } from "./loop/mod.ts";
 import {
   computeRoutingTable,
@@ -368,7 +367,7 @@ async function settingsOf(
 
 async function addressFor(
   place: HostPort | null,
-): Promise<SocketAddress | null> {
+): Promise<HostPort | null> {
   if (place === null) return null;
   if (isIP(place.host) !== 0) return place;
   const { address } = await lookup(place.host);

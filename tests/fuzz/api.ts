@@ -286,7 +286,7 @@ export async function openApi(): Promise<FuzzTarget> {
   stack.defer(() => bodies.stop());
   const served = serve(context, createHttpRouteTable(routes), bodies);
   const front = await openHttpListener({
-    where: { hostname: HOST, port: 0 },
+    where: { host: HOST, port: 0 },
     handler: served.handler,
     limits: HTTP_LISTENER_LIMITS,
     clock: systemClock(),

@@ -254,7 +254,7 @@ async function startPeer(nodeId: number, raft: RaftServer): Promise<Peer> {
     incarnation: nodeId,
     clusterId: CLUSTER,
     secret: SECRET,
-    listen: { hostname: HOST, port: 0 },
+    listen: { host: HOST, port: 0 },
     wire: createPeerDialer({
       clock: systemClock(),
       tls: null,
@@ -383,7 +383,7 @@ async function takeAnswer(input: Bytes): Promise<void> {
     close: () => {},
   };
   const line = createStreamConnection(conn as Deno.Conn, {
-    hostname: HOST,
+    host: HOST,
     port: 9,
   });
   const request = { method: "GET", headers: new Headers() } as const;
@@ -431,8 +431,7 @@ export async function openPeers(): Promise<FuzzTarget> {
   const friend = await startPeer(2, raft);
   stack.defer(() => friend.transport.stop());
   const addressOf = ({ transport }: Peer): string => {
-    const { hostname, port } = present(transport.address(), "an address");
-    return formatHostPort({ host: hostname, port });
+    return formatHostPort(present(transport.address(), "an address"));
   };
   victim.transport.setPeers(new Map([[2, addressOf(friend)]]));
   friend.transport.setPeers(new Map([[1, addressOf(victim)]]));

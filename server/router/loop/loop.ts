@@ -1,4 +1,4 @@
-import { messageOf } from "../../../base/mod.ts";
+import { type HostPort, messageOf } from "../../../base/mod.ts";
 import {
   adoptCancel,
   applyCancelLookup,
@@ -22,7 +22,6 @@ import {
 } from "./messages.ts";
 import { POLL_EVENT } from "./poller.ts";
 import type { HandedClient } from "./shared_state.ts";
-import type { SocketAddress } from "./sockets.ts";
 import {
   closeRouterSession,
   createRouterLoop,
@@ -212,7 +211,7 @@ function listenAll(loop: RouterLoop): ListeningPorts {
 function listenAt(
   loop: RouterLoop,
   portKind: PortKind,
-  address: SocketAddress,
+  address: HostPort,
 ): number {
   const { fd, port } = loop.sockets.listen(address);
   loop.listeners.set(fd, portKind);

@@ -1,6 +1,6 @@
+import type { HostPort } from "../../../base/mod.ts";
 import type { RoutingTable, RoutingTarget } from "../routes/mod.ts";
 import type { HbaCheckSettings } from "./hba_check.ts";
-import type { SocketAddress } from "./sockets.ts";
 
 /** Which port a client came through. */
 export type PortKind = "read_write" | "read_only";
@@ -11,7 +11,7 @@ export const PORT_KINDS: readonly PortKind[] = ["read_write", "read_only"];
 /** Router settings. Times are in milliseconds. */
 export interface LoopSettings {
   /** The listen address of each port; null if disabled. */
-  readonly listen: Readonly<Record<PortKind, SocketAddress | null>>;
+  readonly listen: Readonly<Record<PortKind, HostPort | null>>;
   /** The servers' client authentication rules. */
   readonly access: HbaCheckSettings;
   /** The maximum number of threads. */

@@ -14,6 +14,5 @@ export {
   openSharedState,
   type SharedState,
 } from "./shared_state.ts";
-export type { SocketAddress } from "./sockets.ts";
 export { keepThreadModuleReadable, threadModuleUrl } from "./thread_module.ts";
 export { type LoopStart, THREAD_NAME } from "./worker.ts";

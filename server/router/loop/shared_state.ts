@@ -1,3 +1,4 @@
+import type { HostPort } from "../../../base/mod.ts";
 import {
   ADDRESS_QUOTAS_BYTES,
   type AddressQuotas,
@@ -9,7 +10,7 @@ import {
   openCancelKeyFilter,
 } from "./cancel_keys.ts";
 import { PORT_KINDS, type PortKind } from "./messages.ts";
-import { decodeAddress, encodeAddress, type SocketAddress } from "./sockets.ts";
+import { decodeAddress, encodeAddress } from "./sockets.ts";
 
 /** The maximum number of loops of a router. */
 export const MAX_LOOPS = 64;
@@ -18,7 +19,7 @@ export const MAX_LOOPS = 64;
 export interface HandedClient {
   readonly fd: number;
   readonly door: PortKind;
-  readonly from: SocketAddress;
+  readonly from: HostPort;
 }
 
 /** The counters and client handover queues that all loops share. */

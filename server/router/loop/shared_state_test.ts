@@ -1,8 +1,8 @@
+import type { HostPort } from "../../../base/mod.ts";
 import { openSharedState } from "./shared_state.ts";
-import type { SocketAddress } from "./sockets.ts";
 import { assertEquals } from "@std/assert";
 
-const FROM: SocketAddress = { host: "10.0.0.9", port: 4321 };
+const FROM: HostPort = { host: "10.0.0.9", port: 4321 };
 
 Deno.test("assignClient() finds the loop with the fewest clients, and the first of those", () => {
   const shared = openSharedState();

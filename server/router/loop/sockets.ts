@@ -1,11 +1,5 @@
-import { ipBytes, ipText } from "../../../base/mod.ts";
+import { type HostPort, ipBytes, ipText } from "../../../base/mod.ts";
 import { ERRNO, type Libc } from "./libc.ts";
-
-/** A socket address. The host is an IP address, never a name. */
-export interface SocketAddress {
-  readonly host: string;
-  readonly port: number;
-}
 
 const AF_INET = 2;
 const AF_INET6 = 10;
@@ -49,7 +43,7 @@ export class ListenError extends Error {
  * @returns A `sockaddr`; null if the host is not an IP address.
  */
 export function encodeAddress(
-  { host, port }: SocketAddress,
+  { host, port }: HostPort,
 ): Uint8Array | null {
   const own = ipBytes(host);
   if (own === null) return null;
@@ -68,7 +62,7 @@ export function encodeAddress(
  * @param bytes A `sockaddr`.
  * @returns The address.
  */
-export function decodeAddress(bytes: Uint8Array): SocketAddress {
+export function decodeAddress(bytes: Uint8Array): HostPort {
   const view = new DataView(bytes.buffer, bytes.byteOffset);
   const port = view.getUint16(2);
   const isV4 = view.getUint16(0, true) === AF_INET;
@@ -79,14 +73,14 @@ export function decodeAddress(bytes: Uint8Array): SocketAddress {
 /** The non-blocking socket calls of one thread. */
 export interface Sockets {
   listen(
-    address: SocketAddress,
+    address: HostPort,
   ): { readonly fd: number; readonly port: number };
   /** Accepts a connection; null if none is pending, `full` if file descriptors have run out. */
   accept(
     listener: number,
-  ): { readonly fd: number; readonly from: SocketAddress } | "full" | null;
+  ): { readonly fd: number; readonly from: HostPort } | "full" | null;
   /** Begins to connect; null when that failed at once. */
-  connect(address: SocketAddress): number | null;
+  connect(address: HostPort): number | null;
   /** The local IP address of a connection. */
   ownHost(fd: number): string;
   /** Whether the connect succeeded. Call it once the socket is writable. */
@@ -202,7 +196,7 @@ export function createSockets(libc: Libc): Sockets {
 
 function listenAt(
   libc: Libc,
-  address: SocketAddress,
+  address: HostPort,
   open: (address: Uint8Array) => number,
   set: SetOption,
 ): { fd: number; port: number } {

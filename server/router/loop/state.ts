@@ -1,3 +1,4 @@
+import type { HostPort } from "../../../base/mod.ts";
 import {
   EMPTY_ROUTING_TABLE,
   type RoutingTable,
@@ -18,7 +19,7 @@ import {
 } from "./messages.ts";
 import { createPoller, type Poller } from "./poller.ts";
 import type { SharedState } from "./shared_state.ts";
-import { createSockets, type SocketAddress, type Sockets } from "./sockets.ts";
+import { createSockets, type Sockets } from "./sockets.ts";
 
 /** One of a session's two connections. */
 export interface Endpoint {
@@ -163,7 +164,7 @@ export interface RouterLoop {
   readonly cancelConnections: Set<CancelConnection>;
   readonly listeners: Map<number, PortKind>;
   /** The listen address of each port, kept while the router is drained. */
-  readonly addresses: Record<PortKind, SocketAddress | null>;
+  readonly addresses: Record<PortKind, HostPort | null>;
   readonly counters: LoopCounters;
   /** The number of loops when this one last requested another. */
   loopsAtLastRequest: number;

@@ -1,6 +1,5 @@
-import { freePort, systemClock } from "../../../base/mod.ts";
+import { formatHostPort, freePort, systemClock } from "../../../base/mod.ts";
 import type { Message, NodeId } from "../../../raft/core/mod.ts";
-import { formatAddress } from "../../../raft/http/address.ts";
 import {
   type Authenticator,
   createAuthenticator,
@@ -143,7 +142,7 @@ export async function startTransportNode(
     incarnation: id * 11,
     clusterId: "cluster-a",
     secret: TEST_SECRET,
-    listen: { hostname: "127.0.0.1", port: freePort() },
+    listen: { host: "127.0.0.1", port: freePort() },
     onRefused: (peer, reason) => seen.refusals.push(`${peer} ${reason}`),
     ...options,
     limits: { ...SHORT_TIMEOUTS, ...options.limits },
@@ -155,7 +154,7 @@ export async function startTransportNode(
   });
   const listening = transport.address();
   if (listening === null) throw new Error("The node does not listen");
-  return { id, transport, address: formatAddress(listening), ...seen };
+  return { id, transport, address: formatHostPort(listening), ...seen };
 }
 
 /** Tells every node where all of them are. */

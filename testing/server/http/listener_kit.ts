@@ -28,7 +28,7 @@ export async function withHttpListener(
   ) => Promise<void>,
 ): Promise<void> {
   const httpListener = await openHttpListener({
-    where: { hostname: HOST, port: 0 },
+    where: { host: HOST, port: 0 },
     handler,
     limits: { ...HTTP_LISTENER_LIMITS, ...QUICK, ...limits },
     clock: systemClock(),
