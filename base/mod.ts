@@ -29,6 +29,7 @@ export * from "./raw_response.ts";
 export * from "./sequence_map.ts";
 export * from "./slab.ts";
 export * from "./socket_path.ts";
+export * from "./sql_quote.ts";
 export * from "./tasks.ts";
 export * from "./units.ts";
 export * from "./v8_flags.ts";

@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { removeIfThere, syncPath } from "../../base/mod.ts";
+import { quoteLiteral, removeIfThere, syncPath } from "../../base/mod.ts";
 import { surveyAdoption, wasManaged } from "./adoption_survey.ts";
 import { InstanceError } from "./errors.ts";
 import { commandFailed } from "./faults.ts";
@@ -12,7 +12,7 @@ import {
   writeClosedFiles,
   writeStandbySignal,
 } from "./render.ts";
-import { groupStatements, quoteLiteral } from "./replication_role.ts";
+import { groupStatements } from "./replication_role.ts";
 import { fixedSettings } from "./settings.ts";
 import { runSingle } from "./single_user.ts";
 

@@ -4,6 +4,8 @@ import postgres from "postgres";
 import {
   messageOf,
   pause,
+  quoteIdentifier,
+  quoteLiteral,
   readTextFileIfExists,
   sendSignal,
   withTimeout,
@@ -12,7 +14,6 @@ import { InstanceError } from "./errors.ts";
 import { commandFailed } from "./faults.ts";
 import type { InstanceContext } from "./instance_context.ts";
 import { runCommand, type SubprocessResult } from "./processes.ts";
-import { quoteIdentifier, quoteLiteral } from "./replication_role.ts";
 import type { BootstrapContent } from "./types.ts";
 
 /** The default: no initial content. */

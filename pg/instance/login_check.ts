@@ -1,9 +1,10 @@
+import { quoteLiteral } from "../../base/mod.ts";
 import { DEFAULT_QUERY_TIMEOUT_MS } from "./connection.ts";
 import { InstanceError } from "./errors.ts";
 import { LOGIN_CHECK_ROLE } from "./hba.ts";
 import type { LoginCheck } from "./hba_types.ts";
 import type { InstanceContext } from "./instance_context.ts";
-import { QUIET_SETTINGS, quoteLiteral } from "./replication_role.ts";
+import { QUIET_SETTINGS } from "./replication_role.ts";
 import { createScramVerifier } from "./verifier.ts";
 
 const TOO_MANY_CONNECTIONS = "53300";

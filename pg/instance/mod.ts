@@ -20,7 +20,6 @@ export { dataMajor } from "./inspect.ts";
 export { createInstance } from "./instance.ts";
 export type * from "./login_types.ts";
 export { isHotStandbyOffError } from "./promote_lower_limits.ts";
-export { quoteIdentifier } from "./replication_role.ts";
 export type { RewindOptions } from "./rewind.ts";
 export { ownedReason } from "./settings.ts";
 export type * from "./types.ts";

@@ -1,4 +1,9 @@
-import { pollUntil, sendSignal } from "../../base/mod.ts";
+import {
+  pollUntil,
+  quoteIdentifier,
+  quoteLiteral,
+  sendSignal,
+} from "../../base/mod.ts";
 import type { DedicatedConnection } from "./connection.ts";
 import { InstanceError } from "./errors.ts";
 import { revocableImpersonatorSql } from "./impersonation.ts";
@@ -22,17 +27,6 @@ export const QUIET_SETTINGS = {
   log_min_error_statement: "panic",
   log_min_duration_statement: "-1",
 };
-
-/** Quotes a text for SQL, on one line. */
-export function quoteLiteral(text: string): string {
-  const escaped = text.replaceAll("\\", "\\\\").replaceAll("'", "\\'");
-  return `E'${escaped.replaceAll(/[\r\n]/g, " ")}'`;
-}
-
-/** Quotes a name for SQL. */
-export function quoteIdentifier(name: string): string {
-  return `"${name.replaceAll('"', '""')}"`;
-}
 
 /**
  * Statements, one line each, that create or reset the members' group role: it has pg_rewind's privileges and cannot

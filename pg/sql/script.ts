@@ -1,3 +1,4 @@
+import { quoteIdentifier, quoteLiteral } from "../../base/mod.ts";
 import {
   callSql,
   dblinkSql,
@@ -28,23 +29,16 @@ type Create = "CREATE" | "CREATE OR REPLACE";
 
 const PINNED = "SET search_path = pg_catalog, pg_temp";
 
-function quoteName(name: string): string {
-  return `"${name.replaceAll('"', '""')}"`;
-}
-
-function quoteText(text: string): string {
-  return `'${text.replaceAll("'", "''")}'`;
-}
-
 function columnsOf(columns: readonly SqlField[]): string {
-  return columns.map(({ name, type }) => `${quoteName(name)} ${type}`).join(
-    ", ",
-  );
+  return columns.map(({ name, type }) => `${quoteIdentifier(name)} ${type}`)
+    .join(
+      ", ",
+    );
 }
 
 function argumentsOf(row: SqlFunction): string {
   return row.arguments.map((field) =>
-    `${quoteName(field.name)} ${field.type}${
+    `${quoteIdentifier(field.name)} ${field.type}${
       field.default === undefined ? "" : ` DEFAULT ${field.default}`
     }`
   ).join(", ");
@@ -73,7 +67,7 @@ function callOf(
   args: readonly SqlField[],
   { waitMs, changes }: { readonly waitMs: number; readonly changes: boolean },
 ): string {
-  const list = args.map(({ name }) => quoteName(name)).join(", ");
+  const list = args.map(({ name }) => quoteIdentifier(name)).join(", ");
   return `pgraft._call('${operation}', json_build_array(${list}), ${waitMs}, ${changes})`;
 }
 
@@ -88,9 +82,9 @@ function bodyOf(row: SqlFunction): string {
   if (implementation.kind === "body") return implementation.body;
   if (implementation.kind === "refuse") {
     return `RAISE EXCEPTION ${
-      quoteText(implementation.why)
+      quoteLiteral(implementation.why)
     } USING ERRCODE = 'feature_not_supported', HINT = ${
-      quoteText(implementation.instead)
+      quoteLiteral(implementation.instead)
     };`;
   }
   const call = callOf(implementation.operation, row.arguments, implementation);
@@ -135,7 +129,7 @@ function functionSql(create: Create, row: SqlFunction): string {
     `  ${bodyOf(row)}`,
     "END",
     "$pgraft$;",
-    `COMMENT ON FUNCTION pgraft.${signature} IS ${quoteText(row.doc)};`,
+    `COMMENT ON FUNCTION pgraft.${signature} IS ${quoteLiteral(row.doc)};`,
     grantsOf(`pgraft.${signature}`, row.access),
     `${create} FUNCTION public.${row.name}(${argumentsOf(row)})`,
     `RETURNS ${
@@ -161,7 +155,7 @@ function viewSql(create: Create, view: SqlView): string {
     "$pgraft$;",
     grantsOf(from, view.access),
     `${create} VIEW ${schema}.${name} AS SELECT * FROM ${from};`,
-    `COMMENT ON VIEW ${schema}.${name} IS ${quoteText(view.doc)};`,
+    `COMMENT ON VIEW ${schema}.${name} IS ${quoteLiteral(view.doc)};`,
     `GRANT SELECT ON ${schema}.${name} TO pgraft_${view.access};`,
   ].join("\n");
 }

@@ -1,8 +1,8 @@
+import { quoteIdentifier } from "../../base/mod.ts";
 import {
   type DedicatedConnection,
   InstanceError,
   OPERATION_ROLE,
-  quoteIdentifier,
 } from "../../pg/instance/mod.ts";
 import { logger } from "../observe/mod.ts";
 import type { SqlOperation } from "../state/mod.ts";

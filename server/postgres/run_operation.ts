@@ -1,10 +1,9 @@
-import { messageOf, present } from "../../base/mod.ts";
+import { messageOf, present, quoteIdentifier } from "../../base/mod.ts";
 import {
   type DedicatedConnection,
   type Instance,
   InstanceError,
   OPERATION_ROLE,
-  quoteIdentifier,
 } from "../../pg/instance/mod.ts";
 import { RAFT_OPERATION_KINDS } from "../../raft/mod.ts";
 import { logger } from "../observe/mod.ts";

@@ -4,6 +4,7 @@ import {
   findAccount,
   freePort,
   pollUntil,
+  quoteLiteral,
   systemClock,
 } from "../../../base/mod.ts";
 import { INSTANCE_POLL_MS } from "../../../pg/instance/instance_context.ts";
@@ -15,7 +16,6 @@ import {
   type ServerFileSettings,
 } from "../../../pg/instance/mod.ts";
 import { pidsIn, titleOf } from "../../../pg/instance/processes.ts";
-import { quoteLiteral } from "../../../pg/instance/replication_role.ts";
 
 /** The programs that are tested; some of what a PostgreSQL from npm lacks is told by its `has…`. */
 export const PROGRAMS = await findBinaries(null);
