@@ -31,6 +31,7 @@ export * from "./slab.ts";
 export * from "./socket_path.ts";
 export * from "./sql_quote.ts";
 export * from "./tasks.ts";
+export * from "./tls_errors.ts";
 export * from "./units.ts";
 export * from "./v8_flags.ts";
 export * from "./wait.ts";

@@ -1,4 +1,10 @@
-import { messageOf, systemClock, withDeadline } from "../../base/mod.ts";
+import {
+  messageOf,
+  systemClock,
+  type TlsErrorCode,
+  tlsErrorCodeOf,
+  withDeadline,
+} from "../../base/mod.ts";
 import { readBounded } from "../io.ts";
 import { type ProblemResponse, readProblem } from "./problem.ts";
 import { parseJsonBody } from "./validate.ts";
@@ -85,26 +91,15 @@ async function readResponse(response: Response): Promise<AttemptOutcome> {
 }
 
 /** Explanations of Deno's TLS handshake errors. These errors occur before the request is sent. */
-const TLS_REASONS: readonly (readonly [RegExp, string])[] = [
-  [
-    /invalid peer certificate: (UnknownIssuer|BadSignature)/,
-    "its certificate is not signed by an authority of --ca-file",
-  ],
-  [/certificate expired/, "its certificate has expired"],
-  [
-    /certificate not valid for name/,
-    "its certificate is for another name than the address given",
-  ],
-  [
-    /fatal alert: CertificateRequired/,
+const TLS_REASONS: Partial<Record<TlsErrorCode, string>> = {
+  unknown_issuer: "its certificate is not signed by an authority of --ca-file",
+  expired: "its certificate has expired",
+  wrong_name: "its certificate is for another name than the address given",
+  client_certificate_required:
     "it asks for a certificate; give --cert-file and --key-file",
-  ],
-  [/corrupt message|InvalidContentType/, "it does not speak TLS; ask http://"],
-  [
-    /invalid HTTP version parsed/,
-    "it speaks HTTPS; give --ca-file, or ask https://",
-  ],
-];
+  not_tls: "it does not speak TLS; ask http://",
+  unexpected_tls: "it speaks HTTPS; give --ca-file, or ask https://",
+};
 
 /** Classifies an error of `fetch`, which has a message but no code. */
 function outcomeOfError(error: unknown): AttemptOutcome {
@@ -118,9 +113,10 @@ function outcomeOfError(error: unknown): AttemptOutcome {
       .replace(/^(tcp connect error|dns error): /, "")
       .replace(/ \(os error \d+\)$/, "");
   const isUnreachable = connect !== null || /are blocked$/.test(message);
-  const aboutTls = TLS_REASONS.find(([pattern]) => pattern.test(message));
+  const tlsCode = tlsErrorCodeOf(cause);
+  const aboutTls = tlsCode && TLS_REASONS[tlsCode];
   return aboutTls
-    ? { kind: "unreachable", reason: aboutTls[1] }
+    ? { kind: "unreachable", reason: aboutTls }
     : { kind: isUnreachable ? "unreachable" : "broken", reason };
 }
 

@@ -1,41 +1,28 @@
-import { messageOf } from "../../base/mod.ts";
+import { type TlsErrorCode, tlsErrorCodeOf } from "../../base/mod.ts";
 
-/** Explanations of Deno's client-side handshake errors. */
-const EXPLANATIONS: readonly (readonly [RegExp, string])[] = [
-  [
-    /UnknownIssuer|BadSignature|CaUsedAsEndEntity/,
-    "its certificate is not signed by an authority that this node trusts; compare tls_ca of the two",
-  ],
-  [
-    /certificate expired|: Expired/,
-    "its certificate has expired; renew it there",
-  ],
-  [
-    /not valid yet|NotValidYet/,
+const UNTRUSTED =
+  "its certificate is not signed by an authority that this node trusts; compare tls_ca of the two";
+const REFUSED =
+  "it does not accept this node's certificate; compare tls_ca of the two";
+
+const EXPLANATIONS: Readonly<Record<TlsErrorCode, string | null>> = {
+  unknown_issuer: UNTRUSTED,
+  ca_as_server: UNTRUSTED,
+  expired: "its certificate has expired; renew it there",
+  not_yet_valid:
     "its certificate is not valid yet; compare the clocks of the two",
-  ],
-  [
-    /not valid for name|NotValidForName/,
+  wrong_name:
     "its certificate is for another name; issue one for the address that it is reached by",
-  ],
-  [
-    /extended key usage|InvalidPurpose/,
-    "its certificate may not be used by a server",
-  ],
-  [/invalid peer certificate/, "its certificate is not accepted"],
-  [
-    /fatal alert: (CertificateRequired|UnknownCA|BadCertificate|CertificateExpired|CertificateUnknown|AccessDenied|DecryptError|UnsupportedCertificate|CertificateRevoked)/,
-    "it does not accept this node's certificate; compare tls_ca of the two",
-  ],
-  [
-    /close_notify|HandshakeFailure|ProtocolVersion/,
+  wrong_purpose: "its certificate may not be used by a server",
+  invalid_certificate: "its certificate is not accepted",
+  client_certificate_required: REFUSED,
+  client_certificate_refused: REFUSED,
+  closed:
     "it ended the TLS handshake; if it does so again, compare tls_ca of the two",
-  ],
-  [
-    /InvalidContentType|corrupt message|InvalidMessage/,
+  not_tls:
     "it does not speak TLS; set tls_cert, tls_key and tls_ca there, or tls_optional here until it does",
-  ],
-];
+  unexpected_tls: null,
+};
 
 /**
  * Explains a TLS error.
@@ -44,10 +31,6 @@ const EXPLANATIONS: readonly (readonly [RegExp, string])[] = [
  * @returns The explanation; null if it is not a TLS error.
  */
 export function describeTlsError(error: unknown): string | null {
-  let text = "";
-  for (let at = error; at instanceof Error; at = at.cause) {
-    text += ` ${messageOf(at)}`;
-  }
-  const found = EXPLANATIONS.find(([pattern]) => pattern.test(text));
-  return found ? found[1] : null;
+  const code = tlsErrorCodeOf(error);
+  return code && EXPLANATIONS[code];
 }
