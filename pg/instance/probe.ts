@@ -1,4 +1,5 @@
 import { messageOf, parseLsn, withTimeout } from "../../base/mod.ts";
+import { encodeSslRequest } from "../protocol/mod.ts";
 import { InstanceError } from "./errors.ts";
 import type { InstanceContext } from "./instance_context.ts";
 import { findPostmaster } from "./postmaster.ts";
@@ -12,14 +13,11 @@ const LOCAL_COMMIT = `
 select case when not pg_catalog.pg_is_in_recovery()
   then pg_catalog.pg_logical_emit_message(true, 'pgraft', '')::pg_catalog.text end as lsn`;
 
-/** A request for encryption: every postmaster answers it with one byte, whatever state it is in. */
-const SSL_REQUEST = new Uint8Array([0, 0, 0, 8, 4, 210, 22, 47]);
-
 type PingResult = "answered" | "refused" | "silent";
 
 async function exchange(connection: Deno.UnixConn): Promise<PingResult> {
   try {
-    await connection.write(SSL_REQUEST);
+    await connection.write(encodeSslRequest());
     const count = await connection.read(new Uint8Array(1));
     return count === 1 ? "answered" : "refused";
   } catch {

@@ -1,9 +1,4 @@
 import {
-  type ClientConnection,
-  ClientProtocolError,
-} from "./client_connection.ts";
-import type { Principal } from "./execute_statement.ts";
-import {
   CANCEL_REQUEST,
   concatMessages,
   encodeAuthentication,
@@ -15,7 +10,12 @@ import {
   PG_PROTOCOL_VERSION,
   readyForQuery,
   SSL_REQUEST,
-} from "./messages.ts";
+} from "../../pg/protocol/mod.ts";
+import {
+  type ClientConnection,
+  ClientProtocolError,
+} from "./client_connection.ts";
+import type { Principal } from "./execute_statement.ts";
 import { beginScram, decoyKeys, type ScramKeys } from "./scram.ts";
 
 /** How clients authenticate. */

@@ -1,4 +1,5 @@
 import { messageOf, systemClock, withTimeout } from "../../base/mod.ts";
+import { errorResponse } from "../../pg/protocol/mod.ts";
 import { NOT_ADMITTED_HINT } from "../../pg/sql/mod.ts";
 import { logger } from "../observe/mod.ts";
 import {
@@ -6,7 +7,6 @@ import {
   ClientProtocolError,
   createClientConnection,
 } from "./client_connection.ts";
-import { errorResponse } from "./messages.ts";
 import { serveSession, type SessionOptions } from "./session.ts";
 
 /** How many clients are served at once, on the socket and over TCP together. */

@@ -1,4 +1,15 @@
 import { messageOf, systemClock, withTimeout } from "../../base/mod.ts";
+import {
+  commandComplete,
+  concatMessages,
+  dataRow,
+  emptyQuery,
+  type ErrorFields,
+  errorResponse,
+  parameterStatus,
+  readyForQuery,
+  rowDescription,
+} from "../../pg/protocol/mod.ts";
 import { problemOf } from "../http/mod.ts";
 import { type AuditLog, logger } from "../observe/mod.ts";
 import {
@@ -19,17 +30,6 @@ import {
   isMutatingStatement,
   type Principal,
 } from "./execute_statement.ts";
-import {
-  commandComplete,
-  concatMessages,
-  dataRow,
-  emptyQuery,
-  type ErrorFields,
-  errorResponse,
-  parameterStatus,
-  readyForQuery,
-  rowDescription,
-} from "./messages.ts";
 import { SqlProblem, toSqlError } from "./sql_errors.ts";
 import { type BridgeStatement, parseStatement } from "./statement.ts";
 

@@ -1,6 +1,6 @@
+import type { ErrorFields } from "../../pg/protocol/mod.ts";
 import { problemOf } from "../http/mod.ts";
 import { Problem, type ProblemCode } from "../request/mod.ts";
-import type { ErrorFields } from "./messages.ts";
 
 /** The SQLSTATE of each problem code: PostgreSQL's where one fits, else pgraft's own class `RF`. */
 const SQL_STATES: Readonly<Record<ProblemCode, string>> = {

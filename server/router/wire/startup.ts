@@ -1,3 +1,9 @@
+import {
+  CANCEL_REQUEST,
+  GSS_REQUEST,
+  SSL_REQUEST,
+} from "../../../pg/protocol/mod.ts";
+
 /** The kind of a client's first packet. */
 export type FirstPacket =
   /** More bytes are needed. */
@@ -17,9 +23,6 @@ export type FirstPacket =
 export const MAX_STARTUP_BYTES = 10_000;
 
 const TLS_HANDSHAKE = 0x16;
-const SSL_REQUEST = 80_877_103;
-const GSS_REQUEST = 80_877_104;
-const CANCEL_REQUEST = 80_877_102;
 const MIN_CANCEL_BYTES = 16;
 const MAX_CANCEL_BYTES = 12 + 256;
 

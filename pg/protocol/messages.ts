@@ -1,8 +1,10 @@
 /** Version 3.0 of PostgreSQL's protocol. */
 export const PG_PROTOCOL_VERSION = 196_608;
-/** The codes of first messages that request TLS, GSSAPI or a query cancellation. */
+/** The code of a first message that requests TLS. */
 export const SSL_REQUEST = 80_877_103;
+/** The code of a first message that requests GSSAPI encryption. */
 export const GSS_REQUEST = 80_877_104;
+/** The code of a first message that cancels a query. */
 export const CANCEL_REQUEST = 80_877_102;
 
 const ENCODER = new TextEncoder();
@@ -138,4 +140,9 @@ export function concatMessages(messages: readonly Uint8Array[]): Uint8Array {
     at += message.length;
   }
   return bytes;
+}
+
+/** Encodes SSLRequest. Every postmaster answers it with one byte, whatever state it is in. */
+export function encodeSslRequest(): Uint8Array {
+  return concatMessages([int32(8), int32(SSL_REQUEST)]);
 }

@@ -1,0 +1,6 @@
+/**
+ * PostgreSQL's wire protocol: the codes of a client's first message, and the messages of a server.
+ *
+ * @module
+ */
+export * from "./messages.ts";
