@@ -10,6 +10,7 @@ export * from "./account.ts";
 export * from "./address.ts";
 export * from "./assert.ts";
 export * from "./backoff.ts";
+export * from "./bytes.ts";
 export * from "./clock.ts";
 export * from "./deadlines.ts";
 export * from "./errors.ts";

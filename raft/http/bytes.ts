@@ -1,63 +1,27 @@
-import { invariant } from "../../base/mod.ts";
+import {
+  type ByteWriter,
+  invariant,
+  writeByte,
+  writeBytes,
+  writeU32,
+} from "../../base/mod.ts";
 import { FrameError } from "./frame.ts";
 
 const TWO_TO_32 = 0x100000000;
+const FLOAT = new DataView(new ArrayBuffer(8));
 const TEXT_ENCODER = new TextEncoder();
 const TEXT_DECODER = new TextDecoder("utf-8", { fatal: true });
 
-/** A growing buffer and its write offset. */
-export interface ByteWriter {
-  bytes: Uint8Array<ArrayBuffer>;
-  view: DataView;
-  at: number;
-}
-
-/**
- * Makes an empty buffer.
- *
- * @param sizeBytes The initial capacity.
- * @returns The buffer.
- */
-export function createByteWriter(sizeBytes: number): ByteWriter {
-  const bytes = new Uint8Array(Math.max(sizeBytes, 16));
-  return { bytes, view: new DataView(bytes.buffer), at: 0 };
-}
-
-function reserve(writer: ByteWriter, sizeBytes: number): number {
-  const at = writer.at;
-  const end = at + sizeBytes;
-  if (end > writer.bytes.length) {
-    const grown = new Uint8Array(Math.max(end, writer.bytes.length * 2));
-    grown.set(writer.bytes.subarray(0, at));
-    writer.bytes = grown;
-    writer.view = new DataView(grown.buffer);
-  }
-  writer.at = end;
-  return at;
-}
-
-/** Writes one byte. */
-export function putU8(writer: ByteWriter, value: number): void {
-  const at = reserve(writer, 1);
-  writer.bytes[at] = value;
-}
-
 /** Writes true or false. */
 export function putBoolean(writer: ByteWriter, value: boolean): void {
-  putU8(writer, value ? 1 : 0);
+  writeByte(writer, value ? 1 : 0);
 }
 
 /** Writes a node's id, 0 for none. */
 export function putNodeId(writer: ByteWriter, value: number): void {
   invariant(isNodeId(value) || value === 0, `${value} is no node id`);
-  const at = reserve(writer, 2);
-  writer.view.setUint16(at, value);
-}
-
-/** Writes a number below 2^32. */
-export function putU32(writer: ByteWriter, value: number): void {
-  const at = reserve(writer, 4);
-  writer.view.setUint32(at, value);
+  writeByte(writer, value >>> 8);
+  writeByte(writer, value & 0xff);
 }
 
 /** Writes a whole number from 0 to 2^53 - 1. */
@@ -66,23 +30,22 @@ export function putUint53(writer: ByteWriter, value: number): void {
     Number.isSafeInteger(value) && value >= 0,
     `${value} is no whole number from 0 to 2^53 - 1`,
   );
-  const at = reserve(writer, 8);
-  writer.view.setUint32(at, Math.floor(value / TWO_TO_32));
-  writer.view.setUint32(at + 4, value >>> 0);
+  writeU32(writer, Math.floor(value / TWO_TO_32));
+  writeU32(writer, value >>> 0);
 }
 
 /** Writes any finite number. */
 export function putFloat64(writer: ByteWriter, value: number): void {
   invariant(Number.isFinite(value), `${value} is not finite`);
-  const at = reserve(writer, 8);
-  writer.view.setFloat64(at, value);
+  FLOAT.setFloat64(0, value);
+  writeU32(writer, FLOAT.getUint32(0));
+  writeU32(writer, FLOAT.getUint32(4));
 }
 
 /** Writes bytes with their length. */
 export function putBytes(writer: ByteWriter, value: Uint8Array): void {
-  putU32(writer, value.length);
-  const at = reserve(writer, value.length);
-  writer.bytes.set(value, at);
+  writeU32(writer, value.length);
+  writeBytes(writer, value);
 }
 
 /** Writes a value as JSON, with its length. */

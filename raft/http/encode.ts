@@ -1,15 +1,17 @@
-import { invariant } from "../../base/mod.ts";
-import type { AppendRequest, Entry, Message, Proposal } from "../core/mod.ts";
 import {
   type ByteWriter,
   createByteWriter,
+  invariant,
+  writeByte,
+  writeU32,
+} from "../../base/mod.ts";
+import type { AppendRequest, Entry, Message, Proposal } from "../core/mod.ts";
+import {
   putBoolean,
   putBytes,
   putFloat64,
   putJson,
   putNodeId,
-  putU32,
-  putU8,
   putUint53,
 } from "./bytes.ts";
 import {
@@ -64,7 +66,7 @@ export function estimateFrameBytes(frame: Frame): number {
 }
 
 function putEntries(writer: ByteWriter, message: AppendRequest): void {
-  putU32(writer, message.entries.length);
+  writeU32(writer, message.entries.length);
   let index = message.prevIndex;
   for (const entry of message.entries) {
     index += 1;
@@ -73,7 +75,7 @@ function putEntries(writer: ByteWriter, message: AppendRequest): void {
       `appended entries follow each other: ${index} expected, got ${entry.index}`,
     );
     putUint53(writer, entry.term);
-    putU8(writer, ENTRY_KINDS.indexOf(entry.kind));
+    writeByte(writer, ENTRY_KINDS.indexOf(entry.kind));
     putBytes(writer, entry.data);
   }
 }
@@ -82,10 +84,10 @@ function putProposals(
   writer: ByteWriter,
   proposals: readonly Proposal[],
 ): void {
-  putU32(writer, proposals.length);
+  writeU32(writer, proposals.length);
   for (const proposal of proposals) {
     putUint53(writer, proposal.id);
-    putU8(writer, ENTRY_KINDS.indexOf(proposal.kind));
+    writeByte(writer, ENTRY_KINDS.indexOf(proposal.kind));
     putBytes(writer, proposal.data);
   }
 }
@@ -133,9 +135,9 @@ function putBody(writer: ByteWriter, message: Message): void {
     case "forward":
       return putProposals(writer, message.proposals);
     case "forward_refused":
-      putU32(writer, message.ids.length);
+      writeU32(writer, message.ids.length);
       for (const id of message.ids) putUint53(writer, id);
-      putU8(writer, PROPOSAL_REFUSALS.indexOf(message.reason));
+      writeByte(writer, PROPOSAL_REFUSALS.indexOf(message.reason));
       return putNodeId(writer, message.leaderId);
     case "read_index":
       return putUint53(writer, message.requestId);
@@ -146,7 +148,7 @@ function putBody(writer: ByteWriter, message: Message): void {
 }
 
 function putMessage(writer: ByteWriter, message: Message): void {
-  putU8(writer, FIRST_MESSAGE_CODE + MESSAGE_KINDS.indexOf(message.kind));
+  writeByte(writer, FIRST_MESSAGE_CODE + MESSAGE_KINDS.indexOf(message.kind));
   putNodeId(writer, message.from);
   putNodeId(writer, message.to);
   putUint53(writer, message.fromIncarnation);
@@ -161,17 +163,17 @@ function putContent(writer: ByteWriter, frame: Frame): void {
       return putMessage(writer, frame.message);
     case "hello": {
       const { type: _type, ...fields } = frame;
-      putU8(writer, CONTROL_CODES.hello);
+      writeByte(writer, CONTROL_CODES.hello);
       return putJson(writer, fields);
     }
     case "ping":
     case "pong":
-      putU8(writer, CONTROL_CODES[frame.type]);
+      writeByte(writer, CONTROL_CODES[frame.type]);
       return putFloat64(writer, frame.sentAtMs);
     case "want_bulk":
-      return putU8(writer, CONTROL_CODES.want_bulk);
+      return writeByte(writer, CONTROL_CODES.want_bulk);
     case "note":
-      putU8(writer, CONTROL_CODES.note);
+      writeByte(writer, CONTROL_CODES.note);
       return putBytes(writer, frame.data);
   }
 }
@@ -196,12 +198,12 @@ export function encodeFrames(
   frames: readonly Frame[],
 ): Uint8Array<ArrayBuffer> {
   const weight = frames.reduce((sum, f) => sum + estimateFrameBytes(f), 0);
-  const writer = createByteWriter(weight);
+  const writer = createByteWriter(new Uint8Array(weight));
   for (const frame of frames) {
     const start = writer.at;
-    putU32(writer, 0);
+    writeU32(writer, 0);
     putContent(writer, frame);
-    writer.view.setUint32(start, writer.at - start - FRAME_HEADER_BYTES);
+    writeU32(writer, writer.at - start - FRAME_HEADER_BYTES, start);
   }
   return writer.bytes.subarray(0, writer.at);
 }

@@ -1,19 +1,21 @@
+import {
+  type ByteWriter,
+  finishWriter,
+  varintSize,
+  writeByte,
+  writeVarint,
+} from "../../base/mod.ts";
 import type { ByteString } from "./byte_string.ts";
 import {
   createVarintReader,
   createVarintWriter,
-  finishWriter,
   isFullyRead,
   lengthPrefixedSize,
   readByte,
   readByteString,
   readVarint,
   type VarintReader,
-  varintSize,
-  type VarintWriter,
-  writeByte,
   writeLengthPrefixed,
-  writeVarint,
 } from "./wire.ts";
 
 /** A key range, as in etcd. */
@@ -226,7 +228,7 @@ export function encodeKvOperation(operation: KvOperation): Uint8Array {
 }
 
 function writeOperation(
-  writer: VarintWriter,
+  writer: ByteWriter,
   operation: KvOperation | KvRangeRead,
 ): void {
   switch (operation.type) {
@@ -258,7 +260,7 @@ function writeOperation(
 }
 
 function writePut(
-  writer: VarintWriter,
+  writer: ByteWriter,
   { key, value, returnPrevious, lease = 0, atMs = 0 }: KvPut,
 ): void {
   const previous = returnPrevious ? RETURN_PREVIOUS : 0;
@@ -282,7 +284,7 @@ function readTime(reader: VarintReader, flags: number): number {
 /** The operations that consist of one or two numbers. */
 type NumbersOperation = KvLeaseGrant | KvLeaseChange | KvTick | KvCompact;
 
-function writeNumbers(writer: VarintWriter, operation: NumbersOperation): void {
+function writeNumbers(writer: ByteWriter, operation: NumbersOperation): void {
   const [tag, first, second] = numbersOf(operation);
   writeByte(writer, tag);
   writeByte(writer, 0);
@@ -331,12 +333,7 @@ function readNumbers(
   }
 }
 
-/**
- * Decodes an operation.
- *
- * @param data The output of {@linkcode encodeKvOperation}.
- * @returns The operation, or null when the bytes are malformed.
- */
+/** Decodes the output of {@linkcode encodeKvOperation}. Returns null when the bytes are malformed. */
 export function decodeKvOperation(data: Uint8Array): KvOperation | null {
   const reader = createVarintReader(data);
   const tag = readByte(reader);
@@ -400,7 +397,7 @@ function readStep(reader: VarintReader): KvStep | null {
 }
 
 function writeTransaction(
-  writer: VarintWriter,
+  writer: ByteWriter,
   { comparisons, success, failure, atMs = 0 }: KvTransaction,
 ): void {
   writeByte(writer, TRANSACTION);
@@ -465,7 +462,7 @@ function readCompareAndSet(
 }
 
 function writeCompareAndSet(
-  writer: VarintWriter,
+  writer: ByteWriter,
   operation: KvCompareAndSet,
 ): void {
   const { expected, key, value, atMs = 0 } = operation;

@@ -1,11 +1,10 @@
+import { type ByteWriter, writeVarint } from "../../base/mod.ts";
 import type { ByteString } from "./byte_string.ts";
 import {
   readByteString,
   readVarint,
   type VarintReader,
-  type VarintWriter,
   writeLengthPrefixed,
-  writeVarint,
 } from "./wire.ts";
 
 /** The overhead counted per record, in addition to key and value. */
@@ -40,7 +39,7 @@ export type RecordFormat = "plain" | "leased" | "timed";
  * @param format `timed` for snapshots; `leased` for results, which omit the timestamps.
  */
 export function writeKvRecord(
-  writer: VarintWriter,
+  writer: ByteWriter,
   record: KvRecord,
   format: "leased" | "timed",
 ): void {

@@ -1,3 +1,10 @@
+import {
+  type ByteWriter,
+  finishWriter,
+  varintSize,
+  writeByte,
+  writeVarint,
+} from "../../base/mod.ts";
 import { type KvRecord, readKvRecord, writeKvRecord } from "./kv_record.ts";
 import {
   ACCEPTED,
@@ -8,15 +15,10 @@ import {
 import {
   createVarintReader,
   createVarintWriter,
-  finishWriter,
   isFullyRead,
   readByte,
   readVarint,
   type VarintReader,
-  varintSize,
-  type VarintWriter,
-  writeByte,
-  writeVarint,
 } from "./wire.ts";
 
 /** The result of a put. */
@@ -143,7 +145,7 @@ type PlainResult =
   | KvCompactResult;
 
 /** Writes any result but a transaction's: a tag, the revision, a number, and its records if it has any. */
-function writeResult(writer: VarintWriter, result: PlainResult): void {
+function writeResult(writer: ByteWriter, result: PlainResult): void {
   switch (result.type) {
     case "put":
       writeHead(writer, PUT, result.revision, 0);
@@ -176,7 +178,7 @@ function writeResult(writer: VarintWriter, result: PlainResult): void {
 }
 
 function writeHead(
-  writer: VarintWriter,
+  writer: ByteWriter,
   tag: number,
   revision: number,
   second: number,
@@ -186,13 +188,13 @@ function writeHead(
   writeVarint(writer, second);
 }
 
-function writeOne(writer: VarintWriter, record: KvRecord | null): void {
+function writeOne(writer: ByteWriter, record: KvRecord | null): void {
   writeByte(writer, record === null ? 0 : 1);
   if (record !== null) writeKvRecord(writer, record, "leased");
 }
 
 function writeRecords(
-  writer: VarintWriter,
+  writer: ByteWriter,
   records: readonly KvRecord[],
 ): void {
   writeVarint(writer, records.length);
@@ -200,7 +202,7 @@ function writeRecords(
 }
 
 function writeTransaction(
-  writer: VarintWriter,
+  writer: ByteWriter,
   { revision, succeeded, answers }: KvTransactionResult,
 ): void {
   writeHead(writer, TRANSACTION, revision, succeeded ? 1 : 0);

@@ -1,3 +1,4 @@
+import { finishWriter, writeByte, writeVarint } from "../../base/mod.ts";
 import type { SnapshotRestore } from "../ports.ts";
 import type { ByteString } from "./byte_string.ts";
 import { createKeyMap } from "./key_map.ts";
@@ -24,12 +25,9 @@ import { createSortedKeys, type SortedKeys } from "./sorted_keys.ts";
 import {
   createVarintReader,
   createVarintWriter,
-  finishWriter,
   isFullyRead,
   readByte,
   readVarint,
-  writeByte,
-  writeVarint,
 } from "./wire.ts";
 
 const FORMAT = 3;

@@ -1,4 +1,10 @@
 import {
+  finishWriter,
+  varintSize,
+  writeByte,
+  writeVarint,
+} from "../../base/mod.ts";
+import {
   ACCEPTED,
   decodeMachineRefusal,
   type MachineRefusal,
@@ -7,13 +13,9 @@ import {
 import {
   createVarintReader,
   createVarintWriter,
-  finishWriter,
   isFullyRead,
   readByte,
   readVarint,
-  varintSize,
-  writeByte,
-  writeVarint,
 } from "./wire.ts";
 
 /** An operation on a log. */

@@ -1,4 +1,10 @@
-import { present } from "../../base/mod.ts";
+import {
+  finishWriter,
+  present,
+  writeByte,
+  writeBytes,
+  writeVarint,
+} from "../../base/mod.ts";
 import type { SnapshotRestore } from "../ports.ts";
 import { type LogPage, pageBytes, pageFor } from "./log_pages.ts";
 import { appendEntry, createLogState, type LogState } from "./log_state.ts";
@@ -6,13 +12,9 @@ import { badSnapshotError, type PieceSource } from "./snapshot_pieces.ts";
 import {
   createVarintReader,
   createVarintWriter,
-  finishWriter,
   isFullyRead,
   readByte,
   readVarint,
-  writeByte,
-  writeBytes,
-  writeVarint,
 } from "./wire.ts";
 
 const FORMAT = 1;

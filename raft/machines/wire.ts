@@ -1,5 +1,12 @@
 import { Buffer } from "node:buffer";
-import { shortLivedBytes } from "../../base/mod.ts";
+import {
+  type ByteWriter,
+  createByteWriter,
+  reserveBytes,
+  shortLivedBytes,
+  varintSize,
+  writeVarint,
+} from "../../base/mod.ts";
 import { type ByteString, writeByteString } from "./byte_string.ts";
 
 /**
@@ -11,12 +18,6 @@ export interface VarintReader {
   readonly buffer: Buffer;
   at: number;
   failed: boolean;
-}
-
-/** A write cursor in a growing buffer. */
-export interface VarintWriter {
-  data: Uint8Array;
-  at: number;
 }
 
 /**
@@ -102,50 +103,8 @@ export function isFullyRead(reader: VarintReader): boolean {
  * @param capacityBytes The expected size; exact saves a copy.
  * @returns An empty writer.
  */
-export function createVarintWriter(capacityBytes: number): VarintWriter {
-  return { data: shortLivedBytes(capacityBytes), at: 0 };
-}
-
-/**
- * Ends writing.
- *
- * @param writer Must not be written to any more.
- * @returns The written bytes, without spare capacity.
- */
-export function finishWriter(writer: VarintWriter): Uint8Array {
-  const { data, at } = writer;
-  return at === data.length ? data : data.slice(0, at);
-}
-
-/**
- * Writes one byte.
- *
- * @param writer Advances by one byte.
- * @param byte 0 to 255.
- */
-export function writeByte(writer: VarintWriter, byte: number): void {
-  reserve(writer, 1);
-  writer.data[writer.at] = byte;
-  writer.at += 1;
-}
-
-/**
- * Writes a varint: seven bits per byte, the lowest first.
- *
- * @param writer Advances by {@linkcode varintSize} bytes.
- * @param value A whole number from 0 to 2^53 - 1.
- */
-export function writeVarint(writer: VarintWriter, value: number): void {
-  reserve(writer, varintSize(value));
-  const { data } = writer;
-  let rest = value;
-  while (rest >= 0x80) {
-    data[writer.at] = (rest % 128) | 0x80;
-    writer.at += 1;
-    rest = Math.floor(rest / 128);
-  }
-  data[writer.at] = rest;
-  writer.at += 1;
+export function createVarintWriter(capacityBytes: number): ByteWriter {
+  return createByteWriter(shortLivedBytes(capacityBytes));
 }
 
 /**
@@ -155,37 +114,12 @@ export function writeVarint(writer: VarintWriter, value: number): void {
  * @param value The bytes.
  */
 export function writeLengthPrefixed(
-  writer: VarintWriter,
+  writer: ByteWriter,
   value: ByteString,
 ): void {
   writeVarint(writer, value.length);
-  reserve(writer, value.length);
-  writeByteString(value, writer.data, writer.at);
-  writer.at += value.length;
-}
-
-/**
- * Writes bytes as they are.
- *
- * @param writer Advances past them.
- * @param bytes The bytes.
- */
-export function writeBytes(writer: VarintWriter, bytes: Uint8Array): void {
-  reserve(writer, bytes.length);
-  writer.data.set(bytes, writer.at);
-  writer.at += bytes.length;
-}
-
-/**
- * Returns the encoded size of a varint.
- *
- * @param value A whole number from 0 to 2^53 - 1.
- * @returns 1 to 8 bytes.
- */
-export function varintSize(value: number): number {
-  let size = 1;
-  for (let rest = value; rest >= 0x80; rest = Math.floor(rest / 128)) size += 1;
-  return size;
+  const at = reserveBytes(writer, value.length);
+  writeByteString(value, writer.bytes, at);
 }
 
 /**
@@ -196,12 +130,4 @@ export function varintSize(value: number): number {
  */
 export function lengthPrefixedSize(value: ByteString): number {
   return varintSize(value.length) + value.length;
-}
-
-function reserve(writer: VarintWriter, bytes: number): void {
-  const needed = writer.at + bytes;
-  if (needed <= writer.data.length) return;
-  const grown = new Uint8Array(Math.max(needed, writer.data.length * 2));
-  grown.set(writer.data.subarray(0, writer.at));
-  writer.data = grown;
 }
