@@ -2,6 +2,7 @@ import type { ByteString } from "./byte_string.ts";
 import type { KvRange } from "./kv_operation.ts";
 import type { KvRecord } from "./kv_record.ts";
 import { type KvState, recordOf, spanOf } from "./kv_state.ts";
+import { mergeSorted } from "./sorted_keys.ts";
 
 /** Part of a key-value store, in order of key. */
 export interface KvListing {
@@ -40,29 +41,13 @@ export function listAtRevision(
     count += (before === null ? 0 : 1) - (state.records.get(key) ? 1 : 0);
   }
   const records: KvRecord[] = [];
-  for (const key of keysOfBoth(state.keys.keys(span), [...old.keys()].sort())) {
+  for (
+    const key of mergeSorted(state.keys.keys(span), [...old.keys()].sort())
+  ) {
     if (records.length >= limit) break;
     const before = old.get(key);
     const record = before === undefined ? recordOf(state, key) : before;
     if (record !== null) records.push(record);
   }
   return { records, count, more: records.length < count };
-}
-
-/** Merges two sorted lists of keys, without duplicates. */
-function* keysOfBoth(
-  left: Iterable<ByteString>,
-  right: readonly ByteString[],
-): Iterable<ByteString> {
-  let at = 0;
-  for (const key of left) {
-    for (let next = right[at]; next !== undefined && next < key;) {
-      yield next;
-      at += 1;
-      next = right[at];
-    }
-    if (right[at] === key) at += 1;
-    yield key;
-  }
-  yield* right.slice(at);
 }

@@ -21,7 +21,7 @@ import {
   PIECE_BYTES,
   type PieceSource,
 } from "./snapshot_pieces.ts";
-import { createSortedKeys, type SortedKeys } from "./sorted_keys.ts";
+import { createSortedKeys, mergeSorted } from "./sorted_keys.ts";
 import {
   createVarintReader,
   createVarintWriter,
@@ -76,7 +76,11 @@ export function snapshotKvState(state: KvState): PieceSource {
     const writer = createVarintWriter(PIECE_BYTES);
     writeByte(writer, RECORDS);
     let looked = 0;
-    for (const key of keysOfBoth(state.keys, deleted, passed)) {
+    const keys = mergeSorted(
+      state.keys.keysAfter(passed),
+      deleted.keysAfter(passed),
+    );
+    for (const key of keys) {
       const before = old.get(key);
       const record = before === undefined ? recordOf(state, key) : before;
       if (before !== undefined) old.remove(key);
@@ -207,26 +211,4 @@ function leasePieces({ byId }: KvLeases): Uint8Array[] {
     pieces.push(finishWriter(writer));
   }
   return pieces;
-}
-
-/** Merges the keys greater than `after` from both sets, in order and without duplicates. */
-function* keysOfBoth(
-  left: SortedKeys,
-  right: SortedKeys,
-  after: ByteString,
-): Generator<ByteString, void, undefined> {
-  const rights = right.keysAfter(after);
-  let next = rights.next();
-  for (const key of left.keysAfter(after)) {
-    while (!next.done && next.value < key) {
-      yield next.value;
-      next = rights.next();
-    }
-    if (!next.done && next.value === key) next = rights.next();
-    yield key;
-  }
-  while (!next.done) {
-    yield next.value;
-    next = rights.next();
-  }
 }

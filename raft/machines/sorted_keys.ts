@@ -222,3 +222,24 @@ function rebalanceBlock(blocks: ByteString[][], index: number): void {
   for (const key of from) into.push(key);
   blocks.splice(left + 1, 1);
 }
+
+/** Merges two sorted lists of keys, in order and without duplicates. */
+export function* mergeSorted(
+  left: Iterable<ByteString>,
+  right: Iterable<ByteString>,
+): Generator<ByteString, void, undefined> {
+  const rights = right[Symbol.iterator]();
+  let next = rights.next();
+  for (const key of left) {
+    while (!next.done && next.value < key) {
+      yield next.value;
+      next = rights.next();
+    }
+    if (!next.done && next.value === key) next = rights.next();
+    yield key;
+  }
+  while (!next.done) {
+    yield next.value;
+    next = rights.next();
+  }
+}

@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { randomBelow, seededRandom } from "../../base/mod.ts";
-import { createSortedKeys, type KeySpan } from "./sorted_keys.ts";
+import { createSortedKeys, type KeySpan, mergeSorted } from "./sorted_keys.ts";
 
 function inSpan(key: string, { start, end }: KeySpan): boolean {
   return key >= start && (end === null || key < end);
@@ -56,4 +56,10 @@ Deno.test("createSortedKeys() is right when it is empty, and again when emptied"
     assertEquals(sorted.removeSpan({ start: "", end: null }).length, 2000);
     assertEquals(sorted.size(), 0);
   }
+});
+
+Deno.test("mergeSorted() yields each key of both lists once, in order", () => {
+  assertEquals([...mergeSorted([..."bdf"], [..."adegh"])], [..."abdefgh"]);
+  assertEquals([...mergeSorted(["a"], [])], ["a"]);
+  assertEquals([...mergeSorted([], ["a"])], ["a"]);
 });
