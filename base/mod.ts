@@ -35,5 +35,6 @@ export * from "./tasks.ts";
 export * from "./tls_errors.ts";
 export * from "./units.ts";
 export * from "./v8_flags.ts";
+export * from "./value_type.ts";
 export * from "./wait.ts";
 export * from "./waker.ts";

@@ -1,6 +1,6 @@
+import type { ValueCompletion } from "../base/mod.ts";
 import type { CliCommand, CommandGroup, CommandNode } from "./command.ts";
 import { longOptionName } from "./options.ts";
-import type { ValueCompletion } from "./text_types.ts";
 import { listCommands, optionsAt, splitCommandPath } from "./tree.ts";
 
 /** The shells that have a completion script. */

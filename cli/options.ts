@@ -1,4 +1,4 @@
-import type { TextType, ValueCompletion } from "./text_types.ts";
+import type { ValueCompletion, ValueType } from "../base/mod.ts";
 
 /** A parsed value or an error message. */
 export type OptionParseResult<T> =
@@ -56,14 +56,15 @@ export type ArgumentValues<A extends ArgumentTable> = {
 };
 
 function parseOne<T>(
-  type: TextType<T>,
+  type: ValueType<T>,
   text: string | null,
 ): OptionParseResult<T> {
   if (text === null) return { ok: false, message: "needs a value" };
-  const value = type.parse(text);
-  return value === null
-    ? { ok: false, message: `is ${quoteInput(text)}; allowed: ${type.allowed}` }
-    : { ok: true, value };
+  const parsed = type.parse(text);
+  return parsed.ok ? parsed : {
+    ok: false,
+    message: `is ${quoteInput(text)}; allowed: ${type.allowed}`,
+  };
 }
 
 /**
@@ -105,14 +106,14 @@ interface ValueOptionInfo extends OptionInfo {
  * @returns The option, null when it is not given.
  */
 export function valueOption<T>(
-  type: TextType<T>,
+  type: ValueType<T>,
   info: ValueOptionInfo,
 ): OptionSpec<T | null> {
   return {
     ...info,
     takes: "value",
     placeholder: type.placeholder,
-    offer: type.offer,
+    offer: type.offer ?? "nothing",
     read: (given) => {
       if (given.length > 1) return { ok: false, message: "is given twice" };
       const [text] = given;
@@ -132,7 +133,7 @@ export function valueOption<T>(
  * @returns The option.
  */
 export function optionWithDefault<T>(
-  type: TextType<T>,
+  type: ValueType<T>,
   fallback: T,
   info: ValueOptionInfo & { readonly fallback: string },
 ): OptionSpec<T> {
@@ -155,7 +156,7 @@ export function optionWithDefault<T>(
  * @returns The option.
  */
 export function requiredOption<T>(
-  type: TextType<T>,
+  type: ValueType<T>,
   info: ValueOptionInfo,
 ): OptionSpec<T> {
   const plain = valueOption(type, info);
@@ -180,14 +181,11 @@ export function requiredOption<T>(
  * @returns The option, empty when it is not given.
  */
 export function listOption<T>(
-  type: TextType<T>,
+  type: ValueType<T>,
   info: ValueOptionInfo & { readonly fallback: string },
 ): OptionSpec<readonly T[]> {
   return {
-    ...info,
-    takes: "value",
-    placeholder: type.placeholder,
-    offer: type.offer,
+    ...valueOption(type, info),
     read: (given) => {
       const values: T[] = [];
       for (const text of given.flatMap((text) => text?.split(",") ?? [null])) {
@@ -209,7 +207,7 @@ export function listOption<T>(
  * @returns The option, null when it is not given.
  */
 export function optionalValueOption<T>(
-  type: TextType<T>,
+  type: ValueType<T>,
   alone: T,
   info: OptionInfo,
 ): OptionSpec<T | null> {
@@ -232,13 +230,13 @@ export function optionalValueOption<T>(
  * @returns The argument.
  */
 export function requiredArgument<T>(
-  type: TextType<T>,
+  type: ValueType<T>,
   help: string,
 ): ArgumentSpec<T> {
   return {
     placeholder: type.placeholder,
     help,
-    offer: type.offer,
+    offer: type.offer ?? "nothing",
     count: "one",
     read: ([text]) =>
       text === undefined
@@ -255,13 +253,13 @@ export function requiredArgument<T>(
  * @returns The argument, null when it is left out.
  */
 export function optionalArgument<T>(
-  type: TextType<T>,
+  type: ValueType<T>,
   help: string,
 ): ArgumentSpec<T | null> {
   return {
     placeholder: type.placeholder,
     help,
-    offer: type.offer,
+    offer: type.offer ?? "nothing",
     count: "optional",
     read: ([text]) =>
       text === undefined ? { ok: true, value: null } : parseOne(type, text),

@@ -1,18 +1,10 @@
-import { formatDuration, parseDurationMs } from "../base/mod.ts";
-
-/** The shell completions for a value. */
-export type ValueCompletion = "nothing" | "files" | readonly string[];
-
-/** How the text of an option or argument becomes a value. */
-export interface TextType<T> {
-  /** The value's placeholder in the help, such as `FILE`. */
-  readonly placeholder: string;
-  /** The description of valid values, for error messages. */
-  readonly allowed: string;
-  readonly offer: ValueCompletion;
-  /** Returns null for a text that is not allowed. */
-  readonly parse: (text: string) => T | null;
-}
+import {
+  formatDuration,
+  parsedInRange,
+  parseDurationMs,
+  parsedValue,
+  type ValueType,
+} from "../base/mod.ts";
 
 /**
  * Any text.
@@ -20,21 +12,20 @@ export interface TextType<T> {
  * @param placeholder The placeholder in the help.
  * @returns The type.
  */
-export function textType(placeholder: string): TextType<string> {
+export function textType(placeholder: string): ValueType<string> {
   return {
     placeholder,
     allowed: "any text",
-    offer: "nothing",
-    parse: (text) => text,
+    parse: parsedValue,
   };
 }
 
 /** The name of a file. */
-export const FILE_TYPE: TextType<string> = {
+export const FILE_TYPE: ValueType<string> = {
   placeholder: "FILE",
   allowed: "the name of a file",
   offer: "files",
-  parse: (text) => text === "" ? null : text,
+  parse: (text) => parsedValue(text || null),
 };
 
 /**
@@ -49,17 +40,16 @@ export function wholeNumberType(
   placeholder: string,
   min: number,
   max: number = Number.MAX_SAFE_INTEGER,
-): TextType<number> {
+): ValueType<number> {
   const upTo = max === Number.MAX_SAFE_INTEGER ? " or more" : ` to ${max}`;
   return {
     placeholder,
     allowed: `a whole number, ${min}${upTo}`,
-    offer: "nothing",
-    parse: (text) => {
-      if (!/^\d{1,16}$/.test(text)) return null;
-      const value = Number(text);
-      return value >= min && value <= max ? value : null;
-    },
+    parse: (text) =>
+      parsedInRange(/^\d{1,16}$/.test(text) ? Number(text) : null, {
+        min,
+        max,
+      }),
   };
 }
 
@@ -75,16 +65,16 @@ export function secondsType(
   placeholder: string,
   minMs: number,
   maxMs: number,
-): TextType<number> {
+): ValueType<number> {
   const [min, max] = [formatDuration(minMs), formatDuration(maxMs)];
   return {
     placeholder,
     allowed: `seconds, or a duration such as 500ms, ${min} to ${max}`,
-    offer: "nothing",
-    parse: (text) => {
-      const value = parseDurationMs(text, { unit: "s" });
-      return value !== null && value >= minMs && value <= maxMs ? value : null;
-    },
+    parse: (text) =>
+      parsedInRange(parseDurationMs(text, { unit: "s" }), {
+        min: minMs,
+        max: maxMs,
+      }),
   };
 }
 
@@ -98,11 +88,11 @@ export function secondsType(
 export function choiceType<const W extends string>(
   placeholder: string,
   words: readonly W[],
-): TextType<W> {
+): ValueType<W> {
   return {
     placeholder,
     allowed: words.join(", "),
     offer: words,
-    parse: (text) => words.find((word) => word === text) ?? null,
+    parse: (text) => parsedValue(words.find((word) => word === text)),
   };
 }

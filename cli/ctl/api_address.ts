@@ -1,10 +1,11 @@
 import {
   formatHostPort,
   type HostPort,
+  parsedValue,
   parseHost,
   parseHostPort,
+  type ValueType,
 } from "../../base/mod.ts";
-import type { TextType } from "../text_types.ts";
 
 /** The address of a node's API: a TCP address or the path of a Unix socket. */
 export type ApiAddress = {
@@ -35,10 +36,10 @@ function parseApi(text: string): ApiAddress | null {
 }
 
 /** Parses an API address. The default port is 8008. Text that starts with a slash is a socket path. */
-export const API_ADDRESS_TYPE: TextType<ApiAddress> = {
+export const API_ADDRESS_TYPE: ValueType<ApiAddress> = {
   placeholder: "HOST:PORT",
   allowed:
     "host:port, a URL or the path of a socket, such as 10.0.0.1:8008, https://[fd00::1]:8008 or /run/pgraft/api.sock",
   offer: "nothing",
-  parse: parseApi,
+  parse: (text) => parsedValue(parseApi(text)),
 };

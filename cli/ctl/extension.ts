@@ -1,4 +1,5 @@
 import { resolve } from "node:path";
+import { parsedValue, type ValueType } from "../../base/mod.ts";
 import { resolveTrustedPath, ROOT_ONLY } from "../../server/os_user/mod.ts";
 import { plainSql, writeExtensionFiles } from "../../server/postgres/mod.ts";
 import {
@@ -13,14 +14,14 @@ import {
 } from "../command.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
 import { optionWithDefault, requiredArgument } from "../options.ts";
-import { FILE_TYPE, type TextType } from "../text_types.ts";
+import { FILE_TYPE } from "../text_types.ts";
 import { ctlCommand, printSuccess } from "./session.ts";
 
-const DATABASE_TYPE: TextType<string> = {
+const DATABASE_TYPE: ValueType<string> = {
   placeholder: "DATABASE",
   allowed: "the name of a database",
   offer: "nothing",
-  parse: (text) => text === "" ? null : text,
+  parse: (text) => parsedValue(text || null),
 };
 
 const ACTIONS: ReadonlyMap<string, string> = new Map([

@@ -163,7 +163,7 @@ function readTag(
   if (more.length === 0 && key === CASCADE) {
     if (value === "none") return [key, null];
     const node = NODE_TYPE.parse(value);
-    if (node !== null) return [key, node];
+    if (node.ok) return [key, node.value];
   }
   throw badTag(text);
 }

@@ -1,3 +1,4 @@
+import { parsedValue, type ValueType } from "../../base/mod.ts";
 import {
   ETCD_DONE_RESPONSE,
   KV_DELETE_RESPONSE,
@@ -16,7 +17,7 @@ import {
   valueOption,
 } from "../options.ts";
 import { escapeLine } from "../style.ts";
-import { type TextType, textType, wholeNumberType } from "../text_types.ts";
+import { textType, wholeNumberType } from "../text_types.ts";
 import {
   BASE64_INPUT_OPTION,
   BASE64_OUTPUT_OPTION,
@@ -39,10 +40,10 @@ import { formatCell, type TableCell, tableLines } from "./table.ts";
 
 const DEFAULT_LIMIT = 100;
 
-const KEY_TYPE: TextType<string> = {
+const KEY_TYPE: ValueType<string> = {
   ...textType("KEY"),
   allowed: "a text that is not empty",
-  parse: (text) => text === "" ? null : text,
+  parse: (text) => parsedValue(text || null),
 };
 
 const REVISION_TYPE = wholeNumberType("N", 0);

@@ -1,4 +1,4 @@
-import { formatDuration } from "../../base/mod.ts";
+import { formatDuration, type ValueType } from "../../base/mod.ts";
 import {
   LOG_APPEND_RESPONSE,
   LOG_ENTRIES_RESPONSE,
@@ -12,7 +12,7 @@ import {
   optionWithDefault,
   requiredArgument,
 } from "../options.ts";
-import { type TextType, textType, wholeNumberType } from "../text_types.ts";
+import { textType, wholeNumberType } from "../text_types.ts";
 import { printEntries } from "./log_entries.ts";
 import { tailLog } from "./log_follow.ts";
 import { awaitEntry } from "./log_wait.ts";
@@ -36,7 +36,7 @@ import { formatCell } from "./table.ts";
 
 const DEFAULT_LIMIT = 100;
 const DEFAULT_TAIL = 10;
-const INDEX_TYPE: TextType<number> = wholeNumberType("INDEX", 1);
+const INDEX_TYPE: ValueType<number> = wholeNumberType("INDEX", 1);
 
 const APPEND: CliCommand = ctlCommand({
   path: "ctl log append",

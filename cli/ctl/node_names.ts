@@ -1,13 +1,14 @@
+import { parsedValue, type ValueType } from "../../base/mod.ts";
 import { NODES_RESPONSE } from "../../server/schemas/mod.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
 import { quoteInput } from "../options.ts";
-import { type TextType, wholeNumberType } from "../text_types.ts";
+import { wholeNumberType } from "../text_types.ts";
 import type { CtlClient } from "./client.ts";
 
 const MAX_NODE_ID = 1000;
 
 /** A node ID, for arguments that cannot take a name. */
-export const NODE_ID_TYPE: TextType<number> = wholeNumberType(
+export const NODE_ID_TYPE: ValueType<number> = wholeNumberType(
   "ID",
   1,
   MAX_NODE_ID,
@@ -19,16 +20,18 @@ export interface NodeName {
 }
 
 /** A member's ID or name. {@linkcode resolveNodeNames} resolves names before the command runs. */
-export const NODE_TYPE: TextType<number | NodeName> = {
+export const NODE_TYPE: ValueType<number | NodeName> = {
   placeholder: "NODE",
   allowed: `${NODE_ID_TYPE.allowed}, or the name of a node`,
   offer: "nothing",
   parse: (text) =>
-    /^\d*$/.test(text) ? NODE_ID_TYPE.parse(text) : { nodeName: text },
+    /^\d*$/.test(text)
+      ? NODE_ID_TYPE.parse(text)
+      : parsedValue({ nodeName: text }),
 };
 
 /** Like {@linkcode NODE_TYPE}, for the target of a switchover, failover or transfer. */
-export const TARGET_TYPE: TextType<number | NodeName> = {
+export const TARGET_TYPE: ValueType<number | NodeName> = {
   ...NODE_TYPE,
   placeholder: "TARGET",
 };

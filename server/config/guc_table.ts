@@ -3,7 +3,7 @@ import type { LiveSettings } from "./live_settings.ts";
 import { LOG_SETTINGS } from "./log_settings.ts";
 import type { NodeConfig } from "./node_config.ts";
 import { RAFT_SETTINGS } from "./settings.ts";
-import { BOOLEAN_TYPE, integerType, type ValueType } from "./value_types.ts";
+import { BOOLEAN_TYPE, integerType, type SettingType } from "./value_types.ts";
 
 /** The inputs from which the `pgraft.*` values are computed. */
 export interface GucSource {
@@ -47,7 +47,7 @@ export interface GucDefinition {
 }
 
 function setterFor<T, K extends keyof LiveSettings>(
-  type: ValueType<T>,
+  type: SettingType<T>,
   key: K & (T extends LiveSettings[K] ? K : never),
 ): (text: string, live: LiveSettings) => string | null {
   return (text, live) => {

@@ -1,4 +1,4 @@
-import type { ValueType } from "./value_types.ts";
+import type { SettingType } from "./value_types.ts";
 
 /** The allowed initdb options: those that pgraft does not set itself and that stay inside the data directory. */
 const ALLOWED: readonly string[] = [
@@ -16,7 +16,7 @@ const ALLOWED: readonly string[] = [
 ];
 
 /** Space-separated initdb options, each as `--name=value`. */
-export const INITDB_OPTIONS_TYPE: ValueType<readonly string[]> = {
+export const INITDB_OPTIONS_TYPE: SettingType<readonly string[]> = {
   placeholder: "OPTIONS",
   allowed: `any of ${
     ALLOWED.join(", ")

@@ -75,7 +75,5 @@ export * from "./settings.ts";
 export {
   BOOLEAN_TYPE,
   type InitialMember,
-  type ParsedSettingValue,
-  type ValueRange,
-  type ValueType,
+  type SettingType,
 } from "./value_types.ts";

@@ -1,4 +1,4 @@
-import type { ValueType } from "./value_types.ts";
+import type { SettingType } from "./value_types.ts";
 
 /** An alias whose values need conversion to the setting's format. */
 export interface RewrittenAlias {
@@ -17,7 +17,7 @@ export type SettingAlias = string | RewrittenAlias;
 export interface SettingDefinition<T> {
   /** The key within its section of the file. */
   readonly key: string;
-  readonly type: ValueType<T>;
+  readonly type: SettingType<T>;
   /** The default as it would be written; without one the setting is required or derived. */
   readonly default?: string;
   /** The default applies only if that file exists; otherwise the value is empty. */

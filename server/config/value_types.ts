@@ -5,31 +5,18 @@ import {
   formatHostPort,
   type HostPort,
   parseByteSize,
+  parsedInRange,
   parseDurationMs,
+  parsedValue,
   parseHostPort,
+  type ValueRange,
+  type ValueType,
 } from "../../base/mod.ts";
 
-/** The result of parsing a value. `reason` adds detail to the error. */
-export type ParsedSettingValue<T> =
-  | { readonly ok: true; readonly value: T }
-  | { readonly ok: false; readonly reason?: string };
-
-/** How the values of a setting are read, written and described. */
-export interface ValueType<T> {
-  /** The placeholder in the help, such as `HOST:PORT`. */
-  readonly placeholder: string;
-  /** Describes the valid values. The text follows "allowed:". */
-  readonly allowed: string;
-  /** Reads a value. */
-  parse(text: string): ParsedSettingValue<T>;
+/** The type of a setting. Unlike an option, a setting is also written back as text. */
+export interface SettingType<T> extends ValueType<T> {
   /** Writes a value so that `parse` reads it back. */
   format(value: T): string;
-}
-
-/** The least and the greatest value that are allowed. */
-export interface ValueRange {
-  readonly min: number;
-  readonly max: number;
 }
 
 /** A member of the initial cluster. */
@@ -45,32 +32,18 @@ export const MEMBER_ID_RANGE: ValueRange = { min: 1, max: 1000 };
 /** The allowed nice values. */
 export const NICE_RANGE: ValueRange = { min: -20, max: 0 };
 
-const REFUSED = { ok: false } as const;
-
-function accept<T>(value: T): ParsedSettingValue<T> {
-  return { ok: true, value };
-}
-
-function inRange(
-  value: number | null,
-  range: ValueRange,
-): ParsedSettingValue<number> {
-  if (value === null || value < range.min || value > range.max) return REFUSED;
-  return accept(value);
-}
-
 /**
  * A whole number.
  *
  * @param range The allowed range.
  * @returns The type.
  */
-export function integerType(range: ValueRange): ValueType<number> {
+export function integerType(range: ValueRange): SettingType<number> {
   return {
     placeholder: "N",
     allowed: `a whole number from ${range.min} to ${range.max}`,
     parse: (text) =>
-      inRange(/^-?\d{1,15}$/.test(text) ? Number(text) : null, range),
+      parsedInRange(/^-?\d{1,15}$/.test(text) ? Number(text) : null, range),
     format: String,
   };
 }
@@ -81,13 +54,13 @@ export function integerType(range: ValueRange): ValueType<number> {
  * @param range The allowed range, in bytes.
  * @returns The type.
  */
-export function byteSizeType(range: ValueRange): ValueType<number> {
+export function byteSizeType(range: ValueRange): SettingType<number> {
   const [min, max] = [range.min, range.max].map(formatByteSize);
   return {
     placeholder: "SIZE",
     allowed:
       `a size from ${min} to ${max} (B, kB, MB, GB, TB; a plain number counts bytes)`,
-    parse: (text) => inRange(parseByteSize(text), range),
+    parse: (text) => parsedInRange(parseByteSize(text), range),
     format: formatByteSize,
   };
 }
@@ -102,13 +75,13 @@ export function byteSizeType(range: ValueRange): ValueType<number> {
 export function durationType(
   range: ValueRange,
   unit: DurationUnit,
-): ValueType<number> {
+): SettingType<number> {
   const [min, max] = [range.min, range.max].map(formatDuration);
   return {
     placeholder: "DURATION",
     allowed:
       `a duration from ${min} to ${max} (ms, s, min, h, d; a plain number counts ${unit})`,
-    parse: (text) => inRange(parseDurationMs(text, { unit }), range),
+    parse: (text) => parsedInRange(parseDurationMs(text, { unit }), range),
     format: formatDuration,
   };
 }
@@ -125,13 +98,10 @@ const BOOLEANS: ReadonlyMap<string, boolean> = new Map([
 ]);
 
 /** A boolean, spelled as in PostgreSQL. */
-export const BOOLEAN_TYPE: ValueType<boolean> = {
+export const BOOLEAN_TYPE: SettingType<boolean> = {
   placeholder: "BOOLEAN",
   allowed: "true or false (also on, off, yes, no, 1, 0)",
-  parse: (text) => {
-    const value = BOOLEANS.get(text.toLowerCase());
-    return value === undefined ? REFUSED : accept(value);
-  },
+  parse: (text) => parsedValue(BOOLEANS.get(text.toLowerCase())),
   format: String,
 };
 
@@ -145,7 +115,7 @@ export const BOOLEAN_TYPE: ValueType<boolean> = {
 export function enumSettingType<const W extends string>(
   words: readonly W[],
   synonyms: Readonly<Record<string, W>> = {},
-): ValueType<W> {
+): SettingType<W> {
   const others = new Map<string, W>(Object.entries(synonyms));
   return {
     placeholder: words.join("|"),
@@ -154,60 +124,61 @@ export function enumSettingType<const W extends string>(
       const wanted = text.toLowerCase();
       const word = words.find((known) => known === wanted) ??
         others.get(wanted);
-      return word === undefined ? REFUSED : accept(word);
+      return parsedValue(word);
     },
     format: (word) => word,
   };
 }
 
 /** A name that fits into file names, slot names and log lines. */
-export const NAME_TYPE: ValueType<string> = {
+export const NAME_TYPE: SettingType<string> = {
   placeholder: "NAME",
   allowed:
     "1 to 63 letters, digits, _ . - of ASCII, the first a letter or digit",
   parse: (text) =>
-    /^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$/.test(text) ? accept(text) : REFUSED,
+    /^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$/.test(text)
+      ? parsedValue(text)
+      : { ok: false },
   format: (text) => text,
 };
 
 /** The name of a role or user of another program, which may hold any printable character. */
-export const USER_TYPE: ValueType<string> = {
+export const USER_TYPE: SettingType<string> = {
   placeholder: "USER",
   allowed: "1 to 63 bytes without control characters",
   parse: (text) => {
     const length = new TextEncoder().encode(text).length;
     return length >= 1 && length <= 63 && !hasControlCharacter(text)
-      ? accept(text)
-      : REFUSED;
+      ? parsedValue(text)
+      : { ok: false };
   },
   format: (text) => text,
 };
 
 /** An absolute path. A service has no meaningful working directory for relative ones. */
-export const PATH_TYPE: ValueType<string> = {
+export const PATH_TYPE: SettingType<string> = {
   placeholder: "PATH",
   allowed: "an absolute path",
   parse: (text) => {
-    if (!text.startsWith("/") || hasControlCharacter(text)) return REFUSED;
+    if (!text.startsWith("/") || hasControlCharacter(text)) {
+      return { ok: false };
+    }
     const trimmed = text.replace(/\/+$/, "");
-    return accept(trimmed === "" ? "/" : trimmed);
+    return parsedValue(trimmed === "" ? "/" : trimmed);
   },
   format: (text) => text,
 };
 
 /** An address. */
-export const ADDRESS_TYPE: ValueType<HostPort> = {
+export const ADDRESS_TYPE: SettingType<HostPort> = {
   placeholder: "HOST:PORT",
   allowed: "host:port, with IPv6 in brackets and a port from 1 to 65535",
-  parse: (text) => {
-    const address = parseHostPort(text);
-    return address === null ? REFUSED : accept(address);
-  },
+  parse: (text) => parsedValue(parseHostPort(text)),
   format: formatHostPort,
 };
 
 /** The initial members: `1@10.0.0.1:7400, 2@[fd00::2]:7400`, or empty. */
-export const MEMBERS_TYPE: ValueType<readonly InitialMember[]> = {
+export const MEMBERS_TYPE: SettingType<readonly InitialMember[]> = {
   placeholder: "MEMBERS",
   allowed:
     "a list like 1@10.0.0.1:7400, 2@10.0.0.2:7400 with ids from 1 to 1000",
@@ -222,7 +193,7 @@ export const MEMBERS_TYPE: ValueType<readonly InitialMember[]> = {
       if (reason !== null) return { ok: false, reason };
       members.push(member);
     }
-    return accept(members.sort((a, b) => a.id - b.id));
+    return parsedValue(members.sort((a, b) => a.id - b.id));
   },
   format: (members) =>
     members.map(({ id, address }) => `${id}@${formatHostPort(address)}`).join(
@@ -231,7 +202,7 @@ export const MEMBERS_TYPE: ValueType<readonly InitialMember[]> = {
 };
 
 /** Peers of a running cluster. The `id@` prefix is optional. */
-export const PEERS_TYPE: ValueType<readonly HostPort[]> = {
+export const PEERS_TYPE: SettingType<readonly HostPort[]> = {
   placeholder: "PEERS",
   allowed: "a list like 10.0.0.1:7400, 10.0.0.2:7400",
   parse: (text) => {
@@ -245,7 +216,7 @@ export const PEERS_TYPE: ValueType<readonly HostPort[]> = {
       }
       peers.push(peer);
     }
-    return accept(peers);
+    return parsedValue(peers);
   },
   format: (peers) => peers.map(formatHostPort).join(", "),
 };
@@ -258,13 +229,13 @@ export const PEERS_TYPE: ValueType<readonly HostPort[]> = {
  * @returns The type, with null for an empty value.
  */
 export function optionalType<T>(
-  type: ValueType<T>,
+  type: SettingType<T>,
   empty: string,
-): ValueType<T | null> {
+): SettingType<T | null> {
   return {
     placeholder: type.placeholder,
     allowed: `${type.allowed}, or empty for ${empty}`,
-    parse: (text) => text === "" ? accept(null) : type.parse(text),
+    parse: (text) => text === "" ? { ok: true, value: null } : type.parse(text),
     format: (value) => value === null ? "" : type.format(value),
   };
 }

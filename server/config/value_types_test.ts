@@ -12,12 +12,12 @@ import {
   optionalType,
   PATH_TYPE,
   PEERS_TYPE,
+  type SettingType,
   USER_TYPE,
-  type ValueType,
 } from "./value_types.ts";
 
 interface Row {
-  readonly type: ValueType<unknown>;
+  readonly type: SettingType<unknown>;
   /** Each text with what it is written as again. */
   readonly allowed: Readonly<Record<string, string>>;
   readonly refused: readonly string[];

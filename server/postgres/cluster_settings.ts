@@ -3,7 +3,7 @@ import {
   CLUSTER_SETTING_NAMES,
   CLUSTER_SETTINGS,
   hbaAsSettings,
-  type ValueType,
+  type SettingType,
 } from "../config/mod.ts";
 import { Problem } from "../request/mod.ts";
 
@@ -43,7 +43,7 @@ export function parseClusterChanges(
   };
 }
 
-function read<T>(name: string, type: ValueType<T>, text: string): T {
+function read<T>(name: string, type: SettingType<T>, text: string): T {
   const parsed = type.parse(text);
   if (parsed.ok) return parsed.value;
   throw new Problem(

@@ -1,0 +1,42 @@
+/** The result of parsing a value. `reason` adds detail to the error. */
+export type ParsedValue<T> =
+  | { readonly ok: true; readonly value: T }
+  | { readonly ok: false; readonly reason?: string };
+
+/** The shell completions for a value. */
+export type ValueCompletion = "nothing" | "files" | readonly string[];
+
+/** How the text of a setting, an option or an argument is parsed and described. */
+export interface ValueType<T> {
+  /** The placeholder in the help, such as `HOST:PORT`. */
+  readonly placeholder: string;
+  /** Describes the valid values. The text follows "allowed:". */
+  readonly allowed: string;
+  /** @default {"nothing"} */
+  readonly offer?: ValueCompletion;
+  /** Reads a value. */
+  parse(text: string): ParsedValue<T>;
+}
+
+/** The least and the greatest value that are allowed. */
+export interface ValueRange {
+  readonly min: number;
+  readonly max: number;
+}
+
+/** Accepts a value, or refuses null and undefined. */
+export function parsedValue<T>(value: T | null | undefined): ParsedValue<T> {
+  return value === null || value === undefined
+    ? { ok: false }
+    : { ok: true, value };
+}
+
+/** Accepts a number within a range. */
+export function parsedInRange(
+  value: number | null,
+  { min, max }: ValueRange,
+): ParsedValue<number> {
+  return parsedValue(
+    value !== null && value >= min && value <= max ? value : null,
+  );
+}
