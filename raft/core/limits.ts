@@ -1,4 +1,4 @@
-import { invariant } from "../../base/mod.ts";
+import { invariant, MIN_HEARTBEATS } from "../../base/mod.ts";
 
 /** The limits and timeouts of a core. They bound every queue and every wait in it. */
 export interface CoreOptions {
@@ -88,8 +88,8 @@ export const DEFAULT_CORE_OPTIONS: CoreOptions = {
 export function assertCoreOptions(options: CoreOptions): void {
   invariant(
     options.heartbeatIntervalMs > 0 &&
-      options.heartbeatIntervalMs * 2 <= options.electionTimeoutMs,
-    `heartbeatIntervalMs ${options.heartbeatIntervalMs} must fit twice into electionTimeoutMs ${options.electionTimeoutMs}`,
+      options.heartbeatIntervalMs * MIN_HEARTBEATS <= options.electionTimeoutMs,
+    `heartbeatIntervalMs ${options.heartbeatIntervalMs} must fit ${MIN_HEARTBEATS} times into electionTimeoutMs ${options.electionTimeoutMs}`,
   );
   invariant(
     options.maxEntryBytes <= options.maxUncommittedBytes,

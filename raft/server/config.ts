@@ -1,3 +1,4 @@
+import { MIN_HEARTBEATS } from "../../base/mod.ts";
 import { DEFAULT_CORE_OPTIONS } from "../core/mod.ts";
 import type { CoreOptions, NodeId } from "../core/mod.ts";
 import { COMMAND_HEADER_BYTES } from "../driver/mod.ts";
@@ -98,8 +99,8 @@ function timingProblem(
   if (!(heartbeatIntervalMs > 0)) {
     return `heartbeatIntervalMs ${heartbeatIntervalMs} must be above 0`;
   }
-  if (heartbeatIntervalMs * 2 <= electionTimeoutMs) return null;
-  return `electionTimeoutMs ${electionTimeoutMs} must be at least twice ` +
+  if (heartbeatIntervalMs * MIN_HEARTBEATS <= electionTimeoutMs) return null;
+  return `electionTimeoutMs ${electionTimeoutMs} must be at least ${MIN_HEARTBEATS} times ` +
     `heartbeatIntervalMs ${heartbeatIntervalMs}`;
 }
 

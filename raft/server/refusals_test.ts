@@ -311,7 +311,7 @@ Deno.test("createRaftServer() refuses a configuration that does not fit together
     [() => loneServer(1001), /Member id 1001/],
     [() => loneServer(1, { clusterId: "" }), /id is empty; name it/],
     [() => loneServer(1, { heartbeatIntervalMs: 0 }), /must be above 0/],
-    [() => loneServer(1, { electionTimeoutMs: 150 }), /at least twice/],
+    [() => loneServer(1, { electionTimeoutMs: 299 }), /at least 3 times/],
     [() => loneServer(1, { maxEntrySizeBytes: 0 }), /must be from 1 to/],
     [() => loneServer(1, { maxEntrySizeBytes: 2 ** 40 }), /must be from 1 to/],
     [() => loneServer(1, { snapshotDistance: -1 }), /0 for none/],

@@ -36,7 +36,7 @@ Deno.test("tune() takes times that fit together, and refuses others without a ch
       ]
     ) assertThrows(() => server.tune(wrong), RaftError);
     // What was refused has left everything as it was: this fits the times of before only.
-    server.tune({ heartbeatIntervalMs: 150, maxAppendEntries: 1 });
+    server.tune({ heartbeatIntervalMs: 100, maxAppendEntries: 1 });
     await server.read(() => {});
     assertEquals(server.status().role, "leader");
   } finally {

@@ -5,6 +5,7 @@ import {
   isBlockedPort,
   isLoopback,
   isUnspecified,
+  MIN_HEARTBEATS,
 } from "../../base/mod.ts";
 import { type ConfigProblem, formatOrigin } from "./origin.ts";
 import { resolvedValueOf, type ResolvedValues } from "./resolve_values.ts";
@@ -19,9 +20,6 @@ import {
   RAFT_SETTINGS,
   ROUTER_SETTINGS,
 } from "./settings.ts";
-
-/** The minimum election timeout, in heartbeats. With less, one lost packet would cause an election. */
-const HEARTBEATS_PER_TIMEOUT = 3;
 
 /** Formats `section.key is value (origin)`. */
 function describeSetting(
@@ -58,7 +56,7 @@ function checkTimes(values: ResolvedValues): ConfigProblem[] {
   const heartbeatMs = resolvedValueOf(values, heartbeat);
   const timeoutMs = resolvedValueOf(values, timeout);
   if (heartbeatMs === undefined || timeoutMs === undefined) return [];
-  const leastMs = heartbeatMs * HEARTBEATS_PER_TIMEOUT;
+  const leastMs = heartbeatMs * MIN_HEARTBEATS;
   if (timeoutMs >= leastMs) return [];
   const culprit = isExplicit(values, timeout) ? timeout : heartbeat;
   return [problem(
@@ -67,7 +65,7 @@ function checkTimes(values: ResolvedValues): ConfigProblem[] {
     `${describeSetting(values, timeout)} and ${
       describeSetting(values, heartbeat)
     }; ` +
-      `allowed: an election timeout of at least ${HEARTBEATS_PER_TIMEOUT} heartbeats, ${
+      `allowed: an election timeout of at least ${MIN_HEARTBEATS} heartbeats, ${
         formatDuration(leastMs)
       }`,
   )];

@@ -37,7 +37,6 @@ export {
 export { CLUSTER_PROTOCOL, commonProtocol } from "./protocol.ts";
 export {
   encodeRaftTiming,
-  MIN_HEARTBEATS,
   type RaftTimingChange,
   type RaftTimingResult,
   type RaftTimingSettings,

@@ -1,3 +1,5 @@
+import { MIN_HEARTBEATS } from "../../base/mod.ts";
+
 /** The Raft timing shared by all nodes. While a value is null, each node uses its configuration file. */
 export interface RaftTimingSettings {
   readonly heartbeatIntervalMs: number | null;
@@ -19,9 +21,6 @@ export type RaftTimingChange = {
 export type RaftTimingResult =
   | { readonly kind: "done" }
   | { readonly kind: "refused"; readonly why: string };
-
-/** The minimum election timeout, in heartbeats. */
-export const MIN_HEARTBEATS = 3;
 
 /**
  * Returns why the values are inconsistent, or null if they are valid.
