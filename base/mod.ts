@@ -17,6 +17,7 @@ export * from "./errors.ts";
 export * from "./event_stream.ts";
 export * from "./every.ts";
 export * from "./files.ts";
+export * from "./flags.ts";
 export * from "./heartbeats.ts";
 export * from "./ip.ts";
 export * from "./lsn.ts";

@@ -1,4 +1,4 @@
-import { findNearestWord } from "../base/mod.ts";
+import { findNearestWord, splitFlag, takeFlagValue } from "../base/mod.ts";
 import type { CommandNode } from "./command.ts";
 import { longOptionName, type OptionSpec, quoteInput } from "./options.ts";
 import { optionsAt } from "./tree.ts";
@@ -76,15 +76,6 @@ function isOption(text: string): boolean {
   return text.startsWith("-") && text !== "-";
 }
 
-/** Takes the next word as the option's value, if it can be one. */
-function followingText(scan: Scan, spec: OptionSpec<unknown>): string | null {
-  const [next] = scan.left;
-  if (next === undefined || isOption(next)) return null;
-  if (spec.takes === "maybe" && !spec.read([next]).ok) return null;
-  scan.left.shift();
-  return next;
-}
-
 function scanOption(
   scan: Scan,
   name: string,
@@ -105,7 +96,9 @@ function scanOption(
     addOptionValue(scan, key, null);
     return null;
   }
-  const text = inline ?? followingText(scan, spec);
+  const isValue = (next: string): boolean =>
+    !isOption(next) && (spec.takes !== "maybe" || spec.read([next]).ok);
+  const text = takeFlagValue(inline, scan.left, isValue);
   if (text === null && spec.takes === "value") {
     return usageExit(scan, `${name} needs a value: ${spec.placeholder}`);
   }
@@ -114,10 +107,8 @@ function scanOption(
 }
 
 function scanLong(scan: Scan, text: string): ScanExit | null {
-  const equals = text.indexOf("=");
-  return equals < 0
-    ? scanOption(scan, text, null)
-    : scanOption(scan, text.slice(0, equals), text.slice(equals + 1));
+  const { name, inline } = splitFlag(text);
+  return scanOption(scan, name, inline);
 }
 
 /** `-qw5` is `-q -w 5`: after a letter that can take a value, the rest is that value. */
@@ -153,7 +144,7 @@ function scanOwnFlags(scan: Scan): ScanExit | null {
   for (;;) {
     const text = scan.left.shift();
     if (text === undefined) return null;
-    const [name = ""] = text.split("=", 1);
+    const { name } = splitFlag(text);
     const takes = findOption(scan.node, name)?.spec.takes;
     const isOwn = takes === "nothing" ? name === text : takes !== undefined;
     if (!isOwn && !HELP_FLAGS.includes(text)) {

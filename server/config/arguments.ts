@@ -1,4 +1,9 @@
-import { findNearestWord } from "../../base/mod.ts";
+import {
+  findNearestWord,
+  splitFlag,
+  takeFlagValue,
+  type WrittenFlag,
+} from "../../base/mod.ts";
 import type {
   ConfigLayer,
   ConfigProblem,
@@ -32,21 +37,6 @@ interface ArgumentParser {
   configFile: string | null;
 }
 
-interface Flag {
-  readonly name: string;
-  /** The value after `=`. */
-  readonly inline: string | null;
-}
-
-function splitFlag(argument: string): Flag {
-  const equals = argument.indexOf("=");
-  const written = equals < 0 ? argument : argument.slice(0, equals);
-  return {
-    name: SHORT_FLAGS.get(written) ?? written,
-    inline: equals < 0 ? null : argument.slice(equals + 1),
-  };
-}
-
 function nameOfFlag(flag: string): string {
   const setting = KNOWN_SETTINGS.find((known) => known.flag === flag);
   return setting?.name ?? flag.slice(2).replaceAll("-", "_");
@@ -56,30 +46,16 @@ function isBoolean(target: NameTarget): boolean {
   return target.kind === "setting" && target.setting.row.type === BOOLEAN_TYPE;
 }
 
-/** Takes the flag's value: the text after `=`, or else the next argument unless that is a flag. */
-function takeValue(flag: Flag, parser: ArgumentParser): string | null {
-  if (flag.inline !== null) return flag.inline;
-  const next = parser.rest[0];
-  if (next === undefined || next.startsWith("-")) return null;
-  parser.rest.shift();
-  return next;
-}
-
-/** A boolean flag alone means true; it takes the next argument only when that is a boolean. */
-function takeBoolean(flag: Flag, parser: ArgumentParser): string {
-  const next = parser.rest[0];
-  const isValue = next !== undefined && BOOLEAN_TYPE.parse(next).ok;
-  return flag.inline === null && !isValue
-    ? "true"
-    : takeValue(flag, parser) ?? "true";
+function isBooleanText(text: string): boolean {
+  return BOOLEAN_TYPE.parse(text).ok;
 }
 
 function refuse(parser: ArgumentParser, flag: string, message: string): void {
   parser.errors.push({ origin: { kind: "flag", flag }, message });
 }
 
-function readConfigFlag(flag: Flag, parser: ArgumentParser): void {
-  const path = takeValue(flag, parser);
+function readConfigFlag(flag: WrittenFlag, parser: ArgumentParser): void {
+  const path = takeFlagValue(flag.inline, parser.rest);
   if (path === null || path === "") {
     return refuse(parser, flag.name, "A file is missing after it");
   }
@@ -93,8 +69,8 @@ function readConfigFlag(flag: Flag, parser: ArgumentParser): void {
   parser.configFile = path;
 }
 
-function readSetFlag(flag: Flag, parser: ArgumentParser): void {
-  const pair = takeValue(flag, parser) ?? "";
+function readSetFlag(flag: WrittenFlag, parser: ArgumentParser): void {
+  const pair = takeFlagValue(flag.inline, parser.rest) ?? "";
   const equals = pair.indexOf("=");
   if (equals <= 0) {
     return refuse(parser, flag.name, "The flag needs section.key=value");
@@ -122,16 +98,18 @@ function unknownFlag(flag: string): string {
   }`;
 }
 
-function readSettingFlag(flag: Flag, parser: ArgumentParser): void {
+function readSettingFlag(flag: WrittenFlag, parser: ArgumentParser): void {
   const name = nameOfFlag(flag.name);
   const target = lookUpSettingName(name, name);
   if (target === null || target.kind === "free") {
     // Skip the next argument: it is most likely the flag's value, not a second mistake.
-    takeValue(flag, parser);
+    takeFlagValue(flag.inline, parser.rest);
     return refuse(parser, flag.name, unknownFlag(flag.name));
   }
-  const takes = isBoolean(target) ? takeBoolean : takeValue;
-  const text = takes(flag, parser);
+  // A boolean flag alone means true; it takes the next argument only when that is a boolean.
+  const text = isBoolean(target)
+    ? takeFlagValue(flag.inline, parser.rest, isBooleanText) ?? "true"
+    : takeFlagValue(flag.inline, parser.rest);
   if (text === null && target.kind === "setting") {
     const { allowed } = target.setting.row.type;
     return refuse(
@@ -150,7 +128,8 @@ function readSettingFlag(flag: Flag, parser: ArgumentParser): void {
 }
 
 function readArgument(argument: string, parser: ArgumentParser): void {
-  const flag = splitFlag(argument);
+  const { name, inline } = splitFlag(argument);
+  const flag = { name: SHORT_FLAGS.get(name) ?? name, inline };
   if (!flag.name.startsWith("--") || flag.name === "--") {
     return refuse(parser, argument, "No such argument is expected here");
   }
