@@ -25,6 +25,7 @@ export function checkClusterHealth(node: NodeContext): ClusterHealth {
   const ha = node.ha();
   const errors: string[] = [];
   const warnings: string[] = [];
+  let healthyNodes = 0;
   let isCritical = leaderId === 0;
   if (isCritical) errors.push("No leader is known");
   for (const member of members) {
@@ -32,6 +33,7 @@ export function checkClusterHealth(node: NodeContext): ClusterHealth {
       (member.active ?? (!member.gone && node.peer(member.id) !== null));
     const postgres = ha ? memberPostgresToJson(ha, member.id) : null;
     const isGood = postgres === null || GOOD_STATES.has(postgres.state);
+    if (isReached && isGood) healthyNodes += 1;
     if (!isReached) errors.push(`Node ${member.id} does not answer`);
     else if (!isGood) {
       errors.push(`PostgreSQL of node ${member.id} is ${postgres?.state}`);
@@ -55,9 +57,7 @@ export function checkClusterHealth(node: NodeContext): ClusterHealth {
   if (ha && syncToJson(ha)?.degraded === true) {
     warnings.push("Replication is degraded: commits wait for no standby");
   }
-  const unhealthy = new Set(
-    errors.flatMap((text) => /node (\d+)/i.exec(text)?.[1] ?? []),
-  );
+
   return {
     status: isCritical
       ? "critical"
@@ -66,7 +66,7 @@ export function checkClusterHealth(node: NodeContext): ClusterHealth {
       : warnings.length > 0
       ? "warning"
       : "ok",
-    healthyNodes: members.length - unhealthy.size,
+    healthyNodes,
     totalNodes: members.length,
     warnings,
     errors,
