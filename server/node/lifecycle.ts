@@ -54,7 +54,7 @@ import {
   createSqlServices,
   NO_HOST,
   type NodeHost,
-  renderMetrics,
+  refreshMetrics,
   type SqlServices,
 } from "./sql_services.ts";
 
@@ -265,7 +265,7 @@ async function metricsOf(
       "pgraft.metrics_enabled is off on this node",
     );
   }
-  return await renderMetrics(node);
+  return (await refreshMetrics(node)).render();
 }
 
 /** Advances the lease clock whenever this node is the leader, until the node stops. */

@@ -3,7 +3,12 @@ import { type ClusterState, currentPrimary } from "../../pg/cluster/mod.ts";
 import type { PeerStats } from "../../raft/http/mod.ts";
 import type { NodeContext, WatcherView } from "../api/mod.ts";
 import { createGucService, type GucService } from "../config/mod.ts";
-import { type AuditLog, logger, type LogLevel } from "../observe/mod.ts";
+import {
+  type AuditLog,
+  logger,
+  type LogLevel,
+  type MetricRegistry,
+} from "../observe/mod.ts";
 import { queryBootstrapState } from "../peers/mod.ts";
 import {
   type ExtensionInstaller,
@@ -304,20 +309,20 @@ function bridgeContextOf(
     stopNode: () => void setTimeout(stopNode, STOP_DELAY_MS),
     recentLogs: () => host.recentLogs(),
     setDebug,
-    metricsText: () => renderMetrics(node),
+    metricSamples: async () => (await refreshMetrics(node)).samples(),
     hasAdminToken: config.api.tokenFile !== null,
     settings: () => settings.views(),
     forwardsWrites: () => settings.live.forwardWrites,
   };
 }
 
-/** Renders the metrics in the Prometheus text format. */
-export async function renderMetrics(
+/** Fetches the router's statistics, and returns the node's metrics. */
+export async function refreshMetrics(
   { metrics, router }: Node,
-): Promise<string> {
+): Promise<MetricRegistry> {
   // While the router restarts, its last statistics are used.
   await router?.stats().catch(() => {});
-  return metrics.registry.render();
+  return metrics.registry;
 }
 
 function linkOf(stats: PeerStats | undefined): PeerLinkStats | null {

@@ -13,6 +13,7 @@ import {
   type Histogram,
   type MetricSeries,
   type ObserveValue,
+  type SeriesSample,
 } from "./metric_series.ts";
 import {
   formatMetricHeader,
@@ -124,17 +125,18 @@ export interface MetricRegistry {
   read<S>(source: () => S | null, metrics: readonly CollectedMetric<S>[]): void;
   /** Renders all metrics that have a value. */
   render(): string;
+  /** Returns the samples that `render` writes. */
+  samples(): SeriesSample[];
   /** Reads all counters and gauges, also those without a value. */
   readings(): MetricSamples[];
   /** Resets counters and histograms to 0. Gauges and collected metrics are unaffected. */
   reset(): void;
 }
 
-/** Renders one or more metrics. */
-type Writer = () => string;
-
-function labelPairs(labels: Readonly<Record<string, string>>): LabelPairs {
-  return Object.entries(labels);
+/** A metric with its current samples. */
+interface Scraped extends MetricDefinition {
+  readonly type: MetricType;
+  readonly samples: readonly SeriesSample[];
 }
 
 /** Creates the series for a set of labels. */
@@ -142,8 +144,7 @@ type SeriesFactory<T> = (labels: Readonly<Record<string, string>>) => T;
 
 interface FamilyParts<L extends string, T> {
   readonly family: MetricFamily<L, T>;
-  readonly writeAll: Writer;
-  readonly readAll: () => MetricSample[];
+  readonly readAll: () => SeriesSample[];
   readonly resetAll: () => void;
 }
 
@@ -170,38 +171,47 @@ function createFamily<L extends string, T extends MetricSeries>(
     family: {
       with: (values) => find(labels.map((label) => [label, values[label]])),
     },
-    writeAll: () =>
-      [...series.values()].map(({ pairs, cell }) => cell.write(name, pairs))
-        .join(""),
     readAll: () =>
-      [...series.values()].flatMap(({ pairs, cell }) => {
-        const value = cell.value();
-        return value === null
-          ? []
-          : [{ labels: Object.fromEntries(pairs), value }];
-      }),
+      [...series.values()].flatMap(({ pairs, cell }) =>
+        cell.samples(name, pairs)
+      ),
     resetAll: () => {
       for (const { cell } of series.values()) cell.reset();
     },
   };
 }
 
-function readingsOf<S>(
+function scrapeCollected<S>(
   metric: CollectedMetric<S>,
-  source: S,
-): readonly MetricSample[] {
-  const read = metric.read(source);
-  return typeof read === "number" ? [{ value: read }] : read ?? [];
+  source: S | null,
+): Scraped {
+  const { name, help, type } = metric;
+  const read = source === null ? null : metric.read(source);
+  const readings = typeof read === "number" ? [{ value: read }] : read ?? [];
+  const samples = readings.map(({ labels = {}, value }: MetricSample) => ({
+    name,
+    pairs: Object.entries(labels),
+    value,
+  }));
+  return { name, help, type, samples };
 }
 
-function writeReading<S>(metric: CollectedMetric<S>, source: S): string {
-  const { name, type, help } = metric;
-  const readings = readingsOf(metric, source);
-  if (readings.length === 0) return "";
-  const samples = readings.map(({ labels = {}, value }: MetricSample) =>
-    formatSample(name, labelPairs(labels), value)
+function renderMetric({ name, type, help, samples }: Scraped): string {
+  if (samples.length === 0) return "";
+  const lines = samples.map((one) =>
+    formatSample(one.name, one.pairs, one.value)
   );
-  return formatMetricHeader(name, type, help) + samples.join("");
+  return formatMetricHeader(name, type, help) + lines.join("");
+}
+
+function readingsOf({ name, help, type, samples }: Scraped): MetricSamples[] {
+  if (type === "histogram") return [];
+  const readings = samples.map(({ pairs, value }) =>
+    pairs.length === 0
+      ? { value }
+      : { labels: Object.fromEntries(pairs), value }
+  );
+  return [{ name, help, type, readings }];
 }
 
 function checkBounds(name: string, bounds: readonly number[]): void {
@@ -214,8 +224,7 @@ function checkBounds(name: string, bounds: readonly number[]): void {
 /** The registered metrics. */
 interface RegistryState {
   readonly names: Set<string>;
-  readonly writers: Writer[];
-  readonly readers: (() => MetricSamples[])[];
+  readonly readers: (() => Scraped[])[];
   readonly resets: (() => void)[];
 }
 
@@ -239,17 +248,10 @@ function registerSingle<T extends MetricSeries>(
 ): T {
   registerName(state, type, definition);
   const { name, help } = definition;
-  const header = formatMetricHeader(name, type, help);
-  state.writers.push(() => header + cell.write(name, []));
   state.resets.push(cell.reset);
-  if (type !== "histogram") {
-    state.readers.push(() => [{
-      name,
-      help,
-      type,
-      readings: [{ value: cell.value() ?? NaN }],
-    }]);
-  }
+  state.readers.push(
+    () => [{ name, help, type, samples: cell.samples(name, []) }],
+  );
   return cell;
 }
 
@@ -265,19 +267,9 @@ function registerFamily<L extends string, T extends MetricSeries>(
     const fault = validateLabelName(label);
     invariant(fault === null, `${name}: ${fault}`);
   }
-  const { family, writeAll, readAll, resetAll } = createFamily(
-    definition,
-    create,
-  );
+  const { family, readAll, resetAll } = createFamily(definition, create);
   state.resets.push(resetAll);
-  if (type !== "histogram") {
-    state.readers.push(() => [{ name, help, type, readings: readAll() }]);
-  }
-  const header = formatMetricHeader(name, type, help);
-  state.writers.push(() => {
-    const samples = writeAll();
-    return samples === "" ? "" : header + samples;
-  });
+  state.readers.push(() => [{ name, help, type, samples: readAll() }]);
   return family;
 }
 
@@ -287,19 +279,9 @@ function registerCollected<S>(
   metrics: readonly CollectedMetric<S>[],
 ): void {
   for (const metric of metrics) registerName(state, metric.type, metric);
-  state.writers.push(() => {
-    const value = source();
-    if (value === null) return "";
-    return metrics.map((metric) => writeReading(metric, value)).join("");
-  });
   state.readers.push(() => {
     const value = source();
-    return metrics.map((metric) => ({
-      name: metric.name,
-      help: metric.help,
-      type: metric.type,
-      readings: value === null ? [] : readingsOf(metric, value),
-    }));
+    return metrics.map((metric) => scrapeCollected(metric, value));
   });
 }
 
@@ -325,12 +307,8 @@ function registerCollected<S>(
 export function createMetricRegistry(
   observer: MetricObserver | null = null,
 ): MetricRegistry {
-  const state: RegistryState = {
-    names: new Set(),
-    writers: [],
-    readers: [],
-    resets: [],
-  };
+  const state: RegistryState = { names: new Set(), readers: [], resets: [] };
+  const scrape = (): Scraped[] => state.readers.flatMap((read) => read());
   return {
     counter: (definition) =>
       registerSingle(state, "counter", definition, createCounterSeries()),
@@ -366,8 +344,9 @@ export function createMetricRegistry(
       );
     },
     read: (source, metrics) => registerCollected(state, source, metrics),
-    render: () => state.writers.map((write) => write()).join(""),
-    readings: () => state.readers.flatMap((read) => read()),
+    render: () => scrape().map(renderMetric).join(""),
+    samples: () => scrape().flatMap(({ samples }) => samples),
+    readings: () => scrape().flatMap(readingsOf),
     reset: () => {
       for (const reset of state.resets) reset();
     },

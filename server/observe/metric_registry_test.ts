@@ -285,3 +285,15 @@ Deno.test("reset() has counters and histograms begin at 0, and leaves gauges", (
     ]
   ) assertStringIncludes(text, `${line}\n`);
 });
+
+Deno.test("samples() returns every line of the text, a histogram's too", () => {
+  const registry = createMetricRegistry();
+  const name = "pgraft_wait_seconds";
+  registry.histogram({ name, help: "Waits", bounds: [1] }).observe(2);
+  assertEquals(registry.samples(), [
+    { name: `${name}_bucket`, pairs: [["le", "1"]], value: 0 },
+    { name: `${name}_bucket`, pairs: [["le", "+Inf"]], value: 1 },
+    { name: `${name}_sum`, pairs: [], value: 2 },
+    { name: `${name}_count`, pairs: [], value: 1 },
+  ]);
+});

@@ -1,9 +1,5 @@
 import { invariant } from "../../base/mod.ts";
-import {
-  formatSample,
-  formatSampleValue,
-  type LabelPairs,
-} from "./prometheus_text.ts";
+import { formatSampleValue, type LabelPairs } from "./prometheus_text.ts";
 
 /** A value that only grows. */
 export interface Counter {
@@ -44,14 +40,19 @@ export interface Histogram {
 /** Passes an observed value to an additional consumer. */
 export type ObserveValue = (value: number) => void;
 
+/** One sample: a line of the Prometheus text. */
+export interface SeriesSample {
+  readonly name: string;
+  readonly pairs: LabelPairs;
+  readonly value: number;
+}
+
 /** One time series of a metric. */
 export interface MetricSeries {
   /** Resets a counter or histogram to 0. A gauge keeps its value. */
   reset(): void;
-  /** The current value; null for a histogram. */
-  value(): number | null;
-  /** Formats the samples. */
-  write(name: string, pairs: LabelPairs): string;
+  /** Returns the current samples. */
+  samples(name: string, pairs: LabelPairs): SeriesSample[];
 }
 
 /**
@@ -69,8 +70,7 @@ export function createCounterSeries(): Counter & MetricSeries {
     reset: () => {
       value = 0;
     },
-    value: () => value,
-    write: (name, pairs) => formatSample(name, pairs, value),
+    samples: (name, pairs) => [{ name, pairs, value }],
   };
 }
 
@@ -89,8 +89,7 @@ export function createGaugeSeries(): Gauge & MetricSeries {
       value += amount;
     },
     reset: () => {},
-    value: () => value,
-    write: (name, pairs) => formatSample(name, pairs, value),
+    samples: (name, pairs) => [{ name, pairs, value }],
   };
 }
 
@@ -119,21 +118,22 @@ export function createHistogramSeries(
       sums[0] = (sums[0] ?? 0) + value;
       onValue?.(value);
     },
-    value: () => null,
     reset: () => {
       counts.fill(0);
       sums[0] = 0;
     },
-    write: (name, pairs) => {
-      let text = "";
+    samples: (name, pairs) => {
       let seen = 0;
-      for (const [i, count] of counts.entries()) {
-        seen += count;
-        const le = formatSampleValue(uppers[i] ?? Infinity);
-        text += formatSample(`${name}_bucket`, [...pairs, ["le", le]], seen);
-      }
-      text += formatSample(`${name}_sum`, pairs, sums[0] ?? 0);
-      return text + formatSample(`${name}_count`, pairs, seen);
+      const buckets = Array.from(counts, (count, i): SeriesSample => ({
+        name: `${name}_bucket`,
+        pairs: [...pairs, ["le", formatSampleValue(uppers[i] ?? Infinity)]],
+        value: seen += count,
+      }));
+      return [...buckets, { name: `${name}_sum`, pairs, value: sums[0] ?? 0 }, {
+        name: `${name}_count`,
+        pairs,
+        value: seen,
+      }];
     },
   };
 }

@@ -56,7 +56,12 @@ export {
   type LogLevel,
 } from "./logger.ts";
 export * from "./metric_registry.ts";
-export type { Counter, Gauge, Histogram } from "./metric_series.ts";
+export type {
+  Counter,
+  Gauge,
+  Histogram,
+  SeriesSample,
+} from "./metric_series.ts";
 export type {
   ObservedMember,
   ObservedPostgres,
@@ -87,6 +92,6 @@ export {
   type ProcessUsage,
   readProcessUsage,
 } from "./process_metrics.ts";
-export { METRICS_CONTENT_TYPE } from "./prometheus_text.ts";
+export { type LabelPairs, METRICS_CONTENT_TYPE } from "./prometheus_text.ts";
 export { defineRaftMetrics } from "./raft_metrics.ts";
 export { createTracing, type ProposalTrace, type Tracing } from "./tracing.ts";

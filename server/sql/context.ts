@@ -1,6 +1,10 @@
 import type { NodeContext, WatcherView } from "../api/mod.ts";
 import type { SettingView } from "../config/mod.ts";
-import type { ActivityRecorder, RaftTrafficCounts } from "../observe/mod.ts";
+import type {
+  ActivityRecorder,
+  RaftTrafficCounts,
+  SeriesSample,
+} from "../observe/mod.ts";
 import type { CallDeadline } from "../request/mod.ts";
 import type { BridgeArgument } from "./statement.ts";
 
@@ -83,7 +87,7 @@ export interface BridgeContext {
   recentLogs(): readonly LogLine[];
   /** Switches between debug logging and the configured level. */
   setDebug(enabled: boolean): void;
-  metricsText(): Promise<string>;
+  metricSamples(): Promise<readonly SeriesSample[]>;
   readonly hasAdminToken: boolean;
   settings(): readonly SettingView[];
   /** Whether a follower forwards writes to the leader. */

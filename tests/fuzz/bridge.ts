@@ -313,7 +313,7 @@ function contextOf(
     stopNode: () => {},
     recentLogs: () => [],
     setDebug: () => {},
-    metricsText: () => Promise.resolve("up 1\n"),
+    metricSamples: () => Promise.resolve([{ name: "up", pairs: [], value: 1 }]),
     hasAdminToken: true,
     settings: () => [],
     forwardsWrites: () => true,

@@ -63,31 +63,6 @@ function quorum(context: BridgeContext): string {
   });
 }
 
-const SAMPLE =
-  /^([a-zA-Z_:][\w:]*)(?:\{(.*)\})? (-?(?:[\d.]+(?:e[+-]?\d+)?|Inf)|NaN)$/i;
-const LABEL = /([a-zA-Z_]\w*)="((?:[^"\\]|\\.)*)"/g;
-
-/** Parses this process's own metrics from the Prometheus text format. */
-function samplesOf(text: string): unknown[] {
-  return text.split("\n").flatMap((line) => {
-    const match = SAMPLE.exec(line);
-    if (!match) return [];
-    const [, name = "", labels = "", value = ""] = match;
-    const pairs = [...labels.matchAll(LABEL)].map(([, key, quoted = ""]) => [
-      key,
-      quoted.replaceAll(
-        /\\(.)/g,
-        (_, one: string) => one === "n" ? "\n" : one,
-      ),
-    ]);
-    return [{
-      name,
-      labels: JSON.stringify(Object.fromEntries(pairs)),
-      value: value.replace("Inf", "Infinity").replace("+", ""),
-    }];
-  });
-}
-
 /** The operations for health, metrics, logs and settings. */
 export const HEALTH_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   pgraft_get_cluster_health: clusterHealth,
@@ -103,7 +78,12 @@ export const HEALTH_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
     activity.reset();
     return true;
   },
-  pgraft_get_metrics: async ({ metricsText }) => samplesOf(await metricsText()),
+  pgraft_get_metrics: async ({ metricSamples }) =>
+    (await metricSamples()).map(({ name, pairs, value }) => ({
+      name,
+      labels: JSON.stringify(Object.fromEntries(pairs)),
+      value: String(value),
+    })),
   pgraft_set_debug: ({ setDebug }, args) => {
     setDebug(requireBooleanArgument(args, 0, "enabled"));
     return true;

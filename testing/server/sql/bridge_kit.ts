@@ -41,7 +41,7 @@ export function contextBeforeBootstrap(): BridgeContext {
     keys: { puts: 0, deletes: 0, gets: 0 },
     hasAdminToken: false,
     recentLogs: () => [],
-    metricsText: () => Promise.resolve("up 1\n"),
+    metricSamples: () => Promise.resolve([{ name: "up", pairs: [], value: 1 }]),
     setDebug: () => {},
     stopNode: () => {},
     health: startHealthMonitor({
