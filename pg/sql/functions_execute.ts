@@ -35,6 +35,7 @@ export const EXECUTE_FUNCTIONS: readonly SqlFunction[] = [
   ...defineSqlFunctions("Replicated SQL", "1.1", [
     {
       name: "pgraft_execute_result",
+      audit: "none",
       takes: "operation bigint",
       returns: {
         rows:

@@ -99,6 +99,7 @@ export const V1_0_FUNCTIONS: readonly SqlFunction[] = [
   ...defineSqlFunctions("Log", "1.0", [
     {
       name: "pgraft_append_log",
+      audit: "data",
       takes: "data text",
       returns: "boolean",
       access: "admin",

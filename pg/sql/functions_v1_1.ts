@@ -93,6 +93,7 @@ const STATE: readonly SqlFunction[] = [
     },
     {
       name: "pgraft_get_queue_status",
+      audit: "none",
       returns: {
         rows:
           "cmd_position integer, command_type integer, node_id integer, address text, port integer, log_data text",
@@ -129,6 +130,7 @@ const DATA: readonly SqlFunction[] = [
       returns: "boolean",
       access: "admin",
       operation: "pgraft_append_log",
+      audit: "data",
       doc: "The same as `pgraft_append_log`.",
     },
     {
@@ -182,6 +184,7 @@ const DATA: readonly SqlFunction[] = [
   ...defineSqlFunctions("Key-value store", "1.1", [
     {
       name: "pgraft_kv_put",
+      audit: "data",
       takes: "key text, value text",
       returns: "boolean",
       access: "admin",
@@ -197,6 +200,7 @@ const DATA: readonly SqlFunction[] = [
     },
     {
       name: "pgraft_kv_delete",
+      audit: "data",
       takes: "key text",
       returns: "boolean",
       access: "admin",
@@ -304,6 +308,7 @@ const OPERATING: readonly SqlFunction[] = [
     },
     {
       name: "pgraft_get_logs",
+      audit: "none",
       returns: {
         rows: "logged_at timestamptz, level text, source text, message text",
       },

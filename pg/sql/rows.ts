@@ -20,6 +20,8 @@ export interface FunctionRow {
   readonly returns: SqlType | "nothing" | { readonly rows: string };
   /** @default {"monitor"} */
   readonly access?: SqlAccess;
+  /** @default {"control" with admin access, else "none"} */
+  readonly audit?: SqlFunction["audit"];
   /** @default {the name} */
   readonly operation?: string;
   /** @default {10 s} */
@@ -94,6 +96,7 @@ export function defineSqlFunctions(
         kind: "call",
         operation: row.operation ?? row.name,
         waitMs: row.waitMs ?? WAIT_MS,
+        // Also true for three functions that only read: the released scripts contain this value.
         changes: access === "admin",
       },
     };
@@ -111,7 +114,7 @@ export function declareSqlFunction(
     topic,
     arguments: parseSqlFields(row.takes ?? ""),
     returns: returnsOf(row.returns),
-    volatility: "volatile",
+    audit: row.audit ?? (row.access === "admin" ? "control" : "none"),
     access: row.access ?? "monitor",
     since,
     doc: row.doc,

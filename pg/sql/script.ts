@@ -120,9 +120,7 @@ function functionSql(create: Create, row: SqlFunction): string {
     : `SELECT pgraft.${row.name}(${numbers})`;
   return [
     `${create} FUNCTION pgraft.${row.name}(${argumentsOf(row)})`,
-    `RETURNS ${
-      returnsOf(row)
-    } LANGUAGE plpgsql ${row.volatility.toUpperCase()} ${
+    `RETURNS ${returnsOf(row)} LANGUAGE plpgsql VOLATILE ${
       securityOf(row)
     } AS $pgraft$`,
     "BEGIN",
@@ -134,7 +132,7 @@ function functionSql(create: Create, row: SqlFunction): string {
     `${create} FUNCTION public.${row.name}(${argumentsOf(row)})`,
     `RETURNS ${
       returnsOf(row)
-    } LANGUAGE sql ${row.volatility.toUpperCase()} AS $pgraft$${wrapped}$pgraft$;`,
+    } LANGUAGE sql VOLATILE AS $pgraft$${wrapped}$pgraft$;`,
     grantsOf(`public.${signature}`, row.access),
   ].join("\n");
 }

@@ -51,8 +51,8 @@ export interface SqlFunction {
   readonly topic: SqlTopic;
   readonly arguments: readonly SqlField[];
   readonly returns: SqlReturns;
-  /** Every call queries the agent, so results can change at any time. */
-  readonly volatility: "volatile";
+  /** How the audit log records a call. */
+  readonly audit: "control" | "data" | "none";
   readonly access: SqlAccess;
   readonly since: ExtensionVersion;
   /** The implementation. Functions that would bypass Raft only raise an error. */

@@ -18,19 +18,6 @@ const CALLERS: Readonly<Record<Principal, AuditCaller>> = {
   admin: "sql admin",
 };
 
-const DATA: ReadonlySet<string> = new Set([
-  "pgraft_append_log",
-  "pgraft_kv_put",
-  "pgraft_kv_delete",
-]);
-
-/** These functions need admin privileges but change nothing. */
-const READING: ReadonlySet<string> = new Set([
-  "pgraft_get_queue_status",
-  "pgraft_get_logs",
-  "pgraft_execute_result",
-]);
-
 /** The arguments that the SQL body of pgraft_execute passes to the agent. */
 const EXECUTE_ARGUMENTS = ["sql", "kind", "database", "role"] as const;
 
@@ -46,23 +33,23 @@ export function auditRecordOf(
 ): AuditedStatement | null {
   if (statement.kind !== "call" && statement.kind !== "select") return null;
   const name = statement.kind === "call" ? statement.operation : statement.name;
-  if (READING.has(name) || !isMutatingStatement(statement)) return null;
-  const operation = operationOf(name);
+  if (!isMutatingStatement(statement)) return null;
+  const row = SQL_FUNCTIONS.find((one) => one.name === name);
+  const kind = row?.audit ?? "control";
+  if (kind === "none") return null;
+  const operation = row?.implementation.kind === "call"
+    ? row.implementation.operation
+    : name;
   const values = statement.arguments ?? [];
   const names = argumentsOf(name, operation, values.length);
   return {
-    kind: DATA.has(operation) ? "data" : "control",
+    kind,
     caller: CALLERS[principal],
     call: name,
     request: Object.fromEntries(
       values.map((value, at) => [names[at] ?? `argument ${at + 1}`, value]),
     ),
   };
-}
-
-function operationOf(name: string): string {
-  const does = SQL_FUNCTIONS.find((one) => one.name === name)?.implementation;
-  return does?.kind === "call" ? does.operation : name;
 }
 
 function argumentsOf(
