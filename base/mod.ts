@@ -20,6 +20,7 @@ export * from "./files.ts";
 export * from "./flags.ts";
 export * from "./heartbeats.ts";
 export * from "./ip.ts";
+export * from "./json.ts";
 export * from "./lsn.ts";
 export * from "./nearest.ts";
 export * from "./nice.ts";

@@ -1,3 +1,4 @@
+import { isObject } from "../../base/mod.ts";
 import type { Configuration, Member, SnapshotMeta } from "../core/mod.ts";
 import { isNodeId } from "./bytes.ts";
 import { FrameError, type HelloFrame } from "./frame.ts";
@@ -10,7 +11,7 @@ const PROMOTIONS = ["voter", "witness"] as const;
 type Fields = Readonly<Record<string, unknown>>;
 
 function fieldsOf(value: unknown, what: string): Fields {
-  if (typeof value !== "object" || value === null || Array.isArray(value)) {
+  if (!isObject(value)) {
     throw new FrameError(`Frame has no ${what}`);
   }
   return { ...value };

@@ -1,3 +1,4 @@
+import { isObject } from "../../base/mod.ts";
 import type { KvRange } from "../../raft/machines/mod.ts";
 import { type JsonSchema, parseJsonObject } from "../http/mod.ts";
 import { Problem } from "../request/mod.ts";
@@ -173,10 +174,6 @@ export function enumField<const T extends string>(
       throw invalidField(name, `send one of ${names.join(", ")}`);
     },
   };
-}
-
-function isObject(value: unknown): value is Record<string, unknown> {
-  return typeof value === "object" && value !== null && !Array.isArray(value);
 }
 
 /** The range that `key` and `range_end` mean. */

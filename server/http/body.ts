@@ -1,4 +1,4 @@
-import type { Deadlines } from "../../base/mod.ts";
+import { type Deadlines, isObject } from "../../base/mod.ts";
 import { Problem } from "../request/mod.ts";
 
 /** The time limit for receiving a whole body. */
@@ -88,8 +88,4 @@ export function parseJsonObject(text: string): Record<string, unknown> {
     throw new Problem("bad_request", "The body is not a JSON object");
   }
   return value;
-}
-
-function isObject(value: unknown): value is Record<string, unknown> {
-  return typeof value === "object" && value !== null && !Array.isArray(value);
 }

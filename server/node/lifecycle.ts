@@ -57,6 +57,7 @@ import {
   refreshMetrics,
   type SqlServices,
 } from "./sql_services.ts";
+import { RAFT_ROLE_WORDS } from "./state_events.ts";
 
 /** How long a stop waits for the leadership transfer. */
 const HAND_OVER_TIMEOUT_MS = 1000;
@@ -368,13 +369,6 @@ function isMember({ raft, config, identity }: Node): boolean {
   );
 }
 
-const ROLES: Readonly<Record<Leadership["role"], string>> = {
-  follower: "a follower",
-  pre_candidate: "asking for an election",
-  candidate: "a candidate",
-  leader: "the leader",
-};
-
 /** Logs and counts what changes in the group. */
 function watchLeadership(node: Node, recorder: EventRecorder): void {
   const { raft, metrics } = node;
@@ -391,7 +385,7 @@ function watchLeadership(node: Node, recorder: EventRecorder): void {
     const { term, leaderId, role } = now;
     if (leaderId !== last.leaderId || role !== last.role) {
       const leader = leaderId === 0 ? "no leader" : `leader ${leaderId}`;
-      LOG.info(`This node is ${ROLES[role]}, ${leader}`, { term });
+      LOG.info(`This node is ${RAFT_ROLE_WORDS[role]}, ${leader}`, { term });
     }
     last = { term, leaderId, role };
     followRemoval(node, now);

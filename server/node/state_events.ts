@@ -6,7 +6,8 @@ import type {
 } from "../observe/mod.ts";
 import { clusterEvents } from "./cluster_events.ts";
 
-const ROLES: Readonly<Record<string, string>> = {
+/** How events and log lines name a Raft role. */
+export const RAFT_ROLE_WORDS: Readonly<Record<string, string>> = {
   follower: "a follower",
   pre_candidate: "asking for an election",
   candidate: "a candidate",
@@ -65,7 +66,9 @@ function raftEvents(
     events.push({ kind: "leader", text, fields });
   }
   if (was?.role !== role) {
-    const text = `This node is ${ROLES[role] ?? role}, in term ${term}`;
+    const text = `This node is ${
+      RAFT_ROLE_WORDS[role] ?? role
+    }, in term ${term}`;
     events.push({ kind: "raft_role", text, fields: { role, term } });
   }
   return events;

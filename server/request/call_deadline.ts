@@ -128,7 +128,8 @@ export function clientTimeoutOf({ headers }: Request): number {
   );
 }
 
-const DIGEST_BYTES = 16;
+/** The size of a short digest. It is part of the format of log entries. */
+export const DIGEST_BYTES = 16;
 
 /** Hashes a text to 16 bytes. Idempotency keys are stored in this form. */
 export function shortDigestOf(text: string): Uint8Array {

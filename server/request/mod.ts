@@ -9,6 +9,7 @@ export {
   type CallDeadlineOptions,
   clientTimeoutOf,
   createCallDeadline,
+  DIGEST_BYTES,
   idempotencyKeyOf,
   NO_CALL_DEADLINE,
   problemOfCall,

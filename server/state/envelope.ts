@@ -1,4 +1,5 @@
 import { invariant, present, shortLivedBytes } from "../../base/mod.ts";
+import { DIGEST_BYTES } from "../request/mod.ts";
 
 /** The parts of a node's replicated state. */
 export const STATE_PARTS = [
@@ -38,7 +39,6 @@ export interface PartOperation {
 const IDEMPOTENCY_FLAG = 0x80;
 const TRACE_FLAG = 0x40;
 const PART_BITS = 0x3f;
-const DIGEST_BYTES = 16;
 /** The trace ID, the span ID and the flags. */
 const TRACE_CONTEXT_BYTES = 25;
 
