@@ -306,9 +306,3 @@ export function probeSimPeer(
     });
   });
 }
-
-/** Returns the member IDs in a running node's configuration. */
-export function membersSeenBy(node: SimNode): NodeId[] {
-  if (!node.driver) return [];
-  return configurationOf(node.driver.core).members.map(({ id }) => id);
-}

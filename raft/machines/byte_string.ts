@@ -80,16 +80,3 @@ export function byteStringToText(value: ByteString): string {
   return new TextDecoder("utf-8", { ignoreBOM: true })
     .decode(byteStringToBytes(value));
 }
-
-/**
- * Whether a string is a byte string.
- *
- * @param value Any string.
- * @returns Whether no character is beyond U+00FF.
- */
-export function isByteString(value: string): boolean {
-  for (let i = 0; i < value.length; i++) {
-    if (value.charCodeAt(i) > 0xff) return false;
-  }
-  return true;
-}

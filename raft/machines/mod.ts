@@ -8,7 +8,6 @@ export {
   type ByteString,
   byteStringToBytes,
   byteStringToText,
-  isByteString,
   textToByteString,
 } from "./byte_string.ts";
 export {

@@ -1,28 +1,13 @@
 import { MIN_HEARTBEATS } from "../../base/mod.ts";
 import { DEFAULT_CORE_OPTIONS } from "../core/mod.ts";
-import type { CoreOptions, NodeId } from "../core/mod.ts";
+import type { CoreOptions } from "../core/mod.ts";
 import { COMMAND_HEADER_BYTES } from "../driver/mod.ts";
 import { RaftError } from "../errors.ts";
-import { validateMemberIds } from "./member_ids.ts";
-
-/** An initial member of the cluster and its peer address. */
-export interface RaftEndpoint {
-  /** The member's id. */
-  readonly id: NodeId;
-  /** `host:port`; empty where the transport needs none. */
-  readonly address: string;
-}
 
 /** The settings that all members of a cluster share. */
 export interface RaftClusterConfig {
   /** Stores and messages of another cluster are refused. */
   readonly clusterId: string;
-  /**
-   * The initial members. After bootstrap, the replicated configuration applies instead.
-   *
-   * @default {[]}
-   */
-  readonly nodeEndpoints?: readonly RaftEndpoint[];
   /**
    * The interval between two heartbeats.
    *
@@ -119,6 +104,5 @@ function sizeProblem(
 }
 
 function nameProblem(config: RaftClusterConfig): string | null {
-  if (config.clusterId === "") return "The cluster's id is empty; name it";
-  return validateMemberIds((config.nodeEndpoints ?? []).map(({ id }) => id));
+  return config.clusterId === "" ? "The cluster's id is empty; name it" : null;
 }

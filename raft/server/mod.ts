@@ -4,7 +4,7 @@
  * @module
  */
 export { bootstrapServers } from "./bootstrap_servers.ts";
-export type { RaftClusterConfig, RaftEndpoint } from "./config.ts";
+export type { RaftClusterConfig } from "./config.ts";
 export { createRaftServer } from "./server.ts";
 export {
   type SingleMemberCluster,

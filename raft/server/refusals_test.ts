@@ -305,7 +305,6 @@ function loneServer(
 }
 
 Deno.test("createRaftServer() refuses a configuration that does not fit together", () => {
-  const address = "";
   const table: readonly (readonly [() => unknown, RegExp])[] = [
     [() => loneServer(0), /Member id 0 is not a whole number from 1 to 1000/],
     [() => loneServer(1001), /Member id 1001/],
@@ -315,13 +314,6 @@ Deno.test("createRaftServer() refuses a configuration that does not fit together
     [() => loneServer(1, { maxEntrySizeBytes: 0 }), /must be from 1 to/],
     [() => loneServer(1, { maxEntrySizeBytes: 2 ** 40 }), /must be from 1 to/],
     [() => loneServer(1, { snapshotDistance: -1 }), /0 for none/],
-    [
-      () =>
-        loneServer(1, {
-          nodeEndpoints: [{ id: 2, address }, { id: 2, address }],
-        }),
-      /Member id 2 is given twice/,
-    ],
   ];
   for (const [call, says] of table) {
     const error = assertThrows(call, RaftError);

@@ -1,10 +1,5 @@
 import { join } from "node:path";
-import {
-  type HostPort,
-  isLoopback,
-  messageOf,
-  systemClock,
-} from "../../base/mod.ts";
+import { type HostPort, messageOf, systemClock } from "../../base/mod.ts";
 import { createFileLogStore } from "../../raft/file/mod.ts";
 import {
   createHttpTransport,
@@ -416,9 +411,4 @@ function createMetrics(
 /** Where peers reach this node. */
 export function advertisedRaftAddress({ raft }: NodeConfig): HostPort {
   return raft.advertise;
-}
-
-/** Whether the API may be reached from other machines. */
-export function isApiPublic({ api }: NodeConfig): boolean {
-  return !isLoopback(api.listen.host);
 }

@@ -11,7 +11,6 @@ import {
 } from "./node.ts";
 import {
   appendRecord,
-  endAfter,
   SEGMENT_BYTES,
   simWalEnd,
   timelineOf,
@@ -242,9 +241,4 @@ export function endSender(stream: SimWalStream): void {
   // Make the standby notice the closed connection at its next check.
   stream.heardAtMs = Math.min(stream.heardAtMs, 0);
   if (standby.proc?.receiver === stream) standby.proc.retryAtMs = 0;
-}
-
-/** Returns a standby's replay LSN. */
-export function replayedEnd({ disk }: SimPgNode, proc: PgProcess): number {
-  return endAfter(disk.wal, proc.replayed);
 }
