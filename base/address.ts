@@ -45,7 +45,7 @@ export function parseHost(text: string): string | null {
  * @param text The text to parse.
  * @returns 1 to 65535, or null if the port is invalid.
  */
-export function parsePort(text: string): number | null {
+function parsePort(text: string): number | null {
   if (!/^\d{1,5}$/.test(text)) return null;
   const port = Number(text);
   return port >= 1 && port <= 65535 ? port : null;

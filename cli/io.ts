@@ -2,7 +2,7 @@ import { writeAll } from "../base/mod.ts";
 import { CommandFailure, EXIT } from "./exit_codes.ts";
 
 /** The maximum input from a file or standard input. It equals the largest configurable entry size. */
-export const MAX_INPUT_BYTES = 64 * 1024 * 1024;
+const MAX_INPUT_BYTES = 64 * 1024 * 1024;
 
 /** The process's I/O and environment. Tests inject a fake. */
 export interface Io {

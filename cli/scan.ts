@@ -25,9 +25,9 @@ export type ScanExit =
   };
 
 /** Flags that are valid at every level and are in no option table. */
-export const HELP_FLAGS: readonly string[] = ["-h", "--help"];
+const HELP_FLAGS: readonly string[] = ["-h", "--help"];
 /** As {@linkcode HELP_FLAGS}. */
-export const VERSION_FLAGS: readonly string[] = ["-V", "--version"];
+const VERSION_FLAGS: readonly string[] = ["-V", "--version"];
 
 interface Scan {
   readonly left: string[];

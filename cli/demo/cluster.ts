@@ -17,9 +17,9 @@ import { type DemoClusterStatus, fetchDemoStatus } from "./view.ts";
 import { DEMO_TABLE } from "./writer.ts";
 
 /** The number of nodes in the demo cluster. */
-export const DEMO_NODE_COUNT = 3;
+const DEMO_NODE_COUNT = 3;
 /** The role that clients of the demo connect as. */
-export const DEMO_ROLE = "demo";
+const DEMO_ROLE = "demo";
 
 const CLUSTER_NAME = "demo";
 const PASSWORD_BYTES = 12;

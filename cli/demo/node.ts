@@ -65,7 +65,7 @@ const STOP_TIMEOUT_MS = 10_000;
  *
  * @returns The program and its first arguments.
  */
-export function ownCommand(): string[] {
+function ownCommand(): string[] {
   return Deno.build.standalone ? [Deno.execPath()] : [
     ...[Deno.execPath(), "run", "-A", V8_FLAGS],
     new URL(Deno.mainModule).pathname,

@@ -73,7 +73,7 @@ export function formatSeconds(ms: number): string {
  * @param password The demo's password.
  * @returns A URI for libpq.
  */
-export function connectionString(
+function connectionString(
   nodes: readonly Pick<ScreenNode, "ports">[],
   password: string,
 ): string {

@@ -98,7 +98,7 @@ function networkOf(
 }
 
 /** Returns the netmask of `size` bytes for a prefix length. */
-export function netmaskOf(size: number, bits: number): Uint8Array {
+function netmaskOf(size: number, bits: number): Uint8Array {
   return Uint8Array.from({ length: size }, (_, at) => {
     const own = Math.min(8, Math.max(0, bits - 8 * at));
     return 256 - 2 ** (8 - own);

@@ -26,7 +26,7 @@ export interface BackupListing {
 }
 
 /** pg_control is copied last, after all files that it may refer to. */
-export const CONTROL_FILE = "global/pg_control";
+const CONTROL_FILE = "global/pg_control";
 
 /** Directories whose content belongs to the running server, or is copied in another way (pg_wal). */
 const EMPTIED: ReadonlySet<string> = new Set([

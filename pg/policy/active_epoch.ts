@@ -70,7 +70,7 @@ function switchover(
 }
 
 /** The current primary's report; null if it has not reported in this epoch. */
-export function reportOfPrimary(
+function reportOfPrimary(
   state: ClusterState,
   { observations }: PolicyInput,
 ): PrimaryReport | null {

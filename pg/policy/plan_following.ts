@@ -104,7 +104,7 @@ function isDamaged({ failedStarts }: LocalView): boolean {
 }
 
 /** After this many failed starts the data is considered damaged. */
-export const MAX_START_FAILURES = 5;
+const MAX_START_FAILURES = 5;
 
 function planStandby(
   state: ClusterState,

@@ -23,7 +23,7 @@ import type { LocalView, StandbyServer } from "./view.ts";
 type Sealing = Extract<ClusterPhase, { kind: "sealing" }>;
 
 /** How long standbys keep streaming while the primary shuts down cleanly (R32). */
-export const PLANNED_STREAM_MS = 1500;
+const PLANNED_STREAM_MS = 1500;
 
 /**
  * Plans the seal after the pledge: the copy receives no more WAL, and confirms nothing past the position that it

@@ -31,7 +31,7 @@ import {
 import type { AgentReport, Decision, PolicyInput } from "./report.ts";
 
 /** How long a switchover waits for its target and for the old primary's shutdown (R32). */
-export const PLANNED_WAIT_MS = 2000;
+const PLANNED_WAIT_MS = 2000;
 
 /** Grants the epoch once every sync rule in force is covered (R2), or explains what is missing. */
 export function decideSealing(

@@ -2,7 +2,7 @@ import type { ClusterState } from "../cluster/mod.ts";
 import type { Job } from "./view.ts";
 
 /** How long a clone or rewind from an earlier epoch may make no progress. */
-export const STALE_JOB_PATIENCE_MS = 10_000;
+const STALE_JOB_PATIENCE_MS = 10_000;
 
 /**
  * Whether a clone or rewind should be aborted: a newer epoch is active, and the source, which may be frozen or have a

@@ -167,7 +167,7 @@ function considerEarlyVote(core: Core, request: VoteRequest): void {
 }
 
 /** Grants or refuses the vote, based only on the log and on the vote already cast. */
-export function decideVote(core: Core, request: VoteRequest): void {
+function decideVote(core: Core, request: VoteRequest): void {
   const upToDate = isUpToDate(core.log, request.lastIndex, request.lastTerm);
   if (request.kind === "pre_vote") {
     if (!upToDate) {

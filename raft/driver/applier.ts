@@ -18,7 +18,7 @@ import {
 import type { RaftOperation } from "../ports.ts";
 
 /** The number of entries applied before yielding to the event loop. */
-export const APPLY_BATCH_ENTRIES = 512;
+const APPLY_BATCH_ENTRIES = 512;
 
 /** This node's apply progress and client sessions. The rest of the replicated state is in the state machine. */
 export interface Applier {

@@ -39,7 +39,7 @@ export interface PendingOperations {
 }
 
 /** The maximum number of pending changes and transfers together. */
-export const MAX_PENDING_OPERATIONS = 64;
+const MAX_PENDING_OPERATIONS = 64;
 
 const REFUSALS: Readonly<Record<ChangeRefusal, string>> = {
   not_leader: "this node is not the leader; ask the leader",

@@ -31,9 +31,9 @@ export interface Reads {
 }
 
 /** How many reads of a node may wait. */
-export const MAX_PENDING_READS = 16384;
+const MAX_PENDING_READS = 16384;
 /** The interval between checks for timeouts and lost responses. */
-export const READ_SWEEP_INTERVAL_MS = 20;
+const READ_SWEEP_INTERVAL_MS = 20;
 
 /**
  * Creates an empty table of pending reads.

@@ -7,7 +7,7 @@ import type { Index } from "../core/mod.ts";
 import type { CommandId } from "./command.ts";
 
 /** The maximum number of sessions. The least recently used one, by log index, is evicted first. */
-export const MAX_SESSIONS = 1024;
+const MAX_SESSIONS = 1024;
 /** How many commands of a session may be without an acknowledged result. */
 export const SESSION_WINDOW = 16384;
 

@@ -53,10 +53,10 @@ export interface SnapshotPolicy {
 }
 
 /** At this multiple of the snapshot distance, `minLogBytes` no longer applies. */
-export const MAX_DISTANCE_RATIO = 5;
+const MAX_DISTANCE_RATIO = 5;
 
 /** How long a full disk delays the next snapshot. */
-export const DISK_FULL_PAUSE_MS = 10_000;
+const DISK_FULL_PAUSE_MS = 10_000;
 
 /** Creates the state of a node without snapshot activity. */
 export function createSnapshots(): Snapshots {

@@ -116,7 +116,7 @@ export function takeNodeIdOrNone(reader: ByteReader): number {
 }
 
 /** Reads a number below 2^32. */
-export function takeU32(reader: ByteReader): number {
+function takeU32(reader: ByteReader): number {
   return reader.view.getUint32(advance(reader, 4));
 }
 

@@ -4,7 +4,7 @@ import { type KvRecord, RECORD_OVERHEAD_BYTES } from "./kv_record.ts";
 /** The maximum number of changes in the history; a power of two. */
 export const MAX_HISTORY_CHANGES = 16_384;
 /** The maximum total size of the records in the history. */
-export const MAX_HISTORY_BYTES = 32 * 1024 * 1024;
+const MAX_HISTORY_BYTES = 32 * 1024 * 1024;
 
 const MASK = MAX_HISTORY_CHANGES - 1;
 

@@ -8,7 +8,7 @@ export const MAX_TICK_MS = 1000;
 /** The maximum number of leases. */
 export const MAX_LEASES = 10_000;
 /** The maximum number of leases that one tick expires. The next tick continues. */
-export const MAX_EXPIRED_AT_ONCE = 100;
+const MAX_EXPIRED_AT_ONCE = 100;
 /** The maximum TTL, as in etcd. */
 export const MAX_LEASE_TTL_MS = 9_000_000_000_000;
 

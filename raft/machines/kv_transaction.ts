@@ -25,7 +25,7 @@ import {
 import { encodeMachineRefusal } from "./result.ts";
 
 /** How many comparisons, and steps in each list, a transaction may have; etcd's bound. */
-export const MAX_TRANSACTION_STEPS = 128;
+const MAX_TRANSACTION_STEPS = 128;
 
 /** How many keys a transaction may compare in all, which bounds the time that it takes. */
 const MAX_COMPARED_KEYS = 10_000;

@@ -21,7 +21,7 @@ import type {
 } from "./types.ts";
 
 /** The default timeout of a call. */
-export const DEFAULT_CALL_TIMEOUT_MS = 5000;
+const DEFAULT_CALL_TIMEOUT_MS = 5000;
 
 /** Proposes an operation and waits until it is applied. */
 export function proposeRaftOperation(

@@ -3,13 +3,13 @@ import type { DiskSnapshotWriter, DriverDisk } from "../driver/mod.ts";
 import type { RaftLogStore, SnapshotWriter } from "../ports.ts";
 
 /** The delay before a write is retried on a full disk. */
-export const DISK_FULL_RETRY_MS = 200;
+const DISK_FULL_RETRY_MS = 200;
 
 /**
  * The pause between two pieces of a snapshot. All members take snapshots at about the same time, and encoding a piece
  * takes most of a millisecond of CPU. Without a pause, puts would wait for all pieces.
  */
-export const SNAPSHOT_PIECE_PAUSE_MS = 3;
+const SNAPSHOT_PIECE_PAUSE_MS = 3;
 
 /** Options for {@linkcode createDriverDisk}. */
 export interface DiskOptions {

@@ -50,7 +50,6 @@ export {
 export { formatCheckReport, settingsHelp } from "./report.ts";
 export {
   checkSecretAccess,
-  MIN_SECRET_LENGTH,
   readFileIfThere,
   readPasswordFile,
   readSecretFile,

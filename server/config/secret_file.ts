@@ -6,7 +6,7 @@ import {
 import { readTextAsRoot } from "../os_user/mod.ts";
 
 /** The minimum length of a secret or token. */
-export const MIN_SECRET_LENGTH = 16;
+const MIN_SECRET_LENGTH = 16;
 
 /** A secret is one line. A larger file was named by mistake. */
 const MAX_SECRET_BYTES = 4096;

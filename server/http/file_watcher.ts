@@ -1,7 +1,7 @@
 import { type Clock, messageOf, type Timer } from "../../base/mod.ts";
 
 /** The interval between two polls of the files. */
-export const FILE_POLL_INTERVAL_MS = 5000;
+const FILE_POLL_INTERVAL_MS = 5000;
 
 /** The options of {@linkcode watchFiles}. */
 export interface FileWatcherOptions<T> {

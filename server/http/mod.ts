@@ -19,7 +19,6 @@ export type {
   HttpListenerStats,
 } from "./connection_table.ts";
 export {
-  FILE_POLL_INTERVAL_MS,
   type FileWatcher,
   type FileWatcherOptions,
   watchFiles,

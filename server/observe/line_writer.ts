@@ -3,7 +3,7 @@ import { type Clock, withTimeout } from "../../base/mod.ts";
 /** The queue limit for a slow reader. Further lines are dropped, and the loss is logged. */
 export const MAX_QUEUED_CHARS = 4 * 1024 * 1024;
 /** The maximum size of one write. */
-export const MAX_BATCH_CHARS = 64 * 1024;
+const MAX_BATCH_CHARS = 64 * 1024;
 /** The time limit for the final flush. */
 export const FLUSH_TIMEOUT_MS = 2000;
 

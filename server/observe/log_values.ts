@@ -2,7 +2,7 @@ import { messageOf } from "../../base/mod.ts";
 import { isSecretName, REDACTED, redactText } from "./redact.ts";
 
 /** The maximum nesting depth that is logged. */
-export const MAX_LOG_DEPTH = 5;
+const MAX_LOG_DEPTH = 5;
 /** How many values one event shows, over all depths. */
 export const MAX_LOG_VALUES = 300;
 /** How much of one text an event shows. */

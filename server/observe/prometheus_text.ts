@@ -47,7 +47,7 @@ export function formatMetricHeader(
  * @param pairs The labels.
  * @returns The pairs in braces, or nothing when there are none.
  */
-export function formatLabels(pairs: LabelPairs): string {
+function formatLabels(pairs: LabelPairs): string {
   if (pairs.length === 0) return "";
   const written = pairs.map(([name, value]) =>
     `${name}="${escapeLabelValue(value)}"`

@@ -4,7 +4,7 @@ import type { LeaderOperation } from "../api/mod.ts";
 import { type CallDeadline, Problem, requireTimeLeft } from "../request/mod.ts";
 
 /** How long a change of members or leadership may take. */
-export const MEMBERSHIP_TIMEOUT_MS = 10_000;
+const MEMBERSHIP_TIMEOUT_MS = 10_000;
 
 /** A node's request to join the cluster. */
 export interface JoinRequest {

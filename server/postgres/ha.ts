@@ -41,7 +41,7 @@ import { createProposer, type Proposer } from "./proposer.ts";
 import { createRoleHook, type RoleHook } from "./role_hook.ts";
 
 /** How long PostgreSQL may run without its agent (R7, R8). */
-export const AGENT_GRACE_MS = 3000;
+const AGENT_GRACE_MS = 3000;
 /** The name of the download that a node without pg_basebackup requests from a peer. */
 export const BACKUP_DOWNLOAD = "backup";
 /** A backup source that is silent for this long counts as frozen or dead. */

@@ -105,7 +105,6 @@ export {
   findSqlOperation,
   type OperationSource,
   operationToJson,
-  SQL_KINDS,
   type SqlSubmission,
   submissionIndex,
   waitForSqlOperation,

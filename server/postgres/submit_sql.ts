@@ -15,7 +15,7 @@ import {
 import { redactSqlLiterals, whyNotReplicable } from "./sql_statements.ts";
 
 /** The operation kinds allowed for replicated SQL. */
-export const SQL_KINDS: readonly RaftOperationKind[] = RAFT_OPERATION_KINDS
+const SQL_KINDS: readonly RaftOperationKind[] = RAFT_OPERATION_KINDS
   .filter((kind) => kind !== "config_change" && kind !== "snapshot");
 
 /** Access to the replicated queue of operations. */

@@ -15,7 +15,7 @@ const GOOD_STATES: ReadonlySet<unknown> = new Set(["running", "streaming"]);
  * Rates the cluster from this node's view: critical if writes are impossible, error if a member is down, warning if
  * something needs attention.
  */
-export function checkClusterHealth(node: NodeContext): ClusterHealth {
+function checkClusterHealth(node: NodeContext): ClusterHealth {
   const stage = node.stage();
   if (stage !== "running") {
     const why = node.waitingFor() ?? `The node is ${stage}`;

@@ -20,7 +20,6 @@ export type {
 } from "./context.ts";
 export type { Principal } from "./execute_statement.ts";
 export {
-  checkClusterHealth,
   type HealthMonitorOptions,
   type RunningHealthMonitor,
   startHealthMonitor,

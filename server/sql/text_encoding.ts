@@ -5,7 +5,7 @@ import {
 import { SqlProblem } from "./sql_errors.ts";
 
 /** Decodes UTF-8; null if the bytes are not valid PostgreSQL text. */
-export function decodeSqlText(bytes: Uint8Array): string | null {
+function decodeSqlText(bytes: Uint8Array): string | null {
   try {
     const text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true })
       .decode(bytes);

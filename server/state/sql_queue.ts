@@ -61,11 +61,11 @@ export const EMPTY_SQL_QUEUE: SqlQueue = { operations: [] };
 /** How many operations may wait. */
 export const MAX_SQL_WAITING = 1000;
 /** How many characters of SQL may wait. */
-export const MAX_SQL_WAITING_CHARS = 8 << 20;
+const MAX_SQL_WAITING_CHARS = 8 << 20;
 /** How many results are kept; the oldest go first. */
 export const MAX_SQL_RESULTS = 1000;
 /** How many characters of finished operations' SQL are kept. */
-export const MAX_SQL_RESULT_CHARS = 2 << 20;
+const MAX_SQL_RESULT_CHARS = 2 << 20;
 
 /** The next operation to run; null if there is none. */
 export function nextSqlOperation(

@@ -55,7 +55,7 @@ const PROBE_MS = 500;
 const POLICY_MS = 20;
 const TICK_MS = 15;
 /** How long PostgreSQL may run without an agent (R7, R8). */
-export const SIM_AGENT_GRACE_MS = 3000;
+const SIM_AGENT_GRACE_MS = 3000;
 
 /** Starts an agent from the node's durable state. */
 export function startSimAgent(sim: PgSim, node: SimPgNode): void {

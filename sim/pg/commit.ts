@@ -55,7 +55,7 @@ export function commitRow(
 }
 
 /** Runs something once the disk has synced. */
-export function flushSoon(
+function flushSoon(
   sim: PgSim,
   node: SimPgNode,
   proc: PgProcess,

@@ -45,7 +45,7 @@ function isUp(sim: PgSim, node: SimPgNode | undefined): node is SimPgNode {
 }
 
 /** Whether a node reaches a majority of the members, itself included. */
-export function hasMajority(sim: PgSim, node: SimPgNode): boolean {
+function hasMajority(sim: PgSim, node: SimPgNode): boolean {
   const { members } = sim.consensus;
   let reached = 0;
   for (const id of members) {

@@ -42,7 +42,7 @@ export interface PgSeeds {
 }
 
 /** Runs seeds and prints what they did; returns how many failed. */
-export function runPgSeeds(options: PgSeeds): number {
+function runPgSeeds(options: PgSeeds): number {
   const { from, seeds, untilFailure, budgetMs } = options;
   const startedAtMs = performance.now();
   const totals: Totals = {

@@ -274,7 +274,7 @@ function noteFailure(
 }
 
 /** Routes a session again if it is still connecting. Otherwise terminates it. */
-export function rerouteSession(loop: RouterLoop, session: RouterSession): void {
+function rerouteSession(loop: RouterLoop, session: RouterSession): void {
   if (session.stage !== "connecting") {
     return terminateSession(loop, session, "epoch_over");
   }

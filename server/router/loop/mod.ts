@@ -10,7 +10,6 @@ export { type Libc, LIBC_SYMBOLS, type LibcLibrary, openLibc } from "./libc.ts";
 export * from "./messages.ts";
 export {
   type HandedClient,
-  MAX_LOOPS,
   openSharedState,
   type SharedState,
 } from "./shared_state.ts";

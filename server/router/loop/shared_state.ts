@@ -13,7 +13,7 @@ import { PORT_KINDS, type PortKind } from "./messages.ts";
 import { decodeAddress, encodeAddress } from "./sockets.ts";
 
 /** The maximum number of loops of a router. */
-export const MAX_LOOPS = 64;
+const MAX_LOOPS = 64;
 
 /** A client that one loop accepted and another serves. */
 export interface HandedClient {
