@@ -1,7 +1,7 @@
 import type {
   AttemptKind,
   CatchUp,
-  ClusterSettings,
+  ConfigVersion,
   Copy,
   CopyIncarnation,
   Epoch,
@@ -230,19 +230,10 @@ export interface CancelSwitchoverCommand {
 }
 
 /** An operator changes the configuration of the whole cluster. */
-export interface ConfigureCommand {
+export interface ConfigureCommand extends Omit<ConfigVersion, "version"> {
   readonly type: "configure";
-  /** The version that this change is based on. */
+  /** The version that this change is based on. Without `cluster`, its cluster settings stay. */
   readonly after: number;
-  /** All of PostgreSQL's parameters. */
-  readonly parameters: Readonly<Record<string, string>>;
-  /** Absent in entries of older versions; the settings then stay unchanged. */
-  readonly cluster?: ClusterSettings;
-  /** All pg_hba rules. Absent while a member runs pgraft 0.1.0. */
-  readonly hba?: readonly NamedHbaRule[];
-  readonly author: string;
-  readonly comment: string;
-  readonly atMs: number;
 }
 
 /** Turns a member's maintenance mode on or off. */

@@ -12,7 +12,7 @@ export {
   type PostgresConfigProblem,
 } from "./config_check.ts";
 export type { DedicatedConnection } from "./connection.ts";
-export type { ControlState } from "./control_file.ts";
+export type { ControlData, ControlState } from "./control_file.ts";
 export { InstanceError, type InstanceErrorCode } from "./errors.ts";
 export { formatHba, type HbaOptions, OPERATION_ROLE } from "./hba.ts";
 export type * from "./hba_types.ts";

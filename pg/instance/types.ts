@@ -2,7 +2,7 @@ import type { Clock, HostPort, Lsn } from "../../base/mod.ts";
 import type { NamedHbaRule } from "../cluster/mod.ts";
 import type { Binaries } from "./binaries.ts";
 import type { DedicatedConnection } from "./connection.ts";
-import type { ControlState } from "./control_file.ts";
+import type { ControlData } from "./control_file.ts";
 import type { ClientAccess } from "./hba_types.ts";
 import type { ReplicationLogin, ReplicationRoles } from "./login_types.ts";
 
@@ -74,28 +74,10 @@ export type DataState =
   };
 
 /** A data directory that PostgreSQL can start from. */
-export interface PresentData {
+export interface PresentData extends Omit<ControlData, "leastSettings"> {
   readonly kind: "present";
-  /** Which cluster the data belongs to; decimal. */
-  readonly systemId: string;
   /** The major version that wrote it. */
   readonly major: number;
-  /** The cluster state in pg_control. */
-  readonly controlState: ControlState;
-  /** The timeline of the last checkpoint; the server may be on a later one. */
-  readonly timeline: number;
-  /** The LSN of the last checkpoint; WAL extends further. */
-  readonly checkpointLsn: Lsn;
-  /** How far recovery must go before the data is consistent. */
-  readonly minRecoveryLsn: Lsn;
-  /** The timeline of that position; 0 when there is none. */
-  readonly minRecoveryTimeline: number;
-  /** The WAL segment size. */
-  readonly segmentBytes: number;
-  /** Whether data pages carry checksums. */
-  readonly hasChecksums: boolean;
-  /** Whether hint bits are logged. */
-  readonly walLogHints: boolean;
 }
 
 /** A standby's connection to its upstream. */

@@ -8,7 +8,7 @@ import {
   type MachineRefusal,
   unreadableResultError,
 } from "./result.ts";
-import { badSnapshotError, lazyPieces } from "./snapshot_pieces.ts";
+import { badSnapshotError, oneSnapshotAtATime } from "./snapshot_pieces.ts";
 
 /** An operation on a counter. */
 export type CounterOperation =
@@ -100,7 +100,6 @@ export function decodeCounterResult(data: Uint8Array): CounterResult {
 export function createCounterMachine(): CounterMachine {
   let value = 0;
   let lastApplied = 0;
-  let snapshotOpen = false;
 
   function apply(data: Uint8Array): Uint8Array {
     const operation = decodeCounterOperation(data);
@@ -121,19 +120,17 @@ export function createCounterMachine(): CounterMachine {
     return tagged(ACCEPTED, value);
   }
 
-  function createSnapshot(): Iterable<Uint8Array> {
-    invariant(!snapshotOpen, "another snapshot is still in progress");
-    snapshotOpen = true;
+  const createSnapshot = oneSnapshotAtATime(() => {
     let piece: Uint8Array | null = tagged(SNAPSHOT_FORMAT, value);
-    return lazyPieces({
+    return {
       next: () => {
         const taken = piece;
         piece = null;
         return taken;
       },
-      release: () => snapshotOpen = false,
-    });
-  }
+      release: () => {},
+    };
+  });
 
   return {
     value: () => value,

@@ -19,7 +19,7 @@ import {
   recordOf,
   spanOf,
 } from "./kv_state.ts";
-import { lazyPieces } from "./snapshot_pieces.ts";
+import { oneSnapshotAtATime } from "./snapshot_pieces.ts";
 
 /** Settings of a key-value store. They must be equal on all members, or the replicas diverge. */
 export interface KvMachineOptions {
@@ -110,20 +110,8 @@ export function createKvMachine(options: KvMachineOptions = {}): KvMachine {
   const { maxSizeBytes = 1024 ** 3 } = options;
   let state = createKvState();
   let lastApplied = 0;
-  let snapshotOpen = false;
 
-  function createSnapshot(): Iterable<Uint8Array> {
-    invariant(!snapshotOpen, "another snapshot is still in progress");
-    snapshotOpen = true;
-    const source = snapshotKvState(state);
-    return lazyPieces({
-      next: source.next,
-      release: () => {
-        source.release();
-        snapshotOpen = false;
-      },
-    });
-  }
+  const createSnapshot = oneSnapshotAtATime(() => snapshotKvState(state));
 
   return {
     get: (key) => state.records.get(key) ?? null,

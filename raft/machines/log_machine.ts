@@ -12,7 +12,7 @@ import {
   type LogState,
 } from "./log_state.ts";
 import { encodeMachineRefusal } from "./result.ts";
-import { lazyPieces } from "./snapshot_pieces.ts";
+import { oneSnapshotAtATime } from "./snapshot_pieces.ts";
 
 /** Settings of a log. They must be equal on all members, or the replicas diverge. */
 export interface LogMachineOptions {
@@ -93,7 +93,6 @@ export function createLogMachine(options: LogMachineOptions = {}): LogMachine {
   const retention = checkRetention(options);
   let state = createLogState(0);
   let lastApplied = 0;
-  let snapshotOpen = false;
 
   function append(data: Uint8Array): Uint8Array {
     const operation = decodeLogOperation(data);
@@ -108,18 +107,7 @@ export function createLogMachine(options: LogMachineOptions = {}): LogMachine {
     return encodeAppended(state.last);
   }
 
-  function createSnapshot(): Iterable<Uint8Array> {
-    invariant(!snapshotOpen, "another snapshot is still in progress");
-    snapshotOpen = true;
-    const source = snapshotLogState(state);
-    return lazyPieces({
-      next: source.next,
-      release: () => {
-        source.release();
-        snapshotOpen = false;
-      },
-    });
-  }
+  const createSnapshot = oneSnapshotAtATime(() => snapshotLogState(state));
 
   return {
     // Copy, because a view would keep its whole page in memory.

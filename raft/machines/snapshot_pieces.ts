@@ -1,3 +1,5 @@
+import { invariant } from "../../base/mod.ts";
+
 /** The target size of a snapshot piece; one large record may exceed it. */
 export const PIECE_BYTES = 64 * 1024;
 
@@ -14,14 +16,19 @@ export interface PieceSource {
  * `next()`, its `finally` never runs.
  *
  * @param source Produces one piece per call.
+ * @param onClose Called after the source is released.
  * @returns A single-use iterator.
  */
-export function lazyPieces(source: PieceSource): IterableIterator<Uint8Array> {
+function lazyPieces(
+  source: PieceSource,
+  onClose: () => void,
+): IterableIterator<Uint8Array> {
   let open = true;
   function close(): IteratorReturnResult<undefined> {
     if (open) {
       open = false;
       source.release();
+      onClose();
     }
     return { done: true, value: undefined };
   }
@@ -41,6 +48,22 @@ export function lazyPieces(source: PieceSource): IterableIterator<Uint8Array> {
     [Symbol.iterator]: () => pieces,
   };
   return pieces;
+}
+
+/**
+ * Makes a state machine's `createSnapshot`, which allows one snapshot at a time.
+ *
+ * @param open Starts a snapshot of the current state.
+ */
+export function oneSnapshotAtATime(
+  open: () => PieceSource,
+): () => Iterable<Uint8Array> {
+  let isOpen = false;
+  return () => {
+    invariant(!isOpen, "another snapshot is still in progress");
+    isOpen = true;
+    return lazyPieces(open(), () => isOpen = false);
+  };
 }
 
 /**

@@ -1,6 +1,5 @@
-/** Upper bounds for requests and commits, which take from a fraction of a millisecond to a timeout. */
-export const LATENCY_BUCKETS_SECONDS: readonly number[] = [
-  0.0005,
+/** Upper bounds for the event loop delay. A snapshot may block the loop for at most 20 ms. */
+export const DELAY_BUCKETS_SECONDS: readonly number[] = [
   0.001,
   0.002,
   0.005,
@@ -13,6 +12,12 @@ export const LATENCY_BUCKETS_SECONDS: readonly number[] = [
   1,
   2,
   5,
+];
+
+/** Upper bounds for requests and commits, which take from a fraction of a millisecond to a timeout. */
+export const LATENCY_BUCKETS_SECONDS: readonly number[] = [
+  0.0005,
+  ...DELAY_BUCKETS_SECONDS,
   10,
 ];
 
@@ -33,20 +38,4 @@ export const DISK_BUCKETS_SECONDS: readonly number[] = [
   1,
   2,
   8,
-];
-
-/** Upper bounds for the event loop delay. A snapshot may block the loop for at most 20 ms. */
-export const DELAY_BUCKETS_SECONDS: readonly number[] = [
-  0.001,
-  0.002,
-  0.005,
-  0.01,
-  0.02,
-  0.05,
-  0.1,
-  0.2,
-  0.5,
-  1,
-  2,
-  5,
 ];
