@@ -9,6 +9,7 @@ import { findCycles } from "./cycles.ts";
 import { findDuplicateExports } from "./exported_names.ts";
 import { importsOf } from "./imports.ts";
 import { checkLayout } from "./layout.ts";
+import { findRepeatedLines } from "./repeated_lines.ts";
 import { parseSource } from "./source.ts";
 import { checkSql } from "./sql.ts";
 import { checkStateOwners } from "./state_owners.ts";
@@ -40,6 +41,7 @@ export function checkArchitecture(
     ...findCycles(graph),
     ...checkStateOwners(sources),
     ...findDuplicateExports(sources),
+    ...findRepeatedLines(sources),
     ...sources.flatMap(([path, source]) => [
       ...checkTidy(path, source),
       ...checkSql(path, source),

@@ -7,10 +7,18 @@ interface Case {
   want: string[];
 }
 
+const calls = (count: number, indent = ""): string =>
+  Array.from({ length: count }, (_, at) => `${indent}a(${at});\n`).join("");
+
 const long = (lines: number, head: string, tail: string): string =>
-  `${head}\n${"  a();\n".repeat(lines - 2)}${tail}\n`;
+  `${head}\n${calls(lines - 2, "  ")}${tail}\n`;
 
 const cases: Case[] = [
+  {
+    name: "refuses six lines that another file has too",
+    files: { "base/a.ts": calls(6), "base/b.ts": calls(6) },
+    want: ["base/b.ts:1: 6 or more lines repeat base/a.ts:1"],
+  },
   {
     name: "finds SQL that leaves it to the search path what it means",
     files: {
@@ -424,9 +432,9 @@ const cases: Case[] = [
   {
     name: "does not take a long call or table for a function",
     files: {
-      "base/a.ts": `${long(90, "call(a, {", "});")}${
-        long(90, "const table = {", "};")
-      }${long(90, "interface A {", "}")}`,
+      "base/a.ts": long(90, "call(a, {", "});") +
+        long(90, "const table = {", "};").replaceAll("a(", "b(") +
+        long(90, "interface A {", "}").replaceAll("a(", "c("),
     },
     want: [],
   },
@@ -444,7 +452,7 @@ const cases: Case[] = [
   },
   {
     name: "measures a file that is only named like tests",
-    files: { "base/testing.ts": "a();\n".repeat(501) },
+    files: { "base/testing.ts": calls(501) },
     want: ["base/testing.ts:501: 501 lines, more than 500"],
   },
   {
@@ -454,12 +462,12 @@ const cases: Case[] = [
   },
   {
     name: "lets a file have 500 lines",
-    files: { "base/a.ts": "a();\n".repeat(500) },
+    files: { "base/a.ts": calls(500) },
     want: [],
   },
   {
     name: "refuses a longer file",
-    files: { "base/a.ts": "a();\n".repeat(501) },
+    files: { "base/a.ts": calls(501) },
     want: ["base/a.ts:501: 501 lines, more than 500"],
   },
   {

@@ -140,3 +140,38 @@ export const FOREIGN_NAME_FOLDERS: readonly string[] = ["std"];
 
 /** The folder whose state is split into parts that only their owner files write. */
 export const OWNED_STATE_FOLDER = "pg/agent";
+
+/** Shipped code may not have this many identical significant lines in a row twice. */
+export const MIN_REPEATED_LINES = 6;
+
+/** The repeats that stay: their files, a text from their first lines, and the reason. */
+export const ALLOWED_REPEATS: readonly {
+  readonly paths: readonly string[];
+  readonly containing: string;
+  readonly reason: string;
+}[] = [
+  {
+    paths: ["pg/sql/execute_sql.ts"],
+    containing: "IF NOT waits THEN",
+    reason:
+      "The scripts of two released versions: a change to one must not reach the other",
+  },
+  {
+    paths: ["raft/http/fault_injector.ts"],
+    containing: "go: FrameCallback<T>",
+    reason: "The parameters of two functions, one for each direction",
+  },
+  {
+    paths: [
+      "server/config/settings.ts",
+      "server/config/postgresql_settings.ts",
+    ],
+    containing: 'key: "tls_key"',
+    reason: "Rows of two independent settings",
+  },
+  {
+    paths: ["cli/ctl/member_tasks.ts"],
+    containing: "NODE and --all",
+    reason: "Rows of two commands with the same arguments",
+  },
+];

@@ -5,6 +5,8 @@ export interface Source {
    * stay; quotes and line ends are kept.
    */
   readonly code: string;
+  /** The text with only the comments blanked. */
+  readonly uncommented: string;
   /** The content of each plain string, by the position of its opening quote. */
   readonly strings: ReadonlyMap<number, string>;
   /** The text of each template, by the position of its opening quote; `$0` stands for each value in it. */
@@ -32,12 +34,14 @@ export function parseSource(text: string): Source {
   const openTemplates: number[] = [];
   const braces: Array<"block" | "template"> = [];
   let code = "";
+  let uncommented = "";
   let before = "";
   while (code.length < text.length) {
     const at = code.length;
     const token = matchAt(TOKEN, text, at);
     if (token.startsWith("//") || token.startsWith("/*")) {
       code += blank(token);
+      uncommented += text.slice(uncommented.length, at) + blank(token);
       continue;
     }
     if (/^\s/.test(token)) {
@@ -65,7 +69,8 @@ export function parseSource(text: string): Source {
     }
     before = token;
   }
-  return { code, strings, templates };
+  uncommented += text.slice(uncommented.length);
+  return { code, uncommented, strings, templates };
 }
 
 /**
