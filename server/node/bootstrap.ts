@@ -48,7 +48,7 @@ export interface JoinContext {
 export type JoinOutcome = "founded" | "must_join" | "stopped";
 
 /**
- * Bootstraps the cluster with the other founding members, if all are empty (R34 in docs/failover.md).
+ * Bootstraps the cluster with the other founding members, if all are empty (R34 in docs/rules.md).
  *
  * @param context This node and its peers.
  * @returns Whether the cluster is founded, or exists already without this directory.

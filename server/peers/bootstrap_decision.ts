@@ -61,7 +61,7 @@ export function bootstrapIdOf(
 }
 
 /**
- * Decides whether an empty node may bootstrap the cluster (R34 in docs/failover.md). Every founding member must have
+ * Decides whether an empty node may bootstrap the cluster (R34 in docs/rules.md). Every founding member must have
  * answered "empty" with the same bootstrap id, or one that had all those answers must have bootstrapped already.
  *
  * @param clusterId The cluster.

@@ -5,7 +5,7 @@
  * - `--seed N` replays one, with a readable trace
  * - `--until-failure` ends at the first seed that fails
  * - `--ci` runs a fixed set, and a fresh seed that it prints
- * - `--scenarios` runs the scripted scenarios for the rules in docs/failover.md
+ * - `--scenarios` runs the scripted scenarios for the rules in docs/rules.md
  *
  * @module
  */

@@ -79,7 +79,7 @@ export function computeRoutingTable(
 ): RoutingTable {
   const { phase, members } = state;
   const grant = "epoch" in phase ? grantOf(state, phase.epoch) : null;
-  // The winner of a grant loses its read-only sessions; a sealing standby keeps them (R12, R19 in docs/failover.md).
+  // The winner of a grant loses its read-only sessions; a sealing standby keeps them (R12, R19 in docs/rules.md).
   const winner = phase.kind === "sealing" ? 0 : grant?.winner.id ?? 0;
   const readers = [...members.keys()].filter((id) => id !== winner);
   const epoch = phase.kind === "open" ? phase.epoch : 0;
