@@ -72,18 +72,6 @@ export function freePorts(
   );
 }
 
-/**
- * Finds one free port on loopback.
- *
- * @returns The port.
- * @throws {Error} When `MAX_TRIES` attempts find no port.
- */
-export function freePort(): number {
-  const [port] = freePorts(1);
-  if (port === undefined) throw new Error("No free port was found");
-  return port;
-}
-
 function listenIfFree(port: number): Deno.Listener | null {
   try {
     return Deno.listen({ hostname: "127.0.0.1", port });

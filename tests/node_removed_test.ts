@@ -1,6 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
-import { freePort, present } from "../base/mod.ts";
+import { freePort } from "../testing/base/ports.ts";
+import { present } from "../base/mod.ts";
 import {
   createHttpTransport,
   HandshakeRefusedError,

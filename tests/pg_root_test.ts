@@ -84,11 +84,14 @@ Deno.test({
       withPgCluster({ size: 1 }, async (cluster) => {
         const first = await untilStreaming(cluster);
 
-        await t.step("all of it runs as that user", () => {
+        await t.step("all of it runs as that user", async () => {
           const pids = [first.agent.process().pid, ...first.processes()];
-          const users = pids.map((pid) =>
-            /^Uid:\t(.*)$/m.exec(Deno.readTextFileSync(`/proc/${pid}/status`))
-              ?.[1]
+          // A short session may end before its status is read.
+          const texts = await Promise.all(pids.map((pid) =>
+            Deno.readTextFile(`/proc/${pid}/status`).catch(() => "")
+          ));
+          const users = texts.flatMap((text) =>
+            /^Uid:\t(.*)$/m.exec(text)?.[1] ?? []
           );
           const own = Array(4).fill(nodeUser()?.uid).join("\t");
           assertEquals(new Set(users), new Set([own]));
@@ -124,15 +127,18 @@ Deno.test({
           const former = await Deno.readTextFile(file);
           await link(file, victim.file);
           first.killPostmaster();
-          await untilTold(cluster, first, /denied/i);
+          await untilTold(
+            cluster,
+            first,
+            /postgresql\.conf.*denied|denied.*postgresql\.conf/i,
+          );
           assertEquals(await grep(SECRET, first.dataDir), "");
           assertEquals(await victim.owners(), ROOTS);
           await Deno.remove(file);
           await Deno.writeTextFile(file, former);
           await giveToNodes(file);
-          const { rows } = await (await untilStreaming(cluster)).query(
-            "select 1",
-          );
+          const { rows } = await until(() =>
+            first.query("select 1"), { what: "the server is back" });
           assertMatch(JSON.stringify(rows), /1/);
         });
       })

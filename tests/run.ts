@@ -3,7 +3,7 @@
  *
  * Arguments go to `deno test`: `deno task test raft/core`, `deno task test --filter vote`. Without any, two
  * lanes run side by side. One starts the tests with whole nodes, a file at a time. The other runs everything else at
- * a lower priority, and then takes files from the same queue.
+ * a lower priority, and then takes files from the same queue. `TEST_LANES=1` runs one thing at a time.
  *
  * `--quick` leaves out
  * what needs PostgreSQL, and `--slowest` tells at the end which files took longest and what they waited for.
@@ -124,6 +124,11 @@ async function runAll(
       ]),
     );
   };
+  if (Deno.env.get("TEST_LANES") === "1") {
+    await runOthers(lane(0));
+    await drain(lane(0), [...alone, ...queue]);
+    return runs;
+  }
   const first = drain(lane(0), alone);
   await Promise.all([
     first.then(() => drain(lane(0), queue)),

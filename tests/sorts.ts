@@ -21,11 +21,12 @@ const POSTGRES_KIT =
   /from "[^"]*\/(?:instance_kit|testing\/postgres\/\w+)\.ts"/;
 
 /**
- * Cluster tests that must not run beside another cluster: they fill the processors themselves, or change the extension's
+ * Cluster tests that must not run beside another cluster: they fill the processors themselves, restart an agent within its
+ * grace period, or change the extension's
  * files in PostgreSQL's share directory.
  */
 export const RUNS_ALONE =
-  /\/(?:demo|node_upgrade|pg_embedded|pg_execute\w*|pg_floods|pg_router|pg_sql)_test\.ts$/;
+  /\/(?:demo|node_upgrade|pg_embedded|pg_execute\w*|pg_failover|pg_floods|pg_router|pg_sql)_test\.ts$/;
 
 /**
  * Sorts the test files.

@@ -1,5 +1,5 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
-import { freePort } from "../../base/mod.ts";
+import { freePort } from "../../testing/base/ports.ts";
 import {
   fakeProblem,
   type FakeResponder,

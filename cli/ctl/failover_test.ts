@@ -1,5 +1,5 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
-import { freePort } from "../../base/mod.ts";
+import { freePort } from "../../testing/base/ports.ts";
 import { HISTORY_RESPONSE } from "../../server/schemas/mod.ts";
 import {
   fakeProblem,

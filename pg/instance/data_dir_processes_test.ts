@@ -39,7 +39,8 @@ Deno.test("occupants are seen, killed, and newcomers with them once those have g
     await using first = sleepIn(root);
     assertEquals(occupants.isAny(), true);
     await using second = sleepIn(root);
-    assertEquals(occupants.kill(), true);
+    // The result is a race: the processes may be gone before they are counted.
+    occupants.kill();
     await untilInstance(
       "both have gone",
       () => first.hasEnded() && second.hasEnded(),

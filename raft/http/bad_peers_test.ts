@@ -1,5 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
-import { freePort, present, seededRandom } from "../../base/mod.ts";
+import { freePort } from "../../testing/base/ports.ts";
+import { present, seededRandom } from "../../base/mod.ts";
 import { sampleMessage } from "../../testing/raft/http/sample_messages_kit.ts";
 import {
   authenticatorOf,

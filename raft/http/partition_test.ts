@@ -1,5 +1,6 @@
 import { assert, assertEquals, assertThrows } from "@std/assert";
-import { freePort, seededRandom } from "../../base/mod.ts";
+import { freePort } from "../../testing/base/ports.ts";
+import { seededRandom } from "../../base/mod.ts";
 import { sampleMessage } from "../../testing/raft/http/sample_messages_kit.ts";
 import {
   introduce,

@@ -1,5 +1,6 @@
 import { assert, assertEquals, assertThrows } from "@std/assert";
-import { freePort, present, seededRandom } from "../../base/mod.ts";
+import { freePort } from "../../testing/base/ports.ts";
+import { present, seededRandom } from "../../base/mod.ts";
 import {
   sampleMessage,
   sampleMessages,

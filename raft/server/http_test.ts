@@ -1,5 +1,6 @@
 import { assert } from "@std/assert";
-import { freePort, present } from "../../base/mod.ts";
+import { freePort } from "../../testing/base/ports.ts";
+import { present } from "../../base/mod.ts";
 import {
   nodeHasKey,
   put,

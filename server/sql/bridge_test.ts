@@ -1,5 +1,5 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { freePort } from "../../base/mod.ts";
+import { freePort } from "../../testing/base/ports.ts";
 import type { ProposeOptions } from "../../raft/mod.ts";
 import { contextBeforeBootstrap } from "../../testing/server/sql/bridge_kit.ts";
 import type { NodeContext } from "../api/mod.ts";

@@ -1,4 +1,4 @@
-import { freePort } from "../../base/mod.ts";
+import { freePort } from "../base/ports.ts";
 import type { Io } from "../../cli/io.ts";
 import { main } from "../../cli/main.ts";
 import {

@@ -3,7 +3,7 @@ import {
   type NodeClient,
   type NodeClientResult,
 } from "./client.ts";
-import { allocatePorts } from "./ports.ts";
+import { allocatePorts } from "../base/ports.ts";
 import { assertEquals } from "@std/assert";
 
 type Respond = (request: Request) => Response | Promise<Response>;

@@ -4,7 +4,7 @@ import { join, resolve } from "node:path";
 import { createNodeClient, type NodeClient } from "./client.ts";
 import { diagnoseProcesses } from "./diagnose.ts";
 import type { Host } from "./network.ts";
-import { allocatePorts } from "./ports.ts";
+import { allocatePorts } from "../base/ports.ts";
 import { type ManagedProcess, startProcess } from "./process.ts";
 import { until, UNTIL_TIMEOUT_MS } from "./until.ts";
 import { giveToNodes } from "./user.ts";

@@ -31,7 +31,7 @@ export {
   runInOwnNetwork,
   startNetwork,
 } from "./network.ts";
-export { allocatePorts, LANE_VARIABLE } from "./ports.ts";
+export { allocatePorts, LANE_VARIABLE } from "../base/ports.ts";
 export {
   type ManagedProcess,
   type ProcessOptions,

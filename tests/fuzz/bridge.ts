@@ -1,11 +1,7 @@
 import { createHmac } from "node:crypto";
 import { createHash, pbkdf2Sync } from "node:crypto";
-import {
-  freePort,
-  type Random,
-  randomBelow,
-  systemClock,
-} from "../../base/mod.ts";
+import { freePort } from "../../testing/base/ports.ts";
+import { type Random, randomBelow, systemClock } from "../../base/mod.ts";
 import { SQL_FUNCTIONS, SQL_VIEWS } from "../../pg/sql/mod.ts";
 import {
   createActivityRecorder,

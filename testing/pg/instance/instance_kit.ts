@@ -1,8 +1,8 @@
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
+import { freePort } from "../../base/ports.ts";
 import {
   findAccount,
-  freePort,
   pollUntil,
   quoteLiteral,
   systemClock,

@@ -1,4 +1,5 @@
-import { formatHostPort, freePort, systemClock } from "../../../base/mod.ts";
+import { freePort } from "../../base/ports.ts";
+import { formatHostPort, systemClock } from "../../../base/mod.ts";
 import type { Message, NodeId } from "../../../raft/core/mod.ts";
 import {
   type Authenticator,

@@ -1,4 +1,4 @@
-import { freePort } from "../../../base/mod.ts";
+import { freePort } from "../../base/ports.ts";
 import {
   formatConfigProblem,
   loadConfiguration,

@@ -2,6 +2,7 @@ import {
   freePorts,
   HIGHEST_FREE_PORT,
   LOWEST_FREE_PORT,
+  present,
 } from "../../base/mod.ts";
 
 /** Nobody listens on them between their choice and their use, so only memory keeps them apart. */
@@ -27,4 +28,9 @@ export function allocatePorts(count: number): number[] {
   });
   for (const port of ports) handedOut.add(port);
   return ports;
+}
+
+/** Finds one free port on loopback. */
+export function freePort(): number {
+  return present(allocatePorts(1)[0], "a free port");
 }
