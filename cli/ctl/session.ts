@@ -1,4 +1,5 @@
-import { messageOf } from "../../base/mod.ts";
+import { readTextAsRoot } from "../../server/os_user/mod.ts";
+import { messageOf, nullIfMissing } from "../../base/mod.ts";
 import {
   CONFIG_FILE_VARIABLE,
   findApiSocket,
@@ -157,12 +158,9 @@ async function addressesOf(
 ): Promise<readonly ApiAddress[]> {
   if (api.length > 0) return api;
   const readFile = async (path: string): Promise<string | null> => {
-    try {
-      return new TextDecoder().decode(await io.readFile(path));
-    } catch (error) {
-      if (error instanceof Deno.errors.NotFound) return null;
-      throw error;
-    }
+    if (io.isRoot) return await nullIfMissing(readTextAsRoot(path));
+    const bytes = await nullIfMissing(io.readFile(path));
+    return bytes && new TextDecoder().decode(bytes);
   };
   try {
     const socket = await findApiSocket({ file: config, env: io.env, readFile });
