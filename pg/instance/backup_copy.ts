@@ -143,7 +143,7 @@ async function begin(
   if (freeBytes !== null && frame.totalBytes > freeBytes) {
     throw new InstanceError(
       "disk_full",
-      `The clone needs ${frame.totalBytes} bytes beside "${context.dataDir}" and ${freeBytes} are free: free some, or clone in place`,
+      `The clone needs ${frame.totalBytes} bytes beside "${context.dataDir}" and ${freeBytes} are free: free some space`,
     );
   }
   copy.hasBegun = true;

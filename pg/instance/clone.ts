@@ -116,7 +116,7 @@ async function copyByProgram(
     if (needBytes === 0) throw error;
     throw new InstanceError(
       "disk_full",
-      `The clone needs ${needBytes} bytes beside "${context.dataDir}" and ${freeBytes} are free: free some, or clone in place`,
+      `The clone needs ${needBytes} bytes beside "${context.dataDir}" and ${freeBytes} are free: free some space`,
     );
   }
 }

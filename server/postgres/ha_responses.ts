@@ -235,8 +235,8 @@ function roleOf(
   report: AgentReport | null,
 ): MemberJson["role"] {
   if (!report) return "none";
-  const reigns = currentPrimary(state)?.id === id;
-  if (report.role === "primary") return reigns ? "primary" : "none";
+  const isGranted = currentPrimary(state)?.id === id;
+  if (report.role === "primary") return isGranted ? "primary" : "none";
   return report.role;
 }
 
