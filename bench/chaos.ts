@@ -1,7 +1,7 @@
 /**
- * Lets faults of all classes befall a real cluster, one or two at a time, under clients that keep a ledger of
- * what was acknowledged. No acknowledged row may be missing, none may stand there twice, one server takes
- * writes, and after every fault writes go on. A seed chooses the faults; what comes of them is up to time.
+ * Injects faults of all classes into a real cluster, one or two at a time, while clients record their writes. Checks
+ * that no acknowledged row is lost or duplicated, that exactly one server accepts writes, and that writes resume
+ * after every fault. The seed selects the faults, but their effects depend on timing.
  *
  * @module
  */
@@ -39,7 +39,7 @@ const USAGE = `Usage: deno task chaos [options]
 `;
 
 const MINUTE_MS = 60_000;
-/** So many rounds share a ledger before it is checked. */
+/** The number of rounds between two ledger checks. */
 const ROUNDS_PER_LEDGER = 20;
 const ROWS_BETWEEN = 50;
 const TWO_FAULTS_SHARE = 0.25;
@@ -59,13 +59,13 @@ interface Chaos {
   readonly cluster: PgCluster;
   readonly random: Random;
   readonly untilMs: number;
-  /** The longest silence of each round, by what befell the cluster in it. */
+  /** The longest write gap of each round, by fault name. */
   readonly silencesMs: Map<string, number[]>;
   rounds: number;
   rows: number;
 }
 
-/** Writes and faults until time is up, one ledger after the other. */
+/** Runs rounds until time is up, starting a new ledger after each check. */
 async function run(chaos: Chaos): Promise<void> {
   while (performance.now() < chaos.untilMs) {
     const { primary } = await chaos.cluster.settled(WHOLE_TIMEOUT_MS);
@@ -105,7 +105,7 @@ async function runRound(chaos: Chaos, ledger: Ledger): Promise<void> {
   chaos.rounds += 1;
 }
 
-/** A second fault comes while the first one lasts. */
+/** Injects the faults so that they overlap, then heals them. */
 async function strikeAll(
   round: ChaosRound,
   faults: readonly ChaosFault[],

@@ -1,7 +1,7 @@
 import { present, type Random } from "../base/mod.ts";
 import type { PgCluster, PgNode } from "../testing/postgres/mod.ts";
 
-/** What a fault is let happen to. */
+/** The cluster and its roles at the start of a round. */
 export interface ChaosRound {
   readonly cluster: PgCluster;
   readonly random: Random;
@@ -12,10 +12,10 @@ export interface ChaosRound {
 /** Ends a fault. */
 export type HealFault = () => Promise<void>;
 
-/** Something that befalls a cluster. */
+/** A fault or an operator action to inject. */
 export interface ChaosFault {
   readonly name: string;
-  /** Lets it happen; what it returns makes everything whole that does not mend itself. */
+  /** Injects the fault. Returns a function that repairs what does not recover automatically. */
   strike(round: ChaosRound): Promise<HealFault>;
 }
 
@@ -23,7 +23,7 @@ const ANSWER_TIMEOUT_MS = 90_000;
 
 const nothing: HealFault = () => Promise.resolve();
 
-/** One of several, by chance. */
+/** Picks a random element. */
 export function pickChaosTarget<T>(random: Random, list: readonly T[]): T {
   return present(list[Math.floor(random.next() * list.length)], "a choice");
 }
@@ -38,7 +38,7 @@ function comeBack(...nodes: readonly PgNode[]): HealFault {
   };
 }
 
-/** What an operator asks for may be refused while something else is under way. */
+/** Sends an operator request. Ignores refusals, which are expected while another change is in progress. */
 async function ask(
   { agent }: PgNode,
   method: "POST" | "PUT",
@@ -65,7 +65,7 @@ const VICTIMS: readonly (readonly [string, Victim])[] = [
   ["standby", aStandby],
 ];
 
-/** Faults that befall one node, the primary or another. */
+/** Creates two variants of a fault: one for the primary and one for a standby. */
 function onOne(
   what: string,
   strike: (node: PgNode) => unknown,
@@ -91,7 +91,7 @@ function order(kind: string, victim: Victim): ChaosFault {
   };
 }
 
-/** Everything that may befall a cluster. */
+/** All faults that the chaos test injects. */
 export const CHAOS_FAULTS: readonly ChaosFault[] = [
   ...onOne("kill postmaster", (node) => {
     if (node.postmaster() !== null) node.killPostmaster();

@@ -1,8 +1,8 @@
 /**
- * Measures how long writes stand still when a leader of three is killed, is frozen, or hands its
- * leadership over: a client writes every few milliseconds through the surviving nodes in turn. For a
- * death or a freeze the time runs from the signal to the next acknowledged put; for a transfer, during
- * which writes may go on, it is the longest time without an acknowledgement.
+ * Measures write downtime when the leader of three nodes is killed, is frozen or transfers leadership. A client
+ * writes every few milliseconds, round-robin through the surviving nodes. For a kill or a freeze, downtime runs from
+ * the signal to the next acknowledged put. Writes may continue during a transfer, so there it is the longest gap
+ * between acknowledgements.
  *
  * @module
  */
@@ -44,7 +44,7 @@ interface Options {
   readonly command: string | undefined;
 }
 
-/** A fault of the leader; the node is up again or about to be when its round is over. */
+/** A fault of the leader. When the round ends, the node is running or restarting. */
 interface Fault {
   readonly name: string;
   readonly barMs: number;
@@ -77,7 +77,7 @@ const FAULTS: readonly Fault[] = [
   { name: "transfer", barMs: 50, run: runTransfer },
 ];
 
-/** Writes through some nodes, first for a while without a fault. */
+/** Starts writing through the nodes and waits for the first acknowledgements. */
 async function startWriting(
   nodes: readonly ClusterNode[],
 ): Promise<WriteProbe> {
@@ -89,7 +89,7 @@ async function startWriting(
   return probe;
 }
 
-/** Waits for a put that was sent after a moment; one that was sent before may have been committed then. */
+/** Waits for an acknowledged put sent after `sinceMs`. An earlier put may have committed before the fault. */
 function firstSentAfter(
   probe: WriteProbe,
   sinceMs: number,

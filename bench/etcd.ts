@@ -6,15 +6,15 @@ import {
 } from "../testing/nodes/mod.ts";
 import { join } from "node:path";
 
-/** Nodes under measurement, ours or others'. */
+/** A pgraft or etcd cluster under measurement. */
 export interface BenchCluster extends AsyncDisposable {
-  /** What it is called. */
+  /** The name in the results. */
   readonly name: string;
   /** The processes whose CPU time and memory count. */
   readonly pids: readonly number[];
-  /** What callers show; null where none is needed. */
+  /** The bearer token, or null if none is needed. */
   readonly token: string | null;
-  /** Returns where the leader, or the first node that follows it, answers HTTP. */
+  /** Returns the API address of the leader or of the first follower. */
   api(role: "leader" | "follower"): Promise<string>;
 }
 
@@ -32,9 +32,9 @@ interface Member {
 /**
  * Starts three nodes of etcd with its defaults and waits until they have a leader.
  *
- * @param directory Where their stores go; removed by the caller.
+ * @param directory The parent of the data directories. The caller removes it.
  * @returns The nodes.
- * @throws {Error} When they do not find a leader.
+ * @throws {Error} When no leader is elected.
  */
 export async function startEtcd(directory: string): Promise<BenchCluster> {
   const members = startMembers(directory);

@@ -1,7 +1,7 @@
 /**
- * Measures how long writes stand still when PostgreSQL's primary is lost in one of several ways, for a
- * client that tries several hosts in turn as libpq does; and where the time goes. No acknowledged row may
- * be lost in any round. With --pgbench it measures what the agents cost while nothing is wrong.
+ * Measures write downtime and its phases for several kinds of primary failure. The client tries several hosts in
+ * order, like libpq. No round may lose an acknowledged row. With --pgbench, measures the agents' overhead in a
+ * healthy cluster instead.
  *
  * @module
  */
@@ -56,14 +56,14 @@ interface Options {
   readonly warmSeconds: number;
 }
 
-/** What one round came to. */
+/** The result of one round. */
 interface Measured {
   readonly gapMs: number;
   /** Writes that were not acknowledged. */
   readonly broken: number;
-  /** How writes came back; null where nobody had to take over. */
+  /** The kind of recovery. Null if no new epoch was needed. */
   readonly way: RecordView["kind"] | null;
-  /** Where the time went; null where nobody took over. */
+  /** The duration of each phase. Null if no new epoch was needed. */
   readonly phases: Phases | null;
 }
 
@@ -78,11 +78,10 @@ const PHASES = [
   "client",
 ] as const;
 const FIRST_ROWS = 50;
-/** So many rows after a fault show whether anything is still broken. */
+/** The number of rows to write after a fault, to detect late failures. */
 const ROWS_AFTER = 200;
 /**
- * So many losses within so long are not a crash loop yet, in which the next attempt would be put off on
- * purpose.
+ * Keeps the failures per window below the crash-loop threshold, at which pgraft delays the next attempt.
  */
 const MAX_LOSSES = 16;
 const LOSSES_WINDOW_MS = 60_000;
@@ -112,7 +111,7 @@ async function isCalm(cluster: PgCluster): Promise<true | null> {
   return recent.length < MAX_LOSSES || null;
 }
 
-/** Writes go on while nothing is wrong, so that a round begins in the middle of them. */
+/** Prepares the cluster, so that the round starts during steady writes. */
 async function beginRound(
   cluster: PgCluster,
   ledger: Ledger,
@@ -143,7 +142,7 @@ async function measureRound(
   const acknowledged = ledger.rows().filter(({ outcome }) =>
     outcome === "acknowledged"
   ).map(({ sentMs, endMs }) => ({ sentMs, ackMs: endMs }));
-  // Rows are acknowledged for a moment while the fault comes about; what matters is the silence after it.
+  // Rows may still be acknowledged while the fault takes effect. Measure the gap that follows.
   const silence = longestWriteGap(
     acknowledged,
     startMs,
@@ -186,7 +185,7 @@ function phasesOf(
   };
 }
 
-/** Only a class in which writes must not stop has a bar of zero: none may fail. */
+/** Checks the median against a limit. A limit of zero means that no write may fail. */
 function isReached(
   limitMs: number,
   rounds: readonly Measured[],
@@ -196,7 +195,7 @@ function isReached(
     : median(rounds.map(({ gapMs }) => gapMs)) <= limitMs;
 }
 
-/** After a postmaster's death the same node may open again sooner than another. */
+/** Counts the kinds of recovery. After a postmaster crash, a restart may be faster than a failover. */
 function waysOf(rounds: readonly Measured[]): string {
   const ways = rounds.flatMap(({ way }) => way ?? []);
   return [...Map.groupBy(ways, (way) => way)]

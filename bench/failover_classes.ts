@@ -6,31 +6,31 @@ import type {
   PrimaryEpoch,
 } from "../testing/postgres/mod.ts";
 
-/** A way in which writes come to a stop, and how the cluster is made whole again. */
+/** A kind of failure that interrupts writes, and its repair. */
 export interface FailureClass {
-  /** Its name on the command line and in the table. */
+  /** The name on the command line and in the table. */
   readonly name: string;
-  /** What it is. */
+  /** The description. */
   readonly what: string;
-  /** What must be reached, and what is wanted. */
+  /** The downtime limit. `goalMs` is the stricter target. */
   readonly barMs: number;
   readonly goalMs: number;
-  /** How many nodes have PostgreSQL; a witness makes three of two. */
+  /** The number of nodes with PostgreSQL. A cluster of two also gets a witness. */
   readonly size: 2 | 3;
   /**
-   * Whether the time is counted from the fault to the next acknowledged write; else it is the longest time
-   * between two acknowledgements, since writes may go on.
+   * Whether downtime runs from the fault until writes resume. Otherwise writes may continue, and downtime is the
+   * longest gap between acknowledgements.
    */
   readonly fromFault: boolean;
-  /** Whether another reign begins. */
+  /** Whether the failure starts a new epoch. */
   readonly changesReign: boolean;
-  /** Lets it happen; resolves when it has, with when it began. */
+  /** Injects the fault and resolves with its start time. */
   strike(round: FailureRound): Promise<number>;
-  /** Makes everything whole that does not mend itself. */
+  /** Repairs what does not recover automatically. */
   heal(round: FailureRound): Promise<void>;
 }
 
-/** One round: a cluster that is whole, and who reigns. */
+/** The healthy cluster and its primary at the start of a round. */
 export interface FailureRound {
   readonly cluster: PgCluster;
   readonly reign: PrimaryEpoch;
@@ -47,7 +47,7 @@ function restart({ agent }: PgNode): void {
   if (agent.process().status() !== null) agent.restart();
 }
 
-/** The failure classes of the design. */
+/** The failure classes that the benchmark measures. */
 export const FAILURE_CLASSES: readonly FailureClass[] = [
   {
     name: "postmaster",
@@ -155,7 +155,7 @@ export const FAILURE_CLASSES: readonly FailureClass[] = [
   },
 ];
 
-/** Which node is to lead the Raft group, for a placement of leader and primary. */
+/** Returns the node that should be the Raft leader for a placement, or null for any node. */
 export function wantedLeader(
   { cluster, reign }: FailureRound,
   placement: string,
@@ -164,6 +164,6 @@ export function wantedLeader(
   if (placement === "same") return agent;
   if (placement !== "apart") return null;
   const others = cluster.cluster.nodes.filter(({ id }) => id !== agent.id);
-  // A witness where there is one: a standby that is to be killed leads nothing.
+  // The last node is the witness, if there is one. A standby that will be killed must not be the leader.
   return others.at(-1) ?? null;
 }

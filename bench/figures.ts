@@ -1,11 +1,10 @@
-/** A column of a table: its title and width; text stands left, numbers right. */
+/** A table column. Text is left-aligned and numbers are right-aligned. */
 export interface FigureColumn {
-  /** Its title. */
   readonly title: string;
-  /** Its width in characters. */
+  /** The width in characters. */
   readonly width: number;
   /**
-   * Whether its cells stand left.
+   * Whether the cells are left-aligned.
    *
    * @default {false}
    */
@@ -46,11 +45,11 @@ export function median(values: readonly number[]): number {
 }
 
 /**
- * Writes a line of a table.
+ * Formats a table row.
  *
  * @param columns The columns.
- * @param cells What stands in them; a missing one stays empty.
- * @returns The line, with its end.
+ * @param cells The cell texts. Missing cells stay empty.
+ * @returns The line, including the newline.
  */
 export function tableRow(
   columns: readonly FigureColumn[],
@@ -63,21 +62,21 @@ export function tableRow(
 }
 
 /**
- * Writes the first line of a table.
+ * Formats a table's header.
  *
  * @param columns The columns.
- * @returns The line, with its end.
+ * @returns The line, including the newline.
  */
 export function tableHead(columns: readonly FigureColumn[]): string {
   return tableRow(columns, columns.map(({ title }) => title));
 }
 
 /**
- * Writes a number for a table.
+ * Formats a number for a table.
  *
  * @param value The number.
- * @param digits How many digits stand after the point.
- * @returns It, or `-` for one that is not there.
+ * @param digits The number of decimal places.
+ * @returns The text, or `-` if the number is not finite.
  */
 export function formatFigure(value: number, digits = 0): string {
   return Number.isFinite(value) ? value.toFixed(digits) : "-";

@@ -1,6 +1,5 @@
 /**
- * Measures what three nodes without PostgreSQL use while nobody asks them anything: CPU of one core, and
- * resident memory.
+ * Measures the CPU usage (as a share of one core) and resident memory of three idle nodes without PostgreSQL.
  *
  * @module
  */

@@ -1,58 +1,57 @@
 import { startProcess } from "../testing/nodes/mod.ts";
 import { join } from "node:path";
 
-/** A load: connections that each send the next request when the last one is answered. */
+/** A closed-loop load: each connection sends its next request after the previous response. */
 export interface HttpLoadOptions {
-  /** The node that is loaded, as `host:port`. */
+  /** The target node, as `host:port`. */
   readonly api: string;
-  /** What it is shown; null where none is needed. */
+  /** The bearer token, or null if none is needed. */
   readonly token: string | null;
-  /** What is sent: etcd's puts, or its linearizable reads. */
+  /** Puts or linearizable reads, through the etcd API. */
   readonly kind: LoadKind;
-  /** Keys at random, or one after the other so that all of them are there afterwards. */
+  /** The key order. `walk` is sequential, to populate every key. */
   readonly order: "random" | "walk";
-  /** How many connections. */
   readonly connections: number;
-  /** For how long. */
+  /** The duration. */
   readonly seconds: number;
   /** Chooses keys and values. */
   readonly seed: number;
 }
 
-/** What is sent. */
+/** The request type. */
 export type LoadKind = "put" | "range";
 
-/** What a load came to. */
+/** The results of a load. */
 export interface LoadFigures {
-  /** Requests that were answered. */
+  /** The number of responses. */
   readonly requests: number;
-  /** Those of them without success, and connections that broke. */
+  /** Error responses and broken connections. */
   readonly errors: number;
-  /** Answers per second. */
+  /** Responses per second. */
   readonly perSecond: number;
-  /** The latency in the middle. */
+  /** The median latency. */
   readonly p50Ms: number;
-  /** The latency that 1 in 20 exceeds. */
+  /** The 95th percentile latency. */
   readonly p95Ms: number;
-  /** The latency that 1 in 100 exceeds. */
+  /** The 99th percentile latency. */
   readonly p99Ms: number;
   /** The longest latency. */
   readonly maxMs: number;
-  /** The share of requests between 35 and 60 ms: where a delayed acknowledgement of TCP shows. */
+  /** The share of requests that took 35 to 60 ms, which indicates TCP delayed ACKs. */
   readonly cliffShare: number;
 }
 
-/** What makes the load: wrk, or the client of this folder. */
+/** The load generator: wrk or `load_client.ts`. */
 export type LoadProgram = "wrk" | "deno";
 
 const FOLDER = import.meta.dirname ?? ".";
 const MAX_OUTPUT_BYTES = 16_384;
 
 /**
- * Tells whether a program is on PATH.
+ * Searches PATH for a program.
  *
- * @param name Its name.
- * @returns Whether it is.
+ * @param name The program's name.
+ * @returns Whether the program was found.
  */
 export function isOnPath(name: string): boolean {
   return (Deno.env.get("PATH") ?? "").split(":").some((folder) => {
@@ -65,12 +64,12 @@ export function isOnPath(name: string): boolean {
 }
 
 /**
- * Loads one node from a process of its own.
+ * Runs a load against one node from a separate process.
  *
- * @param program What makes the load.
+ * @param program The load generator.
  * @param options The load.
- * @returns What it came to.
- * @throws {Error} When the program fails, with what it wrote.
+ * @returns The results.
+ * @throws {Error} When the generator fails. The message includes its output.
  */
 export async function runLoad(
   program: LoadProgram,
@@ -118,9 +117,9 @@ function denoCommand(options: HttpLoadOptions): Command {
 }
 
 /**
- * Reads the line with which a load closes.
+ * Parses the load generator's final RESULT line.
  *
- * @param output What the program wrote.
+ * @param output The generator's output.
  * @returns The figures, or null when there is no such line.
  */
 export function parseResult(output: string): LoadFigures | null {

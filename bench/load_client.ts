@@ -1,6 +1,6 @@
 /**
- * The load of `load.ts` where there is no wrk: the same requests over plain sockets, and the same last
- * line. Started by `load.ts` in a process of its own.
+ * The load generator for machines without wrk. It sends the same requests over plain sockets and prints the same
+ * RESULT line. `load.ts` starts it as a separate process.
  *
  * @module
  */
@@ -21,7 +21,7 @@ const BUCKETS = 1_000_000;
 const MAX_HEAD_BYTES = 65_536;
 const HEAD_END = "\r\n\r\n";
 
-/** Latencies by 10 µs. */
+/** A latency histogram with 10 µs buckets. */
 interface Latencies {
   readonly counts: Uint32Array;
   requests: number;
@@ -29,7 +29,7 @@ interface Latencies {
   maxUs: number;
 }
 
-/** The next request, as it goes over the wire. */
+/** Returns the next encoded request. */
 type NextRequest = () => Uint8Array<ArrayBuffer>;
 
 function randomText(random: Random, length: number): string {
@@ -66,13 +66,13 @@ function createRequests(options: HttpLoadOptions): NextRequest {
   };
 }
 
-/** What is known of an answer while it comes in: how many bytes of it are to come. */
+/** The state of a partly received response. */
 interface Reading {
   head: string;
   missingBytes: number;
 }
 
-/** Takes a chunk of an answer; returns its status once it is complete. */
+/** Consumes a chunk of a response. Returns the status once the response is complete. */
 function takeChunk(
   reading: Reading,
   chunk: Uint8Array,

@@ -1,6 +1,6 @@
 /**
- * Measures how fast appends reach another process over loopback, one at a time and with several under
- * way, in clear and over TLS: timed from `send` until the receiver's answer is back, which is two deliveries.
+ * Measures the round trip of appends to another process over loopback, from `send` until the response arrives. Covers
+ * single and pipelined appends, with and without TLS.
  *
  * @module
  */
@@ -35,12 +35,12 @@ const ANSWER_TIMEOUT_MS = 5000;
 const clock = systemClock();
 const SECRET = new TextEncoder().encode("a secret for the benchmark");
 
-/** Where answers go. */
+/** The callback for append responses. */
 interface Answers {
   taken: (index: number) => void;
 }
 
-/** How the two reach each other. */
+/** The connection modes. */
 const WAYS = ["clear", "tls"] as const;
 type Way = typeof WAYS[number];
 
@@ -153,7 +153,7 @@ async function firstLine(
   return text.trim();
 }
 
-/** One size of append, sent so that `inFlight` of them are always under way. */
+/** Appends of one size, with `inFlight` of them outstanding at all times. */
 interface Load {
   readonly label: string;
   readonly sizeBytes: number;
@@ -161,7 +161,7 @@ interface Load {
   readonly inFlight: number;
 }
 
-/** Sends a load; resolves with the sorted round trips, the first ones left out. */
+/** Sends a load. Resolves with the sorted round-trip times, excluding the warm-up. */
 function measure(
   node: HttpTransport,
   answers: Answers,
@@ -286,7 +286,7 @@ if (import.meta.main) {
     await answerAppends(parentAddress, way, directory);
   } else {
     await runBenchmark();
-    // What follows the certificates' files would go on.
+    // The certificate file watcher would keep the process alive.
     Deno.exit(0);
   }
 }

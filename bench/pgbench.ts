@@ -4,33 +4,33 @@ import { formatFigure, median, quantile } from "./figures.ts";
 import { printToTerminal } from "./terminal.ts";
 import { readUsage, sumCpuSeconds } from "./usage.ts";
 
-/** How pgbench is run. */
+/** Options for {@linkcode comparePgbench}. */
 export interface PgbenchOptions {
-  /** How often the agents go and come back. */
+  /** How often the agents are stopped and restarted. */
   readonly rounds: number;
-  /** How long throughput is counted each time. */
+  /** The duration of each measurement. */
   readonly seconds: number;
-  /** How long agents have been up before they are measured, since a program that has just started is slower. */
+  /** The agents' warm-up time before a measurement. A newly started process is slower. */
   readonly warmSeconds: number;
 }
 
-/** With the agents, PostgreSQL must do this share of what it does without. */
+/** The minimum ratio of throughput with agents to throughput without them. */
 const BAR = 0.97;
 const SCALE = "10";
 const CLIENTS = "8";
 const THREADS = "2";
-/** What has just come or gone disturbs for so long. */
+/** The time for throughput to settle after an agent stops. */
 const SETTLE_SECONDS = 2;
-/** How long a second's figure of pgbench may take to come. */
+/** The allowed delay of pgbench's progress lines. */
 const LATE_MS = 10_000;
-/** What PostgreSQL does by itself now and then would fall into one count and not into the next. */
+/** Avoids autovacuum and checkpoints, which would affect only some of the measurements. */
 const STEADY: Readonly<Record<string, string>> = {
   autovacuum: "off",
   checkpoint_timeout: "1h",
   max_wal_size: "32GB",
 };
 
-/** What one round came to: throughput with all agents before and after it, and without some between. */
+/** The throughput in one round: with all agents, without the primary's, without any, and with all again. */
 interface Round {
   readonly before: number;
   readonly withoutOne: number;
@@ -39,12 +39,12 @@ interface Round {
 }
 
 /**
- * Measures pgbench on a primary whose commits wait for a quorum: with all agents, without the primary's own,
- * without any, and with all again, over and over. One pgbench runs through all of it, so that none of the
- * counts begins after a pause; what changes slowly by itself is the same before and after.
+ * Measures pgbench on a primary with quorum commit. Each round measures with all agents, without the primary's,
+ * without any, and with all again, which cancels out slow drift. A single pgbench runs throughout, so that no
+ * measurement starts after a pause.
  *
- * @param options How often and how long.
- * @param interrupted Only ever rejects; ends it.
+ * @param options The number of rounds and their durations.
+ * @param interrupted Rejects to stop the benchmark.
  */
 export async function comparePgbench(
   options: PgbenchOptions,
@@ -122,13 +122,13 @@ function verdict(ratios: readonly number[]): string {
   } to ${formatFigure(high, 3)}; bar ${BAR}): ${judged}`;
 }
 
-/** A pgbench that runs on and on. */
+/** A continuously running pgbench. */
 interface Load extends AsyncDisposable {
-  /** Counts transactions per second over the seconds that come. */
+  /** Returns the mean transactions per second over the next `seconds`. */
   count(seconds: number): Promise<number>;
 }
 
-/** What pgbench tells each second: when, by the clock, and how many transactions a second. */
+/** pgbench's progress line, with a Unix timestamp and the transactions per second. */
 const PROGRESS = /^progress: ([\d.]+) s, ([\d.]+) tps/;
 
 function startLoad(port: number): Load {
@@ -150,7 +150,7 @@ function startLoad(port: number): Load {
   return {
     count: async (seconds) => {
       const sinceS = Date.now() / 1000;
-      // The second under way has begun before.
+      // Skip the current second, which started before this call.
       const counted = (): readonly { readonly tps: number }[] =>
         told.filter(({ atS }) => atS >= sinceS + 1).slice(0, seconds);
       await until(() => counted().length === seconds || null, {
@@ -189,7 +189,7 @@ async function pauseSeconds(seconds: number): Promise<void> {
   await new Promise((resolve) => setTimeout(resolve, seconds * 1000));
 }
 
-/** They leave PostgreSQL running, and their guards let it go. */
+/** Stops the agents cleanly. Both they and their guards leave PostgreSQL running. */
 async function stopAgents({ cluster, nodes }: PgCluster): Promise<void> {
   for (const node of cluster.nodes) {
     if (node.process().status() === null) await node.terminate();

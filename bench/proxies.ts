@@ -6,11 +6,11 @@ import {
   until,
 } from "../testing/nodes/mod.ts";
 
-/** A way to a primary. */
+/** An endpoint through which clients reach the primary. */
 export interface ProxyEndpoint extends AsyncDisposable {
-  /** What it is called. */
+  /** The name in the results. */
   readonly name: string;
-  /** Where clients connect. */
+  /** The port on loopback. */
   readonly port: number;
   /** The process whose CPU time counts; null for none. */
   readonly pid: number | null;
@@ -19,7 +19,7 @@ export interface ProxyEndpoint extends AsyncDisposable {
 const HOST = "127.0.0.1";
 const MAX_CLIENTS = 1000;
 
-/** A program that may be there, and what it is started with. */
+/** An optional proxy program, with its configuration and arguments. */
 interface Program {
   readonly name: string;
   readonly command: string;
@@ -66,11 +66,11 @@ server_tls_sslmode = disable
 ];
 
 /**
- * Starts HAProxy and PgBouncer before a server, those that are on PATH.
+ * Starts HAProxy and PgBouncer in front of a server. Skips a program that is not on PATH.
  *
  * @param server The server's port on loopback.
- * @param directory Where their configuration goes; removed by the caller.
- * @returns Those that run.
+ * @param directory The directory for configuration files. The caller removes it.
+ * @returns The running proxies.
  */
 export async function startProxies(
   server: number,

@@ -1,9 +1,8 @@
 /**
- * Measures replicated puts and linearizable reads over HTTP, three nodes with fsync in processes of their
- * own, on the leader and on a follower; against etcd with the same bodies where it is on PATH.
+ * Measures replicated puts and linearizable reads over HTTP, on the leader and on a follower of three node processes
+ * with fsync. If etcd is on PATH, it gets the same requests for comparison.
  *
- * wrk makes the load where it is on PATH. It corrects its latencies for requests that a slow answer kept
- * back, for both sides alike.
+ * If wrk is on PATH, it generates the load. It corrects the latencies of both systems for coordinated omission.
  *
  * @module
  */
@@ -50,7 +49,7 @@ interface Options {
   readonly only: string | undefined;
 }
 
-/** One load and what it came to, round by round. */
+/** The results of one load, per round. */
 interface Measured {
   readonly figures: LoadFigures[];
   readonly cpuPer1000: number[];
@@ -109,7 +108,7 @@ function readOptions(args: string[]): Options | null {
 async function startOurs(options: Options, dir: string): Promise<BenchCluster> {
   const cluster = await startCluster({
     directory: dir,
-    // As etcd is: both wait for processors alike.
+    // Run at the same CPU priority as etcd.
     flags: { "node-nice": "0" },
     ...(options.command === undefined
       ? {}
@@ -169,9 +168,8 @@ async function fill(
 }
 
 /**
- * Measures every subject in every round before the next load, so that the machine's moods hit all alike. A node
- * that serves for years has long compiled what it serves with, and compiles anew for another load: that comes
- * before what is measured.
+ * Measures one load, alternating between the clusters in each round so that noise affects them equally. A warm-up
+ * comes first: V8 recompiles for each new load, which a long-running node has already done.
  */
 async function measureLoad(
   subjects: readonly BenchCluster[],
@@ -226,7 +224,7 @@ function parseLoad(load: string): [LoadKind, "leader" | "follower"] {
   throw new Error(`No load ${load}; loads are ${ALL_LOADS.join(", ")}`);
 }
 
-/** What is printed of a load: the medians of its rounds, but all errors and the worst maximum. */
+/** Summarizes the rounds as medians, except for the total of errors and the highest maximum. */
 function summarise({ figures, cpuPer1000 }: Measured): Summary {
   const middle = (name: keyof LoadFigures): number =>
     median(figures.map((one) => one[name]));

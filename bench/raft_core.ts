@@ -1,11 +1,10 @@
 /**
- * `deno task bench:raft-core`: measures the Raft library on this machine, medians of several rounds with
- * the smallest and the largest beside them.
+ * `deno task bench:raft-core`: measures the Raft library. Prints the median, minimum and maximum of several rounds.
  *
- * Proposals go through three nodes, core and driver each, in one thread: messages and writes to disk
- * are calls in a queue, so this is what the library's own work costs. It counts proposals that were
- * answered, which all three nodes apply. The file store is measured through a whole `RaftServer`
- * that is a group of its own. `--dir PATH` says which disk; `--rounds N` how often.
+ * Proposals go through the cores and drivers of three nodes in one thread. Messages and disk writes are queued calls,
+ * so the result shows the library's own cost. It counts acknowledged proposals, which all three nodes apply. The file
+ * store is measured through a single-node `RaftServer`. `--dir PATH` selects the disk, and `--rounds N` sets the
+ * number of rounds.
  *
  * @module
  */

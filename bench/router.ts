@@ -1,7 +1,7 @@
 /**
- * Measures pgbench straight to a primary, through a router, and through HAProxy and PgBouncer where they are
- * on PATH; the ways take turns. With --idle it measures what idle sessions cost instead, with --failover how
- * soon many clients write again when the primary dies.
+ * Measures pgbench against a primary, alternating between a direct connection, the router, and HAProxy and PgBouncer
+ * if they are on PATH. --idle measures the cost of idle sessions instead. --failover measures how soon many clients
+ * write again after the primary dies.
  *
  * @module
  */
@@ -44,20 +44,20 @@ interface Options {
   readonly sessions: number;
 }
 
-/** What one run came to. */
+/** The result of one run. */
 interface Measured {
   readonly tps: number;
   readonly p50Ms: number;
   readonly p99Ms: number;
-  /** Of the process in between, for a thousand transactions. */
+  /** The proxy's CPU time per 1000 transactions. */
   readonly cpuMs: number;
 }
 
-/** Of HAProxy's throughput. */
+/** The minimum ratio of the router's throughput to HAProxy's. */
 const BAR = 0.95;
 const GOAL = 1.1;
 const SCALE = 10;
-/** So many transactions of each run tell how long they took. */
+/** The target number of latency samples per run. */
 const SAMPLES = 20_000;
 const COLUMNS: readonly FigureColumn[] = [
   { title: "script", width: 6, isText: true },
@@ -137,7 +137,7 @@ async function readLatencies(directory: string): Promise<number[]> {
   return tookMs;
 }
 
-/** Runs all ways in turn, each round beginning with another. */
+/** Measures every endpoint in each round, rotating their order. */
 async function measurePoint(
   ways: readonly ProxyEndpoint[],
   script: string,
@@ -187,7 +187,7 @@ function verdict(ratio: number): string {
   return ratio >= BAR ? "reached" : "missed";
 }
 
-/** How long a connection takes until it takes statements. */
+/** Measures the time to establish a connection. */
 async function measureConnecting(
   ways: readonly ProxyEndpoint[],
   { rounds }: Options,

@@ -16,19 +16,19 @@ import {
 } from "./figures.ts";
 import { printToTerminal } from "./terminal.ts";
 
-/** How much is measured. */
+/** Options for {@linkcode measureFailover}. */
 export interface FailoverOptions {
-  /** How often each thing happens. */
+  /** The number of rounds per fault. */
   readonly rounds: number;
   /** How many clients write. */
   readonly writers: number;
 }
 
-/** A failover's own bar, and what the routers may add to it. */
+/** The downtime limit of a failover, plus an allowance for the routers. */
 const BAR_MS = 600 + 200;
-/** How long a client rests after each row: all of them together leave the machine time for a failover. */
+/** Each client's pause after a row, which leaves CPU time for the failover. */
 const REST_MS = 200;
-/** They leave the waiting to the routers. */
+/** A long timeout, so that clients stay in the router's waiting room. */
 const CONNECT_MS = 10_000;
 const PATIENCE_MS = 60_000;
 const COLUMNS: readonly FigureColumn[] = [
@@ -43,16 +43,16 @@ const COLUMNS: readonly FigureColumn[] = [
 
 interface Happening {
   readonly name: string;
-  /** Whether another reign begins. */
+  /** Whether the fault starts a new epoch. */
   readonly changesReign: boolean;
-  /** Lets it happen; resolves with when it began. */
+  /** Injects the fault and resolves with its start time. */
   strike(reign: PrimaryEpoch): Promise<number>;
   heal(reign: PrimaryEpoch): void;
 }
 
 const HAPPENINGS: readonly Happening[] = [
   {
-    // What so many new sessions cost by themselves.
+    // The baseline: the cost of reconnecting all clients without a failover.
     name: "all sessions end",
     changesReign: false,
     strike: async ({ primary }) => {
@@ -80,11 +80,11 @@ const HAPPENINGS: readonly Happening[] = [
 ];
 
 /**
- * Measures how soon clients write again through the routers of all nodes, each with a session of its own,
- * when their sessions end, and when the primary dies.
+ * Measures how soon clients write again after their sessions are terminated or the primary dies. Each client has its
+ * own session, and the clients are spread over all routers.
  *
  * @param cluster A cluster of three.
- * @param options How often, and how many clients.
+ * @param options The numbers of rounds and clients.
  */
 export async function measureFailover(
   cluster: PgCluster,
@@ -139,7 +139,10 @@ async function measureOnce(
   return again.map((endMs) => endMs - beganMs);
 }
 
-/** Waits until each client had a row acknowledged that it sent after a moment; returns when the first was. */
+/**
+ * Waits until every client has an acknowledged row sent after `sinceMs`. Returns the time of each client's first such
+ * acknowledgement.
+ */
 async function untilAllWrite(
   ledger: Ledger,
   writers: number,

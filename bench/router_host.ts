@@ -1,6 +1,6 @@
 /**
- * A router alone in its process, before one server that it takes for the primary: for measurements. Its first
- * argument is the server's port; it writes its own and lives until it is killed.
+ * Runs a standalone router for measurements. The first argument is the port of the server to treat as the primary.
+ * Prints the router's port and runs until killed.
  *
  * @module
  */

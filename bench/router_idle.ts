@@ -5,9 +5,9 @@ import { printToTerminal } from "./terminal.ts";
 import { readUsage } from "./usage.ts";
 
 const HOST = "127.0.0.1";
-/** Of memory, for each idle session. */
+/** The memory limit per idle session. */
 const BAR_BYTES = 40 * 1024;
-/** So many clients connect at once. */
+/** The number of clients that connect concurrently. */
 const BATCH = 50;
 const CPU_SECONDS = 5;
 const KB = 1024;
@@ -22,9 +22,9 @@ const STARTUP = Uint8Array.of(
 );
 
 /**
- * Holds many idle sessions through a router before a server that only answers, and measures what each costs.
+ * Measures the cost of idle sessions through a router in front of a fake server.
  *
- * @param count How many.
+ * @param count The number of sessions.
  */
 export async function measureIdle(count: number): Promise<void> {
   const server = Deno.listen({ hostname: HOST, port: 0 });

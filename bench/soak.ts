@@ -1,7 +1,6 @@
 /**
- * Holds three nodes without PostgreSQL under a constant load for long, with watchers, leases and a node
- * that is restarted again and again, and sees that memory, open files, log and latency stay as they were
- * after a warm-up. Exits 1 where they don't.
+ * A soak test of three nodes without PostgreSQL under constant load, with watchers, leases and repeated restarts of
+ * one node. Exits with 1 unless memory, open files, log size and latency stay flat after the warm-up.
  *
  * @module
  */
@@ -103,7 +102,7 @@ function readOptions(args: string[]): Options | null {
   };
 }
 
-/** What a run came to. */
+/** The result of a run. */
 interface Result {
   readonly slices: readonly SoakSample[];
   readonly calls: number;
@@ -192,7 +191,7 @@ async function failureOf(work: Promise<unknown>): Promise<never> {
   return await new Promise<never>(() => {});
 }
 
-/** A line a minute. */
+/** Prints one progress line per minute. */
 async function progress(slices: readonly SoakSample[]): Promise<void> {
   const last = slices.at(-1);
   if (!last || last.endSeconds % 60 !== 0) return;

@@ -1,6 +1,6 @@
 /**
- * Measures what a call of an SQL function costs its session, beside what it rests on: the disk's sync, and
- * the same read and write over HTTP. A call that reads keys asks a majority, one that writes syncs there.
+ * Measures the latency of SQL function calls, with a disk sync and the same read and write over HTTP as baselines. A
+ * key read contacts a majority, and a write is synced on a majority.
  *
  * @module
  */
@@ -14,10 +14,10 @@ import {
 } from "../testing/postgres/mod.ts";
 import { printToTerminal } from "./terminal.ts";
 
-/** Calls of each kind that are measured, after those that it takes until V8 has compiled their way. */
+/** The measured calls of each kind. They follow a warm-up in which V8 compiles the code path. */
 const CALLS = 2000;
 const WARM_UP = 3000;
-/** Sessions that call side by side. */
+/** The numbers of concurrent sessions. */
 const SESSIONS = [1, 8, 64];
 
 const READS = [

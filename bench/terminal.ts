@@ -1,7 +1,7 @@
 /**
  * Writes text to the terminal.
  *
- * @param text The text, with the ends of its lines.
+ * @param text The text, including newlines.
  */
 export async function printToTerminal(text: string): Promise<void> {
   await new Blob([text]).stream().pipeTo(Deno.stdout.writable, {
@@ -10,9 +10,9 @@ export async function printToTerminal(text: string): Promise<void> {
 }
 
 /**
- * Runs a benchmark that an interrupt ends in order: what it started is stopped and cleared away.
+ * Runs a benchmark so that it still cleans up after SIGINT or SIGTERM.
  *
- * @param run The benchmark. It races what takes long against `interrupted`, which only ever rejects.
+ * @param run The benchmark. It must race long operations against `interrupted`, which rejects on a signal.
  */
 export async function runBenchmark(
   run: (interrupted: Promise<never>) => Promise<void>,

@@ -1,10 +1,9 @@
 import { parseProcessStat } from "../base/mod.ts";
 
-/** What a process has used so far, and holds now. */
+/** The resource usage of a process. */
 export interface Usage {
-  /** Its CPU time in user mode and in the kernel, of all of its threads. */
+  /** User and system CPU time of all threads. */
   readonly cpuSeconds: number;
-  /** Its resident memory. */
   readonly residentBytes: number;
 }
 
@@ -13,9 +12,9 @@ const TICKS_PER_SECOND = 100;
 const KB = 1024;
 
 /**
- * Reads what processes use; Linux only.
+ * Reads the resource usage of processes. Linux only.
  *
- * @param pids The processes, which must be there.
+ * @param pids The PIDs of running processes.
  * @returns Their usage, in the same order.
  */
 export function readUsage(pids: readonly number[]): Promise<Usage[]> {
@@ -28,8 +27,8 @@ export function readUsage(pids: readonly number[]): Promise<Usage[]> {
 /**
  * Adds CPU times up.
  *
- * @param usages What some processes used.
- * @returns Their CPU seconds together.
+ * @param usages The usage of each process.
+ * @returns The total CPU seconds.
  */
 export function sumCpuSeconds(usages: readonly Usage[]): number {
   return usages.reduce((sum, { cpuSeconds }) => sum + cpuSeconds, 0);

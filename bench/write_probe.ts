@@ -3,48 +3,47 @@ import type { NodeClient } from "../testing/nodes/mod.ts";
 
 /** A put that was acknowledged. */
 export interface Acknowledged {
-  /** When it was sent. */
+  /** When the put was sent. */
   readonly sentMs: number;
-  /** When its acknowledgement came. */
+  /** When the acknowledgement arrived. */
   readonly ackMs: number;
 }
 
-/** How a probe writes. */
+/** Options for {@linkcode startWriteProbe}. */
 export interface WriteProbeOptions {
-  /** The nodes that it writes through, in turn. */
+  /** The nodes to write through, round-robin. */
   readonly clients: readonly NodeClient[];
-  /** Tells the time. */
   readonly clock: Clock;
   /**
-   * How often a put is sent.
+   * The interval between puts.
    *
    * @default {3}
    */
   readonly everyMs?: number;
   /**
-   * How long a put's answer is waited for.
+   * The timeout of a put.
    *
    * @default {400}
    */
   readonly timeoutMs?: number;
 }
 
-/** Writes at a steady pace until it is stopped, whatever becomes of the puts. */
+/** Sends puts at a fixed rate until disposed, regardless of their outcomes. */
 export interface WriteProbe extends AsyncDisposable {
   /** Returns the puts that were acknowledged so far, by the time of their acknowledgement. */
   acknowledged(): readonly Acknowledged[];
 }
 
-/** Older acknowledgements than these are forgotten. */
+/** The number of recent acknowledgements to keep. */
 const MAX_ACKNOWLEDGED = 100_000;
-/** A put that finds so many before it without an answer is left out. */
+/** A put is skipped while this many are in flight. */
 const MAX_IN_FLIGHT = 256;
 
 /**
- * Starts to write through some nodes in turn.
+ * Starts writing through the nodes, round-robin.
  *
- * @param options Through which nodes, and how often.
- * @returns The probe; stops, and waits for its last puts, at the end of its scope.
+ * @param options The nodes and the interval.
+ * @returns The probe. Disposal stops it and waits for the puts in flight.
  */
 export function startWriteProbe(options: WriteProbeOptions): WriteProbe {
   const { clients, clock, everyMs = 3, timeoutMs = 400 } = options;
@@ -79,11 +78,11 @@ export function startWriteProbe(options: WriteProbeOptions): WriteProbe {
   };
 }
 
-/** A time without an acknowledgement. */
+/** An interval without an acknowledgement. */
 export interface WriteGap {
-  /** How long it was; infinite when nothing was acknowledged at all. */
+  /** Infinite if nothing was acknowledged. */
   readonly lengthMs: number;
-  /** When the acknowledgement that ended it came. */
+  /** The time of the acknowledgement that ended the gap. */
   readonly endMs: number;
 }
 
@@ -91,9 +90,9 @@ export interface WriteGap {
  * Finds the longest time without an acknowledgement.
  *
  * @param acknowledged Puts, by the time of their acknowledgement.
- * @param fromMs From when on; the silence before the first acknowledgement after it counts.
- * @param untilMs Until when; silences that begin later do not count.
- * @returns The silence.
+ * @param fromMs The start of the range. The time until the next acknowledgement counts as a gap.
+ * @param untilMs The end of the range. Gaps that start later are ignored.
+ * @returns The longest gap.
  */
 export function longestWriteGap(
   acknowledged: readonly Acknowledged[],

@@ -1,7 +1,7 @@
 /**
  * A counter that survives the loss of a node: the smallest use of the library.
  *
- * `deno run -A examples/counter.ts` runs a group of one, `--nodes 3` one of three, in this process.
+ * `deno run -A examples/counter.ts` runs one node, and `--nodes 3` runs three, all in this process.
  *
  * @module
  */

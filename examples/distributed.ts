@@ -1,8 +1,8 @@
 /**
  * Three nodes in one process lose their leader twice, and agree in the end.
  *
- * `deno task example` keeps their logs in memory, `--files DIR` in files under DIR, `--files` alone in a
- * directory that is removed afterwards. Exits with 1 when the nodes differ or a write was lost.
+ * `deno task example` keeps the logs in memory. `--files DIR` stores them in DIR, and `--files` alone in a temporary
+ * directory. Exits with 1 if the nodes differ or a write was lost.
  *
  * @module
  */
@@ -112,7 +112,7 @@ async function play(directory: string | null): Promise<boolean> {
   }
 }
 
-/** Plays in files that are removed afterwards. */
+/** Runs the example in a temporary directory. */
 async function playInPassing(): Promise<boolean> {
   const directory = await Deno.makeTempDir({ prefix: "pgraft-demo-" });
   try {

@@ -5,14 +5,14 @@ import {
 } from "../server/api/mod.ts";
 import { RIGHTS } from "../server/request/mod.ts";
 
-/** Where the table stands. */
+/** The document that contains the table. */
 const PATH = new URL("../docs/security.md", import.meta.url);
 const BEGIN = "<!-- rights begin -->";
 const END = "<!-- rights end -->";
 
-/** Who may call what, as Markdown, made of the table by which nodes route. */
+/** Generates a Markdown table of the right that each route requires, from the route table. */
 export function rightsMarkdown(): string {
-  // Routes are made without a look at their node.
+  // Building the routes needs no real node.
   const context = { version: "" } as NodeContext;
   const routes = apiRoutes(context, () => "", createWatchHub(context));
   const rows = ["open", ...RIGHTS].flatMap((right) =>
@@ -24,7 +24,7 @@ export function rightsMarkdown(): string {
     .join("\n");
 }
 
-/** The table as the docs have it. */
+/** Reads the table from docs/security.md. */
 export async function documentedRights(): Promise<string> {
   const text = await Deno.readTextFile(PATH);
   return text.slice(text.indexOf(BEGIN) + BEGIN.length, text.indexOf(END));

@@ -1,6 +1,6 @@
 /**
- * What clients see while nodes are cut off from each other. Run by `node_cut_off_test.ts` in a network
- * of its own, for it makes and cuts networks.
+ * Checks client histories during network partitions. This script changes the network, so `node_cut_off_test.ts` runs
+ * it in a private network namespace.
  *
  * @module
  */

@@ -1,4 +1,4 @@
-/** Something that `deno doc --lint` finds. */
+/** A diagnostic of `deno doc --lint`. */
 interface Finding {
   readonly rule: string;
   readonly message: string;
@@ -7,22 +7,22 @@ interface Finding {
   readonly isMember: boolean;
 }
 
-/** The finding, its place, and how the line there is indented. */
+/** Captures a diagnostic's rule, message and location, and the indentation of the source line. */
 const FINDING =
   /^error\[([\w-]+)\]: (.*)\n\s*--> (.+):(\d+):\d+\n\s*\|.*\n\s*\d+ \| ( *)/gm;
 
 /**
- * Judges what `deno doc --lint` printed. Every declaration needs its documentation; a member whose
- * name and type say all may do without.
+ * Evaluates the output of `deno doc --lint`. Every declaration needs a doc comment, but a self-explanatory member
+ * does not.
  *
- * @param output What it printed, without colours.
- * @param success Whether it ended well.
- * @returns A line for each thing to mend.
+ * @param output The output, without colors.
+ * @param success Whether the command succeeded.
+ * @returns One line per problem to fix.
  */
 export function judgeDocumentation(output: string, success: boolean): string[] {
   if (success) return [];
   const findings = readFindings(output);
-  // It failed for another reason than the ones listed, or lists them in another form than this one.
+  // A count that does not match means another kind of failure, or a changed output format.
   const count = Number(/Found (\d+) documentation/.exec(output)?.[1] ?? 0);
   if (count === 0 || count !== findings.length) return [output.trim()];
   return findings

@@ -1,11 +1,11 @@
 /**
- * Checks that what the doors of the house export is documented.
+ * Checks that the exports of every public `mod.ts` are documented.
  *
  * @module
  */
 import { judgeDocumentation } from "./doc_lint.ts";
 
-/** Where the shipped code is; stand-ins and tests are nobody's interface. */
+/** The folders with a public interface. Package replacements and tests have none. */
 const FOLDERS = ["base", "raft", "pg", "server", "cli", "sim"];
 
 async function findDoors(folder: string): Promise<string[]> {
@@ -22,7 +22,7 @@ async function presentFolders(): Promise<string[]> {
   return FOLDERS.filter((folder) => there.some(({ name }) => name === folder));
 }
 
-/** All doors at once, so that a type which one exports is known to the others. */
+/** Lints all entry points together, so that each may refer to types that another exports. */
 async function lintDoors(doors: readonly string[]): Promise<string[]> {
   const { success, stderr } = await new Deno.Command(Deno.execPath(), {
     args: ["doc", "--lint", ...doors],

@@ -5,10 +5,10 @@ const MEMORY = "/dev/shm";
 const NEEDED_BYTES = 4 * 1024 ** 3;
 
 /**
- * Finds a place for temporary files that no disk is behind. Tests end processes, never machines, so no disk makes
- * them prove more; with one, servers wait for it most of the time.
+ * Finds a memory-backed directory for temporary files. Tests kill processes, not machines, so a real disk adds no
+ * coverage, and servers would spend most of their time waiting for it.
  *
- * @returns The directory; null where there is none that is large enough, or TMPDIR names another.
+ * @returns The directory. Null if there is no suitable one or TMPDIR is set.
  */
 export async function findMemory(): Promise<string | null> {
   if (Deno.env.has("TMPDIR")) return null;
@@ -16,7 +16,7 @@ export async function findMemory(): Promise<string | null> {
     const mounts = await Deno.readTextFile("/proc/mounts");
     const mount = mounts.split("\n").map((line) => line.split(" "))
       .find(([, path]) => path === MEMORY);
-    // Tests put scripts there.
+    // Tests execute scripts from this directory.
     if (mount?.[3]?.split(",").includes("noexec") ?? true) return null;
     const { bavail, bsize } = await statfs(MEMORY);
     const { available } = Deno.systemMemoryInfo();

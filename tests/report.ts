@@ -1,10 +1,10 @@
-/** What one run of the tests came to. */
+/** The results of one test run. */
 export interface TestReport {
   /** How many tests and steps passed. */
   readonly passed: number;
   /** The tests and steps that failed, as `file: name`. */
   readonly failed: readonly string[];
-  /** Those that did not run, as `file: name`. */
+  /** The skipped tests and steps, as `file: name`. */
   readonly skipped: readonly string[];
   /** How long each file's tests took, in seconds. */
   readonly seconds: ReadonlyMap<string, number>;
@@ -13,21 +13,19 @@ export interface TestReport {
 /** One run of `deno test`. */
 export interface TestRun {
   readonly report: TestReport;
-  /** How it ended. */
   readonly exitCode: number;
 }
 
-/** What runs come to. */
+/** The combined result of several runs. */
 export interface TestVerdict {
-  /** What to print; the counts are the last line. */
+  /** The lines to print. The last has the counts. */
   readonly lines: readonly string[];
-  /** The exit code. */
   readonly code: number;
 }
 
 const CASE =
   /<testcase name="([^"]*)" classname="([^"]*)" time="([^"]*)"[^>]*?(?:\/>|>([^]*?)<\/testcase>)/g;
-/** Stands between a test's name and its step's; the time of steps is in their test's. */
+/** Separates a test's name from a step's name. A test's time includes its steps. */
 const STEP = " &gt; ";
 
 const ENTITIES: ReadonlyMap<string, string> = new Map([
@@ -69,14 +67,14 @@ function plain(text: string): string {
 }
 
 /**
- * Judges runs together.
+ * Combines the results of several runs.
  *
- * A file that cannot be loaded appears in no report, so a run that ended badly without a counted
- * failure counts as one; so does a run of no test at all.
+ * A file that fails to load appears in no report, so a nonzero exit code without a failed test counts as a failure.
+ * So does a run without any tests.
  *
  * @param runs The runs.
  * @param strict Whether a skipped test is a failure.
- * @returns What to print and how to exit.
+ * @returns The lines to print and the exit code.
  */
 export function judgeTestRuns(
   runs: readonly TestRun[],

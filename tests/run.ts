@@ -1,17 +1,16 @@
 /**
- * Runs the tests and closes with their counts, alone on the last line.
+ * Runs the tests and prints their counts on the last line.
  *
  * Arguments go to `deno test`: `deno task test raft/core`, `deno task test --filter vote`. Without any, two
  * lanes run side by side. One starts the tests with whole nodes, a file at a time. The other runs everything else at
  * a lower priority, and then takes files from the same queue. `TEST_LANES=1` runs one thing at a time.
  *
- * `--quick` leaves out
- * what needs PostgreSQL, and `--slowest` tells at the end which files took longest and what they waited for.
+ * `--quick` skips the tests that need PostgreSQL. `--slowest` lists the slowest files and what they waited for.
  *
  * Types are not checked here, but by `deno task check`.
  *
- * Where no PostgreSQL is installed, the tests find one from npm; those that need a program which that lacks are
- * skipped.
+ * If PostgreSQL is not installed, the tests use a build from npm. Tests that need a program missing from that build
+ * are skipped.
  *
  * @module
  */
@@ -34,17 +33,17 @@ const ROOT = join(import.meta.dirname ?? ".", "..");
 /** Leaves most of the processors to the clusters; at the lowest priority, servers would miss their deadlines. */
 const BESIDE = ["nice", "-n", "10"];
 
-/** What is asked of this run. */
+/** The parsed command line. */
 interface RunRequest {
-  /** Whether what needs PostgreSQL is left out. */
+  /** Whether to skip the tests that need PostgreSQL. */
   readonly quick: boolean;
-  /** Whether the slowest files are told. */
+  /** Whether to list the slowest files. */
   readonly slowest: boolean;
-  /** What goes to `deno test`; nothing for all tests. */
+  /** Arguments for `deno test`. Empty to run all tests. */
   readonly args: readonly string[];
 }
 
-/** Where reports go, and what the tests find in their environment. */
+/** The directory for reports, and the tests' environment variables. */
 interface RunContext {
   readonly directory: string;
   readonly env: Readonly<Record<string, string>>;
@@ -78,7 +77,7 @@ async function run({ quick, slowest, args }: RunRequest): Promise<number> {
   }
 }
 
-/** Runs all tests but those that are left out. */
+/** Runs all test files except those in `left`. */
 async function runAll(
   context: RunContext,
   { clusters, servers, units }: TestGroups,
@@ -137,7 +136,7 @@ async function runAll(
   return runs;
 }
 
-/** Root runs no PostgreSQL. In a user namespace root's process counts as an ordinary user. */
+/** PostgreSQL refuses to run as root. In a user namespace, root's process appears as an ordinary user. */
 function asNodeUser(): string[] {
   const user = nodeUser();
   return user === null ? [] : [
@@ -164,7 +163,7 @@ async function bundleProgram({ directory }: RunContext): Promise<string> {
   return path;
 }
 
-/** Makes one module of many: to load it once, rather than each file and all that it imports, saves minutes. */
+/** Writes a module that imports the test files. Loading their shared imports only once saves minutes. */
 async function joinTests(
   { directory }: RunContext,
   name: string,
@@ -179,7 +178,7 @@ async function joinTests(
 }
 
 function ignore(files: readonly string[]): string[] {
-  // Without a path, all would be.
+  // An empty `--ignore` would ignore every file.
   return files.length === 0 ? [] : [`--ignore=${files.join(",")}`];
 }
 
@@ -217,9 +216,9 @@ function print(bytes: Uint8Array): void {
   }
 }
 
-/** What is installed comes first; one from npm is found last of all, by its place in PATH. */
+/** If PostgreSQL comes from npm, appends it to PATH, so that installed programs take precedence. */
 async function pathWithPostgres(directory: string): Promise<string> {
-  // PostgreSQL's user must come through.
+  // PostgreSQL's user must be able to traverse the directory.
   await Deno.chmod(directory, 0o711);
   const path = Deno.env.get("PATH") ?? "";
   try {
@@ -230,7 +229,7 @@ async function pathWithPostgres(directory: string): Promise<string> {
     });
     return found.isFromNpm ? `${path}:${found.binDir}` : path;
   } catch (error) {
-    // Those that need one will say so; most do not.
+    // Most tests do not need PostgreSQL. The others report that it is missing.
     if (error instanceof InstanceError) return path;
     throw error;
   }

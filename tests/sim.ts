@@ -1,6 +1,6 @@
 /**
- * `deno task sim`: the simulators, or with `--planted` the proof of their worth. Without more it simulates
- * Raft, with `--pg` PostgreSQL's failover; `--ci` runs both.
+ * `deno task sim` simulates Raft by default, PostgreSQL failover with `--pg`, and both with `--ci`. `--planted`
+ * checks that the simulators catch deliberate bugs.
  *
  * @module
  */
@@ -15,7 +15,7 @@ async function run(args: string[]): Promise<number> {
   return args.includes("--ci") ? Math.max(code, runPgSimulator(args)) : code;
 }
 
-/** What is misspelt is said in a line, and nothing is run in its place. */
+/** Reports invalid arguments in one line, with exit code 2. */
 async function runAsSaid(args: string[]): Promise<number> {
   try {
     return await run(args);

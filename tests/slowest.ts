@@ -5,10 +5,10 @@ const MOST_FILES = 20;
 const MOST_WAITS = 3;
 
 /**
- * Tells which test files took longest, and what each of them waited for most.
+ * Lists the slowest test files, each with its longest waits.
  *
  * @param runs The runs of the tests.
- * @param waits What was noted of their waits: a JSON text in each line.
+ * @param waits The recorded waits, one JSON object per line.
  * @returns The lines to print.
  */
 export function readSlowest(runs: readonly TestRun[], waits: string): string[] {
@@ -23,7 +23,7 @@ export function readSlowest(runs: readonly TestRun[], waits: string): string[] {
   ]);
 }
 
-/** Waits for the same thing count together, whichever node it is about. */
+/** Sums waits whose descriptions differ only in numbers, such as node ids, and lists the longest. */
 function longest(waits: readonly RecordedWait[]): string[] {
   const sums = new Map<string, { times: number; waitedMs: number }>();
   for (const { what, waitedMs } of waits) {

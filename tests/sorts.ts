@@ -2,18 +2,18 @@ import { join } from "node:path";
 
 /** The test files, by what they need. */
 export interface TestGroups {
-  /** Those that start whole nodes, whose processes watch each other's time. */
+  /** Tests that start whole nodes, which are sensitive to timing. */
   readonly clusters: readonly string[];
-  /** Those that start a PostgreSQL and no node. */
+  /** Tests that start PostgreSQL without a node. */
   readonly servers: readonly string[];
   /** All others. */
   readonly units: readonly string[];
-  /** Those of all that need PostgreSQL. */
+  /** The tests from any group that need PostgreSQL. */
   readonly postgres: readonly string[];
 }
 
 const ROOT = join(import.meta.dirname ?? ".", "..");
-/** A test that starts something imports one of the kits that do. */
+/** A test's imported kits show which processes it starts. */
 const SERVER_KIT = /from "[^"]*\/instance_kit\.ts"/;
 const NODE_KIT =
   /from "(?:[^"]*\/testing\/(?:nodes|postgres)\/\w+|\.\/cluster)\.ts"/;
@@ -29,7 +29,7 @@ export const RUNS_ALONE =
   /\/(?:demo|node_upgrade|pg_embedded|pg_execute\w*|pg_failover|pg_floods|pg_router|pg_sql)_test\.ts$/;
 
 /**
- * Sorts the test files.
+ * Finds the test files and groups them.
  *
  * @returns Their paths from the root of the repository.
  */

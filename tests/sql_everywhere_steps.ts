@@ -11,7 +11,7 @@ import {
   untilSettingsRead,
 } from "../testing/postgres/sql_kit.ts";
 
-/** Values with which a function can be called without changing what others rest on. */
+/** Arguments for each function that do not disturb other tests. */
 export const VALUES: Readonly<Record<string, string>> = {
   pgraft_init: "", // both forms are tried by name
   pgraft_log_append: "(select pgraft_get_term()), 'entry'",
@@ -29,7 +29,7 @@ export const VALUES: Readonly<Record<string, string>> = {
   pgraft_set_debug: "false",
 };
 
-/** What would end or move something, or is tried on its own. */
+/** Functions that would disrupt the cluster, or that have separate tests. */
 const NOT_CALLED: ReadonlySet<string> = new Set([
   "pgraft_stop",
   "pgraft_add_node",
@@ -41,7 +41,7 @@ const NOT_CALLED: ReadonlySet<string> = new Set([
   "pgraft_execute_result",
 ]);
 
-/** Functions that are called with these. */
+/** The functions to call with {@linkcode VALUES}. */
 export const CALLABLE = SQL_FUNCTIONS.filter((
   { name, implementation, arguments: args },
 ) =>
@@ -49,7 +49,7 @@ export const CALLABLE = SQL_FUNCTIONS.filter((
   !(name === "pgraft_init" && args.length > 0)
 );
 
-/** Every function and view, on the leader and on the others. */
+/** Checks the callable functions and all views, on the leader and on the followers. */
 export async function answersEverywhere(cluster: PgCluster): Promise<void> {
   const { leader, other } = await leaderAndOther(cluster);
   await rowsOf(leader, "select pgraft_append_log('first')");
@@ -107,7 +107,7 @@ function setting(
   );
 }
 
-/** What `ALTER SYSTEM` and a reload change, and what they do not. */
+/** Checks which settings `ALTER SYSTEM` and a reload can change. */
 export async function takesSettingsOver(cluster: PgCluster): Promise<void> {
   const { leader, other } = await leaderAndOther(cluster);
   await untilSettingsRead(other);

@@ -5,15 +5,15 @@ import { until } from "../testing/nodes/mod.ts";
 import type { PgCluster, PgNode } from "../testing/postgres/mod.ts";
 import { assertFails, sqlValue, trySql } from "../testing/postgres/sql_kit.ts";
 
-/** How an agent behaves to calls; it lets in at once who brings none along. */
+/** How the fake agent treats calls. Except for `full`, it accepts a startup packet without a call immediately. */
 type Manner =
-  /** It freezes before it opens to a call. */
+  /** Hangs before completing the login of a call. */
   | "shut"
-  /** It lets nobody in. */
+  /** Refuses every connection. */
   | "full"
-  /** It opens to a call, and freezes before it answers. */
+  /** Completes the login, but never responds to the call. */
   | "mute"
-  /** It opens to a call, and answers it after a while. */
+  /** Completes the login, and responds after a delay. */
   | "slow";
 
 const SLOW_MS = 300;
@@ -59,7 +59,7 @@ async function serve(conn: Deno.Conn, manner: Manner): Promise<void> {
   }
 }
 
-/** Stands in for a node's agent, which is gone, while something runs. */
+/** Runs a function while a fake agent listens on the socket of the node's dead agent. */
 async function asAgent(
   node: PgNode,
   manner: Manner,
@@ -92,12 +92,12 @@ async function asAgent(
 const LONG = { timeoutMs: 20_000 };
 const SHORT_WAIT_MS = 1000;
 
-/** A call with a deadline of its own; everything else goes the way of all calls. */
+/** Returns a statement that uses the normal call path with a custom timeout. */
 function callWithin(waitMs: number, changes: boolean): string {
   return `select pgraft._call('pgraft_version', '[]', ${waitMs}, ${changes}) ->> 'value'`;
 }
 
-/** An agent that freezes at any point, or is slow, costs a bounded time and leaves no doubt. */
+/** Checks that calls to a dead, hung or slow agent end in bounded time, with the right result or SQLSTATE. */
 export async function boundsAnyAgent(cluster: PgCluster): Promise<void> {
   const [node] = await cluster.standbys();
   assert(node);
@@ -132,7 +132,7 @@ export async function boundsAnyAgent(cluster: PgCluster): Promise<void> {
   await asAgent(node, "slow", async () => {
     assertEquals(await sqlValue(node, "select pgraft_version()"), "late");
   });
-  // A session that met an error goes on.
+  // A session stays usable after an error.
   using connection = await node.connect();
   await connection.query("select pgraft_version()").catch(() => {});
   node.restart();

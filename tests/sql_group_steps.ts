@@ -9,7 +9,7 @@ import {
   trySql,
 } from "../testing/postgres/sql_kit.ts";
 
-/** A change of members or of the primary may take as long as a call waits for it. */
+/** Long enough for a call that waits for a membership change or a switchover. */
 const LONG = { timeoutMs: 80_000 };
 
 async function showsGroup(node: PgNode, leader: PgNode): Promise<void> {
@@ -36,7 +36,7 @@ async function showsGroup(node: PgNode, leader: PgNode): Promise<void> {
       ),
     ]],
   );
-  // Followers have nothing to tell each other.
+  // Followers send no Raft messages to each other.
   const heard = `messages_received > 0 or ${node !== leader}`;
   await until(
     async () =>
@@ -48,7 +48,7 @@ async function showsGroup(node: PgNode, leader: PgNode): Promise<void> {
   );
 }
 
-/** What views show is what is. */
+/** Checks that the views match the cluster's state. */
 export async function viewsMatchState(cluster: PgCluster): Promise<void> {
   const { primary, epoch } = await cluster.settled();
   const { leader, other } = await leaderAndOther(cluster);
@@ -93,7 +93,7 @@ export async function viewsMatchState(cluster: PgCluster): Promise<void> {
   );
 }
 
-/** Who watches keys is shown where it watches. */
+/** Checks that `pgraft.watch_status` lists a watcher on the node that serves it. */
 export async function showsWatchers(cluster: PgCluster): Promise<void> {
   const { leader, other } = await leaderAndOther(cluster);
   const watchers = "select watch_count, watch_pending from pgraft.watch_status";
@@ -107,7 +107,7 @@ export async function showsWatchers(cluster: PgCluster): Promise<void> {
       { what: "the watcher was told" },
     );
   } finally {
-    // The signal of a fetch does nothing any more once Deno has collected its garbage.
+    // Cancel the body: in Deno, a fetch's abort signal stops working after a garbage collection.
     await body.cancel();
   }
   await until(
@@ -116,10 +116,10 @@ export async function showsWatchers(cluster: PgCluster): Promise<void> {
   );
 }
 
-/** A node is let in and removed by the leader, and by nobody else. */
+/** Checks that the leader can add and remove a node, and that a follower refuses to add it. */
 export async function changesMembers(cluster: PgCluster): Promise<void> {
   const { leader, other } = await leaderAndOther(cluster);
-  // Whoever joins asks one peer after the other. The first never answers: until then, the node is a stranger.
+  // A joining node tries its peers in order. The first never responds, which delays an automatic join.
   const [deafPort = 0] = allocatePorts(1);
   using deaf = Deno.listen({ hostname: "127.0.0.1", port: deafPort });
   const id = 9;
@@ -151,7 +151,7 @@ export async function changesMembers(cluster: PgCluster): Promise<void> {
   await agent.kill();
 }
 
-/** Leadership and the primary change by SQL, and where they are is what is answered. */
+/** Checks elections and switchovers through SQL, and the values that the functions return. */
 export async function changesLeadership(cluster: PgCluster): Promise<void> {
   const { other } = await leaderAndOther(cluster);
   assertEquals(await sqlValue(other, "select pgraft_force_election()"), "t");
@@ -169,7 +169,7 @@ export async function changesLeadership(cluster: PgCluster): Promise<void> {
   );
   assertEquals((await cluster.opened(first.epoch)).primary, target);
   await cluster.settled();
-  // Whoever becomes the primary ends its sessions: this one, if it is the best.
+  // A promotion ends the standby's sessions, including this one if the caller's node wins.
   const outcome = await trySql(
     caller,
     "select * from pgraft_switchover()",
@@ -183,7 +183,7 @@ export async function changesLeadership(cluster: PgCluster): Promise<void> {
   await cluster.settled();
 }
 
-/** An agent stops by SQL as it does by SIGTERM. */
+/** Checks that `pgraft_stop()` stops an agent cleanly, like SIGTERM. */
 export async function stopsAnAgent(cluster: PgCluster): Promise<void> {
   const [node] = await cluster.standbys();
   assert(node);

@@ -14,10 +14,10 @@ import {
 import { showsWatchers, viewsMatchState } from "./sql_group_steps.ts";
 import { takesAnyValue } from "./sql_values_steps.ts";
 
-/** Who leads is part of what is expected, also while the machine is busy. */
+/** A long timeout, because the steps expect a stable leader even on a busy machine. */
 const ELECTION_TIMEOUT_MS = "3000";
 
-/** From PostgreSQL 17 on, a name that is no setting of pgraft's is taken by ALTER SYSTEM, and by nobody else. */
+/** From PostgreSQL 17, ALTER SYSTEM accepts unknown `pgraft.*` names. Checks that pgraft ignores them. */
 async function knowsItsOwnNames({ nodes }: PgCluster): Promise<void> {
   const [node] = nodes;
   if (!node) throw new Error("There is no node");
@@ -47,7 +47,7 @@ async function knowsItsOwnNames({ nodes }: PgCluster): Promise<void> {
   );
 }
 
-/** The SQL surface on a cluster whose PostgreSQL is of another major version. */
+/** Tests the SQL interface on a cluster with another major version of PostgreSQL. */
 export async function speaksSql(
   t: Deno.TestContext,
   cluster: PgCluster,

@@ -1,17 +1,17 @@
 import { referenceMarkdown } from "../pg/sql/mod.ts";
 
-/** Where the reference stands. */
+/** The document that contains the reference. */
 const PATH = new URL("../docs/sql.md", import.meta.url);
 const BEGIN = "<!-- reference begins -->";
 const END = "<!-- reference ends -->";
 
-/** The reference as the docs have it. */
+/** Reads the reference from docs/sql.md. */
 export async function documentedReference(): Promise<string> {
   const text = await Deno.readTextFile(PATH);
   return text.slice(text.indexOf(BEGIN) + BEGIN.length, text.indexOf(END));
 }
 
-/** A table without what only aligns it. */
+/** Removes the alignment padding from Markdown tables. */
 export function unaligned(markdown: string): string {
   return markdown.replaceAll(/-{3,}/g, "---").replaceAll(/[ \t]+/g, " ")
     .replaceAll(/\n{2,}/g, "\n\n").trim();

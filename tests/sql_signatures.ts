@@ -1,6 +1,6 @@
 /**
- * What the documents of the programs that pgraft replaces promise: each function with its arguments and
- * what it returns, as PostgreSQL tells them. Not made from the table of functions, but to hold it against.
+ * The documented functions of the programs that pgraft replaces, with arguments and result as PostgreSQL prints them.
+ * This list checks the function table, so it must not be generated from it.
  */
 export const PROMISED_FUNCTIONS:
   readonly (readonly [string, string, string])[] = [
@@ -91,7 +91,7 @@ export const PROMISED_FUNCTIONS:
     ["pgraft_execute", "sql text, kind text DEFAULT 'custom'::text", "bigint"],
   ];
 
-/** The same of views: each with its columns in order. */
+/** The documented views of those programs, each with its columns in order. */
 export const PROMISED_VIEWS: readonly (readonly [string, string])[] = [
   ["pgraft.kv", "key,value,version,created_at,updated_at"],
   [
@@ -144,7 +144,7 @@ export const PROMISED_VIEWS: readonly (readonly [string, string])[] = [
   ],
 ];
 
-/** The settings of the seeds. */
+/** The settings of the programs that pgraft replaces. */
 export const PROMISED_SETTINGS: readonly string[] = [
   "node_id",
   "address",

@@ -8,7 +8,7 @@ import {
 import type { PgCluster, PgNode } from "../testing/postgres/mod.ts";
 import { leaderAndOther, trySql } from "../testing/postgres/sql_kit.ts";
 
-/** Values that nobody means, by type. */
+/** Extreme values, by type. */
 const ODD: Readonly<Record<"empty" | "large", Record<SqlType, string>>> = {
   empty: {
     boolean: "false",
@@ -30,12 +30,12 @@ const ODD: Readonly<Record<"empty" | "large", Record<SqlType, string>>> = {
   },
 };
 
-/** What a call comes to: a value, `∅` for NULL, or an error's code. */
+/** The result of a call: a value, `∅` for NULL, or an SQLSTATE. */
 type Expected = string;
-/** For NULL, for the emptiest and for the largest values of all arguments; null where it is not tried. */
+/** The results for NULL, empty and largest arguments. Null skips the case. */
 type Row = readonly [Expected | null, Expected, Expected];
 
-/** What a leader says. Every function that takes values stands here. */
+/** The expected results on the leader, for every function with arguments. */
 const EXPECTED: Readonly<Record<string, Row>> = {
   "pgraft_init(integer, text, integer)": ["22004", "22023", "22023"],
   "pgraft_add_node(integer, text, integer)": ["22004", "22023", "22023"],
@@ -57,7 +57,7 @@ const EXPECTED: Readonly<Record<string, Row>> = {
   "pgraft_kv_delete_local(text)": ["0A000", "0A000", "0A000"],
   "pgraft_record_applied_index(bigint)": ["0A000", "0A000", "0A000"],
   "pgraft_set_debug(boolean)": ["22004", "t", "t"],
-  // NULL is the best standby: tried where that is wanted.
+  // NULL would switch over to the best standby, which another test covers.
   "pgraft_switchover(integer)": [null, "22023", "22023"],
   "pgraft_execute(text, text)": ["22004", "22023", "22023"],
   "pgraft_execute_result(bigint)": ["22004", "22023", "22023"],
@@ -81,19 +81,19 @@ export function callWithNulls(row: SqlFunction): string {
   return callWith(row, () => "null");
 }
 
-/** A call of a function with values that it may have. */
+/** A call of a function with plausible arguments. */
 export function callWithSome(row: SqlFunction): string {
   return callWith(row, (type) => type === "text" ? "'127.0.0.1:1'" : "9");
 }
 
-/** What a call came to, as the tables above say it. */
+/** Runs a call and returns its result as an {@linkcode Expected}. */
 export async function outcomeOf(node: PgNode, sql: string): Promise<Expected> {
   const outcome = await trySql(node, sql, { timeoutMs: 30_000 });
   if ("code" in outcome) return outcome.code;
   return outcome.rows[0]?.[0] ?? "∅";
 }
 
-/** Every function with arguments that nobody means. */
+/** Calls every function that has arguments with NULL, extreme and invalid values. */
 export async function takesAnyValue(cluster: PgCluster): Promise<void> {
   const { leader } = await leaderAndOther(cluster);
   const rows = SQL_FUNCTIONS.filter(({ arguments: args }) => args.length > 0);
@@ -126,7 +126,9 @@ export async function takesAnyValue(cluster: PgCluster): Promise<void> {
   }
 }
 
-/** Nobody may call anything, and a monitor nothing that changes something, not even with nonsense. */
+/**
+ * Checks that an unprivileged role is denied everything, and a monitor all admin access, even with invalid arguments.
+ */
 export async function refusesUnprivilegedRoles(node: PgNode): Promise<void> {
   for (const row of SQL_FUNCTIONS) {
     for (const schema of ["pgraft", "public"]) {
@@ -154,7 +156,7 @@ export async function refusesUnprivilegedRoles(node: PgNode): Promise<void> {
   }
 }
 
-/** What functions say while nobody leads, where it is not a value. */
+/** The SQLSTATEs of the functions that fail without a leader. */
 const LEADERLESS: Readonly<Record<string, string>> = {
   "pgraft_init(integer, text, integer)": "55000",
   pgraft_append_log: "RF001",
@@ -181,10 +183,10 @@ const LEADERLESS: Readonly<Record<string, string>> = {
 };
 
 /**
- * Every function and view on a node that knows no leader.
+ * Checks every function and view on a node that knows no leader.
  *
  * @param node The node.
- * @param callOf A call that would do something; null for one that is not tried.
+ * @param callOf Returns a valid call of a function, or null to skip it.
  */
 export async function answersWithoutLeader(
   node: PgNode,

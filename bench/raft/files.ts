@@ -13,7 +13,7 @@ import {
   type RaftServer,
 } from "../../raft/mod.ts";
 
-/** A file that is overwritten, so that a sync need not write its length as well. */
+/** The file is preallocated, so that a sync does not also have to write its length. */
 const RAW_FILE_BYTES = 1 << 20;
 const RAW_WRITE_BYTES = 4096;
 
@@ -22,7 +22,7 @@ const OPERATION: RaftOperation = {
   data: encodeCounterOperation({ type: "increment", by: 1 }),
 };
 
-/** Runs in a new directory, under `parent` where it is given, that goes away afterwards. */
+/** Runs a function in a temporary directory, under `parent` if given. */
 export async function withBenchDirectory(
   parent: string | undefined,
   run: (path: string) => Promise<void>,
@@ -38,7 +38,7 @@ export async function withBenchDirectory(
   }
 }
 
-/** Writes and syncs one page after the other, as a log does at its best; returns how many a second. */
+/** Writes and syncs pages sequentially, the best case for a log. Returns syncs per second. */
 export async function rawSyncsPerSecond(
   directory: string,
   durationMs: number,
@@ -59,7 +59,7 @@ export async function rawSyncsPerSecond(
   return syncs / (performance.now() - startMs) * 1000;
 }
 
-/** A group of one over files: what it can take is what its disk can. */
+/** Starts a single-node group with a file store, so that the disk limits its throughput. */
 export async function startLoneNode(directory: string): Promise<RaftServer> {
   const server = createRaftServer({
     id: 1,
@@ -74,7 +74,7 @@ export async function startLoneNode(directory: string): Promise<RaftServer> {
   return server;
 }
 
-/** Keeps a number of proposals under way; returns how many were acknowledged a second. */
+/** Keeps `concurrent` proposals in flight. Returns acknowledgements per second. */
 export async function proposalsPerSecond(
   server: RaftServer,
   concurrent: number,

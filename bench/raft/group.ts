@@ -22,20 +22,20 @@ import type { RaftOperation, StoredLog } from "../../raft/mod.ts";
 
 const SIZE = 3;
 const LEADER: NodeId = 1;
-/** How long a batch takes in the nodes' time: long enough for a heartbeat now and then. */
+/** The simulated time per batch, long enough to trigger occasional heartbeats. */
 const BATCH_MS = 0.1;
 
 /** Three nodes, core and driver each, in one thread: messages and writes are calls in a queue. */
 export interface BenchGroup {
   nowMs: number;
   readonly drivers: Map<NodeId, Driver>;
-  /** Nodes that asked for a turn. */
+  /** The drivers that are waiting to run. */
   readonly awake: Set<Driver>;
-  /** Answers of disks, which never come within the call that asked. */
+  /** Pending disk callbacks. A disk never calls back synchronously. */
   readonly answers: (() => void)[];
 }
 
-/** Makes a group of which node 1 leads. */
+/** Creates a group with node 1 as the leader. */
 export function createGroup(): BenchGroup {
   const group: BenchGroup = {
     nowMs: 0,
@@ -105,7 +105,7 @@ function createNode(group: BenchGroup, id: NodeId, first: Entry): Driver {
   return driver;
 }
 
-/** A disk that is done at once, in the next turn; the log itself is in the core. */
+/** A disk that stores nothing and completes each write in the next turn. The core holds the log. */
 function memoryDisk({ answers }: BenchGroup): DriverDisk {
   const unused = (): never => {
     throw new Error("The group takes no snapshots");
@@ -119,7 +119,7 @@ function memoryDisk({ answers }: BenchGroup): DriverDisk {
   };
 }
 
-/** Lets everything happen that is going to. */
+/** Runs drivers and disk callbacks until the group is idle. */
 function settle({ awake, answers }: BenchGroup): void {
   while (awake.size > 0 || answers.length > 0) {
     for (const answer of answers.splice(0)) answer();
@@ -135,11 +135,11 @@ const OPERATION: RaftOperation = {
 };
 
 /**
- * Proposes a batch on the leader and lets the group come to rest. Then the leader has applied it; the
- * others have it on disk, and learn with the next batch that it is committed.
+ * Proposes a batch on the leader and runs the group until it is idle. The leader has then applied the batch. The
+ * followers have persisted it, and learn of the commit with the next batch.
  *
  * @param group The group.
- * @param size How many proposals go together.
+ * @param size The number of proposals in the batch.
  */
 export function proposeBatch(group: BenchGroup, size: number): void {
   const { proposals, ports } = present(group.drivers.get(LEADER), "node 1");
@@ -155,7 +155,7 @@ export function proposeBatch(group: BenchGroup, size: number): void {
   if (applied !== size) throw new Error(`${applied} of ${size} were applied`);
 }
 
-/** Lets time pass until all have heard of everything; says whether all have applied it. */
+/** Advances time by one heartbeat. Returns whether all nodes have the same applied index. */
 export function drainBenchGroup(group: BenchGroup): boolean {
   const { drivers } = group;
   group.nowMs += DEFAULT_CORE_OPTIONS.heartbeatIntervalMs;

@@ -15,7 +15,7 @@ function usedBytes(): number {
   return heapUsed + external;
 }
 
-/** What stays in memory of what `make` returns, in bytes. */
+/** Measures the bytes that the result of `make` retains. */
 async function heldBytes(
   make: () => readonly Entry[] | Promise<readonly Entry[]>,
 ): Promise<number> {

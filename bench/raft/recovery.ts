@@ -16,7 +16,7 @@ import {
 import type { StoredLog } from "../../raft/mod.ts";
 import { writeLog } from "./files.ts";
 
-/** What the command of every measured entry carries: a put of a value of that size. */
+/** The value size of each put in the log. */
 export const VALUE_BYTES = 256;
 const SESSION = 7;
 const SLAB = createSlab();
@@ -48,15 +48,15 @@ function putAt(index: number): Uint8Array {
   return encodeOperation(id, { kind: "custom", data }, SLAB);
 }
 
-/** How long the steps of a start took, together, in milliseconds. */
+/** The times of the recovery steps, each measured from the start. */
 export interface RecoveryTimes {
-  /** The store is open: every record was read and checked. */
+  /** Until the store has read and verified every record. */
   readonly openMs: number;
-  /** The machine has applied everything. */
+  /** Until the state machine has applied every entry. */
   readonly totalMs: number;
 }
 
-/** Opens a store and applies what it holds. */
+/** Measures opening a store and applying its entries. */
 export async function measureRecovery(
   directory: string,
   entries: number,
@@ -104,7 +104,7 @@ function applyAll(stored: StoredLog, entries: number): void {
   }
 }
 
-/** A node that only follows writes nothing. */
+/** A no-op disk. Replaying the log writes nothing. */
 const IDLE_DISK: DriverDisk = {
   append: () => {},
   compact: () => {},

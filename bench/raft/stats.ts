@@ -1,10 +1,10 @@
-/** Returns the middle of some numbers. */
+/** Returns the median. For an even count, the upper of the two middle values. */
 export function medianOfRounds(values: readonly number[]): number {
   const sorted = [...values].sort((a, b) => a - b);
   return sorted[sorted.length >> 1] ?? NaN;
 }
 
-/** Calls `work`, which returns how much it did, for a time; returns how much it did per second. */
+/** Calls `work` repeatedly for a duration and returns operations per second. `work` returns its operation count. */
 export function ratePerSecond(durationMs: number, work: () => number): number {
   const startMs = performance.now();
   let done = 0;
@@ -12,7 +12,7 @@ export function ratePerSecond(durationMs: number, work: () => number): number {
   return done / (performance.now() - startMs) * 1000;
 }
 
-/** Takes several rounds, one after the other. */
+/** Runs a measurement `count` times in sequence. */
 export async function runRounds(
   count: number,
   measure: () => number | Promise<number>,
@@ -22,7 +22,7 @@ export async function runRounds(
   return values;
 }
 
-/** Writes a row: a label, the median, and the extremes. */
+/** Formats a row with a label, the median and the range. */
 export function formatRoundsRow(
   label: string,
   values: readonly number[],

@@ -4,20 +4,20 @@ import { soakPause } from "./load.ts";
 const TTL_SECONDS = 20;
 const KEEP_ALIVE_MS = 5000;
 const CALL_TIMEOUT_MS = 2000;
-/** A lease in so many is left to end, and granted anew. */
+/** One in this many leases is left to expire and then granted again. */
 const LEFT_ONE_IN = 4;
-/** How long a lease that is left takes to end, at most two seconds late. */
+/** The wait for an abandoned lease to expire. Expiry is at most two seconds late. */
 const LEFT_MS = (TTL_SECONDS + 3) * 1000;
 
-/** What became of leases. */
+/** Lease statistics. */
 export interface SoakLeaseStats {
   readonly keptAlive: number;
   readonly granted: number;
-  /** What must not be: leases that ended early. */
+  /** Violations: leases that expired early. */
   readonly faults: readonly string[];
 }
 
-/** Leases that are kept alive, and others that end. */
+/** Clients that renew some leases and let others expire. */
 export interface SoakLeases {
   seen(): SoakLeaseStats;
   stop(): Promise<void>;
@@ -30,7 +30,7 @@ interface Seen {
 }
 
 /**
- * Begins to hold leases, each with a key.
+ * Starts the lease clients. Each lease has one key.
  *
  * @param cluster The nodes.
  * @param count How many leases.
@@ -59,7 +59,7 @@ async function hold(
 ): Promise<void> {
   let id = number;
   let aliveMs: number | null = null;
-  // Not all at the same moment.
+  // Stagger the clients.
   await wait((number % 50) * KEEP_ALIVE_MS / 50, signal);
   while (!signal.aborted) {
     const sentMs = performance.now();
@@ -85,7 +85,7 @@ async function hold(
         aliveMs = null;
       }
     }
-    // A stall must not bring them all to the same moment: their connections would be its measure.
+    // Add jitter. Otherwise a stall would synchronize the clients and inflate the connection count.
     await wait(KEEP_ALIVE_MS * (0.5 + Math.random()), signal);
   }
 }

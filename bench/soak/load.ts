@@ -5,30 +5,30 @@ import type { ClusterNode, NodeCluster } from "../../testing/nodes/mod.ts";
 export const PREFIXES = 100;
 const KEYS_OF_PREFIX = 100;
 const VALUE_BYTES = 256;
-/** Calls that are under way at once; those that are due meanwhile wait, and their wait counts. */
+/** The maximum number of calls in flight. Further calls queue, and the wait counts as latency. */
 const WORKERS = 32;
 const ATTEMPT_TIMEOUT_MS = 2000;
-/** A call that no node has taken by then has failed. */
+/** A call fails if no node accepts it within this time. */
 const CALL_TIMEOUT_MS = 15_000;
 const PAUSE_MS = 20;
-/** One call in so many reads; one in so many deletes. */
+/** The shares of reads and deletes, as one in N calls. */
 const READS_ONE_IN = 5;
 const DELETES_ONE_IN = 20;
 
 /** Calls at a constant rate. */
 export interface SoakLoad {
-  /** The latencies since the last time that this was asked. */
+  /** Returns the recorded latencies and clears them. */
   takeLatencies(): number[];
-  /** Calls that no node took in time. */
+  /** Returns the number of calls that timed out. */
   failed(): number;
   stop(): Promise<void>;
 }
 
 /**
- * Begins to call the nodes, each call when it is due, however long others take.
+ * Starts an open-loop load: calls follow a fixed schedule, regardless of earlier responses.
  *
  * @param cluster The nodes.
- * @param rate Calls a second.
+ * @param rate Calls per second.
  */
 export function startLoad(cluster: NodeCluster, rate: number): SoakLoad {
   const random = seededRandom(1);
@@ -71,16 +71,15 @@ export function startLoad(cluster: NodeCluster, rate: number): SoakLoad {
   };
 }
 
-/** How many Idempotency-Keys a node remembers: until there are so many, its memory must grow. */
+/** The capacity of a node's idempotency table. Memory grows until the table is full. */
 const REMEMBERED_KEYS = 100_000;
 
 /**
- * Writes until the nodes remember as much as they ever will, where a load would not have come so far when
- * the warm-up ends.
+ * Writes enough in advance that the idempotency table is full by the end of the warm-up.
  *
  * @param cluster The nodes.
- * @param rate The calls a second that will follow.
- * @param warmUpSeconds How long they are not looked at.
+ * @param rate The calls per second of the load that follows.
+ * @param warmUpSeconds The duration of the warm-up.
  */
 export async function prefillStore(
   cluster: NodeCluster,
@@ -103,7 +102,7 @@ export async function prefillStore(
 
 type CallOnce = (node: ClusterNode) => Promise<boolean>;
 
-/** One call, which may be repeated: it happens once. */
+/** Creates a call whose idempotency key makes it safe to retry. */
 function callOf(random: Random, number: number): CallOnce {
   const prefix = String(randomBelow(random, PREFIXES)).padStart(2, "0");
   const key = `soak/${prefix}/${randomBelow(random, KEYS_OF_PREFIX)}`;

@@ -3,17 +3,17 @@ import type { ClusterNode, NodeCluster } from "../../testing/nodes/mod.ts";
 import { readUsage } from "../usage.ts";
 import type { NodeReading } from "./verdict.ts";
 
-/** The node that leads for a while, and is then ended and started again; the others live all the time. */
+/** The node that is repeatedly made leader and restarted. The other nodes run throughout. */
 export const RESTARTED_NODE = 3;
 
-/** How long a restarted node may take on a machine that has other things to do; no measure of it. */
+/** The timeout for a restart on a busy machine. Not a performance target. */
 const READY_TIMEOUT_MS = 120_000;
 
 /**
- * Reads what the nodes hold; those that are away are left out.
+ * Reads the resource usage of the running nodes.
  *
  * @param cluster The nodes.
- * @param originals The processes that ran from the beginning.
+ * @param originals The PIDs at the start of the run.
  */
 export async function readNodes(
   cluster: NodeCluster,
@@ -48,7 +48,7 @@ async function sizeOf(directory: string): Promise<number> {
   const sizes = await Promise.all(
     (await namesIn(directory)).map(async (name) => {
       const path = join(directory, name);
-      // What is deleted between the two looks has no size.
+      // The file may have been deleted since the directory was listed.
       const found = await Deno.stat(path).catch(() => null);
       if (found === null) return 0;
       return found.isDirectory ? await sizeOf(path) : found.size;
@@ -58,13 +58,12 @@ async function sizeOf(directory: string): Promise<number> {
 }
 
 /**
- * Restarts a node again and again: leadership goes to it first, and comes back when it ends, by turns in
- * order and by SIGKILL.
+ * Repeatedly transfers leadership to one node and then restarts it, alternating between SIGKILL and SIGTERM.
  *
  * @param cluster The nodes.
- * @param everyMs How often.
- * @param pause Waits, and tells whether to go on.
- * @returns How often it was.
+ * @param everyMs The interval between restarts.
+ * @param pause Waits, and returns whether to continue.
+ * @returns The number of restarts.
  */
 export async function restartRepeatedly(
   cluster: NodeCluster,

@@ -1,58 +1,57 @@
 import { median, quantile } from "../figures.ts";
 
-/** Of resident memory, beyond what the node had after the warm-up. */
+/** The allowed growth factor of resident memory after the warm-up. */
 export const MEMORY_GROWTH = 1.1;
-/** Of open files. Connections of the load come and go. */
+/** The allowed increase in open files. The number of client connections varies. */
 export const OPEN_FILES_MORE = 16;
-/** Of the peak of a log that grows until its next snapshot. */
+/** The allowed growth factor of the peak log size. A log grows until its next snapshot. */
 export const LOG_GROWTH = 1.25;
-/** Of the 99th percentile; other work on the machine alone may move it. */
+/** The allowed growth factor of the p99 latency. Other load on the machine can affect it. */
 export const P99_GROWTH = 2;
 
-/** What a node held at a moment. */
+/** A sample of a node's resource usage. */
 export interface NodeReading {
   readonly id: number;
-  /** Whether it is the process that ran from the beginning. */
+  /** Whether the node has run without a restart. */
   readonly isOriginal: boolean;
   readonly residentBytes: number;
   readonly openFiles: number;
-  /** Of its log and snapshots on disk. */
+  /** The size of the log and the snapshots on disk. */
   readonly logBytes: number;
 }
 
-/** What was seen in a stretch of time. */
+/** The measurements of one interval. */
 export interface SoakSample {
   readonly endSeconds: number;
   readonly nodes: readonly NodeReading[];
-  /** Of each call from when it was due until it was acknowledged. */
+  /** Each call's latency, from its scheduled time to its acknowledgement. */
   readonly latenciesMs: readonly number[];
 }
 
 /** One figure, after the warm-up and at the end. */
 export interface SoakComparison {
   readonly what: "memory" | "open files" | "log size" | "p50" | "p99";
-  /** The node; null for what all of them serve together. */
+  /** The node's id, or null for a cluster-wide metric. */
   readonly node: number | null;
   readonly unit: "bytes" | "files" | "ms";
   readonly start: number;
   readonly end: number;
-  /** The most that the end may be; null for what is only shown. */
+  /** The maximum for `end`, or null if the metric is only displayed. */
   readonly limit: number | null;
   readonly isFlat: boolean;
 }
 
-/** Which stretches are compared. */
+/** The durations of the warm-up and of the two compared windows. */
 export interface Windows {
   readonly warmUpSeconds: number;
   readonly windowSeconds: number;
 }
 
 /**
- * Chooses what is compared: ten minutes of warm-up and windows of ten minutes, or less of a short run.
- * Memory goes up and down with the log since the last snapshot and with the collector, over several
- * minutes: a shorter window shows where in that it lies.
+ * Chooses a warm-up and windows of ten minutes each, or less for a short run. Memory rises and falls over several
+ * minutes with snapshots and garbage collection, so a shorter window sees only a part of that cycle.
  *
- * @param totalSeconds How long all of it takes.
+ * @param totalSeconds The duration of the run.
  */
 export function windowsOf(totalSeconds: number): Windows {
   const warmUpSeconds = Math.min(600, totalSeconds * 0.4);
@@ -61,11 +60,11 @@ export function windowsOf(totalSeconds: number): Windows {
 }
 
 /**
- * Compares the first stretch after the warm-up with the last one.
+ * Compares the first window after the warm-up with the last window.
  *
- * @param slices What was seen, in order.
- * @param windows Which stretches.
- * @returns The figures. Memory is judged of processes that ran all the time only: others begin anew.
+ * @param slices The samples, in order.
+ * @param windows The window durations.
+ * @returns The comparisons. The memory limit applies only to nodes that were never restarted.
  */
 export function assessSoak(
   slices: readonly SoakSample[],

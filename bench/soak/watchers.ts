@@ -3,25 +3,24 @@ import type { ClusterNode } from "../../testing/nodes/mod.ts";
 import { PREFIXES, soakPause } from "./load.ts";
 
 const RECONNECT_PAUSE_MS = 200;
-/** A watcher in so many watches all keys, and sees that no revision is left out. */
+/** One in this many watchers watches all keys and checks that no revision is skipped. */
 const ALL_ONE_IN = 30;
-/** A watcher in so many follows the node's events instead of keys. */
+/** One in this many watchers follows the node's events instead of keys. */
 const EVENTS_ONE_IN = 10;
-/** A watcher in so many comes for a moment only, again and again. */
+/** One in this many watchers repeatedly connects for a short time. */
 const BRIEF_ONE_IN = 10;
 const BRIEF_MS = 2000;
 
-/** What watchers saw. */
+/** Watcher statistics. */
 export interface SoakWatchStats {
   /** Events of all watchers. */
   readonly events: number;
-  /** How often one came back. */
   readonly reconnects: number;
-  /** What must not be: revisions left out, twice or out of order. */
+  /** Violations: skipped, duplicated or reordered revisions. */
   readonly faults: readonly string[];
 }
 
-/** Watchers that stay with their node, and come back to it behind the last event that they were told. */
+/** Watchers that always reconnect to the same node and resume after their last event. */
 export interface SoakWatchers {
   seen(): SoakWatchStats;
   stop(): Promise<void>;
@@ -34,9 +33,9 @@ interface Seen {
 }
 
 /**
- * Begins to watch.
+ * Starts the watchers.
  *
- * @param nodes The nodes, who are watched in turn.
+ * @param nodes The nodes, assigned to the watchers round-robin.
  * @param count How many watchers.
  */
 export function startWatchers(
@@ -79,7 +78,7 @@ async function watch(
     signal.addEventListener("abort", leave);
     const timer = isBrief ? setTimeout(leave, BRIEF_MS) : undefined;
     await once(node, `/v1/watch${query}`, place, leaving.signal)
-      // The node is away for a while, or this one goes.
+      // The node is restarting, or this watcher has disconnected.
       .catch(() => {});
     clearTimeout(timer);
     signal.removeEventListener("abort", leave);
@@ -106,7 +105,7 @@ async function once(
   const response = await client.fetch(path, { headers, signal });
   if (!response.body) return;
   if (response.status !== 200) {
-    // Too far behind for this node's history: begins anew, as a client that reads the keys again.
+    // The node has compacted this revision. Start over, like a client that rereads the keys.
     if (response.status === 410) place.last = null;
     return await response.body.cancel();
   }
@@ -133,7 +132,7 @@ function take(place: Place, event: string, id: number, data: string): void {
   place.last = id;
 }
 
-/** Follows a node's events: none of one start of the node may be left out or come twice. */
+/** Follows a node's events and checks that none is skipped or duplicated within one run of the node. */
 async function followEvents(
   { client }: ClusterNode,
   number: number,
@@ -157,7 +156,7 @@ async function followEvents(
         else last = nextId(last, event.id, number, seen);
       }
     } catch {
-      // The node is away for a while, or this one goes.
+      // The node is restarting, or this watcher is stopping.
     }
     if (!signal.aborted) await soakPause(RECONNECT_PAUSE_MS);
   }

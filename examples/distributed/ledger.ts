@@ -11,13 +11,13 @@ import {
   showLine,
 } from "./nodes.ts";
 
-/** What the writers were told. */
+/** The outcomes of the writes. */
 export interface ExampleLedger {
-  /** Tells this run's writes from those of an earlier one in the same files. */
+  /** Distinguishes this run's writes from those of an earlier run in the same directory. */
   readonly run: string;
   next: number;
   readonly acknowledged: string[];
-  /** Neither confirmed nor refused: may be there, or not. */
+  /** Writes that were neither acknowledged nor refused. They may have committed. */
   readonly unknown: string[];
 }
 
@@ -27,7 +27,7 @@ export function createLedger(): ExampleLedger {
   return { run, next: 1, acknowledged: [], unknown: [] };
 }
 
-/** Writes keys through these nodes in turn, a client on each. */
+/** Writes keys concurrently, with one client per node. */
 export async function writeKeys(
   demo: ExampleGroup,
   ledger: ExampleLedger,
@@ -77,7 +77,7 @@ function countLost(machine: KvMachine, ledger: ExampleLedger): number {
   ).length;
 }
 
-/** Reads every node, shows what it has, and says whether all is well. */
+/** Prints each node's state. Returns whether the nodes agree and no write was lost. */
 export async function verifyNodes(
   demo: ExampleGroup,
   ledger: ExampleLedger,

@@ -14,26 +14,26 @@ import {
 const IDS: readonly NodeId[] = [1, 2, 3];
 const DEADLINE_MS = 10_000;
 
-/** One node, and the machine that it drives. */
+/** A Raft server and its state machine. */
 export interface ExampleNode {
   readonly id: NodeId;
   readonly server: RaftServer;
   readonly machine: KvMachine;
 }
 
-/** Three nodes and what they share. */
+/** Three nodes, with their network and stores. */
 export interface ExampleGroup {
   readonly network: MemoryNetwork;
   readonly nodes: Map<NodeId, ExampleNode>;
   readonly storeOf: (id: NodeId) => RaftLogStore;
 }
 
-/** Writes a line for the reader. */
+/** Prints a line. */
 export function showLine(line: string): void {
   Deno.stdout.writeSync(new TextEncoder().encode(`${line}\n`));
 }
 
-/** Makes three nodes, and founds their group or starts it again. */
+/** Creates three nodes, and bootstraps or restarts their group. */
 export async function startExampleGroup(
   directory: string | null,
 ): Promise<ExampleGroup> {
@@ -71,12 +71,12 @@ function makeNode(demo: ExampleGroup, id: NodeId): ExampleNode {
   return node;
 }
 
-/** Ends a node as a crash does: nobody is told. */
+/** Stops a node without a leadership transfer, like a crash. */
 export async function killExampleNode({ server }: ExampleNode): Promise<void> {
   await server.stop({ handOver: false });
 }
 
-/** Starts a node again: an empty machine, and the log that it had. */
+/** Restarts a node with an empty state machine and its previous log. */
 export async function restartExampleNode(
   demo: ExampleGroup,
   id: NodeId,
@@ -91,7 +91,7 @@ export async function stopExampleGroup({ nodes }: ExampleGroup): Promise<void> {
   await Promise.all([...nodes.values()].map(killExampleNode));
 }
 
-/** Some of the nodes. */
+/** Returns the nodes with these ids. */
 export function nodesWithIds(
   { nodes }: ExampleGroup,
   ids: readonly NodeId[],
@@ -99,7 +99,7 @@ export function nodesWithIds(
   return [...nodes.values()].filter(({ id }) => ids.includes(id));
 }
 
-/** All nodes but one. */
+/** Returns the ids of all other nodes. */
 export function idsBut({ nodes }: ExampleGroup, id: NodeId): NodeId[] {
   return [...nodes.keys()].filter((other) => other !== id);
 }
@@ -121,7 +121,7 @@ export async function leaderAmong(
   return found;
 }
 
-/** Waits for something that changes with the state of these nodes. */
+/** Waits for a condition, checking it whenever one of these nodes changes. */
 export async function untilNodes(
   nodes: readonly ExampleNode[],
   holds: () => boolean,

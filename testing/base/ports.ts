@@ -5,20 +5,20 @@ import {
   present,
 } from "../../base/mod.ts";
 
-/** Nobody listens on them between their choice and their use, so only memory keeps them apart. */
+/** An allocated port still looks free until it is used. This set prevents allocating it twice. */
 const handedOut = new Set<number>();
 const MAX_HANDED_OUT = (HIGHEST_FREE_PORT - LOWEST_FREE_PORT) / 4;
 
-/** The variable that tells the runner's two lanes apart: 0 takes even ports and 1 odd ones, so they never collide. */
+/** The variable with the test runner's lane. Lane 0 uses even ports and lane 1 odd ports, so they never collide. */
 export const LANE_VARIABLE = "TEST_LANE";
 
 const LANE = Number(Deno.env.get(LANE_VARIABLE) ?? 0);
 
 /**
- * Finds free ports on loopback. A process is given none twice.
+ * Finds free ports on loopback, skipping those that this process has recently allocated.
  *
- * @param count How many.
- * @returns Ports that nobody listens on.
+ * @param count The number of ports.
+ * @returns The free ports.
  * @throws {Error} When none are found in many tries.
  */
 export function allocatePorts(count: number): number[] {

@@ -1,5 +1,5 @@
 /**
- * Certificates for tests and benchmarks, made by the command line of OpenSSL.
+ * Certificates for tests and benchmarks, created with the `openssl` command.
  *
  * @module
  */
@@ -12,23 +12,23 @@ export interface CertificateFiles {
   readonly key: string;
 }
 
-/** What a certificate is to be. */
+/** Options for issuing a certificate. */
 export interface CertificateOptions {
   /** As in `subjectAltName`. @default {"IP:127.0.0.1,DNS:localhost"} */
   readonly names?: string;
-  /** How long it is valid, from now; negative for one that has expired. @default {86_400_000} */
+  /** The end of validity, relative to now. Negative for an expired certificate. @default {86_400_000} */
   readonly lifeMs?: number;
-  /** From when on it is valid, counted from now. @default {-60_000} */
+  /** The start of validity, relative to now. @default {-60_000} */
   readonly fromMs?: number;
   /** As in `extendedKeyUsage`. @default {none} */
   readonly purposes?: string;
 }
 
-/** An authority. */
+/** A certificate authority. */
 export interface Authority {
-  /** Its own certificate, PEM. */
+  /** The path of the CA certificate, in PEM format. */
   readonly ca: string;
-  /** Makes a certificate that it has signed, under a name for its files and its subject. */
+  /** Issues a certificate. `name` is the subject and the base name of the files. */
   issue(name: string, options?: CertificateOptions): Promise<CertificateFiles>;
 }
 
@@ -43,16 +43,16 @@ async function openssl(words: readonly string[]): Promise<void> {
   if (!success) throw new Error(new TextDecoder().decode(stderr));
 }
 
-/** As `openssl ca` reads dates: to the second, which `-days` is not. */
+/** Formats a date for `openssl ca`. Unlike `-days`, a date is exact to the second. */
 function stamp(atMs: number): string {
   return new Date(atMs).toISOString().replace(/[-:T]|\.\d+/g, "");
 }
 
 /**
- * Makes an authority.
+ * Creates a certificate authority.
  *
- * @param directory Where its files go; there must be one.
- * @param name Its name.
+ * @param directory An existing directory for the CA's files.
+ * @param name The CA's name.
  */
 export async function makeAuthority(
   directory: string,
@@ -114,9 +114,9 @@ commonName = supplied
 }
 
 /**
- * Runs something with a directory for certificates, which goes afterwards.
+ * Runs a function with a temporary directory for certificates.
  *
- * @param run What to run.
+ * @param run The function.
  */
 export async function withCertificates<T>(
   run: (directory: string) => Promise<T>,
@@ -131,10 +131,10 @@ export async function withCertificates<T>(
 }
 
 /**
- * Puts certificates in the place of others, as a renewal does.
+ * Replaces a certificate and its key, as a renewal does.
  *
- * @param from The new ones.
- * @param to Where they go.
+ * @param from The new files.
+ * @param to The files to replace.
  */
 export async function replaceFiles(
   from: CertificateFiles,

@@ -6,23 +6,23 @@ import {
   withRequiredFields,
 } from "../server/api/sample_kit.ts";
 
-/** What a test's command line finds. */
+/** The fake environment of a command under test. */
 export interface FakeIoOptions {
   readonly env?: Readonly<Record<string, string>>;
   readonly input?: string | Uint8Array;
   /** Files by path. */
   readonly files?: Readonly<Record<string, string | Uint8Array>>;
   readonly isTerminal?: boolean;
-  /** What a person types at a question; without it nobody is there. */
+  /** The user's answer to a prompt. If absent, stdin is not a terminal. */
   readonly typed?: string;
   readonly color?: boolean;
   /** Called with all output so far after each write; `interrupt` is Ctrl-C. */
   readonly onOut?: (out: string, interrupt: () => void) => void;
-  /** Called when Ctrl-C would be heard. */
+  /** Called when the command installs its Ctrl-C handler. */
   readonly onListen?: (interrupt: () => void) => void;
 }
 
-/** How a command line ended. */
+/** The exit code and the output of a command. */
 export interface CliResult {
   readonly code: number;
   readonly out: string;
@@ -79,23 +79,23 @@ export async function runMain(
   return { code, out: textOut(), err, bytes: new Uint8Array(written) };
 }
 
-/** A request that the stand-in got. */
+/** A request that the fake node received. */
 export interface RecordedRequest {
   readonly method: string;
-  /** With its query. */
+  /** Includes the query string. */
   readonly path: string;
   readonly headers: Headers;
   /** The JSON body, null where there was none. */
   readonly body: unknown;
 }
 
-/** What the stand-in answers; null to break the connection. */
+/** Returns the fake node's response to a request. */
 export type FakeResponder = (
   seen: RecordedRequest,
   count: number,
 ) => Response | Promise<Response>;
 
-/** A node's API as docs/api.md describes it, with answers that a test chooses. */
+/** A fake of the API in docs/api.md. The test chooses the responses. */
 export interface FakeNode extends AsyncDisposable {
   /** `host:port`. */
   readonly api: string;
@@ -114,7 +114,7 @@ async function completed(
   return Response.json(body, { status: response.status });
 }
 
-/** Starts a stand-in for a node's API. */
+/** Starts a fake of a node's API. */
 export function startFakeNode(answer: FakeResponder): FakeNode {
   const seen: RecordedRequest[] = [];
   const port = freePort();
@@ -146,7 +146,7 @@ export function startFakeNode(answer: FakeResponder): FakeNode {
   };
 }
 
-/** Makes an error as the API answers it. */
+/** Creates an error response in the API's format. */
 export function fakeProblem(
   status: number,
   code: string,

@@ -8,7 +8,7 @@ import {
   startFakeNode,
 } from "./cli_kit.ts";
 
-/** Answers by method and path; all else is not found. */
+/** Responds by method and path. Any other request gets a 404. */
 export function fakeRoutes(
   answers: Readonly<Record<string, unknown>>,
 ): FakeResponder {
@@ -21,12 +21,12 @@ export function fakeRoutes(
   };
 }
 
-/** How a command of ctl ended, and what it asked for. */
+/** The result of a `ctl` command, with the requests that it sent. */
 export interface CtlTestResult extends CliResult {
   readonly seen: readonly RecordedRequest[];
 }
 
-/** Runs a command of ctl against a node that gives these answers. */
+/** Runs a `ctl` command against a fake node. */
 export async function ctl(
   line: readonly string[],
   answer: FakeResponder,

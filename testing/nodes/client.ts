@@ -1,29 +1,26 @@
 import { messageOf } from "../../base/mod.ts";
 
 /**
- * What became of a request: `ok`, `refused` (nothing happened) or `unknown` (it may have happened, or may
- * yet).
+ * The outcome of a request: `ok`, `refused` (no effect) or `unknown` (may have taken effect, or still may).
  */
 export type NodeClientResult<T> =
   | { readonly kind: "ok"; readonly status: number; readonly value: T }
   | {
     readonly kind: "refused" | "unknown";
-    /** The HTTP status, or 0 when no answer came. */
+    /** The HTTP status, or 0 without a response. */
     readonly status: number;
-    /** The API's word for it; `timeout` or `unreachable` when no answer came. */
+    /** The API's error code. Without a response, `timeout` or `unreachable`. */
     readonly code: string;
-    /** What it is, in words. */
+    /** The error message. */
     readonly detail: string;
   };
 
-/** How sure it is that a request that was not answered with success did nothing. */
+/** Whether a failed request is known to have had no effect. */
 export type FailureCertainty = Exclude<NodeClientResult<unknown>["kind"], "ok">;
 
 /** A key as the API shows it. */
 export interface KeyValue {
-  /** The key. */
   readonly key: string;
-  /** Its value. */
   readonly value: string;
   /** The store's revision of the last change of the key. */
   readonly modRevision: number;
@@ -31,19 +28,19 @@ export interface KeyValue {
   readonly revision: number;
 }
 
-/** What every request can have. */
+/** Options for any request. */
 export interface RequestOptions {
   /**
-   * How long an answer is waited for.
+   * The response timeout.
    *
    * @default {5000}
    */
   readonly timeoutMs?: number;
 }
 
-/** What every change can have. */
+/** Options for any write. */
 export interface WriteOptions extends RequestOptions {
-  /** Makes a repetition return the first answer; none when absent. */
+  /** A retry with the same key returns the first response. */
   readonly idempotencyKey?: string;
 }
 
@@ -55,17 +52,17 @@ export interface PutOptions extends WriteOptions {
   readonly ifValue?: string;
 }
 
-/** What a write of a key answers. */
+/** The response to a put. */
 export interface Written {
-  /** The store's revision after it. */
+  /** The store's revision after the put. */
   readonly revision: number;
 }
 
-/** One node's HTTP interface. */
+/** A client for one node's HTTP API. */
 export interface NodeClient extends Disposable {
-  /** Sends a request as it is, with the token, over the platform's own connections: for streams. */
+  /** Calls the global `fetch` with the token added. Use it for streams. */
   fetch(path: string, init?: RequestInit): Promise<Response>;
-  /** Sends any request; the answer's value is its JSON, or its text. */
+  /** Sends a request. The result's value is the parsed JSON body, or else the text. */
   request(
     method: string,
     path: string,
@@ -88,29 +85,29 @@ export interface NodeClient extends Disposable {
     value: string,
     options?: PutOptions,
   ): Promise<NodeClientResult<Written>>;
-  /** Appends to the log; the answer's value is the entry's position. */
+  /** Appends to the log. The result's value is the entry's position. */
   append(
     data: string,
     options?: WriteOptions,
   ): Promise<NodeClientResult<number>>;
-  /** Tells whether the node says that it is ready. */
+  /** Returns whether the node reports ready. */
   isReady(options?: RequestOptions): Promise<boolean>;
   /** Returns the id of the leader as the node knows it, 0 for none. */
   leaderId(options?: RequestOptions): Promise<number>;
 }
 
-/** How a client is made. */
+/** Options for {@linkcode createNodeClient}. */
 export interface NodeClientOptions {
   /** The node's HTTP interface, as `host:port`. */
   readonly api: string;
   /**
-   * What it proves itself with; needed for all but open routes.
+   * The bearer token. Required except for open routes.
    *
    * @default {nothing}
    */
   readonly token?: string;
   /**
-   * How long an answer is waited for, where a request does not say.
+   * The response timeout for requests that set none.
    *
    * @default {5000}
    */
@@ -121,10 +118,10 @@ const DEFAULT_TIMEOUT_MS = 5000;
 const OUTCOME_UNKNOWN = new Set([500, 502, 504]);
 
 /**
- * Makes a client of one node, with connections of its own.
+ * Creates a client for one node, with its own connection pool.
  *
- * @param options Which node.
- * @returns The client; to be disposed of.
+ * @param options The node's address and token.
+ * @returns The client. The caller must dispose of it.
  */
 export function createNodeClient(options: NodeClientOptions): NodeClient {
   const { api, token, timeoutMs = DEFAULT_TIMEOUT_MS } = options;
@@ -191,11 +188,11 @@ export function createNodeClient(options: NodeClientOptions): NodeClient {
 /** The connections of one client. */
 interface Line {
   readonly http: Deno.HttpClient;
-  /** What every request carries. */
+  /** Sent with every request. */
   readonly headers: Readonly<Record<string, string>>;
   /**
-   * Whether a connection may be kept from before. A request that dies with such a one is sent again by
-   * `fetch` itself, over a new connection, and fails with what became of that.
+   * Whether the pool may hold an open connection. If a request fails on a reused connection, `fetch` retries it on a
+   * new one and reports only the second error.
    */
   mayBeOpen: boolean;
 }
@@ -270,12 +267,12 @@ function unanswered(
   };
 }
 
-/** Nothing was sent to a port that nobody listens on. */
+/** A refused connection means that this attempt sent nothing. */
 function isConnectRefused(error: unknown): boolean {
   return /connection refused/i.test(chainOf(error));
 }
 
-/** What failed stands in the causes; the outermost message is "fetch failed". */
+/** Joins the messages of all causes. The outermost message is only "fetch failed". */
 function chainOf(error: unknown): string {
   const cause = error instanceof Error ? error.cause : undefined;
   return cause === undefined

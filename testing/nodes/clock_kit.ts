@@ -4,28 +4,28 @@ import { join } from "node:path";
 const LIBRARY =
   `/usr/lib/${Deno.build.arch}-linux-gnu/faketime/libfaketimeMT.so.1`;
 
-/** Whether the machine has what sets the clock of single processes (Debian's package libfaketime). */
+/** Returns whether Debian's libfaketime is installed, which sets the clock per process. */
 export async function canSetClocks(): Promise<boolean> {
   return await Deno.stat(LIBRARY).then(() => true, () => false);
 }
 
-/** A clock of its own for each node and all that it starts. */
+/** A separate wall clock for each node and its child processes. */
 export interface Clocks {
   /** The program and its first arguments, up to and without `serve`. */
   readonly command: readonly string[];
-  /** A directory of PostgreSQL's programs, whose servers have their nodes' clocks as well. */
+  /** A directory of PostgreSQL binaries. A server started from it uses its node's clock. */
   readonly binDir: string;
-  /** Sets the clock of a node: `+1d` and `-1d` are off from this machine's, `+0` is that. */
+  /** Sets a node's offset from the system clock, such as `+1d`, `-1d` or `+0`. */
   set(id: number, by: string): Promise<void>;
 }
 
-/** Finds its own node's clock by the words that come behind, and becomes the program. */
+/** A wrapper that selects the clock by the `--node-id` argument, then executes the program. */
 const SCRIPT = `
 for word; do case $word in --node-id=*) id=\${word#*=};; esac; done
 LD_PRELOAD=${LIBRARY} FAKETIME_TIMESTAMP_FILE="$0/clock$id" exec "$@"
 `;
 
-/** The same for a server, which is given an environment of its own: its data directory says whose it is. */
+/** The wrapper for PostgreSQL, which gets a separate environment. The data directory identifies the node. */
 function serverScript(directory: string, server: string): string {
   return `#!/bin/sh
 for word; do case $word in */node[0-9]*) id=\${word##*/node}; id=\${id%%/*};; esac; done
@@ -34,7 +34,7 @@ FAKETIME_TIMESTAMP_FILE=${directory}/clock$id exec ${server} "$@"
 `;
 }
 
-/** Makes a directory with all programs of PostgreSQL, and a server with a clock. */
+/** Creates a directory with links to the PostgreSQL binaries and a wrapper for `postgres`. */
 async function makeBinDir(directory: string, from: string): Promise<string> {
   const binDir = join(directory, "bin");
   await Deno.mkdir(binDir);
@@ -50,12 +50,11 @@ async function makeBinDir(directory: string, from: string): Promise<string> {
 }
 
 /**
- * Runs something with clocks that can be set. What counts time monotonically is left alone, as by a real
- * change of a machine's clock.
+ * Runs a function with adjustable wall clocks. As in a real clock change, monotonic clocks are not affected.
  *
  * @param ids The nodes.
- * @param postgres Where PostgreSQL's programs are; null where none are needed.
- * @param run What to run.
+ * @param postgres The directory of the PostgreSQL binaries, or null if they are not needed.
+ * @param run The function.
  */
 export async function withClocks(
   ids: readonly number[],
@@ -65,7 +64,7 @@ export async function withClocks(
   const directory = await Deno.makeTempDir({ prefix: "pgraft-clocks-" });
   const set = async (id: number, by: string): Promise<void> => {
     const path = join(directory, `clock${id}`);
-    // Read anew for every look at the time: a jump is whole or not at all.
+    // libfaketime reads the file on every clock call, so replace it atomically.
     await Deno.writeTextFile(`${path}.new`, `${by}\n`, { mode: 0o644 });
     await Deno.rename(`${path}.new`, path);
   };

@@ -12,10 +12,10 @@ import { giveToNodes } from "./user.ts";
 const HOST = "127.0.0.1";
 const PROBE_TIMEOUT_MS = 1000;
 
-/** How a cluster is started. */
+/** Options for {@linkcode startCluster}. */
 export interface ClusterOptions {
   /**
-   * How many nodes found it.
+   * The number of initial members.
    *
    * @default {3}
    */
@@ -27,13 +27,13 @@ export interface ClusterOptions {
    */
   readonly flags?: Readonly<Record<string, string>>;
   /**
-   * Where the nodes' directories are made and removed.
+   * The parent of the cluster's temporary directory.
    *
-   * @default {the machine's place for temporary files}
+   * @default {the system's temporary directory}
    */
   readonly directory?: string;
   /**
-   * Whether only root can make and replace the nodes' directories, as below `/var/lib`, where this process is root.
+   * Whether only root can create and replace the node directories, as in `/var/lib`. Applies only when run as root.
    *
    * @default {false: the nodes' user can}
    */
@@ -45,13 +45,13 @@ export interface ClusterOptions {
    */
   readonly command?: readonly string[];
   /**
-   * Whether each node leads a session of its own, as services do.
+   * Whether each node is a session leader, like a system service.
    *
    * @default {false}
    */
   readonly areServices?: boolean;
   /**
-   * Where the nodes run, by their numbers.
+   * The nodes' hosts, in order of node id.
    *
    * @default {all of them on loopback}
    */
@@ -63,83 +63,81 @@ export interface ClusterOptions {
    */
   readonly readyTimeoutMs?: number;
   /**
-   * Returns further flags of one node, over those of all.
+   * Returns flags for one node. They override the common flags.
    *
    * @default {() => ({})}
    */
   readonly ownFlags?: (place: NodeLocation) => Readonly<Record<string, string>>;
   /**
-   * Is run before the first node starts, with the directory that holds all others.
+   * Called with the cluster's root directory before the first node starts.
    *
    * @default {nothing}
    */
   readonly prepare?: (root: string) => Promise<void>;
   /**
-   * Is run when the nodes have ended, before their directories go, with the one that holds them: what
-   * outlives its node is ended here.
+   * Called with the cluster's root directory after the nodes exit and before it is removed. Use it to stop processes
+   * that outlive their node.
    *
    * @default {nothing}
    */
   readonly clear?: (root: string) => Promise<void>;
 }
 
-/** Where a node is. */
+/** A node's addresses, token and directory. */
 export interface NodeLocation {
-  /** Its number. */
   readonly id: number;
-  /** Where it takes in its peers, as `host:port`. */
+  /** The Raft listen address, as `host:port`. */
   readonly raft: string;
-  /** Where it answers HTTP, as `host:port`. */
+  /** The API listen address, as `host:port`. */
   readonly api: string;
-  /** What lets callers do everything over HTTP. */
+  /** The admin token for the API. */
   readonly token: string;
-  /** Its data directory; others beside it may be made. */
+  /** The data directory. Tests may create sibling directories. */
   readonly directory: string;
 }
 
-/** One node and its place. */
+/** A node of a test cluster. */
 export interface ClusterNode {
-  /** Its number. */
   readonly id: number;
-  /** Where it answers HTTP, as `host:port`. */
+  /** The API listen address, as `host:port`. */
   readonly api: string;
-  /** Where it takes in its peers, as `host:port`. */
+  /** The Raft listen address, as `host:port`. */
   readonly raft: string;
-  /** What lets callers do everything over HTTP. */
+  /** The admin token for the API. */
   readonly token: string;
-  /** Its data directory; outlives its process. */
+  /** The data directory, kept across restarts. */
   readonly directory: string;
-  /** Its HTTP interface. */
+  /** A client for the node's API. */
   readonly client: NodeClient;
-  /** Returns its process. */
+  /** Returns the current process. */
   process(): ManagedProcess;
-  /** Tells whether its process runs and is not frozen. */
+  /** Returns whether the process is running and not frozen. */
   isUp(): boolean;
-  /** Ends it with SIGKILL. */
+  /** Kills the node with SIGKILL. */
   kill(): Promise<void>;
-  /** Asks it to stop with SIGTERM and waits until it has; returns its exit code. */
+  /** Sends SIGTERM, waits for the exit and returns the exit code. */
   terminate(timeoutMs?: number): Promise<number>;
-  /** Stops its process with SIGSTOP: no connection breaks, nothing is answered. */
+  /** Freezes the node with SIGSTOP. Connections stay open but get no response. */
   freeze(): void;
-  /** Lets a frozen process go on. */
+  /** Resumes a frozen node. */
   thaw(): void;
-  /** Starts it again in its directory, on its ports. */
+  /** Starts the node again with the same directory and ports. */
   restart(): void;
-  /** Waits until it says that it is ready. */
+  /** Waits until the node reports ready. */
   ready(timeoutMs?: number): Promise<void>;
-  /** Returns the end of the output of its processes. */
+  /** Returns the output tails of the previous and the current process. */
   output(): string;
 }
 
-/** Nodes of one cluster, ended and cleared away at the end of their scope. */
+/** A test cluster. Disposal kills the nodes and removes their directories. */
 export interface NodeCluster extends AsyncDisposable {
   /** The nodes, by id. */
   readonly nodes: readonly ClusterNode[];
   /** Returns a node. */
   node(id: number): ClusterNode;
   /**
-   * Starts one more node, with the flags of the others but for its own; null leaves one out. It is one
-   * of the nodes from now on; nobody waits for it.
+   * Starts another node and adds it to `nodes`, without waiting for it. `flags` overrides the common flags, and null
+   * omits a flag.
    */
   add(id: number, flags: Readonly<Record<string, string | null>>): ClusterNode;
   /** Returns the nodes whose processes run and are not frozen. */
@@ -148,16 +146,16 @@ export interface NodeCluster extends AsyncDisposable {
   ready(timeoutMs?: number): Promise<void>;
   /** Waits until all nodes that are up know one of them as the leader. */
   leader(timeoutMs?: number): Promise<ClusterNode>;
-  /** Returns the end of the output of all nodes. */
+  /** Returns the output tails of all nodes. */
   output(): string;
 }
 
 /**
  * Starts a cluster and waits until all of its nodes are ready.
  *
- * @param options Its size, flags and place.
- * @returns The cluster; to be disposed of.
- * @throws {Error} When a node does not become ready, with the output of all.
+ * @param options The cluster's size, flags and location.
+ * @returns The cluster. The caller must dispose of it.
+ * @throws {Error} When a node does not become ready. The message includes the output of all nodes.
  */
 export async function startCluster(
   options: ClusterOptions = {},
@@ -194,11 +192,11 @@ export async function startCluster(
 }
 
 /**
- * Runs something against a cluster; when that fails, the error carries the output of all nodes.
+ * Runs a function against a new cluster. On failure, the error includes the output of all nodes.
  *
- * @param options The cluster's size, flags and place.
- * @param run What to run.
- * @returns What `run` returns.
+ * @param options The cluster's size, flags and location.
+ * @param run The function.
+ * @returns The result of `run`.
  * @throws {Error} When the cluster does not start, or `run` throws (which is then the cause).
  */
 export async function withCluster<T>(

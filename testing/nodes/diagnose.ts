@@ -10,11 +10,10 @@ interface Examined {
 }
 
 /**
- * Says what processes do that should have done something by now: whether they still answer, and what each thread
- * of those that don't waits for.
+ * Describes nodes that seem stuck: whether each responds and, if not, what its threads are waiting for.
  *
- * @param nodes The processes, still there.
- * @returns A line for each.
+ * @param nodes The running nodes.
+ * @returns One line per node.
  */
 export async function diagnoseProcesses(
   nodes: readonly Examined[],
@@ -41,7 +40,7 @@ async function answerOf(api: string): Promise<number | null> {
   }
 }
 
-/** Name, state and what the kernel has each thread wait for. */
+/** Returns the name, state and kernel wait channel of each thread. */
 async function threadsOf(pid: number): Promise<string> {
   const threads: string[] = [];
   try {

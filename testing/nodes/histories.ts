@@ -25,23 +25,23 @@ import {
 } from "./mod.ts";
 import { logOf } from "./node_kit.ts";
 
-/** An operation that stays unanswered so long is given up as unknown. */
+/** After this timeout, an operation's outcome is unknown. */
 const ANSWER_TIMEOUT_MS = 1000;
 const KEYS = ["a", "b", "c"];
 
-/** What clients asked and were told, and when. */
+/** The clients' operations, with their results and times. */
 export interface Histories {
   readonly kv: HistoryOperation<KvInput, KvOutput>[];
   readonly log: HistoryOperation<LogModelInput, LogModelOutput>[];
 }
 
-/** What strikes, in words, and the strike itself, which waits until clients are served again. */
+/** A fault's name, and a function that injects the fault and waits until clients are served again. */
 export type Fault = readonly [
   string,
   (cluster: NodeCluster, histories: Histories) => Promise<void>,
 ];
 
-/** Asks once and records what came of it; what certainly did nothing leaves no trace. */
+/** Sends one request and records its outcome. A request that certainly had no effect is not recorded. */
 async function record<I, O>(
   history: HistoryOperation<I, O>[],
   client: number,
@@ -151,7 +151,7 @@ function clientOf({ api, token }: ClusterNode): NodeClient {
   });
 }
 
-/** Works on the store through one node until it is told to stop. */
+/** Runs random key-value operations through one node while `isOn` returns true. */
 async function runKvClient(
   histories: Histories,
   id: number,
@@ -203,12 +203,12 @@ async function runLogClient(
   }
 }
 
-/** After a refusal; a client that hammers on takes the processor from the nodes. */
+/** Pauses after a failure. Immediate retries would take CPU time from the nodes. */
 function breathe(): Promise<void> {
   return new Promise((resolve) => setTimeout(resolve, 20));
 }
 
-/** Lets clients go on until so many more operations were answered. */
+/** Waits until `count` more operations are recorded. */
 export async function letRun(
   { kv, log }: Histories,
   count: number,
@@ -247,7 +247,7 @@ function assertLinearizable({ kv, log }: Histories): void {
   assertEquals(logVerdict.type, "linearizable");
 }
 
-/** Every acknowledged entry stands in every copy, at the position that was told. */
+/** Asserts that all nodes have the same log, with every acknowledged entry at its reported position. */
 async function assertSameLogs(
   cluster: NodeCluster,
   { log }: Histories,
@@ -266,10 +266,10 @@ async function assertSameLogs(
 }
 
 /**
- * Lets clients work through every node while faults strike, and checks what they saw.
+ * Runs clients against every node while injecting faults, then checks that the histories are linearizable.
  *
  * @param cluster The nodes.
- * @param faults What strikes, one after the other, each with its name.
+ * @param faults The faults to inject, in order.
  */
 export async function checkHistories(
   cluster: NodeCluster,

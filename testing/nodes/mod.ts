@@ -1,6 +1,6 @@
 /**
- * Real processes for whole-system tests and benchmarks: nodes and other programs on free loopback ports,
- * each in a directory of its own, that are ended and cleared away whatever happens.
+ * Runs nodes and other programs as real processes, for system tests and benchmarks. Each gets free loopback ports and
+ * its own directory, and is cleaned up even after a failure.
  *
  * @module
  */

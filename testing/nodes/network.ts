@@ -2,23 +2,23 @@ import { present } from "../../base/mod.ts";
 import { type ManagedProcess, startProcess } from "./process.ts";
 import { until } from "./until.ts";
 
-/** A place for one node: a network namespace of its own. */
+/** The network namespace of one node. */
 export interface Host {
-  /** Its address, as everybody else sees it. */
+  /** The host's IP address. */
   readonly address: string;
-  /** The words that start a program there. */
+  /** The command prefix that runs a program in the namespace. */
   readonly enter: readonly string[];
 }
 
-/** Hosts that all reach each other, and that this process reaches, until they are cut apart. */
+/** A network of hosts that can be partitioned. This process can reach every host. */
 export interface HostNetwork extends AsyncDisposable {
-  /** The hosts, by the number of their node, from 1. */
+  /** The hosts in order of node id, starting with node 1. */
   readonly hosts: readonly Host[];
-  /** Makes all that one host sends to another vanish; the other way stays open. */
+  /** Drops all packets from one host to another. The reverse direction stays open. */
   cut(from: number, to: number): Promise<void>;
-  /** Cuts both ways. */
+  /** Drops packets in both directions. */
   cutApart(one: number, other: number): Promise<void>;
-  /** Ends all cuts. */
+  /** Removes all partitions. */
   heal(): Promise<void>;
 }
 
@@ -26,7 +26,7 @@ const PREFIX = "10.77.0";
 const HUB = 254;
 const TOOLS = ["ip", "nft", "nsenter", "unshare"];
 
-/** Tells whether this machine lets tests make networks: Linux, root, iproute2 and nftables. */
+/** Returns whether tests can create networks. That requires Linux, root, iproute2 and nftables. */
 export function canMakeNetworks(): boolean {
   if (Deno.build.os !== "linux" || Deno.uid() !== 0) return false;
   return TOOLS.every((tool) =>
@@ -41,11 +41,10 @@ export function canMakeNetworks(): boolean {
 }
 
 /**
- * Runs a script with a network of its own around it, which goes when the script does: whatever it sets
- * up there, nobody else sees.
+ * Runs a script in a private network namespace, which disappears when the script exits.
  *
  * @param script The script's path.
- * @returns How it ended, and what it wrote.
+ * @returns Whether the script succeeded, and its output.
  */
 export async function runInOwnNetwork(
   script: string,
@@ -60,11 +59,11 @@ export async function runInOwnNetwork(
 }
 
 /**
- * Makes hosts in namespaces of their own, on one bridge with this process, which must itself run in a
- * network of its own.
+ * Creates a namespace per host and bridges them with this process. This process must already run in a private network
+ * namespace.
  *
- * @param size How many.
- * @returns The network; what it is made of ends with its scope.
+ * @param size The number of hosts.
+ * @returns The network. Disposal releases the namespaces.
  */
 export async function startNetwork(size: number): Promise<HostNetwork> {
   await using stack = new AsyncDisposableStack();
@@ -74,7 +73,7 @@ export async function startNetwork(size: number): Promise<HostNetwork> {
   await run("ip", "link", "set", "hub", "up");
   const hosts: Host[] = [];
   for (let id = 1; id <= size; id++) {
-    // It keeps the namespace alive.
+    // This process keeps the namespace alive.
     const holder = stack.use(startProcess({
       name: `network ${id}`,
       command: "unshare",
@@ -103,7 +102,7 @@ export async function startNetwork(size: number): Promise<HostNetwork> {
   };
 }
 
-/** Gives a namespace its address, and the filter that cuts work by. */
+/** Sets up a namespace's address and the packet filter for partitions. */
 async function connect(holder: ManagedProcess, id: number): Promise<Host> {
   const { pid } = holder;
   await untilApart(pid);
@@ -128,7 +127,7 @@ async function connect(holder: ManagedProcess, id: number): Promise<Host> {
   return { address, enter };
 }
 
-/** Waits until a process has left this one's network. */
+/** Waits until a process has its own network namespace. */
 async function untilApart(pid: number): Promise<void> {
   const own = await Deno.readLink("/proc/self/ns/net");
   await until(

@@ -1,7 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import { type ClusterNode, type NodeClientResult, until } from "./mod.ts";
 
-/** What tests read of a node's `GET /v1/status`. */
+/** The fields of `GET /v1/status` that tests use. */
 export interface Status {
   readonly state: string;
   readonly waiting_for: string | null;
@@ -16,7 +16,7 @@ export interface Status {
   } | null;
 }
 
-/** What tests read of a member in `GET /v1/nodes`. */
+/** The fields of a member in `GET /v1/nodes` that tests use. */
 export interface NodeListEntry {
   readonly id: number;
   readonly incarnation: number;
@@ -25,7 +25,7 @@ export interface NodeListEntry {
   readonly leader: boolean;
 }
 
-/** The value of an answer that must be a success. */
+/** Returns the value of a successful result, or throws. */
 export function okValue<T>(answer: NodeClientResult<T>): T {
   if (answer.kind === "ok") return answer.value;
   throw new Error(`${answer.status} ${answer.code}: ${answer.detail}`);
@@ -44,7 +44,7 @@ export async function getMembers(
   return (answer as { nodes: NodeListEntry[] }).nodes;
 }
 
-/** Why a node says that it is not ready. */
+/** Returns the reason why a node is not ready. */
 export async function unreadyReason({ client }: ClusterNode): Promise<string> {
   const answer = await client.request("GET", "/readyz");
   assert(answer.kind !== "ok", "the node says that it is ready");
@@ -52,7 +52,7 @@ export async function unreadyReason({ client }: ClusterNode): Promise<string> {
   return JSON.parse(answer.detail).reason;
 }
 
-/** Waits for text in what a node has written since it was last started. */
+/** Waits until a node's output since its last start matches a pattern. */
 export async function untilWritten(
   node: ClusterNode,
   pattern: RegExp,
@@ -69,7 +69,7 @@ export async function untilWritable(node: ClusterNode): Promise<void> {
   );
 }
 
-/** All entries of the log as a node's own copy has them. */
+/** Reads all log entries from a node's local state. */
 export async function logOf({ client }: ClusterNode): Promise<string[]> {
   const entries: string[] = [];
   while (true) {
@@ -82,7 +82,7 @@ export async function logOf({ client }: ClusterNode): Promise<string[]> {
   }
 }
 
-/** Tells whether there is something at a path. */
+/** Returns whether a path exists. */
 export async function isOnDisk(path: string): Promise<boolean> {
   try {
     await Deno.lstat(path);

@@ -1,27 +1,26 @@
 import { userVariable } from "./user.ts";
 
-/** How a process is started. */
+/** Options for {@linkcode startProcess}. */
 export interface ProcessOptions {
-  /** What it is called in errors. */
+  /** The name used in error messages. */
   readonly name: string;
   /** The program. */
   readonly command: string;
-  /** Its arguments. */
   readonly args: readonly string[];
   /**
-   * Variables beside the environment of this process.
+   * Variables added to the inherited environment.
    *
    * @default {{}}
    */
   readonly env?: Readonly<Record<string, string>>;
   /**
-   * Where it runs.
+   * The working directory.
    *
    * @default {the working directory of this process}
    */
   readonly directory?: string;
   /**
-   * How much of the end of its output is kept.
+   * The size of the output tail to keep.
    *
    * @default {65536}
    */
@@ -30,28 +29,27 @@ export interface ProcessOptions {
 
 /** A process that is killed at the end of its scope. */
 export interface ManagedProcess extends AsyncDisposable {
-  /** What it is called. */
+  /** The name used in error messages. */
   readonly name: string;
-  /** Its id. */
   readonly pid: number;
-  /** Resolves when it has ended and its output is read. */
+  /** Resolves when the process has exited and all its output is read. */
   readonly ended: Promise<Deno.CommandStatus>;
-  /** Returns how it ended, or null while it runs (or is frozen). */
+  /** Returns the exit status, or null while the process is running or frozen. */
   status(): Deno.CommandStatus | null;
-  /** Sends a signal; nothing happens when it has ended. */
+  /** Sends a signal, unless the process has exited. */
   signal(signal: Deno.Signal): void;
-  /** Returns the end of what it wrote to both of its outputs. */
+  /** Returns the tail of stdout and stderr, combined. */
   output(): string;
-  /** Kills it and waits for its end. */
+  /** Kills the process and waits for its exit. */
   kill(): Promise<Deno.CommandStatus>;
 }
 
 const DEFAULT_OUTPUT_BYTES = 65_536;
 
 /**
- * Starts a process, of whose output the end is kept.
+ * Starts a process and keeps the tail of its output.
  *
- * @param options What to start.
+ * @param options The command and its environment.
  * @returns The process.
  * @throws {Deno.errors.NotFound} When there is no such program.
  */
@@ -82,7 +80,7 @@ export function startProcess(options: ProcessOptions): ManagedProcess {
     try {
       child.kill(one);
     } catch (error) {
-      // It has ended, and its status is about to be known.
+      // The process has exited, but its status has not arrived yet.
       if (error instanceof TypeError || error instanceof Deno.errors.NotFound) {
         return;
       }
@@ -109,7 +107,7 @@ export function startProcess(options: ProcessOptions): ManagedProcess {
   };
 }
 
-/** The end of a stream of bytes. */
+/** The last bytes of a stream. */
 interface Tail {
   add(chunk: Uint8Array): void;
   text(): string;

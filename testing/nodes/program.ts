@@ -1,7 +1,7 @@
 import { join } from "node:path";
 import { V8_FLAGS } from "../../base/mod.ts";
 
-/** The variable by which the test runner names a bundle of the program. It starts in a third of the time. */
+/** The variable in which the test runner passes a bundle of pgraft. A bundle starts in a third of the time. */
 export const BUNDLE_VARIABLE = "TEST_BUNDLE";
 
 const BUNDLE = Deno.env.get(BUNDLE_VARIABLE);

@@ -36,7 +36,7 @@ export async function localCommandOf(node: ClusterNode): Promise<LocalCommand> {
   };
 }
 
-/** Puts the cluster's secret where all its nodes have their `secret_file`, as docs/security.md says. */
+/** Writes the cluster's current secret to the nodes' shared `secret_file`, as docs/security.md describes. */
 export async function handOutSecret(member: ClusterNode): Promise<void> {
   const answer = await member.client.request("GET", "/v1/secret");
   assert(answer.kind === "ok", JSON.stringify(answer));

@@ -1,33 +1,33 @@
 import { messageOf } from "../../base/mod.ts";
 import { noteWait } from "./waits.ts";
 
-/** How long a condition is waited for: on a machine that has much else to do, all takes long, and nothing is wrong. */
+/** The default timeout. It is generous so that tests also pass on a busy machine. */
 export const UNTIL_TIMEOUT_MS = 60_000;
 
 const FIRST_PAUSE_MS = 2;
 const LONGEST_PAUSE_MS = 50;
 
-/** How {@linkcode until} waits. */
+/** Options for {@linkcode until}. */
 export interface UntilOptions {
-  /** What is waited for, as in "… did not happen within 5 s: node 2 is ready". */
+  /** The condition for the timeout message, such as "node 2 is ready". */
   readonly what: string;
   /**
-   * How long.
+   * The maximum time to wait.
    *
    * @default {UNTIL_TIMEOUT_MS}
    */
   readonly timeoutMs?: number;
-  /** Is asked before each look; what it returns is the error that makes further waiting vain. */
+  /** Called before each poll. Returns an error to throw if the condition can no longer become true. */
   readonly vain?: () => Error | null;
 }
 
 /**
  * Waits for a condition.
  *
- * @param look Returns what is waited for, or null while it is not there; what it throws counts as null.
- * @param options What is waited for, and how long.
- * @returns What `look` returned.
- * @throws {Error} When the deadline passes, with the last error of `look`, or when waiting is in vain.
+ * @param look Returns the awaited value, or null to keep waiting. An exception counts as null.
+ * @param options The description and the timeout.
+ * @returns The first non-null result of `look`.
+ * @throws {Error} On timeout, with the last error of `look`, or when `vain` returns an error.
  *
  * @example Usage
  * ```ts

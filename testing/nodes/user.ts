@@ -1,9 +1,9 @@
 import { findAccount, type OsAccount } from "../../base/mod.ts";
 
 /**
- * Says as whom nodes run that this process starts.
+ * Returns the OS user that test nodes switch to.
  *
- * @returns The user that they become; null where this process is not root, and they are its own user's.
+ * @returns The user, or null if this process is not root. The nodes then run as the current user.
  */
 export function nodeUser(): OsAccount | null {
   if (Deno.uid() !== 0) return null;
@@ -13,9 +13,9 @@ export function nodeUser(): OsAccount | null {
 }
 
 /**
- * Gives what tests have made for nodes to the nodes' user, where this process is root.
+ * Makes the nodes' user the owner of a path, if this process is root.
  *
- * @param path A file, or a directory with all that is in it.
+ * @param path A file, or a directory to change recursively.
  */
 export async function giveToNodes(path: string): Promise<void> {
   const account = nodeUser();
@@ -27,7 +27,7 @@ export async function giveToNodes(path: string): Promise<void> {
   if (!success) throw new Error(new TextDecoder().decode(stderr));
 }
 
-/** Returns the variable by which nodes know it. */
+/** Returns the environment variable that sets the nodes' OS user. */
 export function userVariable(): Record<string, string> {
   const account = nodeUser();
   return account === null ? {} : { PGRAFT_POSTGRESQL_OS_USER: account.name };

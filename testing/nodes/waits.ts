@@ -1,19 +1,18 @@
-/** The variable that names the file where waits are noted. */
+/** The variable with the path of the file that records waits. */
 export const WAITS_VARIABLE = "TEST_WAITS";
 
-/** What a test file waited for. */
+/** One completed wait of a test file. */
 export interface RecordedWait {
   /** The test file, as a URL. */
   readonly file: string;
-  /** What it waited for, in words. */
+  /** The description of the condition. */
   readonly what: string;
-  /** How long. */
   readonly waitedMs: number;
 }
 
 const path = Deno.env.get(WAITS_VARIABLE);
 
-/** Notes how long something was waited for, where somebody asks what the tests wait for. */
+/** Records the duration of a wait, if {@linkcode WAITS_VARIABLE} is set. */
 export function noteWait(what: string, waitedMs: number): void {
   if (path === undefined) return;
   const wait: RecordedWait = { file: Deno.mainModule, what, waitedMs };

@@ -22,16 +22,16 @@ import {
 } from "./views.ts";
 import type { WireAddress } from "./wire.ts";
 
-/** How a cluster with PostgreSQL is started. */
+/** Options for {@linkcode startPgCluster}. */
 export interface PgClusterOptions {
   /**
-   * How many nodes with PostgreSQL found it.
+   * The number of initial members with PostgreSQL.
    *
    * @default {3}
    */
   readonly size?: number;
   /**
-   * Whether a witness founds it with them.
+   * Whether the initial members also include a witness.
    *
    * @default {false}
    */
@@ -49,22 +49,22 @@ export interface PgClusterOptions {
    */
   readonly parameters?: Readonly<Record<string, string>>;
   /**
-   * Rules of pg_hba.conf before the one that lets everybody on loopback in.
+   * pg_hba.conf rules to put before the rule that trusts all loopback clients.
    *
    * @default {[]}
    */
   readonly hba?: readonly string[];
   /**
-   * Where the nodes' directories are made and removed.
+   * The parent of the cluster's temporary directory.
    *
-   * @default {the machine's place for temporary files}
+   * @default {the system's temporary directory}
    */
   readonly directory?: string;
   /**
-   * Whether the nodes' directories lie as those of services below `/var/lib`: only root can make and replace them, and
-   * PostgreSQL's are in them.
+   * Whether to use the layout of a service in `/var/lib`: only root can create and replace a node's directory, which
+   * contains PostgreSQL's data directory.
    *
-   * @default {false: all lie side by side, and are the nodes' user's}
+   * @default {false: the directories are siblings, owned by the nodes' user}
    */
   readonly isRoots?: boolean;
   /**
@@ -74,13 +74,13 @@ export interface PgClusterOptions {
    */
   readonly command?: readonly string[];
   /**
-   * Whether each node leads a session of its own, as services do.
+   * Whether each node is a session leader, like a system service.
    *
    * @default {false}
    */
   readonly areServices?: boolean;
   /**
-   * Whether the nodes make the extension `pgraft`, whose files stand in the server's own directory.
+   * Whether the nodes create the extension `pgraft`. Its files go into PostgreSQL's share directory.
    *
    * @default {false}
    */
@@ -92,81 +92,78 @@ export interface PgClusterOptions {
    */
   readonly readyTimeoutMs?: number;
   /**
-   * Whether a database is waited for; otherwise only for the nodes.
+   * Whether to wait for the database as well as for the nodes.
    *
    * @default {true}
    */
   readonly settle?: boolean;
   /**
-   * Is run before the first node starts, with the place of each node.
+   * Called with the cluster's root directory before the first node starts.
    *
    * @default {nothing}
    */
   readonly prepare?: (root: string) => Promise<void>;
 }
 
-/** Nodes with PostgreSQL; all of it is ended and cleared away at the end of its scope. */
+/** A test cluster with PostgreSQL. Disposal kills all its processes and removes its directories. */
 export interface PgCluster extends AsyncDisposable {
   /** The nodes with PostgreSQL, by id. */
   readonly nodes: readonly PgNode[];
   /** The nodes, witnesses included. */
   readonly cluster: NodeCluster;
-  /** The directory that holds everything. */
+  /** The cluster's root directory. */
   readonly root: string;
-  /** Where all the servers are, in the order of their nodes. */
+  /** Returns the PostgreSQL addresses, in node order. */
   hosts(): WireAddress[];
-  /** Where all the routers lead to the primary, in the order of their nodes. */
+  /** Returns the routers' read-write addresses, in node order. */
   routers(): WireAddress[];
   /** Returns a node. */
   node(id: number): PgNode;
-  /** The picture that a node that is up and knows a leader has. */
+  /** Reads `GET /v1/cluster` from the leader. */
   view(): Promise<PgClusterView>;
-  /** Why things are as they are, as the leader holds. */
+  /** Reads `GET /v1/explain` from the leader. */
   explain(): Promise<ExplainView>;
   /** The changes of primary, newest first. */
   history(): Promise<RecordView[]>;
   /** Waits until a primary is open, in an epoch after `since`. */
   opened(since?: number, timeoutMs?: number): Promise<PrimaryEpoch>;
-  /** The nodes with PostgreSQL but the primary. */
+  /** Returns all nodes with PostgreSQL except the primary. */
   standbys(): Promise<PgNode[]>;
   /**
-   * Waits until a primary is open, everyone else streams, and one rule is in force that waits for the
-   * usual number.
+   * Waits until a primary is open, all standbys stream, and the only sync rule requires the default quorum.
    */
   settled(timeoutMs?: number): Promise<PrimaryEpoch>;
   /** Moves Raft's leadership to a node. */
   lead(node: ClusterNode): Promise<void>;
-  /** Starts one more node with PostgreSQL, which joins; it is one of the nodes from now on. */
+  /** Starts another node with PostgreSQL, which joins the cluster, and adds it to `nodes`. */
   add(id: number): PgNode;
-  /** Removes a standby from the cluster, and ends it. */
+  /** Removes a standby from the cluster and kills it. */
   remove(node: PgNode): Promise<void>;
-  /** What the nodes wrote, and what their servers wrote. */
+  /** Returns the logs of the nodes and their PostgreSQL servers. */
   output(): string;
 }
 
-/** Who reigns. */
+/** A primary and its epoch. */
 export interface PrimaryEpoch {
-  /** The primary. */
   readonly primary: PgNode;
-  /** Its epoch. */
   readonly epoch: number;
 }
 
-/** How long founding, cloning or a failover may take before a test gives up; no measure of either. */
+/** The timeout for a bootstrap, clone or failover. Not a performance target. */
 const SETTLE_TIMEOUT_MS = 90_000;
 const HOST = "127.0.0.1";
 
-/** Where distributions have what PostgreSQL's versions share. */
+/** The share directories of the distribution's PostgreSQL versions. */
 export const SHARE_DIRECTORIES: readonly string[] = [14, 15, 16, 17, 18].map((
   major,
 ) => `/usr/share/postgresql/${major}`);
 const HBA = "host all all 127.0.0.1/32 trust";
 
 /**
- * Starts nodes with PostgreSQL, and waits until everyone streams.
+ * Starts nodes with PostgreSQL, and waits until all standbys stream.
  *
- * @param options Its size and settings.
- * @returns The cluster; to be disposed of.
+ * @param options The cluster's size and settings.
+ * @returns The cluster. The caller must dispose of it.
  */
 export async function startPgCluster(
   options: PgClusterOptions = {},
@@ -204,7 +201,7 @@ export async function startPgCluster(
     },
     prepare: async (root) => {
       top = root;
-      // PostgreSQL's user must come through.
+      // PostgreSQL's user must be able to traverse the directory.
       await Deno.chmod(root, 0o755);
       await Deno.writeTextFile(
         join(root, "pgraft.conf"),
@@ -240,11 +237,11 @@ export async function startPgCluster(
 }
 
 /**
- * Runs something against a cluster; when that fails, the error carries what all wrote.
+ * Runs a function against a new cluster. On failure, the error includes all logs.
  *
  * @param options The cluster's size and settings.
- * @param run What to run.
- * @returns What `run` returns.
+ * @param run The function.
+ * @returns The result of `run`.
  */
 export async function withPgCluster<T>(
   options: PgClusterOptions,
@@ -260,7 +257,7 @@ export async function withPgCluster<T>(
   }
 }
 
-/** How nodes start, with PostgreSQL as without. */
+/** Returns the options that do not depend on PostgreSQL. */
 function startOf(options: PgClusterOptions): ClusterOptions {
   const { directory, command, readyTimeoutMs } = options;
   return {
@@ -288,7 +285,7 @@ function configurationOf(
   ].join("\n");
 }
 
-/** As a package does it: nodes may not write there. */
+/** Installs the extension files as a package would. Nodes cannot write to the share directory. */
 async function putExtensionFiles(): Promise<void> {
   if (Deno.uid() !== 0) return;
   for (const directory of SHARE_DIRECTORIES) {
@@ -400,7 +397,7 @@ function writersOf({ router }: PgNode): WireAddress {
   return { host: HOST, port: router.readWrite };
 }
 
-/** The node that holds itself for the leader; after a failure that may take an election. */
+/** Waits until a node reports itself as the leader. After a failure, that may take an election. */
 async function leaderOf(cluster: NodeCluster): Promise<ClusterNode> {
   return await until(async () => {
     for (const one of cluster.up()) {
@@ -411,7 +408,9 @@ async function leaderOf(cluster: NodeCluster): Promise<ClusterNode> {
   }, { what: "a node leads" });
 }
 
-/** Who reigns over members that all stream, under the usual rule alone; what it is not yet is thrown. */
+/**
+ * Returns the primary if all standbys stream and only the default sync rule is in force. Otherwise throws the reason.
+ */
 async function settledReign(
   cluster: NodeCluster,
   nodes: readonly PgNode[],

@@ -6,8 +6,8 @@ import type { FaultUnderLoad } from "./scenario_kit.ts";
 const BIN_DIRS = ["/usr/lib/postgresql/15/bin", "/usr/local/pgsql/bin"];
 
 /**
- * Kills the primary after it has committed transactions that no standby has: both are dead meanwhile, since
- * frozen ones would still find them in their sockets. They are rows of writer 0, whom no ledger knows.
+ * Kills the primary after it commits transactions that no standby has. The standbys are killed first, because frozen
+ * standbys would still find the WAL in their socket buffers. The rows belong to writer 0, which no ledger uses.
  */
 export async function killWithUnreplicatedWal(
   { cluster, reign: { primary } }: FaultUnderLoad,
@@ -52,7 +52,7 @@ export async function runAsOwner(
 /** Starts a dead node's server as an operator would; returns its socket's directory. */
 export async function startByHand(node: PgNode): Promise<string> {
   const { dataDir, port } = node;
-  // PostgreSQL minds neither once the number of the dead one is free, which init may leave to a zombie.
+  // PostgreSQL ignores a stale lock file only if its PID is free, but a zombie may still hold the PID.
   await Deno.remove(`${dataDir}/postmaster.pid`);
   const log = `${dataDir}/by_hand.log`;
   const options = `-p ${port} -h 127.0.0.1 -k ${dataDir}`;
@@ -78,7 +78,7 @@ export async function findProgram(name: string): Promise<string> {
   throw new Error(`There is no ${name}: install PostgreSQL`);
 }
 
-/** Waits until a node has written something since its agent was last started. */
+/** Waits until an agent's output since its last start matches a pattern. */
 export async function untilLogged(
   node: PgNode,
   pattern: RegExp,
@@ -88,7 +88,7 @@ export async function untilLogged(
   });
 }
 
-/** A user's numbers, for who may run processes as others; null for everyone else. */
+/** Returns a user's uid and gid. Null if the user does not exist or this process is not root. */
 export async function ownerOf(
   name: string,
 ): Promise<{ uid: number; gid: number } | null> {
@@ -99,7 +99,7 @@ export async function ownerOf(
   return fields ? { uid: Number(fields[2]), gid: Number(fields[3]) } : null;
 }
 
-/** What is in a directory, with the time of each file's last change. */
+/** Lists a directory recursively, with modification times. */
 export async function listing(directory: string): Promise<string[]> {
   const found: string[] = [];
   for await (const entry of Deno.readDir(directory)) {

@@ -7,37 +7,37 @@ import {
 } from "./wire.ts";
 
 /**
- * What a client was told of a row: `acknowledged`, `failed` (it is not there), or `unknown` (the answer did
- * not come, or came with the warning that nobody waited for the standbys).
+ * The outcome of an insert as the client saw it: `acknowledged`, `failed` (not committed), or `unknown` (no response,
+ * or a warning that the wait for synchronous replication was canceled).
  */
 export type InsertOutcome = "acknowledged" | "failed" | "unknown";
 
 /** One row that a client tried to insert, once. */
 export interface LedgerRow {
-  /** Which client. */
+  /** The client's id. */
   readonly writer: number;
-  /** Its number of the row; never used again. */
+  /** The client's sequence number for the row. Never reused. */
   readonly number: number;
   /** When the statement was sent. */
   readonly sentMs: number;
   /** When its outcome was known. */
   readonly endMs: number;
   readonly outcome: InsertOutcome;
-  /** What went wrong, in words; empty when nothing did. */
+  /** The error message, or empty on success. */
   readonly why: string;
 }
 
-/** Clients that insert rows without an end, and remember what they were told. */
+/** Clients that insert rows continuously and record each outcome. */
 export interface Ledger extends AsyncDisposable {
   /** All rows so far, by the time of their outcome. */
   rows(): readonly LedgerRow[];
-  /** Waits until so many more rows are acknowledged that were sent after now. */
+  /** Waits until `count` rows sent after this call are acknowledged. */
   untilAcknowledged(count: number, timeoutMs?: number): Promise<void>;
-  /** Ends the clients; what is under way is waited for. */
+  /** Stops the clients and waits for inserts in flight. */
   stop(): Promise<void>;
 }
 
-/** How a ledger is kept. */
+/** Options for {@linkcode startLedger}. */
 export interface LedgerOptions {
   /** The servers, in the order in which clients try them. */
   readonly hosts: readonly WireAddress[];
@@ -54,20 +54,20 @@ export interface LedgerOptions {
    */
   readonly everyMs?: number;
   /**
-   * Whether clients begin with the hosts in turn, rather than all with the first.
+   * Whether to assign each client's first host round-robin. Otherwise all start with the first host.
    *
    * @default {false}
    */
   readonly spread?: boolean;
   /**
-   * How long a client waits for a session.
+   * The connect timeout.
    *
    * @default {300}
    */
   readonly connectMs?: number;
 }
 
-/** The table of all ledgers; it has no key, so that a row could stand in it twice. */
+/** The table that ledgers write to. It has no unique key, so that duplicate inserts are visible. */
 export const LEDGER_TABLE = "ledger";
 
 const CONNECT_MS = 300;
@@ -77,11 +77,11 @@ const WAIT_MS = 60_000;
 const CANCELLED = /canceling (the )?wait for synchronous replication/;
 
 /**
- * Starts clients that write as one of libpq does that has several hosts: each host is tried in turn, 0.3 s
- * to connect and 1 s for a statement, until one is found that takes writes.
+ * Starts writers that behave like libpq with several hosts: each tries the hosts in order until one accepts writes.
+ * The timeouts are 0.3 s to connect and 1 s per statement.
  *
  * @param options The hosts.
- * @returns The ledger; to be disposed of.
+ * @returns The ledger. The caller must dispose of it.
  */
 export function startLedger(options: LedgerOptions): Ledger {
   const { hosts, writers = 2, everyMs = 2, spread = false } = options;
@@ -118,9 +118,9 @@ export function startLedger(options: LedgerOptions): Ledger {
 }
 
 interface Writer {
-  /** May grow while it writes. */
+  /** The list may grow while the writer runs. */
   readonly hosts: readonly WireAddress[];
-  /** Which of them it tries first. */
+  /** The index of the host to try first. */
   readonly first: number;
   readonly writer: number;
   readonly everyMs: number;
@@ -181,7 +181,7 @@ async function insert(
   }
 }
 
-/** One round through the hosts: the first that takes writes, or null. */
+/** Tries each host once. Returns a connection to the first that accepts writes, or null. */
 export async function connectToWritable(
   hosts: readonly WireAddress[],
   timeoutMs = CONNECT_MS,
@@ -199,7 +199,7 @@ export async function connectToWritable(
   return null;
 }
 
-/** As libpq does: a server before 14 does not tell by itself. */
+/** Like libpq, falls back to a query: servers before version 14 do not report `in_hot_standby`. */
 async function takesWrites(connection: WireConnection): Promise<boolean> {
   const isStandby = connection.parameters.get("in_hot_standby");
   if (isStandby !== undefined) return isStandby === "off";

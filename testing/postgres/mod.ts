@@ -1,6 +1,6 @@
 /**
- * Real nodes with real PostgreSQL for whole-system tests and benchmarks, what can befall them, and clients
- * that keep a ledger of what they were told.
+ * Real nodes with PostgreSQL for system tests and benchmarks, with fault injection and clients that record the
+ * outcome of each write.
  *
  * @module
  */

@@ -13,59 +13,58 @@ import {
   type WireResult,
 } from "./wire.ts";
 
-/** Where a node's PostgreSQL is. */
+/** The ports and the data directory of a node with PostgreSQL. */
 export interface PgLocation {
-  /** Its port on loopback. */
+  /** PostgreSQL's port on loopback. */
   readonly port: number;
-  /** Its data directory. */
+  /** PostgreSQL's data directory. */
   readonly dataDir: string;
-  /** The ports of its router. */
+  /** The router's ports. */
   readonly router: { readonly readWrite: number; readonly readOnly: number };
 }
 
-/** A node with PostgreSQL, and everything that can befall it; each fault tells when it began. */
+/** A node with PostgreSQL, with methods that inject faults. The number that a fault returns is its start time. */
 export interface PgNode extends PgLocation {
-  /** Its number. */
   readonly id: number;
-  /** Its agent. */
+  /** The pgraft process. */
   readonly agent: ClusterNode;
-  /** The id of its postmaster; null when there is none. */
+  /** Returns the postmaster's PID, or null if none is running. */
   postmaster(): number | null;
-  /** The ids of all processes of its server. */
+  /** Returns the PIDs of all PostgreSQL processes. */
   processes(): number[];
-  /** Ends the postmaster with SIGKILL; its children see that and end. */
+  /** Kills the postmaster with SIGKILL. Its children notice and exit. */
   killPostmaster(): number;
-  /** Ends the agent with SIGKILL. */
+  /** Kills the agent with SIGKILL. */
   killAgent(): Promise<void>;
-  /** Ends agent, guard and every process of the server at once, as a loss of power does. */
+  /** Kills the agent, the guard and all PostgreSQL processes at once, like a power loss. */
   kill(): Promise<number>;
-  /** Freezes postmaster and children; the agent goes on. */
+  /** Freezes the postmaster and its children. The agent keeps running. */
   freezePostgres(): number;
-  /** Freezes agent, postmaster and children: no connection breaks, nothing is answered. */
+  /** Freezes the agent and PostgreSQL. Connections stay open but get no response. */
   freeze(): number;
-  /** Lets everything that is frozen go on. */
+  /** Resumes all frozen processes. */
   thaw(): void;
   /** Starts the agent again. */
   restart(): void;
   /** Runs statements as a client does. */
   query(sql: string, timeoutMs?: number): Promise<WireResult>;
-  /** Runs statements over the agent's own socket, where it is closed too. */
+  /** Runs statements over the agent's Unix socket, which works even while the server is closed to clients. */
   queryLocally(sql: string, timeoutMs?: number): Promise<WireResult>;
-  /** Opens a client's connection, to `postgres` unless told otherwise. */
+  /** Opens a client connection. The default database is `postgres`. */
   connect(database?: string): Promise<WireConnection>;
-  /** Waits until the server has ended with all processes. */
+  /** Waits until all PostgreSQL processes have exited. */
   stopped(): Promise<void>;
-  /** The end of what its server wrote. */
+  /** Returns the tail of the server log. */
   serverLog(): string;
 }
 
 const HOST = "127.0.0.1";
 const LOG_CHARS = 6000;
-/** What a server writes many times a second while it starts or has nobody to follow. */
+/** Noise that PostgreSQL logs many times a second while it starts or has no upstream. */
 const EVERYDAY =
   /starting up$|not yet accepting|Consistent recovery state has not|waiting for WAL to become|^\t|received SIGHUP|" changed to "/;
 
-/** Adds to a node what it takes to break its PostgreSQL. */
+/** Wraps a node with methods that query its PostgreSQL and inject faults. */
 export function createPgNode(agent: ClusterNode, place: PgLocation): PgNode {
   const { port, dataDir } = place;
   const runDir = join(agent.directory, "run");

@@ -4,7 +4,7 @@ function pids(): number[] {
     .filter((pid) => Number.isInteger(pid));
 }
 
-/** Reads something of a process; null when it is gone or nobody's business. */
+/** Returns null if the read fails, as when the process has exited or access is denied. */
 function orNull<T>(read: () => T): T | null {
   try {
     return read();
@@ -18,7 +18,8 @@ function isWithin(path: string | null, directory: string): boolean {
 }
 
 /**
- * Finds the processes that work in a directory or below it: PostgreSQL's all work in their data directory.
+ * Finds the processes whose working directory is in `directory`. All PostgreSQL processes run in their data
+ * directory.
  *
  * @param directory The directory, by its real path.
  * @returns Their ids.
@@ -30,8 +31,7 @@ export function pidsInDirectory(directory: string): number[] {
 }
 
 /**
- * Finds the processes that have a path in their arguments, such as the guards and PostgreSQL's tools; this
- * process is none of them.
+ * Finds other processes that have a path in their arguments, such as guards and PostgreSQL's tools.
  *
  * @param path The path.
  * @returns Their ids.
@@ -42,14 +42,14 @@ export function processesNaming(path: string): number[] {
   );
 }
 
-/** A process's arguments, parted by spaces; null when it is gone. */
+/** Returns a process's arguments, separated by spaces, or null if it has exited. */
 export function commandLineOf(pid: number): string | null {
   return orNull(() =>
     Deno.readTextFileSync(`/proc/${pid}/cmdline`).replaceAll("\0", " ")
   );
 }
 
-/** Sends a signal; that the process is gone is fine. */
+/** Sends a signal. Ignores a process that has exited. */
 export function signalPid(pid: number, signal: Deno.Signal): void {
   try {
     Deno.kill(pid, signal);
@@ -67,7 +67,7 @@ export function postmasterIn(dataDir: string): number | null {
   return pidsInDirectory(dataDir).includes(pid) ? pid : null;
 }
 
-/** Freezes a postmaster and all of its children; none that it forks meanwhile is missed. Tells when it began. */
+/** Freezes a postmaster and all its children, including those forked meanwhile. Returns the start time. */
 export function freezeAllIn(dataDir: string): number {
   const frozen = new Set<number>();
   const first = postmasterIn(dataDir);

@@ -12,7 +12,7 @@ import {
 
 const HOST = "127.0.0.1";
 
-/** What tests read of `GET /v1/router`. */
+/** The fields of `GET /v1/router` that tests use. */
 export interface RouterView {
   readonly drained: boolean;
   readonly in_contact: boolean;
@@ -30,24 +30,24 @@ export interface RouterView {
   readonly ended: Readonly<Record<string, number>>;
 }
 
-/** Where a node's router leads writers. */
+/** Returns the read-write address of a node's router. */
 export function writersOf({ router }: PgNode): WireAddress {
   return { host: HOST, port: router.readWrite };
 }
 
-/** Where a node's router leads readers. */
+/** Returns the read-only address of a node's router. */
 export function readersOf({ router }: PgNode): WireAddress {
   return { host: HOST, port: router.readOnly };
 }
 
-/** What a node's router does. */
+/** Reads the status of a node's router. */
 export async function routerOf({ agent }: PgNode): Promise<RouterView> {
   const answer = await agent.client.request("GET", "/v1/router", undefined);
   if (answer.kind === "ok") return answer.value as RouterView;
   throw new Error(answer.detail);
 }
 
-/** Waits until a node's router is as wanted. */
+/** Waits until the status of a node's router meets a condition. */
 export async function untilRouter(
   node: PgNode,
   what: string,
@@ -56,7 +56,7 @@ export async function untilRouter(
   await until(async () => holds(await routerOf(node)) || null, { what });
 }
 
-/** The port of the server that a session was led to, and whether that is a standby. */
+/** Returns the port of the server that a new session is routed to, and whether that server is a standby. */
 export async function routedTo(
   place: WireAddress,
 ): Promise<{ port: number; isStandby: boolean }> {
@@ -68,27 +68,27 @@ export async function routedTo(
   return { port: Number(port), isStandby: isStandby === "t" };
 }
 
-/** What a client saw that was led somewhere. */
+/** The server that one probe was routed to. */
 export interface RoutingSample {
   readonly port: number;
   readonly isStandby: boolean;
-  /** When it was asked for. */
+  /** The probe's start time. */
   readonly beganMs: number;
-  /** How long it took to be led and answered. */
+  /** The time to connect and get a response. */
   readonly tookMs: number;
 }
 
-/** Clients that ask again and again where writers are led. */
+/** Clients that repeatedly check which server writers are routed to. */
 export interface RoutingProbes extends AsyncDisposable {
-  /** What was seen. */
+  /** Returns the samples so far. */
   sightings(): readonly RoutingSample[];
-  /** Sessions that broke while they asked, which every failover does to some. */
+  /** Returns the number of failed probes. Every failover causes some. */
   broken(): number;
-  /** Waits until so many more were led that began after now. */
+  /** Waits until `count` probes started after this call have succeeded. */
   untilLed(count: number): Promise<void>;
 }
 
-/** Starts clients, each with its router. */
+/** Starts `size` probing clients, spread over the given routers. */
 export function startRoutingProbes(
   places: readonly WireAddress[],
   size: number,
@@ -137,7 +137,7 @@ export function startRoutingProbes(
   };
 }
 
-/** Runs one of PostgreSQL's programs as a client; returns what it writes. */
+/** Runs a PostgreSQL client program and returns its stdout. */
 export async function runClient(
   program: string,
   words: readonly string[],
@@ -153,7 +153,7 @@ export async function runClient(
   throw new Error(`${program} failed: ${decoder.decode(stderr)}`);
 }
 
-/** Settings of a cluster whose servers speak TLS, with a role that must prove itself by SCRAM. */
+/** Options for a cluster whose servers use TLS, with a role that must authenticate with SCRAM. */
 export const ENCRYPTED: PgClusterOptions = {
   hba: [
     `"host replication postgres ${HOST}/32 trust"`,
@@ -163,7 +163,7 @@ export const ENCRYPTED: PgClusterOptions = {
   prepare: makeCertificate,
 };
 
-/** The parameters that turn TLS on; where the certificate is follows from the cluster's directory. */
+/** Enables TLS on every server, with the certificate in the cluster's root directory. */
 export async function encrypt({ nodes, root }: PgCluster): Promise<void> {
   for (const node of nodes) {
     const set = (name: string, value: string): Promise<unknown> =>

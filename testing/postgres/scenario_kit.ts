@@ -10,18 +10,18 @@ import {
   startLedger,
 } from "./mod.ts";
 
-/** What has befallen a cluster under clients that write. */
+/** The context of a fault scenario: a cluster under write load. */
 export interface FaultUnderLoad {
   readonly cluster: PgCluster;
   readonly ledger: Ledger;
-  /** Who reigned before. */
+  /** The primary and its epoch before the fault. */
   readonly reign: PrimaryEpoch;
 }
 
-/** A change of primary is answered when it is over. */
+/** The API responds to a switchover or failover request only when the change has finished. */
 export const CHANGE_TIMEOUT_MS = 90_000;
 
-/** Asks a node for something that may take as long as a change of primary. */
+/** Sends a POST request with a timeout long enough for a change of primary. */
 export async function post(
   { agent }: PgNode,
   path: string,
@@ -32,10 +32,10 @@ export async function post(
   });
 }
 
-/** Rows that are to be acknowledged before a fault and after it. */
+/** The number of rows that must be acknowledged before and after a fault. */
 export const ROWS = 40;
 
-/** Runs faults under clients that write; nothing that was acknowledged may be missing at the end. */
+/** Injects faults under write load, then asserts that no acknowledged row is lost. */
 export async function underLoad(
   cluster: PgCluster,
   run: (blow: FaultUnderLoad) => Promise<void>,
@@ -49,13 +49,13 @@ export async function underLoad(
   assertSound(await checkLedger(cluster, ledger));
 }
 
-/** Nothing is wrong with a ledger, and one server takes writes. */
+/** Asserts that the ledger check found no problem and that exactly one server accepts writes. */
 export function assertSound({ primaries, ...faults }: LedgerVerdict): void {
   assertEquals(faults, { lost: [], twice: [], strange: [], differing: [] });
   assertEquals(primaries.length, 1);
 }
 
-/** Waits until another reign is open and acknowledges rows. */
+/** Waits until the primary of a later epoch is open and acknowledges rows. */
 export async function untilFailedOver(
   { cluster, ledger, reign }: FaultUnderLoad,
 ): Promise<PrimaryEpoch> {
@@ -64,15 +64,15 @@ export async function untilFailedOver(
   return next;
 }
 
-/** A scenario: a promise, and what makes it hard to keep. */
+/** A scenario: the guarantee under test, and a function that injects the faults. */
 export type PgTestScenario = readonly [
   string,
   (blow: FaultUnderLoad) => Promise<void>,
 ];
 
 /**
- * Runs scenarios one after the other on one cluster; the first that fails ends it, since the others would
- * start from what it left.
+ * Runs scenarios in order on one cluster. Stops at the first failure, because the rest would start from a broken
+ * state.
  */
 export async function runScenarios(
   t: Deno.TestContext,
@@ -91,7 +91,7 @@ export async function runScenarios(
   }
 }
 
-/** Asks a node for work, and waits until it is done. */
+/** Requests a member task and waits until it is done. */
 export async function completeMemberTask(
   cluster: PgCluster,
   node: PgNode,
@@ -116,7 +116,7 @@ export async function completeMemberTask(
   await cluster.settled();
 }
 
-/** A member takes its copy from a standby rather than from the primary. */
+/** A member clones from a standby instead of the primary. */
 export const CLONE_FROM_STANDBY: PgTestScenario = [
   "a copy is taken from a standby that is tagged for it",
   async (blow) => {

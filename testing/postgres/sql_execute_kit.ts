@@ -3,25 +3,25 @@ import { until } from "../nodes/mod.ts";
 import type { PgCluster, PgNode } from "./mod.ts";
 import { rowsOf, sqlValue } from "./sql_kit.ts";
 
-/** How long an operation may take to be run, failovers and all. */
+/** The timeout for an operation to execute, including failovers. */
 const RUN_TIMEOUT_MS = 60_000;
 
-/** How long one try waits for an operation to have run. */
+/** The timeout of one request. */
 const TRY_TIMEOUT_MS = 5000;
-/** How many hand in side by side. */
+/** The number of concurrent clients. */
 const SUBMITTERS = 4;
 
-/** One operation that was handed in: its number, and its index in the log. */
+/** A submitted operation: its number and its Raft log index. */
 export interface Submitted {
   readonly number: number;
   readonly index: number;
 }
 
-/** Operations that are handed in without an end, to whoever takes them. */
+/** Clients that continuously submit operations to random nodes. */
 export interface Submitting {
-  /** What was taken so far. */
+  /** The operations accepted so far. */
   readonly submitted: readonly Submitted[];
-  /** Waits until so many more were taken. */
+  /** Waits until `count` more operations are accepted. */
   untilTaken(count: number): Promise<void>;
   stop(): Promise<void>;
 }
@@ -30,7 +30,7 @@ interface Answer {
   readonly raft_index?: number;
 }
 
-/** Begins to hand in inserts of 1, 2, 3, …; each until some node has taken it, under one key. */
+/** Starts submitting inserts of 1, 2, 3, … Each is retried with the same idempotency key until a node accepts it. */
 export function startSubmitting(
   cluster: PgCluster,
   prefix: string,
@@ -83,12 +83,12 @@ export function startSubmitting(
   };
 }
 
-/** Makes the table that the operations fill, in which nothing keeps a number from coming twice. */
+/** Creates the table for the inserts. It has no unique key, so that duplicates are visible. */
 export async function makeRunTable(primary: PgNode): Promise<void> {
   await rowsOf(primary, "create table run_once (n int, at bigserial)");
 }
 
-/** Every operation that was taken has run exactly once, in order, and says so. */
+/** Asserts that every accepted operation ran exactly once, in order, and is reported as done. */
 export async function assertRunOnce(
   cluster: PgCluster,
   submitting: Submitting,

@@ -12,18 +12,18 @@ import {
   withPgCluster,
 } from "./mod.ts";
 
-/** What a statement came to: its rows, or the code and words of its error. */
+/** The result of a statement: its rows, or its error code and message. */
 export type SqlTestResult =
   | { readonly rows: readonly (readonly (string | null)[])[] }
   | { readonly code: string; readonly text: string };
 
-/** Runs a statement on a node, as somebody. */
+/** Runs a statement on a node, optionally as another role. */
 export async function trySql(
   node: PgNode,
   sql: string,
   { role, before, database, timeoutMs = 15_000 }: {
     readonly role?: string;
-    /** A statement of its own before it. */
+    /** A separate statement to run first. */
     readonly before?: string;
     readonly database?: string;
     readonly timeoutMs?: number;
@@ -44,7 +44,7 @@ export async function trySql(
   }
 }
 
-/** The rows of a statement; anything else is an error. */
+/** Returns the rows of a statement, or throws if it fails. */
 export async function rowsOf(
   node: PgNode,
   sql: string,
@@ -55,7 +55,7 @@ export async function rowsOf(
   throw new Error(`${sql}: ${outcome.code} ${outcome.text}`);
 }
 
-/** The one value of a statement. */
+/** Returns the first column of a statement's first row. */
 export async function sqlValue(
   node: PgNode,
   sql: string,
@@ -64,7 +64,7 @@ export async function sqlValue(
   return (await rowsOf(node, sql, options))[0]?.[0] ?? null;
 }
 
-/** A statement fails with this code. */
+/** Asserts that a statement fails with this SQLSTATE. Returns the message. */
 export async function assertFails(
   node: PgNode,
   sql: string,
@@ -78,8 +78,8 @@ export async function assertFails(
 }
 
 /**
- * Runs something with a cluster that makes the extension, and takes its files away afterwards where they
- * were not there before.
+ * Runs a function against a cluster with the extension. Removes the extension files afterwards, unless they were
+ * already installed.
  */
 export async function withSqlCluster(
   options: PgClusterOptions,
@@ -122,7 +122,7 @@ async function exists(path: string): Promise<boolean> {
   }
 }
 
-/** Waits until the extension is there on all nodes. */
+/** Waits until the extension is available on all nodes. */
 export async function untilInstalled(cluster: PgCluster): Promise<void> {
   for (const node of cluster.nodes) {
     await until(
@@ -133,8 +133,8 @@ export async function untilInstalled(cluster: PgCluster): Promise<void> {
 }
 
 /**
- * Waits until a node's agent has read the server's files for the first time since its start: what stood there
- * before may be older than what all nodes have since, so only what changes from then on is a wish.
+ * Waits until an agent has read PostgreSQL's configuration files for the first time since it started. Their initial
+ * values may be older than the cluster's, so only later edits count as change requests.
  */
 export async function untilSettingsRead(node: PgNode): Promise<void> {
   const sql = "select file_setting is not null from pgraft.settings " +
@@ -145,7 +145,7 @@ export async function untilSettingsRead(node: PgNode): Promise<void> {
   );
 }
 
-/** The node that leads the Raft group, and one that doesn't. */
+/** Returns the Raft leader and one follower. */
 export async function leaderAndOther(
   cluster: PgCluster,
 ): Promise<{ readonly leader: PgNode; readonly other: PgNode }> {

@@ -4,27 +4,26 @@ import { type Ledger, LEDGER_TABLE, type LedgerRow } from "./ledger.ts";
 import type { PgNode } from "./node.ts";
 import type { WireResult } from "./wire.ts";
 
-/** What came of a ledger; every list is empty when all is well. */
+/** The result of a ledger check. On success, every list except `primaries` is empty. */
 export interface LedgerVerdict {
-  /** Rows that were acknowledged and are not there. */
+  /** Acknowledged rows that are missing. */
   readonly lost: readonly LedgerRow[];
-  /** Rows that stand there more than once. */
+  /** Duplicated rows. */
   readonly twice: readonly string[];
-  /** Rows that are there although the client was told that they are not, or that nobody wrote. */
+  /** Rows that exist although their insert failed or was never sent. */
   readonly strange: readonly string[];
-  /** Members whose table is another than the primary's. */
+  /** Members whose table differs from the primary's. */
   readonly differing: readonly number[];
   /** Servers that take writes, the primary included. */
   readonly primaries: readonly number[];
 }
 
 /**
- * Waits until all members stream, and holds the primary's table against what clients were told, and the
- * other members' tables against it.
+ * Waits until all standbys stream, then compares the primary's table with the ledger and with each standby's table.
  *
  * @param cluster The cluster.
- * @param ledger The ledger; is stopped.
- * @returns What is wrong.
+ * @param ledger The ledger, which this function stops.
+ * @returns The discrepancies.
  */
 export async function checkLedger(
   cluster: PgCluster,
@@ -65,7 +64,7 @@ export async function checkLedger(
   };
 }
 
-/** A standby lets readers in a moment after it began to stream. */
+/** A standby accepts clients only shortly after it starts streaming. */
 async function untilServed(node: PgNode): Promise<WireResult> {
   return await until(() => node.query("select pg_is_in_recovery()"), {
     what: `node ${node.id} lets clients in`,

@@ -1,6 +1,6 @@
 import type { ClusterNode, NodeClientResult } from "../nodes/mod.ts";
 
-/** What tests read of `GET /v1/cluster`. */
+/** The fields of `GET /v1/cluster` that tests use. */
 export interface PgClusterView {
   readonly leader_id: number;
   readonly paused: boolean;
@@ -19,7 +19,7 @@ export interface PgClusterView {
   readonly members: readonly PgMemberView[];
 }
 
-/** What tests read of a member. */
+/** The fields of a member that tests use. */
 export interface PgMemberView {
   readonly id: number;
   readonly kind: "data" | "witness";
@@ -32,7 +32,7 @@ export interface PgMemberView {
   readonly timeline?: number;
 }
 
-/** What tests read of `GET /v1/explain`. */
+/** The fields of `GET /v1/explain` that tests use. */
 export interface ExplainView {
   readonly phase: string;
   readonly mode: string;
@@ -43,14 +43,14 @@ export interface ExplainView {
   readonly members: readonly FindingView[];
 }
 
-/** A sentence of `GET /v1/explain`. */
+/** A finding of `GET /v1/explain`. */
 export interface FindingView {
   readonly member: number | null;
   readonly code: string;
   readonly text: string;
 }
 
-/** What tests read of a record of `GET /v1/failover/history`. */
+/** The fields of a `GET /v1/failover/history` record that tests use. */
 export interface RecordView {
   readonly epoch: number;
   readonly kind: string;
@@ -75,7 +75,7 @@ export interface RecordView {
 
 const READ_TIMEOUT_MS = 1000;
 
-/** Reads what a node says; an error when it does not. */
+/** Sends a GET request and returns the body, or throws. */
 async function read(node: ClusterNode, path: string): Promise<unknown> {
   const options = { timeoutMs: READ_TIMEOUT_MS };
   const answer: NodeClientResult<unknown> = await node.client.request(
@@ -90,12 +90,12 @@ async function read(node: ClusterNode, path: string): Promise<unknown> {
   );
 }
 
-/** Reads a node's picture of the cluster. */
+/** Reads a node's view of the cluster. */
 export async function readCluster(node: ClusterNode): Promise<PgClusterView> {
   return await read(node, "/v1/cluster") as PgClusterView;
 }
 
-/** Reads why a node holds that things are as they are. */
+/** Reads a node's explanation of the cluster's state. */
 export async function readExplain(node: ClusterNode): Promise<ExplainView> {
   return await read(node, "/v1/explain") as ExplainView;
 }

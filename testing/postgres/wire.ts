@@ -1,53 +1,53 @@
 import { systemClock, type Timer } from "../../base/mod.ts";
 
-/** Where a server is reached. */
+/** A server's TCP address or Unix socket. */
 export type WireAddress =
   | { readonly host: string; readonly port: number }
   | { readonly socket: string };
 
-/** How a connection is opened. */
+/** Options for {@linkcode connectPostgres}. */
 export interface WireConnectOptions {
-  /** Where the server is. */
+  /** The server's address. */
   readonly place: WireAddress;
   /**
-   * As whom.
+   * The user name.
    *
    * @default {"postgres"}
    */
   readonly user?: string;
   /**
-   * To which database.
+   * The database name.
    *
    * @default {"postgres"}
    */
   readonly database?: string;
   /**
-   * How long the server may take until it takes statements.
+   * The timeout for connecting and logging in.
    *
-   * @default {1000}
+   * @default {10_000}
    */
   readonly timeoutMs?: number;
 }
 
-/** What a statement returned. */
+/** The result of a statement. */
 export interface WireResult {
-  /** Its rows, as text. */
+  /** The rows, in text format. */
   readonly rows: readonly (readonly (string | null)[])[];
-  /** The warnings that came with it. */
+  /** The server's notices and warnings. */
   readonly warnings: readonly string[];
 }
 
-/** How a statement failed: refused by the server, or with the connection, so that it may have happened. */
+/** How a statement failed. `refused` is an error from the server. Otherwise the statement may have committed. */
 export type WireFailure = "refused" | "lost" | "timeout";
 
-/** Why a connection or a statement failed. */
+/** The failure of a connection or a statement. */
 export class WireError extends Error {
-  /** What is known of the statement. */
+  /** Shows whether the statement may have committed. */
   readonly failure: WireFailure;
-  /** The server's code, such as `57P03`, or nothing. */
+  /** The SQLSTATE, such as `57P03`, or empty. */
   readonly code: string;
 
-  /** Makes one. */
+  /** Creates the error. */
   constructor(failure: WireFailure, message: string, code = "") {
     super(message);
     this.name = "WireError";
@@ -56,23 +56,23 @@ export class WireError extends Error {
   }
 }
 
-/** One connection to PostgreSQL. Every statement has a deadline, which ends the connection. */
+/** A connection to PostgreSQL. A statement that times out closes the connection. */
 export interface WireConnection extends Disposable {
   /**
    * Runs statements and returns the rows of the last.
    *
    * @param sql One or more statements; no parameters.
-   * @param timeoutMs How long it may take; afterwards the connection is closed without a cancel request.
-   * @throws {WireError} When it fails.
+   * @param timeoutMs After this timeout, the connection is closed without a cancel request.
+   * @throws {WireError} When a statement or the connection fails.
    */
   query(sql: string, timeoutMs?: number): Promise<WireResult>;
-  /** What a cancel request of its statements names: process and key. */
+  /** The backend's PID and secret key, for cancel requests. */
   readonly cancelKey: Uint8Array;
-  /** What the server told of itself when it let it in. */
+  /** The parameters that the server reported at login. */
   readonly parameters: ReadonlyMap<string, string>;
 }
 
-/** Who measures gives up sooner. */
+/** Callers that measure time pass a shorter timeout. */
 const DEFAULT_CONNECT_MS = 10_000;
 const ABORT_DELAY_MS = 50;
 const DEFAULT_QUERY_MS = 20_000;
@@ -86,12 +86,11 @@ interface Message {
 }
 
 /**
- * Opens a connection that needs no password. It speaks simple queries only, and adds nothing to what they
- * take: it is there to measure.
+ * Opens a connection without a password. It supports only simple queries, to keep overhead out of measurements.
  *
- * @param options Where and as whom.
- * @returns The connection; to be disposed of.
- * @throws {WireError} When the server does not let it in in time.
+ * @param options The address, user and database.
+ * @returns The connection. The caller must dispose of it.
+ * @throws {WireError} When the login fails or times out.
  */
 export async function connectPostgres(
   options: WireConnectOptions,
@@ -131,10 +130,10 @@ export async function connectPostgres(
 }
 
 /**
- * Asks a server to cancel a statement, as libpq does, and waits until it has hung up.
+ * Sends a cancel request as libpq does, and waits until the server closes the connection.
  *
  * @param place The server.
- * @param cancelKey Of the connection that runs the statement.
+ * @param cancelKey The key of the connection that runs the statement.
  */
 export async function requestCancel(
   place: WireAddress,
@@ -177,13 +176,13 @@ async function dial(
 }
 
 interface Line {
-  /** Aborted where a server is given up that has not taken the connection: a frozen one takes some hundred. */
+  /** Aborts a pending connect. A frozen server's backlog holds only a few hundred connections. */
   readonly opening: AbortSignal;
   begin(conn: Deno.Conn): void;
   send(bytes: Uint8Array): Promise<void>;
   /** The next message; errors that end the session are thrown. */
   next(): Promise<Message>;
-  /** Runs something to a deadline, which closes the line; afterwards it fails at once. */
+  /** Runs a function with a timeout that closes the connection. Later calls then fail immediately. */
   within<T>(
     timeoutMs: number,
     what: string,
@@ -244,7 +243,7 @@ function createLine(): Line {
   };
 }
 
-/** What has come in and is not read yet. */
+/** Creates a buffered message reader. */
 function createHeld(
   conn: () => Deno.Conn | null,
 ): { next(): Promise<Message> } {
@@ -275,7 +274,7 @@ function createHeld(
   };
 }
 
-/** What ends the session may come after the commit, while it waited for standbys: then nothing is known. */
+/** Throws on a fatal error. The outcome is then unknown: the error may come while a commit waits for standbys. */
 function checked({ type, body }: Message): Message {
   if (type === "R" && new DataView(body.buffer).getInt32(0) !== 0) {
     throw new WireError("lost", NO_TRUST);
@@ -307,7 +306,7 @@ async function readResult(line: Line): Promise<WireResult> {
 const ENCODER = new TextEncoder();
 const DECODER = new TextDecoder();
 
-/** Makes what a client begins with. */
+/** Encodes a StartupMessage. */
 export function startup(user: string, database: string): Uint8Array {
   const words = `user\0${user}\0database\0${database}\0\0`;
   const text = ENCODER.encode(words);
@@ -319,7 +318,7 @@ export function startup(user: string, database: string): Uint8Array {
   return bytes;
 }
 
-/** Makes a message of a client. */
+/** Encodes a frontend message. */
 export function frontendMessage(type: string, body: string): Uint8Array {
   const text = ENCODER.encode(body);
   const bytes = new Uint8Array(5 + text.length);

@@ -10,41 +10,41 @@ import {
   SHIPPED,
 } from "./rules.ts";
 
-/** Something that a rule forbids. */
+/** A violation of an architecture rule. */
 export interface RuleViolation {
   /** The file. */
   readonly path: string;
   /** The line, from 1. */
   readonly line: number;
-  /** What is wrong. */
+  /** The description of the violation. */
   readonly message: string;
 }
 
 /**
- * Tells tests from shipped code.
+ * Checks for a test file.
  *
  * @param path A file.
- * @returns Whether it is a test.
+ * @returns Whether the file is a test.
  */
 export function isTest(path: string): boolean {
   return path.endsWith("_test.ts");
 }
 
 /**
- * Tells code that only tests use.
+ * Checks for code that only tests use.
  *
  * @param path A file.
- * @returns Whether it is a test or helps tests.
+ * @returns Whether the file is a test or a test kit.
  */
 export function isForTests(path: string): boolean {
   return isTest(path) || isInFolder(path, KITS_FOLDER);
 }
 
 /**
- * Tells whether a file may know nothing of the world.
+ * Checks whether a file must be free of I/O, clocks and randomness.
  *
  * @param path A file.
- * @returns Whether it belongs to a pure folder and is no test.
+ * @returns Whether the file is in a pure folder and is not a test.
  */
 export function isPure(path: string): boolean {
   return !isTest(path) &&
@@ -52,12 +52,12 @@ export function isPure(path: string): boolean {
 }
 
 /**
- * Checks one import against the tables: arrows, doors and purity.
+ * Checks one import against the rules for dependency direction, `mod.ts` entry points and purity.
  *
  * @param path The importing file.
- * @param one Its import.
- * @param paths All files, for their doors.
- * @returns What is wrong with it.
+ * @param one The import.
+ * @param paths All files, used to find each folder's `mod.ts`.
+ * @returns The violations.
  */
 export function checkImport(
   path: string,
@@ -78,7 +78,7 @@ function wrongArrow(path: string, target: string): string | null {
   const to = topOf(mirroredPath(target));
   const allowed = ARROWS.get(from);
   if (allowed === undefined) return `${from} is no folder of the house`;
-  // Data beside the code, such as the version in deno.json, belongs to nobody.
+  // Any folder may import data files, such as deno.json for the version.
   if (from === to || !target.endsWith(".ts")) return null;
   return allowed.includes(to) ? null : `${from} may not import ${to}`;
 }
@@ -126,7 +126,7 @@ function topOf(path: string): string {
   return path.split("/")[0] ?? path;
 }
 
-/** The innermost folder with a door of its own, else the top folder; "." for files of the root. */
+/** Returns the innermost folder with a `mod.ts`, else the top-level folder. "." for files in the root. */
 function folderOf(path: string, paths: ReadonlySet<string>): string {
   let folder = posix.dirname(path);
   while (folder.includes("/") && !paths.has(`${folder}/mod.ts`)) {

@@ -8,7 +8,7 @@ export type Graph = ReadonlyMap<string, readonly Import[]>;
  * Finds cycles between files.
  *
  * @param graph The imports of every file.
- * @returns A violation for each import that closes a cycle, with the way round.
+ * @returns A violation for each import that closes a cycle, with the cycle's path.
  */
 export function findCycles(graph: Graph): RuleViolation[] {
   const found: RuleViolation[] = [];

@@ -3,7 +3,7 @@ import { lineAt, type Source } from "./source.ts";
 
 /** One import of a file. */
 export interface Import {
-  /** As it is written. */
+  /** The specifier as written in the source. */
   readonly specifier: string;
   /** The path inside the repository, or null for a package or built-in. */
   readonly target: string | null;
@@ -16,7 +16,7 @@ const FORMS: readonly RegExp[] = [
   /\bimport\s*(?=["'])/g,
   /\bimport\s*\(\s*(?=["'])/g,
 ];
-/** A worker's or a child's module, named by its place. */
+/** Matches a module referenced by URL, for a worker or a child process. */
 const PLACE = /\b(?:new\s+URL|import\.meta\.resolve)\s*\(\s*(?=["'])/g;
 
 /**

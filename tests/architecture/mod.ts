@@ -1,6 +1,6 @@
 /**
- * The rules of the house, checked over the text of its files: who may import whom, by which door, no
- * cycles, and what a file may hold. Pure; `architecture_test.ts` reads the files.
+ * Checks the architecture rules on source text: allowed dependencies, entry points, import cycles and file contents.
+ * Does no I/O: `architecture_test.ts` reads the files.
  *
  * @module
  */
@@ -18,10 +18,10 @@ import { checkTidy } from "./tidy.ts";
 export type { RuleViolation } from "./arrows.ts";
 
 /**
- * Checks the house.
+ * Checks all architecture rules.
  *
  * @param files The text of every source file, by its path inside the repository.
- * @returns What breaks a rule.
+ * @returns The violations.
  */
 export function checkArchitecture(
   files: ReadonlyMap<string, string>,
@@ -50,9 +50,9 @@ export function checkArchitecture(
 }
 
 /**
- * Says where a rule is broken.
+ * Formats a violation with its file and line.
  *
- * @param violation What breaks it.
+ * @param violation The violation.
  * @returns One line.
  */
 export function describeRuleViolation(

@@ -1,6 +1,6 @@
 /**
- * Who may import whom, by top folder. A folder may always import itself; packages and built-ins are
- * not its concern. What is not in the table may not exist.
+ * The allowed imports of each top-level folder. Imports within a folder, of packages and of built-ins are not
+ * restricted here. Every top-level folder must be listed.
  */
 export const ARROWS: ReadonlyMap<string, readonly string[]> = new Map([
   ["main.ts", ["cli"]],
@@ -18,7 +18,7 @@ export const ARROWS: ReadonlyMap<string, readonly string[]> = new Map([
   ["examples", ["server", "raft", "pg", "base"]],
 ]);
 
-/** Another top folder's doors: `raft/mod.ts` and `raft/core/mod.ts`, nothing deeper. */
+/** The depth limit for imports from another top-level folder: `raft/mod.ts` and `raft/core/mod.ts`, nothing deeper. */
 export const MAX_DOOR_DEPTH = 2;
 
 /** The folder of the test kits. It mirrors the product: the kits for `raft/core` are in `testing/raft/core`. */
@@ -34,10 +34,10 @@ export const PURE_FOLDERS: readonly string[] = [
   "pg/cluster",
 ];
 
-/** What a pure folder may import from, beside the pure folders. */
+/** The other folders that a pure folder may import. */
 export const PURE_MAY_IMPORT: readonly string[] = ["base"];
 
-/** What no pure folder's code may say, outside of comments and strings. */
+/** Code that is forbidden in pure folders. Comments and strings are ignored. */
 export const IMPURE_WORDS: ReadonlyMap<string, RegExp> = new Map([
   ["Date.now", /\bDate\.now\b/],
   ["performance.", /\bperformance\./],
@@ -53,19 +53,19 @@ export const IMPURE_WORDS: ReadonlyMap<string, RegExp> = new Map([
 ]);
 
 /**
- * The one folder that does as root what only root can. All else runs as the database's user, so it gives nothing
- * away and runs nothing as others: that user could have put a link where root would follow it.
+ * The only folder that performs privileged operations. All other code runs as the database user, and never changes a
+ * file's owner or switches users: that user could plant a symlink for root to follow.
  */
 export const ROOTS_FOLDER = "server/os_user";
 
 /**
- * The code that runs before a process of root's has become the node's user. `secret_file.ts` is exempt: it reads the
- * configuration through {@linkcode ROOTS_FOLDER}, and secrets only later.
+ * The code that runs before the process drops root privileges. `secret_file.ts` is exempt: it reads the configuration
+ * through {@linkcode ROOTS_FOLDER}, and secrets only later.
  */
 export const RUNS_AS_ROOT =
   /^(?:cli\/(?:main|serve|recover|local_commands|node_flags)|server\/node\/drop_root|server\/config\/(?!secret_file)\w+)\.ts$/;
 
-/** What that code may not do by itself, because the node's user could have prepared the path. */
+/** Calls forbidden in {@linkcode RUNS_AS_ROOT}, because the node's user could have tampered with the path. */
 export const FILE_WORDS: ReadonlyMap<string, RegExp> = new Map([
   [
     "open a file",
@@ -81,28 +81,28 @@ export const FILE_WORDS: ReadonlyMap<string, RegExp> = new Map([
 /** The folders that are shipped. */
 export const SHIPPED = /^(?:main\.ts|(?:base|cli|pg|raft|server)\/)/;
 
-/** What no other shipped code may say. */
+/** Privileged calls, forbidden in shipped code outside {@linkcode ROOTS_FOLDER}. */
 export const ROOTS_WORDS: ReadonlyMap<string, RegExp> = new Map([
-  // To a group of its own, every user may give a file.
+  // Changing only the group is allowed: any user may assign a file to one of their own groups.
   ["chown", /\b[lf]?chown(?:Sync)?\b(?!\(\w+, null,)/i],
   ["setuid", /\bset(?:re|res|fs|e)?[ug]id\b|\b(?:init|set)groups\b/],
   ["a child's uid", /\buid: (?:\w+\??\.)+uid\b/],
 ]);
 
-/** A longer function is two functions. Tests and their kits are exempt. */
+/** A longer function must be split. Tests and their kits are exempt. */
 export const MAX_FUNCTION_LINES = 70;
 
-/** A longer file has two subjects. Tests and their kits are exempt. */
+/** A longer file must be split. Tests and their kits are exempt. */
 export const MAX_FILE_LINES = 500;
 
 /**
- * Where the agent's own SQL stands. That of the extension in `pg/sql` is exempt: each of its functions fixes its
- * `search_path`, which the folder's tests check.
+ * The location of the agent's own SQL. The extension's SQL in `pg/sql` is exempt: each of its functions sets its
+ * `search_path`, which that folder's tests check.
  */
 export const SQL_FOLDERS: readonly string[] = ["pg", "server"];
 export const NO_SQL_FOLDERS: readonly string[] = ["pg/sql"];
 
-/** What stands before a bracket in SQL without being a function that is looked up, and types of the grammar. */
+/** SQL keywords that may precede a parenthesis, and types built into the grammar. Neither uses the search path. */
 export const SQL_GRAMMAR: ReadonlySet<string> = new Set(
   ("all and any array as by case coalesce distinct else exists extract filter from greatest group in into join least " +
     "not nullif on or over row select set then union update using values when where with " +

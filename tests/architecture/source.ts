@@ -1,8 +1,8 @@
-/** A source file, taken apart as far as the rules need it. */
+/** A source file, parsed only as far as the rules need. */
 export interface Source {
   /**
-   * The text with comments, strings and patterns blanked, character for character, so that positions
-   * stay; quotes and line ends are kept.
+   * The text with comments, strings and regular expressions replaced by spaces, which preserves positions. Quotes and
+   * newlines are kept.
    */
   readonly code: string;
   /** The text with only the comments blanked. */
@@ -18,15 +18,15 @@ const TOKEN =
 const PATTERN = /\/(?:[^/\\[\n]|\\.|\[(?:[^\]\\\n]|\\.)*\])+\/[a-z]*/y;
 const TEMPLATE_TEXT = /(?:[^`\\$]|\\[^]|\$(?!\{))*(?:`|\$\{)?/y;
 
-/** After these a slash begins a pattern; after any other word it divides. */
+/** After these keywords a slash starts a regular expression. After any other word it is a division. */
 const BEFORE_PATTERN =
   /^(?:return|typeof|case|in|of|do|else|void|throw|new|await|yield)$/;
 
 /**
- * Takes a source file apart.
+ * Separates a source file into code, strings and templates.
  *
  * @param text The file's text.
- * @returns The code without what only looks like code.
+ * @returns The parsed file.
  */
 export function parseSource(text: string): Source {
   const strings = new Map<number, string>();
@@ -74,7 +74,7 @@ export function parseSource(text: string): Source {
 }
 
 /**
- * Counts lines.
+ * Converts a position to a line number.
  *
  * @param text A text.
  * @param at A position in it.

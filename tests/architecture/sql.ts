@@ -2,25 +2,25 @@ import { isForTests, type RuleViolation } from "./arrows.ts";
 import { NO_SQL_FOLDERS, SQL_FOLDERS, SQL_GRAMMAR } from "./rules.ts";
 import { lineAt, type Source } from "./source.ts";
 
-/** How a text begins that PostgreSQL is to run; a sentence begins with one capital. */
+/** The start of an SQL statement. Only all-lowercase or all-uppercase keywords match, which excludes sentences. */
 const SQL =
   /^\s*(?:select|insert into|update|delete from|do \$|SELECT|INSERT INTO|UPDATE|DELETE FROM|DO \$)(?=\s|\$)/;
-/** A function that is looked up in the search path; behind `as` stands a name for columns. */
+/** An unqualified function call. A name after `as` is an alias with a column list. */
 const CALL = /(?<![\w.$"]|\bas\s+)([a-z_]\w*)\s*\(/gi;
-/** A type that is. */
+/** An unqualified type in a cast. */
 const CAST = /::\s*([a-z_]\w*)(?![\w.])/gi;
-/** A relation that is; `is distinct from` and `extract(epoch from …)` name none. */
+/** An unqualified relation. Excludes `is distinct from` and `extract(epoch from …)`. */
 const RELATION =
   /(?<!\b(?:distinct|epoch)\s+)\b(?:from|join|insert into|update)\s+([a-z_]\w*)(?![\w.(])/gi;
 const VALUES = /'(?:[^']|'')*'/g;
 
 /**
- * Finds SQL of the agent that leaves it to the search path whose function, type or relation it means. Sessions of
- * the agent fix that path; this is for the session that comes without.
+ * Finds functions, types and relations without a schema in the agent's SQL. The agent's sessions set `search_path`,
+ * so this is a second defense for a session that does not.
  *
  * @param path The file's path inside the repository.
  * @param source The file.
- * @returns What is wrong with it.
+ * @returns The violations.
  */
 export function checkSql(path: string, source: Source): RuleViolation[] {
   const isIn = (folder: string): boolean => path.startsWith(`${folder}/`);
@@ -39,7 +39,7 @@ export function checkSql(path: string, source: Source): RuleViolation[] {
 }
 
 function withoutSchema(sql: string): string[] {
-  // What a block runs is looked at, a value is not.
+  // Ignore string literals, but still check the bodies of DO blocks.
   const text = sql.replaceAll(VALUES, "''");
   const names = [CALL, CAST, RELATION].flatMap((pattern) =>
     Array.from(text.matchAll(pattern), ([, name = ""]) => name.toLowerCase())

@@ -12,12 +12,12 @@ import {
 import type { Source } from "./source.ts";
 
 /**
- * Checks a file's length, that of its functions and that it leaves to others what is root's, unless it is for
- * tests, and the words of pure folders.
+ * Checks file and function length, privileged calls, and forbidden code in pure folders. Test code is exempt from the
+ * length and privilege rules.
  *
  * @param path The file's path inside the repository.
  * @param source The file.
- * @returns What is wrong with it.
+ * @returns The violations.
  */
 export function checkTidy(path: string, source: Source): RuleViolation[] {
   const lines = source.code.trimEnd().split("\n");
@@ -59,7 +59,7 @@ function wordsIn(
   );
 }
 
-// The sources are formatted, so that a function ends at the first brace on its first line's level.
+// The sources are formatted, so a function ends at the first closing brace with the same indentation.
 const NAMED = /^(?:export )?(?:async )?function\b/;
 const ARROW = /=> \{$/;
 const METHOD = /^(?:[a-z]+ )*\*?#?[\w$]+(?:<.*>)?\(/;

@@ -1,36 +1,36 @@
 import { frontendMessage, startup } from "../../testing/postgres/mod.ts";
 
-/** Where a flood goes. */
+/** The addresses under a flood. */
 export interface FloodTarget {
-  /** A router's port for writers. */
+  /** A router's read-write port. */
   readonly router: Deno.ConnectOptions;
-  /** The API of the node that leads. */
+  /** The Raft leader's API. */
   readonly api: Deno.ConnectOptions;
 }
 
-/** What one address of a stranger does, again and again. */
+/** A kind of connection that a hostile client repeats from a single address. */
 export interface Flood {
-  /** Who, in words. */
+  /** The name shown in test output. */
   readonly name: string;
-  /** How many of them there are at once. */
+  /** The maximum number of concurrent connections. */
   readonly atOnce: number;
-  /** How many begin in a second. */
+  /** New connections per second. */
   readonly perSecond: number;
-  /** Plays one; it ends by itself, or when the signal closes its connection. */
+  /** Runs one connection until it finishes or the end of the flood closes it. */
   play(target: FloodTarget, connect: Connect): Promise<void>;
 }
 
-/** Opens a connection that the end of the flood closes. */
+/** Opens a connection that is closed when the flood ends. */
 export type Connect = (place: Deno.ConnectOptions) => Promise<Deno.TcpConn>;
 
-/** The role that has to give a password. */
+/** The role that requires a password. */
 export const STRANGER = "stranger";
 /** The role that reads slowly. */
 export const READER = "reader";
 
 const HELD = new Uint8Array(4096);
 
-/** The floods that a healthy cluster outlives; another one is another row. */
+/** The floods that a healthy cluster must survive. */
 export const FLOODS: readonly Flood[] = [
   {
     name: "connections without a word",
@@ -71,7 +71,7 @@ export const FLOODS: readonly Flood[] = [
       const conn = await connect(router);
       await conn.write(startup(READER, "postgres"));
       if (await conn.read(HELD) === null) return;
-      // Rows come as they are read: in FROM, the series would be made as a whole before, and that takes the processor.
+      // In the select list, the series is generated lazily. In FROM it would be materialized first, which costs CPU.
       const sql = "select repeat('x', 1000), generate_series(1, 1000000)";
       await conn.write(frontendMessage("Q", `${sql}\0`));
       while (await conn.read(HELD.subarray(0, 16)) !== null) await pause(1000);
@@ -90,19 +90,19 @@ export const FLOODS: readonly Flood[] = [
   },
 ];
 
-/** How long a flood goes on, and what part of it is played. */
+/** The duration and intensity of a flood. */
 export interface FloodSize {
   readonly seconds: number;
-  /** 1 for all of it. */
+  /** Scales the rate and the concurrency. 1 is full intensity. */
   readonly share: number;
 }
 
 /**
- * Plays a flood from this thread, and returns how many connections it had.
+ * Runs a flood from this thread and returns the number of connection attempts.
  *
- * @param flood What is done.
- * @param target Where it goes.
- * @param size How much of it.
+ * @param flood The kind of flood.
+ * @param target The addresses to connect to.
+ * @param size The duration and intensity.
  */
 export async function playFlood(
   flood: Flood,

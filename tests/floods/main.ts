@@ -1,5 +1,5 @@
 /**
- * A stranger of one address: plays a flood, and writes how many connections it had.
+ * Runs one flood and prints the number of connection attempts.
  *
  * @module
  */
@@ -11,7 +11,7 @@ import {
   playFlood,
 } from "./floods.ts";
 
-/** What the program is told. */
+/** The program's argument, passed as JSON. */
 export interface FloodArguments extends FloodSize {
   readonly name: string;
   readonly target: FloodTarget;

@@ -22,12 +22,12 @@ import type { FloodArguments } from "./main.ts";
 
 const HOST = "127.0.0.1";
 
-/** A cluster in which strangers have to give a password. */
+/** Options for a cluster that requires a password for the role {@linkcode STRANGER}. */
 export const FLOODED: PgClusterOptions = {
   hba: [`host all ${STRANGER} ${HOST}/32 scram-sha-256`],
 };
 
-/** Lets a cluster outlive all floods, one after the other. */
+/** Runs each flood in turn and asserts that the cluster survives it. */
 export async function surviveAllFloods(
   t: Deno.TestContext,
   cluster: PgCluster,
@@ -44,7 +44,10 @@ export async function surviveAllFloods(
   }
 }
 
-/** No failover, no refused write of a client that was there, and a switchover in the middle. */
+/**
+ * Asserts that a flood causes no failover and no failed write of a connected client, and that a switchover works
+ * during it.
+ */
 async function outlive(
   cluster: PgCluster,
   flood: Flood,
@@ -81,12 +84,12 @@ async function outlive(
   assertSound(await checkLedger(cluster, ledger));
 }
 
-/** Waits until rows are acknowledged that were sent after a moment. */
+/** Keeps waiting for acknowledged rows until the given time. */
 async function untilWritten(ledger: Ledger, ms: number): Promise<void> {
   while (performance.now() < ms) await ledger.untilAcknowledged(1);
 }
 
-/** From a process of its own, so that it holds up no client of the test. */
+/** Runs the flood in a separate process, so that it does not delay the test's clients. */
 async function runFlood(order: FloodArguments): Promise<number> {
   const program = new URL("./main.ts", import.meta.url).pathname;
   const { success, stdout, stderr } = await new Deno.Command(Deno.execPath(), {

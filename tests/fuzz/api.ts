@@ -44,13 +44,13 @@ import {
 } from "./target.ts";
 
 const HOST = "127.0.0.1";
-/** A machine that nobody trusts for its address. */
+/** A remote address, which the API does not trust. */
 const ELSEWHERE = "192.0.2.1";
 const MAX_ANSWER_BYTES = 5_000_000;
-/** A caller who has waited for so long leaves. */
+/** The caller aborts its request after this time. */
 const PATIENCE_MS = 20;
 
-/** Who asks, by the right that was given. */
+/** The kinds of caller, by access right. */
 type Caller = "admin" | "reader" | "stranger";
 
 const TOKENS: Readonly<Record<Caller, string>> = {
@@ -59,7 +59,7 @@ const TOKENS: Readonly<Record<Caller, string>> = {
   stranger: "has-guessed",
 };
 
-/** What callers are known by. */
+/** Returns the authentication rules. */
 function rulesOf(): RequestHandlerOptions["rules"] {
   return {
     identify: (token) =>
@@ -74,12 +74,12 @@ function rulesOf(): RequestHandlerOptions["rules"] {
   };
 }
 
-/** What a caller sends to be known. */
+/** Returns a caller's authorization header. */
 function credentials(caller: Caller): readonly [name: string, value: string] {
   return ["authorization", `Bearer ${TOKENS[caller]}`];
 }
 
-/** Makes a value that fits a schema, or nearly so. */
+/** Generates a value that is valid, or nearly valid, for a schema. */
 function valueOf(random: Random, schema: JsonSchema): unknown {
   const { type, anyOf, items, properties } = schema;
   if ("const" in schema) return schema.const;
@@ -123,7 +123,7 @@ function number(random: Random): number {
   return randomBelow(random, oneIn(random, 4) ? 1000 : 5);
 }
 
-/** Makes a request of a route as its description has it, then changes it. */
+/** Generates a request from a route's schemas, then mutates it. */
 function ask(random: Random, routes: readonly Route[], caller: Caller): Bytes {
   const route = present(draw(random, routes), "a route");
   const { params = {}, query = {}, body, method } = route;
@@ -154,7 +154,7 @@ function ask(random: Random, routes: readonly Route[], caller: Caller): Bytes {
   });
 }
 
-/** What answers in this process, and what it could not. */
+/** The in-process request handler and its internal errors. */
 interface Served {
   readonly table: HttpRouteTable;
   readonly handler: Deno.ServeHandler<Deno.NetAddr>;
@@ -191,14 +191,14 @@ function serve(
   return { table, handler: fromElsewhere, failures };
 }
 
-/** Sees that an answer is one that its route may give to this caller. */
+/** Checks a response against its route's schema and the caller's authentication. */
 function checkAnswer(
   { table }: Served,
   { method, url, headers }: Request,
   { status, headers: answered }: Response,
   text: string,
 ): void {
-  // As it came: a URL would end at what only browsers keep to themselves.
+  // Use the raw path: `URL` would cut it off at a `#`.
   const [path = ""] = url.slice(url.indexOf("/", url.indexOf("//") + 2))
     .split("?");
   const match = table.find(method, path);
@@ -254,7 +254,7 @@ async function take(served: Served, input: Bytes): Promise<void> {
   }
 }
 
-/** Writes a key and reads it, as a program does that keeps to the rules. */
+/** Writes a key and reads it back with valid requests. */
 async function askProperly(port: number): Promise<void> {
   using client = Deno.createHttpClient({});
   const url = `http://${HOST}:${port}/v1/kv/well`;
@@ -275,7 +275,7 @@ async function askProperly(port: number): Promise<void> {
   must(read.value === value, `${value} was put, and ${read.value} is there`);
 }
 
-/** The API: every route as its description has it, changed, by callers with and without rights. */
+/** The API target: mutated requests for every route, from callers with and without rights. */
 export async function openApi(): Promise<FuzzTarget> {
   await using stack = new AsyncDisposableStack();
   const node = stack.use(await openMemoryNode());

@@ -1,13 +1,13 @@
 /**
- * Attacks one target, and says on its output how far it is: a process of its own, so that also its end
- * and its silence are seen.
+ * Fuzzes one target and reports progress on stdout. Runs as a separate process, so that the parent can detect a crash
+ * or a hang.
  *
  * @module
  */
 import { type FuzzFailure, runInputs } from "./run.ts";
 import { TARGETS } from "./targets.ts";
 
-/** What an attack is told on its command line, as JSON. */
+/** The process's argument, passed as JSON. */
 export interface AttackOptions {
   readonly target: string;
   readonly seed: number;
@@ -15,7 +15,7 @@ export interface AttackOptions {
   readonly minutes: number;
 }
 
-/** What an attack says, a line of JSON each. */
+/** An event printed as one line of JSON. */
 export type AttackEvent =
   /** The batch that begins with this seed is next. */
   | { readonly kind: "batch"; readonly seed: number }
@@ -53,6 +53,6 @@ async function attack(
 
 if (import.meta.main) {
   await attack(JSON.parse(Deno.args[0] ?? ""));
-  // A fault may have left something that would keep the process.
+  // A failure may have leaked a resource that would keep the process alive.
   Deno.exit();
 }

@@ -52,9 +52,9 @@ import {
 const PASSWORD = "fuzz";
 const NONCE = "fuzz";
 const MAX_ANSWER_BYTES = 1_000_000;
-/** Stands where the client's proof belongs, which nobody knows before the server has spoken. */
+/** A placeholder for the client's SCRAM proof, which depends on the server's first message. */
 const PROOF = fuzzBytes("{{proof}}");
-/** They wait for what may come, without a look at their caller. */
+/** Excluded operations: they keep waiting even after their caller has disconnected. */
 const LASTING = new Set(["pgraft_commit_log", "pgraft_execute_wait"]);
 const FUNCTIONS = SQL_FUNCTIONS.filter(({ implementation }) =>
   implementation.kind !== "call" || !LASTING.has(implementation.operation)
@@ -79,7 +79,7 @@ function literal(value: unknown): string {
   return `'${String(value).replaceAll("'", "''")}'`;
 }
 
-/** What a person asks: one function with values, or one view. */
+/** Generates a user's query: a function call or a select from a view. */
 function select(random: Random): string {
   if (oneIn(random, 4)) {
     return `SELECT * FROM pgraft.${draw(random, SQL_VIEWS)?.name};`;
@@ -91,7 +91,7 @@ function select(random: Random): string {
   return `select ${one?.name}(${values.join(", ")})`;
 }
 
-/** What the extension asks. */
+/** Generates a call in the extension's encoding. */
 function call(random: Random): string {
   const one = draw(random, FUNCTIONS);
   const does = one?.implementation;
@@ -128,7 +128,7 @@ function startup(user: string, rest = ""): Bytes {
 
 const FIRST = protocolMessage("p", `SCRAM-SHA-256\0\0\0\0\x1en,,n=,r=${NONCE}`);
 
-/** Whoever does not know the password: all but the proof is right, or was. */
+/** Generates a login with a wrong SCRAM proof. The other messages are valid before mutation. */
 function strange(random: Random): Bytes {
   const final = `c=biws,r=${NONCE},p=${
     btoa(oddText(random).replaceAll(/[^ -~]/g, "x"))
@@ -149,7 +149,7 @@ function strange(random: Random): Bytes {
   );
 }
 
-/** Statements, and what else may come after a login. */
+/** Generates the messages after a login, mostly queries. */
 function statements(random: Random): Bytes {
   const many = Array.from({ length: 1 + randomBelow(random, 3) }, () => {
     const one = protocolMessage("Q", join(statement(random), Uint8Array.of(0)));
@@ -177,7 +177,7 @@ function trusted(random: Random): Bytes {
   );
 }
 
-/** What a client says last to be let in. */
+/** Computes the client's final SCRAM message from the bytes received. */
 type Prover = (heard: Bytes) => Bytes;
 
 function createProver(keys: BridgeUser["keys"]): Prover {
@@ -198,7 +198,7 @@ function latin1(bytes: Uint8Array): string {
   return new TextDecoder("latin1").decode(bytes);
 }
 
-/** A client without a socket: it says its input in pieces, and keeps what it hears. */
+/** Creates a fake connection that delivers the input in chunks and records the responses. */
 function createClient(
   input: Bytes,
   prove: Prover,
@@ -233,7 +233,7 @@ function createClient(
 
 const KINDS = "RSKZTDCIEAv";
 
-/** The letters of messages; a refusal of encryption is a letter without a message. */
+/** Returns the type letters of the messages. Skips each leading `N`, the one-byte refusal of encryption. */
 function kindsOf(heard: Bytes): string {
   let kinds = "";
   let at = 0;
@@ -317,7 +317,7 @@ function contextOf(
   };
 }
 
-/** Logs in over TCP and asks. */
+/** Logs in over TCP and runs a valid query. */
 async function askProperly(port: number, prove: Prover): Promise<void> {
   using conn = await Deno.connect({ hostname: "127.0.0.1", port });
   const buffer = new Uint8Array(65_536);
@@ -338,7 +338,7 @@ async function askProperly(port: number, prove: Prover): Promise<void> {
   must(latin1(heard).includes("\0\x01\0\0\0\x011"), "Another node leads");
 }
 
-/** The SQL bridge: statements, logins and sessions of all who may come. */
+/** The SQL bridge target: statements, logins and sessions of every kind of client. */
 export async function openBridge(): Promise<FuzzTarget> {
   await using stack = new AsyncDisposableStack();
   const node = stack.use(await openMemoryNode());

@@ -11,7 +11,7 @@ import {
 import { sendToPort } from "./raw.ts";
 import { type Bytes, must } from "./target.ts";
 
-/** A request before it is bytes. */
+/** A request before encoding. */
 export interface FuzzRequest {
   readonly method: string;
   /** Path and query. */
@@ -48,7 +48,7 @@ const ODD_HEADERS: readonly (readonly [string, string])[] = [
   ["accept-encoding", "gzip"],
 ];
 
-/** Changes a request in its parts: another method, headers twice, swapped, gone, or thousands of them. */
+/** Mutates a request's method, target and headers. Headers may be dropped, duplicated or added by the thousand. */
 export function mutateFuzzRequest(
   random: Random,
   asked: FuzzRequest,
@@ -75,7 +75,7 @@ export function mutateFuzzRequest(
   return { ...asked, method, target, headers };
 }
 
-/** Parts of a path and values of a query become others. */
+/** Replaces a path segment or a part of the query. */
 function mutateTarget(random: Random, target: string): string {
   const parts = target.split(/(?=[/?&=])/);
   const at = randomBelow(random, parts.length);
@@ -90,7 +90,7 @@ function mutateTarget(random: Random, target: string): string {
   return parts.join("");
 }
 
-/** Writes a request for a connection; its length is nearly always right. */
+/** Encodes a request as HTTP/1.x, occasionally with a wrong content length. */
 export function encodeFuzzRequest(
   random: Random,
   { method, target, headers, body }: FuzzRequest,
@@ -111,14 +111,14 @@ export function encodeFuzzRequest(
   return join(head, size, body, fuzzBytes("\r\n0\r\n\r\n"));
 }
 
-/** Makes an input of a request: its parts changed, and now and then its bytes. */
+/** Mutates a request and encodes it. Sometimes also mutates the bytes. */
 export function fuzzInputOf(random: Random, asked: FuzzRequest): Bytes {
   if (oneIn(random, 20)) return h2Of(random, asked);
   const bytes = encodeFuzzRequest(random, mutateFuzzRequest(random, asked));
   return oneIn(random, 8) ? mutate(random, bytes) : bytes;
 }
 
-/** What follows a greeting of HTTP/2, by type and flags. */
+/** Encodes an HTTP/2 frame. */
 function h2Frame(type: number, flags: number, content: Uint8Array): Bytes {
   const head = new Uint8Array(9);
   new DataView(head.buffer).setUint32(0, content.length << 8 | type);
@@ -134,7 +134,7 @@ const END_HEADERS = 4;
 const END_STREAM = 1;
 const MAX_H2_TEXT = 126;
 
-/** Writes a request as HTTP/2 has it, whose frames are then changed. */
+/** Encodes a request as HTTP/2 and mutates the frames. */
 function h2Of(
   random: Random,
   { method, target, headers, body }: FuzzRequest,
@@ -165,7 +165,7 @@ function h2Of(
 
 const HEAD_END = "\r\n\r\n";
 
-/** What a server makes of a request's bytes. */
+/** A request as a server parses it. */
 export interface ParsedFuzzRequest {
   readonly method: string;
   readonly url: string;
@@ -173,7 +173,7 @@ export interface ParsedFuzzRequest {
   readonly body: Bytes;
 }
 
-/** Reads a request as the platform's server would; null for what that refuses by itself. */
+/** Parses a request as Deno's server would. Null if that server would reject it. */
 export function parseFuzzRequest(bytes: Bytes): ParsedFuzzRequest | null {
   const text = new TextDecoder("latin1").decode(bytes);
   const end = text.indexOf(HEAD_END);
@@ -195,7 +195,7 @@ export function parseFuzzRequest(bytes: Bytes): ParsedFuzzRequest | null {
   }
 }
 
-/** Makes a request of what was read; null for methods that the platform refuses. */
+/** Builds a `Request`. Null for a method that Deno rejects. */
 export function requestOf(
   { method, url, headers, body }: ParsedFuzzRequest,
   signal: AbortSignal,
@@ -214,7 +214,7 @@ export function requestOf(
   }
 }
 
-/** Reads an answer up to a bound; what streams is left then. */
+/** Reads a response body up to a size limit. Cancels a stream after its first chunk. */
 export async function readFuzzResponse(
   response: Response,
   maxBytes: number,
@@ -236,9 +236,9 @@ export async function readFuzzResponse(
 }
 
 /**
- * Says a request, or nearly one, to a port.
+ * Sends a possibly malformed request to a port.
  *
- * @throws {FuzzFinding} When nobody hangs up, too much comes back, or the answer is an error that nobody expected.
+ * @throws {FuzzFinding} When the server does not close the connection, sends too much or responds with 500.
  */
 export async function sendFuzzRequest(
   port: number,

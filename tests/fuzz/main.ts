@@ -1,9 +1,9 @@
 /**
  * `deno task fuzz`: sends hostile bytes to the router, the SQL bridge, the peer port and the API.
  *
- * - `--inputs N` so many to each of them (250000), `--minutes N` as long for all of them together
- * - `--target router|bridge|peers|api` to one of them only
- * - `--seed N` replays: each input has a seed of its own, one more than that of the input before
+ * - `--inputs N` sets the inputs per target (250000), `--minutes N` the total time for all targets
+ * - `--target router|bridge|peers|api` fuzzes only one target
+ * - `--seed N` replays a run: the inputs have consecutive seeds, starting at N
  *
  * @module
  */
@@ -16,13 +16,13 @@ import { TARGETS } from "./targets.ts";
 
 const PROGRAM = new URL("./attack.ts", import.meta.url).href;
 const DEFAULT_INPUTS = 250_000;
-/** More than anybody waits for, in inputs and in minutes. */
+/** Effectively unlimited, as a number of inputs or minutes. */
 const NO_END = 1e12;
-/** Longer than any batch and its examination take; who is silent for so long hangs. */
+/** Longer than any batch and its checks. A child without output for this long is hung. */
 const SILENCE_MS = 120_000;
-/** How often is told how far an attack is. */
+/** The interval between progress lines. */
 const PROGRESS_MS = 30_000;
-/** What the process may have for objects, whatever comes. */
+/** The child's heap limit, which must suffice for any input. */
 const HEAP_MB = 512;
 /** A longer input is not printed. */
 const MAX_PRINTED_CHARS = 2000;
@@ -33,7 +33,7 @@ function print(line: string): void {
   Deno.stdout.writeSync(new TextEncoder().encode(`${line}\n`));
 }
 
-/** Runs an attack; returns its end, which is made up where its process has none. */
+/** Fuzzes a target in a child process. Returns its final event, or a failure if the child crashes or hangs. */
 async function run(options: AttackOptions): Promise<End> {
   const child = new Deno.Command(Deno.execPath(), {
     args: [

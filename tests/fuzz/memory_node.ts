@@ -14,21 +14,21 @@ import {
 import { Problem } from "../../server/request/mod.ts";
 import { createNodeMachine } from "../../server/state/mod.ts";
 
-/** A cluster of one without PostgreSQL, in memory: what callers ask of it happens at once. */
+/** An in-memory single-node cluster without PostgreSQL. Requests complete immediately. */
 export interface MemoryNode extends AsyncDisposable {
   readonly context: NodeContext;
   /** Everything that callers can change, as text. */
   state(): string;
 }
 
-/** The largest entry: small, so that bounds are met. */
+/** The maximum entry size. It is small so that inputs reach the limit. */
 export const FUZZ_ENTRY_BYTES = 16_384;
 
 const TRAFFIC = { messagesReceived: 0, heartbeatsSent: 0, electionsStarted: 0 };
 
 type Parts = Pick<NodeContext, "machine" | "raft" | "stopSignal">;
 
-/** Founds it. */
+/** Bootstraps a {@linkcode MemoryNode}. */
 export async function openMemoryNode(): Promise<MemoryNode> {
   const machine = createNodeMachine();
   const raft = createRaftServer({
@@ -114,7 +114,7 @@ function contextOf({ machine, raft, stopSignal }: Parts): NodeContext {
     logLevel: createLogLevelControl("info", () => {}),
     router: () => null,
     proposalEnded: () => {},
-    // A second member that is none would take the majority with it.
+    // Adding a member that does not exist would cost the cluster its quorum.
     order: () => Promise.reject(new Problem("conflict", "It stays alone")),
     renewKey: () => Promise.resolve(),
     secret: () => "",

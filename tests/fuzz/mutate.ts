@@ -27,7 +27,7 @@ export const EDGES: readonly number[] = [
   2 ** 32 - 1,
 ];
 
-/** Text that has confused programs before. */
+/** Strings that commonly trigger parser bugs. */
 const SPECIALS: readonly string[] = [
   "",
   "\0",
@@ -63,7 +63,7 @@ const SPECIALS: readonly string[] = [
   "/*",
 ];
 
-/** What patterns give to either side of a bound. */
+/** Characters whose long runs can make a regular expression backtrack. */
 const RUNS = [
   " ",
   "\t",
@@ -82,22 +82,22 @@ const MAX_RUN = 8000;
 const MAX_CHANGES = 4;
 const MAX_NOISE_BYTES = 300;
 const MAX_FLOOD_BYTES = 100_000;
-/** One input of so many is a flood. */
+/** One in this many draws produces a very large input. */
 const FLOOD_RATIO = 200;
 
-/** Draws one of a list. */
+/** Picks a random element. */
 export function draw<T>(random: Random, from: readonly [T, ...T[]]): T;
 export function draw<T>(random: Random, from: readonly T[]): T | undefined;
 export function draw<T>(random: Random, from: readonly T[]): T | undefined {
   return from[randomBelow(random, from.length)];
 }
 
-/** Whether one of so many is drawn. */
+/** Returns true with a probability of 1 in `count`. */
 export function oneIn(random: Random, count: number): boolean {
   return randomBelow(random, count) === 0;
 }
 
-/** Encodes text; halves of surrogate pairs become what they become. */
+/** Encodes text as UTF-8. Lone surrogates become U+FFFD. */
 export function fuzzBytes(text: string): Bytes {
   return ENCODER.encode(text);
 }
@@ -114,27 +114,27 @@ export function join(...parts: readonly Uint8Array[]): Bytes {
   return bytes;
 }
 
-/** Draws bytes without any sense. */
+/** Generates random bytes. */
 export function noise(random: Random, maxBytes = MAX_NOISE_BYTES): Bytes {
   const bytes = new Uint8Array(randomBelow(random, maxBytes));
   for (const at of bytes.keys()) bytes[at] = randomBelow(random, 256);
   return bytes;
 }
 
-/** Draws one character many times over. */
+/** Generates a run of one character. */
 export function runOf(random: Random): string {
   const most = oneIn(random, 10) ? MAX_RUN : 20;
   return draw(random, RUNS).repeat(randomBelow(random, most));
 }
 
-/** Draws a text that is odd somewhere. */
+/** Generates a string of special sequences or, rarely, a very long string. */
 export function oddText(random: Random): string {
   if (oneIn(random, FLOOD_RATIO)) return "a".repeat(MAX_FLOOD_BYTES);
   const count = 1 + randomBelow(random, 3);
   return Array.from({ length: count }, () => draw(random, SPECIALS)).join("");
 }
 
-/** Where a change begins and ends. */
+/** Picks a random range to mutate. */
 function span(random: Random, { length }: Uint8Array): [number, number] {
   const start = randomBelow(random, length + 1);
   const longest = oneIn(random, 4) ? length - start : 16;
@@ -189,7 +189,7 @@ const insert: Change = (random, bytes) => {
 
 const append: Change = (random, bytes) => join(bytes, noise(random));
 
-/** Wherever lengths, counts and ids are, this comes upon them. */
+/** Writes a boundary value at a random offset, to hit lengths, counts and ids. */
 const setNumber: Change = (random, bytes) => {
   const size = draw(random, [1, 2, 4, 4, 8]);
   if (bytes.length < size) return bytes;
@@ -230,11 +230,11 @@ const CHANGES = [
 ] as const;
 
 /**
- * Changes bytes in a few places, or leaves them as they are.
+ * Applies up to {@linkcode MAX_CHANGES} random mutations, possibly none.
  *
- * @param random Where chance comes from.
- * @param bytes What is valid.
- * @returns What may be no more.
+ * @param random The source of randomness.
+ * @param bytes A valid input.
+ * @returns The mutated input.
  */
 export function mutate(random: Random, bytes: Bytes): Bytes {
   let changed = bytes;
@@ -246,7 +246,7 @@ export function mutate(random: Random, bytes: Bytes): Bytes {
 
 const MAX_DEPTH = 5000;
 
-/** Draws a value that JSON can write, and that few expect. */
+/** Generates an unusual JSON value. */
 export function oddValue(random: Random): unknown {
   switch (randomBelow(random, 10)) {
     case 0:
@@ -270,7 +270,7 @@ export function oddValue(random: Random): unknown {
   }
 }
 
-/** Changes a JSON value in places: other values, too much, too little. */
+/** Mutates a JSON value by replacing, adding and removing parts. */
 export function mutateValue(random: Random, value: unknown): unknown {
   if (oneIn(random, 8)) return oddValue(random);
   if (Array.isArray(value)) {
@@ -284,7 +284,7 @@ export function mutateValue(random: Random, value: unknown): unknown {
   return Object.fromEntries(fields);
 }
 
-/** Writes a value as JSON, now and then as none, or deeper than anybody nests. */
+/** Encodes a value as JSON, sometimes malformed or very deeply nested. */
 export function jsonOf(random: Random, value: unknown): Bytes {
   const text = JSON.stringify(value) ?? "";
   if (oneIn(random, 100)) {

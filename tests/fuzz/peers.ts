@@ -79,11 +79,11 @@ const HOST = "127.0.0.1";
 const CLUSTER = "fuzz";
 const SECRET = fuzzBytes("what all members know");
 const MAX_ANSWER_BYTES = 200_000;
-/** Stand where belongs what nobody can know beforehand. */
+/** Placeholders for values that are known only when the request is sent. */
 const CHALLENGE = "{{challenge}}";
 const PROOF = "{{proof}}";
 const TOKEN = "0123456789abcdef0123456789abcdef";
-/** A decoder makes room for so much more than has come. */
+/** The maximum ratio of a decoder's buffer size to the bytes received. */
 const MAX_ROOM_RATIO = 4;
 const FIRST_ROOM_BYTES = 65_536;
 
@@ -117,7 +117,7 @@ function frames(random: Random): Bytes {
   const many = Array.from({ length: 1 + randomBelow(random, 3) }, () => {
     const bytes = encodeFrames([frame(random)]).slice();
     if (!oneIn(random, 2)) return bytes;
-    // The length fits again, so that what is inside is looked at.
+    // Correct the length, so that the decoder parses the mutated content.
     const content = mutate(random, bytes.slice(FRAME_HEADER_BYTES));
     const header = new Uint8Array(FRAME_HEADER_BYTES);
     new DataView(header.buffer).setUint32(0, content.length);
@@ -126,7 +126,7 @@ function frames(random: Random): Bytes {
   return oneIn(random, 4) ? mutate(random, join(...many)) : join(...many);
 }
 
-/** What a decoder makes of pieces, as text. */
+/** Decodes chunks and returns the frame types as text. */
 function decoded(pieces: readonly Uint8Array[]): string {
   const decoder = createFrameDecoder(DEFAULT_LIMITS);
   const kinds: string[] = [];
@@ -148,7 +148,10 @@ function decoded(pieces: readonly Uint8Array[]): string {
   }
 }
 
-/** Frames that came whole before one that is none are lost with it or not, as the pieces have it. */
+/**
+ * Checks that chunking does not change the result. Frames before an invalid frame are ignored, because their delivery
+ * does depend on the chunks.
+ */
 function takeFrames(input: Bytes): void {
   const whole = decoded([input]);
   const pieces = decoded(cutsOf(input));
@@ -219,13 +222,13 @@ const strange = (random: Random): Bytes =>
 const proved = (random: Random): Bytes =>
   fuzzInputOf(random, asked(random, PROOF));
 
-/** A node's transport, and what has come through it. */
+/** A node's transport, with counters of what it received. */
 interface Peer {
   readonly transport: HttpTransport;
   readonly seen: { messages: number; calls: number; feeds: number };
-  /** How often a member was heard that keeps to the rules. */
+  /** The number of messages from the well-behaved peer. */
   readonly heard: { friend: number };
-  /** How many connections its port has. */
+  /** Returns the number of connections to the peer port. */
   readonly connections: () => number;
 }
 
@@ -287,7 +290,7 @@ async function startPeer(nodeId: number, raft: RaftServer): Promise<Peer> {
   };
 }
 
-/** Members are as they are: what would change them is refused once it is understood. */
+/** Wraps a server so that membership requests are parsed but then refused. */
 function steady(raft: RaftServer): RaftServer {
   const refuse = (): Promise<never> =>
     Promise.reject(new RaftError("membership", "It stays alone"));
@@ -308,7 +311,7 @@ const AUTHENTICATOR = createAuthenticator({
   clock: systemClock(),
 });
 
-/** Hands a request to the handler, with a fresh challenge and a right proof where the input has room for them. */
+/** Passes a request to the handler, after replacing the placeholders with a fresh challenge and a valid proof. */
 async function ask({ handler }: HttpTransport, input: Bytes): Promise<void> {
   const parsed = parseFuzzRequest(input);
   if (!parsed) return;
@@ -356,7 +359,7 @@ async function ask({ handler }: HttpTransport, input: Bytes): Promise<void> {
   abort.abort();
 }
 
-/** What a peer answers to a request for a stream, which may be anybody's that took its place. */
+/** Generates a response to a stream request, as an impostor at a peer's address might send it. */
 function answer(random: Random): Bytes {
   const head = [
     `HTTP/1.1 ${draw(random, [200, 200, 204, 401, 503])} OK`,
@@ -395,21 +398,21 @@ async function takeAnswer(input: Bytes): Promise<void> {
       decodeChunk(decoder, piece);
     }
   } catch (error) {
-    // The platform refuses names and values of headers by itself.
+    // Deno throws a TypeError for invalid header names and values.
     if (!(error instanceof FrameError || error instanceof TypeError)) {
       throw error;
     }
   }
 }
 
-/** Heads, some with long runs before what no header may hold: patterns that try all ways take long for those. */
+/** Generates request heads. Some have a long run before an illegal character, to expose regex backtracking. */
 function head(random: Random): Bytes {
   if (!oneIn(random, 30)) return strange(random);
   const value = `${runOf(random)}${draw(random, ["\x01", "a", "\x7f\x80"])}`;
   return fuzzBytes(`GET /a HTTP/1.1\r\nhost: a\r\nx:${value}\r\n\r\n`);
 }
 
-/** What a head is found to be does not depend on how much follows. */
+/** Checks that a prefix parses either as incomplete or like the whole input. */
 function takeHead(input: Bytes): void {
   const whole = parseRequestHead(input);
   for (const part of cutsOf(input).slice(0, 1)) {
@@ -421,7 +424,7 @@ function takeHead(input: Bytes): void {
   }
 }
 
-/** The peer port: frames, requests with and without a proof, and what peers answer. */
+/** The peer port target: frames, signed and unsigned requests, and peers' responses. */
 export async function openPeers(): Promise<FuzzTarget> {
   await using stack = new AsyncDisposableStack();
   const node = stack.use(await openMemoryNode());
@@ -479,7 +482,7 @@ export async function openPeers(): Promise<FuzzTarget> {
         friend.transport.send(vote);
         return heard.friend > before;
       });
-      // Its own stream, and what is asked beside.
+      // The well-behaved peer may keep two connections: its stream and one for requests.
       await untilTarget("strangers have gone", () => victim.connections() <= 2);
     },
     [Symbol.asyncDispose]: () => ending.disposeAsync(),

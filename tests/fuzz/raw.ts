@@ -2,13 +2,13 @@ import { join } from "./mutate.ts";
 import { type Bytes, inTime, maxResponseBytesFor, must } from "./target.ts";
 
 const CHUNK_BYTES = 65_536;
-/** What begins so is answered only while its sender can still speak; that ends after a moment. */
+/** An HTTP/2 client gets a response only while its write side is open, so the half-close is delayed. */
 const LASTING = "PRI ";
 const LASTING_MS = 30;
-/** Shorter inputs may come byte by byte. */
+/** Inputs up to this size may be sent byte by byte. */
 const MAX_SINGLE_BYTES = 300;
 
-/** Where inputs are cut into writes, so that a decoder meets them in pieces: it follows from the bytes alone. */
+/** Splits an input into chunks to test incremental decoding. The split depends only on the bytes. */
 export function cutsOf(bytes: Uint8Array): readonly Uint8Array[] {
   let hash = bytes.length;
   for (const byte of bytes.subarray(0, 64)) hash = (hash * 31 + byte) >>> 0;
@@ -26,12 +26,12 @@ export function cutsOf(bytes: Uint8Array): readonly Uint8Array[] {
 }
 
 /**
- * Says something to a port and listens until it hangs up.
+ * Sends bytes to a port and reads until the server closes the connection.
  *
  * @param port The port, on loopback.
- * @param bytes What is said, in pieces; then nothing more is.
- * @param maxBytes How much may come back, beside what repeats the input.
- * @throws {FuzzFinding} When more does, or nobody hangs up.
+ * @param bytes The input, sent in chunks and followed by a half-close.
+ * @param maxBytes The response size limit, not counting echoed input.
+ * @throws {FuzzFinding} When the response is too large or the connection stays open.
  */
 export async function sendToPort(
   port: number,
@@ -53,7 +53,7 @@ export async function sendToPort(
   }
 }
 
-/** Who is refused may find the connection gone in the middle. */
+/** Ignores write errors: the server may close the connection before the input ends. */
 async function speak(conn: Deno.TcpConn, bytes: Bytes): Promise<void> {
   try {
     for (const part of cutsOf(bytes)) {

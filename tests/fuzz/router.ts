@@ -42,11 +42,11 @@ const HOST = "127.0.0.1";
 const SSL_REQUEST = 80_877_103;
 const GSS_REQUEST = 80_877_104;
 const CANCEL_REQUEST = 80_877_102;
-/** A proxy's header is no longer than this. */
+/** The maximum size of a PROXY protocol header. */
 const MAX_HEADER_BYTES = 2048;
 const MAX_ANSWER_BYTES = 300_000;
 
-/** What clients begin with, one after the other. */
+/** Generates a client's first packets. */
 function opening(random: Random): Bytes {
   const asks = [SSL_REQUEST, GSS_REQUEST].filter(() => oneIn(random, 3))
     .map((code) => startupPacket(code));
@@ -63,7 +63,7 @@ function opening(random: Random): Bytes {
   return join(...parts);
 }
 
-/** What is once found out about a beginning holds however much follows. */
+/** Checks that later bytes do not change how the first packet is parsed. */
 function takeOpening(input: Bytes): void {
   const whole = parseFirstPacket(input);
   const isTooMuch = input.length >= MAX_STARTUP_BYTES &&
@@ -117,7 +117,7 @@ function takeHeader(input: Bytes): void {
 
 const REFUSAL = encodeClientRefusal({ code: "57P03", message: "m", hint: "h" });
 
-/** What a server says, which may be anybody's that took its place. */
+/** Generates backend messages, as an impostor at a server's address might send them. */
 function answers(random: Random): Bytes {
   const parts = [
     serverGreeting(randomBelow(random, 9), 7),
@@ -139,7 +139,7 @@ function sumOf({ pid, key, readyCount, isLost, left }: BackendParser): string {
   });
 }
 
-/** Pieces say the same as the whole, unless a session was ended in the middle. */
+/** Checks that chunked and whole input give the same parser state, unless the session was ended midway. */
 function takeAnswers(input: Bytes): void {
   const whole = createBackendParser();
   const passed = parseBackendMessages(whole, input, input.length);
@@ -163,7 +163,7 @@ function takeAnswers(input: Bytes): void {
   );
 }
 
-/** A server that lets everybody in, and says back what it is told. */
+/** A fake server that accepts every login and echoes all later bytes. */
 interface Upstream extends AsyncDisposable {
   readonly port: number;
 }
@@ -276,7 +276,7 @@ async function exchange(
   return heard;
 }
 
-/** The router: what clients begin with, what servers say, and both over real sockets. */
+/** The router target: startup packets and backend messages, both parsed directly and sent over sockets. */
 export async function openRouter(): Promise<FuzzTarget> {
   await using stack = new AsyncDisposableStack();
   const upstream = stack.use(openUpstream());
@@ -318,7 +318,7 @@ export async function openRouter(): Promise<FuzzTarget> {
     ],
     state: () => "",
     examine: async () => {
-      // It stands since the first batch: no thread has ended, and nobody was cut off.
+      // This session predates the first batch. It shows that its thread is alive and has not dropped it.
       const heard = await exchange(
         standing,
         protocolMessage("Q", "select 1\0"),

@@ -10,52 +10,52 @@ import {
   untilTarget,
 } from "./target.ts";
 
-/** Inputs between two looks at the target; all of them come the same way. */
+/** The number of inputs between two checks of the target. All inputs of a batch use the same vector. */
 export const BATCH = 1000;
-/** Files that a target opens once, such as for a further thread. What is left behind soon makes more. */
+/** The allowance for files that a target opens once, such as for a new thread. A leak soon exceeds it. */
 const MAX_MORE_FILES = 40;
-/** So many inputs may be under way at once, where they are answered later. */
+/** The maximum number of asynchronous inputs in flight. */
 const MAX_UNDER_WAY = 32;
-/** An input that is done later than this is looked at again, alone: one that is taken at once, and any other. */
+/** A slower input is measured again in isolation. The limits are for synchronous and asynchronous inputs. */
 const SLOW_MS = { atOnce: 25, later: 100 };
-/** What one input may take of a processor, so that a few of them don't hold up a node. */
+/** The CPU limit per input, so that a few inputs cannot stall a node. */
 const MAX_PROCESSOR_MS = { atOnce: 20, later: 50 };
-/** The first time a program runs it is slower, and at any time it may clear its memory. */
+/** Measurements per slow input. JIT warm-up or garbage collection can distort a single one. */
 const WEIGHINGS = 4;
-/** What the process may have in memory, whatever came. */
+/** The limit on resident memory, for any input. */
 const MAX_RSS_BYTES = 1024 ** 3;
-/** How long an input that has failed is made smaller. */
+/** The time limit for shrinking a failing input. */
 const SMALLER_TIMEOUT_MS = 20_000;
 
-/** Something that must hold does not. */
+/** A violated invariant, and how to reproduce it. */
 export interface FuzzFailure {
   readonly way: string;
-  /** The seed of the first input that replays it. */
+  /** The first seed to replay. */
   readonly seed: number;
-  /** How many inputs that takes. */
+  /** The number of inputs to replay. */
   readonly inputs: number;
   readonly why: string;
-  /** The input, as small as it was found; null where it took several. */
+  /** The shrunk input. Null if the failure is not attributed to a single input. */
   readonly input: Bytes | null;
 }
 
-/** What of a run is told while it goes on. */
+/** Options for {@linkcode runInputs}. */
 export interface FuzzRunOptions {
   readonly target: FuzzTarget;
   readonly seed: number;
   readonly inputs: number;
-  /** When no further batch is begun, by `performance.now()`. */
+  /** No batch starts after this `performance.now()` time. */
   readonly untilMs: number;
-  /** Is told before each batch. */
+  /** Called before each batch. */
   readonly onBatch: (seed: number) => void;
 }
 
 /**
- * Throws inputs at a target until one shows a fault, or there were enough.
+ * Sends inputs to a target until one fails or a limit is reached.
  *
- * Each input has a seed of its own, one more than that of the input before, so that one alone can be replayed.
+ * The inputs have consecutive seeds, so that each can be replayed alone.
  *
- * @returns How many were taken, and what failed.
+ * @returns The number of inputs processed, and the failure if any.
  */
 export async function runInputs(
   { target, seed, inputs, untilMs, onBatch }: FuzzRunOptions,
@@ -82,7 +82,7 @@ export async function runInputs(
   }
 }
 
-/** The way that an input comes follows from its seed. */
+/** Derives an input's vector from its seed. */
 function wayOf({ ways }: FuzzTarget, seed: number): FuzzVector {
   const random = seededRandom(Math.floor(seed / BATCH));
   let left = randomBelow(
@@ -96,12 +96,12 @@ function wayOf({ ways }: FuzzTarget, seed: number): FuzzVector {
   throw new Error("A target has ways");
 }
 
-/** Inputs that are being taken. */
+/** A batch in progress. */
 interface Batch {
   readonly way: FuzzVector;
   readonly underWay: Set<Promise<void>>;
   readonly found: { readonly seed: number; readonly error: unknown }[];
-  /** The seeds of those that were answered late. */
+  /** The seeds of the slow inputs. */
   readonly slow: number[];
 }
 
@@ -145,7 +145,7 @@ function takeOne({ way, underWay, found, slow }: Batch, seed: number): void {
   }
 }
 
-/** Measures what an input takes of a processor, whatever else the machine does. */
+/** Checks an input's CPU time, which does not depend on other load on the machine. */
 async function weigh(
   way: FuzzVector,
   input: Bytes,
@@ -166,7 +166,7 @@ async function weigh(
   return new FuzzFinding(`One input takes ${leastMs} ms of a processor`);
 }
 
-/** A batch that was taken, and how things were before. */
+/** A finished batch, with the target's state before it. */
 interface Taken {
   readonly target: FuzzTarget;
   readonly way: FuzzVector;
@@ -177,7 +177,7 @@ interface Taken {
   readonly watch: Strays;
 }
 
-/** Looks at the target after a batch. */
+/** Checks the target after a batch. */
 async function examine(
   { target, way, first, count, before, files, watch }: Taken,
 ): Promise<FuzzFailure | null> {
@@ -186,7 +186,7 @@ async function examine(
     const isKept = way.mayChange || now === before;
     must(isKept, `Strangers have changed the state:\n${before}\n${now}`);
     await target.examine();
-    // An error that nobody catches is told of a turn later.
+    // Uncaught errors are reported in the next turn of the event loop.
     await new Promise((resolve) => setTimeout(resolve));
     const most = files + MAX_MORE_FILES;
     await untilTarget(
@@ -212,7 +212,7 @@ function countFiles(): number {
   return [...Deno.readDirSync("/proc/self/fd")].length;
 }
 
-/** Errors that nobody caught. */
+/** Uncaught errors and unhandled rejections. */
 interface Strays {
   readonly seen: readonly string[];
   stop(): void;
@@ -239,7 +239,7 @@ function watchStrays(): Strays {
   };
 }
 
-/** Leaves out what is not needed to fail. */
+/** Shrinks an input by removing the bytes that the failure does not need. */
 async function makeSmaller(way: FuzzVector, input: Bytes): Promise<Bytes> {
   const fails = async (smaller: Bytes): Promise<boolean> => {
     try {

@@ -1,31 +1,31 @@
 import type { Random } from "../../base/mod.ts";
 
-/** Bytes that somebody hostile sends. */
+/** A fuzz input. */
 export type Bytes = Uint8Array<ArrayBuffer>;
 
-/** One way in: how its inputs are made, and what takes them. */
+/** An entry point of a target, with a generator for its inputs. */
 export interface FuzzVector {
   readonly name: string;
-  /** How many batches come this way, measured against the target's other ways. */
+  /** The share of batches, relative to the target's other vectors. */
   readonly weight: number;
-  /** Whether its inputs may change the target's state: those who have proved themselves only. */
+  /** Whether the inputs may change the target's state. True only for authenticated callers. */
   readonly mayChange: boolean;
-  /** Makes an input; the same one for the same numbers. */
+  /** Generates an input deterministically from `random`. */
   make(random: Random): Bytes;
-  /** Hands it over. Throws when what must hold does not. */
+  /** Passes an input to the target. Throws if an invariant is violated. */
   take(input: Bytes): void | Promise<void>;
 }
 
-/** What is attacked, in this process. */
+/** A component under test, running in this process. */
 export interface FuzzTarget extends AsyncDisposable {
   readonly ways: readonly FuzzVector[];
-  /** All that only those may change who have proved themselves, as text. */
+  /** Returns, as text, the state that only authenticated callers may change. */
   state(): string;
-  /** Sees that a well-behaved client gets right answers, and that nothing is left of those before it. */
+  /** Checks that a well-behaved client gets correct responses and that earlier clients leaked nothing. */
   examine(): Promise<void>;
 }
 
-/** Makes a {@linkcode FuzzVector}; one that changes nothing, unless it says so. */
+/** Creates a {@linkcode FuzzVector}. `mayChange` defaults to false. */
 export function fuzzVector(
   name: string,
   weight: number,
@@ -36,30 +36,30 @@ export function fuzzVector(
   return { name, weight, mayChange, make, take };
 }
 
-/** What must hold does not. */
+/** A violated invariant. */
 export class FuzzFinding extends Error {
   override readonly name = "FuzzFinding";
 }
 
 /**
- * Says that something must hold.
+ * Asserts an invariant.
  *
- * @param holds Whether it does.
- * @param message What is wrong if not.
- * @throws {FuzzFinding} When it does not.
+ * @param holds The condition.
+ * @param message The failure message.
+ * @throws {FuzzFinding} When the condition is false.
  */
 export function must(holds: boolean, message: string): asserts holds {
   if (!holds) throw new FuzzFinding(message);
 }
 
-/** An answer may repeat what it is about, and write each byte of that as an escape of JSON. */
+/** A response may echo the input, with each byte as a six-character JSON escape. */
 const REPEAT_RATIO = 6;
 
 /**
- * Says how much may come back.
+ * Returns the response size limit for an input.
  *
- * @param maxBytes What may, whatever was sent.
- * @param input What was sent.
+ * @param maxBytes The part of the limit that does not depend on the input.
+ * @param input The input.
  */
 export function maxResponseBytesFor(
   maxBytes: number,
@@ -72,11 +72,11 @@ const PATIENCE_MS = 15_000;
 const LOOK_MS = 5;
 
 /**
- * Waits for what must come to be.
+ * Waits for a condition.
  *
- * @param what What that is.
- * @param isSo Whether it is so.
- * @throws {FuzzFinding} When it never is.
+ * @param what A description for the timeout message.
+ * @param isSo The condition.
+ * @throws {FuzzFinding} On timeout.
  */
 export async function untilTarget(
   what: string,
@@ -90,11 +90,11 @@ export async function untilTarget(
 }
 
 /**
- * Waits for an answer that must come.
+ * Waits for a response, with a timeout.
  *
- * @param what Whose.
- * @param answer It.
- * @throws {FuzzFinding} When it does not.
+ * @param what A description for the timeout message.
+ * @param answer The pending response.
+ * @throws {FuzzFinding} On timeout.
  */
 export async function inTime<T>(what: string, answer: Promise<T>): Promise<T> {
   const late = Promise.withResolvers<never>();

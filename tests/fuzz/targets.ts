@@ -4,7 +4,7 @@ import { openPeers } from "./peers.ts";
 import { openRouter } from "./router.ts";
 import type { FuzzTarget } from "./target.ts";
 
-/** What is attacked, by name. */
+/** The fuzz targets, by name. */
 export const TARGETS: ReadonlyMap<string, () => Promise<FuzzTarget>> = new Map([
   ["router", openRouter],
   ["bridge", openBridge],

@@ -14,18 +14,18 @@ import {
 
 const HOST = "127.0.0.1";
 const TOKEN = "a-token-of-some-length";
-/** How many there are, where a scene says nothing else. */
+/** The usual number of connections in a scenario. */
 const THOUSAND = 1000;
-/** Each holds what sockets hold, which is a lot. */
+/** The number of connections that never read. Each fills its socket buffers, which takes much memory. */
 const HUNDRED = 100;
-/** Crowds come again: what each leaves behind would add up. */
+/** Each scenario is repeated, so that leaks add up. */
 const ROUNDS = 4;
 const ASKS = 20;
-/** How long others may be kept waiting by a crowd, at the very most. */
+/** The longest that a normal request may take under the load. */
 const ANSWER_TIMEOUT_MS = 5000;
-/** What a node may come to at most, whatever the crowd. */
+/** The limit on a node's resident memory, in any scenario. */
 const RESIDENT_BYTES = 512 << 20;
-/** What the last round may add to the one before, of memory that the collector has not seen to yet. */
+/** The allowed growth in the last round, for garbage that is not yet collected. */
 const ROUND_BYTES = 64 << 20;
 
 interface Subject {
@@ -35,9 +35,9 @@ interface Subject {
   readonly client: Deno.HttpClient;
 }
 
-/** Many connections, and what they do until they are ended. */
+/** A group of connections that load the node until they are closed. */
 interface Crowd {
-  /** How many of them the node has ended. */
+  /** Returns how many of the connections the node has closed. */
   cutCount(): number;
   end(): Promise<void>;
 }
@@ -61,7 +61,7 @@ async function withSubject(
         `--node-data-dir=${join(directory, "data")}`,
         `--cluster-members=1@${HOST}:${raft}`,
         `--raft-listen=${HOST}:${raft}`,
-        // Beyond loopback, so that bounds hold.
+        // Listen beyond loopback, so that the limits apply.
         ...[`--api-listen=0.0.0.0:${port}`, `--api-token-file=${tokenFile}`],
         ...["--postgresql-managed=false", "--raft-snapshot-distance=100"],
         ...isTls ? [`--api-tls-cert=${own.cert}`] : [],
@@ -112,12 +112,12 @@ async function residentBytes({ pid }: Subject): Promise<number> {
 }
 
 /**
- * Makes a crowd.
+ * Opens a group of connections.
  *
- * @param first What each sends at once.
- * @param drip What each sends every second from then on.
- * @param reads Whether they read.
- * @param size How many there are.
+ * @param first The text that each connection sends immediately.
+ * @param drip The text that each connection then sends every second.
+ * @param reads Whether the connections read responses.
+ * @param size The number of connections.
  */
 async function gather(
   { port }: Subject,
@@ -162,16 +162,16 @@ interface Scene {
   readonly first: string;
   readonly drip: string;
   readonly reads: boolean;
-  /** Whether the node must get rid of them by itself. */
+  /** Whether the node must close the connections. */
   readonly areCut: boolean;
   readonly size: number;
-  /** How large what is put meanwhile is. */
+  /** The value size of the concurrent puts. */
   readonly valueBytes: number;
 }
 
 const WATCH =
   `GET /v1/watch?from=1 HTTP/1.1\r\nhost: a\r\nauthorization: Bearer ${TOKEN}\r\n\r\n`;
-/** The beginning of a TLS greeting, whose rest never comes. */
+/** The start of a TLS ClientHello that is never completed. */
 const HALF_GREETING = "\x16\x03\x01\x02\x00\x01";
 
 const SCENES: readonly Scene[] = [

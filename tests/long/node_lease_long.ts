@@ -7,12 +7,12 @@ import {
 
 const TTL_SECONDS = 2;
 const CALL_TIMEOUT_MS = 2000;
-/** The key that goes with the lease, in base64: "a". */
+/** The key attached to the lease: "a" in base64. */
 const KEY = "YQ==";
 
 type Json = Readonly<Record<string, unknown>>;
 
-/** Asks whichever node answers; null when none did. */
+/** Tries each node until one responds with 200. Null if none does. */
 async function ask(
   cluster: NodeCluster,
   path: string,
@@ -31,7 +31,7 @@ async function ask(
   return null;
 }
 
-/** Keeps a lease alive once; the moment before the call that did it, by this test's own clock. */
+/** Renews a lease once. Returns the local time just before the successful request. */
 function keepAlive(cluster: NodeCluster, id: number): Promise<number> {
   return until(async () => {
     const sentMs = performance.now();
@@ -50,7 +50,7 @@ async function grant(cluster: NodeCluster, id: number): Promise<void> {
   assert(put);
 }
 
-/** When the key was first seen to be gone. */
+/** Waits until the key is deleted and returns the time. */
 function whenGone(cluster: NodeCluster): Promise<number> {
   return until(async () => {
     const answer = await ask(cluster, "kv/range", { key: KEY });
@@ -94,7 +94,7 @@ Deno.test("a lease never ends early across leaders that are killed, frozen and r
       await grant(cluster, id);
       await keepAlive(cluster, id);
       const restore = await overthrow(cluster);
-      // Kept alive through another leader, for longer than it lives by itself.
+      // Renew the lease through the new leader for longer than its TTL.
       const fromMs = performance.now();
       let aliveMs = fromMs;
       while (aliveMs < fromMs + 2 * TTL_SECONDS * 1000) {

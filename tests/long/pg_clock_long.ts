@@ -3,19 +3,19 @@ import { canSetClocks, withClocks } from "../../testing/nodes/clock_kit.ts";
 import { type PgNode, withPgCluster } from "../../testing/postgres/mod.ts";
 import { ROWS, underLoad } from "../../testing/postgres/scenario_kit.ts";
 
-/** By how many days a server's clock is off. */
+/** Returns a server's clock offset in days. */
 async function daysOff(node: PgNode): Promise<number> {
   const { rows } = await node.query(
     "select extract(epoch from clock_timestamp())",
   );
   const seconds = Number(rows[0]?.[0]) - Date.now() / 1000;
-  // Not -0, which equals nothing but itself.
+  // Adding 0 turns -0 into 0, which `assertEquals` treats as different.
   return Math.round(seconds / 86_400) + 0;
 }
 
 const INSTALLED = "/usr/lib/postgresql";
 
-/** Where the newest PostgreSQL is installed; null for none. */
+/** Returns the bin directory of the newest installed PostgreSQL, or null. */
 async function newestBinDir(): Promise<string | null> {
   const versions: string[] = [];
   try {

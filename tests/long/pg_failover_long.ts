@@ -17,7 +17,7 @@ const SCENARIOS: readonly PgTestScenario[] = [
     await primary.killAgent();
     const next = await untilFailedOver(blow);
     assert(next.primary !== primary);
-    // R8: its guard has seen to it.
+    // The guard stops PostgreSQL (R8).
     await primary.stopped();
     primary.restart();
   }],
@@ -63,7 +63,7 @@ const SCENARIOS: readonly PgTestScenario[] = [
   }],
 ];
 
-/** R28: who cannot acknowledge and knows no leader lets nobody in. */
+/** Waits for the fence: a primary closes to clients if no standby confirms commits and no leader is known (R28). */
 async function untilClosed(node: PgNode): Promise<void> {
   await until(async () => {
     try {
@@ -78,7 +78,7 @@ async function untilClosed(node: PgNode): Promise<void> {
 Deno.test("no acknowledged row is lost, in the long run, while", (t) =>
   withPgCluster({}, (cluster) => runScenarios(t, cluster, SCENARIOS)));
 
-/** Waits until an epoch after `since` is granted, and says to whom. */
+/** Waits until an epoch after `since` is granted, and returns the winner. */
 async function granted(cluster: PgCluster, since: number): Promise<PgNode> {
   return await until(async () => {
     const [record] = await cluster.history();
@@ -88,7 +88,7 @@ async function granted(cluster: PgCluster, since: number): Promise<PgNode> {
   }, { what: "an epoch is granted" });
 }
 
-/** What an agent writes on its way to power, from the grant to the opening. */
+/** The winner's log lines, from the grant until it opens. */
 const STATES = [
   /Commits will wait for/,
   /Promoted to timeline/,
@@ -116,7 +116,7 @@ const DEATHS: readonly PgTestScenario[] = STATES.map((state) => [
   },
 ]);
 
-/** Beside the winner, whoever seals and follows may die as well. */
+/** Scenarios that kill the agent that decides the failover or follows the winner. */
 const OTHERS: readonly PgTestScenario[] = [
   /Deciding: attempt/,
   /Deciding: grant/,

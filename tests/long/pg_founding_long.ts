@@ -11,7 +11,7 @@ import {
   withPgCluster,
 } from "../../testing/postgres/mod.ts";
 
-/** Whoever has written something; null while nobody has. */
+/** Returns the first node whose output matches a pattern, or null. */
 function whoSaid(cluster: PgCluster, pattern: RegExp): PgNode | null {
   return cluster.nodes.find((node) =>
     pattern.test(node.agent.process().output())
@@ -88,7 +88,7 @@ Deno.test("no password is in a process list, a log line or an answer", () =>
     assertMatch(seen.join("\n"), /pg_basebackup/);
   }));
 
-/** The program as one file that needs no cache, and a Deno that anyone may run. */
+/** Creates a bundle that needs no module cache, and a copy of Deno that any user can run. Returns the command. */
 async function packed(root: string): Promise<string[]> {
   const deno = join(root, "deno");
   await Deno.copyFile(Deno.execPath(), deno);

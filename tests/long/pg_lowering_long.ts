@@ -9,10 +9,10 @@ import {
   untilFailedOver,
 } from "../../testing/postgres/scenario_kit.ts";
 
-/** What the servers are founded with; each scenario asks for ten less than the one before. */
+/** The initial `max_connections`. Each scenario lowers it by ten. */
 const FOUNDED_WITH = 150;
 
-/** Asks for less of what standbys must match, and for the change of primary on whose way it comes about. */
+/** Lowers `max_connections`, which standbys must match, and starts the switchover that applies it. */
 async function lower(
   { reign: { primary } }: FaultUnderLoad,
   connections: number,
@@ -29,7 +29,7 @@ async function connectionsOf(node: PgNode): Promise<number> {
   return Number(rows[0]?.[0]);
 }
 
-/** Whether a server was started without hot standby: before, while, or since it promotes. */
+/** Returns whether the server runs with `hot_standby=off`, be it before, during or after its promotion. */
 function isUnseen(node: PgNode): boolean {
   const pid = node.postmaster();
   if (pid === null) return false;
@@ -41,7 +41,7 @@ function outputOf({ agent }: PgNode): string {
   return agent.process().output();
 }
 
-/** When a winner is to be met: once it has said so, or its server runs. */
+/** The points at which to kill the winner, detected from its log or its postmaster's arguments. */
 const MOMENTS:
   readonly (readonly [string, (node: PgNode, said: string) => boolean])[] = [
     [

@@ -11,10 +11,10 @@ import {
 import { assertSound, ROWS } from "../../testing/postgres/scenario_kit.ts";
 
 const CHANGE_TIMEOUT_MS = 90_000;
-/** Members come and go, and each clones. */
+/** Long enough for a new member to clone. */
 const MEMBERS_TIMEOUT_MS = 120_000;
 
-/** Runs something under clients that learn of new hosts while they write. */
+/** Runs a function under write load. The function may add to the clients' host list. */
 async function underGrowingLoad(
   cluster: PgCluster,
   run: (ledger: Ledger, hosts: WireAddress[]) => Promise<void>,
@@ -37,7 +37,7 @@ async function join(
   await cluster.settled(MEMBERS_TIMEOUT_MS);
 }
 
-/** A primary hands its reign over before it is removed. */
+/** Removes a node, after a switchover if it is the primary. */
 async function retire(cluster: PgCluster, node: PgNode): Promise<void> {
   const { primary, epoch } = await cluster.settled();
   if (primary === node) {

@@ -10,7 +10,7 @@ import {
   post,
 } from "../../testing/postgres/scenario_kit.ts";
 
-/** More than the standbys are told to do without, and less than they are told later. */
+/** Above the test's first `maximum_lag_on_failover`, and below its second. */
 const TAIL_BYTES = 1 << 20;
 
 async function setCluster(
@@ -30,7 +30,7 @@ async function untilNobodyIsWaitedFor(cluster: PgCluster): Promise<void> {
   }, { what: "commits wait for nobody" });
 }
 
-/** Freezes what sends the log, so that standbys lack what is written from then on. */
+/** Freezes the walsenders, so that the standbys miss all later WAL. */
 async function cutSenders(primary: PgNode): Promise<void> {
   const { rows } = await primary.queryLocally(
     "select pid from pg_stat_replication",
@@ -68,7 +68,7 @@ Deno.test("mode off gives up what maximum_lag_on_failover allows, by the cluster
       const { primary: told } = await cluster.view();
       const [high = "0", low = "0"] = told?.lsn.split("/") ?? [];
       const heard = parseInt(high, 16) * 2 ** 32 + parseInt(low, 16);
-      // The probe writes on meanwhile.
+      // Allow a margin, because the agent's probe keeps writing WAL.
       return heard >= Number(rows[0]?.[0]) - TAIL_BYTES / 2 || null;
     }, { what: "the others have heard how far the primary is" });
     await primary.kill();

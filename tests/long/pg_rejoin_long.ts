@@ -17,12 +17,12 @@ import {
   untilFailedOver,
 } from "../../testing/postgres/scenario_kit.ts";
 
-/** Changes so much that a rewind takes a while. */
+/** Enough data to make a rewind take a while. */
 const MUCH =
   "create table much as select n, repeat('x', 500) as text from generate_series(1, 200000) n";
 const CHANGE_MUCH = "update much set text = repeat('y', 500)";
 
-/** The process that rewinds a directory, not the one that only tries; null when there is none. */
+/** Returns the PID of a node's pg_rewind, or null. Ignores dry runs. */
 function rewindOf({ dataDir }: PgNode): number | null {
   return processesNaming(dataDir).find((pid) => {
     const words = commandLineOf(pid) ?? "";
@@ -65,7 +65,7 @@ const SCENARIOS: readonly PgTestScenario[] = [
   }],
 ];
 
-/** A clone takes a while, and another reigns at once. */
+/** A failover while a slow clone is in progress. */
 const FROZEN_SOURCE: readonly PgTestScenario[] = [
   [
     "the source of a clone freezes: another reigns and is cloned (R29)",
@@ -147,7 +147,7 @@ Deno.test("a forced failover gives up what nobody else has, and only when that i
     await primary.query("insert into ledger values (0, 0)", 30_000);
     await primary.kill();
     standby.restart();
-    // The witness leads, whose picture is the newest.
+    // The witness becomes the leader, because its Raft log is the newest.
     const leader = await cluster.cluster.leader();
     const force = (allow: boolean): Promise<NodeClientResult<unknown>> =>
       leader.client.request("POST", "/v1/failover", {
@@ -168,7 +168,7 @@ Deno.test("a forced failover gives up what nobody else has, and only when that i
     assertEquals(record?.kind, "forced");
     assert(record && record.gave_up.length > 0);
 
-    // What was given up stays so when its owner is back.
+    // The discarded row must not reappear when the old primary rejoins.
     primary.restart();
     await cluster.settled();
     for (const node of cluster.nodes) {

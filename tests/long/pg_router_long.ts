@@ -16,10 +16,10 @@ import {
 import { assertSound, ROWS } from "../../testing/postgres/scenario_kit.ts";
 
 const CLIENTS = 200;
-/** The router's wait, and what a client may take beside. */
+/** The router's wait timeout, plus a margin for the client. */
 const CLIENT_DEADLINE_MS = 15_000;
 const SHORT_SESSIONS = 100_000;
-/** The heap of the router's thread grows until V8 sees what of it is young and what stays. */
+/** The router thread's heap grows at first, until V8 has sized its generations. */
 const WARM_UP_SESSIONS = 60_000;
 const AT_ONCE = 16;
 const PARAMETERS = { max_connections: "400" };
@@ -56,7 +56,7 @@ async function onlyAt(node: PgNode, epoch: number): Promise<void> {
   }, { what: `router ${node.id} has sessions of epoch ${epoch} only` });
 }
 
-/** What a process has open, and its resident memory. */
+/** Returns a process's open file count and resident memory. */
 function usageOf(pid: number): { files: number; bytes: number } {
   const status = Deno.readTextFileSync(`/proc/${pid}/status`);
   const kilobytes = Number(/^VmRSS:\s+(\d+) kB$/m.exec(status)?.[1]);
@@ -64,7 +64,7 @@ function usageOf(pid: number): { files: number; bytes: number } {
   return { files, bytes: kilobytes * 1024 };
 }
 
-/** Many clients come and go; what fails meanwhile is not counted. */
+/** Runs many short sessions and ignores failures. */
 async function comeAndGo(place: PgNode, count: number): Promise<void> {
   let left = count;
   await Promise.all(Array.from({ length: AT_ONCE }, async () => {
@@ -98,7 +98,7 @@ Deno.test("100 000 short sessions and two failovers leave nothing open and no me
     const after = usageOf(pid);
     const files = after.files - before.files;
     const megabytes = (after.bytes - before.bytes) / (1 << 20);
-    // Peers' streams and PostgreSQL's own connections come and go, too.
+    // Allow a margin: the number of peer streams and PostgreSQL connections also varies.
     assert(files < 20, `${files} files more`);
     assert(megabytes < 40, `${megabytes} MB more`);
   }));

@@ -9,7 +9,7 @@ import {
   untilFailedOver,
 } from "../../testing/postgres/scenario_kit.ts";
 
-/** A certificate that is its own authority, for all members. */
+/** Creates one self-signed certificate for all members. */
 async function makeCertificate(
   directory: string,
 ): Promise<Record<string, string>> {
@@ -29,7 +29,7 @@ async function makeCertificate(
   };
 }
 
-/** Everybody streams, and nobody in the clear. */
+/** Asserts that both standbys stream over TLS. */
 async function assertEncrypted(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
   const { rows } = await primary.queryLocally(

@@ -11,7 +11,7 @@ import {
   withCluster,
 } from "../../testing/nodes/mod.ts";
 
-/** Puts without a pause, through whichever node is up; each must be answered in the end. */
+/** Sends puts continuously through random running nodes. Each put must eventually succeed. */
 function startPutting(cluster: NodeCluster): {
   untilPut(more: number): Promise<void>;
   stop(): Promise<void>;

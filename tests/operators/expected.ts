@@ -1,28 +1,28 @@
-/** What things may be set to, as far as the answers to those who changed them tell. */
+/** Tracks the values that each setting may have, given the responses to the operators' requests. */
 export interface ExpectedValues {
-  /** Notes that somebody begins to set things. */
+  /** Records the start of a change. */
   begin(things: ValuesByName): ExpectedChange;
-  /** The values that each thing may have now. */
+  /** Returns the values that each setting may have now. */
   possible(): ReadonlyMap<string, ReadonlySet<string>>;
 }
 
-/** Names of things and what they are set to. */
+/** Values by setting name. */
 export type ValuesByName = Readonly<Record<string, string>>;
 
-/** Somebody who sets things. */
+/** A change in progress. */
 export interface ExpectedChange {
-  /** Notes what was answered. What has no sure answer may happen later, too. */
+  /** Records the outcome. A change with an unknown outcome may still take effect later. */
   end(kind: "ok" | "refused" | "unknown"): void;
 }
 
 interface Thing {
   values: Set<string>;
-  /** What may still come. */
+  /** Values of changes with an unknown outcome. */
   readonly late: Set<string>;
   readonly running: Set<{ isAlone: boolean }>;
 }
 
-/** Begins with nothing known. */
+/** Creates an empty tracker. */
 export function createExpected(): ExpectedValues {
   const known = new Map<string, Thing>();
   const thing = (name: string): Thing => {
@@ -37,7 +37,7 @@ export function createExpected(): ExpectedValues {
       for (const name of Object.keys(things)) {
         const { running } = thing(name);
         running.add(own);
-        // Which of two came last is not known.
+        // The order of concurrent changes is unknown.
         if (running.size > 1) {
           for (const one of running) one.isAlone = false;
         }
@@ -57,7 +57,7 @@ export function createExpected(): ExpectedValues {
     },
     possible: () =>
       new Map(
-        // Without one sure answer, a thing may still have its first value, which nobody has noted.
+        // Without an acknowledged change, a setting may still have its initial value, which is not recorded.
         [...known].filter(([, { values }]) => values.size > 0).map((
           [name, { values, late }],
         ) => [name, values.union(late)]),

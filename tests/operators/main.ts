@@ -1,9 +1,9 @@
 /**
- * `deno task operators`: two operators do random things to a live cluster while nodes die and clients write.
+ * `deno task operators`: two operators send random requests to a live cluster while nodes fail and clients write.
  *
- * - `--minutes N` for how long (1); a hundred operations at least
- * - `--seed N` draws the same operations again; what they meet depends on time
- * - `--verbose` tells each operation as it is answered, not only after a failure
+ * - `--minutes N` sets the duration (1). At least 100 operations run
+ * - `--seed N` repeats the same operations. Their outcomes depend on timing
+ * - `--verbose` prints each operation as it completes, not only after a failure
  *
  * @module
  */

@@ -1,18 +1,18 @@
 import { type Random, randomBelow } from "../../base/mod.ts";
 import type { ValuesByName } from "./expected.ts";
 
-/** What an operator asks of a node. */
+/** An operator's API request. */
 export interface OperatorCall {
   readonly method: "POST" | "PUT" | "DELETE";
   readonly path: string;
   readonly body?: unknown;
-  /** What it sets. */
+  /** The values that the request sets. */
   readonly sets?: ValuesByName;
-  /** Whether it can't be meant, and must be refused. */
+  /** Whether the request is invalid and must be refused. */
   readonly isWrong?: boolean;
 }
 
-/** Draws one of some. */
+/** Picks a random element. */
 export function pickOption<T>(random: Random, some: readonly [T, ...T[]]): T {
   return some[randomBelow(random, some.length)] ?? some[0];
 }
@@ -67,7 +67,7 @@ function wrong(
   return () => ({ method, path, body, isWrong: true });
 }
 
-/** What operators do in a year, and what they mistype. */
+/** Typical operator requests, including mistakes. */
 export const OPERATOR_ACTIONS: readonly [Operation, ...Operation[]] = [
   parameter("work_mem", "4MB", "8MB", "16MB"),
   parameter("log_min_duration_statement", "1s", "5s"),

@@ -14,36 +14,36 @@ import {
   pickOption,
 } from "./operations.ts";
 
-/** How a game is played. */
+/** Options for {@linkcode play}. */
 export interface PlayOptions {
   readonly cluster: PgCluster;
   readonly random: Random;
-  /** Whether another operation is begun. */
+  /** Returns whether to start another operation. */
   readonly goesOn: (done: number) => boolean;
   readonly tell: (line: string) => void;
 }
 
-/** A change of primary is answered when it is over. */
+/** The API responds to a switchover or failover request only when the change has finished. */
 const ANSWER_TIMEOUT_MS = 90_000;
-/** Health is of moments; for longer it must not say what clients don't find. */
+/** How long the reported health may disagree with what clients observe. */
 const TRUTH_TIMEOUT_MS = 30_000;
 const CONNECT_TIMEOUT_MS = 1000;
 const WRITE_TIMEOUT_MS = 1500;
-/** One operation in so many meets a node that dies or freezes. */
+/** One in this many operations is preceded by a node's failure or recovery. */
 const OPERATIONS_A_FAULT = 6;
 
 interface Game extends PlayOptions {
   readonly expected: ExpectedValues;
-  /** Who is down or frozen; one at a time. */
+  /** The node that is dead or frozen. At most one at a time. */
   broken: { readonly node: PgNode; readonly mend: () => void } | null;
   done: number;
 }
 
 /**
- * Has two operators do things at once while nodes die, and clients write. After each operation health must say what a
- * client finds, and at the end all must be as the answers said.
+ * Runs two concurrent operators while nodes fail and clients write. After each operation, the reported health must
+ * match what a client observes. The final state must match the responses.
  *
- * @returns How many operations there were.
+ * @returns The number of operations.
  */
 export async function play(options: PlayOptions): Promise<number> {
   const { cluster } = options;
@@ -80,7 +80,7 @@ async function operate(game: Game, who: string): Promise<void> {
   }
 }
 
-/** Breaks a node, or brings back the one that is broken. */
+/** Kills or freezes a node, or recovers the failed node if there is one. */
 function breakOrMend(game: Game): void {
   const { broken, cluster, random, tell } = game;
   if (broken !== null) {
@@ -125,7 +125,7 @@ async function ask(
   }
 }
 
-/** Whether some server takes a write, as a client with all addresses finds. */
+/** Tries every server and returns whether any accepts a write. */
 async function canWrite({ cluster }: Game): Promise<boolean> {
   const tries = cluster.hosts().map(async (place) => {
     using client = await connectPostgres({
@@ -184,7 +184,7 @@ async function readHealth(game: Game): Promise<Health> {
   return await read(game, "/v1/cluster") as Health;
 }
 
-/** Brings all back, and takes away what holds a cluster up. */
+/** Recovers the failed node, and clears pause, maintenance and the tags that keep the cluster from settling. */
 async function restore(game: Game): Promise<void> {
   const { cluster } = game;
   if (game.broken) breakOrMend(game);
@@ -216,7 +216,7 @@ async function restore(game: Game): Promise<void> {
   await cluster.settled();
 }
 
-/** What there is of a thing, as the API and PostgreSQL show it. */
+/** Reads a setting's current value from the API. */
 async function valueOf(game: Game, name: string): Promise<string> {
   const [kind, one = "", two = ""] = name.split(" ");
   if (kind === "parameter") {

@@ -12,10 +12,10 @@ const TRIALS_AT_ONCE = 2;
 const MAX_SAID_CHARACTERS = 90;
 
 /**
- * `deno task sim --planted`: plants each bug in a copy of the tree and shows how the simulator catches it;
- * names behind it choose bugs.
+ * `deno task sim --planted`: plants each bug in a copy of the tree and shows how the simulator catches it. Further
+ * arguments select bugs by name.
  *
- * @param args What stands behind the command.
+ * @param args The command-line arguments.
  * @returns The exit code: 0 when every bug was caught.
  */
 export async function runPlanted(args: string[]): Promise<number> {

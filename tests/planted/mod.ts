@@ -1,5 +1,5 @@
 /**
- * Deliberate mistakes, each a patch of the source, and the proof that the simulator catches them.
+ * Mutation tests: deliberate bugs, applied as source patches, that the simulator must catch.
  *
  * @module
  */

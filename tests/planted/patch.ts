@@ -1,47 +1,47 @@
 /** One replacement in one file. */
 export interface Edit {
-  /** Where, from the root of the tree. */
+  /** The path from the repository root. */
   readonly file: string;
-  /** What stands there, exactly once. */
+  /** The text to replace. It must occur exactly once. */
   readonly old: string;
   readonly new: string;
 }
 
-/** A deliberate mistake that the simulator must catch. */
+/** A deliberate bug that the simulator must catch. */
 export interface PlantedBug {
-  /** Its name, in words joined by `_`. */
+  /** The name, in snake case. */
   readonly name: string;
-  /** What goes wrong. */
+  /** A description of the faulty behavior. */
   readonly wrong: string;
-  /** The known trap or the part of the paper that it stands for. */
+  /** The rule, known pitfall or section of the Raft paper that the bug represents. */
   readonly standsFor: string;
-  /** Mostly one: a second one where two guards stand before the same trap. */
+  /** Usually one edit. More are needed if several checks prevent the same failure. */
   readonly edits: readonly Edit[];
-  /** Within how many seeds, counted from 1, it must be caught. */
+  /** The simulator must catch the bug with a seed from 1 to this number. */
   readonly seeds: number;
   /**
-   * How long each run is.
+   * The number of steps per run.
    *
    * @default {20000}
    */
   readonly steps?: number;
   /**
-   * Which simulator must catch it.
+   * The simulator that must catch the bug.
    *
    * @default {"raft"}
    */
   readonly simulator?: "raft" | "pg";
-  /** What the violation must say, where another one would mean that the patch is wrong. */
+  /** Text that the violation must contain. Set it if any other violation would mean that the patch is wrong. */
   readonly says?: string;
 }
 
-/** A mistake in the failover of PostgreSQL. */
+/** A bug in PostgreSQL failover. */
 export type PgBug = Omit<PlantedBug, "simulator" | "steps">;
 
 /** Reads a file of the tree. */
 export type ReadSourceFile = (file: string) => Promise<string>;
 
-/** Thrown when a patch does not fit the tree. */
+/** Thrown when a patch does not apply. */
 export class PatchError extends Error {
   override readonly name = "PatchError";
 }
@@ -50,9 +50,9 @@ export class PatchError extends Error {
  * Applies the edits of a bug to the files that they name.
  *
  * @param bug The bug.
- * @param read Reads a file as it is.
+ * @param read Reads an unpatched file.
  * @returns The changed files.
- * @throws {PatchError} When a text to be replaced does not stand there exactly once.
+ * @throws {PatchError} When a text to replace does not occur exactly once.
  */
 export async function patchedFiles(
   bug: PlantedBug,
@@ -74,6 +74,6 @@ function applyEdit(bug: PlantedBug, edit: Edit, source: string): string {
         `${edit.file}; fit the patch to the code as it is now`,
     );
   }
-  // A function, because `$` means something in a text that replaces.
+  // Pass a function, because `$` is special in a replacement string.
   return source.replace(edit.old, () => edit.new);
 }

@@ -1,6 +1,6 @@
 import type { PgBug } from "./patch.ts";
 
-/** Mistakes about promotion, barriers, rules, fences and rejoining. */
+/** Bugs in promotion, barriers, sync rules, fencing and rejoining. */
 export const PG_EPOCH_BUGS: readonly PgBug[] = [
   {
     name: "pg_opens_before_its_barrier",

@@ -1,6 +1,6 @@
 import type { PgBug } from "./patch.ts";
 
-/** Mistakes about pledges, seals, coverage and who wins. */
+/** Bugs in pledges, seals, coverage and the choice of the winner. */
 export const PG_SEALING_BUGS: readonly PgBug[] = [
   {
     name: "pg_sealed_without_pledge",

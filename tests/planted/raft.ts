@@ -6,7 +6,7 @@ import { READ_BUGS } from "./raft_reads.ts";
 import { REPLICATION_BUGS } from "./raft_replication.ts";
 import { SNAPSHOT_BUGS } from "./raft_snapshots.ts";
 
-/** Mistakes in the Raft library, each of a kind that was made before. */
+/** Bugs in the Raft library, each of a known kind. */
 export const RAFT_BUGS: readonly PlantedBug[] = [
   ...ELECTION_BUGS,
   ...REPLICATION_BUGS,

@@ -1,6 +1,6 @@
 import type { PlantedBug } from "./patch.ts";
 
-/** Mistakes about proposals, sessions and what is written. */
+/** Bugs in proposals, sessions and persistence. */
 export const DRIVER_BUGS: readonly PlantedBug[] = [
   {
     name: "sessions_ignored",

@@ -1,6 +1,6 @@
 import type { PlantedBug } from "./patch.ts";
 
-/** Mistakes about terms, votes and who may lead. */
+/** Bugs in terms, votes and leader eligibility. */
 export const ELECTION_BUGS: readonly PlantedBug[] = [
   {
     name: "vote_said_before_durable",

@@ -1,6 +1,6 @@
 import type { PlantedBug } from "./patch.ts";
 
-/** Mistakes about membership and the transfer of leadership. */
+/** Bugs in membership changes and leadership transfer. */
 export const MEMBERSHIP_BUGS: readonly PlantedBug[] = [
   {
     name: "answers_to_a_former_self",

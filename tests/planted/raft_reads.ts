@@ -1,6 +1,6 @@
 import type { PlantedBug } from "./patch.ts";
 
-/** Mistakes about linearizable reads and leases. */
+/** Bugs in linearizable reads and leases. */
 export const READ_BUGS: readonly PlantedBug[] = [
   {
     name: "read_before_own_commit",

@@ -1,6 +1,6 @@
 import type { PlantedBug } from "./patch.ts";
 
-/** Mistakes about replicating and committing entries. */
+/** Bugs in replicating and committing entries. */
 export const REPLICATION_BUGS: readonly PlantedBug[] = [
   {
     name: "older_term_committed_by_counting",

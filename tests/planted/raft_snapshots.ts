@@ -1,6 +1,6 @@
 import type { PlantedBug } from "./patch.ts";
 
-/** Mistakes about snapshots and compaction. */
+/** Bugs in snapshots and compaction. */
 export const SNAPSHOT_BUGS: readonly PlantedBug[] = [
   {
     name: "old_snapshot_installed",

@@ -1,18 +1,18 @@
 import { dirname, join } from "node:path";
 import { patchedFiles, type PlantedBug } from "./patch.ts";
 
-/** What a simulation needs of the tree. */
+/** The parts of the repository that the simulator needs. */
 const NEEDED = ["base", "pg", "raft", "sim", "std", "deno.json", "deno.lock"];
 const DEFAULT_STEPS = 20_000;
-/** A mistake that makes the simulator run for ever is no longer waited for. */
+/** Stops a simulation that a bug has sent into an endless loop. */
 const TRIAL_TIMEOUT_MS = 600_000;
 
-/** What came of a bug. */
+/** The result of simulating a planted bug. */
 export interface Trial {
   readonly bug: PlantedBug;
-  /** The seed that caught it, 0 for a scenario, or null. */
+  /** The seed that caught the bug, 0 for a scenario, or null if it was not caught. */
   readonly seed: number | null;
-  /** The first line of what the simulator said; or why it said nothing. */
+  /** The first line of the violation, or else of the simulator's output. */
   readonly said: string;
   readonly tookMs: number;
 }
@@ -20,10 +20,10 @@ export interface Trial {
 /**
  * Plants a bug in a copy of the tree and simulates that, seed by seed.
  *
- * @param root Where the tree is.
- * @param bug What to plant.
- * @returns Whether and how it was caught.
- * @throws {PatchError} When the bug does not fit the tree.
+ * @param root The repository root.
+ * @param bug The bug to plant.
+ * @returns Whether and how the bug was caught.
+ * @throws {PatchError} When the patch does not apply.
  */
 export async function tryBug(root: string, bug: PlantedBug): Promise<Trial> {
   const startedAtMs = performance.now();
@@ -85,7 +85,7 @@ async function simulate(copy: string, bug: PlantedBug): Promise<string> {
   return decoder.decode(stdout) + decoder.decode(stderr);
 }
 
-/** Only the report of a seed counts as caught: a copy that does not even start is a failure. */
+/** Only a reported violation counts as caught. A patched copy that fails to start does not. */
 function judge(bug: PlantedBug, output: string, tookMs: number): Trial {
   const caught = /^seed (\d+): (.*)$/m.exec(output);
   const said = caught?.[2] ?? output.trim().split("\n").at(0) ?? "";

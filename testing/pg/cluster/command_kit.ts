@@ -7,7 +7,7 @@ import type {
 import { type ClusterState, EMPTY_STATE } from "../../../pg/cluster/types.ts";
 import { applyAccepted } from "./state_kit.ts";
 
-/** Has a member register. */
+/** A command that registers a member. */
 export function registerCommand(
   id: number,
   mode: "quorum" | "off" = "quorum",
@@ -22,7 +22,7 @@ export function registerCommand(
   };
 }
 
-/** Has a founder say that it has made the database. */
+/** A command by which the bootstrap node reports that it has created the database. */
 export function foundCommand(
   founder: number,
   attempt: number,
@@ -39,7 +39,7 @@ export function foundCommand(
   };
 }
 
-/** Begins an attempt at epoch 2. */
+/** A command that starts a failover attempt for epoch 2. */
 export function attemptCommand(
   patch: Partial<AttemptCommand> = {},
 ): AttemptCommand {
@@ -66,13 +66,13 @@ export function registeredState(): ClusterState {
   );
 }
 
-/** A database that was just made, with the first version of its configuration. */
+/** The state right after bootstrap, with the first configuration version. */
 export function foundedState(): ClusterState {
   const appointed = { type: "appoint", founder: 1, after: 0 } as const;
   return applyAccepted(registeredState(), appointed, foundCommand(1, 1));
 }
 
-/** Sets a parameter, on a version that must be the newest. */
+/** A command that sets `work_mem`. `after` must be the latest configuration version. */
 export function configureCommand(after: number, value: string): ClusterCommand {
   return {
     type: "configure",

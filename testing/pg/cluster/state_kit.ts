@@ -16,12 +16,12 @@ import {
   type Tags,
 } from "../../../pg/cluster/types.ts";
 
-/** The first copy of a member, ten times its number. */
+/** A member's copy. The default incarnation is ten times the member's id. */
 export function copy(id: MemberId, incarnation = id * 10): Copy {
   return { id, incarnation };
 }
 
-/** A member that counts and has its first copy. */
+/** A member that counts toward the quorum and has its first copy. */
 export function member(
   id: MemberId,
   { tags, ...patch }: Partial<Omit<DataMember, "tags">> & {
@@ -46,7 +46,7 @@ export function member(
   };
 }
 
-/** Members by their numbers. */
+/** Indexes members by id. */
 export function membersById(
   ...members: readonly DataMember[]
 ): ReadonlyMap<MemberId, DataMember> {
@@ -82,7 +82,7 @@ export function grantAt(epoch: number, patch: Partial<Grant> = {}): Grant {
   };
 }
 
-/** Nodes 1, 2 and 3; node 1 reigns in epoch 1, open, and needs one of the others. */
+/** Nodes 1, 2 and 3. Node 1 is the open primary of epoch 1 and needs one synchronous standby. */
 export function openState(patch: Partial<ClusterState> = {}): ClusterState {
   return {
     ...EMPTY_STATE,
@@ -97,7 +97,7 @@ export function openState(patch: Partial<ClusterState> = {}): ClusterState {
   };
 }
 
-/** The state of {@linkcode openState} in the attempt on epoch 2. */
+/** {@linkcode openState} during the failover attempt for epoch 2. */
 export function sealingState(patch: Partial<ClusterState> = {}): ClusterState {
   return openState({
     phase: {
@@ -110,7 +110,7 @@ export function sealingState(patch: Partial<ClusterState> = {}): ClusterState {
   });
 }
 
-/** Epoch 2 was granted to node 2, at 100; it has promoted, and is not open. */
+/** Epoch 2 is granted to node 2 at LSN 100. Node 2 is promoted but not yet open. */
 export function grantedState(patch: Partial<ClusterState> = {}): ClusterState {
   return openState({
     phase: { kind: "granted", epoch: 2 },
@@ -147,7 +147,7 @@ export function grantCommand(patch: Partial<GrantCommand> = {}): GrantCommand {
   };
 }
 
-/** Applies commands that must all be taken. */
+/** Applies commands and asserts that each is accepted. */
 export function applyAccepted(
   state: ClusterState,
   ...commands: readonly ClusterCommand[]
@@ -163,7 +163,7 @@ export function applyAccepted(
   return next;
 }
 
-/** Applies a command that must be refused and change nothing; why. */
+/** Asserts that a command is refused and changes nothing. Returns the reason. */
 export function applyRefused(
   state: ClusterState,
   command: ClusterCommand,

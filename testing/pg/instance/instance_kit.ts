@@ -17,19 +17,19 @@ import {
 } from "../../../pg/instance/mod.ts";
 import { pidsIn, titleOf } from "../../../pg/instance/processes.ts";
 
-/** The programs that are tested; some of what a PostgreSQL from npm lacks is told by its `has…`. */
+/** The PostgreSQL binaries under test. The `has…` fields show some of the tools that a build from npm lacks. */
 export const PROGRAMS = await findBinaries(null);
 
-/** The password of the replication role, with everything that needs quotes. */
+/** The replication role's password, with all characters that need escaping. */
 export const PASSWORD = "se'c:r\\et-9f3";
 
-/** A synchronous name that nobody has. */
+/** A synchronous standby name that no server has. */
 export const ABSENT_STANDBY = "pgraft_nobody";
 
-/** How long a server may take for anything. */
+/** The timeout for any server operation. */
 export const LIMIT_MS = 20_000;
 
-/** What the tests start from: nobody followed, closed. */
+/** The initial settings: no upstream, closed to clients. */
 export const STANDALONE: ServerFileSettings = {
   upstream: null,
   replicationPassword: PASSWORD,
@@ -37,7 +37,7 @@ export const STANDALONE: ServerFileSettings = {
   hba: "closed",
 };
 
-/** An instance with what it was made of. */
+/** An instance with its options and log. */
 export interface TestInstance {
   readonly instance: Instance;
   readonly options: InstanceOptions;
@@ -46,28 +46,28 @@ export interface TestInstance {
   readonly log: string[];
 }
 
-/** What a test has. */
+/** Creates the instances of a test. */
 export interface InstanceKit {
   readonly root: string;
   make(name: string, more?: Partial<InstanceOptions>): Promise<TestInstance>;
-  /** Makes one that is initialized. */
+  /** Creates an instance with an initialized data directory. */
   initialized(
     name: string,
     more?: Partial<InstanceOptions>,
   ): Promise<TestInstance>;
-  /** Makes one that takes writes and is alone. */
+  /** Starts a primary without standbys. */
   primary(name: string, more?: Partial<InstanceOptions>): Promise<TestInstance>;
-  /** Makes one that streams from another. */
+  /** Starts a standby that streams from `of`. */
   standby(
     name: string,
     of: TestInstance,
     more?: Partial<InstanceOptions>,
   ): Promise<TestInstance>;
-  /** Runs afterwards, whatever happens. */
+  /** Registers a cleanup function, which runs even if the test fails. */
   defer(run: () => Promise<unknown> | void): void;
 }
 
-/** Waits until something holds, and fails by its name when it does not. */
+/** Waits for a condition. The timeout error includes `what`. */
 export async function untilInstance(
   what: string,
   look: () => Promise<boolean> | boolean,
@@ -80,7 +80,7 @@ export async function untilInstance(
   if (seen === null) throw new Error(`This did not come true: ${what}`);
 }
 
-/** How `standby` follows `of`. */
+/** Returns the settings for a standby that streams from `of`. */
 export function following(of: TestInstance, name: string): ServerFileSettings {
   return {
     ...STANDALONE,
@@ -93,14 +93,14 @@ export function following(of: TestInstance, name: string): ServerFileSettings {
   };
 }
 
-/** Sockets that a server of the directory has left where others' are as well. */
+/** Finds socket lock files that servers under `root` left in the system's socket directory. */
 async function socketsOf(root: string): Promise<string[]> {
   const dir = "/var/run/postgresql";
   const found: string[] = [];
   try {
     for await (const { name } of Deno.readDir(dir)) {
       if (!name.endsWith(".lock")) continue;
-      // What others' servers have there is closed.
+      // The lock files of other users' servers are not readable.
       const text = await Deno.readTextFile(join(dir, name)).catch(() => "");
       if (text.includes(root)) found.push(join(dir, name));
     }
@@ -110,7 +110,7 @@ async function socketsOf(root: string): Promise<string[]> {
   return found;
 }
 
-/** Everything that was started in the directory is ended, and the directory goes. */
+/** Kills all processes under `root` and removes the directory. */
 async function clear(root: string): Promise<void> {
   const names = (await Array.fromAsync(Deno.readDir(root))).map(({ name }) =>
     join(root, name)
@@ -133,7 +133,7 @@ async function clear(root: string): Promise<void> {
 
 let template: Promise<string> | null = null;
 
-/** Initializing takes most of a second, copying what was initialized once does not. */
+/** Copies a cached data directory, because initdb takes most of a second. */
 async function copyTemplate(dataDir: string): Promise<void> {
   template ??= makeTemplate();
   const { success, stderr } = await new Deno.Command("cp", {
@@ -215,7 +215,7 @@ function kitIn(
   return kit;
 }
 
-/** Lets everybody in as the role that members of pgraft 0.1.0 share, which is enough for most tests. */
+/** Enables login for the shared replication role of pgraft 0.1.0, which is enough for most tests. */
 export async function openShared({ instance }: TestInstance): Promise<void> {
   await instance.query(
     `alter role pgraft_replication login replication password ${
@@ -224,7 +224,7 @@ export async function openShared({ instance }: TestInstance): Promise<void> {
   );
 }
 
-/** What a source's agent sends; `between` runs when some of it has been read. */
+/** Streams a base backup as the source's agent would. `between` runs after each chunk. */
 export async function* backupSentBy(
   source: TestInstance,
   between: (readBytes: number) => Promise<void> = () => Promise.resolve(),
@@ -243,7 +243,7 @@ export async function isStreaming(made: TestInstance): Promise<boolean> {
   return view.receiver?.status === "streaming";
 }
 
-/** Whether a standby has replayed all that its upstream has on disk now. */
+/** Returns whether a standby has replayed all WAL that its upstream has flushed. */
 export async function hasReplayedAll(
   standby: TestInstance,
   primary: TestInstance,
@@ -264,12 +264,12 @@ async function undoAll(
   for (const end of ends) if (end.status === "rejected") throw end.reason;
 }
 
-/** What came of the file's tests where root runs them; null while they were not run, an empty text for success. */
+/** The result of {@linkcode runFileAsUser}: null before the run, an empty string for success. */
 const asUser: { outcome: Promise<string> | null } = { outcome: null };
 
 /**
- * Root runs no PostgreSQL. In a user namespace of its own a process of root's is an ordinary user to itself and to all
- * that it starts, and reads what root reads: there the whole file is run, once for all of its tests.
+ * PostgreSQL refuses to run as root, so this reruns the whole test file once in a user namespace. There the process
+ * and its children appear as an ordinary user but can still read root's files.
  */
 async function runFileAsUser(): Promise<string> {
   const { uid, gid } = findAccount("postgres") ?? { uid: 65534, gid: 65534 };
@@ -291,7 +291,7 @@ async function runFileAsUser(): Promise<string> {
   }${decoder.decode(stderr)}`;
 }
 
-/** Runs a test with instances, and clears everything away whatever happens. */
+/** Runs a test with an instance kit, and cleans up even after a failure. */
 export async function withKit(
   test: (kit: InstanceKit) => Promise<void>,
 ): Promise<void> {
@@ -310,20 +310,20 @@ export async function withKit(
   }
 }
 
-/** The titles of every process of this machine, as anybody can read them. */
+/** Returns the titles of all processes, which any local user can read. */
 export function allProcessTitles(): string {
   const pids = [...Deno.readDirSync("/proc")].map(({ name }) => Number(name))
     .filter((pid) => pid > 0);
   return pids.map(titleOf).join("\n");
 }
 
-/** Makes a table with a row. */
+/** Inserts a row into the test table, creating the table if needed. */
 export async function writeRow(made: TestInstance, id: number): Promise<void> {
   await made.instance.query("create table if not exists public.t (id int)");
   await made.instance.query("insert into public.t values ($1::int)", [id]);
 }
 
-/** Reads the rows of that table. */
+/** Reads the rows of the test table. */
 export async function readRows(made: TestInstance): Promise<number[]> {
   const rows = await made.instance.query<{ id: number }>(
     "select id from public.t order by id",

@@ -17,16 +17,16 @@ export function nextStepKind(
   return plan(state, view).kind;
 }
 
-/** A directory without anything. */
+/** An empty data directory. */
 export const EMPTY = { kind: "empty" } as const;
 
 /** A directory that no server can start from. */
 export const UNUSABLE = { kind: "unusable", why: "half" } as const;
 
-/** A server that does not run. */
+/** A stopped server. */
 export const STOPPED = { kind: "stopped" } as const;
 
-/** What a step does to what is seen, as the agent does it. */
+/** Returns the local view after the agent has executed a step. */
 export function effectOf(view: LocalView, step: AgentStep): LocalView {
   const { saved, rendered } = view;
   const server = view.server.kind === "standby" ? view.server : cutStandby();
@@ -98,7 +98,7 @@ export function effectOf(view: LocalView, step: AgentStep): LocalView {
   }
 }
 
-/** What a step has committed. */
+/** Returns the cluster state after a step's command, if any, is committed. */
 export function committed(
   state: ClusterState,
   view: LocalView,
@@ -138,20 +138,20 @@ export function committed(
   }
 }
 
-/** The server is told what is noted. */
+/** Copies the saved upstream into the server's rendered configuration. */
 function told(view: LocalView): LocalView {
   const { upstream } = view.saved;
   return { ...view, rendered: { ...view.rendered, upstream } };
 }
 
-/** The steps that were taken, and what they led to. */
+/** The executed steps, and the resulting view and state. */
 export interface PlanRun {
   readonly kinds: readonly string[];
   readonly view: LocalView;
   readonly state: ClusterState;
 }
 
-/** Takes step after step until there is nothing to do. */
+/** Executes planned steps until the agent would wait. */
 export function runPlan(state: ClusterState, view: LocalView): PlanRun {
   const kinds: string[] = [];
   for (let i = 0; i < 30; i += 1) {

@@ -19,14 +19,14 @@ import { copy } from "../cluster/state_kit.ts";
 export type { RenderedState };
 export * from "../cluster/state_kit.ts";
 
-/** An election timeout of a second, and three for an agent that is gone. */
+/** An election timeout of 1 s, and a grace period of 3 s for a dead agent. */
 export const POLICY_SETTINGS: PolicySettings = {
   electionTimeoutMs: 1000,
   agentGraceMs: 3000,
   maximumLagBytes: 1000,
 };
 
-/** What a standby of node 1 in epoch 1 tells, at 100. */
+/** The report of a standby of node 1 in epoch 1, at LSN 100. */
 export function report(
   id: MemberId,
   patch: Partial<AgentReport> = {},
@@ -62,7 +62,7 @@ export function report(
   };
 }
 
-/** What a member tells that is sealed for an epoch, at a position of epoch 1. */
+/** The report of a member that is sealed for epoch 2, at an LSN of epoch 1. */
 export function sealedReport(
   id: MemberId,
   lsn: number,
@@ -78,7 +78,7 @@ export function sealedReport(
   });
 }
 
-/** What node 1 tells of its reign of epoch 1: nodes 2 and 3 stream. */
+/** The report of node 1 as the primary of epoch 1, with nodes 2 and 3 streaming. */
 export function primaryReport(
   patch: Partial<PrimaryReport> = {},
   others: Partial<AgentReport> = {},
@@ -106,7 +106,7 @@ export function primaryReport(
   });
 }
 
-/** A member whose agent is heard. */
+/** A member whose agent responds. */
 export function alive(
   told: AgentReport | null,
   patch: Partial<Observation> = {},
@@ -115,7 +115,7 @@ export function alive(
   return { agent: "alive", report: told, ...now, ...patch };
 }
 
-/** A member whose agent refuses connections, or says nothing. */
+/** A member whose agent refuses connections or does not respond. */
 export function unheard(
   agent: "gone" | "silent",
   silentMs: number,
@@ -125,7 +125,7 @@ export function unheard(
   return { agent, report: told, ...since };
 }
 
-/** What the leader knows: of each member by its number. */
+/** Builds the leader's policy input from observations by member id. */
 export function policyInput(
   observations: Readonly<Record<number, Observation>>,
   patch: Partial<PolicyInput> = {},
@@ -142,7 +142,7 @@ export function policyInput(
   };
 }
 
-/** A standby that streams in step at 100. */
+/** A streaming standby that has caught up at LSN 100. */
 export function standby(patch: Partial<StandbyServer> = {}): StandbyServer {
   return {
     kind: "standby",
@@ -160,12 +160,12 @@ export function standby(patch: Partial<StandbyServer> = {}): StandbyServer {
   };
 }
 
-/** A standby whose stream has been ended. */
+/** A standby whose WAL receiver is stopped. */
 export function cutStandby(patch: Partial<StandbyServer> = {}): StandbyServer {
   return standby({ receiver: false, streaming: false, ...patch });
 }
 
-/** A primary that serves at 100. */
+/** A running primary at LSN 100. */
 export function primaryServer(
   patch: Partial<PrimaryServer> = {},
 ): PrimaryServer {
@@ -182,7 +182,7 @@ export function primaryServer(
   };
 }
 
-/** What a view may be made with: parts of what is saved, too. */
+/** Overrides for a view. `saved` and `rendered` may be partial. */
 export type ViewPatch =
   & Partial<Omit<LocalView, "saved" | "rendered">>
   & {
@@ -190,7 +190,7 @@ export type ViewPatch =
     readonly rendered?: Partial<RenderedState>;
   };
 
-/** What a standby of node 1 in epoch 1 sees of itself, with nothing to do. */
+/** The local view of an idle standby of node 1 in epoch 1. */
 export function testView(
   id: MemberId,
   { saved: savedPatch, ...patch }: ViewPatch = {},
@@ -236,7 +236,7 @@ export function testView(
     lostMs: 0,
     ...rest,
     saved,
-    // The server was told what was noted.
+    // The server is configured with the saved upstream.
     rendered: {
       hba: "open",
       rule: 0,
@@ -246,7 +246,7 @@ export function testView(
   };
 }
 
-/** What node 1 sees of itself while it reigns in epoch 1, open, with nothing to do. */
+/** The local view of node 1 as the open, idle primary of epoch 1. */
 export function primaryTestView(patch: ViewPatch = {}): LocalView {
   return testView(1, {
     server: primaryServer(),

@@ -16,12 +16,12 @@ import {
   sealingState,
 } from "./policy_kit.ts";
 
-/** What the leader sees of members, by their numbers. */
+/** The leader's observations, by member id. */
 export type ObservedMembers = Record<number, Observation>;
-/** What is decided, and about whom. */
+/** A decision's command type or finding code, and the id of the chosen member. */
 export type SealingOutcome = readonly [string | null, number | null];
 
-/** What is decided in an attempt, and whom it is about. */
+/** Runs the policy during a failover attempt and summarizes its decision. */
 export function outcome(
   seen: ObservedMembers,
   state = sealingState(),
@@ -29,7 +29,7 @@ export function outcome(
 ): SealingOutcome {
   const { command, findings } = decide(state, policyInput(seen, { phaseMs }));
   if (command?.type === "grant") {
-    // What is decided must also be taken (R2).
+    // The state machine must accept the policy's command (R2).
     const { result } = applyCommand(state, command);
     invariant(result.kind === "done", "what is decided is refused");
     return ["grant", command.winner.id];
@@ -40,7 +40,7 @@ export function outcome(
   return [findings[0]?.code ?? null, null];
 }
 
-/** Members that are sealed, where their logs end. */
+/** Builds observations of sealed members from their WAL end positions. */
 export function membersSealedAt(
   lsns: Readonly<Record<number, number>>,
 ): ObservedMembers {
@@ -52,7 +52,7 @@ export function membersSealedAt(
   );
 }
 
-/** An attempt of five nodes on epoch 2: node 1 needed two of the others. */
+/** A failover attempt for epoch 2 with five nodes. Node 1 needed two synchronous standbys. */
 export function fiveNodes(
   tags: Readonly<Record<number, Partial<Tags>>> = {},
 ): ClusterState {

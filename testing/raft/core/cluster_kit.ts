@@ -1,4 +1,4 @@
-/** A group of cores in one thread for tests: a synchronous network and disks that a test can hold. */
+/** A group of Raft cores in one thread, with a synchronous network and disks whose writes a test can delay. */
 import { invariant, present } from "../../../base/mod.ts";
 import {
   configurationAt,
@@ -47,14 +47,14 @@ import {
 
 export * from "./fixtures.ts";
 
-/** One node and everything that came out of it. */
+/** A node and its recorded effects. */
 export interface CoreTestNode {
   core: Core;
   readonly disk: TestDisk;
   up: boolean;
   /** Whether batches become durable at once; else `persist` does it. */
   autoPersist: boolean;
-  /** Whether snapshot commands are obeyed at once; else they stay in `commands`. */
+  /** Whether snapshot commands run immediately. Otherwise they stay in `commands`. */
   autoSnapshot: boolean;
   readonly unsynced: PersistBatch[];
   readonly commands: SnapshotCommand[];
@@ -65,22 +65,22 @@ export interface CoreTestNode {
   readonly probes: NodeId[];
 }
 
-/** The group. */
+/** A group of cores and their network. */
 export interface TestCluster {
   nowMs: number;
   readonly options: CoreOptions;
   readonly nodes: Map<NodeId, CoreTestNode>;
-  /** Messages on their way, oldest first. */
+  /** Messages in flight, oldest first. */
   wire: Message[];
   /** Every message that was sent. */
   readonly sent: Message[];
-  /** Messages for which this holds are lost. */
+  /** Returns whether to drop a message. */
   lose: (message: Message) => boolean;
   readonly leaders: Map<Term, NodeId>;
   readonly committed: Map<Index, Entry>;
 }
 
-/** Starts a group whose members all hold the founding configuration, or what `disks` says. */
+/** Starts a group. Each disk holds the bootstrap configuration, unless `disks` overrides it. */
 export function startCores(
   members: string | Configuration,
   options: Partial<CoreOptions> = {},
@@ -105,7 +105,7 @@ export function startCores(
   return cluster;
 }
 
-/** Starts one node more. */
+/** Starts another node. */
 export function addNode(
   cluster: TestCluster,
   id: NodeId,
@@ -160,7 +160,7 @@ export function coreAt(cluster: TestCluster, id: NodeId): Core {
   return coreNode(cluster, id).core;
 }
 
-/** Stops a node; what was not durable is lost. */
+/** Crashes a node, which loses its unsynced writes. */
 export function crash(cluster: TestCluster, id: NodeId): void {
   const node = coreNode(cluster, id);
   node.up = false;
@@ -168,14 +168,14 @@ export function crash(cluster: TestCluster, id: NodeId): void {
   node.commands.length = 0;
 }
 
-/** Starts a node again with what its disk holds. */
+/** Restarts a node from its disk. */
 export function restartCore(cluster: TestCluster, id: NodeId): void {
   const node = coreNode(cluster, id);
   node.core = coreOf(cluster, id, node.disk, node.core.incarnation);
   node.up = true;
 }
 
-/** Steps one node and does what comes of it; messages stay on the wire. */
+/** Steps one node and performs the effects. Messages are queued but not delivered. */
 export function stepCore(
   cluster: TestCluster,
   id: NodeId,
@@ -206,7 +206,7 @@ function perform(
   if (node.autoSnapshot) runSnapshotCommands(cluster, node.core.id);
 }
 
-/** Makes the oldest `count` batches durable, and says so. */
+/** Makes the oldest `count` batches durable and notifies the core. */
 export function persist(
   cluster: TestCluster,
   id: NodeId,
@@ -227,11 +227,11 @@ function write(disk: TestDisk, batch: PersistBatch): void {
   disk.entries.push(...batch.entries);
 }
 
-/** Obeys the snapshot commands of a node in their order. */
+/** Runs a node's snapshot commands in order. */
 export function runSnapshotCommands(cluster: TestCluster, id: NodeId): void {
   const node = coreNode(cluster, id);
   for (let command; (command = node.commands.shift());) {
-    // A store does what it is told in order.
+    // A store executes requests in order, so earlier batches are persisted first.
     if (command.kind === "install") persist(cluster, id);
     const answer = obeyOne(node.disk, command, cluster.options);
     if (answer) stepCore(cluster, id, answer);
@@ -273,7 +273,7 @@ function obeyOne(
   }
 }
 
-/** Delivers what is on the wire, and what comes of it, until nothing is. */
+/** Delivers messages, including the responses, until none is in flight. */
 export function deliverAll(cluster: TestCluster): void {
   for (let count = 0; cluster.wire.length > 0; count++) {
     invariant(count < 20_000, "the nodes never stop talking");
@@ -288,7 +288,7 @@ export function deliverOne(cluster: TestCluster, message: Message): void {
   stepCore(cluster, message.to, { kind: "message", message });
 }
 
-/** Lets time pass in steps of 10 ms for the given nodes, or all, and delivers. */
+/** Advances time in steps of 10 ms. Each step ticks the given nodes (default: all) and delivers messages. */
 export function elapse(
   cluster: TestCluster,
   ms: number,
@@ -301,7 +301,7 @@ export function elapse(
   }
 }
 
-/** Lets a node that hears of no leader win an election. */
+/** Makes a node campaign and asserts that it wins. The node must have no live leader. */
 export function electNode(cluster: TestCluster, id: NodeId): Core {
   stepCore(cluster, id, { kind: "campaign" });
   deliverAll(cluster);
@@ -320,7 +320,7 @@ export function healCluster(cluster: TestCluster): void {
   cluster.lose = () => false;
 }
 
-/** Proposes entries of `sizeBytes` at a node; messages stay on the wire. */
+/** Proposes entries of `sizeBytes` at a node. Messages are queued but not delivered. */
 export function proposeAt(
   cluster: TestCluster,
   id: NodeId,
@@ -334,7 +334,7 @@ export function proposeAt(
   stepCore(cluster, id, { kind: "propose", proposals });
 }
 
-/** A snapshot of what a node has committed. */
+/** Takes a snapshot at a node's commit index. */
 export function snapshotNode(
   cluster: TestCluster,
   id: NodeId,
@@ -360,7 +360,7 @@ export function snapshotNode(
   return snapshot;
 }
 
-/** What must hold after every step, whatever a test does. */
+/** Checks the invariants that must hold after every step. */
 function check(cluster: TestCluster, node: CoreTestNode): void {
   const { core } = node;
   if (core.role === "leader") {

@@ -1,4 +1,4 @@
-/** What tests of the core begin with: options, configurations, entries, disks and messages. */
+/** Fixtures for tests of the core: options, configurations, entries, disks and messages. */
 import { encodeConfiguration } from "../../../raft/core/configuration.ts";
 import {
   type CoreOptions,
@@ -17,7 +17,7 @@ import type {
   Term,
 } from "../../../raft/core/types.ts";
 
-/** What a node's disk holds. */
+/** A node's durable state. */
 export interface TestDisk {
   hardState: HardState;
   entries: Entry[];
@@ -77,7 +77,7 @@ export function configurationEntry(
   return { index, term, kind: "configuration", data };
 }
 
-/** A disk that holds the founding configuration as entry 1, then entries of the given terms. */
+/** A disk with the bootstrap configuration as entry 1, followed by entries of the given terms. */
 export function testDisk(
   configuration: Configuration,
   terms: readonly Term[] = [],
@@ -105,7 +105,7 @@ export function emptyDisk(): TestDisk {
   };
 }
 
-/** A message as a peer under the cluster's own incarnations would send it. */
+/** A message with the test cluster's default incarnations. */
 export function testMessage(
   from: NodeId,
   to: NodeId,

@@ -13,16 +13,16 @@ import {
 /** Small segments, so that a short script fills several. */
 export const SCRIPT_SEGMENT_BYTES = 8 * 1024;
 
-/** What was acknowledged, without regard to what was compacted away. */
+/** The state that the store has acknowledged, including compacted entries. */
 export interface AcknowledgedLog {
-  /** Every entry by index; null where only a snapshot tells it. */
+  /** Every entry in index order. Null for an entry that only a snapshot covers. */
   readonly log: readonly (Entry | null)[];
   readonly hardState: HardState;
   /** The commit index of the last synced write. */
   readonly syncedCommit: number;
   /** The newest snapshot's index. */
   readonly snapshot: number;
-  /** The log's base; a crash may show the one before. */
+  /** The log's base index. After a crash, the store may have the previous base. */
   readonly base: number;
 }
 
@@ -32,7 +32,7 @@ export interface StoreStep {
   readonly after: (truth: AcknowledgedLog) => AcknowledgedLog;
 }
 
-/** The truth of a new store. */
+/** The expected state of a new store. */
 export const NEW_STORE_LOG: AcknowledgedLog = {
   log: [],
   hardState: { term: 0, votedFor: 0, commit: 0 },
@@ -41,7 +41,7 @@ export const NEW_STORE_LOG: AcknowledgedLog = {
   base: 0,
 };
 
-/** A step of that name. */
+/** A step that appends entries and sets the hard state. */
 export function appendStep(
   list: readonly Entry[],
   term: number,
@@ -63,12 +63,12 @@ export function appendStep(
   };
 }
 
-/** A step of that name. */
+/** A step that writes a snapshot. */
 export function snapshotStep(index: number, term: number): StoreStep {
   return {
     run: (store) => writeSnapshot(store, index, term),
     after: (truth) =>
-      // A snapshot beyond the log puts the log after it, whether or not `reset` was reached.
+      // After a snapshot beyond the log's end, the log starts at the snapshot even if `reset` did not run.
       index > truth.log.length
         ? installed(truth, index)
         : { ...truth, snapshot: index },
@@ -87,7 +87,7 @@ function installed(truth: AcknowledgedLog, index: number): AcknowledgedLog {
   };
 }
 
-/** A step of that name. */
+/** A step that compacts the log. */
 export function compactStep(index: number, term: number): StoreStep {
   return {
     run: (store) => store.compact(index, term),
@@ -95,7 +95,7 @@ export function compactStep(index: number, term: number): StoreStep {
   };
 }
 
-/** A step of that name. */
+/** A step that resets the log. */
 export function resetStep(index: number, term: number): StoreStep {
   return {
     run: (store) => store.reset(index, term),
@@ -103,7 +103,7 @@ export function resetStep(index: number, term: number): StoreStep {
   };
 }
 
-/** Everything a store is asked for in its life, in short. */
+/** A short script with every kind of write to a store. */
 export function storeScript(): StoreStep[] {
   const zeros: Entry = { ...storeEntry(11, 2), data: new Uint8Array(2000) };
   return [
@@ -142,7 +142,7 @@ export function storeScript(): StoreStep[] {
   ];
 }
 
-/** Makes a store over files, with the script's sizes. */
+/** Creates a file store with the script's segment size. */
 export function scriptStore(
   fileSystem: FileSystem,
   warn: (message: string) => void = () => {},
@@ -151,7 +151,7 @@ export function scriptStore(
   return createFileLogStore("dir", { fileSystem, segmentBytes, warn });
 }
 
-/** Returns the truth after each number of steps. */
+/** Returns the expected state after 0, 1, 2, … steps. */
 export function acknowledgedLogsOf(
   steps: readonly StoreStep[],
 ): AcknowledgedLog[] {
@@ -164,7 +164,7 @@ export function acknowledgedLogsOf(
   return truths;
 }
 
-/** Says how a recovered log differs from the truth, or null when it does not. */
+/** Describes how a recovered log differs from the expected state. Null if they match. */
 export function difference(
   stored: StoredLog,
   truth: AcknowledgedLog,
@@ -204,7 +204,7 @@ function differentEntry(
   return null;
 }
 
-/** Asserts that a store holds one of some truths, and nothing is missing between snapshot and log. */
+/** Asserts that a store matches one of the expected states, with no gap between snapshot and log. */
 export function assertHolds(
   stored: StoredLog,
   truths: readonly AcknowledgedLog[],
@@ -223,7 +223,7 @@ export function assertHolds(
   throw new Error(`${where}: the log ${found.join("; or ")}`);
 }
 
-/** Asserts that an open store goes on: it takes more, and has it when opened again without power. */
+/** Appends to a recovered store. Returns the state that the store must have after another power loss. */
 export async function assertStillWritable(
   store: RaftLogStore,
   stored: StoredLog,
@@ -240,7 +240,7 @@ export async function assertStillWritable(
   };
 }
 
-/** Asserts that two openings found the same. */
+/** Asserts that two recovered logs are equal. */
 export function assertSame(found: StoredLog, wanted: StoredLog): void {
   assertEquals(found.hardState, wanted.hardState);
   assertEquals(found.baseIndex, wanted.baseIndex);

@@ -17,18 +17,17 @@ export interface FileOperation {
   readonly name: string;
 }
 
-/** How a {@linkcode MemoryFileSystem} behaves. */
+/** Options for a {@linkcode MemoryFileSystem}. */
 export interface MemoryFileSystemOptions {
   /**
-   * How many bytes the files may have together.
+   * The maximum total size of the files.
    *
    * @default {Infinity}
    */
   readonly capacityBytes?: number;
   /**
-   * Is called before each operation takes effect. What it throws makes the operation fail: a failed
-   * write leaves half of its data, a failed sync leaves data that no later sync makes durable. A
-   * promise delays the operation.
+   * Called before each operation takes effect. Throwing fails the operation: a failed write leaves half of its data,
+   * and a failed sync leaves data that no later sync makes durable. Returning a promise delays the operation.
    *
    * @default {nothing fails}
    */
@@ -38,11 +37,10 @@ export interface MemoryFileSystemOptions {
 /** The effect of a simulated power loss. */
 export interface CrashPlan {
   /**
-   * What becomes of writes that were not synced: all lost, all kept, a prefix of each file's bytes, or
-   * some sectors of them.
+   * Which unsynced writes survive: none, all, a prefix of each file's bytes, or random sectors.
    */
   readonly writes: "lost" | "kept" | "prefix" | "sectors";
-  /** What becomes of creations, renames and removals that were not synced. */
+  /** Which unsynced creations, renames and removals survive. */
   readonly names: "lost" | "kept" | "some";
 }
 
@@ -52,8 +50,8 @@ export interface MemoryFileSystem extends FileSystem {
    * Returns the directory as it would be after a power loss now. This one is unchanged.
    *
    * @param plan What happens to unsynced changes.
-   * @param random Decides where the plan leaves a choice.
-   * @param options How the new directory behaves.
+   * @param random The source of the plan's random choices.
+   * @param options Options for the new directory.
    */
   crash(
     plan: CrashPlan,
@@ -66,7 +64,7 @@ export interface MemoryFileSystem extends FileSystem {
   content(name: string): Uint8Array;
   /** Flips one bit of a file, on the disk too. */
   flipBit(name: string, offset: number, bit: number): void;
-  /** Changes how many bytes the files may have together. */
+  /** Sets the maximum total size of the files. */
   setCapacity(bytes: number): void;
 }
 
@@ -354,7 +352,7 @@ function portTo(disk: Disk): MemoryFileSystem {
  * Creates an empty in-memory directory that simulates disk faults: lost or torn unsynced writes, lost directory
  * entries, bit flips, I/O errors, a full disk and delays.
  *
- * @param options Its behaviour.
+ * @param options The capacity and the fault hook.
  * @returns The directory.
  *
  * @example Usage

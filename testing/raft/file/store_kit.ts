@@ -1,14 +1,14 @@
 import type { Entry, SnapshotMeta } from "../../../raft/core/mod.ts";
 import type { LogIdentity, RaftLogStore } from "../../../raft/ports.ts";
 
-/** Whose stores the tests make. */
+/** The identity of the stores in tests. */
 export const TEST_IDENTITY: LogIdentity = {
   clusterId: "test",
   nodeId: 1,
   incarnation: 77,
 };
 
-/** Makes content that tells index and term, so that a mix-up shows. */
+/** Derives content from an index and a term, so that tests detect mixed-up entries. */
 export function content(index: number, term: number, size = 40): Uint8Array {
   const data = new Uint8Array(size);
   for (let at = 0; at < size; at++) data[at] = index * 31 + term * 7 + at;
@@ -32,7 +32,7 @@ export function storeEntries(
   return made;
 }
 
-/** Makes what a snapshot is begun with. */
+/** Creates the metadata for `beginSnapshot`. */
 export function snapshotOf(
   index: number,
   term: number,
@@ -45,7 +45,7 @@ export function snapshotOf(
   };
 }
 
-/** Writes a snapshot whose content tells its index. */
+/** Writes a snapshot with content derived from its index and term. */
 export async function writeSnapshot(
   store: RaftLogStore,
   index: number,

@@ -1,10 +1,10 @@
 import type { Clock } from "../../../base/mod.ts";
 
-/** A clock that stands until it is moved. */
+/** A clock that only the test advances. */
 export interface ManualClock extends Clock {
-  /** Moves the time on, and runs what is due, in order. */
+  /** Advances the time and runs the due timers in order. */
   pass(ms: number): void;
-  /** Returns how many timers run. */
+  /** Returns the number of pending timers. */
   timers(): number;
 }
 

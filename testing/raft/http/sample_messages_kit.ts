@@ -6,11 +6,11 @@ import {
   PROPOSAL_REFUSALS,
 } from "../../../raft/http/frame.ts";
 
-/** Random messages of every kind, for tests. */
+/** Options for generating random messages. */
 export interface SampleOptions {
   readonly from: number;
   readonly to: number;
-  /** The largest data of an entry. */
+  /** The maximum size of an entry's data. */
   readonly maxDataBytes: number;
 }
 
@@ -61,9 +61,9 @@ function entries(random: Random, prevIndex: number, max: number): Entry[] {
 /**
  * Makes a message of a kind with random content.
  *
- * @param random Where the content comes from.
+ * @param random The source of randomness.
  * @param kind The message's kind.
- * @param options Who speaks to whom, and how much.
+ * @param options The sender, the receiver and the size limit.
  * @returns The message.
  */
 export function sampleMessage(
@@ -181,8 +181,8 @@ export function sampleMessage(
 /**
  * Makes one message of every kind.
  *
- * @param random Where the content comes from.
- * @param options Who speaks to whom, and how much.
+ * @param random The source of randomness.
+ * @param options The sender, the receiver and the size limit.
  * @returns The messages.
  */
 export function sampleMessages(

@@ -25,7 +25,7 @@ import {
   type HttpTransportOptions,
 } from "../../../raft/http/transport.ts";
 
-/** What a node under test was told, in order. */
+/** The events that a transport reported, in order. */
 export interface TransportTestEvents {
   readonly messages: Message[];
   /** `gone 2`, `present 2` and the like. */
@@ -34,14 +34,14 @@ export interface TransportTestEvents {
   readonly refusals: string[];
 }
 
-/** A transport that listens on a free port of loopback, and what it told. */
+/** A transport on a free loopback port, with its recorded events. */
 export interface TransportTestNode extends TransportTestEvents {
   readonly id: NodeId;
   readonly transport: HttpTransport;
   readonly address: string;
 }
 
-/** Short times, so that tests do not wait long for what takes its time. */
+/** Short intervals and timeouts that keep tests fast. */
 export const SHORT_TIMEOUTS: Partial<HttpTransportLimits> = {
   pingIntervalMs: 20,
   rttIntervalMs: 40,
@@ -58,7 +58,7 @@ export const TEST_SECRET: Uint8Array = new TextEncoder().encode(
 const WAIT_MS = 10_000;
 const POLL_MS = 2;
 
-/** Makes what proves and checks requests by a secret. */
+/** Creates an authenticator that signs and verifies requests with a secret. */
 export function authenticatorOf(secret: Uint8Array): Authenticator {
   return createAuthenticator({
     ...limitsFrom(),
@@ -68,7 +68,7 @@ export function authenticatorOf(secret: Uint8Array): Authenticator {
   });
 }
 
-/** Makes the hello by which a fake peer proves itself to a node that has asked it for a stream. */
+/** Signs the hello frame with which a fake peer responds to a stream request. */
 export function proveHello(request: Request, hello: HelloFrame): HelloFrame {
   const signedRequest = signedRequestOf(request, new Uint8Array(0));
   if (signedRequest === null) {
@@ -81,7 +81,7 @@ export function proveHello(request: Request, hello: HelloFrame): HelloFrame {
   return { ...hello, proof: mac };
 }
 
-/** Asks node 1 for something as node 2, past its port. */
+/** Passes a signed request from node 2 directly to node 1's handler, bypassing the network. */
 export async function sendRawRequest(
   { handler }: HttpTransport,
   { method, path, body }: Pick<SignedRequest, "method" | "path"> & {
@@ -116,7 +116,7 @@ export async function sendRawRequest(
   return await handler(new Request(origin + path, request), info);
 }
 
-/** Waits until something is so, and fails by saying what was waited for. */
+/** Waits for a condition. The timeout error includes `what`. */
 export async function untilTransport(
   what: string,
   isSo: () => boolean,
@@ -158,7 +158,7 @@ export async function startTransportNode(
   return { id, transport, address: formatHostPort(listening), ...seen };
 }
 
-/** Tells every node where all of them are. */
+/** Gives every node the addresses of all nodes. */
 export function introduce(nodes: readonly TransportTestNode[]): void {
   const addresses = new Map(nodes.map((node) => [node.id, node.address]));
   for (const node of nodes) node.transport.setPeers(addresses);
@@ -179,7 +179,7 @@ export function untilConnected(
   );
 }
 
-/** Runs a test with connected nodes, and stops them whatever happens. */
+/** Runs a test with started nodes, and stops them even after a failure. */
 export async function withNodes(
   options: readonly Partial<HttpTransportOptions>[],
   run: (...nodes: TransportTestNode[]) => Promise<void>,

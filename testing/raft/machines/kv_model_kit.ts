@@ -9,7 +9,7 @@ import type {
   KvStepResult,
 } from "../../../raft/machines/mod.ts";
 
-/** The same store, written as plainly as possible. */
+/** A minimal reference model of the key-value store. */
 export interface ReferenceKv {
   readonly records: Map<string, KvRecord>;
   revision: number;
@@ -114,14 +114,13 @@ function modelStep(
   };
 }
 
-/** What the model knows; leases and their clock have tests of their own. */
-/** What the model can be told to do. */
+/** The operations that the model supports. Leases and their clock have separate tests. */
 export type ModelOperation = Extract<
   KvOperation,
   { type: "put" | "delete" | "compare_and_set" | "transaction" }
 >;
 
-/** What the store answers to an operation, which it carries out. */
+/** Applies an operation to the model and returns the expected result. */
 export function modelApply(
   model: ReferenceKv,
   operation: ModelOperation,
@@ -168,12 +167,12 @@ export function modelApply(
   };
 }
 
-/** One of so many keys. */
+/** Picks one of `keys` distinct keys. */
 export function randomKey(random: Random, keys: number): string {
   return `k${randomBelow(random, keys)}\xff`;
 }
 
-/** An operation of any kind; those with conditions mostly know what there is. */
+/** Generates a random operation. Most conditions use values from the model's current state. */
 export function randomOperation(
   random: Random,
   keys: number,

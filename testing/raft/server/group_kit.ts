@@ -24,28 +24,28 @@ import type {
   RaftServerOptions,
 } from "../../../raft/server/types.ts";
 
-/** How long a test waits for what must happen, before it fails. */
+/** The poll interval of {@linkcode untilGroup}. */
 const LOOK_INTERVAL_MS = 20;
 const DEADLINE_MS = 30_000;
 
-/** A node with what it was made of. */
+/** A Raft server and its state machine. */
 export interface TestServer {
   readonly id: NodeId;
   readonly server: RaftServer;
   readonly machine: KvMachine;
 }
 
-/** What a test's nodes share. */
+/** The nodes of a test, with their network and settings. */
 export interface TestGroup {
   readonly network: MemoryNetwork;
   readonly nodes: Map<NodeId, TestServer>;
   readonly settings: GroupSettings;
 }
 
-/** How a test's nodes are made. */
+/** Settings for creating a test's nodes. */
 export interface GroupSettings {
   readonly size: number;
-  /** Makes a node's store; called again when the node is made again. */
+  /** Returns a node's store. Called again on each restart. */
   readonly storeOf: (id: NodeId) => RaftLogStore;
   readonly cluster?: Partial<RaftServerOptions["cluster"]>;
   readonly wrapMachine?: (
@@ -92,7 +92,7 @@ export function makeNode(group: TestGroup, id: NodeId): TestServer {
   return node;
 }
 
-/** Runs a test with a group that is founded, and stopped afterwards. */
+/** Bootstraps a group, runs a test and stops the group. */
 export async function withGroup(
   settings: GroupSettings,
   run: (group: TestGroup) => Promise<void>,
@@ -125,13 +125,13 @@ export function serversOf({ nodes }: TestGroup): Map<NodeId, RaftServer> {
   return new Map([...nodes].map(([id, { server }]) => [id, server]));
 }
 
-/** Stops every node, the followers like the leader: without a goodbye. */
+/** Stops every node without a leadership transfer. */
 export async function stopGroup({ nodes }: TestGroup): Promise<void> {
   const servers = [...nodes.values()].map(({ server }) => server);
   await Promise.all(servers.map((server) => server.stop({ handOver: false })));
 }
 
-/** Makes a node anew on the store that it had, and starts it. */
+/** Recreates a node on its previous store and starts it. */
 export async function restartGroupNode(
   group: TestGroup,
   id: NodeId,
@@ -156,8 +156,8 @@ export function isGroupNodeRunning({ server }: TestServer): boolean {
 }
 
 /**
- * Waits until `look` finds something, looking again whenever one of the nodes changes, and now and then: whether a peer
- * is gone is no change that a node tells of.
+ * Waits until `look` returns a value. Checks on every change of a node, and also polls, because the loss of a peer
+ * causes no change event.
  */
 export async function untilGroup<T>(
   { nodes }: TestGroup,
@@ -206,7 +206,7 @@ export async function groupLeader(
   });
 }
 
-/** A node that follows. */
+/** Waits for a leader and returns a follower. */
 export async function followerOf(group: TestGroup): Promise<TestServer> {
   const leader = await groupLeader(group);
   const others = [...group.nodes.values()].filter((node) => node !== leader);
@@ -224,7 +224,7 @@ export function put(key: string, value = "value"): RaftOperation {
   return { kind: "custom", data };
 }
 
-/** Sets keys one after the other; each was acknowledged. */
+/** Sets keys in order, waiting for each acknowledgement. */
 export async function putAll(
   { server }: TestServer,
   keys: readonly string[],
@@ -241,7 +241,7 @@ export async function putAll(
   return applied;
 }
 
-/** Names keys. */
+/** Generates numbered keys with a prefix. */
 export function keysOf(prefix: string, count: number): string[] {
   return Array.from({ length: count }, (_, at) => `${prefix}${at}`);
 }
@@ -251,7 +251,7 @@ export function nodeHasKey({ machine }: TestServer, key: string): boolean {
   return machine.get(textToByteString(key)) !== null;
 }
 
-/** Returns the error that a call ends with, which must be one of the library's. */
+/** Returns the `RaftError` that a promise rejects with. Throws on any other outcome. */
 export async function raftError(work: Promise<unknown>): Promise<RaftError> {
   try {
     await work;

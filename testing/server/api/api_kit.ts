@@ -5,25 +5,25 @@ import {
 } from "../../../server/config/mod.ts";
 import { startNode } from "../../../server/node/mod.ts";
 
-/** What an answer came to. */
+/** A parsed response. */
 export interface ApiTestResponse {
   readonly status: number;
   readonly headers: Headers;
-  /** Its JSON, or its text where it is none. */
+  /** The JSON body, or `{ text }` if the body is not JSON. */
   readonly body: TestJson;
 }
 
-/** A JSON object, or something else under its own name. */
+/** A JSON object. */
 export type TestJson = Readonly<Record<string, unknown>>;
 
-/** A node of a cluster of one, in this process. */
+/** A single-node cluster in this process. */
 export interface ApiTestNode {
   readonly api: string;
-  /** Its unix socket. */
+  /** The path of the API's Unix socket. */
   readonly socket: string;
-  /** Asks as the platform does, with a token that allows everything. */
+  /** Calls the global `fetch` with the admin token. */
   fetch(path: string, init?: RequestInit): Promise<Response>;
-  /** Sends a request; a body that is no text goes as JSON. */
+  /** Sends a request. A body that is not a string is encoded as JSON. */
   ask(
     method: string,
     path: string,
@@ -32,13 +32,13 @@ export interface ApiTestNode {
   ): Promise<ApiTestResponse>;
 }
 
-/** The token that allows everything. */
+/** The admin token. */
 export const TOKEN = "a-token-for-tests-0123456789";
 
 const READY_TIMEOUT_MS = 10_000;
 
 /**
- * Runs a test against a node of a cluster of one, and clears it away.
+ * Runs a test against a single-node cluster, then cleans up.
  *
  * @param run The test.
  * @param flags Further settings.
@@ -100,7 +100,7 @@ async function untilReady({ ask }: ApiTestNode): Promise<void> {
   const deadlineMs = performance.now() + READY_TIMEOUT_MS;
   while (true) {
     const { status, body } = await ask("GET", "/readyz");
-    // Ready, and known to itself by name.
+    // Also wait until the node has registered its API address.
     if (status === 200) {
       const cluster = await ask("GET", "/v1/cluster");
       if (JSON.stringify(cluster.body).includes('"api":"127')) return;

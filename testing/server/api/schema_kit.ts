@@ -1,14 +1,14 @@
 import type { JsonSchema } from "../../../server/http/mod.ts";
 
 /**
- * Says how a value does not fit a JSON Schema; only keywords that the API's description uses, and an
- * unknown one is a fault of its own.
+ * Validates a value against a JSON Schema. Supports only the keywords that the OpenAPI document uses, and reports any
+ * other keyword as a violation.
  *
  * @param schema The schema.
  * @param value The value.
- * @param path Where it stands.
- * @param root What `$ref` leads into.
- * @returns What is wrong; empty when it fits.
+ * @param path The value's JSON path, for messages.
+ * @param root The schema against which `$ref` is resolved.
+ * @returns The violations. Empty if the value is valid.
  */
 export function schemaViolations(
   schema: JsonSchema,

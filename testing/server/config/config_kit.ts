@@ -5,7 +5,7 @@ import {
 import type { NodeConfig } from "../../../server/config/node_config.ts";
 import { formatConfigProblem } from "../../../server/config/origin.ts";
 
-/** What a test's node is configured by. */
+/** The configuration sources of a test. */
 export interface TestSources {
   readonly args?: readonly string[];
   readonly env?: Readonly<Record<string, string>>;
@@ -28,7 +28,7 @@ export function loadFrom(sources: TestSources): Promise<LoadConfigResult> {
   });
 }
 
-/** Loads a configuration that must be right. */
+/** Loads a configuration, and throws if it is invalid. */
 export async function configFrom(sources: TestSources): Promise<NodeConfig> {
   const result = await loadFrom(sources);
   if (!result.ok) {
@@ -48,7 +48,7 @@ export async function problemsFrom(
   };
 }
 
-/** The least that a node needs to be told. */
+/** The minimum arguments that a node needs. */
 export const MINIMAL_ARGS: readonly string[] = [
   "--node-id=1",
   "--cluster-members=1@127.0.0.1:7400",

@@ -12,12 +12,12 @@ export const HOST = "127.0.0.1";
 const PATIENCE_MS = 10_000;
 const QUICK: Partial<HttpListenerLimits> = { sweepIntervalMs: 10 };
 
-/** What differs from the defaults. */
+/** Overrides of the listener's defaults. */
 export interface ListenerTestOptions extends Partial<HttpListenerLimits> {
   readonly isDirect?: (path: string) => boolean;
 }
 
-/** Runs a test with a front, and closes it whatever happens. */
+/** Runs a test with an HTTP listener, and closes it even after a failure. */
 export async function withHttpListener(
   { isDirect, ...limits }: ListenerTestOptions,
   handler: RawHandler<Deno.NetAddr>,
@@ -70,7 +70,7 @@ export async function writeToListener(
   }
 }
 
-/** Reads until the other end hangs up. */
+/** Reads until the peer closes the connection. */
 export async function readAll(conn: Deno.Conn): Promise<string> {
   const decoder = new TextDecoder();
   const buffer = new Uint8Array(65_536);
@@ -93,14 +93,14 @@ export async function untilListener(
   }
 }
 
-/** A body without an end, and how much of it was taken. */
+/** An endless response body that counts the bytes read from it. */
 export interface EndlessBody {
   answer(): Response;
   sentBytes(): number;
   isCancelled(): boolean;
 }
 
-/** Makes a body without an end. */
+/** Creates an endless response body. */
 export function createEndlessBody(): EndlessBody {
   const chunk = new Uint8Array(65_536);
   let sentBytes = 0;

@@ -20,28 +20,28 @@ import {
 const HOST = "127.0.0.1";
 const ENCODER = new TextEncoder();
 const DECODER = new TextDecoder();
-/** How long a test waits for what must come; no measure of it. */
+/** The timeout for an expected event. Not a performance target. */
 const PATIENCE_MS = 20_000;
 
-/** Three servers, of which node 1 is the primary of epoch 1, and a router before them. */
+/** A router in front of three fake servers. Node 1 is the primary of epoch 1. */
 export interface RouterFixture extends AsyncDisposable {
-  /** How often the router had its node confirm the state. */
+  /** Returns how often the router asked its node to confirm the cluster state. */
   confirms(): number;
-  /** How often it asked who waits for standbys. */
+  /** Returns how often the router queried which backends wait for synchronous replication. */
   questions(): number;
   readonly router: Router;
   readonly servers: readonly FakeServer[];
-  /** Changes what the router's node knows. */
+  /** Changes the cluster view of the router's node. */
   know(change: Partial<FakeClusterView>): void;
   /** Opens a client's connection. */
   dial(door?: "read_write" | "read_only"): Promise<TestConnection>;
-  /** Opens a client's connection and says who it is. */
+  /** Opens a client connection and sends the startup packet. */
   login(door?: "read_write" | "read_only"): Promise<TestConnection>;
-  /** Waits until the router's figures are as wanted. */
+  /** Waits until the router's statistics meet a condition. */
   until(holds: (stats: RouterStats) => boolean): Promise<RouterStats>;
 }
 
-/** What the router's node knows. */
+/** The cluster view of the router's node. */
 export interface FakeClusterView {
   readonly phase: ClusterPhase;
   readonly grant: { readonly winner: number; readonly epoch: number };
@@ -53,28 +53,28 @@ export interface FakeClusterView {
   readonly waits: boolean;
 }
 
-/** A connection, and what has come over it. */
+/** A connection with a receive buffer. */
 export interface TestConnection extends Disposable {
   readonly conn: Deno.TcpConn;
   send(bytes: Uint8Array | string): Promise<void>;
-  /** Waits until so many bytes are there, and takes them. */
+  /** Reads exactly `count` bytes. */
   take(count: number): Promise<Uint8Array>;
-  /** Waits for the other end; returns what came before it. */
+  /** Reads until the peer closes the connection. */
   rest(): Promise<string>;
 }
 
-/** Takes sessions as a server does, and hands them to the test. */
+/** A fake PostgreSQL server that passes its connections to the test. */
 export interface FakeServer extends Disposable {
   readonly port: number;
-  /** The next connection that comes. */
+  /** Waits for the next connection. */
   next(): Promise<TestConnection>;
-  /** The next session: its startup packet is answered, with a process and key of its own. */
+  /** Waits for the next connection and completes its startup with a unique PID and cancel key. */
   session(): Promise<TestConnection>;
-  /** How many connections have come. */
+  /** Returns the number of accepted connections. */
   count(): number;
 }
 
-/** Makes what a client begins with. */
+/** Encodes a startup packet. */
 export function startupPacket(
   code = 196_608,
   body = "user\0u\0\0",
@@ -114,7 +114,7 @@ export function protocolMessage(
   return bytes;
 }
 
-/** What a server says at the start of a session that nobody has to prove. */
+/** Encodes a server's response to a startup packet under trust authentication. */
 export function serverGreeting(pid: number, key: number): Uint8Array {
   const numbers = new Uint8Array(8);
   new DataView(numbers.buffer).setUint32(0, pid);
@@ -126,10 +126,10 @@ export function serverGreeting(pid: number, key: number): Uint8Array {
   );
 }
 
-/** How long {@linkcode serverGreeting} is. */
+/** The length of {@linkcode serverGreeting}. */
 export const GREETING_BYTES = 9 + 13 + 6;
 
-/** What is said of three nodes while all is well: node 1 is the primary of epoch 1. */
+/** The view of three healthy nodes. Node 1 is the primary of epoch 1. */
 export const HEALTHY_CLUSTER: FakeClusterView = {
   phase: openPhase(1),
   grant: { winner: 1, epoch: 1 },
@@ -160,7 +160,7 @@ const SETTINGS: NodeConfig["router"] = {
   proxyProtocol: false,
 };
 
-/** Starts servers and a router before them. */
+/** Starts three fake servers and a router in front of them. */
 export async function openRouterFixture(
   settings: Partial<NodeConfig["router"]> = {},
   known: Partial<FakeClusterView> = {},
@@ -243,16 +243,16 @@ export async function openRouterFixture(
   };
 }
 
-/** Waits until it was asked about every cancel request that is held now. */
+/** Waits until the router has looked up every cancel request that it currently holds. */
 export async function untilCancelsLookedUp(
   scene: RouterFixture,
 ): Promise<void> {
-  // The question under way may be an older one.
+  // The lookup in progress may have started before the latest cancel request.
   const enough = scene.questions() + 2;
   await scene.until(() => scene.questions() >= enough);
 }
 
-/** One of a scene's servers. */
+/** Returns the fake server of a node. */
 export function fakeServerOf(
   { servers }: RouterFixture,
   id: number,
@@ -260,7 +260,7 @@ export function fakeServerOf(
   return present(servers[id - 1], `server ${id}`);
 }
 
-/** A session that stands, seen from both ends. */
+/** Establishes a session through the router and returns both ends. */
 export async function establishSession(
   scene: RouterFixture,
   id = 1,
@@ -288,7 +288,7 @@ function openServer(): FakeServer {
   let isClosed = false;
   let taken = 0;
   let arrived = Promise.withResolvers<void>();
-  // Whoever comes is counted, also when no test looks at it.
+  // Accept eagerly, to count even the connections that the test never asks for.
   const accepting = (async (): Promise<void> => {
     for await (const conn of listener) {
       wires.push(wireOf(conn));

@@ -13,7 +13,7 @@ import type {
   Observations,
 } from "../../../pg/policy/mod.ts";
 
-/** A member of the state below. */
+/** A member for {@linkcode routedState}. */
 export function routedMember(
   id: MemberId,
   patch: Partial<DataMember> = {},
@@ -36,7 +36,7 @@ export function routedMember(
   };
 }
 
-/** Three members; `winner` was granted `epoch`, and the phase is as said. */
+/** A cluster state in which `epoch` is granted to `winner`. It has three members by default. */
 export function routedState(
   phase: ClusterPhase,
   { winner, epoch }: { readonly winner: MemberId; readonly epoch: Epoch },
@@ -62,7 +62,7 @@ export function openPhase(epoch: Epoch): ClusterPhase {
   return { kind: "open", epoch, handover: null };
 }
 
-/** An attempt on an epoch. */
+/** The phase of a failover attempt for an epoch. */
 export function sealingPhase(epoch: Epoch): ClusterPhase {
   return {
     kind: "sealing",
@@ -95,7 +95,7 @@ const SILENT_REPORT: AgentReport = {
   config: { version: 0, pendingRestart: [], fault: null },
 };
 
-/** What a primary tells that is open in an epoch, at 1000. */
+/** The report of an epoch's primary at LSN 1000, open by default. */
 export function routedPrimaryReport(
   id: MemberId,
   epoch: Epoch,
@@ -119,7 +119,7 @@ export function routedPrimaryReport(
   });
 }
 
-/** What a standby tells that streams in an epoch. */
+/** The report of a standby that streams in an epoch. */
 export function routedStandbyReport(
   id: MemberId,
   epoch: Epoch,
@@ -144,7 +144,7 @@ function observed(report: AgentReport): Observation {
   return { agent: "alive", silentMs: 0, absentMs: 0, report, reportMs: 0 };
 }
 
-/** What is known, by member. */
+/** Indexes observations by member id. */
 export function reportsByMember(
   ...all: readonly (readonly [MemberId, Observation])[]
 ): Observations {

@@ -4,7 +4,7 @@ import type { BridgeContext } from "../../../server/sql/context.ts";
 import { startHealthMonitor } from "../../../server/sql/health.ts";
 import { createNodeMachine } from "../../../server/state/mod.ts";
 
-/** A node that waits for others to found its cluster with. */
+/** The context of a node that waits for its peers to bootstrap the cluster. */
 export function contextBeforeBootstrap(): BridgeContext {
   const node: Partial<NodeContext> = {
     id: 1,
@@ -28,7 +28,7 @@ export function contextBeforeBootstrap(): BridgeContext {
     electionsStarted: 0,
   };
   const context: Partial<BridgeContext> = {
-    // Whoever asks for more than there is of such a node fails the test.
+    // The test fails if the code calls anything that is unavailable before bootstrap.
     node: node as NodeContext,
     activity: createActivityRecorder(() => traffic),
     pending: new Set(),
