@@ -1,4 +1,4 @@
-import { formatLsn } from "../../base/mod.ts";
+import { formatLsn, readProcessStat } from "../../base/mod.ts";
 import type { Lsn } from "../cluster/mod.ts";
 import type { ServerObservation } from "../instance/mod.ts";
 import type { StandbyServer } from "../policy/mod.ts";
@@ -56,7 +56,12 @@ export async function observeStandby(
   };
   recordUpstreamActivity(agent.upstream, sign, nowMs);
   const streaming = seen.receiver?.status === "streaming";
-  replay.progress = trackReplay(replay.progress, seen, nowMs);
+  replay.progress = trackReplay(
+    replay.progress,
+    seen,
+    nowMs,
+    () => readProcessStat(seen.startupPid ?? 0)?.state === "S",
+  );
   replay.paused = noteValue(replay.paused, seen.replayPaused, nowMs);
   const endLsn = Math.max(receiveLsn, replayLsn);
   return {

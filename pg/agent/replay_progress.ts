@@ -12,7 +12,7 @@ const PARTIAL_RECORD_MS = 150;
 export interface ReplayProgress {
   readonly lsn: Since<Lsn>;
   readonly receiveLsn: Since<Lsn | null>;
-  /** Whether the startup process waited for more WAL. */
+  /** Whether the startup process had read all WAL that it could, and waited for more. */
   readonly isWaiting: boolean;
   /** Whether all complete records are replayed (R13). */
   readonly isDone: boolean;
@@ -31,15 +31,18 @@ export function trackReplay(
   last: ReplayProgress,
   seen: Pick<ServerObservation, "replayLsn" | "receiveLsn" | "startupWaits">,
   nowMs: number,
+  isStartupAsleep: () => boolean,
 ): ReplayProgress {
   const lsn = noteValue(last.lsn, seen.replayLsn ?? 0, nowMs);
   const receiveLsn = noteValue(last.receiveLsn, seen.receiveLsn, nowMs);
-  const isUnmoved = seen.startupWaits && last.isWaiting &&
-    last.lsn.value === lsn.value;
+  if (seen.receiveLsn !== null && lsn.value >= seen.receiveLsn) {
+    return { lsn, receiveLsn, isWaiting: false, isDone: true };
+  }
   const stillMs = nowMs - Math.max(lsn.sinceMs, receiveLsn.sinceMs);
-  const isDone = seen.receiveLsn === null
-    ? isUnmoved
-    : lsn.value >= seen.receiveLsn ||
-      (isUnmoved && stillMs >= PARTIAL_RECORD_MS);
-  return { lsn, receiveLsn, isWaiting: seen.startupWaits, isDone };
+  // A process that was woken and gets no processor time still shows its wait event, so the kernel is asked too.
+  const isWaiting = seen.startupWaits &&
+    (seen.receiveLsn === null ||
+      (stillMs >= PARTIAL_RECORD_MS && isStartupAsleep()));
+  const isDone = isWaiting && last.isWaiting && last.lsn.value === lsn.value;
+  return { lsn, receiveLsn, isWaiting, isDone };
 }

@@ -55,6 +55,7 @@ select pg_catalog.json_build_object(
   revocableImpersonatorSql("$3")
 })), '[]'),
       'syncWaiters', pg_catalog.count(*) filter (where wait_event = 'SyncRep'),
+      'startupPid', pg_catalog.max(pid) filter (where backend_type = 'startup'),
       'startupWaits', coalesce(pg_catalog.bool_or(backend_type = 'startup'
         and wait_event in ('RecoveryWalStream', 'RecoveryRetrieveRetryInterval')), false))
     from pg_catalog.pg_stat_activity),
@@ -93,7 +94,11 @@ interface RawView extends
   readonly replicationRoles: Readonly<Record<string, string>>;
   readonly activity: Pick<
     ServerObservation,
-    "sessions" | "replicationUsers" | "syncWaiters" | "startupWaits"
+    | "sessions"
+    | "replicationUsers"
+    | "syncWaiters"
+    | "startupWaits"
+    | "startupPid"
   >;
   readonly settings: Readonly<Record<string, string | null>>;
 }

@@ -160,6 +160,8 @@ export interface ServerObservation {
   readonly receiver: ReceiverView | null;
   /** R13: whether the startup process waits for more WAL. */
   readonly startupWaits: boolean;
+  /** The startup process; null on a primary. */
+  readonly startupPid: number | null;
   /** Whether somebody has paused replay. */
   readonly replayPaused: boolean;
   /** The standbys that stream from this server. */
