@@ -129,6 +129,9 @@ export const HBA_SCENARIOS: readonly PgTestScenario[] = [
         return (await cluster.opened(epoch)).primary === standby || null;
       }, { what: "the standby is the primary", timeoutMs: CHANGE_TIMEOUT_MS });
       await ledger.untilAcknowledged(ROWS);
+
+      await Deno.writeTextFile(join(standby.dataDir, "office"), "10.0.0.0/8");
+      await untilShown(standby, "/v1/config", /^(?![^]*is wrong)/);
     },
   ],
 ];

@@ -8,6 +8,8 @@ import { updateServerFiles, type WithFiles } from "./server_files.ts";
 
 /** The delay before the rules are checked or proposed again after an attempt that failed. */
 const RETRY_MS = 2000;
+/** The interval between checks of refused rules. The operator may have corrected a file that they name. */
+const RECHECK_MS = 5000;
 
 /** The status of the user's pg_hba rules. */
 export interface WithHba extends WithFiles, WithJobs {
@@ -17,6 +19,8 @@ export interface WithHba extends WithFiles, WithJobs {
     checkedVersion: number | null;
     /** When the rules may be checked again after a check that could not run. */
     retryAtMs: number;
+    /** When refused rules are checked again; infinite while none are refused. */
+    recheckAtMs: number;
     /** The rules by which the server admits clients; null until PostgreSQL has accepted a set. */
     inForce: HbaRuleSet | null;
     /** Whether PostgreSQL must still reload the accepted rules. */
@@ -32,6 +36,7 @@ export function createHbaPart(inForce: HbaRuleSet | null): WithHba["hba"] {
     isChecking: false,
     checkedVersion: null,
     retryAtMs: -Infinity,
+    recheckAtMs: Infinity,
     inForce,
     mustReload: false,
     refused: null,
@@ -84,7 +89,8 @@ function nextTask(
   const nowMs = clock.nowMs();
   const mayTry = nowMs >= hba.retryAtMs;
   const { version } = wantedHbaRules(agent);
-  if (mayTry && version !== hba.checkedVersion) return checkWantedRules;
+  const isDue = version !== hba.checkedVersion || nowMs >= hba.recheckAtMs;
+  if (mayTry && isDue) return checkWantedRules;
   if (!isOpen(agent)) return null;
   const mustSeed = version === 0 && view.server.kind === "primary" &&
     ports.supportsMemberRoles();
@@ -97,7 +103,7 @@ async function checkLogins(agent: WithHba): Promise<void> {
 }
 
 async function checkWantedRules(agent: WithHba): Promise<void> {
-  const { hba, options: { instance, log, hba: fromFile } } = agent;
+  const { hba, options: { instance, log, clock, hba: fromFile } } = agent;
   const wanted = wantedHbaRules(agent);
   const isFirst = hba.checkedVersion === null;
   if (
@@ -112,6 +118,8 @@ async function checkWantedRules(agent: WithHba): Promise<void> {
   await instance.wantRules(wanted);
   const fault = await instance.validateWantedRules();
   hba.checkedVersion = wanted.version;
+  hba.recheckAtMs = fault === null ? Infinity : clock.nowMs() + RECHECK_MS;
+  if (fault !== null && fault.why === hba.refused?.why) return;
   hba.refused = fault;
   hba.mustReload = true;
   if (fault === null) return;

@@ -30,14 +30,18 @@ export function broadcastReport(
 ): void {
   agent.reports.sequence += 1;
   const lateMs = noteLateness(agent);
-  const { reports: { boot, sequence }, jobs: { copy }, hba: { inForce } } =
-    agent;
+  const {
+    reports: { boot, sequence },
+    jobs: { copy },
+    hba: { inForce, refused, checkedVersion },
+  } = agent;
   const report = {
     ...reportOf(state, view),
     ...copy === null ? {} : { copy },
     ...oldestLsn === null ? {} : { oldestLsn },
     ...lateMs === 0 ? {} : { lateMs },
     ...inForce && { hbaVersion: inForce.version },
+    ...refused && { hbaRefusedVersion: checkedVersion ?? 0 },
     ...agent.loginCheck.result.kind === "full" && { isFull: true },
     boot,
     sequence,

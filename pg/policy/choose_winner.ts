@@ -24,6 +24,8 @@ export interface SealedMember {
   readonly position: Position;
   readonly replayLsn: Lsn;
   readonly isAlive: boolean;
+  /** Whether no client can log in on this member. */
+  readonly refusesLogins: boolean;
 }
 
 /** The phase in which members seal for an attempt. */
@@ -128,8 +130,8 @@ export function mayWin(
 const READY_BYTES = 1 << 24;
 
 /**
- * Chooses among equal positions. Prefers the requested target, then a member that has not just failed, then a small
- * replay backlog, then the higher priority, then the previous primary (R16).
+ * Chooses among equal positions. Prefers the requested target, then a member that has not just failed, then one that
+ * admits clients, then a small replay backlog, then the higher priority, then the previous primary (R16).
  */
 export function chooseWinner(
   state: ClusterState,
@@ -142,10 +144,11 @@ export function chooseWinner(
   const target = attempt.kind === "automatic" ? null : attempt.target;
   const isMove = attempt.kind === "planned";
   const rank = (
-    { member, copy, position, replayLsn }: SealedMember,
+    { member, copy, position, replayLsn, refusesLogins }: SealedMember,
   ): number[] => [
     member.id === target ? 1 : 0,
     member.id === failed ? 0 : 1,
+    refusesLogins ? 0 : 1,
     // In a switchover, the old primary wins only if no other member can.
     isMove && isSameCopy(copy, old) ? 0 : 1,
     position.lsn - replayLsn <= READY_BYTES ? 1 : 0,

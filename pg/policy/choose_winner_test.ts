@@ -143,3 +143,11 @@ Deno.test("among equals who has much left to replay comes after who has not (R13
   };
   assertEquals(outcome(seen), ["grant", 3]);
 });
+
+Deno.test("among equals a member on which no client can log in does not win", () => {
+  const locked = alive(sealedReport(2, 100, { loginsRefused: "a wrong rule" }));
+  assertEquals(outcome({ ...membersSealedAt({ 3: 100 }), 2: locked }), [
+    "grant",
+    3,
+  ]);
+});

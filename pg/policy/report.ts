@@ -128,6 +128,8 @@ export interface AgentReport {
   readonly isFull?: boolean;
   /** The version of the configuration whose pg_hba rules are in force; 0 for the node's own file. */
   readonly hbaVersion?: number;
+  /** The version whose pg_hba rules this member's PostgreSQL refuses. */
+  readonly hbaRefusedVersion?: number;
   readonly primary: PrimaryReport | null;
   readonly following: FollowReport | null;
   /** The result of the user's command for the latest role change; absent for none. */

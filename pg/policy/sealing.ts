@@ -115,10 +115,11 @@ function sealReports(
 
 function sealedMembers(reports: readonly SealReport[]): SealedMember[] {
   return reports.flatMap(({ member, copy, isAlive, report }) => {
+    const refusesLogins = report.loginsRefused !== undefined;
     const { position, replayLsn } = report;
     return position === null
       ? []
-      : [{ member, copy, isAlive, position, replayLsn }];
+      : [{ member, copy, isAlive, position, replayLsn, refusesLogins }];
   });
 }
 

@@ -23,10 +23,13 @@ export function hbaVersionsOf(
   const newest = config?.hba ? config.version : 0;
   const versions: Record<MemberId, number[]> = {};
   for (const id of state.members.keys()) {
-    const reported = seen.get(id)?.report?.hbaVersion ?? newest;
+    const report = seen.get(id)?.report;
+    const reported = report?.hbaVersion ?? newest;
+    // A refused set does not come into force, so it must keep no client out.
+    const next = report?.hbaRefusedVersion === newest ? reported : newest;
     const isKnown = reported === 0 ||
       state.configs.some(({ version }) => version === reported);
-    if (isKnown) versions[id] = [...new Set([reported, newest])];
+    if (isKnown) versions[id] = [...new Set([reported, next])];
   }
   return versions;
 }
