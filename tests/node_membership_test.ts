@@ -1,5 +1,6 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
+import { localCommandOf } from "../testing/nodes/recover_kit.ts";
 import { present } from "../base/mod.ts";
 import {
   type ClusterNode,
@@ -115,10 +116,20 @@ Deno.test("a fourth node joins, is removed, says so, and takes no part any more"
     // Also after it was started again.
     assertEquals(await fourth.terminate(), 0);
     fourth.restart();
-    await untilWritten(fourth, /The node was removed/);
+    await untilWritten(
+      fourth,
+      /The node was removed[^]*Serving the API address/,
+    );
     assertMatch(await unreadyReason(fourth), /removed/);
     assertEquals((await getMembers(leader)).map(({ id }) => id), [1, 2, 3]);
     assertEquals(await fourth.terminate(), 0);
+
+    // Emptied by hand, it is a member again, and its old removal allows no wipe.
+    await Deno.remove(`${fourth.directory}/raft`, { recursive: true });
+    fourth.restart();
+    await fourth.ready();
+    const run = await localCommandOf(fourth);
+    assertMatch((await run("wipe --yes")).text, /nothing was deleted/);
   }));
 
 Deno.test("a node with another secret, name or directory is turned away, and says why", () =>

@@ -176,6 +176,10 @@ const PASSWORDS: readonly PgTestScenario[] = [
   ],
 ];
 
+function countSuspensions({ agent }: PgNode): number {
+  return agent.output().split("Stopping until a local command").length - 1;
+}
+
 async function countKept(node: PgNode): Promise<unknown> {
   const { rows } = await node.query("select count(*) from kept");
   return rows;
@@ -202,8 +206,10 @@ async function loseMajority(cluster: PgCluster): Promise<void> {
   {
     const [hostname = "", port] = other.agent.raft.split(":");
     using _listener = Deno.listen({ hostname, port: Number(port) });
+    const suspensions = countSuspensions(survivor);
     const early = await run(`recover --lost ${both}`);
     assertEquals(early.code, 1, early.text);
+    assertEquals(countSuspensions(survivor), suspensions);
     assertMatch(early.text, /Something still answers for node \d/);
   }
   const asked = await run(`recover --lost=${other.id}`);

@@ -1,9 +1,10 @@
 import { join } from "node:path";
+import { STATUS_RESPONSE } from "../schemas/mod.ts";
 import { pollUntil, systemClock, writePrivateFile } from "../../base/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
 import {
   lockLocalNode,
-  readLocalStatus,
+  queryLocalNode,
   stopLocalPostgres,
 } from "./local_node.ts";
 import { signalNode } from "./process_control.ts";
@@ -132,9 +133,13 @@ async function refuseRejoin(config: NodeConfig, force: boolean): Promise<void> {
       `Node ${id} knows no other node, and would found a new cluster: replace members in [cluster] by join`,
     );
   }
-  if (await wasRemoved(dataDir) || !await hasFile(dataDir, "raft")) return;
-  const status = await readLocalStatus(config);
-  if (status !== null && status.state !== "running") return;
+  if (await wasRemoved(dataDir)) return;
+  const status = await queryLocalNode(config, STATUS_RESPONSE, "/v1/status");
+  const isNew = status === null
+    ? !await hasFile(dataDir, "raft")
+    : status.state === "founding" || status.state === "joining";
+  // A new node may hold a database that waits to be adopted.
+  if (isNew && !await hasFile(config.postgresql.dataDir, "PG_VERSION")) return;
   if (status?.raft?.leader_id) {
     throw new Error(
       `Node ${id} is a member of a working cluster: pgraft ctl reinit ${id} gives it a new copy of the data`,
@@ -170,7 +175,7 @@ async function moveMemberAside(config: NodeConfig): Promise<string[]> {
 async function waitForMembership(config: NodeConfig): Promise<string | null> {
   let waitingFor: string | null = null;
   const isRunning = await pollUntil(async () => {
-    const status = await readLocalStatus(config);
+    const status = await queryLocalNode(config, STATUS_RESPONSE, "/v1/status");
     waitingFor = status?.waiting_for ?? null;
     return status?.state === "running" || null;
   }, {

@@ -1,6 +1,6 @@
+import * as v from "valibot";
 import { messageOf, openSocketPath } from "../../base/mod.ts";
 import { createInstance, type Instance } from "../../pg/instance/mod.ts";
-import type { NodeStage } from "../api/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
 import { instanceOptions, resolveNodeBinaries } from "../postgres/mod.ts";
 import { lockDataDirectory, signalNode } from "./process_control.ts";
@@ -8,13 +8,6 @@ import { lockDataDirectory, signalNode } from "./process_control.ts";
 /** How long a command waits for a node that is starting, or for another command. */
 const LOCK_TIMEOUT_MS = 30_000;
 const STATUS_TIMEOUT_MS = 10_000;
-
-/** The fields of `GET /v1/status` that commands on the node's machine need. */
-export interface LocalStatus {
-  readonly state: NodeStage;
-  readonly waiting_for: string | null;
-  readonly raft: { readonly leader_id: number } | null;
-}
 
 /** Locks the node's data directory for a command. */
 export async function lockLocalNode({ node }: NodeConfig): Promise<Disposable> {
@@ -29,26 +22,29 @@ export async function lockLocalNode({ node }: NodeConfig): Promise<Disposable> {
 }
 
 /** Queries the node on this machine over its socket. Returns null if it does not run. */
-export async function readLocalStatus(
+export async function queryLocalNode<S extends v.GenericSchema>(
   { api }: NodeConfig,
-): Promise<LocalStatus | null> {
+  schema: S,
+  path: string,
+): Promise<v.InferOutput<S> | null> {
   using socket = openSocketPath(api.socket);
   using client = Deno.createHttpClient({
     proxy: { transport: "unix", path: socket.path },
   });
   const signal = AbortSignal.timeout(STATUS_TIMEOUT_MS);
-  try {
-    const response = await fetch("http://localhost/v1/status", {
-      client,
-      signal,
+  const response = await fetch(`http://localhost${path}`, { client, signal })
+    .catch((error) => {
+      if (!signal.aborted) return null;
+      throw new Error(
+        `The node does not answer at ${api.socket}: ${messageOf(error)}`,
+      );
     });
-    return await response.json();
-  } catch (error) {
-    if (!signal.aborted) return null;
-    throw new Error(
-      `The node does not answer at ${api.socket}: ${messageOf(error)}`,
-    );
-  }
+  if (response === null) return null;
+  const body = await response.json();
+  if (response.ok) return v.parse(schema, body);
+  throw new Error(
+    `The node answers ${path} with status ${response.status}: try again`,
+  );
 }
 
 /** Stops the PostgreSQL of a node that does not run. Returns the instance, or null for a witness. */

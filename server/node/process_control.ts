@@ -59,7 +59,7 @@ export async function lockDataDirectory(
   const file = await Deno.open(directory).catch(() => null);
   if (file === null || await waitForLock(file, signal)) return file;
   file.close();
-  throw new Error(
+  throw new Deno.errors.Busy(
     `Another pgraft command is working in ${directory}: let it finish first`,
   );
 }
@@ -95,13 +95,18 @@ export async function signalNode(
 ): Promise<boolean> {
   const path = join(directory, PID_FILE);
   using file = await nullIfMissing(Deno.open(path));
-  if (file === null || await file.tryLock(true)) return false;
+  if (file === null) return false;
+  const isUnlocked = await file.tryLock(true);
   const [pid, startTime] = (await Deno.readTextFile(path)).split("\n");
-  if (!startTime || readProcessStat(Number(pid))?.startTime !== startTime) {
+  const process = readProcessStat(Number(pid));
+  if (!process || process.state === "Z" || process.startTime !== startTime) {
+    if (isUnlocked) return false;
     throw new Error(
       `The node in ${directory} runs in another container or on another machine: run this command there`,
     );
   }
+  // A live process without the lock is still suspended by an earlier command.
+  if (isUnlocked && request === "suspend") return true;
   Deno.kill(Number(pid), STOP_SIGNALS[request]);
   if (await waitForLock(file, AbortSignal.timeout(STOP_TIMEOUT_MS))) {
     return true;

@@ -1,4 +1,5 @@
 import { join } from "node:path";
+import { CLUSTER_RESPONSE } from "../schemas/mod.ts";
 import { parseHostPort, probePort } from "../../base/mod.ts";
 import { createFileLogStore, StoreLockedError } from "../../raft/file/mod.ts";
 import {
@@ -15,9 +16,10 @@ import {
   type NodeMachine,
 } from "../state/mod.ts";
 import { openKeyRing } from "./key_ring.ts";
-import { lockLocalNode, readLocalStatus } from "./local_node.ts";
+import { lockLocalNode, queryLocalNode } from "./local_node.ts";
 import { signalNode } from "./process_control.ts";
 import {
+  describeAnsweringMembers,
   describeRecovery,
   lostMemberIds,
   namesAllLostMembers,
@@ -61,12 +63,7 @@ export async function openQuorumRecovery(
 ): Promise<QuorumRecovery> {
   await using held = new AsyncDisposableStack();
   held.use(await lockLocalNode(config));
-  const status = await readLocalStatus(config);
-  if (status?.raft?.leader_id) {
-    throw new Error(
-      `The cluster has a majority: node ${status.raft.leader_id} is its leader`,
-    );
-  }
+  await refuseBeforeSuspending(config);
   const wasRunning = await signalNode(config.node.dataDir, "suspend");
   const machine = createNodeMachine();
   const group = await openGroup(config, machine);
@@ -96,6 +93,24 @@ export async function openQuorumRecovery(
 function checkRecoverable(survey: RecoverySurvey): void {
   const why = whyNotRecover(survey);
   if (why !== null) throw new Error(why);
+}
+
+/** Suspending a node could take the majority away, so a running node is first asked whether others are left. */
+async function refuseBeforeSuspending(config: NodeConfig): Promise<void> {
+  const cluster = await queryLocalNode(config, CLUSTER_RESPONSE, "/v1/cluster");
+  if (cluster === null) return;
+  if (cluster.leader_id !== 0) {
+    throw new Error(
+      `The cluster has a majority: node ${cluster.leader_id} is its leader`,
+    );
+  }
+  const others = cluster.members.filter(({ id }) => id !== config.node.id)
+    .map(({ id, raft_address: address }) => ({ id, address }));
+  const answers = await Promise.all(others.map(isAnswering));
+  const answering = others.filter((_, at) => answers[at]);
+  if (answering.length > 0) {
+    throw new Error(describeAnsweringMembers(answering));
+  }
 }
 
 async function openGroup(
@@ -143,7 +158,9 @@ async function surveyOf(
 }
 
 /** Whether anything listens at a member's address. A frozen process counts. */
-async function isAnswering({ address }: Member): Promise<boolean> {
+async function isAnswering(
+  { address }: Pick<Member, "address">,
+): Promise<boolean> {
   const place = parseHostPort(address);
   if (place === null) return false;
   const signal = AbortSignal.timeout(REACH_TIMEOUT_MS);

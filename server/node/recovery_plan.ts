@@ -41,12 +41,9 @@ export function whyNotRecover(survey: RecoverySurvey): string | null {
     return `Node ${id} is the only member already, so no majority is missing: start it`;
   }
   if (answering.length > 0) {
-    const places = survey.members
-      .filter((member) => answering.includes(member.id))
-      .map((member) => `node ${member.id} at ${member.address}`);
-    return `Something still answers for ${places.join(" and ")}. ` +
-      "Where a majority can be brought back, do that: nothing is lost then. " +
-      "Else stop those nodes too, and recover the one with the best data";
+    return describeAnsweringMembers(
+      survey.members.filter((member) => answering.includes(member.id)),
+    );
   }
   // A cluster without PostgreSQL has only its key-value store and its log.
   if (state.members.size === 0) return null;
@@ -151,4 +148,14 @@ export function recoveryCommands(
     commands.push({ type: "maintenance", id, maintenance: false });
   }
   return commands;
+}
+
+/** Says why a recovery is refused while other members answer. */
+export function describeAnsweringMembers(
+  members: readonly { readonly id: number; readonly address: string }[],
+): string {
+  const places = members.map(({ id, address }) => `node ${id} at ${address}`);
+  return `Something still answers for ${places.join(" and ")}. ` +
+    "Where a majority can be brought back, do that: nothing is lost then. " +
+    "Else stop those nodes too, and recover the one with the best data";
 }

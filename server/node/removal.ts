@@ -1,5 +1,9 @@
 import { join } from "node:path";
-import { readTextFileIfExists, writePrivateFile } from "../../base/mod.ts";
+import {
+  readTextFileIfExists,
+  removeIfThere,
+  writePrivateFile,
+} from "../../base/mod.ts";
 import type { LogIdentity } from "../../raft/mod.ts";
 import type { NodeStage } from "../api/mod.ts";
 import { logger } from "../observe/mod.ts";
@@ -34,6 +38,8 @@ export async function stageAtStart(
   relay: Pick<PeerRelay, "silence">,
 ): Promise<{ stage: NodeStage; waitingFor: string | null }> {
   if (log.isEmpty) {
+    // The node was emptied by hand. A stale record would let `pgraft wipe` delete the member that it becomes.
+    await removeIfThere(join(directory, REMOVAL_FILE));
     return { stage: "founding", waitingFor: "The node has just started" };
   }
   const text = await readTextFileIfExists(join(directory, REMOVAL_FILE));

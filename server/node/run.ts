@@ -93,6 +93,9 @@ export async function runNode(
       signals.request = Promise.withResolvers();
     }
   } catch (error) {
+    if (error instanceof Deno.errors.Busy && signals.exit.signal.aborted) {
+      return 0;
+    }
     LOG.fatal(`The node can't run: ${messageOf(error)}`);
     return 1;
   } finally {
@@ -135,6 +138,7 @@ async function runOnce(
   let node: RunningNode;
   {
     using _lock = await lockDataDirectory(dataDir, signals.exit.signal);
+    if (signals.exit.signal.aborted) return 0;
     await refuseWipedNode(dataDir);
     node = await startNode(config, version, host);
     held.use(await holdPidFile(dataDir));
