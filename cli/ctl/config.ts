@@ -3,6 +3,7 @@ import {
   HBA_ORDER,
   HBA_PREFIX,
   hbaAsSettings,
+  quoteIniValue,
 } from "../../server/config/mod.ts";
 import {
   CONFIG_CHANGED_RESPONSE,
@@ -125,6 +126,52 @@ const SHOW: CliCommand = ctlCommand({
       ...members,
     ];
     await printResult(session, config, text.join("\n"));
+    return EXIT.ok;
+  },
+});
+
+function formatSection(
+  name: string,
+  entries: readonly (readonly [string, string | null])[],
+): string[] {
+  return [
+    `[${name}]`,
+    ...entries.map(([key, value]) => {
+      if (value !== null) return `${key} = ${quoteIniValue(value)}`;
+      throw new CommandFailure(
+        "Only an administrator can export the configuration: use the node's socket or another token",
+        EXIT.failure,
+      );
+    }),
+  ];
+}
+
+const EXPORT: CliCommand = ctlCommand({
+  path: "ctl config export",
+  summary: "Print the cluster's configuration as sections of pgraft.conf",
+  about: [
+    "A backup of the database does not contain it. Keep it beside the backup, to bootstrap a new cluster with.",
+  ],
+  examples: [{
+    line: "pgraft ctl config export",
+    does: "Print settings, parameters and pg_hba rules",
+  }],
+  options: {},
+  args: {},
+  run: async (_call, session) => {
+    const config = await fetchConfig(session, null);
+    const lines = [
+      ...formatSection("cluster", Object.entries(config.cluster ?? {})),
+      ...formatSection(
+        "postgresql.parameters",
+        Object.entries(config.parameters),
+      ),
+      ...formatSection(
+        "postgresql.hba",
+        (config.hba ?? []).map(({ name, rule }) => [name, rule]),
+      ),
+    ];
+    await printResult(session, config, lines.join("\n"));
     return EXIT.ok;
   },
 });
@@ -399,4 +446,5 @@ export const CONFIG_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
   DIFF,
   HISTORY,
   ROLLBACK,
+  EXPORT,
 ];

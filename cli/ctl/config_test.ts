@@ -103,3 +103,20 @@ for (const line of [["config", "set"], ["config", "set", "work_mem"]]) {
     assertEquals([code, seen.length], [2, 0]);
   });
 }
+
+Deno.test("config export prints sections of pgraft.conf, and nothing where values are hidden", async () => {
+  const exported = (rule: string | null) =>
+    ctl(
+      ["config", "export"],
+      fakeRoutes({
+        "GET /v1/config": { ...CONFIG, hba: [{ name: "a", rule }] },
+      }),
+    );
+  assertEquals(
+    (await exported("local all all peer # ours")).out,
+    "[cluster]\nsynchronous_mode = strict\n[postgresql.parameters]\njit = off\nwork_mem = 64MB\n" +
+      '[postgresql.hba]\na = "local all all peer # ours"\n',
+  );
+  const { code, out } = await exported(null);
+  assertEquals([code, out], [1, ""]);
+});

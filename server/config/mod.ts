@@ -76,3 +76,4 @@ export {
   type InitialMember,
   type SettingType,
 } from "./value_types.ts";
+export { quoteIniValue } from "./ini.ts";
