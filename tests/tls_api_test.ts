@@ -210,6 +210,7 @@ async function assertCtlSpeaksTls(
   const port = api.split(":")[1];
   const quick = ["--timeout", "1", "status"];
   const failures: [words: string[], says: RegExp][] = [
+    [["--api", api], /speaks HTTPS; give --ca-file/],
     [
       ["--api", `https://${api}`],
       /its certificate is not signed by an authority of --ca-file/,

@@ -80,7 +80,7 @@ Deno.test("no password is in a process list, a log line or an answer", () =>
       const fields = (await Deno.readTextFile(path)).trim().split(":");
       passwords.add(fields.at(-1) ?? "");
     }
-    assertEquals(passwords.size, 1);
+    assertEquals(passwords.size, cluster.nodes.length);
     for (const password of passwords) {
       assert(password.length > 20);
       for (const text of texts) assert(!text.includes(password));
