@@ -1,3 +1,5 @@
+import { existsSync } from "node:fs";
+
 /** Lists the PIDs of all processes. */
 export function listPids(): number[] {
   return [...Deno.readDirSync("/proc")].map(({ name }) => Number(name)).filter(
@@ -16,6 +18,8 @@ export function readCommandLine(pid: number): string[] {
 
 /** A process's working directory; null for one that is gone, a zombie, or somebody else's. */
 export function cwdOf(pid: number): string | null {
+  // Most processes belong to other users, and an exception for each costs milliseconds in a failover.
+  if (!existsSync(`/proc/${pid}/cwd`)) return null;
   try {
     return Deno.readLinkSync(`/proc/${pid}/cwd`);
   } catch {

@@ -34,6 +34,8 @@ const OWN_SETTINGS: Readonly<Record<string, string>> = {
   default_transaction_isolation: "read committed",
   // With jit_above_cost = 0 each health check takes seconds, and a healthy primary counts as hung.
   jit: "off",
+  // Otherwise the status query is planned anew at least five times on each new connection.
+  plan_cache_mode: "force_generic_plan",
 };
 
 /** R9: the probe never waits for standbys. */

@@ -1,4 +1,3 @@
-import { existsSync } from "node:fs";
 import { cwdOf, sendSignal } from "../../base/mod.ts";
 import { pidsIn } from "./processes.ts";
 
@@ -25,7 +24,7 @@ export function createDataDirProcesses(dataDir: string): DataDirProcesses {
 
   function isAny(): boolean {
     for (let last = seen.at(-1); last !== undefined; last = seen.at(-1)) {
-      if (isIn(last, dataDir)) return true;
+      if (cwdOf(last) === dataDir) return true;
       seen.pop();
     }
     lookAtAll();
@@ -42,9 +41,4 @@ export function createDataDirProcesses(dataDir: string): DataDirProcesses {
   }
 
   return { isAny, kill };
-}
-
-/** Checks existence first: most of these processes are gone, and an exception costs more. */
-function isIn(pid: number, dataDir: string): boolean {
-  return existsSync(`/proc/${pid}/cwd`) && cwdOf(pid) === dataDir;
 }
