@@ -313,6 +313,8 @@ async function main(interrupted: Promise<never>): Promise<void> {
   if (options === null) return await printToTerminal(USAGE);
   await using stack = new AsyncDisposableStack();
   const dir = await Deno.makeTempDir({ dir: options.dir, prefix: ".bench-" });
+  // Nodes that root starts run as PostgreSQL's user.
+  await Deno.chmod(dir, 0o755);
   stack.defer(() => Deno.remove(dir, { recursive: true }));
   const subjects = await startSubjects(options, dir, stack);
   const program = isOnPath("wrk") ? "wrk" : "deno";
