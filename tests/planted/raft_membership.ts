@@ -49,7 +49,7 @@ export const MEMBERSHIP_BUGS: readonly PlantedBug[] = [
         new: "",
       },
     ],
-    seeds: 20,
+    seeds: 60,
   },
   {
     name: "change_before_own_commit",
@@ -121,7 +121,7 @@ export const MEMBERSHIP_BUGS: readonly PlantedBug[] = [
         new: "if (core.id < 0 && isRemoved(core, request)) {",
       },
     ],
-    seeds: 20,
+    seeds: 60,
   },
   {
     name: "transfer_never_ends",

@@ -217,6 +217,6 @@ export const READ_BUGS: readonly PlantedBug[] = [
         new: "  // A member",
       },
     ],
-    seeds: 50,
+    seeds: 400,
   },
 ];
