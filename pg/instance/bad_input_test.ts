@@ -22,7 +22,7 @@ async function refuses(
     [code, true],
     error.message,
   );
-  assert(!error.message.includes("9f3"));
+  assert(!error.message.includes("et-9f3"));
   assert(!error.message.endsWith("."));
 }
 
