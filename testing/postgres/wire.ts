@@ -1,4 +1,4 @@
-import { systemClock, type Timer } from "../../base/mod.ts";
+import { connectTo } from "../../base/mod.ts";
 
 /** A server's TCP address or Unix socket. */
 export type WireAddress =
@@ -74,7 +74,6 @@ export interface WireConnection extends Disposable {
 
 /** Callers that measure time pass a shorter timeout. */
 const DEFAULT_CONNECT_MS = 10_000;
-const ABORT_DELAY_MS = 50;
 const DEFAULT_QUERY_MS = 20_000;
 const PROTOCOL = 196_608;
 const CANCEL = 80_877_102;
@@ -151,28 +150,14 @@ export async function requestCancel(
 
 async function dial(
   place: WireAddress,
-  signal?: AbortSignal,
+  signal: AbortSignal = new AbortController().signal,
 ): Promise<Deno.Conn> {
   if ("socket" in place) {
     return await Deno.connect({ transport: "unix", path: place.socket });
   }
-  const { host: hostname, port } = place;
-  // Deno leaks the socket if the abort comes between the connection and its promise's resolution. A busy process
-  // makes that likely at a deadline, so a connection that is already made gets time to be handed over first.
-  const delayed = new AbortController();
-  const abort = (): void => {
-    timer = systemClock().after(ABORT_DELAY_MS, () => delayed.abort());
-  };
-  let timer = null as Timer | null;
-  signal?.addEventListener("abort", abort);
-  try {
-    const conn = await Deno.connect({ hostname, port, signal: delayed.signal });
-    conn.setNoDelay(true);
-    return conn;
-  } finally {
-    signal?.removeEventListener("abort", abort);
-    timer?.cancel();
-  }
+  const conn = await connectTo(place, signal);
+  conn.setNoDelay(true);
+  return conn;
 }
 
 interface Line {
