@@ -26,7 +26,12 @@ const PARAMETERS = { max_connections: "400" };
 
 Deno.test("200 clients through three routers outlive failovers: none hangs, none is led astray", () =>
   withPgCluster({ parameters: PARAMETERS }, async (cluster) => {
-    await using ledger = startLedger({ hosts: cluster.routers(), writers: 6 });
+    // Among this many clients a login takes longer than the ledger's default timeout, on two cores about 0.8 s.
+    await using ledger = startLedger({
+      hosts: cluster.routers(),
+      writers: 6,
+      connectMs: CLIENT_DEADLINE_MS,
+    });
     await using crowd = startRoutingProbes(cluster.routers(), CLIENTS);
     await crowd.untilLed(CLIENTS);
     for (let round = 0; round < 4; round++) {
