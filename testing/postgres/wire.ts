@@ -204,9 +204,15 @@ function createLine(): Line {
     within: async (timeoutMs, what, run) => {
       if (isClosed) throw new WireError("lost", "The connection is closed");
       let isLate = false;
-      const timer = setTimeout(() => {
+      const expire = (): void => {
         isLate = true;
         close();
+      };
+      const dueMs = performance.now() + timeoutMs;
+      let timer = setTimeout(() => {
+        // A late timer means that this process stalled. The answer may be there already, so take the time to read it.
+        const lateMs = Math.max(performance.now() - dueMs, 1);
+        timer = setTimeout(expire, Math.min(lateMs, timeoutMs));
       }, timeoutMs);
       try {
         return await run();
