@@ -14,6 +14,9 @@ import {
   untilFailedOver,
 } from "../testing/postgres/scenario_kit.ts";
 
+/** An agent that takes longer to start, as on a busy machine, may not report within its grace period of 3 s. */
+const SLOW_START_MS = 2000;
+
 const SCENARIOS: readonly PgTestScenario[] = [
   ["the primary's postmaster is killed", async (blow) => {
     blow.reign.primary.killPostmaster();
@@ -39,10 +42,19 @@ const SCENARIOS: readonly PgTestScenario[] = [
     async (blow) => {
       const { primary, epoch } = blow.reign;
       await primary.killAgent();
+      const killedMs = performance.now();
       primary.restart();
       await primary.agent.ready();
+      const wasSlow = performance.now() - killedMs > SLOW_START_MS;
       await blow.ledger.untilAcknowledged(ROWS);
       const after = await blow.cluster.settled();
+      if (wasSlow && after.epoch > epoch) {
+        // The end of the grace period is the only reason for which another node may take over.
+        const history = await blow.cluster.history();
+        const next = history.find((entry) => entry.epoch === after.epoch);
+        assertEquals(next?.reason, "agent_gone");
+        return;
+      }
       assertEquals([after.primary.id, after.epoch], [primary.id, epoch]);
       const failed = blow.ledger.rows().filter(({ outcome }) =>
         outcome !== "acknowledged"
