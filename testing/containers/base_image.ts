@@ -1,0 +1,42 @@
+import { join } from "node:path";
+import { podman, runTool, tryTool } from "./engine.ts";
+
+const BASE_IMAGE = "localhost/pgraft-test-debian:13";
+/** The authorities that this machine trusts besides the usual ones, such as that of a package proxy. */
+const LOCAL_AUTHORITIES = "/usr/local/share/ca-certificates";
+
+/**
+ * Makes a stand-in for `debian:13-slim` from Debian's packages. The engine keeps it, as it keeps a pulled image.
+ *
+ * @returns The image's name.
+ */
+export async function ensureBaseImage(): Promise<string> {
+  const { code } = await tryTool(["podman", "image", "exists", BASE_IMAGE]);
+  if (code === 0) return BASE_IMAGE;
+  const directory = await Deno.makeTempDir({ prefix: "pgraft-base-" });
+  try {
+    const archive = join(directory, "debian.tar");
+    await runTool([
+      "mmdebstrap",
+      "--variant=minbase",
+      "--include=ca-certificates",
+      "--dpkgopt=force-unsafe-io",
+      ...["doc", "man", "locale/*"].map((name) =>
+        `--dpkgopt=path-exclude=/usr/share/${name}/*`
+      ),
+      `--customize-hook=sync-in ${LOCAL_AUTHORITIES} ${LOCAL_AUTHORITIES}`,
+      '--customize-hook=chroot "$1" update-ca-certificates',
+      "trixie",
+      archive,
+    ], { env: { TMPDIR: "/tmp" } }); // A directory in memory may be mounted with noexec.
+    await podman(
+      "import",
+      "--change=ENV=PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+      archive,
+      BASE_IMAGE,
+    );
+    return BASE_IMAGE;
+  } finally {
+    await Deno.remove(directory, { recursive: true });
+  }
+}
