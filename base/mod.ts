@@ -37,7 +37,7 @@ export * from "./sql_quote.ts";
 export * from "./tasks.ts";
 export * from "./tls_errors.ts";
 export * from "./units.ts";
-export * from "./v8_flags.ts";
+export * from "./deno_flags.ts";
 export * from "./value_type.ts";
 export * from "./wait.ts";
 export * from "./waker.ts";

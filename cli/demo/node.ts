@@ -1,5 +1,7 @@
 import { join } from "node:path";
+import { fileURLToPath } from "node:url";
 import {
+  BUNDLE_FLAGS,
   sendSignal,
   systemClock,
   V8_FLAGS,
@@ -66,10 +68,10 @@ const STOP_TIMEOUT_MS = 10_000;
  * @returns The program and its first arguments.
  */
 function ownCommand(): string[] {
-  return Deno.build.standalone ? [Deno.execPath()] : [
-    ...[Deno.execPath(), "run", "-A", V8_FLAGS],
-    new URL(Deno.mainModule).pathname,
-  ];
+  if (Deno.build.standalone) return [Deno.execPath()];
+  const main = fileURLToPath(Deno.mainModule);
+  const flags = main.endsWith(".ts") ? ["-A", V8_FLAGS] : BUNDLE_FLAGS;
+  return [Deno.execPath(), "run", ...flags, main];
 }
 
 /** Removes the user's PGRAFT_* variables, which are not meant for demo nodes. */

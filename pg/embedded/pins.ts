@@ -40,7 +40,7 @@ export function npmPlatform(): string | null {
   return `linux-${architecture}`;
 }
 
-/** A compiled or bundled build does not include these files. */
+/** The tasks `compile` and `bundle` include these files; another build may lack them. */
 async function readPinFile(url: URL): Promise<unknown> {
   try {
     return JSON.parse(await Deno.readTextFile(url));

@@ -11,6 +11,7 @@ export const ARROWS: ReadonlyMap<string, readonly string[]> = new Map([
   ["base", []],
   ["sim", ["raft", "pg", "base"]],
   ["std", []],
+  ["packaging", ["cli", "server", "base"]],
   // The kits that start real nodes. A kit in testing/raft follows the row of raft, and so on.
   ["testing", ["cli", "server", "raft", "pg", "base", "sim"]],
   ["tests", ["cli", "server", "raft", "pg", "base", "sim", "testing"]],

@@ -1,0 +1,29 @@
+/**
+ * `deno task bundle`: the program as a folder that runs wherever there is a `deno`.
+ *
+ * @module
+ */
+import { join } from "node:path";
+import { BUNDLE_FLAGS } from "../base/mod.ts";
+import { DIST, readSourceText, runBuildTool, stageText } from "./tools.ts";
+
+/** pg/embedded reads its pins from beside its module, which is the bundle here. */
+const PIN_FILES = ["deno.json", "deno.lock"];
+
+/** Writes `pgraft.js`, the files that it reads, and the launcher `pgraft` into a folder. */
+export async function buildBundle(folder: string): Promise<void> {
+  const script = join(folder, "pgraft.js");
+  const args = ["bundle", "--minify", "--keep-names", "-o", script, "main.ts"];
+  await runBuildTool(Deno.execPath(), args);
+  await Deno.chmod(folder, 0o755);
+  await Deno.chmod(script, 0o644);
+  for (const name of PIN_FILES) {
+    const pins = await readSourceText(`pg/embedded/${name}`);
+    await stageText(join(folder, name), pins);
+  }
+  const template = await readSourceText("packaging/launcher.sh");
+  const launcher = template.replace("@FLAGS@", BUNDLE_FLAGS.join(" "));
+  await stageText(join(folder, "pgraft"), launcher, 0o755);
+}
+
+if (import.meta.main) await buildBundle(join(DIST, "bundle"));
