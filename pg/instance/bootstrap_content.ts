@@ -7,6 +7,7 @@ import {
   quoteIdentifier,
   quoteLiteral,
   readTextFileIfExists,
+  removeIfThere,
   sendSignal,
   withTimeout,
 } from "../../base/mod.ts";
@@ -24,12 +25,13 @@ export const NO_CONTENT: BootstrapContent = {
   user: null,
   database: null,
   sql: null,
+  program: null,
 };
 
 const START_TIMEOUT_MS = 60_000;
 const START_POLL_MS = 20;
 const STATEMENT_TIMEOUT_MS = 60_000;
-/** How long the users' own SQL may take. */
+/** How long the users' own SQL may take, and their program. */
 const SQL_TIMEOUT_MS = 3_600_000;
 const STOP_TIMEOUT_MS = 60_000;
 /** No server listens at this number: it only names the socket. */
@@ -52,7 +54,7 @@ const SETTINGS: Readonly<Record<string, string>> = {
 };
 
 /**
- * Creates the first user and database and runs the user's SQL in the staging directory. A crash or failure leaves
+ * Creates the first user and database and runs the user's SQL and program in the staging directory. A crash or failure leaves
  * nothing, so it takes effect once or not at all.
  */
 export async function createBootstrapContent(
@@ -60,9 +62,12 @@ export async function createBootstrapContent(
   dataDir: string,
   content: BootstrapContent,
 ): Promise<void> {
-  const { user, database, sql } = content;
-  if (user === null && database === null && sql === null) return;
-  const server = launch(context, dataDir);
+  const { user, database, sql, program } = content;
+  if ([user, database, sql, program].every((part) => part === null)) return;
+  // The program may log in as the roles that it creates. Only this OS user can reach the socket.
+  const hbaFile = join(context.runDir, "bootstrap_hba.conf");
+  await Deno.writeTextFile(hbaFile, "local all all trust\n");
+  const server = launch(context, dataDir, hbaFile);
   try {
     await untilReady(context, server);
     for (const [what, statement] of statementsOf(content)) {
@@ -78,12 +83,44 @@ export async function createBootstrapContent(
           `The SQL of "${sql.path}" failed: ${why}; correct it: ${NOTHING_LEFT}`,
       });
     }
+    if (program !== null) await runProgram(context, dataDir, program, database);
   } finally {
     await stop(context, dataDir, server);
+    await removeIfThere(hbaFile);
   }
   const result = await server.ended;
   if (result.code === 0) return;
   throw commandFailed("Filling the new database", result, NOTHING_LEFT);
+}
+
+async function runProgram(
+  { options, socketDirs, clock }: InstanceContext,
+  dataDir: string,
+  program: string,
+  database: string | null,
+): Promise<void> {
+  const env = {
+    ...Deno.env.toObject(),
+    // Undoes the C locale of PostgreSQL's own programs.
+    LC_ALL: Deno.env.get("LC_ALL") ?? "",
+    PGDATA: dataDir,
+    PGHOST: socketDirs[0] ?? "",
+    PGPORT: String(SOCKET_NUMBER),
+    PGUSER: options.superuser,
+    PGDATABASE: database ?? "postgres",
+  };
+  options.log("info", "Running first_program", { program });
+  const result = await runCommand("/usr/bin/env", [program], {
+    clock,
+    env,
+    timeoutMs: SQL_TIMEOUT_MS,
+  });
+  if (result.code === 0) return;
+  throw commandFailed(
+    `"${program}"`,
+    { ...result, stdout: "" },
+    `Correct it: ${NOTHING_LEFT}`,
+  );
 }
 
 function statementsOf(
@@ -115,10 +152,15 @@ interface Server {
   isOver: boolean;
 }
 
-function launch(context: InstanceContext, dataDir: string): Server {
+function launch(
+  context: InstanceContext,
+  dataDir: string,
+  hbaFile: string,
+): Server {
   const { binaries } = context.options;
   const settings = {
     ...SETTINGS,
+    hba_file: hbaFile,
     unix_socket_directories: `"${context.socketDirs[0]}"`,
   };
   const args = Object.entries(settings).flatMap((
@@ -130,7 +172,7 @@ function launch(context: InstanceContext, dataDir: string): Server {
     ["-D", dataDir, ...args],
     {
       clock: context.clock,
-      timeoutMs: 2 * SQL_TIMEOUT_MS,
+      timeoutMs: 3 * SQL_TIMEOUT_MS,
       signal: killing.signal,
     },
   );

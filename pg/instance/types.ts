@@ -294,6 +294,8 @@ export interface BootstrapContent {
   readonly database: string | null;
   /** Runs in that database, or in `postgres`, in one transaction. */
   readonly sql: { readonly path: string; readonly text: string } | null;
+  /** Runs last, with libpq's variables set for that database. */
+  readonly program: string | null;
 }
 
 /** One local PostgreSQL. */

@@ -70,6 +70,7 @@ first_user =
 first_user_password_file =
 first_database =
 first_sql_file =
+first_program =
 [postgresql.parameters]
 shared_buffers = 128MB
 [postgresql.hba]              ; users' rules, in order, after pgraft's own; the key names are free
@@ -151,6 +152,7 @@ const SAMPLE_CONFIG = {
     firstUserPasswordFile: null,
     firstDatabase: null,
     firstSqlFile: null,
+    firstProgram: null,
     parameters: new Map([["shared_buffers", "128MB"]]),
     hba: [{ name: "app", rule: "host all app 10.0.0.0/8 scram-sha-256" }],
   },

@@ -182,4 +182,11 @@ export const POSTGRESQL_SETTINGS = {
     help:
       "An SQL file that is run once at bootstrap, in one transaction, in first_database or postgres",
   }),
+  firstProgram: defineSetting({
+    key: "first_program",
+    type: optionalType(PATH_TYPE, "none"),
+    default: "",
+    help:
+      "A program that is run once at bootstrap, after that SQL; if it fails, no database is made",
+  }),
 };

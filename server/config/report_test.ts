@@ -92,6 +92,7 @@ first_user = ; default
 first_user_password_file = ; default
 first_database = ; default
 first_sql_file = ; default
+first_program = ; default
 [postgresql.parameters]
 work_mem = 4MB ; FILE:6
 ; primary_conninfo is set and not shown ; FILE:7

@@ -34,8 +34,9 @@ export async function findUntrustedFile(
   trusted: TrustedOwners,
 ): Promise<string | null> {
   const files = filesOf(sources);
-  const { onRoleChange } = config.postgresql;
+  const { onRoleChange, firstProgram } = config.postgresql;
   if (onRoleChange !== null) files.push(onRoleChange);
+  if (firstProgram !== null) files.push(firstProgram);
   for (const path of files) {
     const resolved = await resolveTrustedPath(path, trusted).catch(() => null);
     // An inaccessible file is reported later, when reading it fails.

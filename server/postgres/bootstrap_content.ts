@@ -35,6 +35,7 @@ export async function readBootstrapContent(
       path: firstSqlFile,
       text: await readSql(firstSqlFile),
     },
+    program: postgresql.firstProgram,
   };
 }
 
