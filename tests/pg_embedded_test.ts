@@ -1,6 +1,8 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
+import { readControl } from "../pg/instance/mod.ts";
+import { until } from "../testing/nodes/mod.ts";
 import { killWithUnreplicatedWal } from "../testing/postgres/fault_kit.ts";
-import { withPgCluster } from "../testing/postgres/mod.ts";
+import { type PgCluster, withPgCluster } from "../testing/postgres/mod.ts";
 import {
   CLONE_FROM_STANDBY,
   type PgTestScenario,
@@ -11,6 +13,8 @@ import { speaksSql } from "./sql_majors.ts";
 
 /** How many transactions of the old primary nobody else gets. */
 const TAIL = 3;
+/** Each node fetches and copies its PostgreSQL before it is ready. */
+const FETCH_TIMEOUT_MS = 240_000;
 
 const SCENARIOS: readonly PgTestScenario[] = [
   [
@@ -42,7 +46,36 @@ const MORE: ReadonlyMap<number, readonly PgTestScenario[]> = new Map([
   [17, [CLONE_FROM_STANDBY]],
 ]);
 
-for (const major of [17, 18]) {
+/** The first version whose ALTER SYSTEM takes unknown names, and the newest. */
+const WITH_SQL = [17, 19];
+
+async function agreesWithServer(cluster: PgCluster): Promise<void> {
+  await until(async () => {
+    for (const node of cluster.nodes) {
+      const control = await readControl(node.dataDir);
+      assert(typeof control !== "string", String(control));
+      const { rows } = await node.query(
+        `select min_recovery_end_lsn - '0/0', min_recovery_end_timeline, bytes_per_wal_segment,
+           (data_page_checksum_version = 1)::text, current_setting('wal_log_hints')::bool::text, boot_val, source
+         from pg_control_recovery(), pg_control_init(), pg_settings where name = 'max_locks_per_transaction'`,
+      );
+      const read = [
+        control.minRecoveryLsn,
+        control.minRecoveryTimeline,
+        control.segmentBytes,
+        control.hasChecksums,
+        control.walLogHints,
+        control.leastSettings.get("max_locks_per_transaction"),
+        "default",
+      ];
+      assertEquals([read.map(String)], rows);
+    }
+    return true;
+  }, { what: "pg_control says what the server says" });
+}
+
+// All other tests run on the distribution's version.
+for (const major of [16, 17, 18, 19]) {
   Deno.test(`no acknowledged row is lost on npm's PostgreSQL ${major} while`, (t) =>
     withPgCluster(
       {
@@ -51,6 +84,7 @@ for (const major of [17, 18]) {
           "postgresql-from-npm": "true",
         },
         extension: true,
+        readyTimeoutMs: FETCH_TIMEOUT_MS,
       },
       async (cluster) => {
         const { primary } = await cluster.settled();
@@ -62,7 +96,11 @@ for (const major of [17, 18]) {
         }
         const more = MORE.get(major) ?? [];
         await runScenarios(t, cluster, [...SCENARIOS, ...more]);
-        await speaksSql(t, cluster);
+        await t.step(
+          "pg_control and the default limits are read as the server has them",
+          () => agreesWithServer(cluster),
+        );
+        if (WITH_SQL.includes(major)) await speaksSql(t, cluster);
       },
     ));
 }

@@ -11,7 +11,7 @@ import { type DemoOptions, withDemo } from "./session.ts";
 import { listenForDemoStop } from "./stop_signals.ts";
 
 /** The supported major versions of PostgreSQL. */
-const MAJORS = { min: 14, max: 18 };
+const MAJORS = { min: 14, max: 19 };
 
 interface DemoFlags {
   readonly check: boolean;

@@ -50,10 +50,13 @@ export async function observeStandby(
   const nowMs = options.clock.nowMs();
   const receiveLsn = seen.receiveLsn ?? 0;
   const replayLsn = seen.replayLsn ?? 0;
-  const sign = seen.receiver && {
-    messageId: `${seen.receiver.lastMessageAt} ${receiveLsn}`,
-    agoMs: seen.receiver.heardAgoMs ?? 0,
-  };
+  // A walreceiver sets the time of its last message when it starts, so each attempt to connect would look like one.
+  const sign = seen.receiver?.status === "connecting"
+    ? null
+    : seen.receiver && {
+      messageId: `${seen.receiver.lastMessageAt} ${receiveLsn}`,
+      agoMs: seen.receiver.heardAgoMs ?? 0,
+    };
   recordUpstreamActivity(agent.upstream, sign, nowMs);
   const streaming = seen.receiver?.status === "streaming";
   replay.progress = trackReplay(

@@ -187,8 +187,10 @@ async function show(
 }
 
 /** Existing higher limits are kept, so none is raised here. */
-function settingsOf({ parameters }: InstanceOptions): Map<string, string> {
-  return fixedSettings({ parameters, least: new Map() });
+function settingsOf(
+  { parameters, binaries: { major } }: InstanceOptions,
+): Map<string, string> {
+  return fixedSettings({ parameters, least: new Map(), major });
 }
 
 function targetProblems(

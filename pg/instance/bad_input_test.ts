@@ -58,7 +58,7 @@ Deno.test("findBinaries() refuses a version it does not know", () =>
     });
     await refuses(
       "bad_version",
-      /13\.9.*14 to 18: install/,
+      /13\.9.*14 to 19: install/,
       () => findBinaries(dir),
     );
   }));

@@ -20,7 +20,9 @@ export interface Binaries {
 }
 
 const OLDEST_MAJOR = 14;
-const NEWEST_MAJOR = 18;
+const NEWEST_MAJOR = 19;
+/** Older versions get no more fixes from the PostgreSQL project. */
+const OLDEST_MAINTAINED_MAJOR = 15;
 const TRIAL_TIMEOUT_MS = 10_000;
 
 /** Where distributions put a directory for each major version. */
@@ -58,6 +60,18 @@ export function syncRaceFixedIn(version: string): string | null {
   const fixed = RACE_FIXED_IN.get(major ?? 0);
   if (fixed === undefined || (minor ?? 0) >= fixed) return null;
   return `${major}.${fixed}`;
+}
+
+/**
+ * Warns of a major version that gets no more fixes.
+ *
+ * @param major Such as 14.
+ * @returns The warning; null for a maintained version.
+ */
+export function endOfLifeWarning(major: number): string | null {
+  return major >= OLDEST_MAINTAINED_MAJOR
+    ? null
+    : `PostgreSQL ${major} gets no more security fixes: upgrade to ${OLDEST_MAINTAINED_MAJOR} or later, as docs/upgrade.md describes`;
 }
 
 async function versionedPlaces(): Promise<string[]> {

@@ -107,7 +107,10 @@ async function viewLower(
   context: InstanceContext,
   timeoutMs: number,
 ): Promise<{ readonly byRestart: string[]; readonly byPrimary: string[] }> {
-  const wanted = configuredLimits(context.parameters.current);
+  const wanted = configuredLimits(
+    context.parameters.current,
+    context.options.binaries.major,
+  );
   const rows = await context.connections.run<
     { name: string; has: number; standby: boolean }
   >("control", LEAST, [LEAST_SETTING_NAMES.join(",")], timeoutMs);
@@ -129,7 +132,10 @@ export async function settingsToLower(
 ): Promise<string[]> {
   const control = await readControl(context.dataDir);
   if (typeof control === "string") return [];
-  const wanted = configuredLimits(context.parameters.current);
+  const wanted = configuredLimits(
+    context.parameters.current,
+    context.options.binaries.major,
+  );
   return [...control.leastSettings].filter(([name, least]) =>
     (wanted.get(name) ?? least) < least
   ).map(([name]) => name);

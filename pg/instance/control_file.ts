@@ -58,12 +58,24 @@ const STATES: readonly ControlState[] = [
   "in production",
 ];
 
-/** The CRC's offset by format version. All other fields read here are the same in versions 14 to 18. */
-const CRC_OFFSETS: ReadonlyMap<number, number> = new Map([
-  [1300, 288],
-  [1700, 288],
-  [1800, 292],
+/** Where a format of pg_control has the fields that move between versions. */
+interface Layout {
+  /** How far the fields between the checkpoint and the limits lie behind those of version 14. */
+  readonly shift: number;
+  readonly segmentBytesAt: number;
+  readonly checksumsAt: number;
+  readonly crcAt: number;
+}
+
+const LAYOUTS: ReadonlyMap<number, Layout> = new Map([
+  [1300, { shift: 0, segmentBytesAt: 228, checksumsAt: 252, crcAt: 288 }],
+  [1700, { shift: 0, segmentBytesAt: 228, checksumsAt: 252, crcAt: 288 }],
+  [1800, { shift: 0, segmentBytesAt: 228, checksumsAt: 252, crcAt: 292 }],
+  [1905, { shift: 8, segmentBytesAt: 240, checksumsAt: 268, crcAt: 308 }],
 ]);
+
+/** The end of the longest layout. PostgreSQL pads the file to 8 kB. */
+const MIN_BYTES = 312;
 
 const CRC32C_POLYNOMIAL = 0x82f63b78;
 
@@ -91,13 +103,14 @@ export function crc32c(data: Uint8Array): number {
  * @returns The content, or the reason why it is invalid.
  */
 function parseControl(bytes: Uint8Array): ControlData | string {
-  if (bytes.length < 296) return `it has ${bytes.length} bytes only`;
+  if (bytes.length < MIN_BYTES) return `it has ${bytes.length} bytes only`;
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
   const version = view.getUint32(8, true);
-  const crcAt = CRC_OFFSETS.get(version);
-  if (crcAt === undefined) {
+  const layout = LAYOUTS.get(version);
+  if (layout === undefined) {
     return `it has format ${version}, which is not known`;
   }
+  const { shift, segmentBytesAt, checksumsAt, crcAt } = layout;
   if (crc32c(bytes.subarray(0, crcAt)) !== view.getUint32(crcAt, true)) {
     return "its checksum is wrong";
   }
@@ -109,15 +122,15 @@ function parseControl(bytes: Uint8Array): ControlData | string {
     controlState,
     timeline: view.getUint32(48, true),
     checkpointLsn: lsn(32),
-    minRecoveryLsn: lsn(136),
-    minRecoveryTimeline: view.getUint32(144, true),
-    segmentBytes: view.getUint32(228, true),
-    walLogHints: view.getUint8(176) !== 0,
-    hasChecksums: view.getUint32(252, true) !== 0,
+    minRecoveryLsn: lsn(136 + shift),
+    minRecoveryTimeline: view.getUint32(144 + shift, true),
+    segmentBytes: view.getUint32(segmentBytesAt, true),
+    walLogHints: view.getUint8(176 + shift) !== 0,
+    hasChecksums: view.getUint32(checksumsAt, true) === 1,
     leastSettings: new Map(
       LEAST_SETTING_OFFSETS.map((
         [name, at],
-      ) => [name, view.getInt32(at, true)]),
+      ) => [name, view.getInt32(at + shift, true)]),
     ),
   };
 }

@@ -5,14 +5,23 @@
  * @module
  */
 export { surveyAdoption } from "./adoption_survey.ts";
-export { type Binaries, findBinaries, syncRaceFixedIn } from "./binaries.ts";
+export {
+  type Binaries,
+  endOfLifeWarning,
+  findBinaries,
+  syncRaceFixedIn,
+} from "./binaries.ts";
 export {
   checkPostgresConfig,
   type PostgresConfigInput,
   type PostgresConfigProblem,
 } from "./config_check.ts";
 export type { DedicatedConnection } from "./connection.ts";
-export type { ControlData, ControlState } from "./control_file.ts";
+export {
+  type ControlData,
+  type ControlState,
+  readControl,
+} from "./control_file.ts";
 export { InstanceError, type InstanceErrorCode } from "./errors.ts";
 export { formatHba, type HbaOptions, OPERATION_ROLE } from "./hba.ts";
 export type * from "./hba_types.ts";

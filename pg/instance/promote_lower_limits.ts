@@ -38,8 +38,9 @@ export async function promoteWithLowerLimits(
 ): Promise<void> {
   await stopPostmaster(context, "fast");
   const parameters = context.parameters.current;
-  const given = { parameters, least: new Map<string, number>() };
-  const wanted = [...configuredLimits(parameters)].map((
+  const { major } = context.options.binaries;
+  const given = { parameters, major, least: new Map<string, number>() };
+  const wanted = [...configuredLimits(parameters, major)].map((
     [name, value],
   ): [string, string] => [name, String(value)]);
   const above = new Map([...wanted, ["hot_standby", "off"] as const]);

@@ -96,12 +96,16 @@ export async function writeClosedFiles(
 
 /** The current parameters, with the minimum limits from pg_control. */
 export async function userParametersFor(
-  { parameters }: InstanceContext,
+  { parameters, options }: InstanceContext,
   dataDir: string,
 ): Promise<UserParameters> {
   const control = await readControl(dataDir);
   const least = typeof control === "string" ? new Map() : control.leastSettings;
-  return { parameters: parameters.current, least };
+  return {
+    parameters: parameters.current,
+    least,
+    major: options.binaries.major,
+  };
 }
 
 /** Writes the parameters in force where the server reads them; returns whether that changed anything. */

@@ -119,6 +119,8 @@ function atLeast(least: number, given: string | undefined): string {
 export interface UserParameters {
   readonly parameters: ReadonlyMap<string, string>;
   readonly least: ReadonlyMap<string, number>;
+  /** PostgreSQL's major version, which determines the defaults. */
+  readonly major: number;
 }
 
 /** The settings that every start needs, including one outside pgraft (R25) and pg_rewind's. */
@@ -127,7 +129,7 @@ export function fixedSettings(given: UserParameters): Map<string, string> {
   for (const [name, least] of given.least) {
     const value = settings.get(name) ?? given.parameters.get(name);
     // An unset limit is written only if it exceeds PostgreSQL's default.
-    const present = Number(value ?? DEFAULT_LEAST.get(name));
+    const present = Number(value ?? defaultLimits(given.major).get(name));
     if (least > present) settings.set(name, String(least));
   }
   return settings;
@@ -136,22 +138,25 @@ export function fixedSettings(given: UserParameters): Map<string, string> {
 /** The configured values of the limits that a standby must at least match (T30). */
 export function configuredLimits(
   parameters: ReadonlyMap<string, string>,
+  major: number,
 ): Map<string, number> {
   const standing = standingSettings(parameters);
-  return new Map([...DEFAULT_LEAST].map(([name, byDefault]) => {
+  return new Map([...defaultLimits(major)].map(([name, byDefault]) => {
     const value = standing.get(name) ?? parameters.get(name) ?? byDefault;
     return [name, Number(value)];
   }));
 }
 
 /** PostgreSQL's defaults for {@linkcode UserParameters.least}. */
-const DEFAULT_LEAST: ReadonlyMap<string, number> = new Map([
-  ["max_connections", 100],
-  ["max_worker_processes", 8],
-  ["max_wal_senders", MIN_WAL_SENDERS],
-  ["max_prepared_transactions", 0],
-  ["max_locks_per_transaction", 64],
-]);
+function defaultLimits(major: number): Map<string, number> {
+  return new Map([
+    ["max_connections", 100],
+    ["max_worker_processes", 8],
+    ["max_wal_senders", MIN_WAL_SENDERS],
+    ["max_prepared_transactions", 0],
+    ["max_locks_per_transaction", major < 19 ? 64 : 128],
+  ]);
+}
 
 function standingSettings(
   given: ReadonlyMap<string, string>,

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { syncRaceFixedIn } from "./binaries.ts";
+import { endOfLifeWarning, syncRaceFixedIn } from "./binaries.ts";
 import { crc32c } from "./control_file.ts";
 import {
   configuredLimits,
@@ -87,6 +87,7 @@ function settingsFor(
   const given = {
     parameters: new Map(Object.entries(parameters)),
     least: new Map(Object.entries(least)),
+    major: 18,
   };
   const all = new Map([...userSettings(given), ...fixedSettings(given)]);
   return {
@@ -118,6 +119,7 @@ Deno.test("a server gets at least what its log asks for, whatever is set (T30)",
 Deno.test("configuredLimits() says what the parameters ask for of the five (T30)", () => {
   const wanted = configuredLimits(
     new Map([["max_connections", "40"], ["max_wal_senders", "3"]]),
+    18,
   );
   assertEquals(Object.fromEntries(wanted), {
     max_connections: 40,
@@ -127,4 +129,8 @@ Deno.test("configuredLimits() says what the parameters ask for of the five (T30)
     max_prepared_transactions: 0,
     max_locks_per_transaction: 64,
   });
+});
+
+Deno.test("endOfLifeWarning() warns of 14 only", () => {
+  assertEquals([14, 15, 19].filter((major) => endOfLifeWarning(major)), [14]);
 });

@@ -35,7 +35,7 @@ export const POSTGRESQL_SETTINGS = {
   version: defineSetting({
     key: "version",
     type: optionalType(
-      integerType({ min: 14, max: 18 }),
+      integerType({ min: 14, max: 19 }),
       "that of the data, else the newest that is found",
     ),
     default: "",

@@ -15,6 +15,7 @@ import {
 import { type ClusterState, currentPrimary } from "../../pg/cluster/mod.ts";
 import {
   createInstance,
+  endOfLifeWarning,
   type Instance,
   InstanceError,
   type InstanceLog,
@@ -137,6 +138,8 @@ export async function findPostgres(
   await refuseBadCommand(postgresql.onRoleChange);
   const binaries = await resolveNodeBinaries(config, makeDirectory);
   refuseSyncRace(binaries.version, cluster.synchronousMode);
+  const endOfLife = endOfLifeWarning(binaries.major);
+  if (endOfLife !== null) LOG.warning(endOfLife);
   await makeDirectory();
   const log: InstanceLog = (level, message, fields) =>
     LOG[level](message, fields);

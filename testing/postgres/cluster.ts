@@ -154,9 +154,10 @@ const SETTLE_TIMEOUT_MS = 90_000;
 const HOST = "127.0.0.1";
 
 /** The share directories of the distribution's PostgreSQL versions. */
-export const SHARE_DIRECTORIES: readonly string[] = [14, 15, 16, 17, 18].map((
-  major,
-) => `/usr/share/postgresql/${major}`);
+export const SHARE_DIRECTORIES: readonly string[] = [14, 15, 16, 17, 18, 19]
+  .map((
+    major,
+  ) => `/usr/share/postgresql/${major}`);
 const HBA = "host all all 127.0.0.1/32 trust";
 
 /**
