@@ -18,6 +18,7 @@ import { SECRET_COMMANDS } from "./secret.ts";
 import { CTL_OPTIONS } from "./session.ts";
 import { STATUS_COMMAND } from "./status.ts";
 import { TOKEN_COMMANDS } from "./tokens.ts";
+import { UPGRADE_CHECK_COMMAND } from "./upgrade.ts";
 import { WATCH_KEYS_COMMAND } from "./watch_keys.ts";
 
 /** The commands of `pgraft ctl`. Each group precedes its subcommands. */
@@ -67,6 +68,7 @@ export const CTL_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
   ...CONFIG_COMMANDS,
   ...TOKEN_COMMANDS,
   ...MEMBER_TASK_COMMANDS,
+  UPGRADE_CHECK_COMMAND,
   ...ROUTER_COMMANDS,
   ...KV_COMMANDS,
   WATCH_KEYS_COMMAND,

@@ -45,7 +45,8 @@ async function observeOnce(agent: AgentState): Promise<LocalView> {
   const view = viewOf(agent, state, data, server);
   recordView(agent, view, agent.options.clock.nowMs());
   if (agent.contact.isConfirmed) {
-    broadcastReport(agent, state, view, agent.postgres.oldestWal.lsn);
+    const { oldestWal, version } = agent.postgres;
+    broadcastReport(agent, state, view, { oldestLsn: oldestWal.lsn, version });
   }
   return view;
 }

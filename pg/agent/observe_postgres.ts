@@ -42,6 +42,8 @@ export interface WithPostgres
     oldestWal: { readonly lsn: Lsn | null; readonly checkedAtMs: number };
     /** When the server last read its configuration files, by its own clock. */
     loadedAt: string;
+    /** The version of the server that answered last; null before the first answer. */
+    version: string | null;
   };
 }
 
@@ -54,6 +56,7 @@ export function createPostgresPart(): WithPostgres["postgres"] {
     absentSinceMs: new Map(),
     oldestWal: UNKNOWN_OLDEST_WAL,
     loadedAt: "",
+    version: null,
   };
 }
 
@@ -73,6 +76,7 @@ export async function observePostgres(
     postgres.hungSinceMs = null;
     watchPostmasterExit(agent, postmaster.pid);
     noteLoaded(agent, seen);
+    postgres.version = seen.version;
     agent.postgres.slots = seen.slots.filter(isSlotName).toSorted();
     agent.postgres.logins = {
       roles: seen.replicationRoles,

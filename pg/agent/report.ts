@@ -26,7 +26,10 @@ export function broadcastReport(
   agent: WithReports,
   state: ClusterState,
   view: LocalView,
-  oldestLsn: Lsn | null,
+  { oldestLsn, version }: {
+    readonly oldestLsn: Lsn | null;
+    readonly version: string | null;
+  },
 ): void {
   agent.reports.sequence += 1;
   const lateMs = noteLateness(agent);
@@ -39,6 +42,7 @@ export function broadcastReport(
     ...reportOf(state, view),
     ...copy === null ? {} : { copy },
     ...oldestLsn === null ? {} : { oldestLsn },
+    ...version === null ? {} : { version },
     ...lateMs === 0 ? {} : { lateMs },
     ...inForce && { hbaVersion: inForce.version },
     ...refused && { hbaRefusedVersion: checkedVersion ?? 0 },

@@ -62,6 +62,7 @@ select pg_catalog.json_build_object(
   'settings', (select coalesce(pg_catalog.json_object_agg(name, pg_catalog.current_setting(name, true)), '{}')
     from pg_catalog.unnest(pg_catalog.string_to_array($2, ',')) as name),
   'systemId', (select system_identifier::pg_catalog.text from pg_catalog.pg_control_system()),
+  'version', pg_catalog.split_part(pg_catalog.current_setting('server_version'), ' ', 1),
   'startedAt', pg_catalog.pg_postmaster_start_time()::pg_catalog.text,
   'loadedAt', pg_catalog.pg_conf_load_time()::pg_catalog.text)::pg_catalog.text as view`;
 
@@ -82,6 +83,7 @@ interface RawView extends
     | "timeline"
     | "replayPaused"
     | "systemId"
+    | "version"
     | "startedAt"
     | "loadedAt"
   > {

@@ -182,6 +182,8 @@ export interface ServerObservation {
   readonly drift: readonly Drift[];
   /** Which cluster the data belongs to. */
   readonly systemId: string;
+  /** The version that runs, such as `15.18`. A newer one may be installed. */
+  readonly version: string;
   /** When the server started, by its own clock. */
   readonly startedAt: string;
   /** When it last read its configuration files, by its own clock. */

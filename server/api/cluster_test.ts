@@ -1,5 +1,6 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { type TestJson, withNode } from "../../testing/server/api/api_kit.ts";
+import { CLUSTER_PROTOCOL } from "../state/mod.ts";
 
 Deno.test("a node shows itself, its cluster and its members", () =>
   withNode(async ({ ask, api }) => {
@@ -70,6 +71,7 @@ Deno.test("a node shows itself, its cluster and its members", () =>
       raft_address,
       api,
       version: "1.2.3",
+      protocol: CLUSTER_PROTOCOL,
       leader: true,
       last_contact_ms: 0,
       active: true,

@@ -101,6 +101,7 @@ export function memberPostgresToJson(
     state: isHeard ? report?.state ?? "starting" : "stopped",
     host: member.host,
     port: member.port,
+    postgresql_version: report?.version ?? member.version,
     timeline: report?.timeline ?? 0,
     lsn: report?.position ? formatLsn(report.position.lsn) : null,
     lag_bytes: lagOf(ha, state, report),

@@ -21,6 +21,10 @@ const POSTGRES = v.object({
     "PostgreSQL's address. The optional fields are absent for a member without PostgreSQL",
   ),
   port: UINT,
+  postgresql_version: described(
+    v.string(),
+    "The version of PostgreSQL that runs",
+  ),
   timeline: described(
     UINT,
     "The highest timeline in the data directory; 0 for none",
@@ -144,6 +148,10 @@ export const NODE_RESPONSE = responseSchema("The member", {
   raft_address: v.string(),
   api: v.string(),
   version: v.string(),
+  protocol: described(
+    v.optional(UINT),
+    "The newest version of the replicated state that the node understands",
+  ),
   leader: v.boolean(),
   match_index: v.nullable(UINT),
   last_contact_ms: v.nullable(UINT),
