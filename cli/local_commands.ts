@@ -1,10 +1,12 @@
+import { messageOf } from "../base/mod.ts";
 import { type CliCommand, defineCommand } from "./command.ts";
 import { confirmAction, YES_OPTION } from "./ctl/confirmation.ts";
 import { EXIT } from "./exit_codes.ts";
 import type { Io } from "./io.ts";
 import { loadLocalConfig, NODE_FLAGS } from "./node_flags.ts";
-import { flagOption, restArguments } from "./options.ts";
+import { flagOption, requiredOption, restArguments } from "./options.ts";
 import { escapeLines } from "./style.ts";
+import { textType } from "./text_types.ts";
 
 const NODE_ARGUMENTS = {
   args: {
@@ -96,5 +98,56 @@ const WIPE: CliCommand = defineCommand({
   },
 });
 
+const UPGRADE: CliCommand = defineCommand({
+  path: "upgrade",
+  summary: "Upgrade the primary on this machine to a new major PostgreSQL",
+  about: [
+    "It runs pg_upgrade and keeps the old data. Clients cannot write until you have restarted the nodes with " +
+    "the new version. Rehearse first; docs/upgrade.md has all steps.",
+  ],
+  examples: [{
+    line: "pgraft upgrade --to /usr/lib/postgresql/18/bin --rehearse",
+    does: "Try it on a copy, and see how long it takes",
+  }],
+  options: {
+    to: requiredOption(textType("DIR"), {
+      help: "The directory of the new version's programs",
+    }),
+    rehearse: flagOption({
+      help: "Upgrade only a copy, while clients go on writing",
+    }),
+    yes: YES_OPTION,
+  },
+  ...NODE_ARGUMENTS,
+  run: async ({ options: { to, rehearse, yes }, args }, context) => {
+    const { io } = context;
+    const config = await loadLocalConfig(context, args.settings);
+    const interrupt = new AbortController();
+    const { signal } = interrupt;
+    const lines = ["Clients cannot write until the upgrade is finished."];
+    if (!rehearse) await confirmAction({ io, signal }, { lines, yes });
+    const server = await import("../server/mod.ts");
+    const run = rehearse ? server.rehearseMajorUpgrade : server.upgradeMajor;
+    const onProgress = (line: string): Promise<void> => io.err(`${line}\n`);
+    const release = io.onInterrupt(() => interrupt.abort());
+    try {
+      return await printResult(
+        io,
+        await run(config, { binDir: to, signal, onProgress }),
+      );
+    } catch (error) {
+      await io.err(`${escapeLines(messageOf(error))}\n`);
+      return signal.aborted ? EXIT.interrupted : EXIT.failure;
+    } finally {
+      release();
+    }
+  },
+});
+
 /** The commands that work on the process and the files of this machine's node. */
-export const LOCAL_COMMANDS: readonly CliCommand[] = [STOP, REJOIN, WIPE];
+export const LOCAL_COMMANDS: readonly CliCommand[] = [
+  STOP,
+  REJOIN,
+  WIPE,
+  UPGRADE,
+];

@@ -4,5 +4,5 @@
  * @module
  */
 export { startAgent } from "./agent.ts";
-export { isManaged } from "./durable_state_store.ts";
+export { isManaged, loadDurableState } from "./durable_state_store.ts";
 export type * from "./ports.ts";

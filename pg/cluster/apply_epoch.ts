@@ -10,6 +10,7 @@ import type {
   OpenedCommand,
   PrepareSwitchoverCommand,
   PromotedCommand,
+  UpgradedCommand,
 } from "./commands.ts";
 import { currentPrimary, grantOf, isSameCopy, newestEpoch } from "./copies.ts";
 import { amendRecord, beginRecord } from "./history.ts";
@@ -104,6 +105,61 @@ export function applyBootstrap(
     why: command.isAdopted
       ? "It has the database that is adopted"
       : "It has made the database",
+  });
+}
+
+/**
+ * Accepts the primary's upgraded data, unless its epoch has ended: a later primary may have commits that it lacks.
+ * WAL of the old version is of no use to the new one, so grants, sync rules and the other copies are dropped.
+ */
+export function applyUpgrade(
+  state: ClusterState,
+  { primary, origin, systemId }: UpgradedCommand,
+): Transition {
+  const { phase } = state;
+  const isCurrent = phase.kind === "open" && phase.epoch === origin.epoch &&
+    state.systemId === origin.systemId &&
+    isSameCopy(currentPrimary(state), primary);
+  if (!isCurrent) return "The primary has changed since the upgrade began";
+  const members = new Map(
+    [...state.members].map((
+      [id, one],
+    ) => [id, id === primary.id ? one : { ...one, incarnation: null }]),
+  );
+  const next: ClusterState = {
+    ...state,
+    systemId,
+    formerSystemId: origin.systemId,
+    // The pause kept the epoch. Now it would keep the new copies out of the sync rule.
+    paused: false,
+    members,
+    grants: [],
+    rules: [],
+  };
+  const epoch = origin.epoch + 1;
+  // pg_upgrade starts again at timeline 1.
+  const timeline = 2;
+  const granted = startEpoch(next, {
+    epoch,
+    winner: primary,
+    timeline,
+    parent: origin.epoch,
+    startLsn: 0,
+    promoted: false,
+  }, { standbys: [], required: requiredStandbyCount(next) });
+  return beginRecord(granted, {
+    epoch,
+    kind: "restart",
+    reason: "upgrade",
+    detail: "PostgreSQL was upgraded to another major version",
+    from: primary.id,
+    lostAtMs: origin.stoppedAtMs,
+    detectedAtMs: origin.stoppedAtMs,
+  }, {
+    to: primary.id,
+    timeline,
+    grantedAtMs: origin.upgradedAtMs,
+    why: "It has the upgraded database",
   });
 }
 

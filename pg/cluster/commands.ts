@@ -67,6 +67,24 @@ export interface BootstrapDatabaseCommand {
   readonly atMs: number;
 }
 
+/** The database from which pg_upgrade made a data directory. */
+export interface UpgradeOrigin {
+  readonly systemId: string;
+  /** The epoch whose primary was stopped for it. */
+  readonly epoch: Epoch;
+  readonly stoppedAtMs: number;
+  readonly upgradedAtMs: number;
+}
+
+/** The primary's data was upgraded to another major version, and becomes the cluster's database. */
+export interface UpgradedCommand {
+  readonly type: "upgraded";
+  readonly primary: Copy;
+  readonly origin: UpgradeOrigin;
+  /** The new system identifier. */
+  readonly systemId: string;
+}
+
 /** Ends the current epoch: every data member must seal (R11). */
 export interface AttemptCommand {
   readonly type: "attempt";
@@ -275,6 +293,7 @@ export type ClusterCommand =
   | RegisterCommand
   | AppointCommand
   | BootstrapDatabaseCommand
+  | UpgradedCommand
   | AttemptCommand
   | CatchUpCommand
   | ForceCommand

@@ -3,6 +3,7 @@ import {
   applyAttempt,
   applyBootstrap,
   applyCatchUp,
+  applyUpgrade,
   appointFounder,
   cancelSwitchover,
   forceAttempt,
@@ -64,6 +65,8 @@ function changeOf(state: ClusterState, command: ClusterCommand): Transition {
       return appointFounder(state, command);
     case "found":
       return applyBootstrap(state, command);
+    case "upgraded":
+      return applyUpgrade(state, command);
     case "attempt":
       return applyAttempt(state, command);
     case "catch_up":
@@ -92,6 +95,7 @@ type MemberCommand = Exclude<
       | "register"
       | "appoint"
       | "found"
+      | "upgraded"
       | "attempt"
       | "catch_up"
       | "force"

@@ -186,6 +186,7 @@ export type EpochEndReason =
   | "takeover_failed"
   | "switchover"
   | "forced"
+  | "upgrade"
   | "founding";
 
 /** The kind of attempt, which determines how the winner is chosen. */
@@ -302,6 +303,8 @@ export const MAX_GRANTS = 1000;
 export interface ClusterState {
   /** The system identifier; null before there is a database. */
   readonly systemId: string | null;
+  /** The system identifier before the last major upgrade; absent if there was none. */
+  readonly formerSystemId?: string;
   /**
    * The password of the replication role that members of pgraft 0.1.0 share; never shown. Null once every member has
    * its own role.

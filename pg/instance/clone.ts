@@ -13,7 +13,7 @@ import { InstanceError } from "./errors.ts";
 import { commandFailed } from "./faults.ts";
 import { makePrivate, renameDurably, writeDurably } from "./files.ts";
 import { clearStaging, stagingOf } from "./initialize.ts";
-import { rewindMarker } from "./inspect.ts";
+import { dataMajor, rewindMarker } from "./inspect.ts";
 import type { InstanceContext } from "./instance_context.ts";
 import { pidsIn, runCommand } from "./processes.ts";
 import {
@@ -185,9 +185,18 @@ async function copy(
 }
 
 async function checkCopy(
+  { options: { binaries } }: InstanceContext,
   staging: string,
   options: CloneOptions,
 ): Promise<void> {
+  // A newer pg_basebackup copies an older server without complaint.
+  const major = await dataMajor(staging);
+  if (major !== binaries.major) {
+    throw new InstanceError(
+      "bad_version",
+      `The copy is of PostgreSQL ${major}, and "${binaries.dir}" is ${binaries.version}: use one major version on all nodes`,
+    );
+  }
   const control = await readControl(staging);
   if (typeof control === "string") {
     throw new InstanceError(
@@ -252,7 +261,7 @@ export async function cloneDataDir(
   try {
     await makePrivate(staging);
     await copy(context, staging, options);
-    await checkCopy(staging, options);
+    await checkCopy(context, staging, options);
     await finishCopy(context, staging);
     if (options.keepOld) {
       await options.beforeReplacing?.();

@@ -36,13 +36,21 @@ export function stagingOf(dataDir: string): string {
 /** Removes the staging directory and kills any server that an earlier agent left in it. */
 export async function clearStaging(context: InstanceContext): Promise<void> {
   const staging = stagingOf(context.dataDir);
+  await killProcessesIn(context, staging);
+  await removeCopy(context, staging);
+}
+
+/** Kills the server that runs in an unfinished copy, and waits for its end. */
+export async function killProcessesIn(
+  context: InstanceContext,
+  staging: string,
+): Promise<void> {
   for (const pid of pidsIn(staging)) sendSignal(pid, "SIGKILL");
   await pollUntil(() => pidsIn(staging).length === 0 ? true : null, {
     clock: context.clock,
     timeoutMs: KILL_TIMEOUT_MS,
     everyMs: INSTANCE_POLL_MS,
   });
-  await removeCopy(context, staging);
 }
 
 async function initdb(

@@ -3,6 +3,7 @@ import { listNames, pathExists, readTextFileIfExists } from "../../base/mod.ts";
 import { readControl } from "./control_file.ts";
 import type { InstanceContext } from "./instance_context.ts";
 import type { DataState } from "./types.ts";
+import { readUpgradeMark } from "./upgrade_mark.ts";
 
 /** What a fresh file system has in its root. */
 const HARMLESS_NAMES: readonly string[] = ["lost+found"];
@@ -63,7 +64,8 @@ async function look(context: Site): Promise<DataState> {
   }
   const control = await readControl(dataDir);
   if (typeof control !== "string") {
-    return { kind: "present", major, ...control };
+    const origin = await readUpgradeMark(dataDir);
+    return { kind: "present", major, ...control, ...origin && { origin } };
   }
   return unusable(
     `The pg_control of "${dataDir}" cannot be used, ${control}: clone the directory anew, or restore a backup`,

@@ -32,4 +32,7 @@ export { isHotStandbyOffError } from "./promote_lower_limits.ts";
 export type { RewindOptions } from "./rewind.ts";
 export { ownedReason } from "./settings.ts";
 export type * from "./types.ts";
+export { type DataUpgrade, prepareDataUpgrade } from "./upgrade.ts";
+export type { UpgradeMark } from "./upgrade_mark.ts";
+export type { UpgradeTarget } from "./upgrade_programs.ts";
 export { createScramVerifier } from "./verifier.ts";

@@ -5,6 +5,7 @@ import type { DedicatedConnection } from "./connection.ts";
 import type { ControlData } from "./control_file.ts";
 import type { ClientAccess } from "./hba_types.ts";
 import type { ReplicationLogin, ReplicationRoles } from "./login_types.ts";
+import type { UpgradeMark } from "./upgrade_mark.ts";
 
 /** Logs a message. */
 export type InstanceLog = (
@@ -78,6 +79,8 @@ export interface PresentData extends Omit<ControlData, "leastSettings"> {
   readonly kind: "present";
   /** The major version that wrote it. */
   readonly major: number;
+  /** Present if pg_upgrade made this database. */
+  readonly origin?: UpgradeMark;
 }
 
 /** A standby's connection to its upstream. */

@@ -8,6 +8,7 @@ import { idle, localCopy } from "./local_copy.ts";
 import { planFollowing } from "./plan_following.ts";
 import { planPrimary } from "./plan_primary.ts";
 import { planSealing } from "./plan_sealing.ts";
+import { planUpgrade } from "./plan_upgrade.ts";
 import type { AgentStep } from "./steps.ts";
 import type { LocalView } from "./view.ts";
 
@@ -30,7 +31,7 @@ export function plan(state: ClusterState, view: LocalView): AgentStep {
     return { kind: "pledge", epoch: phase.epoch };
   }
   if (view.job) return idle(`Under way: ${view.job.kind}`);
-  const stranger = planForeignData(state, view);
+  const stranger = planUpgrade(state, view) ?? planForeignData(state, view);
   if (stranger) return stranger;
   if (phase.kind === "sealing") return planSealing(state, phase, view);
   if (view.saved.pledge > phase.epoch) {

@@ -5,6 +5,7 @@ import type {
   Lsn,
   MemberId,
   Timeline,
+  UpgradeOrigin,
 } from "../cluster/mod.ts";
 import type { ConfigReport, StandbyView } from "./report.ts";
 
@@ -89,6 +90,8 @@ export type DataView =
     readonly timeline: Timeline;
     /** The LSN of the shutdown checkpoint; null after an unclean stop, or while PostgreSQL runs. */
     readonly shutdownLsn: Lsn | null;
+    /** Present if pg_upgrade made this database. */
+    readonly origin?: UpgradeOrigin;
   }
   /** Incomplete, or not usable by this PostgreSQL version. */
   | { readonly kind: "unusable"; readonly why: string };

@@ -12,6 +12,11 @@ export {
 export { checkHost, type ValidConfig } from "./host_checks.ts";
 export { type RunningNode, startNode } from "./lifecycle.ts";
 export { stopLocalNode } from "./local_node.ts";
+export {
+  type MajorUpgradeOptions,
+  rehearseMajorUpgrade,
+  upgradeMajor,
+} from "./major_upgrade.ts";
 export { openQuorumRecovery, type QuorumRecovery } from "./quorum_recovery.ts";
 export {
   type ConfigWithWarnings,

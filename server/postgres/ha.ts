@@ -174,7 +174,7 @@ async function refuseBadCommand(path: string | null): Promise<void> {
 }
 
 /** Rejects versions with a startup race that acknowledges commits that no standby has (R5, T9). */
-function refuseSyncRace(version: string, mode: string): void {
+export function refuseSyncRace(version: string, mode: string): void {
   const fixedIn = syncRaceFixedIn(version);
   if (fixedIn === null || mode === "off") return;
   throw new InstanceError(

@@ -55,6 +55,7 @@ export {
   type HaOptions,
   type HighAvailability,
   type LocalPostgres,
+  refuseSyncRace,
   startHa,
 } from "./ha.ts";
 export {

@@ -5,8 +5,9 @@ import type { MemberTable } from "./members.ts";
  * The version of the peer messages and of the replicated state.
  *
  * Version 1 is pgraft 0.1.0, which reports no version. Version 2 adds member keys, tokens and the version field.
+ * Version 3 adds major upgrades of PostgreSQL.
  */
-export const CLUSTER_PROTOCOL = 2;
+export const CLUSTER_PROTOCOL = 3;
 
 /** The version of a member that has not reported one. */
 const FIRST_PROTOCOL = 1;
