@@ -2,6 +2,8 @@ import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { V8_FLAGS } from "../base/mod.ts";
 import { EXTENSION_VERSION } from "../pg/sql/mod.ts";
+import { docBlock } from "../testing/docs/mod.ts";
+import { runBesideNode } from "../testing/docs/shell_kit.ts";
 import {
   type ClusterNode,
   type NodeCluster,
@@ -84,8 +86,55 @@ async function layVersions(): Promise<Versions> {
 
 async function upgrade(node: ClusterNode): Promise<void> {
   assertEquals(await node.terminate(), 0);
+  const chown = docBlock("docs/upgrade.md#owner", {
+    "/var/lib/pgraft": node.directory,
+  });
+  // Only a node that went back belongs to another user than the one that ran it.
+  if ((await Deno.stat(node.directory)).uid !== Deno.uid()) {
+    // PostgreSQL still runs, and may remove a file under chown.
+    await until(async () => await run("sh", "-c", chown) || null, {
+      what: "the files have their owner",
+    });
+  }
   node.restart();
   await node.ready();
+}
+
+/** Each version must read the snapshots of the other, not only its log. */
+async function takeSnapshot({ client }: ClusterNode): Promise<void> {
+  const index = async (): Promise<string | undefined> =>
+    /"snapshot_index":\d+/.exec(
+      JSON.stringify(okValue(await client.request("GET", "/v1/status"))),
+    )?.[0];
+  const before = await until(async () => await index() ?? null, {
+    what: "the node answers",
+  });
+  await until(async () => {
+    await client.put("snapshot", before);
+    await client.request("POST", "/v1/snapshot", {});
+    return await index() !== before || null;
+  }, { what: "a snapshot is taken" });
+}
+
+async function upgradeAndGoBack(
+  versions: Versions,
+  node: ClusterNode,
+  work: () => Promise<void>,
+): Promise<void> {
+  for (const version of ["this", "released"] as const) {
+    await takeSnapshot(node);
+    await versions.choose(version);
+    await upgrade(node);
+    await work();
+  }
+}
+
+async function untilNext(asked: ClusterNode, id: number): Promise<void> {
+  await until(async () => {
+    const said = await runBesideNode(asked, docBlock("docs/upgrade.md#check"));
+    assertMatch(said, new RegExp(`Node ${id} is next`));
+    return true;
+  }, { what: `node ${id} is next`, timeoutMs: READY_TIMEOUT_MS });
 }
 
 /** Puts keys one after the other, through whichever node answers, until it is told to end. */
@@ -138,6 +187,7 @@ Deno.test({
       async (cluster) => {
         await using putting = startPutting(cluster);
         await putting.more();
+        await upgradeAndGoBack(versions, cluster.node(1), putting.more);
         await versions.choose("this");
         for (const node of cluster.nodes) {
           // Until the last one is new, nobody uses what the old ones do not know.
@@ -198,8 +248,14 @@ Deno.test({
       await ledger.untilAcknowledged(ROWS);
       const { primary, epoch } = await cluster.settled();
       const standbys = await cluster.standbys();
+      const [first = primary] = standbys;
+      await upgradeAndGoBack(versions, first.agent, async () => {
+        await cluster.settled();
+        await ledger.untilAcknowledged(ROWS);
+      });
       await versions.choose("this");
       for (const node of [...standbys, primary]) {
+        if (node === primary) await untilNext(first.agent, node.id);
         await upgrade(node.agent);
         await cluster.settled();
         await ledger.untilAcknowledged(ROWS);
