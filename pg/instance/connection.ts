@@ -45,7 +45,7 @@ const KEPT_SETTINGS: Readonly<
   control: {},
   probe: { synchronous_commit: "local" },
   work: {},
-  // For queries on behalf of router clients, so that they never block the agent.
+  // For queries on behalf of router clients and scrapers, so that they never block the agent.
   waits: {},
 };
 

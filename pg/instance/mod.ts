@@ -31,6 +31,7 @@ export type * from "./login_types.ts";
 export { isHotStandbyOffError } from "./promote_lower_limits.ts";
 export type { RewindOptions } from "./rewind.ts";
 export { ownedReason } from "./settings.ts";
+export { tlsPaths } from "./tls.ts";
 export type * from "./types.ts";
 export { type DataUpgrade, prepareDataUpgrade } from "./upgrade.ts";
 export type { UpgradeMark } from "./upgrade_mark.ts";

@@ -14,7 +14,7 @@ type TlsKind = typeof KINDS[number];
 
 /** The paths of the certificate copies. PostgreSQL requires that its user owns the key. */
 export function tlsPaths(
-  { runDir }: InstanceOptions,
+  { runDir }: Pick<InstanceOptions, "runDir">,
 ): Readonly<Record<TlsKind, string>> {
   const directory = join(runDir, "tls");
   return {

@@ -1,7 +1,9 @@
 import { type GroupView, whyNotRestart } from "../../pg/policy/mod.ts";
 import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
 import type { Route, RouteResponse } from "../http/mod.ts";
+import type { ClusterAvailability } from "../observe/mod.ts";
 import {
+  countFailoverCandidates,
   memberPostgresToJson,
   primaryToJson,
   serviceToJson,
@@ -168,6 +170,21 @@ export function serviceStatusOf(
   if (ha === null) return null;
   if (raft.leaderId !== 0 && ha.state().members.size === 0) return null;
   return serviceToJson(ha, groupOf(context, raft));
+}
+
+/** The values for the metrics of the cluster; null where {@linkcode serviceStatusOf} is, and on a removed node. */
+export function availabilityOf(
+  context: NodeContext,
+): ClusterAvailability | null {
+  const ha = context.ha();
+  if (ha === null || context.stage() !== "running") return null;
+  const service = serviceStatusOf(context, context.raft.status());
+  return service && {
+    code: service.code,
+    writable: service.writable,
+    spareNodes: service.spare_nodes,
+    failoverCandidates: countFailoverCandidates(ha),
+  };
 }
 
 /** Checks whether a node may be restarted now. If not, throws a conflict with the reason. */

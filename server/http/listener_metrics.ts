@@ -7,7 +7,7 @@ import type { HttpListenerStats } from "./connection_table.ts";
 
 /** The status of one HTTP listener. */
 export interface HttpListenerStatus {
-  /** `api` or `peers`. */
+  /** `api` or `peers`; `postgresql` has only a certificate. */
   readonly name: string;
   /** Null until the listener has started. */
   readonly stats: HttpListenerStats | null;
@@ -42,7 +42,8 @@ const METRICS: readonly CollectedMetric<readonly HttpListenerStatus[]>[] = [
   },
   {
     name: "pgraft_certificate_expiry_timestamp_seconds",
-    help: "When the certificate in use expires, as a Unix time",
+    help:
+      "When the certificate in use expires, as a Unix time, by server: api, peers or postgresql",
     type: "gauge",
     read: (servers) =>
       servers.flatMap(({ name, expiresAt }): MetricSample[] =>

@@ -8,7 +8,11 @@ import {
 } from "../../base/mod.ts";
 import { encodeKvOperation } from "../../raft/machines/mod.ts";
 import type { Leadership } from "../../raft/mod.ts";
-import { createWatchHub, type WatcherView } from "../api/mod.ts";
+import {
+  availabilityOf,
+  createWatchHub,
+  type WatcherView,
+} from "../api/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
 import {
   createAuditLog,
@@ -175,6 +179,7 @@ async function startServices(
     logLevel: createLogLevelControl(log.level, host.setLevel),
     picture: recorder.observedState,
   });
+  node.availability = () => availabilityOf(context);
   const audit = createAuditLog(log.audit);
   const hub = createWatchHub(context);
   const watchers = (): readonly WatcherView[] => hub.list();

@@ -17,6 +17,7 @@ export {
   rehearseMajorUpgrade,
   upgradeMajor,
 } from "./major_upgrade.ts";
+export { createNodeMetrics } from "./node_metrics.ts";
 export { openQuorumRecovery, type QuorumRecovery } from "./quorum_recovery.ts";
 export {
   type ConfigWithWarnings,

@@ -16,6 +16,7 @@ import type { NodeConfig } from "../config/mod.ts";
 import type { HttpListenerStats } from "../http/mod.ts";
 import {
   type ActivityRecorder,
+  type ClusterAvailability,
   createActivityRecorder,
   createEventJournal,
   createOtelObserver,
@@ -60,6 +61,7 @@ import {
   type PeerAccess,
 } from "./peer_access.ts";
 import { stageAtStart } from "./removal.ts";
+import { createResourceMeter, type ResourceMeter } from "./resources.ts";
 import {
   createSyncWaiterLookup,
   type FindSyncWaiters,
@@ -75,6 +77,9 @@ export interface Node {
   readonly machine: NodeMachine;
   readonly raft: RaftServer;
   readonly metrics: NodeMetrics;
+  readonly resources: ResourceMeter;
+  /** This node's view of the cluster, for the metrics. */
+  availability: () => ClusterAvailability | null;
   readonly identity: LogIdentity;
   /** Aborted when the node begins to stop. */
   readonly stopping: AbortController;
@@ -197,6 +202,8 @@ export async function openNode(
     machine,
     raft,
     metrics,
+    resources: createResourceMeter(config, () => servingInstance(node), CLOCK),
+    availability: () => null,
     identity,
     stopping,
     ...await stageAtStart(directory, { identity, isEmpty }, relay),
@@ -363,6 +370,17 @@ function logDiskFull(full: boolean): void {
   } else LOG.info("The disk has space again");
 }
 
+/** The local PostgreSQL while it is open or streams. A scrape stays out of a start, a stop and a takeover. */
+function servingInstance(
+  { config, ha, local, stopping }: Node,
+): LocalPostgres["instance"] | null {
+  if (!ha || !local || stopping.signal.aborted) return null;
+  const report = ha.reports.report(config.node.id);
+  const isServing = ha.state().phase.kind === "open" &&
+    (report?.primary?.open || report?.state === "streaming");
+  return isServing ? local.instance : null;
+}
+
 function createMetrics(
   config: NodeConfig,
   version: string,
@@ -392,19 +410,35 @@ function createMetrics(
         ? postgresStatus(ha, config.node.id)
         : null;
     },
+    availability: () => node()?.availability() ?? null,
+    resources: () => {
+      const now = node();
+      return now && {
+        disks: now.resources.disks(),
+        isRaftDiskFull: now.diskFull,
+        postgres: now.resources.postgres(),
+      };
+    },
     router: () => node()?.router?.lastStats() ?? null,
     servers: () => {
       const now = node();
       if (!now) return [];
       const { credentials: { certificates }, connections } = now;
-      return (["api", "peers"] as const).map((name) => ({
+      const listeners = (["api", "peers"] as const).map((name) => ({
         name,
         stats: connections[name]?.() ?? null,
         expiresAt: certificates[name]?.expiresAt() ?? null,
       }));
+      const expiresAt = now.resources.certificateExpiresAt();
+      return [...listeners, { name: "postgresql", stats: null, expiresAt }];
     },
   });
-  if (otel) exportMetrics(otel.meter, metrics.registry.readings);
+  if (!otel) return metrics;
+  exportMetrics(otel.meter, () => {
+    // An export cannot wait, so it measures for the next one.
+    void node()?.resources.refresh();
+    return metrics.registry.readings();
+  });
   return metrics;
 }
 

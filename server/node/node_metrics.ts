@@ -6,18 +6,22 @@ import type {
 } from "../../raft/mod.ts";
 import { defineListenerMetrics, type HttpListenerStatus } from "../http/mod.ts";
 import {
+  type ClusterAvailability,
   createMetricRegistry,
+  defineClusterMetrics,
   defineDriverMetrics,
   defineHttpMetrics,
   definePeerMetrics,
   definePostgresMetrics,
   defineProcessMetrics,
   defineRaftMetrics,
+  defineResourceMetrics,
   DELAY_BUCKETS_SECONDS,
   type EventLoopSampler,
   type HttpRecorder,
   type MetricObserver,
   type MetricRegistry,
+  type NodeResources,
   type PeersStats,
   type PostgresStatus,
   type ProcessUsage,
@@ -77,6 +81,18 @@ export interface NodeMetricsOptions {
    * @default {() => null}
    */
   readonly postgres?: () => PostgresStatus | null;
+  /**
+   * Returns this node's view of the cluster; null before it has one.
+   *
+   * @default {() => null}
+   */
+  readonly availability?: () => ClusterAvailability | null;
+  /**
+   * Returns the last measurement of disks, connections and slots.
+   *
+   * @default {() => null}
+   */
+  readonly resources?: () => NodeResources | null;
   /**
    * Returns the router's statistics; null if there is no router.
    *
@@ -216,6 +232,8 @@ export function createNodeMetrics(options: NodeMetricsOptions): NodeMetrics {
   defineRaftMetrics(registry, status);
   definePeerMetrics(registry, peers);
   definePostgresMetrics(registry, options.postgres ?? (() => null));
+  defineClusterMetrics(registry, options.availability ?? (() => null));
+  defineResourceMetrics(registry, options.resources ?? (() => null));
   defineRouterMetrics(registry, options.router ?? (() => null));
   defineListenerMetrics(registry, options.servers ?? (() => []));
   defineProcessMetrics(registry, options.process ?? readProcessUsage);

@@ -316,12 +316,12 @@ function bridgeContextOf(
   };
 }
 
-/** Fetches the router's statistics, and returns the node's metrics. */
+/** Fetches the router's statistics, measures the resources, and returns the node's metrics. */
 export async function refreshMetrics(
-  { metrics, router }: Node,
+  { metrics, router, resources }: Node,
 ): Promise<MetricRegistry> {
   // While the router restarts, its last statistics are used.
-  await router?.stats().catch(() => {});
+  await Promise.all([router?.stats().catch(() => {}), resources.refresh()]);
   return metrics.registry;
 }
 

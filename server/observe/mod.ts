@@ -19,6 +19,10 @@ export {
 } from "./audit.ts";
 export { summarizeRequest } from "./audit_summary.ts";
 export {
+  type ClusterAvailability,
+  defineClusterMetrics,
+} from "./cluster_metrics.ts";
+export {
   configureLogging,
   type Logging,
   type LoggingOptions,
@@ -94,4 +98,5 @@ export {
 } from "./process_metrics.ts";
 export { type LabelPairs, METRICS_CONTENT_TYPE } from "./prometheus_text.ts";
 export { defineRaftMetrics } from "./raft_metrics.ts";
+export * from "./resource_metrics.ts";
 export { createTracing, type ProposalTrace, type Tracing } from "./tracing.ts";

@@ -12,6 +12,15 @@ export interface PostgresStatus {
   readonly role: "primary" | "standby" | "none" | null;
   readonly open: boolean;
   readonly lagBytes: number | null;
+  /** The WAL that a standby has received and not replayed; null on others. */
+  readonly replayLagBytes: number | null;
+  readonly streaming: boolean;
+  /** The number of parameters that wait for a restart. */
+  readonly pendingRestart: number;
+  /** Whether PostgreSQL refuses the cluster's parameters or pg_hba rules. */
+  readonly configRefused: boolean;
+  readonly maintenance: boolean;
+  readonly roleHookFailed: boolean;
   readonly syncWaiters: number;
   readonly degraded: boolean;
   readonly paused: boolean;
@@ -50,6 +59,36 @@ const METRICS: readonly CollectedMetric<PostgresStatus>[] = [
     "pgraft_postgresql_lag_bytes",
     "How far this node is behind the primary",
     ({ lagBytes }) => lagBytes,
+  ),
+  gauge(
+    "pgraft_postgresql_replay_lag_bytes",
+    "WAL that this standby has received and not replayed",
+    ({ replayLagBytes }) => replayLagBytes,
+  ),
+  gauge(
+    "pgraft_postgresql_streaming",
+    "Whether this node's PostgreSQL is a standby that streams",
+    ({ streaming }) => +streaming,
+  ),
+  gauge(
+    "pgraft_postgresql_pending_restart",
+    "Parameters that wait for a restart of this node's PostgreSQL",
+    ({ pendingRestart }) => pendingRestart,
+  ),
+  gauge(
+    "pgraft_postgresql_config_refused",
+    "Whether this node's PostgreSQL refuses the cluster's parameters or pg_hba rules",
+    ({ configRefused }) => +configRefused,
+  ),
+  gauge(
+    "pgraft_postgresql_maintenance",
+    "Whether this node is in maintenance",
+    ({ maintenance }) => +maintenance,
+  ),
+  gauge(
+    "pgraft_postgresql_role_hook_failed",
+    "Whether the last run of on_role_change failed",
+    ({ roleHookFailed }) => +roleHookFailed,
   ),
   gauge(
     "pgraft_postgresql_sync_waiters",

@@ -266,11 +266,29 @@ export function postgresStatus(
     role: report?.role ?? null,
     open: acceptsClients(report),
     lagBytes: lagOf(ha, state, report),
+    replayLagBytes: report?.role === "standby" && report.position
+      ? Math.max(0, report.position.lsn - report.replayLsn)
+      : null,
+    streaming: report?.state === "streaming",
+    pendingRestart: report?.config.pendingRestart.length ?? 0,
+    configRefused: Boolean(report?.config.fault),
+    maintenance: state.members.get(id)?.maintenance ?? false,
+    roleHookFailed: Boolean(roleChangeToJson(report?.roleChange)?.trouble),
     syncWaiters: report?.primary?.syncWaiters ?? 0,
     degraded: rule !== null && isDegraded(state, rule),
     paused: state.paused,
     lastGapMs: gaps.at(-1) ?? null,
   };
+}
+
+/** Counts the streaming standbys that may become primary; null with fewer than two data members. */
+export function countFailoverCandidates(ha: HighAvailability): number | null {
+  const { members } = ha.state();
+  if (members.size < 2) return null;
+  return [...members.values()].filter(({ id, tags, maintenance, leaving }) =>
+    !tags.nofailover && !maintenance && !leaving && !ha.reports.isLost(id) &&
+    ha.reports.report(id)?.state === "streaming"
+  ).length;
 }
 
 function isDegraded({ mode, members }: ClusterState, rule: SyncRule): boolean {

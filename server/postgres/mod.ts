@@ -61,6 +61,7 @@ export {
 export {
   configToJson,
   configVersionsToJson,
+  countFailoverCandidates,
   explainToJson,
   historyRecordToJson,
   historyToJson,
