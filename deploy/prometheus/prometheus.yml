@@ -1,0 +1,16 @@
+# Scrapes one pgraft cluster. See docs/monitoring.md.
+global:
+  scrape_interval: 5s
+  evaluation_interval: 5s
+
+rule_files:
+  - rules.yml
+
+scrape_configs:
+  # One job for each cluster. The rules expect its name to begin with "pgraft".
+  - job_name: pgraft
+    static_configs:
+      - targets:
+          - pg1:8008
+          - pg2:8008
+          - pg3:8008
