@@ -3,11 +3,11 @@ import { join } from "node:path";
 import {
   makeAuthority,
   withCertificates,
-} from "../testing/certificates/mod.ts";
-import { docBlock } from "../testing/docs/mod.ts";
-import { until } from "../testing/nodes/mod.ts";
-import { type PgCluster, withPgCluster } from "../testing/postgres/mod.ts";
-import { connectPostgres } from "../testing/postgres/wire.ts";
+} from "../../testing/certificates/mod.ts";
+import { docBlock } from "../../testing/docs/mod.ts";
+import { until } from "../../testing/nodes/mod.ts";
+import { type PgCluster, withPgCluster } from "../../testing/postgres/mod.ts";
+import { connectPostgres } from "../../testing/postgres/wire.ts";
 import {
   ALERT_RULES,
   DASHBOARD_ROWS,
@@ -16,7 +16,7 @@ import {
   selectorsOf,
   startPrometheus,
   type TestPrometheus,
-} from "./monitoring/mod.ts";
+} from "../monitoring/mod.ts";
 
 const CERTIFICATE_LIFE_MS = 7 * 86_400_000;
 const START_MS = 180_000;
