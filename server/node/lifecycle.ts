@@ -20,9 +20,8 @@ import {
   logger,
   type LogLevelControl,
 } from "../observe/mod.ts";
-import { executeOnLeader } from "../peers/mod.ts";
 import { startHa } from "../postgres/mod.ts";
-import { NO_CALL_DEADLINE, Problem } from "../request/mod.ts";
+import { Problem } from "../request/mod.ts";
 import {
   CLUSTER_PROTOCOL,
   commonProtocol,
@@ -41,6 +40,7 @@ import {
 import type { EventRecorder } from "./event_recorder.ts";
 import { createLeaseClock, TICK_INTERVAL_MS } from "./lease_clock.ts";
 import { markRemoved, registerKey } from "./membership.ts";
+import { announceAddress, findMovedMembers } from "./moving.ts";
 import {
   advertisedRaftAddress,
   closeCredentials,
@@ -422,6 +422,7 @@ async function publishMemberInfo(node: Node): Promise<void> {
   });
   while (!stopping.signal.aborted && node.stage === "running") {
     try {
+      await findMovedMembers(node);
       await announceAddress(node);
       await raft.read(() => {});
       if (isSameMemberInfo(machine.members().get(info.id), info)) return;
@@ -434,23 +435,6 @@ async function publishMemberInfo(node: Node): Promise<void> {
       await whenChanged(node, PUBLISH_RETRY_MS);
     }
   }
-}
-
-/** After an address change the leader cannot reach this node, so the node reports its new address. */
-async function announceAddress(node: Node): Promise<void> {
-  const { config, raft, identity, relay } = node;
-  const { id } = config.node;
-  const address = formatHostPort(advertisedRaftAddress(config));
-  const own = raft.status().members.find((member) => member.id === id);
-  if (!own || own.address === address) return;
-  const { incarnation } = identity;
-  await executeOnLeader(relay.http(), raft, id, {
-    kind: "join",
-    id,
-    incarnation,
-    address,
-  }, NO_CALL_DEADLINE);
-  LOG.info("Published this node's new address", { address });
 }
 
 /** Waits for a Raft change, the timeout or the node's stop. */

@@ -20,6 +20,7 @@ export interface MemberList {
 
 /** The cluster membership as this node knows it. */
 export interface Membership extends MemberKeys {
+  memberOf(id: NodeId): KnownMember | null;
   /** Records this node's current Raft configuration. */
   follow(at: ConfigurationAt): void;
   /**

@@ -6,7 +6,7 @@ import {
   type RaftTransport,
   type TransportEvents,
 } from "../../raft/mod.ts";
-import type { MemberList, Membership } from "./membership.ts";
+import type { KnownMember, MemberList, Membership } from "./membership.ts";
 
 /** Counts of Raft's messages, which only grow. */
 export interface RaftMessageCounts {
@@ -17,6 +17,13 @@ export interface RaftMessageCounts {
   /** The last of these terms. */
   electionTerm: number;
 }
+
+const NO_TRAFFIC: Readonly<RaftMessageCounts> = {
+  messagesReceived: 0,
+  heartbeatsSent: 0,
+  electionsStarted: 0,
+  electionTerm: 0,
+};
 
 function countSent(traffic: RaftMessageCounts, { kind, term }: Message): void {
   if (kind === "heartbeat") traffic.heartbeatsSent += 1;
@@ -42,6 +49,10 @@ export interface PeerRelay {
    * down must know the leader before it can receive from it.
    */
   learnMembers(roster: MemberList): void;
+  /** Calls a member at another address, until its address in the member list changes. */
+  learnMove(member: KnownMember, address: string): void;
+  /** Returns a member's new address while the member list still has the old one, otherwise null. */
+  movedTo(id: NodeId): string | null;
   /**
    * Stops all Raft traffic permanently. A removed node must not vote for another former member that is unaware of its
    * own removal.
@@ -49,12 +60,27 @@ export interface PeerRelay {
   silence(): void;
 }
 
+/** The members that were found at another address than the member list has. */
+type Moves = Map<NodeId, { readonly from: KnownMember; readonly to: string }>;
+
+function dropOutdatedMoves(moves: Moves, { memberOf }: Membership): void {
+  for (const [id, { from }] of moves) {
+    const now = memberOf(id);
+    if (now?.address !== from.address || now.incarnation !== from.incarnation) {
+      moves.delete(id);
+    }
+  }
+}
+
 function addressesOf(
   { roster }: Membership,
   ownId: NodeId,
+  moves: Moves,
 ): ReadonlyMap<NodeId, string> {
   const others = roster().members.filter(({ id }) => id !== ownId);
-  return new Map(others.map(({ id, address }) => [id, address]));
+  return new Map(
+    others.map(({ id, address }) => [id, moves.get(id)?.to ?? address]),
+  );
 }
 
 interface RelayState {
@@ -100,14 +126,11 @@ export function createPeerRelay(
     listener: () => {},
     isSilent: false,
   };
-  const traffic: RaftMessageCounts = {
-    messagesReceived: 0,
-    heartbeatsSent: 0,
-    electionsStarted: 0,
-    electionTerm: 0,
-  };
+  const traffic = { ...NO_TRAFFIC };
+  const moves: Moves = new Map();
   const callMembers = (): void => {
-    if (!state.isSilent) http().setPeers(addressesOf(membership, ownId));
+    dropOutdatedMoves(moves, membership);
+    if (!state.isSilent) http().setPeers(addressesOf(membership, ownId, moves));
   };
   const http = (): HttpTransport => {
     if (state.http) return state.http;
@@ -123,6 +146,11 @@ export function createPeerRelay(
       membership.learn(roster);
       callMembers();
     },
+    learnMove(from, to): void {
+      moves.set(from.id, { from, to });
+      callMembers();
+    },
+    movedTo: (id) => moves.get(id)?.to ?? null,
     silence(): void {
       state.isSilent = true;
       state.http?.setPeers(new Map());

@@ -18,6 +18,7 @@ export interface Status {
 
 /** The fields of a member in `GET /v1/nodes` that tests use. */
 export interface NodeListEntry {
+  readonly raft_address: string;
   readonly id: number;
   readonly incarnation: number;
   readonly role: string;
