@@ -8,7 +8,7 @@
  */
 import { parseArgs } from "@std/cli";
 import { startCluster } from "../testing/nodes/mod.ts";
-import { type BenchCluster, startEtcd } from "./etcd.ts";
+import { type BenchCluster, startBenchEtcd } from "./etcd.ts";
 import {
   type FigureColumn,
   formatFigure,
@@ -141,7 +141,7 @@ async function startSubjects(
     subjects.push(stack.use(await startOurs(options, dir)));
   }
   if (options.only !== "pgraft" && isOnPath("etcd")) {
-    subjects.push(stack.use(await startEtcd(dir)));
+    subjects.push(stack.use(await startBenchEtcd(dir)));
   }
   return subjects;
 }

@@ -17,6 +17,12 @@ export interface UntilOptions {
    * @default {UNTIL_TIMEOUT_MS}
    */
   readonly timeoutMs?: number;
+  /**
+   * The longest pause between polls. Raise it if a poll is costly.
+   *
+   * @default {50}
+   */
+  readonly longestPauseMs?: number;
   /** Called before each poll. Returns an error to throw if the condition can no longer become true. */
   readonly vain?: () => Error | null;
 }
@@ -43,6 +49,7 @@ export async function until<T>(
   options: UntilOptions,
 ): Promise<T> {
   const { what, timeoutMs = UNTIL_TIMEOUT_MS, vain = () => null } = options;
+  const { longestPauseMs = LONGEST_PAUSE_MS } = options;
   const startMs = performance.now();
   const deadlineMs = startMs + timeoutMs;
   let last: unknown = null;
@@ -66,7 +73,7 @@ export async function until<T>(
       });
     }
     await new Promise((resolve) =>
-      setTimeout(resolve, Math.min(pauseMs, LONGEST_PAUSE_MS))
+      setTimeout(resolve, Math.min(pauseMs, longestPauseMs))
     );
   }
 }

@@ -299,7 +299,7 @@ async function putExtensionFiles(): Promise<void> {
 }
 
 /** PostgreSQL, its guards and its tools outlive an agent that was killed. */
-async function endAllIn(root: string): Promise<void> {
+export async function endAllIn(root: string): Promise<void> {
   const real = await Deno.realPath(root);
   await until(() => {
     const left = [...pidsInDirectory(real), ...processesNaming(`${real}/`)];
