@@ -37,7 +37,7 @@ async function recover(
     const { lines, lost } = recovery;
     await io.err(
       `${escapeLines(lines.join("\n"))}\n` +
-        "If they ever start again with their old data, they can open a second primary: docs/failover.md says how to bar them\n",
+        "If they ever start again with their old data, they can open a second primary: docs/operations.md says how to bar them\n",
     );
     const named = given.length > 0 ? given : await askForLost(io, lost);
     if (named === null || !recovery.isLost(named)) {

@@ -92,7 +92,7 @@ function withoutLeader(group: GroupView): Service | null {
   return stopped(
     "no_majority",
     `Not writable: ${reached} of ${group.voters.length} nodes are reached and ${needed} are needed; ${names} ${verb} missing`,
-    `Start ${names}, or mend the network between the nodes; where they are lost for good: pgraft recover (docs/failover.md)`,
+    `Start ${names}, or mend the network between the nodes; where they are lost for good: pgraft recover (docs/operations.md)`,
   );
 }
 
