@@ -1,3 +1,4 @@
+import { messageOf } from "../../base/mod.ts";
 import { RUN_PGRAFT } from "../../testing/nodes/mod.ts";
 import { startPatroni } from "../../testing/patroni/mod.ts";
 import { startPgCluster } from "../../testing/postgres/mod.ts";
@@ -59,7 +60,10 @@ async function startPgraft(binDir: string): Promise<ComparedCluster> {
   const cluster = await startPgCluster({ flags, areServices: true });
   return {
     ...cluster,
-    settled: async () => (await cluster.settled()).primary,
+    settled: () =>
+      cluster.settled().then(({ primary }) => primary, (error) => {
+        throw new Error(`${messageOf(error)}\n${cluster.output()}`);
+      }),
     switchover: async () => {
       const { primary } = await cluster.opened();
       const answer = await post(primary, "/v1/switchover", {});

@@ -82,7 +82,7 @@ Deno.test(
       const machines = await startExampleCluster(network);
       const [one] = machines;
       await one.run("install -m 600 /etc/pgraft/token admin.token");
-    await t.step("connections", () => connect(one));
+      await t.step("connections", () => connect(one));
       await t.step("configuration and keys", () => configure(one));
       await t.step("switchover and tokens", () => switchOver(machines));
       await t.step("certificates", () => useCertificates(one));
@@ -111,7 +111,10 @@ Deno.test("a real cluster accepts the requests of docs/api.md", async () => {
   const request = ({ method, path, body }: ApiExample): string =>
     `${method} ${path} ${body}`.replaceAll(/\b\d+/g, "N");
   const shown = parseApiExamples(await Deno.readTextFile(API_DOC_URL));
-  const sent = await withPgCluster({ extension: true, areServices: true }, recordExamples);
+  const sent = await withPgCluster(
+    { extension: true, areServices: true },
+    recordExamples,
+  );
   assertEquals(shown.map(request), sent.map(request));
 });
 
