@@ -4,7 +4,7 @@ import { type ClusterNode, until, withCluster } from "../testing/nodes/mod.ts";
 import { getMembers } from "../testing/nodes/node_kit.ts";
 
 Deno.test("members find each other after all addresses have changed, also one that comes late", () =>
-  withCluster({}, async (cluster) => {
+  withCluster({ areServices: true }, async (cluster) => {
     const ids = [1, 2, 3];
     const addresses = ids.map(() => `127.0.0.1:${freePort()}`);
     const move = (id: number): ClusterNode =>
