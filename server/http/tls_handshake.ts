@@ -2,8 +2,8 @@ import tls from "node:tls";
 import { messageOf } from "../../base/mod.ts";
 import { TlsError, type TlsFiles, type TlsMaterial } from "./tls_files.ts";
 
-/** The time limit for the test handshake. */
-const HANDSHAKE_TIMEOUT_MS = 5000;
+/** The time limit for the test handshake. A busy machine must not keep a node from starting. */
+const HANDSHAKE_TIMEOUT_MS = 60_000;
 
 /**
  * Runs a real handshake on loopback. It finds problems that the static checks miss, such as a weak signature.
