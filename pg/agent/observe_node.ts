@@ -160,6 +160,13 @@ function isAdoptable(
     (options.adopt && saved.adopted === "" && saved.incarnation === null);
 }
 
+const FOREIGN_DATA: DataView = {
+  kind: "unusable",
+  isForeign: true,
+  why:
+    "The data directory holds a database of another cluster or version: correct data_dir in [postgresql], or move it away to have this node cloned",
+};
+
 async function observeData(
   { options, jobs: { running: job }, observed: { view }, durable: { saved } }:
     AgentState,
@@ -173,11 +180,17 @@ async function observeData(
   if (job) return last ?? { kind: "empty" };
   try {
     const { instance } = options;
-    const data = dataOf(await instance.inspect(), isRunning);
-    if (data.kind !== "present" || saved.incarnation === null) return data;
-    return await instance.readMark() === String(saved.incarnation)
-      ? data
-      : { kind: "unusable", why: "The data directory holds another copy" };
+    const found = await instance.inspect();
+    const data = dataOf(found, isRunning);
+    const isDatabase = found.kind === "present" ||
+      (found.kind === "unusable" && found.isOtherVersion);
+    if (!isDatabase || saved.incarnation === null) return data;
+    if (await instance.readMark() === String(saved.incarnation)) return data;
+    const isOurs = data.kind === "present" &&
+      data.systemId === options.ports.state().systemId;
+    return isOurs
+      ? { kind: "unusable", why: "The data directory holds another copy" }
+      : FOREIGN_DATA;
   } catch (error) {
     return { kind: "unusable", why: messageOf(error) };
   }

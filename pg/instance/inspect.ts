@@ -58,9 +58,12 @@ async function look(context: Site): Promise<DataState> {
   }
   const major = parseInt(version, 10);
   if (major !== options.binaries.major) {
-    return unusable(
-      `"${dataDir}" was written by PostgreSQL ${version.trim()}, and "${options.binaries.dir}" is version ${options.binaries.version}: install PostgreSQL ${version.trim()}, or upgrade the data with pg_upgrade`,
-    );
+    return {
+      kind: "unusable",
+      isOtherVersion: true,
+      reason:
+        `"${dataDir}" was written by PostgreSQL ${version.trim()}, and "${options.binaries.dir}" is version ${options.binaries.version}: install PostgreSQL ${version.trim()} and write "version = ${version.trim()}" in [postgresql], or upgrade the data with pg_upgrade`,
+    };
   }
   const control = await readControl(dataDir);
   if (typeof control !== "string") {

@@ -72,6 +72,8 @@ export type DataState =
     readonly kind: "unusable";
     /** Why, and what to do about it. */
     readonly reason: string;
+    /** Set if the data is of another major version. */
+    readonly isOtherVersion?: true;
   };
 
 /** A data directory that PostgreSQL can start from. */

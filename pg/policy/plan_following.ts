@@ -225,6 +225,8 @@ function planClone(
   if (view.source === "unheard") {
     return idle(`Waiting to hear node ${grant.winner.id}, to clone it`);
   }
+  const { data } = view;
+  if (data.kind === "unusable" && data.isForeign) return idle(data.why);
   if (view.isShutOut) return idle(shutOutBy(grant.winner.id));
   return { kind: "clone", epoch, source: grant.winner.id, lost };
 }

@@ -189,6 +189,17 @@ Deno.test("a stream that can never go on is cloned, once no rule counts on the c
   assertEquals(nextStepKind(grantedState(), view), "clone");
 });
 
+Deno.test("unusable data is cloned over, unless it is another cluster's", () => {
+  const kindFor = (data: LocalView["data"]): AgentStep["kind"] =>
+    nextStepKind(
+      followed({ rules: [] }),
+      testView(3, { data, server: { kind: "stopped" } }),
+    );
+  const data = { kind: "unusable", why: "It is another copy" } as const;
+  assertEquals(kindFor(data), "clone");
+  assertEquals(kindFor({ ...data, isForeign: true }), "idle");
+});
+
 Deno.test("nothing is given up for a clone of a primary that is not heard (R4, R12)", () => {
   const patch = { canRewind: false } as const;
   const at = (

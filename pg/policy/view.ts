@@ -94,7 +94,12 @@ export type DataView =
     readonly origin?: UpgradeOrigin;
   }
   /** Incomplete, or not usable by this PostgreSQL version. */
-  | { readonly kind: "unusable"; readonly why: string };
+  | {
+    readonly kind: "unusable";
+    readonly why: string;
+    /** It may be the only copy of another database, so no clone replaces it. */
+    readonly isForeign?: true;
+  };
 
 /** The last observed state of the local PostgreSQL. */
 export type ServerView =
