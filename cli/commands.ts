@@ -2,6 +2,7 @@ import { type CliCommand, type CommandGroup, defineGroup } from "./command.ts";
 import { CTL_COMMANDS } from "./ctl/commands.ts";
 import { DEMO_COMMAND } from "./demo/demo.ts";
 import { GENERAL_COMMANDS } from "./general.ts";
+import { INIT_COMMAND } from "./init/init.ts";
 import { LOCAL_COMMANDS } from "./local_commands.ts";
 import { RECOVER_COMMAND } from "./recover.ts";
 import { SERVE_COMMAND } from "./serve.ts";
@@ -28,6 +29,7 @@ export const CLI_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
     ],
     options: {},
   }),
+  INIT_COMMAND,
   SERVE_COMMAND,
   ...LOCAL_COMMANDS,
   RECOVER_COMMAND,

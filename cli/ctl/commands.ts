@@ -7,6 +7,7 @@ import { EXPLAIN_COMMAND } from "./explain.ts";
 import { EXTENSION_COMMANDS } from "./extension.ts";
 import { FAILOVER_SETTING_COMMANDS } from "./failover_settings.ts";
 import { HISTORY_COMMAND } from "./history.ts";
+import { JOIN_TOKEN_COMMAND } from "./join_token.ts";
 import { KV_COMMANDS } from "./kv.ts";
 import { LEADERSHIP_COMMANDS } from "./leadership.ts";
 import { LOG_COMMANDS } from "./log.ts";
@@ -57,6 +58,7 @@ export const CTL_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
   }),
   STATUS_COMMAND,
   ...NODES_COMMANDS,
+  JOIN_TOKEN_COMMAND,
   ...SECRET_COMMANDS,
   EXPLAIN_COMMAND,
   HISTORY_COMMAND,

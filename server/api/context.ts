@@ -7,6 +7,7 @@ import {
   type RaftStatus,
 } from "../../raft/mod.ts";
 import type { RouteCall } from "../http/mod.ts";
+import type { LocalAuthority } from "../join/mod.ts";
 import type {
   ActivityRecorder,
   EventJournal,
@@ -118,6 +119,8 @@ export interface NodeContext {
   renewKey(id: number, end: CallDeadline): Promise<void>;
   /** The secret that new nodes need to join. */
   secret(): string;
+  /** The certificate authority; null if this node lacks its key. */
+  authority(): Promise<LocalAuthority | null>;
   /** Rotates the cluster secret. */
   changeSecret(end: CallDeadline): Promise<void>;
   /** Runs a function while joins are blocked, then rotates the secret. */

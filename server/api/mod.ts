@@ -16,6 +16,7 @@ import { etcdWatchRoutes } from "./etcd_watch.ts";
 import { eventRoutes } from "./events.ts";
 import { haRoutes } from "./ha.ts";
 import { healthRoutes } from "./health.ts";
+import { joinRoutes } from "./join.ts";
 import { kvRoutes } from "./kv.ts";
 import { logRoutes } from "./log.ts";
 import { membershipRoutes } from "./membership.ts";
@@ -88,6 +89,7 @@ export function apiRoutes(
     ...haRoutes(context),
     ...configRoutes(context),
     ...tokenRoutes(context),
+    ...joinRoutes(context),
     ...changeRoutes(context),
     ...sqlRoutes(context),
     ...routerRoutes(context),

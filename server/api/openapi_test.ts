@@ -114,6 +114,8 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
   ["POST /v1/tokens", { body: { name: "ci", right: "read" }, status: 201 }],
   ["GET /v1/tokens", { status: 200 }],
   ["DELETE /v1/tokens/:name", { path: "/v1/tokens/ci", status: 200 }],
+  ["POST /v1/join-tokens", { body: {}, status: 409 }],
+  ["POST /v1/join", { path: "/v1/join?token_id=00&message=AA", status: 403 }],
   ["GET /v1/changes/:id", { path: "/v1/changes/a", status: 200 }],
   ["DELETE /v1/changes/:id", { path: "/v1/changes/a", status: 200 }],
   ["GET /v1/router", { status: 404 }],

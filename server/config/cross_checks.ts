@@ -355,8 +355,11 @@ function checkBridge(values: ResolvedValues): ConfigProblem[] {
 }
 
 function checkPeerTls(values: ResolvedValues): ConfigProblem[] {
-  const { tlsCert, tlsOptional } = RAFT_SETTINGS;
-  const problems = checkTlsFiles(values, RAFT_SETTINGS);
+  const { tlsCert, tlsCa, tlsCaKey, tlsOptional } = RAFT_SETTINGS;
+  const problems = [
+    ...checkTlsFiles(values, RAFT_SETTINGS),
+    ...checkDependency(values, tlsCaKey, tlsCa),
+  ];
   const isAlone = resolvedValueOf(values, tlsOptional) === true &&
     resolvedValueOf(values, tlsCert) === null;
   if (!isAlone || problems.length > 0) return problems;

@@ -21,6 +21,7 @@ name = pgraft_cluster
 members = 1@10.0.0.1:7400, 2@10.0.0.2:7400, 3@10.0.0.3:7400   ; the members that found it
 join =                        ; or the peers of a running cluster to join
 adopt = false
+bootstrap_file =
 secret_file = /etc/pgraft/secret
 synchronous_mode = quorum     ; quorum | strict | off
 [raft]
@@ -33,6 +34,7 @@ max_entry_size = 1MB
 tls_cert =
 tls_key =
 tls_ca =
+tls_ca_key =
 tls_optional = false
 [api]
 listen = 127.0.0.1:8008
@@ -97,6 +99,7 @@ const SAMPLE_CONFIG = {
     ],
     join: [],
     adopt: false,
+    bootstrapFile: null,
     secretFile: "/etc/pgraft/secret",
     synchronousMode: "quorum",
     maximumLagBytes: 1 << 20,
@@ -111,6 +114,7 @@ const SAMPLE_CONFIG = {
     tlsCert: null,
     tlsKey: null,
     tlsCa: null,
+    tlsCaKey: null,
     tlsOptional: false,
   },
   api: {

@@ -77,3 +77,4 @@ export {
   type SettingType,
 } from "./value_types.ts";
 export { quoteIniValue } from "./ini.ts";
+export * from "./write_config.ts";

@@ -40,6 +40,7 @@ name = pgraft_cluster ; default
 members = 1@127.0.0.1:7400 ; --cluster-members
 join = ; default
 adopt = false ; default
+bootstrap_file = ; default
 secret_file = /s ; FILE:2
 synchronous_mode = quorum ; default
 maximum_lag_on_failover = 1MB ; default
@@ -53,6 +54,7 @@ max_entry_size = 1MB ; default
 tls_cert = ; default
 tls_key = ; default
 tls_ca = ; default
+tls_ca_key = ; default
 tls_optional = false ; default
 [api]
 listen = 127.0.0.1:8008 ; default

@@ -105,6 +105,13 @@ export const CLUSTER_SETTINGS = {
     help:
       "Whether bootstrap adopts a member's existing database; the same on all initial members",
   }),
+  bootstrapFile: defineSetting({
+    key: "bootstrap_file",
+    type: optionalType(PATH_TYPE, "none"),
+    default: "",
+    help:
+      "A file without which this node does not bootstrap a cluster alone; it deletes the file afterwards",
+  }),
   secretFile: defineSetting({
     key: "secret_file",
     type: optionalType(PATH_TYPE, "none"),
@@ -237,6 +244,14 @@ export const RAFT_SETTINGS = {
     default: "",
     help: "The authorities that sign the certificates of all members, PEM",
     aliases: ["peer_trusted_ca_file", "pgraft.peer_trusted_ca_file"],
+  }),
+  tlsCaKey: defineSetting({
+    key: "tls_ca_key",
+    type: optionalType(PATH_TYPE, "none"),
+    default: "",
+    leadsToSecret: true,
+    help:
+      "The P-256 key of an authority in tls_ca, PEM; the node then issues and renews tls_cert itself",
   }),
   tlsOptional: defineSetting({
     key: "tls_optional",

@@ -58,6 +58,7 @@ export {
 } from "./route.ts";
 export { describeTlsError } from "./tls_errors.ts";
 export {
+  parseCertificates,
   readTlsFiles,
   TlsError,
   type TlsFiles,

@@ -181,7 +181,9 @@ async function runRoute(
   state.identity = identity;
   const end = deadlineOf(dispatcher, route, request, state);
   state.end = end;
-  const hasBody = request.method === "POST" || request.method === "PUT";
+  // A stranger must not hold memory or a slot with a slow body.
+  const hasBody = route.access !== "open" &&
+    (request.method === "POST" || request.method === "PUT");
   const body = hasBody
     ? await readBodyText(request, dispatcher.maxBodyBytes, dispatcher.bodies)
     : "";

@@ -4,6 +4,7 @@ import {
   type HttpTransport,
 } from "../../raft/http/mod.ts";
 import type { NodeId, RaftServer } from "../../raft/mod.ts";
+import { clockObjection, nameObjection } from "../join/mod.ts";
 import {
   type BootstrapDecision,
   bootstrapIdOf,
@@ -27,6 +28,7 @@ const JOIN_INTERVAL_MS = 500;
 export interface JoinContext {
   readonly clusterId: string;
   readonly own: Founder;
+  readonly name: string;
   /** The founding members; empty for a node that joins. */
   readonly members: readonly BootstrapPeer[];
   /** Addresses of members of a running cluster. */
@@ -79,15 +81,19 @@ export async function bootstrapCluster(
   return "stopped";
 }
 
-/** Queries the other founding members. Collects the reasons of refused handshakes in `refusals`. */
+/** Queries the other founding members. Collects the reasons of refusals in `refusals`. */
 async function queryFounders(
-  { members, own, http, signal }: JoinContext,
+  { members, own, name, http, signal }: JoinContext,
   refusals: Map<NodeId, string>,
 ): Promise<Map<NodeId, BootstrapResponse | null>> {
   const others = members.filter(({ id }) => id !== own.id);
   const answers = await Promise.all(others.map(async (member) => {
     try {
-      return await queryBootstrapState(http, member, signal);
+      const answer = await queryBootstrapState(http, member, signal);
+      const objection = objectionTo(member.id, answer, name);
+      if (objection === null) return answer;
+      refusals.set(member.id, objection);
+      return null;
     } catch (error) {
       if (error instanceof HandshakeRefusedError) {
         refusals.set(member.id, error.message);
@@ -96,6 +102,17 @@ async function queryFounders(
     }
   }));
   return new Map(others.map(({ id }, i) => [id, answers[i] ?? null]));
+}
+
+/** Once the peer has bootstrapped, this node is a member or asks to join. */
+function objectionTo(
+  id: NodeId,
+  { founded, name, nowMs }: BootstrapResponse,
+  ownName: string,
+): string | null {
+  if (founded !== null || nowMs === undefined) return null;
+  return nameObjection(ownName, [{ id, name }]) ??
+    clockObjection(Date.now() - nowMs, id);
 }
 
 function publishBootstrapState(
@@ -167,7 +184,8 @@ export async function joinCluster(
     const where = peers[at % peers.length];
     if (!where) break;
     try {
-      context.onMembers(await requestJoin(http, where, order, signal));
+      const self = { name: context.name, nowMs: Date.now() };
+      context.onMembers(await requestJoin(http, where, order, signal, self));
       context.progress(`Join accepted by ${where}; waiting for the leader`);
     } catch (error) {
       if (signal.aborted) break;

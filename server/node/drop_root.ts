@@ -39,7 +39,7 @@ export async function dropRootPrivileges(
   { runs }: DropRootOptions,
 ): Promise<void> {
   const { config } = loaded;
-  const account = accountOf(config.postgresql.osUser);
+  const account = nodeAccount(config.postgresql.osUser);
   const { name, uid, gid, home } = account;
   // A user who can write the configuration could choose the account that pgraft runs as.
   const open = await findUntrustedFile(loaded, { uids: [0, uid], gids: [gid] });
@@ -59,7 +59,8 @@ export async function dropRootPrivileges(
   Deno.env.set("LOGNAME", name);
 }
 
-function accountOf(name: string): OsAccount {
+/** Looks up the user that root becomes. Throws if it is missing or is root. */
+export function nodeAccount(name: string): OsAccount {
   const account = findAccount(name);
   if (account === null) {
     throw new Error(

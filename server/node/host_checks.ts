@@ -7,6 +7,7 @@ import {
   type LoadConfigResult,
   type NodeConfig,
 } from "../config/mod.ts";
+import { dueCertificate } from "../join/mod.ts";
 import {
   resolveTrustedPath,
   ROOT_ONLY,
@@ -77,11 +78,7 @@ export async function checkHost(
   const errors = [...userProblems(loaded), ...portProblems(loaded)];
   if (withSecrets) {
     errors.push(...await secretProblems(loaded));
-    const problems = [
-      ...await certificateProblems(loaded.config),
-      ...await validatePostgresSettings(loaded.config),
-    ];
-    for (const one of problems) {
+    for (const one of await contentProblems(loaded.config)) {
       errors.push(problemOf(loaded, one.setting, one.message));
     }
   }
@@ -96,6 +93,25 @@ export async function checkHost(
   return errors.length === 0
     ? { ...loaded, warnings }
     : { ok: false, errors, warnings };
+}
+
+async function contentProblems(
+  config: NodeConfig,
+): Promise<{ setting: string; message: string }[]> {
+  const problems = [
+    ...await certificateProblems(config),
+    ...await validatePostgresSettings(config),
+  ];
+  try {
+    if (await dueCertificate(config) === null) return problems;
+    // The start replaces the certificate.
+    return problems.filter(({ setting }) => !setting.endsWith(".tls_cert"));
+  } catch (error) {
+    return [...problems, {
+      setting: "raft.tls_ca_key",
+      message: messageOf(error),
+    }];
+  }
 }
 
 function problemOf(

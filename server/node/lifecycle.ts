@@ -37,9 +37,13 @@ import {
   type JoinContext,
   type JoinOutcome,
 } from "./bootstrap.ts";
+import {
+  refuseSecondBootstrap,
+  removeBootstrapFile,
+} from "./bootstrap_file.ts";
 import type { EventRecorder } from "./event_recorder.ts";
 import { createLeaseClock, TICK_INTERVAL_MS } from "./lease_clock.ts";
-import { markRemoved, registerKey } from "./membership.ts";
+import { markRemoved, nameToPublish, registerKey } from "./membership.ts";
 import { announceAddress, findMovedMembers } from "./moving.ts";
 import {
   advertisedRaftAddress,
@@ -62,6 +66,7 @@ import {
   type SqlServices,
 } from "./sql_services.ts";
 import { RAFT_ROLE_WORDS } from "./state_events.ts";
+import { runUpkeep, tryToRenewCertificate } from "./upkeep.ts";
 
 /** How long a stop waits for the leadership transfer. */
 const HAND_OVER_TIMEOUT_MS = 1000;
@@ -98,6 +103,9 @@ export async function startNode(
   host: NodeHost = NO_HOST,
 ): Promise<RunningNode> {
   checkPortsAvailable(config);
+  await refuseSecondBootstrap(config);
+  const unrenewed = await tryToRenewCertificate(config);
+  if (unrenewed !== null) LOG.warning(unrenewed);
   const keys = await openCredentials(config);
   try {
     return await startWith(keys, config, version, host);
@@ -118,6 +126,7 @@ async function startWith(
   const { recorder, sqlServices, api, logLevel } = serving;
   node.metrics.start();
   startEventPolling(node, recorder);
+  const upkeep = runUpkeep(node);
   const listening = sqlServices.listen();
   const entering = listening.then(() =>
     bootstrapAndStartRaft(node, recorder, isEmpty)
@@ -130,7 +139,7 @@ async function startWith(
   const end = async (error: Error | null): Promise<void> => {
     node.stopping.abort();
     await listening.catch(() => {});
-    await Promise.all([api.stop(), sqlServices.stop()]);
+    await Promise.all([api.stop(), sqlServices.stop(), upkeep]);
     await stopParts(node, onStop);
     await closeCredentials(keys);
     node.metrics.stop();
@@ -223,6 +232,7 @@ async function bootstrapAndStartRaft(
     ? await bootstrapCluster(createJoinContext(node))
     : "founded";
   if (outcome === "stopped") return outcome;
+  await removeBootstrapFile(node.config);
   await raft.start();
   node.raftRuns = true;
   watchLeadership(node, recorder);
@@ -345,6 +355,7 @@ function createJoinContext(node: Node): JoinContext {
       address: formatHostPort(advertisedRaftAddress(config)),
       key: ownPublicKey(node.access),
     },
+    name: config.node.name,
     members: config.cluster.members.map(({ id, address }) => ({
       id,
       address: formatHostPort(address),
@@ -407,25 +418,25 @@ function followRemoval(node: Node, { removedAt }: Leadership): void {
 /** Publishes this node's name, API address and version, unless the cluster already has them. */
 async function publishMemberInfo(node: Node): Promise<void> {
   const { config, machine, raft, version, stopping } = node;
-  const info: MemberInfo = {
+  const wanted: Omit<MemberInfo, "name"> = {
     id: config.node.id,
-    name: config.node.name,
     api: formatHostPort(config.api.advertise),
     kind: config.postgresql.managed ? "data" : "witness",
     version,
     protocol: CLUSTER_PROTOCOL,
   };
-  const data = encodePartOperation({
-    part: "members",
-    once: null,
-    data: encodeMemberInfo(info),
-  });
   while (!stopping.signal.aborted && node.stage === "running") {
     try {
       await findMovedMembers(node);
       await announceAddress(node);
       await raft.read(() => {});
+      const info = { ...wanted, name: nameToPublish(node) };
       if (isSameMemberInfo(machine.members().get(info.id), info)) return;
+      const data = encodePartOperation({
+        part: "members",
+        once: null,
+        data: encodeMemberInfo(info),
+      });
       await raft.proposeOperation({ kind: "config_change", data });
       return;
     } catch (error) {

@@ -5,6 +5,7 @@ import {
   type RaftServer,
 } from "../../raft/mod.ts";
 import type { LeaderOperation, NodeStage } from "../api/mod.ts";
+import { nameObjection } from "../join/mod.ts";
 import { logger } from "../observe/mod.ts";
 import {
   executeOnLeader,
@@ -38,7 +39,11 @@ const LOG = logger("node");
 /** The fields of a node that membership changes need. */
 export interface MemberNode {
   readonly config: {
-    readonly node: { readonly id: number; readonly dataDir: string };
+    readonly node: {
+      readonly id: number;
+      readonly name: string;
+      readonly dataDir: string;
+    };
   };
   readonly identity: Pick<LogIdentity, "incarnation">;
   readonly raft: RaftServer;
@@ -63,6 +68,20 @@ export function markRemoved(node: MemberNode): void {
       reason: messageOf(error),
     })
   );
+}
+
+/** Returns the configured name unless another member has it. A member must keep serving, so it only warns. */
+export function nameToPublish({ config, raft, machine }: MemberNode): string {
+  const { id, name } = config.node;
+  const table = machine.members();
+  const others = raft.status().members.flatMap((member) =>
+    member.id === id ? [] : table.get(member.id) ?? []
+  );
+  const objection = nameObjection(name, others);
+  if (objection === null) return name;
+  const listedAs = table.get(id)?.name ?? `node${id}`;
+  LOG.warning(objection, { listedAs });
+  return listedAs;
 }
 
 /**

@@ -3,7 +3,11 @@
  *
  * @module
  */
-export { type DropRootOptions, dropRootPrivileges } from "./drop_root.ts";
+export {
+  type DropRootOptions,
+  dropRootPrivileges,
+  nodeAccount,
+} from "./drop_root.ts";
 export {
   rejoinLocalNode,
   type RejoinOptions,
@@ -18,10 +22,12 @@ export {
   upgradeMajor,
 } from "./major_upgrade.ts";
 export { createNodeMetrics } from "./node_metrics.ts";
+export { checkPortsAvailable } from "./port_checks.ts";
 export { openQuorumRecovery, type QuorumRecovery } from "./quorum_recovery.ts";
 export {
   type ConfigWithWarnings,
   runNode,
   type RunNodeOptions,
 } from "./run.ts";
+export { generateClusterSecret } from "./secret.ts";
 export type { NodeHost } from "./sql_services.ts";

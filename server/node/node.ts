@@ -339,7 +339,12 @@ function makeTransport(node: Node): HttpTransport {
     onCall: createCallHandler({
       id: config.node.id,
       http: node.relay.http,
-      founding: () => node.founding,
+      founding: () => ({
+        ...node.founding,
+        name: config.node.name,
+        nowMs: Date.now(),
+      }),
+      memberTable: () => node.machine.members(),
       membership: node.access.membership,
       renewKey: (end) => rotateMemberKey(node, config.node.id, end),
       raft: () => hasJoined(node) ? node.raft : null,

@@ -2,6 +2,7 @@ import { createHash } from "node:crypto";
 import { join } from "node:path";
 import { formatHostPort, systemClock } from "../../base/mod.ts";
 import type { NodeContext } from "../api/mod.ts";
+import { readAuthority } from "../join/mod.ts";
 import type { LogLevelControl, ObservedState } from "../observe/mod.ts";
 import {
   changeMembers,
@@ -79,6 +80,7 @@ export function createNodeContext(
     order: (order, end) => changeMembers(node, order, end),
     renewKey: (id, end) => rotateMemberKey(node, id, end),
     secret: () => new TextDecoder().decode(node.access.secret()),
+    authority: () => readAuthority(config),
     changeSecret: (end) => rotateClusterSecret(node, end),
     withoutNewcomers: (run, end) => withJoinsBlocked(node, run, end),
   };

@@ -48,7 +48,7 @@ Deno.test("a port that is taken is named with its setting", async () => {
       );
       assertEquals(
         message,
-        `Port ${place} is taken by another process: stop that one, or set ${setting}`,
+        `Port ${place} is taken by another process: stop that one, or set ${setting} to 127.0.0.1:PORT`,
       );
     }
   } finally {

@@ -6,20 +6,32 @@ import type { NodeConfig } from "../config/mod.ts";
  * this check can name the setting to correct.
  *
  * @param config The node's configuration.
+ * @param command `init` has no file to correct yet. `serve` checks PostgreSQL's port later: its own server may run.
  * @throws {Error} When a port is taken, or an address is not this machine's.
  */
 export function checkPortsAvailable(
-  { raft, api, bridge, router }: NodeConfig,
+  { raft, api, bridge, router, postgresql }: NodeConfig,
+  command: "serve" | "init" = "serve",
 ): void {
-  const addresses: [setting: string, place: HostPort | null][] = [
-    ["listen in [raft]", raft.listen],
-    ["listen in [api]", api.listen],
-    ["listen in [bridge]", bridge.listen],
-    ["read_write in [router]", router.readWrite],
-    ["read_only in [router]", router.readOnly],
+  const isInit = command === "init";
+  const addresses: [section: string, key: string, place: HostPort | null][] = [
+    ["raft", "listen", raft.listen],
+    ["api", "listen", api.listen],
+    ["bridge", "listen", bridge.listen],
+    ["router", "read_write", router.readWrite],
+    ["router", "read_only", router.readOnly],
+    [
+      "postgresql",
+      "listen",
+      isInit && postgresql.managed ? postgresql.listen : null,
+    ],
   ];
-  for (const [setting, address] of addresses) {
-    if (address !== null) tryToListen(setting, address);
+  for (const [section, key, address] of addresses) {
+    if (address === null) continue;
+    const setting = isInit
+      ? `--${section}-${key.replace("_", "-")}`
+      : `${key} in [${section}]`;
+    tryToListen(setting, address);
   }
 }
 
@@ -30,7 +42,9 @@ function tryToListen(setting: string, address: HostPort): void {
     const where = formatHostPort(address);
     throw new Error(
       error instanceof Deno.errors.AddrInUse
-        ? `Port ${where} is taken by another process: stop that one, or set ${setting}`
+        ? `Port ${where} is taken by another process: stop that one, or set ${setting} to ${
+          where.replace(/\d+$/, "PORT")
+        }`
         : `Can't listen at ${where}: ${messageOf(error)}; correct ${setting}`,
       { cause: error },
     );

@@ -18,3 +18,4 @@ export {
   ROOT_ONLY,
   type TrustedOwners,
 } from "./trusted_path.ts";
+export * from "./new_files.ts";

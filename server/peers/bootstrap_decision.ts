@@ -1,5 +1,6 @@
 import { createHash } from "node:crypto";
 import type { Incarnation, NodeId } from "../../raft/mod.ts";
+import type { NodeIntroduction } from "../join/mod.ts";
 
 /** A founding member with the identity of its data directory. */
 export interface Founder {
@@ -15,7 +16,7 @@ export interface Founder {
 export type BootstrapPeer = Pick<Founder, "id" | "address">;
 
 /** A member's response to a bootstrap query. */
-export interface BootstrapResponse {
+export interface BootstrapResponse extends NodeIntroduction {
   readonly incarnation: Incarnation;
   /** Its public key; a node of version 0.1.0 has none. */
   readonly key?: string;

@@ -5,6 +5,7 @@ import type {
   HttpTransport,
 } from "../../raft/http/mod.ts";
 import type { NodeId, RaftServer } from "../../raft/mod.ts";
+import { newcomerObjection, type NodeIntroduction } from "../join/mod.ts";
 import {
   type CallDeadline,
   createCallDeadline,
@@ -12,6 +13,7 @@ import {
   Problem,
   requireTimeLeft,
 } from "../request/mod.ts";
+import type { MemberTable } from "../state/mod.ts";
 import type { BootstrapPeer, BootstrapResponse } from "./bootstrap_decision.ts";
 import type { KnownMember, MemberList, Membership } from "./membership.ts";
 import {
@@ -50,6 +52,7 @@ export interface PeerService {
   readonly id: NodeId;
   http(): HttpTransport;
   founding(): BootstrapResponse;
+  memberTable(): MemberTable;
   readonly membership: Membership;
   /** Null until the node runs as a member. */
   raft(): RaftServer | null;
@@ -60,7 +63,7 @@ export interface PeerService {
 }
 
 /** A request for the leader on the wire. It is forwarded at most once. */
-interface MembershipCall extends WithDeadline {
+interface MembershipCall extends WithDeadline, NodeIntroduction {
   readonly order: MembershipRequest;
   readonly mayForward: boolean;
 }
@@ -155,6 +158,7 @@ async function handleMembershipCall(
   authorizeRequest(order, caller);
   const raft = service.raft();
   if (!raft) throw new Problem("no_quorum", "The node has not joined yet");
+  refuseNewcomer(service, raft, call);
   const leads = raft.status().leaderId === service.id;
   if (leads || !mayForward) await executeMembershipRequest(raft, order, end);
   else await executeOnLeader(service.http(), raft, service.id, order, end);
@@ -163,6 +167,24 @@ async function handleMembershipCall(
   const isOld = order.kind !== "join" || order.key === undefined;
   if (isOld) return members.map(({ id, address }) => [id, address]);
   return committedMembers(service.membership);
+}
+
+function refuseNewcomer(
+  service: PeerService,
+  raft: RaftServer,
+  call: MembershipCall,
+): void {
+  const { order } = call;
+  if (order.kind !== "join") return;
+  const { members } = raft.status();
+  const former = members.find(({ id }) => id === order.id);
+  if (former?.incarnation === order.incarnation) return;
+  const objection = newcomerObjection(call, {
+    id: service.id,
+    table: service.memberTable(),
+    others: members.filter((member) => member !== former),
+  });
+  if (objection !== null) throw new Problem("conflict", objection);
 }
 
 /** A node that authenticated with the secret may request only its own join. A member may rotate only its own key. */
@@ -266,8 +288,9 @@ export async function requestJoin(
   address: string,
   order: JoinRequest,
   signal: AbortSignal,
+  introduction: NodeIntroduction = {},
 ): Promise<MemberList> {
-  const call = { order, mayForward: true };
+  const call = { ...introduction, order, mayForward: true };
   const response = await sendMembershipCall(
     http,
     { id: null, address },

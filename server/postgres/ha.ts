@@ -215,7 +215,7 @@ async function refuseTakenPort(
       "port_taken",
       `Port ${
         formatHostPort({ host, port })
-      } is taken by another process: stop that one, or set listen in [postgresql]`,
+      } is taken by another process: stop that one, or set listen in [postgresql] to HOST:PORT`,
     );
   }
 }

@@ -219,3 +219,18 @@ export const CHANGE_RESPONSE = responseSchema("The state of the change", {
 });
 /** The outcome of a change. */
 export type ChangeJson = JsonOf<typeof CHANGE_RESPONSE>;
+
+export const JOIN_TOKEN_RESPONSE = responseSchema(
+  "A token for pgraft init --join, which admits one node",
+  {
+    token: v.string(),
+    expires_at_ms: UINT,
+  },
+);
+
+export const JOIN_RESPONSE = responseSchema(
+  "The new node's ID and secrets, encrypted with the join token",
+  {
+    message: v.string(),
+  },
+);

@@ -7,6 +7,7 @@
  * @module
  */
 export type { JsonOf } from "./fields.ts";
+export * from "./admission.ts";
 export * from "./cluster.ts";
 export * from "./config.ts";
 export * from "./etcd.ts";

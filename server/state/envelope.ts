@@ -10,6 +10,7 @@ export const STATE_PARTS = [
   "settings",
   "sql",
   "tokens",
+  "joins",
 ] as const;
 
 /** One of {@linkcode STATE_PARTS}. */

@@ -20,6 +20,12 @@ export {
   MAX_IDEMPOTENCY_KEYS,
 } from "./idempotency.ts";
 export {
+  JOINS_PROTOCOL,
+  type JoinTokenResult,
+  type UsedJoinToken,
+  type UseJoinToken,
+} from "./joins.ts";
+export {
   encodeMemberInfo,
   isSameMemberInfo,
   type MemberInfo,

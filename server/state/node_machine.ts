@@ -41,6 +41,7 @@ import {
   stateOfChange,
   storeIdempotentResult,
 } from "./idempotency.ts";
+import { applyJoin, type UsedJoinToken } from "./joins.ts";
 import { noteTerm, termAtPosition, type TermSpan } from "./log_terms.ts";
 import {
   applyMemberInfo,
@@ -98,6 +99,7 @@ interface NodeMachineState {
   secret: ClusterSecret;
   sql: SqlQueue;
   tokens: TokenTable;
+  joins: readonly UsedJoinToken[];
   applied: Index;
 }
 
@@ -113,6 +115,8 @@ const SECTIONS = {
   sql: 7,
   /** Version 0.1.0 does not know this section, so it is written only if tokens exist. */
   tokens: 8,
+  /** Likewise written only once a join token was used. */
+  joins: 9,
 } as const;
 
 /**
@@ -132,6 +136,7 @@ export function createNodeMachine(): NodeMachine {
     secret: null,
     sql: EMPTY_SQL_QUEUE,
     tokens: NO_TOKENS,
+    joins: [],
     applied: 0,
   };
   return {
@@ -223,6 +228,11 @@ function applyPart(
       state.sql = applied.queue;
       return encodeJson(applied.result);
     }
+    case "joins": {
+      const applied = applyJoin(state.joins, decodeJson(data));
+      state.joins = applied.joins;
+      return encodeJson(applied.result);
+    }
     case "tokens": {
       const applied = applyTokens(state.tokens, data);
       state.tokens = applied.table;
@@ -267,6 +277,7 @@ function createSnapshot(
     [SECTIONS.settings, settingsPieces(state)],
     [SECTIONS.sql, state.sql.operations.map(encodeJson)],
     [SECTIONS.tokens, [...state.tokens.values()].map(encodeJson)],
+    [SECTIONS.joins, state.joins.map(encodeJson)],
     [SECTIONS.kv, state.kv.createSnapshot(index)],
     [SECTIONS.log, state.log.createSnapshot(index)],
   ]);
@@ -321,6 +332,7 @@ function restore(state: NodeMachineState, index: Index): SnapshotRestore {
   let settings = UNSET_RAFT_TIMING;
   let secret: ClusterSecret = null;
   const operations: SqlOperation[] = [];
+  const joins: UsedJoinToken[] = [];
   const tokens = new Map<string, NamedToken>();
   return {
     piece(data): void {
@@ -347,6 +359,9 @@ function restore(state: NodeMachineState, index: Index): SnapshotRestore {
         case SECTIONS.sql:
           operations.push(decodeJson(piece));
           return;
+        case SECTIONS.joins:
+          joins.push(decodeJson(piece));
+          return;
         case SECTIONS.tokens: {
           const token = decodeJson<NamedToken>(piece);
           tokens.set(token.hash, token);
@@ -371,6 +386,7 @@ function restore(state: NodeMachineState, index: Index): SnapshotRestore {
       state.secret = secret;
       state.sql = { operations };
       state.tokens = tokens;
+      state.joins = joins;
       state.applied = index;
     },
   };

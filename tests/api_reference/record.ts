@@ -3,6 +3,7 @@ import { present } from "../../base/mod.ts";
 import { STATUS_RESPONSE } from "../../server/schemas/mod.ts";
 import { until } from "../../testing/nodes/mod.ts";
 import type { PgCluster } from "../../testing/postgres/mod.ts";
+import { withJoinNode } from "../../testing/server/api/join_kit.ts";
 import type { ApiExample } from "./markdown.ts";
 
 const key = "YQ==";
@@ -131,7 +132,30 @@ export async function recordExamples(
     if (path === "/v1/sql") index = String(JSON.parse(text).raft_index);
     examples.push({ method, path, body, response: redact(text, cluster.root) });
   }
-  return examples;
+  return [...examples, ...await recordJoin()];
+}
+
+/** These routes need a node with a certificate authority. */
+export function recordJoin(): Promise<ApiExample[]> {
+  return withJoinNode(async ({ post, redeem }) => {
+    const created = await post("/v1/join-tokens", {});
+    const joined = await redeem(JSON.parse(created).token);
+    return [
+      { path: "/v1/join-tokens", body: "{}", response: created },
+      {
+        path: "/v1/join?token_id=ID&message=REQUEST",
+        body: null,
+        response: joined,
+      },
+    ].map((one) => ({
+      ...one,
+      method: "POST",
+      response: one.response.replace(
+        /"(token|message)":"[^"]*"/,
+        '"$1":"REDACTED"',
+      ),
+    }));
+  });
 }
 
 /** Starts a node that cannot join by itself. */

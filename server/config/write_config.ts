@@ -1,0 +1,63 @@
+import { readArguments } from "./arguments.ts";
+import { quoteIniValue } from "./ini.ts";
+import { formatConfigProblem } from "./origin.ts";
+import { KNOWN_SETTINGS, lookUpSettingName } from "./setting_names.ts";
+
+/** The texts of settings, by `section.key`. */
+export type SettingTexts = Readonly<Record<string, string>>;
+
+/**
+ * Reads settings from flags, to write them into a file.
+ *
+ * @throws {Error} If a flag is not a whole setting.
+ */
+export function settingsOfFlags(args: readonly string[]): SettingTexts {
+  const { assignments, errors, configFile } = readArguments(args);
+  if (errors.length > 0) {
+    throw new Error(errors.map(formatConfigProblem).join("; "));
+  }
+  if (configFile !== null) {
+    throw new Error(
+      "--config names a file to read: give --dir for the directory to write",
+    );
+  }
+  return Object.fromEntries(assignments.map(({ name, key, text }) => {
+    const target = lookUpSettingName(name, key);
+    if (/[\r\n]/.test(text)) {
+      throw new Error(`${name} has a line break: remove it`);
+    }
+    if (target?.kind === "free") {
+      return [`${target.section.name}.${target.key}`, text];
+    }
+    if (target?.kind === "setting" && target.part === "whole") {
+      return [target.setting.name, target.rewrite(text)];
+    }
+    throw new Error(
+      `${name} cannot be written: use a name of pgraft serve --help`,
+    );
+  }));
+}
+
+/** Formats a configuration file, with the help of each setting as its comment. */
+export function formatConfigFile(settings: SettingTexts): string {
+  const known = KNOWN_SETTINGS.flatMap(({ name, section, row }) => {
+    const text = settings[name];
+    if (text === undefined) return [];
+    return {
+      section,
+      line: `# ${row.help}\n${row.key} = ${quoteIniValue(text)}\n`,
+    };
+  });
+  const free = Object.entries(settings).flatMap(([name, text]) => {
+    const target = lookUpSettingName(name, name);
+    if (target?.kind !== "free") return [];
+    return {
+      section: target.section.name,
+      line: `${target.key} = ${quoteIniValue(text)}\n`,
+    };
+  });
+  return [...Map.groupBy([...known, ...free], ({ section }) => section)]
+    .map(([section, rows]) =>
+      `[${section}]\n${rows.map(({ line }) => line).join("")}`
+    ).join("\n");
+}

@@ -1,0 +1,8 @@
+/**
+ * Writes the configuration, secrets and certificates of a new node, for `pgraft init`.
+ *
+ * @module
+ */
+export { checkInitDirectory } from "./checks.ts";
+export * from "./init.ts";
+export type { NodeChoices } from "./settings.ts";

@@ -1,0 +1,109 @@
+import { Buffer } from "node:buffer";
+import {
+  createCipheriv,
+  createDecipheriv,
+  createHmac,
+  randomBytes,
+} from "node:crypto";
+import {
+  formatHostPort,
+  type HostPort,
+  parseHostPort,
+} from "../../base/mod.ts";
+import { authorityPin, type ClusterAuthority } from "./authority.ts";
+
+/** Admits one node. Any member can check it with the cluster secret, so only its use is stored. */
+export interface JoinToken {
+  /** The public part, in hex: the expiry, then random bytes. */
+  readonly id: string;
+  /** Encrypts the request and the response. It is never sent. */
+  readonly key: Uint8Array;
+  /** The public key of the cluster's authority. */
+  readonly pin: Uint8Array;
+  /** The API of a member. */
+  readonly address: HostPort;
+}
+
+/** How long a token is valid by default. */
+export const JOIN_TOKEN_LIFETIME_MS = 3_600_000;
+
+const EXPIRY_BYTES = 6;
+const ID_BYTES = 14;
+const KEY_BYTES = 16;
+const NONCE_BYTES = 12;
+const TAG_BYTES = 16;
+const CIPHER = "aes-128-gcm";
+const TOKEN_TEXT = /^pgraft_join_([\w-]{84})@(\S+)$/;
+
+/** Derives the key of a token. It depends on the ID, so nobody can change the expiry. */
+export function joinTokenKey(secret: string, id: string): Uint8Array {
+  return createHmac("sha256", secret).update(`pgraft join token ${id}`).digest()
+    .subarray(0, KEY_BYTES);
+}
+
+/** Reads the expiry from a token's ID. */
+export function joinTokenExpiryMs(id: string): number {
+  return Buffer.from(id, "hex").readUIntBE(0, EXPIRY_BYTES);
+}
+
+/** Creates the text of a token. */
+export function createJoinToken({ secret, authority, address, expiresAtMs }: {
+  readonly secret: string;
+  readonly authority: ClusterAuthority;
+  readonly address: HostPort;
+  readonly expiresAtMs: number;
+}): string {
+  const id = randomBytes(ID_BYTES);
+  id.writeUIntBE(expiresAtMs, 0, EXPIRY_BYTES);
+  const key = joinTokenKey(secret, id.toString("hex"));
+  const bytes = Buffer.concat([id, key, authorityPin(authority)]);
+  return `pgraft_join_${bytes.toString("base64url")}@${
+    formatHostPort(address)
+  }`;
+}
+
+/** Parses the text of a token. The error does not quote it. */
+export function parseJoinToken(text: string): JoinToken {
+  const [, encoded = "", place = ""] = TOKEN_TEXT.exec(text) ?? [];
+  const address = parseHostPort(place);
+  if (address === null) {
+    throw new Error(
+      "That is no join token: copy all of pgraft_join_…@HOST:PORT, which pgraft ctl join-token prints on a member",
+    );
+  }
+  const bytes = Buffer.from(encoded, "base64url");
+  return {
+    id: bytes.toString("hex", 0, ID_BYTES),
+    key: bytes.subarray(ID_BYTES, ID_BYTES + KEY_BYTES),
+    pin: bytes.subarray(ID_BYTES + KEY_BYTES),
+    address,
+  };
+}
+
+/** Encrypts and authenticates a message. TLS is not enough, because a removed machine has the authority's key. */
+export function encryptJoinMessage(key: Uint8Array, message: object): string {
+  const nonce = randomBytes(NONCE_BYTES);
+  const cipher = createCipheriv(CIPHER, key, nonce);
+  const data = [cipher.update(JSON.stringify(message), "utf8"), cipher.final()];
+  return Buffer.concat([nonce, ...data, cipher.getAuthTag()]).toString(
+    "base64url",
+  );
+}
+
+/** Decrypts a message; null if it was changed or has another key. */
+export function decryptJoinMessage(key: Uint8Array, text: string): unknown {
+  const bytes = Buffer.from(text, "base64url");
+  if (bytes.length <= NONCE_BYTES + TAG_BYTES) return null;
+  try {
+    const cipher = createDecipheriv(
+      CIPHER,
+      key,
+      bytes.subarray(0, NONCE_BYTES),
+    );
+    cipher.setAuthTag(bytes.subarray(-TAG_BYTES));
+    const data = cipher.update(bytes.subarray(NONCE_BYTES, -TAG_BYTES));
+    return JSON.parse(Buffer.concat([data, cipher.final()]).toString());
+  } catch {
+    return null;
+  }
+}

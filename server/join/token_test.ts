@@ -1,0 +1,89 @@
+import { assert, assertEquals, assertRejects } from "@std/assert";
+import { freePort } from "../../testing/base/ports.ts";
+import { issueNodeCertificate } from "./authority.ts";
+import {
+  createJoinToken,
+  decryptJoinMessage,
+  encryptJoinMessage,
+  generateAuthority,
+  generateTlsKey,
+  type JoinToken,
+  joinTokenExpiryMs,
+  joinTokenKey,
+  parseJoinToken,
+  redeemJoinToken,
+} from "./mod.ts";
+
+const authority = generateAuthority();
+
+function tokenFor(host: string, port: number): JoinToken {
+  return parseJoinToken(
+    createJoinToken({
+      secret: "secret",
+      authority,
+      address: { host, port },
+      expiresAtMs: 1234,
+    }),
+  );
+}
+
+Deno.test("a join message opens only unchanged, with the secret and the expiry of its token", () => {
+  const { id, key, address } = tokenFor("fd00::1", 8008);
+  assertEquals([address.host, joinTokenExpiryMs(id)], ["fd00::1", 1234]);
+  const text = encryptJoinMessage(key, { a: 1 });
+  assertEquals(decryptJoinMessage(joinTokenKey("secret", id), text), { a: 1 });
+  assertEquals(decryptJoinMessage(joinTokenKey("other", id), text), null);
+  assertEquals(
+    decryptJoinMessage(joinTokenKey("secret", `f${id.slice(1)}`), text),
+    null,
+  );
+  const bytes = Uint8Array.fromBase64(text, { alphabet: "base64url" });
+  for (const at of bytes.keys()) {
+    const changed = bytes.map((byte, index) => index === at ? byte ^ 1 : byte);
+    assertEquals(decryptJoinMessage(key, changed.toBase64()), null);
+  }
+});
+
+for (
+  const [who, signer, requests, error] of [
+    ["a stranger gets no request", generateAuthority(), 0, "nothing was sent"],
+    [
+      "a holder of the authority's key cannot pose as a member",
+      authority,
+      1,
+      "without knowing the token",
+    ],
+  ] as const
+) {
+  Deno.test(`between a new node and its cluster, ${who}`, async () => {
+    const [hostname, port, key] = ["127.0.0.1", freePort(), generateTlsKey()];
+    const cert = issueNodeCertificate(signer, {
+      name: "n",
+      hosts: [hostname],
+      key,
+    }, Date.now()).toString();
+    const seen: string[] = [];
+    await using _server = Deno.serve({
+      hostname,
+      port,
+      cert,
+      key,
+      onListen: () => {},
+    }, ({ url }) => {
+      seen.push(url);
+      return Response.json({
+        message: new URL(url).searchParams.get("message"),
+      });
+    });
+    await assertRejects(
+      () =>
+        redeemJoinToken(tokenFor(hostname, port), {
+          raftAddress: "private-host:1",
+        }, () => Promise.resolve()),
+      Error,
+      error,
+    );
+    assertEquals(seen.length, requests);
+    assert(!seen.join().includes("private-host"));
+  });
+}
