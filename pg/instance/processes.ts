@@ -11,7 +11,13 @@ import { InstanceError } from "./errors.ts";
 const MAX_OUTPUT_CHARS = 256 * 1024;
 
 /** The environment variables passed to children. None configures libpq or PostgreSQL. */
-const PASSED_ON = ["PATH", "TZ", "LD_LIBRARY_PATH"];
+const PASSED_ON = [
+  "PATH",
+  "TZ",
+  "LD_LIBRARY_PATH",
+  "PG_OOM_ADJUST_FILE",
+  "PG_OOM_ADJUST_VALUE",
+];
 
 /** R23: the processes that have their working directory in the data directory. */
 export function pidsIn(dataDir: string): number[] {

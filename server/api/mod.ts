@@ -42,7 +42,7 @@ export {
   requireJoined,
   requireMember,
 } from "./context.ts";
-export { notReadyReason } from "./health.ts";
+export { notReadyReason, postgresNotReadyReason } from "./health.ts";
 export {
   type MembershipRouteContext,
   removeMember,

@@ -58,6 +58,7 @@ import { createNodeEventRecorder, startEventPolling } from "./node_events.ts";
 import { ownPublicKey } from "./peer_access.ts";
 import { checkPortsAvailable } from "./port_checks.ts";
 import { startNodeRouter } from "./routing.ts";
+import { serviceStatus } from "./service_status.ts";
 import {
   createSqlServices,
   NO_HOST,
@@ -83,6 +84,8 @@ export interface RunningNode {
   readonly api: HostPort;
   /** Controls the log level. */
   readonly logLevel: LogLevelControl;
+  /** Describes the node's role, or what it waits for, in one line. */
+  readonly describe: () => string;
   /** Resolves when the node has ended, with the error that ended it, or null. */
   readonly ended: Promise<Error | null>;
   /** Transfers leadership, closes all streams and releases all resources. */
@@ -157,6 +160,7 @@ async function startWith(
   return {
     api: { host: api.host, port: api.port },
     logLevel,
+    describe: serving.describe,
     ended: ended.promise,
     async stop(options): Promise<void> {
       if (options?.withPostgres) onStop = "stop";
@@ -175,6 +179,7 @@ interface NodeServices {
   readonly recorder: EventRecorder;
   readonly sqlServices: SqlServices;
   readonly api: ApiServer;
+  readonly describe: () => string;
 }
 
 async function startServices(
@@ -201,7 +206,8 @@ async function startServices(
     const api = await serveApi(node, context, { audit, hub, renderMetrics });
     const { host, port } = api;
     LOG.info("Serving the API", { address: `${host}:${port}` });
-    return { logLevel: context.logLevel, recorder, sqlServices, api };
+    const describe = (): string => serviceStatus(context);
+    return { logLevel: context.logLevel, recorder, sqlServices, api, describe };
   } catch (error) {
     await sqlServices.stop();
     await stopParts(node);

@@ -1,4 +1,4 @@
-import { messageOf } from "../../base/mod.ts";
+import { messageOf, systemClock } from "../../base/mod.ts";
 import {
   formatConfigProblem,
   type LoadConfigResult,
@@ -7,6 +7,7 @@ import {
 import { configureLogging, logger, openLogFile } from "../observe/mod.ts";
 import { refuseWipedNode } from "./former_member.ts";
 import { type RunningNode, startNode } from "./lifecycle.ts";
+import { openNotifySocket } from "./notify_socket.ts";
 import { raisePriority } from "./priority.ts";
 import {
   holdPidFile,
@@ -15,6 +16,10 @@ import {
   type StopRequest,
 } from "./process_control.ts";
 import { createReloadHandler } from "./reload.ts";
+import {
+  type ServiceNotifier,
+  startServiceNotifier,
+} from "./service_notifier.ts";
 import type { NodeHost } from "./sql_services.ts";
 
 /** A configuration without errors. */
@@ -79,9 +84,15 @@ export async function runNode(
     recentLogs: () => logging.recent(),
     setLevel: (level) => logging.setLevel(level),
   };
+  using service = startServiceNotifier({
+    env: Deno.env.toObject(),
+    pid: Deno.pid,
+    clock: systemClock(),
+    open: openNotifySocket,
+  });
   try {
     for (let current = config;;) {
-      const code = await runOnce(current, options, signals, host);
+      const code = await runOnce(current, options, signals, host, service);
       if (code !== "suspended") return code;
       // The command that suspended the node has checked the file as it is now.
       const loaded = await options.load();
@@ -132,6 +143,7 @@ async function runOnce(
   { version, load }: RunNodeOptions,
   signals: SignalState,
   host: NodeHost,
+  service: ServiceNotifier | null,
 ): Promise<number | "suspended"> {
   const { dataDir } = config.node;
   using held = new DisposableStack();
@@ -149,17 +161,18 @@ async function runOnce(
     logLevel: node.logLevel,
   });
   held.defer(() => signals.reload = () => {});
+  service?.ready(node.describe);
   const end = await Promise.race([signals.request.promise, node.ended]);
   if (end === null) return 0;
   if (typeof end !== "string") {
     LOG.fatal(`The node has ended: ${messageOf(end)}`);
     return 1;
   }
-  LOG.info(
-    end === "suspend"
-      ? "Stopping until a local command has finished"
-      : "Stopping",
-  );
+  const status = end === "suspend"
+    ? "Stopping until a local command has finished"
+    : "Stopping";
+  LOG.info(status);
+  service?.show(status);
   await node.stop({ withPostgres: end === "stop_postgres" });
   return end === "suspend" ? "suspended" : 0;
 }
