@@ -6,3 +6,5 @@
 export { main } from "./main.ts";
 export { type Io, systemIo } from "./io.ts";
 export { runThread } from "./thread.ts";
+export { wrapText } from "./style.ts";
+export { VERSION } from "./version.ts";

@@ -5,7 +5,13 @@
  */
 import { join } from "node:path";
 import { BUNDLE_FLAGS } from "../base/mod.ts";
-import { DIST, readSourceText, runBuildTool, stageText } from "./tools.ts";
+import {
+  DIST,
+  fillTemplate,
+  readSourceText,
+  runBuildTool,
+  stageText,
+} from "./tools.ts";
 
 /** pg/embedded reads its pins from beside its module, which is the bundle here. */
 const PIN_FILES = ["deno.json", "deno.lock"];
@@ -21,8 +27,9 @@ export async function buildBundle(folder: string): Promise<void> {
     const pins = await readSourceText(`pg/embedded/${name}`);
     await stageText(join(folder, name), pins);
   }
-  const template = await readSourceText("packaging/launcher.sh");
-  const launcher = template.replace("@FLAGS@", BUNDLE_FLAGS.join(" "));
+  const launcher = await fillTemplate("packaging/launcher.sh", {
+    FLAGS: BUNDLE_FLAGS.join(" "),
+  });
   await stageText(join(folder, "pgraft"), launcher, 0o755);
 }
 

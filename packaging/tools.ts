@@ -1,5 +1,6 @@
 import { dirname, join } from "node:path";
 import { fileURLToPath } from "node:url";
+import { writeAll } from "../base/mod.ts";
 
 /** The root of the source tree. */
 export const SOURCE_ROOT: string = fileURLToPath(
@@ -41,4 +42,29 @@ export async function stageText(
 /** Reads a file of the source tree. */
 export function readSourceText(path: string): Promise<string> {
   return Deno.readTextFile(join(SOURCE_ROOT, path));
+}
+
+/** Reads a file of the source tree, and replaces each `@NAME@` with its value. */
+export async function fillTemplate(
+  path: string,
+  values: Readonly<Record<string, string>>,
+): Promise<string> {
+  const text = await readSourceText(path);
+  return text.replace(/@([A-Z]+)@/g, (all, name) => values[name] ?? all);
+}
+
+/** Creates a temporary folder that is removed with its content when it is disposed of. */
+export async function stagingFolder(): Promise<
+  { readonly path: string } & AsyncDisposable
+> {
+  const path = await Deno.makeTempDir({ prefix: "pgraft-package-" });
+  return {
+    path,
+    [Symbol.asyncDispose]: () => Deno.remove(path, { recursive: true }),
+  };
+}
+
+/** Prints a line of a task's result. */
+export async function printBuilt(line: string): Promise<void> {
+  await writeAll(Deno.stdout, `${line}\n`);
 }

@@ -47,7 +47,7 @@ export {
   formatOrigin,
   type SettingOrigin,
 } from "./origin.ts";
-export { formatCheckReport, settingsHelp } from "./report.ts";
+export { describeDefault, formatCheckReport, settingsHelp } from "./report.ts";
 export {
   checkSecretAccess,
   readFileIfThere,

@@ -112,7 +112,8 @@ export function formatCheckReport(result: LoadConfigResult): string {
   return [...sections, ...warnings, ""].join("\n");
 }
 
-function describeDefault({ row }: KnownSetting): string {
+/** Says what a setting's default is, or that it is required. */
+export function describeDefault({ row }: KnownSetting): string {
   if (row.derived !== undefined) return `default: ${row.derived}`;
   if (row.default === undefined) return "required";
   if (row.default === "") return "default: empty";

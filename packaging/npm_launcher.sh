@@ -1,0 +1,13 @@
+#!/bin/sh
+# Node only finds the Deno that npm installed. The shell then becomes pgraft, so every signal reaches it.
+self=$(readlink -f -- "$0") || exit
+runtime=$(node -e '
+const { platform, arch, argv } = process;
+const name = "@deno/" + platform + "-" + arch + (platform === "linux" ? "-glibc" : "");
+try {
+  console.log(require("node:module").createRequire(argv[1]).resolve(name + "/package.json"));
+} catch {
+  console.error("pgraft lacks " + name + ": install it without --omit=optional, on a Linux with glibc (not Alpine)");
+  process.exit(127);
+}' "$self") || exit
+PATH=${runtime%/*}:$PATH exec "${self%/*}/../lib/pgraft" "$@"

@@ -1,0 +1,32 @@
+import { assertEquals } from "@std/assert";
+import {
+  releaseNotes,
+  releaseObstacles,
+  type ReleaseSource,
+} from "./release_rules.ts";
+
+const READY: ReleaseSource = {
+  version: "1.2.0",
+  changelog:
+    "## [Unreleased]\n\n## [1.2.0] - 2027-01-05\n\n### Added\n\n- b\n\n## [1.1.0]\n\n- a\n",
+  tags: ["v1.2.0"],
+  isClean: true,
+};
+
+Deno.test("the notes of a release are its own section of the changelog", () => {
+  assertEquals(releaseNotes(READY), "### Added\n\n- b");
+});
+
+Deno.test("a release needs its notes, a clean tree and its tag", () => {
+  const cases: [Partial<ReleaseSource>, string[]][] = [
+    [{}, []],
+    [{ changelog: "## [1.2.0-rc.1]\n\n- a\n" }, [
+      "Add the section [1.2.0] to CHANGELOG.md",
+    ]],
+    [{ isClean: false }, ["Commit all changes"]],
+    [{ tags: ["v1.1.0"] }, ["Tag the commit as v1.2.0"]],
+  ];
+  for (const [change, expected] of cases) {
+    assertEquals(releaseObstacles({ ...READY, ...change }), expected);
+  }
+});
