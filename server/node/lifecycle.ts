@@ -206,7 +206,9 @@ async function startServices(
     const api = await serveApi(node, context, { audit, hub, renderMetrics });
     const { host, port } = api;
     LOG.info("Serving the API", { address: `${host}:${port}` });
-    const describe = (): string => serviceStatus(context);
+    // Raft has no status until it has read its log.
+    const describe = (): string =>
+      node.raftRuns ? serviceStatus(context) : node.waitingFor ?? "Starting";
     return { logLevel: context.logLevel, recorder, sqlServices, api, describe };
   } catch (error) {
     await sqlServices.stop();
