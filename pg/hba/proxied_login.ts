@@ -76,7 +76,7 @@ export function findHbaBypass(
       matchEncryption(rule, proxied),
       matchLogin(rule, proxied.login),
     );
-    if (isFor === "no") continue;
+    if (isFor === "no" || isForOtherGuardedGroup(rule, proxied)) continue;
     const next = new Map<string, MatchPair>();
     const keep = (finding: MatchPair): void => {
       next.set(JSON.stringify(finding), finding);
@@ -96,6 +96,18 @@ export function findHbaBypass(
     client === undefined && seen !== undefined && admitsLogin(seen)
   );
   return isIn ? { kind: "no_entry" } : null;
+}
+
+/** The superuser is not in the replication group, so pgraft's own rules for that group do not hide its rule. */
+function isForOtherGuardedGroup(
+  { users }: ParsedHbaRule,
+  { login: { user }, guarded }: ProxiedLogin,
+): boolean {
+  const groups = guarded.filter((role) => role !== user).map((role) =>
+    `+${role}`
+  );
+  return guarded.includes(user) &&
+    users.every(({ text }) => groups.includes(text));
 }
 
 /** If the rules distinguish more logins than this, all encrypted logins are refused. */

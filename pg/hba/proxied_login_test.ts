@@ -33,7 +33,7 @@ function objectionOf(text: string, trial: Trial): string {
     seen: originOf(trial.seen ?? NODE, trial.isSame),
     encryption: trial.encryption ?? "none",
     login: { user, database, isPhysical },
-    guarded: ["postgres"],
+    guarded: ["postgres", "members"],
   });
   return wordsOf(objection);
 }
@@ -127,6 +127,12 @@ const CASES: readonly (readonly [string, Trial, string])[] = [
     "unknown but unknown",
   ],
   // The superuser.
+  ['host all +"members" all md5\nhost all postgres 10.0.0.0/8 md5', {
+    user: "postgres",
+  }, "fine"],
+  ["host all +others all md5\nhost all postgres 10.0.0.0/8 md5", {
+    user: "postgres",
+  }, "guarded"],
   ["host all all 0.0.0.0/0 scram-sha-256", { user: "postgres" }, "guarded"],
   [
     "host all postgres all scram-sha-256",
