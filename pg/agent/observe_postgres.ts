@@ -100,6 +100,8 @@ export async function observePostgres(
       } ms`;
       const limitMs = await instance.isStarved() ? STARVED_SERVER_MS : HUNG_MS;
       if (silentMs >= limitMs) return { kind: "hung", detail, silentMs };
+      // A restarted agent has no observation to keep, and "starting" would end a healthy primary's epoch.
+      if (agent.observed.view === null) return await observePostgres(agent);
       return keepLast(agent);
     }
     if (postmaster.isForeign) {
