@@ -37,6 +37,7 @@ async function handOver(agent: AgentState): Promise<void> {
   const { ports, id } = agent.options;
   const { phase } = ports.state();
   if (phase.kind !== "open" || currentPrimary(ports.state())?.id !== id) return;
+  if (ports.state().members.size < 2) return;
   const { epoch } = phase;
   const wallMs = ports.wallMs();
   await ports.propose({
