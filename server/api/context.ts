@@ -34,7 +34,12 @@ import {
 } from "../state/mod.ts";
 
 /** The stage of a node's life cycle. */
-export type NodeStage = "founding" | "joining" | "running" | "removed";
+export type NodeStage =
+  | "founding"
+  | "joining"
+  | "starting"
+  | "running"
+  | "removed";
 
 /** A member as seen by the peer transport. */
 export interface PeerView {
@@ -155,7 +160,7 @@ export function requireHaForChange(
 /** Throws while the node is still bootstrapping or joining. */
 export function requireJoined({ stage, waitingFor }: NodeProgress): void {
   const now = stage();
-  if (now !== "founding" && now !== "joining") return;
+  if (now === "running" || now === "removed") return;
   const detail = waitingFor() ?? "The node has not joined the cluster yet";
   throw new Problem("no_quorum", detail);
 }

@@ -206,9 +206,7 @@ async function startServices(
     const api = await serveApi(node, context, { audit, hub, renderMetrics });
     const { host, port } = api;
     LOG.info("Serving the API", { address: `${host}:${port}` });
-    // Raft has no status until it has read its log.
-    const describe = (): string =>
-      node.raftRuns ? serviceStatus(context) : node.waitingFor ?? "Starting";
+    const describe = (): string => serviceStatus(context);
     return { logLevel: context.logLevel, recorder, sqlServices, api, describe };
   } catch (error) {
     await sqlServices.stop();

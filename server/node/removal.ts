@@ -49,7 +49,8 @@ export async function stageAtStart(
     relay.silence();
     return { stage: "removed", waitingFor: NODE_REMOVED_MESSAGE };
   }
-  return { stage: "running", waitingFor: null };
+  // Raft has no status until it has read its log.
+  return { stage: "starting", waitingFor: "The node is reading its Raft log" };
 }
 
 /**

@@ -29,7 +29,13 @@ export const PROBLEM_RESPONSE = responseSchema("A problem (RFC 9457)", {
   ),
 });
 
-const STAGE = v.picklist(["founding", "joining", "running", "removed"]);
+const STAGE = v.picklist([
+  "founding",
+  "joining",
+  "starting",
+  "running",
+  "removed",
+]);
 
 export const STATUS_RESPONSE = responseSchema("This node", {
   id: UINT,

@@ -39,6 +39,7 @@ function workerState({ node }: BridgeContext): string {
   switch (node.stage()) {
     case "founding":
     case "joining":
+    case "starting":
       return "INITIALIZING";
     case "running":
       return "RUNNING";
