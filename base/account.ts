@@ -12,6 +12,7 @@ const SYMBOLS = {
   getpwuid: { parameters: ["u32"], result: "pointer" },
   getgrnam: { parameters: ["buffer"], result: "pointer" },
   getgrgid: { parameters: ["u32"], result: "pointer" },
+  access: { parameters: ["buffer", "i32"], result: "i32" },
 } as const;
 
 type LibcSymbols = Deno.DynamicLibrary<typeof SYMBOLS>["symbols"];
@@ -84,4 +85,15 @@ export function currentUserAndGroup(): {
       : textAt(new Deno.UnsafePointerView(found), FIELDS.name);
   });
   return { user: findAccount(uid)?.name ?? String(uid), group };
+}
+
+const WRITE_AND_ENTER = 0o3;
+
+/**
+ * Returns whether this process may create and rename files in a directory. It asks the kernel: Deno's `access()` knows
+ * neither groups nor read-only mounts.
+ */
+export function canChange(directory: string): boolean {
+  const path = new TextEncoder().encode(`${directory}\0`);
+  return withLibc((call) => call.access(path, WRITE_AND_ENTER) === 0);
 }

@@ -1,4 +1,3 @@
-import { accessSync, constants } from "node:fs";
 import { dirname } from "node:path";
 import {
   readTextFileIfExists,
@@ -12,16 +11,6 @@ import { InstanceError } from "./errors.ts";
 export async function makePrivate(path: string): Promise<void> {
   await Deno.mkdir(path, { recursive: true, mode: 0o700 });
   await Deno.chmod(path, 0o700);
-}
-
-/** Whether this process's user can make and rename things in a directory. */
-export function canChange(directory: string): boolean {
-  try {
-    accessSync(directory, constants.W_OK | constants.X_OK);
-    return true;
-  } catch {
-    return false;
-  }
 }
 
 /** Writes a file so that a crash leaves the old or the new one, whole. */

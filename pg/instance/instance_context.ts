@@ -1,5 +1,6 @@
 import { basename, dirname, join } from "node:path";
 import {
+  canChange,
   type Clock,
   currentUserAndGroup,
   pathExists,
@@ -11,7 +12,7 @@ import {
   type DataDirProcesses,
 } from "./data_dir_processes.ts";
 import { InstanceError } from "./errors.ts";
-import { canChange, makePrivate } from "./files.ts";
+import { makePrivate } from "./files.ts";
 import { readRules } from "./hba_rules.ts";
 import type { UserRules } from "./hba_types.ts";
 import { type TlsState, writeTlsFiles } from "./tls.ts";

@@ -1,6 +1,5 @@
-import { accessSync, constants } from "node:fs";
 import { dirname, join } from "node:path";
-import { pathExists } from "../../base/mod.ts";
+import { canChange, pathExists } from "../../base/mod.ts";
 import {
   loadConfiguration,
   type NodeConfig,
@@ -11,15 +10,13 @@ import { INIT_FILES } from "./settings.ts";
 
 async function refuseUnwritable(directory: string): Promise<void> {
   let nearest = directory;
-  try {
-    while (!await pathExists(nearest)) nearest = dirname(nearest);
-    accessSync(nearest, constants.W_OK);
-  } catch (cause) {
-    throw new Error(
-      `This user may not write to ${directory}: run sudo pgraft init, or give --dir DIRECTORY`,
-      { cause },
-    );
+  while (!await pathExists(nearest).catch(() => true)) {
+    nearest = dirname(nearest);
   }
+  if (canChange(nearest)) return;
+  throw new Error(
+    `This user may not write to ${directory}: run sudo pgraft init, or give --dir DIRECTORY`,
+  );
 }
 
 /** Throws unless `pgraft init` can write into a directory without replacing a file. */

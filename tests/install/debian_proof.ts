@@ -94,7 +94,7 @@ async function refusesToStart([machine]: Machines): Promise<void> {
   );
   await assertRejects(() => sh(machine, "systemctl start pgraft"));
   assertEquals(await property(machine, "ActiveState"), "failed");
-  await sh(machine, "rm -d /etc/pgraft/pgraft.conf /var/lib/pgraft");
+  await sh(machine, "rm /etc/pgraft/pgraft.conf");
 }
 
 async function completes([machine]: Machines): Promise<void> {
