@@ -1,3 +1,4 @@
+import { PREPARE_CONTAINER_COMMAND } from "./container/command.ts";
 import { type CliCommand, type CommandGroup, defineGroup } from "./command.ts";
 import { CTL_COMMANDS } from "./ctl/commands.ts";
 import { DEMO_COMMAND } from "./demo/demo.ts";
@@ -35,5 +36,6 @@ export const CLI_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
   RECOVER_COMMAND,
   DEMO_COMMAND,
   ...CTL_COMMANDS,
+  PREPARE_CONTAINER_COMMAND,
   ...GENERAL_COMMANDS,
 ];

@@ -9,6 +9,8 @@ export const ENGINE_ENVIRONMENT: Readonly<Record<string, string>> = {
   CONTAINERS_CONF: join(import.meta.dirname ?? ".", "containers.conf"),
   // The OCI format has no HEALTHCHECK.
   BUILDAH_FORMAT: "docker",
+  // Lookups of a killed container's name must not leave the machine.
+  AARDVARK_NO_PROXY: "1",
 };
 
 /**

@@ -5,3 +5,7 @@
  */
 export * from "./base_image.ts";
 export * from "./engine.ts";
+export * from "./docker_shell.ts";
+export * from "./kubernetes_api.ts";
+export * from "./pgraft_image.ts";
+export * from "./stateful_set.ts";

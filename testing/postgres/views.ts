@@ -24,6 +24,7 @@ export interface PgMemberView {
   readonly id: number;
   readonly kind: "data" | "witness";
   readonly role: string;
+  readonly raft: string;
   readonly state: string;
   readonly open?: boolean;
   readonly trouble?: string | null;

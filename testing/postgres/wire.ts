@@ -1,8 +1,9 @@
+import { createScramClient } from "./scram_client.ts";
 import { connectTo } from "../../base/mod.ts";
 
-/** A server's TCP address or Unix socket. */
+/** A server's Unix socket, or its TCP address with the password if it asks for one. */
 export type WireAddress =
-  | { readonly host: string; readonly port: number }
+  | { readonly host: string; readonly port: number; readonly password?: string }
   | { readonly socket: string };
 
 /** Options for {@linkcode connectPostgres}. */
@@ -85,7 +86,7 @@ interface Message {
 }
 
 /**
- * Opens a connection without a password. It supports only simple queries, to keep overhead out of measurements.
+ * Opens a connection. It supports only simple queries, to keep overhead out of measurements.
  *
  * @param options The address, user and database.
  * @returns The connection. The caller must dispose of it.
@@ -99,6 +100,7 @@ export async function connectPostgres(
   const line = createLine();
   const parameters = new Map<string, string>();
   let cancelKey = new Uint8Array();
+  const scram = "password" in place ? createScramClient(place.password) : null;
   try {
     await line.within(timeoutMs, "connect", async () => {
       line.begin(await dial(place, line.opening));
@@ -106,6 +108,11 @@ export async function connectPostgres(
       for (let type = ""; type !== "Z";) {
         const told = await line.next();
         type = told.type;
+        if (type === "R" && told.body[3] !== 0) {
+          if (scram === null) throw new WireError("lost", NO_TRUST);
+          const answer = scram(told.body);
+          if (answer !== null) await line.send(frontendMessage("p", answer));
+        }
         if (type === "K") cancelKey = told.body.slice();
         if (type !== "S") continue;
         const words = new TextDecoder().decode(told.body).split("\0");
@@ -267,9 +274,6 @@ function createHeld(
 
 /** Throws on a fatal error. The outcome is then unknown: the error may come while a commit waits for standbys. */
 function checked({ type, body }: Message): Message {
-  if (type === "R" && new DataView(body.buffer).getInt32(0) !== 0) {
-    throw new WireError("lost", NO_TRUST);
-  }
   const failure = type === "E" ? fieldsOf(body) : null;
   if (failure && failure.get("V") !== "ERROR") {
     throw new WireError("lost", failure.get("M") ?? "", failure.get("C"));

@@ -118,6 +118,7 @@ function contextOf({ machine, raft, stopSignal }: Parts): NodeContext {
     order: () => Promise.reject(new Problem("conflict", "It stays alone")),
     renewKey: () => Promise.resolve(),
     secret: () => "",
+    authority: () => Promise.resolve(null),
     changeSecret: () => Promise.resolve(),
     withoutNewcomers: (run) => run(),
   };

@@ -248,6 +248,7 @@ async function startPeer(nodeId: number, raft: RaftServer): Promise<Peer> {
       commitIndex: () => 0,
       onUnknownPeer: () => {},
     }),
+    memberTable: () => new Map(),
     renewKey: () => Promise.resolve(),
     raft: () => raft,
     syncWaiters: () => Promise.resolve(new Set<number>()),

@@ -11,6 +11,7 @@ const MIN_QUOTE_CHARS = 20;
 const PASSED_ON: ReadonlySet<string> = new Set([
   "NODE_REMOVED_MESSAGE",
   "data.why",
+  "endOfLife",
   "event.message",
   "failure",
   "fault",
@@ -18,8 +19,11 @@ const PASSED_ON: ReadonlySet<string> = new Set([
   "logLine",
   "message",
   "messageOf(error)",
+  "objection",
+  "problem",
   "shutOutBy(grant.winner.id)",
   "shutOutBy(source)",
+  "unrenewed",
 ]);
 
 /** An entry is a list item that begins with quotes in backticks and a colon. */

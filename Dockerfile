@@ -1,0 +1,56 @@
+# PostgreSQL with pgraft. docs/docker.md explains how to build and run it.
+
+# A Debian image.
+ARG BASE=debian:13-slim
+# "binary", or "bundle" where deno compile can't download its runtime.
+ARG PROGRAM=binary
+
+FROM ${BASE} AS deno
+ENV NODE_EXTRA_CA_CERTS=/etc/ssl/certs/ca-certificates.crt DENO_TLS_CA_STORE=system
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates npm
+RUN npm install --global deno@2.9.6
+
+FROM deno AS source
+WORKDIR /src
+COPY . .
+
+# The task lists the program's permissions, and base/deno_flags.ts explains each.
+FROM source AS binary
+RUN deno task compile && install -D dist/pgraft /out/pgraft
+
+FROM source AS bundle
+RUN deno task bundle && mv dist/bundle /out && install "$(deno eval 'console.log(Deno.execPath())')" /out/deno
+
+FROM ${PROGRAM} AS program
+
+FROM ${BASE} AS postgresql
+ARG PG_MAJOR=17
+# The user's ID, the locale and the directories are those of the official image, so that its volumes fit.
+RUN groupadd --system --gid 999 postgres \
+  && useradd --system --uid 999 --gid postgres --home-dir /var/lib/postgresql --shell /bin/bash postgres
+# libnss-unknown gives any uid a name, which PostgreSQL needs. tini reaps children. socat makes the health check.
+# A version that the distribution lacks comes from the PostgreSQL project's packages.
+RUN export DEBIAN_FRONTEND=noninteractive && apt-get update \
+  && apt-get install -y --no-install-recommends \
+    ca-certificates libnss-unknown locales postgresql-common socat tini xz-utils zstd \
+  && echo 'create_main_cluster = false' >>/etc/postgresql-common/createcluster.conf \
+  && echo 'en_US.UTF-8 UTF-8' >>/etc/locale.gen && locale-gen \
+  && { apt-cache show "postgresql-$PG_MAJOR" | grep -q ^Version || /usr/share/postgresql-common/pgdg/apt.*.sh -y; } \
+  && apt-get install -y --no-install-recommends "postgresql-$PG_MAJOR" \
+  && apt-get clean && rm -rf /var/lib/apt/lists/* /etc/ssl/private/* \
+  && install -d -o postgres -g postgres -m 1777 /var/lib/postgresql /var/lib/postgresql/data /run/postgresql \
+  && mkdir /docker-entrypoint-initdb.d
+ENV PG_MAJOR=$PG_MAJOR PATH=/usr/lib/postgresql/$PG_MAJOR/bin:$PATH LANG=en_US.utf8
+
+FROM postgresql
+ENV PGRAFT_CONFIG=/tmp/pgraft/pgraft.conf PGRAFT_API_SOCKET=/tmp/pgraft.sock DENO_DIR=/dev/null/deno
+# There is no VOLUME, because the node refuses to start without a volume that you have named.
+HEALTHCHECK --interval=5s --timeout=5s --start-period=60s CMD ["pgraft-check", "/readyz"]
+# PostgreSQL, the router to the primary, the router to standbys, the API.
+EXPOSE 5432 7432 7433 8008
+ENTRYPOINT ["tini", "--", "pgraft-entrypoint"]
+CMD ["postgres"]
+COPY --from=program /out /usr/lib/pgraft
+COPY deploy/docker /usr/local/bin
+RUN ln -s /usr/lib/pgraft/pgraft /usr/local/bin && pgraft ctl extension files "/usr/share/postgresql/$PG_MAJOR/extension"
+USER 999:999

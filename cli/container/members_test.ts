@@ -1,0 +1,38 @@
+import { assertEquals, assertThrows } from "@std/assert";
+import { memberSettings } from "./members.ts";
+
+Deno.test("memberSettings() numbers a node by its host name", () => {
+  const cases = [
+    ["3f9a", "", { "node.id": "1", "cluster.members": "1@3f9a:7400" }],
+    ["pg2", "pg1, pg2", {
+      "node.id": "2",
+      "node.name": "pg2",
+      "cluster.members": "1@pg1:7400, 2@pg2:7400",
+    }],
+    ["db-0", "db-1.db,db-0.db", {
+      "node.id": "1",
+      "node.name": "db-0",
+      "cluster.members": "2@db-1.db:7400, 1@db-0.db:7400",
+    }],
+    ["db-3", "db-0.db", {
+      "node.id": "4",
+      "node.name": "db-3",
+      "cluster.join": "db-0.db:7400",
+      "raft.advertise": "db-3.db:7400",
+    }],
+  ] as const;
+  for (const [hostname, nodes, expected] of cases) {
+    assertEquals(memberSettings(hostname, nodes), expected);
+  }
+});
+
+Deno.test("memberSettings() refuses names that give no number of their own", () => {
+  const cases = [
+    ["pg1", "pg1,pg1", "both have the number 1"],
+    ["pg1", "pg1,db", "db does not end in"],
+    ["c0ffee42", "pg1,pg2", "is not like those"],
+  ] as const;
+  for (const [hostname, nodes, message] of cases) {
+    assertThrows(() => memberSettings(hostname, nodes), Error, message);
+  }
+});

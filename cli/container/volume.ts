@@ -1,0 +1,211 @@
+import { dirname, join, resolve } from "node:path";
+import {
+  canChange,
+  listNames,
+  pathExists,
+  readTextFileIfExists,
+  syncPath,
+} from "../../base/mod.ts";
+import { CommandFailure, EXIT } from "../exit_codes.ts";
+import { refuseContainer } from "./refusal.ts";
+
+/** The data directory inside a volume that the official image used as the data directory itself. */
+const INNER_DATA_DIR = "pgdata";
+/** Collects the files while they move there. */
+const MOVING_DIR = "pgdata.moving";
+const NODE_DIR = "pgraft";
+
+/** What decides where a container keeps its data. */
+export interface VolumeQuery {
+  /** The official image's home for data, `/var/lib/postgresql`. */
+  readonly home: string;
+  /** The value of PGDATA; empty if it is not set. */
+  readonly pgdata: string;
+  /** The major version of the image's PostgreSQL. */
+  readonly major: string;
+  /** The container's mount points. */
+  readonly mounts: readonly string[];
+}
+
+/** Where a container keeps its data. */
+export interface VolumeLayout {
+  /** `[node] data_dir`. */
+  readonly nodeDir: string;
+  /** `[postgresql] data_dir`. */
+  readonly dataDir: string;
+  /** The database: none yet, in `dataDir`, or still at the top of the volume. */
+  readonly database: "none" | "in_place" | "at_top";
+}
+
+/** Reads the mount points from the text of /proc/self/mountinfo. */
+export function parseMountPoints(mountinfo: string): string[] {
+  return mountinfo.trim().split("\n").map((line) =>
+    (line.split(" ")[4] ?? "").replaceAll(
+      /\\(\d{3})/g,
+      (_, code) => String.fromCharCode(parseInt(code, 8)),
+    )
+  );
+}
+
+/**
+ * Finds the data in either layout of the official image, and checks that this image can use it. Changes nothing.
+ *
+ * @throws {CommandFailure} If there is no volume, or its data is of another user or version.
+ */
+export async function findVolumeLayout(
+  query: VolumeQuery,
+): Promise<VolumeLayout> {
+  const { home, major, mounts } = query;
+  const official = query.pgdata
+    ? resolve(query.pgdata)
+    : await findOfficialDataDir(query);
+  const volume = mounts.filter((mount) =>
+    `${official}/`.startsWith(`${mount}/`)
+  ).toSorted().at(-1);
+  if (volume === undefined) {
+    refuseContainer(
+      `${official} is on no volume, so the data would be deleted with the container`,
+      `volumes: ["pgdata:${query.pgdata ? official : home}"]`,
+    );
+  }
+  await refuseOthersDirectory(volume);
+  await refuseOthersDirectory(official);
+  // pgraft replaces a data directory by renaming it, which is impossible for a mount point.
+  const dataDir = official === volume ? join(volume, INNER_DATA_DIR) : official;
+  const places = { nodeDir: join(volume, NODE_DIR), dataDir };
+  const candidates = official === volume
+    ? [volume, join(volume, MOVING_DIR), dataDir]
+    : [dataDir];
+  for (const directory of candidates) {
+    const version = (await readTextFileIfExists(join(directory, "PG_VERSION")))
+      ?.trim();
+    if (version === undefined) continue;
+    if (version !== major) {
+      refuseContainer(
+        `${directory} holds data of PostgreSQL ${version}, and this image has ${major}`,
+        `image: pgraft:${version}`,
+      );
+    }
+    return {
+      ...places,
+      database: directory === dataDir ? "in_place" : "at_top",
+    };
+  }
+  if (official === volume) await refuseOtherContent(volume);
+  return { ...places, database: "none" };
+}
+
+/** Such files may be a database that was mounted in the wrong place. An empty one must not take its clients. */
+async function refuseOtherContent(volume: string): Promise<void> {
+  const other = (await listNames(volume)).find((name) =>
+    !name.startsWith(".") && !name.startsWith(INNER_DATA_DIR) &&
+    ![NODE_DIR, "lost+found"].includes(name)
+  );
+  if (other === undefined) return;
+  refuseContainer(
+    `${volume} holds ${other} but no database at its top`,
+    `PGDATA: ${volume}/DIRECTORY`,
+  );
+}
+
+/** Up to version 17 the official image uses `data`, and from 18 on `MAJOR/docker`. */
+async function findOfficialDataDir(
+  { home, major, mounts }: VolumeQuery,
+): Promise<string> {
+  const older = join(home, "data");
+  if (mounts.includes(older)) return older;
+  if (mounts.includes(home)) await refuseOthersDirectory(home);
+  const own = join(home, major, "docker");
+  const others = (await listNames(home)).filter((name) => /^\d+$/.test(name))
+    .map((name) => join(home, name, "docker"));
+  // The last two are an older volume that is now mounted in the newer place.
+  for (
+    const directory of [own, ...others, older, home, join(home, INNER_DATA_DIR)]
+  ) {
+    const isData = await pathExists(join(directory, "PG_VERSION")).catch(() =>
+      true
+    );
+    if (isData || await pathExists(join(directory, MOVING_DIR))) {
+      return directory;
+    }
+  }
+  return own;
+}
+
+async function refuseOthersDirectory(directory: string): Promise<void> {
+  if (canChange(directory) || !await pathExists(directory)) return;
+  const { uid, gid } = await Deno.stat(directory);
+  const what =
+    `The container runs as user ${Deno.uid()}, who can't write to ${directory}`;
+  if (uid !== 0 && uid !== Deno.uid()) {
+    refuseContainer(what, `user: "${uid}:${gid}"`);
+  }
+  throw new CommandFailure(
+    `${what}; mount it writable, and run on the host:`,
+    EXIT.usage,
+    [`chown ${Deno.uid()} DIRECTORY`],
+  );
+}
+
+/**
+ * Refuses a database that was not shut down. Its server may still run in another container, whose processes this one
+ * cannot see.
+ */
+export async function refuseUncleanDatabase(
+  { dataDir, database }: VolumeLayout,
+): Promise<void> {
+  const directory = database === "at_top" ? dirname(dataDir) : dataDir;
+  const reasons = {
+    "postmaster.pid":
+      "still runs or has crashed; start it with its former image, and stop it with docker stop",
+    "standby.signal":
+      "is a standby, or has lost its directory pgraft; use an empty volume, and the node is cloned",
+  };
+  for (const [name, reason] of Object.entries(reasons)) {
+    if (!await pathExists(join(directory, name))) continue;
+    throw new CommandFailure(
+      `The database in ${directory} ${reason}`,
+      EXIT.usage,
+    );
+  }
+}
+
+/** Moves a database from the top of its volume into `dataDir`, without copying. After a crash, it goes on. */
+export async function moveDatabaseDown(
+  { dataDir }: VolumeLayout,
+): Promise<void> {
+  const volume = dirname(dataDir);
+  const moving = join(volume, MOVING_DIR);
+  if (await pathExists(dataDir)) {
+    refuseContainer(
+      `${volume} holds a database, and ${dataDir} may hold another`,
+      `PGDATA: ${dataDir}`,
+    );
+  }
+  await Deno.mkdir(moving, { recursive: true, mode: 0o700 });
+  const names = (await listNames(volume)).filter((name) =>
+    ![MOVING_DIR, NODE_DIR, "lost+found"].includes(name)
+  );
+  // PG_VERSION moves first: without it, no server starts on the remaining files.
+  const order = names.toSorted((a, b) =>
+    Number(b === "PG_VERSION") - Number(a === "PG_VERSION")
+  );
+  for (const name of order) {
+    await Deno.rename(join(volume, name), join(moving, name));
+  }
+  await syncPath(moving);
+  await syncPath(volume);
+  await Deno.rename(moving, dataDir);
+  await syncPath(volume);
+}
+
+/** Reads a file of the database, also while the database is half moved. */
+export async function readDatabaseFile(
+  { dataDir }: VolumeLayout,
+  name: string,
+): Promise<string | null> {
+  const volume = dirname(dataDir);
+  return await readTextFileIfExists(join(dataDir, name)) ??
+    await readTextFileIfExists(join(volume, MOVING_DIR, name)) ??
+    await readTextFileIfExists(join(volume, name));
+}

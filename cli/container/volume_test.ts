@@ -1,0 +1,83 @@
+import { assertEquals, assertRejects } from "@std/assert";
+import { dirname, join, relative } from "node:path";
+import { listNames } from "../../base/mod.ts";
+import {
+  findVolumeLayout,
+  moveDatabaseDown,
+  type VolumeQuery,
+} from "./volume.ts";
+
+/** Each file holds `17`. */
+async function withVolume(
+  mount: string,
+  files: readonly string[],
+  run: (query: VolumeQuery) => Promise<void>,
+): Promise<void> {
+  const home = await Deno.makeTempDir();
+  try {
+    for (const file of files) {
+      await Deno.mkdir(dirname(join(home, file)), { recursive: true });
+      await Deno.writeTextFile(join(home, file), "17\n");
+    }
+    await run({
+      home,
+      pgdata: "",
+      major: "17",
+      mounts: ["/", join(home, mount)],
+    });
+  } finally {
+    await Deno.remove(home, { recursive: true });
+  }
+}
+
+Deno.test("findVolumeLayout() finds the database wherever its volume is mounted", async () => {
+  const cases = [
+    ["", [], "17/docker", "none"],
+    ["", ["17/docker/PG_VERSION"], "17/docker", "in_place"],
+    ["", ["data/PG_VERSION"], "data", "in_place"],
+    ["", ["PG_VERSION"], "pgdata", "at_top"],
+    ["", ["pgdata/PG_VERSION"], "pgdata", "in_place"],
+    ["data", [], "data/pgdata", "none"],
+    ["data", ["data/PG_VERSION"], "data/pgdata", "at_top"],
+    ["data", ["data/pgdata/PG_VERSION"], "data/pgdata", "in_place"],
+  ] as const;
+  for (const [mount, files, ...expected] of cases) {
+    await withVolume(mount, files, async (query) => {
+      const { dataDir, database } = await findVolumeLayout(query);
+      assertEquals([relative(query.home, dataDir), database], expected);
+    });
+  }
+});
+
+Deno.test("findVolumeLayout() starts no empty database beside one that it would not use", async () => {
+  await withVolume("", ["17/docker/PG_VERSION"], async (query) => {
+    await assertRejects(
+      () => findVolumeLayout({ ...query, major: "18" }),
+      Error,
+      "holds data of PostgreSQL 17",
+    );
+  });
+  await withVolume("data", ["data/17/docker/PG_VERSION"], async (query) => {
+    await assertRejects(
+      () => findVolumeLayout(query),
+      Error,
+      "holds 17 but no database",
+    );
+  });
+});
+
+Deno.test("moveDatabaseDown() goes on after a crash", () =>
+  withVolume("data", [
+    "data/pgdata.moving/PG_VERSION",
+    "data/base/1",
+    "data/lost+found/x",
+  ], async (query) => {
+    const layout = await findVolumeLayout(query);
+    assertEquals(layout.database, "at_top");
+    await moveDatabaseDown(layout);
+    assertEquals(await listNames(layout.dataDir), ["PG_VERSION", "base"]);
+    assertEquals(await listNames(dirname(layout.dataDir)), [
+      "lost+found",
+      "pgdata",
+    ]);
+  }));

@@ -1,0 +1,11 @@
+# One node, without failover. To grow to three, start compose.yaml in its place: pg1 keeps its data.
+services:
+  pg1:
+    extends: { file: compose.yaml, service: pg1 }
+    environment:
+      PGRAFT_NODES: pg1
+  port:
+    extends: { file: compose.yaml, service: port }
+
+volumes:
+  pg1:

@@ -1,0 +1,6 @@
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: { name: pgraft }
+spec:
+  maxUnavailable: 1
+  selector: { matchLabels: { app: pgraft } }
