@@ -125,7 +125,7 @@ async function runsScripts(): Promise<void> {
         TEST_IMAGE,
         "postgres",
         "-c",
-        "max_connections=77",
+        "max_connections=177",
         "-c",
         "wal_level=logical",
       ],
@@ -146,7 +146,7 @@ async function runsScripts(): Promise<void> {
     from pg_database where datname = current_database()`;
   assertEquals(
     await psqlFromOutside(node, "user=shop", facts),
-    "{sql,gz,s3cret}|77|C|en_US.utf8",
+    "{sql,gz,s3cret}|177|C|en_US.utf8",
   );
   await assertRejects(
     () => psqlFromOutside(node, "user=shop password=wrong", "select"),
