@@ -1,10 +1,14 @@
-import { formatLsn, readProcessStat } from "../../base/mod.ts";
+import {
+  formatLsn,
+  type PortState,
+  probePort,
+  readProcessStat,
+} from "../../base/mod.ts";
 import type { Lsn } from "../cluster/mod.ts";
 import type { ServerObservation } from "../instance/mod.ts";
 import type { StandbyServer } from "../policy/mod.ts";
 import type { WithDurable } from "./durable_state_store.ts";
 import { OBSERVE_TIMEOUT_MS } from "./latest_view.ts";
-import { isRefused } from "./refusal.ts";
 import {
   NO_REPLAY_PROGRESS,
   type ReplayProgress,
@@ -13,9 +17,12 @@ import {
 import { noteValue, type Since } from "./since.ts";
 import {
   recordUpstreamActivity,
+  recordUpstreamPort,
   type WithUpstream,
 } from "./upstream_activity.ts";
 
+/** How long to wait for a refusal. A timeout proves nothing. */
+const REFUSAL_TIMEOUT_MS = 50;
 /** How long streaming may be down before the agent checks whether it can resume. */
 const BROKEN_AFTER_MS = 300;
 /** How long replay may be paused before the agent checks for insufficient settings. */
@@ -76,8 +83,11 @@ export async function observeStandby(
       (seen.settings.get("primary_conninfo") ?? "") !== "",
     streaming,
     silentMs: nowMs - agent.upstream.messageAtMs,
-    refused: !streaming && saved.upstream !== null &&
-      await isUpstreamRefusing(agent),
+    refused: saved.upstream !== null &&
+      recordUpstreamPort(
+        agent.upstream,
+        streaming ? "listening" : await probeUpstream(agent),
+      ),
     timeline: await timelineOf(agent, seen),
     sessions: seen.sessions,
     broken: streaming ? null : brokenStream(agent, endLsn, nowMs),
@@ -101,12 +111,14 @@ async function timelineOf(
   return replay.timeline.timeline;
 }
 
-async function isUpstreamRefusing(
+async function probeUpstream(
   { durable: { saved }, options }: WithReplay,
-): Promise<boolean> {
+): Promise<PortState["kind"]> {
   const { ports } = options;
   const upstream = ports.state().members.get(saved.upstream?.id ?? 0);
-  return upstream !== undefined && await isRefused(upstream);
+  if (upstream === undefined) return "unknown";
+  return (await probePort(upstream, AbortSignal.timeout(REFUSAL_TIMEOUT_MS)))
+    .kind;
 }
 
 /**

@@ -1,3 +1,4 @@
+import type { PortState } from "../../base/mod.ts";
 import type { AgentContext } from "./agent_context.ts";
 
 /** An observation of the walreceiver's activity. */
@@ -17,6 +18,8 @@ export interface WithUpstream extends AgentContext {
     checkedAtMs: number;
     /** When the standby was pointed at this upstream. */
     followedAtMs: number;
+    /** Whether its port has refused a connection, with no sign of life since. */
+    isRefusing: boolean;
   };
 }
 
@@ -27,6 +30,7 @@ export function createUpstreamPart(nowMs: number): WithUpstream["upstream"] {
     messageAtMs: nowMs,
     checkedAtMs: -Infinity,
     followedAtMs: nowMs,
+    isRefusing: false,
   };
 }
 
@@ -60,4 +64,19 @@ export function recordNewUpstream(
 ): void {
   upstream.messageAtMs = nowMs;
   upstream.followedAtMs = nowMs;
+  upstream.isRefusing = false;
+}
+
+/**
+ * Records the state of the upstream's port. Silence does not undo a refusal: a killed container refuses connections
+ * only for a moment, until the engine removes its name and address.
+ *
+ * @returns Whether the upstream counts as refusing.
+ */
+export function recordUpstreamPort(
+  upstream: WithUpstream["upstream"],
+  port: PortState["kind"],
+): boolean {
+  if (port !== "unknown") upstream.isRefusing = port === "refused";
+  return upstream.isRefusing;
 }

@@ -2,6 +2,7 @@ import { assertEquals } from "@std/assert";
 import {
   createUpstreamPart,
   recordUpstreamActivity,
+  recordUpstreamPort,
 } from "./upstream_activity.ts";
 
 const HOUR_MS = 3_600_000;
@@ -22,4 +23,22 @@ Deno.test("a clock that jumps between two looks does not silence an upstream", (
     recordUpstreamActivity(upstream, sign, nowMs);
     assertEquals(upstream.messageAtMs, messageAtMs);
   }
+});
+
+Deno.test("an upstream that has refused still counts as refusing when its address vanishes", () => {
+  const upstream = createUpstreamPart(0);
+  const ports = [
+    "unknown",
+    "refused",
+    "unknown",
+    "listening",
+    "unknown",
+  ] as const;
+  assertEquals(ports.map((port) => recordUpstreamPort(upstream, port)), [
+    false,
+    true,
+    true,
+    false,
+    false,
+  ]);
 });
