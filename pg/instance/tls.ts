@@ -15,7 +15,7 @@ type TlsKind = typeof KINDS[number];
 /** The paths of the certificate copies. PostgreSQL requires that its user owns the key. */
 export function tlsPaths(
   { runDir }: Pick<InstanceOptions, "runDir">,
-): Readonly<Record<TlsKind, string>> {
+): Readonly<Record<"cert" | "key" | "ca", string>> {
   const directory = join(runDir, "tls");
   return {
     cert: join(directory, "server.crt"),

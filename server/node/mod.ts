@@ -21,7 +21,13 @@ export {
   rehearseMajorUpgrade,
   upgradeMajor,
 } from "./major_upgrade.ts";
-export { createNodeMetrics } from "./node_metrics.ts";
+export {
+  createNodeMetrics,
+  type NodeInfoLabels,
+  type NodeMetrics,
+  type NodeMetricsOptions,
+  type ProposalOutcomeLabel,
+} from "./node_metrics.ts";
 export { checkPortsAvailable } from "./port_checks.ts";
 export { openQuorumRecovery, type QuorumRecovery } from "./quorum_recovery.ts";
 export {
