@@ -184,7 +184,14 @@ async function observeData(
     const data = dataOf(found, isRunning);
     const isDatabase = found.kind === "present" ||
       (found.kind === "unusable" && found.isOtherVersion);
-    if (!isDatabase || saved.incarnation === null) return data;
+    if (!isDatabase) return data;
+    if (saved.incarnation === null) {
+      // Another version's data can be this node's own only after an upgrade, when its clone was interrupted.
+      const wasUpgraded = options.ports.state().formerSystemId !== undefined;
+      const mayReplace = data.kind === "present" ||
+        (wasUpgraded && await instance.readMark() !== null);
+      return mayReplace ? data : FOREIGN_DATA;
+    }
     if (await instance.readMark() === String(saved.incarnation)) return data;
     const isOurs = data.kind === "present" &&
       data.systemId === options.ports.state().systemId;
