@@ -137,11 +137,12 @@ async function admit(
   requireMember(context);
   const authority = await requireAuthority(context);
   await readWithConsistency(context, false, () => {});
+  // This node may have been behind a change of the secret, and a revoked token must not use up an ID.
+  if (context.secret() !== secret) throw invalidToken();
   refuseNewcomer(context, request);
   requireReadyCluster(context);
   const { attempt, raftAddress } = request;
   const nodeId = await useToken(context, { tokenId, attempt }, end);
-  // This node may have been behind a change of the secret.
   if (context.secret() !== secret) throw invalidToken();
   LOG.info("A join token was used", { newNode: nodeId, address: raftAddress });
   const admission: Admission = {
