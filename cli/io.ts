@@ -24,8 +24,8 @@ export interface Io {
   readonly outIsTerminal: boolean;
   /** Whether the output may be coloured. */
   readonly color: boolean;
-  /** Calls `run` at Ctrl-C, until the returned function is called. */
-  onInterrupt(run: () => void): () => void;
+  /** Calls `run` at Ctrl-C and at the signals in `also`, until the returned function is called. */
+  onInterrupt(run: () => void, also?: readonly Deno.Signal[]): () => void;
   /** Whether this process runs as root. Root permanently switches to the node's user before it runs a node. */
   readonly isRoot: boolean;
   /** The date and time. */
@@ -109,9 +109,11 @@ export function systemIo(): Io {
     readLine,
     outIsTerminal,
     color: mayColor(outIsTerminal),
-    onInterrupt: (run) => {
-      Deno.addSignalListener("SIGINT", run);
-      return () => Deno.removeSignalListener("SIGINT", run);
+    onInterrupt: (run, also = []) => {
+      const signals = ["SIGINT", ...also] as const;
+      for (const signal of signals) Deno.addSignalListener(signal, run);
+      return () =>
+        signals.forEach((signal) => Deno.removeSignalListener(signal, run));
     },
     isRoot: Deno.uid() === 0,
     now: () => new Date(),

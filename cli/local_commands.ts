@@ -129,7 +129,11 @@ const UPGRADE: CliCommand = defineCommand({
     const server = await import("../server/mod.ts");
     const run = rehearse ? server.rehearseMajorUpgrade : server.upgradeMajor;
     const onProgress = (line: string): Promise<void> => io.err(`${line}\n`);
-    const release = io.onInterrupt(() => interrupt.abort());
+    // A lost SSH session must not leave pg_upgrade running beside the node.
+    const release = io.onInterrupt(() => interrupt.abort(), [
+      "SIGHUP",
+      "SIGTERM",
+    ]);
     try {
       return await printResult(
         io,

@@ -221,7 +221,13 @@ async function replace(
     systemId,
     upgradedAtMs: Date.now(),
   });
-  await renameDurably(dataDir, keptDirOf(context));
-  await renameDurably(newDir, dataDir);
+  try {
+    await renameDurably(dataDir, keptDirOf(context));
+    await renameDurably(newDir, dataDir);
+  } finally {
+    if (!await pathExists(dataDir)) {
+      await renameDurably(keptDirOf(context), dataDir);
+    }
+  }
   return keptDirOf(context);
 }
