@@ -138,6 +138,16 @@ async function findAdoptedHba(
       'PGRAFT_CLUSTER_ADOPT: "true"',
     );
   }
+  for (const name of ["postgresql.conf", "postgresql.auto.conf"]) {
+    if (!/^\s*hba_file\b/im.test(await readDatabaseFile(layout, name) ?? "")) {
+      continue;
+    }
+    // The unused pg_hba.conf may admit more than that file.
+    throw new CommandFailure(
+      `${name} sets hba_file; copy that file's rules to pg_hba.conf, and remove the line`,
+      EXIT.usage,
+    );
+  }
   return await readDatabaseFile(layout, "pg_hba.conf") ?? "";
 }
 

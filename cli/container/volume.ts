@@ -14,6 +14,10 @@ const INNER_DATA_DIR = "pgdata";
 /** Collects the files while they move there. */
 const MOVING_DIR = "pgdata.moving";
 const NODE_DIR = "pgraft";
+/** The engine copies this file from the image into a new volume. */
+const IMAGE_MARK = ".pgraft-image";
+/** How many levels of a volume are searched for a database. */
+const SEARCH_DEPTH = 3;
 
 /** What decides where a container keeps its data. */
 export interface VolumeQuery {
@@ -91,20 +95,38 @@ export async function findVolumeLayout(
       database: directory === dataDir ? "in_place" : "at_top",
     };
   }
-  if (official === volume) await refuseOtherContent(volume);
+  if (!await pathExists(join(places.nodeDir, "raft"))) {
+    await refuseOtherDatabase(volume, SEARCH_DEPTH);
+    if (volume === home && !query.pgdata) await refuseAnonymousVolume(home);
+  }
   return { ...places, database: "none" };
 }
 
-/** Such files may be a database that was mounted in the wrong place. An empty one must not take its clients. */
-async function refuseOtherContent(volume: string): Promise<void> {
-  const other = (await listNames(volume)).find((name) =>
-    !name.startsWith(".") && !name.startsWith(INNER_DATA_DIR) &&
-    ![NODE_DIR, "lost+found"].includes(name)
-  );
-  if (other === undefined) return;
+/** After a mistake in PGDATA or the mount point, an empty database must not take the real one's clients. */
+async function refuseOtherDatabase(
+  directory: string,
+  depth: number,
+): Promise<void> {
+  const names = await listNames(directory).catch((): string[] => []);
+  if (names.includes("PG_VERSION")) {
+    refuseContainer(
+      `The volume's database is in ${directory}, where the image does not look`,
+      `PGDATA: ${directory}`,
+    );
+  }
+  if (depth === 0) return;
+  for (const name of names) {
+    await refuseOtherDatabase(join(directory, name), depth - 1);
+  }
+}
+
+/** Up to version 17, the official image mounts an unnamed volume over `data`, also inside the user's volume. */
+async function refuseAnonymousVolume(home: string): Promise<void> {
+  const names = await listNames(home);
+  if (!names.includes("data") || names.includes(IMAGE_MARK)) return;
   refuseContainer(
-    `${volume} holds ${other} but no database at its top`,
-    `PGDATA: ${volume}/DIRECTORY`,
+    "The former image kept the database in an unnamed volume, which docker volume ls lists",
+    `volumes: ["THAT_VOLUME:${home}/data"]`,
   );
 }
 

@@ -33,6 +33,7 @@ async function withVolume(
 Deno.test("findVolumeLayout() finds the database wherever its volume is mounted", async () => {
   const cases = [
     ["", [], "17/docker", "none"],
+    ["", [".pgraft-image", "data/.empty"], "17/docker", "none"],
     ["", ["17/docker/PG_VERSION"], "17/docker", "in_place"],
     ["", ["data/PG_VERSION"], "data", "in_place"],
     ["", ["PG_VERSION"], "pgdata", "at_top"],
@@ -61,8 +62,11 @@ Deno.test("findVolumeLayout() starts no empty database beside one that it would 
     await assertRejects(
       () => findVolumeLayout(query),
       Error,
-      "holds 17 but no database",
+      "where the image does not look",
     );
+  });
+  await withVolume("", ["data/.empty"], async (query) => {
+    await assertRejects(() => findVolumeLayout(query), Error, "unnamed volume");
   });
 });
 

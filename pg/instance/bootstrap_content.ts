@@ -67,6 +67,10 @@ export async function createBootstrapContent(
   // The program may log in as the roles that it creates. Only this OS user can reach the socket.
   const hbaFile = join(context.runDir, "bootstrap_hba.conf");
   await Deno.writeTextFile(hbaFile, "local all all trust\n");
+  // After a container's restart, another process may have the pid that a killed server left in this file.
+  await removeIfThere(
+    join(context.socketDirs[0] ?? "", `.s.PGSQL.${SOCKET_NUMBER}.lock`),
+  );
   const server = launch(context, dataDir, hbaFile);
   try {
     await untilReady(context, server);

@@ -1,4 +1,5 @@
 import { assertEquals, assertMatch, assertRejects } from "@std/assert";
+import { until } from "../../testing/nodes/mod.ts";
 import { freePort } from "../../testing/base/ports.ts";
 import {
   assertNoRowLost,
@@ -107,8 +108,12 @@ containerTest("one node grows to three, which then outlive it", [
   await ledger.untilAcknowledged(20);
   await shell.run(docBlock("docs/docker.md#up"));
   await untilContainersServe(nodesOf(shell));
+  await until(
+    () => shell.run("docker compose exec pg1 pgraft ctl restart --check pg1"),
+    { what: "pg1 can be spared" },
+  );
   await shell.run(
-    "until docker compose exec pg1 pgraft ctl restart --check pg1; do :; done; docker compose kill pg1",
+    "docker compose kill pg1",
   );
   await assertNoRowLost(ledger, place);
 });

@@ -132,7 +132,6 @@ containerTest(
     await t.step("a rolling update switches over first", async () => {
       let printed = "";
       for (const ordinal of [2, 1, 0]) {
-        await untilContainersServe(set.pods);
         printed += await set.stop(ordinal);
         await set.start(ordinal);
         await publish(ordinal);
