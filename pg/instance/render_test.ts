@@ -8,6 +8,7 @@ import {
   PASSWORD,
   PROGRAMS,
   STANDALONE,
+  untilInstance,
   withKit,
 } from "../../testing/pg/instance/instance_kit.ts";
 import { createScramVerifier } from "./verifier.ts";
@@ -177,10 +178,15 @@ Deno.test("passwords are in no process list, log, error or configuration file", 
       ]]);
       await a.instance.setReplicationRoles({ members, isShared: true }, LIMIT);
       await b.instance.stop("fast");
-      await b.instance.rewind({
-        replicationPassword: PASSWORD,
-        source: { host: "127.0.0.1", port: a.port },
-        timeoutMs: LIMIT_MS,
+      // With nothing to do, pg_rewind can end between two looks at the process list.
+      await untilInstance("pg_rewind is seen", async () => {
+        await b.instance.rewind({
+          replicationPassword: PASSWORD,
+          source: { host: "127.0.0.1", port: a.port },
+          timeoutMs: LIMIT_MS,
+        });
+        return !PROGRAMS.hasRewind ||
+          seen.some((text) => text.includes("pg_rewind"));
       });
       const files = [
         "a/postgresql.conf",

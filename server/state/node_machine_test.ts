@@ -259,9 +259,9 @@ Deno.test("a snapshot without tokens is that of 0.1.0, and restores to none", ()
 Deno.test("a snapshot of a later version is refused by its section", () => {
   const restore = createNodeMachine().restoreFromSnapshot(1);
   assertThrows(
-    () => restore.piece(Uint8Array.of(9)),
+    () => restore.piece(Uint8Array.of(99)),
     RangeError,
-    "Section 9 of a snapshot is unknown",
+    "Section 99 of a snapshot is unknown",
   );
 });
 
