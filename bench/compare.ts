@@ -1,6 +1,6 @@
 /**
- * Measures the same faults with the same client on pgraft, Patroni and pg_auto_failover. The clusters run side by
- * side, so that all see the same load. Options: `--rounds N`, `--only NAME,NAME`, `--bin-dir DIRECTORY`.
+ * Measures the same faults with the same client on pgraft, Patroni and pg_auto_failover. One cluster runs at a
+ * time, so that none takes processors from another. Options: `--rounds N`, `--only NAME,NAME`, `--bin-dir DIRECTORY`.
  *
  * @module
  */
@@ -62,33 +62,31 @@ async function startIfInstalled(
   return await start(binDir);
 }
 
-/** Runs each fault once on every cluster. A cluster that does not recover leaves the map. */
-async function measureAll(
-  clusters: Map<string, ComparedCluster>,
+/** Runs the rounds on one cluster. A cluster that does not recover gets no further round. */
+async function measureRounds(
+  name: string,
+  cluster: ComparedCluster,
+  rounds: number,
   samples: Sample[],
 ): Promise<void> {
-  for (const fault of COMPARED_FAULTS) {
-    const lines = await Promise.all(
-      [...clusters].map(async ([name, cluster]) => {
-        try {
-          const result = await measureComparedRound(cluster, fault);
-          samples.push({
-            ...result,
-            name,
-            fault,
-            load: Deno.loadavg()[0] ?? NaN,
-          });
-          return `${name} ${formatFigure(result.gapMs / 1000, 2)} s`;
-        } catch (error) {
-          clusters.delete(name);
-          Deno.exitCode = 1;
-          return `${name} failed and is left out from now on: ${
-            messageOf(error)
-          }\n`;
-        }
-      }),
-    );
-    await printToTerminal(`${fault}: ${lines.join(", ")}\n`);
+  try {
+    for (let round = 0; round < rounds; round++) {
+      for (const fault of COMPARED_FAULTS) {
+        const result = await measureComparedRound(cluster, fault);
+        samples.push({
+          ...result,
+          name,
+          fault,
+          load: Deno.loadavg()[0] ?? NaN,
+        });
+        await printToTerminal(
+          `  ${fault}: ${formatFigure(result.gapMs / 1000, 2)} s\n`,
+        );
+      }
+    }
+  } catch (error) {
+    Deno.exitCode = 1;
+    await printToTerminal(`  failed: ${messageOf(error)}\n`);
   }
 }
 
@@ -133,23 +131,23 @@ async function compare(interrupted: Promise<never>): Promise<void> {
   await printToTerminal(
     `${await firstLine(`${binDir}/postgres`, "--version")}\n`,
   );
-  await using stack = new AsyncDisposableStack();
-  const clusters = new Map<string, ComparedCluster>();
-  for (
-    const contender of CONTENDERS.filter(({ name }) => names.includes(name))
-  ) {
-    const starting = startIfInstalled(contender, binDir);
-    // After a signal, a cluster that is still starting must be removed too.
-    stack.defer(async () =>
-      await (await starting.catch(() => null))?.[Symbol.asyncDispose]()
-    );
-    const cluster = await Promise.race([starting, interrupted]);
-    if (cluster) clusters.set(contender.name, cluster);
-  }
   const samples: Sample[] = [];
   try {
-    for (let round = 0; round < rounds; round++) {
-      await Promise.race([measureAll(clusters, samples), interrupted]);
+    for (
+      const contender of CONTENDERS.filter(({ name }) => names.includes(name))
+    ) {
+      await using stack = new AsyncDisposableStack();
+      const starting = startIfInstalled(contender, binDir);
+      // After a signal, a cluster that is still starting must be removed too.
+      stack.defer(async () =>
+        await (await starting.catch(() => null))?.[Symbol.asyncDispose]()
+      );
+      const cluster = await Promise.race([starting, interrupted]);
+      if (cluster === null) continue;
+      await Promise.race([
+        measureRounds(contender.name, cluster, rounds, samples),
+        interrupted,
+      ]);
     }
   } finally {
     await printToTerminal(formatSamples(samples));
