@@ -5,7 +5,8 @@ import { startProcess } from "../../testing/nodes/mod.ts";
 Deno.test("the command of docs/comparison.md measures three faults, and pgraft loses no row", async () => {
   const script = docBlock("docs/comparison.md#compare", {
     "deno": `'${Deno.execPath()}'`,
-    "--rounds 3": "--rounds 1 --only pgraft",
+    "--rounds 3": "--rounds 1",
+    ",patroni-tuned,pg_auto_failover-tuned": "",
   });
   await using process = startProcess({
     name: "comparison",
