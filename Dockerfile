@@ -44,6 +44,8 @@ ENV PG_MAJOR=$PG_MAJOR PATH=/usr/lib/postgresql/$PG_MAJOR/bin:$PATH LANG=en_US.u
 
 FROM postgresql
 ENV PGRAFT_CONFIG=/tmp/pgraft/pgraft.conf PGRAFT_API_SOCKET=/tmp/pgraft.sock DENO_DIR=/dev/null/deno
+# An engine may lose a DNS query when a container dies. By default, that would delay the failover by 5 s.
+ENV RES_OPTIONS="timeout:1 attempts:5"
 # There is no VOLUME, because the node refuses to start without a volume that you have named.
 HEALTHCHECK --interval=5s --timeout=5s --start-period=60s CMD ["pgraft-check", "/readyz"]
 # PostgreSQL, the router to the primary, the router to standbys, the API.

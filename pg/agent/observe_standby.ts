@@ -16,13 +16,12 @@ import {
 } from "./replay_progress.ts";
 import { noteValue, type Since } from "./since.ts";
 import {
+  probeUpstreamPort,
   recordUpstreamActivity,
   recordUpstreamPort,
   type WithUpstream,
 } from "./upstream_activity.ts";
 
-/** How long to wait for a refusal. A timeout proves nothing. */
-const REFUSAL_TIMEOUT_MS = 50;
 /** How long streaming may be down before the agent checks whether it can resume. */
 const BROKEN_AFTER_MS = 300;
 /** How long replay may be paused before the agent checks for insufficient settings. */
@@ -112,13 +111,15 @@ async function timelineOf(
 }
 
 async function probeUpstream(
-  { durable: { saved }, options }: WithReplay,
+  { upstream, durable: { saved }, options: { ports, clock } }: WithReplay,
 ): Promise<PortState["kind"]> {
-  const { ports } = options;
-  const upstream = ports.state().members.get(saved.upstream?.id ?? 0);
-  if (upstream === undefined) return "unknown";
-  return (await probePort(upstream, AbortSignal.timeout(REFUSAL_TIMEOUT_MS)))
-    .kind;
+  const member = ports.state().members.get(saved.upstream?.id ?? 0);
+  if (member === undefined) return "unknown";
+  return await probeUpstreamPort(
+    upstream,
+    clock,
+    (signal) => probePort(member, signal),
+  );
 }
 
 /**

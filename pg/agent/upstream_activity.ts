@@ -1,5 +1,8 @@
-import type { PortState } from "../../base/mod.ts";
+import { type Clock, type PortState, withTimeout } from "../../base/mod.ts";
 import type { AgentContext } from "./agent_context.ts";
+
+/** How long to wait for a refusal. A timeout proves nothing. */
+const REFUSAL_TIMEOUT_MS = 50;
 
 /** An observation of the walreceiver's activity. */
 export interface UpstreamActivity {
@@ -20,6 +23,7 @@ export interface WithUpstream extends AgentContext {
     followedAtMs: number;
     /** Whether its port has refused a connection, with no sign of life since. */
     isRefusing: boolean;
+    isProbing: boolean;
   };
 }
 
@@ -31,6 +35,7 @@ export function createUpstreamPart(nowMs: number): WithUpstream["upstream"] {
     checkedAtMs: -Infinity,
     followedAtMs: nowMs,
     isRefusing: false,
+    isProbing: false,
   };
 }
 
@@ -79,4 +84,27 @@ export function recordUpstreamPort(
 ): boolean {
   if (port !== "unknown") upstream.isRefusing = port === "refused";
   return upstream.isRefusing;
+}
+
+/**
+ * Probes the upstream's port without delaying a failover. No signal ends a name lookup, and a lost DNS query takes
+ * seconds. Each lookup holds a thread, so only one probe runs at a time.
+ */
+export async function probeUpstreamPort(
+  upstream: WithUpstream["upstream"],
+  clock: Clock,
+  probe: (signal: AbortSignal) => Promise<PortState>,
+): Promise<PortState["kind"]> {
+  if (upstream.isProbing) return "unknown";
+  upstream.isProbing = true;
+  const ending = new AbortController();
+  const probing = probe(ending.signal).finally(() =>
+    upstream.isProbing = false
+  );
+  const result = await withTimeout(probing, {
+    clock,
+    timeoutMs: REFUSAL_TIMEOUT_MS,
+  });
+  ending.abort();
+  return result?.value.kind ?? "unknown";
 }

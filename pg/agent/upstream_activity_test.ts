@@ -1,6 +1,8 @@
 import { assertEquals } from "@std/assert";
+import { systemClock } from "../../base/mod.ts";
 import {
   createUpstreamPart,
+  probeUpstreamPort,
   recordUpstreamActivity,
   recordUpstreamPort,
 } from "./upstream_activity.ts";
@@ -41,4 +43,19 @@ Deno.test("an upstream that has refused still counts as refusing when its addres
     false,
     false,
   ]);
+});
+
+Deno.test("a name lookup that hangs holds up no observation, and is not repeated", async () => {
+  const upstream = createUpstreamPart(0);
+  let probes = 0;
+  const hang = (): Promise<never> => new Promise(() => probes++);
+  assertEquals(
+    await probeUpstreamPort(upstream, systemClock(), hang),
+    "unknown",
+  );
+  assertEquals(
+    await probeUpstreamPort(upstream, systemClock(), hang),
+    "unknown",
+  );
+  assertEquals(probes, 1);
 });

@@ -15,6 +15,7 @@ const PASSED_ON = [
   "PATH",
   "TZ",
   "LD_LIBRARY_PATH",
+  "RES_OPTIONS",
   "PG_OOM_ADJUST_FILE",
   "PG_OOM_ADJUST_VALUE",
 ];
