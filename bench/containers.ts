@@ -18,7 +18,7 @@ import {
 } from "../testing/containers/mod.ts";
 import type { Ledger } from "../testing/postgres/mod.ts";
 
-const ROUNDS = 5;
+const ROUNDS = 9;
 const SECRET = "only-for-this-benchmark";
 
 function printSeconds(what: string, ms: number): Promise<void> {
@@ -56,6 +56,11 @@ const nodes = [1, 2, 3].map((id) =>
 const startMs = performance.now();
 await shell.run("docker compose up -d");
 await printSeconds("up to started containers", performance.now() - startMs);
+// Podman 4.3's bridge borrows a container's MAC address. When that container dies, DNS is out of reach for 6 s.
+await shell.run(
+  `bridge=$(docker network inspect -f {{.NetworkInterface}} ${shell.project}_default)
+  ip link set $bridge address $(cat /sys/class/net/$bridge/address)`,
+);
 await using ledger = await startRoutedLedger([place]);
 await ledger.untilAcknowledged(1);
 await printSeconds("up to the first row", performance.now() - startMs);
