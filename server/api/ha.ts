@@ -50,7 +50,10 @@ import {
 } from "./define_route.ts";
 
 const ID = v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(1000));
-const SWITCHOVER_BODY = v.strictObject({ target: v.optional(ID) });
+const SWITCHOVER_BODY = v.strictObject({
+  target: v.optional(ID),
+  from: v.optional(ID),
+});
 const FAILOVER_BODY = v.strictObject({
   target: v.optional(ID),
   allow_data_loss: v.optional(v.boolean(), false),
@@ -285,9 +288,9 @@ async function assignTask(
 
 async function handleSwitchover(
   ha: HighAvailability,
-  { target }: v.InferOutput<typeof SWITCHOVER_BODY>,
+  { target, from }: v.InferOutput<typeof SWITCHOVER_BODY>,
 ): Promise<RouteResponse> {
-  const { primary, epoch, record } = await switchOver(ha, target ?? null);
+  const { primary, epoch, record } = await switchOver(ha, target ?? null, from);
   return respondWith(NEW_PRIMARY_RESPONSE, {
     primary,
     epoch,

@@ -76,5 +76,11 @@ export {
   type InitialMember,
   type SettingType,
 } from "./value_types.ts";
-export { quoteIniValue } from "./ini.ts";
+export {
+  type IniEntry,
+  type IniError,
+  type IniFile,
+  parseIni,
+  quoteIniValue,
+} from "./ini.ts";
 export * from "./write_config.ts";

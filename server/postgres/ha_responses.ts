@@ -105,6 +105,10 @@ export function memberPostgresToJson(
     timeline: report?.timeline ?? 0,
     lsn: report?.position ? formatLsn(report.position.lsn) : null,
     lag_bytes: lagOf(ha, state, report),
+    replay_lag_bytes: replayLagOf(report),
+    upstream_id: isHeard && report?.following?.streaming
+      ? report.following.upstream
+      : null,
     open: acceptsClients(report),
     sync_waiters: report?.primary?.syncWaiters ?? 0,
     trouble: isHeard ? report?.trouble ?? null : "Its agent does not answer",
@@ -252,6 +256,12 @@ function lagOf(
   return Math.max(0, flushLsn - report.position.lsn);
 }
 
+function replayLagOf(report: AgentReport | null): number | null {
+  return report?.role === "standby" && report.position
+    ? Math.max(0, report.position.lsn - report.replayLsn)
+    : null;
+}
+
 /** The values for the metrics of a node's PostgreSQL. */
 export function postgresStatus(
   ha: HighAvailability,
@@ -266,9 +276,7 @@ export function postgresStatus(
     role: report?.role ?? null,
     open: acceptsClients(report),
     lagBytes: lagOf(ha, state, report),
-    replayLagBytes: report?.role === "standby" && report.position
-      ? Math.max(0, report.position.lsn - report.replayLsn)
-      : null,
+    replayLagBytes: replayLagOf(report),
     streaming: report?.state === "streaming",
     pendingRestart: report?.config.pendingRestart.length ?? 0,
     configRefused: Boolean(report?.config.fault),

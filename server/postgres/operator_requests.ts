@@ -39,6 +39,7 @@ export interface PrimaryChangeResult {
 export async function switchOver(
   ha: HighAvailability,
   target: MemberId | null,
+  from?: MemberId,
 ): Promise<PrimaryChangeResult> {
   await ha.confirm();
   const state = ha.state();
@@ -51,6 +52,14 @@ export async function switchOver(
   }
   if (phase.handover) {
     throw new Problem("conflict", "A switchover is under way already");
+  }
+  // The command names the epoch, so this also holds when it is applied.
+  const primary = currentPrimary(state)?.id;
+  if (from !== undefined && from !== primary) {
+    throw new Problem(
+      "conflict",
+      `Node ${primary} is the primary, not node ${from}; nothing was changed`,
+    );
   }
   checkTarget(ha, state, target);
   const { epoch } = phase;

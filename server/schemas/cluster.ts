@@ -31,6 +31,14 @@ const POSTGRES = v.object({
   ),
   lsn: described(v.nullable(v.string()), "The end of the member's WAL"),
   lag_bytes: described(v.nullable(UINT), "The distance to the primary"),
+  replay_lag_bytes: described(
+    v.nullable(UINT),
+    "WAL that a standby has received but not replayed",
+  ),
+  upstream_id: described(
+    v.nullable(UINT),
+    "The member from which a standby streams",
+  ),
   open: described(
     v.boolean(),
     "Whether the member is the primary and clients can log in",

@@ -11,6 +11,9 @@ const key = "YQ==";
 const NEW_MEMBER = {};
 const REQUEST_TIMEOUT_MS = 75_000;
 const METRICS_LINES = 6;
+const STANDBY_CHECK = /^\/(?:replica|quorum|a?sync)/;
+/** A cluster of three has only quorum standbys. */
+const FAILING_CHECK = /^\/a?sync/;
 
 /** A request for each route, in the order of the document. STANDBY and INDEX are filled in. */
 const REQUESTS: readonly (readonly [string, string, object?])[] = [
@@ -18,12 +21,21 @@ const REQUESTS: readonly (readonly [string, string, object?])[] = [
   ["GET", "/readyz"],
   ["GET", "/health"],
   ["GET", "/metrics"],
+  ["GET", "/"],
   ["GET", "/primary"],
   ["GET", "/master"],
   ["GET", "/leader"],
   ["GET", "/read-write"],
   ["GET", "/replica"],
   ["GET", "/read-only"],
+  ["GET", "/sync"],
+  ["GET", "/synchronous"],
+  ["GET", "/read-only-sync"],
+  ["GET", "/read-only-synchronous"],
+  ["GET", "/quorum"],
+  ["GET", "/read-only-quorum"],
+  ["GET", "/async"],
+  ["GET", "/asynchronous"],
   ["GET", "/openapi.json"],
   ["GET", "/v1/status"],
   ["GET", "/v1/cluster"],
@@ -111,7 +123,7 @@ export async function recordExamples(
       : await cluster.settled();
     if (template.endsWith("/promote")) await connectNewMember(cluster);
     const standby = present((await cluster.standbys())[0], "a standby");
-    const { client } = (template === "/replica" ? standby : primary).agent;
+    const { client } = (STANDBY_CHECK.test(template) ? standby : primary).agent;
     const path = template.replace("STANDBY", String(standby.id)).replace(
       "INDEX",
       index,
@@ -126,7 +138,9 @@ export async function recordExamples(
         headers: { "content-type": "application/json" },
         signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS),
       });
-      if (!response.ok) throw new Error(await response.text());
+      if (!response.ok && !FAILING_CHECK.test(path)) {
+        throw new Error(await response.text());
+      }
       return await readExcerpt(path, response);
     }, { what: `${method} ${path} succeeds` });
     if (path === "/v1/sql") index = String(JSON.parse(text).raft_index);
