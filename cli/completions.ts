@@ -23,6 +23,8 @@ interface PathCandidates {
 
 /** An option whose value is the next word. */
 interface ValueOption {
+  /** The path of the command or group that declares it. Another command may use its name for other values. */
+  readonly at: string;
   readonly names: readonly string[];
   readonly offer: ValueCompletion;
 }
@@ -88,10 +90,15 @@ function stepsFrom(node: CommandNode): (readonly [string, string])[] {
   );
 }
 
-function valueOptionsOf({ row }: CommandNode): ValueOption[] {
-  return Object.entries(row.options).flatMap(([key, { takes, short, offer }]) =>
+function valueOptionsOf({ row, parent }: CommandNode): ValueOption[] {
+  const inherited = parent && optionsAt(parent);
+  const own = Object.entries(row.options).filter(([key, spec]) =>
+    inherited?.get(key) !== spec
+  );
+  return own.flatMap(([key, { takes, short, offer }]) =>
     takes === "value"
       ? [{
+        at: commandPathOf(row),
         names: short === undefined
           ? [longOptionName(key)]
           : [longOptionName(key), `-${short}`],
@@ -103,15 +110,10 @@ function valueOptionsOf({ row }: CommandNode): ValueOption[] {
 
 function buildModel(root: CommandNode): CompletionModel {
   const nodes = listCommands(root);
-  const takers = new Map(
-    nodes.flatMap(valueOptionsOf).map((
-      option,
-    ) => [option.names.join(), option]),
-  );
   return {
     places: nodes.map(candidatesAt),
     steps: nodes.flatMap(stepsFrom),
-    takers: [...takers.values()],
+    takers: nodes.flatMap(valueOptionsOf),
   };
 }
 
@@ -123,9 +125,18 @@ function quoteFish(text: string): string {
   return `'${text.replaceAll(/[\\']/g, "\\$&")}'`;
 }
 
+function namesOf(takers: readonly ValueOption[]): string[] {
+  return [...new Set(takers.flatMap((option) => option.names))];
+}
+
+/** Matches `PATH/ OPTION` in bash and zsh. */
+function valuePattern({ at, names }: ValueOption): string {
+  return names.map((name) => `${at}/*' ${name}'`).join("|");
+}
+
 /** Generates the loop over the words before the cursor, which is the same in bash and zsh. */
 function walk({ steps, takers }: CompletionModel, words: string): string[] {
-  const names = takers.flatMap((option) => option.names);
+  const names = namesOf(takers);
   return [
     `  for word in ${words}; do`,
     `    if [[ -n $skip ]]; then skip=; continue; fi`,
@@ -139,14 +150,15 @@ function walk({ steps, takers }: CompletionModel, words: string): string[] {
   ];
 }
 
-function bashValue({ names, offer }: ValueOption): string {
+function bashValue(option: ValueOption): string {
+  const { offer } = option;
   const words = offer === "files"
     ? `compgen -f -- "$cur"`
     : `compgen -W ${
       quoteShell(offer === "nothing" ? "" : offer.join(" "))
     } -- "$cur"`;
   return `    ${
-    names.join("|")
+    valuePattern(option)
   }) mapfile -t COMPREPLY < <(${words}); return ;;`;
 }
 
@@ -155,10 +167,10 @@ function bashScript(words: CompletionModel): string[] {
     "# bash completion for pgraft",
     "_pgraft() {",
     `  local cur="\${COMP_WORDS[COMP_CWORD]}" at= skip= word candidates=`,
-    `  case "\${COMP_WORDS[COMP_CWORD-1]}" in`,
+    ...walk(words, `"\${COMP_WORDS[@]:1:COMP_CWORD-1}"`),
+    `  case "$at/ \${COMP_WORDS[COMP_CWORD-1]}" in`,
     ...words.takers.map(bashValue),
     "  esac",
-    ...walk(words, `"\${COMP_WORDS[@]:1:COMP_CWORD-1}"`),
     `  case "$at" in`,
     ...words.places.map(({ at, candidates }) =>
       `    ${quoteShell(at)}) candidates=${
@@ -172,11 +184,12 @@ function bashScript(words: CompletionModel): string[] {
   ];
 }
 
-function zshValue({ names, offer }: ValueOption): string {
+function zshValue(option: ValueOption): string {
+  const { offer } = option;
   const words = offer === "files"
     ? "_files"
     : `compadd -- ${offer === "nothing" ? "" : offer.join(" ")}`.trimEnd();
-  return `    ${names.join("|")}) ${words}; return ;;`;
+  return `    ${valuePattern(option)}) ${words}; return ;;`;
 }
 
 function zshCandidate({ word, help }: Candidate): string {
@@ -189,10 +202,10 @@ function zshScript(words: CompletionModel): string[] {
     "_pgraft() {",
     "  local at= skip= word",
     "  local -a candidates",
-    `  case "\${words[CURRENT-1]}" in`,
+    ...walk(words, `"\${(@)words[2,CURRENT-1]}"`),
+    `  case "$at/ \${words[CURRENT-1]}" in`,
     ...words.takers.map(zshValue),
     "  esac",
-    ...walk(words, `"\${(@)words[2,CURRENT-1]}"`),
     `  case "$at" in`,
     ...words.places.flatMap(({ at, candidates }) => [
       `    ${quoteShell(at)}) candidates=(`,
@@ -221,20 +234,21 @@ function fishCandidates({ at, candidates }: PathCandidates): string[] {
   });
 }
 
-function fishValue({ names, offer }: ValueOption): string {
+function fishValue({ at, names, offer }: ValueOption): string {
   const options = names.map((name) =>
     name.startsWith("--") ? `-l ${name.slice(2)}` : `-s ${name.slice(1)}`
   ).join(" ");
   const words = typeof offer === "string"
     ? ""
     : ` -a ${quoteFish(offer.join(" "))}`;
-  return `complete -c pgraft ${options} -r ${
+  const isThere = quoteFish(`string match -q "${at}/*" (__pgraft_at)/`);
+  return `complete -c pgraft -n ${isThere} ${options} -r ${
     offer === "files" ? "-F" : `-f${words}`
   }`;
 }
 
 function fishScript(words: CompletionModel): string[] {
-  const names = words.takers.flatMap((option) => option.names);
+  const names = namesOf(words.takers);
   return [
     "# fish completion for pgraft",
     "function __pgraft_at",

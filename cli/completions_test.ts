@@ -61,6 +61,18 @@ const cases: Array<[string, string[], string[]]> = [
   ["the words of an option", ["pgraft", "ctl", "nodes", "add", "--role", "w"], [
     "witness",
   ]],
+  ["the words that the same option has elsewhere", [
+    "pgraft",
+    "ctl",
+    "dsn",
+    "--role",
+    "p",
+  ], ["primary"]],
+  [
+    "the words of a group's option",
+    ["pgraft", "ctl", "hba", "list", "-o", "y"],
+    ["yaml"],
+  ],
   ["the words of an argument", ["pgraft", "completions", "f"], ["fish"]],
   ["a setting", ["pgraft", "serve", "--raft-el"], ["--raft-election-timeout"]],
 ];

@@ -47,7 +47,8 @@ function findOption(node: CommandNode, name: string): FoundOption | null {
       (spec.short !== undefined && name === `-${spec.short}`);
     if (isMeant) return { key, spec };
   }
-  return null;
+  // patronictl and ramctrl skip their questions with --force.
+  return name === "--force" ? findOption(node, "--yes") : null;
 }
 
 function addOptionValue(scan: Scan, key: string, text: string | null): void {

@@ -5,17 +5,19 @@ import {
   type NewPrimaryJson,
 } from "../../server/schemas/mod.ts";
 import type { CliCommand } from "../command.ts";
-import { EXIT } from "../exit_codes.ts";
+import { CommandFailure, EXIT } from "../exit_codes.ts";
 import {
   flagOption,
   optionalArgument,
   type OptionSpec,
   optionWithDefault,
+  requiredArgument,
+  valueOption,
 } from "../options.ts";
 import { escapeLine } from "../style.ts";
 import { secondsType } from "../text_types.ts";
 import { confirmAction, YES_OPTION } from "./confirmation.ts";
-import { TARGET_TYPE } from "./node_names.ts";
+import { NODE_TYPE, resolveNodeNames, TARGET_TYPE } from "./node_names.ts";
 import { formatPhases } from "./postgres.ts";
 import { ApiFailure } from "./problem.ts";
 import { ctlCommand, type CtlSession, printSuccess } from "./session.ts";
@@ -122,10 +124,24 @@ const UNSEALABLE: ReadonlySet<string> = new Set([
   "not_sealed",
 ]);
 
+const TARGET = optionalArgument(
+  TARGET_TYPE,
+  "The new primary; by default the best standby",
+);
+const CANDIDATE = valueOption(NODE_TYPE, { help: "The same as TARGET" });
+
+function onlyTarget(
+  target: number | null,
+  candidate: number | null,
+): number | null {
+  if (target === null || candidate === null) return target ?? candidate;
+  throw new CommandFailure("Give either TARGET or --candidate", EXIT.usage);
+}
+
 /** `pgraft ctl switchover`. */
 export const SWITCHOVER_COMMAND: CliCommand = ctlCommand({
   path: "ctl switchover",
-  aliases: ["ctl cluster switchover"],
+  aliases: ["ctl cluster switchover", "ctl promote", "ctl cluster promote"],
   summary: "Switch to another primary without losing a commit",
   about: [
     "The target is checked first: it must stream, be close behind, and not be tagged nofailover. " +
@@ -137,18 +153,42 @@ export const SWITCHOVER_COMMAND: CliCommand = ctlCommand({
     { line: "pgraft ctl switchover", does: "Let the best standby take over" },
     { line: "pgraft ctl switchover node2", does: "Let node2 take over" },
   ],
-  options: { timeout: TIMEOUT },
-  args: {
-    target: optionalArgument(
-      TARGET_TYPE,
-      "The new primary; by default the best standby",
-    ),
+  options: {
+    candidate: CANDIDATE,
+    leader: valueOption(NODE_TYPE, {
+      help: "Refuse unless this node is the primary",
+    }),
+    timeout: TIMEOUT,
   },
-  run: async ({ args: { target } }, session) => {
+  args: { target: TARGET },
+  run: async ({ options, args }, session) => {
+    const { candidate, leader } = await resolveNodeNames(
+      session.client,
+      options,
+    );
+    const target = onlyTarget(args.target, candidate);
     await readExplain(session);
-    const body = target === null ? {} : { target };
+    const body = {
+      ...target !== null && { target },
+      ...leader !== null && { from: leader },
+    };
     return await changePrimary(session, { path: "/v1/switchover", body });
   },
+});
+
+/** `pgraft ctl demote`. */
+export const DEMOTE_COMMAND: CliCommand = ctlCommand({
+  path: "ctl demote",
+  aliases: ["ctl cluster demote"],
+  summary: "Switch over to the best standby, if a node is the primary",
+  about: [
+    "It fails if another node is the primary. So two operators who run it cause one switchover.",
+  ],
+  examples: [{ line: "pgraft ctl demote node1", does: "Make node1 a standby" }],
+  options: { timeout: TIMEOUT },
+  args: { from: requiredArgument(NODE_TYPE, "The primary's ID or name") },
+  run: ({ args: { from } }, session) =>
+    changePrimary(session, { path: "/v1/switchover", body: { from } }),
 });
 
 /** `pgraft ctl failover`. */
@@ -179,16 +219,14 @@ export const FAILOVER_COMMAND: CliCommand = ctlCommand({
       help:
         "Accept the loss of commits that no reachable node is known to hold",
     }),
+    candidate: CANDIDATE,
     yes: YES_OPTION,
     timeout: TIMEOUT,
   },
-  args: {
-    target: optionalArgument(
-      TARGET_TYPE,
-      "The new primary; by default the best standby",
-    ),
-  },
-  run: async ({ options, args: { target } }, session) => {
+  args: { target: TARGET },
+  run: async ({ options, args }, session) => {
+    const { candidate } = await resolveNodeNames(session.client, options);
+    const target = onlyTarget(args.target, candidate);
     const { allowDataLoss, yes } = options;
     const explained = await readExplain(session);
     await confirmAction(session, {

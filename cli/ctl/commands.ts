@@ -1,6 +1,13 @@
+import { HBA_COMMANDS } from "./hba.ts";
+import { LOOKUP_COMMANDS } from "./lookups.ts";
+import { MEMBER_LIST_COMMANDS } from "./member_list.ts";
 import { type CliCommand, type CommandGroup, defineGroup } from "../command.ts";
 import { CHANGE_COMMAND } from "./change.ts";
-import { FAILOVER_COMMAND, SWITCHOVER_COMMAND } from "./change_primary.ts";
+import {
+  DEMOTE_COMMAND,
+  FAILOVER_COMMAND,
+  SWITCHOVER_COMMAND,
+} from "./change_primary.ts";
 import { CONFIG_COMMANDS } from "./config.ts";
 import { EVENTS_COMMAND } from "./events.ts";
 import { EXPLAIN_COMMAND } from "./explain.ts";
@@ -31,6 +38,7 @@ export const CTL_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
     about: [
       "Data goes to standard output, messages to standard error. While there is no leader, a call " +
       "is retried until --timeout. Retries use one idempotency key, so a change is applied once.",
+      "Where a command has --yes and no --force of its own, the two mean the same.",
       [
         "Exit codes:",
         "  0    Success",
@@ -57,6 +65,8 @@ export const CTL_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
     options: CTL_OPTIONS,
   }),
   STATUS_COMMAND,
+  ...MEMBER_LIST_COMMANDS,
+  ...LOOKUP_COMMANDS,
   ...NODES_COMMANDS,
   JOIN_TOKEN_COMMAND,
   ...SECRET_COMMANDS,
@@ -64,10 +74,12 @@ export const CTL_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
   HISTORY_COMMAND,
   EVENTS_COMMAND,
   SWITCHOVER_COMMAND,
+  DEMOTE_COMMAND,
   FAILOVER_COMMAND,
   CHANGE_COMMAND,
   ...FAILOVER_SETTING_COMMANDS,
   ...CONFIG_COMMANDS,
+  ...HBA_COMMANDS,
   ...TOKEN_COMMANDS,
   ...MEMBER_TASK_COMMANDS,
   UPGRADE_CHECK_COMMAND,

@@ -1,15 +1,17 @@
+import { formatConfigSections } from "./config_sections.ts";
+import { CONFIG_EDIT_COMMAND } from "./config_edit.ts";
 import {
-  CLUSTER_SETTING_NAMES,
-  HBA_ORDER,
-  HBA_PREFIX,
-  hbaAsSettings,
-  quoteIniValue,
-} from "../../server/config/mod.ts";
+  configChangeBody,
+  diffSettings,
+  fetchConfig,
+  formatConfigChange,
+  isClusterSetting,
+  settingsAt,
+  submitConfigChange,
+} from "./config_changes.ts";
+import { CLUSTER_SETTING_NAMES, HBA_PREFIX } from "../../server/config/mod.ts";
 import {
-  CONFIG_CHANGED_RESPONSE,
-  CONFIG_RESPONSE,
   CONFIG_VERSIONS_RESPONSE,
-  type ConfigChangeJson,
   type ConfigHeadJson,
   type ConfigJson,
 } from "../../server/schemas/mod.ts";
@@ -25,13 +27,7 @@ import {
 } from "../options.ts";
 import { escapeLine } from "../style.ts";
 import { textType, wholeNumberType } from "../text_types.ts";
-import {
-  ctlCommand,
-  type CtlSession,
-  printNote,
-  printResult,
-  printSuccess,
-} from "./session.ts";
+import { ctlCommand, printResult } from "./session.ts";
 import { formatCell } from "./table.ts";
 
 const VERSION_TYPE = wholeNumberType("VERSION", 1, Number.MAX_SAFE_INTEGER);
@@ -46,28 +42,6 @@ const BY_OPTIONS = {
     help: "Fail unless this is the current version",
   }),
 };
-
-function fetchConfig(
-  session: CtlSession,
-  version: number | null,
-): Promise<ConfigJson> {
-  const query = version === null ? "" : `?version=${version}`;
-  return session.client.get(CONFIG_RESPONSE, `/v1/config${query}`);
-}
-
-/** Printed for a value that the node reveals only to administrators. */
-const HIDDEN = "(only administrators see it)";
-
-/** Lists the cluster settings, then PostgreSQL's parameters. Old versions have no cluster settings. */
-function settingsAt(config: ConfigJson): [string, string][] {
-  return [
-    config.cluster ?? {},
-    config.parameters,
-    hbaAsSettings(config.hba ?? []),
-  ].flatMap((some) => Object.entries(some)).map((
-    [name, text],
-  ) => [name, text ?? HIDDEN]);
-}
 
 function lineOf([name, text]: [string, string]): string {
   return escapeLine(`${name} = ${text}`);
@@ -104,6 +78,7 @@ function memberLines(config: ConfigJson): string[] {
 
 const SHOW: CliCommand = ctlCommand({
   path: "ctl config show",
+  aliases: ["ctl show-config", "ctl show config"],
   summary:
     "Show PostgreSQL's parameters and the cluster's settings, the same for all members",
   about: [
@@ -130,22 +105,6 @@ const SHOW: CliCommand = ctlCommand({
   },
 });
 
-function formatSection(
-  name: string,
-  entries: readonly (readonly [string, string | null])[],
-): string[] {
-  return [
-    `[${name}]`,
-    ...entries.map(([key, value]) => {
-      if (value !== null) return `${key} = ${quoteIniValue(value)}`;
-      throw new CommandFailure(
-        "Only an administrator can export the configuration: use the node's socket or another token",
-        EXIT.failure,
-      );
-    }),
-  ];
-}
-
 const EXPORT: CliCommand = ctlCommand({
   path: "ctl config export",
   summary: "Print the cluster's configuration as sections of pgraft.conf",
@@ -160,18 +119,7 @@ const EXPORT: CliCommand = ctlCommand({
   args: {},
   run: async (_call, session) => {
     const config = await fetchConfig(session, null);
-    const lines = [
-      ...formatSection("cluster", Object.entries(config.cluster ?? {})),
-      ...formatSection(
-        "postgresql.parameters",
-        Object.entries(config.parameters),
-      ),
-      ...formatSection(
-        "postgresql.hba",
-        (config.hba ?? []).map(({ name, rule }) => [name, rule]),
-      ),
-    ];
-    await printResult(session, config, lines.join("\n"));
+    await printResult(session, config, formatConfigSections(config));
     return EXIT.ok;
   },
 });
@@ -213,84 +161,6 @@ function readAssignment(text: string): [string, string] {
     EXIT.usage,
     ["--unset NAME resets a parameter to PostgreSQL's default"],
   );
-}
-
-function isClusterSetting(name: string): boolean {
-  return CLUSTER_SETTING_NAMES.includes(name);
-}
-
-/** Returns the user name that the configuration history records as the author. */
-export function currentAuthor({ io }: CtlSession): string {
-  return io.env["USER"] ?? io.env["LOGNAME"] ?? "";
-}
-
-async function changeConfig(
-  session: CtlSession,
-  path: string,
-  body: object,
-  by: { readonly comment: string | null; readonly expect: number | null },
-): Promise<number> {
-  const { version: before } = await fetchConfig(session, null);
-  const answer = await session.client.call(CONFIG_CHANGED_RESPONSE, {
-    method: "POST",
-    path,
-    body: {
-      ...body,
-      author: currentAuthor(session),
-      comment: by.comment ?? "",
-      expected_version: by.expect ?? before,
-    },
-    isIdempotent: false,
-    checkCommand: "pgraft ctl config history",
-  });
-  const lines = answer.changes.map(changeLine);
-  if (lines.length === 0) {
-    await printSuccess(
-      session,
-      answer,
-      "Nothing differs from what is in force",
-    );
-    return EXIT.ok;
-  }
-  const text = [
-    `Version ${answer.version} is in force`,
-    ...lines,
-  ];
-  await printSuccess(session, answer, text.join("\n"));
-  await printNote(
-    session,
-    "pgraft ctl config show lists the nodes that need a restart; pgraft ctl restart --pending restarts them",
-  );
-  return EXIT.ok;
-}
-
-function changeLine(
-  { name, from = null, to = null }: ConfigChangeJson,
-): string {
-  if (from === null && to === null) return escapeLine(`~ ${name} ${HIDDEN}`);
-  if (to === null) return escapeLine(`- ${name} = ${from}`);
-  if (from === null) return escapeLine(`+ ${name} = ${to}`);
-  return escapeLine(`~ ${name} = ${to} (was ${from})`);
-}
-
-/** Sorts assignments into the fields of `POST /v1/config`. */
-function changeBody(given: readonly [string, string | null][]): object {
-  const body: {
-    parameters: Record<string, string | null>;
-    cluster: Record<string, string>;
-    hba?: Record<string, string | null>;
-    hba_order?: string[];
-  } = { parameters: {}, cluster: {} };
-  for (const [name, text] of given) {
-    if (name.startsWith(HBA_PREFIX)) {
-      body.hba = { ...body.hba, [name.slice(HBA_PREFIX.length)]: text };
-    } else if (text !== null && name === HBA_ORDER) {
-      body.hba_order = text.split(",").map((one) => one.trim());
-    } else if (text !== null && isClusterSetting(name)) {
-      body.cluster[name] = text;
-    } else body.parameters[name] = text;
-  }
-  return body;
 }
 
 const SET: CliCommand = ctlCommand({
@@ -346,8 +216,8 @@ const SET: CliCommand = ctlCommand({
         "Write NAME=VALUE, or --unset NAME",
       ]);
     }
-    const body = changeBody(given);
-    return await changeConfig(session, "/v1/config", body, options);
+    const body = configChangeBody(given);
+    return await submitConfigChange(session, "/v1/config", body, options);
   },
 });
 
@@ -364,7 +234,7 @@ const ROLLBACK: CliCommand = ctlCommand({
     version: requiredArgument(VERSION_TYPE, "The version to go back to"),
   },
   run: ({ options, args: { version } }, session) =>
-    changeConfig(session, "/v1/config/rollback", { version }, options),
+    submitConfigChange(session, "/v1/config/rollback", { version }, options),
 });
 
 const DIFF: CliCommand = ctlCommand({
@@ -388,16 +258,10 @@ const DIFF: CliCommand = ctlCommand({
   run: async ({ args: { from, to } }, session) => {
     const before = new Map(settingsAt(await fetchConfig(session, from)));
     const after = new Map(settingsAt(await fetchConfig(session, to)));
-    const names = [...new Set([...before.keys(), ...after.keys()])].toSorted();
-    const changes = names.filter((name) => before.get(name) !== after.get(name))
-      .map((name) => ({
-        name,
-        from: before.get(name) ?? null,
-        to: after.get(name) ?? null,
-      }));
+    const changes = diffSettings(before, after);
     const text = changes.length === 0
       ? "Nothing differs"
-      : changes.map(changeLine).join("\n");
+      : changes.map(formatConfigChange).join("\n");
     await printResult(session, { changes }, text);
     return EXIT.ok;
   },
@@ -420,7 +284,7 @@ const HISTORY: CliCommand = ctlCommand({
     const text = answer.versions.map((version) =>
       [
         formatVersionHeader(version),
-        ...(version.changes ?? []).map((one) => `  ${changeLine(one)}`),
+        ...(version.changes ?? []).map((one) => `  ${formatConfigChange(one)}`),
       ].join("\n")
     ).join("\n");
     await printResult(session, answer, text);
@@ -443,6 +307,7 @@ export const CONFIG_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
   SHOW,
   GET,
   SET,
+  CONFIG_EDIT_COMMAND,
   DIFF,
   HISTORY,
   ROLLBACK,

@@ -1,4 +1,5 @@
 import * as v from "valibot";
+import { formatStreamItem } from "./output.ts";
 import type { StreamEvent } from "../../base/mod.ts";
 import { EVENT_KINDS, MAX_EVENTS } from "../../server/observe/mod.ts";
 import {
@@ -39,11 +40,11 @@ function noteOf(event: StreamEvent): string | null {
 }
 
 async function print(session: CtlSession, event: StreamEvent): Promise<void> {
-  const { io, json } = session;
-  if (json) {
+  const { io, output } = session;
+  if (output !== "table") {
     const data = parseEventData(v.object({}), event);
     const line = { event: event.event, id: event.id, ...data };
-    return await io.out(`${JSON.stringify(line)}\n`);
+    return await io.out(formatStreamItem(output, line));
   }
   const message = noteOf(event);
   if (message === null) await io.out(`${lineOf(event)}\n`);

@@ -15,7 +15,7 @@ import {
   restArguments,
 } from "../options.ts";
 import { choiceType } from "../text_types.ts";
-import { currentAuthor } from "./config.ts";
+import { currentAuthor } from "./config_changes.ts";
 import { NODE_TYPE, type NodeName, resolveNodeNames } from "./node_names.ts";
 import {
   ctlCommand,
@@ -76,6 +76,7 @@ async function showMode(session: CtlSession): Promise<number> {
 
 const MODE: CliCommand = ctlCommand({
   path: "ctl mode",
+  aliases: ["ctl replication set-mode"],
   summary:
     "Show or set how many standbys must flush a commit before it is acknowledged",
   about: [

@@ -76,7 +76,7 @@ const GET: CliCommand = ctlCommand({
       KV_GET_RESPONSE,
       pathOf(args.key, { stale: options.stale ? "true" : null }),
     );
-    if (session.json) await printResult(session, answer, "");
+    if (session.output !== "table") await printResult(session, answer, "");
     else await printPayload(session, answer, "value", options.base64);
     return EXIT.ok;
   },
@@ -306,7 +306,7 @@ const LIST: CliCommand = ctlCommand({
     const lines = keys
       ? kvs.map((kv) => keyLine(kv, session))
       : tableLines(header, rows, session.paint);
-    if (session.json || lines.length > 0) {
+    if (session.output !== "table" || lines.length > 0) {
       await printResult(session, answer, lines.join("\n"));
     }
     if (answer.more) {

@@ -87,7 +87,7 @@ async function readEntry(
     LOG_ENTRY_RESPONSE,
     `/v1/log/${index}${query}`,
   );
-  if (session.json) await printResult(session, answer, "");
+  if (session.output !== "table") await printResult(session, answer, "");
   else await printPayload(session, answer, "data", options.base64);
   return EXIT.ok;
 }
@@ -136,7 +136,7 @@ const READ: CliCommand = ctlCommand({
       LOG_ENTRIES_RESPONSE,
       `/v1/log${query}`,
     );
-    if (session.json) await printResult(session, answer, "");
+    if (session.output !== "table") await printResult(session, answer, "");
     else await printEntries(session, answer.entries, base64);
     return EXIT.ok;
   },

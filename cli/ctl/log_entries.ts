@@ -1,3 +1,4 @@
+import { formatStreamItem } from "./output.ts";
 import type { LogEntryJson } from "../../server/schemas/mod.ts";
 import { escapeLine } from "../style.ts";
 import { formatPayload } from "./payload.ts";
@@ -11,14 +12,17 @@ import type { CtlSession } from "./session.ts";
  * @param base64 Whether to print their data in base64.
  */
 export async function printEntries(
-  { io, json }: CtlSession,
+  { io, output }: CtlSession,
   entries: readonly LogEntryJson[],
   base64: boolean,
 ): Promise<void> {
   for (const entry of entries) {
-    const line = json ? JSON.stringify(entry) : escapeLine(
-      `${entry.index}  ${formatPayload(entry, "data", base64)}`,
+    await io.out(
+      output === "table"
+        ? `${
+          escapeLine(`${entry.index}  ${formatPayload(entry, "data", base64)}`)
+        }\n`
+        : formatStreamItem(output, entry),
     );
-    await io.out(`${line}\n`);
   }
 }

@@ -2,20 +2,19 @@ import { SECRET_RESPONSE } from "../../server/schemas/mod.ts";
 import { type CliCommand, type CommandGroup, defineGroup } from "../command.ts";
 import { EXIT } from "../exit_codes.ts";
 import { escapeLine } from "../style.ts";
-import { ctlCommand, type CtlSession } from "./session.ts";
+import { ctlCommand, type CtlSession, printResult } from "./session.ts";
 
 async function printSecret(
-  { client, io, json }: CtlSession,
+  session: CtlSession,
   method: "GET" | "POST",
 ): Promise<number> {
-  const answer = await client.call(SECRET_RESPONSE, {
+  const answer = await session.client.call(SECRET_RESPONSE, {
     method,
     path: "/v1/secret",
     ...(method === "POST" ? { body: {} } : {}),
     isIdempotent: method === "GET",
   });
-  const text = json ? JSON.stringify(answer) : escapeLine(answer.secret);
-  await io.out(`${text}\n`);
+  await printResult(session, answer, escapeLine(answer.secret));
   return EXIT.ok;
 }
 

@@ -1,5 +1,6 @@
-import { readTextAsRoot } from "../../server/os_user/mod.ts";
-import { messageOf, nullIfMissing } from "../../base/mod.ts";
+import { readCtlConfigFile, readNamedCluster } from "./named_clusters.ts";
+import { formatData, OUTPUT_FORMATS, type OutputFormat } from "./output.ts";
+import { messageOf } from "../../base/mod.ts";
 import {
   CONFIG_FILE_VARIABLE,
   findApiSocket,
@@ -25,7 +26,7 @@ import {
   valueOption,
 } from "../options.ts";
 import { createPaint, escapeLine, escapeLines } from "../style.ts";
-import { FILE_TYPE, secondsType } from "../text_types.ts";
+import { choiceType, FILE_TYPE, secondsType, textType } from "../text_types.ts";
 import { API_ADDRESS_TYPE, type ApiAddress } from "./api_address.ts";
 import {
   type ApiEndpoint,
@@ -45,6 +46,10 @@ export const CTL_OPTIONS = {
       "A node's API; many, or with commas, are tried in order until one answers",
     env: "PGRAFT_API",
     fallback: "default the socket of the node on this machine",
+  }),
+  cluster: valueOption(textType("NAME"), {
+    help:
+      "A section of ~/.config/pgraft/ctl.conf; it replaces --api and the options for token and certificates",
   }),
   config: valueOption(FILE_TYPE, {
     short: "c",
@@ -79,7 +84,11 @@ export const CTL_OPTIONS = {
       fallback: "default 10s",
     },
   ),
-  json: flagOption({ short: "j", help: "Print JSON, as the API answers it" }),
+  output: valueOption(choiceType("FORMAT", OUTPUT_FORMATS), {
+    short: "o",
+    help: "table (the default), json, yaml or csv",
+  }),
+  json: flagOption({ short: "j", help: "The same as --output json" }),
   quiet: flagOption({ short: "q", help: "Print no confirmations and notes" }),
 };
 
@@ -89,7 +98,7 @@ type CtlOptions = typeof CTL_OPTIONS;
 export interface CtlSession {
   readonly io: Io;
   readonly client: CtlClient;
-  readonly json: boolean;
+  readonly output: OutputFormat;
   readonly quiet: boolean;
   readonly timeoutMs: number;
   /** Aborted by Ctrl-C. */
@@ -101,22 +110,22 @@ export interface CtlSession {
  * Prints a command's result.
  *
  * @param session The session.
- * @param body The API response, for `--json`.
+ * @param body The result for programs.
  * @param text The human-readable form.
  */
 export async function printResult(
-  { io, json }: CtlSession,
+  { io, output }: CtlSession,
   body: unknown,
   text: string,
 ): Promise<void> {
-  await io.out(json ? `${JSON.stringify(body, null, 2)}\n` : `${text}\n`);
+  await io.out(output === "table" ? `${text}\n` : formatData(output, body));
 }
 
 /**
  * Prints a success message, unless `--quiet` is given.
  *
  * @param session The session.
- * @param body The API response, for `--json`.
+ * @param body The result for programs.
  * @param text The human-readable form.
  */
 export async function printSuccess(
@@ -124,7 +133,7 @@ export async function printSuccess(
   body: unknown,
   text: string,
 ): Promise<void> {
-  if (session.quiet && !session.json) return;
+  if (session.quiet && session.output === "table") return;
   await printResult(session, body, text);
 }
 
@@ -157,11 +166,8 @@ async function addressesOf(
   io: Io,
 ): Promise<readonly ApiAddress[]> {
   if (api.length > 0) return api;
-  const readFile = async (path: string): Promise<string | null> => {
-    if (io.isRoot) return await nullIfMissing(readTextAsRoot(path));
-    const bytes = await nullIfMissing(io.readFile(path));
-    return bytes && new TextDecoder().decode(bytes);
-  };
+  const readFile = (path: string): Promise<string | null> =>
+    readCtlConfigFile(io, path);
   try {
     const socket = await findApiSocket({ file: config, env: io.env, readFile });
     return [{ socket }];
@@ -215,12 +221,24 @@ async function readTls(
   };
 }
 
+function outputFormatOf(
+  { output, json }: OptionValues<CtlOptions>,
+): OutputFormat {
+  if (!json) return output ?? "table";
+  if (output === null || output === "json") return "json";
+  throw new CommandFailure(
+    `Give either --json or --output ${output}`,
+    EXIT.usage,
+  );
+}
+
 async function openSession(
   options: OptionValues<CtlOptions>,
   io: Io,
   signal: AbortSignal,
 ): Promise<CtlSession> {
-  const { tokenFile, timeout, json, quiet } = options;
+  const { tokenFile, timeout, quiet } = options;
+  const output = outputFormatOf(options);
   const token = tokenFile === null ? null : await readSecretFile(tokenFile);
   const api = await addressesOf(options, io);
   const tls = await readTls(options, io);
@@ -239,7 +257,7 @@ async function openSession(
       printNote({ io, quiet }, `${escapeLine(why)}; retrying until --timeout`),
   });
   const paint = createPaint(io.color);
-  return { io, client, json, quiet, timeoutMs: timeout, signal, paint };
+  return { io, client, output, quiet, timeoutMs: timeout, signal, paint };
 }
 
 async function withSession(
@@ -250,7 +268,14 @@ async function withSession(
   const interrupt = new AbortController();
   const release = io.onInterrupt(() => interrupt.abort());
   try {
-    const session = await openSession(options, io, interrupt.signal);
+    const named = options.cluster === null
+      ? {}
+      : await readNamedCluster(io, options.cluster);
+    const session = await openSession(
+      { ...options, ...named },
+      io,
+      interrupt.signal,
+    );
     try {
       return await run(session);
     } finally {

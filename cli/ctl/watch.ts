@@ -1,10 +1,11 @@
+import { formatStreamItem } from "./output.ts";
 import { messageOf, pause, systemClock } from "../../base/mod.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
 import { optionalValueOption, type OptionSpec } from "../options.ts";
 import { escapeLine } from "../style.ts";
 import { secondsType } from "../text_types.ts";
 import { ApiFailure } from "./problem.ts";
-import type { CtlSession } from "./session.ts";
+import { type CtlSession, printResult } from "./session.ts";
 
 const DEFAULT_INTERVAL_MS = 2000;
 const MIN_INTERVAL_MS = 50;
@@ -55,11 +56,11 @@ async function outputOrError(
 }
 
 async function showOnce(
-  { io, json }: CtlSession,
+  session: CtlSession,
   fetchOutput: () => Promise<WatchOutput>,
 ): Promise<number> {
   const { body, text, exitCode } = await fetchOutput();
-  await io.out(json ? `${JSON.stringify(body, null, 2)}\n` : `${text}\n`);
+  await printResult(session, body, text);
   return exitCode;
 }
 
@@ -77,15 +78,18 @@ export async function printOrWatch(
   fetchOutput: () => Promise<WatchOutput>,
 ): Promise<number> {
   if (intervalMs === null) return await showOnce(session, fetchOutput);
-  const { io, json, signal, paint } = session;
+  const { io, output, signal, paint } = session;
   while (!signal.aborted) {
     const { body, text } = await outputOrError(fetchOutput);
     if (signal.aborted) break;
     const time = io.now().toISOString();
     const title = paint("dim", `${time}, Ctrl-C ends`);
     await io.out(
-      json || !io.outIsTerminal
-        ? `${JSON.stringify({ time, ...body })}\n`
+      output !== "table" || !io.outIsTerminal
+        ? formatStreamItem(output === "table" ? "json" : output, {
+          time,
+          ...body,
+        })
         : `${CLEAR_SCREEN}${title}\n\n${text}\n`,
     );
     await pause(systemClock(), intervalMs, signal);

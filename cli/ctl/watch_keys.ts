@@ -1,3 +1,4 @@
+import { formatStreamItem } from "./output.ts";
 import type { StreamEvent } from "../../base/mod.ts";
 import {
   KV_CHANGE_EVENT,
@@ -29,12 +30,12 @@ function lineOf(change: KvChangeJson, base64: boolean): string {
 }
 
 async function print(
-  { io, json }: CtlSession,
+  { io, output }: CtlSession,
   event: StreamEvent,
   base64: boolean,
 ): Promise<void> {
   const data = parseEventData(KV_CHANGE_EVENT, event);
-  if (json) return await io.out(`${JSON.stringify(data)}\n`);
+  if (output !== "table") return await io.out(formatStreamItem(output, data));
   for (const change of data.changes) {
     await io.out(`${lineOf(change, base64)}\n`);
   }

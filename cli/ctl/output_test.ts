@@ -1,0 +1,56 @@
+import { assertEquals, assertThrows } from "@std/assert";
+import { ctl, fakeRoutes } from "../../testing/cli/ctl_kit.ts";
+import { formatData, formatStreamItem } from "./output.ts";
+
+Deno.test("YAML quotes each text that a reader could take for something else", () => {
+  const body = {
+    mode: "off",
+    lsn: "0/30",
+    name: "pg-1",
+    on: [{ a: null, b: [] }, [1, "2"]],
+    text: "a\n\x85",
+    gone: undefined,
+  };
+  assertEquals(
+    formatData("yaml", body),
+    String.raw`mode: "off"
+lsn: "0/30"
+name: pg-1
+"on":
+  - a: null
+    b: []
+  - - 1
+    - "2"
+text: "a\n\u0085"
+`,
+  );
+});
+
+Deno.test("CSV has a row for each item of a list, and one row for anything else", () => {
+  const cases = [
+    [
+      { members: [{ id: 1, tags: { a: true } }, { id: 2, note: 'x,"y"' }] },
+      'id,tags.a,note\n1,true,\n2,,"x,""y"""\n',
+    ],
+    [{ ids: [1, 2], next: null }, 'ids,next\n"[1,2]",\n'],
+    [{ nodes: [1, 2] }, "value\n1\n2\n"],
+  ] as const;
+  for (const [body, expected] of cases) {
+    assertEquals(formatData("csv", body), expected);
+  }
+});
+
+Deno.test("a stream is YAML documents, and never CSV", () => {
+  assertEquals(formatStreamItem("yaml", { a: 1 }), "---\na: 1\n");
+  assertThrows(() => formatStreamItem("csv", {}), Error, "--output json");
+});
+
+Deno.test("--output selects the format, and must agree with --json", async () => {
+  const routes = fakeRoutes({ "POST /v1/pause": { paused: true } });
+  assertEquals(
+    (await ctl(["pause", "-o", "yaml"], routes)).out,
+    "paused: true\n",
+  );
+  const { code, seen } = await ctl(["pause", "-o", "csv", "--json"], routes);
+  assertEquals([code, seen], [2, []]);
+});
