@@ -1,6 +1,7 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { globSync } from "node:fs";
 import { join } from "node:path";
+import { withCtlReference } from "../testing/cli/reference_kit.ts";
 import { findUnknownUsage } from "../testing/cli/usage_kit.ts";
 import { docBlocks, REPOSITORY_ROOT } from "../testing/docs/mod.ts";
 import { parseApiExamples } from "./api_reference/markdown.ts";
@@ -74,4 +75,8 @@ Deno.test("an unknown command, option or setting in a page is found", () => {
       "```sh name\npgraft stop \\\n  --nonsense\n```",
     ]
   ) assertMatch(usageProblems(markdown).join(), /There is no \w+ \W+nonsense/);
+});
+
+Deno.test("docs/ctl.md shows the current help (deno task ctl:reference writes it)", () => {
+  assertEquals(read("docs/ctl.md"), withCtlReference(read("docs/ctl.md")));
 });
