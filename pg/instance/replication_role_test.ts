@@ -134,7 +134,6 @@ Deno.test("who streams under a member's name counts for no standby, and loses th
     };
     // PostgreSQL does not tell the cases of letters apart.
     for (const name of ["pgraft_1_0_1", "PGRAFT_1_0_1"]) {
-      await a.instance.setReplicationRoles(only(ONE, TWO), LIMIT);
       await streamAs(name);
       await untilInstance("it streams", async () => {
         const rows = await a.instance.query(
@@ -144,10 +143,14 @@ Deno.test("who streams under a member's name counts for no standby, and loses th
       });
       assertEquals(await seen(), [[], [TWO]]);
       assertEquals(await a.instance.setReplicationRoles(wanted, LIMIT), [TWO]);
+      await streamAs("pgraft_2_0_1");
+      // While a connection with the false name is still there, the role loses its right again.
+      await untilInstance("it streams as itself", async () => {
+        const revoked = await a.instance.setReplicationRoles(wanted, LIMIT);
+        return revoked.length === 0 &&
+          (await seen())[0].includes("pgraft_2_0_1");
+      });
     }
-    await a.instance.setReplicationRoles(wanted, LIMIT);
-    await streamAs("pgraft_2_0_1");
-    await untilInstance("it streams as itself", () => isStreaming(b));
     assertEquals(await seen(), [["pgraft_2_0_1"], [TWO]]);
     assertEquals(await a.instance.setReplicationRoles(wanted, LIMIT), []);
   }));
