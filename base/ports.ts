@@ -72,9 +72,13 @@ export function freePorts(
   );
 }
 
-function listenIfFree(port: number): Deno.Listener | null {
+/** Listens on a port. Returns null if it is in use. */
+export function listenIfFree(
+  port: number,
+  hostname = "127.0.0.1",
+): Deno.Listener | null {
   try {
-    return Deno.listen({ hostname: "127.0.0.1", port });
+    return Deno.listen({ hostname, port });
   } catch (error) {
     if (error instanceof Deno.errors.AddrInUse) return null;
     throw error;

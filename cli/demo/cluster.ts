@@ -1,8 +1,10 @@
 import { join } from "node:path";
+import { reserveDemoPorts } from "./ports.ts";
 import {
-  freePorts,
   type OsAccount,
+  pause,
   pollUntil,
+  present,
   systemClock,
 } from "../../base/mod.ts";
 import { chownToAccount } from "../../server/os_user/mod.ts";
@@ -26,6 +28,8 @@ const PASSWORD_BYTES = 12;
 const SECRET_BYTES = 32;
 const POLL_MS = 25;
 const SETUP_TIMEOUT_MS = 10_000;
+const SETUP_TRIES = 5;
+const SETUP_PAUSE_MS = 500;
 const LOG_LINES = 12;
 
 /** The PostgreSQL that the nodes run. */
@@ -102,13 +106,15 @@ function configOf(
  *
  * @param root The demo's directory.
  * @param programs The PostgreSQL that they run.
+ * @param portMarks Holds the reservations of their ports.
  * @returns The cluster, which is still bootstrapping.
  */
 export async function startDemoCluster(
   root: string,
   programs: DemoPostgres,
+  portMarks: DisposableStack,
 ): Promise<DemoCluster> {
-  const all = freePorts(DEMO_NODE_COUNT * PORTS_PER_NODE);
+  const all = reserveDemoPorts(DEMO_NODE_COUNT * PORTS_PER_NODE, portMarks);
   const ids = Array.from({ length: DEMO_NODE_COUNT }, (_, at) => at + 1);
   const ports = ids.map((_, at) => portsOf(all, at));
   const members = ids.map((id, at) => `${id}@127.0.0.1:${ports[at]?.raft}`)
@@ -201,29 +207,41 @@ export function isDemoHealthy(
  * Unix socket.
  *
  * @param cluster The cluster.
- * @param primaryId Its primary.
+ * @param options The timeout and abort signal.
  */
 export async function createDemoTable(
-  { nodes, password }: DemoCluster,
-  primaryId: number,
+  cluster: DemoCluster,
+  options: DemoWaitOptions,
 ): Promise<void> {
-  const primary = nodes.find(({ id }) => id === primaryId);
-  if (primary === undefined) throw new DemoFailure("There is no primary");
-  const connection = openDemoConnection({
-    socket: primary.socket,
-    user: "postgres",
-  });
-  try {
-    for (
-      const statement of [
-        `create role ${DEMO_ROLE} login createdb password '${password}'`,
-        `create table ${DEMO_TABLE} (number bigint, at timestamptz default now())`,
-        `alter table ${DEMO_TABLE} owner to ${DEMO_ROLE}`,
-      ]
-    ) {
-      await connection.run(statement, [], SETUP_TIMEOUT_MS);
+  // On a busy machine, the primary may change meanwhile.
+  for (let tries = 1;; tries++) {
+    const { primary } = await waitForDemoStatus(
+      cluster,
+      "a primary takes writes",
+      options,
+      ({ primary, members }) =>
+        members.some(({ id, isOpen }) => isOpen && id === primary?.id),
+    );
+    const { socket } = present(
+      cluster.nodes.find(({ id }) => id === primary?.id),
+      "the primary",
+    );
+    const connection = openDemoConnection({ socket, user: "postgres" });
+    try {
+      await connection.run(
+        `drop table if exists ${DEMO_TABLE}; drop role if exists ${DEMO_ROLE};
+         create role ${DEMO_ROLE} login createdb password '${cluster.password}';
+         create table ${DEMO_TABLE} (number bigint, at timestamptz default now());
+         alter table ${DEMO_TABLE} owner to ${DEMO_ROLE}`,
+        [],
+        SETUP_TIMEOUT_MS,
+      );
+      return;
+    } catch (error) {
+      if (tries === SETUP_TRIES) throw error;
+      await pause(systemClock(), SETUP_PAUSE_MS, options.signal);
+    } finally {
+      connection.close();
     }
-  } finally {
-    connection.close();
   }
 }

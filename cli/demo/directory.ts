@@ -32,7 +32,8 @@ async function isLeftBehind(root: string): Promise<boolean> {
     if (!isDirectory || uid !== Deno.uid()) return false;
     const text = await Deno.readTextFile(join(root, OWNER_FILE));
     const [pid, beginning] = text.trim().split(" ");
-    return processStartTime(Number(pid)) !== beginning;
+    // An empty file is just being written.
+    return text !== "" && processStartTime(Number(pid)) !== beginning;
   } catch {
     // The directory is being created or removed.
     return false;

@@ -1,6 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
-import { freePorts, sendSignal } from "../../base/mod.ts";
+import { reserveDemoPorts } from "./ports.ts";
+import { freePorts, seededRandom, sendSignal } from "../../base/mod.ts";
 import {
   createDemoDirectory,
   removeDemoDirectory,
@@ -66,6 +67,8 @@ Deno.test("removeStaleDemos() ends what a killed demo left, and leaves the livin
     await left.status;
     await left.stdin.close();
     assertEquals(processStartTime(left.pid), null);
+    await Deno.writeTextFile(join(living, "demo.pid"), "");
+    await removeStaleDemos(own);
     assertEquals((await Deno.stat(living)).isDirectory, true);
   } finally {
     await Promise.all([own, living].map(removeDemoDirectory));
@@ -80,4 +83,12 @@ Deno.test("freePorts() finds others while some are taken", () => {
   const second = freePorts(15);
   for (const listener of listeners) listener.close();
   assertEquals(new Set([...first, ...second]).size, 30);
+});
+
+Deno.test("two demos get different ports, also if they draw the same numbers", () => {
+  using marks = new DisposableStack();
+  const ports = [1, 1].flatMap((seed) =>
+    reserveDemoPorts(15, marks, seededRandom(seed))
+  );
+  assertEquals(new Set(ports).size, 30);
 });

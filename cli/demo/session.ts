@@ -11,7 +11,6 @@ import {
   DemoFailure,
   type DemoPostgres,
   startDemoCluster,
-  waitForDemoStatus,
 } from "./cluster.ts";
 import {
   createDemoDirectory,
@@ -110,25 +109,19 @@ async function awaitFirstRow(
 async function startDemo(
   root: string,
   options: DemoOptions,
+  portMarks: DisposableStack,
 ): Promise<RunningDemo> {
   const { say, signal } = options;
   const { programs, words } = await findPrograms(root, options);
   signal.throwIfAborted();
   const startedMs = performance.now();
   await say(`Starting three nodes with ${words}, in ${root}`);
-  const cluster = await startDemoCluster(root, programs);
+  const cluster = await startDemoCluster(root, programs, portMarks);
   try {
     await say(
       "Waiting for the nodes to elect a leader and create the database",
     );
-    const waitOptions = { timeoutMs: BOOTSTRAP_TIMEOUT_MS, signal };
-    const view = await waitForDemoStatus(
-      cluster,
-      "a primary takes writes",
-      waitOptions,
-      ({ primary }) => primary !== null,
-    );
-    await createDemoTable(cluster, view.primary?.id ?? 0);
+    await createDemoTable(cluster, { timeoutMs: BOOTSTRAP_TIMEOUT_MS, signal });
     const writer = startDemoWriter(cluster.targets);
     try {
       await awaitFirstRow(writer, signal);
@@ -159,6 +152,7 @@ export async function withDemo<T>(
   options: DemoOptions,
   run: (demo: RunningDemo) => Promise<T>,
 ): Promise<T> {
+  using portMarks = new DisposableStack();
   const root = await createDemoDirectory();
   const endAtOnce = (): void =>
     signalAll(() => processesUsing(root), "SIGKILL");
@@ -169,7 +163,7 @@ export async function withDemo<T>(
         `Cleared away ${swept}, left by a demo that was killed`,
       );
     }
-    const demo = await startDemo(root, options);
+    const demo = await startDemo(root, options, portMarks);
     try {
       return await run(demo);
     } finally {
