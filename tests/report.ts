@@ -2,7 +2,7 @@
 export interface TestReport {
   /** How many tests and steps passed. */
   readonly passed: number;
-  /** The tests and steps that failed, as `file: name`. */
+  /** The tests and steps that failed, as `file: name`, and the start of the error on further lines. */
   readonly failed: readonly string[];
   /** The skipped tests and steps, as `file: name`. */
   readonly skipped: readonly string[];
@@ -25,6 +25,9 @@ export interface TestVerdict {
 
 const CASE =
   /<testcase name="([^"]*)" classname="([^"]*)" time="([^"]*)"[^>]*?(?:\/>|>([^]*?)<\/testcase>)/g;
+const FAILURE = /<(?:failure|error)\b[^>]*>([^<]*)/;
+/** Errors are repeated at the end, because the middle of a long log is often cut. */
+const MAX_ERROR_CHARACTERS = 1500;
 /** Separates a test's name from a step's name. A test's time includes its steps. */
 const STEP = " &gt; ";
 
@@ -50,8 +53,13 @@ export function readReport(xml: string): TestReport {
   for (const [, name = "", file = "", time, body = ""] of xml.matchAll(CASE)) {
     const own = name.includes(STEP) ? 0 : Number(time);
     seconds.set(file, (seconds.get(file) ?? 0) + own);
-    if (/<(failure|error)\b/.test(body)) {
-      failed.push(`${plain(file)}: ${plain(name)}`);
+    const failure = FAILURE.exec(body);
+    if (failure) {
+      const error = plain(failure[1] ?? "").trim().slice(
+        0,
+        MAX_ERROR_CHARACTERS,
+      );
+      failed.push(`${plain(file)}: ${plain(name)}\n${error}`);
     } else if (body.includes("<skipped")) {
       skipped.push(`${plain(file)}: ${plain(name)}`);
     } else passed += 1;

@@ -26,7 +26,7 @@ const NONE: TestReport = {
 Deno.test("readReport() counts every kind of result and names what was skipped", () => {
   assertEquals(readReport(XML), {
     passed: 2,
-    failed: ["./a_test.ts: bad"],
+    failed: ["./a_test.ts: bad\n</testcase>"],
     skipped: ['./a_test.ts: "x" &lt;'],
     seconds: new Map([["./a_test.ts", 0.003]]),
   });
