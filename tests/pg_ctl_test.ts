@@ -3,8 +3,7 @@ import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { present } from "../base/mod.ts";
 import { type CliResult, runMain } from "../testing/cli/cli_kit.ts";
-import { runTool } from "../testing/containers/mod.ts";
-import { REPOSITORY_ROOT } from "../testing/docs/mod.ts";
+import { openTerminal, TMUX_PROGRAM } from "../testing/terminal/mod.ts";
 import { until } from "../testing/nodes/mod.ts";
 import {
   connectPostgres,
@@ -114,29 +113,20 @@ async function replacesConfig(cluster: PgCluster): Promise<void> {
 }
 
 async function editsInTerminal(cluster: PgCluster): Promise<void> {
-  const env = {
-    TMPDIR: cluster.root,
-    PGRAFT_API: socketOf(cluster),
-    VISUAL: "echo editing; head -2 >>",
-    SHELL: "/bin/sh",
-  };
-  const tmux = (...args: string[]): Promise<string> =>
-    runTool([
-      "tmux",
-      "-f",
-      "/dev/null",
-      "-S",
-      join(cluster.root, "tmux"),
-      ...args,
-    ], { cwd: REPOSITORY_ROOT, env });
-  const shows = (text: RegExp): Promise<void> =>
-    until(async () => assertMatch(await tmux("capture-pane", "-pJ"), text), {
-      what: `the terminal shows ${text}`,
-    });
+  await using terminal = await openTerminal(
+    "pgraft ctl edit-config; pgraft ctl edit-config",
+    {
+      directory: cluster.root,
+      env: {
+        PGRAFT_API: socketOf(cluster),
+        VISUAL: "echo editing; head -2 >>",
+      },
+    },
+  );
+  const { shows, type } = terminal;
   const edit = async (): Promise<void> => {
     await shows(/editing$/);
-    await tmux(
-      "send-keys",
+    await type(
       "[postgresql.parameters]",
       "Enter",
       "lock_timeout = 77s",
@@ -144,27 +134,13 @@ async function editsInTerminal(cluster: PgCluster): Promise<void> {
     );
     await shows(/\+ lock_timeout = 77s *\nGo on\? \[y\/N\]$/);
   };
-  const command = `'${Deno.execPath()}' run -A main.ts ctl edit-config`;
-  await tmux(
-    "new-session",
-    "-d",
-    "-x",
-    "200",
-    "-y",
-    "50",
-    `${command}; ${command}; cat`,
-  );
-  try {
-    await edit();
-    await runCtl(cluster, "config set work_mem=5MB");
-    await tmux("send-keys", "y", "Enter");
-    await shows(/Your text is kept in/);
-    await edit();
-    await tmux("send-keys", "y", "Enter");
-    await shows(/is in force *\n\+ lock_timeout/);
-  } finally {
-    await tmux("kill-server");
-  }
+  await edit();
+  await runCtl(cluster, "config set work_mem=5MB");
+  await type("y", "Enter");
+  await shows(/Your text is kept in/);
+  await edit();
+  await type("y", "Enter");
+  await shows(/is in force *\n\+ lock_timeout/);
   assertEquals(
     await runCtl(cluster, "config get lock_timeout") +
       await runCtl(cluster, "config get work_mem"),
@@ -204,7 +180,7 @@ Deno.test("an operator who comes from Patroni", (t) =>
       await step(
         "edits it without undoing a colleague's change (needs tmux)",
         editsInTerminal,
-        "/usr/bin/tmux",
+        TMUX_PROGRAM,
       );
       await step(
         "gets the role checks with their parameters",
