@@ -208,8 +208,19 @@ export function applyMaintenance(
   if (command.maintenance && currentPrimary(state)?.id === command.id) {
     return "It is the primary; switch over first";
   }
-  const { maintenance } = command;
-  return patchMember(state, command.id, { ...member, maintenance });
+  const { id, maintenance } = command;
+  const other = [...state.members.values()].find((one) =>
+    one.stopped && one.id !== id
+  );
+  if (command.stopped && other) {
+    return `Node ${other.id} is stopped already; start it first`;
+  }
+  const { stopped = command.stopped, ...rest } = member;
+  return patchMember(state, id, {
+    ...rest,
+    maintenance,
+    ...maintenance && stopped && { stopped },
+  });
 }
 
 /** Assigns a task to a member. It replaces an unfinished earlier task. */

@@ -259,6 +259,8 @@ export interface MaintenanceCommand {
   readonly type: "maintenance";
   readonly id: MemberId;
   readonly maintenance: boolean;
+  /** Also stops PostgreSQL until the maintenance ends. */
+  readonly stopped?: true;
 }
 
 /** An operator requests a task on a member. */

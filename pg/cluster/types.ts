@@ -69,6 +69,8 @@ export interface DataMember {
   readonly away: boolean;
   /** The member is in maintenance: it gets no clients and never becomes primary. */
   readonly maintenance: boolean;
+  /** An operator keeps its PostgreSQL stopped. Only set during maintenance. */
+  readonly stopped?: true;
   /** The latest task that an operator requested; null for none. */
   readonly order: MemberTask | null;
 }

@@ -3,8 +3,9 @@ import {
   type ClusterState,
   grantOf,
   isSameCopy,
+  newestGrant,
 } from "../cluster/mod.ts";
-import { idle, localCopy } from "./local_copy.ts";
+import { idle, localCopy, stopBrokenServer } from "./local_copy.ts";
 import { planFollowing } from "./plan_following.ts";
 import { planPrimary } from "./plan_primary.ts";
 import { planSealing } from "./plan_sealing.ts";
@@ -33,6 +34,12 @@ export function plan(state: ClusterState, view: LocalView): AgentStep {
   if (view.job) return idle(`Under way: ${view.job.kind}`);
   const stranger = planUpgrade(state, view) ?? planForeignData(state, view);
   if (stranger) return stranger;
+  // A grant may have overtaken the operator's stop. A server that runs as a primary has its own rules (R33).
+  const isPrimary = newestGrant(state)?.winner.id === view.id ||
+    view.server.kind === "primary";
+  if (state.members.get(view.id)?.stopped && !isPrimary) {
+    return planStopped(view);
+  }
   if (phase.kind === "sealing") return planSealing(state, phase, view);
   if (view.saved.pledge > phase.epoch) {
     return idle(`Pledged to epoch ${view.saved.pledge}`);
@@ -44,6 +51,15 @@ export function plan(state: ClusterState, view: LocalView): AgentStep {
   return isSameCopy(grant.winner, localCopy(view))
     ? planPrimary(state, { phase, grant }, view)
     : planFollowing(state, { phase, grant }, view);
+}
+
+function planStopped({ id, server }: LocalView): AgentStep {
+  const why = `Stopped by an operator until pgraft ctl start ${id}`;
+  if (server.kind === "stopped") return idle(why);
+  if (server.kind === "hung" || server.kind === "leftovers") {
+    return stopBrokenServer(server);
+  }
+  return { kind: "stop", mode: "fast", why };
 }
 
 function planFounding(

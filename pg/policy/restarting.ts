@@ -21,12 +21,29 @@ export function whyNotRestart(
   if (!group.hasLeader || members.length > 0 && state.phase.kind !== "open") {
     return describeService(state, observations, group).text;
   }
-  const busy = [whyUnderWay(state), ...members.map(whyBusy)];
-  const others = members.filter(({ id }) => id !== node);
-  return whyNoMajority(group, node) ?? busy.find((why) => why !== null) ??
-    others.map((one) => whyNotServing(one, observations)).find((why) =>
-      why !== null
-    ) ?? null;
+  return whyNoMajority(group, node) ?? whyNotSettled(state, observations, node);
+}
+
+/**
+ * Returns why no PostgreSQL should be stopped now: something is under way, or a member does not serve.
+ *
+ * @param state The replicated state.
+ * @param observations The agents' reports.
+ * @param node A member whose PostgreSQL may be in any state; null for none.
+ */
+export function whyNotSettled(
+  state: ClusterState,
+  observations: Observations,
+  node: MemberId | null,
+): string | null {
+  const members = [...state.members.values()];
+  return [
+    whyUnderWay(state),
+    ...members.map(whyBusy),
+    ...members.filter(({ id }) => id !== node).map((one) =>
+      whyNotServing(one, observations)
+    ),
+  ].find((why) => why !== null) ?? null;
 }
 
 function whyNoMajority(
@@ -44,7 +61,8 @@ function whyNoMajority(
   return `Without ${without} there would be ${left} of ${voters.length} voting nodes, and ${needed} are needed`;
 }
 
-function whyUnderWay({ phase }: ClusterState): string | null {
+function whyUnderWay({ phase, members }: ClusterState): string | null {
+  if (phase.kind !== "open" && members.size > 0) return "No primary is open";
   return phase.kind === "open" && phase.handover !== null
     ? "A switchover is under way"
     : null;

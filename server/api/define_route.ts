@@ -181,6 +181,14 @@ export function stringParameter(
   return { schema, summary, required, read: (_name, text) => text ?? "" };
 }
 
+/** A member ID in a body. */
+export const MEMBER_ID_FIELD = v.pipe(
+  v.number(),
+  v.integer(),
+  v.minValue(1),
+  v.maxValue(1000),
+);
+
 /** A member ID in a path. */
 export const MEMBER_ID_PARAMETER: RouteParameter<number> = integerParameter(
   "The member's number",

@@ -44,18 +44,18 @@ import {
   EMPTY_BODY,
   jsonAnswers,
   jsonBody,
+  MEMBER_ID_FIELD,
   MEMBER_ID_PARAMETER,
   respondWith,
   type RouteBody,
 } from "./define_route.ts";
 
-const ID = v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(1000));
 const SWITCHOVER_BODY = v.strictObject({
-  target: v.optional(ID),
-  from: v.optional(ID),
+  target: v.optional(MEMBER_ID_FIELD),
+  from: v.optional(MEMBER_ID_FIELD),
 });
 const FAILOVER_BODY = v.strictObject({
-  target: v.optional(ID),
+  target: v.optional(MEMBER_ID_FIELD),
   allow_data_loss: v.optional(v.boolean(), false),
 });
 const RESTART_BODY = v.strictObject({ in_place: v.optional(v.boolean()) });
@@ -72,7 +72,7 @@ const TAGS_BODY = v.strictObject({
   failover_priority: v.optional(
     v.pipe(v.number(), v.integer(), v.minValue(0), v.maxValue(1000)),
   ),
-  cascade_from: v.optional(v.nullable(ID)),
+  cascade_from: v.optional(v.nullable(MEMBER_ID_FIELD)),
 });
 
 /** Creates a route that makes a cluster-wide change. */

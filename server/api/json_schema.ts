@@ -74,6 +74,7 @@ function convertType(schema: SchemaView): JsonSchema {
       return { type: "object", additionalProperties: inner(schema.value) };
     case "nullable":
       return { anyOf: [inner(schema.wrapped), { type: "null" }] };
+    case "variant":
     case "union":
       return {
         anyOf: (schema.options ?? []).map((one) => convert(viewOf(one))),

@@ -25,6 +25,7 @@ import { openapiRoute } from "./openapi.ts";
 import { processRoutes } from "./process.ts";
 import { roleRoutes } from "./roles.ts";
 import { routerRoutes } from "./router.ts";
+import { scheduleRoutes } from "./schedule.ts";
 import { sqlRoutes } from "./sql.ts";
 import { tokenRoutes } from "./tokens.ts";
 import { watchRoutes } from "./watch.ts";
@@ -87,6 +88,7 @@ export function apiRoutes(
     ...clusterRoutes(context),
     ...membershipRoutes(context),
     ...haRoutes(context),
+    ...scheduleRoutes(context),
     ...configRoutes(context),
     ...tokenRoutes(context),
     ...joinRoutes(context),

@@ -99,6 +99,13 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
   ["PUT /v1/synchronous-mode", { body: { mode: "quorum" }, status: 200 }],
   ["POST /v1/switchover", { body: {}, status: 409 }],
   ["POST /v1/failover", { body: {}, status: 409 }],
+  ["POST /v1/dry-run", { body: { kind: "restart" }, status: 200 }],
+  ["POST /v1/schedule", {
+    body: { kind: "restart", at_ms: Date.now() + 86_400_000 },
+    status: 201,
+  }],
+  ["GET /v1/schedule", { status: 200 }],
+  ["DELETE /v1/schedule/:id", { path: "/v1/schedule/1", status: 404 }],
   ["GET /v1/config", { status: 409 }],
   ["GET /v1/config/history", { status: 200 }],
   ["POST /v1/config", { body: { parameters: {} }, status: 409 }],
@@ -113,7 +120,7 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
     body: { maintenance: true },
     status: 404,
   }],
-  ...["restart", "reload", "reinit", "password"].map((order) =>
+  ...["restart", "reload", "reinit", "password", "stop"].map((order) =>
     [`POST /v1/nodes/:id/${order}`, {
       path: `/v1/nodes/1/${order}`,
       body: {},
@@ -159,6 +166,7 @@ const LOCAL: ReadonlySet<string> = new Set([
   "POST /v1/router/drain",
   "POST /v1/router/resume",
   "POST /v1/extension",
+  "POST /v1/dry-run",
   "POST /v1/election",
   "POST /v1/snapshot",
 ]);

@@ -20,7 +20,7 @@ import {
   logger,
   type LogLevelControl,
 } from "../observe/mod.ts";
-import { startHa } from "../postgres/mod.ts";
+import { runScheduledJobs, startHa } from "../postgres/mod.ts";
 import { Problem } from "../request/mod.ts";
 import {
   CLUSTER_PROTOCOL,
@@ -272,6 +272,9 @@ async function runAsMember(
   sqlServices.groupChanged();
   startLeaseClock(node);
   await beginHa(node, sqlServices);
+  const { ha, raft, machine, stopping: { signal } } = node;
+  // It never rejects, and ends with the node.
+  if (ha) void runScheduledJobs({ ha, raft, jobs: machine.schedule, signal });
   await publishMemberInfo(node);
   await registerKey(node);
 }

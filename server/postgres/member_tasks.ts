@@ -1,13 +1,15 @@
+import { whyNotSettled } from "../../pg/policy/mod.ts";
 import {
   type ClusterState,
   currentPrimary,
   type DataMember,
   type MemberId,
+  newestRule,
   type TaskKind,
 } from "../../pg/cluster/mod.ts";
 import { Problem } from "../request/mod.ts";
 import type { HighAvailability } from "./ha.ts";
-import { switchOver } from "./operator_requests.ts";
+import { checkSwitchover, switchOver } from "./operator_requests.ts";
 import { proposeRequest } from "./propose_request.ts";
 
 /** An operator's request for a task on a member. */
@@ -29,7 +31,12 @@ export async function requestMemberTask(
   { id, kind, inPlace }: MemberTaskRequest,
 ): Promise<number> {
   await ha.confirm();
-  memberOf(ha.state(), id);
+  if (memberOf(ha.state(), id).stopped) {
+    throw new Problem(
+      "conflict",
+      `An operator has stopped node ${id}; run pgraft ctl start ${id} first`,
+    );
+  }
   requireLiveAgent(ha, id);
   if (isPrimary(ha.state(), id)) {
     await switchOverIfNeeded(ha, id, kind, inPlace);
@@ -69,6 +76,41 @@ export async function setMaintenance(
   memberOf(ha.state(), id);
   if (maintenance && isPrimary(ha.state(), id)) await switchOver(ha, null);
   await proposeRequest(ha, { type: "maintenance", id, maintenance });
+}
+
+/** Throws unless the cluster takes writes without a member's PostgreSQL. */
+export function checkMemberStop(ha: HighAvailability, id: MemberId): void {
+  const state = ha.state();
+  memberOf(state, id);
+  requireLiveAgent(ha, id);
+  const others = (newestRule(state)?.standbys.length ?? 0) - 1;
+  const goesOnAlone = state.mode === "quorum" && state.members.size === 2 &&
+    !state.paused;
+  const isNeeded = state.mode !== "off" && !goesOnAlone &&
+    others < (newestRule(state)?.required ?? 0);
+  const why = isNeeded
+    ? "Commits would wait for it"
+    : whyNotSettled(state, ha.reports.observations(), id);
+  if (why !== null) {
+    throw new Problem("conflict", `Node ${id} can't be stopped now. ${why}`);
+  }
+  if (isPrimary(state, id)) checkSwitchover(ha, null);
+}
+
+/** Puts a member into maintenance, and keeps its PostgreSQL stopped until that ends. A primary switches over first. */
+export async function stopMember(
+  ha: HighAvailability,
+  id: MemberId,
+): Promise<void> {
+  await ha.confirm();
+  checkMemberStop(ha, id);
+  if (isPrimary(ha.state(), id)) await switchOver(ha, null, id);
+  await proposeRequest(ha, {
+    type: "maintenance",
+    id,
+    maintenance: true,
+    stopped: true,
+  });
 }
 
 function memberOf({ members }: ClusterState, id: MemberId): DataMember {

@@ -75,12 +75,18 @@ export {
 } from "./ha_responses.ts";
 export type { HbaChange } from "./hba_changes.ts";
 export { instanceOptions, routerAccessOf } from "./instance_options.ts";
+export * from "./job_runner.ts";
+export { type JobView, membersToRestart } from "./job_steps.ts";
 export {
+  checkMemberStop,
   type MemberTaskRequest,
   requestMemberTask,
   setMaintenance,
+  stopMember,
 } from "./member_tasks.ts";
 export {
+  checkFailover,
+  checkSwitchover,
   failOver,
   type FailoverRequest,
   type PrimaryChangeResult,

@@ -1,3 +1,4 @@
+import { invariant } from "../../base/mod.ts";
 import {
   type ClusterState,
   copyOf,
@@ -42,6 +43,17 @@ export async function switchOver(
   from?: MemberId,
 ): Promise<PrimaryChangeResult> {
   await ha.confirm();
+  const epoch = checkSwitchover(ha, target, from);
+  await proposeRequest(ha, { type: "handover", epoch, target });
+  return await waitForNewPrimary(ha, epoch, target);
+}
+
+/** Throws what {@linkcode switchOver} would refuse now. Returns the epoch that it would end. */
+export function checkSwitchover(
+  ha: HighAvailability,
+  target: MemberId | null,
+  from?: MemberId,
+): Epoch {
   const state = ha.state();
   const { phase } = state;
   if (phase.kind !== "open") {
@@ -62,9 +74,7 @@ export async function switchOver(
     );
   }
   checkTarget(ha, state, target);
-  const { epoch } = phase;
-  await proposeRequest(ha, { type: "handover", epoch, target });
-  return await waitForNewPrimary(ha, epoch, target);
+  return phase.epoch;
 }
 
 function checkTarget(
@@ -145,22 +155,10 @@ export async function failOver(
   await ha.confirm();
   const state = ha.state();
   const { phase } = state;
-  if (phase.kind === "unformed" || phase.kind === "founding") {
-    throw new Problem("conflict", "There is no database yet");
-  }
-  if (target !== null && !state.members.has(target)) {
-    throw new Problem("not_found", `Node ${target} is no data member`);
-  }
-  requireLiveTarget(ha, target);
-  if (!allowDataLoss) {
-    refuseLoss(ha, state);
-    requireCandidate(ha, state, target);
-  }
+  checkFailover(ha, { target, allowDataLoss });
+  invariant("epoch" in phase, "there is a database");
   const kind = allowDataLoss ? "forced" : "planned";
   if (phase.kind === "sealing") {
-    if (!allowDataLoss) {
-      throw new Problem("conflict", "An attempt is under way; see /v1/explain");
-    }
     const { epoch } = phase;
     await proposeRequest(ha, {
       type: "force",
@@ -183,6 +181,28 @@ export async function failOver(
     atMs: Date.now(),
   });
   return await waitForNewPrimary(ha, epoch, target);
+}
+
+/** Throws what {@linkcode failOver} would refuse now. */
+export function checkFailover(
+  ha: HighAvailability,
+  { target, allowDataLoss }: FailoverRequest,
+): void {
+  const state = ha.state();
+  const { phase } = state;
+  if (phase.kind === "unformed" || phase.kind === "founding") {
+    throw new Problem("conflict", "There is no database yet");
+  }
+  if (target !== null && !state.members.has(target)) {
+    throw new Problem("not_found", `Node ${target} is no data member`);
+  }
+  requireLiveTarget(ha, target);
+  if (allowDataLoss) return;
+  refuseLoss(ha, state);
+  requireCandidate(ha, state, target);
+  if (phase.kind === "sealing") {
+    throw new Problem("conflict", "An attempt is under way; see /v1/explain");
+  }
 }
 
 /** Refuses a failover that would stop the primary while no other member can take over. */

@@ -13,4 +13,5 @@ export * from "./config.ts";
 export * from "./etcd.ts";
 export * from "./failover.ts";
 export * from "./node.ts";
+export * from "./schedule.ts";
 export * from "./store.ts";

@@ -11,6 +11,7 @@ export const STATE_PARTS = [
   "sql",
   "tokens",
   "joins",
+  "schedule",
 ] as const;
 
 /** One of {@linkcode STATE_PARTS}. */

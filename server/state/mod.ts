@@ -48,6 +48,7 @@ export {
   type RaftTimingSettings,
   validateRaftTiming,
 } from "./raft_timing.ts";
+export * from "./schedule.ts";
 export * from "./sql_queue.ts";
 export {
   encodeTokenCommand,

@@ -1,3 +1,4 @@
+import { applySchedule, type ScheduledJob } from "./schedule.ts";
 import {
   applyCommand,
   type ClusterState,
@@ -84,6 +85,8 @@ export interface NodeMachine extends RaftStateMachine {
   sql(): SqlQueue;
   /** The named API tokens, in addition to those from token files. */
   tokens(): TokenTable;
+  /** The scheduled and running jobs, and the last that ended. */
+  schedule(): readonly ScheduledJob[];
   /** The outcome of a request, by its idempotency key. */
   change(key: Uint8Array): ChangeState;
 }
@@ -100,6 +103,7 @@ interface NodeMachineState {
   sql: SqlQueue;
   tokens: TokenTable;
   joins: readonly UsedJoinToken[];
+  schedule: readonly ScheduledJob[];
   applied: Index;
 }
 
@@ -117,6 +121,8 @@ const SECTIONS = {
   tokens: 8,
   /** Likewise written only once a join token was used. */
   joins: 9,
+  /** Likewise written only once there is a job. */
+  schedule: 10,
 } as const;
 
 /**
@@ -137,6 +143,7 @@ export function createNodeMachine(): NodeMachine {
     sql: EMPTY_SQL_QUEUE,
     tokens: NO_TOKENS,
     joins: [],
+    schedule: [],
     applied: 0,
   };
   return {
@@ -149,6 +156,7 @@ export function createNodeMachine(): NodeMachine {
     secret: () => state.secret,
     sql: () => state.sql,
     tokens: () => state.tokens,
+    schedule: () => state.schedule,
     change: (key) => stateOfChange(state.once, key),
     applyOperation: (operation, index, term = 0) =>
       apply(state, operation, { index, term }),
@@ -233,6 +241,11 @@ function applyPart(
       state.joins = applied.joins;
       return encodeJson(applied.result);
     }
+    case "schedule": {
+      const applied = applySchedule(state.schedule, decodeJson(data), at.index);
+      state.schedule = applied.jobs;
+      return encodeJson(applied.result);
+    }
     case "tokens": {
       const applied = applyTokens(state.tokens, data);
       state.tokens = applied.table;
@@ -278,6 +291,7 @@ function createSnapshot(
     [SECTIONS.sql, state.sql.operations.map(encodeJson)],
     [SECTIONS.tokens, [...state.tokens.values()].map(encodeJson)],
     [SECTIONS.joins, state.joins.map(encodeJson)],
+    [SECTIONS.schedule, state.schedule.map(encodeJson)],
     [SECTIONS.kv, state.kv.createSnapshot(index)],
     [SECTIONS.log, state.log.createSnapshot(index)],
   ]);
@@ -333,6 +347,7 @@ function restore(state: NodeMachineState, index: Index): SnapshotRestore {
   let secret: ClusterSecret = null;
   const operations: SqlOperation[] = [];
   const joins: UsedJoinToken[] = [];
+  const schedule: ScheduledJob[] = [];
   const tokens = new Map<string, NamedToken>();
   return {
     piece(data): void {
@@ -357,22 +372,18 @@ function restore(state: NodeMachineState, index: Index): SnapshotRestore {
           else secret = decodeSecret(piece);
           return;
         case SECTIONS.sql:
-          operations.push(decodeJson(piece));
-          return;
+          return void operations.push(decodeJson(piece));
         case SECTIONS.joins:
-          joins.push(decodeJson(piece));
-          return;
+          return void joins.push(decodeJson(piece));
+        case SECTIONS.schedule:
+          return void schedule.push(decodeJson(piece));
         case SECTIONS.tokens: {
           const token = decodeJson<NamedToken>(piece);
           tokens.set(token.hash, token);
           return;
         }
         default:
-          throw new RangeError(
-            `Section ${
-              data[0]
-            } of a snapshot is unknown: run the same version on every member`,
-          );
+          throw unknownSection(data[0]);
       }
     },
     done(): void {
@@ -387,7 +398,14 @@ function restore(state: NodeMachineState, index: Index): SnapshotRestore {
       state.sql = { operations };
       state.tokens = tokens;
       state.joins = joins;
+      state.schedule = schedule;
       state.applied = index;
     },
   };
+}
+
+function unknownSection(section: number | undefined): RangeError {
+  return new RangeError(
+    `Section ${section} of a snapshot is unknown: run the same version on every member`,
+  );
 }

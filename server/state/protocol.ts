@@ -5,7 +5,7 @@ import type { MemberTable } from "./members.ts";
  * The version of the peer messages and of the replicated state.
  *
  * Version 1 is pgraft 0.1.0, which reports no version. Version 2 adds member keys, tokens and the version field.
- * Version 3 adds join tokens and major upgrades of PostgreSQL.
+ * Version 3 adds join tokens, the schedule, stopped members and major upgrades of PostgreSQL.
  */
 export const CLUSTER_PROTOCOL = 3;
 

@@ -75,10 +75,19 @@ const REQUESTS: readonly (readonly [string, string, object?])[] = [
   ["POST", "/v1/pause", {}],
   ["POST", "/v1/resume", {}],
   ["PUT", "/v1/synchronous-mode", { mode: "quorum" }],
+  ["POST", "/v1/dry-run", { kind: "switchover" }],
+  ["POST", "/v1/schedule", {
+    kind: "restart",
+    pending: true,
+    at_ms: Date.now() + 86_400_000,
+  }],
+  ["GET", "/v1/schedule"],
+  ["DELETE", "/v1/schedule/INDEX"],
   ["POST", "/v1/switchover", {}],
   ["POST", "/v1/failover", {}],
   ["PUT", "/v1/nodes/STANDBY/tags", { failover_priority: 200 }],
-  ["PUT", "/v1/nodes/STANDBY/maintenance", { maintenance: false }],
+  ["POST", "/v1/nodes/STANDBY/stop", {}],
+  ["PUT", "/v1/nodes/INDEX/maintenance", { maintenance: false }],
   ["POST", "/v1/nodes/STANDBY/reload", {}],
   ["POST", "/v1/nodes/STANDBY/restart", {}],
   ["POST", "/v1/nodes/STANDBY/password", {}],
@@ -117,8 +126,8 @@ export async function recordExamples(
   const examples: ApiExample[] = [];
   let index = "";
   for (const [method, template, given] of REQUESTS) {
-    // The cluster does not count as settled while it has node 4.
-    const { primary } = template.startsWith("/v1/nodes/4")
+    // The cluster does not count as settled while it has node 4, or a stopped node.
+    const { primary } = /^\/v1\/nodes\/(4|INDEX)/.test(template)
       ? await cluster.opened()
       : await cluster.settled();
     if (template.endsWith("/promote")) await connectNewMember(cluster);
@@ -143,7 +152,10 @@ export async function recordExamples(
       }
       return await readExcerpt(path, response);
     }, { what: `${method} ${path} succeeds` });
-    if (path === "/v1/sql") index = String(JSON.parse(text).raft_index);
+    if (method === "POST" && /\/(sql|schedule|stop)$/.test(path)) {
+      const made = JSON.parse(text);
+      index = String(made.raft_index ?? made.id);
+    }
     examples.push({ method, path, body, response: redact(text, cluster.root) });
   }
   return [...examples, ...await recordJoin()];
