@@ -16,6 +16,9 @@ export const EXIT = {
   brokenPipe: 141,
 } as const;
 
+/** Failures that ramctrl has exit codes for. */
+export type FailureKind = "not_found" | "unreachable" | "denied";
+
 /** Thrown when a command fails. `main` prints the message and returns the exit code. */
 export class CommandFailure extends Error {
   override readonly name = "CommandFailure";
@@ -23,19 +26,24 @@ export class CommandFailure extends Error {
   readonly exitCode: number;
   /** Advice for the user, printed line by line below the message. */
   readonly hints: readonly string[];
+  /** What kind of failure it is, where that is known. */
+  readonly kind: FailureKind | null;
 
   /**
    * @param message What went wrong.
    * @param exitCode One of {@linkcode EXIT}.
    * @param hints Advice for the user.
+   * @param kind What kind of failure it is.
    */
   constructor(
     message: string,
     exitCode: number,
     hints: readonly string[] = [],
+    kind: FailureKind | null = null,
   ) {
     super(message);
     this.exitCode = exitCode;
     this.hints = hints;
+    this.kind = kind;
   }
 }

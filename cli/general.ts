@@ -12,7 +12,7 @@ async function help(
   words: readonly string[],
   { io, root }: CliContext,
 ): Promise<number> {
-  const node = findCommand(root, words);
+  const node = findCommand(root, words) ?? findCommand(root, ["ctl", ...words]);
   if (node !== null) {
     await io.out(fullHelp(node, io.color));
     return EXIT.ok;
@@ -64,6 +64,7 @@ export const GENERAL_COMMANDS: readonly CliCommand[] = [
   }),
   defineCommand({
     path: "help",
+
     summary: "Print the help of a command",
     examples: [{
       line: "pgraft help ctl kv put",
@@ -72,6 +73,17 @@ export const GENERAL_COMMANDS: readonly CliCommand[] = [
     options: {},
     args: { words: restArguments("COMMAND", "The words of the command") },
     run: ({ args }, context) => help(args.words, context),
+  }),
+  defineCommand({
+    path: "ctl help",
+    summary: "Print the help of a command",
+    examples: [{
+      line: "pgraft ctl help restart",
+      does: "The same as pgraft ctl restart --help",
+    }],
+    options: {},
+    args: { words: restArguments("COMMAND", "The words after ctl") },
+    run: ({ args }, context) => help(["ctl", ...args.words], context),
   }),
   defineCommand({
     path: "version",

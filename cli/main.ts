@@ -1,3 +1,4 @@
+import { isRamctrl, parseRamctrlLine, ramctrlExitCode } from "./ramctrl.ts";
 import { messageOf } from "../base/mod.ts";
 import { CLI_COMMANDS } from "./commands.ts";
 import { CommandFailure, EXIT } from "./exit_codes.ts";
@@ -10,7 +11,8 @@ import { versionText } from "./version.ts";
 
 async function runLine(args: readonly string[], io: Io): Promise<number> {
   const root = buildCommandTree(CLI_COMMANDS);
-  const parsed = parseCommandLine(root, args, io.env);
+  const parse = isRamctrl(args) ? parseRamctrlLine : parseCommandLine;
+  const parsed = parse(root, args, io.env);
   switch (parsed.kind) {
     case "help":
       await io.out(fullHelp(parsed.node, io.color));
@@ -55,9 +57,13 @@ async function report(error: unknown, io: Io): Promise<number> {
  * ```
  */
 export async function main(args: readonly string[], io: Io): Promise<number> {
+  const translate = isRamctrl(args) ? ramctrlExitCode : (code: number) => code;
   try {
-    return await runLine(args, io);
+    return translate(await runLine(args, io), null);
   } catch (error) {
-    return await report(error, io);
+    return translate(
+      await report(error, io),
+      error instanceof CommandFailure ? error.kind : null,
+    );
   }
 }

@@ -55,12 +55,12 @@ const lines: Array<[string, string[], string]> = [
   [
     "takes other words in another group",
     ["ctl", "show", "nodes"],
-    "run ctl nodes list {}",
+    'run ctl nodes list {"node":null}',
   ],
   [
     "takes another word of a group",
     ["ctl", "node", "ls"],
-    "run ctl nodes list {}",
+    'run ctl nodes list {"node":null}',
   ],
   [
     "takes options before the words below",

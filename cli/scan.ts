@@ -1,7 +1,13 @@
+import {
+  ARGUMENT_OPTIONS,
+  EARLY_FLAGS,
+  OTHER_COMMANDS,
+  OTHER_OPTIONS,
+} from "./other_words.ts";
 import { findNearestWord, splitFlag, takeFlagValue } from "../base/mod.ts";
 import type { CommandNode } from "./command.ts";
 import { longOptionName, type OptionSpec, quoteInput } from "./options.ts";
-import { optionsAt } from "./tree.ts";
+import { findCommand, optionsAt } from "./tree.ts";
 
 /** A command line split into command, options and arguments. The values are not parsed yet. */
 export interface ScannedCommandLine {
@@ -33,6 +39,10 @@ interface Scan {
   readonly left: string[];
   readonly words: string[];
   readonly given: Map<string, (string | null)[]>;
+  /** Arguments that were given as options, by position. */
+  readonly named: Map<number, string>;
+  /** Flags that stood before their command. */
+  readonly early: string[];
   node: CommandNode;
 }
 
@@ -47,8 +57,8 @@ function findOption(node: CommandNode, name: string): FoundOption | null {
       (spec.short !== undefined && name === `-${spec.short}`);
     if (isMeant) return { key, spec };
   }
-  // patronictl and ramctrl skip their questions with --force.
-  return name === "--force" ? findOption(node, "--yes") : null;
+  const ours = OTHER_OPTIONS.get(name);
+  return ours === undefined ? null : findOption(node, ours);
 }
 
 function addOptionValue(scan: Scan, key: string, text: string | null): void {
@@ -77,6 +87,31 @@ function isOption(text: string): boolean {
   return text.startsWith("-") && text !== "-";
 }
 
+function scanForeignOption(
+  scan: Scan,
+  name: string,
+  inline: string | null,
+): ScanExit | null {
+  const { row } = scan.node;
+  if (row.kind === "group") {
+    if (inline !== null || !EARLY_FLAGS.includes(name)) {
+      return unknownOption(scan, name);
+    }
+    scan.early.push(name);
+    return null;
+  }
+  const position = Object.values(row.args).findIndex(({ placeholder }) =>
+    ARGUMENT_OPTIONS.get(name)?.includes(placeholder)
+  );
+  if (position < 0) return unknownOption(scan, name);
+  const text = takeFlagValue(inline, scan.left, (next) => !isOption(next));
+  if (text === null || scan.named.has(position)) {
+    return usageExit(scan, `${name} needs exactly one value`);
+  }
+  scan.named.set(position, text);
+  return null;
+}
+
 function scanOption(
   scan: Scan,
   name: string,
@@ -85,7 +120,7 @@ function scanOption(
   if (HELP_FLAGS.includes(name)) return { kind: "help", node: scan.node };
   if (VERSION_FLAGS.includes(name)) return { kind: "version" };
   const found = findOption(scan.node, name);
-  if (found === null) return unknownOption(scan, name);
+  if (found === null) return scanForeignOption(scan, name, inline);
   const { key, spec } = found;
   if (spec.takes === "nothing") {
     if (inline !== null) {
@@ -128,6 +163,17 @@ function scanShort(scan: Scan, text: string): ScanExit | null {
   return null;
 }
 
+function suggestCommand(node: CommandNode, word: string): string | null {
+  if (findCommand(node, ["ctl", word])) return `pgraft ctl ${word}`;
+  const near = findNearestWord(word, [
+    ...node.children.keys(),
+    ...node.aliases.keys(),
+  ]);
+  const ours = OTHER_COMMANDS.get(word);
+  const isInSubgroup = node.row.path.includes(" ");
+  return ours === undefined || isInSubgroup && near ? near : `pgraft ${ours}`;
+}
+
 function descend(scan: Scan, word: string): ScanExit | null {
   const { children, aliases } = scan.node;
   const next = children.get(word) ?? aliases.get(word);
@@ -135,7 +181,7 @@ function descend(scan: Scan, word: string): ScanExit | null {
     scan.node = next;
     return null;
   }
-  const meant = findNearestWord(word, [...children.keys(), ...aliases.keys()]);
+  const meant = suggestCommand(scan.node, word);
   const hint = meant === null ? "" : `; did you mean ${meant}`;
   return usageExit(scan, `There is no command ${quoteInput(word)} here${hint}`);
 }
@@ -160,7 +206,12 @@ function scanOwnFlags(scan: Scan): ScanExit | null {
 function scanText(scan: Scan, text: string): ScanExit | null {
   if (text.startsWith("--")) return scanLong(scan, text);
   if (isOption(text)) return scanShort(scan, text);
-  if (scan.node.row.kind === "group") return descend(scan, text);
+  // A command may have subcommands too, as `metrics` has.
+  const isSubcommand = scan.words.length === 0 &&
+    findCommand(scan.node, [text]) !== null;
+  if (isSubcommand || scan.node.row.kind === "group") {
+    return descend(scan, text);
+  }
   scan.words.push(text);
   return null;
 }
@@ -181,6 +232,8 @@ export function scanCommandLine(
     left: [...args],
     words: [],
     given: new Map(),
+    named: new Map(),
+    early: [],
     node: root,
   };
   for (;;) {
@@ -198,6 +251,21 @@ export function scanCommandLine(
     const stopped = scanText(scan, text);
     if (stopped !== null) return stopped;
   }
-  const { node, given, words } = scan;
+  return finishScan(scan);
+}
+
+function finishScan(scan: Scan): ScannedCommandLine | ScanExit {
+  const { node, given, words, named, early } = scan;
+  // An alias can lead to a command that lacks an option given before it. It must not be ignored.
+  const lost = [...given.keys()].find((key) => !optionsAt(node).has(key));
+  if (lost !== undefined) return unknownOption(scan, longOptionName(lost));
+  for (const name of early) {
+    const found = findOption(node, name);
+    if (found?.spec.takes !== "nothing") return unknownOption(scan, name);
+    addOptionValue(scan, found.key, null);
+  }
+  for (const [position, text] of [...named].sort(([a], [b]) => a - b)) {
+    words.splice(position, 0, text);
+  }
   return { kind: "scanned", node, given, words };
 }

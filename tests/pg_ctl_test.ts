@@ -153,12 +153,12 @@ async function demotesOnlyThePrimary(cluster: PgCluster): Promise<void> {
   const standby = present((await cluster.standbys())[0], "a standby");
   for (const line of ["demote", "switchover --leader"]) {
     assertMatch(
-      (await tryCtl(cluster, `${line} node${standby.id}`)).err,
+      (await tryCtl(cluster, `${line} node${standby.id} --force`)).err,
       /is the primary, not node/,
     );
   }
   assertMatch(
-    await runCtl(cluster, `demote node${primary.id}`),
+    await runCtl(cluster, `demote node${primary.id} --force`),
     /is the primary in epoch/,
   );
 }

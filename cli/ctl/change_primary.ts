@@ -1,4 +1,6 @@
+import { SCHEDULE_OPTIONS, startTimeLines, submitJob } from "./schedule.ts";
 import {
+  CLUSTER_RESPONSE,
   EXPLAIN_RESPONSE,
   type ExplainJson,
   NEW_PRIMARY_RESPONSE,
@@ -10,13 +12,14 @@ import {
   flagOption,
   optionalArgument,
   type OptionSpec,
+  type OptionValues,
   optionWithDefault,
   requiredArgument,
   valueOption,
 } from "../options.ts";
 import { escapeLine } from "../style.ts";
 import { secondsType } from "../text_types.ts";
-import { confirmAction, YES_OPTION } from "./confirmation.ts";
+import { checkAction, CONFIRM_OPTIONS, mayProceed } from "./confirmation.ts";
 import { NODE_TYPE, resolveNodeNames, TARGET_TYPE } from "./node_names.ts";
 import { formatPhases } from "./postgres.ts";
 import { ApiFailure } from "./problem.ts";
@@ -138,6 +141,38 @@ function onlyTarget(
   throw new CommandFailure("Give either TARGET or --candidate", EXIT.usage);
 }
 
+async function switchOver(
+  session: CtlSession,
+  options: OptionValues<typeof SCHEDULE_OPTIONS>,
+  target: number | null,
+  leader: number | null,
+): Promise<number> {
+  const atMs = options.at?.(session.io.now()) ?? null;
+  // This read also moves a responsive node to the front.
+  const { primary } = await session.client.get(CLUSTER_RESPONSE, "/v1/cluster");
+  // The primary may change while the question is open, or before the scheduled time.
+  const from = leader ??
+    (options.yes && atMs === null ? null : primary?.id ?? null);
+  const body = {
+    ...target !== null && { target },
+    ...from !== null && { from },
+  };
+  const job = { kind: "switchover", at_ms: atMs, ...body };
+  if (options.dryRun) await checkAction(session, job);
+  const lines = [
+    `All sessions of the primary${
+      primary ? `, node ${primary.id},` : ""
+    } end. ${
+      target === null ? "The best standby" : `Node ${target}`
+    } takes over.`,
+    ...startTimeLines(atMs),
+  ];
+  if (!await mayProceed(session, options, lines)) return EXIT.ok;
+  return atMs === null
+    ? await changePrimary(session, { path: "/v1/switchover", body })
+    : await submitJob(session, job, options.wait);
+}
+
 /** `pgraft ctl switchover`. */
 export const SWITCHOVER_COMMAND: CliCommand = ctlCommand({
   path: "ctl switchover",
@@ -148,16 +183,19 @@ export const SWITCHOVER_COMMAND: CliCommand = ctlCommand({
     "Sessions of the old primary are ended; it comes back as a standby. Returns once the new " +
     "primary is open. If the target can't take over, the old primary goes on. A node waits a " +
     "minute for the end.",
+    "A scheduled switchover fails if another node has become the primary by then.",
   ],
   examples: [
     { line: "pgraft ctl switchover", does: "Let the best standby take over" },
     { line: "pgraft ctl switchover node2", does: "Let node2 take over" },
+    { line: "pgraft ctl switchover node2 --at 03:00", does: "Do it tonight" },
   ],
   options: {
     candidate: CANDIDATE,
     leader: valueOption(NODE_TYPE, {
       help: "Refuse unless this node is the primary",
     }),
+    ...SCHEDULE_OPTIONS,
     timeout: TIMEOUT,
   },
   args: { target: TARGET },
@@ -167,12 +205,7 @@ export const SWITCHOVER_COMMAND: CliCommand = ctlCommand({
       options,
     );
     const target = onlyTarget(args.target, candidate);
-    await readExplain(session);
-    const body = {
-      ...target !== null && { target },
-      ...leader !== null && { from: leader },
-    };
-    return await changePrimary(session, { path: "/v1/switchover", body });
+    return await switchOver(session, options, target, leader);
   },
 });
 
@@ -185,10 +218,10 @@ export const DEMOTE_COMMAND: CliCommand = ctlCommand({
     "It fails if another node is the primary. So two operators who run it cause one switchover.",
   ],
   examples: [{ line: "pgraft ctl demote node1", does: "Make node1 a standby" }],
-  options: { timeout: TIMEOUT },
+  options: { ...SCHEDULE_OPTIONS, timeout: TIMEOUT },
   args: { from: requiredArgument(NODE_TYPE, "The primary's ID or name") },
-  run: ({ args: { from } }, session) =>
-    changePrimary(session, { path: "/v1/switchover", body: { from } }),
+  run: ({ options, args: { from } }, session) =>
+    switchOver(session, options, null, from),
 });
 
 /** `pgraft ctl failover`. */
@@ -220,23 +253,23 @@ export const FAILOVER_COMMAND: CliCommand = ctlCommand({
         "Accept the loss of commits that no reachable node is known to hold",
     }),
     candidate: CANDIDATE,
-    yes: YES_OPTION,
+    ...CONFIRM_OPTIONS,
     timeout: TIMEOUT,
   },
   args: { target: TARGET },
   run: async ({ options, args }, session) => {
     const { candidate } = await resolveNodeNames(session.client, options);
     const target = onlyTarget(args.target, candidate);
-    const { allowDataLoss, yes } = options;
+    const { allowDataLoss, dryRun } = options;
     const explained = await readExplain(session);
-    await confirmAction(session, {
-      lines: warnings(explained, allowDataLoss),
-      yes,
-    });
     const body = {
       ...(target === null ? {} : { target }),
       ...(allowDataLoss ? { allow_data_loss: true } : {}),
     };
+    if (dryRun) await checkAction(session, { kind: "failover", ...body });
+    if (
+      !await mayProceed(session, options, warnings(explained, allowDataLoss))
+    ) return EXIT.ok;
     return await changePrimary(session, { path: "/v1/failover", body });
   },
 });

@@ -51,6 +51,8 @@ export interface CtlClientOptions {
   readonly endpoints: readonly ApiEndpoint[];
   /** The token, or null for none. */
   readonly token: string | null;
+  /** The cluster that the nodes must belong to. */
+  readonly clusterName?: string | null;
   readonly tls: ClientTls;
   /** The timeout of a call, including all retries. */
   readonly timeoutMs: number;
@@ -64,6 +66,8 @@ export interface CtlClientOptions {
 export interface CtlClient {
   /** Each node's share of the timeout of a call. */
   readonly nodeTimeoutMs: number;
+  /** Whether the nodes are reached by Unix sockets, and so run on this machine. */
+  readonly isLocal: boolean;
   /**
    * Tries the nodes in order until one responds.
    *
@@ -103,13 +107,16 @@ interface CallState {
 }
 
 function headersFor(
-  token: string | null,
+  { token, clusterName }: CtlClientOptions,
   { method, headers = {}, isStream = false }: ApiRequest,
 ): Record<string, string> {
   const id = crypto.randomUUID();
   return {
     accept: isStream ? "text/event-stream" : "application/json",
     ...headers,
+    ...clusterName
+      ? { "x-pgraft-cluster": encodeURIComponent(clusterName) }
+      : {},
     ...(token === null ? {} : { authorization: `Bearer ${token}` }),
     ...(method === "GET" ? {} : {
       "content-type": "application/json",
@@ -176,6 +183,7 @@ function unreachableFailure(callState: CallState): CommandFailure {
       : [
         "Start one with pgraft serve, or name a node's api.advertise with --api HOST:PORT or PGRAFT_API",
       ],
+    "unreachable",
   );
 }
 
@@ -315,10 +323,10 @@ async function call<S extends v.GenericSchema>(
   schema: S,
   request: ApiRequest,
 ): Promise<JsonOf<S>> {
-  const { token, timeoutMs, signal, onRetry } = caller.options;
+  const { timeoutMs, signal, onRetry } = caller.options;
   const callState: CallState = {
     request,
-    headers: headersFor(token, request),
+    headers: headersFor(caller.options, request),
     deadlineMs: performance.now() + timeoutMs,
     leastMs: request.method === "GET" ? 0 : responseMarginMs(timeoutMs),
     outcomes: new Map(),
@@ -351,6 +359,7 @@ function openShortPath(socket: string): SocketPath {
       `The socket ${socket} cannot be reached: ${messageOf(error)}`,
       EXIT.failure,
       SOCKET_ADVICE,
+      "unreachable",
     );
   }
 }
@@ -384,6 +393,7 @@ export function createCtlClient(options: CtlClientOptions): CtlClient {
   const caller: ClientState = { options, endpoints: lines };
   return {
     nodeTimeoutMs: timeoutMs / endpoints.length,
+    isLocal: endpoints.every(({ socket }) => socket !== null),
     call: (schema, request) => call(caller, schema, request),
     get: (schema, path) =>
       call(caller, schema, { method: "GET", path, isIdempotent: true }),

@@ -1,3 +1,7 @@
+import { WATCH_COMMAND } from "./watch_cluster.ts";
+import { MAINTENANCE_COMMANDS } from "./maintenance.ts";
+import { SCHEDULE_COMMANDS } from "./schedule.ts";
+import { RESTART_COMMAND } from "./restart.ts";
 import { HBA_COMMANDS } from "./hba.ts";
 import { LOOKUP_COMMANDS } from "./lookups.ts";
 import { MEMBER_LIST_COMMANDS } from "./member_list.ts";
@@ -26,7 +30,7 @@ import { SECRET_COMMANDS } from "./secret.ts";
 import { CTL_OPTIONS } from "./session.ts";
 import { STATUS_COMMAND } from "./status.ts";
 import { TOKEN_COMMANDS } from "./tokens.ts";
-import { UPGRADE_CHECK_COMMAND } from "./upgrade.ts";
+import { CTL_VERSION_COMMAND, UPGRADE_CHECK_COMMAND } from "./upgrade.ts";
 import { WATCH_KEYS_COMMAND } from "./watch_keys.ts";
 
 /** The commands of `pgraft ctl`. Each group precedes its subcommands. */
@@ -38,7 +42,9 @@ export const CTL_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
     about: [
       "Data goes to standard output, messages to standard error. While there is no leader, a call " +
       "is retried until --timeout. Retries use one idempotency key, so a change is applied once.",
-      "Where a command has --yes and no --force of its own, the two mean the same.",
+      "A command that interrupts service or destroys data asks first, and knows --dry-run. " +
+      "Without a terminal it needs --yes or --force; only nodes remove has a --force of its own.",
+      "If you know patronictl: leave the cluster's name out. Its leader is the primary here.",
       [
         "Exit codes:",
         "  0    Success",
@@ -81,33 +87,35 @@ export const CTL_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
   ...CONFIG_COMMANDS,
   ...HBA_COMMANDS,
   ...TOKEN_COMMANDS,
+  RESTART_COMMAND,
+  ...SCHEDULE_COMMANDS,
   ...MEMBER_TASK_COMMANDS,
+  ...MAINTENANCE_COMMANDS,
   UPGRADE_CHECK_COMMAND,
+  CTL_VERSION_COMMAND,
   ...ROUTER_COMMANDS,
   ...KV_COMMANDS,
   WATCH_KEYS_COMMAND,
+  WATCH_COMMAND,
   ...LOG_COMMANDS,
   ...LEADERSHIP_COMMANDS,
   ...PROCESS_COMMANDS,
   ...EXTENSION_COMMANDS,
-  defineGroup({
-    path: "ctl show",
-    summary: "Other names of commands that show something",
-    hidden: true,
-    examples: [{
-      line: "pgraft ctl show nodes",
-      does: "The same as pgraft ctl nodes list",
-    }],
-    options: {},
-  }),
-  defineGroup({
-    path: "ctl cluster",
-    summary: "Other names of commands about the cluster",
-    hidden: true,
-    examples: [{
-      line: "pgraft ctl cluster status",
-      does: "The same as pgraft ctl status",
-    }],
-    options: {},
-  }),
+  aliasGroup("show", "nodes", "nodes list"),
+  aliasGroup("cluster", "status", "status"),
+  aliasGroup("replica", "rebuild 3", "reinit 3"),
+  aliasGroup("set", "replication-mode quorum", "mode quorum"),
 ];
+
+function aliasGroup(name: string, example: string, ours: string): CommandGroup {
+  return defineGroup({
+    path: `ctl ${name}`,
+    summary: "ramctrl's names of commands",
+    hidden: true,
+    examples: [{
+      line: `pgraft ctl ${name} ${example}`,
+      does: `The same as pgraft ctl ${ours}`,
+    }],
+    options: {},
+  });
+}

@@ -163,6 +163,38 @@ function readAssignment(text: string): [string, string] {
   );
 }
 
+const VALIDATE: CliCommand = ctlCommand({
+  path: "ctl config validate",
+  summary:
+    "Check that every member's PostgreSQL has accepted the configuration",
+  about: [
+    "Each change is validated before it is stored. A node's own file is checked by pgraft serve --check.",
+  ],
+  examples: [{
+    line: "pgraft ctl config validate",
+    does: "Exit with 1 if a member is behind or refuses it",
+  }],
+  options: {},
+  args: {},
+  run: async (_call, session) => {
+    const { version, members } = await fetchConfig(session, null);
+    const problems = members.filter((one) =>
+      one.fault !== null || one.version !== version
+    ).map((one) =>
+      `Node ${one.id}: ${
+        one.fault ?? `has version ${one.version}, not ${version}`
+      }`
+    );
+    await printResult(
+      session,
+      { version, problems },
+      problems.map(escapeLine).join("\n") ||
+        `All members have accepted version ${version}`,
+    );
+    return problems.length === 0 ? EXIT.ok : EXIT.failure;
+  },
+});
+
 const SET: CliCommand = ctlCommand({
   path: "ctl config set",
   summary:
@@ -307,6 +339,7 @@ export const CONFIG_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
   SHOW,
   GET,
   SET,
+  VALIDATE,
   CONFIG_EDIT_COMMAND,
   DIFF,
   HISTORY,

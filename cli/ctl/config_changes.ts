@@ -83,7 +83,8 @@ export async function submitConfigChange(
   await printSuccess(session, answer, text.join("\n"));
   if (
     answer.changes.every(({ name }) =>
-      name.startsWith(HBA_PREFIX) || name === HBA_ORDER
+      name.startsWith(HBA_PREFIX) || name === HBA_ORDER ||
+      isClusterSetting(name)
     )
   ) return EXIT.ok;
   await printNote(

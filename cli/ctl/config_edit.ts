@@ -46,16 +46,16 @@ async function runEditor({ env }: Io, path: string): Promise<void> {
   );
 }
 
-/** Shows what a text would change, asks, and applies it unless somebody else has changed `config` meanwhile. */
+/** Shows what new settings would change, asks, and applies them unless somebody else has changed `config` meanwhile. */
 async function replaceConfig(
   session: CtlSession,
   config: ConfigJson,
-  text: string,
+  after: ReadonlyMap<string, string>,
   { yes, dryRun, comment }: EditOptions,
 ): Promise<number> {
   const before = parseConfigSections(formatConfigSections(config));
   // The cluster's settings and the rules' order can't be unset.
-  const changes = diffSettings(before, parseConfigSections(text)).filter((
+  const changes = diffSettings(before, after).filter((
     { name, to },
   ) => to !== null || !(isClusterSetting(name) || name === HBA_ORDER));
   const lines = changes.map(formatConfigChange);
@@ -75,6 +75,20 @@ async function replaceConfig(
     comment,
     expect: config.version,
   });
+}
+
+function withParameters(
+  config: ConfigJson,
+  assignments: readonly string[],
+): Map<string, string> {
+  const settings = new Map(parseConfigSections(formatConfigSections(config)));
+  for (const text of assignments) {
+    const [, name, value] = /^([\w.]+)=(.*)$/.exec(text) ?? [];
+    if (!name) throw new CommandFailure("--pg takes NAME=VALUE", EXIT.usage);
+    if (value) settings.set(name.toLowerCase(), value);
+    else settings.delete(name.toLowerCase());
+  }
+  return settings;
 }
 
 async function editConfig(
@@ -99,7 +113,7 @@ async function editConfig(
     const code = await replaceConfig(
       session,
       config,
-      await Deno.readTextFile(path),
+      parseConfigSections(await Deno.readTextFile(path)),
       options,
     );
     isUnsaved = false;
@@ -131,6 +145,17 @@ export const CONFIG_EDIT_COMMAND: CliCommand = ctlCommand({
     replace: valueOption(FILE_TYPE, {
       help: "Take this file instead of an editor; - for standard input",
     }),
+    pg: {
+      ...valueOption(textType("NAME=VALUE"), {
+        short: "p",
+        help:
+          "Set this parameter instead of opening an editor; no value removes it; may be repeated",
+      }),
+      read: (texts: readonly (string | null)[]) => ({
+        ok: true as const,
+        value: texts.map(String),
+      }),
+    },
     dryRun: flagOption({ short: "n", help: "Only show what differs" }),
     comment: valueOption(textType("TEXT"), {
       help: "The reason, for the history",
@@ -140,15 +165,26 @@ export const CONFIG_EDIT_COMMAND: CliCommand = ctlCommand({
   args: {},
   run: async ({ options }, session) => {
     const { io } = session;
-    const { replace } = options;
+    const { replace, pg } = options;
+    if (replace !== null && pg.length > 0) {
+      throw new CommandFailure("Give either --replace or --pg", EXIT.usage);
+    }
     const config = await fetchConfig(session, null);
+    if (pg.length > 0) {
+      return await replaceConfig(
+        session,
+        config,
+        withParameters(config, pg),
+        options,
+      );
+    }
     if (replace === null) return await editConfig(session, config, options);
     const bytes =
       await (replace === "-" ? io.readInput() : readNamedFile(io, replace));
     return await replaceConfig(
       session,
       config,
-      new TextDecoder().decode(bytes),
+      parseConfigSections(new TextDecoder().decode(bytes)),
       options,
     );
   },

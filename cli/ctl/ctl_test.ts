@@ -95,9 +95,8 @@ Deno.test("status begins with what a client would find, and notes what an operat
 
   const lines = out.split("\n");
   assertEquals(lines.slice(0, 2), [service.text, `Next: ${service.next}`]);
-  assertStringIncludes(out, "LAST CONTACT  NOTES");
   assertStringIncludes(out, "restart pending, settings refused, nofailover");
-  assertStringIncludes(out, "12.3 s        maintenance");
+  assertStringIncludes(out, "): maintenance");
 });
 
 Deno.test("status --json prints what the API answered", async () => {

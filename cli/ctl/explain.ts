@@ -99,6 +99,7 @@ async function fetchExplanation(
 /** `pgraft ctl explain`. */
 export const EXPLAIN_COMMAND: CliCommand = ctlCommand({
   path: "ctl explain",
+  aliases: ["ctl failover status"],
   summary: "Explain the cluster's state, and why a node is not the primary",
   about: [
     "Shows what the contacted node knows, and what it would do next as the leader. With NODE: only what " +

@@ -1,3 +1,5 @@
+import { CLUSTER_SETTINGS } from "../../server/config/mod.ts";
+import { ALWAYS_WAIT_OPTION } from "./confirmation.ts";
 import {
   CLUSTER_RESPONSE,
   EXPLAIN_RESPONSE,
@@ -14,8 +16,8 @@ import {
   requiredArgument,
   restArguments,
 } from "../options.ts";
-import { choiceType } from "../text_types.ts";
-import { currentAuthor } from "./config_changes.ts";
+import { choiceType, textType } from "../text_types.ts";
+import { currentAuthor, submitConfigChange } from "./config_changes.ts";
 import { NODE_TYPE, type NodeName, resolveNodeNames } from "./node_names.ts";
 import {
   ctlCommand,
@@ -51,7 +53,7 @@ const PAUSE: CliCommand = ctlCommand({
     "Switchover and failover by command still work; standbys are still kept streaming.",
   ],
   examples: [{ line: "pgraft ctl pause", does: "Before work on the machines" }],
-  options: {},
+  options: { wait: ALWAYS_WAIT_OPTION },
   args: {},
   run: (_call, session) => setPaused(session, true),
 });
@@ -60,12 +62,12 @@ const RESUME: CliCommand = ctlCommand({
   path: "ctl resume",
   summary: "Resume automatic failover after a pause",
   examples: [{ line: "pgraft ctl resume", does: "After work on the machines" }],
-  options: {},
+  options: { wait: ALWAYS_WAIT_OPTION },
   args: {},
   run: (_call, session) => setPaused(session, false),
 });
 
-const MODES = ["quorum", "strict", "off"] as const;
+const MODES = ["quorum", "strict", "off", "sync", "async"] as const;
 
 async function showMode(session: CtlSession): Promise<number> {
   const answer = await session.client.get(EXPLAIN_RESPONSE, "/v1/explain");
@@ -76,7 +78,7 @@ async function showMode(session: CtlSession): Promise<number> {
 
 const MODE: CliCommand = ctlCommand({
   path: "ctl mode",
-  aliases: ["ctl replication set-mode"],
+  aliases: ["ctl replication set-mode", "ctl set replication-mode"],
   summary:
     "Show or set how many standbys must flush a commit before it is acknowledged",
   about: [
@@ -98,10 +100,14 @@ const MODE: CliCommand = ctlCommand({
   ],
   options: {},
   args: {
-    mode: optionalArgument(choiceType("MODE", MODES), "quorum, strict or off"),
+    mode: optionalArgument(
+      choiceType("MODE", MODES),
+      "quorum (or sync), strict, or off (or async)",
+    ),
   },
-  run: async ({ args: { mode } }, session) => {
-    if (mode === null) return await showMode(session);
+  run: async ({ args: { mode: word } }, session) => {
+    if (word === null) return await showMode(session);
+    const mode = word === "sync" ? "quorum" : word === "async" ? "off" : word;
     const answer = await session.client.call(SYNC_MODE_RESPONSE, {
       method: "PUT",
       path: "/v1/synchronous-mode",
@@ -117,6 +123,25 @@ const MODE: CliCommand = ctlCommand({
     }
     return EXIT.ok;
   },
+});
+
+const SET_LAG: CliCommand = ctlCommand({
+  path: "ctl replication set-lag",
+  aliases: ["ctl set lag-threshold"],
+  summary:
+    "Set how far behind a standby may be and still take over in mode off",
+  examples: [{
+    line: "pgraft ctl replication set-lag 16MB",
+    does: "Lose at most about 16 MB in a failover",
+  }],
+  options: {},
+  args: {
+    size: requiredArgument(textType("SIZE"), "Bytes, or a size with a unit"),
+  },
+  run: ({ args: { size } }, session) =>
+    submitConfigChange(session, "/v1/config", {
+      cluster: { [CLUSTER_SETTINGS.maximumLagBytes.key]: size },
+    }, { comment: null, expect: null }),
 });
 
 const FLAGS: ReadonlySet<string> = new Set([
@@ -244,5 +269,6 @@ export const FAILOVER_SETTING_COMMANDS: readonly CliCommand[] = [
   PAUSE,
   RESUME,
   MODE,
+  SET_LAG,
   TAGS,
 ];

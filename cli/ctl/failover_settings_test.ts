@@ -91,7 +91,7 @@ const wrong: string[][] = [
   ["tags", "3", "failover_priority=1001"],
   ["tags", "3", "failover_priority"],
   ["tags", "3", "nosync=true=false"],
-  ["mode", "sync"],
+  ["mode", "auto"],
 ];
 
 for (const line of wrong) {

@@ -47,6 +47,7 @@ const EXPLAINED = {
 const NODE = fakeRoutes({
   "GET /v1/explain": EXPLAINED,
   "GET /v1/failover/history": { history: [RECORD] },
+  "GET /v1/cluster": { primary: { id: 1 } },
   "POST /v1/switchover": CHANGED,
   "POST /v1/failover": CHANGED,
 });
@@ -57,9 +58,11 @@ Chosen because: node 2 was asked for
 `;
 
 const requests: Array<[string[], string, unknown]> = [
-  [["switchover"], "POST /v1/switchover", {}],
-  [["switchover", "2"], "POST /v1/switchover", { target: 2 }],
-  [["cluster", "switchover", "2"], "POST /v1/switchover", { target: 2 }],
+  [["switchover", "--yes"], "POST /v1/switchover", {}],
+  [["switchover", "--yes", "2"], "POST /v1/switchover", { target: 2 }],
+  [["cluster", "switchover", "--yes", "2"], "POST /v1/switchover", {
+    target: 2,
+  }],
   [["failover", "--yes"], "POST /v1/failover", {}],
   [["failover", "2", "-y"], "POST /v1/failover", { target: 2 }],
   [["failover", "2", "--allow-data-loss", "--yes"], "POST /v1/failover", {
@@ -81,8 +84,15 @@ for (const [line, route, body] of requests) {
   });
 }
 
+Deno.test("a confirmed switchover is bound to the primary that the question named", async () => {
+  assertEquals((await ctl(["switchover"], NODE)).code, 2);
+  const { err, seen } = await ctl(["switchover"], NODE, { typed: "y" });
+  assertStringIncludes(err, "the primary, node 1, end");
+  assertEquals(seen.at(-1)?.body, { from: 1 });
+});
+
 Deno.test("switchover --json prints what the API answered", async () => {
-  const { out } = await ctl(["switchover", "--json"], NODE);
+  const { out } = await ctl(["switchover", "--yes", "--json"], NODE);
   assertEquals(JSON.parse(out), CHANGED);
 });
 
@@ -167,7 +177,7 @@ for (const verb of ["switchover", "failover"]) {
         ? NODE(seen, count)
         : new Response(new ReadableStream({ start: (c) => c.error("cut") }));
     const { code, err, seen } = await ctl(
-      [verb, "--yes"].slice(0, verb === "failover" ? 2 : 1),
+      [verb, "--yes"],
       answer,
     );
 
@@ -197,11 +207,14 @@ async function interruptedSwitchover(): Promise<
     return promise;
   };
   await using node = startFakeNode(answer);
-  const ended = await runMain(["ctl", "--api", node.api, "switchover"], {
-    onListen: (interrupt) => {
-      heard.interrupt = interrupt;
+  const ended = await runMain(
+    ["ctl", "--api", node.api, "switchover", "--yes"],
+    {
+      onListen: (interrupt) => {
+        heard.interrupt = interrupt;
+      },
     },
-  });
+  );
   resolve(Response.json({}));
   return ended;
 }
@@ -216,7 +229,7 @@ Deno.test("switchover leaves all of its time to the node that answers", async ()
   const timer = setTimeout(resolve, 600);
   const api = `127.0.0.1:${freePort()},${node.api}`;
   const { code, err } = await runMain(
-    ["ctl", "--api", api, "switchover", "--timeout", "1s"],
+    ["ctl", "--api", api, "switchover", "--yes", "--timeout", "1s"],
   );
   clearTimeout(timer);
 
@@ -232,12 +245,12 @@ Deno.test("help of switchover and failover shows one timeout, longer than a node
 });
 
 Deno.test("history shows the changes as an aligned table", async () => {
-  const { code, out } = await ctl(["history"], NODE);
+  const { code, out } = await ctl(["history", "--wide"], NODE);
 
   assertEquals(code, 0);
   assertEquals(out.split("\n"), [
-    "EPOCH  WHEN                      KIND        FROM  TO  REASON      GAP  DETECT  SEAL  PROMOTE  BARRIER  OPEN  GIVEN UP",
-    "4      1970-01-01T00:00:00.000Z  switchover  1     2   switchover  77   0       31    20       8        1     node 1: 2.0 kB, 3 commits",
+    "EPOCH  WHEN                  KIND        FROM  TO  REASON      GAP  DETECT  SEAL  PROMOTE  BARRIER  OPEN  GIVEN UP",
+    "4      1970-01-01T00:00:00Z  switchover  1     2   switchover  77   0       31    20       8        1     node 1: 2.0 kB, 3 commits",
     "",
   ]);
 });
@@ -252,7 +265,7 @@ Deno.test("history shows an epoch that nobody was granted, and rules that were g
     given_up: [{ id: 1, bytes: 10, commits: null }],
   };
   const { out } = await ctl(
-    ["history"],
+    ["history", "--wide"],
     fakeRoutes({ "GET /v1/failover/history": { history: [record] } }),
   );
   assertStringIncludes(

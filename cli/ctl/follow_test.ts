@@ -61,7 +61,7 @@ Deno.test("ctl watch goes on with another node when its own has gone", async () 
   await using second = startFakeNode(() => stream(changes(8), "goes on"));
   const first = startFakeNode(() => stream(changes(7), "goes on"));
   const { code, out } = await runMain(
-    ["ctl", "--api", `${first.api},${second.api}`, "watch"],
+    ["ctl", "--api", `${first.api},${second.api}`, "kv", "watch"],
     {
       onOut: (out, interrupt) => {
         if (out.includes("k8")) interrupt();
@@ -147,7 +147,7 @@ Deno.test("ctl events says what is lost, and prints JSON lines with their ids", 
   ]);
 });
 
-for (const line of [["watch"], ["events"]]) {
+for (const line of [["kv", "watch"], ["events"]]) {
   Deno.test(`ctl ${line} tells at once that nobody is there`, async () => {
     const node = startFakeNode(() => fakeProblem(404, "not_found"));
     await node[Symbol.asyncDispose]();

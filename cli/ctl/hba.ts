@@ -1,20 +1,14 @@
 import type { ConfigJson } from "../../server/schemas/mod.ts";
 import { type CliCommand, type CommandGroup, defineGroup } from "../command.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
-import {
-  flagOption,
-  quoteInput,
-  requiredArgument,
-  valueOption,
-} from "../options.ts";
-import { escapeLine } from "../style.ts";
+import { quoteInput, requiredArgument, valueOption } from "../options.ts";
 import { textType } from "../text_types.ts";
 import {
   fetchConfig,
   HIDDEN_VALUE,
   submitConfigChange,
 } from "./config_changes.ts";
-import { confirmAction, YES_OPTION } from "./confirmation.ts";
+import { CONFIRM_OPTIONS, mayProceed } from "./confirmation.ts";
 import { ctlCommand, printResult } from "./session.ts";
 import { tableLines } from "./table.ts";
 
@@ -107,22 +101,17 @@ const REMOVE: CliCommand = ctlCommand({
     does: "Show the rule, ask, and remove it",
   }],
   options: {
-    yes: YES_OPTION,
-    dryRun: flagOption({ short: "n", help: "Only show the rule" }),
+    ...CONFIRM_OPTIONS,
   },
   args: { name: NAME_ARGUMENT },
-  run: async ({ options: { yes, dryRun }, args: { name } }, session) => {
+  run: async ({ options, args: { name } }, session) => {
     const config = await fetchConfig(session, null);
     const rules = rulesOf(config);
     const found = rules[positionOf(rules, name)];
     const line = `This rule would no longer apply to new sessions: ${
       found?.rule ?? HIDDEN_VALUE
     }`;
-    if (dryRun) {
-      await printResult(session, found, escapeLine(line));
-      return EXIT.ok;
-    }
-    await confirmAction(session, { lines: [line], yes });
+    if (!await mayProceed(session, options, [line])) return EXIT.ok;
     return await submitConfigChange(session, "/v1/config", {
       hba: { [name]: null },
     }, { comment: null, expect: config.version });

@@ -1,3 +1,4 @@
+import { escapeLine } from "../style.ts";
 import {
   HISTORY_RESPONSE,
   type HistoryRecordJson,
@@ -8,7 +9,13 @@ import { optionWithDefault } from "../options.ts";
 import { wholeNumberType } from "../text_types.ts";
 import { FAILOVER_PHASES, formatRoundedBytes } from "./postgres.ts";
 import { ctlCommand, type CtlSession } from "./session.ts";
-import { formatCell, type TableCell, tableLines } from "./table.ts";
+import {
+  formatCell,
+  formatUtc,
+  type TableCell,
+  tableLinesWithout,
+  WIDE_OPTION,
+} from "./table.ts";
 import { printOrWatch, WATCH_OPTION, type WatchOutput } from "./watch.ts";
 
 /** The number of history records that a node keeps. */
@@ -54,7 +61,7 @@ function recordRow(record: HistoryRecordJson): TableCell[] {
   const phases = record.phases_ms;
   return [
     formatCell(record.epoch),
-    new Date(record.lost_at_ms).toISOString(),
+    formatUtc(record.lost_at_ms),
     record.kind,
     nodeText(record.from),
     nodeText(record.to),
@@ -68,10 +75,26 @@ function recordRow(record: HistoryRecordJson): TableCell[] {
 async function fetchHistory(
   { client, paint }: CtlSession,
   limit: number,
+  isWide: boolean,
 ): Promise<WatchOutput> {
   const answer = await client.get(HISTORY_RESPONSE, "/v1/failover/history");
   const history = answer.history.slice(0, limit);
-  const lines = tableLines(COLUMNS, history.map(recordRow), paint);
+  const lines = [
+    ...tableLinesWithout(
+      isWide ? [] : COLUMNS.slice(COLUMNS.indexOf("GAP") + 1),
+      COLUMNS,
+      history.map(recordRow),
+      paint,
+    ),
+    ...isWide ? [] : history.flatMap((record) => {
+      const cell = discardedCell(record);
+      return cell === "-" ? [] : escapeLine(
+        `Given up in epoch ${record.epoch}: ${
+          typeof cell === "string" ? cell : cell.text
+        }`,
+      );
+    }),
+  ];
   return {
     body: { ...answer, history },
     text: lines.join("\n"),
@@ -82,10 +105,10 @@ async function fetchHistory(
 /** `pgraft ctl history`. */
 export const HISTORY_COMMAND: CliCommand = ctlCommand({
   path: "ctl history",
-  aliases: ["ctl show history", "ctl cluster history"],
+  aliases: ["ctl show history", "ctl cluster history", "ctl failover history"],
   summary: "List the changes of primary, newest first",
   about: [
-    "GAP is how long no write was acknowledged, as the nodes' own probes saw it; the columns " +
+    "GAP is how long no write was acknowledged, as the nodes' own probes saw it; with --wide, the columns " +
     "from DETECT to OPEN are its phases. All in milliseconds. TO is empty while nobody was " +
     "granted the epoch. GIVEN UP shows the WAL that members discarded to follow the new " +
     "primary, and sync rules that a forced failover gave up.",
@@ -108,8 +131,9 @@ export const HISTORY_COMMAND: CliCommand = ctlCommand({
       },
     ),
     watch: WATCH_OPTION,
+    wide: WIDE_OPTION,
   },
   args: {},
-  run: ({ options: { limit, watch } }, session) =>
-    printOrWatch(session, watch, () => fetchHistory(session, limit)),
+  run: ({ options: { limit, watch, wide } }, session) =>
+    printOrWatch(session, watch, () => fetchHistory(session, limit, wide)),
 });

@@ -1,18 +1,44 @@
+import { followWork, waitTimeoutOption } from "./progress.ts";
+import { type HostPort, parsedValue, type ValueType } from "../../base/mod.ts";
 import {
   CLUSTER_RESPONSE,
   type ClusterJson,
   type MemberJson,
 } from "../../server/schemas/mod.ts";
-import type { CliCommand } from "../command.ts";
+import { type CliCommand, type CommandGroup, defineGroup } from "../command.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
-import { valueOption } from "../options.ts";
+import { flagOption, type OptionValues, valueOption } from "../options.ts";
 import { escapeLine } from "../style.ts";
-import { choiceType } from "../text_types.ts";
 import { NODE_TYPE, resolveNodeNames } from "./node_names.ts";
 import { memberProblemLines } from "./postgres.ts";
 import { ctlCommand, type CtlSession, printResult } from "./session.ts";
 
-const ROLES = ["primary", "leader", "standby", "replica", "any"] as const;
+type MemberRole = "primary" | "standby" | "any";
+
+const ROLES: ReadonlyMap<string, MemberRole> = new Map([
+  ["primary", "primary"],
+  ["leader", "primary"],
+  ["standby", "standby"],
+  ["replica", "standby"],
+  ["any", "any"],
+]);
+
+/** A role, also by Patroni's name. */
+export const ROLE_TYPE: ValueType<MemberRole> = {
+  placeholder: "ROLE",
+  allowed: "primary (or leader), standby (or replica), or any",
+  offer: [...ROLES.keys()],
+  parse: (text) => parsedValue(ROLES.get(text)),
+};
+
+/** The options that choose one member. */
+export const MEMBER_OPTIONS = {
+  role: valueOption(ROLE_TYPE, {
+    short: "r",
+    help: `${ROLE_TYPE.allowed}; by default the primary`,
+  }),
+  member: valueOption(NODE_TYPE, { short: "m", help: "The node's ID or name" }),
+};
 
 /** A node without a majority may name a primary that the others have replaced. */
 async function fetchCurrentCluster(
@@ -29,12 +55,41 @@ async function fetchCurrentCluster(
   );
 }
 
-function serves(member: MemberJson, role: typeof ROLES[number]): boolean {
+function serves(member: MemberJson, role: MemberRole): boolean {
   const isPrimary = member.role === "primary" && member.open === true;
-  if (role === "primary" || role === "leader") return isPrimary;
+  if (role === "primary") return isPrimary;
   const isReadable = member.state === "streaming" && !member.maintenance &&
     !member.tags.noloadbalance;
   return isReadable || (role === "any" && isPrimary);
+}
+
+/** Finds the PostgreSQL that {@linkcode MEMBER_OPTIONS} ask for. */
+export async function chooseMember(
+  session: CtlSession,
+  options: OptionValues<typeof MEMBER_OPTIONS>,
+): Promise<HostPort & { readonly id: number }> {
+  const { role, member: wanted } = await resolveNodeNames(
+    session.client,
+    options,
+  );
+  if (role !== null && wanted !== null) {
+    throw new CommandFailure("Give either --role or --member", EXIT.usage);
+  }
+  // A member's address is known without a majority too.
+  const { members } = wanted === null
+    ? await fetchCurrentCluster(session)
+    : await session.client.get(CLUSTER_RESPONSE, "/v1/cluster");
+  const { id, host, port } =
+    members.find((one) =>
+      wanted === null ? serves(one, role ?? "primary") : one.id === wanted
+    ) ?? {};
+  if (id && host && port) return { id, host, port };
+  const what = wanted === null
+    ? `No member serves as ${role ?? "primary"} now`
+    : `Node ${wanted} is no member with PostgreSQL`;
+  throw new CommandFailure(what, EXIT.failure, [
+    "pgraft ctl list shows the members",
+  ], "not_found");
 }
 
 const DSN: CliCommand = ctlCommand({
@@ -47,38 +102,10 @@ const DSN: CliCommand = ctlCommand({
     line: "pgraft ctl dsn --role standby",
     does: "Name a standby that clients may read from",
   }],
-  options: {
-    role: valueOption(choiceType("ROLE", ROLES), {
-      short: "r",
-      help:
-        "primary (or leader), standby (or replica), or any; by default the primary",
-    }),
-    member: valueOption(NODE_TYPE, {
-      short: "m",
-      help: "The node's ID or name",
-    }),
-  },
+  options: MEMBER_OPTIONS,
   args: {},
   run: async ({ options }, session) => {
-    const { role, member: id } = await resolveNodeNames(
-      session.client,
-      options,
-    );
-    if (role !== null && id !== null) {
-      throw new CommandFailure("Give either --role or --member", EXIT.usage);
-    }
-    const { members } = await fetchCurrentCluster(session);
-    const { host, port } = members.find((one) =>
-      id === null ? serves(one, role ?? "primary") : one.id === id
-    ) ?? {};
-    if (host === undefined) {
-      const what = id === null
-        ? `No member serves as ${role ?? "primary"} now`
-        : `Node ${id} is no member with PostgreSQL`;
-      throw new CommandFailure(what, EXIT.failure, [
-        "pgraft ctl list shows the members",
-      ]);
-    }
+    const { host, port } = await chooseMember(session, options);
     await printResult(
       session,
       { host, port },
@@ -135,6 +162,52 @@ function healthProblems(cluster: ClusterJson): string[] {
   ];
 }
 
+/** Prints what the cluster lacks until it is healthy. */
+export async function waitUntilHealthy(
+  session: CtlSession,
+): Promise<ClusterJson> {
+  return await followWork(session, {
+    name: "The cluster",
+    hint: "pgraft ctl explain says what it waits for",
+    look: async () => {
+      const cluster = await session.client.get(CLUSTER_RESPONSE, "/v1/cluster");
+      const isUnformed = cluster.members.some((one) =>
+        one.kind === "data" && one.role === "none"
+      );
+      const [text = isUnformed ? "PostgreSQL starts" : ""] = healthProblems(
+        cluster,
+      );
+      return { text, result: text === "" ? cluster : null };
+    },
+  });
+}
+
+const BOOTSTRAP: CliCommand = ctlCommand({
+  path: "ctl bootstrap run",
+  summary:
+    "Follow a new cluster until it has a primary and all standbys stream",
+  about: [
+    "Started nodes create and copy the database by themselves, so this changes nothing.",
+  ],
+  examples: [{
+    line: "pgraft ctl bootstrap run",
+    does: "In a script, after the nodes were started",
+  }],
+  options: { timeout: waitTimeoutOption(30) },
+  args: {},
+  run: async (_call, session) => {
+    const { primary } = await waitUntilHealthy(session);
+    await printResult(
+      session,
+      { primary },
+      `The cluster is ready; its primary is ${
+        primary ? `node ${primary.id}` : "none"
+      }`,
+    );
+    return EXIT.ok;
+  },
+});
+
 const HEALTH: CliCommand = ctlCommand({
   path: "ctl health",
   aliases: ["ctl cluster health", "ctl nodes health"],
@@ -146,10 +219,14 @@ const HEALTH: CliCommand = ctlCommand({
     line: "pgraft ctl health",
     does: "Check the cluster, in a script or by hand",
   }],
-  options: {},
+  options: {
+    wait: flagOption({ help: "Wait until all is well, at most for --timeout" }),
+  },
   args: {},
-  run: async (_call, session) => {
-    const cluster = await session.client.get(CLUSTER_RESPONSE, "/v1/cluster");
+  run: async ({ options: { wait } }, session) => {
+    const cluster = wait
+      ? await waitUntilHealthy(session)
+      : await session.client.get(CLUSTER_RESPONSE, "/v1/cluster");
     const problems = healthProblems(cluster);
     const healthy = problems.length === 0;
     const lines = [
@@ -163,4 +240,21 @@ const HEALTH: CliCommand = ctlCommand({
 });
 
 /** The commands that answer one question about the cluster. */
-export const LOOKUP_COMMANDS: readonly CliCommand[] = [HEALTH, LEADER, DSN];
+export const LOOKUP_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
+  HEALTH,
+  LEADER,
+  DSN,
+  defineGroup({
+    path: "ctl bootstrap",
+    summary: "The first start of a cluster",
+    about: [
+      "bootstrap init is pgraft init, and bootstrap validate is pgraft ctl doctor.",
+    ],
+    examples: [{
+      line: "pgraft ctl bootstrap run",
+      does: "Wait until the cluster is ready",
+    }],
+    options: {},
+  }),
+  BOOTSTRAP,
+];

@@ -95,6 +95,16 @@ async function fetchView(
   };
 }
 
+const REPLICATION_VIEW: MemberView = {
+  columns: ["MEMBER", "STATE", "UPSTREAM", "LSN", "TO RECEIVE", "TO REPLAY"],
+  rows: replicationRows,
+};
+
+/** The output of `pgraft ctl replication status`. */
+export function fetchReplication(session: CtlSession): Promise<WatchOutput> {
+  return fetchView(session, REPLICATION_VIEW);
+}
+
 function viewCommand(
   path: string,
   aliases: readonly string[],
@@ -140,18 +150,13 @@ export const MEMBER_LIST_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
   }),
   viewCommand(
     "ctl replication status",
-    ["ctl replication-status", "ctl show replication"],
+    [
+      "ctl replication-status",
+      "ctl show replication",
+      "ctl replica list",
+      "ctl replica status",
+    ],
     "Show how much WAL each standby has yet to receive and to replay",
-    {
-      columns: [
-        "MEMBER",
-        "STATE",
-        "UPSTREAM",
-        "LSN",
-        "TO RECEIVE",
-        "TO REPLAY",
-      ],
-      rows: replicationRows,
-    },
+    REPLICATION_VIEW,
   ),
 ];

@@ -6,8 +6,6 @@ interface Member {
   readonly id: number;
   readonly role?: string;
   readonly pending?: readonly string[];
-  /** What it waits for its primary to have less of; that has it after a restart. */
-  readonly lowers?: readonly string[];
 }
 
 /** A cluster that does what it is asked at once; `refusal` is why it does not. */
@@ -18,15 +16,12 @@ function cluster(members: readonly Member[], refusal = ""): FakeResponder {
     if (method === "GET" && path === "/v1/cluster") {
       return Response.json({
         members: members.map((
-          { id, role = "standby", pending = [], lowers = [] },
+          { id, role = "standby" },
         ) => ({
           id,
           kind: "data",
           role,
           state: role === "primary" ? "running" : "streaming",
-          config: asked.size === 0
-            ? { pending_restart: pending, pending_primary: lowers }
-            : { pending_restart: asked.has(id) ? [] : lowers },
           order: {
             number: asked.get(id) ?? 0,
             state: refusal === "" ? "done" : "refused",
@@ -58,34 +53,7 @@ async function orders(
   return { code, paths, out };
 }
 
-Deno.test("restart --pending takes standbys first, and only who waits for it", async () => {
-  const { code, paths, out } = await orders(["restart", "--pending"]);
-  assertEquals(code, 0);
-  assertEquals(paths, ["POST /v1/nodes/2/restart", "POST /v1/nodes/1/restart"]);
-  assertEquals(out, "Node 2 is restarted\nNode 1 is restarted\n");
-});
-
-Deno.test("restart --pending lowers the primary first, then the standbys", async () => {
-  const lowers = ["max_connections"];
-  const { code, paths, out } = await orders(["restart", "--pending"], [
-    { id: 1, role: "primary", pending: lowers },
-    { id: 2, lowers },
-    { id: 3, lowers },
-  ]);
-  assertEquals(code, 0);
-  assertEquals(paths.map((path) => path.split("/")[3]), ["1", "2", "3"]);
-  assertEquals(
-    out,
-    "Node 1 is restarted\nNode 2 is restarted\nNode 3 is restarted\n",
-  );
-});
-
-Deno.test("restart --all takes everybody, the primary last", async () => {
-  const { paths } = await orders(["restart", "--all"]);
-  assertEquals(paths.map((path) => path.split("/")[3]), ["2", "3", "1"]);
-});
-
-Deno.test("a rolling restart stops at the first node that comes back with its former settings", async () => {
+Deno.test("restart fails if the node comes back with its former settings", async () => {
   const refusing: FakeResponder = ({ method, path }) => {
     if (method !== "GET") {
       return Response.json({ id: Number(path.split("/")[3]), order: 1 });
@@ -100,7 +68,7 @@ Deno.test("a rolling restart stops at the first node that comes back with its fo
     }));
     return Response.json({ members });
   };
-  const { code, err, seen } = await ctl(["restart", "--pending"], refusing);
+  const { code, err, seen } = await ctl(["restart", "2", "--yes"], refusing);
   assertEquals(code, 1);
   assertStringIncludes(err, "Node 2 runs with its former settings: no memory");
   const changes = seen.filter(({ method }) => method !== "GET");
@@ -138,7 +106,7 @@ Deno.test("reinit tells how far the copy is until the node streams again", async
   });
   assertEquals(code, 0);
   assertEquals(
-    err,
+    err.replace(/pgraft: Waited .*\n$/, ""),
     ["cloning 25 %", "cloning 75 %", "streaming"].map((state) =>
       `pgraft: Node 2: ${state}\n`
     ).join(""),
@@ -155,10 +123,11 @@ Deno.test("what a node refuses is told with its reason", async () => {
 });
 
 const wrong: string[][] = [
-  ["restart"],
+  ["restart", "2"],
+  ["maintenance", "1", "on"],
   ["restart", "2", "--all"],
   ["restart", "--all", "--pending"],
-  ["reload"],
+  ["reload", "2", "--all"],
   ["maintenance", "2", "maybe"],
   ["reinit", "2"],
 ];

@@ -7,11 +7,12 @@ import type { Io } from "../io.ts";
 import { quoteInput } from "../options.ts";
 import { API_ADDRESS_TYPE, type ApiAddress } from "./api_address.ts";
 
-const KEYS = ["api", "token_file", "ca_file", "cert_file", "key_file"];
+const KEYS = ["api", "name", "token_file", "ca_file", "cert_file", "key_file"];
 
 /** How ctl reaches a cluster. */
 export interface ClusterAccess {
   readonly api: readonly ApiAddress[];
+  readonly clusterName?: string;
   readonly tokenFile: string | null;
   readonly caFile: string | null;
   readonly certFile: string | null;
@@ -77,7 +78,9 @@ export async function readNamedCluster(
       ? resolve(dirname(path), value.replace(/^~(?=\/)/, () => home))
       : null;
   };
+  const clusterName = own.find(({ key }) => key === "name")?.value;
   return {
+    ...clusterName ? { clusterName } : {},
     api: parseAddresses(path, api),
     tokenFile: fileOf("token_file"),
     caFile: fileOf("ca_file"),

@@ -1,5 +1,5 @@
 import { parsedValue, type ValueType } from "../../base/mod.ts";
-import { NODES_RESPONSE } from "../../server/schemas/mod.ts";
+import { CLUSTER_RESPONSE, NODES_RESPONSE } from "../../server/schemas/mod.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
 import { quoteInput } from "../options.ts";
 import { wholeNumberType } from "../text_types.ts";
@@ -48,7 +48,7 @@ function isNodeName(value: unknown): value is NodeName {
 }
 
 /**
- * Looks a member up by its name.
+ * Looks a member up by its name. Unless a member has that name, `primary` stands for the primary.
  *
  * @param client The API client.
  * @param name The name.
@@ -59,13 +59,21 @@ async function findNodeId(client: CtlClient, name: string): Promise<number> {
   const { nodes: members } = await client.get(NODES_RESPONSE, "/v1/nodes");
   const [found, ...more] = members.filter((one) => one.name === name);
   if (found !== undefined && more.length === 0) return found.id;
+  if (found === undefined && name === "primary") {
+    const { primary } = await client.get(CLUSTER_RESPONSE, "/v1/cluster");
+    if (primary) return primary.id;
+  }
   const names = members.map(({ id, name }) => `${quoteInput(name)} (${id})`);
   throw new CommandFailure(
     found === undefined
       ? `No node has the name ${quoteInput(name)}`
       : `More than one node has the name ${quoteInput(name)}: give its number`,
     EXIT.failure,
-    [`The nodes are ${names.join(", ")}`],
+    [
+      `The nodes are ${names.join(", ")}`,
+      "A cluster is named with --cluster, not by an argument",
+    ],
+    "not_found",
   );
 }
 

@@ -11,11 +11,13 @@ const NODES = [
 /** Knows its members, and does whatever it is asked. */
 const NODE: FakeResponder = ({ method, path }) =>
   Response.json(
-    method === "GET" && path === "/v1/nodes" ? { nodes: NODES } : {},
+    method === "GET" && path === "/v1/nodes"
+      ? { nodes: NODES }
+      : { members: [{ id: 1, kind: "data", role: "standby" }] },
   );
 
 const cases: Array<[string[], string, unknown]> = [
-  [["switchover", "node1"], "POST /v1/switchover", { target: 1 }],
+  [["switchover", "--yes", "node1"], "POST /v1/switchover", { target: 1 }],
   [["failover", "node1", "--yes"], "POST /v1/failover", { target: 1 }],
   [["transfer", "node1"], "POST /v1/transfer", { target: 1 }],
   [["nodes", "remove", "node1", "--yes"], "DELETE /v1/nodes/1", null],
@@ -45,7 +47,7 @@ Deno.test("a name that no node or more than one has is refused with the names th
       ["twin", 'More than one node has the name "twin": give its number'],
     ] as const
   ) {
-    const { code, err, seen } = await ctl(["switchover", name], NODE);
+    const { code, err, seen } = await ctl(["switchover", "--yes", name], NODE);
 
     assertEquals([code, seen.length], [1, 1]);
     assertStringIncludes(err, why);

@@ -20,7 +20,7 @@ import {
   valueOption,
 } from "../options.ts";
 import { choiceType, textType, wholeNumberType } from "../text_types.ts";
-import { confirmAction, YES_OPTION } from "./confirmation.ts";
+import { CONFIRM_OPTIONS, mayProceed } from "./confirmation.ts";
 import { NODE_ID_TYPE, NODE_TYPE } from "./node_names.ts";
 import {
   hasPostgres,
@@ -30,7 +30,12 @@ import {
 } from "./postgres.ts";
 import { ctlCommand, type CtlSession, printSuccess } from "./session.ts";
 import { formatElapsed } from "./status.ts";
-import { formatCell, type TableCell, tableLines } from "./table.ts";
+import {
+  formatCell,
+  type TableCell,
+  tableLinesWithout,
+  WIDE_OPTION,
+} from "./table.ts";
 import { printOrWatch, WATCH_OPTION, type WatchOutput } from "./watch.ts";
 
 const MAX_PORT = 65535;
@@ -78,12 +83,26 @@ function moreCells(
   ];
 }
 
-async function fetchNodes({ client, paint }: CtlSession): Promise<WatchOutput> {
-  const nodes = await client.get(NODES_RESPONSE, "/v1/nodes");
+/** The output of `pgraft ctl nodes list`, for all members or the one with the ID `only`. */
+export async function fetchNodeTable(
+  { client, paint }: CtlSession,
+  isWide = false,
+  only: number | null = null,
+): Promise<WatchOutput> {
+  const all = await client.get(NODES_RESPONSE, "/v1/nodes");
+  const nodes = all.nodes.filter(({ id }) => id === (only ?? id));
+  if (only !== null && nodes.length === 0) {
+    throw new CommandFailure(
+      `Node ${only} is no member of the cluster`,
+      EXIT.failure,
+      ["pgraft ctl nodes list shows the members"],
+      "not_found",
+    );
+  }
   const cluster = await client.get(CLUSTER_RESPONSE, "/v1/cluster");
-  const { members } = cluster;
-  const isShown = members.some(hasPostgres);
-  const rows = nodes.nodes.map((node) => {
+  const members = cluster.members.filter(({ id }) => id === (only ?? id));
+  const isShown = isWide && members.some(hasPostgres);
+  const rows = nodes.map((node) => {
     const member = members.find((one) => one.id === node.id);
     return [
       ...raftCells(node),
@@ -91,13 +110,24 @@ async function fetchNodes({ client, paint }: CtlSession): Promise<WatchOutput> {
     ];
   });
   const columns = [...COLUMNS, ...(isShown ? MORE_COLUMNS : [])];
-  const text = tableLines(columns, rows, paint).join("\n");
-  return { body: { ...nodes, members }, text, exitCode: EXIT.ok };
+  const text = tableLinesWithout(
+    isWide ? [] : ["MATCH", "LAST CONTACT"],
+    columns,
+    rows,
+    paint,
+  ).join("\n");
+  return { body: { ...all, nodes, members }, text, exitCode: EXIT.ok };
 }
 
 const LIST: CliCommand = ctlCommand({
   path: "ctl nodes list",
-  aliases: ["ctl nodes ls", "ctl show nodes", "ctl list-nodes"],
+  aliases: [
+    "ctl nodes ls",
+    "ctl show nodes",
+    "ctl list-nodes",
+    "ctl nodes show",
+    "ctl nodes status",
+  ],
   summary: "List the members with their addresses and replication progress",
   about: [
     "With --json: the answer of /v1/nodes, and the members of /v1/cluster, which show PostgreSQL.",
@@ -109,10 +139,14 @@ const LIST: CliCommand = ctlCommand({
       does: "A line of JSON every second",
     },
   ],
-  options: { watch: WATCH_OPTION },
-  args: {},
-  run: ({ options }, session) =>
-    printOrWatch(session, options.watch, () => fetchNodes(session)),
+  options: { watch: WATCH_OPTION, wide: WIDE_OPTION },
+  args: { node: optionalArgument(NODE_TYPE, "Only this node") },
+  run: ({ options, args }, session) =>
+    printOrWatch(
+      session,
+      options.watch,
+      () => fetchNodeTable(session, options.wide, args.node),
+    ),
 });
 
 /** `HOST:PORT`, or the host and the port as two words. */
@@ -132,7 +166,7 @@ function raftAddress(address: string, port: number | null): string {
 
 const ADD: CliCommand = ctlCommand({
   path: "ctl nodes add",
-  aliases: ["ctl add-node"],
+  aliases: ["ctl add-node", "ctl cluster add-node", "ctl replica add"],
   summary: "Add a member",
   about: [
     "A node that is started with cluster.join adds itself; this is for one that cannot. It " +
@@ -193,7 +227,13 @@ const ADD: CliCommand = ctlCommand({
 
 const REMOVE: CliCommand = ctlCommand({
   path: "ctl nodes remove",
-  aliases: ["ctl nodes rm", "ctl remove-node"],
+  aliases: [
+    "ctl nodes rm",
+    "ctl remove-node",
+    "ctl cluster remove-node",
+    "ctl replica remove",
+    "ctl remove",
+  ],
   summary: "Remove a member",
   about: [
     "The member loses all access: its key is revoked, and the cluster's secret is rotated.",
@@ -213,15 +253,16 @@ const REMOVE: CliCommand = ctlCommand({
     keepSecret: flagOption({
       help: "Keep the cluster's secret, although the removed node knows it",
     }),
-    yes: YES_OPTION,
+    ...CONFIRM_OPTIONS,
   },
   args: { id: requiredArgument(NODE_TYPE, "The node's ID or name") },
   run: async ({ options, args }, session) => {
-    const { force, keepSecret, yes } = options;
+    const { force, keepSecret, dryRun } = options;
+    if (dryRun) await fetchNodeTable(session, false, args.id);
     const lines = [
       `Node ${args.id} leaves for good: its PostgreSQL stops, and it can come back with an empty directory only.`,
     ];
-    await confirmAction(session, { lines, yes });
+    if (!await mayProceed(session, options, lines)) return EXIT.ok;
     const query = new URLSearchParams({
       ...(force ? { force: "true" } : {}),
       ...(keepSecret ? { keep_secret: "true" } : {}),

@@ -1,6 +1,6 @@
 import * as v from "valibot";
 import { PROBLEM_RESPONSE } from "../../server/schemas/mod.ts";
-import { CommandFailure, EXIT } from "../exit_codes.ts";
+import { CommandFailure, EXIT, type FailureKind } from "../exit_codes.ts";
 
 /** An error can also come from a proxy, so no field is required. */
 const PROBLEM_BODY = v.partial(PROBLEM_RESPONSE);
@@ -33,6 +33,12 @@ const EXIT_CODES: ReadonlyMap<string, number> = new Map([
   ["not_leader", EXIT.noLeader],
   ["no_quorum", EXIT.noLeader],
   ["outcome_unknown", EXIT.unknown],
+]);
+
+const KINDS: ReadonlyMap<string, FailureKind> = new Map([
+  ["not_found", "not_found"],
+  ["unauthorized", "denied"],
+  ["forbidden", "denied"],
 ]);
 
 const ADVICE: ReadonlyMap<string, string> = new Map([
@@ -160,7 +166,7 @@ export class ApiFailure extends CommandFailure {
       ...(leader === null ? [] : [leader]),
       ...(advice === undefined ? [] : [advice]),
       `Reported by ${address}${trace}`,
-    ]);
+    ], KINDS.get(code ?? ""));
     this.problem = problem;
     this.#address = address;
     this.#more = more;

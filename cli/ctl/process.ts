@@ -1,12 +1,20 @@
+import * as v from "valibot";
+import { invariant } from "../../base/mod.ts";
+import { escapeLines } from "../style.ts";
 import {
   LOG_LEVEL_RESPONSE,
   METRICS_RESET_RESPONSE,
 } from "../../server/schemas/mod.ts";
-import { type CliCommand, type CommandGroup, defineGroup } from "../command.ts";
+import type { CliCommand } from "../command.ts";
 import { EXIT } from "../exit_codes.ts";
 import { optionalArgument } from "../options.ts";
 import { choiceType } from "../text_types.ts";
-import { ctlCommand, type CtlSession, printSuccess } from "./session.ts";
+import {
+  ctlCommand,
+  type CtlSession,
+  printResult,
+  printSuccess,
+} from "./session.ts";
 
 const LEVEL_TYPE = choiceType("LEVEL", [
   "debug",
@@ -38,7 +46,7 @@ async function showOrSetLevel(
 }
 
 /** The commands for the contacted node's log level and metrics. */
-export const PROCESS_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
+export const PROCESS_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl log-level",
     summary: "Show or set the contacted node's log level",
@@ -62,14 +70,37 @@ export const PROCESS_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
     },
     run: ({ args }, session) => showOrSetLevel(session, args.level),
   }),
-  defineGroup({
+  ctlCommand({
     path: "ctl metrics",
-    summary: "Metrics of the contacted node",
+    summary: "Print the contacted node's metrics in Prometheus's format",
     examples: [{
-      line: "pgraft ctl metrics reset",
-      does: "Count from 0",
+      line: "pgraft ctl metrics --json",
+      does: "Print them as a list of samples",
     }],
     options: {},
+    args: {},
+    run: async (_call, session) => {
+      const stream = await session.client.call(v.unknown(), {
+        method: "GET",
+        path: "/metrics",
+        isIdempotent: true,
+        isStream: true,
+      });
+      invariant(stream instanceof ReadableStream, "the metrics have a body");
+      const text = await new Response(
+        stream.pipeThrough(new TransformStream(), {
+          signal: AbortSignal.any([
+            session.signal,
+            AbortSignal.timeout(session.timeoutMs),
+          ]),
+        }),
+      ).text();
+      const samples = [...text.matchAll(/^(\w+)(?:\{(.*)\})? (\S+)$/gm)].map((
+        [, name, labels = "", value],
+      ) => ({ name, labels, value: Number(value) }));
+      await printResult(session, { samples }, escapeLines(text.trimEnd()));
+      return EXIT.ok;
+    },
   }),
   ctlCommand({
     path: "ctl metrics reset",

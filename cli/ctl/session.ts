@@ -51,6 +51,9 @@ export const CTL_OPTIONS = {
     help:
       "A section of ~/.config/pgraft/ctl.conf; it replaces --api and the options for token and certificates",
   }),
+  clusterName: valueOption(textType("NAME"), {
+    help: "Have a node refuse the command unless its cluster has this name",
+  }),
   config: valueOption(FILE_TYPE, {
     short: "c",
     help:
@@ -250,6 +253,7 @@ async function openSession(
       ).values(),
     ],
     token,
+    clusterName: options.clusterName,
     tls,
     timeoutMs: timeout,
     signal,

@@ -19,7 +19,12 @@ import {
   stateCell,
 } from "./postgres.ts";
 import { ctlCommand, type CtlSession } from "./session.ts";
-import { formatCell, type TableCell, tableLines } from "./table.ts";
+import {
+  formatCell,
+  type TableCell,
+  tableLinesWithout,
+  WIDE_OPTION,
+} from "./table.ts";
 import { printOrWatch, WATCH_OPTION, type WatchOutput } from "./watch.ts";
 
 /**
@@ -36,7 +41,6 @@ export function formatElapsed(ms: number | null): string {
 function memberRow(
   member: MemberJson,
   cells: readonly TableCell[],
-  hasNotes: boolean,
 ): TableCell[] {
   const { raft } = member;
   return [
@@ -48,15 +52,17 @@ function memberRow(
     stateCell(member),
     ...cells,
     formatElapsed(member.last_contact_ms),
-    ...(hasNotes ? [formatMemberNotes(member)] : []),
   ];
 }
 
 /** Formats the member table. The PostgreSQL columns are omitted if no member has PostgreSQL. */
-function memberLines(cluster: ClusterJson, { paint }: CtlSession): string[] {
+function memberLines(
+  cluster: ClusterJson,
+  { paint }: CtlSession,
+  isWide: boolean,
+): string[] {
   const { members } = cluster;
   const isShown = members.some(hasPostgres);
-  const hasNotes = members.some((one) => formatMemberNotes(one) !== "");
   const columns = [
     "ID",
     "NAME",
@@ -66,12 +72,16 @@ function memberLines(cluster: ClusterJson, { paint }: CtlSession): string[] {
     "STATE",
     ...(isShown ? POSTGRES_COLUMNS : []),
     "LAST CONTACT",
-    ...(hasNotes ? ["NOTES"] : []),
   ];
   const rows = members.map((one) =>
-    memberRow(one, isShown ? postgresCells(cluster, one) : [], hasNotes)
+    memberRow(one, isShown ? postgresCells(cluster, one) : [])
   );
-  return tableLines(columns, rows, paint);
+  return tableLinesWithout(
+    isWide || !isShown ? [] : ["KIND", "LAST CONTACT"],
+    columns,
+    rows,
+    paint,
+  );
 }
 
 function hasLeader(cluster: ClusterJson): boolean {
@@ -107,7 +117,10 @@ function postgresLines(cluster: ClusterJson, { paint }: CtlSession): string[] {
 
 /** Problems are printed below the table, which has no room for sentences. */
 function problemSection(cluster: ClusterJson, { paint }: CtlSession): string[] {
-  const lines = memberProblemLines(cluster);
+  const notes = cluster.members.filter(formatMemberNotes).map((one) =>
+    `${one.name} (${one.id}): ${formatMemberNotes(one)}`
+  );
+  const lines = [...notes, ...memberProblemLines(cluster)];
   return lines.length === 0
     ? []
     : ["", ...lines.map((line) => paint("yellow", escapeLine(line)))];
@@ -133,7 +146,11 @@ function nodeLine(node: StatusJson): string {
   return escapeLine(`This node ${name}: ${words.join(", ")}`);
 }
 
-async function fetchStatus(session: CtlSession): Promise<WatchOutput> {
+/** The output of `pgraft ctl status`. */
+export async function fetchClusterStatus(
+  session: CtlSession,
+  isWide = false,
+): Promise<WatchOutput> {
   const { client } = session;
   const cluster = await client.get(CLUSTER_RESPONSE, "/v1/cluster");
   const node = await client.get(STATUS_RESPONSE, "/v1/status");
@@ -144,7 +161,7 @@ async function fetchStatus(session: CtlSession): Promise<WatchOutput> {
     ...postgresLines(cluster, session),
     nodeLine(node),
     "",
-    ...memberLines(cluster, session),
+    ...memberLines(cluster, session, isWide),
     ...problemSection(cluster, session),
   ];
   return {
@@ -157,7 +174,12 @@ async function fetchStatus(session: CtlSession): Promise<WatchOutput> {
 /** `pgraft ctl status`. */
 export const STATUS_COMMAND: CliCommand = ctlCommand({
   path: "ctl status",
-  aliases: ["ctl show status", "ctl show cluster", "ctl cluster status"],
+  aliases: [
+    "ctl show status",
+    "ctl show cluster",
+    "ctl cluster status",
+    "ctl cluster info",
+  ],
   summary: "Show the cluster and the contacted node",
   about: [
     "SYNC shows whether a standby is synchronous. Exits 3 while the cluster has no leader or no " +
@@ -172,8 +194,12 @@ export const STATUS_COMMAND: CliCommand = ctlCommand({
     },
     { line: "pgraft ctl status --watch", does: "Refresh until Ctrl-C" },
   ],
-  options: { watch: WATCH_OPTION },
+  options: { watch: WATCH_OPTION, wide: WIDE_OPTION },
   args: {},
   run: ({ options }, session) =>
-    printOrWatch(session, options.watch, () => fetchStatus(session)),
+    printOrWatch(
+      session,
+      options.watch,
+      () => fetchClusterStatus(session, options.wide),
+    ),
 });

@@ -1,4 +1,5 @@
-import { escapeLine, type TextStyle } from "../style.ts";
+import { flagOption, type OptionSpec } from "../options.ts";
+import { escapeLine, type Paint, type TextStyle } from "../style.ts";
 
 /** A table cell: plain or styled text. */
 export type TableCell = string | {
@@ -9,6 +10,11 @@ export type TableCell = string | {
 /** Formats a value for display. A missing or empty value becomes a hyphen. */
 export function formatCell(value: string | number | null | undefined): string {
   return String(value ?? "") || "-";
+}
+
+/** Formats a time in UTC, to the second. */
+export function formatUtc(atMs: number): string {
+  return new Date(atMs).toISOString().replace(/\.\d+Z$/, "Z");
 }
 
 const GAP = "  ";
@@ -57,3 +63,24 @@ export function tableLines(
     }).join(GAP).trimEnd()
   );
 }
+
+/** Like {@linkcode tableLines}, without the columns that `hidden` names. */
+export function tableLinesWithout(
+  hidden: readonly string[],
+  header: readonly string[],
+  rows: readonly (readonly TableCell[])[],
+  paint: Paint,
+): string[] {
+  const isShown = (_: unknown, column: number): boolean =>
+    !hidden.includes(header[column] ?? "");
+  return tableLines(
+    header.filter(isShown),
+    rows.map((row) => row.filter(isShown)),
+    paint,
+  );
+}
+
+/** `--wide`. */
+export const WIDE_OPTION: OptionSpec<boolean> = flagOption({
+  help: "Show all columns, also beyond 80 characters",
+});

@@ -1,3 +1,5 @@
+import { messageOf } from "../../base/mod.ts";
+import { versionText } from "../version.ts";
 import {
   CLUSTER_RESPONSE,
   NODES_RESPONSE,
@@ -8,7 +10,13 @@ import { CommandFailure, EXIT } from "../exit_codes.ts";
 import { flagOption } from "../options.ts";
 import { escapeLine } from "../style.ts";
 import { ApiFailure } from "./problem.ts";
-import { ctlCommand, type CtlSession, printSuccess } from "./session.ts";
+import {
+  ctlCommand,
+  type CtlSession,
+  printNote,
+  printResult,
+  printSuccess,
+} from "./session.ts";
 import { formatCell, tableLines } from "./table.ts";
 
 const COLUMNS = ["ID", "NAME", "ROLE", "PGRAFT", "PROTOCOL", "POSTGRESQL"];
@@ -36,6 +44,16 @@ async function readVersions({ client }: CtlSession): Promise<NodeVersions[]> {
       postgresql: postgresql_version ?? null,
     };
   });
+}
+
+function versionLines(
+  nodes: readonly NodeVersions[],
+  { paint }: CtlSession,
+): string[] {
+  const rows = nodes.map(({ id, name, role, pgraft, protocol, postgresql }) =>
+    [id, name, role, pgraft, protocol, postgresql].map(formatCell)
+  );
+  return tableLines(COLUMNS, rows, paint);
 }
 
 /** A pre-release such as `1.0.0-rc.1` is older than its release. */
@@ -80,11 +98,8 @@ async function checkUpgrade(session: CtlSession): Promise<number> {
     throw new CommandFailure("The cluster has no members yet", EXIT.failure);
   }
   const why = await whyWait(session, next);
-  const rows = nodes.map(({ id, name, role, pgraft, protocol, postgresql }) =>
-    [id, name, role, pgraft, protocol, postgresql].map(formatCell)
-  );
   const lines = [
-    ...tableLines(COLUMNS, rows, session.paint),
+    ...versionLines(nodes, session),
     "",
     behind.length === 0
       ? `All nodes run the same versions. An upgrade begins with node ${next}`
@@ -117,5 +132,37 @@ export const UPGRADE_CHECK_COMMAND: CliCommand = ctlCommand({
       EXIT.usage,
       ["docs/upgrade.md has the steps of an upgrade"],
     );
+  },
+});
+
+/** `pgraft ctl version`. */
+export const CTL_VERSION_COMMAND: CliCommand = ctlCommand({
+  path: "ctl version",
+  summary:
+    "Print the versions of this program and, if a node answers, of all members",
+  examples: [{
+    line: "pgraft ctl version",
+    does: "See which pgraft and PostgreSQL run where",
+  }],
+  options: {},
+  args: {},
+  run: async (_call, session) => {
+    const nodes = await readVersions(session).catch(async (error) => {
+      if (session.signal.aborted) throw error;
+      await printNote(
+        session,
+        `The members' versions are not known: ${messageOf(error)}`,
+      );
+      return null;
+    });
+    const program = versionText().trim();
+    await printResult(
+      session,
+      { program, nodes },
+      [program, ...nodes ? ["", ...versionLines(nodes, session)] : []].join(
+        "\n",
+      ),
+    );
+    return EXIT.ok;
   },
 });

@@ -1,7 +1,11 @@
 import { formatStreamItem } from "./output.ts";
 import { messageOf, pause, systemClock } from "../../base/mod.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
-import { optionalValueOption, type OptionSpec } from "../options.ts";
+import {
+  optionalValueOption,
+  type OptionSpec,
+  optionWithDefault,
+} from "../options.ts";
 import { escapeLine } from "../style.ts";
 import { secondsType } from "../text_types.ts";
 import { ApiFailure } from "./problem.ts";
@@ -10,6 +14,7 @@ import { type CtlSession, printResult } from "./session.ts";
 const DEFAULT_INTERVAL_MS = 2000;
 const MIN_INTERVAL_MS = 50;
 const MAX_INTERVAL_MS = 3_600_000;
+const INTERVAL_TYPE = secondsType("SECONDS", MIN_INTERVAL_MS, MAX_INTERVAL_MS);
 
 const CLEAR_SCREEN = "\x1b[H\x1b[2J\x1b[3J";
 
@@ -25,13 +30,20 @@ export interface WatchOutput {
 
 /** `--watch`, the interval in milliseconds or null. */
 export const WATCH_OPTION: OptionSpec<number | null> = optionalValueOption(
-  secondsType("SECONDS", MIN_INTERVAL_MS, MAX_INTERVAL_MS),
+  INTERVAL_TYPE,
   DEFAULT_INTERVAL_MS,
   {
     short: "w",
     help:
       "Refresh every 2 s or SECONDS until Ctrl-C; prints lines of JSON if the output is not a terminal",
   },
+);
+
+/** `--interval`, in milliseconds. */
+export const WATCH_INTERVAL_OPTION: OptionSpec<number> = optionWithDefault(
+  INTERVAL_TYPE,
+  DEFAULT_INTERVAL_MS,
+  { help: "The time between two frames", fallback: "default 2s" },
 );
 
 function errorBody(error: unknown): Readonly<Record<string, unknown>> {
@@ -70,17 +82,19 @@ async function showOnce(
  * @param session The session.
  * @param intervalMs The value of {@linkcode WATCH_OPTION}.
  * @param fetchOutput Fetches and formats the output.
+ * @param count The number of frames after which to end.
  * @returns The exit code.
  */
 export async function printOrWatch(
   session: CtlSession,
   intervalMs: number | null,
   fetchOutput: () => Promise<WatchOutput>,
+  count = Infinity,
 ): Promise<number> {
   if (intervalMs === null) return await showOnce(session, fetchOutput);
   const { io, output, signal, paint } = session;
-  while (!signal.aborted) {
-    const { body, text } = await outputOrError(fetchOutput);
+  for (let frame = 1; !signal.aborted; frame++) {
+    const { body, text, exitCode } = await outputOrError(fetchOutput);
     if (signal.aborted) break;
     const time = io.now().toISOString();
     const title = paint("dim", `${time}, Ctrl-C ends`);
@@ -92,6 +106,7 @@ export async function printOrWatch(
         })
         : `${CLEAR_SCREEN}${title}\n\n${text}\n`,
     );
+    if (frame === count) return exitCode;
     await pause(systemClock(), intervalMs, signal);
   }
   return EXIT.interrupted;

@@ -7,7 +7,12 @@ import {
 } from "../../server/schemas/mod.ts";
 import type { CliCommand } from "../command.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
-import { flagOption, optionalArgument, valueOption } from "../options.ts";
+import {
+  flagOption,
+  optionalArgument,
+  type OptionValues,
+  valueOption,
+} from "../options.ts";
 import { escapeLine } from "../style.ts";
 import { textType, wholeNumberType } from "../text_types.ts";
 import { followEventStream } from "./follow.ts";
@@ -48,13 +53,27 @@ function compactedFailure(detail: string): CommandFailure {
   ]);
 }
 
-async function watch(
+/** The options of a watch of keys. */
+export const KEY_WATCH_OPTIONS = {
+  exact: flagOption({ help: "Watch exactly this key instead of a prefix" }),
+  from: valueOption(wholeNumberType("N", 1), {
+    help: "The first revision; by default the next one",
+  }),
+  previous: flagOption({ help: "With --json: include the previous values" }),
+  base64: BASE64_OUTPUT_OPTION,
+};
+
+/** Prints the changes of keys until Ctrl-C. */
+export async function watchKeys(
   session: CtlSession,
-  { query, base64 }: {
-    readonly query: Readonly<Record<string, string | null>>;
-    readonly base64: boolean;
-  },
+  { exact, from, previous, base64 }: OptionValues<typeof KEY_WATCH_OPTIONS>,
+  prefix: string | null,
 ): Promise<number> {
+  const query = {
+    [exact ? "key" : "prefix"]: prefix,
+    from: from === null ? null : String(from),
+    previous: previous ? "true" : null,
+  };
   let lastEventId: string | null = null;
   try {
     return await followEventStream(session, {
@@ -79,10 +98,9 @@ async function watch(
   }
 }
 
-/** `pgraft ctl watch`. */
+/** `pgraft ctl kv watch`. */
 export const WATCH_KEYS_COMMAND: CliCommand = ctlCommand({
-  path: "ctl watch",
-  aliases: ["ctl kv watch"],
+  path: "ctl kv watch",
   summary: "Print changes of keys as they come, each once and in order",
   about: [
     "A line is revision, put or delete, key and value; with --json, all that a revision changed is " +
@@ -90,31 +108,17 @@ export const WATCH_KEYS_COMMAND: CliCommand = ctlCommand({
     "Exits 1 when changes were missed because they were compacted.",
   ],
   examples: [
-    { line: "pgraft ctl watch", does: "Watch all keys from now on" },
+    { line: "pgraft ctl kv watch", does: "Watch all keys from now on" },
     {
-      line: "pgraft ctl --api 10.0.0.1,10.0.0.2,10.0.0.3 watch app/",
+      line: "pgraft ctl --api 10.0.0.1,10.0.0.2,10.0.0.3 kv watch app/",
       does: "Watch keys that begin with app/, over changes of leader",
     },
     {
-      line: "pgraft ctl watch lock --exact --from 1200 --json",
+      line: "pgraft ctl kv watch lock --exact --from 1200 --json",
       does: "Watch one key from revision 1200 on, for a program",
     },
   ],
-  options: {
-    exact: flagOption({ help: "Watch exactly this key instead of a prefix" }),
-    from: valueOption(wholeNumberType("N", 1), {
-      help: "The first revision; by default the next one",
-    }),
-    previous: flagOption({ help: "With --json: include the previous values" }),
-    base64: BASE64_OUTPUT_OPTION,
-  },
+  options: KEY_WATCH_OPTIONS,
   args: { prefix: optionalArgument(textType("PREFIX"), "The key prefix") },
-  run: ({ options: { exact, from, previous, base64 }, args }, session) => {
-    const query = {
-      [exact ? "key" : "prefix"]: args.prefix,
-      from: from === null ? null : String(from),
-      previous: previous ? "true" : null,
-    };
-    return watch(session, { query, base64 });
-  },
+  run: ({ options, args }, session) => watchKeys(session, options, args.prefix),
 });

@@ -130,6 +130,7 @@ async function init(
 /** `pgraft init`. */
 export const INIT_COMMAND: CliCommand = defineCommand({
   path: "init",
+  aliases: ["ctl bootstrap init", "ctl cluster create"],
   summary: "Write the configuration, secrets and certificates of a new node",
   about: [
     "Without --join the node is the first of a new cluster, and the command prints the lines for two more. " +

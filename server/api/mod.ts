@@ -6,6 +6,7 @@
 import type { Route } from "../http/mod.ts";
 import { changeRoutes } from "./changes.ts";
 import { clusterRoutes } from "./cluster.ts";
+import { withClusterCheck } from "./cluster_check.ts";
 import { configRoutes } from "./config.ts";
 import type { NodeContext } from "./context.ts";
 import { etcdRoutes } from "./etcd.ts";
@@ -102,5 +103,8 @@ export function apiRoutes(
     ...processRoutes({ ...context, resetMetrics }),
     ...etcdWatchRoutes(context, hub),
   ];
-  return [...routes, openapiRoute(context.version, routes)];
+  return [
+    ...routes.map((route) => withClusterCheck(context, route)),
+    openapiRoute(context.version, routes),
+  ];
 }

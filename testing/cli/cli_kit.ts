@@ -47,7 +47,7 @@ export async function runMain(
   let interrupt = (): void => {};
   const io: Io = {
     out: (data) => {
-      written.push(...bytesOf(data));
+      for (const byte of bytesOf(data)) written.push(byte);
       world.onOut?.(textOut(), () => interrupt());
       return Promise.resolve();
     },

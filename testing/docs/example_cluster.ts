@@ -85,6 +85,6 @@ export async function makePrimaryOf(
   id: number,
 ): Promise<void> {
   await machine.retry(
-    `curl -fs 127.0.0.1:8008/primary || pgraft ctl switchover ${id}`,
+    `curl -fs 127.0.0.1:8008/primary || pgraft ctl switchover --yes ${id}`,
   );
 }
