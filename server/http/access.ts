@@ -77,8 +77,7 @@ function identityOf(
   const isTrusted = authorization === null && rules.trustsLoopback &&
     isLoopback(host) && !isProxied(headers);
   if (isTrusted) return TRUSTED;
-  const token = /^Bearer +(\S+) *$/i.exec(authorization ?? "")?.[1] ?? "";
-  const identity = rules.identify(token);
+  const identity = rules.identify(tokenOf(authorization ?? "", headers));
   if (identity !== null) return identity;
   const what = authorization === null
     ? "A call over TCP needs a token, also from this machine"
@@ -90,6 +89,27 @@ function identityOf(
         : 'Bearer error="invalid_token"',
     },
   });
+}
+
+/**
+ * Reads a bearer token, or the password of HTTP Basic. A browser adds a remembered password to the requests of any
+ * page (CSRF). So no response asks for Basic, and a browser, which sends Origin with every change, may not use it.
+ */
+function tokenOf(authorization: string, headers: Headers): string {
+  const [, scheme = "", value = ""] =
+    /^(Bearer|Basic) +(\S+) *$/i.exec(authorization) ?? [];
+  if (scheme.toLowerCase() !== "basic") return value;
+  if (headers.has("origin") || headers.has("sec-fetch-site")) {
+    throw new Problem(
+      "forbidden",
+      "A browser may not use HTTP Basic; send the token as Bearer",
+    );
+  }
+  try {
+    return /^[^:]*:(.*)$/.exec(atob(value))?.[1] ?? "";
+  } catch {
+    return "";
+  }
 }
 
 /** A local proxy may forward requests of remote clients. */

@@ -90,6 +90,24 @@ const CASES: Case[] = [
     headers: { authorization: "Basic administer" },
     want: "unauthorized",
   },
+  ...([
+    ["a token as the password", "ann:operate", {}, "in"],
+    ["a password with too small a right", "ann:read", {}, "forbidden"],
+    ["a token as the user", "operate:", {}, "unauthorized"],
+    ["a password without a colon", "operate", {}, "unauthorized"],
+    ["a password from a page", ":operate", { origin: "null" }, "forbidden"],
+    [
+      "a password from a browser",
+      ":operate",
+      { "sec-fetch-site": "none" },
+      "forbidden",
+    ],
+  ] as const).map(([name, login, more, want]): Case => ({
+    name,
+    access: "operate",
+    headers: { authorization: `Basic ${btoa(login)}`, ...more },
+    want,
+  })),
   {
     name: "an empty token",
     access: "read",
