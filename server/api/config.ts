@@ -52,18 +52,30 @@ export function formatConfigAuthor(
   return said === "" ? caller : `${said} (${caller})`;
 }
 
+/** PostgreSQL's parameters in a body. Null resets one. */
+export const PARAMETER_VALUES = v.record(
+  v.string(),
+  v.nullable(v.union([v.string(), v.number(), v.boolean()])),
+);
+
+/** Writes the values of a body as PostgreSQL reads them. */
+export function parameterChangesOf(
+  values: v.InferOutput<typeof PARAMETER_VALUES>,
+): ParameterChanges {
+  return Object.fromEntries(
+    Object.entries(values).map(([name, value]) => {
+      if (typeof value === "boolean") return [name, value ? "on" : "off"];
+      return [name, value === null ? null : String(value)];
+    }),
+  );
+}
+
 const CHANGE_FIELDS = {
   ...AUTHOR_FIELDS,
   expected_version: v.optional(v.pipe(v.number(), v.integer(), v.minValue(1))),
 };
 const CHANGE_BODY = v.strictObject({
-  parameters: v.optional(
-    v.record(
-      v.string(),
-      v.nullable(v.union([v.string(), v.number(), v.boolean()])),
-    ),
-    {},
-  ),
+  parameters: v.optional(PARAMETER_VALUES, {}),
   cluster: v.optional(
     v.record(v.string(), v.union([v.string(), v.number()])),
     {},
@@ -179,16 +191,7 @@ async function set(
   ha: HighAvailability,
   body: v.InferOutput<typeof CHANGE_BODY> & WithIdentity,
 ): Promise<RouteResponse> {
-  const parameters: ParameterChanges = Object.fromEntries(
-    Object.entries(body.parameters).map(([name, value]) => [
-      name,
-      typeof value === "boolean"
-        ? (value ? "on" : "off")
-        : value === null
-        ? null
-        : String(value),
-    ]),
-  );
+  const parameters = parameterChangesOf(body.parameters);
   const cluster = parseClusterChanges(
     Object.fromEntries(
       Object.entries(body.cluster).map(([name, value]) => [

@@ -10,12 +10,17 @@ import type { RouteCall } from "../http/mod.ts";
 import type { LocalAuthority } from "../join/mod.ts";
 import type {
   ActivityRecorder,
+  AuditEntry,
   EventJournal,
   LogLevelControl,
   ObservedState,
   Tracing,
 } from "../observe/mod.ts";
-import { type HighAvailability, withRequestDeadline } from "../postgres/mod.ts";
+import {
+  type HighAvailability,
+  type ServerFacts,
+  withRequestDeadline,
+} from "../postgres/mod.ts";
 import {
   type CallDeadline,
   Problem,
@@ -63,6 +68,15 @@ export type LeaderOperation =
   | { readonly kind: "remove"; readonly id: number; readonly force: boolean }
   | { readonly kind: "promote"; readonly id: number };
 
+/** The result of reading the configuration file again. The node's log says why it failed. */
+export type ReloadOutcome =
+  | { readonly kind: "failed" }
+  | {
+    readonly kind: "read";
+    readonly changed: readonly string[];
+    readonly applied: readonly string[];
+  };
+
 /** The node, as route handlers see it. */
 export interface NodeContext {
   readonly id: number;
@@ -83,6 +97,25 @@ export interface NodeContext {
   readonly maxEntryBytes: number;
   /** Whether `/metrics` requires the read right. */
   readonly metricsNeedToken: boolean;
+  /** Whether Patroni's status routes need no token. */
+  readonly openPatroniStatus: boolean;
+  /** Asks the local PostgreSQL about itself; null unless it serves and answers in time. */
+  serverFacts(): Promise<ServerFacts | null>;
+  /** Reads the configuration file again, as SIGHUP does. */
+  reloadConfig(): Promise<ReloadOutcome>;
+  /** Asks a node that is no member yet for the identity of its directory and its public key. */
+  identityAt(
+    id: number,
+    address: string,
+  ): Promise<{ readonly incarnation: number; readonly key?: string }>;
+  /** How the API is protected, and how many connections it has. */
+  protection(): {
+    readonly trustsLoopback: boolean;
+    readonly isAudited: boolean;
+    readonly connections: number;
+  };
+  /** The last audited calls, oldest first. */
+  auditEntries(): readonly AuditEntry[];
   readonly raft: RaftServer;
   readonly machine: NodeMachine;
   readonly startedAtMs: number;

@@ -299,7 +299,7 @@ async function handleSwitchover(
 }
 
 /** Fails at once without a Raft majority. A failover cannot help then, even if it allows data loss. */
-function requireMajority(context: NodeContext): void {
+export function requireMajority(context: NodeContext): void {
   const service = serviceStatusOf(context, raftStatus(context));
   if (service?.code !== "no_majority") return;
   throw new Problem("no_quorum", `${service.text}. ${service.next}`);

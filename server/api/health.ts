@@ -1,14 +1,19 @@
 import type { AgentReport } from "../../pg/policy/mod.ts";
 import type { Route, RouteResponse } from "../http/mod.ts";
 import { METRICS_CONTENT_TYPE } from "../observe/mod.ts";
-import { whyPrimaryRefusesLogins } from "../postgres/mod.ts";
+import { isPostgresRunning, whyPrimaryRefusesLogins } from "../postgres/mod.ts";
 import {
   HEALTH_RESPONSE,
   LIVE_RESPONSE,
   READY_RESPONSE,
 } from "../schemas/mod.ts";
 import type { NodeContext } from "./context.ts";
-import { jsonAnswers, respondWith } from "./define_route.ts";
+import {
+  defineRoute,
+  jsonAnswers,
+  respondWith,
+  stringParameter,
+} from "./define_route.ts";
 
 /** Entries that may be committed but not yet applied while a node still counts as ready. */
 const READY_LAG_ENTRIES = 10_000;
@@ -22,14 +27,14 @@ export function healthRoutes(
   renderMetrics: () => string | Promise<string>,
 ): Route[] {
   return [
-    {
+    ...["/livez", "/liveness"].map((path): Route => ({
       method: "GET",
-      path: "/livez",
+      path,
       access: "open",
       summary: "Whether the process is alive",
       answers: jsonAnswers(LIVE_RESPONSE),
       handle: () => respondWith(LIVE_RESPONSE, { live: true }),
-    },
+    })),
     {
       method: "GET",
       path: "/readyz",
@@ -38,17 +43,23 @@ export function healthRoutes(
       answers: jsonAnswers(READY_RESPONSE, [200, 503]),
       handle: () => ready(context),
     },
-    {
+    defineRoute({
       method: "GET",
       path: "/health",
       access: "open",
-      summary: "Whether the cluster can commit, in etcd's format",
+      summary:
+        "Whether the cluster can commit and this node's PostgreSQL runs, in etcd's format",
+      query: {
+        exclude: stringParameter(
+          "With `postgresql`, this node's PostgreSQL need not run",
+        ),
+      },
       answers: jsonAnswers(HEALTH_RESPONSE, [200, 503]),
-      handle: () => health(context),
-    },
-    {
+      handle: ({ query }) => health(context, query.exclude),
+    }),
+    ...["/metrics", "/prometheus"].map((path): Route => ({
       method: "GET",
-      path: "/metrics",
+      path,
       access: context.metricsNeedToken ? "read" : "open",
       summary: "Metrics for Prometheus",
       answers: {
@@ -59,7 +70,7 @@ export function healthRoutes(
         },
       },
       handle: async () => metrics(await renderMetrics()),
-    },
+    })),
   ];
 }
 
@@ -116,10 +127,24 @@ export function postgresNotReadyReason(
   return `PostgreSQL is ${state}; pgraft ctl status says more`;
 }
 
-function health(context: NodeContext): RouteResponse {
+/** Why etcd's or Patroni's health check would fail, in words; null if both pass. */
+export function unhealthyReason(
+  context: NodeContext,
+  exclude = "",
+): string | null {
   const ha = context.ha();
   const isLockedOut = ha !== null && whyPrimaryRefusesLogins(ha) !== null;
   const reason = notReadyReason(context) ?? (isLockedOut ? NO_LOGINS : null);
+  if (
+    reason !== null || context.kind === "witness" || exclude === "postgresql"
+  ) return reason;
+  return isPostgresRunning(ha?.reports.report(context.id) ?? null)
+    ? null
+    : "PostgreSQL does not run; pgraft ctl status says more";
+}
+
+function health(context: NodeContext, exclude: string): RouteResponse {
+  const reason = unhealthyReason(context, exclude);
   return reason === null
     ? respondWith(HEALTH_RESPONSE, { health: "true", reason: "" })
     : respondWith(HEALTH_RESPONSE, { health: "false", reason }, 503);

@@ -23,7 +23,14 @@ import { logRoutes } from "./log.ts";
 import { membershipRoutes } from "./membership.ts";
 import { createMetricsPage } from "./metrics_page.ts";
 import { openapiRoute } from "./openapi.ts";
+import { patroniConfigRoutes } from "./patroni_config.ts";
+import { patroniScheduleRoutes } from "./patroni_schedule.ts";
+import { patroniStatusRoutes } from "./patroni_status.ts";
+import { patroniSwitchoverRoutes } from "./patroni_switchover.ts";
+import { patroniTaskRoutes } from "./patroni_tasks.ts";
 import { processRoutes } from "./process.ts";
+import { ramdChangeRoutes } from "./ramd_changes.ts";
+import { ramdStatusRoutes } from "./ramd_status.ts";
 import { roleRoutes } from "./roles.ts";
 import { routerRoutes } from "./router.ts";
 import { scheduleRoutes } from "./schedule.ts";
@@ -41,6 +48,7 @@ export {
   type PeerView,
   proposePart,
   raftStatus,
+  type ReloadOutcome,
   requireJoined,
   requireMember,
 } from "./context.ts";
@@ -51,6 +59,8 @@ export {
   type RemoveMemberOptions,
   waitForNewLeader,
 } from "./membership.ts";
+export { createPatroniMetrics } from "./patroni_metrics.ts";
+export { createRamdMetrics } from "./ramd_metrics.ts";
 export { readWithConsistency } from "./read_consistency.ts";
 export {
   createWatchHub,
@@ -102,6 +112,13 @@ export function apiRoutes(
     ...eventRoutes(context),
     ...processRoutes({ ...context, resetMetrics }),
     ...etcdWatchRoutes(context, hub),
+    ...patroniStatusRoutes(context),
+    ...patroniConfigRoutes(context),
+    ...patroniSwitchoverRoutes(context),
+    ...patroniTaskRoutes(context),
+    ...patroniScheduleRoutes(context),
+    ...ramdStatusRoutes(context),
+    ...ramdChangeRoutes(context),
   ];
   return [
     ...routes.map((route) => withClusterCheck(context, route)),

@@ -5,6 +5,7 @@ import {
   type ApiTestResponse,
   withNode,
 } from "../../testing/server/api/api_kit.ts";
+import { FOREIGN_ROUTE_SAMPLES } from "../../testing/server/api/foreign_samples.ts";
 import { schemaViolations } from "../../testing/server/api/schema_kit.ts";
 import { isMutatingRoute, type JsonSchema } from "../http/mod.ts";
 import type { NodeContext } from "./context.ts";
@@ -49,6 +50,7 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
   ["GET /async", { status: 503 }],
   ["GET /asynchronous", { status: 503 }],
   ["GET /", { status: 503 }],
+  ...FOREIGN_ROUTE_SAMPLES,
   ["GET /openapi.json", { status: 200 }],
   ["GET /v1/status", { status: 200 }],
   ["GET /v1/cluster", { status: 200 }],

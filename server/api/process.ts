@@ -1,8 +1,9 @@
 import * as v from "valibot";
 import type { Route, RouteResponse } from "../http/mod.ts";
 import type { LogLevel } from "../observe/mod.ts";
+import { Problem } from "../request/mod.ts";
 import { LOG_LEVEL_RESPONSE, METRICS_RESET_RESPONSE } from "../schemas/mod.ts";
-import type { NodeContext } from "./context.ts";
+import type { NodeContext, ReloadOutcome } from "./context.ts";
 import {
   defineRoute,
   EMPTY_BODY,
@@ -91,4 +92,16 @@ function reset({ resetMetrics, journal }: ProcessRouteContext): RouteResponse {
     fields: {},
   });
   return respondWith(METRICS_RESET_RESPONSE, { reset: true });
+}
+
+/** Reads the node's file again. The reason for a failure may quote the file, so only the log has it. */
+export async function reloadConfigFile(
+  context: NodeContext,
+): Promise<Extract<ReloadOutcome, { kind: "read" }>> {
+  const outcome = await context.reloadConfig();
+  if (outcome.kind === "read") return outcome;
+  throw new Problem(
+    "conflict",
+    "The configuration file can't be used, so nothing was changed; the node's log says why",
+  );
 }

@@ -1,7 +1,12 @@
 import { parseByteSize } from "../../base/mod.ts";
 import { currentPrimary } from "../../pg/cluster/mod.ts";
 import type { Route } from "../http/mod.ts";
-import { postgresStatus, syncToJson, tagsToJson } from "../postgres/mod.ts";
+import {
+  type HighAvailability,
+  postgresStatus,
+  syncToJson,
+  tagsToJson,
+} from "../postgres/mod.ts";
 import { Problem } from "../request/mod.ts";
 import { ROLE_RESPONSE } from "../schemas/mod.ts";
 import type { NodeContext } from "./context.ts";
@@ -46,6 +51,11 @@ const CHECKS:
     [["/async", "/asynchronous"], "a standby that no commit waits for", [
       "async",
     ]],
+    [
+      ["/standby-leader"],
+      "the leader of a standby cluster, which pgraft does not have",
+      [],
+    ],
   ];
 
 const LAG_PARAMETER: RouteParameter<number> = {
@@ -61,7 +71,7 @@ const LAG_PARAMETER: RouteParameter<number> = {
 
 /** The unauthenticated role checks for load balancers. The HTTP status is the result. */
 export function roleRoutes(context: NodeContext): Route[] {
-  return CHECKS.flatMap(([paths, words, roles]) =>
+  const checks = CHECKS.flatMap(([paths, words, roles]) =>
     paths.map((path) =>
       defineRoute({
         method: "GET",
@@ -82,6 +92,44 @@ export function roleRoutes(context: NodeContext): Route[] {
       })
     )
   );
+  return [...checks, readinessRoute(context)];
+}
+
+function readinessRoute(context: NodeContext): Route {
+  return defineRoute({
+    method: "GET",
+    path: "/readiness",
+    access: "open",
+    summary: "Whether this node is the primary or a standby that has caught up",
+    query: {
+      lag: LAG_PARAMETER,
+      mode: stringParameter("With `write`, WAL counts once it is received"),
+    },
+    answers: jsonAnswers(ROLE_RESPONSE, [200, 503]),
+    handle: ({ query: { lag, mode } }) => {
+      const limit = lag === Infinity
+        ? context.machine.cluster().maximumLagBytes ?? lag
+        : lag;
+      const ok = isPrimary(context) ||
+        streamsWithin(context, limit, mode === "write" ? "write" : "apply");
+      return respondWith(ROLE_RESPONSE, { ok }, ok ? 200 : 503);
+    },
+  });
+}
+
+function streamsWithin(
+  { id, ha }: NodeContext,
+  maxLagBytes: number,
+  mode: "write" | "apply",
+): boolean {
+  const own = ha();
+  const report = own?.reports.report(id);
+  if (
+    !own || report?.state !== "streaming" || report.loginsRefused !== undefined
+  ) return false;
+  const { lagBytes, replayLagBytes } = postgresStatus(own, id);
+  const unapplied = mode === "write" ? 0 : replayLagBytes ?? Infinity;
+  return (lagBytes ?? Infinity) + unapplied <= maxLagBytes;
 }
 
 /** A node without a Raft leader may have lost the majority, and another node may become the primary. */
@@ -96,23 +144,26 @@ function isPrimary({ id, ha, machine, raft }: NodeContext): boolean {
 
 /** Null if this node is no standby that clients should read from. */
 function standbyRole(
-  { id, ha, machine }: NodeContext,
+  context: NodeContext,
   maxLagBytes: number,
 ): ServedRole | null {
+  const { id, ha, machine } = context;
   const own = ha();
   const member = machine.cluster().members.get(id);
   if (
     own === null || !member || member.maintenance || member.tags.noloadbalance
   ) return null;
-  const report = own.reports.report(id);
-  if (report?.state !== "streaming" || report.loginsRefused !== undefined) {
-    return null;
-  }
-  const { lagBytes, replayLagBytes } = postgresStatus(own, id);
-  if ((lagBytes ?? Infinity) + (replayLagBytes ?? Infinity) > maxLagBytes) {
-    return null;
-  }
-  const rule = syncToJson(own);
+  return streamsWithin(context, maxLagBytes, "apply")
+    ? syncRoleOf(own, id)
+    : null;
+}
+
+/** The part that the sync rule gives to a standby. */
+export function syncRoleOf(
+  ha: HighAvailability,
+  id: number,
+): typeof STANDBYS[number] {
+  const rule = syncToJson(ha);
   if (!rule?.standbys.includes(id) || rule.required === 0) return "async";
   return rule.required < rule.standbys.length ? "quorum" : "sync";
 }

@@ -45,6 +45,8 @@ trust_loopback = false
 token_file =                  ; admin token
 read_token_file =
 metrics_need_token = false
+metrics_aliases = none
+open_patroni_status = false
 tls_cert =
 tls_key =
 tls_ca =
@@ -126,6 +128,8 @@ const SAMPLE_CONFIG = {
     trustLoopback: false,
     readTokenFile: null,
     metricsNeedToken: false,
+    metricsAliases: "none",
+    openPatroniStatus: false,
     tlsCert: null,
     tlsKey: null,
     tlsCa: null,

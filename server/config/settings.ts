@@ -3,6 +3,7 @@ import {
   membersFromPeers,
   modeFromBoolean,
 } from "./alias_rewrites.ts";
+import { COMPATIBILITY_SETTINGS } from "./compatibility_settings.ts";
 import { LOG_SETTINGS } from "./log_settings.ts";
 import { POSTGRESQL_SETTINGS } from "./postgresql_settings.ts";
 import { defineSetting } from "./setting_definition.ts";
@@ -323,6 +324,7 @@ export const API_SETTINGS = {
     default: "false",
     help: "Whether /metrics is for callers with a token only",
   }),
+  ...COMPATIBILITY_SETTINGS,
   tlsCert: defineSetting({
     key: "tls_cert",
     type: optionalType(PATH_TYPE, "plain HTTP"),

@@ -121,7 +121,12 @@ async function dispatch(
     await discardBody(request);
     const problem = problemOfCall(problemOf(error, isChange), state.end);
     outcome = problem.code;
-    response = failureResponse(dispatcher, problem, error, requestId);
+    response = failureResponse(
+      dispatcher,
+      forPath(path, problem),
+      error,
+      requestId,
+    );
   } finally {
     dispatcher.active -= 1;
   }
@@ -165,7 +170,7 @@ async function runRoute(
   state: RequestState,
 ): Promise<Response> {
   if (match.kind === "none") {
-    throw new Problem("not_found", "There is no such route; see docs/api.md");
+    throw new Problem("not_found", "Endpoint not found; see docs/api.md");
   }
   if (match.kind === "other_methods") {
     const allow = match.allow.join(", ");
@@ -183,7 +188,7 @@ async function runRoute(
   state.end = end;
   // A stranger must not hold memory or a slot with a slow body.
   const hasBody = route.access !== "open" &&
-    (request.method === "POST" || request.method === "PUT");
+    route.method !== "GET" && route.method !== "DELETE";
   const body = hasBody
     ? await readBodyText(request, dispatcher.maxBodyBytes, dispatcher.bodies)
     : "";
@@ -249,6 +254,14 @@ function tooMany({ maxRequests }: Dispatcher): Problem {
 async function discardBody(request: Request): Promise<void> {
   if (!request.body || request.bodyUsed) return;
   await request.body.cancel().catch(() => {});
+}
+
+/** ramd's clients read the text of an error from the field `error`. */
+function forPath(path: string, problem: Problem): Problem {
+  if (!path.startsWith("/api/v1/")) return problem;
+  const { code, message, options } = problem;
+  const extra = { ...options.extra, error: message };
+  return new Problem(code, message, { ...options, extra });
 }
 
 function failureResponse(

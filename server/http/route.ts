@@ -52,7 +52,7 @@ export type ResponseSpecs = Readonly<Record<number, ResponseSpec>>;
 
 /** One route. A last segment `:name*` matches the rest of the path, including slashes. */
 export interface Route {
-  readonly method: "GET" | "POST" | "PUT" | "DELETE";
+  readonly method: "GET" | "POST" | "PUT" | "PATCH" | "DELETE";
   readonly path: string;
   readonly access: RouteAccess;
   /**

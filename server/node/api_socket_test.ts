@@ -21,6 +21,8 @@ function configOf(socket: string, socketGroup: string | null): {
       socketGroup,
       trustLoopback: false,
       metricsNeedToken: false,
+      metricsAliases: "none",
+      openPatroniStatus: false,
       tlsVerifyClients: false,
     },
   };

@@ -21,7 +21,6 @@ import {
   type LogLevelControl,
 } from "../observe/mod.ts";
 import { runScheduledJobs, startHa } from "../postgres/mod.ts";
-import { Problem } from "../request/mod.ts";
 import {
   CLUSTER_PROTOCOL,
   commonProtocol,
@@ -44,6 +43,7 @@ import {
 import type { EventRecorder } from "./event_recorder.ts";
 import { createLeaseClock, TICK_INTERVAL_MS } from "./lease_clock.ts";
 import { markRemoved, nameToPublish, registerKey } from "./membership.ts";
+import { createMetricsRenderer } from "./metrics_renderer.ts";
 import { announceAddress, findMovedMembers } from "./moving.ts";
 import {
   advertisedRaftAddress,
@@ -63,7 +63,6 @@ import {
   createSqlServices,
   NO_HOST,
   type NodeHost,
-  refreshMetrics,
   type SqlServices,
 } from "./sql_services.ts";
 import { RAFT_ROLE_WORDS } from "./state_events.ts";
@@ -189,12 +188,14 @@ async function startServices(
 ): Promise<NodeServices> {
   const { log } = node.config;
   const recorder = createNodeEventRecorder(node);
+  const audit = createAuditLog(log.audit);
   const context = createNodeContext(node, {
+    reloadConfig: host.reloadConfig,
+    auditEntries: audit.recent,
     logLevel: createLogLevelControl(log.level, host.setLevel),
     picture: recorder.observedState,
   });
   node.availability = () => availabilityOf(context);
-  const audit = createAuditLog(log.audit);
   const hub = createWatchHub(context);
   const watchers = (): readonly WatcherView[] => hub.list();
   const parts = { host, audit, watchers, stopNode };
@@ -202,7 +203,7 @@ async function startServices(
   try {
     // Report a port conflict before other members rely on this node.
     await startNodeRouter(node);
-    const renderMetrics = (): Promise<string> => metricsOf(node, sqlServices);
+    const renderMetrics = createMetricsRenderer(node, context, sqlServices);
     const api = await serveApi(node, context, { audit, hub, renderMetrics });
     const { host, port } = api;
     LOG.info("Serving the API", { address: `${host}:${port}` });
@@ -277,20 +278,6 @@ async function runAsMember(
   if (ha) void runScheduledJobs({ ha, raft, jobs: machine.schedule, signal });
   await publishMemberInfo(node);
   await registerKey(node);
-}
-
-/** Renders `/metrics`, unless metrics are disabled. */
-async function metricsOf(
-  node: Node,
-  { settings }: SqlServices,
-): Promise<string> {
-  if (!settings.live.metricsEnabled) {
-    throw new Problem(
-      "not_found",
-      "pgraft.metrics_enabled is off on this node",
-    );
-  }
-  return (await refreshMetrics(node)).render();
 }
 
 /** Advances the lease clock whenever this node is the leader, until the node stops. */

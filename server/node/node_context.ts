@@ -4,6 +4,7 @@ import { formatHostPort, systemClock } from "../../base/mod.ts";
 import type { NodeContext } from "../api/mod.ts";
 import { readAuthority } from "../join/mod.ts";
 import type { LogLevelControl, ObservedState } from "../observe/mod.ts";
+import { queryBootstrapState } from "../peers/mod.ts";
 import {
   changeMembers,
   rotateClusterSecret,
@@ -16,7 +17,8 @@ import { advertisedRaftAddress, type Node } from "./node.ts";
 const CLOCK = systemClock();
 
 /** The parts of the API context that are created outside the node. */
-export interface NodeControls {
+export interface NodeControls
+  extends Pick<NodeContext, "reloadConfig" | "auditEntries"> {
   readonly logLevel: LogLevelControl;
   readonly picture: () => ObservedState;
 }
@@ -24,7 +26,7 @@ export interface NodeControls {
 /** Builds the context for the API handlers. */
 export function createNodeContext(
   node: Node,
-  { logLevel, picture }: NodeControls,
+  controls: NodeControls,
 ): NodeContext {
   const { config } = node;
   return {
@@ -63,8 +65,8 @@ export function createNodeContext(
     },
     journal: node.journal,
     tracing: node.tracing,
-    picture,
-    logLevel,
+    ...controls,
+    ...compatibilityOf(node),
     superuser: config.postgresql.superuser,
     instance: () => node.local?.instance ?? null,
     router: () => node.router,
@@ -83,6 +85,26 @@ export function createNodeContext(
     authority: () => readAuthority(config),
     changeSecret: (end) => rotateClusterSecret(node, end),
     withoutNewcomers: (run, end) => withJoinsBlocked(node, run, end),
+  };
+}
+
+/** What the routes of Patroni and ramd need. */
+function compatibilityOf(
+  { config, connections, relay, resources, stopping }: Node,
+): Pick<
+  NodeContext,
+  "openPatroniStatus" | "serverFacts" | "identityAt" | "protection"
+> {
+  return {
+    openPatroniStatus: config.api.openPatroniStatus,
+    serverFacts: resources.serverFacts,
+    identityAt: (id, address) =>
+      queryBootstrapState(relay.http(), { id, address }, stopping.signal),
+    protection: () => ({
+      trustsLoopback: config.api.trustLoopback,
+      isAudited: config.log.audit !== "off",
+      connections: connections.api?.().connections ?? 0,
+    }),
   };
 }
 

@@ -1,4 +1,5 @@
 import { messageOf } from "../../base/mod.ts";
+import type { ReloadOutcome } from "../api/mod.ts";
 import {
   changedSettings,
   formatConfigProblem,
@@ -25,27 +26,28 @@ export interface ReloadOptions {
 }
 
 /**
- * Creates the SIGHUP handler. It rereads the configuration, applies the reloadable settings and logs those that need
- * a restart. An invalid configuration changes nothing.
+ * Creates the handler for SIGHUP and the API. It rereads the configuration, applies the reloadable settings and logs
+ * those that need a restart. An invalid configuration changes nothing.
  *
  * @param options How to load the configuration.
- * @returns The handler. Signals that arrive during a reload cause one more reload.
+ * @returns The handler, which never rejects. Calls that arrive during a reload cause one more reload.
  */
 export function createReloadHandler(
   { config, load, logLevel }: ReloadOptions,
-): () => void {
+): () => Promise<ReloadOutcome> {
   let inForce = config;
-  let isBusy = false;
-  let isAskedAgain = false;
+  let last: Promise<unknown> = Promise.resolve();
+  let next: Promise<ReloadOutcome> | null = null;
 
-  async function reload(): Promise<void> {
+  async function reload(): Promise<ReloadOutcome> {
+    next = null;
     const loaded = await load();
     if (!loaded.ok) {
       const why = loaded.errors.map(formatConfigProblem).join("; ");
       LOG.error(
         `The configuration was read again and is wrong, so nothing changes: ${why}`,
       );
-      return;
+      return { kind: "failed" };
     }
     const changed = changedSettings(inForce, loaded.config);
     const ignored = changed.filter((name) => SEEDS_ONLY.test(name));
@@ -68,21 +70,15 @@ export function createReloadHandler(
           : { needs_ctl_config_set: ignored.join(", ") },
       },
     );
-  }
-
-  async function run(): Promise<void> {
-    isBusy = true;
-    do {
-      isAskedAgain = false;
-      await reload().catch((error) =>
-        LOG.error(`The configuration can't be read again: ${messageOf(error)}`)
-      );
-    } while (isAskedAgain);
-    isBusy = false;
+    return { kind: "read", changed, applied: taken };
   }
 
   return () => {
-    if (isBusy) isAskedAgain = true;
-    else void run();
+    next ??= last.then(reload).catch((error): ReloadOutcome => {
+      LOG.error(`The configuration can't be read again: ${messageOf(error)}`);
+      return { kind: "failed" };
+    });
+    last = next;
+    return next;
   };
 }

@@ -5,6 +5,7 @@ import type { Clock } from "../../base/mod.ts";
 import { type Instance, tlsPaths } from "../../pg/instance/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
 import type { DiskUsage, PostgresUsage } from "../observe/mod.ts";
+import { queryServerFacts, type ServerFacts } from "../postgres/mod.ts";
 import { createMeasurement, MEASURE_TIMEOUT_MS } from "./measurement.ts";
 
 const USAGE = `
@@ -27,6 +28,8 @@ export interface ResourceMeter {
   postgres(): PostgresUsage | null;
   /** When PostgreSQL's certificate expires; null without TLS. */
   certificateExpiresAt(): Date | null;
+  /** Asks PostgreSQL about itself; null unless it serves and answers in time. */
+  serverFacts(): Promise<ServerFacts | null>;
 }
 
 /**
@@ -50,6 +53,10 @@ export function createResourceMeter(
   );
   const postgres = createMeasurement(clock, () => queryUsage(serving()));
   const expiry = createMeasurement(clock, () => readExpiry(config));
+  const facts = createMeasurement(
+    clock,
+    () => queryServerFacts(serving(), MEASURE_TIMEOUT_MS),
+  );
   const all = [...disks, postgres, expiry];
   return {
     async refresh(): Promise<void> {
@@ -58,6 +65,7 @@ export function createResourceMeter(
     disks: () => disks.flatMap((disk) => disk.last() ?? []),
     postgres: postgres.last,
     certificateExpiresAt: expiry.last,
+    serverFacts: () => facts.refresh().then(facts.last),
   };
 }
 

@@ -20,7 +20,7 @@ import {
   type ServiceNotifier,
   startServiceNotifier,
 } from "./service_notifier.ts";
-import type { NodeHost } from "./sql_services.ts";
+import { NO_HOST, type NodeHost } from "./sql_services.ts";
 
 /** A configuration without errors. */
 export type ConfigWithWarnings = Pick<
@@ -45,7 +45,7 @@ interface SignalState {
   /** Resolves at the next request to stop or suspend the node. */
   request: PromiseWithResolvers<StopRequest>;
   /** Reads the configuration again; does nothing while no node runs. */
-  reload: () => void;
+  reload: NodeHost["reloadConfig"];
 }
 
 /**
@@ -72,17 +72,18 @@ export async function runNode(
   const signals: SignalState = {
     exit: new AbortController(),
     request: Promise.withResolvers(),
-    reload: () => {},
+    reload: NO_HOST.reloadConfig,
   };
   using _listeners = listenForSignals(signals, async () => {
     await file?.reopen().catch((error) =>
       LOG.error(`The log file cannot be opened again: ${messageOf(error)}`)
     );
-    signals.reload();
+    await signals.reload();
   });
   const host: NodeHost = {
     recentLogs: () => logging.recent(),
     setLevel: (level) => logging.setLevel(level),
+    reloadConfig: () => signals.reload(),
   };
   using service = startServiceNotifier({
     env: Deno.env.toObject(),
@@ -160,7 +161,7 @@ async function runOnce(
     load,
     logLevel: node.logLevel,
   });
-  held.defer(() => signals.reload = () => {});
+  held.defer(() => signals.reload = NO_HOST.reloadConfig);
   service?.ready(node.describe);
   const end = await Promise.race([signals.request.promise, node.ended]);
   if (end === null) return 0;

@@ -9,7 +9,6 @@ import {
   type LogLevel,
   type MetricRegistry,
 } from "../observe/mod.ts";
-import { queryBootstrapState } from "../peers/mod.ts";
 import {
   type ExtensionInstaller,
   type SqlExecutor,
@@ -38,16 +37,22 @@ import {
 } from "../state/mod.ts";
 import { hasJoined, type Node } from "./node.ts";
 
-/** The logging controls that the process gives to its node. */
+/** The controls that the process gives to its node. */
 export interface NodeHost {
   /** The last events that were logged. */
   recentLogs(): readonly LogLine[];
   /** Changes the log level. */
   setLevel(level: LogLevel): void;
+  /** Reads the configuration file again. */
+  readonly reloadConfig: NodeContext["reloadConfig"];
 }
 
-/** A process that does not log. */
-export const NO_HOST: NodeHost = { recentLogs: () => [], setLevel: () => {} };
+/** A process without a log or a configuration file. */
+export const NO_HOST: NodeHost = {
+  recentLogs: () => [],
+  setLevel: () => {},
+  reloadConfig: () => Promise.resolve({ kind: "failed" }),
+};
 
 /** The delay before a stop requested by SQL, so that the response is sent first. */
 const STOP_DELAY_MS = 50;
@@ -302,10 +307,7 @@ function bridgeContextOf(
     traffic: () => relay.traffic,
     link: (id) => linkOf(relay.http().stats().get(id)),
     watchers,
-    identityAt: async (id, address) => {
-      const { signal } = node.stopping;
-      return await queryBootstrapState(relay.http(), { id, address }, signal);
-    },
+    identityAt: context.identityAt,
     stopNode: () => void setTimeout(stopNode, STOP_DELAY_MS),
     recentLogs: () => host.recentLogs(),
     setDebug,

@@ -39,6 +39,26 @@ export interface AuditLog {
   record(call: AuditedCall): void;
 }
 
+/** A call as it was logged. */
+export interface AuditEntry
+  extends Pick<AuditedCall, "caller" | "from" | "call" | "outcome"> {
+  /** Milliseconds since 1970. */
+  readonly atMs: number;
+  /** The request without its secrets. */
+  readonly summary: string;
+}
+
+/** An audit log that remembers its last calls. */
+export interface AuditTrail extends AuditLog {
+  /** The logged calls that were no writes of keys or entries, oldest first. */
+  recent(): readonly AuditEntry[];
+}
+
+/** How many calls an audit trail remembers. */
+export const MAX_AUDIT_ENTRIES = 1000;
+/** How much of a call's path and summary it remembers. */
+const MAX_ENTRY_CHARS = 500;
+
 /** The outcomes that mean access was denied. */
 const DENIED_OUTCOMES: ReadonlySet<string> = new Set([
   "unauthorized",
@@ -84,12 +104,14 @@ function createLimit(nowMs: () => number): () => number | null {
 export function createAuditLog(
   mode: AuditMode,
   nowMs: () => number = () => performance.now(),
-): AuditLog {
+): AuditTrail {
+  const entries: AuditEntry[] = [];
   const limit = createLimit(nowMs);
   const isEnabled = (kind: AuditKind): boolean =>
     mode === "all" || (mode === "control" && kind === "control");
   return {
     isEnabled,
+    recent: () => entries,
     record(entry): void {
       const isRefused = DENIED_OUTCOMES.has(entry.outcome);
       if (mode === "off" || !(isEnabled(entry.kind) || isRefused)) return;
@@ -98,6 +120,17 @@ export function createAuditLog(
       const notLogged = isAnonymous ? limit() : 0;
       if (notLogged === null) return;
       const request = summarizeRequest(entry.request);
+      if (entry.kind === "control") {
+        entries.push({
+          atMs: Date.now(),
+          caller,
+          from,
+          call: call.slice(0, MAX_ENTRY_CHARS),
+          outcome,
+          summary: request?.slice(0, MAX_ENTRY_CHARS) ?? "",
+        });
+        if (entries.length > MAX_AUDIT_ENTRIES) entries.shift();
+      }
       LOG[isRefused ? "warning" : "info"]("A changing call was answered", {
         caller,
         from,

@@ -15,6 +15,9 @@ const SAFE_FIELDS: ReadonlySet<string> = new Set([
   "failover_priority",
   "peer",
   "address",
+  "leader",
+  "candidate",
+  "member",
 ]);
 
 /** The longest text of a field. */

@@ -196,6 +196,28 @@ function scrapeCollected<S>(
   return { name, help, type, samples };
 }
 
+/**
+ * Renders metrics that have another tool's names, to which the registry's conventions do not apply.
+ *
+ * @param source The object to read from.
+ * @param metrics The metrics.
+ * @param labels The labels that every series gets.
+ */
+export function renderForeignMetrics<S>(
+  source: S,
+  metrics: readonly CollectedMetric<S>[],
+  labels: LabelPairs = [],
+): string {
+  return metrics.map((metric) => {
+    const scraped = scrapeCollected(metric, source);
+    const samples = scraped.samples.map((one) => ({
+      ...one,
+      pairs: [...labels, ...one.pairs],
+    }));
+    return renderMetric({ ...scraped, samples });
+  }).join("");
+}
+
 function renderMetric({ name, type, help, samples }: Scraped): string {
   if (samples.length === 0) return "";
   const lines = samples.map((one) =>

@@ -12,10 +12,13 @@ export {
 } from "./activity.ts";
 export {
   type AuditedCall,
+  type AuditEntry,
   type AuditKind,
   type AuditLog,
   type AuditMode,
+  type AuditTrail,
   createAuditLog,
+  MAX_AUDIT_ENTRIES,
 } from "./audit.ts";
 export { summarizeRequest } from "./audit_summary.ts";
 export {

@@ -27,6 +27,15 @@ export interface AgentReports {
   isLost(id: NodeId): boolean;
   /** The newest report of a member; null when there is none. */
   report(id: NodeId): AgentReport | null;
+  /** How many reports came from all agents, and how many of them were of a PostgreSQL that did not run. */
+  counts(): { readonly all: number; readonly down: number };
+}
+
+/** Whether a report is of a PostgreSQL that runs as a primary or a standby. */
+export function isPostgresRunning(
+  report: Pick<AgentReport, "state"> | null,
+): boolean {
+  return report?.state === "running" || report?.state === "streaming";
 }
 
 /** Options of {@linkcode createAgentReports}. */
@@ -42,6 +51,7 @@ export function createAgentReports(
   { clock, electionTimeoutMs, onUpdate }: AgentReportsOptions,
 ): AgentReports {
   const agents = new Map<NodeId, AgentRecord>();
+  const counts = { all: 0, down: 0 };
   const startedAtMs = clock.nowMs();
   const agentOf = (id: NodeId): AgentRecord => {
     const known = agents.get(id);
@@ -78,6 +88,8 @@ export function createAgentReports(
     record(report): void {
       const agent = agentOf(report.id);
       if (isOlder(report, agent.report)) return;
+      counts.all += 1;
+      if (!isPostgresRunning(report)) counts.down += 1;
       agent.report = report;
       agent.heardAtMs = clock.nowMs();
       agent.goneSinceMs = null;
@@ -92,6 +104,7 @@ export function createAgentReports(
     },
     observations: () =>
       new Map([...agents].map(([id, one]) => [id, observe(one)])),
+    counts: () => counts,
     isLost: (id) => observe(agentOf(id)).agent !== "alive",
     report: (id) => agents.get(id)?.report ?? null,
   };

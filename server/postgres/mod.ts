@@ -10,7 +10,7 @@
  */
 export { plainSql } from "../../pg/sql/mod.ts";
 export { type AdoptionReport, reportAdoption } from "./adoption.ts";
-export type { AgentReports } from "./agent_reports.ts";
+export { type AgentReports, isPostgresRunning } from "./agent_reports.ts";
 export type { BackupStream } from "./backup_source.ts";
 export {
   findSharedPostgres,
@@ -99,6 +99,11 @@ export type { PolicyLoop } from "./policy_loop.ts";
 export { createProposer, type Proposer } from "./proposer.ts";
 export { withRequestDeadline } from "./request_deadline.ts";
 export {
+  queryServerFacts,
+  type ServerFacts,
+  type WalSenderFacts,
+} from "./server_facts.ts";
+export {
   type SqlExecutor,
   type SqlExecutorOptions,
   startSqlExecutor,
@@ -122,3 +127,4 @@ export {
   type SettingFault,
   validatePostgresSettings,
 } from "./validate_settings.ts";
+export { waitForClusterState } from "./wait_for_state.ts";

@@ -14,11 +14,13 @@ export type ProblemCode =
   | "too_large"
   | "unsupported_media_type"
   | "key_reused"
+  | "bad_time"
   | "busy"
   | "internal"
   | "not_leader"
   | "no_quorum"
   | "stopping"
+  | "not_done"
   | "outcome_unknown";
 
 /** The status and title of every problem. */
@@ -37,11 +39,13 @@ export const PROBLEM_STATUS: Readonly<
   too_large: [413, "Content Too Large"],
   unsupported_media_type: [415, "Unsupported Media Type"],
   key_reused: [422, "Unprocessable Content"],
+  bad_time: [422, "Unprocessable Content"],
   busy: [429, "Too Many Requests"],
   internal: [500, "Internal Server Error"],
   not_leader: [503, "Service Unavailable"],
   no_quorum: [503, "Service Unavailable"],
   stopping: [503, "Service Unavailable"],
+  not_done: [503, "Service Unavailable"],
   outcome_unknown: [504, "Gateway Timeout"],
 };
 

@@ -13,5 +13,7 @@ export * from "./config.ts";
 export * from "./etcd.ts";
 export * from "./failover.ts";
 export * from "./node.ts";
+export * from "./patroni.ts";
+export * from "./ramd.ts";
 export * from "./schedule.ts";
 export * from "./store.ts";

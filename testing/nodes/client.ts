@@ -174,7 +174,8 @@ export function createNodeClient(options: NodeClientOptions): NodeClient {
         : answer;
     },
     isReady: async (options) =>
-      (await request("GET", "/health", undefined, options)).kind === "ok",
+      (await request("GET", "/health?exclude=postgresql", undefined, options))
+        .kind === "ok",
     leaderId: async (options) => {
       const answer = await request("GET", "/v1/status", undefined, options);
       return answer.kind === "ok"

@@ -5,6 +5,7 @@ import { until } from "../../testing/nodes/mod.ts";
 import type { PgCluster } from "../../testing/postgres/mod.ts";
 import { withJoinNode } from "../../testing/server/api/join_kit.ts";
 import type { ApiExample } from "./markdown.ts";
+import { recordForeignRoutes } from "./record_foreign.ts";
 
 const key = "YQ==";
 /** Stands for the body that adds node 4, which is known only when that node runs. */
@@ -158,7 +159,11 @@ export async function recordExamples(
     }
     examples.push({ method, path, body, response: redact(text, cluster.root) });
   }
-  return [...examples, ...await recordJoin()];
+  return [
+    ...examples,
+    ...await recordJoin(),
+    ...await recordForeignRoutes(cluster),
+  ];
 }
 
 /** These routes need a node with a certificate authority. */

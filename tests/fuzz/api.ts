@@ -138,7 +138,7 @@ function ask(random: Random, routes: readonly Route[], caller: Caller): Bytes {
   ).map(([name, { schema }]) => `${name}=${one(schema)}`);
   const value = body ? valueOf(random, body.schema) : {};
   const said = oneIn(random, 2) ? value : mutateValue(random, value);
-  const hasBody = method === "POST" || method === "PUT";
+  const hasBody = method !== "GET" && method !== "DELETE";
   return fuzzInputOf(random, {
     method,
     target: asked.length === 0 ? path : `${path}?${asked.join("&")}`,
