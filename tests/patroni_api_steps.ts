@@ -154,6 +154,18 @@ async function reinitializes(cluster: PgCluster): Promise<void> {
   const { primary, standby } = await healthyPair(cluster);
   await curlNode(primary, "POST /reinitialize", 503, { force: true });
   await curlNode(standby, "POST /reinitialize", 200);
+  const check = await standby.agent.client.request("POST", "/v1/dry-run", {
+    kind: "switchover",
+    target: standby.id,
+  });
+  // The standby is a target for a switchover only once its clone has ended.
+  if (check.kind === "ok") {
+    assert(
+      !(await curlNode(standby, "GET /v1/cluster", 200)).includes(
+        '"state":"under way"',
+      ),
+    );
+  }
   await untilResponse(standby, "/v1/cluster", CLUSTER_RESPONSE, (body) => {
     const task = body.members.find(({ id }) => id === standby.id)?.order;
     assertEquals([task?.kind, task?.state], ["reinit", "done"]);

@@ -106,6 +106,11 @@ function whyNoSwitchover(
   const why = whyIneligible(ha, state, id);
   if (why !== null) return why;
   const name = `node ${id}`;
+  // It streams until its clone begins, and would then miss the last WAL.
+  const task = state.members.get(id)?.order;
+  if (task?.kind === "reinit" && task.outcome === null) {
+    return `${name} is being reinitialized`;
+  }
   const report = ha.reports.report(id);
   if (!report?.following?.streaming) return `${name} does not stream`;
   const primary = currentPrimary(state);
