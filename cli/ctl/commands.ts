@@ -13,6 +13,7 @@ import {
   SWITCHOVER_COMMAND,
 } from "./change_primary.ts";
 import { CONFIG_COMMANDS } from "./config.ts";
+import { DOCTOR_COMMANDS } from "./doctor.ts";
 import { EVENTS_COMMAND } from "./events.ts";
 import { EXPLAIN_COMMAND } from "./explain.ts";
 import { EXTENSION_COMMANDS } from "./extension.ts";
@@ -22,15 +23,19 @@ import { JOIN_TOKEN_COMMAND } from "./join_token.ts";
 import { KV_COMMANDS } from "./kv.ts";
 import { LEADERSHIP_COMMANDS } from "./leadership.ts";
 import { LOG_COMMANDS } from "./log.ts";
+import { LOGS_COMMAND } from "./logs.ts";
 import { MEMBER_TASK_COMMANDS } from "./member_tasks.ts";
 import { NODES_COMMANDS } from "./nodes.ts";
 import { PROCESS_COMMANDS } from "./process.ts";
 import { ROUTER_COMMANDS } from "./router.ts";
 import { SECRET_COMMANDS } from "./secret.ts";
 import { CTL_OPTIONS } from "./session.ts";
+import { SIGNAL_COMMANDS } from "./signals.ts";
+import { SLOTS_COMMAND } from "./slots.ts";
 import { STATUS_COMMAND } from "./status.ts";
 import { TOKEN_COMMANDS } from "./tokens.ts";
 import { CTL_VERSION_COMMAND, UPGRADE_CHECK_COMMAND } from "./upgrade.ts";
+import { TOP_COMMAND } from "./top.ts";
 import { WATCH_KEYS_COMMAND } from "./watch_keys.ts";
 
 /** The commands of `pgraft ctl`. Each group precedes its subcommands. */
@@ -72,6 +77,7 @@ export const CTL_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
   }),
   STATUS_COMMAND,
   ...MEMBER_LIST_COMMANDS,
+  SLOTS_COMMAND,
   ...LOOKUP_COMMANDS,
   ...NODES_COMMANDS,
   JOIN_TOKEN_COMMAND,
@@ -79,6 +85,10 @@ export const CTL_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
   EXPLAIN_COMMAND,
   HISTORY_COMMAND,
   EVENTS_COMMAND,
+  LOGS_COMMAND,
+  TOP_COMMAND,
+  ...SIGNAL_COMMANDS,
+  ...DOCTOR_COMMANDS,
   SWITCHOVER_COMMAND,
   DEMOTE_COMMAND,
   FAILOVER_COMMAND,

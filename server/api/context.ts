@@ -7,6 +7,7 @@ import {
   type RaftStatus,
 } from "../../raft/mod.ts";
 import type { RouteCall } from "../http/mod.ts";
+import type { AskMember } from "../inspect/mod.ts";
 import type { LocalAuthority } from "../join/mod.ts";
 import type {
   ActivityRecorder,
@@ -135,6 +136,8 @@ export interface NodeContext {
   readonly superuser: string;
   /** The local PostgreSQL; null for a witness. */
   instance(): Instance | null;
+  /** Asks any member about its logs, sessions, slots or machine. */
+  readonly askMember: AskMember;
   /** Counters of client activity. */
   readonly activity: ActivityRecorder;
   /** Resets all counters to 0. */

@@ -9,6 +9,7 @@ import { clusterRoutes } from "./cluster.ts";
 import { withClusterCheck } from "./cluster_check.ts";
 import { configRoutes } from "./config.ts";
 import type { NodeContext } from "./context.ts";
+import { doctorRoutes } from "./doctor.ts";
 import { etcdRoutes } from "./etcd.ts";
 import { etcdLeaseRoutes } from "./etcd_leases.ts";
 import { etcdMemberRoutes } from "./etcd_members.ts";
@@ -17,6 +18,7 @@ import { etcdWatchRoutes } from "./etcd_watch.ts";
 import { eventRoutes } from "./events.ts";
 import { haRoutes } from "./ha.ts";
 import { healthRoutes } from "./health.ts";
+import { inspectRoutes } from "./inspect.ts";
 import { joinRoutes } from "./join.ts";
 import { kvRoutes } from "./kv.ts";
 import { logRoutes } from "./log.ts";
@@ -106,6 +108,8 @@ export function apiRoutes(
     ...changeRoutes(context),
     ...sqlRoutes(context),
     ...routerRoutes(context),
+    ...inspectRoutes(context),
+    ...doctorRoutes(context),
     ...logRoutes(context),
     ...kvRoutes(context),
     ...watchRoutes(context, hub),

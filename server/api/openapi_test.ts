@@ -136,6 +136,18 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
   ["POST /v1/join", { path: "/v1/join?token_id=00&message=AA", status: 403 }],
   ["GET /v1/changes/:id", { path: "/v1/changes/a", status: 200 }],
   ["DELETE /v1/changes/:id", { path: "/v1/changes/a", status: 200 }],
+  ["GET /v1/nodes/:id/logs", { path: "/v1/nodes/1/logs", status: 200 }],
+  ["GET /v1/slots", { status: 200 }],
+  ["GET /v1/sessions", { status: 200 }],
+  ...["cancel", "terminate"].map((kind) =>
+    [`POST /v1/nodes/:id/${kind}`, {
+      path: `/v1/nodes/1/${kind}`,
+      body: { pid: 7, start: "1" },
+      status: 409,
+    }] as const
+  ),
+  ["GET /v1/doctor", { status: 200 }],
+  ["GET /v1/report", { status: 200 }],
   ["GET /v1/router", { status: 404 }],
   ["POST /v1/router/drain", { body: {}, status: 404 }],
   ["POST /v1/router/resume", { body: {}, status: 404 }],

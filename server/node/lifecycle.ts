@@ -41,6 +41,7 @@ import {
   removeBootstrapFile,
 } from "./bootstrap_file.ts";
 import type { EventRecorder } from "./event_recorder.ts";
+import { createAskMember, createMemberAnswers } from "./inspection.ts";
 import { createLeaseClock, TICK_INTERVAL_MS } from "./lease_clock.ts";
 import { markRemoved, nameToPublish, registerKey } from "./membership.ts";
 import { createMetricsRenderer } from "./metrics_renderer.ts";
@@ -189,7 +190,9 @@ async function startServices(
   const { log } = node.config;
   const recorder = createNodeEventRecorder(node);
   const audit = createAuditLog(log.audit);
+  node.answers = createMemberAnswers(node, host.recentLogs);
   const context = createNodeContext(node, {
+    askMember: createAskMember(node, node.answers),
     reloadConfig: host.reloadConfig,
     auditEntries: audit.recent,
     logLevel: createLogLevelControl(log.level, host.setLevel),

@@ -14,6 +14,7 @@ import {
 import type { NodeStage } from "../api/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
 import type { HttpListenerStats } from "../http/mod.ts";
+import type { MemberAnswers } from "../inspect/mod.ts";
 import {
   type ActivityRecorder,
   type ClusterAvailability,
@@ -95,6 +96,8 @@ export interface Node {
   readonly syncWaiters: FindSyncWaiters;
   /** Null until the node runs as a member. */
   ha: HighAvailability | null;
+  /** Answers operators' questions; null until the services start. */
+  answers: MemberAnswers | null;
   /** Request statistics. */
   readonly activity: ActivityRecorder;
   /** Null if no router is configured or it has not started yet. */
@@ -162,10 +165,7 @@ export async function openNode(
   credentials: Credentials,
 ): Promise<{ node: Node; isEmpty: boolean }> {
   const directory = config.node.dataDir;
-  const local = await findPostgres(
-    config,
-    () => makeDirectory(directory),
-  );
+  const local = await findPostgres(config, () => makeDirectory(directory));
   const holder: { node: Node | null } = { node: null };
   const stopping = new AbortController();
   const machine = createNodeMachine();
@@ -213,6 +213,7 @@ export async function openNode(
     local,
     syncWaiters: createSyncWaiterLookup(local, CLOCK),
     ha: null,
+    answers: null,
     activity: createActivityRecorder(() => relay.traffic),
     router: null,
     journal,
@@ -349,6 +350,7 @@ function makeTransport(node: Node): HttpTransport {
       renewKey: (end) => rotateMemberKey(node, config.node.id, end),
       raft: () => hasJoined(node) ? node.raft : null,
       syncWaiters: node.syncWaiters,
+      answers: () => node.answers,
     }),
   });
 }

@@ -18,7 +18,7 @@ const CLOCK = systemClock();
 
 /** The parts of the API context that are created outside the node. */
 export interface NodeControls
-  extends Pick<NodeContext, "reloadConfig" | "auditEntries"> {
+  extends Pick<NodeContext, "reloadConfig" | "auditEntries" | "askMember"> {
   readonly logLevel: LogLevelControl;
   readonly picture: () => ObservedState;
 }

@@ -8,6 +8,7 @@ import {
   logger,
   type LogLevel,
   type MetricRegistry,
+  type RecentLogEvent,
 } from "../observe/mod.ts";
 import {
   type ExtensionInstaller,
@@ -19,7 +20,6 @@ import {
   type BridgeContext,
   type BridgeListener,
   type BridgeUser,
-  type LogLine,
   MAX_CONNECTIONS,
   type PeerLinkStats,
   type RunningHealthMonitor,
@@ -40,7 +40,7 @@ import { hasJoined, type Node } from "./node.ts";
 /** The controls that the process gives to its node. */
 export interface NodeHost {
   /** The last events that were logged. */
-  recentLogs(): readonly LogLine[];
+  recentLogs(): readonly RecentLogEvent[];
   /** Changes the log level. */
   setLevel(level: LogLevel): void;
   /** Reads the configuration file again. */

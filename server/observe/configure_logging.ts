@@ -44,6 +44,8 @@ export interface LoggingOptions {
 
 /** An event that was logged, as text. */
 export interface RecentLogEvent {
+  /** Counts the events of this process, from 1. */
+  readonly sequence: number;
   readonly atMs: number;
   readonly level: string;
   /** The logger's category. */
@@ -88,8 +90,9 @@ function createWriter(
   });
 }
 
-function recentOf(record: LogRecord): RecentLogEvent {
+function recentOf(record: LogRecord, sequence: number): RecentLogEvent {
   return {
+    sequence,
     atMs: record.timestamp,
     level: record.level,
     source: formatLogCategory(record),
@@ -133,7 +136,7 @@ export function configureLogging(options: LoggingOptions): Logging {
       sinks: {
         lines: (record) => {
           writer.write(format(record));
-          recent.push(recentOf(record));
+          recent.push(recentOf(record, (recent.at(-1)?.sequence ?? 0) + 1));
           if (recent.length > MAX_RECENT) recent.shift();
         },
       },

@@ -103,3 +103,4 @@ export { type LabelPairs, METRICS_CONTENT_TYPE } from "./prometheus_text.ts";
 export { defineRaftMetrics } from "./raft_metrics.ts";
 export * from "./resource_metrics.ts";
 export { createTracing, type ProposalTrace, type Tracing } from "./tracing.ts";
+export { isSecretName, REDACTED, redactText } from "./redact.ts";

@@ -41,3 +41,4 @@ export {
   type PeerRelay,
   type RaftMessageCounts,
 } from "./peer_relay.ts";
+export { askPeer, type PeerQuestion } from "./questions.ts";

@@ -5,6 +5,7 @@ import type {
   HttpTransport,
 } from "../../raft/http/mod.ts";
 import type { NodeId, RaftServer } from "../../raft/mod.ts";
+import type { MemberAnswers } from "../inspect/mod.ts";
 import { newcomerObjection, type NodeIntroduction } from "../join/mod.ts";
 import {
   type CallDeadline,
@@ -21,6 +22,7 @@ import {
   type JoinRequest,
   type MembershipRequest,
 } from "./membership_requests.ts";
+import { answerPeer, INSPECT_CALL, type PeerQuestion } from "./questions.ts";
 import {
   decodeJson,
   encodeJson,
@@ -60,6 +62,8 @@ export interface PeerService {
   renewKey(end: CallDeadline): Promise<void>;
   /** The local backends that wait for synchronous replication. */
   syncWaiters(): Promise<ReadonlySet<number>>;
+  /** Answers operators' questions; null while the node starts. */
+  answers(): MemberAnswers | null;
 }
 
 /** A request for the leader on the wire. It is forwarded at most once. */
@@ -131,6 +135,11 @@ async function serve(
       return committedMembers(service.membership);
     case RENEW_KEY:
       return await service.renewKey(endOf(decodeJson(body) as WithDeadline));
+    case INSPECT_CALL:
+      return await answerPeer(
+        service.answers(),
+        decodeJson(body) as PeerQuestion,
+      );
     case SYNC_WAITERS:
       return [...await service.syncWaiters()];
     case SYNC_WAIT:

@@ -12,6 +12,7 @@ export * from "./cluster.ts";
 export * from "./config.ts";
 export * from "./etcd.ts";
 export * from "./failover.ts";
+export * from "./inspect.ts";
 export * from "./node.ts";
 export * from "./patroni.ts";
 export * from "./ramd.ts";

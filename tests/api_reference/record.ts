@@ -66,6 +66,10 @@ const REQUESTS: readonly (readonly [string, string, object?])[] = [
   ["POST", "/v1/tokens", { name: "grafana", right: "read" }],
   ["GET", "/v1/tokens"],
   ["DELETE", "/v1/tokens/grafana"],
+  ["GET", "/v1/nodes/2/logs?lines=1"],
+  ["GET", "/v1/slots?node=2"],
+  ["GET", "/v1/doctor"],
+  ["GET", "/v1/report?lines=0"],
   ["GET", "/v1/router"],
   ["POST", "/v1/router/drain", {}],
   ["POST", "/v1/router/resume", {}],
@@ -161,8 +165,46 @@ export async function recordExamples(
   }
   return [
     ...examples,
+    ...await recordSessions(cluster),
     ...await recordJoin(),
     ...await recordForeignRoutes(cluster),
+  ];
+}
+
+/** These routes need a session that runs a statement. */
+async function recordSessions(cluster: PgCluster): Promise<ApiExample[]> {
+  const { primary } = await cluster.settled();
+  const record = async (path: string, fields?: object): Promise<ApiExample> => {
+    const request = {
+      method: fields ? "POST" : "GET",
+      body: fields ? JSON.stringify(fields) : null,
+    };
+    const headers = { "content-type": "application/json" };
+    const response = await primary.agent.client.fetch(path, {
+      ...request,
+      headers,
+    });
+    if (!response.ok) throw new Error(await response.text());
+    return { ...request, path, response: (await response.text()).trim() };
+  };
+  using client = await primary.connect();
+  const sleeping = client.query("select pg_sleep(60)").catch(() => {});
+  const listed = await until(async () => {
+    const example = await record(`/v1/sessions?node=${primary.id}`);
+    return example.response.includes("PgSleep") ? example : null;
+  }, { what: "the statement runs" });
+  const [{ pid, statement_start, session_start }] =
+    JSON.parse(listed.response).sessions;
+  const node = `/v1/nodes/${primary.id}`;
+  const cancel = await record(`${node}/cancel`, {
+    pid,
+    start: statement_start,
+  });
+  await sleeping;
+  return [
+    listed,
+    cancel,
+    await record(`${node}/terminate`, { pid, start: session_start }),
   ];
 }
 
@@ -214,6 +256,10 @@ async function readExcerpt(path: string, { body }: Response): Promise<string> {
     if (path.includes("/watch") && /"(changes|created)".*\n/.test(text)) break;
   }
   if (path === "/metrics") return text.split("\n", METRICS_LINES).join("\n");
+  if (path.startsWith("/v1/report")) {
+    const { parts: { explain }, ...head } = JSON.parse(text);
+    return JSON.stringify({ ...head, parts: { explain } });
+  }
   if (path !== "/openapi.json") return text.trim();
   const { openapi, info } = JSON.parse(text);
   return JSON.stringify({ openapi, info });

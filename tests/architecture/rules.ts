@@ -125,6 +125,7 @@ export const SERVER_FOLDERS: readonly string[] = [
   "join",
   "postgres",
   "router",
+  "inspect",
   "api",
   "peers",
   "sql",

@@ -126,6 +126,7 @@ function contextOf({ machine, raft, stopSignal }: Parts): NodeContext {
     proposalEnded: () => {},
     // Adding a member that does not exist would cost the cluster its quorum.
     order: () => Promise.reject(new Problem("conflict", "It stays alone")),
+    askMember: () => Promise.reject(new Problem("conflict", "It has no files")),
     renewKey: () => Promise.resolve(),
     secret: () => "",
     authority: () => Promise.resolve(null),

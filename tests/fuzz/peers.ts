@@ -251,6 +251,7 @@ async function startPeer(nodeId: number, raft: RaftServer): Promise<Peer> {
     memberTable: () => new Map(),
     renewKey: () => Promise.resolve(),
     raft: () => raft,
+    answers: () => null,
     syncWaiters: () => Promise.resolve(new Set<number>()),
   });
   const transport = createHttpTransport({

@@ -1,0 +1,151 @@
+import type { SessionJson } from "../../server/schemas/mod.ts";
+import { escapeLine, type Paint, wrapText } from "../style.ts";
+import { fitColumns } from "./inspect.ts";
+import { describeSessionOrder, type SessionOrder } from "./signals.ts";
+import { formatCell } from "./table.ts";
+import {
+  formatLasted,
+  sessionsInView,
+  TOP_VIEWS,
+  type TopFrame,
+  topSummaryLines,
+  topTableLines,
+  type TopView,
+} from "./top_frame.ts";
+
+/** What the bottom of the screen shows. */
+export type TopFooter =
+  | { readonly kind: "note"; readonly lines: readonly string[] }
+  | { readonly kind: "asking" | "sending"; readonly order: SessionOrder };
+
+/** The state of the live screen. */
+export interface TopScreen {
+  readonly frame: TopFrame;
+  /** Why the frame is out of date; null if the last refresh succeeded. */
+  readonly failure: string | null;
+  readonly view: TopView;
+  /** Names a row by its identity, so that a refresh never moves the mark to another session. */
+  readonly selected: string | null;
+  readonly footer: TopFooter;
+}
+
+const KEYS =
+  "1-6 view  ↑↓ select  Enter details  c cancel  t terminate  q quit";
+const PAGE_ROWS = 10;
+/** The tabs, the table's header and three of its rows. */
+const MIN_TABLE_ROWS = 5;
+const MOVES: ReadonlyMap<string, number> = new Map([
+  ["\x1b[A", -1],
+  ["\x1bOA", -1],
+  ["k", -1],
+  ["\x1b[B", 1],
+  ["\x1bOB", 1],
+  ["j", 1],
+  ["\x1b[5~", -PAGE_ROWS],
+  ["\x1b[6~", PAGE_ROWS],
+]);
+
+function rowNames({ frame, view }: TopScreen): string[] {
+  return view === "slots"
+    ? frame.slots.map((one) => `${one.member_id} ${one.name}`)
+    : sessionsInView(frame, view).map((one) =>
+      `${one.member_id} ${one.pid} ${one.session_start}`
+    );
+}
+
+function detailLines(one: SessionJson): string[] {
+  const fields = {
+    user: one.user,
+    database: one.database,
+    application: one.application,
+    client: one.client,
+    transaction: formatLasted(one.transaction_ms),
+    wait: one.wait,
+    blocked_by: one.blocked_by.join(","),
+  };
+  return [
+    Object.entries(fields).map(([name, value]) =>
+      `${name}=${formatCell(value)}`
+    ).join(" "),
+    one.statement?.replaceAll(/\s+/g, " ") ?? "",
+  ];
+}
+
+/** Returns the screen after a key. With a footer of the kind `sending`, the caller sends its order. */
+export function pressTopKey(screen: TopScreen, key: string): TopScreen {
+  const noting = (...lines: string[]): TopScreen => ({
+    ...screen,
+    footer: { kind: "note", lines },
+  });
+  const { footer } = screen;
+  if (footer.kind === "asking") {
+    if (key.toLowerCase() !== "y") return noting("Nothing was done");
+    return { ...screen, footer: { ...footer, kind: "sending" } };
+  }
+  const view = TOP_VIEWS[Number(key) - 1];
+  if (view) return { ...noting(), view };
+  const names = rowNames(screen);
+  const at = names.indexOf(screen.selected ?? "");
+  const move = MOVES.get(key);
+  if (move) {
+    const next = Math.max(0, Math.min(names.length - 1, at + move));
+    return { ...noting(), selected: names[next] ?? null };
+  }
+  if (!["c", "t", "\r", "\n"].includes(key)) return noting();
+  const target = sessionsInView(screen.frame, screen.view)[at];
+  if (!target) return noting("Select a session with the arrow keys first");
+  if (key !== "c" && key !== "t") return noting(...detailLines(target));
+  const kind = key === "c" ? "cancel" : "terminate";
+  return { ...screen, footer: { kind: "asking", order: { kind, target } } };
+}
+
+function footerLines(footer: TopFooter): readonly string[] {
+  if (footer.kind === "note") return [...footer.lines, KEYS];
+  return [
+    ...describeSessionOrder(footer.order),
+    footer.kind === "asking" ? "Go on? [y/N]" : "Sending",
+  ];
+}
+
+function tabsLine(screen: TopScreen): string {
+  return TOP_VIEWS.map((view) => {
+    const tab = `${view} ${rowNames({ ...screen, view }).length}`;
+    return view === screen.view ? `[${tab}]` : ` ${tab} `;
+  }).join(" ");
+}
+
+/** Draws the screen: exactly `rows` lines, none wider than `columns`. */
+export function topScreenLines(
+  screen: TopScreen,
+  { columns, rows }: { readonly columns: number; readonly rows: number },
+  paint: Paint,
+): string[] {
+  const { frame, view, failure, selected } = screen;
+  const fit = (line: string): string => fitColumns(line, columns);
+  const footer = footerLines(screen.footer).flatMap((line) =>
+    wrapText(escapeLine(line), columns)
+  ).map(fit);
+  const above = Math.max(0, rows - footer.length);
+  const summary = [
+    ...failure === null ? [] : [paint("red", fit(`Out of date: ${failure}`))],
+    ...topSummaryLines(frame).map(fit),
+  ].slice(0, Math.max(1, above - MIN_TABLE_ROWS));
+  const [header = "", ...table] = topTableLines(frame, view, columns);
+  const head = [
+    ...summary,
+    fit(tabsLine(screen)),
+    paint("bold", fit(` ${header}`)),
+  ];
+  const at = rowNames(screen).indexOf(selected ?? "");
+  const first = Math.max(0, at + 1 - (above - head.length));
+  const lines = [
+    ...head,
+    ...table.slice(first, first + rows).map((line, row) =>
+      first + row === at ? paint("inverse", fit(`>${line}`)) : fit(` ${line}`)
+    ),
+  ];
+  return [
+    ...Array.from({ length: above }, (_, row) => lines[row] ?? ""),
+    ...footer,
+  ].slice(-rows);
+}

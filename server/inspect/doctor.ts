@@ -1,0 +1,66 @@
+import type { DoctorJson } from "../schemas/mod.ts";
+import {
+  diagnoseHba,
+  diagnoseMembers,
+  diagnoseSettings,
+  diagnoseVersions,
+} from "./cluster_rules.ts";
+import { diagnoseDatabase, diagnoseSlots } from "./database_rules.ts";
+import type { Diagnoses } from "./diagnosis.ts";
+import type { ClusterFacts } from "./facts.ts";
+import {
+  diagnoseCertificates,
+  diagnoseClocks,
+  diagnoseDisks,
+  diagnoseLimits,
+  diagnoseLinks,
+} from "./machine_rules.ts";
+
+/** Whether each kind of facts came from every member. */
+function completeness(
+  { cluster, members, missing }: ClusterFacts,
+): Record<"state" | "machines" | "databases" | "clocks", boolean> {
+  const machines = missing.length === 0;
+  return {
+    state: cluster.has_quorum,
+    machines,
+    databases: machines && members.every((one) => one.databaseError === null),
+    clocks: machines &&
+      members.every(({ links }) =>
+        links.every(({ port, clock }) => port !== "Raft" || clock)
+      ),
+  };
+}
+
+const CHECKS: readonly (readonly [
+  name: string,
+  rule: (facts: ClusterFacts) => Diagnoses,
+  needs: keyof ReturnType<typeof completeness>,
+])[] = [
+  ["members", diagnoseMembers, "state"],
+  ["reachability", diagnoseLinks, "machines"],
+  ["versions", diagnoseVersions, "machines"],
+  ["disks", diagnoseDisks, "machines"],
+  ["clocks", diagnoseClocks, "clocks"],
+  ["limits", diagnoseLimits, "databases"],
+  ["hba", diagnoseHba, "state"],
+  ["certificates", diagnoseCertificates, "machines"],
+  ["slots", diagnoseSlots, "databases"],
+  ["settings", diagnoseSettings, "machines"],
+  ["database", diagnoseDatabase, "databases"],
+];
+
+/** Applies all rules. It reads nothing but the facts. */
+export function diagnoseCluster(facts: ClusterFacts): DoctorJson {
+  const isComplete = completeness(facts);
+  return {
+    checks: CHECKS.map(([name, rule, needs]) => {
+      const findings = [...rule(facts)];
+      const worst = findings.find(({ severity }) => severity === "problem") ??
+        findings[0];
+      const status = worst?.severity ??
+        (isComplete[needs] ? "ok" : "incomplete");
+      return { name, status, findings };
+    }),
+  };
+}

@@ -1,0 +1,106 @@
+import { join } from "node:path";
+import { isLoopback, present } from "../../base/mod.ts";
+import { configValue, KNOWN_SETTINGS, type NodeConfig } from "../config/mod.ts";
+import { parseCertificates } from "../http/mod.ts";
+import type { DiskUsage } from "../observe/mod.ts";
+import type { InspectQuery } from "./connection.ts";
+import type { DatabaseFacts, MachineFacts } from "./facts.ts";
+import { querySlots } from "./slots.ts";
+
+const TLS_SECTIONS = ["raft", "api", "postgresql"] as const;
+
+const DATABASE = `
+select (select pg_catalog.count(*) from pg_catalog.pg_stat_activity where backend_type = 'client backend') as connections,
+  pg_catalog.current_setting('max_connections')::int as "maxConnections",
+  pg_catalog.current_setting('max_connections')::int - (select pg_catalog.sum(setting::int) from pg_catalog.pg_settings
+    where name in ('reserved_connections', 'superuser_reserved_connections')) as "connectionLimit",
+  pg_catalog.current_setting('max_replication_slots')::int as "maxSlots",
+  pg_catalog.current_setting('max_slot_wal_keep_size') = '-1' as "isSlotWalUnlimited",
+  pg_catalog.pg_size_bytes(pg_catalog.current_setting('max_wal_size')) as "maxWalBytes",
+  (select pg_catalog.max(pg_catalog.age(datfrozenxid)) from pg_catalog.pg_database) as "oldestXidAge",
+  pg_catalog.current_setting('archive_mode') <> 'off' and exists (select from pg_catalog.pg_stat_archiver
+    where last_failed_time > coalesce(last_archived_time, '-infinity')) as "isArchiveFailing",
+  array(select pg_catalog.json_build_object('role', r.rolname, 'database', d.datname)
+    from pg_catalog.pg_db_role_setting as s
+      left join pg_catalog.pg_roles as r on r.oid = s.setrole
+      left join pg_catalog.pg_database as d on d.oid = s.setdatabase
+    where exists (select from pg_catalog.unnest(s.setconfig) as one
+      where one ~* '^synchronous_commit=(off|local|remote_write|false|no|0)$')) as "weakCommits"`;
+
+/** Asks PostgreSQL for what the doctor checks. */
+export async function queryDatabaseFacts(
+  query: InspectQuery,
+): Promise<DatabaseFacts> {
+  const [row] = await query<Omit<DatabaseFacts, "slots">>(DATABASE);
+  return { ...present(row, "one row"), slots: await querySlots(query) };
+}
+
+/** While one authority replaces another, the file holds both. The later one counts. */
+async function readAuthorityExpiry(path: string | null): Promise<Date | null> {
+  if (path === null) return null;
+  const text = await Deno.readTextFile(path).catch(() => "");
+  const ends = parseCertificates(text).map(({ validTo }) =>
+    Date.parse(validTo)
+  );
+  return ends.length === 0 ? null : new Date(Math.max(...ends));
+}
+
+async function readMaxOpenFiles(): Promise<number | null> {
+  const limits = await Deno.readTextFile("/proc/self/limits").catch(() => "");
+  return Number(/^Max open files +(\d+)/m.exec(limits)?.[1]) || null;
+}
+
+/**
+ * Gathers what the doctor checks of this machine.
+ *
+ * @param config The node's configuration.
+ * @param disks The directories that could be measured.
+ * @param expiry When the certificates in use expire. Their files may hold a renewal that was refused.
+ */
+export async function gatherMachineFacts(
+  config: NodeConfig,
+  disks: readonly DiskUsage[],
+  expiry: Readonly<Record<"raft" | "api" | "postgresql", Date | null>>,
+): Promise<MachineFacts> {
+  const { managed, dataDir } = config.postgresql;
+  const sections = TLS_SECTIONS.filter((one) =>
+    managed || one !== "postgresql"
+  );
+  const ends = new Map<string, number>();
+  const note = (path: string | null, end: Date | null): void => {
+    if (path === null || end === null) return;
+    ends.set(path, Math.min(end.getTime(), ends.get(path) ?? Infinity));
+  };
+  for (const section of sections) {
+    const { tlsCert, tlsCa } = config[section];
+    note(tlsCert, expiry[section]);
+    note(tlsCa, await readAuthorityExpiry(tlsCa));
+  }
+  const { os, arch } = Deno.build;
+  return {
+    system:
+      `${os} ${Deno.osRelease()} ${arch}, ${navigator.hardwareConcurrency} processors`,
+    nowMs: Date.now(),
+    settings: Object.fromEntries(
+      KNOWN_SETTINGS.map(({ name, section, property, row }) => [
+        name,
+        row.type.format(configValue(config, section, property)),
+      ]),
+    ),
+    disks: Object.entries({
+      node: config.node.dataDir,
+      ...managed && { postgresql: dataDir, wal: join(dataDir, "pg_wal") },
+    }).map(([name, path]) => ({
+      path,
+      usage: disks.find(({ directory }) => directory === name) ?? null,
+    })),
+    maxOpenFiles: await readMaxOpenFiles(),
+    certificates: [...ends].map(([path, expiresAtMs]) => ({
+      path,
+      expiresAtMs,
+    })),
+    withoutTls: sections.filter((one) =>
+      config[one].tlsCert === null && !isLoopback(config[one].listen.host)
+    ),
+  };
+}

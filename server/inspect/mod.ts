@@ -1,0 +1,29 @@
+/**
+ * What operators see of a member: its logs, sessions and slots, the doctor's checks, and the redaction of a report.
+ *
+ * @module
+ */
+export { createInspectConnection, type InspectQuery } from "./connection.ts";
+export { diagnoseCluster } from "./doctor.ts";
+export type * from "./facts.ts";
+export { gatherMachineFacts, queryDatabaseFacts } from "./gather.ts";
+export {
+  type LogPageRequest,
+  pageOfAgentLog,
+  readServerLogPage,
+} from "./logs.ts";
+export type * from "./questions.ts";
+export {
+  type RedactableConfig,
+  redactConfig,
+  redactDeeply,
+  redactServerLog,
+} from "./redaction.ts";
+export {
+  type LocalSessions,
+  querySessions,
+  signalSession,
+  type SignalTarget,
+  watchForCancelledWait,
+} from "./sessions.ts";
+export { type LocalSlot, querySlots } from "./slots.ts";

@@ -1,0 +1,30 @@
+import type { LogPageJson, SignalJson } from "../schemas/mod.ts";
+import type { MemberFacts } from "./facts.ts";
+import type { LogPageRequest } from "./logs.ts";
+import type { LocalSessions, SignalTarget } from "./sessions.ts";
+import type { LocalSlot } from "./slots.ts";
+
+/** What one member can ask another: the input and the answer. Both travel as JSON between versions. */
+export interface MemberQuestions {
+  agent_log: [LogPageRequest, LogPageJson];
+  postgresql_log: [LogPageRequest, LogPageJson];
+  sessions: [{ readonly pid: number | null }, LocalSessions];
+  cancel: [SignalTarget, SignalJson];
+  terminate: [SignalTarget, SignalJson];
+  slots: [null, readonly LocalSlot[]];
+  facts: [null, MemberFacts];
+}
+
+/** Asks a member, which may be this node. Rejects with a problem that names the member. */
+export type AskMember = <K extends keyof MemberQuestions>(
+  id: number,
+  question: K,
+  input: MemberQuestions[K][0],
+) => Promise<MemberQuestions[K][1]>;
+
+/** How a node answers each question. */
+export type MemberAnswers = {
+  readonly [K in keyof MemberQuestions]: (
+    input: MemberQuestions[K][0],
+  ) => Promise<MemberQuestions[K][1]>;
+};
