@@ -20,6 +20,7 @@ export {
   redactServerLog,
 } from "./redaction.ts";
 export {
+  type LocalSession,
   type LocalSessions,
   querySessions,
   signalSession,

@@ -18,7 +18,8 @@ const CANCELLED_WAIT = "WARNING:  canceling wait for synchronous replication";
 /** How long to watch for the effect of a signal. */
 const END_WAIT = { timeoutMs: 2000, everyMs: 20 };
 
-type LocalSession = Omit<SessionJson, "member" | "member_id">;
+/** A session of this node. */
+export type LocalSession = Omit<SessionJson, "member" | "member_id">;
 
 /** The sessions of this node's PostgreSQL. */
 export interface LocalSessions {
