@@ -3,6 +3,7 @@
  *
  * @module
  */
+export { keepAdoptedStandby } from "./adopted_standby.ts";
 export { startAgent } from "./agent.ts";
 export { isManaged, loadDurableState } from "./durable_state_store.ts";
 export type * from "./ports.ts";

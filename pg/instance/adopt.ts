@@ -1,8 +1,14 @@
 import { join } from "node:path";
-import { quoteLiteral, removeIfThere, syncPath } from "../../base/mod.ts";
+import {
+  pathExists,
+  quoteLiteral,
+  removeIfThere,
+  syncPath,
+} from "../../base/mod.ts";
 import { surveyAdoption, wasManaged } from "./adoption_survey.ts";
 import { InstanceError } from "./errors.ts";
 import { commandFailed } from "./faults.ts";
+import { writeDurably } from "./files.ts";
 import { refuseBadRules } from "./hba_rules.ts";
 import type { InstanceContext } from "./instance_context.ts";
 import { removeStaleFiles } from "./postmaster.ts";
@@ -22,6 +28,11 @@ const REPLACED_FILES: readonly string[] = [
   "pg_hba.conf",
   "pg_ident.conf",
 ];
+
+/** Backs up the files that pgraft changes, once. */
+export async function keepOriginalFiles(dataDir: string): Promise<void> {
+  for (const name of REPLACED_FILES) await keepOriginal(join(dataDir, name));
+}
 
 /**
  * Takes over an existing data directory, so that every later start is a closed standby (R25). Overwritten files are
@@ -48,9 +59,10 @@ export async function adoptDataDir(
   if (await wasManaged(dataDir)) {
     await removeIfThere(join(dataDir, "standby.signal"));
   }
-  for (const name of REPLACED_FILES) {
-    await keepOriginal(join(dataDir, name));
-  }
+  await keepOriginalFiles(dataDir);
+  // Debian keeps this file elsewhere, and single-user mode needs one.
+  const settings = join(dataDir, "postgresql.conf");
+  if (!await pathExists(settings)) await writeDurably(settings, "");
   await makeGroup(context);
   await warnOfOpenSchemas(context);
   await writeClosedFiles(context, dataDir);

@@ -271,3 +271,12 @@ Deno.test("an adoption needs a superuser that may log in, and changes no file wi
       () => pathExists(join(made.dataDir, "standby.signal")),
     );
   }));
+
+Deno.test("a database without a postgresql.conf is adopted, as Debian makes them", () =>
+  withKit(async (kit) => {
+    const { dataDir, instance } = await foreign(kit, "a");
+    await Deno.remove(join(dataDir, "postgresql.conf"));
+    await instance.adopt({ resumes: false });
+    await instance.render(STANDALONE);
+    await instance.start();
+  }));

@@ -25,6 +25,12 @@ export interface ControlData {
   readonly leastSettings: ReadonlyMap<string, number>;
 }
 
+/** The last WAL record of a primary that was shut down cleanly. */
+export type ShutdownCheckpoint = Pick<
+  ControlData,
+  "systemId" | "timeline" | "checkpointLsn"
+>;
+
 /** The limits that a standby must at least match, with their offsets in pg_control (T30). */
 const LEAST_SETTING_OFFSETS: readonly (readonly [string, number])[] = [
   ["max_connections", 180],

@@ -1,5 +1,6 @@
 import { present } from "../../base/mod.ts";
 import { adoptDataDir } from "./adopt.ts";
+import { adoptStandbyDir } from "./adopt_standby.ts";
 import { streamBackup } from "./backup_source.ts";
 import { commitSynchronously, isCommitWaiting } from "./barrier.ts";
 import {
@@ -74,6 +75,7 @@ export function createInstance(options: InstanceOptions): Instance {
     inspect: at(inspectDataDir),
     initialize: at(initializeDataDir),
     adopt: at(adoptDataDir),
+    adoptStandby: at(adoptStandbyDir),
     newestTimeline: at(findNewestTimeline),
     render: at(renderServerFiles),
     keepClosed: at(keepClosed),
@@ -122,9 +124,7 @@ export function createInstance(options: InstanceOptions): Instance {
     readMark: at(readMark),
     rotateLog: at(rotateLog),
     oldestLog: at(oldestWalLsn),
-    onConnectionLost(listener): void {
-      lost.listener = listener;
-    },
+    onConnectionLost: (listener) => void (lost.listener = listener),
     diskFreeBytes: at(diskFreeBytes),
     socketDir: at(({ socketDirs }) => present(socketDirs[0], "a socket")),
     setPlaceholders: at(setPlaceholders),

@@ -21,13 +21,20 @@ export {
   type ControlData,
   type ControlState,
   readControl,
+  type ShutdownCheckpoint,
 } from "./control_file.ts";
 export { InstanceError, type InstanceErrorCode } from "./errors.ts";
 export { formatHba, type HbaOptions, OPERATION_ROLE } from "./hba.ts";
 export type * from "./hba_types.ts";
 export { dataMajor } from "./inspect.ts";
 export { createInstance } from "./instance.ts";
+export { dataDirParentProblem } from "./instance_context.ts";
 export type * from "./login_types.ts";
+export {
+  type CommandOptions,
+  runCommand,
+  type SubprocessResult,
+} from "./processes.ts";
 export { isHotStandbyOffError } from "./promote_lower_limits.ts";
 export type { RewindOptions } from "./rewind.ts";
 export { ownedReason } from "./settings.ts";

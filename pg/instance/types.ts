@@ -2,7 +2,7 @@ import type { Clock, HostPort, Lsn } from "../../base/mod.ts";
 import type { NamedHbaRule } from "../cluster/mod.ts";
 import type { Binaries } from "./binaries.ts";
 import type { DedicatedConnection } from "./connection.ts";
-import type { ControlData } from "./control_file.ts";
+import type { ControlData, ShutdownCheckpoint } from "./control_file.ts";
 import type { ClientAccess } from "./hba_types.ts";
 import type { ReplicationLogin, ReplicationRoles } from "./login_types.ts";
 import type { UpgradeMark } from "./upgrade_mark.ts";
@@ -318,6 +318,11 @@ export interface Instance extends ClientAccess {
     /** Whether an interrupted adoption is resumed. */
     readonly resumes: boolean;
   }): Promise<void>;
+  /** Takes over a stopped standby, or throws unless its WAL ends with `end`. A dry run only checks. */
+  adoptStandby(
+    end: ShutdownCheckpoint,
+    options: { readonly isDryRun: boolean },
+  ): Promise<void>;
   /** The newest timeline in pg_control or in a real history file. */
   newestTimeline(): Promise<number>;
   /** Writes the running server's configuration files; returns whether any changed. */
