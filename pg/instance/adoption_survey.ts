@@ -210,7 +210,7 @@ async function changesOf(
   const { dataDir, options } = site;
   const { host, port } = options.listen;
   return [
-    `Database ${data.systemId} becomes the first primary of cluster ${options.clusterName}, on a new timeline after ${data.timeline}; the other members clone it`,
+    `Database ${data.systemId} becomes the first primary of cluster ${options.clusterName}, on a new timeline after ${data.timeline}; members without data clone it`,
     ...await fileChanges(site, former !== null),
     ...settingChanges(options, former),
     `PostgreSQL listens at ${host}:${port}${

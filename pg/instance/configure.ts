@@ -65,11 +65,14 @@ function refusalIn(said: string): string {
 
 /**
  * A primary promoted with lower limits runs with `hot_standby` off (T30). That needs no restart: a primary ignores
- * it, and every standby starts with it on.
+ * it, and every standby starts with it on. An adopted postgresql.conf may set what pgraft's command line overrides
+ * at every start.
  */
 const PENDING = `
 select name from pg_catalog.pg_settings
-where pending_restart and name <> 'hot_standby' order by name`;
+where pending_restart and name <> 'hot_standby'
+  and name not in ('hba_file', 'ident_file', 'listen_addresses', 'port', 'unix_socket_directories', 'cluster_name')
+order by name`;
 
 const FAULTS = `
 select pg_catalog.format('%s: %s', name, error) as fault from pg_catalog.pg_file_settings
