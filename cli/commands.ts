@@ -1,8 +1,10 @@
+import { ADOPT_COMMAND, ADOPT_STEP_COMMAND } from "./adopt.ts";
 import { PREPARE_CONTAINER_COMMAND } from "./container/command.ts";
 import { type CliCommand, type CommandGroup, defineGroup } from "./command.ts";
 import { CTL_COMMANDS } from "./ctl/commands.ts";
 import { DEMO_COMMAND } from "./demo/demo.ts";
 import { GENERAL_COMMANDS } from "./general.ts";
+import { IMPORT_COMMAND } from "./import.ts";
 import { INIT_COMMAND } from "./init/init.ts";
 import { LOCAL_COMMANDS } from "./local_commands.ts";
 import { RECOVER_COMMAND } from "./recover.ts";
@@ -31,11 +33,14 @@ export const CLI_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
     options: {},
   }),
   INIT_COMMAND,
+  IMPORT_COMMAND,
+  ADOPT_COMMAND,
   SERVE_COMMAND,
   ...LOCAL_COMMANDS,
   RECOVER_COMMAND,
   DEMO_COMMAND,
   ...CTL_COMMANDS,
   PREPARE_CONTAINER_COMMAND,
+  ADOPT_STEP_COMMAND,
   ...GENERAL_COMMANDS,
 ];

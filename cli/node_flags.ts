@@ -1,3 +1,4 @@
+import { messageOf } from "../base/mod.ts";
 import {
   CONFIG_FILE_VARIABLE,
   type Environment,
@@ -8,6 +9,8 @@ import {
   type NodeConfig,
   readFileIfThere,
   settingsHelp,
+  settingsOfFlags,
+  type SettingTexts,
 } from "../server/config/mod.ts";
 import type { CliContext, PassThroughFlags } from "./command.ts";
 import { CommandFailure, EXIT } from "./exit_codes.ts";
@@ -32,8 +35,24 @@ export const NODE_FLAGS: PassThroughFlags = {
     ].join("\n"),
 };
 
+/** The settings that a command writes into a new file. */
+export const WRITTEN_FLAGS: PassThroughFlags = {
+  names: NODE_FLAGS.names.filter((name) => name !== "--config"),
+  help: () =>
+    "Settings:\n  Those of pgraft serve --help, such as --cluster-name and --postgresql-listen",
+};
+
+/** Reads {@linkcode WRITTEN_FLAGS}. */
+export function readWrittenFlags(flags: readonly string[]): SettingTexts {
+  try {
+    return settingsOfFlags(flags);
+  } catch (error) {
+    throw new CommandFailure(messageOf(error), EXIT.usage);
+  }
+}
+
 /** Removes the environment variables of other commands, which a node would warn about as unknown. */
-function nodeEnvironment({ io, root }: CliContext): Environment {
+export function nodeEnvironment({ io, root }: CliContext): Environment {
   const others = new Set(
     listCommands(root).flatMap(({ row }) =>
       Object.values(row.options).map(({ env }) => env)

@@ -1,17 +1,15 @@
 import { dirname, join, resolve } from "node:path";
-import { messageOf } from "../../base/mod.ts";
 import {
   CLUSTER_SETTINGS,
   DEFAULT_CONFIG_FILE,
   POSTGRESQL_SETTINGS,
-  settingsOfFlags,
   type SettingTexts,
 } from "../../server/config/mod.ts";
 import type { InitializedNode } from "../../server/init/mod.ts";
 import { type CliCommand, defineCommand } from "../command.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
 import type { Io } from "../io.ts";
-import { NODE_FLAGS } from "../node_flags.ts";
+import { readWrittenFlags, WRITTEN_FLAGS } from "../node_flags.ts";
 import {
   flagOption,
   type OptionValues,
@@ -47,14 +45,6 @@ const OPTIONS = {
   }),
   yes: flagOption({ help: "Take the defaults without a question" }),
 };
-
-function readSettings(flags: readonly string[]): SettingTexts {
-  try {
-    return settingsOfFlags(flags);
-  } catch (error) {
-    throw new CommandFailure(messageOf(error), EXIT.usage);
-  }
-}
 
 async function askForCluster(
   ask: AskOperator,
@@ -148,13 +138,9 @@ export const INIT_COMMAND: CliCommand = defineCommand({
   args: {
     settings: restArguments("SETTING", "Settings for the file, as flags"),
   },
-  ownFlags: {
-    names: NODE_FLAGS.names.filter((name) => name !== "--config"),
-    help: () =>
-      "Settings:\n  Those of pgraft serve --help, such as --cluster-name and --postgresql-listen",
-  },
+  ownFlags: WRITTEN_FLAGS,
   run: async ({ options, args }, { io }) => {
-    const node = await init(options, readSettings(args.settings), io);
+    const node = await init(options, readWrittenFlags(args.settings), io);
     await io.out(formatNextSteps(node, io));
     return EXIT.ok;
   },

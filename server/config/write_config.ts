@@ -1,5 +1,6 @@
 import { readArguments } from "./arguments.ts";
 import { quoteIniValue } from "./ini.ts";
+import { type LoadConfigResult, loadConfiguration } from "./load.ts";
 import { formatConfigProblem } from "./origin.ts";
 import { KNOWN_SETTINGS, lookUpSettingName } from "./setting_names.ts";
 
@@ -60,4 +61,17 @@ export function formatConfigFile(settings: SettingTexts): string {
     .map(([section, rows]) =>
       `[${section}]\n${rows.map(({ line }) => line).join("")}`
     ).join("\n");
+}
+
+/** Checks settings that are in no file yet. Opens no file. */
+export function loadSettingTexts(
+  settings: SettingTexts,
+): Promise<LoadConfigResult> {
+  return loadConfiguration({
+    args: Object.entries(settings).map(([name, text]) =>
+      `--set=${name}=${text}`
+    ),
+    env: {},
+    readFile: () => Promise.resolve(null),
+  });
 }

@@ -1,7 +1,7 @@
 import { dirname, join } from "node:path";
 import { canChange, pathExists } from "../../base/mod.ts";
 import {
-  loadConfiguration,
+  loadSettingTexts,
   type NodeConfig,
   type SettingTexts,
 } from "../config/mod.ts";
@@ -35,13 +35,7 @@ export async function checkInitDirectory(directory: string): Promise<void> {
 export async function checkNewNode(
   settings: SettingTexts,
 ): Promise<NodeConfig> {
-  const loaded = await loadConfiguration({
-    args: Object.entries(settings).map(([name, text]) =>
-      `--set=${name}=${text}`
-    ),
-    env: {},
-    readFile: () => Promise.resolve(null),
-  });
+  const loaded = await loadSettingTexts(settings);
   if (!loaded.ok) {
     throw new Error(loaded.errors.map(({ message }) => message).join("; "));
   }

@@ -61,8 +61,10 @@ function secretFile(name: string, text: string): NewConfigFile {
   return { name, text: `${text.trim()}\n`, readers: "node" };
 }
 
-/** The node's user owns the data directory, so root becomes that user before it writes there. */
-async function prepareDataDirectory(configFile: string): Promise<NodeConfig> {
+/** Creates the data directory and the certificate. The node's user owns that directory, so root becomes that user before it writes there. */
+export async function prepareDataDirectory(
+  configFile: string,
+): Promise<NodeConfig> {
   const loaded = valid(
     await loadConfiguration({
       args: ["--config", configFile],

@@ -5,4 +5,4 @@
  */
 export { checkInitDirectory } from "./checks.ts";
 export * from "./init.ts";
-export type { NodeChoices } from "./settings.ts";
+export { INIT_FILES, type NodeChoices } from "./settings.ts";

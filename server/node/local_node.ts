@@ -3,6 +3,7 @@ import { messageOf, openSocketPath } from "../../base/mod.ts";
 import { createInstance, type Instance } from "../../pg/instance/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
 import { instanceOptions, resolveNodeBinaries } from "../postgres/mod.ts";
+import { CLUSTER_RESPONSE, type ClusterJson } from "../schemas/mod.ts";
 import { lockDataDirectory, signalNode } from "./process_control.ts";
 
 /** How long a command waits for a node that is starting, or for another command. */
@@ -45,6 +46,13 @@ export async function queryLocalNode<S extends v.GenericSchema>(
   throw new Error(
     `The node answers ${path} with status ${response.status}: try again`,
   );
+}
+
+/** Returns the cluster as the node on this machine sees it; null if the node does not run. */
+export function queryLocalCluster(
+  config: NodeConfig,
+): Promise<ClusterJson | null> {
+  return queryLocalNode(config, CLUSTER_RESPONSE, "/v1/cluster");
 }
 
 /** Stops the PostgreSQL of a node that does not run. Returns the instance, or null for a witness. */

@@ -15,7 +15,7 @@ export {
 } from "./former_member.ts";
 export { checkHost, type ValidConfig } from "./host_checks.ts";
 export { type RunningNode, startNode } from "./lifecycle.ts";
-export { stopLocalNode } from "./local_node.ts";
+export { queryLocalCluster, stopLocalNode } from "./local_node.ts";
 export {
   type MajorUpgradeOptions,
   rehearseMajorUpgrade,

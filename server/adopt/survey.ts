@@ -1,0 +1,205 @@
+import { dirname, join } from "node:path";
+import * as v from "valibot";
+import { listNames, pathExists, readTextFileIfExists } from "../../base/mod.ts";
+import { dataDirParentProblem, findBinaries } from "../../pg/instance/mod.ts";
+import { loadSettingTexts } from "../config/mod.ts";
+import {
+  effectivePatroniKeys,
+  flattenPatroniKeys,
+  importHba,
+  importParameters,
+  importPatroniNode,
+  keysBelow,
+  mergeImported,
+  type PatroniKeys,
+} from "../import/mod.ts";
+import { checkPortsAvailable } from "../node/mod.ts";
+import { refuseSyncRace, validatePostgresSettings } from "../postgres/mod.ts";
+import { continueAs, requireValidConfig } from "./machine.ts";
+import type { MemberSurvey, StepInput } from "./messages.ts";
+import {
+  type LocalPatroni,
+  openLocalPatroni,
+  PATRONI_OWN_CLUSTER,
+} from "./patroni_member.ts";
+import { refuseEarlierFiles } from "./record.ts";
+import { findPatroniService, inspectOwnService } from "./systemd.ts";
+
+/** A standby must replay its backlog while the primary is down. */
+const MAX_BACKLOG_BYTES = 256 * 1024 * 1024;
+/** Carried over under other names, or Patroni's own business. A note on them would be noise. */
+const PATRONIS_PARAMETERS =
+  /^(listen_addresses|port|cluster_name|data_directory|(hba|ident|external_pid)_file|hot_standby|wal_log_hints|primary_\w+|recovery_target\w*|synchronous_standby_names)$/;
+
+const FACTS = v.object({
+  is_primary: v.boolean(),
+  system_id: v.string(),
+  superuser: v.string(),
+  hba_file: v.string(),
+  config_file: v.string(),
+  is_following: v.boolean(),
+  parameters: v.record(v.string(), v.string()),
+  slots: v.array(v.string()),
+  idle_slots: v.array(v.string()),
+});
+
+/** What ALTER SYSTEM has set stays in each member's postgresql.auto.conf. */
+const FACTS_SQL = `
+select pg_catalog.row_to_json(facts) from (select
+  not pg_catalog.pg_is_in_recovery() as is_primary,
+  (select system_identifier::pg_catalog.text from pg_catalog.pg_control_system()) as system_id,
+  session_user as superuser,
+  pg_catalog.current_setting('hba_file') as hba_file,
+  pg_catalog.current_setting('config_file') as config_file,
+  exists (select from pg_catalog.pg_stat_wal_receiver where status = 'streaming'
+    and latest_end_lsn - pg_catalog.pg_last_wal_replay_lsn() < ${MAX_BACKLOG_BYTES}
+    and pg_catalog.current_setting('recovery_min_apply_delay') = '0'
+    and case when pg_catalog.pg_is_in_recovery() then not pg_catalog.pg_is_wal_replay_paused() end) as is_following,
+  (select pg_catalog.json_object_agg(pg_catalog.lower(name), setting order by seqno) from pg_catalog.pg_file_settings
+    where name is not null and sourcefile not like '%/postgresql.auto.conf') as parameters,
+  array(select slot_name from pg_catalog.pg_replication_slots where not temporary) as slots,
+  array(select slot_name from pg_catalog.pg_replication_slots where slot_type = 'physical' and not active) as idle_slots
+) as facts`;
+
+/** The slot that Patroni keeps for a member. */
+export function patroniSlotName(member: string): string {
+  const escape = (character: string): string =>
+    `u${String(character.codePointAt(0)).padStart(4, "0")}`;
+  return member.toLowerCase().replaceAll(/[-.]/g, "_").replaceAll(
+    /[^a-z0-9_]/gu,
+    escape,
+  ).slice(0, 63);
+}
+
+/** Asks the running server about itself. */
+export async function readServerFacts(
+  local: LocalPatroni,
+): Promise<v.InferOutput<typeof FACTS>> {
+  return v.parse(FACTS, JSON.parse(await local.query(FACTS_SQL)));
+}
+
+async function serverProblems(
+  { dataDir }: LocalPatroni,
+  facts: v.InferOutput<typeof FACTS>,
+): Promise<(string | false | null)[]> {
+  const startFile = join(dirname(facts.config_file), "start.conf");
+  return [
+    dataDirParentProblem(dataDir),
+    /^\s*auto\b/m.test(await readTextFileIfExists(startFile) ?? "") &&
+    `Debian would start PostgreSQL at boot: write manual into ${startFile}`,
+    !facts.is_primary && !facts.is_following &&
+    "The standby does not stream, or its replay is paused, delayed or far behind: let it catch up",
+  ];
+}
+
+/** Patroni lists no member that is down, but version 4 keeps its slot for a while. */
+function absenceProblems(
+  keys: PatroniKeys,
+  idleSlots: readonly string[],
+): string[] {
+  const isDeclared = (slot: string): boolean =>
+    keys.has(`slots.${slot}.type`) ||
+    (keys.get("ignore_slots") ?? "").split("\n").includes(`name=${slot}`);
+  return idleSlots.filter((slot) => !isDeclared(slot)).map((slot) =>
+    `The idle slot ${slot} may be that of a member that is down: start that member. If it is gone for good, run ` +
+    `patronictl edit-config -s member_slots_ttl=0; if the slot is yours, -s slots.${slot}.type=physical`
+  );
+}
+
+/** Looks at this machine's Patroni and PostgreSQL. Changes nothing. */
+export async function surveyMember(
+  { service }: StepInput<"survey">,
+): Promise<MemberSurvey> {
+  await refuseEarlierFiles();
+  const patroni = await findPatroniService(service);
+  const sandboxProblems = await inspectOwnService(patroni.user);
+  const local = await openLocalPatroni(patroni);
+  const { members, pause } = await local.get(PATRONI_OWN_CLUSTER, "/cluster");
+  const keys = effectivePatroniKeys(
+    local.keys,
+    flattenPatroniKeys(await local.get(v.unknown(), "/config")),
+  );
+  const facts = await readServerFacts(local);
+  const isLeader = members.some(({ name, role }) =>
+    name === local.name && role === "leader"
+  );
+  const slots = facts.slots.filter((slot) =>
+    !members.some(({ name }) => patroniSlotName(name) === slot)
+  );
+  const problems = [
+    pause && "Patroni is paused, so somebody may be at work: patronictl resume",
+    isLeader !== facts.is_primary &&
+    "Patroni and PostgreSQL disagree on the role: wait until the cluster has settled",
+    ...["standby_cluster", "citus"].map((key) =>
+      keysBelow(keys, key).size > 0 && `pgraft cannot run a cluster with ${key}`
+    ),
+    ...await serverProblems(local, facts),
+    ...sandboxProblems(local.dataDir),
+    ...absenceProblems(
+      keys,
+      slots.filter((slot) =>
+        facts.is_primary && facts.idle_slots.includes(slot)
+      ),
+    ),
+  ];
+  const inUse = new Map(
+    [...keys].filter(([key]) => !/^(bootstrap|tags|pause)\b/.test(key)),
+  );
+  return {
+    name: local.name,
+    patroni,
+    members,
+    isPrimary: facts.is_primary,
+    systemId: facts.system_id,
+    node: mergeImported(importPatroniNode(inUse), {
+      settings: {
+        "postgresql.data_dir": local.dataDir,
+        "postgresql.bin_dir": local.binDir,
+        "postgresql.superuser": facts.superuser,
+        "postgresql.os_user": patroni.user,
+      },
+      notes: slots.map((slot) =>
+        `slot ${slot}: it stays and follows no failover`
+      ),
+    }),
+    parameters: importParameters(
+      Object.entries(facts.parameters).filter(([name]) =>
+        !PATRONIS_PARAMETERS.test(name)
+      ),
+    ),
+    hba: importHba(await Deno.readTextFile(facts.hba_file)),
+    tags: Object.fromEntries(keysBelow(keys, "tags")),
+    problems: problems.filter((one) => typeof one === "string"),
+  };
+}
+
+/** Checks a node's future settings against this machine. Changes nothing. */
+export async function checkMember(
+  { settings }: StepInput<"check">,
+): Promise<void> {
+  const { config } = requireValidConfig(await loadSettingTexts(settings));
+  const { node, postgresql, cluster, api } = config;
+  continueAs(postgresql.osUser);
+  const isUsed = await pathExists(node.dataDir) &&
+    (await listNames(node.dataDir)).some((name) =>
+      name === "raft" || name === "ha"
+    );
+  if (isUsed) {
+    throw new Error(
+      `${node.dataDir} holds the data of another node: move it away, or give --node-data-dir`,
+    );
+  }
+  // Patroni still holds the API's port.
+  checkPortsAvailable({
+    ...config,
+    api: { ...api, listen: { ...api.listen, port: 0 } },
+  });
+  refuseSyncRace(
+    (await findBinaries(postgresql.binDir)).version,
+    cluster.synchronousMode,
+  );
+  const faults = await validatePostgresSettings(config);
+  if (faults.length > 0) {
+    throw new Error(faults.map(({ message }) => message).join("; "));
+  }
+}
