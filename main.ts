@@ -3,7 +3,9 @@
  *
  * @module
  */
-import { main, runThread, systemIo } from "./cli/mod.ts";
+import { main, ownProgramName, runThread, systemIo } from "./cli/mod.ts";
 
 if ("DedicatedWorkerGlobalScope" in globalThis) await runThread();
-else if (import.meta.main) Deno.exit(await main(Deno.args, systemIo()));
+else if (import.meta.main) {
+  Deno.exit(await main(Deno.args, systemIo(), ownProgramName()));
+}

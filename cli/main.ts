@@ -5,12 +5,17 @@ import { CommandFailure, EXIT } from "./exit_codes.ts";
 import { fullHelp, shortHelp, usageError } from "./help.ts";
 import type { Io } from "./io.ts";
 import { parseCommandLine } from "./parse.ts";
+import { type Invocation, resolveInvocation } from "./program_name.ts";
 import { escapeLine } from "./style.ts";
 import { buildCommandTree } from "./tree.ts";
 import { versionText } from "./version.ts";
 
-async function runLine(args: readonly string[], io: Io): Promise<number> {
+async function runLine({ program, args }: Invocation, io: Io): Promise<number> {
   const root = buildCommandTree(CLI_COMMANDS);
+  if (program === "ramd") {
+    const { runRamd } = await import("./ramd/ramd.ts");
+    return await runRamd(args, { io, root });
+  }
   const parse = isRamctrl(args) ? parseRamctrlLine : parseCommandLine;
   const parsed = parse(root, args, io.env);
   switch (parsed.kind) {
@@ -46,6 +51,7 @@ async function report(error: unknown, io: Io): Promise<number> {
  *
  * @param args The arguments, as in `Deno.args`.
  * @param io The process's I/O.
+ * @param calledAs The name of the program: `ramd` and `ramctrl` act as those.
  * @returns The exit code.
  *
  * @example Usage
@@ -56,10 +62,17 @@ async function report(error: unknown, io: Io): Promise<number> {
  * if (code !== 0) throw new Error("The version can always be told");
  * ```
  */
-export async function main(args: readonly string[], io: Io): Promise<number> {
-  const translate = isRamctrl(args) ? ramctrlExitCode : (code: number) => code;
+export async function main(
+  args: readonly string[],
+  io: Io,
+  calledAs = "pgraft",
+): Promise<number> {
+  const invocation = resolveInvocation(calledAs, args);
+  const translate = isRamctrl(invocation.args)
+    ? ramctrlExitCode
+    : (code: number) => code;
   try {
-    return translate(await runLine(args, io), null);
+    return translate(await runLine(invocation, io), null);
   } catch (error) {
     return translate(
       await report(error, io),

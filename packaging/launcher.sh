@@ -12,4 +12,5 @@ if [ -z "${DENO_DIR-}${XDG_CACHE_HOME-}${HOME-}" ]; then
   export DENO_DIR=/dev/null/deno
 fi
 export DENO_NO_UPDATE_CHECK=1
+case ${0##*/} in ramd | ramctrl) set -- "--program-name=${0##*/}" "$@" ;; esac
 exec "$deno" run @FLAGS@ "$here/pgraft.js" "$@"

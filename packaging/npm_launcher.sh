@@ -10,4 +10,5 @@ try {
   console.error("pgraft lacks " + name + ": install it without --omit=optional, on a Linux with glibc (not Alpine)");
   process.exit(127);
 }' "$self") || exit
+case ${0##*/} in ramd | ramctrl) set -- "--program-name=${0##*/}" "$@" ;; esac
 PATH=${runtime%/*}:$PATH exec "${self%/*}/../lib/pgraft" "$@"
