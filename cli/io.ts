@@ -71,8 +71,8 @@ async function readInputFrom(
   );
 }
 
-/** The maximum length of the user's answer to a prompt. */
-const MAX_LINE_BYTES = 1024;
+/** The longest line that a terminal delivers. */
+const MAX_LINE_BYTES = 4096;
 
 /** One read is enough, because a terminal delivers whole lines. */
 async function readLine(): Promise<string | null> {

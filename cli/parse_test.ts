@@ -166,8 +166,8 @@ const lines: Array<[string, string[], string]> = [
   ],
   [
     "asks for a missing option",
-    ["ctl", "nodes", "add", "4", "h:1"],
-    'wrong in "ctl nodes add": --incarnation is missing',
+    ["ctl", "token", "create", "a"],
+    'wrong in "ctl token create": --right is missing',
   ],
   [
     "refuses an option before its command",

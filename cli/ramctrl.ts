@@ -16,7 +16,6 @@ const CODES: ReadonlyMap<FailureKind | number, number> = new Map<
 
 /** ramctrl takes these with every command. Leaving them out is harmless, which is not true of `--dry-run`. */
 const COSMETIC_FLAGS = ["-T", "--table", "-v", "--verbose"];
-const FORCE_FLAGS = ["-f", "--force"];
 
 /** Whether the program was started under the name ramctrl. */
 export function isRamctrl([command, flag]: readonly string[]): boolean {
@@ -42,12 +41,19 @@ export function parseRamctrlLine(
     PGRAFT_API: env["RAMCTRL_API_URL"] || env["PGRAFT_API"],
     PGRAFT_CONFIG: env["RAMCTRL_CONFIG"] || env["PGRAFT_CONFIG"],
   };
+  // Before the command, -f is --force. After it, it may be a command's own.
+  const commandAt = args.findIndex((arg) => !arg.startsWith("-"));
+  const words = args.map((arg, at) =>
+    arg === "-f" && at < commandAt ? "--force" : arg
+  );
   const without = (...flags: string[]): ParsedCommandLine =>
     parseCommandLine(root, [
       "ctl",
-      ...args.filter((arg) => !flags.includes(arg)),
+      ...words.filter((arg, at) =>
+        !flags.includes(arg) || words.slice(0, at).includes("--")
+      ),
     ], both);
   return [without(), without(...COSMETIC_FLAGS)].find(({ kind }) =>
     kind !== "wrong"
-  ) ?? without(...COSMETIC_FLAGS, ...FORCE_FLAGS);
+  ) ?? without(...COSMETIC_FLAGS, "--force");
 }

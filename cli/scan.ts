@@ -52,7 +52,8 @@ interface FoundOption {
 }
 
 function findOption(node: CommandNode, name: string): FoundOption | null {
-  for (const [key, spec] of optionsAt(node)) {
+  // A command's own letter hides that of its group.
+  for (const [key, spec] of [...optionsAt(node)].reverse()) {
     const isMeant = name === longOptionName(key) ||
       (spec.short !== undefined && name === `-${spec.short}`);
     if (isMeant) return { key, spec };

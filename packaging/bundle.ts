@@ -4,7 +4,7 @@
  * @module
  */
 import { join } from "node:path";
-import { BUNDLE_FLAGS } from "../base/mod.ts";
+import { BUNDLE_FLAGS, listNames, removeIfThere } from "../base/mod.ts";
 import {
   DIST,
   fillTemplate,
@@ -15,6 +15,26 @@ import {
 
 /** pg/embedded reads its pins from beside its module, which is the bundle here. */
 const PIN_FILES = ["deno.json", "deno.lock"];
+
+/**
+ * The same program in parts, of which ctl loads few and so starts sooner. A node runs the single file, because an
+ * upgrade would replace the parts under it.
+ */
+async function buildCtl(folder: string): Promise<void> {
+  await removeIfThere(folder);
+  await runBuildTool(Deno.execPath(), [
+    "bundle",
+    "--minify",
+    "--code-splitting",
+    "--outdir",
+    folder,
+    "main.ts",
+  ]);
+  await Deno.chmod(folder, 0o755);
+  for (const name of await listNames(folder)) {
+    await Deno.chmod(join(folder, name), 0o644);
+  }
+}
 
 /** Writes `pgraft.js`, the files that it reads, and the launcher `pgraft` into a folder. */
 export async function buildBundle(folder: string): Promise<void> {
@@ -27,6 +47,7 @@ export async function buildBundle(folder: string): Promise<void> {
     const pins = await readSourceText(`pg/embedded/${name}`);
     await stageText(join(folder, name), pins);
   }
+  await buildCtl(join(folder, "ctl"));
   const launcher = await fillTemplate("packaging/launcher.sh", {
     FLAGS: BUNDLE_FLAGS.join(" "),
   });

@@ -13,4 +13,6 @@ if [ -z "${DENO_DIR-}${XDG_CACHE_HOME-}${HOME-}" ]; then
 fi
 export DENO_NO_UPDATE_CHECK=1
 case ${0##*/} in ramd | ramctrl) set -- "--program-name=${0##*/}" "$@" ;; esac
-exec "$deno" run @FLAGS@ "$here/pgraft.js" "$@"
+script=pgraft.js
+case ${1-} in ctl | --program-name=ramctrl) script=ctl/main.js ;; esac
+exec "$deno" run @FLAGS@ "$here/$script" "$@"

@@ -17,7 +17,7 @@ import {
   untilWritten,
 } from "../testing/nodes/node_kit.ts";
 
-Deno.test("three nodes that start at the same moment form one cluster, which keeps its data when all start again", () =>
+Deno.test("F7: three nodes that start at the same moment form one cluster, which keeps its data when all start again", () =>
   withCluster({}, async (cluster) => {
     const views = await Promise.all(cluster.nodes.map(getMembers));
     for (const view of views) {
@@ -173,7 +173,7 @@ function otherThan(cluster: NodeCluster, node: ClusterNode): ClusterNode {
   return other;
 }
 
-Deno.test("a leader that is told to stop hands over first, exits 0 and leaves nothing behind", () =>
+Deno.test("F6: a leader that is told to stop hands over first, exits 0 and leaves nothing behind", () =>
   withCluster({}, async (cluster) => {
     const leader = await cluster.leader();
     const { raft: before } = await getStatus(leader);

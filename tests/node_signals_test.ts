@@ -9,7 +9,7 @@ async function writes(node: ClusterNode, text: RegExp): Promise<void> {
   });
 }
 
-Deno.test("SIGHUP has a node read its configuration again and say what changed, and never ends it", () => {
+Deno.test("M2: SIGHUP has a node read its configuration again and say what changed, and never ends it", () => {
   let file = "";
   const configure = (...lines: readonly string[]): Promise<void> =>
     Deno.writeTextFile(file, lines.join("\n"));

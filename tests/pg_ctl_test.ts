@@ -1,8 +1,7 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { existsSync } from "node:fs";
-import { join } from "node:path";
 import { present } from "../base/mod.ts";
-import { type CliResult, runMain } from "../testing/cli/cli_kit.ts";
+import { ctlSocketOf, runCtl, tryCtl } from "../testing/cli/live_kit.ts";
 import { openTerminal, TMUX_PROGRAM } from "../testing/terminal/mod.ts";
 import { until } from "../testing/nodes/mod.ts";
 import {
@@ -15,31 +14,6 @@ import {
   failsOverBehindHaproxy,
   HAPROXY_PROGRAM,
 } from "./haproxy_steps.ts";
-
-function socketOf(cluster: PgCluster): string {
-  return join(cluster.node(1).agent.directory, "api.sock");
-}
-
-function tryCtl(
-  cluster: PgCluster,
-  line: string,
-  input = "",
-): Promise<CliResult> {
-  const words = (line.match(/'[^']*'|\S+/g) ?? []).map((word) =>
-    word.replaceAll("'", "")
-  );
-  return runMain(["ctl", "--api", socketOf(cluster), ...words], { input });
-}
-
-async function runCtl(
-  cluster: PgCluster,
-  line: string,
-  input = "",
-): Promise<string> {
-  const { code, out, err } = await tryCtl(cluster, line, input);
-  assertEquals(code, 0, `${line}: ${out}${err}`);
-  return out;
-}
 
 async function showsMembers(cluster: PgCluster): Promise<void> {
   await until(async () => {
@@ -118,7 +92,7 @@ async function editsInTerminal(cluster: PgCluster): Promise<void> {
     {
       directory: cluster.root,
       env: {
-        PGRAFT_API: socketOf(cluster),
+        PGRAFT_API: ctlSocketOf(cluster),
         VISUAL: "echo editing; head -2 >>",
       },
     },

@@ -88,6 +88,14 @@ export async function answersEverywhere(cluster: PgCluster): Promise<void> {
       /^\{"index":1,"term":[1-9]\d*,"data":"first"\}$/,
     );
   }
+  const metrics = JSON.parse(
+    await sqlValue(other, "select pgraft_get_performance_metrics()") ?? "",
+  );
+  assertEquals(
+    Object.keys(metrics).sort().join(" "),
+    "current_connections election_count failed_requests heartbeat_count last_activity log_entries_appended " +
+      "log_entries_committed max_connections success_rate successful_requests total_requests uptime_seconds",
+  );
   const refusal = await assertFails(
     other,
     "select pgraft_append_log('x')",

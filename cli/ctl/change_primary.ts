@@ -88,6 +88,13 @@ async function changePrimary(
       isLong: true,
       checkCommand: HISTORY,
     });
+    if (path === "/v1/switchover" && answer.record?.from === answer.primary) {
+      throw new CommandFailure(
+        `No standby took over: node ${answer.primary} is the primary again`,
+        EXIT.failure,
+        [`${HISTORY} --json says why`],
+      );
+    }
     await printSuccess(
       session,
       answer,

@@ -56,6 +56,8 @@ export interface CtlClientOptions {
   readonly tls: ClientTls;
   /** The timeout of a call, including all retries. */
   readonly timeoutMs: number;
+  /** A lower timeout for idempotent calls that are not long, where `timeoutMs` is meant for long work. */
+  readonly shortTimeoutMs?: number;
   /** Ends all calls. */
   readonly signal: AbortSignal;
   /** Called before the first retry of a call. */
@@ -126,6 +128,15 @@ function headersFor(
       "x-request-id": id,
     }),
   };
+}
+
+function timeoutOf(
+  { timeoutMs, shortTimeoutMs = Infinity }: CtlClientOptions,
+  { isIdempotent, isLong }: ApiRequest,
+): number {
+  return isIdempotent && !isLong
+    ? Math.min(timeoutMs, shortTimeoutMs)
+    : timeoutMs;
 }
 
 function mayRetry(
@@ -210,7 +221,7 @@ function timeoutFailure(
   const endpoints = [...callState.outcomes].map(([endpoint, outcome]) =>
     `${endpoint}: ${describeOutcome(outcome)}`
   );
-  const limit = formatDuration(caller.options.timeoutMs);
+  const limit = formatDuration(timeoutOf(caller.options, callState.request));
   const isBroken = [...callState.outcomes.values()]
     .every(({ kind }) => kind === "broken" || kind === "unreachable");
   return new CommandFailure(
@@ -323,7 +334,8 @@ async function call<S extends v.GenericSchema>(
   schema: S,
   request: ApiRequest,
 ): Promise<JsonOf<S>> {
-  const { timeoutMs, signal, onRetry } = caller.options;
+  const { signal, onRetry } = caller.options;
+  const timeoutMs = timeoutOf(caller.options, request);
   const callState: CallState = {
     request,
     headers: headersFor(caller.options, request),

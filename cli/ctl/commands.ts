@@ -1,3 +1,6 @@
+import { DRILL_COMMAND } from "./drill.ts";
+import { SQL_COMMANDS } from "./sql.ts";
+import { USER_COMMANDS } from "./users.ts";
 import { WATCH_COMMAND } from "./watch_cluster.ts";
 import { MAINTENANCE_COMMANDS } from "./maintenance.ts";
 import { SCHEDULE_COMMANDS } from "./schedule.ts";
@@ -92,10 +95,13 @@ export const CTL_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
   SWITCHOVER_COMMAND,
   DEMOTE_COMMAND,
   FAILOVER_COMMAND,
+  DRILL_COMMAND,
   CHANGE_COMMAND,
   ...FAILOVER_SETTING_COMMANDS,
   ...CONFIG_COMMANDS,
   ...HBA_COMMANDS,
+  ...USER_COMMANDS,
+  ...SQL_COMMANDS,
   ...TOKEN_COMMANDS,
   RESTART_COMMAND,
   ...SCHEDULE_COMMANDS,

@@ -38,6 +38,7 @@ function findingLines(findings: readonly DiagnosisJson[]): string[] {
 
 const DOCTOR: CliCommand = ctlCommand({
   path: "ctl doctor",
+  aliases: ["ctl bootstrap validate"],
   summary: "Find what will cause trouble later, and say how to mend it",
   about: [
     "It checks versions, disks, clocks, limits, pg_hba rules, certificates, slots, settings, and whether each member " +

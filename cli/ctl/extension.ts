@@ -1,7 +1,6 @@
 import { resolve } from "node:path";
 import { parsedValue, type ValueType } from "../../base/mod.ts";
 import { resolveTrustedPath, ROOT_ONLY } from "../../server/os_user/mod.ts";
-import { plainSql, writeExtensionFiles } from "../../server/postgres/mod.ts";
 import {
   EXTENSION_RESPONSE,
   type ExtensionJson,
@@ -126,6 +125,10 @@ export const EXTENSION_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
     },
     run: async ({ args: { directory } }, { io }) => {
       await refuseOthersDirectory(directory);
+      // Imported lazily, so that other commands start faster.
+      const { writeExtensionFiles } = await import(
+        "../../server/postgres/mod.ts"
+      );
       const done = await writeExtensionFiles(directory);
       if (done.kind === "not_writable") {
         throw new CommandFailure(
@@ -149,6 +152,7 @@ export const EXTENSION_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
     options: {},
     args: {},
     run: async (_call, { io }) => {
+      const { plainSql } = await import("../../server/postgres/mod.ts");
       await io.out(plainSql());
       return EXIT.ok;
     },

@@ -163,14 +163,22 @@ function healthProblems(cluster: ClusterJson): string[] {
 }
 
 /** Prints what the cluster lacks until it is healthy. */
-export async function waitUntilHealthy(
+async function waitUntilHealthy(
   session: CtlSession,
 ): Promise<ClusterJson> {
   return await followWork(session, {
-    name: "The cluster",
+    name: "The cluster's recovery",
     hint: "pgraft ctl explain says what it waits for",
     look: async () => {
-      const cluster = await session.client.get(CLUSTER_RESPONSE, "/v1/cluster");
+      const cluster = await session.client.get(CLUSTER_RESPONSE, "/v1/cluster")
+        .catch((error) => {
+          // The node may still be starting.
+          if (error instanceof CommandFailure && error.kind !== "denied") {
+            return error.message;
+          }
+          throw error;
+        });
+      if (typeof cluster === "string") return { text: cluster, result: null };
       const isUnformed = cluster.members.some((one) =>
         one.kind === "data" && one.role === "none"
       );

@@ -95,6 +95,7 @@ const STOP: CliCommand = ctlCommand({
   summary: "Stop PostgreSQL on a node, and keep it stopped",
   about: [
     "pgraft keeps running there and still votes. The node is in maintenance until pgraft ctl start, also after a reboot. " +
+    "Meanwhile it counts as lost: of three nodes, the others can't fail over until you start it. " +
     "It is refused unless all other members serve, and writes go on without this one. To stop pgraft itself, use your service manager or pgraft stop.",
   ],
   examples: [{
@@ -122,8 +123,7 @@ const STOP: CliCommand = ctlCommand({
     await followMember(
       session,
       node,
-      ({ state, trouble }) =>
-        state === "stopped" && /^Stopped by an operator/.test(trouble ?? ""),
+      ({ trouble }) => /^Stopped by an operator/.test(trouble ?? ""),
     );
     await printSuccess(
       session,

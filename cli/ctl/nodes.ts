@@ -16,7 +16,6 @@ import {
   flagOption,
   optionalArgument,
   requiredArgument,
-  requiredOption,
   valueOption,
 } from "../options.ts";
 import { choiceType, textType, wholeNumberType } from "../text_types.ts";
@@ -169,17 +168,18 @@ const ADD: CliCommand = ctlCommand({
   aliases: ["ctl add-node", "ctl cluster add-node", "ctl replica add"],
   summary: "Add a member",
   about: [
+    "To add a machine, see pgraft ctl join-token.",
     "A node that is started with cluster.join adds itself; this is for one that cannot. It " +
     "begins as a learner unless --role says otherwise.",
   ],
   examples: [{
-    line: "pgraft ctl nodes add 4 10.0.0.4:7400 --incarnation 8675309",
+    line: "pgraft ctl nodes add 4 10.0.0.4:7400",
     does: "Add node 4",
   }],
   options: {
-    incarnation: requiredOption(wholeNumberType("N", 1), {
+    incarnation: valueOption(wholeNumberType("N", 1), {
       help:
-        "The incarnation of the node's data directory, as the node reports it",
+        "The incarnation of the node's data directory, if the node can't be asked for it",
     }),
     role: valueOption(choiceType("ROLE", ["voter", "witness", "learner"]), {
       help: "The member's role: voter, witness or learner",
@@ -207,7 +207,7 @@ const ADD: CliCommand = ctlCommand({
       path: "/v1/nodes",
       body: {
         id: args.id,
-        incarnation,
+        ...incarnation !== null && { incarnation },
         raft_address: address,
         ...(role === null ? {} : { role }),
         ...(expectedConfiguration === null

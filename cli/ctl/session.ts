@@ -37,6 +37,8 @@ import {
 import { resolveNodeNames, type WithNodeIds } from "./node_names.ts";
 
 const DEFAULT_TIMEOUT_MS = 10_000;
+/** A command that may wait long for its work gives up on a silent cluster after this time. */
+const LOOKUP_TIMEOUT_MS = 20_000;
 const HOUR_MS = 3_600_000;
 
 /** The options of every command of ctl. */
@@ -96,6 +98,9 @@ export const CTL_OPTIONS = {
 };
 
 type CtlOptions = typeof CTL_OPTIONS;
+type SessionOptions = OptionValues<CtlOptions> & {
+  readonly shortTimeoutMs: number;
+};
 
 /** The client, I/O and common options of a running ctl command. */
 export interface CtlSession {
@@ -204,6 +209,19 @@ export async function readNamedFile(
   }
 }
 
+/** Reads a file, or standard input for `-`. Throws unless it is UTF-8, because a guess would change the text. */
+export async function readNamedText(io: Io, path: string): Promise<string> {
+  const bytes = await (path === "-" ? io.readInput() : readNamedFile(io, path));
+  try {
+    return new TextDecoder("utf-8", { fatal: true }).decode(bytes);
+  } catch {
+    throw new CommandFailure(
+      "The input is not UTF-8; convert it, for example with iconv",
+      EXIT.failure,
+    );
+  }
+}
+
 async function readTls(
   { caFile, certFile, keyFile }: OptionValues<CtlOptions>,
   io: Io,
@@ -236,7 +254,7 @@ function outputFormatOf(
 }
 
 async function openSession(
-  options: OptionValues<CtlOptions>,
+  options: SessionOptions,
   io: Io,
   signal: AbortSignal,
 ): Promise<CtlSession> {
@@ -256,6 +274,7 @@ async function openSession(
     clusterName: options.clusterName,
     tls,
     timeoutMs: timeout,
+    shortTimeoutMs: options.shortTimeoutMs,
     signal,
     onRetry: (why) =>
       printNote({ io, quiet }, `${escapeLine(why)}; retrying until --timeout`),
@@ -265,7 +284,7 @@ async function openSession(
 }
 
 async function withSession(
-  options: OptionValues<CtlOptions>,
+  options: SessionOptions,
   { io }: CliContext,
   run: (session: CtlSession) => Promise<number>,
 ): Promise<number> {
@@ -316,12 +335,15 @@ export function ctlCommand<O extends OptionTable, A extends ArgumentTable>(
   row: CtlDefinition<O, A>,
 ): CliCommand {
   const { run, ...words } = row;
+  const shortTimeoutMs = "timeout" in row.options
+    ? LOOKUP_TIMEOUT_MS
+    : Infinity;
   return defineCommand({
     ...words,
     options: { ...CTL_OPTIONS, ...row.options },
     run: (call: CommandInput<O & CtlOptions, A>, context) =>
       withSession(
-        call.options as OptionValues<CtlOptions>,
+        { ...call.options as OptionValues<CtlOptions>, shortTimeoutMs },
         context,
         async (session) => {
           const args = await resolveNodeNames(session.client, call.args);

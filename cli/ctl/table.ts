@@ -42,9 +42,9 @@ export function tableLines(
   paint: (style: TextStyle, text: string) => string,
 ): string[] {
   const widths = header.map((name, column) =>
-    Math.max(
-      lengthOf(name),
-      ...rows.map((row) => lengthOf(textOf(row[column] ?? ""))),
+    rows.reduce(
+      (width, row) => Math.max(width, lengthOf(textOf(row[column] ?? ""))),
+      lengthOf(textOf(name)),
     )
   );
   const headerCells = header.map((text): TableCell => ({

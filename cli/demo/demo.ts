@@ -5,9 +5,7 @@ import type { Io } from "../io.ts";
 import { flagOption, valueOption } from "../options.ts";
 import { escapeLines } from "../style.ts";
 import { wholeNumberType } from "../text_types.ts";
-import { checkDemo, printFailure, printReport } from "./check.ts";
-import { runInteractiveDemo } from "./live.ts";
-import { type DemoOptions, withDemo } from "./session.ts";
+import type { DemoOptions } from "./session.ts";
 import { listenForDemoStop } from "./stop_signals.ts";
 
 /** The supported major versions of PostgreSQL. */
@@ -21,6 +19,10 @@ interface DemoFlags {
 
 async function runDemo(flags: DemoFlags, io: Io): Promise<number> {
   const { check, json, major } = flags;
+  // Imported lazily, so that other commands start faster.
+  const { checkDemo, printFailure, printReport } = await import("./check.ts");
+  const { runInteractiveDemo } = await import("./live.ts");
+  const { withDemo } = await import("./session.ts");
   const startedMs = performance.now();
   const { signal, hurry, failure, release } = listenForDemoStop();
   // Progress goes to standard error, the report to standard output. Write errors are ignored, so that the demo still

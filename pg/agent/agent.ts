@@ -170,7 +170,9 @@ async function reconcileOnce(agent: AgentState): Promise<void> {
   const view = recentView(agent) ?? await observeNode(agent);
   setViewReusable(agent, false);
   const { kind } = view.server;
-  if (kind === "leftovers" && kind !== before) {
+  const isKeptStopped = agent.options.ports.state().members.get(view.id)
+    ?.stopped;
+  if (kind === "leftovers" && kind !== before && !isKeptStopped) {
     await cleanUpOrphans(agent, view);
   }
   await noteConsistent(agent, view);

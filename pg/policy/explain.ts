@@ -44,7 +44,7 @@ function isOpen({ phase }: ClusterState): boolean {
 /** Returns the reason why a member cannot be chosen in its current state; null if it can. */
 function explainIneligible(
   state: ClusterState,
-  { id, tags, leaving, maintenance, incarnation }: DataMember,
+  { id, tags, leaving, maintenance, stopped, incarnation }: DataMember,
   seen: Observation | null,
 ): PolicyFinding | null {
   const name = `Node ${id}`;
@@ -53,6 +53,13 @@ function explainIneligible(
     return say(id, "agent_lost", `${name} can't: its agent ${what}`);
   }
   if (leaving) return say(id, "leaving", `${name} can't: it is leaving`);
+  if (stopped) {
+    return say(
+      id,
+      "maintenance",
+      `${name} is kept stopped, and a failover may need it: pgraft ctl start ${id}`,
+    );
+  }
   if (maintenance) {
     return say(id, "maintenance", `${name} must not: it is in maintenance`);
   }

@@ -55,10 +55,11 @@ export function plan(state: ClusterState, view: LocalView): AgentStep {
 
 function planStopped({ id, server }: LocalView): AgentStep {
   const why = `Stopped by an operator until pgraft ctl start ${id}`;
-  if (server.kind === "stopped") return idle(why);
-  if (server.kind === "hung" || server.kind === "leftovers") {
-    return stopBrokenServer(server);
+  // What still works in the data directory may be the operator's own tools.
+  if (server.kind === "stopped" || server.kind === "leftovers") {
+    return idle(why);
   }
+  if (server.kind === "hung") return stopBrokenServer(server);
   return { kind: "stop", mode: "fast", why };
 }
 

@@ -136,9 +136,12 @@ export async function tidyAfterPatroni(
 ): Promise<void> {
   continueAs(patroni.user);
   const config = await loadWrittenConfig();
-  for (const words of name === plan.primary.name ? plan.tags : []) {
-    await runOnMember("pgraft", ["ctl", "tags", ...words]);
-  }
+  // A refused tag must keep neither the other tags nor the slots from being dealt with.
+  const tagged = await Promise.allSettled(
+    (name === plan.primary.name ? plan.tags : []).map((words) =>
+      runOnMember("pgraft", ["ctl", "tags", ...words])
+    ),
+  );
   await untilMembers(
     config,
     "all standbys to stream",
@@ -159,4 +162,5 @@ export async function tidyAfterPatroni(
   } finally {
     await instance.close();
   }
+  for (const one of tagged) if (one.status === "rejected") throw one.reason;
 }

@@ -1,5 +1,5 @@
 import * as v from "valibot";
-import { systemClock, waitForChange } from "../../base/mod.ts";
+import { messageOf, systemClock, waitForChange } from "../../base/mod.ts";
 import type { RaftServer } from "../../raft/mod.ts";
 import type { Route, RouteResponse } from "../http/mod.ts";
 import { removeFromSyncRules, withRequestDeadline } from "../postgres/mod.ts";
@@ -34,7 +34,7 @@ const ID = v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(1000));
 const INDEX = v.pipe(v.number(), v.integer(), v.minValue(0));
 const ADD_BODY = v.strictObject({
   id: ID,
-  incarnation: v.pipe(v.number(), v.integer(), v.minValue(1)),
+  incarnation: v.optional(v.pipe(v.number(), v.integer(), v.minValue(1))),
   raft_address: v.pipe(v.string(), v.nonEmpty()),
   role: v.optional(v.picklist(["voter", "witness", "learner"]), "voter"),
   expected_configuration_index: v.optional(INDEX),
@@ -50,6 +50,7 @@ export interface MembershipRouteContext extends
   Pick<
     NodeContext,
     | "id"
+    | "identityAt"
     | "order"
     | "renewKey"
     | "ha"
@@ -184,6 +185,25 @@ function leadershipRoutes(context: MembershipRouteContext): Route[] {
   ];
 }
 
+/** Asks a node that is no member yet for its incarnation and key. */
+export async function identityOfNewcomer(
+  context: Pick<NodeContext, "identityAt">,
+  id: number,
+  address: string,
+): ReturnType<NodeContext["identityAt"]> {
+  try {
+    const { incarnation, key } = await context.identityAt(id, address);
+    return { incarnation, ...key && { key } };
+  } catch (error) {
+    throw new Problem(
+      "conflict",
+      `No node ${id} answers at ${address}: ${
+        messageOf(error)
+      }; start pgraft serve there first`,
+    );
+  }
+}
+
 async function add(
   context: MembershipRouteContext,
   body: v.InferOutput<typeof ADD_BODY>,
@@ -192,7 +212,9 @@ async function add(
   await runOnLeader(context, {
     kind: "add",
     id: body.id,
-    incarnation: body.incarnation,
+    ...body.incarnation === undefined
+      ? await identityOfNewcomer(context, body.id, body.raft_address)
+      : { incarnation: body.incarnation },
     address: body.raft_address,
     role: body.role,
     expectedIndex: body.expected_configuration_index ?? null,

@@ -4,6 +4,7 @@
  * @module
  */
 import type { Route } from "../http/mod.ts";
+import { catalogRoutes } from "./catalog.ts";
 import { changeRoutes } from "./changes.ts";
 import { clusterRoutes } from "./cluster.ts";
 import { withClusterCheck } from "./cluster_check.ts";
@@ -106,6 +107,7 @@ export function apiRoutes(
     ...tokenRoutes(context),
     ...joinRoutes(context),
     ...changeRoutes(context),
+    ...catalogRoutes(context),
     ...sqlRoutes(context),
     ...routerRoutes(context),
     ...inspectRoutes(context),

@@ -1,5 +1,5 @@
 import * as v from "valibot";
-import { formatHostPort, messageOf, parseHostPort } from "../../base/mod.ts";
+import { formatHostPort, parseHostPort } from "../../base/mod.ts";
 import { currentPrimary, requiredStandbyCount } from "../../pg/cluster/mod.ts";
 import { assessPrimary } from "../../pg/policy/mod.ts";
 import type { Route, RouteCall } from "../http/mod.ts";
@@ -29,7 +29,7 @@ import {
 import { EMPTY_BODY, jsonBody, MEMBER_ID_FIELD } from "./define_route.ts";
 import { requireMajority } from "./ha.ts";
 import { unixSeconds } from "./member_views.ts";
-import { removeMember } from "./membership.ts";
+import { identityOfNewcomer, removeMember } from "./membership.ts";
 import { reloadConfigFile } from "./process.ts";
 import { defineRamdRoute } from "./ramd_route.ts";
 import {
@@ -288,17 +288,11 @@ async function add(
       `Node ${same.id} at ${same.address} is a member already`,
     );
   }
-  const { incarnation, key } = await context.identityAt(id, address).catch(
-    (error) => {
-      throw new Problem(
-        "conflict",
-        `No node ${id} answers at ${address}: ${
-          messageOf(error)
-        }; start pgraft serve there first`,
-      );
-    },
-  );
-  const identity = { id, incarnation, address, ...key && { key } };
+  const identity = {
+    id,
+    address,
+    ...await identityOfNewcomer(context, id, address),
+  };
   await context.order({
     kind: "add",
     ...identity,

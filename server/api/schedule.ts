@@ -1,4 +1,5 @@
 import * as v from "valibot";
+import { drillRoute, drillTarget } from "./drill.ts";
 import { currentPrimary } from "../../pg/cluster/mod.ts";
 import { whyNotSettled } from "../../pg/policy/mod.ts";
 import type { Route, RouteCall } from "../http/mod.ts";
@@ -73,6 +74,7 @@ const JOB_BODIES = [
 const JOB_BODY = v.variant("kind", JOB_BODIES);
 const DRY_RUN_BODY = v.variant("kind", [
   ...JOB_BODIES,
+  v.strictObject({ kind: v.literal("drill") }),
   v.strictObject({
     kind: v.literal("failover"),
     target: NODE,
@@ -134,6 +136,7 @@ export function scheduleRoutes(context: NodeContext): Route[] {
     }),
     dryRunRoute(context),
     stopRoute(context),
+    drillRoute(context),
   ];
 }
 
@@ -143,7 +146,7 @@ function dryRunRoute(context: NodeContext): Route {
     path: "/v1/dry-run",
     access: "operate",
     summary:
-      "Check a switchover, restart, failover or stop, and change nothing",
+      "Check a switchover, restart, failover, drill or stop, and change nothing",
     body: jsonBody(DRY_RUN_BODY),
     answers: jsonAnswers(DRY_RUN_RESPONSE),
     handle: async ({ body }, call) => {
@@ -162,6 +165,8 @@ function dryRun(
   body: v.InferOutput<typeof DRY_RUN_BODY>,
 ): number[] {
   switch (body.kind) {
+    case "drill":
+      return [drillTarget(context, ha).id];
     case "stop":
       checkMemberStop(ha, body.node);
       return [body.node];

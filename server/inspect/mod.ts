@@ -3,6 +3,7 @@
  *
  * @module
  */
+export * from "./catalog.ts";
 export { createInspectConnection, type InspectQuery } from "./connection.ts";
 export { diagnoseCluster } from "./doctor.ts";
 export type * from "./facts.ts";

@@ -1,4 +1,10 @@
-import type { LogPageJson, SignalJson } from "../schemas/mod.ts";
+import type {
+  DatabasesJson,
+  LogPageJson,
+  SignalJson,
+  UsersJson,
+} from "../schemas/mod.ts";
+import type { CatalogChange } from "./catalog.ts";
 import type { MemberFacts } from "./facts.ts";
 import type { LogPageRequest } from "./logs.ts";
 import type { LocalSessions, SignalTarget } from "./sessions.ts";
@@ -12,6 +18,11 @@ export interface MemberQuestions {
   cancel: [SignalTarget, SignalJson];
   terminate: [SignalTarget, SignalJson];
   slots: [null, readonly LocalSlot[]];
+  users: [null, UsersJson];
+  databases: [null, DatabasesJson];
+  change_catalog: [CatalogChange, null];
+  /** For a drill. Returns the position of the last confirmed commit. */
+  crash: [{ readonly epoch: number }, string];
   facts: [null, MemberFacts];
 }
 

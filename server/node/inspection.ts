@@ -1,8 +1,10 @@
 import { join } from "node:path";
+import { crashForDrill } from "../postgres/mod.ts";
 import {
   formatHostPort,
   type HostPort,
   messageOf,
+  present,
   probePort,
   systemClock,
   withDeadline,
@@ -11,6 +13,7 @@ import {
 import type { Instance } from "../../pg/instance/mod.ts";
 import {
   type AskMember,
+  changeCatalog,
   createInspectConnection,
   type DatabaseFacts,
   gatherMachineFacts,
@@ -19,8 +22,10 @@ import {
   type MemberFacts,
   pageOfAgentLog,
   queryDatabaseFacts,
+  queryDatabases,
   querySessions,
   querySlots,
+  queryUsers,
   readServerLogPage,
   signalSession,
   watchForCancelledWait,
@@ -39,6 +44,13 @@ const PROBE_TIMEOUT_MS = 2000;
 const READ_TIMEOUT_MS = 4000;
 /** Shorter than the default timeout of `ctl`. */
 const SIGNAL_TIMEOUT_MS = 9000;
+/** The requests that change something, so that their outcome is unknown without an answer. */
+const CHANGE_TIMEOUTS_MS: Partial<Record<keyof MemberAnswers, number>> = {
+  cancel: SIGNAL_TIMEOUT_MS,
+  terminate: SIGNAL_TIMEOUT_MS,
+  change_catalog: 50_000,
+  crash: 20_000,
+};
 
 const CLOCK = systemClock();
 
@@ -85,6 +97,17 @@ export function createMemberAnswers(
       ),
     terminate: (target) =>
       connected((query) => signalSession(query, CLOCK, "terminate", target)),
+    users: () => connected(queryUsers),
+    databases: () => connected(queryDatabases),
+    change_catalog: (change) => changeCatalog(queryableInstance(node), change),
+    crash: ({ epoch }) => {
+      const instance = queryableInstance(node);
+      return crashForDrill(
+        present(node.ha, "a node with a primary has joined"),
+        instance,
+        epoch,
+      );
+    },
     slots: () => connected(querySlots),
     facts: () =>
       gatherFacts(
@@ -173,8 +196,8 @@ export function createAskMember(node: Node, own: MemberAnswers): AskMember {
     if (!peer && id !== node.config.node.id) {
       throw new Problem("not_found", `Node ${id} is not a member`);
     }
-    const isSignal = question === "cancel" || question === "terminate";
-    const timeoutMs = isSignal ? SIGNAL_TIMEOUT_MS : READ_TIMEOUT_MS;
+    const isChange = question in CHANGE_TIMEOUTS_MS;
+    const timeoutMs = CHANGE_TIMEOUTS_MS[question] ?? READ_TIMEOUT_MS;
     try {
       if (peer) {
         return await askPeer(
@@ -190,13 +213,13 @@ export function createAskMember(node: Node, own: MemberAnswers): AskMember {
       });
       if (answer !== null) return answer.value;
       throw new Problem(
-        isSignal ? "outcome_unknown" : "conflict",
+        isChange ? "outcome_unknown" : "conflict",
         "It took too long; its disk may be stuck",
       );
     } catch (error) {
       if (error instanceof Problem || !peer) throw refusalOf(id, error);
       throw new Problem(
-        isSignal ? "outcome_unknown" : "conflict",
+        isChange ? "outcome_unknown" : "conflict",
         `Node ${id} does not answer at ${peer.address}: start pgraft there, or check the network (${
           messageOf(error)
         })`,

@@ -154,6 +154,12 @@ function continueRestart(
   if (id === undefined) return endPass(job, action, view);
   const order = state.members.get(id)?.order;
   if (!order || order.number <= job.afterTask) {
+    if (state.paused && job.atMs !== null) {
+      return end("failed", "The cluster was paused meanwhile");
+    }
+    if (action.role === "standby" && currentPrimary(state)?.id === id) {
+      return advance({ queue }, view);
+    }
     const why = whyNotSettled(state, observations, id);
     return why === null
       ? { kind: "restart", id, inPlace: action.inPlace }

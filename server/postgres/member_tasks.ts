@@ -31,10 +31,15 @@ export async function requestMemberTask(
   { id, kind, inPlace }: MemberTaskRequest,
 ): Promise<number> {
   await ha.confirm();
-  if (memberOf(ha.state(), id).stopped) {
+  memberOf(ha.state(), id);
+  // With a second member down, commits could wait.
+  const stopped = ha.state().members.values().find((one) =>
+    one.stopped && (one.id === id || kind === "restart" || kind === "reinit")
+  );
+  if (stopped) {
     throw new Problem(
       "conflict",
-      `An operator has stopped node ${id}; run pgraft ctl start ${id} first`,
+      `An operator has stopped node ${stopped.id}; run pgraft ctl start ${stopped.id} first`,
     );
   }
   requireLiveAgent(ha, id);
@@ -63,6 +68,12 @@ async function switchOverIfNeeded(
       `Node ${id} is the primary, whose data is what others copy; switch over first`,
     );
   }
+  if (kind === "restart" && inPlace && ha.state().paused) {
+    throw new Problem(
+      "conflict",
+      "During a pause, no primary would open after the restart; run pgraft ctl resume first",
+    );
+  }
   if (kind === "restart" && !inPlace) await switchOver(ha, null);
 }
 
@@ -78,17 +89,20 @@ export async function setMaintenance(
   await proposeRequest(ha, { type: "maintenance", id, maintenance });
 }
 
+/** Whether commits would wait if any one member were gone. */
+export function needsEveryMember(state: ClusterState): boolean {
+  const { standbys = [], required = 0 } = newestRule(state) ?? {};
+  const goesOnAlone = state.mode === "quorum" && state.members.size === 2 &&
+    !state.paused;
+  return state.mode !== "off" && !goesOnAlone && standbys.length <= required;
+}
+
 /** Throws unless the cluster takes writes without a member's PostgreSQL. */
 export function checkMemberStop(ha: HighAvailability, id: MemberId): void {
   const state = ha.state();
   memberOf(state, id);
   requireLiveAgent(ha, id);
-  const others = (newestRule(state)?.standbys.length ?? 0) - 1;
-  const goesOnAlone = state.mode === "quorum" && state.members.size === 2 &&
-    !state.paused;
-  const isNeeded = state.mode !== "off" && !goesOnAlone &&
-    others < (newestRule(state)?.required ?? 0);
-  const why = isNeeded
+  const why = needsEveryMember(state)
     ? "Commits would wait for it"
     : whyNotSettled(state, ha.reports.observations(), id);
   if (why !== null) {

@@ -8,6 +8,7 @@
  *
  * @module
  */
+export { createScramVerifier } from "../../pg/instance/mod.ts";
 export { plainSql } from "../../pg/sql/mod.ts";
 export { type AdoptionReport, reportAdoption } from "./adoption.ts";
 export { type AgentReports, isPostgresRunning } from "./agent_reports.ts";
@@ -75,6 +76,7 @@ export {
 } from "./ha_responses.ts";
 export type { HbaChange } from "./hba_changes.ts";
 export { instanceOptions, routerAccessOf } from "./instance_options.ts";
+export * from "./drill.ts";
 export * from "./job_runner.ts";
 export { type JobView, membersToRestart } from "./job_steps.ts";
 export {
@@ -94,6 +96,7 @@ export {
   setPaused,
   setTags,
   switchOver,
+  waitForEpochAfter,
 } from "./operator_requests.ts";
 export type { PolicyLoop } from "./policy_loop.ts";
 export { createProposer, type Proposer } from "./proposer.ts";
@@ -109,6 +112,8 @@ export {
   startSqlExecutor,
 } from "./sql_executor.ts";
 export {
+  copiesWithClient,
+  endsWithSemicolon,
   redactSqlLiterals,
   statementWords,
   whyNotReplicable,

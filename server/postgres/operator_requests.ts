@@ -261,8 +261,26 @@ function refuseLoss(ha: HighAvailability, state: ClusterState): void {
       `and what is left does not cover: ${
         rules.map(describeRule).join("; ")
       }. ` +
+      missing.filter((id) => state.members.get(id)?.stopped).map((id) =>
+        `An operator has stopped node ${id}: try pgraft ctl start ${id} first. `
+      ).join("") +
       "Allow it with allow_data_loss (ctl: --allow-data-loss)",
     { extra: { missing, rules: rules.map(describeRule) } },
+  );
+}
+
+/** Waits for the end of a failover that the policy has yet to begin. */
+export async function waitForEpochAfter(
+  ha: HighAvailability,
+  since: Epoch,
+): Promise<PrimaryChangeResult> {
+  const hasBegun = (state: ClusterState): boolean => newestEpoch(state) > since;
+  if (hasBegun(await waitForClusterState(ha, CHANGE_TIMEOUT_MS, hasBegun))) {
+    return await waitForNewPrimary(ha, since, null);
+  }
+  throw new Problem(
+    "outcome_unknown",
+    "No failover has begun; see /v1/explain",
   );
 }
 
@@ -337,6 +355,12 @@ export async function removeFromSyncRules(
   id: MemberId,
 ): Promise<void> {
   if (!ha.state().members.has(id)) return;
+  if (ha.state().paused) {
+    throw new Problem(
+      "conflict",
+      "During a pause, no member can leave the sync rule; run pgraft ctl resume first",
+    );
+  }
   await proposeRequest(ha, { type: "leave", id });
   const isOut = (now: ClusterState): boolean =>
     whyNotRemovable(now, id) === null;

@@ -63,6 +63,19 @@ function* statements(sql: string): Generator<readonly Lexeme[]> {
   if (found.length > 0) yield found;
 }
 
+/** Whether a text has a COPY from or to the client. */
+export function copiesWithClient(sql: string): boolean {
+  return statementWords(sql).some(([first]) => first === "COPY") &&
+    lexemes(sql).some(({ text }) => /^std(?:in|out)$/i.test(text));
+}
+
+/** Whether a text ends with a semicolon outside of quotes and comments. */
+export function endsWithSemicolon(sql: string): boolean {
+  const all = [...lexemes(sql)].filter(({ kind }) => kind !== "space");
+  return all.at(-1)?.kind === "end" &&
+    !all.some(({ text }) => text === "'" || text === '"');
+}
+
 /**
  * Finds the first words of each statement.
  *

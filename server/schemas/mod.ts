@@ -8,6 +8,7 @@
  */
 export type { JsonOf } from "./fields.ts";
 export * from "./admission.ts";
+export * from "./catalog.ts";
 export * from "./cluster.ts";
 export * from "./config.ts";
 export * from "./etcd.ts";

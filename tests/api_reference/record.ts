@@ -1,4 +1,5 @@
 import * as v from "valibot";
+import { createScramVerifier } from "../../pg/instance/mod.ts";
 import { present } from "../../base/mod.ts";
 import { STATUS_RESPONSE } from "../../server/schemas/mod.ts";
 import { until } from "../../testing/nodes/mod.ts";
@@ -7,6 +8,7 @@ import { withJoinNode } from "../../testing/server/api/join_kit.ts";
 import type { ApiExample } from "./markdown.ts";
 import { recordForeignRoutes } from "./record_foreign.ts";
 
+const verifier = createScramVerifier(crypto.randomUUID());
 const key = "YQ==";
 /** Stands for the body that adds node 4, which is known only when that node runs. */
 const NEW_MEMBER = {};
@@ -60,6 +62,12 @@ const REQUESTS: readonly (readonly [string, string, object?])[] = [
   ["GET", "/v1/config"],
   ["GET", "/v1/config/history"],
   ["POST", "/v1/config/rollback", { version: 1 }],
+  ["POST", "/v1/users", { name: "app", verifier }],
+  ["POST", "/v1/users/password", { name: "app", verifier }],
+  ["GET", "/v1/users"],
+  ["POST", "/v1/databases", { name: "shop", owner: "app" }],
+  ["GET", "/v1/databases"],
+  ["GET", "/v1/local-login"],
   ["POST", "/v1/extension", {}],
   ["POST", "/v1/sql", { sql: "create table orders (id int)" }],
   ["GET", "/v1/sql/INDEX"],
@@ -90,6 +98,7 @@ const REQUESTS: readonly (readonly [string, string, object?])[] = [
   ["DELETE", "/v1/schedule/INDEX"],
   ["POST", "/v1/switchover", {}],
   ["POST", "/v1/failover", {}],
+  ["POST", "/v1/drill", {}],
   ["PUT", "/v1/nodes/STANDBY/tags", { failover_priority: 200 }],
   ["POST", "/v1/nodes/STANDBY/stop", {}],
   ["PUT", "/v1/nodes/INDEX/maintenance", { maintenance: false }],
@@ -234,11 +243,11 @@ export function recordJoin(): Promise<ApiExample[]> {
 /** Starts a node that cannot join by itself. */
 async function startNewMember({ cluster }: PgCluster): Promise<object> {
   const node = cluster.add(4, { "cluster-join": "127.0.0.1:1" });
-  const { incarnation } = await until(async () => {
+  await until(async () => {
     const response = await node.client.fetch("/v1/status");
     return v.parse(STATUS_RESPONSE, await response.json());
   }, { what: "node 4 responds" });
-  return { id: 4, incarnation, raft_address: node.raft, role: "learner" };
+  return { id: 4, raft_address: node.raft, role: "learner" };
 }
 
 /** Restarts node 4 with the addresses of its peers. Only a learner that has caught up can be promoted. */

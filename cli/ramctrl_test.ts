@@ -1,0 +1,111 @@
+import { assert, assertEquals, assertMatch } from "@std/assert";
+import { freePort } from "../testing/base/ports.ts";
+import {
+  type CliResult,
+  fakeProblem,
+  type FakeResponder,
+  runMain,
+  startFakeNode,
+} from "../testing/cli/cli_kit.ts";
+import { CLI_COMMANDS } from "./commands.ts";
+import { OTHER_COMMANDS } from "./other_words.ts";
+import { buildCommandTree, findCommand } from "./tree.ts";
+
+const NAMES = {
+  "":
+    "status health leader add-node remove-node promote demote failover switchover enable-maintenance " +
+    "disable-maintenance replication-status list-nodes logs metrics watch start stop restart version help",
+  show: "cluster nodes replication status config logs",
+  node: "add remove list status maintenance-on maintenance-off",
+  nodes: "list show status health",
+  replication: "status set-mode set-lag slots",
+  replica: "add remove list status rebuild",
+  bootstrap: "init run validate",
+  watch: "cluster nodes replication status",
+  cluster:
+    "create status info health failover promote demote add-node remove-node start stop restart",
+  config: "show get set reload validate",
+  failover: "status history",
+  set: "replication-mode lag-threshold",
+};
+
+function ramctrl(
+  line: string,
+  api = `127.0.0.1:${freePort()}`,
+): Promise<CliResult> {
+  return runMain(["ctl", "--ramctrl", ...line.trim().split(" ")], {
+    env: { RAMCTRL_API_URL: `http://${api}` },
+  });
+}
+
+Deno.test("C1: every command of ramctrl has a help", async () => {
+  for (const [group, names] of Object.entries(NAMES)) {
+    for (const name of names.split(" ")) {
+      const { code, out, err } = await ramctrl(`${group} ${name} --help`, "");
+      assertEquals(code, 0, err);
+      assertMatch(out, /Usage:/);
+    }
+  }
+});
+
+Deno.test("C2: a wrong command line exits with 2 and prints no data", async () => {
+  for (
+    const line of [
+      "nonsense",
+      "status --nonsense",
+      "-t 0 status",
+      "--dry-run pause",
+      "failover --dry-run status",
+      "wal-e list",
+    ]
+  ) {
+    const { code, out } = await ramctrl(line);
+    assertEquals([code, out], [2, ""], line);
+  }
+});
+
+Deno.test("C4: ramctrl has its own exit codes", async () => {
+  assertEquals((await ramctrl("-v -f -T health")).code, 4);
+  const cases: [number, FakeResponder][] = [
+    [3, () => fakeProblem(404, "not_found")],
+    [5, () => fakeProblem(401, "unauthorized")],
+    [6, () => fakeProblem(504, "outcome_unknown")],
+    [1, () => fakeProblem(409, "conflict")],
+  ];
+  for (const [code, answer] of cases) {
+    await using node = startFakeNode(answer);
+    assertEquals((await ramctrl("node promote 9", node.api)).code, code);
+  }
+  await using alone = startFakeNode(() => Response.json({ has_quorum: false }));
+  assertEquals((await ramctrl("status", alone.api)).code, 7);
+});
+
+Deno.test("C5: both forms of add-node send the same request", async () => {
+  await using node = startFakeNode(() => Response.json({}));
+  for (
+    const rest of [
+      "4 db4 7400",
+      "--port 7400 --node-id 4 --address db4",
+      "4 --host=db4 --port=7400",
+    ]
+  ) {
+    assertEquals((await ramctrl(`add-node ${rest}`, node.api)).code, 0);
+    assertEquals(node.seen.at(-1)?.body, { id: 4, raft_address: "db4:7400" });
+  }
+});
+
+Deno.test("another tool's word leads to our command", async () => {
+  const root = buildCommandTree(CLI_COMMANDS);
+  for (const [word, ours] of OTHER_COMMANDS) {
+    assert(findCommand(root, ours.split(" ")), ours);
+    assertMatch(
+      (await runMain(["ctl", word])).err,
+      new RegExp(`did you mean pgraft ${ours}\n`),
+      word,
+    );
+  }
+  assertMatch(
+    (await runMain(["switchover"])).err,
+    /did you mean pgraft ctl switchover/,
+  );
+});

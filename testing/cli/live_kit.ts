@@ -1,0 +1,32 @@
+import { assertEquals } from "@std/assert";
+import { join } from "node:path";
+import type { PgCluster } from "../postgres/mod.ts";
+import { type CliResult, runMain } from "./cli_kit.ts";
+
+/** The API socket of a node. */
+export function ctlSocketOf(cluster: PgCluster, id = 1): string {
+  return join(cluster.node(id).agent.directory, "api.sock");
+}
+
+/** Runs a line of ctl against node 1. Single quotes join words. */
+export function tryCtl(
+  cluster: PgCluster,
+  line: string,
+  input = "",
+): Promise<CliResult> {
+  const words = (line.match(/'[^']*'|\S+/g) ?? []).map((word) =>
+    word.replaceAll("'", "")
+  );
+  return runMain(["ctl", "--api", ctlSocketOf(cluster), ...words], { input });
+}
+
+/** Like {@linkcode tryCtl}, but asserts success and returns the output. */
+export async function runCtl(
+  cluster: PgCluster,
+  line: string,
+  input = "",
+): Promise<string> {
+  const { code, out, err } = await tryCtl(cluster, line, input);
+  assertEquals(code, 0, `${line}: ${out}${err}`);
+  return out;
+}
