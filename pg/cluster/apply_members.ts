@@ -88,14 +88,18 @@ export function joinQuorum(
 /** Prepares the removal of a member. */
 export function markLeaving(
   state: ClusterState,
-  { id }: LeaveCommand,
+  { id, leftGroup }: LeaveCommand,
 ): Transition {
   const member = state.members.get(id);
   if (!member) return "The node is not a member";
   if (currentPrimary(state)?.id === id) {
     return "It is the primary; switch over first";
   }
-  return patchMember(state, id, { ...member, leaving: true });
+  return patchMember(state, id, {
+    ...member,
+    leaving: true,
+    ...leftGroup && { leftGroup },
+  });
 }
 
 /** Removes a member once no sync rule names it. */

@@ -199,6 +199,8 @@ export interface JoinQuorumCommand {
 export interface LeaveCommand {
   readonly type: "leave";
   readonly id: MemberId;
+  /** The member has left the Raft group already. */
+  readonly leftGroup?: true;
 }
 
 /** A member was removed. */

@@ -61,6 +61,8 @@ export interface DataMember {
   readonly counted: boolean;
   /** The member is about to be removed and must be taken out of the sync rules (R18). */
   readonly leaving: boolean;
+  /** It is leaving because it has left the Raft group. A node that is there under its ID is a new one. */
+  readonly leftGroup?: true;
   /** The member is leaving, no sync rule names it, and the primary has removed its role and slot. */
   readonly excluded: boolean;
   /** The password verifier of the member's own role (`SCRAM-SHA-256$…`); null until it has generated a password. */

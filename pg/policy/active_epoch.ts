@@ -224,11 +224,12 @@ function decideRemoval(
   state: ClusterState,
   { raftMembers }: PolicyInput,
 ): ClusterCommand | null {
-  for (const { id } of state.members.values()) {
-    if (raftMembers.includes(id)) continue;
+  for (const { id, leaving, leftGroup } of state.members.values()) {
+    // A wiped machine is back under its ID within moments. It registers anew once the old member is forgotten.
+    if (raftMembers.includes(id) && !leftGroup) continue;
     const copy = copyOf(state, id);
     if (!copy || !isNamedInRules(state, copy)) return { type: "forget", id };
-    if (!state.members.get(id)?.leaving) return { type: "leave", id };
+    if (!leaving) return { type: "leave", id, leftGroup: true };
   }
   return null;
 }

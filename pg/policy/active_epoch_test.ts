@@ -274,7 +274,13 @@ Deno.test("a member that left the group leaves the rule, and is forgotten then (
     2: alive(report(2)),
   };
   const next = (state: ClusterState): ClusterCommand | null =>
-    decide(state, policyInput(seen, { raftMembers: [1, 2] })).command;
+    // A wiped machine is back under the same ID as soon as the removal has begun.
+    decide(
+      state,
+      policyInput(seen, {
+        raftMembers: state.members.get(3)?.leaving ? [1, 2, 3] : [1, 2],
+      }),
+    ).command;
   let state = openState();
   const types: string[] = [];
   for (let command = next(state); command; command = next(state)) {
