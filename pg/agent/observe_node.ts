@@ -46,7 +46,11 @@ async function observeOnce(agent: AgentState): Promise<LocalView> {
   recordView(agent, view, agent.options.clock.nowMs());
   if (agent.contact.isConfirmed) {
     const { oldestWal, version } = agent.postgres;
-    broadcastReport(agent, state, view, { oldestLsn: oldestWal.lsn, version });
+    broadcastReport(agent, state, view, {
+      oldestLsn: oldestWal.lsn,
+      version,
+      freeBytes: agent.probe.freeBytes,
+    });
   }
   return view;
 }

@@ -44,6 +44,8 @@ export interface AgentPorts {
   supportsMemberRoles(): boolean;
   /** Whether this node was removed from the cluster. */
   isRemoved(): boolean;
+  /** Whether a member streams and has room on its disk. */
+  hasRoom(id: MemberId): boolean;
   /** The oldest LSN that a member can stream to others; null if not reported. */
   oldestLogOf(id: MemberId): Lsn | null;
   /** Requests a backup from another member's agent, in place of pg_basebackup. */

@@ -1,10 +1,18 @@
 import { delayToNextTick, pause } from "../../base/mod.ts";
 import { type ClusterState, type Lsn, newestRule } from "../cluster/mod.ts";
-import type { PrimaryServer, ServerView } from "../policy/mod.ts";
+import {
+  type PrimaryServer,
+  type ServerView,
+  yieldsForFullDisk,
+} from "../policy/mod.ts";
 import type { WithReports } from "./report.ts";
 
 /** The interval of the write probe. Its WAL lets standbys treat silence as a failure (R7). */
 const PROBE_INTERVAL_MS = 500;
+const DISK_INTERVAL_MS = 1000;
+/** A query's temporary files can fill the disk for a moment, so it must be full this often in a row. */
+const DISK_SAMPLES = 4;
+const DISK_RETRY_MS = 60_000;
 /** How long a commit may take before the server counts as hung (R9). */
 const PROBE_TIMEOUT_MS = 1200;
 
@@ -23,17 +31,54 @@ export interface WithProbe extends WithReports {
     startedAtMs: number;
     /** When the last commit was made that k standbys are known to hold. */
     acknowledgedAtMs: number;
+    /** The free space on the data disk; null if unknown. */
+    freeBytes: number | null;
+    /** Its last measurements. */
+    recentFreeBytes: readonly number[];
     failing: PrimaryServer["failing"];
   };
 }
 
 /** Creates `agent.probe`. */
 export function createProbePart(nowMs: number): WithProbe["probe"] {
-  return { lsn: 0, startedAtMs: nowMs, acknowledgedAtMs: nowMs, failing: null };
+  return {
+    lsn: 0,
+    startedAtMs: nowMs,
+    acknowledgedAtMs: nowMs,
+    failing: null,
+    freeBytes: null,
+    recentFreeBytes: [Infinity],
+  };
 }
 
-/** Runs the write probe of a primary (R9). */
+/** Runs the write probe of a primary (R9), and measures the free space of every member. */
 export async function probeUntilStopped(agent: WithProbe): Promise<void> {
+  await Promise.all([probeWrites(agent), measureDisk(agent)]);
+}
+
+/** A loop of its own, so that a hung disk does not delay the write probe. */
+async function measureDisk(
+  { options: { clock, instance }, stopping: { signal }, probe }: WithProbe,
+): Promise<void> {
+  while (!signal.aborted) {
+    probe.freeBytes = await instance.diskFreeBytes().catch(() => null);
+    probe.recentFreeBytes = [
+      ...probe.recentFreeBytes,
+      probe.freeBytes ?? Infinity,
+    ].slice(-DISK_SAMPLES);
+    // Each unanswered question holds a thread.
+    await pause(
+      clock,
+      delayToNextTick(
+        clock.nowMs(),
+        probe.freeBytes === null ? DISK_RETRY_MS : DISK_INTERVAL_MS,
+      ),
+      signal,
+    );
+  }
+}
+
+async function probeWrites(agent: WithProbe): Promise<void> {
   const { options: { clock }, stopping: { signal } } = agent;
   while (!signal.aborted) {
     if (agent.observed.view?.server.kind === "primary") await probeOnce(agent);
@@ -43,7 +88,7 @@ export async function probeUntilStopped(agent: WithProbe): Promise<void> {
 }
 
 async function probeOnce(agent: WithProbe): Promise<void> {
-  const { instance, clock } = agent.options;
+  const { instance, clock, ports } = agent.options;
   const { probe } = agent;
   const startedAtMs = clock.nowMs();
   // Allow more time on an overloaded machine.
@@ -60,8 +105,15 @@ async function probeOnce(agent: WithProbe): Promise<void> {
     case "ok":
       probe.lsn = result.lsn;
       probe.startedAtMs = startedAtMs;
-      probe.failing = null;
-      return;
+      probe.failing = yieldsForFullDisk(
+          ports.state(),
+          Math.max(...probe.recentFreeBytes),
+          ports.hasRoom,
+        )
+        ? { reason: "disk_full", detail: "The data disk is full" }
+        : null;
+      if (probe.failing === null) return;
+      break;
     case "alive":
       // "Too many clients", a long checkpoint, standbys that are waited for: it lives (R9).
       probe.failing = /no space left|disk full/i.test(result.why)

@@ -1,5 +1,5 @@
 import type { ClusterState, Lsn } from "../cluster/mod.ts";
-import { type LocalView, reportOf } from "../policy/mod.ts";
+import { DISK_ROOM_BYTES, type LocalView, reportOf } from "../policy/mod.ts";
 import { type Lateness, latenessAt, PUNCTUAL } from "./lateness.ts";
 import { AGENT_POLL_MS } from "./poll_interval.ts";
 import type { WithHba } from "./reconcile_hba.ts";
@@ -26,7 +26,8 @@ export function broadcastReport(
   agent: WithReports,
   state: ClusterState,
   view: LocalView,
-  { oldestLsn, version }: {
+  { oldestLsn, version, freeBytes }: {
+    readonly freeBytes: number | null;
     readonly oldestLsn: Lsn | null;
     readonly version: string | null;
   },
@@ -43,6 +44,7 @@ export function broadcastReport(
     ...copy === null ? {} : { copy },
     ...oldestLsn === null ? {} : { oldestLsn },
     ...version === null ? {} : { version },
+    ...(freeBytes ?? 0) >= DISK_ROOM_BYTES && { hasRoom: true },
     ...lateMs === 0 ? {} : { lateMs },
     ...inForce && { hbaVersion: inForce.version },
     ...refused && { hbaRefusedVersion: checkedVersion ?? 0 },

@@ -8,6 +8,7 @@ export * from "./checkpointing.ts";
 export * from "./decide.ts";
 export * from "./explain.ts";
 export { hasData } from "./local_copy.ts";
+export * from "./full_disk.ts";
 export { verifierFingerprint } from "./logins.ts";
 export { plan } from "./plan.ts";
 export { isSealed } from "./plan_sealing.ts";

@@ -149,6 +149,8 @@ export interface AgentReport {
   readonly lateMs?: number;
   /** The oldest LSN from which others can stream from this server; absent if not yet checked. */
   readonly oldestLsn?: Lsn;
+  /** Set while the disk has enough free space to take over from a full one. */
+  readonly hasRoom?: boolean;
   /** The version of the server that answered last; absent before that, and from older agents. */
   readonly version?: string;
 }

@@ -243,6 +243,7 @@ type PeerAgentPorts = Pick<
   | "isStreaming"
   | "awaitsCheckpoint"
   | "sourceOf"
+  | "hasRoom"
   | "oldestLogOf"
 >;
 
@@ -424,6 +425,8 @@ function peerAgentPorts(reports: AgentReports): PeerAgentPorts {
       if (primary?.epoch !== epoch) return "unheard";
       return primary.hasCheckpoint ? "checkpointed" : "promoted";
     },
+    hasRoom: (id) =>
+      report(id)?.state === "streaming" && report(id)?.hasRoom === true,
     oldestLogOf: (id) => report(id)?.oldestLsn ?? null,
   };
 }
