@@ -1,194 +1,180 @@
 /**
- * Injects faults of all classes into a real cluster, one or two at a time, while clients record their writes. Checks
- * that no acknowledged row is lost or duplicated, that exactly one server accepts writes, and that writes resume
- * after every fault. The seed selects the faults, but their effects depend on timing.
+ * Breaks a cluster on the fault stand, one or two faults at a time, while clients keep invariants. The seed gives the
+ * faults; their effects also depend on timing.
  *
  * @module
  */
 import { parseArgs } from "@std/cli";
-import { type Random, seededRandom } from "../base/mod.ts";
+import { every, messageOf, pause, systemClock } from "../base/mod.ts";
 import {
-  checkLedger,
-  type Ledger,
-  type PgCluster,
-  startLedger,
-  startPgCluster,
-} from "../testing/postgres/mod.ts";
+  isMajorityWhole,
+  isolateStand,
+  listenForDemoStop,
+  parseStandLayout,
+  printStandEvidence,
+  runStandLine,
+  type Stand,
+  StandRefusal,
+  startStand,
+} from "../cli/stand/mod.ts";
+import { RUN_PGRAFT } from "../testing/nodes/mod.ts";
 import {
-  CHAOS_FAULTS,
-  type ChaosFault,
-  type ChaosRound,
-  type HealFault,
-  pickChaosTarget,
-} from "./chaos_faults.ts";
-import {
-  type FigureColumn,
-  formatFigure,
-  median,
-  quantile,
-  tableHead,
-  tableRow,
-} from "./figures.ts";
-import { printToTerminal, runBenchmark } from "./terminal.ts";
-import { longestWriteGap } from "./write_probe.ts";
+  type ChaosRecorder,
+  createChaosRecorder,
+  formatChaosTable,
+} from "./chaos/report.ts";
+import { type ChaosRound, chaosSchedule } from "./chaos/schedule.ts";
+import { startWorkloads } from "./chaos/workloads.ts";
+import { printToTerminal } from "./terminal.ts";
 
-const USAGE = `Usage: deno task chaos [options]
+const USAGE = `Usage: deno task chaos [options]   (as root)
 
-  --minutes N   how long (10)
-  --seed S      which faults, in which order (drawn)
+  --minutes N    how long (10)
+  --seed S       which faults, in which order (drawn)
+  --nodes N      3 to 9 (3)
+  --from R       skip the rounds before round R (1)
+  --every S      seconds from one round's start to the next, at least (15)
+  --postgres V   the major version (the newest installed)
+  --other FILE   another version of pgraft, to which nodes change and back
 `;
+const SAMPLE_MS = 50;
+const LOG_LINES = 60;
 
-const MINUTE_MS = 60_000;
-/** The number of rounds between two ledger checks. */
-const ROUNDS_PER_LEDGER = 20;
-const ROWS_BETWEEN = 50;
-const TWO_FAULTS_SHARE = 0.25;
-const MAX_LASTING_MS = 3000;
-const WHOLE_TIMEOUT_MS = 180_000;
-const WRITERS = 3;
-
-const COLUMNS: readonly FigureColumn[] = [
-  { title: "fault", width: 26, isText: true },
-  { title: "times", width: 6 },
-  { title: "median", width: 8 },
-  { title: "p95", width: 8 },
-  { title: "max ms", width: 8 },
-];
-
-interface Chaos {
-  readonly cluster: PgCluster;
-  readonly random: Random;
-  readonly untilMs: number;
-  /** The longest write gap of each round, by fault name. */
-  readonly silencesMs: Map<string, number[]>;
-  rounds: number;
-  rows: number;
+interface ChaosPlan {
+  readonly rounds: Iterable<readonly [number, ChaosRound]>;
+  readonly minutes: number;
+  readonly everyMs: number;
 }
 
-/** Runs rounds until time is up, starting a new ledger after each check. */
-async function run(chaos: Chaos): Promise<void> {
-  while (performance.now() < chaos.untilMs) {
-    const { primary } = await chaos.cluster.settled(WHOLE_TIMEOUT_MS);
-    await primary.query("truncate ledger");
-    await using ledger = startLedger({
-      hosts: chaos.cluster.hosts(),
-      writers: WRITERS,
+function say(line: string): Promise<void> {
+  return printToTerminal(`${line}\n`);
+}
+
+/** During one fault, a second may be impossible, and an operator may be refused. */
+async function runRound(stand: Stand, { lines }: ChaosRound): Promise<void> {
+  for (const line of lines) {
+    await runStandLine(stand, line).catch(async (error) => {
+      if (
+        !(error instanceof StandRefusal) ||
+        / needs? /.test(error.message) && !line.startsWith("ctl")
+      ) throw error;
+      await say(`Refused: ${line}: ${error.message}`);
     });
-    for (let round = 0; round < ROUNDS_PER_LEDGER; round++) {
-      if (performance.now() >= chaos.untilMs) break;
-      await runRound(chaos, ledger);
-    }
-    await judge(chaos, ledger);
   }
 }
 
-async function runRound(chaos: Chaos, ledger: Ledger): Promise<void> {
-  const { cluster, random } = chaos;
-  await ledger.untilAcknowledged(ROWS_BETWEEN, WHOLE_TIMEOUT_MS);
-  const { primary } = await cluster.settled(WHOLE_TIMEOUT_MS);
-  const standbys = await cluster.standbys();
-  const round: ChaosRound = { cluster, random, primary, standbys };
-  const startMs = performance.now();
-  const faults = [pickChaosTarget(random, CHAOS_FAULTS)];
-  if (random.next() < TWO_FAULTS_SHARE) {
-    faults.push(pickChaosTarget(random, CHAOS_FAULTS));
-  }
-  await strikeAll(round, faults);
-  await ledger.untilAcknowledged(ROWS_BETWEEN, WHOLE_TIMEOUT_MS);
-  const acknowledged = ledger.rows().filter(({ outcome }) =>
-    outcome === "acknowledged"
-  ).map(({ sentMs, endMs }) => ({ sentMs, ackMs: endMs }));
-  const { lengthMs } = longestWriteGap(acknowledged, startMs, Infinity);
-  const name = faults.length > 1 ? "two at a time" : faults[0]?.name ?? "";
-  const known = chaos.silencesMs.get(name) ?? [];
-  chaos.silencesMs.set(name, [...known, lengthMs]);
-  chaos.rounds += 1;
-}
-
-/** Injects the faults so that they overlap, then heals them. */
-async function strikeAll(
-  round: ChaosRound,
-  faults: readonly ChaosFault[],
-): Promise<void> {
-  const heals: HealFault[] = [];
+/** Returns the violation that ended the run, or null. */
+async function runRounds(
+  stand: Stand,
+  recorder: ChaosRecorder,
+  plan: ChaosPlan,
+): Promise<string | null> {
+  await using workloads = await startWorkloads(stand);
+  await runStandLine(stand, "expect healthy");
+  const endMs = performance.now() + plan.minutes * 60_000;
+  let moment = "";
   try {
-    for (const fault of faults) {
-      heals.push(await fault.strike(round));
-      await pause(round.random.next() * MAX_LASTING_MS);
+    for (const [number, round] of plan.rounds) {
+      const startedMs = performance.now();
+      if (startedMs >= endMs || workloads.violations.length > 0) break;
+      moment = `round ${number} at ${
+        new Date().toISOString()
+      }, primary ${stand.roles.primary?.id}, leader ${stand.roles.leader_id}: ${
+        round.lines.join("; ")
+      }`;
+      await say(moment);
+      recorder.beginRound(round.kind);
+      await runRound(stand, round);
+      await pause(
+        systemClock(),
+        Math.max(0, startedMs + plan.everyMs - performance.now()),
+        stand.signal,
+      );
     }
-  } finally {
-    for (const heal of heals) await heal();
+    await say(`Checked: ${await workloads.finish()}`);
+    if (workloads.violations.length === 0) return null;
+    throw new Error(workloads.violations.slice(0, LOG_LINES).join("\n"));
+  } catch (error) {
+    stand.signal.throwIfAborted();
+    await printStandEvidence(stand, LOG_LINES);
+    return `${moment}\n${messageOf(error)}`;
   }
 }
 
-async function pause(ms: number): Promise<void> {
-  const { promise, resolve } = Promise.withResolvers<void>();
-  setTimeout(resolve, ms);
-  await promise;
-}
-
-async function judge(chaos: Chaos, ledger: Ledger): Promise<void> {
-  const { primaries, ...faults } = await checkLedger(chaos.cluster, ledger);
-  chaos.rows +=
-    ledger.rows().filter(({ outcome }) => outcome === "acknowledged").length;
-  const isSound = primaries.length === 1 &&
-    Object.values(faults).every((list) => list.length === 0);
-  if (isSound) return;
-  throw new Error(
-    `After ${chaos.rounds} rounds: ${JSON.stringify({ primaries, ...faults })}`,
-  );
-}
-
-async function report({ silencesMs }: Chaos): Promise<void> {
-  await printToTerminal(tableHead(COLUMNS));
-  for (const [name, list] of [...silencesMs].toSorted()) {
-    await printToTerminal(tableRow(COLUMNS, [
-      name,
-      String(list.length),
-      formatFigure(median(list)),
-      formatFigure(quantile(list, 0.95)),
-      formatFigure(quantile(list, 1)),
-    ]));
-  }
-  await printToTerminal(
-    "\nThe longest time between two acknowledged rows of a round, which includes how long the fault lasts.\n",
-  );
-}
-
-async function main(interrupted: Promise<never>): Promise<void> {
+async function main(): Promise<number> {
   const given = parseArgs(Deno.args, {
     boolean: ["help"],
-    string: ["minutes", "seed"],
-    alias: { help: "h" },
-    default: { minutes: "10" },
+    string: ["minutes", "seed", "nodes", "from", "every", "postgres", "other"],
+    default: {
+      minutes: "10",
+      nodes: "3",
+      from: "1",
+      every: "15",
+      seed: String(crypto.getRandomValues(new Uint16Array(1))[0]),
+    },
   });
-  if (given.help) return await printToTerminal(USAGE);
-  const seed = Number(
-    given.seed ?? crypto.getRandomValues(new Uint16Array(1))[0],
-  );
-  await printToTerminal(
-    `deno task chaos --minutes ${given.minutes} --seed ${seed}\n\n`,
-  );
-  await using cluster = await startPgCluster();
-  const chaos: Chaos = {
-    cluster,
-    random: seededRandom(seed),
-    untilMs: performance.now() + Number(given.minutes) * MINUTE_MS,
-    silencesMs: new Map(),
-    rounds: 0,
-    rows: 0,
-  };
-  try {
-    await Promise.race([interrupted, run(chaos)]);
-    const { rounds, rows } = chaos;
-    await printToTerminal(
-      `${rounds} rounds, ${rows} acknowledged rows: none is lost, none is there twice\n\n`,
-    );
-  } catch (cause) {
-    throw new Error(`Seed ${seed}\n${cluster.output()}`, { cause });
-  } finally {
-    await report(chaos);
+  const numbers = [
+    given.minutes,
+    given.seed,
+    given.nodes,
+    given.from,
+    given.every,
+  ].map(Number);
+  const [minutes = 0, seed = 0, nodes = 0, from = 0, seconds = 0] = numbers;
+  if (
+    given.help || nodes < 3 || from < 1 || !numbers.every((one) => one >= 0)
+  ) {
+    await printToTerminal(USAGE);
+    return given.help ? 0 : 2;
   }
+  const major = given.postgres ? Number(given.postgres) : null;
+  await isolateStand({ major, say });
+  const replay =
+    `deno task chaos --minutes ${minutes} --nodes ${nodes} --seed ${seed}`;
+  await say(replay);
+  const { signal, failure } = listenForDemoStop();
+  const recorder = createChaosRecorder(() => performance.now());
+  await using stand = await startStand({
+    layout: parseStandLayout(nodes, ""),
+    major,
+    program: [Deno.execPath(), ...RUN_PGRAFT],
+    say,
+    signal,
+    onAcknowledged: recorder.acknowledged,
+  });
+  const timer = every(
+    systemClock(),
+    SAMPLE_MS,
+    () => recorder.sample(isMajorityWhole(stand)),
+  );
+  const rounds = chaosSchedule({
+    seed,
+    nodes,
+    otherProgram: given.other ?? null,
+  }).map((round, at) => [at + 1, round] as const).drop(from - 1);
+  const verdict = await runRounds(stand, recorder, {
+    rounds,
+    minutes,
+    everyMs: seconds * 1000,
+  })
+    .then(
+      (violation) => violation && `VIOLATION by ${violation}`,
+      (error) => `Not finished: ${failure()?.stack ?? messageOf(error)}`,
+    );
+  timer.cancel();
+  await say(
+    `\n${formatChaosTable(recorder.rounds)}\n${replay}\n${
+      verdict ?? "No violation"
+    }`,
+  );
+  return verdict === null ? 0 : 1;
 }
 
-if (import.meta.main) await runBenchmark(main);
+if (import.meta.main) {
+  Deno.exit(
+    await main().catch(async (error) => {
+      await say(messageOf(error));
+      return 1;
+    }),
+  );
+}

@@ -8,6 +8,7 @@ import { IMPORT_COMMAND } from "./import.ts";
 import { INIT_COMMAND } from "./init/init.ts";
 import { LOCAL_COMMANDS } from "./local_commands.ts";
 import { RECOVER_COMMAND } from "./recover.ts";
+import { STAND_COMMAND } from "./stand_command.ts";
 import { SERVE_COMMAND } from "./serve.ts";
 
 /** The table of commands, which parsing, help, completions and tests share. */
@@ -39,6 +40,7 @@ export const CLI_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
   ...LOCAL_COMMANDS,
   RECOVER_COMMAND,
   DEMO_COMMAND,
+  STAND_COMMAND,
   ...CTL_COMMANDS,
   PREPARE_CONTAINER_COMMAND,
   ADOPT_STEP_COMMAND,

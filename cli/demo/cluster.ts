@@ -141,7 +141,7 @@ export async function startDemoCluster(
 }
 
 /** Collects the last log lines of each node, for an error message. */
-async function collectLogTails(
+export async function collectLogTails(
   nodes: readonly DemoNodeProcess[],
 ): Promise<string> {
   const texts = await Promise.all(

@@ -5,6 +5,8 @@ import postgres from "postgres";
 /** A server's address and credentials. */
 export type DemoTarget =
   | {
+    /** @default {"127.0.0.1"} */
+    readonly host?: string;
     readonly port: number;
     readonly user: string;
     readonly password: string;
@@ -54,9 +56,11 @@ async function within<T>(promise: Promise<T>, timeoutMs: number): Promise<T> {
 export function openDemoConnection(target: DemoTarget): DemoConnection {
   let warning: string | null = null;
   const sql = postgres({
-    ..."socket" in target
-      ? { path: target.socket }
-      : { host: "127.0.0.1", port: target.port, pass: target.password },
+    ..."socket" in target ? { path: target.socket } : {
+      host: target.host ?? "127.0.0.1",
+      port: target.port,
+      pass: target.password,
+    },
     user: target.user,
     database: "postgres",
     max: 1,

@@ -6,17 +6,19 @@ import { processesUsing, processStartTime } from "./processes.ts";
 const PREFIX = "pgraft-demo-";
 /** Holds the PID and start time of the process that owns the directory. */
 const OWNER_FILE = "demo.pid";
-const PUBLIC_SOCKETS = "/var/run/postgresql";
+/** Where servers put the socket that psql tries by default. */
+export const PUBLIC_SOCKETS = "/var/run/postgresql";
 const END_TIMEOUT_MS = 10_000;
 const POLL_MS = 20;
 
 /**
  * Creates a temporary directory for a demo. Under root, PostgreSQL's user needs permission to traverse it.
  *
+ * @param prefix The start of its name.
  * @returns Its real path.
  */
-export async function createDemoDirectory(): Promise<string> {
-  const made = await Deno.makeTempDir({ prefix: PREFIX });
+export async function createDemoDirectory(prefix = PREFIX): Promise<string> {
+  const made = await Deno.makeTempDir({ prefix });
   const root = await Deno.realPath(made);
   if (Deno.uid() === 0) await Deno.chmod(root, 0o711);
   await Deno.writeTextFile(
@@ -44,16 +46,22 @@ async function isLeftBehind(root: string): Promise<boolean> {
  * Removes the directories and processes left by killed demos.
  *
  * @param beside This demo's directory. Its siblings are checked.
+ * @param prefix The start of their names.
+ * @param remove Removes one.
  * @returns The removed directories.
  */
-export async function removeStaleDemos(beside: string): Promise<string[]> {
+export async function removeStaleDemos(
+  beside: string,
+  prefix = PREFIX,
+  remove = removeDemoDirectory,
+): Promise<string[]> {
   const parent = dirname(beside);
   const swept: string[] = [];
   for await (const { name } of Deno.readDir(parent)) {
     const root = join(parent, name);
-    if (!name.startsWith(PREFIX) || root === beside) continue;
+    if (!name.startsWith(prefix) || root === beside) continue;
     if (!await isLeftBehind(root)) continue;
-    await removeDemoDirectory(root);
+    await remove(root);
     swept.push(root);
   }
   return swept;
@@ -84,6 +92,13 @@ async function removeSockets(root: string): Promise<void> {
  * @throws {Error} When a process does not end.
  */
 export async function removeDemoDirectory(root: string): Promise<void> {
+  await killDemoProcesses(root);
+  await removeSockets(root);
+  await Deno.remove(root, { recursive: true });
+}
+
+/** Kills the nodes and servers in a directory, and waits for their end. */
+export async function killDemoProcesses(root: string): Promise<void> {
   let left: number[] = [];
   await pollUntil(() => {
     left = processesUsing(root);
@@ -96,6 +111,4 @@ export async function removeDemoDirectory(root: string): Promise<void> {
       `Processes ${pids} of "${root}" do not end: kill them, and remove it`,
     );
   }
-  await removeSockets(root);
-  await Deno.remove(root, { recursive: true });
 }

@@ -33,6 +33,8 @@ export interface DemoNodeProcess {
   /** Calls the node's API over its Unix socket, which needs no token. */
   ask(path: string, init: RequestInit): Promise<Response>;
   condition(): DemoNodeCondition;
+  /** The agent's PID; null if it does not run. */
+  pid(): number | null;
   /** Starts or restarts the node. */
   start(): void;
   /** Kills the agent, the guard and PostgreSQL at once, as a power failure does. */
@@ -55,6 +57,14 @@ export interface DemoNodeOptions {
   readonly root: string;
   /** Its configuration file. */
   readonly config: string;
+  /** @default {nodeID in the root} */
+  readonly directory?: string;
+  /**
+   * The program and its arguments before `serve`, read at each start.
+   *
+   * @default {this program}
+   */
+  readonly command?: () => readonly string[];
 }
 
 /** The shell redirects output to the log file, then execs the node. */
@@ -67,7 +77,7 @@ const STOP_TIMEOUT_MS = 10_000;
  *
  * @returns The program and its first arguments.
  */
-function ownCommand(): string[] {
+export function ownCommand(): string[] {
   if (Deno.build.standalone) return [Deno.execPath()];
   const main = fileURLToPath(Deno.mainModule);
   const flags = main.endsWith(".ts") ? ["-A", V8_FLAGS] : BUNDLE_FLAGS;
@@ -82,14 +92,18 @@ function nodeEnvironment(): Record<string, string> {
   return { ...Object.fromEntries(entries), NO_COLOR: "1" };
 }
 
-function spawn(log: string, config: string): Deno.ChildProcess {
+function spawn(
+  log: string,
+  config: string,
+  command: readonly string[],
+): Deno.ChildProcess {
   return new Deno.Command("/bin/sh", {
     args: [
       "-c",
       START_SCRIPT,
       "sh",
       log,
-      ...ownCommand(),
+      ...command,
       "serve",
       "--config",
       config,
@@ -118,9 +132,15 @@ function createApiCaller(socket: string): DemoNodeProcess["ask"] {
  * @returns The node.
  */
 export function createDemoNode(
-  { id, ports, root, config }: DemoNodeOptions,
+  {
+    id,
+    ports,
+    root,
+    config,
+    directory = join(root, `node${id}`),
+    command = ownCommand,
+  }: DemoNodeOptions,
 ): DemoNodeProcess {
-  const directory = join(root, `node${id}`);
   const log = join(root, `node${id}.log`);
   let child: Deno.ChildProcess | null = null;
   let ended: Promise<unknown> = Promise.resolve();
@@ -132,7 +152,7 @@ export function createDemoNode(
   ];
 
   function start(): void {
-    const started = spawn(log, config);
+    const started = spawn(log, config, command());
     child = started;
     condition = "running";
     ended = started.status.then(() => {
@@ -163,6 +183,7 @@ export function createDemoNode(
     socket: join(directory, "run", `.s.PGSQL.${ports.postgres}`),
     ask: createApiCaller(join(directory, "api.sock")),
     condition: () => condition,
+    pid: () => child?.pid ?? null,
     start,
     kill: async () => {
       condition = "killed";

@@ -62,9 +62,10 @@ function demoAccount(): OsAccount | null {
   );
 }
 
-async function findPrograms(
+/** Finds PostgreSQL, and the user to run it as. */
+export async function findDemoPrograms(
   root: string,
-  { major, say }: DemoOptions,
+  { major, say }: Pick<DemoOptions, "major" | "say">,
 ): Promise<{ programs: DemoPostgres; words: string }> {
   // Imported lazily, so that other commands start faster.
   const { findSharedPostgres } = await import("../../server/postgres/mod.ts");
@@ -112,7 +113,7 @@ async function startDemo(
   portMarks: DisposableStack,
 ): Promise<RunningDemo> {
   const { say, signal } = options;
-  const { programs, words } = await findPrograms(root, options);
+  const { programs, words } = await findDemoPrograms(root, options);
   signal.throwIfAborted();
   const startedMs = performance.now();
   await say(`Starting three nodes with ${words}, in ${root}`);

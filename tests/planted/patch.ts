@@ -55,7 +55,7 @@ export class PatchError extends Error {
  * @throws {PatchError} When a text to replace does not occur exactly once.
  */
 export async function patchedFiles(
-  bug: PlantedBug,
+  bug: Pick<PlantedBug, "name" | "edits">,
   read: ReadSourceFile,
 ): Promise<Map<string, string>> {
   const files = new Map<string, string>();
@@ -66,7 +66,11 @@ export async function patchedFiles(
   return files;
 }
 
-function applyEdit(bug: PlantedBug, edit: Edit, source: string): string {
+function applyEdit(
+  bug: Pick<PlantedBug, "name" | "edits">,
+  edit: Edit,
+  source: string,
+): string {
   const times = source.split(edit.old).length - 1;
   if (times !== 1) {
     throw new PatchError(

@@ -8,6 +8,7 @@ import { join } from "node:path";
 import { patchedFiles, PatchError, type PlantedBug } from "./patch.ts";
 import { PG_BUGS } from "./pg.ts";
 import { RAFT_BUGS } from "./raft.ts";
+import { STAND_BUGS } from "./stand.ts";
 import { tryBug } from "./trial.ts";
 
 const BUGS = [...RAFT_BUGS, ...PG_BUGS];
@@ -36,7 +37,7 @@ function bugNamed(name: string): PlantedBug {
 Deno.test("every planted bug changes the tree as it is now", async () => {
   assertGreaterOrEqual(RAFT_BUGS.length, 25);
   assertGreaterOrEqual(PG_BUGS.length, 20);
-  for (const bug of BUGS) {
+  for (const bug of [...BUGS, ...STAND_BUGS]) {
     for (const [file, text] of await patchedFiles(bug, readFile)) {
       assertEquals(text === await readFile(file), false, bug.name);
     }

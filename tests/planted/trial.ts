@@ -52,7 +52,8 @@ async function plant(
   }
 }
 
-async function copyTree(from: string, to: string): Promise<void> {
+/** Copies a file or a folder. */
+export async function copyTree(from: string, to: string): Promise<void> {
   const { isDirectory } = await Deno.stat(from);
   if (!isDirectory) {
     await Deno.mkdir(dirname(to), { recursive: true });

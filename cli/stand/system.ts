@@ -1,0 +1,139 @@
+import { existsSync } from "node:fs";
+import { join } from "node:path";
+
+const PROGRAM_TIMEOUT_MS = 60_000;
+const SYMBOLS = {
+  open: { parameters: ["buffer", "i32"], result: "i32" },
+  close: { parameters: ["i32"], result: "i32" },
+  read: { parameters: ["i32", "buffer", "usize"], result: "isize" },
+  write: { parameters: ["i32", "buffer", "usize"], result: "isize" },
+  ioctl: { parameters: ["i32", "u64", "buffer"], result: "i32" },
+  execv: { parameters: ["buffer", "buffer"], result: "i32" },
+} as const;
+const O_CLOEXEC = 0o2000000;
+/** Names the network namespace that this process has left. */
+const OUTER_NETWORK = "PGRAFT_STAND_OUTER_NETWORK";
+const NETWORK_PROGRAMS = {
+  unshare: "util-linux",
+  nsenter: "util-linux",
+  ip: "iproute2",
+  nft: "nftables",
+};
+
+/** A command that the stand does not carry out. The message says why. */
+export class StandRefusal extends Error {
+  override readonly name = "StandRefusal";
+}
+
+/** Finds a program on PATH or among the administrator's; null if it is missing. */
+export function findSystemProgram(name: string): string | null {
+  const folders = [
+    ...(Deno.env.get("PATH") ?? "").split(":").filter(Boolean),
+    "/usr/sbin",
+    "/sbin",
+  ];
+  return folders.map((folder) => join(folder, name)).find((path) =>
+    existsSync(path)
+  ) ?? null;
+}
+
+/** Runs a program and returns its output. Throws if it fails. */
+export async function runSystemProgram(
+  name: string,
+  ...args: readonly string[]
+): Promise<string> {
+  const { success, stdout, stderr } = await new Deno.Command(
+    findSystemProgram(name) ?? name,
+    { args: [...args], signal: AbortSignal.timeout(PROGRAM_TIMEOUT_MS) },
+  ).output();
+  const decoder = new TextDecoder();
+  if (success) return decoder.decode(stdout);
+  throw new Error(
+    `${name} ${args.join(" ")} failed: ${decoder.decode(stderr).trim()}`,
+  );
+}
+
+function cString(text: string): Uint8Array<ArrayBuffer> {
+  return new TextEncoder().encode(`${text}\0`);
+}
+
+/** An open file with the system calls that Deno lacks. Each returns -1 if it fails. */
+export interface DeviceFile extends Disposable {
+  ioctl(request: bigint, data: BufferSource): number;
+  read(into: Uint8Array<ArrayBuffer>): number;
+  write(data: Uint8Array<ArrayBuffer>): number;
+}
+
+/** Opens a device or a directory, with the flags of open(2). */
+export function openDeviceFile(path: string, flags: number): DeviceFile {
+  const library = Deno.dlopen("libc.so.6", SYMBOLS);
+  const libc = library.symbols;
+  const fd = libc.open(cString(path), flags | O_CLOEXEC);
+  if (fd < 0) {
+    library.close();
+    throw new StandRefusal(
+      `This fault needs ${path}, which can't be opened: check its permissions`,
+    );
+  }
+  return {
+    ioctl: (request, data) => libc.ioctl(fd, request, data),
+    read: (into) => Number(libc.read(fd, into, BigInt(into.length))),
+    write: (data) => Number(libc.write(fd, data, BigInt(data.length))),
+    [Symbol.dispose]: () => {
+      libc.close(fd);
+      library.close();
+    },
+  };
+}
+
+/** Whether {@linkcode enterPrivateNetwork} has moved this process. */
+export function hasPrivateNetwork(): boolean {
+  const outer = Deno.env.get(OUTER_NETWORK);
+  return outer !== undefined &&
+    outer !== Deno.readLinkSync("/proc/self/ns/net");
+}
+
+/**
+ * Replaces this process by a command line in new network, mount and IPC namespaces. So no rule, link or mount
+ * touches the machine's own, and the kernel removes them all with the last process.
+ */
+export async function enterPrivateNetwork(
+  line: readonly string[],
+): Promise<never> {
+  if (Deno.build.os !== "linux") {
+    throw new StandRefusal(
+      "The stand needs Linux: run it in a virtual machine",
+    );
+  }
+  for (const [program, from] of Object.entries(NETWORK_PROGRAMS)) {
+    if (!findSystemProgram(program)) {
+      throw new StandRefusal(
+        `The stand needs the program ${program}: install ${from}`,
+      );
+    }
+  }
+  const flags = [
+    "--net",
+    "--mount",
+    "--ipc",
+    ...Deno.uid() === 0 ? [] : ["--map-current-user", "--keep-caps"],
+  ];
+  await runSystemProgram("unshare", ...flags, "true").catch(() => {
+    throw new StandRefusal(
+      "This user may not create a network namespace: run the stand as root, and in a container with --privileged",
+    );
+  });
+  Deno.env.set(OUTER_NETWORK, Deno.readLinkSync("/proc/self/ns/net"));
+  const words = ["unshare", ...flags, ...line].map(cString);
+  const pointers = words.map((word) =>
+    Deno.UnsafePointer.value(Deno.UnsafePointer.of(word))
+  );
+  Deno.dlopen("libc.so.6", SYMBOLS).symbols.execv(
+    cString(findSystemProgram("unshare") ?? ""),
+    new BigUint64Array([...pointers, 0n]),
+  );
+  // Using the words here keeps them alive during the call.
+  throw new Error(
+    `unshare could not be started with ${words.length} arguments`,
+  );
+}

@@ -1,0 +1,85 @@
+import type { PlantedBug } from "./patch.ts";
+
+/** A bug in code that the simulators replace, so that only real faults reach it. */
+export interface StandBug extends Pick<PlantedBug, "name" | "edits"> {
+  /** The script in examples/faults that must fail. */
+  readonly script: string;
+}
+
+function bug(
+  name: string,
+  script: string,
+  ...edits: readonly [file: string, old: string, planted: string][]
+): StandBug {
+  return {
+    name,
+    script,
+    edits: edits.map(([file, old, planted]) => ({ file, old, new: planted })),
+  };
+}
+
+/** The bugs that the fault stand must catch. */
+export const STAND_BUGS: readonly StandBug[] = [
+  bug("seal_keeps_the_stream", "slow-seal", [
+    "pg/agent/standby_steps.ts",
+    "  await updateServerFiles(agent, { upstream: null });\n  recordRendered",
+    "  recordRendered",
+  ], [
+    "pg/agent/standby_steps.ts",
+    "mayReceive ? 0 : goneChecks + 1",
+    "goneChecks + 1",
+  ], [
+    "pg/agent/observe_standby.ts",
+    "receiver: seen.receiver !== null ||",
+    "receiver: false &&",
+  ]),
+  bug("fence_trusts_the_clock", "clock-jumps", [
+    "pg/agent/leader_contact.ts",
+    "hasLeader()) contact.leaderSeenAtMs = nowMs",
+    "hasLeader()) contact.leaderSeenAtMs = Date.now()",
+  ], [
+    "pg/agent/observe_node.ts",
+    "lonelyMs: nowMs -",
+    "lonelyMs: Date.now() -",
+  ]),
+  bug("router_keeps_old_sessions", "frozen-node", [
+    "server/router/loop/connecting.ts",
+    ": target.epoch === epoch;",
+    ": true;",
+  ]),
+  bug("postgres_does_not_sync", "any-majority", [
+    "pg/instance/settings.ts",
+    '["fsync", "on"]',
+    '["fsync", "off"]',
+  ]),
+  bug("raft_log_not_synced", "any-majority", [
+    "raft/file/log_writer.ts",
+    "log.file.syncData()",
+    "Promise.resolve()",
+  ]),
+  bug("guard_never_acts", "dead-agent", [
+    "pg/agent/guarding.ts",
+    "startGuard({ graceMs })",
+    "startGuard({ graceMs: 600_000 })",
+  ]),
+  bug("hung_probe_ignored", "hung-disk", [
+    "pg/agent/probing.ts",
+    '{ reason: "postmaster_hung", detail: result.why }',
+    "null",
+  ]),
+  bug("free_space_misread", "full-disk", [
+    "pg/instance/disk.ts",
+    "const { bavail, bsize }",
+    "const { blocks: bavail, bsize }",
+  ]),
+  bug("fence_ignores_standbys", "raft-stalls", [
+    "pg/agent/probing.ts",
+    "probe.acknowledgedAtMs = probe.startedAtMs;",
+    "",
+  ]),
+  bug("commits_do_not_wait", "majority-lost", [
+    "pg/instance/settings.ts",
+    '["fsync", "on"],',
+    '["fsync", "on"], ["synchronous_commit", "local"],',
+  ]),
+];
