@@ -62,6 +62,8 @@ export async function startClosedStandby(agent: AgentState): Promise<void> {
     names: PLACEHOLDER_LIST,
     hba: "closed",
   });
+  // The server may come up although its start reports an error, as on a full disk.
+  recordRendered(agent, { hba: "closed", rule: 0, upstream: null });
   await updateDurableState(agent, { upstream: null });
   log("info", "Starting PostgreSQL as a closed standby");
   markStartPending(agent);
