@@ -4,7 +4,7 @@
  * @module
  */
 import { join } from "node:path";
-import { ctlSocketOf } from "../testing/cli/live_kit.ts";
+import { ctlSocketOf } from "../testing/postgres/live_ctl_kit.ts";
 import { runTool } from "../testing/containers/mod.ts";
 import { REPOSITORY_ROOT } from "../testing/docs/mod.ts";
 import { startPgCluster } from "../testing/postgres/mod.ts";

@@ -1,7 +1,11 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { existsSync } from "node:fs";
 import { present } from "../base/mod.ts";
-import { ctlSocketOf, runCtl, tryCtl } from "../testing/cli/live_kit.ts";
+import {
+  ctlSocketOf,
+  runCtl,
+  tryCtl,
+} from "../testing/postgres/live_ctl_kit.ts";
 import { openTerminal, TMUX_PROGRAM } from "../testing/terminal/mod.ts";
 import { until } from "../testing/nodes/mod.ts";
 import {

@@ -9,7 +9,11 @@ import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { present } from "../base/mod.ts";
 import { runMain } from "../testing/cli/cli_kit.ts";
-import { ctlSocketOf, runCtl, tryCtl } from "../testing/cli/live_kit.ts";
+import {
+  ctlSocketOf,
+  runCtl,
+  tryCtl,
+} from "../testing/postgres/live_ctl_kit.ts";
 import { until } from "../testing/nodes/mod.ts";
 import {
   type PgCluster,
@@ -200,16 +204,21 @@ async function promptsInTerminal(cluster: PgCluster): Promise<void> {
 }
 
 async function schedules(cluster: PgCluster): Promise<void> {
+  const after = (seconds: number): string =>
+    new Date(Date.now() + seconds * 1000).toISOString();
   await refuses(
     cluster,
     "restart --at 2020-01-01T03:00Z --yes",
     /within the next year/,
   );
-  await runCtl(cluster, "restart --scheduled +2h --force");
+  await runCtl(cluster, `restart --scheduled ${after(3600)} --force`);
   assertMatch(await runCtl(cluster, "flush restart"), /Cancelled before/);
   const { id } = await aStandby(cluster);
   const job = JSON.parse(
-    await runCtl(cluster, `switchover ${id} --at +4s --wait --yes --json`),
+    await runCtl(
+      cluster,
+      `switchover ${id} --at ${after(5)} --wait --yes --json`,
+    ),
   );
   const { history: [record] } = JSON.parse(
     await runCtl(cluster, "history --json"),

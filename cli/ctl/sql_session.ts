@@ -1,7 +1,12 @@
 import { createConnection } from "node:net";
 import postgres from "postgres";
 import { copiesWithClient } from "../../server/postgres/mod.ts";
-import { messageOf, systemClock, withTimeout } from "../../base/mod.ts";
+import {
+  invariant,
+  messageOf,
+  systemClock,
+  withTimeout,
+} from "../../base/mod.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
 import { escapeLines } from "../style.ts";
 import { untilInterrupted } from "./confirmation.ts";
@@ -125,6 +130,7 @@ export async function openSqlSession(
       if (outcome instanceof Error) {
         throw unknownOutcome(session, outcome.message);
       }
+      invariant(Array.isArray(outcome), "the driver returns rows");
       await printRows(session, "command" in outcome ? outcome : outcome.at(-1));
       return null;
     },

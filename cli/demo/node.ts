@@ -132,15 +132,10 @@ function createApiCaller(socket: string): DemoNodeProcess["ask"] {
  * @returns The node.
  */
 export function createDemoNode(
-  {
-    id,
-    ports,
-    root,
-    config,
-    directory = join(root, `node${id}`),
-    command = ownCommand,
-  }: DemoNodeOptions,
+  options: DemoNodeOptions,
 ): DemoNodeProcess {
+  const { id, ports, root, config, command = ownCommand } = options;
+  const { directory = join(root, `node${id}`) } = options;
   const log = join(root, `node${id}.log`);
   let child: Deno.ChildProcess | null = null;
   let ended: Promise<unknown> = Promise.resolve();

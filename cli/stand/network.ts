@@ -97,6 +97,15 @@ async function writeRules({ links, hostOf }: NetworkState): Promise<void> {
   );
 }
 
+async function countDropped(links: readonly StandLink[]): Promise<number[]> {
+  const text = await runSystemProgram("nft", "list counters");
+  return links.map((link) =>
+    Number(
+      new RegExp(`${counterOf(link)} \\{\\s+packets (\\d+)`).exec(text)?.[1],
+    )
+  );
+}
+
 /** A delayed link is routed through the bridge's own address, and from there through the delay line. */
 async function setDelay(
   state: NetworkState,
@@ -208,15 +217,7 @@ export async function startStandNetwork(
       }
       await writeRules(state);
     },
-    async dropped(): Promise<number[]> {
-      const text = await runSystemProgram("nft", "list counters");
-      return links.map((link) =>
-        Number(
-          new RegExp(`${counterOf(link)} \\{\\s+packets (\\d+)`).exec(text)
-            ?.[1],
-        )
-      );
-    },
+    dropped: () => countDropped(links),
     [Symbol.asyncDispose]: () => ending.disposeAsync(),
   };
 }

@@ -81,7 +81,7 @@ export async function fetchLeadingView(
 
 /** Waits until `look` returns something. An error of it counts as "not yet". */
 export async function expectOnStand<T>(
-  { signal }: Machines,
+  { signal }: Pick<Stand, "signal">,
   what: string,
   look: () => T | null | Promise<T | null>,
 ): Promise<T> {
@@ -178,6 +178,48 @@ export async function setHogs(
   }
 }
 
+async function formCluster(
+  { machines, signal }: Machines,
+): Promise<ClusterJson> {
+  for (const { node } of machines) node.start();
+  const roles = await expectHealthyStand({ machines, signal }).catch(
+    async (error) => {
+      throw new Error(
+        `${messageOf(error)}. The nodes logged\n${await collectLogTails(
+          machines.map(({ node }) => node),
+        )}`,
+      );
+    },
+  );
+  await expectOnStand(
+    { signal },
+    "the clients have a table",
+    () =>
+      Promise.any(machines.map((one) =>
+        withMachineSession(
+          one,
+          (session) => session.run(STAND_TABLE, [], EXPECT_TIMEOUT_MS),
+        )
+      )),
+  );
+  return roles;
+}
+
+async function hidePublicSockets(): Promise<void> {
+  // All nodes have one port, so none may put its socket where the machine's own PostgreSQL does.
+  if (canChange(PUBLIC_SOCKETS)) {
+    await runSystemProgram(
+      "mount",
+      "-t",
+      "tmpfs",
+      "-o",
+      "ro,mode=555",
+      "none",
+      PUBLIC_SOCKETS,
+    );
+  }
+}
+
 /** Starts a cluster with its clients, and waits until it is healthy. The process must have a private network. */
 export async function startStand(options: StandOptions): Promise<Stand> {
   const { layout, say, signal, program, onAcknowledged = () => {} } = options;
@@ -197,18 +239,7 @@ export async function startStand(options: StandOptions): Promise<Stand> {
   const ids = layout.raftPorts.map((_, at) => at + 1);
   await say(`Starting ${ids.length} nodes with ${words}, in ${root}`);
   const network = stack.use(await startStandNetwork(ids, layout.network));
-  // All nodes have one port, so none may put its socket where the machine's own PostgreSQL does.
-  if (canChange(PUBLIC_SOCKETS)) {
-    await runSystemProgram(
-      "mount",
-      "-t",
-      "tmpfs",
-      "-o",
-      "ro,mode=555",
-      "none",
-      PUBLIC_SOCKETS,
-    );
-  }
+  await hidePublicSockets();
   const secret = join(root, "secret");
   await Deno.writeTextFile(secret, crypto.randomUUID() + crypto.randomUUID(), {
     mode: 0o600,
@@ -226,27 +257,7 @@ export async function startStand(options: StandOptions): Promise<Stand> {
       ),
     );
   }
-  for (const { node } of machines) node.start();
-  const roles = await expectHealthyStand({ machines, signal }).catch(
-    async (error) => {
-      throw new Error(
-        `${messageOf(error)}. The nodes logged\n${await collectLogTails(
-          machines.map(({ node }) => node),
-        )}`,
-      );
-    },
-  );
-  await expectOnStand(
-    { machines, signal },
-    "the clients have a table",
-    () =>
-      Promise.any(machines.map((one) =>
-        withMachineSession(
-          one,
-          (session) => session.run(STAND_TABLE, [], EXPECT_TIMEOUT_MS),
-        )
-      )),
-  );
+  const roles = await formCluster({ machines, signal });
   const clients = stack.use(startStandClients(
     machines.flatMap((one) => [
       {

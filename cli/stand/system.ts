@@ -123,7 +123,7 @@ export async function enterPrivateNetwork(
       "This user may not create a network namespace: run the stand as root, and in a container with --privileged",
     );
   });
-  Deno.env.set(OUTER_NETWORK, Deno.readLinkSync("/proc/self/ns/net"));
+  Deno.env.set(OUTER_NETWORK, await Deno.readLink("/proc/self/ns/net"));
   const words = ["unshare", ...flags, ...line].map(cString);
   const pointers = words.map((word) =>
     Deno.UnsafePointer.value(Deno.UnsafePointer.of(word))

@@ -4,11 +4,11 @@ import { generateAuthority } from "../join/mod.ts";
 import { generateClusterSecret } from "../node/mod.ts";
 import type { TakeoverPlan } from "./messages.ts";
 import type { TakeoverDraft } from "./plan.ts";
-import { type AskMember, fromAllMembers } from "./remote.ts";
+import { fromAllMembers, type RunMemberStep } from "./remote.ts";
 
 /** What the directing process works with. */
 export interface TakeoverPorts {
-  readonly ask: AskMember;
+  readonly ask: RunMemberStep;
   /** Shows progress. It must not fail, even when the terminal is gone. */
   readonly say: (line: string) => Promise<void>;
   /** Ends the attempt after the running step, unless the last one has begun. */
@@ -43,7 +43,7 @@ async function writeFiles(
 }
 
 async function removeFiles(
-  ask: AskMember,
+  ask: RunMemberStep,
   { id, primary, standbys }: Omit<TakeoverPlan, "tags">,
 ): Promise<void> {
   await fromAllMembers(standbys.map((one) => ask(one, "forget", { id })));

@@ -3,7 +3,7 @@ import * as v from "valibot";
 import { type MemberSurvey, STEP_MESSAGES } from "./messages.ts";
 import { runTakeover } from "./direct.ts";
 import { planTakeover } from "./plan.ts";
-import type { AskMember } from "./remote.ts";
+import type { RunMemberStep } from "./remote.ts";
 
 const MEMBERS = ["a", "b", "c"].map((name) => ({ name, host: name }));
 const END = { systemId: "7", timeline: 3, checkpointLsn: 4096 };
@@ -20,7 +20,7 @@ interface World {
 function fakeMembers(
   { onCall, surveys }: World,
   calls: string[] = [],
-): AskMember {
+): RunMemberStep {
   return async (member, step) => {
     const name = member?.name ?? "a";
     calls.push(`${step} ${name}`);

@@ -14,7 +14,7 @@ import type {
   TakeoverPlan,
 } from "./messages.ts";
 import { besideConfig } from "./record.ts";
-import { type AskMember, fromAllMembers } from "./remote.ts";
+import { fromAllMembers, type RunMemberStep } from "./remote.ts";
 
 /** An attempt that has changed nothing yet. */
 export interface TakeoverDraft {
@@ -196,7 +196,7 @@ function draftOf(all: readonly Found[], given: SettingTexts): TakeoverDraft {
  * @throws {Error} With a line for each obstacle.
  */
 export async function planTakeover(
-  ask: AskMember,
+  ask: RunMemberStep,
   service: string | null,
   given: SettingTexts,
 ): Promise<TakeoverDraft> {

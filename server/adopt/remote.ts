@@ -12,7 +12,7 @@ import {
 import { MEMBER_STEPS } from "./steps.ts";
 
 /** Runs a step on a member, or with null on this machine. An error names the member. */
-export type AskMember = <N extends StepName>(
+export type RunMemberStep = <N extends StepName>(
   member: TakeoverMember | null,
   step: N,
   input: StepInput<N>,
@@ -74,7 +74,7 @@ async function send(
 }
 
 /** Runs steps through SSH, and directly for a member whose address this machine has. */
-export function askOverSsh({ ssh, version }: SshOptions): AskMember {
+export function askOverSsh({ ssh, version }: SshOptions): RunMemberStep {
   const own = new Set([
     Deno.hostname(),
     ...Deno.networkInterfaces().map(({ address }) => address),

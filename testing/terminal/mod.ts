@@ -46,7 +46,7 @@ export async function openTerminal(
     "-d",
     `-x${columns}`,
     "-y50",
-    `trap : INT; ${define}; ${script}; cat`,
+    `trap : INT; ${define}; ${script}; until cat; do sleep 1; done`,
   );
   return {
     shows: (text) =>

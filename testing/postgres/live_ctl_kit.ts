@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
-import type { PgCluster } from "../postgres/mod.ts";
-import { type CliResult, runMain } from "./cli_kit.ts";
+import type { PgCluster } from "./cluster.ts";
+import { type CliResult, runMain } from "../cli/cli_kit.ts";
 
 /** The API socket of a node. */
 export function ctlSocketOf(cluster: PgCluster, id = 1): string {
