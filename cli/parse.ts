@@ -73,7 +73,17 @@ function readArguments(
   for (const [key, spec] of Object.entries(command.args)) {
     const read = spec.read(takeWords(spec, words));
     if (!read.ok) {
-      return { ok: false, message: `${spec.placeholder} ${read.message}` };
+      const needed = Object.values(command.args).filter(({ count }) =>
+        count === "one"
+      ).map(({ placeholder }) => placeholder);
+      const hint =
+        needed.length > 1 && reading.scanned.words.length < needed.length
+          ? `; give ${needed.join(" ")}`
+          : "";
+      return {
+        ok: false,
+        message: `${spec.placeholder} ${read.message}${hint}`,
+      };
     }
     values[key] = read.value;
   }

@@ -78,7 +78,11 @@ function unknownOption(scan: Scan, name: string): ScanExit {
     "--help",
     "--version",
   ];
-  const meant = name.startsWith("--") ? findNearestWord(name, known) : null;
+  const meant = name.startsWith("--")
+    ? findNearestWord(name, known)
+    : name === "-f" && known.includes("--output")
+    ? "--output"
+    : null;
   const hint = meant === null ? "" : `; did you mean ${meant}`;
   return usageExit(scan, `There is no option ${name} here${hint}`);
 }

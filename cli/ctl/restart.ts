@@ -13,7 +13,12 @@ import { fetchDataMember, runTaskOnNodes } from "./member_tasks.ts";
 import { NODE_TYPE } from "./node_names.ts";
 import { waitTimeoutOption } from "./progress.ts";
 import { SCHEDULE_OPTIONS, startTimeLines, submitJob } from "./schedule.ts";
-import { ctlCommand, type CtlSession, printSuccess } from "./session.ts";
+import {
+  ctlCommand,
+  type CtlSession,
+  printNote,
+  printSuccess,
+} from "./session.ts";
 
 const OPTIONS = {
   all: flagOption({
@@ -105,6 +110,9 @@ async function restartByJob(
     ...startTimeLines(atMs),
   ];
   if (!await mayProceed(session, options, lines)) return EXIT.ok;
+  if (options.yes && role !== "standby") {
+    await printNote(session, primaryLine(options));
+  }
   return await submitJob(session, any ? { ...job, nodes } : job, options.wait);
 }
 

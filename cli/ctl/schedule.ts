@@ -60,7 +60,9 @@ export async function submitJob(
     await printSuccess(
       session,
       job,
-      `${name} starts at ${formatUtc(job.at_ms)}\n${hint}`,
+      `${name}, ${escapeLine(job.what)}, starts at ${
+        formatUtc(job.at_ms)
+      }\n${hint}`,
     );
     return EXIT.ok;
   }

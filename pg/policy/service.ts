@@ -196,11 +196,13 @@ function countStreaming(
 }
 
 function writable(
-  { members, mode }: ClusterState,
+  { members, mode, paused }: ClusterState,
   id: MemberId,
   spare: number,
 ): Service {
-  const rest = spare === 0
+  const rest = paused
+    ? "Failover is paused"
+    : spare === 0
     ? "No further node may fail"
     : `${spare} more node${spare === 1 ? "" : "s"} may fail`;
   const isAlone = members.size > 1 && spare === 0 && mode !== "off";

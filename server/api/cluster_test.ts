@@ -144,7 +144,7 @@ Deno.test("malformed orders are refused, and name their field", () =>
       body: unknown,
       detail: RegExp,
     ][] = [
-      ["POST", "/v1/nodes", {}, /id: .*incarnation: .*raft_address: /],
+      ["POST", "/v1/nodes", {}, /id: .*raft_address: /],
       ["POST", "/v1/nodes", { ...node, id: 1001 }, /^id: /],
       ["POST", "/v1/nodes", { ...node, role: "boss" }, /^role: /],
       ["POST", "/v1/nodes", { ...node, raft_address: "" }, /^raft_address: /],

@@ -57,6 +57,7 @@ function convertType(schema: SchemaView): JsonSchema {
     case "boolean":
     case "null":
       return { type: schema.type };
+    case "any":
     case "unknown":
       return {};
     case "literal":
