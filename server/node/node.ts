@@ -342,6 +342,8 @@ function makeTransport(node: Node): HttpTransport {
       http: node.relay.http,
       founding: () => ({
         ...node.founding,
+        // A member that joined later knows no founders, but it knows that the cluster exists (R34).
+        founded: node.founding.founded ?? (hasJoined(node) ? [] : null),
         name: config.node.name,
         nowMs: Date.now(),
       }),
