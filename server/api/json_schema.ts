@@ -57,7 +57,6 @@ function convertType(schema: SchemaView): JsonSchema {
     case "boolean":
     case "null":
       return { type: schema.type };
-    case "any":
     case "unknown":
       return {};
     case "literal":

@@ -131,7 +131,7 @@ export const BUG_REPORT_RESPONSE = responseSchema(
     version: v.string(),
     missing: described(v.array(v.string()), "What could not be gathered"),
     parts: described(
-      v.record(v.string(), v.any()),
+      v.object({}),
       "For people to read; the form may change with any version",
     ),
   },

@@ -17,12 +17,14 @@ const [, REFERENCE = ""] = (await Deno.readTextFile(API_DOC_URL)).split(
 );
 const EXAMPLES = parseApiExamples(REFERENCE);
 
-/** Forbids undescribed fields at every level. */
+/** Forbids undescribed fields at every level, except in an object that describes none. */
 function closed(schema: JsonSchema): JsonSchema {
   return JSON.parse(
     JSON.stringify(schema),
     (_key, value) =>
-      value?.properties ? { ...value, additionalProperties: false } : value,
+      Object.keys(value?.properties ?? {}).length > 0
+        ? { ...value, additionalProperties: false }
+        : value,
   );
 }
 
