@@ -246,10 +246,15 @@ async function fileChanges(
     "postgresql.auto.conf gets pgraft's settings at its end, pg_hba.conf and pg_ident.conf are replaced; each is kept as *.before-pgraft",
     ...rules.length === 0 ? [] : [
       `These rules of pg_hba.conf count no more (${options.hbaRules.length} stand in [postgresql.hba]): ${
-        rules.join(" | ")
+        rules.map(withoutSecrets).join(" | ")
       }`,
     ],
   ];
+}
+
+/** The options of LDAP and RADIUS may hold a password. */
+function withoutSecrets(rule: string): string {
+  return rule.replace(/((?:ldapbindpasswd|radiussecrets)"?=).*/i, "$1...");
 }
 
 async function ruleLines(path: string): Promise<string[]> {
