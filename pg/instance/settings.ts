@@ -281,18 +281,16 @@ export const OWNED_NAMES: readonly string[] = [
   "primary_conninfo",
   "primary_slot_name",
   "synchronous_standby_names",
-  ...RETENTION.map(([name]) => name),
   ...STEADY_SETTINGS.map(([name]) => name),
 ];
 
 /** R27: the settings that can change while the server runs, last in postgresql.auto.conf. */
 export function ownedSettings(
-  context: Login & Pick<InstanceContext, "parameters">,
+  context: Login,
   config: ServerFileSettings,
 ): Map<string, string> {
   const { upstream } = config;
-  const parameters = context.parameters.current;
-  const settings = new Map([
+  return new Map([
     [
       "primary_conninfo",
       upstream === null ? "" : conninfo(upstreamConninfo(context, upstream)),
@@ -301,15 +299,12 @@ export function ownedSettings(
     ["synchronous_standby_names", config.synchronousStandbyNames],
     ...STEADY_SETTINGS,
   ]);
-  for (const [name, value] of RETENTION) {
-    if (!parameters.has(name)) settings.set(name, value);
-  }
-  return settings;
 }
 
 /** Defaults that users may override. An unfinished login holds a connection slot. */
 export const DEFAULT_SETTINGS: readonly (readonly [string, string])[] = [
   ["authentication_timeout", "10s"],
+  ...RETENTION,
 ];
 
 /** The users' parameters that are theirs to set. */
@@ -341,7 +336,9 @@ export function mergeAutoConf(
   const kept = former.split("\n").filter((line) => {
     if (line.trim() === "" || line === AUTO_CONF_MARK) return false;
     const name = /^\s*([A-Za-z_][\w.]*)/.exec(line)?.[1]?.toLowerCase();
-    return name === undefined || !owned.has(name);
+    // Earlier versions wrote the retention here, where it would hide the cluster's value.
+    const isRetention = RETENTION.some(([one]) => one === name);
+    return name === undefined || !owned.has(name) && !isRetention;
   });
   return [...kept, AUTO_CONF_MARK, formatSettings(owned)].join("\n");
 }
