@@ -13,6 +13,12 @@ import { createStandDisk, type StandDisk } from "./disk.ts";
 import { STAND_PORTS, type StandLayout } from "./layout.ts";
 import type { StandNetwork } from "./network.ts";
 
+/** In a user namespace, an agent can't look into processes that have inherited the stand's capabilities. */
+const WITHOUT_CAPABILITIES = [
+  "setpriv",
+  "--inh-caps=-all",
+  "--ambient-caps=-all",
+];
 const VIEW_TIMEOUT_MS = 1000;
 
 /** The processes of a node that can be killed or frozen alone. */
@@ -97,8 +103,12 @@ export async function createStandMachine(
   const clock = await createStandClock(root, id, postgres.binDir);
   const directory = join(disk.path, "node");
   const config = join(root, `node${id}.conf`);
-  const command =
-    (): string[] => [...network.enter(id), ...clock.prefix, ...machine.program];
+  const command = (): string[] => [
+    ...network.enter(id),
+    ...Deno.uid() === 0 ? [] : WITHOUT_CAPABILITIES,
+    ...clock.prefix,
+    ...machine.program,
+  ];
   const node = createDemoNode({
     id,
     ports: STAND_PORTS,
