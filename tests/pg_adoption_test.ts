@@ -137,9 +137,9 @@ Deno.test("of two databases none is adopted or touched, and a dry run says what 
   }, async (cluster) => {
     const [first, second] = cluster.nodes;
     assert(first && second);
-    const before = await listing(cluster.root).then((all) =>
-      all.filter((line) => /node\d\.pg\//.test(line))
-    );
+    const listData = (): Promise<string[][]> =>
+      Promise.all(cluster.nodes.map(({ dataDir }) => listing(dataDir)));
+    const before = await listData();
     await until(async () => {
       const { findings } = await cluster.explain();
       return findings.some(({ text }) =>
@@ -152,10 +152,7 @@ Deno.test("of two databases none is adopted or touched, and a dry run says what 
     assertMatch(text, /timeline after 2/);
     assertMatch(text, /tablespaces in \S+\.space stay; every other member/);
     assertMatch(text, /postgresql.conf.before-pgraft/);
-    const after = await listing(cluster.root).then((all) =>
-      all.filter((line) => /node\d\.pg\//.test(line))
-    );
-    assertEquals(after, before);
+    assertEquals(await listData(), before);
     await Deno.rename(second.dataDir, `${second.dataDir}.away`);
     const { primary } = await cluster.settled();
     assertEquals(primary.id, 1);
