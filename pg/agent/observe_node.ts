@@ -128,6 +128,7 @@ function configView(agent: AgentState): LocalView["config"] {
     version,
     pendingRestart,
     pendingPrimary,
+    ...agent.config.isStatusStale && { isStale: true },
     fault: fault ?? describeHbaFault(agent),
   };
 }

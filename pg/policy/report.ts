@@ -68,6 +68,8 @@ export interface ConfigReport {
   readonly pendingRestart: readonly string[];
   /** Settings that a standby can lower only after its primary has; absent if there are none. */
   readonly pendingPrimary?: readonly string[];
+  /** Set while those two lists are older than the last reload or start. */
+  readonly isStale?: boolean;
   /** Why the version could not be applied; null if it was. */
   readonly fault: string | null;
 }

@@ -101,7 +101,8 @@ function startJob({ action, atMs }: ScheduledJob, view: JobView): JobStep {
   const version = state.configs.at(-1)?.version ?? 0;
   const behind = [...state.members.keys()].find((id) => {
     const config = observations.get(id)?.report?.config;
-    return !config || config.version < version && config.fault === null;
+    return !config || action.pending && config.isStale ||
+      config.version < version && config.fault === null;
   });
   if (behind !== undefined) {
     return {
@@ -202,7 +203,10 @@ function endPass(
         : `Restarted node ${nodes.join(", node ")}`,
     );
   }
-  return awaitsLowerLimits(view)
+  const isStale = [...view.state.members.keys()].some((id) =>
+    view.observations.get(id)?.report?.config.isStale
+  );
+  return isStale || awaitsLowerLimits(view)
     ? { kind: "wait", why: "The primary has not lowered its limits yet" }
     : advance(
       { queue: membersToRestart(action, view), hasSecondPass: false },

@@ -106,6 +106,12 @@ const CASES: readonly [string, ScheduledJob, JobView, RegExp][] = [
     view(),
     /"queue":\[3\]/,
   ],
+  [
+    "waits until each node knows what is pending",
+    job({ ...ALL, pending: true }),
+    view(openState(), config({ isStale: true })),
+    /wait/,
+  ],
   ["asks the first node", running([2, 3]), view(), /"restart","id":2/],
   [
     "does not ask again under a new leader",
