@@ -107,9 +107,9 @@ Deno.test(
 );
 
 Deno.test("a real cluster accepts the requests of docs/api.md", async () => {
-  // Ids, ports and indexes differ between runs.
+  // Ids, ports, times, salts and indexes differ between runs.
   const request = ({ method, path, body }: ApiExample): string =>
-    `${method} ${path} ${body}`.replaceAll(/\b\d+/g, "N");
+    `${method} ${path} ${body}`.replaceAll(/SCRAM-[^"]*|\d+/g, "N");
   const shown = parseApiExamples(await Deno.readTextFile(API_DOC_URL));
   const sent = await withPgCluster(
     { extension: true, areServices: true },
