@@ -111,7 +111,7 @@ function startJob({ action, atMs }: ScheduledJob, view: JobView): JobStep {
     };
   }
   const hasSecondPass = action.pending && action.nodes === null &&
-    action.role === null && awaitsLowerLimits(view);
+    action.role === null;
   return advance(
     { queue: membersToRestart(action, view), hasSecondPass },
     view,

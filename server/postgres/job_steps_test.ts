@@ -158,7 +158,7 @@ const CASES: readonly [string, ScheduledJob, JobView, RegExp][] = [
   [
     "plans a second pass for lower limits",
     job({ ...ALL, pending: true }),
-    LOWERS,
+    view(),
     /"hasSecondPass":true/,
   ],
   [

@@ -31,7 +31,7 @@ export interface JobProgress {
   /** The cluster's last task number before the turn of the first member in the queue. */
   readonly afterTask: number;
   readonly restarted: readonly number[];
-  /** Whether standbys must restart again once the primary has lowered a limit. */
+  /** Whether to look for pending restarts again at the end, when the primary may have lowered a limit. */
   readonly hasSecondPass: boolean;
 }
 
