@@ -25,11 +25,11 @@ export function createMetricsRenderer(
         "pgraft.metrics_enabled is off on this node",
       );
     }
-    const [registry, facts] = await Promise.all([
+    const [metrics, facts] = await Promise.all([
       refreshMetrics(node),
       aliases === "none" ? null : context.serverFacts(),
     ]);
-    return registry.render() + (has("patroni") ? patroni(facts) : "") +
-      (has("ramd") ? ramd(facts, registry.samples()) : "");
+    return metrics.render() + (has("patroni") ? patroni(facts) : "") +
+      (has("ramd") ? ramd(facts, metrics.samples()) : "");
   };
 }

@@ -274,12 +274,12 @@ const PLAIN_STEPS: Steps = {
     const primary = await untilOnePrimary(site.machines);
     await sh(
       primary,
-      "mv /etc/pgraft/pgraft.conf /root; systemctl kill --signal=KILL pgraft",
+      "mv /etc/pgraft/pgraft.conf /etc; systemctl kill --signal=KILL pgraft",
     );
     await untilOnePrimary(site.machines.filter((one) => one !== primary));
     await sh(
       primary,
-      "mv /root/pgraft.conf /etc/pgraft; systemctl start pgraft",
+      "mv /etc/pgraft.conf /etc/pgraft; systemctl start pgraft",
     );
     await untilOnePrimary(site.machines);
     await assertNothingLost(site);
