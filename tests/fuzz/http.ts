@@ -164,6 +164,8 @@ function h2Of(
 }
 
 const HEAD_END = "\r\n\r\n";
+/** The HTTP server refuses more before a handler runs. The inputs that go over a socket cover that. */
+const MAX_SERVED_HEADERS = 128;
 
 /** A request as a server parses it. */
 export interface ParsedFuzzRequest {
@@ -180,7 +182,7 @@ export function parseFuzzRequest(bytes: Bytes): ParsedFuzzRequest | null {
   const [first = "", ...lines] = text.slice(0, Math.max(0, end)).split("\r\n");
   const [, method = "", target = ""] =
     /^([A-Z]+) (\/[!-~]*) HTTP\/1\.[01]$/.exec(first) ?? [];
-  if (method === "") return null;
+  if (method === "" || lines.length > MAX_SERVED_HEADERS) return null;
   try {
     const pairs = lines.map((line): [string, string] => {
       const colon = line.indexOf(":");
