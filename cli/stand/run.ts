@@ -45,11 +45,20 @@ export async function printStandEvidence(
   stand: Stand,
   lines: number,
 ): Promise<void> {
-  for (const { id, node } of stand.machines) {
+  for (const { id, node, directory } of stand.machines) {
     const all = (await node.lastLines(Infinity)).split("\n").filter((line) =>
       !/refused a client| audit: /.test(line)
     );
     await stand.say(`Node ${id} logged:\n${all.slice(-lines).join("\n")}`);
+    const server = await Deno.readTextFile(`${directory}/run/server.log`).catch(
+      messageOf,
+    );
+    const notable = server.split("\n").filter((line) =>
+      !/read-only transaction|STATEMENT:|pg_hba.conf/.test(line)
+    );
+    await stand.say(
+      `Its PostgreSQL logged:\n${notable.slice(-lines).join("\n")}`,
+    );
   }
   await runStandLine(stand, "watch");
   for (const { id, via, outcome } of stand.clients.all) {

@@ -19,6 +19,7 @@ import { expireView, setViewReusable } from "./latest_view.ts";
 import { confirmClusterState } from "./leader_contact.ts";
 import {
   keepNextStartClosed,
+  leaveDeadTimeline,
   reloadIfRequested,
   restartWithPrimaryLimits,
   rotateServerLog,
@@ -178,6 +179,7 @@ async function reconcileOnce(agent: AgentState): Promise<void> {
   await noteConsistent(agent, view);
   await undoDrift(agent);
   await restartWithPrimaryLimits(agent);
+  await leaveDeadTimeline(agent);
   keepCheckpointed(agent);
   endStaleJob(agent);
   const step = plan(agent.options.ports.state(), view);

@@ -1,3 +1,5 @@
+import { noteValue, type Since } from "./since.ts";
+import { type Epoch, grantOf, newestEpoch } from "../cluster/mod.ts";
 import { messageOf } from "../../base/mod.ts";
 import { isServerUp } from "./latest_view.ts";
 import { resumeReplay, takePausedReplayCheck } from "./observe_standby.ts";
@@ -10,12 +12,19 @@ const CLOSED_INTERVAL_MS = 5000;
 /** The timeout of the check for settings below those of the primary. */
 const SHORTAGE_TIMEOUT_MS = 2000;
 
+/** How long a standby that has reached its new primary may take to stream. */
+const DEAD_TIMELINE_MS = 3000;
+
 /** When the periodic checks last ran. They run between steps, so they have no timers. */
 export interface WithMaintenance extends WithRunningServer {
   readonly maintenance: {
     /** Infinite during a check. */
     logCheckedAtMs: number;
     nextStartCheckedAtMs: number;
+    /** The epoch whose timeline the standby knows and does not follow; 0 for none. */
+    stuck: Since<Epoch>;
+    /** The last epoch in which it was restarted for that. */
+    restartedEpoch: Epoch;
   };
 }
 
@@ -23,7 +32,12 @@ export interface WithMaintenance extends WithRunningServer {
 export function createMaintenancePart(
   nowMs: number,
 ): WithMaintenance["maintenance"] {
-  return { logCheckedAtMs: nowMs, nextStartCheckedAtMs: nowMs };
+  return {
+    logCheckedAtMs: nowMs,
+    nextStartCheckedAtMs: nowMs,
+    stuck: { value: 0, sinceMs: nowMs },
+    restartedEpoch: 0,
+  };
 }
 
 /**
@@ -45,6 +59,41 @@ export async function restartWithPrimaryLimits(
   }
   const why = `The primary has higher values of ${short.join(", ")}`;
   await stopServer(agent, "fast", why);
+}
+
+/**
+ * A standby that has fetched the history of a failed takeover aims at that timeline, even without any of its WAL.
+ * It then refuses all timelines that do not descend from it. A start aims at the newest one.
+ */
+export async function leaveDeadTimeline(agent: WithMaintenance): Promise<void> {
+  const {
+    observed: { view },
+    options: { ports, instance, clock },
+    maintenance,
+  } = agent;
+  const state = ports.state();
+  const grant = grantOf(state, newestEpoch(state));
+  const isBehind = grant?.promoted &&
+    view?.saved.upstream?.epoch === grant.epoch &&
+    view.server.kind === "standby" &&
+    !view.server.streaming && view.server.timeline < grant.timeline &&
+    await instance.history(grant.timeline) !== null;
+  maintenance.stuck = noteValue(
+    maintenance.stuck,
+    isBehind ? grant.epoch : 0,
+    clock.nowMs(),
+  );
+  if (
+    !isBehind || clock.nowMs() - maintenance.stuck.sinceMs < DEAD_TIMELINE_MS ||
+    maintenance.restartedEpoch === grant.epoch
+  ) return;
+  if (view.server.kind !== "standby" || !view.server.replayDone) return;
+  maintenance.restartedEpoch = grant.epoch;
+  await stopServer(
+    agent,
+    "fast",
+    `It does not follow timeline ${grant.timeline}, whose history it has`,
+  );
 }
 
 /**
