@@ -75,6 +75,20 @@ export async function writeAll(
   for (let at = 0; at < data.length;) at += await file.write(data.subarray(at));
 }
 
+/** Reads until the buffer is full or the file ends. Returns the number of bytes. */
+export async function readFully(
+  file: Pick<Deno.FsFile, "read">,
+  into: Uint8Array,
+): Promise<number> {
+  let length = 0;
+  while (length < into.length) {
+    const count = await file.read(into.subarray(length));
+    if (count === null) break;
+    length += count;
+  }
+  return length;
+}
+
 /**
  * Atomically replaces a file, with mode 0600, and syncs the file and its directory.
  *

@@ -24,6 +24,7 @@ export * from "./json.ts";
 export * from "./lsn.ts";
 export * from "./nearest.ts";
 export * from "./nice.ts";
+export * from "./parallel.ts";
 export * from "./ports.ts";
 export * from "./probe_port.ts";
 export * from "./process_stat.ts";

@@ -1,9 +1,10 @@
 /**
- * `deno task sim` simulates Raft by default, PostgreSQL failover with `--pg`, and both with `--ci`. `--planted`
- * checks that the simulators catch deliberate bugs.
+ * `deno task sim` simulates Raft by default, PostgreSQL failover with `--pg`, backups with `--archive`, and all with
+ * `--ci`. `--planted` checks that the simulators catch deliberate bugs.
  *
  * @module
  */
+import { runArchiveSimulator } from "../sim/archive/mod.ts";
 import { ArgumentsError, runSimulator } from "../sim/mod.ts";
 import { runPgSimulator } from "../sim/pg/mod.ts";
 import { runPlanted } from "./planted/mod.ts";
@@ -11,8 +12,11 @@ import { runPlanted } from "./planted/mod.ts";
 async function run(args: string[]): Promise<number> {
   if (args.includes("--planted")) return await runPlanted(args);
   if (args.includes("--pg")) return runPgSimulator(args);
+  if (args.includes("--archive")) return await runArchiveSimulator(args);
   const code = runSimulator(args);
-  return args.includes("--ci") ? Math.max(code, runPgSimulator(args)) : code;
+  return args.includes("--ci")
+    ? Math.max(code, runPgSimulator(args), await runArchiveSimulator(args))
+    : code;
 }
 
 /** Reports invalid arguments in one line, with exit code 2. */

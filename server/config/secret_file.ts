@@ -2,6 +2,7 @@ import {
   explainReadPermission,
   messageOf,
   nullIfMissing,
+  readFully,
 } from "../../base/mod.ts";
 import { readTextAsRoot } from "../os_user/mod.ts";
 
@@ -30,13 +31,7 @@ export async function readFileIfThere(path: string): Promise<string | null> {
 
 async function readBounded(file: Deno.FsFile): Promise<Uint8Array> {
   const buffer = new Uint8Array(MAX_SECRET_BYTES + 1);
-  let length = 0;
-  while (length < buffer.length) {
-    const count = await file.read(buffer.subarray(length));
-    if (count === null) break;
-    length += count;
-  }
-  return buffer.subarray(0, length);
+  return buffer.subarray(0, await readFully(file, buffer));
 }
 
 function checkFile(path: string, info: Deno.FileInfo): void {

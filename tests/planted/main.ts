@@ -1,11 +1,12 @@
 import { join } from "node:path";
 import { parseArgs } from "@std/cli/parse-args";
+import { ARCHIVE_BUGS } from "./archive.ts";
 import { PatchError, type PlantedBug } from "./patch.ts";
 import { PG_BUGS } from "./pg.ts";
 import { RAFT_BUGS } from "./raft.ts";
 import { type Trial, tryBug } from "./trial.ts";
 
-const BUGS = [...RAFT_BUGS, ...PG_BUGS];
+const BUGS = [...RAFT_BUGS, ...PG_BUGS, ...ARCHIVE_BUGS];
 const ROOT = join(import.meta.dirname ?? ".", "../..");
 /** How many bugs are tried at the same time. */
 const TRIALS_AT_ONCE = 2;

@@ -5,13 +5,14 @@ import {
   assertStringIncludes,
 } from "@std/assert";
 import { join } from "node:path";
+import { ARCHIVE_BUGS } from "./archive.ts";
 import { patchedFiles, PatchError, type PlantedBug } from "./patch.ts";
 import { PG_BUGS } from "./pg.ts";
 import { RAFT_BUGS } from "./raft.ts";
 import { STAND_BUGS } from "./stand.ts";
 import { tryBug } from "./trial.ts";
 
-const BUGS = [...RAFT_BUGS, ...PG_BUGS];
+const BUGS = [...RAFT_BUGS, ...PG_BUGS, ...ARCHIVE_BUGS];
 const ROOT = join(import.meta.dirname ?? ".", "../..");
 /** One of each kind, caught by their first seeds; `deno task sim --planted` tries them all. */
 const CHEAP = [
@@ -22,6 +23,7 @@ const CHEAP = [
   "sessions_ignored",
   "pg_unsealed_counted",
   "pg_lowest_wins",
+  "archive_needed_segment_expires",
 ];
 
 function readFile(file: string): Promise<string> {

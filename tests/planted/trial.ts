@@ -67,9 +67,11 @@ export async function copyTree(from: string, to: string): Promise<void> {
 
 async function simulate(copy: string, bug: PlantedBug): Promise<string> {
   const { seeds, steps = DEFAULT_STEPS, simulator = "raft" } = bug;
-  const which = simulator === "pg"
-    ? ["sim/pg/main.ts", "--scenarios"]
-    : ["sim/main.ts", "--steps", String(steps)];
+  const which = {
+    raft: ["sim/main.ts", "--steps", String(steps)],
+    pg: ["sim/pg/main.ts", "--scenarios"],
+    archive: ["sim/archive/main.ts"],
+  }[simulator];
   const child = new Deno.Command(Deno.execPath(), {
     args: [
       ...["run", "-A", ...which],

@@ -1,0 +1,126 @@
+import { formatLsn } from "../../base/mod.ts";
+import { currentBackups } from "./catalog.ts";
+import {
+  commonBackupPolicy,
+  failedBackupJobs,
+  REPEATED_FAILURES,
+} from "./schedule.ts";
+import type { ArchiveState, BackupPolicy, WalArchive } from "./types.ts";
+
+const MAX_LAG_MS = 60_000;
+/** A job is overdue after two intervals and this time. */
+const GRACE_MS = 3_600_000;
+const UNITS = [[86_400_000, "days"], [3_600_000, "h"], [
+  60_000,
+  "min",
+]] as const;
+
+/** How far backups protect the cluster. */
+export interface BackupHealth {
+  /** Such as `Restorable to 1 s ago, tested 3 days ago`. */
+  readonly text: string;
+  readonly problems: readonly string[];
+}
+
+function ago(elapsedMs: number): string {
+  const [unitMs, unit] = UNITS.find(([ms]) => elapsedMs >= 2 * ms) ??
+    [1000, "s"];
+  return `${Math.max(0, Math.round(elapsedMs / unitMs))} ${unit} ago`;
+}
+
+/** Why the data members do not all reach one target. */
+export function targetProblems(
+  { targets }: ArchiveState,
+  members: readonly number[],
+): string[] {
+  const reports = members.map((id) => ({ id, report: targets[id] }));
+  const markers = new Set(
+    reports.flatMap(({ report }) =>
+      report?.kind === "usable" ? [report.marker] : []
+    ),
+  );
+  return [
+    ...reports.flatMap(({ id, report }) => {
+      if (!report) {
+        return [
+          `Node ${id} has reported no backup target: set target in [backup] there, and restart pgraft`,
+        ];
+      }
+      return report.kind === "usable" ? [] : [`Node ${id}: ${report.why}`];
+    }),
+    ...markers.size > 1
+      ? [
+        "The members see different backup targets. A directory must be one that all of them share, such as an NFS mount",
+      ]
+      : [],
+  ];
+}
+
+function* archiveProblems(
+  archive: WalArchive,
+  policy: BackupPolicy,
+  nowMs: number,
+): Generator<string> {
+  const { trouble, position, beganAtMs, tested } = archive;
+  const isOverdue = (lastMs: number, intervalMs: number): boolean =>
+    intervalMs > 0 && nowMs - lastMs > 2 * intervalMs + GRACE_MS;
+  const lagMs = nowMs - (position.atMs || beganAtMs);
+  if (trouble !== null) yield `WAL is not archived. ${trouble}`;
+  else if (lagMs > MAX_LAG_MS) {
+    yield `The archive ends ${
+      ago(lagMs)
+    }: check the primary's log, its clock and the target's speed`;
+  }
+  const newest = currentBackups(archive).at(-1);
+  const gap = archive.gaps.at(-1);
+  if (!newest && gap) {
+    yield `The archive has a gap from ${formatLsn(gap.fromLsn)} to ${
+      formatLsn(gap.toLsn)
+    }: ${gap.why}. Nothing after it can be restored until the next backup`;
+  } else if (!newest) {
+    yield "There is no base backup yet; pgraft ctl backup list shows whether one is under way";
+  } else if (isOverdue(newest.endedAtMs, policy.intervalMs)) {
+    yield `The last backup ended ${
+      ago(nowMs - newest.endedAtMs)
+    }; see pgraft ctl backup list`;
+  }
+  const failedBackups = failedBackupJobs(archive, "backup");
+  if (failedBackups.length >= REPEATED_FAILURES) {
+    yield `Backups keep failing: ${failedBackups.at(-1)?.text}`;
+  }
+  const failed = failedBackupJobs(archive, "test").at(-1);
+  if (failed) {
+    yield `The last test restore failed: ${failed.text}. Repeat it with pgraft ctl backup verify`;
+  } else if (isOverdue(tested?.atMs ?? beganAtMs, policy.testIntervalMs)) {
+    yield "A test restore is overdue; run pgraft ctl backup verify";
+  }
+}
+
+/** Judges the backups; null if no data member has a target. */
+export function backupHealthOf(
+  state: ArchiveState,
+  members: readonly number[],
+  nowMs: number,
+): BackupHealth | null {
+  const policy = commonBackupPolicy(state, members);
+  if (policy === null) return null;
+  const { archive } = state;
+  const problems = targetProblems(state, members);
+  if (!archive) {
+    return {
+      text: "Nothing is archived",
+      problems: problems.length > 0
+        ? problems
+        : ["The primary has not begun to archive"],
+    };
+  }
+  const tested = archive.tested
+    ? `tested ${ago(nowMs - archive.tested.atMs)}`
+    : "not tested yet";
+  return {
+    text: currentBackups(archive).length > 0
+      ? `Restorable to ${ago(nowMs - archive.position.atMs)}, ${tested}`
+      : "The present can't be restored",
+    problems: [...archiveProblems(archive, policy, nowMs), ...problems],
+  };
+}

@@ -1,0 +1,65 @@
+import { assertEquals, assertMatch } from "@std/assert";
+import {
+  backupDay,
+  sampleArchive,
+  sampleBackup,
+  sampleBackupJob,
+  usableTarget,
+} from "../../testing/pg/archive/archive_kit.ts";
+import { type BackupHealth, backupHealthOf } from "./health.ts";
+import type { ArchiveState, WalArchive } from "./types.ts";
+
+function healthOf(
+  archive: WalArchive | null,
+  targets: ArchiveState["targets"] = { 1: usableTarget(), 2: usableTarget() },
+): BackupHealth | null {
+  return backupHealthOf(
+    { archive, targets, command: null },
+    [1, 2],
+    backupDay(1) + 1000,
+  );
+}
+
+Deno.test("backupHealthOf() says how far a restore reaches", () => {
+  assertEquals(healthOf(sampleArchive()), {
+    text: "Restorable to 1 s ago, tested 24 h ago",
+    problems: [],
+  });
+  assertEquals(
+    healthOf(sampleArchive({ backups: [] }))?.text,
+    "The present can't be restored",
+  );
+  assertEquals(healthOf(null)?.text, "Nothing is archived");
+  assertEquals(healthOf(null, {}), null);
+});
+
+Deno.test("backupHealthOf() names each problem of the archive", () => {
+  const gaps = [{ fromLsn: 48, toLsn: 64, afterMs: 0, why: "lost" }];
+  const cases: [Partial<WalArchive>, RegExp][] = [
+    [{ trouble: "Away" }, /^WAL is not archived. Away$/],
+    [{ position: { timeline: 2, lsn: 99, atMs: backupDay(0.5) } }, /ends 12 h/],
+    [{ gaps }, /gap from 0.30 to 0.40: lost/],
+    [{ gaps, backups: [sampleBackup(1)] }, /^$/],
+    [{ backups: [sampleBackup(0, { isAbandoned: true })] }, /no base backup/],
+    [{ backups: [sampleBackup(-2)] }, /last backup ended 3 days ago/],
+    [{ jobs: [sampleBackupJob("test", 1)] }, /restore failed: No room/],
+    [{ tested: null }, /^$/],
+    [{ tested: null, beganAtMs: backupDay(-14) }, /overdue/],
+  ];
+  for (const [archive, want] of cases) {
+    assertMatch(String(healthOf(sampleArchive(archive))?.problems), want);
+  }
+});
+
+Deno.test("backupHealthOf() says why no archive begins", () => {
+  const own = usableTarget();
+  const cases: [ArchiveState["targets"], RegExp][] = [
+    [{}, /Node 2 has reported no/],
+    [{ 2: usableTarget("other") }, /different backup targets/],
+    [{ 2: { ...own, kind: "unusable", why: "Away" } }, /^Node 2: Away$/],
+    [{ 2: own, 3: usableTarget("has left") }, /has not begun/],
+  ];
+  for (const [others, want] of cases) {
+    assertMatch(String(healthOf(null, { 1: own, ...others })?.problems), want);
+  }
+});

@@ -1,0 +1,89 @@
+import { assertEquals } from "@std/assert";
+import {
+  backupDay,
+  SAMPLE_BACKUP_POLICY as POLICY,
+  sampleArchive,
+  sampleBackup,
+  sampleBackupJob,
+  usableTarget,
+} from "../../testing/pg/archive/archive_kit.ts";
+import {
+  commonBackupPolicy,
+  dueBackupTask,
+  expiredBackups,
+} from "./schedule.ts";
+import { type BaseBackup, NO_ARCHIVE, type WalArchive } from "./types.ts";
+
+Deno.test("dueBackupTask() follows the calendar, and waits after a failure", () => {
+  const gaps = [{ fromLsn: 50, toLsn: 60, afterMs: 0, why: "" }];
+  const failed = { jobs: [sampleBackupJob("full", backupDay(1))] };
+  const badTest = {
+    jobs: [sampleBackupJob("test", backupDay(0))],
+    tested: null,
+  };
+  const slow = [sampleBackup(6, { endedAtMs: backupDay(7) })];
+  const cases: [string, Partial<WalArchive>, number, string | null][] = [
+    ["no backup", { backups: [] }, 0, "full"],
+    ["before the start time", {}, 0.999, null],
+    ["at the start time", {}, 1, "incremental"],
+    ["Saturday", {}, 6, "incremental"],
+    ["Sunday", {}, 7, "full"],
+    ["after Sunday's backup", { backups: [sampleBackup(7)] }, 7.1, "test"],
+    ["after a slow backup", { backups: slow }, 7.1, "test"],
+    ["a gap", { gaps }, 0.5, "full"],
+    ["trouble", { trouble: "away" }, 1, null],
+    ["a job runs", { jobs: [sampleBackupJob("test")] }, 1, null],
+    ["just failed", failed, 1, null],
+    ["failed a while ago", failed, 1.001, "incremental"],
+    ["a test has just failed", badTest, 0.001, null],
+    ["a test is repeated", badTest, 0.1, "test"],
+    ["the night after a failed test", badTest, 1, "full"],
+    ["a clock ran ahead", { backups: [sampleBackup(30)] }, 1, "full"],
+  ];
+  for (const [name, archive, day, want] of cases) {
+    const task = dueBackupTask(sampleArchive(archive), POLICY, backupDay(day));
+    assertEquals(task?.kind ?? null, want, name);
+  }
+  const never = { ...POLICY, intervalMs: 0, testIntervalMs: 0 };
+  assertEquals(dueBackupTask(sampleArchive(), never, backupDay(30)), null);
+});
+
+Deno.test("expiredBackups() keeps what the age, the number or a child needs", () => {
+  const full = (...days: number[]): BaseBackup[] =>
+    days.map((day) => sampleBackup(day));
+  const child = sampleBackup(2, { parent: "1" });
+  const abandoned = sampleBackup(2, { isAbandoned: true });
+  const cases: [string, BaseBackup[], string[]][] = [
+    ["none", [], []],
+    ["too few", full(0), []],
+    ["young", full(17, 18, 19), []],
+    ["by number", full(0, 1, 2, 3), ["0", "1"]],
+    ["the last before the window", full(0, 15, 17, 18, 19), ["0"]],
+    ["a parent", [...full(0, 1), child, ...full(20, 21)], ["0"]],
+    ["a whole chain", [...full(1), child, ...full(3, 4)], ["1", "2"]],
+    ["abandoned ones do not count", [...full(0, 1), abandoned], []],
+    ["abandoned ones expire", [abandoned, ...full(3, 4)], ["2"]],
+  ];
+  for (const [name, backups, want] of cases) {
+    assertEquals(
+      expiredBackups(sampleArchive({ backups }), POLICY, backupDay(30)),
+      want,
+      name,
+    );
+  }
+});
+
+Deno.test("commonBackupPolicy() takes the most careful settings of the members", () => {
+  const targets = {
+    1: usableTarget("m", { intervalMs: 0, keepFull: 5 }),
+    2: usableTarget("m", { testIntervalMs: 9, keepForMs: 1 }),
+    3: usableTarget("m", { keepFull: 99 }),
+  };
+  const state = { ...NO_ARCHIVE, targets };
+  assertEquals(commonBackupPolicy(state, [1, 2]), {
+    ...POLICY,
+    keepFull: 5,
+    testIntervalMs: 9,
+  });
+  assertEquals(commonBackupPolicy(state, [4]), null);
+});

@@ -1,0 +1,210 @@
+import type { Lsn } from "../../base/mod.ts";
+import type { WalHistory } from "./history.ts";
+
+/** A finished base backup. It needs its parent, and the archived WAL from its start to its end. */
+export interface BaseBackup {
+  readonly id: string;
+  /** Given by an operator. */
+  readonly name: string | null;
+  /** The backup that has the unchanged pages; null for a full backup. */
+  readonly parent: string | null;
+  readonly member: number;
+  readonly timeline: number;
+  readonly startLsn: Lsn;
+  readonly endLsn: Lsn;
+  readonly startedAtMs: number;
+  readonly endedAtMs: number;
+  readonly databaseBytes: number;
+  readonly storedBytes: number;
+  /** A failover has discarded WAL before its end. Only its own state can be restored. */
+  readonly isAbandoned?: true;
+}
+
+/** WAL that was given up. */
+export interface WalGap {
+  readonly fromLsn: Lsn;
+  readonly toLsn: Lsn;
+  /** The last time before it that can be restored. */
+  readonly afterMs: number;
+  readonly why: string;
+}
+
+/** What a job does. An incremental backup is full if there is nothing to build on. */
+export type BackupTask =
+  | { readonly kind: "full" | "incremental"; readonly name: string | null }
+  /** A test restore of one backup; with null, of the newest one and all WAL after it. */
+  | { readonly kind: "test"; readonly backup: string | null };
+
+/** A backup or a test restore. One runs at a time. */
+export interface BackupJob {
+  /** A backup keeps the ID of its job. */
+  readonly id: string;
+  readonly task: BackupTask;
+  readonly state: "waiting" | "assigned" | "running" | "done" | "failed";
+  /** The member that does the work; 0 while the job waits. */
+  readonly member: number;
+  readonly epoch: number;
+  /** A standby must have replayed to here before its backup starts. */
+  readonly checkpointLsn: Lsn;
+  /** What it does now, or how it ended. */
+  readonly text: string;
+  readonly createdAtMs: number;
+  readonly endedAtMs: number | null;
+}
+
+/** What never changes about an archive. Each database gets its own, so none writes over another's. */
+export interface ArchiveIdentity {
+  /** Its folder in the target. */
+  readonly id: string;
+  readonly target: string;
+  /** The ID in the target's marker. */
+  readonly marker: string;
+  readonly systemId: string;
+  readonly segmentBytes: number;
+  readonly firstLsn: Lsn;
+  readonly beganAtMs: number;
+}
+
+/** How far an archive is whole. */
+export interface ArchivedPosition {
+  /** The timeline of the last upload; 0 at first, and after a gap. */
+  readonly timeline: number;
+  readonly lsn: Lsn;
+  /** Every commit that was acknowledged before this time is before `lsn`. By the primary's clock. */
+  readonly atMs: number;
+}
+
+/** The archive that the cluster writes to. */
+export interface WalArchive extends ArchiveIdentity {
+  /** The epoch whose history the position is on. */
+  readonly epoch: number;
+  readonly history: WalHistory;
+  readonly position: ArchivedPosition;
+  /** Why the primary can't upload. */
+  readonly trouble: string | null;
+  /** Oldest first, like the other lists. */
+  readonly gaps: readonly WalGap[];
+  readonly backups: readonly BaseBackup[];
+  /** Failed, deleted and expired backups whose objects are still to be removed. */
+  readonly garbage: readonly string[];
+  readonly jobs: readonly BackupJob[];
+  /** The last test restore of the newest state that passed. */
+  readonly tested: { readonly atMs: number; readonly tookMs: number } | null;
+}
+
+/** When backups are made, and how long they stay. An interval of 0 means never. */
+export interface BackupPolicy {
+  readonly intervalMs: number;
+  /** The intervals are counted from this time after midnight, UTC. */
+  readonly startTimeMs: number;
+  readonly fullIntervalMs: number;
+  readonly testIntervalMs: number;
+  readonly keepForMs: number;
+  readonly keepFull: number;
+}
+
+/** What a member finds at its configured target. */
+export type TargetReport =
+  & { readonly target: string; readonly policy: BackupPolicy }
+  & (
+    | { readonly kind: "usable"; readonly marker: string }
+    | { readonly kind: "unusable"; readonly why: string }
+  );
+
+/** How far the user's own `archive_command` has come. */
+export interface CommandProgress {
+  readonly systemId: string;
+  /** The newest timeline up to which it has the history files. */
+  readonly timeline: number;
+  /** The start of the first segment that it lacks. */
+  readonly lsn: Lsn;
+}
+
+/** The replicated state of backups. */
+export interface ArchiveState {
+  /** By member ID. A member without a target is absent. */
+  readonly targets: Readonly<Record<number, TargetReport>>;
+  readonly archive: WalArchive | null;
+  readonly command: CommandProgress | null;
+}
+
+/** A change that only the open primary may make. */
+export type PrimaryArchiveChange =
+  | {
+    readonly type: "begin";
+    readonly identity: ArchiveIdentity;
+    readonly history: WalHistory;
+  }
+  | { readonly type: "end" }
+  | { readonly type: "command"; readonly progress: CommandProgress | null }
+  | { readonly type: "resume"; readonly history: WalHistory }
+  | {
+    readonly type: "advance";
+    readonly archive: string;
+    readonly fromLsn: Lsn;
+    readonly to: ArchivedPosition;
+  }
+  | { readonly type: "gap"; readonly toLsn: Lsn; readonly why: string }
+  | { readonly type: "trouble"; readonly why: string }
+  | {
+    readonly type: "assign";
+    readonly id: string;
+    readonly member: number;
+    readonly checkpointLsn: Lsn;
+  };
+
+/** A change of jobs and backups. */
+export type BackupChange =
+  | {
+    readonly type: "request";
+    readonly task: BackupTask;
+    readonly atMs: number;
+  }
+  | { readonly type: "progress"; readonly id: string; readonly text: string }
+  | {
+    readonly type: "finish";
+    readonly id: string;
+    readonly text: string;
+    readonly atMs: number;
+    readonly backup: BaseBackup | null;
+  }
+  | {
+    readonly type: "fail";
+    readonly id: string;
+    readonly text: string;
+    readonly atMs: number;
+  }
+  | { readonly type: "delete"; readonly ids: readonly string[] }
+  | { readonly type: "removed"; readonly id: string };
+
+/** A change of {@linkcode ArchiveState}. */
+export type ArchiveCommand =
+  | {
+    readonly type: "target";
+    readonly member: number;
+    readonly report: TargetReport | null;
+  }
+  | (PrimaryArchiveChange & { readonly epoch: number })
+  | BackupChange;
+
+/** The result of an {@linkcode ArchiveCommand}. */
+export type ArchiveResult =
+  | { readonly kind: "done"; readonly newestJob: BackupJob | null }
+  | { readonly kind: "refused"; readonly why: string };
+
+/** Where a command stands in the Raft log. */
+export interface ArchiveEntry {
+  readonly index: number;
+  /** 0 while no primary is open. */
+  readonly openEpoch: number;
+}
+
+/** The state of a cluster that has never archived. */
+export const NO_ARCHIVE: ArchiveState = {
+  targets: {},
+  archive: null,
+  command: null,
+};
+
+/** The first protocol version with this state. */
+export const ARCHIVE_PROTOCOL = 4;

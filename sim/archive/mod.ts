@@ -1,0 +1,6 @@
+/**
+ * The simulator of the archive: the real `pg/archive` between modelled members and a modelled target.
+ *
+ * @module
+ */
+export { runArchiveSimulator } from "./main.ts";
