@@ -64,7 +64,7 @@ export const ROOTS_FOLDER = "server/os_user";
  * through {@linkcode ROOTS_FOLDER}, and secrets only later.
  */
 export const RUNS_AS_ROOT =
-  /^(?:cli\/(?:main|serve|recover|local_commands|node_flags|init\/\w+|ramd\/(?:ramd|config))|server\/init\/(?:checks|settings)|server\/node\/drop_root|server\/config\/(?!secret_file)\w+)\.ts$/;
+  /^(?:cli\/(?:main|serve|recover|restore|local_commands|node_flags|init\/\w+|ramd\/(?:ramd|config))|server\/init\/(?:checks|settings)|server\/node\/drop_root|server\/config\/(?!secret_file)\w+)\.ts$/;
 
 /** Calls forbidden in {@linkcode RUNS_AS_ROOT}, because the node's user could have tampered with the path. */
 export const FILE_WORDS: ReadonlyMap<string, RegExp> = new Map([
@@ -124,6 +124,8 @@ export const SERVER_FOLDERS: readonly string[] = [
   "config",
   "join",
   "postgres",
+  "store",
+  "backup",
   "router",
   "inspect",
   "api",
