@@ -1,3 +1,4 @@
+import { RESTORE_COMMAND } from "./restore.ts";
 import { ADOPT_COMMAND, ADOPT_STEP_COMMAND } from "./adopt.ts";
 import { PREPARE_CONTAINER_COMMAND } from "./container/command.ts";
 import { type CliCommand, type CommandGroup, defineGroup } from "./command.ts";
@@ -39,6 +40,7 @@ export const CLI_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
   SERVE_COMMAND,
   ...LOCAL_COMMANDS,
   RECOVER_COMMAND,
+  RESTORE_COMMAND,
   DEMO_COMMAND,
   STAND_COMMAND,
   ...CTL_COMMANDS,

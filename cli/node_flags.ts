@@ -112,14 +112,16 @@ export async function loadConfigAsNodeUser(
  *
  * @param context What the command is handed.
  * @param args The flags that are the node's.
+ * @param how Whether root makes the node's directories first.
  */
 export async function loadLocalConfig(
   context: CliContext,
   args: readonly string[],
+  { makesDirectories } = { makesDirectories: false },
 ): Promise<NodeConfig> {
   const loaded = await loadConfigAsNodeUser(createConfigLoader(context, args), {
     isRoot: context.io.isRoot,
-    runs: false,
+    runs: makesDirectories,
     withSecrets: false,
   });
   if (loaded.ok) return loaded.config;

@@ -54,6 +54,10 @@ async function readsEverything(cluster: PgCluster): Promise<void> {
     assertEquals(rows.filter((row) => row.length > 80), [], line);
     JSON.parse(await runCtl(cluster, `${line} --json`));
   }
+  assertEquals(
+    JSON.parse(await runCtl(cluster, "backup list --json")).backups,
+    [],
+  );
   const frames = await runCtl(cluster, "watch --count 2 --interval 50ms");
   assertEquals(
     frames.trim().split("\n").map((line) => JSON.parse(line).node.id),
@@ -315,7 +319,7 @@ async function pauses(cluster: PgCluster): Promise<void> {
 }
 
 const STEPS = [
-  ["C3, C7: reads everything as a table and as JSON", readsEverything],
+  ["C3, C7, C8: reads everything as a table and as JSON", readsEverything],
   [
     "C6: changes nothing by a dry run, without a confirmation, or in another cluster",
     changesNothing,

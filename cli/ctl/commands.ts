@@ -1,3 +1,5 @@
+import { BACKUP_COMMANDS } from "./backup.ts";
+import { PREVIEW_COMMANDS } from "../restore.ts";
 import { DRILL_COMMAND } from "./drill.ts";
 import { SQL_COMMANDS } from "./sql.ts";
 import { USER_COMMANDS } from "./users.ts";
@@ -96,6 +98,8 @@ export const CTL_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
   DEMOTE_COMMAND,
   FAILOVER_COMMAND,
   DRILL_COMMAND,
+  ...BACKUP_COMMANDS,
+  ...PREVIEW_COMMANDS,
   CHANGE_COMMAND,
   ...FAILOVER_SETTING_COMMANDS,
   ...CONFIG_COMMANDS,

@@ -109,7 +109,7 @@ const EXPORT: CliCommand = ctlCommand({
   path: "ctl config export",
   summary: "Print the cluster's configuration as sections of pgraft.conf",
   about: [
-    "A backup of the database does not contain it. Keep it beside the backup, to bootstrap a new cluster with.",
+    "Another tool's backup does not contain it. Keep it beside the backup, to bootstrap a new cluster with.",
   ],
   examples: [{
     line: "pgraft ctl config export",

@@ -155,6 +155,7 @@ function healthProblems(cluster: ClusterJson): string[] {
     ...members.filter(isSilentlyDown).map(({ name, id, state }) =>
       `${name} (${id}): ${state}`
     ),
+    ...cluster.backup?.problems ?? [],
     ...memberProblemLines(cluster),
     ...members.flatMap(({ name, id, config }) =>
       config?.fault ? [`${name} (${id}): ${config.fault}`] : []
@@ -221,7 +222,7 @@ const HEALTH: CliCommand = ctlCommand({
   aliases: ["ctl cluster health", "ctl nodes health"],
   summary: "Say whether all is well, or list what is not",
   about: [
-    "It exits with 0 only if clients can write, every member serves, and failover is not paused.",
+    "It exits with 0 only if clients can write, every member serves, failover is not paused, and backups work if they are set up.",
   ],
   examples: [{
     line: "pgraft ctl health",
@@ -239,6 +240,7 @@ const HEALTH: CliCommand = ctlCommand({
     const healthy = problems.length === 0;
     const lines = [
       healthy ? "Healthy" : "Not healthy",
+      ...cluster.backup ? [`  ${escapeLine(cluster.backup.text)}`] : [],
       ...problems.map((one) => `  ${escapeLine(one)}`),
     ];
     await printResult(session, { healthy, problems }, lines.join("\n"));

@@ -28,6 +28,12 @@ export function parseStartTime(text: string): StartTime | null {
   }
   const [, hours, minutes] = TIME_OF_DAY.exec(text) ?? [];
   if (hours) return (now) => nextTimeOfDay(now, Number(hours), Number(minutes));
+  const atMs = parseTimestamp(text);
+  return atMs === null ? null : () => atMs;
+}
+
+/** Parses a date with a time; null if it is none. Without a zone, this machine's applies. */
+export function parseTimestamp(text: string): number | null {
   const [, day, time, zone = ""] = TIMESTAMP.exec(text) ?? [];
   const atMs = Date.parse(
     `${day}T${time}${zone.length === 3 ? `${zone}:00` : zone}`,
@@ -35,7 +41,7 @@ export function parseStartTime(text: string): StartTime | null {
   // Date.parse() takes 30 February for a day in March.
   return day && !Number.isNaN(atMs) &&
       new Date(day).toISOString().startsWith(day)
-    ? () => atMs
+    ? atMs
     : null;
 }
 

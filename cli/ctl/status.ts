@@ -120,7 +120,11 @@ function problemSection(cluster: ClusterJson, { paint }: CtlSession): string[] {
   const notes = cluster.members.filter(formatMemberNotes).map((one) =>
     `${one.name} (${one.id}): ${formatMemberNotes(one)}`
   );
-  const lines = [...notes, ...memberProblemLines(cluster)];
+  const lines = [
+    ...notes,
+    ...memberProblemLines(cluster),
+    ...cluster.backup?.problems ?? [],
+  ];
   return lines.length === 0
     ? []
     : ["", ...lines.map((line) => paint("yellow", escapeLine(line)))];
@@ -159,6 +163,7 @@ export async function fetchClusterStatus(
     ...serviceLines(cluster, session.paint),
     clusterLine(cluster, session),
     ...postgresLines(cluster, session),
+    ...cluster.backup ? [`Backups: ${escapeLine(cluster.backup.text)}`] : [],
     nodeLine(node),
     "",
     ...memberLines(cluster, session, isWide),

@@ -156,6 +156,24 @@ groups:
           summary: "{{ or $labels.instance $labels.job \"pgraft\" }}: A replication slot has lost WAL that it needs"
           description: "pgraft recreates its own slots. Drop any other, and set its consumer up again. Consider a higher `max_slot_wal_keep_size`."
 
+      - alert: PgraftArchiveBehind
+        expr: min by (job) (pgraft_backup_archive_lag_seconds) > 60
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ or $labels.instance $labels.job \"pgraft\" }}: The WAL archive is more than a minute behind"
+          description: "`pgraft ctl backup list` says why. Mend the target before the waiting WAL exceeds `max_backlog`."
+
+      - alert: PgraftBackupProblem
+        expr: min by (job) (pgraft_backup_problems) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ or $labels.instance $labels.job \"pgraft\" }}: A backup or test restore is missing or has failed, or the archive has a gap"
+          description: "`pgraft ctl backup list` names the problem and its remedy."
+
       - alert: PgraftDiskLow
         expr: min by (job, instance) (pgraft_disk_free_bytes / pgraft_disk_size_bytes) < 0.15
         for: 5m

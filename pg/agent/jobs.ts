@@ -94,6 +94,8 @@ export function beginClone(
       signal,
       onProgress: (doneBytes, totalBytes) =>
         recordCopyProgress(agent, { doneBytes, totalBytes }),
+      copyFromArchive: (staging) =>
+        ports.copyFromArchive(epoch, staging, signal),
       openBackup: (signal) => ports.openBackup(from, signal),
     });
     const incarnation = randomIdentity(random);

@@ -53,6 +53,14 @@ export interface AgentPorts {
     from: MemberId,
     signal: AbortSignal | undefined,
   ): AsyncIterable<Uint8Array>;
+  /** Fills a directory with an archived base backup that can stream from an epoch's primary. False if it has not. */
+  copyFromArchive(
+    epoch: Epoch,
+    staging: string,
+    signal: AbortSignal,
+  ): Promise<boolean>;
+  /** Whether the standbys keep what `archive_command` lacks, for the next primary. */
+  keepsUnarchivedWal(): boolean;
   /** Milliseconds since 1970, for the history. */
   wallMs(): number;
   /** The server has read its configuration files again, or was looked at for the first time. */

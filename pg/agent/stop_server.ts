@@ -17,9 +17,12 @@ export async function stopServer(
   mode: "fast" | "immediate",
   why: string,
 ): Promise<void> {
-  const { instance, log } = agent.options;
+  const { instance, log, ports } = agent.options;
   log("info", `Stopping PostgreSQL (${mode}): ${why}`);
-  await instance.stop(mode);
+  await instance.stop(mode, {
+    skipsArchiver: ports.state().phase.kind === "sealing" &&
+      ports.keepsUnarchivedWal(),
+  });
   forgetServer(agent);
 }
 

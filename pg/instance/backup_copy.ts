@@ -46,7 +46,8 @@ interface BackupWriter {
 
 type End = Extract<BackupFrame, { type: "end" }>;
 
-function checkPath(path: string): void {
+/** Refuses a path that would lead out of a data directory. */
+export function checkDataPath(path: string): void {
   const parts = path.split("/");
   const isPlain = !isAbsolute(path) && !path.includes("\0") &&
     parts.every((part) => part !== "" && part !== "." && part !== "..");
@@ -103,7 +104,7 @@ async function writePiece(
   { path, offset }: Extract<BackupFrame, { type: "piece" }>,
   data: Uint8Array,
 ): Promise<void> {
-  checkPath(path);
+  checkDataPath(path);
   if (copy.open?.path !== path) {
     await closeFile(copy);
     copy.open = { path, work: openFile(copy, path) };
@@ -155,7 +156,7 @@ async function makeTablespace(
   copy: BackupWriter,
   { path, location }: Extract<BackupFrame, { type: "tablespace" }>,
 ): Promise<void> {
-  checkPath(path);
+  checkDataPath(path);
   if (!isAbsolute(location)) {
     throw new BackupFormatError(`"${location}" is no tablespace's directory`);
   }
@@ -185,7 +186,7 @@ async function take(
       await begin(copy, frame);
       return null;
     case "directory":
-      checkPath(frame.path);
+      checkDataPath(frame.path);
       await makePrivate(join(copy.staging, frame.path));
       copy.directories.push(frame.path);
       return null;

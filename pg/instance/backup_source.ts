@@ -46,7 +46,8 @@ interface Backup {
   bytes: number;
 }
 
-function lsnOf(text: string | undefined): Lsn {
+/** Parses a position that PostgreSQL has returned. */
+export function requireLsn(text: string | undefined): Lsn {
   const lsn = parseLsn(text ?? "");
   if (lsn !== null) return lsn;
   throw new InstanceError(
@@ -55,19 +56,25 @@ function lsnOf(text: string | undefined): Lsn {
   );
 }
 
-/** Up to 14 the functions had other names. */
-function startStatement(major: number): string {
+/** Starts a backup with the label `$1`. Up to 14 the functions had other names. */
+export function startBackupStatement(major: number): string {
   return major < 15
     ? "select pg_catalog.pg_start_backup($1, true, false)::pg_catalog.text as lsn"
     : "select pg_catalog.pg_backup_start($1, true)::pg_catalog.text as lsn";
 }
 
-function stopStatement(major: number): string {
+/** Ends the backup of a session. */
+export function stopBackupStatement(major: number): string {
   const columns = "lsn::text, labelfile as label, spcmapfile as map";
   return major < 15
     ? `select ${columns} from pg_catalog.pg_stop_backup(false, false)`
     : `select ${columns} from pg_catalog.pg_backup_stop(false)`;
 }
+
+/** Selects as `lsn` how far a primary has flushed, or a standby has replayed. */
+export const WAL_END_QUERY = `
+select (case when pg_catalog.pg_is_in_recovery() then pg_catalog.pg_last_wal_replay_lsn()
+  else pg_catalog.pg_current_wal_flush_lsn() end)::pg_catalog.text as lsn`;
 
 /** A standby that does not stream may be on an abandoned history. */
 const SOURCE_STATE = `
@@ -109,7 +116,7 @@ async function begin(
     STATEMENT_TIMEOUT_MS,
   );
   const [started] = await session.run<{ lsn: string }>(
-    startStatement(major),
+    startBackupStatement(major),
     ["pgraft"],
     CHECKPOINT_TIMEOUT_MS,
   );
@@ -124,7 +131,7 @@ async function begin(
   if (received !== null && received !== timeline) {
     throw timelineMismatch(context);
   }
-  const startLsn = lsnOf(started?.lsn);
+  const startLsn = requireLsn(started?.lsn);
   return {
     place: context,
     session,
@@ -198,12 +205,11 @@ async function* sendFinishedLog(
   backup: Backup,
 ): AsyncGenerator<Uint8Array<ArrayBuffer>> {
   const [row] = await backup.session.run<{ lsn: string }>(
-    `select (case when pg_catalog.pg_is_in_recovery() then pg_catalog.pg_last_wal_replay_lsn()
-       else pg_catalog.pg_current_wal_flush_lsn() end)::pg_catalog.text as lsn`,
+    WAL_END_QUERY,
     [],
     STATEMENT_TIMEOUT_MS,
   );
-  yield* sendLog(backup, segmentOf(lsnOf(row?.lsn), backup.segmentBytes));
+  yield* sendLog(backup, segmentOf(requireLsn(row?.lsn), backup.segmentBytes));
 }
 
 /** Stops the backup and sends the remaining WAL that the copy needs to become consistent. */
@@ -212,14 +218,14 @@ async function* finish(
 ): AsyncGenerator<Uint8Array<ArrayBuffer>> {
   const { session, place: context, segmentBytes, major } = backup;
   const stopping = session.run<{ lsn: string; label: string; map: string }>(
-    stopStatement(major),
+    stopBackupStatement(major),
     [],
     CHECKPOINT_TIMEOUT_MS,
   );
   yield* sendKeepalives(context, stopping);
   const [row] = await stopping;
   await checkTimeline(backup);
-  const lastByte = lsnOf(row?.lsn) - 1;
+  const lastByte = requireLsn(row?.lsn) - 1;
   yield* sendLog(backup, segmentOf(lastByte, segmentBytes) + 1);
   // Fillers too (R17): recovery looks for newer timelines one number after the other.
   for (

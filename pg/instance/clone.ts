@@ -163,7 +163,12 @@ async function copy(
   staging: string,
   options: CloneOptions,
 ): Promise<void> {
-  const { openBackup } = options;
+  const { openBackup, copyFromArchive } = options;
+  if (copyFromArchive) {
+    if (await copyFromArchive(staging)) return;
+    await removeCopy(context, staging);
+    await makePrivate(staging);
+  }
   if (context.options.binaries.hasBaseBackup) {
     try {
       return await copyByProgram(context, staging, options);

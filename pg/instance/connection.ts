@@ -416,3 +416,19 @@ function asParameter(value: unknown): string | number | boolean | null {
   if (typeof value === "number" || typeof value === "boolean") return value;
   return String(value);
 }
+
+/** Opens a session with the agent's settings on a temporary server. */
+export function connectAtSocket(
+  { database, ...server }: {
+    readonly clock: Clock;
+    readonly socketPath: string;
+    readonly user: string;
+    readonly database: string;
+  },
+): Promise<DedicatedConnection> {
+  return createConnections({
+    ...server,
+    onLost: () => {},
+    makeRoom: () => Promise.resolve(false),
+  }).open({ database, timeoutMs: DEFAULT_QUERY_TIMEOUT_MS });
+}

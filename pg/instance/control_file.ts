@@ -108,7 +108,7 @@ export function crc32c(data: Uint8Array): number {
  * @param bytes The file.
  * @returns The content, or the reason why it is invalid.
  */
-function parseControl(bytes: Uint8Array): ControlData | string {
+export function parseControl(bytes: Uint8Array): ControlData | string {
   if (bytes.length < MIN_BYTES) return `it has ${bytes.length} bytes only`;
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
   const version = view.getUint32(8, true);

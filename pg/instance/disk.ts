@@ -6,8 +6,8 @@ import type { InstanceContext } from "./instance_context.ts";
 /** A hung disk does not answer. */
 const STATFS_TIMEOUT_MS = 2_000;
 
-async function ask(context: InstanceContext): Promise<number | null> {
-  const { dataDir } = context;
+/** The free bytes on the file system of a directory, whose parent must exist. */
+export async function freeBytesAt(dataDir: string): Promise<number> {
   const path = await pathExists(dataDir) ? dataDir : dirname(dataDir);
   const { bavail, bsize } = await statfs(path);
   return bavail * bsize;
@@ -18,5 +18,6 @@ export async function diskFreeBytes(
   context: InstanceContext,
 ): Promise<number | null> {
   const limits = { clock: context.clock, timeoutMs: STATFS_TIMEOUT_MS };
-  return (await withTimeout(ask(context), limits))?.value ?? null;
+  return (await withTimeout(freeBytesAt(context.dataDir), limits))?.value ??
+    null;
 }

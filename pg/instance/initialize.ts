@@ -1,5 +1,6 @@
 import { join } from "node:path";
 import {
+  type Clock,
   pollUntil,
   present,
   removeIfThere,
@@ -42,7 +43,7 @@ export async function clearStaging(context: InstanceContext): Promise<void> {
 
 /** Kills the server that runs in an unfinished copy, and waits for its end. */
 export async function killProcessesIn(
-  context: InstanceContext,
+  context: { readonly clock: Clock },
   staging: string,
 ): Promise<void> {
   for (const pid of pidsIn(staging)) sendSignal(pid, "SIGKILL");
@@ -132,16 +133,30 @@ async function checkEmpty(context: InstanceContext): Promise<void> {
   );
 }
 
+/** Has `fill` make the data beside the empty data directory, and renames it when it is whole. */
+export async function installDataDir<T>(
+  context: InstanceContext,
+  fill: (staging: string) => Promise<T>,
+): Promise<T> {
+  await checkEmpty(context);
+  const staging = stagingOf(context.dataDir);
+  await clearStaging(context);
+  try {
+    const result = await fill(staging);
+    await renameDurably(staging, context.dataDir);
+    return result;
+  } finally {
+    await clearStaging(context);
+  }
+}
+
 /** Makes a new cluster beside the data directory, and renames it when it is whole. */
 export async function initializeDataDir(
   context: InstanceContext,
   options: { readonly firstContent?: BootstrapContent } = {},
 ): Promise<{ systemId: string }> {
-  await checkEmpty(context);
-  const staging = stagingOf(context.dataDir);
   const content = options.firstContent ?? NO_CONTENT;
-  await clearStaging(context);
-  try {
+  return await installDataDir(context, async (staging) => {
     await initdb(context, staging, content);
     await refuseBadRules(context, staging);
     await createReplicationGroup(context, staging);
@@ -160,9 +175,6 @@ export async function initializeDataDir(
         `initdb's pg_control cannot be used, ${control}: check the disk`,
       );
     }
-    await renameDurably(staging, context.dataDir);
     return { systemId: present(control.systemId, "system id") };
-  } finally {
-    await clearStaging(context);
-  }
+  });
 }

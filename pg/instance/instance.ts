@@ -22,7 +22,7 @@ import { diskFreeBytes } from "./disk.ts";
 import { startGuard } from "./guard.ts";
 import { checkRules, validateAndSaveHbaRules } from "./hba_rules.ts";
 import type { ClientAccess } from "./hba_types.ts";
-import { initializeDataDir } from "./initialize.ts";
+import { initializeDataDir, installDataDir } from "./initialize.ts";
 import { inspectDataDir } from "./inspect.ts";
 import {
   type InstanceContext,
@@ -114,6 +114,7 @@ export function createInstance(options: InstanceOptions): Instance {
     history: at(readTimelineFork),
     clone: at(cloneDataDir),
     backup: at(streamBackup),
+    install: async (fill) => installDataDir(await context(), fill),
     dropOld: at(dropOld),
     rewind: at(rewind),
     countDiscardedWal: at(countDiscardedWal),

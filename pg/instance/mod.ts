@@ -16,10 +16,30 @@ export {
   type PostgresConfigInput,
   type PostgresConfigProblem,
 } from "./config_check.ts";
-export type { DedicatedConnection } from "./connection.ts";
+export { checkDataPath } from "./backup_copy.ts";
+export {
+  type BackupFile,
+  type BackupListing,
+  listBackup,
+  type Tablespace,
+} from "./backup_files.ts";
+export {
+  requireLsn,
+  startBackupStatement,
+  stopBackupStatement,
+  WAL_END_QUERY,
+} from "./backup_source.ts";
+export { connectAtSocket, type DedicatedConnection } from "./connection.ts";
+export { freeBytesAt } from "./disk.ts";
+export { killProcessesIn } from "./initialize.ts";
+export { ARCHIVE_SLOT } from "./sessions.ts";
+export { makeLocation } from "./tablespaces.ts";
+export { historyFileName } from "./timelines.ts";
+export { segmentOf, segmentOfName, walSegmentName } from "./wal_segments.ts";
 export {
   type ControlData,
   type ControlState,
+  parseControl,
   readControl,
   type ShutdownCheckpoint,
 } from "./control_file.ts";
@@ -33,6 +53,7 @@ export type * from "./login_types.ts";
 export {
   type CommandOptions,
   runCommand,
+  spawnCommand,
   type SubprocessResult,
 } from "./processes.ts";
 export { isHotStandbyOffError } from "./promote_lower_limits.ts";

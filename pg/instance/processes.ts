@@ -109,7 +109,7 @@ export async function runCommand(
   args: readonly string[],
   options: CommandOptions,
 ): Promise<SubprocessResult> {
-  const child = spawn(path, args, options);
+  const child = spawnCommand(path, args, options);
   let end: "timeout" | "aborted" | null = null;
   const stop = (why: "timeout" | "aborted"): void => {
     end ??= why;
@@ -135,10 +135,11 @@ export async function runCommand(
   }
 }
 
-function spawn(
+/** Starts a command with pipes for its input and output. */
+export function spawnCommand(
   path: string,
   args: readonly string[],
-  options: CommandOptions,
+  options: Pick<CommandOptions, "directory" | "env">,
 ): Deno.ChildProcess {
   try {
     const line = withNormalPriority(path, args);

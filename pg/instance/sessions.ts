@@ -14,6 +14,9 @@ const WAL_SENDERS_TIMEOUT_MS = 5_000;
 /** pgraft's slots; those of others are never dropped. */
 const SLOT_PREFIX = "pgraft_";
 
+/** The slot that keeps WAL until it is archived. The archiver looks after it. */
+export const ARCHIVE_SLOT = "pgraft_archive";
+
 /** Children of the postmaster that pg_stat_activity does not list. */
 const UNLISTED_HELPERS =
   /^postgres: (?:.*: )?(?:logger|stats collector|archiver.*)\s*$/;
@@ -165,7 +168,7 @@ export async function reconcileSlots(
   const there = await listSlots(context, wanted);
   const good = new Set<string>();
   for (const { name, isUseless } of there) {
-    if (!name.startsWith(SLOT_PREFIX)) good.add(name);
+    if (!name.startsWith(SLOT_PREFIX) || name === ARCHIVE_SLOT) good.add(name);
     else if (isUseless || !wanted.includes(name)) await dropSlot(context, name);
     else good.add(name);
   }

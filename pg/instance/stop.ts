@@ -1,3 +1,4 @@
+import { endSuspendedArchiver, suspendArchiver } from "./archiver.ts";
 import { pollUntil, readProcessStat, sendSignal } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
 import { INSTANCE_POLL_MS, type InstanceContext } from "./instance_context.ts";
@@ -58,15 +59,22 @@ async function killAll(context: InstanceContext): Promise<void> {
 export async function stopPostmaster(
   context: InstanceContext,
   mode: "fast" | "immediate",
-  options: { readonly timeoutMs?: number } = {},
+  options: { readonly timeoutMs?: number; readonly skipsArchiver?: boolean } =
+    {},
 ): Promise<void> {
   const postmaster = await findPostmaster(context);
   // Without a postmaster, what is left can only end by itself or be killed.
   const isAsked = postmaster !== null && !isFrozen(postmaster.pid);
+  const archiver = isAsked && mode === "fast" && options.skipsArchiver
+    ? suspendArchiver(context)
+    : null;
   if (isAsked) {
     sendSignal(postmaster.pid, mode === "fast" ? "SIGINT" : "SIGQUIT");
   }
   const timeoutMs = options.timeoutMs ?? DEFAULT_TIMEOUTS_MS[mode];
+  if (archiver !== null) {
+    await endSuspendedArchiver(context, archiver, timeoutMs);
+  }
   if (!isAsked || !await untilNobody(context, timeoutMs)) {
     await killAll(context);
   }

@@ -16,7 +16,8 @@ const FILLER_TEXT = "# Filler of pgraft: no server ever wrote this timeline.\n";
 /** A bound on how far a timeline may be ahead; each number on the way is a file. */
 const MAX_FILLERS = 10_000;
 
-function historyName(timeline: number): string {
+/** PostgreSQL's name of a timeline's history file. */
+export function historyFileName(timeline: number): string {
   return `${timeline.toString(16).toUpperCase().padStart(8, "0")}.history`;
 }
 
@@ -73,7 +74,7 @@ async function layFiller(
   context: InstanceContext,
   timeline: number,
 ): Promise<void> {
-  const path = join(walDir(context), historyName(timeline));
+  const path = join(walDir(context), historyFileName(timeline));
   const draft = `${path}.pgraft-new`;
   await removeIfThere(draft);
   await Deno.writeTextFile(draft, FILLER_TEXT, {
@@ -140,7 +141,7 @@ export async function readTimelineFork(
   timeline: number,
 ): Promise<{ parent: number; switchLsn: Lsn } | null> {
   const text = await readTextFileIfExists(
-    join(walDir(context), historyName(timeline)),
+    join(walDir(context), historyFileName(timeline)),
   );
   const line = (text ?? "").split("\n").filter((each) => /^\s*\d/.test(each))
     .at(-1);

@@ -233,6 +233,8 @@ export interface CloneOptions extends ReplicationLogin {
    * @default {nothing}
    */
   readonly beforeReplacing?: () => Promise<void>;
+  /** Tried first. Resolves with whether it has filled the directory with a base backup. */
+  readonly copyFromArchive?: (staging: string) => Promise<boolean>;
   /** Gives up when aborted. */
   readonly signal?: AbortSignal;
   /** Called with the progress. */
@@ -331,8 +333,11 @@ export interface Instance extends ClientAccess {
   keepClosed(): Promise<void>;
   /** Starts as a standby, and resolves when it answers. There is no start as a primary. */
   start(options?: Partial<Timeout>): Promise<void>;
-  /** R23: resolves when no process is left. */
-  stop(mode: "fast" | "immediate", options?: Partial<Timeout>): Promise<void>;
+  /** R23: resolves when no process is left. With `skipsArchiver`, the backlog of `archive_command` stays. */
+  stop(
+    mode: "fast" | "immediate",
+    options?: Partial<Timeout> & { readonly skipsArchiver?: boolean },
+  ): Promise<void>;
   /**
    * Reloads, and resolves when new sessions use the new files; at once with `settle: false`. Throws if the pg_hba
    * rules are invalid. They do not block settings, so with `of: "settings"` the error is returned instead.
@@ -431,6 +436,8 @@ export interface Instance extends ClientAccess {
    * Streams a base backup for another node's clone. Cancelling the stream aborts it.
    */
   backup(): Promise<ReadableStream<Uint8Array<ArrayBuffer>>>;
+  /** Has `fill` make the data beside the empty data directory, and renames it when it is whole. */
+  install<T>(fill: (staging: string) => Promise<T>): Promise<T>;
   /** Removes the old data that a clone set aside. */
   dropOld(): Promise<void>;
   /** Rewinds to the source's history (R29). */

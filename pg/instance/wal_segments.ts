@@ -28,6 +28,12 @@ export function walSegmentName(
   return `${hex(timeline)}${hex(high)}${hex(segment % perHigh)}`;
 }
 
+/** The number of a WAL segment, from the name of its file. */
+export function segmentOfName(name: string, segmentBytes: number): number {
+  return parseInt(name.slice(8, 16), 16) * (2 ** 32 / segmentBytes) +
+    parseInt(name.slice(16, 24), 16);
+}
+
 /** The names in pg_wal that match a pattern. */
 export async function listWalFiles(
   dataDir: string,

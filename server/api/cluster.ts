@@ -1,3 +1,4 @@
+import { backupHealthToJson } from "./backup_status.ts";
 import { type GroupView, whyNotRestart } from "../../pg/policy/mod.ts";
 import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
 import type { Route, RouteResponse } from "../http/mod.ts";
@@ -139,6 +140,7 @@ export function clusterToJson(context: NodeContext): Required<ClusterJson> {
     service: serviceStatusOf(context, raft),
     primary: ha ? primaryToJson(ha) : null,
     sync: ha ? syncToJson(ha) : null,
+    backup: backupHealthToJson(context),
     members: raft.members.map((member) => memberToJson(context, raft, member)),
   };
 }

@@ -105,6 +105,7 @@ function convertObject({ entries = {} }: SchemaView): JsonSchema {
 function keywordOf({ type, requirement }: StepView): JsonSchema {
   if (type === "integer") return { type: "integer" };
   if (type === "non_empty") return { minLength: 1 };
+  if (requirement instanceof RegExp) return { pattern: requirement.source };
   const keyword = KEYWORDS.get(type);
   invariant(keyword !== undefined, `the check ${type} has no JSON Schema`);
   return { [keyword]: requirement };

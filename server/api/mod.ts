@@ -3,6 +3,7 @@
  *
  * @module
  */
+import { backupRoutes } from "./backups.ts";
 import type { Route } from "../http/mod.ts";
 import { catalogRoutes } from "./catalog.ts";
 import { changeRoutes } from "./changes.ts";
@@ -103,6 +104,7 @@ export function apiRoutes(
     ...membershipRoutes(context),
     ...haRoutes(context),
     ...scheduleRoutes(context),
+    ...backupRoutes(context),
     ...configRoutes(context),
     ...tokenRoutes(context),
     ...joinRoutes(context),
@@ -131,3 +133,4 @@ export function apiRoutes(
     openapiRoute(context.version, routes),
   ];
 }
+export { backupsToJson } from "./backup_status.ts";

@@ -84,3 +84,4 @@ export {
   quoteIniValue,
 } from "./ini.ts";
 export * from "./write_config.ts";
+export { BACKUP_SETTINGS } from "./backup_settings.ts";

@@ -1,4 +1,5 @@
 import type { NamedHbaRule } from "../../pg/cluster/mod.ts";
+import type { BACKUP_SETTINGS } from "./backup_settings.ts";
 import type { LOG_SETTINGS } from "./log_settings.ts";
 import type { ResolvedValues } from "./resolve_values.ts";
 import type { SectionTable, SectionValues } from "./setting_definition.ts";
@@ -32,6 +33,7 @@ export interface NodeConfig {
   /** The router's and the bridge's ports are null if PostgreSQL is not managed. */
   readonly router: SectionValues<typeof ROUTER_SETTINGS>;
   readonly bridge: SectionValues<typeof BRIDGE_SETTINGS>;
+  readonly backup: SectionValues<typeof BACKUP_SETTINGS>;
   readonly log: SectionValues<typeof LOG_SETTINGS>;
 }
 
@@ -70,6 +72,7 @@ export function buildConfig(
     router: postgresql.managed
       ? router
       : { ...router, readWrite: null, readOnly: null },
+    backup: sectionOf(CONFIG_SECTIONS.backup, values),
     log: sectionOf(CONFIG_SECTIONS.log, values),
   };
 }

@@ -122,6 +122,23 @@ proxy_protocol = false ; default
 [bridge]
 create_extension = true ; default
 listen = ; default
+[backup]
+target = ; default
+key_file = ; default
+compress = true ; default
+interval = 1d ; default
+start_time = 02:00 ; default
+full_interval = 7d ; default
+test_interval = 7d ; default
+keep_for = 14d ; default
+keep_full = 2 ; default
+max_rate = 0B ; default
+max_backlog = 4GB ; default
+use_for_clones = false ; default
+s3_endpoint = ; default
+s3_region = us-east-1 ; default
+s3_credentials_file = ; default
+s3_ca_file = ; default
 [log]
 level = info ; default
 format = text ; default

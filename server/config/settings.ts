@@ -1,3 +1,4 @@
+import { BACKUP_SETTINGS } from "./backup_settings.ts";
 import {
   addressFromUrl,
   membersFromPeers,
@@ -482,5 +483,6 @@ export const CONFIG_SECTIONS = {
   postgresql: POSTGRESQL_SETTINGS,
   router: ROUTER_SETTINGS,
   bridge: BRIDGE_SETTINGS,
+  backup: BACKUP_SETTINGS,
   log: LOG_SETTINGS,
 };

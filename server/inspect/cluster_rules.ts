@@ -46,6 +46,13 @@ export function* diagnoseMembers(
   }
 }
 
+/** What keeps backups from protecting the cluster. */
+export function diagnoseBackups({ cluster }: ClusterFacts): Diagnoses {
+  return cluster.backup?.problems.map((text) =>
+    doctorProblem(null, text, "pgraft ctl backup list")
+  ) ?? [];
+}
+
 function newestOf(versions: readonly string[]): string | undefined {
   return versions.toSorted((a, b) =>
     b.localeCompare(a, "en", { numeric: true })

@@ -1,5 +1,6 @@
 import type { DoctorJson } from "../schemas/mod.ts";
 import {
+  diagnoseBackups,
   diagnoseHba,
   diagnoseMembers,
   diagnoseSettings,
@@ -48,13 +49,17 @@ const CHECKS: readonly (readonly [
   ["slots", diagnoseSlots, "databases"],
   ["settings", diagnoseSettings, "machines"],
   ["database", diagnoseDatabase, "databases"],
+  ["backups", diagnoseBackups, "state"],
 ];
 
 /** Applies all rules. It reads nothing but the facts. */
 export function diagnoseCluster(facts: ClusterFacts): DoctorJson {
   const isComplete = completeness(facts);
   return {
-    checks: CHECKS.map(([name, rule, needs]) => {
+    // A cluster without a target must not read "backups: ok".
+    checks: CHECKS.filter(([name]) =>
+      name !== "backups" || facts.cluster.backup
+    ).map(([name, rule, needs]) => {
       const findings = [...rule(facts)];
       const worst = findings.find(({ severity }) => severity === "problem") ??
         findings[0];

@@ -1,4 +1,6 @@
 import { join } from "node:path";
+import { RESTORED_FILE } from "./restored_node.ts";
+import { BACKLOG_DIRECTORY } from "../backup/mod.ts";
 import { STATUS_RESPONSE } from "../schemas/mod.ts";
 import { pollUntil, systemClock, writePrivateFile } from "../../base/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
@@ -22,6 +24,8 @@ const MEMBER_FILES = [
   "founding.json",
   JOIN_SECRET_FILE,
   REMOVAL_FILE,
+  BACKLOG_DIRECTORY,
+  RESTORED_FILE,
 ];
 const JOIN_TIMEOUT_MS = 30_000;
 const JOIN_POLL_MS = 100;

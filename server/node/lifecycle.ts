@@ -1,4 +1,9 @@
 import {
+  configAfterRestore,
+  forgetRestoreOnceFounded,
+} from "./restored_node.ts";
+import { startNodeBackups } from "./backups.ts";
+import {
   every,
   formatHostPort,
   type HostPort,
@@ -10,6 +15,7 @@ import { encodeKvOperation } from "../../raft/machines/mod.ts";
 import type { Leadership } from "../../raft/mod.ts";
 import {
   availabilityOf,
+  backupsToJson,
   createWatchHub,
   type WatcherView,
 } from "../api/mod.ts";
@@ -95,18 +101,20 @@ export interface RunningNode {
 /**
  * Starts a node: opens its directory, serves its API, bootstraps or joins the cluster, and runs as a member.
  *
- * @param config The node's configuration.
+ * @param given The node's configuration.
  * @param version The program's version.
  * @param host The logging controls of the process.
  * @returns The node. Its API already responds, but it may still wait for its peers.
  */
 export async function startNode(
-  config: NodeConfig,
+  given: NodeConfig,
   version: string,
   host: NodeHost = NO_HOST,
 ): Promise<RunningNode> {
-  checkPortsAvailable(config);
-  await refuseSecondBootstrap(config);
+  checkPortsAvailable(given);
+  const restored = await configAfterRestore(given);
+  if (restored === null) await refuseSecondBootstrap(given);
+  const config = restored ?? given;
   const unrenewed = await tryToRenewCertificate(config);
   if (unrenewed !== null) LOG.warning(unrenewed);
   const keys = await openCredentials(config);
@@ -199,6 +207,7 @@ async function startServices(
     picture: recorder.observedState,
   });
   node.availability = () => availabilityOf(context);
+  node.backupStatus = () => backupsToJson(context);
   const hub = createWatchHub(context);
   const watchers = (): readonly WatcherView[] => hub.list();
   const parts = { host, audit, watchers, stopNode };
@@ -226,6 +235,7 @@ async function stopParts(
   await node.router?.stop();
   // Stop before Raft: the agent must still report that PostgreSQL keeps running without it.
   await node.ha?.stop(onStop);
+  await node.backups?.stopped();
   await node.raft.stop({ timeoutMs: HAND_OVER_TIMEOUT_MS });
   // If Raft never started, it does not stop the transport.
   await node.relay.http().stop();
@@ -276,11 +286,13 @@ async function runAsMember(
   sqlServices.groupChanged();
   startLeaseClock(node);
   await beginHa(node, sqlServices);
+  node.backups = startNodeBackups(node);
   const { ha, raft, machine, stopping: { signal } } = node;
   // It never rejects, and ends with the node.
   if (ha) void runScheduledJobs({ ha, raft, jobs: machine.schedule, signal });
   await publishMemberInfo(node);
   await registerKey(node);
+  await forgetRestoreOnceFounded(node);
 }
 
 /** Advances the lease clock whenever this node is the leader, until the node stops. */
@@ -325,6 +337,11 @@ async function beginHa(
     clock: systemClock(),
     http: () => relay.http(),
     state: () => machine.cluster(),
+    archive: {
+      copyFromArchive: async (...how) =>
+        await node.backups?.copyFromArchive(...how) ?? false,
+      keepsUnarchivedWal: () => machine.archive().command !== null,
+    },
     isRemoved: () => node.stage === "removed",
     protocol: () => commonProtocol(machine.members(), raft.status().members),
     electionTimeoutMs: () => settings.live.electionTimeoutMs,

@@ -37,3 +37,4 @@ export {
 } from "./run.ts";
 export { generateClusterSecret } from "./secret.ts";
 export type { NodeHost } from "./sql_services.ts";
+export * from "./restore.ts";

@@ -12,6 +12,8 @@ import {
   type RaftServer,
 } from "../../raft/mod.ts";
 import type { NodeStage } from "../api/mod.ts";
+import type { BackupService } from "../backup/mod.ts";
+import type { BackupsJson } from "../schemas/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
 import type { HttpListenerStats } from "../http/mod.ts";
 import type { MemberAnswers } from "../inspect/mod.ts";
@@ -81,6 +83,7 @@ export interface Node {
   readonly resources: ResourceMeter;
   /** This node's view of the cluster, for the metrics. */
   availability: () => ClusterAvailability | null;
+  backupStatus: () => BackupsJson | null;
   readonly identity: LogIdentity;
   /** Aborted when the node begins to stop. */
   readonly stopping: AbortController;
@@ -96,6 +99,8 @@ export interface Node {
   readonly syncWaiters: FindSyncWaiters;
   /** Null until the node runs as a member. */
   ha: HighAvailability | null;
+  /** Null until then too, and on a witness. */
+  backups: BackupService | null;
   /** Answers operators' questions; null until the services start. */
   answers: MemberAnswers | null;
   /** Request statistics. */
@@ -204,6 +209,7 @@ export async function openNode(
     metrics,
     resources: createResourceMeter(config, () => servingInstance(node), CLOCK),
     availability: () => null,
+    backupStatus: () => null,
     identity,
     stopping,
     ...await stageAtStart(directory, { identity, isEmpty }, relay),
@@ -213,6 +219,7 @@ export async function openNode(
     local,
     syncWaiters: createSyncWaiterLookup(local, CLOCK),
     ha: null,
+    backups: null,
     answers: null,
     activity: createActivityRecorder(() => relay.traffic),
     router: null,
@@ -335,8 +342,7 @@ function makeTransport(node: Node): HttpTransport {
     },
     onTrouble: (peer, what) => LOG.info(what, { peer }),
     onNote: (_peer, data) => node.ha?.receiveReport(data),
-    onDownload: async (name) =>
-      name === BACKUP_DOWNLOAD ? await node.ha?.backup() ?? null : null,
+    onDownload: (name) => openDownload(node, name),
     onCall: createCallHandler({
       id: config.node.id,
       http: node.relay.http,
@@ -355,6 +361,15 @@ function makeTransport(node: Node): HttpTransport {
       answers: () => node.answers,
     }),
   });
+}
+
+async function openDownload(
+  { ha, backups }: Node,
+  name: string,
+): Promise<ReadableStream<Uint8Array<ArrayBuffer>> | null> {
+  if (name === BACKUP_DOWNLOAD) return await ha?.backup() ?? null;
+  const segment = await backups?.serveWal(name);
+  return segment ? ReadableStream.from([segment]) : null;
 }
 
 function foundingAnswer(
@@ -420,6 +435,7 @@ function createMetrics(
         : null;
     },
     availability: () => node()?.availability() ?? null,
+    backups: () => node()?.backupStatus() ?? null,
     resources: () => {
       const now = node();
       return now && {

@@ -1,3 +1,4 @@
+import type { BackupsJson } from "../schemas/mod.ts";
 import { type Clock, systemClock } from "../../base/mod.ts";
 import type {
   DriverObserver,
@@ -8,6 +9,7 @@ import { defineListenerMetrics, type HttpListenerStatus } from "../http/mod.ts";
 import {
   type ClusterAvailability,
   createMetricRegistry,
+  defineBackupMetrics,
   defineClusterMetrics,
   defineDriverMetrics,
   defineHttpMetrics,
@@ -87,6 +89,8 @@ export interface NodeMetricsOptions {
    * @default {() => null}
    */
   readonly availability?: () => ClusterAvailability | null;
+  /** @default {no metrics of backups} */
+  readonly backups?: () => BackupsJson | null;
   /**
    * Returns the last measurement of disks, connections and slots.
    *
@@ -232,6 +236,7 @@ export function createNodeMetrics(options: NodeMetricsOptions): NodeMetrics {
   defineRaftMetrics(registry, status);
   definePeerMetrics(registry, peers);
   definePostgresMetrics(registry, options.postgres ?? (() => null));
+  defineBackupMetrics(registry, options.backups ?? (() => null));
   defineClusterMetrics(registry, options.availability ?? (() => null));
   defineResourceMetrics(registry, options.resources ?? (() => null));
   defineRouterMetrics(registry, options.router ?? (() => null));

@@ -104,3 +104,4 @@ export { defineRaftMetrics } from "./raft_metrics.ts";
 export * from "./resource_metrics.ts";
 export { createTracing, type ProposalTrace, type Tracing } from "./tracing.ts";
 export { isSecretName, REDACTED, redactText } from "./redact.ts";
+export { defineBackupMetrics } from "./backup_metrics.ts";

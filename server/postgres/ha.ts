@@ -14,6 +14,7 @@ import {
 } from "../../pg/agent/mod.ts";
 import { type ClusterState, currentPrimary } from "../../pg/cluster/mod.ts";
 import {
+  type Binaries,
   createInstance,
   endOfLifeWarning,
   type Instance,
@@ -86,6 +87,7 @@ export interface HaOptions {
   readonly clock: Clock;
   /** This node's PostgreSQL; null for a witness. */
   readonly local: LocalPostgres | null;
+  readonly archive: Pick<AgentPorts, "copyFromArchive" | "keepsUnarchivedWal">;
   http(): HttpTransport;
   state(): ClusterState;
   /** The newest version of messages and stored state that all members understand. */
@@ -105,8 +107,7 @@ export interface HaOptions {
 /** The local PostgreSQL, after it passed the startup checks. */
 export interface LocalPostgres {
   readonly instance: Instance;
-  readonly version: string;
-  readonly canRewind: boolean;
+  readonly binaries: Binaries;
 }
 
 /**
@@ -156,11 +157,7 @@ export async function findPostgres(
   }
   await refuseTakenPort(instance, postgresql.listen);
   await refuseBadDirectory(instance, postgresql.dataDir);
-  return {
-    instance,
-    version: binaries.version,
-    canRewind: binaries.hasRewind,
-  };
+  return { instance, binaries };
 }
 
 async function refuseBadCommand(path: string | null): Promise<void> {
@@ -362,8 +359,8 @@ async function beginAgent(
   return await startAgent({
     id,
     instance: local.instance,
-    version: local.version,
-    canRewind: local.canRewind,
+    version: local.binaries.version,
+    canRewind: local.binaries.hasRewind,
     address: advertise,
     mode: config.cluster.synchronousMode,
     maximumLagBytes: config.cluster.maximumLagBytes,
@@ -396,12 +393,14 @@ async function beginAgent(
       },
       hasLeader: () => raft.status().leaderId !== 0,
       ...peerAgentPorts(reports),
+      ...options.archive,
       isAdmitted: (verifier) =>
         reports.report(currentPrimary(state())?.id ?? 0)?.primary?.admitted
           ?.includes(verifierFingerprint(verifier)) === true,
       supportsMemberRoles: () => options.protocol() >= PROTOCOL_OF_ROLES,
       isRemoved: () => options.isRemoved(),
-      openBackup: (from, signal) => openBackup(raft, http(), from, signal),
+      openBackup: (from, signal) =>
+        downloadFromMember(raft, http(), from, BACKUP_DOWNLOAD, signal),
       wallMs: () => Date.now(),
       configurationLoaded: () => options.configurationLoaded(),
       takeReloadRequest: () => options.takeReloadRequest(),
@@ -431,16 +430,18 @@ function peerAgentPorts(reports: AgentReports): PeerAgentPorts {
   };
 }
 
-function openBackup(
+/** Requests a download from a member. */
+export function downloadFromMember(
   raft: RaftServer,
   http: HttpTransport,
   from: NodeId,
+  name: string,
   signal: AbortSignal | undefined,
 ): AsyncIterable<Uint8Array> {
   const member = raft.status().members.find(({ id }) => id === from);
   if (!member) throw new Error(`Node ${from} is no member`);
   const { id, address } = member;
-  return http.download({ id, address }, BACKUP_DOWNLOAD, {
+  return http.download({ id, address }, name, {
     idleTimeoutMs: BACKUP_IDLE_TIMEOUT_MS,
     ...signal ? { signal } : {},
   });

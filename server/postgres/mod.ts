@@ -52,6 +52,7 @@ export {
 } from "./extension_installer.ts";
 export {
   BACKUP_DOWNLOAD,
+  downloadFromMember,
   findPostgres,
   type HaOptions,
   type HighAvailability,

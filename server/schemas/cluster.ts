@@ -1,4 +1,5 @@
 import * as v from "valibot";
+import { BACKUP_HEALTH_SCHEMA } from "./backup.ts";
 import { MEMBER_CONFIG_SCHEMA } from "./config.ts";
 import { SERVICE_SCHEMA, SYNC_MODE_SCHEMA } from "./failover.ts";
 import { described, type JsonOf, responseSchema, UINT } from "./fields.ts";
@@ -142,6 +143,7 @@ export const CLUSTER_RESPONSE = responseSchema(
       })),
       "The newest sync rule",
     ),
+    backup: v.optional(BACKUP_HEALTH_SCHEMA),
     members: v.array(MEMBER),
   },
 );

@@ -19,3 +19,4 @@ export * from "./patroni.ts";
 export * from "./ramd.ts";
 export * from "./schedule.ts";
 export * from "./store.ts";
+export * from "./backup.ts";

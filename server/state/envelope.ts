@@ -12,6 +12,7 @@ export const STATE_PARTS = [
   "tokens",
   "joins",
   "schedule",
+  "archive",
 ] as const;
 
 /** One of {@linkcode STATE_PARTS}. */

@@ -1,3 +1,8 @@
+import {
+  applyArchiveCommand,
+  type ArchiveState,
+  NO_ARCHIVE,
+} from "../../pg/archive/mod.ts";
 import { applySchedule, type ScheduledJob } from "./schedule.ts";
 import {
   applyCommand,
@@ -87,6 +92,8 @@ export interface NodeMachine extends RaftStateMachine {
   tokens(): TokenTable;
   /** The scheduled and running jobs, and the last that ended. */
   schedule(): readonly ScheduledJob[];
+  /** How far WAL is archived, and the base backups. */
+  archive(): ArchiveState;
   /** The outcome of a request, by its idempotency key. */
   change(key: Uint8Array): ChangeState;
 }
@@ -104,6 +111,7 @@ interface NodeMachineState {
   tokens: TokenTable;
   joins: readonly UsedJoinToken[];
   schedule: readonly ScheduledJob[];
+  archive: ArchiveState;
   applied: Index;
 }
 
@@ -123,17 +131,12 @@ const SECTIONS = {
   joins: 9,
   /** Likewise written only once there is a job. */
   schedule: 10,
+  /** Likewise written only once a member has a backup target or an `archive_command`. */
+  archive: 11,
 } as const;
 
-/**
- * Makes a node's replicated state, empty.
- *
- * @returns The machine.
- */
-export function createNodeMachine(): NodeMachine {
-  const state: NodeMachineState = {
-    kv: createKvMachine(),
-    log: createLogMachine(),
+function emptyParts(): Omit<NodeMachineState, "kv" | "log"> {
+  return {
     members: new Map(),
     once: createIdempotencyTable(),
     cluster: EMPTY_STATE,
@@ -144,7 +147,21 @@ export function createNodeMachine(): NodeMachine {
     tokens: NO_TOKENS,
     joins: [],
     schedule: [],
+    archive: NO_ARCHIVE,
     applied: 0,
+  };
+}
+
+/**
+ * Makes a node's replicated state, empty.
+ *
+ * @returns The machine.
+ */
+export function createNodeMachine(): NodeMachine {
+  const state: NodeMachineState = {
+    kv: createKvMachine(),
+    log: createLogMachine(),
+    ...emptyParts(),
   };
   return {
     kv: state.kv,
@@ -157,6 +174,7 @@ export function createNodeMachine(): NodeMachine {
     sql: () => state.sql,
     tokens: () => state.tokens,
     schedule: () => state.schedule,
+    archive: () => state.archive,
     change: (key) => stateOfChange(state.once, key),
     applyOperation: (operation, index, term = 0) =>
       apply(state, operation, { index, term }),
@@ -230,9 +248,7 @@ function applyPart(
       return encodeJson(applied.result);
     }
     case "sql": {
-      const { phase } = state.cluster;
-      const openEpoch = phase.kind === "open" ? phase.epoch : 0;
-      const applied = applySql(state.sql, data, { ...at, openEpoch });
+      const applied = applySql(state.sql, data, withOpenEpoch(state, at));
       state.sql = applied.queue;
       return encodeJson(applied.result);
     }
@@ -246,12 +262,28 @@ function applyPart(
       state.schedule = applied.jobs;
       return encodeJson(applied.result);
     }
+    case "archive": {
+      const applied = applyArchiveCommand(
+        state.archive,
+        decodeJson(data),
+        withOpenEpoch(state, at),
+      );
+      state.archive = applied.state;
+      return encodeJson(applied.result);
+    }
     case "tokens": {
       const applied = applyTokens(state.tokens, data);
       state.tokens = applied.table;
       return encodeJson(applied.result);
     }
   }
+}
+
+function withOpenEpoch(
+  { cluster: { phase } }: NodeMachineState,
+  at: EntryPosition,
+): EntryPosition & { readonly openEpoch: number } {
+  return { ...at, openEpoch: phase.kind === "open" ? phase.epoch : 0 };
 }
 
 function applyLog(
@@ -292,6 +324,10 @@ function createSnapshot(
     [SECTIONS.tokens, [...state.tokens.values()].map(encodeJson)],
     [SECTIONS.joins, state.joins.map(encodeJson)],
     [SECTIONS.schedule, state.schedule.map(encodeJson)],
+    [
+      SECTIONS.archive,
+      state.archive === NO_ARCHIVE ? [] : [encodeJson(state.archive)],
+    ],
     [SECTIONS.kv, state.kv.createSnapshot(index)],
     [SECTIONS.log, state.log.createSnapshot(index)],
   ]);
@@ -339,12 +375,7 @@ function prefixSection(section: number, piece: Uint8Array): Uint8Array {
 function restore(state: NodeMachineState, index: Index): SnapshotRestore {
   const kv = state.kv.restoreFromSnapshot(index);
   const log = state.log.restoreFromSnapshot(index);
-  const members: MemberTable = new Map();
-  const once = createIdempotencyTable();
-  let cluster = EMPTY_STATE;
-  let logTerms: TermSpan[] = [];
-  let settings = UNSET_RAFT_TIMING;
-  let secret: ClusterSecret = null;
+  const next = emptyParts();
   const operations: SqlOperation[] = [];
   const joins: UsedJoinToken[] = [];
   const schedule: ScheduledJob[] = [];
@@ -358,18 +389,18 @@ function restore(state: NodeMachineState, index: Index): SnapshotRestore {
         case SECTIONS.log:
           return log.piece(piece);
         case SECTIONS.members:
-          return applyMemberInfo(members, piece);
+          return applyMemberInfo(next.members, piece);
         case SECTIONS.once:
-          return restoreIdempotencyTable(once, piece);
+          return restoreIdempotencyTable(next.once, piece);
         case SECTIONS.cluster:
-          cluster = decodeState(piece);
+          next.cluster = decodeState(piece);
           return;
         case SECTIONS.logTerms:
-          logTerms = decodeJson(piece);
+          next.logTerms = decodeJson(piece);
           return;
         case SECTIONS.settings:
-          if (decodeSecret(piece) === null) settings = decodeJson(piece);
-          else secret = decodeSecret(piece);
+          if (decodeSecret(piece) === null) next.settings = decodeJson(piece);
+          else next.secret = decodeSecret(piece);
           return;
         case SECTIONS.sql:
           return void operations.push(decodeJson(piece));
@@ -377,6 +408,9 @@ function restore(state: NodeMachineState, index: Index): SnapshotRestore {
           return void joins.push(decodeJson(piece));
         case SECTIONS.schedule:
           return void schedule.push(decodeJson(piece));
+        case SECTIONS.archive:
+          next.archive = decodeJson(piece);
+          return;
         case SECTIONS.tokens: {
           const token = decodeJson<NamedToken>(piece);
           tokens.set(token.hash, token);
@@ -389,17 +423,13 @@ function restore(state: NodeMachineState, index: Index): SnapshotRestore {
     done(): void {
       kv.done();
       log.done();
-      state.members = members;
-      state.once = once;
-      state.cluster = cluster;
-      state.logTerms = logTerms;
-      state.settings = settings;
-      state.secret = secret;
-      state.sql = { operations };
-      state.tokens = tokens;
-      state.joins = joins;
-      state.schedule = schedule;
-      state.applied = index;
+      Object.assign(state, next, {
+        sql: { operations },
+        tokens,
+        joins,
+        schedule,
+        applied: index,
+      });
     },
   };
 }

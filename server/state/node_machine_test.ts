@@ -1,4 +1,5 @@
 import { assert, assertEquals, assertThrows } from "@std/assert";
+import { type ArchiveCommand, NO_ARCHIVE } from "../../pg/archive/mod.ts";
 import {
   type ClusterCommand,
   encodeClusterCommand,
@@ -8,6 +9,7 @@ import {
   encodeLogOperation,
   textToByteString,
 } from "../../raft/machines/mod.ts";
+import { usableTarget } from "../../testing/pg/archive/archive_kit.ts";
 import { encodeSecret } from "./cluster_secret.ts";
 import {
   encodePartOperation,
@@ -278,4 +280,24 @@ Deno.test("isSameMemberInfo() notices a change of every field", () => {
   for (const change of changes) {
     assert(!isSameMemberInfo(INFO, { ...INFO, ...change }));
   }
+});
+
+Deno.test("a snapshot has the archive's section only once that is used, so older nodes can read it", () => {
+  const [machine, copy] = [createNodeMachine(), createNodeMachine()];
+  const hasSectionAfter = (command: ArchiveCommand): boolean => {
+    applierOf(machine)(
+      "archive",
+      new TextEncoder().encode(JSON.stringify(command)),
+    );
+    const index = machine.getLastAppliedIndex();
+    const pieces = [...machine.createSnapshot(index)];
+    const restore = copy.restoreFromSnapshot(index);
+    for (const piece of pieces) restore.piece(piece);
+    restore.done();
+    return pieces.some(([section]) => section === 11);
+  };
+  const report = usableTarget();
+  assertEquals(hasSectionAfter({ type: "end", epoch: 7 }), false);
+  assertEquals(hasSectionAfter({ type: "target", member: 2, report }), true);
+  assertEquals(copy.archive(), { ...NO_ARCHIVE, targets: { 2: report } });
 });

@@ -5,9 +5,10 @@ import type { MemberTable } from "./members.ts";
  * The version of the peer messages and of the replicated state.
  *
  * Version 1 is pgraft 0.1.0, which reports no version. Version 2 adds member keys, tokens and the version field.
- * Version 3 adds join tokens, the schedule, stopped members and major upgrades of PostgreSQL.
+ * Version 3 adds join tokens, the schedule, stopped members and major upgrades of PostgreSQL. Version 4 adds the
+ * archive.
  */
-export const CLUSTER_PROTOCOL = 3;
+export const CLUSTER_PROTOCOL = 4;
 
 /** The version of a member that has not reported one. */
 const FIRST_PROTOCOL = 1;

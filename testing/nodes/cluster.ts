@@ -75,6 +75,12 @@ export interface ClusterOptions {
    */
   readonly prepare?: (root: string) => Promise<void>;
   /**
+   * Called with each node's flags before the first node starts.
+   *
+   * @default {nothing}
+   */
+  readonly beforeStart?: (flags: readonly string[]) => Promise<void>;
+  /**
    * Called with the cluster's root directory after the nodes exit and before it is removed. Use it to stop processes
    * that outlive their node.
    *
@@ -179,7 +185,7 @@ export async function startCluster(
         await giveToNodes(path);
       }
     } else await giveToNodes(root);
-    nodes.push(...createNodes(root, options));
+    nodes.push(...await createNodes(root, options));
     await cluster.ready(options.readyTimeoutMs);
     return cluster;
   } catch (error) {
@@ -260,10 +266,10 @@ async function agreedLeader(
   return up.find((node) => node.id === ids[0]) ?? null;
 }
 
-function createNodes(
+async function createNodes(
   root: string,
   options: ClusterOptions,
-): ClusterNode[] {
+): Promise<ClusterNode[]> {
   const size = options.size ?? 3;
   const ports = allocatePorts(2 * size);
   const places = Array.from(
@@ -275,10 +281,14 @@ function createNodes(
       ),
   );
   const members = places.map(({ id, raft }) => `${id}@${raft}`).join(",");
-  return places.map((place) => {
-    const flags = { "cluster-members": members };
-    return createNode(place, wordsOf(root, options, place, flags));
-  });
+  const planned = places.map((place) => ({
+    place,
+    words: wordsOf(root, options, place, { "cluster-members": members }),
+  }));
+  for (const { words } of planned) {
+    await options.beforeStart?.(words.slice(words.indexOf("serve") + 1));
+  }
+  return planned.map(({ place, words }) => createNode(place, words));
 }
 
 function placeOf(

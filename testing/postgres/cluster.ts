@@ -23,7 +23,7 @@ import {
 import type { WireAddress } from "./wire.ts";
 
 /** Options for {@linkcode startPgCluster}. */
-export interface PgClusterOptions {
+export interface PgClusterOptions extends Pick<ClusterOptions, "beforeStart"> {
   /**
    * The number of initial members with PostgreSQL.
    *
@@ -260,8 +260,9 @@ export async function withPgCluster<T>(
 
 /** Returns the options that do not depend on PostgreSQL. */
 function startOf(options: PgClusterOptions): ClusterOptions {
-  const { directory, command, readyTimeoutMs } = options;
+  const { directory, command, readyTimeoutMs, beforeStart } = options;
   return {
+    ...beforeStart && { beforeStart },
     ...directory === undefined ? {} : { directory },
     ...command === undefined ? {} : { command },
     ...readyTimeoutMs === undefined ? {} : { readyTimeoutMs },

@@ -1,9 +1,18 @@
 import * as v from "valibot";
+import {
+  makeTestTarget,
+  untilBackups,
+  untilRestorable,
+} from "../../testing/postgres/backup_kit.ts";
 import { createScramVerifier } from "../../pg/instance/mod.ts";
 import { present } from "../../base/mod.ts";
 import { STATUS_RESPONSE } from "../../server/schemas/mod.ts";
 import { until } from "../../testing/nodes/mod.ts";
-import type { PgCluster } from "../../testing/postgres/mod.ts";
+import {
+  type PgCluster,
+  type PgNode,
+  withPgCluster,
+} from "../../testing/postgres/mod.ts";
 import { withJoinNode } from "../../testing/server/api/join_kit.ts";
 import type { ApiExample } from "./markdown.ts";
 import { recordForeignRoutes } from "./record_foreign.ts";
@@ -176,26 +185,73 @@ export async function recordExamples(
     ...examples,
     ...await recordSessions(cluster),
     ...await recordJoin(),
+    ...await recordBackups(),
     ...await recordForeignRoutes(cluster),
   ];
+}
+
+async function recordCall(
+  { agent }: PgNode,
+  path: string,
+  fields?: object,
+  method = fields ? "POST" : "GET",
+): Promise<ApiExample> {
+  const request = { method, body: fields ? JSON.stringify(fields) : null };
+  const headers = { "content-type": "application/json" };
+  const response = await agent.client.fetch(path, { ...request, headers });
+  if (!response.ok) throw new Error(await response.text());
+  return { ...request, path, response: (await response.text()).trim() };
+}
+
+/** These routes need a backup target. */
+async function recordBackups(): Promise<ApiExample[]> {
+  await using target = await makeTestTarget();
+  return await withPgCluster(
+    { size: 1, flags: target.flags },
+    async (cluster) => {
+      const node = cluster.node(1);
+      await untilBackups(
+        cluster,
+        "a backup is tested",
+        ({ archive }) => archive?.tested_at_ms,
+      );
+      const listed = await recordCall(node, "/v1/backups");
+      const started = await recordCall(node, "/v1/backup-job", {
+        kind: "incremental",
+        name: "before-migration",
+      });
+      await untilRestorable(cluster);
+      const deleted = await recordCall(
+        node,
+        "/v1/backups/before-migration",
+        undefined,
+        "DELETE",
+      );
+      await recordCall(node, "/v1/backup-job", { kind: "test" });
+      const cancelled = await recordCall(
+        node,
+        "/v1/backup-job",
+        undefined,
+        "DELETE",
+      );
+      return [
+        {
+          ...listed,
+          response: listed.response.replace(target.path, "/mnt/backups/shop"),
+        },
+        started,
+        deleted,
+        cancelled,
+      ];
+    },
+  );
 }
 
 /** These routes need a session that runs a statement. */
 async function recordSessions(cluster: PgCluster): Promise<ApiExample[]> {
   const { primary } = await cluster.settled();
-  const record = async (path: string, fields?: object): Promise<ApiExample> => {
-    const request = {
-      method: fields ? "POST" : "GET",
-      body: fields ? JSON.stringify(fields) : null,
-    };
-    const headers = { "content-type": "application/json" };
-    const response = await primary.agent.client.fetch(path, {
-      ...request,
-      headers,
-    });
-    if (!response.ok) throw new Error(await response.text());
-    return { ...request, path, response: (await response.text()).trim() };
-  };
+  const record = (path: string, fields?: object): Promise<ApiExample> =>
+    recordCall(primary, path, fields);
   using client = await primary.connect();
   const sleeping = client.query("select pg_sleep(60)").catch(() => {});
   const listed = await until(async () => {

@@ -124,7 +124,8 @@ Deno.test("the commands of docs/simulator.md work, with fewer seeds and planted 
     ...fewer,
     "--planted": "--planted pg_lowest_wins",
   }) +
-    docBlock("docs/simulator.md#pg", fewer);
+    docBlock("docs/simulator.md#pg", fewer) +
+    docBlock("docs/simulator.md#archive", fewer);
   await using process = startProcess({
     name: "simulators",
     command: "bash",

@@ -1,5 +1,6 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
+import { makeTestTarget } from "../../testing/postgres/backup_kit.ts";
 import {
   makeAuthority,
   withCertificates,
@@ -146,8 +147,9 @@ Deno.test({
         // On a busy machine, only the kill should change the primary.
         "raft-election-timeout": "3s",
       };
+      await using target = await makeTestTarget();
       await withPgCluster(
-        { flags, readyTimeoutMs: START_MS },
+        { flags: { ...flags, ...target.flags }, readyTimeoutMs: START_MS },
         async (cluster) => {
           await using prometheus = await startPrometheus(
             join(cluster.root, "prometheus"),

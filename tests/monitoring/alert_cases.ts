@@ -125,6 +125,16 @@ export const ALERT_CASES: readonly {
     quiet: [{ pgraft_postgresql_slot_lost: 0 }],
   },
   {
+    alert: "PgraftArchiveBehind",
+    fires: { pgraft_backup_archive_lag_seconds: 61 },
+    quiet: [{ pgraft_backup_archive_lag_seconds: 2 }],
+  },
+  {
+    alert: "PgraftBackupProblem",
+    fires: { pgraft_backup_problems: 1 },
+    quiet: [{ pgraft_backup_problems: 0 }],
+  },
+  {
     alert: "PgraftDiskLow",
     fires: { pgraft_disk_free_bytes: 14, pgraft_disk_size_bytes: 100 },
     quiet: [{ pgraft_disk_free_bytes: 16 }],

@@ -177,6 +177,24 @@ export const ALERT_RULES: readonly AlertRule[] = [
       "pgraft recreates its own slots. Drop any other, and set its consumer up again. Consider a higher `max_slot_wal_keep_size`.",
   },
   {
+    name: "PgraftArchiveBehind",
+    severity: "critical",
+    expr: "min by (job) (pgraft_backup_archive_lag_seconds) > 60",
+    after: "2m",
+    summary: "The WAL archive is more than a minute behind",
+    advice:
+      "`pgraft ctl backup list` says why. Mend the target before the waiting WAL exceeds `max_backlog`.",
+  },
+  {
+    name: "PgraftBackupProblem",
+    severity: "warning",
+    expr: "min by (job) (pgraft_backup_problems) > 0",
+    after: "10m",
+    summary:
+      "A backup or test restore is missing or has failed, or the archive has a gap",
+    advice: "`pgraft ctl backup list` names the problem and its remedy.",
+  },
+  {
     name: "PgraftDiskLow",
     severity: "warning",
     expr:

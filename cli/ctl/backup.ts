@@ -1,0 +1,288 @@
+import {
+  BACKUP_JOB_RESPONSE,
+  BACKUP_RESPONSE,
+  type BackupJson,
+  BACKUPS_RESPONSE,
+  type BackupsJson,
+} from "../../server/schemas/mod.ts";
+import { type CliCommand, type CommandGroup, defineGroup } from "../command.ts";
+import { CommandFailure, EXIT } from "../exit_codes.ts";
+import { flagOption, optionalArgument, requiredArgument } from "../options.ts";
+import { escapeLine } from "../style.ts";
+import { textType } from "../text_types.ts";
+import { CONFIRM_OPTIONS, mayProceed } from "./confirmation.ts";
+import { formatRoundedBytes } from "./postgres.ts";
+import { followWork, waitTimeoutOption } from "./progress.ts";
+import {
+  ctlCommand,
+  type CtlSession,
+  printResult,
+  printSuccess,
+} from "./session.ts";
+import { formatElapsed } from "./status.ts";
+import { formatCell, formatUtc, tableLines } from "./table.ts";
+
+const LIST_COMMAND = "pgraft ctl backup list";
+const BACKUP_TYPE = textType("BACKUP");
+const WAIT_OPTIONS = { timeout: waitTimeoutOption(1440) };
+
+function fetchBackups({ client }: CtlSession): Promise<BackupsJson> {
+  return client.get(BACKUPS_RESPONSE, "/v1/backups");
+}
+
+async function runJob(session: CtlSession, body: object): Promise<number> {
+  const started = await session.client.call(BACKUP_JOB_RESPONSE, {
+    method: "POST",
+    path: "/v1/backup-job",
+    body,
+    isIdempotent: false,
+    checkCommand: LIST_COMMAND,
+  });
+  const name = `Job ${started.id}`;
+  const ended = await followWork(session, {
+    name,
+    hint: `${LIST_COMMAND} shows it; pgraft ctl backup cancel ends it`,
+    look: async () => {
+      const job = (await fetchBackups(session)).jobs.find(({ id }) =>
+        id === started.id
+      ) ?? started;
+      return job.state === "done" || job.state === "failed"
+        ? { text: "", result: job }
+        : {
+          text: job.text && `Node ${job.member_id}: ${job.text}`,
+          result: null,
+        };
+    },
+  });
+  if (ended.state === "failed") {
+    throw new CommandFailure(
+      `${name} has failed on node ${ended.member_id}. ${ended.text}`,
+      EXIT.failure,
+    );
+  }
+  await printSuccess(session, ended, escapeLine(ended.text));
+  return EXIT.ok;
+}
+
+function* summaryLines(
+  { health, archive, jobs }: BackupsJson,
+): Generator<string> {
+  yield health?.text ??
+    "There are no backups: set target in [backup] on all data members";
+  yield* health?.problems ?? [];
+  if (!archive) return;
+  yield `Archive ${archive.id} in ${archive.target}, up to ${archive.lsn}`;
+  if (archive.restorable_from_ms !== null) {
+    yield `Every second after ${
+      formatUtc(archive.restorable_from_ms)
+    } can be restored`;
+  }
+  yield* archive.gaps.map((gap) =>
+    `Gap after ${
+      formatUtc(gap.after_ms)
+    }, from ${gap.from_lsn} to ${gap.to_lsn}: ${gap.why}`
+  );
+  const job = jobs.at(-1);
+  if (job && job.state !== "done") {
+    yield `Job ${job.id}, ${job.kind}, ${job.state}${
+      job.text && ` on node ${job.member_id}: ${job.text}`
+    }`;
+  }
+}
+
+const LIST: CliCommand = ctlCommand({
+  path: "ctl backup list",
+  summary: "Say what can be restored, and list the base backups",
+  examples: [{
+    line: LIST_COMMAND,
+    does: "See how far back and how near the archive reaches",
+  }],
+  options: {},
+  args: {},
+  run: async (_call, session) => {
+    const all = await fetchBackups(session);
+    const rows = all.backups.map((
+      one,
+    ) => [
+      one.id,
+      one.parent ? "incr" : "full",
+      formatUtc(one.ended_at_ms),
+      formatRoundedBytes(one.stored_bytes),
+      formatCell(one.name),
+    ]);
+    const table = rows.length === 0 ? [] : [
+      "",
+      ...tableLines(
+        ["BACKUP", "TYPE", "ENDED", "STORED", "NAME"],
+        rows,
+        session.paint,
+      ),
+    ];
+    await printResult(
+      session,
+      session.output === "csv" ? { backups: all.backups } : all,
+      [...summaryLines(all).map((line) => escapeLine(line)), ...table].join(
+        "\n",
+      ),
+    );
+    return EXIT.ok;
+  },
+});
+
+function backupLines(backup: BackupJson): string[] {
+  return [
+    `Backup:    ${backup.id}${backup.name ? `, ${backup.name}` : ""}`,
+    `Type:      ${backup.parent ? `incremental, on ${backup.parent}` : "full"}`,
+    `Ended:     ${
+      formatUtc(backup.ended_at_ms)
+    } on node ${backup.member_id}, after ${
+      formatElapsed(backup.ended_at_ms - backup.started_at_ms)
+    }`,
+    `Size:      ${formatRoundedBytes(backup.database_bytes)}, stored in ${
+      formatRoundedBytes(backup.stored_bytes)
+    }`,
+    `WAL:       ${backup.start_lsn} to ${backup.end_lsn} on timeline ${backup.timeline}`,
+    `Later WAL: ${
+      backup.reaches_present
+        ? "whole, up to the present"
+        : "ends before the present"
+    }`,
+  ].map((line) => escapeLine(line));
+}
+
+const SHOW: CliCommand = ctlCommand({
+  path: "ctl backup show",
+  summary: "Show one base backup",
+  examples: [{ line: "pgraft ctl backup show", does: "See the newest" }],
+  options: {},
+  args: {
+    backup: optionalArgument(
+      BACKUP_TYPE,
+      "Its ID or name; by default the newest",
+    ),
+  },
+  run: async ({ args }, session) => {
+    const backup = (await fetchBackups(session)).backups.findLast((
+      { id, name },
+    ) => [null, id, name].includes(args.backup));
+    if (!backup) {
+      throw new CommandFailure(
+        `There is no such backup; ${LIST_COMMAND} shows them`,
+        EXIT.failure,
+      );
+    }
+    await printResult(session, backup, backupLines(backup).join("\n"));
+    return EXIT.ok;
+  },
+});
+
+const CREATE: CliCommand = ctlCommand({
+  path: "ctl backup create",
+  summary: "Make a base backup now, on a standby if there is one",
+  about: [
+    "It stores the pages that have changed since the last backup. A named backup expires like any other.",
+  ],
+  examples: [{
+    line: "pgraft ctl backup create before-migration",
+    does: "Make one with a name, and wait for it",
+  }],
+  options: { full: flagOption({ help: "Store all pages" }), ...WAIT_OPTIONS },
+  args: { name: optionalArgument(textType("NAME"), "A name to restore it by") },
+  run: ({ options, args }, session) =>
+    runJob(session, {
+      kind: options.full ? "full" : "incremental",
+      name: args.name,
+    }),
+});
+
+const VERIFY: CliCommand = ctlCommand({
+  path: "ctl backup verify",
+  summary: "Restore on a member as a test, and check every page",
+  examples: [{
+    line: "pgraft ctl backup verify",
+    does: "Prove that the present can be restored",
+  }],
+  options: WAIT_OPTIONS,
+  args: {
+    backup: optionalArgument(
+      BACKUP_TYPE,
+      "Its ID or name; by default the newest with all WAL after it",
+    ),
+  },
+  run: ({ args }, session) =>
+    runJob(session, { kind: "test", backup: args.backup }),
+});
+
+const CANCEL: CliCommand = ctlCommand({
+  path: "ctl backup cancel",
+  summary: "End the backup or test restore that is under way",
+  about: ["It counts as failed, so a scheduled one is tried again."],
+  examples: [{
+    line: "pgraft ctl backup cancel",
+    does: "End it, and remove what it has stored",
+  }],
+  options: {},
+  args: {},
+  run: async (_call, session) => {
+    const job = await session.client.call(BACKUP_JOB_RESPONSE, {
+      method: "DELETE",
+      path: "/v1/backup-job",
+      isIdempotent: false,
+      checkCommand: LIST_COMMAND,
+    });
+    await printSuccess(session, job, escapeLine(`Job ${job.id} is cancelled`));
+    return EXIT.ok;
+  },
+});
+
+const DELETE: CliCommand = ctlCommand({
+  path: "ctl backup delete",
+  summary: "Delete a base backup before it expires",
+  about: [
+    "It refuses one that another builds on, and the last one from which the present can be restored.",
+  ],
+  examples: [{
+    line: "pgraft ctl backup delete before-migration",
+    does: "Ask, and delete it",
+  }],
+  options: CONFIRM_OPTIONS,
+  args: { backup: requiredArgument(BACKUP_TYPE, "Its ID or name") },
+  run: async ({ options, args }, session) => {
+    const { call } = session.client;
+    const { id } = await call(BACKUP_RESPONSE, {
+      method: "DELETE",
+      path: `/v1/backups/${encodeURIComponent(args.backup)}?dry_run=true`,
+      isIdempotent: true,
+      isLocal: true,
+    });
+    if (
+      !await mayProceed(session, options, [
+        `Backup ${id} is deleted. If it is the oldest, the time before the next one can't be restored any more.`,
+      ])
+    ) return EXIT.ok;
+    const backup = await call(BACKUP_RESPONSE, {
+      method: "DELETE",
+      path: `/v1/backups/${encodeURIComponent(id)}`,
+      isIdempotent: false,
+      checkCommand: LIST_COMMAND,
+    });
+    await printSuccess(session, backup, escapeLine(`Backup ${id} is deleted`));
+    return EXIT.ok;
+  },
+});
+
+/** The commands of backups that call a node. */
+export const BACKUP_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
+  defineGroup({
+    path: "ctl backup",
+    summary: "Base backups and the WAL archive",
+    examples: [{ line: LIST_COMMAND, does: "See what can be restored" }],
+    options: {},
+  }),
+  LIST,
+  SHOW,
+  CREATE,
+  VERIFY,
+  CANCEL,
+  DELETE,
+];

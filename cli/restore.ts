@@ -1,0 +1,219 @@
+import { messageOf, resetPriority } from "../base/mod.ts";
+import type { OpenPreview } from "../server/mod.ts";
+import { type CliCommand, type CliContext, defineCommand } from "./command.ts";
+import { CONFIRM_OPTIONS } from "./ctl/confirmation.ts";
+import { CTL_OPTIONS } from "./ctl/session.ts";
+import { CommandFailure, EXIT } from "./exit_codes.ts";
+import { loadLocalConfig, NODE_FLAGS } from "./node_flags.ts";
+import {
+  flagOption,
+  type OptionValues,
+  requiredArgument,
+  requiredOption,
+  restArguments,
+  valueOption,
+} from "./options.ts";
+import { WANTED_STATE_TYPE, type WantedState } from "./restore_target.ts";
+import { escapeLines } from "./style.ts";
+import { textType } from "./text_types.ts";
+
+const WHEN_OPTION = requiredOption(WANTED_STATE_TYPE, {
+  help:
+    `The state: ${WANTED_STATE_TYPE.allowed}; without a zone, this machine's applies`,
+});
+const SHARED_OPTIONS = {
+  archive: valueOption(textType("ID"), {
+    help: "Which of the target's archives, if several have that state",
+  }),
+  from: valueOption(textType("BACKUP"), {
+    help: "Begin with this backup, if a newer one is damaged",
+  }),
+  dryRun: CONFIRM_OPTIONS.dryRun,
+};
+const PREVIEW_OPTIONS = { ...CTL_OPTIONS, ...SHARED_OPTIONS };
+const ABOUT_PREVIEW =
+  "Run it on a member's machine that has room for a second copy. The cluster is not changed. " +
+  "The copy has only a socket, and Ctrl-C removes it. pgraft restore founds a new cluster instead.";
+
+interface RestoreRequest extends OptionValues<typeof SHARED_OPTIONS> {
+  readonly to: WantedState;
+  readonly preview: boolean;
+  readonly here: boolean;
+  /** The node's settings, as flags. */
+  readonly settings: readonly string[];
+}
+
+function previewText(
+  { text, socketDir, port, superuser }: OpenPreview,
+): string {
+  const login = `-h ${socketDir} -p ${port} -U ${superuser}`;
+  return [
+    text,
+    "It is open for reading until Ctrl-C. As root or as the node's user:",
+    `  psql ${login} DATABASE`,
+    `  pg_dump ${login} -t TABLE DATABASE`,
+  ].join("\n");
+}
+
+async function restore(
+  { to, archive, from, dryRun, preview, here, settings }: RestoreRequest,
+  context: CliContext,
+): Promise<number> {
+  const { io } = context;
+  const config = await loadLocalConfig(context, settings, {
+    makesDirectories: true,
+  });
+  // The work must not outrank a running PostgreSQL.
+  resetPriority();
+  const server = await import("../server/mod.ts");
+  const interrupt = new AbortController();
+  const { signal } = interrupt;
+  const release = io.onInterrupt(() => interrupt.abort(), [
+    "SIGHUP",
+    "SIGTERM",
+  ]);
+  let [printed, printing] = ["", Promise.resolve()];
+  const onProgress = (text: string): void => {
+    const step = text.replace(/\d %$/, "");
+    if (step !== printed) {
+      printing = printing.then(() => io.err(`${escapeLines(text)}\n`)).catch(
+        () => {},
+      );
+    }
+    printed = step;
+  };
+  const print = (text: string): Promise<void> =>
+    printing.then(() => io.out(`${escapeLines(text)}\n`));
+  const options = {
+    to: to(io.now()),
+    archive,
+    from,
+    isHere: here,
+    isDryRun: dryRun,
+    signal,
+    onProgress,
+  };
+  try {
+    if (preview) {
+      await server.previewRestore(
+        config,
+        options,
+        (open) => print(previewText(open)),
+      );
+    } else {await print(
+        (await server.restoreLocalNode(config, options)).join("\n"),
+      );}
+    return EXIT.ok;
+  } catch (error) {
+    onProgress(
+      `Nothing was restored. ${
+        signal.aborted ? "It was interrupted" : messageOf(error)
+      }`,
+    );
+    return signal.aborted ? EXIT.interrupted : EXIT.failure;
+  } finally {
+    await printing;
+    release();
+  }
+}
+
+function previewHere(
+  to: WantedState,
+  options: OptionValues<typeof PREVIEW_OPTIONS>,
+  context: CliContext,
+): Promise<number> {
+  const { api, cluster, config, json, output } = options;
+  if (api.length > 0 || cluster !== null || json || output !== null) {
+    throw new CommandFailure(
+      "This command works on this machine's node, and prints text: leave out --api, PGRAFT_API, --cluster and --output",
+      EXIT.usage,
+    );
+  }
+  return restore({
+    ...options,
+    to,
+    preview: true,
+    here: false,
+    settings: config === null ? [] : ["--config", config],
+  }, context);
+}
+
+/** `pgraft restore`. */
+export const RESTORE_COMMAND: CliCommand = defineCommand({
+  path: "restore",
+  summary: "Found a new cluster from a backup, at any second of its archive",
+  about: [
+    "Run it before the nodes' first start, on the member with the lowest ID or on all. That one restores, and the others " +
+    "clone it once they are started. It overwrites nothing. docs/backup.md has the steps.",
+  ],
+  examples: [
+    {
+      line: "pgraft restore --target s3://backups/shop --to latest",
+      does: "Restore all that the archive has",
+    },
+    {
+      line: "pgraft restore --to 14:05:30 --preview",
+      does: "Look at that second beside the running cluster",
+    },
+  ],
+  options: {
+    to: WHEN_OPTION,
+    target: valueOption(textType("TARGET"), {
+      help: "Where the backups are; by default target in [backup]",
+    }),
+    here: flagOption({
+      help:
+        "Restore on this node, whatever its ID; never on two, which would make two clusters",
+    }),
+    preview: flagOption({
+      help: "Open the state read-only until Ctrl-C, and found nothing",
+    }),
+    ...SHARED_OPTIONS,
+  },
+  args: {
+    settings: restArguments("SETTING", "The settings of this node, as flags"),
+  },
+  ownFlags: NODE_FLAGS,
+  run: ({ options, args }, context) =>
+    restore({
+      ...options,
+      settings: [
+        ...args.settings,
+        ...options.target === null ? [] : [`--backup-target=${options.target}`],
+      ],
+    }, context),
+});
+
+/** The commands of ctl that open a preview. */
+export const PREVIEW_COMMANDS: readonly CliCommand[] = [
+  defineCommand({
+    path: "ctl backup restore",
+    summary: "Open a backup read-only beside the cluster",
+    about: [ABOUT_PREVIEW],
+    examples: [{
+      line: "pgraft ctl backup restore before-migration",
+      does: "See the database as that backup has it",
+    }],
+    options: PREVIEW_OPTIONS,
+    args: { backup: requiredArgument(textType("BACKUP"), "Its ID or name") },
+    run: ({ options, args }, context) =>
+      previewHere(
+        () => ({ kind: "name", name: args.backup }),
+        options,
+        context,
+      ),
+  }),
+  defineCommand({
+    path: "ctl rescue",
+    summary:
+      "Open a past second read-only beside the cluster, to copy data back",
+    about: [ABOUT_PREVIEW],
+    examples: [{
+      line: "pgraft ctl rescue --time 14:05:30",
+      does: "See the database before a DROP TABLE",
+    }],
+    options: { time: WHEN_OPTION, ...PREVIEW_OPTIONS },
+    args: {},
+    run: ({ options }, context) => previewHere(options.time, options, context),
+  }),
+];

@@ -1,0 +1,299 @@
+import { join } from "node:path";
+import {
+  forEachInParallel,
+  type Lsn,
+  nullIfMissing,
+  pause,
+  readFully,
+  systemClock,
+} from "../../base/mod.ts";
+import {
+  backupKeys,
+  type BaseBackup,
+  createJsonObject,
+  type ObjectStore,
+  readJsonObject,
+} from "../archive/mod.ts";
+import {
+  type BackupFile,
+  type DedicatedConnection,
+  listBackup,
+  parseControl,
+  readControl,
+  requireLsn,
+  startBackupStatement,
+  stopBackupStatement,
+  WAL_END_QUERY,
+} from "../instance/mod.ts";
+import {
+  type BackupManifest,
+  type BackupProgress,
+  encodePart,
+  type PartPiece,
+  percentOf,
+} from "./manifest.ts";
+import {
+  DATA_PAGE_BYTES,
+  databaseOfMainFork,
+  isPageUnchanged,
+} from "./pages.ts";
+
+const PART_BYTES = 8 * 1024 * 1024;
+const READ_BYTES = 1024 * 1024;
+/** A part ends at this many pieces, so that their list fits into the room for it. */
+const MAX_PIECES = 512;
+const INDEX_BYTES = 1024 * 1024;
+const MAX_UPLOADS = 4;
+/** The start includes a checkpoint. */
+const STATEMENT_TIMEOUT_MS = 3_600_000;
+const CONTROL_FILE = "global/pg_control";
+const CLOCK = systemClock();
+
+/** Options of {@linkcode copyBaseBackup}. */
+export interface BaseBackupOptions
+  extends Pick<BackupManifest, "major" | "superuser" | "config"> {
+  readonly id: string;
+  readonly store: ObjectStore;
+  readonly dataDir: string;
+  /** A time before the checkpoint at which the backup starts. */
+  readonly requestedAtMs: number;
+  /** PostgreSQL gives the backup up when this session ends. */
+  readonly session: DedicatedConnection;
+  /** A backup on this server's history, whose unchanged pages are left out. */
+  readonly parent: BaseBackup | null;
+  /** The bytes to read per second at most; 0 for no limit. */
+  readonly maxRate: number;
+  readonly signal: AbortSignal;
+  readonly onProgress: BackupProgress;
+}
+
+/** The part that is being filled. */
+interface Part {
+  readonly buffer: Uint8Array<ArrayBuffer>;
+  readonly pieces: PartPiece[];
+  bytes: number;
+}
+
+interface Copying {
+  readonly options: BaseBackupOptions;
+  readonly listed: readonly BackupFile[];
+  /** The parent's sizes of the files whose pages tell when they changed. */
+  readonly known: ReadonlyMap<string, number>;
+  /** The files with the sizes that were read. */
+  readonly files: BackupFile[];
+  parts: number;
+}
+
+function emptyPart(): Part {
+  return {
+    buffer: new Uint8Array(PART_BYTES + READ_BYTES + INDEX_BYTES),
+    pieces: [],
+    bytes: 0,
+  };
+}
+
+/** Of the bytes that were just read to the end of the part, keeps those that the parent lacks. */
+function keepChanges(
+  part: Part,
+  [path, offset, length]: PartPiece,
+  knownBytes: number,
+  sinceLsn: Lsn,
+): void {
+  const { buffer, pieces } = part;
+  const read = buffer.subarray(part.bytes, part.bytes + length);
+  const step = knownBytes > offset ? DATA_PAGE_BYTES : length;
+  for (let at = 0; at < length; at += step) {
+    const page = read.subarray(at, at + step);
+    if (offset + at + step <= knownBytes && isPageUnchanged(page, sinceLsn)) {
+      continue;
+    }
+    if (page.byteOffset !== part.bytes) buffer.set(page, part.bytes);
+    part.bytes += page.length;
+    const [lastPath, lastOffset = 0, lastLength = 0] = pieces.at(-1) ?? [];
+    if (lastPath === path && lastOffset + lastLength === offset + at) {
+      pieces[pieces.length - 1] = [path, lastOffset, lastLength + page.length];
+    } else pieces.push([path, offset + at, page.length]);
+  }
+}
+
+/** The server may write pg_control during a read, and no WAL repairs that file. */
+async function readControlFile(
+  path: string,
+  into: Uint8Array,
+): Promise<number> {
+  const reads = [
+    await Deno.readFile(path),
+    await Deno.readFile(path),
+    await Deno.readFile(path),
+  ];
+  const stable = reads.find((one) => typeof parseControl(one) !== "string");
+  if (!stable) throw new Error(`${path} has a wrong checksum: check the disk`);
+  into.set(stable);
+  return stable.length;
+}
+
+/** A file is read up to its listed size, and skipped if it is gone: the WAL has all later changes. */
+async function* readParts(
+  { options, listed, known, files }: Copying,
+): AsyncGenerator<Part> {
+  const { dataDir, signal, maxRate, parent } = options;
+  const totalBytes = listed.reduce((sum, { bytes }) => sum + bytes, 0);
+  let [part, doneBytes, dueMs] = [emptyPart(), 0, CLOCK.nowMs()];
+  for (const { path, bytes: listedBytes } of listed) {
+    using file = await nullIfMissing(Deno.open(join(dataDir, path)));
+    if (file === null) continue;
+    // Other files than relations may have been replaced by longer ones.
+    const bytes = databaseOfMainFork(path) === null
+      ? (await file.stat()).size
+      : listedBytes;
+    let offset = 0;
+    while (offset < bytes) {
+      signal.throwIfAborted();
+      const into = part.buffer.subarray(
+        part.bytes,
+        part.bytes + Math.min(READ_BYTES, bytes - offset),
+      );
+      const length = await (path === CONTROL_FILE
+        ? readControlFile(join(dataDir, path), into)
+        : readFully(file, into));
+      keepChanges(
+        part,
+        [path, offset, length],
+        known.get(path) ?? 0,
+        parent?.startLsn ?? 0,
+      );
+      offset += length;
+      options.onProgress(
+        `Copying, ${percentOf(doneBytes += length, totalBytes)}`,
+      );
+      if (part.bytes >= PART_BYTES || part.pieces.length >= MAX_PIECES) {
+        yield part;
+        part = emptyPart();
+      }
+      // A stall earns no more than a second's worth.
+      if (maxRate > 0) {
+        dueMs = Math.max(dueMs, CLOCK.nowMs() - 1000) + 1000 * length / maxRate;
+      }
+      if (dueMs > CLOCK.nowMs()) {
+        await pause(CLOCK, dueMs - CLOCK.nowMs(), signal);
+      }
+      if (length < into.length) {
+        break;
+      }
+    }
+    files.push({ path, bytes: offset });
+  }
+  yield part;
+}
+
+async function uploadParts(copying: Copying): Promise<Copying> {
+  const { store, id } = copying.options;
+  const keys = backupKeys(id);
+  await forEachInParallel(
+    readParts(copying),
+    MAX_UPLOADS,
+    ({ buffer, bytes, pieces }) =>
+      store.create(
+        keys.part(copying.parts++),
+        encodePart(buffer, bytes, pieces),
+      ),
+  );
+  if ((await store.list(keys.folder)).length >= copying.parts) return copying;
+  throw new Error(
+    "The target lacks parts that it had taken: check its storage",
+  );
+}
+
+/** A database that was made or moved since the parent has copied pages, which look older than they are. */
+function comparableFiles(
+  parent: BackupManifest,
+  databases: BackupManifest["databases"],
+): Map<string, number> {
+  return new Map(parent.files.flatMap(({ path, bytes }) => {
+    const database = databaseOfMainFork(path) ?? "";
+    return database in databases &&
+        databases[database] === parent.databases[database]
+      ? [[path, bytes]]
+      : [];
+  }));
+}
+
+/** No restore could replay its creation, without which the backup is not consistent. */
+async function refuseNewTablespace(
+  { dataDir, requestedAtMs }: BaseBackupOptions,
+): Promise<void> {
+  const changedAtMs =
+    (await Deno.stat(join(dataDir, "pg_tblspc"))).mtime?.getTime() ?? 0;
+  if (changedAtMs > requestedAtMs && changedAtMs <= Date.now()) {
+    throw new Error(
+      "A tablespace was made or dropped meanwhile: make the backup again",
+    );
+  }
+}
+
+/** Copies a running server's files into the archive. The caller enters it in the catalog once its WAL is there. */
+export async function copyBaseBackup(
+  options: BaseBackupOptions,
+): Promise<
+  Pick<BaseBackup, "parent" | "startLsn" | "endLsn" | "databaseBytes">
+> {
+  const { id, store, dataDir, session, major, superuser, config, parent } =
+    options;
+  const run = <T>(text: string, ...params: string[]): Promise<T[]> =>
+    session.run<T>(text, params, STATEMENT_TIMEOUT_MS);
+  const control = await readControl(dataDir);
+  if (typeof control === "string") {
+    throw new Error(
+      `The pg_control of ${dataDir} can't be used, ${control}: check the disk`,
+    );
+  }
+  const { hasChecksums } = control;
+  const former = parent &&
+    await readJsonObject<BackupManifest>(store, backupKeys(parent.id).manifest);
+  const [start] = await run<{ lsn: string }>(
+    startBackupStatement(major),
+    `pgraft ${id}`,
+  );
+  const rows = await run<{ oid: string; xmin: string }>(
+    "select oid::pg_catalog.text, xmin::pg_catalog.text from pg_catalog.pg_database where pg_catalog.current_setting('block_size') = $1",
+    String(DATA_PAGE_BYTES),
+  );
+  const databases = Object.fromEntries(
+    rows.map(({ oid, xmin }) => [oid, xmin]),
+  );
+  // Enabling checksums changes all pages without a WAL record.
+  const known = former?.hasChecksums === hasChecksums
+    ? comparableFiles(former, databases)
+    : new Map();
+  const listing = await listBackup(dataDir);
+  const { files, parts } = await uploadParts({
+    options,
+    listed: listing.files,
+    known,
+    files: [],
+    parts: 0,
+  });
+  const [stop] = await run<{ lsn: string; label: string }>(
+    stopBackupStatement(major),
+  );
+  const [end] = await run<{ lsn: string }>(WAL_END_QUERY);
+  await refuseNewTablespace(options);
+  const manifest: BackupManifest = {
+    ...listing,
+    files,
+    parts,
+    major,
+    superuser,
+    config,
+    hasChecksums,
+    databases,
+    label: stop?.label ?? "",
+  };
+  await createJsonObject(store, backupKeys(id).manifest, manifest);
+  return {
+    parent: parent && known.size > 0 ? parent.id : null,
+    startLsn: requireLsn(start?.lsn),
+    endLsn: Math.max(requireLsn(stop?.lsn), requireLsn(end?.lsn)),
+    databaseBytes: files.reduce((sum, { bytes }) => sum + bytes, 0),
+  };
+}

@@ -1,0 +1,57 @@
+import type { ConfigVersion } from "../cluster/mod.ts";
+import type { BackupListing } from "../instance/mod.ts";
+
+/** Everything about a backup but its files' content. It lists all files, also those without a change. */
+export interface BackupManifest extends BackupListing {
+  readonly major: number;
+  readonly superuser: string;
+  readonly hasChecksums: boolean;
+  /** By directory name, the transaction that last changed a database's row in `pg_database`. */
+  readonly databases: Readonly<Record<string, string>>;
+  /** The cluster's parameters and pg_hba rules, for the cluster that is founded from it. */
+  readonly config: ConfigVersion | null;
+  /** The text of `backup_label`. */
+  readonly label: string;
+  readonly parts: number;
+}
+
+/** Receives what long work does now. A text may end with a percentage. */
+export type BackupProgress = (text: string) => void;
+
+/** Bytes of a file in a part. */
+export type PartPiece = readonly [path: string, offset: number, length: number];
+
+/** A part is the bytes of its pieces, their list as JSON, and the length of that list. The buffer must have the room. */
+export function encodePart(
+  buffer: Uint8Array<ArrayBuffer>,
+  dataBytes: number,
+  pieces: readonly PartPiece[],
+): Uint8Array<ArrayBuffer> {
+  const index = new TextEncoder().encode(JSON.stringify(pieces));
+  buffer.set(index, dataBytes);
+  new DataView(buffer.buffer).setUint32(dataBytes + index.length, index.length);
+  return buffer.subarray(0, dataBytes + index.length + 4);
+}
+
+/** Returns the pieces of a part. */
+export function decodePart(
+  part: Uint8Array,
+): { path: string; offset: number; data: Uint8Array }[] {
+  const indexBytes = new DataView(part.buffer, part.byteOffset).getUint32(
+    part.length - 4,
+  );
+  const pieces: PartPiece[] = JSON.parse(
+    new TextDecoder().decode(part.subarray(-4 - indexBytes, -4)),
+  );
+  let at = 0;
+  return pieces.map(([path, offset, length]) => ({
+    path,
+    offset,
+    data: part.subarray(at, at += length),
+  }));
+}
+
+/** Formats a share for {@linkcode BackupProgress}. */
+export function percentOf(done: number, total: number): string {
+  return `${Math.floor(100 * Math.max(0, done) / Math.max(1, done, total))} %`;
+}

@@ -1,0 +1,11 @@
+/**
+ * PostgreSQL's files on their way to and from an archive: base backups, recovery, and the check of all pages.
+ *
+ * @module
+ */
+export * from "./base_backup.ts";
+export type { BackupManifest, BackupProgress } from "./manifest.ts";
+export { verifyPageChecksums } from "./pages.ts";
+export * from "./recovery.ts";
+export * from "./temporary_server.ts";
+export * from "./unpack.ts";

@@ -1,0 +1,184 @@
+import * as v from "valibot";
+import { present } from "../../base/mod.ts";
+import {
+  activeBackupJob,
+  type ArchiveResult,
+  type BackupChange,
+  type BackupTask,
+  currentBackups,
+  findBackup,
+  type WalArchive,
+  whyNotDelete,
+} from "../../pg/archive/mod.ts";
+import type { Route, RouteCall } from "../http/mod.ts";
+import { Problem } from "../request/mod.ts";
+import {
+  BACKUP_JOB_RESPONSE,
+  BACKUP_NAME_PATTERN,
+  BACKUP_RESPONSE,
+  type BackupJobJson,
+  BACKUPS_RESPONSE,
+} from "../schemas/mod.ts";
+import {
+  backupHealthToJson,
+  backupJobToJson,
+  backupsToJson,
+  backupToJson,
+} from "./backup_status.ts";
+import {
+  type NodeContext,
+  proposeForCall,
+  requireHaForChange,
+} from "./context.ts";
+import {
+  booleanParameter,
+  defineRoute,
+  jsonAnswers,
+  jsonBody,
+  respondWith,
+  stringParameter,
+} from "./define_route.ts";
+
+const NAME = v.pipe(
+  v.string(),
+  v.regex(
+    BACKUP_NAME_PATTERN,
+    "a name has up to 63 letters, digits and _ . -, and starts with a letter",
+  ),
+);
+const JOB_BODY = v.variant("kind", [
+  v.strictObject({
+    kind: v.picklist(["full", "incremental"]),
+    name: v.optional(v.nullable(NAME), null),
+  }),
+  v.strictObject({
+    kind: v.literal("test"),
+    backup: v.optional(v.nullable(v.pipe(v.string(), v.maxLength(63))), null),
+  }),
+]);
+
+async function requireArchive(
+  context: NodeContext,
+  call: RouteCall,
+): Promise<WalArchive> {
+  await requireHaForChange(context, call).confirm();
+  const { archive } = context.machine.archive();
+  if (archive) return archive;
+  throw new Problem(
+    "conflict",
+    backupHealthToJson(context)?.problems.join(". ") ??
+      "There is no backup target: set target in [backup] on all data members, and restart pgraft",
+  );
+}
+
+/** Returns the newest job after the change. */
+async function changeBackups(
+  context: NodeContext,
+  call: RouteCall,
+  change: BackupChange,
+): Promise<BackupJobJson> {
+  const bytes = await proposeForCall(
+    context,
+    call,
+    "archive",
+    new TextEncoder().encode(JSON.stringify(change)),
+  );
+  const result: ArchiveResult = JSON.parse(new TextDecoder().decode(bytes));
+  if (result.kind === "refused") throw new Problem("conflict", result.why);
+  return backupJobToJson(present(result.newestJob, "a job"));
+}
+
+function deleteRoute(context: NodeContext): Route {
+  return defineRoute({
+    method: "DELETE",
+    path: "/v1/backups/:backup",
+    access: "administer",
+    summary: "Delete a backup that no other needs",
+    params: { backup: stringParameter("Its ID or name", { required: true }) },
+    query: { dry_run: booleanParameter("Only check that it can be deleted") },
+    answers: jsonAnswers(BACKUP_RESPONSE),
+    handle: async ({ params, query }, call) => {
+      const archive = await requireArchive(context, call);
+      const backup = findBackup(archive.backups, params.backup);
+      if (!backup) {
+        throw new Problem(
+          "not_found",
+          "There is no such backup; pgraft ctl backup list shows them",
+        );
+      }
+      const why = whyNotDelete(archive, [backup.id]);
+      if (why !== null) throw new Problem("conflict", why);
+      if (!query.dry_run) {
+        await changeBackups(context, call, {
+          type: "delete",
+          ids: [backup.id],
+        });
+      }
+      return respondWith(
+        BACKUP_RESPONSE,
+        backupToJson(backup, currentBackups(archive).includes(backup)),
+      );
+    },
+  });
+}
+
+/** The routes of backups. */
+export function backupRoutes(context: NodeContext): Route[] {
+  return [
+    defineRoute({
+      method: "GET",
+      path: "/v1/backups",
+      access: "read",
+      summary: "The archive, its backups and their jobs",
+      answers: jsonAnswers(BACKUPS_RESPONSE),
+      handle: () => respondWith(BACKUPS_RESPONSE, backupsToJson(context)),
+    }),
+    deleteRoute(context),
+    defineRoute({
+      method: "POST",
+      path: "/v1/backup-job",
+      access: "operate",
+      summary: "Start a backup or a test restore",
+      body: jsonBody(JOB_BODY),
+      answers: jsonAnswers(BACKUP_JOB_RESPONSE, [201]),
+      handle: async ({ body }, call) => {
+        await requireArchive(context, call);
+        const task: BackupTask = body;
+        return respondWith(
+          BACKUP_JOB_RESPONSE,
+          await changeBackups(context, call, {
+            type: "request",
+            task,
+            atMs: Date.now(),
+          }),
+          201,
+        );
+      },
+    }),
+    defineRoute({
+      method: "DELETE",
+      path: "/v1/backup-job",
+      access: "operate",
+      summary: "Cancel the backup or test restore that is under way",
+      answers: jsonAnswers(BACKUP_JOB_RESPONSE),
+      handle: async (_input, call) => {
+        const job = activeBackupJob(await requireArchive(context, call));
+        if (!job) {
+          throw new Problem(
+            "not_found",
+            "No backup or test restore is under way",
+          );
+        }
+        return respondWith(
+          BACKUP_JOB_RESPONSE,
+          await changeBackups(context, call, {
+            type: "fail",
+            id: job.id,
+            text: "It was cancelled",
+            atMs: Date.now(),
+          }),
+        );
+      },
+    }),
+  ];
+}

@@ -1,0 +1,61 @@
+import { messageOf } from "../../base/mod.ts";
+import type { AgentPorts } from "../../pg/agent/mod.ts";
+import {
+  currentBackups,
+  planRestore,
+  readArchiveContent,
+} from "../../pg/archive/mod.ts";
+import { restoreForStandby } from "../../pg/backup/mod.ts";
+import { grantOf } from "../../pg/cluster/mod.ts";
+import { logger } from "../observe/mod.ts";
+import type { BackupMember } from "./member.ts";
+import type { TargetCheck } from "./target_check.ts";
+
+const LOG = logger("backup");
+
+/** Lets a clone take the newest backup, if it is of this epoch and the primary still has all WAL since its start. */
+export function createArchiveClone(
+  { config, ha, state, binaries }: BackupMember,
+  targets: TargetCheck,
+): AgentPorts["copyFromArchive"] {
+  // If that copy is of no use, the next one comes from the primary.
+  let triedEpoch = 0;
+  return async (epoch, dataDir, signal) => {
+    const { archive } = state();
+    const backup = archive && currentBackups(archive).at(-1);
+    const grant = grantOf(ha.state(), epoch);
+    if (
+      !config.backup.useForClones || !backup ||
+      backup.timeline !== grant?.timeline || triedEpoch === epoch
+    ) return false;
+    if (
+      backup.startLsn <
+        (ha.reports.report(grant.winner.id)?.oldestLsn ?? Infinity)
+    ) return false;
+    triedEpoch = epoch;
+    try {
+      const content = await readArchiveContent(
+        (await targets.require(archive)).archive(archive.id),
+        archive.segmentBytes,
+      );
+      const plan = content &&
+        await planRestore(content, { kind: "name", name: backup.id });
+      if (!plan) return false;
+      await restoreForStandby(plan, {
+        binaries,
+        dataDir,
+        signal,
+        purpose: "node",
+        onProgress: () => {},
+      });
+      LOG.info("The copy came from the archive", { backup: backup.id });
+      return true;
+    } catch (error) {
+      signal.throwIfAborted();
+      LOG.warning("The archive gave no copy, so a member does", {
+        why: messageOf(error),
+      });
+      return false;
+    }
+  };
+}

@@ -1,0 +1,158 @@
+import { formatLsn } from "../../base/mod.ts";
+import {
+  type ArchiveContent,
+  type ArchiveIdentity,
+  backupChain,
+  describeRestorable,
+  findBackup,
+  planRestore,
+  readArchiveContent,
+  readJsonObject,
+  type RestorePlan,
+  type RestoreTarget,
+} from "../../pg/archive/mod.ts";
+import { ARCHIVES_FOLDER, openTarget, type TargetAccess } from "./target.ts";
+
+/** A plan, and what an operator should know about it. */
+export interface FoundPlan {
+  readonly plan: RestorePlan;
+  readonly notes: readonly string[];
+}
+
+/** What an operator asks of a restore. */
+export interface RestoreChoice {
+  readonly to: RestoreTarget;
+  /** An archive's ID; null to search all of the target. */
+  readonly archive: string | null;
+  /** The backup to begin with; null for the newest that fits. */
+  readonly from: string | null;
+}
+
+interface Candidate extends ArchiveIdentity {
+  readonly content: ArchiveContent;
+  readonly plan: RestorePlan | null;
+}
+
+function withOnlyChainOf(
+  content: ArchiveContent,
+  word: string,
+): ArchiveContent {
+  const backup = findBackup(content.backups, word);
+  return {
+    ...content,
+    backups: backup ? backupChain(content.backups, backup) : [],
+  };
+}
+
+function offers(candidates: readonly Candidate[]): string {
+  return candidates.flatMap(({ id, content }) =>
+    describeRestorable(content).map((line) => `\n  archive ${id}: ${line}`)
+  ).join("");
+}
+
+function describeTarget(to: RestoreTarget): string {
+  switch (to.kind) {
+    case "latest":
+      return "the latest state";
+    case "time":
+      return new Date(to.atMs).toISOString();
+    case "lsn":
+      return formatLsn(to.lsn);
+    case "name":
+      return `a backup or restore point named ${to.name}`;
+  }
+}
+
+/**
+ * Finds the way to a state in a target. A target has one archive for each founding and each major version.
+ *
+ * @param access The target.
+ * @param choice The state.
+ * @throws {Error} If no archive has that state, or several have. It says what would work.
+ */
+export async function findRestorePlan(
+  access: TargetAccess,
+  { to, archive: only, from }: RestoreChoice,
+): Promise<FoundPlan> {
+  const target = await openTarget(access);
+  if (target === null) {
+    throw new Error(
+      `${access.name} holds no archive of pgraft: check the target, and that it is mounted`,
+    );
+  }
+  const ids = (await target.store.list(ARCHIVES_FOLDER)).filter((id) =>
+    /^[\da-f-]+$/.test(id)
+  );
+  if (only !== null && !ids.includes(only)) {
+    throw new Error(
+      `${access.name} has no archive ${only}, but: ${ids.join(", ")}`,
+    );
+  }
+  const candidates: Candidate[] = [];
+  for (const id of only === null ? ids : [only]) {
+    const identity = await readJsonObject<ArchiveIdentity>(
+      target.store,
+      `${ARCHIVES_FOLDER}/${id}`,
+    );
+    const content = await readArchiveContent(
+      target.archive(id),
+      identity.segmentBytes,
+    );
+    if (content) {
+      candidates.push({
+        ...identity,
+        content,
+        plan: await planRestore(
+          from === null ? content : withOnlyChainOf(content, from),
+          to,
+        ),
+      });
+    }
+  }
+  const fitting = candidates.filter(({ plan }) => plan !== null);
+  const chosen = fitting.at(-1);
+  if (!chosen?.plan) {
+    throw new Error(
+      `${access.name} does not have ${describeTarget(to)}${
+        from === null ? "" : ` after a backup ${from}`
+      }. It has${offers(candidates) || " no finished backup"}`,
+    );
+  }
+  // The newest may be that of an empty cluster which was started by mistake, so it is not simply taken.
+  if (fitting.length > 1) {
+    throw new Error(
+      `Several archives have ${describeTarget(to)}. Choose one with --archive:${
+        offers(fitting)
+      }`,
+    );
+  }
+  const { plan, content, id } = chosen;
+  const unused = to.kind === "latest" && id !== ids.at(-1)
+    ? [`The newer archive ${ids.at(-1)} is not used`]
+    : [];
+  return {
+    plan,
+    notes: [...notesOn(plan, content, target.cluster), ...unused],
+  };
+}
+
+function* notesOn(
+  { backup, chain, stretch, stop, wal }: RestorePlan,
+  { backups }: ArchiveContent,
+  cluster: string,
+): Generator<string> {
+  yield `Backup ${backup.id} of the cluster ${cluster}, with WAL up to ${
+    new Date(stretch.atMs).toISOString()
+  }`;
+  if (stop.kind === "latest" && stretch !== wal.stretches.at(-1)) {
+    yield `The archive has a gap at ${
+      formatLsn(stretch.endLsn)
+    }. The WAL after it can't be used`;
+  }
+  const older = backups.findLast(({ endLsn }) =>
+    endLsn < (chain[0]?.endLsn ?? 0)
+  );
+  if (older) {
+    yield `If that backup is damaged, --from ${older.id} begins with an older one`;
+  }
+}

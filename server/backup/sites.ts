@@ -1,0 +1,29 @@
+import { basename, dirname, join } from "node:path";
+import { nullIfMissing } from "../../base/mod.ts";
+import type { TemporaryServerSite } from "../../pg/backup/mod.ts";
+import type { BackupMember } from "./member.ts";
+
+/** The numbers of the sockets. Number 1 is that of a new database's first start. */
+const SOCKET_NUMBERS = { test: 2, preview: 3 };
+
+/** Where a node keeps a temporary copy: beside its data directory. */
+export async function temporarySiteOf(
+  { config, instance, binaries }: Pick<
+    BackupMember,
+    "config" | "instance" | "binaries"
+  >,
+  use: keyof typeof SOCKET_NUMBERS,
+): Promise<Omit<TemporaryServerSite, "signal" | "onProgress">> {
+  const socketDir = await instance.socketDir();
+  const { dataDir, parameters } = config.postgresql;
+  const real = await nullIfMissing(Deno.realPath(dataDir)) ??
+    join(await Deno.realPath(dirname(dataDir)), basename(dataDir));
+  return {
+    binaries,
+    socketDir,
+    parameters,
+    port: SOCKET_NUMBERS[use],
+    purpose: "temporary",
+    dataDir: `${real}.pgraft-${use}`,
+  };
+}

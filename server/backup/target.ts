@@ -1,0 +1,202 @@
+import * as v from "valibot";
+import {
+  createJsonObject,
+  type ObjectStore,
+  storeOfArchive,
+} from "../../pg/archive/mod.ts";
+import { type NodeConfig, readSecretFile } from "../config/mod.ts";
+import {
+  createDirectoryStore,
+  createProgramStore,
+  createS3Store,
+  parseS3Credentials,
+} from "../store/mod.ts";
+import { deriveTargetKey, withEncoding } from "./encoding.ts";
+
+const MARKER_KEY = "pgraft-target.json";
+const MARKER = v.pipe(
+  v.string(),
+  v.parseJson(),
+  v.object({
+    format: v.literal(1),
+    id: v.string(),
+    cluster: v.string(),
+    key_check: v.nullable(v.string()),
+  }),
+);
+
+/** The folder that lists a target's archives. */
+export const ARCHIVES_FOLDER = "archives";
+
+/** The way to a target, which has not been looked at yet. */
+export interface TargetAccess extends Disposable {
+  readonly name: string;
+  readonly settings: NodeConfig["backup"];
+  /** The objects as they are stored. */
+  readonly raw: ObjectStore;
+}
+
+/** A target whose marker has been read, and whose key is right. */
+export interface BackupTarget {
+  /** Members that read the same ID see the same target. */
+  readonly marker: string;
+  readonly cluster: string;
+  readonly store: ObjectStore;
+  /** The objects of one archive. `onStored` gets the size of each new one. */
+  archive(id: string, onStored?: (bytes: number) => void): ObjectStore;
+  /** Throws unless the marker is still there. An unmounted directory takes files too. */
+  confirm(): Promise<void>;
+}
+
+/** They are read for each request, because temporary ones are replaced. */
+async function readS3Credentials(
+  file: string | null,
+): Promise<ReturnType<typeof parseS3Credentials>> {
+  if (file !== null) return parseS3Credentials(await readSecretFile(file));
+  const [accessKeyId, secretAccessKey, sessionToken] = [
+    "AWS_ACCESS_KEY_ID",
+    "AWS_SECRET_ACCESS_KEY",
+    "AWS_SESSION_TOKEN",
+  ].map((name) => Deno.env.get(name));
+  if (accessKeyId && secretAccessKey) {
+    return { accessKeyId, secretAccessKey, sessionToken: sessionToken || null };
+  }
+  throw new Error(
+    "There are no credentials for S3: set s3_credentials_file in [backup]",
+  );
+}
+
+/** Prepares the way to a target. The signal ends all its calls. */
+export async function accessTarget(
+  name: string,
+  settings: NodeConfig["backup"],
+  signal: AbortSignal,
+): Promise<TargetAccess> {
+  const [, bucket, prefix = ""] = /^s3:\/\/([^/]+)\/?(.*)/.exec(name) ?? [];
+  if (bucket === undefined) {
+    const raw = name.startsWith("/")
+      ? createDirectoryStore(name, signal)
+      : createProgramStore(name.slice("exec:".length), signal);
+    return { name, settings, raw, [Symbol.dispose]: () => {} };
+  }
+  const {
+    s3Endpoint: endpoint,
+    s3Region: region,
+    s3CaFile,
+    s3CredentialsFile,
+  } = settings;
+  const caCerts = s3CaFile === null ? [] : [await Deno.readTextFile(s3CaFile)];
+  const raw = createS3Store({
+    bucket,
+    prefix,
+    endpoint,
+    region,
+    caCerts,
+    signal,
+    credentials: () => readS3Credentials(s3CredentialsFile),
+  });
+  return { name, settings, raw, [Symbol.dispose]: () => raw[Symbol.dispose]() };
+}
+
+async function readMarker(
+  { raw, name }: TargetAccess,
+): Promise<v.InferOutput<typeof MARKER> | null> {
+  const bytes = await raw.read(MARKER_KEY);
+  if (bytes === null) return null;
+  const { success, output } = v.safeParse(
+    MARKER,
+    new TextDecoder().decode(bytes),
+  );
+  if (success) return output;
+  throw new Error(
+    `${MARKER_KEY} in ${name} is damaged, or from a newer pgraft: upgrade, or put a copy of it back`,
+  );
+}
+
+async function keyOf(
+  { settings: { keyFile } }: TargetAccess,
+  marker: string,
+): Promise<Awaited<ReturnType<typeof deriveTargetKey>> | null> {
+  return keyFile === null
+    ? null
+    : await deriveTargetKey(await readSecretFile(keyFile), marker);
+}
+
+/** The error for a target that had a marker. */
+export function markerIsGone(name: string): Error {
+  return new Error(
+    `${name} no longer holds this cluster's archive: mount it, or set another target in [backup] to begin anew`,
+  );
+}
+
+/** Opens a target; null if it has no marker. It changes nothing. */
+export async function openTarget(
+  access: TargetAccess,
+): Promise<BackupTarget | null> {
+  const { name, raw, settings: { compress, keyFile } } = access;
+  const marker = await readMarker(access);
+  if (marker === null) return null;
+  const { key = null, check = null } = await keyOf(access, marker.id) ?? {};
+  if (check !== marker.key_check) {
+    if (marker.key_check === null) {
+      throw new Error(
+        `${name} is not encrypted: remove key_file from [backup], or use a new target`,
+      );
+    }
+    throw new Error(
+      `${name} is encrypted${
+        keyFile ? ` with another key than that in ${keyFile}` : ""
+      }: name its key with key_file in [backup]`,
+    );
+  }
+  return {
+    marker: marker.id,
+    cluster: marker.cluster,
+    store: withEncoding(raw, { compress, key }),
+    archive: (id, onStored) =>
+      storeOfArchive(withEncoding(raw, { compress, key }, onStored), id),
+    async confirm(): Promise<void> {
+      if ((await readMarker(access))?.id !== marker.id) {
+        throw markerIsGone(name);
+      }
+    },
+  };
+}
+
+/** Throws unless this node may write to a target, and the target refuses to overwrite. */
+export async function requireWritableTarget(
+  { raw, name }: TargetAccess,
+): Promise<void> {
+  const key = `probes/${crypto.randomUUID()}`;
+  await raw.create(key, Uint8Array.of(1));
+  await raw.create(key, Uint8Array.of(2));
+  const kept = await raw.read(key);
+  const isListed = (await raw.list("probes")).some((one) =>
+    key === `probes/${one}`
+  );
+  await raw.remove(key);
+  if (kept?.[0] === 2) {
+    throw new Error(
+      `${name} overwrites existing objects: use a target with conditional puts (If-None-Match)`,
+    );
+  }
+  if (kept?.[0] !== 1 || !isListed) {
+    throw new Error(
+      `${name} does not return and list what was just stored there: correct it, or use another target`,
+    );
+  }
+}
+
+/** Gives a target to a cluster, unless it has a marker by now. */
+export async function createTargetMarker(
+  access: TargetAccess,
+  cluster: string,
+): Promise<void> {
+  const id = crypto.randomUUID();
+  await createJsonObject(access.raw, MARKER_KEY, {
+    format: 1,
+    id,
+    cluster,
+    key_check: (await keyOf(access, id))?.check ?? null,
+  });
+}

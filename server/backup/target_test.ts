@@ -1,0 +1,237 @@
+import { assertEquals, assertMatch, assertRejects } from "@std/assert";
+import { listNames, messageOf, present } from "../../base/mod.ts";
+import {
+  applyArchiveCommand,
+  type ArchiveState,
+  backupKeys,
+  claimTimeline,
+  createJsonObject,
+  NO_ARCHIVE,
+  type ObjectStore,
+  type RestoreTarget,
+  targetProblems,
+  walObjectKey,
+} from "../../pg/archive/mod.ts";
+import {
+  backupDay,
+  sampleArchive,
+  sampleBackup,
+} from "../../testing/pg/archive/archive_kit.ts";
+import { manualClock } from "../../testing/raft/http/clock_kit.ts";
+import {
+  configFrom,
+  MINIMAL_ARGS,
+} from "../../testing/server/config/config_kit.ts";
+import { findRestorePlan } from "./find_plan.ts";
+import type { BackupMember } from "./member.ts";
+import {
+  accessTarget,
+  ARCHIVES_FOLDER,
+  type BackupTarget,
+  createTargetMarker,
+  openTarget,
+  requireWritableTarget,
+  type TargetAccess,
+} from "./target.ts";
+import { createTargetCheck } from "./target_check.ts";
+
+const CONFIG = await configFrom({ args: MINIMAL_ARGS });
+const { signal } = new AbortController();
+
+function testTarget(
+  title: string,
+  run: (access: TargetAccess) => Promise<void>,
+): void {
+  Deno.test(title, async () => {
+    const root = await Deno.makeTempDir({ prefix: "pgraft-target-" });
+    try {
+      using access = await accessTarget(root, CONFIG.backup, signal);
+      await run(access);
+    } finally {
+      await Deno.remove(root, { recursive: true });
+    }
+  });
+}
+
+interface Setup {
+  readonly target: string;
+  readonly cluster?: string;
+  readonly keyFile?: string;
+}
+
+/** Lets one member after the other check its target. */
+async function problemsOf(
+  setups: readonly Setup[],
+  state: ArchiveState = NO_ARCHIVE,
+): Promise<string> {
+  for (const [at, { cluster = "shop", ...backup }] of setups.entries()) {
+    const ha: Partial<BackupMember["ha"]> = {
+      clock: manualClock(),
+      confirm: () => Promise.resolve(),
+    };
+    const member: Partial<BackupMember> = {
+      signal,
+      ha: ha as BackupMember["ha"],
+      config: {
+        ...CONFIG,
+        node: { ...CONFIG.node, id: at + 1 },
+        cluster: { ...CONFIG.cluster, name: cluster },
+        backup: { ...CONFIG.backup, ...backup },
+      },
+      state: () => state,
+      propose(command): Promise<void> {
+        ({ state } = applyArchiveCommand(state, command, {
+          index: 1,
+          openEpoch: 2,
+        }));
+        return Promise.resolve();
+      },
+    };
+    using check = createTargetCheck(member as BackupMember);
+    await check.run();
+  }
+  return targetProblems(state, setups.map((_, at) => at + 1)).join();
+}
+
+testTarget(
+  "members must agree on the directory, the cluster and the key",
+  async ({ name }) => {
+    const keyOf = async (digit: string): Promise<Partial<Setup>> => {
+      const keyFile = `${name}/key${digit}`;
+      await Deno.writeTextFile(keyFile, `${digit}123456789abcdef`.repeat(4), {
+        mode: 0o600,
+      });
+      return { keyFile };
+    };
+    const key = await keyOf("0");
+    const cases: [Partial<Setup>, Partial<Setup>, RegExp][] = [
+      [{}, {}, /^$/],
+      [key, key, /^$/],
+      [{}, { target: name }, /^The members see different/],
+      [{}, { cluster: "blog" }, /^Node 2: .* belongs to the cluster shop/],
+      [key, await keyOf("1"), /^Node 2: .* with another key/],
+      [key, {}, /^Node 2: .* is encrypted: name its key/],
+      [{}, key, /^Node 2: .* is not encrypted/],
+      [{ keyFile: `${name}/absent` }, key, /^Node 1: (?!.*Node 2).*absent/],
+    ];
+    for (const [first, second, want] of cases) {
+      const target = await Deno.makeTempDir({ dir: name });
+      assertMatch(
+        await problemsOf([{ target, ...first }, { target, ...second }]),
+        want,
+      );
+    }
+  },
+);
+
+testTarget(
+  "a target that has lost its marker is refused, and gets no new one",
+  async (access) => {
+    const { name, raw } = access;
+    await createTargetMarker(access, "shop");
+    const { marker, confirm } = present(await openTarget(access), "the target");
+    await confirm();
+    await raw.remove("pgraft-target.json");
+    await assertRejects(confirm, Error, "no longer holds");
+    const archive = sampleArchive({ target: name, marker });
+    assertMatch(
+      await problemsOf([{ target: name }], { ...NO_ARCHIVE, archive }),
+      /no longer holds/,
+    );
+    assertEquals(await openTarget(access), null);
+    await createJsonObject(raw, "pgraft-target.json", { format: 2 });
+    await assertRejects(
+      () => openTarget(access),
+      Error,
+      "damaged, or from a newer",
+    );
+  },
+);
+
+testTarget("a store that overwrites or forgets is refused", async (access) => {
+  const { raw } = access;
+  const create: ObjectStore["create"] = (key, bytes) =>
+    raw.remove(key).then(() => raw.create(key, bytes));
+  const cases: [Partial<ObjectStore>, string][] = [
+    [{ create }, "overwrites"],
+    [{ read: () => Promise.resolve(null) }, "does not return and list"],
+    [{ list: () => Promise.resolve([]) }, "does not return and list"],
+  ];
+  for (const [flaw, want] of cases) {
+    await assertRejects(
+      () => requireWritableTarget({ ...access, raw: { ...raw, ...flaw } }),
+      Error,
+      want,
+    );
+  }
+  assertEquals(await listNames(`${access.name}/probes`), []);
+});
+
+/** Adds an archive with WAL up to day 5, and more after a gap. */
+async function addArchive(
+  target: BackupTarget,
+  id: string,
+  days: number[],
+): Promise<void> {
+  const [archive, store] = [sampleArchive({ id }), target.archive(id)];
+  await createJsonObject(target.store, `${ARCHIVES_FOLDER}/${id}`, archive);
+  await claimTimeline(store, archive);
+  for (const day of days) {
+    await createJsonObject(
+      store,
+      backupKeys(String(day)).entry,
+      sampleBackup(day),
+    );
+  }
+  for (const [startLsn, day] of [[0, 5], [8192, 9]] as const) {
+    const key = walObjectKey({
+      folder: "wal",
+      timeline: 2,
+      startLsn,
+      endLsn: startLsn + 4096,
+      atMs: backupDay(day),
+    });
+    await store.create(key, new Uint8Array(4096));
+  }
+}
+
+testTarget(
+  "findRestorePlan() takes the newest backup that fits, or says what would work",
+  async (access) => {
+    const find = (
+      to: RestoreTarget,
+      only: string | null = null,
+    ): Promise<string> =>
+      findRestorePlan(access, { to, archive: only, from: null }).then(
+        ({ notes }) => notes.join(),
+        messageOf,
+      );
+    const latest = { kind: "latest" } as const;
+    assertMatch(await find(latest), /holds no archive/);
+    await createTargetMarker(access, "shop");
+    assertMatch(await find(latest), /no finished backup/);
+    const target = present(await openTarget(access), "the target");
+    await addArchive(target, "a", [1, 3]);
+    const offer =
+      /It has\n {2}archive a: 2027-01-04T02:01\S+ to 2027-01-08T02:00/;
+    const cases: [RestoreTarget, RegExp][] = [
+      [latest, /^Backup 3 .* gap at 0\/1000/],
+      [{ kind: "time", atMs: backupDay(1) }, offer],
+      [{ kind: "time", atMs: backupDay(3) }, /^Backup 1 /],
+      [{ kind: "time", atMs: backupDay(5) }, /^Backup 3 /],
+      [{ kind: "time", atMs: backupDay(5) + 1 }, offer],
+      [{ kind: "lsn", lsn: 319 }, /^Backup 1 /],
+      [{ kind: "lsn", lsn: 9000 }, offer],
+      [{ kind: "name", name: "1" }, /^Backup 1 /],
+      [{ kind: "name", name: "unknown" }, offer],
+    ];
+    for (const [to, want] of cases) assertMatch(await find(to), want);
+    await addArchive(target, "b", [4]);
+    assertMatch(
+      await find(latest),
+      /^Several.*\n {2}archive a.*\n {2}archive b/,
+    );
+    assertMatch(await find(latest, "a"), /newer archive b is not used/);
+    assertMatch(await find(latest, "c"), /no archive c, but: a, b/);
+  },
+);
