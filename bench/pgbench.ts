@@ -24,7 +24,7 @@ const SETTLE_SECONDS = 2;
 /** The allowed delay of pgbench's progress lines. */
 const LATE_MS = 10_000;
 /** Avoids autovacuum and checkpoints, which would affect only some of the measurements. */
-const STEADY: Readonly<Record<string, string>> = {
+export const STEADY_PARAMETERS: Readonly<Record<string, string>> = {
   autovacuum: "off",
   checkpoint_timeout: "1h",
   max_wal_size: "32GB",
@@ -50,7 +50,7 @@ export async function comparePgbench(
   options: PgbenchOptions,
   interrupted: Promise<never>,
 ): Promise<void> {
-  await using cluster = await startPgCluster({ parameters: STEADY });
+  await using cluster = await startPgCluster({ parameters: STEADY_PARAMETERS });
   await Promise.race([interrupted, compare(cluster, options)]);
 }
 
@@ -60,8 +60,8 @@ async function compare(
 ): Promise<void> {
   const { rounds, seconds, warmSeconds } = options;
   const { primary } = await cluster.settled();
-  await initialize(primary.port);
-  await using load = startLoad(primary.port);
+  await initializePgbench(primary.port, SCALE);
+  await using load = startPgbench(primary.port);
   const cores: number[] = [];
   const withAgents = async (): Promise<number> => {
     await pauseSeconds(warmSeconds);
@@ -105,15 +105,16 @@ async function tell(
         formatFigure(cores, 3)
       } cores together\n` +
       `without the primary's own ${tps((round) => round.withoutOne)} tps, ${
-        verdict(ratiosTo((round) => round.withoutOne))
+        judgeThroughput(ratiosTo((round) => round.withoutOne))
       }: the agent beside its PostgreSQL\n` +
       `without any agent         ${tps((round) => round.without)} tps, ${
-        verdict(ratiosTo((round) => round.without))
+        judgeThroughput(ratiosTo((round) => round.without))
       }: three agents on this one machine\n`,
   );
 }
 
-function verdict(ratios: readonly number[]): string {
+/** Judges the rounds' ratios of throughput against the bar. */
+export function judgeThroughput(ratios: readonly number[]): string {
   const ratio = median(ratios);
   const [low, high] = [quantile(ratios, 0.25), quantile(ratios, 0.75)];
   const judged = ratio >= BAR ? "reached" : "missed";
@@ -123,7 +124,7 @@ function verdict(ratios: readonly number[]): string {
 }
 
 /** A continuously running pgbench. */
-interface Load extends AsyncDisposable {
+export interface PgbenchLoad extends AsyncDisposable {
   /** Returns the mean transactions per second over the next `seconds`. */
   count(seconds: number): Promise<number>;
 }
@@ -131,7 +132,8 @@ interface Load extends AsyncDisposable {
 /** pgbench's progress line, with a Unix timestamp and the transactions per second. */
 const PROGRESS = /^progress: ([\d.]+) s, ([\d.]+) tps/;
 
-function startLoad(port: number): Load {
+/** Starts TPC-B. */
+export function startPgbench(port: number): PgbenchLoad {
   const words = ["-n", "-c", CLIENTS, "-j", THREADS, "-T", "1000000"];
   const child = pgbench(port, [...words, "-P", "1", "--progress-timestamp"]);
   const told: { readonly atS: number; readonly tps: number }[] = [];
@@ -168,8 +170,12 @@ function startLoad(port: number): Load {
   };
 }
 
-async function initialize(port: number): Promise<void> {
-  const child = pgbench(port, ["-i", "-q", "-s", SCALE]);
+/** Creates pgbench's tables. */
+export async function initializePgbench(
+  port: number,
+  scale: string,
+): Promise<void> {
+  const child = pgbench(port, ["-i", "-q", "-s", scale]);
   const { success, stderr } = await child.output();
   if (success) return;
   throw new Error(`pgbench failed: ${new TextDecoder().decode(stderr)}`);
@@ -190,7 +196,7 @@ async function pauseSeconds(seconds: number): Promise<void> {
 }
 
 /** Stops the agents cleanly. Both they and their guards leave PostgreSQL running. */
-async function stopAgents({ cluster, nodes }: PgCluster): Promise<void> {
+export async function stopAgents({ cluster, nodes }: PgCluster): Promise<void> {
   for (const node of cluster.nodes) {
     if (node.process().status() === null) await node.terminate();
   }
@@ -200,7 +206,10 @@ async function stopAgents({ cluster, nodes }: PgCluster): Promise<void> {
   );
 }
 
-async function startAgents({ cluster, settled }: PgCluster): Promise<void> {
+/** Starts the stopped agents, and waits until all standbys stream. */
+export async function startAgents(
+  { cluster, settled }: PgCluster,
+): Promise<void> {
   for (const node of cluster.nodes) node.restart();
   await cluster.ready();
   await settled();
