@@ -5,6 +5,7 @@
  * @module
  */
 import { parseArgs } from "@std/cli";
+import { awaitFirstBackup, checkChaosArchive } from "./chaos/archive.ts";
 import { every, messageOf, pause, systemClock } from "../base/mod.ts";
 import {
   isMajorityWhole,
@@ -35,7 +36,8 @@ const USAGE = `Usage: deno task chaos [options]   (as root)
   --from R       skip the rounds before round R (1)
   --every S      seconds from one round's start to the next, at least (15)
   --postgres V   the major version (the newest installed)
-  --other FILE   another version of pgraft, to which nodes change and back
+  --other FILE   another version of pgraft, to which nodes change and back;
+                 then there are no backups
 `;
 const SAMPLE_MS = 50;
 const LOG_LINES = 60;
@@ -69,6 +71,7 @@ async function runRounds(
   recorder: ChaosRecorder,
   plan: ChaosPlan,
 ): Promise<string | null> {
+  if (stand.hasBackups) await awaitFirstBackup(stand);
   await using workloads = await startWorkloads(stand);
   await runStandLine(stand, "expect healthy");
   const endMs = performance.now() + plan.minutes * 60_000;
@@ -92,6 +95,7 @@ async function runRounds(
       );
     }
     await say(`Checked: ${await workloads.finish()}`);
+    if (stand.hasBackups) await checkChaosArchive(stand);
     if (workloads.violations.length === 0) return null;
     throw new Error(workloads.violations.slice(0, LOG_LINES).join("\n"));
   } catch (error) {
@@ -140,6 +144,7 @@ async function main(): Promise<number> {
     program: [Deno.execPath(), ...RUN_PGRAFT],
     say,
     signal,
+    hasBackups: given.other === undefined,
     onAcknowledged: recorder.acknowledged,
   });
   const timer = every(

@@ -34,6 +34,8 @@ const LASTING_MS = { min: 500, max: 7000 };
 const ALONE: Readonly<Record<string, Fault>> = {
   "data lost": ({ node }) => [`wipe postgres ${node}`],
   "machine replaced": ({ node }) => [`wipe ${node}`],
+  "member removed":
+    () => ["ctl nodes remove @standby1 --keep-secret --yes", "wipe standby1"],
 };
 
 const FAULTS: Readonly<Record<string, Fault>> = {
@@ -102,6 +104,11 @@ const FAULTS: Readonly<Record<string, Fault>> = {
   ) => [`ctl ${pick(`restart @${node}`, "reinit @standby1")} --yes -t 10`],
 };
 
+/** ctl stops watching, so that the job meets the next fault. */
+const BACK_UP: Fault = (
+  { pick },
+) => [`ctl backup ${pick("create", "create --full", "verify")} -t 2`];
+
 const CHANGE_VERSION: Fault = (
   { node, pick, otherProgram },
 ) => [
@@ -117,7 +124,10 @@ function drawRound(random: Random, options: ChaosScheduleOptions): ChaosRound {
   const faults = Object.entries({
     ...FAULTS,
     ...!isDouble && ALONE,
-    ...options.otherProgram !== null && { "version changed": CHANGE_VERSION },
+    // The other version may know no backups.
+    ...options.otherProgram === null
+      ? { "backup or restore": BACK_UP }
+      : { "version changed": CHANGE_VERSION },
   });
   const drawn = Array.from({ length: isDouble ? 2 : 1 }, () => pick(...faults));
   const lines = drawn.flatMap(([, fault]) => {

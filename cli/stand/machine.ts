@@ -51,10 +51,12 @@ export interface MachineSite {
   readonly network: StandNetwork;
   readonly postgres: DemoPostgres;
   readonly program: readonly string[];
+  /** The shared directory for backups; null for none. */
+  readonly backups: string | null;
 }
 
 function configOf(
-  { root, layout, network, postgres: { account } }: MachineSite,
+  { root, layout, network, backups, postgres: { account } }: MachineSite,
   { id, host, directory, clock }: StandMachine,
 ): string {
   const members = layout.raftPorts.map((port, at) =>
@@ -90,6 +92,11 @@ stand = host all postgres ${layout.network}.0/24 trust
 [router]
 read_write = ${host}:${STAND_PORTS.readWrite}
 read_only = ${host}:${STAND_PORTS.readOnly}
+${
+    backups === null
+      ? ""
+      : `[backup]\ntarget = ${backups}\ntest_interval = 0\nkeep_for = 10min`
+  }
 `;
 }
 

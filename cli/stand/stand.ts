@@ -4,6 +4,7 @@ import { collectLogTails } from "../demo/cluster.ts";
 import {
   canChange,
   messageOf,
+  type OsAccount,
   pollUntil,
   systemClock,
 } from "../../base/mod.ts";
@@ -47,6 +48,8 @@ export interface StandOptions {
   readonly major: number | null;
   /** The command line of pgraft. */
   readonly program: readonly string[];
+  /** Whether the nodes archive to a directory that no fault reaches. */
+  readonly hasBackups?: boolean;
   /** Prints a line. */
   readonly say: (line: string) => Promise<void>;
   /** Ends all waiting. */
@@ -84,6 +87,7 @@ export async function expectOnStand<T>(
   { signal }: Pick<Stand, "signal">,
   what: string,
   look: () => T | null | Promise<T | null>,
+  timeoutMs = EXPECT_TIMEOUT_MS,
 ): Promise<T> {
   let last = "";
   const found = await pollUntil(() =>
@@ -92,19 +96,22 @@ export async function expectOnStand<T>(
       return null;
     }), {
     clock: systemClock(),
-    timeoutMs: EXPECT_TIMEOUT_MS,
+    timeoutMs,
     everyMs: POLL_MS,
     signal,
   });
   signal.throwIfAborted();
   if (found !== null) return found;
   throw new Error(
-    `Waited ${EXPECT_TIMEOUT_MS / 1000} s in vain until ${what}${last}`,
+    `Waited ${timeoutMs / 1000} s in vain until ${what}${last}`,
   );
 }
 
 /** Waits until every node votes and serves, and the sync rule names all standbys. */
-export function expectHealthyStand(stand: Machines): Promise<ClusterJson> {
+export function expectHealthyStand(
+  stand: Machines,
+  timeoutMs?: number,
+): Promise<ClusterJson> {
   const size = stand.machines.length;
   return expectOnStand(stand, "the cluster is healthy", async () => {
     const view = await fetchLeadingView(stand);
@@ -126,7 +133,7 @@ export function expectHealthyStand(stand: Machines): Promise<ClusterJson> {
       : sync.standbys.length === size - 1 &&
         sync.required === Math.floor(size / 2);
     return members.length === size && isGuarded ? view : null;
-  });
+  }, timeoutMs);
 }
 
 function targetOf({ host }: StandMachine, port: number): DemoTarget {
@@ -182,7 +189,11 @@ async function formCluster(
   { machines, signal }: Machines,
 ): Promise<ClusterJson> {
   for (const { node } of machines) node.start();
-  const roles = await expectHealthyStand({ machines, signal }).catch(
+  // All standbys clone at once, onto one real disk.
+  const roles = await expectHealthyStand(
+    { machines, signal },
+    machines.length * EXPECT_TIMEOUT_MS,
+  ).catch(
     async (error) => {
       throw new Error(
         `${messageOf(error)}. The nodes logged\n${await collectLogTails(
@@ -240,17 +251,14 @@ export async function startStand(options: StandOptions): Promise<Stand> {
   await say(`Starting ${ids.length} nodes with ${words}, in ${root}`);
   const network = stack.use(await startStandNetwork(ids, layout.network));
   await hidePublicSockets();
-  const secret = join(root, "secret");
-  await Deno.writeTextFile(secret, crypto.randomUUID() + crypto.randomUUID(), {
-    mode: 0o600,
-  });
-  if (postgres.account) chownToAccount(secret, postgres.account);
+  const shared = await makeSharedFiles(root, postgres.account);
+  const backups = options.hasBackups ? shared : null;
   const machines: StandMachine[] = [];
   for (const id of ids) {
     machines.push(
       stack.adopt(
         await createStandMachine(
-          { root, layout, network, postgres, program },
+          { root, layout, network, postgres, program, backups },
           id,
         ),
         endMachine,
@@ -286,6 +294,22 @@ export async function startStand(options: StandOptions): Promise<Stand> {
     roles,
     [Symbol.asyncDispose]: () => ending.disposeAsync(),
   };
+}
+
+/** Makes the cluster's secret, and returns a directory for its backups. */
+async function makeSharedFiles(
+  root: string,
+  account: OsAccount | null,
+): Promise<string> {
+  const [secret, backups] = [join(root, "secret"), join(root, "backups")];
+  await Deno.writeTextFile(secret, crypto.randomUUID() + crypto.randomUUID(), {
+    mode: 0o600,
+  });
+  await Deno.mkdir(backups, { mode: 0o700 });
+  if (account) {
+    [secret, backups].forEach((path) => chownToAccount(path, account));
+  }
+  return backups;
 }
 
 async function endMachine({ node, disk }: StandMachine): Promise<void> {
