@@ -12,7 +12,7 @@ export async function temporarySiteOf(
     BackupMember,
     "config" | "instance" | "binaries"
   >,
-  use: keyof typeof SOCKET_NUMBERS,
+  use: "test" | "preview",
 ): Promise<Omit<TemporaryServerSite, "signal" | "onProgress">> {
   const socketDir = await instance.socketDir();
   const { dataDir, parameters } = config.postgresql;

@@ -111,7 +111,7 @@ export const BACKUP_SETTINGS = {
   maxRate: defineSetting({
     key: "max_rate",
     type: byteSizeType({ min: 0, max: TB }),
-    default: "0B",
+    default: "0",
     help: "How much a base backup may read per second; 0 is no limit",
   }),
   maxBacklogBytes: defineSetting({
