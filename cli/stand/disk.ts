@@ -17,7 +17,7 @@ export const DISK_STATES = ["ok", "full", "slow", "hang", "fail"] as const;
 export type DiskState = typeof DISK_STATES[number];
 
 /** The image is sparse. */
-const IMAGE_BYTES = 2 * 1024 ** 3;
+const IMAGE_BYTES = 4 * 1024 ** 3;
 /** A slow disk stalls and works in turns. */
 const SLOW = { stallMs: 250, workMs: 50 };
 const EXT4_IOC_SHUTDOWN = 0x8004587dn;
