@@ -108,7 +108,8 @@ function responseOf(head: string): Response {
     if (colon < 1) {
       throw new FrameError("The response has a header without a name");
     }
-    headers.append(line.slice(0, colon), line.slice(colon + 1));
+    // Deno's own trimming takes quadratic time for a value with many spaces in it.
+    headers.append(line.slice(0, colon), line.slice(colon + 1).trim());
   }
   if (headers.has("transfer-encoding")) {
     throw new FrameError("The response has an unexpected Transfer-Encoding");

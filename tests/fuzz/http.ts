@@ -186,7 +186,7 @@ export function parseFuzzRequest(bytes: Bytes): ParsedFuzzRequest | null {
   try {
     const pairs = lines.map((line): [string, string] => {
       const colon = line.indexOf(":");
-      return [line.slice(0, colon), line.slice(colon + 1)];
+      return [line.slice(0, colon), line.slice(colon + 1).trim()];
     });
     const headers = new Headers(pairs);
     const url = `http://127.0.0.1:7401${target}`;
