@@ -53,6 +53,12 @@ const SCENARIOS: readonly PgTestScenario[] = [
     const [record] = await cluster.history();
     assertEquals(record?.kind, "switchover");
     assertEquals(record?.given_up, []);
+    await until(async () => {
+      const { rows } = await target.queryLocally(
+        "select restart_lsn from pg_replication_slots",
+      );
+      return rows.length === 2 && rows.every(([lsn]) => lsn === null) || null;
+    }, { what: "the former primary's slots keep no WAL" });
   }],
   [
     "the best is switched over to, though somebody has paused all replay (T37)",

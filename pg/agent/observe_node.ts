@@ -95,6 +95,7 @@ function viewOf(
     job: agent.jobs.running,
     barrier: agent.barrier.rule,
     slots: agent.postgres.slots,
+    idleSlots: agent.postgres.idleSlots,
     logins: agent.postgres.logins,
     isShutOut: state.replicationPassword === null &&
       !options.ports.isAdmitted(agent.password.current.verifier),

@@ -33,6 +33,7 @@ export interface WithPostgres
   extends WithLowering, WithPostmaster, WithProbe, WithReplay {
   readonly postgres: {
     slots: readonly string[];
+    idleSlots: readonly string[];
     /** The replication roles that may log in, and those that are connected. */
     logins: Logins;
     hungSinceMs: number | null;
@@ -51,6 +52,7 @@ export interface WithPostgres
 export function createPostgresPart(): WithPostgres["postgres"] {
   return {
     slots: [],
+    idleSlots: [],
     logins: { roles: new Map(), users: [] },
     hungSinceMs: null,
     absentSinceMs: new Map(),
@@ -78,6 +80,7 @@ export async function observePostgres(
     noteLoaded(agent, seen);
     postgres.version = seen.version;
     agent.postgres.slots = seen.slots.filter(isSlotName).toSorted();
+    agent.postgres.idleSlots = seen.idleSlots;
     agent.postgres.logins = {
       roles: seen.replicationRoles,
       users: seen.replicationUsers,
@@ -197,6 +200,7 @@ export function recordSlots(
   slots: readonly string[],
 ): void {
   postgres.slots = slots;
+  postgres.idleSlots = postgres.idleSlots.filter((one) => slots.includes(one));
 }
 
 /** Records the replication roles that a step has set. */

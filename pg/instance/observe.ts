@@ -45,6 +45,8 @@ select pg_catalog.json_build_object(
     from pg_catalog.pg_authid where rolcanlogin and (rolname = $3 or rolname ~ ('^' || $3 || '_[0-9]+$'))),
   'slots', (select coalesce(pg_catalog.json_agg(slot_name), '[]') from pg_catalog.pg_replication_slots
     where slot_type = 'physical' and not temporary and wal_status is distinct from 'lost'),
+  'idleSlots', (select coalesce(pg_catalog.json_agg(slot_name), '[]') from pg_catalog.pg_replication_slots
+    where slot_type = 'physical' and not active and restart_lsn is not null),
   'activity', (select pg_catalog.json_build_object(
       'sessions', pg_catalog.count(*) filter (
         where ${IS_SESSION} and pid <> pg_catalog.pg_backend_pid()
@@ -86,6 +88,7 @@ interface RawView extends
     | "version"
     | "startedAt"
     | "loadedAt"
+    | "idleSlots"
   > {
   readonly receiveLsn: string | null;
   readonly replayLsn: string | null;

@@ -177,6 +177,8 @@ export interface ServerObservation {
   readonly replicationUsers: readonly string[];
   /** Physical slots that can be streamed from. */
   readonly slots: readonly string[];
+  /** Those of them that keep WAL while nobody streams from them. */
+  readonly idleSlots: readonly string[];
   /** Client sessions other than ours. */
   readonly sessions: number;
   /** Sessions that wait for standbys to confirm. */

@@ -11,6 +11,7 @@ import {
   newestRule,
   positionOf,
   relationTo,
+  slotName,
 } from "../cluster/mod.ts";
 import {
   type ActiveEpoch,
@@ -130,7 +131,9 @@ function planStandby(
     // Open only after streaming starts: clients must not read commits that only an old primary has (T21).
     if (server.streaming && rendered.hba !== "open") return { kind: "open" };
     return planLogins(state, view) ?? planSlots(state, view) ??
-      (server.streaming ? HEALTHY_IDLE : idle("Waiting for the primary"));
+      (server.streaming
+        ? planIdleSlots(state, view) ?? HEALTHY_IDLE
+        : idle("Waiting for the primary"));
   }
   // Disconnect first: the position must stop growing before a decision rests on it.
   if (saved.upstream !== null || server.receiver) {
@@ -150,6 +153,22 @@ function planStandby(
   return relation.kind === "diverged"
     ? planRejoin(state, active, view, relation)
     : planClone(state, active, view);
+}
+
+/**
+ * A former primary's slots keep WAL that nobody will ask for, and that a later rewind would have to copy. They are
+ * dropped, and the next step creates them empty. The slot of a member that cascades from this one stays.
+ */
+function planIdleSlots(
+  { members }: ClusterState,
+  { id, slots, idleSlots = [] }: LocalView,
+): AgentStep | null {
+  const useless = [...members.values()]
+    .filter(({ tags }) => tags.cascadeFrom !== id)
+    .map((member) => slotName(member.id))
+    .filter((name) => idleSlots.includes(name));
+  const wanted = slots.filter((name) => !useless.includes(name));
+  return wanted.length < slots.length ? { kind: "set_slots", wanted } : null;
 }
 
 /** Whether streaming can never resume: the next WAL was removed, or was never part of this history. */

@@ -148,6 +148,22 @@ Deno.test("a member that comes back follows, and lets readers in only when it st
   assertEquals(plan(followed(), old), { kind: "set_rule", rule: null });
 });
 
+Deno.test("a standby drops the slots that keep WAL for nobody, but not that of a member that cascades from it", () => {
+  const view = testView(3, {
+    saved: { pledge: 2, epoch: 2, upstream: { id: 2, epoch: 2 } },
+    idleSlots: ["pgraft_1"],
+  });
+  const state = followed();
+  assertEquals(plan(state, view), { kind: "set_slots", wanted: ["pgraft_2"] });
+  const members = new Map([...state.members].map((
+    [id, one],
+  ) => [id, {
+    ...one,
+    tags: { ...one.tags, cascadeFrom: id === 1 ? 3 : null },
+  }]));
+  assertEquals(nextStepKind({ ...state, members }, view), "idle");
+});
+
 Deno.test("a member obeys no epoch below its pledge (R15)", () => {
   const view = returning(cutStandby(), { saved: { pledge: 3 } });
   assertEquals(nextStepKind(followed(), view), "idle");

@@ -207,6 +207,8 @@ export interface LocalView {
   readonly barrier: number;
   /** The existing replication slots. */
   readonly slots: readonly string[];
+  /** Those that keep WAL while nobody streams from them. */
+  readonly idleSlots?: readonly string[];
   readonly logins: Logins;
   /** Whether the current primary does not accept this member's role yet, which prevents a clone or rewind. */
   readonly isShutOut: boolean;
