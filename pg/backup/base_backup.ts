@@ -81,12 +81,15 @@ interface Copying {
   readonly known: ReadonlyMap<string, number>;
   /** The files with the sizes that were read. */
   readonly files: BackupFile[];
+  /** The buffers of uploaded parts. A new one would cost a page fault for every 4 kB. */
+  readonly spare: Part["buffer"][];
   parts: number;
 }
 
-function emptyPart(): Part {
+function emptyPart(spare: Copying["spare"]): Part {
   return {
-    buffer: new Uint8Array(PART_BYTES + READ_BYTES + INDEX_BYTES),
+    buffer: spare.pop() ??
+      new Uint8Array(PART_BYTES + READ_BYTES + INDEX_BYTES),
     pieces: [],
     bytes: 0,
   };
@@ -134,11 +137,11 @@ async function readControlFile(
 
 /** A file is read up to its listed size, and skipped if it is gone: the WAL has all later changes. */
 async function* readParts(
-  { options, listed, known, files }: Copying,
+  { options, listed, known, files, spare }: Copying,
 ): AsyncGenerator<Part> {
   const { dataDir, signal, maxRate, parent } = options;
   const totalBytes = listed.reduce((sum, { bytes }) => sum + bytes, 0);
-  let [part, doneBytes, dueMs] = [emptyPart(), 0, CLOCK.nowMs()];
+  let [part, doneBytes, dueMs] = [emptyPart(spare), 0, CLOCK.nowMs()];
   for (const { path, bytes: listedBytes } of listed) {
     using file = await nullIfMissing(Deno.open(join(dataDir, path)));
     if (file === null) continue;
@@ -168,7 +171,7 @@ async function* readParts(
       );
       if (part.bytes >= PART_BYTES || part.pieces.length >= MAX_PIECES) {
         yield part;
-        part = emptyPart();
+        part = emptyPart(spare);
       }
       // A stall earns no more than a second's worth.
       if (maxRate > 0) {
@@ -192,11 +195,11 @@ async function uploadParts(copying: Copying): Promise<Copying> {
   await forEachInParallel(
     readParts(copying),
     MAX_UPLOADS,
-    ({ buffer, bytes, pieces }) =>
-      store.create(
-        keys.part(copying.parts++),
-        encodePart(buffer, bytes, pieces),
-      ),
+    async ({ buffer, bytes, pieces }) => {
+      const key = keys.part(copying.parts++);
+      await store.create(key, encodePart(buffer, bytes, pieces));
+      copying.spare.push(buffer);
+    },
   );
   if ((await store.list(keys.folder)).length >= copying.parts) return copying;
   throw new Error(
@@ -271,6 +274,7 @@ export async function copyBaseBackup(
     listed: listing.files,
     known,
     files: [],
+    spare: [],
     parts: 0,
   });
   const [stop] = await run<{ lsn: string; label: string }>(

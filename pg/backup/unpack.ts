@@ -28,6 +28,7 @@ import {
 const MAX_DOWNLOADS = 4;
 const MAX_OPEN_FILES = 8;
 const MB = 1024 * 1024;
+const EARLY_SYNC_BYTES = MB;
 /** A restore ends before less than this is free. A temporary copy shares the disk with a running node. */
 const RESERVE_BYTES = { node: 256 * MB, temporary: 1024 * MB };
 const SYNC_TIMEOUT_MS = 86_400_000;
@@ -116,7 +117,7 @@ function openForWriting(dataDir: string, path: string): Promise<Deno.FsFile> {
 
 /** An older backup of the chain may have files that are shorter by now, or gone. */
 async function writePart(
-  dataDir: string,
+  { dataDir, purpose }: RestoreSite,
   part: Uint8Array,
   sizes: ReadonlyMap<string, number>,
 ): Promise<void> {
@@ -131,6 +132,11 @@ async function writePart(
       for (const { offset, data } of pieces) {
         if (offset > 0) await file.seek(offset, Deno.SeekMode.Start);
         await writeAll(file, data.subarray(0, (sizes.get(path) ?? 0) - offset));
+      }
+      // The disk writes large files while later parts are unpacked, and not all of them at the end.
+      const bytes = pieces.reduce((sum, { data }) => sum + data.length, 0);
+      if (purpose === "node" && bytes >= EARLY_SYNC_BYTES) {
+        await file.syncData();
       }
     },
   );
@@ -160,7 +166,7 @@ export async function unpackBackup(
         site.onProgress(`Unpacking ${id}, ${percentOf(number, parts)}`);
         await requireRestoreRoom(site, 0);
         await writePart(
-          dataDir,
+          site,
           await readObject(store, keys.part(number)),
           sizes,
         );

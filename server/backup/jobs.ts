@@ -33,7 +33,7 @@ import { temporarySiteOf } from "./sites.ts";
 import type { BackupTarget } from "./target.ts";
 import type { TargetCheck } from "./target_check.ts";
 
-const POLL_MS = 100;
+const POLL_MS = 20;
 const PROGRESS_INTERVAL_MS = 1000;
 const CONNECT_TIMEOUT_MS = 30_000;
 const REPLAY_WAIT_MS = 120_000;
@@ -107,6 +107,8 @@ async function makeBackup(work: Work, name: string | null): Promise<Outcome> {
     parent: job.task.kind === "full" ? null : newestBackup(archive),
   }).finally(() => session.end());
   const copiedAtMs = Date.now();
+  // This wakes the primary's uploader.
+  await member.propose({ type: "progress", id, text: "Copied" });
   const { atMs } = await waitFor(
     work,
     "its WAL to be archived",

@@ -82,13 +82,13 @@ export function startBackupService(member: BackupMember): BackupService {
     step,
     waker: createWaker(member.ha.clock),
   }));
-  // A job goes from one member to the next without waiting for their ticks.
+  // A job goes from one member to the next, and has its last WAL archived, without waiting for their ticks.
   let jobs = member.state().archive?.jobs;
   const unsubscribe = member.onChange(() => {
     if (jobs === member.state().archive?.jobs) return;
     jobs = member.state().archive?.jobs;
     for (const { task, waker } of loops) {
-      if (task === "schedule" || task === "job") waker.wake();
+      if (["schedule", "job", "upload"].includes(task)) waker.wake();
     }
   });
   const running = Promise.all(
