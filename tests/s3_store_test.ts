@@ -7,7 +7,11 @@ import {
   withCertificates,
 } from "../testing/certificates/mod.ts";
 import { createPatientClock } from "../testing/server/store/mod.ts";
-import { createS3Store, type S3StoreOptions } from "../server/store/mod.ts";
+import {
+  createS3Store,
+  MAX_TRANSFER_BYTES,
+  type S3StoreOptions,
+} from "../server/store/mod.ts";
 
 const POLLING = { clock: systemClock(), timeoutMs: 120_000, everyMs: 10 };
 
@@ -58,7 +62,7 @@ Deno.test("a strange answer is a failure, and only a passing one is retried", as
       ["create", 200, "<html>", "as S3 does", 1],
       ["read", 307, "", "redirects", 1],
       ["read", 404, "<html>", "answers 404", 1],
-      ["read", 200, "x".repeat(34_000_000), "too large", 1],
+      ["read", 200, "x".repeat(MAX_TRANSFER_BYTES + 1), "too large", 1],
       ["remove", 404, "<html>", "answers 404", 1],
       ["list", 200, "<IsTruncated>false</IsTruncated>", "as S3 does", 1],
       [

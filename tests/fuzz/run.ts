@@ -22,8 +22,8 @@ const SLOW_MS = { atOnce: 25, later: 100 };
 const MAX_PROCESSOR_MS = { atOnce: 20, later: 50 };
 /** Measurements per slow input. JIT warm-up or garbage collection can distort a single one. */
 const WEIGHINGS = 4;
-/** The limit on resident memory, for any input. */
-const MAX_RSS_BYTES = 1024 ** 3;
+/** How much resident memory may grow in a run. The process may have run other tests before. */
+const MAX_MORE_RSS_BYTES = 1024 ** 3;
 /** The time limit for shrinking a failing input. */
 const SMALLER_TIMEOUT_MS = 20_000;
 
@@ -64,6 +64,7 @@ export async function runInputs(
   try {
     await target.examine();
     const files = countFiles();
+    const { rss } = Deno.memoryUsage();
     let taken = 0;
     while (taken < inputs && performance.now() < untilMs) {
       const first = seed + taken;
@@ -72,7 +73,7 @@ export async function runInputs(
       onBatch(first);
       const before = target.state();
       const failure = await runBatch(way, first, count) ??
-        await examine({ target, way, first, count, before, files, watch });
+        await examine({ target, way, first, count, before, files, rss, watch });
       if (failure) return { taken, failure };
       taken += count;
     }
@@ -174,12 +175,13 @@ interface Taken {
   readonly count: number;
   readonly before: string;
   readonly files: number;
+  readonly rss: number;
   readonly watch: Strays;
 }
 
 /** Checks the target after a batch. */
 async function examine(
-  { target, way, first, count, before, files, watch }: Taken,
+  { target, way, first, count, before, files, rss, watch }: Taken,
 ): Promise<FuzzFailure | null> {
   try {
     const now = target.state();
@@ -193,8 +195,8 @@ async function examine(
       `no more than ${most} files are open`,
       () => countFiles() <= most,
     );
-    const { rss } = Deno.memoryUsage();
-    must(rss < MAX_RSS_BYTES, `The process holds ${rss} bytes`);
+    const grown = Deno.memoryUsage().rss - rss;
+    must(grown < MAX_MORE_RSS_BYTES, `The process has grown by ${grown} bytes`);
     must(watch.seen.length === 0, `Nobody caught: ${watch.seen.join("; ")}`);
     return null;
   } catch (error) {
