@@ -17,6 +17,7 @@ import { holdGuard, releaseGuard } from "./guarding.ts";
 import { dropOldData, endStaleJob } from "./job_runner.ts";
 import { expireView, setViewReusable } from "./latest_view.ts";
 import { confirmClusterState } from "./leader_contact.ts";
+import { reconcileLogicalSlots } from "./logical_slots.ts";
 import {
   keepNextStartClosed,
   leaveDeadTimeline,
@@ -178,6 +179,7 @@ async function reconcileOnce(agent: AgentState): Promise<void> {
   }
   await noteConsistent(agent, view);
   await undoDrift(agent);
+  await reconcileLogicalSlots(agent, view);
   await restartWithPrimaryLimits(agent);
   await leaveDeadTimeline(agent);
   keepCheckpointed(agent);

@@ -13,6 +13,10 @@ import { createGuardPart, type WithGuard } from "./guarding.ts";
 import { createJobsPart, type WithJobs } from "./job_runner.ts";
 import { createObservedPart, type WithObserved } from "./latest_view.ts";
 import { createContactPart, type WithContact } from "./leader_contact.ts";
+import {
+  createLogicalSlotsPart,
+  type WithLogicalSlots,
+} from "./logical_slots.ts";
 import { createLoginCheckPart, type WithLoginCheck } from "./login_checks.ts";
 import { createLoweringPart, type WithLowering } from "./lower_limits.ts";
 import { createMaintenancePart, type WithMaintenance } from "./maintenance.ts";
@@ -50,6 +54,7 @@ export type AgentState =
   & WithGuard
   & WithHba
   & WithJobs
+  & WithLogicalSlots
   & WithLoginCheck
   & WithLowering
   & WithMaintenance
@@ -100,6 +105,7 @@ export async function loadAgentState(
     replay: createReplayPart(),
     postgres: createPostgresPart(),
     since: createSincePart(nowMs),
+    logicalSlots: createLogicalSlotsPart(nowMs),
     maintenance: createMaintenancePart(nowMs),
     memberTask: createMemberTaskPart(),
   };

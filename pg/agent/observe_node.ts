@@ -11,6 +11,7 @@ import {
   primaryFailureOf,
   type ServerView,
   type SourceView,
+  usableSlotNames,
 } from "../policy/mod.ts";
 import type { AgentState } from "./agent_state.ts";
 import { trackDurations, trackLostMs } from "./durations.ts";
@@ -45,10 +46,11 @@ async function observeOnce(agent: AgentState): Promise<LocalView> {
   const view = viewOf(agent, state, data, server);
   recordView(agent, view, agent.options.clock.nowMs());
   if (agent.contact.isConfirmed) {
-    const { oldestWal, version } = agent.postgres;
+    const { oldestWal, version, logical } = agent.postgres;
     broadcastReport(agent, state, view, {
       oldestLsn: oldestWal.lsn,
       version,
+      logicalSlots: usableSlotNames(logical.failoverSlots),
       freeBytes: agent.probe.freeBytes,
     });
   }

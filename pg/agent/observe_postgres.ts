@@ -8,6 +8,7 @@ import {
   InstanceError,
   isHotStandbyOffError,
   type ServerObservation,
+  type SlotObservation,
 } from "../instance/mod.ts";
 import type {
   Logins,
@@ -27,6 +28,11 @@ const HUNG_MS = 1500;
 /** The interval between checks for the oldest local WAL. */
 const OLDEST_WAL_INTERVAL_MS = 2000;
 const UNKNOWN_OLDEST_WAL = { lsn: null, checkedAtMs: -Infinity };
+const NO_LOGICAL_SLOTS = {
+  failoverSlots: [],
+  slotReaderPids: [],
+  slotSyncPid: null,
+};
 
 /** What the agent remembers of the running server between observations. */
 export interface WithPostgres
@@ -34,6 +40,7 @@ export interface WithPostgres
   readonly postgres: {
     slots: readonly string[];
     idleSlots: readonly string[];
+    logical: Omit<SlotObservation, "slots" | "idleSlots">;
     /** The replication roles that may log in, and those that are connected. */
     logins: Logins;
     hungSinceMs: number | null;
@@ -53,6 +60,7 @@ export function createPostgresPart(): WithPostgres["postgres"] {
   return {
     slots: [],
     idleSlots: [],
+    logical: NO_LOGICAL_SLOTS,
     logins: { roles: new Map(), users: [] },
     hungSinceMs: null,
     absentSinceMs: new Map(),
@@ -81,6 +89,7 @@ export async function observePostgres(
     postgres.version = seen.version;
     agent.postgres.slots = seen.slots.filter(isSlotName).toSorted();
     agent.postgres.idleSlots = seen.idleSlots;
+    agent.postgres.logical = seen;
     agent.postgres.logins = {
       roles: seen.replicationRoles,
       users: seen.replicationUsers,
@@ -211,6 +220,7 @@ export function recordLogins({ postgres }: WithPostgres, logins: Logins): void {
 /** Forgets the observations of a stopped server. */
 export function forgetPostgres({ postgres }: WithPostgres): void {
   postgres.slots = [];
+  postgres.logical = NO_LOGICAL_SLOTS;
   postgres.hungSinceMs = null;
   postgres.oldestWal = UNKNOWN_OLDEST_WAL;
 }

@@ -26,7 +26,8 @@ export function broadcastReport(
   agent: WithReports,
   state: ClusterState,
   view: LocalView,
-  { oldestLsn, version, freeBytes }: {
+  { oldestLsn, version, freeBytes, logicalSlots }: {
+    readonly logicalSlots: readonly string[];
     readonly freeBytes: number | null;
     readonly oldestLsn: Lsn | null;
     readonly version: string | null;
@@ -44,6 +45,7 @@ export function broadcastReport(
     ...copy === null ? {} : { copy },
     ...oldestLsn === null ? {} : { oldestLsn },
     ...version === null ? {} : { version },
+    ...logicalSlots.length > 0 && { logicalSlots },
     ...(freeBytes ?? 0) >= DISK_ROOM_BYTES && { hasRoom: true },
     ...lateMs === 0 ? {} : { lateMs },
     ...inForce && { hbaVersion: inForce.version },

@@ -1,5 +1,9 @@
 import { formatLsn } from "../../base/mod.ts";
-import { type Lsn, PLACEHOLDER_LIST } from "../cluster/mod.ts";
+import {
+  type Lsn,
+  NO_SLOT_SETTINGS,
+  PLACEHOLDER_LIST,
+} from "../cluster/mod.ts";
 import type { Drift } from "../instance/mod.ts";
 import type { RenderedState } from "../policy/mod.ts";
 import { isServerUp } from "./latest_view.ts";
@@ -67,10 +71,13 @@ export async function updateServerFiles(
 ): Promise<boolean> {
   const { instance } = agent.options;
   const former = agent.files.written;
+  const slots = change.slots ?? former.slots ?? NO_SLOT_SETTINGS;
   const files = {
     upstream: change.upstream === undefined ? former.upstream : change.upstream,
     names: change.names ?? former.names,
     hba: change.hba ?? former.hba,
+    // Slots are copied only from an upstream that is known to be an open primary (R35).
+    slots: change.upstream === undefined ? slots : { ...slots, syncs: false },
   };
   const login = loginOf(agent);
   await instance.wantRules(wantedHbaRules(agent));
@@ -79,6 +86,7 @@ export async function updateServerFiles(
     upstream: files.upstream,
     synchronousStandbyNames: files.names,
     hba: files.hba,
+    slots: files.slots,
   });
   if (files.hba !== former.hba) resetLoginCheck(agent);
   agent.files.written = files;

@@ -1,4 +1,5 @@
 import { join } from "node:path";
+import type { SlotSettings } from "../cluster/mod.ts";
 import type { UpstreamConnection } from "../instance/mod.ts";
 
 const FILE = "files.json";
@@ -8,6 +9,8 @@ export interface ServerFiles {
   readonly upstream: UpstreamConnection | null;
   readonly names: string;
   readonly hba: "closed" | "open";
+  /** Absent in the file of an earlier version. */
+  readonly slots?: SlotSettings;
 }
 
 /**

@@ -22,6 +22,7 @@ export async function stopServer(
   await instance.stop(mode, {
     skipsArchiver: ports.state().phase.kind === "sealing" &&
       ports.keepsUnarchivedWal(),
+    ends: agent.postgres.logical.slotReaderPids,
   });
   forgetServer(agent);
 }

@@ -7,6 +7,7 @@ export { clusterSettings, newestConfig } from "./apply_config.ts";
 export * from "./codec.ts";
 export * from "./commands.ts";
 export * from "./copies.ts";
+export * from "./failover_slots.ts";
 export * from "./lineage.ts";
 export * from "./reducer.ts";
 export * from "./rules.ts";

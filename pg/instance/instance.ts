@@ -42,7 +42,14 @@ import { keepClosed, renderServerFiles, setPlaceholders } from "./render.ts";
 import { setReplicationRoles } from "./replication_role.ts";
 import { rewind } from "./rewind.ts";
 import { rotateLog } from "./server_log.ts";
-import { endSessions, endWalSenders, reconcileSlots } from "./sessions.ts";
+import {
+  dropSlot,
+  endSessions,
+  endWalSenders,
+  reconcileSlots,
+  signalProcess,
+} from "./sessions.ts";
+import type { SlotAccess } from "./slot_types.ts";
 import { startPostmaster } from "./start.ts";
 import { isServerStarved } from "./starvation.ts";
 import { killOrphans, stopPostmaster } from "./stop.ts";
@@ -106,7 +113,7 @@ export function createInstance(options: InstanceOptions): Instance {
     settingsBelowPrimary: at(settingsBelowPrimary),
     checkpoint: at(checkpoint),
     ensureCheckpoint: at(ensureCheckpoint),
-    setSlots: at(reconcileSlots),
+    ...slotAccess(context),
     setReplicationRoles: at(setReplicationRoles),
     createFillerHistory: at(createFillerHistory),
     removeFillerHistory: at(removeFillerHistory),
@@ -131,6 +138,15 @@ export function createInstance(options: InstanceOptions): Instance {
     setPlaceholders: at(setPlaceholders),
     open: at((here, how) => here.connections.open(how)),
     close: at((here) => here.connections.drop()),
+  };
+}
+
+function slotAccess(context: () => Promise<InstanceContext>): SlotAccess {
+  return {
+    setSlots: async (wanted) => reconcileSlots(await context(), wanted),
+    dropSlot: async (name) => dropSlot(await context(), name),
+    signalProcess: async (pid, signal) =>
+      signalProcess(await context(), pid, signal),
   };
 }
 

@@ -59,6 +59,8 @@ export {
 export { isHotStandbyOffError } from "./promote_lower_limits.ts";
 export type { RewindOptions } from "./rewind.ts";
 export { ownedReason } from "./settings.ts";
+export type * from "./slot_types.ts";
+export type * from "./stop_types.ts";
 export { tlsPaths } from "./tls.ts";
 export type * from "./types.ts";
 export { type DataUpgrade, prepareDataUpgrade } from "./upgrade.ts";

@@ -1,4 +1,5 @@
 import { type Lsn, parseLsn } from "../../base/mod.ts";
+import { SLOT_SYNC_MAJOR } from "../cluster/mod.ts";
 import { InstanceError } from "./errors.ts";
 import {
   impersonatesMemberSql,
@@ -14,12 +15,22 @@ import type {
   ServerObservation,
 } from "./types.ts";
 
+const FAILOVER_SLOTS = `
+  'failoverSlots', (select coalesce(pg_catalog.json_agg(pg_catalog.json_build_object('name', slot_name, 'isSynced', synced,
+      'isUsable', not temporary and invalidation_reason is null and confirmed_flush_lsn is not null) order by slot_name), '[]')
+    from pg_catalog.pg_replication_slots where failover),
+  'slotReaderPids', (select coalesce(pg_catalog.json_agg(active_pid), '[]')
+    from pg_catalog.pg_replication_slots where failover and active),`;
+const NO_FAILOVER_SLOTS = { failoverSlots: [], slotReaderPids: [] };
+
 /**
  * One query, for one point in time and one round trip. A connection that impersonates a member is not trusted, so it
  * is listed as a user and not as a standby.
  */
-const OBSERVE = `
-select pg_catalog.json_build_object(
+const observeSql = (major: number): string => `
+select pg_catalog.json_build_object(${
+  major < SLOT_SYNC_MAJOR ? "" : FAILOVER_SLOTS
+}
   'inRecovery', pg_catalog.pg_is_in_recovery(),
   'timeline', case when pg_catalog.pg_is_in_recovery() then greatest(
       (select timeline_id from pg_catalog.pg_control_checkpoint()),
@@ -58,6 +69,7 @@ select pg_catalog.json_build_object(
 })), '[]'),
       'syncWaiters', pg_catalog.count(*) filter (where wait_event = 'SyncRep'),
       'startupPid', pg_catalog.max(pid) filter (where backend_type = 'startup'),
+      'slotSyncPid', pg_catalog.max(pid) filter (where backend_type = 'slotsync worker'),
       'startupWaits', coalesce(pg_catalog.bool_or(backend_type = 'startup'
         and wait_event in ('RecoveryWalStream', 'RecoveryRetrieveRetryInterval')), false))
     from pg_catalog.pg_stat_activity),
@@ -104,6 +116,7 @@ interface RawView extends
     | "syncWaiters"
     | "startupWaits"
     | "startupPid"
+    | "slotSyncPid"
   >;
   readonly settings: Readonly<Record<string, string | null>>;
 }
@@ -134,7 +147,7 @@ export async function observeServer(
   const names = new Set([...OWNED_NAMES, ...rendered.keys()]);
   const rows = await context.connections.run<{ view: string }>(
     "control",
-    OBSERVE,
+    observeSql(context.options.binaries.major),
     [
       [...context.connections.ownPids()].join(","),
       [...names].join(","),
@@ -156,6 +169,7 @@ export async function observeServer(
     ),
   );
   return {
+    ...NO_FAILOVER_SLOTS,
     ...raw,
     ...activity,
     replicationRoles: new Map(Object.entries(raw.replicationRoles)),

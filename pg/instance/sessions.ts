@@ -149,6 +149,15 @@ export async function endWalSenders(
   );
 }
 
+/** Signals one of the server's processes. The PID of one that has exited may be another program's by now. */
+export function signalProcess(
+  { dataDir }: InstanceContext,
+  pid: number,
+  signal: Deno.Signal,
+): void {
+  if (cwdOf(pid) === dataDir) sendSignal(pid, signal);
+}
+
 interface Slot {
   readonly name: string;
   /** Its walsender; null while nobody uses it. */
@@ -200,7 +209,10 @@ async function listSlots(
 }
 
 /** Retries, because the standby may reconnect before the slot is dropped. */
-async function dropSlot(context: InstanceContext, name: string): Promise<void> {
+export async function dropSlot(
+  context: InstanceContext,
+  name: string,
+): Promise<void> {
   const timeoutMs = WAL_SENDERS_TIMEOUT_MS;
   const dropped = await pollUntil(async () => {
     const slot = (await listSlots(context, [name])).find((one) =>

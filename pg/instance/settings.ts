@@ -1,3 +1,8 @@
+import {
+  NO_SLOT_SETTINGS,
+  SLOT_SYNC_MAJOR,
+  type SlotSettings,
+} from "../cluster/mod.ts";
 import type { InstanceContext } from "./instance_context.ts";
 import { tlsPaths } from "./tls.ts";
 import type {
@@ -64,6 +69,12 @@ const OWNED_REASONS: ReadonlyMap<string, string> = new Map([
   ...["hot_standby", "hot_standby_feedback"].map((name): [string, string] => [
     name,
     "pgraft needs it as it is to watch standbys",
+  ]),
+  ...["sync_replication_slots", "synchronized_standby_slots"].map((
+    name,
+  ): [string, string] => [
+    name,
+    "pgraft sets it while logical slots with failover = true exist",
   ]),
   ...[
     "restore_command",
@@ -289,16 +300,30 @@ export function ownedSettings(
   context: Login,
   config: ServerFileSettings,
 ): Map<string, string> {
-  const { upstream } = config;
+  const { upstream, slots = NO_SLOT_SETTINGS } = config;
+  const canSync = context.options.binaries.major >= SLOT_SYNC_MAJOR;
+  // Only the worker that copies slots uses it. It is always there, because a change would end the stream.
+  const database = canSync ? { dbname: "postgres" } : {};
   return new Map([
     [
       "primary_conninfo",
-      upstream === null ? "" : conninfo(upstreamConninfo(context, upstream)),
+      upstream === null
+        ? ""
+        : conninfo({ ...upstreamConninfo(context, upstream), ...database }),
     ],
     ["primary_slot_name", upstream?.slotName ?? ""],
     ["synchronous_standby_names", config.synchronousStandbyNames],
     ...STEADY_SETTINGS,
+    ...canSync ? slotParameters(slots) : [],
   ]);
+}
+
+function slotParameters(slots: SlotSettings): [string, string][] {
+  return [
+    ["hot_standby_feedback", slots.sendsFeedback ? "on" : "off"],
+    ["sync_replication_slots", slots.syncs ? "on" : "off"],
+    ["synchronized_standby_slots", slots.standbySlots],
+  ];
 }
 
 /** Defaults that users may override. An unfinished login holds a connection slot. */

@@ -4,6 +4,8 @@ import { InstanceError } from "./errors.ts";
 import { INSTANCE_POLL_MS, type InstanceContext } from "./instance_context.ts";
 import { findPostmaster, removeStaleFiles } from "./postmaster.ts";
 import { pidsIn } from "./processes.ts";
+import { signalProcess } from "./sessions.ts";
+import type { ServerStopOptions } from "./stop_types.ts";
 
 const DEFAULT_TIMEOUTS_MS = { fast: 60_000, immediate: 5_000 } as const;
 /** How long a killed process may take to exit; it may be blocked in I/O. */
@@ -59,8 +61,7 @@ async function killAll(context: InstanceContext): Promise<void> {
 export async function stopPostmaster(
   context: InstanceContext,
   mode: "fast" | "immediate",
-  options: { readonly timeoutMs?: number; readonly skipsArchiver?: boolean } =
-    {},
+  options: ServerStopOptions = {},
 ): Promise<void> {
   const postmaster = await findPostmaster(context);
   // Without a postmaster, what is left can only end by itself or be killed.
@@ -71,6 +72,7 @@ export async function stopPostmaster(
   if (isAsked) {
     sendSignal(postmaster.pid, mode === "fast" ? "SIGINT" : "SIGQUIT");
   }
+  for (const pid of options.ends ?? []) signalProcess(context, pid, "SIGTERM");
   const timeoutMs = options.timeoutMs ?? DEFAULT_TIMEOUTS_MS[mode];
   if (archiver !== null) {
     await endSuspendedArchiver(context, archiver, timeoutMs);

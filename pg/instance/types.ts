@@ -1,10 +1,12 @@
 import type { Clock, HostPort, Lsn } from "../../base/mod.ts";
-import type { NamedHbaRule } from "../cluster/mod.ts";
+import type { NamedHbaRule, SlotSettings } from "../cluster/mod.ts";
 import type { Binaries } from "./binaries.ts";
 import type { DedicatedConnection } from "./connection.ts";
 import type { ControlData, ShutdownCheckpoint } from "./control_file.ts";
 import type { ClientAccess } from "./hba_types.ts";
 import type { ReplicationLogin, ReplicationRoles } from "./login_types.ts";
+import type { SlotAccess, SlotObservation } from "./slot_types.ts";
+import type { ServerStopOptions } from "./stop_types.ts";
 import type { UpgradeMark } from "./upgrade_mark.ts";
 
 /** Logs a message. */
@@ -105,6 +107,8 @@ export interface ServerFileSettings extends ReplicationLogin {
   readonly synchronousStandbyNames: string;
   /** Whether clients get in (R22). */
   readonly hba: "closed" | "open";
+  /** What failover slots need; absent for nothing. */
+  readonly slots?: SlotSettings;
 }
 
 /** The walreceiver of a standby. */
@@ -150,7 +154,7 @@ export interface Drift {
 }
 
 /** One observation of a running server. */
-export interface ServerObservation {
+export interface ServerObservation extends SlotObservation {
   /** Whether it is a standby. */
   readonly inRecovery: boolean;
   /** A primary's current timeline, or the newest that a standby is known to have reached. */
@@ -175,10 +179,6 @@ export interface ServerObservation {
   readonly replicationRoles: ReadonlyMap<string, string>;
   /** The connected replication roles, and other roles that impersonate a member. */
   readonly replicationUsers: readonly string[];
-  /** Physical slots that can be streamed from. */
-  readonly slots: readonly string[];
-  /** Those of them that keep WAL while nobody streams from them. */
-  readonly idleSlots: readonly string[];
   /** Client sessions other than ours. */
   readonly sessions: number;
   /** Sessions that wait for standbys to confirm. */
@@ -310,7 +310,7 @@ export interface BootstrapContent {
 }
 
 /** One local PostgreSQL. */
-export interface Instance extends ClientAccess {
+export interface Instance extends ClientAccess, SlotAccess {
   /** Returns the state of the data directory without starting PostgreSQL. */
   inspect(): Promise<DataState>;
   /** Makes a new cluster; a crash in between leaves no directory that looks whole. */
@@ -335,11 +335,8 @@ export interface Instance extends ClientAccess {
   keepClosed(): Promise<void>;
   /** Starts as a standby, and resolves when it answers. There is no start as a primary. */
   start(options?: Partial<Timeout>): Promise<void>;
-  /** R23: resolves when no process is left. With `skipsArchiver`, the backlog of `archive_command` stays. */
-  stop(
-    mode: "fast" | "immediate",
-    options?: Partial<Timeout> & { readonly skipsArchiver?: boolean },
-  ): Promise<void>;
+  /** R23: resolves when no process is left. */
+  stop(mode: "fast" | "immediate", options?: ServerStopOptions): Promise<void>;
   /**
    * Reloads, and resolves when new sessions use the new files; at once with `settle: false`. Throws if the pg_hba
    * rules are invalid. They do not block settings, so with `of: "settings"` the error is returned instead.
@@ -409,8 +406,6 @@ export interface Instance extends ClientAccess {
   checkpoint(options: Timeout): Promise<void>;
   /** Makes sure that there is a checkpoint on a primary's own timeline, which its promotion may not have made. */
   ensureCheckpoint(options: Timeout): Promise<void>;
-  /** Creates missing slots, and drops pgraft's unwanted ones with their walsenders. */
-  setSlots(wanted: readonly string[]): Promise<void>;
   /**
    * Enables the wanted member roles (on a primary only) and disconnects the others. Returns the roles that
    * impersonated a member and lost REPLICATION.

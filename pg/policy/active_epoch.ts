@@ -18,6 +18,7 @@ import {
   requiredStandbyCount,
 } from "../cluster/mod.ts";
 import type { PolicyFinding, PolicyInput, PrimaryReport } from "./report.ts";
+import { awaitsSlots, findLackedSlots } from "./slot_readiness.ts";
 
 /** A standby that lags by at most this much has caught up. The barrier proves the rest. */
 const CAUGHT_UP_BYTES = 1 << 20;
@@ -33,7 +34,7 @@ export function decideActiveEpoch(
   phase: ActivePhase,
   input: PolicyInput,
 ): { command: ClusterCommand | null; findings: PolicyFinding[] } {
-  const findings: PolicyFinding[] = [];
+  const findings = findLackedSlots(state, input);
   const command = switchover(state, phase, input) ??
     (state.paused ? null : ruleChange(state, phase, input, findings)) ??
     decideRemoval(state, input);
@@ -55,6 +56,7 @@ function switchover(
   }
   const primary = reportOfPrimary(state, input);
   if (primary?.handover !== number) return null;
+  if (awaitsSlots(state, target, input)) return null;
   return {
     type: "attempt",
     epoch: epoch + 1,

@@ -26,6 +26,8 @@ export interface SealedMember {
   readonly isAlive: boolean;
   /** Whether no client can log in on this member. */
   readonly refusesLogins: boolean;
+  /** How many failover slots it could serve. */
+  readonly logicalSlots?: number;
 }
 
 /** The phase in which members seal for an attempt. */
@@ -131,7 +133,8 @@ const READY_BYTES = 1 << 24;
 
 /**
  * Chooses among equal positions. Prefers the requested target, then a member that has not just failed, then one that
- * admits clients, then a small replay backlog, then the higher priority, then the previous primary (R16).
+ * admits clients, then more logical slots, then a small replay backlog, then the higher priority, then the previous
+ * primary (R16).
  */
 export function chooseWinner(
   state: ClusterState,
@@ -144,13 +147,15 @@ export function chooseWinner(
   const target = attempt.kind === "automatic" ? null : attempt.target;
   const isMove = attempt.kind === "planned";
   const rank = (
-    { member, copy, position, replayLsn, refusesLogins }: SealedMember,
+    { member, copy, position, replayLsn, refusesLogins, logicalSlots }:
+      SealedMember,
   ): number[] => [
     member.id === target ? 1 : 0,
     member.id === failed ? 0 : 1,
     refusesLogins ? 0 : 1,
     // In a switchover, the old primary wins only if no other member can.
     isMove && isSameCopy(copy, old) ? 0 : 1,
+    logicalSlots ?? 0,
     position.lsn - replayLsn <= READY_BYTES ? 1 : 0,
     member.tags.failoverPriority,
     isSameCopy(copy, old) ? 1 : 0,

@@ -7,6 +7,7 @@ import {
   grantOf,
   hasLeftRules,
   isSameCopy,
+  type MemberId,
   slotName,
   type Timeline,
 } from "../cluster/mod.ts";
@@ -120,14 +121,19 @@ function firstTimeline({ grants }: ClusterState): Timeline {
   return grants[0]?.timeline ?? Infinity;
 }
 
+/** The physical slots that a member keeps for the others. */
+export function wantedSlots(state: ClusterState, id: MemberId): string[] {
+  return [...state.members.values()]
+    .filter((member) => member.id !== id && !hasLeftRules(state, member))
+    .map((member) => slotName(member.id)).toSorted();
+}
+
 /** Plans slots for all other members before they are needed (T23), and drops those of members that left. */
 export function planSlots(
   state: ClusterState,
   { id, slots }: LocalView,
 ): AgentStep | null {
-  const wanted = [...state.members.values()]
-    .filter((member) => member.id !== id && !hasLeftRules(state, member))
-    .map((member) => slotName(member.id)).toSorted();
+  const wanted = wantedSlots(state, id);
   const isThere = wanted.length === slots.length &&
     wanted.every((name) => slots.includes(name));
   return isThere ? null : { kind: "set_slots", wanted };

@@ -9,6 +9,7 @@ export * from "./decide.ts";
 export * from "./explain.ts";
 export { hasData } from "./local_copy.ts";
 export * from "./full_disk.ts";
+export * from "./logical_slots.ts";
 export { verifierFingerprint } from "./logins.ts";
 export { plan } from "./plan.ts";
 export { isSealed } from "./plan_sealing.ts";

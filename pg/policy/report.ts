@@ -153,6 +153,8 @@ export interface AgentReport {
   readonly oldestLsn?: Lsn;
   /** Set while the disk has enough free space to take over from a full one. */
   readonly hasRoom?: boolean;
+  /** The logical slots with `failover = true` that this server could serve as a primary; absent for none. */
+  readonly logicalSlots?: readonly string[];
   /** The version of the server that answered last; absent before that, and from older agents. */
   readonly version?: string;
 }

@@ -117,9 +117,11 @@ function sealedMembers(reports: readonly SealReport[]): SealedMember[] {
   return reports.flatMap(({ member, copy, isAlive, report }) => {
     const refusesLogins = report.loginsRefused !== undefined;
     const { position, replayLsn } = report;
+    const logicalSlots = report.logicalSlots?.length ?? 0;
+    const traits = { refusesLogins, logicalSlots };
     return position === null
       ? []
-      : [{ member, copy, isAlive, position, replayLsn, refusesLogins }];
+      : [{ member, copy, isAlive, position, replayLsn, ...traits }];
   });
 }
 

@@ -20,8 +20,9 @@ function clientOptions({ cluster, members }: ClusterFacts, id: number): string {
   return `-h ${commandWord(host)} -p ${port} -U ${commandWord(user ?? "USER")}`;
 }
 
-/** Slots that fill the disk, or are of no more use. */
+/** Slots that fill the disk, are of no more use, or would be lost. */
 export function* diagnoseSlots(facts: ClusterFacts): Diagnoses {
+  yield* diagnoseLogicalSlots(facts);
   if (facts.members.some(({ database }) => database?.isSlotWalUnlimited)) {
     yield doctorWarning(
       null,
@@ -31,6 +32,11 @@ export function* diagnoseSlots(facts: ClusterFacts): Diagnoses {
   }
   for (const { id, name, database } of facts.members) {
     for (const slot of database?.slots ?? []) {
+      // Nobody reads a copy, and only PostgreSQL can drop it.
+      const logical = database?.logicalSlots?.find((one) =>
+        one.name === slot.name
+      );
+      if (logical?.isCopy) continue;
       const keeps = `keeps ${wholeMegabytes(slot.retained_bytes)} of WAL`;
       // PostgreSQL allows only letters, digits and underscores in the name.
       const drop = `psql ${
@@ -59,6 +65,39 @@ export function* diagnoseSlots(facts: ClusterFacts): Diagnoses {
           KEEP_SIZE,
         );
       }
+    }
+  }
+}
+
+/** Logical slots that a change of primary would lose. */
+function* diagnoseLogicalSlots(facts: ClusterFacts): Diagnoses {
+  const primary = facts.members.find(({ id }) =>
+    id === facts.cluster.primary?.id
+  );
+  if (!primary?.database) return;
+  const options = clientOptions(facts, primary.id);
+  for (const slot of primary.database.logicalSlots ?? []) {
+    if (!slot.isUsable) continue;
+    if (!slot.isFailover) {
+      const database = slot.database.replaceAll(/['\\]/g, "\\$&");
+      const target = commandWord(`dbname='${database}' replication=database`);
+      yield doctorWarning(
+        primary.name,
+        `The logical slot ${slot.name} lacks failover = true, so a change of primary loses it. Set that option of its subscription, or stop its reader and run`,
+        `psql ${options} -d ${target} -c 'ALTER_REPLICATION_SLOT "${slot.name}" (FAILOVER true)'`,
+      );
+      continue;
+    }
+    for (const { name, database } of facts.members) {
+      const isReady = database?.logicalSlots?.some((one) =>
+        one.name === slot.name && one.isUsable && one.isFailover
+      );
+      if (!database || isReady) continue;
+      yield doctorWarning(
+        name,
+        `The logical slot ${slot.name} has no usable copy here, and is lost if this node takes over. A new copy needs a reader that goes on reading`,
+        `pgraft ctl logs ${commandWord(name)} --postgresql`,
+      );
     }
   }
 }

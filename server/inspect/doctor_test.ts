@@ -12,6 +12,7 @@ import {
   type LinkFacts,
   type MemberFacts,
 } from "./mod.ts";
+import type { LogicalSlotFacts } from "./facts.ts";
 import type { LocalSlot } from "./slots.ts";
 
 const GB = 1024 ** 3;
@@ -124,6 +125,12 @@ function expiry(days: number): Change {
   };
 }
 
+function logical(change: Partial<LogicalSlotFacts>): Change {
+  const usual = { isFailover: true, isCopy: false, isUsable: true };
+  const logicalSlots = [{ name: "s", database: "a", ...usual, ...change }];
+  return { database: { logicalSlots } };
+}
+
 function slot(change: Partial<LocalSlot>): Change {
   return { database: { slots: [{ ...SLOT, ...change }] } };
 }
@@ -206,6 +213,14 @@ const CASES: readonly (readonly [Change, RegExp | null])[] = [
   [{ facts: { withoutTls: ["api"] } }, /^certificates warning .*\[api\]/],
   [slot({ managed: true, active: false }), null],
   [slot({ active: false }), /^slots warning .*pg_drop_replication_slot\('s'\)/],
+  [logical({ isFailover: false }), /^slots warning n1 .*"s" \(FAILOVER true\)/],
+  [logical({ isUsable: false }), null],
+  [{
+    database: {
+      ...slot({ active: false }).database,
+      ...logical({ isCopy: true, isUsable: false }).database,
+    },
+  }, null],
   [slot({ wal_status: "lost" }), /^slots problem/],
   [slot({ retained_bytes: 2 * GB }), /^slots warning .*more than half/],
   [
@@ -248,6 +263,13 @@ Deno.test("diagnoseCluster() gives one finding for each fault, and none without"
     );
     if (expected) assertMatch(found.join(), expected);
   }
+});
+
+Deno.test("diagnoseCluster() names each standby that lacks a failover slot", () => {
+  const { checks } = diagnoseCluster(factsWith(logical({})));
+  const findings = checks.flatMap((one) => one.findings);
+  assertEquals(findings.map(({ member }) => member), ["n2", "n3"]);
+  assertMatch(findings[0]?.text ?? "", /slot s has no usable copy/);
 });
 
 Deno.test("diagnoseCluster() names a dead member once, and calls nothing ok that it could not check", () => {

@@ -14,6 +14,16 @@ export interface LinkFacts {
   readonly clock?: { readonly aheadMs: number; readonly roundTripMs: number };
 }
 
+/** A logical slot that outlives its session, or a copy of one. */
+export interface LogicalSlotFacts {
+  readonly name: string;
+  readonly database: string;
+  readonly isFailover: boolean;
+  /** Whether it is a standby's copy of the primary's slot. */
+  readonly isCopy: boolean;
+  readonly isUsable: boolean;
+}
+
 /** What a member's PostgreSQL says of itself. */
 export interface DatabaseFacts {
   readonly connections: number;
@@ -21,6 +31,8 @@ export interface DatabaseFacts {
   readonly connectionLimit: number;
   readonly maxConnections: number;
   readonly slots: readonly LocalSlot[];
+  /** Empty before PostgreSQL 17; absent from older nodes. */
+  readonly logicalSlots?: readonly LogicalSlotFacts[];
   readonly maxSlots: number;
   readonly isSlotWalUnlimited: boolean;
   readonly maxWalBytes: number;

@@ -25,7 +25,13 @@ select (select pg_catalog.count(*) from pg_catalog.pg_stat_activity where backen
       left join pg_catalog.pg_roles as r on r.oid = s.setrole
       left join pg_catalog.pg_database as d on d.oid = s.setdatabase
     where exists (select from pg_catalog.unnest(s.setconfig) as one
-      where one ~* '^synchronous_commit=(off|local|remote_write|false|no|0)$')) as "weakCommits"`;
+      where one ~* '^synchronous_commit=(off|local|remote_write|false|no|0)$')) as "weakCommits",
+  array(select pg_catalog.json_build_object('name', slot_name, 'database', database, 'isFailover', j -> 'failover',
+      'isCopy', j ->> 'synced' = 'true' and pg_catalog.pg_is_in_recovery(),
+      'isUsable', not temporary and j ->> 'invalidation_reason' is null)
+    from pg_catalog.pg_replication_slots as s, pg_catalog.to_jsonb(s) as j
+    where slot_type = 'logical' and j ->> 'failover' is not null
+      and (not temporary or j ->> 'synced' = 'true')) as "logicalSlots"`;
 
 /** Asks PostgreSQL for what the doctor checks. */
 export async function queryDatabaseFacts(

@@ -242,6 +242,7 @@ type PeerAgentPorts = Pick<
   | "sourceOf"
   | "hasRoom"
   | "oldestLogOf"
+  | "logicalSlotsOf"
 >;
 
 /** Starts high availability on a node that is a cluster member. */
@@ -427,6 +428,7 @@ function peerAgentPorts(reports: AgentReports): PeerAgentPorts {
     hasRoom: (id) =>
       report(id)?.state === "streaming" && report(id)?.hasRoom === true,
     oldestLogOf: (id) => report(id)?.oldestLsn ?? null,
+    logicalSlotsOf: (id) => report(id) && (report(id)?.logicalSlots ?? []),
   };
 }
 

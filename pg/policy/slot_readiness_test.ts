@@ -1,0 +1,67 @@
+import { assertEquals } from "@std/assert";
+import {
+  alive,
+  openState,
+  policyInput,
+  primaryReport,
+  report,
+  sealedReport,
+  sealingState,
+} from "../../testing/pg/policy/policy_kit.ts";
+import { decide } from "./decide.ts";
+import type { Decision } from "./report.ts";
+import { SLOT_WAIT_MS } from "./slot_readiness.ts";
+
+/** Decides on a switchover whose checkpoint is done. The primary has the slot `s`, and so have the `holders`. */
+function decideSwitchover(
+  target: number | null,
+  holders: readonly number[],
+  phaseMs: number,
+): Decision {
+  const state = openState({
+    phase: { kind: "open", epoch: 1, handover: { number: 1, target } },
+  });
+  const slots = { logicalSlots: ["s"] };
+  const seen = {
+    1: alive(primaryReport({ handover: 1 }, slots)),
+    2: alive(report(2, holders.includes(2) ? slots : {})),
+    3: alive(report(3, holders.includes(3) ? slots : {})),
+  };
+  return decide(state, policyInput(seen, { phaseMs }));
+}
+
+Deno.test("a switchover waits a bounded time for its target to have the slots (R35)", () => {
+  const cases: [number | null, number[], number, string | undefined][] = [
+    [2, [2], 0, "attempt"],
+    [2, [3], 0, undefined],
+    [2, [3], SLOT_WAIT_MS, "attempt"],
+    [null, [3], 0, "attempt"],
+    [null, [], 0, undefined],
+  ];
+  for (const [target, holders, phaseMs, type] of cases) {
+    assertEquals(
+      decideSwitchover(target, holders, phaseMs).command?.type,
+      type,
+    );
+  }
+});
+
+Deno.test("decide() names the slots that a standby would lose", () => {
+  const { findings } = decideSwitchover(2, [3], 0);
+  assertEquals(findings.filter(({ code }) => code === "lacks_slots"), [{
+    member: 2,
+    code: "lacks_slots",
+    text: "If node 2 took over now, these logical slots would be lost: s",
+  }]);
+});
+
+Deno.test("slots decide a failover only among equal positions", () => {
+  for (const [lsn, winner] of [[100, 3], [101, 2]] as const) {
+    const seen = {
+      2: alive(sealedReport(2, lsn)),
+      3: alive(sealedReport(3, 100, { logicalSlots: ["s"] })),
+    };
+    const { command } = decide(sealingState(), policyInput(seen));
+    assertEquals(command?.type === "grant" && command.winner.id, winner);
+  }
+});
