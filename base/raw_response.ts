@@ -6,6 +6,12 @@ export interface RawConnection {
   end(): void;
 }
 
+/** A raw connection that also receives, after a response with status 101. */
+export interface DuplexConnection extends RawConnection {
+  /** Reads the next chunk; null once either side has closed the connection. One call at a time. */
+  read(): Promise<Uint8Array | null>;
+}
+
 /** The callbacks of the writer of a raw response. */
 export interface RawResponse {
   /** Called when the connection is writable: at the start, and after a full buffer has drained. */
@@ -15,7 +21,7 @@ export interface RawResponse {
 }
 
 /** Starts a raw response. The connection may be closed already. */
-export type BeginRawResponse = (line: RawConnection) => RawResponse;
+export type BeginRawResponse = (line: DuplexConnection) => RawResponse;
 
 /**
  * Handler info of a server that can hand over the connection. A handler can then write an endless body in small

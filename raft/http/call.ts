@@ -22,6 +22,7 @@ import {
   REFUSAL_HEADER,
   RESPONDER_HEADERS,
   signedRequestHeaders,
+  SWITCHING_PROTOCOLS,
   WIRE_VERSION,
 } from "./peer_protocol.ts";
 
@@ -73,7 +74,7 @@ export async function withTlsErrors<T>(
 }
 
 async function ensureAccepted(response: Response, what: string): Promise<void> {
-  if (response.ok) return;
+  if (response.ok || response.status === SWITCHING_PROTOCOLS) return;
   await response.body?.cancel();
   const named = response.headers.get(REFUSAL_HEADER);
   const reason = isHandshakeRefusal(named) ? named : "malformed";

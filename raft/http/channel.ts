@@ -58,20 +58,23 @@ export function createChannel(
  *
  * @param channel The channel.
  * @param hello The stream's first frame.
+ * @param readerBootId The boot id of the process that opened the stream.
  * @returns The stream's sending end.
  */
 export function openChannel(
   channel: Channel,
   hello: HelloFrame,
+  readerBootId: string,
 ): OutgoingStream {
   if (channel.stream !== null) closeOutgoingStream(channel.stream);
   channel.ticksStuck = 0;
   const outgoing = createOutgoingStream({
     hello,
+    readerBootId,
     queue: channel.queue,
     maxChunkBytes: channel.limits.maxChunkBytes,
-    onClosed: () => {
-      if (channel.stream === outgoing) channel.stream = null;
+    onClosed: (closed) => {
+      if (channel.stream === closed) channel.stream = null;
     },
   });
   channel.stream = outgoing;

@@ -210,6 +210,11 @@ function takeContent(reader: ByteReader): Frame {
       return { type: "pong", sentAtMs: takeFloat64(reader) };
     case CONTROL_CODES.want_bulk:
       return { type: "want_bulk" };
+    case CONTROL_CODES.moved:
+      return {
+        type: "moved",
+        nonce: new TextDecoder().decode(takeBytes(reader)),
+      };
     case CONTROL_CODES.note:
       return { type: "note", data: takeBytes(reader) };
   }

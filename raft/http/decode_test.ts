@@ -31,6 +31,7 @@ function sampleFrames(random: Random, maxDataBytes = 300): Frame[] {
     { type: "ping", sentAtMs: random.next() * 1e7 },
     { type: "pong", sentAtMs: 0 },
     { type: "want_bulk" },
+    { type: "moved", nonce: "0f".repeat(16) },
     { type: "note", data: Uint8Array.of(1, 2, 3) },
     ...frames,
   ];

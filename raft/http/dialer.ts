@@ -49,8 +49,13 @@ export function createPlaintextDialer(): PeerDialer {
     listen: (where, handler) => Promise.resolve(listenAt(where, handler)),
     dial: (address, version) =>
       Promise.resolve(createPeerConnection("http", address, clientOf(version))),
-    connect: async (address, signal) =>
-      createStreamConnection(await connectTo(address, signal), address),
+    connect: async (address, signal) => {
+      const conn = await connectTo(address, signal);
+      return createStreamConnection(conn, address, () => {
+        conn.setNoDelay(true);
+        return Promise.resolve(conn);
+      });
+    },
     describeTlsError: () => null,
   };
 }

@@ -172,6 +172,9 @@ function putContent(writer: ByteWriter, frame: Frame): void {
       return putFloat64(writer, frame.sentAtMs);
     case "want_bulk":
       return writeByte(writer, CONTROL_CODES.want_bulk);
+    case "moved":
+      writeByte(writer, CONTROL_CODES.moved);
+      return putBytes(writer, new TextEncoder().encode(frame.nonce));
     case "note":
       writeByte(writer, CONTROL_CODES.note);
       return putBytes(writer, frame.data);

@@ -37,6 +37,13 @@ export interface WantBulkFrame {
   readonly type: "want_bulk";
 }
 
+/** The last frame on a stream's own connection: the stream goes on over an upgraded one. */
+export interface MovedFrame {
+  readonly type: "moved";
+  /** The nonce of the request that upgraded that connection. */
+  readonly nonce: string;
+}
+
 /** Opaque bytes between the application layers of two peers. Dropped if there is no stream. */
 export interface NoteFrame {
   readonly type: "note";
@@ -55,6 +62,7 @@ export type Frame =
   | PingFrame
   | PongFrame
   | WantBulkFrame
+  | MovedFrame
   | NoteFrame
   | MessageFrame;
 
@@ -65,6 +73,7 @@ export const CONTROL_CODES = {
   pong: 3,
   want_bulk: 4,
   note: 5,
+  moved: 6,
 } as const;
 
 /** A message frame's first byte is this value plus the kind's position in {@linkcode MESSAGE_KINDS}. */

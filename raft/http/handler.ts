@@ -38,6 +38,9 @@ import {
   RESPONDER_HEADERS,
   signedRequestOf,
   STREAM_PATH,
+  SWITCHING_PROTOCOLS,
+  UPGRADE_HEADERS,
+  UPGRADE_PROTOCOL,
   VERSION_HEADER,
   WIRE_VERSION,
 } from "./peer_protocol.ts";
@@ -59,7 +62,7 @@ export interface PeerHandlerOptions {
   readonly isCut: (peer: NodeId) => boolean;
   /** Creates the sending end of a stream; null if too many unknown peers have one. */
   readonly openOutgoingStream: (
-    peer: NodeId,
+    request: SignedRequest,
     channel: ChannelName,
     hello: HelloFrame,
   ) => OutgoingStream | null;
@@ -96,6 +99,7 @@ export type DownloadHandler = (
 
 /** How long a request is held during an injected partition, as a multiple of `openTimeoutMs`. */
 const PARTITION_HOLD_RATIO = 2;
+const UPGRADED = { status: SWITCHING_PROTOCOLS, headers: UPGRADE_HEADERS };
 
 /** Reads a request body; null if it is too large, too slow or incomplete. */
 async function readBody(
@@ -237,6 +241,7 @@ function serveStream(
   signedRequest: SignedRequest,
   options: PeerHandlerOptions,
   { answerRaw }: RawHandlerInfo,
+  upgrade: string | null,
 ): Response {
   const channel = CHANNELS.find((name) =>
     `${STREAM_PATH}${name}` === signedRequest.path
@@ -257,7 +262,7 @@ function serveStream(
     signature: proof.signature,
   };
   const outgoing = options.openOutgoingStream(
-    signedRequest.from,
+    signedRequest,
     channel,
     hello,
   );
@@ -274,8 +279,12 @@ function serveStream(
   if (answerRaw === undefined) {
     return new Response(createStreamBody(outgoing), { headers });
   }
-  answerRaw((line) => attachRawConnection(outgoing, line));
-  return new Response(null, { headers });
+  const upgrades = channel === "main" && upgrade === UPGRADE_PROTOCOL;
+  answerRaw((line) => {
+    if (upgrades) outgoing.upgraded = { nonce: signedRequest.nonce, line };
+    return attachRawConnection(outgoing, line);
+  });
+  return new Response(null, upgrades ? UPGRADED : { headers });
 }
 
 function serveMessage(
@@ -352,7 +361,8 @@ async function serve(
     return refusalResponse("unknown_member", "Only members may use this path");
   }
   if (signedRequest.method !== "POST") {
-    return serveStream(signedRequest, options, info);
+    const upgrade = request.headers.get("upgrade");
+    return serveStream(signedRequest, options, info, upgrade);
   }
   if (signedRequest.path === MESSAGE_PATH) {
     return serveMessage(signedRequest, body, options);
@@ -462,6 +472,7 @@ export function createPeerHandler(options: PeerHandlerOptions): RawHandler {
           [CHALLENGE_HEADER]: challenge,
           [NODE_HEADER]: String(options.self.nodeId),
           [VERSION_HEADER]: String(WIRE_VERSION),
+          ...(info.answerRaw === undefined ? {} : UPGRADE_HEADERS),
         },
       });
     }

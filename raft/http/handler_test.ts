@@ -61,6 +61,7 @@ function outletOf(hello: HelloFrame): OutgoingStream {
   const { maxBulkQueueBytes: maxBytes, maxQueueMessages: maxMessages } = LIMITS;
   return createOutgoingStream({
     hello,
+    readerBootId: "b",
     queue: createSendQueue({ maxBytes, maxMessages, maxUrgentMessages: 1 }),
     maxChunkBytes: LIMITS.maxChunkBytes,
     onClosed: () => {},
@@ -81,7 +82,7 @@ function fixture(
     clock: systemClock(),
     isServing: () => true,
     isCut: () => false,
-    openOutgoingStream: (peer, channel, hello) => {
+    openOutgoingStream: ({ from: peer }, channel, hello) => {
       opened.push(`${peer} ${channel}`);
       return peer === 999 ? null : outletOf(hello);
     },

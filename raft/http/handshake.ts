@@ -14,6 +14,7 @@ import {
   type HandshakeRefusal,
   HandshakeRefusedError,
   STREAM_PATH,
+  SWITCHING_PROTOCOLS,
 } from "./peer_protocol.ts";
 import type { StreamConnection } from "./stream_connection.ts";
 
@@ -35,6 +36,8 @@ export interface OpenedStream {
   /** The frames that arrived together with the hello. */
   readonly first: readonly Frame[];
   readonly decoder: FrameDecoder;
+  /** The request's nonce if the connection was upgraded, otherwise null. */
+  readonly upgradeNonce: string | null;
 }
 
 /** Why a handshake failed. */
@@ -94,7 +97,7 @@ export async function openStream(
 }
 
 /**
- * Checks that every message is from the stream's peer to this node, and that no second hello follows.
+ * Checks that every message is from the stream's peer to this node, that no second hello follows, and nothing after a move.
  *
  * @param call The two ends.
  * @param frames The frames after the hello.
@@ -103,6 +106,9 @@ export async function openStream(
 export function checkAddressed(call: PeerCall, frames: readonly Frame[]): void {
   for (const frame of frames) {
     if (frame.type === "hello") throw new FrameError("Stream has two hellos");
+    if (frame.type === "moved" && frame !== frames.at(-1)) {
+      throw new FrameError("Stream goes on after it has moved");
+    }
     if (frame.type !== "message") continue;
     const { from, to } = frame.message;
     if (from === call.peer && to === call.self.nodeId) continue;
@@ -118,12 +124,29 @@ async function performHandshake(
   signal: AbortSignal,
 ): Promise<OpenedStream> {
   const request = { method: "GET", path: `${STREAM_PATH}${channel}` } as const;
-  const { signedRequest } = await callPeer(call, request, connection, signal);
+  if (channel === "main" && call.self.nodeId < call.peer) {
+    connection.wantUpgrade();
+  }
+  const { signedRequest, response } = await callPeer(
+    call,
+    request,
+    connection,
+    signal,
+  );
   const decoder = createFrameDecoder(limits);
   const [hello, first] = await readHello(connection, decoder);
   checkHello(call, signedRequest, hello);
   checkAddressed(call, first);
-  return { kind: "opened", line: connection, hello, first, decoder };
+  const isUpgraded = response.status === SWITCHING_PROTOCOLS;
+  const upgradeNonce = isUpgraded ? signedRequest.nonce : null;
+  return {
+    kind: "opened",
+    line: connection,
+    hello,
+    first,
+    decoder,
+    upgradeNonce,
+  };
 }
 
 async function readHello(

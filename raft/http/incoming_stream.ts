@@ -1,6 +1,15 @@
-import { messageOf } from "../../base/mod.ts";
-import type { Frame, HelloFrame } from "./frame.ts";
-import { decodeChunk } from "./frame_decoder.ts";
+import { once } from "node:events";
+import {
+  type DuplexConnection,
+  messageOf,
+  type Tasks,
+} from "../../base/mod.ts";
+import { type Frame, FrameError, type HelloFrame } from "./frame.ts";
+import {
+  createFrameDecoder,
+  decodeChunk,
+  type FrameDecoder,
+} from "./frame_decoder.ts";
 import {
   checkAddressed,
   type HandshakeFailure,
@@ -20,8 +29,8 @@ export interface IncomingStream {
   readonly options: IncomingStreamOptions;
   /** Ends the stream. */
   readonly abort: AbortController;
-  /** Whether the handshake has succeeded. */
-  established: boolean;
+  /** Null until the handshake has succeeded. */
+  opened: OpenedStream | null;
   // Counts ticks instead of time, so that a stalled local event loop does not make peers look silent.
   ticksSinceBytes: number;
   ticksSinceMessage: number;
@@ -29,6 +38,9 @@ export interface IncomingStream {
 
 /** Options for {@linkcode createIncomingStream}. */
 export interface IncomingStreamOptions extends HandshakeOptions {
+  readonly tasks: Tasks;
+  /** Returns the connection that the peer upgraded with a nonce; null if it has ended. */
+  readonly takeUpgraded: (nonce: string) => DuplexConnection | null;
   /** Called when the handshake succeeds. */
   readonly onEstablished: (hello: HelloFrame) => void;
   /** Receives frames whose sender and receiver were checked. */
@@ -47,7 +59,7 @@ export function createIncomingStream(
   return {
     options,
     abort: new AbortController(),
-    established: false,
+    opened: null,
     ticksSinceBytes: 0,
     ticksSinceMessage: 0,
   };
@@ -63,19 +75,18 @@ export async function runIncomingStream(
   stream: IncomingStream,
 ): Promise<StreamEnd> {
   const { options, abort } = stream;
-  let opened: OpenedStream | HandshakeFailure | null = null;
   try {
-    opened = await openStream(options, abort);
+    const opened = await openStream(options, abort);
     if (opened.kind !== "opened") return opened;
     const sinceMs = options.clock.nowMs();
-    stream.established = true;
+    stream.opened = opened;
     options.onEstablished(opened.hello);
-    const why = await readUntilEnd(stream, opened);
+    options.tasks.own(readConnections(stream, opened));
+    if (!abort.signal.aborted) await once(abort.signal, "abort");
     const stoodMs = options.clock.nowMs() - sinceMs;
-    return { kind: "broken", stoodMs, why };
+    return { kind: "broken", stoodMs, why: messageOf(abort.signal.reason) };
   } finally {
     end(stream, "The stream is over");
-    if (opened?.kind === "opened") opened.line.close();
   }
 }
 
@@ -85,7 +96,7 @@ export async function runIncomingStream(
  * @param stream The stream.
  */
 export function tickIncomingStream(stream: IncomingStream): void {
-  if (!stream.established) return;
+  if (stream.opened === null) return;
   const { limits, lane: channel } = stream.options;
   const { silenceMs, bulkIdleMs, pingIntervalMs } = limits;
   stream.ticksSinceBytes += 1;
@@ -112,23 +123,48 @@ function end({ abort }: IncomingStream, why: string): void {
   abort.abort(new DOMException(why, "AbortError"));
 }
 
-/** Reads until the stream ends; returns why. */
-async function readUntilEnd(
+/** Reads the stream's own connection, and then the one to which it moves. */
+async function readConnections(
   stream: IncomingStream,
   { line, decoder, first }: OpenedStream,
-): Promise<string> {
+): Promise<void> {
+  const nonce = await readFrames(stream, line, decoder, first);
+  line.close();
+  if (nonce === null) return;
+  const { takeUpgraded, limits } = stream.options;
+  const next = takeUpgraded(nonce);
+  if (next === null) return end(stream, "The stream moved to no connection");
+  const again = await readFrames(stream, next, createFrameDecoder(limits), []);
+  if (again !== null) end(stream, "The stream moved twice");
+  next.end();
+}
+
+/**
+ * Reads until the connection ends. A shared connection outlives this stream, because this node still sends on it.
+ * What arrives then is discarded.
+ *
+ * @returns The nonce of the connection to which the stream moves; null if it has ended.
+ */
+async function readFrames(
+  stream: IncomingStream,
+  line: Pick<DuplexConnection, "read">,
+  decoder: FrameDecoder,
+  first: readonly Frame[],
+): Promise<string | null> {
   const { signal } = stream.abort;
   let frames = first;
   while (true) {
     deliverFrames(stream, frames);
+    const last = frames.at(-1);
+    if (last?.type === "moved") return signal.aborted ? null : last.nonce;
     try {
       const chunk = await line.read();
-      if (signal.aborted) return messageOf(signal.reason);
-      if (!chunk) return "The peer ended the stream";
-      frames = decodeChunk(decoder, chunk);
+      if (!chunk) throw new FrameError("The peer ended the stream");
+      frames = signal.aborted ? [] : decodeChunk(decoder, chunk);
       checkAddressed(stream.options.call, frames);
     } catch (error) {
-      return messageOf(signal.aborted ? signal.reason : error);
+      end(stream, messageOf(error));
+      return null;
     }
   }
 }

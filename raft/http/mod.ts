@@ -5,7 +5,7 @@
  * incoming_stream.ts decodes the frames, and receiver.ts passes the messages to peer.ts, which emits the events.
  * Outgoing: peer.ts routes a message to a channel, and outgoing_stream.ts writes it to the stream that the peer
  * opened through handler.ts. Without a stream, request_sender.ts sends votes. Both directions pass through
- * fault_injector.ts, where `setFault()` takes effect.
+ * fault_injector.ts, where `setFault()` takes effect. upgrade.ts puts the two streams of a pair on one connection.
  *
  * @module
  */
@@ -43,5 +43,6 @@ export type { PeerStats } from "./peer_stats.ts";
 export {
   createStreamConnection,
   type StreamConnection,
+  type StreamSocket,
 } from "./stream_connection.ts";
 export * from "./transport.ts";

@@ -1,6 +1,10 @@
-import type { RawConnection, RawResponse } from "../../base/mod.ts";
+import type {
+  DuplexConnection,
+  RawConnection,
+  RawResponse,
+} from "../../base/mod.ts";
 import { encodeFrames } from "./encode.ts";
-import type { HelloFrame } from "./frame.ts";
+import type { HelloFrame, MovedFrame } from "./frame.ts";
 import type { SendQueue } from "./queue.ts";
 
 /** The sending end of one stream: the body of a response. */
@@ -17,6 +21,10 @@ export interface OutgoingStream {
   helloSent: boolean;
   /** How many writes there were so far. */
   writes: number;
+  /** The connection, if the peer upgraded it, and the nonce of that request. */
+  upgraded: { readonly nonce: string; readonly line: DuplexConnection } | null;
+  /** Whether the peer's frames arrive on the same connection. */
+  isShared: boolean;
 }
 
 /** The destination of an outgoing stream's bytes. */
@@ -29,12 +37,14 @@ export interface ByteSink {
 export interface OutgoingStreamOptions {
   /** The first frame. */
   readonly hello: HelloFrame;
+  /** The boot id of the process that opened the stream. */
+  readonly readerBootId: string;
   /** The frames to send. This stream is the queue's only consumer. */
   readonly queue: SendQueue;
   /** The maximum size of one write. */
   readonly maxChunkBytes: number;
   /** Called once, when either end has closed the stream. */
-  readonly onClosed: () => void;
+  readonly onClosed: (outgoing: OutgoingStream) => void;
 }
 
 /**
@@ -56,6 +66,8 @@ export function createOutgoingStream(
     open: true,
     helloSent: false,
     writes: 0,
+    upgraded: null,
+    isShared: false,
   };
 }
 
@@ -150,7 +162,7 @@ export function endOutgoingStream(outgoing: OutgoingStream): void {
   outgoing.options.queue.clear();
   outgoing.resolvePull?.();
   outgoing.resolvePull = null;
-  outgoing.options.onClosed();
+  outgoing.options.onClosed(outgoing);
 }
 
 /**
@@ -162,6 +174,25 @@ export function closeOutgoingStream(outgoing: OutgoingStream): void {
   if (!outgoing.open) return;
   endOutgoingStream(outgoing);
   outgoing.sink?.close();
+}
+
+/**
+ * Leaves the stream's connection without losing a frame: the reader gets all that was written, and then `moved`.
+ *
+ * @param outgoing An open stream whose hello was written.
+ * @param moved Where the reader goes on.
+ * @returns The stream that continues it with the same queue, without a sink yet.
+ */
+export function moveOutgoingStream(
+  outgoing: OutgoingStream,
+  moved: MovedFrame,
+): OutgoingStream {
+  outgoing.open = false;
+  outgoing.sink?.enqueue(encodeFrames([moved]));
+  outgoing.sink?.close();
+  outgoing.resolvePull?.();
+  const next = createOutgoingStream(outgoing.options);
+  return { ...next, helloSent: true, writes: outgoing.writes, isShared: true };
 }
 
 function flush(outgoing: OutgoingStream): void {

@@ -49,6 +49,7 @@ function bareFixture(): Bare {
   });
   const outgoing = createOutgoingStream({
     hello: HELLO,
+    readerBootId: "b",
     queue,
     maxChunkBytes: 1000,
     onClosed: () => closed += 1,

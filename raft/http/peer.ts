@@ -42,6 +42,7 @@ import {
   type RequestSender,
   sendInRequest,
 } from "./request_sender.ts";
+import { takeUpgraded, tickUpgrade } from "./upgrade.ts";
 
 /** One peer: the streams in both directions, and their counters. */
 export interface Peer {
@@ -88,6 +89,7 @@ export function createPeer(
       if (!stopping.signal.aborted) context.onNote(id, data);
     },
     answer: (frame) => sendControl(peer, frame),
+    takeUpgraded: (nonce) => takeUpgraded(peer.channels.main, nonce),
   });
   const sender = createRequestSender({
     ...shared,
@@ -132,15 +134,17 @@ export function setPeerAddress(peer: Peer, address: HostPort | null): void {
  * @param peer The peer.
  * @param channel The stream's channel.
  * @param hello The first frame to send.
+ * @param readerBootId The boot id in the peer's request.
  * @returns The stream's sending end.
  */
 export function acceptStream(
   peer: Peer,
   channel: ChannelName,
   hello: HelloFrame,
+  readerBootId: string,
 ): OutgoingStream {
   if (channel === "main") reconnectReceiver(peer.receiver);
-  return openChannel(peer.channels[channel], hello);
+  return openChannel(peer.channels[channel], hello, readerBootId);
 }
 
 /**
@@ -209,6 +213,7 @@ export function probePeer(peer: Peer): void {
  */
 export function tickPeer(peer: Peer): void {
   const nowMs = peer.context.clock.nowMs();
+  tickUpgrade(peer.channels.main, peer.receiver);
   tickChannel(peer.channels.main, nowMs);
   tickChannel(peer.channels.bulk, nowMs);
   askForBulk(peer);

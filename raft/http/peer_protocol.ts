@@ -103,6 +103,16 @@ export function isStreamPath(path: string): boolean {
   return path === CHALLENGE_PATH || path.startsWith(STREAM_PATH);
 }
 
+/** The protocol in `Upgrade`: frames in both directions. A node that serves it says so with each challenge. */
+export const UPGRADE_PROTOCOL = "pgraft-raft";
+/** The headers that offer, request and confirm the upgrade. */
+export const UPGRADE_HEADERS = {
+  connection: "upgrade",
+  upgrade: UPGRADE_PROTOCOL,
+} as const;
+/** The status that confirms the upgrade. */
+export const SWITCHING_PROTOCOLS = 101;
+
 /** The header with the responder's id, for callers that know only its address. */
 export const NODE_HEADER = "raft-node";
 /** The headers that identify the responder. */

@@ -1,4 +1,4 @@
-import type { HostPort, Tasks } from "../../base/mod.ts";
+import type { DuplexConnection, HostPort, Tasks } from "../../base/mod.ts";
 import type { Message, NodeId } from "../core/mod.ts";
 import type { PeerCall } from "./call.ts";
 import type { PeerContext } from "./context.ts";
@@ -51,6 +51,8 @@ export interface ReceiverOptions {
   readonly onNote: (data: Uint8Array) => void;
   /** Sends a frame to the peer on the main channel. */
   readonly answer: (frame: Frame) => void;
+  /** Returns the connection that the peer upgraded with a nonce; null if it has ended. */
+  readonly takeUpgraded: (nonce: string) => DuplexConnection | null;
 }
 
 /**
@@ -140,11 +142,13 @@ function createMainStream(
   receiver: Receiver,
   call: PeerCall,
 ): ReconnectingStream {
-  const { context, peer, injector } = receiver.options;
+  const { context, peer, injector, tasks, takeUpgraded } = receiver.options;
   return createReconnectingStream({
     ...context,
     call,
     injector,
+    tasks,
+    takeUpgraded,
     onEstablished: (hello) => takeHello(receiver, hello),
     onEnd: (end) => takeEnd(receiver, end),
     onFrames: (frames) => {
@@ -192,6 +196,7 @@ function takeFrame(receiver: Receiver, frame: Frame): void {
     case "note":
       return receiver.options.onNote(frame.data);
     case "hello":
+    case "moved":
       return;
   }
 }
@@ -209,7 +214,9 @@ function openBulk(receiver: Receiver): void {
     ...context,
     call,
     injector,
+    tasks,
     lane: "bulk",
+    takeUpgraded: () => null,
     onEstablished: () => {},
     onFrames: (frames) => {
       for (const frame of frames) {

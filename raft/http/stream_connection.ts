@@ -1,13 +1,36 @@
-import { formatHostPort, type HostPort, writeAll } from "../../base/mod.ts";
+import {
+  formatHostPort,
+  type HostPort,
+  type RawConnection,
+  type RawResponse,
+  writeAll,
+} from "../../base/mod.ts";
 import { FrameError } from "./frame.ts";
 import type { PeerConnection } from "./peer_connection.ts";
+import {
+  SWITCHING_PROTOCOLS,
+  UPGRADE_HEADERS,
+  UPGRADE_PROTOCOL,
+} from "./peer_protocol.ts";
 
 /** The read buffer's size, which also limits a response's headers. */
 const BUFFER_BYTES = 64 * 1024;
-const STATUS_LINE = /^HTTP\/1\.[01] ([2-5]\d\d)(?: |$)/;
+const STATUS_LINE = /^HTTP\/1\.[01] (101|[2-5]\d\d)(?: |$)/;
 const NO_CONTENT = 204;
+const NO_BYTES = new Uint8Array(0);
 const LINE_END = "\r\n";
 const HEAD_END = LINE_END + LINE_END;
+
+/** What a stream needs of a socket. */
+export type StreamSocket = Pick<Deno.Conn, "read" | "write" | "close">;
+
+/**
+ * Returns a socket to the same peer that sends small writes without delay: the one in use, or a new one. Null if there
+ * is none; the connection is then not upgraded.
+ */
+export type OpenUndelayed = (
+  signal: AbortSignal,
+) => Promise<StreamSocket | null>;
 
 /** A peer connection that receives an endless response. */
 export interface StreamConnection extends PeerConnection {
@@ -17,70 +40,166 @@ export interface StreamConnection extends PeerConnection {
    * @returns The chunk, valid until the next call; null at the end.
    */
   read(): Promise<Uint8Array | null>;
+  /** Makes the request that follows the peer's offer of an upgrade ask for it. */
+  wantUpgrade(): void;
+  /** Lets `begin` write to an upgraded connection, once. From then on a request's signal no longer closes it. */
+  share(begin: (line: RawConnection) => RawResponse): void;
+}
+
+interface ConnectionState {
+  socket: StreamSocket;
+  readonly host: string;
+  readonly openUndelayed: OpenUndelayed;
+  readonly buffer: Uint8Array;
+  /** The bytes that arrived together with the last headers. */
+  rest: Uint8Array;
+  isOpen: boolean;
+  isStreaming: boolean;
+  upgrade: "unwanted" | "wanted" | "offered";
+  /** Null unless the connection is shared. */
+  writer: RawResponse | null;
 }
 
 /**
  * Wraps a socket in a minimal HTTP client for streams.
  *
  * The web streams of Deno's client cost more than receiving the data. This client reads the socket directly into one
- * reused buffer. It uses HTTP/1.0, so that any server sends the body unchunked until the connection closes.
+ * reused buffer. It uses HTTP/1.0, so that any server sends the body unchunked until the connection closes. Only an
+ * upgrade, which has no body, uses HTTP/1.1.
  *
- * @param conn The socket; it is closed with the connection.
+ * @param socket The socket; it is closed with the connection.
  * @param address The peer's address.
+ * @param openUndelayed Provides the socket for an upgrade.
  * @returns The connection. It sends only GET requests, one at a time.
  */
 export function createStreamConnection(
-  conn: Deno.Conn,
+  socket: StreamSocket,
   address: HostPort,
+  openUndelayed: OpenUndelayed = () => Promise.resolve(null),
 ): StreamConnection {
-  const buffer = new Uint8Array(BUFFER_BYTES);
-  let rest = buffer.subarray(0, 0);
-  let isOpen = true;
-  let isStreaming = false;
-
-  function close(): void {
-    if (!isOpen) return;
-    isOpen = false;
-    conn.close();
-  }
-
+  const state: ConnectionState = {
+    socket,
+    host: formatHostPort(address),
+    openUndelayed,
+    buffer: new Uint8Array(BUFFER_BYTES),
+    rest: NO_BYTES,
+    isOpen: true,
+    isStreaming: false,
+    upgrade: "unwanted",
+    writer: null,
+  };
   return {
-    async request(path, { headers }, signal): Promise<Response> {
-      signal.throwIfAborted();
-      if (isStreaming) {
-        throw new FrameError("The previous response has not ended");
-      }
-      signal.addEventListener("abort", close, { once: true });
-      await writeAll(conn, headOf(path, headers, formatHostPort(address)));
-      const [head, filled] = await readHead(conn, buffer);
-      rest = buffer.subarray(head.length, filled);
-      const response = responseOf(head);
-      isStreaming = response.status !== NO_CONTENT;
-      return response;
+    request: (path, { headers }, signal) =>
+      request(state, path, headers, signal),
+    read: () => read(state),
+    wantUpgrade(): void {
+      state.upgrade = "wanted";
     },
-    async read(): Promise<Uint8Array | null> {
-      if (rest.length > 0) {
-        const piece = rest;
-        rest = buffer.subarray(0, 0);
-        return piece;
-      }
-      const count = await conn.read(buffer);
-      return count === null ? null : buffer.subarray(0, count);
-    },
-    close,
+    share: (begin) => share(state, begin),
+    close: () => close(state),
   };
 }
 
-function headOf(path: string, headers: Headers, host: string): Uint8Array {
-  const lines = [`GET ${path} HTTP/1.0`, `host: ${host}`];
-  for (const [name, value] of headers) lines.push(`${name}: ${value}`);
-  lines.push("connection: keep-alive");
+function close(state: ConnectionState): void {
+  if (!state.isOpen) return;
+  state.isOpen = false;
+  state.socket.close();
+  state.writer?.ended();
+}
+
+async function request(
+  state: ConnectionState,
+  path: string,
+  headers: Headers,
+  signal: AbortSignal,
+): Promise<Response> {
+  signal.throwIfAborted();
+  if (state.isStreaming) {
+    throw new FrameError("The previous response has not ended");
+  }
+  signal.addEventListener("abort", () => {
+    if (state.writer === null) close(state);
+  }, { once: true });
+  const upgrades = state.upgrade === "offered" &&
+    await switchToUndelayed(state, signal);
+  await writeAll(state.socket, headOf(path, headers, state.host, upgrades));
+  const [head, filled] = await readHead(state.socket, state.buffer);
+  state.rest = state.buffer.subarray(head.length, filled);
+  const response = responseOf(head);
+  if (response.status === SWITCHING_PROTOCOLS && !upgrades) {
+    throw new FrameError("The response switches protocols unasked");
+  }
+  const isOffer = response.headers.get("upgrade") === UPGRADE_PROTOCOL;
+  if (state.upgrade === "wanted" && isOffer) state.upgrade = "offered";
+  state.isStreaming = response.status !== NO_CONTENT;
+  return response;
+}
+
+async function switchToUndelayed(
+  state: ConnectionState,
+  signal: AbortSignal,
+): Promise<boolean> {
+  const socket = await state.openUndelayed(signal);
+  if (socket === null) return false;
+  if (socket === state.socket) return true;
+  if (!state.isOpen) {
+    socket.close();
+    throw new FrameError("The connection was closed before its upgrade");
+  }
+  state.socket.close();
+  state.socket = socket;
+  return true;
+}
+
+async function read(state: ConnectionState): Promise<Uint8Array | null> {
+  const { rest, socket, buffer } = state;
+  if (rest.length > 0) {
+    state.rest = NO_BYTES;
+    return rest;
+  }
+  const count = await socket.read(buffer);
+  return count === null ? null : buffer.subarray(0, count);
+}
+
+/** One write is under way at a time, so frames wait in their bounded queue. */
+function share(
+  state: ConnectionState,
+  begin: (line: RawConnection) => RawResponse,
+): void {
+  const hasRoom = (): void => writer.hasRoom();
+  // The reader closes a broken connection, after it has read what the peer sent last.
+  const failed = (): void => writer.ended();
+  const writer = begin({
+    write(bytes): boolean {
+      writeAll(state.socket, bytes).then(hasRoom, failed);
+      return false;
+    },
+    end: () => close(state),
+  });
+  const isUsable = state.isOpen && state.writer === null;
+  state.writer = writer;
+  if (isUsable) return writer.hasRoom();
+  close(state);
+  writer.ended();
+}
+
+function headOf(
+  path: string,
+  headers: Headers,
+  host: string,
+  upgrades: boolean,
+): Uint8Array {
+  const lines = [`GET ${path} HTTP/1.${upgrades ? 1 : 0}`, `host: ${host}`];
+  const last = upgrades ? UPGRADE_HEADERS : { connection: "keep-alive" };
+  for (const [name, value] of [...headers, ...Object.entries(last)]) {
+    lines.push(`${name}: ${value}`);
+  }
   return new TextEncoder().encode(lines.join(LINE_END) + HEAD_END);
 }
 
 /** Reads to the end of the headers. Returns them and the total number of bytes read. */
 async function readHead(
-  conn: Deno.Conn,
+  conn: StreamSocket,
   buffer: Uint8Array,
 ): Promise<[string, number]> {
   const decoder = new TextDecoder("latin1");

@@ -157,7 +157,8 @@ function checkOptions(options: HttpTransportOptions): void {
  * Large request bodies stall in Deno's client. So each node opens a stream to every peer, and receives that peer's
  * messages in the response. Snapshot chunks use a second stream, which the receiver opens on demand. Each stream has
  * its own connection and is read directly from the socket. It is also written directly if the server can hand over
- * its sockets (see `RawHandlerInfo`). Requests use HTTP/2.
+ * its sockets (see `RawHandlerInfo`), and the two main streams of a pair then move onto one upgraded connection.
+ * Requests use HTTP/2.
  *
  * Requests and a stream's hello are authenticated by HMAC or by member keys. Later frames are not: only TLS protects
  * against an attacker who can write into a connection.
@@ -240,9 +241,9 @@ function createTransportState(options: HttpTransportOptions): TransportState {
     isCut: (id) => isPartitionedFrom(peers, id),
     onCall: options.onCall ?? null,
     onDownload: options.onDownload ?? null,
-    openOutgoingStream: (id, channel, hello) => {
-      const peer = getOrCreatePeer(peers, id);
-      return peer === null ? null : acceptStream(peer, channel, hello);
+    openOutgoingStream: ({ from, bootId }, channel, hello) => {
+      const peer = getOrCreatePeer(peers, from);
+      return peer === null ? null : acceptStream(peer, channel, hello, bootId);
     },
     onMessage: (message) => {
       const peer = getOrCreatePeer(peers, message.from);

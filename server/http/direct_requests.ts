@@ -2,7 +2,7 @@ import type net from "node:net";
 import type {
   BeginRawResponse,
   Clock,
-  RawConnection,
+  DuplexConnection,
   RawHandler,
 } from "../../base/mod.ts";
 import {
@@ -11,6 +11,9 @@ import {
   noteRequestStarted,
 } from "./connection_table.ts";
 import { parseRequestHead, type RequestHead } from "./request_head.ts";
+import { createSocketReader, type SocketReader } from "./socket_reader.ts";
+
+const SWITCHING_PROTOCOLS = 101;
 
 /** A connection whose requests may be served without the inner server. */
 export interface DirectConnection {
@@ -86,7 +89,11 @@ function serveRequest(direct: DirectConnection, head: RequestHead): void {
     if (isReusable) serveDirectRequests(direct);
     else socket.end();
   };
-  respond(direct, head, gone.signal).then(settle).catch(interrupt)
+  const upgrade = (): SocketReader => {
+    socket.off("data", interrupt);
+    return createSocketReader(socket);
+  };
+  respond(direct, head, gone.signal, upgrade).then(settle).catch(interrupt)
     .finally(() => noteRequestFinished(connection, clock.nowMs()));
 }
 
@@ -95,6 +102,7 @@ async function respond(
   direct: DirectConnection,
   { target, headers }: RequestHead,
   signal: AbortSignal,
+  upgrade: () => SocketReader,
 ): Promise<boolean> {
   const { handler, remote, socket } = direct;
   const url = `http://${headers.get("host")}${target}`;
@@ -114,8 +122,10 @@ async function respond(
     }
     const isLast = response.body !== null || raw.begin !== null;
     socket.write(formatResponseHead(response, isLast));
-    if (raw.begin !== null) await writeRawBody(direct, raw.begin, signal);
-    else if (response.body !== null) {
+    if (raw.begin !== null) {
+      const reader = response.status === SWITCHING_PROTOCOLS ? upgrade() : null;
+      await writeRawBody(direct, raw.begin, signal, reader);
+    } else if (response.body !== null) {
       await pipeBody(direct, response.body, signal);
     }
     return !isLast;
@@ -131,19 +141,26 @@ function formatResponseHead(
 ): string {
   const lines = [`HTTP/1.1 ${status} ${statusText}`];
   for (const [name, value] of headers) lines.push(`${name}: ${value}`);
-  if (isLast) lines.push("connection: close");
-  else if (status !== 204) lines.push("content-length: 0");
+  if (status !== SWITCHING_PROTOCOLS) {
+    if (isLast) lines.push("connection: close");
+    else if (status !== 204) lines.push("content-length: 0");
+  }
   return `${lines.join("\r\n")}\r\n\r\n`;
 }
 
 /** Stands in for the connection of a client that has disconnected. */
-const CLOSED_CONNECTION: RawConnection = { write: () => false, end: () => {} };
+const CLOSED_CONNECTION: DuplexConnection = {
+  write: () => false,
+  end: () => {},
+  read: () => Promise.resolve(null),
+};
 
-/** Lets the handler write the body to the socket until either side ends. */
+/** Lets the handler write the body to the socket until either side ends. It reads only an upgraded connection. */
 async function writeRawBody(
   { socket, guest: connection, clock }: DirectConnection,
   begin: BeginRawResponse,
   signal: AbortSignal,
+  reader: SocketReader | null,
 ): Promise<void> {
   const { promise, resolve } = Promise.withResolvers<void>();
   const answer = begin({
@@ -153,6 +170,7 @@ async function writeRawBody(
       return hasRoom;
     },
     end: resolve,
+    read: (reader ?? CLOSED_CONNECTION).read,
   });
   const drained = (): void => {
     connection.stalledSinceMs = null;
@@ -166,6 +184,10 @@ async function writeRawBody(
   socket.off("drain", drained);
   signal.removeEventListener("abort", stop);
   answer.ended();
+  if (reader === null) return;
+  reader.stop();
+  // Nobody reads any more, so the client's end would go unseen.
+  socket.destroySoon();
 }
 
 /** Copies the body with backpressure: at most one chunk is buffered. */

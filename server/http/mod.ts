@@ -56,6 +56,7 @@ export {
   type RouteMatch,
   type RouteParameterSpec,
 } from "./route.ts";
+export { createSocketReader } from "./socket_reader.ts";
 export { describeTlsError } from "./tls_errors.ts";
 export {
   parseCertificates,

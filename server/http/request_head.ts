@@ -30,11 +30,10 @@ const FIRST_LINE = /^GET (\/[!-~]*) HTTP\/1\.([01])$/;
  * would backtrack, for 45 ms on one bad line.
  */
 const HEADER_LINE = /^([!#$%&'*+.^_`|~0-9A-Za-z-]+):([\t -~]*)$/;
-/** Headers that announce a body or another protocol. */
+/** Headers that announce a body. */
 const UNSUPPORTED_HEADERS: readonly string[] = [
   "content-length",
   "transfer-encoding",
-  "upgrade",
   "expect",
 ];
 

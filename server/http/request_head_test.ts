@@ -41,7 +41,6 @@ const OTHERS: readonly [what: string, text: string][] = [
     "a body in pieces",
     "GET /a HTTP/1.1\r\nhost: a\r\nTransfer-Encoding: chunked\r\n\r\n",
   ],
-  ["another protocol", "GET /a HTTP/1.1\r\nhost: a\r\nupgrade: h2c\r\n\r\n"],
   ["a folded header", "GET /a HTTP/1.1\r\nhost: a\r\n more\r\n\r\n"],
   ["a header without a name", "GET /a HTTP/1.1\r\nhost: a\r\n: x\r\n\r\n"],
   ["a space before the colon", "GET /a HTTP/1.1\r\nhost : a\r\n\r\n"],

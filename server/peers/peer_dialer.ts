@@ -22,6 +22,7 @@ import {
   openHttpListener,
   type TlsStore,
 } from "../http/mod.ts";
+import { connectUndelayedTls } from "./undelayed_tls.ts";
 
 /** Options of {@linkcode createPeerDialer}. */
 export interface PeerDialerOptions {
@@ -68,6 +69,7 @@ export function createPeerDialer(options: PeerDialerOptions): PeerDialer {
         : createStreamConnection(
           await connectSecure(tls, address, signal),
           address,
+          (signal) => connectUndelayedTls(tls.current(), address, signal),
         ),
     describeTlsError,
   };
