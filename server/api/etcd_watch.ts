@@ -76,7 +76,7 @@ async function watch(
   context: NodeContext,
   hub: WatchHub,
   create: CreateRequest,
-  request: Request,
+  request: Pick<Request, "signal">,
 ): Promise<RouteResponse> {
   const { start_revision: from } = create;
   const start = await resolveWatchStart(context, from > 0 ? from - 1 : null);

@@ -1,6 +1,6 @@
 import { isLoopback } from "../../base/mod.ts";
 import { type CallerIdentity, hasRight, Problem } from "../request/mod.ts";
-import { isMutatingRoute, type Route } from "./route.ts";
+import { isMutatingRoute, type Route, type RouteRequest } from "./route.ts";
 
 /** How a request arrived. File permissions protect the Unix socket; anybody can connect over TCP. */
 export type RequestSource =
@@ -53,7 +53,7 @@ const PROXY_HEADERS: ReadonlySet<string> = new Set([
 export function checkAccess(
   rules: AccessRules,
   route: Pick<Route, "method" | "access" | "anyContentType">,
-  request: Request,
+  request: RouteRequest,
   from: RequestSource,
 ): CallerIdentity {
   const { access } = route;
@@ -70,7 +70,7 @@ export function checkAccess(
 
 function identityOf(
   rules: AccessRules,
-  { headers }: Request,
+  { headers }: RouteRequest,
   host: string,
 ): CallerIdentity {
   const authorization = headers.get("authorization");
@@ -123,7 +123,7 @@ function isProxied(headers: Headers): boolean {
 function checkBrowser(
   { hosts }: AccessRules,
   route: Pick<Route, "method" | "access" | "anyContentType">,
-  request: Request,
+  request: RouteRequest,
 ): void {
   // HTTP/2 has the host only in the URL.
   const host = request.headers.get("host") ?? new URL(request.url).host;
@@ -142,7 +142,7 @@ function checkBrowser(
 
 function checkContentType(
   { anyContentType = false }: Pick<Route, "anyContentType">,
-  request: Request,
+  request: RouteRequest,
 ): void {
   if (request.method === "DELETE") return;
   const type = request.headers.get("content-type") ?? "";

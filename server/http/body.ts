@@ -1,5 +1,6 @@
 import { type Deadlines, isObject } from "../../base/mod.ts";
 import { Problem } from "../request/mod.ts";
+import type { RouteRequest } from "./route.ts";
 
 /** The time limit for receiving a whole body. */
 export const BODY_TIMEOUT_MS = 30_000;
@@ -14,7 +15,7 @@ export const BODY_TIMEOUT_MS = 30_000;
  * @throws {Problem} If the body exceeds either limit.
  */
 export function readBodyText(
-  request: Request,
+  request: RouteRequest,
   maxBytes: number,
   deadlines: Deadlines,
 ): Promise<string> {
@@ -32,7 +33,7 @@ export function readBodyText(
   });
 }
 
-function read(request: Request, maxBytes: number): Promise<string> {
+function read(request: RouteRequest, maxBytes: number): Promise<string> {
   const length = request.headers.get("content-length");
   if (length === null) return readUnsized(request, maxBytes);
   if (Number(length) > maxBytes) return Promise.reject(tooLarge(maxBytes));
@@ -41,7 +42,7 @@ function read(request: Request, maxBytes: number): Promise<string> {
 
 /** Reads a body without Content-Length. */
 async function readUnsized(
-  request: Request,
+  request: RouteRequest,
   maxBytes: number,
 ): Promise<string> {
   if (!request.body) return "";

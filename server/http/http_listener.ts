@@ -21,6 +21,7 @@ import {
 } from "./connection_table.ts";
 import { serveDirectRequests } from "./direct_requests.ts";
 import type { HttpListenerLimits } from "./listener_limits.ts";
+import { serveShortRequests, type ShortRoutes } from "./short_connection.ts";
 import {
   createTlsTerminator,
   type TlsSource,
@@ -47,6 +48,12 @@ export interface HttpListenerOptions {
    * @default {no path}
    */
   readonly isDirect?: (path: string) => boolean;
+  /**
+   * Frequent requests with a body that bypass the inner server, within the same limits. Not together with `isDirect`.
+   *
+   * @default {none}
+   */
+  readonly shortRoutes?: ShortRoutes;
 }
 
 /** An HTTP server with connection limits and optional TLS. */
@@ -76,6 +83,8 @@ interface HttpListenerState {
   readonly byInnerPort: Map<number, AcceptedClient>;
   /** The clients in a TLS handshake, by their remote and local address. */
   readonly handshakes: Map<string, AcceptedClient>;
+  /** For each connection that the inner server does not have, a function that closes it after its current request. */
+  readonly finishers: Set<() => void>;
   readonly inner: Deno.HttpServer<Deno.NetAddr>;
   readonly innerAbort: AbortController;
   readonly outer: net.Server;
@@ -115,6 +124,7 @@ export async function openHttpListener(
     async shutdown(): Promise<void> {
       state.isShut = true;
       outer.close();
+      for (const finish of state.finishers) finish();
       await inner.shutdown();
       // Responses may still be passing through the proxy.
       await whenEmpty(state);
@@ -132,6 +142,7 @@ function createState(options: HttpListenerOptions): HttpListenerState {
     table: createConnectionTable(options.limits),
     byInnerPort: new Map(),
     handshakes: new Map(),
+    finishers: new Set(),
     innerAbort,
     inner: Deno.serve(
       { hostname: INNER_HOST, port: 0, signal, onListen: () => {} },
@@ -294,10 +305,34 @@ function serveConnection(
   client: AcceptedClient,
   socket: net.Socket,
 ): void {
-  const { isDirect, handler, clock } = state.options;
+  const { isDirect, shortRoutes, handler, clock } = state.options;
+  if (shortRoutes !== undefined && !state.isShut) {
+    return serveShort(state, client, socket, shortRoutes);
+  }
   const passOn = (): void => proxyToInner(state, client, socket);
   if (isDirect === undefined) return passOn();
   serveDirectRequests({ ...client, socket, handler, clock, isDirect, passOn });
+}
+
+function serveShort(
+  state: HttpListenerState,
+  client: AcceptedClient,
+  socket: net.Socket,
+  routes: ShortRoutes,
+): void {
+  const { finishers, options: { clock } } = state;
+  const finish = serveShortRequests({
+    socket,
+    guest: client.guest,
+    clock,
+    routes,
+    passOn: () => {
+      finishers.delete(finish);
+      proxyToInner(state, client, socket);
+    },
+  });
+  finishers.add(finish);
+  socket.once("close", () => finishers.delete(finish));
 }
 
 /** Proxies bytes between a client and the inner server. */

@@ -3,7 +3,7 @@
  * that are reloaded while a node runs.
  *
  * The listener limits connections and terminates TLS, because the platform's own server cannot limit them. It
- * passes requests to an inner server on loopback, and serves long-lived streams itself.
+ * passes requests to an inner server on loopback, and serves long-lived streams and short requests itself.
  *
  * @module
  */
@@ -55,7 +55,9 @@ export {
   type RouteCall,
   type RouteMatch,
   type RouteParameterSpec,
+  type RouteRequest,
 } from "./route.ts";
+export type { ShortRoutes } from "./short_connection.ts";
 export { createSocketReader } from "./socket_reader.ts";
 export { describeTlsError } from "./tls_errors.ts";
 export {

@@ -26,6 +26,7 @@ import {
   isMutatingRoute,
   type Route,
   type RouteMatch,
+  type RouteRequest,
 } from "./route.ts";
 
 /** The options of {@linkcode createRequestHandler}. */
@@ -47,7 +48,7 @@ export interface RequestHandlerOptions {
   /** Called when a request has been answered. */
   readonly observe: (
     route: Route | null,
-    request: Request,
+    request: RouteRequest,
     status: number,
     tookMs: number,
   ) => void;
@@ -67,7 +68,7 @@ interface Dispatcher extends RequestHandlerOptions {
 
 /** Handles a request from TCP or the Unix socket. */
 export type RequestHandler = (
-  request: Request,
+  request: RouteRequest,
   from: RequestSource,
 ) => Promise<Response>;
 
@@ -87,7 +88,7 @@ export function createRequestHandler(
 
 async function dispatch(
   dispatcher: Dispatcher,
-  request: Request,
+  request: RouteRequest,
   from: RequestSource,
 ): Promise<Response> {
   const startedAtMs = dispatcher.nowMs();
@@ -163,7 +164,7 @@ interface RequestState {
 async function runRoute(
   dispatcher: Dispatcher,
   match: RouteMatch,
-  request: Request,
+  request: RouteRequest,
   from: RequestSource,
   search: string,
   requestId: string,
@@ -210,7 +211,7 @@ async function runRoute(
 function deadlineOf(
   { nowMs }: Dispatcher,
   route: Route,
-  request: Request,
+  request: RouteRequest,
   { startedAtMs }: RequestState,
 ): CallDeadline {
   if (!isMutatingRoute(route)) return NO_CALL_DEADLINE;
@@ -238,7 +239,7 @@ function splitUrl(url: string): { path: string; search: string } {
     : { path: url.slice(start, mark), search: url.slice(mark + 1) };
 }
 
-function requestIdOf(dispatcher: Dispatcher, request: Request): string {
+function requestIdOf(dispatcher: Dispatcher, request: RouteRequest): string {
   const given = request.headers.get("x-request-id");
   if (given !== null && /^[\w.-]{1,64}$/.test(given)) return given;
   dispatcher.made += 1;
@@ -251,7 +252,7 @@ function tooMany({ maxRequests }: Dispatcher): Problem {
 }
 
 /** An unread body must not hold the connection. */
-async function discardBody(request: Request): Promise<void> {
+async function discardBody(request: RouteRequest): Promise<void> {
   if (!request.body || request.bodyUsed) return;
   await request.body.cancel().catch(() => {});
 }

@@ -21,9 +21,10 @@ export type RequestHeadResult =
   | { readonly kind: "other" };
 
 /** A longer head is left to the platform's server. */
-const MAX_HEAD_BYTES = 8192;
+export const MAX_HEAD_BYTES = 8192;
 const GET_PREFIX = "GET ";
-const HEAD_END = "\r\n\r\n";
+/** The empty line after a head. */
+export const HEAD_END = "\r\n\r\n";
 const FIRST_LINE = /^GET (\/[!-~]*) HTTP\/1\.([01])$/;
 /**
  * A name, and a value of visible characters, spaces and tabs. `Headers` trims the value: a pattern that trimmed it
@@ -57,15 +58,27 @@ export function parseRequestHead(bytes: Uint8Array): RequestHeadResult {
     : { kind: "whole", head, endsAt: end + HEAD_END.length };
 }
 
-function parse([first = "", ...lines]: readonly string[]): RequestHead | null {
-  const [, target, minor] = FIRST_LINE.exec(first) ?? [];
-  if (target === undefined) return null;
+/**
+ * Parses the header lines of a request.
+ *
+ * @param lines The lines, without their ends.
+ * @returns The headers; null if a line is not plain.
+ */
+export function parseHeaderLines(lines: readonly string[]): Headers | null {
   const headers = new Headers();
   for (const line of lines) {
     const [, name, value] = HEADER_LINE.exec(line) ?? [];
     if (name === undefined || value === undefined) return null;
     headers.append(name, value);
   }
+  return headers;
+}
+
+function parse([first = "", ...lines]: readonly string[]): RequestHead | null {
+  const [, target, minor] = FIRST_LINE.exec(first) ?? [];
+  if (target === undefined) return null;
+  const headers = parseHeaderLines(lines);
+  if (headers === null) return null;
   // HTTP/1.0 closes the connection after a response unless keep-alive is agreed.
   const goesOn = minor === "1" || headers.get("connection") === "keep-alive";
   const isPlain = goesOn && headers.has("host") &&

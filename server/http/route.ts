@@ -5,9 +5,15 @@ import type {
 } from "../request/mod.ts";
 import type { RouteResponse } from "./response.ts";
 
+/** What routes use of a request. Making a whole `Request` takes longer than parsing a put. */
+export type RouteRequest = Pick<
+  Request,
+  "method" | "url" | "headers" | "signal" | "body" | "bodyUsed" | "text"
+>;
+
 /** The request, as a route handler receives it. */
 export interface RouteCall {
-  readonly request: Request;
+  readonly request: RouteRequest;
   /** The path's variable parts, decoded. */
   readonly params: Readonly<Record<string, string>>;
   /** The query parameters. */

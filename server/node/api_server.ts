@@ -16,6 +16,7 @@ import {
   openHttpListener,
   type RequestHandler,
   type Route,
+  type ShortRoutes,
 } from "../http/mod.ts";
 import { type AuditLog, logger } from "../observe/mod.ts";
 import { serveSocket, type SocketServer } from "./api_socket.ts";
@@ -30,6 +31,7 @@ const BODY_OVERHEAD_BYTES = 4096;
 const MAX_REQUESTS = 4096;
 /** How long a stop waits for requests in flight. */
 const DRAIN_TIMEOUT_MS = 500;
+const KEY_PATHS = /^\/v[13]\/kv\//;
 
 const LOG = logger("api");
 
@@ -120,6 +122,8 @@ export async function serveApi(
     where: { host, port },
     handler: (request, { remoteAddr: { hostname } }) =>
       handler(request, { kind: "tcp", host: hostname }),
+    // A request's span comes from Deno's server.
+    ...(node.tracing ? {} : { shortRoutes: shortRoutesOf(handler) }),
     limits: HTTP_LISTENER_LIMITS,
     clock,
     tls: credentials.certificates.api,
@@ -145,6 +149,14 @@ export async function serveApi(
       await Promise.all(both.map((one) => one.close()));
       bodies.stop();
     },
+  };
+}
+
+/** Calls on keys arrive by the thousand per second, and none of them streams. */
+function shortRoutesOf(handler: RequestHandler): ShortRoutes {
+  return {
+    includes: (target) => KEY_PATHS.test(target),
+    handle: (request, host) => handler(request, { kind: "tcp", host }),
   };
 }
 

@@ -118,7 +118,7 @@ export function problemOfCall(problem: Problem, end: CallDeadline): Problem {
  * @returns Milliseconds; Infinity without the header.
  * @throws {Problem} If the header is not a number.
  */
-export function clientTimeoutOf({ headers }: Request): number {
+export function clientTimeoutOf({ headers }: Pick<Request, "headers">): number {
   const text = headers.get(TIMEOUT_HEADER);
   if (text === null) return Infinity;
   if (/^\d{1,9}$/.test(text)) return Number(text);
@@ -143,7 +143,9 @@ export function shortDigestOf(text: string): Uint8Array {
  * @returns The key; null without the header.
  * @throws {Problem} If the key is invalid.
  */
-export function idempotencyKeyOf({ headers }: Request): string | null {
+export function idempotencyKeyOf(
+  { headers }: Pick<Request, "headers">,
+): string | null {
   const id = headers.get("idempotency-key");
   if (id === null || /^[\x21-\x7e]{1,128}$/.test(id)) return id;
   throw new Problem(

@@ -21,6 +21,7 @@ import {
   openHttpListener,
   type RequestHandlerOptions,
   type Route,
+  type RouteRequest,
 } from "../../server/http/mod.ts";
 import { createAuditLog } from "../../server/observe/mod.ts";
 import { schemaViolations } from "../../testing/server/api/schema_kit.ts";
@@ -157,7 +158,7 @@ function ask(random: Random, routes: readonly Route[], caller: Caller): Bytes {
 /** The in-process request handler and its internal errors. */
 interface Served {
   readonly table: HttpRouteTable;
-  readonly handler: Deno.ServeHandler<Deno.NetAddr>;
+  readonly handler: (request: RouteRequest) => Promise<Response>;
   readonly failures: string[];
 }
 
@@ -227,15 +228,10 @@ async function take(served: Served, input: Bytes): Promise<void> {
   const abort = new AbortController();
   const request = parsed && requestOf(parsed, abort.signal);
   if (!request) return;
-  const completed = Promise.resolve();
-  const remoteAddr = { transport: "tcp", hostname: HOST, port: 9 } as const;
   const timer = setTimeout(() => abort.abort(), PATIENCE_MS);
   const { method, url } = request;
   try {
-    const response = await inTime(
-      `${method} ${url}`,
-      Promise.resolve(served.handler(request, { remoteAddr, completed })),
-    );
+    const response = await inTime(`${method} ${url}`, served.handler(request));
     const type = response.headers.get("content-type") ?? "";
     const isStream = type === "text/event-stream" ||
       response.headers.has("x-accel-buffering");
@@ -288,6 +284,10 @@ export async function openApi(): Promise<FuzzTarget> {
   const front = await openHttpListener({
     where: { host: HOST, port: 0 },
     handler: served.handler,
+    shortRoutes: {
+      includes: (target) => target.includes("/kv/"),
+      handle: served.handler,
+    },
     limits: HTTP_LISTENER_LIMITS,
     clock: systemClock(),
     tls: null,

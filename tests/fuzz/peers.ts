@@ -92,7 +92,9 @@ function frame(random: Random): Frame {
     case 0:
       return { type: "ping", sentAtMs: random.next() };
     case 1:
-      return { type: "want_bulk" };
+      return oneIn(random, 2)
+        ? { type: "want_bulk" }
+        : { type: "moved", nonce: TOKEN };
     case 2:
       return { type: "note", data: fuzzBytes("a note") };
     case 3:

@@ -7,6 +7,7 @@ import {
   HTTP_LISTENER_LIMITS,
   type HttpListenerLimits,
 } from "../../../server/http/listener_limits.ts";
+import type { ShortRoutes } from "../../../server/http/short_connection.ts";
 
 export const HOST = "127.0.0.1";
 const PATIENCE_MS = 10_000;
@@ -15,11 +16,12 @@ const QUICK: Partial<HttpListenerLimits> = { sweepIntervalMs: 10 };
 /** Overrides of the listener's defaults. */
 export interface ListenerTestOptions extends Partial<HttpListenerLimits> {
   readonly isDirect?: (path: string) => boolean;
+  readonly shortRoutes?: ShortRoutes;
 }
 
 /** Runs a test with an HTTP listener, and closes it even after a failure. */
 export async function withHttpListener(
-  { isDirect, ...limits }: ListenerTestOptions,
+  { isDirect, shortRoutes, ...limits }: ListenerTestOptions,
   handler: RawHandler<Deno.NetAddr>,
   run: (
     httpListener: HttpListener,
@@ -36,6 +38,7 @@ export async function withHttpListener(
     clearToo: false,
     onTlsFailure: () => {},
     ...(isDirect ? { isDirect } : {}),
+    ...(shortRoutes ? { shortRoutes } : {}),
   });
   using client = Deno.createHttpClient({});
   try {
