@@ -42,6 +42,7 @@ export {
 export type { PeerStats } from "./peer_stats.ts";
 export {
   createStreamConnection,
+  type OpenUndelayed,
   type StreamConnection,
   type StreamSocket,
 } from "./stream_connection.ts";

@@ -58,7 +58,7 @@ export {
   type RouteRequest,
 } from "./route.ts";
 export type { ShortRoutes } from "./short_connection.ts";
-export { createSocketReader } from "./socket_reader.ts";
+export { createSocketReader, type SocketReader } from "./socket_reader.ts";
 export { describeTlsError } from "./tls_errors.ts";
 export {
   parseCertificates,
