@@ -40,6 +40,9 @@ interface Answers {
   taken: (index: number) => void;
 }
 
+/** The benchmark repeats nothing, so a stream that breaks ends it. */
+const troubles: string[] = [];
+
 /** The connection modes. */
 const WAYS = ["clear", "tls"] as const;
 type Way = typeof WAYS[number];
@@ -93,6 +96,7 @@ async function createNode(
     incarnation: nodeId,
     clusterId: "bench",
     secret: SECRET,
+    onTrouble: (_peer, what) => troubles.push(what),
     listen: { host: HOST, port: 0 },
   });
 }
@@ -196,7 +200,7 @@ function measure(
     }
     timer = clock.after(
       ANSWER_TIMEOUT_MS,
-      () => done.reject(new Error("No answer came")),
+      () => done.reject(new Error(["No answer came", ...troubles].join(". "))),
     );
     sendNext();
   };
