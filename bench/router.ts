@@ -54,7 +54,7 @@ interface Measured {
 }
 
 /** The minimum ratio of the router's throughput to HAProxy's. */
-const BAR = 0.95;
+const BAR = 1;
 const GOAL = 1.1;
 const SCALE = 10;
 /** The target number of latency samples per run. */

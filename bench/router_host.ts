@@ -8,6 +8,10 @@ import { present, systemClock } from "../base/mod.ts";
 import { type ClusterState, EMPTY_STATE, NO_TAGS } from "../pg/cluster/mod.ts";
 import type { Observations } from "../pg/policy/mod.ts";
 import { startRouter } from "../server/router/mod.ts";
+import {
+  TEST_ROUTER_SETTINGS,
+  WITHOUT_AGENTS,
+} from "../testing/server/router/router_kit.ts";
 import { printToTerminal } from "./terminal.ts";
 
 const HOST = "127.0.0.1";
@@ -84,25 +88,20 @@ const SEEN: Observations = new Map([[1, {
 if (import.meta.main) {
   const state = stateOf(Number(Deno.args[0]));
   const router = await startRouter({
+    id: 1,
+    certificates: null,
     router: {
-      readWrite: { host: HOST, port: 0 },
+      ...TEST_ROUTER_SETTINGS,
       readOnly: null,
       threads: 0,
       maxConnections: 9000,
       maxWaiting: 1000,
       maxLogins: 0,
-      waitTimeoutMs: 10_000,
-      startupTimeoutMs: 10_000,
-      connectTimeoutMs: 2000,
-      idleTimeoutMs: 0,
-      stallTimeoutMs: 60_000,
-      maxLagBytes: 0,
-      readOnlyFallback: true,
-      proxyProtocol: false,
     },
     raft: { electionTimeoutMs: 1000 },
     access: { hba: "host all all all trust", guarded: ["postgres"] },
   }, {
+    ...WITHOUT_AGENTS,
     clock: systemClock(),
     state: () => state,
     observations: () => SEEN,

@@ -191,7 +191,7 @@ async function promptsInTerminal(cluster: PgCluster): Promise<void> {
     { directory: cluster.root, env: { PGRAFT_API: ctlSocketOf(cluster) } },
   );
   const dialogue = [
-    [/takes over. *\nGo on/, "n"],
+    [/all others end. *\nGo on/, "n"],
     [/Nothing was done *\nNew password:/, "hidden"],
     [/Again:/, "hidden"],
     [/Password of ann:/, "hidden"],

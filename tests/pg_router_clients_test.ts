@@ -1,7 +1,6 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { readFile } from "node:fs/promises";
 import { join } from "node:path";
-import untypedPg from "pg";
 import postgres from "postgres";
 import { until } from "../testing/nodes/mod.ts";
 import { type PgCluster, withPgCluster } from "../testing/postgres/mod.ts";
@@ -10,19 +9,9 @@ import {
   ENCRYPTED,
   runClient,
 } from "../testing/postgres/router_kit.ts";
+import { NODE_POSTGRES } from "../testing/postgres/session_kit.ts";
 
 const PASSWORD = "a password";
-
-/** What is used of a package that comes without types. */
-interface NodePostgres {
-  readonly Client: new (options: Readonly<Record<string, unknown>>) => {
-    connect(): Promise<void>;
-    query(sql: string, params: unknown[]): Promise<{ rows: unknown[] }>;
-    end(): Promise<void>;
-  };
-}
-
-const pg: NodePostgres = untypedPg;
 
 /** One of a standby's routers, so that sessions cross nodes. */
 async function doorOf(cluster: PgCluster): Promise<number> {
@@ -124,7 +113,7 @@ const STORIES: readonly Story[] = [
     const port = await doorOf(cluster);
     const ca = await readFile(join(cluster.root, "server.crt"), "utf8");
     for (const ssl of [false, { ca, servername: "localhost" }]) {
-      const client = new pg.Client({
+      const client = new NODE_POSTGRES.Client({
         host: "127.0.0.1",
         port,
         user: "postgres",

@@ -5,6 +5,7 @@ import {
   type ExplainJson,
   NEW_PRIMARY_RESPONSE,
   type NewPrimaryJson,
+  SURVEY_RESPONSE,
 } from "../../server/schemas/mod.ts";
 import type { CliCommand } from "../command.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
@@ -148,6 +149,22 @@ function onlyTarget(
   throw new CommandFailure("Give either TARGET or --candidate", EXIT.usage);
 }
 
+async function surveyLines({ client }: CtlSession): Promise<string[]> {
+  const { movable, ending, missing } = await client.call(SURVEY_RESPONSE, {
+    method: "POST",
+    path: "/v1/router/survey",
+    body: {},
+    isIdempotent: true,
+    isLocal: true,
+  });
+  const count = ending.reduce((sum, one) => sum + one.count, 0);
+  return [
+    `Of the routers' sessions on the primary, ${movable} would move and ${count} would end.`,
+    ...ending.map((one) => `  ${one.count} × a session that ${one.text}`),
+    ...missing.map(({ why }) => `Not counted: ${why}`),
+  ];
+}
+
 async function switchOver(
   session: CtlSession,
   options: OptionValues<typeof SCHEDULE_OPTIONS>,
@@ -167,11 +184,11 @@ async function switchOver(
   const job = { kind: "switchover", at_ms: atMs, ...body };
   if (options.dryRun) await checkAction(session, job);
   const lines = [
-    `All sessions of the primary${
-      primary ? `, node ${primary.id},` : ""
-    } end. ${
-      target === null ? "The best standby" : `Node ${target}`
-    } takes over.`,
+    `${target === null ? "The best standby" : `Node ${target}`} takes over${
+      primary ? ` from node ${primary.id}` : ""
+    }.`,
+    "Sessions move along if they come through a router and can; all others end.",
+    ...options.dryRun ? await surveyLines(session) : [],
     ...startTimeLines(atMs),
   ];
   if (!await mayProceed(session, options, lines)) return EXIT.ok;
@@ -187,7 +204,8 @@ export const SWITCHOVER_COMMAND: CliCommand = ctlCommand({
   summary: "Switch to another primary without losing a commit",
   about: [
     "The target is checked first: it must stream, be close behind, and not be tagged nofailover. " +
-    "Sessions of the old primary are ended; it comes back as a standby. Returns once the new " +
+    "The routers hold their sessions and move them along; --dry-run counts those that would end. " +
+    "The old primary comes back as a standby. Returns once the new " +
     "primary is open. If the target can't take over, the old primary goes on. A node waits a " +
     "minute for the end.",
     "A scheduled switchover fails if another node has become the primary by then.",

@@ -87,7 +87,7 @@ for (const [line, route, body] of requests) {
 Deno.test("a confirmed switchover is bound to the primary that the question named", async () => {
   assertEquals((await ctl(["switchover"], NODE)).code, 2);
   const { err, seen } = await ctl(["switchover"], NODE, { typed: "y" });
-  assertStringIncludes(err, "the primary, node 1, end");
+  assertStringIncludes(err, "takes over from node 1");
   assertEquals(seen.at(-1)?.body, { from: 1 });
 });
 

@@ -42,7 +42,7 @@ Deno.test("ctl router status shows where sessions lead, who waits and who was re
     out,
     `Writers wait: Epoch 3 is about to open
 Waiting: 7, the longest for 321 ms; opening: 0; cancel requests: 0
-Since its start: 1000 accepted; refused: 2 wait_timeout; ended: 12 epoch_over, 1 idle
+Since its start: 1000 accepted; refused: 2 wait_timeout; ended: 12 epoch_over, 1 idle; moved: 0
 Bytes: 2.0 kB from clients, 1.0 MB from servers
 
 PORT        NODE  ROLE     EPOCH  SESSIONS

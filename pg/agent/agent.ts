@@ -92,6 +92,10 @@ export async function startAgent(options: AgentOptions): Promise<Agent> {
   const registering = keepRegistered(agent);
   return {
     wake: () => agent.waker.wake(),
+    report(): void {
+      expireView(agent);
+      agent.waker.wake();
+    },
     async stop(onStop): Promise<void> {
       await announceShutdown(agent, onStop);
       forget();

@@ -1,7 +1,9 @@
 import type { MemberTask, TaskOutcome } from "../cluster/mod.ts";
 import { refreshConfigStatus } from "./configuring.ts";
 import { setMustClone } from "./job_runner.ts";
+import { isServerUp } from "./latest_view.ts";
 import { requestPasswordRotation } from "./password_file.ts";
+import { noteValue, type Since } from "./since.ts";
 import { stopServer, type WithRunningServer } from "./stop_server.ts";
 
 const DONE: TaskOutcome = { done: true, why: "" };
@@ -13,12 +15,14 @@ export interface WithMemberTask extends WithRunningServer {
   readonly memberTask: {
     /** The number of the last started task; 0 for none. */
     started: number;
+    /** The number of the pending task. */
+    pending: Since<number>;
   };
 }
 
 /** Creates `agent.memberTask`. */
 export function createMemberTaskPart(): WithMemberTask["memberTask"] {
-  return { started: 0 };
+  return { started: 0, pending: { value: 0, sinceMs: 0 } };
 }
 
 /** Runs the member's pending task when the agent is idle. */
@@ -45,6 +49,7 @@ async function begin(
   const { number, kind } = order;
   const why = whyNot(agent, order);
   if (why !== null) return { done: false, why };
+  if (kind === "restart" && awaitsRouters(agent, number)) return null;
   options.log("info", `An operator asks for a ${kind}`);
   agent.memberTask.started = number;
   switch (kind) {
@@ -68,6 +73,15 @@ async function begin(
       requestPasswordRotation(agent);
       return null;
   }
+}
+
+/** A restart ends no session that the routers can move (R36). */
+function awaitsRouters(agent: WithMemberTask, number: number): boolean {
+  const { memberTask, options: { ports, clock } } = agent;
+  const nowMs = clock.nowMs();
+  memberTask.pending = noteValue(memberTask.pending, number, nowMs);
+  return isServerUp(agent) &&
+    !ports.areSessionsHeld(nowMs - memberTask.pending.sinceMs);
 }
 
 /** Since the request, the task may have expired or the member may have become primary. */

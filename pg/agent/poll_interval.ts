@@ -1,4 +1,5 @@
 import { delayToNextTick } from "../../base/mod.ts";
+import { plannedStopOf } from "../policy/mod.ts";
 import type { WithDurable } from "./durable_state_store.ts";
 import type { WithObserved } from "./latest_view.ts";
 import { noteValue, type Since } from "./since.ts";
@@ -35,6 +36,8 @@ export function pollIntervalMs(agent: WithPolling): number {
   if (phase.kind === "sealing" || phase.kind === "granted") {
     return ALARM_POLL_MS;
   }
+  const stop = plannedStopOf(options.ports.state());
+  if (stop?.members.includes(options.id)) return LATE_POLL_MS;
   const server = view?.server;
   const isAlarmed = server?.kind === "standby" && saved.upstream !== null &&
     !server.refused && options.ports.isAgentLost(saved.upstream.id);

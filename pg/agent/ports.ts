@@ -42,6 +42,8 @@ export interface AgentPorts {
   isAdmitted(verifier: string): boolean;
   /** Whether all members support per-member roles. No command may use them before that. */
   supportsMemberRoles(): boolean;
+  /** Whether the routers hold the sessions that the planned stop would end, or have had their time. */
+  areSessionsHeld(waitedMs: number): boolean;
   /** Whether this node was removed from the cluster. */
   isRemoved(): boolean;
   /** Whether a member streams and has room on its disk. */
@@ -106,6 +108,8 @@ export interface AgentOptions {
 export interface Agent {
   /** Triggers an observation at once. */
   wake(): void;
+  /** Sends a report as soon as it can, also if the last observation is recent. */
+  report(): void;
   /** Ends it in order; `onStop` says whether PostgreSQL keeps running. */
   stop(onStop: "keep" | "stop"): Promise<void>;
 }

@@ -82,11 +82,15 @@ export function isBeyondBranch(
   return false;
 }
 
-/** Maps each epoch of a history to the LSN at which the next one forks. */
-function branchesOf(state: ClusterState, epoch: Epoch): Map<Epoch, Lsn> {
+/** Maps each epoch of a history to the LSN at which the next one forks, for so many epochs back. */
+export function branchesOf(
+  state: ClusterState,
+  epoch: Epoch,
+  maxEpochs = Infinity,
+): Map<Epoch, Lsn> {
   const limits = new Map<Epoch, Lsn>([[epoch, Infinity]]);
   let grant = grantOf(state, epoch);
-  while (grant && grant.parent !== 0) {
+  while (grant && grant.parent !== 0 && limits.size < maxEpochs) {
     limits.set(grant.parent, grant.startLsn);
     grant = grantOf(state, grant.parent);
   }

@@ -61,7 +61,7 @@ export type { RewindOptions } from "./rewind.ts";
 export { ownedReason } from "./settings.ts";
 export type * from "./slot_types.ts";
 export type * from "./stop_types.ts";
-export { tlsPaths } from "./tls.ts";
+export { readTls, type TlsKind, tlsPaths } from "./tls.ts";
 export type * from "./types.ts";
 export { type DataUpgrade, prepareDataUpgrade } from "./upgrade.ts";
 export type { UpgradeMark } from "./upgrade_mark.ts";

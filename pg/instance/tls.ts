@@ -10,12 +10,13 @@ import { makePrivate, writeIfChanged } from "./files.ts";
 import type { InstanceOptions } from "./types.ts";
 
 const KINDS = ["cert", "key", "ca"] as const;
-type TlsKind = typeof KINDS[number];
+/** The parts of an identity. */
+export type TlsKind = "cert" | "key" | "ca";
 
 /** The paths of the certificate copies. PostgreSQL requires that its user owns the key. */
 export function tlsPaths(
   { runDir }: Pick<InstanceOptions, "runDir">,
-): Readonly<Record<"cert" | "key" | "ca", string>> {
+): Readonly<Record<TlsKind, string>> {
   const directory = join(runDir, "tls");
   return {
     cert: join(directory, "server.crt"),

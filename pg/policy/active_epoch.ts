@@ -17,13 +17,19 @@ import {
   type ProposedRule,
   requiredStandbyCount,
 } from "../cluster/mod.ts";
+import {
+  areSessionsHeld,
+  isStopPrepared,
+  isTargetReady,
+  plannedStopOf,
+} from "./planned_stop.ts";
 import type { PolicyFinding, PolicyInput, PrimaryReport } from "./report.ts";
-import { awaitsSlots, findLackedSlots } from "./slot_readiness.ts";
+import { findLackedSlots } from "./slot_readiness.ts";
 
 /** A standby that lags by at most this much has caught up. The barrier proves the rest. */
 const CAUGHT_UP_BYTES = 1 << 20;
 
-/** The time limit of the primary's checkpoint before a switchover. */
+/** The time limit of the primary's checkpoint before a switchover, and then of the wait for its target. */
 const HANDOVER_TIMEOUT_MS = 45_000;
 
 type ActivePhase = Extract<ClusterPhase, { kind: "granted" | "open" }>;
@@ -41,7 +47,10 @@ export function decideActiveEpoch(
   return { command, findings };
 }
 
-/** Begins a pending switchover once the primary's checkpoint is done, so that its shutdown is short (R32). */
+/**
+ * Begins a pending switchover once the primary's checkpoint is done, so that its shutdown is short, the target is
+ * ready, and the routers hold their sessions (R32).
+ */
 function switchover(
   state: ClusterState,
   phase: ActivePhase,
@@ -54,9 +63,7 @@ function switchover(
   if (!isThere || input.phaseMs >= HANDOVER_TIMEOUT_MS) {
     return { type: "drop_handover", epoch, number };
   }
-  const primary = reportOfPrimary(state, input);
-  if (primary?.handover !== number) return null;
-  if (awaitsSlots(state, target, input)) return null;
+  if (!maySwitchOver(state, input)) return null;
   return {
     type: "attempt",
     epoch: epoch + 1,
@@ -69,6 +76,16 @@ function switchover(
     lostAtMs: input.wallMs,
     atMs: input.wallMs,
   };
+}
+
+function maySwitchOver(
+  state: ClusterState,
+  { observations, phaseMs }: PolicyInput,
+): boolean {
+  const stop = plannedStopOf(state);
+  return stop !== null && isStopPrepared(state, observations) &&
+    isTargetReady(state, observations, phaseMs) &&
+    areSessionsHeld(observations, stop, phaseMs);
 }
 
 /** The current primary's report; null if it has not reported in this epoch. */

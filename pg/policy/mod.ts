@@ -12,6 +12,7 @@ export * from "./full_disk.ts";
 export * from "./logical_slots.ts";
 export { verifierFingerprint } from "./logins.ts";
 export { plan } from "./plan.ts";
+export * from "./planned_stop.ts";
 export { isSealed } from "./plan_sealing.ts";
 export { assessPrimary, type PrimaryAssessment } from "./primary_failure.ts";
 export * from "./report.ts";

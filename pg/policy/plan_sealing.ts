@@ -22,8 +22,11 @@ import type { LocalView, StandbyServer } from "./view.ts";
 
 type Sealing = Extract<ClusterPhase, { kind: "sealing" }>;
 
-/** How long standbys keep streaming while the primary shuts down cleanly (R32). */
-const PLANNED_STREAM_MS = 1500;
+/**
+ * How long standbys keep streaming while the primary shuts down cleanly (R32). The stream ends by itself after the
+ * shutdown checkpoint, and when the primary falls silent.
+ */
+const PLANNED_STREAM_MS = 5000;
 
 /**
  * Plans the seal after the pledge: the copy receives no more WAL, and confirms nothing past the position that it

@@ -97,6 +97,23 @@ export interface CopyProgress {
   readonly totalBytes: number;
 }
 
+/**
+ * How far a router has come before a planned stop. `waiting`: a long transaction is open. `quiet`: none is. `holding`:
+ * new statements wait, and open transactions end. `held`: the stop may begin.
+ */
+export type RouterStage = "waiting" | "quiet" | "holding" | "held";
+
+/** The router's part of a report. */
+export interface RouterReport {
+  /** The planned stop that `stage` refers to; null for none. */
+  readonly stop: string | null;
+  readonly stage: RouterStage;
+  /** How many held sessions listen to a channel. */
+  readonly listeners: number;
+  /** The longest time that this router takes from a prepared stop to `held`. */
+  readonly patienceMs: number;
+}
+
 /** The state of its PostgreSQL that an agent periodically sends to all members (R10). */
 export interface AgentReport {
   readonly id: MemberId;
@@ -157,6 +174,10 @@ export interface AgentReport {
   readonly logicalSlots?: readonly string[];
   /** The version of the server that answered last; absent before that, and from older agents. */
   readonly version?: string;
+  /** The pending switchover, if this standby has nothing left to do for it; else 0. Absent from older agents. */
+  readonly readyForSwitchover?: number;
+  /** Absent without a router, and from older agents. */
+  readonly router?: RouterReport;
 }
 
 /** The leader's observation of one member. */
@@ -190,7 +211,7 @@ export interface PolicySettings {
 export interface PolicyInput {
   readonly observations: Observations;
   readonly settings: PolicySettings;
-  /** How long this leader has seen the present phase. */
+  /** How long this leader has seen the present phase. A switchover's request and its checkpoint each begin one. */
   readonly phaseMs: number;
   /** The members of the Raft group. */
   readonly raftMembers: readonly MemberId[];

@@ -76,6 +76,10 @@ export function reportOf(
     following: followReport(view),
     ...isAdopting(state, view) ? { adopts: true } : {},
     needsClone: step.kind === "await_leave",
+    readyForSwitchover: phase.kind === "open" && step.kind === "idle" &&
+        step.isHealthy
+      ? phase.handover?.number ?? 0
+      : 0,
     ...step.kind === "await_checkpoint" ? { awaitsCheckpoint: true } : {},
     config: {
       ...view.config,

@@ -32,6 +32,8 @@ import type { AgentReport, Decision, PolicyInput } from "./report.ts";
 
 /** How long a switchover waits for its target and for the old primary's shutdown (R32). */
 const PLANNED_WAIT_MS = 2000;
+/** How long it waits for a slow standby before the old primary succeeds itself, which takes a restart. */
+const SUCCESSOR_WAIT_MS = 8000;
 
 /** Grants the epoch once every sync rule in force is covered (R2), or explains what is missing. */
 export function decideSealing(
@@ -74,6 +76,9 @@ export function decideSealing(
   );
   const winner = chooseWinner(state, phase, top);
   if (!winner) return catchUpFor(state, phase, able, best, input);
+  if (awaitsSuccessor(state, phase, winner, sealed, input)) {
+    return say("planned", "Waiting for the switchover's target to seal");
+  }
   const command = grantTo(state, phase, winner, {
     sealed,
     blank,
@@ -204,6 +209,29 @@ function isTooEarly(
   return awaited.some((id) =>
     id !== 0 && observations.get(id)?.agent === "alive" && !isSealed(id)
   );
+}
+
+/** On a busy machine the old primary may seal long before the standby that is meant to take over (R32). */
+function awaitsSuccessor(
+  state: ClusterState,
+  { attempt }: SealingPhase,
+  winner: SealedMember,
+  sealed: readonly SealedMember[],
+  { phaseMs, observations }: PolicyInput,
+): boolean {
+  if (attempt.kind !== "planned" || phaseMs >= SUCCESSOR_WAIT_MS) return false;
+  if (!isSameCopy(winner.copy, newestGrant(state)?.winner ?? null)) {
+    return false;
+  }
+  const awaited = attempt.target === null
+    ? [...state.members.keys()]
+    : [attempt.target];
+  return awaited.some((id) => {
+    const seen = observations.get(id);
+    return seen?.agent !== "gone" && seen?.report?.role === "standby" &&
+      seen.silentMs < PLANNED_WAIT_MS &&
+      !sealed.some(({ member }) => member.id === id);
+  });
 }
 
 /** Cancels a catch-up whose source is dead. The target seals again at its current position. */

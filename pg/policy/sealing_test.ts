@@ -372,6 +372,32 @@ Deno.test("a switchover waits for its target and the old primary, and goes back 
   assertEquals(outcome(dead, state(3), 0), ["grant", 2]);
 });
 
+Deno.test("a switchover on a starved machine waits for its standbys, although the old primary has sealed first (R32)", () => {
+  const slow = {
+    ...membersSealedAt({ 1: 100 }),
+    2: alive(report(2)),
+    3: unheard("silent", 1500, report(3)),
+  };
+  for (const target of [3, null]) {
+    const state = sealingState({
+      phase: {
+        kind: "sealing",
+        epoch: 2,
+        attempt: { kind: "planned", target },
+        catchUp: null,
+      },
+    });
+    assertEquals(outcome(slow, state, 7999), ["planned", null]);
+    assertEquals(outcome(slow, state, 8000), ["grant", 1]);
+    const gone = {
+      ...slow,
+      2: unheard("gone", 5, report(2)),
+      3: unheard("silent", 2000, report(3)),
+    };
+    assertEquals(outcome(gone, state, 2000), ["grant", 1]);
+  }
+});
+
 Deno.test("a pause holds an automatic attempt and lets a planned one go on (R33)", () => {
   const seen = membersSealedAt({ 2: 100, 3: 100 });
   assertEquals(outcome(seen, sealingState({ paused: true })), ["paused", null]);

@@ -3,15 +3,15 @@ import {
   currentPrimary,
   type MemberId,
 } from "../cluster/mod.ts";
-import type { PolicyFinding, PolicyInput } from "./report.ts";
+import type { Observations, PolicyFinding, PolicyInput } from "./report.ts";
 
 /** How long a switchover waits for copies of slots. PostgreSQL's worker pauses for ten seconds after an error. */
 export const SLOT_WAIT_MS = 20_000;
 
 /** The primary's failover slots that a member could not serve. */
-function lackedSlots(
+export function lackedSlots(
   state: ClusterState,
-  { observations }: PolicyInput,
+  observations: Observations,
   id: MemberId,
 ): string[] {
   const slotsOf = (member: MemberId): readonly string[] =>
@@ -33,25 +33,13 @@ function successors(
     .map(({ id }) => id);
 }
 
-/** Whether a switchover still waits for its target, or for any standby, to have all failover slots (R35). */
-export function awaitsSlots(
-  state: ClusterState,
-  target: MemberId | null,
-  input: PolicyInput,
-): boolean {
-  if (input.phaseMs >= SLOT_WAIT_MS) return false;
-  const ids = target === null ? successors(state, input) : [target];
-  return ids.length > 0 &&
-    ids.every((id) => lackedSlots(state, input, id).length > 0);
-}
-
 /** Names the slots that would be lost if a standby took over now. */
 export function findLackedSlots(
   state: ClusterState,
   input: PolicyInput,
 ): PolicyFinding[] {
   return successors(state, input).flatMap((member) => {
-    const names = lackedSlots(state, input, member).join(", ");
+    const names = lackedSlots(state, input.observations, member).join(", ");
     const text =
       `If node ${member} took over now, these logical slots would be lost: ${names}`;
     return names === "" ? [] : [{ member, code: "lacks_slots", text }];

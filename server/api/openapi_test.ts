@@ -163,6 +163,7 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
   ["GET /v1/doctor", { status: 200 }],
   ["GET /v1/report", { status: 200 }],
   ["GET /v1/router", { status: 404 }],
+  ["POST /v1/router/survey", { body: {}, status: 200 }],
   ["POST /v1/router/drain", { body: {}, status: 404 }],
   ["POST /v1/router/resume", { body: {}, status: 404 }],
   ["POST /v1/sql", { body: { sql: "select 1", wait: false }, status: 201 }],
@@ -191,6 +192,7 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
 const LOCAL: ReadonlySet<string> = new Set([
   "PUT /v1/log-level",
   "POST /v1/metrics/reset",
+  "POST /v1/router/survey",
   "POST /v1/router/drain",
   "POST /v1/router/resume",
   "POST /v1/extension",

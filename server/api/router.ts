@@ -1,8 +1,16 @@
 import { messageOf } from "../../base/mod.ts";
 import type { Route, RouteResponse } from "../http/mod.ts";
 import { Problem } from "../request/mod.ts";
-import { type Router, type RouterStats, routerToJson } from "../router/mod.ts";
-import { ROUTER_RESPONSE } from "../schemas/mod.ts";
+import {
+  mergeSurveys,
+  MOVE_OBSTACLES,
+  type Router,
+  type RouterStats,
+  routerToJson,
+} from "../router/mod.ts";
+import { ROUTER_RESPONSE, SURVEY_RESPONSE } from "../schemas/mod.ts";
+import { askEachMember } from "./ask_members.ts";
+import { clusterToJson } from "./cluster.ts";
 import type { NodeContext } from "./context.ts";
 import {
   defineRoute,
@@ -33,9 +41,35 @@ export function routerRoutes(context: NodeContext): Route[] {
       answers: jsonAnswers(ROUTER_RESPONSE),
       handle: () => queryRouter(context, (router) => router.stats()),
     }),
+    defineRoute({
+      method: "POST",
+      path: "/v1/router/survey",
+      access: "operate",
+      summary:
+        "Ask the sessions of all routers whether they would outlive a switchover",
+      body: EMPTY_BODY,
+      answers: jsonAnswers(SURVEY_RESPONSE),
+      handle: () => surveySessions(context),
+    }),
     drain("/v1/router/drain", "Take no new sessions on this node", true),
     drain("/v1/router/resume", "Take sessions on this node again", false),
   ];
+}
+
+async function surveySessions(context: NodeContext): Promise<RouteResponse> {
+  const { answers, missing } = await askEachMember(
+    clusterToJson(context).members.filter(({ kind }) => kind === "data"),
+    (id) => context.askMember(id, "survey", null),
+  );
+  const counts: Readonly<Record<string, number>> = mergeSurveys(
+    answers.map(({ answer }) => answer),
+  );
+  const ending = Object.entries(MOVE_OBSTACLES).flatMap(([reason, text]) => {
+    const count = counts[reason] ?? 0;
+    return count === 0 ? [] : [{ reason, text, count }];
+  });
+  const movable = counts["movable"] ?? 0;
+  return respondWith(SURVEY_RESPONSE, { movable, ending, missing });
 }
 
 async function queryRouter(

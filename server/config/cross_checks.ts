@@ -18,8 +18,8 @@ import {
   NODE_SETTINGS,
   POSTGRESQL_SETTINGS,
   RAFT_SETTINGS,
-  ROUTER_SETTINGS,
 } from "./settings.ts";
+import { ROUTER_SETTINGS } from "./router_settings.ts";
 
 /** Formats `section.key is value (origin)`. */
 function describeSetting(

@@ -17,8 +17,8 @@ import {
   NODE_SETTINGS,
   POSTGRESQL_SETTINGS,
   RAFT_SETTINGS,
-  ROUTER_SETTINGS,
 } from "./settings.ts";
+import { ROUTER_SETTINGS } from "./router_settings.ts";
 
 const READ_WRITE_PORT = 7432;
 const READ_ONLY_PORT = 7433;

@@ -179,6 +179,11 @@ const SAMPLE_CONFIG = {
     maxLagBytes: 16 << 20,
     readOnlyFallback: true,
     proxyProtocol: false,
+    tls: "terminate",
+    quietTimeoutMs: 3000,
+    holdTimeoutMs: 2000,
+    sessionSettings: [],
+    readAfter: "off",
   },
   bridge: { createExtension: true, listen: null },
   backup: {

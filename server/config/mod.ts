@@ -70,6 +70,7 @@ export {
   suggestSettingName,
   type ValuePart,
 } from "./setting_names.ts";
+export { ROUTER_SETTINGS } from "./router_settings.ts";
 export * from "./settings.ts";
 export {
   BOOLEAN_TYPE,

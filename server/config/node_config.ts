@@ -12,8 +12,8 @@ import {
   type NODE_SETTINGS,
   type POSTGRESQL_SETTINGS,
   type RAFT_SETTINGS,
-  type ROUTER_SETTINGS,
 } from "./settings.ts";
+import type { ROUTER_SETTINGS } from "./router_settings.ts";
 
 /** The entries of the sections with free keys, in their order. */
 export interface FreeValues {

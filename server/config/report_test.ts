@@ -119,6 +119,11 @@ stall_timeout = 15min ; default
 max_lag = 16MB ; default
 read_only_fallback = true ; default
 proxy_protocol = false ; default
+tls = terminate ; default
+quiet_timeout = 3s ; default
+hold_timeout = 2s ; default
+session_settings = ; default
+read_after = off ; default
 [bridge]
 create_extension = true ; default
 listen = ; default

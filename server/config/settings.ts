@@ -7,6 +7,7 @@ import {
 import { COMPATIBILITY_SETTINGS } from "./compatibility_settings.ts";
 import { LOG_SETTINGS } from "./log_settings.ts";
 import { POSTGRESQL_SETTINGS } from "./postgresql_settings.ts";
+import { ROUTER_SETTINGS } from "./router_settings.ts";
 import { defineSetting } from "./setting_definition.ts";
 import {
   ADDRESS_TYPE,
@@ -28,8 +29,6 @@ import {
 const KB = 1024;
 const MB = 1024 * KB;
 const MINUTE_MS = 60_000;
-const HOUR_MS = 60 * MINUTE_MS;
-const DAY_MS = 24 * HOUR_MS;
 
 /** `[node]`: this node's identity. */
 export const NODE_SETTINGS = {
@@ -361,100 +360,6 @@ export const API_SETTINGS = {
 };
 
 export { POSTGRESQL_SETTINGS };
-
-/** `[router]`: the ports that route clients to the right node. */
-export const ROUTER_SETTINGS = {
-  readWrite: defineSetting({
-    key: "read_write",
-    type: optionalType(ADDRESS_TYPE, "off"),
-    derived: "port 7432 where PostgreSQL listens, postgresql.listen",
-    help: "The port that leads to the primary",
-  }),
-  readOnly: defineSetting({
-    key: "read_only",
-    type: optionalType(ADDRESS_TYPE, "off"),
-    derived: "port 7433 where PostgreSQL listens, postgresql.listen",
-    help: "The port that leads to standbys in turn",
-  }),
-  threads: defineSetting({
-    key: "threads",
-    type: integerType({ min: 0, max: 64 }),
-    default: "0",
-    help:
-      "How many threads pass bytes at most; 0 is one for each processor, up to 8",
-  }),
-  maxConnections: defineSetting({
-    key: "max_connections",
-    type: integerType({ min: 1, max: 1_000_000 }),
-    default: "10000",
-    help:
-      "How many sessions the router accepts at most, including waiting ones",
-  }),
-  maxWaiting: defineSetting({
-    key: "max_waiting",
-    type: integerType({ min: 0, max: 1_000_000 }),
-    default: "2000",
-    help:
-      "How many sessions may wait for a node, half of them from one address",
-  }),
-  maxLogins: defineSetting({
-    key: "max_logins",
-    type: integerType({ min: 0, max: 1_000_000 }),
-    default: "0",
-    help:
-      "How many sessions may be logging in at once, half of them from one address; 0 is this node's share of half of PostgreSQL's max_connections",
-  }),
-  waitTimeoutMs: defineSetting({
-    key: "wait_timeout",
-    type: durationType({ min: 0, max: HOUR_MS }, "ms"),
-    default: "10s",
-    help: "How long a new session waits for a primary before it is refused",
-  }),
-  startupTimeoutMs: defineSetting({
-    key: "startup_timeout",
-    type: durationType({ min: 100, max: HOUR_MS }, "ms"),
-    default: "10s",
-    help: "How long a client may take to send its startup message",
-  }),
-  connectTimeoutMs: defineSetting({
-    key: "connect_timeout",
-    type: durationType({ min: 10, max: 5 * MINUTE_MS }, "ms"),
-    default: "2s",
-    help:
-      "How long a node may take to accept a session before another is tried",
-  }),
-  idleTimeoutMs: defineSetting({
-    key: "idle_timeout",
-    type: durationType({ min: 0, max: 30 * DAY_MS }, "ms"),
-    default: "0ms",
-    help: "After how long without a byte a session is ended; 0 is never",
-  }),
-  stallTimeoutMs: defineSetting({
-    key: "stall_timeout",
-    type: durationType({ min: 0, max: DAY_MS }, "ms"),
-    default: "15min",
-    help: "How long one side may leave the other's data unread; 0 is no limit",
-  }),
-  maxLagBytes: defineSetting({
-    key: "max_lag",
-    type: byteSizeType({ min: 0, max: 1024 * 1024 * MB }),
-    default: "16MB",
-    help: "A standby that is further behind takes no new sessions",
-  }),
-  readOnlyFallback: defineSetting({
-    key: "read_only_fallback",
-    type: BOOLEAN_TYPE,
-    default: "true",
-    help: "Whether read_only leads to the primary while no standby can be read",
-  }),
-  proxyProtocol: defineSetting({
-    key: "proxy_protocol",
-    type: BOOLEAN_TYPE,
-    default: "false",
-    help:
-      "Whether every client comes through a balancer that speaks the PROXY protocol, version 2",
-  }),
-};
 
 /** `[bridge]`: SQL functions and how they reach this node. */
 export const BRIDGE_SETTINGS = {

@@ -201,6 +201,18 @@ export const MEMBERS_TYPE: SettingType<readonly InitialMember[]> = {
     ),
 };
 
+/** Names of PostgreSQL's custom settings, in lower case. */
+export const CUSTOM_SETTINGS_TYPE: SettingType<readonly string[]> = {
+  placeholder: "NAMES",
+  allowed: "a list like app.tenant, app.user_id",
+  parse: (text) => {
+    const names = listItems(text.toLowerCase());
+    const areValid = names.every((name) => /^\w+(?:\.\w+)+$/.test(name));
+    return parsedValue(areValid ? names : null);
+  },
+  format: (names) => names.join(", "),
+};
+
 /** Peers of a running cluster. The `id@` prefix is optional. */
 export const PEERS_TYPE: SettingType<readonly HostPort[]> = {
   placeholder: "PEERS",

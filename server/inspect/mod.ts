@@ -29,3 +29,4 @@ export {
   watchForCancelledWait,
 } from "./sessions.ts";
 export { type LocalSlot, querySlots } from "./slots.ts";
+export * from "./router_queries.ts";

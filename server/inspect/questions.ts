@@ -4,6 +4,7 @@ import type {
   SignalJson,
   UsersJson,
 } from "../schemas/mod.ts";
+import type { SessionSurvey } from "../router/mod.ts";
 import type { CatalogChange } from "./catalog.ts";
 import type { MemberFacts } from "./facts.ts";
 import type { LogPageRequest } from "./logs.ts";
@@ -24,6 +25,12 @@ export interface MemberQuestions {
   /** For a drill. Returns the position of the last confirmed commit. */
   crash: [{ readonly epoch: number }, string];
   facts: [null, MemberFacts];
+  /** The next three are asked by routers. */
+  verifier: [{ readonly user: string }, string | null];
+  flush_position: [{ readonly epoch: number }, number | null];
+  await_replay: [{ readonly epoch: number; readonly lsn: number }, number];
+  /** Whether the sessions of the member's router could move. */
+  survey: [null, SessionSurvey];
 }
 
 /** Asks a member, which may be this node. Rejects with a problem that names the member. */

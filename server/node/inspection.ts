@@ -38,6 +38,7 @@ import {
 } from "../peers/mod.ts";
 import { Problem } from "../request/mod.ts";
 import { hasJoined, type Node } from "./node.ts";
+import { createRouterAnswers } from "./routing.ts";
 
 const PROBE_TIMEOUT_MS = 2000;
 /** Longer than a member waits for its PostgreSQL, so that it can still say that this hangs. */
@@ -109,6 +110,7 @@ export function createMemberAnswers(
       );
     },
     slots: () => connected(querySlots),
+    ...createRouterAnswers(node),
     facts: () =>
       gatherFacts(
         node,

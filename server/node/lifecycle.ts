@@ -350,6 +350,7 @@ async function beginHa(
       installer?.serverSeen();
     },
     takeReloadRequest: () => settings.takeReloadRequest(),
+    routerReport: () => node.router?.report() ?? null,
     onAgentUpdate(): void {
       node.router?.refreshRoutes();
       recorder.observePostgres();

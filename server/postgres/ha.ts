@@ -25,6 +25,9 @@ import {
 } from "../../pg/instance/mod.ts";
 import {
   type AgentReport,
+  areSessionsHeld,
+  plannedStopOf,
+  type RouterReport,
   type SourceView,
   verifierFingerprint,
 } from "../../pg/policy/mod.ts";
@@ -77,6 +80,8 @@ export interface HighAvailability {
   receiveReport(data: Uint8Array): void;
   /** Records that a peer's process is up or gone. */
   presence(id: NodeId, present: boolean): void;
+  /** Has the agent report, because the router's part has changed. */
+  routerChanged(): void;
   stop(onStop: NodeConfig["postgresql"]["onStop"]): Promise<void>;
 }
 
@@ -100,6 +105,8 @@ export interface HaOptions {
   configurationLoaded(): void;
   /** Returns and clears a pending request to reload PostgreSQL's configuration. */
   takeReloadRequest(): boolean;
+  /** The router's part of this node's reports; null without a router. */
+  routerReport(): RouterReport | null;
   /** Called when an agent's report or presence changes. */
   onAgentUpdate(): void;
 }
@@ -242,6 +249,7 @@ type PeerAgentPorts = Pick<
   | "sourceOf"
   | "hasRoom"
   | "oldestLogOf"
+  | "areSessionsHeld"
   | "logicalSlotsOf"
 >;
 
@@ -301,6 +309,7 @@ export async function startHa(options: HaOptions): Promise<HighAvailability> {
       reports.presence(id, present);
       if (!present) parts.agent?.wake();
     },
+    routerChanged: () => parts.agent?.report(),
     async stop(onStop): Promise<void> {
       await parts.agent?.stop(onStop);
       await hook.stop(onStop === "stop");
@@ -385,7 +394,12 @@ async function beginAgent(
       broadcast(seen): void {
         hook.observe(seen);
         const roleChange = hook.last();
-        const report = roleChange === null ? seen : { ...seen, roleChange };
+        const router = options.routerReport();
+        const report = {
+          ...seen,
+          ...roleChange && { roleChange },
+          ...router && { router },
+        };
         reports.record(report);
         const note = encodeReport(report);
         for (const member of raft.status().members) {
@@ -393,7 +407,7 @@ async function beginAgent(
         }
       },
       hasLeader: () => raft.status().leaderId !== 0,
-      ...peerAgentPorts(reports),
+      ...peerAgentPorts(reports, state),
       ...options.archive,
       isAdmitted: (verifier) =>
         reports.report(currentPrimary(state())?.id ?? 0)?.primary?.admitted
@@ -410,7 +424,10 @@ async function beginAgent(
 }
 
 /** The agent's view of the other agents. The report of a lost agent is ignored. */
-function peerAgentPorts(reports: AgentReports): PeerAgentPorts {
+function peerAgentPorts(
+  reports: AgentReports,
+  state: () => ClusterState,
+): PeerAgentPorts {
   const report = (id: NodeId): AgentReport | null =>
     reports.isLost(id) ? null : reports.report(id);
   return {
@@ -428,6 +445,10 @@ function peerAgentPorts(reports: AgentReports): PeerAgentPorts {
     hasRoom: (id) =>
       report(id)?.state === "streaming" && report(id)?.hasRoom === true,
     oldestLogOf: (id) => report(id)?.oldestLsn ?? null,
+    areSessionsHeld(waitedMs): boolean {
+      const stop = plannedStopOf(state());
+      return !stop || areSessionsHeld(reports.observations(), stop, waitedMs);
+    },
     logicalSlotsOf: (id) => report(id) && (report(id)?.logicalSlots ?? []),
   };
 }

@@ -38,7 +38,7 @@ export function hbaOptions({ postgresql }: NodeConfig): HbaOptions {
   return {
     superuser: postgresql.superuser,
     replicationUser: "pgraft_replication",
-    tls: tlsOf(postgresql),
+    tls: postgresCertificatesOf(postgresql),
     hbaRules: postgresql.hba,
   };
 }
@@ -57,8 +57,8 @@ export function routerAccessOf(config: NodeConfig): {
   };
 }
 
-/** All three are set or none. */
-function tlsOf(
+/** PostgreSQL's certificate files; null without TLS. All three are set or none. */
+export function postgresCertificatesOf(
   { tlsCert, tlsKey, tlsCa }: NodeConfig["postgresql"],
 ): NonNullable<InstanceOptions["tls"]> | null {
   if (tlsCert === null || tlsKey === null || tlsCa === null) return null;

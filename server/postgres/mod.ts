@@ -76,7 +76,11 @@ export {
   whyPrimaryRefusesLogins,
 } from "./ha_responses.ts";
 export type { HbaChange } from "./hba_changes.ts";
-export { instanceOptions, routerAccessOf } from "./instance_options.ts";
+export {
+  instanceOptions,
+  postgresCertificatesOf,
+  routerAccessOf,
+} from "./instance_options.ts";
 export * from "./drill.ts";
 export * from "./job_runner.ts";
 export { type JobView, membersToRestart } from "./job_steps.ts";

@@ -8,6 +8,7 @@ import type { ClusterCommand, ClusterState } from "../../pg/cluster/mod.ts";
 import {
   decide,
   type Decision,
+  isStopPrepared,
   type PolicyInput,
   type PolicySettings,
 } from "../../pg/policy/mod.ts";
@@ -151,14 +152,16 @@ function evaluatePolicy(
   // A pending switchover has its own deadline, so it counts as a separate phase here.
   const handover = phase.kind === "open" ? phase.handover?.number ?? 0 : 0;
   const epoch = "epoch" in phase ? phase.epoch : 0;
-  const name = `${phase.kind} ${epoch} ${handover}`;
+  const observations = reports.observations();
+  const isPrepared = isStopPrepared(state, observations);
+  const name = `${phase.kind} ${epoch} ${handover} ${isPrepared}`;
   const nowMs = clock.nowMs();
   if (name !== loop.phase) {
     loop.phase = name;
     loop.phaseSinceMs = nowMs;
   }
   const input: PolicyInput = {
-    observations: reports.observations(),
+    observations,
     settings,
     phaseMs: nowMs - loop.phaseSinceMs,
     raftMembers: raft.status().members.map(({ id }) => id),

@@ -3,8 +3,12 @@ import {
   CLIENT_REFUSAL_REASONS,
   type RouterStats,
   SESSION_END_REASONS,
+  type SessionSurvey,
+  type StopProgress,
   type TargetCount,
 } from "./loop/mod.ts";
+
+const STAGES = ["waiting", "quiet", "holding", "held"] as const;
 
 /**
  * Merges the statistics of all loops.
@@ -44,6 +48,30 @@ export function mergeStats(parts: readonly RouterStats[]): RouterStats {
     droppedCancels: sum(({ droppedCancels }) => droppedCancels),
     bytesFromClients: sum(({ bytesFromClients }) => bytesFromClients),
     bytesFromServers: sum(({ bytesFromServers }) => bytesFromServers),
+    moved: sum(({ moved }) => moved),
+    survey: mergeSurveys(parts.map(({ survey }) => survey)),
+  };
+}
+
+/** Adds up the surveys of several loops or routers. */
+export function mergeSurveys(parts: readonly SessionSurvey[]): SessionSurvey {
+  const merged: Record<string, number> = {};
+  for (const [verdict, count] of parts.flatMap((one) => Object.entries(one))) {
+    merged[verdict] = (merged[verdict] ?? 0) + count;
+  }
+  return merged;
+}
+
+/** Merges the loops' progress before a stop. The router is as far as its slowest loop, but holds as soon as one does. */
+export function mergeProgress(parts: readonly StopProgress[]): StopProgress {
+  const stop = parts[0]?.stop ?? null;
+  const stages = parts.map((one) => one.stop === stop ? one.stage : "waiting");
+  const slowest = STAGES.find((stage) => stages.includes(stage)) ?? "waiting";
+  const isHolding = stages.includes("holding") || stages.includes("held");
+  return {
+    stop,
+    stage: isHolding && slowest !== "held" ? "holding" : slowest,
+    listeners: parts.reduce((sum, { listeners }) => sum + listeners, 0),
   };
 }
 

@@ -1,5 +1,5 @@
 import type { RouterStats } from "./loop/mod.ts";
-import { mergeCancelLookups, mergeStats } from "./merge.ts";
+import { mergeCancelLookups, mergeProgress, mergeStats } from "./merge.ts";
 import { assertEquals } from "@std/assert";
 
 /** A loop of whose figures each is a multiple of `unit`. */
@@ -27,7 +27,16 @@ function statsOf(unit: number, change: Partial<RouterStats> = {}): RouterStats {
       bad_startup: 0,
       startup_timeout: 0,
     },
-    ended: { epoch_over: 0, idle: unit, stalled: 0, cancelled_wait: 0 },
+    ended: {
+      epoch_over: 0,
+      idle: unit,
+      stalled: 0,
+      cancelled_wait: 0,
+      not_moved: unit,
+      read_after: 0,
+    },
+    moved: unit,
+    survey: { movable: unit, cursor: 2 * unit },
     heldCancels: 7 * unit,
     droppedCancels: 8 * unit,
     bytesFromClients: 8 * unit,
@@ -70,4 +79,24 @@ Deno.test("mergeCancelLookups() says that a request was taken over where one loo
     targets: [target, target],
   });
   assertEquals(mergeCancelLookups([no, yes]).isTaken, true);
+});
+
+Deno.test("mergeProgress() is as far as the slowest loop, and holds as soon as one does", () => {
+  for (
+    const [one, other, otherStop, merged] of [
+      ["quiet", "waiting", "a", "waiting"],
+      ["quiet", "quiet", "a", "quiet"],
+      ["held", "quiet", "a", "holding"],
+      ["held", "held", "a", "held"],
+      ["quiet", "held", "an earlier stop", "waiting"],
+    ] as const
+  ) {
+    assertEquals(
+      mergeProgress([
+        { stop: "a", stage: one, listeners: 1 },
+        { stop: otherStop, stage: other, listeners: 2 },
+      ]),
+      { stop: "a", stage: merged, listeners: 3 },
+    );
+  }
 });

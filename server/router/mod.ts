@@ -7,6 +7,7 @@ export {
   keepThreadModuleReadable,
   type ListeningPorts,
   type RouterStats,
+  type SessionSurvey,
   type TargetCount,
 } from "./loop/mod.ts";
 export {
@@ -17,3 +18,6 @@ export {
 } from "./router.ts";
 export { defineRouterMetrics } from "./router_metrics.ts";
 export { routerToJson } from "./router_response.ts";
+export type { AgentQueries } from "./loop_answers.ts";
+export { mergeSurveys } from "./merge.ts";
+export { MOVE_OBSTACLES } from "./scripts/mod.ts";

@@ -1,8 +1,20 @@
 import { isIP } from "node:net";
 import { lookup } from "node:dns/promises";
-import { type Clock, every, type HostPort, messageOf } from "../../base/mod.ts";
+import {
+  type Clock,
+  createTasks,
+  every,
+  type HostPort,
+  messageOf,
+  type Tasks,
+} from "../../base/mod.ts";
 import type { ClusterState, Epoch, MemberId } from "../../pg/cluster/mod.ts";
-import type { Observations } from "../../pg/policy/mod.ts";
+import {
+  isStopPrepared,
+  type Observations,
+  plannedStopOf,
+  type RouterReport,
+} from "../../pg/policy/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
 import { logger } from "../observe/mod.ts";
 import { type CancelGate, createCancelGate } from "./cancel_gate.ts";
@@ -12,8 +24,13 @@ import type {
   ListeningPorts,
   LoopSettings,
   RouteLease,
+  RouterCertificates,
   RouterStats,
+  SessionSurvey,
+  StopProgress,
 } from "./loop/mod.ts";
+import { watchCertificates } from "./certificate_watch.ts";
+import { type AgentQueries, createLoopAnswers } from "./loop_answers.ts";
 import {
   computeRoutingTable,
   EMPTY_ROUTING_TABLE,
@@ -40,10 +57,16 @@ export interface RouterDependencies {
     member: MemberId,
     pids: readonly number[],
   ): Promise<ReadonlySet<number>>;
+  readonly agents: AgentQueries;
+  /** Called when {@linkcode Router.report} has changed. */
+  onReport(): void;
 }
 
 /** The router's part of the node configuration. */
 export interface RouterConfig {
+  readonly id: MemberId;
+  /** PostgreSQL's certificates; null without TLS. */
+  readonly certificates: RouterCertificates | null;
   readonly router: NodeConfig["router"];
   readonly raft: Pick<NodeConfig["raft"], "electionTimeoutMs">;
   /** The servers' client authentication rules. */
@@ -60,6 +83,10 @@ export interface Router {
   applied(): void;
   /** Collects current statistics. */
   stats(): Promise<RouterStats>;
+  /** Asks the sessions on the primary whether they could move. */
+  survey(): Promise<SessionSurvey>;
+  /** The router's part of this node's reports. */
+  report(): RouterReport;
   /** The last collected statistics, or null. */
   lastStats(): RouterStats | null;
   /** Stops or resumes accepting sessions. Established sessions continue. */
@@ -73,12 +100,17 @@ const REFRESHES_PER_TIMEOUT = 4;
 /** Lease renewals per election timeout, while sessions need the lease. */
 const CONFIRMATIONS_PER_TIMEOUT = 3;
 const STATS_TIMEOUT_MS = 2000;
+const SURVEY_TIMEOUT_MS = 3500;
+/** What the loops may take beyond their own time limits before a stop. */
+const STOP_SLACK_MS = 1000;
 /** The maximum number of threads if none is configured. */
 const MAX_DEFAULT_THREADS = 8;
 /** The delay before a restart after the threads have failed. */
 const RESTART_MS = 1000;
 /** The maximum number of concurrent statistics requests. */
 const MAX_STATS_REQUESTS = 1000;
+
+const NO_PROGRESS: StopProgress = { stop: null, stage: "held", listeners: 0 };
 
 const LOG = logger("router");
 
@@ -96,7 +128,14 @@ interface RouterRun {
   isLeaseWanted: boolean;
   confirming: Promise<void> | null;
   isDrained: boolean;
-  isStopping: boolean;
+  readonly stopping: AbortController;
+  progress: StopProgress;
+  /** The planned stop that is prepared, and since when. */
+  prepared: { readonly id: string | null; readonly sinceMs: number };
+  hasCertificates: boolean;
+  readonly answer: ReturnType<typeof createLoopAnswers>;
+  /** The answers that are under way, and the watch of the certificates. */
+  readonly tasks: Tasks;
   last: RouterStats | null;
   sequence: number;
   readonly statsRequests: Map<number, (stats: RouterStats) => void>;
@@ -117,7 +156,56 @@ export async function startRouter(
 ): Promise<Router | null> {
   const { readWrite, readOnly } = config.router;
   if (readWrite === null && readOnly === null) return null;
-  const settings = await settingsOf(config);
+  const run = createRouterRun(config, ports, await settingsOf(config));
+  const doors = await startThreads(run);
+  followCertificates(run);
+  const everyMs = config.raft.electionTimeoutMs / REFRESHES_PER_TIMEOUT;
+  const timer = every(ports.clock, everyMs, () => tick(run));
+  return {
+    ports: doors,
+    refreshRoutes: () => refreshRoutes(run),
+    applied: () => {
+      if (ports.state() !== run.state) refreshRoutes(run);
+    },
+    stats: async () => {
+      const { pool } = run;
+      if (pool && pool.nowMs() >= run.lease.renewMs) await confirm(run);
+      return await requestStats(run);
+    },
+    survey: async () => (await requestStats(run, true)).survey,
+    report: () => ({
+      ...run.progress,
+      patienceMs: config.router.quietTimeoutMs + config.router.holdTimeoutMs +
+        STOP_SLACK_MS,
+    }),
+    lastStats: () => run.last,
+    setDrained: (isDrained) => {
+      run.isDrained = isDrained;
+      run.pool?.send({ kind: "drain", isDrained });
+      LOG.info(
+        isDrained
+          ? "The router is drained and accepts no new sessions"
+          : "The router accepts sessions again",
+      );
+      return requestStats(run);
+    },
+    stop: async () => {
+      run.stopping.abort();
+      timer.cancel();
+      await run.pool?.stop();
+      await run.confirming;
+      await run.cancelGate.idle();
+      await run.tasks.settled();
+    },
+  };
+}
+
+function createRouterRun(
+  config: RouterConfig,
+  ports: RouterDependencies,
+  settings: LoopSettings,
+): RouterRun {
+  const stopping = new AbortController();
   const run: RouterRun = {
     ports,
     config,
@@ -133,7 +221,18 @@ export async function startRouter(
     isLeaseWanted: false,
     confirming: null,
     isDrained: false,
-    isStopping: false,
+    stopping,
+    progress: NO_PROGRESS,
+    prepared: { id: null, sinceMs: 0 },
+    hasCertificates: false,
+    answer: createLoopAnswers({
+      ...ports,
+      id: config.id,
+      waitTimeoutMs: settings.waitTimeoutMs,
+      signal: stopping.signal,
+      confirm: () => ports.confirm(config.raft.electionTimeoutMs),
+    }),
+    tasks: createTasks(),
     last: null,
     sequence: 0,
     statsRequests: new Map(),
@@ -145,39 +244,25 @@ export async function startRouter(
         run.pool?.sendTo(loop, { kind: "cancel", id, verdict }),
     }),
   };
-  const doors = await startThreads(run);
-  const everyMs = config.raft.electionTimeoutMs / REFRESHES_PER_TIMEOUT;
-  const timer = every(ports.clock, everyMs, () => tick(run));
-  return {
-    ports: doors,
-    refreshRoutes: () => refreshRoutes(run),
-    applied: () => {
-      if (ports.state() !== run.state) refreshRoutes(run);
+  return run;
+}
+
+function followCertificates(run: RouterRun): void {
+  const { config: { certificates, router }, ports: { clock }, stopping } = run;
+  if (certificates === null || router.tls === "passthrough") return;
+  run.tasks.own(watchCertificates(certificates, {
+    clock,
+    signal: stopping.signal,
+    onChange: () => {
+      run.hasCertificates = true;
+      sendCertificates(run);
     },
-    stats: async () => {
-      const { pool } = run;
-      if (pool && pool.nowMs() >= run.lease.renewMs) await confirm(run);
-      return await requestStats(run);
-    },
-    lastStats: () => run.last,
-    setDrained: (isDrained) => {
-      run.isDrained = isDrained;
-      run.pool?.send({ kind: "drain", isDrained });
-      LOG.info(
-        isDrained
-          ? "The router is drained and accepts no new sessions"
-          : "The router accepts sessions again",
-      );
-      return requestStats(run);
-    },
-    stop: async () => {
-      run.isStopping = true;
-      timer.cancel();
-      await run.pool?.stop();
-      await run.confirming;
-      await run.cancelGate.idle();
-    },
-  };
+  }));
+}
+
+function sendCertificates({ pool, config, hasCertificates }: RouterRun): void {
+  const files = config.certificates;
+  if (files && hasCertificates) pool?.send({ kind: "certificates", files });
 }
 
 async function startThreads(run: RouterRun): Promise<ListeningPorts> {
@@ -190,10 +275,12 @@ async function startThreads(run: RouterRun): Promise<ListeningPorts> {
   const { read_write: readWrite, read_only: readOnly } = pool.ports;
   LOG.info("The router listens", { readWrite, readOnly });
   pool.send({ kind: "drain", isDrained: run.isDrained });
+  sendCertificates(run);
   refreshRoutes(run);
   void pool.ended.then((why) => {
     run.pool = null;
-    if (run.isStopping) return;
+    run.progress = NO_PROGRESS;
+    if (run.stopping.signal.aborted) return;
     LOG.error("The router stopped unexpectedly and is restarting", {
       reason: why,
     });
@@ -204,7 +291,7 @@ async function startThreads(run: RouterRun): Promise<ListeningPorts> {
 
 function scheduleRestart(run: RouterRun): void {
   run.ports.clock.after(RESTART_MS, () => {
-    if (run.isStopping) return;
+    if (run.stopping.signal.aborted) return;
     startThreads(run).catch((error) => {
       LOG.error(messageOf(error));
       scheduleRestart(run);
@@ -261,6 +348,8 @@ function refreshRoutes(run: RouterRun): void {
       maxLagBytes,
       readOnlyFallback,
       maxLogins,
+      fileHba: config.access.hba,
+      preparedMs: preparedMsOf(run, seen),
     });
   const table = resolveHosts(routes, resolver);
   const text = JSON.stringify(table);
@@ -271,6 +360,15 @@ function refreshRoutes(run: RouterRun): void {
     table,
     hba: hbaTextsOf(state, table.hbaVersions),
   });
+}
+
+function preparedMsOf(run: RouterRun, seen: Observations): number {
+  const [state, nowMs] = [run.ports.state(), run.ports.clock.nowMs()];
+  const id = isStopPrepared(state, seen)
+    ? plannedStopOf(state)?.id ?? null
+    : null;
+  if (id !== run.prepared.id) run.prepared = { id, sinceMs: nowMs };
+  return nowMs - run.prepared.sinceMs;
 }
 
 /** Resolves the host names in a routing table. Omits targets that are not resolved yet. */
@@ -310,6 +408,17 @@ function handlePoolEvent(
     case "wanted":
       run.isLeaseWanted = true;
       return void confirm(run);
+    case "progress":
+      run.progress = event.progress;
+      return run.ports.onReport();
+    case "question": {
+      const { pool } = run;
+      return run.tasks.own(
+        run.answer(event.question).then((answer) =>
+          pool?.sendTo(loop, { kind: "answer", id: event.id, answer })
+        ),
+      );
+    }
     case "log":
       return LOG[event.level](event.message, { ...event.fields });
     case "cancel": {
@@ -320,12 +429,16 @@ function handlePoolEvent(
 }
 
 /** Whether an epoch is open and the router is not stopping. */
-function isLive({ ports, isStopping }: RouterRun, epoch: Epoch): boolean {
+function isLive({ ports, stopping }: RouterRun, epoch: Epoch): boolean {
   const { phase } = ports.state();
-  return !isStopping && phase.kind === "open" && phase.epoch === epoch;
+  return !stopping.signal.aborted && phase.kind === "open" &&
+    phase.epoch === epoch;
 }
 
-async function requestStats(run: RouterRun): Promise<RouterStats> {
+async function requestStats(
+  run: RouterRun,
+  isSurvey = false,
+): Promise<RouterStats> {
   const { pool, statsRequests, ports } = run;
   if (!pool || statsRequests.size >= MAX_STATS_REQUESTS) {
     throw new Error("The router is restarting or overloaded; try again");
@@ -334,10 +447,10 @@ async function requestStats(run: RouterRun): Promise<RouterStats> {
   const sequence = ++run.sequence;
   statsRequests.set(sequence, resolve);
   const timer = ports.clock.after(
-    STATS_TIMEOUT_MS,
+    isSurvey ? SURVEY_TIMEOUT_MS : STATS_TIMEOUT_MS,
     () => reject(new Error("The router does not answer")),
   );
-  pool.send({ kind: "stats", sequence });
+  pool.send({ kind: "stats", sequence, isSurvey });
   try {
     return await promise;
   } finally {

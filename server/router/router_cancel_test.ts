@@ -1,4 +1,4 @@
-import { assert, assertEquals } from "@std/assert";
+import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { present } from "../../base/mod.ts";
 import {
   cancelPacket,
@@ -154,7 +154,7 @@ Deno.test("a router drops a held cancel request when the reign is over", async (
   const { cancel, client } = await hold(scene);
   scene.know({ phase: sealingPhase(2) });
   assertEquals(await cancel.rest(), "");
-  assertEquals(await client.rest(), "");
+  assertStringIncludes(await client.rest(), "08006");
   scene.know({ phase: openPhase(1), waits: false });
   await scene.until(({ cancels }) => cancels === 0);
   assertEquals(primaryOf(scene).count(), 1);

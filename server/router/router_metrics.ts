@@ -89,6 +89,12 @@ const METRICS: readonly CollectedMetric<RouterStats>[] = [
   ),
   metric(
     "counter",
+    "pgraft_router_moved_total",
+    "Sessions that went on with another server after a switchover or restart",
+    ({ moved }) => moved,
+  ),
+  metric(
+    "counter",
     "pgraft_router_held_cancels_total",
     "Cancel requests that were held because a commit waited for standbys",
     ({ heldCancels }) => heldCancels,

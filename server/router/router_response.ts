@@ -28,6 +28,7 @@ export function routerToJson(stats: RouterStats): Required<RouterJson> {
     accepted: stats.accepted,
     refused: stats.refused,
     ended: stats.ended,
+    moved: stats.moved,
     cancels: stats.cancels,
     held_cancels: stats.heldCancels,
     dropped_cancels: stats.droppedCancels,

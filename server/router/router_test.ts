@@ -109,7 +109,7 @@ Deno.test("a router ends sessions of an epoch when it applies the attempt on the
   const writer = await establishSession(scene);
   const reader = await establishSession(scene, 2, "read_only");
   scene.know({ phase: sealingPhase(2) });
-  assertEquals(await writer.client.rest(), "");
+  assertStringIncludes(await writer.client.rest(), "08006");
   assertEquals(await writer.server.rest(), "");
   await echo(reader.client, reader.server, "still here");
   const { ended } = await scene.router.stats();
@@ -123,7 +123,7 @@ Deno.test("a router ends readers of the standby that takes over", async () => {
     await establishSession(scene, 3, "read_only"),
   ];
   scene.know({ ...NEXT_REIGN, phase: { kind: "granted", epoch: 2 } });
-  assertEquals(await second.client.rest(), "");
+  assertStringIncludes(await second.client.rest(), "08006");
   await echo(third.client, third.server, "still here");
 });
 

@@ -66,7 +66,7 @@ Deno.test("a router's threads end all sessions of an epoch when the attempt on t
   const sessions = await crowd(scene);
   scene.know({ phase: sealingPhase(2) });
   for (const { client, server } of sessions) {
-    assertEquals(await client.rest(), "");
+    assertStringIncludes(await client.rest(), "08006");
     assertEquals(await server.rest(), "");
   }
   const { ended, threads } = await scene.router.stats();

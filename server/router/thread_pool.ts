@@ -9,16 +9,25 @@ import {
   openSharedState,
   type RouterStats,
   type SharedState,
+  type StopProgress,
   type ThreadCommand,
   type ThreadEvent,
 } from "./loop/mod.ts";
-import { mergeCancelLookups, mergeStats } from "./merge.ts";
+import { mergeCancelLookups, mergeProgress, mergeStats } from "./merge.ts";
 import { openEventFd, type RouterThread, startThread } from "./thread.ts";
 
 /** The thread events that the pool passes on to the main thread's router. */
 export type ThreadPoolEvent = Extract<
   ThreadEvent,
-  { readonly kind: "wanted" | "stats" | "cancel" | "log" }
+  {
+    readonly kind:
+      | "wanted"
+      | "stats"
+      | "cancel"
+      | "log"
+      | "question"
+      | "progress";
+  }
 >;
 
 /** The router's threads, each with one event loop. The first listens; more start as clients arrive. */
@@ -44,10 +53,12 @@ interface ThreadPoolState {
   readonly threads: RouterThread[];
   /** The eventfds that signal handed clients. They outlive all threads, so that no write hits a reused descriptor. */
   readonly handFds: number[];
-  /** The last routing table and lease, which are replayed to threads that start later. */
+  /** The last routing table, lease and certificates, which are replayed to threads that start later. */
   readonly lastCommands: Map<string, ThreadCommand>;
   readonly stats: PendingResponses<RouterStats>;
   readonly lookups: PendingResponses<CancelLookupResult>;
+  /** Each thread's last progress before a planned stop. */
+  readonly progress: Map<number, StopProgress>;
   readonly ended: PromiseWithResolvers<string | null>;
   growing: Promise<void> | null;
   ending: Promise<void> | null;
@@ -83,6 +94,7 @@ export async function startThreadPool(
     lastCommands: new Map(),
     stats: new Map(),
     lookups: new Map(),
+    progress: new Map(),
     ended: Promise.withResolvers(),
     growing: null,
     ending: null,
@@ -130,7 +142,9 @@ function broadcast(
   command: ThreadCommand,
 ): void {
   const { kind } = command;
-  if (kind === "table" || kind === "lease") lastCommands.set(kind, command);
+  if (kind === "table" || kind === "lease" || kind === "certificates") {
+    lastCommands.set(kind, command);
+  }
   if (kind === "stats") {
     expectResponses(stats, `${command.sequence}`, threads.length);
   }
@@ -173,7 +187,13 @@ function handleThreadEvent(
     }
     case "errand_done":
       return threads[event.asker]?.send({ kind: "errand_done", id: event.id });
+    case "progress": {
+      pool.progress.set(loop, event.progress);
+      const progress = mergeProgress([...pool.progress.values()]);
+      return onEvent({ ...event, progress }, loop);
+    }
     case "wanted":
+    case "question":
     case "cancel":
     case "log":
       return onEvent(event, loop);

@@ -17,6 +17,10 @@ const SETTINGS: LoopSettings = {
   idleTimeoutMs: 0,
   stallTimeoutMs: 60_000,
   proxyProtocol: false,
+  quietTimeoutMs: 3000,
+  holdTimeoutMs: 2000,
+  sessionSettings: [],
+  readAfter: "off",
 };
 
 function countFiles(): number {

@@ -136,3 +136,17 @@ export const BUG_REPORT_RESPONSE = responseSchema(
     ),
   },
 );
+
+/** The answer of `POST /v1/router/survey`. */
+export const SURVEY_RESPONSE = responseSchema(
+  "What a switchover would do to the primary's sessions",
+  {
+    movable: described(UINT, "Sessions that would go on with the new primary"),
+    ending: v.array(v.object({
+      reason: v.string(),
+      text: described(v.string(), 'It continues the words "a session that"'),
+      count: UINT,
+    })),
+    missing: MISSING,
+  },
+);

@@ -135,6 +135,10 @@ export const ROUTER_RESPONSE = responseSchema("The router of this node", {
     v.record(v.string(), UINT),
     "Sessions that the router ended, by reason",
   ),
+  moved: described(
+    v.optional(UINT),
+    "Sessions that went on with another server after a planned stop. Not in 0.1.0",
+  ),
   cancels: described(UINT, "Cancel requests that are held or in progress"),
   held_cancels: described(
     UINT,

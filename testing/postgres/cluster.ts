@@ -43,6 +43,12 @@ export interface PgClusterOptions extends Pick<ClusterOptions, "beforeStart"> {
    */
   readonly flags?: Readonly<Record<string, string>>;
   /**
+   * Returns further flags for one node with PostgreSQL.
+   *
+   * @default {none}
+   */
+  readonly flagsOf?: (id: number) => Readonly<Record<string, string>>;
+  /**
    * PostgreSQL's parameters.
    *
    * @default {{}}
@@ -198,6 +204,7 @@ export async function startPgCluster(
         "postgresql-advertise": `${HOST}:${port}`,
         "router-read-write": `${HOST}:${readWrite}`,
         "router-read-only": `${HOST}:${readOnly}`,
+        ...options.flagsOf?.(id),
       };
     },
     prepare: async (root) => {

@@ -88,6 +88,7 @@ const REQUESTS: readonly (readonly [string, string, object?])[] = [
   ["GET", "/v1/doctor"],
   ["GET", "/v1/report?lines=0"],
   ["GET", "/v1/router"],
+  ["POST", "/v1/router/survey", {}],
   ["POST", "/v1/router/drain", {}],
   ["POST", "/v1/router/resume", {}],
   ["GET", "/v1/log-level"],

@@ -106,7 +106,7 @@ export const NO_SQL_FOLDERS: readonly string[] = ["pg/sql"];
 /** SQL keywords that may precede a parenthesis, and types built into the grammar. Neither uses the search path. */
 export const SQL_GRAMMAR: ReadonlySet<string> = new Set(
   ("all and any array as by case coalesce distinct else exists extract filter from greatest group in into join least " +
-    "not nullif on or over row select set then union update using values when where with " +
+    "not nullif on operator or over row select set then union update using values when where with " +
     "bigint bit boolean int integer smallint").split(" "),
 );
 

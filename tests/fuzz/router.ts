@@ -8,10 +8,12 @@ import { type Router, startRouter } from "../../server/router/mod.ts";
 import {
   type BackendParser,
   createBackendParser,
+  createFrontendParser,
   encodeClientRefusal,
   MAX_STARTUP_BYTES,
   parseBackendMessages,
   parseFirstPacket,
+  parseFrontendMessages,
   readLogin,
   readProxyHeader,
 } from "../../server/router/wire/mod.ts";
@@ -22,6 +24,8 @@ import {
   protocolMessage,
   serverGreeting,
   startupPacket,
+  TEST_ROUTER_SETTINGS,
+  WITHOUT_AGENTS,
 } from "../../testing/server/router/router_kit.ts";
 import {
   routedMember,
@@ -163,6 +167,30 @@ function takeAnswers(input: Bytes): void {
   );
 }
 
+/** Generates what a client sends after its startup packet. */
+function requests(random: Random): Bytes {
+  const parts = [
+    protocolMessage("p", "SCRAM-SHA-256\0\0\0\0\x03n,,"),
+    protocolMessage("Q", "set app.tenant = 1; select currval('s')\0"),
+    protocolMessage("P", "\0select set_config($1, $2, false)\0\0\0"),
+    protocolMessage("d", "1\n"),
+    protocolMessage("c", ""),
+    protocolMessage("S", ""),
+  ].filter(() => !oneIn(random, 3));
+  return mutate(random, join(...parts));
+}
+
+/** Checks that the pieces do not decide whether a session counts as idle. */
+function takeRequests(input: Bytes): void {
+  const [whole, pieces] = [[input], cutsOf(input)].map((parts) => {
+    const parser = createFrontendParser();
+    for (const part of parts) parseFrontendMessages(parser, part, part.length);
+    const { requestCount, isUnsynced, isLost, left, unnamedSize } = parser;
+    return String([requestCount, isUnsynced, isLost, left, unnamedSize]);
+  });
+  must(whole === pieces, `${pieces} is not ${whole}`);
+}
+
 /** A fake server that accepts every login and echoes all later bytes. */
 interface Upstream extends AsyncDisposable {
   readonly port: number;
@@ -224,25 +252,19 @@ async function startBefore(
     [1, 2, 3].map((id) => routedMember(id, { port })),
   );
   const router = await startRouter({
+    id: 1,
+    certificates: null,
     router: {
-      readWrite: { host: HOST, port: 0 },
-      readOnly: { host: HOST, port: 0 },
+      ...TEST_ROUTER_SETTINGS,
       threads: 2,
-      maxConnections: 200,
-      maxWaiting: 100,
-      maxLogins: 100,
       waitTimeoutMs: 5000,
       startupTimeoutMs: 5000,
-      connectTimeoutMs: 2000,
-      idleTimeoutMs: 0,
-      stallTimeoutMs: 60_000,
-      maxLagBytes: 1000,
-      readOnlyFallback: true,
       proxyProtocol,
     },
     raft: { electionTimeoutMs: 1000 },
     access: { hba: "host all all all trust", guarded: ["postgres"] },
   }, {
+    ...WITHOUT_AGENTS,
     clock: systemClock(),
     state: () => state,
     observations: () => seen,
@@ -298,6 +320,10 @@ export async function openRouter(): Promise<FuzzTarget> {
         take: takeHeader,
       }),
       fuzzVector("what servers say", 30, { make: answers, take: takeAnswers }),
+      fuzzVector("what clients say", 30, {
+        make: requests,
+        take: takeRequests,
+      }),
       fuzzVector("clients' connections", 4, {
         make: opening,
         take: async (input) => {

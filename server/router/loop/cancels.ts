@@ -1,4 +1,11 @@
+import { CANCEL_REQUEST } from "../../../pg/protocol/mod.ts";
 import type { RoutingTarget } from "../routes/mod.ts";
+import {
+  bytesOfRawText,
+  rawInteger,
+  rawIntegerAt,
+  type RawText,
+} from "../wire/mod.ts";
 import type {
   CancelLookup,
   CancelLookupResult,
@@ -66,18 +73,18 @@ function mayBegin(
   { pid, key }: CancelRequest,
 ): boolean {
   if (cancels.size >= MAX_CANCELS) return false;
-  if (targetSession) return !isUnderWay(targetSession, cancels);
+  if (targetSession) return !isNeedless(targetSession, cancels);
   return shared.keys.mayHave(pid, key) ||
     shared.quotas.claimCancel(slot, nowMs);
 }
 
-/** Whether a request for the same statement has not ended yet. */
-function isUnderWay(
-  { parser, cancel }: RouterSession,
+/** Whether no statement of the client is on a server, or a request for the same statement has not ended yet. */
+function isNeedless(
+  { parser, cancel, stage }: RouterSession,
   cancels: RouterLoop["cancels"],
 ): boolean {
-  return cancel !== null && cancels.has(cancel.id) &&
-    cancel.aim?.readyCount === parser?.readyCount;
+  return stage !== "open" || cancel !== null && cancels.has(cancel.id) &&
+      cancel.aim?.readyCount === parser?.readyCount;
 }
 
 /** Adopts another loop's cancel request if its target session is in this loop, and reports the result. */
@@ -92,7 +99,7 @@ export function adoptCancel(
   loop.emit({ kind: "sought", asker, id, isTaken: target !== null, targets });
   if (targetSession === null || target === null) return;
   const onDone = (): void => loop.emit({ kind: "errand_done", asker, id });
-  if (isUnderWay(targetSession, loop.cancels)) return onDone();
+  if (isNeedless(targetSession, loop.cancels)) return onDone();
   dispatchCancel(loop, registerCancel(loop, request, targetSession, onDone), [
     target,
   ]);
@@ -149,10 +156,10 @@ function registerCancel(
   targetSession: RouterSession | null,
   onDone: () => void,
 ): PendingCancel {
+  const key = targetSession?.readable?.backendKey ?? null;
   const cancel: PendingCancel = {
     id: loop.nextId++,
-    pid,
-    packet,
+    ...key === null ? { pid, packet } : cancelOfMovedSession(key),
     aim: targetSession === null ? null : {
       session: targetSession,
       readyCount: targetSession.parser?.readyCount ?? 0,
@@ -164,6 +171,14 @@ function registerCancel(
   loop.cancels.set(cancel.id, cancel);
   if (targetSession) targetSession.cancel = cancel;
   return cancel;
+}
+
+/** The client of a session that has moved still has the key of its first server. */
+function cancelOfMovedSession(
+  key: RawText,
+): Pick<PendingCancel, "pid" | "packet"> {
+  const head = rawInteger(key.length + 8, 4) + rawInteger(CANCEL_REQUEST, 4);
+  return { pid: rawIntegerAt(key, 0), packet: bytesOfRawText(head + key) };
 }
 
 /** Forwards a request to standbys at once. For a primary, holds it and requests a verdict. */

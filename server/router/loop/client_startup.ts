@@ -1,19 +1,26 @@
 import { formatHostPort } from "../../../base/mod.ts";
-import { parseFirstPacket, readProxyHeader } from "../wire/mod.ts";
-import { beginCancel } from "./cancels.ts";
 import {
-  connectClient,
-  forwardStartup,
-  refuseClient,
-  sendPendingRefusal,
-  startBackendParser,
-} from "./connecting.ts";
+  createBackendParser,
+  createFrontendParser,
+  parseFirstPacket,
+  parseFrontendMessages,
+  rawIntegerAt,
+  rawTextOf,
+  readLogin,
+  readProxyHeader,
+} from "../wire/mod.ts";
+import { beginCancel } from "./cancels.ts";
+import { connectClient, forwardStartup } from "./connecting.ts";
+import { refuseClient, sendPendingRefusal } from "./refusing.ts";
+import { onHeldClientEvents } from "./holding.ts";
+import { onScriptEvents } from "./script_runner.ts";
 import { POLL_EVENT } from "./poller.ts";
 import { onClientEvents } from "./relay.ts";
 import type { HandedClient } from "./shared_state.ts";
 import {
   addEndpoint,
   closeRouterSession,
+  NOTHING_HELD,
   releaseStartupSlot,
   type RouterLoop,
   type RouterSession,
@@ -42,7 +49,8 @@ export function startClientSession(
   loop.isCalm = false;
   const client = addEndpoint(loop, fd, POLL_EVENT.readable, (events) => {
     if (session.stage === "open") onClientEvents(loop, session, events);
-    else onClientDuringStartup(loop, session, events);
+    else if (session.script) onScriptEvents(loop, session, client, events);
+    else onClientWithoutRelay(loop, session, events);
   });
   const session: RouterSession = {
     id: loop.nextId++,
@@ -53,11 +61,18 @@ export function startClientSession(
     client,
     server: null,
     stage: "opening",
-    held: NOTHING,
+    held: NOTHING_HELD,
     awaitsHeader: settings.proxyProtocol,
     asksEncryption: false,
     target: null,
     parser: null,
+    readable: null,
+    hasTls: false,
+    script: null,
+    readAfter: portKind === "read_only" && settings.readAfter === "latest"
+      ? "latest"
+      : null,
+    busySinceMs: nowMs,
     hasOpening: true,
     hasLogin: false,
     awaitsLogin: false,
@@ -68,7 +83,7 @@ export function startClientSession(
     routingSinceMs: 0,
     retryMs: 0,
     connectError: "",
-    failed: new Set(),
+    failed: [],
     lastTrafficMs: nowMs,
     isClientGone: false,
     cancel: null,
@@ -76,10 +91,8 @@ export function startClientSession(
   loop.sessions.add(session);
 }
 
-const NOTHING = new Uint8Array();
-
-/** Handles client socket events before the session is open. */
-function onClientDuringStartup(
+/** Handles client socket events while the session is not open. */
+function onClientWithoutRelay(
   loop: RouterLoop,
   session: RouterSession,
   events: number,
@@ -91,6 +104,11 @@ function onClientDuringStartup(
       return sendPendingRefusal(loop, session);
     case "cancelling":
       return dropClient(loop, session);
+    case "held":
+    case "parked":
+      return events & (POLL_EVENT.broken | POLL_EVENT.hungUp)
+        ? closeRouterSession(loop, session)
+        : onHeldClientEvents(loop, session);
     default:
       // The client disconnected while it waited for a server.
       if (events !== 0) closeRouterSession(loop, session);
@@ -167,6 +185,11 @@ function handleFirstPacket(loop: RouterLoop, session: RouterSession): void {
     case "bad":
       return refuseClient(loop, session, "bad_startup", opening.why);
   }
+  if (
+    session.hasTls && opening.kind !== "session" && opening.kind !== "cancel"
+  ) {
+    return refuseClient(loop, session, "bad_startup", "it asks for TLS twice");
+  }
   // What follows would reach the server before the router has checked the login.
   if (
     opening.kind === "encryption" &&
@@ -183,7 +206,7 @@ function handleFirstPacket(loop: RouterLoop, session: RouterSession): void {
       session.asksEncryption = true;
       break;
     case "session":
-      startBackendParser(session);
+      startParsers(session);
       break;
     case "tls":
       break;
@@ -191,4 +214,22 @@ function handleFirstPacket(loop: RouterLoop, session: RouterSession): void {
   // If a server declined encryption, the session is already connected to it.
   if (session.server) forwardStartup(loop, session, session.server);
   else connectClient(loop, session);
+}
+
+/** Starts to follow the messages of a session whose startup packet the router can read. */
+function startParsers(session: RouterSession): void {
+  const { held } = session;
+  const size = rawIntegerAt(rawTextOf(held, 0, 4), 0);
+  const frontend = createFrontendParser();
+  parseFrontendMessages(frontend, held.subarray(size), held.length - size);
+  session.parser = createBackendParser();
+  session.readable = {
+    frontend,
+    startup: rawTextOf(held, 0, size),
+    isReplication: readLogin(held)?.isReplication ?? false,
+    credential: null,
+    backendKey: null,
+    inspected: null,
+    move: null,
+  };
 }

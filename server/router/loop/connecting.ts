@@ -1,28 +1,36 @@
+import { present } from "../../../base/mod.ts";
 import type { RoutingTarget } from "../routes/mod.ts";
-import {
-  type ClientRefusal,
-  createBackendParser,
-  encodeClientRefusal,
-  type Login,
-  readLogin,
-} from "../wire/mod.ts";
+import { type Login, readLogin } from "../wire/mod.ts";
 import type { RelayedConnection } from "./hba_check.ts";
+import {
+  endUnmovedSession,
+  knownObstacle,
+  outcomeHint,
+  parkSession,
+} from "./holding.ts";
 import { claimLoginSlot } from "./logins.ts";
-import type { ClientRefusalReason } from "./messages.ts";
 import { POLL_EVENT } from "./poller.ts";
+import { setReadAfter } from "./read_after.ts";
+import { refuseClient, REFUSES_ENCRYPTION } from "./refusing.ts";
 import { HANGUP_ONLY, onServerEvents, startRelay } from "./relay.ts";
+import { onScriptEvents } from "./script_runner.ts";
 import {
   addEndpoint,
   closeRouterSession,
+  disconnectServer,
   type Endpoint,
+  isHolding,
   leaveWaitingRoom,
   logRateLimited,
+  NOTHING_HELD,
   releaseLoginSlot,
   type RouterLoop,
   type RouterSession,
   setPollInterest,
-  terminateSession,
 } from "./state.ts";
+import { chooseTarget } from "./targets.ts";
+import { terminateSession } from "./termination.ts";
+import { beginTls, logInOverTls, mayEndTls } from "./tls_login.ts";
 
 /** The delay before an unreachable node is tried again. */
 const RETRY_MS = 100;
@@ -49,52 +57,16 @@ function connectToTarget(loop: RouterLoop, session: RouterSession): void {
   }
 }
 
-/** Whether the routes were confirmed within the last election timeout. */
-export function hasRouteLease(loop: RouterLoop): boolean {
-  return loop.nowMs < loop.lease.untilMs;
-}
-
-/** Returns the primary while the route lease is valid. Requests a renewal when one is due. */
-function trustedPrimary(
-  loop: RouterLoop,
-  target: RoutingTarget | null,
-): RoutingTarget | null {
-  if (!loop.isLeaseWanted && loop.nowMs >= loop.lease.renewMs) {
-    loop.isLeaseWanted = true;
-    loop.emit({ kind: "wanted" });
-  }
-  return hasRouteLease(loop) ? target : null;
-}
-
-/** Chooses a session's server; null if there is none. The primary is chosen only under a valid lease. */
-function chooseTarget(
-  loop: RouterLoop,
-  { portKind, failed }: RouterSession,
-): RoutingTarget | null {
-  const { table } = loop;
-  if (portKind === "read_write") {
-    const primary = trustedPrimary(loop, table.primary);
-    return primary && !failed.has(primary.member) ? primary : null;
-  }
-  const { standbys } = table;
-  for (let left = standbys.length; left > 0; left--) {
-    const standby = standbys[loop.shared.nextRoundRobin(standbys.length)];
-    if (standby && !failed.has(standby.member)) return standby;
-  }
-  const fallback = trustedPrimary(loop, table.fallback);
-  return fallback && !failed.has(fallback.member) ? fallback : null;
-}
-
 function enterWaitingRoom(loop: RouterLoop, session: RouterSession): void {
   const { settings, waiting, shared: { quotas } } = loop;
   releaseLoginSlot(loop, session);
-  const isNew = session.stage !== "waiting" && session.failed.size === 0;
+  const isNew = session.stage !== "waiting" && session.failed.length === 0;
   const limit = isNew ? settings.maxWaiting : Infinity;
   if (!quotas.claim("waiting", session.slot, limit)) {
     return refuseClient(loop, session, "waiting_full");
   }
-  if (session.failed.size > 0 && session.retryMs <= loop.nowMs) {
-    session.failed.clear();
+  if (session.failed.length > 0 && session.retryMs <= loop.nowMs) {
+    session.failed = [];
     session.retryMs = loop.nowMs + RETRY_MS;
   }
   session.stage = "waiting";
@@ -120,20 +92,31 @@ function beginConnect(
   session: RouterSession,
   target: RoutingTarget,
 ): boolean {
-  const fd = loop.sockets.connect(target);
-  if (fd === null) return false;
-  session.target = target;
+  if (!openServerEndpoint(loop, session, target)) return false;
   session.stage = "connecting";
   session.deadlineMs = loop.nowMs + loop.settings.connectTimeoutMs;
-  session.server = addEndpoint(loop, fd, POLL_EVENT.writable, (events) => {
-    if (session.stage === "open") onServerEvents(loop, session, events);
-    else onServerDuringStartup(loop, session, events);
-  });
   return true;
 }
 
-/** Handles server socket events before the session is open. */
-function onServerDuringStartup(
+/** Gives a session a connection to a server, which is writable once it stands or has failed; null if that is at once. */
+export function openServerEndpoint(
+  loop: RouterLoop,
+  session: RouterSession,
+  target: RoutingTarget,
+): Endpoint | null {
+  const fd = loop.sockets.connect(target);
+  if (fd === null) return null;
+  const server = addEndpoint(loop, fd, POLL_EVENT.writable, (events) => {
+    if (session.stage === "open") onServerEvents(loop, session, events);
+    else if (session.script) onScriptEvents(loop, session, server, events);
+    else onServerWithoutRelay(loop, session, events);
+  });
+  session.target = target;
+  return session.server = server;
+}
+
+/** Handles server socket events while the session is not open. */
+function onServerWithoutRelay(
   loop: RouterLoop,
   session: RouterSession,
   events: number,
@@ -145,6 +128,12 @@ function onServerDuringStartup(
       return onConnected(loop, session, server);
     case "asking":
       return onEncryptionAnswer(loop, session, server);
+    case "held":
+      // An event of this iteration may be from before the hold.
+      if (events & ~POLL_EVENT.readable & ~POLL_EVENT.writable) {
+        parkSession(loop, session);
+      }
+      return;
     default:
       // The server closed the connection before the client sent its startup packet.
       if (events & ~POLL_EVENT.writable) closeRouterSession(loop, session);
@@ -176,12 +165,12 @@ export function forwardStartup(
   server: Endpoint,
 ): void {
   const { held, asksEncryption, parser } = session;
-  if (!asksEncryption) {
-    const isClear = parser !== null;
-    const login = isClear ? readLogin(held) : null;
-    if (!checkHba(loop, session, isClear ? "none" : "tls", login)) return;
-  }
-  session.held = new Uint8Array();
+  const login = parser === null ? null : readLogin(held);
+  const encryption = parser === null || session.hasTls ? "tls" : "none";
+  if (!asksEncryption && !checkHba(loop, session, encryption, login)) return;
+  if (login?.readAfter) setReadAfter(loop, session, login.readAfter);
+  if (session.stage === "closed") return;
+  session.held = NOTHING_HELD;
   session.lastTrafficMs = loop.nowMs;
   const sent = loop.sockets.send(server.fd, held, held.length);
   if (sent !== held.length) return closeRouterSession(loop, session);
@@ -191,44 +180,43 @@ export function forwardStartup(
     session.deadlineMs = loop.nowMs + loop.settings.startupTimeoutMs;
     return setPollInterest(loop, server, POLL_EVENT.readable);
   }
-  startRelay(loop, session, server);
+  if (session.hasTls) logInOverTls(loop, session, server, login?.user ?? "");
+  else startRelay(loop, session, server);
 }
 
-/** Checks the client's real address against pg_hba.conf, and refuses the client if the check fails. */
-function checkHba(
+/** Checks the client's real address against pg_hba.conf. Returns why it may not reach its server; null if it may. */
+export function hbaObjection(
   loop: RouterLoop,
   session: RouterSession,
   encryption: RelayedConnection["encryption"],
   login: Login | null,
-): boolean {
-  const { server, target, host } = session;
-  if (!server || !target) return false;
-  const seen = loop.sockets.ownHost(server.fd);
-  const passage = {
-    client: host,
-    seen,
-    server: target.host,
-    hbaVersions: loop.table.hbaVersions[target.member] ?? null,
+): string | null {
+  const { host, member } = present(session.target, "a target");
+  return loop.access.refuse({
+    client: session.host,
+    seen: loop.sockets.ownHost(present(session.server, "a server").fd),
+    server: host,
+    hbaVersions: loop.table.hbaVersions[member] ?? null,
     encryption,
     login,
-  };
-  const why = loop.access.refuse(passage, loop.nowMs);
+  }, loop.nowMs);
+}
+
+/** Refuses a client that fails that check. */
+function checkHba(...asked: Parameters<typeof hbaObjection>): boolean {
+  const why = hbaObjection(...asked);
   if (why === null) return true;
+  const [loop, session] = asked;
   disconnectServer(loop, session);
   refuseClient(loop, session, "not_allowed", why);
   return false;
 }
 
-/** Starts parsing the server's messages in an unencrypted session. */
-export function startBackendParser(session: RouterSession): void {
-  session.parser = createBackendParser();
-}
-
-const REFUSES_ENCRYPTION = "N".charCodeAt(0);
+const TAKES_TLS = "S".charCodeAt(0);
 const TAKES_GSS = "G".charCodeAt(0);
 const ONE_BYTE = new Uint8Array(1);
 
-/** Handles the response to an encryption request: the session becomes opaque, or the client starts over in clear. */
+/** Handles the response to an encryption request. The router ends TLS or lets it pass, or the client goes on in clear. */
 function onEncryptionAnswer(
   loop: RouterLoop,
   session: RouterSession,
@@ -238,7 +226,8 @@ function onEncryptionAnswer(
   if (got === -1) return;
   const { client } = session;
   const [answer] = ONE_BYTE;
-  if (got === 1 && answer !== REFUSES_ENCRYPTION) {
+  const endsTls = answer === TAKES_TLS && mayEndTls(loop);
+  if (got === 1 && answer !== REFUSES_ENCRYPTION && !endsTls) {
     const encryption = answer === TAKES_GSS ? "gss" : "tls";
     if (!checkHba(loop, session, encryption, null)) return;
     // GSS sends no certificate, so one long message less is expected.
@@ -247,6 +236,7 @@ function onEncryptionAnswer(
   if (got !== 1 || loop.sockets.send(client.fd, ONE_BYTE, 1) !== 1) {
     return closeRouterSession(loop, session);
   }
+  if (endsTls) return beginTls(loop, session, server);
   if (answer !== REFUSES_ENCRYPTION) {
     return startRelay(loop, session, server);
   }
@@ -268,25 +258,28 @@ function noteFailure(
   session: RouterSession,
   { member, host, port }: RoutingTarget,
 ): void {
-  session.failed.add(member);
+  session.failed = [...session.failed, member];
   session.connectError =
     `node ${member} can't be reached at ${host} port ${port}`;
 }
 
-/** Routes a session again if it is still connecting. Otherwise terminates it. */
+/** Routes a session again if it is still connecting, and parks it if it is held. Otherwise terminates it. */
 function rerouteSession(loop: RouterLoop, session: RouterSession): void {
-  if (session.stage !== "connecting") {
-    return terminateSession(loop, session, "epoch_over");
+  if (session.readable?.move) return parkSession(loop, session);
+  if (session.stage === "connecting") {
+    disconnectServer(loop, session);
+    return connectToTarget(loop, session);
   }
-  disconnectServer(loop, session);
-  connectToTarget(loop, session);
-}
-
-function disconnectServer(loop: RouterLoop, session: RouterSession): void {
-  releaseLoginSlot(loop, session);
-  if (session.server) loop.poller.remove(session.server.fd);
-  session.server = null;
-  session.target = null;
+  if (isHolding(loop.stop) && !session.hasLogin) {
+    const why = session.stage === "open" ? "open_transaction" : "unreadable";
+    return endUnmovedSession(loop, session, knownObstacle(session) ?? why);
+  }
+  terminateSession(loop, session, "epoch_over", {
+    code: "08006",
+    message:
+      "pgraft: the connection to the server is lost: the primary is changing",
+    hint: outcomeHint(session),
+  });
 }
 
 /** Ends or reroutes the sessions that the routing table no longer allows. */
@@ -299,149 +292,5 @@ export function endOldSessions(loop: RouterLoop): void {
       ? readers.includes(target.member)
       : target.epoch === epoch;
     if (!mayLive) rerouteSession(loop, session);
-  }
-}
-
-/** Refuses a client whose wait has timed out. */
-export function refuseAfterWait(
-  loop: RouterLoop,
-  session: RouterSession,
-): void {
-  const { connectError, awaitsLogin } = session;
-  if (awaitsLogin) return refuseClient(loop, session, "logins_full");
-  const isKnown = connectError !== "" && loop.table.why === "" &&
-    hasRouteLease(loop);
-  if (isKnown) refuseClient(loop, session, "unreachable", connectError);
-  else refuseClient(loop, session, "wait_timeout");
-}
-
-/** Refuses a client with an ErrorResponse. */
-export function refuseClient(
-  loop: RouterLoop,
-  session: RouterSession,
-  reason: ClientRefusalReason,
-  detail = "",
-): void {
-  loop.counters.refused[reason] += 1;
-  const refusal = refusalOf(loop, session, reason, detail);
-  logRateLimited(loop, "info", "The router refused a client", {
-    client: session.from,
-    door: session.portKind,
-    reason,
-    detail: refusal.message,
-  });
-  if (session.asksEncryption && !session.server) {
-    return declineEncryption(loop, session, refusal);
-  }
-  loop.sockets.send(
-    session.client.fd,
-    ...sized(encodeClientRefusal(refusal)),
-  );
-  closeRouterSession(loop, session);
-}
-
-/** A client that requests encryption can display an error only after the request is declined. */
-function declineEncryption(
-  loop: RouterLoop,
-  session: RouterSession,
-  refusal: ClientRefusal,
-): void {
-  leaveWaitingRoom(loop, session);
-  if (
-    loop.sockets.send(
-      session.client.fd,
-      Uint8Array.of(REFUSES_ENCRYPTION),
-      1,
-    ) !== 1
-  ) {
-    return closeRouterSession(loop, session);
-  }
-  session.stage = "refusing";
-  session.held = encodeClientRefusal(refusal);
-  session.deadlineMs = loop.nowMs + loop.settings.startupTimeoutMs;
-  setPollInterest(loop, session.client, POLL_EVENT.readable);
-}
-
-/** Sends the pending refusal once the client has sent its unencrypted startup packet. */
-export function sendPendingRefusal(
-  loop: RouterLoop,
-  session: RouterSession,
-): void {
-  if (loop.sockets.receive(session.client.fd, loop.buffer) > 0) {
-    loop.sockets.send(session.client.fd, ...sized(session.held));
-  }
-  closeRouterSession(loop, session);
-}
-
-function sized(bytes: Uint8Array): [Uint8Array, number] {
-  return [bytes, bytes.length];
-}
-
-function refusalOf(
-  loop: RouterLoop,
-  { portKind }: RouterSession,
-  reason: ClientRefusalReason,
-  detail: string,
-): ClientRefusal {
-  const { settings, table } = loop;
-  const again = "Try again; pgraft ctl status shows the cluster.";
-  switch (reason) {
-    case "wait_timeout": {
-      const what = portKind === "read_write"
-        ? "no primary takes sessions"
-        : "no node can be read";
-      const why = hasRouteLease(loop)
-        ? table.why
-        : "this node has no contact with a majority of the cluster";
-      const because = why === "" ? "" : `: ${why}`;
-      const message = `pgraft: ${what}${because}`;
-      return { code: "57P03", message, hint: again };
-    }
-    case "waiting_full":
-      return {
-        code: "53300",
-        message:
-          `pgraft: ${settings.maxWaiting} sessions wait already, or half as many from this address`,
-        hint: `${again} The limit is max_waiting in [router].`,
-      };
-    case "logins_full":
-      return {
-        code: "53300",
-        message:
-          `pgraft: ${table.maxLogins} sessions are logging in already, or half as many from this address`,
-        hint: `${again} The limit is max_logins in [router].`,
-      };
-    case "too_many":
-      return {
-        code: "53300",
-        message:
-          `pgraft: there are ${settings.maxConnections} sessions already`,
-        hint: "The limit is max_connections in [router].",
-      };
-    case "unreachable":
-      return {
-        code: "08006",
-        message: `pgraft: ${detail}`,
-        hint: again,
-      };
-    case "not_allowed":
-      return {
-        code: "28000",
-        message: detail,
-        hint:
-          "The router checks the client's own address against the rules in [postgresql.hba] of its node.",
-      };
-    case "bad_startup":
-      return {
-        code: "08P01",
-        message: `pgraft: not a PostgreSQL client: ${detail}`,
-        hint: "",
-      };
-    case "startup_timeout":
-      return {
-        code: "08P01",
-        message: "pgraft: no startup packet came in time",
-        hint: "",
-      };
   }
 }

@@ -1,3 +1,4 @@
+import { credentialOf } from "../scripts/mod.ts";
 import {
   releaseLoginSlot,
   type RouterLoop,
@@ -45,6 +46,7 @@ export function trackLogin(
     // The session can be cancelled from now on.
     session.hasKey = true;
     loop.shared.keys.add(parser.pid, parser.key);
+    keepCredential(session);
     return releaseLoginSlot(loop, session);
   }
   if (!isServer) {
@@ -57,4 +59,14 @@ export function trackLogin(
   if (session.longResponses === TLS_LONG_RESPONSES) {
     releaseLoginSlot(loop, session);
   }
+}
+
+function keepCredential({ parser, readable }: RouterSession): void {
+  if (!parser || !readable) return;
+  const { frontend } = readable;
+  readable.credential ??= credentialOf(
+    parser.challenges ?? [],
+    frontend.responses ?? [],
+  );
+  parser.challenges = frontend.responses = null;
 }

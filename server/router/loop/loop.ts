@@ -20,7 +20,14 @@ import {
   type ThreadCommand,
   type ThreadEvent,
 } from "./messages.ts";
+import {
+  beginSurvey,
+  followPlannedStop,
+  watchIntervalMs,
+  watchSessions,
+} from "./planned_stop.ts";
 import { POLL_EVENT } from "./poller.ts";
+import { restoreParkedSessions } from "./restoring.ts";
 import type { HandedClient } from "./shared_state.ts";
 import {
   closeRouterSession,
@@ -31,6 +38,7 @@ import {
 } from "./state.ts";
 import { collectLoopStats } from "./stats.ts";
 import { sweepSessions } from "./sweep.ts";
+import type { RouterCertificates } from "./tls_sockets.ts";
 
 /** How often deadlines are checked: while sessions wait or connect, and while all are established. */
 const SWEEP_MS = 100;
@@ -85,7 +93,7 @@ export async function runRouterLoop(
       libc.call.eventfd_read(inbox.handFd, count);
       takeHanded(loop);
     });
-    let sweptMs = loop.nowMs;
+    let [sweptMs, watchedMs] = [loop.nowMs, loop.nowMs];
     for (let isStopped = false; !isStopped;) {
       woken = 0;
       loop.poller.wait(pollTimeoutMs(loop), () => {
@@ -96,13 +104,20 @@ export async function runRouterLoop(
         loop.poller.closeRemoved();
       }
       if (woken > 0) {
-        for (const command of await inbox.take(woken)) {
+        const commands = await inbox.take(woken);
+        // Time has passed while the loop awaited the commands.
+        loop.nowMs = libc.nowMs();
+        for (const command of commands) {
           if (command.kind === "stop") isStopped = true;
           else handleCommand(loop, command);
           loop.poller.closeRemoved();
         }
-        // Time has passed while the loop awaited the commands.
-        loop.nowMs = libc.nowMs();
+      }
+      if (woken > 0 || loop.nowMs - watchedMs >= watchIntervalMs(loop)) {
+        watchedMs = loop.nowMs;
+        restoreParkedSessions(loop);
+        watchSessions(loop);
+        loop.poller.closeRemoved();
       }
       if (loop.nowMs - sweptMs < SWEEP_MS) continue;
       sweptMs = loop.nowMs;
@@ -117,12 +132,14 @@ export async function runRouterLoop(
     for (const { end } of loop.cancelConnections) loop.poller.remove(end.fd);
     stopListening(loop);
     loop.poller.close();
+    loop.sockets.close();
     emit({ kind: "stopped" });
   }
 }
 
 /** How long the loop may sleep while nothing happens. */
 function pollTimeoutMs(loop: RouterLoop): number {
+  if (watchIntervalMs(loop) < SWEEP_MS) return watchIntervalMs(loop);
   if (loop.pausedUntilMs > 0) return SWEEP_MS;
   if (loop.sessions.size + loop.cancelConnections.size === 0) return -1;
   return loop.isCalm ? CALM_SWEEP_MS : SWEEP_MS;
@@ -156,10 +173,14 @@ function boundByFiles(
 function handleCommand(loop: RouterLoop, command: ThreadCommand): void {
   switch (command.kind) {
     case "table":
+      if (command.table.primary?.epoch !== loop.table.primary?.epoch) {
+        loop.primarySinceMs = loop.nowMs;
+      }
       loop.table = command.table;
       loop.access.setRules(command.hba);
       for (const session of loop.waiting) session.retryMs = 0;
       endOldSessions(loop);
+      followPlannedStop(loop, command.table);
       dropOldCancels(loop);
       return retryWaitingSessions(loop);
     case "lease":
@@ -179,8 +200,14 @@ function handleCommand(loop: RouterLoop, command: ThreadCommand): void {
       return applyCancelLookup(loop, command.id, command);
     case "errand_done":
       return finishAdoptedCancel(loop, command.id);
+    case "certificates":
+      return loadCertificates(loop, command.files);
+    case "answer":
+      loop.questions.get(command.id)?.(command.answer);
+      return void loop.questions.delete(command.id);
     case "stats": {
-      const { sequence } = command;
+      const { sequence, isSurvey } = command;
+      if (isSurvey) return beginSurvey(loop, sequence);
       return loop.emit({
         kind: "stats",
         sequence,
@@ -189,6 +216,16 @@ function handleCommand(loop: RouterLoop, command: ThreadCommand): void {
     }
     case "stop":
       return;
+  }
+}
+
+function loadCertificates(loop: RouterLoop, files: RouterCertificates): void {
+  try {
+    loop.sockets.useCertificates(files);
+  } catch (error) {
+    logRateLimited(loop, "warning", "The router can't load the certificates", {
+      reason: messageOf(error),
+    });
   }
 }
 

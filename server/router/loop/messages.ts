@@ -1,4 +1,8 @@
-import type { HostPort } from "../../../base/mod.ts";
+import type { HostPort, Lsn } from "../../../base/mod.ts";
+import type { MemberId } from "../../../pg/cluster/mod.ts";
+import type { RouterReport } from "../../../pg/policy/mod.ts";
+import type { MoveObstacle } from "../scripts/mod.ts";
+import type { RouterCertificates } from "./tls_sockets.ts";
 import type { RoutingTable, RoutingTarget } from "../routes/mod.ts";
 import type { HbaCheckSettings } from "./hba_check.ts";
 
@@ -32,7 +36,39 @@ export interface LoopSettings {
   readonly stallTimeoutMs: number;
   /** Whether a load balancer sends the client's address in a PROXY header. */
   readonly proxyProtocol: boolean;
+  /** How long a planned stop waits for a moment without long transactions. */
+  readonly quietTimeoutMs: number;
+  /** How long new statements are then held while open transactions end. */
+  readonly holdTimeoutMs: number;
+  /** The custom settings that move with a session. */
+  readonly sessionSettings: readonly string[];
+  /** What the reads of a read-only session see, unless the session says otherwise. */
+  readonly readAfter: "off" | "latest";
 }
+
+/** What a loop asks of the main thread, which can reach the agents. */
+export type LoopQuestion =
+  /** The answer is the role's stored password, or empty if it has none with this salt. The salt is empty for MD5. */
+  | {
+    readonly kind: "verifier";
+    readonly member: MemberId;
+    readonly user: string;
+    readonly salt: string;
+  }
+  /** The answer is an empty text once the member has replayed that far. `latest` is the primary's present position. */
+  | {
+    readonly kind: "replay";
+    readonly member: MemberId;
+    readonly lsn: Lsn | "latest";
+  };
+
+/** How far a loop has come before a planned stop. */
+export type StopProgress = Omit<RouterReport, "patienceMs">;
+
+/** How many of the primary's sessions can move, and how many can't, by reason. */
+export type SessionSurvey = Readonly<
+  Partial<Record<MoveObstacle | "movable", number>>
+>;
 
 /** How long the routes may be trusted, by the machine's monotonic clock. */
 export interface RouteLease {
@@ -83,7 +119,20 @@ export type ThreadCommand =
   | ({ readonly kind: "sought"; readonly id: number } & CancelLookupResult)
   /** The adopting loop has finished the request. */
   | { readonly kind: "errand_done"; readonly id: number }
-  | { readonly kind: "stats"; readonly sequence: number }
+  /** With `isSurvey`, the loop first inspects its sessions on the primary. */
+  | {
+    readonly kind: "stats";
+    readonly sequence: number;
+    readonly isSurvey?: boolean;
+  }
+  /** The certificates are new or have changed. */
+  | { readonly kind: "certificates"; readonly files: RouterCertificates }
+  /** The answer to a question; null if none could be had. */
+  | {
+    readonly kind: "answer";
+    readonly id: number;
+    readonly answer: string | null;
+  }
   | { readonly kind: "stop" };
 
 /**
@@ -106,6 +155,12 @@ export type ThreadEvent =
     readonly sequence: number;
     readonly stats: RouterStats;
   }
+  | {
+    readonly kind: "question";
+    readonly id: number;
+    readonly question: LoopQuestion;
+  }
+  | { readonly kind: "progress"; readonly progress: StopProgress }
   /** Requests a verdict on a cancel request for a session on the primary. */
   | {
     readonly kind: "cancel";
@@ -161,6 +216,10 @@ export const SESSION_END_REASONS = [
   "stalled",
   /** A commit's wait for standbys was cancelled, so the client must not see it succeed. */
   "cancelled_wait",
+  /** A planned stop came, and the session could not move to another server. */
+  "not_moved",
+  /** A read could not be shown the commits that it had asked for. */
+  "read_after",
 ] as const;
 
 /** One of {@linkcode SESSION_END_REASONS}. */
@@ -203,4 +262,8 @@ export interface RouterStats {
   readonly droppedCancels: number;
   readonly bytesFromClients: number;
   readonly bytesFromServers: number;
+  /** Sessions that went on with another server after a planned stop. */
+  readonly moved: number;
+  /** Empty unless it was requested. */
+  readonly survey: SessionSurvey;
 }

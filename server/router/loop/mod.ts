@@ -15,3 +15,4 @@ export {
 } from "./shared_state.ts";
 export { keepThreadModuleReadable, threadModuleUrl } from "./thread_module.ts";
 export { type LoopStart, THREAD_NAME } from "./worker.ts";
+export type { RouterCertificates } from "./tls_sockets.ts";

@@ -36,8 +36,11 @@ export interface Poller {
   close(): void;
 }
 
-/** Makes a poller. */
-export function createPoller({ call }: Libc): Poller {
+/** Makes a poller. It calls `onClose` for each socket that it closes. */
+export function createPoller(
+  { call }: Libc,
+  onClose: (fd: number) => void,
+): Poller {
   const epoll = call.epoll_create1(CLOSE_ON_EXEC);
   const handlers: (PollHandler | undefined)[] = [];
   const closing: number[] = [];
@@ -51,7 +54,10 @@ export function createPoller({ call }: Libc): Poller {
   }
 
   const closeRemoved = (): void => {
-    for (const fd of closing) call.close(fd);
+    for (const fd of closing) {
+      onClose(fd);
+      call.close(fd);
+    }
     closing.length = 0;
   };
   return {

@@ -1,14 +1,22 @@
-import { parseBackendMessages } from "../wire/mod.ts";
+import {
+  bytesOfRawText,
+  discountCopySyncs,
+  isConversationIdle,
+  parseBackendMessages,
+  parseFrontendMessages,
+  type RawText,
+} from "../wire/mod.ts";
 import { trackLogin } from "./logins.ts";
 import { POLL_EVENT } from "./poller.ts";
+import { gateStatement } from "./read_after.ts";
 import {
   closeRouterSession,
   type Endpoint,
   type RouterLoop,
   type RouterSession,
   setPollInterest,
-  terminateSession,
 } from "./state.ts";
+import { terminateSession } from "./termination.ts";
 
 /** The epoll interest for a connection that is not being read: only its closing. */
 export const HANGUP_ONLY: number = POLL_EVENT.peerEnded;
@@ -74,7 +82,7 @@ function onEndpointEvents(
   }
 }
 
-/** Forwards received bytes, as many as the other side accepts. */
+/** Reads one side, and relays what has come. */
 function forward(
   loop: RouterLoop,
   session: RouterSession,
@@ -82,30 +90,79 @@ function forward(
   to: Endpoint,
   isServer: boolean,
 ): void {
-  const { buffer, sockets, counters } = loop;
-  const got = sockets.receive(from.fd, buffer);
-  if (got <= 0) {
-    if (got === 0) return forwardHalfClose(loop, session, from, to);
-    if (got === -2) closeRouterSession(loop, session);
-    return;
-  }
+  if (!isServer && loop.onTraffic?.(session)) return;
+  const got = loop.sockets.receive(from.fd, loop.buffer);
+  if (got === 0) return forwardHalfClose(loop, session, from, to);
+  if (got === -2) return closeRouterSession(loop, session);
+  if (got === -1) return;
+  relayBytes(loop, session, loop.buffer, got, isServer);
+  if (isServer && session.stage === "open") loop.onTraffic?.(session);
+}
+
+/** Forwards bytes, as many as the other side accepts. Nothing may be pending for that side. */
+function relayBytes(
+  loop: RouterLoop,
+  session: RouterSession,
+  bytes: Uint8Array,
+  got: number,
+  isServer: boolean,
+): void {
+  const { client, server } = session;
+  if (server === null) return;
+  const from = isServer ? server : client;
+  const to = isServer ? client : server;
+  const { counters } = loop;
   session.lastTrafficMs = loop.nowMs;
   const at = isServer ? 1 : 0;
   counters.bytes[at] = (counters.bytes[at] ?? 0) + got;
-  const { parser } = session;
-  const size = isServer && parser !== null
-    ? parseBackendMessages(parser, buffer, got)
-    : got;
+  const size = parseTraffic(loop, session, bytes, got, isServer);
   if (session.hasLogin) trackLogin(loop, session, isServer, got);
-  const sent = size === 0 ? 0 : sockets.send(to.fd, buffer, size);
+  const isGated = !isServer && gateStatement(loop, session);
+  if (session.stage !== "open") return;
+  const sent = size === 0 || isGated
+    ? 0
+    : loop.sockets.send(to.fd, bytes, size);
   if (size < got) return terminateSession(loop, session, "cancelled_wait");
   if (sent === size) return;
   if (sent === -2) return closeRouterSession(loop, session);
   // Backpressure: stop reading until the other side has accepted the rest.
-  to.pending = buffer.slice(sent, size);
+  to.pending = new Uint8Array(bytes.subarray(sent, size));
   to.lastWriteMs = loop.nowMs;
-  setPollInterest(loop, to, to.interest | POLL_EVENT.writable);
+  if (!isGated) setPollInterest(loop, to, to.interest | POLL_EVENT.writable);
   setPollInterest(loop, from, from.interest & ~POLL_EVENT.readable);
+}
+
+/** Returns how many of the bytes may be forwarded. */
+function parseTraffic(
+  { nowMs }: RouterLoop,
+  session: RouterSession,
+  bytes: Uint8Array,
+  got: number,
+  isServer: boolean,
+): number {
+  const { parser, readable } = session;
+  if (parser === null || readable === null) return got;
+  const { frontend } = readable;
+  if (isServer) {
+    const size = parseBackendMessages(parser, bytes, got);
+    discountCopySyncs(frontend, parser);
+    return size;
+  }
+  if (isConversationIdle(frontend, parser)) session.busySinceMs = nowMs;
+  readable.inspected = null;
+  parseFrontendMessages(frontend, bytes, got);
+  return got;
+}
+
+/** Relays what a script has read and not used. */
+export function relayText(
+  loop: RouterLoop,
+  session: RouterSession,
+  text: RawText,
+  isServer: boolean,
+): void {
+  if (text === "" || session.stage !== "open") return;
+  relayBytes(loop, session, bytesOfRawText(text), text.length, isServer);
 }
 
 /** Forwards a half-close. The other direction stays open. */

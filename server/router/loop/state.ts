@@ -1,25 +1,36 @@
-import type { HostPort } from "../../../base/mod.ts";
+import type { HostPort, Lsn } from "../../../base/mod.ts";
+import type { Epoch, MemberId } from "../../../pg/cluster/mod.ts";
+import type { RouterStage } from "../../../pg/policy/mod.ts";
 import {
   EMPTY_ROUTING_TABLE,
   type RoutingTable,
   type RoutingTarget,
 } from "../routes/mod.ts";
-import type { BackendParser } from "../wire/mod.ts";
+import type {
+  MoveObstacle,
+  RouterScript,
+  SessionCredential,
+  SessionSnapshot,
+} from "../scripts/mod.ts";
+import type { BackendParser, FrontendParser, RawText } from "../wire/mod.ts";
 import { createHbaCheck, type HbaCheck } from "./hba_check.ts";
 import type { Libc } from "./libc.ts";
 import {
   CLIENT_REFUSAL_REASONS,
   type ClientRefusalReason,
+  type LoopQuestion,
   type LoopSettings,
   type PortKind,
   type RouteLease,
   SESSION_END_REASONS,
   type SessionEndReason,
+  type StopProgress,
   type ThreadEvent,
 } from "./messages.ts";
 import { createPoller, type Poller } from "./poller.ts";
 import type { SharedState } from "./shared_state.ts";
-import { createSockets, type Sockets } from "./sockets.ts";
+import { createSockets } from "./sockets.ts";
+import { type TlsSockets, withTls } from "./tls_sockets.ts";
 
 /** One of a session's two connections. */
 export interface Endpoint {
@@ -34,6 +45,9 @@ export interface Endpoint {
   hasEnded: boolean;
 }
 
+/** Shared by all sessions, because even an empty array takes 200 bytes. */
+export const NOTHING_HELD: Uint8Array = new Uint8Array();
+
 /** The stage of a session. */
 export type SessionStage =
   /** Reading the client's startup packet. */
@@ -46,11 +60,72 @@ export type SessionStage =
   | "asking"
   /** Relaying in both directions. */
   | "open"
+  /** The router ends the client's TLS, and makes the handshakes or checks the password. */
+  | "negotiating"
+  /** The router asks the idle session for its state. */
+  | "inspecting"
+  /** The client is not read until a planned stop is over. */
+  | "held"
+  /** The session was held, and its server is gone. It waits for another. */
+  | "parked"
+  /** The router logs in there, and rebuilds the session's state. */
+  | "restoring"
   /** The client gets an error as soon as its startup packet arrives. */
   | "refusing"
   /** The connection carries a cancel request. */
   | "cancelling"
   | "closed";
+
+/** What the router keeps of a session whose messages it can read. */
+export interface ReadableSession {
+  readonly frontend: FrontendParser;
+  /** The client's startup packet. */
+  readonly startup: RawText;
+  readonly isReplication: boolean;
+  /** Null until the login has ended. */
+  credential: SessionCredential | null;
+  /** The body of the present server's BackendKeyData, if the client has that of an earlier one. */
+  backendKey: RawText | null;
+  /** The result of an inspection since which the client has sent nothing. */
+  inspected: SessionSnapshot | MoveObstacle | null;
+  /** Set from the hold until the session goes on or ends. */
+  move: SessionMove | null;
+}
+
+/** A session on its way to another server. */
+export interface SessionMove {
+  /** The epoch of the primary that the session leaves; 0 for a standby. */
+  readonly epoch: Epoch;
+  /** Whether the client has sent something, and so waits. */
+  isWanted: boolean;
+  /** Notifications from the former server that the client has not got yet. */
+  undelivered: RawText;
+  /** How often a server could not be reached or was not ready, and the last reason. */
+  failures: number;
+  failure: string;
+}
+
+/** A planned stop, as far as one loop has followed it. */
+export interface LoopStop {
+  readonly id: string;
+  members: readonly MemberId[];
+  /** `over`: sessions go on, although the stop may still be pending. */
+  stage: RouterStage | "over";
+  /** Since when only the routers are waited for; null before that. */
+  preparedMs: number | null;
+  /** When the hold began. */
+  holdMs: number;
+}
+
+/** One look at the sessions on some members, for a survey or before a hold. */
+export interface InspectionRound {
+  readonly startMs: number;
+  readonly verdicts: Map<RouterSession, MoveObstacle | "movable">;
+  /** By database, the custom settings that its functions and policies name. */
+  readonly namedSettings: Map<string, readonly RawText[]>;
+  /** The statistics requests that wait for its end. */
+  readonly surveys: number[];
+}
 
 /** A client connection and its server connection. */
 export interface RouterSession {
@@ -72,8 +147,18 @@ export interface RouterSession {
   /** Whether the held bytes are an encryption request. */
   asksEncryption: boolean;
   target: RoutingTarget | null;
-  /** The parser of server messages; null in an encrypted session. */
+  /** The parser of server messages; null where the encryption passes through. */
   parser: BackendParser | null;
+  /** Set with `parser`. */
+  readable: ReadableSession | null;
+  /** Whether the router ends the session's TLS, and has its own to the server. */
+  hasTls: boolean;
+  /** What the router itself is doing on the session's connections. */
+  script: RouterScript<void> | null;
+  /** What the session's next statement must see; null for whatever its server has. */
+  readAfter: Lsn | "latest" | null;
+  /** When the client's open transaction or request began. */
+  busySinceMs: number;
   /** Whether the session holds a unit of the "opening" quota. */
   hasOpening: boolean;
   /** Whether the session holds a login slot. */
@@ -97,7 +182,7 @@ export interface RouterSession {
   /** Why the last connect failed; empty if none did. */
   connectError: string;
   /** The members that were unreachable. */
-  readonly failed: Set<number>;
+  failed: readonly MemberId[];
   /** The time of the last traffic. */
   lastTrafficMs: number;
   /** Whether the client of a cancel request has disconnected. The request continues. */
@@ -111,7 +196,7 @@ export interface PendingCancel {
   readonly id: number;
   readonly pid: number;
   readonly packet: Uint8Array;
-  /** The target session, if unencrypted, and its ReadyForQuery count when the request arrived. */
+  /** The target session, if readable, and its ReadyForQuery count when the request arrived. */
   readonly aim:
     | { readonly session: RouterSession; readonly readyCount: number }
     | null;
@@ -136,6 +221,7 @@ export interface LoopCounters {
   longestWaitEverMs: number;
   heldCancels: number;
   droppedCancels: number;
+  moved: number;
   readonly refused: Record<ClientRefusalReason, number>;
   readonly ended: Record<SessionEndReason, number>;
   /** Bytes from clients and from servers. A typed array avoids allocating a number on each update. */
@@ -149,7 +235,7 @@ export interface RouterLoop {
   /** The state shared with the other loops. */
   readonly shared: SharedState;
   readonly libc: Libc;
-  readonly sockets: Sockets;
+  readonly sockets: TlsSockets;
   readonly poller: Poller;
   readonly settings: LoopSettings;
   readonly access: HbaCheck;
@@ -159,6 +245,24 @@ export interface RouterLoop {
   readonly sessions: Set<RouterSession>;
   /** The waiting room, in order of arrival. */
   readonly waiting: Set<RouterSession>;
+  /** The sessions that are parked or being restored. */
+  readonly moving: Set<RouterSession>;
+  /** The handlers of the main thread's pending answers, by question. */
+  readonly questions: Map<number, (answer: string | null) => void>;
+  /** The last planned stop. */
+  stop: LoopStop | null;
+  round: InspectionRound | null;
+  /** The sessions whose inspection has begun outside a hold. */
+  readonly inspecting: Set<RouterSession>;
+  /** The last progress that the main thread was told. */
+  progress: StopProgress | null;
+  /**
+   * While sessions are inspected or held, this is called before a client is read and after its server was. If it
+   * returns true, the client is not read.
+   */
+  onTraffic: ((session: RouterSession) => boolean) | null;
+  /** Since when the table has named its present primary. */
+  primarySinceMs: number;
   /** The pending cancel requests of this loop, by id. */
   readonly cancels: Map<number, PendingCancel>;
   readonly cancelConnections: Set<CancelConnection>;
@@ -204,18 +308,27 @@ export function createRouterLoop(
 ): RouterLoop {
   const zeros = <K extends string>(keys: readonly K[]): Record<K, number> =>
     Object.fromEntries(keys.map((key) => [key, 0])) as Record<K, number>;
+  const sockets = withTls(createSockets(libc));
   return {
     index,
     shared,
     libc,
-    sockets: createSockets(libc),
-    poller: createPoller(libc),
+    sockets,
+    poller: createPoller(libc, sockets.forget),
     settings,
     access: createHbaCheck(settings.access),
     emit,
     buffer: new Uint8Array(BUFFER_BYTES),
     sessions: new Set(),
     waiting: new Set(),
+    moving: new Set(),
+    questions: new Map(),
+    stop: null,
+    round: null,
+    inspecting: new Set(),
+    progress: null,
+    onTraffic: null,
+    primarySinceMs: 0,
     cancels: new Map(),
     cancelConnections: new Set(),
     listeners: new Map(),
@@ -225,6 +338,7 @@ export function createRouterLoop(
       longestWaitEverMs: 0,
       heldCancels: 0,
       droppedCancels: 0,
+      moved: 0,
       refused: zeros(CLIENT_REFUSAL_REASONS),
       ended: zeros(SESSION_END_REASONS),
       bytes: new Float64Array(2),
@@ -242,6 +356,11 @@ export function createRouterLoop(
     logLeft: 0,
     logUntilMs: 0,
   };
+}
+
+/** Whether the sessions that a planned stop concerns are being held. */
+export function isHolding(stop: LoopStop | null): boolean {
+  return stop?.stage === "holding" || stop?.stage === "held";
 }
 
 /** Creates an endpoint and registers it with the poller. */
@@ -281,7 +400,9 @@ export function closeRouterSession(
   if (!session.isClientGone) loop.poller.remove(session.client.fd);
   if (session.server) loop.poller.remove(session.server.fd);
   session.server = null;
+  session.script = null;
   loop.sessions.delete(session);
+  loop.moving.delete(session);
   loop.shared.releaseClient(loop.index);
   leaveWaitingRoom(loop, session);
 }
@@ -350,20 +471,24 @@ export function logRateLimited(
   loop.emit({ kind: "log", level, message, fields });
 }
 
-/** Terminates an established session and counts the reason. */
-export function terminateSession(
+/** Closes a session's connection to its server. */
+export function disconnectServer(
   loop: RouterLoop,
   session: RouterSession,
-  reason: SessionEndReason,
 ): void {
-  loop.counters.ended[reason] += 1;
-  const { from, target, portKind } = session;
-  closeRouterSession(loop, session);
-  const level = reason === "cancelled_wait" ? "warning" : "debug";
-  logRateLimited(loop, level, "The router terminated a session", {
-    client: from,
-    door: portKind,
-    member: target?.member ?? 0,
-    reason,
-  });
+  releaseLoginSlot(loop, session);
+  if (session.server) loop.poller.remove(session.server.fd);
+  session.server = null;
+  session.target = null;
+}
+
+/** Asks the main thread, which always answers in a bounded time. */
+export function askMainThread(
+  loop: RouterLoop,
+  question: LoopQuestion,
+  onAnswer: (answer: string | null) => void,
+): void {
+  const id = loop.nextId++;
+  loop.questions.set(id, onAnswer);
+  loop.emit({ kind: "question", id, question });
 }

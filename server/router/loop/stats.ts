@@ -1,6 +1,6 @@
-import { hasRouteLease } from "./connecting.ts";
 import type { RouterStats, TargetCount } from "./messages.ts";
 import type { RouterLoop } from "./state.ts";
+import { hasRouteLease } from "./targets.ts";
 
 /** Collects the statistics of a loop. */
 export function collectLoopStats(loop: RouterLoop): RouterStats {
@@ -13,7 +13,9 @@ export function collectLoopStats(loop: RouterLoop): RouterStats {
   let cancels = 0;
   for (const { stage, target, portKind } of loop.sessions) {
     if (stage === "cancelling") cancels += 1;
-    else if (target === null && stage !== "waiting") opening += 1;
+    else if (target === null && stage !== "waiting" && stage !== "parked") {
+      opening += 1;
+    }
     if (target === null) continue;
     const { member, epoch } = target;
     const key = `${portKind} ${member} ${epoch}`;
@@ -45,5 +47,7 @@ export function collectLoopStats(loop: RouterLoop): RouterStats {
     droppedCancels: counters.droppedCancels,
     bytesFromClients: counters.bytes[0] ?? 0,
     bytesFromServers: counters.bytes[1] ?? 0,
+    moved: counters.moved,
+    survey: {},
   };
 }

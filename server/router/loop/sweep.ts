@@ -1,18 +1,16 @@
 import { closeCancelConnection } from "./cancels.ts";
-import {
-  failConnect,
-  refuseAfterWait,
-  refuseClient,
-  retryWaitingSessions,
-} from "./connecting.ts";
+import { failConnect, retryWaitingSessions } from "./connecting.ts";
+import { refuseAfterWait, refuseClient } from "./refusing.ts";
+import { giveUpParkedSession } from "./restoring.ts";
+import { resumeScript } from "./script_runner.ts";
 import {
   closeRouterSession,
   type Endpoint,
   releaseLoginSlot,
   type RouterLoop,
   type RouterSession,
-  terminateSession,
 } from "./state.ts";
+import { terminateSession } from "./termination.ts";
 
 /** Enforces all timeouts and retries the waiting sessions. */
 export function sweepSessions(loop: RouterLoop): void {
@@ -39,7 +37,10 @@ function sweepSession(loop: RouterLoop, session: RouterSession): void {
   }
   loop.isCalm = false;
   if (session.deadlineMs > nowMs) return;
+  if (session.script) return resumeScript(loop, session, "it took too long");
   switch (session.stage) {
+    case "parked":
+      return giveUpParkedSession(loop, session);
     case "opening":
       // A client that sent nothing is taken for a load balancer's health check and gets no error.
       if (session.held.length > 0) {

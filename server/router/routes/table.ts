@@ -1,12 +1,28 @@
 import {
+  branchesOf,
   type ClusterState,
   type DataMember,
   type Epoch,
   grantOf,
+  type Lsn,
   type MemberId,
 } from "../../../pg/cluster/mod.ts";
-import type { AgentReport, Observations } from "../../../pg/policy/mod.ts";
-import { hbaVersionsOf, type MemberHbaVersions } from "./member_hba.ts";
+import {
+  type AgentReport,
+  areRoutersQuiet,
+  hasHeldListeners,
+  isAnyRouterHolding,
+  isStopPrepared,
+  isTargetReady,
+  type Observations,
+  type PlannedStop,
+  plannedStopOf,
+} from "../../../pg/policy/mod.ts";
+import {
+  hbaTextsOf,
+  hbaVersionsOf,
+  type MemberHbaVersions,
+} from "./member_hba.ts";
 
 /** The server that a session is routed to. */
 export interface RoutingTarget {
@@ -34,6 +50,19 @@ export interface RoutingTable {
   /** The limit of concurrent logins through this router. */
   readonly maxLogins: number;
   readonly hbaVersions: MemberHbaVersions;
+  /** Whether no rule and no parameter needs a client's TLS to reach PostgreSQL. */
+  readonly mayEndTls: boolean;
+  /** For the open epoch and the last ones before it, how far their WAL is in the primary's history. */
+  readonly forks: Readonly<Record<Epoch, Lsn>>;
+  readonly stop: RoutedStop | null;
+  /** Whether some router holds a session that listens to a channel. */
+  readonly hasHeldListeners: boolean;
+}
+
+/** A planned stop, and what the routers do about it. */
+export interface RoutedStop extends PlannedStop {
+  readonly isPrepared: boolean;
+  readonly mayHold: boolean;
 }
 
 /** The table before anything is known. */
@@ -46,6 +75,10 @@ export const EMPTY_ROUTING_TABLE: RoutingTable = {
   readers: [],
   maxLogins: 0,
   hbaVersions: {},
+  mayEndTls: false,
+  forks: {},
+  stop: null,
+  hasHeldListeners: false,
 };
 
 /** The settings that affect routing. */
@@ -56,8 +89,16 @@ export interface RoutingSettings {
   readonly readOnlyFallback: boolean;
   /** How many sessions may be logging in at once; 0 for this router's share. */
   readonly maxLogins: number;
+  /** The pg_hba rules of this node's file. */
+  readonly fileHba: string;
+  /** How long the planned stop has been prepared. */
+  readonly preparedMs: number;
 }
 
+/** A session that is held for longer than this many epochs does not move. */
+const MAX_FORKS = 8;
+/** Only PostgreSQL can check a client's certificate. A rule in another file may ask for one. */
+const NEEDS_CERTIFICATE = /\scert\b|clientcert|^\s*include/m;
 /** PostgreSQL's default. */
 const DEFAULT_MAX_CONNECTIONS = 100;
 /** With fewer slots, one unresponsive client would block others. */
@@ -85,15 +126,17 @@ export function computeRoutingTable(
   const epoch = phase.kind === "open" ? phase.epoch : 0;
   const maxLogins = rules.maxLogins > 0 ? rules.maxLogins : loginShareOf(state);
   const hbaVersions = hbaVersionsOf(state, seen);
+  const always = {
+    readers,
+    maxLogins,
+    hbaVersions,
+    mayEndTls: mayEndTls(state, hbaVersions, rules.fileHba),
+    stop: routedStopOf(state, seen, rules.preparedMs),
+    hasHeldListeners: hasHeldListeners(seen),
+  };
   const member = members.get(winner);
   if (epoch === 0 || !member) {
-    return {
-      ...EMPTY_ROUTING_TABLE,
-      readers,
-      maxLogins,
-      hbaVersions,
-      why: whyClosed(state),
-    };
+    return { ...EMPTY_ROUTING_TABLE, ...always, why: whyClosed(state) };
   }
   const report = seen.get(winner)?.report ?? null;
   const isOpen = report?.primary?.epoch === epoch && report.primary.open;
@@ -109,6 +152,8 @@ export function computeRoutingTable(
       mayRead(about.report, epoch, flushLsn - rules.maxLagBytes);
   });
   return {
+    ...always,
+    forks: Object.fromEntries(branchesOf(state, epoch, MAX_FORKS)),
     epoch,
     primary,
     why: primary
@@ -118,10 +163,37 @@ export function computeRoutingTable(
       : `Node ${winner} has not opened yet`,
     standbys: standbys.map((one) => targetOf(one, 0)),
     fallback: rules.readOnlyFallback ? primary : null,
-    readers,
-    maxLogins,
-    hbaVersions,
   };
+}
+
+function routedStopOf(
+  state: ClusterState,
+  seen: Observations,
+  preparedMs: number,
+): RoutedStop | null {
+  const stop = plannedStopOf(state);
+  if (stop === null) return null;
+  const isPrepared = isStopPrepared(state, seen);
+  const mayHold = isPrepared &&
+    (isAnyRouterHolding(seen, stop) ||
+      areRoutersQuiet(seen, stop) && isTargetReady(state, seen, preparedMs));
+  return { ...stop, isPrepared, mayHold };
+}
+
+/** The router would not apply a user's choice of TLS versions and ciphers. */
+function mayEndTls(
+  state: ClusterState,
+  versions: MemberHbaVersions,
+  fileHba: string,
+): boolean {
+  const usesFile = Object.values(versions).flat().includes(0);
+  const texts = [
+    ...hbaTextsOf(state, versions).values(),
+    usesFile ? fileHba : "",
+  ];
+  const parameters = Object.keys(state.configs.at(-1)?.parameters ?? {});
+  return !texts.some((text) => NEEDS_CERTIFICATE.test(text)) &&
+    !parameters.some((name) => name.startsWith("ssl_"));
 }
 
 /**

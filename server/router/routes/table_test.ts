@@ -20,6 +20,8 @@ const RULES: RoutingSettings = {
   maxLagBytes: 100,
   readOnlyFallback: true,
   maxLogins: 0,
+  fileHba: "",
+  preparedMs: 0,
 };
 const GRANT = { winner: 1, epoch: 4 };
 const ALL_WELL = reportsByMember(

@@ -1,5 +1,12 @@
+import { type MessageFraming, readMessageHeader } from "./framing.ts";
+import { type RawText, rawTextOf } from "./raw_text.ts";
 import { formatCancelKey } from "./startup.ts";
 
+const AUTHENTICATION = "R".charCodeAt(0);
+const COMPLETE = "C".charCodeAt(0);
+const COPY_IN = "G".charCodeAt(0);
+const ERROR = "E".charCodeAt(0);
+const IDLE = "I".charCodeAt(0);
 const KEY_DATA = "K".charCodeAt(0);
 const NOTICE = "N".charCodeAt(0);
 const READY = "Z".charCodeAt(0);
@@ -7,28 +14,28 @@ const READY = "Z".charCodeAt(0);
 const CANCELLED_WAIT = "RSyncRepWaitForLSN";
 /** How much of a message is buffered. The warning of interest names its routine well within this. */
 const MAX_KEPT_BYTES = 4096;
-const HEADER_BYTES = 5;
+/** No method that the router can repeat needs more messages. */
+export const MAX_LOGIN_MESSAGES = 4;
 
-/** The state of the parser for server messages in an unencrypted session. */
-export interface BackendParser {
-  /** The type and length of the next message, as far as received. */
-  readonly header: Uint8Array;
-  headerSize: number;
-  /** The remaining bytes of the current message. */
-  left: number;
-  /** The type of the current message. */
-  type: number;
+/** The state of the parser for server messages in a session that the router can read. */
+export interface BackendParser extends MessageFraming {
   /** The buffered body of the current message; null if it is skipped. */
   kept: Uint8Array | null;
   keptSize: number;
-  /** The backend's pid; 0 before BackendKeyData. */
+  /** The pid that the client was given; 0 before BackendKeyData. */
   pid: number;
-  /** The cancel key, as {@linkcode formatCancelKey} formats it. */
+  /** The cancel key that the client was given, as {@linkcode formatCancelKey} formats it. */
   key: string;
   /** The number of ReadyForQuery messages so far. */
   readyCount: number;
-  /** Whether parsing stopped at an invalid message. */
-  isLost: boolean;
+  /** Whether the last one said that a transaction is open. */
+  isInTransaction: boolean;
+  /** Whether the server reads the data of a COPY. */
+  isCopying: boolean;
+  /** The number of such COPY statements that have succeeded. */
+  copyCount: number;
+  /** The bodies of the authentication requests; null after the login. */
+  challenges: RawText[] | null;
 }
 
 /**
@@ -39,16 +46,20 @@ export interface BackendParser {
  */
 export function createBackendParser(): BackendParser {
   return {
-    header: new Uint8Array(HEADER_BYTES),
     headerSize: 0,
-    left: 0,
     type: 0,
+    length: 0,
+    left: 0,
+    isLost: false,
     kept: null,
     keptSize: 0,
     pid: 0,
     key: "",
     readyCount: 0,
-    isLost: false,
+    isInTransaction: false,
+    isCopying: false,
+    copyCount: 0,
+    challenges: [],
   };
 }
 
@@ -70,19 +81,15 @@ export function parseBackendMessages(
   for (let at = 0; at < size && !self.isLost;) {
     if (self.left === 0) {
       if (self.headerSize === 0) start = at;
-      if (self.headerSize === 0 && size - at >= HEADER_BYTES) {
-        begin(self, bytes[at] ?? 0, sizeAt(bytes, at + 1));
-        at += HEADER_BYTES;
-      } else {
-        const { header } = self;
-        header[self.headerSize++] = bytes[at++] ?? 0;
-        if (self.headerSize < HEADER_BYTES) continue;
-        self.headerSize = 0;
-        begin(self, header[0] ?? 0, sizeAt(header, 1));
-      }
+      at = readMessageHeader(self, bytes, at, size);
+      if (self.headerSize > 0) break;
+      begin(self);
     }
     const taken = Math.min(self.left, size - at);
     if (self.kept !== null) keep(self, bytes.subarray(at, at + taken));
+    if (self.type === READY && taken > 0) {
+      self.isInTransaction = bytes[at] !== IDLE;
+    }
     self.left -= taken;
     at += taken;
     if (self.left === 0 && !end(self)) return start;
@@ -90,12 +97,17 @@ export function parseBackendMessages(
   return size;
 }
 
-function begin(self: BackendParser, type: number, size: number): void {
-  self.type = type;
-  self.left = Math.max(0, size - 4);
-  if (size < 4) self.isLost = true;
+function begin(self: BackendParser): void {
+  const { type } = self;
   if (type === READY) self.readyCount += 1;
-  const isKept = type === NOTICE || (type === KEY_DATA && self.pid === 0);
+  if (type === COPY_IN) self.isCopying = true;
+  else if (self.isCopying && (type === COMPLETE || type === ERROR)) {
+    self.isCopying = false;
+    if (type === COMPLETE) self.copyCount += 1;
+  }
+  const isKept = type === NOTICE || (type === KEY_DATA && self.pid === 0) ||
+    (type === AUTHENTICATION && self.challenges !== null &&
+      self.challenges.length <= MAX_LOGIN_MESSAGES);
   self.kept = isKept
     ? new Uint8Array(Math.min(self.left, MAX_KEPT_BYTES))
     : null;
@@ -115,16 +127,12 @@ function end(self: BackendParser): boolean {
   self.kept = null;
   if (kept === null) return true;
   if (type === NOTICE) return !isCancelledWaitNotice(kept);
-  if (kept.length >= 4) {
+  if (type === AUTHENTICATION) self.challenges?.push(rawTextOf(kept));
+  else if (kept.length >= 4) {
     self.pid = new DataView(kept.buffer).getInt32(0);
     self.key = formatCancelKey(kept.subarray(4));
   }
   return true;
-}
-
-function sizeAt(bytes: Uint8Array, at: number): number {
-  return ((bytes[at] ?? 0) << 24) | ((bytes[at + 1] ?? 0) << 16) |
-    ((bytes[at + 2] ?? 0) << 8) | (bytes[at + 3] ?? 0);
 }
 
 function isCancelledWaitNotice(body: Uint8Array): boolean {

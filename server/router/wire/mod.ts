@@ -4,6 +4,10 @@
  * @module
  */
 export * from "./backend_parser.ts";
+export * from "./framing.ts";
+export * from "./frontend_parser.ts";
 export * from "./proxy_header.ts";
+export * from "./raw_text.ts";
 export * from "./refusal.ts";
 export * from "./startup.ts";
+export * from "./statement_notes.ts";

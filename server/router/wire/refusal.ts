@@ -2,7 +2,14 @@ import { errorResponse } from "../../../pg/protocol/mod.ts";
 
 /** The SQLSTATE, message and hint with which a client is refused. */
 export interface ClientRefusal {
-  readonly code: "57P03" | "53300" | "08006" | "08P01" | "28000";
+  readonly code:
+    | "57P01"
+    | "57P03"
+    | "53300"
+    | "22023"
+    | "08006"
+    | "08P01"
+    | "28000";
   readonly message: string;
   readonly hint: string;
 }

@@ -3,6 +3,7 @@ import {
   GSS_REQUEST,
   SSL_REQUEST,
 } from "../../../pg/protocol/mod.ts";
+import { READ_AFTER_SETTING } from "./statement_notes.ts";
 
 /** The kind of a client's first packet. */
 export type FirstPacket =
@@ -75,10 +76,19 @@ export interface Login {
   readonly isPhysical: boolean;
 }
 
+/** A login with what else the router needs of its startup packet. */
+export interface StartupParameters extends Login {
+  /** Whether this is a replication connection of any kind. */
+  readonly isReplication: boolean;
+  /** The value of `pgraft.read_after`, also from `options`; null for none. */
+  readonly readAfter: string | null;
+}
+
 const DECODER = new TextDecoder("utf-8", { ignoreBOM: true });
 /** PostgreSQL cuts longer names off. */
 const MAX_NAME_BYTES = 63;
 const PROTOCOL_3 = 3;
+const READ_AFTER_OPTION = /pgraft\.read[_-]after=(\S*)/i;
 
 /**
  * Parses the user and database from a complete startup packet, as PostgreSQL does.
@@ -86,7 +96,7 @@ const PROTOCOL_3 = 3;
  * @param packet The packet.
  * @returns Null if the packet cannot be parsed.
  */
-export function readLogin(packet: Uint8Array): Login | null {
+export function readLogin(packet: Uint8Array): StartupParameters | null {
   const view = new DataView(packet.buffer, packet.byteOffset, packet.length);
   if (view.getUint16(4) !== PROTOCOL_3) return null;
   const parameters = new Map<string, string>();
@@ -97,7 +107,9 @@ export function readLogin(packet: Uint8Array): Login | null {
     const after = next(value);
     if (value === 0 || after === 0 || after > end) return null;
     // If a parameter repeats, its last value counts.
-    parameters.set(textOf(packet, at, value), textOf(packet, value, after));
+    const name = textOf(packet, at, value);
+    const maxBytes = name === "options" ? MAX_STARTUP_BYTES : MAX_NAME_BYTES;
+    parameters.set(name, textOf(packet, value, after, maxBytes));
     at = after;
   }
   const user = parameters.get("user") ?? "";
@@ -105,12 +117,24 @@ export function readLogin(packet: Uint8Array): Login | null {
   const isPhysical = replication !== "database" &&
     !["0", "no", "n", "off", "of", ""].includes(replication) &&
     !"false".startsWith(replication);
-  return { user, database: parameters.get("database") || user, isPhysical };
+  return {
+    user,
+    database: parameters.get("database") || user,
+    isPhysical,
+    isReplication: isPhysical || replication === "database",
+    readAfter: parameters.get(READ_AFTER_SETTING) ??
+      READ_AFTER_OPTION.exec(parameters.get("options") ?? "")?.[1] ?? null,
+  };
 }
 
-function textOf(packet: Uint8Array, start: number, end: number): string {
+function textOf(
+  packet: Uint8Array,
+  start: number,
+  end: number,
+  maxBytes = MAX_NAME_BYTES,
+): string {
   const bytes = packet.subarray(start, end - 1);
-  return DECODER.decode(bytes.subarray(0, MAX_NAME_BYTES));
+  return DECODER.decode(bytes.subarray(0, maxBytes));
 }
 
 /** Formats a cancel key as a string for comparison. */

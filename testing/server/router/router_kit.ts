@@ -5,6 +5,7 @@ import type { Observations } from "../../../pg/policy/mod.ts";
 import type { NodeConfig } from "../../../server/config/mod.ts";
 import {
   type Router,
+  type RouterDependencies,
   type RouterStats,
   startRouter,
 } from "../../../server/router/mod.ts";
@@ -44,7 +45,7 @@ export interface RouterFixture extends AsyncDisposable {
 /** The cluster view of the router's node. */
 export interface FakeClusterView {
   readonly phase: ClusterPhase;
-  readonly grant: { readonly winner: number; readonly epoch: number };
+  readonly grant: Parameters<typeof routedState>[1];
   readonly seen: Observations;
   readonly configs: ClusterState["configs"];
   /** Whether a majority answers. */
@@ -143,7 +144,8 @@ export const HEALTHY_CLUSTER: FakeClusterView = {
   waits: false,
 };
 
-const SETTINGS: NodeConfig["router"] = {
+/** The settings of a router that runs without a node. */
+export const TEST_ROUTER_SETTINGS: NodeConfig["router"] = {
   readWrite: { host: HOST, port: 0 },
   readOnly: { host: HOST, port: 0 },
   threads: 1,
@@ -158,6 +160,19 @@ const SETTINGS: NodeConfig["router"] = {
   maxLagBytes: 1000,
   readOnlyFallback: true,
   proxyProtocol: false,
+  tls: "passthrough",
+  quietTimeoutMs: 3000,
+  holdTimeoutMs: 2000,
+  sessionSettings: [],
+  readAfter: "off",
+};
+
+const noAgent = (): Promise<never> => Promise.reject(new Error("No agent"));
+
+/** The dependencies of such a router that concern agents. */
+export const WITHOUT_AGENTS: Pick<RouterDependencies, "agents" | "onReport"> = {
+  agents: { verifier: noAgent, flushPosition: noAgent, awaitReplay: noAgent },
+  onReport: () => {},
 };
 
 /** Starts three fake servers and a router in front of them. */
@@ -179,10 +194,13 @@ export async function openRouterFixture(
     state: null,
   };
   const router = await startRouter({
-    router: { ...SETTINGS, ...settings },
+    id: 1,
+    certificates: null,
+    router: { ...TEST_ROUTER_SETTINGS, ...settings },
     raft: { electionTimeoutMs: 300 },
     access: { hba, guarded: ["postgres"] },
   }, {
+    ...WITHOUT_AGENTS,
     clock: systemClock(),
     state: () => {
       const { phase, grant, configs } = now.known;

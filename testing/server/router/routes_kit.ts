@@ -39,7 +39,11 @@ export function routedMember(
 /** A cluster state in which `epoch` is granted to `winner`. It has three members by default. */
 export function routedState(
   phase: ClusterPhase,
-  { winner, epoch }: { readonly winner: MemberId; readonly epoch: Epoch },
+  { winner, epoch, startLsn = 0 }: {
+    readonly winner: MemberId;
+    readonly epoch: Epoch;
+    readonly startLsn?: number;
+  },
   members: readonly DataMember[] = [1, 2, 3].map((id) => routedMember(id)),
 ): ClusterState {
   return {
@@ -51,7 +55,7 @@ export function routedState(
       winner: { id: winner, incarnation: winner * 10 },
       timeline: epoch + 1,
       parent: epoch - 1,
-      startLsn: 0,
+      startLsn,
       promoted: true,
     }],
   };

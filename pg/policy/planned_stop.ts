@@ -1,0 +1,146 @@
+import {
+  type ClusterState,
+  currentPrimary,
+  type MemberId,
+} from "../cluster/mod.ts";
+import type { AgentReport, Observations, RouterReport } from "./report.ts";
+import { lackedSlots, SLOT_WAIT_MS } from "./slot_readiness.ts";
+
+/** A switchover or restart, before which the routers hold the sessions that it would end (R36). */
+export interface PlannedStop {
+  readonly id: string;
+  /** The members whose PostgreSQL may be stopped or promoted. */
+  readonly members: readonly MemberId[];
+}
+
+/** A target may lack this much WAL when a switchover begins. */
+const TARGET_LAG_BYTES = 64 << 10;
+/** Under heavy writing a target may never come that close. After this time it only has to stream. */
+export const TARGET_PATIENCE_MS = 3000;
+
+/** Returns the stop that the replicated state announces; null for none. */
+export function plannedStopOf(state: ClusterState): PlannedStop | null {
+  const { phase, members, lastHandover } = state;
+  const switchover = {
+    id: `switchover ${lastHandover}`,
+    members: [...members.keys()],
+  };
+  if (phase.kind === "sealing") {
+    return phase.attempt.kind === "planned" ? switchover : null;
+  }
+  if (phase.kind !== "open") return null;
+  if (phase.handover) {
+    const { target } = phase.handover;
+    const primary = currentPrimary(state)?.id ?? 0;
+    return target === null
+      ? switchover
+      : { ...switchover, members: [primary, target] };
+  }
+  const restarting = [...members.values()].filter(({ order }) =>
+    order?.kind === "restart" && order.outcome === null
+  );
+  return restarting.length === 0 ? null : {
+    id: `restart ${restarting.map(({ order }) => order?.number)}`,
+    members: restarting.map(({ id }) => id),
+  };
+}
+
+function liveReports(observations: Observations): AgentReport[] {
+  return [...observations.values()].flatMap(({ agent, report }) =>
+    agent === "alive" && report ? [report] : []
+  );
+}
+
+function liveRouters(observations: Observations): RouterReport[] {
+  return liveReports(observations).flatMap(({ router }) => router ?? []);
+}
+
+/** Whether the stop waits only for its target and the routers: a switchover's checkpoint is done (R32). */
+export function isStopPrepared(
+  state: ClusterState,
+  observations: Observations,
+): boolean {
+  const { phase } = state;
+  if (phase.kind !== "open") return false;
+  const primary = observations.get(currentPrimary(state)?.id ?? 0)?.report;
+  return phase.handover === null ||
+    primary?.primary?.epoch === phase.epoch &&
+      primary.primary.handover === phase.handover.number;
+}
+
+/**
+ * Whether a pending switchover has a target that can take over at once: it has looked at its PostgreSQL since the
+ * request, has nothing left to do, streams, is close behind (R32), and has the failover slots (R35).
+ * True for other stops.
+ *
+ * @param state The replicated state.
+ * @param observations The agents' reports.
+ * @param preparedMs How long the stop has been prepared.
+ */
+export function isTargetReady(
+  state: ClusterState,
+  observations: Observations,
+  preparedMs: number,
+): boolean {
+  const { phase, members } = state;
+  if (phase.kind !== "open" || !phase.handover) return true;
+  const { number, target } = phase.handover;
+  const primary = observations.get(currentPrimary(state)?.id ?? 0)?.report;
+  const leastLsn = preparedMs >= TARGET_PATIENCE_MS
+    ? 0
+    : (primary?.replayLsn ?? 0) - TARGET_LAG_BYTES;
+  return liveReports(observations).some((report) => {
+    const { id, following, replayLsn, readyForSwitchover = number } = report;
+    const member = members.get(id);
+    const isWanted = target === null
+      ? member && !member.tags.nofailover && !member.maintenance &&
+        !member.leaving
+      : id === target;
+    const hasSlots = preparedMs >= SLOT_WAIT_MS ||
+      lackedSlots(state, observations, id).length === 0;
+    return isWanted && hasSlots && readyForSwitchover === number &&
+      following?.epoch === phase.epoch && following.streaming &&
+      replayLsn >= leastLsn;
+  });
+}
+
+/** Whether some router has begun to hold its sessions. The others then follow, whatever has changed since. */
+export function isAnyRouterHolding(
+  observations: Observations,
+  { id }: PlannedStop,
+): boolean {
+  return liveRouters(observations).some(({ stop, stage }) =>
+    stop === id && (stage === "holding" || stage === "held")
+  );
+}
+
+/** Whether no router waits for a long transaction, so that none will hold its clients while another still waits. */
+export function areRoutersQuiet(
+  observations: Observations,
+  { id }: PlannedStop,
+): boolean {
+  return liveRouters(observations).every(({ stop, stage }) =>
+    stop === id && stage !== "waiting"
+  );
+}
+
+/** Whether the stop may begin: each router holds its sessions, or has had its time. */
+export function areSessionsHeld(
+  observations: Observations,
+  { id }: PlannedStop,
+  preparedMs: number,
+): boolean {
+  const hasSlots = liveReports(observations).some(({ logicalSlots }) =>
+    logicalSlots?.length
+  );
+  const targetMs = hasSlots ? SLOT_WAIT_MS : TARGET_PATIENCE_MS;
+  return liveRouters(observations).every(({ stop, stage, patienceMs }) =>
+    stop === id && stage === "held" ||
+    preparedMs >= targetMs + patienceMs
+  );
+}
+
+/** Whether a router holds a session that must listen again before any other session can notify. */
+export function hasHeldListeners(observations: Observations): boolean {
+  return liveRouters(observations).some(({ listeners }) => listeners > 0);
+}

@@ -1,0 +1,186 @@
+import { present } from "../../../base/mod.ts";
+import { type RawText, rawTextOf } from "../wire/mod.ts";
+import {
+  type Libssl,
+  openLibssl,
+  OPENSSL,
+  takeOpensslError,
+} from "./libssl.ts";
+import type { Sockets } from "./sockets.ts";
+
+/** The paths of PostgreSQL's certificate, key and certificate authority. */
+export interface RouterCertificates {
+  readonly cert: string;
+  readonly key: string;
+  readonly ca: string;
+}
+
+/** Sockets of which some have TLS. Their `receive` and `send` then carry the clear text. */
+export interface TlsSockets extends Sockets {
+  /** Loads certificates for later connections. It throws if OpenSSL is missing or refuses them. */
+  useCertificates(files: RouterCertificates): void;
+  hasCertificates(): boolean;
+  /** Puts TLS on a socket, with the router in this role. */
+  startTls(fd: number, role: "server" | "client"): void;
+  /** Continues the handshake, and says what it waits for. It throws if that has failed. */
+  handshake(fd: number): "readable" | "writable" | "done";
+  /** The hash of the TLS server's certificate for channel binding; null if its algorithm has none (RFC 5929). */
+  certificateHash(fd: number): RawText | null;
+  /** Call it when a socket is closed. */
+  forget(fd: number): void;
+  close(): void;
+}
+
+interface TlsState {
+  library: Libssl | null;
+  contexts: Readonly<Record<"server" | "client", Deno.PointerValue>> | null;
+  /** By file descriptor. */
+  readonly connections: Deno.PointerValue[];
+}
+
+const MAX_HASH_BYTES = 64;
+
+function createContext({ symbols: ssl }: Libssl): Deno.PointerValue {
+  const context = ssl.SSL_CTX_new(ssl.TLS_method());
+  ssl.SSL_CTX_ctrl(context, OPENSSL.controlMinVersion, OPENSSL.tls12, null);
+  ssl.SSL_CTX_ctrl(context, OPENSSL.controlMode, OPENSSL.modes, null);
+  ssl.SSL_CTX_ctrl(context, OPENSSL.controlCacheMode, 0n, null);
+  ssl.SSL_CTX_set_options(context, OPENSSL.options);
+  ssl.SSL_CTX_set_num_tickets(context, 0n);
+  return context;
+}
+
+/** As a client the router shows no certificate: a rule could take it for that of the session's role. */
+function useCertificates(tls: TlsState, files: RouterCertificates): void {
+  const library = tls.library ??= openLibssl();
+  const ssl = library.symbols;
+  const path = (text: string): Uint8Array<ArrayBuffer> =>
+    new TextEncoder().encode(`${text}\0`);
+  const [server, client] = [createContext(library), createContext(library)];
+  ssl.SSL_CTX_set_verify(client, OPENSSL.verifyPeer, null);
+  const isLoaded =
+    ssl.SSL_CTX_use_certificate_chain_file(server, path(files.cert)) === 1 &&
+    ssl.SSL_CTX_use_PrivateKey_file(server, path(files.key), OPENSSL.pem) ===
+      1 &&
+    ssl.SSL_CTX_load_verify_file(client, path(files.ca)) === 1;
+  const unused = isLoaded ? tls.contexts : { server, client };
+  if (isLoaded) tls.contexts = { server, client };
+  // A connection keeps its context alive.
+  Object.values(unused ?? {}).forEach((one) => ssl.SSL_CTX_free(one));
+  if (!isLoaded) throw new Error(takeOpensslError(library));
+}
+
+function certificateHash(
+  { symbols: ssl }: Libssl,
+  connection: Deno.PointerValue,
+): RawText | null {
+  const certificate = ssl.SSL_is_server(connection) === 1
+    ? ssl.SSL_get_certificate(connection)
+    : ssl.SSL_get0_peer_certificate(connection);
+  const [signedWith, size] = [new Int32Array(1), new Uint32Array(1)];
+  ssl.X509_get_signature_info(certificate, signedWith, null, null, null);
+  const [own = 0] = signedWith;
+  const isWeak = own === OPENSSL.md5 || own === OPENSSL.sha1;
+  const digest = ssl.EVP_get_digestbyname(
+    ssl.OBJ_nid2sn(isWeak ? OPENSSL.sha256 : own),
+  );
+  const hash = new Uint8Array(MAX_HASH_BYTES);
+  if (digest !== null) ssl.X509_digest(certificate, digest, hash, size);
+  ssl.ERR_clear_error();
+  return size[0] ? rawTextOf(hash, 0, size[0]) : null;
+}
+
+/** Translates a failed read or write to the results of {@linkcode Sockets}. */
+function failureOf(
+  { symbols: ssl }: Libssl,
+  connection: Deno.PointerValue,
+  result: number,
+): 0 | -1 | -2 {
+  const code = ssl.SSL_get_error(connection, result);
+  if (code === OPENSSL.wantRead || code === OPENSSL.wantWrite) return -1;
+  ssl.ERR_clear_error();
+  return code === OPENSSL.zeroReturn ? 0 : -2;
+}
+
+function sendRecords(
+  library: Libssl,
+  connection: Deno.PointerValue,
+  buffer: Uint8Array,
+  size: number,
+): number {
+  for (let sent = 0; sent < size;) {
+    const rest = sent === 0 ? buffer : buffer.subarray(sent);
+    const wrote = library.symbols.SSL_write(connection, rest, size - sent);
+    if (wrote <= 0) {
+      return failureOf(library, connection, wrote) === -1 ? sent : -2;
+    }
+    sent += wrote;
+  }
+  return size;
+}
+
+function handshake(
+  library: Libssl,
+  connection: Deno.PointerValue,
+): "readable" | "writable" | "done" {
+  const result = library.symbols.SSL_do_handshake(connection);
+  if (result === 1) return "done";
+  const code = library.symbols.SSL_get_error(connection, result);
+  if (code === OPENSSL.wantRead) return "readable";
+  if (code === OPENSSL.wantWrite) return "writable";
+  throw new Error(`TLS has failed: ${takeOpensslError(library)}`);
+}
+
+/**
+ * Adds TLS to a thread's sockets. OpenSSL reads one record at a time, and a receive buffer takes a whole one. So no
+ * data waits where epoll does not see it.
+ */
+export function withTls(plain: Sockets): TlsSockets {
+  const tls: TlsState = { library: null, contexts: null, connections: [] };
+  const { connections } = tls;
+  const library = (): Libssl => present(tls.library, "OpenSSL");
+  return {
+    ...plain,
+    useCertificates: (files) => useCertificates(tls, files),
+    hasCertificates: () => tls.contexts !== null,
+    startTls(fd, role): void {
+      const ssl = library().symbols;
+      const connection = ssl.SSL_new(present(tls.contexts, "a context")[role]);
+      if (connection === null) throw new Error(takeOpensslError(library()));
+      connections[fd] = connection;
+      ssl.SSL_set_fd(connection, fd);
+      if (role === "server") ssl.SSL_set_accept_state(connection);
+      else ssl.SSL_set_connect_state(connection);
+    },
+    handshake: (fd) => handshake(library(), present(connections[fd], "TLS")),
+    certificateHash: (fd) =>
+      connections[fd] ? certificateHash(library(), connections[fd]) : null,
+    receive(fd, buffer): number {
+      const connection = connections[fd];
+      if (!connection) return plain.receive(fd, buffer);
+      const got = library().symbols.SSL_read(connection, buffer, buffer.length);
+      return got > 0 ? got : failureOf(library(), connection, got);
+    },
+    send: (fd, buffer, size) =>
+      connections[fd]
+        ? sendRecords(library(), connections[fd], buffer, size)
+        : plain.send(fd, buffer, size),
+    endWriting(fd): void {
+      if (connections[fd]) {
+        library().symbols.SSL_shutdown(connections[fd]);
+        library().symbols.ERR_clear_error();
+      }
+      plain.endWriting(fd);
+    },
+    forget(fd): void {
+      if (!connections[fd]) return;
+      library().symbols.SSL_free(connections[fd]);
+      connections[fd] = null;
+    },
+    // The library stays loaded: OpenSSL has registered a function for the end of this thread.
+    close: () =>
+      Object.values(tls.contexts ?? {}).forEach((one) =>
+        library().symbols.SSL_CTX_free(one)
+      ),
+  };
+}

@@ -1,0 +1,130 @@
+// The order of events in a move, with fake servers. tests/pg_sessions_test.ts has real ones.
+import { assertEquals, assertStringIncludes } from "@std/assert";
+import { formatLsn, pollUntil, systemClock } from "../../base/mod.ts";
+import type { RouterStage } from "../../pg/policy/mod.ts";
+import { dataRow } from "../../pg/protocol/mod.ts";
+import {
+  establishSession,
+  fakeServerOf,
+  openRouterFixture,
+  protocolMessage,
+  type RouterFixture,
+  type TestConnection,
+} from "../../testing/server/router/router_kit.ts";
+import {
+  openPhase,
+  reportsByMember,
+  routedPrimaryReport,
+  routedStandbyReport,
+} from "../../testing/server/router/routes_kit.ts";
+
+const READY = protocolMessage("Z", "I");
+const QUERY = protocolMessage("Q", "insert\0");
+const FORK_LSN = 1000;
+const SEALING = {
+  kind: "sealing",
+  epoch: 2,
+  attempt: { kind: "planned", target: 2 },
+  catchUp: null,
+} as const;
+
+/** Reads a request of the router's own up to its Sync, and answers it. */
+async function answer(
+  server: TestConnection,
+  ...rows: string[][]
+): Promise<void> {
+  for (let type = ""; type !== "S";) {
+    const head = await server.take(5);
+    type = String.fromCharCode(head[0] ?? 0);
+    await server.take(new DataView(head.buffer).getInt32(1) - 4);
+  }
+  for (const row of rows) await server.send(dataRow(row));
+  await server.send(READY);
+}
+
+async function untilStage(
+  { router }: RouterFixture,
+  stage: RouterStage,
+): Promise<void> {
+  const isThere = (): true | null =>
+    router.report().stop !== null && router.report().stage === stage || null;
+  const limits = { clock: systemClock(), timeoutMs: 20_000, everyMs: 2 };
+  assertEquals(await pollUntil(isThere, limits), true, stage);
+}
+
+/** Begins a switchover to node 2, and returns when the session is held. It has written up to `lsn`. */
+async function holdOne(
+  scene: RouterFixture,
+  lsn: number,
+): Promise<{ client: TestConnection; server: TestConnection }> {
+  const session = await establishSession(scene);
+  const primary = routedPrimaryReport(1, 1);
+  scene.know({
+    phase: { kind: "open", epoch: 1, handover: { number: 0, target: 2 } },
+    seen: reportsByMember([1, primary], [2, routedStandbyReport(2, 1)]),
+  });
+  await answer(session.server);
+  await answer(session.server, ["position", "", formatLsn(lsn), ""]);
+  await untilStage(scene, "held");
+  await session.client.send(QUERY);
+  return session;
+}
+
+function openNext(scene: RouterFixture): void {
+  scene.know({
+    phase: openPhase(2),
+    grant: { winner: 2, epoch: 2, startLsn: FORK_LSN },
+    seen: reportsByMember([2, routedPrimaryReport(2, 2)]),
+  });
+}
+
+Deno.test("a held statement runs once, and only after the next epoch has opened (R36)", async () => {
+  await using scene = await openRouterFixture();
+  const { server } = await holdOne(scene, FORK_LSN);
+  scene.know({ phase: SEALING });
+  assertEquals(await server.rest(), "");
+  scene.know({
+    phase: { kind: "granted", epoch: 2 },
+    grant: { winner: 2, epoch: 2, startLsn: FORK_LSN },
+    seen: reportsByMember([2, routedPrimaryReport(2, 2)]),
+  });
+  await scene.until(({ why }) => why.includes("about to open"));
+  assertEquals(fakeServerOf(scene, 2).count(), 0);
+  openNext(scene);
+  const next = await fakeServerOf(scene, 2).session();
+  await answer(next);
+  assertEquals(await next.take(QUERY.length), QUERY);
+  await scene.until(({ moved }) => moved === 1);
+  scene.know({
+    phase: { ...SEALING, epoch: 3, attempt: { kind: "automatic" } },
+  });
+  assertEquals(await next.rest(), "");
+});
+
+Deno.test("a held session ends if the next primary may lack one of its commits (R36)", async () => {
+  await using scene = await openRouterFixture();
+  const { client } = await holdOne(scene, FORK_LSN + 1);
+  scene.know({ phase: SEALING });
+  openNext(scene);
+  assertStringIncludes(await client.rest(), "may lack some of its commits");
+  assertEquals(fakeServerOf(scene, 2).count(), 0);
+});
+
+Deno.test("a held session goes on with its server when the switchover is dropped", async () => {
+  await using scene = await openRouterFixture();
+  const { server } = await holdOne(scene, FORK_LSN);
+  scene.know({ phase: openPhase(1) });
+  assertEquals(await server.take(QUERY.length), QUERY);
+});
+
+Deno.test("a held session whose statement the next primary refuses is told why it ends", async () => {
+  await using scene = await openRouterFixture();
+  const { client } = await holdOne(scene, FORK_LSN);
+  scene.know({ phase: SEALING });
+  openNext(scene);
+  const next = await fakeServerOf(scene, 2).session();
+  await next.send(protocolMessage("E", "C42P01\0Mno such table\0\0"));
+  await answer(next);
+  assertStringIncludes(await client.rest(), "no such table");
+  assertEquals(await next.rest(), "");
+});

@@ -1,0 +1,105 @@
+import {
+  encodeRawMessage,
+  rawInteger,
+  rawIntegerAt,
+  type RawMessage,
+  type RawText,
+} from "../wire/mod.ts";
+
+/** Work that pauses until a socket is ready or an answer has come. */
+export type RouterScript<T> = Generator<void, T, void>;
+
+/** One end of a conversation. Its calls throw if the connection is lost. */
+export interface ScriptLine {
+  send(text: RawText): RouterScript<void>;
+  receive(): RouterScript<RawMessage>;
+}
+
+/** The server has answered with an error. */
+export class ServerRefusal extends Error {
+  /** The SQLSTATE. */
+  readonly code: string;
+  /** The body of the ErrorResponse. */
+  readonly body: RawText;
+
+  /** Creates the error from the body of an ErrorResponse. */
+  constructor(body: RawText) {
+    const field = (letter: string): string =>
+      body.split("\0").find((one) => one.startsWith(letter))?.slice(1) ?? "";
+    super(field("M"));
+    this.name = "ServerRefusal";
+    this.code = field("C");
+    this.body = body;
+  }
+}
+
+/** The name of the router's own prepared statement. An unnamed one would replace the client's. */
+export const OWN_STATEMENT = "pgraft_router";
+
+/** Ends a request of the extended protocol. */
+export const SYNC_MESSAGE: RawText = encodeRawMessage({ type: "S", body: "" });
+
+/** Encodes Parse. */
+export function encodeParse(
+  name: RawText,
+  text: RawText,
+  types: readonly number[] = [],
+): RawText {
+  const oids = types.map((oid) => rawInteger(oid, 4)).join("");
+  const body = `${name}\0${text}\0${rawInteger(types.length, 2)}${oids}`;
+  return encodeRawMessage({ type: "P", body });
+}
+
+/** Encodes a statement of the router's own. Unlike a simple query, it can't be more than one statement. */
+export function encodeStatement(
+  text: RawText,
+  parameters: readonly RawText[] = [],
+): RawText {
+  const values = parameters.map((one) => rawInteger(one.length, 4) + one);
+  const bind = `\0${OWN_STATEMENT}\0\0\0${rawInteger(values.length, 2)}${
+    values.join("")
+  }\0\0`;
+  return encodeParse(OWN_STATEMENT, text) +
+    encodeRawMessage({ type: "B", body: bind }) +
+    encodeRawMessage({ type: "E", body: "\0\0\0\0\0" }) +
+    CLOSE_OWN_STATEMENT;
+}
+
+/** Removes the router's statement. An error skips the rest of a request, so this also goes into one of its own. */
+export const CLOSE_OWN_STATEMENT: RawText = encodeRawMessage({
+  type: "C",
+  body: `S${OWN_STATEMENT}\0`,
+});
+
+/** The server's answer to one request. */
+export interface ServerAnswer {
+  /** A null value is an empty text. */
+  readonly rows: readonly (readonly RawText[])[];
+  readonly error: ServerRefusal | null;
+}
+
+/** Reads up to the next ReadyForQuery. `onOther` gets notifications and parameter changes, which are the client's. */
+export function* receiveAnswer(
+  server: ScriptLine,
+  onOther: (message: RawMessage) => void,
+): RouterScript<ServerAnswer> {
+  const rows: RawText[][] = [];
+  let error: ServerRefusal | null = null;
+  for (;;) {
+    const message = yield* server.receive();
+    const { type, body } = message;
+    if (type === "Z") return { rows, error };
+    if (type === "D") rows.push(valuesOf(body));
+    if (type === "E") error = new ServerRefusal(body);
+    if (type === "A" || type === "S") onOther(message);
+  }
+}
+
+function valuesOf(body: RawText): RawText[] {
+  const values: RawText[] = [];
+  for (let at = 2; at < body.length;) {
+    const size = Math.max(0, rawIntegerAt(body, at));
+    values.push(body.slice(at + 4, at += 4 + size));
+  }
+  return values;
+}

@@ -1,0 +1,92 @@
+import { createHash } from "node:crypto";
+import {
+  bytesOfRawText,
+  encodeRawMessage,
+  rawIntegerAt,
+  type RawMessage,
+  type RawText,
+} from "../wire/mod.ts";
+import type { FindVerifier, SessionCredential } from "./credential.ts";
+import { type RouterScript, type ScriptLine, ServerRefusal } from "./line.ts";
+import { MoveRefusal } from "./obstacles.ts";
+import {
+  AUTHENTICATION_CODE,
+  beginScramLogin,
+  finishScramLogin,
+  recoverScramKeys,
+  scramAttribute,
+} from "./scram.ts";
+
+/** What {@linkcode logInAgain} needs. */
+export interface RepeatedLogin {
+  /** The client's own startup packet, so the role, the database and the options are the client's. */
+  readonly startup: RawText;
+  readonly credential: SessionCredential;
+  /** The hash of the server's certificate; null without TLS. */
+  readonly serverHash: RawText | null;
+  readonly findVerifier: FindVerifier;
+  /** Receives the server's ParameterStatus messages. */
+  readonly onOther: (message: RawMessage) => void;
+}
+
+/**
+ * Logs in with what the client has shown to an earlier server. This server applies its own rules, and checks the
+ * role's present password and right to log in.
+ *
+ * @returns The body of BackendKeyData.
+ * @throws {ServerRefusal} If the server refuses the login.
+ */
+export function* logInAgain(
+  server: ScriptLine,
+  login: RepeatedLogin,
+): RouterScript<RawText> {
+  yield* server.send(login.startup);
+  for (let key = "";;) {
+    const message = yield* server.receive();
+    const { type, body } = message;
+    if (type === "Z") return key;
+    if (type === "E") throw new ServerRefusal(body);
+    if (type === "K") key = body;
+    if (type === "S") login.onOther(message);
+    if (type === "R") yield* authenticate(server, login, body);
+  }
+}
+
+function* authenticate(
+  server: ScriptLine,
+  { credential, serverHash, findVerifier }: RepeatedLogin,
+  request: RawText,
+): RouterScript<void> {
+  const code = rawIntegerAt(request, 0);
+  if (code === AUTHENTICATION_CODE.ok) return;
+  if (code === AUTHENTICATION_CODE.password && credential.kind === "password") {
+    return yield* sendPassword(server, credential.message);
+  }
+  if (code === AUTHENTICATION_CODE.md5 && credential.kind === "md5") {
+    const verifier = (yield* findVerifier("")) ?? "";
+    // The client has proved only the password that the role had then.
+    if (md5Response(verifier, credential.salt) !== credential.message) {
+      throw new MoveRefusal("the role's password has changed");
+    }
+    return yield* sendPassword(server, md5Response(verifier, request.slice(4)));
+  }
+  if (code === AUTHENTICATION_CODE.sasl && credential.kind === "scram") {
+    const challenge = yield* beginScramLogin(server, request, serverHash);
+    const salt = scramAttribute(challenge.serverFirst, "s");
+    const keys = recoverScramKeys(credential, yield* findVerifier(salt));
+    yield* finishScramLogin(server, challenge, keys);
+    return;
+  }
+  throw new MoveRefusal(
+    "the server now asks for another method of authentication",
+  );
+}
+
+function sendPassword(server: ScriptLine, body: RawText): RouterScript<void> {
+  return server.send(encodeRawMessage({ type: "p", body }));
+}
+
+function md5Response(verifier: string, salt: RawText): RawText {
+  const salted = bytesOfRawText(verifier.slice("md5".length) + salt);
+  return `md5${createHash("md5").update(salted).digest("hex")}\0`;
+}

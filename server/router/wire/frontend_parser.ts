@@ -1,0 +1,202 @@
+import { type BackendParser, MAX_LOGIN_MESSAGES } from "./backend_parser.ts";
+import {
+  isBetweenMessages,
+  type MessageFraming,
+  readMessageHeader,
+} from "./framing.ts";
+import { type RawText, rawTextOf } from "./raw_text.ts";
+import {
+  mayChangeHiddenState,
+  noteStatement,
+  type StatementNotes,
+} from "./statement_notes.ts";
+
+const COPY_DATA = "d".charCodeAt(0);
+const COPY_DONE = "c".charCodeAt(0);
+const COPY_FAIL = "f".charCodeAt(0);
+const EXECUTE = "E".charCodeAt(0);
+const FLUSH = "H".charCodeAt(0);
+const FUNCTION_CALL = "F".charCodeAt(0);
+const PARSE = "P".charCodeAt(0);
+const PASSWORD = "p".charCodeAt(0);
+const QUERY = "Q".charCodeAt(0);
+const SYNC = "S".charCodeAt(0);
+
+/** A longer unnamed statement is not kept, and its session can't move until the next one. */
+const MAX_UNNAMED_BYTES = 32 * 1024;
+const MAX_RESPONSE_BYTES = 2048;
+/** A statement that arrives in pieces is searched with this much overlap. */
+const OVERLAP_CHARS = 512;
+
+/** The state of the parser for client messages in a session that the router can read. */
+export interface FrontendParser extends MessageFraming {
+  /** The number of ReadyForQuery messages that the client's messages call for. */
+  requestCount: number;
+  /** Whether a message of the extended protocol has had no Sync yet. */
+  isUnsynced: boolean;
+  /** The Syncs since the last statement. If that is a COPY, the server ignores those before the end of its data. */
+  lateSyncs: number;
+  /** That number at the end of the last COPY's data. */
+  copySyncs: number;
+  /** The server's `copyCount` that `requestCount` allows for. */
+  copyCount: number;
+  /** The body of the last Parse without a name, which PostgreSQL lists nowhere. */
+  unnamed: Uint8Array | null;
+  /** Its size; 0 for none. It may exceed the buffer, which then lacks it. */
+  unnamedSize: number;
+  /** Whether the current message is that Parse. */
+  isInUnnamed: boolean;
+  /** The end of the previous piece of the current statement. */
+  overlap: RawText;
+  /** What the statements have said of state that PostgreSQL does not list; null for nothing. */
+  notes: StatementNotes | null;
+  /** The bodies of the password messages; null after the login. */
+  responses: RawText[] | null;
+}
+
+/** Creates a parser that starts after the startup packet. */
+export function createFrontendParser(): FrontendParser {
+  return {
+    requestCount: 1,
+    headerSize: 0,
+    type: 0,
+    length: 0,
+    left: 0,
+    isLost: false,
+    isUnsynced: false,
+    lateSyncs: 0,
+    copySyncs: 0,
+    copyCount: 0,
+    unnamed: null,
+    unnamedSize: 0,
+    isInUnnamed: false,
+    overlap: "",
+    notes: null,
+    responses: [],
+  };
+}
+
+/** Parses the next `size` bytes from the client. */
+export function parseFrontendMessages(
+  self: FrontendParser,
+  bytes: Uint8Array,
+  size: number,
+): void {
+  for (let at = 0; at < size && !self.isLost;) {
+    if (self.left === 0) {
+      at = readMessageHeader(self, bytes, at, size);
+      if (self.headerSize > 0) return;
+      countMessage(self);
+    }
+    const end = Math.min(at + self.left, size);
+    if (end > at) readPiece(self, bytes, at, end);
+    self.left -= end - at;
+    at = end;
+  }
+}
+
+function countMessage(self: FrontendParser): void {
+  switch (self.type) {
+    case QUERY:
+    case FUNCTION_CALL:
+      self.requestCount += 1;
+      self.lateSyncs = 0;
+      if (self.type === QUERY) self.unnamedSize = 0;
+      return;
+    case SYNC:
+      self.requestCount += 1;
+      self.lateSyncs += 1;
+      self.isUnsynced = false;
+      return;
+    case COPY_DONE:
+    case COPY_FAIL:
+      self.copySyncs = self.lateSyncs;
+      self.isUnsynced ||= self.lateSyncs > 0;
+      return;
+    case COPY_DATA:
+    case FLUSH:
+    case PASSWORD:
+      return;
+    default:
+      if (self.type === EXECUTE) self.lateSyncs = 0;
+      self.isUnsynced = true;
+  }
+}
+
+function readPiece(
+  self: FrontendParser,
+  bytes: Uint8Array,
+  from: number,
+  to: number,
+): void {
+  const { type, length, left, responses } = self;
+  const offset = length - 4 - left;
+  if (type === PASSWORD && responses !== null) {
+    if (responses.length > MAX_LOGIN_MESSAGES) return;
+    const former = offset === 0 ? "" : responses.pop();
+    responses.push(
+      length > MAX_RESPONSE_BYTES ? "" : former + rawTextOf(bytes, from, to),
+    );
+  }
+  if (type !== QUERY && type !== PARSE) return;
+  if (type === PARSE) keepUnnamed(self, bytes, from, to);
+  const isLast = to - from === left;
+  if (offset === 0 && isLast && !mayChangeHiddenState(bytes, from, to)) return;
+  const text = self.overlap + rawTextOf(bytes, from, to);
+  self.notes = noteStatement(self.notes, text, offset === self.overlap.length);
+  self.overlap = isLast ? "" : text.slice(-OVERLAP_CHARS);
+}
+
+function keepUnnamed(
+  self: FrontendParser,
+  bytes: Uint8Array,
+  from: number,
+  to: number,
+): void {
+  const size = self.length - 4;
+  if (self.left === size) self.isInUnnamed = bytes[from] === 0;
+  if (!self.isInUnnamed) return;
+  self.unnamedSize = size;
+  if (size > MAX_UNNAMED_BYTES) return;
+  if (self.unnamed === null || self.unnamed.length < size) {
+    self.unnamed = new Uint8Array(size);
+  }
+  self.unnamed.set(bytes.subarray(from, to), size - self.left);
+}
+
+/** Returns the body of the last Parse without a name: empty for none, null if it was too long to keep. */
+export function unnamedStatementOf(
+  { unnamed, unnamedSize }: FrontendParser,
+): RawText | null {
+  if (unnamedSize > MAX_UNNAMED_BYTES) return null;
+  return unnamed === null ? "" : rawTextOf(unnamed, 0, unnamedSize);
+}
+
+/** Call it after the server's messages. Only a COPY that has succeeded shows that its Syncs were ignored. */
+export function discountCopySyncs(
+  self: FrontendParser,
+  { copyCount }: BackendParser,
+): void {
+  if (self.copyCount === copyCount) return;
+  self.copyCount = copyCount;
+  self.requestCount -= self.copySyncs;
+  self.copySyncs = 0;
+}
+
+/** Whether the client has sent only whole requests, so that the server needs nothing more to answer them all. */
+export function hasSentWholeRequests(
+  client: FrontendParser,
+  server: BackendParser,
+): boolean {
+  return isBetweenMessages(client) && !client.isUnsynced && !server.isCopying &&
+    server.readyCount > 0;
+}
+
+/** Whether the server has answered everything, and no transaction is open. */
+export function isConversationIdle(
+  client: FrontendParser,
+  server: BackendParser,
+): boolean {
+  return client.requestCount === server.readyCount && !server.isInTransaction &&
+    hasSentWholeRequests(client, server) && isBetweenMessages(server);
+}
