@@ -21,6 +21,13 @@ import {
   type FailureRound,
   wantedLeader,
 } from "./failover_classes.ts";
+import { measureFloor } from "./failover_floor.ts";
+import {
+  drawTrace,
+  readTrace,
+  TRACE_FLAGS,
+  type TracedStep,
+} from "./failover_trace.ts";
 import {
   type FigureColumn,
   formatFigure,
@@ -41,6 +48,9 @@ const USAGE = `Usage: deno task bench:failover [options]
 } (all)
   --placement LIST   of same, apart, any: whether Raft's leader is on the primary's node (same,apart)
   --dir DIR          where the nodes' directories are made (the machine's place for temporary files)
+  --floor            also fail over by hand, without pgraft, before and after; and give the ratio to that
+  --trace            draw the steps of each class's median round, with their start and duration
+  --router           write through the routers, and not straight to the servers
   --pgbench          compare pgbench with the agents and without instead
   --seconds N        how long its transactions are counted each time (6)
   --warm N           for how many seconds agents are up before (60)
@@ -51,6 +61,9 @@ interface Options {
   readonly classes: readonly string[];
   readonly placements: readonly string[];
   readonly dir: string | undefined;
+  readonly floor: boolean;
+  readonly trace: boolean;
+  readonly router: boolean;
   readonly pgbench: boolean;
   readonly seconds: number;
   readonly warmSeconds: number;
@@ -65,7 +78,18 @@ interface Measured {
   readonly way: RecordView["kind"] | null;
   /** The duration of each phase. Null if no new epoch was needed. */
   readonly phases: Phases | null;
+  readonly trace: readonly TracedStep[];
 }
+
+/** The median gap of a class and placement. */
+interface ClassResult {
+  readonly name: string;
+  readonly placement: string;
+  readonly gapMs: number;
+}
+
+/** The bar and the goal for a killed node or postmaster, as multiples of the floor. */
+const FLOOR_RATIOS = { classes: ["postmaster", "node"], bar: 2.5, goal: 1.8 };
 
 type Phases = Readonly<Record<typeof PHASES[number], number>>;
 
@@ -154,8 +178,10 @@ async function measureRound(
     ledger.rows().slice(first).filter(({ outcome }) =>
       outcome !== "acknowledged"
     ).length;
+  const gapAtMs = performance.timeOrigin + silence.endMs - gapMs;
+  const trace = readTrace(round.cluster, gapAtMs, gapMs);
   await failure.heal(round);
-  return { gapMs, broken, way: record?.kind ?? null, phases };
+  return { gapMs, broken, way: record?.kind ?? null, phases, trace };
 }
 
 function newReign({ cluster, reign }: FailureRound): Promise<RecordView> {
@@ -206,11 +232,11 @@ async function runClass(
   cluster: PgCluster,
   failure: FailureClass,
   placement: string,
-  rounds: number,
-): Promise<void> {
+  { rounds, router, trace }: Options,
+): Promise<ClassResult> {
   const { primary } = await cluster.settled();
   await primary.query("truncate ledger");
-  const hosts = cluster.hosts();
+  const hosts = router ? cluster.routers() : cluster.hosts();
   await using ledger = startLedger({ hosts, writers: 1, everyMs: 1 });
   const measured: Measured[] = [];
   for (let at = 0; at < rounds; at++) {
@@ -244,11 +270,16 @@ async function runClass(
   if (lost.length > 0) {
     throw new Error(`Acknowledged rows are lost: ${JSON.stringify(lost)}`);
   }
+  const middle = measured.toSorted((a, b) => a.gapMs - b.gapMs)[rounds >> 1];
+  if (trace && middle) {
+    await printToTerminal(drawTrace(middle.trace, middle.gapMs));
+  }
+  return { name: failure.name, placement, gapMs: median(gapsMs) };
 }
 
 function readOptions(args: string[]): Options | null {
   const given = parseArgs(args, {
-    boolean: ["help", "pgbench"],
+    boolean: ["help", "pgbench", "floor", "trace", "router"],
     string: ["rounds", "classes", "placement", "dir", "seconds", "warm"],
     alias: { help: "h" },
     default: {
@@ -265,6 +296,9 @@ function readOptions(args: string[]): Options | null {
     classes: given.classes.split(","),
     placements: given.placement.split(","),
     dir: given.dir,
+    floor: given.floor === true,
+    trace: given.trace === true,
+    router: given.router === true,
     pgbench: given.pgbench === true,
     seconds: Number(given.seconds),
     warmSeconds: Number(given.warm),
@@ -275,35 +309,58 @@ async function measureSize(
   size: 2 | 3,
   options: Options,
   interrupted: Promise<never>,
-): Promise<void> {
+): Promise<ClassResult[]> {
   const wanted = FAILURE_CLASSES.filter((failure) =>
     failure.size === size && options.classes.includes(failure.name)
   );
-  if (wanted.length === 0) return;
+  if (wanted.length === 0) return [];
   await using cluster = await startPgCluster({
     size,
     areServices: true,
     witness: size === 2,
+    ...options.trace && { flags: TRACE_FLAGS },
     ...options.dir === undefined ? {} : { directory: options.dir },
   });
-  await Promise.race([interrupted, runClasses(cluster, wanted, options)]);
+  return await Promise.race([
+    interrupted,
+    runClasses(cluster, wanted, options),
+  ]);
 }
 
 async function runClasses(
   cluster: PgCluster,
   wanted: readonly FailureClass[],
-  { placements, rounds }: Options,
-): Promise<void> {
+  options: Options,
+): Promise<ClassResult[]> {
+  const results: ClassResult[] = [];
   for (const failure of wanted) {
-    for (const placement of placements) {
+    for (const placement of options.placements) {
       try {
-        await runClass(cluster, failure, placement, rounds);
+        results.push(await runClass(cluster, failure, placement, options));
       } catch (cause) {
         const text = `${failure.what}\n${cluster.output()}`;
         throw new Error(text, { cause });
       }
     }
   }
+  return results;
+}
+
+function floorText(
+  floorMs: readonly number[],
+  results: readonly ClassResult[],
+): string {
+  const { classes, bar, goal } = FLOOR_RATIOS;
+  const ratios = results.filter(({ name }) => classes.includes(name)).map(
+    ({ name, placement, gapMs }) =>
+      `  ${name}, leader ${placement}: ${
+        formatFigure(gapMs / median(floorMs), 2)
+      }\n`,
+  );
+  return `\nThe floor, by hand: ${
+    formatFigure(median(floorMs))
+  } ms in the median of ${floorMs.length} rounds. ` +
+    `To that (bar ${bar}, goal ${goal}):\n${ratios.join("")}`;
 }
 
 async function measureAll(
@@ -311,8 +368,15 @@ async function measureAll(
   interrupted: Promise<never>,
 ): Promise<void> {
   await printToTerminal(tableHead(COLUMNS));
-  await measureSize(3, options, interrupted);
+  const byHand = async (): Promise<number[]> =>
+    options.floor
+      ? await measureFloor(Math.ceil(options.rounds / 2), options.dir)
+      : [];
+  const before = await byHand();
+  const results = await measureSize(3, options, interrupted);
+  const floorMs = [...before, ...await byHand()];
   await measureSize(2, options, interrupted);
+  if (options.floor) await printToTerminal(floorText(floorMs, results));
   await printToTerminal(
     "\nMilliseconds; the phases are medians. Detect runs from the fault, client from the opening to the" +
       "\nfirst acknowledged row; broken counts rows whose writing was not acknowledged. Of the classes" +

@@ -105,8 +105,8 @@ export const FAILURE_CLASSES: readonly FailureClass[] = [
   {
     name: "switchover",
     what: "a planned switchover",
-    barMs: 400,
-    goalMs: 150,
+    barMs: 250,
+    goalMs: 120,
     size: 3,
     fromFault: false,
     changesReign: true,
