@@ -2,6 +2,7 @@ import { backoffMs, messageOf, pause, withTimeout } from "../../base/mod.ts";
 import {
   type AgentStep,
   isFenced,
+  isPledging,
   isWaiting,
   KEEPS_VIEW,
   type LocalView,
@@ -27,6 +28,7 @@ import {
 } from "./maintenance.ts";
 import { runPendingTask } from "./member_tasks.ts";
 import { observeNode, refreshView } from "./observe_node.ts";
+import { hurryStreaming } from "./observe_standby.ts";
 import { cleanUpOrphans } from "./orphans.ts";
 import { AGENT_POLL_MS, pollIntervalMs } from "./poll_interval.ts";
 import type { Agent, AgentOptions } from "./ports.ts";
@@ -193,6 +195,7 @@ async function reconcileOnce(agent: AgentState): Promise<void> {
     if (agent.jobs.running === null && !isFoundingFailed(agent)) {
       clearFailures(agent);
     }
+    hurryStreaming(agent, view);
     await guardRunningPrimary(agent);
     await reconcileLogin(agent);
     await reconcileConfig(agent);
@@ -251,7 +254,7 @@ function recentView(agent: AgentState): LocalView | null {
   const isYoung = agent.options.clock.nowMs() - agent.observed.atMs < YOUNG_MS;
   const view = refreshView(agent);
   if (!view || agent.jobs.running !== null) return null;
-  const isPledge = plan(agent.options.ports.state(), view).kind === "pledge";
+  const isPledge = isPledging(plan(agent.options.ports.state(), view));
   return agent.observed.isReusable || isYoung || isPledge ? view : null;
 }
 

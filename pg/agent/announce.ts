@@ -54,24 +54,26 @@ export async function announcePromotion(
   if (!history || incarnation === null) {
     throw new Error(`There is no history of timeline ${timeline}`);
   }
-  const proposed = ports.propose({
+  const result = await ports.propose({
     type: "promoted",
     epoch,
     winner: { id, incarnation },
     switchLsn: history.switchLsn,
     atMs: ports.wallMs(),
   });
-  const [result] = await Promise.all([proposed, tryBarrier(agent)]);
   if (result.kind === "refused") throw new Error(result.why);
 }
 
-/** Tries the barrier while `promoted` is being committed. If it fails, a later step retries. */
-async function tryBarrier(agent: AgentState): Promise<void> {
+/** Tries the barrier as soon as the promotion is done, beside its announcement. If it fails, a later step retries. */
+export async function tryBarrier(
+  agent: AgentState,
+  promoted: Promise<void>,
+): Promise<void> {
   const rule = newestRule(agent.options.ports.state());
   const isKnown = rule !== null && agent.files.rendered.rule === rule.number &&
     !agent.files.mayHaveBeenEmpty && rule.standbys.length >= rule.required;
   if (!isKnown) return;
-  await commitBarrier(agent, rule, false).catch(() => {});
+  await commitBarrier(agent, rule, false, promoted).catch(() => {});
 }
 
 /** Commits `opened` after k standbys hold the barrier commit. PostgreSQL accepts clients only after that (R20). */

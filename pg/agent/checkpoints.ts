@@ -1,4 +1,4 @@
-import { messageOf } from "../../base/mod.ts";
+import { messageOf, pause } from "../../base/mod.ts";
 import type { Epoch } from "../cluster/mod.ts";
 import { wantsCheckpoint } from "../policy/mod.ts";
 import type { WithDurable } from "./durable_state_store.ts";
@@ -8,6 +8,9 @@ import type { WithObserved } from "./latest_view.ts";
 const CHECKPOINT_TIMEOUT_MS = 600_000;
 /** How long a checkpoint before a switchover may take. */
 const SWITCHOVER_TIMEOUT_MS = 120_000;
+
+/** How long the clients that reconnect after an opening have the machine to themselves. */
+const CLIENTS_FIRST_MS = 200;
 
 /** The checkpoints after a promotion and before a switchover. */
 export interface WithCheckpoints extends WithDurable, WithObserved {
@@ -80,7 +83,7 @@ async function cancelSwitchover(
 /** Makes the checkpoint that others need before they are rewound to this primary, beside all steps (T17). */
 export function keepCheckpointed(agent: WithCheckpoints): void {
   const {
-    options: { id, instance, ports, log },
+    options: { id, instance, ports, log, clock },
     durable: { saved },
     observed: { view },
   } = agent;
@@ -92,8 +95,9 @@ export function keepCheckpointed(agent: WithCheckpoints): void {
   if (!wantsCheckpoint(state, view, isAwaited)) return;
   const { epoch } = saved;
   agent.checkpoints.isRunningForEpoch = true;
-  const task = instance
-    .ensureCheckpoint({ timeoutMs: CHECKPOINT_TIMEOUT_MS })
+  const delayMs = state.phase.kind === "open" ? CLIENTS_FIRST_MS : 0;
+  const task = pause(clock, delayMs, agent.stopping.signal)
+    .then(() => instance.ensureCheckpoint({ timeoutMs: CHECKPOINT_TIMEOUT_MS }))
     .then(() => {
       agent.checkpoints.epoch = epoch;
       agent.waker.wake();

@@ -5,6 +5,7 @@ import {
   announceFounding,
   announceOpening,
   announcePromotion,
+  tryBarrier,
 } from "./announce.ts";
 import { beginCheckpoint } from "./checkpoints.ts";
 import {
@@ -67,7 +68,7 @@ export async function executeStep(
     case "start":
       return await startClosedStandby(agent);
     case "cut_upstream":
-      return await cutUpstream(agent);
+      return await cutUpstream(agent, step.pledge);
     case "follow":
       return await followUpstream(agent, step.epoch, step.upstream);
     case "recover_from":
@@ -142,11 +143,17 @@ async function promoteAndAnnounce(
   agent: AgentState,
   timeline: Timeline,
 ): Promise<void> {
-  await promoteToTimeline(agent, timeline);
-  await Promise.all([
-    announcePromotion(agent, agent.durable.saved.epoch, timeline),
-    observeNode(agent),
-  ]);
+  const promoted = promoteToTimeline(agent, timeline);
+  const barrier = tryBarrier(agent, promoted);
+  try {
+    await promoted;
+    await Promise.all([
+      announcePromotion(agent, agent.durable.saved.epoch, timeline),
+      observeNode(agent),
+    ]);
+  } finally {
+    await barrier;
+  }
 }
 
 async function propose(

@@ -3,10 +3,11 @@ import {
   type PortState,
   probePort,
   readProcessStat,
+  sendSignal,
 } from "../../base/mod.ts";
 import type { Lsn } from "../cluster/mod.ts";
 import type { ServerObservation } from "../instance/mod.ts";
-import type { StandbyServer } from "../policy/mod.ts";
+import type { LocalView, StandbyServer } from "../policy/mod.ts";
 import type { WithDurable } from "./durable_state_store.ts";
 import { OBSERVE_TIMEOUT_MS } from "./latest_view.ts";
 import {
@@ -26,6 +27,8 @@ import {
 const BROKEN_AFTER_MS = 300;
 /** How long replay may be paused before the agent checks for insufficient settings. */
 const PAUSED_MS = 1000;
+/** How long after a grant a standby is urged to stream. */
+const HURRY_MS = 1000;
 const NOT_PAUSED: Since<boolean> = { value: false, sinceMs: 0 };
 
 /** A standby's replay at the last observation (R13). */
@@ -33,6 +36,8 @@ export interface WithReplay extends WithDurable, WithUpstream {
   readonly replay: {
     progress: ReplayProgress;
     paused: Since<boolean>;
+    /** The startup process, if it waited for WAL. */
+    waitingPid: number | null;
     /** The cached timeline of the WAL segment that holds `endLsn`. */
     timeline: { readonly endLsn: Lsn; readonly timeline: number };
   };
@@ -43,6 +48,7 @@ export function createReplayPart(): WithReplay["replay"] {
   return {
     progress: NO_REPLAY_PROGRESS,
     paused: NOT_PAUSED,
+    waitingPid: null,
     timeline: { endLsn: -1, timeline: 0 },
   };
 }
@@ -72,6 +78,7 @@ export async function observeStandby(
     () => readProcessStat(seen.startupPid ?? 0)?.state === "S",
   );
   replay.paused = noteValue(replay.paused, seen.replayPaused, nowMs);
+  replay.waitingPid = seen.startupWaits ? seen.startupPid : null;
   const endLsn = Math.max(receiveLsn, replayLsn);
   return {
     kind: "standby",
@@ -156,6 +163,22 @@ export async function resumeReplay(agent: WithReplay): Promise<void> {
     timeoutMs,
   });
   replay.paused = NOT_PAUSED;
+}
+
+/**
+ * When the old timeline's stream ends, the startup process sleeps for up to `wal_retrieve_retry_interval` before it
+ * asks for the new one, and the barrier waits as long. A signal ends that sleep.
+ */
+export function hurryStreaming(
+  { replay, options: { ports } }: WithReplay,
+  { server, saved, phaseMs }: LocalView,
+): void {
+  const { phase } = ports.state();
+  const isAwaited = phase.kind === "granted" && phaseMs < HURRY_MS &&
+    saved.upstream?.epoch === phase.epoch;
+  if (!isAwaited || server.kind !== "standby" || server.streaming) return;
+  if (replay.waitingPid !== null) sendSignal(replay.waitingPid, "SIGHUP");
+  replay.waitingPid = null;
 }
 
 /** Whether a paused replay is due for a check. If so, the wait for the next check begins. */

@@ -1,5 +1,5 @@
 import { delayToNextTick } from "../../base/mod.ts";
-import { plannedStopOf } from "../policy/mod.ts";
+import { isSealed, plannedStopOf } from "../policy/mod.ts";
 import type { WithDurable } from "./durable_state_store.ts";
 import type { WithObserved } from "./latest_view.ts";
 import { noteValue, type Since } from "./since.ts";
@@ -34,7 +34,9 @@ export function pollIntervalMs(agent: WithPolling): number {
   const { options, durable: { saved }, observed: { view }, polling } = agent;
   const { phase, mode, members } = options.ports.state();
   if (phase.kind === "sealing" || phase.kind === "granted") {
-    return ALARM_POLL_MS;
+    // The grant wakes a sealed member. Until then its observations would only take the processor from the others.
+    const isDone = view !== null && isSealed(options.ports.state(), view);
+    return isDone ? LATE_POLL_MS : ALARM_POLL_MS;
   }
   const stop = plannedStopOf(options.ports.state());
   if (stop?.members.includes(options.id)) return LATE_POLL_MS;

@@ -154,7 +154,7 @@ export async function promoteToTimeline(
   if (await tryPromoteWithLowerLimits(agent, timeline)) return;
   await instance.createFillerHistory(timeline);
   const timeoutMs = PROMOTE_TIMEOUT_MS;
-  await Promise.all([instance.promote({ timeoutMs }), holdGuard(agent)]);
+  await instance.promote({ timeoutMs, meanwhile: () => holdGuard(agent) });
   log("info", `Promoted to timeline ${timeline}`);
 }
 
@@ -167,6 +167,7 @@ export async function commitBarrier(
   agent: AgentState,
   rule: SyncRule,
   seeWaiting: boolean,
+  after?: Promise<void>,
 ): Promise<void> {
   const { instance, log } = agent.options;
   if (seeWaiting) {
@@ -179,7 +180,10 @@ export async function commitBarrier(
     log("info", "A commit was seen waiting under the placeholder name");
     await applySyncRule(agent, rule);
   }
-  const { lsn } = await instance.barrier({ timeoutMs: BARRIER_TIMEOUT_MS });
+  const { lsn } = await instance.barrier({
+    timeoutMs: BARRIER_TIMEOUT_MS,
+    after,
+  });
   await pollAgentCondition(agent, {
     what: `${rule.required} standbys hold the barrier`,
     timeoutMs: BARRIER_TIMEOUT_MS,

@@ -87,7 +87,10 @@ export async function startClosedStandby(agent: AgentState): Promise<void> {
 }
 
 /** Ends the stream for good, and sees the walreceiver gone: nothing is acknowledged after this (R12, T13). */
-export async function cutUpstream(agent: AgentState): Promise<void> {
+export async function cutUpstream(
+  agent: AgentState,
+  pledge = 0,
+): Promise<void> {
   const { instance } = agent.options;
   await resumeReplay(agent);
   await updateServerFiles(agent, { upstream: null });
@@ -107,7 +110,7 @@ export async function cutUpstream(agent: AgentState): Promise<void> {
       return goneChecks >= GONE_CHECKS;
     },
   });
-  await updateDurableState(agent, { upstream: null });
+  await updateDurableState(agent, { upstream: null, pledge });
 }
 
 /** Saves the epoch and upstream, then starts streaming (R15). */

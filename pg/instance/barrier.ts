@@ -34,17 +34,20 @@ async function terminate(
   }
 }
 
-/** R20: commits synchronously, and resolves when standbys have confirmed. */
+/** R20: commits synchronously, and resolves when standbys have confirmed. It connects before it awaits `after`. */
 export async function commitSynchronously(
   context: InstanceContext,
-  options: { readonly timeoutMs: number },
+  { timeoutMs, after }: {
+    readonly timeoutMs: number;
+    readonly after?: Promise<void> | undefined;
+  },
 ): Promise<{ lsn: Lsn }> {
-  const { timeoutMs } = options;
   const connection = await context.connections.open({
     timeoutMs,
     settings: SYNC_SETTINGS,
   });
   try {
+    await after;
     await connection.run(SYNC_COMMIT, [], timeoutMs);
     // The message's LSN precedes its commit record, so use the flush LSN.
     const rows = await connection.run<{ lsn: string }>(

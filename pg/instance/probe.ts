@@ -31,10 +31,10 @@ function isRefusal(error: unknown): boolean {
 }
 
 /** Opens a new connection, because an existing session works even if the postmaster is frozen (R9). */
-async function pingPostmaster(
+export async function pingPostmaster(
   context: InstanceContext,
   timeoutMs: number,
-): Promise<PingResult> {
+): Promise<"answered" | "refused" | "silent"> {
   let connection: Deno.UnixConn | null = null;
   const attempt = async (): Promise<PingResult> => {
     try {

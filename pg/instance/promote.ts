@@ -6,27 +6,21 @@ import { writeStandbySignal } from "./render.ts";
 /** T24: pg_promote's own wait looks ten times a second, which is too slow. */
 const PROMOTE_POLL_MS = 2;
 
-/** R19: promotes, and resolves when the server takes writes. */
+/** T37: a paused replay never ends, and with it the promotion. */
+const REQUEST = `
+select case when pg_catalog.pg_is_wal_replay_paused() then pg_catalog.pg_wal_replay_resume() end, pg_catalog.pg_promote(false)
+  from (select 1 where pg_catalog.pg_is_in_recovery() offset 0) as standby`;
+
+/** R19: promotes, and resolves when the server takes writes and `meanwhile` is done. */
 export async function promoteInstance(
   context: InstanceContext,
-  options: { readonly timeoutMs: number },
+  { timeoutMs, meanwhile }: {
+    readonly timeoutMs: number;
+    readonly meanwhile?: () => Promise<void>;
+  },
 ): Promise<void> {
-  const { timeoutMs } = options;
-  // T37: a paused replay never ends, and with it the promotion.
-  await context.connections.run(
-    "work",
-    `select case when pg_catalog.pg_is_wal_replay_paused() then pg_catalog.pg_wal_replay_resume() end
-       from (select 1 where pg_catalog.pg_is_in_recovery() offset 0) as standby`,
-    [],
-    timeoutMs,
-  );
-  await context.connections.run(
-    "work",
-    "select case when pg_catalog.pg_is_in_recovery() then pg_catalog.pg_promote(false) end",
-    [],
-    timeoutMs,
-  );
-  await untilPromoted(context, timeoutMs);
+  await context.connections.run("work", REQUEST, [], timeoutMs);
+  await Promise.all([untilPromoted(context, timeoutMs), meanwhile?.()]);
 }
 
 /** Resolves when the server takes writes; R25 holds again from then on. */

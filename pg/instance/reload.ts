@@ -4,6 +4,7 @@ import { InstanceError } from "./errors.ts";
 import { withoutPasswords } from "./hba_check.ts";
 import { INSTANCE_POLL_MS, type InstanceContext } from "./instance_context.ts";
 import { findPostmaster } from "./postmaster.ts";
+import { pingPostmaster } from "./probe.ts";
 
 const DEFAULT_RELOAD_TIMEOUT_MS = 5_000;
 /** If a reload takes longer than this, the files are checked for bad lines. */
@@ -42,6 +43,27 @@ interface Ordered {
   readonly timeoutMs: number;
 }
 
+const LOADED =
+  `select pg_catalog.pg_conf_load_time() > $1::pg_catalog.timestamptz as loaded, (${HBA_FAULT}) as fault`;
+
+/**
+ * The postmaster acts on a signal before it takes a later connection. So once it has answered one, it has reloaded
+ * and signalled its children, and an open session shows whether the files were valid. A new session costs far more.
+ */
+async function lookAtOpenSession(
+  context: InstanceContext,
+  { since, timeoutMs }: Ordered,
+): Promise<Loaded | null> {
+  if (await pingPostmaster(context, timeoutMs) !== "answered") return null;
+  const [seen] = await context.connections.run<Loaded>(
+    "control",
+    LOADED,
+    [since],
+    timeoutMs,
+  );
+  return seen?.loaded ? seen : null;
+}
+
 /** A new session has what the postmaster had loaded when it was forked. */
 async function lookAtNewSession(
   context: InstanceContext,
@@ -49,12 +71,7 @@ async function lookAtNewSession(
 ): Promise<Loaded | null> {
   const connection = await context.connections.open({ timeoutMs });
   try {
-    const rows = await connection.run<Loaded>(
-      `select pg_catalog.pg_conf_load_time() > $1::pg_catalog.timestamptz as loaded, (${HBA_FAULT}) as fault`,
-      [since],
-      timeoutMs,
-    );
-    const [seen] = rows;
+    const [seen] = await connection.run<Loaded>(LOADED, [since], timeoutMs);
     if (seen?.loaded) return seen;
     if (context.clock.nowMs() - atMs < ASK_AFTER_MS) return null;
     const bad = await findBadLines(connection, timeoutMs);
@@ -100,11 +117,12 @@ export async function reloadServer(
   const { now: since } = present(before, "answer");
   sendSignal(pid, "SIGHUP");
   const ordered = { since, atMs: context.clock.nowMs(), pid, timeoutMs };
-  const after = await pollUntil(() => lookAtNewSession(context, ordered), {
-    clock: context.clock,
-    timeoutMs,
-    everyMs: INSTANCE_POLL_MS,
-  });
+  const after = await lookAtOpenSession(context, ordered) ??
+    await pollUntil(() => lookAtNewSession(context, ordered), {
+      clock: context.clock,
+      timeoutMs,
+      everyMs: INSTANCE_POLL_MS,
+    });
   if (after === null) {
     throw new InstanceError(
       "timeout",

@@ -1,3 +1,4 @@
+import { readdir } from "node:fs/promises";
 import { join } from "node:path";
 import {
   type Lsn,
@@ -25,38 +26,44 @@ function walDir(context: InstanceContext): string {
   return join(context.dataDir, "pg_wal");
 }
 
-interface HistoryFile {
-  readonly timeline: number;
-  readonly path: string;
-  readonly isFiller: boolean;
+/** The history files of a directory. */
+interface HistoryFiles {
+  readonly timelines: ReadonlySet<number>;
+  /** The newest timeline with a real history file; 0 for none. */
+  readonly newestReal: number;
+  /** The fillers above it. */
+  readonly idle: readonly number[];
 }
 
-async function listHistory(context: InstanceContext): Promise<HistoryFile[]> {
-  const found: HistoryFile[] = [];
-  for await (const { name } of Deno.readDir(walDir(context))) {
-    const match = /^([0-9A-F]{8})\.history$/.exec(name);
-    if (match === null) continue;
-    const path = join(walDir(context), name);
-    const text = await readTextFileIfExists(path);
-    const isFiller = text !== null && FILLER_TEXT.startsWith(text);
-    found.push({ timeline: parseInt(match[1] ?? "", 16), path, isFiller });
+function historyPath(context: InstanceContext, timeline: number): string {
+  return join(walDir(context), historyFileName(timeline));
+}
+
+/** Reads only the newest files: each change of primary leaves some more. */
+async function listHistory(context: InstanceContext): Promise<HistoryFiles> {
+  const timelines = (await readdir(walDir(context)))
+    .filter((name) => /^[0-9A-F]{8}\.history$/.test(name))
+    .map((name) => parseInt(name, 16)).sort((a, b) => b - a);
+  const idle: number[] = [];
+  for (const timeline of timelines) {
+    const text = await readTextFileIfExists(historyPath(context, timeline));
+    if (text === null || !FILLER_TEXT.startsWith(text)) break;
+    idle.push(timeline);
   }
-  return found;
+  const newestReal = timelines[idle.length] ?? 0;
+  return { timelines: new Set(timelines), newestReal, idle };
 }
 
 /** The newest timeline in pg_control or in a real history file. */
 async function newestTimeline(
   context: InstanceContext,
-  files: readonly HistoryFile[],
+  { newestReal }: HistoryFiles,
 ): Promise<number> {
   const control = await readControl(context.dataDir);
   const known = typeof control === "string"
     ? []
     : [control.timeline, control.minRecoveryTimeline];
-  const real = files.filter(({ isFiller }) => !isFiller).map(({ timeline }) =>
-    timeline
-  );
-  return Math.max(1, ...known, ...real);
+  return Math.max(1, ...known, newestReal);
 }
 
 /** The newest timeline of the directory, whoever wrote it. */
@@ -74,7 +81,7 @@ async function layFiller(
   context: InstanceContext,
   timeline: number,
 ): Promise<void> {
-  const path = join(walDir(context), historyFileName(timeline));
+  const path = historyPath(context, timeline);
   const draft = `${path}.pgraft-new`;
   await removeIfThere(draft);
   await Deno.writeTextFile(draft, FILLER_TEXT, {
@@ -102,17 +109,16 @@ export async function createFillerHistory(
       `Timeline ${target} cannot be next in "${context.dataDir}", which is on ${newest}: choose a higher one, by ${MAX_FILLERS} at most`,
     );
   }
-  const taken = new Set(files.map(({ timeline }) => timeline));
-  for (const { timeline, path, isFiller } of files) {
-    if (isFiller && timeline >= target) await Deno.remove(path);
+  for (const timeline of files.idle) {
+    if (timeline >= target) await Deno.remove(historyPath(context, timeline));
   }
   const missing: number[] = [];
   for (let timeline = 2; timeline < target; timeline++) {
-    if (!taken.has(timeline)) missing.push(timeline);
+    if (!files.timelines.has(timeline)) missing.push(timeline);
   }
   // Concurrently, because writes are down. A filler truncated by a crash is still a comment.
   await Promise.all(missing.map((timeline) => layFiller(context, timeline)));
-  await syncPath(walDir(context));
+  if (missing.length > 0) await syncPath(walDir(context));
 }
 
 /**
@@ -125,13 +131,10 @@ export async function createFillerHistory(
 export async function removeFillerHistory(
   context: InstanceContext,
 ): Promise<void> {
-  const files = await listHistory(context);
-  const real = files.filter(({ isFiller }) => !isFiller);
-  const newest = Math.max(0, ...real.map(({ timeline }) => timeline));
-  const idle = files.filter(({ isFiller, timeline }) =>
-    isFiller && timeline > newest
-  );
-  for (const { path } of idle) await Deno.remove(path);
+  const { idle } = await listHistory(context);
+  for (const timeline of idle) {
+    await Deno.remove(historyPath(context, timeline));
+  }
   if (idle.length > 0) await syncPath(walDir(context));
 }
 
@@ -140,9 +143,7 @@ export async function readTimelineFork(
   context: InstanceContext,
   timeline: number,
 ): Promise<{ parent: number; switchLsn: Lsn } | null> {
-  const text = await readTextFileIfExists(
-    join(walDir(context), historyFileName(timeline)),
-  );
+  const text = await readTextFileIfExists(historyPath(context, timeline));
   const line = (text ?? "").split("\n").filter((each) => /^\s*\d/.test(each))
     .at(-1);
   const match = /^\s*(\d+)\s+([0-9A-Fa-f]+\/[0-9A-Fa-f]+)/.exec(line ?? "");
@@ -167,7 +168,7 @@ async function listSegments(
 ): Promise<Segment[]> {
   const perHigh = 2 ** 32 / segmentBytes;
   const found: Segment[] = [];
-  for await (const { name } of Deno.readDir(walDir(context))) {
+  for (const name of await readdir(walDir(context))) {
     const match = SEGMENT_NAME.exec(name);
     if (match === null) continue;
     const [timeline = 0, high = 0, low = 0] = match.slice(1, 4).map((part) =>

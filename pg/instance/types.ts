@@ -374,11 +374,15 @@ export interface Instance extends ClientAccess, SlotAccess {
   /** R9: the write probe. Never rejects. */
   probe(options: Timeout): Promise<ProbeResult>;
   /** R20: commits synchronously; resolves when standbys have confirmed, rejects at the deadline. */
-  barrier(options: Timeout): Promise<{ readonly lsn: Lsn }>;
+  barrier(
+    options: Timeout & { readonly after?: Promise<void> | undefined },
+  ): Promise<{ readonly lsn: Lsn }>;
   /** T8, R20: whether a synchronous commit was seen waiting. */
   isCommitWaiting(options: Timeout): Promise<boolean>;
-  /** R19: promotes, and resolves when the server takes writes. */
-  promote(options: Timeout): Promise<void>;
+  /** R19: promotes, and resolves when the server takes writes. `meanwhile` runs while PostgreSQL is busy with that. */
+  promote(
+    options: Timeout & { readonly meanwhile?: () => Promise<void> },
+  ): Promise<void>;
   /**
    * Like {@linkcode Instance.promote}, but restarts with `hot_standby` off, so that limits can go below those in
    * pg_control (T30).

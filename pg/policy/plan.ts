@@ -1,6 +1,7 @@
 import {
   type ClusterPhase,
   type ClusterState,
+  type Epoch,
   grantOf,
   isSameCopy,
   newestGrant,
@@ -29,7 +30,7 @@ export function plan(state: ClusterState, view: LocalView): AgentStep {
   }
   if (phase.kind === "founding") return planFounding(phase, view);
   if (phase.kind === "sealing" && view.saved.pledge < phase.epoch) {
-    return { kind: "pledge", epoch: phase.epoch };
+    return planPledge(state, view, phase.epoch);
   }
   if (view.job) return idle(`Under way: ${view.job.kind}`);
   const stranger = planUpgrade(state, view) ?? planForeignData(state, view);
@@ -51,6 +52,21 @@ export function plan(state: ClusterState, view: LocalView): AgentStep {
   return isSameCopy(grant.winner, localCopy(view))
     ? planPrimary(state, { phase, grant }, view)
     : planFollowing(state, { phase, grant }, view);
+}
+
+/** A standby that disconnects next syncs one file for both. It reports nothing as sealed before that (R12). */
+function planPledge(
+  state: ClusterState,
+  view: LocalView,
+  epoch: Epoch,
+): AgentStep {
+  const next = plan(state, {
+    ...view,
+    saved: { ...view.saved, pledge: epoch },
+  });
+  return next.kind === "cut_upstream" && view.failures === 0
+    ? { ...next, pledge: epoch }
+    : { kind: "pledge", epoch };
 }
 
 function planStopped({ id, server }: LocalView): AgentStep {

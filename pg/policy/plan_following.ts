@@ -59,12 +59,31 @@ export function planFollowing(
         { kind: "stop", mode: "immediate", why };
     }
     case "stopped":
-      return isDamaged(view) ? planClone(state, active, view) : {
-        kind: "start",
-      };
+      if (isDamaged(view)) return planClone(state, active, view);
+      return mayStartLater(state, active, view)
+        ? idle("Delaying the start while the winner takes over")
+        : { kind: "start" };
     case "standby":
       return planStandby(state, active, view, server);
   }
+}
+
+/** How long a stopped member leaves a shared machine or disk to a takeover that does not need it. */
+const TAKEOVER_PATIENCE_MS = 300;
+
+/** Whether enough other members have sealed to confirm the barrier. */
+function mayStartLater(
+  state: ClusterState,
+  { phase, grant }: ActiveEpoch,
+  { id, phaseMs }: LocalView,
+): boolean {
+  if (phase.kind !== "granted" || phaseMs >= TAKEOVER_PATIENCE_MS) return false;
+  const sealed = state.history.find(({ epoch }) => epoch === phase.epoch)
+    ?.sealed;
+  const others = (sealed ?? []).filter((one) =>
+    one.id !== id && one.id !== grant.winner.id && one.position !== null
+  );
+  return others.length >= Math.max(1, newestRule(state)?.required ?? Infinity);
 }
 
 /** How long a standby may fail to respond to its agent while a primary is open. */

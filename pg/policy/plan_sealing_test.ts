@@ -35,8 +35,13 @@ function planned(target: number | null = 2): ClusterState {
 }
 
 Deno.test("the pledge comes before everything else in an attempt, also beside a job (R11, R12)", () => {
+  // A standby's disconnection and pledge go into one write, unless that has failed.
+  assertEquals(plan(sealingState(), testView(2)), {
+    kind: "cut_upstream",
+    pledge: 2,
+  });
   const views: readonly LocalView[] = [
-    testView(2),
+    testView(2, { failures: 1 }),
     primaryTestView(),
     testView(3, { data: EMPTY, server: STOPPED, saved: { incarnation: null } }),
     testView(3, { job: { kind: "clone", epoch: 1 } }),
@@ -101,16 +106,16 @@ Deno.test("a planned end is in order, and standbys wait for it, for a while (R32
     plan(planned(), primaryTestView({ phaseMs, server, saved: { pledge: 2 } }));
   const modeOf = (step: AgentStep): string =>
     step.kind === "stop" ? step.mode : step.kind;
-  assertEquals(modeOf(old(1499, primaryServer())), "fast");
-  assertEquals(modeOf(old(1500, primaryServer())), "immediate");
+  assertEquals(modeOf(old(4999, primaryServer())), "fast");
+  assertEquals(modeOf(old(5000, primaryServer())), "immediate");
   assertEquals(modeOf(old(400, STOPPED)), "start");
   const target = (phaseMs: number, server = standby()): AgentStep["kind"] =>
     nextStepKind(
       planned(),
       testView(2, { phaseMs, server, saved: { pledge: 2 } }),
     );
-  assertEquals(target(1499), "idle");
-  assertEquals(target(1500), "cut_upstream");
+  assertEquals(target(4999), "idle");
+  assertEquals(target(5000), "cut_upstream");
   assertEquals(target(0, standby({ streaming: false })), "cut_upstream");
   const inOrder = primaryTestView({
     server: STOPPED,

@@ -32,7 +32,7 @@ Deno.test("a standby seals, wins, and has its is closed and replayed before it p
     slots: [],
   });
   const sealed = runPlan(sealingState(), before);
-  assertEquals(sealed.kinds, ["pledge", "cut_upstream"]);
+  assertEquals(sealed.kinds, ["cut_upstream"]);
   const granted = applyAccepted(sealed.state, grantCommand());
   const { kinds, state } = runPlan(granted, sealed.view);
   assertEquals(kinds, [

@@ -38,8 +38,11 @@ export type AgentStep =
   }
   /** Starts PostgreSQL as a closed standby without an upstream. */
   | { readonly kind: "start" }
-  /** Clears `primary_conninfo` and `restore_command`, and waits until the walreceiver is gone (R12). */
-  | { readonly kind: "cut_upstream" }
+  /**
+   * Clears `primary_conninfo` and `restore_command`, and waits until the walreceiver is gone. The write that records
+   * this may also hold the pledge (R12).
+   */
+  | { readonly kind: "cut_upstream"; readonly pledge?: Epoch }
   /** Saves the epoch and streams from a member. */
   | {
     readonly kind: "follow";
@@ -133,6 +136,12 @@ export const KEEPS_VIEW: readonly AgentStep["kind"][] = [
   "set_slots",
   "close",
 ];
+
+/** Whether the step writes the pledge, which needs no fresh observation. */
+export function isPledging(step: AgentStep): boolean {
+  return step.kind === "pledge" ||
+    step.kind === "cut_upstream" && step.pledge !== undefined;
+}
 
 /** Whether the step only waits for the next observation. */
 export function isWaiting({ kind }: AgentStep): boolean {

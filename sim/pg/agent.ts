@@ -4,6 +4,7 @@ import {
   type AgentStep,
   decide,
   isFenced,
+  isPledging,
   isWaiting,
   KEEPS_VIEW,
   type LocalView,
@@ -152,7 +153,7 @@ function* nextView(
     refreshSimObservation(agent, cached),
   );
   const holds = cached.isGood ||
-    plan(appliedSimState(sim, agent), again).kind === "pledge";
+    isPledging(plan(appliedSimState(sim, agent), again));
   return holds ? again : yield* observeAndReport(context);
 }
 

@@ -51,7 +51,7 @@ export function* performSimStep(
     case "start":
       return yield* start(context);
     case "cut_upstream":
-      return yield* cutUpstream(context);
+      return yield* cutUpstream(context, step.pledge);
     case "follow":
       return yield* follow(context, step.epoch, step.upstream, step.epoch);
     case "recover_from":
@@ -210,7 +210,7 @@ function* start(context: SimStepContext): SimCoroutine {
 }
 
 /** Stops the walreceiver, and only then records that the node has no upstream (R12). */
-function* cutUpstream(context: SimStepContext): SimCoroutine {
+function* cutUpstream(context: SimStepContext, pledge = 0): SimCoroutine {
   const { node, sim } = context;
   yield 1;
   node.disk.conninfo = null;
@@ -221,7 +221,7 @@ function* cutUpstream(context: SimStepContext): SimCoroutine {
     () => !node.proc?.conninfo && !node.proc?.receiver,
     "Ending the walreceiver",
   );
-  yield* saveSimState(context, { upstream: null });
+  yield* saveSimState(context, { upstream: null, pledge });
 }
 
 function* follow(

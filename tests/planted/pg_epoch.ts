@@ -21,6 +21,18 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     seeds: 200,
   },
   {
+    name: "pg_start_awaits_the_opening",
+    wrong:
+      "A stopped member delays its start until the opening, although the barrier needs it.",
+    standsFor: "R20",
+    edits: [{
+      file: "pg/policy/plan_following.ts",
+      old: "      return mayStartLater(state, active, view)\n",
+      new: `      return active.phase.kind === "granted"\n`,
+    }],
+    seeds: 60,
+  },
+  {
     name: "pg_roles_after_the_opening",
     wrong:
       "A winner makes the roles of members that its copy does not know only once it is open.",

@@ -36,7 +36,11 @@ export function effectOf(view: LocalView, step: AgentStep): LocalView {
     case "cut_upstream":
       return {
         ...view,
-        saved: { ...saved, upstream: null },
+        saved: {
+          ...saved,
+          upstream: null,
+          pledge: step.pledge ?? saved.pledge,
+        },
         server: { ...server, receiver: false, streaming: false },
       };
     case "set_slots":
