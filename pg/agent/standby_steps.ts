@@ -103,10 +103,10 @@ export async function cutUpstream(
     timeoutMs: CUT_TIMEOUT_MS,
     everyMs: POLL_MS,
     holds: async () => {
-      const mayReceive = await instance.mayReceive({
+      const isGone = await instance.finishReceiving({
         timeoutMs: OBSERVE_TIMEOUT_MS,
       });
-      goneChecks = mayReceive ? 0 : goneChecks + 1;
+      goneChecks = isGone ? goneChecks + 1 : 0;
       return goneChecks >= GONE_CHECKS;
     },
   });

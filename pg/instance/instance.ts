@@ -36,7 +36,7 @@ import { waitForPostmasterExit } from "./postmaster_exit.ts";
 import { runWriteProbe } from "./probe.ts";
 import { promoteInstance } from "./promote.ts";
 import { promoteWithLowerLimits } from "./promote_lower_limits.ts";
-import { mayReceive } from "./receiving.ts";
+import { finishReceiving } from "./receiving.ts";
 import { findRulesFault, reloadServer } from "./reload.ts";
 import { keepClosed, renderServerFiles, setPlaceholders } from "./render.ts";
 import { setReplicationRoles } from "./replication_role.ts";
@@ -94,7 +94,7 @@ export function createInstance(options: InstanceOptions): Instance {
     endOrphans: at(killOrphans),
     isStarved: at(isServerStarved),
     isOccupied: at(({ occupants }) => occupants.isAny()),
-    mayReceive: at(mayReceive),
+    finishReceiving: at(finishReceiving),
     observe: at(observeServer),
     query: async (text, params = [], how = {}) =>
       await query(await context(), text, params, how),

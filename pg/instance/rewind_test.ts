@@ -231,3 +231,20 @@ testRewind(
       }
     }),
 );
+
+Deno.test("finishReceiving() ends a walreceiver that waits at the end of a timeline (T39)", () =>
+  withKit(async (kit) => {
+    const { old, next } = await diverge(kit, (one) => writeRow(one, 3));
+    await old.instance.render(following(next, "a"));
+    await old.instance.start();
+    const receiver = async (): Promise<string | undefined> =>
+      (await old.instance.observe(LIMIT)).receiver?.status;
+    await untilInstance("it waits", async () => await receiver() === "waiting");
+    await old.instance.render(STANDALONE);
+    await old.instance.reload();
+    await untilInstance(
+      "it is gone",
+      () => old.instance.finishReceiving(LIMIT),
+    );
+    assertEquals(await receiver(), undefined);
+  }));

@@ -349,8 +349,8 @@ export interface Instance extends ClientAccess, SlotAccess {
       readonly of?: "settings";
     },
   ): Promise<string | null>;
-  /** Whether a standby receives, or may be about to: also while a walreceiver only starts (T13). */
-  mayReceive(options: Timeout): Promise<boolean>;
+  /** Terminates a walreceiver that only waits (T39). Returns whether none is left, and none starts (T13). */
+  finishReceiving(options: Timeout): Promise<boolean>;
   /** The postmaster that runs in the data directory, whoever started it. */
   postmaster(): Promise<Postmaster | null>;
   /** Resolves with true when the postmaster exits; with false at once if it cannot be watched. */

@@ -26,7 +26,7 @@ export const STAND_BUGS: readonly StandBug[] = [
     "  recordRendered",
   ], [
     "pg/agent/standby_steps.ts",
-    "mayReceive ? 0 : goneChecks + 1",
+    "isGone ? goneChecks + 1 : 0",
     "goneChecks + 1",
   ], [
     "pg/agent/observe_standby.ts",
