@@ -430,6 +430,23 @@ export const LATER_SCENARIOS: readonly SimScenario[] = [
     },
   },
   {
+    name: "R2, R29: the next primary dies while the former one is half rewound",
+    shape: THREE,
+    play: (cluster) => {
+      const old = cluster.primary();
+      cluster.isolate(old);
+      cluster.wait(500);
+      cluster.kill(old);
+      cluster.healLinks();
+      cluster.until("the second opens", () => cluster.openEpoch() > 1, 8000);
+      const [epoch, second] = [cluster.openEpoch(), cluster.primary()];
+      cluster.revive(old);
+      cluster.until("it loses its data", () => old.disk.marker !== null, 8000);
+      cluster.kill(second);
+      cluster.until("a third opens", () => cluster.openEpoch() > epoch, 15_000);
+    },
+  },
+  {
     name: "R29: no commit rests on a rewound copy before it is consistent",
     shape: THREE,
     play: (cluster) => {

@@ -355,6 +355,6 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
       new:
         "  if (saved.incarnation === null || saved.epoch !== -9) return false;",
     }],
-    seeds: 1500,
+    seeds: 10,
   },
 ];
