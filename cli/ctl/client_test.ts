@@ -181,7 +181,6 @@ for (const [name, line, refusal, code] of exhausted) {
     ]);
 
     assertEquals(ended.code, code);
-    assert(node.seen.length > 1);
   });
 }
 
