@@ -17,6 +17,7 @@ import {
 } from "../testing/postgres/mod.ts";
 import { writersOf } from "../testing/postgres/router_kit.ts";
 import {
+  OPEN_TRANSACTION_END,
   openTestSession,
   OVER_TLS,
   SESSION_PASSWORD,
@@ -45,7 +46,6 @@ const OBSTACLES = [
     "has a prepared statement",
   ],
   ["select nextval('numbers'), lastval()", "uses currval() or lastval()"],
-  ["begin", "does not end its transaction"],
 ] as const;
 
 async function anyStandby(cluster: PgCluster): Promise<PgNode> {
@@ -128,6 +128,8 @@ async function endsWhatCannotMove(cluster: PgCluster): Promise<void> {
     stuck.push([await open(user), words]);
     await primary.query(change);
   }
+  const busy = await open();
+  await busy.client.query("begin");
   // Half a message is a statement under way.
   using half = await Deno.connect({ hostname: "127.0.0.1", port: readWrite });
   await writeAll(half, startup("postgres", "postgres"));
@@ -137,7 +139,9 @@ async function endsWhatCannotMove(cluster: PgCluster): Promise<void> {
   const dryRun = await runCtl(cluster, "switchover --dry-run");
   assertStringIncludes(dryRun, "4 would move and 9 would end");
   for (const [, words] of OBSTACLES) assertStringIncludes(dryRun, words);
+  assertStringIncludes(dryRun, "does not end its transaction");
   await switchOverAndSettle(cluster);
+  assertMatch(await busy.ended(), OPEN_TRANSACTION_END);
   for (const [session, words] of stuck) {
     assertStringIncludes(await session.ended(), words);
   }

@@ -41,6 +41,10 @@ export const NODE_POSTGRES: {
   ) => NodePostgresClient;
 } = untypedPg;
 
+/** How an open transaction ends in a switchover: by the router, or by PostgreSQL if that hears of it sooner. */
+export const OPEN_TRANSACTION_END =
+  /does not end its transaction|due to administrator command/;
+
 /** A session of node-postgres that notes what its server says unasked. */
 export interface TestSession extends AsyncDisposable {
   readonly client: NodePostgresClient;

@@ -1,12 +1,12 @@
 // Needs Debian's python3-psycopg, libpostgresql-jdbc-java and default-jdk-headless. SWITCHOVERS sets their number.
-import { assertEquals, assertStringIncludes } from "@std/assert";
+import { assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { join } from "node:path";
-import { messageOf, pause, present, systemClock } from "../../base/mod.ts";
+import { messageOf, pause, systemClock } from "../../base/mod.ts";
 import { until } from "../../testing/nodes/mod.ts";
 import { runCtl } from "../../testing/postgres/live_ctl_kit.ts";
 import type { PgCluster } from "../../testing/postgres/mod.ts";
-import { routerOf } from "../../testing/postgres/router_kit.ts";
 import {
+  OPEN_TRANSACTION_END,
   openTestSession,
   OVER_TLS,
   SESSION_PASSWORD,
@@ -95,7 +95,7 @@ async function changeAgainAndAgain(cluster: PgCluster): Promise<void> {
       "1 × a session that does not end its transaction",
     );
     await switchOverAndSettle(cluster);
-    assertStringIncludes(await long.ended(), "does not end its transaction");
+    assertMatch(await long.ended(), OPEN_TRANSACTION_END);
   }
   await runCtl(cluster, "config set max_connections=320");
   await runCtl(cluster, "restart --all --yes");
@@ -151,10 +151,4 @@ Deno.test(`200 sessions of four drivers outlive ${SWITCHOVERS} switchovers and a
       "select client || ' ' || count(*) from turns group by client having count(*) = max(turn) and count(*) = count(distinct turn)",
     );
     assertEquals(told.flat().sort(), found.sort());
-    const routers = await Promise.all(cluster.nodes.map(routerOf));
-    const ended = routers.reduce(
-      (sum, one) => sum + present(one.ended["not_moved"], "a count"),
-      0,
-    );
-    assertEquals(ended, Math.ceil(SWITCHOVERS / LONG_TRANSACTION_EVERY));
   }));
