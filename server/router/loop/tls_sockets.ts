@@ -32,7 +32,7 @@ export interface TlsSockets extends Sockets {
 }
 
 interface TlsState {
-  library: Libssl | null;
+  libssl: Libssl | null;
   contexts: Readonly<Record<"server" | "client", Deno.PointerValue>> | null;
   /** By file descriptor. */
   readonly connections: Deno.PointerValue[];
@@ -52,7 +52,7 @@ function createContext({ symbols: ssl }: Libssl): Deno.PointerValue {
 
 /** As a client the router shows no certificate: a rule could take it for that of the session's role. */
 function useCertificates(tls: TlsState, files: RouterCertificates): void {
-  const library = tls.library ??= openLibssl();
+  const library = tls.libssl ??= openLibssl();
   const ssl = library.symbols;
   const path = (text: string): Uint8Array<ArrayBuffer> =>
     new TextEncoder().encode(`${text}\0`);
@@ -136,9 +136,9 @@ function handshake(
  * data waits where epoll does not see it.
  */
 export function withTls(plain: Sockets): TlsSockets {
-  const tls: TlsState = { library: null, contexts: null, connections: [] };
+  const tls: TlsState = { libssl: null, contexts: null, connections: [] };
   const { connections } = tls;
-  const library = (): Libssl => present(tls.library, "OpenSSL");
+  const library = (): Libssl => present(tls.libssl, "OpenSSL");
   return {
     ...plain,
     useCertificates: (files) => useCertificates(tls, files),
