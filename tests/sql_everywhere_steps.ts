@@ -115,6 +115,18 @@ function setting(
   );
 }
 
+/** An agent that reloads for its own reasons may read the files between two statements, so each name is awaited. */
+async function untilState(
+  node: PgNode,
+  name: string,
+  state: string,
+): Promise<void> {
+  await until(
+    async () => await setting(node, name, "state") === state || null,
+    { what: `pgraft.${name} is ${state} on node ${node.id}` },
+  );
+}
+
 /** Checks which settings `ALTER SYSTEM` and a reload can change. */
 export async function takesSettingsOver(cluster: PgCluster): Promise<void> {
   const { leader, other } = await leaderAndOther(cluster);
@@ -144,6 +156,7 @@ export async function takesSettingsOver(cluster: PgCluster): Promise<void> {
       { what: `node ${node.id} shows it` },
     );
   }
+  await untilState(other, "worker_interval", "refused");
   assertEquals(await setting(other, "log_level"), "info");
   assertMatch(
     await setting(other, "log_level", "reason") ?? "",
@@ -162,7 +175,6 @@ export async function takesSettingsOver(cluster: PgCluster): Promise<void> {
     /needs a restart/,
   );
   assertEquals(await setting(other, "snapshot_count"), "500");
-  assertEquals(await setting(other, "worker_interval", "state"), "refused");
   assertEquals(
     await sqlValue(other, "select pgraft_kv_put('forwarded', 'yes')"),
     "t",
@@ -182,22 +194,22 @@ async function refusesAndLeadsBack(
   await rowsOf(other, "alter system reset pgraft.forward_writes");
   await rowsOf(other, "alter system reset pgraft.log_level");
   await rowsOf(other, "select pg_reload_conf()");
-  await until(
-    async () =>
-      await setting(other, "heartbeat_interval", "state") === "refused" || null,
-    { what: "a heartbeat that does not fit is refused" },
-  );
+  await untilState(other, "heartbeat_interval", "refused");
   await until(
     async () => await setting(other, "forward_writes") === "off" || null,
     { what: "a reset leads back" },
   );
   assertEquals(await setting(other, "heartbeat_interval"), "150");
-  assertEquals(await setting(other, "log_level", "state"), "applied");
+  await untilState(other, "log_level", "applied");
   await rowsOf(other, "alter system set pgraft.heartbeat_interval = 100");
   await rowsOf(other, "alter system reset pgraft.node_id");
   await rowsOf(other, "select pg_reload_conf()");
-  await until(
-    async () => await setting(leader, "heartbeat_interval") === "100" || null,
-    { what: "the heartbeat is as before" },
-  );
+  for (const node of [other, leader]) {
+    await until(
+      async () =>
+        await sqlValue(node, "show pgraft.heartbeat_interval") === "100" &&
+          await setting(node, "heartbeat_interval") === "100" || null,
+      { what: `node ${node.id} has the former heartbeat` },
+    );
+  }
 }

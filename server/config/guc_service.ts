@@ -58,7 +58,10 @@ export interface GucServicePorts {
   timesFixed(): string | null;
   /** Puts new settings into effect. */
   apply(live: LiveSettings): void;
-  /** Reads `pgraft.*` from PostgreSQL's configuration files. The last value of each name wins. */
+  /**
+   * Reads the `pgraft.*` values that users set in PostgreSQL's configuration files. It leaves out pgraft's own
+   * defaults, which may be outdated and must not be taken for change requests.
+   */
   readFiles(): Promise<ReadonlyMap<string, string>>;
   /** Writes the defaults that PostgreSQL shows. Returns whether they changed. */
   writeFiles(settings: ReadonlyMap<string, string>): Promise<boolean>;
@@ -86,7 +89,7 @@ interface GucServiceState {
   readonly ports: GucServicePorts;
   readonly base: LiveSettings;
   live: LiveSettings;
-  /** The values last read from PostgreSQL's files; null before the first read. */
+  /** The users' values last read from PostgreSQL's files; null before the first read. */
   files: ReadonlyMap<string, string> | null;
   readonly refusals: Map<string, string>;
   cluster: RaftTimingSettings | null;
@@ -133,8 +136,6 @@ export function createGucService(ports: GucServicePorts): GucService {
     takeReloadRequest: () => {
       const pending = state.needsReload;
       state.needsReload = false;
-      // The files are about to be rewritten, and the next read must see the new ones.
-      if (pending) postponeRead(state);
       return pending;
     },
     prepare: () => write(state),
@@ -163,18 +164,17 @@ function scheduleRead(state: GucServiceState, delayMs: number): void {
   if (state.isStopped || state.readTimer) return;
   state.readTimer = state.ports.clock.after(delayMs, () => {
     state.readTimer = null;
-    // Until the reload the files hold old values, which must not be taken for change requests.
-    const isEarly = state.needsReload || state.ports.isBusy();
-    if (isEarly) scheduleRead(state, BUSY_DELAY_MS);
+    if (state.ports.isBusy()) scheduleRead(state, BUSY_DELAY_MS);
     else enqueue(state, () => read(state));
   });
 }
 
-function postponeRead(state: GucServiceState): void {
-  if (state.readTimer === null) return;
-  state.readTimer.cancel();
-  state.readTimer = null;
-  scheduleRead(state, BUSY_DELAY_MS);
+/** The default that PostgreSQL shows for a setting. */
+function defaultOf(
+  { written }: GucServiceState,
+  { name }: GucDefinition,
+): string | undefined {
+  return written.get(`${PREFIX}${name}`);
 }
 
 async function read(state: GucServiceState): Promise<void> {
@@ -185,8 +185,12 @@ async function read(state: GucServiceState): Promise<void> {
   const requested = { ...state.live };
   const pending: GucDefinition[] = [];
   for (const row of GUC_DEFINITIONS) {
-    const text = files.get(row.name);
-    if (text === undefined) continue;
+    const text = files.get(row.name) ??
+      (row.change.kind === "live" ? defaultOf(state, row) : undefined);
+    if (text === undefined) {
+      state.refusals.delete(row.name);
+      continue;
+    }
     const isNew = former !== null && former.get(row.name) !== text;
     if (row.change.kind === "cluster") {
       if (isNew && text !== formatGucValue(row.value(sourceOf(state)))) {
@@ -220,12 +224,8 @@ function applyLocalSetting(
     if (next !== now) LOG.info(`${PREFIX}${row.name} is ${next} now`);
     return;
   }
-  // An outdated default that pgraft itself wrote is not a change request.
-  if (text === now || text === state.written.get(`${PREFIX}${row.name}`)) {
-    state.refusals.delete(row.name);
-    return;
-  }
-  refuse(state, row, text, refusalReason(row));
+  if (text === now) state.refusals.delete(row.name);
+  else refuse(state, row, text, refusalReason(row));
 }
 
 function refusalReason({ change }: GucDefinition): string {
@@ -364,7 +364,8 @@ function isSame(
 function viewOf(state: GucServiceState, row: GucDefinition): SettingView {
   const { change } = row;
   const setting = formatGucValue(row.value(sourceOf(state)));
-  const fileSetting = state.files?.get(row.name) ?? null;
+  const fileSetting = state.files &&
+    (state.files.get(row.name) ?? defaultOf(state, row) ?? null);
   const reason = state.refusals.get(row.name) ??
     (change.kind === "inert"
       ? change.why

@@ -68,9 +68,6 @@ async function bench(): Promise<Bench> {
     isBusy: () => false,
   });
   await settings.prepare();
-  for (const [name, value] of written[0] ?? []) {
-    files.set(name.replace("pgraft.", ""), value);
-  }
   const reload = async (): Promise<void> => {
     settings.takeReloadRequest();
     settings.configurationLoaded();
@@ -100,7 +97,7 @@ Deno.test("a setting of the node is taken over at a reload, and led back by a re
   one.files.set("trace_enabled", "on");
   await one.reload();
   assertEquals(one.settings.live.traceEnabled, true);
-  one.files.set("trace_enabled", "off");
+  one.files.delete("trace_enabled");
   await one.reload();
   assertEquals(one.settings.live.traceEnabled, false);
   assertEquals(one.applied.length, 2);
@@ -212,21 +209,16 @@ Deno.test("what a server shows of before a promotion is not taken for a wish", a
   await one.settings.stop();
 });
 
-Deno.test("what the files still show between a promotion and the server's reload is nobody's wish", async () => {
+Deno.test("a time is proposed although this server's outdated default has the same value", async () => {
   const one = await bench();
   await one.reload();
-  one.group.isPrimary = true;
+  one.group.cluster = { heartbeatIntervalMs: 150, electionTimeoutMs: 1000 };
   one.settings.groupChanged();
-  one.clock.advance(600);
-  for (let turns = 0; turns < 20; turns++) await Promise.resolve();
-  // The files will show it once the agent comes to it; another reload comes first.
-  one.settings.configurationLoaded();
-  one.clock.advance(1000);
-  for (let turns = 0; turns < 20; turns++) await Promise.resolve();
-  assertEquals(viewOf(one, "is_primary").state, "applied");
-  one.files.set("is_primary", "on");
+  one.files.set("heartbeat_interval", "100");
   await one.reload();
-  assertEquals(viewOf(one, "is_primary").reason, null);
+  assertEquals(one.proposed, [
+    { heartbeatIntervalMs: 100, electionTimeoutMs: 1000 },
+  ]);
   await one.settings.stop();
 });
 

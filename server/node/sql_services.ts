@@ -57,6 +57,15 @@ export const NO_HOST: NodeHost = {
 /** The delay before a stop requested by SQL, so that the response is sent first. */
 const STOP_DELAY_MS = 50;
 
+/** The last value of each `pgraft.*` name in PostgreSQL's files, unless that is pgraft's own default. */
+const USERS_SETTINGS = `
+  select name, setting from (
+    select distinct on (1) pg_catalog.lower(name) as name, setting, sourcefile
+      from pg_catalog.pg_file_settings
+     where pg_catalog.lower(name) like 'pgraft.%'
+     order by 1, seqno desc) as last
+   where sourcefile not like '%/pgraft_parameters.conf'`;
+
 const LOG = logger("health");
 
 /** The dependencies of the SQL services besides the node. */
@@ -210,9 +219,7 @@ function settingsOf(
     readFiles: async () => {
       const rows = await local?.instance.query<
         { name: string; setting: string | null }
-      >(
-        "select pg_catalog.lower(name) as name, setting from pg_catalog.pg_file_settings where pg_catalog.lower(name) like 'pgraft.%' order by seqno",
-      ) ?? [];
+      >(USERS_SETTINGS) ?? [];
       return new Map(rows.map(({ name, setting }) => [
         name.slice("pgraft.".length),
         setting ?? "",
