@@ -120,3 +120,23 @@ export function formatDuration(durationMs: number): string {
   }
   return `${durationMs}ms`;
 }
+
+const ROUNDED_UNITS = ["kB", "MB", "GB", "TB"] as const;
+
+/**
+ * Formats a size with a rounded unit.
+ *
+ * @param bytes The size.
+ * @returns `512 B`, `1.5 MB`.
+ */
+export function formatRoundedBytes(bytes: number): string {
+  let amount = bytes;
+  let unit = "B";
+  for (const next of ROUNDED_UNITS) {
+    if (amount < 1024) break;
+    amount /= 1024;
+    unit = next;
+  }
+  const digits = unit === "B" || amount >= 100 ? 0 : 1;
+  return `${amount.toFixed(digits)} ${unit}`;
+}

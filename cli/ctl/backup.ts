@@ -1,3 +1,4 @@
+import { formatRoundedBytes } from "../../base/mod.ts";
 import {
   BACKUP_JOB_RESPONSE,
   BACKUP_RESPONSE,
@@ -11,7 +12,6 @@ import { flagOption, optionalArgument, requiredArgument } from "../options.ts";
 import { escapeLine } from "../style.ts";
 import { textType } from "../text_types.ts";
 import { CONFIRM_OPTIONS, mayProceed } from "./confirmation.ts";
-import { formatRoundedBytes } from "./postgres.ts";
 import { followWork, waitTimeoutOption } from "./progress.ts";
 import {
   ctlCommand,

@@ -1,3 +1,4 @@
+import { formatRoundedBytes } from "../../base/mod.ts";
 import { escapeLine } from "../style.ts";
 import {
   HISTORY_RESPONSE,
@@ -7,7 +8,7 @@ import type { CliCommand } from "../command.ts";
 import { EXIT } from "../exit_codes.ts";
 import { optionWithDefault } from "../options.ts";
 import { wholeNumberType } from "../text_types.ts";
-import { FAILOVER_PHASES, formatRoundedBytes } from "./postgres.ts";
+import { FAILOVER_PHASES } from "./postgres.ts";
 import { ctlCommand, type CtlSession } from "./session.ts";
 import {
   formatCell,

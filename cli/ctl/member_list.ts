@@ -1,4 +1,4 @@
-import { formatHostPort } from "../../base/mod.ts";
+import { formatHostPort, formatRoundedBytes } from "../../base/mod.ts";
 import {
   CLUSTER_RESPONSE,
   type ClusterJson,
@@ -9,7 +9,6 @@ import { EXIT } from "../exit_codes.ts";
 import { escapeLine } from "../style.ts";
 import {
   formatMemberNotes,
-  formatRoundedBytes,
   memberProblemLines,
   postgresCells,
   serviceLines,

@@ -1,3 +1,4 @@
+import { formatRoundedBytes } from "../../base/mod.ts";
 import type {
   ClusterJson,
   ExplainJson,
@@ -24,26 +25,6 @@ const STATE_STYLES: ReadonlyMap<string, TextStyle> = new Map([
   ["failed", "red"],
   ["sealed", "red"],
 ]);
-
-const UNITS = ["kB", "MB", "GB", "TB"] as const;
-
-/**
- * Formats a size with a rounded unit.
- *
- * @param bytes The size.
- * @returns `512 B`, `1.5 MB`.
- */
-export function formatRoundedBytes(bytes: number): string {
-  let amount = bytes;
-  let unit = "B";
-  for (const next of UNITS) {
-    if (amount < 1024) break;
-    amount /= 1024;
-    unit = next;
-  }
-  const digits = unit === "B" || amount >= 100 ? 0 : 1;
-  return `${amount.toFixed(digits)} ${unit}`;
-}
 
 /**
  * Formats a member's state as a table cell.

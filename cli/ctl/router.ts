@@ -1,7 +1,7 @@
+import { formatRoundedBytes } from "../../base/mod.ts";
 import { ROUTER_RESPONSE, type RouterJson } from "../../server/schemas/mod.ts";
 import { type CliCommand, type CommandGroup, defineGroup } from "../command.ts";
 import { EXIT } from "../exit_codes.ts";
-import { formatRoundedBytes } from "./postgres.ts";
 import { ctlCommand, type CtlSession, printSuccess } from "./session.ts";
 import { formatCell, tableLines } from "./table.ts";
 import { printOrWatch, WATCH_OPTION, type WatchOutput } from "./watch.ts";

@@ -1,3 +1,4 @@
+import { formatRoundedBytes } from "../../base/mod.ts";
 import { type SlotJson, SLOTS_RESPONSE } from "../../server/schemas/mod.ts";
 import type { CliCommand } from "../command.ts";
 import { CommandFailure, EXIT } from "../exit_codes.ts";
@@ -5,7 +6,6 @@ import { optionalArgument } from "../options.ts";
 import type { Paint } from "../style.ts";
 import { fitColumns, inspectMembers } from "./inspect.ts";
 import { NODE_TYPE } from "./node_names.ts";
-import { formatRoundedBytes } from "./postgres.ts";
 import { formatQuery } from "./query.ts";
 import { ctlCommand, printResult } from "./session.ts";
 import { tableLines } from "./table.ts";

@@ -1,3 +1,4 @@
+import { formatRoundedBytes } from "../../base/mod.ts";
 import {
   CLUSTER_RESPONSE,
   type ClusterJson,
@@ -10,11 +11,7 @@ import {
 } from "../../server/schemas/mod.ts";
 import { createPaint } from "../style.ts";
 import { fitColumns, inspectMembers } from "./inspect.ts";
-import {
-  formatMemberState,
-  formatRoundedBytes,
-  postgresCells,
-} from "./postgres.ts";
+import { formatMemberState, postgresCells } from "./postgres.ts";
 import { formatQuery } from "./query.ts";
 import type { CtlSession } from "./session.ts";
 import { slotLines } from "./slots.ts";

@@ -1,5 +1,5 @@
 import { stripVTControlCharacters } from "node:util";
-import { formatRoundedBytes } from "../ctl/postgres.ts";
+import { formatRoundedBytes } from "../../base/mod.ts";
 import { type TableCell, tableLines } from "../ctl/table.ts";
 import type { createPaint, TextStyle } from "../style.ts";
 import type { DemoNodeCondition, DemoNodePorts } from "./node.ts";
