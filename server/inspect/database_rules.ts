@@ -6,7 +6,7 @@ import {
   doctorWarning,
   wholeMegabytes,
 } from "./diagnosis.ts";
-import type { ClusterFacts } from "./facts.ts";
+import type { ClusterFacts, ExaminedMember } from "./facts.ts";
 
 /** About half of the age at which PostgreSQL refuses writes. */
 const MAX_XID_AGE = 1_000_000_000;
@@ -30,6 +30,11 @@ export function* diagnoseSlots(facts: ClusterFacts): Diagnoses {
       KEEP_SIZE,
     );
   }
+  yield* diagnoseRetainedWal(facts);
+}
+
+/** Slots that keep WAL for nobody, keep too much, or have lost some. */
+export function* diagnoseRetainedWal(facts: ClusterFacts): Diagnoses {
   for (const { id, name, database } of facts.members) {
     for (const slot of database?.slots ?? []) {
       // Nobody reads a copy, and only PostgreSQL can drop it.
@@ -71,9 +76,7 @@ export function* diagnoseSlots(facts: ClusterFacts): Diagnoses {
 
 /** Logical slots that a change of primary would lose. */
 function* diagnoseLogicalSlots(facts: ClusterFacts): Diagnoses {
-  const primary = facts.members.find(({ id }) =>
-    id === facts.cluster.primary?.id
-  );
+  const primary = primaryFactsOf(facts);
   if (!primary?.database) return;
   const options = clientOptions(facts, primary.id);
   for (const slot of primary.database.logicalSlots ?? []) {
@@ -102,32 +105,43 @@ function* diagnoseLogicalSlots(facts: ClusterFacts): Diagnoses {
   }
 }
 
+function primaryFactsOf(
+  { cluster, members }: ClusterFacts,
+): ExaminedMember | undefined {
+  return members.find(({ id }) => id === cluster.primary?.id);
+}
+
+/** Transaction IDs that are about to run out. */
+export function* diagnoseWraparound(facts: ClusterFacts): Diagnoses {
+  const primary = primaryFactsOf(facts);
+  const age = primary?.database?.oldestXidAge ?? 0;
+  if (!primary || age <= MAX_XID_AGE) return;
+  yield doctorProblem(
+    primary.name,
+    `The oldest transaction ID has the age ${age}; near 2 billion PostgreSQL refuses writes`,
+    `vacuumdb ${clientOptions(facts, primary.id)} --all`,
+  );
+}
+
+/** PostgreSQL's own archiver, which runs archive_command. */
+export function* diagnoseArchiver(facts: ClusterFacts): Diagnoses {
+  const primary = primaryFactsOf(facts);
+  if (!primary?.database?.isArchiveFailing) return;
+  yield doctorProblem(
+    primary.name,
+    "Archiving fails, so WAL piles up",
+    `pgraft ctl logs ${primary.id} --postgresql`,
+  );
+}
+
 /** What endangers the data on the primary. The standbys have the same catalog. */
 export function* diagnoseDatabase(facts: ClusterFacts): Diagnoses {
-  const primary = facts.members.find(({ id }) =>
-    id === facts.cluster.primary?.id
-  );
+  yield* diagnoseWraparound(facts);
+  yield* diagnoseArchiver(facts);
+  const primary = primaryFactsOf(facts);
   if (!primary?.database) return;
-  const {
-    id,
-    name,
-    database: { oldestXidAge, isArchiveFailing, weakCommits },
-  } = primary;
-  const options = clientOptions(facts, id);
-  if (oldestXidAge > MAX_XID_AGE) {
-    yield doctorProblem(
-      name,
-      `The oldest transaction ID has the age ${oldestXidAge}; near 2 billion PostgreSQL refuses writes`,
-      `vacuumdb ${options} --all`,
-    );
-  }
-  if (isArchiveFailing) {
-    yield doctorProblem(
-      name,
-      "Archiving fails, so WAL piles up",
-      `pgraft ctl logs ${id} --postgresql`,
-    );
-  }
+  const { weakCommits } = primary.database;
+  const options = clientOptions(facts, primary.id);
   for (const { role, database } of weakCommits) {
     const who = role === null ? "all" : quoteIdentifier(role);
     const where = database === null

@@ -6,13 +6,21 @@ import {
   diagnoseSettings,
   diagnoseVersions,
 } from "./cluster_rules.ts";
-import { diagnoseDatabase, diagnoseSlots } from "./database_rules.ts";
+import {
+  diagnoseArchiver,
+  diagnoseDatabase,
+  diagnoseRetainedWal,
+  diagnoseSlots,
+  diagnoseWraparound,
+} from "./database_rules.ts";
 import type { Diagnoses } from "./diagnosis.ts";
 import type { ClusterFacts } from "./facts.ts";
 import {
   diagnoseCertificates,
   diagnoseClocks,
+  diagnoseConnections,
   diagnoseDisks,
+  diagnoseExpiry,
   diagnoseLimits,
   diagnoseLinks,
 } from "./machine_rules.ts";
@@ -51,6 +59,26 @@ const CHECKS: readonly (readonly [
   ["database", diagnoseDatabase, "databases"],
   ["backups", diagnoseBackups, "state"],
 ];
+
+/** The rules for what gets worse by itself. The overview applies them all the time. */
+export const URGENT_RULES: Readonly<
+  Record<
+    | "disk"
+    | "wraparound"
+    | "connections"
+    | "archiver"
+    | "slot"
+    | "certificate",
+    (facts: ClusterFacts) => Diagnoses
+  >
+> = {
+  disk: diagnoseDisks,
+  wraparound: diagnoseWraparound,
+  connections: diagnoseConnections,
+  archiver: diagnoseArchiver,
+  slot: diagnoseRetainedWal,
+  certificate: diagnoseExpiry,
+};
 
 /** Applies all rules. It reads nothing but the facts. */
 export function diagnoseCluster(facts: ClusterFacts): DoctorJson {

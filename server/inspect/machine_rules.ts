@@ -101,13 +101,30 @@ export function* diagnoseClocks({ cluster, members }: ClusterFacts): Diagnoses {
   }
 }
 
+function doubleParameter(parameter: string, now: number): string {
+  return `pgraft ctl config set ${parameter}=${
+    2 * now
+  } && pgraft ctl restart --pending`;
+}
+
+/** Connections that are about to run out. */
+export function* diagnoseConnections({ members }: ClusterFacts): Diagnoses {
+  for (const { name, database } of members) {
+    if (database === null) continue;
+    const { connections, connectionLimit, maxConnections } = database;
+    if (connections < BUSY_SHARE * connectionLimit) continue;
+    yield (connections >= connectionLimit ? doctorProblem : doctorWarning)(
+      name,
+      `${connections} of ${connectionLimit} connections are in use`,
+      doubleParameter("max_connections", maxConnections),
+    );
+  }
+}
+
 /** Open files, connections and slots that are about to run out. */
-export function* diagnoseLimits({ members }: ClusterFacts): Diagnoses {
-  const raise = (parameter: string, now: number): string =>
-    `pgraft ctl config set ${parameter}=${
-      2 * now
-    } && pgraft ctl restart --pending`;
-  for (const { name, maxOpenFiles, database } of members) {
+export function* diagnoseLimits(facts: ClusterFacts): Diagnoses {
+  yield* diagnoseConnections(facts);
+  for (const { name, maxOpenFiles, database } of facts.members) {
     const needed = Math.max(
       MIN_OPEN_FILES,
       FILES_PER_CONNECTION * (database?.maxConnections ?? 0),
@@ -120,27 +137,20 @@ export function* diagnoseLimits({ members }: ClusterFacts): Diagnoses {
       );
     }
     if (database === null) continue;
-    const { connections, connectionLimit, slots, maxSlots } = database;
-    if (connections >= BUSY_SHARE * connectionLimit) {
-      yield (connections >= connectionLimit ? doctorProblem : doctorWarning)(
-        name,
-        `${connections} of ${connectionLimit} connections are in use`,
-        raise("max_connections", database.maxConnections),
-      );
-    }
+    const { slots, maxSlots } = database;
     if (slots.length >= BUSY_SHARE * maxSlots) {
       yield doctorWarning(
         name,
         `${slots.length} of ${maxSlots} replication slots are in use`,
-        raise("max_replication_slots", maxSlots),
+        doubleParameter("max_replication_slots", maxSlots),
       );
     }
   }
 }
 
-/** Certificates that expire soon, and ports without one. */
-export function* diagnoseCertificates({ members }: ClusterFacts): Diagnoses {
-  for (const { name, nowMs, certificates, withoutTls } of members) {
+/** Certificates that expire soon. */
+export function* diagnoseExpiry({ members }: ClusterFacts): Diagnoses {
+  for (const { name, nowMs, certificates } of members) {
     for (const { path, expiresAtMs } of certificates) {
       if (expiresAtMs - nowMs > EXPIRY_WARNING_DAYS * DAY_MS) continue;
       const when = `at ${new Date(expiresAtMs).toISOString()}`;
@@ -149,6 +159,13 @@ export function* diagnoseCertificates({ members }: ClusterFacts): Diagnoses {
         ? doctorProblem(name, `${path} expired ${when}`, renew)
         : doctorWarning(name, `${path} expires ${when}`, renew);
     }
+  }
+}
+
+/** Certificates that expire soon, and ports without one. */
+export function* diagnoseCertificates(facts: ClusterFacts): Diagnoses {
+  yield* diagnoseExpiry(facts);
+  for (const { name, withoutTls } of facts.members) {
     if (withoutTls.length === 0) continue;
     const sections = withoutTls.map((one) => `[${one}]`).join(", ");
     yield doctorWarning(
