@@ -93,6 +93,7 @@ export async function startAgent(options: AgentOptions): Promise<Agent> {
   const running = run(agent);
   const registering = keepRegistered(agent);
   return {
+    probeTotals: () => agent.probe.totals,
     wake: () => agent.waker.wake(),
     report(): void {
       expireView(agent);

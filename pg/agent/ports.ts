@@ -104,8 +104,16 @@ export interface AgentOptions {
   readonly log: InstanceLog;
 }
 
+/** The write probe's commits since the agent's start, and how long they took together without the standbys. */
+export interface ProbeTotals {
+  readonly commits: number;
+  readonly tookMs: number;
+}
+
 /** An agent that runs. */
 export interface Agent {
+  /** What the write probe has committed so far. */
+  probeTotals(): ProbeTotals;
   /** Triggers an observation at once. */
   wake(): void;
   /** Sends a report as soon as it can, also if the last observation is recent. */

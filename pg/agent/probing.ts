@@ -5,6 +5,7 @@ import {
   type ServerView,
   yieldsForFullDisk,
 } from "../policy/mod.ts";
+import type { ProbeTotals } from "./ports.ts";
 import type { WithReports } from "./report.ts";
 
 /** The interval of the write probe. Its WAL lets standbys treat silence as a failure (R7). */
@@ -31,6 +32,7 @@ export interface WithProbe extends WithReports {
     startedAtMs: number;
     /** When the last commit was made that k standbys are known to hold. */
     acknowledgedAtMs: number;
+    totals: ProbeTotals;
     /** The free space on the data disk; null if unknown. */
     freeBytes: number | null;
     /** Its last measurements. */
@@ -45,6 +47,7 @@ export function createProbePart(nowMs: number): WithProbe["probe"] {
     lsn: 0,
     startedAtMs: nowMs,
     acknowledgedAtMs: nowMs,
+    totals: { commits: 0, tookMs: 0 },
     failing: null,
     freeBytes: null,
     recentFreeBytes: [Infinity],
@@ -105,6 +108,10 @@ async function probeOnce(agent: WithProbe): Promise<void> {
     case "ok":
       probe.lsn = result.lsn;
       probe.startedAtMs = startedAtMs;
+      probe.totals = {
+        commits: probe.totals.commits + 1,
+        tookMs: probe.totals.tookMs + result.tookMs,
+      };
       probe.failing = yieldsForFullDisk(
           ports.state(),
           Math.max(...probe.recentFreeBytes),

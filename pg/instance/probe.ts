@@ -71,6 +71,7 @@ async function commit(
   context: InstanceContext,
   timeoutMs: number,
 ): Promise<ProbeResult> {
+  const startedAtMs = context.clock.nowMs();
   try {
     const rows = await context.connections.run<{ lsn: string | null }>(
       "probe",
@@ -81,7 +82,7 @@ async function commit(
     const lsn = parseLsn(rows[0]?.lsn ?? "");
     return lsn === null
       ? { kind: "alive", why: "It is a standby" }
-      : { kind: "ok", lsn };
+      : { kind: "ok", lsn, tookMs: context.clock.nowMs() - startedAtMs };
   } catch (error) {
     return judge(error);
   }

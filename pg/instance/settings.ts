@@ -16,7 +16,7 @@ type Login = Pick<InstanceContext, "options" | "passFile" | "login">;
 
 /** Fewer walsenders or slots than this do not serve a cluster and its clones. */
 const MIN_WAL_SENDERS = 10;
-/** pgraft keeps three connections and opens others for moments. */
+/** pgraft keeps four connections and opens others for moments. */
 const MIN_RESERVED_CONNECTIONS = 5;
 
 /** Settings that pgraft owns, with the reason: they come from its configuration or keep its promises. */

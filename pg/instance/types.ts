@@ -209,7 +209,7 @@ export interface ConfigurationView {
 
 /** What the write probe found (R9). */
 export type ProbeResult =
-  | { readonly kind: "ok"; readonly lsn: Lsn }
+  | { readonly kind: "ok"; readonly lsn: Lsn; readonly tookMs: number }
   | { readonly kind: "alive"; readonly why: string }
   | { readonly kind: "hung"; readonly why: string }
   | { readonly kind: "refused"; readonly why: string }

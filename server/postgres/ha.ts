@@ -10,6 +10,7 @@ import {
   type Agent,
   type AgentPorts,
   isManaged,
+  type ProbeTotals,
   startAgent,
 } from "../../pg/agent/mod.ts";
 import { type ClusterState, currentPrimary } from "../../pg/cluster/mod.ts";
@@ -80,6 +81,8 @@ export interface HighAvailability {
   receiveReport(data: Uint8Array): void;
   /** Records that a peer's process is up or gone. */
   presence(id: NodeId, present: boolean): void;
+  /** What the local write probe has committed; null on a witness. */
+  probeTotals(): ProbeTotals | null;
   /** Has the agent report, because the router's part has changed. */
   routerChanged(): void;
   stop(onStop: NodeConfig["postgresql"]["onStop"]): Promise<void>;
@@ -298,6 +301,7 @@ export async function startHa(options: HaOptions): Promise<HighAvailability> {
     reports,
     proposer,
     policyLoop,
+    probeTotals: () => parts.agent?.probeTotals() ?? null,
     clock,
     state,
     confirm: (patience) => raft.read(() => {}, patience),
