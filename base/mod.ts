@@ -32,6 +32,7 @@ export * from "./processes.ts";
 export * from "./random.ts";
 export * from "./raw_response.ts";
 export * from "./sequence_map.ts";
+export * from "./share_result.ts";
 export * from "./slab.ts";
 export * from "./socket_path.ts";
 export * from "./sql_quote.ts";

@@ -14,7 +14,7 @@ async function readSources(folder = ""): Promise<Array<[string, string]>> {
     const path = folder === "" ? entry.name : `${folder}/${entry.name}`;
     if (entry.name.startsWith(".") || NOT_SOURCES.has(entry.name)) continue;
     if (entry.isDirectory) found.push(...await readSources(path));
-    if (!entry.isFile || !entry.name.endsWith(".ts")) continue;
+    if (!entry.isFile || !/\.[jt]s$/.test(entry.name)) continue;
     found.push([path, await Deno.readTextFile(join(ROOT, path))]);
   }
   return found.sort();

@@ -1,4 +1,5 @@
 import { formatConfigSections } from "./config_sections.ts";
+import { CONFIRM_OPTIONS } from "./confirmation.ts";
 import { CONFIG_EDIT_COMMAND } from "./config_edit.ts";
 import {
   configChangeBody,
@@ -41,6 +42,7 @@ const BY_OPTIONS = {
   expect: valueOption(VERSION_TYPE, {
     help: "Fail unless this is the current version",
   }),
+  dryRun: CONFIRM_OPTIONS.dryRun,
 };
 
 function lineOf([name, text]: [string, string]): string {

@@ -12,6 +12,7 @@ import {
 } from "../../server/schemas/mod.ts";
 import { EXIT } from "../exit_codes.ts";
 import { escapeLine } from "../style.ts";
+import { mayProceed } from "./confirmation.ts";
 import { type CtlSession, printNote, printSuccess } from "./session.ts";
 
 /** Reads a version of the configuration; null for the current one. */
@@ -52,7 +53,11 @@ export async function submitConfigChange(
   session: CtlSession,
   path: string,
   body: object,
-  by: { readonly comment: string | null; readonly expect: number | null },
+  by: {
+    readonly comment: string | null;
+    readonly expect: number | null;
+    readonly dryRun?: boolean;
+  },
 ): Promise<number> {
   const { version: before } = await fetchConfig(session, null);
   const answer = await session.client.call(CONFIG_CHANGED_RESPONSE, {
@@ -63,8 +68,10 @@ export async function submitConfigChange(
       author: currentAuthor(session),
       comment: by.comment ?? "",
       expected_version: by.expect ?? before,
+      ...by.dryRun && { dry_run: true },
     },
-    isIdempotent: false,
+    isIdempotent: by.dryRun === true,
+    isLocal: by.dryRun === true,
     checkCommand: "pgraft ctl config history",
   });
   const lines = answer.changes.map(formatConfigChange);
@@ -74,6 +81,16 @@ export async function submitConfigChange(
       answer,
       "Nothing differs from what is in force",
     );
+    return EXIT.ok;
+  }
+  if (by.dryRun) {
+    const restarts = (answer.needs_restart ?? []).map((name) =>
+      `${name} takes effect after a restart.`
+    );
+    await mayProceed(session, { yes: false, dryRun: true }, [
+      ...lines,
+      ...restarts,
+    ]);
     return EXIT.ok;
   }
   const text = [

@@ -76,6 +76,22 @@ Deno.test("config set decides on the version that it saw", async () => {
   });
 });
 
+Deno.test("config set --dry-run has the node check the change, and says what needs a restart", async () => {
+  const node = fakeRoutes({
+    "GET /v1/config": CONFIG,
+    "POST /v1/config": { ...CONFIG, changes: CHANGES, needs_restart: ["port"] },
+  });
+  const { out, seen } = await ctl(
+    ["config", "set", "jit=off", "--dry-run"],
+    node,
+  );
+  assertEquals(
+    out,
+    `${SHOWN_CHANGES}port takes effect after a restart.\nDry run: nothing was changed.\n`,
+  );
+  assertStringIncludes(JSON.stringify(seen[1]?.body), '"dry_run":true');
+});
+
 Deno.test("config diff compares with what is in force", async () => {
   const { out } = await ctl(["config", "diff", "2"], NODE);
   assertEquals(

@@ -92,6 +92,8 @@ function deleteRoute(context: NodeContext): Route {
   return defineRoute({
     method: "DELETE",
     path: "/v1/backups/:backup",
+    isDryRun: (_body, query) =>
+      ["true", ""].includes(query.get("dry_run") ?? "false"),
     access: "administer",
     summary: "Delete a backup that no other needs",
     params: { backup: stringParameter("Its ID or name", { required: true }) },

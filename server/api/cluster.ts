@@ -233,6 +233,12 @@ function memberToJson(
   };
 }
 
+/** The members that this node has heard of lately, and itself. */
+export function reachableMembers(context: NodeContext): number[] {
+  return raftStatus(context).members.filter((one) => isReachable(context, one))
+    .map(({ id }) => id);
+}
+
 function isReachable(context: NodeContext, member: MemberStatus): boolean {
   if (member.id === context.id) return true;
   return member.active ?? (!member.gone && context.peer(member.id) !== null);

@@ -1,7 +1,9 @@
 import * as v from "valibot";
+import type { Instance } from "../../pg/instance/mod.ts";
 import type { Route, RouteResponse } from "../http/mod.ts";
 import {
   changeConfig,
+  checkConfigChange,
   type ConfigChange,
   configToJson,
   configVersionsToJson,
@@ -39,9 +41,14 @@ export const AUTHOR_FIELDS = {
   comment: v.optional(v.pipe(v.string(), v.maxLength(MAX_COMMENT_CHARS)), ""),
 };
 
-/** The authenticated caller of a change. */
-interface WithIdentity {
+const NEEDS_RESTART = `
+select name from pg_catalog.pg_settings
+where context = 'postmaster' and pg_catalog.lower(name) = any (pg_catalog.string_to_array($1, ' '))`;
+
+/** The authenticated caller of a change, and the PostgreSQL that a dry run asks. */
+interface ChangeContext {
   readonly by: CallerIdentity;
+  readonly instance: Instance | null;
 }
 
 /** The author for the history. The claimed name is unverified, so the authenticated caller is always included. */
@@ -73,6 +80,7 @@ export function parameterChangesOf(
 const CHANGE_FIELDS = {
   ...AUTHOR_FIELDS,
   expected_version: v.optional(v.pipe(v.number(), v.integer(), v.minValue(1))),
+  dry_run: v.optional(v.boolean(), false),
 };
 const CHANGE_BODY = v.strictObject({
   parameters: v.optional(PARAMETER_VALUES, {}),
@@ -89,6 +97,12 @@ const ROLLBACK_BODY = v.strictObject({
   ...CHANGE_FIELDS,
 });
 
+const DRY_RUN_TEXT = v.pipe(
+  v.string(),
+  v.parseJson(),
+  v.object({ dry_run: v.literal(true) }),
+);
+
 /** The routes of the configuration, which is the same for all members. */
 export function configRoutes(context: NodeContext): Route[] {
   const change = <B extends object>(
@@ -97,13 +111,14 @@ export function configRoutes(context: NodeContext): Route[] {
     body: RouteBody<B>,
     handle: (
       ha: HighAvailability,
-      body: B & WithIdentity,
+      body: B & ChangeContext,
     ) => Promise<RouteResponse>,
   ): Route =>
     defineRoute({
       method: "POST",
       path,
       access: "administer",
+      isDryRun: (text) => v.safeParse(DRY_RUN_TEXT, text).success,
       summary,
       body,
       answers: jsonAnswers(CONFIG_CHANGED_RESPONSE),
@@ -111,6 +126,7 @@ export function configRoutes(context: NodeContext): Route[] {
         handle(requireHaForChange(context, call), {
           ...body,
           by: call.identity,
+          instance: context.instance(),
         }),
     });
   return [
@@ -189,7 +205,7 @@ function showHistory(
 
 async function set(
   ha: HighAvailability,
-  body: v.InferOutput<typeof CHANGE_BODY> & WithIdentity,
+  body: v.InferOutput<typeof CHANGE_BODY> & ChangeContext,
 ): Promise<RouteResponse> {
   const parameters = parameterChangesOf(body.parameters);
   const cluster = parseClusterChanges(
@@ -208,7 +224,7 @@ async function set(
 
 async function rollback(
   ha: HighAvailability,
-  body: v.InferOutput<typeof ROLLBACK_BODY> & WithIdentity,
+  body: v.InferOutput<typeof ROLLBACK_BODY> & ChangeContext,
 ): Promise<RouteResponse> {
   await ha.confirm();
   // Cluster settings that the old version lacks keep their values.
@@ -227,24 +243,39 @@ async function rollback(
 async function put(
   ha: HighAvailability,
   request: Pick<ConfigChange, "parameters" | "replaces" | "cluster" | "hba">,
-  { by, author, comment, expected_version: expected }: WithIdentity & {
-    readonly author: string;
-    readonly comment: string;
-    readonly expected_version?: number | undefined;
-  },
+  body: ChangeContext & Omit<v.InferOutput<typeof ROLLBACK_BODY>, "version">,
 ): Promise<RouteResponse> {
-  const before = currentClusterConfig(ha.state());
-  const after = await changeConfig(ha, {
+  const change = {
     ...request,
-    author: formatConfigAuthor(by, author),
-    comment,
-    expectedVersion: expected ?? null,
-  });
+    author: formatConfigAuthor(body.by, body.author),
+    comment: body.comment,
+    expectedVersion: body.expected_version ?? null,
+  };
+  if (body.dry_run) return await preview(ha, change, body.instance);
+  const before = currentClusterConfig(ha.state());
+  const after = await changeConfig(ha, change);
   return respondWith(CONFIG_CHANGED_RESPONSE, {
     ...configToJson(ha, after),
     changes: diffParameters(
       flattenConfigVersion(before),
       flattenConfigVersion(after),
     ),
+  });
+}
+
+/** Answers with the version in force, and with what would change. */
+async function preview(
+  ha: HighAvailability,
+  change: ConfigChange,
+  instance: Instance | null,
+): Promise<RouteResponse> {
+  const { current, changes } = await checkConfigChange(ha, change);
+  const rows = await instance?.query<{ name: string }>(NEEDS_RESTART, [
+    changes.map(({ name }) => name).join(" "),
+  ], { connection: "waits" }).catch(() => null);
+  return respondWith(CONFIG_CHANGED_RESPONSE, {
+    ...configToJson(ha, current),
+    changes,
+    needs_restart: rows?.map(({ name }) => name) ?? null,
   });
 }

@@ -17,6 +17,7 @@ import type {
   ObservedState,
   Tracing,
 } from "../observe/mod.ts";
+import type { ClusterMonitor } from "../overview/mod.ts";
 import {
   type HighAvailability,
   type ServerFacts,
@@ -138,6 +139,8 @@ export interface NodeContext {
   instance(): Instance | null;
   /** Asks any member about its logs, sessions, slots or machine. */
   readonly askMember: AskMember;
+  /** The members' last measurements, and the charts. */
+  readonly monitor: ClusterMonitor;
   /** Counters of client activity. */
   readonly activity: ActivityRecorder;
   /** Resets all counters to 0. */

@@ -48,7 +48,13 @@ export interface RouteDefinition<P extends Parameters, Q extends Parameters, B>
   extends
     Pick<
       Route,
-      "method" | "path" | "access" | "anyContentType" | "isData" | "summary"
+      | "method"
+      | "path"
+      | "access"
+      | "anyContentType"
+      | "isData"
+      | "isDryRun"
+      | "summary"
     > {
   readonly params?: P;
   readonly query?: Q;

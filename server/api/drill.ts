@@ -45,7 +45,8 @@ export function drillRoute(context: NodeContext): Route {
       const { record, ...next } = await waitForEpochAfter(ha, epoch);
       return respondWith(DRILL_RESPONSE, {
         ...next,
-        record: record && historyRecordToJson(record),
+        record: record &&
+          historyRecordToJson(context.machine.cluster(), record),
         crashed: id,
         acknowledged_lsn: lsn,
       });

@@ -1,7 +1,11 @@
 import * as v from "valibot";
+import { shareResult } from "../../base/mod.ts";
 import type { Route } from "../http/mod.ts";
+import type { LocalSessions } from "../inspect/mod.ts";
+import { MAX_AUDIT_ENTRIES } from "../observe/mod.ts";
 import { hasRight, Problem, requireTimeLeft } from "../request/mod.ts";
 import {
+  AUDIT_RESPONSE,
   LOG_PAGE_RESPONSE,
   MAX_LOG_PAGE_LINES,
   type MemberJson,
@@ -9,7 +13,7 @@ import {
   SIGNAL_RESPONSE,
   SLOTS_RESPONSE,
 } from "../schemas/mod.ts";
-import { askEachMember } from "./ask_members.ts";
+import { askEachMember, type GatheredAnswers } from "./ask_members.ts";
 import { clusterToJson } from "./cluster.ts";
 import type { NodeContext } from "./context.ts";
 import {
@@ -24,6 +28,8 @@ import {
 } from "./define_route.ts";
 
 const DEFAULT_LINES = 50;
+/** Each look at the sessions opens a connection on every member, and many pages may look. */
+const SHARED_SESSIONS_MS = 1500;
 const MAX_PID = 2 ** 31 - 1;
 const MAX_START_CHARS = 32;
 
@@ -39,6 +45,7 @@ export function inspectRoutes(context: NodeContext): Route[] {
     logsRoute(context),
     slotsRoute(context),
     sessionsRoute(context),
+    auditRoute(context),
     signalRoute(
       context,
       "cancel",
@@ -110,6 +117,18 @@ function slotsRoute(context: NodeContext): Route {
 }
 
 function sessionsRoute(context: NodeContext): Route {
+  const gather = (
+    node: number | null,
+    pid: number | null,
+  ): Promise<GatheredAnswers<LocalSessions>> =>
+    askEachMember(
+      chosenMembers(context, node),
+      (id) => context.askMember(id, "sessions", { pid }),
+    );
+  const gatherShared = shareResult(async () => await gather(null, null), {
+    nowMs: () => context.nowMs(),
+    forMs: SHARED_SESSIONS_MS,
+  });
   return defineRoute({
     method: "GET",
     path: "/v1/sessions",
@@ -120,13 +139,15 @@ function sessionsRoute(context: NodeContext): Route {
       pid: optionalIntegerParameter(null, "Only this session", {
         max: MAX_PID,
       }),
+      shared: booleanParameter(
+        "Accept the answer that another caller got a moment ago; only without node and pid",
+      ),
     },
     answers: jsonAnswers(SESSIONS_RESPONSE),
-    handle: async ({ query: { node, pid } }, { identity }) => {
-      const { answers, missing } = await askEachMember(
-        chosenMembers(context, node),
-        (id) => context.askMember(id, "sessions", { pid }),
-      );
+    handle: async ({ query: { node, pid, shared } }, { identity }) => {
+      const { answers, missing } = shared && node === null && pid === null
+        ? await gatherShared()
+        : await gather(node, pid);
       const hidden = hasRight(identity, "administer")
         ? {}
         : { statement: null };
@@ -140,6 +161,37 @@ function sessionsRoute(context: NodeContext): Route {
         })),
         missing,
       });
+    },
+  });
+}
+
+function auditRoute(context: NodeContext): Route {
+  return defineRoute({
+    method: "GET",
+    path: "/v1/audit",
+    access: "administer",
+    summary: "Who did what, from the audit logs of all members",
+    query: {
+      limit: optionalIntegerParameter(DEFAULT_LINES, "The most calls", {
+        min: 1,
+        max: MAX_AUDIT_ENTRIES,
+      }),
+    },
+    answers: jsonAnswers(AUDIT_RESPONSE),
+    handle: async ({ query: { limit } }) => {
+      const { answers, missing } = await askEachMember(
+        clusterToJson(context).members,
+        (id) => context.askMember(id, "audit", { limit }),
+      );
+      const calls = answers.flatMap(({ answer, ...member }) =>
+        answer.map(({ atMs, summary, ...call }) => ({
+          ...member,
+          ...call,
+          at_ms: atMs,
+          request: summary,
+        }))
+      ).sort((a, b) => b.at_ms - a.at_ms).slice(0, limit);
+      return respondWith(AUDIT_RESPONSE, { calls, missing });
     },
   });
 }

@@ -27,6 +27,8 @@ import { logRoutes } from "./log.ts";
 import { membershipRoutes } from "./membership.ts";
 import { createMetricsPage } from "./metrics_page.ts";
 import { openapiRoute } from "./openapi.ts";
+import { overviewRoutes } from "./overview.ts";
+import { pageFileRoute, withPageAtRoot } from "./page.ts";
 import { patroniConfigRoutes } from "./patroni_config.ts";
 import { patroniScheduleRoutes } from "./patroni_schedule.ts";
 import { patroniStatusRoutes } from "./patroni_status.ts";
@@ -63,6 +65,8 @@ export {
   type RemoveMemberOptions,
   waitForNewLeader,
 } from "./membership.ts";
+export { monitorCluster } from "./overview.ts";
+export { memberOrigins } from "./page.ts";
 export { createPatroniMetrics } from "./patroni_metrics.ts";
 export { createRamdMetrics } from "./ramd_metrics.ts";
 export { readWithConsistency } from "./read_consistency.ts";
@@ -95,12 +99,14 @@ export function apiRoutes(
   };
   const routes = [
     ...healthRoutes(context, page.read),
-    ...roleRoutes(context),
+    ...roleRoutes(context).map((route) => withPageAtRoot(context, route)),
+    pageFileRoute(),
     ...etcdRoutes(context),
     ...etcdTransactionRoutes(context),
     ...etcdLeaseRoutes(context),
     ...etcdMemberRoutes(context),
     ...clusterRoutes(context),
+    ...overviewRoutes(context),
     ...membershipRoutes(context),
     ...haRoutes(context),
     ...scheduleRoutes(context),

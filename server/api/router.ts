@@ -44,6 +44,7 @@ export function routerRoutes(context: NodeContext): Route[] {
     defineRoute({
       method: "POST",
       path: "/v1/router/survey",
+      isDryRun: () => true,
       access: "operate",
       summary:
         "Ask the sessions of all routers whether they would outlive a switchover",

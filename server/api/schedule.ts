@@ -144,6 +144,7 @@ function dryRunRoute(context: NodeContext): Route {
   return defineRoute({
     method: "POST",
     path: "/v1/dry-run",
+    isDryRun: () => true,
     access: "operate",
     summary:
       "Check a switchover, restart, failover, drill or stop, and change nothing",
@@ -325,7 +326,8 @@ function describeAction(action: JobAction): string {
   return [action.kind, ...words].filter(Boolean).join(" ");
 }
 
-function jobToJson(
+/** A job, for the API. */
+export function jobToJson(
   { id, action, atMs, author, state, text, restarted }: ScheduledJob,
 ): JobJson {
   return {

@@ -75,3 +75,4 @@ export {
   verifyTls,
 } from "./tls_store.ts";
 export type { TlsIdentity, TlsSource } from "./tls_terminator.ts";
+export { allowMemberOrigins } from "./cross_origin.ts";

@@ -143,6 +143,8 @@ async function dispatch(
         from: from.kind === "tcp" ? from.host : "unix socket",
         call: `${request.method} ${path}`,
         request: state.body,
+        isDryRun: route.isDryRun?.(state.body, new URLSearchParams(search)) ??
+          false,
         outcome,
         tookMs,
         requestId,

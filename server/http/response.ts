@@ -6,6 +6,8 @@ export interface RouteResponse {
   readonly status: number;
   readonly contentType: string;
   readonly text: string;
+  /** Further headers of a body that is not streamed. */
+  readonly headers?: Readonly<Record<string, string>>;
   /** A streamed body, sent instead of `text`. */
   readonly stream?: ReadableStream<Uint8Array>;
 }
@@ -32,6 +34,7 @@ export function toHttpResponse(
     headers: {
       "content-type": answer.contentType,
       "x-request-id": requestId,
+      ...answer.headers,
     },
   });
 }

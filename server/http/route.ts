@@ -67,6 +67,8 @@ export interface Route {
    * @default {false}
    */
   readonly isData?: boolean;
+  /** Whether a call only checks a change. The audit log says so. */
+  readonly isDryRun?: (body: string, query: URLSearchParams) => boolean;
   /** Accepts any content type, as etcd's gateway does, unless the client is a browser. */
   readonly anyContentType?: boolean;
   /** A one-line description. */

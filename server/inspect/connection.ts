@@ -50,15 +50,28 @@ async function lend<T>(
 ): Promise<T> {
   const connection = await instance.open({ timeoutMs: QUERY_TIMEOUT_MS });
   try {
-    return await use(async (text, params = []) => {
-      const rows = await connection.run<{ json: string }>(
-        `select pg_catalog.row_to_json(r)::pg_catalog.text as json from (${text}) as r`,
-        params,
-        QUERY_TIMEOUT_MS,
-      );
-      return rows.map(({ json }) => JSON.parse(json));
-    });
+    return await use(
+      jsonQueryOf((text, params) =>
+        connection.run(text, params, QUERY_TIMEOUT_MS)
+      ),
+    );
   } finally {
     await connection.end();
   }
+}
+
+/** Makes an {@linkcode InspectQuery} of a function that runs a statement. */
+export function jsonQueryOf(
+  run: (
+    text: string,
+    params: readonly unknown[],
+  ) => Promise<{ readonly json: string }[]>,
+): InspectQuery {
+  return async (text, params = []) => {
+    const rows = await run(
+      `select pg_catalog.row_to_json(r)::pg_catalog.text as json from (${text}) as r`,
+      params,
+    );
+    return rows.map(({ json }) => JSON.parse(json));
+  };
 }

@@ -4,8 +4,13 @@
  * @module
  */
 export * from "./catalog.ts";
-export { createInspectConnection, type InspectQuery } from "./connection.ts";
-export { diagnoseCluster } from "./doctor.ts";
+export {
+  createInspectConnection,
+  type InspectQuery,
+  jsonQueryOf,
+} from "./connection.ts";
+export { diagnoseCluster, URGENT_RULES } from "./doctor.ts";
+export type { Diagnoses } from "./diagnosis.ts";
 export type * from "./facts.ts";
 export { gatherMachineFacts, queryDatabaseFacts } from "./gather.ts";
 export {
@@ -30,3 +35,4 @@ export {
 } from "./sessions.ts";
 export { type LocalSlot, querySlots } from "./slots.ts";
 export * from "./router_queries.ts";
+export * from "./vitals.ts";

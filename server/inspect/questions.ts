@@ -1,15 +1,18 @@
 import type {
+  ChartSampleJson,
   DatabasesJson,
   LogPageJson,
   SignalJson,
   UsersJson,
 } from "../schemas/mod.ts";
+import type { AuditEntry } from "../observe/mod.ts";
 import type { SessionSurvey } from "../router/mod.ts";
 import type { CatalogChange } from "./catalog.ts";
 import type { MemberFacts } from "./facts.ts";
 import type { LogPageRequest } from "./logs.ts";
 import type { LocalSessions, SignalTarget } from "./sessions.ts";
 import type { LocalSlot } from "./slots.ts";
+import type { MemberVitals } from "./vitals.ts";
 
 /** What one member can ask another: the input and the answer. Both travel as JSON between versions. */
 export interface MemberQuestions {
@@ -25,6 +28,11 @@ export interface MemberQuestions {
   /** For a drill. Returns the position of the last confirmed commit. */
   crash: [{ readonly epoch: number }, string];
   facts: [null, MemberFacts];
+  vitals: [null, MemberVitals];
+  /** For a node that has just started, and so has none of the last hour. */
+  samples: [null, readonly ChartSampleJson[]];
+  /** The newest calls of the audit log. */
+  audit: [{ readonly limit: number }, readonly AuditEntry[]];
   /** The next three are asked by routers. */
   verifier: [{ readonly user: string }, string | null];
   flush_position: [{ readonly epoch: number }, number | null];

@@ -36,7 +36,7 @@ export interface SignalTarget {
 }
 
 /** The session with the PID $1, or all for null. The agent's are left out; only the local superuser can pass for it. */
-const ACTIVITY = `(
+export const CLIENT_ACTIVITY = `(
 select *, extract(epoch from backend_start)::pg_catalog.text as session_start,
   extract(epoch from query_start)::pg_catalog.text as statement_start,
   coalesce(wait_event = 'SyncRep', false) as waits_for_standbys
@@ -44,7 +44,8 @@ from pg_catalog.pg_stat_get_activity($1::int)
 where backend_type in ('client backend', 'autovacuum worker')
   and (application_name = 'pgraft' and client_port = -1 and pg_catalog.pg_get_userbyid(usesysid) = session_user) is not true) as activity`;
 
-function millisecondsSince(column: string): string {
+/** SQL for the age of a time. */
+export function millisecondsSince(column: string): string {
   return `(1000 * extract(epoch from greatest(pg_catalog.now(), ${column}) - ${column}))::bigint`;
 }
 
@@ -61,7 +62,7 @@ with listed as (
     wait_event_type || ':' || wait_event as wait, waits_for_standbys,
     case when wait_event_type = 'Lock' then (pg_catalog.pg_blocking_pids(pid))[:${MAX_BLOCKERS}] else '{}' end as blocked_by,
     session_start, statement_start, query as statement
-  from ${ACTIVITY})
+  from ${CLIENT_ACTIVITY})
 select *, pid in (select pg_catalog.unnest(blocked_by) from listed) as blocking, pg_catalog.count(*) over () as total
 from listed
 order by blocking desc, state = 'idle', state_ms desc, pid limit ${MAX_SESSIONS}`;
@@ -78,12 +79,12 @@ select case when waits_for_standbys then 'waits_for_standbys'
     or xact_start is null
     or pg_catalog.now() - greatest(query_start, xact_start) < '${MIN_CANCEL_AGE_MS} ms' then 'may_commit'
   when pg_catalog.pg_cancel_backend(pid) then 'sent' else 'gone' end as verdict, waits_for_standbys
-from ${ACTIVITY} where statement_start = $2`;
+from ${CLIENT_ACTIVITY} where statement_start = $2`;
 
 /** T2: a terminated session acknowledges nothing, so this is safe at any moment. */
 const TERMINATE = `
 select case when pg_catalog.pg_terminate_backend(pid) then 'sent' else 'gone' end as verdict, waits_for_standbys
-from ${ACTIVITY} where session_start = $2`;
+from ${CLIENT_ACTIVITY} where session_start = $2`;
 
 const SIGNALS = {
   cancel: { send: CANCEL, lasts: "statement_start = $2 and state = 'active'" },
@@ -142,7 +143,7 @@ export async function signalSession(
     const detail = `Session ${pid} ${REFUSALS[attempt.verdict]}`;
     throw new Problem("conflict", detail);
   }
-  const remains = `select pid from ${ACTIVITY} where ${lasts}`;
+  const remains = `select pid from ${CLIENT_ACTIVITY} where ${lasts}`;
   const ended = await pollUntil(
     async () => (await query(remains, [pid, start])).length === 0 || null,
     { clock, ...END_WAIT },

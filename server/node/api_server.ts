@@ -5,9 +5,15 @@ import {
   systemClock,
   withTimeout,
 } from "../../base/mod.ts";
-import { apiRoutes, type NodeContext, type WatchHub } from "../api/mod.ts";
+import {
+  apiRoutes,
+  memberOrigins,
+  type NodeContext,
+  type WatchHub,
+} from "../api/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
 import {
+  allowMemberOrigins,
   BODY_TIMEOUT_MS,
   createHttpRouteTable,
   createRequestHandler,
@@ -19,6 +25,7 @@ import {
   type ShortRoutes,
 } from "../http/mod.ts";
 import { type AuditLog, logger } from "../observe/mod.ts";
+import { isMemberOrigin } from "../page/mod.ts";
 import { serveSocket, type SocketServer } from "./api_socket.ts";
 import { logTlsFailures } from "./certificates.ts";
 import type { Node } from "./node.ts";
@@ -118,12 +125,16 @@ export async function serveApi(
   const clock = systemClock();
   const bodies = createDeadlines(clock, BODY_TIMEOUT_MS);
   const handler = createApiHandler(node, context, parts, load, bodies);
+  const forBrowsers = allowMemberOrigins(
+    handler,
+    (origin) => isMemberOrigin(origin, memberOrigins(context)),
+  );
   const server = await openHttpListener({
     where: { host, port },
     handler: (request, { remoteAddr: { hostname } }) =>
-      handler(request, { kind: "tcp", host: hostname }),
+      forBrowsers(request, { kind: "tcp", host: hostname }),
     // A request's span comes from Deno's server.
-    ...(node.tracing ? {} : { shortRoutes: shortRoutesOf(handler) }),
+    ...(node.tracing ? {} : { shortRoutes: shortRoutesOf(forBrowsers) }),
     limits: HTTP_LISTENER_LIMITS,
     clock,
     tls: credentials.certificates.api,

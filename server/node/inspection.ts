@@ -16,7 +16,6 @@ import {
   changeCatalog,
   createInspectConnection,
   type DatabaseFacts,
-  gatherMachineFacts,
   type LinkFacts,
   type MemberAnswers,
   type MemberFacts,
@@ -30,15 +29,17 @@ import {
   signalSession,
   watchForCancelledWait,
 } from "../inspect/mod.ts";
-import type { RecentLogEvent } from "../observe/mod.ts";
+import type { AuditEntry, RecentLogEvent } from "../observe/mod.ts";
 import {
   askPeer,
   type BootstrapPeer,
   queryBootstrapState,
 } from "../peers/mod.ts";
 import { Problem } from "../request/mod.ts";
+import type { ChartSampleJson } from "../schemas/mod.ts";
 import { hasJoined, type Node } from "./node.ts";
 import { createRouterAnswers } from "./routing.ts";
+import { createVitalsMeter, measureMachine } from "./vitals.ts";
 
 const PROBE_TIMEOUT_MS = 2000;
 /** Longer than a member waits for its PostgreSQL, so that it can still say that this hangs. */
@@ -70,10 +71,17 @@ function queryableInstance(node: Node): Instance {
   );
 }
 
+/** What a node remembers of its recent past. */
+export interface NodeRecords {
+  recentLogs(): readonly RecentLogEvent[];
+  auditedChanges(): readonly AuditEntry[];
+  samples(): readonly ChartSampleJson[];
+}
+
 /** Creates a node's answers to the questions of operators. */
 export function createMemberAnswers(
   node: Node,
-  recentLogs: () => readonly RecentLogEvent[],
+  { recentLogs, auditedChanges, samples }: NodeRecords,
 ): MemberAnswers {
   const serverLog = join(node.config.node.dataDir, "run", "server.log");
   const run = Date.now().toString(36);
@@ -110,6 +118,12 @@ export function createMemberAnswers(
       );
     },
     slots: () => connected(querySlots),
+    vitals: createVitalsMeter(
+      node,
+      (...asked) => connected((query) => query(...asked)),
+    ),
+    samples: () => Promise.resolve(samples()),
+    audit: ({ limit }) => Promise.resolve(auditedChanges().slice(-limit)),
     ...createRouterAnswers(node),
     facts: () =>
       gatherFacts(
@@ -123,21 +137,15 @@ async function gatherFacts(
   node: Node,
   queryDatabase: () => Promise<DatabaseFacts | null>,
 ): Promise<MemberFacts> {
-  const { config, version, resources, credentials: { certificates } } = node;
-  const [links, database] = await Promise.all([
+  const [links, database, machine] = await Promise.all([
     probeLinks(node),
     queryDatabase().then(
       (database) => ({ database, databaseError: null }),
       (error) => ({ database: null, databaseError: messageOf(error) }),
     ),
-    resources.refresh(),
+    measureMachine(node),
   ]);
-  const machine = await gatherMachineFacts(config, resources.disks(), {
-    raft: certificates.peers?.expiresAt() ?? null,
-    api: certificates.api?.expiresAt() ?? null,
-    postgresql: resources.certificateExpiresAt(),
-  });
-  return { version, ...machine, links, ...database };
+  return { version: node.version, ...machine, links, ...database };
 }
 
 function peersOf(node: Node): BootstrapPeer[] {

@@ -17,6 +17,8 @@ import {
   availabilityOf,
   backupsToJson,
   createWatchHub,
+  monitorCluster,
+  type NodeContext,
   type WatcherView,
 } from "../api/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
@@ -26,6 +28,7 @@ import {
   logger,
   type LogLevelControl,
 } from "../observe/mod.ts";
+import { createClusterMonitor } from "../overview/mod.ts";
 import { runScheduledJobs, startHa } from "../postgres/mod.ts";
 import {
   CLUSTER_PROTOCOL,
@@ -134,10 +137,11 @@ async function startWith(
 ): Promise<RunningNode> {
   const { node, isEmpty } = await openNode(config, version, keys);
   const serving = await startServices(node, host, () => void endOnce(null));
-  const { recorder, sqlServices, api, logLevel } = serving;
+  const { recorder, sqlServices, api, context } = serving;
   node.metrics.start();
   startEventPolling(node, recorder);
   const upkeep = runUpkeep(node);
+  const monitoring = monitorCluster(context);
   const listening = sqlServices.listen();
   const entering = listening.then(() =>
     bootstrapAndStartRaft(node, recorder, isEmpty)
@@ -152,6 +156,8 @@ async function startWith(
     await listening.catch(() => {});
     await Promise.all([api.stop(), sqlServices.stop(), upkeep]);
     await stopParts(node, onStop);
+    // A question to a frozen member has ended with the transport.
+    await monitoring;
     await closeCredentials(keys);
     node.metrics.stop();
     ended.resolve(error);
@@ -167,8 +173,8 @@ async function startWith(
   });
   return {
     api: { host: api.host, port: api.port },
-    logLevel,
-    describe: serving.describe,
+    logLevel: context.logLevel,
+    describe: () => serviceStatus(context),
     ended: ended.promise,
     async stop(options): Promise<void> {
       if (options?.withPostgres) onStop = "stop";
@@ -183,11 +189,10 @@ async function startWith(
 
 /** The services that serve clients and record events. */
 interface NodeServices {
-  readonly logLevel: LogLevelControl;
+  readonly context: NodeContext;
   readonly recorder: EventRecorder;
   readonly sqlServices: SqlServices;
   readonly api: ApiServer;
-  readonly describe: () => string;
 }
 
 async function startServices(
@@ -198,8 +203,14 @@ async function startServices(
   const { log } = node.config;
   const recorder = createNodeEventRecorder(node);
   const audit = createAuditLog(log.audit);
-  node.answers = createMemberAnswers(node, host.recentLogs);
+  const monitor = createClusterMonitor(() => Date.now());
+  node.answers = createMemberAnswers(node, {
+    recentLogs: host.recentLogs,
+    auditedChanges: audit.changes,
+    samples: monitor.samples,
+  });
   const context = createNodeContext(node, {
+    monitor,
     askMember: createAskMember(node, node.answers),
     reloadConfig: host.reloadConfig,
     auditEntries: audit.recent,
@@ -219,8 +230,7 @@ async function startServices(
     const api = await serveApi(node, context, { audit, hub, renderMetrics });
     const { host, port } = api;
     LOG.info("Serving the API", { address: `${host}:${port}` });
-    const describe = (): string => serviceStatus(context);
-    return { logLevel: context.logLevel, recorder, sqlServices, api, describe };
+    return { context, recorder, sqlServices, api };
   } catch (error) {
     await sqlServices.stop();
     await stopParts(node);

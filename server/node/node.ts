@@ -395,7 +395,7 @@ function logDiskFull(full: boolean): void {
 }
 
 /** The local PostgreSQL while it is open or streams. A scrape stays out of a start, a stop and a takeover. */
-function servingInstance(
+export function servingInstance(
   { config, ha, local, stopping }: Node,
 ): LocalPostgres["instance"] | null {
   if (!ha || !local || stopping.signal.aborted) return null;

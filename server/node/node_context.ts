@@ -17,8 +17,11 @@ import { advertisedRaftAddress, type Node } from "./node.ts";
 const CLOCK = systemClock();
 
 /** The parts of the API context that are created outside the node. */
-export interface NodeControls
-  extends Pick<NodeContext, "reloadConfig" | "auditEntries" | "askMember"> {
+export interface NodeControls extends
+  Pick<
+    NodeContext,
+    "reloadConfig" | "auditEntries" | "askMember" | "monitor"
+  > {
   readonly logLevel: LogLevelControl;
   readonly picture: () => ObservedState;
 }

@@ -20,10 +20,12 @@ select pg_catalog.json_build_object(
         then pg_catalog.pg_last_wal_replay_lsn() else pg_catalog.pg_current_wal_lsn() end - restart_lsn))), '[]')
     from pg_catalog.pg_replication_slots where not temporary))::pg_catalog.text as usage`;
 
-/** Measures disks, PostgreSQL and its certificate for the metrics. It does nothing unless they are read. */
+/** Measures disks, PostgreSQL and its certificate when somebody asks. */
 export interface ResourceMeter {
   /** Measures again. Never rejects. */
   refresh(): Promise<void>;
+  /** Measures only the disks and the certificate again. Never rejects. */
+  refreshFiles(): Promise<void>;
   disks(): DiskUsage[];
   postgres(): PostgresUsage | null;
   /** When PostgreSQL's certificate expires; null without TLS. */
@@ -57,11 +59,14 @@ export function createResourceMeter(
     clock,
     () => queryServerFacts(serving(), MEASURE_TIMEOUT_MS),
   );
-  const all = [...disks, postgres, expiry];
+  const refreshFiles = async (): Promise<void> => {
+    await Promise.all([...disks, expiry].map((one) => one.refresh()));
+  };
   return {
     async refresh(): Promise<void> {
-      await Promise.all(all.map((one) => one.refresh()));
+      await Promise.all([refreshFiles(), postgres.refresh()]);
     },
+    refreshFiles,
     disks: () => disks.flatMap((disk) => disk.last() ?? []),
     postgres: postgres.last,
     certificateExpiresAt: expiry.last,

@@ -21,6 +21,12 @@ export interface AuditedCall {
   readonly call: string;
   /** The body or the arguments. */
   readonly request: unknown;
+  /**
+   * Whether it only checked a change.
+   *
+   * @default {false}
+   */
+  readonly isDryRun?: boolean;
   /** `done`, or the error code. */
   readonly outcome: string;
   readonly tookMs: number;
@@ -52,6 +58,8 @@ export interface AuditEntry
 export interface AuditTrail extends AuditLog {
   /** The logged calls that were no writes of keys or entries, oldest first. */
   recent(): readonly AuditEntry[];
+  /** The same without dry runs and calls that had no token, with which anybody could push the real changes out. */
+  changes(): readonly AuditEntry[];
 }
 
 /** How many calls an audit trail remembers. */
@@ -95,6 +103,11 @@ function createLimit(nowMs: () => number): () => number | null {
   };
 }
 
+function remember(entries: AuditEntry[], entry: AuditEntry): void {
+  entries.push(entry);
+  if (entries.length > MAX_AUDIT_ENTRIES) entries.shift();
+}
+
 /**
  * Creates the audit log, which writes one line per call to the node's log in the category `audit`.
  *
@@ -106,12 +119,14 @@ export function createAuditLog(
   nowMs: () => number = () => performance.now(),
 ): AuditTrail {
   const entries: AuditEntry[] = [];
+  const changes: AuditEntry[] = [];
   const limit = createLimit(nowMs);
   const isEnabled = (kind: AuditKind): boolean =>
     mode === "all" || (mode === "control" && kind === "control");
   return {
     isEnabled,
     recent: () => entries,
+    changes: () => changes,
     record(entry): void {
       const isRefused = DENIED_OUTCOMES.has(entry.outcome);
       if (mode === "off" || !(isEnabled(entry.kind) || isRefused)) return;
@@ -121,21 +136,23 @@ export function createAuditLog(
       if (notLogged === null) return;
       const request = summarizeRequest(entry.request);
       if (entry.kind === "control") {
-        entries.push({
+        const kept = {
           atMs: Date.now(),
           caller,
           from,
           call: call.slice(0, MAX_ENTRY_CHARS),
           outcome,
           summary: request?.slice(0, MAX_ENTRY_CHARS) ?? "",
-        });
-        if (entries.length > MAX_AUDIT_ENTRIES) entries.shift();
+        };
+        remember(entries, kept);
+        if (!isAnonymous && !entry.isDryRun) remember(changes, kept);
       }
       LOG[isRefused ? "warning" : "info"]("A changing call was answered", {
         caller,
         from,
         call: isAnonymous ? call.slice(0, MAX_ANONYMOUS_CHARS) : call,
         ...(request === null ? {} : { request }),
+        ...(entry.isDryRun ? { dryRun: true } : {}),
         outcome,
         ms: Number(tookMs.toFixed(3)),
         ...(requestId === null ? {} : { requestId }),

@@ -83,16 +83,24 @@ export function diffParameters(
   });
 }
 
+/** A change that has passed all checks. */
+export interface CheckedConfigChange {
+  readonly current: ConfigVersion;
+  readonly next: Pick<ConfigVersion, "parameters" | "hba"> & {
+    readonly cluster: ClusterSettings;
+  };
+  readonly changes: readonly ParameterDifference[];
+}
+
 /**
- * Changes the cluster settings and the PostgreSQL parameters of all members.
+ * Checks a change of the configuration, and changes nothing.
  *
- * @returns The version in force afterwards; the same as before where nothing differs.
  * @throws {Problem} If pgraft owns a parameter, or PostgreSQL rejects its value.
  */
-export async function changeConfig(
+export async function checkConfigChange(
   ha: HighAvailability,
   request: ConfigChange,
-): Promise<ConfigVersion> {
+): Promise<CheckedConfigChange> {
   await ha.confirm();
   const state = ha.state();
   const current = currentClusterConfig(state);
@@ -110,14 +118,29 @@ export async function changeConfig(
     cluster,
     ...hbaAfter(request, current),
   };
-  if (
-    diffParameters(flattenConfigVersion(current), flattenConfigVersion(next))
-      .length === 0
-  ) {
-    return current;
+  const changes = diffParameters(
+    flattenConfigVersion(current),
+    flattenConfigVersion(next),
+  );
+  if (changes.length > 0) {
+    await validateParameters(ha, current, next);
+    if (cluster.synchronousMode !== "off") refuseSyncRaces(state);
   }
-  await validateParameters(ha, current, next);
-  if (cluster.synchronousMode !== "off") refuseSyncRaces(state);
+  return { current, next, changes };
+}
+
+/**
+ * Changes the cluster settings and the PostgreSQL parameters of all members.
+ *
+ * @returns The version in force afterwards; the same as before where nothing differs.
+ * @throws {Problem} As {@linkcode checkConfigChange} does.
+ */
+export async function changeConfig(
+  ha: HighAvailability,
+  request: ConfigChange,
+): Promise<ConfigVersion> {
+  const { current, next, changes } = await checkConfigChange(ha, request);
+  if (changes.length === 0) return current;
   const { author, comment } = request;
   await proposeRequest(ha, {
     type: "configure",

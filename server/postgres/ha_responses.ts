@@ -42,7 +42,11 @@ import {
   formatClusterSettings,
 } from "./cluster_settings.ts";
 import type { HighAvailability } from "./ha.ts";
+import { possibleLossOf } from "./possible_loss.ts";
 import { describeHookFailure } from "./role_hook.ts";
+
+/** A member's `trouble` while it sends no reports. */
+export const AGENT_IS_SILENT = "Its agent does not answer";
 
 /** The open primary for `/v1/cluster`; null if there is none. */
 export function primaryToJson(ha: HighAvailability): ClusterJson["primary"] {
@@ -111,7 +115,7 @@ export function memberPostgresToJson(
       : null,
     open: acceptsClients(report),
     sync_waiters: report?.primary?.syncWaiters ?? 0,
-    trouble: isHeard ? report?.trouble ?? null : "Its agent does not answer",
+    trouble: isHeard ? report?.trouble ?? null : AGENT_IS_SILENT,
     copy: copyToJson(report?.copy),
     maintenance: member.maintenance,
     order: member.order ? orderToJson(member.order) : null,
@@ -325,11 +329,19 @@ export function explainToJson(
 export function historyToJson(
   ha: HighAvailability,
 ): JsonOf<typeof HISTORY_RESPONSE> {
-  return { history: ha.state().history.toReversed().map(historyRecordToJson) };
+  const state = ha.state();
+  return {
+    history: state.history.toReversed().map((one) =>
+      historyRecordToJson(state, one)
+    ),
+  };
 }
 
 /** One history record. Times are Unix milliseconds; phases are durations in milliseconds. */
-export function historyRecordToJson(record: HistoryRecord): HistoryRecordJson {
+export function historyRecordToJson(
+  state: ClusterState,
+  record: HistoryRecord,
+): HistoryRecordJson {
   const { lostAtMs, detectedAtMs, grantedAtMs, promotedAtMs } = record;
   const { barrierAtMs, openedAtMs } = record;
   return {
@@ -343,6 +355,7 @@ export function historyRecordToJson(record: HistoryRecord): HistoryRecordJson {
     start_lsn: formatLsn(record.startLsn),
     why: record.why,
     gave_up: record.gaveUp,
+    possible_loss: possibleLossOf(state, record),
     sealed: record.sealed.map(({ id, position }) => ({
       id,
       epoch: position?.epoch ?? 0,

@@ -21,6 +21,8 @@ export {
 } from "./binaries.ts";
 export {
   changeConfig,
+  checkConfigChange,
+  type CheckedConfigChange,
   type ConfigChange,
   currentClusterConfig,
   diffParameters,
@@ -61,6 +63,7 @@ export {
   startHa,
 } from "./ha.ts";
 export {
+  AGENT_IS_SILENT,
   configToJson,
   configVersionsToJson,
   countFailoverCandidates,

@@ -69,7 +69,14 @@ export type ConfigJson = JsonOf<typeof CONFIG_RESPONSE>;
 
 export const CONFIG_CHANGED_RESPONSE = responseSchema(
   "The new configuration, and what changed",
-  { ...CONFIG_RESPONSE.entries, changes: v.array(CHANGE) },
+  {
+    ...CONFIG_RESPONSE.entries,
+    changes: v.array(CHANGE),
+    needs_restart: described(
+      v.optional(v.nullable(v.array(v.string()))),
+      "For a dry run: the changed parameters that wait for a restart; null if PostgreSQL could not be asked",
+    ),
+  },
 );
 
 export const CONFIG_VERSIONS_RESPONSE = responseSchema(

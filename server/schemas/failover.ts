@@ -50,7 +50,8 @@ export type ExplainJson = JsonOf<typeof EXPLAIN_RESPONSE>;
 /** The time or duration of a step; null until it has happened. Clocks differ, so a duration can be negative. */
 const STEP_MS = v.nullable(v.number());
 
-const RECORD = v.object({
+/** One change of primary. */
+export const HISTORY_RECORD_SCHEMA = v.object({
   epoch: UINT,
   kind: described(
     v.picklist(["founding", "failover", "switchover", "forced", "restart"]),
@@ -66,6 +67,10 @@ const RECORD = v.object({
   gave_up: described(
     v.array(v.string()),
     "The sync rules that a forced failover abandoned",
+  ),
+  possible_loss: described(
+    v.optional(v.nullable(v.string())),
+    "Why acknowledged commits may be missing; null if none is. Not in 0.1.0",
   ),
   sealed: described(
     v.array(v.object({ id: UINT, epoch: UINT, lsn: v.nullable(v.string()) })),
@@ -103,16 +108,16 @@ const RECORD = v.object({
   ),
 });
 /** One change of primary. */
-export type HistoryRecordJson = JsonOf<typeof RECORD>;
+export type HistoryRecordJson = JsonOf<typeof HISTORY_RECORD_SCHEMA>;
 
 export const HISTORY_RESPONSE = responseSchema(
   "The last 100 changes of primary, newest first",
-  { history: v.array(RECORD) },
+  { history: v.array(HISTORY_RECORD_SCHEMA) },
 );
 
 export const NEW_PRIMARY_RESPONSE = responseSchema(
   "The new primary, once it is open",
-  { primary: UINT, epoch: UINT, record: v.nullable(RECORD) },
+  { primary: UINT, epoch: UINT, record: v.nullable(HISTORY_RECORD_SCHEMA) },
 );
 /** The result of a switchover or failover. */
 export type NewPrimaryJson = JsonOf<typeof NEW_PRIMARY_RESPONSE>;

@@ -123,6 +123,25 @@ export const DOCTOR_RESPONSE = responseSchema("The checks and their findings", {
 /** The doctor's checks. */
 export type DoctorJson = JsonOf<typeof DOCTOR_RESPONSE>;
 
+export const AUDIT_RESPONSE = responseSchema(
+  "The changing calls that the members have answered since their start",
+  {
+    calls: described(
+      v.array(v.object({
+        ...OF_MEMBER,
+        at_ms: v.number(),
+        caller: v.string(),
+        from: v.string(),
+        call: v.string(),
+        request: described(v.string(), "Without its secrets"),
+        outcome: described(v.string(), "`done`, or the problem's code"),
+      })),
+      "Newest first",
+    ),
+    missing: MISSING,
+  },
+);
+
 export const BUG_REPORT_RESPONSE = responseSchema(
   "What a bug report needs, with secrets redacted",
   {

@@ -15,6 +15,7 @@ export * from "./etcd.ts";
 export * from "./failover.ts";
 export * from "./inspect.ts";
 export * from "./node.ts";
+export * from "./overview.ts";
 export * from "./patroni.ts";
 export * from "./ramd.ts";
 export * from "./schedule.ts";

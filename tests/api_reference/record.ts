@@ -52,6 +52,7 @@ const REQUESTS: readonly (readonly [string, string, object?])[] = [
   ["GET", "/v1/status"],
   ["GET", "/v1/cluster"],
   ["GET", "/v1/explain"],
+  ["GET", "/page/icon.svg"],
   ["GET", "/v1/nodes"],
   ["GET", "/v1/nodes/2"],
   ["GET", "/v1/events?last=1&once=true"],
@@ -86,6 +87,7 @@ const REQUESTS: readonly (readonly [string, string, object?])[] = [
   ["GET", "/v1/nodes/2/logs?lines=1"],
   ["GET", "/v1/slots?node=2"],
   ["GET", "/v1/doctor"],
+  ["GET", "/v1/audit?limit=1"],
   ["GET", "/v1/report?lines=0"],
   ["GET", "/v1/router"],
   ["POST", "/v1/router/survey", {}],
@@ -109,6 +111,8 @@ const REQUESTS: readonly (readonly [string, string, object?])[] = [
   ["POST", "/v1/switchover", {}],
   ["POST", "/v1/failover", {}],
   ["POST", "/v1/drill", {}],
+  ["GET", "/v1/overview"],
+  ["GET", "/v1/charts"],
   ["PUT", "/v1/nodes/STANDBY/tags", { failover_priority: 200 }],
   ["POST", "/v1/nodes/STANDBY/stop", {}],
   ["PUT", "/v1/nodes/INDEX/maintenance", { maintenance: false }],
@@ -322,6 +326,10 @@ async function readExcerpt(path: string, { body }: Response): Promise<string> {
     if (path.includes("/watch") && /"(changes|created)".*\n/.test(text)) break;
   }
   if (path === "/metrics") return text.split("\n", METRICS_LINES).join("\n");
+  if (path.startsWith("/page/")) return text.split("\n", 1).join("");
+  if (path === "/v1/charts") {
+    return JSON.stringify({ samples: JSON.parse(text).samples.slice(-1) });
+  }
   if (path.startsWith("/v1/report")) {
     const { parts: { explain }, ...head } = JSON.parse(text);
     return JSON.stringify({ ...head, parts: { explain } });

@@ -128,6 +128,8 @@ export const SERVER_FOLDERS: readonly string[] = [
   "backup",
   "router",
   "inspect",
+  "overview",
+  "page",
   "api",
   "peers",
   "sql",

@@ -11,6 +11,7 @@ import {
   createEventJournal,
   createLogLevelControl,
 } from "../../server/observe/mod.ts";
+import { createClusterMonitor } from "../../server/overview/mod.ts";
 import { Problem } from "../../server/request/mod.ts";
 import { createNodeMachine } from "../../server/state/mod.ts";
 
@@ -94,6 +95,7 @@ function contextOf({ machine, raft, stopSignal }: Parts): NodeContext {
       connections: 0,
     }),
     auditEntries: () => [],
+    monitor: createClusterMonitor(() => Date.now()),
     raft,
     machine,
     startedAtMs: 0,

@@ -1,0 +1,270 @@
+/** @import { OverviewJson } from "./types.ts" */
+import { errorText } from "./format.js";
+
+/** A node sends a line every two seconds. After this silence it counts as gone. */
+export const SILENCE_MS = 3500;
+const ASK_TIMEOUT_MS = 1500;
+const RETRY_MS = 1000;
+/** A node is without a majority during an election too, and is not left for that. */
+const ELECTION_MS = 1500;
+/** A browser has six connections for each node, so a tab in the background keeps none. */
+const BACKGROUND_POLL_MS = 10_000;
+const READ_TIMEOUT_MS = 10_000;
+/** A switchover may take a minute. */
+const CHANGE_TIMEOUT_MS = 75_000;
+/** A request that a frozen node finds later than this is not carried out. */
+const START_WITHIN_MS = 60_000;
+
+/**
+ * @typedef {object} Connection
+ * @property {string} token
+ * @property {string} origin The node that the page follows.
+ * @property {readonly string[]} allowed The members that the content security policy lists.
+ * @property {OverviewJson | null} last
+ * @property {AbortSignal} signal
+ * @property {(overview: OverviewJson) => void} onOverview
+ * @property {(why: string) => void} onSilence
+ * @property {(why: string) => void} onRefusal
+ */
+
+/**
+ * Whether other members accept calls from this page. They know only each other's advertised addresses.
+ *
+ * @param {readonly string[]} allowed
+ */
+export function isAtMemberAddress(allowed) {
+  const own = location.origin;
+  return allowed.includes(own) ||
+    allowed.includes(own.replace("//localhost:", "//127.0.0.1:"));
+}
+
+/**
+ * The token must not go to the address of a removed member, which may be somebody else's by now.
+ *
+ * @param {Connection} connection
+ */
+function candidatesOf({ allowed, last }) {
+  if (!isAtMemberAddress(allowed)) return [location.origin];
+  const members = allowed.filter((one) => last?.origins.includes(one) ?? true);
+  return members.length > 0 ? members : [location.origin];
+}
+
+/**
+ * @param {Connection} connection
+ * @param {string} url
+ * @param {RequestInit} init
+ * @returns {Promise<Response>} Rejects with the node's problem, and the status as its cause.
+ */
+async function send({ token, last }, url, init) {
+  const response = await fetch(url, {
+    ...init,
+    redirect: "error",
+    headers: {
+      authorization: `Bearer ${token}`,
+      ...last && { "x-pgraft-cluster": encodeURIComponent(last.cluster.name) },
+      ...init.headers,
+    },
+  });
+  if (response.ok) return response;
+  const { detail } = await response.json().catch(() => ({}));
+  throw new Error(detail ?? `The node answered with ${response.status}`, {
+    cause: response.status,
+  });
+}
+
+/** @param {unknown} error */
+function statusOf(error) {
+  return error instanceof Error && typeof error.cause === "number"
+    ? error.cause
+    : null;
+}
+
+/**
+ * Calls the node that the page follows. A change is sent once, and never to a second node.
+ *
+ * @param {Connection} connection
+ * @param {string} method
+ * @param {string} path
+ * @param {object} [body]
+ */
+export async function callNode(connection, method, path, body) {
+  const isRead = method === "GET";
+  try {
+    const response = await send(connection, `${connection.origin}${path}`, {
+      method,
+      signal: AbortSignal.timeout(isRead ? READ_TIMEOUT_MS : CHANGE_TIMEOUT_MS),
+      ...body && {
+        body: JSON.stringify(body),
+        headers: {
+          "content-type": "application/json",
+          "x-pgraft-timeout-ms": `${START_WITHIN_MS}`,
+        },
+      },
+    });
+    return await response.json();
+  } catch (error) {
+    if (statusOf(error) !== null) throw error;
+    throw new Error(
+      isRead
+        ? "The node does not answer"
+        : "The node did not answer, so the outcome is unknown. Look at the cluster before you try again",
+    );
+  }
+}
+
+/**
+ * Asks nodes at the same time, and prefers one that has a majority.
+ *
+ * @param {Connection} connection
+ * @param {readonly string[]} origins
+ * @returns {Promise<{ origin: string, overview: OverviewJson }>} Rejects with all their errors.
+ */
+function findNode(connection, origins) {
+  const answers = origins.map(async (origin) => {
+    const response = await send(connection, `${origin}/v1/overview`, {
+      signal: AbortSignal.timeout(ASK_TIMEOUT_MS),
+    });
+    return { origin, overview: await response.json() };
+  });
+  const withMajority = answers.map(async (answer) =>
+    (await answer).overview.cluster.has_quorum ? answer : Promise.reject()
+  );
+  return Promise.any(withMajority).catch(() => Promise.any(answers));
+}
+
+/**
+ * @param {Connection} connection
+ * @param {OverviewJson} overview
+ */
+function take(connection, overview) {
+  if (connection.signal.aborted) return;
+  connection.last = overview;
+  connection.onOverview(overview);
+}
+
+/**
+ * @param {Connection} connection
+ * @returns {AsyncGenerator<OverviewJson>} Throws if the node fails or falls silent.
+ */
+async function* readOverviews(connection) {
+  const ending = new AbortController();
+  const end = () => ending.abort();
+  connection.signal.addEventListener("abort", end);
+  let timer = setTimeout(end, SILENCE_MS);
+  try {
+    const url = `${connection.origin}/v1/overview?follow=true`;
+    const { body } = await send(connection, url, { signal: ending.signal });
+    const reader = body?.pipeThrough(new TextDecoderStream()).getReader();
+    let partial = "";
+    for (let read; (read = await reader?.read()) && !read.done;) {
+      const lines = (partial + read.value).split("\n");
+      partial = lines.pop() ?? "";
+      clearTimeout(timer);
+      for (const line of lines) yield JSON.parse(line);
+      timer = setTimeout(end, SILENCE_MS);
+    }
+  } finally {
+    clearTimeout(timer);
+    connection.signal.removeEventListener("abort", end);
+    end();
+  }
+}
+
+/**
+ * Follows one node until its stream ends, or until another knows more.
+ *
+ * @param {Connection} connection
+ */
+async function followNode(connection) {
+  let majorityAtMs = performance.now();
+  for await (const overview of readOverviews(connection)) {
+    take(connection, overview);
+    if (overview.cluster.has_quorum) majorityAtMs = performance.now();
+    if (document.hidden) break;
+    if (performance.now() - majorityAtMs < ELECTION_MS) continue;
+    const others = candidatesOf(connection).filter((one) =>
+      one !== connection.origin
+    );
+    const found = await findNode(connection, others).catch(() => null);
+    if (!found?.overview.cluster.has_quorum) continue;
+    connection.origin = found.origin;
+    return;
+  }
+  if (document.hidden) await rest(connection, BACKGROUND_POLL_MS);
+}
+
+/**
+ * @param {Connection} connection
+ * @param {number} ms
+ * @returns {Promise<void>} Resolves early when the tab comes to the front.
+ */
+function rest({ signal }, ms) {
+  return new Promise((resolve) => {
+    const wake = () => {
+      clearTimeout(timer);
+      document.removeEventListener("visibilitychange", wake);
+      signal.removeEventListener("abort", wake);
+      resolve();
+    };
+    const timer = setTimeout(wake, ms);
+    document.addEventListener("visibilitychange", wake);
+    signal.addEventListener("abort", wake);
+  });
+}
+
+/**
+ * Looks for another node after a failure, until one answers or all that answer refuse the token.
+ *
+ * @param {Connection} connection
+ * @param {unknown} failure
+ */
+async function moveOn(connection, failure) {
+  let origins = candidatesOf(connection).filter((one) =>
+    one !== connection.origin
+  );
+  let failures = [failure];
+  // A mistyped token is not tried on all members.
+  if (connection.last === null && statusOf(failure) === 401) origins = [];
+  while (!connection.signal.aborted) {
+    try {
+      const { origin, overview } = await findNode(connection, origins);
+      connection.origin = origin;
+      return take(connection, overview);
+    } catch (error) {
+      failures.push(...error instanceof AggregateError ? error.errors : []);
+    }
+    const answers = failures.filter((one) => statusOf(one) !== null);
+    if (answers.length > 0 && answers.every((one) => statusOf(one) === 401)) {
+      return connection.onRefusal(
+        "The token was refused. It may be mistyped, expired or revoked.",
+      );
+    }
+    connection.onSilence(
+      answers.length > 0 ? errorText(answers[0]) : "No node answers",
+    );
+    await rest(connection, RETRY_MS);
+    origins = candidatesOf(connection);
+    failures = [];
+  }
+}
+
+/**
+ * Reports the cluster's overviews until the signal aborts, from whichever member answers.
+ *
+ * @param {Connection} connection
+ */
+export async function followCluster(connection) {
+  let failedAtMs = -Infinity;
+  while (!connection.signal.aborted) {
+    try {
+      await followNode(connection);
+    } catch (failure) {
+      // A node that answers and refuses streams must not be asked in a tight loop.
+      if (performance.now() - failedAtMs < RETRY_MS) {
+        await rest(connection, RETRY_MS);
+      }
+      failedAtMs = performance.now();
+      await moveOn(connection, failure);
+    }
+  }
+}
