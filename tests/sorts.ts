@@ -26,7 +26,7 @@ const POSTGRES_KIT =
  * files in PostgreSQL's share directory.
  */
 export const RUNS_ALONE =
-  /\/(?:demo|node_upgrade|pg_embedded|pg_execute\w*|pg_failover|pg_floods|pg_logical|pg_router|pg_sessions|pg_sql|stand)_test\.ts$/;
+  /\/(?:demo|node_upgrade|pg_embedded|pg_execute\w*|pg_failover|pg_floods|pg_logical|pg_page|pg_router|pg_sessions|pg_sql|stand)_test\.ts$/;
 
 /**
  * Finds the test files and groups them.

@@ -53,16 +53,18 @@ function stamp(atMs: number): string {
  *
  * @param directory An existing directory for the CA's files.
  * @param name The CA's name.
+ * @param days How long its own certificate is valid.
  */
 export async function makeAuthority(
   directory: string,
   name = "authority",
+  days = 2,
 ): Promise<Authority> {
   const at = (file: string): string => join(directory, file);
   const ca = at(`${name}.ca.pem`);
   const key = at(`${name}.ca.key`);
   await openssl([
-    ...["req", "-x509", ...CURVE, "-nodes", "-days", "2"],
+    ...["req", "-x509", ...CURVE, "-nodes", "-days", String(days)],
     ...["-subj", `/CN=${name}`, "-keyout", key, "-out", ca],
   ]);
   await Deno.writeTextFile(at(`${name}.index`), "");
