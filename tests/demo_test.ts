@@ -1,5 +1,7 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
+import { hasChromium, startBrowser } from "../testing/browser/mod.ts";
+import { scriptComplaints } from "../testing/browser/page_kit.ts";
 import { startProcess, until } from "../testing/nodes/mod.ts";
 import {
   commandLineOf,
@@ -148,7 +150,7 @@ async function inTerminal(
 ): Promise<void> {
   const socket = join(root, "tmux");
   const words = [...DEMO, "--postgres", "17"].map((word) => `'${word}'`);
-  const shell = `TMPDIR='${root}' NO_COLOR=1 ${
+  const shell = `TMPDIR='${root}' BROWSER= NO_COLOR=1 ${
     words.join(" ")
   }; echo "ended with $?"; sleep 600`;
   await tmux(socket, "new-session", "-d", "-x", "170", "-y", "40", shell);
@@ -225,6 +227,9 @@ const PROMISED = [
   "A client writes: N rows acknowledged, none lost",
   "",
   "Keys: k kill the primary's node, f freeze it, t thaw, b bring back what was killed, s switch over, q quit",
+  "",
+  "Open the page in a browser. It has the same buttons:",
+  /^ {2}http:\/\/HOST\/#demo&token=[0-9a-f]{32}$/,
   "",
   "Try, in another terminal:",
   "  psql 'postgresql://demo:PASSWORD@HOST,HOST,HOST/postgres?target_session_attrs=read-write'",
@@ -306,4 +311,50 @@ Deno.test({
         }, { what: "the demo has ended", timeoutMs: WAIT_MS });
       })
     ),
+});
+
+Deno.test({
+  name:
+    "a demo opens its page without a token in the command line, and a button there kills the primary",
+  ignore: !hasChromium(),
+  fn: () =>
+    inDirectory(async (root) => {
+      await using browser = await startBrowser();
+      const [opener, asked] = [join(root, "opener"), join(root, "asked")];
+      await Deno.writeTextFile(opener, `#!/bin/sh\necho "$@" >'${asked}'\n`, {
+        mode: 0o700,
+      });
+      const [command = "", ...args] = DEMO;
+      const demo = startProcess({
+        name: "demo",
+        command,
+        args,
+        env: { TMPDIR: root, BROWSER: opener },
+      });
+      try {
+        const address = await until(
+          async () =>
+            /^http:\/\/127\.0\.0\.1:\d+\/(?=\n$)/.exec(
+              await Deno.readTextFile(asked),
+            )?.[0] ?? null,
+          { what: "the demo starts a browser", timeoutMs: 2 * WAIT_MS },
+        );
+        const tab = await browser.openTab();
+        await tab.goTo(address);
+        await tab.click("button", "Kill the primary");
+        await tab.untilText(
+          ".demo",
+          /none lost\. Node \d was killed: [\d.]+ s without writes; node \d is the primary/,
+        );
+        await tab.click("button", "Bring it back");
+        await tab.untilText(".summary", "One more node may fail.");
+        assertEquals(scriptComplaints(tab), []);
+      } finally {
+        demo.signal("SIGINT");
+        await demo.ended;
+        for (const path of [opener, asked]) {
+          await Deno.remove(path).catch(() => {});
+        }
+      }
+    }),
 });

@@ -26,6 +26,7 @@ const DEMO_ROLE = "demo";
 const CLUSTER_NAME = "demo";
 const PASSWORD_BYTES = 12;
 const SECRET_BYTES = 32;
+const TOKEN_BYTES = 16;
 const POLL_MS = 25;
 const SETUP_TIMEOUT_MS = 10_000;
 const SETUP_TRIES = 5;
@@ -46,6 +47,8 @@ export interface DemoCluster {
   readonly targets: readonly DemoTarget[];
   /** The password of {@linkcode DEMO_ROLE}, made for this demo. */
   readonly password: string;
+  /** The address of the page, with a token. */
+  readonly pageUrl: string;
 }
 
 /** Thrown when a step of the demo fails or times out. */
@@ -55,6 +58,17 @@ export class DemoFailure extends Error {
 
 function hexOf(bytes: number): string {
   return crypto.getRandomValues(new Uint8Array(bytes)).toHex();
+}
+
+async function writeSecret(
+  path: string,
+  bytes: number,
+  { account }: DemoPostgres,
+): Promise<string> {
+  const secret = hexOf(bytes);
+  await Deno.writeTextFile(path, secret, { mode: 0o600 });
+  if (account !== null) chownToAccount(path, account);
+  return secret;
 }
 
 function portsOf(all: readonly number[], at: number): DemoNodePorts {
@@ -85,6 +99,7 @@ function configOf(
     `listen = 127.0.0.1:${ports.raft}`,
     "[api]",
     `listen = 127.0.0.1:${ports.api}`,
+    `token_file = ${join(root, "token")}`,
     "[postgresql]",
     `bin_dir = ${binDir}`,
     `listen = 127.0.0.1:${ports.postgres}`,
@@ -119,9 +134,8 @@ export async function startDemoCluster(
   const ports = ids.map((_, at) => portsOf(all, at));
   const members = ids.map((id, at) => `${id}@127.0.0.1:${ports[at]?.raft}`)
     .join(", ");
-  const secret = join(root, "secret");
-  await Deno.writeTextFile(secret, hexOf(SECRET_BYTES), { mode: 0o600 });
-  if (programs.account !== null) chownToAccount(secret, programs.account);
+  await writeSecret(join(root, "secret"), SECRET_BYTES, programs);
+  const token = await writeSecret(join(root, "token"), TOKEN_BYTES, programs);
   const nodes: DemoNodeProcess[] = [];
   for (const [at, own] of ports.entries()) {
     const id = at + 1;
@@ -137,7 +151,8 @@ export async function startDemoCluster(
     user: DEMO_ROLE,
     password,
   }));
-  return { nodes, targets, password };
+  const pageUrl = `http://127.0.0.1:${ports[0]?.api}/#demo&token=${token}`;
+  return { nodes, targets, password, pageUrl };
 }
 
 /** Collects the last log lines of each node, for an error message. */

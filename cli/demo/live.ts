@@ -3,9 +3,12 @@ import { EXIT } from "../exit_codes.ts";
 import type { Io } from "../io.ts";
 import { createPaint, escapeLine } from "../style.ts";
 import { type DemoActionResult, runDemoAction } from "./actions.ts";
+import { openInBrowser } from "./browser.ts";
 import { connectToDemoPrimary } from "./connection.ts";
 import { readActions } from "./keys.ts";
+import { publishDemoStatus, readPageRequest } from "./page_requests.ts";
 import {
+  clientReport,
   type DemoAction,
   type DemoScreen,
   eventLine,
@@ -18,6 +21,9 @@ import { type DemoClusterStatus, fetchDemoStatus } from "./view.ts";
 import { verifyDemoRows } from "./writer.ts";
 
 const FRAME_MS = 200;
+/** How often the page's buttons are looked at, and how many looks lie between two reports to it. */
+const PAGE_POLL_MS = 100;
+const POLLS_PER_REPORT = 10;
 const VERIFY_EVERY_MS = 3_000;
 const CONNECT_TIMEOUT_MS = 500;
 /** An event's write gap is final once this many rows were acknowledged after it. */
@@ -37,6 +43,7 @@ interface LiveState {
   view: DemoClusterStatus | null;
   lost: number | null;
   note: string;
+  isPageOpen: boolean;
   /** The user's running action, or null. */
   acting: Promise<void> | null;
 }
@@ -67,13 +74,15 @@ function measure(live: LiveState): ScreenEvent | null {
   return event;
 }
 
-function screenOf({ demo, view, events, lost, note }: LiveState): DemoScreen {
+function screenOf(live: LiveState): DemoScreen {
+  const { demo, view, events, lost, note } = live;
   const { cluster, writer, programs, root } = demo;
   const { acknowledged, silentMs } = writer.ledger();
   return {
     programs,
     root,
     password: cluster.password,
+    page: { url: cluster.pageUrl, isOpen: live.isPageOpen },
     nodes: cluster.nodes.map(({ id, ports, condition }) => ({
       id,
       ports,
@@ -163,6 +172,29 @@ async function check(live: LiveState): Promise<void> {
   }
 }
 
+/** Carries out what the page's buttons ask for, and tells the page what the client sees. */
+async function servePage(live: LiveState): Promise<void> {
+  const { demo: { cluster: { nodes } }, ending: { signal } } = live;
+  let doneRevision = 0;
+  for (let polls = 0; !signal.aborted; polls++) {
+    if (polls % POLLS_PER_REPORT === 0) {
+      await publishDemoStatus(nodes, clientReport(screenOf(live)));
+    }
+    const request = await readPageRequest(nodes);
+    const isNew = request !== null && request.revision > doneRevision;
+    if (isNew && live.acting === null && !signal.aborted) {
+      doneRevision = request.revision;
+      live.acting = perform(live, request.action);
+    }
+    await pause(systemClock(), PAGE_POLL_MS, signal);
+  }
+}
+
+async function openPage(live: LiveState): Promise<void> {
+  const { demo: { cluster }, io, ending: { signal } } = live;
+  live.isPageOpen = await openInBrowser(cluster.pageUrl, io, signal);
+}
+
 async function handleInput(live: LiveState): Promise<void> {
   for await (const action of readActions(live.io, live.ending.signal)) {
     if (action === "quit") return live.ending.abort();
@@ -204,6 +236,7 @@ export async function runInteractiveDemo(
     view: await fetchDemoStatus(demo.cluster.nodes),
     lost: null,
     note: "",
+    isPageOpen: false,
     acting: null,
   };
   try {
@@ -213,7 +246,9 @@ export async function runInteractiveDemo(
       await io.out(`${lines.join("\n")}\n`);
     }
     await Promise.race([
-      Promise.all([refreshScreen(live), check(live)]),
+      Promise.all(
+        [refreshScreen, check, servePage, openPage].map((run) => run(live)),
+      ),
       handleInput(live),
     ]);
     return signal.aborted ? EXIT.interrupted : EXIT.ok;

@@ -1,7 +1,7 @@
 import { stripVTControlCharacters } from "node:util";
 import { formatRoundedBytes } from "../../base/mod.ts";
 import { type TableCell, tableLines } from "../ctl/table.ts";
-import type { createPaint, TextStyle } from "../style.ts";
+import { createPaint, type TextStyle } from "../style.ts";
 import type { DemoNodeCondition, DemoNodePorts } from "./node.ts";
 import type { DemoClusterStatus } from "./view.ts";
 
@@ -27,6 +27,7 @@ export interface DemoScreen {
   readonly programs: string;
   readonly root: string;
   readonly password: string;
+  readonly page: { readonly url: string; readonly isOpen: boolean };
   readonly nodes: readonly ScreenNode[];
   readonly view: DemoClusterStatus | null;
   readonly acknowledged: number;
@@ -140,6 +141,15 @@ export function eventLine({ what, gapMs, outcome }: ScreenEvent): string {
   return `${what}: ${formatSeconds(gapMs)} without writes${end}`;
 }
 
+/** What the client has seen, for the page. */
+export function clientReport(screen: DemoScreen): string {
+  const last = screen.events.at(-1);
+  const event = last
+    ? eventLine(last).replace(/^./, (one) => one.toUpperCase())
+    : "";
+  return `${writeLine(screen, createPaint(false))}.${event && ` ${event}.`}`;
+}
+
 /**
  * Renders the demo's screen.
  *
@@ -151,7 +161,7 @@ export function renderDemoScreen(
   screen: DemoScreen,
   paint: ReturnType<typeof createPaint>,
 ): string[] {
-  const { programs, root, nodes, view, events, note, password } = screen;
+  const { programs, root, nodes, view, events, note, password, page } = screen;
   const header = [
     "NODE",
     "AGENT",
@@ -176,6 +186,11 @@ export function renderDemoScreen(
     ...note === "" ? [] : [paint("yellow", note)],
     "",
     `Keys: ${keys.join(", ")}`,
+    "",
+    page.isOpen
+      ? "The page is open in your browser, with the same buttons:"
+      : "Open the page in a browser. It has the same buttons:",
+    `  ${page.url}`,
     "",
     "Try, in another terminal:",
     `  psql '${connectionString(nodes, password)}'`,

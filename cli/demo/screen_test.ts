@@ -41,6 +41,7 @@ const PICTURE: DemoScreen = {
   programs: "PostgreSQL 18.4 from npm",
   root: "/tmp/pgraft-demo-1",
   password: "secret",
+  page: { url: "http://127.0.0.1:7401/#demo&token=t", isOpen: true },
   nodes: [1, 2, 3].map((id) => ({
     id,
     condition: id === 1 ? "killed" : "running",
@@ -71,6 +72,9 @@ Deno.test("renderDemoScreen() shows the nodes, what was done and what it cost, a
     "  node 1 was killed: 0.23 s without writes; node 2 is the primary, in epoch 2",
     "",
     "Keys: k kill the primary's node, f freeze it, t thaw, b bring back what was killed, s switch over, q quit",
+    "",
+    "The page is open in your browser, with the same buttons:",
+    "  http://127.0.0.1:7401/#demo&token=t",
     "",
     "Try, in another terminal:",
     "  psql 'postgresql://demo:secret@127.0.0.1:5431,127.0.0.1:5432,127.0.0.1:5433/postgres?target_session_attrs=read-write'",
