@@ -2,7 +2,10 @@
 import { h } from "./dom.js";
 
 /** All lengths are in rem. With less room for each node than this, the nodes stand below each other. */
-const MIN_ROW_PITCH = 10.5;
+const MIN_ROW_PITCH = 9;
+/** In a narrower card the words take more lines. */
+const WIDE_CARD = 10;
+const LABEL_WIDTH = 5.6;
 const CORNER = 0.7;
 const ARROW = 0.35;
 /** The distance between the lines of two upstreams. */
@@ -17,6 +20,7 @@ const BUS_PITCH = 0.6;
  * @property {number} routerEnd
  * @property {number} cardStart
  * @property {number} cardEnd
+ * @property {number} labelWidth
  * @property {number} bus Where the streams run along.
  */
 
@@ -30,7 +34,14 @@ function gridFor(count, width, buses) {
   if (width / count >= MIN_ROW_PITCH) {
     const pitch = width / count;
     const cardLength = Math.min(14, pitch - 1);
-    const across = { routerEnd: 2.6, cardStart: 5.6, cardEnd: 12, bus: 15 };
+    const cardEnd = cardLength < WIDE_CARD ? 13.4 : 12;
+    const across = {
+      routerEnd: 2.6,
+      cardStart: 5.6,
+      cardEnd,
+      bus: cardEnd + 3,
+      labelWidth: LABEL_WIDTH,
+    };
     return {
       point: (a, b) => [a, b],
       pitch,
@@ -40,7 +51,14 @@ function gridFor(count, width, buses) {
     };
   }
   const bus = width - 0.2 - BUS_PITCH * (buses - 1);
-  const across = { routerEnd: 4, cardStart: 5.4, cardEnd: bus - 4.4, bus };
+  const side = Math.max(4.4, width / 4.5);
+  const across = {
+    routerEnd: 4,
+    cardStart: side + 1,
+    cardEnd: bus - side,
+    bus,
+    labelWidth: Math.min(LABEL_WIDTH, side - 1.1),
+  };
   return {
     point: (a, b) => [b, a],
     pitch: 7.4,
@@ -146,7 +164,13 @@ function nodeParts(grid, scene, node, at) {
     ),
     stream && h(
       `div.lag.${stream.isLate ? "warning" : "ok"}`,
-      { style: { left: `${left}rem`, top: `${top}rem` } },
+      {
+        style: {
+          left: `${left}rem`,
+          top: `${top}rem`,
+          width: `${grid.labelWidth}rem`,
+        },
+      },
       h("span.unseen", {}, `streams from ${upstream}, `),
       stream.label,
     ),
@@ -168,6 +192,13 @@ export function clusterPicture(scene, width) {
   /** @param {number} id */
   const placeOf = (id) =>
     (scene.findIndex((one) => one.id === id) + 0.5) * grid.pitch;
+  /** @type {(from: number, to: number) => number} A standby's own stream comes in at its middle, so one leaves at its side. */
+  const outletOf = (from, to) => {
+    const isStandby = scene.some(({ id, stream }) => id === from && stream);
+    const side = Math.sign(placeOf(to) - placeOf(from)) *
+      (grid.cardLength / 2 - CORNER);
+    return placeOf(from) + (isStandby ? side : 0);
+  };
   const lines = scene.flatMap(({ id, stream, router }) => [
     ...(router?.flows ?? []).filter(({ to }) => placeOf(to) > 0).map((
       { to, kind },
@@ -186,10 +217,7 @@ export function clusterPicture(scene, width) {
         key: `${stream.from} ${id}`,
         d: streamPath(
           grid,
-          placeOf(stream.from) +
-            (scene.some((one) => one.id === stream.from && one.stream)
-              ? 2.6
-              : 0),
+          outletOf(stream.from, id),
           placeOf(id),
           grid.bus + BUS_PITCH * upstreams.indexOf(stream.from),
         ),
