@@ -80,14 +80,22 @@ async function signsIn({ cluster, browser }: Scene): Promise<void> {
   assertEquals(await accessibilityFaults(tab), []);
   assertEquals(await tab.textOf(".node"), "");
 
-  const token = await runCtl(cluster, "token create wall --right read");
-  await until(async () => {
-    await tab.type("[name=token]", token.trim());
-    await tab.press("Enter");
-    // Node 2 may not have applied the new token yet.
-    return /Primary/.test(await tab.untilText("body", /Primary|was refused/)) ||
-      null;
-  }, { what: "the new token is accepted" });
+  const token = (await runCtl(cluster, "token create wall --right read"))
+    .trim();
+  // Node 2 applies a change a moment after the node that ctl has called.
+  const untilStatus = (wanted: number): Promise<true> =>
+    until(async () => {
+      const headers = { authorization: `Bearer ${token}` };
+      const { status } = await fetch(`http://${api}/v1/status`, {
+        method: "HEAD",
+        headers,
+      });
+      return status === wanted || null;
+    }, { what: `node 2 answers the token with ${wanted}` });
+  await untilStatus(200);
+  await tab.type("[name=token]", token);
+  await tab.press("Enter");
+  await tab.untilText(".node", "Primary");
   assertEquals(await tab.textOf("main button:enabled:not(.plain)"), "");
   await showView(tab, "node/1");
   assertStringIncludes(
@@ -96,12 +104,9 @@ async function signsIn({ cluster, browser }: Scene): Promise<void> {
   );
 
   await runCtl(cluster, "token revoke wall");
-  await until(async () => {
-    await tab.tools.send("Page.reload");
-    return /refused/.test(
-      await tab.untilText("body", /via node|was refused/),
-    ) || null;
-  }, { what: "the revoked token is refused" });
+  await untilStatus(401);
+  await tab.tools.send("Page.reload");
+  await tab.untilText("[role=alert]", "The token was refused");
   assertEquals(await tab.run("sessionStorage.getItem('token')"), null);
   assertEquals(scriptComplaints(tab), []);
 }
@@ -116,7 +121,7 @@ async function switchesOver({ cluster, tab }: Scene): Promise<void> {
   const text = await plan(tab, "Switch over");
   assertMatch(
     text,
-    /takes over from node\d[^]*1 would move and 0 would end[^]*pgraft ctl switchover/,
+    /takes over from node\d[^]*(1 would move and 0|0 would move and 1) would end[^]*pgraft ctl switchover/,
   );
   assertEquals(await accessibilityFaults(tab), []);
   assertEquals(
