@@ -27,7 +27,7 @@ const GET_PREFIX = "GET ";
 export const HEAD_END = "\r\n\r\n";
 const FIRST_LINE = /^GET (\/[!-~]*) HTTP\/1\.([01])$/;
 /**
- * A name, and a value of visible characters, spaces and tabs. `Headers` trims the value: a pattern that trimmed it
+ * A name, and a value of visible characters, spaces and tabs. A pattern that trimmed the value
  * would backtrack, for 45 ms on one bad line.
  */
 const HEADER_LINE = /^([!#$%&'*+.^_`|~0-9A-Za-z-]+):([\t -~]*)$/;
@@ -69,7 +69,8 @@ export function parseHeaderLines(lines: readonly string[]): Headers | null {
   for (const line of lines) {
     const [, name, value] = HEADER_LINE.exec(line) ?? [];
     if (name === undefined || value === undefined) return null;
-    headers.append(name, value);
+    // Deno's own trimming takes quadratic time for a value with many spaces in it.
+    headers.append(name, value.trim());
   }
   return headers;
 }

@@ -1,5 +1,5 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { seededRandom } from "../../base/mod.ts";
+import { present, seededRandom } from "../../base/mod.ts";
 import { mutate, noise } from "./mutate.ts";
 import { BATCH, type FuzzFailure, runInputs } from "./run.ts";
 import type { FuzzTarget, FuzzVector } from "./target.ts";
@@ -103,5 +103,18 @@ for (const [name, open] of TARGETS) {
       if (!way.mayChange) assertEquals(target.state(), before, way.name);
       await target.examine();
     }
+  });
+}
+
+/** Inputs that once took too much of a processor. */
+const FOUND = [
+  ["router", 859894208, "12,000 tiny notices"],
+  ["peers", 859793389, "a header with 7,000 spaces inside"],
+] as const;
+
+for (const [name, seed, what] of FOUND) {
+  Deno.test(`${name} is not held up by ${what}`, async () => {
+    await using target = await present(TARGETS.get(name), "a target")();
+    assertEquals((await run(target, seed, 1))?.why, undefined);
   });
 }

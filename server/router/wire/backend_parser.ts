@@ -11,7 +11,7 @@ const KEY_DATA = "K".charCodeAt(0);
 const NOTICE = "N".charCodeAt(0);
 const READY = "Z".charCodeAt(0);
 /** The routine field of PostgreSQL's warning about a cancelled wait for standbys. This field is never translated. */
-const CANCELLED_WAIT = "RSyncRepWaitForLSN";
+const CANCELLED_WAIT = new TextEncoder().encode("RSyncRepWaitForLSN");
 /** How much of a message is buffered. The warning of interest names its routine well within this. */
 const MAX_KEPT_BYTES = 4096;
 /** No method that the router can repeat needs more messages. */
@@ -83,6 +83,14 @@ export function parseBackendMessages(
       if (self.headerSize === 0) start = at;
       at = readMessageHeader(self, bytes, at, size);
       if (self.headerSize > 0) break;
+      // Copying each of a flood of notices would hold up the thread's other sessions.
+      if (self.type === NOTICE && self.left <= size - at) {
+        const from = at;
+        at += self.left;
+        self.left = 0;
+        if (isCancelledWaitNotice(bytes, from, at)) return start;
+        continue;
+      }
       begin(self);
     }
     const taken = Math.min(self.left, size - at);
@@ -126,7 +134,7 @@ function end(self: BackendParser): boolean {
   const { kept, type } = self;
   self.kept = null;
   if (kept === null) return true;
-  if (type === NOTICE) return !isCancelledWaitNotice(kept);
+  if (type === NOTICE) return !isCancelledWaitNotice(kept, 0, kept.length);
   if (type === AUTHENTICATION) self.challenges?.push(rawTextOf(kept));
   else if (kept.length >= 4) {
     self.pid = new DataView(kept.buffer).getInt32(0);
@@ -135,6 +143,24 @@ function end(self: BackendParser): boolean {
   return true;
 }
 
-function isCancelledWaitNotice(body: Uint8Array): boolean {
-  return new TextDecoder().decode(body).split("\0").includes(CANCELLED_WAIT);
+/** Reads only as much as would be buffered, so that the result does not depend on how the bytes arrive. */
+function isCancelledWaitNotice(
+  bytes: Uint8Array,
+  from: number,
+  to: number,
+): boolean {
+  const last = Math.min(to, from + MAX_KEPT_BYTES);
+  let start = from;
+  for (let end = from; end <= last; end++) {
+    if (end < last && bytes[end] !== 0) continue;
+    if (
+      end - start === CANCELLED_WAIT.length && isCancelledWaitAt(bytes, start)
+    ) return true;
+    start = end + 1;
+  }
+  return false;
+}
+
+function isCancelledWaitAt(bytes: Uint8Array, start: number): boolean {
+  return CANCELLED_WAIT.every((byte, at) => bytes[start + at] === byte);
 }
