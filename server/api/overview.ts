@@ -105,7 +105,7 @@ function situationOf(context: NodeContext): Situation {
   return {
     nowMs: Date.now(),
     cluster: clusterToJson(context),
-    vitals: monitor.vitals(),
+    ...monitor.measurements(),
     changes: historyToJson(ha).history.toReversed(),
     candidates: countFailoverCandidates(ha),
     jobs: machine.schedule().map(jobToJson),

@@ -19,8 +19,7 @@ import { type Node, servingInstance } from "./node.ts";
 
 /** Every member asks once for each sample. They share a measurement, and the next sample gets a new one. */
 const SHARED_MS = 0.8 * CHART_INTERVAL_MS;
-/** A server is often late once. Its troubles must not vanish then, so its last answer stands in for this long. */
-const STAND_IN_MS = 15_000;
+
 const SUPERUSER = "postgresql.superuser";
 
 const CLOCK = systemClock();
@@ -83,36 +82,24 @@ export function createVitalsMeter(
   node: Node,
   slowQuery: InspectQuery,
 ): () => Promise<MemberVitals> {
-  let last: { server: ServerVitals | null; atMs: number } = {
-    server: null,
-    atMs: CLOCK.nowMs(),
-  };
+  let server: ServerVitals | null = null;
   let counters: CommitCounters | null = null;
   return shareResult(async () => {
     const [machine, router] = await Promise.all([
       measureMachine(node),
       node.router?.stats().then(routerToJson, () => null),
     ]);
-    const before = counters;
-    let databaseError: string | null = null;
-    counters = null;
-    try {
-      const server = withKnownFlushTimes(
-        await measureServer(node, slowQuery),
-        last.server,
+    const { measured, databaseError } = await measureServer(node, slowQuery)
+      .then(
+        (measured) => ({ measured, databaseError: null }),
+        (error) => ({ measured: null, databaseError: messageOf(error) }),
       );
-      const probe = node.ha?.probeTotals();
-      last = { server, atMs: CLOCK.nowMs() };
-      if (server && probe) {
-        counters = { atMs: last.atMs, nextXid: server.load.nextXid, probe };
-      }
-    } catch (error) {
-      if (CLOCK.nowMs() - last.atMs > STAND_IN_MS) {
-        databaseError = messageOf(error);
-      }
-    }
-    const { database = null, load = null } =
-      (databaseError === null ? last.server : null) ?? {};
+    server = withKnownFlushTimes(measured, server);
+    const { database = null, load = null } = server ?? {};
+    const [before, probe] = [counters, node.ha?.probeTotals()];
+    counters = load && probe
+      ? { atMs: CLOCK.nowMs(), nextXid: load.nextXid, probe }
+      : null;
     return {
       facts: {
         ...machine,

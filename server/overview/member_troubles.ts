@@ -90,14 +90,15 @@ const blocked: MemberRule = ({ id, name }, { vitals }) => {
   };
 };
 
-const unmeasured: MemberRule = ({ id, name }, { vitals }) => {
-  const why = vitals.get(id)?.facts.databaseError;
+const unmeasured: MemberRule = ({ id, name }, situation) => {
+  const why = situation.unmeasured.get(id);
   if (!why) return null;
   return {
     kind: "unmeasured",
     severity: "warning",
-    title: `the server of ${name} does not answer in time`,
-    text: `Its locks, slots and connections are unknown: ${why}`,
+    title: `the state of ${name} is unknown`,
+    text:
+      `It can't be measured, so a full disk or a lock there may not be shown. ${why}`,
     command: `pgraft ctl top ${id}`,
   };
 };

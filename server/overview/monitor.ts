@@ -1,3 +1,4 @@
+import { messageOf } from "../../base/mod.ts";
 import type { AskMember, MemberVitals } from "../inspect/mod.ts";
 import type {
   ChartSampleJson,
@@ -10,11 +11,13 @@ import { findTroubles } from "./troubles.ts";
 
 /** A trouble that comes back within this time is the same. Measurements are missing during a failover, for example. */
 const SAME_TROUBLE_MS = 15_000;
+/** How long a member's last whole measurement stands in for those that fail. */
+const STAND_IN_MS = 15_000;
 
 /** A node's memory of its cluster. Every node keeps one for all members, so a dead primary takes nothing with it. */
 export interface ClusterMonitor {
   /**
-   * Asks the members for their measurements, and adds a sample. Never rejects.
+   * Asks the members for their measurements, and adds a sample.
    *
    * @param ask Asks a member.
    * @param reachable The members that are worth asking.
@@ -25,22 +28,50 @@ export interface ClusterMonitor {
     reachable: readonly number[],
     cluster: () => ClusterJson,
   ): Promise<void>;
-  vitals(): VitalsByMember;
+  measurements(): Pick<Situation, "vitals" | "unmeasured">;
   /** The last hour, oldest first. */
   samples(): readonly ChartSampleJson[];
   /** What is wrong now, and since when. */
   troubles(situation: Situation): TroubleJson[];
 }
 
-/** The members that fail to answer are left out. The rules find them by other signs. */
-async function askAll<T>(
-  ids: readonly number[],
-  ask: (id: number) => Promise<T>,
-): Promise<Map<number, T>> {
-  const answers = await Promise.all(
-    ids.map((id) => ask(id).then((one) => [[id, one] as const], () => [])),
+/** What a member has answered, and why that is not all. */
+interface Measurement {
+  readonly vitals: MemberVitals | null;
+  readonly failure: string | null;
+}
+
+/** A member's measurement for the rules, and when it last gave a whole one. */
+interface KnownMember extends Measurement {
+  readonly wholeAtMs: number;
+}
+
+function measureMember(ask: AskMember, id: number): Promise<Measurement> {
+  return ask(id, "vitals", null).then(
+    (vitals) => ({ vitals, failure: vitals.facts.databaseError }),
+    (error) => ({ vitals: null, failure: messageOf(error) }),
   );
-  return new Map(answers.flat());
+}
+
+/** A member that is in trouble is often late, and its troubles must not vanish just then. */
+function knownAfter(
+  before: KnownMember | undefined,
+  now: Measurement,
+  nowMs: number,
+): KnownMember {
+  if (now.failure === null) return { ...now, wholeAtMs: nowMs };
+  const { wholeAtMs = nowMs, vitals = now.vitals } = before ?? {};
+  return nowMs - wholeAtMs > STAND_IN_MS
+    ? { ...now, wholeAtMs }
+    : { vitals, failure: null, wholeAtMs };
+}
+
+function vitalsAmong(
+  members: Iterable<readonly [number, Measurement]>,
+): VitalsByMember {
+  return new Map(
+    [...members].flatMap(([id, { vitals }]) => vitals ? [[id, vitals]] : []),
+  );
 }
 
 /** Numbers in a text change while the trouble stays the same. */
@@ -70,23 +101,39 @@ function createTroubleDates(): ClusterMonitor["troubles"] {
  * @param wallMs Unix time in milliseconds.
  */
 export function createClusterMonitor(wallMs: () => number): ClusterMonitor {
-  let vitals = new Map<number, MemberVitals>();
+  let known = new Map<number, KnownMember>();
   let samples: readonly ChartSampleJson[] = [];
   let hasPast = false;
   return {
     async measure(ask, reachable, cluster): Promise<void> {
-      vitals = await askAll(reachable, (id) => ask(id, "vitals", null));
-      const measured = { nowMs: wallMs(), cluster: cluster(), vitals };
-      samples = appendSamples(samples, [chartSampleOf(measured)]);
+      const answers = await Promise.all(
+        reachable.map(async (id) =>
+          [id, await measureMember(ask, id)] as const
+        ),
+      );
+      const [nowMs, vitals] = [wallMs(), vitalsAmong(answers)];
+      known = new Map(
+        answers.map(([id, one]) => [id, knownAfter(known.get(id), one, nowMs)]),
+      );
+      samples = appendSamples(samples, [
+        chartSampleOf({ nowMs, cluster: cluster(), vitals }),
+      ]);
       if (hasPast || vitals.size < 2) return;
       hasPast = true;
-      const all = await askAll(reachable, (id) => ask(id, "samples", null));
-      const [longest = []] = [...all.values()].sort((a, b) =>
-        b.length - a.length
+      const all = await Promise.all(
+        reachable.map((id) => ask(id, "samples", null).catch(() => [])),
       );
+      const [longest = []] = all.sort((a, b) => b.length - a.length);
       samples = appendSamples(longest, samples);
     },
-    vitals: () => vitals,
+    measurements: () => ({
+      vitals: vitalsAmong(known),
+      unmeasured: new Map(
+        [...known].flatMap(([id, { failure }]) =>
+          failure === null ? [] : [[id, failure]]
+        ),
+      ),
+    }),
     samples: () => samples,
     troubles: createTroubleDates(),
   };

@@ -75,7 +75,7 @@ Deno.test("a monitor keeps one hour, however long it runs, and goes on without a
     lag_bytes: 0,
     sessions: 10,
   });
-  assertEquals([...monitor.vitals().keys()], [1, 2]);
+  assertEquals([...monitor.measurements().vitals.keys()], [1, 2]);
 });
 
 Deno.test("a node that has just started takes the last hour from another", async () => {
@@ -108,4 +108,24 @@ Deno.test("a trouble keeps its time while its numbers change or a measurement is
     ],
     [1000, 1000, undefined, 1000, undefined, 60_000],
   );
+});
+
+Deno.test("a member that stops answering keeps its last measurement for a while, and is then named", async () => {
+  let nowMs = 0;
+  const monitor = createClusterMonitor(() => nowMs);
+  const failing: AskMember = () => Promise.reject(new Error("Stuck"));
+  const after = async (seconds: number, ask: AskMember): Promise<unknown[]> => {
+    nowMs = seconds * 1000;
+    await monitor.measure(ask, [1], () => HEALTHY.cluster);
+    const { vitals, unmeasured } = monitor.measurements();
+    return [
+      vitals.has(1),
+      unmeasured.get(1),
+      monitor.samples().at(-1)?.sessions,
+    ];
+  };
+  assertEquals(await after(1, askerOf([])), [true, undefined, 5]);
+  assertEquals(await after(11, failing), [true, undefined, null]);
+  assertEquals(await after(21, failing), [false, "Stuck", null]);
+  assertEquals(await after(26, askerOf([])), [true, undefined, 5]);
 });

@@ -17,6 +17,8 @@ export interface Situation {
   readonly nowMs: number;
   readonly cluster: ClusterJson;
   readonly vitals: VitalsByMember;
+  /** Why a member that can be reached has not been measured for a while. */
+  readonly unmeasured: ReadonlyMap<number, string>;
   /** The changes of primary, oldest first. */
   readonly changes: readonly HistoryRecordJson[];
   /** How many standbys may be promoted; null with fewer than two data members. */

@@ -261,9 +261,9 @@ const CASES:
     ],
     [
       "a server that can't be measured",
-      { facts: { database: null, databaseError: "Timed out" } },
-      "Writable, but the server of n1 does not answer in time.",
-      /unknown: Timed out/,
+      { unmeasured: new Map([[1, "Timed out"]]) },
+      "Writable, but the state of n1 is unknown.",
+      /be shown. Timed out/,
     ],
     [
       "data members without a database",

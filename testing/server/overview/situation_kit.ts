@@ -18,7 +18,10 @@ export const SITUATION_MS = 1_800_000_000_000;
 /** How a situation differs from a healthy cluster whose primary is n1. */
 export interface SituationChange extends
   Partial<
-    Pick<Situation, "nowMs" | "changes" | "candidates" | "jobs" | "backupJob">
+    Pick<
+      Situation,
+      "nowMs" | "unmeasured" | "changes" | "candidates" | "jobs" | "backupJob"
+    >
   > {
   readonly cluster?: Partial<ClusterJson>;
   /** Of the standby n2. */
@@ -68,6 +71,7 @@ function vitalsOf({ facts, database, load }: SituationChange): MemberVitals {
 export function situationWith(change: SituationChange = {}): Situation {
   const {
     nowMs = SITUATION_MS,
+    unmeasured = new Map(),
     changes = [],
     candidates = 2,
     jobs = [],
@@ -97,5 +101,14 @@ export function situationWith(change: SituationChange = {}): Situation {
     3,
     vitalsOf({}),
   ]]);
-  return { nowMs, cluster, vitals, changes, candidates, jobs, backupJob };
+  return {
+    nowMs,
+    cluster,
+    vitals,
+    unmeasured,
+    changes,
+    candidates,
+    jobs,
+    backupJob,
+  };
 }
