@@ -1,5 +1,6 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { SQL_FUNCTIONS, SQL_VIEWS } from "../pg/sql/mod.ts";
+import { USERS_GUC_QUERY } from "../server/config/mod.ts";
 import { until } from "../testing/nodes/mod.ts";
 import type { PgCluster, PgNode } from "../testing/postgres/mod.ts";
 import {
@@ -156,6 +157,13 @@ export async function takesSettingsOver(cluster: PgCluster): Promise<void> {
       { what: `node ${node.id} shows it` },
     );
   }
+  // Both servers show 150, but on the leader that is pgraft's own default, which it must never propose.
+  const asked =
+    `select max(setting) from (${USERS_GUC_QUERY}) as s where name = 'pgraft.heartbeat_interval'`;
+  assertEquals([await sqlValue(other, asked), await sqlValue(leader, asked)], [
+    "150",
+    null,
+  ]);
   await untilState(other, "worker_interval", "refused");
   assertEquals(await setting(other, "log_level"), "info");
   assertMatch(

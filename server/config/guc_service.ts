@@ -23,6 +23,15 @@ const BUSY_DELAY_MS = 1000;
 const WRITE_DELAY_MS = 500;
 const PREFIX = "pgraft.";
 
+/** The last value of each `pgraft.*` name in PostgreSQL's files, unless that is pgraft's own default. */
+export const USERS_GUC_QUERY = `
+  select name, setting from (
+    select distinct on (1) pg_catalog.lower(name) as name, setting, sourcefile
+      from pg_catalog.pg_file_settings
+     where pg_catalog.lower(name) like 'pgraft.%'
+     order by 1, seqno desc) as last
+   where sourcefile not like '%/pgraft_parameters.conf'`;
+
 const LOG = logger("settings");
 
 /** A setting as `pgraft.settings` shows it. */

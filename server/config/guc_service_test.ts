@@ -209,19 +209,6 @@ Deno.test("what a server shows of before a promotion is not taken for a wish", a
   await one.settings.stop();
 });
 
-Deno.test("a time is proposed although this server's outdated default has the same value", async () => {
-  const one = await bench();
-  await one.reload();
-  one.group.cluster = { heartbeatIntervalMs: 150, electionTimeoutMs: 1000 };
-  one.settings.groupChanged();
-  one.files.set("heartbeat_interval", "100");
-  await one.reload();
-  assertEquals(one.proposed, [
-    { heartbeatIntervalMs: 100, electionTimeoutMs: 1000 },
-  ]);
-  await one.settings.stop();
-});
-
 Deno.test("what needs a restart, only shows, or means nothing is refused with the reason", async () => {
   const one = await bench();
   await one.reload();

@@ -21,6 +21,7 @@ export {
   type GucService,
   type GucServicePorts,
   type SettingView,
+  USERS_GUC_QUERY,
 } from "./guc_service.ts";
 export {
   GUC_DEFINITIONS,

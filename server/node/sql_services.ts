@@ -2,7 +2,11 @@ import { formatHostPort, systemClock } from "../../base/mod.ts";
 import { type ClusterState, currentPrimary } from "../../pg/cluster/mod.ts";
 import type { PeerStats } from "../../raft/http/mod.ts";
 import type { NodeContext, WatcherView } from "../api/mod.ts";
-import { createGucService, type GucService } from "../config/mod.ts";
+import {
+  createGucService,
+  type GucService,
+  USERS_GUC_QUERY,
+} from "../config/mod.ts";
 import {
   type AuditLog,
   logger,
@@ -56,15 +60,6 @@ export const NO_HOST: NodeHost = {
 
 /** The delay before a stop requested by SQL, so that the response is sent first. */
 const STOP_DELAY_MS = 50;
-
-/** The last value of each `pgraft.*` name in PostgreSQL's files, unless that is pgraft's own default. */
-const USERS_SETTINGS = `
-  select name, setting from (
-    select distinct on (1) pg_catalog.lower(name) as name, setting, sourcefile
-      from pg_catalog.pg_file_settings
-     where pg_catalog.lower(name) like 'pgraft.%'
-     order by 1, seqno desc) as last
-   where sourcefile not like '%/pgraft_parameters.conf'`;
 
 const LOG = logger("health");
 
@@ -219,7 +214,7 @@ function settingsOf(
     readFiles: async () => {
       const rows = await local?.instance.query<
         { name: string; setting: string | null }
-      >(USERS_SETTINGS) ?? [];
+      >(USERS_GUC_QUERY) ?? [];
       return new Map(rows.map(({ name, setting }) => [
         name.slice("pgraft.".length),
         setting ?? "",
