@@ -313,6 +313,18 @@ Deno.test({
     ),
 });
 
+/** The HTTP status that another user of the machine gets. */
+async function statusForNobody(address: string): Promise<string> {
+  const script = `exec 3<>/dev/tcp/127.0.0.1/${new URL(address).port}
+    printf 'GET / HTTP/1.1\\r\\nhost: a\\r\\n\\r\\n' >&3; read -r _ status _ <&3; printf %s "$status"`;
+  const { stdout } = await new Deno.Command("bash", {
+    args: ["-c", script],
+    uid: 65534,
+    cwd: "/",
+  }).output();
+  return new TextDecoder().decode(stdout);
+}
+
 Deno.test({
   name:
     "a demo opens its page without a token in the command line, and a button there kills the primary",
@@ -320,6 +332,7 @@ Deno.test({
   fn: () =>
     inDirectory(async (root) => {
       await using browser = await startBrowser();
+      using held = new DisposableStack();
       const [opener, asked] = [join(root, "opener"), join(root, "asked")];
       await Deno.writeTextFile(opener, `#!/bin/sh\necho "$@" >'${asked}'\n`, {
         mode: 0o700,
@@ -339,6 +352,17 @@ Deno.test({
             )?.[0] ?? null,
           { what: "the demo starts a browser", timeoutMs: 2 * WAIT_MS },
         );
+        if (Deno.uid() === 0) {
+          assertEquals(await statusForNobody(address), "403");
+        }
+        // Half a request must not keep the demo from ending.
+        const stranger = held.use(
+          await Deno.connect({
+            hostname: "127.0.0.1",
+            port: Number(new URL(address).port),
+          }),
+        );
+        await stranger.write(new TextEncoder().encode("GET / HTTP/1.1\r\n"));
         const tab = await browser.openTab();
         await tab.goTo(address);
         await tab.click("button", "Kill the primary");

@@ -3,12 +3,30 @@ import type { Io } from "../io.ts";
 
 /** How long a browser may take to start. */
 const OPEN_TIMEOUT_MS = 60_000;
+const CLOSE_TIMEOUT_MS = 1000;
 
 /** The program that opens an address; null if there is no desktop, or the browser would run as root. */
 function openerOf({ env, outIsTerminal }: Io): string | null {
   if (env["BROWSER"] !== undefined) return env["BROWSER"] || null;
   const hasDesktop = Boolean(env["DISPLAY"] || env["WAYLAND_DISPLAY"]);
   return hasDesktop && outIsTerminal && Deno.uid() !== 0 ? "xdg-open" : null;
+}
+
+/** Returns whether there is such a program. */
+function startOpener(opener: string, address: string): boolean {
+  try {
+    new Deno.Command(opener, {
+      args: [address],
+      stdin: "null",
+      stdout: "null",
+      stderr: "null",
+      // Ctrl-C ends the demo, and not the browser.
+      detached: true,
+    }).spawn().unref();
+    return true;
+  } catch {
+    return false;
+  }
 }
 
 /** Whether this process's user owns the other end of a loopback connection. */
@@ -40,7 +58,7 @@ export async function openInBrowser(
   const opener = openerOf(io);
   if (opener === null) return false;
   const came = Promise.withResolvers<boolean>();
-  await using server: Deno.HttpServer<Deno.NetAddr> = Deno.serve({
+  const server: Deno.HttpServer<Deno.NetAddr> = Deno.serve({
     hostname: "127.0.0.1",
     port: 0,
     onListen: () => {},
@@ -53,18 +71,20 @@ export async function openInBrowser(
     came.resolve(true);
     return Response.redirect(url);
   });
+  server.unref();
+  const clock = systemClock();
   try {
-    new Deno.Command(opener, {
-      args: [`http://127.0.0.1:${server.addr.port}/`],
-      stdin: "null",
-      stdout: "null",
-      stderr: "null",
-      // Ctrl-C ends the demo, and not the browser.
-      detached: true,
-    }).spawn().unref();
-  } catch {
-    return false;
+    return startOpener(opener, `http://127.0.0.1:${server.addr.port}/`) &&
+      await withTimeout(came.promise, {
+          clock,
+          timeoutMs: OPEN_TIMEOUT_MS,
+          signal,
+        }) !== null;
+  } finally {
+    // A shutdown waits for every connection, and anybody can keep one open.
+    await withTimeout(server.shutdown(), {
+      clock,
+      timeoutMs: CLOSE_TIMEOUT_MS,
+    });
   }
-  const limits = { clock: systemClock(), timeoutMs: OPEN_TIMEOUT_MS, signal };
-  return await withTimeout(came.promise, limits) !== null;
 }
