@@ -325,3 +325,19 @@ Deno.test("explain lets no text act on a terminal", async () => {
   assert(!out.includes("\x1b"));
   assertStringIncludes(out, "paused");
 });
+
+Deno.test("history says that a failover in the mode off may have lost commits", async () => {
+  const record = {
+    ...RECORD,
+    given_up: [],
+    possible_loss: "the synchronous mode was off",
+  };
+  const { out } = await ctl(
+    ["history"],
+    fakeRoutes({ "GET /v1/failover/history": { history: [record] } }),
+  );
+  assertStringIncludes(
+    out,
+    "possibly commits, because the synchronous mode was off",
+  );
+});

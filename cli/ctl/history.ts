@@ -39,7 +39,7 @@ function nodeText(id: number): string {
   return id === 0 ? "-" : String(id);
 }
 
-/** Describes the WAL that members discarded, and the sync rules that a forced failover gave up. */
+/** Describes the WAL that members discarded, and why acknowledged commits may be missing. */
 function discardedCell(record: HistoryRecordJson): TableCell {
   // Skip discarded WAL without commits: a server's shutdown also writes WAL.
   const lost = record.given_up.filter((one) => one.commits !== 0);
@@ -52,10 +52,13 @@ function discardedCell(record: HistoryRecordJson): TableCell {
     const amount = bytes === null ? "not counted" : formatRoundedBytes(bytes);
     return `node ${one.id}: ${amount}${counted}`;
   });
-  const forced = record.gave_up.map((rule) => `rule: ${rule}`);
-  const text = [...forced, ...parts].join("; ");
+  const { gave_up: rules, possible_loss: loss } = record;
+  const risks = rules.length === 0 && loss
+    ? [`possibly commits, because ${loss}`]
+    : rules.map((rule) => `rule: ${rule}`);
+  const text = [...risks, ...parts].join("; ");
   if (text === "") return "-";
-  return forced.length === 0 ? text : { text, style: "red" };
+  return risks.length === 0 ? text : { text, style: "red" };
 }
 
 function recordRow(record: HistoryRecordJson): TableCell[] {
