@@ -5,7 +5,7 @@ const PREFLIGHT_SECONDS = 600;
 const PREFLIGHT_HEADERS = {
   "access-control-allow-methods": "GET, POST, PUT, DELETE",
   "access-control-allow-headers":
-    "authorization, content-type, idempotency-key, x-pgraft-cluster, x-pgraft-timeout-ms",
+    "authorization, content-type, x-pgraft-cluster, x-pgraft-timeout-ms",
   "access-control-max-age": String(PREFLIGHT_SECONDS),
 };
 

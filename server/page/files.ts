@@ -1,6 +1,8 @@
 // The files are imported as text, so that the binary and the bundle hold them.
 import template from "./browser/index.html" with { type: "text" };
 import icon from "./browser/icon.svg" with { type: "text" };
+import figures from "./browser/figures.css" with { type: "text" };
+import screens from "./browser/screens.css" with { type: "text" };
 import style from "./browser/style.css" with { type: "text" };
 import activityView from "./browser/activity_view.js" with { type: "text" };
 import backupsView from "./browser/backups_view.js" with { type: "text" };
@@ -62,6 +64,6 @@ export const PAGE_TEMPLATE: string = template;
  */
 export const PAGE_FILES: ReadonlyMap<string, string> = new Map([
   ["icon.svg", icon],
-  ["style.css", style],
+  ["style.css", [style, figures, screens].join("\n")],
   ["page.js", MODULES.join("\n").replaceAll(IMPORT, "")],
 ]);

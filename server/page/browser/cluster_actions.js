@@ -92,6 +92,21 @@ function isPrimaryNow({ state }, id) {
 }
 
 /**
+ * Checks the switchover that comes first if a member is the primary, and says what it costs.
+ *
+ * @param {PageApp} app
+ * @param {number} id
+ */
+async function switchoverFirst(app, id) {
+  if (!isPrimaryNow(app, id)) return [];
+  await check(app, { kind: "switchover" });
+  return [
+    "It is the primary, so it switches over first.",
+    ...await switchoverCost(app),
+  ];
+}
+
+/**
  * @param {readonly MemberJson[]} members
  * @returns {[string, string][]}
  */
@@ -157,8 +172,7 @@ export function switchoverAction(cluster, chosen) {
  */
 async function planOneRestart(app, cluster, id) {
   const name = nodeName(cluster, id);
-  const switches = isPrimaryNow(app, id);
-  if (switches) await check(app, { kind: "switchover" });
+  const switching = await switchoverFirst(app, id);
   const risk = await app.call("GET", `/v1/restart?node=${id}`).then(
     () => [],
     (error) => [`Now is a bad time: ${error.message}.`],
@@ -167,12 +181,7 @@ async function planOneRestart(app, cluster, id) {
     effects: [
       `PostgreSQL restarts on ${name}, and its sessions end unless a router moves them.`,
       ...risk,
-      ...switches
-        ? [
-          "It is the primary, so it switches over first.",
-          ...await switchoverCost(app),
-        ]
-        : [],
+      ...switching,
     ],
     run: () =>
       runTask(app, id, "restart").then(() => ({
@@ -308,19 +317,13 @@ export function maintenanceAction({ id, name, maintenance: ends }) {
     right: "operate",
     command: () => `pgraft ctl maintenance ${id} ${ends ? "off" : "on"}`,
     async plan(app) {
-      const switches = !ends && isPrimaryNow(app, id);
-      if (switches) await check(app, { kind: "switchover" });
+      const switching = ends ? [] : await switchoverFirst(app, id);
       return {
         effects: [
           ends
             ? `${name} gets clients again, and may be promoted.`
             : `${name} gets no new clients, and is never promoted. It still streams and confirms commits.`,
-          ...switches
-            ? [
-              "It is the primary, so it switches over first.",
-              ...await switchoverCost(app),
-            ]
-            : [],
+          ...switching,
         ],
         run: () =>
           app.call("PUT", `/v1/nodes/${id}/maintenance`, { maintenance: !ends })
