@@ -258,6 +258,10 @@ export async function executeOnLeader(
       end,
     );
     leaderId = await awaitLeader(raft, end, leaderId);
+    // A new leader changes no members until it has committed an entry, and a read waits for just that.
+    await raft.read(() => {}, {
+      timeoutMs: Math.min(LEADER_WAIT_MS, end.remainingMs()),
+    });
   }
   if (leaderId === ownId) {
     return await executeMembershipRequest(raft, order, end);
