@@ -19,7 +19,7 @@ FROM source AS binary
 RUN deno task compile && install -D dist/pgraft /out/pgraft
 
 FROM source AS bundle
-RUN deno task bundle && mv dist/bundle /out && install "$(deno eval 'console.log(Deno.execPath())')" /out/deno
+RUN deno task package bundle && mv dist/bundle /out && install "$(deno eval 'console.log(Deno.execPath())')" /out/deno
 
 FROM ${PROGRAM} AS program
 

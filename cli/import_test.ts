@@ -1,6 +1,6 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { parseIni } from "../server/config/mod.ts";
-import { type CliResult, runMain } from "../testing/cli/cli_kit.ts";
+import { type CliResult, runMain } from "../tests/kits/cli/cli_kit.ts";
 
 function runImport(name: string, text: string): Promise<CliResult> {
   return runMain(["import", name], { files: { [name]: text } });

@@ -1,8 +1,8 @@
 import { assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { join } from "node:path";
-import { freePort } from "../testing/base/ports.ts";
+import { freePort } from "../tests/kits/base/ports.ts";
 import manifest from "../deno.json" with { type: "json" };
-import { startFakeNode } from "../testing/cli/cli_kit.ts";
+import { startFakeNode } from "../tests/kits/cli/cli_kit.ts";
 
 const PROGRAM = join(import.meta.dirname ?? ".", "..", "main.ts");
 

@@ -1,12 +1,12 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { freePort } from "../testing/base/ports.ts";
+import { freePort } from "../tests/kits/base/ports.ts";
 import {
   type CliResult,
   fakeProblem,
   type FakeResponder,
   runMain,
   startFakeNode,
-} from "../testing/cli/cli_kit.ts";
+} from "../tests/kits/cli/cli_kit.ts";
 import { CLI_COMMANDS } from "./commands.ts";
 import { OTHER_COMMANDS } from "./other_words.ts";
 import { buildCommandTree, findCommand } from "./tree.ts";

@@ -1,5 +1,5 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import { runMain } from "../testing/cli/cli_kit.ts";
+import { runMain } from "../tests/kits/cli/cli_kit.ts";
 
 function recover(directory: string, ...more: string[]): Promise<unknown> {
   return runMain([

@@ -1,5 +1,5 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import { ctl, fakeRoutes } from "../../testing/cli/ctl_kit.ts";
+import { ctl, fakeRoutes } from "../../tests/kits/cli/ctl_kit.ts";
 
 const ANSWERS: [Record<string, string>, number, string][] = [
   [{ state: "unknown" }, 4, "pgraft ctl change a/1 --cancel prevents that"],

@@ -1,11 +1,11 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
-import { freePort } from "../../testing/base/ports.ts";
+import { freePort } from "../../tests/kits/base/ports.ts";
 import {
   fakeProblem,
   type FakeResponder,
   runMain,
   startFakeNode,
-} from "../../testing/cli/cli_kit.ts";
+} from "../../tests/kits/cli/cli_kit.ts";
 
 const GET = ["kv", "get", "k"];
 const PUT = ["kv", "put", "k", "v"];

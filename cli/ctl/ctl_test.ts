@@ -1,7 +1,7 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import { freePort } from "../../testing/base/ports.ts";
-import { type FakeIoOptions, runMain } from "../../testing/cli/cli_kit.ts";
-import { ctl } from "../../testing/cli/ctl_kit.ts";
+import { freePort } from "../../tests/kits/base/ports.ts";
+import { type FakeIoOptions, runMain } from "../../tests/kits/cli/cli_kit.ts";
+import { ctl } from "../../tests/kits/cli/ctl_kit.ts";
 
 const requests: Array<[string[], string, unknown]> = [
   [["nodes", "add", "4", "h:7400", "--incarnation", "8"], "POST /v1/nodes", {

@@ -1,6 +1,6 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { runMain } from "../../testing/cli/cli_kit.ts";
-import { ctl, fakeRoutes } from "../../testing/cli/ctl_kit.ts";
+import { runMain } from "../../tests/kits/cli/cli_kit.ts";
+import { ctl, fakeRoutes } from "../../tests/kits/cli/ctl_kit.ts";
 
 const FILES = { kind: "installed", directory: "/usr/share/extension" };
 

@@ -1,6 +1,6 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import { fakeProblem } from "../../testing/cli/cli_kit.ts";
-import { ctl, fakeRoutes } from "../../testing/cli/ctl_kit.ts";
+import { fakeProblem } from "../../tests/kits/cli/cli_kit.ts";
+import { ctl, fakeRoutes } from "../../tests/kits/cli/ctl_kit.ts";
 
 const TAGS = {
   nofailover: true,

@@ -1,14 +1,14 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
-import { freePort } from "../../testing/base/ports.ts";
+import { freePort } from "../../tests/kits/base/ports.ts";
 import { HISTORY_RESPONSE } from "../../server/schemas/mod.ts";
 import {
   fakeProblem,
   type FakeResponder,
   runMain,
   startFakeNode,
-} from "../../testing/cli/cli_kit.ts";
-import { ctl, fakeRoutes } from "../../testing/cli/ctl_kit.ts";
-import { sampleOf } from "../../testing/server/api/sample_kit.ts";
+} from "../../tests/kits/cli/cli_kit.ts";
+import { ctl, fakeRoutes } from "../../tests/kits/cli/ctl_kit.ts";
+import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
 
 const RECORD = sampleOf(HISTORY_RESPONSE.entries.history.item, {
   epoch: 4,

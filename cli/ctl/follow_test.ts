@@ -4,8 +4,8 @@ import {
   type FakeResponder,
   runMain,
   startFakeNode,
-} from "../../testing/cli/cli_kit.ts";
-import { ctl } from "../../testing/cli/ctl_kit.ts";
+} from "../../tests/kits/cli/cli_kit.ts";
+import { ctl } from "../../tests/kits/cli/ctl_kit.ts";
 
 /** A stream of events that ends, or goes on until the client does. */
 function stream(text: string, end: "ends" | "goes on" = "ends"): Response {

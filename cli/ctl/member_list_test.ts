@@ -3,7 +3,7 @@ import {
   ctl,
   type CtlTestResult,
   fakeRoutes,
-} from "../../testing/cli/ctl_kit.ts";
+} from "../../tests/kits/cli/ctl_kit.ts";
 
 const STANDBY = { role: "standby", state: "streaming", port: 5432 };
 const MEMBERS = [

@@ -1,6 +1,9 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import { fakeProblem, type FakeResponder } from "../../testing/cli/cli_kit.ts";
-import { ctl } from "../../testing/cli/ctl_kit.ts";
+import {
+  fakeProblem,
+  type FakeResponder,
+} from "../../tests/kits/cli/cli_kit.ts";
+import { ctl } from "../../tests/kits/cli/ctl_kit.ts";
 
 interface Member {
   readonly id: number;

@@ -1,5 +1,5 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import { runMain, startFakeNode } from "../../testing/cli/cli_kit.ts";
+import { runMain, startFakeNode } from "../../tests/kits/cli/cli_kit.ts";
 
 const FILE = "/home/dba/.config/pgraft/ctl.conf";
 const LINE = ["ctl", "--cluster", "prod", "pause"];

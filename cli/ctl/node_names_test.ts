@@ -1,6 +1,6 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import type { FakeResponder } from "../../testing/cli/cli_kit.ts";
-import { ctl } from "../../testing/cli/ctl_kit.ts";
+import type { FakeResponder } from "../../tests/kits/cli/cli_kit.ts";
+import { ctl } from "../../tests/kits/cli/ctl_kit.ts";
 
 const NODES = [
   { id: 1, name: "node1" },

@@ -1,5 +1,5 @@
 import { assertEquals, assertThrows } from "@std/assert";
-import { ctl, fakeRoutes } from "../../testing/cli/ctl_kit.ts";
+import { ctl, fakeRoutes } from "../../tests/kits/cli/ctl_kit.ts";
 import { formatData, formatStreamItem } from "./output.ts";
 
 Deno.test("YAML quotes each text that a reader could take for something else", () => {

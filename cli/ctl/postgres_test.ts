@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { formatRoundedBytes } from "../../base/mod.ts";
 import { CLUSTER_RESPONSE, type MemberJson } from "../../server/schemas/mod.ts";
-import { sampleOf } from "../../testing/server/api/sample_kit.ts";
+import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
 import {
   formatMemberState,
   formatPhases,

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { ctl, fakeRoutes } from "../../testing/cli/ctl_kit.ts";
+import { ctl, fakeRoutes } from "../../tests/kits/cli/ctl_kit.ts";
 
 const IDLE = {
   drained: false,

@@ -1,8 +1,11 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { CLUSTER_RESPONSE, STATUS_RESPONSE } from "../../server/schemas/mod.ts";
-import { fakeProblem, type FakeResponder } from "../../testing/cli/cli_kit.ts";
-import { ctl, fakeRoutes } from "../../testing/cli/ctl_kit.ts";
-import { sampleOf } from "../../testing/server/api/sample_kit.ts";
+import {
+  fakeProblem,
+  type FakeResponder,
+} from "../../tests/kits/cli/cli_kit.ts";
+import { ctl, fakeRoutes } from "../../tests/kits/cli/ctl_kit.ts";
+import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
 
 const MEMBERS = [
   {

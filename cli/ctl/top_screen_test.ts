@@ -3,7 +3,7 @@ import {
   CLUSTER_RESPONSE,
   SESSIONS_RESPONSE,
 } from "../../server/schemas/mod.ts";
-import { sampleOf } from "../../testing/server/api/sample_kit.ts";
+import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
 import { createPaint } from "../style.ts";
 import type { TopFrame } from "./top_frame.ts";
 import { pressTopKey, type TopScreen, topScreenLines } from "./top_screen.ts";

@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { CLUSTER_RESPONSE } from "../../server/schemas/mod.ts";
-import { sampleOf } from "../../testing/server/api/sample_kit.ts";
+import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
 import { createPaint } from "../style.ts";
 import { type DemoScreen, fitToTerminal, renderDemoScreen } from "./screen.ts";
 import { parseDemoStatus } from "./view.ts";

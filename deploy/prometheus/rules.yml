@@ -1,5 +1,5 @@
 # pgraft's alerts. See docs/monitoring.md.
-# "deno task monitoring" writes this file from tests/monitoring/alerts.ts.
+# "deno task docs monitoring" writes this file from tests/tools/docs/monitoring/alerts.ts.
 groups:
   - name: pgraft
     rules:

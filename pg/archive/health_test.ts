@@ -5,7 +5,7 @@ import {
   sampleBackup,
   sampleBackupJob,
   usableTarget,
-} from "../../testing/pg/archive/archive_kit.ts";
+} from "../../tests/kits/pg/archive/archive_kit.ts";
 import { type BackupHealth, backupHealthOf } from "./health.ts";
 import type { ArchiveState, WalArchive } from "./types.ts";
 

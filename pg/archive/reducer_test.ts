@@ -3,7 +3,7 @@ import {
   sampleArchive,
   sampleBackup,
   sampleBackupJob,
-} from "../../testing/pg/archive/archive_kit.ts";
+} from "../../tests/kits/pg/archive/archive_kit.ts";
 import { applyArchiveCommand } from "./reducer.ts";
 import { type ArchiveCommand, NO_ARCHIVE, type WalArchive } from "./types.ts";
 

@@ -6,7 +6,7 @@ import {
   sampleBackup,
   sampleBackupJob,
   usableTarget,
-} from "../../testing/pg/archive/archive_kit.ts";
+} from "../../tests/kits/pg/archive/archive_kit.ts";
 import {
   commonBackupPolicy,
   dueBackupTask,

@@ -4,11 +4,11 @@ import {
   foundCommand,
   foundedState,
   registeredState,
-} from "../../testing/pg/cluster/command_kit.ts";
+} from "../../tests/kits/pg/cluster/command_kit.ts";
 import {
   applyAccepted,
   applyRefused,
-} from "../../testing/pg/cluster/state_kit.ts";
+} from "../../tests/kits/pg/cluster/state_kit.ts";
 import { newestConfig } from "./apply_config.ts";
 import { decodeState } from "./codec.ts";
 import { EMPTY_STATE, MAX_CONFIGS } from "./types.ts";

@@ -3,7 +3,7 @@ import {
   attemptCommand,
   foundCommand,
   registeredState,
-} from "../../testing/pg/cluster/command_kit.ts";
+} from "../../tests/kits/pg/cluster/command_kit.ts";
 import {
   applyAccepted,
   applyRefused,
@@ -14,7 +14,7 @@ import {
   openState,
   rule,
   sealingState,
-} from "../../testing/pg/cluster/state_kit.ts";
+} from "../../tests/kits/pg/cluster/state_kit.ts";
 import type { AttemptCommand, ClusterCommand } from "./commands.ts";
 import { currentPrimary, newestEpoch } from "./copies.ts";
 import type { ClusterState } from "./types.ts";

@@ -2,7 +2,7 @@ import { assertEquals, assertMatch } from "@std/assert";
 import {
   attemptCommand,
   registerCommand,
-} from "../../testing/pg/cluster/command_kit.ts";
+} from "../../tests/kits/pg/cluster/command_kit.ts";
 import {
   applyAccepted,
   applyRefused,
@@ -10,7 +10,7 @@ import {
   membersById,
   openState,
   rule,
-} from "../../testing/pg/cluster/state_kit.ts";
+} from "../../tests/kits/pg/cluster/state_kit.ts";
 import type { ClusterCommand } from "./commands.ts";
 import { EMPTY_STATE } from "./types.ts";
 

@@ -8,7 +8,7 @@ import {
   openState,
   rule,
   sealingState,
-} from "../../testing/pg/cluster/state_kit.ts";
+} from "../../tests/kits/pg/cluster/state_kit.ts";
 import { MAX_RULES } from "./types.ts";
 
 Deno.test("old and new rule are both in force until the new one has been proved (R18)", () => {

@@ -3,7 +3,7 @@ import {
   copy,
   grantAt,
   openState,
-} from "../../testing/pg/cluster/state_kit.ts";
+} from "../../tests/kits/pg/cluster/state_kit.ts";
 import {
   comparePositions,
   isBeyondBranch,

@@ -2,14 +2,14 @@ import { assertEquals } from "@std/assert";
 import {
   attemptCommand,
   registerCommand,
-} from "../../testing/pg/cluster/command_kit.ts";
+} from "../../tests/kits/pg/cluster/command_kit.ts";
 import {
   applyAccepted,
   copy,
   grantCommand,
   membersById,
   openState,
-} from "../../testing/pg/cluster/state_kit.ts";
+} from "../../tests/kits/pg/cluster/state_kit.ts";
 import {
   decodeClusterCommand,
   decodeState,

@@ -7,7 +7,7 @@ import {
   membersById,
   openState,
   rule,
-} from "../../testing/pg/cluster/state_kit.ts";
+} from "../../tests/kits/pg/cluster/state_kit.ts";
 import { applicationName, copyOfName } from "./copies.ts";
 import {
   bindingRules,

@@ -7,7 +7,7 @@ import {
   untilInstance,
   withKit,
   writeRow,
-} from "../../testing/pg/instance/instance_kit.ts";
+} from "../../tests/kits/pg/instance/instance_kit.ts";
 import { InstanceError, type ShutdownCheckpoint } from "./mod.ts";
 
 Deno.test("a standby is adopted only if its WAL ends with the primary's shutdown checkpoint", () =>

@@ -11,7 +11,7 @@ import {
   untilInstance,
   withKit,
   writeRow,
-} from "../../testing/pg/instance/instance_kit.ts";
+} from "../../tests/kits/pg/instance/instance_kit.ts";
 import { InstanceError, surveyAdoption } from "./mod.ts";
 import { runCommand } from "./processes.ts";
 import { runSingle } from "./single_user.ts";

@@ -14,7 +14,7 @@ import {
   untilInstance,
   withKit,
   writeRow,
-} from "../../testing/pg/instance/instance_kit.ts";
+} from "../../tests/kits/pg/instance/instance_kit.ts";
 import { namesToCopy } from "./backup_files.ts";
 import {
   BackupFormatError,

@@ -8,7 +8,7 @@ import {
   STANDALONE,
   untilInstance,
   withKit,
-} from "../../testing/pg/instance/instance_kit.ts";
+} from "../../tests/kits/pg/instance/instance_kit.ts";
 import { findBinaries, InstanceError, type InstanceErrorCode } from "./mod.ts";
 
 async function refuses(

@@ -6,7 +6,7 @@ import {
   STANDALONE,
   type TestInstance,
   withKit,
-} from "../../testing/pg/instance/instance_kit.ts";
+} from "../../tests/kits/pg/instance/instance_kit.ts";
 import { InstanceError } from "./mod.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };

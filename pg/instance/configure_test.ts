@@ -1,6 +1,9 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { PROGRAMS, withKit } from "../../testing/pg/instance/instance_kit.ts";
+import {
+  PROGRAMS,
+  withKit,
+} from "../../tests/kits/pg/instance/instance_kit.ts";
 
 Deno.test("checkParameters() gives no value to a process as an argument, where everybody reads it", () =>
   withKit(async (kit) => {

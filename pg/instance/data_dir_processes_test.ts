@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { untilInstance } from "../../testing/pg/instance/instance_kit.ts";
+import { untilInstance } from "../../tests/kits/pg/instance/instance_kit.ts";
 import { createDataDirProcesses } from "./data_dir_processes.ts";
 
 interface Sleeper extends AsyncDisposable {

@@ -6,7 +6,7 @@ import {
   type TestInstance,
   untilInstance,
   withKit,
-} from "../../testing/pg/instance/instance_kit.ts";
+} from "../../tests/kits/pg/instance/instance_kit.ts";
 import { titleOf } from "./processes.ts";
 
 const GRACE_MS = 300;

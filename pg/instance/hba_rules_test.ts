@@ -5,7 +5,7 @@ import {
   PROGRAMS,
   STANDALONE,
   withKit,
-} from "../../testing/pg/instance/instance_kit.ts";
+} from "../../tests/kits/pg/instance/instance_kit.ts";
 import { checkPostgresConfig } from "./config_check.ts";
 import { withoutPasswords } from "./hba_check.ts";
 import { rulesToOpen } from "./hba_rules.ts";

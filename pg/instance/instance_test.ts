@@ -14,7 +14,7 @@ import {
   untilInstance,
   withKit,
   writeRow,
-} from "../../testing/pg/instance/instance_kit.ts";
+} from "../../tests/kits/pg/instance/instance_kit.ts";
 import { InstanceError } from "./mod.ts";
 import { pidsIn } from "./processes.ts";
 

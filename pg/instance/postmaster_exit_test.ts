@@ -3,7 +3,7 @@ import {
   type TestInstance,
   untilInstance,
   withKit,
-} from "../../testing/pg/instance/instance_kit.ts";
+} from "../../tests/kits/pg/instance/instance_kit.ts";
 import { waitForPostmasterExit } from "./postmaster_exit.ts";
 import { pidsIn } from "./processes.ts";
 

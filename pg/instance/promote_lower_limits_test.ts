@@ -11,7 +11,7 @@ import {
   untilInstance,
   withKit,
   writeRow,
-} from "../../testing/pg/instance/instance_kit.ts";
+} from "../../tests/kits/pg/instance/instance_kit.ts";
 import { type InstanceError, isHotStandbyOffError } from "./mod.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };

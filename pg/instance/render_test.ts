@@ -10,7 +10,7 @@ import {
   STANDALONE,
   untilInstance,
   withKit,
-} from "../../testing/pg/instance/instance_kit.ts";
+} from "../../tests/kits/pg/instance/instance_kit.ts";
 import { createScramVerifier } from "./verifier.ts";
 
 async function exists(path: string): Promise<boolean> {

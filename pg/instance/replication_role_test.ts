@@ -10,7 +10,7 @@ import {
   type TestInstance,
   untilInstance,
   withKit,
-} from "../../testing/pg/instance/instance_kit.ts";
+} from "../../tests/kits/pg/instance/instance_kit.ts";
 import { createScramVerifier, type ReplicationRoles } from "./mod.ts";
 import { runCommand } from "./processes.ts";
 

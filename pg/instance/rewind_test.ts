@@ -13,7 +13,7 @@ import {
   untilInstance,
   withKit,
   writeRow,
-} from "../../testing/pg/instance/instance_kit.ts";
+} from "../../tests/kits/pg/instance/instance_kit.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
 

@@ -4,7 +4,7 @@ import { pathExists } from "../../base/mod.ts";
 import {
   type TestInstance,
   withKit,
-} from "../../testing/pg/instance/instance_kit.ts";
+} from "../../tests/kits/pg/instance/instance_kit.ts";
 
 const MAX_BYTES = 64 * 1024;
 

@@ -14,7 +14,7 @@ import {
   type TestInstance,
   untilInstance,
   withKit,
-} from "../../testing/pg/instance/instance_kit.ts";
+} from "../../tests/kits/pg/instance/instance_kit.ts";
 import type { CloneOptions } from "./mod.ts";
 import { locationsOf, mapTablespaces } from "./tablespaces.ts";
 

@@ -4,7 +4,7 @@ import {
   type TestInstance,
   withKit,
   writeRow,
-} from "../../testing/pg/instance/instance_kit.ts";
+} from "../../tests/kits/pg/instance/instance_kit.ts";
 
 const SEGMENT_BYTES = 16 * 1024 * 1024;
 

@@ -13,7 +13,7 @@ import {
   untilInstance,
   withKit,
   writeRow,
-} from "../../testing/pg/instance/instance_kit.ts";
+} from "../../tests/kits/pg/instance/instance_kit.ts";
 import { checkPostgresConfig, InstanceError } from "./mod.ts";
 
 interface Certificates {

@@ -9,7 +9,7 @@ import {
   type TestInstance,
   untilInstance,
   withKit,
-} from "../../testing/pg/instance/instance_kit.ts";
+} from "../../tests/kits/pg/instance/instance_kit.ts";
 import { InstanceError } from "./mod.ts";
 import { pidsIn, titleOf } from "./processes.ts";
 

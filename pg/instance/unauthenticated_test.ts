@@ -4,7 +4,7 @@ import {
   type TestInstance,
   untilInstance,
   withKit,
-} from "../../testing/pg/instance/instance_kit.ts";
+} from "../../tests/kits/pg/instance/instance_kit.ts";
 import { pidsIn, titleOf } from "./processes.ts";
 
 /** As many places as PostgreSQL has by itself, and some. */

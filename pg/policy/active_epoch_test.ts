@@ -11,7 +11,7 @@ import {
   report,
   rule,
   unheard,
-} from "../../testing/pg/policy/policy_kit.ts";
+} from "../../tests/kits/pg/policy/policy_kit.ts";
 import {
   type ClusterCommand,
   type ClusterState,

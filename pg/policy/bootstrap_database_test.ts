@@ -6,7 +6,7 @@ import {
   policyInput,
   report,
   unheard,
-} from "../../testing/pg/policy/policy_kit.ts";
+} from "../../tests/kits/pg/policy/policy_kit.ts";
 import { type ClusterState, EMPTY_STATE } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
 import type { AgentReport, Observation } from "./report.ts";

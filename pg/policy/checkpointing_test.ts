@@ -7,7 +7,7 @@ import {
   type RenderedState,
   testView,
   type ViewPatch,
-} from "../../testing/pg/policy/policy_kit.ts";
+} from "../../tests/kits/pg/policy/policy_kit.ts";
 import type { ClusterState } from "../cluster/mod.ts";
 import { wantsCheckpoint } from "./checkpointing.ts";
 

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { attemptCommand } from "../../testing/pg/cluster/command_kit.ts";
+import { attemptCommand } from "../../tests/kits/pg/cluster/command_kit.ts";
 import {
   alive,
   applyAccepted,
@@ -12,12 +12,12 @@ import {
   sealedReport,
   sealingState,
   unheard,
-} from "../../testing/pg/policy/policy_kit.ts";
+} from "../../tests/kits/pg/policy/policy_kit.ts";
 import {
   fiveNodes,
   membersSealedAt,
   outcome,
-} from "../../testing/pg/policy/sealing_kit.ts";
+} from "../../tests/kits/pg/policy/sealing_kit.ts";
 import type { ClusterState, EpochEndReason, Tags } from "../cluster/mod.ts";
 import type { Observation } from "./report.ts";
 

@@ -10,7 +10,7 @@ import {
   sealedReport,
   sealingState,
   unheard,
-} from "../../testing/pg/policy/policy_kit.ts";
+} from "../../tests/kits/pg/policy/policy_kit.ts";
 import { explainMembers } from "./explain.ts";
 import type { Observation } from "./report.ts";
 

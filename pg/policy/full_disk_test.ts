@@ -2,7 +2,7 @@ import { assert, assertEquals } from "@std/assert";
 import {
   applyAccepted,
   openState,
-} from "../../testing/pg/policy/policy_kit.ts";
+} from "../../tests/kits/pg/policy/policy_kit.ts";
 import { yieldsForFullDisk } from "./full_disk.ts";
 
 Deno.test("a full primary yields only to standbys that can go on without it", () => {

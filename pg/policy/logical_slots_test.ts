@@ -9,7 +9,7 @@ import {
   standby,
   testView,
   type ViewPatch,
-} from "../../testing/pg/policy/policy_kit.ts";
+} from "../../tests/kits/pg/policy/policy_kit.ts";
 import {
   type ClusterState,
   NO_SLOT_SETTINGS,

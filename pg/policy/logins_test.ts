@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { nextStepKind } from "../../testing/pg/policy/plan_kit.ts";
+import { nextStepKind } from "../../tests/kits/pg/policy/plan_kit.ts";
 import {
   copy,
   grantedState,
@@ -10,7 +10,7 @@ import {
   primaryTestView,
   rule,
   testView,
-} from "../../testing/pg/policy/policy_kit.ts";
+} from "../../tests/kits/pg/policy/policy_kit.ts";
 import { type ClusterState, roleName } from "../cluster/mod.ts";
 import { plan } from "./plan.ts";
 import { reportOf } from "./report_of.ts";

@@ -5,7 +5,7 @@ import {
   runPlan,
   STOPPED,
   UNUSABLE,
-} from "../../testing/pg/policy/plan_kit.ts";
+} from "../../tests/kits/pg/policy/plan_kit.ts";
 import {
   copy,
   cutStandby,
@@ -17,7 +17,7 @@ import {
   standby,
   testView,
   type ViewPatch,
-} from "../../testing/pg/policy/policy_kit.ts";
+} from "../../tests/kits/pg/policy/policy_kit.ts";
 import type { ClusterState, SyncRule } from "../cluster/mod.ts";
 import { plan } from "./plan.ts";
 import { HUNG_PATIENCE_MS } from "./plan_following.ts";

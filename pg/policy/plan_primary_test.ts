@@ -3,7 +3,7 @@ import {
   nextStepKind,
   runPlan,
   STOPPED,
-} from "../../testing/pg/policy/plan_kit.ts";
+} from "../../tests/kits/pg/policy/plan_kit.ts";
 import {
   applyAccepted,
   copy,
@@ -17,7 +17,7 @@ import {
   rule,
   testView,
   type ViewPatch,
-} from "../../testing/pg/policy/policy_kit.ts";
+} from "../../tests/kits/pg/policy/policy_kit.ts";
 import { plan } from "./plan.ts";
 import type { AgentStep } from "./steps.ts";
 import type { LocalView } from "./view.ts";

@@ -4,7 +4,7 @@ import {
   nextStepKind,
   STOPPED,
   UNUSABLE,
-} from "../../testing/pg/policy/plan_kit.ts";
+} from "../../tests/kits/pg/policy/plan_kit.ts";
 import {
   applyAccepted,
   copy,
@@ -17,7 +17,7 @@ import {
   standby,
   testView,
   type ViewPatch,
-} from "../../testing/pg/policy/policy_kit.ts";
+} from "../../tests/kits/pg/policy/policy_kit.ts";
 import type { ClusterState, SyncRule } from "../cluster/mod.ts";
 import { plan } from "./plan.ts";
 import type { AgentStep } from "./steps.ts";

@@ -4,7 +4,7 @@ import {
   effectOf,
   nextStepKind,
   runPlan,
-} from "../../testing/pg/policy/plan_kit.ts";
+} from "../../tests/kits/pg/policy/plan_kit.ts";
 import {
   applyAccepted,
   copy,
@@ -16,7 +16,7 @@ import {
   standby,
   testView,
   type ViewPatch,
-} from "../../testing/pg/policy/policy_kit.ts";
+} from "../../tests/kits/pg/policy/policy_kit.ts";
 import { plan } from "./plan.ts";
 import type { AgentStep } from "./steps.ts";
 import type { LocalView } from "./view.ts";

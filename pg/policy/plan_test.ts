@@ -5,7 +5,7 @@ import {
   runPlan,
   STOPPED,
   UNUSABLE,
-} from "../../testing/pg/policy/plan_kit.ts";
+} from "../../tests/kits/pg/policy/plan_kit.ts";
 import {
   applyAccepted,
   cutStandby,
@@ -17,7 +17,7 @@ import {
   sealingState,
   testView,
   type ViewPatch,
-} from "../../testing/pg/policy/policy_kit.ts";
+} from "../../tests/kits/pg/policy/policy_kit.ts";
 import {
   type ClusterPhase,
   type ClusterState,

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { STOPPED } from "../../testing/pg/policy/plan_kit.ts";
+import { STOPPED } from "../../tests/kits/pg/policy/plan_kit.ts";
 import {
   applyAccepted,
   applyRefused,
@@ -9,7 +9,7 @@ import {
   openState,
   sealingState,
   testView,
-} from "../../testing/pg/policy/policy_kit.ts";
+} from "../../tests/kits/pg/policy/policy_kit.ts";
 import { copyOf, type UpgradedCommand } from "../cluster/mod.ts";
 import { plan } from "./plan.ts";
 

@@ -7,7 +7,7 @@ import {
   primaryReport,
   report,
   unheard,
-} from "../../testing/pg/policy/policy_kit.ts";
+} from "../../tests/kits/pg/policy/policy_kit.ts";
 import { decide } from "./decide.ts";
 import { plannedStopOf } from "./planned_stop.ts";
 import type { AgentReport, RouterReport } from "./report.ts";

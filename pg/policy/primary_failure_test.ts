@@ -12,7 +12,7 @@ import {
   rule,
   sealingState,
   unheard,
-} from "../../testing/pg/policy/policy_kit.ts";
+} from "../../tests/kits/pg/policy/policy_kit.ts";
 import { decide } from "./decide.ts";
 import { assessPrimary } from "./primary_failure.ts";
 import type { AgentReport, FollowReport, Observation } from "./report.ts";

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { openState } from "../../testing/pg/policy/policy_kit.ts";
+import { openState } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { redactParameterValues } from "./redact_parameters.ts";
 
 Deno.test("redactParameterValues() leaves of a server's words all but what parameters are set to", () => {

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { attemptCommand } from "../../testing/pg/cluster/command_kit.ts";
+import { attemptCommand } from "../../tests/kits/pg/cluster/command_kit.ts";
 import {
   applyAccepted,
   copy,
@@ -15,7 +15,7 @@ import {
   standby,
   testView,
   type ViewPatch,
-} from "../../testing/pg/policy/policy_kit.ts";
+} from "../../tests/kits/pg/policy/policy_kit.ts";
 import { isSealed } from "./plan_sealing.ts";
 import type { AgentReport } from "./report.ts";
 import { primaryFailureOf, reportOf } from "./report_of.ts";

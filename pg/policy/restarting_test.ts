@@ -9,7 +9,7 @@ import {
   report,
   sealingState,
   unheard,
-} from "../../testing/pg/policy/policy_kit.ts";
+} from "../../tests/kits/pg/policy/policy_kit.ts";
 import { type ClusterState, EMPTY_STATE } from "../cluster/mod.ts";
 import type { Observation } from "./report.ts";
 import { whyNotRestart } from "./restarting.ts";

@@ -13,14 +13,14 @@ import {
   sealedReport,
   sealingState,
   unheard,
-} from "../../testing/pg/policy/policy_kit.ts";
+} from "../../tests/kits/pg/policy/policy_kit.ts";
 import {
   fiveNodes,
   membersSealedAt,
   type ObservedMembers,
   outcome,
   type SealingOutcome,
-} from "../../testing/pg/policy/sealing_kit.ts";
+} from "../../tests/kits/pg/policy/sealing_kit.ts";
 import type { ClusterState } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
 import type { Observation } from "./report.ts";

@@ -12,7 +12,7 @@ import {
   rule,
   sealingState,
   unheard,
-} from "../../testing/pg/policy/policy_kit.ts";
+} from "../../tests/kits/pg/policy/policy_kit.ts";
 import { type ClusterState, EMPTY_STATE } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
 import type { Observation, StandbyView } from "./report.ts";

@@ -7,7 +7,7 @@ import {
   report,
   sealedReport,
   sealingState,
-} from "../../testing/pg/policy/policy_kit.ts";
+} from "../../tests/kits/pg/policy/policy_kit.ts";
 import { decide } from "./decide.ts";
 import type { Decision } from "./report.ts";
 import { SLOT_WAIT_MS } from "./slot_readiness.ts";

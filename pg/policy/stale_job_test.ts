@@ -2,7 +2,7 @@ import { assertEquals } from "@std/assert";
 import {
   grantedState,
   sealingState,
-} from "../../testing/pg/policy/policy_kit.ts";
+} from "../../tests/kits/pg/policy/policy_kit.ts";
 import { isJobStale } from "./stale_job.ts";
 
 Deno.test("a copy that stands still is given up once another reigns, and no sooner", () => {

@@ -21,7 +21,7 @@ import {
   type TestDisk,
   testDisk,
   testMessage,
-} from "../../testing/raft/core/cluster_kit.ts";
+} from "../../tests/kits/raft/core/cluster_kit.ts";
 import type { Message, VoteRequest } from "./messages.ts";
 
 type Ask = Partial<VoteRequest> & Pick<VoteRequest, "kind" | "term">;

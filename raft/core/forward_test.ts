@@ -9,7 +9,7 @@ import {
   proposeAt,
   startCores,
   type TestCluster,
-} from "../../testing/raft/core/cluster_kit.ts";
+} from "../../tests/kits/raft/core/cluster_kit.ts";
 
 /** What a node's refused proposals were refused for. */
 function reasons(cluster: TestCluster, id: number): string[] {

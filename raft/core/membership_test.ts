@@ -18,7 +18,7 @@ import {
   testConfiguration,
   type TestDisk,
   testDisk,
-} from "../../testing/raft/core/cluster_kit.ts";
+} from "../../tests/kits/raft/core/cluster_kit.ts";
 import { configurationAt, type ConfigurationChange } from "./configuration.ts";
 import { describeConfiguration } from "./describe.ts";
 import { lastIndex } from "./log.ts";

@@ -18,7 +18,7 @@ import {
   testDisk,
   testEntry,
   testMessage,
-} from "../../testing/raft/core/cluster_kit.ts";
+} from "../../tests/kits/raft/core/cluster_kit.ts";
 import type { Message } from "./messages.ts";
 import type { Entry, Term } from "./types.ts";
 

@@ -16,7 +16,7 @@ import {
   type TestCluster,
   testConfiguration,
   testMessage,
-} from "../../testing/raft/core/cluster_kit.ts";
+} from "../../tests/kits/raft/core/cluster_kit.ts";
 import { leaseHolds } from "./reads.ts";
 
 function read(cluster: TestCluster, id: number, requestId: number): void {

@@ -20,7 +20,7 @@ import {
   testDisk,
   testEntry,
   testMessage,
-} from "../../testing/raft/core/cluster_kit.ts";
+} from "../../tests/kits/raft/core/cluster_kit.ts";
 import { latestConfiguration } from "./configuration.ts";
 import { COMMIT_NOTIFY_DELAY_MS } from "./limits.ts";
 import { lastIndex } from "./log.ts";

@@ -6,7 +6,7 @@ import {
   electNode,
   startCores,
   stepCore,
-} from "../../testing/raft/core/cluster_kit.ts";
+} from "../../tests/kits/raft/core/cluster_kit.ts";
 
 Deno.test("a leader that is to speak up more often does so at once", () => {
   const cluster = startCores("1 2 3");

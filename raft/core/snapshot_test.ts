@@ -21,7 +21,7 @@ import {
   testDisk,
   testEntry,
   testMessage,
-} from "../../testing/raft/core/cluster_kit.ts";
+} from "../../tests/kits/raft/core/cluster_kit.ts";
 import { lastIndex } from "./log.ts";
 import type { Message } from "./messages.ts";
 

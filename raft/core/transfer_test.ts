@@ -10,7 +10,7 @@ import {
   startCores,
   stepCore,
   testMessage,
-} from "../../testing/raft/core/cluster_kit.ts";
+} from "../../tests/kits/raft/core/cluster_kit.ts";
 
 Deno.test("asking again for the same transfer does not put its end off", () => {
   const cluster = startCores("1 2 3");

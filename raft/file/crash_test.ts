@@ -10,19 +10,19 @@ import {
   NEW_STORE_LOG,
   scriptStore,
   storeScript,
-} from "../../testing/raft/file/crash_script.ts";
+} from "../../tests/kits/raft/file/crash_script.ts";
 import {
   type CrashPlan,
   createMemoryFileSystem,
   type FileOperation,
   type MemoryFileSystem,
-} from "../../testing/raft/file/memory_file_system.ts";
+} from "../../tests/kits/raft/file/memory_file_system.ts";
 import {
   rejection,
   storeEntries,
   TEST_IDENTITY,
   writeSnapshot,
-} from "../../testing/raft/file/store_kit.ts";
+} from "../../tests/kits/raft/file/store_kit.ts";
 import type { StoredLog } from "../ports.ts";
 import {
   CorruptLogError,

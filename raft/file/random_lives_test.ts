@@ -16,17 +16,17 @@ import {
   scriptStore,
   snapshotStep,
   type StoreStep,
-} from "../../testing/raft/file/crash_script.ts";
+} from "../../tests/kits/raft/file/crash_script.ts";
 import {
   type CrashPlan,
   createMemoryFileSystem,
   type FileOperation,
   type MemoryFileSystem,
-} from "../../testing/raft/file/memory_file_system.ts";
+} from "../../tests/kits/raft/file/memory_file_system.ts";
 import {
   storeEntry,
   TEST_IDENTITY,
-} from "../../testing/raft/file/store_kit.ts";
+} from "../../tests/kits/raft/file/store_kit.ts";
 import type { Entry } from "../core/mod.ts";
 import type { StoredLog } from "../ports.ts";
 

@@ -4,7 +4,7 @@ import {
   storeEntries,
   storeEntry,
   thrown,
-} from "../../testing/raft/file/store_kit.ts";
+} from "../../tests/kits/raft/file/store_kit.ts";
 import type { HardState } from "../core/mod.ts";
 import type { LogBatch } from "../ports.ts";
 import { dataViewOf, trailingZerosStart } from "./format.ts";

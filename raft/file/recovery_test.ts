@@ -5,7 +5,7 @@ import {
   storeEntries,
   TEST_IDENTITY,
   thrown,
-} from "../../testing/raft/file/store_kit.ts";
+} from "../../tests/kits/raft/file/store_kit.ts";
 import type { LogBatch } from "../ports.ts";
 import { CorruptLogError, NewerFormatError } from "./errors.ts";
 import { dataViewOf } from "./format.ts";

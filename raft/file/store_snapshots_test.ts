@@ -5,7 +5,7 @@ import {
   reopenedStore,
   SMALL_SEGMENTS,
   storeFileNames,
-} from "../../testing/raft/file/directory_kit.ts";
+} from "../../tests/kits/raft/file/directory_kit.ts";
 import {
   content,
   rejection,
@@ -14,7 +14,7 @@ import {
   TEST_IDENTITY,
   withStoreDirectory,
   writeSnapshot,
-} from "../../testing/raft/file/store_kit.ts";
+} from "../../tests/kits/raft/file/store_kit.ts";
 import { denoFileSystem } from "./deno_file_system.ts";
 import {
   CorruptLogError,

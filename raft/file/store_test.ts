@@ -1,12 +1,12 @@
 import { assert, assertEquals } from "@std/assert";
 import { InvariantError } from "../../base/mod.ts";
-import { assertSame } from "../../testing/raft/file/crash_script.ts";
+import { assertSame } from "../../tests/kits/raft/file/crash_script.ts";
 import {
   flipBitAt,
   reopenedStore,
   SMALL_SEGMENTS,
   storeFileNames,
-} from "../../testing/raft/file/directory_kit.ts";
+} from "../../tests/kits/raft/file/directory_kit.ts";
 import {
   rejection,
   storeEntries,
@@ -15,7 +15,7 @@ import {
   thrown,
   withStoreDirectory,
   writeSnapshot,
-} from "../../testing/raft/file/store_kit.ts";
+} from "../../tests/kits/raft/file/store_kit.ts";
 import {
   CorruptLogError,
   ForeignStoreError,

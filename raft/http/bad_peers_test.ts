@@ -1,7 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
-import { freePort } from "../../testing/base/ports.ts";
+import { freePort } from "../../tests/kits/base/ports.ts";
 import { present, seededRandom } from "../../base/mod.ts";
-import { sampleMessage } from "../../testing/raft/http/sample_messages_kit.ts";
+import { sampleMessage } from "../../tests/kits/raft/http/sample_messages_kit.ts";
 import {
   authenticatorOf,
   introduce,
@@ -12,7 +12,7 @@ import {
   untilConnected,
   untilTransport,
   withNodes,
-} from "../../testing/raft/http/transport_kit.ts";
+} from "../../tests/kits/raft/http/transport_kit.ts";
 import { encodeFrames } from "./encode.ts";
 import type { HelloFrame } from "./frame.ts";
 import { CHALLENGE_PATH } from "./peer_protocol.ts";

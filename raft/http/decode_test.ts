@@ -5,7 +5,7 @@ import {
   randomBelow,
   seededRandom,
 } from "../../base/mod.ts";
-import { sampleMessages } from "../../testing/raft/http/sample_messages_kit.ts";
+import { sampleMessages } from "../../tests/kits/raft/http/sample_messages_kit.ts";
 import { encodeFrames, estimateFrameBytes } from "./encode.ts";
 import { type Frame, FRAME_HEADER_BYTES, FrameError } from "./frame.ts";
 import { createFrameDecoder, decodeChunk } from "./frame_decoder.ts";

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { manualClock } from "../../testing/raft/http/clock_kit.ts";
+import { manualClock } from "../../tests/kits/raft/http/clock_kit.ts";
 import {
   createDelayQueue,
   delay,

@@ -4,7 +4,7 @@ import {
   type TransportTestNode,
   untilTransport,
   withNodes,
-} from "../../testing/raft/http/transport_kit.ts";
+} from "../../tests/kits/raft/http/transport_kit.ts";
 import { HandshakeRefusedError } from "./peer_protocol.ts";
 import type { HttpTransportOptions } from "./transport.ts";
 

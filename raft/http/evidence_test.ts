@@ -1,12 +1,12 @@
 import { assert, assertEquals } from "@std/assert";
-import { freePort } from "../../testing/base/ports.ts";
+import { freePort } from "../../tests/kits/base/ports.ts";
 import {
   startTransportNode,
   TEST_SECRET,
   type TransportTestNode,
   untilTransport,
   withNodes,
-} from "../../testing/raft/http/transport_kit.ts";
+} from "../../tests/kits/raft/http/transport_kit.ts";
 
 const CHILD = 2;
 

@@ -3,8 +3,8 @@ import { seededRandom } from "../../base/mod.ts";
 import {
   type ManualClock,
   manualClock,
-} from "../../testing/raft/http/clock_kit.ts";
-import { sampleMessage } from "../../testing/raft/http/sample_messages_kit.ts";
+} from "../../tests/kits/raft/http/clock_kit.ts";
+import { sampleMessage } from "../../tests/kits/raft/http/sample_messages_kit.ts";
 import { faultFrom, type PeerFault } from "./fault.ts";
 import {
   closeFaultInjector,

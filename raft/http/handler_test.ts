@@ -1,10 +1,10 @@
 import { assert, assertEquals, assertRejects } from "@std/assert";
 import { seededRandom, systemClock } from "../../base/mod.ts";
-import { sampleMessage } from "../../testing/raft/http/sample_messages_kit.ts";
+import { sampleMessage } from "../../tests/kits/raft/http/sample_messages_kit.ts";
 import {
   authenticatorOf,
   TEST_SECRET,
-} from "../../testing/raft/http/transport_kit.ts";
+} from "../../tests/kits/raft/http/transport_kit.ts";
 import type { Message } from "../core/mod.ts";
 import {
   type Authenticator,

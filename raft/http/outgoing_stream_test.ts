@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { present, type RawConnection, seededRandom } from "../../base/mod.ts";
-import { sampleMessage } from "../../testing/raft/http/sample_messages_kit.ts";
+import { sampleMessage } from "../../tests/kits/raft/http/sample_messages_kit.ts";
 import type { Frame, HelloFrame } from "./frame.ts";
 import { createFrameDecoder, decodeChunk } from "./frame_decoder.ts";
 import {

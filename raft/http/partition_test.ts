@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertThrows } from "@std/assert";
-import { freePort } from "../../testing/base/ports.ts";
+import { freePort } from "../../tests/kits/base/ports.ts";
 import { seededRandom } from "../../base/mod.ts";
-import { sampleMessage } from "../../testing/raft/http/sample_messages_kit.ts";
+import { sampleMessage } from "../../tests/kits/raft/http/sample_messages_kit.ts";
 import {
   introduce,
   proveHello,
@@ -10,7 +10,7 @@ import {
   untilConnected,
   untilTransport,
   withNodes,
-} from "../../testing/raft/http/transport_kit.ts";
+} from "../../tests/kits/raft/http/transport_kit.ts";
 import type { Message } from "../core/mod.ts";
 import { encodeFrames } from "./encode.ts";
 import type { PeerFault } from "./fault.ts";

@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { seededRandom } from "../../base/mod.ts";
-import { sampleMessage } from "../../testing/raft/http/sample_messages_kit.ts";
+import { sampleMessage } from "../../tests/kits/raft/http/sample_messages_kit.ts";
 import type { Message } from "../core/mod.ts";
 import { estimateFrameBytes } from "./encode.ts";
 import type { Frame } from "./frame.ts";

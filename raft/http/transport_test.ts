@@ -1,10 +1,10 @@
 import { assert, assertEquals, assertThrows } from "@std/assert";
-import { freePort } from "../../testing/base/ports.ts";
+import { freePort } from "../../tests/kits/base/ports.ts";
 import { present, seededRandom } from "../../base/mod.ts";
 import {
   sampleMessage,
   sampleMessages,
-} from "../../testing/raft/http/sample_messages_kit.ts";
+} from "../../tests/kits/raft/http/sample_messages_kit.ts";
 import {
   introduce,
   sendRawRequest,
@@ -12,7 +12,7 @@ import {
   untilConnected,
   untilTransport,
   withNodes,
-} from "../../testing/raft/http/transport_kit.ts";
+} from "../../tests/kits/raft/http/transport_kit.ts";
 import type { AppendRequest, Message } from "../core/mod.ts";
 import { STREAM_PATH } from "./peer_protocol.ts";
 import type { PeerStats } from "./peer_stats.ts";

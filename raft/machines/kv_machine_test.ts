@@ -7,7 +7,7 @@ import {
   randomOperation,
   type ReferenceKv,
   sortedRecords,
-} from "../../testing/raft/machines/kv_model_kit.ts";
+} from "../../tests/kits/raft/machines/kv_model_kit.ts";
 import {
   createKvMachine,
   decodeKvResult,

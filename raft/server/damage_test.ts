@@ -14,7 +14,7 @@ import {
   untilGroup,
   withGroup,
   withGroupDirectory,
-} from "../../testing/raft/server/group_kit.ts";
+} from "../../tests/kits/raft/server/group_kit.ts";
 import {
   CorruptLogError,
   createFileLogStore,

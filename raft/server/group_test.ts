@@ -18,7 +18,7 @@ import {
   untilGroup,
   withGroup,
   withGroupDirectory,
-} from "../../testing/raft/server/group_kit.ts";
+} from "../../tests/kits/raft/server/group_kit.ts";
 
 const three = (): {
   size: number;

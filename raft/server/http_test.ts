@@ -1,11 +1,11 @@
 import { assert } from "@std/assert";
-import { freePort } from "../../testing/base/ports.ts";
+import { freePort } from "../../tests/kits/base/ports.ts";
 import { present } from "../../base/mod.ts";
 import {
   nodeHasKey,
   put,
   type TestServer,
-} from "../../testing/raft/server/group_kit.ts";
+} from "../../tests/kits/raft/server/group_kit.ts";
 import type { NodeId } from "../core/mod.ts";
 import { createHttpTransport } from "../http/mod.ts";
 import { createKvMachine } from "../machines/mod.ts";

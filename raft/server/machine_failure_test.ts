@@ -12,7 +12,7 @@ import {
   type TestGroup,
   untilGroup,
   withGroup,
-} from "../../testing/raft/server/group_kit.ts";
+} from "../../tests/kits/raft/server/group_kit.ts";
 import type { NodeId } from "../core/mod.ts";
 import type { KvMachine } from "../machines/mod.ts";
 import type { RaftStateMachine } from "../ports.ts";

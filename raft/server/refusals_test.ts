@@ -12,7 +12,7 @@ import {
   stopGroup,
   untilGroup,
   withGroup,
-} from "../../testing/raft/server/group_kit.ts";
+} from "../../tests/kits/raft/server/group_kit.ts";
 import { MAX_MEMBERS, type NodeId } from "../core/mod.ts";
 import { RaftError, type RaftErrorCode } from "../errors.ts";
 import { createKvMachine } from "../machines/mod.ts";

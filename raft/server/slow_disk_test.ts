@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { createMemoryFileSystem } from "../../testing/raft/file/memory_file_system.ts";
+import { createMemoryFileSystem } from "../../tests/kits/raft/file/memory_file_system.ts";
 import {
   followerOf,
   groupLeader,
@@ -8,7 +8,7 @@ import {
   type TestGroup,
   untilGroup,
   withGroup,
-} from "../../testing/raft/server/group_kit.ts";
+} from "../../tests/kits/raft/server/group_kit.ts";
 import type { NodeId } from "../core/mod.ts";
 import { createFileLogStore } from "../file/mod.ts";
 import type { RaftLogStore } from "../ports.ts";

@@ -4,7 +4,7 @@ import {
   putAll,
   untilGroup,
   withGroup,
-} from "../../testing/raft/server/group_kit.ts";
+} from "../../tests/kits/raft/server/group_kit.ts";
 import { createMemoryLogStore } from "../memory/mod.ts";
 import type { RaftLogStore } from "../ports.ts";
 

@@ -1,5 +1,8 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { type TestJson, withNode } from "../../testing/server/api/api_kit.ts";
+import {
+  type TestJson,
+  withNode,
+} from "../../tests/kits/server/api/api_kit.ts";
 import { CLUSTER_PROTOCOL } from "../state/mod.ts";
 
 Deno.test("a node shows itself, its cluster and its members", () =>

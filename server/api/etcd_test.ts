@@ -3,7 +3,7 @@ import {
   type ApiTestNode,
   type TestJson,
   withNode,
-} from "../../testing/server/api/api_kit.ts";
+} from "../../tests/kits/server/api/api_kit.ts";
 
 /**
  * A request and etcd 3.4's answer to it, without the header and on an empty store. Revisions are one

@@ -3,7 +3,7 @@ import { readEvents, type StreamEvent } from "../../base/mod.ts";
 import {
   type ApiTestNode,
   withNode,
-} from "../../testing/server/api/api_kit.ts";
+} from "../../tests/kits/server/api/api_kit.ts";
 import {
   createEventJournal,
   type EventJournal,

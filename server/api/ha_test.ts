@@ -1,5 +1,5 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { withNode } from "../../testing/server/api/api_kit.ts";
+import { withNode } from "../../tests/kits/server/api/api_kit.ts";
 
 Deno.test("a node explains itself while there is no database, and has no history", () =>
   withNode(async ({ ask }) => {

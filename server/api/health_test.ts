@@ -1,6 +1,6 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { withNode } from "../../testing/server/api/api_kit.ts";
-import { checkExposition } from "../../testing/server/observe/exposition.ts";
+import { withNode } from "../../tests/kits/server/api/api_kit.ts";
+import { checkExposition } from "../../tests/kits/server/observe/exposition.ts";
 import { postgresNotReadyReason } from "./health.ts";
 
 Deno.test("a node alone is live, ready and healthy, also to HEAD", () =>

@@ -1,6 +1,6 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { pollUntil, systemClock } from "../../base/mod.ts";
-import { withJoinNode } from "../../testing/server/api/join_kit.ts";
+import { withJoinNode } from "../../tests/kits/server/api/join_kit.ts";
 
 Deno.test("POST /v1/join", (t) =>
   withJoinNode(async ({ post, redeem }) => {

@@ -2,7 +2,7 @@ import { assertEquals, assertMatch } from "@std/assert";
 import {
   type ApiTestNode,
   withNode,
-} from "../../testing/server/api/api_kit.ts";
+} from "../../tests/kits/server/api/api_kit.ts";
 
 const BYTES = btoa("\xff\0\x80");
 

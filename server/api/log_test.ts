@@ -1,5 +1,5 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { withNode } from "../../testing/server/api/api_kit.ts";
+import { withNode } from "../../tests/kits/server/api/api_kit.ts";
 
 Deno.test("entries are appended at dense positions and read one by one and in ranges", () =>
   withNode(async ({ ask }) => {

@@ -4,9 +4,9 @@ import {
   type ApiTestNode,
   type ApiTestResponse,
   withNode,
-} from "../../testing/server/api/api_kit.ts";
-import { FOREIGN_ROUTE_SAMPLES } from "../../testing/server/api/foreign_samples.ts";
-import { schemaViolations } from "../../testing/server/api/schema_kit.ts";
+} from "../../tests/kits/server/api/api_kit.ts";
+import { FOREIGN_ROUTE_SAMPLES } from "../../tests/kits/server/api/foreign_samples.ts";
+import { schemaViolations } from "../../tests/kits/server/api/schema_kit.ts";
 import { isMutatingRoute, type JsonSchema } from "../http/mod.ts";
 import type { NodeContext } from "./context.ts";
 import { jsonSchemaOf } from "./json_schema.ts";

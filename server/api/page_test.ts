@@ -6,7 +6,7 @@ import {
 } from "@std/assert";
 import * as v from "valibot";
 import { present } from "../../base/mod.ts";
-import { withNode } from "../../testing/server/api/api_kit.ts";
+import { withNode } from "../../tests/kits/server/api/api_kit.ts";
 import { createEventJournal } from "../observe/mod.ts";
 import { Problem } from "../request/mod.ts";
 import { AUDIT_RESPONSE } from "../schemas/mod.ts";

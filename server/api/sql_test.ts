@@ -1,5 +1,5 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { withNode } from "../../testing/server/api/api_kit.ts";
+import { withNode } from "../../tests/kits/server/api/api_kit.ts";
 
 Deno.test("replicated SQL waits in the log where there is no primary, and is read back by its index", () =>
   withNode(async ({ ask }) => {

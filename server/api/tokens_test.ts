@@ -3,7 +3,7 @@ import {
   type ApiTestNode,
   type ApiTestResponse,
   withNode,
-} from "../../testing/server/api/api_kit.ts";
+} from "../../tests/kits/server/api/api_kit.ts";
 
 async function create(
   { ask }: ApiTestNode,

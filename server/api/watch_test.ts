@@ -3,7 +3,7 @@ import {
   type ApiTestNode,
   type TestJson,
   withNode,
-} from "../../testing/server/api/api_kit.ts";
+} from "../../tests/kits/server/api/api_kit.ts";
 
 /** An event of a stream. */
 interface Event {

@@ -6,7 +6,7 @@ import { historyFileName, walSegmentName } from "../../pg/instance/mod.ts";
 import {
   type ManualClock,
   manualClock,
-} from "../../testing/raft/http/clock_kit.ts";
+} from "../../tests/kits/raft/http/clock_kit.ts";
 import { createCommandHandover } from "./archive_command.ts";
 import { type WalBacklog, walFileOf } from "./backlog.ts";
 import type { BackupMember, ServingCopy } from "./member.ts";

@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertRejects } from "@std/assert";
 import { Buffer } from "node:buffer";
 import { type ObjectStore, readObject } from "../../pg/archive/mod.ts";
-import { randomObject } from "../../testing/server/store/contract.ts";
+import { randomObject } from "../../tests/kits/server/store/contract.ts";
 import { deriveTargetKey, withEncoding } from "./encoding.ts";
 
 const BLOCK = 512 * 1024;

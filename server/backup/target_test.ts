@@ -16,12 +16,12 @@ import {
   backupDay,
   sampleArchive,
   sampleBackup,
-} from "../../testing/pg/archive/archive_kit.ts";
-import { manualClock } from "../../testing/raft/http/clock_kit.ts";
+} from "../../tests/kits/pg/archive/archive_kit.ts";
+import { manualClock } from "../../tests/kits/raft/http/clock_kit.ts";
 import {
   configFrom,
   MINIMAL_ARGS,
-} from "../../testing/server/config/config_kit.ts";
+} from "../../tests/kits/server/config/config_kit.ts";
 import { findRestorePlan } from "./find_plan.ts";
 import type { BackupMember } from "./member.ts";
 import {

@@ -3,7 +3,7 @@ import {
   MINIMAL_ARGS,
   problemsFrom,
   TEST_FILE,
-} from "../../testing/server/config/config_kit.ts";
+} from "../../tests/kits/server/config/config_kit.ts";
 import { loadConfiguration } from "./load.ts";
 import { formatConfigProblem } from "./origin.ts";
 

@@ -4,7 +4,7 @@ import {
   loadFrom,
   MINIMAL_ARGS,
   TEST_FILE,
-} from "../../testing/server/config/config_kit.ts";
+} from "../../tests/kits/server/config/config_kit.ts";
 import { formatCheckReport, settingsHelp } from "./report.ts";
 import { KNOWN_SETTINGS } from "./setting_names.ts";
 

@@ -6,7 +6,7 @@ import {
   untilListener,
   withHttpListener,
   writeToListener,
-} from "../../testing/server/http/listener_kit.ts";
+} from "../../tests/kits/server/http/listener_kit.ts";
 
 /** An established connection of this process with itself, by its ports. */
 interface Inner {

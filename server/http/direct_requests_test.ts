@@ -13,7 +13,7 @@ import {
   untilListener,
   withHttpListener,
   writeToListener,
-} from "../../testing/server/http/listener_kit.ts";
+} from "../../tests/kits/server/http/listener_kit.ts";
 
 const isDirect = (path: string): boolean => path.startsWith("/direct");
 const DIRECT = "GET /direct HTTP/1.1\r\nhost: a\r\n\r\n";

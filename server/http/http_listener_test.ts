@@ -9,7 +9,7 @@ import {
   untilListener,
   withHttpListener,
   writeToListener,
-} from "../../testing/server/http/listener_kit.ts";
+} from "../../tests/kits/server/http/listener_kit.ts";
 import { openHttpListener } from "./http_listener.ts";
 import { HTTP_LISTENER_LIMITS } from "./listener_limits.ts";
 

@@ -5,7 +5,7 @@ import {
   untilListener,
   withHttpListener,
   writeToListener,
-} from "../../testing/server/http/listener_kit.ts";
+} from "../../tests/kits/server/http/listener_kit.ts";
 import type { ShortRoutes } from "./short_connection.ts";
 
 function post(path: string, body: string, more = ""): string {

@@ -1,5 +1,5 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { sampleOf } from "../../testing/server/api/sample_kit.ts";
+import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
 import {
   CLUSTER_RESPONSE,
   type ClusterJson,

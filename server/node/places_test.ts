@@ -4,7 +4,7 @@ import {
   assertRejects,
   assertThrows,
 } from "@std/assert";
-import { freePort } from "../../testing/base/ports.ts";
+import { freePort } from "../../tests/kits/base/ports.ts";
 import { loadConfiguration, type NodeConfig } from "../config/mod.ts";
 import { startNode } from "./lifecycle.ts";
 import { checkPortsAvailable } from "./port_checks.ts";

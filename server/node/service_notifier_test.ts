@@ -2,7 +2,7 @@ import { assert, assertEquals } from "@std/assert";
 import {
   type ManualClock,
   manualClock,
-} from "../../testing/raft/http/clock_kit.ts";
+} from "../../tests/kits/raft/http/clock_kit.ts";
 import type { Environment } from "../config/mod.ts";
 import {
   type ServiceNotifier,

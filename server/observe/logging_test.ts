@@ -202,7 +202,7 @@ for (const how of ["exit", "dispose", "end"]) {
   Deno.test(`all lines are written in order when the process ends by ${how}`, async () => {
     const script = join(
       import.meta.dirname ?? ".",
-      "../../testing/server/observe/exit_script.ts",
+      "../../tests/kits/server/observe/exit_script.ts",
     );
     const { code, stderr } = await new Deno.Command(Deno.execPath(), {
       args: ["run", "-A", "--no-check", "--quiet", script, how],

@@ -1,6 +1,6 @@
 import { assertEquals, assertStringIncludes, assertThrows } from "@std/assert";
 import { InvariantError } from "../../base/mod.ts";
-import { checkExposition } from "../../testing/server/observe/exposition.ts";
+import { checkExposition } from "../../tests/kits/server/observe/exposition.ts";
 import { createMetricRegistry, MAX_SERIES } from "./metric_registry.ts";
 
 function clean(text: string): string {

@@ -3,7 +3,7 @@ import { present } from "../../base/mod.ts";
 import {
   SITUATION_MS,
   situationWith,
-} from "../../testing/server/overview/situation_kit.ts";
+} from "../../tests/kits/server/overview/situation_kit.ts";
 import { type AskMember, commitRateBetween } from "../inspect/mod.ts";
 import type { ChartSampleJson } from "../schemas/mod.ts";
 import { createClusterMonitor } from "./monitor.ts";

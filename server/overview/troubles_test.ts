@@ -1,10 +1,10 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { sampleOf } from "../../testing/server/api/sample_kit.ts";
+import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
 import {
   SITUATION_MS,
   type SituationChange,
   situationWith,
-} from "../../testing/server/overview/situation_kit.ts";
+} from "../../tests/kits/server/overview/situation_kit.ts";
 import { AGENT_IS_SILENT } from "../postgres/mod.ts";
 import {
   HISTORY_RECORD_SCHEMA,

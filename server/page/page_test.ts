@@ -1,6 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
 import { readdirSync } from "node:fs";
-import { sampleOf } from "../../testing/server/api/sample_kit.ts";
+import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
 import { SESSIONS_RESPONSE } from "../schemas/mod.ts";
 import { sessionTree } from "./browser/session_tree.js";
 import { PAGE_FILES } from "./files.ts";

@@ -96,7 +96,7 @@ async function listenBounded(
 
 /**
  * Dials with the current certificates; a connection lives only as long as its use. Always HTTP/1.1: over TLS, Deno's
- * HTTP/2 takes 1.5 times as long (bench:peers).
+ * HTTP/2 takes 1.5 times as long (deno task bench peers).
  */
 function dialSecure(tls: TlsStore, address: HostPort): PeerConnection {
   const { cert, key, ca } = tls.current();

@@ -6,7 +6,7 @@ import {
   groupLeader,
   groupNode,
   withGroup,
-} from "../../testing/raft/server/group_kit.ts";
+} from "../../tests/kits/raft/server/group_kit.ts";
 import { NO_CALL_DEADLINE } from "../request/mod.ts";
 import {
   executeMembershipRequest,

@@ -9,7 +9,7 @@ import {
   primaryReport,
   report,
   sealingState,
-} from "../../testing/pg/policy/policy_kit.ts";
+} from "../../tests/kits/pg/policy/policy_kit.ts";
 import {
   applySchedule,
   type JobAction,

@@ -8,11 +8,11 @@ import {
   startupPacket,
   type TestConnection,
   TLS_REQUEST_PACKET,
-} from "../../testing/server/router/router_kit.ts";
+} from "../../tests/kits/server/router/router_kit.ts";
 import {
   reportsByMember,
   routedPrimaryReport,
-} from "../../testing/server/router/routes_kit.ts";
+} from "../../tests/kits/server/router/routes_kit.ts";
 
 const FOREIGN = [10, 9, 9, 9];
 

@@ -9,11 +9,11 @@ import {
   type RouterFixture,
   TLS_REQUEST_PACKET,
   untilCancelsLookedUp,
-} from "../../testing/server/router/router_kit.ts";
+} from "../../tests/kits/server/router/router_kit.ts";
 import {
   openPhase,
   sealingPhase,
-} from "../../testing/server/router/routes_kit.ts";
+} from "../../tests/kits/server/router/routes_kit.ts";
 
 function primaryOf({ servers }: RouterFixture): FakeServer {
   return present(servers[0], "server 1");

@@ -6,7 +6,7 @@ import {
   openRouterFixture,
   type TestConnection,
   TLS_REQUEST_PACKET,
-} from "../../testing/server/router/router_kit.ts";
+} from "../../tests/kits/server/router/router_kit.ts";
 
 Deno.test("a router has few sessions logging in at once, and leads the next when one is in", async () => {
   await using scene = await openRouterFixture({ maxLogins: 4 });

@@ -1,4 +1,4 @@
-// The order of events in a move, with fake servers. tests/pg_sessions_test.ts has real ones.
+// The order of events in a move, with fake servers. tests/cluster/postgres/sessions_test.ts has real ones.
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import { formatLsn, pollUntil, systemClock } from "../../base/mod.ts";
 import type { RouterStage } from "../../pg/policy/mod.ts";
@@ -10,13 +10,13 @@ import {
   protocolMessage,
   type RouterFixture,
   type TestConnection,
-} from "../../testing/server/router/router_kit.ts";
+} from "../../tests/kits/server/router/router_kit.ts";
 import {
   openPhase,
   reportsByMember,
   routedPrimaryReport,
   routedStandbyReport,
-} from "../../testing/server/router/routes_kit.ts";
+} from "../../tests/kits/server/router/routes_kit.ts";
 
 const READY = protocolMessage("Z", "I");
 const QUERY = protocolMessage("Q", "insert\0");

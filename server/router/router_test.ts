@@ -13,14 +13,14 @@ import {
   protocolMessage,
   startupPacket,
   TLS_REQUEST_PACKET,
-} from "../../testing/server/router/router_kit.ts";
+} from "../../tests/kits/server/router/router_kit.ts";
 import {
   openPhase,
   reportsByMember,
   routedPrimaryReport,
   routedStandbyReport,
   sealingPhase,
-} from "../../testing/server/router/routes_kit.ts";
+} from "../../tests/kits/server/router/routes_kit.ts";
 
 const NEXT_REIGN = {
   phase: openPhase(2),

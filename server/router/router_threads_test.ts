@@ -10,8 +10,8 @@ import {
   type TestConnection,
   TLS_REQUEST_PACKET,
   untilCancelsLookedUp,
-} from "../../testing/server/router/router_kit.ts";
-import { sealingPhase } from "../../testing/server/router/routes_kit.ts";
+} from "../../tests/kits/server/router/router_kit.ts";
+import { sealingPhase } from "../../tests/kits/server/router/routes_kit.ts";
 
 const THREADS = 3;
 const CANCEL_BYTES = 16;

@@ -1,7 +1,7 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { freePort } from "../../testing/base/ports.ts";
+import { freePort } from "../../tests/kits/base/ports.ts";
 import type { ProposeOptions } from "../../raft/mod.ts";
-import { contextBeforeBootstrap } from "../../testing/server/sql/bridge_kit.ts";
+import { contextBeforeBootstrap } from "../../tests/kits/server/sql/bridge_kit.ts";
 import type { NodeContext } from "../api/mod.ts";
 import { type AuditedCall, createAuditLog } from "../observe/mod.ts";
 import type { BridgeUser } from "./authentication.ts";

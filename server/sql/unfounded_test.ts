@@ -5,7 +5,7 @@ import {
   type SqlField,
   type SqlType,
 } from "../../pg/sql/mod.ts";
-import { contextBeforeBootstrap } from "../../testing/server/sql/bridge_kit.ts";
+import { contextBeforeBootstrap } from "../../tests/kits/server/sql/bridge_kit.ts";
 import { NO_CALL_DEADLINE } from "../request/mod.ts";
 import { BRIDGE_OPERATIONS } from "./operations/all.ts";
 import { toSqlError } from "./sql_errors.ts";

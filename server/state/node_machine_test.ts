@@ -9,7 +9,7 @@ import {
   encodeLogOperation,
   textToByteString,
 } from "../../raft/machines/mod.ts";
-import { usableTarget } from "../../testing/pg/archive/archive_kit.ts";
+import { usableTarget } from "../../tests/kits/pg/archive/archive_kit.ts";
 import { encodeSecret } from "./cluster_secret.ts";
 import {
   encodePartOperation,

@@ -4,7 +4,7 @@ import {
   checkStoreContract,
   createPatientClock,
   makeTargetScript,
-} from "../../testing/server/store/mod.ts";
+} from "../../tests/kits/server/store/mod.ts";
 import { createDirectoryStore, createProgramStore } from "./mod.ts";
 
 const EXAMPLE = join(

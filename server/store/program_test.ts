@@ -11,7 +11,7 @@ import {
   createPatientClock,
   makeTargetScript,
   type TargetScript,
-} from "../../testing/server/store/mod.ts";
+} from "../../tests/kits/server/store/mod.ts";
 import { createProgramStore } from "./mod.ts";
 
 const { signal } = new AbortController();

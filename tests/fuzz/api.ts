@@ -24,7 +24,7 @@ import {
   type RouteRequest,
 } from "../../server/http/mod.ts";
 import { createAuditLog } from "../../server/observe/mod.ts";
-import { schemaViolations } from "../../testing/server/api/schema_kit.ts";
+import { schemaViolations } from "../kits/server/api/schema_kit.ts";
 import {
   fuzzInputOf,
   parseFuzzRequest,

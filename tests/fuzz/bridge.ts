@@ -1,6 +1,6 @@
 import { createHmac } from "node:crypto";
 import { createHash, pbkdf2Sync } from "node:crypto";
-import { freePort } from "../../testing/base/ports.ts";
+import { freePort } from "../kits/base/ports.ts";
 import { type Random, randomBelow, systemClock } from "../../base/mod.ts";
 import { SQL_FUNCTIONS, SQL_VIEWS } from "../../pg/sql/mod.ts";
 import {
@@ -24,7 +24,7 @@ import { parseStatement } from "../../server/sql/statement.ts";
 import {
   protocolMessage,
   startupPacket,
-} from "../../testing/server/router/router_kit.ts";
+} from "../kits/server/router/router_kit.ts";
 import { type MemoryNode, openMemoryNode } from "./memory_node.ts";
 import {
   draw,

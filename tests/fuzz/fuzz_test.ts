@@ -89,7 +89,7 @@ Deno.test("mutate() makes the same of the same numbers", () => {
   }
 });
 
-/** Enough to see that each way still leads somewhere; `deno task fuzz` does the rest. */
+/** Enough to see that each way still leads somewhere; `deno task test:long fuzz` does the rest. */
 const FEW = 50;
 
 for (const [name, open] of TARGETS) {

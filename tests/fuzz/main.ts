@@ -1,5 +1,5 @@
 /**
- * `deno task fuzz`: sends hostile bytes to the router, the SQL bridge, the peer port and the API.
+ * `deno task test:long fuzz`: sends hostile bytes to the router, the SQL bridge, the peer port and the API.
  *
  * - `--inputs N` sets the inputs per target (250000), `--minutes N` the total time for all targets
  * - `--target router|bridge|peers|api` fuzzes only one target
@@ -9,7 +9,7 @@
  */
 import { parseArgs } from "@std/cli/parse-args";
 import { randomBelow, systemRandom } from "../../base/mod.ts";
-import { ArgumentsError, parseIntegerOption } from "../../sim/mod.ts";
+import { ArgumentsError, parseIntegerOption } from "../sim/raft/mod.ts";
 import type { AttackEvent, AttackOptions } from "./attack.ts";
 import { BATCH } from "./run.ts";
 import { TARGETS } from "./targets.ts";
@@ -99,7 +99,7 @@ function report({ target }: AttackOptions, { taken, failure }: End): void {
     print(`the input, made smaller, in base64: ${input}`);
   }
   print(
-    `replay: deno task fuzz --target ${target} --seed ${seed} --inputs ${inputs}`,
+    `replay: deno task test:long fuzz --target ${target} --seed ${seed} --inputs ${inputs}`,
   );
 }
 

@@ -43,7 +43,7 @@ import {
   createMembership,
   createPeerDialer,
 } from "../../server/peers/mod.ts";
-import { sampleMessage } from "../../testing/raft/http/sample_messages_kit.ts";
+import { sampleMessage } from "../kits/raft/http/sample_messages_kit.ts";
 import {
   fuzzInputOf,
   type FuzzRequest,

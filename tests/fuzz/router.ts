@@ -26,11 +26,8 @@ import {
   startupPacket,
   TEST_ROUTER_SETTINGS,
   WITHOUT_AGENTS,
-} from "../../testing/server/router/router_kit.ts";
-import {
-  routedMember,
-  routedState,
-} from "../../testing/server/router/routes_kit.ts";
+} from "../kits/server/router/router_kit.ts";
+import { routedMember, routedState } from "../kits/server/router/routes_kit.ts";
 import { draw, EDGES, join, mutate, oneIn } from "./mutate.ts";
 import { cutsOf, sendToPort } from "./raw.ts";
 import {

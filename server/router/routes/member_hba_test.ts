@@ -4,7 +4,7 @@ import {
   reportsByMember,
   routedPrimaryReport,
   routedState,
-} from "../../../testing/server/router/routes_kit.ts";
+} from "../../../tests/kits/server/router/routes_kit.ts";
 import { hbaVersionsOf } from "./member_hba.ts";
 
 Deno.test("hbaVersionsOf() does not demand rules that the member has refused", () => {

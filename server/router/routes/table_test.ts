@@ -9,7 +9,7 @@ import {
   routedStandbyReport,
   routedState,
   sealingPhase,
-} from "../../../testing/server/router/routes_kit.ts";
+} from "../../../tests/kits/server/router/routes_kit.ts";
 import {
   computeRoutingTable,
   type RoutingSettings,

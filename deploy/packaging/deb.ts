@@ -1,0 +1,101 @@
+/**
+ * `deno task package deb [FOLDER]`: the Debian package. It holds the bundle and the Deno that runs this task. The user `postgres`
+ * comes with the dependency postgresql-common.
+ *
+ * @module
+ */
+import { join, resolve } from "node:path";
+import { VERSION } from "../../cli/mod.ts";
+import { buildBundle } from "./bundle.ts";
+import { thirdPartyNotices } from "./dependencies.ts";
+import { sampleConfiguration } from "./sample_config.ts";
+import {
+  DIST,
+  fillTemplate,
+  printBuilt,
+  readSourceText,
+  runBuildTool,
+  stageText,
+  stagingFolder,
+} from "./tools.ts";
+
+const COMPLETIONS = {
+  bash: "usr/share/bash-completion/completions/pgraft",
+  zsh: "usr/share/zsh/vendor-completions/_pgraft",
+  fish: "usr/share/fish/vendor_completions.d/pgraft.fish",
+};
+
+const COPIES = {
+  "deploy/systemd/pgraft.service": "usr/lib/systemd/system/pgraft.service",
+  "docs/linux.md": "usr/share/doc/pgraft/linux.md",
+  "CHANGELOG.md": "usr/share/doc/pgraft/CHANGELOG.md",
+  "LICENSE": "usr/share/doc/pgraft/copyright",
+};
+
+async function stageContent(root: string): Promise<void> {
+  const lib = join(root, "usr/lib/pgraft");
+  await buildBundle(lib);
+  await Deno.copyFile(Deno.execPath(), join(lib, "deno"));
+  await Deno.mkdir(join(root, "usr/bin"));
+  await Deno.symlink("../lib/pgraft/pgraft", join(root, "usr/bin/pgraft"));
+  await Deno.mkdir(join(root, "etc/pgraft"), { recursive: true });
+  for (const [shell, to] of Object.entries(COMPLETIONS)) {
+    const script = await runBuildTool(join(lib, "pgraft"), [
+      "completions",
+      shell,
+    ]);
+    await stageText(join(root, to), script);
+  }
+  for (const [from, to] of Object.entries(COPIES)) {
+    await stageText(join(root, to), await readSourceText(from));
+  }
+  await stageText(
+    join(root, "usr/share/pgraft/pgraft.conf.sample"),
+    sampleConfiguration(),
+  );
+  await stageText(
+    join(root, "usr/share/doc/pgraft/NOTICE"),
+    await thirdPartyNotices(),
+  );
+}
+
+async function stageControl(root: string, architecture: string): Promise<void> {
+  const size = await runBuildTool("du", ["-sk", "--apparent-size", root]);
+  const sums = await runBuildTool(
+    "find",
+    "usr -type f -exec md5sum {} +".split(" "),
+    { cwd: root },
+  );
+  const control = await fillTemplate("deploy/packaging/debian/control", {
+    // For dpkg, only a tilde sorts a release candidate before its release.
+    VERSION: VERSION.replace("-", "~"),
+    ARCHITECTURE: architecture,
+    MAINTAINER: Deno.env.get("DEBEMAIL") || "pgraft maintainers",
+    SIZE: String(parseInt(size, 10)),
+  });
+  await stageText(join(root, "DEBIAN/control"), control);
+  await stageText(join(root, "DEBIAN/md5sums"), sums);
+  for (const name of ["postinst", "prerm", "postrm"]) {
+    const script = await readSourceText(`deploy/packaging/debian/${name}`);
+    await stageText(join(root, "DEBIAN", name), script, 0o755);
+  }
+}
+
+/** Builds the Debian package in a folder, and returns its path. */
+export async function buildDeb(folder: string): Promise<string> {
+  if (Deno.build.os !== "linux") {
+    throw new Error(
+      "The Debian package contains this machine's Deno: build it on Linux",
+    );
+  }
+  const architecture = Deno.build.arch === "x86_64" ? "amd64" : "arm64";
+  await using root = await stagingFolder();
+  await stageContent(root.path);
+  await stageControl(root.path, architecture);
+  await runBuildTool("chmod", ["-R", "u=rwX,go=rX", root.path]);
+  await Deno.mkdir(folder, { recursive: true });
+  const file = join(folder, `pgraft_${VERSION}_${architecture}.deb`);
+  const flags = ["--root-owner-group", "-Zzstd", "-z6"];
+  await runBuildTool("dpkg-deb", [...flags, "--build", root.path, file]);
+  return file;
+}

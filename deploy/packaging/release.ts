@@ -1,0 +1,133 @@
+/**
+ * `deno task release [--check] [--out FOLDER]`: builds and tries the files of a release for this machine's platform.
+ * Only the release workflow publishes them.
+ *
+ * @module
+ */
+import { createHash } from "node:crypto";
+import { join, resolve } from "node:path";
+import { parseArgs } from "node:util";
+import { messageOf } from "../../base/mod.ts";
+import { VERSION } from "../../cli/mod.ts";
+import { archiveBinary, compileBinary, rehearseCompile } from "./binary.ts";
+import { buildDeb } from "./deb.ts";
+import { billOfMaterials } from "./dependencies.ts";
+import { buildNpmPackage } from "./npm.ts";
+import {
+  releaseNotes,
+  releaseObstacles,
+  type ReleaseSource,
+} from "./release_rules.ts";
+import {
+  DIST,
+  printBuilt,
+  readSourceText,
+  runBuildTool,
+  stageText,
+  stagingFolder,
+} from "./tools.ts";
+
+const IS_LINUX = Deno.build.os === "linux";
+
+async function readSource(): Promise<ReleaseSource> {
+  const tags = await runBuildTool("git", ["tag", "--points-at", "HEAD"]);
+  return {
+    version: VERSION,
+    changelog: await readSourceText("CHANGELOG.md"),
+    tags: tags.split("\n"),
+    isClean: await runBuildTool("git", ["status", "--porcelain"]) === "",
+  };
+}
+
+async function requireVersion(what: string, program: string): Promise<void> {
+  const said = await runBuildTool(program, ["--version"]);
+  if (!said.startsWith(`pgraft ${VERSION} `)) {
+    throw new Error(`${what} is not pgraft ${VERSION}, but ${said}`);
+  }
+  await printBuilt(`${what} runs: ${said.trim()}`);
+}
+
+async function releaseNpmPackage(folder: string): Promise<void> {
+  await using root = await stagingFolder();
+  const file = await buildNpmPackage(folder);
+  await runBuildTool("npm", ["install", "-g", "--prefix", root.path, file]);
+  await requireVersion("The npm package", join(root.path, "bin/pgraft"));
+}
+
+async function releaseDeb(folder: string): Promise<void> {
+  await using root = await stagingFolder();
+  await runBuildTool("dpkg-deb", ["-x", await buildDeb(folder), root.path]);
+  await requireVersion("The Debian package", join(root.path, "usr/bin/pgraft"));
+}
+
+async function releaseBinary(
+  folder: string,
+  { check }: { readonly check: boolean },
+): Promise<void> {
+  await using root = await stagingFolder();
+  const binary = join(root.path, "pgraft");
+  try {
+    await compileBinary(binary);
+  } catch (error) {
+    if (!check) throw error;
+    // This differs only in the runtime, so it fails too if anything else is wrong.
+    await rehearseCompile();
+    return await printBuilt(
+      "The binary is NOT built: the program compiles, but the compiler cannot get its runtime",
+    );
+  }
+  await requireVersion("The binary", binary);
+  // No test runs the compiled program, so it must show a failover here.
+  if (IS_LINUX) {
+    await printBuilt(await runBuildTool(binary, ["demo", "--check"]));
+  }
+  await archiveBinary(root.path, folder);
+}
+
+/** Copies the files, and returns their checksums in the format of sha256sum. */
+async function deliver(from: string, to: string): Promise<string> {
+  await Deno.mkdir(to, { recursive: true });
+  const names = await Array.fromAsync(Deno.readDir(from), ({ name }) => name);
+  let sums = "";
+  for (const name of names.sort()) {
+    const content = await Deno.readFile(join(from, name));
+    await Deno.writeFile(join(to, name), content);
+    sums += `${createHash("sha256").update(content).digest("hex")}  ${name}\n`;
+  }
+  return sums;
+}
+
+async function release(args: string[]): Promise<void> {
+  const { check, out } = parseArgs({
+    args,
+    options: {
+      check: { type: "boolean", default: false },
+      out: { type: "string", default: join(DIST, "release") },
+    },
+  }).values;
+  const source = await readSource();
+  const obstacles = releaseObstacles(source);
+  for (const line of obstacles) await printBuilt(`Before a release: ${line}`);
+  if (!check && obstacles.length > 0) {
+    throw new Error("This commit is no release: rehearse with --check");
+  }
+  await using built = await stagingFolder();
+  await releaseNpmPackage(built.path);
+  if (IS_LINUX) await releaseDeb(built.path);
+  await releaseBinary(built.path, { check });
+  await stageText(
+    join(built.path, `pgraft-${VERSION}.cdx.json`),
+    await billOfMaterials(),
+  );
+  const sums = await deliver(built.path, out);
+  await stageText(join(out, "SHA256SUMS"), sums);
+  await stageText(join(out, "NOTES.md"), `${releaseNotes(source)}\n`);
+  await printBuilt(`In ${resolve(out)}:\n${sums.trimEnd()}`);
+}
+
+if (import.meta.main) {
+  await release(Deno.args).catch(async (error) => {
+    await printBuilt(messageOf(error));
+    Deno.exitCode = 1;
+  });
+}

@@ -1,0 +1,42 @@
+import { wrapText } from "../../cli/mod.ts";
+import {
+  describeDefault,
+  FREE_SECTIONS,
+  KNOWN_SETTINGS,
+  type KnownSetting,
+  quoteIniValue,
+} from "../../server/config/mod.ts";
+
+const COMMENT_WIDTH = 78;
+const INTRODUCTION =
+  "Every setting of a pgraft node, with its default. The node reads /etc/pgraft/pgraft.conf, which pgraft init " +
+  "writes. Copy the lines that you need, and check them with pgraft serve --check.";
+
+function comment(text: string): string[] {
+  return wrapText(text, COMMENT_WIDTH).map((line) => `# ${line}`);
+}
+
+function settingLines(setting: KnownSetting): string[] {
+  const { help, key, type, default: value } = setting.row;
+  return [
+    "",
+    ...comment(`${help}.`),
+    ...comment(`(${describeDefault(setting)}; allowed: ${type.allowed})`),
+    value ? `#${key} = ${quoteIniValue(value)}` : `#${key} =`,
+  ];
+}
+
+/** Writes a configuration file in which every setting is explained and commented out. */
+export function sampleConfiguration(): string {
+  const sections = Map.groupBy(KNOWN_SETTINGS, ({ section }) => section);
+  return [
+    ...comment(INTRODUCTION),
+    ...[...sections].flatMap((
+      [name, settings],
+    ) => ["", `[${name}]`, ...settings.flatMap(settingLines)]),
+    ...FREE_SECTIONS.flatMap((
+      { name, help },
+    ) => ["", `[${name}]`, ...comment(`${help}.`)]),
+    "",
+  ].join("\n");
+}

@@ -1,0 +1,246 @@
+import { join } from "node:path";
+import { removeIfThere } from "../../../base/mod.ts";
+import { allocatePorts } from "../../kits/nodes/mod.ts";
+import {
+  flagsOfNode,
+  makeTestTarget,
+  onPrimary,
+  runBackupCtl,
+  runWithNodeFlags,
+  untilBackups,
+} from "../../kits/postgres/backup_kit.ts";
+import { endAllIn } from "../../kits/postgres/cluster.ts";
+import { findProgram } from "../../kits/postgres/fault_kit.ts";
+import {
+  type PgCluster,
+  type PgNode,
+  startPgCluster,
+} from "../../kits/postgres/mod.ts";
+import {
+  configurePgBackRest,
+  hasPgBackRest,
+  type PgBackRest,
+  REPLICATION_RULE,
+  runAsNodeUser,
+  withRecoveredCopy,
+} from "../../kits/postgres/pgbackrest_kit.ts";
+import {
+  type FigureColumn,
+  formatFigure,
+  median,
+  tableHead,
+  tableRow,
+} from "../measure/figures.ts";
+import { initializePgbench } from "../measure/pgbench.ts";
+import { printToTerminal } from "../measure/terminal.ts";
+
+/** A run's name, and its places, which do not exist yet. */
+interface Run {
+  readonly name: string;
+  readonly scratch: string;
+  readonly dataDir: string;
+}
+
+interface Tool {
+  readonly name: string;
+  backup(run: Run): Promise<unknown>;
+  /** Ends when the copy is recovered to the backup's end, durable and shut down. */
+  restore(run: Run): Promise<unknown>;
+}
+
+/** The seconds that a tool took in each round. */
+interface Timings {
+  readonly tool: Tool;
+  readonly backup: number[];
+  readonly restore: number[];
+}
+
+const PHASES = ["backup", "restore"] as const;
+const BAR = 1;
+const COLUMNS: readonly FigureColumn[] = [
+  { title: "", width: 7, isText: true },
+  { title: "tool", width: 20, isText: true },
+  { title: "seconds", width: 8 },
+  { title: "MB/s", width: 7 },
+  { title: "pgraft's rate of it", width: 20 },
+  { title: "", width: 7, isText: true },
+];
+
+/** PostgreSQL syncs the whole directory before it recovers. */
+function recover(dataDir: string): Promise<void> {
+  return withRecoveredCopy(dataDir, () => Promise.resolve());
+}
+
+function pgraftTool(cluster: PgCluster): Tool {
+  const [port, pgPort] = allocatePorts(2);
+  return {
+    name: "pgraft",
+    backup: ({ name }) => runBackupCtl(cluster, `create ${name} --full`),
+    restore: ({ name, scratch, dataDir }) =>
+      runWithNodeFlags([
+        ...flagsOfNode(cluster.node(1)),
+        `--node-data-dir=${scratch}`,
+        `--postgresql-data-dir=${dataDir}`,
+        `--cluster-members=1@127.0.0.1:${port}`,
+        `--raft-listen=127.0.0.1:${port}`,
+        `--postgresql-listen=127.0.0.1:${pgPort}`,
+        `--postgresql-advertise=127.0.0.1:${pgPort}`,
+      ], `pgraft restore --to ${name}`),
+  };
+}
+
+async function baseBackupTools({ port }: PgNode): Promise<Tool[]> {
+  const program = await findProgram("pg_basebackup");
+  const backup = (...words: string[]): Tool["backup"] => ({ scratch }) =>
+    runAsNodeUser(
+      program,
+      `--dbname=postgres://postgres@127.0.0.1:${port}`,
+      "--checkpoint=fast",
+      `--pgdata=${scratch}`,
+      ...words,
+    );
+  const restore =
+    (script: string): Tool["restore"] => async ({ scratch, dataDir }) => {
+      await runAsNodeUser("sh", "-ec", script, "sh", scratch, dataDir);
+      await recover(dataDir);
+    };
+  return [
+    {
+      name: "pg_basebackup",
+      backup: backup(),
+      restore: restore('cp -a --reflink=never "$1" "$2"'),
+    },
+    {
+      name: "pg_basebackup zstd:1",
+      backup: backup("--format=tar", "--compress=client-zstd:1"),
+      restore: restore(
+        'mkdir -m 700 "$2"; tar -xf "$1/base.tar.zst" -C "$2"; tar -xf "$1/pg_wal.tar" -C "$2/pg_wal"',
+      ),
+    },
+  ];
+}
+
+async function pgBackRestTool(tool: PgBackRest, node: PgNode): Promise<Tool> {
+  await tool.runOn(node, "stanza-create");
+  return {
+    name: "pgBackRest zst:1",
+    backup: () => tool.runOn(node, "backup", "--type=full"),
+    restore: async ({ dataDir }) => {
+      await tool.run(
+        "restore",
+        `--pg1-path=${dataDir}`,
+        "--type=immediate",
+        "--target-action=promote",
+      );
+      await recover(dataDir);
+    },
+  };
+}
+
+async function measureRound(
+  timings: readonly Timings[],
+  root: string,
+  round: number,
+): Promise<void> {
+  const run = {
+    name: `round${round}`,
+    scratch: join(root, "scratch"),
+    dataDir: join(root, "copy"),
+  };
+  for (const timing of round % 2 === 0 ? timings : timings.toReversed()) {
+    for (const phase of PHASES) {
+      await runAsNodeUser("sync", "--file-system", root);
+      const startMs = performance.now();
+      await timing.tool[phase](run);
+      timing[phase].push((performance.now() - startMs) / 1000);
+    }
+    await removeIfThere(run.scratch);
+    await removeIfThere(run.dataDir);
+  }
+}
+
+function formatRates(timings: readonly Timings[], megabytes: number): string {
+  const [own] = timings;
+  const rows = PHASES.flatMap((phase) =>
+    timings.map((timing) => {
+      const seconds = median(timing[phase]);
+      const ratio = median(
+        timing[phase].map((one, at) => one / (own?.[phase][at] ?? NaN)),
+      );
+      const verdict = [
+        formatFigure(ratio, 2),
+        ratio >= BAR ? "reached" : "missed",
+      ];
+      return tableRow(COLUMNS, [
+        phase,
+        timing.tool.name,
+        formatFigure(seconds, 2),
+        formatFigure(megabytes / seconds),
+        ...timing === own ? [] : verdict,
+      ]);
+    })
+  );
+  return tableHead(COLUMNS) + rows.join("");
+}
+
+/** Measures each tool on the same idle server, from the command to its end, without encryption. */
+export async function measureBackupRates(
+  { scale, rounds }: { readonly scale: number; readonly rounds: number },
+  interrupted: Promise<never>,
+): Promise<void> {
+  await using target = await makeTestTarget();
+  await using stack = new AsyncDisposableStack();
+  stack.defer(() => endAllIn(target.root));
+  const other = await hasPgBackRest()
+    ? await configurePgBackRest(target.root)
+    : null;
+  if (!other) await printToTerminal("Left out: pgbackrest is not on PATH\n");
+  await using cluster = await startPgCluster({
+    size: 1,
+    hba: [REPLICATION_RULE],
+    flags: {
+      "backup-target": target.path,
+      "backup-interval": "0",
+      "backup-test-interval": "0",
+    },
+    parameters: {
+      autovacuum: "off",
+      ...other && { archive_mode: "on", archive_command: other.archiveCommand },
+    },
+  });
+  const node = cluster.node(1);
+  const timings = [
+    pgraftTool(cluster),
+    ...await baseBackupTools(node),
+    ...other ? [await pgBackRestTool(other, node)] : [],
+  ]
+    .map((tool): Timings => ({ tool, backup: [], restore: [] }));
+  await Promise.race([interrupted, initializePgbench(node.port, `${scale}`)]);
+  const megabytes = Number(
+    await onPrimary(
+      cluster,
+      "checkpoint",
+      "select sum(pg_database_size(oid)) / 1024 ^ 2 from pg_database",
+    ),
+  );
+  // Neither archiver may still be busy with the WAL of the load.
+  await other?.runOn(node, "check", "--archive-timeout=600");
+  const nowMs = Date.now();
+  await untilBackups(
+    cluster,
+    "the archive has caught up",
+    ({ archive }) => (archive?.archived_at_ms ?? 0) > nowMs,
+  );
+  for (let round = 0; round < rounds; round++) {
+    await Promise.race([
+      interrupted,
+      measureRound(timings, target.root, round),
+    ]);
+  }
+  await printToTerminal(
+    formatRates(timings, megabytes) +
+      `Medians of ${rounds} runs on ${
+        formatFigure(megabytes)
+      } MB, one worker each; ratios are medians of the rounds' own. The bar is ${BAR}.\n\n`,
+  );
+}

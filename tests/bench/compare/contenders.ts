@@ -1,0 +1,73 @@
+import { messageOf } from "../../../base/mod.ts";
+import { RUN_PGRAFT } from "../../kits/nodes/mod.ts";
+import { startPatroni } from "../../kits/patroni/mod.ts";
+import { startPgCluster } from "../../kits/postgres/mod.ts";
+import { post } from "../../kits/postgres/scenario_kit.ts";
+import { startAutoFailover } from "./auto_failover.ts";
+import type { ComparedCluster } from "./round.ts";
+
+/** A tool with its settings. */
+export interface Contender {
+  readonly name: string;
+  /** The programs that it needs. Each accepts `--version`. */
+  readonly programs: readonly (readonly string[])[];
+  start(binDir: string): Promise<ComparedCluster>;
+}
+
+/** What `docs/comparison.md` compares. */
+export const CONTENDERS: readonly Contender[] = [
+  {
+    name: "pgraft",
+    programs: [[Deno.execPath(), ...RUN_PGRAFT]],
+    start: startPgraft,
+  },
+  {
+    name: "patroni",
+    programs: [["patroni"], ["etcd"]],
+    start: (binDir) => startPatroni({ binDir }),
+  },
+  {
+    name: "patroni-tuned",
+    programs: [["patroni"], ["etcd"]],
+    start: (binDir) =>
+      startPatroni({
+        binDir,
+        settings: { ttl: 20, loop_wait: 1, retry_timeout: 3 },
+      }),
+  },
+  {
+    name: "pg_auto_failover",
+    programs: [["pg_autoctl"]],
+    start: (binDir) => startAutoFailover(binDir, {}),
+  },
+  {
+    name: "pg_auto_failover-tuned",
+    programs: [["pg_autoctl"]],
+    start: (binDir) =>
+      startAutoFailover(binDir, {
+        health_check_period: 1000,
+        health_check_timeout: 1000,
+        health_check_retry_delay: 500,
+        node_considered_unhealthy_timeout: 3000,
+        primary_demote_timeout: 3000,
+      }),
+  },
+];
+
+async function startPgraft(binDir: string): Promise<ComparedCluster> {
+  // The other tools do not raise their priority either.
+  const flags = { "postgresql-bin-dir": binDir, "node-nice": "0" };
+  const cluster = await startPgCluster({ flags, areServices: true });
+  return {
+    ...cluster,
+    settled: () =>
+      cluster.settled().then(({ primary }) => primary, (error) => {
+        throw new Error(`${messageOf(error)}\n${cluster.output()}`);
+      }),
+    switchover: async () => {
+      const { primary } = await cluster.opened();
+      const answer = await post(primary, "/v1/switchover", {});
+      if (answer.kind !== "ok") throw new Error(answer.detail);
+    },
+  };
+}

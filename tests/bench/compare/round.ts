@@ -1,0 +1,92 @@
+import { setTimeout as delay } from "node:timers/promises";
+import { present } from "../../../base/mod.ts";
+import {
+  LEDGER_TABLE,
+  type LedgerRow,
+  signalPid,
+  startLedger,
+} from "../../kits/postgres/mod.ts";
+import { postmasterIn } from "../../kits/postgres/processes.ts";
+import type { PgService } from "../../kits/postgres/service_kit.ts";
+
+/** A PostgreSQL and its manager. */
+export interface ComparedNode
+  extends Pick<PgService, "port" | "dataDir" | "restart" | "query"> {
+  kill(): Promise<unknown>;
+}
+
+/** Three servers under one of the compared tools. */
+export interface ComparedCluster extends AsyncDisposable {
+  readonly nodes: readonly ComparedNode[];
+  /** Waits until the cluster is ready for a fault. Returns the primary. */
+  settled(): Promise<ComparedNode>;
+  switchover(): Promise<void>;
+}
+
+/** What happens to the primary. */
+export const COMPARED_FAULTS = [
+  "node killed",
+  "postmaster killed",
+  "switchover",
+] as const;
+
+/** What the client saw of one fault. */
+export interface RoundResult {
+  /** The longest time between two acknowledged rows. */
+  readonly gapMs: number;
+  readonly acknowledged: number;
+  /** The number of acknowledged rows that the primary lacks afterwards. */
+  readonly lost: number;
+}
+
+const ROWS = 50;
+const WRITE_EVERY_MS = 10;
+const RECOVERY_TIMEOUT_MS = 240_000;
+/** The longest polling interval among the tools. A fault must not be in step with it. */
+const MAX_DELAY_MS = 10_000;
+
+/** Injects one fault while a client writes, and waits until the cluster is whole again. */
+export async function measureComparedRound(
+  cluster: ComparedCluster,
+  fault: typeof COMPARED_FAULTS[number],
+): Promise<RoundResult> {
+  await delay(Math.random() * MAX_DELAY_MS);
+  const primary = await cluster.settled();
+  await primary.query(
+    `drop table if exists ${LEDGER_TABLE}; create table ${LEDGER_TABLE} (writer int, number int)`,
+  );
+  await using ledger = startLedger({
+    hosts: cluster.nodes.map(({ port }) => ({ host: "127.0.0.1", port })),
+    writers: 1,
+    everyMs: WRITE_EVERY_MS,
+  });
+  await ledger.untilAcknowledged(ROWS);
+  if (fault === "node killed") await primary.kill();
+  else if (fault === "switchover") await cluster.switchover();
+  else {signalPid(
+      present(postmasterIn(primary.dataDir), "a postmaster"),
+      "SIGKILL",
+    );}
+  await ledger.untilAcknowledged(ROWS, RECOVERY_TIMEOUT_MS);
+  await ledger.stop();
+  if (fault === "node killed") primary.restart();
+  const next = await cluster.settled();
+  const { rows } = await next.query(`select number from ${LEDGER_TABLE}`);
+  return judgeRound(ledger.rows(), new Set(rows.flat().map(Number)));
+}
+
+/** Compares one client's inserts with the numbers that the table holds. */
+export function judgeRound(
+  inserts: readonly Pick<LedgerRow, "number" | "endMs" | "outcome">[],
+  stored: ReadonlySet<number>,
+): RoundResult {
+  const rows = inserts.filter(({ outcome }) => outcome === "acknowledged");
+  const gaps = rows.map(({ endMs }, at) =>
+    endMs - (rows[at - 1]?.endMs ?? endMs)
+  );
+  return {
+    gapMs: Math.max(...gaps),
+    acknowledged: rows.length,
+    lost: rows.filter(({ number }) => !stored.has(number)).length,
+  };
+}

@@ -1,0 +1,59 @@
+import { parseProcessStat } from "../../../base/mod.ts";
+
+/** The resource usage of a process. */
+export interface Usage {
+  /** User and system CPU time of all threads. */
+  readonly cpuSeconds: number;
+  readonly residentBytes: number;
+}
+
+/** The unit of times in /proc: USER_HZ, 100 on every Linux that Deno runs on. */
+const TICKS_PER_SECOND = 100;
+const KB = 1024;
+
+/**
+ * Reads the resource usage of processes. Linux only.
+ *
+ * @param pids The PIDs of running processes.
+ * @returns Their usage, in the same order.
+ */
+export function readUsage(pids: readonly number[]): Promise<Usage[]> {
+  return Promise.all(pids.map(async (pid) => ({
+    cpuSeconds: parseCpuSeconds(await readProc(pid, "stat")),
+    residentBytes: parseResidentBytes(await readProc(pid, "status")),
+  })));
+}
+
+/**
+ * Adds CPU times up.
+ *
+ * @param usages The usage of each process.
+ * @returns The total CPU seconds.
+ */
+export function sumCpuSeconds(usages: readonly Usage[]): number {
+  return usages.reduce((sum, { cpuSeconds }) => sum + cpuSeconds, 0);
+}
+
+/**
+ * Reads the CPU time out of /proc/PID/stat.
+ *
+ * @param stat The file's text.
+ * @returns User and system time.
+ */
+export function parseCpuSeconds(stat: string): number {
+  return parseProcessStat(stat).cpuTicks / TICKS_PER_SECOND;
+}
+
+/**
+ * Reads the resident memory out of /proc/PID/status.
+ *
+ * @param status The file's text.
+ * @returns The memory, or NaN for a process that has ended.
+ */
+export function parseResidentBytes(status: string): number {
+  return Number(/^VmRSS:\s+(\d+) kB$/m.exec(status)?.[1]) * KB;
+}
+
+function readProc(pid: number, file: string): Promise<string> {
+  return Deno.readTextFile(`/proc/${pid}/${file}`);
+}

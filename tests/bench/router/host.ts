@@ -1,0 +1,116 @@
+/**
+ * Runs a standalone router for measurements. The first argument is the port of the server to treat as the primary.
+ * Prints the router's port and runs until killed.
+ *
+ * @module
+ */
+import { present, systemClock } from "../../../base/mod.ts";
+import {
+  type ClusterState,
+  EMPTY_STATE,
+  NO_TAGS,
+} from "../../../pg/cluster/mod.ts";
+import type { Observations } from "../../../pg/policy/mod.ts";
+import { startRouter } from "../../../server/router/mod.ts";
+import {
+  TEST_ROUTER_SETTINGS,
+  WITHOUT_AGENTS,
+} from "../../kits/server/router/router_kit.ts";
+import { printToTerminal } from "../measure/terminal.ts";
+
+const HOST = "127.0.0.1";
+const WINNER = { id: 1, incarnation: 1 };
+
+function stateOf(port: number): ClusterState {
+  return {
+    ...EMPTY_STATE,
+    phase: { kind: "open", epoch: 1, handover: null },
+    members: new Map([[1, {
+      id: 1,
+      host: HOST,
+      port,
+      version: "15",
+      tags: NO_TAGS,
+      incarnation: 1,
+      counted: true,
+      leaving: false,
+      excluded: false,
+      verifier: null,
+      away: false,
+      maintenance: false,
+      order: null,
+    }]]),
+    grants: [{
+      epoch: 1,
+      winner: WINNER,
+      timeline: 2,
+      parent: 0,
+      startLsn: 0,
+      promoted: true,
+    }],
+  };
+}
+
+const SEEN: Observations = new Map([[1, {
+  agent: "alive",
+  silentMs: 0,
+  absentMs: 0,
+  reportMs: 0,
+  report: {
+    id: 1,
+    boot: "",
+    sequence: 1,
+    pledge: 1,
+    incarnation: 1,
+    state: "running",
+    role: "primary",
+    sealed: 0,
+    position: null,
+    timeline: 2,
+    replayLsn: 0,
+    lost: null,
+    lostEpoch: 0,
+    lostDetail: "",
+    lostMs: 0,
+    primary: {
+      epoch: 1,
+      flushLsn: 0,
+      standbys: [],
+      absent: [],
+      open: true,
+      hasCheckpoint: true,
+      handover: 0,
+      syncWaiters: 0,
+    },
+    following: null,
+    needsClone: false,
+    trouble: null,
+    config: { version: 0, pendingRestart: [], fault: null },
+  },
+}]]);
+
+if (import.meta.main) {
+  const state = stateOf(Number(Deno.args[0]));
+  const router = await startRouter({
+    id: 1,
+    certificates: null,
+    router: {
+      ...TEST_ROUTER_SETTINGS,
+      readOnly: null,
+      threads: 0,
+      maxConnections: 9000,
+      maxWaiting: 1000,
+      maxLogins: 0,
+    },
+    raft: { electionTimeoutMs: 1000 },
+    access: { hba: "host all all all trust", guarded: ["postgres"] },
+  }, {
+    ...WITHOUT_AGENTS,
+    clock: systemClock(),
+    state: () => state,
+    observations: () => SEEN,
+    confirm: () => Promise.resolve(),
+    syncWaiters: () => Promise.resolve(new Set<number>()),
+  });
+  await printToTerminal(`${present(router, "a router").ports.read_write}\n`);
+}

@@ -1,0 +1,65 @@
+import {
+  assert,
+  assertEquals,
+  assertMatch,
+  assertStringIncludes,
+} from "@std/assert";
+import { until, withCluster } from "../../kits/nodes/mod.ts";
+import { getStatus, okValue, untilWritten } from "../../kits/nodes/node_kit.ts";
+import { localCommandOf } from "../../kits/nodes/recover_kit.ts";
+
+Deno.test("two of three nodes are lost for good: the third goes on alone, and they stay out, also where they meet without it", () =>
+  withCluster({}, async (cluster) => {
+    const leader = await cluster.leader();
+    const survivor = cluster.nodes.find((node) => node !== leader);
+    assert(survivor);
+    const lost = cluster.nodes.filter((node) => node !== survivor);
+    const ids = lost.map(({ id }) => id);
+    okValue(await survivor.client.put("kept", "1"));
+    const run = await localCommandOf(survivor);
+
+    await Promise.all(lost.map((node) => node.kill()));
+
+    const next = await until(async () => {
+      const answer = await survivor.client.request("GET", "/v1/cluster");
+      const { service } = okValue(answer) as {
+        service: { code: string; next: string } | null;
+      };
+      return service?.code === "no_majority" ? service.next : null;
+    }, { what: "the missing majority is named" });
+    assertStringIncludes(next, `Start nodes ${ids.join(", ")}, `);
+    assertStringIncludes(next, "pgraft recover");
+
+    const failover = await survivor.client.request("POST", "/v1/failover", {
+      allow_data_loss: true,
+    });
+    assert(failover.kind === "refused", JSON.stringify(failover));
+    assertStringIncludes(failover.detail, "pgraft recover");
+
+    await survivor.terminate();
+    const { code, text } = await run(`recover --lost=${ids}`);
+    assertEquals(code, 0, text);
+    survivor.restart();
+    await survivor.ready();
+    assertEquals(okValue(await survivor.client.get("kept"))?.value, "1");
+    okValue(await survivor.client.put("kept", "2"));
+
+    for (const node of lost) node.restart();
+    for (const node of lost) await untilWritten(node, /The node was removed/);
+
+    // Together they are a majority of what the group was.
+    await survivor.kill();
+    for (const node of lost) {
+      await node.kill();
+      node.restart();
+    }
+    for (const node of lost) {
+      const written = /The node was removed[^]*Serving the API address/;
+      await untilWritten(node, written);
+      const put = await node.client.put("kept", "3");
+      assert(put.kind === "refused", JSON.stringify(put));
+      assertMatch(put.detail, /was removed/);
+      const { state, raft } = await getStatus(node);
+      assertEquals([state, raft?.leader_id], ["removed", 0]);
+    }
+  }));

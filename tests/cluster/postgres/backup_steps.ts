@@ -1,0 +1,100 @@
+import { assert, assertEquals } from "@std/assert";
+import { present } from "../../../base/mod.ts";
+import {
+  assertHasRows,
+  finishSegments,
+  onPrimary,
+  runBackupCtl,
+  untilBackups,
+  untilRestorable,
+  withRestoredCluster,
+} from "../../kits/postgres/backup_kit.ts";
+import {
+  type LedgerRow,
+  type PgCluster,
+  type PgClusterOptions,
+  startLedger,
+} from "../../kits/postgres/mod.ts";
+
+/** Sums up the tables that {@linkcode makesIncrementalBackup} changes. */
+export const CONTENT_QUERY =
+  "select md5(string_agg(t::text, '' order by id)) || (select count(*) from shrunk) || (select count(*) from added) from big as t";
+
+/** Changes, shortens, drops and adds files between a full and an incremental backup. Returns the content then. */
+export async function makesIncrementalBackup(
+  cluster: PgCluster,
+): Promise<string> {
+  await onPrimary(
+    cluster,
+    "create table big with (autovacuum_enabled = off) as select id, md5(id::text) as text from generate_series(1, 100000) as id",
+    "create table shrunk as select generate_series(1, 50000) as id; create table dropped as select 1",
+    "vacuum freeze big",
+  );
+  await runBackupCtl(cluster, "create whole --full");
+  await onPrimary(
+    cluster,
+    "update big set text = 'changed' where id % 20000 = 0; delete from shrunk where id > 100; drop table dropped; create table added as select 1",
+    "vacuum shrunk",
+  );
+  await runBackupCtl(cluster, "create changes");
+  const { backups } = await untilRestorable(cluster);
+  const [whole, changes] = backups.slice(-2);
+  assert(whole && changes);
+  assertEquals([whole.parent, changes.parent], [null, whole.id]);
+  assert(
+    changes.stored_bytes < whole.stored_bytes / 4,
+    JSON.stringify(backups),
+  );
+  return await onPrimary(cluster, CONTENT_QUERY);
+}
+
+/**
+ * A client writes, the target is blocked, the primary is killed, the target opens, and then all machines are lost.
+ * Returns the rows from before the second that the cluster had called restorable.
+ */
+export async function losesTheSite(
+  cluster: PgCluster,
+  setBlocked: (isBlocked: boolean) => Promise<void> | void,
+): Promise<readonly LedgerRow[]> {
+  await untilRestorable(cluster);
+  await using ledger = startLedger({ hosts: cluster.hosts(), everyMs: 20 });
+  await ledger.untilAcknowledged(20);
+  await setBlocked(true);
+  await untilBackups(
+    cluster,
+    "the blocked target is reported",
+    ({ health }) => health?.problems.join().includes("WAL is not archived"),
+  );
+  await finishSegments(cluster, 2);
+  const { primary, epoch } = await cluster.settled();
+  await primary.kill();
+  await cluster.opened(epoch);
+  await ledger.untilAcknowledged(20);
+  await setBlocked(false);
+  const promised = [...ledger.rows()];
+  const { gaps } = present(
+    (await untilRestorable(cluster)).archive,
+    "an archive",
+  );
+  assertEquals(gaps, []);
+  await Promise.all(
+    cluster.nodes.filter((node) => node !== primary).map((node) => node.kill()),
+  );
+  return promised;
+}
+
+/** Restores one node from the archive alone, and looks for the rows and the content. */
+export function restoresAlone(
+  options: PgClusterOptions,
+  rows: readonly LedgerRow[],
+  content: string,
+): Promise<void> {
+  return withRestoredCluster(
+    { ...options, size: 1 },
+    "pgraft restore --to latest",
+    async (cluster) => {
+      await assertHasRows(cluster, rows);
+      assertEquals(await onPrimary(cluster, CONTENT_QUERY), content);
+    },
+  );
+}

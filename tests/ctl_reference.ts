@@ -1,4 +1,0 @@
-import { withCtlReference } from "../testing/cli/reference_kit.ts";
-
-const page = new URL("../docs/ctl.md", import.meta.url);
-await Deno.writeTextFile(page, withCtlReference(await Deno.readTextFile(page)));

@@ -1,0 +1,97 @@
+import type {
+  BackupJob,
+  BackupPolicy,
+  BaseBackup,
+  TargetReport,
+  WalArchive,
+} from "../../../../pg/archive/mod.ts";
+
+/** A time, in days after 02:00 UTC on a Sunday. */
+export function backupDay(days: number): number {
+  return Date.UTC(2027, 0, 3, 2) + Math.round(days * 86_400_000);
+}
+
+/** The default settings. */
+export const SAMPLE_BACKUP_POLICY: BackupPolicy = {
+  intervalMs: 86_400_000,
+  startTimeMs: 7_200_000,
+  fullIntervalMs: 7 * 86_400_000,
+  testIntervalMs: 7 * 86_400_000,
+  keepForMs: 14 * 86_400_000,
+  keepFull: 2,
+};
+
+/** A member's report of a usable target. */
+export function usableTarget(
+  marker = "m",
+  policy: Partial<BackupPolicy> = {},
+): TargetReport {
+  return {
+    kind: "usable",
+    target: "/t",
+    marker,
+    policy: { ...SAMPLE_BACKUP_POLICY, ...policy },
+  };
+}
+
+/** A full backup whose ID is its day. Each day has 100 bytes of WAL. */
+export function sampleBackup(
+  day: number,
+  more: Partial<BaseBackup> = {},
+): BaseBackup {
+  return {
+    id: String(day),
+    name: null,
+    parent: null,
+    member: 1,
+    timeline: 2,
+    startLsn: 100 * day + 10,
+    endLsn: 100 * day + 20,
+    startedAtMs: backupDay(day),
+    endedAtMs: backupDay(day) + 60_000,
+    databaseBytes: 1,
+    storedBytes: 1,
+    ...more,
+  };
+}
+
+/** A job that runs, or has failed at a time. */
+export function sampleBackupJob(
+  kind: "full" | "test",
+  failedAtMs: number | null = null,
+): BackupJob {
+  return {
+    id: "j",
+    task: kind === "test" ? { kind, backup: null } : { kind, name: null },
+    state: failedAtMs === null ? "running" : "failed",
+    member: 1,
+    epoch: 2,
+    checkpointLsn: 0,
+    text: "No room",
+    createdAtMs: backupDay(0),
+    endedAtMs: failedAtMs,
+  };
+}
+
+/** An archive in epoch 2, on day 1. It was backed up and tested on day 0. */
+export function sampleArchive(more: Partial<WalArchive> = {}): WalArchive {
+  return {
+    id: "a",
+    target: "/t",
+    marker: "m",
+    systemId: "1",
+    segmentBytes: 4096,
+    firstLsn: 0,
+    beganAtMs: backupDay(0),
+    epoch: 2,
+    history: [{ timeline: 1, beginLsn: 0 }, { timeline: 2, beginLsn: 8 }],
+    position: { timeline: 2, lsn: 4000, atMs: backupDay(1) },
+    trouble: null,
+    gaps: [],
+    backups: [sampleBackup(0)],
+    garbage: [],
+    jobs: [],
+    tested: { atMs: backupDay(0), tookMs: 1 },
+    ...more,
+  };
+}

@@ -1,0 +1,88 @@
+import type {
+  AttemptCommand,
+  BootstrapDatabaseCommand,
+  ClusterCommand,
+  RegisterCommand,
+} from "../../../../pg/cluster/commands.ts";
+import {
+  type ClusterState,
+  EMPTY_STATE,
+} from "../../../../pg/cluster/types.ts";
+import { applyAccepted } from "./state_kit.ts";
+
+/** A command that registers a member. */
+export function registerCommand(
+  id: number,
+  mode: "quorum" | "off" = "quorum",
+): RegisterCommand {
+  return {
+    type: "register",
+    id,
+    host: `h${id}`,
+    port: 5432,
+    version: "15.18",
+    mode,
+  };
+}
+
+/** A command by which the bootstrap node reports that it has created the database. */
+export function foundCommand(
+  founder: number,
+  attempt: number,
+): BootstrapDatabaseCommand {
+  return {
+    type: "found",
+    founder,
+    attempt,
+    systemId: "7000",
+    incarnation: founder * 10,
+    replicationPassword: "secret",
+    parameters: {},
+    atMs: 5,
+  };
+}
+
+/** A command that starts a failover attempt for epoch 2. */
+export function attemptCommand(
+  patch: Partial<AttemptCommand> = {},
+): AttemptCommand {
+  return {
+    type: "attempt",
+    epoch: 2,
+    expected: { kind: "open", epoch: 1 },
+    attempt: { kind: "automatic" },
+    reason: "node_gone",
+    detail: "gone",
+    lostAtMs: 1,
+    atMs: 2,
+    ...patch,
+  };
+}
+
+/** Three members that have registered, none of them with a database. */
+export function registeredState(): ClusterState {
+  return applyAccepted(
+    EMPTY_STATE,
+    registerCommand(1),
+    registerCommand(2),
+    registerCommand(3),
+  );
+}
+
+/** The state right after bootstrap, with the first configuration version. */
+export function foundedState(): ClusterState {
+  const appointed = { type: "appoint", founder: 1, after: 0 } as const;
+  return applyAccepted(registeredState(), appointed, foundCommand(1, 1));
+}
+
+/** A command that sets `work_mem`. `after` must be the latest configuration version. */
+export function configureCommand(after: number, value: string): ClusterCommand {
+  return {
+    type: "configure",
+    after,
+    parameters: { work_mem: value },
+    author: "ann",
+    comment: "",
+    atMs: after,
+  };
+}

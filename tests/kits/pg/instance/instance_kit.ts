@@ -1,0 +1,332 @@
+import { join } from "node:path";
+import { fileURLToPath } from "node:url";
+import { freePort } from "../../base/ports.ts";
+import {
+  findAccount,
+  pollUntil,
+  quoteLiteral,
+  systemClock,
+} from "../../../../base/mod.ts";
+import { INSTANCE_POLL_MS } from "../../../../pg/instance/instance_context.ts";
+import {
+  createInstance,
+  findBinaries,
+  type Instance,
+  type InstanceOptions,
+  type ServerFileSettings,
+} from "../../../../pg/instance/mod.ts";
+import { pidsIn, titleOf } from "../../../../pg/instance/processes.ts";
+
+/** The PostgreSQL binaries under test. The `has…` fields show some of the tools that a build from npm lacks. */
+export const PROGRAMS = await findBinaries(null);
+
+/** The replication role's password, with all characters that need escaping. */
+export const PASSWORD = "se'c:r\\et-9f3";
+
+/** A synchronous standby name that no server has. */
+export const ABSENT_STANDBY = "pgraft_nobody";
+
+/** The timeout for any server operation. */
+export const LIMIT_MS = 20_000;
+
+/** The initial settings: no upstream, closed to clients. */
+export const STANDALONE: ServerFileSettings = {
+  upstream: null,
+  replicationPassword: PASSWORD,
+  synchronousStandbyNames: "",
+  hba: "closed",
+};
+
+/** An instance with its options and log. */
+export interface TestInstance {
+  readonly instance: Instance;
+  readonly options: InstanceOptions;
+  readonly dataDir: string;
+  readonly port: number;
+  readonly log: string[];
+}
+
+/** Creates the instances of a test. */
+export interface InstanceKit {
+  readonly root: string;
+  make(name: string, more?: Partial<InstanceOptions>): Promise<TestInstance>;
+  /** Creates an instance with an initialized data directory. */
+  initialized(
+    name: string,
+    more?: Partial<InstanceOptions>,
+  ): Promise<TestInstance>;
+  /** Starts a primary without standbys. */
+  primary(name: string, more?: Partial<InstanceOptions>): Promise<TestInstance>;
+  /** Starts a standby that streams from `of`. */
+  standby(
+    name: string,
+    of: TestInstance,
+    more?: Partial<InstanceOptions>,
+  ): Promise<TestInstance>;
+  /** Registers a cleanup function, which runs even if the test fails. */
+  defer(run: () => Promise<unknown> | void): void;
+}
+
+/** Waits for a condition. The timeout error includes `what`. */
+export async function untilInstance(
+  what: string,
+  look: () => Promise<boolean> | boolean,
+): Promise<void> {
+  const seen = await pollUntil(async () => await look() ? true : null, {
+    clock: systemClock(),
+    timeoutMs: LIMIT_MS,
+    everyMs: INSTANCE_POLL_MS,
+  });
+  if (seen === null) throw new Error(`This did not come true: ${what}`);
+}
+
+/** Returns the settings for a standby that streams from `of`. */
+export function following(of: TestInstance, name: string): ServerFileSettings {
+  return {
+    ...STANDALONE,
+    upstream: {
+      host: "127.0.0.1",
+      port: of.port,
+      applicationName: name,
+      slotName: `pgraft_${name}`,
+    },
+  };
+}
+
+/** Finds socket lock files that servers under `root` left in the system's socket directory. */
+async function socketsOf(root: string): Promise<string[]> {
+  const dir = "/var/run/postgresql";
+  const found: string[] = [];
+  try {
+    for await (const { name } of Deno.readDir(dir)) {
+      if (!name.endsWith(".lock")) continue;
+      // The lock files of other users' servers are not readable.
+      const text = await Deno.readTextFile(join(dir, name)).catch(() => "");
+      if (text.includes(root)) found.push(join(dir, name));
+    }
+  } catch (error) {
+    if (!(error instanceof Deno.errors.NotFound)) throw error;
+  }
+  return found;
+}
+
+/** Kills all processes under `root` and removes the directory. */
+async function clear(root: string): Promise<void> {
+  const names = (await Array.fromAsync(Deno.readDir(root))).map(({ name }) =>
+    join(root, name)
+  );
+  await untilInstance(`nobody is left in ${root}`, () => {
+    const left = names.flatMap(pidsIn);
+    for (const pid of left) Deno.kill(pid, "SIGKILL");
+    return left.length === 0;
+  });
+  await Deno.remove(root, { recursive: true });
+  const sockets = await socketsOf(root);
+  for (const lock of sockets) {
+    await Deno.remove(lock);
+    await Deno.remove(lock.slice(0, -".lock".length)).catch(() => {});
+  }
+  if (sockets.length > 0) {
+    throw new Error(`These were left behind: ${sockets.join(", ")}`);
+  }
+}
+
+let template: Promise<string> | null = null;
+
+/** Copies a cached data directory, because initdb takes most of a second. */
+async function copyTemplate(dataDir: string): Promise<void> {
+  template ??= makeTemplate();
+  const { success, stderr } = await new Deno.Command("cp", {
+    args: ["-a", "--", await template, dataDir],
+  }).output();
+  if (!success) throw new Error(new TextDecoder().decode(stderr));
+}
+
+async function makeTemplate(): Promise<string> {
+  const root = await Deno.makeTempDir({ prefix: "pgraft-template-" });
+  addEventListener("unload", () => Deno.removeSync(root, { recursive: true }));
+  await Deno.chmod(root, 0o755);
+  const made = await kitIn(await Deno.realPath(root), []).make("data");
+  await made.instance.initialize();
+  await made.instance.close();
+  return made.dataDir;
+}
+
+function kitIn(
+  root: string,
+  undo: (() => Promise<unknown> | void)[],
+): InstanceKit {
+  const kit: InstanceKit = {
+    root,
+    make: (name, more = {}) => {
+      const log: string[] = [];
+      const options: InstanceOptions = {
+        binaries: PROGRAMS,
+        dataDir: join(root, name),
+        runDir: join(root, `${name}.run`),
+        listen: { host: "127.0.0.1", port: freePort() },
+        superuser: "postgres",
+        replicationUser: "pgraft_replication",
+        clusterName: "test",
+        parameters: new Map(),
+        hbaRules: [],
+        log: (level, message) => log.push(`${level}: ${message}`),
+        ...more,
+      };
+      const instance = createInstance(options);
+      undo.push(async () => {
+        await instance.stop("immediate");
+        await instance.close();
+      });
+      const { dataDir, listen: { port } } = options;
+      return Promise.resolve({ instance, options, dataDir, port, log });
+    },
+    initialized: async (name, more) => {
+      const made = await kit.make(name, more);
+      await copyTemplate(made.dataDir);
+      return made;
+    },
+    primary: async (name, more) => {
+      const made = await kit.initialized(name, more);
+      await made.instance.render(STANDALONE);
+      await made.instance.start();
+      await made.instance.promote({ timeoutMs: LIMIT_MS });
+      await openShared(made);
+      return made;
+    },
+    standby: async (name, of, more) => {
+      const made = await kit.make(name, more);
+      const { slots } = await of.instance.observe({ timeoutMs: LIMIT_MS });
+      await of.instance.setSlots([...slots, `pgraft_${name}`]);
+      await made.instance.clone({
+        source: { host: "127.0.0.1", port: of.port },
+        replicationPassword: PASSWORD,
+        systemId: null,
+        keepOld: false,
+        openBackup: () => backupSentBy(of),
+      });
+      await made.instance.render(following(of, name));
+      await made.instance.start();
+      await untilInstance(`${name} streams`, () => isStreaming(made));
+      return made;
+    },
+    defer: (run) => undo.push(run),
+  };
+  return kit;
+}
+
+/** Enables login for the shared replication role of pgraft 0.1.0, which is enough for most tests. */
+export async function openShared({ instance }: TestInstance): Promise<void> {
+  await instance.query(
+    `alter role pgraft_replication login replication password ${
+      quoteLiteral(PASSWORD)
+    }`,
+  );
+}
+
+/** Streams a base backup as the source's agent would. `between` runs after each chunk. */
+export async function* backupSentBy(
+  source: TestInstance,
+  between: (readBytes: number) => Promise<void> = () => Promise.resolve(),
+): AsyncGenerator<Uint8Array> {
+  let readBytes = 0;
+  for await (const bytes of await source.instance.backup()) {
+    yield bytes;
+    readBytes += bytes.length;
+    await between(readBytes);
+  }
+}
+
+/** Whether a standby streams. */
+export async function isStreaming(made: TestInstance): Promise<boolean> {
+  const view = await made.instance.observe({ timeoutMs: LIMIT_MS });
+  return view.receiver?.status === "streaming";
+}
+
+/** Returns whether a standby has replayed all WAL that its upstream has flushed. */
+export async function hasReplayedAll(
+  standby: TestInstance,
+  primary: TestInstance,
+): Promise<boolean> {
+  const there = await primary.instance.observe({ timeoutMs: LIMIT_MS });
+  const here = await standby.instance.observe({ timeoutMs: LIMIT_MS });
+  return (here.replayLsn ?? 0) >= (there.flushLsn ?? Infinity);
+}
+
+async function undoAll(
+  root: string,
+  undo: readonly (() => Promise<unknown> | void)[],
+): Promise<void> {
+  const ends = await Promise.allSettled(
+    undo.toReversed().map(async (run) => await run()),
+  );
+  await clear(root);
+  for (const end of ends) if (end.status === "rejected") throw end.reason;
+}
+
+/** The result of {@linkcode runFileAsUser}: null before the run, an empty string for success. */
+const asUser: { outcome: Promise<string> | null } = { outcome: null };
+
+/**
+ * PostgreSQL refuses to run as root, so this reruns the whole test file once in a user namespace. There the process
+ * and its children appear as an ordinary user but can still read root's files.
+ */
+async function runFileAsUser(): Promise<string> {
+  const { uid, gid } = findAccount("postgres") ?? { uid: 65534, gid: 65534 };
+  const words = (await Deno.readTextFile("/proc/self/cmdline")).split("\0");
+  const at = words.indexOf("--filter");
+  const { success, stdout, stderr } = await new Deno.Command("unshare", {
+    args: [
+      ...["--user", `--map-user=${uid}`, `--map-group=${gid}`],
+      ...[Deno.execPath(), "test", "-A", "--no-check"],
+      ...at < 0 ? [] : words.slice(at, at + 2),
+      fileURLToPath(Deno.mainModule),
+    ],
+    stdin: "null",
+  }).output();
+  if (success) return "";
+  const decoder = new TextDecoder();
+  return `As an ordinary user the tests of this file fail, or can't be run:\n${
+    decoder.decode(stdout)
+  }${decoder.decode(stderr)}`;
+}
+
+/** Runs a test with an instance kit, and cleans up even after a failure. */
+export async function withKit(
+  test: (kit: InstanceKit) => Promise<void>,
+): Promise<void> {
+  if (Deno.uid() === 0) {
+    const failure = await (asUser.outcome ??= runFileAsUser());
+    if (failure !== "") throw new Error(failure);
+    return;
+  }
+  const root = await Deno.makeTempDir({ prefix: "pgraft-instance-" });
+  const undo: (() => Promise<unknown> | void)[] = [];
+  try {
+    await Deno.chmod(root, 0o755);
+    await test(kitIn(await Deno.realPath(root), undo));
+  } finally {
+    await undoAll(root, undo);
+  }
+}
+
+/** Returns the titles of all processes, which any local user can read. */
+export function allProcessTitles(): string {
+  const pids = [...Deno.readDirSync("/proc")].map(({ name }) => Number(name))
+    .filter((pid) => pid > 0);
+  return pids.map(titleOf).join("\n");
+}
+
+/** Inserts a row into the test table, creating the table if needed. */
+export async function writeRow(made: TestInstance, id: number): Promise<void> {
+  await made.instance.query("create table if not exists public.t (id int)");
+  await made.instance.query("insert into public.t values ($1::int)", [id]);
+}
+
+/** Reads the rows of the test table. */
+export async function readRows(made: TestInstance): Promise<number[]> {
+  const rows = await made.instance.query<{ id: number }>(
+    "select id from public.t order by id",
+  );
+  return rows.map(({ id }) => id);
+}

@@ -1,0 +1,265 @@
+import { type MemberId, slotName } from "../../../../pg/cluster/mod.ts";
+import type {
+  AgentReport,
+  Observation,
+  PolicyInput,
+  PolicySettings,
+  PrimaryReport,
+} from "../../../../pg/policy/report.ts";
+import {
+  type DurableState,
+  EMPTY_DURABLE_STATE,
+  type LocalView,
+  type PrimaryServer,
+  type RenderedState,
+  type StandbyServer,
+} from "../../../../pg/policy/view.ts";
+import { copy } from "../cluster/state_kit.ts";
+
+export type { RenderedState };
+export * from "../cluster/state_kit.ts";
+
+/** An election timeout of 1 s, and a grace period of 3 s for a dead agent. */
+export const POLICY_SETTINGS: PolicySettings = {
+  electionTimeoutMs: 1000,
+  agentGraceMs: 3000,
+  maximumLagBytes: 1000,
+};
+
+/** The report of a standby of node 1 in epoch 1, at LSN 100. */
+export function report(
+  id: MemberId,
+  patch: Partial<AgentReport> = {},
+): AgentReport {
+  return {
+    id,
+    boot: "b",
+    sequence: 1,
+    pledge: 1,
+    incarnation: id * 10,
+    state: "streaming",
+    role: "standby",
+    sealed: 0,
+    position: { epoch: 1, lsn: 100 },
+    timeline: 2,
+    replayLsn: 100,
+    lost: null,
+    lostEpoch: 0,
+    lostDetail: "",
+    lostMs: 0,
+    primary: null,
+    following: {
+      epoch: 1,
+      upstream: 1,
+      streaming: true,
+      silentMs: 10,
+      refused: false,
+    },
+    needsClone: false,
+    config: { version: 0, pendingRestart: [], fault: null },
+    trouble: null,
+    ...patch,
+  };
+}
+
+/** The report of a member that is sealed for epoch 2, at an LSN of epoch 1. */
+export function sealedReport(
+  id: MemberId,
+  lsn: number,
+  patch: Partial<AgentReport> = {},
+): AgentReport {
+  return report(id, {
+    pledge: 2,
+    state: "sealed",
+    sealed: 2,
+    position: { epoch: 1, lsn },
+    following: null,
+    ...patch,
+  });
+}
+
+/** The report of node 1 as the primary of epoch 1, with nodes 2 and 3 streaming. */
+export function primaryReport(
+  patch: Partial<PrimaryReport> = {},
+  others: Partial<AgentReport> = {},
+): AgentReport {
+  return report(1, {
+    state: "running",
+    role: "primary",
+    following: null,
+    primary: {
+      epoch: 1,
+      flushLsn: 100,
+      standbys: [2, 3].map((id) => ({
+        copy: copy(id),
+        streaming: true,
+        flushLsn: 100,
+      })),
+      absent: [],
+      open: true,
+      hasCheckpoint: true,
+      handover: 0,
+      syncWaiters: 0,
+      ...patch,
+    },
+    ...others,
+  });
+}
+
+/** A member whose agent responds. */
+export function alive(
+  told: AgentReport | null,
+  patch: Partial<Observation> = {},
+): Observation {
+  const now = { silentMs: 10, absentMs: 10, reportMs: 0 };
+  return { agent: "alive", report: told, ...now, ...patch };
+}
+
+/** A member whose agent refuses connections or does not respond. */
+export function unheard(
+  agent: "gone" | "silent",
+  silentMs: number,
+  told: AgentReport | null = null,
+): Observation {
+  const since = { silentMs, absentMs: silentMs, reportMs: silentMs };
+  return { agent, report: told, ...since };
+}
+
+/** Builds the leader's policy input from observations by member id. */
+export function policyInput(
+  observations: Readonly<Record<number, Observation>>,
+  patch: Partial<PolicyInput> = {},
+): PolicyInput {
+  return {
+    observations: new Map(
+      Object.entries(observations).map(([id, one]) => [Number(id), one]),
+    ),
+    settings: POLICY_SETTINGS,
+    phaseMs: 10_000,
+    raftMembers: [1, 2, 3],
+    wallMs: 50_000,
+    ...patch,
+  };
+}
+
+/** A streaming standby that has caught up at LSN 100. */
+export function standby(patch: Partial<StandbyServer> = {}): StandbyServer {
+  return {
+    kind: "standby",
+    endLsn: 100,
+    replayLsn: 100,
+    replayDone: true,
+    receiver: true,
+    streaming: true,
+    silentMs: 10,
+    refused: false,
+    timeline: 2,
+    sessions: 0,
+    broken: null,
+    ...patch,
+  };
+}
+
+/** A standby whose WAL receiver is stopped. */
+export function cutStandby(patch: Partial<StandbyServer> = {}): StandbyServer {
+  return standby({ receiver: false, streaming: false, ...patch });
+}
+
+/** A running primary at LSN 100. */
+export function primaryServer(
+  patch: Partial<PrimaryServer> = {},
+): PrimaryServer {
+  return {
+    kind: "primary",
+    flushLsn: 100,
+    timeline: 2,
+    sessions: 0,
+    standbys: [],
+    absent: [],
+    syncWaiters: 0,
+    failing: null,
+    ...patch,
+  };
+}
+
+/** Overrides for a view. `saved` and `rendered` may be partial. */
+export type ViewPatch =
+  & Partial<Omit<LocalView, "saved" | "rendered">>
+  & {
+    readonly saved?: Partial<DurableState>;
+    readonly rendered?: Partial<RenderedState>;
+  };
+
+/** The local view of an idle standby of node 1 in epoch 1. */
+export function testView(
+  id: MemberId,
+  { saved: savedPatch, ...patch }: ViewPatch = {},
+): LocalView {
+  const saved: DurableState = {
+    ...EMPTY_DURABLE_STATE,
+    pledge: 1,
+    incarnation: id * 10,
+    epoch: 1,
+    upstream: { id: 1, epoch: 1 },
+    ...savedPatch,
+    followed: savedPatch?.followed ?? savedPatch?.epoch ?? 1,
+  };
+  const { rendered, ...rest } = patch;
+  return {
+    id,
+    data: { kind: "present", systemId: "7000", timeline: 2, shutdownLsn: null },
+    server: standby(),
+    job: null,
+    barrier: 0,
+    slots: [1, 2, 3].filter((one) => one !== id).map(slotName),
+    logins: { roles: new Map(), users: [] },
+    isShutOut: false,
+    checkpointEpoch: 0,
+    checkpointed: 0,
+    checkpointingFor: 0,
+    mayHaveBeenEmpty: false,
+    canRewind: true,
+    source: "checkpointed",
+    rewindFailed: 0,
+    failedStarts: 0,
+    failures: 0,
+    failure: "",
+    config: { version: 0, pendingRestart: [], fault: null },
+    cascade: null,
+    mustClone: false,
+    lonelyMs: 0,
+    unacknowledgedMs: 0,
+    electionTimeoutMs: 1000,
+    phaseMs: 500,
+    ruleMs: 500,
+    stillMs: 500,
+    lostMs: 0,
+    ...rest,
+    saved,
+    // The server is configured with the saved upstream.
+    rendered: {
+      hba: "open",
+      rule: 0,
+      upstream: saved.upstream,
+      ...rendered,
+    },
+  };
+}
+
+/** The local view of node 1 as the open, idle primary of epoch 1. */
+export function primaryTestView(patch: ViewPatch = {}): LocalView {
+  return testView(1, {
+    server: primaryServer(),
+    rendered: { hba: "open", rule: 1 },
+    barrier: 1,
+    ...patch,
+    saved: { upstream: null, ...patch.saved },
+  });
+}
+
+/** The kind of a decision's command. */
+export function commandTypeOf(
+  { command }: { readonly command: { readonly type: string } | null },
+): string | null {
+  return command?.type ?? null;
+}

@@ -1,0 +1,453 @@
+import { join } from "node:path";
+import { present } from "../../../base/mod.ts";
+import { installExtensionFiles } from "../../../server/postgres/mod.ts";
+import {
+  allocatePorts,
+  type ClusterNode,
+  type ClusterOptions,
+  type NodeCluster,
+  startCluster,
+  until,
+} from "../nodes/mod.ts";
+import { LEDGER_TABLE } from "./ledger.ts";
+import { createPgNode, type PgLocation, type PgNode } from "./node.ts";
+import { pidsInDirectory, processesNaming, signalPid } from "./processes.ts";
+import {
+  type ExplainView,
+  type PgClusterView,
+  readCluster,
+  readExplain,
+  readHistory,
+  type RecordView,
+} from "./views.ts";
+import type { WireAddress } from "./wire.ts";
+
+/** Options for {@linkcode startPgCluster}. */
+export interface PgClusterOptions extends Pick<ClusterOptions, "beforeStart"> {
+  /**
+   * The number of initial members with PostgreSQL.
+   *
+   * @default {3}
+   */
+  readonly size?: number;
+  /**
+   * Whether the initial members also include a witness.
+   *
+   * @default {false}
+   */
+  readonly witness?: boolean;
+  /**
+   * Further flags of `serve`, by setting.
+   *
+   * @default {{}}
+   */
+  readonly flags?: Readonly<Record<string, string>>;
+  /**
+   * Returns further flags for one node with PostgreSQL.
+   *
+   * @default {none}
+   */
+  readonly flagsOf?: (id: number) => Readonly<Record<string, string>>;
+  /**
+   * PostgreSQL's parameters.
+   *
+   * @default {{}}
+   */
+  readonly parameters?: Readonly<Record<string, string>>;
+  /**
+   * pg_hba.conf rules to put before the rule that trusts all loopback clients.
+   *
+   * @default {[]}
+   */
+  readonly hba?: readonly string[];
+  /**
+   * The parent of the cluster's temporary directory.
+   *
+   * @default {the system's temporary directory}
+   */
+  readonly directory?: string;
+  /**
+   * Whether to use the layout of a service in `/var/lib`: only root can create and replace a node's directory, which
+   * contains PostgreSQL's data directory.
+   *
+   * @default {false: the directories are siblings, owned by the nodes' user}
+   */
+  readonly isRoots?: boolean;
+  /**
+   * The program and its first arguments, up to and without `serve`.
+   *
+   * @default {deno run -A main.ts, as the binary runs}
+   */
+  readonly command?: readonly string[];
+  /**
+   * Whether each node is a session leader, like a system service.
+   *
+   * @default {false}
+   */
+  readonly areServices?: boolean;
+  /**
+   * Whether the nodes create the extension `pgraft`. Its files go into PostgreSQL's share directory.
+   *
+   * @default {false}
+   */
+  readonly extension?: boolean;
+  /**
+   * How long the nodes have to become ready.
+   *
+   * @default {as without PostgreSQL}
+   */
+  readonly readyTimeoutMs?: number;
+  /**
+   * Whether to wait for the database as well as for the nodes.
+   *
+   * @default {true}
+   */
+  readonly settle?: boolean;
+  /**
+   * Called with the cluster's root directory before the first node starts.
+   *
+   * @default {nothing}
+   */
+  readonly prepare?: (root: string) => Promise<void>;
+}
+
+/** A test cluster with PostgreSQL. Disposal kills all its processes and removes its directories. */
+export interface PgCluster extends AsyncDisposable {
+  /** The nodes with PostgreSQL, by id. */
+  readonly nodes: readonly PgNode[];
+  /** The nodes, witnesses included. */
+  readonly cluster: NodeCluster;
+  /** The cluster's root directory. */
+  readonly root: string;
+  /** Returns the PostgreSQL addresses, in node order. */
+  hosts(): WireAddress[];
+  /** Returns the routers' read-write addresses, in node order. */
+  routers(): WireAddress[];
+  /** Returns a node. */
+  node(id: number): PgNode;
+  /** Reads `GET /v1/cluster` from the leader. */
+  view(): Promise<PgClusterView>;
+  /** Reads `GET /v1/explain` from the leader. */
+  explain(): Promise<ExplainView>;
+  /** The changes of primary, newest first. */
+  history(): Promise<RecordView[]>;
+  /** Waits until a primary is open, in an epoch after `since`. */
+  opened(since?: number, timeoutMs?: number): Promise<PrimaryEpoch>;
+  /** Returns all nodes with PostgreSQL except the primary. */
+  standbys(): Promise<PgNode[]>;
+  /**
+   * Waits until a primary is open, all standbys stream, and the only sync rule requires the default quorum.
+   */
+  settled(timeoutMs?: number): Promise<PrimaryEpoch>;
+  /** Moves Raft's leadership to a node. */
+  lead(node: ClusterNode): Promise<void>;
+  /** Starts another node with PostgreSQL, which joins the cluster, and adds it to `nodes`. */
+  add(id: number): PgNode;
+  /** Removes a standby from the cluster and kills it. */
+  remove(node: PgNode): Promise<void>;
+  /** Returns the logs of the nodes and their PostgreSQL servers. */
+  output(): string;
+}
+
+/** A primary and its epoch. */
+export interface PrimaryEpoch {
+  readonly primary: PgNode;
+  readonly epoch: number;
+}
+
+/** The timeout for a bootstrap, clone or failover. Not a performance target. */
+const SETTLE_TIMEOUT_MS = 90_000;
+const HOST = "127.0.0.1";
+
+/** The share directories of the distribution's PostgreSQL versions. */
+export const SHARE_DIRECTORIES: readonly string[] = [14, 15, 16, 17, 18, 19]
+  .map((
+    major,
+  ) => `/usr/share/postgresql/${major}`);
+const HBA = "host all all 127.0.0.1/32 trust";
+
+/**
+ * Starts nodes with PostgreSQL, and waits until all standbys stream.
+ *
+ * @param options The cluster's size and settings.
+ * @returns The cluster. The caller must dispose of it.
+ */
+export async function startPgCluster(
+  options: PgClusterOptions = {},
+): Promise<PgCluster> {
+  const size = options.size ?? 3;
+  const ports = new Map(
+    allocatePorts(size).map((port, at): [number, number] => [at + 1, port]),
+  );
+  const places = new Map<number, PgLocation>();
+  let top = "";
+  const cluster = await startCluster({
+    size: size + (options.witness ? 1 : 0),
+    ...startOf(options),
+    flags: {
+      "bridge-create-extension": String(options.extension ?? false),
+      ...options.flags,
+    },
+    ownFlags: ({ id, directory }) => {
+      const port = ports.get(id);
+      if (port === undefined) return {};
+      const dataDir = options.isRoots
+        ? join(directory, "pg")
+        : `${directory}.pg`;
+      const [readWrite = 0, readOnly = 0] = allocatePorts(2);
+      places.set(id, { port, dataDir, router: { readWrite, readOnly } });
+      return {
+        "config": join(top, "pgraft.conf"),
+        "postgresql-managed": "true",
+        "postgresql-data-dir": dataDir,
+        "postgresql-listen": `${HOST}:${port}`,
+        "postgresql-advertise": `${HOST}:${port}`,
+        "router-read-write": `${HOST}:${readWrite}`,
+        "router-read-only": `${HOST}:${readOnly}`,
+        ...options.flagsOf?.(id),
+      };
+    },
+    prepare: async (root) => {
+      top = root;
+      // PostgreSQL's user must be able to traverse the directory.
+      await Deno.chmod(root, 0o755);
+      await Deno.writeTextFile(
+        join(root, "pgraft.conf"),
+        configurationOf(options),
+      );
+      if (options.extension) await putExtensionFiles();
+      await options.prepare?.(root);
+    },
+    clear: endAllIn,
+  });
+  const nodes = [...places].map(([id, place]) =>
+    createPgNode(cluster.node(id), place)
+  );
+  const made = createPgCluster(cluster, nodes, top, (id) => {
+    const [port = 0] = allocatePorts(1);
+    ports.set(id, port);
+    const peers = cluster.up().map(({ raft }) => raft).join(",");
+    const agent = cluster.add(id, { "cluster-join": peers });
+    return createPgNode(agent, present(places.get(id), "its place"));
+  });
+  if (options.settle === false) return made;
+  try {
+    const { primary } = await made.settled();
+    await primary.query(
+      `create table ${LEDGER_TABLE} (writer int, number int)`,
+    );
+    return made;
+  } catch (error) {
+    const text = `No database was founded\n${made.output()}`;
+    await made[Symbol.asyncDispose]();
+    throw new Error(text, { cause: error });
+  }
+}
+
+/**
+ * Runs a function against a new cluster. On failure, the error includes all logs.
+ *
+ * @param options The cluster's size and settings.
+ * @param run The function.
+ * @returns The result of `run`.
+ */
+export async function withPgCluster<T>(
+  options: PgClusterOptions,
+  run: (cluster: PgCluster) => Promise<T>,
+): Promise<T> {
+  await using cluster = await startPgCluster(options);
+  try {
+    return await run(cluster);
+  } catch (error) {
+    throw new Error(`It failed; the nodes wrote\n${cluster.output()}`, {
+      cause: error,
+    });
+  }
+}
+
+/** Returns the options that do not depend on PostgreSQL. */
+function startOf(options: PgClusterOptions): ClusterOptions {
+  const { directory, command, readyTimeoutMs, beforeStart } = options;
+  return {
+    ...beforeStart && { beforeStart },
+    ...directory === undefined ? {} : { directory },
+    ...command === undefined ? {} : { command },
+    ...readyTimeoutMs === undefined ? {} : { readyTimeoutMs },
+    areServices: options.areServices ?? false,
+    isRoots: options.isRoots ?? false,
+  };
+}
+
+function configurationOf(
+  { parameters = {}, hba = [] }: PgClusterOptions,
+): string {
+  const lines = Object.entries(parameters).map(([name, value]) =>
+    `${name} = ${value}`
+  );
+  return [
+    "[postgresql.hba]",
+    ...hba.map((rule, at) => `rule${at} = ${rule}`),
+    `tests = ${HBA}`,
+    "[postgresql.parameters]",
+    ...lines,
+    "",
+  ].join("\n");
+}
+
+/** Installs the extension files as a package would. Nodes cannot write to the share directory. */
+async function putExtensionFiles(): Promise<void> {
+  if (Deno.uid() !== 0) return;
+  for (const directory of SHARE_DIRECTORIES) {
+    const isThere = await Deno.stat(`${directory}/extension`).then(
+      () => true,
+      () => false,
+    );
+    if (isThere) await installExtensionFiles(directory);
+  }
+}
+
+/** PostgreSQL, its guards and its tools outlive an agent that was killed. */
+export async function endAllIn(root: string): Promise<void> {
+  const real = await Deno.realPath(root);
+  await until(() => {
+    const left = [...pidsInDirectory(real), ...processesNaming(`${real}/`)];
+    for (const pid of left) signalPid(pid, "SIGKILL");
+    return left.length === 0 || null;
+  }, { what: `nobody works in ${root} any more` });
+}
+
+function createPgCluster(
+  cluster: NodeCluster,
+  nodes: PgNode[],
+  root: string,
+  join: (id: number) => PgNode,
+): PgCluster {
+  const node = (id: number): PgNode => nodeIn(nodes, id);
+  const leader = (): Promise<ClusterNode> => leaderOf(cluster);
+  const view = async (): Promise<PgClusterView> =>
+    await readCluster(await leader());
+
+  async function opened(
+    since = 0,
+    timeoutMs = SETTLE_TIMEOUT_MS,
+  ): Promise<PrimaryEpoch> {
+    return await until(async () => {
+      const { primary } = await view();
+      if (!primary || primary.epoch <= since) return null;
+      return { primary: node(primary.id), epoch: primary.epoch };
+    }, { what: `a primary opens in an epoch after ${since}`, timeoutMs });
+  }
+
+  return {
+    nodes,
+    cluster,
+    root,
+    hosts: () => nodes.map(({ port }) => ({ host: HOST, port })),
+    routers: () => nodes.map(writersOf),
+    node,
+    view,
+    explain: async () => await readExplain(await leader()),
+    history: async () => await readHistory(await leader()),
+    opened,
+    standbys: async () => {
+      const { primary } = await opened();
+      return nodes.filter((one) => one !== primary);
+    },
+    settled: (timeoutMs = SETTLE_TIMEOUT_MS) =>
+      until(() => settledReign(cluster, nodes), {
+        what: "all members stream",
+        timeoutMs,
+      }),
+    lead: (to) => moveLeadership(cluster, to),
+    add: (id) => {
+      const node = join(id);
+      nodes.push(node);
+      return node;
+    },
+    remove: async (node) => {
+      const from = await leader();
+      const path = `/v1/nodes/${node.id}?keep_secret=true`;
+      const options = { timeoutMs: SETTLE_TIMEOUT_MS };
+      const answer = await from.client.request(
+        "DELETE",
+        path,
+        undefined,
+        options,
+      );
+      if (answer.kind !== "ok") throw new Error(answer.detail);
+      nodes.splice(nodes.indexOf(node), 1);
+      await node.kill();
+    },
+    output: () =>
+      [
+        cluster.output(),
+        ...nodes.map((one) => `--- server ${one.id}\n${one.serverLog()}`),
+      ].join("\n"),
+    [Symbol.asyncDispose]: () => cluster[Symbol.asyncDispose](),
+  };
+}
+
+async function moveLeadership(
+  cluster: NodeCluster,
+  to: ClusterNode,
+): Promise<void> {
+  const from = await leaderOf(cluster);
+  if (from.id === to.id) return;
+  const body = { target: to.id };
+  const answer = await from.client.request("POST", "/v1/transfer", body);
+  if (answer.kind !== "ok") throw new Error(answer.detail);
+  await until(
+    async () => (await leaderOf(cluster)).id === to.id || null,
+    { what: `node ${to.id} leads` },
+  );
+}
+
+function writersOf({ router }: PgNode): WireAddress {
+  return { host: HOST, port: router.readWrite };
+}
+
+/** Waits until a node reports itself as the leader. After a failure, that may take an election. */
+async function leaderOf(cluster: NodeCluster): Promise<ClusterNode> {
+  return await until(async () => {
+    for (const one of cluster.up()) {
+      const options = { timeoutMs: 1000 };
+      if (await one.client.leaderId(options) === one.id) return one;
+    }
+    return null;
+  }, { what: "a node leads" });
+}
+
+/**
+ * Returns the primary if all standbys stream and only the default sync rule is in force. Otherwise throws the reason.
+ */
+async function settledReign(
+  cluster: NodeCluster,
+  nodes: readonly PgNode[],
+): Promise<PrimaryEpoch> {
+  const at = await leaderOf(cluster);
+  const { primary, members, sync } = await readCluster(at);
+  const { rules } = await readExplain(at);
+  const data = members.filter(({ kind }) => kind === "data");
+  if (!primary || data.length !== nodes.length) {
+    throw new Error("no primary is open");
+  }
+  for (const { id, role, state, open } of data) {
+    const isRight = id === primary.id
+      ? role === "primary" && open === true
+      : role === "standby" && state === "streaming";
+    if (!isRight) throw new Error(`node ${id} is ${role}, ${state}`);
+  }
+  const isWhole = sync?.required === Math.floor(nodes.length / 2) &&
+    sync.standbys.length === nodes.length - 1;
+  if (!isWhole || rules.length !== 1) {
+    throw new Error(`rules: ${rules.join("; ")}`);
+  }
+  return { primary: nodeIn(nodes, primary.id), epoch: primary.epoch };
+}
+
+function nodeIn(nodes: readonly PgNode[], id: number): PgNode {
+  return present(
+    nodes.find((one) => one.id === id),
+    `node ${id} with PostgreSQL`,
+  );
+}

@@ -1,0 +1,349 @@
+import { createScramClient } from "./scram_client.ts";
+import { connectTo } from "../../../base/mod.ts";
+
+/** A server's Unix socket, or its TCP address with the password if it asks for one. */
+export type WireAddress =
+  | { readonly host: string; readonly port: number; readonly password?: string }
+  | { readonly socket: string };
+
+/** Options for {@linkcode connectPostgres}. */
+export interface WireConnectOptions {
+  /** The server's address. */
+  readonly place: WireAddress;
+  /**
+   * The user name.
+   *
+   * @default {"postgres"}
+   */
+  readonly user?: string;
+  /**
+   * The database name.
+   *
+   * @default {"postgres"}
+   */
+  readonly database?: string;
+  /**
+   * The timeout for connecting and logging in.
+   *
+   * @default {10_000}
+   */
+  readonly timeoutMs?: number;
+}
+
+/** The result of a statement. */
+export interface WireResult {
+  /** The rows, in text format. */
+  readonly rows: readonly (readonly (string | null)[])[];
+  /** The server's notices and warnings. */
+  readonly warnings: readonly string[];
+}
+
+/** How a statement failed. `refused` is an error from the server. Otherwise the statement may have committed. */
+export type WireFailure = "refused" | "lost" | "timeout";
+
+/** The failure of a connection or a statement. */
+export class WireError extends Error {
+  /** Shows whether the statement may have committed. */
+  readonly failure: WireFailure;
+  /** The SQLSTATE, such as `57P03`, or empty. */
+  readonly code: string;
+
+  /** Creates the error. */
+  constructor(failure: WireFailure, message: string, code = "") {
+    super(message);
+    this.name = "WireError";
+    this.failure = failure;
+    this.code = code;
+  }
+}
+
+/** A connection to PostgreSQL. A statement that times out closes the connection. */
+export interface WireConnection extends Disposable {
+  /**
+   * Runs statements and returns the rows of the last.
+   *
+   * @param sql One or more statements; no parameters.
+   * @param timeoutMs After this timeout, the connection is closed without a cancel request.
+   * @throws {WireError} When a statement or the connection fails.
+   */
+  query(sql: string, timeoutMs?: number): Promise<WireResult>;
+  /** The backend's PID and secret key, for cancel requests. */
+  readonly cancelKey: Uint8Array;
+  /** The parameters that the server reported at login. */
+  readonly parameters: ReadonlyMap<string, string>;
+}
+
+/** Callers that measure time pass a shorter timeout. */
+const DEFAULT_CONNECT_MS = 10_000;
+const DEFAULT_QUERY_MS = 20_000;
+const PROTOCOL = 196_608;
+const CANCEL = 80_877_102;
+const NO_TRUST = "the server asks for a password";
+
+interface Message {
+  readonly type: string;
+  readonly body: Uint8Array;
+}
+
+/**
+ * Opens a connection. It supports only simple queries, to keep overhead out of measurements.
+ *
+ * @param options The address, user and database.
+ * @returns The connection. The caller must dispose of it.
+ * @throws {WireError} When the login fails or times out.
+ */
+export async function connectPostgres(
+  options: WireConnectOptions,
+): Promise<WireConnection> {
+  const { place, user = "postgres", database = "postgres" } = options;
+  const timeoutMs = options.timeoutMs ?? DEFAULT_CONNECT_MS;
+  const line = createLine();
+  const parameters = new Map<string, string>();
+  let cancelKey = new Uint8Array();
+  const scram = "password" in place ? createScramClient(place.password) : null;
+  try {
+    await line.within(timeoutMs, "connect", async () => {
+      line.begin(await dial(place, line.opening));
+      await line.send(startup(user, database));
+      for (let type = ""; type !== "Z";) {
+        const told = await line.next();
+        type = told.type;
+        if (type === "R" && told.body[3] !== 0) {
+          if (scram === null) throw new WireError("lost", NO_TRUST);
+          const answer = scram(told.body);
+          if (answer !== null) await line.send(frontendMessage("p", answer));
+        }
+        if (type === "K") cancelKey = told.body.slice();
+        if (type !== "S") continue;
+        const words = new TextDecoder().decode(told.body).split("\0");
+        parameters.set(words[0] ?? "", words[1] ?? "");
+      }
+    });
+  } catch (error) {
+    line.close();
+    throw error;
+  }
+  return {
+    query: (sql, queryMs = DEFAULT_QUERY_MS) =>
+      line.within(queryMs, sql, async () => {
+        await line.send(frontendMessage("Q", `${sql}\0`));
+        return await readResult(line);
+      }),
+    cancelKey,
+    parameters,
+    [Symbol.dispose]: () => line.close(),
+  };
+}
+
+/**
+ * Sends a cancel request as libpq does, and waits until the server closes the connection.
+ *
+ * @param place The server.
+ * @param cancelKey The key of the connection that runs the statement.
+ */
+export async function requestCancel(
+  place: WireAddress,
+  cancelKey: Uint8Array,
+): Promise<void> {
+  using conn = await dial(place);
+  const bytes = new Uint8Array(8 + cancelKey.length);
+  const view = new DataView(bytes.buffer);
+  view.setInt32(0, bytes.length);
+  view.setInt32(4, CANCEL);
+  bytes.set(cancelKey, 8);
+  await conn.write(bytes);
+  await conn.read(new Uint8Array(1));
+}
+
+async function dial(
+  place: WireAddress,
+  signal: AbortSignal = new AbortController().signal,
+): Promise<Deno.Conn> {
+  if ("socket" in place) {
+    return await Deno.connect({ transport: "unix", path: place.socket });
+  }
+  const conn = await connectTo(place, signal);
+  conn.setNoDelay(true);
+  return conn;
+}
+
+interface Line {
+  /** Aborts a pending connect. A frozen server's backlog holds only a few hundred connections. */
+  readonly opening: AbortSignal;
+  begin(conn: Deno.Conn): void;
+  send(bytes: Uint8Array): Promise<void>;
+  /** The next message; errors that end the session are thrown. */
+  next(): Promise<Message>;
+  /** Runs a function with a timeout that closes the connection. Later calls then fail immediately. */
+  within<T>(
+    timeoutMs: number,
+    what: string,
+    run: () => Promise<T>,
+  ): Promise<T>;
+  close(): void;
+}
+
+function createLine(): Line {
+  let conn: Deno.Conn | null = null;
+  let isClosed = false;
+  const opening = new AbortController();
+  const held = createHeld(() => conn);
+
+  function close(): void {
+    if (isClosed) return;
+    isClosed = true;
+    if (conn === null) opening.abort();
+    else conn.close();
+  }
+
+  return {
+    opening: opening.signal,
+    begin: (opened) => {
+      conn = opened;
+      if (isClosed) opened.close();
+    },
+    send: async (bytes) => {
+      for (let at = 0; at < bytes.length;) {
+        at += await conn?.write(bytes.subarray(at)) ?? bytes.length;
+      }
+    },
+    next: async () => checked(await held.next()),
+    within: async (timeoutMs, what, run) => {
+      if (isClosed) throw new WireError("lost", "The connection is closed");
+      let isLate = false;
+      const expire = (): void => {
+        isLate = true;
+        close();
+      };
+      const dueMs = performance.now() + timeoutMs;
+      let timer = setTimeout(() => {
+        // A late timer means that this process stalled. The answer may be there already, so take the time to read it.
+        const lateMs = Math.max(performance.now() - dueMs, 1);
+        timer = setTimeout(expire, Math.min(lateMs, timeoutMs));
+      }, timeoutMs);
+      try {
+        return await run();
+      } catch (error) {
+        if (isLate) {
+          const text = `Not within ${timeoutMs} ms: ${what}`;
+          throw new WireError("timeout", text);
+        }
+        const known = error instanceof WireError
+          ? error
+          : new WireError("lost", String(error));
+        if (known.failure !== "refused") close();
+        throw known;
+      } finally {
+        clearTimeout(timer);
+      }
+    },
+    close,
+  };
+}
+
+/** Creates a buffered message reader. */
+function createHeld(
+  conn: () => Deno.Conn | null,
+): { next(): Promise<Message> } {
+  let held = new Uint8Array();
+  const chunk = new Uint8Array(16_384);
+
+  async function fill(count: number): Promise<void> {
+    while (held.length < count) {
+      const read = await conn()?.read(chunk) ?? null;
+      if (read === null) throw new WireError("lost", "The server hung up");
+      const joined = new Uint8Array(held.length + read);
+      joined.set(held);
+      joined.set(chunk.subarray(0, read), held.length);
+      held = joined;
+    }
+  }
+
+  return {
+    next: async () => {
+      await fill(5);
+      const size = new DataView(held.buffer, held.byteOffset).getInt32(1) + 1;
+      await fill(size);
+      const type = String.fromCharCode(held[0] ?? 0);
+      const body = held.slice(5, size);
+      held = held.slice(size);
+      return { type, body };
+    },
+  };
+}
+
+/** Throws on a fatal error. The outcome is then unknown: the error may come while a commit waits for standbys. */
+function checked({ type, body }: Message): Message {
+  const failure = type === "E" ? fieldsOf(body) : null;
+  if (failure && failure.get("V") !== "ERROR") {
+    throw new WireError("lost", failure.get("M") ?? "", failure.get("C"));
+  }
+  return { type, body };
+}
+
+async function readResult(line: Line): Promise<WireResult> {
+  let rows: (string | null)[][] = [];
+  const warnings: string[] = [];
+  let failure: ReadonlyMap<string, string> | null = null;
+  while (true) {
+    const { type, body } = await line.next();
+    if (type === "T") rows = [];
+    if (type === "D") rows.push(valuesOf(body));
+    if (type === "N") warnings.push(fieldsOf(body).get("M") ?? "");
+    if (type === "E") failure = fieldsOf(body);
+    if (type !== "Z") continue;
+    if (failure === null) return { rows, warnings };
+    const text = failure.get("M") ?? "";
+    throw new WireError("refused", text, failure.get("C"));
+  }
+}
+
+const ENCODER = new TextEncoder();
+const DECODER = new TextDecoder();
+
+/** Encodes a StartupMessage. */
+export function startup(user: string, database: string): Uint8Array {
+  const words = `user\0${user}\0database\0${database}\0\0`;
+  const text = ENCODER.encode(words);
+  const bytes = new Uint8Array(8 + text.length);
+  const view = new DataView(bytes.buffer);
+  view.setInt32(0, bytes.length);
+  view.setInt32(4, PROTOCOL);
+  bytes.set(text, 8);
+  return bytes;
+}
+
+/** Encodes a frontend message. */
+export function frontendMessage(type: string, body: string): Uint8Array {
+  const text = ENCODER.encode(body);
+  const bytes = new Uint8Array(5 + text.length);
+  bytes[0] = type.charCodeAt(0);
+  new DataView(bytes.buffer).setInt32(1, 4 + text.length);
+  bytes.set(text, 5);
+  return bytes;
+}
+
+/** The fields of an error or notice, by their letter. */
+function fieldsOf(body: Uint8Array): ReadonlyMap<string, string> {
+  const fields = DECODER.decode(body).split("\0").filter((one) => one !== "");
+  return new Map(
+    fields.map((field) => [field.slice(0, 1), field.slice(1)]),
+  );
+}
+
+function valuesOf(body: Uint8Array): (string | null)[] {
+  const view = new DataView(body.buffer, body.byteOffset, body.length);
+  const values: (string | null)[] = [];
+  let at = 2;
+  for (let left = view.getInt16(0); left > 0; left--) {
+    const size = view.getInt32(at);
+    at += 4;
+    if (size < 0) {
+      values.push(null);
+      continue;
+    }
+    values.push(DECODER.decode(body.subarray(at, at + size)));
+    at += size;
+  }
+  return values;
+}

@@ -1,0 +1,196 @@
+import { freePort } from "../../base/ports.ts";
+import { formatHostPort, systemClock } from "../../../../base/mod.ts";
+import type { Message, NodeId } from "../../../../raft/core/mod.ts";
+import {
+  type Authenticator,
+  createAuthenticator,
+  type SignedRequest,
+} from "../../../../raft/http/auth.ts";
+import type { HelloFrame } from "../../../../raft/http/frame.ts";
+import {
+  type HttpTransportLimits,
+  limitsFrom,
+} from "../../../../raft/http/limits.ts";
+import {
+  CHALLENGE_HEADER,
+  CHALLENGE_PATH,
+  randomToken,
+  signedRequestHeaders,
+  signedRequestOf,
+  WIRE_VERSION,
+} from "../../../../raft/http/peer_protocol.ts";
+import {
+  createHttpTransport,
+  type HttpTransport,
+  type HttpTransportOptions,
+} from "../../../../raft/http/transport.ts";
+
+/** The events that a transport reported, in order. */
+export interface TransportTestEvents {
+  readonly messages: Message[];
+  /** `gone 2`, `present 2` and the like. */
+  readonly evidence: string[];
+  /** `2 wrong_secret` and the like. */
+  readonly refusals: string[];
+}
+
+/** A transport on a free loopback port, with its recorded events. */
+export interface TransportTestNode extends TransportTestEvents {
+  readonly id: NodeId;
+  readonly transport: HttpTransport;
+  readonly address: string;
+}
+
+/** Short intervals and timeouts that keep tests fast. */
+export const SHORT_TIMEOUTS: Partial<HttpTransportLimits> = {
+  pingIntervalMs: 20,
+  rttIntervalMs: 40,
+  silenceMs: 300,
+  stallMs: 200,
+  bulkIdleMs: 400,
+};
+
+/** The secret of a cluster under test. */
+export const TEST_SECRET: Uint8Array = new TextEncoder().encode(
+  "the secret of a test",
+);
+
+const WAIT_MS = 10_000;
+const POLL_MS = 2;
+
+/** Creates an authenticator that signs and verifies requests with a secret. */
+export function authenticatorOf(secret: Uint8Array): Authenticator {
+  return createAuthenticator({
+    ...limitsFrom(),
+    secret: () => secret,
+    keys: null,
+    clock: systemClock(),
+  });
+}
+
+/** Signs the hello frame with which a fake peer responds to a stream request. */
+export function proveHello(request: Request, hello: HelloFrame): HelloFrame {
+  const signedRequest = signedRequestOf(request, new Uint8Array(0));
+  if (signedRequest === null) {
+    throw new Error("The request does not say who asks");
+  }
+  const { mac } = authenticatorOf(TEST_SECRET).signResponse(
+    signedRequest,
+    hello,
+  );
+  return { ...hello, proof: mac };
+}
+
+/** Passes a signed request from node 2 directly to node 1's handler, bypassing the network. */
+export async function sendRawRequest(
+  { handler }: HttpTransport,
+  { method, path, body }: Pick<SignedRequest, "method" | "path"> & {
+    readonly body?: Uint8Array<ArrayBuffer>;
+  },
+): Promise<Response> {
+  const origin = "http://127.0.0.1";
+  const info: Deno.ServeHandlerInfo = {
+    remoteAddr: { transport: "tcp", hostname: "127.0.0.1", port: 40_000 },
+    completed: Promise.resolve(),
+  };
+  const challenge = await handler(new Request(origin + CHALLENGE_PATH), info);
+  const signedRequest: SignedRequest = {
+    method,
+    path,
+    clusterId: "cluster-a",
+    from: 2,
+    incarnation: 1,
+    bootId: randomToken(),
+    to: 1,
+    nonce: randomToken(),
+    challenge: challenge.headers.get(CHALLENGE_HEADER) ?? "",
+    version: WIRE_VERSION,
+    configurationIndex: 0,
+    body: body ?? new Uint8Array(0),
+  };
+  const headers = signedRequestHeaders(
+    signedRequest,
+    authenticatorOf(TEST_SECRET).signRequest(signedRequest),
+  );
+  const request = { method, headers, ...(body === undefined ? {} : { body }) };
+  return await handler(new Request(origin + path, request), info);
+}
+
+/** Waits for a condition. The timeout error includes `what`. */
+export async function untilTransport(
+  what: string,
+  isSo: () => boolean,
+): Promise<void> {
+  const deadlineMs = performance.now() + WAIT_MS;
+  while (!isSo()) {
+    if (performance.now() > deadlineMs) throw new Error(`Never so: ${what}`);
+    await new Promise((resolve) => setTimeout(resolve, POLL_MS));
+  }
+}
+
+/** Starts a node. */
+export async function startTransportNode(
+  id: NodeId,
+  options: Partial<HttpTransportOptions> = {},
+): Promise<TransportTestNode> {
+  const seen: TransportTestEvents = {
+    messages: [],
+    evidence: [],
+    refusals: [],
+  };
+  const transport = createHttpTransport({
+    nodeId: id,
+    incarnation: id * 11,
+    clusterId: "cluster-a",
+    secret: TEST_SECRET,
+    listen: { host: "127.0.0.1", port: freePort() },
+    onRefused: (peer, reason) => seen.refusals.push(`${peer} ${reason}`),
+    ...options,
+    limits: { ...SHORT_TIMEOUTS, ...options.limits },
+  });
+  await transport.start({
+    message: (message) => seen.messages.push(message),
+    gone: (peer) => seen.evidence.push(`gone ${peer}`),
+    present: (peer) => seen.evidence.push(`present ${peer}`),
+  });
+  const listening = transport.address();
+  if (listening === null) throw new Error("The node does not listen");
+  return { id, transport, address: formatHostPort(listening), ...seen };
+}
+
+/** Gives every node the addresses of all nodes. */
+export function introduce(nodes: readonly TransportTestNode[]): void {
+  const addresses = new Map(nodes.map((node) => [node.id, node.address]));
+  for (const node of nodes) node.transport.setPeers(addresses);
+}
+
+/** Waits until every node receives from every other. */
+export function untilConnected(
+  nodes: readonly TransportTestNode[],
+): Promise<void> {
+  return untilTransport(
+    "every stream stands",
+    () =>
+      nodes.every((node) =>
+        [...node.transport.stats().values()].filter((peer) =>
+          peer.receivingSinceMs !== null && peer.sending
+        ).length === nodes.length - 1
+      ),
+  );
+}
+
+/** Runs a test with started nodes, and stops them even after a failure. */
+export async function withNodes(
+  options: readonly Partial<HttpTransportOptions>[],
+  run: (...nodes: TransportTestNode[]) => Promise<void>,
+): Promise<void> {
+  const nodes: TransportTestNode[] = [];
+  try {
+    for (const each of options) {
+      nodes.push(await startTransportNode(nodes.length + 1, each));
+    }
+    await run(...nodes);
+  } finally {
+    await Promise.all(nodes.map((node) => node.transport.stop()));
+  }
+}

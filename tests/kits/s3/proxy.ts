@@ -1,0 +1,134 @@
+import { Buffer } from "node:buffer";
+import {
+  pause,
+  randomBelow,
+  seededRandom,
+  systemClock,
+  writeAll,
+} from "../../../base/mod.ts";
+
+const SLOW_MS = 300;
+const MIXED = [
+  "slow",
+  "500",
+  "half upload",
+  "half answer",
+  "lost answer",
+] as const;
+
+/** What befalls a request. "away" hangs up on it, and "random mix" gives every third one a passing fault. */
+export type S3Fault = "none" | "away" | "random mix" | typeof MIXED[number];
+
+/** A proxy that takes one request on each connection. */
+export interface S3Proxy extends AsyncDisposable {
+  /** Sets the fault for the next `count` requests; without a count, for all. */
+  setFault(fault: S3Fault, count?: number): void;
+}
+
+/** Reads a request or a response. A reset ends it as a close does. */
+async function readMessage(
+  conn: Deno.Conn,
+  kind: "request" | "response",
+): Promise<Buffer> {
+  const chunks: Uint8Array[] = [];
+  const buffer = new Uint8Array(65_536);
+  let total = Infinity;
+  for (let size = 0; size < total;) {
+    const count = await conn.read(buffer).catch(() => null);
+    if (count === null) break;
+    chunks.push(buffer.slice(0, count));
+    size += count;
+    if (kind === "response" || total !== Infinity) continue;
+    const head = /^.*?\r\n\r\n/s.exec(Buffer.concat(chunks).toString("latin1"))
+      ?.[0];
+    if (head) {
+      total = head.length +
+        Number(/^content-length: (\d+)/im.exec(head)?.[1] ?? 0);
+    }
+  }
+  return Buffer.concat(chunks);
+}
+
+function firstHalf(message: Buffer): Buffer {
+  return message.subarray(0, message.length >> 1);
+}
+
+async function relay(
+  client: Deno.Conn,
+  port: number,
+  nextFault: () => S3Fault,
+  track: (conn: Deno.Conn) => Disposable,
+): Promise<void> {
+  using _client = track(client);
+  const received = await readMessage(client, "request");
+  if (received.length === 0) return;
+  const fault = nextFault();
+  if (fault === "away") return;
+  if (fault === "500") {
+    return await writeAll(
+      client,
+      "HTTP/1.1 500 Fault\r\nconnection: close\r\ncontent-length: 0\r\n\r\n",
+    );
+  }
+  if (fault === "slow") await pause(systemClock(), SLOW_MS);
+  const lineEnd = received.indexOf("\r\n");
+  const request = Buffer.concat([
+    received.subarray(0, lineEnd),
+    Buffer.from("\r\nconnection: close"),
+    received.subarray(lineEnd),
+  ]);
+  const server = await Deno.connect({ hostname: "127.0.0.1", port });
+  using _server = track(server);
+  if (fault === "half upload") {
+    return await writeAll(server, firstHalf(request));
+  }
+  const [response] = await Promise.all([
+    readMessage(server, "response"),
+    // The server may answer before it has read everything.
+    writeAll(server, request).catch(() => {}),
+  ]);
+  if (fault === "lost answer") return;
+  await writeAll(
+    client,
+    fault === "half answer" ? firstHalf(response) : response,
+  );
+}
+
+/** Starts a proxy from one loopback port to another. */
+export function startS3Proxy(port: number, serverPort: number): S3Proxy {
+  const listener = Deno.listen({ hostname: "127.0.0.1", port });
+  const random = seededRandom(1);
+  const open = new Set<Deno.Conn>();
+  const relays = new Set<Promise<unknown>>();
+  let plan: { fault: S3Fault; count: number } = { fault: "none", count: 0 };
+  const nextFault = (): S3Fault => {
+    if (plan.count-- <= 0) return "none";
+    if (plan.fault !== "random mix") return plan.fault;
+    return MIXED[randomBelow(random, MIXED.length * 3)] ?? "none";
+  };
+  const close = (conn: Deno.Conn): void => {
+    if (open.delete(conn)) conn.close();
+  };
+  const track = (conn: Deno.Conn): Disposable => {
+    open.add(conn);
+    return { [Symbol.dispose]: () => close(conn) };
+  };
+  const accepting = (async () => {
+    for await (const client of listener) {
+      const done: Promise<unknown> = relay(client, serverPort, nextFault, track)
+        .catch(() => {}).finally(() => relays.delete(done));
+      relays.add(done);
+    }
+  })();
+  return {
+    setFault(fault, count = Infinity): void {
+      plan = { fault, count };
+    },
+    async [Symbol.asyncDispose](): Promise<void> {
+      listener.close();
+      await accepting;
+      open.forEach(close);
+      await Promise.all(relays);
+    },
+  };
+}

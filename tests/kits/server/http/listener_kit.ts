@@ -1,0 +1,127 @@
+import { type RawHandler, systemClock } from "../../../../base/mod.ts";
+import {
+  type HttpListener,
+  openHttpListener,
+} from "../../../../server/http/http_listener.ts";
+import {
+  HTTP_LISTENER_LIMITS,
+  type HttpListenerLimits,
+} from "../../../../server/http/listener_limits.ts";
+import type { ShortRoutes } from "../../../../server/http/short_connection.ts";
+
+export const HOST = "127.0.0.1";
+const PATIENCE_MS = 10_000;
+const QUICK: Partial<HttpListenerLimits> = { sweepIntervalMs: 10 };
+
+/** Overrides of the listener's defaults. */
+export interface ListenerTestOptions extends Partial<HttpListenerLimits> {
+  readonly isDirect?: (path: string) => boolean;
+  readonly shortRoutes?: ShortRoutes;
+}
+
+/** Runs a test with an HTTP listener, and closes it even after a failure. */
+export async function withHttpListener(
+  { isDirect, shortRoutes, ...limits }: ListenerTestOptions,
+  handler: RawHandler<Deno.NetAddr>,
+  run: (
+    httpListener: HttpListener,
+    url: string,
+    client: Deno.HttpClient,
+  ) => Promise<void>,
+): Promise<void> {
+  const httpListener = await openHttpListener({
+    where: { host: HOST, port: 0 },
+    handler,
+    limits: { ...HTTP_LISTENER_LIMITS, ...QUICK, ...limits },
+    clock: systemClock(),
+    tls: null,
+    clearToo: false,
+    onTlsFailure: () => {},
+    ...(isDirect ? { isDirect } : {}),
+    ...(shortRoutes ? { shortRoutes } : {}),
+  });
+  using client = Deno.createHttpClient({});
+  try {
+    await run(
+      httpListener,
+      `http://${HOST}:${httpListener.address.port}/`,
+      client,
+    );
+  } finally {
+    await httpListener.close();
+  }
+}
+
+export async function receivedText(
+  url: string,
+  client: Deno.HttpClient,
+): Promise<string> {
+  return await (await fetch(url, { client })).text();
+}
+
+export function connect({ address }: HttpListener): Promise<Deno.TcpConn> {
+  return Deno.connect({ hostname: HOST, port: address.port });
+}
+
+export async function writeToListener(
+  conn: Deno.Conn,
+  text: string,
+): Promise<void> {
+  const bytes = new TextEncoder().encode(text);
+  for (let at = 0; at < bytes.length;) {
+    at += await conn.write(bytes.subarray(at));
+  }
+}
+
+/** Reads until the peer closes the connection. */
+export async function readAll(conn: Deno.Conn): Promise<string> {
+  const decoder = new TextDecoder();
+  const buffer = new Uint8Array(65_536);
+  let text = "";
+  while (true) {
+    const count = await conn.read(buffer).catch(() => null);
+    if (count === null) return text;
+    text += decoder.decode(buffer.subarray(0, count), { stream: true });
+  }
+}
+
+export async function untilListener(
+  what: string,
+  isSo: () => boolean,
+): Promise<void> {
+  const deadlineMs = performance.now() + PATIENCE_MS;
+  while (!isSo()) {
+    if (performance.now() > deadlineMs) throw new Error(`Never so: ${what}`);
+    await new Promise((resolve) => setTimeout(resolve, 5));
+  }
+}
+
+/** An endless response body that counts the bytes read from it. */
+export interface EndlessBody {
+  answer(): Response;
+  sentBytes(): number;
+  isCancelled(): boolean;
+}
+
+/** Creates an endless response body. */
+export function createEndlessBody(): EndlessBody {
+  const chunk = new Uint8Array(65_536);
+  let sentBytes = 0;
+  let isCancelled = false;
+  return {
+    answer: () =>
+      new Response(
+        new ReadableStream({
+          pull(controller): void {
+            sentBytes += chunk.length;
+            controller.enqueue(chunk);
+          },
+          cancel(): void {
+            isCancelled = true;
+          },
+        }),
+      ),
+    sentBytes: () => sentBytes,
+    isCancelled: () => isCancelled,
+  };
+}

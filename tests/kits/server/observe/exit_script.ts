@@ -1,0 +1,19 @@
+/**
+ * A test script: logs many lines, then exits as its argument says. The test checks which lines were written.
+ *
+ * @module
+ */
+import { configureLogging, logger } from "../../../../server/observe/mod.ts";
+
+if (import.meta.main) {
+  const logging = configureLogging({
+    level: "info",
+    format: "json",
+    node: { id: 1, name: "node1" },
+  });
+  const log = logger("exit");
+  for (let line = 0; line < 2000; line++) log.info("A line", { line });
+  const [how] = Deno.args;
+  if (how === "exit") Deno.exit(7);
+  if (how === "dispose") await logging.dispose();
+}

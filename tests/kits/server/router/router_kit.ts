@@ -1,0 +1,396 @@
+import { assertEquals } from "@std/assert";
+import { present, systemClock } from "../../../../base/mod.ts";
+import type { ClusterPhase, ClusterState } from "../../../../pg/cluster/mod.ts";
+import type { Observations } from "../../../../pg/policy/mod.ts";
+import type { NodeConfig } from "../../../../server/config/mod.ts";
+import {
+  type Router,
+  type RouterDependencies,
+  type RouterStats,
+  startRouter,
+} from "../../../../server/router/mod.ts";
+import {
+  openPhase,
+  reportsByMember,
+  routedMember,
+  routedPrimaryReport,
+  routedStandbyReport,
+  routedState,
+} from "./routes_kit.ts";
+
+const HOST = "127.0.0.1";
+const ENCODER = new TextEncoder();
+const DECODER = new TextDecoder();
+/** The timeout for an expected event. Not a performance target. */
+const PATIENCE_MS = 20_000;
+
+/** A router in front of three fake servers. Node 1 is the primary of epoch 1. */
+export interface RouterFixture extends AsyncDisposable {
+  /** Returns how often the router asked its node to confirm the cluster state. */
+  confirms(): number;
+  /** Returns how often the router queried which backends wait for synchronous replication. */
+  questions(): number;
+  readonly router: Router;
+  readonly servers: readonly FakeServer[];
+  /** Changes the cluster view of the router's node. */
+  know(change: Partial<FakeClusterView>): void;
+  /** Opens a client's connection. */
+  dial(door?: "read_write" | "read_only"): Promise<TestConnection>;
+  /** Opens a client connection and sends the startup packet. */
+  login(door?: "read_write" | "read_only"): Promise<TestConnection>;
+  /** Waits until the router's statistics meet a condition. */
+  until(holds: (stats: RouterStats) => boolean): Promise<RouterStats>;
+}
+
+/** The cluster view of the router's node. */
+export interface FakeClusterView {
+  readonly phase: ClusterPhase;
+  readonly grant: Parameters<typeof routedState>[1];
+  readonly seen: Observations;
+  readonly configs: ClusterState["configs"];
+  /** Whether a majority answers. */
+  readonly hasContact: boolean;
+  /** Whether statements wait for standbys. */
+  readonly waits: boolean;
+}
+
+/** A connection with a receive buffer. */
+export interface TestConnection extends Disposable {
+  readonly conn: Deno.TcpConn;
+  send(bytes: Uint8Array | string): Promise<void>;
+  /** Reads exactly `count` bytes. */
+  take(count: number): Promise<Uint8Array>;
+  /** Reads until the peer closes the connection. */
+  rest(): Promise<string>;
+}
+
+/** A fake PostgreSQL server that passes its connections to the test. */
+export interface FakeServer extends Disposable {
+  readonly port: number;
+  /** Waits for the next connection. */
+  next(): Promise<TestConnection>;
+  /** Waits for the next connection and completes its startup with a unique PID and cancel key. */
+  session(): Promise<TestConnection>;
+  /** Returns the number of accepted connections. */
+  count(): number;
+}
+
+/** Encodes a startup packet. */
+export function startupPacket(
+  code = 196_608,
+  body = "user\0u\0\0",
+): Uint8Array {
+  const text = ENCODER.encode(code === 196_608 ? body : "");
+  const bytes = new Uint8Array(8 + text.length);
+  const view = new DataView(bytes.buffer);
+  view.setUint32(0, bytes.length);
+  view.setUint32(4, code);
+  bytes.set(text, 8);
+  return bytes;
+}
+
+/** A request for TLS. */
+export const TLS_REQUEST_PACKET: Uint8Array = startupPacket(80_877_103);
+
+/** Makes a cancel request. */
+export function cancelPacket(pid: number, key: number): Uint8Array {
+  const bytes = new Uint8Array(16);
+  const view = new DataView(bytes.buffer);
+  for (const [at, word] of [16, 80_877_102, pid, key].entries()) {
+    view.setUint32(4 * at, word);
+  }
+  return bytes;
+}
+
+/** Makes a message of the protocol. */
+export function protocolMessage(
+  type: string,
+  body: string | Uint8Array,
+): Uint8Array {
+  const text = typeof body === "string" ? ENCODER.encode(body) : body;
+  const bytes = new Uint8Array(5 + text.length);
+  bytes[0] = type.charCodeAt(0);
+  new DataView(bytes.buffer).setUint32(1, 4 + text.length);
+  bytes.set(text, 5);
+  return bytes;
+}
+
+/** Encodes a server's response to a startup packet under trust authentication. */
+export function serverGreeting(pid: number, key: number): Uint8Array {
+  const numbers = new Uint8Array(8);
+  new DataView(numbers.buffer).setUint32(0, pid);
+  new DataView(numbers.buffer).setUint32(4, key);
+  return Uint8Array.of(
+    ...protocolMessage("R", new Uint8Array(4)),
+    ...protocolMessage("K", numbers),
+    ...protocolMessage("Z", "I"),
+  );
+}
+
+/** The length of {@linkcode serverGreeting}. */
+export const GREETING_BYTES = 9 + 13 + 6;
+
+/** The view of three healthy nodes. Node 1 is the primary of epoch 1. */
+export const HEALTHY_CLUSTER: FakeClusterView = {
+  phase: openPhase(1),
+  grant: { winner: 1, epoch: 1 },
+  seen: reportsByMember(
+    [1, routedPrimaryReport(1, 1)],
+    [2, routedStandbyReport(2, 1)],
+    [3, routedStandbyReport(3, 1)],
+  ),
+  configs: [],
+  hasContact: true,
+  waits: false,
+};
+
+/** The settings of a router that runs without a node. */
+export const TEST_ROUTER_SETTINGS: NodeConfig["router"] = {
+  readWrite: { host: HOST, port: 0 },
+  readOnly: { host: HOST, port: 0 },
+  threads: 1,
+  maxConnections: 200,
+  maxWaiting: 100,
+  maxLogins: 100,
+  waitTimeoutMs: 10_000,
+  startupTimeoutMs: 10_000,
+  connectTimeoutMs: 2000,
+  idleTimeoutMs: 0,
+  stallTimeoutMs: 60_000,
+  maxLagBytes: 1000,
+  readOnlyFallback: true,
+  proxyProtocol: false,
+  tls: "passthrough",
+  quietTimeoutMs: 3000,
+  holdTimeoutMs: 2000,
+  sessionSettings: [],
+  readAfter: "off",
+};
+
+const noAgent = (): Promise<never> => Promise.reject(new Error("No agent"));
+
+/** The dependencies of such a router that concern agents. */
+export const WITHOUT_AGENTS: Pick<RouterDependencies, "agents" | "onReport"> = {
+  agents: { verifier: noAgent, flushPosition: noAgent, awaitReplay: noAgent },
+  onReport: () => {},
+};
+
+/** Starts three fake servers and a router in front of them. */
+export async function openRouterFixture(
+  settings: Partial<NodeConfig["router"]> = {},
+  known: Partial<FakeClusterView> = {},
+  hba = "host all all all trust",
+): Promise<RouterFixture> {
+  await using stack = new AsyncDisposableStack();
+  const servers = [1, 2, 3].map(() => stack.use(openServer()));
+  const members = servers.map(({ port }, at) => routedMember(at + 1, { port }));
+  const now = {
+    known: { ...HEALTHY_CLUSTER, ...known },
+    confirms: 0,
+    questions: 0,
+  };
+  const cache: { of: FakeClusterView | null; state: ClusterState | null } = {
+    of: null,
+    state: null,
+  };
+  const router = await startRouter({
+    id: 1,
+    certificates: null,
+    router: { ...TEST_ROUTER_SETTINGS, ...settings },
+    raft: { electionTimeoutMs: 300 },
+    access: { hba, guarded: ["postgres"] },
+  }, {
+    ...WITHOUT_AGENTS,
+    clock: systemClock(),
+    state: () => {
+      const { phase, grant, configs } = now.known;
+      if (cache.of !== now.known) cache.state = null;
+      cache.of = now.known;
+      return cache.state ??= { ...routedState(phase, grant, members), configs };
+    },
+    observations: () => now.known.seen,
+    confirm: () => {
+      now.confirms += 1;
+      return now.known.hasContact
+        ? Promise.resolve()
+        : Promise.reject(new Error());
+    },
+    syncWaiters: (_member, pids) => {
+      now.questions += 1;
+      return Promise.resolve(new Set(now.known.waits ? pids : []));
+    },
+  });
+  if (!router) throw new Error("No port is set");
+  const wires: TestConnection[] = [];
+  const ending = stack.move();
+  const { ports } = router;
+  const dial: RouterFixture["dial"] = async (door = "read_write") => {
+    const conn = await Deno.connect({ hostname: HOST, port: ports[door] ?? 0 });
+    const wire = wireOf(conn);
+    wires.push(wire);
+    return wire;
+  };
+  return {
+    router,
+    servers,
+    know: (change) => {
+      now.known = { ...now.known, ...change };
+      router.applied();
+    },
+    confirms: () => now.confirms,
+    questions: () => now.questions,
+    dial,
+    login: async (door) => {
+      const wire = await dial(door);
+      await wire.send(startupPacket());
+      return wire;
+    },
+    until: async (holds) => {
+      for (let left = PATIENCE_MS; left > 0; left -= 10) {
+        const stats = await router.stats();
+        if (holds(stats)) return stats;
+        await new Promise((resolve) => setTimeout(resolve, 10));
+      }
+      throw new Error(`Never so: ${JSON.stringify(await router.stats())}`);
+    },
+    [Symbol.asyncDispose]: async () => {
+      await router.stop();
+      for (const wire of wires) wire[Symbol.dispose]();
+      await ending.disposeAsync();
+    },
+  };
+}
+
+/** Waits until the router has looked up every cancel request that it currently holds. */
+export async function untilCancelsLookedUp(
+  scene: RouterFixture,
+): Promise<void> {
+  // The lookup in progress may have started before the latest cancel request.
+  const enough = scene.questions() + 2;
+  await scene.until(() => scene.questions() >= enough);
+}
+
+/** Returns the fake server of a node. */
+export function fakeServerOf(
+  { servers }: RouterFixture,
+  id: number,
+): FakeServer {
+  return present(servers[id - 1], `server ${id}`);
+}
+
+/** Establishes a session through the router and returns both ends. */
+export async function establishSession(
+  scene: RouterFixture,
+  id = 1,
+  door: "read_write" | "read_only" = "read_write",
+): Promise<{ client: TestConnection; server: TestConnection }> {
+  const client = await scene.login(door);
+  const server = await fakeServerOf(scene, id).session();
+  await client.take(GREETING_BYTES);
+  return { client, server };
+}
+
+/** Sends a text from one end to the other. */
+export async function echo(
+  from: TestConnection,
+  to: TestConnection,
+  text: string,
+): Promise<void> {
+  await from.send(text);
+  assertEquals(DECODER.decode(await to.take(text.length)), text);
+}
+
+function openServer(): FakeServer {
+  const listener = Deno.listen({ hostname: HOST, port: 0 });
+  const wires: TestConnection[] = [];
+  let isClosed = false;
+  let taken = 0;
+  let arrived = Promise.withResolvers<void>();
+  // Accept eagerly, to count even the connections that the test never asks for.
+  const accepting = (async (): Promise<void> => {
+    for await (const conn of listener) {
+      wires.push(wireOf(conn));
+      arrived.resolve();
+    }
+  })();
+  accepting.catch(() => {});
+  const next = async (): Promise<TestConnection> => {
+    while (taken >= wires.length) {
+      arrived = Promise.withResolvers();
+      await inTime(arrived.promise, "a connection");
+    }
+    return present(wires[taken++], "a connection");
+  };
+  return {
+    port: listener.addr.port,
+    next,
+    session: async () => {
+      const wire = await next();
+      await wire.take(startupPacket().length);
+      const number = taken;
+      await wire.send(serverGreeting(number, 1000 + number));
+      return wire;
+    },
+    count: () => wires.length,
+    [Symbol.dispose]: () => {
+      if (!isClosed) listener.close();
+      isClosed = true;
+      for (const wire of wires) wire[Symbol.dispose]();
+    },
+  };
+}
+
+function wireOf(conn: Deno.TcpConn): TestConnection {
+  let held = new Uint8Array();
+  let isClosed = false;
+  const chunk = new Uint8Array(65_536);
+  const fill = async (): Promise<boolean> => {
+    const got = await inTime(conn.read(chunk), "bytes");
+    if (got === null) return false;
+    held = Uint8Array.from([...held, ...chunk.subarray(0, got)]);
+    return true;
+  };
+  return {
+    conn,
+    send: async (value) => {
+      const bytes = typeof value === "string" ? ENCODER.encode(value) : value;
+      for (let at = 0; at < bytes.length;) {
+        at += await conn.write(bytes.subarray(at));
+      }
+    },
+    take: async (count) => {
+      while (held.length < count) {
+        if (!await fill()) throw new Error("The other end has hung up");
+      }
+      const taken = held.slice(0, count);
+      held = held.slice(count);
+      return taken;
+    },
+    rest: async () => {
+      try {
+        while (await fill()) { /* all of it */ }
+      } catch (error) {
+        if (!(error instanceof Deno.errors.ConnectionReset)) throw error;
+      }
+      return DECODER.decode(held);
+    },
+    [Symbol.dispose]: () => {
+      if (isClosed) return;
+      isClosed = true;
+      conn.close();
+    },
+  };
+}
+
+async function inTime<T>(work: Promise<T>, what: string): Promise<T> {
+  const late = Promise.withResolvers<never>();
+  const timer = setTimeout(
+    () => late.reject(new Error(`Not in time: ${what}`)),
+    PATIENCE_MS,
+  );
+  try {
+    return await Promise.race([work, late.promise]);
+  } finally {
+    clearTimeout(timer);
+  }
+}

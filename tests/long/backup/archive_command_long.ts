@@ -1,0 +1,496 @@
+import { assert, assertEquals, assertMatch } from "@std/assert";
+import { join } from "node:path";
+import {
+  listNames,
+  numbersBetween,
+  pathExists,
+  present,
+  removeIfThere,
+} from "../../../base/mod.ts";
+import { parseWalHistory, timelineOfSegment } from "../../../pg/archive/mod.ts";
+import {
+  historyFileName,
+  segmentOfName,
+  walSegmentName,
+} from "../../../pg/instance/mod.ts";
+import { until } from "../../kits/nodes/mod.ts";
+import {
+  BACKUP_WAIT_MS,
+  finishSegments,
+  makeTestTarget,
+  onPrimary,
+  type TestTarget,
+  untilRestorable,
+  withPreview,
+} from "../../kits/postgres/backup_kit.ts";
+import { findProgram } from "../../kits/postgres/fault_kit.ts";
+import {
+  commandLineOf,
+  type Ledger,
+  type PgCluster,
+  type PgNode,
+  startLedger,
+  type WireConnection,
+  withPgCluster,
+} from "../../kits/postgres/mod.ts";
+import {
+  configurePgBackRest,
+  hasPgBackRest,
+  REPLICATION_RULE,
+  runAsNodeUser,
+  withRecoveredCopy,
+} from "../../kits/postgres/pgbackrest_kit.ts";
+import { post } from "../../kits/postgres/scenario_kit.ts";
+
+const SEGMENT_BYTES = 16 * 1024 ** 2;
+const ROWS = 5;
+const HANG = "sleep 86400";
+/** What the shell does before and after the real command. */
+const MODES = {
+  works: "",
+  fails: "exit 1",
+  hangs: `trap '' INT TERM QUIT; ${HANG}`,
+  hangsAfterwards: `trap '${HANG}' EXIT`,
+};
+/** A former primary's slots for the others would keep the WAL that the backlog is meant to keep. */
+const RELEASE_SLOTS = `
+select pg_replication_slot_advance(slot_name, pg_last_wal_replay_lsn()) from pg_replication_slots
+where slot_name ~ '^pgraft_[0-9]+$' and not active and restart_lsn < pg_last_wal_replay_lsn()`;
+const HAS_PGBACKREST = await hasPgBackRest();
+
+interface Scene {
+  readonly cluster: PgCluster;
+  readonly ledger: Ledger;
+  /** The command stores its files somewhere in the folder `repo` of this directory. */
+  readonly root: string;
+  /** The segment that was written when the test began. */
+  readonly first: string;
+}
+
+type Step = readonly [string, (scene: Scene) => Promise<unknown>];
+
+async function setMode(root: string, mode: keyof typeof MODES): Promise<void> {
+  await Deno.writeTextFile(join(root, "mode.new"), MODES[mode]);
+  await Deno.rename(join(root, "mode.new"), join(root, "mode"));
+}
+
+function currentSegment(cluster: PgCluster): Promise<string> {
+  return onPrimary(
+    cluster,
+    "select pg_walfile_name(pg_current_wal_insert_lsn())",
+  );
+}
+
+/** Finishes segments that have acknowledged rows, and lets all members recycle what they can. */
+async function writeSegments(
+  { cluster, ledger }: Scene,
+  count = 2,
+): Promise<void> {
+  for (let done = 0; done < count; done++) {
+    await ledger.untilAcknowledged(ROWS);
+    await finishSegments(cluster, 1);
+    await onPrimary(cluster, "checkpoint");
+    for (const node of await cluster.standbys()) {
+      await until(
+        () => node.queryLocally(`${RELEASE_SLOTS}; checkpoint`, BACKUP_WAIT_MS),
+        {
+          what: `node ${node.id} makes a restartpoint`,
+        },
+      );
+    }
+  }
+}
+
+/** Writes on until these members have a segment only in their backlog. */
+async function untilRecycled(
+  scene: Scene,
+  name: string,
+  nodes: () => Promise<readonly PgNode[]>,
+): Promise<void> {
+  await writeSegments(scene, 1);
+  await untilSaved(name, nodes);
+  await until(async () => {
+    await writeSegments(scene, 1);
+    for (const { dataDir } of await nodes()) {
+      if (await pathExists(join(dataDir, "pg_wal", name))) return null;
+    }
+    return true;
+  }, { what: `${name} is recycled` });
+}
+
+async function untilSaved(
+  name: string,
+  nodes: () => Promise<readonly PgNode[]>,
+): Promise<void> {
+  await until(async () => {
+    for (const { agent, id } of await nodes()) {
+      const saved = await listNames(join(agent.directory, "wal_backlog"));
+      assert(
+        saved.some((one) => one.endsWith(name)),
+        `node ${id} has ${saved}`,
+      );
+    }
+  }, { what: `${name} is in the backlogs` });
+}
+
+/** Makes a backlog of which the standbys' PostgreSQL has dropped a segment, and returns its name. */
+async function pileUp(scene: Scene): Promise<string> {
+  await setMode(scene.root, "fails");
+  const name = await currentSegment(scene.cluster);
+  await untilRecycled(scene, name, scene.cluster.standbys);
+  return name;
+}
+
+/** Lets the command work, and waits until it has each segment and history file up to now. */
+async function untilWhole({ cluster, root, first }: Scene): Promise<void> {
+  await setMode(root, "works");
+  const last = segmentOfName(await currentSegment(cluster), SEGMENT_BYTES);
+  await onPrimary(cluster, "select pg_logical_emit_message(true, 'test', '')");
+  await finishSegments(cluster, 1);
+  const timelineOf = (name: string): number => parseInt(name.slice(0, 8), 16);
+  await until(async () => {
+    const timeline = timelineOf(await currentSegment(cluster));
+    const history = parseWalHistory(
+      timeline,
+      await onPrimary(
+        cluster,
+        `select pg_read_file('pg_wal/${historyFileName(timeline)}')`,
+      ),
+    );
+    const wanted = [
+      ...numbersBetween(timelineOf(first) + 1, timeline + 1).map(
+        historyFileName,
+      ),
+      ...numbersBetween(segmentOfName(first, SEGMENT_BYTES), last + 1).map((
+        one,
+      ) =>
+        walSegmentName(
+          timelineOfSegment(history, one, SEGMENT_BYTES),
+          one,
+          SEGMENT_BYTES,
+        )
+      ),
+    ];
+    const found = await runAsNodeUser("find", join(root, "repo"), "-type", "f");
+    assertEquals(
+      wanted.filter((name) =>
+        !new RegExp(`/${name}(-\\w+\\.zst)?$`, "m").test(found)
+      ),
+      [],
+    );
+  }, {
+    what: "the command has all files",
+    timeoutMs: 120_000,
+    longestPauseMs: 500,
+  });
+}
+
+async function switchOver({ cluster }: Scene, to?: PgNode): Promise<void> {
+  await until(async () => {
+    const { primary } = await cluster.settled();
+    if (primary === to) return;
+    const answer = await post(
+      primary,
+      "/v1/switchover",
+      to ? { target: to.id } : {},
+    );
+    assertEquals(answer.kind, "ok", JSON.stringify(answer));
+  }, { what: "a switchover succeeds", longestPauseMs: 1000 });
+  await cluster.settled();
+}
+
+async function killPrimary({ cluster }: Scene): Promise<void> {
+  const { primary, epoch } = await cluster.settled();
+  await primary.kill();
+  await cluster.opened(epoch);
+  primary.restart();
+  await cluster.settled();
+}
+
+/** Returns the primary and the process of its command, once that hangs. */
+async function untilHanging(
+  scene: Scene,
+  mode: keyof typeof MODES,
+): Promise<[PgNode, number]> {
+  await setMode(scene.root, mode);
+  await writeSegments(scene);
+  const found = await until(async (): Promise<[PgNode, number]> => {
+    const { primary } = await scene.cluster.settled();
+    return [
+      primary,
+      present(
+        primary.processes().find((pid) => commandLineOf(pid)?.startsWith(HANG)),
+        "the command",
+      ),
+    ];
+  }, { what: "the command hangs" });
+  await setMode(scene.root, "works");
+  return found;
+}
+
+/** Prints the longest time without an acknowledged row during a change. */
+async function printGap(
+  { ledger }: Scene,
+  what: string,
+  change: () => Promise<unknown>,
+): Promise<void> {
+  const from = ledger.rows().length;
+  await ledger.untilAcknowledged(ROWS);
+  await change();
+  await ledger.untilAcknowledged(ROWS);
+  const times = ledger.rows().slice(from).filter(({ outcome }) =>
+    outcome === "acknowledged"
+  ).map(({ endMs }) => endMs);
+  const gapMs = Math.max(...times.map((ms, at) => ms - (times[at - 1] ?? ms)));
+  // deno-lint-ignore no-console
+  console.log(`${what}: no writes for ${Math.round(gapMs)} ms`);
+}
+
+async function assertHasLedger(
+  { ledger }: Scene,
+  session: WireConnection,
+): Promise<void> {
+  const { rows } = await session.query(
+    "select writer || '.' || number from ledger",
+    BACKUP_WAIT_MS,
+  );
+  const there = new Set(rows.flat());
+  assertEquals(
+    ledger.rows().filter(({ outcome, writer, number }) =>
+      outcome === "acknowledged" && !there.has(`${writer}.${number}`)
+    ),
+    [],
+  );
+}
+
+async function runSteps(
+  t: Deno.TestContext,
+  { root, flags }: Pick<TestTarget, "root" | "flags">,
+  command: string,
+  steps: readonly Step[],
+): Promise<void> {
+  await setMode(root, "works");
+  const parameters = {
+    archive_mode: "on",
+    archive_command: `. ${root}/mode && ${command}`,
+    wal_keep_size: "0",
+  };
+  await withPgCluster(
+    { flags, parameters, hba: [REPLICATION_RULE] },
+    async (cluster) => {
+      await using ledger = startLedger({
+        hosts: cluster.hosts(),
+        writers: 1,
+        everyMs: 20,
+      });
+      const scene = {
+        cluster,
+        ledger,
+        root,
+        first: await currentSegment(cluster),
+      };
+      for (const [name, run] of steps) {
+        assert(
+          await t.step(name, async () => void await run(scene)),
+          `Not tried: what follows "${name}"`,
+        );
+      }
+      assert(!cluster.output().includes("has a gap"));
+    },
+  );
+}
+
+const CHANGES: readonly Step[] = [
+  ["gets the backlog of a primary that is killed", async (scene) => {
+    await pileUp(scene);
+    await printGap(scene, "Failover, command fails", () => killPrimary(scene));
+    await untilWhole(scene);
+  }],
+  ["gets the backlog of a switchover", async (scene) => {
+    await pileUp(scene);
+    await printGap(scene, "Switchover, command fails", () => switchOver(scene));
+    await untilWhole(scene);
+  }],
+  ["gets the backlog of two changes in a row", async (scene) => {
+    await pileUp(scene);
+    await switchOver(scene);
+    await writeSegments(scene);
+    await killPrimary(scene);
+    await untilWhole(scene);
+  }],
+  ["gets the backlog from a member that was cloned after it", async (scene) => {
+    await pileUp(scene);
+    const [fresh] = await scene.cluster.standbys();
+    assert(fresh);
+    await fresh.kill();
+    await removeIfThere(fresh.dataDir);
+    await removeIfThere(join(fresh.agent.directory, "wal_backlog"));
+    fresh.restart();
+    await until(() => fresh.query("select"), {
+      what: "it is cloned",
+      timeoutMs: BACKUP_WAIT_MS,
+    });
+    await switchOver(scene, fresh);
+    await untilWhole(scene);
+  }],
+  ["does not hold up a switchover when it hangs", async (scene) => {
+    const [primary, pid] = await untilHanging(scene, "hangs");
+    const archiver = await onPrimary(
+      scene.cluster,
+      "select pid from pg_stat_activity where backend_type = 'archiver'",
+    );
+    await printGap(scene, "Switchover, command hangs", () => switchOver(scene));
+    assert(!primary.processes().includes(pid));
+    // A stop that runs into its deadline kills the postmaster, which then logs nothing.
+    assertMatch(
+      await runAsNodeUser(
+        "sh",
+        "-c",
+        `cat ${primary.agent.directory}/run/server.log*`,
+      ),
+      new RegExp(`archiver process \\(PID ${archiver}\\) was terminated`),
+    );
+    await untilWhole(scene);
+  }],
+  ["does not hold up a failover when it hangs", async (scene) => {
+    const [primary, pid] = await untilHanging(scene, "hangs");
+    const { epoch } = await scene.cluster.opened();
+    await printGap(scene, "Crash of the postmaster, command hangs", () => {
+      primary.killPostmaster();
+      return scene.cluster.opened(epoch);
+    });
+    await scene.cluster.settled();
+    assert(!primary.processes().includes(pid));
+    await untilWhole(scene);
+  }],
+];
+
+Deno.test({
+  name: `pgBackRest, without a backup target${
+    HAS_PGBACKREST ? "" : " (skipped: pgbackrest is not installed)"
+  }`,
+  ignore: !HAS_PGBACKREST,
+}, async (t) => {
+  await using target = await makeTestTarget();
+  const { root } = target;
+  const tool = await configurePgBackRest(root);
+  await runSteps(t, { root, flags: {} }, tool.archiveCommand, [
+    ["makes a backup", ({ cluster }) =>
+      until(async () => {
+        const { primary } = await cluster.settled();
+        await tool.runOn(primary, "stanza-create");
+        await tool.runOn(primary, "backup");
+      }, { what: "pgBackRest makes a backup", longestPauseMs: 1000 })],
+    ...CHANGES,
+    ["leaves no backlog on the members", ({ cluster }) =>
+      until(async () => {
+        for (const { agent } of cluster.nodes) {
+          assertEquals(
+            await listNames(join(agent.directory, "wal_backlog")),
+            [],
+          );
+        }
+      }, { what: "the backlogs are empty" })],
+    [
+      "verifies its archive, and restores each acknowledged row",
+      async (scene) => {
+        await scene.ledger.stop();
+        await untilWhole(scene);
+        assertMatch(
+          await tool.run("verify", "--output=text", "--verbose"),
+          /^status: ok/m,
+        );
+        const copy = join(root, "copy");
+        await tool.run("restore", `--pg1-path=${copy}`);
+        await withRecoveredCopy(
+          copy,
+          (session) => assertHasLedger(scene, session),
+        );
+      },
+    ],
+  ]);
+});
+
+async function passesADuplicate(scene: Scene): Promise<void> {
+  await untilHanging(scene, "hangsAfterwards");
+  await switchOver(scene);
+  await untilWhole(scene);
+  await until(async () => {
+    await untilWhole(scene);
+    return /refuses a file of the former primary/.exec(scene.cluster.output());
+  }, { what: "the duplicate is given up", timeoutMs: BACKUP_WAIT_MS });
+}
+
+async function blocksTheCommand(scene: Scene): Promise<void> {
+  await pileUp(scene);
+  await untilRestorable(scene.cluster);
+  await writeSegments(scene);
+  await killPrimary(scene);
+  await untilWhole(scene);
+}
+
+async function blocksTheTarget(
+  scene: Scene,
+  target: TestTarget,
+): Promise<void> {
+  const { cluster } = scene;
+  await target.setBlocked(true);
+  await untilRecycled(
+    scene,
+    await currentSegment(cluster),
+    () => Promise.resolve(cluster.nodes),
+  );
+  await switchOver(scene);
+  await scene.ledger.stop();
+  await untilWhole(scene);
+  await target.setBlocked(false);
+  assertEquals((await untilRestorable(cluster)).archive?.gaps, []);
+}
+
+Deno.test("a command that refuses duplicates, beside a backup target", async (t) => {
+  await using target = await makeTestTarget();
+  const [repo, copy] = [join(target.root, "repo"), join(target.root, "copy")];
+  await runAsNodeUser("mkdir", repo);
+  const command =
+    `test ! -f ${repo}/%f && cp %p ${repo}/$$ && mv ${repo}/$$ ${repo}/%f`;
+  await runSteps(t, target, command, [
+    ["begins with a base backup in each archive", async ({ cluster }) => {
+      await untilRestorable(cluster);
+      const { primary } = await cluster.settled();
+      await runAsNodeUser(
+        await findProgram("pg_basebackup"),
+        `--dbname=postgres://postgres@127.0.0.1:${primary.port}`,
+        `--pgdata=${copy}`,
+        "--wal-method=none",
+        "--checkpoint=fast",
+      );
+    }],
+    ["gets the segments after one that it has already", passesADuplicate],
+    ["loses nothing to checkpoints while it fails", blocksTheCommand],
+    [
+      "lets no checkpoint take what the target lacks",
+      (scene) => blocksTheTarget(scene, target),
+    ],
+    ["has each acknowledged row", async (scene) => {
+      await Deno.writeTextFile(
+        join(copy, "postgresql.auto.conf"),
+        `restore_command = 'cp ${repo}/%f %p'\n`,
+        { append: true },
+      );
+      await runAsNodeUser("touch", join(copy, "recovery.signal"));
+      await withRecoveredCopy(
+        copy,
+        (session) => assertHasLedger(scene, session),
+      );
+    }],
+    [
+      "and so has the target",
+      (scene) =>
+        withPreview(
+          scene.cluster.node(1),
+          "pgraft ctl rescue --time latest",
+          (session) => assertHasLedger(scene, session),
+        ),
+    ],
+  ]);
+});

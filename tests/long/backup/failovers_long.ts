@@ -1,0 +1,133 @@
+import { assert, assertEquals } from "@std/assert";
+import { join } from "node:path";
+import { formatLsn, numbersBetween, present } from "../../../base/mod.ts";
+import { headOfHistory } from "../../../pg/archive/mod.ts";
+import { segmentOf, walSegmentName } from "../../../pg/instance/mod.ts";
+import { accessTarget, findRestorePlan } from "../../../server/backup/mod.ts";
+import type { NodeConfig } from "../../../server/config/mod.ts";
+import {
+  assertHasRows,
+  finishSegments,
+  makeTestTarget,
+  type TestTarget,
+  untilRestorable,
+  withRestoredCluster,
+} from "../../kits/postgres/backup_kit.ts";
+import { findProgram } from "../../kits/postgres/fault_kit.ts";
+import {
+  type PgNode,
+  startLedger,
+  withPgCluster,
+} from "../../kits/postgres/mod.ts";
+import { post } from "../../kits/postgres/scenario_kit.ts";
+
+const FAILOVERS = 100;
+const FAULTS: readonly ((primary: PgNode) => unknown)[] = [
+  (primary) => primary.killPostmaster(),
+  (primary) =>
+    post(primary, "/v1/switchover", {}).then(({ kind }) =>
+      kind === "ok" || primary.killPostmaster()
+    ),
+  (primary) => primary.kill(),
+  (primary) => primary.freeze(),
+  (primary) => primary.freezePostgres(),
+];
+
+/** Has pg_waldump check each record's checksum and its link to the one before. Returns their number. */
+async function countRecords({ root, path }: TestTarget): Promise<number> {
+  using access = await accessTarget(
+    path,
+    { keyFile: null } as NodeConfig["backup"],
+    new AbortController().signal,
+  );
+  const { backup, wal, stretch: { endLsn } } = (await findRestorePlan(access, {
+    to: { kind: "latest" },
+    archive: null,
+    from: null,
+  })).plan;
+  assertEquals(wal.stretches.length, 1);
+  const { timeline } = headOfHistory(wal.history);
+  assert(
+    wal.history.length > FAILOVERS &&
+      backup.timeline < timeline - FAILOVERS + 1,
+  );
+  const end = segmentOf(endLsn, wal.segmentBytes);
+  // pg_waldump reads the files of one timeline.
+  for (
+    const segment of numbersBetween(
+      segmentOf(backup.startLsn, wal.segmentBytes),
+      end,
+    )
+  ) {
+    await Deno.writeFile(
+      join(root, walSegmentName(timeline, segment, wal.segmentBytes)),
+      await wal.readSegment(segment, endLsn),
+    );
+  }
+  const args = [
+    "--stats",
+    "-p",
+    root,
+    "-t",
+    String(timeline),
+    "-s",
+    formatLsn(backup.startLsn),
+    "-e",
+    formatLsn(end * wal.segmentBytes),
+  ];
+  const { success, stdout, stderr } = await new Deno.Command(
+    await findProgram("pg_waldump"),
+    { args },
+  ).output();
+  assert(success, new TextDecoder().decode(stderr));
+  return Number(/^Total +(\d+)/m.exec(new TextDecoder().decode(stdout))?.[1]);
+}
+
+Deno.test(`the archive is whole after ${FAILOVERS} failovers, of which 40 come while the target is blocked`, async (t) => {
+  await using target = await makeTestTarget();
+  const flags = {
+    ...target.flags,
+    "backup-key-file": "",
+    "backup-test-interval": "0",
+  };
+  const rows = await withPgCluster({
+    flags,
+    parameters: {
+      wal_keep_size: "32MB",
+      max_wal_size: "64MB",
+      shared_buffers: "16MB",
+    },
+  }, async (cluster) => {
+    await untilRestorable(cluster);
+    await using ledger = startLedger({ hosts: cluster.hosts(), everyMs: 50 });
+    for (const round of numbersBetween(0, FAILOVERS)) {
+      await target.setBlocked(round % 20 >= 12);
+      await cluster.settled();
+      if (round % 3 === 0) await finishSegments(cluster, 1).catch(() => {});
+      await ledger.untilAcknowledged(5);
+      const { primary, epoch } = await cluster.settled();
+      await present(FAULTS[round % FAULTS.length], "a fault")(primary);
+      await cluster.opened(epoch);
+      primary.thaw();
+      if (primary.agent.process().status() !== null) primary.restart();
+    }
+    await ledger.stop();
+    await target.setBlocked(false);
+    await cluster.settled();
+    await finishSegments(cluster, 1);
+    const { archive, backups } = await untilRestorable(cluster);
+    assertEquals([archive?.gaps, backups.length], [[], 1]);
+    return ledger.rows();
+  });
+  await t.step(
+    `pg_waldump has read ${await countRecords(
+      target,
+    )} records, and a restore has the acknowledged ones of ${rows.length} rows`,
+    () =>
+      withRestoredCluster(
+        { flags, size: 1 },
+        "pgraft restore --to latest",
+        (cluster) => assertHasRows(cluster, rows),
+      ),
+  );
+});

@@ -1,0 +1,335 @@
+import { assert, assertEquals, assertMatch } from "@std/assert";
+import { join } from "node:path";
+import { listNames, present } from "../../../base/mod.ts";
+import { giveToNodes, until } from "../../kits/nodes/mod.ts";
+import {
+  BACKUP_WAIT_MS,
+  finishSegments,
+  flagsOfNode,
+  makeTestTarget,
+  onPrimary,
+  runBackupCtl,
+  runWithNodeFlags,
+  type TestTarget,
+  untilBackups,
+  untilRestorable,
+  withPreview,
+  withRestoredCluster,
+} from "../../kits/postgres/backup_kit.ts";
+import { untilLogged } from "../../kits/postgres/fault_kit.ts";
+import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
+import { completeMemberTask, post } from "../../kits/postgres/scenario_kit.ts";
+
+type Step = (cluster: PgCluster, target: TestTarget) => Promise<void>;
+
+async function folderOf(
+  cluster: PgCluster,
+  { path }: TestTarget,
+  ...names: string[]
+): Promise<string> {
+  return join(
+    path,
+    present((await untilRestorable(cluster)).archive, "an archive").id,
+    ...names,
+  );
+}
+
+async function previewValue(
+  cluster: PgCluster,
+  words: string,
+  query: string,
+): Promise<unknown> {
+  await untilRestorable(cluster);
+  return await withPreview(
+    cluster.node(1),
+    `pgraft ${words}`,
+    async (session) => (await session.query(query)).rows[0]?.[0],
+  );
+}
+
+const STEPS: Readonly<Record<string, Step>> = {
+  "stop at a backup's name, a restore point and an LSN": async (cluster) => {
+    await onPrimary(cluster, "create table marks as select 1 as mark");
+    await runBackupCtl(cluster, "create first");
+    const lsn = await onPrimary(
+      cluster,
+      "insert into marks values (2)",
+      "select pg_create_restore_point('before three')",
+      "insert into marks values (3)",
+      "select pg_current_wal_lsn()",
+    );
+    await onPrimary(cluster, "insert into marks values (4)");
+    await runCtl(cluster, "switchover --yes");
+    const found = [];
+    for (
+      const words of [
+        "ctl backup restore first",
+        "restore --preview --to 'before three'",
+        `restore --preview --to ${lsn}`,
+      ]
+    ) {
+      found.push(
+        await previewValue(cluster, words, "select max(mark) from marks"),
+      );
+    }
+    assertEquals(found, ["1", "2", "3"]);
+  },
+  "keep their backlog while all copies are replaced": async (
+    cluster,
+    target,
+  ) => {
+    await target.setBlocked(true);
+    await finishSegments(cluster, 2);
+    for (const { agent } of cluster.nodes) {
+      await until(
+        async () =>
+          (await listNames(join(agent.directory, "wal_backlog"))).length >= 2 ||
+          null,
+        { what: "the backlog is saved" },
+      );
+    }
+    for (const node of cluster.nodes) {
+      if ((await cluster.settled()).primary === node) {
+        await runCtl(cluster, "switchover --yes");
+      }
+      await cluster.settled();
+      await completeMemberTask(cluster, node, "reinit");
+    }
+    await target.setBlocked(false);
+    assertEquals((await untilRestorable(cluster)).archive?.gaps, []);
+    await runBackupCtl(cluster, "verify");
+  },
+  "declare a gap beyond max_backlog, and begin again after it": async (
+    cluster,
+    target,
+  ) => {
+    await target.setBlocked(true);
+    await finishSegments(cluster, 12);
+    // The slot gives way, and checkpoints remove what it has kept.
+    await until(async () => {
+      await onPrimary(cluster, "checkpoint");
+      return (await runCtl(cluster, "backup list")).includes("Gap after") ||
+        null;
+    }, { what: "a gap is declared", longestPauseMs: 1000 });
+    assertMatch(
+      (await tryCtl(cluster, "health")).out,
+      /Not healthy[^]*has a gap .* max_backlog/,
+    );
+    await target.setBlocked(false);
+    await untilRestorable(cluster);
+    await runBackupCtl(cluster, "verify");
+  },
+  "expire with their WAL": async (cluster, target) => {
+    const { backups } = await untilBackups(
+      cluster,
+      "one backup is left",
+      ({ backups }) => backups.length === 1,
+    );
+    const folder = await folderOf(cluster, target);
+    await until(
+      async () => (await listNames(join(folder, "wal"))).length <= 1 || null,
+      { what: "old WAL is removed" },
+    );
+    assertEquals(
+      await listNames(join(folder, "catalog")),
+      backups.map(({ id }) => id),
+    );
+    assertMatch(
+      (await tryCtl(cluster, `backup delete ${backups[0]?.id} --yes`)).err,
+      /No backup of the present would be left/,
+    );
+  },
+  "are cleared when their node dies": async (cluster, target) => {
+    const base = await folderOf(cluster, target, "base");
+    const { primary } = await cluster.settled();
+    await post(primary, "/v1/backup-job", { kind: "full" });
+    const { id, member_id } = present(
+      (await untilBackups(
+        cluster,
+        "the job runs",
+        ({ jobs }) => jobs.at(-1)?.state === "running",
+      )).jobs.at(-1),
+      "a job",
+    );
+    assert(member_id !== primary.id);
+    await until(async () => (await listNames(join(base, id)))[0] ?? null, {
+      what: "a part is stored",
+    });
+    await cluster.node(member_id).kill();
+    await untilBackups(
+      cluster,
+      "the job has failed",
+      ({ jobs }) => jobs.at(-1)?.state === "failed",
+    );
+    await until(
+      async () => (await listNames(join(base, id))).length === 0 || null,
+      { what: "its parts are removed" },
+    );
+    cluster.node(member_id).restart();
+  },
+  "give a standby its copy": async (cluster) => {
+    await runBackupCtl(cluster, "create");
+    const standby = present((await cluster.standbys())[0], "a standby");
+    await completeMemberTask(cluster, standby, "reinit");
+    await cluster.settled();
+    await untilLogged(
+      standby,
+      /The copy came from the archive(?![^]*Cloning from)/,
+    );
+    assertEquals(
+      (await standby.queryLocally(
+        "select max(mark), current_setting('restore_command') from marks",
+      )).rows,
+      [["4", ""]],
+    );
+  },
+  "fail their test with a damaged page, and with a damaged object": async (
+    cluster,
+    target,
+  ) => {
+    const file = await onPrimary(
+      cluster,
+      "create table rotten as select 1",
+      "vacuum freeze rotten",
+      "select pg_relation_filepath('rotten')",
+    );
+    await runBackupCtl(cluster, "create");
+    const damage = async (path: string): Promise<void> =>
+      await Deno.writeFile(
+        path,
+        (await Deno.readFile(path)).fill(7, 4000, 4008),
+      );
+    for (const node of cluster.nodes) {
+      await node.queryLocally("checkpoint");
+      await damage(join(node.dataDir, file));
+    }
+    const { id } = JSON.parse(
+      await runBackupCtl(cluster, "create --full --json"),
+    );
+    assertMatch(
+      (await tryCtl(cluster, "backup verify")).err,
+      new RegExp(`Block 0 of ${file} has a wrong checksum`),
+    );
+    await onPrimary(cluster, "drop table rotten");
+    await damage(await folderOf(cluster, target, "base", id, "00000000"));
+    assertMatch(
+      (await tryCtl(cluster, "backup verify")).err,
+      /00000000 is damaged/,
+    );
+    assertMatch(
+      (await tryCtl(cluster, "health")).out,
+      /The last test restore failed/,
+    );
+  },
+};
+
+Deno.test("backups", async (t) => {
+  await using target = await makeTestTarget();
+  const flags = {
+    ...target.flags,
+    "backup-test-interval": "0",
+    "backup-max-backlog": "160MB",
+    "backup-max-rate": "8MB",
+    "backup-keep-for": "0",
+    "backup-keep-full": "1",
+    "backup-use-for-clones": "true",
+  };
+  await withPgCluster(
+    {
+      flags,
+      parameters: { wal_keep_size: "64MB" },
+      readyTimeoutMs: BACKUP_WAIT_MS,
+    },
+    async (cluster) => {
+      for (const [name, run] of Object.entries(STEPS)) {
+        await cluster.settled();
+        await untilRestorable(cluster);
+        assert(await t.step(name, () => run(cluster, target)));
+      }
+    },
+  );
+});
+
+Deno.test("a restore keeps out of a running member's tablespace, and forgets the former cluster's operations", async () => {
+  await using target = await makeTestTarget();
+  const options = {
+    size: 1,
+    extension: true,
+    flags: { ...target.flags, "backup-test-interval": "0" },
+  };
+  const space = join(target.root, "space");
+  await Deno.mkdir(space);
+  await giveToNodes(space);
+  await withPgCluster(options, async (cluster) => {
+    await untilRestorable(cluster);
+    await onPrimary(
+      cluster,
+      `create tablespace space location '${space}'`,
+      "create table far tablespace space as select 1 as id",
+    );
+    await untilRestorable(cluster);
+    assertMatch(
+      await runWithNodeFlags(
+        flagsOfNode(cluster.node(1)),
+        "pgraft ctl rescue --time latest",
+        1,
+      ),
+      new RegExp(`makes a tablespace in ${space},`),
+    );
+    await runBackupCtl(cluster, "create");
+    await post(cluster.node(1), "/v1/sql", {
+      sql: "insert into far values (2)",
+    });
+    assertEquals(
+      await previewValue(
+        cluster,
+        "ctl rescue --time latest",
+        "select sum(id) from far",
+      ),
+      "3",
+    );
+    await withRestoredCluster(
+      options,
+      "pgraft restore --to latest",
+      async (copy) => {
+        assertEquals(
+          await onPrimary(
+            copy,
+            "insert into far values (4)",
+            "checkpoint",
+            "select sum(id) || ' ' || (select count(*) from pgraft.applied_entries) from far",
+          ),
+          "7 0",
+        );
+      },
+    );
+    await runCtl(cluster, "restart 1 --in-place --yes");
+    assertEquals(await onPrimary(cluster, "select sum(id) from far"), "3");
+  });
+});
+
+Deno.test("a restore replays a prepared transaction for which the backup's settings have no room", async () => {
+  await using target = await makeTestTarget();
+  await withPgCluster({
+    size: 1,
+    flags: { ...target.flags, "backup-test-interval": "0" },
+  }, async (cluster) => {
+    await untilRestorable(cluster);
+    await runCtl(cluster, "config set max_prepared_transactions=5");
+    await runCtl(cluster, "restart 1 --in-place --yes");
+    await onPrimary(
+      cluster,
+      "begin; insert into ledger values (0, 0); prepare transaction 'one'",
+      "commit prepared 'one'",
+    );
+    assertEquals(
+      await previewValue(
+        cluster,
+        "ctl rescue --time latest",
+        "select count(*) from ledger",
+      ),
+      "1",
+    );
+  });
+});

@@ -1,0 +1,185 @@
+/**
+ * Breaks a cluster on the fault stand, one or two faults at a time, while clients keep invariants. The seed gives the
+ * faults; their effects also depend on timing.
+ *
+ * @module
+ */
+import { parseArgs } from "@std/cli";
+import { awaitFirstBackup, checkChaosArchive } from "./archive.ts";
+import { every, messageOf, pause, systemClock } from "../../../base/mod.ts";
+import {
+  isMajorityWhole,
+  isolateStand,
+  listenForDemoStop,
+  parseStandLayout,
+  printStandEvidence,
+  runStandLine,
+  type Stand,
+  StandRefusal,
+  startStand,
+} from "../../../cli/stand/mod.ts";
+import { RUN_PGRAFT } from "../../kits/nodes/mod.ts";
+import {
+  type ChaosRecorder,
+  createChaosRecorder,
+  formatChaosTable,
+} from "./report.ts";
+import { type ChaosRound, chaosSchedule } from "./schedule.ts";
+import { startWorkloads } from "./workloads.ts";
+import { printToTerminal } from "../../bench/measure/terminal.ts";
+
+const USAGE = `Usage: deno task test:long chaos [options]   (as root)
+
+  --minutes N    how long (10)
+  --seed S       which faults, in which order (drawn)
+  --nodes N      3 to 9 (3)
+  --from R       skip the rounds before round R (1)
+  --every S      seconds from one round's start to the next, at least (15)
+  --postgres V   the major version (the newest installed)
+  --other FILE   another version of pgraft, to which nodes change and back;
+                 then there are no backups
+`;
+const SAMPLE_MS = 50;
+const LOG_LINES = 60;
+
+interface ChaosPlan {
+  readonly rounds: Iterable<readonly [number, ChaosRound]>;
+  readonly minutes: number;
+  readonly everyMs: number;
+}
+
+function say(line: string): Promise<void> {
+  return printToTerminal(`${line}\n`);
+}
+
+/** During one fault, a second may be impossible, and an operator may be refused. */
+async function runRound(stand: Stand, { lines }: ChaosRound): Promise<void> {
+  for (const line of lines) {
+    await runStandLine(stand, line).catch(async (error) => {
+      if (
+        !(error instanceof StandRefusal) ||
+        / needs? /.test(error.message) && !line.startsWith("ctl")
+      ) throw error;
+      await say(`Refused: ${line}: ${error.message}`);
+    });
+  }
+}
+
+/** Returns the violation that ended the run, or null. */
+async function runRounds(
+  stand: Stand,
+  recorder: ChaosRecorder,
+  plan: ChaosPlan,
+): Promise<string | null> {
+  if (stand.hasBackups) await awaitFirstBackup(stand);
+  await using workloads = await startWorkloads(stand);
+  await runStandLine(stand, "expect healthy");
+  const endMs = performance.now() + plan.minutes * 60_000;
+  let moment = "";
+  try {
+    for (const [number, round] of plan.rounds) {
+      const startedMs = performance.now();
+      if (startedMs >= endMs || workloads.violations.length > 0) break;
+      moment = `round ${number} at ${
+        new Date().toISOString()
+      }, primary ${stand.roles.primary?.id}, leader ${stand.roles.leader_id}: ${
+        round.lines.join("; ")
+      }`;
+      await say(moment);
+      recorder.beginRound(round.kind);
+      await runRound(stand, round);
+      await pause(
+        systemClock(),
+        Math.max(0, startedMs + plan.everyMs - performance.now()),
+        stand.signal,
+      );
+    }
+    await say(`Checked: ${await workloads.finish()}`);
+    if (stand.hasBackups) await checkChaosArchive(stand);
+    if (workloads.violations.length === 0) return null;
+    throw new Error(workloads.violations.slice(0, LOG_LINES).join("\n"));
+  } catch (error) {
+    stand.signal.throwIfAborted();
+    await printStandEvidence(stand, LOG_LINES);
+    return `${moment}\n${messageOf(error)}`;
+  }
+}
+
+async function main(): Promise<number> {
+  const given = parseArgs(Deno.args, {
+    boolean: ["help"],
+    string: ["minutes", "seed", "nodes", "from", "every", "postgres", "other"],
+    default: {
+      minutes: "10",
+      nodes: "3",
+      from: "1",
+      every: "15",
+      seed: String(crypto.getRandomValues(new Uint16Array(1))[0]),
+    },
+  });
+  const numbers = [
+    given.minutes,
+    given.seed,
+    given.nodes,
+    given.from,
+    given.every,
+  ].map(Number);
+  const [minutes = 0, seed = 0, nodes = 0, from = 0, seconds = 0] = numbers;
+  if (
+    given.help || nodes < 3 || from < 1 || !numbers.every((one) => one >= 0)
+  ) {
+    await printToTerminal(USAGE);
+    return given.help ? 0 : 2;
+  }
+  const major = given.postgres ? Number(given.postgres) : null;
+  await isolateStand({ major, say });
+  const replay =
+    `deno task test:long chaos --minutes ${minutes} --nodes ${nodes} --seed ${seed}`;
+  await say(replay);
+  const { signal, failure } = listenForDemoStop();
+  const recorder = createChaosRecorder(() => performance.now());
+  await using stand = await startStand({
+    layout: parseStandLayout(nodes, ""),
+    major,
+    program: [Deno.execPath(), ...RUN_PGRAFT],
+    say,
+    signal,
+    hasBackups: given.other === undefined,
+    onAcknowledged: recorder.acknowledged,
+  });
+  const timer = every(
+    systemClock(),
+    SAMPLE_MS,
+    () => recorder.sample(isMajorityWhole(stand)),
+  );
+  const rounds = chaosSchedule({
+    seed,
+    nodes,
+    otherProgram: given.other ?? null,
+  }).map((round, at) => [at + 1, round] as const).drop(from - 1);
+  const verdict = await runRounds(stand, recorder, {
+    rounds,
+    minutes,
+    everyMs: seconds * 1000,
+  })
+    .then(
+      (violation) => violation && `VIOLATION by ${violation}`,
+      (error) => `Not finished: ${failure()?.stack ?? messageOf(error)}`,
+    );
+  timer.cancel();
+  await say(
+    `\n${formatChaosTable(recorder.rounds)}\n${replay}\n${
+      verdict ?? "No violation"
+    }`,
+  );
+  return verdict === null ? 0 : 1;
+}
+
+if (import.meta.main) {
+  Deno.exit(
+    await main().catch(async (error) => {
+      await say(messageOf(error));
+      return 1;
+    }),
+  );
+}

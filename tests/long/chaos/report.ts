@@ -1,0 +1,98 @@
+import {
+  type FigureColumn,
+  formatFigure,
+  median,
+  quantile,
+  tableHead,
+  tableRow,
+} from "../../bench/measure/figures.ts";
+
+const SECOND_MS = 1000;
+const COLUMNS: readonly FigureColumn[] = [
+  { title: "fault", width: 18, isText: true },
+  ...["rounds", "gap p50", "p95", "max ms", "whole s", "written %"].map((
+    title,
+  ) => ({ title, width: 9 })),
+];
+
+/** What clients got during one round, from its fault to the next round's. */
+export interface RoundRecord {
+  readonly kind: string;
+  longestGapMs: number;
+  /** The seconds that began in this round. */
+  readonly seconds: { isWhole: boolean; hasWrite: boolean }[];
+}
+
+/** Collects the records. */
+export interface ChaosRecorder {
+  readonly rounds: readonly RoundRecord[];
+  beginRound(kind: string): void;
+  acknowledged(): void;
+  /** To be called many times a second. */
+  sample(isMajorityWhole: boolean): void;
+}
+
+/** Creates a recorder. Nothing counts before the first round. */
+export function createChaosRecorder(nowMs: () => number): ChaosRecorder {
+  const rounds: RoundRecord[] = [];
+  let [lastWriteMs, secondEndsMs] = [nowMs(), nowMs()];
+  let second = { isWhole: true, hasWrite: false };
+  const advance = (): void => {
+    const round = rounds.at(-1);
+    if (round) {
+      round.longestGapMs = Math.max(round.longestGapMs, nowMs() - lastWriteMs);
+    }
+    for (; secondEndsMs <= nowMs(); secondEndsMs += SECOND_MS) {
+      second = { isWhole: true, hasWrite: false };
+      round?.seconds.push(second);
+    }
+  };
+  return {
+    rounds,
+    beginRound: (kind) =>
+      void rounds.push({ kind, longestGapMs: 0, seconds: [] }),
+    acknowledged(): void {
+      advance();
+      lastWriteMs = nowMs();
+      second.hasWrite = true;
+    },
+    sample(isWhole): void {
+      advance();
+      second.isWhole &&= isWhole;
+    },
+  };
+}
+
+function rowOf(kind: string, rounds: readonly RoundRecord[]): string {
+  const gaps = rounds.map(({ longestGapMs }) => longestGapMs);
+  const whole = rounds.flatMap(({ seconds }) => seconds).filter(({ isWhole }) =>
+    isWhole
+  );
+  const figures = [
+    rounds.length,
+    median(gaps),
+    quantile(gaps, 0.95),
+    quantile(gaps, 1),
+    whole.length,
+  ];
+  return tableRow(COLUMNS, [
+    kind,
+    ...figures.map((one) => formatFigure(one)),
+    formatFigure(
+      100 * whole.filter(({ hasWrite }) => hasWrite).length / whole.length,
+      1,
+    ),
+  ]);
+}
+
+/** Formats the gaps and the availability by kind of fault. */
+export function formatChaosTable(rounds: readonly RoundRecord[]): string {
+  const rows = [...Map.groupBy(rounds, ({ kind }) => kind)].map((
+    [kind, some],
+  ) => rowOf(kind, some)).sort();
+  return `${tableHead(COLUMNS)}${rows.join("")}${rowOf("all", rounds)}
+gap: a round's longest time without a write, also while no majority was whole.
+whole s: seconds in which a majority ran, had working disks and was connected.
+written: the share of those with a write acknowledged through a router.
+`;
+}

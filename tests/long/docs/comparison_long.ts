@@ -1,0 +1,20 @@
+import { assertEquals } from "@std/assert";
+import { docBlock, REPOSITORY_ROOT } from "../../kits/docs/mod.ts";
+import { startProcess } from "../../kits/nodes/mod.ts";
+
+Deno.test("the command of docs/comparison.md measures three faults, and pgraft loses no row", async () => {
+  const script = docBlock("docs/comparison.md#compare", {
+    "deno": `'${Deno.execPath()}'`,
+    "--rounds 3": "--rounds 1",
+    ",patroni-tuned,pg_auto_failover-tuned": "",
+  });
+  await using process = startProcess({
+    name: "comparison",
+    command: "sh",
+    args: ["-c", script],
+    directory: REPOSITORY_ROOT,
+  });
+
+  assertEquals((await process.ended).code, 0, process.output());
+  assertEquals(process.output().match(/ pgraft +1 .* 0$/gm)?.length, 3);
+});

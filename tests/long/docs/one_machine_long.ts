@@ -1,0 +1,32 @@
+import { assertMatch } from "@std/assert";
+import { MACHINES_NEED, withMachines } from "../../kits/docs/machines.ts";
+import { docBlock, REPOSITORY_ROOT } from "../../kits/docs/mod.ts";
+import { canMakeNetworks } from "../../kits/nodes/mod.ts";
+
+const ignore = !canMakeNetworks();
+
+/** Runs blocks in one shell in the checkout, on a new machine. */
+async function assertPrints(blocks: string[], expected: RegExp): Promise<void> {
+  const script = blocks.join("").replaceAll("/tmp/", "/run/tmp/");
+  await withMachines(async ({ add }) => {
+    const { run } = await add("10.0.0.1");
+    assertMatch(await run(`cd '${REPOSITORY_ROOT}'\n${script}`), expected);
+  });
+}
+
+Deno.test(`docs/one-machine.md works from top to bottom (${MACHINES_NEED})`, {
+  ignore,
+}, () =>
+  assertPrints([
+    docBlock("docs/one-machine.md#from-source"),
+    docBlock("docs/one-machine.md#start"),
+    docBlock("docs/one-machine.md#connect"),
+    docBlock("docs/one-machine.md#fail"),
+    docBlock("docs/one-machine.md#token"),
+    docBlock("docs/one-machine.md#stop"),
+    "wait",
+  ], /INSERT 0 1/));
+
+Deno.test(`the three nodes of docs/node.md share a key (${MACHINES_NEED})`, {
+  ignore,
+}, () => assertPrints([docBlock("docs/node.md#three-nodes")], /^blue$/m));

@@ -1,0 +1,11 @@
+import { assertMatch } from "@std/assert";
+import { runTool } from "../../kits/containers/mod.ts";
+import { docBlock, REPOSITORY_ROOT } from "../../kits/docs/mod.ts";
+
+Deno.test("the README's first command shows a failover", async () => {
+  const script = docBlock("README.md#demo", { demo: "demo --check" });
+  assertMatch(
+    await runTool(["sh", "-ec", script], { cwd: REPOSITORY_ROOT }),
+    /acknowledged rows lost +0\n/,
+  );
+});

@@ -1,0 +1,136 @@
+import { assertEquals, assertMatch, assertNotEquals } from "@std/assert";
+import {
+  type ExampleMachines,
+  makePrimaryOf,
+  routedSql,
+  startExampleCluster,
+  untilWhole,
+} from "../../kits/docs/example_cluster.ts";
+import {
+  type DocMachine,
+  MACHINES_NEED,
+  withMachines,
+} from "../../kits/docs/machines.ts";
+import { docBlock, REPOSITORY_ROOT } from "../../kits/docs/mod.ts";
+import { canMakeNetworks, startProcess } from "../../kits/nodes/mod.ts";
+import { withPgCluster } from "../../kits/postgres/mod.ts";
+import {
+  API_DOC_URL,
+  type ApiExample,
+  parseApiExamples,
+} from "../../tools/docs/api_reference/markdown.ts";
+import { recordExamples } from "../../tools/docs/api_reference/record.ts";
+
+const ignore = !canMakeNetworks();
+
+async function connect({ run, retry }: DocMachine): Promise<void> {
+  await retry(routedSql("create database app"));
+  await run(docBlock("docs/node.md#psql"));
+  await run(docBlock("docs/failover.md#psql"));
+  await run(docBlock("docs/router.md#connect"));
+  await run(docBlock("docs/router.md#drain"));
+  await run(docBlock("docs/sql.md#files"));
+  const password = "export PGPASSWORD=$(cat /etc/pgraft/read_token)\n";
+  assertMatch(await run(password + docBlock("docs/sql.md#bridge")), /3 rows/);
+  await run(`${docBlock("docs/api.md#variables")}
+    curl -f -H "$AUTH" "$API/v1/status"`);
+}
+
+async function configure({ run, retry }: DocMachine): Promise<void> {
+  await run(docBlock("docs/configuration.md#versions"));
+  await retry(`test $(${routedSql("show work_mem")}) = 64MB`);
+  await run(docBlock("docs/configuration.md#hba"));
+  await run(docBlock("docs/security.md#rotate-secret"));
+  await run(docBlock("docs/security.md#rotate-key"));
+}
+
+async function switchOver(machines: ExampleMachines): Promise<void> {
+  const [one] = machines;
+  const alternatives = docBlock("docs/failover.md#switchover").trim().split(
+    "\n",
+  );
+  for (const script of [...alternatives, docBlock("docs/security.md#tokens")]) {
+    await makePrimaryOf(one, 1);
+    await untilWhole(machines);
+    await one.run(script);
+  }
+}
+
+async function useCertificates({ run, retry }: DocMachine): Promise<void> {
+  const certificate = docBlock("docs/security.md#certificate");
+  await run(docBlock("docs/security.md#ca") + certificate);
+  await run(`systemctl disable --now pgraft
+    printf 'tls_%s = /etc/pgraft/%s\n' cert node1.crt key node1.key ca ca.crt >> /etc/pgraft/pgraft.conf
+    systemctl enable --now pgraft`);
+  await retry(docBlock("docs/security.md#https"));
+  const readSerial = "openssl x509 -noout -serial -in node1.crt";
+  const old = await run(readSerial);
+  await run(certificate.replace(/^install .*/m, ""));
+  const renewed = await run(readSerial);
+  assertNotEquals(renewed, old);
+  await run(docBlock("docs/operations.md#renew"));
+  await retry(
+    `{ ${docBlock("docs/operations.md#presented")} } | grep ${renewed}`,
+  );
+}
+
+Deno.test(
+  `the commands of the reference pages work on three machines (${MACHINES_NEED})`,
+  { ignore },
+  (t) =>
+    withMachines(async (network) => {
+      const machines = await startExampleCluster(network);
+      const [one] = machines;
+      await one.run("install -m 600 /etc/pgraft/token admin.token");
+      await t.step("connections", () => connect(one));
+      await t.step("configuration and keys", () => configure(one));
+      await t.step("switchover and tokens", () => switchOver(machines));
+      await t.step("certificates", () => useCertificates(one));
+    }),
+);
+
+Deno.test(
+  `the documented dry run accepts an existing database (${MACHINES_NEED})`,
+  { ignore },
+  () =>
+    withMachines(async ({ add }) => {
+      const { run } = await add("10.0.0.1");
+      await run(`install -d -o postgres /var/lib/old
+      runuser -u postgres -- $(pg_config --bindir)/initdb /var/lib/old/pg
+      printf '%s\n' '[node]' 'id = 1' '[cluster]' 'members = 1@10.0.0.1:7400' \
+        '[postgresql]' 'data_dir = /var/lib/old/pg' > node1.conf`);
+      assertMatch(
+        await run(docBlock("docs/postgresql.md#adopt")),
+        /wal_log_hints/,
+      );
+    }),
+);
+
+Deno.test("a real cluster accepts the requests of docs/api.md", async () => {
+  // Ids, ports, times, salts and indexes differ between runs.
+  const request = ({ method, path, body }: ApiExample): string =>
+    `${method} ${path} ${body}`.replaceAll(/SCRAM-[^"]*|\d+/g, "N");
+  const shown = parseApiExamples(await Deno.readTextFile(API_DOC_URL));
+  const sent = await withPgCluster(
+    { extension: true, areServices: true },
+    recordExamples,
+  );
+  assertEquals(shown.map(request), sent.map(request));
+});
+
+Deno.test("the commands of docs/simulator.md work, with fewer seeds and planted bugs", async () => {
+  const fewer = { "--seeds 2000": "--seeds 3", "# 200 seeds": "--seeds 3" };
+  const script = docBlock("docs/simulator.md#raft", {
+    ...fewer,
+    "--planted": "--planted pg_lowest_wins",
+  }) +
+    docBlock("docs/simulator.md#pg", fewer) +
+    docBlock("docs/simulator.md#archive", fewer);
+  await using process = startProcess({
+    name: "simulators",
+    command: "bash",
+    args: ["-ec", `deno() { "$0" "$@"; }\n${script}`, Deno.execPath()],
+    directory: REPOSITORY_ROOT,
+  });
+  assertEquals((await process.ended).code, 0, process.output());
+});

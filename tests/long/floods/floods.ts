@@ -1,0 +1,154 @@
+import { frontendMessage, startup } from "../../kits/postgres/mod.ts";
+
+/** The addresses under a flood. */
+export interface FloodTarget {
+  /** A router's read-write port. */
+  readonly router: Deno.ConnectOptions;
+  /** The Raft leader's API. */
+  readonly api: Deno.ConnectOptions;
+}
+
+/** A kind of connection that a hostile client repeats from a single address. */
+export interface Flood {
+  /** The name shown in test output. */
+  readonly name: string;
+  /** The maximum number of concurrent connections. */
+  readonly atOnce: number;
+  /** New connections per second. */
+  readonly perSecond: number;
+  /** Runs one connection until it finishes or the end of the flood closes it. */
+  play(target: FloodTarget, connect: Connect): Promise<void>;
+}
+
+/** Opens a connection that is closed when the flood ends. */
+export type Connect = (place: Deno.ConnectOptions) => Promise<Deno.TcpConn>;
+
+/** The role that requires a password. */
+export const STRANGER = "stranger";
+/** The role that reads slowly. */
+export const READER = "reader";
+
+const HELD = new Uint8Array(4096);
+
+/** The floods that a healthy cluster must survive. */
+export const FLOODS: readonly Flood[] = [
+  {
+    name: "connections without a word",
+    atOnce: 5000,
+    perSecond: 2000,
+    play: async ({ router }, connect) => {
+      const conn = await connect(router);
+      await conn.read(HELD);
+    },
+  },
+  {
+    name: "cancel requests",
+    atOnce: 1000,
+    perSecond: 2000,
+    play: async ({ router }, connect) => {
+      const conn = await connect(router);
+      const packet = crypto.getRandomValues(new Uint8Array(16));
+      packet.set([0, 0, 0, 16, 4, 210, 22, 46]);
+      await conn.write(packet);
+      await conn.read(HELD);
+    },
+  },
+  {
+    name: "logins without a password",
+    atOnce: 1000,
+    perSecond: 500,
+    play: async ({ router }, connect) => {
+      const conn = await connect(router);
+      await conn.write(startup(STRANGER, "postgres"));
+      while (await conn.read(HELD) !== null) { /* It never answers. */ }
+    },
+  },
+  {
+    name: "slow readers",
+    atOnce: 1000,
+    perSecond: 500,
+    play: async ({ router }, connect) => {
+      const conn = await connect(router);
+      await conn.write(startup(READER, "postgres"));
+      if (await conn.read(HELD) === null) return;
+      // In the select list, the series is generated lazily. In FROM it would be materialized first, which costs CPU.
+      const sql = "select repeat('x', 1000), generate_series(1, 1000000)";
+      await conn.write(frontendMessage("Q", `${sql}\0`));
+      while (await conn.read(HELD.subarray(0, 16)) !== null) await pause(1000);
+    },
+  },
+  {
+    name: "measurements",
+    atOnce: 1000,
+    perSecond: 500,
+    play: async ({ api }, connect) => {
+      const conn = await connect(api);
+      const request = "GET /metrics HTTP/1.1\r\nhost: a\r\n\r\n";
+      await conn.write(new TextEncoder().encode(request));
+      await conn.read(HELD);
+    },
+  },
+];
+
+/** The duration and intensity of a flood. */
+export interface FloodSize {
+  readonly seconds: number;
+  /** Scales the rate and the concurrency. 1 is full intensity. */
+  readonly share: number;
+}
+
+/**
+ * Runs a flood from this thread and returns the number of connection attempts.
+ *
+ * @param flood The kind of flood.
+ * @param target The addresses to connect to.
+ * @param size The duration and intensity.
+ */
+export async function playFlood(
+  flood: Flood,
+  target: FloodTarget,
+  { seconds, share }: FloodSize,
+): Promise<number> {
+  const open = new Set<Deno.TcpConn>();
+  const running = new Set<Promise<void>>();
+  let isOver = false;
+  const connect: Connect = async (place) => {
+    const conn = await Deno.connect(place);
+    open.add(conn);
+    if (isOver) close(open, conn);
+    return conn;
+  };
+  const beganMs = performance.now();
+  let begun = 0;
+  for (;;) {
+    const passedMs = performance.now() - beganMs;
+    if (passedMs >= 1000 * seconds) break;
+    const due = share * flood.perSecond * passedMs / 1000;
+    while (begun < due && running.size < share * flood.atOnce) {
+      begun += 1;
+      const own = new Set<Deno.TcpConn>();
+      const one = flood.play(target, async (place) => {
+        const conn = await connect(place);
+        own.add(conn);
+        return conn;
+      }).catch(() => {}).finally(() => {
+        for (const conn of own) close(open, conn);
+        running.delete(one);
+      });
+      running.add(one);
+    }
+    await pause(5);
+  }
+  isOver = true;
+  for (const conn of [...open]) close(open, conn);
+  await Promise.all(running);
+  return begun;
+}
+
+function close(open: Set<Deno.TcpConn>, conn: Deno.TcpConn): void {
+  if (open.delete(conn)) conn.close();
+}
+
+function pause(ms: number): Promise<void> {
+  return new Promise((resolve) => setTimeout(resolve, ms));
+}

@@ -1,0 +1,97 @@
+import { assert, assertEquals } from "@std/assert";
+import {
+  checkLedger,
+  type Ledger,
+  type PgCluster,
+  type PgClusterOptions,
+  startLedger,
+} from "../../kits/postgres/mod.ts";
+import { assertSound, post, ROWS } from "../../kits/postgres/scenario_kit.ts";
+import {
+  type Flood,
+  FLOODS,
+  type FloodSize,
+  READER,
+  STRANGER,
+} from "./floods.ts";
+import type { FloodArguments } from "./main.ts";
+
+const HOST = "127.0.0.1";
+
+/** Options for a cluster that requires a password for the role {@linkcode STRANGER}. */
+export const FLOODED: PgClusterOptions = {
+  hba: [`host all ${STRANGER} ${HOST}/32 scram-sha-256`],
+};
+
+/** Runs each flood in turn and asserts that the cluster survives it. */
+export async function surviveAllFloods(
+  t: Deno.TestContext,
+  cluster: PgCluster,
+  size: FloodSize,
+): Promise<void> {
+  const { primary } = await cluster.settled();
+  await primary.query(`create role ${READER} login`);
+  for (const flood of FLOODS) {
+    const isOk = await t.step(
+      `a healthy cluster outlives ${flood.name}`,
+      () => outlive(cluster, flood, size),
+    );
+    if (!isOk) throw new Error("Not tried after a failure: what follows");
+  }
+}
+
+/**
+ * Asserts that a flood causes no failover and no failed write of a connected client, and that a switchover works
+ * during it.
+ */
+async function outlive(
+  cluster: PgCluster,
+  flood: Flood,
+  size: FloodSize,
+): Promise<void> {
+  const before = await cluster.settled();
+  await before.primary.query("truncate ledger");
+  await using ledger = startLedger({ hosts: cluster.routers() });
+  await ledger.untilAcknowledged(ROWS);
+  const first = ledger.rows().length;
+  const port = before.primary.router.readWrite;
+  const { api } = await cluster.cluster.leader();
+  const target = {
+    router: { hostname: HOST, port },
+    api: { hostname: HOST, port: Number(api.split(":")[1]) },
+  };
+  const flooding = runFlood({ name: flood.name, target, ...size });
+  const halfMs = 500 * size.seconds;
+  await untilWritten(ledger, performance.now() + halfMs);
+  assertEquals((await cluster.opened()).epoch, before.epoch);
+  const refused = ledger.rows().slice(first).filter(({ outcome }) =>
+    outcome !== "acknowledged"
+  );
+  assertEquals(refused, []);
+  const { kind } = await post(before.primary, "/v1/switchover", {});
+  assertEquals(kind, "ok");
+  assert(await flooding > 0);
+  await ledger.untilAcknowledged(ROWS);
+  await cluster.settled();
+  const since = (await cluster.history()).filter(({ epoch }) =>
+    epoch > before.epoch
+  );
+  assertEquals(since.map(({ kind }) => kind), ["switchover"]);
+  assertSound(await checkLedger(cluster, ledger));
+}
+
+/** Keeps waiting for acknowledged rows until the given time. */
+async function untilWritten(ledger: Ledger, ms: number): Promise<void> {
+  while (performance.now() < ms) await ledger.untilAcknowledged(1);
+}
+
+/** Runs the flood in a separate process, so that it does not delay the test's clients. */
+async function runFlood(order: FloodArguments): Promise<number> {
+  const program = new URL("./main.ts", import.meta.url).pathname;
+  const { success, stdout, stderr } = await new Deno.Command(Deno.execPath(), {
+    args: ["run", "-A", program, JSON.stringify(order)],
+    stdin: "null",
+  }).output();
+  if (!success) throw new Error(new TextDecoder().decode(stderr));
+  return Number(new TextDecoder().decode(stdout));
+}

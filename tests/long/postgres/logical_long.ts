@@ -1,0 +1,114 @@
+import { assert } from "@std/assert";
+import type { PgNode, PrimaryEpoch } from "../../kits/postgres/mod.ts";
+import {
+  assertSameRows,
+  killWithUnsentRow,
+  sourceAt,
+  type Subscribed,
+  SUBSCRIPTION,
+  switchOverTo,
+  untilDelivered,
+  untilSlotCopied,
+  withSubscriber,
+} from "../../kits/postgres/subscriber_kit.ts";
+
+const CHANGES = Number(Deno.env.get("LOGICAL_CHANGES") ?? 100);
+const MAJOR = Number(Deno.env.get("LOGICAL_MAJOR") ?? 18);
+
+interface Round extends Subscribed, PrimaryEpoch {
+  readonly standbys: readonly PgNode[];
+  readonly one: PgNode;
+  /** Waits until the next primary is open and the subscriber reads from it. */
+  untilReplaced(): Promise<void>;
+}
+
+/** Each leaves all nodes running. A failover does not wait for copies of the slot, so the faults do. */
+const KINDS: readonly (readonly [string, (round: Round) => Promise<void>])[] = [
+  ["a switchover", async ({ one, untilReplaced }) => {
+    await switchOverTo(one);
+    await untilReplaced();
+  }],
+  [
+    "a switchover and back",
+    async ({ cluster, primary, one, untilReplaced }) => {
+      await switchOverTo(one);
+      await cluster.settled();
+      await switchOverTo(primary);
+      await untilReplaced();
+    },
+  ],
+  ["a killed node", async ({ primary, standbys, untilReplaced }) => {
+    await untilSlotCopied(standbys);
+    await primary.kill();
+    await untilReplaced();
+    primary.restart();
+  }],
+  ["a killed postmaster", async ({ primary, standbys, untilReplaced }) => {
+    await untilSlotCopied(standbys);
+    primary.killPostmaster();
+    await untilReplaced();
+  }],
+  ["a frozen node", async (round) => {
+    const { cluster, primary, epoch, standbys, untilReplaced } = round;
+    await untilSlotCopied(standbys);
+    primary.freeze();
+    await cluster.opened(epoch);
+    // A subscriber ignores connect_timeout, so it may wait for the frozen node.
+    primary.thaw();
+    await untilReplaced();
+  }],
+  [
+    "a row that no standby has",
+    async ({ primary, standbys, untilReplaced }) => {
+      await untilSlotCopied(standbys);
+      await killWithUnsentRow(primary, standbys);
+      await untilReplaced();
+      primary.restart();
+    },
+  ],
+  ["a standby that the subscriber has overtaken", async (round) => {
+    const { primary, standbys, one, untilReplaced } = round;
+    await untilSlotCopied(standbys);
+    await one.kill();
+    await untilDelivered(round);
+    await primary.kill();
+    one.restart();
+    await untilReplaced();
+    primary.restart();
+  }],
+];
+
+Deno.test(`a subscriber gets exactly the primary's rows through ${CHANGES} changes of primary on PostgreSQL ${MAJOR}`, (t) =>
+  withSubscriber(MAJOR, async (subscribed) => {
+    const { cluster, subscriber } = subscribed;
+    for (let at = 0; at < CHANGES; at++) {
+      const { primary, epoch } = await cluster.settled();
+      const isDirect = Math.floor(at / KINDS.length) % 2 === 0;
+      const source = sourceAt(
+        cluster.nodes.map(({ port, router }) =>
+          isDirect ? port : router.readWrite
+        ),
+      );
+      await subscriber.query(
+        `alter subscription ${SUBSCRIPTION} connection '${source}'`,
+      );
+      const standbys = await cluster.standbys();
+      const one = standbys[at % standbys.length];
+      const [name, change] = KINDS[at % KINDS.length] ?? [];
+      assert(one && change);
+      const untilReplaced = async (): Promise<void> => {
+        await cluster.opened(epoch);
+        await untilDelivered(subscribed);
+      };
+      const round = {
+        ...subscribed,
+        primary,
+        epoch,
+        standbys,
+        one,
+        untilReplaced,
+      };
+      assert(await t.step(`${at + 1}: ${name}`, () => change(round)));
+    }
+    await assertSameRows(subscribed);
+  }));

@@ -1,0 +1,100 @@
+import { assert, assertEquals } from "@std/assert";
+import { until } from "../../kits/nodes/mod.ts";
+import { type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
+import {
+  type FaultUnderLoad,
+  type PgTestScenario,
+  post,
+  runScenarios,
+  untilFailedOver,
+} from "../../kits/postgres/scenario_kit.ts";
+
+/** The initial `max_connections`. Each scenario lowers it by ten. */
+const FOUNDED_WITH = 150;
+
+/** Lowers `max_connections`, which standbys must match, and starts the switchover that applies it. */
+async function lower(
+  { reign: { primary } }: FaultUnderLoad,
+  connections: number,
+): Promise<() => Promise<unknown>> {
+  const parameters = { max_connections: connections };
+  const answer = await post(primary, "/v1/config", { parameters });
+  assert(answer.kind === "ok", JSON.stringify(answer));
+  const changing = post(primary, "/v1/switchover", {});
+  return () => changing;
+}
+
+async function connectionsOf(node: PgNode): Promise<number> {
+  const { rows } = await node.queryLocally("show max_connections");
+  return Number(rows[0]?.[0]);
+}
+
+/** Returns whether the server runs with `hot_standby=off`, be it before, during or after its promotion. */
+function isUnseen(node: PgNode): boolean {
+  const pid = node.postmaster();
+  if (pid === null) return false;
+  return Deno.readTextFileSync(`/proc/${pid}/cmdline`)
+    .includes("hot_standby=off");
+}
+
+function outputOf({ agent }: PgNode): string {
+  return agent.process().output();
+}
+
+/** The points at which to kill the winner, detected from its log or its postmaster's arguments. */
+const MOMENTS:
+  readonly (readonly [string, (node: PgNode, said: string) => boolean])[] = [
+    [
+      "stops",
+      (_, said) => said.includes("Restarting PostgreSQL during the promotion"),
+    ],
+    ["has started without hot standby", isUnseen],
+    ["has promoted", (_, said) => said.includes("Promoted to timeline")],
+  ];
+
+const DEATHS = ["its agent", "all of it"] as const;
+
+const SCENARIOS: readonly PgTestScenario[] = MOMENTS.flatMap(
+  ([moment, holds], at) =>
+    DEATHS.map((death, nth): PgTestScenario => [
+      `the winner ${moment}, and ${death} dies`,
+      async (blow) => {
+        const standbys = await blow.cluster.standbys();
+        const marks = new Map(
+          standbys.map((node) => [node, outputOf(node).length]),
+        );
+        const changed = await lower(
+          blow,
+          FOUNDED_WITH - 10 * (at * DEATHS.length + nth + 1),
+        );
+        const winner = await until(
+          () =>
+            standbys.find((node) =>
+              holds(node, outputOf(node).slice(marks.get(node)))
+            ) ?? null,
+          { what: `a winner ${moment}` },
+        );
+        await (death === "its agent" ? winner.killAgent() : winner.kill());
+        winner.restart();
+        await changed();
+        await untilFailedOver(blow);
+      },
+    ]),
+);
+
+const LAST: PgTestScenario = [
+  "in the end everybody has less",
+  async (blow) => {
+    const wanted = FOUNDED_WITH - 50 - 10 * SCENARIOS.length;
+    await (await lower(blow, wanted))();
+    const { cluster } = blow;
+    const { primary } = await cluster.settled();
+    assertEquals(await connectionsOf(primary), wanted);
+  },
+];
+
+Deno.test("no acknowledged row is lost while what standbys must match goes down:", (t) =>
+  withPgCluster(
+    { parameters: { max_connections: String(FOUNDED_WITH) } },
+    (cluster) => runScenarios(t, cluster, [...SCENARIOS, LAST]),
+  ));

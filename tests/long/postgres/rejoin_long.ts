@@ -1,0 +1,181 @@
+import { assert, assertEquals, assertMatch } from "@std/assert";
+import { type NodeClientResult, until } from "../../kits/nodes/mod.ts";
+import {
+  killWithUnreplicatedWal,
+  untilLogged,
+} from "../../kits/postgres/fault_kit.ts";
+import {
+  commandLineOf,
+  type PgNode,
+  processesNaming,
+  signalPid,
+  withPgCluster,
+} from "../../kits/postgres/mod.ts";
+import {
+  type PgTestScenario,
+  runScenarios,
+  untilFailedOver,
+} from "../../kits/postgres/scenario_kit.ts";
+
+/** Enough data to make a rewind take a while. */
+const MUCH =
+  "create table much as select n, repeat('x', 500) as text from generate_series(1, 200000) n";
+const CHANGE_MUCH = "update much set text = repeat('y', 500)";
+
+/** Returns the PID of a node's pg_rewind, or null. Ignores dry runs. */
+function rewindOf({ dataDir }: PgNode): number | null {
+  return processesNaming(dataDir).find((pid) => {
+    const words = commandLineOf(pid) ?? "";
+    return /pg_rewind /.test(words) && !words.includes("--dry-run");
+  }) ?? null;
+}
+
+const SCENARIOS: readonly PgTestScenario[] = [
+  ["a rewind is killed in the middle: the copy is cloned", async (blow) => {
+    const { reign: { primary } } = blow;
+    await primary.query(MUCH, 60_000);
+    await killWithUnreplicatedWal(blow, 1, CHANGE_MUCH);
+    await untilFailedOver(blow);
+    primary.restart();
+    const pid = await until(() => rewindOf(primary), {
+      what: "a rewind is under way",
+      timeoutMs: 60_000,
+    });
+    await primary.killAgent();
+    signalPid(pid, "SIGKILL");
+    await Deno.stat(`${primary.dataDir}.rewinding`);
+    primary.restart();
+    await untilLogged(primary, /Cloned from node/);
+  }],
+  ["a standby loses its data directory", async ({ cluster }) => {
+    const [standby] = await cluster.standbys();
+    assert(standby);
+    await standby.kill();
+    await Deno.remove(standby.dataDir, { recursive: true });
+    standby.restart();
+    await untilLogged(standby, /Cloned from node/);
+  }],
+  ["a dead primary comes back without its data directory", async (blow) => {
+    const { reign: { primary } } = blow;
+    await primary.kill();
+    await Deno.remove(primary.dataDir, { recursive: true });
+    await untilFailedOver(blow);
+    primary.restart();
+    await untilLogged(primary, /Cloned from node/);
+  }],
+];
+
+/** A failover while a slow clone is in progress. */
+const FROZEN_SOURCE: readonly PgTestScenario[] = [
+  [
+    "the source of a clone freezes: another reigns and is cloned (R29)",
+    async (blow) => {
+      const { cluster, reign: { primary } } = blow;
+      const [standby] = await cluster.standbys();
+      assert(standby);
+      await primary.query(MUCH, 60_000);
+      await standby.kill();
+      await Deno.remove(standby.dataDir, { recursive: true });
+      standby.restart();
+      const staging = `${standby.dataDir}.pgraft-new/base`;
+      const hasBegun = async (): Promise<boolean | null> =>
+        (await Deno.stat(staging)).isDirectory || null;
+      await until(hasBegun, { what: "it is being cloned" });
+      primary.freeze();
+      try {
+        await untilLogged(standby, /Ending a clone that has stalled/);
+        await untilFailedOver(blow);
+      } finally {
+        primary.thaw();
+      }
+    },
+  ],
+];
+
+Deno.test("somebody writes when", (t) =>
+  withPgCluster({}, (cluster) => runScenarios(t, cluster, FROZEN_SOURCE)));
+
+Deno.test("no acknowledged row is lost, in the long run, when", (t) =>
+  withPgCluster({}, (cluster) => runScenarios(t, cluster, SCENARIOS)));
+
+const AWAY: readonly PgTestScenario[] = [
+  [
+    "a standby was away for longer than its log is kept: it is cloned",
+    async (blow) => {
+      const { cluster, reign: { primary } } = blow;
+      const [standby] = await cluster.standbys();
+      assert(standby);
+      await standby.kill();
+      const filler =
+        "select pg_logical_emit_message(false, 'x', repeat('x', 1000000))";
+      await until(async () => {
+        await primary.query(
+          `${filler} from generate_series(1, 20); checkpoint`,
+          30_000,
+        );
+        const { rows } = await primary.query(
+          `select restart_lsn is null from pg_replication_slots where slot_name = 'pgraft_${standby.id}'`,
+        );
+        return rows[0]?.[0] === "t" || null;
+      }, { what: "the standby's log is gone", timeoutMs: 120_000 });
+      standby.restart();
+      await untilLogged(standby, /Cloned from node/);
+      await cluster.settled();
+    },
+  ],
+];
+
+Deno.test("no acknowledged row is lost when the log is short and", (t) =>
+  withPgCluster({
+    parameters: {
+      max_slot_wal_keep_size: "32MB",
+      max_wal_size: "64MB",
+      min_wal_size: "32MB",
+      wal_keep_size: "0",
+    },
+  }, (cluster) => runScenarios(t, cluster, AWAY)));
+
+Deno.test("a forced failover gives up what nobody else has, and only when that is allowed", () =>
+  withPgCluster({ size: 2, witness: true }, async (cluster) => {
+    const { primary, epoch } = await cluster.settled();
+    const [standby] = await cluster.standbys();
+    assert(standby);
+    await standby.kill();
+    await until(async () => (await cluster.view()).sync?.degraded || null, {
+      what: "the cluster is degraded",
+    });
+    await primary.query("insert into ledger values (0, 0)", 30_000);
+    await primary.kill();
+    standby.restart();
+    // The witness becomes the leader, because its Raft log is the newest.
+    const leader = await cluster.cluster.leader();
+    const force = (allow: boolean): Promise<NodeClientResult<unknown>> =>
+      leader.client.request("POST", "/v1/failover", {
+        allow_data_loss: allow,
+      }, { timeoutMs: 90_000 });
+    const refused = await until(async () => {
+      const answer = await force(false);
+      return answer.status === 0 || answer.status === 503 ? null : answer;
+    }, { what: "the failover is answered" });
+    assert(refused.kind !== "ok");
+    assertMatch(refused.detail, /could be lost/);
+
+    const answer = await force(true);
+    assert(answer.kind === "ok", JSON.stringify(answer));
+    const next = await cluster.opened(epoch);
+    assertEquals(next.primary.id, standby.id);
+    const [record] = await cluster.history();
+    assertEquals(record?.kind, "forced");
+    assert(record && record.gave_up.length > 0);
+
+    // The discarded row must not reappear when the old primary rejoins.
+    primary.restart();
+    await cluster.settled();
+    for (const node of cluster.nodes) {
+      const { rows } = await until(
+        () => node.query("select count(*) from ledger"),
+        { what: `node ${node.id} lets clients in` },
+      );
+      assertEquals(rows, [["0"]]);
+    }
+  }));

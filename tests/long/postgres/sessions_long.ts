@@ -1,0 +1,154 @@
+// Needs Debian's python3-psycopg, libpostgresql-jdbc-java and default-jdk-headless. SWITCHOVERS sets their number.
+import { assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
+import { join } from "node:path";
+import { messageOf, pause, systemClock } from "../../../base/mod.ts";
+import { until } from "../../kits/nodes/mod.ts";
+import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import type { PgCluster } from "../../kits/postgres/mod.ts";
+import {
+  OPEN_TRANSACTION_END,
+  openTestSession,
+  OVER_TLS,
+  SESSION_PASSWORD,
+  switchOverAndSettle,
+  underPgbench,
+  withSessionCluster,
+} from "../../kits/postgres/session_kit.ts";
+
+const SWITCHOVERS = Number(Deno.env.get("SWITCHOVERS") ?? 100);
+/** With pgbench's six, there are more than 200 sessions. */
+const POOL_SIZE = 65;
+/** So often a transaction stays open, which makes the switchover wait. */
+const LONG_TRANSACTION_EVERY = 10;
+const DRIVERS = join(import.meta.dirname ?? ".", "drivers");
+const INSERT =
+  "insert into turns values ($1, $2) returning current_setting('app.tenant') || current_setting('work_mem')";
+
+/** Sessions that insert a numbered row each second. */
+interface Pool extends AsyncDisposable {
+  /** Returns a line for each session: its name and its number of rows, or its error. */
+  stop(): Promise<string[]>;
+}
+
+function startProgram(program: string, ...args: string[]): Pool {
+  const child = new Deno.Command(program, {
+    args,
+    stdin: "piped",
+    stdout: "piped",
+  }).spawn();
+  const output = child.output();
+  let ending: Promise<void> | null = null;
+  const stop = async (): Promise<string[]> => {
+    await (ending ??= child.stdin.close());
+    return new TextDecoder().decode((await output).stdout).trim().split("\n");
+  };
+  return { stop, [Symbol.asyncDispose]: async () => void await stop() };
+}
+
+function startNodePostgres(port: number): Pool {
+  const stopping = new AbortController();
+  const run = async (name: string): Promise<string> => {
+    await using session = await openTestSession(port, OVER_TLS);
+    await session.client.query(
+      `set app.tenant = '${name}'; set work_mem = '7MB'`,
+    );
+    let turn = 0;
+    while (!stopping.signal.aborted) {
+      const state = await session.value({
+        name: "turn",
+        text: INSERT,
+        values: [name, ++turn],
+      });
+      assertEquals(state, `${name}7MB`);
+      await pause(systemClock(), 1000, stopping.signal);
+    }
+    return `${name} ${turn}`;
+  };
+  const running = Promise.all(
+    Array.from(
+      { length: POOL_SIZE },
+      (_, at) =>
+        run(`node${at}`).catch((error) =>
+          `node${at} failed: ${messageOf(error)}`
+        ),
+    ),
+  );
+  const stop = (): Promise<string[]> => {
+    stopping.abort();
+    return running;
+  };
+  return { stop, [Symbol.asyncDispose]: async () => void await stop() };
+}
+
+async function changeAgainAndAgain(cluster: PgCluster): Promise<void> {
+  for (let round = 0; round < SWITCHOVERS; round++) {
+    if (round % LONG_TRANSACTION_EVERY > 0) {
+      await switchOverAndSettle(cluster);
+      continue;
+    }
+    await using long = await openTestSession(cluster.node(1).router.readWrite);
+    await long.client.query(
+      "begin; insert into turns values ('never committed', 1)",
+    );
+    assertStringIncludes(
+      await runCtl(cluster, "switchover --dry-run"),
+      "1 × a session that does not end its transaction",
+    );
+    await switchOverAndSettle(cluster);
+    assertMatch(await long.ended(), OPEN_TRANSACTION_END);
+  }
+  await runCtl(cluster, "config set max_connections=320");
+  await runCtl(cluster, "restart --all --yes");
+}
+
+Deno.test(`200 sessions of four drivers outlive ${SWITCHOVERS} switchovers and a rolling restart`, () =>
+  withSessionCluster({
+    areServices: true,
+    parameters: { max_connections: "300" },
+    flags: { "router-session-settings": "app.tenant" },
+  }, async (cluster) => {
+    const rows = async (sql: string): Promise<unknown[]> =>
+      (await (await cluster.settled()).primary.query(sql)).rows.map(([one]) =>
+        one
+      );
+    await rows(
+      "create table turns (client text, turn int); grant all on turns to app",
+    );
+    const words = (
+      id: number,
+    ): string[] => [
+      `${cluster.node(id).router.readWrite}`,
+      `${POOL_SIZE}`,
+      SESSION_PASSWORD,
+    ];
+    await using python = startProgram(
+      "/usr/bin/python3",
+      join(DRIVERS, "pool.py"),
+      ...words(1),
+    );
+    await using java = startProgram(
+      "java",
+      "-cp",
+      "/usr/share/java/postgresql.jar",
+      join(DRIVERS, "Pool.java"),
+      ...words(2),
+    );
+    await using node = startNodePostgres(cluster.node(3).router.readWrite);
+    await until(
+      async () =>
+        (await rows("select distinct client from turns")).length ===
+          3 * POOL_SIZE || null,
+      {
+        what: "all sessions write",
+        timeoutMs: 180_000,
+      },
+    );
+    await underPgbench(cluster, () => changeAgainAndAgain(cluster));
+    const told = await Promise.all(
+      [python, java, node].map((pool) => pool.stop()),
+    );
+    const found = await rows(
+      "select client || ' ' || count(*) from turns group by client having count(*) = max(turn) and count(*) = count(distinct turn)",
+    );
+    assertEquals(told.flat().sort(), found.sort());
+  }));

@@ -1,0 +1,11 @@
+import { assert } from "@std/assert";
+import { basename } from "node:path";
+import { FAULT_SCRIPTS, tryFaultScript } from "../../kits/nodes/stand_kit.ts";
+
+for (const file of Deno.readDirSync(FAULT_SCRIPTS)) {
+  const name = basename(file.name, ".stand");
+  Deno.test(`the cluster does what ${name} expects`, async () => {
+    const failure = await tryFaultScript(name);
+    assert(failure === null, failure ?? "");
+  });
+}

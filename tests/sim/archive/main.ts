@@ -1,0 +1,82 @@
+/**
+ * `deno task sim --archive`: simulates the archive under faults. docs/simulator.md lists the options.
+ *
+ * @module
+ */
+import { parseArgs } from "@std/cli/parse-args";
+import {
+  numbersBetween,
+  randomBelow,
+  systemRandom,
+} from "../../../base/mod.ts";
+import { parseIntegerOption, rejectUnknownOption } from "../raft/arguments.ts";
+import { simulateArchive } from "./run.ts";
+
+const DEFAULT_SEEDS = 200;
+const CI_FIXED_SEEDS = 40;
+
+function print(line: string): void {
+  Deno.stdout.writeSync(new TextEncoder().encode(`${line}\n`));
+}
+
+async function runSeeds(
+  from: number,
+  count: number,
+  mode: "all" | "until_failure" | "trace",
+): Promise<number> {
+  const totals = new Map<string, number>();
+  let [runs, failed] = [0, 0];
+  for (const seed of numbersBetween(from, from + count)) {
+    runs += 1;
+    try {
+      const counts = await simulateArchive(
+        seed,
+        mode === "trace" ? print : null,
+      );
+      for (const [name, times] of counts) {
+        totals.set(name, (totals.get(name) ?? 0) + times);
+      }
+    } catch (error) {
+      failed += 1;
+      print(`seed ${seed}: ${error instanceof Error ? error.stack : error}`);
+      print(`replay: deno task sim --archive --seed ${seed}`);
+      if (mode === "until_failure") break;
+    }
+  }
+  print(`${runs} runs, ${failed} failed`);
+  print([...totals].map((total) => total.join(" ")).sort().join(", "));
+  return Math.min(1, failed);
+}
+
+/** Runs the archive simulator's command line. Returns the exit code: 0 if no invariant was violated. */
+export async function runArchiveSimulator(args: string[]): Promise<number> {
+  const flags = parseArgs(args, {
+    string: ["seed", "seeds", "from"],
+    boolean: ["archive", "until-failure", "ci"],
+    unknown: rejectUnknownOption,
+  });
+  if (flags.ci) {
+    const fresh = 1_000_000 + randomBelow(systemRandom(), 1_000_000_000);
+    print(
+      `Archive: fixed seeds 1 to ${CI_FIXED_SEEDS}, then the fresh seed ${fresh}`,
+    );
+    return Math.max(
+      await runSeeds(1, CI_FIXED_SEEDS, "all"),
+      await runSeeds(fresh, 1, "all"),
+    );
+  }
+  if (flags.seed !== undefined) {
+    return await runSeeds(
+      parseIntegerOption("seed", flags.seed, 1),
+      1,
+      "trace",
+    );
+  }
+  return await runSeeds(
+    parseIntegerOption("from", flags.from, 1),
+    parseIntegerOption("seeds", flags.seeds, DEFAULT_SEEDS),
+    flags["until-failure"] ? "until_failure" : "all",
+  );
+}
+
+if (import.meta.main) Deno.exitCode = await runArchiveSimulator(Deno.args);

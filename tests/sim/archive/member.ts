@@ -1,0 +1,262 @@
+import {
+  activeBackupJob,
+  backlogStartLsn,
+  type BackupJob,
+  backupKeys,
+  type BaseBackup,
+  claimTimeline,
+  createJsonObject,
+  dueBackupTask,
+  expiredBackups,
+  type FlushedWal,
+  newestBackup,
+  nextWalObjects,
+  oldestNeededLsn,
+  removeBackupObjects,
+  removeLateBackups,
+  removeNeedlessWal,
+  uploadWalObjects,
+  whyNotDelete,
+} from "../../../pg/archive/mod.ts";
+import { chance, randomBetween } from "../raft/world.ts";
+import {
+  type ArchiveProcess,
+  type ArchiveSim,
+  committedArchive,
+  SIM_SEGMENT_BYTES,
+  trueWal,
+  type WalBranch,
+  wallClockOf,
+} from "./model.ts";
+import {
+  type ArchivePorts,
+  createArchivePorts,
+  ignoreInjectedFault,
+  InjectedFault,
+} from "./ports.ts";
+
+// These steps follow those of server/backup. Change them together.
+
+const INTERVAL_MS = 1000;
+const TAIL_CLEANUP_INTERVAL_MS = 5000;
+
+type Step = () => Promise<void>;
+
+function manager({ sim, process, propose }: ArchivePorts): Step {
+  return async () => {
+    const { view, branch: { epoch, history, flushedLsn } } = process;
+    if (view.epoch !== epoch) {
+      return await propose({ type: "resume", epoch, history });
+    }
+    const toLsn = backlogStartLsn(
+      flushedLsn,
+      sim.maxBacklogBytes,
+      SIM_SEGMENT_BYTES,
+    );
+    if (toLsn > view.position.lsn) {
+      await propose({ type: "gap", epoch, toLsn, why: "backlog" });
+    }
+  };
+}
+
+function uploader({ sim, process, store, propose }: ArchivePorts): Step {
+  const { world, trueTimes } = sim;
+  const { epoch, history } = process.branch;
+  let isClaimed = false;
+
+  async function uploadNext(flushed: FlushedWal): Promise<void> {
+    const { view } = process;
+    if (!isClaimed && !await claimTimeline(store, view)) {
+      throw epoch === sim.openEpoch
+        ? new Error("The open primary can't claim its timeline")
+        : new InjectedFault("The epoch has ended");
+    }
+    const objects = nextWalObjects(view, flushed);
+    const to = await uploadWalObjects(
+      store,
+      objects,
+      ({ startLsn, endLsn }) =>
+        Promise.resolve(
+          world.nowMs < sim.missingUntilMs && chance(world, 0.5)
+            ? null
+            : trueWal(sim, history, startLsn, endLsn).slice(),
+        ),
+    );
+    isClaimed = true;
+    if (to !== null) {
+      return await propose({
+        type: "advance",
+        epoch,
+        archive: view.id,
+        fromLsn: view.position.lsn,
+        to,
+      });
+    }
+    if (chance(world, 0.7)) throw new InjectedFault("No member gives the WAL");
+    await propose({
+      type: "gap",
+      epoch,
+      toLsn: objects[0]?.endLsn ?? 0,
+      why: "missing",
+    });
+  }
+
+  return async () => {
+    const flushed = {
+      atMs: wallClockOf(sim, process),
+      lsn: process.branch.flushedLsn,
+    };
+    if (!trueTimes.has(flushed.atMs)) trueTimes.set(flushed.atMs, world.nowMs);
+    try {
+      while (
+        process.view.epoch === epoch && process.view.position.lsn < flushed.lsn
+      ) await uploadNext(flushed);
+    } catch (error) {
+      ignoreInjectedFault(error);
+      if (process.view.trouble === null) {
+        await propose({ type: "trouble", epoch, why: "fault" });
+      }
+    }
+  };
+}
+
+function scheduler({ sim, process, propose }: ArchivePorts): Step {
+  return async () => {
+    const { view, branch: { epoch, flushedLsn } } = process;
+    if (view.epoch !== epoch) return;
+    const job = activeBackupJob(view);
+    const atMs = wallClockOf(sim, process);
+    if (job?.state === "waiting") {
+      return await propose({
+        type: "assign",
+        epoch,
+        id: job.id,
+        member: 1,
+        checkpointLsn: flushedLsn,
+      });
+    }
+    if (job) {
+      if (job.epoch !== epoch) {
+        await propose({ type: "fail", id: job.id, atMs, text: "gone" });
+      }
+      return;
+    }
+    const ids = expiredBackups(view, sim.policy, atMs);
+    if (ids.length > 0 && whyNotDelete(view, ids) === null) {
+      return await propose({ type: "delete", ids });
+    }
+    const task = dueBackupTask(view, sim.policy, atMs);
+    if (task) await propose({ type: "request", task, atMs });
+  };
+}
+
+function cleaner(
+  { sim: { world }, process, store, propose }: ArchivePorts,
+): Step {
+  let [removedLsn, tailsDueMs] = [0, 0];
+  return async () => {
+    const { view, branch } = process;
+    if (view.epoch !== branch.epoch || view.trouble !== null) return;
+    for (const id of view.garbage) {
+      await removeBackupObjects(store, id);
+      await propose({ type: "removed", id });
+    }
+    if (removedLsn !== oldestNeededLsn(view)) {
+      await removeNeedlessWal(store, view, "wal");
+    }
+    removedLsn = oldestNeededLsn(view);
+    if (world.nowMs < tailsDueMs) return;
+    tailsDueMs = world.nowMs + TAIL_CLEANUP_INTERVAL_MS;
+    await removeNeedlessWal(store, view, "tail");
+    await removeLateBackups(store, view);
+  };
+}
+
+async function makeBackup(
+  { sim, process, store, sleep }: ArchivePorts,
+  job: BackupJob,
+): Promise<BaseBackup> {
+  const { id, task, checkpointLsn: startLsn } = job;
+  const keys = backupKeys(id);
+  const parent = task.kind === "full"
+    ? null
+    : newestBackup(process.view)?.id ?? null;
+  await createJsonObject(store, keys.part(0), { copiedAtMs: sim.world.nowMs });
+  await sleep(randomBetween(sim.world, 0, 3 * INTERVAL_MS));
+  const endLsn = ++process.branch.flushedLsn;
+  await createJsonObject(store, keys.manifest, { endLsn });
+  const copiedAtMs = wallClockOf(sim, process);
+  while (process.view.position.lsn < endLsn) {
+    if (activeBackupJob(process.view)?.id !== id) {
+      throw new InjectedFault("It was ended");
+    }
+    await sleep(INTERVAL_MS);
+  }
+  const backup = {
+    ...{ id, parent, startLsn, endLsn, timeline: job.epoch },
+    ...{ name: null, member: 1, databaseBytes: 0, storedBytes: 0 },
+    startedAtMs: job.createdAtMs,
+    endedAtMs: Math.max(copiedAtMs, process.view.position.atMs),
+  };
+  await createJsonObject(store, keys.entry, backup);
+  return backup;
+}
+
+function worker(ports: ArchivePorts): Step {
+  const { sim, process, store, propose } = ports;
+  return async () => {
+    const job = activeBackupJob(process.view);
+    if (job?.epoch !== process.branch.epoch || process.status === "cut_off") {
+      return;
+    }
+    const { id } = job;
+    const fail = (): Promise<void> =>
+      propose({ type: "fail", id, atMs: wallClockOf(sim, process), text: "" });
+    if (job.state === "running") return await fail();
+    await propose({ type: "progress", id, text: "" });
+    try {
+      const backup = await makeBackup(ports, job);
+      await propose({
+        type: "finish",
+        id,
+        atMs: wallClockOf(sim, process),
+        text: "",
+        backup,
+      });
+    } catch (error) {
+      ignoreInjectedFault(error);
+      await fail().catch(ignoreInjectedFault);
+      if (
+        process.view.jobs.some((one) => one.id === id && one.state === "failed")
+      ) {
+        await removeBackupObjects(store, id);
+      }
+    }
+  };
+}
+
+async function repeat({ sim, sleep }: ArchivePorts, step: Step): Promise<void> {
+  await sleep(randomBetween(sim.world, 0, INTERVAL_MS));
+  while (true) {
+    await step().catch(ignoreInjectedFault);
+    await sleep(INTERVAL_MS);
+  }
+}
+
+/** Starts the loops of an epoch's primary, and of the member that makes its backups. */
+export function startArchiveProcess(sim: ArchiveSim, branch: WalBranch): void {
+  const process: ArchiveProcess = {
+    branch,
+    view: committedArchive(sim),
+    status: "connected",
+    clockOffsetMs: randomBetween(sim.world, -2000, 2000),
+  };
+  sim.processes = [
+    ...sim.processes.filter(({ status }) => status !== "dead"),
+    process,
+  ];
+  const ports = createArchivePorts(sim, process);
+  for (const create of [manager, uploader, scheduler, cleaner, worker]) {
+    repeat(ports, create(ports)).catch((error) => sim.errors.push(error));
+  }
+}

@@ -1,0 +1,125 @@
+import { setImmediate } from "node:timers/promises";
+import { NO_ARCHIVE } from "../../../pg/archive/mod.ts";
+import {
+  chance,
+  createWorld,
+  pickRandom,
+  randomBetween,
+  runNext,
+  schedule,
+  type World,
+} from "../raft/world.ts";
+import { checkArchive, checkHealedArchive } from "./checks.ts";
+import {
+  MAX_ARCHIVE_FAULT_MS,
+  requestSimBackup,
+  scheduleArchiveFaults,
+} from "./faults.ts";
+import { startArchiveProcess } from "./member.ts";
+import { type ArchiveSim, newestBranch, SIM_SEGMENT_BYTES } from "./model.ts";
+import { commitArchiveCommand } from "./ports.ts";
+
+const FAULTS_MS = 150_000;
+const IDLE_MS = 45_000;
+const IDLE_WRITE_BYTES = 5;
+const WRITE_INTERVAL_MS = 500;
+const CHECK_INTERVAL_MS = 6000;
+
+function createSim(world: World): ArchiveSim {
+  const history = [{ timeline: 1, beginLsn: 0 }, {
+    timeline: 2,
+    beginLsn: SIM_SEGMENT_BYTES + 100,
+  }];
+  const oneOf = (...values: number[]): number => pickRandom(world, values) ?? 0;
+  return {
+    world,
+    policy: {
+      intervalMs: oneOf(8000, 20_000),
+      startTimeMs: 0,
+      fullIntervalMs: oneOf(15_000, 40_000),
+      testIntervalMs: 0,
+      keepForMs: oneOf(0, 20_000, 60_000),
+      keepFull: oneOf(1, 2),
+    },
+    maxBacklogBytes: oneOf(2, 8, 1000) * SIM_SEGMENT_BYTES,
+    objects: new Map(),
+    written: new Map(),
+    branches: [{ epoch: 2, history, flushedLsn: 2 * SIM_SEGMENT_BYTES + 1 }],
+    files: new Map(),
+    trueTimes: new Map(),
+    counts: new Map(),
+    errors: [],
+    commits: [],
+    processes: [],
+    state: NO_ARCHIVE,
+    index: 0,
+    openEpoch: 2,
+    faultRate: oneOf(0, 0.05),
+    outageUntilMs: 0,
+    missingUntilMs: 0,
+    maxWriteBytes: oneOf(100, 1000),
+  };
+}
+
+/** A former primary writes on, but acknowledges nothing. */
+function keepWriting(sim: ArchiveSim): void {
+  const { world, maxWriteBytes } = sim;
+  for (const { branch, status } of sim.processes) {
+    if (status === "dead") continue;
+    const isSwitch = maxWriteBytes > IDLE_WRITE_BYTES && chance(world, 0.02);
+    branch.flushedLsn += isSwitch
+      ? SIM_SEGMENT_BYTES - branch.flushedLsn % SIM_SEGMENT_BYTES
+      : Math.ceil(randomBetween(world, 2, maxWriteBytes));
+    const { epoch, flushedLsn: lsn } = branch;
+    if (epoch === sim.openEpoch) {
+      sim.commits.push({ epoch, lsn, atMs: world.nowMs });
+    }
+  }
+  schedule(world, WRITE_INTERVAL_MS, () => keepWriting(sim));
+}
+
+async function runFor(
+  sim: ArchiveSim,
+  lengthMs: number,
+  checkEveryMs = Infinity,
+): Promise<void> {
+  const { world, errors } = sim;
+  const endMs = world.nowMs + lengthMs;
+  for (let checkAtMs = 0; world.nowMs < endMs && runNext(world);) {
+    // All that the event has woken runs before the next one, so the seed alone decides the order.
+    await setImmediate();
+    if (errors.length > 0) throw errors[0];
+    if (world.nowMs < checkAtMs) continue;
+    checkAtMs = world.nowMs + checkEveryMs;
+    await checkArchive(sim);
+  }
+}
+
+/** Runs one seed. Returns how often each event happened, or throws the first violation. */
+export async function simulateArchive(
+  seed: number,
+  trace: World["trace"],
+): Promise<ReadonlyMap<string, number>> {
+  const sim = createSim({ ...createWorld(seed), trace });
+  const { epoch, history } = newestBranch(sim);
+  const identity = {
+    ...{ id: "a", target: "/t", marker: "m", systemId: "1", beganAtMs: 0 },
+    segmentBytes: SIM_SEGMENT_BYTES,
+    firstLsn: 2 * SIM_SEGMENT_BYTES,
+  };
+  commitArchiveCommand(sim, { type: "begin", epoch, history, identity });
+  startArchiveProcess(sim, newestBranch(sim));
+  keepWriting(sim);
+  scheduleArchiveFaults(sim, FAULTS_MS);
+  await runFor(sim, FAULTS_MS, CHECK_INTERVAL_MS);
+  sim.faultRate = sim.outageUntilMs = sim.missingUntilMs = 0;
+  sim.maxWriteBytes = IDLE_WRITE_BYTES;
+  await runFor(sim, MAX_ARCHIVE_FAULT_MS);
+  // After many failures the schedule waits for up to an hour.
+  requestSimBackup(sim, "incremental");
+  const idleFromLsn = newestBranch(sim).flushedLsn;
+  await runFor(sim, IDLE_MS);
+  await checkArchive(sim);
+  await checkHealedArchive(sim, idleFromLsn);
+  return sim.counts;
+}

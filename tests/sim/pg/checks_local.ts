@@ -1,0 +1,62 @@
+import type { DurableState } from "../../../pg/policy/mod.ts";
+import { Violation } from "../raft/mod.ts";
+import type { PgSim, SimPgNode } from "./node.ts";
+import { hasWalRecord, isPrefix } from "./wal.ts";
+
+/** Checks the durable state that an agent is about to save. */
+export function checkSaved(node: SimPgNode, next: DurableState): void {
+  const { saved } = node;
+  if (next.pledge < saved.pledge) {
+    throw new Violation(
+      `Node ${node.id} takes back its pledge: ${saved.pledge} to ${next.pledge}`,
+    );
+  }
+  const isNew = next.upstream !== saved.upstream;
+  if (isNew && next.upstream && next.upstream.epoch < next.pledge) {
+    throw new Violation(
+      `Node ${node.id} is told to stream in epoch ${next.upstream.epoch}, ` +
+        `though pledged to ${next.pledge}`,
+    );
+  }
+}
+
+/** A postmaster may start only on a complete data directory that no process uses (R23, R29). */
+export function checkStart(_sim: PgSim, node: SimPgNode): void {
+  const { disk, proc } = node;
+  if (proc) {
+    throw new Violation(
+      `PostgreSQL of node ${node.id} starts beside processes that are left`,
+    );
+  }
+  if (disk.kind === "empty" || disk.marker) {
+    throw new Violation(
+      `PostgreSQL of node ${node.id} starts on ${disk.marker ?? "no"} data`,
+    );
+  }
+}
+
+/** When PostgreSQL accepts a stream, the standby's WAL must be a prefix of the upstream's (R29, T27). */
+export function checkJoin(
+  _sim: PgSim,
+  node: SimPgNode,
+  upstream: SimPgNode,
+): void {
+  if (isPrefix(node.disk.wal, upstream.disk.wal)) return;
+  throw new Violation(
+    `Node ${node.id} streams from ${upstream.id}, whose log is another`,
+  );
+}
+
+/** A copy that is discarded must not be the only one with an acknowledged row (R4). */
+export function checkDiscard(sim: PgSim, node: SimPgNode, what: string): void {
+  const others = [...sim.nodes.values()].filter((one) =>
+    one !== node && one.disk.kind === "present" && !one.disk.marker
+  );
+  for (const [row, { record }] of sim.checks.acknowledged) {
+    if (!hasWalRecord(node.disk.wal, record)) continue;
+    if (others.some(({ disk }) => hasWalRecord(disk.wal, record))) continue;
+    throw new Violation(
+      `Node ${node.id} ${what} the only copy that holds row ${row}`,
+    );
+  }
+}

@@ -1,0 +1,417 @@
+import { NO_TAGS } from "../../../pg/cluster/mod.ts";
+import type { ClusterCommand } from "../../../pg/cluster/mod.ts";
+import {
+  chance,
+  pickRandom,
+  randomBetween,
+  schedule,
+  traceLine,
+} from "../raft/mod.ts";
+import { crashAgent, startSimAgent } from "./agent.ts";
+import { electSimLeader, proposeSimCommand } from "./consensus.ts";
+import { setPgLinkCut } from "./net.ts";
+import {
+  committedState,
+  countSimEvent,
+  type PgSim,
+  type SimPgNode,
+} from "./node.ts";
+import { FREEZE_MS } from "./observe.ts";
+import {
+  killServer,
+  orphanServer,
+  promoteSimServer,
+  startSimServer,
+} from "./server.ts";
+import { cancelWaits } from "./waits.ts";
+
+/** The steps during which an agent can be crashed. */
+const STEP_KINDS = [
+  "pledge",
+  "start",
+  "cut_upstream",
+  "follow",
+  "recover_from",
+  "catch_up",
+  "close",
+  "open",
+  "set_rule",
+  "own",
+  "promote",
+  "announce_promotion",
+  "barrier",
+  "announce_opening",
+  "retire_rules",
+  "rewind",
+  "clone",
+  "stop",
+  "finish_replay",
+  "propose",
+];
+
+type Fault = (sim: PgSim) => void;
+
+function dataNodes(sim: PgSim): SimPgNode[] {
+  return [...sim.nodes.values()].filter(({ isWitness }) => !isWitness);
+}
+
+function anyData(sim: PgSim): SimPgNode | undefined {
+  return pickRandom(sim.world, dataNodes(sim));
+}
+
+/** Returns the primary according to the committed log. */
+export function grantedSimPrimary(sim: PgSim): SimPgNode | undefined {
+  const { phase, grants } = committedState(sim);
+  if (phase.kind !== "open" && phase.kind !== "granted") return undefined;
+  return sim.nodes.get(grants.at(-1)?.winner.id ?? 0);
+}
+
+function victim(sim: PgSim): SimPgNode | undefined {
+  return chance(sim.world, 0.6)
+    ? grantedSimPrimary(sim) ?? anyData(sim)
+    : anyData(sim);
+}
+
+function reviveLater(sim: PgSim, node: SimPgNode): void {
+  const quick = chance(sim.world, 0.4);
+  const downMs = quick
+    ? randomBetween(sim.world, 5, 300)
+    : randomBetween(sim.world, 300, 9000);
+  schedule(sim.world, downMs, () => startSimAgent(sim, node));
+}
+
+/** Crashes the next agent that runs a step of this kind, after `after` sub-actions, and restarts it later. */
+export function setCrashPoint(sim: PgSim, kind: string, after: number): void {
+  const strike = (node: SimPgNode): void => {
+    crashAgent(sim, node);
+    const downMs = randomBetween(sim.world, 5, 4500);
+    schedule(sim.world, downMs, () => startSimAgent(sim, node));
+  };
+  sim.crashPoint = { kind, after, strike };
+}
+
+/** Kills a node's agent and PostgreSQL at once. */
+export function killNode(sim: PgSim, node: SimPgNode): void {
+  crashAgent(sim, node);
+  killServer(sim, node);
+}
+
+/** Partitions a set of nodes from the others, in one or both directions. */
+export function partitionPgNodes(
+  sim: PgSim,
+  inside: readonly number[],
+  way: "in" | "out" | "both" = "both",
+): void {
+  for (const a of inside) {
+    for (const b of sim.nodes.keys()) {
+      if (inside.includes(b)) continue;
+      if (way !== "in") setPgLinkCut(sim.net, a, b, true);
+      if (way !== "out") setPgLinkCut(sim.net, b, a, true);
+    }
+  }
+}
+
+function cutFor(sim: PgSim, inside: readonly number[]): void {
+  const way = pickRandom(
+    sim.world,
+    ["in", "out", "both", "both", "both"] as const,
+  );
+  partitionPgNodes(sim, inside, way);
+  const quick = chance(sim.world, 0.3);
+  const ms = quick
+    ? randomBetween(sim.world, 50, 900)
+    : randomBetween(sim.world, 900, 9000);
+  schedule(sim.world, ms, () => {
+    for (const a of inside) {
+      for (const b of sim.nodes.keys()) {
+        setPgLinkCut(sim.net, a, b, false);
+        setPgLinkCut(sim.net, b, a, false);
+      }
+    }
+  });
+}
+
+/** Proposes an operator's command through a random node. */
+export function proposeAsOperator(sim: PgSim, one: ClusterCommand): void {
+  const alive = [...sim.nodes.values()].filter(({ agent }) => agent);
+  const node = pickRandom(sim.world, alive);
+  if (node) proposeSimCommand(sim, node, one, () => {});
+}
+
+/** Checks that all standbys stream and are in the only sync rule. Only then may a fault destroy a copy. */
+export function isFullyReplicated(sim: PgSim): boolean {
+  const { phase, rules, members } = committedState(sim);
+  if (phase.kind !== "open" || rules.length !== 1) return false;
+  const primary = grantedSimPrimary(sim);
+  return dataNodes(sim).every((node) =>
+    node === primary || !members.has(node.id) ||
+    (node.proc?.receiver?.upstream === primary &&
+      members.get(node.id)?.incarnation === node.saved.incarnation &&
+      rules[0]?.standbys.some((copy) =>
+        copy.id === node.id && copy.incarnation === node.saved.incarnation
+      ))
+  ) && primary?.proc?.mode === "primary";
+}
+
+/** Checks that every copy is complete and on a granted timeline. Only one at a time may be promoted manually. */
+function areCopiesIntact(sim: PgSim): boolean {
+  return dataNodes(sim).every(({ disk }) =>
+    disk.kind === "present" && !disk.marker &&
+    disk.wal.records.at(-1)?.epoch !== -1
+  );
+}
+
+/**
+ * Checks that a manual promotion leaves another usable copy: a standby that streams from the node would follow it. A
+ * winner is excluded, because its sync rule is already set and it would acknowledge commits without a grant.
+ */
+function mayPromoteByHand(sim: PgSim, node: SimPgNode): boolean {
+  const { id } = node;
+  return node !== grantedSimPrimary(sim) && areCopiesIntact(sim) &&
+    dataNodes(sim).every(({ disk, proc, saved }) =>
+      disk.conninfo?.upstream !== id && proc?.conninfo?.upstream !== id &&
+      saved.upstream?.id !== id
+    );
+}
+
+/** Kills PostgreSQL and wipes its data directory. */
+export function loseDirectory(sim: PgSim, node: SimPgNode): void {
+  const { disk } = node;
+  killServer(sim, node);
+  disk.kind = "empty";
+  disk.wiped = { wal: disk.wal, atMs: sim.world.nowMs };
+  disk.wal = { records: [], tail: 0, history: [] };
+  disk.shutdownLsn = null;
+}
+
+/** Promotes a standby manually, bypassing pgraft. */
+export function promoteByHand(sim: PgSim, node: SimPgNode): void {
+  const { proc } = node;
+  if (!proc?.hasPostmaster || proc.mode !== "standby" || proc.promoting) return;
+  promoteSimServer(sim, node, proc, { epoch: -1, timeline: 0 });
+}
+
+const FAULTS: readonly (readonly [string, number, Fault])[] = [
+  ["kill PostgreSQL", 8, (sim) => {
+    const node = victim(sim);
+    if (node) killServer(sim, node);
+  }],
+  ["kill postmaster only", 3, (sim) => {
+    const node = victim(sim);
+    if (node) orphanServer(sim, node);
+  }],
+  ["kill agent", 8, (sim) => {
+    const node = victim(sim);
+    if (!node?.agent) return;
+    crashAgent(sim, node);
+    reviveLater(sim, node);
+  }],
+  ["kill node", 10, (sim) => {
+    const node = victim(sim);
+    if (!node?.agent) return;
+    killNode(sim, node);
+    reviveLater(sim, node);
+  }],
+  ["kill all", 1, (sim) => {
+    for (const node of sim.nodes.values()) {
+      if (!node.agent) continue;
+      killNode(sim, node);
+      reviveLater(sim, node);
+    }
+  }],
+  ["freeze node", 4, (sim) => {
+    const node = victim(sim);
+    if (node) {
+      node.frozenUntilMs = sim.world.nowMs + randomBetween(sim.world, 50, 5000);
+    }
+  }],
+  ["freeze postmaster", 2, (sim) => {
+    const { proc } = victim(sim) ?? {};
+    if (proc) proc.postmasterFrozenUntilMs = sim.world.nowMs + FREEZE_MS;
+  }],
+  ["cut node off", 9, (sim) => {
+    const node = victim(sim);
+    if (node) cutFor(sim, [node.id]);
+  }],
+  ["cut pair off", 5, (sim) => {
+    const primary = grantedSimPrimary(sim);
+    const other = anyData(sim);
+    if (primary && other && primary !== other) {
+      cutFor(sim, [primary.id, other.id]);
+    }
+  }],
+  ["cut link", 4, (sim) => {
+    const a = anyData(sim);
+    const b = anyData(sim);
+    if (!a || !b || a === b) return;
+    setPgLinkCut(sim.net, a.id, b.id, true);
+    schedule(sim.world, randomBetween(sim.world, 100, 6000), () => {
+      setPgLinkCut(sim.net, a.id, b.id, false);
+    });
+  }],
+  ["bad network", 3, (sim) => {
+    Object.assign(sim.net, {
+      lossRatio: randomBetween(sim.world, 0, 0.3),
+      repeatRatio: randomBetween(sim.world, 0, 0.3),
+      maxDelayMs: randomBetween(sim.world, 2, 80),
+      tardyRatio: randomBetween(sim.world, 0, 0.05),
+    });
+    schedule(sim.world, randomBetween(sim.world, 300, 5000), () => {
+      Object.assign(sim.net, {
+        lossRatio: 0,
+        repeatRatio: 0,
+        maxDelayMs: 2,
+        tardyRatio: 0,
+      });
+    });
+  }],
+  ["full disk", 2, (sim) => {
+    const node = victim(sim);
+    if (!node) return;
+    node.diskFullUntilMs = sim.world.nowMs +
+      randomBetween(sim.world, 200, 4000);
+  }],
+  ["hung disk", 2, (sim) => {
+    const node = victim(sim);
+    if (!node) return;
+    node.diskHungUntilMs = sim.world.nowMs +
+      randomBetween(sim.world, 200, 5000);
+  }],
+  ["ambush", 14, (sim) => {
+    const kind = pickRandom(sim.world, STEP_KINDS) ?? "pledge";
+    setCrashPoint(sim, kind, Math.floor(randomBetween(sim.world, 0, 6)));
+  }],
+  ["change leader", 5, (sim) => electSimLeader(sim)],
+  ["lagging applier", 4, (sim) => {
+    const { agent } = pickRandom(sim.world, [...sim.nodes.values()]) ?? {};
+    if (agent) {
+      agent.lagUntilMs = sim.world.nowMs + randomBetween(sim.world, 50, 2500);
+    }
+  }],
+  ["cancelled waits", 3, (sim) => {
+    const { proc } = grantedSimPrimary(sim) ?? {};
+    if (proc) cancelWaits(sim, proc);
+  }],
+  ["stalled checkpointer", 3, (sim) => {
+    for (const { proc } of dataNodes(sim)) {
+      if (proc) {
+        proc.checkpointerStalledUntilMs = sim.world.nowMs +
+          randomBetween(sim.world, 100, 3000);
+      }
+    }
+  }],
+  ["held replay", 4, (sim) => {
+    const { proc } = anyData(sim) ?? {};
+    if (proc) {
+      proc.replayHeldUntilMs = sim.world.nowMs +
+        randomBetween(sim.world, 200, 4000);
+    }
+  }],
+  ["start by the system", 3, (sim) => {
+    const node = dataNodes(sim).find(({ proc, disk }) =>
+      !proc && disk.kind === "present" && !disk.marker
+    );
+    if (node) startSimServer(sim, node);
+  }],
+  ["promotion by hand", 1, (sim) => {
+    const node = anyData(sim);
+    if (!node || !mayPromoteByHand(sim, node)) return;
+    promoteByHand(sim, node);
+  }],
+  ["promotion on an island", 1, (sim) => {
+    const node = anyData(sim);
+    if (!node || !mayPromoteByHand(sim, node)) return;
+    cutFor(sim, [node.id]);
+    schedule(sim.world, randomBetween(sim.world, 10, 300), () => {
+      if (mayPromoteByHand(sim, node)) promoteByHand(sim, node);
+    });
+  }],
+  ["wiped directory", 2, (sim) => {
+    const node = victim(sim);
+    if (node && isFullyReplicated(sim)) loseDirectory(sim, node);
+  }],
+  ["switchover", 8, (sim) => {
+    const { phase } = committedState(sim);
+    if (phase.kind !== "open") return;
+    const { epoch } = phase;
+    const target = chance(sim.world, 0.5) ? anyData(sim)?.id ?? null : null;
+    proposeAsOperator(sim, { type: "handover", epoch, target });
+  }],
+  ["tags", 3, (sim) => {
+    const node = anyData(sim);
+    if (!node) return;
+    const tags = {
+      ...NO_TAGS,
+      nofailover: chance(sim.world, 0.4),
+      nosync: chance(sim.world, 0.25),
+      failoverPriority: pickRandom(sim.world, [50, 100, 200]) ?? 100,
+      cascadeFrom: chance(sim.world, 0.25) ? anyData(sim)?.id ?? null : null,
+    };
+    proposeAsOperator(sim, { type: "tags", id: node.id, tags });
+  }],
+  ["mode", 2, (sim) => {
+    const modes = ["quorum", "strict", "off"] as const;
+    const mode = pickRandom(sim.world, modes) ?? "quorum";
+    proposeAsOperator(sim, { type: "mode", mode });
+  }],
+  ["pause", 1, (sim) => {
+    proposeAsOperator(sim, { type: "pause", paused: true });
+    schedule(sim.world, randomBetween(sim.world, 500, 5000), () => {
+      proposeAsOperator(sim, { type: "pause", paused: false });
+    });
+  }],
+  ["leave", 1, (sim) => {
+    const node = anyData(sim);
+    if (!node || !isFullyReplicated(sim) || sim.nodes.size < 4) return;
+    if (node === grantedSimPrimary(sim)) return;
+    proposeAsOperator(sim, { type: "leave", id: node.id });
+    leaveWhenFree(sim, node);
+  }],
+];
+
+/** Whether a rule in force names a copy of a member. */
+export function isInAnySyncRule(sim: PgSim, member: number): boolean {
+  return committedState(sim).rules.some(({ standbys, primary }) =>
+    primary.id === member || standbys.some(({ id }) => id === member)
+  );
+}
+
+/** The member leaves the group once no rule names it, and comes back as a new one. */
+export function leaveWhenFree(sim: PgSim, node: SimPgNode): void {
+  schedule(sim.world, 500, () => {
+    if (!committedState(sim).members.get(node.id)?.leaving) return;
+    if (isInAnySyncRule(sim, node.id)) {
+      leaveWhenFree(sim, node);
+      return;
+    }
+    sim.consensus.members.delete(node.id);
+    schedule(sim.world, randomBetween(sim.world, 500, 4000), () => {
+      sim.consensus.members.add(node.id);
+    });
+  });
+}
+
+const TOTAL_WEIGHT = FAULTS.reduce((sum, [, weight]) => sum + weight, 0);
+
+/** Injects random faults until `running` is cleared. */
+export function startFaults(sim: PgSim): void {
+  const { world } = sim;
+  schedule(world, randomBetween(world, 100, 2500), () => {
+    if (!sim.running) return;
+    injectFault(sim);
+    if (chance(world, 0.25)) injectFault(sim);
+    startFaults(sim);
+  });
+}
+
+function injectFault(sim: PgSim): void {
+  let left = randomBetween(sim.world, 0, TOTAL_WEIGHT);
+  for (const [name, weight, fault] of FAULTS) {
+    left -= weight;
+    if (left > 0) continue;
+    countSimEvent(sim, `fault: ${name}`);
+    traceLine(sim.world, () => `== ${name}`);
+    fault(sim);
+    return;
+  }
+}

@@ -1,0 +1,347 @@
+import {
+  type ClusterCommand,
+  type ClusterState,
+  type CommandResult,
+  type CopyIncarnation,
+  roleName,
+} from "../../../pg/cluster/mod.ts";
+import type {
+  AgentReport,
+  DurableState,
+  Job,
+  RenderedState,
+} from "../../../pg/policy/mod.ts";
+import type { World } from "../raft/mod.ts";
+import type { PgSimNetwork } from "./net.ts";
+import type { Wal, WalRecord } from "./wal.ts";
+
+/** `synchronous_standby_names` as the server reads it. */
+export interface SyncList {
+  /** 0 for the empty list. */
+  readonly required: number;
+  readonly names: readonly string[];
+}
+
+/** A standby's `primary_conninfo`: the upstream and the application name. */
+export interface Conninfo {
+  readonly upstream: number;
+  readonly name: string;
+}
+
+/** The content of a data directory, which survives crashes. */
+export interface PgDisk {
+  kind: "empty" | "present";
+  /** Set while an unfinished job has left the directory half written. */
+  marker: "rewind" | "clone" | null;
+  systemId: string;
+  wal: Wal;
+  /** A rewound copy accepts no connections until replay reaches this LSN. */
+  consistentLsn: number;
+  /** The LSN of the shutdown checkpoint after a primary's clean shutdown. */
+  shutdownLsn: number | null;
+  /** The WAL of a wiped directory. Its server's confirmations may still be in flight. */
+  wiped: { readonly wal: Wal; readonly atMs: number } | null;
+  /** The highest timeline with a history file, from fillers or streaming. */
+  knownTimeline: number;
+  /** The configuration that the next start reads. */
+  hbaOpen: boolean;
+  conninfo: Conninfo | null;
+  syncList: string;
+  /** The password verifiers of the members' roles, by role name, as replicated through WAL. */
+  roles: ReadonlyMap<string, string>;
+}
+
+/** Returns the password verifier of a member's role. */
+export function simVerifierOf(id: number): string {
+  return `verifier of ${id}`;
+}
+
+/** Checks whether a server accepts a member's login. */
+export function acceptsMemberLogin({ disk }: SimPgNode, id: number): boolean {
+  return disk.roles.get(roleName(id)) === simVerifierOf(id);
+}
+
+/** A client's session. */
+export interface SimSession {
+  readonly client: number;
+  ended: boolean;
+}
+
+/** A commit that waits for standbys, or has stopped waiting. */
+export interface WaitingCommit {
+  readonly row: number;
+  readonly ordinal: number;
+  readonly end: number;
+  readonly session: SimSession;
+  outcome: "waits" | "acknowledged" | "warned" | "lost";
+}
+
+/** A replication connection: a walsender here, a walreceiver there. */
+export interface SimWalStream {
+  readonly standby: SimPgNode;
+  readonly standbyLife: number;
+  readonly upstream: SimPgNode;
+  readonly upstreamLife: number;
+  readonly name: string;
+  /** The number of records that the standby has received. */
+  sent: number;
+  underWay: boolean;
+  /** The flush LSN that the standby reported to the walsender. */
+  flushLsn: number;
+  /** This walsender's copy of the list. Each walsender reloads at its own time (R18). */
+  list: SyncList;
+  /** When the standby last heard from the upstream, and the reverse. */
+  heardAtMs: number;
+  repliedAtMs: number;
+  receiverEnded: boolean;
+  senderEnded: boolean;
+}
+
+/** A running server, or its orphaned backends. */
+export interface PgProcess {
+  readonly life: number;
+  readonly startedAtMs: number;
+  mode: "starting" | "standby" | "primary";
+  /** False if busy backends have outlived the postmaster (R23). */
+  hasPostmaster: boolean;
+  postmasterFrozenUntilMs: number;
+  hbaOpen: boolean;
+  conninfo: Conninfo | null;
+  list: SyncList;
+  /** The flag that the checkpointer publishes to backends. While it is false, no commit waits (T8). */
+  isListDefined: boolean;
+  checkpointerStalledUntilMs: number;
+  /** The result of pg_last_wal_receive_lsn(): null until the first stream since the start (T12). */
+  receivedLsn: number | null;
+  replayed: number;
+  replayHeldUntilMs: number;
+  receiver: SimWalStream | null;
+  retryAtMs: number;
+  heardAtMs: number;
+  readonly senders: Set<SimWalStream>;
+  readonly sessions: Set<SimSession>;
+  waiters: WaitingCommit[];
+  /** Rows that are not visible yet because their commits wait (T4). */
+  readonly hidden: Set<number>;
+  /** The epoch of the promotion; 0 for a standby, -1 for a promotion without a grant. */
+  epoch: number;
+  readCursor: number;
+  promoting: boolean;
+}
+
+/** The last report and heartbeat that an agent received from a member. */
+export interface SimReceivedReport {
+  report: AgentReport | null;
+  boot: number;
+  sequence: number;
+  reportAtMs: number;
+  heardAtMs: number;
+}
+
+/** An agent's in-memory state, which a crash loses. */
+export interface SimAgent {
+  readonly life: number;
+  readonly bootedAtMs: number;
+  isObserving: boolean;
+  isActing: boolean;
+  /** Whether a read-index has confirmed the agent's state (R15). */
+  confirmed: boolean;
+  rendered: RenderedState;
+  job: Job | null;
+  barrier: number;
+  checkpointed: number;
+  checkpointingFor: number;
+  /** The epoch of the agent's last checkpoint; 0 for none. */
+  checkpointEpoch: number;
+  mayHaveBeenEmpty: boolean;
+  rewindFailed: number;
+  failures: number;
+  failure: string;
+  failedKind: string;
+  leaderAtMs: number;
+  acknowledgedAtMs: number;
+  probeLsn: number;
+  phaseKey: string;
+  phaseSinceMs: number;
+  state: string;
+  stateSinceMs: number;
+  lostSinceMs: number | null;
+  readonly absentSinceMs: Map<number, number>;
+  sequence: number;
+  readonly heard: Map<number, SimReceivedReport>;
+  /** Raft: the applied index, the commit index, and the term that the node believes it leads. */
+  applied: number;
+  commit: number;
+  leads: number;
+  /** The entry of its own term that a leader must apply before it acts (R10). */
+  ownIndex: number;
+  leaderHint: number;
+  term: number;
+  proposing: boolean;
+  lagUntilMs: number;
+  /** The policy's last findings on this node as the leader. */
+  findings: string;
+}
+
+/** A simulated machine. */
+export interface SimPgNode {
+  readonly id: number;
+  readonly isWitness: boolean;
+  /** Whether the server's files were last written as closed. Survives an agent's restart. */
+  areFilesClosed: boolean;
+  readonly disk: PgDisk;
+  saved: DurableState;
+  slots: string[];
+  proc: PgProcess | null;
+  agent: SimAgent | null;
+  lives: number;
+  frozenUntilMs: number;
+  diskHungUntilMs: number;
+  diskFullUntilMs: number;
+  readonly clockRate: number;
+  /** The applied index that survives a crash. */
+  durableApplied: number;
+}
+
+/** A row that must survive failovers. */
+export interface GuaranteedRow {
+  readonly record: WalRecord;
+  readonly epoch: number;
+}
+
+/** The invariant checker's record of all such rows. */
+export interface PgChecks {
+  /** Rows whose commit was acknowledged to the client. */
+  readonly acknowledged: Map<number, GuaranteedRow>;
+  /** Rows that a client read on a granted primary. */
+  readonly seen: Map<number, GuaranteedRow>;
+  /** Rows whose wait was cancelled: visible, but not guaranteed (T1, R28). */
+  readonly warned: Set<number>;
+  /** The highest epoch in which a client connected. */
+  openEpoch: number;
+  openLsn: number;
+  openNode: SimPgNode | null;
+  /** The epoch of the last uncovered grant. Earlier epochs have no guarantees (R30, R31). */
+  voidBelow: number;
+}
+
+/**
+ * A model of the Raft log. Committed entries are permanent and totally ordered. Leaders change at any time, appliers
+ * lag, and deposed leaders believe that they still lead. The next leader may commit or drop their pending proposals.
+ * The real Raft code has its own simulator.
+ */
+export interface Consensus {
+  /** The initial state, then the state after each committed entry. */
+  readonly states: ClusterState[];
+  readonly results: CommandResult[];
+  readonly members: Set<number>;
+  term: number;
+  leader: number;
+  leaderGoodAtMs: number;
+  timeoutMs: number;
+  /** Proposals that a leader accepted but has not committed. The next leader may commit them. */
+  pending: SimProposal[];
+}
+
+/** An uncommitted proposal. */
+export interface SimProposal {
+  readonly command: ClusterCommand;
+  readonly term: number;
+  readonly done: (index: number) => void;
+}
+
+/** A crash that is injected in the middle of a step. */
+export interface CrashPoint {
+  readonly kind: string;
+  readonly after: number;
+  readonly strike: (node: SimPgNode) => void;
+}
+
+/** The whole state of a simulation run. */
+export interface PgSim {
+  readonly world: World;
+  readonly net: PgSimNetwork;
+  readonly nodes: Map<number, SimPgNode>;
+  readonly consensus: Consensus;
+  readonly checks: PgChecks;
+  /** The pending crash, which happens after a number of sub-actions of a given step. */
+  crashPoint: CrashPoint | null;
+  nextRow: number;
+  nextIncarnation: CopyIncarnation;
+  running: boolean;
+  /** The probability that a rewind fails midway. */
+  rewindFailure: number;
+  /** The node that is never restarted; 0 for none. */
+  gone: number;
+  readonly counts: Map<string, number>;
+}
+
+/** Increments a counter. The counters reveal a run that exercised nothing. */
+export function countSimEvent(sim: PgSim, name: string, by: number = 1): void {
+  sim.counts.set(name, (sim.counts.get(name) ?? 0) + by);
+}
+
+/** The clock of a node. */
+export function clockOf({ world }: PgSim, { clockRate }: SimPgNode): number {
+  return world.nowMs * clockRate;
+}
+
+/** Checks whether a node is frozen now. */
+export function isFrozen({ world }: PgSim, node: SimPgNode): boolean {
+  return world.nowMs < node.frozenUntilMs;
+}
+
+/** The state that an agent has applied. */
+export function appliedSimState(
+  { consensus }: PgSim,
+  agent: SimAgent,
+): ClusterState {
+  const state = consensus.states[agent.applied];
+  if (!state) throw new Error("an agent applied more than there is");
+  return state;
+}
+
+/** Returns the latest committed state, which agents may not have applied yet. */
+export function committedState({ consensus }: PgSim): ClusterState {
+  const state = consensus.states.at(-1);
+  if (!state) throw new Error("there is no state");
+  return state;
+}
+
+/** Makes a machine with an empty directory. */
+export function createSimPgNode(
+  id: number,
+  isWitness: boolean,
+  clockRate: number,
+  saved: DurableState,
+): SimPgNode {
+  return {
+    id,
+    isWitness,
+    disk: {
+      kind: "empty",
+      marker: null,
+      systemId: "",
+      wal: { records: [], tail: 0, history: [] },
+      consistentLsn: 0,
+      shutdownLsn: null,
+      wiped: null,
+      knownTimeline: 1,
+      hbaOpen: false,
+      conninfo: null,
+      syncList: "",
+      roles: new Map(),
+    },
+    saved,
+    areFilesClosed: true,
+    slots: [],
+    proc: null,
+    agent: null,
+    lives: 0,
+    frozenUntilMs: 0,
+    diskHungUntilMs: 0,
+    diskFullUntilMs: 0,
+    clockRate,
+    durableApplied: 0,
+  };
+}

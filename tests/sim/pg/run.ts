@@ -1,0 +1,284 @@
+import { NO_TAGS, requiredStandbyCount } from "../../../pg/cluster/mod.ts";
+import { EMPTY_DURABLE_STATE } from "../../../pg/policy/mod.ts";
+import {
+  chance,
+  createWorld,
+  pickRandom,
+  randomBetween,
+  runNext,
+  schedule,
+  traceLine,
+  Violation,
+} from "../raft/mod.ts";
+import { startSimAgent } from "./agent.ts";
+import { createPgChecks } from "./checks.ts";
+import { startPgSimClients } from "./clients.ts";
+import { createConsensus, superviseElections } from "./consensus.ts";
+import {
+  grantedSimPrimary,
+  isFullyReplicated,
+  isInAnySyncRule,
+  proposeAsOperator,
+  startFaults,
+} from "./faults.ts";
+import { createNet, healNet } from "./net.ts";
+import {
+  committedState,
+  countSimEvent,
+  createSimPgNode,
+  type PgSim,
+  type SimPgNode,
+} from "./node.ts";
+import { losePrimary } from "./primary_loss.ts";
+
+/** Options of {@linkcode simulatePg}. */
+export interface PgSimOptions {
+  readonly seed: number;
+  /** The virtual time with faults, excluding recovery. */
+  readonly faultsMs?: number;
+  readonly trace?: ((line: string) => void) | undefined;
+}
+
+/** The statistics of a run. */
+export interface PgSimReport {
+  readonly seed: number;
+  readonly simulatedMs: number;
+  readonly events: number;
+  readonly counts: ReadonlyMap<string, number>;
+}
+
+const FAULTS_MS = 60_000;
+/** The time within which all standbys of a healed cluster must stream. */
+const RECOVERY_MS = 60_000;
+
+/** How long the simulated operator waits before forcing a failover. */
+const OPERATOR_MS = 20_000;
+
+/** The number of data members and witnesses. */
+export interface SimTopology {
+  readonly data: number;
+  readonly witness: boolean;
+  /** @default {0} */
+  readonly moreWitnesses?: number;
+}
+
+/** Creates empty nodes and starts their agents, which bootstrap the cluster. */
+export function createPgSim(
+  seed: number,
+  shape: SimTopology | null = null,
+  trace: ((line: string) => void) | null = null,
+): PgSim {
+  const world = createWorld(seed);
+  world.trace = trace;
+  const { data, witness, moreWitnesses = 0 } = shape ??
+    pickRandom<SimTopology>(world, [
+      { data: 3, witness: false },
+      { data: 3, witness: false },
+      { data: 2, witness: true },
+      { data: 4, witness: false },
+      { data: 5, witness: false },
+    ]) ?? { data: 3, witness: false };
+  const nodes = new Map<number, SimPgNode>();
+  for (let id = 1; id <= data + moreWitnesses + (witness ? 1 : 0); id++) {
+    const rate = randomBetween(world, 0.97, 1.03);
+    nodes.set(id, createSimPgNode(id, id > data, rate, EMPTY_DURABLE_STATE));
+  }
+  const sim: PgSim = {
+    world,
+    net: createNet(world),
+    nodes,
+    consensus: createConsensus(nodes.keys()),
+    checks: createPgChecks(),
+    crashPoint: null,
+    nextRow: 1,
+    nextIncarnation: 1001,
+    running: true,
+    rewindFailure: 1 / 6,
+    gone: 0,
+    counts: new Map(),
+  };
+  for (const node of nodes.values()) startSimAgent(sim, node);
+  superviseElections(sim);
+  return sim;
+}
+
+/**
+ * Runs a cluster under faults, heals it, and checks all invariants.
+ *
+ * @param options The seed and duration.
+ * @returns The run's statistics.
+ * @throws {Violation} When an invariant is violated.
+ */
+export function simulatePg(options: PgSimOptions): PgSimReport {
+  const { seed, faultsMs = FAULTS_MS, trace = null } = options;
+  const sim = createPgSim(seed, null, trace);
+  const { world } = sim;
+  startPgSimClients(sim, 3 + Math.floor(randomBetween(world, 0, 4)));
+  if (chance(world, 0.8)) runUntil(sim, 8000, () => isFullyReplicated(sim));
+  startFaults(sim);
+  runUntil(sim, faultsMs, () => false);
+  sim.running = false;
+  healPgSim(sim);
+  if (chance(world, 0.5)) {
+    losePrimary(sim, (ms, holds) => runUntil(sim, ms, holds));
+  }
+  checkPgRecovery(sim);
+  return {
+    seed,
+    simulatedMs: world.nowMs,
+    events: world.ran,
+    counts: sim.counts,
+  };
+}
+
+/** Advances time until a condition holds. Returns false on timeout. */
+export function runUntil(
+  { world }: PgSim,
+  ms: number,
+  holds: () => boolean,
+): boolean {
+  const endMs = world.nowMs + ms;
+  while (world.nowMs < endMs && runNext(world)) if (holds()) return true;
+  return false;
+}
+
+/** Removes all faults, and undoes the operator's pause, tags and mode `off`. */
+export function healPgSim(sim: PgSim): void {
+  traceLine(sim.world, () => "== the faults end");
+  const { world, net, nodes, consensus } = sim;
+  sim.crashPoint = null;
+  const healedAtMs = world.nowMs;
+  healNet(net);
+  for (const node of nodes.values()) {
+    node.frozenUntilMs = 0;
+    node.diskHungUntilMs = 0;
+    node.diskFullUntilMs = 0;
+    if (node.agent) node.agent.lagUntilMs = 0;
+    if (node.proc) {
+      node.proc.postmasterFrozenUntilMs = 0;
+      node.proc.replayHeldUntilMs = 0;
+      node.proc.checkpointerStalledUntilMs = 0;
+    }
+  }
+  const again = (): void => {
+    const state = committedState(sim);
+    for (const node of nodes.values()) {
+      startSimAgent(sim, node);
+      // A leaving member finishes leaving, then rejoins as a new member.
+      if (!state.members.get(node.id)?.leaving) consensus.members.add(node.id);
+      else if (!isInAnySyncRule(sim, node.id)) {
+        consensus.members.delete(node.id);
+      }
+    }
+    if (state.mode === "off") {
+      proposeAsOperator(sim, { type: "mode", mode: "quorum" });
+    }
+    if (state.paused) proposeAsOperator(sim, { type: "pause", paused: false });
+    for (const { id, tags } of state.members.values()) {
+      if (tags.nofailover || tags.nosync || tags.cascadeFrom !== null) {
+        proposeAsOperator(sim, { type: "tags", id, tags: NO_TAGS });
+      }
+    }
+    // The operator forces a failover if a manual promotion ruined the last usable copy, or a sync rule relied only on
+    // a wiped copy (R31).
+    const { phase } = state;
+    const isSpoilt = sim.counts.has("promotions without a grant");
+    const isLate = world.nowMs > healedAtMs + OPERATOR_MS;
+    if (
+      phase.kind === "sealing" && isLate && (isSpoilt || isOnlyOneLost(sim))
+    ) {
+      const { epoch } = phase;
+      proposeAsOperator(sim, {
+        type: "force",
+        epoch,
+        target: null,
+        atMs: world.nowMs,
+      });
+    }
+    schedule(world, 300, again);
+  };
+  again();
+}
+
+/** Checks whether a primary with k = 0 has lost its data directory. */
+function isOnlyOneLost(sim: PgSim): boolean {
+  return committedState(sim).rules.some(({ primary, required }) =>
+    required === 0 && sim.nodes.get(primary.id)?.disk.kind === "empty"
+  );
+}
+
+/** Checks that a healed cluster recovers fully and accepts writes in time. */
+export function checkPgRecovery(sim: PgSim): void {
+  const before = sim.counts.get("acknowledged") ?? 0;
+  const isWritten = (): boolean =>
+    (sim.counts.get("acknowledged") ?? 0) > before;
+  let nextLookMs = 0;
+  const isDone = runUntil(sim, RECOVERY_MS, () => {
+    if (sim.world.nowMs < nextLookMs) return false;
+    nextLookMs = sim.world.nowMs + 50;
+    return isWritten() && isFullyReplicated(sim) && isComplete(sim);
+  });
+  if (!isDone && isLeftToAdoption(sim)) {
+    countSimEvent(sim, "left to adoption");
+    return;
+  }
+  if (!isDone) {
+    throw new Violation(
+      `Healed, but after ${RECOVERY_MS} ms not everybody streams: ${
+        describe(sim)
+      }`,
+    );
+  }
+}
+
+/** Checks whether manual promotions ruined every copy, directly or by streaming, so that forcing cannot help. */
+function isLeftToAdoption(sim: PgSim): boolean {
+  const { phase } = committedState(sim);
+  const leader = sim.nodes.get(sim.consensus.leader);
+  return sim.counts.has("promotions without a grant") &&
+    phase.kind === "sealing" && phase.attempt.kind === "forced" &&
+    leader?.agent?.findings === "No sealed member has valid data";
+}
+
+function isComplete(sim: PgSim): boolean {
+  const { members, rules } = committedState(sim);
+  const data = [...sim.nodes.values()].filter(({ isWitness }) => !isWitness);
+  return members.size === data.length &&
+    [...members.values()].every(({ counted, leaving }) =>
+      counted && !leaving
+    ) && rules.length === 1 &&
+    rules[0]?.required === requiredStandbyCount(committedState(sim)) &&
+    rules[0].standbys.length === data.length - 1 &&
+    grantedSimPrimary(sim)?.proc?.hbaOpen === true;
+}
+
+function describe(sim: PgSim): string {
+  const { phase, rules, members } = committedState(sim);
+  const nodes = [...sim.nodes.values()].map(({ id, saved, disk, proc }) =>
+    `${id}: ${JSON.stringify(saved)} ${disk.marker ?? disk.kind} ${
+      proc?.mode ?? "stopped"
+    } conninfo=${JSON.stringify(proc?.conninfo)} receiver=${
+      Boolean(proc?.receiver)
+    } ${disk.wal.records.length - (proc?.replayed ?? 0)} to replay, end ${
+      disk.wal.records.at(-1)?.end
+    }, timelines ${
+      disk.wal.history.map(({ timeline, lsn }) => `${timeline}@${lsn}`).slice(
+        -4,
+      )
+    }`
+  );
+  const leader = sim.nodes.get(sim.consensus.leader);
+  return [
+    JSON.stringify(phase),
+    leader?.agent?.findings ?? "nobody leads",
+    JSON.stringify(rules),
+    JSON.stringify(
+      [...members.values()].map(({ id, incarnation, counted, leaving, tags }) =>
+        `${id}/${incarnation} ${counted ? "counted" : ""} ${
+          leaving ? "leaving" : ""
+        }${tags.nofailover ? " nofailover" : ""}`
+      ),
+    ),
+    ...nodes,
+  ].join("\n  ");
+}

@@ -1,0 +1,282 @@
+import { PLACEHOLDER_LIST } from "../../../pg/cluster/mod.ts";
+import { chance, randomBetween, traceLine } from "../raft/mod.ts";
+import { checkStart } from "./checks_local.ts";
+import {
+  countSimEvent,
+  type PgProcess,
+  type PgSim,
+  type SimPgNode,
+  type SimWalStream,
+} from "./node.ts";
+import { scheduleInServer } from "./process.ts";
+import {
+  endReceiver,
+  endSender,
+  sendPendingWal,
+  tryConnect,
+} from "./streaming.ts";
+import { endAfter, timelineOf, writeWalRecord } from "./wal.ts";
+import { endAllCommitWaits, parseSimSyncList } from "./waits.ts";
+
+/** The interval of a server's background work. */
+const TICK_MS = 20;
+
+/** Starts a postmaster, always as a standby (R25). */
+export function startSimServer(sim: PgSim, node: SimPgNode): PgProcess {
+  const { world } = sim;
+  const { disk } = node;
+  checkStart(sim, node);
+  node.lives += 1;
+  disk.wal.tail = 0;
+  const list = parseSimSyncList(disk.syncList);
+  const proc: PgProcess = {
+    life: node.lives,
+    startedAtMs: world.nowMs,
+    mode: "starting",
+    hasPostmaster: true,
+    postmasterFrozenUntilMs: 0,
+    hbaOpen: disk.hbaOpen,
+    conninfo: disk.conninfo,
+    list,
+    isListDefined: list.required > 0,
+    checkpointerStalledUntilMs: 0,
+    receivedLsn: null,
+    replayed: Math.floor(
+      disk.wal.records.length * randomBetween(world, 0.6, 1),
+    ),
+    replayHeldUntilMs: 0,
+    receiver: null,
+    retryAtMs: 0,
+    heardAtMs: world.nowMs,
+    senders: new Set(),
+    sessions: new Set(),
+    waiters: [],
+    hidden: new Set(),
+    epoch: 0,
+    readCursor: 0,
+    promoting: false,
+  };
+  node.proc = proc;
+  disk.shutdownLsn = null;
+  countSimEvent(sim, "starts");
+  traceLine(world, () => `${node.id} PostgreSQL starts`);
+  recoverSoon(sim, node, proc, randomBetween(world, 10, 150));
+  tick(sim, node, proc);
+  return proc;
+}
+
+/** Hot standby starts once the copy is consistent. After a rewind, that needs WAL from the source. */
+function recoverSoon(
+  sim: PgSim,
+  node: SimPgNode,
+  proc: PgProcess,
+  delayMs: number,
+): void {
+  scheduleInServer(sim, node, proc, delayMs, () => {
+    if (proc.mode !== "starting") return;
+    const { wal, consistentLsn } = node.disk;
+    if (endAfter(wal, proc.replayed) >= consistentLsn) proc.mode = "standby";
+    else recoverSoon(sim, node, proc, TICK_MS);
+  });
+}
+
+function tick(sim: PgSim, node: SimPgNode, proc: PgProcess): void {
+  scheduleInServer(sim, node, proc, TICK_MS, () => {
+    replay(sim, node, proc);
+    if (proc.mode !== "starting" || proc.conninfo) tryConnect(sim, node, proc);
+    for (const stream of proc.senders) {
+      const silentMs = sim.world.nowMs - stream.repliedAtMs;
+      if (silentMs > 4000) endSender(stream);
+    }
+    sendPendingWal(sim, proc);
+    tick(sim, node, proc);
+  });
+}
+
+function replay(
+  { world }: PgSim,
+  { disk }: SimPgNode,
+  proc: PgProcess,
+): void {
+  if (proc.mode === "primary") {
+    proc.replayed = disk.wal.records.length;
+    return;
+  }
+  if (world.nowMs < proc.replayHeldUntilMs) return;
+  const left = disk.wal.records.length - proc.replayed;
+  const whole = chance(world, 0.7);
+  proc.replayed += whole ? left : Math.floor(left * randomBetween(world, 0, 1));
+}
+
+/** Kills all processes of the server. */
+export function killServer(sim: PgSim, node: SimPgNode): void {
+  const { proc } = node;
+  if (!proc) return;
+  traceLine(sim.world, () => `${node.id} PostgreSQL is gone (${proc.mode})`);
+  endAllCommitWaits(proc, "lost");
+  for (const session of proc.sessions) session.ended = true;
+  proc.sessions.clear();
+  dropStreams(sim, proc);
+  proc.hasPostmaster = false;
+  node.proc = null;
+}
+
+/** Kills the postmaster but leaves busy backends running (R23). */
+export function orphanServer(sim: PgSim, node: SimPgNode): void {
+  const { proc } = node;
+  if (!proc?.hasPostmaster) return;
+  traceLine(
+    sim.world,
+    () => `${node.id} the postmaster is gone, backends are left`,
+  );
+  endAllCommitWaits(proc, "lost");
+  for (const session of proc.sessions) session.ended = true;
+  proc.sessions.clear();
+  dropStreams(sim, proc);
+  proc.hasPostmaster = false;
+}
+
+function dropStreams(sim: PgSim, proc: PgProcess): void {
+  if (proc.receiver) endReceiver(sim, proc.receiver);
+  for (const stream of proc.senders) endSender(stream);
+}
+
+/** Rewrites the files that the next start reads, for a closed standby without upstream. */
+export function renderClosed(node: SimPgNode): void {
+  const { disk } = node;
+  node.areFilesClosed = true;
+  disk.hbaOpen = false;
+  disk.conninfo = null;
+  disk.syncList = PLACEHOLDER_LIST;
+}
+
+/** Reloads the configuration. Each process applies it after its own delay. */
+export function reloadSimServer(sim: PgSim, node: SimPgNode): void {
+  const { proc, disk } = node;
+  if (!proc?.hasPostmaster) return;
+  const { world } = sim;
+  const frozenMs = Math.max(0, proc.postmasterFrozenUntilMs - world.nowMs);
+  scheduleInServer(
+    sim,
+    node,
+    proc,
+    frozenMs + randomBetween(world, 0.2, 6),
+    () => {
+      // A running primary can be open while its file is closed for the next start (R25). See `setHba`.
+      if (proc.mode !== "primary") proc.hbaOpen = disk.hbaOpen;
+      proc.list = parseSimSyncList(disk.syncList);
+      if (proc.list.required === 0) {
+        endAllCommitWaits(
+          proc,
+          "acknowledged",
+          sim,
+          node,
+        );
+      }
+      takeConninfo(sim, node, proc);
+      for (const stream of proc.senders) {
+        reloadWalsender(
+          sim,
+          node,
+          proc,
+          stream,
+        );
+      }
+      publishListDefined(sim, node, proc);
+    },
+  );
+}
+
+function takeConninfo(sim: PgSim, node: SimPgNode, proc: PgProcess): void {
+  const { disk: { conninfo } } = node;
+  const same = proc.conninfo?.upstream === conninfo?.upstream &&
+    proc.conninfo?.name === conninfo?.name;
+  proc.conninfo = conninfo;
+  const { receiver } = proc;
+  if (same || !receiver) return;
+  // The walreceiver exits after a delay, and keeps confirming commits until then (T13).
+  scheduleInServer(sim, node, proc, randomBetween(sim.world, 0.5, 50), () => {
+    endReceiver(sim, receiver);
+  });
+}
+
+function reloadWalsender(
+  sim: PgSim,
+  node: SimPgNode,
+  proc: PgProcess,
+  stream: SimWalStream,
+): void {
+  const tardy = chance(sim.world, 0.1);
+  const delayMs = randomBetween(sim.world, 0.2, tardy ? 300 : 10);
+  scheduleInServer(sim, node, proc, delayMs, () => {
+    stream.list = proc.list;
+  });
+}
+
+/** The checkpointer publishes whether a list is set. A busy checkpointer does so late (T8). */
+function publishListDefined(
+  sim: PgSim,
+  node: SimPgNode,
+  proc: PgProcess,
+): void {
+  const { world } = sim;
+  const stallMs = Math.max(0, proc.checkpointerStalledUntilMs - world.nowMs);
+  scheduleInServer(
+    sim,
+    node,
+    proc,
+    stallMs + randomBetween(world, 0.2, 8),
+    () => {
+      proc.isListDefined = proc.list.required > 0;
+    },
+  );
+}
+
+/** Opens or closes the server to new clients. Existing sessions stay. */
+export function setHba(sim: PgSim, node: SimPgNode, isOpen: boolean): void {
+  const { proc, disk } = node;
+  if (!proc?.hasPostmaster) return;
+  node.areFilesClosed = !isOpen;
+  disk.hbaOpen = isOpen && proc.mode !== "primary";
+  const frozenMs = Math.max(0, proc.postmasterFrozenUntilMs - sim.world.nowMs);
+  scheduleInServer(
+    sim,
+    node,
+    proc,
+    frozenMs + randomBetween(sim.world, 0.2, 5),
+    () => {
+      proc.hbaOpen = isOpen;
+    },
+  );
+}
+
+/** Promotes a standby, and returns its new timeline. */
+export function promoteSimServer(
+  sim: PgSim,
+  node: SimPgNode,
+  proc: PgProcess,
+  { epoch, timeline }: { readonly epoch: number; readonly timeline: number },
+): number {
+  const { wal } = node.disk;
+  if (proc.receiver) endReceiver(sim, proc.receiver);
+  proc.conninfo = null;
+  wal.tail = 0;
+  const next = Math.max(
+    timeline,
+    timelineOf(wal) + 1,
+    node.disk.knownTimeline + 1,
+  );
+  node.disk.knownTimeline = next;
+  proc.mode = "primary";
+  proc.epoch = epoch;
+  proc.replayed = wal.records.length;
+  writeWalRecord(wal, { kind: "switch", epoch, bytes: 40, timeline: next });
+  proc.replayed = wal.records.length;
+  countSimEvent(sim, epoch > 0 ? "promotions" : "promotions without a grant");
+  traceLine(
+    sim.world,
+    () => `${node.id} promotes to timeline ${next} (${epoch})`,
+  );
+  sendPendingWal(sim, proc);
+  return next;
+}

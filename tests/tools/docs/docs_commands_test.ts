@@ -1,0 +1,82 @@
+import { assertEquals, assertMatch } from "@std/assert";
+import { globSync } from "node:fs";
+import { join } from "node:path";
+import { withCtlReference } from "../../kits/cli/reference_kit.ts";
+import { findUnknownUsage } from "../../kits/cli/usage_kit.ts";
+import { docBlocks, REPOSITORY_ROOT } from "../../kits/docs/mod.ts";
+import { parseApiExamples } from "./api_reference/markdown.ts";
+
+const find = (pattern: string): string[] =>
+  globSync(pattern, { cwd: REPOSITORY_ROOT });
+const read = (path: string): string =>
+  Deno.readTextFileSync(join(REPOSITORY_ROOT, path));
+
+const PAGES = ["README.md", ...find("docs/**/*.md")];
+const SHELLS = ["sh", "bash", "shell", "console"];
+const TESTS = [...find("{tests,testing}/**/*.ts"), ...find("*/**/*_test.ts")]
+  .map(read).join("\n");
+
+function blockProblems(page: string): string[] {
+  const names = docBlocks(page).filter(({ language }) =>
+    SHELLS.includes(language)
+  ).map(({ name }) => name);
+  const named = names.filter((name) => name !== "");
+  // The API's examples are recorded from real calls.
+  const recorded = page === "docs/api.md"
+    ? parseApiExamples(read(page)).length
+    : 0;
+  const unnamed = names.length - named.length - recorded;
+  return [
+    ...unnamed > 0 ? [`${page}: blocks without a name: ${unnamed}`] : [],
+    ...named.flatMap((name, at) => {
+      const reference = `${page}#${name}`;
+      if (named.indexOf(name) < at) return [`${reference}: the name is taken`];
+      return TESTS.includes(`"${reference}"`) ? [] : [`${reference}: no test`];
+    }),
+  ];
+}
+
+/** Checks the code spans that start with `pgraft`, and such commands in shell blocks. */
+function usageProblems(markdown: string): string[] {
+  const parts = markdown.split(/^ *```/m);
+  const spans = parts.filter((_, at) => at % 2 === 0).join("").split("`")
+    .filter((_, at) => at % 2 === 1);
+  const lines = parts.filter((part) => /^sh\b/.test(part)).join("").replaceAll(
+    "\\\n",
+    "",
+  ).split("\n");
+  return [...spans, ...lines].flatMap((text) => {
+    const command = /^ *pgraft\s+([a-z-][^|<>&;#…]*)/.exec(text)?.[1];
+    if (command === undefined) return [];
+    const words = command.replaceAll(/'[^']*'|"[^"]*"|\$\([^)]*\)?/g, "TEXT")
+      .match(/[^\s[\]]+/g);
+    const problem = findUnknownUsage(words ?? []);
+    return problem === null ? [] : [`${text}: ${problem}`];
+  });
+}
+
+Deno.test("every shell block of the documentation has a name that a test refers to", () => {
+  assertEquals(PAGES.flatMap(blockProblems), []);
+});
+
+Deno.test("every pgraft command and flag that the documentation names exists", () => {
+  const problems = PAGES.flatMap((page) =>
+    usageProblems(read(page)).map((problem) => `${page}: ${problem}`)
+  );
+  assertEquals(problems, []);
+});
+
+Deno.test("an unknown command, option or setting in a page is found", () => {
+  for (
+    const markdown of [
+      "Run `pgraft ctl\nnonsense`.",
+      "`a` and `pgraft ctl status [--nonsense]`",
+      "`pgraft serve --node-id 1 --nonsense=2`",
+      "```sh name\npgraft stop \\\n  --nonsense\n```",
+    ]
+  ) assertMatch(usageProblems(markdown).join(), /There is no \w+ \W+nonsense/);
+});
+
+Deno.test("docs/ctl.md shows the current help (deno task docs ctl writes it)", () => {
+  assertEquals(read("docs/ctl.md"), withCtlReference(read("docs/ctl.md")));
+});

@@ -1,0 +1,90 @@
+import { assertEquals } from "@std/assert";
+import { join } from "node:path";
+import { docBlock, REPOSITORY_ROOT } from "../../../kits/docs/mod.ts";
+import { ALERT_CASES, CASE_MINUTES, type CaseSeries } from "./alert_cases.ts";
+import { ALERT_RULES } from "./alerts.ts";
+import { definedMetrics, metricsOf, monitoringFiles } from "./generate.ts";
+import { DASHBOARD_ROWS } from "./panels.ts";
+import { hasPrometheus, outputOfScript } from "./programs.ts";
+
+Deno.test("the rules, the dashboard and docs/monitoring.md are current (deno task docs monitoring writes them)", async () => {
+  for (const [path, text] of await monitoringFiles()) {
+    assertEquals(await Deno.readTextFile(path), text, path);
+  }
+});
+
+Deno.test("alerts and panels use only metrics that a node defines", () => {
+  const known = new Set(definedMetrics().map(({ name }) => name));
+  const used = [...ALERT_RULES, ...Object.values(DASHBOARD_ROWS).flat()]
+    .flatMap(({ expr }) => metricsOf(expr));
+  assertEquals(used.filter((name) => !known.has(name)), []);
+});
+
+Deno.test("every alert has a test case", () => {
+  assertEquals(
+    new Set(ALERT_CASES.map(({ alert }) => alert)),
+    new Set(ALERT_RULES.map(({ name }) => name)),
+  );
+});
+
+function inputSeries(job: string, series: CaseSeries): object[] {
+  return Object.entries(series).map(([selector, values]) => {
+    const [name, labels = ""] = selector.split(/[{}]/);
+    const instance = labels.includes("instance=") ? "" : 'instance="a",';
+    const runs = typeof values === "number" ? `${values}+0x` : values;
+    return {
+      series: `${name}{job="${job}",${instance}${labels}}`,
+      values: `${runs}${CASE_MINUTES}`,
+    };
+  });
+}
+
+/** Each case is a cluster of its own in one database, which also shows that the rules keep clusters apart. */
+function promtoolTests(): object[] {
+  const cases = ALERT_CASES.flatMap(({ alert, fires, quiet }, at) =>
+    [{}, ...quiet].map((change, variant) => ({
+      alert,
+      job: `pgraft_${at}_${variant}`,
+      series: { ...fires, ...change },
+      value: variant === 0 ? 1 : 0,
+    }))
+  );
+  // That alert is about all jobs.
+  const groups = Map.groupBy(
+    cases,
+    ({ alert, job }) => alert === "PgraftNotScraped" ? job : "",
+  );
+  return [...groups.values()].map((group) => ({
+    interval: "1m",
+    input_series: group.flatMap(({ job, series }) => inputSeries(job, series)),
+    promql_expr_test: group.map(({ alert, job, value }) => ({
+      expr:
+        `count(ALERTS{alertname="${alert}",alertstate="firing",job=~"${job}|"}) or vector(0)`,
+      eval_time: `${CASE_MINUTES}m`,
+      exp_samples: [{ labels: "{}", value }],
+    })),
+  }));
+}
+
+Deno.test({
+  name:
+    "each alert fires on its condition, and not next to it (needs promtool)",
+  ignore: !hasPrometheus(),
+  async fn(): Promise<void> {
+    await outputOfScript(docBlock("docs/monitoring.md#check"));
+    const directory = await Deno.makeTempDir();
+    try {
+      const suite = {
+        rule_files: [join(REPOSITORY_ROOT, "deploy/prometheus/rules.yml")],
+        evaluation_interval: "5m",
+        tests: promtoolTests(),
+      };
+      await Deno.writeTextFile(join(directory, "suite"), JSON.stringify(suite));
+      await outputOfScript(
+        `cd '${directory}'; TMPDIR=$PWD promtool test rules suite`,
+      );
+    } finally {
+      await Deno.remove(directory, { recursive: true });
+    }
+  },
+});
