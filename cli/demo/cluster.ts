@@ -105,6 +105,7 @@ function configOf(
     `listen = 127.0.0.1:${ports.postgres}`,
     ...account === null ? [] : [`os_user = ${account.name}`],
     "on_stop = stop",
+    "public_socket = false",
     "[postgresql.parameters]",
     "shared_buffers = 32MB",
     "[postgresql.hba]",

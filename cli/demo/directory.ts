@@ -6,8 +6,6 @@ import { processesUsing, processStartTime } from "./processes.ts";
 const PREFIX = "pgraft-demo-";
 /** Holds the PID and start time of the process that owns the directory. */
 const OWNER_FILE = "demo.pid";
-/** Where servers put the socket that psql tries by default. */
-export const PUBLIC_SOCKETS = "/var/run/postgresql";
 const END_TIMEOUT_MS = 10_000;
 const POLL_MS = 20;
 
@@ -67,24 +65,6 @@ export async function removeStaleDemos(
   return swept;
 }
 
-/** Removes the sockets that killed servers left in the shared socket directory. */
-async function removeSockets(root: string): Promise<void> {
-  try {
-    for await (const { name } of Deno.readDir(PUBLIC_SOCKETS)) {
-      if (!name.endsWith(".lock")) continue;
-      const lock = join(PUBLIC_SOCKETS, name);
-      const text = await Deno.readTextFile(lock);
-      if (!text.includes(`${root}/`)) continue;
-      await Deno.remove(lock);
-      await Deno.remove(lock.slice(0, -".lock".length));
-    }
-  } catch (error) {
-    const isGone = error instanceof Deno.errors.NotFound ||
-      error instanceof Deno.errors.PermissionDenied;
-    if (!isGone) throw error;
-  }
-}
-
 /**
  * Kills every process of a demo and removes its directory.
  *
@@ -93,7 +73,6 @@ async function removeSockets(root: string): Promise<void> {
  */
 export async function removeDemoDirectory(root: string): Promise<void> {
   await killDemoProcesses(root);
-  await removeSockets(root);
   await Deno.remove(root, { recursive: true });
 }
 

@@ -81,6 +81,7 @@ data_dir = ${join(directory, "pg")}
 listen = ${host}:${STAND_PORTS.postgres}
 ${account ? `os_user = ${account.name}` : ""}
 on_stop = stop
+public_socket = false
 [postgresql.parameters]
 shared_buffers = 32MB
 max_wal_size = 128MB

@@ -1,8 +1,6 @@
 import { join } from "node:path";
-import { runSystemProgram } from "./system.ts";
 import { collectLogTails } from "../demo/cluster.ts";
 import {
-  canChange,
   messageOf,
   type OsAccount,
   pollUntil,
@@ -15,11 +13,7 @@ import {
   type DemoTarget,
   openDemoConnection,
 } from "../demo/connection.ts";
-import {
-  createDemoDirectory,
-  PUBLIC_SOCKETS,
-  removeStaleDemos,
-} from "../demo/directory.ts";
+import { createDemoDirectory, removeStaleDemos } from "../demo/directory.ts";
 import { findDemoPrograms } from "../demo/session.ts";
 import {
   STAND_TABLE,
@@ -216,21 +210,6 @@ async function formCluster(
   return roles;
 }
 
-async function hidePublicSockets(): Promise<void> {
-  // All nodes have one port, so none may put its socket where the machine's own PostgreSQL does.
-  if (canChange(PUBLIC_SOCKETS)) {
-    await runSystemProgram(
-      "mount",
-      "-t",
-      "tmpfs",
-      "-o",
-      "ro,mode=555",
-      "none",
-      PUBLIC_SOCKETS,
-    );
-  }
-}
-
 /** Starts a cluster with its clients, and waits until it is healthy. The process must have a private network. */
 export async function startStand(options: StandOptions): Promise<Stand> {
   const { layout, say, signal, program, onAcknowledged = () => {} } = options;
@@ -250,7 +229,6 @@ export async function startStand(options: StandOptions): Promise<Stand> {
   const ids = layout.raftPorts.map((_, at) => at + 1);
   await say(`Starting ${ids.length} nodes with ${words}, in ${root}`);
   const network = stack.use(await startStandNetwork(ids, layout.network));
-  await hidePublicSockets();
   const shared = await makeSharedFiles(root, postgres.account);
   const backups = options.hasBackups ? shared : null;
   const machines: StandMachine[] = [];

@@ -138,7 +138,9 @@ export async function prepareInstanceContext(
     runDir,
     socketDirs: [
       socketDir,
-      ...canChange(PUBLIC_SOCKET_DIR) ? [PUBLIC_SOCKET_DIR] : [],
+      ...options.hasPublicSocket && canChange(PUBLIC_SOCKET_DIR)
+        ? [PUBLIC_SOCKET_DIR]
+        : [],
     ],
     passFile: join(runDir, "passfile"),
     login: { user: options.replicationUser },

@@ -24,6 +24,8 @@ export interface InstanceOptions {
   readonly dataDir: string;
   /** pgraft's own directory for this instance; it is made if missing. */
   readonly runDir: string;
+  /** Whether to add a socket in the system's directory, if this user may write there. */
+  readonly hasPublicSocket?: boolean;
   /** Where PostgreSQL listens. */
   readonly listen: HostPort;
   /** The role that pgraft works as, over the local socket. */

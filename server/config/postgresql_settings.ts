@@ -97,6 +97,13 @@ export const POSTGRESQL_SETTINGS = {
     default: "10s",
     help: "How long that program may take before it is killed",
   }),
+  publicSocket: defineSetting({
+    key: "public_socket",
+    type: BOOLEAN_TYPE,
+    default: "true",
+    help:
+      "Whether PostgreSQL also has a socket in /var/run/postgresql, where psql looks by default",
+  }),
   superuser: defineSetting({
     key: "superuser",
     type: USER_TYPE,

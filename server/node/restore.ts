@@ -31,6 +31,7 @@ import type { NodeConfig } from "../config/mod.ts";
 import { instanceOptions, resolveNodeBinaries } from "../postgres/mod.ts";
 import { lockLocalNode } from "./local_node.ts";
 import { markRestored } from "./restored_node.ts";
+import { tryToRenewCertificate } from "./upkeep.ts";
 
 const PROBE_TIMEOUT_MS = 2000;
 const ROOM_INTERVAL_MS = 5000;
@@ -87,6 +88,9 @@ async function prepare(
     ...config,
     postgresql: { ...postgresql, version },
   }, () => Deno.mkdir(node.dataDir, { recursive: true, mode: 0o700 }));
+  // After pgraft init the certificate is in the data directory, which the operator has just moved away.
+  const unrenewed = await tryToRenewCertificate(config);
+  if (unrenewed !== null) onProgress(unrenewed);
   const instance = createInstance(
     instanceOptions(config, {
       binaries,

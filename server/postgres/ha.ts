@@ -46,8 +46,9 @@ import { type PolicyLoop, startPolicyLoop } from "./policy_loop.ts";
 import { createProposer, type Proposer } from "./proposer.ts";
 import { createRoleHook, type RoleHook } from "./role_hook.ts";
 
-/** How long PostgreSQL may run without its agent (R7, R8). */
-const AGENT_GRACE_MS = 3000;
+/** PostgreSQL may run without its agent for so many election timeouts, and at least this long (R7, R8). */
+const AGENT_GRACE_TIMEOUTS = 3;
+const MIN_AGENT_GRACE_MS = 3000;
 /** The name of the download that a node without pg_basebackup requests from a peer. */
 export const BACKUP_DOWNLOAD = "backup";
 /** A backup source that is silent for this long counts as frozen or dead. */
@@ -282,7 +283,9 @@ export async function startHa(options: HaOptions): Promise<HighAvailability> {
       get electionTimeoutMs(): number {
         return electionTimeoutMs();
       },
-      agentGraceMs: AGENT_GRACE_MS,
+      get agentGraceMs(): number {
+        return agentGraceMs(electionTimeoutMs());
+      },
       maximumLagBytes: config.cluster.maximumLagBytes,
       adopts: config.cluster.adopt,
     },
@@ -386,7 +389,9 @@ async function beginAgent(
     get electionTimeoutMs(): number {
       return options.electionTimeoutMs();
     },
-    agentGraceMs: AGENT_GRACE_MS,
+    get agentGraceMs(): number {
+      return agentGraceMs(options.electionTimeoutMs());
+    },
     clock,
     random: systemRandom(),
     log: (level, message, fields) => LOG[level](message, fields),
@@ -481,4 +486,9 @@ function encodeReport(report: AgentReport): Uint8Array {
 /** No validation: peers are authenticated and share a protocol version. */
 function decodeReport(data: Uint8Array): AgentReport {
   return JSON.parse(new TextDecoder().decode(data));
+}
+
+/** An operator who makes the cluster patient with a slow machine also gives its agent more time to restart. */
+function agentGraceMs(electionTimeoutMs: number): number {
+  return Math.max(MIN_AGENT_GRACE_MS, AGENT_GRACE_TIMEOUTS * electionTimeoutMs);
 }

@@ -24,6 +24,7 @@ export function instanceOptions(
     dataDir: postgresql.dataDir,
     runDir: join(node.dataDir, "run"),
     listen: postgresql.listen,
+    hasPublicSocket: postgresql.publicSocket,
     clusterName: cluster.name,
     serverLog: {
       maxBytes: postgresql.serverLogSize,

@@ -1,4 +1,4 @@
-// The order of events in a move, with fake servers. tests/cluster/postgres/sessions_test.ts has real ones.
+// The order of events in a move, with fake servers. tests/cluster/router/sessions.ts has real ones.
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import { formatLsn, pollUntil, systemClock } from "../../base/mod.ts";
 import type { RouterStage } from "../../pg/policy/mod.ts";

@@ -126,7 +126,10 @@ export async function measureArchiving(
   interrupted: Promise<never>,
 ): Promise<void> {
   await using target = await makeTestTarget();
-  await using cluster = await startPgCluster({ parameters: STEADY_PARAMETERS });
+  await using cluster = await startPgCluster({
+    isHandWritten: true,
+    parameters: STEADY_PARAMETERS,
+  });
   const race = <T>(work: Promise<T>): Promise<T> =>
     Promise.race([interrupted, work]);
   const { primary } = await cluster.settled();

@@ -89,8 +89,8 @@ function pgraftTool(cluster: PgCluster): Tool {
   };
 }
 
-async function baseBackupTools({ port }: PgNode): Promise<Tool[]> {
-  const program = await findProgram("pg_basebackup");
+function baseBackupTools({ port }: PgNode): Tool[] {
+  const program = findProgram("pg_basebackup");
   const backup = (...words: string[]): Tool["backup"] => ({ scratch }) =>
     runAsNodeUser(
       program,
@@ -196,6 +196,7 @@ export async function measureBackupRates(
     : null;
   if (!other) await printToTerminal("Left out: pgbackrest is not on PATH\n");
   await using cluster = await startPgCluster({
+    isHandWritten: true,
     size: 1,
     hba: [REPLICATION_RULE],
     flags: {
@@ -211,7 +212,7 @@ export async function measureBackupRates(
   const node = cluster.node(1);
   const timings = [
     pgraftTool(cluster),
-    ...await baseBackupTools(node),
+    ...baseBackupTools(node),
     ...other ? [await pgBackRestTool(other, node)] : [],
   ]
     .map((tool): Timings => ({ tool, backup: [], restore: [] }));

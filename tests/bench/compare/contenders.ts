@@ -57,7 +57,11 @@ export const CONTENDERS: readonly Contender[] = [
 async function startPgraft(binDir: string): Promise<ComparedCluster> {
   // The other tools do not raise their priority either.
   const flags = { "postgresql-bin-dir": binDir, "node-nice": "0" };
-  const cluster = await startPgCluster({ flags, areServices: true });
+  const cluster = await startPgCluster({
+    isHandWritten: true,
+    flags,
+    areServices: true,
+  });
   return {
     ...cluster,
     settled: () =>

@@ -1,6 +1,7 @@
 import { setTimeout as delay } from "node:timers/promises";
 import { present } from "../../../base/mod.ts";
 import {
+  IMPATIENT,
   LEDGER_TABLE,
   type LedgerRow,
   signalPid,
@@ -56,6 +57,7 @@ export async function measureComparedRound(
     `drop table if exists ${LEDGER_TABLE}; create table ${LEDGER_TABLE} (writer int, number int)`,
   );
   await using ledger = startLedger({
+    ...IMPATIENT,
     hosts: cluster.nodes.map(({ port }) => ({ host: "127.0.0.1", port })),
     writers: 1,
     everyMs: WRITE_EVERY_MS,

@@ -10,6 +10,7 @@ import { endAllIn } from "../../kits/postgres/cluster.ts";
 import { findProgram } from "../../kits/postgres/fault_kit.ts";
 import {
   connectPostgres,
+  IMPATIENT,
   LEDGER_TABLE,
   pidsInDirectory,
   signalPid,
@@ -69,7 +70,7 @@ async function startServers(
   root: string,
   ports: readonly number[],
 ): Promise<WireConnection[]> {
-  const control = await findProgram("pg_ctl");
+  const control = findProgram("pg_ctl");
   const sessions: WireConnection[] = [];
   for (const [at, port] of ports.entries()) {
     const dataDir = join(root, `server${at}`);
@@ -99,7 +100,12 @@ async function failOverByHand(root: string): Promise<number> {
   );
   await old.query(`create table ${LEDGER_TABLE} (writer int, number int)`);
   const hosts = ports.map((port) => ({ host: HOST, port }));
-  await using ledger = startLedger({ hosts, writers: 1, everyMs: 1 });
+  await using ledger = startLedger({
+    ...IMPATIENT,
+    hosts,
+    writers: 1,
+    everyMs: 1,
+  });
   await ledger.untilAcknowledged(FIRST_ROWS);
   const doomed = pidsInDirectory(join(root, "server0"));
   const startMs = performance.now();
@@ -132,7 +138,7 @@ export async function measureFloor(
     await giveToNodes(root);
     const template = join(root, "template");
     await runAsNodeUser(
-      await findProgram("initdb"),
+      findProgram("initdb"),
       "-D",
       template,
       "-U",

@@ -9,6 +9,7 @@ import { parseArgs } from "@std/cli";
 import { until } from "../../kits/nodes/mod.ts";
 import {
   checkLedger,
+  IMPATIENT,
   type Ledger,
   type PgCluster,
   type RecordView,
@@ -232,7 +233,12 @@ async function runClass(
   const { primary } = await cluster.settled();
   await primary.query("truncate ledger");
   const hosts = router ? cluster.routers() : cluster.hosts();
-  await using ledger = startLedger({ hosts, writers: 1, everyMs: 1 });
+  await using ledger = startLedger({
+    ...IMPATIENT,
+    hosts,
+    writers: 1,
+    everyMs: 1,
+  });
   const measured: Measured[] = [];
   for (let at = 0; at < rounds; at++) {
     const round = await beginRound(cluster, ledger, placement);
@@ -310,6 +316,7 @@ async function measureSize(
   );
   if (wanted.length === 0) return [];
   await using cluster = await startPgCluster({
+    isHandWritten: true,
     size,
     areServices: true,
     witness: size === 2,

@@ -50,7 +50,10 @@ export async function comparePgbench(
   options: PgbenchOptions,
   interrupted: Promise<never>,
 ): Promise<void> {
-  await using cluster = await startPgCluster({ parameters: STEADY_PARAMETERS });
+  await using cluster = await startPgCluster({
+    isHandWritten: true,
+    parameters: STEADY_PARAMETERS,
+  });
   await Promise.race([interrupted, compare(cluster, options)]);
 }
 

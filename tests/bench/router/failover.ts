@@ -1,6 +1,7 @@
 import { until } from "../../kits/nodes/mod.ts";
 import {
   checkLedger,
+  IMPATIENT,
   type Ledger,
   type PgCluster,
   type PrimaryEpoch,
@@ -93,6 +94,7 @@ export async function measureFailover(
   const { rounds, writers } = options;
   await printToTerminal(tableHead(COLUMNS));
   await using ledger = startLedger({
+    ...IMPATIENT,
     hosts: cluster.routers(),
     writers,
     everyMs: REST_MS,

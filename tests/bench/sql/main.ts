@@ -118,6 +118,10 @@ async function run(pg: PgCluster): Promise<void> {
 }
 
 await withPgCluster(
-  { extension: true, parameters: { max_connections: "200" } },
+  {
+    isHandWritten: true,
+    extension: true,
+    parameters: { max_connections: "200" },
+  },
   run,
 );

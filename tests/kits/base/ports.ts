@@ -7,12 +7,13 @@ import {
 
 /** An allocated port still looks free until it is used. This set prevents allocating it twice. */
 const handedOut = new Set<number>();
-const MAX_HANDED_OUT = (HIGHEST_FREE_PORT - LOWEST_FREE_PORT) / 4;
 
-/** The variable with the test runner's lane. Lane 0 uses even ports and lane 1 odd ports, so they never collide. */
+/** The variable with the test runner's lane, as in `2/4`. Each lane has ports of its own, so they never collide. */
 export const LANE_VARIABLE = "TEST_LANE";
 
-const LANE = Number(Deno.env.get(LANE_VARIABLE) ?? 0);
+const [LANE = 0, LANES = 1] = (Deno.env.get(LANE_VARIABLE) ?? "0/1").split("/")
+  .map(Number);
+const MAX_HANDED_OUT = (HIGHEST_FREE_PORT - LOWEST_FREE_PORT) / LANES / 2;
 
 /**
  * Finds free ports on loopback, skipping those that this process has recently allocated.
@@ -24,7 +25,7 @@ const LANE = Number(Deno.env.get(LANE_VARIABLE) ?? 0);
 export function allocatePorts(count: number): number[] {
   if (handedOut.size + count > MAX_HANDED_OUT) handedOut.clear();
   const ports = freePorts(count, {
-    isTaken: (port) => port % 2 !== LANE || handedOut.has(port),
+    isTaken: (port) => port % LANES !== LANE || handedOut.has(port),
   });
   for (const port of ports) handedOut.add(port);
   return ports;

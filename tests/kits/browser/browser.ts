@@ -16,6 +16,8 @@ const FLAGS = [
   "--disable-component-update",
   "--disable-extensions",
   "--no-first-run",
+  // Each test cluster has an authority of its own.
+  "--ignore-certificate-errors",
   "--no-proxy-server",
   "--hide-scrollbars",
   // Nothing leaves this machine, also not the browser's own calls.
@@ -38,7 +40,8 @@ export function hasChromium(): boolean {
 /** Starts Chromium without a screen. */
 export async function startBrowser(): Promise<Browser> {
   await using stack = new AsyncDisposableStack();
-  const home = await Deno.makeTempDir({ prefix: "pgraft-browser-" });
+  // The path of a socket in there must stay short.
+  const home = await Deno.makeTempDir({ prefix: "b" });
   stack.defer(() => Deno.remove(home, { recursive: true }));
   const port = freePort();
   const process = stack.use(startProcess({

@@ -12,11 +12,6 @@ export const LAPTOP: ScreenOptions = {
 /** A small phone's. */
 export const PHONE: ScreenOptions = { width: 360, height: 740, scheme: "dark" };
 
-/** With a browser beside it, a cluster on a small machine needs patience. */
-export const PATIENT_FLAGS: Readonly<Record<string, string>> = {
-  "raft-election-timeout": "3000",
-};
-
 /** Opens a node's page with its token, and waits for the picture. */
 export async function openPageOf(
   browser: Browser,
@@ -24,7 +19,7 @@ export async function openPageOf(
 ): Promise<BrowserTab> {
   const tab = await browser.openTab();
   await tab.setScreen(LAPTOP);
-  await tab.goTo(`http://${agent.api}/#token=${agent.token}`);
+  await tab.goTo(`${agent.client.url}/#token=${agent.token}`);
   await tab.untilText(".node", "Primary");
   return tab;
 }

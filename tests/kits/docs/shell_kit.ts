@@ -1,6 +1,7 @@
 import { assertEquals } from "@std/assert";
 import type { ClusterNode } from "../nodes/mod.ts";
 import { RUN_PGRAFT } from "../nodes/program.ts";
+import { TEST_PASSWORD } from "../postgres/wire.ts";
 
 const SCRIPT_TIMEOUT_MS = 600_000;
 
@@ -30,7 +31,7 @@ export async function runBesideNode(
     `pgraft() { if [ "$1" = ctl ]; then ${program} "$@" ${api}; else ${program} "$@" ${settings}; fi; }`;
   const ended = await new Deno.Command("sh", {
     args: ["-ec", 'exec 2>&1; eval "$SCRIPT"'],
-    env: { SCRIPT: `${pgraft}\n${script}` },
+    env: { PGPASSWORD: TEST_PASSWORD, SCRIPT: `${pgraft}\n${script}` },
     signal: AbortSignal.timeout(SCRIPT_TIMEOUT_MS),
   }).output();
   const text = new TextDecoder().decode(ended.stdout);

@@ -60,8 +60,12 @@ export interface Written {
 
 /** A client for one node's HTTP API. */
 export interface NodeClient extends Disposable {
-  /** Calls the global `fetch` with the token added. Use it for streams. */
+  /** The API's origin, such as `https://127.0.0.1:8008`. */
+  readonly url: string;
+  /** Calls `fetch` with the token added. Use it for streams. */
   fetch(path: string, init?: RequestInit): Promise<Response>;
+  /** Calls `fetch` without the token. */
+  fetchAsStranger(path: string, init?: RequestInit): Promise<Response>;
   /** Sends a request. The result's value is the parsed JSON body, or else the text. */
   request(
     method: string,
@@ -100,6 +104,8 @@ export interface NodeClient extends Disposable {
 export interface NodeClientOptions {
   /** The node's HTTP interface, as `host:port`. */
   readonly api: string;
+  /** The certificate of the API's authority, PEM. Without one the client speaks plain HTTP. */
+  readonly ca?: string;
   /**
    * The bearer token. Required except for open routes.
    *
@@ -124,15 +130,21 @@ const OUTCOME_UNKNOWN = new Set([500, 502, 504]);
  * @returns The client. The caller must dispose of it.
  */
 export function createNodeClient(options: NodeClientOptions): NodeClient {
-  const { api, token, timeoutMs = DEFAULT_TIMEOUT_MS } = options;
+  const { api, token, ca, timeoutMs = DEFAULT_TIMEOUT_MS } = options;
+  const url = `${ca === undefined ? "http" : "https"}://${api}`;
+  const trust = ca === undefined ? {} : { caCerts: [ca] };
+  // A pool of their own: `mayBeOpen` must know of every connection in the other.
+  const streams = Deno.createHttpClient(trust);
+  const fetchAsStranger: NodeClient["fetch"] = (path, init) =>
+    fetch(`${url}${path}`, { ...init, client: streams });
   const line: Line = {
-    http: Deno.createHttpClient({}),
+    http: Deno.createHttpClient(trust),
     headers: token === undefined ? {} : { authorization: `Bearer ${token}` },
     mayBeOpen: false,
   };
 
   const request: NodeClient["request"] = (method, path, body, own) =>
-    send(line, `http://${api}${path}`, method, body, { timeoutMs, ...own });
+    send(line, `${url}${path}`, method, body, { timeoutMs, ...own });
 
   async function read(
     path: string,
@@ -146,12 +158,14 @@ export function createNodeClient(options: NodeClientOptions): NodeClient {
   }
 
   return {
+    url,
+    fetchAsStranger,
     fetch: (path, init = {}) => {
       const headers = new Headers(init.headers);
       for (const [name, value] of Object.entries(line.headers)) {
         headers.set(name, value);
       }
-      return fetch(`http://${api}${path}`, { ...init, headers });
+      return fetchAsStranger(path, { ...init, headers });
     },
     request,
     get: (key, options) => read(pathOf(key), options),
@@ -182,7 +196,10 @@ export function createNodeClient(options: NodeClientOptions): NodeClient {
         ? numberIn(memberOf(answer.value, "raft"), "leader_id")
         : 0;
     },
-    [Symbol.dispose]: () => line.http.close(),
+    [Symbol.dispose]: () => {
+      line.http.close();
+      streams.close();
+    },
   };
 }
 

@@ -1,19 +1,32 @@
 import { RUN_PGRAFT } from "./program.ts";
 import { present } from "../../../base/mod.ts";
-import { join, resolve } from "node:path";
+import { assert, assertStringIncludes } from "@std/assert";
+import { dirname, join, resolve } from "node:path";
 import { createNodeClient, type NodeClient } from "./client.ts";
 import { diagnoseProcesses } from "./diagnose.ts";
 import type { Host } from "./network.ts";
-import { allocatePorts } from "../base/ports.ts";
+import { allocatePorts, LANE_VARIABLE } from "../base/ports.ts";
 import { type ManagedProcess, startProcess } from "./process.ts";
 import { until, UNTIL_TIMEOUT_MS } from "./until.ts";
-import { giveToNodes } from "./user.ts";
+import { joinTokensIn } from "./init_kit.ts";
+import { giveToNodes, nodeUser } from "./user.ts";
 
 const HOST = "127.0.0.1";
-const PROBE_TIMEOUT_MS = 1000;
+const PROBE_TIMEOUT_MS = 3000;
+/**
+ * Linux shares the processors between sessions first. In one session with the test, nodes at their high priority would
+ * starve it and each node that starts. The test runner ends what an interrupted test leaves.
+ */
+const IS_IN_LANE = Deno.env.has(LANE_VARIABLE);
 
 /** Options for {@linkcode startCluster}. */
 export interface ClusterOptions {
+  /**
+   * Sets the nodes up with `pgraft init`, with TLS and join tokens. `edit` changes the first node's file.
+   *
+   * @default {every setting is a flag of serve, and there is no TLS}
+   */
+  readonly init?: { edit(text: string): string };
   /**
    * The number of initial members.
    *
@@ -98,21 +111,16 @@ export interface NodeLocation {
   readonly api: string;
   /** The admin token for the API. */
   readonly token: string;
-  /** The data directory. Tests may create sibling directories. */
+  /** The data directory. */
   readonly directory: string;
+  /** The configuration file, if the node has one. */
+  readonly configFile: string;
+  /** The file with the cluster's secret. */
+  readonly secretFile: string;
 }
 
 /** A node of a test cluster. */
-export interface ClusterNode {
-  readonly id: number;
-  /** The API listen address, as `host:port`. */
-  readonly api: string;
-  /** The Raft listen address, as `host:port`. */
-  readonly raft: string;
-  /** The admin token for the API. */
-  readonly token: string;
-  /** The data directory, kept across restarts. */
-  readonly directory: string;
+export interface ClusterNode extends NodeLocation {
   /** A client for the node's API. */
   readonly client: NodeClient;
   /** Returns the current process. */
@@ -146,6 +154,8 @@ export interface NodeCluster extends AsyncDisposable {
    * omits a flag.
    */
   add(id: number, flags: Readonly<Record<string, string | null>>): ClusterNode;
+  /** Like `add`, but the node is set up as the first ones were. With `init` it must be the next that the cluster counts. */
+  join(id: number): Promise<ClusterNode>;
   /** Returns the nodes whose processes run and are not frozen. */
   up(): ClusterNode[];
   /** Waits until every node that is up is ready. */
@@ -179,13 +189,14 @@ export async function startCluster(
       await Deno.writeTextFile(path, crypto.randomUUID(), { mode: 0o600 });
     }
     await options.prepare?.(root);
-    if (options.isRoots) {
+    if (options.isRoots || options.init) {
       await Deno.chmod(root, 0o755);
       for (const path of [secretIn(root), tokenIn(root)]) {
         await giveToNodes(path);
       }
     } else await giveToNodes(root);
-    nodes.push(...await createNodes(root, options));
+    if (options.init) await initNodes(nodes, root, options);
+    else nodes.push(...await createNodes(root, options));
     await cluster.ready(options.readyTimeoutMs);
     return cluster;
   } catch (error) {
@@ -225,13 +236,33 @@ function createCluster(
   options: ClusterOptions,
 ): NodeCluster {
   const up = (): ClusterNode[] => nodes.filter((node) => node.isUp());
+  const add: NodeCluster["add"] = (id, flags) => {
+    const place = placeOf(root, options, id);
+    const own = { ...options.init && tlsFlags(root, place), ...flags };
+    const node = createNode(
+      place,
+      wordsOf(root, options, place, own),
+      authorityOf(root, options),
+    );
+    nodes.push(node);
+    return node;
+  };
   return {
     nodes,
     node: (id) => present(nodes.find((node) => node.id === id), `node ${id}`),
-    add: (id, flags) => {
-      const [raft = 0, api = 0] = allocatePorts(2);
-      const place = placeOf(root, options, id, raft, api);
-      const node = createNode(place, wordsOf(root, options, place, flags));
+    add,
+    join: async (id) => {
+      if (!options.init) {
+        return add(id, {
+          "cluster-join": up().map(({ raft }) => raft).join(","),
+        });
+      }
+      const node = await initJoiningNode(
+        root,
+        options,
+        id,
+        await createJoinToken(up()),
+      );
       nodes.push(node);
       return node;
     },
@@ -270,15 +301,9 @@ async function createNodes(
   root: string,
   options: ClusterOptions,
 ): Promise<ClusterNode[]> {
-  const size = options.size ?? 3;
-  const ports = allocatePorts(2 * size);
   const places = Array.from(
-    { length: size },
-    (_, at) =>
-      placeOf(
-        ...[root, options, at + 1] as const,
-        ...[ports[2 * at] ?? 0, ports[2 * at + 1] ?? 0] as const,
-      ),
+    { length: options.size ?? 3 },
+    (_, at) => placeOf(root, options, at + 1),
   );
   const members = places.map(({ id, raft }) => `${id}@${raft}`).join(",");
   const planned = places.map((place) => ({
@@ -288,24 +313,139 @@ async function createNodes(
   for (const { words } of planned) {
     await options.beforeStart?.(words.slice(words.indexOf("serve") + 1));
   }
-  return planned.map(({ place, words }) => createNode(place, words));
+  return planned.map(({ place, words }) => createNode(place, words, null));
+}
+
+/** Does what docs/init.md says. Each node starts as soon as it is set up. */
+async function initNodes(
+  nodes: ClusterNode[],
+  root: string,
+  options: ClusterOptions,
+): Promise<void> {
+  const place = placeOf(root, options, 1);
+  const printed = joinTokensIn(await runInit(root, options, place, []));
+  const text = await Deno.readTextFile(place.configFile);
+  await Deno.writeTextFile(place.configFile, options.init?.edit(text) ?? text);
+  const first = await serveInitialized(root, options, place);
+  nodes.push(first);
+  await first.ready(options.readyTimeoutMs);
+  for (let id = 2; id <= (options.size ?? 3); id++) {
+    const token = printed.shift() ?? await createJoinToken([first]);
+    nodes.push(await initJoiningNode(root, options, id, token));
+  }
+}
+
+async function initJoiningNode(
+  root: string,
+  options: ClusterOptions,
+  id: number,
+  token: string,
+): Promise<ClusterNode> {
+  const place = placeOf(root, options, id);
+  assertStringIncludes(
+    await runInit(root, options, place, ["--join", token]),
+    `for node ${id} of`,
+  );
+  return await serveInitialized(root, options, place);
+}
+
+function createJoinToken(members: readonly ClusterNode[]): Promise<string> {
+  const { client } = present(members[0], "a running member");
+  return until(
+    async () =>
+      joinTokensIn(
+        JSON.stringify(await client.request("POST", "/v1/join-tokens", {})),
+      )[0] ?? null,
+    { what: "a member makes a join token" },
+  );
+}
+
+/** Runs `pgraft init` and returns its output. */
+async function runInit(
+  root: string,
+  options: ClusterOptions,
+  place: NodeLocation,
+  words: readonly string[],
+): Promise<string> {
+  const [command = "", ...args] = [
+    ...programOf(options),
+    ...[
+      "init",
+      "--yes",
+      "--address",
+      HOST,
+      "--dir",
+      dirname(place.configFile),
+      ...words,
+    ],
+    ...flagsOf({
+      "postgresql-os-user": nodeUser()?.name ?? null,
+      ...settingsOf(root, options, place),
+    }),
+  ];
+  await using init = startProcess({ name: "init", command, args });
+  assert((await init.ended).success, init.output());
+  return init.output();
+}
+
+async function serveInitialized(
+  root: string,
+  options: ClusterOptions,
+  place: NodeLocation,
+): Promise<ClusterNode> {
+  const flags = [`--config=${place.configFile}`];
+  await options.beforeStart?.(flags);
+  return createNode(
+    place,
+    [...launcherOf(options, place), "serve", ...flags],
+    authorityOf(root, options),
+  );
+}
+
+/** The directory that `pgraft init` writes for a node. */
+function initDirectory(root: string, id: number): string {
+  return join(root, `node${id}`);
+}
+
+function authorityOf(root: string, { init }: ClusterOptions): string | null {
+  return init
+    ? Deno.readTextFileSync(join(initDirectory(root, 1), "ca.crt"))
+    : null;
+}
+
+/** What a node needs to join a cluster of `pgraft init` with the secret instead of a token. */
+function tlsFlags(
+  root: string,
+  { directory }: NodeLocation,
+): Record<string, string> {
+  const first = initDirectory(root, 1);
+  return {
+    "cluster-secret-file": join(first, "secret"),
+    "raft-tls-ca-key": join(first, "ca.key"),
+    ...Object.fromEntries(["raft", "api"].flatMap((section) => [
+      [`${section}-tls-ca`, join(first, "ca.crt")],
+      [`${section}-tls-key`, join(first, "node.key")],
+      [`${section}-tls-cert`, join(directory, "node.crt")],
+    ])),
+  };
 }
 
 function placeOf(
   root: string,
-  { hosts }: ClusterOptions,
+  { hosts, init }: ClusterOptions,
   id: number,
-  raft: number,
-  api: number,
 ): NodeLocation {
-  const host = hosts?.[id - 1];
-  const address = host?.address ?? HOST;
+  const [raft, api] = allocatePorts(2);
+  const address = hosts?.[id - 1]?.address ?? HOST;
+  const own = initDirectory(root, id);
   return {
     id,
     raft: `${address}:${raft}`,
     api: `${address}:${api}`,
     token: Deno.readTextFileSync(tokenIn(root)),
-    directory: join(root, `node${id}`),
+    directory: init ? join(own, "data") : own,
+    configFile: join(init ? own : root, "pgraft.conf"),
+    secretFile: secretIn(init ? own : root),
   };
 }
 
@@ -324,23 +464,45 @@ function wordsOf(
   own: Readonly<Record<string, string | null>>,
 ): string[] {
   return [
-    ...options.hosts?.[place.id - 1]?.enter ?? [],
-    ...options.areServices ? ["setsid"] : [],
-    ...options.command ?? [Deno.execPath(), ...RUN_PGRAFT],
+    ...launcherOf(options, place),
     "serve",
     ...flagsOf({
       "node-id": String(place.id),
-      "node-data-dir": place.directory,
       "cluster-secret-file": secretIn(root),
-      "raft-listen": place.raft,
-      "api-listen": place.api,
-      "postgresql-managed": "false",
-      "api-token-file": tokenIn(root),
-      ...options.flags,
-      ...options.ownFlags?.(place),
+      ...settingsOf(root, options, place),
       ...own,
     }),
   ];
+}
+
+function programOf({ command }: ClusterOptions): readonly string[] {
+  return command ?? [Deno.execPath(), ...RUN_PGRAFT];
+}
+
+/** The words before `serve`. */
+function launcherOf(options: ClusterOptions, { id }: NodeLocation): string[] {
+  return [
+    ...options.hosts?.[id - 1]?.enter ?? [],
+    ...options.areServices || IS_IN_LANE ? ["setsid"] : [],
+    ...programOf(options),
+  ];
+}
+
+/** The settings that both `serve` and `init` take as flags. */
+function settingsOf(
+  root: string,
+  options: ClusterOptions,
+  place: NodeLocation,
+): Record<string, string> {
+  return {
+    "node-data-dir": place.directory,
+    "raft-listen": place.raft,
+    "api-listen": place.api,
+    "postgresql-managed": "false",
+    "api-token-file": tokenIn(root),
+    ...options.flags,
+    ...options.ownFlags?.(place),
+  };
 }
 
 function flagsOf(flags: Readonly<Record<string, string | null>>): string[] {
@@ -352,9 +514,14 @@ function flagsOf(flags: Readonly<Record<string, string | null>>): string[] {
 function createNode(
   place: NodeLocation,
   words: readonly string[],
+  ca: string | null,
 ): ClusterNode {
   const name = `node ${place.id}`;
-  const client = createNodeClient({ api: place.api, token: place.token });
+  const client = createNodeClient({
+    api: place.api,
+    token: place.token,
+    ...ca === null ? {} : { ca },
+  });
   const start = (): ManagedProcess => {
     const [command = "", ...args] = words;
     return startProcess({ name, command, args });

@@ -1,11 +1,12 @@
+import type { NodeClient } from "./client.ts";
+
 /** How long a process has to answer. */
 const ANSWER_TIMEOUT_MS = 1000;
 
 /** A process with an API. */
 interface Examined {
   readonly id: number;
-  /** `host:port` of the API. */
-  readonly api: string;
+  readonly client: NodeClient;
   process(): { readonly pid: number };
 }
 
@@ -20,7 +21,7 @@ export async function diagnoseProcesses(
 ): Promise<string> {
   const lines = await Promise.all(nodes.map(async (node) => {
     const { pid } = node.process();
-    const answer = await answerOf(node.api);
+    const answer = await answerOf(node.client);
     const threads = answer === null ? `; ${await threadsOf(pid)}` : "";
     const what = answer === null ? "does not answer" : `answers ${answer}`;
     return `node ${node.id} (process ${pid}) ${what}${threads}\n`;
@@ -28,9 +29,9 @@ export async function diagnoseProcesses(
   return lines.join("");
 }
 
-async function answerOf(api: string): Promise<number | null> {
+async function answerOf(client: NodeClient): Promise<number | null> {
   try {
-    const response = await fetch(`http://${api}/livez`, {
+    const response = await client.fetch("/livez", {
       signal: AbortSignal.timeout(ANSWER_TIMEOUT_MS),
     });
     await response.body?.cancel();

@@ -44,6 +44,7 @@ function createMachine(directory: string): InitMachine {
     ...names.map((name, at) => `--${name} 127.0.0.1:${ports[at]}`),
     ...user ? [`--postgresql-os-user ${user.name}`] : [],
     "--bridge-create-extension false",
+    "--postgresql-public-socket false",
   ].join(" ");
   return {
     directory,
@@ -108,5 +109,5 @@ export async function openInitShell(): Promise<InitShell> {
 
 /** Finds the join tokens in a command's output. */
 export function joinTokensIn(output: string): string[] {
-  return output.match(/pgraft_join_\S+/g) ?? [];
+  return output.match(/pgraft_join_[^\s"]+/g) ?? [];
 }

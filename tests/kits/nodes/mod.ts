@@ -40,4 +40,3 @@ export {
 export { BUNDLE_VARIABLE, RUN_PGRAFT } from "./program.ts";
 export { until, UNTIL_TIMEOUT_MS, type UntilOptions } from "./until.ts";
 export { giveToNodes, nodeUser } from "./user.ts";
-export { type RecordedWait, WAITS_VARIABLE } from "./waits.ts";

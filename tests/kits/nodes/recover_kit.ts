@@ -1,5 +1,4 @@
 import { assert } from "@std/assert";
-import { join } from "node:path";
 import type { ClusterNode } from "./mod.ts";
 
 /** The exit code and the output of a command. */
@@ -36,10 +35,13 @@ export async function localCommandOf(node: ClusterNode): Promise<LocalCommand> {
   };
 }
 
-/** Writes the cluster's current secret to the nodes' shared `secret_file`, as docs/security.md describes. */
-export async function handOutSecret(member: ClusterNode): Promise<void> {
+/** Writes the cluster's current secret to a node's `secret_file`, as docs/security.md describes. */
+export async function handOutSecret(
+  member: ClusterNode,
+  to = member,
+): Promise<void> {
   const answer = await member.client.request("GET", "/v1/secret");
   assert(answer.kind === "ok", JSON.stringify(answer));
   const { secret } = answer.value as { readonly secret: string };
-  await Deno.writeTextFile(join(member.directory, "..", "secret"), secret);
+  await Deno.writeTextFile(to.secretFile, secret);
 }

@@ -1,5 +1,4 @@
 import { messageOf } from "../../../base/mod.ts";
-import { noteWait } from "./waits.ts";
 
 /** The default timeout. It is generous so that tests also pass on a busy machine. */
 export const UNTIL_TIMEOUT_MS = 60_000;
@@ -50,18 +49,14 @@ export async function until<T>(
 ): Promise<T> {
   const { what, timeoutMs = UNTIL_TIMEOUT_MS, vain = () => null } = options;
   const { longestPauseMs = LONGEST_PAUSE_MS } = options;
-  const startMs = performance.now();
-  const deadlineMs = startMs + timeoutMs;
+  const deadlineMs = performance.now() + timeoutMs;
   let last: unknown = null;
   for (let pauseMs = FIRST_PAUSE_MS;; pauseMs *= 1.5) {
     const stop = vain();
     if (stop !== null) throw stop;
     try {
       const found = await look();
-      if (found !== null) {
-        noteWait(what, performance.now() - startMs);
-        return found;
-      }
+      if (found !== null) return found;
       last = null;
     } catch (error) {
       last = error;

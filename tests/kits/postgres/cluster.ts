@@ -1,10 +1,11 @@
-import { join } from "node:path";
+import { dirname, join } from "node:path";
 import { present } from "../../../base/mod.ts";
 import { installExtensionFiles } from "../../../server/postgres/mod.ts";
 import {
   allocatePorts,
   type ClusterNode,
   type ClusterOptions,
+  giveToNodes,
   type NodeCluster,
   startCluster,
   until,
@@ -20,10 +21,17 @@ import {
   readHistory,
   type RecordView,
 } from "./views.ts";
-import type { WireAddress } from "./wire.ts";
+import { TEST_PASSWORD, trustAuthority, type WireAddress } from "./wire.ts";
 
 /** Options for {@linkcode startPgCluster}. */
 export interface PgClusterOptions extends Pick<ClusterOptions, "beforeStart"> {
+  /**
+   * Whether the nodes get their settings by hand, without TLS, and trust all loopback clients. Only for tests of such
+   * clusters, and for benchmarks that compare with programs that are set up so.
+   *
+   * @default {false: `pgraft init` sets them up, and clients log in over TLS with a password}
+   */
+  readonly isHandWritten?: boolean;
   /**
    * The number of initial members with PostgreSQL.
    *
@@ -55,7 +63,7 @@ export interface PgClusterOptions extends Pick<ClusterOptions, "beforeStart"> {
    */
   readonly parameters?: Readonly<Record<string, string>>;
   /**
-   * pg_hba.conf rules to put before the rule that trusts all loopback clients.
+   * pg_hba.conf rules to put before the rule for all clients.
    *
    * @default {[]}
    */
@@ -68,7 +76,7 @@ export interface PgClusterOptions extends Pick<ClusterOptions, "beforeStart"> {
   readonly directory?: string;
   /**
    * Whether to use the layout of a service in `/var/lib`: only root can create and replace a node's directory, which
-   * contains PostgreSQL's data directory.
+   * contains PostgreSQL's data directory. A cluster of `pgraft init` always has it.
    *
    * @default {false: the directories are siblings, owned by the nodes' user}
    */
@@ -119,9 +127,9 @@ export interface PgCluster extends AsyncDisposable {
   readonly cluster: NodeCluster;
   /** The cluster's root directory. */
   readonly root: string;
-  /** Returns the PostgreSQL addresses, in node order. */
+  /** Returns the PostgreSQL addresses for the application's user, in node order. */
   hosts(): WireAddress[];
-  /** Returns the routers' read-write addresses, in node order. */
+  /** Returns the routers' read-write addresses for that user, in node order. */
   routers(): WireAddress[];
   /** Returns a node. */
   node(id: number): PgNode;
@@ -142,7 +150,7 @@ export interface PgCluster extends AsyncDisposable {
   /** Moves Raft's leadership to a node. */
   lead(node: ClusterNode): Promise<void>;
   /** Starts another node with PostgreSQL, which joins the cluster, and adds it to `nodes`. */
-  add(id: number): PgNode;
+  add(id: number): Promise<PgNode>;
   /** Removes a standby from the cluster and kills it. */
   remove(node: PgNode): Promise<void>;
   /** Returns the logs of the nodes and their PostgreSQL servers. */
@@ -164,7 +172,10 @@ export const SHARE_DIRECTORIES: readonly string[] = [14, 15, 16, 17, 18, 19]
   .map((
     major,
   ) => `/usr/share/postgresql/${major}`);
-const HBA = "host all all 127.0.0.1/32 trust";
+const HAND_WRITTEN =
+  "[postgresql.hba]\nclients1 = host all all 127.0.0.1/32 trust\n";
+/** The user that `pgraft init` makes. */
+const APP_USER = "app";
 
 /**
  * Starts nodes with PostgreSQL, and waits until all standbys stream.
@@ -181,23 +192,31 @@ export async function startPgCluster(
   );
   const places = new Map<number, PgLocation>();
   let top = "";
+  const { isHandWritten = false } = options;
+  const edit = (text: string): string => editConfiguration(text, options);
   const cluster = await startCluster({
     size: size + (options.witness ? 1 : 0),
     ...startOf(options),
+    ...isHandWritten ? {} : { init: { edit } },
     flags: {
       "bridge-create-extension": String(options.extension ?? false),
+      "postgresql-public-socket": "false",
       ...options.flags,
     },
-    ownFlags: ({ id, directory }) => {
+    ownFlags: ({ id, directory, configFile }) => {
       const port = ports.get(id);
       if (port === undefined) return {};
-      const dataDir = options.isRoots
+      const dataDir = options.isRoots || !isHandWritten
         ? join(directory, "pg")
         : `${directory}.pg`;
       const [readWrite = 0, readOnly = 0] = allocatePorts(2);
       places.set(id, { port, dataDir, router: { readWrite, readOnly } });
       return {
-        "config": join(top, "pgraft.conf"),
+        ...isHandWritten
+          ? { config: configFile }
+          : id === 1
+          ? passwordFlags(top, options)
+          : {},
         "postgresql-managed": "true",
         "postgresql-data-dir": dataDir,
         "postgresql-listen": `${HOST}:${port}`,
@@ -211,30 +230,37 @@ export async function startPgCluster(
       top = root;
       // PostgreSQL's user must be able to traverse the directory.
       await Deno.chmod(root, 0o755);
-      await Deno.writeTextFile(
-        join(root, "pgraft.conf"),
-        configurationOf(options),
-      );
+      if (isHandWritten) {
+        await Deno.writeTextFile(join(root, "pgraft.conf"), edit(HAND_WRITTEN));
+      } else {
+        await Deno.writeTextFile(join(root, "password"), TEST_PASSWORD, {
+          mode: 0o600,
+        });
+        await giveToNodes(join(root, "password"));
+      }
       if (options.extension) await putExtensionFiles();
       await options.prepare?.(root);
     },
     clear: endAllIn,
   });
+  if (!isHandWritten) {
+    trustAuthority(await Deno.readTextFile(authorityFileOf(cluster.node(1))));
+  }
   const nodes = [...places].map(([id, place]) =>
     createPgNode(cluster.node(id), place)
   );
-  const made = createPgCluster(cluster, nodes, top, (id) => {
+  const user = isHandWritten ? "postgres" : APP_USER;
+  const made = createPgCluster(cluster, nodes, top, user, async (id) => {
     const [port = 0] = allocatePorts(1);
     ports.set(id, port);
-    const peers = cluster.up().map(({ raft }) => raft).join(",");
-    const agent = cluster.add(id, { "cluster-join": peers });
+    const agent = await cluster.join(id);
     return createPgNode(agent, present(places.get(id), "its place"));
   });
   if (options.settle === false) return made;
   try {
     const { primary } = await made.settled();
     await primary.query(
-      `create table ${LEDGER_TABLE} (writer int, number int)`,
+      `create table ${LEDGER_TABLE} (writer int, number int); grant all on ${LEDGER_TABLE} to ${user}`,
     );
     return made;
   } catch (error) {
@@ -265,6 +291,11 @@ export async function withPgCluster<T>(
   }
 }
 
+/** The `ca.crt` of a node that `pgraft init` has set up. */
+export function authorityFileOf({ configFile }: ClusterNode): string {
+  return join(dirname(configFile), "ca.crt");
+}
+
 /** Returns the options that do not depend on PostgreSQL. */
 function startOf(options: PgClusterOptions): ClusterOptions {
   const { directory, command, readyTimeoutMs, beforeStart } = options;
@@ -278,20 +309,33 @@ function startOf(options: PgClusterOptions): ClusterOptions {
   };
 }
 
-function configurationOf(
+/** Puts the test's pg_hba rules first, and adds its parameters. */
+function editConfiguration(
+  text: string,
   { parameters = {}, hba = [] }: PgClusterOptions,
 ): string {
+  const title = "[postgresql.hba]\n";
+  const rules = hba.map((rule, at) => `rule${at} = ${rule}\n`).join("");
   const lines = Object.entries(parameters).map(([name, value]) =>
-    `${name} = ${value}`
+    `${name} = ${value}\n`
+  ).join("");
+  return `${
+    text.replace(title, () => title + rules)
+  }[postgresql.parameters]\n${lines}`;
+}
+
+/** Gives the superuser and the application's user the password that the clients of the tests know. */
+function passwordFlags(
+  root: string,
+  { flags }: PgClusterOptions,
+): Record<string, string> {
+  const names = [
+    "postgresql-superuser-password-file",
+    "postgresql-first-user-password-file",
+  ];
+  return Object.fromEntries(
+    names.map((name) => [name, flags?.[name] ?? join(root, "password")]),
   );
-  return [
-    "[postgresql.hba]",
-    ...hba.map((rule, at) => `rule${at} = ${rule}`),
-    `tests = ${HBA}`,
-    "[postgresql.parameters]",
-    ...lines,
-    "",
-  ].join("\n");
 }
 
 /** Installs the extension files as a package would. Nodes cannot write to the share directory. */
@@ -320,7 +364,8 @@ function createPgCluster(
   cluster: NodeCluster,
   nodes: PgNode[],
   root: string,
-  join: (id: number) => PgNode,
+  user: string,
+  join: (id: number) => Promise<PgNode>,
 ): PgCluster {
   const node = (id: number): PgNode => nodeIn(nodes, id);
   const leader = (): Promise<ClusterNode> => leaderOf(cluster);
@@ -342,8 +387,9 @@ function createPgCluster(
     nodes,
     cluster,
     root,
-    hosts: () => nodes.map(({ port }) => ({ host: HOST, port })),
-    routers: () => nodes.map(writersOf),
+    hosts: () => nodes.map(({ port }) => ({ host: HOST, port, user })),
+    routers: () =>
+      nodes.map(({ router }) => ({ host: HOST, port: router.readWrite, user })),
     node,
     view,
     explain: async () => await readExplain(await leader()),
@@ -359,8 +405,8 @@ function createPgCluster(
         timeoutMs,
       }),
     lead: (to) => moveLeadership(cluster, to),
-    add: (id) => {
-      const node = join(id);
+    add: async (id) => {
+      const node = await join(id);
       nodes.push(node);
       return node;
     },
@@ -402,15 +448,11 @@ async function moveLeadership(
   );
 }
 
-function writersOf({ router }: PgNode): WireAddress {
-  return { host: HOST, port: router.readWrite };
-}
-
 /** Waits until a node reports itself as the leader. After a failure, that may take an election. */
 async function leaderOf(cluster: NodeCluster): Promise<ClusterNode> {
   return await until(async () => {
     for (const one of cluster.up()) {
-      const options = { timeoutMs: 1000 };
+      const options = { timeoutMs: 3000 };
       if (await one.client.leaderId(options) === one.id) return one;
     }
     return null;
@@ -431,6 +473,8 @@ async function settledReign(
   if (!primary || data.length !== nodes.length) {
     throw new Error("no primary is open");
   }
+  const learner = members.find(({ raft }) => raft === "learner");
+  if (learner) throw new Error(`node ${learner.id} does not vote yet`);
   for (const { id, role, state, open } of data) {
     const isRight = id === primary.id
       ? role === "primary" && open === true

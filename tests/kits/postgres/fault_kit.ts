@@ -2,8 +2,7 @@ import { join } from "node:path";
 import { until } from "../nodes/mod.ts";
 import type { PgNode } from "./mod.ts";
 import type { FaultUnderLoad } from "./scenario_kit.ts";
-
-const BIN_DIRS = ["/usr/lib/postgresql/15/bin", "/usr/local/pgsql/bin"];
+import { pathOfProgram } from "../programs.ts";
 
 /**
  * Kills the primary after it commits transactions that no standby has. The standbys are killed first, because frozen
@@ -34,7 +33,7 @@ export async function runAsOwner(
 ): Promise<void> {
   const { uid, gid } = await Deno.stat(dataDir);
   const { success, stdout, stderr } = await new Deno.Command(
-    await findProgram(program),
+    findProgram(program),
     {
       args: ["-D", dataDir, ...words],
       cwd: "/",
@@ -65,17 +64,10 @@ export async function startByHand(node: PgNode): Promise<string> {
 }
 
 /** Finds one of PostgreSQL's programs. */
-export async function findProgram(name: string): Promise<string> {
-  const path = (Deno.env.get("PATH") ?? "").split(":");
-  for (const directory of [...BIN_DIRS, ...path]) {
-    const file = `${directory}/${name}`;
-    try {
-      if ((await Deno.stat(file)).isFile) return file;
-    } catch (error) {
-      if (!(error instanceof Deno.errors.NotFound)) throw error;
-    }
-  }
-  throw new Error(`There is no ${name}: install PostgreSQL`);
+export function findProgram(name: string): string {
+  const path = pathOfProgram(name);
+  if (path === null) throw new Error(`There is no ${name}: install PostgreSQL`);
+  return path;
 }
 
 /** Waits until an agent's output since its last start matches a pattern. */

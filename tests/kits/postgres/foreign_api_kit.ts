@@ -12,8 +12,8 @@ export async function curlNode(
   body?: object,
   token: string | null = agent.token,
 ): Promise<string> {
-  const [method = "", path] = line.split(" ");
-  const response = await fetch(`http://${agent.api}${path}`, {
+  const [method = "", path = ""] = line.split(" ");
+  const response = await agent.client.fetchAsStranger(path, {
     method,
     headers: token === null
       ? {}

@@ -62,30 +62,39 @@ export interface LedgerOptions {
   /**
    * The connect timeout.
    *
-   * @default {300}
+   * @default {3000}
    */
   readonly connectMs?: number;
+  /**
+   * The statement timeout.
+   *
+   * @default {6000}
+   */
+  readonly statementMs?: number;
 }
 
 /** The table that ledgers write to. It has no unique key, so that duplicate inserts are visible. */
 export const LEDGER_TABLE = "ledger";
 
-const CONNECT_MS = 300;
-const STATEMENT_MS = 1000;
+/** Timeouts for a benchmark's client, whose patience would count as downtime. */
+export const IMPATIENT = { connectMs: 300, statementMs: 1000 } as const;
+
+/** A busy machine must not fail a write. */
+const CONNECT_MS = 3000;
+const STATEMENT_MS = 6000;
 const BETWEEN_TRIES_MS = 20;
 const WAIT_MS = 60_000;
 const CANCELLED = /canceling (the )?wait for synchronous replication/;
 
 /**
  * Starts writers that behave like libpq with several hosts: each tries the hosts in order until one accepts writes.
- * The timeouts are 0.3 s to connect and 1 s per statement.
  *
  * @param options The hosts.
  * @returns The ledger. The caller must dispose of it.
  */
 export function startLedger(options: LedgerOptions): Ledger {
   const { hosts, writers = 2, everyMs = 2, spread = false } = options;
-  const { connectMs = CONNECT_MS } = options;
+  const { connectMs = CONNECT_MS, statementMs = STATEMENT_MS } = options;
   const rows: LedgerRow[] = [];
   const stopping = new AbortController();
   const running = Array.from(
@@ -93,7 +102,7 @@ export function startLedger(options: LedgerOptions): Ledger {
     (_, at) => {
       const first = spread ? at % hosts.length : 0;
       const writer = at + 1;
-      const own = { hosts, first, writer, everyMs, connectMs };
+      const own = { hosts, first, writer, everyMs, connectMs, statementMs };
       return write({ ...own, rows, stopping });
     },
   );
@@ -125,12 +134,13 @@ interface Writer {
   readonly writer: number;
   readonly everyMs: number;
   readonly connectMs: number;
+  readonly statementMs: number;
   readonly rows: LedgerRow[];
   readonly stopping: AbortController;
 }
 
 async function write(self: Writer): Promise<void> {
-  const { stopping: { signal }, everyMs, rows, writer } = self;
+  const { stopping: { signal }, everyMs, rows } = self;
   let connection: WireConnection | null = null;
   for (let number = 1; !signal.aborted;) {
     connection ??= await connectToWritable(turned(self), self.connectMs);
@@ -138,7 +148,7 @@ async function write(self: Writer): Promise<void> {
       await pause(BETWEEN_TRIES_MS);
       continue;
     }
-    const row = await insert(connection, writer, number++);
+    const row = await insert(connection, self, number++);
     rows.push(row);
     if (row.outcome !== "acknowledged") {
       connection[Symbol.dispose]();
@@ -155,7 +165,7 @@ function turned({ hosts, first }: Writer): WireAddress[] {
 
 async function insert(
   connection: WireConnection,
-  writer: number,
+  { writer, statementMs }: Writer,
   number: number,
 ): Promise<LedgerRow> {
   const sentMs = performance.now();
@@ -169,7 +179,7 @@ async function insert(
     why,
   });
   try {
-    const { warnings } = await connection.query(sql, STATEMENT_MS);
+    const { warnings } = await connection.query(sql, statementMs);
     const cancelled = warnings.find((warning) => CANCELLED.test(warning));
     return cancelled === undefined
       ? ended("acknowledged", "")

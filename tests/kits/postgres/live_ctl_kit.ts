@@ -2,6 +2,7 @@ import { assertEquals } from "@std/assert";
 import { join } from "node:path";
 import type { PgCluster } from "./cluster.ts";
 import { type CliResult, runMain } from "../cli/cli_kit.ts";
+import { TEST_PASSWORD } from "./mod.ts";
 
 /** The API socket of a node. */
 export function ctlSocketOf(cluster: PgCluster, id = 1): string {
@@ -17,7 +18,10 @@ export function tryCtl(
   const words = (line.match(/'[^']*'|\S+/g) ?? []).map((word) =>
     word.replaceAll("'", "")
   );
-  return runMain(["ctl", "--api", ctlSocketOf(cluster), ...words], { input });
+  return runMain(["ctl", "--api", ctlSocketOf(cluster), ...words], {
+    input,
+    env: { PGPASSWORD: TEST_PASSWORD },
+  });
 }
 
 /** Like {@linkcode tryCtl}, but asserts success and returns the output. */

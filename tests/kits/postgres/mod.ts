@@ -5,6 +5,7 @@
  * @module
  */
 export {
+  authorityFileOf,
   type PgCluster,
   type PgClusterOptions,
   type PrimaryEpoch,
@@ -14,6 +15,7 @@ export {
 } from "./cluster.ts";
 export {
   connectToWritable,
+  IMPATIENT,
   type InsertOutcome,
   type Ledger,
   LEDGER_TABLE,
@@ -41,6 +43,7 @@ export {
   frontendMessage,
   requestCancel,
   startup,
+  TEST_PASSWORD,
   type WireAddress,
   type WireConnection,
   type WireConnectOptions,

@@ -100,7 +100,7 @@ export async function withRecoveredCopy<T>(
     "primary_conninfo=",
     "synchronous_standby_names=",
   ].map((one) => `-c ${one}`).join(" ");
-  const program = await findProgram("pg_ctl");
+  const program = findProgram("pg_ctl");
   const control = (...words: string[]): Promise<string> =>
     runAsNodeUser(
       program,

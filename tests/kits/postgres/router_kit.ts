@@ -1,11 +1,9 @@
-import { join } from "node:path";
 import { until } from "../nodes/mod.ts";
-import { findProgram, ownerOf } from "./fault_kit.ts";
+import { findProgram } from "./fault_kit.ts";
 import {
   connectPostgres,
-  type PgCluster,
-  type PgClusterOptions,
   type PgNode,
+  TEST_PASSWORD,
   type WireAddress,
   WireError,
 } from "./mod.ts";
@@ -110,7 +108,7 @@ export function startRoutingProbes(
         if (!isLoss) throw error;
         broken += 1;
       }
-      await new Promise((resolve) => setTimeout(resolve, 10));
+      await new Promise((resolve) => setTimeout(resolve, 50));
     }
   };
   const running = Array.from({ length: size }, (_, at) => {
@@ -144,55 +142,15 @@ export async function runClient(
   env: Readonly<Record<string, string>> = {},
 ): Promise<string> {
   const { success, stdout, stderr } = await new Deno.Command(
-    await findProgram(program),
-    { args: [...words], env: { ...env }, stdin: "null" },
+    findProgram(program),
+    {
+      args: [...words],
+      env: { PGPASSWORD: TEST_PASSWORD, ...env },
+      stdin: "null",
+    },
   ).output();
   const decoder = new TextDecoder();
   const text = decoder.decode(stdout);
   if (success) return text.trim();
   throw new Error(`${program} failed: ${decoder.decode(stderr)}`);
-}
-
-/** Options for a cluster whose servers use TLS, with a role that must authenticate with SCRAM. */
-export const ENCRYPTED: PgClusterOptions = {
-  hba: [
-    `"host replication postgres ${HOST}/32 trust"`,
-    `"hostssl all prover ${HOST}/32 scram-sha-256"`,
-    `"host all prover ${HOST}/32 reject"`,
-  ],
-  prepare: makeCertificate,
-};
-
-/** Enables TLS on every server, with the certificate in the cluster's root directory. */
-export async function encrypt({ nodes, root }: PgCluster): Promise<void> {
-  for (const node of nodes) {
-    const set = (name: string, value: string): Promise<unknown> =>
-      node.queryLocally(`alter system set ${name} = '${value}'`);
-    await set("ssl_cert_file", join(root, "server.crt"));
-    await set("ssl_key_file", join(root, "server.key"));
-    await set("ssl", "on");
-    await node.queryLocally("select pg_reload_conf()");
-  }
-}
-
-async function makeCertificate(root: string): Promise<void> {
-  const key = join(root, "server.key");
-  const { success, stderr } = await new Deno.Command("openssl", {
-    args: [
-      ..."req -x509 -newkey rsa:2048 -nodes -days 2 -subj /CN=localhost -keyout"
-        .split(" "),
-      key,
-      "-out",
-      join(root, "server.crt"),
-    ],
-    stdin: "null",
-  }).output();
-  if (!success) {
-    throw new Error(
-      `openssl is needed: ${new TextDecoder().decode(stderr)}`,
-    );
-  }
-  const owner = await ownerOf("postgres");
-  if (owner) await Deno.chown(key, owner.uid, owner.gid);
-  await Deno.chmod(key, 0o600);
 }

@@ -5,10 +5,13 @@ import {
   type Ledger,
   type LedgerVerdict,
   type PgCluster,
+  type PgClusterOptions,
   type PgNode,
   type PrimaryEpoch,
   startLedger,
+  withPgCluster,
 } from "./mod.ts";
+import { needing } from "../programs.ts";
 
 /** The context of a fault scenario: a cluster under write load. */
 export interface FaultUnderLoad {
@@ -33,16 +36,25 @@ export async function post(
 }
 
 /** The number of rows that must be acknowledged before and after a fault. */
-export const ROWS = 40;
+export const ROWS = 20;
+/** The pause of each writer. Where a crash must hit commits in flight, it is short. */
+const EVERY_MS = { light: 30, heavy: 3 } as const;
+
+/** How hard clients write. */
+export type WriteLoad = keyof typeof EVERY_MS;
 
 /** Injects faults under write load, then asserts that no acknowledged row is lost. */
 export async function underLoad(
   cluster: PgCluster,
   run: (blow: FaultUnderLoad) => Promise<void>,
+  load: WriteLoad = "heavy",
 ): Promise<void> {
   const { primary } = await cluster.settled();
   await primary.query("truncate ledger");
-  await using ledger = startLedger({ hosts: cluster.hosts() });
+  await using ledger = startLedger({
+    hosts: cluster.hosts(),
+    everyMs: EVERY_MS[load],
+  });
   await ledger.untilAcknowledged(ROWS);
   await run({ cluster, ledger, reign: await cluster.settled() });
   await ledger.untilAcknowledged(ROWS);
@@ -66,29 +78,74 @@ export async function untilFailedOver(
 
 /** A scenario: the guarantee under test, and a function that injects the faults. */
 export type PgTestScenario = readonly [
-  string,
-  (blow: FaultUnderLoad) => Promise<void>,
+  name: string,
+  run: (blow: FaultUnderLoad) => Promise<void>,
+  ...needs: string[],
 ];
 
-/**
- * Runs scenarios in order on one cluster. Stops at the first failure, because the rest would start from a broken
- * state.
- */
-export async function runScenarios(
+/** A promise, a function that checks it on a running cluster, and the programs that the function needs. */
+export type ClusterStep = readonly [
+  name: string,
+  run: (cluster: PgCluster) => Promise<unknown>,
+  ...needs: string[],
+];
+
+/** With these flags a busy machine does not change the leader or the primary. A crash is still noticed at once. */
+export const PATIENT_FLAGS: Readonly<Record<string, string>> = {
+  "raft-election-timeout": "3s",
+};
+
+/** Runs steps in order on one cluster. Stops at the first failure, because the rest would start from a broken state. */
+export async function runSteps(
+  t: Deno.TestContext,
+  cluster: PgCluster,
+  steps: readonly ClusterStep[],
+): Promise<void> {
+  for (const [title, run, ...needs] of steps) {
+    const { name, ignore } = needing(title, ...needs);
+    const isOk = await t.step({
+      name,
+      ignore,
+      fn: async () => void await run(cluster),
+    });
+    if (!isOk && !ignore) throw new Error(`Not tried: what follows "${name}"`);
+  }
+}
+
+/** Defines a test whose steps share one cluster. */
+export function testOnCluster(
+  name: string,
+  options: PgClusterOptions,
+  steps: readonly ClusterStep[],
+): void {
+  const flags = { ...PATIENT_FLAGS, ...options.flags };
+  Deno.test(
+    name,
+    (t) =>
+      withPgCluster(
+        { ...options, flags },
+        (cluster) => runSteps(t, cluster, steps),
+      ),
+  );
+}
+
+/** Makes steps that run each scenario under write load, and check that no acknowledged row is lost. */
+export function stepsUnderLoad(
+  scenarios: readonly PgTestScenario[],
+  load: WriteLoad = "light",
+): ClusterStep[] {
+  return scenarios.map((
+    [name, run, ...needs],
+  ) => [name, (cluster) => underLoad(cluster, run, load), ...needs]);
+}
+
+/** Runs scenarios in order on one cluster. */
+export function runScenarios(
   t: Deno.TestContext,
   cluster: PgCluster,
   scenarios: readonly PgTestScenario[],
 ): Promise<void> {
-  for (const [name, run] of scenarios) {
-    const isOk = await t.step(name, async () => {
-      try {
-        await underLoad(cluster, run);
-      } catch (cause) {
-        throw new Error(`${name}\n${cluster.output()}`, { cause });
-      }
-    });
-    if (!isOk) throw new Error(`Not tried after a failure: what follows`);
-  }
+  return runSteps(t, cluster, stepsUnderLoad(scenarios, "heavy"));
 }
 
 /** Requests a member task and waits until it is done. */

@@ -1,17 +1,14 @@
 import { assert, assertEquals } from "@std/assert";
 import untypedPg from "pg";
-import {
-  type CertificateFiles,
-  makeAuthority,
-  withCertificates,
-} from "../certificates/mod.ts";
 import { until } from "../nodes/mod.ts";
-import { type PgCluster, type PgClusterOptions, withPgCluster } from "./mod.ts";
+import {
+  type PgCluster,
+  type PgClusterOptions,
+  TEST_PASSWORD,
+  withPgCluster,
+} from "./mod.ts";
 import { runClient } from "./router_kit.ts";
 import { post } from "./scenario_kit.ts";
-
-/** The password of every role that {@linkcode withSessionCluster} makes. */
-export const SESSION_PASSWORD = "a password";
 
 /** A statement with a name is prepared once for each connection. */
 export type PgQuery = string | {
@@ -64,7 +61,7 @@ export async function openTestSession(
     host: "127.0.0.1",
     port,
     user: "app",
-    password: SESSION_PASSWORD,
+    password: TEST_PASSWORD,
     database: "postgres",
     ...options,
   });
@@ -89,36 +86,27 @@ export const OVER_TLS: Readonly<Record<string, unknown>> = {
 };
 
 const ROLES = `
-create role reader; create role app login password '${SESSION_PASSWORD}' in role reader;
-create role by_password login password '${SESSION_PASSWORD}';
-set password_encryption = md5; create role by_md5 login password '${SESSION_PASSWORD}';
+create role reader; grant reader to app;
+create role by_password login password '${TEST_PASSWORD}';
+set password_encryption = md5; create role by_md5 login password '${TEST_PASSWORD}';
 grant all on schema public to app`;
 
-/** Runs a function on a cluster in which each node has a certificate of its own, and roles need passwords. */
+/** Runs a function on a cluster that also admits clients without TLS, and roles with other kinds of password. */
 export function withSessionCluster(
   options: PgClusterOptions,
   run: (cluster: PgCluster) => Promise<void>,
 ): Promise<void> {
-  return withCertificates(async (directory) => {
-    const authority = await makeAuthority(directory);
-    const files: CertificateFiles[] = [];
-    for (const id of [1, 2, 3]) files.push(await authority.issue(`node${id}`));
-    await withPgCluster({
-      ...options,
-      hba: [
-        "host all postgres 127.0.0.1/32 trust",
-        "host all by_password 127.0.0.1/32 password",
-        "host all all 127.0.0.1/32 md5",
-      ],
-      flagsOf: (id) => ({
-        "postgresql-tls-cert": files[id - 1]?.cert ?? "",
-        "postgresql-tls-key": files[id - 1]?.key ?? "",
-        "postgresql-tls-ca": authority.ca,
-      }),
-    }, async (cluster) => {
-      await (await cluster.settled()).primary.query(ROLES);
-      await run(cluster);
-    });
+  return withPgCluster({
+    ...options,
+    hba: [
+      ...options.hba ?? [],
+      "host all postgres 127.0.0.1/32 trust",
+      "host all by_password 127.0.0.1/32 password",
+      "host all all 127.0.0.1/32 md5",
+    ],
+  }, async (cluster) => {
+    await (await cluster.settled()).primary.query(ROLES);
+    await run(cluster);
   });
 }
 
@@ -172,7 +160,7 @@ commit;
     script,
     place,
   ];
-  const running = runClient("pgbench", words, { PGPASSWORD: SESSION_PASSWORD })
+  const running = runClient("pgbench", words, { PGPASSWORD: TEST_PASSWORD })
     .catch(String);
   const value = async (sql: string): Promise<unknown> =>
     (await (await cluster.settled()).primary.query(sql)).rows[0]?.[0];

@@ -6,6 +6,7 @@ import {
   type PgCluster,
   type PgNode,
   startLedger,
+  TEST_PASSWORD,
   withPgCluster,
 } from "./mod.ts";
 import { CHANGE_TIMEOUT_MS, post, ROWS } from "./scenario_kit.ts";
@@ -25,7 +26,7 @@ const FETCH_TIMEOUT_MS = 240_000;
 /** A connection string for whichever of the loopback ports leads to the primary. */
 export function sourceAt(ports: readonly number[]): string {
   const hosts = ports.map(() => "127.0.0.1").join(",");
-  return `host=${hosts} port=${ports} user=postgres dbname=postgres target_session_attrs=read-write`;
+  return `host=${hosts} port=${ports} user=postgres password=${TEST_PASSWORD} dbname=postgres target_session_attrs=read-write`;
 }
 
 /** Runs a function with a subscription. Its slot has just been created. */

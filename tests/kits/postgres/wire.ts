@@ -1,9 +1,17 @@
 import { createScramClient } from "./scram_client.ts";
 import { connectTo } from "../../../base/mod.ts";
 
-/** A server's Unix socket, or its TCP address with the password if it asks for one. */
+/** The password of the superuser and of the application's user in test clusters. */
+export const TEST_PASSWORD = "password-of-tests";
+
+/** A server's Unix socket, or its TCP address with the login for it: by default the superuser's. */
 export type WireAddress =
-  | { readonly host: string; readonly port: number; readonly password?: string }
+  | {
+    readonly host: string;
+    readonly port: number;
+    readonly user?: string;
+    readonly password?: string;
+  }
   | { readonly socket: string };
 
 /** Options for {@linkcode connectPostgres}. */
@@ -78,7 +86,16 @@ const DEFAULT_CONNECT_MS = 10_000;
 const DEFAULT_QUERY_MS = 20_000;
 const PROTOCOL = 196_608;
 const CANCEL = 80_877_102;
-const NO_TRUST = "the server asks for a password";
+const SSL_REQUEST = 80_877_103;
+const SSL_ACCEPTED = "S".charCodeAt(0);
+
+/** The authorities of the clusters that this process has started. Clients use TLS only if there is one. */
+const authorities = new Set<string>();
+
+/** Has all clients of this process trust an authority, given as PEM. */
+export function trustAuthority(certificate: string): void {
+  authorities.add(certificate);
+}
 
 interface Message {
   readonly type: string;
@@ -95,21 +112,23 @@ interface Message {
 export async function connectPostgres(
   options: WireConnectOptions,
 ): Promise<WireConnection> {
-  const { place, user = "postgres", database = "postgres" } = options;
+  const { place, database = "postgres" } = options;
+  const login = "socket" in place ? null : place;
+  const user = options.user ?? login?.user ?? "postgres";
   const timeoutMs = options.timeoutMs ?? DEFAULT_CONNECT_MS;
   const line = createLine();
   const parameters = new Map<string, string>();
   let cancelKey = new Uint8Array();
-  const scram = "password" in place ? createScramClient(place.password) : null;
+  const scram = createScramClient(login?.password ?? TEST_PASSWORD);
   try {
     await line.within(timeoutMs, "connect", async () => {
       line.begin(await dial(place, line.opening));
+      if (login !== null) await line.startTls(login.host);
       await line.send(startup(user, database));
       for (let type = ""; type !== "Z";) {
         const told = await line.next();
         type = told.type;
         if (type === "R" && told.body[3] !== 0) {
-          if (scram === null) throw new WireError("lost", NO_TRUST);
           const answer = scram(told.body);
           if (answer !== null) await line.send(frontendMessage("p", answer));
         }
@@ -146,12 +165,7 @@ export async function requestCancel(
   cancelKey: Uint8Array,
 ): Promise<void> {
   using conn = await dial(place);
-  const bytes = new Uint8Array(8 + cancelKey.length);
-  const view = new DataView(bytes.buffer);
-  view.setInt32(0, bytes.length);
-  view.setInt32(4, CANCEL);
-  bytes.set(cancelKey, 8);
-  await conn.write(bytes);
+  await conn.write(requestPacket(CANCEL, cancelKey));
   await conn.read(new Uint8Array(1));
 }
 
@@ -171,6 +185,8 @@ interface Line {
   /** Aborts a pending connect. A frozen server's backlog holds only a few hundred connections. */
   readonly opening: AbortSignal;
   begin(conn: Deno.Conn): void;
+  /** Changes to TLS if the server offers it, as libpq does by default. */
+  startTls(host: string): Promise<void>;
   send(bytes: Uint8Array): Promise<void>;
   /** The next message; errors that end the session are thrown. */
   next(): Promise<Message>;
@@ -196,11 +212,31 @@ function createLine(): Line {
     else conn.close();
   }
 
+  function begin(opened: Deno.Conn): void {
+    conn = opened;
+    if (isClosed) opened.close();
+  }
+
   return {
     opening: opening.signal,
-    begin: (opened) => {
-      conn = opened;
-      if (isClosed) opened.close();
+    begin,
+    startTls: async (host) => {
+      if (authorities.size === 0 || conn === null) return;
+      const plain = conn;
+      await plain.write(requestPacket(SSL_REQUEST));
+      const answer = new Uint8Array(1);
+      if (await plain.read(answer) === null) {
+        throw new WireError("lost", "The server hung up");
+      }
+      if (answer[0] !== SSL_ACCEPTED) return;
+      // The plain connection is used up, and must not be closed any more.
+      conn = null;
+      begin(
+        await Deno.startTls(plain as Deno.TcpConn, {
+          hostname: host,
+          caCerts: [...authorities],
+        }),
+      );
     },
     send: async (bytes) => {
       for (let at = 0; at < bytes.length;) {
@@ -304,12 +340,19 @@ const DECODER = new TextDecoder();
 /** Encodes a StartupMessage. */
 export function startup(user: string, database: string): Uint8Array {
   const words = `user\0${user}\0database\0${database}\0\0`;
-  const text = ENCODER.encode(words);
-  const bytes = new Uint8Array(8 + text.length);
+  return requestPacket(PROTOCOL, ENCODER.encode(words));
+}
+
+/** Encodes a connection's first packet. */
+function requestPacket(
+  code: number,
+  body: Uint8Array = new Uint8Array(),
+): Uint8Array {
+  const bytes = new Uint8Array(8 + body.length);
   const view = new DataView(bytes.buffer);
   view.setInt32(0, bytes.length);
-  view.setInt32(4, PROTOCOL);
-  bytes.set(text, 8);
+  view.setInt32(4, code);
+  bytes.set(body, 8);
   return bytes;
 }
 

@@ -7,7 +7,7 @@ import { assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { runTool } from "../containers/mod.ts";
 import { REPOSITORY_ROOT } from "../docs/mod.ts";
-import { until } from "../nodes/mod.ts";
+import { RUN_PGRAFT, until } from "../nodes/mod.ts";
 
 /** The program that a test with a terminal needs. */
 export const TMUX_PROGRAM = "/usr/bin/tmux";
@@ -40,7 +40,9 @@ export async function openTerminal(
       cwd: REPOSITORY_ROOT,
       env: { TMPDIR: directory, SHELL: "/bin/sh", ...env },
     });
-  const define = `pgraft() { '${Deno.execPath()}' run -A main.ts "$@"; }`;
+  const define = `pgraft() { ${
+    [Deno.execPath(), ...RUN_PGRAFT].map((word) => `'${word}'`).join(" ")
+  } "$@"; }`;
   await tmux(
     "new-session",
     "-d",

@@ -458,7 +458,7 @@ Deno.test("a command that refuses duplicates, beside a backup target", async (t)
       await untilRestorable(cluster);
       const { primary } = await cluster.settled();
       await runAsNodeUser(
-        await findProgram("pg_basebackup"),
+        findProgram("pg_basebackup"),
         `--dbname=postgres://postgres@127.0.0.1:${primary.port}`,
         `--pgdata=${copy}`,
         "--wal-method=none",

@@ -76,7 +76,7 @@ async function countRecords({ root, path }: TestTarget): Promise<number> {
     formatLsn(end * wal.segmentBytes),
   ];
   const { success, stdout, stderr } = await new Deno.Command(
-    await findProgram("pg_waldump"),
+    findProgram("pg_waldump"),
     { args },
   ).output();
   assert(success, new TextDecoder().decode(stderr));

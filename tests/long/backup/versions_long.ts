@@ -12,7 +12,7 @@ import {
   losesTheSite,
   makesIncrementalBackup,
   restoresAlone,
-} from "../../cluster/postgres/backup_steps.ts";
+} from "../../cluster/backup/steps.ts";
 
 async function runArchiveTest(
   flags: Record<string, string>,

@@ -1,6 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import {
   checkLedger,
+  IMPATIENT,
   type Ledger,
   type PgCluster,
   type PgClusterOptions,
@@ -51,7 +52,7 @@ async function outlive(
 ): Promise<void> {
   const before = await cluster.settled();
   await before.primary.query("truncate ledger");
-  await using ledger = startLedger({ hosts: cluster.routers() });
+  await using ledger = startLedger({ ...IMPATIENT, hosts: cluster.routers() });
   await ledger.untilAcknowledged(ROWS);
   const first = ledger.rows().length;
   const port = before.primary.router.readWrite;

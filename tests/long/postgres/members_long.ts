@@ -32,7 +32,7 @@ async function join(
   hosts: WireAddress[],
   id: number,
 ): Promise<void> {
-  const { port } = cluster.add(id);
+  const { port } = await cluster.add(id);
   hosts.push({ host: "127.0.0.1", port });
   await cluster.settled(MEMBERS_TIMEOUT_MS);
 }

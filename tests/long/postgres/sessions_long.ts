@@ -4,12 +4,11 @@ import { join } from "node:path";
 import { messageOf, pause, systemClock } from "../../../base/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import type { PgCluster } from "../../kits/postgres/mod.ts";
+import { type PgCluster, TEST_PASSWORD } from "../../kits/postgres/mod.ts";
 import {
   OPEN_TRANSACTION_END,
   openTestSession,
   OVER_TLS,
-  SESSION_PASSWORD,
   switchOverAndSettle,
   underPgbench,
   withSessionCluster,
@@ -119,7 +118,7 @@ Deno.test(`200 sessions of four drivers outlive ${SWITCHOVERS} switchovers and a
     ): string[] => [
       `${cluster.node(id).router.readWrite}`,
       `${POOL_SIZE}`,
-      SESSION_PASSWORD,
+      TEST_PASSWORD,
     ];
     await using python = startProgram(
       "/usr/bin/python3",

@@ -1,65 +1,96 @@
 import { join } from "node:path";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
-/** The test files, by what they need. */
-export interface TestGroups {
-  /** Tests that start whole nodes, which are sensitive to timing. */
-  readonly clusters: readonly string[];
-  /** Tests that start PostgreSQL without a node. */
-  readonly servers: readonly string[];
-  /** All others. */
-  readonly units: readonly string[];
-  /** The tests from any group that need PostgreSQL. */
-  readonly postgres: readonly string[];
+/** What one `deno test` process runs. */
+export interface Job {
+  readonly name: string;
+  /** Paths from the root of the repository. */
+  readonly files: readonly string[];
+  /** `cluster` starts whole nodes, `server` PostgreSQL without a node, `examples` runs the documentation's code. */
+  readonly kind: "cluster" | "server" | "unit" | "examples";
+  readonly needsPostgres: boolean;
 }
 
-/** A test's imported kits show which processes it starts. */
 const SERVER_KIT = /from "[^"]*\/instance_kit\.ts"/;
-const NODE_KIT =
-  /from "(?:[^"]*\/kits\/(?:nodes|postgres)\/\w+|\.\/cluster)\.ts"/;
-const POSTGRES_KIT = /from "[^"]*\/(?:instance_kit|kits\/postgres\/\w+)\.ts"/;
+/** A cluster test that starts no PostgreSQL is in here. */
+const NODES_FOLDER = "tests/cluster/nodes/";
+/** Into how many processes the unit tests are split. Each loads most of the program. */
+const UNIT_JOBS = 2;
 
-/**
- * Cluster tests that must not run beside another cluster: they fill the processors themselves, restart an agent within its
- * grace period, or change the extension's
- * files in PostgreSQL's share directory.
- */
-export const RUNS_ALONE =
-  /\/(?:demo|node_upgrade|pg_embedded|pg_execute\w*|pg_failover|pg_floods|pg_logical|pg_page|pg_router|pg_sessions|pg_sql|stand)_test\.ts$/;
-
-/**
- * Finds the test files and groups them.
- *
- * @returns Their paths from the root of the repository.
- */
-export async function findTests(): Promise<TestGroups> {
-  const sorts = {
-    clusters: [] as string[],
-    servers: [] as string[],
-    units: [] as string[],
-    postgres: [] as string[],
-  };
-  for (const path of (await listTests("")).toSorted()) {
-    const text = await Deno.readTextFile(join(REPOSITORY_ROOT, path));
-    if (SERVER_KIT.test(text)) sorts.servers.push(path);
-    else if (/^tests\//.test(path) && NODE_KIT.test(text)) {
-      sorts.clusters.push(path);
-    } else sorts.units.push(path);
-    if (POSTGRES_KIT.test(text)) sorts.postgres.push(path);
-  }
-  return sorts;
-}
-
-async function listTests(folder: string): Promise<string[]> {
+/** Lists the files below a folder of the repository whose names have this ending. */
+export async function listFiles(
+  folder: string,
+  ending: string,
+): Promise<string[]> {
   const found: string[] = [];
   for await (
     const { name, isDirectory } of Deno.readDir(join(REPOSITORY_ROOT, folder))
   ) {
     const path = join(folder, name);
-    if (name.endsWith("_test.ts")) found.push(path);
-    else if (isDirectory && !name.startsWith(".") && name !== "node_modules") {
-      found.push(...await listTests(path));
+    if (name.endsWith(ending)) found.push(path);
+    else if (isDirectory && !/^(\.|node_modules$|dist$)/.test(name)) {
+      found.push(...await listFiles(path, ending));
     }
   }
-  return found;
+  return found.sort();
+}
+
+/** A job for one file that starts whole nodes. */
+export function clusterJob(file: string): Job {
+  return {
+    name: file,
+    files: [file],
+    kind: "cluster",
+    needsPostgres: !file.startsWith(NODES_FOLDER),
+  };
+}
+
+/** Groups test files into jobs. Those that take longest come first, so that the lanes end together. */
+export async function planJobs(files: readonly string[]): Promise<Job[]> {
+  const clusters = files.filter((file) => file.startsWith("tests/cluster/"))
+    .map(clusterJob);
+  const servers: string[] = [];
+  const units: string[] = [];
+  for (
+    const file of files.filter((file) => !file.startsWith("tests/cluster/"))
+  ) {
+    const text = await Deno.readTextFile(join(REPOSITORY_ROOT, file));
+    (SERVER_KIT.test(text) ? servers : units).push(file);
+  }
+  const unitJobs = Array.from({ length: UNIT_JOBS }, (_, part): Job => ({
+    name: `unit tests, part ${part + 1}`,
+    files: units.filter((_, at) => at % UNIT_JOBS === part),
+    kind: "unit",
+    needsPostgres: false,
+  }));
+  const jobs: Job[] = [
+    ...clusters.filter(({ needsPostgres }) => needsPostgres),
+    {
+      name: "tests of one PostgreSQL server",
+      files: servers,
+      kind: "server",
+      needsPostgres: true,
+    },
+    ...unitJobs,
+    ...clusters.filter(({ needsPostgres }) => !needsPostgres),
+  ];
+  return jobs.filter(({ files }) => files.length > 0);
+}
+
+/** The job that runs the examples of JSDoc comments and of the documentation. */
+export async function examplesJob(): Promise<Job> {
+  const sources = [
+    ...await listFiles("", ".ts"),
+    ...await listFiles("docs", ".md"),
+  ];
+  const files = sources.filter((file) =>
+    !file.endsWith("_test.ts") &&
+    /^( \* )?```ts$/m.test(Deno.readTextFileSync(join(REPOSITORY_ROOT, file)))
+  );
+  return {
+    name: "examples in the documentation",
+    files,
+    kind: "examples",
+    needsPostgres: false,
+  };
 }

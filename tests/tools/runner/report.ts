@@ -1,26 +1,15 @@
-/** The results of one test run. */
-export interface TestReport {
-  /** How many tests and steps passed. */
-  readonly passed: number;
-  /** The tests and steps that failed, as `file: name`, and the start of the error on further lines. */
-  readonly failed: readonly string[];
-  /** The skipped tests and steps, as `file: name`. */
-  readonly skipped: readonly string[];
-  /** How long each file's tests took, in seconds. */
-  readonly seconds: ReadonlyMap<string, number>;
-}
-
-/** One run of `deno test`. */
-export interface TestRun {
-  readonly report: TestReport;
-  readonly exitCode: number;
-}
-
-/** The combined result of several runs. */
-export interface TestVerdict {
-  /** The lines to print. The last has the counts. */
-  readonly lines: readonly string[];
-  readonly code: number;
+/** A test, or a step of one. */
+export interface TestCase {
+  /** Its path from the root of the repository. */
+  readonly file: string;
+  /** A step's name follows that of its test. */
+  readonly name: string;
+  readonly outcome: "passed" | "failed" | "skipped";
+  readonly seconds: number;
+  /** The start of a failure's error. */
+  readonly error: string;
+  /** The command that runs it again. */
+  readonly command: string;
 }
 
 const CASE =
@@ -28,8 +17,8 @@ const CASE =
 const FAILURE = /<(?:failure|error)\b[^>]*>([^<]*)/;
 /** Errors are repeated at the end, because the middle of a long log is often cut. */
 const MAX_ERROR_CHARACTERS = 1500;
-/** Separates a test's name from a step's name. A test's time includes its steps. */
-const STEP = " &gt; ";
+const STEP_SEPARATOR = " > ";
+const SLOWEST_CASES = 40;
 
 const ENTITIES: ReadonlyMap<string, string> = new Map([
   ["&lt;", "<"],
@@ -39,81 +28,86 @@ const ENTITIES: ReadonlyMap<string, string> = new Map([
   ["&amp;", "&"],
 ]);
 
+function decodeXml(text: string): string {
+  return text.replaceAll(/&\w+;/g, (entity) => ENTITIES.get(entity) ?? entity);
+}
+
 /**
  * Reads the report that `deno test --junit-path` writes.
  *
- * @param xml The file's text; empty when there is none.
- * @returns The counts.
+ * @param ownFile The file that was run, if it was only one. The report names a kit if that defined the test.
  */
-export function readReport(xml: string): TestReport {
-  let passed = 0;
-  const failed: string[] = [];
-  const skipped: string[] = [];
-  const seconds = new Map<string, number>();
-  for (const [, name = "", file = "", time, body = ""] of xml.matchAll(CASE)) {
-    const own = name.includes(STEP) ? 0 : Number(time);
-    seconds.set(file, (seconds.get(file) ?? 0) + own);
-    const failure = FAILURE.exec(body);
-    if (failure) {
-      const error = plain(failure[1] ?? "").trim().slice(
-        0,
-        MAX_ERROR_CHARACTERS,
-      );
-      failed.push(`${plain(file)}: ${plain(name)}\n${error}`);
-    } else if (body.includes("<skipped")) {
-      skipped.push(`${plain(file)}: ${plain(name)}`);
-    } else passed += 1;
-  }
-  return { passed, failed, skipped, seconds };
-}
-
-function plain(text: string): string {
-  return text.replaceAll(
-    /&(lt|gt|quot|apos|amp);/g,
-    (entity) => ENTITIES.get(entity) ?? entity,
+export function readReport(xml: string, ownFile: string | null): TestCase[] {
+  return [...xml.matchAll(CASE)].map(
+    ([, title = "", path = "", time, body = ""]) => {
+      const name = decodeXml(title);
+      const file = ownFile ?? decodeXml(path).replace(/^\.\/|[#$]\d.*/g, "");
+      const failure = FAILURE.exec(body);
+      const [test = ""] = name.split(STEP_SEPARATOR);
+      const long = /^tests\/long\/(.*)_long\.ts$/.exec(file)?.[1];
+      const filter = long || file.endsWith("_test.ts")
+        ? ` --filter '${test.replaceAll("'", "'\\''")}'`
+        : "";
+      return {
+        file,
+        name,
+        outcome: failure
+          ? "failed"
+          : body.includes("<skipped")
+          ? "skipped"
+          : "passed",
+        seconds: Number(time),
+        error: decodeXml(failure?.[1] ?? "").trim().slice(
+          0,
+          MAX_ERROR_CHARACTERS,
+        ),
+        command: `deno task ${
+          long ? `test:long ${long}` : `test ${file}`
+        }${filter}`,
+      };
+    },
   );
 }
 
-/**
- * Combines the results of several runs.
- *
- * A file that fails to load appears in no report, so a nonzero exit code without a failed test counts as a failure.
- * So does a run without any tests.
- *
- * @param runs The runs.
- * @param strict Whether a skipped test is a failure.
- * @returns The lines to print and the exit code.
- */
-export function judgeTestRuns(
-  runs: readonly TestRun[],
-  strict: boolean,
-): TestVerdict {
-  const skipped = runs.flatMap(({ report }) => report.skipped);
-  const broken = runs.flatMap(brokenRun);
-  const failed = runs.flatMap(({ report }) => report.failed);
-  const lines = [
-    ...failed.map((name) => `Failed: ${name}`),
-    ...skipped.map((name) => `Skipped: ${name}`),
-    ...broken,
-  ];
-  if (strict && skipped.length > 0) {
-    lines.push("Skipped tests are failures where CI is set");
-  }
-
-  const passed = runs.reduce((sum, { report }) => sum + report.passed, 0);
-  const failures = failed.length + broken.length;
-  const counts = `${passed} passed, ${failures} failed`;
-  const tail = skipped.length > 0 ? `, ${skipped.length} skipped` : "";
-  const good = failures === 0 && !(strict && skipped.length > 0);
-  return { lines: [...lines, counts + tail], code: good ? 0 : 1 };
+/** Such as `12 passed, 0 failed`. */
+export function formatTotals(cases: readonly TestCase[]): string {
+  const count = (wanted: TestCase["outcome"]): number =>
+    cases.filter(({ outcome }) => outcome === wanted).length;
+  const skipped = count("skipped") > 0 ? `, ${count("skipped")} skipped` : "";
+  return `${count("passed")} passed, ${count("failed")} failed${skipped}`;
 }
 
-function brokenRun({ report, exitCode }: TestRun): string[] {
-  if (exitCode !== 0 && report.failed.length === 0) {
-    return [`deno test ended with code ${exitCode} although no test failed`];
-  }
-  if (exitCode === 0 && report.passed + report.failed.length === 0) {
-    return ["No test ran"];
-  }
-  return [];
+/** Names what was skipped and what failed, each with its command. A test is left out if a failed step of it is named. */
+export function formatProblems(cases: readonly TestCase[]): string[] {
+  const failed = cases.filter(({ outcome }) => outcome === "failed");
+  return [
+    ...cases.filter(({ outcome }) => outcome === "skipped").map((
+      { name, command },
+    ) => `Skipped: ${name}\n  ${command}`),
+    ...withoutParents(failed).map(({ name, command, error }) =>
+      `Failed: ${name}\n${error.replaceAll(/^/gm, "    ")}\n  ${command}`
+    ),
+  ];
+}
+
+/** Lists the tests and steps that took longest. */
+export function formatSlowest(cases: readonly TestCase[]): string[] {
+  return withoutParents(cases).toSorted((a, b) => b.seconds - a.seconds).slice(
+    0,
+    SLOWEST_CASES,
+  )
+    .map(({ seconds, file, name }) =>
+      `${seconds.toFixed(1).padStart(6)} s  ${file}: ${
+        name.split(STEP_SEPARATOR).at(-1)
+      }`
+    );
+}
+
+function withoutParents(cases: readonly TestCase[]): TestCase[] {
+  const parents = new Set(
+    cases.map(({ file, name }) =>
+      `${file} ${name.split(STEP_SEPARATOR).slice(0, -1).join(STEP_SEPARATOR)}`
+    ),
+  );
+  return cases.filter(({ file, name }) => !parents.has(`${file} ${name}`));
 }

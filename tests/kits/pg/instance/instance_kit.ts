@@ -93,23 +93,6 @@ export function following(of: TestInstance, name: string): ServerFileSettings {
   };
 }
 
-/** Finds socket lock files that servers under `root` left in the system's socket directory. */
-async function socketsOf(root: string): Promise<string[]> {
-  const dir = "/var/run/postgresql";
-  const found: string[] = [];
-  try {
-    for await (const { name } of Deno.readDir(dir)) {
-      if (!name.endsWith(".lock")) continue;
-      // The lock files of other users' servers are not readable.
-      const text = await Deno.readTextFile(join(dir, name)).catch(() => "");
-      if (text.includes(root)) found.push(join(dir, name));
-    }
-  } catch (error) {
-    if (!(error instanceof Deno.errors.NotFound)) throw error;
-  }
-  return found;
-}
-
 /** Kills all processes under `root` and removes the directory. */
 async function clear(root: string): Promise<void> {
   const names = (await Array.fromAsync(Deno.readDir(root))).map(({ name }) =>
@@ -121,14 +104,6 @@ async function clear(root: string): Promise<void> {
     return left.length === 0;
   });
   await Deno.remove(root, { recursive: true });
-  const sockets = await socketsOf(root);
-  for (const lock of sockets) {
-    await Deno.remove(lock);
-    await Deno.remove(lock.slice(0, -".lock".length)).catch(() => {});
-  }
-  if (sockets.length > 0) {
-    throw new Error(`These were left behind: ${sockets.join(", ")}`);
-  }
 }
 
 let template: Promise<string> | null = null;

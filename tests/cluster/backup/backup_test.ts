@@ -1,0 +1,159 @@
+import { assertEquals, assertMatch, assertRejects } from "@std/assert";
+import { dirname } from "node:path";
+import { pathExists } from "../../../base/mod.ts";
+import { docBlock } from "../../kits/docs/mod.ts";
+import { runBesideNode } from "../../kits/docs/shell_kit.ts";
+import {
+  assertHasRows,
+  flagsOfNode,
+  makeTestTarget,
+  onPrimary,
+  runBackupCtl,
+  runWithNodeFlags,
+  untilBackups,
+  untilRestorable,
+  withPreview,
+  withRestoredCluster,
+} from "../../kits/postgres/backup_kit.ts";
+import { findProgram } from "../../kits/postgres/fault_kit.ts";
+import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
+import {
+  CONTENT_QUERY,
+  losesTheSite,
+  makesIncrementalBackup,
+} from "./steps.ts";
+import { PATIENT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+
+async function rescuesATable(cluster: PgCluster): Promise<void> {
+  await onPrimary(
+    cluster,
+    "create table orders as select generate_series(1, 7) as id",
+  );
+  const { archive } = await untilRestorable(cluster);
+  await onPrimary(cluster, "drop table orders");
+  await untilRestorable(cluster);
+  const node = cluster.node(2);
+  const line = docBlock("docs/backup.md#rescue", {
+    "14:05:30": new Date(archive?.archived_at_ms ?? 0).toISOString(),
+  });
+  await withPreview(node, line, async (session, socketDir) => {
+    await assertRejects(
+      () => session.query("delete from orders"),
+      Error,
+      "read-only",
+    );
+    const copy = docBlock("docs/backup.md#copy-back", {
+      "/var/lib/pgraft/run": socketDir,
+      "-h db1": `-h 127.0.0.1 -p ${(await cluster.settled()).primary.port}`,
+      shop: "postgres",
+    });
+    await runBesideNode(
+      node.agent,
+      `PATH=${dirname(findProgram("pg_dump"))}:$PATH\n${copy}`,
+    );
+  });
+  assertEquals(await onPrimary(cluster, "select count(*) from orders"), "7");
+  assertEquals(await pathExists(`${node.dataDir}.pgraft-preview`), false);
+}
+
+async function refusesBadInput(cluster: PgCluster): Promise<void> {
+  const flags = flagsOfNode(cluster.node(1));
+  for (
+    const [words, said] of [
+      ["--to latest", /Node 1 has data/],
+      [
+        "--preview --to 2020-01-01T00:00Z",
+        /does not have 2020.* It has\n +archive \S+: \S+Z to \S+Z/,
+      ],
+      [
+        `--preview --to latest --backup-key-file ${cluster.root}/token`,
+        /encrypted with another key/,
+      ],
+    ] as const
+  ) {
+    assertMatch(
+      await runWithNodeFlags(flags, `pgraft restore ${words}`, 1),
+      said,
+    );
+  }
+  assertMatch(
+    (await tryCtl(cluster, "backup delete whole --yes")).err,
+    /builds on it/,
+  );
+  assertMatch(
+    (await tryCtl(cluster, "backup create whole")).err,
+    /named whole already/,
+  );
+}
+
+Deno.test("a cluster with a backup target", async (t) => {
+  await using target = await makeTestTarget();
+  const options = { flags: { ...PATIENT_FLAGS, ...target.flags } };
+  let content = "";
+  const rows = await withPgCluster(options, async (cluster) => {
+    const step = async (
+      name: string,
+      run: (cluster: PgCluster) => Promise<unknown>,
+    ): Promise<void> => {
+      if (!await t.step(name, async () => void await run(cluster))) {
+        throw new Error(`Not tried: what follows "${name}"`);
+      }
+    };
+    await step("makes a backup and tests it by itself", async () => {
+      const { jobs } = await untilBackups(
+        cluster,
+        "a test restore has ended",
+        ({ jobs }) =>
+          jobs.some(({ kind, state }) =>
+            kind === "test" && /done|failed/.test(state)
+          ),
+      );
+      assertMatch(
+        jobs.at(-1)?.text ?? "",
+        /\d{4} pages have the right checksum/,
+      );
+      assertMatch(
+        await runBesideNode(
+          cluster.node(1).agent,
+          docBlock("docs/backup.md#list"),
+        ),
+        /Restorable to .* ago, tested .* ago[^]* full /,
+      );
+    });
+    await step(
+      "stores only changed pages in an incremental backup",
+      async () => content = await makesIncrementalBackup(cluster),
+    );
+    await step("gives a dropped table back", rescuesATable);
+    await step("refuses what can't work, and says what would", refusesBadInput);
+    await runCtl(cluster, "config set work_mem=7MB");
+    await runBackupCtl(cluster, "create");
+    return await losesTheSite(cluster, target.setBlocked);
+  });
+  await t.step(
+    "is restored from the archive alone, with each row of a failover while the target was blocked",
+    () =>
+      withRestoredCluster(
+        options,
+        docBlock("docs/backup.md#restore", {
+          "s3://backups/shop": target.path,
+        }),
+        async (cluster) => {
+          await cluster.settled();
+          await assertHasRows(cluster, rows);
+          assertEquals(await onPrimary(cluster, CONTENT_QUERY), content);
+          assertEquals(await onPrimary(cluster, "show work_mem"), "7MB");
+          await untilRestorable(cluster);
+          assertMatch(
+            await runWithNodeFlags(
+              flagsOfNode(cluster.node(1)),
+              "pgraft ctl rescue --time latest",
+              1,
+            ),
+            /Several archives/,
+          );
+        },
+      ),
+  );
+});

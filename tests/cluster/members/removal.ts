@@ -1,0 +1,252 @@
+import { assert, assertEquals, assertMatch } from "@std/assert";
+import { join } from "node:path";
+import { until } from "../../kits/nodes/mod.ts";
+import { handOutSecret, localCommandOf } from "../../kits/nodes/recover_kit.ts";
+import { untilLogged } from "../../kits/postgres/fault_kit.ts";
+import {
+  connectPostgres,
+  type PgCluster,
+  type PgNode,
+} from "../../kits/postgres/mod.ts";
+import {
+  CHANGE_TIMEOUT_MS,
+  type ClusterStep,
+  completeMemberTask,
+  type PgTestScenario,
+  post,
+  stepsUnderLoad,
+  untilFailedOver,
+} from "../../kits/postgres/scenario_kit.ts";
+
+/** A member's role and password, as whoever has its machine can read them. */
+async function passwordOf(
+  { agent }: PgNode,
+): Promise<{ user: string; password: string }> {
+  const text = await Deno.readTextFile(join(agent.directory, "run/passfile"));
+  const [user = "", password = ""] = text.trim().split(":").slice(3);
+  return { user, password };
+}
+
+/** Asks a server for one of its files, as pg_rewind does; what it says. */
+async function askForFile(
+  { port }: PgNode,
+  login: { user: string; password: string },
+): Promise<string> {
+  try {
+    using session = await connectPostgres({
+      place: { host: "127.0.0.1", port, ...login },
+    });
+    const { rows } = await session.query(
+      "select length(pg_read_binary_file('global/pg_control')) > 0",
+    );
+    return String(rows);
+  } catch (error) {
+    return String(error);
+  }
+}
+
+async function remove(from: PgNode, { id }: PgNode): Promise<void> {
+  const answer = await from.agent.client.request(
+    "DELETE",
+    `/v1/nodes/${id}`,
+    undefined,
+    { timeoutMs: CHANGE_TIMEOUT_MS },
+  );
+  assert(answer.kind === "ok", JSON.stringify(answer));
+}
+
+async function isThere(path: string): Promise<boolean> {
+  return await Deno.stat(path).then(() => true, () => false);
+}
+
+/** Has a removed node that runs join again, and checks that its data is kept. */
+async function rejoin(node: PgNode, secret: string): Promise<void> {
+  const { text } = await (await localCommandOf(node.agent))("rejoin", secret);
+  assertMatch(text, /has joined/);
+  const [, aside] = /database is kept in (.*)/.exec(text) ?? [];
+  assert(await isThere(`${aside}/global/pg_control`), text);
+}
+
+const REMOVED: PgTestScenario = [
+  "a removed machine gets no row more, its password opens nothing, and it comes back as a new member",
+  async ({ cluster, reign: { primary } }) => {
+    const [standby] = await cluster.standbys();
+    assert(standby);
+    const stolen = await passwordOf(standby);
+    assertEquals(await askForFile(primary, stolen), "t");
+    // It does not hear that it is removed, and its server does not care.
+    standby.agent.freeze();
+    const { id } = standby;
+    await remove(primary, standby);
+    await primary.query("create table after_removal as select 1 as one");
+    const { rows } = await primary.query(
+      `select application_name from pg_stat_replication where application_name like 'pgraft_${id}_%'
+       union all select slot_name from pg_replication_slots where slot_name = 'pgraft_${id}'`,
+    );
+    assertEquals(rows, []);
+    for (const node of cluster.nodes) {
+      if (node === standby) continue;
+      assertMatch(
+        await askForFile(node, stolen),
+        /authentication failed|pg_hba|not permitted to log in/,
+      );
+    }
+    const seen = await standby.queryLocally(
+      "select to_regclass('after_removal') is null",
+    );
+    assertEquals(seen.rows, [["t"]]);
+
+    standby.agent.thaw();
+    await standby.stopped();
+    await handOutSecret(primary.agent, standby.agent);
+    await rejoin(standby, "");
+    await cluster.settled();
+    await primary.query("drop table after_removal");
+  },
+];
+
+const REMOVED_WHILE_DOWN: PgTestScenario = [
+  "a member is removed that is down: it learns of it when it is back, and serves nobody",
+  async ({ cluster, reign: { primary } }) => {
+    const [standby] = await cluster.standbys();
+    assert(standby);
+    const run = await localCommandOf(standby.agent);
+    assertMatch((await run("wipe --yes")).text, /nothing was deleted/);
+    assertMatch(
+      (await run("rejoin --force")).text,
+      /member of a working cluster/,
+    );
+    await standby.kill();
+    await remove(primary, standby);
+    standby.restart();
+    await untilLogged(standby, /The node was removed/);
+    assertEquals(standby.postmaster(), null);
+
+    assertMatch((await run("wipe --yes")).text, /is deleted/);
+    assertEquals(await isThere(standby.dataDir), false);
+    await standby.agent.process().ended;
+    standby.restart();
+    await untilLogged(standby, /was wiped/);
+    await standby.agent.process().ended;
+    await handOutSecret(primary.agent, standby.agent);
+    assertMatch((await run("rejoin")).text, /Start node/);
+    standby.restart();
+    await cluster.settled();
+  },
+];
+
+const STOPPED: PgTestScenario = [
+  "pgraft stop --postgres stops the primary, which switches over first",
+  async (blow) => {
+    const { cluster, reign: { primary } } = blow;
+    const run = await localCommandOf(primary.agent);
+    assertMatch((await run("stop --postgres")).text, /has stopped/);
+    assertEquals(primary.processes(), []);
+    assertEquals((await primary.agent.process().ended).code, 0);
+    await untilFailedOver(blow);
+    assert((await cluster.history()).some(({ kind }) => kind === "switchover"));
+    primary.restart();
+    await cluster.settled();
+  },
+];
+
+const PASSWORDS: readonly PgTestScenario[] = [
+  [
+    "every member is given another password",
+    async ({ cluster }) => {
+      const old = await Promise.all(cluster.nodes.map(passwordOf));
+      for (const node of cluster.nodes) {
+        await completeMemberTask(cluster, node, "password");
+      }
+      const { primary } = await cluster.settled();
+      for (const one of old) {
+        assertMatch(await askForFile(primary, one), /authentication failed/);
+      }
+    },
+  ],
+  [
+    "the primary dies while a member is given another password",
+    async (blow) => {
+      const { cluster, reign: { primary } } = blow;
+      const [standby] = await cluster.standbys();
+      assert(standby);
+      await post(primary, `/v1/nodes/${standby.id}/password`, {});
+      await primary.kill();
+      await untilFailedOver(blow);
+      primary.restart();
+      await cluster.settled();
+    },
+  ],
+];
+
+function countSuspensions({ agent }: PgNode): number {
+  return agent.output().split("Stopping until a local command").length - 1;
+}
+
+async function countKept(node: PgNode): Promise<unknown> {
+  const { rows } = await node.query("select count(*) from kept");
+  return rows;
+}
+
+/** Two nodes are lost at once; no client writes, as the others may have had more than the one that is left. */
+async function loseMajority(cluster: PgCluster): Promise<void> {
+  const { primary, epoch } = await cluster.settled();
+  await primary.query("create table kept as select generate_series(1, 50)");
+  const [survivor, other] = await cluster.standbys();
+  assert(survivor && other);
+  await until(async () => `${await countKept(survivor)}` === "50" || null, {
+    what: "the survivor has all rows",
+  });
+  const run = await localCommandOf(survivor.agent);
+  assertMatch((await run("recover")).text, /The cluster has a majority/);
+
+  await Promise.all([primary.kill(), other.kill()]);
+  await until(
+    async () => await survivor.agent.client.leaderId() === 0 || null,
+    { what: "the survivor knows no leader" },
+  );
+  const both = `${primary.id},${other.id}`;
+  {
+    const [hostname = "", port] = other.agent.raft.split(":");
+    using _listener = Deno.listen({ hostname, port: Number(port) });
+    const suspensions = countSuspensions(survivor);
+    const early = await run(`recover --lost ${both}`);
+    assertEquals(early.code, 1, early.text);
+    assertEquals(countSuspensions(survivor), suspensions);
+    assertMatch(early.text, /Something still answers for node \d/);
+  }
+  const asked = await run(`recover --lost=${other.id}`);
+  assertEquals(asked.code, 1, asked.text);
+  assertMatch(asked.text, /Commits that were acknowledged may be missing/);
+  const done = await run(`recover --lost ${both}`);
+  assertEquals(done.code, 0, done.text);
+
+  const next = await cluster.opened(epoch);
+  assertEquals(next.primary, survivor);
+  // A server lets clients in a moment after the cluster knows that it may.
+  await until(() => countKept(survivor), { what: "clients get in" });
+  await survivor.query("insert into kept values (51)");
+
+  // With their old data they are told that they are out, and serve nobody.
+  const lost = [primary, other];
+  for (const node of lost) node.restart();
+  for (const node of lost) {
+    await untilLogged(node, /The node was removed/);
+    await node.stopped();
+    await rejoin(node, done.text.trim().split("\n").at(-1) ?? "");
+  }
+  const whole = await cluster.settled();
+  assertEquals(whole.primary, survivor);
+  for (const node of cluster.nodes) {
+    assertEquals(await countKept(node), [["51"]]);
+  }
+}
+
+/** Members that change their password, stop, are removed, or are lost. */
+export const REMOVAL_STEPS: readonly ClusterStep[] = [
+  ...stepsUnderLoad([...PASSWORDS, STOPPED, REMOVED, REMOVED_WHILE_DOWN]),
+  [
+    "two of three nodes are lost for good: the third goes on with all it has, and the cluster is made whole",
+    loseMajority,
+  ],
+];

@@ -1,0 +1,145 @@
+import { assert, assertEquals, assertMatch } from "@std/assert";
+import { until } from "../../kits/nodes/mod.ts";
+import {
+  type PgCluster,
+  type PgNode,
+  signalPid,
+} from "../../kits/postgres/mod.ts";
+import {
+  type PgTestScenario,
+  post,
+  ROWS,
+  untilFailedOver,
+} from "../../kits/postgres/scenario_kit.ts";
+
+/** Why something is refused; it must be. */
+async function refusal(
+  node: PgNode,
+  path: string,
+  body: unknown,
+): Promise<string> {
+  const answer = await post(node, path, body);
+  assert(answer.kind !== "ok", `${path} is not refused`);
+  return answer.detail;
+}
+
+async function switchTo(
+  cluster: PgCluster,
+  through: PgNode,
+  body: { target?: number },
+): Promise<number> {
+  const answer = await post(through, "/v1/switchover", body);
+  assert(answer.kind === "ok", JSON.stringify(answer));
+  const { primary } = await cluster.settled();
+  return primary.id;
+}
+
+/** Planned changes of the primary. */
+export const SWITCHOVER_SCENARIOS: readonly PgTestScenario[] = [
+  ["a standby is switched over to, and back", async (blow) => {
+    const { cluster, ledger, reign: { primary } } = blow;
+    const [target] = await cluster.standbys();
+    assert(target);
+    assertEquals(
+      await switchTo(cluster, target, { target: target.id }),
+      target.id,
+    );
+    await ledger.untilAcknowledged(ROWS);
+    assertEquals(
+      await switchTo(cluster, target, { target: primary.id }),
+      primary.id,
+    );
+    const [record] = await cluster.history();
+    assertEquals(record?.kind, "switchover");
+    assertEquals(record?.given_up, []);
+    await until(async () => {
+      const { rows } = await target.queryLocally(
+        "select restart_lsn from pg_replication_slots",
+      );
+      return rows.length === 2 && rows.every(([lsn]) => lsn === null) || null;
+    }, { what: "the former primary's slots keep no WAL" });
+  }],
+  [
+    "the best is switched over to, though somebody has paused all replay (T37)",
+    async (blow) => {
+      const { cluster, reign: { primary } } = blow;
+      for (const standby of await cluster.standbys()) {
+        await standby.query("select pg_wal_replay_pause()");
+      }
+      assert(await switchTo(cluster, primary, {}) !== primary.id);
+    },
+  ],
+  [
+    "a switchover that could lose something is refused before anything is changed",
+    async (blow) => {
+      const { cluster, reign: { primary, epoch } } = blow;
+      const [standby, other] = await cluster.standbys();
+      assert(standby && other);
+      const to = (target: number): Promise<string> =>
+        refusal(primary, "/v1/switchover", { target });
+      assertMatch(await to(primary.id), /is the primary/);
+      assertMatch(await to(9), /no member/);
+      await primary.agent.client.request(
+        "PUT",
+        `/v1/nodes/${standby.id}/tags`,
+        { nofailover: true },
+      );
+      assertMatch(await to(standby.id), /nofailover/);
+      await primary.agent.client.request(
+        "PUT",
+        `/v1/nodes/${standby.id}/tags`,
+        { nofailover: false },
+      );
+      other.freeze();
+      try {
+        await until(async () => {
+          const { members } = await cluster.view();
+          const seen = members.find(({ id }) => id === other.id);
+          return seen?.state !== "streaming" || null;
+        }, { what: `node ${other.id} is missed` });
+        assertMatch(await to(other.id), /does not answer|does not stream/);
+      } finally {
+        other.thaw();
+      }
+      const after = await cluster.settled();
+      assertEquals([after.primary.id, after.epoch], [primary.id, epoch]);
+    },
+  ],
+  ["the target dies in the middle of a switchover", async (blow) => {
+    const { cluster, reign: { primary, epoch } } = blow;
+    const [target] = await cluster.standbys();
+    assert(target);
+    const answering = post(primary, "/v1/switchover", { target: target.id });
+    await until(async () => {
+      const seen = await cluster.explain();
+      return seen.phase !== "open" || seen.epoch > epoch || null;
+    }, { what: "the switchover has begun", longestPauseMs: 5 });
+    await target.kill();
+    await answering;
+    await untilFailedOver(blow);
+    target.restart();
+  }],
+  ["a pause holds failover back until it is resumed", async (blow) => {
+    const { cluster, reign } = blow;
+    const [through] = await cluster.standbys();
+    assert(through);
+    assertEquals((await post(through, "/v1/pause", {})).kind, "ok");
+    const { primary } = reign;
+    const postmaster = primary.postmaster();
+    for (const pid of primary.processes()) {
+      if (pid !== postmaster) signalPid(pid, "SIGSTOP");
+    }
+    primary.killPostmaster();
+    // What is frozen would stay, and nobody is in the way of what comes then (R23).
+    await primary.stopped();
+    await until(async () => {
+      const { findings } = await cluster.explain();
+      const codes = findings.map(({ code }) => code);
+      return codes.includes("paused") || null;
+    }, { what: "the loss is seen, and held back by the pause" });
+    const { epoch, phase } = await cluster.explain();
+    assertEquals([epoch, phase], [reign.epoch, "open"]);
+    assertEquals((await post(through, "/v1/resume", {})).kind, "ok");
+    await untilFailedOver(blow);
+  }],
+];

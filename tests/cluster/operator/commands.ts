@@ -1,0 +1,352 @@
+import {
+  assert,
+  assertEquals,
+  assertMatch,
+  assertNotEquals,
+  assertRejects,
+} from "@std/assert";
+import { join } from "node:path";
+import { present } from "../../../base/mod.ts";
+import { runMain } from "../../kits/cli/cli_kit.ts";
+import {
+  ctlSocketOf,
+  runCtl,
+  tryCtl,
+} from "../../kits/postgres/live_ctl_kit.ts";
+import { until } from "../../kits/nodes/mod.ts";
+import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
+import {
+  type ClusterStep,
+  stepsUnderLoad,
+} from "../../kits/postgres/scenario_kit.ts";
+import { openTerminal } from "../../kits/terminal/mod.ts";
+
+const WORK_TIMEOUT_MS = 120_000;
+
+async function refuses(
+  cluster: PgCluster,
+  line: string,
+  why: RegExp,
+): Promise<void> {
+  const { code, out, err } = await tryCtl(cluster, line);
+  assertMatch(err, why);
+  assertEquals([code > 0, out], [true, ""]);
+}
+
+async function aStandby(cluster: PgCluster): Promise<PgNode> {
+  return present((await cluster.standbys())[0], "a standby");
+}
+
+async function readsEverything(cluster: PgCluster): Promise<void> {
+  for (const line of ["log append a", "kv put a 1"]) {
+    await runCtl(cluster, line);
+  }
+  const lines =
+    "status,nodes list,nodes show 2,failover status,failover history,mode,tags 1,config show,config history," +
+    "config export,config validate,token list,secret show,router status,kv list,kv get a,log read 1,log-level,metrics," +
+    "schedule,version,upgrade --check,restart --check,user list,database list,bootstrap run,query 'select 1'";
+  for (const line of lines.split(",")) {
+    const rows = (await runCtl(cluster, line)).split("\n").filter((row) =>
+      /\S {2,}\S.* {2,}\S/.test(row)
+    );
+    assertEquals(rows.filter((row) => row.length > 80), [], line);
+    JSON.parse(await runCtl(cluster, `${line} --json`));
+  }
+  assertEquals(
+    JSON.parse(await runCtl(cluster, "backup list --json")).backups,
+    [],
+  );
+  const frames = await runCtl(cluster, "watch --count 2 --interval 50ms");
+  assertEquals(
+    frames.trim().split("\n").map((line) => JSON.parse(line).node.id),
+    [1, 1],
+  );
+}
+
+async function changesNothing(cluster: PgCluster): Promise<void> {
+  const { id } = await aStandby(cluster);
+  const before = cluster.nodes.map((node) => node.postmaster());
+  for (
+    const line of [
+      "failover",
+      "switchover",
+      "demote primary",
+      "restart",
+      "restart primary",
+      `reinit ${id}`,
+      `stop ${id}`,
+      `remove ${id}`,
+      "maintenance primary on",
+      "drill",
+    ]
+  ) {
+    assertMatch(
+      await runCtl(cluster, `--dry-run ${line} --yes`),
+      /nothing was changed/,
+    );
+    await refuses(cluster, line, /not a terminal/);
+  }
+  await refuses(cluster, "switchover primary --dry-run", /is the primary/);
+  await refuses(
+    cluster,
+    "--cluster-name other switchover --yes",
+    /another cluster/,
+  );
+  assertEquals(cluster.nodes.map((node) => node.postmaster()), before);
+}
+
+async function makesUsers(cluster: PgCluster): Promise<void> {
+  const api = ctlSocketOf(cluster, (await aStandby(cluster)).id);
+  const created = await runMain(["ctl", "--api", api, "user", "create", "bob"]);
+  const logIn = async (PGPASSWORD: string): Promise<string> => {
+    const { out, err } = await runMain([
+      "ctl",
+      "--api",
+      api,
+      "query",
+      "-Ubob",
+      "-d",
+      'a"; b',
+      "-ocsv",
+      "-c",
+      "select user, null, 1",
+    ], { env: { PGPASSWORD } });
+    return out + err;
+  };
+  await runCtl(cluster, `database create 'a"; b' --owner bob`);
+  assertEquals(
+    await logIn(created.out.trim()),
+    "user,?column?,?column?_3\nbob,,1\n",
+  );
+  await runCtl(
+    cluster,
+    "user password bob --force --password-file -",
+    "grün'\n",
+  );
+  assertMatch(
+    await logIn(created.out.trim()),
+    /password authentication failed/,
+  );
+  assertMatch(await logIn("grün'"), /^user/);
+  assertMatch(await runCtl(cluster, "user list"), /\nbob +no +no +yes/);
+  assertMatch(await runCtl(cluster, "database list"), /\na"; b +bob/);
+  await refuses(cluster, "user create bob", /already exists/);
+  await refuses(cluster, "user password pgraft_1 --yes", /managed by pgraft/);
+  await refuses(
+    cluster,
+    "query 'select pg_terminate_backend(pg_backend_pid())'",
+    /not known whether/,
+  );
+  assert(
+    cluster.nodes.every((node) => !node.serverLog().includes("SCRAM-SHA-256$")),
+  );
+}
+
+async function replicates(cluster: PgCluster): Promise<void> {
+  await runCtl(cluster, "query 'create table seen as select 7 as n'");
+  await until(
+    async () =>
+      assertEquals(
+        await runCtl(cluster, "query -r replica 'table seen'"),
+        "n\n7\n",
+      ),
+    { what: "a standby has the row" },
+  );
+  await refuses(cluster, "query -r replica 'delete from seen'", /read-only/);
+  assertEquals(
+    await runCtl(
+      cluster,
+      "query 'select 1; select state from pg_stat_replication join pg_replication_slots on pid = active_pid'",
+    ),
+    "state\nstreaming\nstreaming\n",
+  );
+  for (
+    const [mode, names] of [["async", /names\n\n$/], ["strict", /ANY 1/], [
+      "sync",
+      /ANY 1/,
+    ]] as const
+  ) {
+    await runCtl(cluster, `replication set-mode ${mode}`);
+    await until(
+      async () =>
+        assertMatch(
+          await runCtl(cluster, "query 'show synchronous_standby_names'"),
+          names,
+        ),
+      { what: `PostgreSQL has mode ${mode}` },
+    );
+    if (mode === "async") await refuses(cluster, "drill --yes", /could lose/);
+  }
+  assertMatch(
+    await runCtl(cluster, "set lag-threshold 16MB"),
+    /maximum_lag_on_failover = 16MB/,
+  );
+}
+
+async function promptsInTerminal(cluster: PgCluster): Promise<void> {
+  await using terminal = await openTerminal(
+    "pgraft ctl switchover; pgraft ctl user create ann -W; (PATH=/none; pgraft ctl sql -U ann -W); echo ended $?",
+    { directory: cluster.root, env: { PGRAFT_API: ctlSocketOf(cluster) } },
+  );
+  const dialogue = [
+    [/all others end. *\nGo on/, "n"],
+    [/Nothing was done *\nNew password:/, "hidden"],
+    [/Again:/, "hidden"],
+    [/Password of ann:/, "hidden"],
+    [/postgres=>$/, "selec 1; "],
+    [/syntax error.*\npostgres=>$/, "select user, length('; "],
+    [/postgres->$/, "'); "],
+    [/ann +3/, "\\q"],
+  ] as const;
+  for (const [question, answer] of dialogue) {
+    await terminal.shows(question);
+    await terminal.type(answer, "Enter");
+  }
+  assert(!(await terminal.shows(/ended 0/)).includes("hidden"));
+}
+
+async function schedules(cluster: PgCluster): Promise<void> {
+  const after = (seconds: number): string =>
+    new Date(Date.now() + seconds * 1000).toISOString();
+  await refuses(
+    cluster,
+    "restart --at 2020-01-01T03:00Z --yes",
+    /within the next year/,
+  );
+  await runCtl(cluster, `restart --scheduled ${after(3600)} --force`);
+  assertMatch(await runCtl(cluster, "flush restart"), /Cancelled before/);
+  const { id } = await aStandby(cluster);
+  const job = JSON.parse(
+    await runCtl(
+      cluster,
+      `switchover ${id} --at ${after(5)} --wait --yes --json`,
+    ),
+  );
+  const { history: [record] } = JSON.parse(
+    await runCtl(cluster, "history --json"),
+  );
+  assertEquals([record.to, record.detected_at_ms >= job.at_ms], [id, true]);
+}
+
+async function restartsWithoutOperator(cluster: PgCluster): Promise<void> {
+  await runCtl(cluster, "edit-config -p max_connections=61 --force");
+  let interrupt = (): void => {};
+  const first = runMain([
+    "ctl",
+    "--api",
+    ctlSocketOf(cluster),
+    "restart",
+    "--pending",
+    "--yes",
+  ], { onListen: (run) => interrupt = run });
+  const shows = (text: RegExp): Promise<void> =>
+    until(async () => assertMatch(await runCtl(cluster, "schedule"), text), {
+      what: `the job is ${text}`,
+      timeoutMs: WORK_TIMEOUT_MS,
+    });
+  await shows(/at once +running/);
+  interrupt();
+  await refuses(cluster, "restart --all --yes", /is under way/);
+  assertEquals((await first).code, 130);
+  await runCtl(cluster, "transfer");
+  await shows(/at once +(done|failed)/);
+  assertMatch(await runCtl(cluster, "schedule"), /at once +done/);
+  for (const node of cluster.nodes) {
+    await until(
+      async () =>
+        assertEquals((await node.query("show max_connections")).rows, [["61"]]),
+      { what: "the lower limit applies" },
+    );
+  }
+}
+
+async function stopsAndStarts(cluster: PgCluster): Promise<void> {
+  assertMatch(
+    await runCtl(cluster, "restart --any --role replica --force"),
+    /^Restarted node \d\n$/,
+  );
+  await runCtl(cluster, "health --wait -t 60");
+  const { primary } = await cluster.settled();
+  await runCtl(cluster, "cluster stop --node=primary --force");
+  await assertRejects(() => primary.query("select"));
+  for (const line of ["stop primary", "drill"]) {
+    await refuses(cluster, `${line} --yes`, /does not stream/);
+  }
+  await refuses(cluster, `restart ${primary.id} --yes`, /ctl start/);
+  await runCtl(cluster, "query 'create table meanwhile ()'");
+  assertEquals(primary.postmaster(), null);
+  await runCtl(cluster, `start ${primary.id}`);
+}
+
+async function drills(cluster: PgCluster): Promise<void> {
+  const file = join(cluster.root, "drill.txt");
+  const report = JSON.parse(
+    await runCtl(cluster, `drill --yes --json --file ${file}`),
+  );
+  assertNotEquals(report.primary, report.crashed);
+  assertMatch(
+    await Deno.readTextFile(file),
+    /Result: +passed[^]*Without writes: +\d/,
+  );
+}
+
+async function pauses(cluster: PgCluster): Promise<void> {
+  const { epoch } = await cluster.settled();
+  await runCtl(cluster, "pause --wait");
+  const { primary } = await cluster.settled();
+  for (
+    const line of ["restart primary --in-place", `remove ${primary.id % 3 + 1}`]
+  ) await refuses(cluster, `${line} --yes`, /During a pause/);
+  await primary.kill();
+  const api = ctlSocketOf(cluster, primary.id % 3 + 1);
+  await until(
+    async () =>
+      assertMatch(
+        (await runMain(["ctl", "--api", api, "health"])).out,
+        /does not answer/,
+      ),
+    { what: "the loss is noticed" },
+  );
+  assertEquals((await cluster.history())[0]?.epoch, epoch);
+  assertEquals(
+    (await runMain(["ctl", "--api", api, "resume", "-t", "60"])).code,
+    0,
+  );
+  await cluster.opened(epoch);
+  primary.restart();
+}
+
+const STEPS: readonly ClusterStep[] = [
+  ["C3, C7, C8: reads everything as a table and as JSON", readsEverything],
+  [
+    "C6: changes nothing by a dry run, without a confirmation, or in another cluster",
+    changesNothing,
+  ],
+  ["creates users and databases through a standby", makesUsers],
+  ["R1, R2, R3, R4: sees rows replicated, and sets each mode", replicates],
+  [
+    "answers questions and types SQL in a terminal",
+    promptsInTerminal,
+    "tmux",
+  ],
+  ["schedules and flushes", schedules],
+  [
+    "leaves a rolling restart, which another leader finishes",
+    restartsWithoutOperator,
+  ],
+  ["stops and starts a node", stopsAndStarts],
+  ["rehearses a failover", drills],
+  ["M1, F1, F2: gets no failover during a pause, and one after it", pauses],
+];
+
+/** An operator's commands, each on a healthy cluster while clients write. */
+export const COMMAND_STEPS: readonly ClusterStep[] = stepsUnderLoad(
+  STEPS.map(([name, run, ...needs]) => [
+    `an operator: ${name}`,
+    async ({ cluster }) => {
+      await runCtl(cluster, "health --wait -t 60");
+      await run(cluster);
+    },
+    ...needs,
+  ]),
+);

@@ -1,0 +1,26 @@
+import { CLIENT_STEPS } from "./clients.ts";
+import { PATIENT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
+import { ROUTING_STEPS } from "./routing.ts";
+import { SESSION_STEPS } from "./sessions.ts";
+import { withSessionCluster } from "../../kits/postgres/session_kit.ts";
+const OPTIONS = {
+  hba: ["hostssl replication postgres 127.0.0.1/32 scram-sha-256"],
+  flags: {
+    ...PATIENT_FLAGS,
+    "router-session-settings": "app.tenant",
+    // A busy machine may take long over a short transaction.
+    "router-hold-timeout": "2500",
+    "router-wait-timeout": "60s",
+  },
+};
+
+Deno.test("through the routers of three nodes:", (t) =>
+  withSessionCluster(
+    OPTIONS,
+    (cluster) =>
+      runSteps(t, cluster, [
+        ...ROUTING_STEPS,
+        ...CLIENT_STEPS,
+        ...SESSION_STEPS,
+      ]),
+  ));

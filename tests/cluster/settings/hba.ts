@@ -1,0 +1,136 @@
+import { assert, assertEquals, assertMatch } from "@std/assert";
+import { join } from "node:path";
+import { messageOf } from "../../../base/mod.ts";
+import { until } from "../../kits/nodes/mod.ts";
+import { okValue } from "../../kits/nodes/node_kit.ts";
+import { untilLogged } from "../../kits/postgres/fault_kit.ts";
+import type { PgNode } from "../../kits/postgres/mod.ts";
+import {
+  CHANGE_TIMEOUT_MS,
+  type PgTestScenario,
+  post,
+  ROWS,
+} from "../../kits/postgres/scenario_kit.ts";
+
+const WRONG = "host shop app 10.0.0.0/33 scram-sha-256";
+
+/** Waits until a login to template1 has the expected result on all nodes. */
+async function untilLogins(
+  nodes: readonly PgNode[],
+  expected: RegExp,
+): Promise<void> {
+  for (const node of nodes) {
+    await until(async () => {
+      try {
+        using _connection = await node.connect("template1");
+        return expected.test("admitted") || null;
+      } catch (error) {
+        return expected.test(messageOf(error)) || null;
+      }
+    }, { what: `a login on node ${node.id} ends with ${expected}` });
+  }
+}
+
+async function untilShown(
+  { agent }: PgNode,
+  path: string,
+  text: RegExp,
+): Promise<void> {
+  await until(async () => {
+    assertMatch(await (await agent.client.fetch(path)).text(), text);
+    return true;
+  }, { what: `${path} shows ${text}` });
+}
+
+async function change(node: PgNode, body: unknown): Promise<number> {
+  const { version } = okValue(await post(node, "/v1/config", body)) as {
+    version: number;
+  };
+  return version;
+}
+
+/** Scenarios for the cluster's pg_hba rules and for the check that clients can log in. */
+export const HBA_SCENARIOS: readonly PgTestScenario[] = [
+  [
+    "a pg_hba rule is in force on all nodes without a restart, and a rollback takes it back",
+    async ({ cluster, reign: { primary } }) => {
+      const postmasters = cluster.nodes.map((node) => node.postmaster());
+      const hba = { barred: "host template1 all all reject" };
+      const refused = await post(primary, "/v1/config", {
+        hba: { ...hba, office: WRONG },
+      });
+      assert(refused.kind === "refused", JSON.stringify(refused));
+      assertMatch(refused.detail, /"office" is wrong: invalid CIDR mask/);
+
+      const version = await change(primary, { hba, hba_order: ["barred"] });
+      await untilLogins(cluster.nodes, /rejects connection/);
+      await untilShown(
+        primary,
+        "/v1/config/history",
+        /"hba.barred","from":null,"to":"host template1/,
+      );
+      okValue(
+        await post(primary, "/v1/config/rollback", { version: version - 1 }),
+      );
+      await untilLogins(cluster.nodes, /admitted/);
+      assertEquals(cluster.nodes.map((node) => node.postmaster()), postmasters);
+    },
+  ],
+  [
+    "health says first that clients cannot log in, and that causes no failover",
+    async ({ cluster, reign: { primary, epoch } }) => {
+      const version = await change(primary, { hba: { clients1: null } });
+      await untilShown(
+        primary,
+        "/v1/cluster",
+        /logins_refused.*there is no pg_hba rule/,
+      );
+      await untilShown(primary, "/health", /No client can log in/);
+      okValue(
+        await post(primary, "/v1/config/rollback", { version: version - 1 }),
+      );
+      await untilLogins(cluster.nodes, /admitted/);
+
+      // Only a real login finds this: the rules are right, and superusers get in.
+      await primary.query("alter database postgres connection limit 0");
+      await untilShown(primary, "/v1/explain", /no further client can log in/);
+      await primary.query("alter database postgres connection limit -1");
+      assertEquals((await cluster.settled()).epoch, epoch);
+    },
+  ],
+  [
+    "a rule for pg_hba that PostgreSQL refuses locks no client out at a change of primary",
+    async ({ cluster, ledger, reign: { primary, epoch } }) => {
+      const [standby] = await cluster.standbys();
+      assert(standby);
+      // The file that the rule names is wrong on the standby alone.
+      for (const node of cluster.nodes) {
+        const address = `10.0.0.0/${node === standby ? 33 : 8}`;
+        await Deno.writeTextFile(join(node.dataDir, "office"), address);
+      }
+      await change(primary, {
+        hba: { office: "host shop app @office scram-sha-256" },
+      });
+      await untilShown(primary, "/v1/config", /is wrong: invalid CIDR mask/);
+
+      await Deno.writeTextFile(
+        standby.agent.configFile,
+        `[postgresql.hba]\noffice = ${WRONG}\n`,
+        { append: true },
+      );
+      await standby.agent.terminate();
+      standby.agent.restart();
+      await untilLogged(standby, /differs from the cluster's rules/);
+      await cluster.settled();
+      await until(async () => {
+        // On a slow machine the other standby may be ahead, and win.
+        await post(standby, "/v1/switchover", { target: standby.id });
+        return (await cluster.opened(epoch)).primary === standby || null;
+      }, { what: "the standby is the primary", timeoutMs: CHANGE_TIMEOUT_MS });
+      await ledger.untilAcknowledged(ROWS);
+
+      await Deno.writeTextFile(join(standby.dataDir, "office"), "10.0.0.0/8");
+      await untilShown(standby, "/v1/config", /^(?![^]*is wrong)/);
+    },
+  ],
+];

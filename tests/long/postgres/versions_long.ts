@@ -1,0 +1,106 @@
+import { assert, assertEquals, assertMatch } from "@std/assert";
+import { readControl } from "../../../pg/instance/mod.ts";
+import { until } from "../../kits/nodes/mod.ts";
+import { killWithUnreplicatedWal } from "../../kits/postgres/fault_kit.ts";
+import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
+import {
+  CLONE_FROM_STANDBY,
+  type PgTestScenario,
+  runScenarios,
+  untilFailedOver,
+} from "../../kits/postgres/scenario_kit.ts";
+import { speaksSql } from "../../cluster/sql/majors.ts";
+
+/** How many transactions of the old primary nobody else gets. */
+const TAIL = 3;
+/** Each node fetches and copies its PostgreSQL before it is ready. */
+const FETCH_TIMEOUT_MS = 240_000;
+
+const SCENARIOS: readonly PgTestScenario[] = [
+  [
+    "the primary is killed with a tail of its own, and is cloned through the new one's agent",
+    async (blow) => {
+      const { cluster, reign: { primary } } = blow;
+      await killWithUnreplicatedWal(blow, TAIL);
+      const next = await untilFailedOver(blow);
+      assert(next.primary !== primary);
+      primary.restart();
+      await cluster.settled();
+      const said = primary.agent.process().output();
+      assertMatch(said, /how much could not be counted/);
+      assertMatch(said, new RegExp(`Cloned from node ${next.primary.id}`));
+      const [record] = await cluster.history();
+      assertEquals(record?.given_up, [
+        { id: primary.id, bytes: null, commits: null },
+      ]);
+      const { rows } = await next.primary.query(
+        "select count(*) from ledger where writer = 0",
+      );
+      assertEquals(rows, [["0"]]);
+    },
+  ],
+];
+
+/** Through the standby's agent here. */
+const MORE: ReadonlyMap<number, readonly PgTestScenario[]> = new Map([
+  [17, [CLONE_FROM_STANDBY]],
+]);
+
+/** The first version whose ALTER SYSTEM takes unknown names, and the newest. */
+const WITH_SQL = [17, 19];
+
+async function agreesWithServer(cluster: PgCluster): Promise<void> {
+  await until(async () => {
+    for (const node of cluster.nodes) {
+      const control = await readControl(node.dataDir);
+      assert(typeof control !== "string", String(control));
+      const { rows } = await node.query(
+        `select min_recovery_end_lsn - '0/0', min_recovery_end_timeline, bytes_per_wal_segment,
+           (data_page_checksum_version = 1)::text, current_setting('wal_log_hints')::bool::text, boot_val, source
+         from pg_control_recovery(), pg_control_init(), pg_settings where name = 'max_locks_per_transaction'`,
+      );
+      const read = [
+        control.minRecoveryLsn,
+        control.minRecoveryTimeline,
+        control.segmentBytes,
+        control.hasChecksums,
+        control.walLogHints,
+        control.leastSettings.get("max_locks_per_transaction"),
+        "default",
+      ];
+      assertEquals([read.map(String)], rows);
+    }
+    return true;
+  }, { what: "pg_control says what the server says" });
+}
+
+// All other tests run on the distribution's version.
+for (const major of [16, 17, 18, 19]) {
+  Deno.test(`no acknowledged row is lost on npm's PostgreSQL ${major} while`, (t) =>
+    withPgCluster(
+      {
+        flags: {
+          "postgresql-version": String(major),
+          "postgresql-from-npm": "true",
+        },
+        extension: true,
+        readyTimeoutMs: FETCH_TIMEOUT_MS,
+      },
+      async (cluster) => {
+        const { primary } = await cluster.settled();
+        const { rows } = await primary.query("show server_version");
+        assertMatch(rows[0]?.[0] ?? "", new RegExp(`^${major}\\.`));
+        for (const standby of await cluster.standbys()) {
+          const said = standby.agent.process().output();
+          assertEquals([...said.matchAll(/Cloning from node/g)].length, 1);
+        }
+        const more = MORE.get(major) ?? [];
+        await runScenarios(t, cluster, [...SCENARIOS, ...more]);
+        await t.step(
+          "pg_control and the default limits are read as the server has them",
+          () => agreesWithServer(cluster),
+        );
+        if (WITH_SQL.includes(major)) await speaksSql(t, cluster);
+      },
+    ));
+}

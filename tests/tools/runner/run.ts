@@ -1,0 +1,248 @@
+import { join } from "node:path";
+import { pathToFileURL } from "node:url";
+import { readTextFileIfExists } from "../../../base/mod.ts";
+import { InstanceError } from "../../../pg/instance/mod.ts";
+import { findSharedPostgres } from "../../../server/postgres/mod.ts";
+import {
+  BUNDLE_VARIABLE,
+  LANE_VARIABLE,
+  nodeUser,
+} from "../../kits/nodes/mod.ts";
+import { endAllIn } from "../../kits/postgres/cluster.ts";
+import { REPOSITORY_ROOT } from "../../kits/repository.ts";
+import type { Job } from "./groups.ts";
+import { findMemory } from "./memory.ts";
+import {
+  formatProblems,
+  formatSlowest,
+  formatTotals,
+  readReport,
+  type TestCase,
+} from "./report.ts";
+
+export interface RunOptions {
+  /** How many jobs run at once. With one, their output is shown as it comes; otherwise only that of a failure. */
+  readonly lanes: number;
+  /** Further arguments for `deno test`. */
+  readonly args: readonly string[];
+  /** Whether to list the slowest tests. */
+  readonly showsSlowest: boolean;
+  /** Whether temporary files may be in memory. */
+  readonly isInMemory: boolean;
+  /** A job that takes longer is killed, and fails. */
+  readonly jobTimeoutMs: number;
+}
+
+/** Lets the clusters go first. At the lowest priority, servers would miss their deadlines. */
+const LOW_PRIORITY = ["nice", "-n", "5"];
+const EXIT_INTERRUPTED = 130;
+
+/** Runs jobs, shows their progress, and ends with a line of totals. Returns the exit code. */
+export async function runJobs(
+  jobs: readonly Job[],
+  options: RunOptions,
+): Promise<number> {
+  await using stack = new AsyncDisposableStack();
+  const interrupt = new AbortController();
+  for (const signal of ["SIGINT", "SIGTERM"] as const) {
+    const abort = (): void => interrupt.abort();
+    Deno.addSignalListener(signal, abort);
+    stack.defer(() => Deno.removeSignalListener(signal, abort));
+  }
+  const memory = options.isInMemory ? await findMemory() : null;
+  const directory = await Deno.makeTempDir({
+    prefix: "pgraft-",
+    ...memory === null ? {} : { dir: memory },
+  });
+  stack.defer(async () => {
+    await endAllIn(directory);
+    await Deno.remove(directory, { recursive: true });
+  });
+  // It takes the place of /tmp, also for the nodes' user.
+  await Deno.chmod(directory, 0o1777);
+  const env = {
+    TMPDIR: directory,
+    PGRAFT_POSTGRESQL_PUBLIC_SOCKET: "false",
+    ...jobs.some(({ needsPostgres }) => needsPostgres) &&
+      { PATH: await pathWithPostgres(directory) },
+    ...jobs.some(({ kind }) => kind === "cluster") &&
+      { [BUNDLE_VARIABLE]: await bundleProgram(directory) },
+  };
+
+  const cases: TestCase[] = [];
+  const queue = jobs[Symbol.iterator]();
+  let done = 0;
+  print(`Running ${jobs.length} groups of tests, ${options.lanes} at a time`);
+  await Promise.all(Array.from({ length: options.lanes }, async (_, lane) => {
+    for (const job of queue) {
+      if (interrupt.signal.aborted) return;
+      const startMs = performance.now();
+      const own = await runJob(
+        job,
+        { ...env, [LANE_VARIABLE]: `${lane}/${options.lanes}` },
+        options,
+        interrupt.signal,
+      );
+      cases.push(...own);
+      const seconds = Math.round((performance.now() - startMs) / 1000);
+      print(
+        `[${++done}/${jobs.length}] ${job.name}: ${
+          formatTotals(own)
+        } (${seconds} s)`,
+      );
+    }
+  }));
+  if (interrupt.signal.aborted) return EXIT_INTERRUPTED;
+  return conclude(cases, options);
+}
+
+function conclude(
+  cases: readonly TestCase[],
+  { showsSlowest }: RunOptions,
+): number {
+  const has = (wanted: TestCase["outcome"]): boolean =>
+    cases.some(({ outcome }) => outcome === wanted);
+  const isSkipFailure = has("skipped") &&
+    ["true", "1"].includes(Deno.env.get("CI") ?? "");
+  print([
+    "",
+    ...showsSlowest ? formatSlowest(cases) : [],
+    ...formatProblems(cases),
+    ...isSkipFailure ? ["Skipped tests are failures where CI is set"] : [],
+    ...cases.length === 0 ? ["No test ran"] : [],
+    formatTotals(cases),
+  ].join("\n"));
+  return has("failed") || isSkipFailure || cases.length === 0 ? 1 : 0;
+}
+
+async function runJob(
+  job: Job,
+  env: Readonly<Record<string, string>> & { readonly TMPDIR: string },
+  { lanes, args, jobTimeoutMs }: RunOptions,
+  interrupt: AbortSignal,
+): Promise<TestCase[]> {
+  const stem = join(env.TMPDIR, crypto.randomUUID());
+  const [command = "", ...words] = [
+    ...job.kind === "cluster" ? ["setsid"] : LOW_PRIORITY,
+    ...job.kind === "server" ? asNodeUser() : [],
+    ...[
+      Deno.execPath(),
+      "test",
+      "-A",
+      "--no-check",
+      "--config=deno.json",
+      `--junit-path=${stem}.xml`,
+      ...args,
+    ],
+    ...job.kind === "examples"
+      ? ["--doc", ...job.files]
+      : job.kind === "cluster"
+      ? job.files
+      : [await joinTests(`${stem}.ts`, job.files)],
+  ];
+  const timeout = AbortSignal.timeout(jobTimeoutMs);
+  const output = lanes === 1 ? "inherit" : "piped";
+  const result = await new Deno.Command(command, {
+    args: words,
+    cwd: REPOSITORY_ROOT,
+    env,
+    stdin: "null",
+    stdout: output,
+    stderr: output,
+    signal: AbortSignal.any([interrupt, timeout]),
+  }).output();
+  if (!result.success && output === "piped" && !interrupt.aborted) {
+    print(
+      new TextDecoder().decode(result.stdout) +
+        new TextDecoder().decode(result.stderr),
+    );
+  }
+  const ownFile = job.kind === "cluster" ? job.name : null;
+  const cases = readReport(
+    await readTextFileIfExists(`${stem}.xml`) ?? "",
+    ownFile,
+  );
+  if (result.success || cases.some(({ outcome }) => outcome === "failed")) {
+    return cases;
+  }
+  // A file that can't be loaded, or a process that dies, is in no report.
+  const error = timeout.aborted
+    ? `It did not end within ${jobTimeoutMs / 1000} s`
+    : `deno test ended with code ${result.code}; its output is above`;
+  return [...cases, {
+    file: job.name,
+    name: job.name,
+    outcome: "failed",
+    seconds: 0,
+    error,
+    command: `deno task test ${ownFile ?? ""}`.trim(),
+  }];
+}
+
+/** PostgreSQL refuses to run as root. In a user namespace, root's process appears as an ordinary user. */
+function asNodeUser(): string[] {
+  const user = nodeUser();
+  return user === null ? [] : [
+    "unshare",
+    "--user",
+    `--map-user=${user.uid}`,
+    `--map-group=${user.gid}`,
+  ];
+}
+
+/** Bundles the program once, for the hundreds of nodes that the tests start. */
+async function bundleProgram(directory: string): Promise<string> {
+  const folder = join(directory, "bundle");
+  const path = join(folder, "pgraft.js");
+  const { success, stderr } = await new Deno.Command(Deno.execPath(), {
+    args: ["bundle", "-o", path, "main.ts"],
+    cwd: REPOSITORY_ROOT,
+  }).output();
+  if (!success) throw new Error(new TextDecoder().decode(stderr));
+  // The pinned versions of PostgreSQL are read from beside the program.
+  for (const name of ["deno.json", "deno.lock"]) {
+    await Deno.copyFile(
+      join(REPOSITORY_ROOT, "pg/embedded", name),
+      join(folder, name),
+    );
+  }
+  return path;
+}
+
+/** Writes a module that imports the test files. Loading their shared imports only once saves minutes. */
+async function joinTests(
+  path: string,
+  files: readonly string[],
+): Promise<string> {
+  const lines = files.map((file) =>
+    `import ${
+      JSON.stringify(pathToFileURL(join(REPOSITORY_ROOT, file)).href)
+    };\n`
+  );
+  await Deno.writeTextFile(path, lines.join(""));
+  return path;
+}
+
+/** If PostgreSQL comes from npm, appends it to PATH, so that installed programs take precedence. */
+async function pathWithPostgres(directory: string): Promise<string> {
+  const path = Deno.env.get("PATH") ?? "";
+  try {
+    const found = await findSharedPostgres({
+      major: null,
+      directory,
+      onProgress: print,
+    });
+    return found.isFromNpm ? `${path}:${found.binDir}` : path;
+  } catch (error) {
+    // Most tests do not need PostgreSQL. The others report that it is missing.
+    if (error instanceof InstanceError) return path;
+    throw error;
+  }
+}
+
+function print(text: string): void {
+  const bytes = new TextEncoder().encode(`${text}\n`);
+  for (let at = 0; at < bytes.length;) {
+    at += Deno.stdout.writeSync(bytes.subarray(at));
+  }
+}
