@@ -7,7 +7,6 @@ import {
   PAST_DOORS,
   PURE_FOLDERS,
   PURE_MAY_IMPORT,
-  SHIPPED,
 } from "./rules.ts";
 
 /** A violation of an architecture rule. */
@@ -48,7 +47,7 @@ export function isForTests(path: string): boolean {
  */
 export function isPure(path: string): boolean {
   return !isTest(path) &&
-    PURE_FOLDERS.some((folder) => isInFolder(mirroredPath(path), folder));
+    PURE_FOLDERS.some((folder) => isInFolder(path, folder));
 }
 
 /**
@@ -74,12 +73,13 @@ export function checkImport(
 }
 
 function wrongArrow(path: string, target: string): string | null {
-  const from = topOf(mirroredPath(path));
-  const to = topOf(mirroredPath(target));
+  const from = topOf(path);
+  const to = topOf(target);
   const allowed = ARROWS.get(from);
   if (allowed === undefined) return `${from} is no folder of the house`;
   // Any folder may import data files, such as deno.json for the version.
   if (from === to || !target.endsWith(".ts")) return null;
+  if (to === "tests" && isTest(path)) return null;
   return allowed.includes(to) ? null : `${from} may not import ${to}`;
 }
 
@@ -94,7 +94,7 @@ function pastDoor(
   }
   if (PAST_DOORS.some((one) => isInFolder(path, one))) return null;
   if (isTest(path) && isInFolder(target, folderOf(path, paths))) return null;
-  if (isInFolder(target, KITS_FOLDER)) return null;
+  if (isInFolder(target, "tests")) return null;
   const door = `${folder}/mod.ts`;
   if (target !== door) return `${target} is past the door ${door}`;
   const deep = folder.split("/").length > MAX_DOOR_DEPTH;
@@ -109,17 +109,11 @@ function impureImport(path: string, one: Import): string | null {
   const allowed = [...PURE_FOLDERS, ...PURE_MAY_IMPORT];
   if (
     target !== null &&
-    allowed.some((folder) => isInFolder(mirroredPath(target), folder))
+    allowed.some((folder) => isInFolder(target, folder))
   ) {
     return null;
   }
   return `A pure folder may not import ${specifier}`;
-}
-
-/** Maps a kit to the product folder whose rules it follows: `testing/raft/a.ts` to `raft/a.ts`. */
-function mirroredPath(path: string): string {
-  const rest = path.slice(KITS_FOLDER.length + 1);
-  return isInFolder(path, KITS_FOLDER) && SHIPPED.test(rest) ? rest : path;
 }
 
 function topOf(path: string): string {

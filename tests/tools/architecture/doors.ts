@@ -6,7 +6,7 @@
 import { judgeDocumentation } from "./doc_lint.ts";
 
 /** The folders with a public interface. Package replacements and tests have none. */
-const FOLDERS = ["base", "raft", "pg", "server", "cli", "sim"];
+const FOLDERS = ["base", "raft", "pg", "server", "cli"];
 
 async function findDoors(folder: string): Promise<string[]> {
   const found: string[] = [];
@@ -15,11 +15,6 @@ async function findDoors(folder: string): Promise<string[]> {
     if (name === "mod.ts") found.push(`${folder}/${name}`);
   }
   return found.sort();
-}
-
-async function presentFolders(): Promise<string[]> {
-  const there = await Array.fromAsync(Deno.readDir("."));
-  return FOLDERS.filter((folder) => there.some(({ name }) => name === folder));
 }
 
 /** Lints all entry points together, so that each may refer to types that another exports. */
@@ -33,12 +28,11 @@ async function lintDoors(doors: readonly string[]): Promise<string[]> {
 }
 
 if (import.meta.main) {
-  const folders = await presentFolders();
-  const doors = (await Promise.all(folders.map(findDoors))).flat();
+  const doors = (await Promise.all(FOLDERS.map(findDoors))).flat();
   const problems = await lintDoors(doors);
   const lines = problems.length > 0
     ? problems
-    : [`Documented: ${doors.join(", ")}`];
+    : [`Documented: ${doors.length} modules`];
   await new Blob([`${lines.join("\n")}\n`]).stream().pipeTo(
     Deno.stdout.writable,
     { preventClose: true },

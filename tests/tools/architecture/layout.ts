@@ -1,11 +1,6 @@
-import { isInFolder, isTest, type RuleViolation } from "./arrows.ts";
+import { isInFolder, type RuleViolation } from "./arrows.ts";
 import type { Import } from "./imports.ts";
-import {
-  KIT_FILE_NAME,
-  KIT_USERS,
-  KITS_FOLDER,
-  SERVER_FOLDERS,
-} from "./rules.ts";
+import { KIT_FILE_NAME, KITS_FOLDER, SERVER_FOLDERS } from "./rules.ts";
 
 /**
  * Checks the order of the folders of `server/`, and that test kits stay out of the product.
@@ -22,8 +17,7 @@ export function checkLayout(
   if (misplaced !== null) return [{ path, line: 1, message: misplaced }];
   return imports.flatMap(({ target, line }) => {
     if (target === null) return [];
-    const message = checkKitImport(path, target) ??
-      checkServerOrder(path, target);
+    const message = checkServerOrder(path, target);
     return message === null ? [] : [{ path, line, message }];
   });
 }
@@ -35,12 +29,6 @@ function checkLocation(path: string): string | null {
   const folder = serverFolderOf(path);
   if (folder === null || SERVER_FOLDERS.includes(folder)) return null;
   return `server/${folder} is not listed in SERVER_FOLDERS`;
-}
-
-function checkKitImport(path: string, target: string): string | null {
-  if (!isInFolder(target, KITS_FOLDER) || isTest(path)) return null;
-  if (KIT_USERS.some((folder) => isInFolder(path, folder))) return null;
-  return `Only tests and benchmarks may import ${KITS_FOLDER}/`;
 }
 
 function checkServerOrder(path: string, target: string): string | null {

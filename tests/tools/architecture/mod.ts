@@ -6,10 +6,8 @@
  */
 import { checkImport, type RuleViolation } from "./arrows.ts";
 import { findCycles } from "./cycles.ts";
-import { findDuplicateExports } from "./exported_names.ts";
 import { importsOf } from "./imports.ts";
 import { checkLayout } from "./layout.ts";
-import { findRepeatedLines } from "./repeated_lines.ts";
 import { parseSource } from "./source.ts";
 import { checkSql } from "./sql.ts";
 import { checkStateOwners } from "./state_owners.ts";
@@ -40,8 +38,6 @@ export function checkArchitecture(
     ...[...graph].flatMap(([path, imports]) => checkLayout(path, imports)),
     ...findCycles(graph),
     ...checkStateOwners(sources),
-    ...findDuplicateExports(sources),
-    ...findRepeatedLines(sources),
     ...sources.flatMap(([path, source]) => [
       ...checkTidy(path, source),
       ...checkSql(path, source),

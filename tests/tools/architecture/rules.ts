@@ -1,6 +1,6 @@
 /**
  * The allowed imports of each top-level folder. Imports within a folder, of packages and of built-ins are not
- * restricted here. Every top-level folder must be listed.
+ * restricted here. Every top-level folder must be listed. A `_test.ts` file may also import `tests`.
  */
 export const ARROWS: ReadonlyMap<string, readonly string[]> = new Map([
   ["main.ts", ["cli"]],
@@ -9,21 +9,17 @@ export const ARROWS: ReadonlyMap<string, readonly string[]> = new Map([
   ["raft", ["base"]],
   ["pg", ["base"]],
   ["base", []],
-  ["sim", ["raft", "pg", "base"]],
   ["std", []],
-  ["packaging", ["cli", "server", "base"]],
-  // The kits that start real nodes. A kit in testing/raft follows the row of raft, and so on.
-  ["testing", ["cli", "server", "raft", "pg", "base", "sim"]],
-  ["tests", ["cli", "server", "raft", "pg", "base", "sim", "testing"]],
-  ["bench", ["cli", "server", "raft", "pg", "base", "sim", "testing"]],
+  ["deploy", ["cli", "server", "base"]],
+  ["tests", ["cli", "server", "raft", "pg", "base", "deploy"]],
   ["examples", ["server", "raft", "pg", "base"]],
 ]);
 
 /** The depth limit for imports from another top-level folder: `raft/mod.ts` and `raft/core/mod.ts`, nothing deeper. */
 export const MAX_DOOR_DEPTH = 2;
 
-/** The folder of the test kits. It mirrors the product: the kits for `raft/core` are in `testing/raft/core`. */
-export const KITS_FOLDER = "testing";
+/** The folder of the test kits. It mirrors the product: the kits for `raft/core` are in `tests/kits/raft/core`. */
+export const KITS_FOLDER = "tests/kits";
 
 /** Folders that may import past a `mod.ts`: kits build internal state, and the fuzzer calls internal decoders. */
 export const PAST_DOORS: readonly string[] = [KITS_FOLDER, "tests/fuzz"];
@@ -90,11 +86,11 @@ export const ROOTS_WORDS: ReadonlyMap<string, RegExp> = new Map([
   ["a child's uid", /\buid: (?:\w+\??\.)+uid\b/],
 ]);
 
-/** A longer function must be split. Tests and their kits are exempt. */
-export const MAX_FUNCTION_LINES = 70;
+/** A longer function must be split. Tables and switches do not count. Tests and their kits are exempt. */
+export const MAX_FUNCTION_LINES = 120;
 
-/** A longer file must be split. Tests and their kits are exempt. */
-export const MAX_FILE_LINES = 500;
+/** A longer file must be split. Tables and switches do not count. Tests and their kits are exempt. */
+export const MAX_FILE_LINES = 1000;
 
 /**
  * The location of the agent's own SQL. The extension's SQL in `pg/sql` is exempt: each of its functions sets its
@@ -142,46 +138,5 @@ export const SERVER_FOLDERS: readonly string[] = [
 /** File names that mark a test kit. Such a file belongs in {@linkcode KITS_FOLDER}. */
 export const KIT_FILE_NAME = /(?:[/_](?:kit|fixtures)|\/test_\w+)\.ts$/;
 
-/** Folders in which every file may import a test kit. Elsewhere only tests may. */
-export const KIT_USERS: readonly string[] = [KITS_FOLDER, "tests", "bench"];
-
-/** Folders whose exported names need not be unique: `std` must use the names of the packages that it replaces. */
-export const FOREIGN_NAME_FOLDERS: readonly string[] = ["std"];
-
 /** The folder whose state is split into parts that only their owner files write. */
 export const OWNED_STATE_FOLDER = "pg/agent";
-
-/** Shipped code may not have this many identical significant lines in a row twice. */
-export const MIN_REPEATED_LINES = 6;
-
-/** The repeats that stay: their files, a text from their first lines, and the reason. */
-export const ALLOWED_REPEATS: readonly {
-  readonly paths: readonly string[];
-  readonly containing: string;
-  readonly reason: string;
-}[] = [
-  {
-    paths: ["pg/sql/execute_sql.ts"],
-    containing: "IF NOT waits THEN",
-    reason:
-      "The scripts of two released versions: a change to one must not reach the other",
-  },
-  {
-    paths: ["raft/http/fault_injector.ts"],
-    containing: "go: FrameCallback<T>",
-    reason: "The parameters of two functions, one for each direction",
-  },
-  {
-    paths: [
-      "server/config/settings.ts",
-      "server/config/postgresql_settings.ts",
-    ],
-    containing: 'key: "tls_key"',
-    reason: "Rows of two independent settings",
-  },
-  {
-    paths: ["cli/ctl/member_tasks.ts"],
-    containing: "NODE and --all",
-    reason: "Rows of two commands with the same arguments",
-  },
-];

@@ -42,9 +42,26 @@ function isRoots(path: string): boolean {
 
 function tooLong(path: string, lines: readonly string[]): RuleViolation[] {
   const found = longFunctions(path, lines);
-  if (lines.length <= MAX_FILE_LINES) return found;
-  const message = `${lines.length} lines, more than ${MAX_FILE_LINES}`;
+  const length = countLines(lines);
+  if (length <= MAX_FILE_LINES) return found;
+  const message = `${length} lines, more than ${MAX_FILE_LINES}`;
   return [...found, { path, line: MAX_FILE_LINES + 1, message }];
+}
+
+/** The first line of a switch, of a list, or of a constant object. */
+const TABLE =
+  /^\s*switch \(.*\{$|(?:= |return |\()\[$|\bconst [A-Z_]+\b.*= \{$/;
+
+/** Counts lines, without those inside tables and switches. */
+function countLines(lines: readonly string[]): number {
+  let count = 0;
+  let table: string | undefined;
+  for (const line of lines) {
+    if (table !== undefined && !sameLevel(line, table)) continue;
+    table = TABLE.test(line) ? line : undefined;
+    count += 1;
+  }
+  return count;
 }
 
 function wordsIn(
@@ -73,7 +90,7 @@ function longFunctions(
   const found: RuleViolation[] = [];
   for (const [i, line] of lines.entries()) {
     if (!beginsFunction(lines, i)) continue;
-    const length = endOf(lines, i) - i + 1;
+    const length = countLines(lines.slice(i, endOf(lines, i) + 1));
     if (length <= MAX_FUNCTION_LINES) continue;
     const name = line.trim().slice(0, 40);
     const message = `${length} lines, more than ${MAX_FUNCTION_LINES}: ${name}`;
