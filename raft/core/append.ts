@@ -95,11 +95,7 @@ export function onHeartbeat(core: Core, heartbeat: Heartbeat): void {
       Math.max(core.commit, Math.min(heartbeat.commit, lastIndex(core.log))),
     );
   }
-  const { round, sentAtMs } = heartbeat;
+  const { round } = heartbeat;
   if (round === 0) return;
-  sendReply(core, heartbeat, core.term, {
-    kind: "heartbeat_response",
-    round,
-    sentAtMs,
-  });
+  sendReply(core, heartbeat, core.term, { kind: "heartbeat_response", round });
 }

@@ -25,8 +25,7 @@ export type ConfigurationChange =
     readonly role: "voter" | "witness";
   }
   | { readonly kind: "move"; readonly id: NodeId; readonly address: string }
-  | { readonly kind: "rekey"; readonly id: NodeId; readonly key: string }
-  | { readonly kind: "lease_reads"; readonly enabled: boolean };
+  | { readonly kind: "rekey"; readonly id: NodeId; readonly key: string };
 
 /** Why a change of membership was refused. */
 export type ChangeRefusal =
@@ -44,10 +43,7 @@ export type ChangeRefusal =
   | "would_lose_quorum";
 
 /** The configuration of a node that has not joined a cluster yet. */
-export const EMPTY_CONFIGURATION: Configuration = {
-  members: [],
-  leaseReads: false,
-};
+export const EMPTY_CONFIGURATION: Configuration = { members: [] };
 
 /** The largest number of members, so that loops over them stay short. */
 export const MAX_MEMBERS = 31;
@@ -83,9 +79,6 @@ export function changeConfiguration(
   configuration: Configuration,
   change: ConfigurationChange,
 ): Configuration | ChangeRefusal {
-  if (change.kind === "lease_reads") {
-    return { ...configuration, leaseReads: change.enabled };
-  }
   const existing = memberOf(configuration, change.id);
   if (change.kind === "add") {
     if (existing) return "duplicate_member";

@@ -36,7 +36,6 @@ Deno.test("changeConfiguration() moves one member at a time or says why not", ()
     ["1 3", { kind: "promote", id: 3, role: "witness" }, "not_a_learner"],
     ["1 3", { kind: "promote", id: 4, role: "voter" }, "unknown_member"],
     ["1 3", { kind: "move", id: 3, address: "b" }, "[1 3]"],
-    ["1 3", { kind: "lease_reads", enabled: true }, "[1 3] leases"],
   ];
   for (const [before, change, expected] of table) {
     const configuration = testConfiguration(before);
@@ -77,7 +76,7 @@ Deno.test("voters and witnesses vote, learners do not", () => {
 });
 
 Deno.test("a configuration survives its entry", () => {
-  const configuration = testConfiguration("1 2w 3l>voter", true);
+  const configuration = testConfiguration("1 2w 3l>voter");
   const decoded = decodeConfiguration(encodeConfiguration(configuration));
   assertEquals(decoded, configuration);
 });
@@ -139,5 +138,5 @@ function configurationOfSize(size: number): Configuration {
     promoteTo: null,
     address: "",
   }));
-  return { members, leaseReads: false };
+  return { members };
 }

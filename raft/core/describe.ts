@@ -20,7 +20,7 @@ export function describeCore(core: Core): string {
 export function describeConfiguration(configuration: Configuration): string {
   const suffix = { voter: "", witness: "w", learner: "l" };
   const members = configuration.members.map((m) => `${m.id}${suffix[m.role]}`);
-  return `[${members.join(" ")}]${configuration.leaseReads ? " leases" : ""}`;
+  return `[${members.join(" ")}]`;
 }
 
 /** Describes a message in one line. */

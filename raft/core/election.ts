@@ -33,7 +33,6 @@ import {
   type Core,
   isDiskStalled,
   localMember,
-  mayHaveLeases,
   resetElectionDeadline,
 } from "./state.ts";
 import type { MemberRole } from "./types.ts";
@@ -58,7 +57,6 @@ function committedRole(core: Core): MemberRole | undefined {
 /** Starts a pre-vote round, or only restarts the election timeout if this node may not campaign. */
 export function startElection(core: Core): void {
   resetElectionDeadline(core);
-  if (isBoundByLease(core)) return;
   if (!mayCampaign(core)) {
     becomeFollower(core, core.term, 0);
     return;
@@ -78,11 +76,6 @@ export function startTransferElection(core: Core): void {
   becomeCandidate(core, true);
   resetElectionDeadline(core);
   requestVotes(core, "vote");
-}
-
-/** Whether a leader's lease may depend on this node. It must not campaign then, even on request. */
-function isBoundByLease(core: Core): boolean {
-  return mayHaveLeases(core) && core.nowMs < core.stickyUntilMs;
 }
 
 function requestVotes(core: Core, kind: "pre_vote" | "vote"): void {
@@ -144,7 +137,6 @@ function isBoundToLeader(core: Core, request: VoteRequest): boolean {
   if (request.transfer) return false;
   if (core.role === "leader") return true;
   if (core.nowMs >= core.stickyUntilMs) return false;
-  if (mayHaveLeases(core)) return true;
   // A leader that requests votes has stepped down.
   return core.leaderId !== 0 && core.leaderId !== request.from;
 }
@@ -153,7 +145,7 @@ function isBoundToLeader(core: Core, request: VoteRequest): boolean {
 function considerEarlyVote(core: Core, request: VoteRequest): void {
   const { leaderId } = core;
   const possible = request.early && core.role === "follower" &&
-    leaderId !== 0 && !mayHaveLeases(core);
+    leaderId !== 0;
   if (!possible) {
     refuseVote(core, request);
     return;
@@ -292,7 +284,7 @@ function scheduleFastRetry(core: Core, pauseMs: number): void {
  * one after the other, so that the first wins.
  */
 export function scheduleFastElection(core: Core): void {
-  if (mayHaveLeases(core) || !mayCampaign(core)) return;
+  if (!mayCampaign(core)) return;
   core.fast = true;
   const startMs = core.nowMs + rankOf(core) * FAST_ELECTION_STEP_MS;
   core.electionDeadlineMs = Math.min(core.electionDeadlineMs, startMs);

@@ -66,7 +66,7 @@ function answerTo(
 
 /** Member 1 hears from member 3, which leads term 5. */
 function hearFrom3(cluster: TestCluster): void {
-  const body = { kind: "heartbeat", commit: 1, round: 0, sentAtMs: 0 } as const;
+  const body = { kind: "heartbeat", commit: 1, round: 0 } as const;
   deliverOne(cluster, testMessage(3, 1, 5, body));
 }
 
@@ -139,7 +139,7 @@ Deno.test("one vote a term: it survives restarts and the sight of a leader", () 
   restartCore(cluster, 1);
   deliverOne(cluster, ask(other));
   deliverOne(cluster, ask({ kind: "vote", term: 6 }));
-  const body = { kind: "heartbeat", commit: 1, round: 0, sentAtMs: 0 } as const;
+  const body = { kind: "heartbeat", commit: 1, round: 0 } as const;
   deliverOne(cluster, testMessage(2, 1, 6, body));
   deliverOne(cluster, ask({ ...other, transfer: true }));
   assertEquals(answers(cluster), [
@@ -166,7 +166,7 @@ Deno.test("a vote is said once it is durable, and forgotten with the crash befor
   assertEquals(answers(cluster), ["yes t6"]);
 });
 
-Deno.test("an early vote needs evidence of the voter's own, and no leases", () => {
+Deno.test("an early vote needs evidence of the voter's own", () => {
   const request = { kind: "pre_vote", term: 6, early: true } as const;
   const after =
     (kind: "peer_gone" | "peer_present") => (cluster: TestCluster) => {
@@ -187,11 +187,6 @@ Deno.test("an early vote needs evidence of the voter's own, and no leases", () =
     stepCore(cluster, 1, { kind, peer: 3 });
     assertEquals(answers(cluster), [kind === "peer_gone" ? "yes t6" : "no t5"]);
   }
-  const leases = startCores(testConfiguration("1 2 3", true));
-  hearFrom3(leases);
-  stepCore(leases, 1, { kind: "peer_gone", peer: 3 });
-  deliverOne(leases, ask(request));
-  assertEquals(answers(leases), ["no t5"]);
 });
 
 Deno.test("a node without a configuration votes for nobody and never stands", () => {
@@ -411,14 +406,13 @@ Deno.test("a leader hears of no other election while it leads, and of a later te
     kind: "heartbeat",
     commit: 1,
     round: 1,
-    sentAtMs: 0,
   });
   deliverOne(cluster, heartbeat);
   const answer = cluster.sent.at(-1);
   assertEquals([answer?.kind, answer?.term], ["heartbeat_response", 2]);
   deliverOne(
     cluster,
-    testMessage(2, 1, 9, { kind: "heartbeat_response", round: 0, sentAtMs: 0 }),
+    testMessage(2, 1, 9, { kind: "heartbeat_response", round: 0 }),
   );
   assertEquals([leader.role, leader.term], ["follower", 9]);
 });
@@ -443,34 +437,6 @@ Deno.test("neither a pre-vote for another term nor an own vote for a past one co
   assertEquals(core.votes.size, 0);
   persist(cluster, 1);
   assertEquals(core.votes.size, 1);
-});
-
-Deno.test("with leases nobody hurries when the leader is gone, without them again somebody does", () => {
-  const cluster = startCores(testConfiguration("1 2 3", true));
-  cluster.nowMs += 1000;
-  electNode(cluster, 1);
-  elapse(cluster, 200);
-  stepCore(cluster, 2, { kind: "peer_gone", peer: 1 });
-  elapse(cluster, 50, [2]);
-  assertEquals([coreAt(cluster, 2).role, coreAt(cluster, 2).fast], [
-    "follower",
-    false,
-  ]);
-  const change = { kind: "lease_reads", enabled: false } as const;
-  stepCore(cluster, 1, {
-    kind: "change",
-    requestId: 1,
-    change,
-    expectedIndex: null,
-    force: false,
-  });
-  elapse(cluster, 200);
-  crash(cluster, 1);
-  for (const id of [2, 3]) {
-    stepCore(cluster, id, { kind: "peer_gone", peer: 1 });
-  }
-  elapse(cluster, 50);
-  assertEquals(coreAt(cluster, 2).role, "leader");
 });
 
 Deno.test("elections that can't be won become rare, also where the leader's process is gone", () => {

@@ -15,7 +15,6 @@ export function broadcastHeartbeat(core: Core, leader: LeaderState): void {
       kind: "heartbeat",
       commit,
       round: leader.round,
-      sentAtMs: core.nowMs,
     });
     retrySnapshot(core, progress);
   }
@@ -32,7 +31,6 @@ export function onHeartbeatResponse(
   progress.lastContactMs = core.nowMs;
   progress.gone = false;
   progress.ackedRound = Math.max(progress.ackedRound, response.round);
-  progress.leaseFromMs = Math.max(progress.leaseFromMs, response.sentAtMs);
   probeIfStalled(core, progress);
   confirmReads(core, leader);
   maybePromote(core, leader, progress);

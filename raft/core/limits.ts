@@ -34,8 +34,6 @@ export interface CoreOptions {
   readonly maxTrailingEntries: number;
 }
 
-/** The fraction by which the lease is shortened to allow for clock drift. */
-export const LEASE_DRIFT_RATIO = 0.1;
 /** An election timeout is drawn from T to this many times T. */
 export const ELECTION_SPREAD_RATIO = 1.3;
 /** A witness waits this many times longer, so that a data member wins where one can. */

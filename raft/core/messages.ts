@@ -65,15 +65,12 @@ export interface Heartbeat extends MessageEnvelope {
   readonly commit: Index;
   /** The read round that the response confirms; 0 requests no response. */
   readonly round: number;
-  /** The leader's clock when it sent this; echoed for the lease. */
-  readonly sentAtMs: number;
 }
 
 /** Answers a {@linkcode Heartbeat}. */
 export interface HeartbeatResponse extends MessageEnvelope {
   readonly kind: "heartbeat_response";
   readonly round: number;
-  readonly sentAtMs: number;
 }
 
 /** Carries a snapshot chunk to a member that needs entries which the leader has compacted (paper §7). */

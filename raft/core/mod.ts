@@ -13,7 +13,6 @@ export * from "./log.ts";
 export type * from "./messages.ts";
 export type { Inflight, Progress, ProgressState } from "./progress.ts";
 export { majority } from "./quorum.ts";
-export { leaseHolds } from "./reads.ts";
 export { configurationOf, createCore, localMember } from "./state.ts";
 export type * from "./state.ts";
 export { step } from "./step.ts";

@@ -139,7 +139,7 @@ Deno.test("a vote of its own that comes late does not count for a later election
   coreNode(cluster, 1).autoPersist = false;
   stepCore(cluster, 1, { kind: "campaign" });
   deliverAll(cluster);
-  const body = { kind: "heartbeat", commit: 1, round: 0, sentAtMs: 0 } as const;
+  const body = { kind: "heartbeat", commit: 1, round: 0 } as const;
   deliverOne(cluster, testMessage(2, 1, 2, body));
   persist(cluster, 1);
   const { core } = coreNode(cluster, 1);

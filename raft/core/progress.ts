@@ -40,8 +40,6 @@ export interface Progress {
   lastContactMs: number;
   /** The highest read round that the member acknowledged. */
   ackedRound: number;
-  /** When the last acknowledged heartbeat was sent, by the leader's clock. */
-  leaseFromMs: number;
   /** When the member was last probed for a lost append. */
   probedAtMs: number;
   /** Whether the transport reports the member's process as gone. */
@@ -66,7 +64,6 @@ export function createProgress(
     batchDueMs: Infinity,
     lastContactMs: nowMs,
     ackedRound: 0,
-    leaseFromMs: -Infinity,
     probedAtMs: nowMs,
     gone: false,
     inflight: [],

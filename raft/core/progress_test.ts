@@ -78,7 +78,7 @@ Deno.test("a rejected probe goes back to the hint, at least one, and never below
 
 Deno.test("a member that is sent a snapshot ignores rejections", () => {
   const progress = createProgress(2, 6, 0);
-  const configuration = { members: [], leaseReads: false };
+  const configuration = { members: [] };
   const snapshot = {
     index: 9,
     term: 1,

@@ -1,6 +1,3 @@
-import { isConfigurationCommitted } from "./commit.ts";
-import { latestConfiguration } from "./configuration.ts";
-import { LEASE_DRIFT_RATIO } from "./limits.ts";
 import type { ReadIndexRequest, ReadIndexResponse } from "./messages.ts";
 import { send } from "./outbox.ts";
 import type { Progress } from "./progress.ts";
@@ -52,34 +49,11 @@ export function onReadIndexResponse(
 }
 
 function takeRead(core: Core, leader: LeaderState, read: PendingRead): void {
-  if (leaseHolds(core, leader)) {
-    answerRead(core, read, core.commit);
-    return;
-  }
   if (leader.queuedReads.length >= core.options.maxPendingReads) {
     refuseRead(core, read, "busy");
     return;
   }
   leader.queuedReads.push(read);
-}
-
-/**
- * Whether the leader may serve reads from its lease: a majority recently promised to elect no other node, no transfer
- * overrides that promise, and no pending configuration can turn leases off.
- */
-export function leaseHolds(core: Core, leader: LeaderState): boolean {
-  if (!configurationOf(core).leaseReads || leader.leaseRevoked) return false;
-  if (leader.transfer || !isConfigurationCommitted(core)) return false;
-  if (core.commit < leader.termStartIndex) return false;
-  // A member that has not persisted this configuration would forget its promise after a restart.
-  const { index } = latestConfiguration(core.configurations);
-  const promisedFrom = ({ match, leaseFromMs }: Progress): number =>
-    match >= index ? leaseFromMs : -Infinity;
-  const sinceMs = majorityValue(
-    perVoter(core, leader, core.nowMs, promisedFrom),
-  );
-  const leaseMs = core.options.electionTimeoutMs * (1 - LEASE_DRIFT_RATIO);
-  return core.nowMs < sinceMs + leaseMs;
 }
 
 /** One value per voter: `own` for this node, `of(progress)` for the others. */

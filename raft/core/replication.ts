@@ -148,7 +148,7 @@ function sendCommitIndex(
     return;
   }
   progress.sentCommit = commit;
-  send(core, progress.id, { kind: "heartbeat", commit, round: 0, sentAtMs: 0 });
+  send(core, progress.id, { kind: "heartbeat", commit, round: 0 });
 }
 
 /** Handles a follower's AppendEntries response (paper §5.3). */

@@ -124,7 +124,6 @@ Deno.test("a heartbeat commits no more than the log holds", () => {
     kind: "heartbeat",
     commit: 99,
     round: 0,
-    sentAtMs: 0,
   } as const;
   deliverOne(cluster, testMessage(2, 1, 9, body));
   assertEquals(coreAt(cluster, 1).commit, 2);
@@ -303,7 +302,6 @@ Deno.test("a leader that compacts beyond a slow stream survives the member's nex
       message: testMessage(2, 1, term, {
         kind: "heartbeat_response",
         round: 1,
-        sentAtMs: 0,
       }),
     },
   );

@@ -79,7 +79,6 @@ export function becomeLeader(core: Core): void {
     readRounds: [],
     transfer: null,
     yieldDueMs: core.nowMs,
-    leaseRevoked: false,
     uncommittedBytes: 0,
   };
   recountUncommitted(core, core.leader);

@@ -78,8 +78,6 @@ export interface LeaderState {
   transfer: LeadershipTransfer | null;
   /** When a leading witness next tries to transfer leadership. */
   yieldDueMs: number;
-  /** Set for the rest of the term once another node may win an election despite the lease. */
-  leaseRevoked: boolean;
   /** The size of the entries that are not committed yet. */
   uncommittedBytes: number;
 }
@@ -241,9 +239,6 @@ export function createCore(start: CoreStart): Core {
   resetElectionDeadline(core);
   if (isOnlyVoter(core)) {
     core.electionDeadlineMs = start.nowMs;
-  } else if (mayHaveLeases(core)) {
-    // Promises to the leader are not persisted, so assume that one was made just before the restart.
-    core.stickyUntilMs = start.nowMs + start.options.electionTimeoutMs;
   }
   return core;
 }
@@ -297,13 +292,6 @@ export function configurationOf(core: Core): Configuration {
 export function localMember(core: Core): Member | undefined {
   const member = memberOf(configurationOf(core), core.id);
   return member?.incarnation === core.incarnation ? member : undefined;
-}
-
-/** Whether a leader may hold a lease: some configuration that is still possible enables lease reads. */
-export function mayHaveLeases(core: Core): boolean {
-  return possibleConfigurations(core).some(({ configuration }) =>
-    configuration.leaseReads
-  );
 }
 
 /** The configuration that is known to be committed, and those after it. */

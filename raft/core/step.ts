@@ -177,7 +177,6 @@ function answerOldLeader(core: Core, message: Message): void {
   sendReply(core, message, core.term, {
     kind: "heartbeat_response",
     round: 0,
-    sentAtMs: 0,
   });
 }
 

@@ -41,7 +41,7 @@ export function continueTransfer(
   if (!transfer || transfer.target !== progress.id || transfer.sent) return;
   if (progress.match < lastIndex(core.log)) return;
   transfer.sent = true;
-  sendTimeoutNow(core, leader, progress.id);
+  send(core, progress.id, { kind: "timeout_now" });
 }
 
 /** Aborts a transfer that timed out; this node stays the leader. */
@@ -55,13 +55,7 @@ export function expireTransfer(core: Core, leader: LeaderState): void {
 /** Sends TimeoutNow to the best successor before this leader steps down. */
 export function transferToBestSuccessor(core: Core, leader: LeaderState): void {
   const successor = bestSuccessor(core, leader);
-  if (successor !== 0) sendTimeoutNow(core, leader, successor);
-}
-
-function sendTimeoutNow(core: Core, leader: LeaderState, target: NodeId): void {
-  // The target's election ignores leader stickiness, however late this message arrives.
-  leader.leaseRevoked = true;
-  send(core, target, { kind: "timeout_now" });
+  if (successor !== 0) send(core, successor, { kind: "timeout_now" });
 }
 
 /** The active voting member with the longest log, or 0. A voter wins a tie against a witness. */

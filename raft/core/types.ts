@@ -47,8 +47,6 @@ export interface Member {
 export interface Configuration {
   /** In ascending order of id. */
   readonly members: readonly Member[];
-  /** Whether the leader may serve reads from its lease. This disables early votes. */
-  readonly leaseReads: boolean;
 }
 
 /** A snapshot's position, configuration and size. */

@@ -7,7 +7,7 @@ const POLICY = { distanceEntries: 10, minLogBytes: 4096, readBytes: 1024 };
 const OVERHEAD_BYTES = 32;
 
 function snapshotOf(index: number, sizeBytes: number): SnapshotMeta {
-  const configuration = { members: [], leaseReads: false };
+  const configuration = { members: [] };
   return { index, term: 1, configuration, configurationIndex: 0, sizeBytes };
 }
 

@@ -115,14 +115,12 @@ function takeMessage(reader: ByteReader, kind: Message["kind"]): Message {
         ...envelope,
         commit: takeUint53(reader),
         round: takeUint53(reader),
-        sentAtMs: takeFloat64(reader),
       };
     case "heartbeat_response":
       return {
         kind,
         ...envelope,
         round: takeUint53(reader),
-        sentAtMs: takeFloat64(reader),
       };
     default:
       return takeRareMessage(reader, kind, envelope);

@@ -116,11 +116,9 @@ function putBody(writer: ByteWriter, message: Message): void {
       return putUint53(writer, message.hintTerm);
     case "heartbeat":
       putUint53(writer, message.commit);
-      putUint53(writer, message.round);
-      return putFloat64(writer, message.sentAtMs);
+      return putUint53(writer, message.round);
     case "heartbeat_response":
-      putUint53(writer, message.round);
-      return putFloat64(writer, message.sentAtMs);
+      return putUint53(writer, message.round);
     case "snapshot_chunk":
       putJson(writer, message.snapshot);
       putUint53(writer, message.offset);

@@ -66,12 +66,9 @@ function memberFrom(value: unknown): Member {
 }
 
 function configurationFrom(value: unknown): Configuration {
-  const { members, leaseReads } = fieldsOf(value, "configuration");
+  const { members } = fieldsOf(value, "configuration");
   if (!Array.isArray(members) || members.length > MAX_MEMBERS) {
     throw new FrameError("Frame has no list of members");
-  }
-  if (typeof leaseReads !== "boolean") {
-    throw new FrameError("Frame has no true or false for leaseReads");
   }
   const checked = members.map(memberFrom);
   checked.forEach((member, at) => {
@@ -80,7 +77,7 @@ function configurationFrom(value: unknown): Configuration {
       throw new FrameError("Frame has members out of order");
     }
   });
-  return { members: checked, leaseReads };
+  return { members: checked };
 }
 
 /**

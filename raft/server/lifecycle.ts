@@ -82,7 +82,7 @@ function firstEntry(members: readonly NewMember[]): Entry {
     address: member.address,
     ...member.key === undefined ? {} : { key: member.key },
   })).sort((a, b) => a.id - b.id);
-  const data = encodeConfiguration({ members: founding, leaseReads: false });
+  const data = encodeConfiguration({ members: founding });
   return { index: 1, term: 1, kind: "configuration", data };
 }
 

@@ -65,7 +65,6 @@ Deno.test("changes and transfers on a follower name the leader", async () => {
       const work of [
         server.addMember(member(4)),
         server.removeMember(1),
-        server.setLeaseReads(true),
         server.transferLeadership(),
       ]
     ) {

@@ -91,7 +91,6 @@ type Membership = Pick<
   | "promoteMember"
   | "moveMember"
   | "rekeyMember"
-  | "setLeaseReads"
 >;
 
 function membershipOf(node: RaftNodeState): Membership {
@@ -115,8 +114,6 @@ function membershipOf(node: RaftNodeState): Membership {
       await changeMembership(node, { kind: "move", id, address }, options),
     rekeyMember: async (id, key, options) =>
       await changeMembership(node, { kind: "rekey", id, key }, options),
-    setLeaseReads: async (enabled, options) =>
-      await changeMembership(node, { kind: "lease_reads", enabled }, options),
   };
 }
 

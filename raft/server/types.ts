@@ -205,8 +205,6 @@ export interface RaftServer {
   ): Promise<void>;
   /** Changes a member's key. Only on the leader. */
   rekeyMember(id: NodeId, key: string, options?: ChangeOptions): Promise<void>;
-  /** Enables or disables lease reads. Only on the leader. */
-  setLeaseReads(enabled: boolean, options?: ChangeOptions): Promise<void>;
   /** Transfers leadership to `target`, or to the best successor. Only on the leader. */
   transferLeadership(target?: NodeId, options?: CallOptions): Promise<void>;
   /** Asks the leader to transfer leadership to this node, or starts an election if there is no leader. */
@@ -214,8 +212,7 @@ export interface RaftServer {
   /** Takes a snapshot now, if there is anything new. */
   takeSnapshot(): void;
   /**
-   * Changes timeouts and limits at run time. Give all members the same timeouts in quick succession, and not while
-   * lease reads are enabled.
+   * Changes timeouts and limits at run time. Give all members the same timeouts in quick succession.
    *
    * @throws {RaftError} If the values are invalid.
    */

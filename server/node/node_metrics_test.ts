@@ -34,7 +34,7 @@ const STATUS: RaftStatus = {
   firstIndex: 11,
   snapshotIndex: 20,
   logSizeBytes: 4096,
-  configuration: { members: [], leaseReads: false },
+  configuration: { members: [] },
   configurationIndex: 1,
   removedAt: 0,
   members: [

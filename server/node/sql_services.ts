@@ -233,13 +233,11 @@ function settingsOf(
  * Why the Raft timing cannot change now, or null. In mode off, safety depends on it (R30), and nodes would not switch
  * at the same moment.
  */
-function whyTimingIsFixed({ machine, raft }: Node): string | null {
+function whyTimingIsFixed({ machine }: Node): string | null {
   if (machine.cluster().mode === "off") {
     return "with synchronous_mode off, failover is safe by these times: choose another mode first";
   }
-  return raft.status().configuration.leaseReads
-    ? "leaders answer reads from their lease, which rests on these times"
-    : null;
+  return null;
 }
 
 /** The epoch in which this node is the open primary; 0 while it is not. */

@@ -65,7 +65,7 @@ function firstEntry(): Entry {
       address: "",
     });
   }
-  const data = encodeConfiguration({ members, leaseReads: false });
+  const data = encodeConfiguration({ members });
   return { index: 1, term: 1, kind: "configuration", data };
 }
 

@@ -73,8 +73,7 @@ const FAULTS: readonly (readonly [name: string, weight: number, Fault])[] = [
   ["overthrow", 6, deposeLeader],
   ["campaign", 3, campaign],
   ["change", 9, changeMembers],
-  ["lease_reads", 1, toggleLeases],
-  ["snapshot", 4, takeSnapshot],
+  ["snapshot", 5, takeSnapshot],
 ];
 
 /** Injects random faults until `running` is cleared. */
@@ -406,19 +405,6 @@ function additionOf(cluster: SimCluster, id: NodeId): ConfigurationChange {
     pickRandom(world, ["voter", "voter", "witness", null] as const) ??
       null;
   return { kind: "add", id, incarnation, address: `sim:${id}`, promoteTo };
-}
-
-function toggleLeases({ cluster }: Nemesis): void {
-  const leader = findSimLeader(cluster);
-  const configuration = newestConfiguration(cluster);
-  if (!leader?.driver || !configuration) return;
-  enqueueInput(leader.driver, {
-    kind: "change",
-    requestId: 0,
-    change: { kind: "lease_reads", enabled: !configuration.leaseReads },
-    expectedIndex: null,
-    force: false,
-  });
 }
 
 function takeSnapshot(nemesis: Nemesis): void {

@@ -114,8 +114,9 @@ function bootstrap(world: SimCluster["world"]): SimCluster {
     const address = `sim:${id}`;
     members.push({ id, incarnation, role, promoteTo: null, address });
   }
-  const leaseReads = chance(world, 0.3);
-  writeFirstEntry(cluster, { members, leaseReads });
+  // The seeds of the planted bugs were found with one more draw here.
+  nextRandom(world.random);
+  writeFirstEntry(cluster, { members });
   for (const node of cluster.nodes.values()) startSimNode(cluster, node);
   return cluster;
 }

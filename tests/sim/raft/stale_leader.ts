@@ -120,7 +120,7 @@ function byRestartedReader({ nemesis, successor }: Takeover): void {
   scheduleFault(nemesis, 2000, () => network.tardyRatio = 0);
 }
 
-/** An up-to-date successor campaigns while the others may still honour the leader's lease, or have restarted. */
+/** An up-to-date successor campaigns while the others may still stick to the leader, or have restarted. */
 function byElection({ nemesis, leader, successor, others }: Takeover): void {
   const { cluster } = nemesis;
   const { world } = cluster;
@@ -136,7 +136,7 @@ function byElection({ nemesis, leader, successor, others }: Takeover): void {
   campaignRepeatedly(nemesis, successor);
 }
 
-/** The leader's lease has expired on the successor, which was cut off, but not on the other followers. */
+/** Leader stickiness has expired on the successor, which was cut off, but not on the other followers. */
 function byQuietElection({ nemesis, leader, successor }: Takeover): void {
   const { cluster } = nemesis;
   const { world, network } = cluster;

@@ -38,10 +38,8 @@ export const TEST_OPTIONS: CoreOptions = {
 /** Reads members as `describeConfiguration` writes them: `1 2 3w 4l`; `4l>voter` is to be promoted. */
 export function testConfiguration(
   members: string,
-  leaseReads = false,
 ): Configuration {
   return {
-    leaseReads,
     members: members.split(" ").map((word): Member => {
       const [name = "", promoteTo] = word.split(">");
       const id = parseInt(name);

@@ -40,7 +40,7 @@ export function snapshotOf(
   return {
     index,
     term,
-    configuration: { members: [], leaseReads: false },
+    configuration: { members: [] },
     configurationIndex: 0,
   };
 }

@@ -45,7 +45,6 @@ function pick<T>(random: Random, from: readonly T[], other: T): T {
 function configuration(random: Random): Configuration {
   const ids = [1, 2, 3, 999].slice(0, randomBelow(random, 5));
   return {
-    leaseReads: truth(random),
     members: ids.map((id) => ({
       id,
       incarnation: number(random),
@@ -132,10 +131,9 @@ export function sampleMessage(
         ...envelope,
         commit: anyNumber(),
         round: anyNumber(),
-        sentAtMs: random.next() * 1e9,
       };
     case "heartbeat_response":
-      return { kind, ...envelope, round: anyNumber(), sentAtMs: random.next() };
+      return { kind, ...envelope, round: anyNumber() };
     case "snapshot_chunk":
       return {
         kind,
