@@ -1,4 +1,3 @@
-import { type FaultInjector, sendWithFaults } from "./fault_injector.ts";
 import type { Frame, HelloFrame } from "./frame.ts";
 import type { HttpTransportLimits } from "./limits.ts";
 import {
@@ -16,7 +15,6 @@ import {
 /** One channel to one peer: a send queue, and the outgoing stream while there is one. */
 export interface Channel {
   readonly limits: HttpTransportLimits;
-  readonly injector: FaultInjector;
   readonly queue: SendQueue;
   /** The sending end of the stream; null while none is established. */
   stream: OutgoingStream | null;
@@ -33,17 +31,14 @@ export interface Channel {
  *
  * @param limits The transport's limits.
  * @param queueLimits The send queue's capacity.
- * @param injector The fault injector for pings.
  * @returns The channel.
  */
 export function createChannel(
   limits: HttpTransportLimits,
   queueLimits: SendQueueLimits,
-  injector: FaultInjector,
 ): Channel {
   return {
     limits,
-    injector,
     queue: createSendQueue(queueLimits),
     stream: null,
     sentSinceTick: false,
@@ -133,17 +128,7 @@ function pingIdle(channel: Channel, nowMs: number): void {
   const due = !channel.sentSinceTick || channel.ticksSincePing >= rttTicks;
   if (due && channel.queue.length() === 0) {
     channel.ticksSincePing = 0;
-    sendWithFaults(
-      channel.injector,
-      { type: "ping", sentAtMs: nowMs },
-      channel,
-      sendPing,
-    );
+    sendOnChannel(channel, { type: "ping", sentAtMs: nowMs });
   }
   channel.sentSinceTick = false;
-}
-
-/** The stream may have closed while the ping was delayed. */
-function sendPing(channel: Channel, ping: Frame): void {
-  if (channel.stream !== null) sendOnChannel(channel, ping);
 }

@@ -1,7 +1,6 @@
 import {
   type Clock,
   messageOf,
-  pause,
   type RawHandler,
   type RawHandlerInfo,
 } from "../../base/mod.ts";
@@ -58,8 +57,6 @@ export interface PeerHandlerOptions {
   readonly clock: Clock;
   /** Whether the node accepts requests now. */
   readonly isServing: () => boolean;
-  /** Whether an injected partition separates this node from a peer. */
-  readonly isCut: (peer: NodeId) => boolean;
   /** Creates the sending end of a stream; null if too many unknown peers have one. */
   readonly openOutgoingStream: (
     request: SignedRequest,
@@ -97,8 +94,6 @@ export type DownloadHandler = (
   name: string,
 ) => Promise<ReadableStream<Uint8Array<ArrayBuffer>> | null>;
 
-/** How long a request is held during an injected partition, as a multiple of `openTimeoutMs`. */
-const PARTITION_HOLD_RATIO = 2;
 const UPGRADED = { status: SWITCHING_PROTOCOLS, headers: UPGRADE_HEADERS };
 
 /** Reads a request body; null if it is too large, too slow or incomplete. */
@@ -310,16 +305,6 @@ function serveMessage(
   }
 }
 
-/** Simulates a partition: responds only after the caller has disconnected or must have timed out. */
-async function simulatePartition(
-  request: Request,
-  { clock, limits }: PeerHandlerOptions,
-): Promise<Response> {
-  const patienceMs = PARTITION_HOLD_RATIO * limits.openTimeoutMs;
-  await pause(clock, patienceMs, request.signal);
-  return refusalResponse("unavailable", "The caller is cut off from this node");
-}
-
 async function serve(
   request: Request,
   options: PeerHandlerOptions,
@@ -347,9 +332,6 @@ async function serve(
   if (standing instanceof Response) return standing;
   if (!options.isServing()) {
     return refusalResponse("unavailable", "The node is stopping");
-  }
-  if (options.isCut(signedRequest.from)) {
-    return await simulatePartition(request, options);
   }
   const isMember = standing === "member";
   if (

@@ -81,7 +81,6 @@ function fixture(
     limits: LIMITS,
     clock: systemClock(),
     isServing: () => true,
-    isCut: () => false,
     openOutgoingStream: ({ from: peer }, channel, hello) => {
       opened.push(`${peer} ${channel}`);
       return peer === 999 ? null : outletOf(hello);

@@ -1,7 +1,6 @@
 import { type Clock, messageOf } from "../../base/mod.ts";
 import type { SignedRequest } from "./auth.ts";
 import { callPeer, type PeerCall, withTlsErrors } from "./call.ts";
-import { type FaultInjector, requestWithFaults } from "./fault_injector.ts";
 import { type Frame, FrameError, type HelloFrame } from "./frame.ts";
 import {
   createFrameDecoder,
@@ -21,7 +20,6 @@ import type { StreamConnection } from "./stream_connection.ts";
 /** Which stream to open. */
 export interface HandshakeOptions {
   readonly call: PeerCall;
-  readonly injector: FaultInjector;
   readonly lane: ChannelName;
   readonly limits: HttpTransportLimits;
   readonly clock: Clock;
@@ -64,25 +62,23 @@ export async function openStream(
   options: HandshakeOptions,
   abort: AbortController,
 ): Promise<OpenedStream | HandshakeFailure> {
-  const { call, injector, limits, clock } = options;
+  const { call, limits, clock } = options;
   const { signal } = abort;
-  const held: { line: StreamConnection | null } = { line: null };
+  let line: StreamConnection | null = null;
   const timer = clock.after(limits.openTimeoutMs, () => {
     const why = `The peer did not answer within ${limits.openTimeoutMs} ms`;
     abort.abort(new DOMException(why, "AbortError"));
   });
   try {
-    return await requestWithFaults(injector, signal, async () => {
-      const { wire, address } = call;
-      held.line = await withTlsErrors(
-        wire,
-        address,
-        () => wire.connect(address, signal),
-      );
-      return await performHandshake(options, held.line, signal);
-    });
+    const { wire, address } = call;
+    line = await withTlsErrors(
+      wire,
+      address,
+      () => wire.connect(address, signal),
+    );
+    return await performHandshake(options, line, signal);
   } catch (error) {
-    held.line?.close();
+    line?.close();
     if (error instanceof Deno.errors.ConnectionRefused) {
       return { kind: "refused" };
     }

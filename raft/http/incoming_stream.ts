@@ -170,9 +170,7 @@ async function readFrames(
 }
 
 function deliverFrames(stream: IncomingStream, frames: readonly Frame[]): void {
-  const { injector, onFrames } = stream.options;
-  // During an injected partition the stream must look silent.
-  if (injector.fault?.cutIn) return;
+  const { onFrames } = stream.options;
   stream.ticksSinceBytes = 0;
   if (frames.length === 0 || stream.abort.signal.aborted) return;
   if (frames.some((frame) => frame.type === "message")) {

@@ -4,8 +4,8 @@
  * Incoming: reconnecting_stream.ts keeps a stream from a peer open, handshake.ts requests it and verifies its hello,
  * incoming_stream.ts decodes the frames, and receiver.ts passes the messages to peer.ts, which emits the events.
  * Outgoing: peer.ts routes a message to a channel, and outgoing_stream.ts writes it to the stream that the peer
- * opened through handler.ts. Without a stream, request_sender.ts sends votes. Both directions pass through
- * fault_injector.ts, where `setFault()` takes effect. upgrade.ts puts the two streams of a pair on one connection.
+ * opened through handler.ts. Without a stream, request_sender.ts sends votes.
+ * upgrade.ts puts the two streams of a pair on one connection.
  *
  * @module
  */
@@ -16,7 +16,6 @@ export {
   type PeerHttpVersion,
 } from "./dialer.ts";
 export type { PeerDownloadOptions } from "./download.ts";
-export type { PeerFault } from "./fault.ts";
 export type { CallHandler, CallingNode, DownloadHandler } from "./handler.ts";
 export {
   createKeyPair,

@@ -2,6 +2,7 @@ import {
   createTasks,
   type HostPort,
   invariant,
+  probePort,
   type Tasks,
   withDeadline,
 } from "../../base/mod.ts";
@@ -16,16 +17,6 @@ import {
 } from "./channel.ts";
 import type { PeerContext } from "./context.ts";
 import { estimateFrameBytes } from "./encode.ts";
-import type { PeerFault } from "./fault.ts";
-import {
-  closeFaultInjector,
-  createFaultInjector,
-  type FaultInjector,
-  probeWithFaults,
-  receiveWithFaults,
-  sendWithFaults,
-  setInjectedFault,
-} from "./fault_injector.ts";
 import type { Frame, HelloFrame } from "./frame.ts";
 import type { OutgoingStream } from "./outgoing_stream.ts";
 import type { ChannelName } from "./peer_protocol.ts";
@@ -48,7 +39,6 @@ import { takeUpgraded, tickUpgrade } from "./upgrade.ts";
 export interface Peer {
   readonly context: PeerContext;
   readonly id: NodeId;
-  readonly injector: FaultInjector;
   readonly stopping: AbortController;
   readonly tasks: Tasks;
   /** The sending side, by channel. */
@@ -70,25 +60,22 @@ export interface Peer {
  *
  * @param context The shared dependencies.
  * @param id Its id.
- * @param fault The injected fault, or null.
  * @returns The peer.
  */
 export function createPeer(
   context: PeerContext,
   id: NodeId,
-  fault: Required<PeerFault> | null,
 ): Peer {
   const stopping = new AbortController();
   const tasks = createTasks();
-  const injector = createFaultInjector(context, fault);
-  const shared = { context, peer: id, injector, tasks };
+  const shared = { context, peer: id, tasks };
   const receiver = createReceiver({
     ...shared,
-    onMessage: (message) => deliver(peer, message),
+    onMessage: (message) => receiveFromPeer(peer, message),
     onNote: (data) => {
       if (!stopping.signal.aborted) context.onNote(id, data);
     },
-    answer: (frame) => sendControl(peer, frame),
+    answer: (frame) => route(peer, frame),
     takeUpgraded: (nonce) => takeUpgraded(peer.channels.main, nonce),
   });
   const sender = createRequestSender({
@@ -100,10 +87,9 @@ export function createPeer(
   const peer: Peer = {
     context,
     id,
-    injector,
     stopping,
     tasks,
-    channels: createChannels(context, injector),
+    channels: createChannels(context),
     receiver,
     requestSender: sender,
     address: null,
@@ -148,18 +134,15 @@ export function acceptStream(
 }
 
 /**
- * Receives a message that arrived in an HTTP request.
+ * Receives a message, from a stream or an HTTP request.
  *
  * @param peer The peer that sent it.
  * @param message The message.
  */
-export function receivePostedMessage(peer: Peer, message: Message): void {
-  receiveWithFaults(
-    peer.injector,
-    { type: "message", message },
-    peer,
-    deliverFrame,
-  );
+export function receiveFromPeer(peer: Peer, message: Message): void {
+  if (peer.stopping.signal.aborted) return;
+  peer.receivedMessages += 1;
+  peer.context.events.message(message);
 }
 
 /**
@@ -177,7 +160,7 @@ export function sendToPeer(peer: Peer, message: Message): void {
     const why = `Dropped one ${message.kind} over ${maxFrameBytes} bytes`;
     return peer.context.onTrouble(peer.id, why);
   }
-  sendWithFaults(peer.injector, frame, peer, route);
+  route(peer, frame);
 }
 
 /**
@@ -191,7 +174,7 @@ export function sendNoteToPeer(peer: Peer, data: Uint8Array): void {
     data.length <= peer.context.limits.maxNoteBytes,
     `a note has at most ${peer.context.limits.maxNoteBytes} bytes, got ${data.length}`,
   );
-  if (!peer.stopping.signal.aborted) sendControl(peer, { type: "note", data });
+  if (!peer.stopping.signal.aborted) route(peer, { type: "note", data });
 }
 
 /**
@@ -218,22 +201,6 @@ export function tickPeer(peer: Peer): void {
   tickChannel(peer.channels.bulk, nowMs);
   askForBulk(peer);
   tickReceiver(peer.receiver);
-}
-
-/**
- * Sets the injected fault for the peer.
- *
- * @param peer The peer.
- * @param fault The fault, or null.
- */
-export function setPeerFault(
-  peer: Peer,
-  fault: Required<PeerFault> | null,
-): void {
-  setInjectedFault(peer.injector, fault);
-  if (!fault?.cutOut) return;
-  peer.channels.main.queue.clear();
-  peer.channels.bulk.queue.clear();
 }
 
 /**
@@ -264,7 +231,6 @@ export function isPeerUnused({ address, channels, tasks }: Peer): boolean {
  */
 export async function stopPeer(peer: Peer): Promise<void> {
   peer.stopping.abort();
-  closeFaultInjector(peer.injector);
   setReceiverAddress(peer.receiver, null);
   closeChannels(peer);
   await peer.tasks.settled();
@@ -272,7 +238,6 @@ export async function stopPeer(peer: Peer): Promise<void> {
 
 function createChannels(
   { limits }: PeerContext,
-  injector: FaultInjector,
 ): Readonly<Record<ChannelName, Channel>> {
   const { maxUrgentMessages } = limits;
   const main = {
@@ -286,23 +251,13 @@ function createChannels(
     maxUrgentMessages,
   };
   return {
-    main: createChannel(limits, main, injector),
-    bulk: createChannel(limits, bulk, injector),
+    main: createChannel(limits, main),
+    bulk: createChannel(limits, bulk),
   };
 }
 
 function isOpen(channel: Channel): boolean {
   return channel.stream !== null;
-}
-
-function deliverFrame(peer: Peer, frame: Frame): void {
-  if (frame.type === "message") deliver(peer, frame.message);
-}
-
-function deliver(peer: Peer, message: Message): void {
-  if (peer.stopping.signal.aborted) return;
-  peer.receivedMessages += 1;
-  peer.context.events.message(message);
 }
 
 /** Sends a frame on the main channel, on the bulk channel or in a request. */
@@ -332,21 +287,17 @@ function sendBulk(peer: Peer, frame: Frame): void {
 function askForBulk(peer: Peer): void {
   const { bulk } = peer.channels;
   if (isOpen(bulk) || bulk.queue.length() === 0) return;
-  sendControl(peer, { type: "want_bulk" });
-}
-
-function sendControl(peer: Peer, frame: Frame): void {
-  sendWithFaults(peer.injector, frame, peer, route);
+  route(peer, { type: "want_bulk" });
 }
 
 async function probe(peer: Peer, address: HostPort): Promise<void> {
-  const { context, id, injector } = peer;
+  const { context, id } = peer;
   peer.probing = true;
   const reached = await withDeadline(
     context.clock,
     context.limits.probeTimeoutMs,
     peer.stopping.signal,
-    (signal) => probeWithFaults(injector, address, signal),
+    (signal) => probePort(address, signal),
   );
   peer.probing = false;
   if (peer.stopping.signal.aborted) return;

@@ -15,7 +15,7 @@ export interface PeerStats {
   readonly queuedMessages: number;
   /** The size of the queued ordered frames. */
   readonly queuedBytes: number;
-  /** The number of outgoing messages dropped, not counting injected losses. */
+  /** The number of outgoing messages dropped. */
   readonly droppedMessages: number;
   /** The number of messages received. */
   readonly receivedMessages: number;

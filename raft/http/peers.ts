@@ -1,15 +1,12 @@
 import type { NodeId } from "../core/mod.ts";
 import { parseAddress } from "./address.ts";
 import type { PeerContext } from "./context.ts";
-import { faultFrom, type PeerFault } from "./fault.ts";
-import { closeFaultInjector } from "./fault_injector.ts";
 import {
   closeChannels,
   createPeer,
   isPeerUnused,
   type Peer,
   setPeerAddress,
-  setPeerFault,
   stopPeer,
   tickPeer,
 } from "./peer.ts";
@@ -21,8 +18,6 @@ export interface Peers {
   readonly byId: Map<NodeId, Peer>;
   /** The members' addresses. */
   addresses: ReadonlyMap<NodeId, string>;
-  /** The injected faults, also for nodes that are not in the table yet. */
-  readonly faults: Map<NodeId, Required<PeerFault>>;
 }
 
 /**
@@ -32,7 +27,7 @@ export interface Peers {
  * @returns The table.
  */
 export function createPeers(context: PeerContext): Peers {
-  return { context, byId: new Map(), addresses: new Map(), faults: new Map() };
+  return { context, byId: new Map(), addresses: new Map() };
 }
 
 /**
@@ -46,7 +41,7 @@ export function getOrCreatePeer(peers: Peers, id: NodeId): Peer | null {
   const known = peers.byId.get(id);
   if (known !== undefined) return known;
   if (!peers.addresses.has(id) && !hasRoomForUnlisted(peers)) return null;
-  const peer = createPeer(peers.context, id, peers.faults.get(id) ?? null);
+  const peer = createPeer(peers.context, id);
   peers.byId.set(id, peer);
   return peer;
 }
@@ -73,38 +68,6 @@ export function setPeerAddresses(
 }
 
 /**
- * Sets the injected fault for a peer.
- *
- * @param peers The table.
- * @param id The peer's id.
- * @param fault The fault, or null.
- * @throws {RangeError} When the fault is out of bounds.
- */
-export function setFaultOf(
-  peers: Peers,
-  id: NodeId,
-  fault: PeerFault | null,
-): void {
-  const checked = fault === null ? null : faultFrom(fault);
-  if (checked === null) peers.faults.delete(id);
-  else peers.faults.set(id, checked);
-  const peer = peers.byId.get(id);
-  if (peer !== undefined) setPeerFault(peer, checked);
-}
-
-/**
- * Whether an injected partition separates this node from a peer.
- *
- * @param peers The table.
- * @param id The peer's id.
- * @returns Whether either way is cut.
- */
-export function isPartitionedFrom({ faults }: Peers, id: NodeId): boolean {
-  const fault = faults.get(id);
-  return fault !== undefined && (fault.cutIn || fault.cutOut);
-}
-
-/**
  * Ticks every peer, closes the streams to removed members, and deletes unused peers. Call it every `pingIntervalMs`.
  *
  * @param peers The table.
@@ -114,9 +77,7 @@ export function tickPeers({ byId, context: { keys } }: Peers): void {
     // Deferred to the tick, because a leader that removes itself still needs the responses to its last entry.
     if (keys !== null && keys.memberOf(id) === null) closeChannels(peer);
     tickPeer(peer);
-    if (!isPeerUnused(peer)) continue;
-    closeFaultInjector(peer.injector);
-    byId.delete(id);
+    if (isPeerUnused(peer)) byId.delete(id);
   }
 }
 

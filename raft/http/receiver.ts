@@ -2,7 +2,6 @@ import type { DuplexConnection, HostPort, Tasks } from "../../base/mod.ts";
 import type { Message, NodeId } from "../core/mod.ts";
 import type { PeerCall } from "./call.ts";
 import type { PeerContext } from "./context.ts";
-import { type FaultInjector, receiveWithFaults } from "./fault_injector.ts";
 import type { Frame, HelloFrame } from "./frame.ts";
 import {
   closeIncomingStream,
@@ -45,7 +44,6 @@ export interface Receiver {
 export interface ReceiverOptions {
   readonly context: PeerContext;
   readonly peer: NodeId;
-  readonly injector: FaultInjector;
   readonly tasks: Tasks;
   readonly onMessage: (message: Message) => void;
   readonly onNote: (data: Uint8Array) => void;
@@ -142,19 +140,16 @@ function createMainStream(
   receiver: Receiver,
   call: PeerCall,
 ): ReconnectingStream {
-  const { context, peer, injector, tasks, takeUpgraded } = receiver.options;
+  const { context, peer, tasks, takeUpgraded } = receiver.options;
   return createReconnectingStream({
     ...context,
     call,
-    injector,
     tasks,
     takeUpgraded,
     onEstablished: (hello) => takeHello(receiver, hello),
     onEnd: (end) => takeEnd(receiver, end),
     onFrames: (frames) => {
-      for (const frame of frames) {
-        receiveWithFaults(injector, frame, receiver, takeFrame);
-      }
+      for (const frame of frames) takeFrame(receiver, frame);
     },
     onGone: () => context.events.gone(peer),
   });
@@ -201,26 +196,20 @@ function takeFrame(receiver: Receiver, frame: Frame): void {
   }
 }
 
-/** Pings on the bulk channel are only keep-alives. The round trip is measured on the main channel. */
-function takeBulkFrame(receiver: Receiver, frame: Frame): void {
-  if (frame.type === "message") receiver.options.onMessage(frame.message);
-}
-
 function openBulk(receiver: Receiver): void {
-  const { context, injector, tasks } = receiver.options;
+  const { context, tasks } = receiver.options;
   const { call } = receiver;
   if (receiver.bulk !== null || call === null) return;
   const stream = createIncomingStream({
     ...context,
     call,
-    injector,
     tasks,
     lane: "bulk",
     takeUpgraded: () => null,
     onEstablished: () => {},
     onFrames: (frames) => {
       for (const frame of frames) {
-        receiveWithFaults(injector, frame, receiver, takeBulkFrame);
+        if (frame.type === "message") receiver.options.onMessage(frame.message);
       }
     },
   });

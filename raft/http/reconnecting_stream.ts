@@ -1,5 +1,4 @@
-import { pause, type Random, withDeadline } from "../../base/mod.ts";
-import { probeWithFaults } from "./fault_injector.ts";
+import { pause, probePort, type Random, withDeadline } from "../../base/mod.ts";
 import type { HelloFrame } from "./frame.ts";
 import {
   closeIncomingStream,
@@ -159,14 +158,14 @@ function noteRefused(reconnecting: ReconnectingStream): void {
 
 /** Probes the port a few times, because a dying process may close its streams before its listener. */
 async function refusesNow(reconnecting: ReconnectingStream): Promise<boolean> {
-  const { limits, clock, call, injector } = reconnecting.options;
+  const { limits, clock, call } = reconnecting.options;
   const { signal } = reconnecting.stopping;
   for (let look = 1; look <= PROBES_AFTER_BREAK; look++) {
     const reached = await withDeadline(
       clock,
       limits.openTimeoutMs,
       signal,
-      (within) => probeWithFaults(injector, call.address, within),
+      (within) => probePort(call.address, within),
     );
     if (signal.aborted) return false;
     if (reached.kind === "refused") return true;

@@ -3,7 +3,6 @@ import type { Message, NodeId } from "../core/mod.ts";
 import { callPeer, type PeerCall } from "./call.ts";
 import type { PeerContext } from "./context.ts";
 import { encodeFrames } from "./encode.ts";
-import { type FaultInjector, requestWithFaults } from "./fault_injector.ts";
 import { FRAME_HEADER_BYTES } from "./frame.ts";
 import { HandshakeRefusedError, MESSAGE_PATH } from "./peer_protocol.ts";
 
@@ -20,7 +19,6 @@ export interface RequestSender {
 export interface RequestSenderOptions {
   readonly context: PeerContext;
   readonly peer: NodeId;
-  readonly injector: FaultInjector;
   readonly tasks: Tasks;
   /** Aborted when the peer is stopped. */
   readonly stopping: AbortSignal;
@@ -95,7 +93,7 @@ async function postRaftMessage(
   call: PeerCall,
   message: Message,
 ): Promise<void> {
-  const { context, injector, stopping } = options;
+  const { context, stopping } = options;
   const frame = encodeFrames([{ type: "message", message }]);
   const body = frame.slice(FRAME_HEADER_BYTES);
   const post = { method: "POST", path: MESSAGE_PATH, body } as const;
@@ -104,16 +102,13 @@ async function postRaftMessage(
     context.limits.requestTimeoutMs,
     stopping,
     async (signal) => {
-      const answer = await requestWithFaults(injector, signal, async () => {
-        const connection = await call.wire.dial(call.address, "h2", signal);
-        try {
-          const answer = await callPeer(call, post, connection, signal);
-          await answer.response.body?.cancel();
-        } finally {
-          connection.close();
-        }
-      });
-      return answer;
+      const connection = await call.wire.dial(call.address, "h2", signal);
+      try {
+        const answer = await callPeer(call, post, connection, signal);
+        await answer.response.body?.cancel();
+      } finally {
+        connection.close();
+      }
     },
   );
 }

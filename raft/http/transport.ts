@@ -17,7 +17,6 @@ import { isNodeId } from "./bytes.ts";
 import type { PeerContext } from "./context.ts";
 import { createPlaintextDialer, type PeerDialer } from "./dialer.ts";
 import { openDownload, type PeerDownloadOptions } from "./download.ts";
-import type { PeerFault } from "./fault.ts";
 import {
   type CallHandler,
   createPeerHandler,
@@ -34,7 +33,7 @@ import {
 import {
   acceptStream,
   probePeer,
-  receivePostedMessage,
+  receiveFromPeer,
   sendNoteToPeer,
   sendToPeer,
 } from "./peer.ts";
@@ -43,9 +42,7 @@ import { type PeerStats, peerStatsOf } from "./peer_stats.ts";
 import {
   createPeers,
   getOrCreatePeer,
-  isPartitionedFrom,
   type Peers,
-  setFaultOf,
   setPeerAddresses,
   stopPeers,
   tickPeers,
@@ -131,13 +128,6 @@ export interface HttpTransport extends RaftTransport {
   note(peer: NodeId, data: Uint8Array): void;
   /** Returns the traffic statistics of each peer. */
   stats(): ReadonlyMap<NodeId, PeerStats>;
-  /**
-   * Injects a network fault for a peer, for system tests; null clears it. A cut looks like a partition: messages
-   * vanish, streams fall silent, and connections and probes get no response, so the peer is never reported as gone.
-   *
-   * @throws {RangeError} When the fault is out of bounds.
-   */
-  setFault(peer: NodeId, fault: PeerFault | null): void;
 }
 
 function checkOptions(options: HttpTransportOptions): void {
@@ -208,7 +198,6 @@ export function createHttpTransport(
       const peer = peers.byId.get(id);
       if (peer !== undefined) sendNoteToPeer(peer, data);
     },
-    setFault: (id, fault) => setFaultOf(peers, id, fault),
     stop: () => stopTransport(node),
   };
 }
@@ -238,7 +227,6 @@ function createTransportState(options: HttpTransportOptions): TransportState {
     ...context,
     names: namesOf(options),
     isServing: () => node.events !== null,
-    isCut: (id) => isPartitionedFrom(peers, id),
     onCall: options.onCall ?? null,
     onDownload: options.onDownload ?? null,
     openOutgoingStream: ({ from, bootId }, channel, hello) => {
@@ -247,7 +235,7 @@ function createTransportState(options: HttpTransportOptions): TransportState {
     },
     onMessage: (message) => {
       const peer = getOrCreatePeer(peers, message.from);
-      if (peer !== null) receivePostedMessage(peer, message);
+      if (peer !== null) receiveFromPeer(peer, message);
     },
   });
   const node: TransportState = {

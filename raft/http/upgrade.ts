@@ -16,7 +16,6 @@
  */
 import type { DuplexConnection } from "../../base/mod.ts";
 import { type Channel, closeChannel } from "./channel.ts";
-import { hasInjectedPartition } from "./fault_injector.ts";
 import { attachRawConnection, moveOutgoingStream } from "./outgoing_stream.ts";
 import type { Receiver } from "./receiver.ts";
 
@@ -39,7 +38,6 @@ export function tickUpgrade(main: Channel, receiver: Receiver): void {
   if (!incoming?.opened || incoming.abort.signal.aborted) return;
   const { line, hello, upgradeNonce: nonce } = incoming.opened;
   if (nonce === null || hello.bootId !== outgoing.options.readerBootId) return;
-  if (hasInjectedPartition(main.injector)) return;
   const moved = moveOutgoingStream(outgoing, { type: "moved", nonce });
   main.stream = moved;
   line.share((raw) => attachRawConnection(moved, raw));

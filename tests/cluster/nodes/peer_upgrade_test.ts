@@ -13,6 +13,7 @@ import {
   makeAuthority,
   withCertificates,
 } from "../../kits/certificates/mod.ts";
+import { CutProxy } from "../../kits/raft/http/proxy_kit.ts";
 import {
   introduce,
   startTransportNode,
@@ -186,13 +187,17 @@ for (const id of [1, 2]) {
     const low = await start(stack, 1, limitsOf(1));
     const high = await start(stack, 2, limitsOf(2));
     const [mute, other] = id === 1 ? [low, high] : [high, low];
-    introduce([low, high]);
+    const toMute = stack.use(new CutProxy(mute.address));
+    const toOther = stack.use(new CutProxy(other.address));
+    mute.transport.setPeers(new Map([[other.id, toOther.address]]));
+    other.transport.setPeers(new Map([[mute.id, toMute.address]]));
     await untilShared(low, high);
-    mute.transport.setFault(other.id, { cutOut: true });
+    const fromMute = [toMute.fromNode, toOther.toNode];
+    for (const valve of fromMute) valve.cut();
     await untilTransport("it is silent", () => !receives(other, mute));
     await untilHeard(other, mute);
     assertEquals([other.messages, other.refusals], [[], []]);
-    mute.transport.setFault(other.id, null);
+    for (const valve of fromMute) valve.heal();
     await untilHeard(mute, other);
     await untilShared(low, high);
     assert(!other.evidence.includes(`gone ${id}`), other.evidence.join());

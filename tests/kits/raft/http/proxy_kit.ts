@@ -1,0 +1,88 @@
+import { freePort } from "../../base/ports.ts";
+
+/** Holds back the bytes of one direction, and the end of their connection, as a cut in the network does. */
+export class Valve {
+  #opened: PromiseWithResolvers<void> | null = null;
+
+  cut(): void {
+    this.#opened ??= Promise.withResolvers();
+  }
+
+  heal(): void {
+    this.#opened?.resolve();
+    this.#opened = null;
+  }
+
+  async untilOpen(): Promise<void> {
+    await this.#opened?.promise;
+  }
+}
+
+/** A TCP proxy in front of a node. It accepts connections whatever is behind it. */
+export class CutProxy implements AsyncDisposable {
+  /** What callers send. */
+  readonly toNode: Valve = new Valve();
+  /** What the node answers. */
+  readonly fromNode: Valve = new Valve();
+  readonly address: string;
+  readonly #listener: Deno.Listener;
+  readonly #connections = new Set<Deno.Conn>();
+  readonly #accepting: Promise<void>;
+
+  constructor(nodeAddress: string) {
+    const port = freePort();
+    this.address = `127.0.0.1:${port}`;
+    this.#listener = Deno.listen({ hostname: "127.0.0.1", port });
+    this.#accepting = this.#accept(Number(nodeAddress.split(":")[1]));
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#listener.close();
+    for (const connection of this.#connections) this.#close(connection);
+    this.toNode.heal();
+    this.fromNode.heal();
+    await this.#accepting;
+  }
+
+  async #accept(port: number): Promise<void> {
+    const relays: Promise<void>[] = [];
+    for await (const caller of this.#listener) {
+      relays.push(this.#relay(caller, port));
+    }
+    await Promise.all(relays);
+  }
+
+  async #relay(caller: Deno.Conn, port: number): Promise<void> {
+    this.#connections.add(caller);
+    await this.toNode.untilOpen();
+    const node = await Deno.connect({ hostname: "127.0.0.1", port })
+      .catch(() => null);
+    if (node === null) return this.#close(caller);
+    this.#connections.add(node);
+    await Promise.all([
+      this.#copy(caller, node, this.toNode),
+      this.#copy(node, caller, this.fromNode),
+    ]);
+  }
+
+  async #copy(from: Deno.Conn, to: Deno.Conn, valve: Valve): Promise<void> {
+    const buffer = new Uint8Array(65_536);
+    try {
+      for (let size; (size = await from.read(buffer)) !== null;) {
+        await valve.untilOpen();
+        for (let at = 0; at < size;) {
+          at += await to.write(buffer.subarray(at, size));
+        }
+      }
+    } catch {
+      // A broken connection ends like a closed one.
+    }
+    await valve.untilOpen();
+    this.#close(from);
+    this.#close(to);
+  }
+
+  #close(connection: Deno.Conn): void {
+    if (this.#connections.delete(connection)) connection.close();
+  }
+}
