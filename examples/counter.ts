@@ -12,12 +12,12 @@ import {
   encodeCounterOperation,
 } from "../raft/machines/mod.ts";
 import {
-  bootstrapServers,
   createMemoryLogStore,
   createMemoryNetwork,
   createRaftServer,
   type RaftServer,
 } from "../raft/mod.ts";
+import { bootstrapServers } from "./bootstrap_servers.ts";
 
 const INCREMENTS = [1, 2, 3, 4, 5];
 const EXPECTED = 15;

@@ -15,7 +15,7 @@ export {
   standHelp,
 } from "./interpreter.ts";
 export { parseStandLayout, STAND_PORTS, type StandLayout } from "./layout.ts";
-export type { StandMachine } from "./machine.ts";
+export { isMachineWhole, type StandMachine } from "./machine.ts";
 export {
   isolateStand,
   printStandEvidence,
@@ -24,7 +24,6 @@ export {
 } from "./run.ts";
 export {
   expectOnStand,
-  isMajorityWhole,
   type Stand,
   type StandOptions,
   startStand,

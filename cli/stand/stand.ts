@@ -31,7 +31,6 @@ import { STAND_PORTS, type StandLayout } from "./layout.ts";
 import {
   createStandMachine,
   fetchMachineView,
-  isMachineWhole,
   type StandMachine,
 } from "./machine.ts";
 import { type StandNetwork, startStandNetwork } from "./network.ts";
@@ -152,19 +151,6 @@ export async function withMachineSession<T>(
   } finally {
     session.close();
   }
-}
-
-/** Whether more than half of the machines work, and reach each other both ways. */
-export function isMajorityWhole({ machines, network }: Stand): boolean {
-  const cuts = network.links.filter(({ isCut }) => isCut);
-  const groups = machines.filter(isMachineWhole).reduce<number[][]>(
-    (all, { id }) => all.flatMap((group) => [group, [...group, id]]),
-    [[]],
-  );
-  return groups.some((group) =>
-    group.length > machines.length / 2 &&
-    !cuts.some(({ from, to }) => group.includes(from) && group.includes(to))
-  );
 }
 
 /** Sets the number of busy loops. Each ends by itself if the stand is killed. */

@@ -1,7 +1,6 @@
 import { createFileLogStore } from "../../raft/file/mod.ts";
 import { createKvMachine, type KvMachine } from "../../raft/machines/mod.ts";
 import {
-  bootstrapServers,
   createMemoryLogStore,
   createMemoryNetwork,
   createRaftServer,
@@ -10,6 +9,7 @@ import {
   type RaftLogStore,
   type RaftServer,
 } from "../../raft/mod.ts";
+import { bootstrapServers } from "../bootstrap_servers.ts";
 
 const IDS: readonly NodeId[] = [1, 2, 3];
 const DEADLINE_MS = 10_000;

@@ -5,7 +5,6 @@
  * @module
  */
 export { SQL_FUNCTIONS } from "./functions.ts";
-export { referenceMarkdown } from "./reference.ts";
 export {
   type ExtensionFile,
   extensionFiles,

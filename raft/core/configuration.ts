@@ -187,3 +187,10 @@ export function compactConfigurations(
     history.shift();
   }
 }
+
+/** Describes a configuration briefly: `1 2 3w 4l`. */
+export function describeConfiguration(configuration: Configuration): string {
+  const suffix = { voter: "", witness: "w", learner: "l" };
+  const members = configuration.members.map((m) => `${m.id}${suffix[m.role]}`);
+  return `[${members.join(" ")}]`;
+}

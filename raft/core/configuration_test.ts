@@ -9,13 +9,13 @@ import {
   type ConfigurationChange,
   type ConfigurationHistory,
   decodeConfiguration,
+  describeConfiguration,
   encodeConfiguration,
   latestConfiguration,
   MAX_MEMBERS,
   truncateConfigurations,
   votersOf,
 } from "./configuration.ts";
-import { describeConfiguration } from "./describe.ts";
 import type { Configuration, Member } from "./types.ts";
 
 Deno.test("changeConfiguration() moves one member at a time or says why not", () => {

@@ -19,8 +19,11 @@ import {
   type TestDisk,
   testDisk,
 } from "../../tests/kits/raft/core/cluster_kit.ts";
-import { configurationAt, type ConfigurationChange } from "./configuration.ts";
-import { describeConfiguration } from "./describe.ts";
+import {
+  configurationAt,
+  type ConfigurationChange,
+  describeConfiguration,
+} from "./configuration.ts";
 import { lastIndex } from "./log.ts";
 import { configurationOf } from "./state.ts";
 

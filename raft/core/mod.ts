@@ -5,7 +5,6 @@
  * @module
  */
 export * from "./configuration.ts";
-export * from "./describe.ts";
 export { drain } from "./drain.ts";
 export type * from "./effects.ts";
 export { type CoreOptions, DEFAULT_CORE_OPTIONS } from "./limits.ts";

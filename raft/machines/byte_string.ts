@@ -59,24 +59,12 @@ export function byteStringToBytes(value: ByteString): Uint8Array<ArrayBuffer> {
  *
  * @example Usage
  * ```ts
- * import { byteStringToText, textToByteString } from "./byte_string.ts";
+ * import { textToByteString } from "./byte_string.ts";
  *
  * const key = textToByteString("Zürich");
  * if (key.length !== 7) throw new Error("ü takes two bytes");
- * if (byteStringToText(key) !== "Zürich") throw new Error("Text must survive");
  * ```
  */
 export function textToByteString(text: string): ByteString {
   return bytesToByteString(new TextEncoder().encode(text));
-}
-
-/**
- * Decodes a byte string as text.
- *
- * @param value The byte string.
- * @returns The bytes read as UTF-8, with U+FFFD for invalid sequences.
- */
-export function byteStringToText(value: ByteString): string {
-  return new TextDecoder("utf-8", { ignoreBOM: true })
-    .decode(byteStringToBytes(value));
 }

@@ -7,7 +7,6 @@ export {
   bytesToByteString,
   type ByteString,
   byteStringToBytes,
-  byteStringToText,
   textToByteString,
 } from "./byte_string.ts";
 export {

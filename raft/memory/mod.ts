@@ -3,6 +3,5 @@
  *
  * @module
  */
-export { createMemoryClock, type MemoryClock } from "./clock.ts";
 export { createMemoryLogStore } from "./log_store.ts";
 export { createMemoryNetwork, type MemoryNetwork } from "./transport.ts";

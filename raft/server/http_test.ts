@@ -10,8 +10,8 @@ import type { NodeId } from "../core/mod.ts";
 import { createHttpTransport } from "../http/mod.ts";
 import { createKvMachine } from "../machines/mod.ts";
 import { createMemoryLogStore } from "../memory/mod.ts";
-import { bootstrapServers } from "./bootstrap_servers.ts";
 import { createRaftServer } from "./server.ts";
+import { bootstrapServers } from "../../examples/bootstrap_servers.ts";
 
 const TIMEOUT_MS = 30_000;
 const SECRET = new TextEncoder().encode("the secret of a test");

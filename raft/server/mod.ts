@@ -3,7 +3,6 @@
  *
  * @module
  */
-export { bootstrapServers } from "./bootstrap_servers.ts";
 export type { RaftClusterConfig } from "./config.ts";
 export { createRaftServer } from "./server.ts";
 export {

@@ -5,10 +5,10 @@ import {
 } from "../machines/mod.ts";
 import { createMemoryLogStore, createMemoryNetwork } from "../memory/mod.ts";
 import type { RaftLogStore } from "../ports.ts";
-import { bootstrapServers } from "./bootstrap_servers.ts";
 import { createRaftServer } from "./server.ts";
 import { startSingleMemberCluster } from "./single_member.ts";
 import type { RaftServer } from "./types.ts";
+import { bootstrapServers } from "../../examples/bootstrap_servers.ts";
 
 const CLUSTER = {
   clusterId: "c",

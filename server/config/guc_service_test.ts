@@ -1,5 +1,8 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { createMemoryClock, type MemoryClock } from "../../raft/mod.ts";
+import {
+  type ManualClock,
+  manualClock,
+} from "../../tests/kits/raft/http/clock_kit.ts";
 import type { RaftTimingChange, RaftTimingSettings } from "../state/mod.ts";
 import { createGucService, type GucService } from "./guc_service.ts";
 import type { LiveSettings } from "./live_settings.ts";
@@ -8,7 +11,7 @@ import type { NodeConfig } from "./node_config.ts";
 
 interface Bench {
   readonly settings: GucService;
-  readonly clock: MemoryClock;
+  readonly clock: ManualClock;
   readonly files: Map<string, string>;
   readonly applied: LiveSettings[];
   readonly proposed: RaftTimingChange[];
@@ -37,7 +40,7 @@ async function configOf(): Promise<NodeConfig> {
 }
 
 async function bench(): Promise<Bench> {
-  const clock = createMemoryClock();
+  const clock = manualClock();
   const files = new Map<string, string>();
   const applied: LiveSettings[] = [];
   const proposed: RaftTimingChange[] = [];
@@ -71,7 +74,7 @@ async function bench(): Promise<Bench> {
   const reload = async (): Promise<void> => {
     settings.takeReloadRequest();
     settings.configurationLoaded();
-    clock.advance(1000);
+    clock.pass(1000);
     for (let turns = 0; turns < 20; turns++) await Promise.resolve();
   };
   return { settings, clock, files, applied, proposed, group, written, reload };
@@ -184,7 +187,7 @@ Deno.test("what others have set is taken over, shown by the server, and wished t
   one.settings.takeReloadRequest();
   one.group.cluster = { heartbeatIntervalMs: 50, electionTimeoutMs: 500 };
   one.settings.groupChanged();
-  one.clock.advance(1000);
+  one.clock.pass(1000);
   for (let turns = 0; turns < 20; turns++) await Promise.resolve();
   assertEquals(one.settings.live.heartbeatIntervalMs, 50);
   assertEquals(one.written.at(-1)?.get("pgraft.election_timeout"), "500");

@@ -1,6 +1,9 @@
 import { assert, assertEquals } from "@std/assert";
 import type { AgentReport } from "../../pg/policy/mod.ts";
-import { createMemoryClock, type MemoryClock } from "../../raft/mod.ts";
+import {
+  type ManualClock,
+  manualClock,
+} from "../../tests/kits/raft/http/clock_kit.ts";
 import { type AgentReports, createAgentReports } from "./agent_reports.ts";
 
 /** What an agent tells that has nothing to tell. */
@@ -31,11 +34,11 @@ function report(id: number, patch: Partial<AgentReport> = {}): AgentReport {
 }
 
 function watching(): {
-  clock: MemoryClock;
+  clock: ManualClock;
   watch: AgentReports;
   news: () => number;
 } {
-  const clock = createMemoryClock();
+  const clock = manualClock();
   let news = 0;
   const reports = createAgentReports({
     clock,
@@ -50,9 +53,9 @@ function watching(): {
 Deno.test("an agent is silent after an election timeout without a report, and alive with the next (R7)", () => {
   const { clock, watch: reports } = watching();
   reports.record(report(2));
-  clock.advance(999);
+  clock.pass(999);
   assertEquals(reports.observations().get(2)?.agent, "alive");
-  clock.advance(1);
+  clock.pass(1);
   assertEquals(reports.observations().get(2)?.agent, "silent");
   assert(reports.isLost(2));
   reports.record(report(2, { sequence: 2 }));
@@ -64,13 +67,13 @@ Deno.test("who says that it runs late has that much more time, and twice the tim
   const { clock, watch: reports } = watching();
   reports.record(report(2, { lateMs: 400 }));
   reports.record(report(3, { lateMs: 9000 }));
-  clock.advance(1399);
+  clock.pass(1399);
   assert(!reports.isLost(2));
-  clock.advance(1);
+  clock.pass(1);
   assert(reports.isLost(2));
-  clock.advance(599);
+  clock.pass(599);
   assert(!reports.isLost(3));
-  clock.advance(1);
+  clock.pass(1);
   assert(reports.isLost(3));
 });
 
@@ -79,9 +82,9 @@ Deno.test("a process that is gone is gone until its agent reports, though anothe
   reports.record(report(2));
   reports.presence(2, false);
   assertEquals(reports.observations().get(2)?.agent, "gone");
-  clock.advance(700);
+  clock.pass(700);
   reports.presence(2, true);
-  clock.advance(100);
+  clock.pass(100);
   const seen = reports.observations().get(2);
   assertEquals([seen?.agent, seen?.silentMs, seen?.absentMs], [
     "gone",
@@ -95,7 +98,7 @@ Deno.test("a process that is gone is gone until its agent reports, though anothe
 Deno.test("a report that another has overtaken counts for nothing (R10)", () => {
   const { clock, watch: reports, news } = watching();
   reports.record(report(2, { sequence: 5, pledge: 3 }));
-  clock.advance(10);
+  clock.pass(10);
   for (const sequence of [4, 5]) reports.record(report(2, { sequence }));
   assertEquals(reports.report(2)?.pledge, 3);
   assertEquals(reports.observations().get(2)?.reportMs, 10);
@@ -108,7 +111,7 @@ Deno.test("a report that another has overtaken counts for nothing (R10)", () => 
 Deno.test("a member that was never heard is silent from an election timeout on", () => {
   const { clock, watch: reports } = watching();
   assert(!reports.isLost(9));
-  clock.advance(1000);
+  clock.pass(1000);
   assert(reports.isLost(9));
   assertEquals(reports.report(9), null);
 });

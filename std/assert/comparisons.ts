@@ -12,7 +12,7 @@ import { assertionError } from "./assertion_error.ts";
  * @param b The other.
  * @returns Whether they are alike.
  */
-export function equal(a: unknown, b: unknown): boolean {
+function equal(a: unknown, b: unknown): boolean {
   return isDeepStrictEqual(a, b);
 }
 
@@ -105,36 +105,6 @@ export function assertGreaterOrEqual<T>(
   msg?: string,
 ): void {
   order(actual >= expected, actual, ">=", expected, msg);
-}
-
-/**
- * Asserts that a value lies below another.
- *
- * @typeParam T Their type.
- * @param actual What there is.
- * @param expected What it must stay under.
- * @param msg What it means.
- * @throws {AssertionError} When it does not.
- */
-export function assertLess<T>(actual: T, expected: T, msg?: string): void {
-  order(actual < expected, actual, "<", expected, msg);
-}
-
-/**
- * Asserts that a value does not lie above another.
- *
- * @typeParam T Their type.
- * @param actual What there is.
- * @param expected What it must not exceed.
- * @param msg What it means.
- * @throws {AssertionError} When it lies above.
- */
-export function assertLessOrEqual<T>(
-  actual: T,
-  expected: T,
-  msg?: string,
-): void {
-  order(actual <= expected, actual, "<=", expected, msg);
 }
 
 function order(

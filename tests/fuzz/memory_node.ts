@@ -1,6 +1,5 @@
 import { systemClock } from "../../base/mod.ts";
 import {
-  bootstrapServers,
   createMemoryLogStore,
   createMemoryNetwork,
   createRaftServer,
@@ -14,6 +13,7 @@ import {
 import { createClusterMonitor } from "../../server/overview/mod.ts";
 import { Problem } from "../../server/request/mod.ts";
 import { createNodeMachine } from "../../server/state/mod.ts";
+import { bootstrapServers } from "../../examples/bootstrap_servers.ts";
 
 /** An in-memory single-node cluster without PostgreSQL. Requests complete immediately. */
 export interface MemoryNode extends AsyncDisposable {

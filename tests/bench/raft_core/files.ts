@@ -5,13 +5,13 @@ import {
   encodeCounterOperation,
 } from "../../../raft/machines/mod.ts";
 import {
-  bootstrapServers,
   createMemoryNetwork,
   createRaftServer,
   type Entry,
   type RaftOperation,
   type RaftServer,
 } from "../../../raft/mod.ts";
+import { bootstrapServers } from "../../../examples/bootstrap_servers.ts";
 
 /** The file is preallocated, so that a sync does not also have to write its length. */
 const RAW_FILE_BYTES = 1 << 20;

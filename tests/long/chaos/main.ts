@@ -8,7 +8,7 @@ import { parseArgs } from "@std/cli";
 import { awaitFirstBackup, checkChaosArchive } from "./archive.ts";
 import { every, messageOf, pause, systemClock } from "../../../base/mod.ts";
 import {
-  isMajorityWhole,
+  isMachineWhole,
   isolateStand,
   listenForDemoStop,
   parseStandLayout,
@@ -173,6 +173,19 @@ async function main(): Promise<number> {
     }`,
   );
   return verdict === null ? 0 : 1;
+}
+
+/** Whether more than half of the machines work, and reach each other both ways. */
+function isMajorityWhole({ machines, network }: Stand): boolean {
+  const cuts = network.links.filter(({ isCut }) => isCut);
+  const groups = machines.filter(isMachineWhole).reduce<number[][]>(
+    (all, { id }) => all.flatMap((group) => [group, [...group, id]]),
+    [[]],
+  );
+  return groups.some((group) =>
+    group.length > machines.length / 2 &&
+    !cuts.some(({ from, to }) => group.includes(from) && group.includes(to))
+  );
 }
 
 if (import.meta.main) {

@@ -2,7 +2,6 @@ import { present, randomBelow, seededRandom } from "../../../base/mod.ts";
 import {
   configurationOf,
   type CoreOptions,
-  describeMessage,
   type Message,
   type NodeId,
   votersOf,
@@ -52,6 +51,7 @@ import {
   traceLine,
   type World,
 } from "./world.ts";
+import { describeMessage } from "./describe.ts";
 
 /** A simulated node: a persistent disk, and a process that crashes and restarts. */
 export interface SimNode {

@@ -4,7 +4,6 @@ import {
   configurationOf,
   type CoreOptions,
   DEFAULT_CORE_OPTIONS,
-  describeCore,
   encodeConfiguration,
   type Member,
   memberOf,
@@ -31,6 +30,7 @@ import {
   runNext,
   traceLine,
 } from "./world.ts";
+import { describeCore } from "./describe.ts";
 
 /** Options of {@linkcode simulate}. */
 export interface SimOptions {

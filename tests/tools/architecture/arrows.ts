@@ -7,6 +7,7 @@ import {
   PAST_DOORS,
   PURE_FOLDERS,
   PURE_MAY_IMPORT,
+  SHIPPED,
 } from "./rules.ts";
 
 /** A violation of an architecture rule. */
@@ -79,7 +80,7 @@ function wrongArrow(path: string, target: string): string | null {
   if (allowed === undefined) return `${from} is no folder of the house`;
   // Any folder may import data files, such as deno.json for the version.
   if (from === to || !target.endsWith(".ts")) return null;
-  if (to === "tests" && isTest(path)) return null;
+  if (isTest(path) && !SHIPPED.test(target)) return null;
   return allowed.includes(to) ? null : `${from} may not import ${to}`;
 }
 
@@ -94,7 +95,7 @@ function pastDoor(
   }
   if (PAST_DOORS.some((one) => isInFolder(path, one))) return null;
   if (isTest(path) && isInFolder(target, folderOf(path, paths))) return null;
-  if (isInFolder(target, "tests")) return null;
+  if (!SHIPPED.test(target)) return null;
   const door = `${folder}/mod.ts`;
   if (target !== door) return `${target} is past the door ${door}`;
   const deep = folder.split("/").length > MAX_DOOR_DEPTH;

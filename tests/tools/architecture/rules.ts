@@ -1,6 +1,6 @@
 /**
  * The allowed imports of each top-level folder. Imports within a folder, of packages and of built-ins are not
- * restricted here. Every top-level folder must be listed. A `_test.ts` file may also import `tests`.
+ * restricted here. Every top-level folder must be listed. A `_test.ts` file may also import what is not shipped.
  */
 export const ARROWS: ReadonlyMap<string, readonly string[]> = new Map([
   ["main.ts", ["cli"]],
@@ -11,7 +11,7 @@ export const ARROWS: ReadonlyMap<string, readonly string[]> = new Map([
   ["base", []],
   ["std", []],
   ["deploy", ["cli", "server", "base"]],
-  ["tests", ["cli", "server", "raft", "pg", "base", "deploy"]],
+  ["tests", ["cli", "server", "raft", "pg", "base", "deploy", "examples"]],
   ["examples", ["server", "raft", "pg", "base"]],
 ]);
 

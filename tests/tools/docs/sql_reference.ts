@@ -1,4 +1,4 @@
-import { referenceMarkdown } from "../../../pg/sql/mod.ts";
+import { referenceMarkdown } from "./sql_markdown.ts";
 
 /** The document that contains the reference. */
 const PATH = new URL("../../../docs/sql.md", import.meta.url);

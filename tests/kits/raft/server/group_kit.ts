@@ -15,7 +15,6 @@ import {
   type MemoryNetwork,
 } from "../../../../raft/memory/mod.ts";
 import type { RaftLogStore, RaftOperation } from "../../../../raft/ports.ts";
-import { bootstrapServers } from "../../../../raft/server/bootstrap_servers.ts";
 import { createRaftServer } from "../../../../raft/server/server.ts";
 import type {
   AppliedOperation,
@@ -23,6 +22,7 @@ import type {
   RaftServer,
   RaftServerOptions,
 } from "../../../../raft/server/types.ts";
+import { bootstrapServers } from "../../../../examples/bootstrap_servers.ts";
 
 /** The poll interval of {@linkcode untilGroup}. */
 const LOOK_INTERVAL_MS = 20;

@@ -1,6 +1,9 @@
-import type { NodeId } from "../core/mod.ts";
-import { RaftError } from "../errors.ts";
-import type { NewMember, RaftServer } from "./types.ts";
+import {
+  type NewMember,
+  type NodeId,
+  RaftError,
+  type RaftServer,
+} from "../raft/mod.ts";
 
 /**
  * Bootstraps and starts a cluster of nodes in one process. Only starts them if they were bootstrapped before.

@@ -1,8 +1,11 @@
-import { latestConfiguration } from "./configuration.ts";
-import { lastIndex, lastTerm } from "./log.ts";
-import type { Message } from "./messages.ts";
-import type { Core } from "./state.ts";
-import type { Configuration } from "./types.ts";
+import {
+  type Core,
+  describeConfiguration,
+  lastIndex,
+  lastTerm,
+  latestConfiguration,
+  type Message,
+} from "../../../raft/core/mod.ts";
 
 /** Describes a node in one line, for traces and failed checks. */
 export function describeCore(core: Core): string {
@@ -14,13 +17,6 @@ export function describeCore(core: Core): string {
     `durable ${log.stableIndex} members ${
       describeConfiguration(configuration)
     }`;
-}
-
-/** Describes a configuration briefly: `1 2 3w 4l`. */
-export function describeConfiguration(configuration: Configuration): string {
-  const suffix = { voter: "", witness: "w", learner: "l" };
-  const members = configuration.members.map((m) => `${m.id}${suffix[m.role]}`);
-  return `[${members.join(" ")}]`;
 }
 
 /** Describes a message in one line. */

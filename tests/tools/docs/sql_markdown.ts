@@ -1,6 +1,10 @@
-import { SQL_FUNCTIONS } from "./functions.ts";
-import type { SqlField, SqlFunction, SqlTopic } from "./types.ts";
-import { SQL_VIEWS } from "./views.ts";
+import {
+  SQL_FUNCTIONS,
+  SQL_VIEWS,
+  type SqlField,
+  type SqlFunction,
+  type SqlTopic,
+} from "../../../pg/sql/mod.ts";
 
 function cell(text: string): string {
   return text.replaceAll("|", "\\|");
