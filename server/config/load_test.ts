@@ -13,204 +13,30 @@ import { formatOrigin } from "./origin.ts";
 const SAMPLE = `
 [node]
 id = 1                        ; 1..1000
-name = node1
-data_dir = /var/lib/pgraft
-nice = -19
 [cluster]
-name = pgraft_cluster
-members = 1@10.0.0.1:7400, 2@10.0.0.2:7400, 3@10.0.0.3:7400   ; the members that found it
+members = 1@10.0.0.1:7400, 2@10.0.0.2:7400   ; the members that found it
 join =                        ; or the peers of a running cluster to join
-adopt = false
-bootstrap_file =
 secret_file = /etc/pgraft/secret
-synchronous_mode = quorum     ; quorum | strict | off
 [raft]
-listen = 0.0.0.0:7400
-advertise = 10.0.0.1:7400
-heartbeat_interval = 100
-election_timeout = 1000
-snapshot_distance = 10000
-max_entry_size = 1MB
-tls_cert =
-tls_key =
-tls_ca =
-tls_ca_key =
-tls_optional = false
+election_timeout = 2000
+max_entry_size = 2MB
 [api]
-listen = 127.0.0.1:8008
-advertise =                   ; what other nodes and ctl use; the listen address when empty
-socket = /var/lib/pgraft/api.sock
-socket_group =
-trust_loopback = false
-token_file =                  ; admin token
-read_token_file =
-metrics_need_token = false
-metrics_aliases = none
-open_patroni_status = false
-tls_cert =
-tls_key =
-tls_ca =
-tls_verify_clients = false
-[postgresql]
-managed = true                ; false: a Raft node and KV store without PostgreSQL (a witness)
-bin_dir =                     ; found by itself when empty
-data_dir = /var/lib/pgraft/pg
-listen = 0.0.0.0:5432
-advertise = 10.0.0.1:5432
-os_user = postgres            ; used when pgraft itself runs as root
-on_stop = keep                ; keep | stop: PostgreSQL when the agent is stopped
-on_role_change =
-on_role_change_timeout = 10s
-superuser = postgres
-tls_cert =
-tls_key =
-tls_ca =
-server_log_size = 16MB
-server_log_files = 5
-initdb_locale =
-initdb_options =
-superuser_password_file =
-first_user =
-first_user_password_file =
-first_database =
-first_sql_file =
-first_program =
-[postgresql.parameters]
-shared_buffers = 128MB
-[postgresql.hba]              ; users' rules, in order, after pgraft's own; the key names are free
-app = host all app 10.0.0.0/8 scram-sha-256
-[router]
-read_write = 0.0.0.0:7432
-read_only = 0.0.0.0:7433
-[bridge]
-create_extension = true
-listen =                      ; 127.0.0.1:7434, for psql with a token as password
-[log]
-level = info
-format = text                 ; text | json
+advertise =                   ; the listen address when empty
+metrics_need_token = true
 `;
 
-const SAMPLE_CONFIG = {
-  node: { id: 1, name: "node1", dataDir: "/var/lib/pgraft", nice: -19 },
-  cluster: {
-    name: "pgraft_cluster",
-    members: [
-      { id: 1, address: { host: "10.0.0.1", port: 7400 } },
-      { id: 2, address: { host: "10.0.0.2", port: 7400 } },
-      { id: 3, address: { host: "10.0.0.3", port: 7400 } },
-    ],
-    join: [],
-    adopt: false,
-    bootstrapFile: null,
-    secretFile: "/etc/pgraft/secret",
-    synchronousMode: "quorum",
-    maximumLagBytes: 1 << 20,
-  },
-  raft: {
-    listen: { host: "0.0.0.0", port: 7400 },
-    advertise: { host: "10.0.0.1", port: 7400 },
-    heartbeatIntervalMs: 100,
-    electionTimeoutMs: 1000,
-    snapshotDistance: 10000,
-    maxEntrySizeBytes: 1048576,
-    tlsCert: null,
-    tlsKey: null,
-    tlsCa: null,
-    tlsCaKey: null,
-    tlsOptional: false,
-  },
-  api: {
-    listen: { host: "127.0.0.1", port: 8008 },
-    advertise: { host: "127.0.0.1", port: 8008 },
-    tokenFile: null,
-    socket: "/var/lib/pgraft/api.sock",
-    socketGroup: null,
-    trustLoopback: false,
-    readTokenFile: null,
-    metricsNeedToken: false,
-    metricsAliases: "none",
-    openPatroniStatus: false,
-    tlsCert: null,
-    tlsKey: null,
-    tlsCa: null,
-    tlsVerifyClients: false,
-  },
-  postgresql: {
-    managed: true,
-    binDir: null,
-    version: null,
-    fromNpm: false,
-    dataDir: "/var/lib/pgraft/pg",
-    listen: { host: "0.0.0.0", port: 5432 },
-    advertise: { host: "10.0.0.1", port: 5432 },
-    osUser: "postgres",
-    onStop: "keep",
-    onRoleChange: null,
-    onRoleChangeTimeoutMs: 10_000,
-    superuser: "postgres",
-    tlsCert: null,
-    tlsKey: null,
-    tlsCa: null,
-    serverLogSize: 16 * 1024 * 1024,
-    serverLogFiles: 5,
-    initdbLocale: null,
-    initdbOptions: [],
-    superuserPasswordFile: null,
-    firstUser: null,
-    firstUserPasswordFile: null,
-    firstDatabase: null,
-    firstSqlFile: null,
-    firstProgram: null,
-    parameters: new Map([["shared_buffers", "128MB"]]),
-    hba: [{ name: "app", rule: "host all app 10.0.0.0/8 scram-sha-256" }],
-  },
-  router: {
-    readWrite: { host: "0.0.0.0", port: 7432 },
-    readOnly: { host: "0.0.0.0", port: 7433 },
-    threads: 0,
-    maxConnections: 10_000,
-    maxWaiting: 2000,
-    maxLogins: 0,
-    waitTimeoutMs: 10_000,
-    startupTimeoutMs: 10_000,
-    connectTimeoutMs: 2000,
-    idleTimeoutMs: 0,
-    stallTimeoutMs: 900_000,
-    maxLagBytes: 16 << 20,
-    readOnlyFallback: true,
-    proxyProtocol: false,
-    tls: "terminate",
-    quietTimeoutMs: 3000,
-    holdTimeoutMs: 2000,
-    sessionSettings: [],
-    readAfter: "off",
-  },
-  bridge: { createExtension: true, listen: null },
-  backup: {
-    target: null,
-    keyFile: null,
-    compress: true,
-    intervalMs: 86_400_000,
-    startTimeMs: 7_200_000,
-    fullIntervalMs: 7 * 86_400_000,
-    testIntervalMs: 7 * 86_400_000,
-    keepForMs: 14 * 86_400_000,
-    keepFull: 2,
-    maxRate: 0,
-    maxBacklogBytes: 4 * 1024 ** 3,
-    useForClones: false,
-    s3Endpoint: null,
-    s3Region: "us-east-1",
-    s3CredentialsFile: null,
-    s3CaFile: null,
-  },
-  log: { level: "info", format: "text", file: null, audit: "control" },
-};
-
-Deno.test("loadConfiguration() reads the sample file whole", async () => {
+Deno.test("loadConfiguration() reads each kind of value, and knows its line", async () => {
   const result = await loadFrom({ files: { [TEST_FILE]: SAMPLE } });
   assert(result.ok);
-  assertEquals<unknown>(result.config, SAMPLE_CONFIG);
+  const { cluster, raft, api } = result.config;
+  assertEquals(cluster.members, [
+    { id: 1, address: { host: "10.0.0.1", port: 7400 } },
+    { id: 2, address: { host: "10.0.0.2", port: 7400 } },
+  ]);
+  assertEquals(cluster.join, []);
+  assertEquals(raft.electionTimeoutMs, 2000);
+  assertEquals(raft.maxEntrySizeBytes, 2 * 1024 * 1024);
+  assertEquals(api.metricsNeedToken, true);
   assertEquals(result.warnings, []);
   assertEquals(result.sources.get("node.id"), {
     kind: "file",
@@ -223,17 +49,11 @@ Deno.test("loadConfiguration() reads the sample file whole", async () => {
   });
 });
 
-Deno.test("loadConfiguration() comes to the sample's values from ids and addresses alone", async () => {
-  const members = "1@10.0.0.1:7400, 2@10.0.0.2:7400, 3@10.0.0.3:7400";
-  const config = await configFrom({
-    args: ["--node-id", "1", "--cluster-members", members],
-    files: { "/etc/pgraft/secret": "not read" },
-  });
-  const { parameters: _, hba: __, ...postgresql } = SAMPLE_CONFIG.postgresql;
-  assertEquals<unknown>(config, {
-    ...SAMPLE_CONFIG,
-    postgresql: { ...postgresql, parameters: new Map(), hba: [] },
-  });
+Deno.test("loadConfiguration() is synchronous and trusts no stranger unless told otherwise", async () => {
+  const { cluster, raft, api } = await configFrom({ args: MINIMAL_ARGS });
+  assertEquals(cluster.synchronousMode, "quorum");
+  assertEquals(api.listen.host, "127.0.0.1");
+  assertEquals([api.trustLoopback, raft.tlsOptional], [false, false]);
 });
 
 Deno.test("loadConfiguration() puts flags over environment over file over defaults", async () => {

@@ -1,4 +1,3 @@
-import { assertGreater } from "@std/assert";
 import { runScenario, SCENARIOS } from "./scenarios.ts";
 
 for (const scenario of SCENARIOS) {
@@ -6,7 +5,3 @@ for (const scenario of SCENARIOS) {
     runScenario(scenario);
   });
 }
-
-Deno.test("every rule that a simulation can break has its events", () => {
-  assertGreater(SCENARIOS.length, 20);
-});

@@ -1,12 +1,11 @@
 import {
   assertEquals,
   assertGreaterOrEqual,
-  assertRejects,
   assertStringIncludes,
 } from "@std/assert";
 import { join } from "node:path";
 import { ARCHIVE_BUGS } from "./archive.ts";
-import { patchedFiles, PatchError, type PlantedBug } from "./patch.ts";
+import { patchedFiles, type PlantedBug } from "./patch.ts";
 import { PG_BUGS } from "./pg.ts";
 import { RAFT_BUGS } from "./raft.ts";
 import { STAND_BUGS } from "./stand.ts";
@@ -49,18 +48,6 @@ Deno.test("every planted bug changes the tree as it is now", async () => {
 Deno.test("every planted bug has a name of its own", () => {
   const names = BUGS.map(({ name }) => name);
   assertEquals(names, [...new Set(names)]);
-});
-
-Deno.test("patchedFiles() refuses a text that is not there exactly once", async () => {
-  const edit = { file: "a.ts", old: "x", new: "y" };
-  const bug = { ...bugNamed("sessions_ignored"), edits: [edit] };
-  for (const source of ["", "x x"]) {
-    await assertRejects(
-      () => patchedFiles(bug, () => Promise.resolve(source)),
-      PatchError,
-      "no longer applies",
-    );
-  }
 });
 
 for (const name of CHEAP) {

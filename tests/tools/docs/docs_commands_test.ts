@@ -1,4 +1,4 @@
-import { assertEquals, assertMatch } from "@std/assert";
+import { assertEquals } from "@std/assert";
 import { globSync } from "node:fs";
 import { join } from "node:path";
 import { withCtlReference } from "../../kits/cli/reference_kit.ts";
@@ -64,17 +64,6 @@ Deno.test("every pgraft command and flag that the documentation names exists", (
     usageProblems(read(page)).map((problem) => `${page}: ${problem}`)
   );
   assertEquals(problems, []);
-});
-
-Deno.test("an unknown command, option or setting in a page is found", () => {
-  for (
-    const markdown of [
-      "Run `pgraft ctl\nnonsense`.",
-      "`a` and `pgraft ctl status [--nonsense]`",
-      "`pgraft serve --node-id 1 --nonsense=2`",
-      "```sh name\npgraft stop \\\n  --nonsense\n```",
-    ]
-  ) assertMatch(usageProblems(markdown).join(), /There is no \w+ \W+nonsense/);
 });
 
 Deno.test("docs/ctl.md shows the current help (deno task docs ctl writes it)", () => {

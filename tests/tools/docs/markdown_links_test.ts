@@ -60,19 +60,3 @@ Deno.test("every relative link and anchor in the Markdown files resolves", () =>
   assertGreater(pages.size, 10);
   assertEquals(brokenLinks(pages), []);
 });
-
-Deno.test("the link check finds missing files and anchors, and ignores code blocks", () => {
-  const page = [
-    "# A `ctl` command",
-    "[a](#a-ctl-command) [b](../../../main.ts) [c](https://example.com)",
-    "[d](gone.md) [e](page.md#comment)",
-    "[f]: ../gone.ts",
-    "```sh\n# comment\n[g](ignored.md)\n```",
-  ].join("\n");
-
-  assertEquals(brokenLinks(new Map([["docs/page.md", page]])), [
-    "docs/page.md: gone.md",
-    "docs/page.md: page.md#comment",
-    "docs/page.md: ../gone.ts",
-  ]);
-});

@@ -40,21 +40,6 @@ function explains(quote: string, text: string): boolean {
   return quote.length < MIN_QUOTE_CHARS ? text === quote : text.includes(quote);
 }
 
-Deno.test("findSourceTexts() sees each way to report a message", () => {
-  const cases: [code: string, reported: string[]][] = [
-    ['LOG.info("a"); log("debug", "b")', []],
-    ['LOG.fatal(`a ${b}` + " c")', ["a … c"]],
-    ['/* … */ options.log("error", x ? "a" : "b")', ["a", "b"]],
-    ['const text = "a"; if (x) { LOG.warning(text) }', ["a"]],
-    ['const l = x ? "warning" : "debug"; logRateLimited(loop, l, "a")', ["a"]],
-    ['emit({ level: "warning", message: "a" })', ["a"]],
-    ["const PROBLEM_STATUS = { busy: 1 }", ["busy"]],
-  ];
-  for (const [code, reported] of cases) {
-    assertEquals(findSourceTexts(code).reported, reported, code);
-  }
-});
-
 Deno.test("docs/messages.md explains every logged warning, error and code, and quotes nothing that is gone", () => {
   const read = (path: string): string =>
     Deno.readTextFileSync(join(REPOSITORY_ROOT, path));

@@ -1,0 +1,15 @@
+import { assert } from "@std/assert";
+import { join } from "node:path";
+import { listNames } from "../../../base/mod.ts";
+import { readStandScript, standHelp } from "../../../cli/stand/mod.ts";
+import { REPOSITORY_ROOT } from "../../kits/repository.ts";
+
+Deno.test("docs/faults.md has every command and every script", async () => {
+  const page = await Deno.readTextFile(join(REPOSITORY_ROOT, "docs/faults.md"));
+  const scripts = join(REPOSITORY_ROOT, "examples/faults");
+  assert(page.includes(standHelp()));
+  for (const name of await listNames(scripts)) {
+    await readStandScript(join(scripts, name));
+    assert(page.includes(name), name);
+  }
+});
