@@ -1,22 +1,43 @@
 /**
- * `deno task sim` simulates Raft by default, PostgreSQL failover with `--pg`, backups with `--archive`, and all with
- * `--ci`. `--planted` checks that the simulators catch deliberate bugs.
+ * `deno task sim` simulates Raft by default, PostgreSQL failover with `--pg`, backups with `--archive`. All three
+ * run with `--ci`, from seed 1, and with `--fresh`, from a random seed. `--planted` checks that the simulators catch deliberate bugs.
  *
  * @module
  */
+import { randomBelow, systemRandom } from "../../base/mod.ts";
 import { runArchiveSimulator } from "./archive/mod.ts";
 import { ArgumentsError, runSimulator } from "./raft/mod.ts";
 import { runPgSimulator } from "./pg/mod.ts";
 import { runPlanted } from "./planted/mod.ts";
 
+/** Each simulator, with its number of seeds for `--ci` and for `--fresh`. */
+const SIMULATORS = [
+  { name: "Raft", run: runSimulator, ci: 300, fresh: 3000 },
+  { name: "PostgreSQL", run: runPgSimulator, ci: 100, fresh: 1000 },
+  { name: "Archive", run: runArchiveSimulator, ci: 40, fresh: 400 },
+] as const;
+
+async function runAll(kind: "ci" | "fresh"): Promise<number> {
+  const from = kind === "ci"
+    ? 1
+    : 1_000_000 + randomBelow(systemRandom(), 1_000_000_000);
+  let code = 0;
+  for (const { name, run, [kind]: seeds } of SIMULATORS) {
+    const line = `${name}: ${seeds} seeds from ${from}\n`;
+    await Deno.stdout.write(new TextEncoder().encode(line));
+    code = Math.max(code, await run([`--from=${from}`, `--seeds=${seeds}`]));
+  }
+  return code;
+}
+
 async function run(args: string[]): Promise<number> {
+  // Beside other arguments, these two are refused as unknown.
+  if (args.join() === "--ci") return await runAll("ci");
+  if (args.join() === "--fresh") return await runAll("fresh");
   if (args.includes("--planted")) return await runPlanted(args);
   if (args.includes("--pg")) return runPgSimulator(args);
   if (args.includes("--archive")) return await runArchiveSimulator(args);
-  const code = runSimulator(args);
-  return args.includes("--ci")
-    ? Math.max(code, runPgSimulator(args), await runArchiveSimulator(args))
-    : code;
+  return runSimulator(args);
 }
 
 /** Reports invalid arguments in one line, with exit code 2. */

@@ -4,16 +4,11 @@
  * @module
  */
 import { parseArgs } from "@std/cli/parse-args";
-import {
-  numbersBetween,
-  randomBelow,
-  systemRandom,
-} from "../../../base/mod.ts";
+import { numbersBetween } from "../../../base/mod.ts";
 import { parseIntegerOption, rejectUnknownOption } from "../raft/arguments.ts";
 import { simulateArchive } from "./run.ts";
 
 const DEFAULT_SEEDS = 200;
-const CI_FIXED_SEEDS = 40;
 
 function print(line: string): void {
   Deno.stdout.writeSync(new TextEncoder().encode(`${line}\n`));
@@ -52,19 +47,9 @@ async function runSeeds(
 export async function runArchiveSimulator(args: string[]): Promise<number> {
   const flags = parseArgs(args, {
     string: ["seed", "seeds", "from"],
-    boolean: ["archive", "until-failure", "ci"],
+    boolean: ["archive", "until-failure"],
     unknown: rejectUnknownOption,
   });
-  if (flags.ci) {
-    const fresh = 1_000_000 + randomBelow(systemRandom(), 1_000_000_000);
-    print(
-      `Archive: fixed seeds 1 to ${CI_FIXED_SEEDS}, then the fresh seed ${fresh}`,
-    );
-    return Math.max(
-      await runSeeds(1, CI_FIXED_SEEDS, "all"),
-      await runSeeds(fresh, 1, "all"),
-    );
-  }
   if (flags.seed !== undefined) {
     return await runSeeds(
       parseIntegerOption("seed", flags.seed, 1),

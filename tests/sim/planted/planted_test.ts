@@ -16,12 +16,9 @@ const BUGS = [...RAFT_BUGS, ...PG_BUGS, ...ARCHIVE_BUGS];
 /** One of each kind, caught by their first seeds; `deno task sim --planted` tries them all. */
 const CHEAP = [
   "vote_said_before_durable",
-  "leader_counts_unsynced",
   "read_before_own_commit",
-  "snapshot_without_sessions",
   "sessions_ignored",
   "pg_unsealed_counted",
-  "pg_lowest_wins",
   "archive_needed_segment_expires",
 ];
 

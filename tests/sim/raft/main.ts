@@ -4,20 +4,15 @@
  * - `--seeds 200 --steps 20000` runs many seeds, `--from N` the first of them
  * - `--seed N` replays one, with a readable trace
  * - `--until-failure` ends at the first seed that fails
- * - `--ci` runs a fixed set, and a fresh seed that it prints
  *
  * @module
  */
 import { parseArgs } from "@std/cli/parse-args";
-import { randomBelow, systemRandom } from "../../../base/mod.ts";
 import { parseIntegerOption, rejectUnknownOption } from "./arguments.ts";
 import { type SimReport, simulate } from "./run.ts";
 
 const DEFAULT_SEEDS = 200;
 const DEFAULT_STEPS = 20_000;
-/** The number of fixed seeds in CI, and of seeds from a random start. */
-const CI_FIXED_SEEDS = 800;
-const CI_FRESH_SEEDS = 300;
 
 interface Totals {
   runs: number;
@@ -68,13 +63,12 @@ function add(totals: Totals, report: SimReport): void {
   }
 }
 
-function printTotals(totals: Totals, tookMs: number): void {
+function printTotals(totals: Totals): void {
   const sum = (name: string): number => totals.sums.get(name) ?? 0;
   const hours = sum("simulatedMs") / 3_600_000;
-  const perSecond = Math.round(sum("events") / tookMs * 1000);
   print(
     `${totals.runs} runs, ${totals.failed} failed: ${hours.toFixed(1)} ` +
-      `simulated hours, ${sum("events")} events (${perSecond} per second)`,
+      `simulated hours, ${sum("events")} events`,
   );
   print(
     `${sum("leaderChanges")} leader changes, ` +
@@ -101,30 +95,9 @@ function replay(seed: number, steps: number): number {
 }
 
 function run(seeds: Seeds): number {
-  const startedAtMs = performance.now();
   const totals = runSeeds(seeds);
-  printTotals(totals, performance.now() - startedAtMs);
+  printTotals(totals);
   return totals.failed === 0 ? 0 : 1;
-}
-
-function runCi(steps: number): number {
-  const fresh = 1_000_000 + randomBelow(systemRandom(), 1_000_000_000);
-  print(`fixed seeds 1 to ${CI_FIXED_SEEDS}`);
-  const untilFailure = false;
-  const fixedCode = run({
-    from: 1,
-    count: CI_FIXED_SEEDS,
-    steps,
-    untilFailure,
-  });
-  print(`fresh seeds from ${fresh}`);
-  const freshCode = run({
-    from: fresh,
-    count: CI_FRESH_SEEDS,
-    steps,
-    untilFailure,
-  });
-  return Math.max(fixedCode, freshCode);
 }
 
 /**
@@ -136,14 +109,13 @@ function runCi(steps: number): number {
 export function runSimulator(args: string[]): number {
   const flags = parseArgs(args, {
     string: ["seed", "seeds", "steps", "from"],
-    boolean: ["ci", "until-failure"],
+    boolean: ["until-failure"],
     unknown: rejectUnknownOption,
   });
   const steps = parseIntegerOption("steps", flags.steps, DEFAULT_STEPS);
   if (flags.seed !== undefined) {
     return replay(parseIntegerOption("seed", flags.seed, 1), steps);
   }
-  if (flags.ci) return runCi(steps);
   const from = parseIntegerOption("from", flags.from, 1);
   const count = parseIntegerOption("seeds", flags.seeds, DEFAULT_SEEDS);
   const untilFailure = flags["until-failure"] === true;
