@@ -222,14 +222,15 @@ async function interruptedSwitchover(): Promise<
 Deno.test("switchover leaves all of its time to the node that answers", async () => {
   const { promise, resolve } = Promise.withResolvers<void>();
   await using node = startFakeNode(async (seen, count) => {
-    // Longer than half of the time, which is what one of two addresses would get.
+    // Longer than a twentieth of the time, which is what one of twenty addresses would get.
     if (seen.method === "POST") await promise;
     return NODE(seen, count);
   });
   const timer = setTimeout(resolve, 600);
-  const api = `127.0.0.1:${freePort()},${node.api}`;
+  const dead = Array.from({ length: 19 }, () => `127.0.0.1:${freePort()}`);
+  const api = dead.toSpliced(1, 0, node.api).join();
   const { code, err } = await runMain(
-    ["ctl", "--api", api, "switchover", "--yes", "--timeout", "1s"],
+    ["ctl", "--api", api, "switchover", "--yes", "--timeout", "10s"],
   );
   clearTimeout(timer);
 

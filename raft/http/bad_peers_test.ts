@@ -113,11 +113,16 @@ function message(
   return sampleMessage(seededRandom(1), kind, options);
 }
 
+function noise(length: number, seed: number): Uint8Array<ArrayBuffer> {
+  const random = seededRandom(seed);
+  return Uint8Array.from({ length }, () => random.next() * 256);
+}
+
 const BAD_STREAMS: readonly [
   string,
   (hello: HelloFrame) => Uint8Array<ArrayBuffer>[],
 ][] = [
-  ["garbage", () => [crypto.getRandomValues(new Uint8Array(5000))]],
+  ["garbage", () => [noise(5000, 1)]],
   ["garbage after its hello", (hello) => [
     encodeFrames([hello]),
     Uint8Array.of(0, 0, 0, 2, 99, 99),
@@ -180,8 +185,7 @@ Deno.test("createHttpTransport() survives connections that say nothing or nonsen
       for (let count = 0; count < 20; count++) {
         const connection = await Deno.connect({ hostname, port });
         raw.push(connection);
-        const noise = crypto.getRandomValues(new Uint8Array(500));
-        if (count % 2 === 0) await connection.write(noise);
+        if (count % 2 === 0) await connection.write(noise(500, count));
       }
       introduce([a, b]);
       await untilConnected([a, b]);
