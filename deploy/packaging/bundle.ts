@@ -6,7 +6,6 @@
 import { join } from "node:path";
 import { BUNDLE_FLAGS, listNames, removeIfThere } from "../../base/mod.ts";
 import {
-  DIST,
   fillTemplate,
   readSourceText,
   runBuildTool,

@@ -4,15 +4,13 @@
  *
  * @module
  */
-import { join, resolve } from "node:path";
+import { join } from "node:path";
 import { VERSION } from "../../cli/mod.ts";
 import { buildBundle } from "./bundle.ts";
 import { thirdPartyNotices } from "./dependencies.ts";
 import { sampleConfiguration } from "./sample_config.ts";
 import {
-  DIST,
   fillTemplate,
-  printBuilt,
   readSourceText,
   runBuildTool,
   stageText,

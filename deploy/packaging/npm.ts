@@ -3,13 +3,11 @@
  *
  * @module
  */
-import { join, resolve } from "node:path";
+import { join } from "node:path";
 import { VERSION } from "../../cli/mod.ts";
 import { buildBundle } from "./bundle.ts";
 import { thirdPartyNotices } from "./dependencies.ts";
 import {
-  DIST,
-  printBuilt,
   readSourceText,
   runBuildTool,
   stageText,
