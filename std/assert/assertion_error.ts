@@ -3,9 +3,9 @@
  *
  * @example Usage
  * ```ts
- * import { AssertionError, assertThrows, fail } from "@std/assert";
+ * import { assert, AssertionError, assertThrows } from "@std/assert";
  *
- * assertThrows(() => fail("too late"), AssertionError, "too late");
+ * assertThrows(() => assert(false, "too late"), AssertionError, "too late");
  * ```
  */
 export class AssertionError extends Error {
