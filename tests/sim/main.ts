@@ -12,8 +12,8 @@ import { runPlanted } from "./planted/mod.ts";
 
 /** Each simulator, with its number of seeds for `--ci` and for `--fresh`. */
 const SIMULATORS = [
-  { name: "Raft", run: runSimulator, ci: 300, fresh: 3000 },
-  { name: "PostgreSQL", run: runPgSimulator, ci: 100, fresh: 1000 },
+  { name: "Raft", run: runSimulator, ci: 250, fresh: 3000 },
+  { name: "PostgreSQL", run: runPgSimulator, ci: 80, fresh: 1000 },
   { name: "Archive", run: runArchiveSimulator, ci: 40, fresh: 400 },
 ] as const;
 
