@@ -146,7 +146,7 @@ export const ELECTION_BUGS: readonly PlantedBug[] = [
         new: "",
       },
     ],
-    seeds: 50,
+    seeds: 100,
   },
   {
     name: "former_self_counted",

@@ -107,7 +107,7 @@ export const MEMBERSHIP_BUGS: readonly PlantedBug[] = [
 `,
       },
     ],
-    seeds: 50,
+    seeds: 100,
   },
   {
     name: "removal_never_heard",

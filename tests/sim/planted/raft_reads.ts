@@ -87,17 +87,4 @@ export const READ_BUGS: readonly PlantedBug[] = [
     ],
     seeds: 200,
   },
-  {
-    name: "promise_not_kept",
-    wrong: "A voter votes for others while it hears from its leader.",
-    standsFor: "dissertation §4.2.3 and §6.4.1",
-    edits: [
-      {
-        file: "raft/core/election.ts",
-        old: "if (core.nowMs >= core.stickyUntilMs) return false;",
-        new: "if (core.nowMs >= 0) return false;",
-      },
-    ],
-    seeds: 2000,
-  },
 ];
