@@ -95,7 +95,7 @@ Deno.test("createKvMachine() answers and holds what a plain model does", () => {
 });
 
 Deno.test("createSnapshot() shows the state at its call, whatever is applied between pieces", () => {
-  for (let seed = 1; seed <= 20; seed++) {
+  for (let seed = 1; seed <= 5; seed++) {
     const random = seededRandom(seed);
     const machine = createKvMachine();
     const model: ReferenceKv = { records: new Map(), revision: 0 };

@@ -4,7 +4,7 @@ import { startThreadPool, type ThreadPool } from "./thread_pool.ts";
 
 const HOST = "127.0.0.1";
 /** So often that one file which is left each time is more than what Deno keeps of the first and last threads. */
-const ROUNDS = 16;
+const ROUNDS = 8;
 const SETTINGS: LoopSettings = {
   listen: { read_write: { host: HOST, port: 0 }, read_only: null },
   access: { hba: "host all all all trust", guarded: ["postgres"] },

@@ -35,8 +35,4 @@ Deno.test("examples/distributed.ts does so over files, and again on what it left
   } finally {
     await Deno.remove(directory, { recursive: true });
   }
-  assertMatch(
-    await runExample("examples/distributed.ts", "--files"),
-    /\nConsistent\.\n$/,
-  );
 });

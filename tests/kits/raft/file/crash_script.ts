@@ -1,4 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
+import { Buffer } from "node:buffer";
 import type { Entry, HardState } from "../../../../raft/core/mod.ts";
 import type { FileSystem } from "../../../../raft/file/file_system.ts";
 import { createFileLogStore } from "../../../../raft/file/store.ts";
@@ -201,8 +202,7 @@ function differentEntry(
     const wanted = truth.log[found.index - 1] ?? null;
     if (wanted === null) return `has entry ${found.index} of nowhere`;
     const same = found.term === wanted.term && found.kind === wanted.kind &&
-      found.data.length === wanted.data.length &&
-      found.data.every((byte, at) => byte === wanted.data[at]);
+      Buffer.compare(found.data, wanted.data) === 0;
     if (!same) return `has another entry ${found.index}`;
   }
   return null;
@@ -250,7 +250,9 @@ export function assertSame(found: StoredLog, wanted: StoredLog): void {
   assertEquals(found.baseIndex, wanted.baseIndex);
   assertEquals(found.snapshot, wanted.snapshot);
   const plain = (list: readonly Entry[]): unknown[] =>
-    list.map(({ index, term, kind, data }) => [index, term, kind, [...data]]);
+    list.map((
+      { index, term, kind, data },
+    ) => [index, term, kind, data.toHex()]);
   assertEquals(plain(found.entries), plain(wanted.entries));
 }
 
@@ -262,5 +264,8 @@ export async function assertSnapshotReads(
   const meta = stored.snapshot;
   if (meta === null) return;
   const data = await store.readSnapshot(meta.index, 0, meta.sizeBytes + 1);
-  assertEquals([...data], [...content(meta.index, meta.term, meta.sizeBytes)]);
+  assertEquals(
+    data.toHex(),
+    content(meta.index, meta.term, meta.sizeBytes).toHex(),
+  );
 }
