@@ -5,7 +5,6 @@
  * @module
  */
 export * from "./configuration.ts";
-export * from "./describe.ts";
 export { drain } from "./drain.ts";
 export type * from "./effects.ts";
 export { type CoreOptions, DEFAULT_CORE_OPTIONS } from "./limits.ts";
@@ -13,7 +12,6 @@ export * from "./log.ts";
 export type * from "./messages.ts";
 export type { Inflight, Progress, ProgressState } from "./progress.ts";
 export { majority } from "./quorum.ts";
-export { leaseHolds } from "./reads.ts";
 export { configurationOf, createCore, localMember } from "./state.ts";
 export type * from "./state.ts";
 export { step } from "./step.ts";

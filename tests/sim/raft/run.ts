@@ -4,7 +4,6 @@ import {
   configurationOf,
   type CoreOptions,
   DEFAULT_CORE_OPTIONS,
-  describeCore,
   encodeConfiguration,
   type Member,
   memberOf,
@@ -31,6 +30,7 @@ import {
   runNext,
   traceLine,
 } from "./world.ts";
+import { describeCore } from "./describe.ts";
 
 /** Options of {@linkcode simulate}. */
 export interface SimOptions {
@@ -114,8 +114,9 @@ function bootstrap(world: SimCluster["world"]): SimCluster {
     const address = `sim:${id}`;
     members.push({ id, incarnation, role, promoteTo: null, address });
   }
-  const leaseReads = chance(world, 0.3);
-  writeFirstEntry(cluster, { members, leaseReads });
+  // The seeds of the planted bugs were found with one more draw here.
+  nextRandom(world.random);
+  writeFirstEntry(cluster, { members });
   for (const node of cluster.nodes.values()) startSimNode(cluster, node);
   return cluster;
 }
