@@ -64,45 +64,51 @@ Deno.test("the first user, database and SQL are made once, by the founder, a fai
       "postgresql-on-role-change": await makeHook(root),
     };
     await giveToNodes(root);
-    await withPgCluster({ size: 2, flags, settle: false }, async (cluster) => {
-      await until(async () => {
-        const { members } = await cluster.view();
-        const troubles = members.map(({ trouble }) => trouble ?? "");
-        return troubles.some((one) => /first\.sql" failed/.test(one)) || null;
-      }, { what: "a member says what is wrong" });
-      const { members, primary } = await cluster.view();
-      const trouble = members.map((one) => one.trouble).join(" ");
-      assertMatch(trouble, /column "x" does not exist \(line 2\); correct it/);
-      assertEquals(primary, null);
-      await Deno.writeTextFile(
-        sql,
-        "create table goods (id int);\ninsert into goods values (7);\n",
-      );
-      const { primary: first } = await cluster.settled();
-      using client = await first.connect();
-      const { rows } = await client.query(
-        "select rolname, rolsuper, rolpassword like 'SCRAM-SHA-256%' " +
-          "from pg_authid where rolname not like 'pgraft%' and rolpassword is not null order by 1",
-      );
-      assertEquals(rows, [
-        ["app", "f", "t"],
-        ["postgres", "t", "t"],
-      ]);
-      for (const node of cluster.nodes) {
-        using own = await node.connect("shop");
-        const found = await own.query(
-          "select id, (select pg_get_userbyid(datdba) from pg_database where datname = 'shop') from goods",
+    await withPgCluster(
+      { isHandWritten: true, size: 2, flags, settle: false },
+      async (cluster) => {
+        await until(async () => {
+          const { members } = await cluster.view();
+          const troubles = members.map(({ trouble }) => trouble ?? "");
+          return troubles.some((one) => /first\.sql" failed/.test(one)) || null;
+        }, { what: "a member says what is wrong" });
+        const { members, primary } = await cluster.view();
+        const trouble = members.map((one) => one.trouble).join(" ");
+        assertMatch(
+          trouble,
+          /column "x" does not exist \(line 2\); correct it/,
         );
-        assertEquals(found.rows, [["7", "app"]]);
-      }
-      const answer = JSON.stringify([
-        await cluster.view(),
-        await cluster.explain(),
-        await cluster.history(),
-      ]);
-      await assertHookHoldsNothingUp(cluster, first, root);
-      assert(!`${answer}${cluster.output()}`.includes(TEST_PASSWORD));
-    });
+        assertEquals(primary, null);
+        await Deno.writeTextFile(
+          sql,
+          "create table goods (id int);\ninsert into goods values (7);\n",
+        );
+        const { primary: first } = await cluster.settled();
+        using client = await first.connect();
+        const { rows } = await client.query(
+          "select rolname, rolsuper, rolpassword like 'SCRAM-SHA-256%' " +
+            "from pg_authid where rolname not like 'pgraft%' and rolpassword is not null order by 1",
+        );
+        assertEquals(rows, [
+          ["app", "f", "t"],
+          ["postgres", "t", "t"],
+        ]);
+        for (const node of cluster.nodes) {
+          using own = await node.connect("shop");
+          const found = await own.query(
+            "select id, (select pg_get_userbyid(datdba) from pg_database where datname = 'shop') from goods",
+          );
+          assertEquals(found.rows, [["7", "app"]]);
+        }
+        const answer = JSON.stringify([
+          await cluster.view(),
+          await cluster.explain(),
+          await cluster.history(),
+        ]);
+        await assertHookHoldsNothingUp(cluster, first, root);
+        assert(!`${answer}${cluster.output()}`.includes(TEST_PASSWORD));
+      },
+    );
   } finally {
     await Deno.remove(root, { recursive: true });
   }
