@@ -41,7 +41,7 @@ const CLUSTER = sampleOf(CLUSTER_RESPONSE, {
 const STATUS = sampleOf(STATUS_RESPONSE, {
   id: 1,
   name: "node1",
-  version: "0.1.0",
+  version: "1.2.3",
   state: "running",
   waiting_for: "",
   uptime_ms: 1500,
@@ -59,7 +59,7 @@ Deno.test("status shows the cluster, this node and an aligned table", async () =
   assertEquals([code, err], [0, ""]);
   assertEquals(out.split("\n"), [
     "Cluster c1: leader node1 (1), term 3, quorum",
-    "This node node1 (1): running, leader, applied 9 of 9, up 1.5 s, version 0.1.0",
+    "This node node1 (1): running, leader, applied 9 of 9, up 1.5 s, version 1.2.3",
     "",
     "ID  NAME   KIND     ROLE  RAFT      STATE    LAST CONTACT",
     "1   node1  data     none  leader    running  0 ms",

@@ -221,7 +221,7 @@ function defineEventLoop(
  * import { createNodeMetrics } from "./node_metrics.ts";
  *
  * const metrics = createNodeMetrics({
- *   node: { id: 1, name: "node1", cluster: "demo", version: "0.1.0" },
+ *   node: { id: 1, name: "node1", cluster: "demo", version: "1.2.3" },
  *   status: () => null,
  *   peers: () => null,
  * });

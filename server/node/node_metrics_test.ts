@@ -83,7 +83,7 @@ const PEERS: PeersStats = new Map([
 
 function create(options: Partial<NodeMetricsOptions> = {}): NodeMetrics {
   return createNodeMetrics({
-    node: { id: 1, name: "node1", cluster: "c", version: "0.1.0" },
+    node: { id: 1, name: "node1", cluster: "c", version: "1.2.3" },
     status: () => STATUS,
     peers: () => PEERS,
     ...options,
@@ -107,7 +107,7 @@ Deno.test("a node's metrics tell its Raft status as it is when they are read", (
 
   status = STATUS;
   assertLines(render(metrics), [
-    'pgraft_node_info{id="1",name="node1",cluster="c",version="0.1.0"} 1',
+    'pgraft_node_info{id="1",name="node1",cluster="c",version="1.2.3"} 1',
     "pgraft_term 3",
     'pgraft_role{role="follower"} 0',
     'pgraft_role{role="leader"} 1',
