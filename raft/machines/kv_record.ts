@@ -28,8 +28,8 @@ export interface KvRecord {
   readonly updatedAtMs: number;
 }
 
-/** The encoding of a record. Each format adds fields to the previous one. */
-export type RecordFormat = "plain" | "leased" | "timed";
+/** The encoding of a record. `timed` adds the timestamps. */
+type RecordFormat = "leased" | "timed";
 
 /**
  * Writes a record.
@@ -41,7 +41,7 @@ export type RecordFormat = "plain" | "leased" | "timed";
 export function writeKvRecord(
   writer: ByteWriter,
   record: KvRecord,
-  format: "leased" | "timed",
+  format: RecordFormat,
 ): void {
   writeLengthPrefixed(writer, record.key);
   writeLengthPrefixed(writer, record.value);
@@ -70,7 +70,7 @@ export function readKvRecord(
   const createRevision = readVarint(reader);
   const modRevision = readVarint(reader);
   const version = readVarint(reader);
-  const lease = format === "plain" ? 0 : readVarint(reader);
+  const lease = readVarint(reader);
   const isTimed = format === "timed";
   return {
     key,

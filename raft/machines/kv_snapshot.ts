@@ -4,12 +4,7 @@ import type { ByteString } from "./byte_string.ts";
 import { createKeyMap } from "./key_map.ts";
 import { createKvHistory } from "./kv_history.ts";
 import { type KvLeases, moveKeyToLease, restoreLease } from "./kv_leases.ts";
-import {
-  type KvRecord,
-  readKvRecord,
-  type RecordFormat,
-  writeKvRecord,
-} from "./kv_record.ts";
+import { type KvRecord, readKvRecord, writeKvRecord } from "./kv_record.ts";
 import {
   createKvState,
   type KvState,
@@ -31,12 +26,6 @@ import {
 } from "./wire.ts";
 
 const FORMAT = 3;
-/** The record format of each snapshot version. Old versions are still read. */
-const RECORD_FORMATS: Readonly<Record<number, RecordFormat>> = {
-  1: "plain",
-  2: "leased",
-  [FORMAT]: "timed",
-};
 const HEADER = 1;
 const RECORDS = 2;
 const LEASES = 3;
@@ -117,23 +106,19 @@ export function restoreKvState(
 ): SnapshotRestore {
   const state = createKvState();
   let count = -1;
-  let recordFormat: RecordFormat = "timed";
   let last: ByteString = "";
 
   function takeHeader(data: Uint8Array): void {
     const reader = createVarintReader(data);
     readByte(reader);
-    const format = RECORD_FORMATS[readByte(reader)];
+    const format = readByte(reader);
     state.revision = readVarint(reader);
     count = readVarint(reader);
-    if (format !== "plain") {
-      state.compacted = readVarint(reader);
-      state.leases.clockMs = readVarint(reader);
-    }
-    if (format === undefined || !isFullyRead(reader)) {
+    state.compacted = readVarint(reader);
+    state.leases.clockMs = readVarint(reader);
+    if (format !== FORMAT || !isFullyRead(reader)) {
       throw badSnapshotError("its header is not that of a key-value store");
     }
-    recordFormat = format;
   }
 
   function takeLeases(data: Uint8Array): void {
@@ -152,7 +137,7 @@ export function restoreKvState(
     const reader = createVarintReader(data);
     readByte(reader);
     while (!reader.failed && reader.at < data.length) {
-      const record = readKvRecord(reader, recordFormat);
+      const record = readKvRecord(reader, "timed");
       if (reader.failed || record.key <= last) {
         throw badSnapshotError("a piece is damaged or out of order");
       }

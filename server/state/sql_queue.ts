@@ -40,8 +40,8 @@ export type SqlCommand =
     readonly type: "finish";
     readonly index: number;
     readonly outcome: SqlOutcome;
-    /** The statements to retain, without literal values. Version 0.1.0 retained the full text. */
-    readonly sql?: string;
+    /** The statements to retain, without literal values. */
+    readonly sql: string;
   };
 
 /** The result of a command. */
@@ -144,7 +144,7 @@ function finish(
     return { queue, result: { kind: "refused", why } };
   }
   const operations = queue.operations.map((one) =>
-    one.index === index ? { ...one, sql: sql ?? one.sql, outcome } : one
+    one.index === index ? { ...one, sql, outcome } : one
   );
   return {
     queue: { operations: withoutOldest(operations) },

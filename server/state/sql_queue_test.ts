@@ -37,7 +37,7 @@ function finished(
     epoch,
     atMs: 2,
   } as const;
-  const data = encodeSqlCommand({ type: "finish", index, outcome });
+  const data = encodeSqlCommand({ type: "finish", index, outcome, sql: "" });
   return applySql(queue, data, { index: 99, term: 3, openEpoch });
 }
 
