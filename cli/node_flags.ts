@@ -87,6 +87,7 @@ export function createConfigLoader(
  *
  * @param load Loads the configuration.
  * @param how Whether this process is root, whether the node will run, and whether to check the secrets.
+ * @throws {Error} If the node's data directory has another format.
  */
 export async function loadConfigAsNodeUser(
   load: () => Promise<LoadConfigResult>,
@@ -99,12 +100,16 @@ export async function loadConfigAsNodeUser(
   const first = await load();
   if (!first.ok) return first;
   // Imported lazily, so that other commands start faster.
-  const { checkHost, dropRootPrivileges } = await import("../server/mod.ts");
-  if (!isRoot) return await checkHost(first, { withSecrets });
-  await dropRootPrivileges(first, { runs });
+  const server = await import("../server/mod.ts");
+  if (isRoot) {
+    await server.refuseUnmarkedDirectory(first.config.node.dataDir);
+    await server.dropRootPrivileges(first, { runs });
+  }
   // Load again as the new user, so that an unreadable file is reported now instead of on first use.
-  const again = await load();
-  return again.ok ? await checkHost(again, { withSecrets }) : again;
+  const loaded = isRoot ? await load() : first;
+  if (!loaded.ok) return loaded;
+  await server.refuseOtherFormat(loaded.config.node.dataDir);
+  return await server.checkHost(loaded, { withSecrets });
 }
 
 /**

@@ -64,6 +64,9 @@ export async function prepareContainer(
     major: env["PG_MAJOR"] ?? "",
     mounts: parseMountPoints(await Deno.readTextFile("/proc/self/mountinfo")),
   });
+  // Imported lazily, so that other commands start faster.
+  const { refuseOtherFormat } = await import("../../server/mod.ts");
+  await refuseOtherFormat(layout.nodeDir);
   const adoptedHba = await findAdoptedHba(env, layout);
   await writeConfiguration(env, file, {
     "node.data_dir": layout.nodeDir,

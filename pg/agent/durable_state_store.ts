@@ -8,12 +8,6 @@ import {
 import type { AgentContext } from "./agent_context.ts";
 
 const FILE = "agent.json";
-/** The version of that file; 0.1.0 did not write one. */
-const FILE_VERSION = 1;
-
-interface SavedFile extends DurableState {
-  readonly version: number;
-}
 
 /** The state that survives a restart. */
 export interface WithDurable extends AgentContext {
@@ -29,28 +23,12 @@ export function createDurablePart(saved: DurableState): WithDurable["durable"] {
   return { saved, saving: Promise.resolve() };
 }
 
-/**
- * Reads the agent's durable state.
- *
- * @throws {Error} When a newer version has written it.
- */
+/** Reads the agent's durable state. */
 export async function loadDurableState(
   directory: string,
 ): Promise<DurableState> {
-  const path = join(directory, FILE);
-  const text = await readTextFileIfExists(path);
-  if (text === null) return EMPTY_DURABLE_STATE;
-  const { version = FILE_VERSION, ...saved }: Partial<SavedFile> = JSON.parse(
-    text,
-  );
-  if (version > FILE_VERSION) {
-    throw new Error(
-      `${path} has version ${version}, this program knows up to ${FILE_VERSION}: run the version that wrote it`,
-    );
-  }
-  // Earlier versions did not tell the two apart.
-  const { epoch = 0, followed = epoch } = saved;
-  return { ...EMPTY_DURABLE_STATE, ...saved, followed };
+  const text = await readTextFileIfExists(join(directory, FILE));
+  return text === null ? EMPTY_DURABLE_STATE : JSON.parse(text);
 }
 
 /**
@@ -70,8 +48,7 @@ export async function saveDurableState(
   directory: string,
   saved: DurableState,
 ): Promise<void> {
-  const file: SavedFile = { version: FILE_VERSION, ...saved };
-  await writePrivateFile(join(directory, FILE), `${JSON.stringify(file)}\n`);
+  await writePrivateFile(join(directory, FILE), `${JSON.stringify(saved)}\n`);
 }
 
 /** Updates the durable state. Call it before acting on the change. */

@@ -34,20 +34,6 @@ Deno.test("what an agent saves comes back, and nothing at first (R12)", async ()
   });
 });
 
-Deno.test("a file of an earlier version is read with what it lacks at its beginning", async () => {
-  await withDirectory(async (directory) => {
-    await Deno.writeTextFile(join(directory, "agent.json"), '{"pledge":3}');
-    assertEquals(await loadDurableState(directory), {
-      ...EMPTY_DURABLE_STATE,
-      pledge: 3,
-    });
-    // It did not tell what is followed from what is held (R12).
-    await Deno.writeTextFile(join(directory, "agent.json"), '{"epoch":5}');
-    const { epoch, followed } = await loadDurableState(directory);
-    assertEquals([epoch, followed], [5, 5]);
-  });
-});
-
 Deno.test("a directory is pgraft's own once an agent has pledged, founded or cloned there", async () => {
   const cases = [
     [{}, false],

@@ -21,6 +21,7 @@ import {
   NewerFormatError,
   SnapshotGoneError,
 } from "./errors.ts";
+import { FORMAT_VERSION } from "./format.ts";
 import { snapshotName } from "./snapshot_file.ts";
 import { createFileLogStore } from "./store.ts";
 
@@ -195,7 +196,7 @@ Deno.test("open() refuses a snapshot of a newer version", () =>
     const name = `${path}/${snapshotName(3, 1)}`;
     const bytes = await Deno.readFile(name);
     const view = new DataView(bytes.buffer);
-    view.setUint32(8, 2, true);
+    view.setUint32(8, FORMAT_VERSION + 1, true);
     const json = bytes.subarray(20, 20 + view.getUint32(12, true));
     view.setUint32(16, crc32(json, crc32(bytes.subarray(0, 16))), true);
     await Deno.writeFile(name, bytes);

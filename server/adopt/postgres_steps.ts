@@ -8,7 +8,7 @@ import {
   type ShutdownCheckpoint,
 } from "../../pg/instance/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
-import { queryLocalCluster } from "../node/mod.ts";
+import { markDirectory, queryLocalCluster } from "../node/mod.ts";
 import { instanceOptions, reportAdoption } from "../postgres/mod.ts";
 import type { MemberJson } from "../schemas/mod.ts";
 import { continueAs, runOnMember, waitOnMember } from "./machine.ts";
@@ -96,6 +96,7 @@ export async function keepPatroniStandby(
 ): Promise<void> {
   continueAs(patroni.user);
   const config = await loadWrittenConfig();
+  await markDirectory(config.node.dataDir);
   await keepAdoptedStandby(
     await instanceOf(config),
     join(config.node.dataDir, "ha"),

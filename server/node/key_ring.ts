@@ -8,8 +8,6 @@ import {
 
 /** The file in the node's directory with the key pairs that authenticate it as a member. */
 const FILE = "member_keys.json";
-/** The version of that file. */
-const FILE_VERSION = 1;
 
 /** The key pairs of a node. */
 export interface KeyRing {
@@ -24,7 +22,6 @@ export interface KeyRing {
 }
 
 interface KeyFile {
-  readonly version: number;
   readonly pairs: readonly KeyPair[];
 }
 
@@ -32,12 +29,11 @@ interface KeyFile {
  * Loads a node's key pairs. Generates one if there is none.
  *
  * @param directory The node's directory.
- * @throws {Error} When a newer version has written them.
  */
 export async function openKeyRing(directory: string): Promise<KeyRing> {
   const path = join(directory, FILE);
   const keep = async (pairs: readonly KeyPair[]): Promise<void> => {
-    const file: KeyFile = { version: FILE_VERSION, pairs };
+    const file: KeyFile = { pairs };
     await writePrivateFile(path, `${JSON.stringify(file)}\n`);
   };
   let pairs = await readPairs(path);
@@ -64,9 +60,6 @@ export async function openKeyRing(directory: string): Promise<KeyRing> {
 async function readPairs(path: string): Promise<readonly KeyPair[]> {
   const text = await readTextFileIfExists(path);
   if (text === null) return [];
-  const { version, pairs }: KeyFile = JSON.parse(text);
-  if (version <= FILE_VERSION) return pairs;
-  throw new Error(
-    `${path} has version ${version}, this program knows up to ${FILE_VERSION}: run the version that wrote it`,
-  );
+  const { pairs }: KeyFile = JSON.parse(text);
+  return pairs;
 }

@@ -1,4 +1,4 @@
-import { assertEquals, assertNotEquals, assertRejects } from "@std/assert";
+import { assertEquals, assertNotEquals } from "@std/assert";
 import { join } from "node:path";
 import { MAX_KEY_PAIRS } from "../../raft/http/mod.ts";
 import { openKeyRing } from "./key_ring.ts";
@@ -39,15 +39,4 @@ Deno.test("next() makes a new key only when the members know the newest, and kee
     }
     assertEquals(ring.pairs().length, MAX_KEY_PAIRS);
     assertEquals((await openKeyRing(directory)).pairs(), ring.pairs());
-  }));
-
-Deno.test("openKeyRing() refuses what a newer version has written, by name", () =>
-  inDirectory(async (directory) => {
-    const path = join(directory, "member_keys.json");
-    await Deno.writeTextFile(path, `{"version":2,"pairs":[]}`);
-    await assertRejects(
-      () => openKeyRing(directory),
-      Error,
-      "member_keys.json has version 2, this program knows up to 1: run the version that wrote it",
-    );
   }));

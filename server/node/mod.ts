@@ -4,6 +4,11 @@
  * @module
  */
 export {
+  markDirectory,
+  refuseOtherFormat,
+  refuseUnmarkedDirectory,
+} from "./directory_format.ts";
+export {
   type DropRootOptions,
   dropRootPrivileges,
   nodeAccount,

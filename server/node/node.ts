@@ -55,6 +55,7 @@ import {
   openCertificates,
 } from "./certificates.ts";
 import { createConfiguredDirectory } from "./configured_directory.ts";
+import { markDirectory } from "./directory_format.ts";
 import { loadFounders } from "./founders_store.ts";
 import { markRemoved, rotateMemberKey } from "./membership.ts";
 import { createNodeMetrics, type NodeMetrics } from "./node_metrics.ts";
@@ -239,7 +240,10 @@ async function makeDirectory(path: string): Promise<void> {
   await createConfiguredDirectory(
     "data_dir in [node]",
     path,
-    () => Deno.mkdir(join(path, "raft"), { recursive: true, mode: 0o700 }),
+    async () => {
+      await markDirectory(path);
+      await Deno.mkdir(join(path, "raft"), { recursive: true, mode: 0o700 });
+    },
   );
 }
 
