@@ -1,7 +1,6 @@
 import type * as v from "valibot";
 import type { JsonOf } from "../../server/schemas/mod.ts";
 import { escapeLine } from "../style.ts";
-import { ApiFailure } from "./problem.ts";
 import type { CtlSession } from "./session.ts";
 
 /** The width of output that does not follow a terminal's. */
@@ -16,22 +15,12 @@ export async function inspectMembers<S extends v.GenericSchema>(
   schema: S,
   path: string,
 ): Promise<JsonOf<S>> {
-  try {
-    return await client.call(schema, {
-      method: "GET",
-      path,
-      isIdempotent: true,
-      isLong: true,
-    });
-  } catch (error) {
-    const isUnknownRoute = error instanceof ApiFailure &&
-      error.problem.status === 404 &&
-      error.problem.detail.includes("no such route");
-    if (!isUnknownRoute) throw error;
-    throw error.with([
-      "The contacted node may run an older pgraft: upgrade it, or name another with --api",
-    ]);
-  }
+  return await client.call(schema, {
+    method: "GET",
+    path,
+    isIdempotent: true,
+    isLong: true,
+  });
 }
 
 /** Escapes untrusted text, and cuts it to a number of columns. */

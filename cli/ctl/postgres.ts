@@ -96,7 +96,7 @@ export function postgresCells(
  *
  * @param answer `/v1/cluster` or `/v1/explain`.
  * @param paint How to colour.
- * @returns The lines; none for a cluster without PostgreSQL or a node of an older version.
+ * @returns The lines; none for a cluster without PostgreSQL.
  */
 export function serviceLines(
   answer: ClusterJson | ExplainJson,

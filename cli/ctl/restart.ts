@@ -66,7 +66,7 @@ function primaryLine({ inPlace }: RestartOptions): string {
     : "The primary switches over before its restart.";
 }
 
-/** Needs no job, so it also works while other members are down or of an older version. */
+/** Needs no job, so it also works while other members are down. */
 async function restartOne(
   session: CtlSession,
   options: RestartOptions,

@@ -44,7 +44,7 @@ function routerText(
     `Waiting: ${router.waiting}, the longest for ${router.longest_wait_ms} ms; opening: ${router.opening}; cancel requests: ${router.cancels}`,
     `Since its start: ${router.accepted} accepted; refused: ${
       reasonsText(router.refused)
-    }; ended: ${reasonsText(router.ended)}; moved: ${router.moved ?? 0}`,
+    }; ended: ${reasonsText(router.ended)}; moved: ${router.moved}`,
     `Bytes: ${formatRoundedBytes(router.bytes_from_clients)} from clients, ${
       formatRoundedBytes(router.bytes_from_servers)
     } from servers`,

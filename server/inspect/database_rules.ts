@@ -38,7 +38,7 @@ export function* diagnoseRetainedWal(facts: ClusterFacts): Diagnoses {
   for (const { id, name, database } of facts.members) {
     for (const slot of database?.slots ?? []) {
       // Nobody reads a copy, and only PostgreSQL can drop it.
-      const logical = database?.logicalSlots?.find((one) =>
+      const logical = database?.logicalSlots.find((one) =>
         one.name === slot.name
       );
       if (logical?.isCopy) continue;
@@ -79,7 +79,7 @@ function* diagnoseLogicalSlots(facts: ClusterFacts): Diagnoses {
   const primary = primaryFactsOf(facts);
   if (!primary?.database) return;
   const options = clientOptions(facts, primary.id);
-  for (const slot of primary.database.logicalSlots ?? []) {
+  for (const slot of primary.database.logicalSlots) {
     if (!slot.isUsable) continue;
     if (!slot.isFailover) {
       const database = slot.database.replaceAll(/['\\]/g, "\\$&");
@@ -92,7 +92,7 @@ function* diagnoseLogicalSlots(facts: ClusterFacts): Diagnoses {
       continue;
     }
     for (const { name, database } of facts.members) {
-      const isReady = database?.logicalSlots?.some((one) =>
+      const isReady = database?.logicalSlots.some((one) =>
         one.name === slot.name && one.isUsable && one.isFailover
       );
       if (!database || isReady) continue;

@@ -33,6 +33,7 @@ const DATABASE: DatabaseFacts = {
   connectionLimit: 95,
   maxConnections: 100,
   slots: [SLOT],
+  logicalSlots: [],
   maxSlots: 10,
   isSlotWalUnlimited: false,
   maxWalBytes: GB,

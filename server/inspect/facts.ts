@@ -31,8 +31,8 @@ export interface DatabaseFacts {
   readonly connectionLimit: number;
   readonly maxConnections: number;
   readonly slots: readonly LocalSlot[];
-  /** Empty before PostgreSQL 17; absent from older nodes. */
-  readonly logicalSlots?: readonly LogicalSlotFacts[];
+  /** Empty before PostgreSQL 17. */
+  readonly logicalSlots: readonly LogicalSlotFacts[];
   readonly maxSlots: number;
   readonly isSlotWalUnlimited: boolean;
   readonly maxWalBytes: number;

@@ -247,12 +247,6 @@ function refusalOf(id: number, error: unknown): Problem {
       `Node ${id} does not know this node as a member, and may be starting: try again`,
     );
   }
-  if (code === "not_found") {
-    return new Problem(
-      "conflict",
-      `Node ${id} runs an older pgraft, which can't answer this: upgrade it`,
-    );
-  }
   return new Problem(
     code === "internal" ? "conflict" : code,
     `Node ${id}: ${messageOf(error)}`,

@@ -4,18 +4,13 @@ import { Problem } from "../request/mod.ts";
 import { createAskMember } from "./inspection.ts";
 import type { Node } from "./node.ts";
 
-Deno.test("a signal to an older or starting member is refused, and one to a silent member has an unknown outcome", async () => {
+Deno.test("a signal to a starting member is refused, and one to a silent member has an unknown outcome", async () => {
   const refusal = (code: string): Uint8Array =>
     new TextEncoder().encode(
       JSON.stringify({ ok: false, code, detail: "" }),
     );
   for (
     const [call, code, text] of [
-      [
-        () => Promise.resolve(refusal("not_found")),
-        "conflict",
-        "Node 2 runs an older pgraft",
-      ],
       [
         () => Promise.resolve(refusal("forbidden")),
         "conflict",

@@ -20,8 +20,7 @@ function* failoverNotice(
       opened_at_ms !== null && !PLANNED_REASONS.includes(reason)
     );
   if (!record) return;
-  const { from, to, detail, gap_ms: gapMs, possible_loss: loss = null } =
-    record;
+  const { from, to, detail, gap_ms: gapMs, possible_loss: loss } = record;
   const [before, after] = [from, to].map((id) => nameInCluster(cluster, id));
   const isBack = cluster.members.some(({ id, state }) =>
     id === from && state === "streaming"

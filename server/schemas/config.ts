@@ -50,12 +50,10 @@ export const CONFIG_RESPONSE = responseSchema(
       "PostgreSQL's parameters. Only administrators see the values",
     ),
     hba: described(
-      v.optional(
-        v.nullable(
-          v.array(v.object({ name: v.string(), rule: v.nullable(v.string()) })),
-        ),
+      v.nullable(
+        v.array(v.object({ name: v.string(), rule: v.nullable(v.string()) })),
       ),
-      "The pg_hba rules in order. Only administrators see their text. Not in 0.1.0",
+      "The pg_hba rules in order. Only administrators see their text",
     ),
     cluster: described(
       v.nullable(v.record(v.string(), v.string())),

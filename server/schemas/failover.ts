@@ -3,14 +3,14 @@ import { described, type JsonOf, responseSchema, UINT } from "./fields.ts";
 
 /** The service that a PostgreSQL client would get if it connected now. */
 export const SERVICE_SCHEMA = described(
-  v.optional(v.nullable(v.object({
+  v.nullable(v.object({
     code: v.string(),
     writable: v.boolean(),
     spare_nodes: described(UINT, "How many more nodes may fail"),
     text: v.string(),
     next: described(v.nullable(v.string()), "What the operator should do"),
-  }))),
-  "What clients get now; null in a cluster without PostgreSQL. Not in 0.1.0",
+  })),
+  "What clients get now; null in a cluster without PostgreSQL",
 );
 
 /** The service that clients get now. */
@@ -69,8 +69,8 @@ export const HISTORY_RECORD_SCHEMA = v.object({
     "The sync rules that a forced failover abandoned",
   ),
   possible_loss: described(
-    v.optional(v.nullable(v.string())),
-    "Why acknowledged commits may be missing; null if none is. Not in 0.1.0",
+    v.nullable(v.string()),
+    "Why acknowledged commits may be missing; null if none is",
   ),
   sealed: described(
     v.array(v.object({ id: UINT, epoch: UINT, lsn: v.nullable(v.string()) })),

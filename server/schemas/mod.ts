@@ -2,7 +2,7 @@
  * The only description of the API's JSON responses. The server's types, the validation in `pgraft ctl`, OpenAPI and
  * `docs/api.md` all come from these schemas. The folder imports only valibot, so that `ctl` starts fast.
  *
- * `ctl` also talks to older nodes: make a new field `v.optional`. Then run `deno task docs api`.
+ * After a change, run `deno task docs api`.
  *
  * @module
  */

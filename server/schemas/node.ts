@@ -136,8 +136,8 @@ export const ROUTER_RESPONSE = responseSchema("The router of this node", {
     "Sessions that the router ended, by reason",
   ),
   moved: described(
-    v.optional(UINT),
-    "Sessions that went on with another server after a planned stop. Not in 0.1.0",
+    UINT,
+    "Sessions that went on with another server after a planned stop",
   ),
   cancels: described(UINT, "Cancel requests that are held or in progress"),
   held_cancels: described(
@@ -145,8 +145,8 @@ export const ROUTER_RESPONSE = responseSchema("The router of this node", {
     "Cancel requests that were held because a commit waited for standbys",
   ),
   dropped_cancels: described(
-    v.optional(UINT),
-    "Cancel requests with an unknown key, or over the limit. Not in 0.1.0",
+    UINT,
+    "Cancel requests with an unknown key, or over the limit",
   ),
   bytes_from_clients: UINT,
   bytes_from_servers: UINT,

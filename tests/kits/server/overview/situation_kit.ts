@@ -51,6 +51,7 @@ function vitalsOf({ facts, database, load }: SituationChange): MemberVitals {
         connectionLimit: 95,
         maxConnections: 100,
         slots: [],
+        logicalSlots: [],
         maxSlots: 10,
         isSlotWalUnlimited: true,
         maxWalBytes: 0,
