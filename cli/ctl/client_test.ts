@@ -9,7 +9,7 @@ import {
 
 const GET = ["kv", "get", "k"];
 const PUT = ["kv", "put", "k", "v"];
-const ADD = ["nodes", "add", "4", "h:1", "--incarnation", "1"];
+const ADD = ["nodes", "add", "4", "h:1"];
 
 /** The first answers with a problem, all others with this. */
 function after(

@@ -4,15 +4,14 @@ import { type FakeIoOptions, runMain } from "../../tests/kits/cli/cli_kit.ts";
 import { ctl } from "../../tests/kits/cli/ctl_kit.ts";
 
 const requests: Array<[string[], string, unknown]> = [
-  [["nodes", "add", "4", "h:7400", "--incarnation", "8"], "POST /v1/nodes", {
+  [["nodes", "add", "4", "h:7400"], "POST /v1/nodes", {
     id: 4,
-    incarnation: 8,
     raft_address: "h:7400",
   }],
   [
-    ["add-node", "4", "h", "7400", "--incarnation", "8", "--role", "witness"],
+    ["add-node", "4", "h", "7400", "--role", "witness"],
     "POST /v1/nodes",
-    { id: 4, incarnation: 8, raft_address: "h:7400", role: "witness" },
+    { id: 4, raft_address: "h:7400", role: "witness" },
   ],
   [
     [
@@ -20,15 +19,12 @@ const requests: Array<[string[], string, unknown]> = [
       "add",
       "4",
       "h:1",
-      "--incarnation",
-      "8",
       "--expected-configuration",
       "5",
     ],
     "POST /v1/nodes",
     {
       id: 4,
-      incarnation: 8,
       raft_address: "h:1",
       expected_configuration_index: 5,
     },
@@ -194,8 +190,6 @@ const usage: Array<[string, string[]]> = [
     "add",
     "4",
     "h",
-    "--incarnation",
-    "1",
   ]],
 ];
 

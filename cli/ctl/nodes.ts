@@ -177,10 +177,6 @@ const ADD: CliCommand = ctlCommand({
     does: "Add node 4",
   }],
   options: {
-    incarnation: valueOption(wholeNumberType("N", 1), {
-      help:
-        "The incarnation of the node's data directory, if the node can't be asked for it",
-    }),
     role: valueOption(choiceType("ROLE", ["voter", "witness", "learner"]), {
       help: "The member's role: voter, witness or learner",
     }),
@@ -200,14 +196,13 @@ const ADD: CliCommand = ctlCommand({
     ),
   },
   run: async ({ options, args }, session) => {
-    const { incarnation, role, expectedConfiguration } = options;
+    const { role, expectedConfiguration } = options;
     const address = raftAddress(args.address, args.port);
     const body = await session.client.call(NODE_ADDED_RESPONSE, {
       method: "POST",
       path: "/v1/nodes",
       body: {
         id: args.id,
-        ...incarnation !== null && { incarnation },
         raft_address: address,
         ...(role === null ? {} : { role }),
         ...(expectedConfiguration === null

@@ -205,6 +205,3 @@ export const NO_ARCHIVE: ArchiveState = {
   archive: null,
   command: null,
 };
-
-/** The first protocol version with this state. */
-export const ARCHIVE_PROTOCOL = 4;

@@ -141,18 +141,14 @@ function partsOf(signedRequest: SignedRequest): (string | number)[] {
     signedRequest.to,
     signedRequest.nonce,
     signedRequest.challenge,
+    signedRequest.version,
+    signedRequest.configurationIndex,
     createHash("sha256").update(signedRequest.body).digest("hex"),
   ];
 }
 
 function requestParts(signedRequest: SignedRequest): Parts {
   return ["pgraft request", ...partsOf(signedRequest)];
-}
-
-/** The HMAC must stay compatible with version 0.1.0, so only the signature covers the newer fields. */
-function signedParts(signedRequest: SignedRequest): Parts {
-  const { version, configurationIndex } = signedRequest;
-  return [...requestParts(signedRequest), version, configurationIndex];
 }
 
 function responseParts(
@@ -215,7 +211,8 @@ function createChallenges(
 
 /**
  * Creates an authenticator that uses HMAC-SHA-256 with the cluster secret and, if members have keys, signatures.
- * Version 0.1.0 knows only the HMAC, so both are always sent, and the verifier decides which it requires.
+ * A listed member is believed by its signature alone. The HMAC serves only where no key is known yet: in founding and
+ * joining. The sender cannot know whether it is listed, so it sends both.
  *
  * A request answers a challenge from the server, so the clocks need not be synchronized.
  *
@@ -228,16 +225,15 @@ export function createAuthenticator(
   const { secret, keys } = options;
   const challenges = createChallenges(options);
 
-  function prove(parts: Parts, signed: Parts): AuthProof {
-    const signature = keys?.sign(encode(signed)) ?? "";
+  function prove(parts: Parts): AuthProof {
+    const signature = keys?.sign(encode(parts)) ?? "";
     return { mac: mac(secret(), parts), signature };
   }
 
   return {
     configurationIndex: () => keys?.ownIndex() ?? 0,
     challenge: challenges.issue,
-    signRequest: (signedRequest) =>
-      prove(requestParts(signedRequest), signedParts(signedRequest)),
+    signRequest: (signedRequest) => prove(requestParts(signedRequest)),
     verifyRequest: (signedRequest, proof) => {
       const verdict = identifyPeer(options, signedRequest, proof);
       if (verdict === "unknown_member") keys?.onUnknownPeer();
@@ -245,10 +241,8 @@ export function createAuthenticator(
       const used = challenges.use(signedRequest.challenge);
       return used === "fresh" ? verdict : used;
     },
-    signResponse: (signedRequest, responder) => {
-      const parts = responseParts(signedRequest, responder);
-      return prove(parts, parts);
-    },
+    signResponse: (signedRequest, responder) =>
+      prove(responseParts(signedRequest, responder)),
     signWithKeysOnly: (signedRequest, responder) => {
       const signature =
         keys?.sign(encode(responseParts(signedRequest, responder))) ?? "";
@@ -256,8 +250,8 @@ export function createAuthenticator(
     },
     verifyResponse: (signedRequest, responder, proof) => {
       const parts = responseParts(signedRequest, responder);
-      const member = keys?.memberOf(responder.nodeId);
-      if (member?.key === undefined) return hasValidMac(secret(), proof, parts);
+      const member = keys?.memberOf(responder.nodeId) ?? null;
+      if (member === null) return hasValidMac(secret(), proof, parts);
       const isOwn = member.incarnation === responder.incarnation &&
         isSignedBy(member.key, encode(parts), proof.signature);
       if (!isOwn) keys?.onUnknownPeer();
@@ -272,28 +266,20 @@ function identifyPeer(
   proof: AuthProof,
 ): PeerAuthResult {
   const member = keys?.memberOf(signedRequest.from) ?? null;
-  // A member list from version 0.1.0 has no incarnations.
-  const isListed = member !== null &&
-    [0, signedRequest.incarnation].includes(member.incarnation);
-  // Former members know the secret too, so a member with a key must sign.
-  if (isListed && member.key !== undefined) {
-    const isOwn = isSignedBy(
-      member.key,
-      encode(signedParts(signedRequest)),
-      proof.signature,
-    );
+  const parts = requestParts(signedRequest);
+  // Former members know the secret too, so a member must sign.
+  if (member?.incarnation === signedRequest.incarnation) {
+    const isOwn = isSignedBy(member.key, encode(parts), proof.signature);
     return isOwn ? "member" : "wrong_key";
   }
   // A joining node does not know the members yet, so it checks them by the secret, like newcomers.
   const knowsMembers = keys !== null && keys.index() > 0;
-  if (knowsMembers && !isListed && signedRequest.configurationIndex > 0) {
+  if (knowsMembers && signedRequest.configurationIndex > 0) {
     const isNewer = keys.index() >= signedRequest.configurationIndex;
     return isNewer && keys.isCommitted() ? "removed" : "unknown_member";
   }
-  if (!hasValidMac(secret(), proof, requestParts(signedRequest))) {
-    return "wrong_secret";
-  }
-  return keys === null || isListed ? "member" : "newcomer";
+  if (!hasValidMac(secret(), proof, parts)) return "wrong_secret";
+  return keys === null ? "member" : "newcomer";
 }
 
 function hasValidMac(

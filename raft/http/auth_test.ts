@@ -109,6 +109,8 @@ Deno.test("verifyRequest() refuses a claim of which anything has changed", async
     { bootId: "b2" },
     { to: 4 },
     { nonce: "n2" },
+    { version: 99 },
+    { configurationIndex: 99 },
     { body: new Uint8Array([1, 2, 4]) },
   ];
   for (const change of changes) {

@@ -15,7 +15,11 @@ import {
 } from "../../tests/kits/raft/http/transport_kit.ts";
 import { encodeFrames } from "./encode.ts";
 import type { HelloFrame } from "./frame.ts";
-import { CHALLENGE_PATH } from "./peer_protocol.ts";
+import {
+  CHALLENGE_PATH,
+  VERSION_HEADER,
+  WIRE_VERSION,
+} from "./peer_protocol.ts";
 
 const HELLO: HelloFrame = {
   type: "hello",
@@ -39,6 +43,7 @@ type Greet = (changes?: Partial<HelloFrame>) => HelloFrame;
 
 function fakePeer(
   answer: (greet: Greet) => ReadableStream<Uint8Array<ArrayBuffer>>,
+  version = WIRE_VERSION,
 ): FakePeer {
   const port = freePort();
   const abort = new AbortController();
@@ -52,7 +57,8 @@ function fakePeer(
     },
     (request) => {
       if (request.url.endsWith(CHALLENGE_PATH)) {
-        return new Response(null, { status: 204 });
+        const headers = { [VERSION_HEADER]: String(version) };
+        return new Response(null, { status: 204, headers });
       }
       openings += 1;
       return new Response(
@@ -210,6 +216,24 @@ Deno.test("createHttpTransport() refuses a request with an invalid Host header",
     }
   });
 });
+
+for (const version of [2, WIRE_VERSION + 1]) {
+  Deno.test(`createHttpTransport() asks nothing of a peer of protocol ${version}`, async () => {
+    const fake = fakePeer(
+      (greet) => openBody(encodeFrames([greet()])),
+      version,
+    );
+    const node = await startTransportNode(1);
+    try {
+      node.transport.setPeers(new Map([[9, fake.address]]));
+      await untilTransport("it was refused", () => node.refusals.length > 0);
+      assertEquals([node.refusals, fake.openings()], [["9 other_protocol"], 0]);
+    } finally {
+      await node.transport.stop();
+      await fake.close();
+    }
+  });
+}
 
 Deno.test("createHttpTransport() believes no server that does not know the secret", async () => {
   const forger = authenticatorOf(new TextEncoder().encode("a guess"));

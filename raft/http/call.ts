@@ -11,6 +11,7 @@ import type { PeerConnection } from "./peer_connection.ts";
 import {
   CHALLENGE_HEADER,
   CHALLENGE_PATH,
+  describeOtherProtocol,
   HANDSHAKE_REFUSALS,
   HandshakeRefusedError,
   isHandshakeRefusal,
@@ -128,17 +129,16 @@ async function requestChallenge(
   );
   await ensureAccepted(response, "A request for a challenge");
   await response.body?.cancel();
-  ensureKnownVersion(response.headers);
+  ensureSameProtocol(response.headers);
   return response.headers;
 }
 
-function ensureKnownVersion(headers: Headers): void {
+function ensureSameProtocol(headers: Headers): void {
   const version = readWireVersion(headers);
-  if (version <= WIRE_VERSION) return;
+  if (version === WIRE_VERSION) return;
   throw new HandshakeRefusedError(
-    "newer_version",
-    `Node ${headers.get(NODE_HEADER)} speaks version ${version}, ` +
-      `this program knows up to ${WIRE_VERSION}: upgrade this node first`,
+    "other_protocol",
+    describeOtherProtocol(Number(headers.get(NODE_HEADER)), version),
   );
 }
 

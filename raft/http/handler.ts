@@ -28,6 +28,7 @@ import {
   CHALLENGE_PATH,
   type ChannelName,
   CHANNELS,
+  describeOtherProtocol,
   DOWNLOAD_PATH,
   MESSAGE_PATH,
   NODE_HEADER,
@@ -186,11 +187,10 @@ function authenticateRequest(
   options: PeerHandlerOptions,
 ): "member" | "newcomer" | Response {
   const { self, authenticator } = options;
-  if (signedRequest.version > WIRE_VERSION) {
+  if (signedRequest.version !== WIRE_VERSION) {
     return refusalResponse(
-      "newer_version",
-      `Node ${signedRequest.from} speaks version ${signedRequest.version}, ` +
-        `this one knows up to ${WIRE_VERSION}: upgrade node ${self.nodeId} first`,
+      "other_protocol",
+      describeOtherProtocol(signedRequest.from, signedRequest.version),
     );
   }
   if (signedRequest.clusterId !== self.clusterId) {
@@ -401,14 +401,13 @@ async function serveCall(
   });
 }
 
-/** Version 0.1.0 lists members without their incarnations. */
 function isListed(
   signedRequest: SignedRequest,
   { keys }: PeerHandlerOptions,
 ): boolean {
   if (keys === null) return true;
   const listed = keys.memberOf(signedRequest.from)?.incarnation;
-  return listed === 0 || listed === signedRequest.incarnation;
+  return listed === signedRequest.incarnation;
 }
 
 /** Serves a download. As with a stream, the proof covers the responder, not the body. */

@@ -16,7 +16,12 @@ import {
 import { encodeFrames } from "./encode.ts";
 import { FRAME_HEADER_BYTES, type HelloFrame } from "./frame.ts";
 import { createPeerHandler, type PeerHandlerOptions } from "./handler.ts";
-import { createKeyPair, type MemberKeys, signWith } from "./keys.ts";
+import {
+  createKeyPair,
+  type ListedMember,
+  type MemberKeys,
+  signWith,
+} from "./keys.ts";
 import { limitsFrom } from "./limits.ts";
 import {
   createOutgoingStream,
@@ -174,7 +179,8 @@ Deno.test("createPeerHandler() refuses openings, and says why", async (t) => {
       "malformed",
     ],
     ["a stranger too many", { from: 999 }, 503, "unavailable"],
-    ["a newer version", { version: WIRE_VERSION + 1 }, 400, "newer_version"],
+    ["a newer protocol", { version: WIRE_VERSION + 1 }, 400, "other_protocol"],
+    ["an earlier commit", { version: 2 }, 400, "other_protocol"],
   ];
   for (const [what, changes, status, reason] of cases) {
     await t.step(what, async () => {
@@ -364,10 +370,11 @@ Deno.test("createPeerHandler() serves a member while another address holds all t
 for (
   const [what, later] of [["removed", null], ["replaced", {
     incarnation: 6,
+    key: "k",
   }]] as const
 ) {
   Deno.test(`createPeerHandler() ends the open feed of a member that is ${what}`, async () => {
-    let listed: { incarnation: number } | null = { incarnation: 5 };
+    let listed: ListedMember | null = { incarnation: 5, key: "k" };
     const cancelled = Promise.withResolvers<void>();
     const feed = new ReadableStream<Uint8Array<ArrayBuffer>>({
       pull: (controller) => controller.enqueue(new Uint8Array(1)),

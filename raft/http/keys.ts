@@ -9,13 +9,13 @@ import type { Incarnation, Index, NodeId } from "../core/mod.ts";
 /** A member's incarnation and key in the configuration. */
 export interface ListedMember {
   readonly incarnation: Incarnation;
-  /** Its public key; a member of version 0.1.0 has none. */
-  readonly key?: string;
+  /** Its public key. */
+  readonly key: string;
 }
 
 /**
- * Per-member keys for authentication. With them, the secret only lets new nodes join. A member with a listed key must
- * sign with it, and an unlisted node cannot use streams, messages or downloads.
+ * Per-member keys for authentication. With them, the secret only lets new nodes join. A member must
+ * sign with its listed key, and an unlisted node cannot use streams, messages or downloads.
  */
 export interface MemberKeys {
   /** Returns a node's entry, or null if it is not a member. */
@@ -47,6 +47,11 @@ export function createKeyPair(): KeyPair {
   if (x === undefined) throw new Error("The public key has no content");
   const pem = privateKey.export({ format: "pem", type: "pkcs8" });
   return { publicKey: x, privateKey: pem.toString() };
+}
+
+/** Whether an untrusted value has the form of a public key. */
+export function isPublicKey(value: unknown): boolean {
+  return typeof value === "string" && /^[\w-]{43}$/.test(value);
 }
 
 /**

@@ -14,8 +14,10 @@ import {
 } from "./keys.ts";
 
 const [ONE, TWO, OTHER] = [createKeyPair(), createKeyPair(), createKeyPair()];
-const listed = (incarnation: number, pair?: KeyPair): ListedMember =>
-  pair === undefined ? { incarnation } : { incarnation, key: pair.publicKey };
+const listed = (incarnation: number, pair: KeyPair): ListedMember => ({
+  incarnation,
+  key: pair.publicKey,
+});
 
 interface End {
   readonly members: Readonly<Record<number, ListedMember>>;
@@ -70,18 +72,11 @@ const CASES: readonly [
   ["somebody with the secret, as a member", {}, {}, {}, "wrong_key"],
   ["a member as another one", { pairs: [OTHER] }, {}, {}, "wrong_key"],
   [
-    "a member of version 0.1.0",
+    "somebody with the secret, as a member whose key is no key,",
     {},
-    { members: { 1: listed(11) } },
+    { members: { 1: { incarnation: 11, key: "" } } },
     { configurationIndex: 0 },
-    "member",
-  ],
-  [
-    "a stranger, as a member of version 0.1.0",
-    { secret: "x" },
-    { members: { 1: listed(11) } },
-    {},
-    "wrong_secret",
+    "wrong_key",
   ],
   ["a removed node", { pairs: [ONE] }, { members: {} }, {}, "removed"],
   [

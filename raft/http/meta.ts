@@ -117,9 +117,6 @@ export function helloFrom(value: unknown): HelloFrame {
     incarnation: countOf(fields, "incarnation"),
     bootId: textOf(fields, "bootId"),
     proof: textOf(fields, "proof"),
-    // Version 0.1.0 sends no signature.
-    signature: fields.signature === undefined
-      ? ""
-      : textOf(fields, "signature"),
+    signature: textOf(fields, "signature"),
   };
 }

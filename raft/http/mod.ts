@@ -20,6 +20,7 @@ export type { PeerFault } from "./fault.ts";
 export type { CallHandler, CallingNode, DownloadHandler } from "./handler.ts";
 export {
   createKeyPair,
+  isPublicKey,
   type KeyPair,
   type ListedMember,
   MAX_KEY_PAIRS,
@@ -38,6 +39,7 @@ export {
   type HandshakeRefusal,
   HandshakeRefusedError,
   isStreamPath,
+  WIRE_VERSION,
 } from "./peer_protocol.ts";
 export type { PeerStats } from "./peer_stats.ts";
 export {

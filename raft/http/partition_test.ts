@@ -16,7 +16,12 @@ import { encodeFrames } from "./encode.ts";
 import type { PeerFault } from "./fault.ts";
 import { FRAME_HEADER_BYTES, type HelloFrame } from "./frame.ts";
 import type { HttpTransportLimits } from "./limits.ts";
-import { CHALLENGE_PATH, MESSAGE_PATH } from "./peer_protocol.ts";
+import {
+  CHALLENGE_PATH,
+  MESSAGE_PATH,
+  VERSION_HEADER,
+  WIRE_VERSION,
+} from "./peer_protocol.ts";
 
 const CUT: PeerFault = { cutIn: true, cutOut: true };
 const HELLO: HelloFrame = {
@@ -251,7 +256,8 @@ Deno.test("setFault() lets no stream stand whose opening was under way", async (
     { hostname: "127.0.0.1", port, signal: abort.signal, onListen: () => {} },
     (request) => {
       if (request.url.endsWith(CHALLENGE_PATH)) {
-        return new Response(null, { status: 204 });
+        const headers = { [VERSION_HEADER]: String(WIRE_VERSION) };
+        return new Response(null, { status: 204, headers });
       }
       asked.resolve();
       const body = new ReadableStream<Uint8Array<ArrayBuffer>>({

@@ -2,11 +2,21 @@ import type { Incarnation, NodeId } from "../core/mod.ts";
 import type { AuthProof, SignedRequest } from "./auth.ts";
 import { isNodeId } from "./bytes.ts";
 
+/** The number of the protocol: of all that peers send each other, the replicated state included. */
+export const WIRE_VERSION = 5;
+
 /**
- * The version of the peer protocol. pgraft 0.1.0 speaks 1 and sends no version; 2 adds signatures. A node may use a
- * new version only when all members understand it.
+ * Says why a peer of another protocol is refused.
+ *
+ * @param peer The peer's id.
+ * @param version The protocol that it speaks.
  */
-export const WIRE_VERSION = 2;
+export function describeOtherProtocol(peer: NodeId, version: number): string {
+  const what = version > WIRE_VERSION
+    ? `a newer pgraft, which speaks protocol ${version} instead of ${WIRE_VERSION}`
+    : `an earlier commit of pgraft, which does not speak protocol ${WIRE_VERSION}`;
+  return `Node ${peer} runs ${what}: run the same pgraft on all nodes`;
+}
 
 /** The identity that a node presents to its peers. */
 export interface PeerIdentity {
@@ -47,8 +57,8 @@ export type HandshakeRefusal =
   | "wrong_key"
   /** This node was removed from the cluster. */
   | "removed"
-  /** One end uses a protocol version that the other does not know. */
-  | "newer_version"
+  /** The two ends speak different protocols. */
+  | "other_protocol"
   /** One end rejects the other's certificate. */
   | "untrusted";
 
@@ -66,8 +76,8 @@ export const HANDSHAKE_REFUSALS: Readonly<Record<HandshakeRefusal, string>> = {
   unknown_member: "it does not know this node as a member yet",
   wrong_key: "it knows this node by another key",
   removed: "this node was removed from the cluster",
-  newer_version:
-    "it does not know the version that this node speaks; upgrade it first",
+  other_protocol:
+    "it speaks another protocol; run the same pgraft on all nodes",
   untrusted: "one of the two does not accept the other's certificate",
 };
 
@@ -196,12 +206,12 @@ export function readProof(headers: Headers): AuthProof {
 }
 
 /**
- * Returns the version that a peer speaks.
+ * Returns the protocol that a peer speaks; 0 if it names none.
  *
  * @param headers The headers of a request or an answer.
  */
 export function readWireVersion(headers: Headers): number {
-  return numberIn(headers, VERSION_HEADER) || 1;
+  return numberIn(headers, VERSION_HEADER) || 0;
 }
 
 function numberIn(headers: Headers, name: string): number {

@@ -8,7 +8,7 @@ const STATUS: Readonly<Record<HandshakeRefusal, number>> = {
   wrong_key: 401,
   unknown_member: 403,
   removed: 410,
-  newer_version: 400,
+  other_protocol: 400,
   foreign_cluster: 403,
   wrong_node: 421,
   wrong_name: 421,

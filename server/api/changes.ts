@@ -1,11 +1,7 @@
 import type { Route, RouteResponse } from "../http/mod.ts";
-import { type CallDeadline, Problem, shortDigestOf } from "../request/mod.ts";
+import { type CallDeadline, shortDigestOf } from "../request/mod.ts";
 import { CHANGE_RESPONSE } from "../schemas/mod.ts";
-import {
-  cancelChange,
-  commonProtocol,
-  createPartProposer,
-} from "../state/mod.ts";
+import { cancelChange, createPartProposer } from "../state/mod.ts";
 import { type NodeContext, requireMember } from "./context.ts";
 import {
   defineRoute,
@@ -15,8 +11,6 @@ import {
 } from "./define_route.ts";
 import { readWithConsistency } from "./read_consistency.ts";
 
-/** The first protocol version in which members commit a change with its idempotency key. */
-const IDEMPOTENCY_PROTOCOL = 2;
 const ID = { id: stringParameter("The Idempotency-Key of the change") };
 
 /** The routes to query or cancel a change whose response the client never received. */
@@ -62,16 +56,6 @@ async function cancel(
   end: CallDeadline,
 ): Promise<RouteResponse> {
   requireMember(context);
-  const { machine, raft } = context;
-  const told = machine.members();
-  // A member that has not registered has not served any request yet.
-  const members = raft.status().members.filter(({ id }) => told.has(id));
-  if (commonProtocol(told, members) < IDEMPOTENCY_PROTOCOL) {
-    throw new Problem(
-      "conflict",
-      "Members of version 0.1.0 commit changes without idempotency keys, so the change cannot be cancelled: check whether it happened",
-    );
-  }
-  await cancelChange(createPartProposer(raft), shortDigestOf(id), end);
+  await cancelChange(createPartProposer(context.raft), shortDigestOf(id), end);
   return await getChangeState(context, id);
 }

@@ -276,7 +276,7 @@ function nodeToJson(
     raft_address: member.address,
     api: info?.api ?? "",
     version: info?.version ?? "",
-    ...info?.protocol === undefined ? {} : { protocol: info.protocol },
+    protocol: info?.protocol ?? null,
     leader: member.id === raft.leaderId,
     match_index: member.matchIndex,
     last_contact_ms: lastContactMs(context, member),

@@ -3,7 +3,7 @@ import {
   type TestJson,
   withNode,
 } from "../../tests/kits/server/api/api_kit.ts";
-import { CLUSTER_PROTOCOL } from "../state/mod.ts";
+import { WIRE_VERSION } from "../../raft/http/mod.ts";
 
 Deno.test("a node shows itself, its cluster and its members", () =>
   withNode(async ({ ask, api }) => {
@@ -75,7 +75,7 @@ Deno.test("a node shows itself, its cluster and its members", () =>
       raft_address,
       api,
       version: "1.2.3",
-      protocol: CLUSTER_PROTOCOL,
+      protocol: WIRE_VERSION,
       leader: true,
       last_contact_ms: 0,
       active: true,
@@ -86,11 +86,13 @@ Deno.test("a node shows itself, its cluster and its members", () =>
   }));
 
 Deno.test("members are added, promoted and removed as far as the group bears it", () =>
-  withNode(async ({ ask }) => {
+  withNode(async ({ ask, newcomer }) => {
+    const absent = { id: 2, raft_address: "127.0.0.1:8" };
+    const unknown = await ask("POST", "/v1/nodes", absent);
+    assertMatch(String(unknown.body.detail), /No node 2 answers/);
     const learner = {
       id: 2,
-      incarnation: 7,
-      raft_address: "127.0.0.1:8",
+      raft_address: await newcomer(2),
       role: "learner",
     };
     const stale = { ...learner, expected_configuration_index: 99 };
@@ -99,7 +101,7 @@ Deno.test("members are added, promoted and removed as far as the group bears it"
     assertEquals([added.status, added.body], [201, { id: 2, added: true }]);
     const { body } = await ask("GET", "/v1/nodes/2");
     assertEquals([body.role, body.name], ["learner", "node2"]);
-    const other = { ...learner, incarnation: 8 };
+    const other = { ...learner, raft_address: await newcomer(2) };
     assertEquals((await ask("POST", "/v1/nodes", other)).body.code, "conflict");
 
     // It never caught up.
@@ -141,7 +143,7 @@ Deno.test("an election and a snapshot can be asked for; a node alone has nobody 
 
 Deno.test("malformed orders are refused, and name their field", () =>
   withNode(async ({ ask }) => {
-    const node = { id: 2, incarnation: 7, raft_address: "127.0.0.1:8" };
+    const node = { id: 2, raft_address: "127.0.0.1:8" };
     const cases: [
       method: string,
       path: string,

@@ -62,8 +62,8 @@ export type LeaderOperation =
     readonly id: number;
     readonly incarnation: number;
     readonly address: string;
-    /** The node's public key, if known. Otherwise the node registers it after joining. */
-    readonly key?: string;
+    /** The node's public key. */
+    readonly key: string;
     readonly role: "voter" | "witness" | "learner";
     readonly expectedIndex: number | null;
   }
@@ -109,7 +109,7 @@ export interface NodeContext {
   identityAt(
     id: number,
     address: string,
-  ): Promise<{ readonly incarnation: number; readonly key?: string }>;
+  ): Promise<{ readonly incarnation: number; readonly key: string }>;
   /** How the API is protected, and how many connections it has. */
   protection(): {
     readonly trustsLoopback: boolean;

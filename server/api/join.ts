@@ -21,12 +21,7 @@ import {
   proposeLimitsFor,
 } from "../request/mod.ts";
 import { JOIN_RESPONSE, JOIN_TOKEN_RESPONSE } from "../schemas/mod.ts";
-import {
-  commonProtocol,
-  JOINS_PROTOCOL,
-  type JoinTokenResult,
-  type UseJoinToken,
-} from "../state/mod.ts";
+import type { JoinTokenResult, UseJoinToken } from "../state/mod.ts";
 import { type NodeContext, proposePart, requireMember } from "./context.ts";
 import {
   defineRoute,
@@ -172,17 +167,11 @@ function refuseNewcomer(
   if (objection !== null) throw new Problem("conflict", objection);
 }
 
-function requireReadyCluster({ kind, raft, machine }: NodeContext): void {
+function requireReadyCluster({ kind, machine }: NodeContext): void {
   // A new node lacks the first user's password, so it must not be the one that creates the database.
   if (kind === "data" && machine.cluster().systemId === null) {
     throw new Problem("busy", "The cluster has no database yet");
   }
-  const protocol = commonProtocol(machine.members(), raft.status().members);
-  if (protocol >= JOINS_PROTOCOL) return;
-  throw new Problem(
-    "busy",
-    "A member is still joining, or its pgraft is too old for join tokens: see pgraft ctl status",
-  );
 }
 
 async function useToken(

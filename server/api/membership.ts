@@ -3,6 +3,7 @@ import { messageOf, systemClock, waitForChange } from "../../base/mod.ts";
 import type { RaftServer } from "../../raft/mod.ts";
 import type { Route, RouteResponse } from "../http/mod.ts";
 import { removeFromSyncRules, withRequestDeadline } from "../postgres/mod.ts";
+import { addressObjection } from "../join/mod.ts";
 import { type CallDeadline, Problem } from "../request/mod.ts";
 import {
   KEY_RENEWED_RESPONSE,
@@ -34,7 +35,6 @@ const ID = v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(1000));
 const INDEX = v.pipe(v.number(), v.integer(), v.minValue(0));
 const ADD_BODY = v.strictObject({
   id: ID,
-  incarnation: v.optional(v.pipe(v.number(), v.integer(), v.minValue(1))),
   raft_address: v.pipe(v.string(), v.nonEmpty()),
   role: v.optional(v.picklist(["voter", "witness", "learner"]), "voter"),
   expected_configuration_index: v.optional(INDEX),
@@ -191,9 +191,11 @@ export async function identityOfNewcomer(
   id: number,
   address: string,
 ): ReturnType<NodeContext["identityAt"]> {
+  const objection = addressObjection(address);
+  if (objection !== null) throw new Problem("bad_request", objection);
   try {
     const { incarnation, key } = await context.identityAt(id, address);
-    return { incarnation, ...key && { key } };
+    return { incarnation, key };
   } catch (error) {
     throw new Problem(
       "conflict",
@@ -212,9 +214,7 @@ async function add(
   await runOnLeader(context, {
     kind: "add",
     id: body.id,
-    ...body.incarnation === undefined
-      ? await identityOfNewcomer(context, body.id, body.raft_address)
-      : { incarnation: body.incarnation },
+    ...await identityOfNewcomer(context, body.id, body.raft_address),
     address: body.raft_address,
     role: body.role,
     expectedIndex: body.expected_configuration_index ?? null,

@@ -18,7 +18,7 @@ Deno.test("a transfer waits until this node hears of the leader that it made", a
   const listeners = new Set<() => void>();
   let seen = FORMER;
   const routes = membershipRoutes({
-    identityAt: () => Promise.resolve({ incarnation: 1 }),
+    identityAt: () => Promise.resolve({ incarnation: 1, key: "k" }),
     ha: () => null,
     id: 2,
     stage: () => "running",

@@ -27,7 +27,8 @@ interface Sample {
 }
 
 const A = { key: "YQ==" };
-const MEMBER = { id: 2, incarnation: 7, raft_address: "127.0.0.1:8" };
+/** `askSample` starts this node, and gives its address instead. */
+const LEARNER = { id: 2, raft_address: "127.0.0.1:8", role: "learner" };
 
 /** A request for every route, in an order in which they get on with each other. */
 const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
@@ -176,7 +177,7 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
   ["POST /v1/election", { body: {}, status: 200 }],
   ["POST /v1/transfer", { body: {}, status: 409 }],
   ["POST /v1/snapshot", { body: {}, status: 202 }],
-  ["POST /v1/nodes", { body: { ...MEMBER, role: "learner" }, status: 201 }],
+  ["POST /v1/nodes", { body: LEARNER, status: 201 }],
   ["POST /v1/nodes/:id/promote", {
     path: "/v1/nodes/2/promote",
     body: {},
@@ -186,9 +187,9 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
   ["POST /v1/nodes/:id/key", {
     path: "/v1/nodes/1/key",
     body: {},
-    status: 409,
+    status: 200,
   }],
-  ["POST /v1/secret", { body: {}, status: 409 }],
+  ["POST /v1/secret", { body: {}, status: 200 }],
   ["DELETE /v1/nodes/:id", { path: "/v1/nodes/2?force=true", status: 200 }],
 ];
 
@@ -250,6 +251,9 @@ async function askSample(
   more: Record<string, string> = {},
 ): Promise<ApiTestResponse> {
   const [method = "", own = ""] = route.split(" ");
+  if (body === LEARNER) {
+    body = { ...LEARNER, raft_address: await node.newcomer(LEARNER.id) };
+  }
   if (!endless) return await node.ask(method, path ?? own, body, more);
   const response = await node.fetch(path ?? own, {
     method,

@@ -21,9 +21,7 @@ import {
   SCHEDULE_RESPONSE,
 } from "../schemas/mod.ts";
 import {
-  commonProtocol,
   type JobAction,
-  SCHEDULE_PROTOCOL,
   type ScheduleCommand,
   type ScheduledJob,
   type ScheduleResult,
@@ -33,7 +31,6 @@ import { AUTHOR_FIELDS, formatConfigAuthor } from "./config.ts";
 import {
   type NodeContext,
   proposeForCall,
-  raftStatus,
   requireHaForChange,
 } from "./context.ts";
 import {
@@ -192,7 +189,7 @@ function stopRoute(context: NodeContext): Route {
     body: EMPTY_BODY,
     answers: jsonAnswers(MAINTENANCE_RESPONSE),
     handle: async ({ params: { id } }, call) => {
-      await stopMember(await confirmSupport(context, call), id);
+      await stopMember(await confirmedHa(context, call), id);
       return respondWith(MAINTENANCE_RESPONSE, { id, maintenance: true });
     },
   });
@@ -214,7 +211,7 @@ export async function scheduleJob(
   atMs: number | null,
   author = "",
 ): Promise<ScheduledJob> {
-  checkJob(context, await confirmSupport(context, call), action, atMs);
+  checkJob(context, await confirmedHa(context, call), action, atMs);
   const request = {
     action,
     atMs,
@@ -230,7 +227,7 @@ export async function cancelScheduledJob(
   call: RouteCall,
   id: number,
 ): Promise<ScheduledJob> {
-  await confirmSupport(context, call);
+  await confirmedHa(context, call);
   return await changeSchedule(context, call, {
     type: "cancel",
     id,
@@ -238,20 +235,13 @@ export async function cancelScheduledJob(
   });
 }
 
-async function confirmSupport(
+async function confirmedHa(
   context: NodeContext,
   call: RouteCall,
 ): Promise<HighAvailability> {
   const ha = requireHaForChange(context, call);
   await ha.confirm();
-  if (
-    commonProtocol(context.machine.members(), raftStatus(context).members) >=
-      SCHEDULE_PROTOCOL
-  ) return ha;
-  throw new Problem(
-    "conflict",
-    "A member's version of pgraft is too old for this: upgrade all nodes first; pgraft ctl upgrade lists them",
-  );
+  return ha;
 }
 
 async function changeSchedule(

@@ -9,10 +9,8 @@ import {
   TOKENS_RESPONSE,
 } from "../schemas/mod.ts";
 import {
-  commonProtocol,
   encodeTokenCommand,
   isTokenName,
-  mayChangeTokens,
   type NamedToken,
   type ProposePart,
   proposeStep,
@@ -85,7 +83,6 @@ async function create(
       "name: it must be 1 to 63 letters, digits, dots and hyphens, and begin with a letter or digit",
     );
   }
-  await requireTokenSupport(context);
   const secret = TOKEN_PREFIX + randomBytes(TOKEN_BYTES).toString("base64url");
   const createdAtMs = Date.now();
   const token: NamedToken = {
@@ -124,7 +121,6 @@ async function revoke(
   name: string,
   call: RouteCall,
 ): Promise<RouteResponse> {
-  await requireTokenSupport(context);
   const data = encodeTokenCommand({ type: "revoke", name });
   const result = resultOf(await proposeForCall(context, call, "tokens", data));
   if (result.kind === "done") {
@@ -135,24 +131,6 @@ async function revoke(
 
 function resultOf(bytes: Uint8Array): TokenResult {
   return JSON.parse(new TextDecoder().decode(bytes));
-}
-
-async function requireTokenSupport(context: NodeContext): Promise<void> {
-  const { machine, raft } = context;
-  const isKnown = await readWithConsistency(
-    context,
-    false,
-    () =>
-      mayChangeTokens(
-        machine.tokens(),
-        commonProtocol(machine.members(), raft.status().members),
-      ),
-  );
-  if (isKnown) return;
-  throw new Problem(
-    "conflict",
-    "Members of version 0.1.0 do not support named tokens: upgrade all nodes first",
-  );
 }
 
 function tokenToJson(

@@ -28,8 +28,8 @@ export interface BackupMember extends LocalPostgres {
   state(): ArchiveState;
   /** Calls `listener` after changes. Returns a function that unsubscribes. */
   onChange(listener: () => void): () => void;
-  /** Whether all members know that state. */
-  isSupported(): boolean;
+  /** False once this node was removed. */
+  isMember(): boolean;
   /** Commits a command, or throws why it was refused. */
   propose(command: ArchiveCommand): Promise<void>;
   download(from: number, name: string): AsyncIterable<Uint8Array>;

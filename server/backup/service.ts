@@ -36,7 +36,7 @@ export interface BackupService extends Pick<AgentPorts, "copyFromArchive"> {
 }
 
 async function repeat(
-  { ha: { clock }, signal, isSupported }: BackupMember,
+  { ha: { clock }, signal, isMember }: BackupMember,
   task: string,
   step: () => Promise<void>,
   waker: Waker,
@@ -44,7 +44,7 @@ async function repeat(
   signal.addEventListener("abort", waker.wake);
   for (let failures = 0; !signal.aborted;) {
     try {
-      if (isSupported()) await step();
+      if (isMember()) await step();
       failures = 0;
     } catch (error) {
       const fields = { task, why: messageOf(error) };

@@ -1,7 +1,11 @@
-import { formatDuration } from "../../base/mod.ts";
+import {
+  formatDuration,
+  isBlockedPort,
+  parseHostPort,
+} from "../../base/mod.ts";
 import type { MemberTable } from "../state/mod.ts";
 
-/** What a node says about itself before it becomes a member. Older versions say nothing. */
+/** What a node says about itself before it becomes a member. */
 export interface NodeIntroduction {
   readonly name?: string | undefined;
   /** Its time of day. */
@@ -40,6 +44,16 @@ export function nameObjection(
   const owner = others.find((other) => other.name === name);
   if (name === undefined || !owner) return null;
   return `Node ${owner.id} has the name ${name} already: write "name = ANOTHER" in [node], or give --node-name`;
+}
+
+/** Describes an address at which no member could be called; null if it is valid. */
+export function addressObjection(address: string): string | null {
+  const parsed = parseHostPort(address);
+  if (parsed !== null && !isBlockedPort(parsed.port)) return null;
+  const why = parsed === null
+    ? "is no host:port"
+    : "has a port that clients of HTTP refuse; give the node another";
+  return `raft_address: "${address}" ${why}`;
 }
 
 /** Returns why a member turns a new node away; null if it does not. */

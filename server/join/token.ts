@@ -10,6 +10,7 @@ import {
   type HostPort,
   parseHostPort,
 } from "../../base/mod.ts";
+import { WIRE_VERSION } from "../../raft/http/mod.ts";
 import { authorityPin, type ClusterAuthority } from "./authority.ts";
 
 /** Admits one node. Any member can check it with the cluster secret, so only its use is stored. */
@@ -33,7 +34,7 @@ const KEY_BYTES = 16;
 const NONCE_BYTES = 12;
 const TAG_BYTES = 16;
 const CIPHER = "aes-128-gcm";
-const TOKEN_TEXT = /^pgraft_join_([\w-]{84})@(\S+)$/;
+const TOKEN_TEXT = /^pgraft_join_(?:(\d+)_)?([\w-]{84})@(\S+)$/;
 
 /** Derives the key of a token. It depends on the ID, so nobody can change the expiry. */
 export function joinTokenKey(secret: string, id: string): Uint8Array {
@@ -57,18 +58,27 @@ export function createJoinToken({ secret, authority, address, expiresAtMs }: {
   id.writeUIntBE(expiresAtMs, 0, EXPIRY_BYTES);
   const key = joinTokenKey(secret, id.toString("hex"));
   const bytes = Buffer.concat([id, key, authorityPin(authority)]);
-  return `pgraft_join_${bytes.toString("base64url")}@${
+  return `pgraft_join_${WIRE_VERSION}_${bytes.toString("base64url")}@${
     formatHostPort(address)
   }`;
 }
 
 /** Parses the text of a token. The error does not quote it. */
 export function parseJoinToken(text: string): JoinToken {
-  const [, encoded = "", place = ""] = TOKEN_TEXT.exec(text) ?? [];
+  const [, protocol, encoded = "", place = ""] = TOKEN_TEXT.exec(text) ?? [];
   const address = parseHostPort(place);
   if (address === null) {
     throw new Error(
       "That is no join token: copy all of pgraft_join_…@HOST:PORT, which pgraft ctl join-token prints on a member",
+    );
+  }
+  // Otherwise the token would be used up for a node that the members refuse.
+  if (Number(protocol) !== WIRE_VERSION) {
+    const what = Number(protocol) > WIRE_VERSION
+      ? "a newer"
+      : "an earlier commit of";
+    throw new Error(
+      `The join token comes from ${what} pgraft: run the same pgraft on all nodes`,
     );
   }
   const bytes = Buffer.from(encoded, "base64url");

@@ -1,11 +1,7 @@
-import {
-  ARCHIVE_PROTOCOL,
-  type ArchiveResult,
-  NO_ARCHIVE,
-} from "../../pg/archive/mod.ts";
+import type { ArchiveResult } from "../../pg/archive/mod.ts";
 import { type BackupService, startBackupService } from "../backup/mod.ts";
 import { downloadFromMember } from "../postgres/mod.ts";
-import { commonProtocol, createPartProposer } from "../state/mod.ts";
+import { createPartProposer } from "../state/mod.ts";
 import type { Node } from "./node.ts";
 
 /** Starts the backup service of a member; null on a witness. */
@@ -17,12 +13,7 @@ export function startNodeBackups(node: Node): BackupService | null {
     ...{ ...local, config, ha, signal },
     state: machine.archive,
     onChange: raft.onChange,
-    // A joining member counts as an old one until it has said otherwise, which must not stop the archive.
-    isSupported: () =>
-      node.stage === "running" &&
-      (machine.archive() !== NO_ARCHIVE ||
-        commonProtocol(machine.members(), raft.status().members) >=
-          ARCHIVE_PROTOCOL),
+    isMember: () => node.stage === "running",
     async propose(command): Promise<void> {
       signal.throwIfAborted();
       const data = new TextEncoder().encode(JSON.stringify(command));

@@ -123,16 +123,11 @@ function publishBootstrapState(
   const founders = foundersOf(own, others, answers);
   const complete = founders.length === answers.size + 1;
   onBootstrapState({
-    ...identityOf(own),
+    incarnation: own.incarnation,
+    key: own.key,
     foundingId: complete ? bootstrapIdOf(clusterId, founders) : "",
     founded: null,
   });
-}
-
-function identityOf(
-  { incarnation, key }: Founder,
-): Pick<BootstrapResponse, "incarnation" | "key"> {
-  return key === undefined ? { incarnation } : { incarnation, key };
 }
 
 async function bootstrapRaft(
@@ -143,7 +138,8 @@ async function bootstrapRaft(
   await saveFounders(directory, founders);
   await raft.bootstrap(founders);
   context.onBootstrapState({
-    ...identityOf(own),
+    incarnation: own.incarnation,
+    key: own.key,
     foundingId: bootstrapIdOf(clusterId, founders),
     founded: founders,
   });

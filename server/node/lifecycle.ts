@@ -11,6 +11,7 @@ import {
   systemClock,
   withTimeout,
 } from "../../base/mod.ts";
+import { WIRE_VERSION } from "../../raft/http/mod.ts";
 import { encodeKvOperation } from "../../raft/machines/mod.ts";
 import type { Leadership } from "../../raft/mod.ts";
 import {
@@ -31,8 +32,6 @@ import {
 import { createClusterMonitor } from "../overview/mod.ts";
 import { runScheduledJobs, startHa } from "../postgres/mod.ts";
 import {
-  CLUSTER_PROTOCOL,
-  commonProtocol,
   encodeMemberInfo,
   encodePartOperation,
   isSameMemberInfo,
@@ -49,10 +48,11 @@ import {
   refuseSecondBootstrap,
   removeBootstrapFile,
 } from "./bootstrap_file.ts";
+import { refuseOtherFormat } from "./directory_format.ts";
 import type { EventRecorder } from "./event_recorder.ts";
 import { createAskMember, createMemberAnswers } from "./inspection.ts";
 import { createLeaseClock, TICK_INTERVAL_MS } from "./lease_clock.ts";
-import { markRemoved, nameToPublish, registerKey } from "./membership.ts";
+import { markRemoved, nameToPublish } from "./membership.ts";
 import { createMetricsRenderer } from "./metrics_renderer.ts";
 import { announceAddress, findMovedMembers } from "./moving.ts";
 import {
@@ -114,6 +114,7 @@ export async function startNode(
   version: string,
   host: NodeHost = NO_HOST,
 ): Promise<RunningNode> {
+  await refuseOtherFormat(given.node.dataDir);
   checkPortsAvailable(given);
   const restored = await configAfterRestore(given);
   if (restored === null) await refuseSecondBootstrap(given);
@@ -301,7 +302,6 @@ async function runAsMember(
   // It never rejects, and ends with the node.
   if (ha) void runScheduledJobs({ ha, raft, jobs: machine.schedule, signal });
   await publishMemberInfo(node);
-  await registerKey(node);
   await forgetRestoreOnceFounded(node);
 }
 
@@ -353,7 +353,7 @@ async function beginHa(
       keepsUnarchivedWal: () => machine.archive().command !== null,
     },
     isRemoved: () => node.stage === "removed",
-    protocol: () => commonProtocol(machine.members(), raft.status().members),
+    protocol: () => WIRE_VERSION,
     electionTimeoutMs: () => settings.live.electionTimeoutMs,
     configurationLoaded(): void {
       settings.configurationLoaded();
@@ -450,7 +450,7 @@ async function publishMemberInfo(node: Node): Promise<void> {
     api: formatHostPort(config.api.advertise),
     kind: config.postgresql.managed ? "data" : "witness",
     version,
-    protocol: CLUSTER_PROTOCOL,
+    protocol: WIRE_VERSION,
   };
   while (!stopping.signal.aborted && node.stage === "running") {
     try {

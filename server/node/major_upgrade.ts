@@ -12,12 +12,9 @@ import {
   refuseSyncRace,
   resolveNodeBinaries,
 } from "../postgres/mod.ts";
-import { CLUSTER_RESPONSE, NODES_RESPONSE } from "../schemas/mod.ts";
+import { CLUSTER_RESPONSE } from "../schemas/mod.ts";
 import { lockLocalNode, queryLocalNode } from "./local_node.ts";
 import { signalNode } from "./process_control.ts";
-
-/** The first protocol version whose nodes can apply an upgrade. */
-const UPGRADE_PROTOCOL = 3;
 
 /** Options of a major upgrade and of its rehearsal. */
 export interface MajorUpgradeOptions {
@@ -35,20 +32,11 @@ async function checkCluster(
 ): Promise<{ epoch: number; paused: boolean }> {
   const { id } = config.node;
   const cluster = await queryLocalNode(config, CLUSTER_RESPONSE, "/v1/cluster");
-  const listed = await queryLocalNode(config, NODES_RESPONSE, "/v1/nodes");
-  if (!cluster || !listed) throw new Error(`Node ${id} does not run: start it`);
+  if (!cluster) throw new Error(`Node ${id} does not run: start it`);
   const { primary, members, paused } = cluster;
   if (primary?.id !== id) {
     throw new Error(
       `Node ${id} is not the primary: run this on the node that pgraft ctl status names`,
-    );
-  }
-  const old = listed.nodes.find(({ protocol = 0 }) =>
-    protocol < UPGRADE_PROTOCOL
-  );
-  if (old) {
-    throw new Error(
-      `Node ${old.id} runs an older pgraft: upgrade pgraft on all nodes first`,
     );
   }
   const unfit = members.find((one) =>

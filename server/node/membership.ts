@@ -1,4 +1,4 @@
-import { messageOf, pause, systemClock } from "../../base/mod.ts";
+import { messageOf } from "../../base/mod.ts";
 import {
   type LogIdentity,
   RaftError,
@@ -19,7 +19,6 @@ import {
 } from "../request/mod.ts";
 import {
   beginCall,
-  commonProtocol,
   createPartProposer,
   encodeSecret,
   type NodeMachine,
@@ -28,11 +27,6 @@ import {
 import type { PeerAccess } from "./peer_access.ts";
 import { NODE_REMOVED_MESSAGE, writeRemoval } from "./removal.ts";
 import { generateClusterSecret } from "./secret.ts";
-
-/** The first protocol version with member keys. */
-const KEYS_PROTOCOL = 2;
-/** How often a node checks whether all members support member keys. */
-const REGISTER_INTERVAL_MS = 1000;
 
 const LOG = logger("node");
 
@@ -85,27 +79,6 @@ export function nameToPublish({ config, raft, machine }: MemberNode): string {
 }
 
 /**
- * Registers this node's key if the membership lists none, which happens in clusters bootstrapped with a node of
- * version 0.1.0. Keys work only after all members are upgraded, so this waits until then.
- *
- * @param node The node.
- */
-export async function registerKey(node: MemberNode): Promise<void> {
-  const { signal } = node.stopping;
-  while (!signal.aborted && node.stage === "running") {
-    if (listedKey(node) !== undefined) return;
-    try {
-      if (allSupportKeys(node)) await rotateOwnKey(node, NO_CALL_DEADLINE);
-    } catch (error) {
-      LOG.debug("Could not register this node's key yet", {
-        reason: messageOf(error),
-      });
-    }
-    await pause(systemClock(), REGISTER_INTERVAL_MS, signal);
-  }
-}
-
-/**
  * Requests a membership change or a leadership transfer from the leader.
  *
  * @param node This node, a member.
@@ -129,7 +102,7 @@ export async function changeMembers(
  * @param node This node, a member.
  * @param id The member.
  * @param end The deadline for starting the change.
- * @throws {Problem} If some member does not support keys yet, or the member is unreachable.
+ * @throws {Problem} If the member is unreachable.
  */
 export async function rotateMemberKey(
   node: MemberNode,
@@ -147,12 +120,6 @@ async function rotateOwnKey(
   node: MemberNode,
   end: CallDeadline,
 ): Promise<void> {
-  if (!allSupportKeys(node)) {
-    throw new Problem(
-      "conflict",
-      "Members of version 0.1.0 know each other by the cluster's secret: upgrade all nodes first",
-    );
-  }
   const { id } = node.config.node;
   const key = await node.access.keyRing().next(listedKey(node));
   const order = { kind: "rekey", id, key } as const;
@@ -174,8 +141,6 @@ export async function withJoinsBlocked<T>(
   run: () => Promise<T>,
   end: CallDeadline,
 ): Promise<T> {
-  // Until all members have keys, they authenticate with the secret.
-  if (!allHaveKeys(node)) return await run();
   try {
     await proposeSecret(node, "", end);
   } catch (error) {
@@ -210,18 +175,11 @@ async function unblockJoins(node: MemberNode): Promise<void> {
  *
  * @param node This node, a member.
  * @param end The deadline for starting the change.
- * @throws {Problem} If some members still authenticate with the secret.
  */
 export async function rotateClusterSecret(
   node: MemberNode,
   end: CallDeadline,
 ): Promise<void> {
-  if (!allHaveKeys(node)) {
-    throw new Problem(
-      "conflict",
-      "Members of version 0.1.0 know each other by the secret: upgrade all nodes first",
-    );
-  }
   await proposeSecret(node, generateClusterSecret(), end);
   LOG.info("The cluster has a new secret: pgraft ctl secret show prints it");
 }
@@ -233,19 +191,6 @@ async function proposeSecret(
 ): Promise<void> {
   const step = { part: "settings", data: encodeSecret(secret) } as const;
   await proposeStep(createPartProposer(raft), step, end);
-}
-
-function allHaveKeys({ raft }: MemberNode): boolean {
-  const { members } = raft.status().configuration;
-  return members.every(({ key }) => key !== undefined);
-}
-
-/** Whether all members support keys. A member with a key does, even before it has published its protocol version. */
-function allSupportKeys({ machine, raft }: MemberNode): boolean {
-  const { members } = raft.status().configuration;
-  const others = members.filter(({ key }) => key === undefined);
-  return others.length === 0 ||
-    commonProtocol(machine.members(), others) >= KEYS_PROTOCOL;
 }
 
 function listedKey({ raft, config }: MemberNode): string | undefined {

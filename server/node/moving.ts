@@ -7,6 +7,7 @@ import {
 } from "../peers/mod.ts";
 import { NO_CALL_DEADLINE } from "../request/mod.ts";
 import { advertisedRaftAddress, type Node } from "./node.ts";
+import { ownPublicKey } from "./peer_access.ts";
 
 const LOG = logger("node");
 
@@ -48,7 +49,8 @@ export async function announceAddress(node: Node): Promise<void> {
   const address = formatHostPort(advertisedRaftAddress(config));
   const own = raft.status().members.find((member) => member.id === id);
   if (!own || own.address === address) return;
-  const request = { kind: "join", id, incarnation, address } as const;
+  const key = ownPublicKey(node.access);
+  const request = { kind: "join", id, incarnation, address, key } as const;
   const movedLeader = relay.movedTo(raft.leadership().leaderId);
   if (movedLeader === null) {
     await executeOnLeader(relay.http(), raft, id, request, NO_CALL_DEADLINE);

@@ -38,11 +38,11 @@ export async function startNodeRouter(node: Node): Promise<void> {
     state: () => machine.cluster(),
     observations: () => node.ha?.reports.observations() ?? null,
     confirm: (timeoutMs) => raft.read(() => {}, { timeoutMs }),
-    syncWaiters: async (member, pids) => {
+    syncWaiters: async (member) => {
       if (member === config.node.id) return await node.syncWaiters();
       const peer = raft.status().members.find(({ id }) => id === member);
       if (!peer) throw new Error(`Node ${member} is no member`);
-      return await queryPeerSyncWaiters(relay.http(), peer, pids);
+      return await queryPeerSyncWaiters(relay.http(), peer);
     },
     agents: agentQueriesOf(node),
     onReport: () => node.ha?.routerChanged(),

@@ -8,8 +8,8 @@ export interface Founder {
   readonly incarnation: Incarnation;
   /** The `host:port` for the first Raft configuration. */
   readonly address: string;
-  /** Its public key; a node of version 0.1.0 has none. */
-  readonly key?: string;
+  /** Its public key. */
+  readonly key: string;
 }
 
 /** A founding member as a node's configuration names it. */
@@ -18,8 +18,8 @@ export type BootstrapPeer = Pick<Founder, "id" | "address">;
 /** A member's response to a bootstrap query. */
 export interface BootstrapResponse extends NodeIntroduction {
   readonly incarnation: Incarnation;
-  /** Its public key; a node of version 0.1.0 has none. */
-  readonly key?: string;
+  /** Its public key. */
+  readonly key: string;
   /**
    * The bootstrap id that the member agrees to; empty until it knows all incarnations. A bootstrapped member returns
    * the id of its bootstrap.
@@ -55,7 +55,7 @@ export function bootstrapIdOf(
 ): string {
   const sorted = [...founders].sort((a, b) => a.id - b.id);
   const parts = sorted.map(({ id, incarnation, address, key }) =>
-    `${id}:${incarnation}@${address}${key === undefined ? "" : `#${key}`}`
+    `${id}:${incarnation}@${address}#${key}`
   );
   const text = JSON.stringify([clusterId, ...parts]);
   return createHash("sha256").update(text).digest("hex").slice(0, 32);
@@ -101,8 +101,7 @@ function idsOf(members: readonly BootstrapPeer[]): NodeId[] {
 }
 
 /**
- * Lists the founders that have responded. Version 0.1.0 has no member keys, so all keys are omitted if such a node
- * takes part. Members register their keys once all are upgraded.
+ * Lists the founders that have responded.
  *
  * @param own This node.
  * @param others The other founding members.
@@ -118,12 +117,7 @@ export function foundersOf(
     const answer = answers.get(id);
     if (!answer) continue;
     const { incarnation, key } = answer;
-    founders.push({ id, address, incarnation, ...key ? { key } : {} });
+    founders.push({ id, address, incarnation, key });
   }
-  const haveKeys = founders.every(({ key }) => key !== undefined);
-  return founders
-    .map(({ key, ...founder }) =>
-      haveKeys && key !== undefined ? { ...founder, key } : founder
-    )
-    .sort((a, b) => a.id - b.id);
+  return founders.sort((a, b) => a.id - b.id);
 }

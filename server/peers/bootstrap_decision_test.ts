@@ -12,6 +12,7 @@ const founder = (id: number, incarnation = id * 11): Founder => ({
   id,
   incarnation,
   address: `n${id}:7400`,
+  key: `key${id}`,
 });
 const [ONE, TWO, THREE] = [founder(1), founder(2), founder(3)];
 const ALL = [ONE, TWO, THREE];
@@ -19,12 +20,22 @@ const ID = bootstrapIdOf(CLUSTER, ALL);
 
 /** A member whose directory is empty, and what it has agreed to. */
 function empty(of: Founder, foundingId = ID): BootstrapResponse {
-  return { incarnation: of.incarnation, foundingId, founded: null };
+  return {
+    incarnation: of.incarnation,
+    key: of.key,
+    foundingId,
+    founded: null,
+  };
 }
 
 function founded(of: Founder, founders: readonly Founder[]): BootstrapResponse {
   const foundingId = bootstrapIdOf(CLUSTER, founders);
-  return { incarnation: of.incarnation, foundingId, founded: founders };
+  return {
+    incarnation: of.incarnation,
+    key: of.key,
+    foundingId,
+    founded: founders,
+  };
 }
 
 const waitFor = (silent: number[], disagreeing: number[] = []): unknown => ({
@@ -140,6 +151,7 @@ Deno.test("bootstrapIdOf() knows clusters, members, directories and addresses ap
   assertEquals(bootstrapIdOf(CLUSTER, ALL.toReversed()), ID);
   const others = [
     bootstrapIdOf("d", ALL),
+    bootstrapIdOf(CLUSTER, [ONE, TWO, { ...THREE, key: "other" }]),
     bootstrapIdOf(CLUSTER, [ONE, TWO]),
     bootstrapIdOf(CLUSTER, [ONE, TWO, founder(3, 99)]),
     bootstrapIdOf(CLUSTER, [ONE, TWO, { ...THREE, address: "localhost:7400" }]),

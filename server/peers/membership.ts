@@ -1,19 +1,20 @@
 import {
   type KeyPair,
+  type ListedMember,
   type MemberKeys,
   signWith,
 } from "../../raft/http/mod.ts";
-import type { ConfigurationAt, Index, Member, NodeId } from "../../raft/mod.ts";
+import type { ConfigurationAt, Index, NodeId } from "../../raft/mod.ts";
 
 /** A member as its peers know it. */
-export type KnownMember = Pick<
-  Member,
-  "id" | "incarnation" | "address" | "key"
->;
+export interface KnownMember extends ListedMember {
+  readonly id: NodeId;
+  readonly address: string;
+}
 
 /** The members as of one configuration. */
 export interface MemberList {
-  /** The configuration's log index; 0 if a node of version 0.1.0 sent the list. */
+  /** The configuration's log index. */
   readonly index: Index;
   readonly members: readonly KnownMember[];
 }
@@ -61,7 +62,11 @@ export function createMembership(
     roster().members.find((member) => member.id === id) ?? null;
   return {
     follow: ({ index, configuration }) => {
-      own = { index, members: configuration.members };
+      // Raft does not require keys. No signature fits an empty one.
+      const members = configuration.members.map((
+        { id, incarnation, address, key = "" },
+      ) => ({ id, incarnation, address, key }));
+      own = { index, members };
     },
     learn: (told) => {
       if (told.index >= heard.index) heard = told;

@@ -1,6 +1,7 @@
-import { isBlockedPort, parseHostPort } from "../../base/mod.ts";
+import { isPublicKey } from "../../raft/http/mod.ts";
 import type { MemberStatus, RaftServer, RaftStatus } from "../../raft/mod.ts";
 import type { LeaderOperation } from "../api/mod.ts";
+import { addressObjection } from "../join/mod.ts";
 import { type CallDeadline, Problem, requireTimeLeft } from "../request/mod.ts";
 
 /** How long a change of members or leadership may take. */
@@ -12,8 +13,8 @@ export interface JoinRequest {
   readonly id: number;
   readonly incarnation: number;
   readonly address: string;
-  /** Its public key; a node of version 0.1.0 has none. */
-  readonly key?: string;
+  /** Its public key. */
+  readonly key: string;
 }
 
 /** A member's request to replace its public key. */
@@ -76,15 +77,9 @@ function validateRequest(raft: RaftServer, request: MembershipRequest): void {
   switch (request.kind) {
     case "add":
     case "join": {
-      const address = parseHostPort(request.address);
-      if (address !== null && !isBlockedPort(address.port)) return;
-      const why = address === null
-        ? "is no host:port"
-        : "has a port that clients of HTTP refuse; give the node another";
-      throw new Problem(
-        "bad_request",
-        `raft_address: "${request.address}" ${why}`,
-      );
+      const objection = addressObjection(request.address);
+      if (objection !== null) throw new Problem("bad_request", objection);
+      return requirePublicKey(request);
     }
     case "remove":
     case "promote":
@@ -96,10 +91,20 @@ function validateRequest(raft: RaftServer, request: MembershipRequest): void {
         "not_found",
         `Node ${request.id} is no member of the cluster`,
       );
-    case "transfer":
     case "rekey":
+      return requirePublicKey(request);
+    case "transfer":
       return;
   }
+}
+
+/** A member without a key would count for the majority, and could never be heard. */
+function requirePublicKey({ id, key }: Pick<JoinRequest, "id" | "key">): void {
+  if (isPublicKey(key)) return;
+  throw new Problem(
+    "bad_request",
+    `Node ${id} gave no valid public key: check its member_keys.json`,
+  );
 }
 
 /** Adds a joining node. A node that lost its disk replaces its former incarnation, unless that is still alive. */
@@ -114,26 +119,12 @@ async function addJoiningNode(
     if (former.address === request.address) return;
     return await raft.moveMember(request.id, request.address, { timeoutMs });
   }
-  refuseKeyless(status, request);
   const { kind: _, ...member } = request;
   if (former) {
     refuseDuplicateId(status, former, request);
     await raft.removeMember(request.id, { timeoutMs });
   }
   await raft.addMember(member, { timeoutMs });
-}
-
-/** Once all members have keys, no member may authenticate with the secret. */
-function refuseKeyless(
-  { configuration }: RaftStatus,
-  { id, key }: JoinRequest,
-): void {
-  const haveKeys = configuration.members.every((member) => member.key);
-  if (key !== undefined || !haveKeys) return;
-  throw new Problem(
-    "conflict",
-    `Node ${id} runs pgraft 0.1.0, which has no key of its own, as all members have: upgrade node ${id} first`,
-  );
 }
 
 function refuseDuplicateId(

@@ -42,12 +42,9 @@ const LEADER_WAIT_MS = 5000;
 const MEMBERS = "members";
 /** The call that rotates a member's key. */
 const RENEW_KEY = "renew_key";
-/** The call that lists the backends that wait for standbys. pgraft 0.1.0 has only `sync_wait`, for a single pid. */
+/** The call that lists the backends that wait for standbys. */
 const SYNC_WAITERS = "sync_waiters";
-const SYNC_WAIT = "sync_wait";
 const SYNC_WAIT_TIMEOUT_MS = 1000;
-/** The maximum number of single-pid calls per query. The remaining pids count as waiting until the next query. */
-const MAX_SYNC_WAIT_CALLS = 20;
 
 /** The node's functions that serve calls from peers. */
 export interface PeerService {
@@ -72,7 +69,7 @@ interface MembershipCall extends WithDeadline, NodeIntroduction {
   readonly mayForward: boolean;
 }
 
-/** A call that may carry the client's deadline. Version 0.1.0 neither sends nor reads it. */
+/** A call that may carry the client's deadline. */
 interface WithDeadline {
   /** The time left to start the change. Clocks differ between nodes, so this is a duration. */
   readonly leftMs?: number;
@@ -142,10 +139,8 @@ async function serve(
       );
     case SYNC_WAITERS:
       return [...await service.syncWaiters()];
-    case SYNC_WAIT:
-      return (await service.syncWaiters()).has(Number(decodeJson(body)));
     default: {
-      const detail = `There is no call "${name}"; run one version on all nodes`;
+      const detail = `There is no call "${name}"`;
       throw new Problem("not_found", detail);
     }
   }
@@ -171,11 +166,7 @@ async function handleMembershipCall(
   const leads = raft.status().leaderId === service.id;
   if (leads || !mayForward) await executeMembershipRequest(raft, order, end);
   else await executeOnLeader(service.http(), raft, service.id, order, end);
-  const { members } = raft.status().configuration;
-  // Version 0.1.0 reads pairs of id and address.
-  const isOld = order.kind !== "join" || order.key === undefined;
-  if (isOld) return members.map(({ id, address }) => [id, address]);
-  return committedMembers(service.membership);
+  return order.kind === "join" ? committedMembers(service.membership) : null;
 }
 
 function refuseNewcomer(
@@ -310,14 +301,7 @@ export async function requestJoin(
     call,
     signal,
   );
-  if (!Array.isArray(response)) return response as MemberList;
-  // Version 0.1.0 returns pairs without keys. Each member's first message reveals its incarnation.
-  const members = (response as [NodeId, string][]).map(([id, address]) => ({
-    id,
-    address,
-    incarnation: 0,
-  }));
-  return { index: 0, members };
+  return response as MemberList;
 }
 
 /** Fetches the member list from a member. */
@@ -332,29 +316,17 @@ export async function queryMemberList(
   return unwrapRpcResponse(decodeJson(bytes) as RpcResponse) as MemberList;
 }
 
-/** Queries which of these backends of a member wait for synchronous replication. */
+/** Queries which backends of a member wait for synchronous replication. */
 export async function queryPeerSyncWaiters(
   http: HttpTransport,
   { id, address }: { readonly id: NodeId; readonly address: string },
-  pids: readonly number[],
 ): Promise<ReadonlySet<number>> {
-  const call = async (name: string, body: unknown): Promise<unknown> => {
-    const bytes = await http.call({ id, address }, name, encodeJson(body), {
-      timeoutMs: SYNC_WAIT_TIMEOUT_MS,
-    });
-    return unwrapRpcResponse(decodeJson(bytes) as RpcResponse);
-  };
-  try {
-    return new Set(await call(SYNC_WAITERS, {}) as number[]);
-  } catch (error) {
-    if (!(error instanceof Problem && error.code === "not_found")) throw error;
-  }
-  // Call sequentially, so that the old peer gets no burst of concurrent calls.
-  const waiters = new Set(pids);
-  for (const pid of pids.slice(0, MAX_SYNC_WAIT_CALLS)) {
-    if (await call(SYNC_WAIT, pid) !== true) waiters.delete(pid);
-  }
-  return waiters;
+  const bytes = await http.call({ id, address }, SYNC_WAITERS, encodeJson({}), {
+    timeoutMs: SYNC_WAIT_TIMEOUT_MS,
+  });
+  return new Set(
+    unwrapRpcResponse(decodeJson(bytes) as RpcResponse) as number[],
+  );
 }
 
 /** Requests a key rotation from a member, within the deadline. */

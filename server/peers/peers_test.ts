@@ -1,4 +1,4 @@
-import { assertEquals } from "@std/assert";
+import { assertEquals, assertRejects } from "@std/assert";
 import { pause, present, systemClock } from "../../base/mod.ts";
 import type { HttpTransport } from "../../raft/http/mod.ts";
 import { createMemoryLogStore, type RaftLogStore } from "../../raft/mod.ts";
@@ -7,7 +7,7 @@ import {
   groupNode,
   withGroup,
 } from "../../tests/kits/raft/server/group_kit.ts";
-import { NO_CALL_DEADLINE } from "../request/mod.ts";
+import { NO_CALL_DEADLINE, Problem } from "../request/mod.ts";
 import {
   executeMembershipRequest,
   type MembershipRequest,
@@ -56,3 +56,21 @@ Deno.test("executeOnLeader() removes the leader, although the successor is slow 
       [1, 2, 3].filter((one) => one !== id),
     );
   }));
+
+Deno.test("a node without a key cannot join", () =>
+  withGroup(
+    { size: 1, storeOf: () => createMemoryLogStore() },
+    async (group) => {
+      const { server } = await groupLeader(group);
+      const join = { kind: "join", id: 2, incarnation: 3, address: "a:7400" };
+      for (const key of [undefined, "", 7]) {
+        const request = { ...join, key } as MembershipRequest;
+        await assertRejects(
+          () => executeMembershipRequest(server, request, NO_CALL_DEADLINE),
+          Problem,
+          "no valid public key",
+        );
+      }
+      assertEquals(server.status().members.length, 1);
+    },
+  ));

@@ -22,7 +22,6 @@ export interface CancelGateOptions {
   /** Returns the backends of a primary that wait for synchronous replication. */
   syncWaiters(
     member: MemberId,
-    pids: readonly number[],
   ): Promise<ReadonlySet<number>>;
   /** Receives the verdict on a request. */
   settle(request: HeldCancel, verdict: CancelVerdict): void;
@@ -97,8 +96,7 @@ async function checkHeldCancels(
   // Only one epoch is open, so all requests target the same primary.
   const [first] = asked;
   if (!first) return;
-  const pids = asked.map(({ pid }) => pid);
-  const waiters = await syncWaiters(first.member, pids).catch(() => null);
+  const waiters = await syncWaiters(first.member).catch(() => null);
   for (const request of asked) {
     if (waiters === null || waiters.has(request.pid)) held.set(request, true);
     else end(request, held.get(request) ? "after_wait" : "at_once");

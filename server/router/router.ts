@@ -52,10 +52,9 @@ export interface RouterDependencies {
   observations(): Observations | null;
   /** Resolves once everything that was committed before the call is applied here. */
   confirm(timeoutMs: number): Promise<void>;
-  /** Returns which of these backends of a member wait for synchronous replication. */
+  /** Returns which backends of a member wait for synchronous replication. */
   syncWaiters(
     member: MemberId,
-    pids: readonly number[],
   ): Promise<ReadonlySet<number>>;
   readonly agents: AgentQueries;
   /** Called when {@linkcode Router.report} has changed. */

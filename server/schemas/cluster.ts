@@ -159,8 +159,8 @@ export const NODE_RESPONSE = responseSchema("The member", {
   api: v.string(),
   version: v.string(),
   protocol: described(
-    v.optional(UINT),
-    "The newest version of the replicated state that the node understands",
+    v.nullable(UINT),
+    "The protocol that the node speaks; null until it has said so",
   ),
   leader: v.boolean(),
   match_index: v.nullable(UINT),

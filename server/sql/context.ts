@@ -12,8 +12,8 @@ import type { BridgeArgument } from "./statement.ts";
 export interface JoinerIdentity {
   /** The identity of its data directory. */
   readonly incarnation: number;
-  /** Its public key; a node of version 0.1.0 has none. */
-  readonly key?: string;
+  /** Its public key. */
+  readonly key: string;
 }
 
 /** A line of the agent's log. */

@@ -17,8 +17,6 @@ export type JoinTokenResult =
   | { readonly kind: "admitted" | "used"; readonly nodeId: number }
   | { readonly kind: "full" };
 
-/** The first protocol version with join tokens. */
-export const JOINS_PROTOCOL = 3;
 const MAX_NODE_ID = 1000;
 
 /** Uses a token up, and gives its node the lowest ID that no node has had. */

@@ -9,12 +9,8 @@ export interface MemberInfo {
   /** `witness`: without PostgreSQL. */
   readonly kind: "data" | "witness";
   readonly version: string;
-  /**
-   * The newest {@linkcode CLUSTER_PROTOCOL} that the node supports.
-   *
-   * @default {1}
-   */
-  readonly protocol?: number;
+  /** The protocol that the node speaks. */
+  readonly protocol: number;
 }
 
 /** The registered members, by ID. Part of the replicated state. */

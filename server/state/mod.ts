@@ -20,7 +20,6 @@ export {
   MAX_IDEMPOTENCY_KEYS,
 } from "./idempotency.ts";
 export {
-  JOINS_PROTOCOL,
   type JoinTokenResult,
   type UsedJoinToken,
   type UseJoinToken,
@@ -40,7 +39,6 @@ export {
   proposeStep,
   throwIfCancelled,
 } from "./propose_change.ts";
-export { CLUSTER_PROTOCOL, commonProtocol } from "./protocol.ts";
 export {
   encodeRaftTiming,
   type RaftTimingChange,
@@ -54,7 +52,6 @@ export {
   encodeTokenCommand,
   findToken,
   isTokenName,
-  mayChangeTokens,
   type NamedToken,
   type TokenCommand,
   type TokenResult,

@@ -25,11 +25,7 @@ import type {
   SnapshotRestore,
   Term,
 } from "../../raft/mod.ts";
-import {
-  type ClusterSecret,
-  decodeSecret,
-  encodeSecret,
-} from "./cluster_secret.ts";
+import { type ClusterSecret, decodeSecret } from "./cluster_secret.ts";
 import {
   decodePartOperation,
   type IdempotencyKey,
@@ -125,14 +121,11 @@ const SECTIONS = {
   logTerms: 5,
   settings: 6,
   sql: 7,
-  /** Version 0.1.0 does not know this section, so it is written only if tokens exist. */
   tokens: 8,
-  /** Likewise written only once a join token was used. */
   joins: 9,
-  /** Likewise written only once there is a job. */
   schedule: 10,
-  /** Likewise written only once a member has a backup target or an `archive_command`. */
   archive: 11,
+  secret: 12,
 } as const;
 
 function emptyParts(): Omit<NodeMachineState, "kv" | "log"> {
@@ -319,24 +312,19 @@ function createSnapshot(
     [SECTIONS.once, snapshotIdempotencyTable(state.once)],
     [SECTIONS.cluster, [encodeState(state.cluster)]],
     [SECTIONS.logTerms, [encodeJson(state.logTerms)]],
-    [SECTIONS.settings, settingsPieces(state)],
+    [SECTIONS.settings, [encodeJson(state.settings)]],
+    [SECTIONS.secret, [encodeJson(state.secret)]],
     [SECTIONS.sql, state.sql.operations.map(encodeJson)],
     [SECTIONS.tokens, [...state.tokens.values()].map(encodeJson)],
     [SECTIONS.joins, state.joins.map(encodeJson)],
     [SECTIONS.schedule, state.schedule.map(encodeJson)],
     [
       SECTIONS.archive,
-      state.archive === NO_ARCHIVE ? [] : [encodeJson(state.archive)],
+      [encodeJson(state.archive)],
     ],
     [SECTIONS.kv, state.kv.createSnapshot(index)],
     [SECTIONS.log, state.log.createSnapshot(index)],
   ]);
-}
-
-/** Version 0.1.0 keeps only the last piece, so the secret goes first. */
-function settingsPieces({ settings, secret }: NodeMachineState): Uint8Array[] {
-  const pieces = [encodeJson(settings)];
-  return secret === null ? pieces : [encodeSecret(secret), ...pieces];
 }
 
 function joinSections(
@@ -399,8 +387,10 @@ function restore(state: NodeMachineState, index: Index): SnapshotRestore {
           next.logTerms = decodeJson(piece);
           return;
         case SECTIONS.settings:
-          if (decodeSecret(piece) === null) next.settings = decodeJson(piece);
-          else next.secret = decodeSecret(piece);
+          next.settings = decodeJson(piece);
+          return;
+        case SECTIONS.secret:
+          next.secret = decodeJson(piece);
           return;
         case SECTIONS.sql:
           return void operations.push(decodeJson(piece));

@@ -33,6 +33,7 @@ const INFO: MemberInfo = {
   api: "10.0.0.2:8008",
   kind: "witness",
   version: "1.2.3",
+  protocol: 1,
 };
 
 const REGISTER: ClusterCommand = {
@@ -241,14 +242,12 @@ Deno.test("a restore replaces what was there, once it is done", () => {
   assertEquals(contentOf(target), contentOf(source));
 });
 
-Deno.test("a snapshot without tokens is that of 0.1.0, and restores to none", () => {
+Deno.test("a snapshot without tokens restores to none", () => {
   const source = createNodeMachine();
   const apply = applierOf(source);
   apply("tokens", tokenOf("a"));
   apply("tokens", encodeTokenCommand({ type: "revoke", name: "a" }));
   const pieces = [...source.createSnapshot(2)];
-  // 0.1.0 knows the sections up to that of SQL.
-  assert(pieces.every(([section = 0xff]) => section <= 7));
 
   const target = createNodeMachine();
   applierOf(target)("tokens", tokenOf("old"));
@@ -276,28 +275,21 @@ Deno.test("isSameMemberInfo() notices a change of every field", () => {
     { api: "b:1" },
     { kind: "data" },
     { version: "2" },
+    { protocol: 2 },
   ];
   for (const change of changes) {
     assert(!isSameMemberInfo(INFO, { ...INFO, ...change }));
   }
 });
 
-Deno.test("a snapshot has the archive's section only once that is used, so older nodes can read it", () => {
+Deno.test("a snapshot carries the archive", () => {
   const [machine, copy] = [createNodeMachine(), createNodeMachine()];
-  const hasSectionAfter = (command: ArchiveCommand): boolean => {
-    applierOf(machine)(
-      "archive",
-      new TextEncoder().encode(JSON.stringify(command)),
-    );
-    const index = machine.getLastAppliedIndex();
-    const pieces = [...machine.createSnapshot(index)];
-    const restore = copy.restoreFromSnapshot(index);
-    for (const piece of pieces) restore.piece(piece);
-    restore.done();
-    return pieces.some(([section]) => section === 11);
-  };
   const report = usableTarget();
-  assertEquals(hasSectionAfter({ type: "end", epoch: 7 }), false);
-  assertEquals(hasSectionAfter({ type: "target", member: 2, report }), true);
+  const command: ArchiveCommand = { type: "target", member: 2, report };
+  const data = new TextEncoder().encode(JSON.stringify(command));
+  applierOf(machine)("archive", data);
+  const restore = copy.restoreFromSnapshot(1);
+  for (const piece of machine.createSnapshot(1)) restore.piece(piece);
+  restore.done();
   assertEquals(copy.archive(), { ...NO_ARCHIVE, targets: { 2: report } });
 });

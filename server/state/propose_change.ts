@@ -29,7 +29,7 @@ export function createPartProposer(
   };
 }
 
-/** An operation without effect, also on members of version 0.1.0. */
+/** An operation without effect. */
 const NO_OP: Pick<PartOperation, "part" | "data"> = {
   part: "kv",
   data: encodeKvOperation({

@@ -67,8 +67,6 @@ export type ScheduleResult =
   | { readonly kind: "done"; readonly job: ScheduledJob }
   | { readonly kind: "conflict" | "not_found"; readonly why: string };
 
-/** The first protocol version with the schedule, and with members that an operator has stopped. */
-export const SCHEDULE_PROTOCOL = 3;
 const MAX_ACTIVE_JOBS = 20;
 const MAX_ENDED_JOBS = 20;
 

@@ -32,9 +32,6 @@ export const NO_TOKENS: TokenTable = new Map();
 /** The maximum number of tokens. A full table evicts an expired one. */
 export const MAX_TOKENS = 1000;
 
-/** The first protocol version with named tokens. */
-const TOKENS_PROTOCOL = 2;
-
 /**
  * Whether a text is a valid token name. Underscores are excluded, so no name collides with that of a file token
  * (`token_file`).
@@ -43,17 +40,6 @@ const TOKENS_PROTOCOL = 2;
  */
 export function isTokenName(name: string): boolean {
   return /^[A-Za-z0-9][A-Za-z0-9.-]{0,62}$/.test(name);
-}
-
-/**
- * Whether token commands may be proposed. They would stop members that do not support them. If tokens already exist,
- * all members must support them anyway.
- *
- * @param table The tokens.
- * @param protocol The protocol version that all members support.
- */
-export function mayChangeTokens(table: TokenTable, protocol: number): boolean {
-  return table.size > 0 || protocol >= TOKENS_PROTOCOL;
 }
 
 /**

@@ -5,7 +5,6 @@ import {
   findToken,
   isTokenName,
   MAX_TOKENS,
-  mayChangeTokens,
   type NamedToken,
   NO_TOKENS,
   type TokenCommand,
@@ -119,10 +118,4 @@ Deno.test("isTokenName() takes plain names that no file's token has", () => {
   }
   const wrong = ["", "-a", "token_file", "a b", "a\n", "ä", "x".repeat(64)];
   for (const name of wrong) assertEquals(isTokenName(name), false, name);
-});
-
-Deno.test("mayChangeTokens() waits for members of 0.1.0, unless there are tokens already", () => {
-  assertEquals(mayChangeTokens(NO_TOKENS, 1), false);
-  assertEquals(mayChangeTokens(NO_TOKENS, 2), true);
-  assertEquals(mayChangeTokens(run([create("a")]).table, 1), true);
 });

@@ -166,12 +166,14 @@ function body(random: Random, target: string): Bytes {
     return oneIn(random, 2) ? mutate(random, content) : content;
   }
   if (!target.startsWith(CALL_PATH)) return new Uint8Array();
+  const key = "k".repeat(43);
   const order = draw(random, [
-    { kind: "join", id: 2, incarnation: 3, address: "127.0.0.1:9" },
+    { kind: "join", id: 2, incarnation: 3, key, address: "127.0.0.1:9" },
     {
       kind: "add",
       id: 2,
       incarnation: 3,
+      key,
       address: "a:1",
       role: "voter",
       expectedIndex: null,
@@ -192,7 +194,7 @@ const TARGETS = [
   `${STREAM_PATH}bulk`,
   `${CALL_PATH}order`,
   `${CALL_PATH}founding`,
-  `${CALL_PATH}sync_wait`,
+  `${CALL_PATH}sync_waiters`,
   `${DOWNLOAD_PATH}backup`,
   CHALLENGE_PATH,
 ];

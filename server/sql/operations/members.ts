@@ -106,7 +106,7 @@ async function add(
     kind: "add",
     id,
     incarnation,
-    ...key === undefined ? {} : { key },
+    key,
     address,
     role: "voter",
     expectedIndex: null,

@@ -84,6 +84,7 @@ const SEEN: Observations = new Map([[1, {
     },
     following: null,
     needsClone: false,
+    readyForSwitchover: 0,
     trouble: null,
     config: { version: 0, pendingRestart: [], fault: null },
   },

@@ -2,6 +2,7 @@ import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
 import { createFileLogStore } from "../../../raft/file/mod.ts";
+import { markDirectory } from "../../../server/node/mod.ts";
 import {
   type ClusterNode,
   giveToNodes,
@@ -25,6 +26,7 @@ function followersOf(
 
 /** What a member leaves that heard a leader's term, and ended before it heard of any member. */
 async function leaveTermOnly(directory: string, id: number): Promise<void> {
+  await markDirectory(directory);
   const store = createFileLogStore(join(directory, "raft"));
   await store.open({
     clusterId: CLUSTER_ID,
@@ -47,15 +49,16 @@ Deno.test("a node that was killed after it was let in, before it heard of any me
     await fourth.kill();
     await Deno.remove(fourth.directory, { recursive: true }).catch(() => {});
     await leaveTermOnly(fourth.directory, 4);
+    // Its door is down, so it hears of no member.
+    fourth.restart();
+    await until(async () => {
+      const member = { id: 4, raft_address: fourth.raft };
+      await leader.client.request("POST", "/v1/nodes", member);
+      return (await getMembers(leader)).some(({ id }) => id === 4) || null;
+    }, { what: "node 4 is added" });
+    await fourth.kill();
     door.restart();
     await door.ready();
-    okValue(
-      await leader.client.request("POST", "/v1/nodes", {
-        id: 4,
-        incarnation: INCARNATION,
-        raft_address: fourth.raft,
-      }),
-    );
 
     fourth.restart();
     await fourth.ready();

@@ -1,5 +1,6 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
+import { WIRE_VERSION } from "../../../raft/http/mod.ts";
 import { type ClusterNode, withCluster } from "../../kits/nodes/mod.ts";
 import { getMembers, okValue } from "../../kits/nodes/node_kit.ts";
 
@@ -8,6 +9,7 @@ const CLAIM: Readonly<Record<string, string>> = {
   "raft-cluster": "pgraft_cluster",
   "raft-from": "9",
   "raft-incarnation": "1",
+  "raft-version": String(WIRE_VERSION),
   "raft-boot": "0".repeat(32),
   "raft-to": "1",
   "raft-nonce": "0".repeat(32),

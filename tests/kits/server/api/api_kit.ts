@@ -1,7 +1,13 @@
+import {
+  createHttpTransport,
+  createKeyPair,
+} from "../../../../raft/http/mod.ts";
+import { encodeJson, runRpcHandler } from "../../../../server/peers/rpc.ts";
 import { freePort } from "../../base/ports.ts";
 import {
   formatConfigProblem,
   loadConfiguration,
+  type NodeConfig,
 } from "../../../../server/config/mod.ts";
 import { startNode } from "../../../../server/node/mod.ts";
 
@@ -30,6 +36,8 @@ export interface ApiTestNode {
     body?: unknown,
     headers?: Record<string, string>,
   ): Promise<ApiTestResponse>;
+  /** Starts a node that only says who it is, until the test ends. Returns its address. */
+  newcomer(id: number): Promise<string>;
 }
 
 /** The admin token. */
@@ -74,6 +82,7 @@ export async function withNode(
     }
     const running = await startNode(loaded.config, "1.2.3");
     const client = Deno.createHttpClient({});
+    await using newcomers = new AsyncDisposableStack();
     const node: ApiTestNode = {
       api,
       socket: loaded.config.api.socket,
@@ -83,6 +92,7 @@ export async function withNode(
         return fetch(`http://${api}${path}`, { ...init, headers });
       },
       ask: (...request) => ask(client, api, ...request),
+      newcomer: (id) => startNewcomer(loaded.config, id, newcomers),
     };
     try {
       await untilReady(node);
@@ -94,6 +104,32 @@ export async function withNode(
   } finally {
     await Deno.remove(directory, { recursive: true });
   }
+}
+
+async function startNewcomer(
+  { cluster, node }: NodeConfig,
+  id: number,
+  stack: AsyncDisposableStack,
+): Promise<string> {
+  const port = freePort();
+  const identity = { incarnation: port, key: createKeyPair().publicKey };
+  const secret = await Deno.readTextFile(`${node.dataDir}/secret`);
+  const transport = createHttpTransport({
+    nodeId: id,
+    incarnation: identity.incarnation,
+    clusterId: cluster.name,
+    secret: new TextEncoder().encode(secret.trim()),
+    listen: { host: "127.0.0.1", port },
+    onCall: async () =>
+      encodeJson(await runRpcHandler(() => Promise.resolve(identity))),
+  });
+  await transport.start({
+    message: () => {},
+    gone: () => {},
+    present: () => {},
+  });
+  stack.defer(() => transport.stop());
+  return `127.0.0.1:${port}`;
 }
 
 async function untilReady({ ask }: ApiTestNode): Promise<void> {

@@ -144,6 +144,9 @@ export const HEALTHY_CLUSTER: FakeClusterView = {
   waits: false,
 };
 
+/** More process IDs than a test has sessions. */
+const ALL_BACKENDS: ReadonlySet<number> = new Set(Array(10_000).keys());
+
 /** The settings of a router that runs without a node. */
 export const TEST_ROUTER_SETTINGS: NodeConfig["router"] = {
   readWrite: { host: HOST, port: 0 },
@@ -215,9 +218,9 @@ export async function openRouterFixture(
         ? Promise.resolve()
         : Promise.reject(new Error());
     },
-    syncWaiters: (_member, pids) => {
+    syncWaiters: () => {
       now.questions += 1;
-      return Promise.resolve(new Set(now.known.waits ? pids : []));
+      return Promise.resolve(now.known.waits ? ALL_BACKENDS : new Set());
     },
   });
   if (!router) throw new Error("No port is set");
