@@ -19,6 +19,7 @@ export type { PeerDownloadOptions } from "./download.ts";
 export type { CallHandler, CallingNode, DownloadHandler } from "./handler.ts";
 export {
   createKeyPair,
+  isPublicKey,
   type KeyPair,
   type ListedMember,
   MAX_KEY_PAIRS,
@@ -37,6 +38,7 @@ export {
   type HandshakeRefusal,
   HandshakeRefusedError,
   isStreamPath,
+  WIRE_VERSION,
 } from "./peer_protocol.ts";
 export type { PeerStats } from "./peer_stats.ts";
 export {
