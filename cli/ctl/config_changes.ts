@@ -30,7 +30,7 @@ export const HIDDEN_VALUE = "(only administrators see it)";
 /** Lists the cluster settings, then PostgreSQL's parameters. Old versions have no cluster settings. */
 export function settingsAt(config: ConfigJson): [string, string][] {
   return [
-    config.cluster ?? {},
+    config.cluster,
     config.parameters,
     hbaAsSettings(config.hba ?? []),
   ].flatMap((some) => Object.entries(some)).map((

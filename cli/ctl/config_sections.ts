@@ -32,7 +32,7 @@ function formatSection(
 /** Formats the cluster's configuration as sections of pgraft.conf. */
 export function formatConfigSections(config: ConfigJson): string {
   return [
-    ...formatSection(CLUSTER, Object.entries(config.cluster ?? {})),
+    ...formatSection(CLUSTER, Object.entries(config.cluster)),
     ...formatSection(PARAMETERS, Object.entries(config.parameters)),
     ...formatSection(
       HBA,

@@ -27,7 +27,7 @@ const NODE = fakeRoutes({
     ...CONFIG,
     parameters: { work_mem: "4MB" },
     // As of before it was kept.
-    cluster: null,
+    cluster: {},
   },
   "GET /v1/config/history": {
     versions: [{ ...CONFIG, changes: CHANGES }],

@@ -10,7 +10,7 @@ import {
   setMustClone,
   startJob,
 } from "./job_runner.ts";
-import { loginOf } from "./login.ts";
+import { loginOf } from "./password_file.ts";
 import { forgetServer } from "./stop_server.ts";
 
 /** How long a rewind may take. */

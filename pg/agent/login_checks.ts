@@ -31,10 +31,10 @@ export function createLoginCheckPart(): WithLoginCheck["loginCheck"] {
   };
 }
 
-/** Returns the pg_hba rules of the cluster, or those of this node's file while the cluster has none. */
+/** Returns the pg_hba rules of the cluster, or those of this node's file before the cluster is founded. */
 export function wantedHbaRules({ options }: WithLoginCheck): HbaRuleSet {
   const config = newestConfig(options.ports.state());
-  return config?.hba
+  return config
     ? { version: config.version, rules: config.hba }
     : { version: 0, rules: options.hba };
 }

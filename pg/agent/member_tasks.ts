@@ -66,10 +66,6 @@ async function begin(
       agent.waker.wake();
       return null;
     case "password":
-      if (!options.ports.supportsMemberRoles()) {
-        const why = "Members share a password until the last one is upgraded";
-        return { done: false, why };
-      }
       requestPasswordRotation(agent);
       return null;
   }

@@ -99,8 +99,7 @@ function viewOf(
     slots: agent.postgres.slots,
     idleSlots: agent.postgres.idleSlots,
     logins: agent.postgres.logins,
-    isShutOut: state.replicationPassword === null &&
-      !options.ports.isAdmitted(agent.password.current.verifier),
+    isShutOut: !options.ports.isAdmitted(agent.password.current.verifier),
     checkpointEpoch: agent.checkpoints.epoch,
     checkpointed: agent.checkpoints.doneSwitchover,
     checkpointingFor: agent.checkpoints.runningSwitchover,

@@ -1,6 +1,7 @@
 import { join } from "node:path";
 import { readTextFileIfExists, writePrivateFile } from "../../base/mod.ts";
-import { createScramVerifier } from "../instance/mod.ts";
+import { roleName } from "../cluster/mod.ts";
+import { createScramVerifier, type ReplicationLogin } from "../instance/mod.ts";
 import type { AgentContext } from "./agent_context.ts";
 
 const FILE = "replication.json";
@@ -26,6 +27,14 @@ export function createPasswordPart(
   current: MemberPassword,
 ): WithPassword["password"] {
   return { current, mustRotate: false };
+}
+
+/** The login for streaming, cloning and rewinding. */
+export function loginOf({ options, password }: WithPassword): ReplicationLogin {
+  return {
+    replicationUser: roleName(options.id),
+    replicationPassword: password.current.password,
+  };
 }
 
 /** Generates a password. It takes effect once it is saved and registered. */

@@ -40,8 +40,6 @@ export interface AgentPorts {
   sourceOf(id: MemberId, epoch: Epoch): SourceView;
   /** Whether the primary reports that it accepts this verifier's password. */
   isAdmitted(verifier: string): boolean;
-  /** Whether all members support per-member roles. No command may use them before that. */
-  supportsMemberRoles(): boolean;
   /** Whether the routers hold the sessions that the planned stop would end, or have had their time. */
   areSessionsHeld(waitedMs: number): boolean;
   /** Whether this node was removed from the cluster. */

@@ -111,13 +111,13 @@ export async function applySlots(
 /** Enables the members' replication roles and disconnects unwanted ones. */
 export async function setLogins(
   agent: AgentState,
-  { members, isShared }: Extract<AgentStep, { kind: "set_logins" }>,
+  { members }: Extract<AgentStep, { kind: "set_logins" }>,
 ): Promise<void> {
   // pg_hba.conf must admit the roles before the report says so.
   await reconcileLogin(agent);
   const { instance, log } = agent.options;
   const posing = await instance.setReplicationRoles(
-    { members, isShared },
+    members,
     { timeoutMs: LOGINS_TIMEOUT_MS },
   );
   for (const role of posing) {

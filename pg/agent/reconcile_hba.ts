@@ -1,12 +1,11 @@
 import { messageOf } from "../../base/mod.ts";
-import { clusterSettings, newestConfig } from "../cluster/mod.ts";
 import type { HbaRuleSet, RulesFault } from "../instance/mod.ts";
 import type { WithJobs } from "./job_runner.ts";
 import { isServerUp } from "./latest_view.ts";
 import { checkClientLogins, wantedHbaRules } from "./login_checks.ts";
 import { updateServerFiles, type WithFiles } from "./server_files.ts";
 
-/** The delay before the rules are checked or proposed again after an attempt that failed. */
+/** The delay before the rules are checked again after an attempt that failed. */
 const RETRY_MS = 2000;
 /** The interval between checks of refused rules. The operator may have corrected a file that they name. */
 const RECHECK_MS = 5000;
@@ -83,18 +82,14 @@ function nextTask(
     hba,
     observed: { view },
     jobs: { running: job },
-    options: { clock, ports },
+    options: { clock },
   } = agent;
   if (view?.data.kind !== "present" || job !== null) return null;
   const nowMs = clock.nowMs();
-  const mayTry = nowMs >= hba.retryAtMs;
   const { version } = wantedHbaRules(agent);
   const isDue = version !== hba.checkedVersion || nowMs >= hba.recheckAtMs;
-  if (mayTry && isDue) return checkWantedRules;
+  if (isDue && nowMs >= hba.retryAtMs) return checkWantedRules;
   if (!isOpen(agent)) return null;
-  const mustSeed = version === 0 && view.server.kind === "primary" &&
-    ports.supportsMemberRoles();
-  if (mayTry && mustSeed) return seedClusterRules;
   return nowMs >= agent.loginCheck.dueAtMs ? checkLogins : null;
 }
 
@@ -130,26 +125,6 @@ async function checkWantedRules(agent: WithHba): Promise<void> {
     "error",
     `${fault.why}. ${effect}: correct the rule with pgraft ctl config set`,
   );
-}
-
-/** A cluster of pgraft 0.1.0 has no rules of its own. It takes the primary's once all members are upgraded. */
-async function seedClusterRules(
-  { hba, options }: WithHba,
-): Promise<void> {
-  const { ports, id, clock } = options;
-  hba.retryAtMs = clock.nowMs() + RETRY_MS;
-  const config = newestConfig(ports.state());
-  if (config === null) return;
-  await ports.propose({
-    type: "configure",
-    after: config.version,
-    parameters: config.parameters,
-    cluster: clusterSettings(ports.state()),
-    hba: hba.inForce?.rules ?? options.hba,
-    author: `node ${id}`,
-    comment: "The primary's pg_hba rules at the end of the upgrade",
-    atMs: ports.wallMs(),
-  });
 }
 
 /** Returns what is wrong with this node's pg_hba rules, or null. */

@@ -24,24 +24,19 @@ async function registerOnce(agent: AgentState): Promise<void> {
   const { id, address, version, mode, ports } = agent.options;
   const known = ports.state().members.get(id);
   const { host, port } = address;
-  const verifier = ports.supportsMemberRoles()
-    ? agent.password.current.verifier
-    : undefined;
+  const { verifier } = agent.password.current;
   const isKnown = known?.host === host && known.port === port &&
     known.version === version &&
-    (verifier === undefined || known.verifier === verifier);
+    known.verifier === verifier;
   const command = { type: "register", id, host, port, version, mode } as const;
-  if (verifier !== undefined && agent.password.mustRotate) {
+  if (agent.password.mustRotate) {
     await rotatePassword(
       agent,
       (verifier) => ports.propose({ ...command, verifier }),
     );
     agent.waker.wake();
   } else if (!isKnown) {
-    await ports.propose({
-      ...command,
-      ...verifier === undefined ? {} : { verifier },
-    });
+    await ports.propose({ ...command, verifier });
   } else if (known.away && !agent.stopping.signal.aborted) {
     await reportAgentStopped(agent, false);
   }

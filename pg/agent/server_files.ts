@@ -7,13 +7,12 @@ import {
 import type { Drift } from "../instance/mod.ts";
 import type { RenderedState } from "../policy/mod.ts";
 import { isServerUp } from "./latest_view.ts";
-import { loginOf } from "./login.ts";
 import {
   resetLoginCheck,
   wantedHbaRules,
   type WithLoginCheck,
 } from "./login_checks.ts";
-import type { WithPassword } from "./password_file.ts";
+import { loginOf, type WithPassword } from "./password_file.ts";
 import { saveServerFiles, type ServerFiles } from "./server_files_store.ts";
 
 /** How long an owned setting may differ after the files were written; a reload takes a moment. */
@@ -46,13 +45,18 @@ export function createFilesPart(
   found: ServerFiles | null,
   nowMs: number,
 ): WithFiles["files"] {
-  // Files written by an earlier version admit and use another replication role.
+  // The previous agent may have exited between a change of password and writing the files.
   const password = found ? "" : null;
   // The previous agent may have exited before the reload, or before all sessions had ended.
   const hba = found?.hba === "closed" ? "closing" : null;
   return {
     written: found ??
-      { upstream: null, names: PLACEHOLDER_LIST, hba: "closed" },
+      {
+        upstream: null,
+        names: PLACEHOLDER_LIST,
+        hba: "closed",
+        slots: NO_SLOT_SETTINGS,
+      },
     writtenAtMs: nowMs,
     password,
     rendered: { hba, rule: null, upstream: null },
@@ -71,7 +75,7 @@ export async function updateServerFiles(
 ): Promise<boolean> {
   const { instance } = agent.options;
   const former = agent.files.written;
-  const slots = change.slots ?? former.slots ?? NO_SLOT_SETTINGS;
+  const slots = change.slots ?? former.slots;
   const files = {
     upstream: change.upstream === undefined ? former.upstream : change.upstream,
     names: change.names ?? former.names,

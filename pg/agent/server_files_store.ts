@@ -9,8 +9,7 @@ export interface ServerFiles {
   readonly upstream: UpstreamConnection | null;
   readonly names: string;
   readonly hba: "closed" | "open";
-  /** Absent in the file of an earlier version. */
-  readonly slots?: SlotSettings;
+  readonly slots: SlotSettings;
 }
 
 /**

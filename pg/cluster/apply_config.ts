@@ -1,18 +1,6 @@
 import type { ConfigureCommand } from "./commands.ts";
 import type { Transition } from "./transition.ts";
-import {
-  type ClusterSettings,
-  type ClusterState,
-  type ConfigVersion,
-  MAX_CONFIGS,
-} from "./types.ts";
-
-/** Returns the cluster-wide settings. */
-export function clusterSettings(
-  { mode, maximumLagBytes }: ClusterState,
-): ClusterSettings {
-  return { synchronousMode: mode, maximumLagBytes };
-}
+import { type ClusterState, type ConfigVersion, MAX_CONFIGS } from "./types.ts";
 
 /** The current configuration; null before bootstrap. */
 export function newestConfig({ configs }: ClusterState): ConfigVersion | null {
@@ -29,8 +17,7 @@ export function applyConfigure(
   if (newest.version !== after) {
     return `The configuration has version ${newest.version} by now, not ${after}`;
   }
-  const known = { ...cluster && { cluster }, ...hba && { hba } };
-  return addConfig(state, { parameters, ...known, author, comment, atMs });
+  return addConfig(state, { parameters, cluster, hba, author, comment, atMs });
 }
 
 /** Adds a version and keeps only the newest `MAX_CONFIGS`. */
@@ -42,9 +29,7 @@ export function addConfig(
   const configs = [...state.configs, { version, ...config }].slice(
     -MAX_CONFIGS,
   );
-  const { cluster } = config;
-  if (!cluster) return { ...state, configs };
-  const { synchronousMode, maximumLagBytes } = cluster;
+  const { synchronousMode, maximumLagBytes } = config.cluster;
   return {
     ...state,
     configs,

@@ -10,7 +10,6 @@ import {
   applyRefused,
 } from "../../tests/kits/pg/cluster/state_kit.ts";
 import { newestConfig } from "./apply_config.ts";
-import { decodeState } from "./codec.ts";
 import { EMPTY_STATE, MAX_CONFIGS } from "./types.ts";
 
 Deno.test("the configuration changes from the version it was decided on, and from no other", () => {
@@ -24,6 +23,8 @@ Deno.test("the configuration changes from the version it was decided on, and fro
   assertEquals(newestConfig(changed), {
     version: 2,
     parameters: { work_mem: "2MB" },
+    cluster: { synchronousMode: "quorum", maximumLagBytes: 1000 },
+    hba: [],
     author: "ann",
     comment: "",
     atMs: 1,
@@ -49,31 +50,13 @@ Deno.test("a version says what counts for the cluster, and what it says is in fo
     after: 1,
     parameters: {},
     cluster,
+    hba: [],
     author: "ann",
     comment: "",
     atMs: 1,
   });
   assertEquals([changed.mode, changed.maximumLagBytes], ["off", 900]);
   assertEquals(newestConfig(changed)?.cluster, cluster);
-});
-
-Deno.test("entries and snapshots from before the cluster's settings had versions come to what they did", () => {
-  const founded = foundedState();
-  assertEquals(newestConfig(founded)?.cluster, undefined);
-  const changed = applyAccepted(
-    founded,
-    { type: "mode", mode: "strict" },
-    configureCommand(1, "2MB"),
-  );
-  assertEquals([changed.mode, changed.maximumLagBytes], ["strict", null]);
-  assertEquals(newestConfig(changed)?.version, 2);
-  assertEquals(newestConfig(changed)?.cluster, undefined);
-  const { maximumLagBytes: _, ...old } = {
-    ...changed,
-    members: [...changed.members.values()],
-  };
-  const snapshot = new TextEncoder().encode(JSON.stringify(old));
-  assertEquals(decodeState(snapshot), changed);
 });
 
 Deno.test("versions of the configuration are bounded, and newer ones stay", () => {

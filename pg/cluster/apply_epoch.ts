@@ -64,24 +64,19 @@ export function applyBootstrap(
     [...state.members].map(([id, one]) => [id, { ...one, counted: true }]),
   );
   members.set(founder, { ...member, incarnation, counted: true });
-  const { parameters, maximumLagBytes, hba } = command;
+  const { parameters, maximumLagBytes, hba, timeline } = command;
   const next: ClusterState = {
     ...addConfig(state, {
       parameters,
-      ...hba && { hba },
-      ...maximumLagBytes === undefined
-        ? {}
-        : { cluster: { synchronousMode: state.mode, maximumLagBytes } },
+      hba,
+      cluster: { synchronousMode: state.mode, maximumLagBytes },
       author: `node ${founder}`,
       comment: "What its configuration file said at the founding",
       atMs,
     }),
     members,
     systemId: command.systemId,
-    replicationPassword: command.replicationPassword ?? null,
   };
-  // initdb creates timeline 1, and every primary is the result of a promotion (R24).
-  const timeline = command.timeline ?? 2;
   const granted = startEpoch(next, {
     epoch: 1,
     winner,

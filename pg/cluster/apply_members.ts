@@ -34,22 +34,12 @@ export function registerMember(
     host,
     port,
     version,
-    ...verifier === undefined ? {} : { verifier },
+    verifier,
   };
-  const next = retireShared(patchMember(state, id, member));
+  const next = patchMember(state, id, member);
   return state.seeded || state.systemId !== null
     ? next
     : { ...next, mode: seed };
-}
-
-/** Drops the shared replication password once every member has its own role. */
-function retireShared(state: ClusterState): ClusterState {
-  const isNeeded = [...state.members.values()].some(({ verifier }) =>
-    verifier === null
-  );
-  return isNeeded || state.replicationPassword === null
-    ? state
-    : { ...state, replicationPassword: null };
 }
 
 /**
@@ -115,7 +105,7 @@ export function forgetMember(
   }
   const members = new Map(state.members);
   members.delete(id);
-  return retireShared({ ...state, members });
+  return { ...state, members };
 }
 
 /** Records that a leaving member has lost its access to the data. */

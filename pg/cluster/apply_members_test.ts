@@ -72,26 +72,6 @@ Deno.test("a member is put out when it is to leave and no rule names it (R18)", 
   assertMatch(applyRefused(free, { ...exclude, id: 9 }), /not a member/);
 });
 
-Deno.test("the password that all share counts until every member has its own", () => {
-  const own = (id: number): ClusterCommand => ({
-    ...registerCommand(id),
-    verifier: `verifier of ${id}`,
-  });
-  const some = applyAccepted(openState(), own(1), own(2));
-  assertEquals(some.replicationPassword, "secret");
-  // An older member of the same number says nothing of it.
-  assertEquals(
-    applyAccepted(some, registerCommand(2)).members.get(2)?.verifier,
-    "verifier of 2",
-  );
-  assertEquals(applyAccepted(some, own(3)).replicationPassword, null);
-  const without = { ...some, rules: [rule([2], 1)] };
-  assertEquals(
-    applyAccepted(without, { type: "forget", id: 3 }).replicationPassword,
-    null,
-  );
-});
-
 Deno.test("what members gave up is told once for each, in the record of the epoch (R29)", () => {
   const gaveUp = {
     type: "gave_up",

@@ -27,8 +27,8 @@ export interface RegisterCommand {
   readonly version: string;
   /** The mode in the member's configuration file. Ignored after bootstrap, or once an operator has set the mode. */
   readonly mode: SyncMode;
-  /** The password verifier of the member's own role; absent while some members do not support such roles. */
-  readonly verifier?: string;
+  /** The password verifier of the member's own role. */
+  readonly verifier: string;
 }
 
 /** The primary has removed the access of a leaving member, which receives no more data (R18). */
@@ -52,18 +52,16 @@ export interface BootstrapDatabaseCommand {
   readonly attempt: number;
   readonly systemId: string;
   readonly incarnation: CopyIncarnation;
-  /** The password of the shared replication role; absent if each member has its own role. */
-  readonly replicationPassword?: string;
   /** The founder's parameters. They become the first version of the cluster's configuration. */
   readonly parameters: Readonly<Record<string, string>>;
-  /** How much WAL mode `off` may lose, from the founder's configuration file; absent in entries of older versions. */
-  readonly maximumLagBytes?: number;
-  /** The founder's pg_hba rules. Absent in entries of pgraft 0.1.0. */
-  readonly hba?: readonly NamedHbaRule[];
-  /** The timeline of epoch 1, above all timelines in the data directory. Defaults to 2. */
-  readonly timeline?: Timeline;
+  /** How much WAL mode `off` may lose, from the founder's configuration file. */
+  readonly maximumLagBytes: number;
+  /** The founder's pg_hba rules. */
+  readonly hba: readonly NamedHbaRule[];
+  /** The timeline of epoch 1, above all timelines in the data directory: every primary is promoted (R24). */
+  readonly timeline: Timeline;
   /** Whether an existing database was adopted. */
-  readonly isAdopted?: boolean;
+  readonly isAdopted: boolean;
   readonly atMs: number;
 }
 
@@ -252,7 +250,7 @@ export interface CancelSwitchoverCommand {
 /** An operator changes the configuration of the whole cluster. */
 export interface ConfigureCommand extends Omit<ConfigVersion, "version"> {
   readonly type: "configure";
-  /** The version that this change is based on. Without `cluster`, its cluster settings stay. */
+  /** The version that this change is based on. */
   readonly after: number;
 }
 

@@ -32,7 +32,7 @@ export function slotName(id: MemberId): string {
   return `pgraft_${id}`;
 }
 
-/** The group role of all members' replication roles. Members of pgraft 0.1.0 log in as this role. */
+/** The group role of all members' replication roles. Nobody logs in as it. */
 export const REPLICATION_GROUP = "pgraft_replication";
 
 /** The role that a member uses to stream, clone and rewind. */

@@ -7,7 +7,6 @@ import {
   applyAccepted,
   copy,
   grantCommand,
-  membersById,
   openState,
 } from "../../tests/kits/pg/cluster/state_kit.ts";
 import {
@@ -57,10 +56,4 @@ Deno.test("state and commands survive a snapshot and the log", () => {
   ) {
     assertEquals(decodeClusterCommand(encodeClusterCommand(command)), command);
   }
-});
-
-Deno.test("a snapshot of an older version gets what was added since", () => {
-  const { lastHandover: _, ...older } = { ...openState(), members: [] };
-  const bytes = new TextEncoder().encode(JSON.stringify(older));
-  assertEquals(decodeState(bytes), openState({ members: membersById() }));
 });

@@ -65,8 +65,8 @@ export interface DataMember {
   readonly leftGroup?: true;
   /** The member is leaving, no sync rule names it, and the primary has removed its role and slot. */
   readonly excluded: boolean;
-  /** The password verifier of the member's own role (`SCRAM-SHA-256$…`); null until it has generated a password. */
-  readonly verifier: string | null;
+  /** The password verifier of the member's own role (`SCRAM-SHA-256$…`). */
+  readonly verifier: string;
   /** Its agent was stopped on purpose and left PostgreSQL running (R8). */
   readonly away: boolean;
   /** The member is in maintenance: it gets no clients and never becomes primary. */
@@ -102,24 +102,25 @@ export interface TaskOutcome {
 }
 
 /** The default fields of a new member. */
-export const NEW_MEMBER: Omit<DataMember, "id" | "host" | "port" | "version"> =
-  {
-    tags: NO_TAGS,
-    incarnation: null,
-    counted: false,
-    leaving: false,
-    excluded: false,
-    verifier: null,
-    away: false,
-    maintenance: false,
-    order: null,
-  };
+export const NEW_MEMBER: Omit<
+  DataMember,
+  "id" | "host" | "port" | "version" | "verifier"
+> = {
+  tags: NO_TAGS,
+  incarnation: null,
+  counted: false,
+  leaving: false,
+  excluded: false,
+  away: false,
+  maintenance: false,
+  order: null,
+};
 
 /** The cluster-wide settings other than PostgreSQL's parameters. */
 export interface ClusterSettings {
   readonly synchronousMode: SyncMode;
-  /** How much WAL mode `off` may lose in an automatic failover; null to use the leader's configuration file. */
-  readonly maximumLagBytes: number | null;
+  /** How much WAL mode `off` may lose in an automatic failover. */
+  readonly maximumLagBytes: number;
 }
 
 /** One line of pg_hba.conf that an operator has written. */
@@ -136,10 +137,9 @@ export interface ConfigVersion {
   readonly version: number;
   /** The complete set of cluster-wide PostgreSQL parameters, by lower-case name. */
   readonly parameters: Readonly<Record<string, string>>;
-  /** Absent if an older pgraft wrote this version. */
-  readonly cluster?: ClusterSettings;
-  /** The pg_hba rules of all members, in order. Absent in versions that pgraft 0.1.0 made. */
-  readonly hba?: readonly NamedHbaRule[];
+  readonly cluster: ClusterSettings;
+  /** The pg_hba rules of all members, in order. */
+  readonly hba: readonly NamedHbaRule[];
   /** The author's name, as given by the author. */
   readonly author: string;
   readonly comment: string;
@@ -309,13 +309,8 @@ export interface ClusterState {
   readonly systemId: string | null;
   /** The system identifier before the last major upgrade; absent if there was none. */
   readonly formerSystemId?: string;
-  /**
-   * The password of the replication role that members of pgraft 0.1.0 share; never shown. Null once every member has
-   * its own role.
-   */
-  readonly replicationPassword: string | null;
   readonly mode: SyncMode;
-  /** See {@linkcode ClusterSettings}. */
+  /** See {@linkcode ClusterSettings}; null before there is a database. */
   readonly maximumLagBytes: number | null;
   /** Whether `mode` is set in the replicated state, rather than taken from the members' configuration files. */
   readonly seeded: boolean;
@@ -338,7 +333,6 @@ export interface ClusterState {
 /** The state before anything was applied. */
 export const EMPTY_STATE: ClusterState = {
   systemId: null,
-  replicationPassword: null,
   mode: "quorum",
   maximumLagBytes: null,
   seeded: false,

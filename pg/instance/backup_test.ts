@@ -7,7 +7,7 @@ import {
   hasReplayedAll,
   type InstanceKit,
   isStreaming,
-  PASSWORD,
+  LOGIN,
   PROGRAMS,
   readRows,
   type TestInstance,
@@ -48,7 +48,7 @@ function cloneFrom(
 ): CloneOptions {
   return {
     source: { host: "127.0.0.1", port: source.port },
-    replicationPassword: PASSWORD,
+    ...LOGIN,
     systemId: null,
     keepOld: true,
     openBackup,
@@ -214,7 +214,7 @@ Deno.test("clone() from an agent that goes in between leaves what was there, and
 /** Clones from a file, of which a part comes and then nothing more, until it is killed. */
 const CLONER = `
 const { createInstance } = await import(Deno.args[0]);
-const { options, password, part, port } = JSON.parse(Deno.args[1]);
+const { options, login, part, port } = JSON.parse(Deno.args[1]);
 const instance = createInstance({
   ...options, parameters: new Map(), hbaRules: [], log: () => {},
 });
@@ -224,7 +224,7 @@ async function* stuck() {
   await new Promise((resolve) => setTimeout(resolve, 600000));
 }
 await instance.clone({
-  source: { host: "127.0.0.1", port }, replicationPassword: password,
+  source: { host: "127.0.0.1", port }, ...login,
   systemId: null, keepOld: true, openBackup: stuck,
 });
 `;
@@ -246,7 +246,7 @@ async function killInClone(
       `--config=${config}`,
       script,
       door,
-      JSON.stringify({ ...task, options, password: PASSWORD }),
+      JSON.stringify({ ...task, options, login: LOGIN }),
     ],
     stdout: "piped",
   }).spawn();

@@ -3,7 +3,7 @@ import {
   allProcessTitles,
   type InstanceKit,
   LIMIT_MS,
-  PASSWORD,
+  LOGIN,
   PROGRAMS,
   STANDALONE,
   untilInstance,
@@ -267,7 +267,7 @@ Deno.test("clone() ends at once when the copy cannot fit, and leaves the former 
     const { instance } = await kit.initialized("a", { binaries });
     const options = {
       source: { host: "127.0.0.1", port: 9 },
-      replicationPassword: PASSWORD,
+      ...LOGIN,
       systemId: null,
       keepOld: true,
     };
@@ -296,7 +296,7 @@ Deno.test({
         systemId: string | null = null,
       ): Parameters<typeof b.instance.clone>[0] => ({
         source: { host: "127.0.0.1", port },
-        replicationPassword: PASSWORD,
+        ...LOGIN,
         systemId,
         keepOld: true,
       });

@@ -38,7 +38,7 @@ export function formatHba(
   options: HbaOptions,
   hba: "closed" | "open",
 ): string {
-  // The members' own roles, and the one that they shared before.
+  // The members' own roles, by their group.
   const user = `+${quoteName(options.replicationUser)}`;
   const kind = options.tls ? "hostssl" : "host";
   const lines = [

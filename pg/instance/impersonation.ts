@@ -7,7 +7,7 @@
  * @param group The parameter that holds the name of the members' group.
  */
 export function impersonatesMemberSql(group: string): string {
-  return `application_name ~* '^pgraft_[0-9]+_' and usename <> ${group}
+  return `application_name ~* '^pgraft_[0-9]+_'
     and usename <> ${group} || '_' || pg_catalog.split_part(application_name, '_', 2)`;
 }
 

@@ -34,7 +34,7 @@ export interface InstanceContext {
   /** Every socket directory, ours first. */
   readonly socketDirs: readonly string[];
   readonly passFile: string;
-  /** The role that the password file is for. */
+  /** The role that the password file is for; empty until it is written. */
   readonly login: { user: string };
   readonly serverLog: string;
   /** Resolves when the last log rotation is done. */
@@ -141,7 +141,7 @@ export async function prepareInstanceContext(
       ...canChange(PUBLIC_SOCKET_DIR) ? [PUBLIC_SOCKET_DIR] : [],
     ],
     passFile: join(runDir, "passfile"),
-    login: { user: options.replicationUser },
+    login: { user: "" },
     serverLog: join(runDir, "server.log"),
     logTurn: { last: Promise.resolve() },
     ownUser: currentUserAndGroup().user,

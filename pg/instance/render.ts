@@ -39,10 +39,7 @@ function escapePassField(value: string): string {
 /** Writes the password file, which only the instance's user can read, and connects as that role from now on. */
 export async function writePassFile(
   context: InstanceContext,
-  {
-    replicationUser = context.options.replicationUser,
-    replicationPassword: password,
-  }: ReplicationLogin,
+  { replicationUser, replicationPassword: password }: ReplicationLogin,
 ): Promise<boolean> {
   context.login.user = replicationUser;
   const line = `*:*:*:${escapePassField(replicationUser)}:${

@@ -5,8 +5,10 @@ import {
   ABSENT_STANDBY,
   allProcessTitles,
   LIMIT_MS,
+  LOGIN,
   PASSWORD,
   PROGRAMS,
+  ROLES,
   STANDALONE,
   untilInstance,
   withKit,
@@ -176,12 +178,15 @@ Deno.test("passwords are in no process list, log, error or configuration file", 
         "pgraft_replication_2",
         createScramVerifier(PASSWORD),
       ]]);
-      await a.instance.setReplicationRoles({ members, isShared: true }, LIMIT);
+      await a.instance.setReplicationRoles(
+        new Map([...ROLES, ...members]),
+        LIMIT,
+      );
       await b.instance.stop("fast");
       // With nothing to do, pg_rewind can end between two looks at the process list.
       await untilInstance("pg_rewind is seen", async () => {
         await b.instance.rewind({
-          replicationPassword: PASSWORD,
+          ...LOGIN,
           source: { host: "127.0.0.1", port: a.port },
           timeoutMs: LIMIT_MS,
         });

@@ -78,7 +78,7 @@ export async function setReplicationRoles(
     await endStrangers(context, connection, { wanted, changed, timeoutMs });
     for (const name of changed) {
       const isOut = name !== context.options.replicationUser &&
-        !wanted.members.has(name);
+        !wanted.has(name);
       // A role that owns objects cannot be dropped and stays disabled.
       if (isOut) {
         await run(`DROP ROLE ${quoteIdentifier(name)}`).catch(() => {});
@@ -95,7 +95,7 @@ type Run = <T>(text: string, ...params: string[]) => Promise<T[]>;
 /** Returns the roles that changed. */
 async function changeRoles(
   context: InstanceContext,
-  { members, isShared }: ReplicationRoles,
+  members: ReplicationRoles,
   run: Run,
 ): Promise<string[]> {
   const group = context.options.replicationUser;
@@ -110,8 +110,7 @@ async function changeRoles(
   }
   const changed: string[] = [];
   for (const { name, isOpen } of roles) {
-    const stays = name === group ? isShared : members.has(name);
-    if (stays || !isOpen) continue;
+    if (members.has(name) || !isOpen) continue;
     await run(`ALTER ROLE ${quoteIdentifier(name)} WITH ${CLOSED}`);
     changed.push(name);
   }
@@ -156,15 +155,13 @@ async function stopPosing(
 async function endStrangers(
   context: InstanceContext,
   connection: DedicatedConnection,
-  { wanted: { members, isShared }, changed, timeoutMs }: {
+  { wanted, changed, timeoutMs }: {
     readonly wanted: ReplicationRoles;
     readonly changed: readonly string[];
     readonly timeoutMs: number;
   },
 ): Promise<void> {
   const group = context.options.replicationUser;
-  const isWanted = (name: string): boolean =>
-    members.has(name) || (isShared && name === group);
   const ended = new Set<number>();
   const done = await pollUntil(async () => {
     const sessions = await connection.run<{ pid: number; name: string }>(
@@ -175,7 +172,7 @@ async function endStrangers(
     );
     // Sessions that reconnect with the new password are spared.
     const strangers = sessions.filter(({ pid, name }) =>
-      !isWanted(name) || ended.has(pid) ||
+      !wanted.has(name) || ended.has(pid) ||
       (ended.size === 0 && changed.includes(name))
     );
     for (const { pid } of strangers) {

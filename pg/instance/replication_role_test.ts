@@ -5,7 +5,6 @@ import {
   following,
   isStreaming,
   LIMIT_MS,
-  PASSWORD,
   PROGRAMS,
   type TestInstance,
   untilInstance,
@@ -20,12 +19,11 @@ const [ONE, TWO] = ["pgraft_replication_1", "pgraft_replication_2"] as const;
 /** What is said to a role that may not log in, or is no more. */
 const OUT = /authentication failed|not permitted|no pg_hba.conf entry/;
 
-/** Nobody shares a role, and these have their own, each with a password of its name. */
+/** These roles, each with its name as its password. */
 function only(...names: readonly string[]): ReplicationRoles {
-  const members = new Map(
+  return new Map(
     names.map((name) => [name, createScramVerifier(name)]),
   );
-  return { members, isShared: false };
 }
 
 /** What the server at a port says to somebody who asks for a file as pg_rewind does. */
@@ -55,10 +53,13 @@ Deno.test("each member streams and reads files as its own role, until it is put 
   withKit(async (kit) => {
     const a = await kit.primary("a");
     const b = await kit.standby("b", a);
+    await a.instance.query(
+      "alter role pgraft_replication login replication password 'opened'",
+    );
     await a.instance.setReplicationRoles(only(ONE, TWO), LIMIT);
-    // The shared one is closed, and its stream has ended with it.
+    // The group is closed again.
     assertMatch(
-      await askForFile(a, "pgraft_replication", PASSWORD),
+      await askForFile(a, "pgraft_replication", "opened"),
       OUT,
     );
     const as = (name: string): Promise<boolean> =>
@@ -91,7 +92,7 @@ Deno.test("another password ends who came in by the old one, and lets in by the 
     const a = await kit.primary("a");
     await a.instance.setReplicationRoles(only(ONE), LIMIT);
     const members = new Map([[ONE, createScramVerifier("another")]]);
-    await a.instance.setReplicationRoles({ members, isShared: false }, LIMIT);
+    await a.instance.setReplicationRoles(members, LIMIT);
     assertMatch(await askForFile(a, ONE, ONE), /authentication failed/);
     assertEquals(await askForFile(a, ONE, "another"), "t");
     const { replicationRoles } = await a.instance.observe(LIMIT);

@@ -5,7 +5,7 @@ import {
   type InstanceKit,
   isStreaming,
   LIMIT_MS,
-  PASSWORD,
+  LOGIN,
   PROGRAMS,
   readRows,
   STANDALONE,
@@ -72,7 +72,7 @@ async function assertRewinds(pair: Pair): Promise<void> {
   await next.instance.checkpoint(LIMIT);
   const options = {
     source: sourceOf(next),
-    replicationPassword: PASSWORD,
+    ...LOGIN,
     timeoutMs: LIMIT_MS,
   };
   assertEquals(await old.instance.rewind(options), { kind: "done" });
@@ -133,7 +133,7 @@ testRewind(
       const { old, next } = await diverge(kit, (old) => writeRow(old, 3));
       await next.instance.stop("fast");
       const result = await old.instance.rewind({
-        replicationPassword: PASSWORD,
+        ...LOGIN,
         source: sourceOf(next),
         timeoutMs: LIMIT_MS,
       });
@@ -153,7 +153,7 @@ testRewind(
       await next.instance.checkpoint(LIMIT);
       const abort = new AbortController();
       const running = old.instance.rewind({
-        replicationPassword: PASSWORD,
+        ...LOGIN,
         source: sourceOf(next),
         timeoutMs: LIMIT_MS,
         signal: abort.signal,
@@ -168,7 +168,7 @@ testRewind(
       assert(state.kind === "unusable" && /did not finish/.test(state.reason));
       await old.instance.clone({
         source: sourceOf(next),
-        replicationPassword: STANDALONE.replicationPassword,
+        ...LOGIN,
         systemId: null,
         keepOld: true,
       });
@@ -192,7 +192,7 @@ testRewind(
       await next.instance.promote(LIMIT);
       await next.instance.checkpoint(LIMIT);
       const result = await old.instance.rewind({
-        replicationPassword: PASSWORD,
+        ...LOGIN,
         source: sourceOf(next),
         timeoutMs: LIMIT_MS,
       });
@@ -214,7 +214,7 @@ testRewind(
       try {
         const source = sourceOf(next);
         const rewinding = old.instance.rewind({
-          replicationPassword: PASSWORD,
+          ...LOGIN,
           source,
           ...LIMIT,
           signal,

@@ -361,9 +361,7 @@ export function mergeAutoConf(
   const kept = former.split("\n").filter((line) => {
     if (line.trim() === "" || line === AUTO_CONF_MARK) return false;
     const name = /^\s*([A-Za-z_][\w.]*)/.exec(line)?.[1]?.toLowerCase();
-    // Earlier versions wrote the retention here, where it would hide the cluster's value.
-    const isRetention = RETENTION.some(([one]) => one === name);
-    return name === undefined || !owned.has(name) && !isRetention;
+    return name === undefined || !owned.has(name);
   });
   return [...kept, AUTO_CONF_MARK, formatSettings(owned)].join("\n");
 }

@@ -134,11 +134,3 @@ Deno.test("configuredLimits() says what the parameters ask for of the five (T30)
 Deno.test("endOfLifeWarning() warns of 14 only", () => {
   assertEquals([14, 15, 19].filter((major) => endOfLifeWarning(major)), [14]);
 });
-
-Deno.test("mergeAutoConf() lets no old line hide the cluster's WAL retention", () => {
-  const none = new Map<string, string>();
-  assertEquals(
-    mergeAutoConf("max_slot_wal_keep_size = '1GB'\nwal_keep_size = 0\n", none),
-    mergeAutoConf("", none),
-  );
-});

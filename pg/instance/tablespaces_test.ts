@@ -7,7 +7,7 @@ import {
   hasReplayedAll,
   type InstanceKit,
   isStreaming,
-  PASSWORD,
+  LOGIN,
   PROGRAMS,
   readRows,
   STANDALONE,
@@ -46,7 +46,7 @@ function cloneFrom(
 ): CloneOptions {
   return {
     source: { host: "127.0.0.1", port: source.port },
-    replicationPassword: PASSWORD,
+    ...LOGIN,
     systemId: null,
     keepOld: true,
     openBackup,

@@ -6,6 +6,7 @@ import {
   hasReplayedAll,
   type InstanceKit,
   LIMIT_MS,
+  LOGIN,
   PASSWORD,
   PROGRAMS,
   STANDALONE,
@@ -96,7 +97,7 @@ Deno.test("with certificates replication, clone and rewind go over TLS, to serve
     const source = { host: "127.0.0.1", port: a.port };
     const clone = {
       source,
-      replicationPassword: PASSWORD,
+      ...LOGIN,
       systemId: null,
       keepOld: false,
     };
@@ -114,7 +115,7 @@ Deno.test("with certificates replication, clone and rewind go over TLS, to serve
       const sql = postgres({
         ...source,
         database,
-        user: a.options.replicationUser,
+        user: LOGIN.replicationUser,
         pass: PASSWORD,
         ssl: false,
         onnotice: () => {},
@@ -133,7 +134,7 @@ Deno.test("with certificates replication, clone and rewind go over TLS, to serve
     await a.instance.checkpoint({ timeoutMs: LIMIT_MS });
     const rewound = await b.instance.rewind({
       source,
-      replicationPassword: PASSWORD,
+      ...LOGIN,
       timeoutMs: LIMIT_MS,
     });
     assertEquals(rewound, { kind: "done" });

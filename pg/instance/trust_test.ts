@@ -160,7 +160,7 @@ Deno.test("a statement that the agent gave up does not wait on for a lock of oth
     const members = new Map([["pgraft_replication_4", "SCRAM-SHA-256$1"]]);
     await assertRejects(
       () =>
-        instance.setReplicationRoles({ members, isShared: true }, {
+        instance.setReplicationRoles(members, {
           timeoutMs: 500,
         }),
       InstanceError,

@@ -28,7 +28,7 @@ export interface InstanceOptions {
   readonly listen: HostPort;
   /** The role that pgraft works as, over the local socket. */
   readonly superuser: string;
-  /** The group of the members' replication roles; formerly their shared login role. */
+  /** The group of the members' replication roles. */
   readonly replicationUser: string;
   /** Shown by PostgreSQL in the process list. */
   readonly clusterName: string;

@@ -258,7 +258,9 @@ Deno.test("a switchover begins after the checkpoint, and is dropped when its tar
   });
   assertEquals(commandOf(state), null);
   assertEquals(commandOf(state, { handover: 9 }), null);
-  const command = commandOf(state, { handover: 1 });
+  assertEquals(commandOf(state, { handover: 1 }), null);
+  const ready = alive(report(3, { readyForSwitchover: 1 }));
+  const command = commandOf(state, { handover: 1 }, { 3: ready });
   assert(command?.type === "attempt");
   assertEquals(command.attempt, { kind: "planned", target: 3 });
   applyAccepted(state, command);

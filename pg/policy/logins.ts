@@ -1,9 +1,4 @@
-import {
-  type ClusterState,
-  hasLeftRules,
-  REPLICATION_GROUP,
-  roleName,
-} from "../cluster/mod.ts";
+import { type ClusterState, hasLeftRules, roleName } from "../cluster/mod.ts";
 import type { AgentStep } from "./steps.ts";
 import type { LocalView } from "./view.ts";
 
@@ -12,7 +7,7 @@ function wantedRoles(state: ClusterState): Map<string, string> {
   const wanted = new Map<string, string>();
   for (const member of state.members.values()) {
     const { id, verifier } = member;
-    if (verifier === null || hasLeftRules(state, member)) continue;
+    if (hasLeftRules(state, member)) continue;
     wanted.set(roleName(id), verifier);
   }
   return wanted;
@@ -28,15 +23,13 @@ export function planLogins(
 ): AgentStep | null {
   const { server, logins: { roles, users } } = view;
   const members = wantedRoles(state);
-  const isShared = state.replicationPassword !== null;
-  const isWanted = (name: string): boolean =>
-    name === REPLICATION_GROUP ? isShared : members.has(name);
+  const isWanted = (name: string): boolean => members.has(name);
   const isRight = server.kind !== "primary" ||
     ([...roles.keys()].every(isWanted) &&
       [...members].every(([name, verifier]) => roles.get(name) === verifier));
   return isRight && users.every(isWanted)
     ? null
-    : { kind: "set_logins", members, isShared };
+    : { kind: "set_logins", members };
 }
 
 const MARK_CHARS = 12;
@@ -53,17 +46,12 @@ export function acceptedFingerprints(
   return [...roles.values()].map(verifierFingerprint);
 }
 
-/**
- * Proposes `exclude` for a leaving member that can no longer log in. That is certain only after the shared
- * replication role is retired.
- */
+/** Proposes `exclude` for a leaving member that can no longer log in. */
 export function planExclusion(
   state: ClusterState,
   { server }: LocalView,
 ): AgentStep | null {
-  if (server.kind !== "primary" || state.replicationPassword !== null) {
-    return null;
-  }
+  if (server.kind !== "primary") return null;
   for (const member of state.members.values()) {
     if (member.excluded || !hasLeftRules(state, member)) continue;
     const { id } = member;

@@ -3,8 +3,8 @@ import { nextStepKind } from "../../tests/kits/pg/policy/plan_kit.ts";
 import {
   copy,
   grantedState,
+  loginsOf,
   member,
-  membersById,
   openState,
   primaryServer,
   primaryTestView,
@@ -18,75 +18,47 @@ import type { Logins } from "./view.ts";
 
 const ALL = [1, 2, 3];
 
-function verifierOf(id: number): string {
-  return `verifier of ${id}`;
-}
-
-/** Epoch 1 is open, and every member has a role of its own. */
-function owning(patch: Partial<ClusterState> = {}): ClusterState {
-  const members = ALL.map((id) => member(id, { verifier: verifierOf(id) }));
-  return openState({
-    replicationPassword: null,
-    members: membersById(...members),
-    ...patch,
-  });
-}
-
-/** A server that has these members' roles, and where these are in. */
-function logins(ids: readonly number[], users = ids): Logins {
-  return {
-    roles: new Map(ids.map((id) => [roleName(id), verifierOf(id)])),
-    users: users.map(roleName),
-  };
-}
-
 /** Member 3 is to leave, and no rule names it. */
 function leaving(excluded = false): ClusterState {
-  const left = { verifier: verifierOf(3), leaving: true, excluded };
-  const members = new Map(owning().members).set(3, member(3, left));
-  return owning({ members, rules: [rule([2], 1)] });
+  const left = { leaving: true, excluded };
+  const members = new Map(openState().members).set(3, member(3, left));
+  return openState({ members, rules: [rule([2], 1)] });
 }
 
 Deno.test("a primary lets every member in as its own role, and nobody else", () => {
   const kindWith = (seen: Logins): string =>
-    nextStepKind(owning(), primaryTestView({ logins: seen }));
-  assertEquals(kindWith(logins(ALL)), "idle");
-  assertEquals(kindWith(logins([1, 2])), "set_logins");
-  assertEquals(kindWith(logins([...ALL, 4], ALL)), "set_logins");
-  assertEquals(kindWith(logins(ALL, [2, 4])), "set_logins");
-  const { roles, users } = logins(ALL);
+    nextStepKind(openState(), primaryTestView({ logins: seen }));
+  assertEquals(kindWith(loginsOf(ALL)), "idle");
+  assertEquals(kindWith(loginsOf([1, 2])), "set_logins");
+  assertEquals(kindWith(loginsOf([...ALL, 4], ALL)), "set_logins");
+  assertEquals(kindWith(loginsOf(ALL, [2, 4])), "set_logins");
+  const { roles, users } = loginsOf(ALL);
   const other = new Map(roles).set(roleName(2), "an old one");
   assertEquals(kindWith({ roles: other, users }), "set_logins");
-  const shared = new Map(roles).set("pgraft_replication", "");
-  assertEquals(kindWith({ roles: shared, users }), "set_logins");
-  const upgrading = owning({ replicationPassword: "secret" });
-  const view = primaryTestView({ logins: { roles: shared, users } });
-  assertEquals(nextStepKind(upgrading, view), "idle");
+  const group = new Map(roles).set("pgraft_replication", "");
+  assertEquals(kindWith({ roles: group, users }), "set_logins");
 });
 
 Deno.test("roles come before the barrier, and one that can't be made keeps nobody from it (R20)", () => {
-  const members = membersById(
-    ...ALL.map((id) => member(id, { verifier: verifierOf(id) })),
-  );
-  const state = grantedState({ replicationPassword: null, members });
+  const state = grantedState();
   const view = testView(2, {
     server: primaryServer({ timeline: 3 }),
     rendered: { hba: "closed", rule: 2 },
     saved: { epoch: 2, pledge: 2, upstream: null },
-    logins: logins([1, 2]),
+    logins: loginsOf([1, 2]),
   });
   assertEquals(nextStepKind(state, view), "set_logins");
   assertEquals(nextStepKind(state, { ...view, failures: 1 }), "barrier");
 });
 
 Deno.test("who is to leave is put out by the primary, which then tells so (R18)", () => {
-  const view = primaryTestView({ logins: logins(ALL) });
+  const view = primaryTestView({ logins: loginsOf(ALL) });
   const step = plan(leaving(), view);
   assertEquals(
     step.kind === "set_logins" && [...step.members.keys()],
     [1, 2].map(roleName),
   );
-  const out = { ...view, logins: logins([1, 2]) };
+  const out = { ...view, logins: loginsOf([1, 2]) };
   assertEquals(plan(leaving(), out), {
     kind: "set_slots",
     wanted: ["pgraft_2"],
@@ -97,22 +69,19 @@ Deno.test("who is to leave is put out by the primary, which then tells so (R18)"
     command: { type: "exclude", id: 3 },
   });
   assertEquals(nextStepKind(leaving(true), gone), "idle");
-  // While all know one password nobody can say that.
-  const upgrading = { ...leaving(), replicationPassword: "secret" };
-  assertEquals(nextStepKind(upgrading, gone), "idle");
 });
 
 Deno.test("a standby ends who may not stream any more", () => {
   const on = (users: readonly number[]): string =>
     nextStepKind(
       leaving(),
-      testView(2, { logins: logins(ALL, users), slots: ["pgraft_1"] }),
+      testView(2, { logins: loginsOf(ALL, users), slots: ["pgraft_1"] }),
     );
   assertEquals([on([]), on([1]), on([3])], ["idle", "idle", "set_logins"]);
 });
 
 Deno.test("a copy is taken once the primary lets this member in", () => {
-  const state = owning({ rules: [rule([copy(2)], 1)] });
+  const state = openState({ rules: [rule([copy(2)], 1)] });
   const view = testView(3, {
     data: { kind: "empty" },
     server: { kind: "stopped" },

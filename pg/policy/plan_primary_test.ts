@@ -9,6 +9,7 @@ import {
   copy,
   cutStandby,
   grantedState,
+  loginsOf,
   member,
   membersById,
   openState,
@@ -188,7 +189,8 @@ Deno.test("a switchover's checkpoint is made once, while the primary serves on (
 
 Deno.test("a primary keeps slots of all others, and none of who left (T23)", () => {
   const state = openState({ members: membersById(member(1), member(2)) });
-  assertEquals(plan(state, primaryTestView()), {
+  const view = primaryTestView({ logins: loginsOf([1, 2]) });
+  assertEquals(plan(state, view), {
     kind: "set_slots",
     wanted: ["pgraft_2"],
   });

@@ -1,4 +1,5 @@
 import { assertEquals } from "@std/assert";
+import { foundCommand } from "../../tests/kits/pg/cluster/command_kit.ts";
 import {
   EMPTY,
   nextStepKind,
@@ -10,6 +11,7 @@ import {
   applyAccepted,
   cutStandby,
   grantedState,
+  loginsOf,
   member,
   membersById,
   openState,
@@ -88,20 +90,12 @@ Deno.test("a database that is adopted is never moved, wherever its adoption was 
 });
 
 Deno.test("a founder opens only when others hold commits (R6, R34)", () => {
-  const state = applyAccepted(founding(1), {
-    type: "found",
-    founder: 1,
-    attempt: 1,
-    systemId: "7000",
-    incarnation: 10,
-    replicationPassword: "x",
-    parameters: {},
-    atMs: 0,
-  });
+  const state = applyAccepted(founding(1), foundCommand(1, 1));
   const view = testView(1, {
     data: { kind: "present", systemId: "7000", timeline: 1, shutdownLsn: 1 },
     server: STOPPED,
     slots: [],
+    logins: loginsOf([]),
     saved: { pledge: 0, founding: 1, upstream: null },
   });
   const { kinds, state: end } = runPlan(state, view);
@@ -112,6 +106,7 @@ Deno.test("a founder opens only when others hold commits (R6, R34)", () => {
     "set_rule",
     "promote",
     "announce_promotion",
+    "set_logins",
   ]);
 });
 

@@ -90,7 +90,7 @@ export function isTargetReady(
     ? 0
     : (primary?.replayLsn ?? 0) - TARGET_LAG_BYTES;
   return liveReports(observations).some((report) => {
-    const { id, following, replayLsn, readyForSwitchover = number } = report;
+    const { id, following, replayLsn, readyForSwitchover } = report;
     const member = members.get(id);
     const isWanted = target === null
       ? member && !member.tags.nofailover && !member.maintenance &&

@@ -3,7 +3,14 @@ import { openState } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { redactParameterValues } from "./redact_parameters.ts";
 
 Deno.test("redactParameterValues() leaves of a server's words all but what parameters are set to", () => {
-  const base = { version: 1, author: "", comment: "", atMs: 0 };
+  const base = {
+    version: 1,
+    cluster: { synchronousMode: "quorum", maximumLagBytes: 0 },
+    hba: [],
+    author: "",
+    comment: "",
+    atMs: 0,
+  } as const;
   const state = openState({
     configs: [
       { ...base, parameters: { "app.key": "secret", "work_mem": "4MB" } },

@@ -45,8 +45,8 @@ export interface PrimaryReport {
   readonly handover: number;
   /** Sessions that wait for standbys. */
   readonly syncWaiters: number;
-  /** The fingerprints of the accepted member passwords; absent in versions without per-member roles. */
-  readonly admitted?: readonly string[];
+  /** The fingerprints of the accepted member passwords. */
+  readonly admitted: readonly string[];
 }
 
 /** A standby's report on its upstream. */
@@ -172,11 +172,11 @@ export interface AgentReport {
   readonly hasRoom?: boolean;
   /** The logical slots with `failover = true` that this server could serve as a primary; absent for none. */
   readonly logicalSlots?: readonly string[];
-  /** The version of the server that answered last; absent before that, and from older agents. */
+  /** The version of the server that answered last; absent before that. */
   readonly version?: string;
-  /** The pending switchover, if this standby has nothing left to do for it; else 0. Absent from older agents. */
-  readonly readyForSwitchover?: number;
-  /** Absent without a router, and from older agents. */
+  /** The pending switchover, if this standby has nothing left to do for it; else 0. */
+  readonly readyForSwitchover: number;
+  /** Absent without a router. */
   readonly router?: RouterReport;
 }
 

@@ -9,7 +9,7 @@ import {
   sealingState,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { decide } from "./decide.ts";
-import type { Decision } from "./report.ts";
+import type { Decision, Observation } from "./report.ts";
 import { SLOT_WAIT_MS } from "./slot_readiness.ts";
 
 /** Decides on a switchover whose checkpoint is done. The primary has the slot `s`, and so have the `holders`. */
@@ -22,10 +22,14 @@ function decideSwitchover(
     phase: { kind: "open", epoch: 1, handover: { number: 1, target } },
   });
   const slots = { logicalSlots: ["s"] };
+  const ready = (id: number): Observation =>
+    alive(
+      report(id, { readyForSwitchover: 1, ...holders.includes(id) && slots }),
+    );
   const seen = {
     1: alive(primaryReport({ handover: 1 }, slots)),
-    2: alive(report(2, holders.includes(2) ? slots : {})),
-    3: alive(report(3, holders.includes(3) ? slots : {})),
+    2: ready(2),
+    3: ready(3),
   };
   return decide(state, policyInput(seen, { phaseMs }));
 }

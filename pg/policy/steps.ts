@@ -75,8 +75,6 @@ export type AgentStep =
     readonly kind: "set_logins";
     /** Maps each role to its password verifier. */
     readonly members: ReadonlyMap<string, string>;
-    /** Whether the old shared replication role may log in too. */
-    readonly isShared: boolean;
   }
   /** Waits until all complete records are replayed, and terminates sessions that block replay (R13). */
   | { readonly kind: "finish_replay" }

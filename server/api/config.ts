@@ -184,7 +184,7 @@ function show(
   }
   const names = Object.keys(config.parameters);
   const parameters = Object.fromEntries(names.map((name) => [name, null]));
-  const hba = config.hba?.map(({ name }) => ({ name, rule: null })) ?? null;
+  const hba = config.hba.map(({ name }) => ({ name, rule: null }));
   return respondWith(CONFIG_RESPONSE, { ...json, parameters, hba });
 }
 
@@ -227,12 +227,11 @@ async function rollback(
   body: v.InferOutput<typeof ROLLBACK_BODY> & ChangeContext,
 ): Promise<RouteResponse> {
   await ha.confirm();
-  // Cluster settings that the old version lacks keep their values.
-  const { parameters, cluster = {}, hba: rules } = getConfigVersion(
+  const { parameters, cluster, hba: rules } = getConfigVersion(
     ha.state(),
     body.version,
   );
-  const hba: HbaChange | null = rules ? { kind: "replace", rules } : null;
+  const hba: HbaChange = { kind: "replace", rules };
   const comment = body.comment || `Back to version ${body.version}`;
   return await put(ha, { parameters, replaces: true, cluster, hba }, {
     ...body,

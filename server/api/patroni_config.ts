@@ -75,10 +75,10 @@ function show(state: ClusterState, { identity }: RouteCall): RouteResponse {
   return respondWith(PATRONI_CONFIG_RESPONSE, {
     synchronous_mode: mode !== "off" && "quorum",
     synchronous_mode_strict: mode === "strict",
-    ...maximumLagBytes !== null && { maximum_lag_on_failover: maximumLagBytes },
+    maximum_lag_on_failover: maximumLagBytes,
     ...state.paused && { pause: true },
     postgresql: hasRight(identity, "administer")
-      ? { parameters, ...hba && { pg_hba: hba.map(({ rule }) => rule) } }
+      ? { parameters, pg_hba: hba.map(({ rule }) => rule) }
       : {
         parameters: Object.fromEntries(
           Object.keys(parameters).map((name) => [name, null]),
@@ -104,7 +104,7 @@ async function change(
   }
   const ha = requireHaForChange(context, call);
   await ha.confirm();
-  const { version, cluster, hba = [] } = currentClusterConfig(ha.state());
+  const { version, cluster, hba } = currentClusterConfig(ha.state());
   const lag = body.maximum_lag_on_failover;
   await changeConfig(ha, {
     parameters: parameterChangesOf(parameters ?? {}),

@@ -32,7 +32,6 @@ import { createClusterMonitor } from "../overview/mod.ts";
 import { runScheduledJobs, startHa } from "../postgres/mod.ts";
 import {
   CLUSTER_PROTOCOL,
-  commonProtocol,
   encodeMemberInfo,
   encodePartOperation,
   isSameMemberInfo,
@@ -353,7 +352,6 @@ async function beginHa(
       keepsUnarchivedWal: () => machine.archive().command !== null,
     },
     isRemoved: () => node.stage === "removed",
-    protocol: () => commonProtocol(machine.members(), raft.status().members),
     electionTimeoutMs: () => settings.live.electionTimeoutMs,
     configurationLoaded(): void {
       settings.configurationLoaded();

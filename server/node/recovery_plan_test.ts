@@ -31,6 +31,7 @@ function stateIn(phase: ClusterPhase): ClusterState {
       host: `n${id}`,
       port: 5432,
       version: "17.2",
+      verifier: "",
     }])),
     grants: [{
       epoch: 1,

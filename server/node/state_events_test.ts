@@ -36,6 +36,7 @@ const MEMBER: DataMember = {
   id: 2,
   host: "10.0.0.2",
   port: 5432,
+  verifier: "",
   version: "15.1",
 };
 const GRANT: Grant = {
@@ -209,13 +210,15 @@ const CASES: readonly Case[] = [
       configs: [{
         version: 1,
         parameters: { primary_conninfo: "password=secret", jit: "off" },
+        cluster: { synchronousMode: "quorum", maximumLagBytes: 0 },
+        hba: [],
         author: "a",
         comment: "",
         atMs: 0,
       }],
     }),
     want: [
-      "config: Version 1 of the configuration: jit, primary_conninfo",
+      "config: Version 1 of the configuration: jit, maximum_lag_on_failover, primary_conninfo, synchronous_mode",
     ],
   },
   {

@@ -24,6 +24,7 @@ function report(id: number, patch: Partial<AgentReport> = {}): AgentReport {
     primary: null,
     following: null,
     needsClone: false,
+    readyForSwitchover: 0,
     config: { version: 0, pendingRestart: [], fault: null },
     trouble: null,
     ...patch,

@@ -1,6 +1,5 @@
 import {
   type ClusterSettings,
-  clusterSettings,
   type ClusterState,
   type ConfigVersion,
   newestConfig,
@@ -46,13 +45,13 @@ export interface ParameterDifference {
   readonly to: string | null;
 }
 
-/** Returns the current configuration, including the cluster settings. */
-export function currentClusterConfig(
-  state: ClusterState,
-): ConfigVersion & { readonly cluster: ClusterSettings } {
+/** Returns the current configuration. */
+export function currentClusterConfig(state: ClusterState): ConfigVersion {
   const newest = newestConfig(state);
-  if (newest) return { ...newest, cluster: clusterSettings(state) };
-  throw new Problem("conflict", "There is no database yet");
+  if (!newest) throw new Problem("conflict", "There is no database yet");
+  // A change of mode that races with the founding makes no version.
+  const cluster = { ...newest.cluster, synchronousMode: state.mode };
+  return { ...newest, cluster };
 }
 
 /** Returns a version from the configuration history. */
@@ -86,9 +85,7 @@ export function diffParameters(
 /** A change that has passed all checks. */
 export interface CheckedConfigChange {
   readonly current: ConfigVersion;
-  readonly next: Pick<ConfigVersion, "parameters" | "hba"> & {
-    readonly cluster: ClusterSettings;
-  };
+  readonly next: Pick<ConfigVersion, "parameters" | "cluster" | "hba">;
   readonly changes: readonly ParameterDifference[];
 }
 
@@ -116,7 +113,7 @@ export async function checkConfigChange(
   const next = {
     parameters: parametersOf(request, current),
     cluster,
-    ...hbaAfter(request, current),
+    hba: request.hba ? changeHbaRules(current.hba, request.hba) : current.hba,
   };
   const changes = diffParameters(
     flattenConfigVersion(current),
@@ -176,18 +173,6 @@ export async function setSynchronousMode(
   await proposeRequest(ha, { type: "mode", mode });
 }
 
-function hbaAfter(
-  { hba: change }: ConfigChange,
-  { hba }: ConfigVersion,
-): Pick<ConfigVersion, "hba"> {
-  if (hba) return { hba: change ? changeHbaRules(hba, change) : hba };
-  if (change === null) return {};
-  throw new Problem(
-    "conflict",
-    "Each node uses the pg_hba rules of its own file until the last one is upgraded from 0.1.0: finish the upgrade first",
-  );
-}
-
 function parametersOf(
   { parameters: changes, replaces }: Pick<
     ConfigChange,
@@ -243,7 +228,7 @@ async function validateParameters(
 ): Promise<void> {
   const hasNewParameters =
     diffParameters(current.parameters, parameters).length > 0;
-  const hasNewRules = hba !== undefined && hba !== current.hba;
+  const hasNewRules = hba !== current.hba;
   if (!hasNewParameters && !hasNewRules) return;
   if (ha.checker === null) {
     throw new Problem(

@@ -52,28 +52,26 @@ function read<T>(name: string, type: SettingType<T>, text: string): T {
   );
 }
 
-/** Formats cluster-wide settings in the syntax of `[cluster]`. Unset ones are omitted. */
+/** Formats cluster-wide settings in the syntax of `[cluster]`. */
 export function formatClusterSettings(
   { synchronousMode, maximumLagBytes }: ClusterSettings,
 ): Record<string, string> {
   return {
     [MODE.key]: MODE.type.format(synchronousMode),
-    ...maximumLagBytes === null
-      ? {}
-      : { [LAG.key]: LAG.type.format(maximumLagBytes) },
+    [LAG.key]: LAG.type.format(maximumLagBytes),
   };
 }
 
 /** Merges a version's PostgreSQL parameters and cluster settings into one record. Their names never collide. */
 export function flattenConfigVersion(
-  { parameters, cluster, hba = [] }: Pick<
+  { parameters, cluster, hba }: Pick<
     ConfigVersion,
     "parameters" | "cluster" | "hba"
   >,
 ): Record<string, string> {
   return {
     ...parameters,
-    ...cluster ? formatClusterSettings(cluster) : {},
+    ...formatClusterSettings(cluster),
     ...hbaAsSettings(hba),
   };
 }

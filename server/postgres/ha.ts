@@ -57,9 +57,6 @@ const CONFIRM_TIMEOUT_MS = 1000;
 /** The minimum free space for a new data directory. */
 const MIN_FREE_BYTES = 200 * 1024 * 1024;
 
-/** The first protocol version in which each member has its own replication role. */
-const PROTOCOL_OF_ROLES = 2;
-
 const LOG = logger("postgresql");
 
 /** The high availability service of a node: all agents' reports, the leader's policy loop and the local agent. */
@@ -98,8 +95,6 @@ export interface HaOptions {
   readonly archive: Pick<AgentPorts, "copyFromArchive" | "keepsUnarchivedWal">;
   http(): HttpTransport;
   state(): ClusterState;
-  /** The newest version of messages and stored state that all members understand. */
-  protocol(): number;
   /** Whether this node was removed from the group. */
   isRemoved(): boolean;
   /** The election timeout now; it can change. */
@@ -415,8 +410,7 @@ async function beginAgent(
       ...options.archive,
       isAdmitted: (verifier) =>
         reports.report(currentPrimary(state())?.id ?? 0)?.primary?.admitted
-          ?.includes(verifierFingerprint(verifier)) === true,
-      supportsMemberRoles: () => options.protocol() >= PROTOCOL_OF_ROLES,
+          .includes(verifierFingerprint(verifier)) === true,
       isRemoved: () => options.isRemoved(),
       openBackup: (from, signal) =>
         downloadFromMember(raft, http(), from, BACKUP_DOWNLOAD, signal),

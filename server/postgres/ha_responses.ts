@@ -178,8 +178,8 @@ export function configToJson(
   return {
     ...configHeadToJson(config),
     parameters: config.parameters,
-    hba: config.hba ?? null,
-    cluster: config.cluster ? formatClusterSettings(config.cluster) : null,
+    hba: config.hba,
+    cluster: formatClusterSettings(config.cluster),
     members: members.map((id) => ({
       id,
       ...memberConfigToJson(ha.reports.report(id)),
@@ -198,13 +198,13 @@ export function configVersionsToJson(
   ha: HighAvailability,
 ): JsonOf<typeof CONFIG_VERSIONS_RESPONSE> {
   const { configs } = ha.state();
+  const values = configs.map(flattenConfigVersion);
   const versions = configs.map((config, at) => ({
     ...configHeadToJson(config),
     // The changes of the oldest version are unknown once its predecessor is dropped.
-    changes: at === 0 && config.version > 1 ? null : diffParameters(
-      flattenConfigVersion(configs[at - 1] ?? { parameters: {} }),
-      flattenConfigVersion(config),
-    ),
+    changes: at === 0 && config.version > 1
+      ? null
+      : diffParameters(values[at - 1] ?? {}, flattenConfigVersion(config)),
   }));
   return { versions: versions.toReversed() };
 }

@@ -376,10 +376,7 @@ function whyNotRemovable(state: ClusterState, id: MemberId): string | null {
   if (!hasLeftRules(state, member)) {
     return `Node ${id} is still part of a sync rule; see /v1/explain`;
   }
-  // Until the last member is upgraded from pgraft 0.1.0, all members share one replication password.
-  const isSure = member.excluded || state.systemId === null ||
-    state.replicationPassword !== null;
-  return isSure
+  return member.excluded || state.systemId === null
     ? null
     : `The primary has not cut off replication to node ${id} yet; see /v1/explain, or remove it with force`;
 }

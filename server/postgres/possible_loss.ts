@@ -3,11 +3,11 @@ import type { ClusterState, HistoryRecord } from "../../pg/cluster/mod.ts";
 /** A grant and a change of the mode are dated by different clocks. */
 const CLOCK_MARGIN_MS = 10_000;
 
-type ModeHistory = Pick<ClusterState, "configs" | "mode">;
+type ModeHistory = Pick<ClusterState, "configs">;
 
 /** If that time is no longer known, the oldest version that is retained stands for it. */
 function wasAsynchronousAt(
-  { configs, mode }: ModeHistory,
+  { configs }: ModeHistory,
   atMs: number,
 ): boolean {
   const first = configs.findLastIndex((one) =>
@@ -16,9 +16,7 @@ function wasAsynchronousAt(
   const around = configs.slice(Math.max(0, first)).filter((one, at) =>
     at === 0 || one.atMs <= atMs + CLOCK_MARGIN_MS
   );
-  return around.some(({ cluster }) =>
-    (cluster?.synchronousMode ?? mode) === "off"
-  );
+  return around.some(({ cluster }) => cluster.synchronousMode === "off");
 }
 
 /** Why a change of primary may have lost acknowledged commits; null if it has lost none. */

@@ -64,10 +64,11 @@ for (const [name, modes, fields, loss] of CASES) {
       author: "",
       comment: "",
       parameters: {},
-      cluster: { synchronousMode, maximumLagBytes: null },
+      cluster: { synchronousMode, maximumLagBytes: 0 },
+      hba: [],
     }));
     assertEquals(
-      possibleLossOf({ configs, mode: "quorum" }, { ...RECORD, ...fields }),
+      possibleLossOf({ configs }, { ...RECORD, ...fields }),
       loss,
     );
   });

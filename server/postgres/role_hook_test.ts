@@ -23,6 +23,7 @@ function report(
     hasCheckpoint: true,
     handover: 0,
     syncWaiters: 0,
+    admitted: [],
   };
   return {
     id: 1,
@@ -44,6 +45,7 @@ function report(
     following: null,
     config: { version: 0, pendingRestart: [], fault: null },
     needsClone: false,
+    readyForSwitchover: 0,
     trouble: null,
   };
 }

@@ -58,8 +58,8 @@ export const CONFIG_RESPONSE = responseSchema(
       "The pg_hba rules in order. Only administrators see their text. Not in 0.1.0",
     ),
     cluster: described(
-      v.nullable(v.record(v.string(), v.string())),
-      "The cluster settings; null in old versions of the configuration",
+      v.record(v.string(), v.string()),
+      "The cluster settings",
     ),
     members: v.array(v.object({ id: UINT, ...MEMBER_CONFIG_SCHEMA.entries })),
   },

@@ -42,6 +42,7 @@ const REGISTER: ClusterCommand = {
   port: 5432,
   version: "15.18",
   mode: "strict",
+  verifier: "verifier of 2",
 };
 
 function put(key: string, value: string): Uint8Array {

@@ -19,8 +19,7 @@ export function hbaVersionsOf(
   state: ClusterState,
   seen: Observations,
 ): MemberHbaVersions {
-  const config = newestConfig(state);
-  const newest = config?.hba ? config.version : 0;
+  const newest = newestConfig(state)?.version ?? 0;
   const versions: Record<MemberId, number[]> = {};
   for (const id of state.members.keys()) {
     const report = seen.get(id)?.report;
@@ -42,7 +41,7 @@ export function hbaTextsOf(
   const used = new Set(Object.values(versions).flat());
   return new Map(
     configs.filter(({ version }) => used.has(version)).map((
-      { version, hba = [] },
+      { version, hba },
     ) => [
       version,
       hba.map(({ rule }) => rule).join("\n"),

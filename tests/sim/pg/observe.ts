@@ -103,7 +103,7 @@ export function simViewOf(
         roleName(standby.id)
       ),
     },
-    isShutOut: !primaryReportOf(sim, agent)?.admitted?.includes(
+    isShutOut: !primaryReportOf(sim, agent)?.admitted.includes(
       verifierFingerprint(simVerifierOf(node.id)),
     ),
     checkpointEpoch: agent.checkpointEpoch,

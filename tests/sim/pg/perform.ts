@@ -114,6 +114,10 @@ function* performPrimaryStep(
         systemId: node.disk.systemId,
         incarnation: winner.incarnation,
         parameters: {},
+        maximumLagBytes: 1 << 20,
+        hba: [],
+        timeline: 2,
+        isAdopted: false,
         atMs,
       });
     case "finish_replay":

@@ -22,6 +22,7 @@ export function registerCommand(
     port: 5432,
     version: "15.18",
     mode,
+    verifier: `verifier of ${id}`,
   };
 }
 
@@ -36,8 +37,11 @@ export function foundCommand(
     attempt,
     systemId: "7000",
     incarnation: founder * 10,
-    replicationPassword: "secret",
     parameters: {},
+    maximumLagBytes: 1000,
+    hba: [],
+    timeline: 2,
+    isAdopted: false,
     atMs: 5,
   };
 }
@@ -81,6 +85,8 @@ export function configureCommand(after: number, value: string): ClusterCommand {
     type: "configure",
     after,
     parameters: { work_mem: value },
+    cluster: { synchronousMode: "quorum", maximumLagBytes: 1000 },
+    hba: [],
     author: "ann",
     comment: "",
     atMs: after,

@@ -37,7 +37,7 @@ export function member(
     counted: true,
     leaving: false,
     excluded: false,
-    verifier: null,
+    verifier: `verifier of ${id}`,
     away: false,
     maintenance: false,
     order: null,
@@ -87,7 +87,6 @@ export function openState(patch: Partial<ClusterState> = {}): ClusterState {
   return {
     ...EMPTY_STATE,
     systemId: "7000",
-    replicationPassword: "secret",
     members: membersById(member(1), member(2), member(3)),
     phase: { kind: "open", epoch: 1, handover: null },
     rules: [rule([2, 3], 1)],

@@ -1,18 +1,15 @@
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { freePort } from "../../base/ports.ts";
-import {
-  findAccount,
-  pollUntil,
-  quoteLiteral,
-  systemClock,
-} from "../../../../base/mod.ts";
+import { findAccount, pollUntil, systemClock } from "../../../../base/mod.ts";
 import { INSTANCE_POLL_MS } from "../../../../pg/instance/instance_context.ts";
 import {
   createInstance,
+  createScramVerifier,
   findBinaries,
   type Instance,
   type InstanceOptions,
+  type ReplicationRoles,
   type ServerFileSettings,
 } from "../../../../pg/instance/mod.ts";
 import { pidsIn, titleOf } from "../../../../pg/instance/processes.ts";
@@ -23,6 +20,17 @@ export const PROGRAMS = await findBinaries(null);
 /** The replication role's password, with all characters that need escaping. */
 export const PASSWORD = "se'c:r\\et-9f3";
 
+/** The member's role as which the instances of most tests stream, clone and rewind. */
+export const LOGIN = {
+  replicationUser: "pgraft_replication_9",
+  replicationPassword: PASSWORD,
+} as const;
+
+/** The roles of a primary that admits {@linkcode LOGIN}. */
+export const ROLES: ReplicationRoles = new Map([
+  [LOGIN.replicationUser, createScramVerifier(PASSWORD)],
+]);
+
 /** A synchronous standby name that no server has. */
 export const ABSENT_STANDBY = "pgraft_nobody";
 
@@ -32,7 +40,7 @@ export const LIMIT_MS = 20_000;
 /** The initial settings: no upstream, closed to clients. */
 export const STANDALONE: ServerFileSettings = {
   upstream: null,
-  replicationPassword: PASSWORD,
+  ...LOGIN,
   synchronousStandbyNames: "",
   hba: "closed",
 };
@@ -191,7 +199,7 @@ function kitIn(
       await made.instance.render(STANDALONE);
       await made.instance.start();
       await made.instance.promote({ timeoutMs: LIMIT_MS });
-      await openShared(made);
+      await made.instance.setReplicationRoles(ROLES, { timeoutMs: LIMIT_MS });
       return made;
     },
     standby: async (name, of, more) => {
@@ -200,7 +208,7 @@ function kitIn(
       await of.instance.setSlots([...slots, `pgraft_${name}`]);
       await made.instance.clone({
         source: { host: "127.0.0.1", port: of.port },
-        replicationPassword: PASSWORD,
+        ...LOGIN,
         systemId: null,
         keepOld: false,
         openBackup: () => backupSentBy(of),
@@ -213,15 +221,6 @@ function kitIn(
     defer: (run) => undo.push(run),
   };
   return kit;
-}
-
-/** Enables login for the shared replication role of pgraft 0.1.0, which is enough for most tests. */
-export async function openShared({ instance }: TestInstance): Promise<void> {
-  await instance.query(
-    `alter role pgraft_replication login replication password ${
-      quoteLiteral(PASSWORD)
-    }`,
-  );
 }
 
 /** Streams a base backup as the source's agent would. `between` runs after each chunk. */

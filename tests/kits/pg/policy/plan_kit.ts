@@ -43,6 +43,8 @@ export function effectOf(view: LocalView, step: AgentStep): LocalView {
         },
         server: { ...server, receiver: false, streaming: false },
       };
+    case "set_logins":
+      return { ...view, logins: { roles: step.members, users: [] } };
     case "set_slots":
       return { ...view, slots: step.wanted };
     case "set_rule":

@@ -1,4 +1,8 @@
-import { type MemberId, slotName } from "../../../../pg/cluster/mod.ts";
+import {
+  type MemberId,
+  roleName,
+  slotName,
+} from "../../../../pg/cluster/mod.ts";
 import type {
   AgentReport,
   Observation,
@@ -10,11 +14,12 @@ import {
   type DurableState,
   EMPTY_DURABLE_STATE,
   type LocalView,
+  type Logins,
   type PrimaryServer,
   type RenderedState,
   type StandbyServer,
 } from "../../../../pg/policy/view.ts";
-import { copy } from "../cluster/state_kit.ts";
+import { copy, member } from "../cluster/state_kit.ts";
 
 export type { RenderedState };
 export * from "../cluster/state_kit.ts";
@@ -56,6 +61,7 @@ export function report(
       refused: false,
     },
     needsClone: false,
+    readyForSwitchover: 0,
     config: { version: 0, pendingRestart: [], fault: null },
     trouble: null,
     ...patch,
@@ -100,6 +106,7 @@ export function primaryReport(
       hasCheckpoint: true,
       handover: 0,
       syncWaiters: 0,
+      admitted: [],
       ...patch,
     },
     ...others,
@@ -182,6 +189,14 @@ export function primaryServer(
   };
 }
 
+/** A server that has the roles of `ids`, and sessions of `users`. */
+export function loginsOf(ids: readonly MemberId[], users = ids): Logins {
+  return {
+    roles: new Map(ids.map((id) => [roleName(id), member(id).verifier])),
+    users: users.map(roleName),
+  };
+}
+
 /** Overrides for a view. `saved` and `rendered` may be partial. */
 export type ViewPatch =
   & Partial<Omit<LocalView, "saved" | "rendered">>
@@ -212,7 +227,7 @@ export function testView(
     job: null,
     barrier: 0,
     slots: [1, 2, 3].filter((one) => one !== id).map(slotName),
-    logins: { roles: new Map(), users: [] },
+    logins: loginsOf([1, 2, 3], []),
     isShutOut: false,
     checkpointEpoch: 0,
     checkpointed: 0,

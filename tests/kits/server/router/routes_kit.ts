@@ -28,7 +28,7 @@ export function routedMember(
     counted: true,
     leaving: false,
     excluded: false,
-    verifier: null,
+    verifier: "",
     away: false,
     maintenance: false,
     order: null,
@@ -95,6 +95,7 @@ const SILENT_REPORT: AgentReport = {
   primary: null,
   following: null,
   needsClone: false,
+  readyForSwitchover: 0,
   trouble: null,
   config: { version: 0, pendingRestart: [], fault: null },
 };
@@ -119,6 +120,7 @@ export function routedPrimaryReport(
       hasCheckpoint: true,
       handover: 0,
       syncWaiters: 0,
+      admitted: [],
     },
   });
 }
