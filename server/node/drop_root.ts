@@ -3,7 +3,7 @@ import { findAccount, type OsAccount } from "../../base/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
 import {
   becomeUser,
-  chownNodeDirectory,
+  chownEmptyDirectory,
   makeDirectoryFor,
   raiseHardFileLimit,
 } from "../os_user/mod.ts";
@@ -83,7 +83,7 @@ async function makeDirectories(
     node.dataDir,
     async () => {
       if (await makeDirectoryFor(node.dataDir, account)) return;
-      await chownNodeDirectory(node.dataDir, account);
+      await chownEmptyDirectory(node.dataDir, account);
     },
   );
   if (!postgresql.managed) return;

@@ -1,7 +1,7 @@
-import { assertEquals, assertRejects } from "@std/assert";
+import { assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { findAccount, type OsAccount } from "../../base/mod.ts";
-import { chownNodeDirectory, makeDirectoryFor } from "./mod.ts";
+import { chownEmptyDirectory, makeDirectoryFor } from "./mod.ts";
 
 const IS_ROOT = Deno.uid() === 0;
 
@@ -87,88 +87,27 @@ Deno.test({
     }),
 });
 
-/** A node's directory as 0.1.0 has it when root runs it. */
-async function makeFormer(path: string, uid: number): Promise<void> {
-  await make(path, 0o711);
-  for (const name of ["raft", "ha"]) {
-    const directory = await make(join(path, name), 0o700);
-    await Deno.writeTextFile(join(directory, "file"), name, { mode: 0o600 });
-  }
-  await Deno.writeTextFile(join(path, "founding.json"), "[]", { mode: 0o600 });
-  await make(join(path, "pg"), 0o700, uid);
-  await make(join(path, "run"), 0o700, uid);
-}
-
 Deno.test({
   name:
-    "chownNodeDirectory() gives a node's directory of 0.1.0 to its user, through no link and to the end of one that was cut short",
-  ignore: !IS_ROOT,
-  fn: () =>
-    inPlace(async ({ root, account }) => {
-      const { uid } = account;
-      const victim = join(root, "victim");
-      await Deno.writeTextFile(victim, "root's own");
-      const node = join(root, "node");
-      await makeFormer(node, uid);
-      for (const place of ["pg", "run", "raft"]) {
-        await Deno.symlink(victim, join(node, place, "link"));
-      }
-      await Deno.writeTextFile(join(node, "notes"), "an administrator's");
-      // As where a start was killed in the middle.
-      await Deno.chown(join(node, "ha", "file"), uid, uid);
-
-      await chownNodeDirectory(node, account);
-
-      assertEquals(await ownersIn(node), {
-        ".": uid,
-        "raft": uid,
-        "raft/file": uid,
-        "raft/link": uid,
-        "ha": uid,
-        "ha/file": uid,
-        "founding.json": uid,
-        "pg": uid,
-        "pg/link": 0,
-        "run": uid,
-        "run/link": 0,
-        "notes": 0,
-      });
-      assertEquals((await Deno.stat(victim)).uid, 0);
-    }),
-});
-
-Deno.test({
-  name:
-    "chownNodeDirectory() gives an empty directory, and nothing that is another's or was named by mistake",
+    "chownEmptyDirectory() gives an empty directory, and nothing that has content or is another's",
   ignore: !IS_ROOT,
   fn: () =>
     inPlace(async ({ root, account }) => {
       const { uid } = account;
       const empty = await make(join(root, "volume"), 0o755);
       await make(join(empty, "lost+found"), 0o700);
-      await chownNodeDirectory(empty, account);
+      await chownEmptyDirectory(empty, account);
       assertEquals(await ownersIn(empty), { ".": uid, "lost+found": 0 });
 
-      const other = await make(join(root, "etc"), 0o755);
-      await make(join(other, "cron.d"), 0o755);
-      await chownNodeDirectory(other, account);
-      assertEquals(await ownersIn(other), { ".": 0, "cron.d": 0 });
+      const other = await make(join(root, "used"), 0o755);
+      await make(join(other, "raft"), 0o755);
+      await chownEmptyDirectory(other, account);
+      assertEquals(await ownersIn(other), { ".": 0, "raft": 0 });
 
       // Whoever may write above a directory can put any other in its place.
       const theirs = await make(join(root, "theirs"), 0o755, uid);
-      await makeFormer(join(theirs, "node"), uid);
-      await chownNodeDirectory(join(theirs, "node"), account);
-      assertEquals((await ownersIn(join(theirs, "node"))).raft, 0);
-
-      const node = join(root, "node");
-      await makeFormer(node, uid);
-      const log = join(node, "raft", "file");
-      await Deno.link(log, join(root, "another-name"));
-      await assertRejects(
-        () => chownNodeDirectory(node, account),
-        Error,
-        "others may have changed it: look at it",
-      );
-      assertEquals((await Deno.stat(log)).uid, 0);
+      const node = await make(join(theirs, "node"), 0o755);
+      await chownEmptyDirectory(node, account);
+      assertEquals(await ownersIn(node), { ".": 0 });
     }),
 });

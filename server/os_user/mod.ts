@@ -6,7 +6,7 @@
  */
 export { becomeUser, type KeptCapabilities } from "./become_user.ts";
 export {
-  chownNodeDirectory,
+  chownEmptyDirectory,
   chownToAccount,
   makeDirectoryFor,
 } from "./directory_owner.ts";

@@ -33,7 +33,7 @@ export interface TrustedOwners {
 export const ROOT_ONLY: TrustedOwners = { uids: [0], gids: [] };
 
 /** Whether an untrusted user can change a file's content or a directory's entries. */
-export function isWritableByUntrusted(
+function isWritableByUntrusted(
   { uid, gid, mode, isDirectory }: Deno.FileInfo,
   { uids, gids }: TrustedOwners,
 ): boolean {
