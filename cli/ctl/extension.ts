@@ -25,7 +25,6 @@ const DATABASE_TYPE: ValueType<string> = {
 
 const ACTIONS: ReadonlyMap<string, string> = new Map([
   ["created", "was made"],
-  ["upgraded", "was upgraded"],
   ["current", "is there already"],
   ["newer", "is there, of a later version than this node's"],
   ["standby", "is made on the primary only; this node is a standby"],
@@ -70,8 +69,7 @@ export const EXTENSION_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
   }),
   ctlCommand({
     path: "ctl extension install",
-    summary:
-      "Install the extension's files, and create or upgrade the extension",
+    summary: "Install the extension's files, and create the extension",
     about: [
       "Ask the node of the primary. A standby puts only the files in place. Where the server's " +
       "extension directory can't be written, the functions are made as plain SQL.",

@@ -12,7 +12,7 @@ Deno.test("ctl extension install names the database and tells what became of it"
         database: "app",
         action: "created",
         form: "extension",
-        version: "1.1",
+        version: "2.0",
         files: FILES,
       },
     }),
@@ -21,7 +21,7 @@ Deno.test("ctl extension install names the database and tells what became of it"
   assertEquals(seen[0]?.body, { database: "app" });
   assertEquals(
     out,
-    "The extension pgraft 1.1 was made in the database app\nIts files are in /usr/share/extension\n",
+    "The extension pgraft 2.0 was made in the database app\nIts files are in /usr/share/extension\n",
   );
 });
 
@@ -31,14 +31,14 @@ Deno.test("ctl extension install says where the files could not be put, and that
     fakeRoutes({
       "POST /v1/extension": {
         database: "postgres",
-        action: "upgraded",
+        action: "created",
         form: "plain",
-        version: "1.1",
+        version: "2.0",
         files: { ...FILES, kind: "not_writable" },
       },
     }),
   );
-  assertMatch(out, /was upgraded as plain SQL in the database postgres/);
+  assertMatch(out, /was made as plain SQL in the database postgres/);
   assertMatch(
     out,
     /may not put .*as root run there: pgraft ctl extension files \/usr\/share\/extension$/m,

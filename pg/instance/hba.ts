@@ -15,9 +15,6 @@ export const OPERATION_ROLE = "pgraft_operation";
 /** The role with which the agent checks that clients can log in. It has no privilege. */
 export const LOGIN_CHECK_ROLE = "pgraft_login_check";
 
-/** The extension's role for marking operations, as which nobody logs in. */
-const EXECUTOR_ROLE = "pgraft_executor";
-
 /** The options that determine pg_hba.conf. */
 export type HbaOptions = Pick<
   InstanceOptions,
@@ -52,9 +49,7 @@ export function formatHba(
   lines.push(`host all ${user} all reject`);
   if (hba === "open") {
     lines.push(`local all ${OPERATION_ROLE} peer map=${MAP}`);
-    lines.push(`local all ${EXECUTOR_ROLE} reject`);
     lines.push(`host all ${OPERATION_ROLE} all reject`);
-    lines.push(`host all ${EXECUTOR_ROLE} all reject`);
     lines.push(`host postgres ${LOGIN_CHECK_ROLE} all scram-sha-256`);
     lines.push(`host all ${LOGIN_CHECK_ROLE} all reject`);
     for (const { name, rule } of options.hbaRules) {

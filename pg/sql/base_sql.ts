@@ -12,7 +12,7 @@ BEGIN
     CREATE ROLE pgraft_admin NOLOGIN;
   END IF;
   IF NOT EXISTS (SELECT FROM pg_catalog.pg_roles WHERE rolname = 'pgraft_executor') THEN
-    CREATE ROLE pgraft_executor LOGIN NOINHERIT;
+    CREATE ROLE pgraft_executor NOLOGIN;
   END IF;
   GRANT pgraft_monitor TO pgraft_admin;
 END
@@ -85,8 +85,8 @@ $pgraft$;`;
 }
 
 /** Defines a function that returns the installed version. It also works for a plain SQL installation. */
-export function versionSql(version: string): string {
-  return `CREATE OR REPLACE FUNCTION pgraft._schema_version() RETURNS text
+export function versionSql(create: string, version: string): string {
+  return `${create} FUNCTION pgraft._schema_version() RETURNS text
 LANGUAGE sql IMMUTABLE AS $$SELECT '${version}'::text$$;`;
 }
 

@@ -1,14 +1,13 @@
-/** A hash that proves the caller's role. Callers get it only from a view, so they cannot forge it for another role. */
-const PROOF =
-  "encode(sha256(convert_to(concat_ws(':', s.secret, %, pg_backend_pid(), extract(epoch FROM transaction_timestamp())), 'UTF8')), 'hex')";
-
-function proofOf(role: string): string {
-  return PROOF.replace("%", role);
-}
-
 /**
- * Creates the table that records executed operations of replicated SQL, in the same transaction as their statements.
- * Also creates version 1.1's objects for identifying the caller, which {@linkcode submitSql} replaces.
+ * Creates the objects of replicated SQL. A table records each operation, in the same transaction as its statements.
+ * None of them holds a secret: `pg_read_all_data` and logical replication can read every table.
+ *
+ * A SECURITY DEFINER function cannot see its caller, and an argument could be forged. But PostgreSQL checks a
+ * cursor's privileges for the user who opens it, and evaluates `current_user` when a row is fetched. So the owner
+ * opens a cursor over a private function, and the caller fetches from it.
+ *
+ * To mark an operation, the executor presents a token. The table stores only the token's digest. It is unlogged,
+ * because its row is useless on another server, and a publication of all tables would forbid deleting the row.
  */
 export function executeSql(create: string): string {
   return `CREATE TABLE IF NOT EXISTS pgraft.applied_entries (
@@ -21,77 +20,6 @@ export function executeSql(create: string): string {
 );
 COMMENT ON TABLE pgraft.applied_entries IS 'Operations of replicated SQL that were run here, each in its own transaction';
 GRANT SELECT ON pgraft.applied_entries TO pgraft_monitor;
-
-CREATE TABLE IF NOT EXISTS pgraft._secret (secret text NOT NULL);
-INSERT INTO pgraft._secret SELECT concat(gen_random_uuid(), gen_random_uuid())
-  WHERE NOT EXISTS (SELECT FROM pgraft._secret);
-
-${create} VIEW pgraft._caller WITH (security_barrier) AS
-  SELECT current_user::text AS role, ${
-    proofOf("current_user")
-  } AS proof FROM pgraft._secret s;
-GRANT SELECT ON pgraft._caller TO pgraft_admin;
-
-${create} FUNCTION pgraft._execute(sql text, kind text, role text, proof text, waits boolean)
-RETURNS bigint LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $pgraft$
-DECLARE
-  number bigint;
-  outcome json;
-BEGIN
-  IF NOT EXISTS (SELECT FROM pgraft._secret s WHERE _execute.proof = ${
-    proofOf("_execute.role")
-  }) THEN
-    RAISE EXCEPTION 'Only pgraft_execute may call this' USING ERRCODE = 'insufficient_privilege';
-  END IF;
-  number := (pgraft._call('pgraft_execute', json_build_array(sql, kind, current_database(), role), 15000, true) ->> 'value')::bigint;
-  IF NOT waits THEN
-    RETURN number;
-  END IF;
-  outcome := pgraft._call('pgraft_execute_wait', json_build_array(number), 60000, true) -> 'rows' -> 0;
-  IF outcome ->> 'state' = 'failed' THEN
-    RAISE EXCEPTION 'Operation % failed: %', number, outcome ->> 'error' USING ERRCODE = outcome ->> 'sqlstate';
-  ELSIF outcome ->> 'state' = 'waiting' THEN
-    RAISE EXCEPTION 'Operation % waits for the primary to run it', number
-      USING ERRCODE = '40003', HINT = format('Look at pgraft_execute_result(%s); do not repeat it.', number);
-  END IF;
-  RETURN number;
-END
-$pgraft$;
-GRANT EXECUTE ON FUNCTION pgraft._execute(text, text, text, text, boolean) TO pgraft_admin;
-
-${create} FUNCTION pgraft._operation_token(raft_index bigint) RETURNS text
-LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS
-$$SELECT encode(sha256(convert_to(concat_ws(':', 'operation', s.secret, $1), 'UTF8')), 'hex') FROM pgraft._secret s$$;
-
-${create} FUNCTION pgraft._mark_applied(raft_index bigint, raft_term bigint, entry_type integer, token text)
-RETURNS void LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $pgraft$
-BEGIN
-  IF token IS DISTINCT FROM pgraft._operation_token(raft_index) THEN
-    RAISE EXCEPTION 'Only the agent marks operations' USING ERRCODE = 'insufficient_privilege';
-  END IF;
-  INSERT INTO pgraft.applied_entries VALUES (raft_index, raft_term, entry_type, clock_timestamp(),
-    (SELECT system_identifier::text FROM pg_control_system()));
-END
-$pgraft$;
-GRANT USAGE ON SCHEMA pgraft TO pgraft_executor;
-GRANT EXECUTE ON FUNCTION pgraft._mark_applied(bigint, bigint, integer, text) TO pgraft_executor;`;
-}
-
-/**
- * Identifies the role of an operation, and authorizes marking it as applied, without a secret in the database:
- * `pg_read_all_data` and logical replication can read every table.
- *
- * A SECURITY DEFINER function cannot see its caller, and an argument could be forged. But PostgreSQL checks a
- * cursor's privileges for the user who opens it, and evaluates `current_user` when a row is fetched. So the owner
- * opens a cursor over a private function, and the caller fetches from it.
- *
- * To mark an operation, the executor presents a token. The table stores only the token's digest. It is unlogged,
- * because its row is useless on another server, and a publication of all tables would forbid deleting the row.
- */
-export function submitSql(create: string): string {
-  return `DROP FUNCTION pgraft._execute(text, text, text, text, boolean);
-DROP VIEW pgraft._caller;
-DROP TABLE pgraft._secret;
 
 ${create} FUNCTION pgraft._submit(caller text, sql text, kind text, waits boolean)
 RETURNS bigint LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $pgraft$
@@ -128,7 +56,7 @@ GRANT EXECUTE ON FUNCTION pgraft._open_submission(text, text, boolean) TO pgraft
 
 CREATE UNLOGGED TABLE IF NOT EXISTS pgraft._operation (raft_index bigint NOT NULL, token_digest bytea NOT NULL);
 
-CREATE OR REPLACE FUNCTION pgraft._operation_token(raft_index bigint) RETURNS text
+${create} FUNCTION pgraft._operation_token(raft_index bigint) RETURNS text
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $pgraft$
 DECLARE
   token CONSTANT text := concat(gen_random_uuid(), gen_random_uuid());
@@ -139,7 +67,7 @@ BEGIN
 END
 $pgraft$;
 
-CREATE OR REPLACE FUNCTION pgraft._mark_applied(raft_index bigint, raft_term bigint, entry_type integer, token text)
+${create} FUNCTION pgraft._mark_applied(raft_index bigint, raft_term bigint, entry_type integer, token text)
 RETURNS void LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $pgraft$
 BEGIN
   IF NOT EXISTS (SELECT FROM pgraft._operation AS o WHERE o.raft_index = _mark_applied.raft_index
@@ -149,5 +77,7 @@ BEGIN
   INSERT INTO pgraft.applied_entries VALUES (raft_index, raft_term, entry_type, clock_timestamp(),
     (SELECT system_identifier::text FROM pg_control_system()));
 END
-$pgraft$;`;
+$pgraft$;
+GRANT USAGE ON SCHEMA pgraft TO pgraft_executor;
+GRANT EXECUTE ON FUNCTION pgraft._mark_applied(bigint, bigint, integer, text) TO pgraft_executor;`;
 }

@@ -1,5 +1,4 @@
 import type {
-  ExtensionVersion,
   SqlAccess,
   SqlField,
   SqlFunction,
@@ -82,22 +81,20 @@ function returnsOf(returns: FunctionRow["returns"]): SqlReturns {
     : { kind: "value", type: returns };
 }
 
-/** Expands the short definitions of the functions of one topic and version. */
+/** Expands the short definitions of the functions of one topic. */
 export function defineSqlFunctions(
   topic: SqlTopic,
-  since: ExtensionVersion,
   rows: readonly FunctionRow[],
 ): SqlFunction[] {
   return rows.map((row) => {
-    const access = row.access ?? "monitor";
+    const declared = declareSqlFunction(topic, row);
     return {
-      ...declareSqlFunction(topic, since, row),
+      ...declared,
       implementation: {
         kind: "call",
         operation: row.operation ?? row.name,
         waitMs: row.waitMs ?? WAIT_MS,
-        // Also true for three functions that only read: the released scripts contain this value.
-        changes: access === "admin",
+        changes: declared.audit !== "none",
       },
     };
   });
@@ -106,7 +103,6 @@ export function defineSqlFunctions(
 /** Expands a short definition, without the implementation. */
 export function declareSqlFunction(
   topic: SqlTopic,
-  since: ExtensionVersion,
   row: FunctionRow,
 ): Omit<SqlFunction, "implementation"> {
   return {
@@ -116,7 +112,6 @@ export function declareSqlFunction(
     returns: returnsOf(row.returns),
     audit: row.audit ?? (row.access === "admin" ? "control" : "none"),
     access: row.access ?? "monitor",
-    since,
     doc: row.doc,
   };
 }

@@ -6,12 +6,10 @@ import {
   ROLES_SQL,
   versionSql,
 } from "./base_sql.ts";
-import { executeSql, submitSql } from "./execute_sql.ts";
+import { executeSql } from "./execute_sql.ts";
 import { SQL_FUNCTIONS } from "./functions.ts";
 import {
   EXTENSION_VERSION,
-  EXTENSION_VERSIONS,
-  type ExtensionVersion,
   type SqlField,
   type SqlFunction,
   type SqlView,
@@ -158,48 +156,17 @@ function viewSql(create: Create, view: SqlView): string {
   ].join("\n");
 }
 
-function baseOf(create: Create, version: ExtensionVersion): string[] {
-  switch (version) {
-    case "1.0":
-      return [
-        ROLES_SQL,
-        "GRANT USAGE ON SCHEMA pgraft TO pgraft_monitor;",
-        dblinkSql(create),
-        callSql(create),
-      ];
-    case "1.1":
-      return [executeSql(create)];
-    case "1.2":
-      return [submitSql(create)];
-  }
-}
-
-/** Returns the functions that a version creates or replaces, with that version's bodies. */
-function functionsOf(create: Create, version: ExtensionVersion): string[] {
-  return SQL_FUNCTIONS.flatMap((row) => {
-    const former = row.implementation.kind === "body"
-      ? row.implementation.former
-      : undefined;
-    if (former?.until === version) {
-      return [functionSql("CREATE OR REPLACE", row)];
-    }
-    if (row.since !== version) return [];
-    const implementation = former
-      ? { kind: "body", body: former.body } as const
-      : null;
-    return [
-      functionSql(create, implementation ? { ...row, implementation } : row),
-    ];
-  });
-}
-
-function partsOf(create: Create, version: ExtensionVersion): string[] {
-  const views = SQL_VIEWS.filter(({ since }) => since === version);
+function partsOf(create: Create): string[] {
   return [
-    ...baseOf(create, version),
-    versionSql(version),
-    ...functionsOf(create, version),
-    ...views.map((view) => viewSql(create, view)),
+    OWNERSHIP_CHECK_SQL,
+    ROLES_SQL,
+    "GRANT USAGE ON SCHEMA pgraft TO pgraft_monitor;",
+    dblinkSql(create),
+    callSql(create),
+    executeSql(create),
+    versionSql(create, EXTENSION_VERSION),
+    ...SQL_FUNCTIONS.map((row) => functionSql(create, row)),
+    ...SQL_VIEWS.map((view) => viewSql(create, view)),
     `DO $pgraft$ BEGIN
   EXECUTE (SELECT pg_catalog.string_agg(pg_catalog.format('REVOKE ALL ON FUNCTION %s FROM PUBLIC', oid::pg_catalog.regprocedure), '; ')
     FROM pg_catalog.pg_proc WHERE pronamespace = 'pgraft'::pg_catalog.regnamespace AND proname ~ '^_');
@@ -210,7 +177,7 @@ END $pgraft$;`,
 const HEAD =
   "-- Written by pgraft from its table of functions, and written anew when it is not the same.";
 
-/** The control file and the script of each version and upgrade. */
+/** The control file and the script. */
 export function extensionFiles(): ExtensionFile[] {
   const control = [
     "# Written by pgraft.",
@@ -221,37 +188,22 @@ export function extensionFiles(): ExtensionFile[] {
     "superuser = true",
     "",
   ].join("\n");
-  const scripts = EXTENSION_VERSIONS.map((version, i): ExtensionFile => {
-    const former = EXTENSION_VERSIONS[i - 1];
-    const name = former === undefined
-      ? `pgraft--${version}.sql`
-      : `pgraft--${former}--${version}.sql`;
-    const guard = former === undefined
-      ? '\\echo Use "CREATE EXTENSION pgraft" to load this file. \\quit'
-      : `\\echo Use "ALTER EXTENSION pgraft UPDATE TO '${version}'" to load this file. \\quit`;
-    const text = [
-      HEAD,
-      guard,
-      OWNERSHIP_CHECK_SQL,
-      ...partsOf("CREATE", version),
-      "",
-    ]
-      .join("\n\n");
-    return { name, text };
-  });
-  return [{ name: "pgraft.control", text: control }, ...scripts];
+  const guard =
+    '\\echo Use "CREATE EXTENSION pgraft" to load this file. \\quit';
+  const script = [HEAD, guard, ...partsOf("CREATE"), ""].join("\n\n");
+  return [
+    { name: "pgraft.control", text: control },
+    { name: `pgraft--${EXTENSION_VERSION}.sql`, text: script },
+  ];
 }
 
-/** Returns all versions as one idempotent script, for a server whose extension directory is not writable. */
+/** Returns the same as one idempotent script, for a server whose extension directory is not writable. */
 export function plainSql(): string {
   return [
     "-- The same as CREATE EXTENSION pgraft, without an extension. Run it as a superuser, in one transaction.",
     "SET search_path = pg_catalog, pg_temp;",
     "CREATE SCHEMA IF NOT EXISTS pgraft;",
-    OWNERSHIP_CHECK_SQL,
-    ...EXTENSION_VERSIONS.flatMap((version) =>
-      partsOf("CREATE OR REPLACE", version)
-    ),
+    ...partsOf("CREATE OR REPLACE"),
     // Check again: an object that another user created meanwhile was replaced, but keeps its owner.
     OWNERSHIP_CHECK_SQL,
     "",

@@ -4,35 +4,14 @@ import { extensionFiles, plainSql, signatureOf } from "./script.ts";
 import { EXTENSION_VERSION } from "./types.ts";
 import { SQL_VIEWS } from "./views.ts";
 
-Deno.test("extensionFiles() makes the same files every time", () => {
-  assertEquals(extensionFiles(), extensionFiles());
-  assertEquals(extensionFiles().map(({ name }) => name), [
-    "pgraft.control",
-    "pgraft--1.0.sql",
-    "pgraft--1.0--1.1.sql",
-    "pgraft--1.1--1.2.sql",
-  ]);
+Deno.test("the control file names the version of the script", () => {
+  const [control, script] = extensionFiles();
+  assert(control?.text.includes(`default_version = '${EXTENSION_VERSION}'\n`));
+  assertEquals(script?.name, `pgraft--${EXTENSION_VERSION}.sql`);
 });
 
-Deno.test("the control file names the version that the last script leads to", () => {
-  const [control, ...scripts] = extensionFiles();
-  assertMatch(
-    control?.text ?? "",
-    new RegExp(`^default_version = '${EXTENSION_VERSION}'$`, "m"),
-  );
-  assert(scripts.at(-1)?.name.endsWith(`--${EXTENSION_VERSION}.sql`));
-});
-
-Deno.test("a script of the extension replaces only what one before it has made, and plain SQL takes over all", () => {
-  const made = new Set(["pgraft._schema_version()"]);
-  const creates =
-    /^CREATE( OR REPLACE)? (?:FUNCTION|VIEW) ([^\s(]+\([^)]*\)|\S+)/gm;
-  for (const { name: file, text } of extensionFiles()) {
-    for (const [, replaces, name = ""] of text.matchAll(creates)) {
-      assertEquals(made.has(name), replaces !== undefined, `${file}: ${name}`);
-      made.add(name);
-    }
-  }
+Deno.test("the extension replaces nothing, and plain SQL takes over all", () => {
+  for (const { text } of extensionFiles()) assert(!text.includes("OR REPLACE"));
   assertEquals([...plainSql().matchAll(/^CREATE (FUNCTION|VIEW) /gm)], []);
 });
 

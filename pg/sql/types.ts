@@ -26,14 +26,8 @@ export type SqlReturns =
 /** The role that may call a function: `pgraft_monitor`, or only `pgraft_admin`. */
 export type SqlAccess = "monitor" | "admin";
 
-/** The versions of the extension, oldest first. A version that was shipped is not changed any more. */
-export const EXTENSION_VERSIONS = ["1.0", "1.1", "1.2"] as const;
-
-/** One of {@linkcode EXTENSION_VERSIONS}. */
-export type ExtensionVersion = typeof EXTENSION_VERSIONS[number];
-
 /** The version that `CREATE EXTENSION pgraft` makes. */
-export const EXTENSION_VERSION: ExtensionVersion = "1.2";
+export const EXTENSION_VERSION = "2.0";
 
 /** The sections of the function reference. */
 export type SqlTopic =
@@ -54,7 +48,6 @@ export interface SqlFunction {
   /** How the audit log records a call. */
   readonly audit: "control" | "data" | "none";
   readonly access: SqlAccess;
-  readonly since: ExtensionVersion;
   /** The implementation. Functions that would bypass Raft only raise an error. */
   readonly implementation: SqlImplementation;
   /** One sentence for the reference, as Markdown. */
@@ -80,15 +73,7 @@ export type SqlImplementation =
     readonly instead: string;
   }
   /** A custom PL/pgSQL body that runs with the caller's privileges. */
-  | {
-    readonly kind: "body";
-    readonly body: string;
-    /** The previous body, and the version whose script replaces it. */
-    readonly former?: {
-      readonly until: ExtensionVersion;
-      readonly body: string;
-    };
-  };
+  | { readonly kind: "body"; readonly body: string };
 
 /** One row of the table of views. */
 export interface SqlView {
@@ -98,6 +83,5 @@ export interface SqlView {
   /** The bridge's operation that returns its rows. */
   readonly operation: string;
   readonly access: SqlAccess;
-  readonly since: ExtensionVersion;
   readonly doc: string;
 }

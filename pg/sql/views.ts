@@ -231,6 +231,5 @@ export const SQL_VIEWS: readonly SqlView[] = ROWS.map((row) => ({
   })),
   operation: row.operation ?? row.name,
   access: row.access ?? "monitor",
-  since: "1.1",
   doc: row.doc,
 }));

@@ -16,9 +16,9 @@ const STATEMENT_TIMEOUT_MS = 30_000;
 /** How long to wait for the locks of other sessions. */
 const LOCK_TIMEOUT = "5s";
 
-/** The result of creating or upgrading the functions in a database. */
+/** The result of creating the functions in a database. */
 export interface ExtensionCreateResult {
-  readonly action: "created" | "upgraded" | "current" | "newer" | "standby";
+  readonly action: "created" | "current" | "newer" | "standby";
   /** `plain` is the fallback to plain SQL if the server lacks the extension's files. */
   readonly form: "extension" | "plain" | null;
   readonly version: string | null;
@@ -54,7 +54,7 @@ select pg_catalog.pg_is_in_recovery() as "inRecovery",
      and r.rolsuper and o.rolsuper) as plain`;
 
 /**
- * Installs the extension's files on this node and, where its server is the primary, makes or upgrades the
+ * Installs the extension's files on this node and, where its server is the primary, makes the
  * functions in a database.
  *
  * @param instance This node's PostgreSQL.
@@ -98,13 +98,13 @@ async function create(
     settings: { synchronous_commit: "local", lock_timeout: LOCK_TIMEOUT },
   });
   try {
-    return await createOrUpgrade(connection);
+    return await createIfMissing(connection);
   } finally {
     await connection.end();
   }
 }
 
-async function createOrUpgrade(
+async function createIfMissing(
   connection: DedicatedConnection,
 ): Promise<ExtensionCreateResult> {
   const run = (sql: string): Promise<unknown[]> =>
@@ -117,39 +117,35 @@ async function createOrUpgrade(
   if (!installed || installed.inRecovery) {
     return { action: "standby", form: null, version: null };
   }
+  if (installed.extension !== null) {
+    return acceptInstalled("extension", installed.extension);
+  }
+  if (installed.plain !== null) {
+    const version = /'([\d.]+)'/.exec(installed.plain)?.[1] ?? "0";
+    return acceptInstalled("plain", version);
+  }
   const version = EXTENSION_VERSION;
   const isOffered = installed.offered !== null &&
     compareVersions(installed.offered, version) >= 0;
-  if (installed.extension !== null) {
-    const form = "extension";
-    const age = compareVersions(installed.extension, version);
-    if (age > 0) return { action: "newer", form, version: installed.extension };
-    if (age === 0 || !isOffered) {
-      return { action: "current", form, version: installed.extension };
-    }
-    await run(`ALTER EXTENSION pgraft UPDATE TO '${version}'`);
-    return { action: "upgraded", form, version };
-  }
-  if (installed.plain !== null) {
-    return await upgradePlain(connection, installed.plain);
-  }
-  if (isOffered) {
-    await run(`CREATE EXTENSION pgraft VERSION '${version}'`);
-    return { action: "created", form: "extension", version };
-  }
-  await run(plainSql());
-  return { action: "created", form: "plain", version };
+  await run(
+    isOffered ? `CREATE EXTENSION pgraft VERSION '${version}'` : plainSql(),
+  );
+  return {
+    action: "created",
+    form: isOffered ? "extension" : "plain",
+    version,
+  };
 }
 
-async function upgradePlain(
-  connection: DedicatedConnection,
-  body: string,
-): Promise<ExtensionCreateResult> {
-  const form = "plain";
-  const version = /'([\d.]+)'/.exec(body)?.[1] ?? "0";
+function acceptInstalled(
+  form: "extension" | "plain",
+  version: string,
+): ExtensionCreateResult {
   const age = compareVersions(version, EXTENSION_VERSION);
-  if (age > 0) return { action: "newer", form, version };
-  if (age === 0) return { action: "current", form, version: EXTENSION_VERSION };
-  await connection.run(plainSql(), [], STATEMENT_TIMEOUT_MS);
-  return { action: "upgraded", form, version: EXTENSION_VERSION };
+  if (age >= 0) return { action: age > 0 ? "newer" : "current", form, version };
+  const drop = form === "plain" ? "SCHEMA pgraft CASCADE" : "EXTENSION pgraft";
+  throw new Problem(
+    "conflict",
+    `The database has version ${version} of the extension, which this pgraft cannot update: run DROP ${drop}, and install it again`,
+  );
 }

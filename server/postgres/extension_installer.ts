@@ -39,7 +39,7 @@ export interface ExtensionInstaller {
   stop(): Promise<void>;
 }
 
-/** Starts the installer, which creates or upgrades the extension in the control database on each new primary. */
+/** Starts the installer, which creates the extension in the control database on each new primary. */
 export function startExtensionInstaller(
   options: ExtensionInstallerOptions,
 ): ExtensionInstaller {
@@ -71,8 +71,8 @@ export function startExtensionInstaller(
       if (action === "standby") {
         throw new Error("The server is still a standby");
       }
-      if (action === "created" || action === "upgraded") {
-        LOG.info(`The extension was ${action}`, {
+      if (action === "created") {
+        LOG.info("The extension was created", {
           version,
           form,
           database: CONTROL_DATABASE,

@@ -12,7 +12,7 @@ const TIMEOUT_MS = 10_000;
 /** How long to wait for the session of an earlier attempt to terminate. */
 const END_TIMEOUT_MS = 2000;
 
-/** A role of the extension that may mark operations as run. The agents of version 0.1.0 log in as it. */
+/** A role of the extension that may mark operations as run. */
 const MARKER_ROLE = "pgraft_executor";
 
 /**
@@ -32,19 +32,14 @@ const QUIET_SETTINGS = [
 
 const LOG = logger("execute");
 
-/**
- * Finds operation sessions by login role, which no statement can change. Superuser sessions of version 0.1.0 are
- * found only by application_name.
- */
+/** Finds operation sessions by login role, which no statement can change. */
 const FORMER_RUNS = `
 select a.pid from pg_catalog.pg_stat_activity as a
   join pg_catalog.pg_roles as r on r.oid = a.usesysid
-where r.rolname in ('${OPERATION_ROLE}', '${MARKER_ROLE}')
-  or (r.rolsuper and a.application_name = '${MARKER_ROLE}')`;
+where r.rolname = '${OPERATION_ROLE}'`;
 
-/** Builds SQL that revokes all memberships of and in a role. */
-function revokeAll(role: string): string {
-  return `do $$
+/** Revokes all memberships of and in the operation's role. */
+const REVOKE_ALL = `do $$
 declare
   command text;
 begin
@@ -55,12 +50,11 @@ begin
         join pg_catalog.pg_roles as g on g.oid = a.roleid
         join pg_catalog.pg_roles as m on m.oid = a.member
         left join pg_catalog.pg_roles as b on b.oid = a.grantor
-      where '${role}' in (g.rolname, m.rolname)
+      where '${OPERATION_ROLE}' in (g.rolname, m.rolname)
   loop
     execute command;
   end loop;
 end $$`;
-}
 
 /** A session that outlived its agent, or its deadline, could still commit. */
 async function endFormerRuns(own: DedicatedConnection): Promise<void> {
@@ -100,7 +94,7 @@ export async function removeOperationRole(
 async function retireRole(own: DedicatedConnection): Promise<void> {
   const name = `pgraft_left_${crypto.randomUUID().slice(0, 8)}`;
   await own.run(
-    `${revokeAll(OPERATION_ROLE)};
+    `${REVOKE_ALL};
      alter role ${OPERATION_ROLE} nologin nosuperuser;
      alter role ${OPERATION_ROLE} rename to ${name}`,
     [],
@@ -128,10 +122,8 @@ export async function makeOperationRole(
   const lent = isSuper
     ? MARKER_ROLE
     : `${MARKER_ROLE}, ${quoteIdentifier(role)}`;
-  // An agent of version 0.1.0 leaves its last grant on the marker role.
   await own.run(
-    `${revokeAll(MARKER_ROLE)};
-     create role ${OPERATION_ROLE} login ${isSuper ? "superuser" : ""};
+    `create role ${OPERATION_ROLE} login ${isSuper ? "superuser" : ""};
      grant ${lent} to ${OPERATION_ROLE}`,
     [],
     TIMEOUT_MS,

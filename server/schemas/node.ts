@@ -156,7 +156,7 @@ export type RouterJson = JsonOf<typeof ROUTER_RESPONSE>;
 
 export const EXTENSION_RESPONSE = responseSchema("The extension is installed", {
   database: v.string(),
-  action: v.picklist(["created", "upgraded", "current", "newer", "standby"]),
+  action: v.picklist(["created", "current", "newer", "standby"]),
   form: v.nullable(v.string()),
   version: v.nullable(v.string()),
   files: v.object({

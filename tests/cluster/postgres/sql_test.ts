@@ -52,33 +52,13 @@ function callOf(row: SqlFunction): string {
     : callWithSome(row);
 }
 
-/** Every object of the extension, as it is. */
-const OBJECTS =
-  `select string_agg(pg_describe_object(classid, objid, 0) || coalesce(' ' || pg_get_functiondef(p.oid), ''), E'\\n' order by 1)
-  from (select d.classid, d.objid from pg_depend d where d.refclassid = 'pg_extension'::regclass
-    and d.refobjid = (select oid from pg_extension where extname = 'pgraft')) m
-  left join pg_proc p on m.classid = 'pg_proc'::regclass and p.oid = m.objid`;
-
 const FUNCTIONS_THERE =
   `select string_agg(p.oid::regprocedure::text, ',' order by p.oid::regprocedure::text) from pg_proc p
   where p.pronamespace in ('pgraft'::regnamespace, 'public'::regnamespace) and p.proname like '%pgraft%' or p.pronamespace = 'pgraft'::regnamespace`;
 
 async function installs({ settled }: PgCluster): Promise<void> {
   const { primary } = await settled();
-  await rowsOf(primary, "create database upgraded");
   await rowsOf(primary, "create database plain");
-  const upgraded = { database: "upgraded" };
-  await rowsOf(primary, "create extension pgraft version '1.0'", upgraded);
-  assertEquals(
-    await sqlValue(primary, "select pgraft_version()", upgraded),
-    await sqlValue(primary, "select pgraft_version()"),
-  );
-  await assertFails(primary, "select pgraft_kv_get('a')", "42883", upgraded);
-  await rowsOf(primary, "alter extension pgraft update", upgraded);
-  assertEquals(
-    await sqlValue(primary, OBJECTS, upgraded),
-    await sqlValue(primary, OBJECTS),
-  );
   const { stdout } = await new Deno.Command(Deno.execPath(), {
     args: ["run", "-A", "main.ts", "ctl", "extension", "sql"],
   }).output();
@@ -441,7 +421,7 @@ async function boundsAFrozenAgent(cluster: PgCluster): Promise<void> {
 const STEPS:
   readonly (readonly [string, (cluster: PgCluster) => Promise<void>])[] = [
     [
-      "the extension is there, upgrades to the same, and so does plain SQL",
+      "the extension is there, and plain SQL makes the same",
       installs,
     ],
     [
