@@ -82,8 +82,8 @@ for (const major of [16, 17, 18, 19]) {
         flags: {
           "postgresql-version": String(major),
           "postgresql-from-npm": "true",
+          "bridge-create-extension": "true",
         },
-        extension: true,
         readyTimeoutMs: FETCH_TIMEOUT_MS,
       },
       async (cluster) => {

@@ -1,6 +1,5 @@
 import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
-import { installExtensionFiles } from "../../../server/postgres/mod.ts";
 import {
   allocatePorts,
   type ClusterNode,
@@ -9,6 +8,7 @@ import {
   startCluster,
   until,
 } from "../nodes/mod.ts";
+import { makeInstallation } from "./installation.ts";
 import { LEDGER_TABLE } from "./ledger.ts";
 import { createPgNode, type PgLocation, type PgNode } from "./node.ts";
 import { pidsInDirectory, processesNaming, signalPid } from "./processes.ts";
@@ -86,7 +86,7 @@ export interface PgClusterOptions extends Pick<ClusterOptions, "beforeStart"> {
    */
   readonly areServices?: boolean;
   /**
-   * Whether the nodes create the extension `pgraft`. Its files go into PostgreSQL's share directory.
+   * Whether the nodes create the extension `pgraft`. They then run a private installation that has its files.
    *
    * @default {false}
    */
@@ -158,12 +158,6 @@ export interface PrimaryEpoch {
 /** The timeout for a bootstrap, clone or failover. Not a performance target. */
 const SETTLE_TIMEOUT_MS = 90_000;
 const HOST = "127.0.0.1";
-
-/** The share directories of the distribution's PostgreSQL versions. */
-export const SHARE_DIRECTORIES: readonly string[] = [14, 15, 16, 17, 18, 19]
-  .map((
-    major,
-  ) => `/usr/share/postgresql/${major}`);
 const HBA = "host all all 127.0.0.1/32 trust";
 
 /**
@@ -181,6 +175,7 @@ export async function startPgCluster(
   );
   const places = new Map<number, PgLocation>();
   let top = "";
+  let binDir = "";
   const cluster = await startCluster({
     size: size + (options.witness ? 1 : 0),
     ...startOf(options),
@@ -204,6 +199,7 @@ export async function startPgCluster(
         "postgresql-advertise": `${HOST}:${port}`,
         "router-read-write": `${HOST}:${readWrite}`,
         "router-read-only": `${HOST}:${readOnly}`,
+        ...binDir && { "postgresql-bin-dir": binDir },
         ...options.flagsOf?.(id),
       };
     },
@@ -215,7 +211,11 @@ export async function startPgCluster(
         join(root, "pgraft.conf"),
         configurationOf(options),
       );
-      if (options.extension) await putExtensionFiles();
+      if (options.extension) {
+        binDir = await makeInstallation(join(root, "installation"), {
+          extension: true,
+        });
+      }
       await options.prepare?.(root);
     },
     clear: endAllIn,
@@ -292,18 +292,6 @@ function configurationOf(
     ...lines,
     "",
   ].join("\n");
-}
-
-/** Installs the extension files as a package would. Nodes cannot write to the share directory. */
-async function putExtensionFiles(): Promise<void> {
-  if (Deno.uid() !== 0) return;
-  for (const directory of SHARE_DIRECTORIES) {
-    const isThere = await Deno.stat(`${directory}/extension`).then(
-      () => true,
-      () => false,
-    );
-    if (isThere) await installExtensionFiles(directory);
-  }
 }
 
 /** PostgreSQL, its guards and its tools outlive an agent that was killed. */

@@ -8,7 +8,6 @@ export {
   type PgCluster,
   type PgClusterOptions,
   type PrimaryEpoch,
-  SHARE_DIRECTORIES,
   startPgCluster,
   withPgCluster,
 } from "./cluster.ts";

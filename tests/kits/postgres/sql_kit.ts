@@ -1,13 +1,10 @@
 import { assert, assertEquals } from "@std/assert";
-import { join } from "node:path";
-import { extensionFiles } from "../../../pg/sql/mod.ts";
 import { until } from "../nodes/mod.ts";
 import {
   connectPostgres,
   type PgCluster,
   type PgClusterOptions,
   type PgNode,
-  SHARE_DIRECTORIES,
   WireError,
   withPgCluster,
 } from "./mod.ts";
@@ -77,49 +74,15 @@ export async function assertFails(
   return outcome.text;
 }
 
-/**
- * Runs a function against a cluster with the extension. Removes the extension files afterwards, unless they were
- * already installed.
- */
+/** Runs a function against a cluster with the extension. */
 export async function withSqlCluster(
   options: PgClusterOptions,
   run: (cluster: PgCluster) => Promise<void>,
 ): Promise<void> {
-  const names = extensionFiles().map(({ name }) => name);
-  const made: string[] = [];
-  const before = new Map(
-    await Promise.all(SHARE_DIRECTORIES.map(async (share) => {
-      const directory = join(share, "extension");
-      const isThere = await exists(join(directory, "pgraft.control"));
-      return [directory, isThere] as const;
-    })),
-  );
-  try {
-    await withPgCluster({ ...options, extension: true }, async (cluster) => {
-      await untilInstalled(cluster);
-      const [node] = cluster.nodes;
-      const share = node && await sqlValue(
-        node,
-        "select setting from pg_config where name = 'SHAREDIR'",
-      );
-      const directory = join(share ?? "", "extension");
-      if (before.get(directory) === false) {
-        made.push(...names.map((name) => join(directory, name)));
-      }
-      await run(cluster);
-    });
-  } finally {
-    await Promise.all(made.map((path) => Deno.remove(path).catch(() => {})));
-  }
-}
-
-async function exists(path: string): Promise<boolean> {
-  try {
-    await Deno.stat(path);
-    return true;
-  } catch {
-    return false;
-  }
+  await withPgCluster({ ...options, extension: true }, async (cluster) => {
+    await untilInstalled(cluster);
+    await run(cluster);
+  });
 }
 
 /** Waits until the extension is available on all nodes. */

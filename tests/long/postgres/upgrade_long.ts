@@ -6,6 +6,7 @@ import { docBlock } from "../../kits/docs/mod.ts";
 import { runBesideNode } from "../../kits/docs/shell_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { okValue } from "../../kits/nodes/node_kit.ts";
+import { makeInstallation } from "../../kits/postgres/installation.ts";
 import {
   checkLedger,
   type Ledger,
@@ -18,8 +19,10 @@ import { assertSound, ROWS } from "../../kits/postgres/scenario_kit.ts";
 import { sqlValue, untilInstalled } from "../../kits/postgres/sql_kit.ts";
 
 /** A full build of a major version after the old one, such as conda-forge's. */
-const NEW_BIN = Deno.env.get("TEST_NEW_BIN_DIR") ?? "";
-const OLD = await findBinaries(Deno.env.get("TEST_OLD_BIN_DIR") ?? null);
+const NEW_FROM = Deno.env.get("TEST_NEW_BIN_DIR");
+const NEW_BIN = NEW_FROM ? await withExtension(NEW_FROM) : "";
+const OLD_FROM = await findBinaries(Deno.env.get("TEST_OLD_BIN_DIR") ?? null);
+const OLD = await findBinaries(await withExtension(OLD_FROM.dir));
 /** Rows of 1 kB, to measure the downtime with more data. */
 const BALLAST_ROWS = Number(Deno.env.get("TEST_BALLAST_ROWS") ?? 1000);
 const LACKS = NEW_BIN === ""
@@ -31,6 +34,17 @@ const REHEARSE = docBlock("docs/upgrade.md#rehearse", TO_NEW);
 const UPGRADE = docBlock("docs/upgrade.md#major", TO_NEW);
 const RESUME = docBlock("docs/upgrade.md#resume");
 const WAIT_MS = 120_000;
+
+/** Returns the bin directory of a private installation with the extension's files. */
+async function withExtension(from: string): Promise<string> {
+  const directory = await Deno.makeTempDir({ prefix: "pgraft-installation-" });
+  addEventListener(
+    "unload",
+    () => Deno.removeSync(directory, { recursive: true }),
+  );
+  await Deno.chmod(directory, 0o755);
+  return await makeInstallation(directory, { from, extension: true });
+}
 
 async function setBinDir(root: string, binDir: string): Promise<void> {
   const path = join(root, "pgraft.conf");
@@ -211,7 +225,7 @@ Deno.test({
   ignore: LACKS !== "",
   fn: (t) =>
     withPgCluster({
-      extension: true,
+      flags: { "bridge-create-extension": "true" },
       readyTimeoutMs: WAIT_MS,
       prepare: (root) => setBinDir(root, OLD.dir),
     }, async (cluster) => {

@@ -1,0 +1,111 @@
+import { dirname, join } from "node:path";
+import { pathExists } from "../../../base/mod.ts";
+import { findBinaries } from "../../../pg/instance/mod.ts";
+import { installExtensionFiles } from "../../../server/postgres/mod.ts";
+
+/** Options for {@linkcode makeInstallation}. */
+export interface InstallationOptions {
+  /**
+   * The bin directory of the PostgreSQL to take.
+   *
+   * @default {the one that a node finds}
+   */
+  readonly from?: string;
+  /**
+   * Whether the installation has the files of the extension `pgraft`.
+   *
+   * @default {false}
+   */
+  readonly extension?: boolean;
+}
+
+/** These look for the server or for its files beside their real path, so a link would lead back to the original. */
+const COPIED = ["postgres", "initdb", "pg_ctl", "pg_config"];
+
+/**
+ * Makes a private installation of PostgreSQL, whose extension directory a test or a node may write to.
+ *
+ * PostgreSQL finds its directories relative to its program. So all paths of the original are repeated below
+ * `directory`, which suits every layout.
+ *
+ * @param directory A new directory, in one that PostgreSQL's user can enter.
+ * @param options What to install.
+ * @returns The bin directory, for `bin_dir`.
+ */
+export async function makeInstallation(
+  directory: string,
+  { from, extension = false }: InstallationOptions = {},
+): Promise<string> {
+  const found = from ?? (await findBinaries(null)).dir;
+  const bin = dirname(await Deno.realPath(join(found, "postgres")));
+  const { share, libraries } = await layoutOf(bin);
+  const own = (path: string): string => join(directory, path);
+  linkEntries(bin, own(bin), (name) => COPIED.includes(name));
+  for (const name of COPIED) {
+    const path = join(bin, name);
+    if (await pathExists(path)) await Deno.copyFile(path, own(path));
+  }
+  linkEntries(share, own(share), (name) => name === "extension");
+  const extensions = join(share, "extension");
+  linkEntries(extensions, own(extensions), (name) => name.startsWith("pgraft"));
+  linkEntries(libraries, own(libraries), () => false);
+  if (extension) {
+    const result = await installExtensionFiles(own(share));
+    if (result.kind === "not_writable") throw new Error(result.why);
+  }
+  return own(bin);
+}
+
+/** The builds from npm have no pg_config. */
+async function layoutOf(
+  bin: string,
+): Promise<{ share: string; libraries: string }> {
+  // A relocatable build also has the libraries of its programs there.
+  const lib = join(bin, "../lib");
+  const pgConfig = join(bin, "pg_config");
+  if (await pathExists(pgConfig)) {
+    const args = ["--sharedir", "--pkglibdir"];
+    const { stdout } = await new Deno.Command(pgConfig, { args }).output();
+    const [share, modules] = new TextDecoder().decode(stdout).split("\n");
+    if (share && modules) {
+      return {
+        share,
+        libraries: modules.startsWith(`${lib}/`) ? lib : modules,
+      };
+    }
+  }
+  for (
+    const share of [join(bin, "../share"), join(bin, "../share/postgresql")]
+  ) {
+    if (await pathExists(join(share, "postgres.bki"))) {
+      return { share, libraries: lib };
+    }
+  }
+  throw new Error(
+    `The share directory of the PostgreSQL in "${bin}" was not found: install its pg_config`,
+  );
+}
+
+function linkEntries(
+  from: string,
+  to: string,
+  isLeftOut: (name: string) => boolean,
+): void {
+  makeDirectory(to);
+  for (const { name } of Deno.readDirSync(from)) {
+    if (!isLeftOut(name)) Deno.symlinkSync(join(from, name), join(to, name));
+  }
+}
+
+/** PostgreSQL's user must be able to enter each new directory, whatever the umask is. */
+function makeDirectory(path: string): void {
+  try {
+    Deno.mkdirSync(path);
+    Deno.chmodSync(path, 0o755);
+  } catch (error) {
+    if (error instanceof Deno.errors.AlreadyExists) return;
+    if (!(error instanceof Deno.errors.NotFound)) throw error;
+    makeDirectory(dirname(path));
+    makeDirectory(path);
+  }
+}
