@@ -353,7 +353,6 @@ async function beginHa(
       keepsUnarchivedWal: () => machine.archive().command !== null,
     },
     isRemoved: () => node.stage === "removed",
-    protocol: () => WIRE_VERSION,
     electionTimeoutMs: () => settings.live.electionTimeoutMs,
     configurationLoaded(): void {
       settings.configurationLoaded();

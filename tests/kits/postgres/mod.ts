@@ -9,7 +9,6 @@ export {
   type PgCluster,
   type PgClusterOptions,
   type PrimaryEpoch,
-  SHARE_DIRECTORIES,
   startPgCluster,
   withPgCluster,
 } from "./cluster.ts";
