@@ -27,7 +27,7 @@ export function fetchConfig(
 /** Printed for a value that the node reveals only to administrators. */
 export const HIDDEN_VALUE = "(only administrators see it)";
 
-/** Lists the cluster settings, then PostgreSQL's parameters. Old versions have no cluster settings. */
+/** Lists the cluster settings, then PostgreSQL's parameters. */
 export function settingsAt(config: ConfigJson): [string, string][] {
   return [
     config.cluster,

@@ -11,6 +11,8 @@ const KEY = "AKIA-of-the-archive";
 const CONFIG = {
   version: 1,
   parameters: { archive_command: `s3 --key=${KEY}` },
+  hba: [],
+  cluster: { synchronousMode: "quorum", maximumLagBytes: 0 },
   author: "",
   comment: "",
   atMs: 0,

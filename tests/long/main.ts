@@ -57,7 +57,7 @@ async function run([name = "", ...args]: readonly string[]): Promise<number> {
     lanes: 1,
     args,
     showsSlowest: false,
-    isInMemory: false,
+    takesShortcuts: false,
     jobTimeoutMs: FILE_TIMEOUT_MS,
   });
 }

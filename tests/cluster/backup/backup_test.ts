@@ -10,10 +10,10 @@ import {
   onPrimary,
   runBackupCtl,
   runWithNodeFlags,
+  type TestTarget,
   untilBackups,
   untilRestorable,
   withPreview,
-  withRestoredCluster,
 } from "../../kits/postgres/backup_kit.ts";
 import { findProgram } from "../../kits/postgres/fault_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
@@ -23,7 +23,7 @@ import {
   losesTheSite,
   makesIncrementalBackup,
 } from "./steps.ts";
-import { PATIENT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+import { PATIENT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
 
 async function rescuesATable(cluster: PgCluster): Promise<void> {
   await onPrimary(
@@ -87,73 +87,71 @@ async function refusesBadInput(cluster: PgCluster): Promise<void> {
   );
 }
 
+async function testsItsFirstBackup(cluster: PgCluster): Promise<void> {
+  const { jobs } = await untilBackups(
+    cluster,
+    "a test restore has ended",
+    ({ jobs }) =>
+      jobs.some(({ kind, state }) =>
+        kind === "test" && /done|failed/.test(state)
+      ),
+  );
+  assertMatch(jobs.at(-1)?.text ?? "", /\d{4} pages have the right checksum/);
+  assertMatch(
+    await runBesideNode(cluster.node(1).agent, docBlock("docs/backup.md#list")),
+    /Restorable to .* ago, tested .* ago[^]* full /,
+  );
+}
+
+/** Follows "Restore a cluster" of docs/backup.md on the same machines. */
+async function restoresInPlace(
+  cluster: PgCluster,
+  target: TestTarget,
+): Promise<void> {
+  await runCtl(cluster, "config set work_mem=7MB");
+  await runBackupCtl(cluster, "create");
+  const content = await onPrimary(cluster, CONTENT_QUERY);
+  const rows = await losesTheSite(cluster, target.setBlocked);
+  const line = docBlock("docs/backup.md#restore", {
+    "s3://backups/shop": target.path,
+  });
+  for (const { agent } of cluster.nodes) {
+    await Deno.rename(agent.directory, `${agent.directory}.old`);
+    await runWithNodeFlags([`--config=${agent.configFile}`], line);
+  }
+  for (const node of cluster.nodes) node.restart();
+  await cluster.settled();
+  await assertHasRows(cluster, rows);
+  assertEquals(await onPrimary(cluster, CONTENT_QUERY), content);
+  assertEquals(await onPrimary(cluster, "show work_mem"), "7MB");
+  await untilRestorable(cluster);
+  assertMatch(
+    await runWithNodeFlags(
+      flagsOfNode(cluster.node(1)),
+      "pgraft ctl rescue --time latest",
+      1,
+    ),
+    /Several archives/,
+  );
+}
+
 Deno.test("a cluster with a backup target", async (t) => {
   await using target = await makeTestTarget();
-  const options = { flags: { ...PATIENT_FLAGS, ...target.flags } };
-  let content = "";
-  const rows = await withPgCluster(options, async (cluster) => {
-    const step = async (
-      name: string,
-      run: (cluster: PgCluster) => Promise<unknown>,
-    ): Promise<void> => {
-      if (!await t.step(name, async () => void await run(cluster))) {
-        throw new Error(`Not tried: what follows "${name}"`);
-      }
-    };
-    await step("makes a backup and tests it by itself", async () => {
-      const { jobs } = await untilBackups(
-        cluster,
-        "a test restore has ended",
-        ({ jobs }) =>
-          jobs.some(({ kind, state }) =>
-            kind === "test" && /done|failed/.test(state)
-          ),
-      );
-      assertMatch(
-        jobs.at(-1)?.text ?? "",
-        /\d{4} pages have the right checksum/,
-      );
-      assertMatch(
-        await runBesideNode(
-          cluster.node(1).agent,
-          docBlock("docs/backup.md#list"),
-        ),
-        /Restorable to .* ago, tested .* ago[^]* full /,
-      );
-    });
-    await step(
-      "stores only changed pages in an incremental backup",
-      async () => content = await makesIncrementalBackup(cluster),
-    );
-    await step("gives a dropped table back", rescuesATable);
-    await step("refuses what can't work, and says what would", refusesBadInput);
-    await runCtl(cluster, "config set work_mem=7MB");
-    await runBackupCtl(cluster, "create");
-    return await losesTheSite(cluster, target.setBlocked);
-  });
-  await t.step(
-    "is restored from the archive alone, with each row of a failover while the target was blocked",
-    () =>
-      withRestoredCluster(
-        options,
-        docBlock("docs/backup.md#restore", {
-          "s3://backups/shop": target.path,
-        }),
-        async (cluster) => {
-          await cluster.settled();
-          await assertHasRows(cluster, rows);
-          assertEquals(await onPrimary(cluster, CONTENT_QUERY), content);
-          assertEquals(await onPrimary(cluster, "show work_mem"), "7MB");
-          await untilRestorable(cluster);
-          assertMatch(
-            await runWithNodeFlags(
-              flagsOfNode(cluster.node(1)),
-              "pgraft ctl rescue --time latest",
-              1,
-            ),
-            /Several archives/,
-          );
-        },
-      ),
+  await withPgCluster(
+    { flags: { ...PATIENT_FLAGS, ...target.flags } },
+    (cluster) =>
+      runSteps(t, cluster, [
+        ["makes a backup and tests it by itself", testsItsFirstBackup],
+        [
+          "stores only changed pages in an incremental backup",
+          makesIncrementalBackup,
+        ],
+        ["gives a dropped table back", rescuesATable, "pg_dump", "psql"],
+        ["refuses what can't work, and says what would", refusesBadInput],
+        [
+          "is restored from the archive alone, with each row of a failover while the target was blocked",
+          (cluster) => restoresInPlace(cluster, target),
+        ],
+      ]),
   );
 });

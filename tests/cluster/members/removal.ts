@@ -200,6 +200,8 @@ async function loseMajority(cluster: PgCluster): Promise<void> {
   const run = await localCommandOf(survivor.agent);
   assertMatch((await run("recover")).text, /The cluster has a majority/);
 
+  // Killing a node takes so long that the other two could fail over meanwhile.
+  for (const { agent } of [primary, other]) agent.freeze();
   await Promise.all([primary.kill(), other.kill()]);
   await until(
     async () => await survivor.agent.client.leaderId() === 0 || null,

@@ -181,6 +181,7 @@ async function replicates(cluster: PgCluster): Promise<void> {
     await runCtl(cluster, "set lag-threshold 16MB"),
     /maximum_lag_on_failover = 16MB/,
   );
+  await runCtl(cluster, "set lag-threshold 1MB");
 }
 
 async function promptsInTerminal(cluster: PgCluster): Promise<void> {

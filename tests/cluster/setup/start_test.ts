@@ -69,14 +69,14 @@ async function inDirectory(
   }
 }
 
-/** The files in a directory and below; empty directories are nothing. */
+/** The files in a directory and below; empty directories and the number of the format are nothing. */
 async function filesIn(directory: string): Promise<string[]> {
   const found: string[] = [];
   for await (const { name, isDirectory } of Deno.readDir(directory)) {
     const path = join(directory, name);
     found.push(...isDirectory ? await filesIn(path) : [path]);
   }
-  return found.sort();
+  return found.filter((path) => !path.endsWith("/format")).sort();
 }
 
 /** Returns a supported major version that this machine does not have. */

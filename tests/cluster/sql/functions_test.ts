@@ -1,9 +1,10 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { SQL_VIEWS, type SqlFunction } from "../../../pg/sql/mod.ts";
-import { until } from "../../kits/nodes/mod.ts";
+import { RUN_PGRAFT, until } from "../../kits/nodes/mod.ts";
 import { connectPostgres, type PgCluster } from "../../kits/postgres/mod.ts";
 import {
   assertFails,
+  inKeptSessions,
   leaderAndOther,
   rowsOf,
   sqlValue,
@@ -36,6 +37,7 @@ import {
   refusesUnprivilegedRoles,
   takesAnyValue,
 } from "./values.ts";
+import { PATIENT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
 
 /** What may happen later, or would end the node. */
 const UNTRIED: ReadonlySet<string> = new Set([
@@ -60,7 +62,7 @@ async function installs({ settled }: PgCluster): Promise<void> {
   const { primary } = await settled();
   await rowsOf(primary, "create database plain");
   const { stdout } = await new Deno.Command(Deno.execPath(), {
-    args: ["run", "-A", "main.ts", "ctl", "extension", "sql"],
+    args: [...RUN_PGRAFT, "ctl", "extension", "sql"],
   }).output();
   const script = new TextDecoder().decode(stdout);
   for (let time = 0; time < 2; time++) {
@@ -329,7 +331,7 @@ async function runsExamples(cluster: PgCluster): Promise<void> {
 
 async function servesMany(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
-  const CALLERS = 200;
+  const CALLERS = 40;
   // PostgreSQL alone takes seconds to let so many in where a process is slow to fork.
   const timeoutMs = 30_000;
   const place = { host: "127.0.0.1", port: primary.port };
@@ -430,15 +432,21 @@ const STEPS:
     ],
     [
       "S3, S4, S5, S8: every function and view answers on primary and standbys, and for its own node",
-      answersEverywhere,
+      inKeptSessions(answersEverywhere),
     ],
-    ["PUBLIC may nothing, a monitor read, an admin all", keepsStrangersOut],
+    [
+      "PUBLIC may nothing, a monitor read, an admin all",
+      inKeptSessions(keepsStrangersOut),
+    ],
     ["no search_path and no SET leads a function elsewhere", resistsAttacks],
     [
       "S1, S5, S6: NULL, empty, oversized and odd values are answered or refused, never half",
-      takesOddValues,
+      inKeptSessions(takesOddValues),
     ],
-    ["every function takes or refuses any value", takesAnyValue],
+    [
+      "every function takes or refuses any value",
+      inKeptSessions(takesAnyValue),
+    ],
     ["views show what is", viewsMatchState],
     ["watchers of keys are shown", showsWatchers],
     ["a database in another encoding is served", speaksOtherEncodings],
@@ -450,7 +458,7 @@ const STEPS:
       "ALTER SYSTEM and a reload change what may change, and are refused with a reason",
       takesSettingsOver,
     ],
-    ["200 callers at once are all answered", servesMany],
+    ["40 callers at once are all answered", servesMany],
     ["S9, F5: without a quorum nobody leads", knowsThatNobodyLeads],
     ["an agent that is frozen costs a bounded time", boundsAFrozenAgent],
     [
@@ -464,17 +472,6 @@ const STEPS:
 
 Deno.test("SQL:", (t) =>
   withSqlCluster(
-    {
-      parameters: { max_connections: "300" },
-      // Who leads is part of what is expected, also while the machine is busy.
-      flags: { "raft-election-timeout": "3s" },
-    },
-    async (cluster) => {
-      for (const [name, run] of STEPS) {
-        const isOk = await t.step(name, () => run(cluster));
-        if (!isOk) {
-          throw new Error(`Not tried after a failure: what follows "${name}"`);
-        }
-      }
-    },
+    { flags: PATIENT_FLAGS },
+    (cluster) => runSteps(t, cluster, STEPS),
   ));

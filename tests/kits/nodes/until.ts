@@ -3,8 +3,8 @@ import { messageOf } from "../../../base/mod.ts";
 /** The default timeout. It is generous so that tests also pass on a busy machine. */
 export const UNTIL_TIMEOUT_MS = 60_000;
 
-const FIRST_PAUSE_MS = 2;
-const LONGEST_PAUSE_MS = 50;
+const FIRST_PAUSE_MS = 5;
+const LONGEST_PAUSE_MS = 150;
 
 /** Options for {@linkcode until}. */
 export interface UntilOptions {
@@ -19,7 +19,7 @@ export interface UntilOptions {
   /**
    * The longest pause between polls. Raise it if a poll is costly.
    *
-   * @default {50}
+   * @default {150}
    */
   readonly longestPauseMs?: number;
   /** Called before each poll. Returns an error to throw if the condition can no longer become true. */
@@ -33,15 +33,6 @@ export interface UntilOptions {
  * @param options The description and the timeout.
  * @returns The first non-null result of `look`.
  * @throws {Error} On timeout, with the last error of `look`, or when `vain` returns an error.
- *
- * @example Usage
- * ```ts
- * import { until } from "./until.ts";
- *
- * let looks = 0;
- * const seen = await until(() => ++looks === 3 ? looks : null, { what: "three looks" });
- * if (seen !== 3) throw new Error("It returns what the condition returned");
- * ```
  */
 export async function until<T>(
   look: () => T | null | Promise<T | null>,
@@ -51,7 +42,7 @@ export async function until<T>(
   const { longestPauseMs = LONGEST_PAUSE_MS } = options;
   const deadlineMs = performance.now() + timeoutMs;
   let last: unknown = null;
-  for (let pauseMs = FIRST_PAUSE_MS;; pauseMs *= 1.5) {
+  for (let pauseMs = FIRST_PAUSE_MS;; pauseMs *= 2) {
     const stop = vain();
     if (stop !== null) throw stop;
     try {

@@ -1,5 +1,6 @@
 import { dirname, join } from "node:path";
 import { present } from "../../../base/mod.ts";
+import { findBinaries } from "../../../pg/instance/mod.ts";
 import {
   allocatePorts,
   type ClusterNode,
@@ -9,7 +10,7 @@ import {
   startCluster,
   until,
 } from "../nodes/mod.ts";
-import { makeInstallation } from "./installation.ts";
+import { makeInstallation, withCopyingInitdb } from "./installation.ts";
 import { LEDGER_TABLE } from "./ledger.ts";
 import { createPgNode, type PgLocation, type PgNode } from "./node.ts";
 import { pidsInDirectory, processesNaming, signalPid } from "./processes.ts";
@@ -22,6 +23,7 @@ import {
   type RecordView,
 } from "./views.ts";
 import { TEST_PASSWORD, trustAuthority, type WireAddress } from "./wire.ts";
+import { noteSharedMemory, removeSharedMemory } from "./shared_memory.ts";
 
 /** Options for {@linkcode startPgCluster}. */
 export interface PgClusterOptions extends Pick<ClusterOptions, "beforeStart"> {
@@ -234,11 +236,7 @@ export async function startPgCluster(
         });
         await giveToNodes(join(root, "password"));
       }
-      if (options.extension) {
-        binDir = await makeInstallation(join(root, "installation"), {
-          extension: true,
-        });
-      }
+      binDir = await prepareBinDir(root, options);
       await options.prepare?.(root);
     },
     clear: endAllIn,
@@ -289,6 +287,18 @@ export async function withPgCluster<T>(
       cause: error,
     });
   }
+}
+
+/** Returns the nodes' `bin_dir`; empty if they choose their PostgreSQL themselves. */
+async function prepareBinDir(
+  root: string,
+  { extension, flags = {} }: PgClusterOptions,
+): Promise<string> {
+  if ("postgresql-version" in flags || "postgresql-bin-dir" in flags) return "";
+  const from = extension
+    ? await makeInstallation(join(root, "installation"), { extension })
+    : (await findBinaries(null)).dir;
+  return await withCopyingInitdb(join(root, "bin"), from);
 }
 
 /** The `ca.crt` of a node that `pgraft init` has set up. */
@@ -343,9 +353,11 @@ export async function endAllIn(root: string): Promise<void> {
   const real = await Deno.realPath(root);
   await until(() => {
     const left = [...pidsInDirectory(real), ...processesNaming(`${real}/`)];
+    noteSharedMemory(left);
     for (const pid of left) signalPid(pid, "SIGKILL");
     return left.length === 0 || null;
   }, { what: `nobody works in ${root} any more` });
+  await removeSharedMemory();
 }
 
 function createPgCluster(

@@ -56,6 +56,41 @@ export async function makeInstallation(
   return own(bin);
 }
 
+/** The variable in which the test runner names a directory for the results of initdb. */
+export const TEMPLATES_VARIABLE = "TEST_TEMPLATES";
+
+/** Runs initdb once for each set of arguments, and copies its result afterwards. Small WAL segments make clones cheap. */
+const COPYING_INITDB = String.raw`
+[ "$1" = -D ] || exec "$initdb" "$@"
+data=$2; shift 2
+template=$templates/$(printf '%s\n' "$@" | sed 's/^--pwfile=.*/--pwfile/' | cksum | tr ' ' -)
+[ -d "$template" ] && exec cp -a "$template/." "$data"
+"$initdb" -D "$data" --wal-segsize=1 "$@" || exit
+cp -a "$data" "$template.$$" && { mv -T "$template.$$" "$template" 2>/dev/null || rm -r "$template.$$"; }
+`;
+
+/**
+ * Makes a bin directory whose initdb copies a data directory that an earlier cluster of this run has made. Those
+ * clusters then have one system identifier, and one password of the superuser.
+ *
+ * @returns The directory; `from` if the test runner keeps no such data directories.
+ */
+export async function withCopyingInitdb(
+  directory: string,
+  from: string,
+): Promise<string> {
+  const templates = Deno.env.get(TEMPLATES_VARIABLE);
+  if (templates === undefined) return from;
+  linkEntries(from, directory, (name) => name === "initdb");
+  const script = join(directory, "initdb");
+  await Deno.writeTextFile(
+    script,
+    `#!/bin/sh\ninitdb='${from}/initdb' templates='${templates}'${COPYING_INITDB}`,
+  );
+  await Deno.chmod(script, 0o755);
+  return directory;
+}
+
 /** The builds from npm have no pg_config. */
 async function layoutOf(
   bin: string,

@@ -12,6 +12,7 @@ import {
   type WireConnection,
   type WireResult,
 } from "./wire.ts";
+import { noteSharedMemory } from "./shared_memory.ts";
 
 /** The ports and the data directory of a node with PostgreSQL. */
 export interface PgLocation {
@@ -81,6 +82,7 @@ export function createPgNode(agent: ClusterNode, place: PgLocation): PgNode {
     killPostmaster: () => {
       const pid = postmasterIn(dataDir);
       if (pid === null) throw new Error(`Node ${agent.id} has no postmaster`);
+      noteSharedMemory([pid]);
       const nowMs = performance.now();
       signalPid(pid, "SIGKILL");
       return nowMs;
@@ -89,6 +91,7 @@ export function createPgNode(agent: ClusterNode, place: PgLocation): PgNode {
     kill: async () => {
       const guards = processesNaming(dataDir);
       const all = [agent.process().pid, ...guards, ...processes()];
+      noteSharedMemory(processes());
       const nowMs = performance.now();
       for (const pid of new Set(all)) signalPid(pid, "SIGKILL");
       await agent.kill();
@@ -98,7 +101,11 @@ export function createPgNode(agent: ClusterNode, place: PgLocation): PgNode {
       }, { what: `the processes of node ${agent.id} are gone` });
       return nowMs;
     },
-    freezePostgres: () => freezeAllIn(dataDir),
+    freezePostgres: () => {
+      // Its agent may kill it.
+      noteSharedMemory(processes());
+      return freezeAllIn(dataDir);
+    },
     freeze: () => {
       agent.freeze();
       return freezeAllIn(dataDir);

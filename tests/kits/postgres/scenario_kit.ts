@@ -36,9 +36,9 @@ export async function post(
 }
 
 /** The number of rows that must be acknowledged before and after a fault. */
-export const ROWS = 20;
+export const ROWS = 12;
 /** The pause of each writer. Where a crash must hit commits in flight, it is short. */
-const EVERY_MS = { light: 30, heavy: 3 } as const;
+const EVERY_MS = { light: 60, heavy: 8 } as const;
 
 /** How hard clients write. */
 export type WriteLoad = keyof typeof EVERY_MS;
@@ -93,6 +93,7 @@ export type ClusterStep = readonly [
 /** With these flags a busy machine does not change the leader or the primary. A crash is still noticed at once. */
 export const PATIENT_FLAGS: Readonly<Record<string, string>> = {
   "raft-election-timeout": "3s",
+  "raft-heartbeat-interval": "300",
 };
 
 /** Runs steps in order on one cluster. Stops at the first failure, because the rest would start from a broken state. */

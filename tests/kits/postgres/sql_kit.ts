@@ -5,6 +5,7 @@ import {
   type PgCluster,
   type PgClusterOptions,
   type PgNode,
+  type WireConnection,
   WireError,
   withPgCluster,
 } from "./mod.ts";
@@ -13,6 +14,23 @@ import {
 export type SqlTestResult =
   | { readonly rows: readonly (readonly (string | null)[])[] }
   | { readonly code: string; readonly text: string };
+
+let keptSessions: Map<string, WireConnection> | null = null;
+
+/** Has a step with hundreds of statements, one after the other, log in only once on each node. */
+export function inKeptSessions(
+  step: (cluster: PgCluster) => Promise<void>,
+): (cluster: PgCluster) => Promise<void> {
+  return async (cluster) => {
+    const sessions = keptSessions = new Map<string, WireConnection>();
+    try {
+      await step(cluster);
+    } finally {
+      keptSessions = null;
+      for (const session of sessions.values()) session[Symbol.dispose]();
+    }
+  };
+}
 
 /** Runs a statement on a node, optionally as another role. */
 export async function trySql(
@@ -26,12 +44,15 @@ export async function trySql(
     readonly timeoutMs?: number;
   } = {},
 ): Promise<SqlTestResult> {
-  using connection = await connectPostgres({
+  const key = `${node.id} ${database}`;
+  const connection = keptSessions?.get(key) ?? await connectPostgres({
     place: { host: "127.0.0.1", port: node.port },
     ...database === undefined ? {} : { database },
-    timeoutMs: 5000,
   });
+  keptSessions?.set(key, connection);
+  using _own = keptSessions === null ? connection : null;
   try {
+    if (keptSessions !== null) await connection.query("reset role; reset all");
     if (before !== undefined) await connection.query(before);
     if (role !== undefined) await connection.query(`set role ${role}`);
     return { rows: (await connection.query(sql, timeoutMs)).rows };

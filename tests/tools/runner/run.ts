@@ -19,6 +19,7 @@ import {
   readReport,
   type TestCase,
 } from "./report.ts";
+import { TEMPLATES_VARIABLE } from "../../kits/postgres/installation.ts";
 
 export interface RunOptions {
   /** How many jobs run at once. With one, their output is shown as it comes; otherwise only that of a failure. */
@@ -27,8 +28,8 @@ export interface RunOptions {
   readonly args: readonly string[];
   /** Whether to list the slowest tests. */
   readonly showsSlowest: boolean;
-  /** Whether temporary files may be in memory. */
-  readonly isInMemory: boolean;
+  /** Whether temporary files are in memory, and clusters start from a copied data directory. */
+  readonly takesShortcuts: boolean;
   /** A job that takes longer is killed, and fails. */
   readonly jobTimeoutMs: number;
 }
@@ -49,7 +50,7 @@ export async function runJobs(
     Deno.addSignalListener(signal, abort);
     stack.defer(() => Deno.removeSignalListener(signal, abort));
   }
-  const memory = options.isInMemory ? await findMemory() : null;
+  const memory = options.takesShortcuts ? await findMemory() : null;
   const directory = await Deno.makeTempDir({
     prefix: "pgraft-",
     ...memory === null ? {} : { dir: memory },
@@ -62,6 +63,7 @@ export async function runJobs(
   await Deno.chmod(directory, 0o1777);
   const env = {
     TMPDIR: directory,
+    ...options.takesShortcuts && { [TEMPLATES_VARIABLE]: directory },
     PGRAFT_POSTGRESQL_PUBLIC_SOCKET: "false",
     ...jobs.some(({ needsPostgres }) => needsPostgres) &&
       { PATH: await pathWithPostgres(directory) },
@@ -195,7 +197,7 @@ async function bundleProgram(directory: string): Promise<string> {
   const folder = join(directory, "bundle");
   const path = join(folder, "pgraft.js");
   const { success, stderr } = await new Deno.Command(Deno.execPath(), {
-    args: ["bundle", "-o", path, "main.ts"],
+    args: ["bundle", "--minify", "--keep-names", "-o", path, "main.ts"],
     cwd: REPOSITORY_ROOT,
   }).output();
   if (!success) throw new Error(new TextDecoder().decode(stderr));

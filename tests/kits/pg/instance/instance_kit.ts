@@ -2,6 +2,7 @@ import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { freePort } from "../../base/ports.ts";
 import { findAccount, pollUntil, systemClock } from "../../../../base/mod.ts";
+import { NO_CONTENT } from "../../../../pg/instance/bootstrap_content.ts";
 import { INSTANCE_POLL_MS } from "../../../../pg/instance/instance_context.ts";
 import {
   createInstance,
@@ -13,6 +14,10 @@ import {
   type ServerFileSettings,
 } from "../../../../pg/instance/mod.ts";
 import { pidsIn, titleOf } from "../../../../pg/instance/processes.ts";
+import {
+  noteSharedMemory,
+  removeSharedMemory,
+} from "../../postgres/shared_memory.ts";
 
 /** The PostgreSQL binaries under test. The `has…` fields show some of the tools that a build from npm lacks. */
 export const PROGRAMS = await findBinaries(null);
@@ -108,9 +113,11 @@ async function clear(root: string): Promise<void> {
   );
   await untilInstance(`nobody is left in ${root}`, () => {
     const left = names.flatMap(pidsIn);
+    noteSharedMemory(left);
     for (const pid of left) Deno.kill(pid, "SIGKILL");
     return left.length === 0;
   });
+  await removeSharedMemory();
   await Deno.remove(root, { recursive: true });
 }
 
@@ -130,7 +137,9 @@ async function makeTemplate(): Promise<string> {
   addEventListener("unload", () => Deno.removeSync(root, { recursive: true }));
   await Deno.chmod(root, 0o755);
   const made = await kitIn(await Deno.realPath(root), []).make("data");
-  await made.instance.initialize();
+  await made.instance.initialize({
+    firstContent: { ...NO_CONTENT, initdbOptions: ["--wal-segsize=1"] },
+  });
   await made.instance.close();
   return made.dataDir;
 }

@@ -1,7 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import type { DoctorJson } from "../../../server/schemas/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import type { PgNode } from "../../kits/postgres/mod.ts";
+import { type PgNode, TEST_PASSWORD } from "../../kits/postgres/mod.ts";
 import { CHANGE_TIMEOUT_MS } from "../../kits/postgres/scenario_kit.ts";
 import {
   assertSameRows,
@@ -26,7 +26,10 @@ async function mendsPlainSlot(primary: PgNode): Promise<void> {
       .flatMap(({ findings }) => findings)
       .find(({ text }) => text.includes("plain lacks failover")) ?? null;
   }, { what: "the doctor names the slot", timeoutMs: CHANGE_TIMEOUT_MS });
-  await new Deno.Command("sh", { args: ["-c", command] }).output();
+  await new Deno.Command("sh", {
+    args: ["-c", command],
+    env: { PGPASSWORD: TEST_PASSWORD },
+  }).output();
   const { rows } = await primary.query(
     "select failover, pg_drop_replication_slot(slot_name) from pg_replication_slots where slot_name = 'plain'",
     CHANGE_TIMEOUT_MS,
