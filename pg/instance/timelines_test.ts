@@ -6,7 +6,7 @@ import {
   writeRow,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
 
-const SEGMENT_BYTES = 16 * 1024 * 1024;
+const SEGMENT_BYTES = 1024 * 1024;
 
 async function endOf({ instance }: TestInstance): Promise<number> {
   const { flushLsn } = await instance.observe({ timeoutMs: 5000 });
@@ -27,7 +27,7 @@ Deno.test("a server has log for others from behind its last gap on", () =>
     const oldestLsn = await instance.oldestLog(endLsn);
     assert(oldestLsn !== null && oldestLsn <= endLsn - 4 * SEGMENT_BYTES);
     const [file] = await instance.query<{ name: string }>(
-      "select pg_walfile_name(pg_current_wal_lsn() - 2 * 16777216) as name",
+      `select pg_walfile_name(pg_current_wal_lsn() - 2 * ${SEGMENT_BYTES}) as name`,
     );
     await Deno.remove(join(dataDir, "pg_wal", file?.name ?? ""));
     const last = Math.floor((endLsn - 1) / SEGMENT_BYTES) * SEGMENT_BYTES;

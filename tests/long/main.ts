@@ -1,13 +1,15 @@
 /**
  * `deno task test:long NAME [options]` runs what takes too long for `deno task test`, or draws fresh seeds.
  *
- * NAME is a program below, a folder of `tests/long`, or a file in one without `_long.ts`. `all` runs all files.
+ * NAME is a program below, a folder of `tests/long`, or a file in one without `_long.ts`. `cluster` is the suite's
+ * cluster tests with the steps that it leaves out. `all` runs all files. `TEST_LANES` runs several at once.
  *
  * @module
  */
 import { basename, dirname } from "node:path";
 import { type Program, runProgram } from "../tools/programs.ts";
 import { clusterJob, listFiles } from "../tools/runner/groups.ts";
+import { longNameOf } from "../tools/runner/report.ts";
 import { runJobs } from "../tools/runner/run.ts";
 
 const PROGRAMS: ReadonlyMap<string, Program> = new Map([
@@ -23,41 +25,39 @@ const PROGRAMS: ReadonlyMap<string, Program> = new Map([
 ]);
 const FILE_TIMEOUT_MS = 3 * 3_600_000;
 
-const folderOf = (file: string): string => basename(dirname(file));
-const stemOf = (file: string): string => basename(file, "_long.ts");
-
 function usage(files: readonly string[]): string {
-  const folders = [...Map.groupBy(files, folderOf)].map((
-    [folder, own],
-  ) => [folder, own.map(stemOf).join(", ")]);
-  const programs = [...PROGRAMS].map(([name, [summary]]) => [name, summary]);
-  const rows = (list: (string | undefined)[][]): string =>
-    list.map(([name = "", text]) => `  ${name.padEnd(12)}${text}\n`).join("");
-  return `Usage: deno task test:long NAME [options]\n\nPrograms with a fresh seed; they take --minutes and --seed:\n${
-    rows(programs)
-  }` +
-    `\nFolders and their files; name one, as folder/file if need be, or all:\n${
-      rows(folders)
-    }`;
+  const row = (name: string, text: string): string =>
+    `  ${name.padEnd(18)}${text}\n`;
+  const folders = Map.groupBy(files.map(longNameOf), dirname);
+  return [
+    "Usage: deno task test:long NAME [options]\n\nPrograms with a fresh seed; they take --minutes and --seed:\n",
+    ...[...PROGRAMS].map(([name, [summary]]) => row(name, summary)),
+    "\nFolders and their files. Name a folder, folder/file, or all:\n",
+    ...[...folders].map(([folder, names]) =>
+      row(folder, names.map((name) => basename(name)).join(", "))
+    ),
+  ].join("");
 }
 
 async function run([name = "", ...args]: readonly string[]): Promise<number> {
   const program = PROGRAMS.get(name);
   if (program) return await runProgram(program, import.meta.url, args);
-  const all = await listFiles("tests/long", "_long.ts");
+  const all = [
+    ...await listFiles("tests/cluster", "_test.ts"),
+    ...await listFiles("tests/long", "_long.ts"),
+  ];
   const files = all.filter((file) =>
-    ["all", folderOf(file), stemOf(file), `${folderOf(file)}/${stemOf(file)}`]
-      .includes(name)
+    name === "all" || `${longNameOf(file)}/`.startsWith(`${name}/`)
   );
   if (files.length === 0) {
     await Deno.stderr.write(new TextEncoder().encode(usage(all)));
     return 2;
   }
   return await runJobs(files.map(clusterJob), {
-    lanes: 1,
+    lanes: Number(Deno.env.get("TEST_LANES")) || 1,
     args,
     showsSlowest: false,
-    takesShortcuts: false,
+    isLong: true,
     jobTimeoutMs: FILE_TIMEOUT_MS,
   });
 }

@@ -29,6 +29,7 @@ async function rescuesATable(cluster: PgCluster): Promise<void> {
   await onPrimary(
     cluster,
     "create table orders as select generate_series(1, 7) as id",
+    "alter table orders owner to app; grant create on schema public to app",
   );
   const { archive } = await untilRestorable(cluster);
   await onPrimary(cluster, "drop table orders");
@@ -45,7 +46,7 @@ async function rescuesATable(cluster: PgCluster): Promise<void> {
     );
     const copy = docBlock("docs/backup.md#copy-back", {
       "/var/lib/pgraft/run": socketDir,
-      "-h db1": `-h 127.0.0.1 -p ${(await cluster.settled()).primary.port}`,
+      "-h db1 -p 7432": `-h 127.0.0.1 -p ${node.router.readWrite}`,
       shop: "postgres",
     });
     await runBesideNode(

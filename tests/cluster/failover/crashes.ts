@@ -11,6 +11,7 @@ import {
   ROWS,
   untilFailedOver,
 } from "../../kits/postgres/scenario_kit.ts";
+import { ONLY_LONG } from "../../kits/long.ts";
 
 /** Processes that die or freeze. */
 export const CRASH_SCENARIOS: readonly PgTestScenario[] = [
@@ -62,6 +63,7 @@ export const CRASH_SCENARIOS: readonly PgTestScenario[] = [
       assert(next.primary !== primary);
       primary.restart();
     },
+    ONLY_LONG,
   ],
   ["the primary's node is frozen and thaws", async (blow) => {
     const { primary } = blow.reign;

@@ -13,6 +13,7 @@ import {
   ROWS,
   untilFailedOver,
 } from "../../kits/postgres/scenario_kit.ts";
+import { ONLY_LONG } from "../../kits/long.ts";
 
 /** How many transactions of the old primary nobody else gets. */
 const TAIL = 20;
@@ -56,6 +57,7 @@ export const REJOIN_SCENARIOS: readonly PgTestScenario[] = [
       await untilFailedOver({ ...blow, reign: next });
       next.primary.restart();
     },
+    ONLY_LONG,
   ],
   [
     "an operator promotes a standby: it is ended at once and comes back",

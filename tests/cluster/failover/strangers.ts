@@ -8,6 +8,7 @@ import {
   signalPid,
 } from "../../kits/postgres/mod.ts";
 import type { PgTestScenario } from "../../kits/postgres/scenario_kit.ts";
+import { ONLY_LONG } from "../../kits/long.ts";
 
 /** What a server says whose upstream does not have the log that comes next. */
 const HOPELESS = "could not find record while";
@@ -63,6 +64,7 @@ export const STRANGER_SCENARIOS: readonly PgTestScenario[] = [
       await cluster.settled();
       assertEquals(await copyOf(standby), copy);
     },
+    ONLY_LONG,
   ],
   [
     "somebody drops the slot of a standby that is down: it is there again when it comes back",
@@ -83,6 +85,7 @@ export const STRANGER_SCENARIOS: readonly PgTestScenario[] = [
       standby.restart();
       await cluster.settled();
     },
+    ONLY_LONG,
   ],
   [
     "a role with REPLICATION confirms commits under the name of a standby: it may not stream any more",

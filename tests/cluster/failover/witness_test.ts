@@ -7,6 +7,7 @@ import {
   stepsUnderLoad,
   testOnCluster,
 } from "../../kits/postgres/scenario_kit.ts";
+import { ONLY_LONG } from "../../kits/long.ts";
 
 const CHANGE_TIMEOUT_MS = 90_000;
 
@@ -35,6 +36,7 @@ const SCENARIOS: readonly PgTestScenario[] = [
       ]);
       assertEquals((await cluster.view()).sync?.degraded, false);
     },
+    ONLY_LONG,
   ],
   [
     "the primary dies: the standby takes over and goes on alone",

@@ -14,6 +14,7 @@ import {
   ROWS,
   untilFailedOver,
 } from "../../kits/postgres/scenario_kit.ts";
+import { ONLY_LONG } from "../../kits/long.ts";
 
 async function put(
   { agent }: PgNode,
@@ -92,6 +93,7 @@ export const LIFE_SCENARIOS: readonly PgTestScenario[] = [
       assertEquals(cluster.nodes.map((node) => node.postmaster()), before);
       assertEquals(failedRows(blow), []);
     },
+    ONLY_LONG,
   ],
   ["PostgreSQL's files are read again, and no write fails", async (blow) => {
     const { cluster, ledger } = blow;
@@ -129,6 +131,7 @@ export const LIFE_SCENARIOS: readonly PgTestScenario[] = [
       await cluster.settled();
       await put(primary, work, { maintenance: false });
     },
+    ONLY_LONG,
   ],
   [
     "who has nosync is in no rule and leaves it in two steps; among equals failover_priority wins",
@@ -150,5 +153,6 @@ export const LIFE_SCENARIOS: readonly PgTestScenario[] = [
       const next = await untilFailedOver(blow);
       assertEquals(next.primary.id, first.id);
     },
+    ONLY_LONG,
   ],
 ];

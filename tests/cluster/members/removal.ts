@@ -17,6 +17,7 @@ import {
   stepsUnderLoad,
   untilFailedOver,
 } from "../../kits/postgres/scenario_kit.ts";
+import { ONLY_LONG } from "../../kits/long.ts";
 
 /** A member's role and password, as whoever has its machine can read them. */
 async function passwordOf(
@@ -133,6 +134,7 @@ const REMOVED_WHILE_DOWN: PgTestScenario = [
     standby.restart();
     await cluster.settled();
   },
+  ONLY_LONG,
 ];
 
 const STOPPED: PgTestScenario = [
@@ -148,6 +150,7 @@ const STOPPED: PgTestScenario = [
     primary.restart();
     await cluster.settled();
   },
+  ONLY_LONG,
 ];
 
 const PASSWORDS: readonly PgTestScenario[] = [
@@ -176,6 +179,7 @@ const PASSWORDS: readonly PgTestScenario[] = [
       primary.restart();
       await cluster.settled();
     },
+    ONLY_LONG,
   ],
 ];
 
@@ -244,8 +248,23 @@ async function loseMajority(cluster: PgCluster): Promise<void> {
   }
 }
 
+/** The first node of `pgraft init` knows no other one. docs/operations.md says to name them before it rejoins. */
+async function nameOthersToFounder(cluster: PgCluster): Promise<void> {
+  const { agent } = cluster.node(1);
+  const others = cluster.nodes.slice(1).map((node) => node.agent.raft);
+  const text = await Deno.readTextFile(agent.configFile);
+  await Deno.writeTextFile(
+    agent.configFile,
+    text.replace(/^members = .*/m, `join = ${others}`),
+  );
+  await agent.terminate();
+  agent.restart();
+  await agent.ready();
+}
+
 /** Members that change their password, stop, are removed, or are lost. */
 export const REMOVAL_STEPS: readonly ClusterStep[] = [
+  ["the first node is told of the others", nameOthersToFounder],
   ...stepsUnderLoad([...PASSWORDS, STOPPED, REMOVED, REMOVED_WHILE_DOWN]),
   [
     "two of three nodes are lost for good: the third goes on with all it has, and the cluster is made whole",

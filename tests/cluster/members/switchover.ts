@@ -11,6 +11,7 @@ import {
   ROWS,
   untilFailedOver,
 } from "../../kits/postgres/scenario_kit.ts";
+import { ONLY_LONG } from "../../kits/long.ts";
 
 /** Why something is refused; it must be. */
 async function refusal(
@@ -68,6 +69,7 @@ export const SWITCHOVER_SCENARIOS: readonly PgTestScenario[] = [
       }
       assert(await switchTo(cluster, primary, {}) !== primary.id);
     },
+    ONLY_LONG,
   ],
   [
     "a switchover that could lose something is refused before anything is changed",

@@ -20,6 +20,7 @@ import {
   stepsUnderLoad,
 } from "../../kits/postgres/scenario_kit.ts";
 import { openTerminal } from "../../kits/terminal/mod.ts";
+import { ONLY_LONG } from "../../kits/long.ts";
 
 const WORK_TIMEOUT_MS = 120_000;
 
@@ -329,15 +330,21 @@ const STEPS: readonly ClusterStep[] = [
     "answers questions and types SQL in a terminal",
     promptsInTerminal,
     "tmux",
+    ONLY_LONG,
   ],
-  ["schedules and flushes", schedules],
+  ["schedules and flushes", schedules, ONLY_LONG],
   [
     "leaves a rolling restart, which another leader finishes",
     restartsWithoutOperator,
+    ONLY_LONG,
   ],
-  ["stops and starts a node", stopsAndStarts],
-  ["rehearses a failover", drills],
-  ["M1, F1, F2: gets no failover during a pause, and one after it", pauses],
+  ["stops and starts a node", stopsAndStarts, ONLY_LONG],
+  ["rehearses a failover", drills, ONLY_LONG],
+  [
+    "M1, F1, F2: gets no failover during a pause, and one after it",
+    pauses,
+    ONLY_LONG,
+  ],
 ];
 
 /** An operator's commands, each on a healthy cluster while clients write. */

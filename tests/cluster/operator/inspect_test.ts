@@ -1,5 +1,4 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
-import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
 import type { DoctorJson, SessionJson } from "../../../server/schemas/mod.ts";
@@ -18,8 +17,9 @@ import {
   type WireConnection,
   withPgCluster,
 } from "../../kits/postgres/mod.ts";
-import { openTerminal, TMUX_PROGRAM } from "../../kits/terminal/mod.ts";
+import { openTerminal } from "../../kits/terminal/mod.ts";
 import { PATIENT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+import { needing } from "../../kits/programs.ts";
 
 /** The operator sits at `near`, a standby, so all that concerns the primary crosses the peer connection. */
 interface Scene {
@@ -458,11 +458,10 @@ Deno.test("an operator who looks for trouble through one node", (t) =>
       const step = (
         name: string,
         run: (scene: Scene) => Promise<void>,
-        needs = "/bin/sh",
+        needs = "sh",
       ): Promise<boolean> =>
         t.step({
-          name,
-          ignore: !existsSync(needs),
+          ...needing(name, needs),
           fn: async () => {
             const { primary } = await cluster.settled();
             const [near, far] = cluster.nodes.filter(({ id }) =>
@@ -473,9 +472,9 @@ Deno.test("an operator who looks for trouble through one node", (t) =>
           },
         });
       await step(
-        "mends the doctor's findings with its commands (needs psql)",
+        "mends the doctor's findings with its commands",
         mendsFindings,
-        "/usr/bin/psql",
+        "psql",
       );
       // On a busy machine a failover would end the sessions that the steps look at.
       await step("is told of a pause", async (scene) => {
@@ -504,9 +503,9 @@ Deno.test("an operator who looks for trouble through one node", (t) =>
           }),
       );
       await step(
-        "cancels and terminates in top (needs tmux)",
+        "cancels and terminates in top",
         drivesTop,
-        TMUX_PROGRAM,
+        "tmux",
       );
       await step(
         "sees no statement and no log with the right to read",

@@ -9,7 +9,6 @@ import {
   accessibilityFaults,
   type Browser,
   type BrowserTab,
-  hasChromium,
   startBrowser,
 } from "../../kits/browser/mod.ts";
 import {
@@ -38,6 +37,8 @@ import {
   withPgCluster,
 } from "../../kits/postgres/mod.ts";
 import { PATIENT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+import { IS_LONG_RUN } from "../../kits/long.ts";
+import { needing } from "../../kits/programs.ts";
 
 const HOSTILE = "<script>hit()</script><img src=//a.invalid onerror=hit()>";
 const VIEWS = [
@@ -422,26 +423,29 @@ const STEPS: readonly (readonly [string, (scene: Scene) => Promise<void>])[] = [
     "checks and changes a setting, names its author, and goes back",
     changesSettings,
   ],
-  ["shows a node, and maintains, reloads and restarts it", actsOnNode],
-  ["makes a backup, and plans a restore", backsUp],
-  [
-    "shows who blocks whom, shows markup as text, and passes axe in every view",
-    showsBlockers,
-  ],
-  [
-    "offers no cancel for a commit that waits for standbys",
-    sparesWaitingCommit,
-  ],
+  ...IS_LONG_RUN
+    ? [
+      ["shows a node, and maintains, reloads and restarts it", actsOnNode],
+      ["makes a backup, and plans a restore", backsUp],
+      [
+        "shows who blocks whom, shows markup as text, and passes axe in every view",
+        showsBlockers,
+      ],
+      [
+        "offers no cancel for a commit that waits for standbys",
+        sparesWaitingCommit,
+      ],
+    ] as const
+    : [],
 ];
 
 Deno.test({
-  name: "the page in Chromium",
-  ignore: !hasChromium(),
+  ...needing("the page in a browser", "chromium"),
   async fn(t): Promise<void> {
     await using target = await makeTestTarget();
     await using browser = await startBrowser();
     await withPgCluster(
-      { flags: { ...PATIENT_FLAGS, ...target.flags } },
+      { flags: { ...PATIENT_FLAGS, ...IS_LONG_RUN && target.flags } },
       async (cluster) => {
         const tab = await openPageOf(browser, cluster.node(1));
         const scene = { cluster, browser, tab };
@@ -467,6 +471,7 @@ Deno.test({
             [[], []],
           );
         });
+        if (!IS_LONG_RUN) return;
         await tab.goTo("about:blank");
         await t.step(
           "goes on when its node is killed, and says when it is old",

@@ -265,7 +265,7 @@ async function replacesLostPrimary(cluster: PgCluster): Promise<void> {
   await ask(standby, "POST cluster/add-node", 409, {
     ...node,
     address: "127.0.0.1",
-    port: 1,
+    port: 2,
   });
   await untilResponse(
     standby,

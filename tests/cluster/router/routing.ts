@@ -23,6 +23,7 @@ import {
   type ClusterStep,
   ROWS,
 } from "../../kits/postgres/scenario_kit.ts";
+import { ONLY_LONG } from "../../kits/long.ts";
 
 const CROWD = 6;
 
@@ -141,7 +142,11 @@ export const ROUTING_STEPS: readonly ClusterStep[] = [
   ["a cancel request for a commit that waits for standbys is held", holdCancel],
   ["a success after a cancelled wait reaches no client", cutCancelledWait],
   ["a router that is cut off from the quorum lets writers wait", waitAlone],
-  ["a primary without a majority answers /primary with 503", denyPrimary],
+  [
+    "a primary without a majority answers /primary with 503",
+    denyPrimary,
+    ONLY_LONG,
+  ],
   [
     "clients write again after the primary's server was killed",
     (cluster) =>
@@ -149,6 +154,7 @@ export const ROUTING_STEPS: readonly ClusterStep[] = [
         primary.killPostmaster();
         return Promise.resolve();
       }),
+    ONLY_LONG,
   ],
   [
     "clients write again after a switchover",
@@ -162,6 +168,7 @@ export const ROUTING_STEPS: readonly ClusterStep[] = [
         );
         assertEquals(kind, "ok");
       }),
+    ONLY_LONG,
   ],
   [
     "clients write again after the primary's node was killed",

@@ -27,6 +27,7 @@ import {
 } from "../../kits/postgres/session_kit.ts";
 import { frontendMessage, startup } from "../../kits/postgres/wire.ts";
 import type { ClusterStep } from "../../kits/postgres/scenario_kit.ts";
+import { ONLY_LONG } from "../../kits/long.ts";
 
 const SERVER = "select inet_server_port()";
 const TWICE = { name: "twice", text: "select 2 * $1::int", values: [21] };
@@ -294,8 +295,9 @@ export const SESSION_STEPS: readonly ClusterStep[] = [
   [
     "a dry run ends none, and sees what has changed since the last",
     survivesDryRuns,
+    ONLY_LONG,
   ],
-  ["a cancel key works on the new primary", keepsCancelKeys],
+  ["a cancel key works on the new primary", keepsCancelKeys, ONLY_LONG],
   [
     "pgbench sees no error in a switchover",
     (cluster) => underPgbench(cluster, () => switchOverAndSettle(cluster)),
@@ -305,6 +307,7 @@ export const SESSION_STEPS: readonly ClusterStep[] = [
     "writers and readers outlive a rolling restart",
     outlivesRollingRestart,
     "pgbench",
+    ONLY_LONG,
   ],
   ["a read waits for earlier commits, or for a position", readsItsWrites],
   ["a failover ends sessions with an error", endsInFailover],

@@ -11,6 +11,7 @@ import {
   post,
   ROWS,
 } from "../../kits/postgres/scenario_kit.ts";
+import { ONLY_LONG } from "../../kits/long.ts";
 
 const WRONG = "host shop app 10.0.0.0/33 scram-sha-256";
 
@@ -132,5 +133,6 @@ export const HBA_SCENARIOS: readonly PgTestScenario[] = [
       await Deno.writeTextFile(join(standby.dataDir, "office"), "10.0.0.0/8");
       await untilShown(standby, "/v1/config", /^(?![^]*is wrong)/);
     },
+    ONLY_LONG,
   ],
 ];

@@ -8,6 +8,7 @@ import {
   post,
   ROWS,
 } from "../../kits/postgres/scenario_kit.ts";
+import { ONLY_LONG } from "../../kits/long.ts";
 
 async function set(
   node: PgNode,
@@ -205,6 +206,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
         );
       }
     },
+    ONLY_LONG,
   ],
   [
     "what standbys must match goes down with a change of primary, then on the others (T30)",
@@ -234,6 +236,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       }
       await whenPending(next, (one) => one.pending_restart.length === 0);
     },
+    ONLY_LONG,
   ],
   [
     "a node that can't start with a value keeps the ones before, and says so",
@@ -259,6 +262,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       assertEquals(seen.members.map((one) => one.fault), [null, null, null]);
       assertEquals(seen.parameters["shared_buffers"], undefined);
     },
+    ONLY_LONG,
   ],
   ["a primary that is restarted hands its reign over first", async (blow) => {
     const { cluster, reign: { primary, epoch } } = blow;
@@ -269,7 +273,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
     assertEquals(record?.kind, "switchover");
     // A server that was stopped on purpose is no failure, and nothing more is asked of it.
     assert(!/No PostgreSQL runs/.test(cluster.output()));
-  }],
+  }, ONLY_LONG],
   [
     "a standby takes a new copy of the data when asked to, the primary never",
     async (blow) => {
@@ -313,5 +317,6 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       await cascade(null);
       await untilFrom(primary);
     },
+    ONLY_LONG,
   ],
 ];

@@ -10,6 +10,7 @@ import { until } from "../../kits/nodes/mod.ts";
 import { connectPostgres, type PgCluster } from "../../kits/postgres/mod.ts";
 import { answersRoleChecks, failsOverBehindHaproxy } from "./haproxy.ts";
 import type { ClusterStep } from "../../kits/postgres/scenario_kit.ts";
+import { ONLY_LONG } from "../../kits/long.ts";
 
 async function showsMembers(cluster: PgCluster): Promise<void> {
   await until(async () => {
@@ -142,6 +143,7 @@ export const PATRONICTL_STEPS: readonly ClusterStep[] = [
     "ctl edits it without undoing a colleague's change",
     editsInTerminal,
     "tmux",
+    ONLY_LONG,
   ],
   ["the role checks take Patroni's parameters", answersRoleChecks],
   ["ctl demotes a node only if it is the primary", demotesOnlyThePrimary],
@@ -149,5 +151,6 @@ export const PATRONICTL_STEPS: readonly ClusterStep[] = [
     "HAProxy's checks lead clients through failovers",
     failsOverBehindHaproxy,
     "haproxy",
+    ONLY_LONG,
   ],
 ];

@@ -8,6 +8,7 @@ import {
 } from "../../kits/postgres/sql_execute_kit.ts";
 import { assertFails, rowsOf, sqlValue } from "../../kits/postgres/sql_kit.ts";
 import type { ClusterStep } from "../../kits/postgres/scenario_kit.ts";
+import { ONLY_LONG } from "../../kits/long.ts";
 
 const OPERATIONS = 12;
 
@@ -204,7 +205,7 @@ async function findsRunsInDisguise(cluster: PgCluster): Promise<void> {
 /** Replicated SQL runs once, in order, with the caller's rights. */
 export const EXECUTE_STEPS: readonly ClusterStep[] = [
   ["has the caller's rights, and no others", runsWithCallersRights],
-  ["tells of failures, and goes on behind them", tellsOfFailures],
-  ["finds a run that outlived its agent", findsRunsInDisguise],
+  ["tells of failures, and goes on behind them", tellsOfFailures, ONLY_LONG],
+  ["finds a run that outlived its agent", findsRunsInDisguise, ONLY_LONG],
   ["runs once and in order while primaries are killed", runsOnceUnderKills],
 ];

@@ -37,7 +37,12 @@ import {
   refusesUnprivilegedRoles,
   takesAnyValue,
 } from "./values.ts";
-import { PATIENT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
+import {
+  type ClusterStep,
+  PATIENT_FLAGS,
+  runSteps,
+} from "../../kits/postgres/scenario_kit.ts";
+import { ONLY_LONG } from "../../kits/long.ts";
 
 /** What may happen later, or would end the node. */
 const UNTRIED: ReadonlySet<string> = new Set([
@@ -420,55 +425,60 @@ async function boundsAFrozenAgent(cluster: PgCluster): Promise<void> {
   }
 }
 
-const STEPS:
-  readonly (readonly [string, (cluster: PgCluster) => Promise<void>])[] = [
-    [
-      "the extension is there, and plain SQL makes the same",
-      installs,
-    ],
-    [
-      "S2: functions, views and settings are as the seeds promise",
-      isAsPromised,
-    ],
-    [
-      "S3, S4, S5, S8: every function and view answers on primary and standbys, and for its own node",
-      inKeptSessions(answersEverywhere),
-    ],
-    [
-      "PUBLIC may nothing, a monitor read, an admin all",
-      inKeptSessions(keepsStrangersOut),
-    ],
-    ["no search_path and no SET leads a function elsewhere", resistsAttacks],
-    [
-      "S1, S5, S6: NULL, empty, oversized and odd values are answered or refused, never half",
-      inKeptSessions(takesOddValues),
-    ],
-    [
-      "every function takes or refuses any value",
-      inKeptSessions(takesAnyValue),
-    ],
-    ["views show what is", viewsMatchState],
-    ["watchers of keys are shown", showsWatchers],
-    ["a database in another encoding is served", speaksOtherEncodings],
-    [
-      "S7: the examples run on the leader and are refused elsewhere",
-      runsExamples,
-    ],
-    [
-      "ALTER SYSTEM and a reload change what may change, and are refused with a reason",
-      takesSettingsOver,
-    ],
-    ["40 callers at once are all answered", servesMany],
-    ["S9, F5: without a quorum nobody leads", knowsThatNobodyLeads],
-    ["an agent that is frozen costs a bounded time", boundsAFrozenAgent],
-    [
-      "an agent that is gone, freezes at any point or is slow leaves no doubt",
-      boundsAnyAgent,
-    ],
-    ["leadership and the primary change by SQL", changesLeadership],
-    ["members are let in and removed by SQL", changesMembers],
-    ["an agent stops by SQL", stopsAnAgent],
-  ];
+const STEPS: readonly ClusterStep[] = [
+  [
+    "the extension is there, and plain SQL makes the same",
+    installs,
+  ],
+  [
+    "S2: functions, views and settings are as the seeds promise",
+    isAsPromised,
+  ],
+  [
+    "S3, S4, S5, S8: every function and view answers on primary and standbys, and for its own node",
+    inKeptSessions(answersEverywhere),
+  ],
+  [
+    "PUBLIC may nothing, a monitor read, an admin all",
+    inKeptSessions(keepsStrangersOut),
+  ],
+  ["no search_path and no SET leads a function elsewhere", resistsAttacks],
+  [
+    "S1, S5, S6: NULL, empty, oversized and odd values are answered or refused, never half",
+    inKeptSessions(takesOddValues),
+  ],
+  [
+    "every function takes or refuses any value",
+    takesAnyValue,
+    ONLY_LONG,
+  ],
+  ["views show what is", viewsMatchState],
+  ["watchers of keys are shown", showsWatchers],
+  ["a database in another encoding is served", speaksOtherEncodings],
+  [
+    "S7: the examples run on the leader and are refused elsewhere",
+    runsExamples,
+  ],
+  [
+    "ALTER SYSTEM and a reload change what may change, and are refused with a reason",
+    takesSettingsOver,
+  ],
+  ["40 callers at once are all answered", servesMany, ONLY_LONG],
+  ["S9, F5: without a quorum nobody leads", knowsThatNobodyLeads, ONLY_LONG],
+  [
+    "an agent that is frozen costs a bounded time",
+    boundsAFrozenAgent,
+    ONLY_LONG,
+  ],
+  [
+    "an agent that is gone, freezes at any point or is slow leaves no doubt",
+    boundsAnyAgent,
+    ONLY_LONG,
+  ],
+  ["leadership and the primary change by SQL", changesLeadership, ONLY_LONG],
+  ["members are let in and removed by SQL", changesMembers, ONLY_LONG],
+  ["an agent stops by SQL", stopsAnAgent, ONLY_LONG],
+];
 
 Deno.test("SQL:", (t) =>
   withSqlCluster(

@@ -1,5 +1,6 @@
 import { RUN_PGRAFT } from "./program.ts";
 import { join } from "node:path";
+import { listNames, pathExists } from "../../../base/mod.ts";
 
 const LIBRARY =
   `/usr/lib/${Deno.build.arch}-linux-gnu/faketime/libfaketimeMT.so.1`;
@@ -19,9 +20,9 @@ export interface Clocks {
   set(id: number, by: string): Promise<void>;
 }
 
-/** A wrapper that selects the clock by the `--node-id` argument, then executes the program. */
+/** A wrapper that selects the clock by the node's ID or its configuration file, then executes the program. */
 const SCRIPT = `
-for word; do case $word in --node-id=*) id=\${word#*=};; esac; done
+for word; do case $word in --node-id=*) id=\${word#*=};; --config=*/node[0-9]*) id=\${word##*/node}; id=\${id%%/*};; esac; done
 LD_PRELOAD=${LIBRARY} FAKETIME_TIMESTAMP_FILE="$0/clock$id" exec "$@"
 `;
 
@@ -68,6 +69,7 @@ export async function withClocks(
     await Deno.writeTextFile(`${path}.new`, `${by}\n`, { mode: 0o644 });
     await Deno.rename(`${path}.new`, path);
   };
+  const before = await listLibraryFiles();
   try {
     // PostgreSQL's user reads it too.
     await Deno.chmod(directory, 0o755);
@@ -83,5 +85,17 @@ export async function withClocks(
     await run({ command, binDir, set });
   } finally {
     await Deno.remove(directory, { recursive: true });
+    for (const path of await listLibraryFiles()) {
+      const isOrphan = !before.includes(path) &&
+        !await pathExists(`/proc/${path.split("_").at(-1)}`);
+      if (isOrphan) await Deno.remove(path).catch(() => {});
+    }
   }
+}
+
+/** libfaketime makes these for each process, and leaves those of a killed one. Each name ends with the PID. */
+async function listLibraryFiles(): Promise<string[]> {
+  return (await listNames("/dev/shm")).filter((name) =>
+    name.includes("faketime_")
+  ).map((name) => `/dev/shm/${name}`);
 }

@@ -12,6 +12,7 @@ import {
   withPgCluster,
 } from "./mod.ts";
 import { needing } from "../programs.ts";
+import { IS_LONG_RUN, ONLY_LONG } from "../long.ts";
 
 /** The context of a fault scenario: a cluster under write load. */
 export interface FaultUnderLoad {
@@ -83,7 +84,7 @@ export type PgTestScenario = readonly [
   ...needs: string[],
 ];
 
-/** A promise, a function that checks it on a running cluster, and the programs that the function needs. */
+/** A promise, a function that checks it on a running cluster, and what the function needs: programs, or `ONLY_LONG`. */
 export type ClusterStep = readonly [
   name: string,
   run: (cluster: PgCluster) => Promise<unknown>,
@@ -103,7 +104,11 @@ export async function runSteps(
   steps: readonly ClusterStep[],
 ): Promise<void> {
   for (const [title, run, ...needs] of steps) {
-    const { name, ignore } = needing(title, ...needs);
+    if (needs.includes(ONLY_LONG) && !IS_LONG_RUN) continue;
+    const { name, ignore } = needing(
+      title,
+      ...needs.filter((one) => one !== ONLY_LONG),
+    );
     const isOk = await t.step({
       name,
       ignore,
@@ -193,4 +198,5 @@ export const CLONE_FROM_STANDBY: PgTestScenario = [
       new RegExp(`Cloned from node ${source.id}`),
     );
   },
+  ONLY_LONG,
 ];

@@ -13,7 +13,7 @@ const read = (path: string): string =>
 
 const PAGES = ["README.md", ...find("docs/**/*.md")];
 const SHELLS = ["sh", "bash", "shell", "console"];
-const TESTS = [...find("{tests,testing}/**/*.ts"), ...find("*/**/*_test.ts")]
+const TESTS = [...find("tests/**/*.ts"), ...find("*/**/*_test.ts")]
   .map(read).join("\n");
 
 function blockProblems(page: string): string[] {

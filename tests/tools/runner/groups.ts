@@ -64,13 +64,13 @@ export async function planJobs(files: readonly string[]): Promise<Job[]> {
     needsPostgres: false,
   }));
   const jobs: Job[] = [
-    ...clusters.filter(({ needsPostgres }) => needsPostgres),
     {
       name: "tests of one PostgreSQL server",
       files: servers,
       kind: "server",
       needsPostgres: true,
     },
+    ...clusters.filter(({ needsPostgres }) => needsPostgres),
     ...unitJobs,
     ...clusters.filter(({ needsPostgres }) => !needsPostgres),
   ];

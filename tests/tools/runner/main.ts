@@ -45,6 +45,6 @@ Deno.exitCode = await runJobs(jobs, {
   lanes: Math.max(1, Math.min(lanes, jobs.length)),
   args,
   showsSlowest: Deno.args.includes("--slowest"),
-  takesShortcuts: true,
+  isLong: false,
   jobTimeoutMs: JOB_TIMEOUT_MS,
 });

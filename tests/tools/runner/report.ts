@@ -37,15 +37,18 @@ function decodeXml(text: string): string {
  *
  * @param ownFile The file that was run, if it was only one. The report names a kit if that defined the test.
  */
-export function readReport(xml: string, ownFile: string | null): TestCase[] {
+export function readReport(
+  xml: string,
+  ownFile: string | null,
+  isLong: boolean,
+): TestCase[] {
   return [...xml.matchAll(CASE)].map(
     ([, title = "", path = "", time, body = ""]) => {
       const name = decodeXml(title);
       const file = ownFile ?? decodeXml(path).replace(/^\.\/|[#$]\d.*/g, "");
       const failure = FAILURE.exec(body);
       const [test = ""] = name.split(STEP_SEPARATOR);
-      const long = /^tests\/long\/(.*)_long\.ts$/.exec(file)?.[1];
-      const filter = long || file.endsWith("_test.ts")
+      const filter = /_(test|long)\.ts$/.test(file)
         ? ` --filter '${test.replaceAll("'", "'\\''")}'`
         : "";
       return {
@@ -61,12 +64,22 @@ export function readReport(xml: string, ownFile: string | null): TestCase[] {
           0,
           MAX_ERROR_CHARACTERS,
         ),
-        command: `deno task ${
-          long ? `test:long ${long}` : `test ${file}`
-        }${filter}`,
+        command: commandFor(file, isLong) + filter,
       };
     },
   );
+}
+
+/** The name of a file for `deno task test:long`, such as `backup/faults` or `cluster/sql/execute`. */
+export function longNameOf(file: string): string {
+  return file.replace(/^tests\/(long\/)?/, "").replace(/_(test|long)\.ts$/, "");
+}
+
+/** The command that runs a file. */
+export function commandFor(file: string, isLong: boolean): string {
+  return isLong
+    ? `deno task test:long ${longNameOf(file)}`
+    : `deno task test ${file}`.trim();
 }
 
 /** Such as `12 passed, 0 failed`. */

@@ -13,6 +13,7 @@ import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import type { Job } from "./groups.ts";
 import { findMemory } from "./memory.ts";
 import {
+  commandFor,
   formatProblems,
   formatSlowest,
   formatTotals,
@@ -20,6 +21,9 @@ import {
   type TestCase,
 } from "./report.ts";
 import { TEMPLATES_VARIABLE } from "../../kits/postgres/installation.ts";
+import { LONG_VARIABLE } from "../../kits/long.ts";
+import { noteSharedMemory } from "../../kits/postgres/shared_memory.ts";
+import { pidsInDirectory } from "../../kits/postgres/mod.ts";
 
 export interface RunOptions {
   /** How many jobs run at once. With one, their output is shown as it comes; otherwise only that of a failure. */
@@ -28,14 +32,15 @@ export interface RunOptions {
   readonly args: readonly string[];
   /** Whether to list the slowest tests. */
   readonly showsSlowest: boolean;
-  /** Whether temporary files are in memory, and clusters start from a copied data directory. */
-  readonly takesShortcuts: boolean;
+  /** Whether all steps run, on a real disk and after a real initdb. */
+  readonly isLong: boolean;
   /** A job that takes longer is killed, and fails. */
   readonly jobTimeoutMs: number;
 }
 
 /** Lets the clusters go first. At the lowest priority, servers would miss their deadlines. */
 const LOW_PRIORITY = ["nice", "-n", "5"];
+const NOTE_INTERVAL_MS = 1000;
 const EXIT_INTERRUPTED = 130;
 
 /** Runs jobs, shows their progress, and ends with a line of totals. Returns the exit code. */
@@ -50,7 +55,7 @@ export async function runJobs(
     Deno.addSignalListener(signal, abort);
     stack.defer(() => Deno.removeSignalListener(signal, abort));
   }
-  const memory = options.takesShortcuts ? await findMemory() : null;
+  const memory = options.isLong ? null : await findMemory();
   const directory = await Deno.makeTempDir({
     prefix: "pgraft-",
     ...memory === null ? {} : { dir: memory },
@@ -59,11 +64,25 @@ export async function runJobs(
     await endAllIn(directory);
     await Deno.remove(directory, { recursive: true });
   });
+  // Nodes kill servers too, so the tests can't note all of their shared memory.
+  const seen = new Set<number>();
+  stack.adopt(
+    setInterval(() => {
+      const started = pidsInDirectory(directory).filter((pid) =>
+        !seen.has(pid)
+      );
+      for (const pid of started) seen.add(pid);
+      noteSharedMemory(started);
+    }, NOTE_INTERVAL_MS),
+    clearInterval,
+  );
   // It takes the place of /tmp, also for the nodes' user.
   await Deno.chmod(directory, 0o1777);
   const env = {
     TMPDIR: directory,
-    ...options.takesShortcuts && { [TEMPLATES_VARIABLE]: directory },
+    ...options.isLong
+      ? { [LONG_VARIABLE]: "1" }
+      : { [TEMPLATES_VARIABLE]: directory },
     PGRAFT_POSTGRESQL_PUBLIC_SOCKET: "false",
     ...jobs.some(({ needsPostgres }) => needsPostgres) &&
       { PATH: await pathWithPostgres(directory) },
@@ -120,9 +139,10 @@ function conclude(
 async function runJob(
   job: Job,
   env: Readonly<Record<string, string>> & { readonly TMPDIR: string },
-  { lanes, args, jobTimeoutMs }: RunOptions,
+  options: RunOptions,
   interrupt: AbortSignal,
 ): Promise<TestCase[]> {
+  const { lanes, args, jobTimeoutMs } = options;
   const stem = join(env.TMPDIR, crypto.randomUUID());
   const [command = "", ...words] = [
     ...job.kind === "cluster" ? ["setsid"] : LOW_PRIORITY,
@@ -163,6 +183,7 @@ async function runJob(
   const cases = readReport(
     await readTextFileIfExists(`${stem}.xml`) ?? "",
     ownFile,
+    options.isLong,
   );
   if (result.success || cases.some(({ outcome }) => outcome === "failed")) {
     return cases;
@@ -177,7 +198,7 @@ async function runJob(
     outcome: "failed",
     seconds: 0,
     error,
-    command: `deno task test ${ownFile ?? ""}`.trim(),
+    command: commandFor(ownFile ?? "", options.isLong),
   }];
 }
 

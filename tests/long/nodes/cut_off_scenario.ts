@@ -1,5 +1,5 @@
 /**
- * Checks client histories during network partitions. This script changes the network, so `cut_off_test.ts` runs
+ * Checks client histories during network partitions. This script changes the network, so `cut_off_long.ts` runs
  * it in a private network namespace.
  *
  * @module
@@ -111,5 +111,5 @@ if (import.meta.main) {
     size: SIZE,
     hosts: network.hosts,
     flags: { "raft-election-timeout": "600" },
-  }, (cluster) => checkHistories(cluster, faults));
+  }, (cluster) => checkHistories(cluster, [...faults, ...faults]));
 }

@@ -1,0 +1,23 @@
+name: ci
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  ci:
+    runs-on: ubuntu-24.04
+    # The tests need Debian's packages, and root with namespaces and a container engine.
+    container:
+      image: node:24-bookworm
+      options: --privileged --init --shm-size=6g --volume /var/lib/containers
+    timeout-minutes: 40
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: .ci/run

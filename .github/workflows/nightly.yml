@@ -1,0 +1,44 @@
+# The long tests, and fresh seeds. A failure prints the command that repeats it.
+name: nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  long:
+    strategy:
+      fail-fast: false
+      matrix:
+        task:
+          - sim --fresh
+          - sim --planted
+          - test:long chaos --minutes 30
+          - test:long fuzz --minutes 20
+          - test:long operators --minutes 20
+          - test:long backup
+          - test:long cluster
+          - test:long docs
+          - test:long floods
+          - test:long install
+          - test:long nodes
+          - test:long postgres
+          - test:long setup
+          - test:long stand
+    runs-on: ubuntu-24.04
+    # The tests need Debian's packages, and root with namespaces and a container engine.
+    container:
+      image: node:24-bookworm
+      options: --privileged --init --shm-size=6g --volume /var/lib/containers
+    timeout-minutes: 300
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+      - run: .ci/install --long /opt/tools
+      - run: PATH=$PATH:/opt/tools/bin npx -y deno@2.9.6 task ${{ matrix.task }}

@@ -1,0 +1,8 @@
+/** The variable that `deno task test:long` sets. */
+export const LONG_VARIABLE = "TEST_LONG";
+
+/** Whether the steps run that the suite has no time for. `deno task test:long cluster` runs them. */
+export const IS_LONG_RUN: boolean = Deno.env.has(LONG_VARIABLE);
+
+/** Marks such a step, in the list of what it needs. */
+export const ONLY_LONG = "test:long";
