@@ -26,9 +26,11 @@ jobs:
           - test:long floods
           - test:long install
           - test:long nodes
+          - test:long pg
           - test:long postgres
           - test:long setup
           - test:long stand
+          - test:long tools
     runs-on: ubuntu-24.04
     # The tests need Debian's packages, and root with namespaces and a container engine.
     container:

@@ -23,6 +23,7 @@ import {
 } from "./backup_frames.ts";
 import type { CloneOptions } from "./mod.ts";
 import { walSegmentName } from "./wal_segments.ts";
+import { longTest } from "../../tests/kits/long.ts";
 
 async function bare(kit: InstanceKit, name: string): Promise<TestInstance> {
   return await kit.make(name, {
@@ -119,42 +120,50 @@ Deno.test("clone() takes the data from the source's agent where there is no pg_b
     assertEquals(await readRows(copy), [1, 2, 3, 4, 5]);
   }));
 
-Deno.test("clone() takes the data from a standby's agent, while it replays what is written", () =>
-  withKit(async (kit) => {
-    const primary = await kit.primary("a");
-    await writeRow(primary, 1);
-    const source = await kit.standby("s", primary);
-    await primary.instance.setSlots(["pgraft_s", "pgraft_b"]);
-    let written = 1;
-    const copy = await bare(kit, "b");
-    await copy.instance.clone(
-      cloneFrom(source, () =>
-        backupSentBy(source, async (readBytes) => {
-          if (readBytes < 1_000_000 * written || written > 8) return;
-          written += 1;
-          await writeRow(primary, written);
-          if (written === 5) await primary.instance.query("checkpoint");
-          await primary.instance.query("select pg_switch_wal()");
-          await untilInstance("it has the row", () =>
-            hasReplayedAll(source, primary));
-        })),
-    );
-    assert(written > 5);
-    await untilInstance(
-      "the source keeps nothing of it",
-      async () => await sessionsAndSlots(source) === 0,
-    );
-    // Without anybody it comes to a whole state, of whatever moment.
-    await copy.instance.render({ ...following(primary, "b"), upstream: null });
-    await copy.instance.start();
-    const rows = await readRows(copy);
-    assert(rows.length > 0);
-    assertEquals(rows, (await readRows(primary)).slice(0, rows.length));
-    await copy.instance.stop("fast");
-    await writeRow(primary, 100);
-    await streamsFrom(copy, primary);
-    assertEquals(await readRows(copy), await readRows(primary));
-  }));
+longTest(
+  "clone() takes the data from a standby's agent, while it replays what is written",
+  () =>
+    withKit(async (kit) => {
+      const primary = await kit.primary("a");
+      await writeRow(primary, 1);
+      const source = await kit.standby("s", primary);
+      await primary.instance.setSlots(["pgraft_s", "pgraft_b"]);
+      let written = 1;
+      const copy = await bare(kit, "b");
+      await copy.instance.clone(
+        cloneFrom(source, () =>
+          backupSentBy(source, async (readBytes) => {
+            if (readBytes < 1_000_000 * written || written > 8) return;
+            written += 1;
+            await writeRow(primary, written);
+            if (written === 5) await primary.instance.query("checkpoint");
+            await primary.instance.query("select pg_switch_wal()");
+            await untilInstance(
+              "it has the row",
+              () => hasReplayedAll(source, primary),
+            );
+          })),
+      );
+      assert(written > 5);
+      await untilInstance(
+        "the source keeps nothing of it",
+        async () => await sessionsAndSlots(source) === 0,
+      );
+      // Without anybody it comes to a whole state, of whatever moment.
+      await copy.instance.render({
+        ...following(primary, "b"),
+        upstream: null,
+      });
+      await copy.instance.start();
+      const rows = await readRows(copy);
+      assert(rows.length > 0);
+      assertEquals(rows, (await readRows(primary)).slice(0, rows.length));
+      await copy.instance.stop("fast");
+      await writeRow(primary, 100);
+      await streamsFrom(copy, primary);
+      assertEquals(await readRows(copy), await readRows(primary));
+    }),
+);
 
 Deno.test("a standby without a stream makes no copies", () =>
   withKit(async (kit) => {
@@ -177,39 +186,44 @@ Deno.test("a standby without a stream makes no copies", () =>
     );
   }));
 
-Deno.test("clone() from an agent that goes in between leaves what was there, and nothing else", () =>
-  withKit(async (kit) => {
-    const source = await kit.primary("a");
-    const copy = await bare(kit, "b");
-    const random = seededRandom(1);
-    await copy.instance.clone(cloneFrom(source, () => backupSentBy(source)));
-    let wholeBytes = 0;
-    for await (const bytes of backupSentBy(source)) wholeBytes += bytes.length;
-    const before = await copy.instance.inspect();
-    const cuts = [0, 1, 7, 9, 300, wholeBytes - 1];
-    for (let more = 0; more < 4; more++) {
-      cuts.push(randomBelow(random, wholeBytes));
-    }
-    for (const cut of cuts) {
-      await assertRejects(
-        () =>
-          copy.instance.clone(
-            cloneFrom(source, () => cutAt(backupSentBy(source), cut)),
-          ),
-        Error,
-        "Cloning from the agent of",
-        `cut at ${cut}`,
+longTest(
+  "clone() from an agent that goes in between leaves what was there, and nothing else",
+  () =>
+    withKit(async (kit) => {
+      const source = await kit.primary("a");
+      const copy = await bare(kit, "b");
+      const random = seededRandom(1);
+      await copy.instance.clone(cloneFrom(source, () => backupSentBy(source)));
+      let wholeBytes = 0;
+      for await (const bytes of backupSentBy(source)) {
+        wholeBytes += bytes.length;
+      }
+      const before = await copy.instance.inspect();
+      const cuts = [0, 1, 7, 9, 300, wholeBytes - 1];
+      for (let more = 0; more < 4; more++) {
+        cuts.push(randomBelow(random, wholeBytes));
+      }
+      for (const cut of cuts) {
+        await assertRejects(
+          () =>
+            copy.instance.clone(
+              cloneFrom(source, () => cutAt(backupSentBy(source), cut)),
+            ),
+          Error,
+          "Cloning from the agent of",
+          `cut at ${cut}`,
+        );
+        assertEquals(await copy.instance.inspect(), before);
+        const names = (await Array.fromAsync(Deno.readDir(kit.root)))
+          .map(({ name }) => name).sort();
+        assertEquals(names, ["a", "a.run", "b", "b.run"]);
+      }
+      await untilInstance(
+        "the source keeps nothing of them",
+        async () => await sessionsAndSlots(source) === 0,
       );
-      assertEquals(await copy.instance.inspect(), before);
-      const names = (await Array.fromAsync(Deno.readDir(kit.root)))
-        .map(({ name }) => name).sort();
-      assertEquals(names, ["a", "a.run", "b", "b.run"]);
-    }
-    await untilInstance(
-      "the source keeps nothing of them",
-      async () => await sessionsAndSlots(source) === 0,
-    );
-  }));
+    }),
+);
 
 /** Clones from a file, of which a part comes and then nothing more, until it is killed. */
 const CLONER = `

@@ -13,6 +13,7 @@ import {
 import { NO_CONTENT } from "./bootstrap_content.ts";
 import { InstanceError } from "./mod.ts";
 import { pidsIn, titleOf } from "./processes.ts";
+import { longTest } from "../../tests/kits/long.ts";
 
 const USER_PASSWORD = "app's \\ et-9f3";
 
@@ -90,72 +91,78 @@ Deno.test("a new database has the user, the database and the SQL that were asked
     assertEquals(facts, ['the "app" C UTF8 on false']);
   }));
 
-Deno.test("SQL that fails leaves nothing, says where in a sentence, and can be tried again", () =>
-  withKit(async (kit) => {
-    const made = await kit.make("a");
-    const content = {
-      ...NO_CONTENT,
-      user: { name: "app", password: USER_PASSWORD },
-    };
-    const seen: string[] = [];
-    for (
-      const [text, words] of [
-        [
-          "create table a (id int);\nselect * from nowhere;",
-          /"\/setup.sql" failed: .*"nowhere" does not exist \(line 2\); correct it/,
-        ],
-        [
-          "copy pg_class from stdin",
-          /"\/setup.sql" failed: COPY FROM STDIN is not possible/,
-        ],
-      ] as const
-    ) {
-      const error = await assertRejects(() =>
-        made.instance.initialize({
-          firstContent: { ...content, sql: { path: "/setup.sql", text } },
-        }), InstanceError);
-      assertMatch(error.message, words);
-      assert(!error.message.includes("et-9f3"));
-      seen.push(allProcessTitles());
-      assertEquals(await made.instance.inspect(), { kind: "empty" });
-      assertEquals(await pathExists(`${made.dataDir}.pgraft-new`), false);
-      assertEquals(pidsIn(`${made.dataDir}.pgraft-new`), []);
-    }
-    const staging = `${made.dataDir}.pgraft-new`;
-    assert(seen.every((titles) => !titles.includes(staging)));
-    const taken = await assertRejects(() =>
-      made.instance.initialize({
-        firstContent: {
-          ...content,
-          user: { name: "postgres", password: null },
-        },
-      }), InstanceError);
-    assertMatch(taken.message, /first_user "postgres" failed: .*exists/);
-    await made.instance.initialize({
-      firstContent: content,
-    });
-    assertEquals((await made.instance.inspect()).kind, "present");
-  }));
-
-Deno.test("a server that a killed founder left in the making is ended before its directory goes", () =>
-  withKit(async (kit) => {
-    const made = await kit.make("a");
-    const slow = made.instance.initialize({
-      firstContent: {
+longTest(
+  "SQL that fails leaves nothing, says where in a sentence, and can be tried again",
+  () =>
+    withKit(async (kit) => {
+      const made = await kit.make("a");
+      const content = {
         ...NO_CONTENT,
-        sql: { path: "/slow.sql", text: "select pg_sleep(3600)" },
-      },
-    }).catch(() => {});
-    const staging = `${made.dataDir}.pgraft-new`;
-    await untilInstance(
-      "the SQL runs",
-      () => pidsIn(staging).some((pid) => titleOf(pid).includes("SELECT")),
-    );
-    const left = pidsIn(staging);
-    assert(left.length > 0);
-    kit.defer(() => slow);
-    await made.instance.initialize();
-    await slow;
-    assertEquals(pidsIn(staging), []);
-    assertEquals(allProcessTitles().includes(staging), false);
-  }));
+        user: { name: "app", password: USER_PASSWORD },
+      };
+      const seen: string[] = [];
+      for (
+        const [text, words] of [
+          [
+            "create table a (id int);\nselect * from nowhere;",
+            /"\/setup.sql" failed: .*"nowhere" does not exist \(line 2\); correct it/,
+          ],
+          [
+            "copy pg_class from stdin",
+            /"\/setup.sql" failed: COPY FROM STDIN is not possible/,
+          ],
+        ] as const
+      ) {
+        const error = await assertRejects(() =>
+          made.instance.initialize({
+            firstContent: { ...content, sql: { path: "/setup.sql", text } },
+          }), InstanceError);
+        assertMatch(error.message, words);
+        assert(!error.message.includes("et-9f3"));
+        seen.push(allProcessTitles());
+        assertEquals(await made.instance.inspect(), { kind: "empty" });
+        assertEquals(await pathExists(`${made.dataDir}.pgraft-new`), false);
+        assertEquals(pidsIn(`${made.dataDir}.pgraft-new`), []);
+      }
+      const staging = `${made.dataDir}.pgraft-new`;
+      assert(seen.every((titles) => !titles.includes(staging)));
+      const taken = await assertRejects(() =>
+        made.instance.initialize({
+          firstContent: {
+            ...content,
+            user: { name: "postgres", password: null },
+          },
+        }), InstanceError);
+      assertMatch(taken.message, /first_user "postgres" failed: .*exists/);
+      await made.instance.initialize({
+        firstContent: content,
+      });
+      assertEquals((await made.instance.inspect()).kind, "present");
+    }),
+);
+
+longTest(
+  "a server that a killed founder left in the making is ended before its directory goes",
+  () =>
+    withKit(async (kit) => {
+      const made = await kit.make("a");
+      const slow = made.instance.initialize({
+        firstContent: {
+          ...NO_CONTENT,
+          sql: { path: "/slow.sql", text: "select pg_sleep(3600)" },
+        },
+      }).catch(() => {});
+      const staging = `${made.dataDir}.pgraft-new`;
+      await untilInstance(
+        "the SQL runs",
+        () => pidsIn(staging).some((pid) => titleOf(pid).includes("SELECT")),
+      );
+      const left = pidsIn(staging);
+      assert(left.length > 0);
+      kit.defer(() => slow);
+      await made.instance.initialize();
+      await slow;
+      assertEquals(pidsIn(staging), []);
+      assertEquals(allProcessTitles().includes(staging), false);
+    }),
+);

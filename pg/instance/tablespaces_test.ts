@@ -17,6 +17,7 @@ import {
 } from "../../tests/kits/pg/instance/instance_kit.ts";
 import type { CloneOptions } from "./mod.ts";
 import { locationsOf, mapTablespaces } from "./tablespaces.ts";
+import { longTest } from "../../tests/kits/long.ts";
 
 /** A primary with a row in a tablespace, and where that is. */
 async function withSpace(
@@ -73,39 +74,42 @@ async function streams(
   await untilInstance("it has caught up", () => hasReplayedAll(made, source));
 }
 
-Deno.test("a member is cloned again and again with its tablespaces, beside what holds their places", () =>
-  withKit(async (kit) => {
-    const { source, location } = await withSpace(kit);
-    const before = await namesIn(location);
-    const copy = await bare(kit, "b");
-    await copy.instance.clone(cloneFrom(source));
-    const [first = ""] = await locationsOf(copy.dataDir);
-    assertMatch(first, /\/space\/pgraft-[0-9a-f]{8}$/);
-    await streams(copy, source);
-    await source.instance.query("insert into public.t values (8)");
-    await untilInstance("it has the row", () => hasReplayedAll(copy, source));
-    await copy.instance.stop("fast");
-    await copy.instance.clone(cloneFrom(source));
-    const [second = ""] = await locationsOf(copy.dataDir);
-    assert(second !== first && await pathExists(first));
-    await streams(copy, source);
-    await copy.instance.dropOld();
-    assertEquals(await pathExists(first), false);
-    assertEquals(await readRows(copy), [7, 8]);
-    await copy.instance.stop("fast");
-    // One that is torn leaves what was there.
-    await assertRejects(() =>
-      copy.instance.clone(cloneFrom(source, () => half(source)))
-    );
-    assertEquals(await locationsOf(copy.dataDir), [second]);
-    await streams(copy, source);
-    assertEquals(await readRows(copy), [7, 8]);
-    const own = (await namesIn(location)).filter((name) =>
-      !before.includes(name)
-    );
-    assertEquals(own.map((name) => join(location, name)), [second]);
-    assertEquals(await readRows(source), [7, 8]);
-  }));
+longTest(
+  "a member is cloned again and again with its tablespaces, beside what holds their places",
+  () =>
+    withKit(async (kit) => {
+      const { source, location } = await withSpace(kit);
+      const before = await namesIn(location);
+      const copy = await bare(kit, "b");
+      await copy.instance.clone(cloneFrom(source));
+      const [first = ""] = await locationsOf(copy.dataDir);
+      assertMatch(first, /\/space\/pgraft-[0-9a-f]{8}$/);
+      await streams(copy, source);
+      await source.instance.query("insert into public.t values (8)");
+      await untilInstance("it has the row", () => hasReplayedAll(copy, source));
+      await copy.instance.stop("fast");
+      await copy.instance.clone(cloneFrom(source));
+      const [second = ""] = await locationsOf(copy.dataDir);
+      assert(second !== first && await pathExists(first));
+      await streams(copy, source);
+      await copy.instance.dropOld();
+      assertEquals(await pathExists(first), false);
+      assertEquals(await readRows(copy), [7, 8]);
+      await copy.instance.stop("fast");
+      // One that is torn leaves what was there.
+      await assertRejects(() =>
+        copy.instance.clone(cloneFrom(source, () => half(source)))
+      );
+      assertEquals(await locationsOf(copy.dataDir), [second]);
+      await streams(copy, source);
+      assertEquals(await readRows(copy), [7, 8]);
+      const own = (await namesIn(location)).filter((name) =>
+        !before.includes(name)
+      );
+      assertEquals(own.map((name) => join(location, name)), [second]);
+      assertEquals(await readRows(source), [7, 8]);
+    }),
+);
 
 Deno.test({
   name: "pg_basebackup is helped out where a tablespace's place is taken",

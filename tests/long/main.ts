@@ -2,15 +2,16 @@
  * `deno task test:long NAME [options]` runs what takes too long for `deno task test`, or draws fresh seeds.
  *
  * NAME is a program below, a folder of `tests/long`, or a file in one without `_long.ts`. `cluster` is the suite's
- * cluster tests with the steps that it leaves out. `all` runs all files. `TEST_LANES` runs several at once.
+ * cluster tests with the steps that it leaves out, and other files with a `longTest()` go by their path. `all` runs all files. `TEST_LANES` runs several at once.
  *
  * @module
  */
-import { basename, dirname } from "node:path";
+import { basename, dirname, join } from "node:path";
 import { type Program, runProgram } from "../tools/programs.ts";
 import { clusterJob, listFiles } from "../tools/runner/groups.ts";
 import { longNameOf } from "../tools/runner/report.ts";
 import { runJobs } from "../tools/runner/run.ts";
+import { REPOSITORY_ROOT } from "../kits/repository.ts";
 
 const PROGRAMS: ReadonlyMap<string, Program> = new Map([
   ["chaos", ["faults of all kinds on the stand, as root", "./chaos/main.ts"]],
@@ -24,6 +25,11 @@ const PROGRAMS: ReadonlyMap<string, Program> = new Map([
   ]],
 ]);
 const FILE_TIMEOUT_MS = 3 * 3_600_000;
+
+function hasLongParts(file: string): boolean {
+  return file.startsWith("tests/cluster/") ||
+    Deno.readTextFileSync(join(REPOSITORY_ROOT, file)).includes("longTest(");
+}
 
 function usage(files: readonly string[]): string {
   const row = (name: string, text: string): string =>
@@ -43,7 +49,7 @@ async function run([name = "", ...args]: readonly string[]): Promise<number> {
   const program = PROGRAMS.get(name);
   if (program) return await runProgram(program, import.meta.url, args);
   const all = [
-    ...await listFiles("tests/cluster", "_test.ts"),
+    ...(await listFiles("", "_test.ts")).filter(hasLongParts),
     ...await listFiles("tests/long", "_long.ts"),
   ];
   const files = all.filter((file) =>

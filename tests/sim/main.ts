@@ -21,7 +21,7 @@ async function runAll(kind: "ci" | "fresh"): Promise<number> {
   const from = kind === "ci"
     ? 1
     : 1_000_000 + randomBelow(systemRandom(), 1_000_000_000);
-  let code = 0;
+  let code = runPgSimulator(["--scenarios"]);
   for (const { name, run, [kind]: seeds } of SIMULATORS) {
     const line = `${name}: ${seeds} seeds from ${from}\n`;
     await Deno.stdout.write(new TextEncoder().encode(line));

@@ -120,7 +120,7 @@ export const SWITCHOVER_SCENARIOS: readonly PgTestScenario[] = [
     await answering;
     await untilFailedOver(blow);
     target.restart();
-  }],
+  }, ONLY_LONG],
   ["a pause holds failover back until it is resumed", async (blow) => {
     const { cluster, reign } = blow;
     const [through] = await cluster.standbys();

@@ -16,6 +16,7 @@ import {
   untilWritable,
   untilWritten,
 } from "../../kits/nodes/node_kit.ts";
+import { longTest } from "../../kits/long.ts";
 
 Deno.test("F7: three nodes that start at the same moment form one cluster, which keeps its data when all start again", () =>
   withCluster({}, async (cluster) => {
@@ -128,44 +129,47 @@ Deno.test("nodes that are restarted one after the other under load lose no write
     }
   }));
 
-Deno.test("a follower that lags behind the snapshot comes back", () =>
-  withCluster(
-    { flags: { "raft-snapshot-distance": "100" } },
-    async (cluster) => {
-      const leader = await cluster.leader();
-      const follower = otherThan(cluster, leader);
-      const { raft: before } = await getStatus(follower);
-      await follower.kill();
+longTest(
+  "a follower that lags behind the snapshot comes back",
+  () =>
+    withCluster(
+      { flags: { "raft-snapshot-distance": "100" } },
+      async (cluster) => {
+        const leader = await cluster.leader();
+        const follower = otherThan(cluster, leader);
+        const { raft: before } = await getStatus(follower);
+        await follower.kill();
 
-      for (let n = 0; n < 300; n++) {
-        okValue(await leader.client.put(`key ${n % 20}`, `value ${n}`));
-      }
-      okValue(await leader.client.request("POST", "/v1/snapshot", {}));
-      await until(async () => {
-        const { raft } = await getStatus(leader);
-        return raft && before && raft.first_index > before.last_index + 1 ||
-          null;
-      }, { what: "the leader has cut its log beyond the follower's" });
-      follower.restart();
-      await follower.ready();
+        for (let n = 0; n < 300; n++) {
+          okValue(await leader.client.put(`key ${n % 20}`, `value ${n}`));
+        }
+        okValue(await leader.client.request("POST", "/v1/snapshot", {}));
+        await until(async () => {
+          const { raft } = await getStatus(leader);
+          return raft && before && raft.first_index > before.last_index + 1 ||
+            null;
+        }, { what: "the leader has cut its log beyond the follower's" });
+        follower.restart();
+        await follower.ready();
 
-      await until(async () => {
-        const { raft: after } = await getStatus(follower);
-        return after && before && after.snapshot_index > before.last_index ||
-          null;
-      }, { what: "the follower has installed a snapshot" });
-      for (let n = 280; n < 300; n++) {
-        const read = okValue(await follower.client.get(`key ${n % 20}`));
-        assertEquals(read?.value, `value ${n}`);
-      }
-      const [a, b] = await Promise.all(
-        [leader, follower].map(async ({ client }) =>
-          okValue(await client.request("GET", "/v1/kv"))
-        ),
-      );
-      assertEquals(a, b);
-    },
-  ));
+        await until(async () => {
+          const { raft: after } = await getStatus(follower);
+          return after && before && after.snapshot_index > before.last_index ||
+            null;
+        }, { what: "the follower has installed a snapshot" });
+        for (let n = 280; n < 300; n++) {
+          const read = okValue(await follower.client.get(`key ${n % 20}`));
+          assertEquals(read?.value, `value ${n}`);
+        }
+        const [a, b] = await Promise.all(
+          [leader, follower].map(async ({ client }) =>
+            okValue(await client.request("GET", "/v1/kv"))
+          ),
+        );
+        assertEquals(a, b);
+      },
+    ),
+);
 
 function otherThan(cluster: NodeCluster, node: ClusterNode): ClusterNode {
   const [other] = cluster.up().filter((one) => one !== node);
@@ -214,33 +218,39 @@ async function namesIn(directory: string): Promise<string[]> {
   return names;
 }
 
-Deno.test("a second signal ends a node at once", () =>
-  withCluster({}, async (cluster) => {
-    const leader = await cluster.leader();
-    // Nobody answers, so the leader can't hand over and waits.
-    for (const node of cluster.nodes) if (node !== leader) node.freeze();
+longTest(
+  "a second signal ends a node at once",
+  () =>
+    withCluster({}, async (cluster) => {
+      const leader = await cluster.leader();
+      // Nobody answers, so the leader can't hand over and waits.
+      for (const node of cluster.nodes) if (node !== leader) node.freeze();
 
-    leader.process().signal("SIGTERM");
-    await untilWritten(leader, /Stopping/);
-    leader.process().signal("SIGTERM");
+      leader.process().signal("SIGTERM");
+      await untilWritten(leader, /Stopping/);
+      leader.process().signal("SIGTERM");
 
-    const { code } = await leader.process().ended;
-    assertEquals(code, 130);
+      const { code } = await leader.process().ended;
+      assertEquals(code, 130);
 
-    for (const node of cluster.nodes) if (node !== leader) node.thaw();
-    leader.restart();
-    await cluster.ready();
-    await untilWritable(leader);
-  }));
+      for (const node of cluster.nodes) if (node !== leader) node.thaw();
+      leader.restart();
+      await cluster.ready();
+      await untilWritable(leader);
+    }),
+);
 
-Deno.test("a node without quorum stops when it is told to", () =>
-  withCluster({}, async (cluster) => {
-    const [one, ...others] = cluster.nodes;
-    assert(one);
-    await Promise.all(others.map((node) => node.kill()));
-    await one.kill();
-    one.restart();
-    await untilWritten(one, /Serving the API/);
+longTest(
+  "a node without quorum stops when it is told to",
+  () =>
+    withCluster({}, async (cluster) => {
+      const [one, ...others] = cluster.nodes;
+      assert(one);
+      await Promise.all(others.map((node) => node.kill()));
+      await one.kill();
+      one.restart();
+      await untilWritten(one, /Serving the API/);
 
-    assertEquals(await one.terminate(), 0);
-  }));
+      assertEquals(await one.terminate(), 0);
+    }),
+);

@@ -18,6 +18,7 @@ import {
   unreadyReason,
   untilWritten,
 } from "../../kits/nodes/node_kit.ts";
+import { longTest } from "../../kits/long.ts";
 
 async function untilMember(
   at: ClusterNode,
@@ -132,72 +133,75 @@ Deno.test("a fourth node joins, is removed, says so, and takes no part any more"
     assertMatch((await run("wipe --yes")).text, /nothing was deleted/);
   }));
 
-Deno.test("a node with another secret, name or directory is turned away, and says why", () =>
-  withCluster({}, async (cluster) => {
-    const [one, two] = cluster.nodes;
-    assert(one && two);
-    const peers = cluster.nodes.map(({ raft }) => raft).join(",");
-    const secret = join(one.directory, "..", "another-secret");
-    await Deno.writeTextFile(secret, crypto.randomUUID(), { mode: 0o600 });
-    await giveToNodes(secret);
+longTest(
+  "a node with another secret, name or directory is turned away, and says why",
+  () =>
+    withCluster({}, async (cluster) => {
+      const [one, two] = cluster.nodes;
+      assert(one && two);
+      const peers = cluster.nodes.map(({ raft }) => raft).join(",");
+      const secret = join(one.directory, "..", "another-secret");
+      await Deno.writeTextFile(secret, crypto.randomUUID(), { mode: 0o600 });
+      await giveToNodes(secret);
 
-    const cases: [string, Record<string, string | null>, RegExp][] = [
-      [
-        "secret",
-        { "cluster-secret-file": secret },
-        /Requesting to join through \S+: .*the secrets of the two differ/,
-      ],
-      [
-        "name",
-        { "cluster-name": "another" },
-        /Requesting to join through \S+: .*it belongs to another cluster/,
-      ],
-    ];
-    for (const [at, [what, flags, pattern]] of cases.entries()) {
-      const stranger = cluster.add(10 + at, {
-        "cluster-join": peers,
-        ...flags,
+      const cases: [string, Record<string, string | null>, RegExp][] = [
+        [
+          "secret",
+          { "cluster-secret-file": secret },
+          /Requesting to join through \S+: .*the secrets of the two differ/,
+        ],
+        [
+          "name",
+          { "cluster-name": "another" },
+          /Requesting to join through \S+: .*it belongs to another cluster/,
+        ],
+      ];
+      for (const [at, [what, flags, pattern]] of cases.entries()) {
+        const stranger = cluster.add(10 + at, {
+          "cluster-join": peers,
+          ...flags,
+        });
+        await untilWritten(stranger, pattern);
+        const { state, waiting_for } = await getStatus(stranger);
+        assertEquals(state, "joining", what);
+        assertMatch(waiting_for ?? "", pattern);
+        assertMatch(await unreadyReason(stranger), pattern);
+        assertEquals(await stranger.terminate(), 0);
+      }
+
+      // A founding member hears the same.
+      await two.kill();
+      const members = cluster.nodes.slice(0, 3)
+        .map(({ id, raft }) => `${id}@${raft}`).join(",");
+      const founder = cluster.add(2, {
+        "cluster-members": members,
+        "cluster-secret-file": secret,
+        "node-data-dir": `${two.directory}-fresh`,
+        "raft-listen": two.raft,
       });
-      await untilWritten(stranger, pattern);
-      const { state, waiting_for } = await getStatus(stranger);
-      assertEquals(state, "joining", what);
-      assertMatch(waiting_for ?? "", pattern);
-      assertMatch(await unreadyReason(stranger), pattern);
-      assertEquals(await stranger.terminate(), 0);
-    }
+      await untilWritten(
+        founder,
+        /Waiting for node 1, 3 to found the cluster; .*the secrets of the two differ/,
+      );
+      assertEquals((await getStatus(founder)).state, "founding");
+      assertEquals(await founder.terminate(), 0);
 
-    // A founding member hears the same.
-    await two.kill();
-    const members = cluster.nodes.slice(0, 3)
-      .map(({ id, raft }) => `${id}@${raft}`).join(",");
-    const founder = cluster.add(2, {
-      "cluster-members": members,
-      "cluster-secret-file": secret,
-      "node-data-dir": `${two.directory}-fresh`,
-      "raft-listen": two.raft,
-    });
-    await untilWritten(
-      founder,
-      /Waiting for node 1, 3 to found the cluster; .*the secrets of the two differ/,
-    );
-    assertEquals((await getStatus(founder)).state, "founding");
-    assertEquals(await founder.terminate(), 0);
+      const foreign = cluster.add(2, {
+        "cluster-join": one.raft,
+        "cluster-name": "another",
+        "node-data-dir": two.directory,
+      });
+      assertEquals((await foreign.process().ended).code, 1);
+      assertMatch(
+        foreign.output(),
+        /belongs to node 2 of cluster "pgraft_cluster", not to node 2 of cluster "another"/,
+      );
 
-    const foreign = cluster.add(2, {
-      "cluster-join": one.raft,
-      "cluster-name": "another",
-      "node-data-dir": two.directory,
-    });
-    assertEquals((await foreign.process().ended).code, 1);
-    assertMatch(
-      foreign.output(),
-      /belongs to node 2 of cluster "pgraft_cluster", not to node 2 of cluster "another"/,
-    );
-
-    two.restart();
-    await two.ready();
-    assertEquals((await getMembers(one)).map(({ id }) => id), [1, 2, 3]);
-  }));
+      two.restart();
+      await two.ready();
+      assertEquals((await getMembers(one)).map(({ id }) => id), [1, 2, 3]);
+    }),
+);
 
 Deno.test("founders without a secret refuse to start, also on one machine, and say how to make one", async () => {
   const directory = await Deno.makeTempDir({ prefix: "pgraft-open-" });

@@ -11,6 +11,7 @@ import {
   withCluster,
 } from "../../kits/nodes/mod.ts";
 import { getMembers, okValue } from "../../kits/nodes/node_kit.ts";
+import { longTest } from "../../kits/long.ts";
 
 const INCARNATION = 4_711;
 /** The name of a cluster that nobody has named. */
@@ -39,48 +40,54 @@ async function leaveTermOnly(directory: string, id: number): Promise<void> {
   await giveToNodes(directory);
 }
 
-Deno.test("a node that was killed after it was let in, before it heard of any member, comes in when it is back", () =>
-  withCluster({}, async (cluster) => {
-    const leader = await cluster.leader();
-    okValue(await leader.client.put("a", "kept"));
-    const [door] = followersOf(cluster, leader);
-    await door.kill();
-    const fourth = cluster.add(4, { "cluster-join": door.raft });
-    await fourth.kill();
-    await Deno.remove(fourth.directory, { recursive: true }).catch(() => {});
-    await leaveTermOnly(fourth.directory, 4);
-    // Its door is down, so it hears of no member.
-    fourth.restart();
-    await until(async () => {
-      const member = { id: 4, raft_address: fourth.raft };
-      await leader.client.request("POST", "/v1/nodes", member);
-      return (await getMembers(leader)).some(({ id }) => id === 4) || null;
-    }, { what: "node 4 is added" });
-    await fourth.kill();
-    door.restart();
-    await door.ready();
-
-    fourth.restart();
-    await fourth.ready();
-
-    assertMatch(fourth.process().output(), /Joining a cluster/);
-    assertEquals(okValue(await fourth.client.get("a"))?.value, "kept");
-    const member = (await getMembers(leader)).find(({ id }) => id === 4);
-    assertEquals(member?.incarnation, INCARNATION);
-  }));
-
-Deno.test("a transfer that is asked of a follower answers with the leader that it was to have", () =>
-  withCluster({}, async (cluster) => {
-    for (let round = 0; round < 6; round++) {
+longTest(
+  "a node that was killed after it was let in, before it heard of any member, comes in when it is back",
+  () =>
+    withCluster({}, async (cluster) => {
       const leader = await cluster.leader();
-      const [asked, target] = followersOf(cluster, leader);
-      const answer = await asked.client.request("POST", "/v1/transfer", {
-        target: target.id,
-      });
-      const { leader_id } = okValue(answer) as { leader_id: number };
-      assertEquals(leader_id, target.id);
-    }
-  }));
+      okValue(await leader.client.put("a", "kept"));
+      const [door] = followersOf(cluster, leader);
+      await door.kill();
+      const fourth = cluster.add(4, { "cluster-join": door.raft });
+      await fourth.kill();
+      await Deno.remove(fourth.directory, { recursive: true }).catch(() => {});
+      await leaveTermOnly(fourth.directory, 4);
+      // Its door is down, so it hears of no member.
+      fourth.restart();
+      await until(async () => {
+        const member = { id: 4, raft_address: fourth.raft };
+        await leader.client.request("POST", "/v1/nodes", member);
+        return (await getMembers(leader)).some(({ id }) => id === 4) || null;
+      }, { what: "node 4 is added" });
+      await fourth.kill();
+      door.restart();
+      await door.ready();
+
+      fourth.restart();
+      await fourth.ready();
+
+      assertMatch(fourth.process().output(), /Joining a cluster/);
+      assertEquals(okValue(await fourth.client.get("a"))?.value, "kept");
+      const member = (await getMembers(leader)).find(({ id }) => id === 4);
+      assertEquals(member?.incarnation, INCARNATION);
+    }),
+);
+
+longTest(
+  "a transfer that is asked of a follower answers with the leader that it was to have",
+  () =>
+    withCluster({}, async (cluster) => {
+      for (let round = 0; round < 6; round++) {
+        const leader = await cluster.leader();
+        const [asked, target] = followersOf(cluster, leader);
+        const answer = await asked.client.request("POST", "/v1/transfer", {
+          target: target.id,
+        });
+        const { leader_id } = okValue(answer) as { leader_id: number };
+        assertEquals(leader_id, target.id);
+      }
+    }),
+);
 
 /** Waits until so many requests are under way at a node, of which the question itself is one. */
 async function untilInFlight(

@@ -22,6 +22,7 @@ import {
   okValue,
   untilWritten,
 } from "../../kits/nodes/node_kit.ts";
+import { longTest } from "../../kits/long.ts";
 
 /** What is on the disk of a machine that was a member. */
 interface Loot {
@@ -214,21 +215,25 @@ async function changeEverything(
   return late;
 }
 
-Deno.test("a member that was away while others came, led and changed their keys comes back", () =>
-  withCluster({}, async (cluster) => {
-    const away = present(cluster.nodes[2], "node 3");
-    okValue(await away.client.put("before", "1"));
-    await away.kill();
+longTest(
+  "a member that was away while others came, led and changed their keys comes back",
+  () =>
+    withCluster({}, async (cluster) => {
+      const away = present(cluster.nodes[2], "node 3");
+      okValue(await away.client.put("before", "1"));
+      await away.kill();
 
-    const leader = await changeEverything(cluster, away);
+      const leader = await changeEverything(cluster, away);
 
-    away.restart();
-    await away.ready();
-    await until(
-      async () =>
-        okValue(await away.client.get("while"))?.value === "3 was away" || null,
-      { what: "it has what was written meanwhile" },
-    );
-    assertEquals((await cluster.leader()).id, leader.id);
-    assertEquals((await getMembers(away)).length, 4);
-  }));
+      away.restart();
+      await away.ready();
+      await until(
+        async () =>
+          okValue(await away.client.get("while"))?.value === "3 was away" ||
+          null,
+        { what: "it has what was written meanwhile" },
+      );
+      assertEquals((await cluster.leader()).id, leader.id);
+      assertEquals((await getMembers(away)).length, 4);
+    }),
+);

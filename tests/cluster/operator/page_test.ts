@@ -418,13 +418,13 @@ function requestsElsewhere(
 const STEPS: readonly (readonly [string, (scene: Scene) => Promise<void>])[] = [
   ["refuses a wrong or revoked token, and gives a reader no buttons", signsIn],
   ["switches over by button after a dry run, and replays that", switchesOver],
-  ["works with the keyboard alone", worksByKeyboard],
-  [
-    "checks and changes a setting, names its author, and goes back",
-    changesSettings,
-  ],
   ...IS_LONG_RUN
     ? [
+      ["works with the keyboard alone", worksByKeyboard],
+      [
+        "checks and changes a setting, names its author, and goes back",
+        changesSettings,
+      ],
       ["shows a node, and maintains, reloads and restarts it", actsOnNode],
       ["makes a backup, and plans a restore", backsUp],
       [

@@ -13,221 +13,219 @@ import {
   listing,
   ownerOf,
 } from "../../kits/postgres/fault_kit.ts";
-import { IS_LONG_RUN } from "../../kits/long.ts";
+import { longTest } from "../../kits/long.ts";
 import { needing } from "../../kits/programs.ts";
 
 /** The test starts the nodes itself. */
 const NO_SERVICE = { "sudo systemctl enable --now pgraft": "" };
 
 // Every other cluster of the suite is made by pgraft init too.
-if (IS_LONG_RUN) {
-  Deno.test("pgraft init makes a cluster:", async (t) => {
-    await using shell = await openInitShell();
-    const { run, serve, machine } = shell;
-    const [one, two, three, four] = [
-      machine("a"),
-      machine("b"),
-      machine("c"),
-      machine("d"),
-    ];
-    const psql = findProgram("psql");
-    const ctl = (at: InitMachine, words: string): Promise<string> =>
-      run(`pgraft ctl --config ${at.config} ${words}`);
-    const eventually = (
-      what: string,
-      look: () => Promise<string>,
-      pattern = /^/,
-    ): Promise<void> =>
-      until(async () => assertMatch(await look(), pattern), {
-        what,
-        timeoutMs: 180_000,
-        vain: shell.failure,
-      });
-    const query = (at: InitMachine, sql: string): Promise<string> =>
-      run(docBlock("docs/init.md#login", {
-        "ctl status": `ctl --config ${at.config} status`,
-        "/etc/pgraft": one.directory,
-        "10.0.0.1": "127.0.0.1",
-        "port=7432": `port=${at.routerPort}`,
-        "psql": psql,
-        "select current_user": sql,
-      }));
-    const joinAs = (
-      at: InitMachine,
-      token: string,
-      code = 0,
-    ): Promise<string> =>
-      run(
-        docBlock("docs/init.md#join", {
-          TOKEN: `${token} ${at.flags}`,
-          ...NO_SERVICE,
-        }),
-        code,
-      );
-    const newToken = async (): Promise<string> => {
-      const script = docBlock("docs/init.md#token", {
-        ctl: `ctl --config ${two.config}`,
-      });
-      return joinTokensIn(
-        await until(() => run(script), { what: "a token is made" }),
-      ).join();
-    };
-    const streaming = (at: InitMachine): Promise<void> =>
-      eventually(
-        "two standbys stream",
-        () => ctl(at, "status"),
-        /streaming[^]*streaming/,
-      );
-
-    const first = docBlock("docs/init.md#first", {
-      "--address 10.0.0.1": one.flags,
-      ...NO_SERVICE,
+longTest("pgraft init makes a cluster:", async (t) => {
+  await using shell = await openInitShell();
+  const { run, serve, machine } = shell;
+  const [one, two, three, four] = [
+    machine("a"),
+    machine("b"),
+    machine("c"),
+    machine("d"),
+  ];
+  const psql = findProgram("psql");
+  const ctl = (at: InitMachine, words: string): Promise<string> =>
+    run(`pgraft ctl --config ${at.config} ${words}`);
+  const eventually = (
+    what: string,
+    look: () => Promise<string>,
+    pattern = /^/,
+  ): Promise<void> =>
+    until(async () => assertMatch(await look(), pattern), {
+      what,
+      timeoutMs: 180_000,
+      vain: shell.failure,
     });
-    const printed = await run(`umask 077\n${first}`);
-    const [second = "", third = ""] = joinTokensIn(printed);
-    const founder = serve(one);
-
-    await t.step(
-      "only the node's user and root can read the secrets",
-      async () => {
-        for (
-          const name of ["secret", "ca.key", "node.key", "first_user.password"]
-        ) {
-          const { mode, uid } = await Deno.stat(join(one.directory, name));
-          assertEquals([(mode ?? 0) & 0o777, uid], [
-            nodeUser() ? 0o640 : 0o600,
-            Deno.uid(),
-          ]);
-        }
-      },
+  const query = (at: InitMachine, sql: string): Promise<string> =>
+    run(docBlock("docs/init.md#login", {
+      "ctl status": `ctl --config ${at.config} status`,
+      "/etc/pgraft": one.directory,
+      "10.0.0.1": "127.0.0.1",
+      "port=7432": `port=${at.routerPort}`,
+      "psql": psql,
+      "select current_user": sql,
+    }));
+  const joinAs = (
+    at: InitMachine,
+    token: string,
+    code = 0,
+  ): Promise<string> =>
+    run(
+      docBlock("docs/init.md#join", {
+        TOKEN: `${token} ${at.flags}`,
+        ...NO_SERVICE,
+      }),
+      code,
     );
-
-    await t.step("a second run overwrites nothing", async () => {
-      assertMatch(
-        await run(first, 1),
-        /pgraft.conf exists, and pgraft init overwrites nothing/,
-      );
+  const newToken = async (): Promise<string> => {
+    const script = docBlock("docs/init.md#token", {
+      ctl: `ctl --config ${two.config}`,
     });
-
-    await t.step(
-      "two nodes join, and mistakes do not use their tokens up",
-      async () => {
-        await joinAs(two, second);
-        const wrongPin = third.replace(
-          /.(?=.@)/,
-          (letter) => letter === "A" ? "B" : "A",
-        );
-        assertMatch(
-          await joinAs(three, wrongPin, 1),
-          /no certificate of the token's cluster/,
-        );
-        assertMatch(
-          await joinAs(three, `${third} --node-name node1`, 1),
-          /Node 1 has the name node1/,
-        );
-        {
-          using _taken = Deno.listen({
-            hostname: "127.0.0.1",
-            port: Number(three.routerPort),
-          });
-          assertMatch(
-            await joinAs(three, third, 1),
-            /is taken .* set --router-read-write to/,
-          );
-        }
-        assertMatch(await joinAs(three, third), /for node 3 of/);
-        serve(two);
-        serve(three);
-        await streaming(one);
-      },
+    return joinTokensIn(
+      await until(() => run(script), { what: "a token is made" }),
+    ).join();
+  };
+  const streaming = (at: InitMachine): Promise<void> =>
+    eventually(
+      "two standbys stream",
+      () => ctl(at, "status"),
+      /streaming[^]*streaming/,
     );
 
-    await t.step(
-      "a client logs in with the printed line, and writes through another node",
-      async () => {
-        const line = /PGPASSWORD.*/.exec(printed)?.[0].replace("psql", psql);
-        await eventually(
-          "it logs in",
-          () => run(`${line} -Atc 'select current_user'`),
-          /^app$/m,
-        );
-        await eventually(
-          "it writes",
-          () =>
-            query(
-              three,
-              "create table if not exists t as select 6 * 7 as answer",
-            ),
-        );
-      },
-    );
+  const first = docBlock("docs/init.md#first", {
+    "--address 10.0.0.1": one.flags,
+    ...NO_SERVICE,
+  });
+  const printed = await run(`umask 077\n${first}`);
+  const [second = "", third = ""] = joinTokensIn(printed);
+  const founder = serve(one);
 
-    await t.step("another member refuses a used token", async () => {
-      assertMatch(
-        await joinAs(four, second.replace(one.api, three.api), 1),
-        /already used, for node 2/,
-      );
-      assertEquals(await listNames(four.directory), []);
-    });
+  await t.step(
+    "only the node's user and root can read the secrets",
+    async () => {
+      for (
+        const name of ["secret", "ca.key", "node.key", "first_user.password"]
+      ) {
+        const { mode, uid } = await Deno.stat(join(one.directory, name));
+        assertEquals([(mode ?? 0) & 0o777, uid], [
+          nodeUser() ? 0o640 : 0o600,
+          Deno.uid(),
+        ]);
+      }
+    },
+  );
 
-    await t.step(
-      "the first node does not found a second cluster on an empty disk",
-      async () => {
-        await run(`pgraft stop --postgres --config ${one.config}`);
-        assert((await founder.ended).success);
-        await run(`rm -r ${one.directory}/data/*`);
-        assertMatch(
-          await run(`exec pgraft serve --config ${one.config}`, 1),
-          /would found a second one/,
-        );
-      },
-    );
-
-    await t.step(
-      "a machine replaces the first node, whose removal revokes older tokens",
-      async () => {
-        const older = await newToken();
-        await eventually(
-          "node 1 is removed",
-          () => ctl(two, "nodes remove 1 --yes || true"),
-          /removed|no member/,
-        );
-        assertMatch(await joinAs(four, older, 1), /revoked/);
-        assertMatch(await joinAs(four, await newToken()), /for node 4 of/);
-        await Deno.remove(join(four.directory, "data", "node.crt"));
-        serve(four);
-        await streaming(four);
-        await eventually("it reads", () => query(four, "table t"), /^ +42$/m);
-      },
-    );
-
-    await t.step(
-      "a member leaves another cluster's database in its directory alone",
-      async () => {
-        const dataDir = join(four.directory, "data", "pg");
-        await run(
-          `pgraft stop --postgres --config ${four.config}; rm -r ${dataDir}`,
-        );
-        const { success } = await new Deno.Command(findProgram("initdb"), {
-          args: ["-D", dataDir, "-A", "trust", "--no-sync"],
-          cwd: "/",
-          ...await ownerOf("postgres"),
-        }).output();
-        assert(success);
-        const before = await listing(dataDir);
-        serve(four);
-        await eventually(
-          "it says so",
-          () => ctl(four, "status"),
-          /database of another cluster/,
-        );
-        assertEquals(await listing(dataDir), before);
-        await Deno.rename(dataDir, join(shell.root, "foreign"));
-        await streaming(four);
-      },
+  await t.step("a second run overwrites nothing", async () => {
+    assertMatch(
+      await run(first, 1),
+      /pgraft.conf exists, and pgraft init overwrites nothing/,
     );
   });
-}
+
+  await t.step(
+    "two nodes join, and mistakes do not use their tokens up",
+    async () => {
+      await joinAs(two, second);
+      const wrongPin = third.replace(
+        /.(?=.@)/,
+        (letter) => letter === "A" ? "B" : "A",
+      );
+      assertMatch(
+        await joinAs(three, wrongPin, 1),
+        /no certificate of the token's cluster/,
+      );
+      assertMatch(
+        await joinAs(three, `${third} --node-name node1`, 1),
+        /Node 1 has the name node1/,
+      );
+      {
+        using _taken = Deno.listen({
+          hostname: "127.0.0.1",
+          port: Number(three.routerPort),
+        });
+        assertMatch(
+          await joinAs(three, third, 1),
+          /is taken .* set --router-read-write to/,
+        );
+      }
+      assertMatch(await joinAs(three, third), /for node 3 of/);
+      serve(two);
+      serve(three);
+      await streaming(one);
+    },
+  );
+
+  await t.step(
+    "a client logs in with the printed line, and writes through another node",
+    async () => {
+      const line = /PGPASSWORD.*/.exec(printed)?.[0].replace("psql", psql);
+      await eventually(
+        "it logs in",
+        () => run(`${line} -Atc 'select current_user'`),
+        /^app$/m,
+      );
+      await eventually(
+        "it writes",
+        () =>
+          query(
+            three,
+            "create table if not exists t as select 6 * 7 as answer",
+          ),
+      );
+    },
+  );
+
+  await t.step("another member refuses a used token", async () => {
+    assertMatch(
+      await joinAs(four, second.replace(one.api, three.api), 1),
+      /already used, for node 2/,
+    );
+    assertEquals(await listNames(four.directory), []);
+  });
+
+  await t.step(
+    "the first node does not found a second cluster on an empty disk",
+    async () => {
+      await run(`pgraft stop --postgres --config ${one.config}`);
+      assert((await founder.ended).success);
+      await run(`rm -r ${one.directory}/data/*`);
+      assertMatch(
+        await run(`exec pgraft serve --config ${one.config}`, 1),
+        /would found a second one/,
+      );
+    },
+  );
+
+  await t.step(
+    "a machine replaces the first node, whose removal revokes older tokens",
+    async () => {
+      const older = await newToken();
+      await eventually(
+        "node 1 is removed",
+        () => ctl(two, "nodes remove 1 --yes || true"),
+        /removed|no member/,
+      );
+      assertMatch(await joinAs(four, older, 1), /revoked/);
+      assertMatch(await joinAs(four, await newToken()), /for node 4 of/);
+      await Deno.remove(join(four.directory, "data", "node.crt"));
+      serve(four);
+      await streaming(four);
+      await eventually("it reads", () => query(four, "table t"), /^ +42$/m);
+    },
+  );
+
+  await t.step(
+    "a member leaves another cluster's database in its directory alone",
+    async () => {
+      const dataDir = join(four.directory, "data", "pg");
+      await run(
+        `pgraft stop --postgres --config ${four.config}; rm -r ${dataDir}`,
+      );
+      const { success } = await new Deno.Command(findProgram("initdb"), {
+        args: ["-D", dataDir, "-A", "trust", "--no-sync"],
+        cwd: "/",
+        ...await ownerOf("postgres"),
+      }).output();
+      assert(success);
+      const before = await listing(dataDir);
+      serve(four);
+      await eventually(
+        "it says so",
+        () => ctl(four, "status"),
+        /database of another cluster/,
+      );
+      assertEquals(await listing(dataDir), before);
+      await Deno.rename(dataDir, join(shell.root, "foreign"));
+      await streaming(four);
+    },
+  );
+});
 
 Deno.test(
   needing(

@@ -1,5 +1,6 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
+import { longTest } from "../../kits/long.ts";
 
 async function runExample(...args: string[]): Promise<string> {
   const child = new Deno.Command(Deno.execPath(), {
@@ -25,14 +26,17 @@ Deno.test("examples/distributed.ts loses two leaders and no write, in memory", a
   assertMatch(text, /\nConsistent\.\n$/);
 });
 
-Deno.test("examples/distributed.ts does so over files, and again on what it left", async () => {
-  const directory = await Deno.makeTempDir({ prefix: "pgraft-test-" });
-  try {
-    for (let run = 0; run < 2; run++) {
-      const args = ["examples/distributed.ts", "--files", directory];
-      assertMatch(await runExample(...args), / 0 lost[^]*\nConsistent\.\n$/);
+longTest(
+  "examples/distributed.ts does so over files, and again on what it left",
+  async () => {
+    const directory = await Deno.makeTempDir({ prefix: "pgraft-test-" });
+    try {
+      for (let run = 0; run < 2; run++) {
+        const args = ["examples/distributed.ts", "--files", directory];
+        assertMatch(await runExample(...args), / 0 lost[^]*\nConsistent\.\n$/);
+      }
+    } finally {
+      await Deno.remove(directory, { recursive: true });
     }
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
-});
+  },
+);

@@ -15,7 +15,7 @@ const SERVER_KIT = /from "[^"]*\/instance_kit\.ts"/;
 /** A cluster test that starts no PostgreSQL is in here. */
 const NODES_FOLDER = "tests/cluster/nodes/";
 /** Into how many processes the unit tests are split. Each loads most of the program. */
-const UNIT_JOBS = 2;
+const UNIT_JOBS = 3;
 
 /** Lists the files below a folder of the repository whose names have this ending. */
 export async function listFiles(

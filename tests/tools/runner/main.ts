@@ -1,7 +1,7 @@
 /**
  * `deno task test [PATH…] [--quick] [--slowest] [FLAG…]` runs the tests, or those in the given files and folders.
  *
- * `--quick` leaves out what needs PostgreSQL, and `--slowest` lists the slowest tests. Other flags, such as
+ * `--quick` leaves out what needs PostgreSQL and the documentation's examples, and `--slowest` lists the slowest tests. Other flags, such as
  * `--filter`, go to `deno test`. `TEST_LANES` sets how many groups run at once. Types are not checked here, but by
  * `deno task check`. If PostgreSQL is not installed, a build from npm is used, and tests that need a program which that
  * lacks are skipped.
@@ -34,7 +34,9 @@ const isWanted = (file: string): boolean =>
 const examples = await examplesJob();
 const jobs = [
   ...await planJobs((await listFiles("", "_test.ts")).filter(isWanted)),
-  { ...examples, files: examples.files.filter(isWanted) },
+  ...Deno.args.includes("--quick")
+    ? []
+    : [{ ...examples, files: examples.files.filter(isWanted) }],
 ].filter(({ files, needsPostgres }) =>
   files.length > 0 && !(needsPostgres && Deno.args.includes("--quick"))
 );

@@ -1,7 +1,0 @@
-import { runScenario, SCENARIOS } from "./scenarios.ts";
-
-for (const scenario of SCENARIOS) {
-  Deno.test(scenario.name, () => {
-    runScenario(scenario);
-  });
-}
