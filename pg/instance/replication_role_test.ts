@@ -1,17 +1,14 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { join } from "node:path";
-import { systemClock } from "../../base/mod.ts";
 import {
   following,
   isStreaming,
   LIMIT_MS,
-  PROGRAMS,
   type TestInstance,
   untilInstance,
   withKit,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
+import { connectPostgres } from "../../tests/kits/postgres/wire.ts";
 import { createScramVerifier, type ReplicationRoles } from "./mod.ts";
-import { runCommand } from "./processes.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
 const [ONE, TWO] = ["pgraft_replication_1", "pgraft_replication_2"] as const;
@@ -32,21 +29,18 @@ async function askForFile(
   user: string,
   password: string,
 ): Promise<string> {
-  const { stdout, stderr } = await runCommand(
-    join(PROGRAMS.dir, "psql"),
-    [
-      "-XAtw",
-      `host=127.0.0.1 port=${port} user=${user} dbname=postgres`,
-      "-c",
-      "select length(pg_read_binary_file('global/pg_control')) > 0",
-    ],
-    {
-      clock: systemClock(),
-      timeoutMs: LIMIT_MS,
-      env: { PGPASSWORD: password },
-    },
-  );
-  return `${stdout}${stderr}`.trim();
+  try {
+    using session = await connectPostgres({
+      place: { host: "127.0.0.1", port, user, password },
+    });
+    return String(
+      (await session.query(
+        "select length(pg_read_binary_file('global/pg_control')) > 0",
+      )).rows,
+    );
+  } catch (error) {
+    return String(error);
+  }
 }
 
 Deno.test("each member streams and reads files as its own role, until it is put out", () =>

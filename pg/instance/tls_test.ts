@@ -95,18 +95,21 @@ Deno.test("with certificates replication, clone and rewind go over TLS, to serve
     assertEquals(mode & 0o777, 0o600);
 
     const source = { host: "127.0.0.1", port: a.port };
-    const clone = {
-      source,
-      ...LOGIN,
-      systemId: null,
-      keepOld: false,
-    };
-    const stranger = await kit.make("c", { tls: other });
-    const refused = await assertRejects(
-      () => stranger.instance.clone(clone),
-      InstanceError,
-    );
-    assertMatch(refused.message, /certificate verify failed/);
+    // Without pg_basebackup a clone goes through the agents.
+    if (PROGRAMS.hasBaseBackup) {
+      const clone = {
+        source,
+        ...LOGIN,
+        systemId: null,
+        keepOld: false,
+      };
+      const stranger = await kit.make("c", { tls: other });
+      const refused = await assertRejects(
+        () => stranger.instance.clone(clone),
+        InstanceError,
+      );
+      assertMatch(refused.message, /certificate verify failed/);
+    }
 
     // Who does not ask for TLS is not let in, whatever the users' rules say.
     await a.instance.render({ ...STANDALONE, hba: "open" });

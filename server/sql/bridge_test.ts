@@ -8,6 +8,7 @@ import type { BridgeUser } from "./authentication.ts";
 import { startBridge } from "./bridge.ts";
 import type { BridgeContext } from "./context.ts";
 import { scramKeys } from "./scram.ts";
+import { needing } from "../../tests/kits/programs.ts";
 
 /** So many clients are served at most until the bridge has heard that another has gone. */
 const MAX_ROUNDS = 100;
@@ -46,19 +47,11 @@ async function psql(
   };
 }
 
-async function hasPsql(): Promise<boolean> {
-  try {
-    await new Deno.Command("psql", { args: ["--version"] }).output();
-    return true;
-  } catch {
-    return false;
-  }
-}
-
 Deno.test({
-  name:
+  ...needing(
     "psql calls the bridge over TCP, by a password, and no further than its role",
-  ignore: !await hasPsql(),
+    "psql",
+  ),
   fn: async () => {
     const port = freePort();
     const users = new Map<string, BridgeUser>([
