@@ -43,6 +43,11 @@ function raftAddressOf({ host, settings }: NodeChoices): string {
   return settings["raft.advertise"] ?? formatHostPort({ host, port });
 }
 
+/** A node on a further loopback address has the port of the one on 127.0.0.1, so their sockets would collide. */
+function sharesMachine(host: string): boolean {
+  return host.startsWith("127.") && host !== "127.0.0.1";
+}
+
 /** Merges the defaults, the operator's settings, and those that the operator may not change. */
 function merge(
   choices: NodeChoices,
@@ -75,6 +80,8 @@ function merge(
     "node.data_dir": dataDirOf(choices),
     "raft.advertise": raftAddressOf(choices),
     ...listeners,
+    ...hasPostgres(choices) && sharesMachine(host) &&
+      { "postgresql.public_socket": "false" },
     // The operator's pg_hba rules come first, because the first match counts.
     ...settings,
     ...Object.fromEntries(

@@ -307,3 +307,24 @@ Deno.test("pgraft init refuses, and writes nothing:", async (t) => {
     });
   }
 });
+
+Deno.test("a node on a further loopback address stays out of the system's socket directory", async () => {
+  await using shell = await openInitShell();
+  for (
+    const [host, isOff] of [["127.0.0.1", false], ["127.0.0.2", true]] as const
+  ) {
+    const { flags, config } = shell.machine(host);
+    await shell.run(
+      `pgraft init ${
+        flags.replace(/--postgresql-public-socket \S+/, "").replaceAll(
+          " 127.0.0.1",
+          ` ${host}`,
+        )
+      }`,
+    );
+    assertEquals(
+      (await Deno.readTextFile(config)).includes("public_socket = false"),
+      isOff,
+    );
+  }
+});
