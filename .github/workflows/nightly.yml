@@ -28,6 +28,7 @@ jobs:
           - test:long nodes
           - test:long pg
           - test:long postgres
+          - test:long server
           - test:long setup
           - test:long stand
           - test:long tools

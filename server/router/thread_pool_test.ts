@@ -1,6 +1,7 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import type { LoopSettings, ThreadCommand } from "./loop/mod.ts";
 import { startThreadPool, type ThreadPool } from "./thread_pool.ts";
+import { longTest } from "../../tests/kits/long.ts";
 
 const HOST = "127.0.0.1";
 /** So often that one file which is left each time is more than what Deno keeps of the first and last threads. */
@@ -83,14 +84,17 @@ Deno.test("a crew ends as a whole where one of its threads fails, and says why",
   assertKept(before);
 });
 
-Deno.test("a crew that is stopped ends all its sessions, for no reason of its own", async () => {
-  const before = countFiles();
-  for (let round = 0; round < ROUNDS; round++) {
-    await withCrew(async (crew, clients) => {
-      await crew.stop();
-      assertEquals(await crew.ended, null);
-      await assertAllEnded(clients);
-    });
-  }
-  assertKept(before);
-});
+longTest(
+  "a crew that is stopped ends all its sessions, for no reason of its own",
+  async () => {
+    const before = countFiles();
+    for (let round = 0; round < ROUNDS; round++) {
+      await withCrew(async (crew, clients) => {
+        await crew.stop();
+        assertEquals(await crew.ended, null);
+        await assertAllEnded(clients);
+      });
+    }
+    assertKept(before);
+  },
+);

@@ -122,5 +122,6 @@ export const REJOIN_SCENARIOS: readonly PgTestScenario[] = [
       }
       primary.restart();
     },
+    ONLY_LONG,
   ],
 ];

@@ -107,12 +107,15 @@ async function cancelAtFrozenLeader(cluster: NodeCluster): Promise<void> {
   const leader = await cluster.leader();
   const [asked, other] = followersOf(cluster, leader);
   const changes = "/v1/changes/pause-1";
-  leader.freeze();
+  okValue(await asked.client.put("through", "the leader"));
+  // Without the third node no successor can take the change, however long the call waits.
+  for (const node of [other, leader]) node.freeze();
   const answer = await asked.client.fetch("/v1/pause", {
     method: "POST",
-    headers: { "idempotency-key": "pause-1", "x-pgraft-timeout-ms": "100" },
+    headers: { "idempotency-key": "pause-1", "x-pgraft-timeout-ms": "1000" },
   });
   assertEquals((await answer.json()).code, "outcome_unknown");
+  other.thaw();
   const cancelled = { id: "pause-1", state: "cancelled" };
   const said = await until(
     async () => okValue(await other.client.request("DELETE", changes)),

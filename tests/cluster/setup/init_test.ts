@@ -14,7 +14,6 @@ import {
   ownerOf,
 } from "../../kits/postgres/fault_kit.ts";
 import { longTest } from "../../kits/long.ts";
-import { needing } from "../../kits/programs.ts";
 
 /** The test starts the nodes itself. */
 const NO_SERVICE = { "sudo systemctl enable --now pgraft": "" };
@@ -227,11 +226,8 @@ longTest("pgraft init makes a cluster:", async (t) => {
   );
 });
 
-Deno.test(
-  needing(
-    "pgraft init asks on a terminal, and again after a wrong answer",
-    "tmux",
-  ),
+longTest(
+  "pgraft init asks on a terminal, and again after a wrong answer",
   async () => {
     await using shell = await openInitShell();
     const { settings, config } = shell.machine("node1");

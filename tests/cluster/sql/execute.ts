@@ -207,5 +207,9 @@ export const EXECUTE_STEPS: readonly ClusterStep[] = [
   ["has the caller's rights, and no others", runsWithCallersRights],
   ["tells of failures, and goes on behind them", tellsOfFailures, ONLY_LONG],
   ["finds a run that outlived its agent", findsRunsInDisguise, ONLY_LONG],
-  ["runs once and in order while primaries are killed", runsOnceUnderKills],
+  [
+    "runs once and in order while primaries are killed",
+    runsOnceUnderKills,
+    ONLY_LONG,
+  ],
 ];

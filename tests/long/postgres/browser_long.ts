@@ -37,7 +37,6 @@ import {
   withPgCluster,
 } from "../../kits/postgres/mod.ts";
 import { PATIENT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
-import { IS_LONG_RUN } from "../../kits/long.ts";
 import { needing } from "../../kits/programs.ts";
 
 const HOSTILE = "<script>hit()</script><img src=//a.invalid onerror=hit()>";
@@ -418,25 +417,21 @@ function requestsElsewhere(
 const STEPS: readonly (readonly [string, (scene: Scene) => Promise<void>])[] = [
   ["refuses a wrong or revoked token, and gives a reader no buttons", signsIn],
   ["switches over by button after a dry run, and replays that", switchesOver],
-  ...IS_LONG_RUN
-    ? [
-      ["works with the keyboard alone", worksByKeyboard],
-      [
-        "checks and changes a setting, names its author, and goes back",
-        changesSettings,
-      ],
-      ["shows a node, and maintains, reloads and restarts it", actsOnNode],
-      ["makes a backup, and plans a restore", backsUp],
-      [
-        "shows who blocks whom, shows markup as text, and passes axe in every view",
-        showsBlockers,
-      ],
-      [
-        "offers no cancel for a commit that waits for standbys",
-        sparesWaitingCommit,
-      ],
-    ] as const
-    : [],
+  ["works with the keyboard alone", worksByKeyboard],
+  [
+    "checks and changes a setting, names its author, and goes back",
+    changesSettings,
+  ],
+  ["shows a node, and maintains, reloads and restarts it", actsOnNode],
+  ["makes a backup, and plans a restore", backsUp],
+  [
+    "shows who blocks whom, shows markup as text, and passes axe in every view",
+    showsBlockers,
+  ],
+  [
+    "offers no cancel for a commit that waits for standbys",
+    sparesWaitingCommit,
+  ],
 ];
 
 Deno.test({
@@ -445,7 +440,7 @@ Deno.test({
     await using target = await makeTestTarget();
     await using browser = await startBrowser();
     await withPgCluster(
-      { flags: { ...PATIENT_FLAGS, ...IS_LONG_RUN && target.flags } },
+      { flags: { ...PATIENT_FLAGS, ...target.flags } },
       async (cluster) => {
         const tab = await openPageOf(browser, cluster.node(1));
         const scene = { cluster, browser, tab };
@@ -471,7 +466,6 @@ Deno.test({
             [[], []],
           );
         });
-        if (!IS_LONG_RUN) return;
         await tab.goTo("about:blank");
         await t.step(
           "goes on when its node is killed, and says when it is old",

@@ -45,5 +45,5 @@ const FAULTS: readonly Fault[] = [
 Deno.test("what clients see is linearizable while nodes are killed, frozen and thawed", () =>
   withCluster(
     { flags: { "raft-election-timeout": "600" } },
-    (cluster) => checkHistories(cluster, FAULTS),
+    (cluster) => checkHistories(cluster, [...FAULTS, ...FAULTS]),
   ));
