@@ -91,6 +91,7 @@ Deno.test(`the archive is whole after ${FAILOVERS} failovers, of which 40 come w
     "backup-test-interval": "0",
   };
   const rows = await withPgCluster({
+    isHandWritten: true,
     flags,
     parameters: {
       wal_keep_size: "32MB",
@@ -125,7 +126,7 @@ Deno.test(`the archive is whole after ${FAILOVERS} failovers, of which 40 come w
     )} records, and a restore has the acknowledged ones of ${rows.length} rows`,
     () =>
       withRestoredCluster(
-        { flags, size: 1 },
+        { isHandWritten: true, flags, size: 1 },
         "pgraft restore --to latest",
         (cluster) => assertHasRows(cluster, rows),
       ),

@@ -237,6 +237,7 @@ Deno.test("backups", async (t) => {
   };
   await withPgCluster(
     {
+      isHandWritten: true,
       flags,
       parameters: { wal_keep_size: "64MB" },
       readyTimeoutMs: BACKUP_WAIT_MS,
@@ -312,6 +313,7 @@ Deno.test("a restore keeps out of a running member's tablespace, and forgets the
 Deno.test("a restore replays a prepared transaction for which the backup's settings have no room", async () => {
   await using target = await makeTestTarget();
   await withPgCluster({
+    isHandWritten: true,
     size: 1,
     flags: { ...target.flags, "backup-test-interval": "0" },
   }, async (cluster) => {

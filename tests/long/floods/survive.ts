@@ -21,6 +21,8 @@ const HOST = "127.0.0.1";
 
 /** Options for a cluster that requires a password for the role {@linkcode STRANGER}. */
 export const FLOODED: PgClusterOptions = {
+  // The floods speak plain HTTP.
+  isHandWritten: true,
   hba: [`host all ${STRANGER} ${HOST}/32 scram-sha-256`],
 };
 

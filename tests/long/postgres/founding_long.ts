@@ -27,7 +27,7 @@ for (
   ] as const
 ) {
   Deno.test(`one database is founded when a node dies that ${when}`, () =>
-    withPgCluster({ settle: false }, async (cluster) => {
+    withPgCluster({ isHandWritten: true, settle: false }, async (cluster) => {
       const founder = await until(() => whoSaid(cluster, pattern), {
         what: `a node writes ${pattern}`,
       });
@@ -47,7 +47,7 @@ for (
 }
 
 Deno.test("no password is in a process list, a log line or an answer", () =>
-  withPgCluster({ settle: false }, async (cluster) => {
+  withPgCluster({ isHandWritten: true, settle: false }, async (cluster) => {
     const seen: string[] = [];
     const watch = setInterval(() => {
       const pids = [
@@ -118,6 +118,7 @@ Deno.test({
       await Deno.chown(cache, owner.uid, owner.gid);
       const user = [`--reuid=${owner.uid}`, `--regid=${owner.gid}`];
       await withPgCluster({
+        isHandWritten: true,
         command: [
           "setpriv",
           ...user,

@@ -149,7 +149,11 @@ Deno.test({
       };
       await using target = await makeTestTarget();
       await withPgCluster(
-        { flags: { ...flags, ...target.flags }, readyTimeoutMs: START_MS },
+        {
+          isHandWritten: true,
+          flags: { ...flags, ...target.flags },
+          readyTimeoutMs: START_MS,
+        },
         async (cluster) => {
           await using prometheus = await startPrometheus(
             join(cluster.root, "prometheus"),

@@ -297,6 +297,7 @@ Deno.test({
       await authority.issue("node3", { lifeMs: 90 * DAY_MS }),
     ];
     await withPgCluster({
+      isHandWritten: true,
       isRoots: true,
       flags: { ...target.flags, "cluster-name": "shop" },
       flagsOf: (id) => ({

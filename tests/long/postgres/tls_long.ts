@@ -64,7 +64,7 @@ Deno.test("no acknowledged row is lost, and none is sent in the clear, with cert
     const flags = await makeCertificate(directory);
     await giveToNodes(directory);
     await withPgCluster(
-      { flags },
+      { isHandWritten: true, flags },
       (cluster) => runScenarios(t, cluster, SCENARIOS),
     );
   } finally {

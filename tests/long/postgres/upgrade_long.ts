@@ -182,6 +182,7 @@ async function upgrades(
 
 async function adopts(oldDir: string): Promise<void> {
   await withPgCluster({
+    isHandWritten: true,
     size: 1,
     settle: false,
     flags: { "cluster-adopt": "true", "postgresql-bin-dir": OLD.dir },
@@ -225,6 +226,7 @@ Deno.test({
   ignore: LACKS !== "",
   fn: (t) =>
     withPgCluster({
+      isHandWritten: true,
       flags: { "bridge-create-extension": "true" },
       readyTimeoutMs: WAIT_MS,
       prepare: (root) => setBinDir(root, OLD.dir),
@@ -246,6 +248,7 @@ for (const size of [1, 3]) {
     ignore: LACKS !== "",
     fn: () =>
       withPgCluster({
+        isHandWritten: true,
         size,
         flags: { "postgresql-on-stop": "stop" },
         readyTimeoutMs: WAIT_MS,
@@ -292,6 +295,7 @@ Deno.test({
   ignore: LACKS_MINOR !== "",
   fn: () =>
     withPgCluster({
+      isHandWritten: true,
       readyTimeoutMs: WAIT_MS,
       prepare: async (root) => {
         await Deno.symlink(EARLIER_BIN, join(root, "bin"));

@@ -8,7 +8,10 @@ import { withPgCluster } from "../../../kits/postgres/mod.ts";
 import { API_DOC_MARKER, API_DOC_URL, formatApiReference } from "./markdown.ts";
 import { recordExamples } from "./record.ts";
 
-const examples = await withPgCluster({ extension: true }, recordExamples);
+const examples = await withPgCluster(
+  { isHandWritten: true, extension: true },
+  recordExamples,
+);
 const [guide] = (await Deno.readTextFile(API_DOC_URL)).split(API_DOC_MARKER);
 await Deno.writeTextFile(
   API_DOC_URL,

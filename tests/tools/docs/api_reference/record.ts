@@ -212,7 +212,7 @@ async function recordCall(
 async function recordBackups(): Promise<ApiExample[]> {
   await using target = await makeTestTarget();
   return await withPgCluster(
-    { size: 1, flags: target.flags },
+    { isHandWritten: true, size: 1, flags: target.flags },
     async (cluster) => {
       const node = cluster.node(1);
       await untilBackups(
