@@ -128,6 +128,7 @@ Deno.test("with certificates replication, clone and rewind go over TLS, to serve
       assertMatch(said, /pg_hba.conf rejects connection/);
     }
 
+    if (!PROGRAMS.hasRewind) return;
     await b.instance.stop("fast");
     await b.instance.render(STANDALONE);
     await b.instance.start();
