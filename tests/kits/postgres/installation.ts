@@ -59,13 +59,17 @@ export async function makeInstallation(
 /** The variable in which the test runner names a directory for the results of initdb. */
 export const TEMPLATES_VARIABLE = "TEST_TEMPLATES";
 
-/** Runs initdb once for each set of arguments, and copies its result afterwards. Small WAL segments make clones cheap. */
+/**
+ * Runs initdb once for each set of arguments, and copies its result afterwards. Small WAL segments make clones cheap.
+ * With mmap, a killed server leaves its dynamic shared memory in the data directory, not in /dev/shm.
+ */
 const COPYING_INITDB = String.raw`
 [ "$1" = -D ] || exec "$initdb" "$@"
 data=$2; shift 2
 template=$templates/$(printf '%s\n' "$@" | sed 's/^--pwfile=.*/--pwfile/' | cksum | tr ' ' -)
 [ -d "$template" ] && exec cp -a "$template/." "$data"
 "$initdb" -D "$data" --wal-segsize=1 "$@" || exit
+echo 'dynamic_shared_memory_type = mmap' >>"$data/postgresql.conf"
 cp -a "$data" "$template.$$" && { mv -T "$template.$$" "$template" 2>/dev/null || rm -r "$template.$$"; }
 `;
 

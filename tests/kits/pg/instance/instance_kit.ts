@@ -141,6 +141,12 @@ async function makeTemplate(): Promise<string> {
     firstContent: { ...NO_CONTENT, initdbOptions: ["--wal-segsize=1"] },
   });
   await made.instance.close();
+  // A killed server then leaves nothing in /dev/shm.
+  await Deno.writeTextFile(
+    join(made.dataDir, "postgresql.conf"),
+    "dynamic_shared_memory_type = mmap\n",
+    { append: true },
+  );
   return made.dataDir;
 }
 
