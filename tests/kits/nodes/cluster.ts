@@ -22,11 +22,11 @@ const IS_IN_LANE = Deno.env.has(LANE_VARIABLE);
 /** Options for {@linkcode startCluster}. */
 export interface ClusterOptions {
   /**
-   * Sets the nodes up with `pgraft init`, with TLS and join tokens. `edit` changes the first node's file.
+   * Sets the nodes up with `pgraft init`, with TLS and join tokens. `edit` changes each node's file.
    *
    * @default {every setting is a flag of serve, and there is no TLS}
    */
-  readonly init?: { edit(text: string): string };
+  readonly init?: { edit(text: string, id: number): string };
   /**
    * The number of initial members.
    *
@@ -324,8 +324,6 @@ async function initNodes(
 ): Promise<void> {
   const place = placeOf(root, options, 1);
   const printed = joinTokensIn(await runInit(root, options, place, []));
-  const text = await Deno.readTextFile(place.configFile);
-  await Deno.writeTextFile(place.configFile, options.init?.edit(text) ?? text);
   const first = await serveInitialized(root, options, place);
   nodes.push(first);
   await first.ready(options.readyTimeoutMs);
@@ -393,7 +391,10 @@ async function serveInitialized(
   options: ClusterOptions,
   place: NodeLocation,
 ): Promise<ClusterNode> {
-  const flags = [`--config=${place.configFile}`];
+  const { id, configFile } = place;
+  const text = await Deno.readTextFile(configFile);
+  await Deno.writeTextFile(configFile, options.init?.edit(text, id) ?? text);
+  const flags = [`--config=${configFile}`];
   await options.beforeStart?.(flags);
   return createNode(
     place,

@@ -59,6 +59,12 @@ export interface PgClusterOptions extends Pick<ClusterOptions, "beforeStart"> {
    */
   readonly flagsOf?: (id: number) => Readonly<Record<string, string>>;
   /**
+   * Returns the operator's own certificate for a node's PostgreSQL. It replaces the one of `pgraft init`.
+   *
+   * @default {none}
+   */
+  readonly certificateOf?: (id: number) => OwnCertificate;
+  /**
    * PostgreSQL's parameters.
    *
    * @default {{}}
@@ -120,6 +126,9 @@ export interface PgClusterOptions extends Pick<ClusterOptions, "beforeStart"> {
    */
   readonly prepare?: (root: string) => Promise<void>;
 }
+
+/** The paths of a certificate, its key and its authority. */
+export type OwnCertificate = Readonly<Record<"cert" | "key" | "ca", string>>;
 
 /** A test cluster with PostgreSQL. Disposal kills all its processes and removes its directories. */
 export interface PgCluster extends AsyncDisposable {
@@ -189,7 +198,11 @@ export async function startPgCluster(
   const places = new Map<number, PgLocation>();
   let top = "";
   const { isHandWritten = false } = options;
-  const edit = (text: string): string => editConfiguration(text, options);
+  const edit = (text: string, id: number): string =>
+    editCertificate(
+      id === 1 ? editConfiguration(text, options) : text,
+      options.certificateOf?.(id),
+    );
   let binDir = "";
   const cluster = await startCluster({
     size: size + (options.witness ? 1 : 0),
@@ -229,7 +242,10 @@ export async function startPgCluster(
       // PostgreSQL's user must be able to traverse the directory.
       await Deno.chmod(root, 0o755);
       if (isHandWritten) {
-        await Deno.writeTextFile(join(root, "pgraft.conf"), edit(HAND_WRITTEN));
+        await Deno.writeTextFile(
+          join(root, "pgraft.conf"),
+          editConfiguration(HAND_WRITTEN, options),
+        );
       } else {
         await Deno.writeTextFile(join(root, "password"), TEST_PASSWORD, {
           mode: 0o600,
@@ -242,7 +258,9 @@ export async function startPgCluster(
     clear: endAllIn,
   });
   if (!isHandWritten) {
-    trustAuthority(await Deno.readTextFile(authorityFileOf(cluster.node(1))));
+    const file = options.certificateOf?.(1).ca ??
+      authorityFileOf(cluster.node(1));
+    trustAuthority(await Deno.readTextFile(file));
   }
   const nodes = [...places].map(([id, place]) =>
     createPgNode(cluster.node(id), place)
@@ -332,6 +350,17 @@ function editConfiguration(
   return `${
     text.replace(title, () => title + rules)
   }[postgresql.parameters]\n${lines}`;
+}
+
+function editCertificate(text: string, files?: OwnCertificate): string {
+  return Object.entries(files ?? {}).reduce(
+    (edited, [name, path]) =>
+      edited.replace(
+        new RegExp(String.raw`^(\[postgresql\]$[^]*?^tls_${name} = ).*`, "m"),
+        (_, before) => before + path,
+      ),
+    text,
+  );
 }
 
 /** Gives the superuser and the application's user the password that the clients of the tests know. */
