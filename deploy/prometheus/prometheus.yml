@@ -9,6 +9,10 @@ rule_files:
 scrape_configs:
   # One job for each cluster. The rules expect its name to begin with "pgraft".
   - job_name: pgraft
+    # For nodes without TLS, remove these three lines.
+    scheme: https
+    tls_config:
+      ca_file: ca.crt
     static_configs:
       - targets:
           - pg1:8008

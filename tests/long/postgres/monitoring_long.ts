@@ -7,6 +7,7 @@ import {
 } from "../../kits/certificates/mod.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
+import { authorityFileOf } from "../../kits/postgres/cluster.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { connectPostgres } from "../../kits/postgres/wire.ts";
 import {
@@ -50,6 +51,7 @@ const STEPS: Readonly<Record<string, Step>> = {
   ) => {
     const scrape = docBlock("docs/monitoring.md#scrape", {
       "pg1:8008": cluster.node(1).agent.api,
+      "/etc/pgraft/ca.crt": authorityFileOf(cluster.node(1).agent),
     });
     assertMatch(
       await outputOfScript(scrape),
@@ -137,27 +139,25 @@ Deno.test({
   fn: (t) =>
     withCertificates(async (directory) => {
       const { ca, issue } = await makeAuthority(directory);
-      const { cert, key } = await issue("members", {
+      const files = await issue("members", {
         lifeMs: CERTIFICATE_LIFE_MS,
       });
       const flags = {
-        "postgresql-tls-cert": cert,
-        "postgresql-tls-key": key,
-        "postgresql-tls-ca": ca,
         // On a busy machine, only the kill should change the primary.
         "raft-election-timeout": "3s",
       };
       await using target = await makeTestTarget();
       await withPgCluster(
         {
-          isHandWritten: true,
           flags: { ...flags, ...target.flags },
+          certificateOf: () => ({ ...files, ca }),
           readyTimeoutMs: START_MS,
         },
         async (cluster) => {
           await using prometheus = await startPrometheus(
             join(cluster.root, "prometheus"),
             cluster.nodes.map(({ agent }) => agent.api),
+            authorityFileOf(cluster.node(1).agent),
           );
           for (const [name, step] of Object.entries(STEPS)) {
             if (

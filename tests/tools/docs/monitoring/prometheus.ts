@@ -24,8 +24,10 @@ export interface TestPrometheus extends AsyncDisposable {
 export async function startPrometheus(
   directory: string,
   targets: readonly string[],
+  caFile: string,
 ): Promise<TestPrometheus> {
   await Deno.mkdir(directory);
+  await Deno.copyFile(caFile, join(directory, "ca.crt"));
   for (const name of ["prometheus.yml", "rules.yml"]) {
     const text = await Deno.readTextFile(
       join(REPOSITORY_ROOT, "deploy/prometheus", name),
