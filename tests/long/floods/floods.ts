@@ -6,6 +6,8 @@ export interface FloodTarget {
   readonly router: Deno.ConnectOptions;
   /** The Raft leader's API. */
   readonly api: Deno.ConnectOptions;
+  /** The certificate of the API's authority, PEM. */
+  readonly ca: string;
 }
 
 /** A kind of connection that a hostile client repeats from a single address. */
@@ -20,8 +22,8 @@ export interface Flood {
   play(target: FloodTarget, connect: Connect): Promise<void>;
 }
 
-/** Opens a connection that is closed when the flood ends. */
-export type Connect = (place: Deno.ConnectOptions) => Promise<Deno.TcpConn>;
+/** Opens a connection that is closed when the flood ends. With `caCerts` it uses TLS. */
+export type Connect = (place: Deno.ConnectTlsOptions) => Promise<Deno.Conn>;
 
 /** The role that requires a password. */
 export const STRANGER = "stranger";
@@ -81,8 +83,8 @@ export const FLOODS: readonly Flood[] = [
     name: "measurements",
     atOnce: 1000,
     perSecond: 500,
-    play: async ({ api }, connect) => {
-      const conn = await connect(api);
+    play: async ({ api, ca }, connect) => {
+      const conn = await connect({ ...api, caCerts: [ca] });
       const request = "GET /metrics HTTP/1.1\r\nhost: a\r\n\r\n";
       await conn.write(new TextEncoder().encode(request));
       await conn.read(HELD);
@@ -109,11 +111,12 @@ export async function playFlood(
   target: FloodTarget,
   { seconds, share }: FloodSize,
 ): Promise<number> {
-  const open = new Set<Deno.TcpConn>();
+  const open = new Set<Deno.Conn>();
   const running = new Set<Promise<void>>();
   let isOver = false;
   const connect: Connect = async (place) => {
-    const conn = await Deno.connect(place);
+    const conn =
+      await (place.caCerts ? Deno.connectTls(place) : Deno.connect(place));
     open.add(conn);
     if (isOver) close(open, conn);
     return conn;
@@ -126,7 +129,7 @@ export async function playFlood(
     const due = share * flood.perSecond * passedMs / 1000;
     while (begun < due && running.size < share * flood.atOnce) {
       begun += 1;
-      const own = new Set<Deno.TcpConn>();
+      const own = new Set<Deno.Conn>();
       const one = flood.play(target, async (place) => {
         const conn = await connect(place);
         own.add(conn);
@@ -145,7 +148,7 @@ export async function playFlood(
   return begun;
 }
 
-function close(open: Set<Deno.TcpConn>, conn: Deno.TcpConn): void {
+function close(open: Set<Deno.Conn>, conn: Deno.Conn): void {
   if (open.delete(conn)) conn.close();
 }
 

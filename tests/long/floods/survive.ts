@@ -7,6 +7,7 @@ import {
   type PgClusterOptions,
   startLedger,
 } from "../../kits/postgres/mod.ts";
+import { authorityFileOf } from "../../kits/postgres/cluster.ts";
 import { assertSound, post, ROWS } from "../../kits/postgres/scenario_kit.ts";
 import {
   type Flood,
@@ -19,11 +20,12 @@ import type { FloodArguments } from "./main.ts";
 
 const HOST = "127.0.0.1";
 
-/** Options for a cluster that requires a password for the role {@linkcode STRANGER}. */
+/** Options for a cluster that lets the floods in without TLS, and asks only {@linkcode STRANGER} for a password. */
 export const FLOODED: PgClusterOptions = {
-  // The floods speak plain HTTP.
-  isHandWritten: true,
-  hba: [`host all ${STRANGER} ${HOST}/32 scram-sha-256`],
+  hba: [
+    `host all ${STRANGER} ${HOST}/32 scram-sha-256`,
+    `host all ${READER} ${HOST}/32 trust`,
+  ],
 };
 
 /** Runs each flood in turn and asserts that the cluster survives it. */
@@ -58,10 +60,11 @@ async function outlive(
   await ledger.untilAcknowledged(ROWS);
   const first = ledger.rows().length;
   const port = before.primary.router.readWrite;
-  const { api } = await cluster.cluster.leader();
+  const leader = await cluster.cluster.leader();
   const target = {
     router: { hostname: HOST, port },
-    api: { hostname: HOST, port: Number(api.split(":")[1]) },
+    api: { hostname: HOST, port: Number(leader.api.split(":")[1]) },
+    ca: await Deno.readTextFile(authorityFileOf(leader)),
   };
   const flooding = runFlood({ name: flood.name, target, ...size });
   const halfMs = 500 * size.seconds;
