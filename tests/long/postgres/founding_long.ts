@@ -8,6 +8,7 @@ import {
   type PgNode,
   pidsInDirectory,
   processesNaming,
+  TEST_PASSWORD,
   withPgCluster,
 } from "../../kits/postgres/mod.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
@@ -27,6 +28,7 @@ for (
   ] as const
 ) {
   Deno.test(`one database is founded when a node dies that ${when}`, () =>
+    // Hand-written, so that three members could found it; with pgraft init the first node founds alone.
     withPgCluster({ isHandWritten: true, settle: false }, async (cluster) => {
       const founder = await until(() => whoSaid(cluster, pattern), {
         what: `a node writes ${pattern}`,
@@ -46,25 +48,24 @@ for (
     }));
 }
 
-Deno.test("no password is in a process list, a log line or an answer", () =>
-  withPgCluster({ isHandWritten: true, settle: false }, async (cluster) => {
-    const seen: string[] = [];
-    const watch = setInterval(() => {
-      const pids = [
-        ...processesNaming(cluster.root),
-        ...pidsInDirectory(cluster.root),
-      ];
+Deno.test("no password is in a process list, a log line or an answer", async () => {
+  const seen: string[] = [];
+  using watch = new DisposableStack();
+  const prepare = (root: string): Promise<void> => {
+    const look = (): void => {
+      const pids = [...processesNaming(root), ...pidsInDirectory(root)];
       for (const pid of pids) seen.push(commandLineOf(pid) ?? "");
-    }, 20);
-    try {
-      const { primary } = await cluster.settled();
-      await primary.kill();
-      await cluster.opened(1);
-      primary.restart();
-      await cluster.settled();
-    } finally {
-      clearInterval(watch);
-    }
+    };
+    watch.adopt(setInterval(look, 20), clearInterval);
+    return Promise.resolve();
+  };
+  await withPgCluster({ prepare, settle: false }, async (cluster) => {
+    const { primary } = await cluster.settled();
+    await primary.kill();
+    await cluster.opened(1);
+    primary.restart();
+    await cluster.settled();
+    watch.dispose();
     const answers = await Promise.all(
       ["cluster", "explain", "failover/history", "status", "nodes"].map(
         async (path) => {
@@ -82,12 +83,13 @@ Deno.test("no password is in a process list, a log line or an answer", () =>
       passwords.add(fields.at(-1) ?? "");
     }
     assertEquals(passwords.size, cluster.nodes.length);
-    for (const password of passwords) {
-      assert(password.length > 20);
+    for (const password of passwords) assert(password.length > 20);
+    for (const password of [...passwords, TEST_PASSWORD]) {
       for (const text of texts) assert(!text.includes(password));
     }
     assertMatch(seen.join("\n"), /pg_basebackup/);
-  }));
+  });
+});
 
 /** Creates a bundle that needs no module cache, and a copy of Deno that any user can run. Returns the command. */
 async function packed(root: string): Promise<string[]> {
@@ -118,7 +120,6 @@ Deno.test({
       await Deno.chown(cache, owner.uid, owner.gid);
       const user = [`--reuid=${owner.uid}`, `--regid=${owner.gid}`];
       await withPgCluster({
-        isHandWritten: true,
         command: [
           "setpriv",
           ...user,

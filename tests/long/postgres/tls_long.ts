@@ -64,6 +64,7 @@ Deno.test("no acknowledged row is lost, and none is sent in the clear, with cert
     const flags = await makeCertificate(directory);
     await giveToNodes(directory);
     await withPgCluster(
+      // Hand-written, because only PostgreSQL has TLS here, with a certificate that names no host.
       { isHandWritten: true, flags },
       (cluster) => runScenarios(t, cluster, SCENARIOS),
     );

@@ -91,6 +91,7 @@ async function dryRun(
 
 Deno.test("a database that was there becomes the first primary, whoever is killed meanwhile", () =>
   withPgCluster({
+    // The members start together and must find the one that has data; with pgraft init the first node founds alone.
     isHandWritten: true,
     // Without TLS PostgreSQL remarks upon this rule, which must not keep anybody from sealing.
     hba: ["hostssl all all 10.0.0.0/8 reject"],
@@ -129,6 +130,7 @@ Deno.test("a database that was there becomes the first primary, whoever is kille
 
 Deno.test("of two databases none is adopted or touched, and a dry run says what an adoption would change", () =>
   withPgCluster({
+    // Only a hand-written list of members lets two databases meet before the founding.
     isHandWritten: true,
     settle: false,
     size: 2,

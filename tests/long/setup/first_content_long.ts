@@ -65,6 +65,7 @@ Deno.test("the first user, database and SQL are made once, by the founder, a fai
     };
     await giveToNodes(root);
     await withPgCluster(
+      // Hand-written, because pgraft init --join waits for the database, whose founding fails here at first.
       { isHandWritten: true, size: 2, flags, settle: false },
       async (cluster) => {
         await until(async () => {
