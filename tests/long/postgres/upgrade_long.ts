@@ -46,13 +46,17 @@ async function withExtension(from: string): Promise<string> {
   return await makeInstallation(directory, { from, extension: true });
 }
 
-async function setBinDir(root: string, binDir: string): Promise<void> {
-  const path = join(root, "pgraft.conf");
-  const [rest] = (await Deno.readTextFile(path)).split("[postgresql]");
+async function setBinDir({ nodes }: PgCluster, binDir: string): Promise<void> {
   const block = docBlock("docs/upgrade.md#bin-dir", {
     [DOCUMENTED_BIN]: binDir,
   });
-  await Deno.writeTextFile(path, `${rest}${block}`);
+  for (const { agent: { configFile } } of nodes) {
+    const text = await Deno.readTextFile(configFile);
+    await Deno.writeTextFile(
+      configFile,
+      text.replace(/^bin_dir = .*\n/m, "").replace(/^\[postgresql\]\n/m, block),
+    );
+  }
 }
 
 async function restart(node: PgNode): Promise<void> {
@@ -113,7 +117,7 @@ async function refusesOvertaken(
   await primary.agent.terminate();
   await resume(cluster, primary, epoch);
   await ledger.untilAcknowledged(ROWS);
-  await setBinDir(cluster.root, NEW_BIN);
+  await setBinDir(cluster, NEW_BIN);
   primary.restart();
   await untilTrouble(cluster, /went on without this node's upgrade/);
   await primary.agent.terminate();
@@ -122,7 +126,7 @@ async function refusesOvertaken(
     ".pg15": `.pg${OLD.major}`,
   });
   await runBesideNode((await cluster.opened()).primary.agent, putBack);
-  await setBinDir(cluster.root, OLD.dir);
+  await setBinDir(cluster, OLD.dir);
   primary.restart();
 }
 
@@ -146,7 +150,7 @@ async function upgrades(
   assertEquals(await pathExists(`${dataDir}.pgraft-upgrade`), false);
 
   await runBesideNode(agent, UPGRADE);
-  await setBinDir(cluster.root, NEW_BIN);
+  await setBinDir(cluster, NEW_BIN);
   await restart(primary);
   await untilTrouble(cluster, /has a newer major version/);
   assertEquals((await cluster.view()).primary, null);
@@ -182,12 +186,11 @@ async function upgrades(
 
 async function adopts(oldDir: string): Promise<void> {
   await withPgCluster({
-    isHandWritten: true,
     size: 1,
     settle: false,
     flags: { "cluster-adopt": "true", "postgresql-bin-dir": OLD.dir },
     readyTimeoutMs: WAIT_MS,
-    prepare: (root) => Deno.rename(oldDir, join(root, "node1.pg")),
+    flagsOf: () => ({ "postgresql-data-dir": oldDir }),
   }, async (cluster) => {
     const { primary } = await cluster.settled();
     assertEquals(
@@ -226,10 +229,11 @@ Deno.test({
   ignore: LACKS !== "",
   fn: (t) =>
     withPgCluster({
-      isHandWritten: true,
-      flags: { "bridge-create-extension": "true" },
+      flags: {
+        "bridge-create-extension": "true",
+        "postgresql-bin-dir": OLD.dir,
+      },
       readyTimeoutMs: WAIT_MS,
-      prepare: (root) => setBinDir(root, OLD.dir),
     }, async (cluster) => {
       await untilInstalled(cluster);
       await using ledger = startLedger({ hosts: cluster.hosts(), everyMs: 20 });
@@ -248,11 +252,9 @@ for (const size of [1, 3]) {
     ignore: LACKS !== "",
     fn: () =>
       withPgCluster({
-        isHandWritten: true,
         size,
-        flags: { "postgresql-on-stop": "stop" },
+        flags: { "postgresql-on-stop": "stop", "postgresql-bin-dir": OLD.dir },
         readyTimeoutMs: WAIT_MS,
-        prepare: (root) => setBinDir(root, OLD.dir),
       }, async (cluster) => {
         const { primary } = await cluster.settled();
         const standbys = await cluster.standbys();
@@ -262,7 +264,7 @@ for (const size of [1, 3]) {
         });
         await ledger.untilAcknowledged(ROWS);
         await runBesideNode(primary.agent, UPGRADE);
-        await setBinDir(cluster.root, NEW_BIN);
+        await setBinDir(cluster, NEW_BIN);
         await restart(primary);
         await until(() => primary.postmaster(), {
           what: "the new version starts",
@@ -293,16 +295,17 @@ Deno.test({
   name:
     `a minor upgrade and its way back lose no acknowledged row${LACKS_MINOR}`,
   ignore: LACKS_MINOR !== "",
-  fn: () =>
-    withPgCluster({
-      isHandWritten: true,
+  fn: () => {
+    let link = "";
+    return withPgCluster({
       readyTimeoutMs: WAIT_MS,
-      prepare: async (root) => {
-        await Deno.symlink(EARLIER_BIN, join(root, "bin"));
-        await setBinDir(root, join(root, "bin"));
+      flagsOf: () => ({ "postgresql-bin-dir": link }),
+      prepare: (root) => {
+        link = join(root, "bin");
+        return Deno.symlink(EARLIER_BIN, link);
       },
     }, async (cluster) => {
-      const [link, node] = [join(cluster.root, "bin"), cluster.node(1)];
+      const node = cluster.node(1);
       await using ledger = startLedger({ hosts: cluster.hosts(), everyMs: 20 });
       for (const binDir of [NEW_BIN, EARLIER_BIN]) {
         const before = await runningVersions(node);
@@ -315,5 +318,6 @@ Deno.test({
         await ledger.untilAcknowledged(ROWS);
       }
       assertSound(await checkLedger(cluster, ledger));
-    }),
+    });
+  },
 });
