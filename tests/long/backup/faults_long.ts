@@ -18,7 +18,11 @@ import {
 } from "../../kits/postgres/backup_kit.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
+import {
+  type PgCluster,
+  type PgNode,
+  withPgCluster,
+} from "../../kits/postgres/mod.ts";
 import { completeMemberTask, post } from "../../kits/postgres/scenario_kit.ts";
 
 type Step = (cluster: PgCluster, target: TestTarget) => Promise<void>;
@@ -46,6 +50,21 @@ async function previewValue(
     `pgraft ${words}`,
     async (session) => (await session.query(query)).rows[0]?.[0],
   );
+}
+
+/** Waits until a member has the last finished segment in its backlog. It saves them in order. */
+async function untilSaved(
+  cluster: PgCluster,
+  { agent }: PgNode,
+): Promise<void> {
+  const segment = await onPrimary(
+    cluster,
+    "select right(pg_walfile_name(pg_current_wal_insert_lsn() - pg_size_bytes(current_setting('wal_segment_size'))), 16)",
+  );
+  await until(async () => {
+    const saved = await listNames(join(agent.directory, "wal_backlog"));
+    assert(saved.some((name) => name.endsWith(segment)), saved.join());
+  }, { what: `node ${agent.id} has saved ${segment}` });
 }
 
 const STEPS: Readonly<Record<string, Step>> = {
@@ -81,19 +100,13 @@ const STEPS: Readonly<Record<string, Step>> = {
   ) => {
     await target.setBlocked(true);
     await finishSegments(cluster, 2);
-    for (const { agent } of cluster.nodes) {
-      await until(
-        async () =>
-          (await listNames(join(agent.directory, "wal_backlog"))).length >= 2 ||
-          null,
-        { what: "the backlog is saved" },
-      );
-    }
     for (const node of cluster.nodes) {
       if ((await cluster.settled()).primary === node) {
         await runCtl(cluster, "switchover --yes");
       }
       await cluster.settled();
+      // A clone and a switchover finish segments too.
+      await untilSaved(cluster, node);
       await completeMemberTask(cluster, node, "reinit");
     }
     await target.setBlocked(false);
@@ -237,7 +250,6 @@ Deno.test("backups", async (t) => {
   };
   await withPgCluster(
     {
-      isHandWritten: true,
       flags,
       parameters: { wal_keep_size: "64MB" },
       readyTimeoutMs: BACKUP_WAIT_MS,
@@ -313,7 +325,6 @@ Deno.test("a restore keeps out of a running member's tablespace, and forgets the
 Deno.test("a restore replays a prepared transaction for which the backup's settings have no room", async () => {
   await using target = await makeTestTarget();
   await withPgCluster({
-    isHandWritten: true,
     size: 1,
     flags: { ...target.flags, "backup-test-interval": "0" },
   }, async (cluster) => {
