@@ -112,7 +112,7 @@ Deno.test("a real cluster accepts the requests of docs/api.md", async () => {
     `${method} ${path} ${body}`.replaceAll(/SCRAM-[^"]*|\d+/g, "N");
   const shown = parseApiExamples(await Deno.readTextFile(API_DOC_URL));
   const sent = await withPgCluster(
-    { isHandWritten: true, extension: true, areServices: true },
+    { extension: true, areServices: true },
     recordExamples,
   );
   assertEquals(shown.map(request), sent.map(request));

@@ -9,7 +9,7 @@ import { API_DOC_MARKER, API_DOC_URL, formatApiReference } from "./markdown.ts";
 import { recordExamples } from "./record.ts";
 
 const examples = await withPgCluster(
-  { isHandWritten: true, extension: true },
+  { extension: true },
   recordExamples,
 );
 const [guide] = (await Deno.readTextFile(API_DOC_URL)).split(API_DOC_MARKER);

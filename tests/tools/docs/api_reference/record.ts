@@ -72,10 +72,10 @@ const REQUESTS: readonly (readonly [string, string, object?])[] = [
   ["GET", "/v1/config"],
   ["GET", "/v1/config/history"],
   ["POST", "/v1/config/rollback", { version: 1 }],
-  ["POST", "/v1/users", { name: "app", verifier }],
-  ["POST", "/v1/users/password", { name: "app", verifier }],
+  ["POST", "/v1/users", { name: "shop", verifier }],
+  ["POST", "/v1/users/password", { name: "shop", verifier }],
   ["GET", "/v1/users"],
-  ["POST", "/v1/databases", { name: "shop", owner: "app" }],
+  ["POST", "/v1/databases", { name: "shop", owner: "shop" }],
   ["GET", "/v1/databases"],
   ["GET", "/v1/local-login"],
   ["POST", "/v1/extension", {}],
@@ -212,7 +212,7 @@ async function recordCall(
 async function recordBackups(): Promise<ApiExample[]> {
   await using target = await makeTestTarget();
   return await withPgCluster(
-    { isHandWritten: true, size: 1, flags: target.flags },
+    { size: 1, flags: target.flags },
     async (cluster) => {
       const node = cluster.node(1);
       await untilBackups(

@@ -80,8 +80,8 @@ async function recordMembership(cluster: PgCluster): Promise<ApiExample[]> {
   const node = cluster.node(1);
   const { secret } = JSON.parse(await curlNode(node, "GET /v1/secret", 200));
   const file = `${cluster.root}/new-secret`;
-  await Deno.copyFile(`${cluster.root}/secret`, file);
-  const { uid, gid } = await Deno.stat(`${cluster.root}/secret`);
+  await Deno.copyFile(node.agent.secretFile, file);
+  const { uid, gid } = await Deno.stat(node.agent.secretFile);
   await Deno.chown(file, uid, gid);
   await Deno.writeTextFile(file, secret);
   const [port = 0] = allocatePorts(1);
