@@ -297,17 +297,17 @@ Deno.test({
       await authority.issue("node3", { lifeMs: 90 * DAY_MS }),
     ];
     await withPgCluster({
-      isHandWritten: true,
-      isRoots: true,
-      flags: { ...target.flags, "cluster-name": "shop" },
-      flagsOf: (id) => ({
-        "postgresql-tls-cert": (id === 3 ? certificate : common).cert,
-        "postgresql-tls-key": (id === 3 ? certificate : common).key,
-        "postgresql-tls-ca": authority.ca,
+      flags: target.flags,
+      // The others learn the name when they join.
+      flagsOf: (id) => id === 1 ? { "cluster-name": "shop" } : {},
+      certificateOf: (id) => ({
+        ...id === 3 ? certificate : common,
+        ca: authority.ca,
       }),
       parameters: { max_wal_size: "128MB" },
       async prepare(root): Promise<void> {
-        await Deno.mkdir(join(root, "node3"));
+        const disk = join(root, "node3", "data");
+        await Deno.mkdir(disk, { recursive: true });
         await run(
           "mount",
           "-t",
@@ -315,7 +315,7 @@ Deno.test({
           "-o",
           "size=3g,mode=700,uid=postgres",
           "pgraft",
-          join(root, "node3"),
+          disk,
         );
       },
     }, async (cluster) => {
