@@ -276,7 +276,7 @@ async function runSteps(
     wal_keep_size: "0",
   };
   await withPgCluster(
-    { isHandWritten: true, flags, parameters, hba: [REPLICATION_RULE] },
+    { flags, parameters, hba: [REPLICATION_RULE] },
     async (cluster) => {
       await using ledger = startLedger({
         hosts: cluster.hosts(),

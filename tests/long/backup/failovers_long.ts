@@ -91,7 +91,6 @@ Deno.test(`the archive is whole after ${FAILOVERS} failovers, of which 40 come w
     "backup-test-interval": "0",
   };
   const rows = await withPgCluster({
-    isHandWritten: true,
     flags,
     parameters: {
       wal_keep_size: "32MB",
@@ -126,7 +125,7 @@ Deno.test(`the archive is whole after ${FAILOVERS} failovers, of which 40 come w
     )} records, and a restore has the acknowledged ones of ${rows.length} rows`,
     () =>
       withRestoredCluster(
-        { isHandWritten: true, flags, size: 1 },
+        { flags, size: 1 },
         "pgraft restore --to latest",
         (cluster) => assertHasRows(cluster, rows),
       ),
