@@ -48,7 +48,12 @@ async function withCrew(
   try {
     for (let sequence = 1; (figures.threads[1] ?? 0) < 3; sequence++) {
       const port = crew.ports.read_write ?? 0;
-      clients.push(await Deno.connect({ hostname: HOST, port }));
+      // While the second thread starts, more clients would only use up the router's room.
+      if (
+        clients.length < SETTINGS.maxConnections || figures.threads.length > 1
+      ) {
+        clients.push(await Deno.connect({ hostname: HOST, port }));
+      }
       heard = Promise.withResolvers();
       crew.send({ kind: "stats", sequence });
       await heard.promise;
