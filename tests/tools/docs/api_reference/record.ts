@@ -226,16 +226,16 @@ async function recordBackups(): Promise<ApiExample[]> {
         name: "before-migration",
       });
       await untilRestorable(cluster);
-      const deleted = await recordCall(
-        node,
-        "/v1/backups/before-migration",
-        undefined,
-        "DELETE",
-      );
       await recordCall(node, "/v1/backup-job", { kind: "test" });
       const cancelled = await recordCall(
         node,
         "/v1/backup-job",
+        undefined,
+        "DELETE",
+      );
+      const deleted = await recordCall(
+        node,
+        "/v1/backups/before-migration",
         undefined,
         "DELETE",
       );
