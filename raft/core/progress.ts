@@ -149,6 +149,8 @@ export function recordRejection(
     return true;
   }
   if (progress.next - 1 !== rejected) return false;
+  // It lacks an entry that it has acknowledged, so its disk was set back. Otherwise it would never catch up.
+  if (rejected <= progress.match) progress.match = progress.sentCommit = 0;
   progress.next = Math.max(
     Math.min(rejected, hint + 1),
     progress.match + 1,

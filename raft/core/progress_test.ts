@@ -1,4 +1,4 @@
-import { assertEquals } from "@std/assert";
+import { assert, assertEquals } from "@std/assert";
 import {
   addInflight,
   becomeProbe,
@@ -105,4 +105,12 @@ Deno.test("room made by force and by a probe leaves no byte counted", () => {
   assertEquals([progress.inflight.length, progress.inflightBytes], [0, 0]);
   freeOneInflight(progress);
   assertEquals(progress.inflightBytes, 0);
+});
+
+Deno.test("a member whose disk was set back is sent what it had acknowledged", () => {
+  const progress = createProgress(2, 1, 0);
+  recordAck(progress, 40);
+  becomeProbe(progress);
+  assert(recordRejection(progress, 40, 10));
+  assertEquals([progress.match, progress.next], [0, 11]);
 });
