@@ -18,7 +18,7 @@ export class CorruptLogError extends Error {
   constructor(file: string, offset: number, what: string) {
     super(
       `File "${file}" is damaged at byte ${offset}: ${what}. Nothing was changed; ` +
-        "restore the file, or wipe the directory and let the member join again",
+        "delete the directory raft/, and the node takes the log from the others again. Never put an older copy of it back: the node could vote twice",
     );
     this.file = file;
     this.offset = offset;

@@ -101,7 +101,10 @@ Deno.test("a node with a corrupt log does not start, names file and byte, and ch
       const error = await assertRejects(() => server.start(), CorruptLogError);
       assertEquals(error.file, file);
       assert(error.offset <= at);
-      assertMatch(error.message, /damaged at byte \d+: .* restore the file/);
+      assertMatch(
+        error.message,
+        /damaged at byte \d+: .* delete the directory raft\//,
+      );
       await server.stop();
     });
 

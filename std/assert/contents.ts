@@ -38,3 +38,23 @@ export function assertStringIncludes(
     msg,
   );
 }
+
+/**
+ * Asserts that a text does not match a pattern.
+ *
+ * @param actual The text.
+ * @param expected The pattern.
+ * @param msg What it means.
+ * @throws {AssertionError} When it does.
+ */
+export function assertNotMatch(
+  actual: string,
+  expected: RegExp,
+  msg?: string,
+): void {
+  if (actual.search(expected) === -1) return;
+  throw assertionError(
+    `Expected ${inspect(actual)} not to match ${expected}`,
+    msg,
+  );
+}
