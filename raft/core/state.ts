@@ -150,6 +150,8 @@ export interface Core {
   readonly gone: Set<NodeId>;
   /** Whether elections are fast: the leader's process is gone or the cluster is new, and there is no leader yet. */
   fast: boolean;
+  /** The peers that have connected since the start; null once there was a leader or a majority of them. */
+  arrived: Set<NodeId> | null;
   /** The number of fast elections that this node has started in a row. */
   fastTries: number;
   /** Early vote requests that wait for a probe of the leader. */
@@ -169,6 +171,7 @@ export interface Core {
 export function endFastElections(core: Core): void {
   core.fast = false;
   core.fastTries = 0;
+  core.arrived = null;
 }
 
 /** The initial state of a core. */
@@ -228,6 +231,7 @@ export function createCore(start: CoreStart): Core {
     gone: new Set(),
     fast: false,
     fastTries: 0,
+    arrived: new Set(),
     heldVotes: new Map(),
     removedAt: 0,
     receiving: null,

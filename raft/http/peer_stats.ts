@@ -7,6 +7,8 @@ export interface PeerStats {
   readonly address: string | null;
   /** When the incoming stream was established, by the transport's clock; null without one. */
   readonly receivingSinceMs: number | null;
+  /** Roughly how long that stream has brought nothing; null without one. A live peer pings an idle stream. */
+  readonly silentMs: number | null;
   /** Whether the outgoing main stream is established. */
   readonly sending: boolean;
   /** Whether the outgoing bulk stream is established. */
@@ -35,6 +37,10 @@ export function peerStatsOf(peer: Peer): PeerStats {
   return {
     address: address === null ? null : formatHostPort(address),
     receivingSinceMs: receiver.sinceMs,
+    silentMs: receiver.sinceMs === null
+      ? null
+      : (receiver.main?.stream?.ticksSinceBytes ?? 0) *
+        peer.context.limits.pingIntervalMs,
     sending: main.stream !== null,
     sendingBulk: bulk.stream !== null,
     queuedMessages: main.queue.length() + bulk.queue.length(),
